@@ -101,6 +101,9 @@ async fn an_isolated_zone_serves_every_interface_and_converges() {
     east.expect(&format!("ZADD scores {}", words("# m#", 3000)), "3000").await;
     east.expect(&format!("SADD deleted {}; WAIT 5 0", words("m#", 3000)), "5").await;
     east.expect("RPUSH list a", "1").await;
+    let slots = west.last_reply("CLUSTER NODES").await;
+    let is_listed = |own: &Vec<String>| slots.contains(&format!("{}@", own[2]));
+    assert!(regions.addresses.iter().map(is_listed).eq([false, true, false].repeat(2)), "{slots:?}");
 
     regions.wan.change(|conditions| conditions.isolated = Some("east".into()));
     east.expect("SET s 1; GET s; DEL s; SET s 2 EX 100; INCR s; DEL s; SET s 3; GET s", "3").await;
@@ -108,6 +111,7 @@ async fn an_isolated_zone_serves_every_interface_and_converges() {
     east.expect("WAIT 5 100", "1").await;
     neighbor.expect("HMGET hash f1 f2", "[11, nil]").await;
     neighbor.expect("LRANGE list 0 -1", "[a]").await;
+    assert_eq!(neighbor.sorted("KEYS *").await, ["hash", "list", "n", "s", "scores"]);
     west.expect("HINCRBY hash f1 100; ZREM scores m2999; SADD deleted new; INCR n; GET s", "nil").await;
 
     neighbor.expect("SELECT 1; KV.QUORUM LOCALITY ZONE; SADD override a; SCARD override", "1").await;

@@ -72,6 +72,8 @@ impl Plan {
         // After a ring change a zone may have one primary, whose disk then holds the only copy of a write.
         plan.temper.forget.take_if(|_| !plan.deeds.is_empty() || health != Health::Unknown);
         plan.habits.pause_max /= 2;
+        // A copy takes several round trips, and must end within a tenth of the grace period.
+        plan.grace_ms = plan.grace_ms.map(|_| 6000);
         plan.temper.faults.extend([Kind::IsolateZone; 2]);
         plan.temper.faults.retain(|_| health != Health::AllZones);
         if let Some(settings) = plan.merging.as_mut().filter(|_| health == Health::AllZones) {

@@ -52,7 +52,9 @@ pub fn fits_zone(node: &impl NodeState, buckets: &Buckets, [route, local]: [&Rou
     let fits = |sizes: Result<QuorumSizes, Failure>| {
         sizes.is_ok_and(|sizes| !sizes.is_strict() && (live >= sizes.needed.into() || sizes.sloppy && has_data))
     };
-    let (may_read, may_write) = (|| fits(read_sizes(options, bucket, n)), || fits(write_sizes(options, bucket, n)));
+    let may_read = || fits(read_sizes(options, bucket, n));
+    let fits_others = || local.others.is_empty() || write_sizes(options, bucket, local.others.len() as u8).is_ok();
+    let may_write = || fits(write_sizes(options, bucket, n)) && fits_others();
     options.n.is_none()
         && !options.alone
         && match operation {

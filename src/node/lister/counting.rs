@@ -12,7 +12,7 @@ use kv_wire::list::KeyCount;
 use kv_wire::message::ToReplica;
 use tokio::sync::oneshot;
 
-use super::{Lister, reading_set};
+use super::{Lister, near_set, reading_set};
 use crate::env::{Moment, now};
 
 /// Requests the number of keys in every bucket.
@@ -53,7 +53,8 @@ impl Lister {
         let n = bucket.and_then(|bucket| view.buckets.get(bucket).n).unwrap_or(u8::MAX);
         let (mut missing, mut counted) = (BTreeMap::new(), BucketCounts::default());
         for partition in (0..view.ring.partitions()).map(|partition| Partition(partition as u16)) {
-            let owners: Vec<StoreId> = reading_set(&view, partition, n).collect();
+            let mut owners = bucket.map_or(vec![], |bucket| near_set(&view, partition, bucket, self.parts.store));
+            owners.extend(reading_set(&view, partition, n));
             let reaches = |owner: &&StoreId| **owner == self.parts.store || reached.binary_search(owner).is_ok();
             let own = owners.iter().find(|owner| bucket.is_some() && **owner == self.parts.store);
             if let Some(owner) = own.or_else(|| owners.iter().find(reaches)) {

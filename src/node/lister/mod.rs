@@ -79,6 +79,14 @@ fn reading_set(view: &RingView, partition: Partition, n: u8) -> impl Iterator<It
     view.ring.owners(partition).take(n as usize).map(|owner| owner.store)
 }
 
+/// Those in the zone of `own`, if the bucket has local quorums.
+fn near_set(view: &RingView, partition: Partition, bucket: &[u8], own: StoreId) -> Vec<StoreId> {
+    view.is_zoned(bucket)
+        .then(|| view.zone_route(partition, bucket, own))
+        .flatten()
+        .map_or(vec![], |route| route.owners.clone())
+}
+
 impl Lister {
     /// The actor cannot reach other nodes until `AskThrough` gives it a connection pool.
     pub fn new(parts: ListerParts) -> Lister {
@@ -121,14 +129,24 @@ impl Lister {
     ) {
         let view = self.parts.ring.load_full();
         let bucket = view.buckets.get(&asked.request.bucket);
-        let sizes = match read_sizes(&Options::default(), bucket, view.ring.replication_of(asked.cursor.partition)) {
+        let mut sizes = match read_sizes(&Options::default(), bucket, view.ring.replication_of(asked.cursor.partition))
+        {
             Ok(sizes) => sizes,
             // Here and below, the requester may have disconnected.
             Err(failure) => return drop(answer.send(Err(failure))),
         };
-        let mut owners: Vec<StoreId> = reading_set(&view, asked.cursor.partition, sizes.n).collect();
-        let reached = self.parts.health.load();
-        owners.sort_by_key(|store| (*store != self.parts.store, reached.binary_search(store).is_err()));
+        let (own, partition, reached) = (self.parts.store, asked.cursor.partition, self.parts.health.load());
+        let is_down = |store: &StoreId| *store != own && reached.binary_search(store).is_err();
+        let near = near_set(&view, partition, &asked.request.bucket, own);
+        let mut owners: Vec<StoreId> = reading_set(&view, partition, sizes.n).collect();
+        if !near.is_empty()
+            && let Ok(local) = read_sizes(&Options::default(), bucket, near.len() as u8)
+            && !local.is_strict()
+            && near.iter().filter(|store| !is_down(store)).count() >= local.needed.into()
+        {
+            (owners, sizes) = (near.clone(), local);
+        }
+        owners.sort_by_key(|store| (*store != own, is_down(store), !near.contains(store)));
         let (coverage, step) = Coverage::start(sizes.needed, owners);
         let id = self.stores.number();
         let patience = Duration::from_millis(self.parts.config.node.timing.hedge_max_ms);

@@ -109,6 +109,12 @@ impl NodeHandle {
         let found = responses.into_iter().filter_map(endpoint).map(|found| *found);
         let mut nodes = Vec::from_iter(found.chain(self.serve_endpoint(master_name)));
         nodes.sort_by_key(|endpoint| endpoint.node);
+        let view = self.ring.load();
+        let zone = |store| view.ring.member(store).map(|member| &member.zone);
+        let is_near = |endpoint: &Endpoint| zone(endpoint.store) == zone(self.start.store);
+        if view.is_zoned(DEFAULT_BUCKET.as_bytes()) && nodes.iter().any(is_near) {
+            nodes.retain(is_near);
+        }
         (!nodes.is_empty()).then(|| self.adopt_topology(number, Topology(nodes.into())))
     }
 

@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use actix::{Addr, AsyncContext, Context, Handler, Message};
 use bytes::Bytes;
-use kv_core::collection::merge;
 use kv_core::collection::merge::delta::Delta;
+use kv_core::collection::{self, merge};
 use kv_core::id::{Partition, StoreId};
 use kv_core::key::Key;
 use kv_core::version::{self, Object};
@@ -47,9 +47,13 @@ pub(super) enum SyncMode {
 }
 
 impl Replica {
-    /// Whether the key has a mergeable value that is written with local quorums.
+    /// Whether local quorums may write a mergeable value to the key.
     pub(super) fn is_synced(&mut self, turn: &Turn, partition: Partition, key: &Key) -> bool {
-        turn.ring.view.is_zoned(&key.bucket) && merge::find(&self.newest_object(partition, key)).is_some()
+        let view = &turn.ring.view;
+        view.is_zoned(&key.bucket) && {
+            let ours = self.newest_object(partition, key);
+            merge::find(&ours).is_some() || view.buckets.merges(&key.bucket) && collection::paged_value(&ours).is_none()
+        }
     }
 
     /// Holds a write that lacks pages until the replica has caught up with its sender, if the key is synced.

@@ -320,6 +320,12 @@ const KV: &[Command] = &[
     Command::new("kv.resolve", -2, Write, "key [value]", Task(siblings::resolve))
         .keys(1, 1, 1)
         .note("Replaces all siblings with this value, or with the newest."),
-    Command::new("kv.quorum", -1, Login, "[R n] [W n] [PR n] [PW n] [STRICT | SLOPPY]", Session(siblings::quorum))
-        .note("Sets the quorums for this connection's later commands."),
+    Command::new(
+        "kv.quorum",
+        -1,
+        Login,
+        "[R n] [W n] [PR n] [PW n] [STRICT | SLOPPY] [LOCALITY ZONE | CLUSTER]",
+        Session(siblings::quorum),
+    )
+    .note("Sets the quorums for this connection's later commands."),
 ];
