@@ -81,7 +81,7 @@ impl CopyTask {
         let join = move || {
             if let Some(delta) = Delta::of(&self.key, &theirs) {
                 let (ours, pages) = (self.decode_ours()?, Pages { key: &self.key, source: &self.pages });
-                let (joined, changed) = delta.join(&ours, self.conflict, pages).map_err(replica_error)?;
+                let (joined, changed) = delta.join(&ours, None, self.conflict, pages).map_err(replica_error)?;
                 let step = changed.map(|changed| (ours, joined.clock(), changed));
                 return Ok(Prepared { step, ..Prepared::of(Some(joined.encode())) });
             }

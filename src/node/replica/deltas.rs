@@ -18,9 +18,13 @@ use super::turn::{Outcome, Reply, Turn, malformed, unreadable};
 /// Per replica. It holds about 40,000 small writes.
 pub(super) const CHANGE_LOG_BYTES: usize = 16 << 20;
 /// A delta with more elements is joined on a worker.
-pub(super) const INLINE_ELEMENTS_MAX: usize = 256;
-/// A delta whose elements' keys are larger is built on a worker.
-const INLINE_KEY_BYTES_MAX: usize = 2048;
+const INLINE_ELEMENTS_MAX: usize = 256;
+/// Elements whose keys add up to more are read on a worker.
+const INLINE_KEY_BYTES_MAX: usize = 4096;
+
+fn are_many(keys: &[ElementKeys]) -> bool {
+    keys.iter().map(ElementKeys::bytes).sum::<usize>() > INLINE_KEY_BYTES_MAX
+}
 
 impl Replica {
     fn page_source(&self) -> Arc<dyn PageSource> {
@@ -34,10 +38,22 @@ impl Replica {
         Some(delta)
     }
 
+    fn overlap(&self, key: &Key, ours: &Object, delta: &Delta) -> Option<Vec<ElementKeys>> {
+        self.changes.since(key, ours, |seen| !delta.overlaps(seen)).map(|(_, changed)| changed)
+    }
+
+    /// Whether a delta that can be joined needs a worker.
+    pub(super) fn is_long_delta(&self, key: &Key, ours: &Object, theirs: &Object, delta: &Delta) -> bool {
+        ours.context.dominates(&delta.base)
+            && !ours.context.dominates(&theirs.context)
+            && (delta.len > INLINE_ELEMENTS_MAX || self.overlap(key, ours, delta).is_none_or(|keys| are_many(&keys)))
+    }
+
     /// The merge of the stored object with a delta, as a patch.
     pub(super) fn join_delta(&mut self, turn: &Turn, key: &Key, ours: &Object, delta: &Delta) -> PageResult<Object> {
         let conflict = turn.ring.view.buckets.get(&key.bucket).conflict;
-        let (joined, changed) = delta.join(ours, conflict, Pages { key, source: &self.page_source() })?;
+        let (joined, changed) =
+            delta.join(ours, self.overlap(key, ours, delta), conflict, Pages { key, source: &self.page_source() })?;
         changed.into_iter().for_each(|changed| self.changes.record(key, ours, joined.clock(), changed));
         Ok(joined)
     }
@@ -52,9 +68,11 @@ impl Replica {
     ) -> Outcome {
         let slot = self.records.load(partition, &key)?;
         let object = self.records.newest_root(slot)?.as_ref().map(Object::decode).transpose().map_err(malformed)?;
-        let found = object.filter(delta::is_possible).and_then(|o| Some((self.changes.since(&key, &o, seen)?, o)));
+        let found = object
+            .filter(delta::is_possible)
+            .and_then(|o| Some((self.changes.since(&key, &o, |base| seen.dominates(base))?, o)));
         let Some(((base, changed), object)) = found else { return self.open_snapshot(turn, id, partition, &key) };
-        let is_long = changed.iter().map(ElementKeys::bytes).sum::<usize>() > INLINE_KEY_BYTES_MAX;
+        let is_long = are_many(&changed);
         let source = match is_long {
             true => Arc::new(self.records.pages().snapshot(&key).map_err(unreadable)?),
             false => self.page_source(),

@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use kv_core::collection::merge::delta::Delta;
 use kv_core::collection::{self, PageError, diff, merge, patch};
 use kv_core::id::Partition;
 use kv_core::key::Key;
@@ -14,7 +13,6 @@ use kv_wire::message::ReplicaError;
 
 use super::cache::{CachedRecord, KeyCache, Slot};
 use super::damage::DamageTracker;
-use super::deltas::INLINE_ELEMENTS_MAX;
 use super::expiry::ExpiryCursors;
 use super::gaps::Gaps;
 use super::merkle::MerkleIndex;
@@ -384,10 +382,7 @@ impl RecordStore {
 }
 
 /// Whether a merge with `theirs` will join mergeable values of which one is large.
-pub(super) fn needs_long_join(key: &Key, ours: &Object, theirs: &Object) -> bool {
-    if let Some(Delta { len, base, .. }) = Delta::of(key, theirs) {
-        return len > INLINE_ELEMENTS_MAX && ours.context.dominates(&base) && !ours.context.dominates(&theirs.context);
-    }
+pub(super) fn needs_long_join(ours: &Object, theirs: &Object) -> bool {
     let [our_value, their_value] = [ours, theirs].map(|object| merge::find(object).map(|(_, value)| value));
     [our_value, their_value].into_iter().flatten().any(|value| diff::is_large(value))
         && merge::are_concurrent(ours, theirs)

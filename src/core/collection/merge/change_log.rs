@@ -66,13 +66,18 @@ impl ChangeLog {
         }
     }
 
-    /// The latest version that `seen` covers, and the elements that have changed from it to `current`.
-    pub fn since(&self, key: &Key, current: &Object, seen: &Context) -> Option<(Context, Vec<ElementKeys>)> {
-        if seen.dominates(&current.context) {
+    /// The latest version whose context satisfies `is_base`, and the elements that have changed from it to `current`.
+    pub fn since(
+        &self,
+        key: &Key,
+        current: &Object,
+        is_base: impl Fn(&Context) -> bool,
+    ) -> Option<(Context, Vec<ElementKeys>)> {
+        if is_base(&current.context) {
             return Some((current.context.clone(), vec![]));
         }
         let History { steps, outdated, .. } = self.histories.get(key).filter(|h| h.latest == current.clock())?;
-        let first = outdated + steps.range(outdated..).rposition(|(before, _)| seen.dominates(before))?;
+        let first = outdated + steps.range(outdated..).rposition(|(before, _)| is_base(before))?;
         Some((steps[first].0.clone(), steps.range(first..).map(|(_, changed)| changed.clone()).collect()))
     }
 }

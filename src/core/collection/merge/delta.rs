@@ -7,6 +7,9 @@
 //! A delta travels as an object whose value is incomplete. The header is followed by the base and by all current entries
 //! of each element that has changed since. The object's context covers the entries that were removed.
 //!
+//! A delta of several writes does not mention an element that they added and removed again. A replica that has seen only
+//! the first of those writes must therefore check the entries that it got from them ([`Delta::overlaps`]).
+//!
 //! Values with entries that are not shown have no deltas. The next write drops those entries.
 
 use std::collections::BTreeSet;
@@ -24,7 +27,7 @@ use crate::collection::typed::name_of;
 use crate::collection::{self, Collection, Kind, PageError, PageResult, PageSource};
 use crate::key::Key;
 use crate::mutant;
-use crate::version::{Context, Object, Payload};
+use crate::version::{Context, Dot, Object, Payload};
 
 /// The pages that the delta of a write may read, on each side. A larger write is replicated as a patch.
 const WRITE_BYTES_MAX: usize = 1 << 20;
@@ -203,6 +206,30 @@ impl<'a> Delta<'a> {
         Some(Delta { version: Version::of(object)?, base, len, changes })
     }
 
+    /// Whether `seen` includes some of the writes between the base and the delta.
+    pub fn overlaps(&self, seen: &Context) -> bool {
+        let theirs = &self.version.object.context;
+        let is_shared = |dot: &Dot| seen.covers(*dot) && self.spans(*dot);
+        theirs.vector.iter().any(|(actor, counter)| counter.min(seen.vector.get(actor)) > self.base.vector.get(actor))
+            || theirs.dots.iter().chain(&seen.dots).any(is_shared)
+    }
+
+    fn spans(&self, dot: Dot) -> bool {
+        self.version.object.context.covers(dot) && !self.base.covers(dot)
+    }
+
+    /// The keys of the elements that have entries from the delta's own writes. Reads all pages.
+    fn overlap(&self, collection: &Collection) -> PageResult<ElementKeys> {
+        let (tracker, mut packed) = (collection.tracker.as_ref().ok_or(PageError::Corrupt)?, vec![]);
+        collection.for_each_stored(0..collection.len(), |Item { key, value }| {
+            if tracker.entries(collection.kind(), value)?.iter().any(|entry| self.spans(entry.stamp.dot)) {
+                put_string(&mut packed, key);
+            }
+            Ok(())
+        })?;
+        Ok(ElementKeys(packed.into()))
+    }
+
     pub fn only_removes(&self) -> bool {
         let mut reader = self.changes;
         (0..self.len).all(|_| read_change(&mut reader).is_ok_and(|(_, entries)| entries.is_empty()))
@@ -211,9 +238,18 @@ impl<'a> Delta<'a> {
     /// Merges the delta with the stored object `ours`. Returns the result as a patch, and the elements that changed.
     /// Those are `None` if the merge needs no elements, because the value stays as it is or disappears.
     ///
+    /// `recent` are the elements that have changed since `ours` had no overlap with the delta. Without them, an overlap
+    /// makes the join read all pages.
+    ///
     /// # Errors
     /// [`PageError::Missing`] if `ours` has not seen the base, or only whole values can be joined.
-    pub fn join(&self, ours: &Object, conflict: Conflict, pages: Pages) -> PageResult<(Object, Option<ElementKeys>)> {
+    pub fn join(
+        &self,
+        ours: &Object,
+        recent: Option<Vec<ElementKeys>>,
+        conflict: Conflict,
+        pages: Pages,
+    ) -> PageResult<(Object, Option<ElementKeys>)> {
         let (Version { object: theirs, kind, .. }, mut merged) = (&self.version, ours.clone());
         merged.merge(theirs, conflict);
         if !is_incomplete(&merged) {
@@ -229,12 +265,24 @@ impl<'a> Delta<'a> {
             None => (Collection::new(*kind).into_mergeable(super::Stamp::NONE)?, vec![]),
         };
         let contexts = [&ours.context, &theirs.context];
+        let recent = match recent {
+            None if self.overlaps(&ours.context) => vec![self.overlap(&collection)?],
+            known => known.unwrap_or_default(),
+        };
+        let mut unmentioned = BTreeSet::from_iter(recent.iter().flat_map(ElementKeys::iter));
         let (mut reader, mut changed) = (self.changes, vec![]);
         for _ in 0..self.len {
             let (key, their_entries) = read_change(&mut reader)?;
+            unmentioned.remove(key);
             let our_entries = collection.entries_of(key)?;
             let entries = survivors([&our_entries, &their_entries], contexts, |entry| entry);
             if entries != our_entries {
+                changed.push((key, entries));
+            }
+        }
+        for key in unmentioned {
+            let mut entries = collection.entries_of(key)?;
+            if entries.extract_if(.., |entry| self.spans(entry.stamp.dot)).count() > 0 {
                 changed.push((key, entries));
             }
         }

@@ -13,7 +13,7 @@ fn local_route(scene: &Scene) -> Option<Route> {
 #[test]
 fn a_zone_route_has_local_primaries_and_prefers_local_fallbacks() {
     let lists = |lists: [&[u128]; 3]| Some(lists.map(stores));
-    check(
+    check::<Scene, _>(
         |scene: &Scene| local_route(scene).map(|route| [route.owners, route.others, route.strangers]),
         &[
             ("on a primary", &|_| {}, lists([&[1, 3], &[], &[5, 2, 4]])),
@@ -35,7 +35,7 @@ fn only_requests_without_exclusivity_fit_a_zone() {
     let merging = |(scene, request): &mut (Scene, Option<Request>), edit| {
         (scene.bucket.collections, *request) = (crate::bucket::CollectionMode::Merge, Some(edit));
     };
-    check(
+    check::<(Scene, Option<Request>), _>(
         fits,
         &[
             ("SET", &|_| {}, true),

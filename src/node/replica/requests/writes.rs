@@ -118,7 +118,11 @@ impl Replica {
         let is_new_hint = self.hints.admit(turn, hint, header.partition, key)?;
         let base = self.records.load_for_merge(header.partition, key)?;
         self.check_space(turn, header.partition, key, &base, &theirs)?;
-        if !base.is_corrupt && needs_long_join(key, &base.record.object, &theirs) {
+        let is_long = match Delta::of(key, &theirs) {
+            Some(delta) => self.is_long_delta(key, &base.record.object, &theirs, &delta),
+            None => needs_long_join(&base.record.object, &theirs),
+        };
+        if is_long && !base.is_corrupt {
             return Ok(Err(theirs));
         }
         let verdict = self.acceptor.judge_store(self.records.key(base.slot), &base.record.object, &theirs);
