@@ -311,6 +311,13 @@ impl Buckets {
         })
     }
 
+    /// The ordinary buckets that have `max_bytes`.
+    #[doc(hidden)]
+    pub fn limited(&self) -> impl Iterator<Item = &[u8]> {
+        let limited = self.policies.iter().filter(|(_, policy)| policy.max_bytes.is_some());
+        limited.map(|(name, _)| name.as_bytes()).filter(|name| self.group(name).is_none())
+    }
+
     /// The Raft group of a transactional bucket.
     #[doc(hidden)]
     #[inline]

@@ -34,7 +34,8 @@ pub async fn campaign(group: Arc<Group>, replica: Arc<Replica>) {
             let time = 2 * round_trip + ELECTION_TIME * (1 << (term - first_term).min(DOUBLINGS_MAX));
             sleep(time + time * (host.random() % 100) as u32 / 100).await;
         }
-        let targets = host.targets();
+        let mut targets = host.targets();
+        targets.sort_by_key(|store| !host.is_in_leader_zone(*store));
         let earlier =
             targets.iter().take_while(|store| **store != host.store()).filter(|store| host.is_reachable(**store));
         let rank = if group.is_damaged() { targets.len() } else { earlier.count() };

@@ -12,12 +12,13 @@ use tokio::sync::watch;
 
 use crate::host::{Host, lock};
 use crate::leader::{Channel, Leader, Requester};
+use crate::leader_zone::ZoneHandover;
 use crate::leadership::HEARTBEAT_INTERVAL;
 use crate::message::{Heartbeat, Leading, Message, RaftMessage, ReplicaStatus, Response, Route, Status, encode};
 use crate::raft::Replica;
 use crate::raft::types::ReplicaId;
 use crate::router::Router;
-use crate::state::{Execute, Job, Language, Request, Settings};
+use crate::state::{Execute, Header, Job, Language, Request, Settings};
 
 const LEADER_TIMEOUT: Duration = HEARTBEAT_INTERVAL.saturating_mul(3);
 
@@ -44,6 +45,7 @@ pub(crate) struct Local {
     pub heard: Option<(Route, Moment)>,
     /// See [`Heartbeat::purged`].
     pub purged: Option<u64>,
+    pub zone_handover: ZoneHandover,
     leader: Option<(Arc<Leader>, Leading)>,
 }
 
@@ -86,10 +88,12 @@ impl Group {
 
     pub(crate) fn leading(&self) -> Option<Leading> {
         let Local { leader, replica, .. } = &*lock(&self.local);
-        let (mut leading, totals) = (leader.as_ref()?.1.clone(), replica.as_ref()?.machine.header().totals);
+        let (mut leading, Header { totals, evicted, .. }) =
+            (leader.as_ref()?.1.clone(), replica.as_ref()?.machine.header());
         // A client expects these to include its last write, while the rest is from the last tick.
         (leading.report.keys, leading.report.expiring, leading.report.bytes) =
             (totals.keys, totals.expiring, totals.bytes);
+        leading.report.evicted = evicted;
         Some(leading)
     }
 
@@ -120,6 +124,7 @@ impl Group {
             last_log: replica.log.last(),
             applied: replica.machine.applied(),
             leader: self.live_leader(&replica),
+            reachable_voters: replica.membership().voter_ids().filter(|id| self.host.is_reachable(id.store)).count(),
             voters: replica.voters(),
             ..status
         })

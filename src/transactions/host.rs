@@ -10,6 +10,7 @@ use futures_util::future::{BoxFuture, FutureExt};
 use futures_util::stream::FuturesUnordered;
 use kv_core::group::{GroupSpec, Phase, home_partition, target_voters};
 use kv_core::id::{NodeId, Partition, StoreId};
+use kv_core::policy::Eviction;
 use kv_node::NodeHandle;
 use kv_node::env::Purpose;
 use kv_node::groups::Services;
@@ -85,6 +86,24 @@ impl Host {
         let view = self.node().ring.load();
         let slice = view.ring.slice(self.home());
         target_voters(&slice, view.buckets.get(&self.bucket)).len().min(slice.owners.len())
+    }
+
+    /// The bucket's `max_bytes` and `eviction`.
+    pub fn limit(&self) -> (Option<u64>, Eviction) {
+        let view = self.node().ring.load();
+        let policy = view.buckets.policy(&self.bucket);
+        (policy.max_bytes, policy.eviction)
+    }
+
+    pub fn leader_zone(&self) -> Option<String> {
+        self.node().ring.load().buckets.policy(&self.bucket).leader_zone.clone()
+    }
+
+    /// False if the bucket has no `leader_zone`.
+    pub fn is_in_leader_zone(&self, store: StoreId) -> bool {
+        let view = self.node().ring.load();
+        let zone = view.buckets.policy(&self.bucket).leader_zone.as_ref();
+        zone.is_some_and(|zone| view.ring.member(store).is_some_and(|member| member.zone == *zone))
     }
 
     pub fn is_lost(&self, store: StoreId) -> bool {

@@ -77,6 +77,11 @@ impl Leader {
         (leader.clone(), leader.run(replica, settings, receiver))
     }
 
+    /// Makes an idle loop notice that the bucket's limit has changed.
+    pub fn wake(&self) {
+        self.is_serving.send_modify(|_| ());
+    }
+
     pub fn submit(&self, job: Job<Requester>) {
         if let Err(unsent) = self.jobs.send(job) {
             unsent.0.requester.respond(Response::NotLeader);
@@ -107,6 +112,8 @@ impl Leader {
             if !leads {
                 return;
             }
+            let (max_bytes, eviction) = host.limit();
+            executor.set_limit(max_bytes.filter(|_| serves), eviction);
             let input =
                 Input { now_ms: host.node().env.wall_ms(), is_disk_full: self.is_disk_full.load(Ordering::Relaxed) };
             let has_work = executor.has_work() || executor.cleanup_due_ms().is_some_and(|due| due <= input.now_ms);

@@ -15,7 +15,7 @@ use openraft::{ChangeMembers, EmptyNode, LogIdOptionExt};
 use tokio::time::{sleep, timeout};
 
 use crate::group::Group;
-use crate::host::{STATUS_TIMEOUT, Share, Task};
+use crate::host::{STATUS_TIMEOUT, Share, Task, lock};
 use crate::leader::Leader;
 use crate::membership::{Change, Observed, Situation, Voters, is_majority};
 use crate::message::{Heartbeat, Leading, Message, RaftMessage, ReplicaStatus, Response, Route};
@@ -26,6 +26,8 @@ use crate::raft::types::ReplicaId;
 pub const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
 /// For this long after a change, the leader asks its peers at every tick.
 const SETTLING_TIME: Duration = Duration::from_secs(1);
+/// A replica has caught up if it has what was applied this long ago. Under load, a distant one never has everything.
+const CATCH_UP_TIME: Duration = Duration::from_secs(1);
 const HANDOVER_TIMEOUT: Duration = Duration::from_secs(2);
 const HANDOVER_POLL: Duration = Duration::from_millis(2);
 /// The log that is kept for a replica that is down. One that responds gets twice the size of the bucket on top.
@@ -46,8 +48,12 @@ pub struct Leadership {
     heartbeat_at: Moment,
     changed_at: Moment,
     change: Task,
-    /// The applied index at the last tick. A replica that has it has caught up.
+    /// The applied index at the last tick.
     earlier_applied: Option<u64>,
+    /// A replica that has this index has caught up.
+    caught_up_index: Option<u64>,
+    /// The next such index, and when it was the applied one.
+    next_caught_up: (Option<u64>, Moment),
     cache: Share,
 }
 
@@ -57,7 +63,7 @@ impl Leadership {
         let route = Route { generation: replica.generation, term, leader: replica.id.store };
         let cache = Share::new(&group.host, |all| &all.caches);
         let (leader, statuses, has_news, heartbeats, change, earlier_applied) = Default::default();
-        let (heartbeat_at, changed_at) = (now(), now());
+        let (heartbeat_at, changed_at, applied) = (now(), now(), replica.machine.applied().index());
         Leadership {
             group,
             replica,
@@ -70,6 +76,8 @@ impl Leadership {
             changed_at,
             change,
             earlier_applied,
+            caught_up_index: applied,
+            next_caught_up: (applied, now()),
             cache,
         }
     }
@@ -93,6 +101,9 @@ impl Leadership {
     }
 
     async fn update(&mut self, applied: Option<u64>, is_due: bool) {
+        if self.next_caught_up.1.elapsed() >= CATCH_UP_TIME {
+            (self.caught_up_index, self.next_caught_up) = (self.next_caught_up.0, (applied, now()));
+        }
         let (replica, situation) = (self.replica.clone(), self.situation());
         let is_connected = !replica.storage.is_stalled()
             && (is_majority(&situation.voters, |id| self.group.host.is_reachable(id.store))
@@ -131,6 +142,9 @@ impl Leadership {
             .store(!others_suffice && situation.voters.iter().flatten().copied().any(is_full), Ordering::Relaxed);
         leader.is_serving.send_if_modified(|serves| std::mem::replace(serves, is_serving) != is_serving);
         self.group.set_leader(is_connected.then(|| (leader.clone(), self.describe(&situation, is_serving))));
+        if self.group.host.limit().0.is_some_and(|max_bytes| replica.machine.header().totals.bytes > max_bytes) {
+            leader.wake();
+        }
 
         let can_lead = |id: &ReplicaId| {
             self.status(*id).is_some_and(|status| status.is_healthy() && !(others_suffice && status.is_full))
@@ -138,6 +152,7 @@ impl Leadership {
         let successors = Voters::from_iter(situation.voters.last().into_iter().flatten().copied().filter(can_lead));
         let is_unfit = !can_lead(&replica.id) && !successors.is_empty();
         let change = if is_unfit { Some(Change::HandOver(successors)) } else { situation.next_change() };
+        let change = change.or_else(|| Some(Change::HandOver([self.zone_successor(&situation)?].into())));
         self.has_news
             .set(change.is_some() || !is_serving || !members(&situation).all(|id| replica.matched(id) >= applied));
         self.resize_cache();
@@ -145,6 +160,25 @@ impl Leadership {
         if let Some(change) = change.filter(|_| !self.change.is_running()) {
             self.begin(change).await;
         }
+    }
+
+    /// The voters in the bucket's `leader_zone` that could lead as well as this one.
+    fn preferred(&self, situation: &Situation) -> Voters {
+        let reachable = self.status(situation.own).map_or(0, |own| own.reachable_voters);
+        let is_fit = |id: &ReplicaId| {
+            self.group.host.is_in_leader_zone(id.store)
+                && situation.is_ready(id)
+                && situation.targets.contains(&id.store)
+                && self.status(*id).is_some_and(|status| !status.is_full && status.reachable_voters >= reachable)
+        };
+        situation.voters.last().into_iter().flatten().copied().filter(is_fit).collect()
+    }
+
+    fn zone_successor(&self, situation: &Situation) -> Option<ReplicaId> {
+        let host = &self.group.host;
+        let zone = host.leader_zone().filter(|_| !host.is_in_leader_zone(host.store()) && !self.change.is_running())?;
+        let fit = self.preferred(situation);
+        lock(&self.group.local).zone_handover.successor(zone, &fit, self.route.term, now())
     }
 
     /// `None` unless the replica responds.
@@ -162,7 +196,7 @@ impl Leadership {
         self.statuses.borrow_mut().insert(replica.id.store, self.group.replica_status().map(without_voters));
         let observe = |store: &StoreId| {
             let status = self.status_of(*store)?;
-            let is_ready = status.is_healthy() && replica.matched(status.id) >= self.earlier_applied.max(Some(0));
+            let is_ready = status.is_healthy() && replica.matched(status.id) >= self.caught_up_index.max(Some(0));
             Some((*store, Observed { id: status.id, is_damaged: status.is_damaged, is_ready }))
         };
         Situation {
@@ -268,7 +302,12 @@ impl Leadership {
         let (replica, situation) = (&self.replica, self.situation());
         let voters = situation.voters.last().into_iter().flatten().copied();
         let is_fit = |id: &ReplicaId| self.status(*id).is_some_and(|status| status.is_healthy());
-        let successors = Vec::from_iter(voters.filter(|id| *id != replica.id && is_acceptable(id) && is_fit(id)));
+        let mut successors =
+            Voters::from_iter(voters.filter(|id| *id != replica.id && is_acceptable(id) && is_fit(id)));
+        let preferred = &successors & &self.preferred(&situation);
+        if !preferred.is_empty() {
+            successors = preferred;
+        }
         let Some((leader, _)) = self.leader.as_ref().filter(|_| !successors.is_empty()) else { return };
         leader.is_serving.send_replace(false);
         self.group.set_leader(None);

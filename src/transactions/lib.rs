@@ -27,6 +27,7 @@ mod election;
 mod group;
 mod host;
 mod leader;
+mod leader_zone;
 mod leadership;
 mod lifecycle;
 mod membership;

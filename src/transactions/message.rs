@@ -127,6 +127,8 @@ pub struct ReplicaStatus {
     pub applied: Option<LogId>,
     /// The leader, if it is reachable and has sent a heartbeat recently.
     pub leader: Option<StoreId>,
+    /// The number of voters that its node has a link to, including itself.
+    pub reachable_voters: usize,
     /// Two sets during a change, which both need a majority.
     pub voters: Vec<BTreeSet<ReplicaId>>,
 }

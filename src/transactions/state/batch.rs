@@ -32,6 +32,9 @@ pub struct Header {
     /// The latest attempt to make the bucket ordinary.
     pub closing: Epoch,
     pub is_closed: bool,
+    /// The number of keys that have ever been evicted.
+    #[serde(default)]
+    pub evicted: u64,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]

@@ -10,6 +10,7 @@ use bytes::{Bytes, BytesMut};
 use foldhash::HashMap;
 use kv_core::collection::Kind;
 use kv_core::id::StoreId;
+use kv_core::policy::Eviction;
 use kv_core::request::Failure;
 use kv_core::{allowance, msgpack, mutant};
 
@@ -22,6 +23,9 @@ use super::tracking::{FeedId, Tracker, Tracking};
 use super::transaction::{Abort, Input, Progress, Publication, Settings, Transaction};
 use super::waiters::{Ticket, Waiters};
 use super::{keys, native};
+
+/// The steps of eviction in each run, besides those that make room for its requests.
+const EVICTION_STEPS: usize = 64;
 
 /// Where the outcome of a request goes.
 pub trait Requester {
@@ -72,9 +76,11 @@ impl<R: Requester> Executor<R> {
     /// The replica must have applied an entry of `term`. `seed` must be random.
     pub fn new(term: u64, settings: Arc<Settings>, layers: Arc<SharedLayers>, seed: u64) -> Executor<R> {
         layers.lock().begin_term(term);
+        let mut transaction = Transaction::new(settings, layers.clone(), seed);
+        transaction.header = layers.lock().header();
         Executor {
             term,
-            transaction: Transaction::new(settings, layers, seed),
+            transaction,
             queue: VecDeque::new(),
             slots: HashMap::default(),
             last_ticket: 0,
@@ -86,6 +92,10 @@ impl<R: Requester> Executor<R> {
             expired_until: Some(Bytes::new()),
             damage: None,
         }
+    }
+
+    pub fn set_limit(&mut self, max_bytes: Option<u64>, eviction: Eviction) {
+        self.transaction.evictor.set_limit(max_bytes, eviction);
     }
 
     pub fn push(&mut self, job: Job<R>) {
@@ -104,9 +114,9 @@ impl<R: Requester> Executor<R> {
         layers.speculation.header.cleanup_due_ms().filter(|_| may_expire)
     }
 
-    /// Whether [`Executor::run`] has requests to run, and room for them.
+    /// Whether [`Executor::run`] has requests to run or keys to evict, and room for them.
     pub fn has_work(&self) -> bool {
-        !(self.queue.is_empty() && self.waiters.ready.is_empty()) && self.has_room()
+        !(self.queue.is_empty() && self.waiters.ready.is_empty()) && self.has_room() || self.may_evict()
     }
 
     /// Runs requests until the open batch is full or the [`allowance`] is spent. No entry may be applied meanwhile.
@@ -118,8 +128,16 @@ impl<R: Requester> Executor<R> {
         self.transaction.header = layers.lock().speculation.header;
         self.tracking.sweep(input.now_ms);
         self.clean_up(input);
+        for _ in 0..EVICTION_STEPS {
+            if !self.may_evict() || is_spent() {
+                break;
+            }
+            self.evict(input);
+        }
         while !is_spent() && self.has_room() {
-            if let Some(key) = self.waiters.ready.pop_front() {
+            if self.transaction.evictor.is_behind(&self.transaction.header.totals) {
+                self.evict(input);
+            } else if let Some(key) = self.waiters.ready.pop_front() {
                 if !self.serve_waiters(&key, input) {
                     self.waiters.ready.push_front(key);
                 }
@@ -165,6 +183,18 @@ impl<R: Requester> Executor<R> {
                 Err(_) if is_spent() => return,
                 result => self.expired_until = result.ok().map(|(until, _)| until),
             }
+        }
+    }
+
+    fn may_evict(&self) -> bool {
+        let Transaction { evictor, header, layers, .. } = &self.transaction;
+        evictor.is_due(&header.totals) && layers.lock().open_bytes() < self.cleanup_bytes_max()
+    }
+
+    fn evict(&mut self, input: Input) {
+        match self.transact(input, |transaction, _| transaction.evict()) {
+            Ok((candidate, _)) => candidate.iter().for_each(|candidate| self.transaction.evictor.forget(candidate)),
+            Err(_) => self.transaction.evictor.has_failed |= !is_spent(),
         }
     }
 

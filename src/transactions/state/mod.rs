@@ -9,6 +9,7 @@ mod batch;
 mod cache;
 mod cleanup;
 mod events;
+mod eviction;
 mod executor;
 pub mod keys;
 mod layers;

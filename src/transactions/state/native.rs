@@ -8,6 +8,7 @@ use kv_core::collection::{self, Environment};
 use kv_core::id::{Epoch, StoreId};
 use kv_core::key::Key;
 use kv_core::listing::Cursor;
+use kv_core::policy::bucket_full;
 use kv_core::request::{Answer, Condition, Edit, Edited, Failure, KeyState, Operation};
 use kv_core::version::{Actor, Context};
 use kv_core::{blob, msgpack};
@@ -100,6 +101,7 @@ pub(super) fn execute(
     out: &mut BytesMut,
 ) -> Result<Progress, Abort> {
     match blob::within(&step, || msgpack::decode(&step)) {
+        Ok(Step::Call(call)) if transaction.is_full() => reply(run_without_growth(call, transaction), out),
         Ok(Step::Call(call)) => reply(run_call(call, transaction), out),
         Ok(Step::List(request)) => reply(list(&request, transaction), out),
         Ok(Step::Confirm { origin, before, pending }) => reply(confirm(origin, before, &pending, transaction), out),
@@ -127,6 +129,17 @@ fn reply<T: Serialize>(result: Result<T, Error>, out: &mut BytesMut) -> Result<P
 
 fn encode(value: &impl Serialize, out: &mut BytesMut) {
     rmp_serde::encode::write(&mut out.writer(), value).expect("encoding to memory succeeds");
+}
+
+/// A restore is exempt, because the backup of a full bucket exceeds its limit.
+fn run_without_growth(call: Call, transaction: &mut Transaction) -> Result<Answer, Error> {
+    let is_restore = matches!(call.operation, Operation::Merge { .. });
+    let answer = run_call(call, transaction)?;
+    if !is_restore && transaction.has_grown()? {
+        transaction.roll_back();
+        return Err(bucket_full(&transaction.settings.bucket).into());
+    }
+    Ok(answer)
 }
 
 fn run_call(call: Call, transaction: &mut Transaction) -> Result<Answer, Error> {

@@ -22,6 +22,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::batch::Header;
 use super::cache::Cache;
+use super::eviction::Evictor;
 use super::keys;
 use super::layers::{Pairs, SharedLayers};
 use super::record::{Record, StoredRecord, Value};
@@ -120,6 +121,7 @@ pub struct Transaction {
     pub cursors: Cache,
     pub(super) layers: Arc<SharedLayers>,
     pub(super) header: Header,
+    pub(super) evictor: Evictor,
     /// The names that this transaction has written.
     pub(super) written: Vec<Bytes>,
     /// The names that it has read, if its client tracks them.
@@ -148,6 +150,7 @@ impl Transaction {
             cursors: Cache::new(CURSOR_BYTES_MAX),
             layers,
             header: Header::default(),
+            evictor: Evictor::default(),
             written: vec![],
             tracked: None,
             is_native: false,
@@ -199,6 +202,17 @@ impl Transaction {
     /// Milliseconds since 1970. Time stands still during a transaction.
     pub fn now_ms(&self) -> u64 {
         self.header.time_ms
+    }
+
+    /// Whether the bucket exceeded `max_bytes` when the step began, and has nothing to evict.
+    #[inline]
+    pub fn is_full(&self) -> bool {
+        self.evictor.is_full(&self.earlier_header.totals)
+    }
+
+    pub(super) fn has_grown(&mut self) -> Result<bool, Abort> {
+        self.encode_all()?;
+        Ok(self.header.totals.bytes > self.earlier_header.totals.bytes)
     }
 
     pub fn random(&mut self) -> u64 {
@@ -382,6 +396,9 @@ impl Transaction {
         let stored = encoded.map(|encoded| StoredRecord::decode(name, encoded)).transpose()?;
         let live = stored.as_ref().filter(|stored| !stored.is_expired(self.now_ms()));
         let current = live.map(|stored| self.decode(stored)).transpose()?;
+        if self.evictor.records_reads() && current.is_some() {
+            self.evictor.on_read(name, self.next_version());
+        }
         let is_changed = stored.is_some() && current.is_none();
         if let Some(expired) = stored.as_ref().filter(|_| is_changed) {
             self.notify_expired(name, expired)?;
@@ -506,6 +523,7 @@ impl Transaction {
             self.put(keys::expiry(namespace, at_ms, &name), PLACEHOLDER)?;
             self.header.next_expiry_ms = self.header.next_expiry_ms.min(at_ms);
         }
+        after.into_iter().for_each(|at_ms| self.evictor.on_deadline(at_ms, &name));
         self.written.push(name);
         Ok(())
     }

@@ -1,0 +1,209 @@
+//! Keeps a bucket within `max_bytes` by deleting keys. Only the deletions are replicated.
+//!
+//! **LRU.** A key was last used when it was written, or at a later read that this leader remembers. A cursor cycles
+//! through the records, and takes those that are as old as the oldest quarter of the partitions that it passed last.
+//! Whole partitions are a fair sample, whereas neighbouring names often have the same age.
+//!
+//! **TTL.** The candidates are the start of the expiry index.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+use foldhash::HashMap;
+use kv_core::id::Partition;
+use kv_core::policy::Eviction;
+use kv_core::version::Timestamp;
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::batch::Totals;
+use super::keys;
+use super::record::StoredRecord;
+use super::transaction::{Abort, Transaction};
+
+/// Keys in each of the two generations of remembered reads, which then takes about 9 MB.
+const READS_MAX: usize = 400_000;
+const SAMPLE_KEYS: usize = 256;
+const CANDIDATES_MAX: usize = 1024;
+/// The totals then count records that the disk has lost.
+const EMPTY_CYCLES_MAX: u32 = 16;
+/// While the cursor finds nothing, requests may add one byte for this many that it passes.
+const SCANNED_PER_ADDED_BYTE: u64 = 16;
+
+/// A key's last use or its deadline, and its name.
+type Candidate = (u64, Bytes);
+
+#[derive(Default)]
+pub(super) struct Evictor {
+    max_bytes: Option<u64>,
+    policy: Eviction,
+    /// Requests wait while the bucket is larger. After the limit was lowered, this follows the size down to it.
+    ceiling: Option<u64>,
+    /// The bucket then refuses new data instead.
+    pub has_failed: bool,
+    /// One that has changed since it was found is skipped.
+    candidates: BTreeSet<Candidate>,
+    /// `candidates` has every key with a TTL up to this entry of the expiry index.
+    indexed_until: Candidate,
+    /// By the hash of the name. The first generation is the newer one.
+    reads: [HashMap<u64, Timestamp>; 2],
+    sweep: Sweep,
+}
+
+#[derive(Default)]
+struct Sweep {
+    /// The stored key that the cursor has passed.
+    after: Bytes,
+    /// Of the last record. `None` until this cycle has found one.
+    partition: Option<Partition>,
+    /// A uniform sample of the last uses of the `seen` records.
+    sample: Vec<Timestamp>,
+    seen: u64,
+    cutoff: Timestamp,
+    empty_cycles: u32,
+}
+
+impl Sweep {
+    /// Returns whether the record is old enough to evict. The bucket has `keys` in all.
+    fn visit(&mut self, partition: Partition, last_use: Timestamp, keys: u64, random: u64) -> bool {
+        if self.partition.replace(partition) != Some(partition) && self.seen >= keys.clamp(1, SAMPLE_KEYS as u64) {
+            self.sample.sort_unstable();
+            (self.cutoff, self.seen) = (self.sample[self.sample.len() / 4], 0);
+            self.sample.clear();
+        }
+        self.seen += 1;
+        if self.sample.len() < SAMPLE_KEYS {
+            self.sample.push(last_use);
+        } else if let Some(slot) = self.sample.get_mut((random % self.seen) as usize) {
+            *slot = last_use;
+        }
+        last_use <= self.cutoff
+    }
+}
+
+impl Evictor {
+    pub fn set_limit(&mut self, max_bytes: Option<u64>, policy: Eviction) {
+        if policy != self.policy {
+            *self = Evictor { policy, ..Evictor::default() };
+        }
+        if max_bytes != self.max_bytes {
+            (self.max_bytes, self.ceiling) = (max_bytes, None);
+        }
+    }
+
+    fn is_exceeded(&self, totals: &Totals) -> bool {
+        self.max_bytes.is_some_and(|max_bytes| totals.bytes > max_bytes)
+    }
+
+    fn can_evict(&self, totals: &Totals) -> bool {
+        !self.has_failed && (self.policy == Eviction::Lru || self.policy == Eviction::Ttl && totals.expiring > 0)
+    }
+
+    pub fn is_full(&self, totals: &Totals) -> bool {
+        self.is_exceeded(totals) && !self.can_evict(totals)
+    }
+
+    pub fn is_due(&self, totals: &Totals) -> bool {
+        self.is_exceeded(totals) && self.can_evict(totals)
+    }
+
+    /// Whether the next request must wait for eviction.
+    pub fn is_behind(&mut self, totals: &Totals) -> bool {
+        let Some(max_bytes) = self.max_bytes else { return false };
+        let ceiling = self.ceiling.unwrap_or(u64::MAX).min(totals.bytes).max(max_bytes);
+        self.ceiling = Some(ceiling);
+        totals.bytes > ceiling && self.can_evict(totals)
+    }
+
+    #[inline]
+    pub fn records_reads(&self) -> bool {
+        self.policy == Eviction::Lru
+    }
+
+    pub fn on_read(&mut self, name: &[u8], at: Timestamp) {
+        if self.reads[0].len() == READS_MAX {
+            self.reads.swap(0, 1);
+            self.reads[0].clear();
+        }
+        self.reads[0].insert(xxh3_64(name), at);
+    }
+
+    fn last_read(&self, name: &[u8]) -> Timestamp {
+        let hash = xxh3_64(name);
+        self.reads.iter().find_map(|reads| reads.get(&hash)).copied().unwrap_or(0)
+    }
+
+    /// Scanning the index from its start again would pass all the entries that have been deleted.
+    pub fn on_deadline(&mut self, at_ms: u64, name: &[u8]) {
+        if (at_ms, name) <= (self.indexed_until.0, &self.indexed_until.1) {
+            self.candidates.insert((at_ms, Bytes::copy_from_slice(name)));
+            if self.candidates.len() > CANDIDATES_MAX {
+                self.candidates.pop_last();
+                self.indexed_until = self.candidates.last().cloned().unwrap_or_default();
+            }
+        }
+    }
+
+    /// Call it once [`Transaction::evict`] has been committed.
+    pub fn forget(&mut self, candidate: &Candidate) {
+        self.candidates.remove(candidate);
+    }
+}
+
+impl Transaction {
+    /// Deletes or skips the first candidate and returns it, or else looks for more.
+    pub(super) fn evict(&mut self) -> Result<Option<Candidate>, Abort> {
+        let is_lru = self.evictor.policy == Eviction::Lru;
+        let Some((rank, name)) = self.evictor.candidates.first().cloned() else {
+            return if is_lru { self.find_unused() } else { self.find_expiring() }.map(|()| None);
+        };
+        let last_read = self.evictor.last_read(&name);
+        let current_rank = self.stored(&name)?.and_then(|record| match is_lru {
+            true => Some(record.version.max(last_read)),
+            false => record.expires_ms.and(record.deadline_ms()),
+        });
+        if current_rank == Some(rank) {
+            self.set(&name, None)?;
+            self.notify(b'e', "evicted", &name)?;
+            self.header.evicted += 1;
+            self.evictor.reads[0].remove(&xxh3_64(&name));
+        }
+        Ok(Some((rank, name)))
+    }
+
+    fn find_unused(&mut self) -> Result<(), Abort> {
+        let (pairs, end) = self.scan(&keys::section(self.header.namespace, keys::RECORD), &self.evictor.sweep.after)?;
+        let mut scanned = 0;
+        for (key, value) in pairs {
+            let ((partition, name), random) = (keys::parse_record(&key), self.random());
+            let record = StoredRecord::decode(&name, value)?;
+            let last_use = record.version.max(self.evictor.last_read(&name));
+            scanned += (name.len() + record.value.len()) as u64;
+            if self.evictor.sweep.visit(partition, last_use, self.header.totals.keys, random) {
+                self.evictor.candidates.insert((last_use, Bytes::copy_from_slice(&name)));
+            }
+        }
+        let Evictor { sweep, candidates, ceiling, has_failed, .. } = &mut self.evictor;
+        if let Some(ceiling) = ceiling.as_mut().filter(|_| candidates.is_empty()) {
+            *ceiling += scanned / SCANNED_PER_ADDED_BYTE;
+        }
+        // Keys may have been written behind the cursor, so one empty cycle proves nothing.
+        if end.is_none() {
+            sweep.empty_cycles = if sweep.partition.take().is_none() { sweep.empty_cycles + 1 } else { 0 };
+            *has_failed = sweep.empty_cycles == EMPTY_CYCLES_MAX;
+        }
+        sweep.after = Bytes::copy_from_slice(&end.unwrap_or_default());
+        Ok(())
+    }
+
+    fn find_expiring(&mut self) -> Result<(), Abort> {
+        let namespace = self.header.namespace;
+        let (at_ms, name) = self.evictor.indexed_until.clone().max((self.header.next_expiry_ms, Bytes::new()));
+        let (pairs, end) =
+            self.scan(&keys::section(namespace, keys::EXPIRY), &keys::expiry(namespace, at_ms, &name))?;
+        let parse = |key: &Bytes| keys::parse_expiry(&Bytes::copy_from_slice(key));
+        self.evictor.has_failed = pairs.is_empty() && end.is_none();
+        self.evictor.candidates.extend(pairs.iter().map(|(key, _)| parse(key)));
+        self.evictor.indexed_until = end.as_ref().map_or((u64::MAX, Bytes::new()), parse);
+        Ok(())
+    }
+}
