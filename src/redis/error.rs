@@ -28,6 +28,8 @@ pub enum CommandError {
     ExpireTime(&'static str),
     #[error("ERR the reply would exceed limits.message_bytes_max; request less data at a time")]
     ReplyTooLarge,
+    #[error("OOM command not allowed when used memory > 'maxmemory'.")]
+    BucketFull,
     #[error("{WRONG_TYPE}")]
     WrongType,
     #[error(
@@ -83,6 +85,7 @@ fn describe_failure(failure: &Failure) -> String {
             );
         }
         failure if is_wrong_type(failure) => return WRONG_TYPE.into(),
+        failure if failure.is_bucket_full() => return CommandError::BucketFull.to_string(),
         failure if failure.is_denied() => "NOPERM",
         failure if failure.outcome_unknown() => "UNKNOWN",
         Failure::QuorumNotMet { .. }

@@ -16,6 +16,7 @@ mod handlers;
 pub mod keyspace;
 pub mod messages;
 mod page;
+pub(crate) mod sizes;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -10,6 +10,7 @@ use bytes::Bytes;
 use kv_core::id::Partition;
 use kv_wire::list::KeyCount;
 use kv_wire::message::ReplicaError;
+use kv_wire::sizes::{BucketSizes, SizeRequest};
 
 use super::Replica;
 use super::expiry::CHUNK;
@@ -49,5 +50,26 @@ impl Replica {
             cursor = Some(next);
         }
         Ok(counts.into_buckets())
+    }
+}
+
+/// Requests the sizes of the durable records. An expired value counts until it is stripped.
+#[derive(Message)]
+#[rtype(result = "BucketSizes")]
+pub(crate) struct MeasureBuckets(pub SizeRequest);
+
+impl Handler<MeasureBuckets> for Replica {
+    type Result = MessageResult<MeasureBuckets>;
+
+    fn handle(&mut self, MeasureBuckets(request): MeasureBuckets, ctx: &mut Context<Self>) -> Self::Result {
+        let (view, leaf_count, mut sizes) =
+            (self.parts.ring.load_full(), self.placement.leaf_count(), BucketSizes::default());
+        let limited = request.only_limited.then(|| Vec::from_iter(view.buckets.limited()));
+        let owned = request.partitions.into_iter().filter(|partition| self.placement.check_primary(*partition).is_ok());
+        self.records.merkle().update(|trees| {
+            owned.for_each(|partition| trees.measure(partition, leaf_count, limited.as_deref(), &mut sizes));
+        });
+        self.start_building_trees(ctx);
+        MessageResult(sizes)
     }
 }

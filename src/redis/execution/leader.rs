@@ -18,6 +18,7 @@ use kv_transactions::state::{Abort, EventFilter, Progress, Transaction, WatchTok
 use kv_wire::redis::TopicKind;
 
 use super::blocking::{is_stream_missing, kind, narrow, stream_missing_reply};
+use super::full_bucket::{ScriptCheck, check_call};
 use super::interpreter::{NOT_IN_SCRIPTS, READ_ONLY_SCRIPT, resolve_in_script};
 use super::join::Joiner;
 use super::plan::check_keys;
@@ -82,6 +83,7 @@ struct StepRun<'a> {
 impl StepRun<'_> {
     /// Only a command outside of a transaction or script can block.
     fn alone(&mut self, call: Call, protocol: Protocol, progress: &mut Progress) -> CommandResult {
+        check_call(&call, self.database.transaction.is_full() && self.database.transaction.ready_key.is_none())?;
         let Some((keys, _)) = call.blocking()? else { return self.command(call, protocol) };
         let (kind, ready_key) = (kind(&call), self.database.transaction.ready_key.clone());
         let call = ready_key.as_ref().map(|key| narrow(&call, key, keys.len())).unwrap_or(call);
@@ -104,6 +106,10 @@ impl StepRun<'_> {
         let watched =
             msgpack::decode(&parts.next().unwrap_or_default()).map_err(|error| CommandError::from(malformed(error)));
         let watched: Vec<(Bytes, WatchToken)> = watched?;
+        if self.database.transaction.is_full() {
+            let mut calls = parts.clone().filter_map(|part| table::resolve(parse_step(part)?.2.collect()).ok());
+            calls.try_for_each(|call| check_call(&call, true)).map_err(|error| aborted(&error))?;
+        }
         for (name, token) in watched {
             if !self.database.access(|transaction| transaction.is_unchanged(&name, token))? {
                 return Err(Reply::NullArray);
@@ -140,12 +146,13 @@ impl StepRun<'_> {
         let (StepRun { database, budget }, mut arguments) = (self, call.arguments());
         let (source, (keys, arguments)) = (arguments.bytes()?, split_keys(&mut arguments)?);
         let invocation = Invocation { source, keys, arguments, protocol, seed: database.transaction.random() };
+        let mut room = ScriptCheck::new(source, database.transaction.is_full())?;
         let time_max = database.settings.script_time_max;
         let budget = budget
             .get_or_insert_with(|| if allowance::is_limited() { Budget::brief() } else { Budget::timed(time_max) });
         let (is_read_only, steps) = (call.command.access == Access::Read, budget.steps());
         let mut redis_call =
-            |words: &[Bytes]| call_from_script(database, words, is_read_only).unwrap_or_else(Reply::from);
+            |words: &[Bytes]| call_from_script(database, words, is_read_only, &mut room).unwrap_or_else(Reply::from);
         let (Ok(reply) | Err(reply)) = lua::execute(invocation, budget, &mut redis_call);
         // On an event loop this aborts a script that needs more than the brief budget, and it runs again elsewhere.
         let cost = if budget.is_exceeded() { usize::MAX } else { (steps - budget.steps()) / 4 };
@@ -157,7 +164,12 @@ impl StepRun<'_> {
     }
 }
 
-fn call_from_script(database: &mut Database, words: &[Bytes], is_read_only: bool) -> CommandResult {
+fn call_from_script(
+    database: &mut Database,
+    words: &[Bytes],
+    is_read_only: bool,
+    room: &mut ScriptCheck,
+) -> CommandResult {
     let call = resolve_in_script(words, is_read_only)?;
     if let [Flag::Publishes(kind)] = call.command.flags {
         if is_read_only {
@@ -169,6 +181,7 @@ fn call_from_script(database: &mut Database, words: &[Bytes], is_read_only: bool
         let setting = database.transaction.setting(&database.settings.limits);
         check_keys(&call, &database.settings.bucket, || setting, |need| database.require(need))?;
     }
+    room.check(&call)?;
     run(database, call)
 }
 

@@ -4,6 +4,7 @@
 //! protocol, so the client's node only copies the reply.
 
 use bytes::{BufMut, Bytes, BytesMut};
+use kv_core::policy::Eviction;
 use kv_core::request::{Answer, Edited, Failure, Kind};
 use kv_node::env::now;
 use kv_resp::Protocol;
@@ -51,6 +52,23 @@ impl Client {
     #[inline]
     pub fn is_transactional(&self) -> bool {
         self.node().ring.load().buckets.group(&self.bucket).is_some()
+    }
+
+    /// The database's limit as Redis's `maxmemory` and `maxmemory-policy`.
+    pub fn memory_limit(&self) -> (u64, &'static str) {
+        let view = self.node().ring.load();
+        let policy = view.buckets.policy(&self.bucket);
+        let name = match policy.eviction {
+            Eviction::Lru => "allkeys-lru",
+            Eviction::Ttl => "volatile-ttl",
+            _ => "noeviction",
+        };
+        (policy.max_bytes.unwrap_or(0), name)
+    }
+
+    /// Of the buckets that this node leads, so that the sum over all nodes is the cluster's count.
+    pub fn evicted_keys(&self) -> u64 {
+        self.node().redis.groups.get().map_or(0, |groups| groups.own_reports().iter().map(|own| own.evicted).sum())
     }
 
     /// Runs the first of `steps`, or more. A connection must have only one such request at a time.

@@ -17,13 +17,15 @@ use bytes::Bytes;
 use kv_core::id::Partition;
 use kv_core::merkle::{Leaves, UNREADABLE};
 use kv_core::transfer::Holding;
-use kv_core::version::Clock;
+use kv_core::version::{Clock, Summary};
 use kv_storage::Engine;
 use kv_wire::exchange::{LeavesAnswer, SumsAnswer};
+use kv_wire::sizes::BucketSizes;
 
 use super::key_counts::{KeyCounts, count_of};
 use super::saved::SavedTree;
 use crate::replica::cache::{CachedRecord, KeyCache};
+use crate::replica::page_bytes;
 use crate::replica::walk::{Budget, Visited, Walk};
 
 #[derive(Default)]
@@ -97,6 +99,24 @@ impl Trees {
         Some(self.tree(partition, leaf_count).ok()?.ok()?.key_counts.clone())
     }
 
+    /// Adds a complete tree's share of some buckets, or of all. If it has too many to count those, it is built again.
+    pub fn measure(
+        &mut self,
+        partition: Partition,
+        leaf_count: usize,
+        only: Option<&[&[u8]]>,
+        sizes: &mut BucketSizes,
+    ) {
+        let Ok(Ok(Tree { key_counts, .. })) = self.tree(partition, leaf_count) else { return };
+        key_counts.add_to(sizes, only);
+        if let Some(buckets) = only.filter(|buckets| !buckets.iter().all(|bucket| key_counts.covers(bucket))) {
+            self.second.entry(partition).or_insert_with(|| {
+                self.unfinished.push_back((partition, Purpose::Verify));
+                Tree { key_counts: KeyCounts::pinning(buckets.iter().copied()), ..Tree::empty(leaf_count) }
+            });
+        }
+    }
+
     /// A complete tree, or the number of keys scanned so far.
     fn tree(&mut self, partition: Partition, leaf_count: usize) -> Result<Result<&Tree, u64>, String> {
         if let Some(Tree { coverage: Coverage::Failed(reason), .. }) = self.trees.get(&partition) {
@@ -113,11 +133,13 @@ impl Trees {
 
     /// Starts verifying a partition, unless its tree is incomplete or already being verified.
     pub fn verify(&mut self, partition: Partition) {
-        let Some(Tree { coverage: Coverage::Complete, leaves, .. }) = self.trees.get(&partition) else { return };
+        let Some(Tree { coverage: Coverage::Complete, leaves, key_counts, .. }) = self.trees.get(&partition) else {
+            return;
+        };
         let leaf_count = leaves.count();
         self.second.entry(partition).or_insert_with(|| {
             self.unfinished.push_back((partition, Purpose::Verify));
-            Tree::empty(leaf_count)
+            Tree { key_counts: KeyCounts::pinning(key_counts.pinned()), ..Tree::empty(leaf_count) }
         });
     }
 
@@ -241,7 +263,11 @@ impl Tree {
     fn replace(&mut self, key: &Bytes, before: &CachedRecord, after: &CachedRecord) -> Option<Clock> {
         let (then, now) = (before.summary(), after.summary());
         self.leaves.replace(key, then.map(|then| then.clock), now.map(|now| now.clock));
-        self.key_counts.update(key, count_of(then), count_of(now));
+        let size = |cached: &CachedRecord, summary: Option<Summary>| {
+            let record = cached.record.as_ref().filter(|_| summary.is_some_and(|summary| summary.has_value));
+            record.map_or(0, |record| (key.len() + record.len() + page_bytes(record)) as i64)
+        };
+        self.key_counts.resize(key, count_of(then), count_of(now), size(after, now) - size(before, then));
         let bytes =
             |cached: &CachedRecord| cached.record.as_ref().map_or(0, |record| (key.len() + record.len()) as u64);
         self.keys = self.keys + now.iter().len() as u64 - then.iter().len() as u64;

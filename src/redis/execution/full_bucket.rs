@@ -1,0 +1,105 @@
+//! What a bucket refuses once it has exceeded `max_bytes`. The rules are those of Redis's `maxmemory`.
+//!
+//! The client's node decides for an ordinary bucket, and the leader for a transactional one. Either decides once for a
+//! whole command, transaction or script.
+
+use bytes::Bytes;
+use kv_core::policy::bucket_full;
+use kv_core::request::{Change, Failure, Operation};
+use kv_node::NodeHandle;
+
+use crate::error::{CommandError, CommandResult};
+use crate::store::Client;
+use crate::store::program::{Program, WireStep};
+use crate::table::{Access, Call};
+
+const COMMANDS_THAT_ADD: &str = "\
+    set setnx setex psetex getset mset msetnx append setrange incr incrby incrbyfloat decr decrby copy sort \
+    setbit bitfield bitop pfadd pfmerge \
+    hset hsetnx hmset hincrby hincrbyfloat hexpire hexpireat hpexpire hpexpireat \
+    lpush lpushx rpush rpushx linsert lset lmove blmove rpoplpush brpoplpush \
+    sadd sdiffstore sinterstore sunionstore zadd zincrby zdiffstore zinterstore zunionstore zrangestore \
+    geoadd georadius georadiusbymember geosearchstore xadd xsetid xgroup|create xgroup|createconsumer \
+    kv.set kv.resolve kv.restore kv.pfmerge";
+
+fn adds_data(name: &[u8]) -> bool {
+    COMMANDS_THAT_ADD.split(' ').any(|other| name.eq_ignore_ascii_case(other.as_bytes()))
+}
+
+fn writes(call: &Call) -> bool {
+    matches!(call.command.access, Access::Write | Access::Update)
+}
+
+#[inline]
+pub fn check_call(call: &Call, is_full: bool) -> CommandResult<()> {
+    if is_full { check_when_full(call) } else { Ok(()) }
+}
+
+fn check_when_full(call: &Call) -> CommandResult<()> {
+    match call.command.name {
+        "eval" => ScriptCheck::new(&call.words[1], true).map(drop),
+        name if call.command.access != Access::Read && adds_data(name.as_bytes()) => Err(CommandError::BucketFull),
+        _ => Ok(()),
+    }
+}
+
+/// [`check_call`] on the client's node.
+#[inline]
+pub fn check_room(call: &Call, client: &Client) -> CommandResult<()> {
+    check_call(call, client.node().is_full(&client.bucket))
+}
+
+/// Checks the commands of one script. Only its first write can be refused, so that it does not stop halfway.
+pub struct ScriptCheck {
+    may_refuse: bool,
+}
+
+impl ScriptCheck {
+    /// A script with a shebang is refused or allowed as a whole.
+    pub fn new(source: &[u8], is_full: bool) -> CommandResult<ScriptCheck> {
+        match is_full.then(|| kv_lua::flags(source).unwrap_or_default()).filter(|flags| flags.has_shebang) {
+            Some(flags) if flags.allow_oom || flags.no_writes => Ok(ScriptCheck { may_refuse: false }),
+            Some(_) => Err(CommandError::BucketFull),
+            None => Ok(ScriptCheck { may_refuse: is_full }),
+        }
+    }
+
+    pub fn check(&mut self, call: &Call) -> CommandResult<()> {
+        check_call(call, self.may_refuse)?;
+        self.may_refuse &= !writes(call);
+        Ok(())
+    }
+}
+
+/// For the native and HTTP APIs. A restore is exempt, because the backup of a full bucket exceeds its limit.
+///
+/// # Errors
+/// If the operation adds data to an ordinary bucket that is full.
+#[inline]
+pub fn check_operation(node: &NodeHandle, operation: &Operation) -> Result<(), Failure> {
+    let bucket = &operation.key().bucket;
+    if node.is_full(bucket) && operation_adds_data(operation) { Err(bucket_full(bucket)) } else { Ok(()) }
+}
+
+fn operation_adds_data(operation: &Operation) -> bool {
+    match operation {
+        Operation::Get { .. } | Operation::Delete { .. } | Operation::Merge { .. } => false,
+        Operation::Put { .. } => true,
+        Operation::Edit { edit, .. } => match &edit.change {
+            Change::Delete | Change::Expire { .. } => false,
+            Change::Put { .. } | Change::Append { .. } | Change::Add { .. } => true,
+            Change::Run { program } => Program::decode(program).is_ok_and(|program| program_adds_data(&program)),
+        },
+    }
+}
+
+fn program_adds_data(program: &Program) -> bool {
+    let command_adds = |words: &Vec<Bytes>| words.first().is_some_and(|name| adds_data(name));
+    match program {
+        Program::Commands(commands) => commands.iter().any(command_adds),
+        Program::Steps { steps, .. } | Program::Mergeable { steps, .. } => steps.iter().any(|step| match step {
+            WireStep::Command(words) => command_adds(words),
+            WireStep::Script(call) => !call.script.is_read_only,
+        }),
+    }
+}
