@@ -254,7 +254,8 @@ impl Session {
                 } else {
                     self.answers.clone()
                 };
-                match self.node.admit(&self.caller, id, request, answers.clone()) {
+                let room = kv_redis::check_operation(&self.node, &request.operation);
+                match self.node.admit(&self.caller, id, request, answers.clone()).and_then(|call| room.map(|()| call)) {
                     Ok(call) => calls.push(call),
                     Err(failure) => answers.answer(id, self.node.ring.load().ring.epoch, Err(failure)),
                 }

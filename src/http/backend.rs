@@ -78,6 +78,7 @@ impl Backend {
         let is_write = operation.is_write();
         let (sender, answered) = ReplySender::channel();
         let call = self.with_node(|node| node.admit(caller, 0, Request { operation, options }, sender))??;
+        self.with_node(|node| kv_redis::check_operation(node, &call.request.operation))??;
         let is_first = {
             let mut batch = self.batch.borrow_mut();
             batch.push(call);

@@ -89,6 +89,7 @@ impl From<Failure> for HttpError {
         match &failure {
             _ if failure.is_denied() => HttpError::new(StatusCode::FORBIDDEN, failure.to_string()),
             _ if is_wrong_type(&failure) => HttpError::wrong_type(failure.to_string()),
+            _ if failure.is_bucket_full() => HttpError::new(StatusCode::INSUFFICIENT_STORAGE, failure.to_string()),
             Failure::Invalid(_) | Failure::BadContext(_) => HttpError::bad_request(failure.to_string()),
             Failure::TooLarge { .. } => HttpError::new(StatusCode::PAYLOAD_TOO_LARGE, failure.to_string()),
             Failure::TooMany { .. } | Failure::Siblings { .. } => {

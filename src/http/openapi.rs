@@ -108,7 +108,7 @@ pub fn document() -> Value {
 
 fn object() -> Value {
     let read = [200, 300, 304, 404, 412];
-    let mut put = operation("Write a value", &WRITE, &[200, 204, 300, 408, 409, 412, 415]);
+    let mut put = operation("Write a value", &WRITE, &[200, 204, 300, 408, 409, 412, 415, 507]);
     put["requestBody"] = body("*/*");
     json!({
         "get": operation("Read a value or its siblings", &READ, &read),
@@ -129,13 +129,13 @@ fn data_type(what: &str, media_type: &str) -> Value {
 
 fn update(summary: &str, media_type: &str, statuses: &[u16]) -> Value {
     let parameters = ["r", "w", "pr", "pw", "dw", "sloppy_quorum", "locality", "timeout", "returnbody", "returnvalue"];
-    let mut post = operation(summary, &parameters, &[statuses, &[408, 409]].concat());
+    let mut post = operation(summary, &parameters, &[statuses, &[408, 409, 507]].concat());
     post["requestBody"] = json!({ "required": true, "content": { media_type: { "schema": {} } } });
     post
 }
 
 fn keys() -> Value {
-    let mut post = operation("Write a value under a generated key", &WRITE, &[201, 300, 408, 409, 412, 415]);
+    let mut post = operation("Write a value under a generated key", &WRITE, &[201, 300, 408, 409, 412, 415, 507]);
     post["requestBody"] = body("*/*");
     json!({ "get": operation("List the keys", &["keys", "timeout"], &[200]), "post": post })
 }

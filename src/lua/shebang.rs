@@ -12,6 +12,7 @@ const QUOTE_BYTES_MAX: usize = 256;
 pub struct Flags {
     pub has_shebang: bool,
     pub no_writes: bool,
+    pub allow_oom: bool,
 }
 
 /// Returns the flags and the Lua text. The text includes the shebang's newline, so line numbers do not shift.
@@ -33,14 +34,15 @@ pub(super) fn split(source: &[u8]) -> Result<(Flags, &[u8]), Reply> {
     if let Some(engine) = words.next().filter(|engine| *engine != b"#!lua") {
         return Err(error("Unexpected engine in script shebang: ", engine));
     }
-    let mut flags = Flags { has_shebang: true, no_writes: false };
+    let mut flags = Flags { has_shebang: true, ..Flags::default() };
     // Redis refuses `name`, but earlier releases of KV accepted it.
     for option in words.filter(|option| !option.starts_with(b"name=") && *option != b"flags=") {
         let list = option.strip_prefix(b"flags=").ok_or_else(|| error("Unknown lua shebang option: ", option))?;
         for flag in list.split(|byte| *byte == b',') {
             match flag {
                 b"no-writes" => flags.no_writes = true,
-                b"allow-oom" | b"allow-stale" | b"no-cluster" | b"allow-cross-slot-keys" => {}
+                b"allow-oom" => flags.allow_oom = true,
+                b"allow-stale" | b"no-cluster" | b"allow-cross-slot-keys" => {}
                 _ => return Err(error("Unexpected flag in script shebang: ", flag)),
             }
         }

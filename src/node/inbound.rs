@@ -201,6 +201,11 @@ impl Inbound {
             }
             return;
         }
+        if let RedisRequest::Sizes(request) = request {
+            let (node, outbox) = (self.node.clone(), self.outbox.clone());
+            actix_rt::spawn(async move { respond(&outbox, Some(RedisResponse::Sizes(node.own_sizes(request).await))) });
+            return;
+        }
         if let RedisRequest::Publish { kind, channel, payload } = request {
             let outbox = self.outbox.clone();
             let on_done = move |receivers| respond(&outbox, Some(RedisResponse::Receivers(receivers)));

@@ -126,6 +126,7 @@ pub struct NodeHandle {
     drained: tokio::sync::watch::Sender<bool>,
     #[doc(hidden)]
     pub scripts: Arc<ScriptCache>,
+    sizes: Arc<lister::sizes::KnownSizes>,
     #[doc(hidden)]
     pub redis: Arc<RedisState>,
     interpret: Interpret,

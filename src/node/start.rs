@@ -59,6 +59,7 @@ pub struct Node {
     connection: ClusterConnection,
     gate: Arc<Gate>,
     services: Arc<Services>,
+    size_limits: actix_rt::task::JoinHandle<()>,
 }
 
 /// Stops an actor that has no state to persist.
@@ -334,6 +335,7 @@ impl Node {
             archivist,
             lister,
             scripts: Arc::default(),
+            sizes: Arc::default(),
             drained: tokio::sync::watch::Sender::new(false),
             redis,
             interpret,
@@ -353,7 +355,8 @@ impl Node {
         }
         let (node, presence) = (handle.clone(), connection.presence.clone());
         let services = Arc::new(Services { node, engine, disk: disk.clone(), gate: gate.clone(), presence, health });
-        Ok(Node { handle, disk, handoff, connection, gate, services })
+        let size_limits = actix_rt::spawn(handle.clone().watch_size_limits());
+        Ok(Node { handle, disk, handoff, connection, gate, services, size_limits })
     }
 
     #[doc(hidden)]
@@ -395,6 +398,7 @@ impl Node {
             // A peer that does not confirm in time sees the link break instead.
             let _ = tokio::time::timeout(self.handle.config.node.timing.silence(), self.handle.drained.closed()).await;
         }
+        self.size_limits.abort();
         self.connection.end().await;
         self.handoff.do_send(Stop);
         self.handle.mover.do_send(Stop);

@@ -36,7 +36,8 @@
 //!
 //! 1. Write a function of its arguments and the key's `Entry` in `semantics`. It then works alone, pipelined, in
 //!    `MULTI` and from Lua. A command that is not confined to one key goes in `commands` instead.
-//! 2. Add a row to `table/definitions.rs` or `table/collections.rs`.
+//! 2. Add a row to `table/definitions.rs` or `table/collections.rs`. If it adds data, also name it in
+//!    `execution/full_bucket.rs`.
 //! 3. Run the tests. They fail until the command is in `docs/redis.md`, in the permission table of
 //!    `tests/cluster/granted` and in the differential test in `tests/redis`.
 
@@ -55,4 +56,4 @@ mod session;
 mod store;
 mod table;
 
-pub use execution::{execute, interpret};
+pub use execution::{check_operation, execute, interpret};

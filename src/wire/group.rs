@@ -44,10 +44,12 @@ pub struct GroupReport {
     pub bytes: u64,
     /// The size of the leader's log.
     pub log_bytes: u64,
+    /// The number of keys that the bucket has evicted.
+    pub evicted: u64,
 }
 
 impl GroupReport {
-    fn numbers(&mut self) -> [(&'static str, &mut u64); 8] {
+    fn numbers(&mut self) -> [(&'static str, &mut u64); 9] {
         [
             ("term", &mut self.term),
             ("voters", &mut self.voters),
@@ -57,6 +59,7 @@ impl GroupReport {
             ("expiring", &mut self.expiring),
             ("bytes", &mut self.bytes),
             ("log_bytes", &mut self.log_bytes),
+            ("evicted", &mut self.evicted),
         ]
     }
 

@@ -34,6 +34,7 @@ pub mod resolver;
 #[doc(hidden)]
 pub mod sample;
 pub mod servers;
+pub mod sizes;
 pub mod stranger;
 pub mod tls;
 pub mod tree;

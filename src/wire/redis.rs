@@ -13,6 +13,7 @@ use super::handshake::{
     VERSION_OF_COLLECTIONS, VERSION_OF_CONSTRAINTS, VERSION_OF_ENDPOINTS, VERSION_OF_GROUPS, VERSION_OF_PAGE_COPIES,
     VERSION_OF_STREAMS,
 };
+use crate::sizes::{BucketSizes, SizeRequest};
 
 /// What a client subscribes to. Each kind has its own namespace.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
@@ -47,6 +48,8 @@ pub enum RedisRequest {
     Pages { key: Key, request: PageRequest },
     /// A message between the Raft groups of transactional buckets. Answered by `Group`. Since version 5.
     Group(#[serde(with = "kv_core::blob")] Bytes),
+    /// Asks for the sizes of the buckets in some of the receiver's partitions. Answered by `Sizes`. Since version 5.
+    Sizes(SizeRequest),
     /// Replaces `EnableCollections` once every member also supports streams and field TTLs. Since version 5.
     EnableStreams,
     /// Asks for the receiver's Redis address, and tells it the name that a Sentinel client uses. Answered by
@@ -169,6 +172,7 @@ pub enum RedisResponse {
     Copied {
         bytes: u64,
     },
+    Sizes(BucketSizes),
     /// `None` if the receiver dropped the message.
     Group(#[serde(with = "kv_core::blob::option")] Option<Bytes>),
     /// `None` if the receiver has no Redis port, is starting or stopping, or reaches too few nodes for a quorum.
@@ -181,7 +185,7 @@ impl RedisRequest {
         match self {
             RedisRequest::Forward(_) => VERSION_OF_CONSTRAINTS,
             RedisRequest::Pages { .. } => VERSION_OF_PAGE_COPIES,
-            RedisRequest::Group(_) => VERSION_OF_GROUPS,
+            RedisRequest::Group(_) | RedisRequest::Sizes(_) => VERSION_OF_GROUPS,
             RedisRequest::EnableStreams => VERSION_OF_STREAMS,
             RedisRequest::Endpoint { .. } => VERSION_OF_ENDPOINTS,
             _ => VERSION_OF_COLLECTIONS,
@@ -194,6 +198,7 @@ impl RedisRequest {
             RedisRequest::EnableCollections | RedisRequest::EnableStreams => 0,
             RedisRequest::Endpoint { master_name } => master_name.as_ref().map_or(0, String::len),
             RedisRequest::Group(message) => message.len(),
+            RedisRequest::Sizes(request) => size_of_val(&request.partitions[..]),
             RedisRequest::Wake { key, .. } => key.name.len(),
             RedisRequest::Query { key, values, program } => {
                 key.name.len() + program.len() + values.iter().map(Value::weight).sum::<usize>()
@@ -220,6 +225,7 @@ impl RedisResponse {
             }
             RedisResponse::Opened { object, .. } => object.as_ref().map_or(0, Bytes::len),
             RedisResponse::Group(response) => response.as_ref().map_or(0, Bytes::len),
+            RedisResponse::Sizes(sizes) => sizes.weight(),
             RedisResponse::Pages(pages) => pages.iter().map(Bytes::len).sum(),
             RedisResponse::Topics(topics) => topics.iter().map(|(name, _)| name.len() + size_of::<u64>()).sum(),
         }

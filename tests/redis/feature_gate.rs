@@ -32,6 +32,8 @@ async fn restore(client: &Client, number: u32) -> Result<(), ClientError> {
 
 async fn assert_refused(nodes: &Nodes) {
     let client = nodes.cluster.patient_client().await;
+    let error = client.set_bucket("cache", [("max_bytes", "1MiB")]).await.unwrap_err().to_string();
+    assert!(error.contains("0.1.3") || error.contains("unknown bucket property"), "{error}");
     for number in 0..KEYS {
         let error = restore(&client, number).await.unwrap_err().to_string();
         assert!(error.contains("0.1.3") || error.contains("malformed"), "{error}");

@@ -8,6 +8,7 @@
 //! - [`transactional`] and [`transactional_faults`] cover transactional buckets.
 //! - [`streams`] and [`notifications`] cover blocked readers, keyspace events, tracking and `WAIT` across nodes.
 //! - [`failover`] covers Sentinel and Cluster clients, and [`feature_gate`] streams during an upgrade.
+//! - [`max_bytes`], [`eviction`] and [`leader_zone`] cover those bucket properties.
 //! - [`queues`] runs job queue libraries during restarts.
 //! - [`job_queues`] runs those that need a transactional bucket while its leader is killed.
 //! - [`ordering`], [`replication`], [`scripting`] and [`limits`] hold regression tests.
@@ -23,6 +24,7 @@
 //! | `KV_COMPARED_ELEMENTS` | a second size, besides 10,000, at which every collection command is compared |
 //! | `KV_JOBS` | jobs per queue test; from 10,000, [`job_queues`] kills five leaders and limits failover times |
 //! | `KV_CACHE_MIB` | cache size in [`transactional_faults`], which writes ten times as much |
+//! | `KV_LIMIT_MIB` | `max_bytes` in [`eviction`], which writes 20 times as much; from 100, disk use must level off |
 //! | `KV_STREAM_ENTRIES` | entries of the long stream in [`streams`]; from 1,000,000, its cost is limited |
 //! | `KV_NEWER_REDIS` | a `redis-server` 7.4; enables the comparison of field TTLs |
 //! | `KV_SEED` | seed of all generators |
@@ -75,12 +77,15 @@ mod blocking;
 mod checker;
 mod collections;
 mod differential;
+mod eviction;
 mod failover;
 mod feature_gate;
 mod histories;
 mod job_queues;
 mod large;
+mod leader_zone;
 mod limits;
+mod max_bytes;
 mod merging;
 mod notifications;
 mod ordering;

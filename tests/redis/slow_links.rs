@@ -29,14 +29,14 @@ use crate::wait::{until, until_ok};
 
 /// One direction of a relayed connection.
 #[derive(Clone, Copy)]
-struct Link {
-    delay: Duration,
-    bytes_per_s: f64,
+pub struct Link {
+    pub delay: Duration,
+    pub bytes_per_s: f64,
 }
 
 impl Link {
     /// Returns the address of a relay to `target`, which runs until the test ends and adds its traffic to `relayed`.
-    async fn relay_to(self, target: String, relayed: Arc<AtomicUsize>) -> String {
+    pub async fn relay_to(self, target: String, relayed: Arc<AtomicUsize>) -> String {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
         tokio::spawn(async move {

@@ -99,6 +99,12 @@ impl Snapshot {
                 encode_gauge(family.encode_family(&[("bucket", escape(group.bucket.as_bytes()))])?, value as f64)?;
             }
         }
+        let help = "Keys that a transactional bucket has evicted since it was created.";
+        let mut family = encoder.encode_descriptor("kv_transactional_evicted_keys", help, None, MetricType::Counter)?;
+        for (group, count) in led(|group| group.evicted) {
+            let labels = [("bucket", escape(group.bucket.as_bytes()))];
+            family.encode_family(&labels)?.encode_counter::<NoLabelSet, _, u64>(&count, None)?;
+        }
         let help = "Transactions over several keys of an ordinary bucket, which are atomic only per key.";
         let mut family = encoder.encode_descriptor("kv_non_atomic_transactions", help, None, MetricType::Counter)?;
         for (bucket, count) in &self.non_atomic {

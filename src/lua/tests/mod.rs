@@ -53,7 +53,10 @@ fn only_a_raised_error_fails_the_script() {
 
 #[test]
 fn check_compiles_without_running() {
-    assert_eq!(check(b"#!lua flags=no-writes\nerror()"), Ok(Flags { has_shebang: true, no_writes: true }));
+    assert_eq!(
+        check(b"#!lua flags=no-writes\nerror()"),
+        Ok(Flags { has_shebang: true, no_writes: true, allow_oom: false })
+    );
     assert_eq!(flags(b"not Lua"), Ok(Flags::default()));
     assert!(check(b"not Lua").is_err());
     assert!(flags(&vec![b' '; 5 << 20]).is_err());

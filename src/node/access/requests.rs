@@ -178,6 +178,7 @@ impl NodeHandle {
         }
         if let (Inspection::Stats(report), Ok(groups)) = (&mut shown, self.redis.groups.get()) {
             report.counters.extend(groups.own_reports().into_iter().flat_map(GroupReport::into_counters));
+            report.counters.extend(self.size_counters().await);
         }
         Ok(shown)
     }

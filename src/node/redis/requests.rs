@@ -101,7 +101,7 @@ impl NodeHandle {
     }
 
     /// Sends the request at once.
-    pub(super) fn ask_redis(
+    pub(crate) fn ask_redis(
         &self,
         arbiter: usize,
         peers: Option<Vec<StoreId>>,
@@ -129,6 +129,7 @@ impl NodeHandle {
             // The link passes these to a Coordinator, a Replica, the groups or `deliver`.
             RedisRequest::Forward(_)
             | RedisRequest::Group(_)
+            | RedisRequest::Sizes(_)
             | RedisRequest::Pages { .. }
             | RedisRequest::Publish { .. } => {}
             RedisRequest::Endpoint { master_name } => {

@@ -72,6 +72,7 @@ use std::time::Duration;
 use actix::prelude::*;
 pub(crate) use cache::KeyCache;
 pub(crate) use copies::VerifyPages;
+pub(crate) use counting::MeasureBuckets;
 pub(crate) use exchange::put;
 pub(crate) use expiry::StripExpired;
 pub use hints::HintGauge;

@@ -19,13 +19,14 @@ const EVENTS: &str = "notify-keyspace-events";
 pub fn get(arguments: &mut Arguments, session: &Session) -> CommandResult<Task> {
     let (client, node) = (session.client.clone(), &session.node().config.node);
     let is_durable = node.storage.sync == SyncPolicy::Always;
+    let (maxmemory, maxmemory_policy) = client.memory_limit();
     let settings = [
         ("appendfsync", if is_durable { "always".into() } else { "everysec".into() }),
         ("appendonly", "yes".into()),
         ("databases", node.resp.databases.to_string()),
         ("maxclients", node.limits.connections_max.to_string()),
-        ("maxmemory", "0".into()),
-        ("maxmemory-policy", "noeviction".into()),
+        ("maxmemory", maxmemory.to_string()),
+        ("maxmemory-policy", maxmemory_policy.into()),
         ("proto-max-bulk-len", node.limits.object.value_bytes_max.to_string()),
         ("save", String::new()),
         ("timeout", "0".into()),
@@ -49,7 +50,7 @@ pub fn set(arguments: &mut Arguments, session: &Session) -> CommandResult<Task> 
     if let Some([name, _]) = pairs.iter().find(|[name, _]| !name.eq_ignore_ascii_case(EVENTS.as_bytes())) {
         return Err(CommandError::other(format!(
             "Unknown option or number of arguments for CONFIG SET - '{}': only {EVENTS} can be set; other settings \
-             are read only at startup, and KV has no eviction",
+             are read only at startup, and `kv-cli bucket set` sets max_bytes and eviction",
             quote(name, QUOTE_BYTES_MAX)
         )));
     }

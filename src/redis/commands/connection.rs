@@ -150,7 +150,7 @@ pub fn client_list(arguments: &mut Arguments, session: &mut Session) -> CommandR
     }
 }
 
-/// `CLIENT NO-EVICT` and `NO-TOUCH`, which have no effect because KV evicts nothing.
+/// `CLIENT NO-EVICT` and `NO-TOUCH`, which have no effect.
 pub fn client_switch(arguments: &mut Arguments, _: &mut Session) -> CommandResult {
     match arguments.keyword().as_deref() {
         Some("ON" | "OFF") => Ok(Reply::OK),

@@ -165,6 +165,9 @@ async fn read_whole(client: &Client, key: &Key) -> CommandResult<Option<(Stored,
 
 /// Returns whether the value was written.
 async fn write_copy(client: &Client, key: &Key, value: &Stored, existing: Existing) -> CommandResult<bool> {
+    if key.bucket != client.bucket && client.node().is_full(&key.bucket) {
+        return Err(CommandError::BucketFull);
+    }
     match value {
         Stored::String(value) => Ok(write_string(client, key, value, existing).await?),
         Stored::Collection(Dump { contents, expires_ms }) => {

@@ -89,6 +89,7 @@ fn info_sections(session: &Session) -> [(&'static str, String); 8] {
     let node = session.node();
     // The listener holds one reference.
     let clients = Arc::strong_count(&session.client.channel.shared) - 1;
+    let ((maxmemory, maxmemory_policy), evicted) = (session.client.memory_limit(), session.client.evicted_keys());
     let memory = resident_bytes().unwrap_or_default();
     let kinds = [request::Kind::Read, request::Kind::Write];
     let requests: u64 =
@@ -125,8 +126,8 @@ fn info_sections(session: &Session) -> [(&'static str, String); 8] {
         (
             "Memory",
             format!(
-                "used_memory:{memory}\r\nused_memory_human:{:.2}M\r\nused_memory_rss:{memory}\r\nmaxmemory:0\r\n\
-                 maxmemory_policy:noeviction\r\n",
+                "used_memory:{memory}\r\nused_memory_human:{:.2}M\r\nused_memory_rss:{memory}\r\n\
+                 maxmemory:{maxmemory}\r\nmaxmemory_policy:{maxmemory_policy}\r\n",
                 memory / f64::from(1 << 20)
             ),
         ),
@@ -134,7 +135,7 @@ fn info_sections(session: &Session) -> [(&'static str, String); 8] {
             "Stats",
             format!(
                 "total_connections_received:{}\r\ntotal_commands_processed:{requests}\r\nexpired_keys:{}\r\n\
-                 evicted_keys:0\r\nkeyspace_hits:{hits}\r\nkeyspace_misses:{misses}\r\ntotal_forks:0\r\n",
+                 evicted_keys:{evicted}\r\nkeyspace_hits:{hits}\r\nkeyspace_misses:{misses}\r\ntotal_forks:0\r\n",
                 node.stats.counted(Counter::Connections),
                 node.stats.expired_keys(),
             ),

@@ -7,6 +7,7 @@ use kv_core::access::Need;
 use kv_node::redis::broker::Mailbox;
 use kv_resp::{Protocol, Reply};
 
+use super::full_bucket::check_room;
 use super::plan::{Plan, authorize, plan};
 use super::schedule::aborted;
 use super::scripts::{StagedScripts, needs_peers, prefetch};
@@ -147,6 +148,7 @@ impl Dispatcher {
         if let Some(control) = control {
             return self.control(control, call);
         }
+        check_room(&call, &self.session.client)?;
         if call.blocks() || call.command.has(Flag::Waits) {
             return Ok(Dispatch::Blocking(call));
         }

@@ -9,6 +9,7 @@ use kv_lua::{self as lua, Budget, Invocation};
 use kv_resp::Reply;
 use kv_wire::redis::TopicKind;
 
+use super::full_bucket::ScriptCheck;
 use super::join::Joiner;
 use super::one_key;
 use super::step::{Decomposed, Step, decompose};
@@ -109,10 +110,12 @@ pub fn script_budget() -> Budget {
 pub fn run_script(call: &ScriptCall, entry: &mut Entry, budget: &mut Budget) -> Result<Reply, Reply> {
     let Script { source, key, arguments, .. } = &call.script;
     let invocation = Invocation { source, keys: key.as_slice(), arguments, protocol: call.protocol, seed: call.seed };
+    let mut room = ScriptCheck::new(source, call.is_bucket_full)?;
     let mut draft = entry.clone();
     let mut published = Published::default();
-    let mut redis_call =
-        |words: &[Bytes]| call_from_script(words, &call.script, &mut draft, &mut published).unwrap_or_else(Reply::from);
+    let mut redis_call = |words: &[Bytes]| {
+        call_from_script(words, &call.script, &mut draft, &mut published, &mut room).unwrap_or_else(Reply::from)
+    };
     let result = lua::execute(invocation, budget, &mut redis_call);
     if result.is_err() && budget.is_spent() {
         // On an event loop, only the brief budget is spent, and a worker will run the script again.
@@ -174,7 +177,13 @@ pub fn resolve_in_script(words: &[Bytes], is_read_only: bool) -> CommandResult<C
     Ok(call)
 }
 
-fn call_from_script(words: &[Bytes], script: &Script, entry: &mut Entry, published: &mut Published) -> CommandResult {
+fn call_from_script(
+    words: &[Bytes],
+    script: &Script,
+    entry: &mut Entry,
+    published: &mut Published,
+    room: &mut ScriptCheck,
+) -> CommandResult {
     let call = resolve_in_script(words, script.is_read_only)?;
     if let [Flag::Publishes(kind)] = call.command.flags {
         return published.add(*kind, words);
@@ -185,6 +194,7 @@ fn call_from_script(words: &[Bytes], script: &Script, entry: &mut Entry, publish
             "a script may access only KEYS[1], because keys live on different nodes; {advice}"
         )));
     }
+    room.check(&call)?;
     match decompose(call)? {
         Decomposed::One(_, call) => call.apply(entry),
         Decomposed::Many(split) => {
@@ -294,7 +304,8 @@ mod tests {
         let mut state = state_of(vec![Value { bytes, metadata, written_ms: 0, expires_ms: None }]);
         let source = "redis.pcall('lpop', KEYS[1]) return redis.call('del', KEYS[1])".into();
         let script = Script { source, key: Some("k".into()), arguments: vec![], is_read_only: false };
-        let steps = vec![WireStep::Script(ScriptCall { script, protocol: Protocol::Resp2, seed: 0 })];
+        let steps =
+            vec![WireStep::Script(ScriptCall { script, protocol: Protocol::Resp2, seed: 0, is_bucket_full: false })];
         let program = Program::Steps { key: "k".into(), mode: Mode::Atomic, steps };
         let failure = interpret(&program.encode().unwrap(), &mut state, &setting).unwrap_err();
         assert_eq!((kv_wire::compat::page_error(&failure), state.is_changed()), (Some(PageError::Missing), false));

@@ -8,6 +8,7 @@
 mod blocking;
 mod dispatcher;
 pub mod forward;
+mod full_bucket;
 mod interpreter;
 mod join;
 mod leader;
@@ -24,6 +25,7 @@ mod watch;
 
 pub use blocking::run_blocking;
 pub use dispatcher::{Dispatch, Dispatcher, is_http};
+pub use full_bucket::check_operation;
 pub use interpreter::interpret;
 pub use join::Joiner;
 pub use leader::execute;

@@ -158,7 +158,8 @@ fn plan_forward(mut call: Call, session: &Session, scripts: &mut StagedScripts) 
 }
 
 fn plan_script(script: Script, session: &mut Session) -> Plan {
-    let call = ScriptCall { script, protocol: session.protocol, seed: session.rng.random() };
+    let is_bucket_full = session.node().is_full(&session.client.bucket);
+    let call = ScriptCall { script, protocol: session.protocol, seed: session.rng.random(), is_bucket_full };
     if let Some(key) = call.script.key.clone() {
         return Plan::Step(key, Step::Script(Box::new(call)));
     }

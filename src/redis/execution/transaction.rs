@@ -6,6 +6,7 @@
 use kv_resp::Reply;
 
 use super::forward::{Planned, run_transaction};
+use super::full_bucket::check_room;
 use super::plan::{Plan, authorize, plan};
 use super::schedule::{Schedule, aborted};
 use super::scripts::{StagedScripts, prefetch};
@@ -41,6 +42,7 @@ impl Transaction {
 
     pub fn queue(&mut self, call: Call) -> CommandResult {
         authorize(&call, &mut self.preview)?;
+        check_room(&call, &self.preview.client)?;
         let checked = match call.command.handler {
             Handler::Task(function) => function(&mut call.arguments(), &self.preview).map(drop),
             Handler::Session(select) if call.command.has(Flag::SelectsDatabase) => {
@@ -72,6 +74,7 @@ impl Transaction {
             pacer.pace(weight(&call.words)).await;
             // Permissions may have been revoked since the command was queued.
             authorize(&call, &mut draft)?;
+            check_room(&call, &draft.client).map_err(|error| aborted(&error))?;
             prefetch(&call, draft.node()).await;
             let access = call.command.access;
             let publication = (matches!(call.command.flags, [Flag::Publishes(_)]) && draft.client.is_transactional())

@@ -51,6 +51,9 @@ pub struct ScriptCall {
     pub protocol: Protocol,
     /// For `math.random`, so that evaluating the program again gives the same result.
     pub seed: u64,
+    /// Sent only if it is set, which needs every node to know it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_bucket_full: bool,
 }
 
 impl Program {
