@@ -4,3 +4,4 @@ pub mod advice;
 pub mod groups;
 pub mod json;
 pub mod signals;
+pub mod workload;

@@ -38,4 +38,5 @@ pub mod sizes;
 pub mod stranger;
 pub mod tls;
 pub mod tree;
-pub mod zones;
+#[doc(hidden)]
+pub mod workload;
