@@ -11,10 +11,10 @@ use serde_json::json;
 
 use crate::connection::ConnectOptions;
 use crate::exit::{CliError, Exit};
-use crate::groups;
 use crate::listeners::Listeners;
 use crate::output::Output;
 use crate::table::{Table, bytes, list, uptime};
+use crate::{groups, zones};
 
 const AFTER_HELP: &str = "\
 STATE is as seen from this client, which reaches a node at its ADDRESS or else through the node that answered first. \
@@ -23,6 +23,9 @@ are down. Nodes with both tls and insecure = true also list their unencrypted an
 
 For a transactional bucket, VOTERS counts the healthy replicas, and LAG is the number of committed log entries that \
 the slowest one lacks.
+
+With several named zones, ROUND TRIP is the longest that a node of one zone measures to the other, and REPLICATION LAG \
+is the age of the oldest write that the other zone has not acknowledged.
 
 Examples:
   kv-cli status
@@ -37,7 +40,8 @@ impl Status {
     pub async fn run(self, connection: ConnectOptions, output: &mut Output) -> Result<Exit, CliError> {
         let client = connection.connect(None).await?;
         let ring = client.ring();
-        let (reports, groups) = tokio::try_join!(ask_all(&client, Inspect::Status), groups::reports(&client))?;
+        let (reports, groups, zones) =
+            tokio::try_join!(ask_all(&client, Inspect::Status), groups::reports(&client), zones::reports(&client))?;
         let up = reports.iter().filter(|(_, response)| response.is_ok()).map(|(member, _)| member.node);
         let doors = Listeners::ask(&client, up).await;
         let without_majority = without_majority(&ring.ring, &reports);
@@ -46,6 +50,7 @@ impl Status {
             output.json(&json!({
                 "cluster": ring.cluster, "epoch": ring.ring.epoch.to_string(), "nodes": nodes,
                 "partitions_without_majority": without_majority, "transactional_buckets": groups,
+                "zone_links": zones,
             }));
             return Ok(Exit::Done);
         }
@@ -68,6 +73,7 @@ impl Status {
             }
         }
         output.table(&table);
+        zones::print(&zones, output);
         groups::print(&groups, output);
         for (node, trouble) in troubles(&reports) {
             output.line("");
