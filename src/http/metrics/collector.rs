@@ -6,6 +6,8 @@ use kv_core::request::Kind;
 use kv_node::stats::{Counter, Distribution, Gauge, Latency, Outcome, Size};
 use kv_wire::group::GroupReport;
 use kv_wire::report::HintReport;
+use kv_wire::workload::Api;
+use kv_wire::zones::ZoneLink;
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, MetricEncoder, NoLabelSet};
 use prometheus_client::metrics::MetricType;
@@ -77,6 +79,21 @@ impl Snapshot {
         Ok(())
     }
 
+    fn connections(&self, encoder: &mut DescriptorEncoder) -> fmt::Result {
+        let (connections, help) = (&self.stats.workload.connections, "Open client connections, by API.");
+        let mut family = encoder.encode_descriptor("kv_client_connections", help, None, MetricType::Gauge)?;
+        for api in Api::ALL {
+            encode_gauge(family.encode_family(&[("api", api.name())])?, connections.open(api) as f64)?;
+        }
+        let help = "Connections refused at limits.connections_max, by API.";
+        let mut family = encoder.encode_descriptor("kv_refused_connections", help, None, MetricType::Counter)?;
+        for api in Api::ALL {
+            let count = connections.refused(api);
+            family.encode_family(&[("api", api.name())])?.encode_counter::<NoLabelSet, _, u64>(&count, None)?;
+        }
+        Ok(())
+    }
+
     /// The metrics with a `bucket` label, which is percent-encoded.
     fn by_bucket(&self, encoder: &mut DescriptorEncoder) -> fmt::Result {
         let known = self.groups.iter().map(|group| (group, group.leader.is_some().into())).collect();
@@ -109,6 +126,36 @@ impl Snapshot {
         let mut family = encoder.encode_descriptor("kv_non_atomic_transactions", help, None, MetricType::Counter)?;
         for (bucket, count) in &self.non_atomic {
             family.encode_family(&[("bucket", escape(bucket))])?.encode_counter::<NoLabelSet, _, u64>(count, None)?;
+        }
+        Ok(())
+    }
+
+    /// The gauges with a `zone` label, which is percent-encoded.
+    fn by_zone(&self, encoder: &mut DescriptorEncoder) -> fmt::Result {
+        let zones = |value: fn(&ZoneLink) -> Option<f64>| -> Vec<(String, f64)> {
+            self.zones.iter().filter_map(|link| Some((escape(link.zone.as_bytes()), value(link)?))).collect()
+        };
+        for (name, help, values) in [
+            (
+                "kv_zone_reachable",
+                "Whether this node reaches a node of another zone.",
+                zones(|link| Some(link.round_trip_us.is_some().into())),
+            ),
+            (
+                "kv_zone_round_trip_seconds",
+                "Round trip to another zone, while it is reachable.",
+                zones(|link| Some(link.round_trip_us? as f64 / 1e6)),
+            ),
+            (
+                "kv_zone_replication_lag_seconds",
+                "Age of this node's oldest write that another zone has not acknowledged.",
+                zones(|link| Some(link.lag_ms as f64 / 1e3)),
+            ),
+        ] {
+            let mut family = encoder.encode_descriptor(name, help, None, MetricType::Gauge)?;
+            for (zone, value) in values {
+                family.encode_family(&[("zone", zone)])?.encode_gauge(&value)?;
+            }
         }
         Ok(())
     }
@@ -173,6 +220,8 @@ impl Collector for Snapshot {
             }
         }
         self.by_node(&mut encoder)?;
+        self.connections(&mut encoder)?;
+        self.by_zone(&mut encoder)?;
         self.by_bucket(&mut encoder)?;
         self.requests(&mut encoder)?;
         self.latencies(&mut encoder)?;

@@ -27,7 +27,7 @@ fn keys(snapshot: &Snapshot, of: fn(&KeyCount) -> u64) -> Option<f64> {
 }
 
 /// In output order.
-pub const GAUGES: [DerivedGauge; 24] = [
+pub const GAUGES: [DerivedGauge; 25] = [
     gauge("kv_keys", "Keys in the whole cluster that have a value; every node reports the total.", |s| {
         keys(s, |count| count.keys)
     }),
@@ -36,6 +36,7 @@ pub const GAUGES: [DerivedGauge; 24] = [
     }),
     gauge("kv_uptime_seconds", "Time since the node started.", |s| number(s.status.uptime_s)),
     gauge("kv_requests_in_flight", "Requests in flight.", |s| number(s.in_flight)),
+    gauge("kv_client_connections_max", "Limit on the client connections of each API.", |s| number(s.connections_max)),
     gauge("kv_ring_epoch", "Ring version within the current generation.", |s| number(s.status.epoch.counter)),
     gauge("kv_ring_generation", "Forced recoveries of the coordination service.", |s| {
         number(s.status.epoch.generation)

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use kv_common::zones::has_zones;
 use kv_core::id::NodeId;
 use kv_node::NodeHandle;
 use kv_node::access::Caller;
@@ -11,6 +12,7 @@ use kv_node::lister::keyspace::{self, Keyspace};
 use kv_node::stats::Stats;
 use kv_wire::group::GroupReport;
 use kv_wire::report::{ClusterReport, HintsReport, Inspect, Inspection, StatusReport};
+use kv_wire::zones::ZoneLink;
 
 use crate::backend::Backend;
 use crate::error::HttpError;
@@ -22,6 +24,7 @@ pub struct Snapshot {
     /// How far each node's clock is ahead, in milliseconds.
     pub clocks: Vec<(NodeId, i64)>,
     pub in_flight: u32,
+    pub connections_max: u32,
     /// `None` without TLS.
     pub certificate_left_s: Option<i64>,
     pub are_certificates_valid: bool,
@@ -32,6 +35,7 @@ pub struct Snapshot {
     pub hints: HintsReport,
     pub keyspace: Keyspace,
     pub groups: Vec<GroupReport>,
+    pub zones: Vec<ZoneLink>,
     pub non_atomic: BTreeMap<Bytes, u64>,
 }
 
@@ -43,6 +47,11 @@ impl Snapshot {
         let clocks = node.env.clocks().ahead_ms(node.config.node.id);
         let certificate_left_s = node.config.node.tls.as_ref().and_then(|tls| tls.left_s());
         let show = |what| node.show(caller, what);
+        let mut zones = vec![];
+        let shows_zones = has_zones(&node.ring.load().ring);
+        if shows_zones && let Inspection::Stats(report) = show(Inspect::Stats).await? {
+            zones = ZoneLink::from_counters(&report.counters);
+        }
         match (show(Inspect::Status).await?, show(Inspect::Cluster).await?, show(Inspect::Hints).await?) {
             (Inspection::Status(status), Inspection::Cluster(cluster), Inspection::Hints(hints)) => {
                 let (cluster, hints) = (*cluster, *hints);
@@ -54,6 +63,7 @@ impl Snapshot {
                     stats,
                     clocks,
                     in_flight,
+                    connections_max: node.config.node.limits.connections_max,
                     certificate_left_s,
                     are_certificates_valid,
                     without_majority,
@@ -62,6 +72,7 @@ impl Snapshot {
                     hints,
                     keyspace,
                     groups,
+                    zones,
                     non_atomic: node.redis.non_atomic.counts(),
                 })
             }
