@@ -66,7 +66,7 @@ fn caller(request: &HttpRequest) -> Result<Caller, HttpError> {
             let login = header.and_then(basic).filter(|login| caller.is_encrypted() || node.guard.knows(&login.user));
             node.log_in(caller, program, login.as_ref())
         })??;
-        backend.admit_connection(permit)?;
+        backend.admit_connection(caller, permit)?;
         (*caller, *cached_header) = (logged_in, header.cloned());
     }
     caller.may(Need::Login)?;

@@ -16,8 +16,10 @@ use kv_node::access::Caller;
 use kv_node::admission::{Admission, Permit, overloaded};
 use kv_node::coordinator::messages::Call;
 use kv_node::env::{Moment, now};
+use kv_redis::browse::KeyClient;
 use kv_redis::collections::{AnyRead, Render, ReplySender};
 use kv_wire::list::{ListPage, ListRequest};
+use kv_wire::workload::Api;
 use tokio::task::yield_now;
 use tokio::time::{sleep, timeout};
 
@@ -26,8 +28,8 @@ use super::error::HttpError;
 /// One per worker thread. Batches the worker's requests for a Coordinator.
 pub struct Backend {
     frontend: Frontend,
-    /// Enforces `limits.connections_max` on authenticated connections. `None` if the listener enforces it.
-    permits: Option<Arc<Admission>>,
+    /// Enforces `limits.connections_max` on authenticated connections.
+    permits: Arc<Admission>,
     /// Selects the Coordinator.
     worker: usize,
     /// Requests collected in the current turn of the event loop.
@@ -46,7 +48,7 @@ impl Drop for FlushOnDrop<'_> {
 }
 
 impl Backend {
-    pub fn new(frontend: Frontend, permits: Option<Arc<Admission>>, worker: usize) -> Backend {
+    pub fn new(frontend: Frontend, permits: Arc<Admission>, worker: usize) -> Backend {
         Backend { frontend, permits, worker, batch: RefCell::default() }
     }
 
@@ -61,9 +63,10 @@ impl Backend {
     }
 
     /// Counts a connection towards `limits.connections_max`, unless it already has a permit.
-    pub fn admit_connection(&self, permit: &mut Option<Permit>) -> Result<(), HttpError> {
-        if let (Some(permits), None) = (&self.permits, &permit) {
-            *permit = Some(permits.admit().ok_or_else(|| overloaded("limits.connections_max"))?);
+    pub fn admit_connection(&self, caller: &Caller, permit: &mut Option<Permit>) -> Result<(), HttpError> {
+        if permit.is_none() {
+            let admitted = self.frontend.admit(&self.permits, Api::Http, caller.from());
+            *permit = Some(admitted.ok_or_else(|| overloaded("limits.connections_max"))?);
         }
         Ok(())
     }
@@ -76,7 +79,7 @@ impl Backend {
 
     pub async fn execute(&self, caller: &Caller, operation: Operation, options: Options) -> Result<Answer, HttpError> {
         let is_write = operation.is_write();
-        let (sender, answered) = ReplySender::channel();
+        let (sender, answered) = ReplySender::channel(caller);
         let call = self.with_node(|node| node.admit(caller, 0, Request { operation, options }, sender))??;
         self.with_node(|node| kv_redis::check_operation(node, &call.request.operation))??;
         let is_first = {
@@ -107,6 +110,10 @@ impl Backend {
         let node = &self.with_node(NodeHandle::clone)?;
         let arbiter = self.worker % node.coordinators.len();
         Ok(AnyRead { node, caller, arbiter, key, options }.run(render).await?)
+    }
+
+    pub fn key_client(&self, caller: &Caller, key: Key, options: Options) -> Result<KeyClient, HttpError> {
+        self.with_node(|node| KeyClient::new(node, caller, self.worker % node.coordinators.len(), key, options))
     }
 
     /// Reads a request body of at most `limits.value_bytes_max`.

@@ -24,6 +24,7 @@ use tokio::sync::oneshot;
 
 use super::auth::{self, ConnectionAuth};
 use super::backend::Backend;
+use super::console::History;
 use super::cors::{self, Origins};
 use super::header_case;
 use super::readiness::Readiness;
@@ -31,6 +32,8 @@ use super::routes::routes;
 
 /// The listener's name in logs and reports.
 const NAME: &str = "http";
+/// Accepted beyond `limits.connections_max`, to answer health probes and to send refusals.
+const SPARE_CONNECTIONS: usize = 32;
 /// How long a client has to close its side.
 const DISCONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -53,17 +56,23 @@ impl Http {
             workers => workers.into(),
         };
         let (origins, next) = (settings.cors_origins.clone(), Arc::new(AtomicUsize::new(0)));
-        // With TLS, unauthenticated connections must not use up `connections_max`.
-        let permits = frontend.transport.has_tls().then(|| Admission::new(limits.connections_max));
-        let connections = limits.connections_max as usize + permits.as_ref().map_or(0, |_| 2 * HANDSHAKES_MAX);
+        // Unauthenticated connections must not use up `connections_max`.
+        let permits = Admission::new(limits.connections_max);
+        let spare = if frontend.transport.has_tls() { 2 * HANDSHAKES_MAX } else { SPARE_CONNECTIONS };
+        let connections = limits.connections_max as usize + spare;
         let readiness = web::Data::new(Readiness::default());
+        let history = Arc::new(History::default());
         let app = move |frontend: &Frontend| {
             let worker = next.fetch_add(1, Ordering::Relaxed);
             actix_rt::spawn(frontend.env.watchdog().heartbeat(format!("HTTP worker {worker}")));
+            if worker == 0 {
+                actix_rt::spawn(history.clone().record(frontend.clone()));
+            }
             let backend = Backend::new(frontend.clone(), permits.clone(), worker);
             App::new()
                 .app_data(web::Data::new(backend))
                 .app_data(readiness.clone())
+                .app_data(web::Data::from(history.clone()))
                 .app_data(web::Data::new(Origins(origins.clone())))
                 .wrap(from_fn(cors::guard))
                 .wrap(Condition::new(frontend.config.is_locked(), from_fn(auth::close_unauthenticated)))

@@ -34,6 +34,7 @@ async function read(bucket, key) {
 }
 
 const listed = (page) => page.getByRole("list", { name: "Keys" }).getByRole("link").allTextContents();
+const elements = async (page) => (await rows(page, "Elements")).map((row) => row.slice(0, -1));
 const valueField = (page) => page.getByRole("textbox", { name: "Value" });
 const written = (page) => page.getByRole("button", { name: "Edit", exact: true }).waitFor();
 
@@ -175,12 +176,12 @@ test("collections are shown as tables and can be deleted", async (t) => {
         ["b", "2.5"],
       ],
     ],
-    ["RPUSH", many, many.slice(0, 1000).map((element, i) => [`${i}`, element])],
+    ["RPUSH", many, many.slice(0, 100).map((element, i) => [`${i}`, element])],
   ]) {
     await nodes.redis(command, command, ...elements);
     const page = await openKey(t, { key: command });
     await page.getByRole("region", { name: "Elements" }).waitFor();
-    const shown = await rows(page, "Elements");
+    const shown = await elements(page);
     assert.deepEqual(command === "HSET" ? shown.sort() : shown, expected);
     if (command === "HSET") await review(page, "keys-hash");
     page.once("dialog", (dialog) => dialog.accept());
@@ -196,14 +197,14 @@ test("a stream shows its groups, and a hash the TTLs of its fields", async (t) =
   await nodes.redis("XREADGROUP", "GROUP", "workers", "bob", "STREAMS", "events", ">");
   const stream = await openKey(t, { key: "events" });
   await stream.getByRole("region", { name: "Elements" }).waitFor();
-  assert.deepEqual(await rows(stream, "Elements"), [["1-1", "user: ann, action: login"]]);
+  assert.deepEqual(await elements(stream), [["1-1", "user: ann, action: login"]]);
   assert.deepEqual(await rows(stream, "Consumer groups"), [["workers", "1-1", "1", "1"]]);
 
   await nodes.redis("HSET", "tokens", "a", "1", "b", "2");
   await nodes.redis("HEXPIREAT", "tokens", "4000000000", "FIELDS", "1", "a");
   const hash = await openKey(t, { key: "tokens" });
   await hash.getByRole("region", { name: "Elements" }).waitFor();
-  assert.match((await rows(hash, "Elements")).join(";"), /^a,1,.*2096.*;b,2,never$/);
+  assert.match((await elements(hash)).join(";"), /^a,1,.*2096.*;b,2,never$/);
   await nodes.redis("DEL", "events", "tokens");
 });
 
@@ -222,6 +223,35 @@ test("keys are listed by bucket and prefix, a batch at a time", async (t) => {
     return page.getByText("450 keys", { exact: true }).isVisible();
   });
   assert.deepEqual(await listed(page), names);
+
+  await page.getByLabel("Prefix or pattern").fill("u?er:*[45]9");
+  await click(page, "List");
+  await page.getByText("9 keys", { exact: true }).waitFor();
+  assert.deepEqual(
+    await listed(page),
+    names.filter((name) => /[45]9$/.test(name)),
+  );
+});
+
+test("the list shows type, size and TTL, and JSON is indented without changing its numbers", async (t) => {
+  const json = '{"id":12345678901234567890,"note":"a\\",{b","tags":[1.0,{}]}';
+  await nodes.redis("SET", "shop:order", json, "EX", "90600");
+  await nodes.redis("SADD", "shop:tags", "a", "b");
+  const page = await openKey(t, { prefix: "shop:*" });
+  await page.getByText("2 keys", { exact: true }).waitFor();
+  assert.deepEqual(await page.locator(".keys span").allTextContents(), [
+    "string",
+    `${json.length}\u00a0B`,
+    "1d 1h",
+    "set",
+    "2 items",
+    "–",
+  ]);
+  await page.getByRole("link", { name: "shop:order" }).click();
+  const indented = '{\n  "id": 12345678901234567890,\n  "note": "a\\",{b",\n  "tags": [\n    1.0,\n    {}\n  ]\n}';
+  assert.equal(await page.locator("pre").textContent(), indented);
+  await page.getByLabel("Format JSON").uncheck();
+  assert.equal(await page.locator("pre").textContent(), json);
 });
 
 test("any name can be written, listed and opened", async (t) => {
@@ -260,7 +290,7 @@ test("markup in a bucket, key, value, zone or metadata is displayed as text", as
   };
   await shows(`keys?${new URLSearchParams({ bucket: MARKUP, key: MARKUP })}`, [".keys a", "h2", "pre", "dd"]);
   await page.locator(`datalist option[value="${MARKUP}"]`).waitFor({ state: "attached" });
-  await shows("keys?key=markup", ["td:first-child", "td:last-child"]);
+  await shows("keys?key=markup", ["td:first-child", "td:nth-child(2)"]);
   await shows("overview", ["td"]);
   await shows("ring", [".legend span"]);
 });

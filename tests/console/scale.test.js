@@ -72,6 +72,7 @@ async function generate() {
     session: () => ({ ...session, epoch: "0.9", unreachable: DOWN }),
     cluster: () => ({ ...cluster, partitions: PARTITIONS, members, problems, change }),
     nodes: tick,
+    history: () => [],
     ring: () => ({ epoch: "0.9", members, slices }),
     locate: () => ({ token: "7d00000000000000", partition: 2000, replicas }),
   };

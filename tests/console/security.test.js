@@ -43,6 +43,10 @@ test("a user with a prefix grant sees only those keys", async (t) => {
   await page.getByText("web on node 1").waitFor();
   const visit = (hash) => page.evaluate((wanted) => Object.assign(location, { hash: wanted }).hash, hash);
 
+  for (const view of ["workload", "buckets", "node?id=1"]) {
+    await visit(view);
+    await page.getByText("This view needs the watch permission").waitFor();
+  }
   await visit("keys?bucket=carts&key=user-1");
   await page.getByText("2 keys", { exact: true }).waitFor();
   assert.deepEqual(await page.locator(".keys a").allTextContents(), ["user-1", "user-2"]);

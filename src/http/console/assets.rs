@@ -16,19 +16,24 @@ macro_rules! embed {
 
 const PAGE: &str = include_str!("assets/index.html");
 const FILES: &[(&str, &str)] = embed![
+    "activity.js",
     "api.js",
+    "buckets.js",
     "chart.js",
     "cluster.js",
     "dom.js",
     "editor.js",
+    "elements.js",
     "format.js",
     "history.js",
     "icon.svg",
+    "json.js",
     "key.js",
     "keys.js",
     "locate.js",
     "main.js",
     "names.js",
+    "node.js",
     "overview.js",
     "partitions.js",
     "rebalance.js",
@@ -36,6 +41,7 @@ const FILES: &[(&str, &str)] = embed![
     "ring.js",
     "style.css",
     "value.js",
+    "workload.js",
 ];
 
 /// Scripts and styles need a nonce, because `'self'` would also allow every stored value.

@@ -2,6 +2,7 @@
 
 use actix_web::{HttpResponse, web};
 use kv_common::groups::relocate;
+use kv_common::zones::{has_zones, pairs};
 use kv_core::access::{Need, Right};
 use kv_node::NodeHandle;
 use kv_wire::group::GroupReport;
@@ -29,6 +30,7 @@ pub async fn session(
         "node": node.config.node.id,
         "user": caller.name(),
         "epoch": node.ring.load().ring.epoch.to_string(),
+        "has_zones": has_zones(&node.ring.load().ring),
         "can_watch": caller.could(Need::All(Right::Watch)),
         "unreachable": unreachable,
     })))
@@ -74,6 +76,16 @@ pub async fn nodes(
         .chain(problems::of_non_atomic_transactions(&node, &options))
         .collect();
     Ok(HttpResponse::Ok().json(Nodes { latency_bounds_us: &LATENCY_BOUNDS_US, nodes, transactional_buckets, problems }))
+}
+
+pub async fn zones(
+    backend: web::Data<Backend>,
+    Authenticated(caller): Authenticated,
+) -> Result<HttpResponse, HttpError> {
+    let node = backend.with_node(NodeHandle::clone)?;
+    caller.may(Need::All(Right::Watch))?;
+    let reports = node.cluster_stats().await;
+    Ok(HttpResponse::Ok().json(pairs(&node.ring.load().ring, &reports)))
 }
 
 pub async fn ring(

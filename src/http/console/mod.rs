@@ -4,17 +4,22 @@
 
 mod assets;
 mod cluster;
+mod elements;
 mod guard;
+mod history;
+mod keyspace;
 mod listing;
 pub(super) mod openapi;
 mod problems;
 mod query;
 mod values;
+mod workload;
 
 use actix_web::HttpResponse;
 use actix_web::http::header::LOCATION;
 use actix_web::middleware::from_fn;
 use actix_web::web::{self, ServiceConfig};
+pub use history::History;
 
 pub fn routes(config: &mut ServiceConfig) {
     let api = web::scope("/api")
@@ -22,11 +27,16 @@ pub fn routes(config: &mut ServiceConfig) {
         .service(web::resource("/session").get(cluster::session))
         .service(web::resource("/cluster").get(cluster::cluster))
         .service(web::resource("/nodes").get(cluster::nodes))
+        .service(web::resource("/history").get(history::frames))
+        .service(web::resource("/zones").get(cluster::zones))
+        .service(web::resource("/workload").get(workload::report))
+        .service(web::resource("/keyspace").get(keyspace::buckets))
         .service(web::resource("/ring").get(cluster::ring))
         .service(web::resource("/locate").get(cluster::locate))
         .service(web::resource("/buckets").get(listing::buckets))
         .service(web::resource("/keys").get(listing::keys))
         .service(web::resource("/key").get(values::describe).put(values::write).delete(values::delete))
+        .service(web::resource("/elements").get(elements::page).post(elements::change))
         .service(web::resource("/resolve").post(values::resolve))
         .service(web::resource("/download").get(values::download));
     config.service(

@@ -14,12 +14,22 @@ pub fn paths() -> impl Iterator<Item = (String, Value)> {
         on_key("Write a value, or edit the sibling vtag", &[&write, &["vtag", "ttl_ms"]], &[204, 408, 409, 415]);
     put["requestBody"] = body("*/*");
     let download = on_key("Download the sibling vtag, or a collection", &[&read, &["vtag"]], &[200, 404, 409]);
-    let keys = operation("List up to 200 keys", &["console-bucket", "prefix", "cursor"], &[200]);
+    let keys = operation("List up to 200 keys", &["console-bucket", "prefix", "pattern", "details", "cursor"], &[200]);
+    let elements = on_key("Get a page of a collection", &[&read, &["console-type", "cursor"]], &[200, 409]);
+    let summary =
+        "Change an element. The body is a form with its name or index as name, its old value as old, and value";
+    let mut change = on_key(summary, &[&read, &["w", "pw", "console-type", "console-action"]], &[204, 408, 409]);
+    change["requestBody"] = body("*/*");
+    let top = operation("Get the report of kv-cli top", &["node"], &[200]);
     let get = |summary, schema| json!({ "get": returning(operation(summary, &[], &[200]), schema) });
     let paths = [
         ("session", get("Get the user, the ring epoch and the unreachable nodes", session())),
         ("cluster", get("Get the report of kv-cli cluster status, with advice", cluster())),
         ("nodes", get("Get the report of kv-cli status and the traffic of each node that answers", nodes())),
+        ("history", get("Get the nodes' counters of the last 15 minutes, oldest first", history())),
+        ("zones", get("Get the round trip and replication lag between zones", zones())),
+        ("workload", json!({ "get": returning(top, workload()) })),
+        ("keyspace", get("Describe the 1,000 buckets with the most keys", keyspace())),
         ("ring", get("Get the ring", ring())),
         ("locate", json!({ "get": returning(on_key("Get the report of kv-cli locate", &[], &[200]), location()) })),
         ("buckets", get("List the buckets that are found within a second", buckets())),
@@ -27,11 +37,12 @@ pub fn paths() -> impl Iterator<Item = (String, Value)> {
         (
             "key",
             json!({
-                "get": returning(on_key("Describe a key's values", &[&read], &[200, 409]), key()),
+                "get": returning(on_key("Describe a key's values", &[&read, &["paged"]], &[200, 409]), key()),
                 "put": put,
                 "delete": on_key("Delete a key", &[&write], &[204, 404, 409, 412]),
             }),
         ),
+        ("elements", json!({ "get": returning(elements, element_page()), "post": change })),
         ("resolve", json!({ "post": on_key("Keep only the sibling vtag", &[&write, &["vtag"]], &[204, 409]) })),
         ("download", json!({ "get": download })),
     ];
@@ -43,7 +54,13 @@ pub fn parameters() -> impl Iterator<Item = (String, Value)> {
     let parameters = [
         ("console-bucket", "Bucket name, as in kv-cli", name()),
         ("console-key", "Key", name()),
+        ("console-type", "The collection's type", collection_type()),
+        ("console-action", "What to do with the element", one_of(&["add", "edit", "remove"])),
         ("prefix", "List only the keys that start with this", string()),
+        ("pattern", "List only the keys that match this glob pattern", string()),
+        ("details", "Also return each key's type, size and TTL", boolean()),
+        ("paged", "Leave out the rows of a collection that has no siblings", boolean()),
+        ("node", "Report only this node", json!({ "type": "integer", "minimum": 0 })),
         ("cursor", "The cursor of the previous page", string()),
         ("ttl_ms", "TTL in milliseconds; 0 removes it", json!({ "type": "integer", "minimum": 0 })),
     ];
@@ -61,6 +78,7 @@ fn session() -> Value {
         ("node", integer()),
         ("user", nullable(string())),
         ("epoch", string()),
+        ("has_zones", boolean()),
         ("can_watch", boolean()),
         ("unreachable", described(nullable(array(integer())), "null without the watch or admin permission")),
     ])
@@ -101,14 +119,16 @@ fn nodes() -> Value {
         ("version", string()),
         ("uptime_s", integer()),
         ("start", integer()),
+        ("engine", string()),
+        ("sync", string()),
+        ("leased", boolean()),
+        ("peers", array(object([("node", integer()), ("up", boolean())]))),
         ("read_only", nullable(string())),
         ("disk_bytes", integer()),
         ("disk_free_bytes", nullable(integer())),
         ("hints", described(array(array(integer())), "Pairs of a target node and a count")),
     ]);
-    let buckets = || described(array(integer()), "Requests since the node started, for each latency bound");
-    let traffic = object([("reads", buckets()), ("writes", buckets()), ("errors", integer())]);
-    let node = object([("status", status), ("traffic", traffic)]);
+    let node = object([("status", status), ("traffic", traffic())]);
     let group = object([
         ("bucket", string()),
         ("leader", nullable(integer())),
@@ -124,6 +144,71 @@ fn nodes() -> Value {
         ("transactional_buckets", array(group)),
         ("problems", problems()),
     ])
+}
+
+fn traffic() -> Value {
+    let buckets = || described(array(integer()), "Requests since the node started, for each latency bound");
+    object([("reads", buckets()), ("writes", buckets()), ("errors", integer())])
+}
+
+fn history() -> Value {
+    let node = object([
+        ("node", integer()),
+        ("store", string()),
+        ("start", integer()),
+        ("hints", integer()),
+        ("disk_bytes", integer()),
+        ("traffic", traffic()),
+    ]);
+    array(object([("age_ms", integer()), ("nodes", array(node))]))
+}
+
+fn zones() -> Value {
+    let round_trip = described(nullable(integer()), "null while the zone is unreachable");
+    array(object([("from", string()), ("to", string()), ("round_trip_us", round_trip), ("lag_ms", integer())]))
+}
+
+fn workload() -> Value {
+    let (rate, nodes) = (|| ("requests_per_s", integer()), || ("nodes", array(integer())));
+    let api = || ("api", one_of(&["native", "http", "redis"]));
+    let name = || described(nullable(string()), "Percent-encoded; null if there is none or the user may not read it");
+    let client = || object([api(), ("host", string()), ("user", nullable(string())), ("name", string())]);
+    let node = ["node", "requests_per_s", "connections", "connections_max", "refused_connections"];
+    let slow = object([
+        ("node", integer()),
+        ("command", string()),
+        ("bucket", name()),
+        ("key", name()),
+        ("duration_us", integer()),
+        ("age_ms", integer()),
+        ("address", string()),
+        ("client", client()),
+    ]);
+    object([
+        ("warming_up", boolean()),
+        ("nodes", array(object(node.map(|field| (field, integer()))))),
+        ("missing_nodes", array(integer())),
+        ("commands", array(object([api(), ("command", string()), rate()]))),
+        ("hot_keys", array(object([("bucket", name()), ("key", name()), rate(), nodes()]))),
+        ("slow_requests", array(slow)),
+        ("clients", array(json!({ "allOf": [client(), object([("connections", integer()), rate(), nodes()])] }))),
+    ])
+}
+
+fn keyspace() -> Value {
+    let figure = || described(nullable(integer()), "null while it is unknown");
+    let bucket = object([
+        ("name", bytes()),
+        ("kind", one_of(&["ordinary", "merging", "transactional"])),
+        ("locality", string()),
+        ("replicas", integer()),
+        ("keys", figure()),
+        ("expiring", figure()),
+        ("bytes", figure()),
+        ("max_bytes", nullable(integer())),
+        ("eviction", nullable(string())),
+    ]);
+    object([("buckets", array(bucket)), ("total", integer())])
 }
 
 fn problems() -> Value {
@@ -158,8 +243,28 @@ fn buckets() -> Value {
 }
 
 fn key_page() -> Value {
-    let cursor = described(nullable(string()), "Percent-encoded; null after the last page");
-    object([("keys", array(bytes())), ("cursor", cursor), ("partitions_done", integer()), ("partitions", integer())])
+    let details =
+        object([("type", string()), ("size", integer()), ("ttl_ms", nullable(integer())), ("siblings", integer())]);
+    object([
+        ("keys", array(bytes())),
+        ("details", described(array(nullable(details)), "One for each key, if requested")),
+        ("cursor", cursor()),
+        ("partitions_done", integer()),
+        ("partitions", integer()),
+    ])
+}
+
+fn element_page() -> Value {
+    let whole = described(integer(), "The number of cells before the first one that is cut to 8 KiB");
+    object([("rows", array(object([("cells", array(bytes())), ("whole", whole)]))), ("cursor", cursor())])
+}
+
+fn cursor() -> Value {
+    described(nullable(string()), "Percent-encoded; null after the last page")
+}
+
+fn collection_type() -> Value {
+    one_of(&["hash", "set", "zset", "list", "stream"])
 }
 
 fn key() -> Value {
@@ -171,8 +276,7 @@ fn key() -> Value {
     ]);
     let rows = described(array(array(bytes())), "The first 1,000 elements, each cut to 1 KiB");
     let groups = described(array(array(bytes())), "A stream's groups: name, last ID, consumers and pending entries");
-    let kind = one_of(&["hash", "set", "zset", "list", "stream"]);
-    let collection = object([("type", kind), ("rows", rows), ("groups", groups)]);
+    let collection = object([("type", collection_type()), ("rows", rows), ("groups", groups)]);
     let size = described(integer(), "Bytes of a string, or elements of a collection");
     let mut value = object([("size", size), ("written_ms", integer()), ("ttl_ms", nullable(integer()))]);
     value["oneOf"] = json!([text, collection]);

@@ -16,7 +16,7 @@ use crate::target::unescape;
 pub struct Query(Vec<(String, Bytes)>);
 
 impl Query {
-    fn parse(query: &str) -> Result<Query, HttpError> {
+    pub fn parse(query: &str) -> Result<Query, HttpError> {
         let pair = |(name, value): (&str, &str)| match unescape(value) {
             Some(value) => Ok((name.to_string(), value.into())),
             None => Err(HttpError::bad_request(format!("{name}: a % must be followed by two hexadecimal digits"))),
@@ -37,6 +37,10 @@ impl Query {
         let parse = |value: Bytes| str::from_utf8(&value).ok()?.parse().ok();
         let invalid = || HttpError::bad_request(format!("{name} must be a non-negative integer"));
         self.get(name).map(|value| parse(value).ok_or_else(invalid)).transpose()
+    }
+
+    pub fn is_true(&self, name: &str) -> bool {
+        self.get(name).is_some_and(|value| value == "true")
     }
 
     pub fn key(&self) -> Result<Key, HttpError> {

@@ -12,6 +12,7 @@ use kv_node::access::Caller;
 use kv_redis::collections::is_collection;
 use serde_json::json;
 
+use super::elements;
 use super::query::Query;
 use crate::auth::Authenticated;
 use crate::backend::Backend;
@@ -19,7 +20,7 @@ use crate::error::HttpError;
 use crate::metadata::Metadata;
 use crate::object::{ObjectRequest, context, no_content, to_json, unexpected_answer};
 use crate::parameters::Parameters;
-use crate::read_result::{VCLOCK, encode, vtag};
+use crate::read_result::{ReadResult, VCLOCK, encode, vtag};
 use crate::target::{Form, escape};
 
 /// How much of a value is shown. The page offers the whole as a download.
@@ -27,7 +28,7 @@ const PREVIEW_BYTES: usize = 64 << 10;
 const PREVIEW_ELEMENTS: usize = 1000;
 const PREVIEW_ELEMENT_BYTES: usize = 1024;
 
-fn open<'r>(
+pub fn open<'r>(
     backend: &'r Backend,
     caller: &'r Caller,
     request: &'r HttpRequest,
@@ -37,7 +38,7 @@ fn open<'r>(
     Ok((ObjectRequest::new(backend, caller, request.headers(), Form::New, parameters, &key.bucket)?, key))
 }
 
-/// All siblings with their metadata. A missing key has none.
+/// All siblings with their metadata. A missing key has none. With `paged`, a lone collection has no rows.
 pub async fn describe(
     backend: web::Data<Backend>,
     Authenticated(caller): Authenticated,
@@ -45,7 +46,10 @@ pub async fn describe(
     request: HttpRequest,
 ) -> Result<HttpResponse, HttpError> {
     let (object, key) = open(&backend, &caller, &request, &query)?;
-    let found = object.fetch_any(key, Some(preview_collection)).await?;
+    let found = match query.is_true("paged") {
+        true => fetch_paged(&object, key).await?,
+        false => object.fetch_any(key, Some(preview_collection)).await?,
+    };
     let now_ms = backend.with_node(|node| node.env.wall_ms())?;
     let mut values = vec![];
     for value in &found.values {
@@ -62,6 +66,22 @@ pub async fn describe(
         "values": values,
         "can_write": caller.could(Need::key(Right::Write, &found.key)),
     })))
+}
+
+/// Redis commands cannot address a sibling, so a collection that has siblings is read whole.
+async fn fetch_paged(object: &ObjectRequest<'_>, key: Key) -> Result<ReadResult, HttpError> {
+    let mut found = object.fetch_any(key.clone(), None).await?;
+    if !found.values.iter().any(is_collection) {
+        return Ok(found);
+    }
+    let client = object.backend.key_client(object.caller, key.clone(), object.parameters.read(object.n)?)?;
+    if let [value] = &mut found.values[..]
+        && let Some(summary) = elements::summary(client).await?
+    {
+        value.bytes = summary.to_string().into();
+        return Ok(found);
+    }
+    object.fetch_any(key, Some(preview_collection)).await
 }
 
 fn preview_string(value: &Value, key: &Key) -> serde_json::Value {
@@ -112,10 +132,7 @@ fn table<T>(elements: &[T], row: impl Fn(&T) -> Vec<String>) -> (usize, Vec<Vec<
 }
 
 fn cell(bytes: &[u8]) -> String {
-    match bytes.len() > PREVIEW_ELEMENT_BYTES {
-        true => escape(&[&bytes[..PREVIEW_ELEMENT_BYTES], "…".as_bytes()].concat()),
-        false => escape(bytes),
-    }
+    elements::cut(bytes, PREVIEW_ELEMENT_BYTES)
 }
 
 /// The string with the tag `vtag`, or else the key's collection as JSON. It is never served with its own content type.

@@ -61,6 +61,11 @@ export async function get(path, query, timeoutMs) {
  * @property {Session} session
  * @property {ClusterReport} cluster
  * @property {Samples} nodes
+ * @property {RecordedFrame[]} history
+ * @property {ZonePair[]} zones
+ * @property {Workload} workload
+ * @property {Keyspace} keyspace
+ * @property {ElementPage} elements
  * @property {RingReport} ring
  * @property {KeyLocation} locate
  * @property {BucketList} buckets

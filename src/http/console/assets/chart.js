@@ -72,7 +72,7 @@ export class Chart {
     const grid = `M0 0H100M0 50H100M0 100H100${pointed ? `M${x(pointed)} 0V100` : ""}`;
     patch(this.#plot, svg("path", { d: grid, class: "grid" }), ...lines);
     patch(this.#top, values.length ? this.format(top) : "no data yet");
-    patch(this.#span, `${duration(span / 1000)} ago`);
+    patch(this.#span, `${duration(span < 300_000 ? span / 1000 : 60 * Math.round(span / 60_000))} ago`);
     patch(this.#end, pointed ? clock(pointed.time) : "now");
     const entries = this.series.map(({ metric, label, color }) => {
       const value = (pointed ?? points.at(-1))?.[metric];

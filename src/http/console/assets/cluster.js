@@ -1,7 +1,7 @@
 // Polls the cluster's state while the page is visible.
 
 import { ApiError, get } from "./api.js";
-import { History } from "./history.js";
+import { GAP_MS, History, hintsOf, KEPT_MS } from "./history.js";
 
 const SESSION_INTERVAL_MS = 1000;
 const SESSION_TIMEOUT_MS = 2000;
@@ -20,12 +20,16 @@ export class Cluster {
   samples = null;
   /** @type {RingReport | null} */
   ring = null;
+  /** @type {import("./history.js").Frame[]} */
+  frames = [];
   history = new History();
   /** Whether the open view shows the ring. */
   needsRing = false;
 
   /** @type {Map<string, { succeeded: number | null, error: Error | null, isRunning: boolean }>} */
   #polls = new Map();
+  /** @type {{ intervalMs: number, load: (timeoutMs: number) => Promise<void>, due: number } | null} */
+  #followed = null;
   #reported = { session: "", time: 0 };
   #isSignedOut = false;
   #onChange;
@@ -40,6 +44,21 @@ export class Cluster {
     setInterval(() => this.#pollSamples(), SAMPLE_INTERVAL_MS);
     document.addEventListener("visibilitychange", () => this.refresh());
     this.refresh().then(() => this.#pollSamples());
+  }
+
+  /**
+   * Polls a report that only the open view shows, while the user has the watch permission.
+   * @param {number} intervalMs
+   * @param {(timeoutMs: number) => Promise<void>} load
+   */
+  follow(intervalMs, load) {
+    this.#followed = { intervalMs, load, due: 0 };
+    this.#pollFollowed();
+  }
+
+  unfollow() {
+    this.#followed = null;
+    this.#polls.delete("view");
   }
 
   /** The first poll that is failing, if any. */
@@ -63,6 +82,7 @@ export class Cluster {
       if (session.unreachable) this.#pollReport(JSON.stringify(session));
       else this.report = this.#forget("cluster");
       if (!session.can_watch) this.samples = this.#forget("nodes");
+      this.#pollFollowed();
       if (this.needsRing && this.ring?.epoch !== session.epoch) this.#pollRing();
       else this.#forget("ring");
     });
@@ -79,6 +99,16 @@ export class Cluster {
     });
   }
 
+  #pollFollowed() {
+    const followed = this.#followed;
+    if (!followed || !this.session?.can_watch) this.#forget("view");
+    else if (performance.now() >= followed.due) {
+      // Polls start when the session arrives, which can be a little early.
+      followed.due = performance.now() + followed.intervalMs - SESSION_INTERVAL_MS / 2;
+      this.#poll("view", () => followed.load(REPORT_TIMEOUT_MS));
+    }
+  }
+
   #pollRing() {
     this.#poll("ring", async () => {
       this.ring = await get("ring", {}, REPORT_TIMEOUT_MS);
@@ -88,9 +118,28 @@ export class Cluster {
   #pollSamples() {
     if (!this.session?.can_watch || this.#polls.get("session")?.error) return;
     this.#poll("nodes", async () => {
+      await this.#fillGap();
       this.samples = await get("nodes", {}, REPORT_TIMEOUT_MS);
-      this.history.add(this.samples, Date.now());
+      const nodes = this.samples.nodes.map((sample) => {
+        const { node, store, start, disk_bytes } = sample.status;
+        return { node, store, start, disk_bytes, hints: hintsOf(sample), traffic: sample.traffic };
+      });
+      const time = Date.now();
+      this.frames = [...this.frames.filter((frame) => time - frame.time <= KEPT_MS), { time, nodes }];
+      this.history.update(this.frames, this.samples.latency_bounds_us);
     });
+  }
+
+  /** Fetches what the node recorded before the page was opened, or while it was hidden. */
+  async #fillGap() {
+    const [last, now] = [this.frames.at(-1)?.time ?? 0, Date.now()];
+    if (now - last < GAP_MS) return;
+    // Behind a load balancer, a node of an older release may answer.
+    for (const { age_ms, nodes } of await get("history", {}, REPORT_TIMEOUT_MS).catch(() => [])) {
+      // Frames that are close together would give an inexact rate.
+      const time = now - age_ms;
+      if (Math.min(age_ms, time - last) >= SAMPLE_INTERVAL_MS) this.frames.push({ time, nodes });
+    }
   }
 
   /**

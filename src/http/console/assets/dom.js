@@ -2,6 +2,7 @@
 
 /** @typedef {Node | string | null | undefined | false} Child */
 /** @typedef {Record<string, string | number | boolean | undefined>} Attributes */
+/** @typedef {[heading: string, className?: string]} Column */
 
 /**
  * @template {keyof HTMLElementTagNameMap} Tag
@@ -128,7 +129,7 @@ export function form(onSubmit, ...children) {
 /**
  * A table that scrolls within its box.
  * @param {string} label
- * @param {[heading: string, className?: string][]} columns
+ * @param {Column[]} columns
  * @param {Child[][]} rows
  */
 export function table(label, columns, rows) {
@@ -136,6 +137,43 @@ export function table(label, columns, rows) {
   const body = rows.map((row) => h("tr", {}, ...row.map((cell, i) => h("td", { class: columns[i]?.[1] }, cell))));
   const content = h("table", {}, h("thead", {}, h("tr", {}, ...headings)), h("tbody", {}, ...body));
   return h("div", { class: "table", role: "region", "aria-label": label, tabindex: 0 }, content);
+}
+
+/**
+ * A table under a heading.
+ * @param {string} title
+ * @param {Column[]} columns
+ * @param {Child[][]} rows
+ */
+export function tableSection(title, columns, rows, { empty = "", note = "" } = {}) {
+  const content = rows.length ? table(title, columns, rows) : h("p", { class: "card muted" }, empty);
+  return h("section", { class: "titled" }, h("h2", {}, `${title} `, h("small", {}, note)), content);
+}
+
+/** @param {string[][]} entries Pairs of a name and a text. */
+export function facts(entries) {
+  return h("dl", { class: "facts" }, ...entries.flatMap(([name, text]) => [h("dt", {}, name), h("dd", {}, text)]));
+}
+
+/**
+ * A figure next to a bar that shows its share.
+ * @param {string} text
+ * @param {number} fraction
+ */
+export function bar(text, fraction) {
+  const element = svg("svg", { class: "bar", "aria-hidden": "true" });
+  element.append(svg("rect", { width: `${Math.ceil(100 * Math.min(1, fraction || 0))}%`, height: "100%" }));
+  return h("span", {}, text, element);
+}
+
+/** @param {number} node */
+export function nodeLink(node) {
+  return h("a", { href: route("node", { id: `${node}` }) }, `Node ${node}`);
+}
+
+/** Why a view that needs the watch permission has no data. */
+export function unavailable(/** @type {Session | null} */ session) {
+  return hint(session && !session.can_watch ? "This view needs the watch permission." : "Loading…");
 }
 
 /**

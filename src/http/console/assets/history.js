@@ -1,55 +1,74 @@
-// Turns the nodes' counters into the rates and percentiles of the last few minutes.
+// Turns the nodes' counters into the rates and percentiles of the last 15 minutes.
 
-const KEPT_MS = 300_000;
-/** Samples that are further apart, as when the page was hidden, leave a gap. */
-const GAP_MS = 10_000;
+export const KEPT_MS = 900_000;
+/** Frames that are further apart leave a gap. A node records one every 10 seconds. */
+export const GAP_MS = 15_000;
 
 /** @typedef {"reads" | "writes" | "errors" | `${"read" | "write"}P${50 | 99}` | "hints" | "disk"} Metric */
 /** @typedef {{ time: number } & Partial<Record<Metric, number>>} Point */
+/** @typedef {{ time: number, nodes: Counters[] }} Frame */
 
 export class History {
   /** @type {Point[]} */
   points = [];
   /** @type {Map<string, number>} Requests per second, by store. */
   rates = new Map();
-  /** @type {Map<string, Sample>} */
+  /** @type {Map<string, Counters>} */
   #previous = new Map();
+  #node;
+
+  /** @param {number} [node] Without it, all nodes are added up. */
+  constructor(node) {
+    this.#node = node;
+  }
 
   /**
-   * @param {Samples} samples
-   * @param {number} time
+   * Adds the frames that are new.
+   * @param {Frame[]} frames
+   * @param {number[]} bounds
    */
-  add({ nodes, latency_bounds_us: bounds }, time) {
+  update(frames, bounds) {
+    const last = this.points.at(-1)?.time ?? 0;
+    for (const { time, nodes } of frames.filter((frame) => frame.time > last)) {
+      this.#add({ time, nodes: nodes.filter(({ node }) => node === (this.#node ?? node)) }, bounds);
+    }
+  }
+
+  /**
+   * @param {Frame} frame
+   * @param {number[]} bounds
+   */
+  #add({ time, nodes }, bounds) {
     const elapsedMs = time - (this.points.at(-1)?.time ?? time);
     const isContinuous = elapsedMs > 0 && elapsedMs < GAP_MS;
     const [reads, writes] = [bounds.map(() => 0), bounds.map(() => 0)];
     const perSecond = (/** @type {number} */ requests) => (requests * 1000) / elapsedMs;
     let errors = 0;
     this.rates.clear();
-    for (const { status, traffic } of isContinuous ? nodes : []) {
-      const before = this.#previous.get(status.store);
+    for (const { store, start, traffic } of isContinuous ? nodes : []) {
+      const before = this.#previous.get(store);
       // A restart resets the counters.
-      if (before?.status.start !== status.start) continue;
+      if (before?.start !== start) continue;
       const requests =
         addChanges(reads, traffic.reads, before.traffic.reads) +
         addChanges(writes, traffic.writes, before.traffic.writes);
       errors += traffic.errors - before.traffic.errors;
-      this.rates.set(status.store, perSecond(requests));
+      this.rates.set(store, perSecond(requests));
     }
     if (elapsedMs >= GAP_MS) this.points.push({ time: time - 1 });
     const rates = { reads: perSecond(sum(reads)), writes: perSecond(sum(writes)), errors: perSecond(errors) };
+    const levels = { hints: sum(nodes.map((node) => node.hints)), disk: sum(nodes.map((node) => node.disk_bytes)) };
     this.points.push({
       time,
-      ...(isContinuous ? rates : {}),
+      ...(this.rates.size ? rates : {}),
       readP50: quantile(reads, bounds, 0.5),
       readP99: quantile(reads, bounds, 0.99),
       writeP50: quantile(writes, bounds, 0.5),
       writeP99: quantile(writes, bounds, 0.99),
-      hints: sum(nodes.map(hintsOf)),
-      disk: sum(nodes.map((node) => node.status.disk_bytes)),
+      ...(nodes.length ? levels : {}),
     });
     this.points = this.points.filter((point) => time - point.time <= KEPT_MS);
-    this.#previous = new Map(nodes.map((node) => [node.status.store, node]));
+    this.#previous = new Map(nodes.map((node) => [node.store, node]));
   }
 }
 

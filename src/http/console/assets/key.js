@@ -3,6 +3,7 @@
 import { get, request, url } from "./api.js";
 import { button, errorMessage, field, fill, h, hint, route, select } from "./dom.js";
 import { editor } from "./editor.js";
+import { Elements } from "./elements.js";
 import { fromText } from "./names.js";
 import { showValue } from "./value.js";
 
@@ -21,12 +22,14 @@ export class KeyPanel {
   #heading = h("h2", { class: "name", tabindex: -1 });
   #message = h("div", { role: "status" });
   #content = h("fieldset", { class: "stack tight" });
+  /** @type {Elements | null} Outlives a change, so that its page stays open. */
+  #elements = null;
   #bucket = "";
   #key = "";
   /** Identifies the latest request, so that the response to an earlier one is ignored. */
   #turn = 0;
 
-  /** @param {(bucket: string, key: string, exists: boolean) => void} onChange */
+  /** @param {(bucket: string, key: string, details: KeyDetails | null) => void} onChange */
   constructor(onChange) {
     this.onChange = onChange;
     const { r, w, pr, pw, sloppy_quorum } = this.#quorums;
@@ -40,7 +43,7 @@ export class KeyPanel {
    * @param {string} key
    */
   async open(bucket, key) {
-    [this.#bucket, this.#key] = [bucket, key];
+    [this.#bucket, this.#key, this.#elements] = [bucket, key, null];
     this.#turn += 1;
     fill(this.#heading, key);
     fill(this.#message);
@@ -65,10 +68,11 @@ export class KeyPanel {
 
   async #read() {
     const turn = ++this.#turn;
-    const described = await get("key", this.#query).catch((/** @type {Error} */ error) => error);
+    const described = await get("key", { ...this.#query, paged: "true" }).catch((/** @type {Error} */ error) => error);
     if (turn !== this.#turn) return;
     if (!(described instanceof Error)) {
-      this.onChange(this.#bucket, this.#key, described.values.length > 0);
+      const [newest] = described.values;
+      this.onChange(this.#bucket, this.#key, newest ? { ...newest, siblings: described.values.length } : null);
       this.#showKey(described);
       return;
     }
@@ -94,13 +98,14 @@ export class KeyPanel {
         "Download",
       );
       const actions = value.type === "string" && canWrite ? this.#valueActions(key, value) : [];
+      const elements = value.type === "string" || hasSiblings ? undefined : this.#elementsOf(value);
       const title = hasSiblings && h("h3", {}, `Sibling ${i + 1}`, i === 0 && h("small", {}, " newest"));
       const attributes = { class: "value stack tight", "aria-label": hasSiblings && `Sibling ${i + 1}` };
       return h(
         "article",
         attributes,
         title,
-        ...showValue(value, strings),
+        ...showValue(value, strings, elements?.show(value.size, canWrite)),
         h("div", { class: "row" }, ...actions, download),
       );
     });
@@ -118,6 +123,28 @@ export class KeyPanel {
       canWrite && !values.length && this.#editor(key, null, null),
       h("div", { class: "row footer" }, this.#reloadButton(), locate, remove),
     );
+  }
+
+  /** @param {CollectionValue} value */
+  #elementsOf({ type }) {
+    if (this.#elements?.type === type) return this.#elements;
+    const key = this.#key;
+    const onChange = (/** @type {string | Error} */ result) => {
+      if (result instanceof Error) fill(this.#message, errorMessage(`The change of ${key} failed: ${result.message}`));
+      else if (elements === this.#elements) {
+        fill(this.#message, h("p", { class: "message good" }, result));
+        this.#heading.focus();
+        this.#read();
+      }
+    };
+    const elements = new Elements(
+      type,
+      () => this.#query,
+      () => fill(this.#message),
+      onChange,
+    );
+    this.#elements = elements;
+    return elements;
   }
 
   /**

@@ -1,29 +1,31 @@
-// The key browser: a list by bucket and prefix, next to the open key.
+// The key browser: a list by bucket and prefix or pattern, next to the open key.
 
 import { get } from "./api.js";
-import { button, errorMessage, field, fill, form, h, nameInput, route } from "./dom.js";
-import { count } from "./format.js";
+import { badge, button, errorMessage, field, fill, form, h, nameInput, patch, route } from "./dom.js";
+import { bytes, count, duration } from "./format.js";
 import { KeyPanel } from "./key.js";
 import { fromText, toText } from "./names.js";
 
 /** Keys to load before the user must ask for more. */
 const BATCH = 200;
+/** A prefix with one of these is a glob pattern. */
+const WILDCARD = /[*?[]/;
 const COLLATOR = new Intl.Collator("en", { numeric: true });
 
-/** @typedef {{ bucket: string, prefix: string, names: Set<string>, cursor: string | null }} Listing */
+/** @typedef {{ bucket: string, prefix: string, names: Map<string, KeyDetails | null>, cursor: string | null }} Listing */
 
 /** @implements {View} */
 export class KeysView {
   #bucket = nameInput({ list: "buckets", placeholder: "default" });
   #buckets = h("datalist", { id: "buckets" });
-  #prefix = nameInput();
+  #prefix = nameInput({ placeholder: "user:*" });
   #key = nameInput({ required: true });
   #list = h("ul", { class: "keys", "aria-label": "Keys" });
   #status = h("div", { class: "muted", role: "status" });
   #more = button("Load more", () => this.#load());
-  #panel = new KeyPanel((bucket, key, exists) => this.#onKeyChanged(bucket, key, exists));
+  #panel = new KeyPanel((bucket, key, details) => this.#onKeyChanged(bucket, key, details));
   /** @type {Listing} */
-  #listing = { bucket: "", prefix: "", names: new Set(), cursor: null };
+  #listing = { bucket: "", prefix: "", names: new Map(), cursor: null };
   #openKey = "";
 
   constructor() {
@@ -31,7 +33,7 @@ export class KeysView {
       "div",
       { class: "fields" },
       field("Bucket", this.#bucket),
-      field("Prefix", this.#prefix),
+      field("Prefix or pattern", this.#prefix),
       h("button", {}, "List"),
     );
     const open = h("div", { class: "fields" }, field("Open or create a key", this.#key), h("button", {}, "Open"));
@@ -41,6 +43,11 @@ export class KeysView {
       if (hash === location.hash) this.navigate(new URLSearchParams(hash.slice(hash.indexOf("?"))));
       else location.hash = hash;
     };
+    const headings = h(
+      "div",
+      { class: "headings", "aria-hidden": "true" },
+      ...["Key", "Type", "Size", "TTL"].map((text) => h("span", {}, text)),
+    );
     const footer = h("div", { class: "row" }, this.#status, this.#more);
     this.element = h(
       "div",
@@ -49,7 +56,7 @@ export class KeysView {
         "section",
         { class: "card stack tight", "aria-label": "Key list" },
         form(() => go(""), filter, this.#buckets),
-        this.#list,
+        h("div", { class: "listing" }, headings, this.#list),
         footer,
       ),
       h(
@@ -71,7 +78,7 @@ export class KeysView {
     [this.#bucket.value, this.#prefix.value] = [bucket === "default" ? "" : bucket, prefix];
     this.#openKey = this.#key.value = parameters.get("key") ?? "";
     if (bucket !== this.#listing.bucket || prefix !== this.#listing.prefix) {
-      this.#listing = { bucket, prefix, names: new Set(), cursor: "" };
+      this.#listing = { bucket, prefix, names: new Map(), cursor: "" };
       this.#showList();
       this.#load();
       this.#loadBuckets();
@@ -88,15 +95,16 @@ export class KeysView {
 
   async #load() {
     const listing = this.#listing;
+    const filter = { [WILDCARD.test(listing.prefix) ? "pattern" : "prefix"]: fromText(listing.prefix) };
     const wanted = listing.names.size + BATCH;
     this.#more.hidden = true;
     fill(this.#status, "Listing…");
     try {
       while (listing.cursor !== null && listing.names.size < wanted) {
-        const query = { bucket: fromText(listing.bucket), prefix: fromText(listing.prefix), cursor: listing.cursor };
+        const query = { bucket: fromText(listing.bucket), ...filter, details: "true", cursor: listing.cursor };
         const page = await get("keys", query);
         if (listing !== this.#listing) return;
-        for (const name of page.keys) listing.names.add(toText(name));
+        for (const [i, name] of page.keys.entries()) listing.names.set(toText(name), page.details?.[i] ?? null);
         listing.cursor = page.cursor;
         this.#showList();
         const found = count(listing.names.size, "key");
@@ -112,7 +120,8 @@ export class KeysView {
   #showList() {
     const { bucket, prefix, names } = this.#listing;
     const link = (/** @type {string} */ key) => h("a", { href: route("keys", { bucket, prefix, key }) }, key);
-    fill(this.#list, ...[...names].sort(COLLATOR.compare).map((name) => h("li", {}, link(name))));
+    const item = (/** @type {string} */ key) => h("li", {}, link(key), ...detailCells(names.get(key)));
+    fill(this.#list, ...[...names.keys()].sort(COLLATOR.compare).map(item));
     this.#markOpenKey();
   }
 
@@ -139,14 +148,29 @@ export class KeysView {
   /**
    * @param {string} bucket
    * @param {string} key
-   * @param {boolean} exists
+   * @param {KeyDetails | null} details Null if the key has no value.
    */
-  #onKeyChanged(bucket, key, exists) {
+  #onKeyChanged(bucket, key, details) {
     const [listing, name] = [this.#listing, toText(fromText(key))];
-    if (bucket !== listing.bucket || !name.startsWith(listing.prefix) || listing.names.has(name) === exists) return;
-    if (exists) listing.names.add(name);
+    if (bucket !== listing.bucket) return;
+    const link = [...this.#list.querySelectorAll("a")].find((link) => link.textContent === name);
+    // Only the node matches patterns, so a new key appears in such a list when it is loaded again.
+    if (!link && (!details || WILDCARD.test(listing.prefix) || !name.startsWith(listing.prefix))) return;
+    if (details) listing.names.set(name, details);
     else listing.names.delete(name);
-    this.#showList();
+    if (details && link?.parentElement) patch(link.parentElement, link.cloneNode(true), ...detailCells(details));
+    else this.#showList();
     if (listing.cursor === null) fill(this.#status, count(listing.names.size, "key"));
   }
+}
+
+/** @param {KeyDetails | null | undefined} details */
+function detailCells(details) {
+  if (!details) return [];
+  const { type, size, ttl_ms: ttlMs, siblings } = details;
+  return [
+    h("span", {}, siblings > 1 ? badge("warning", "siblings") : type),
+    h("span", {}, type === "string" ? bytes(size) : count(size, "item")),
+    h("span", {}, ttlMs === null ? "–" : duration(Math.ceil(ttlMs / 1000))),
+  ];
 }

@@ -1,17 +1,29 @@
 // Starts the console: routes by the URL's fragment, and shows whether the data is current.
 
 import { ApiError } from "./api.js";
+import { BucketsView } from "./buckets.js";
 import { Cluster } from "./cluster.js";
 import { badge, patch } from "./dom.js";
 import { clock } from "./format.js";
 import { KeysView } from "./keys.js";
+import { NodeView } from "./node.js";
 import { Overview } from "./overview.js";
 import { RingView } from "./ring.js";
+import { WorkloadView } from "./workload.js";
 
 const cluster = new Cluster(update);
 const overview = new Overview(cluster);
 /** @type {Map<string, View>} */
-const views = new Map(Object.entries({ overview, ring: new RingView(cluster), keys: new KeysView() }));
+const views = new Map(
+  Object.entries({
+    overview,
+    node: new NodeView(cluster),
+    workload: new WorkloadView(cluster),
+    buckets: new BucketsView(cluster),
+    ring: new RingView(cluster),
+    keys: new KeysView(),
+  }),
+);
 /** @type {View | null} */
 let current = null;
 
@@ -33,6 +45,7 @@ function navigate() {
   current = view;
   cluster.needsRing = name === "ring";
   if (cluster.needsRing) cluster.refresh();
+  cluster.unfollow();
   view.navigate(new URLSearchParams(query));
   update();
 }

@@ -1,17 +1,18 @@
 // The overview: problems, nodes and charts.
 
-import { binaryScale, Chart } from "./chart.js";
-import { badge, button, h, hint, patch, table } from "./dom.js";
+import { Activity } from "./activity.js";
+import { get } from "./api.js";
+import { badge, button, h, hint, nodeLink, patch, table, tableSection } from "./dom.js";
 import { bytes, count, duration, micros, nodeName, rounded, whole } from "./format.js";
 import { hintsOf } from "./history.js";
+import { ROLES, stateBadge } from "./node.js";
 import { rebalanceProgress } from "./rebalance.js";
 
 /** @import { Cluster } from "./cluster.js" */
 
 const PROBLEMS_SHOWN = 3;
 const SEVERITIES = ["critical", "warning", "notice"];
-const ROLES = { owner: "primary", guest: "fallback", replaced: "replaced", leaving: "leaving", removed: "removed" };
-const [BLUE, ORANGE] = ["#3b82d6", "#e07f1f"];
+const ZONES_INTERVAL_MS = 5000;
 
 /** @implements {View} */
 export class Overview {
@@ -24,35 +25,19 @@ export class Overview {
   #rebalance = h("div");
   #nodes = h("section");
   #groups = h("section");
-  #charts = [
-    new Chart("Requests per second", rounded, [
-      { metric: "reads", label: "reads", color: BLUE },
-      { metric: "writes", label: "writes", color: ORANGE },
-    ]),
-    new Chart("Latency", micros, [
-      { metric: "readP50", label: "read p50", color: `${BLUE}70` },
-      { metric: "readP99", label: "read p99", color: BLUE },
-      { metric: "writeP50", label: "write p50", color: `${ORANGE}70` },
-      { metric: "writeP99", label: "write p99", color: ORANGE },
-    ]),
-    new Chart("Errors per second", rounded, [{ metric: "errors", label: "failed requests", color: "#d9484f" }]),
-    new Chart("Hints", whole, [{ metric: "hints", label: "undelivered writes", color: "#9568d8" }]),
-    new Chart("Disk", bytes, [{ metric: "disk", label: "on live nodes", color: "#2fa58d" }], binaryScale),
-  ];
-  #activity = h(
-    "section",
-    {},
-    h("h2", {}, "Activity"),
-    h("div", { class: "charts" }, ...this.#charts.map((chart) => chart.element)),
-  );
+  #zones = h("div");
+  /** @type {ZonePair[]} */
+  #zonePairs = [];
+  #activity = new Activity("on live nodes");
   element = h(
     "div",
     { class: "stack" },
     h("section", { class: "problems", "aria-label": "Problems" }, this.#problems, this.#more),
     this.#rebalance,
     this.#nodes,
+    this.#activity.element,
+    this.#zones,
     this.#groups,
-    this.#activity,
   );
 
   /** @param {Cluster} cluster */
@@ -67,14 +52,19 @@ export class Overview {
     });
   }
 
-  navigate() {}
+  navigate() {
+    this.cluster.follow(ZONES_INTERVAL_MS, async (timeoutMs) => {
+      this.#zonePairs = this.cluster.session?.has_zones ? await get("zones", {}, timeoutMs) : [];
+    });
+  }
 
   update() {
     const { session, report, samples, history } = this.cluster;
     const problems = [...(report?.problems ?? []), ...(samples?.problems ?? [])];
     problems.sort((a, b) => SEVERITIES.indexOf(a.severity) - SEVERITIES.indexOf(b.severity));
     this.#more.hidden = problems.length <= PROBLEMS_SHOWN;
-    this.#activity.hidden = !samples;
+    this.#activity.element.hidden = !samples;
+    patch(this.#zones, samples && this.#zonePairs.length > 0 && zoneTable(this.#zonePairs));
     const groups = samples?.transactional_buckets ?? [];
     this.#groups.hidden = !groups.length;
     patch(this.#groups, ...(groups.length ? groupTable(groups) : []));
@@ -97,7 +87,7 @@ export class Overview {
     );
     patch(this.#problems, isHealthy && healthy, ...shown);
     patch(this.#nodes, ...nodeTable(this.cluster, report));
-    for (const chart of this.#charts) chart.draw(history.points);
+    this.#activity.draw(history.points);
   }
 }
 
@@ -125,10 +115,10 @@ function nodeTable(cluster, report) {
     return { member, isUp, sample, isWell: isUp && !sample?.status.read_only };
   });
   nodes.sort((a, b) => Number(a.isWell) - Number(b.isWell));
-  const rows = nodes.map(({ member, isUp, sample, isWell }) => {
+  const rows = nodes.map(({ member, isUp, sample }) => {
     const rate = sample && cluster.history.rates.get(member.store);
     const free = sample?.status.disk_free_bytes;
-    const state = isWell ? badge("good", "up") : isUp ? badge("warning", "read-only") : badge("critical", "down");
+    const name = h("strong", {}, member.node ? nodeLink(member.node) : nodeName(member));
     const measured = [
       rate !== undefined && rounded(rate),
       sample && whole(hintsOf(sample)),
@@ -138,7 +128,7 @@ function nodeTable(cluster, report) {
       sample?.status.version,
     ];
     const known = [ROLES[member.standing], member.zone, member.address, whole(member.partitions)];
-    return [h("strong", {}, nodeName(member)), state, ...known, ...measured.map((cell) => cell || "–")];
+    return [name, stateBadge(isUp, sample), ...known, ...measured.map((cell) => cell || "–")];
   });
   const lacking = report.under_replicated.partitions;
   const summary = [
@@ -169,13 +159,21 @@ function nodeTable(cluster, report) {
   ];
 }
 
+/** @param {ZonePair[]} pairs */
+function zoneTable(pairs) {
+  const rows = pairs.map(({ from, to, round_trip_us: us, lag_ms: ms }) => {
+    return [from, to, us === null ? badge("critical", "unreachable") : micros(us), ms ? micros(ms * 1000) : "none"];
+  });
+  return tableSection("Zones", [["From"], ["To"], ["Round trip", "number"], ["Replication lag", "number"]], rows);
+}
+
 /** @param {Group[]} groups */
 function groupTable(groups) {
   const rows = groups.map((group) => {
     const name = h("strong", {}, group.bucket);
     if (group.leader === null) return [name, badge("critical", "none"), "–", "–", "–", "–"];
     const voters = `${group.voters} of ${group.replicas}`;
-    return [name, `Node ${group.leader}`, voters, whole(group.lag), whole(group.keys), bytes(group.bytes)];
+    return [name, nodeLink(group.leader), voters, whole(group.lag), whole(group.keys), bytes(group.bytes)];
   });
   return [
     h("h2", {}, "Transactional buckets"),

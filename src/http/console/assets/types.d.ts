@@ -6,6 +6,7 @@ interface Session {
   user: string | null;
   epoch: string;
   can_watch: boolean;
+  has_zones?: boolean;
   unreachable: number[] | null;
 }
 
@@ -51,6 +52,10 @@ interface Sample {
     version: string;
     uptime_s: number;
     start: number;
+    engine: string;
+    sync: string;
+    leased: boolean;
+    peers: { node: number; up: boolean }[];
     read_only: string | null;
     disk_bytes: number;
     disk_free_bytes: number | null;
@@ -74,6 +79,86 @@ interface Samples {
   nodes: Sample[];
   transactional_buckets?: Group[];
   problems: Problem[];
+}
+
+interface Counters {
+  node: number;
+  store: string;
+  start: number;
+  hints: number;
+  disk_bytes: number;
+  traffic: Sample["traffic"];
+}
+
+interface RecordedFrame {
+  age_ms: number;
+  nodes: Counters[];
+}
+
+interface ZonePair {
+  from: string;
+  to: string;
+  round_trip_us: number | null;
+  lag_ms: number;
+}
+
+interface Rate {
+  requests_per_s: number;
+}
+
+interface KeyName {
+  bucket: string | null;
+  key: string | null;
+}
+
+interface ClientIdentity {
+  api: "native" | "http" | "redis";
+  host: string;
+  user: string | null;
+  name: string;
+}
+
+interface NodeLoad extends Rate {
+  node: number;
+  connections: number;
+  connections_max: number;
+  refused_connections: number;
+}
+
+interface SlowRequest extends KeyName {
+  node: number;
+  command: string;
+  duration_us: number;
+  age_ms: number;
+  address: string;
+  client: ClientIdentity;
+}
+
+interface Workload {
+  warming_up: boolean;
+  nodes: NodeLoad[];
+  missing_nodes: number[];
+  commands: (Rate & { api: ClientIdentity["api"]; command: string })[];
+  hot_keys: (Rate & KeyName & { nodes: number[] })[];
+  slow_requests: SlowRequest[];
+  clients: (Rate & ClientIdentity & { connections: number; nodes: number[] })[];
+}
+
+interface BucketSummary {
+  name: string;
+  kind: "ordinary" | "merging" | "transactional";
+  locality: string;
+  replicas: number;
+  keys: number | null;
+  expiring: number | null;
+  bytes: number | null;
+  max_bytes: number | null;
+  eviction: string | null;
+}
+
+interface Keyspace {
+  buckets: BucketSummary[];
+  total: number;
 }
 
 interface RingMember {
@@ -107,8 +192,26 @@ interface BucketList {
   complete: boolean;
 }
 
+interface ElementRow {
+  cells: string[];
+  whole: number;
+}
+
+interface ElementPage {
+  rows: ElementRow[];
+  cursor: string | null;
+}
+
+interface KeyDetails {
+  type: "string" | CollectionValue["type"];
+  size: number;
+  ttl_ms: number | null;
+  siblings: number;
+}
+
 interface KeyPage {
   keys: string[];
+  details?: (KeyDetails | null)[];
   cursor: string | null;
   partitions_done: number;
   partitions: number;

@@ -1,11 +1,12 @@
 // Shows one value: a string, binary data or a collection.
 
-import { badge, h, hint, table } from "./dom.js";
+import { badge, facts, fill, h, hint, table } from "./dom.js";
 import { bytes, count, duration, whole } from "./format.js";
+import { formatJson } from "./json.js";
 import { hex, percentDecode, toText, utf8 } from "./names.js";
 
 const TYPES = { string: "string", hash: "hash", set: "set", zset: "sorted set", list: "list", stream: "stream" };
-const COLUMNS = {
+export const COLUMNS = {
   hash: ["Field", "Value"],
   set: ["Member"],
   zset: ["Member", "Score"],
@@ -37,18 +38,19 @@ export function contentTypeOf(value) {
 /**
  * @param {StringValue | CollectionValue} value
  * @param {StringValue[]} siblings The lines that one of these lacks are marked.
+ * @param {HTMLElement} [elements] Replaces the rows of a collection.
  */
-export function showValue(value, siblings) {
+export function showValue(value, siblings, elements) {
   const size = value.type === "string" ? bytes(value.size) : count(value.size, "element");
-  const facts = [
+  const entries = [
     ["Written", new Date(value.written_ms).toLocaleString()],
     ["TTL", value.ttl_ms === null ? "none" : duration(Math.ceil(value.ttl_ms / 1000))],
     ...(value.type === "string" ? value.headers.map(([name, text]) => [name, toText(text)]) : []),
   ];
   return [
     h("p", {}, badge("notice", TYPES[value.type]), ` ${size}`),
-    ...(value.type === "string" ? showString(value, siblings) : showCollection(value)),
-    h("dl", { class: "facts" }, ...facts.flatMap(([name, text]) => [h("dt", {}, name), h("dd", {}, text)])),
+    ...(value.type === "string" ? showString(value, siblings) : showCollection(value, elements)),
+    facts(entries),
   ];
 }
 
@@ -57,21 +59,33 @@ export function showValue(value, siblings) {
  * @param {StringValue[]} siblings
  */
 function showString(value, siblings) {
-  const others = siblings.filter((other) => other !== value).map((other) => new Set(linesOf(other)));
-  const lines = linesOf(value).map((line) => (others.every((other) => other.has(line)) ? line : h("mark", {}, line)));
   const isText = textOf(value) !== null;
   const content = h("pre", { class: isText ? "text" : "dump", tabindex: 0, role: "region", "aria-label": "Value" });
-  lines.forEach((line, i) => {
-    content.append(i ? "\n" : "", line);
-  });
+  const indent = h("input", { type: "checkbox", checked: true });
+  const draw = () => {
+    const others = siblings.filter((other) => other !== value).map((other) => new Set(linesOf(other, indent.checked)));
+    fill(content);
+    linesOf(value, indent.checked).forEach((line, i) => {
+      content.append(i ? "\n" : "", others.every((other) => other.has(line)) ? line : h("mark", {}, line));
+    });
+  };
+  indent.addEventListener("change", draw);
+  draw();
   const shown = Math.min(percentDecode(value.data).length, isText ? value.size : DUMP_BYTES_MAX);
-  return [content, shown < value.size && hint(`The first ${bytes(shown)} are shown. The download has all of it.`)];
+  return [
+    content,
+    formatJson(textOf(value) ?? "") && h("label", { class: "row toggle" }, indent, "Format JSON"),
+    shown < value.size && hint(`The first ${bytes(shown)} are shown. The download has all of it.`),
+  ];
 }
 
-/** @param {StringValue} value */
-function linesOf(value) {
+/**
+ * @param {StringValue} value
+ * @param {boolean} formatsJson
+ */
+function linesOf(value, formatsJson) {
   const text = textOf(value);
-  if (text !== null) return text.split("\n");
+  if (text !== null) return ((formatsJson && formatJson(text)) || text).split("\n");
   const data = percentDecode(value.data).subarray(0, DUMP_BYTES_MAX);
   return Array.from({ length: Math.ceil(data.length / 16) }, (_, row) => {
     const line = [...data.subarray(row * 16, row * 16 + 16)];
@@ -80,16 +94,24 @@ function linesOf(value) {
   });
 }
 
-/** @param {CollectionValue} value */
-function showCollection({ type, rows, size, groups }) {
+/** @param {string | undefined} atMs */
+export function expiry(atMs) {
+  return atMs ? new Date(Number(atMs)).toLocaleString() : "never";
+}
+
+/**
+ * @param {CollectionValue} value
+ * @param {HTMLElement} [elements]
+ */
+function showCollection({ type, rows, size, groups }, elements) {
   const cells = rows.map((row, i) => [...(type === "list" ? [String(i)] : []), ...row.map(toText)]);
   const hasExpiry = type === "hash" && rows.some((row) => row.length > 2);
-  for (const row of hasExpiry ? cells : []) row[2] = row[2] ? new Date(Number(row[2])).toLocaleString() : "never";
+  for (const row of hasExpiry ? cells : []) row[2] = expiry(row[2]);
   const groupCells = groups.map((row) => row.map(toText));
   return [
     groups.length > 0 && dataTable("Consumer groups", GROUP_COLUMNS, groupCells),
-    dataTable("Elements", [...COLUMNS[type], ...(hasExpiry ? ["Expires"] : [])], cells),
-    rows.length < size && hint(`The first ${whole(rows.length)} are shown. The download has all of them.`),
+    elements ?? dataTable("Elements", [...COLUMNS[type], ...(hasExpiry ? ["Expires"] : [])], cells),
+    !elements && rows.length < size && hint(`The first ${whole(rows.length)} are shown. The download has all of them.`),
   ];
 }
 

@@ -1,0 +1,117 @@
+//! Single-key commands for the web console, in any bucket and without a connection.
+
+use std::future::poll_fn;
+use std::iter::once;
+use std::pin::pin;
+use std::sync::Arc;
+
+use bytes::{Buf, Bytes, BytesMut};
+use kv_core::access::Right;
+use kv_core::key::Key;
+use kv_core::request::{Failure, Options};
+use kv_node::NodeHandle;
+use kv_node::access::Caller;
+use kv_resp::{Protocol, Reply};
+
+use crate::execution::{Step, forward, run};
+pub use crate::semantics::glob::Pattern;
+use crate::store::program::{Mode, Script, ScriptCall, WireStep, malformed};
+use crate::store::{Channel, Client, Shared, unexpected_answer};
+use crate::table;
+
+/// A reply as RESP2 has it. Numbers are text, and a null is an empty array.
+#[derive(PartialEq, Eq, Debug)]
+pub enum Response {
+    Text(Bytes),
+    Array(Vec<Response>),
+}
+
+impl Response {
+    /// Empty for an array.
+    pub fn text(&self) -> Bytes {
+        if let Response::Text(text) = self { text.clone() } else { Bytes::new() }
+    }
+
+    pub fn items(&self) -> &[Response] {
+        if let Response::Array(items) = self { items } else { &[] }
+    }
+
+    /// The leader of a transactional bucket sends only the encoded form, so every reply takes that route.
+    fn of(reply: &Reply) -> Result<Response, Failure> {
+        let mut encoded = BytesMut::new();
+        reply.encode(Protocol::Resp2, &mut encoded);
+        match encoded.strip_prefix(b"-ERR ").or(encoded.strip_prefix(b"-")) {
+            Some(error) => Err(Failure::Invalid(String::from_utf8_lossy(error.trim_ascii_end()).into())),
+            None => Response::decode(&mut encoded.freeze()).ok_or_else(unexpected_answer),
+        }
+    }
+
+    fn decode(input: &mut Bytes) -> Option<Response> {
+        let line = |input: &mut Bytes, len| (len + 2 <= input.len()).then(|| input.split_to(len + 2).slice(..len));
+        let (kind, len) = (input.try_get_u8().ok()?, input.iter().position(|byte| *byte == b'\r')?);
+        let header = line(input, len)?;
+        Some(match (kind, str::from_utf8(&header).ok()?.parse::<usize>()) {
+            (b'$', Ok(len)) => Response::Text(line(input, len)?),
+            (b'*', Ok(len)) => Response::Array((0..len).map(|_| Response::decode(input)).collect::<Option<_>>()?),
+            (b'$' | b'*', Err(_)) => Response::Array(vec![]),
+            _ => Response::Text(header),
+        })
+    }
+}
+
+/// Runs commands on one key, one at a time. An error reply becomes [`Failure::Invalid`].
+pub struct KeyClient {
+    client: Client,
+    key: Key,
+}
+
+impl KeyClient {
+    pub fn new(node: &NodeHandle, caller: &Caller, arbiter: usize, key: Key, options: Options) -> KeyClient {
+        let channel = Arc::new(Channel::new(
+            node.clone(),
+            Arc::new(Shared::new(&node.config.node.limits, Default::default())),
+            arbiter,
+        ));
+        let (caller, bucket) = (caller.clone(), key.bucket.clone());
+        KeyClient { client: Client { channel, caller, bucket, options, hold: None, tracker: None }, key }
+    }
+
+    /// `arguments` follow the key. A subcommand is named like `xinfo|groups`.
+    pub async fn call(&mut self, command: &'static str, arguments: &[Bytes]) -> Result<Response, Failure> {
+        let step = Step::from_wire(WireStep::Command([&[command.into()], arguments].concat()))?;
+        self.send(step, command.split('|'), arguments).await
+    }
+
+    pub async fn eval(&mut self, source: &'static str, arguments: &[Bytes]) -> Result<Response, Failure> {
+        let key = Some(self.key.name.clone());
+        let script = Script { source: source.into(), key, arguments: arguments.to_vec(), is_read_only: false };
+        let step = Step::Script(Box::new(ScriptCall { script, protocol: Protocol::Resp2, seed: 0 }));
+        self.send(step, ["eval", source, "1"].into_iter(), arguments).await
+    }
+
+    /// An ordinary bucket runs `step`, and a transactional one the words around the key.
+    async fn send(
+        &self,
+        step: Step,
+        before: impl Iterator<Item = &'static str>,
+        after: &[Bytes],
+    ) -> Result<Response, Failure> {
+        let KeyClient { client, key } = self;
+        client.require(if step.is_read_only() { &[Right::Read] } else { &[Right::Write, Right::Read] }, key)?;
+        let mut request = pin!(async {
+            if !client.is_transactional() {
+                return run(client, key, once(&step), Mode::Atomic).await;
+            }
+            let words = before.map(Bytes::from).chain([key.name.clone()]).chain(after.iter().cloned());
+            let call = table::resolve(words.collect()).map_err(malformed)?;
+            forward::run_commands(client, once((&call, Protocol::Resp2))).await
+        });
+        let replies = poll_fn(|cx| {
+            let result = request.as_mut().poll(cx);
+            client.channel.flush();
+            result
+        });
+        let reply = replies.await?.pop().ok_or_else(unexpected_answer)?;
+        client.workers().compute(reply.weight(), move || Response::of(&reply)).await
+    }
+}
