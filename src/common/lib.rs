@@ -5,3 +5,4 @@ pub mod groups;
 pub mod json;
 pub mod signals;
 pub mod workload;
+pub mod zones;

@@ -35,6 +35,9 @@ pub const VERSION_OF_STREAMS: u16 = 5;
 
 /// The first version whose nodes report their Redis address.
 pub const VERSION_OF_ENDPOINTS: u16 = 5;
+/// The first version in which nodes report their workload and their Redis clients.
+#[doc(hidden)]
+pub const VERSION_OF_WORKLOADS: u16 = 5;
 
 /// Starts every [`Hello`], to distinguish another protocol from an unsupported version.
 pub const MAGIC: &str = "kv";

@@ -40,3 +40,4 @@ pub mod tls;
 pub mod tree;
 #[doc(hidden)]
 pub mod workload;
+pub mod zones;

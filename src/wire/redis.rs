@@ -1,5 +1,8 @@
 //! Requests between nodes that serve the Redis API. Since version 4.
 
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
+
 use bytes::Bytes;
 use kv_core::collection::Kind;
 use kv_core::id::{Epoch, NodeId, StoreId};
@@ -11,9 +14,11 @@ use serde::{Deserialize, Serialize};
 
 use super::handshake::{
     VERSION_OF_COLLECTIONS, VERSION_OF_CONSTRAINTS, VERSION_OF_ENDPOINTS, VERSION_OF_GROUPS, VERSION_OF_PAGE_COPIES,
-    VERSION_OF_STREAMS,
+    VERSION_OF_STREAMS, VERSION_OF_WORKLOADS,
 };
 use crate::sizes::{BucketSizes, SizeRequest};
+use crate::report::StatsReport;
+use crate::workload::WorkloadReport;
 
 /// What a client subscribes to. Each kind has its own namespace.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
@@ -55,6 +60,55 @@ pub enum RedisRequest {
     /// Asks for the receiver's Redis address, and tells it the name that a Sentinel client uses. Answered by
     /// `Endpoint`. Without an answer, clients are not sent to the receiver. Since version 5.
     Endpoint { master_name: Option<String> },
+    /// Lists or closes the receiver's Redis connections. Answered by `Clients`. Never resent. Since version 5.
+    Clients(ClientQuery),
+    /// Answered by `Workload`. The receiver samples its requests for a while afterwards. Since version 5.
+    Workload,
+    /// Answered by `Stats`. Since version 5.
+    Stats,
+}
+
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub struct ClientQuery {
+    /// A connection must match all of them.
+    pub filters: Vec<ClientFilter>,
+    pub kills: bool,
+}
+
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub enum ClientFilter {
+    Ids(BTreeSet<u64>),
+    Except(NodeId, u64),
+    Node(NodeId),
+    Address(SocketAddr),
+    LocalAddress(SocketAddr),
+    /// Anonymous connections count as those of `default`.
+    User(String),
+    /// Exactly the connections of this user.
+    Owner(Option<String>),
+    Name(Bytes),
+    Subscribed(bool),
+    AgeMin {
+        seconds: u64,
+    },
+}
+
+impl ClientFilter {
+    fn weight(&self) -> usize {
+        match self {
+            ClientFilter::Ids(ids) => ids.len() * size_of::<u64>(),
+            ClientFilter::User(user) => user.len(),
+            ClientFilter::Name(name) => name.len(),
+            _ => size_of::<ClientFilter>(),
+        }
+    }
+}
+
+#[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
+pub struct MatchedClients {
+    pub count: usize,
+    /// As in `CLIENT LIST`. Empty if the connections were closed.
+    pub lines: String,
 }
 
 /// A node that serves Redis clients.
@@ -177,6 +231,9 @@ pub enum RedisResponse {
     Group(#[serde(with = "kv_core::blob::option")] Option<Bytes>),
     /// `None` if the receiver has no Redis port, is starting or stopping, or reaches too few nodes for a quorum.
     Endpoint(Option<Box<Endpoint>>),
+    Clients(MatchedClients),
+    Workload(Box<WorkloadReport>),
+    Stats(Box<StatsReport>),
 }
 
 impl RedisRequest {
@@ -187,6 +244,7 @@ impl RedisRequest {
             RedisRequest::Pages { .. } => VERSION_OF_PAGE_COPIES,
             RedisRequest::Group(_) | RedisRequest::Sizes(_) => VERSION_OF_GROUPS,
             RedisRequest::EnableStreams => VERSION_OF_STREAMS,
+            RedisRequest::Clients(_) | RedisRequest::Workload | RedisRequest::Stats => VERSION_OF_WORKLOADS,
             RedisRequest::Endpoint { .. } => VERSION_OF_ENDPOINTS,
             _ => VERSION_OF_COLLECTIONS,
         }
@@ -195,7 +253,11 @@ impl RedisRequest {
     /// The size of the payload in bytes.
     pub fn weight(&self) -> usize {
         match self {
-            RedisRequest::EnableCollections | RedisRequest::EnableStreams => 0,
+            RedisRequest::EnableCollections
+            | RedisRequest::EnableStreams
+            | RedisRequest::Workload
+            | RedisRequest::Stats => 0,
+            RedisRequest::Clients(query) => query.filters.iter().map(ClientFilter::weight).sum(),
             RedisRequest::Endpoint { master_name } => master_name.as_ref().map_or(0, String::len),
             RedisRequest::Group(message) => message.len(),
             RedisRequest::Sizes(request) => size_of_val(&request.partitions[..]),
@@ -220,6 +282,9 @@ impl RedisResponse {
         match self {
             RedisResponse::Evaluated(result) => result.as_ref().map_or(0, Bytes::len),
             RedisResponse::Receivers(_) | RedisResponse::Copied { .. } => 0,
+            RedisResponse::Clients(found) => found.lines.len(),
+            RedisResponse::Workload(report) => report.weight(),
+            RedisResponse::Stats(report) => report.counters.iter().map(|(name, _)| name.len() + size_of::<u64>()).sum(),
             RedisResponse::Endpoint(found) => {
                 found.as_ref().map_or(0, |found| size_of::<Endpoint>() + found.host.len())
             }

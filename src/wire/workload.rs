@@ -6,9 +6,9 @@ use std::net::{IpAddr, SocketAddr};
 
 use kv_core::id::NodeId;
 use kv_core::key::Key;
+use kv_core::transfer::Objects;
 use serde::{Deserialize, Serialize};
 
-use crate::exchange::Objects;
 use crate::frame;
 use crate::report::{BackupAnswer, BackupRequest, Inspect, Inspection};
 
@@ -79,6 +79,14 @@ pub struct WorkloadReport {
     pub connections_max: u32,
     /// Since the node started.
     pub refused_connections: u64,
+}
+
+impl WorkloadReport {
+    /// An estimate in bytes.
+    pub(crate) fn weight(&self) -> usize {
+        const ROW_BYTES: usize = 256;
+        ROW_BYTES * (1 + self.commands.len() + self.keys.len() + self.clients.len() + self.slowest.len())
+    }
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]

@@ -12,6 +12,7 @@ use kv_wire::net::Stream;
 use kv_wire::tls::Holder;
 
 use super::Guard;
+use super::activity::Activity;
 use super::audit::Event;
 
 /// A client's self-reported program name is truncated to this length.
@@ -39,6 +40,7 @@ struct Connection {
     from: SocketAddr,
     is_encrypted: bool,
     holder: Option<Holder>,
+    activity: Activity,
 }
 
 enum Identity {
@@ -60,7 +62,9 @@ impl Caller {
     /// An unauthenticated caller on the listener named `door`.
     pub fn new(guard: &Arc<Guard>, door: &'static str, from: SocketAddr, stream: &Stream) -> Caller {
         let is_encrypted = matches!(stream, Stream::Encrypted(_));
-        let connection = Connection { guard: guard.clone(), door, from, is_encrypted, holder: stream.holder() };
+        let activity = Activity::new(guard.stats.clone(), door, from);
+        let connection =
+            Connection { guard: guard.clone(), door, from, is_encrypted, holder: stream.holder(), activity };
         Caller::on(Arc::new(connection), Identity::Unauthenticated, None)
     }
 
@@ -226,6 +230,12 @@ impl Caller {
     /// The subject of the client's certificate.
     pub fn holder(&self) -> Option<&Holder> {
         self.0.connection.holder.as_ref()
+    }
+
+    #[doc(hidden)]
+    #[inline]
+    pub fn activity(&self) -> &Activity {
+        &self.0.connection.activity
     }
 
     pub fn from(&self) -> SocketAddr {

@@ -12,6 +12,7 @@
 //! A forwarded request is authorized only by the node that first received it. Certificates are verified only during the
 //! TLS handshake.
 
+mod activity;
 mod audit;
 mod caller;
 mod requests;
@@ -41,18 +42,21 @@ pub struct Guard {
     tls: Option<Tls>,
     is_locked: bool,
     audit: Audit,
+    stats: Arc<Stats>,
     stragglers: Stragglers,
 }
 
 impl Guard {
     /// A guard with no users yet.
     pub fn new(config: &NodeConfig, stats: Arc<Stats>) -> Arc<Guard> {
+        stats.workload.slow.configure(config.timing.slow_request_ms);
         Arc::new(Guard {
             users: SharedUsers::default(),
             everything: Grants::all(),
             tls: config.tls.clone(),
             is_locked: config.is_locked(),
-            audit: Audit::new(stats),
+            audit: Audit::new(stats.clone()),
+            stats,
             stragglers: Stragglers::default(),
         })
     }

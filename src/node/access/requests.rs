@@ -19,6 +19,7 @@ use kv_wire::list::{ListPage, ListRequest};
 use kv_wire::report::{BackupRequest, Inspect, Inspection};
 use kv_wire::sample::Sample;
 use kv_wire::tree::{POLICIES, TreeAnswer, TreeFailure, TreeRequest};
+use kv_wire::workload::{INSPECT_WORKLOAD, WorkloadReports};
 
 use super::Caller;
 use crate::NodeHandle;
@@ -41,7 +42,9 @@ impl NodeHandle {
     /// # Errors
     /// If the credentials match no user, or there are none and the node requires authentication.
     pub fn log_in(&self, caller: &Caller, program: &str, login: Option<&Login>) -> Result<Caller, Denied> {
-        caller.log_in(&self.config.cluster.name, program, login)
+        let caller = caller.log_in(&self.config.cluster.name, program, login)?;
+        caller.activity().identify(caller.name(), program);
+        Ok(caller)
     }
 
     /// Authorizes a new request and reserves capacity for it, returning the call to pass to a coordinator.
@@ -57,6 +60,7 @@ impl NodeHandle {
         answers: Arc<dyn Answers>,
     ) -> Result<Call, Failure> {
         Need::of(&request.operation).try_for_each(|need| caller.may(need))?;
+        caller.activity().on_request(&request.operation);
         if let Operation::Merge { .. } = request.operation {
             caller.restores();
         }
@@ -157,6 +161,9 @@ impl NodeHandle {
 
     /// Produces a report, or starts a repair or backup, if the caller has the permission.
     pub async fn show(&self, caller: &Caller, what: Inspect) -> Result<Inspection, Failure> {
+        if what == INSPECT_WORKLOAD {
+            return Ok(self.workload(caller).await?.to_inspection());
+        }
         caller.may(match &what {
             // Every client needs the ring to route requests.
             Inspect::Ring => Need::Login,
@@ -188,6 +195,20 @@ impl NodeHandle {
     pub async fn samples(&self, caller: &Caller) -> Result<Vec<Sample>, Denied> {
         caller.may(WATCH)?;
         Ok(self.collect_samples().await)
+    }
+
+    /// The workload of every node that answers, without the keys that the caller may not read.
+    #[doc(hidden)]
+    pub async fn workload(&self, caller: &Caller) -> Result<WorkloadReports, Denied> {
+        caller.may(WATCH)?;
+        let mut reports = self.collect_workloads().await;
+        for report in &mut reports.nodes {
+            let slow = report.slowest.iter_mut().map(|slow| &mut slow.key);
+            for key in report.keys.iter_mut().map(|(key, _)| key).chain(slow) {
+                key.take_if(|key| !caller.could(Need::key(Right::Read, key)));
+            }
+        }
+        Ok(reports)
     }
 
     /// The nodes that this one cannot reach; `None` if the caller may not see that.

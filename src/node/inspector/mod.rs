@@ -280,7 +280,7 @@ impl InspectorParts {
         }
     }
 
-    fn stats(&self) -> StatsReport {
+    fn stats(&self, disk_bytes: u64) -> StatsReport {
         let backlogs = self.hints.backlogs();
         let mut counters = self.stats.counters();
         counters.push(("calls_in_flight".into(), self.admission.taken() as u64));
@@ -290,7 +290,7 @@ impl InspectorParts {
         let zones = self.stats.zones.links(&self.ring.load().ring, self.store, &backlogs, self.env.wall_ms());
         counters.extend(zones.into_iter().flat_map(ZoneLink::into_counters));
         counters.extend(self.stats.gauges());
-        counters.push(("disk_bytes".into(), self.engine.disk_bytes()));
+        counters.push(("disk_bytes".into(), disk_bytes));
         let left_s = self.config.node.tls.as_ref().and_then(|tls| tls.left_s());
         counters.extend(left_s.map(|left_s| ("certificate_days".into(), left_s.max(0) as u64 / 86_400)));
         StatsReport { node: Some(self.config.node.id), counters, latencies: self.stats.latencies() }
@@ -330,7 +330,9 @@ impl Handler<Show> for Inspector {
     fn handle(&mut self, show: Show, _: &mut Context<Self>) -> Self::Result {
         match show.0 {
             Inspect::Ring => Box::pin(std::future::ready(Inspection::Ring(self.parts.ring()))),
-            Inspect::Stats => Box::pin(std::future::ready(Inspection::Stats(self.parts.stats()))),
+            Inspect::Stats => {
+                Box::pin(std::future::ready(Inspection::Stats(self.parts.stats(self.parts.engine.disk_bytes()))))
+            }
             Inspect::Status => self.status(),
             Inspect::Service => Box::pin(std::future::ready(self.service())),
             Inspect::Cluster => self.cluster(),

@@ -7,7 +7,9 @@ use std::time::Duration;
 use actix::prelude::*;
 use kv_core::id::NodeId;
 use kv_wire::message::{ToCoordinator, ToReplica};
+use kv_wire::redis::{RedisRequest, RedisResponse};
 use kv_wire::release::{PEER_VERSION_MIN, correct_version};
+use kv_wire::report::StatsReport;
 use kv_wire::sample::Sample;
 
 use super::{Inspector, InspectorParts};
@@ -50,6 +52,18 @@ impl Handler<TakeSample> for Inspector {
     }
 }
 
+#[derive(Message)]
+#[rtype(result = "StatsReport")]
+struct TakeStats;
+
+impl Handler<TakeStats> for Inspector {
+    type Result = MessageResult<TakeStats>;
+
+    fn handle(&mut self, _: TakeStats, _: &mut Context<Self>) -> Self::Result {
+        MessageResult(self.parts.stats(self.disk_usage.map_or(0, |(_, bytes)| bytes)))
+    }
+}
+
 impl InspectorParts {
     /// Negative if clients would reject the node's own or its public certificate.
     fn certificate_left_s(&self) -> Option<i64> {
@@ -87,6 +101,19 @@ impl NodeHandle {
             }
         }
         samples
+    }
+
+    /// With the disk usage of the last sample.
+    pub(crate) async fn own_stats(&self) -> Option<StatsReport> {
+        self.inspector.send(TakeStats).await.ok()
+    }
+
+    /// The counters of this node and of the peers that answer. The caller must have checked the `watch` permission.
+    #[doc(hidden)]
+    pub async fn cluster_stats(&self) -> Vec<StatsReport> {
+        let responses = self.ask_redis(0, None, RedisRequest::Stats, PEER_TIMEOUT).await;
+        let report = |response| if let RedisResponse::Stats(report) = response { Some(*report) } else { None };
+        self.own_stats().await.into_iter().chain(responses.into_iter().filter_map(report)).collect()
     }
 
     /// The peers to which some event loop has no link.

@@ -20,11 +20,12 @@ mod topology;
 mod unresolved;
 pub mod waiters;
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use kv_config::NodeConfig;
 use kv_core::collection::Environment;
 use kv_storage::{Engine, StorageError};
+use kv_wire::redis::{ClientQuery, MatchedClients};
 
 use self::broker::Broker;
 pub use self::gate::{Feature, FeatureGate};
@@ -36,6 +37,8 @@ use self::waiters::Waiters;
 use super::groups::{GroupsHandle, NonAtomicTransactions};
 use super::pages::PageStore;
 
+pub type ClientDirectory = Box<dyn Fn(&ClientQuery) -> MatchedClients + Send + Sync>;
+
 pub struct RedisState {
     pub pages: Arc<PageStore>,
     pub gate: FeatureGate,
@@ -44,6 +47,8 @@ pub struct RedisState {
     pub broker: Broker,
     pub discovery: Discovery,
     pub unresolved: UnresolvedWrites,
+    /// Set by the first Redis connection.
+    pub clients: OnceLock<ClientDirectory>,
     pub groups: GroupsHandle,
     pub non_atomic: NonAtomicTransactions,
 }
@@ -52,8 +57,8 @@ impl RedisState {
     pub fn open(engine: Arc<dyn Engine>) -> Result<RedisState, StorageError> {
         let gate = FeatureGate::load(&*engine)?;
         let pages = Arc::new(PageStore::new(engine));
-        let (older_peers, waiters, broker, discovery, unresolved, groups, non_atomic) = Default::default();
-        Ok(RedisState { pages, gate, older_peers, waiters, broker, discovery, unresolved, groups, non_atomic })
+        let (older_peers, waiters, broker, discovery, unresolved, clients, groups, non_atomic) = Default::default();
+        Ok(RedisState { pages, gate, older_peers, waiters, broker, discovery, unresolved, clients, groups, non_atomic })
     }
 
     pub fn environment(&self, config: &NodeConfig, seed: u64) -> Environment {

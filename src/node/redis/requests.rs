@@ -1,6 +1,6 @@
 //! Sends and serves the [`RedisRequest`]s between nodes.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -10,7 +10,8 @@ use kv_core::key::Key;
 use kv_core::request::{Failure, KeyState, Setting, Value};
 use kv_wire::compat;
 use kv_wire::message::{ToCoordinator, ToReplica};
-use kv_wire::redis::{RedisRequest, RedisResponse, TopicKind};
+use kv_wire::redis::{ClientQuery, MatchedClients, RedisRequest, RedisResponse, TopicKind};
+use kv_wire::workload::WorkloadReports;
 use tokio::sync::oneshot;
 
 use super::Feature;
@@ -21,6 +22,7 @@ use crate::stores::arbiter_of;
 
 /// The subscribers of a peer that takes longer are not counted. They may still receive the message.
 const PUBSUB_TIMEOUT: Duration = Duration::from_secs(1);
+const WORKLOAD_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl NodeHandle {
     #[doc(hidden)]
@@ -100,6 +102,35 @@ impl NodeHandle {
         counts
     }
 
+    /// Lists or closes Redis connections on this node and on the peers that answer.
+    #[doc(hidden)]
+    pub async fn query_clients(&self, arbiter: usize, query: ClientQuery) -> MatchedClients {
+        let (node, request) = (self.clone(), RedisRequest::Clients(query));
+        let remote = self.ask_redis(arbiter, None, request.clone(), self.config.node.timing.request_timeout());
+        let own = match self.env.workers().try_inline(|| self.serve_redis(request.clone())) {
+            Some(response) => response,
+            None => self.env.workers().run(move || node.serve_redis(request)).await,
+        };
+        let mut all = MatchedClients::default();
+        for response in own.into_iter().chain(remote.await) {
+            let RedisResponse::Clients(found) = response else { continue };
+            all.count += found.count;
+            all.lines += &found.lines;
+        }
+        all
+    }
+
+    pub(crate) async fn collect_workloads(&self) -> WorkloadReports {
+        let own = self.serve_redis(RedisRequest::Workload);
+        let responses = self.ask_redis(0, None, RedisRequest::Workload, WORKLOAD_TIMEOUT).await;
+        let report = |response| if let RedisResponse::Workload(report) = response { Some(*report) } else { None };
+        let mut nodes = Vec::from_iter(responses.into_iter().chain(own).filter_map(report));
+        nodes.sort_by_key(|report| report.node);
+        let mut missing = BTreeSet::from_iter(self.ring.load().ring.members().iter().map(|member| member.node));
+        missing.retain(|node| nodes.iter().all(|report| report.node != *node));
+        WorkloadReports { nodes, missing: missing.into_iter().collect() }
+    }
+
     /// Sends the request at once.
     pub(crate) fn ask_redis(
         &self,
@@ -120,20 +151,27 @@ impl NodeHandle {
         }
     }
 
-    /// Serves a peer's request. Only a query takes long.
+    /// Serves a peer's request. Only `Query` and `Clients` take long.
     pub(crate) fn serve_redis(&self, request: RedisRequest) -> Option<RedisResponse> {
         let redis = &self.redis;
         match request {
             RedisRequest::EnableCollections => _ = redis.gate.enable(Feature::Collections),
             RedisRequest::EnableStreams => _ = redis.gate.enable(Feature::Streams),
-            // The link passes these to a Coordinator, a Replica, the groups or `deliver`.
+            // The link passes these to a Coordinator, a Replica, the Inspector, the groups or `deliver`.
             RedisRequest::Forward(_)
             | RedisRequest::Group(_)
             | RedisRequest::Sizes(_)
+            | RedisRequest::Stats
             | RedisRequest::Pages { .. }
             | RedisRequest::Publish { .. } => {}
             RedisRequest::Endpoint { master_name } => {
                 return Some(RedisResponse::Endpoint(self.serve_endpoint(master_name).map(Box::new)));
+            }
+            RedisRequest::Clients(query) => {
+                return Some(RedisResponse::Clients(redis.clients.get().map(|find| find(&query)).unwrap_or_default()));
+            }
+            RedisRequest::Workload => {
+                return Some(RedisResponse::Workload(Box::new(self.stats.workload.report(&self.config.node))));
             }
             RedisRequest::Wake { key, kind } => redis.waiters.wake(key, kind),
             RedisRequest::Query { key, values, program } => {

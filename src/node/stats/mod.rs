@@ -4,6 +4,7 @@ mod histogram;
 mod names;
 mod traffic;
 mod zones;
+pub mod workload;
 
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::time::Duration;
@@ -14,6 +15,7 @@ pub use names::{Counter, Gauge, Latency, Outcome, Size};
 
 use self::histogram::AtomicHistogram;
 use self::traffic::Traffic;
+use self::workload::Workload;
 
 /// Larger latencies are recorded as this value.
 const LATENCY_US_MAX: u64 = 600_000_000;
@@ -58,6 +60,8 @@ pub struct Stats {
     #[doc(hidden)]
     pub traffic: Traffic,
     pub(crate) zones: zones::ZoneGauges,
+    #[doc(hidden)]
+    pub workload: Workload,
 }
 
 impl Default for Stats {
@@ -72,6 +76,7 @@ impl Default for Stats {
             expiring_sibling_writes: AtomicU64::new(0),
             traffic: Traffic::default(),
             zones: Default::default(),
+            workload: Workload::default(),
         }
     }
 }
