@@ -24,6 +24,7 @@ use kv_wire::net::{self, Detached, Listener, Stream};
 use kv_wire::relay::RelayHello;
 use kv_wire::release;
 use kv_wire::stranger::Protocol;
+use kv_wire::workload::Api;
 use tokio::io::AsyncWriteExt;
 use tokio::sync::watch;
 use tokio::time::timeout;
@@ -127,8 +128,8 @@ impl Handshake {
         let hand_off = |(admitted, stream)| self.hand_off(admitted, stream);
         let Err(error) = outcome.and_then(|outcome| outcome.map(hand_off).transpose()) else { return };
         match error.get_ref().and_then(|inner| inner.downcast_ref()) {
-            // Other nodes retry constantly while this one starts.
-            Some(Refusal::Starting { .. }) => {
+            // Other nodes retry constantly while this one starts. `Frontend::admit` logs its own refusals.
+            Some(Refusal::Starting { .. } | Refusal::TooManyConnections { .. }) => {
                 frontend.stats.count(Counter::ConnectionErrors);
                 log::debug!("connection from {from} closed: {error}");
             }
@@ -254,8 +255,8 @@ impl Handshake {
             .into());
         };
         let caller = node.log_in(anonymous, program, login)?;
-        let permit =
-            self.permits.admit().ok_or(Refusal::TooManyConnections { limit: config.limits.connections_max })?;
+        let permit = self.frontend.admit(&self.permits, Api::Native, self.from);
+        let permit = permit.ok_or(Refusal::TooManyConnections { limit: config.limits.connections_max })?;
         Ok((accepted(version, &node), Admitted { kind: Kind::Client(node, version), caller, permit: Some(permit) }))
     }
 

@@ -17,7 +17,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use kv_core::access::Need;
 use kv_core::id::Epoch;
-use kv_core::request::{Answer, Failure, Operation, Request, Value};
+use kv_core::key::Key;
+use kv_core::request::{Answer, Failure, Kind, Operation, Request, Value};
 use kv_node::NodeHandle;
 use kv_node::access::Caller;
 use kv_node::coordinator::messages::{Answers, Call};
@@ -64,6 +65,7 @@ pub(super) async fn serve_version(
     let limits = node.config.node.limits.clone();
     let idle = Duration::from_millis(limits.idle_timeout_ms);
     let answers = Arc::new(SessionAnswers {
+        caller: caller.clone(),
         outbox: Outbox::new(OutboxLimits::UNBOUNDED),
         in_flight: AtomicU32::new(0),
         answered: Notify::new(),
@@ -95,6 +97,7 @@ pub(super) async fn serve_version(
 
 /// The response queue of one connection.
 struct SessionAnswers {
+    caller: Caller,
     outbox: Outbox<ToClient>,
     in_flight: AtomicU32,
     answered: Notify,
@@ -117,6 +120,10 @@ impl SessionAnswers {
 }
 
 impl Answers for SessionAnswers {
+    fn on_latency(&self, kind: Kind, key: &Key, took: Duration) {
+        self.caller.activity().on_latency(kind, key, took);
+    }
+
     fn answer(&self, id: u64, epoch: Epoch, result: Result<Answer, Failure>) {
         self.push(ToClient::Answer { id, epoch, result });
     }
@@ -129,6 +136,10 @@ struct ReadAnswers {
 }
 
 impl Answers for ReadAnswers {
+    fn on_latency(&self, kind: Kind, key: &Key, took: Duration) {
+        self.session.on_latency(kind, key, took);
+    }
+
     fn answer(&self, id: u64, epoch: Epoch, result: Result<Answer, Failure>) {
         self.in_flight.fetch_sub(1, Ordering::Relaxed);
         self.session.answer(id, epoch, result);

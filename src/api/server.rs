@@ -111,6 +111,7 @@ impl Server {
             resp::listener::open(&frontend, listener, stopped.clone());
         }
         acceptor::open(&frontend, listener, stopped.clone());
+        actix_rt::spawn(frontend.clone().tick_workload(stopped.clone()));
         frontend.spawn(|frontend| frontend.tend(stopped));
         let member = bootstrap.run(given).await?;
         let node = Node::start(member, home, reception, frontend.guard, resp::interpret, stats, env).await?;

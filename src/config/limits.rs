@@ -50,7 +50,7 @@ impl Default for NodeLimits {
         let FrameLimits { frame_bytes_max, message_bytes_max } = FrameLimits::default();
         NodeLimits {
             object: Limits::default(),
-            connections_max: 1000,
+            connections_max: 10_000,
             calls_in_flight_max: 10_000,
             calls_bytes_max: 256 << 20,
             turn_delay_ms_max: 20,

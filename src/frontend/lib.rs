@@ -4,6 +4,7 @@
 //! delay requests. Connections in their handshake are limited in number and time, and do not count towards
 //! `limits.connections_max`.
 
+pub mod files;
 pub mod memory;
 pub mod pending;
 pub mod wrong_port;
@@ -18,11 +19,13 @@ use arc_swap::ArcSwap;
 use kv_config::NodeConfig;
 use kv_node::NodeHandle;
 use kv_node::access::Guard;
+use kv_node::admission::{Admission, Permit};
 use kv_node::bootstrap::Reception;
 use kv_node::env::Env;
 use kv_node::stats::{Counter, Stats};
 use kv_wire::net::{Listener, Stream};
 use kv_wire::tls::Transport;
+use kv_wire::workload::Api;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
@@ -154,6 +157,26 @@ impl Frontend {
                 let reason = format!("handshake evicted by {HANDSHAKES_MAX} newer pending handshakes");
                 self.lost(name, from, &io::Error::other(reason));
             }
+        }
+    }
+
+    /// Admits a client's connection to a port, or counts and logs its refusal.
+    #[doc(hidden)]
+    pub fn admit(&self, port: &Arc<Admission>, api: Api, from: SocketAddr) -> Option<Permit> {
+        let connections = &self.stats.workload.connections;
+        match port.admit() {
+            Some(permit) if connections.total() <= files::connections_max(files::limit()) => return Some(permit),
+            Some(_) => connections.refuse(api, from, "the open file limit"),
+            None => connections.refuse(api, from, "limits.connections_max"),
+        }
+        None
+    }
+
+    /// Keeps the workload statistics current, also when no client connects.
+    #[doc(hidden)]
+    pub async fn tick_workload(self, mut stop: watch::Receiver<bool>) {
+        while timeout(CHECK_INTERVAL, stop.changed()).await.is_err() {
+            self.stats.workload.tick();
         }
     }
 

@@ -1,35 +1,37 @@
-//! Raises the limit on open files. Each connection uses one file descriptor.
+//! Raises the limit on open files, and fits `limits.connections_max` to it.
 
 use kv_config::NodeConfig;
+use kv_frontend::files::{self, RESERVED_FILES};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-/// Descriptors for the storage engine, plus a margin for the log, the coordination service and peer connections.
-const RESERVED_FILES: u64 = 1200;
+/// What a full port leaves to the others, so that operators can still connect.
+const SPARE_CONNECTIONS: u64 = 64;
 
-/// Raises the soft limit as far as allowed. Returns a warning if it is still too low.
-pub fn raise_limit(node: &NodeConfig) -> Option<String> {
-    let needed = needed(node);
+/// Raises the soft limit as far as allowed. If it is still too low, lowers the connection limit and returns a warning.
+pub fn raise_limit(node: &mut NodeConfig) -> Option<String> {
     let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
     // Some systems have a cap below the reported hard limit. In that case, ask only for what is needed.
-    let raised = [maximum, Some(needed)].into_iter().find(|wanted| {
+    for wanted in [maximum, Some(needed(node.limits.connections_max))] {
         let is_more = current.is_some_and(|current| wanted.is_none_or(|wanted| wanted > current));
-        is_more && setrlimit(Resource::Nofile, Rlimit { current: *wanted, maximum }).is_ok()
-    });
-    too_low(raised.unwrap_or(current), needed)
+        if is_more && setrlimit(Resource::Nofile, Rlimit { current: wanted, maximum }).is_ok() {
+            break;
+        }
+    }
+    fit(&mut node.limits.connections_max, files::limit())
 }
 
-/// Assumes that every listener reaches `limits.connections_max`.
-fn needed(node: &NodeConfig) -> u64 {
-    let ports = 1 + u64::from(node.http.listen.is_some()) + u64::from(node.resp.listen.is_some());
-    ports * u64::from(node.limits.connections_max) + RESERVED_FILES
+fn needed(connections_max: u32) -> u64 {
+    u64::from(connections_max) + SPARE_CONNECTIONS + RESERVED_FILES
 }
 
-fn too_low(limit: Option<u64>, needed: u64) -> Option<String> {
-    let limit = limit.filter(|limit| *limit < needed)?;
+fn fit(connections_max: &mut u32, limit: u64) -> Option<String> {
+    let needed = Some(needed(*connections_max)).filter(|needed| *needed > limit)?;
+    let allowed = files::connections_max(limit).saturating_sub(SPARE_CONNECTIONS).max(1);
+    *connections_max = allowed.min((*connections_max).into()) as u32;
     Some(format!(
-        "the open file limit is {limit}, but this node may need {needed}. Raise it with `ulimit -Hn {needed}` as root \
-         before starting the node, LimitNOFILE={needed} in a systemd unit or --ulimit nofile={needed} with Docker, or \
-         lower limits.connections_max"
+        "the open file limit is {limit}, but this node may need {needed}, so it runs with limits.connections_max = \
+         {connections_max}. Raise the file limit with `ulimit -Hn {needed}` as root before starting the node, \
+         LimitNOFILE={needed} in a systemd unit or --ulimit nofile={needed} with Docker"
     ))
 }
 
@@ -38,12 +40,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_low_limit_gives_a_warning_with_a_fix() {
-        let mut node = NodeConfig::default();
-        assert_eq!(needed(&node), 2200);
-        node.http.listen = Some("127.0.0.1:8098".into());
-        assert_eq!(needed(&node), 3200);
-        assert!(too_low(Some(1024), 3200).unwrap().contains("`ulimit -Hn 3200`"));
-        assert_eq!((too_low(Some(3200), 3200), too_low(None, 3200)), (None, None));
+    fn a_low_limit_lowers_the_connections_and_gives_a_fix() {
+        for (limit, expected) in [(u64::MAX, 10_000), (11_264, 10_000), (4096, 2832), (1024, 448)] {
+            let mut connections_max = NodeConfig::default().limits.connections_max;
+            let has_fix = fit(&mut connections_max, limit).map(|warning| warning.contains("`ulimit -Hn 11264`"));
+            assert_eq!((connections_max, has_fix), (expected, (expected < 10_000).then_some(true)));
+        }
     }
 }
