@@ -73,10 +73,14 @@ impl KeyClient {
             arbiter,
         ));
         let (caller, bucket) = (caller.clone(), key.bucket.clone());
-        KeyClient { client: Client { channel, caller, bucket, options, hold: None, tracker: None }, key }
+        KeyClient {
+            client: Client { channel, caller, bucket, options, hold: None, is_watching: false, tracker: None },
+            key,
+        }
     }
 
-    /// `arguments` follow the key. A subcommand is named like `xinfo|groups`.
+    /// Does not check `max_bytes`, so the command must not add data. `arguments` follow the key.
+    /// A subcommand is named like `xinfo|groups`.
     pub async fn call(&mut self, command: &'static str, arguments: &[Bytes]) -> Result<Response, Failure> {
         let step = Step::from_wire(WireStep::Command([&[command.into()], arguments].concat()))?;
         self.send(step, command.split('|'), arguments).await
@@ -85,7 +89,8 @@ impl KeyClient {
     pub async fn eval(&mut self, source: &'static str, arguments: &[Bytes]) -> Result<Response, Failure> {
         let key = Some(self.key.name.clone());
         let script = Script { source: source.into(), key, arguments: arguments.to_vec(), is_read_only: false };
-        let step = Step::Script(Box::new(ScriptCall { script, protocol: Protocol::Resp2, seed: 0 }));
+        let is_bucket_full = self.client.node().is_full(&self.key.bucket);
+        let step = Step::Script(Box::new(ScriptCall { script, protocol: Protocol::Resp2, seed: 0, is_bucket_full }));
         self.send(step, ["eval", source, "1"].into_iter(), arguments).await
     }
 

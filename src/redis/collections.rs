@@ -1,12 +1,13 @@
 //! Collections in the native and HTTP APIs, whose clients must never see the stored form.
 
 use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
 
 use bytes::Bytes;
 use kv_core::collection::{self, AnyContents, Collection, Environment, WRONG_TYPE};
 use kv_core::id::Epoch;
 use kv_core::key::Key;
-use kv_core::request::{Answer, Failure, Operation, Options, Request, Value};
+use kv_core::request::{self, Answer, Failure, Operation, Options, Request, Value};
 use kv_node::NodeHandle;
 use kv_node::access::Caller;
 use kv_node::coordinator::messages::{Answers, OrderedCall};
@@ -25,16 +26,20 @@ const ATTEMPTS_MAX: usize = 5;
 pub type Render = fn(AnyContents) -> Bytes;
 
 /// Delivers the Coordinator's answer to one waiting task.
-pub struct ReplySender(Mutex<Option<oneshot::Sender<Result<Answer, Failure>>>>);
+pub struct ReplySender(Mutex<Option<oneshot::Sender<Result<Answer, Failure>>>>, Caller);
 
 impl ReplySender {
-    pub fn channel() -> (Arc<ReplySender>, oneshot::Receiver<Result<Answer, Failure>>) {
+    pub fn channel(caller: &Caller) -> (Arc<ReplySender>, oneshot::Receiver<Result<Answer, Failure>>) {
         let (sender, receiver) = oneshot::channel();
-        (Arc::new(ReplySender(Mutex::new(Some(sender)))), receiver)
+        (Arc::new(ReplySender(Mutex::new(Some(sender)), caller.clone())), receiver)
     }
 }
 
 impl Answers for ReplySender {
+    fn on_latency(&self, kind: request::Kind, key: &Key, took: Duration) {
+        self.1.activity().on_latency(kind, key, took);
+    }
+
     fn answer(&self, _: u64, _: Epoch, result: Result<Answer, Failure>) {
         if let Some(sender) = self.0.lock().unwrap_or_else(PoisonError::into_inner).take() {
             // The client may have disconnected.
@@ -80,7 +85,7 @@ impl AnyRead<'_> {
     }
 
     async fn get(&self, options: Options) -> Result<Answer, Failure> {
-        let (sender, answered) = ReplySender::channel();
+        let (sender, answered) = ReplySender::channel(self.caller);
         let request = Request { operation: Operation::Get { key: self.key.clone() }, options };
         let call = self.node.admit(self.caller, 0, request, sender)?;
         self.node.submit_ordered(self.arbiter, vec![OrderedCall::new(call)]);

@@ -7,6 +7,7 @@
 //! |---|---|
 //! | [`listener`] | accepts connections |
 //! | `connection` | socket I/O, per-key ordering of pipelined commands, backpressure |
+//! | [`browse`] | single-key commands for the web console |
 //! | `execution` | authorizes commands and turns them into requests; transactions; the program interpreter |
 //! | `table` | every command's name, arity, keys, access class and handler |
 //! | `commands` | handlers that need the session or several requests |
@@ -42,6 +43,7 @@
 //!    `tests/cluster/granted` and in the differential test in `tests/redis`.
 
 mod arguments;
+pub mod browse;
 pub mod collections;
 mod commands;
 mod connection;

@@ -11,6 +11,7 @@ use kv_node::access::Caller;
 use kv_node::admission::{Admission, EXTRA_TIME_MAX};
 use kv_node::stats::Counter;
 use kv_wire::net::{self, Listener, Socket, Stream};
+use kv_wire::workload::Api;
 use rustix::net::sockopt::{set_socket_keepalive, set_tcp_keepidle};
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
@@ -19,7 +20,9 @@ use tokio::sync::watch;
 use super::connection::{Connection, Input, until_logged_in, until_served};
 use super::execution::Dispatcher;
 use super::session::Session;
+use super::store::statistics::Statistics;
 use super::store::{Channel, Shared};
+use super::table;
 
 /// The listener's name in logs and reports.
 const NAME: &str = "resp";
@@ -40,7 +43,8 @@ pub async fn listen(address: Option<&String>) -> Result<Option<Listener>, Listen
 /// `stop` until it has answered its commands.
 pub fn open(frontend: &Frontend, listener: Listener, stop: watch::Receiver<bool>) {
     let permits = Admission::new(frontend.config.limits.connections_max);
-    let (shared, mut id) = (Arc::new(Shared::new(&frontend.config.limits)), 0);
+    let statistics = Statistics::new(table::indexed().map(|command| command.name));
+    let (shared, mut id) = (Arc::new(Shared::new(&frontend.config.limits, statistics)), 0);
     let timeout = frontend.config.timing.request_timeout() + EXTRA_TIME_MAX;
     frontend.env.watchdog().watch("Redis commands", &shared.progress, timeout);
     frontend.open(NAME, listener, stop.clone(), move |frontend, stream, from| {
@@ -83,6 +87,7 @@ struct Incoming {
 impl Incoming {
     async fn receive(self, stream: Stream) -> io::Result<()> {
         let mut stop = self.stop.clone();
+        let local = if let Stream::Plain(Socket::Real(stream)) = &stream { stream.local_addr().ok() } else { None };
         let received = tokio::select! {
             biased;
             // No command has run yet.
@@ -90,7 +95,8 @@ impl Incoming {
             received = self.handshake(stream) => received?,
         };
         let Some((stream, dispatcher, input)) = received else { return Ok(()) };
-        let Some(permit) = self.permits.admit() else {
+        let Some(permit) = self.frontend.admit(&self.permits, Api::Redis, self.from) else {
+            drop(dispatcher);
             return refuse(stream, "-ERR max number of clients reached\r\n").await;
         };
         let Incoming { frontend: Frontend { env, stats, .. }, from, .. } = self;
@@ -98,7 +104,7 @@ impl Incoming {
         env.spawn(arbiter, move || async move {
             // A stopping node waits until every receiver of `stop` is gone.
             let _held_until_closed = (permit, stop.clone());
-            let served = async { Connection::new(dispatcher, stream.attach()?, input, stop).serve().await };
+            let served = async { Connection::new(dispatcher, stream.attach()?, local, input, stop).serve().await };
             if let Err(error) = served.await {
                 stats.count(Counter::ConnectionErrors);
                 log::info!("Redis client {from} closed: {error}");
@@ -120,6 +126,12 @@ impl Incoming {
             return Ok(None);
         }
         let Some((node, mut input)) = until_served(frontend, &mut stream).await? else { return Ok(None) };
+        let shared = Arc::downgrade(&self.shared);
+        node.redis.clients.get_or_init(|| {
+            Box::new(move |query| {
+                shared.upgrade().map(|shared| shared.connections.query(query, &shared.statistics)).unwrap_or_default()
+            })
+        });
         let channel = Channel::new(node, self.shared.clone(), self.id as usize % frontend.env.arbiters());
         let mut dispatcher = Dispatcher::new(Session::new(self.id, Arc::new(channel), caller));
         let is_admitted =

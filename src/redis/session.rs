@@ -26,6 +26,9 @@ pub struct Session {
     pub protocol: Protocol,
     /// From `CLIENT SETNAME`.
     pub name: Bytes,
+    /// From `CLIENT SETINFO`: its name and version.
+    pub library: [Bytes; 2],
+    pub is_monitor: bool,
     pub database: u32,
     /// Seeds the `math.random` of scripts.
     pub rng: SmallRng,
@@ -61,6 +64,8 @@ impl Session {
             client,
             protocol: Protocol::default(),
             name: Bytes::new(),
+            library: Default::default(),
+            is_monitor: false,
             database: 0,
             rng,
             muted_replies: 0,
@@ -72,7 +77,7 @@ impl Session {
 
     pub fn reset(&mut self) {
         let fresh = Session::new(self.id, self.client.channel.clone(), self.caller().logged_out());
-        *self = Session { rng: self.rng.clone(), ..fresh };
+        *self = Session { rng: self.rng.clone(), library: self.library.clone(), ..fresh };
     }
 
     /// Includes the node, so that an ID which reaches another node does not name one of its connections.

@@ -1,13 +1,14 @@
-//! `CONFIG`. The only setting that it can change belongs to the selected database.
+//! `CONFIG`. It can change only this node's slow log, and the notifications of the selected database.
 
 use bytes::{Bytes, BytesMut};
 use kv_config::SyncPolicy;
 use kv_core::request::Kind;
+use kv_node::stats::workload::ENTRIES_MAX;
 use kv_resp::{Protocol, Reply};
 use kv_transactions::state::EventFilter;
 
 use super::task::{Scope, Task};
-use crate::arguments::{Arguments, weight};
+use crate::arguments::{Arguments, parse_integer, weight};
 use crate::error::{CommandError, CommandResult, QUOTE_BYTES_MAX, needs_one_order, quote};
 use crate::semantics::glob::{self, Pattern};
 use crate::session::Session;
@@ -15,9 +16,12 @@ use crate::store::Client;
 use crate::store::group::{StepKind, put_words};
 
 const EVENTS: &str = "notify-keyspace-events";
+const SLOW_THRESHOLD: &str = "slowlog-log-slower-than";
+const SLOW_ENTRIES: &str = "slowlog-max-len";
 
 pub fn get(arguments: &mut Arguments, session: &Session) -> CommandResult<Task> {
     let (client, node) = (session.client.clone(), &session.node().config.node);
+    let slow = &session.node().stats.workload.slow;
     let is_durable = node.storage.sync == SyncPolicy::Always;
     let (maxmemory, maxmemory_policy) = client.memory_limit();
     let settings = [
@@ -29,6 +33,8 @@ pub fn get(arguments: &mut Arguments, session: &Session) -> CommandResult<Task> 
         ("maxmemory-policy", maxmemory_policy.into()),
         ("proto-max-bulk-len", node.limits.object.value_bytes_max.to_string()),
         ("save", String::new()),
+        (SLOW_THRESHOLD, slow.threshold_us().to_string()),
+        (SLOW_ENTRIES, slow.capacity().to_string()),
         ("timeout", "0".into()),
     ];
     glob::check_length(weight(arguments.rest()))?;
@@ -46,29 +52,57 @@ pub fn get(arguments: &mut Arguments, session: &Session) -> CommandResult<Task> 
 }
 
 pub fn set(arguments: &mut Arguments, session: &Session) -> CommandResult<Task> {
-    let (pairs @ [.., [_, value]], []) = arguments.rest().as_chunks() else { return Err(CommandError::Syntax) };
-    if let Some([name, _]) = pairs.iter().find(|[name, _]| !name.eq_ignore_ascii_case(EVENTS.as_bytes())) {
-        return Err(CommandError::other(format!(
-            "Unknown option or number of arguments for CONFIG SET - '{}': only {EVENTS} can be set; other settings \
-             are read only at startup, and `kv-cli bucket set` sets max_bytes and eviction",
-            quote(name, QUOTE_BYTES_MAX)
-        )));
+    let (pairs, []) = arguments.rest().as_chunks() else { return Err(CommandError::Syntax) };
+    let (mut filter, mut threshold_us, mut entries) = (None, None, None);
+    for [name, value] in pairs {
+        match &quote(name, QUOTE_BYTES_MAX).to_ascii_lowercase()[..] {
+            EVENTS => {
+                let error = || invalid(EVENTS, "Invalid event class character. Use 'Ag$lshzxeKEtmdn'.");
+                filter = Some(EventFilter::parse(value).ok_or_else(error)?);
+            }
+            SLOW_THRESHOLD => threshold_us = Some(parse_between(SLOW_THRESHOLD, value, -1, i64::MAX)?),
+            SLOW_ENTRIES => entries = Some(parse_between(SLOW_ENTRIES, value, 0, ENTRIES_MAX as i64)?),
+            name => {
+                return Err(CommandError::other(format!(
+                    "Unknown option or number of arguments for CONFIG SET - '{name}': only {EVENTS}, \
+                     {SLOW_THRESHOLD} and {SLOW_ENTRIES} can be set; other settings are read only at startup, and \
+                     `kv-cli bucket set` sets max_bytes and eviction"
+                )));
+            }
+        }
     }
-    let filter = EventFilter::parse(value).ok_or_else(|| {
-        CommandError::other(format!(
-            "CONFIG SET failed (possibly related to argument '{EVENTS}') - Invalid event class character. Use \
-             'Ag$lshzxeKEtmdn'."
-        ))
-    })?;
     let (client, database) = (session.client.clone(), session.database);
-    if !filter.is_empty() && !client.is_transactional() {
+    if filter.is_some_and(|filter| !filter.is_empty()) && !client.is_transactional() {
         return Err(needs_one_order("keyspace notification", &client.bucket));
     }
     Ok(Task::new(Scope::AfterKeys, async move {
-        let result = event_filter(&client, Some(filter.to_string().into())).await;
-        client.caller.changed(&format!("{EVENTS}={filter} in database {database}"), &result);
-        result.map(|_| Reply::OK)
+        if let Some(filter) = filter {
+            let result = event_filter(&client, Some(filter.to_string().into())).await;
+            client.caller.changed(&format!("{EVENTS}={filter} in database {database}"), &result);
+            result?;
+        }
+        if let Some(threshold_us) = threshold_us {
+            client.caller.began(&format!("{SLOW_THRESHOLD}={threshold_us}"));
+            client.node().stats.workload.slow.set_threshold_us(threshold_us);
+        }
+        if let Some(entries) = entries {
+            client.caller.began(&format!("{SLOW_ENTRIES}={entries}"));
+            client.node().stats.workload.slow.set_capacity(entries as usize);
+        }
+        Ok(Reply::OK)
     }))
+}
+
+fn parse_between(name: &str, value: &[u8], min: i64, max: i64) -> CommandResult<i64> {
+    match parse_integer(value) {
+        Ok(number) if (min..=max).contains(&number) => Ok(number),
+        Ok(_) => Err(invalid(name, &format!("argument must be between {min} and {max} inclusive"))),
+        Err(_) => Err(invalid(name, "argument couldn't be parsed into an integer")),
+    }
+}
+
+fn invalid(name: &str, reason: &str) -> CommandError {
+    CommandError::other(format!("CONFIG SET failed (possibly related to argument '{name}') - {reason}"))
 }
 
 async fn event_filter(client: &Client, new: Option<Bytes>) -> CommandResult<Bytes> {

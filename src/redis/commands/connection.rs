@@ -13,8 +13,7 @@ use crate::error::{CommandError, CommandResult, QUOTE_BYTES_MAX, needs_one_order
 use crate::session::Session;
 use crate::store::bucket_of;
 use crate::store::connections::Inbox;
-
-const DEFAULT_USER: &str = "default";
+use crate::store::profile::DEFAULT_USER;
 
 pub fn ping(arguments: &mut Arguments, _now_ms: u64) -> CommandResult {
     match arguments.rest() {
@@ -136,18 +135,19 @@ pub fn client_setname(arguments: &mut Arguments, session: &mut Session) -> Comma
     Ok(Reply::OK)
 }
 
-pub fn client_info(_: &mut Arguments, session: &mut Session) -> CommandResult {
-    let (address, name) = (session.caller().from(), String::from_utf8_lossy(&session.name));
-    let (id, database, protocol) = (session.client_id(), session.database, session.protocol as u8);
-    Ok(Reply::Text(format!("id={id} addr={address} name={name} db={database} resp={protocol}\n")))
+/// Ignores unknown attributes and invalid values, so that no library fails to connect.
+pub fn client_setinfo(arguments: &mut Arguments, session: &mut Session) -> CommandResult {
+    match (arguments.keyword().as_deref(), parse_name(arguments)) {
+        (Some("LIB-NAME"), Ok(name)) => session.library[0] = name,
+        (Some("LIB-VER"), Ok(version)) => session.library[1] = version,
+        _ => {}
+    }
+    Ok(Reply::OK)
 }
 
-/// Accepts Redis's filters but does not apply them.
-pub fn client_list(arguments: &mut Arguments, session: &mut Session) -> CommandResult {
-    match (arguments.keyword().as_deref(), arguments.rest().len()) {
-        (None, _) | (Some("TYPE"), 1) | (Some("ID"), 1..) => client_info(arguments, session),
-        _ => Err(CommandError::Syntax),
-    }
+pub fn monitor(_: &mut Arguments, session: &mut Session) -> CommandResult {
+    session.is_monitor = true;
+    Ok(Reply::OK)
 }
 
 /// `CLIENT NO-EVICT` and `NO-TOUCH`, which have no effect.

@@ -4,6 +4,7 @@
 //! permissions and returns a [`Task`]. `EXEC` relies on this to validate a whole transaction before any of it runs.
 
 pub mod atomic;
+pub mod clients;
 pub mod cluster;
 pub mod config;
 pub mod connection;
@@ -15,6 +16,7 @@ pub mod pubsub;
 pub mod sentinel;
 pub mod server;
 pub mod siblings;
+pub mod slowlog;
 mod task;
 pub mod tracking;
 pub mod wait;

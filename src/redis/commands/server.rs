@@ -1,6 +1,5 @@
 //! Commands about the node.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use kv_core::access::{Need, Right};
@@ -11,12 +10,14 @@ use kv_node::lister::keyspace;
 use kv_node::stats::{Counter, Outcome};
 use kv_resp::Reply;
 use kv_wire::group::GroupReport;
+use kv_wire::workload::Api;
 
 use super::task::{Scope, Task};
 use crate::arguments::Arguments;
 use crate::error::CommandResult;
 use crate::session::Session;
 use crate::store::bucket_of;
+use crate::store::client::Client;
 
 /// Clients choose their commands by this version.
 const REDIS_VERSION: &str = "7.0.0";
@@ -47,13 +48,19 @@ pub fn info(arguments: &mut Arguments, session: &Session) -> CommandResult<Task>
             shown.push(format!("# {name}\r\n{lines}"));
         }
     }
-    // A client that names the section expects it to include its earlier commands.
-    let (scope, age_max) =
-        if is_named("Keyspace") { (Scope::AfterKeys, Duration::ZERO) } else { (Scope::Keys(vec![]), keyspace::RECENT) };
+    // A client that names one of these sections expects it to include its earlier commands.
+    let is_ordered = ["Keyspace", "Commandstats", "Errorstats"].into_iter().any(is_named);
+    let scope = if is_ordered { Scope::AfterKeys } else { Scope::Keys(vec![]) };
+    let age_max = if is_named("Keyspace") { Duration::ZERO } else { keyspace::RECENT };
+    let shows_commands = ["Commandstats", "all", "everything"].into_iter().any(is_named) && is_shown("Commandstats")?;
+    let shows_errors = is_shown("Errorstats")?;
     let has_groups = !session.node().ring.load().buckets.groups().is_empty();
     let (client, shows_groups, shows_keyspace) =
         (session.client.clone(), is_shown("Transactions")? && has_groups, is_shown("Keyspace")?);
     Ok(Task::new(scope, async move {
+        let statistics = &client.channel.shared.statistics;
+        shown.extend(shows_commands.then(|| format!("# Commandstats\r\n{}", statistics.command_lines())));
+        shown.extend(shows_errors.then(|| format!("# Errorstats\r\n{}", statistics.error_lines())));
         if shows_groups {
             shown.push(transactions_section(client.node()).await);
         }
@@ -62,6 +69,31 @@ pub fn info(arguments: &mut Arguments, session: &Session) -> CommandResult<Task>
         }
         Ok(Reply::Text(shown.join("\r\n")))
     }))
+}
+
+pub fn reset_statistics(_: &mut Arguments, session: &Session) -> CommandResult<Task> {
+    let client = session.client.clone();
+    Ok(Task::new(Scope::AfterKeys, async move {
+        client.caller.began("config resetstat");
+        client.channel.shared.statistics.reset(&totals(&client));
+        Ok(Reply::OK)
+    }))
+}
+
+fn totals(client: &Client) -> [(&'static str, u64); 8] {
+    let stats = &client.node().stats;
+    let (kinds, (hits, misses)) = ([request::Kind::Read, request::Kind::Write], stats.hits_and_misses());
+    let requests = kinds.iter().flat_map(|kind| Outcome::ALL.iter().map(|outcome| stats.requests(*kind, *outcome)));
+    [
+        ("total_connections_received", stats.counted(Counter::Connections)),
+        ("total_commands_processed", requests.sum()),
+        ("rejected_connections", stats.workload.connections.refused(Api::Redis)),
+        ("expired_keys", stats.expired_keys()),
+        ("evicted_keys", client.evicted_keys()),
+        ("keyspace_hits", hits),
+        ("keyspace_misses", misses),
+        ("total_forks", 0),
+    ]
 }
 
 async fn transactions_section(node: &NodeHandle) -> String {
@@ -87,14 +119,10 @@ async fn keyspace_section(node: &NodeHandle, age_max: Duration) -> String {
 
 fn info_sections(session: &Session) -> [(&'static str, String); 8] {
     let node = session.node();
-    // The listener holds one reference.
-    let clients = Arc::strong_count(&session.client.channel.shared) - 1;
-    let ((maxmemory, maxmemory_policy), evicted) = (session.client.memory_limit(), session.client.evicted_keys());
+    let shared = &session.client.channel.shared;
+    let (clients, uptime_s) = (shared.connections.count(), node.env.uptime().as_secs());
+    let (maxmemory, maxmemory_policy) = session.client.memory_limit();
     let memory = resident_bytes().unwrap_or_default();
-    let kinds = [request::Kind::Read, request::Kind::Write];
-    let requests: u64 =
-        kinds.iter().flat_map(|kind| Outcome::ALL.iter().map(|outcome| node.stats.requests(*kind, *outcome))).sum();
-    let ((hits, misses), uptime_s) = (node.stats.hits_and_misses(), node.env.uptime().as_secs());
     let view = node.ring.load();
     let port = node.config.node.resp.listen.as_deref().and_then(|listen| listen.rsplit(':').next()).unwrap_or_default();
     [
@@ -131,15 +159,7 @@ fn info_sections(session: &Session) -> [(&'static str, String); 8] {
                 memory / f64::from(1 << 20)
             ),
         ),
-        (
-            "Stats",
-            format!(
-                "total_connections_received:{}\r\ntotal_commands_processed:{requests}\r\nexpired_keys:{}\r\n\
-                 evicted_keys:{evicted}\r\nkeyspace_hits:{hits}\r\nkeyspace_misses:{misses}\r\ntotal_forks:0\r\n",
-                node.stats.counted(Counter::Connections),
-                node.stats.expired_keys(),
-            ),
-        ),
+        ("Stats", shared.statistics.total_lines(&totals(&session.client))),
         // Every node takes writes: to a client it is a master without replicas of its own.
         (
             "Persistence",

@@ -9,6 +9,7 @@ use kv_core::request::Failure;
 use kv_node::env::now;
 use kv_resp::Reply;
 
+use super::recorder::{Trace, Words};
 use super::replies::{Ticket, encode_on_worker, is_slow_to_encode};
 use crate::arguments::weight;
 use crate::commands::Task;
@@ -30,6 +31,7 @@ pub enum Work {
 /// A command, or the part of one that concerns one key.
 pub struct Job {
     pub ticket: Ticket,
+    pub trace: Trace,
     pub key: Key,
     pub client: Arc<Client>,
     work: Work,
@@ -40,8 +42,8 @@ pub struct Job {
 }
 
 impl Job {
-    pub fn new(ticket: Ticket, client: Arc<Client>, key: Key, work: Work, word_bytes: usize) -> Job {
-        Job { ticket, key, client, work, word_bytes, runs_alone: false }
+    pub fn new(ticket: Ticket, trace: Trace, client: Arc<Client>, key: Key, work: Work, word_bytes: usize) -> Job {
+        Job { ticket, trace, key, client, work, word_bytes, runs_alone: false }
     }
 
     /// The memory to set aside until the job is done. The size of a value is unknown until it arrives, so this assumes
@@ -54,6 +56,15 @@ impl Job {
         }
         let argument_bytes = self.word_bytes.max(self.key.name.len() + self.step().map_or(0, Step::weight));
         argument_bytes + self.step().map_or(1, values) * value_bytes
+    }
+
+    #[cold]
+    pub fn words(&self) -> Option<Words> {
+        match &self.work {
+            Work::Step(Step::Command(call)) => Some(Words::of_step(call.command.name, &self.key, &call.arguments)),
+            Work::Forward(call) => Some(Words::of(call, &self.key.bucket)),
+            _ => None,
+        }
     }
 
     fn step(&self) -> Option<&Step> {

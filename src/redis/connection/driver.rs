@@ -7,6 +7,7 @@
 use std::cell::Cell;
 use std::future::poll_fn;
 use std::io;
+use std::net::SocketAddr;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -27,6 +28,7 @@ use tokio::time::{Sleep, sleep};
 
 use super::batch::{Job, Work};
 use super::pipeline::Pipeline;
+use super::recorder::{Recorder, Trace};
 use super::replies::{Ticket, encode_on_worker, is_slow_to_encode};
 use super::socket::{Input, Socket};
 use crate::arguments::{memory, weight};
@@ -37,7 +39,8 @@ use crate::execution::{Dispatch, Dispatcher, Plan, Split, Step, push_reply, run_
 use crate::pacer::Pacer;
 use crate::session::Session;
 use crate::store::Channel;
-use crate::table::Call;
+use crate::store::profile::{Profile, short_name};
+use crate::table::{Call, Handler};
 
 const LOG_TARGET: &str = "kv::api::resp::connection";
 /// A multi-key command queues this many keys without waiting, so that a repeated key normally shares one request.
@@ -47,15 +50,22 @@ pub struct Connection {
     dispatcher: Dispatcher,
     background: Background,
     pacer: Pacer,
+    local_address: Option<SocketAddr>,
     /// Whether the jobs in the pipeline are for transactional buckets.
     is_forwarding: bool,
 }
 
 impl Connection {
-    pub fn new(dispatcher: Dispatcher, stream: Stream, input: Input, mut stop: watch::Receiver<bool>) -> Connection {
+    pub fn new(
+        dispatcher: Dispatcher,
+        stream: Stream,
+        local_address: Option<SocketAddr>,
+        input: Input,
+        mut stop: watch::Receiver<bool>,
+    ) -> Connection {
         let client = &dispatcher.session.client;
         let background = Background {
-            pipeline: Pipeline::new(client.limits()),
+            pipeline: Pipeline::new(client.limits(), Recorder::new(&dispatcher.session)),
             socket: Socket::new(stream, input),
             channel: client.channel.clone(),
             stop: async move { _ = stop.changed().await }.boxed_local(),
@@ -63,11 +73,12 @@ impl Connection {
             subscriber: None,
             protocol: dispatcher.session.protocol,
             is_subscribed: false,
+            is_monitor: false,
             holds_invalidations: false,
             is_finishing: false,
             is_stopping: false,
         };
-        Connection { dispatcher, background, pacer: Pacer::default(), is_forwarding: false }
+        Connection { dispatcher, background, pacer: Pacer::default(), local_address, is_forwarding: false }
     }
 
     /// Serves the client until it leaves or the node stops.
@@ -78,27 +89,35 @@ impl Connection {
         let channel = &self.background.channel;
         let _registration =
             channel.shared.connections.register(self.dispatcher.session.client_id(), channel.inbox.clone());
+        self.publish_profile();
         self.restart_idle_timer();
         self.detect_protocol().await;
         while let Some(words) = self.next_command().await {
             self.pacer.spend(weight(&words));
             let word_bytes = memory(&words);
-            let dispatch = self.dispatcher.dispatch(words);
+            let (recorder, mut trace, mut observation) = (&mut self.background.pipeline.recorder, None, None);
+            let mut changes_profile = false;
+            let dispatch = self.dispatcher.dispatch(words, |call, session| {
+                trace = Some(recorder.start(call, session));
+                observation = recorder.observe(call, session);
+                changes_profile = matches!(call.command.handler, Handler::Session(_) | Handler::Control(_));
+            });
             let muted = &mut self.dispatcher.session.muted_replies;
             (self.background.pipeline.replies.is_muted, *muted) = (*muted > 0, muted.saturating_sub(1));
+            let (dispatch, mut trace) = match (dispatch, trace) {
+                (Ok(dispatch), Some(trace)) => (dispatch, trace),
+                (result, trace) => {
+                    result.err().into_iter().for_each(|error| self.reject(trace.as_ref(), error));
+                    continue;
+                }
+            };
+            if let Some(observation) = observation {
+                self.recorder().publish(*observation);
+            }
             let plan = match dispatch {
                 Dispatch::Planned(plan) => plan,
-                Dispatch::Exclusive(call) => {
-                    self.background.until(Pipeline::is_idle).await;
-                    self.background.holds_invalidations = true;
-                    self.background.alongside(Box::pin(self.dispatcher.run_exclusive(call))).await
-                }
-                Dispatch::Blocking(call) => match Box::pin(self.block(call)).await {
-                    Some(reply) => Plan::Reply(reply),
-                    None => continue,
-                },
-                Dispatch::Subscription(call) => match Box::pin(self.change_subscriptions(call)).await {
-                    Some(reply) => Plan::Reply(reply),
+                waiting => match Box::pin(self.wait_for_plan(waiting, &mut trace)).await {
+                    Some(plan) => plan,
                     None => continue,
                 },
             };
@@ -110,19 +129,101 @@ impl Connection {
                 self.is_forwarding = !self.is_forwarding;
             }
             match plan {
-                Plan::Forward(call) => self.start(Bytes::new(), Work::Forward(call), word_bytes),
-                Plan::Reply(reply) => self.reply_in_any_size(reply).await,
-                Plan::Step(name, step) => self.start(name, Work::Step(step), word_bytes),
-                Plan::Split(split) => self.start_split(split).await,
-                Plan::Task(task) => self.start_task(task, word_bytes).await,
+                Plan::Forward(call) => self.start(trace, Bytes::new(), Work::Forward(call), word_bytes),
+                Plan::Reply(reply) => {
+                    self.reply_in_any_size(trace, reply).await;
+                    if changes_profile {
+                        self.publish_profile();
+                    } else {
+                        self.publish_queued();
+                    }
+                }
+                Plan::Step(name, step) => self.start(trace, name, Work::Step(step), word_bytes),
+                Plan::Split(split) => self.start_split(trace, split).await,
+                Plan::Task(task) => self.start_task(trace, task, word_bytes).await,
             }
             self.background.holds_invalidations = false;
         }
         // A client that is slow to read its last replies is no longer a subscriber.
         self.background.subscriber = None;
+        self.set_monitor(false);
         self.background.alongside(Box::pin(self.dispatcher.end_subscriptions())).await;
         drop(self.dispatcher);
         self.background.finish().await
+    }
+
+    /// `None` if the command is complete and has no reply.
+    async fn wait_for_plan(&mut self, dispatch: Dispatch, trace: &mut Trace) -> Option<Plan> {
+        let reply = match dispatch {
+            Dispatch::Planned(plan) => return Some(plan),
+            Dispatch::Exclusive(call) => {
+                self.background.until(Pipeline::is_idle).await;
+                self.background.holds_invalidations = true;
+                let plan = self.background.alongside(Box::pin(self.dispatcher.run_exclusive(call))).await;
+                self.recorder().expire_clock();
+                return Some(plan);
+            }
+            Dispatch::Blocking(call) => Box::pin(self.block(call)).await,
+            Dispatch::Subscription(call) => Box::pin(self.change_subscriptions(call)).await,
+        };
+        // A command that waits on request is not slow.
+        self.recorder().restart(trace);
+        if reply.is_none() {
+            self.recorder().finish(trace, &Reply::Null, || None);
+            self.publish_profile();
+        }
+        reply.map(Plan::Reply)
+    }
+
+    fn recorder(&mut self) -> &mut Recorder {
+        &mut self.background.pipeline.recorder
+    }
+
+    fn reject(&mut self, trace: Option<&Trace>, error: CommandError) {
+        let reply = self.recorder().reject(trace, error);
+        self.reply(reply);
+        self.restart_idle_timer();
+        self.publish_queued();
+    }
+
+    /// Makes the connection's settings known to other tasks.
+    fn publish_profile(&mut self) {
+        let session = &self.dispatcher.session;
+        let caller = session.caller();
+        caller.activity().identify(caller.name(), short_name(&session.name));
+        session.client.channel.inbox.lock().profile = Some(Profile {
+            id: session.client_id(),
+            node: session.node().config.node.id,
+            address: caller.from(),
+            local_address: self.local_address,
+            opened: self.background.pipeline.recorder.opened,
+            user: caller.name().map(str::to_owned),
+            name: session.name.clone(),
+            library: session.library.clone(),
+            database: session.database,
+            protocol: session.protocol,
+            subscriptions: self.dispatcher.subscription_counts(),
+            queued: self.dispatcher.queued(),
+            is_monitor: session.is_monitor,
+            is_tracking: session.tracking.is_some(),
+        });
+        self.set_monitor(session.is_monitor);
+    }
+
+    fn publish_queued(&self) {
+        if let Some(profile) = &mut self.background.channel.inbox.lock().profile {
+            profile.queued = self.dispatcher.queued();
+        }
+    }
+
+    fn set_monitor(&mut self, is_monitor: bool) {
+        if std::mem::replace(&mut self.background.is_monitor, is_monitor) || is_monitor {
+            let (session, Channel { shared, inbox, .. }) = (&self.dispatcher.session, &*self.background.channel);
+            shared.monitors.set(session.id, is_monitor.then(|| (session.caller().clone(), inbox.clone())));
+            if !is_monitor {
+                inbox.lock().monitored = vec![];
+            }
+        }
     }
 
     /// Tells a client that speaks another of the node's protocols which port to use.
@@ -140,7 +241,7 @@ impl Connection {
     }
 
     async fn next_command(&mut self) -> Option<Vec<Bytes>> {
-        while !self.dispatcher.is_closing {
+        while !self.dispatcher.is_closing && !self.background.channel.inbox.is_killed() {
             self.pause(Pipeline::has_room_for_command).await;
             let session = &self.dispatcher.session;
             match self.background.socket.input.next(session.is_trusted(), session.client.limits()) {
@@ -223,7 +324,8 @@ impl Connection {
         self.background.until(has_room).await;
     }
 
-    async fn reply_in_any_size(&mut self, mut reply: Reply) {
+    async fn reply_in_any_size(&mut self, trace: Trace, mut reply: Reply) {
+        self.recorder().finish(&trace, &reply, || None);
         if is_slow_to_encode(&reply) {
             let Session { client, protocol, .. } = &self.dispatcher.session;
             reply = self.background.alongside(Box::pin(encode_on_worker(client.workers(), reply, *protocol))).await;
@@ -236,12 +338,12 @@ impl Connection {
         self.background.pipeline.replies.push(reply, self.dispatcher.session.protocol);
     }
 
-    fn start(&mut self, name: Bytes, work: Work, word_bytes: usize) {
+    fn start(&mut self, trace: Trace, name: Bytes, work: Work, word_bytes: usize) {
         let ticket = self.background.pipeline.replies.reserve(self.dispatcher.session.protocol);
-        self.push_job(ticket, name, work, word_bytes);
+        self.push_job(ticket, trace, name, work, word_bytes);
     }
 
-    async fn start_split(&mut self, split: Split) {
+    async fn start_split(&mut self, trace: Trace, split: Split) {
         let protocol = self.dispatcher.session.protocol;
         let ticket = self.background.pipeline.replies.reserve_joined(protocol, split.join, split.len());
         for (part, (name, call)) in split.enumerate() {
@@ -249,32 +351,33 @@ impl Connection {
             if part > 0 && part.is_multiple_of(KEYS_PER_BURST) {
                 self.pause(Pipeline::has_room_for_job).await;
             }
-            let (step, replies) = (Step::Command(call), &mut self.background.pipeline.replies);
+            let (step, Pipeline { replies, recorder, .. }) = (Step::Command(call), &mut self.background.pipeline);
             if step.is_read_only() && replies.has_failed(ticket) {
-                replies.complete(ticket.part(part), Reply::Null);
+                replies.complete_with(ticket.part(part), Reply::Null, |reply| recorder.finish(&trace, reply, || None));
             } else {
-                self.push_job(ticket.part(part), name, Work::Step(step), 0);
+                self.push_job(ticket.part(part), trace.clone(), name, Work::Step(step), 0);
             }
         }
     }
 
     /// A task on one key joins that key's queue. A task on several keys runs alone.
-    async fn start_task(&mut self, task: Task, word_bytes: usize) {
+    async fn start_task(&mut self, trace: Trace, task: Task, word_bytes: usize) {
         if let Scope::Keys(keys) = &task.scope
             && let [key] = &keys[..]
         {
-            return self.start(key.name.clone(), Work::Task(task), word_bytes);
+            return self.start(trace, key.name.clone(), Work::Task(task), word_bytes);
         }
         if !task.scope.is_empty() {
             self.background.until(Pipeline::is_idle).await;
         }
         let reply = self.background.alongside(task.reply).await;
-        self.reply_in_any_size(reply).await;
+        self.recorder().expire_clock();
+        self.reply_in_any_size(trace, reply).await;
     }
 
-    fn push_job(&mut self, ticket: Ticket, name: Bytes, work: Work, word_bytes: usize) {
+    fn push_job(&mut self, ticket: Ticket, trace: Trace, name: Bytes, work: Work, word_bytes: usize) {
         let client = &self.dispatcher.session.client;
-        self.background.pipeline.push(Job::new(ticket, client.clone(), client.key(name), work, word_bytes));
+        self.background.pipeline.push(Job::new(ticket, trace, client.clone(), client.key(name), work, word_bytes));
     }
 
     fn close_for(&mut self, reason: impl std::fmt::Display) {
@@ -295,6 +398,7 @@ struct Background {
     subscriber: Option<Arc<Mailbox>>,
     protocol: protocol::Protocol,
     is_subscribed: bool,
+    is_monitor: bool,
     /// Set while a command runs whose reply has no place in the pipeline yet. Invalidations must follow that reply.
     holds_invalidations: bool,
     /// The main loop has ended.
@@ -319,6 +423,9 @@ impl Background {
         if has_invalidations && !is_backlogged {
             self.deliver_invalidations();
         }
+        if self.is_monitor {
+            self.deliver_monitored();
+        }
         self.channel.flush();
         let message_bytes_max = self.channel.node.config.node.limits.message_bytes_max as usize;
         // Only replies that exceed their reservations get this far: those of scripts, and siblings.
@@ -328,6 +435,11 @@ impl Background {
         let is_sent = self.socket.poll_write(cx, &mut self.pipeline.replies.output).is_ready();
         if !is_sent && (self.pipeline.is_backlogged() || self.is_finishing) {
             self.socket.read_ahead(cx, message_bytes_max / 2);
+        }
+        self.channel.inbox.set_output_bytes(self.pipeline.replies.bytes());
+        if self.channel.inbox.is_killed() && !self.socket.has_failed() {
+            self.socket.fail(io::ErrorKind::ConnectionAborted.into());
+            cx.waker().wake_by_ref();
         }
         if is_backlogged && !self.pipeline.is_backlogged() {
             cx.waker().wake_by_ref();
@@ -349,6 +461,15 @@ impl Background {
         };
         if !mailbox.take(cx.waker()).is_some_and(|events| events.into_iter().all(push)) {
             self.socket.fail(io::Error::other("its unread messages exceed limits.link_queue_bytes_max"));
+        }
+    }
+
+    fn deliver_monitored(&mut self) {
+        let (lines, replies) = (std::mem::take(&mut self.channel.inbox.lock().monitored), &mut self.pipeline.replies);
+        if replies.bytes() + lines.len() > self.channel.node.config.node.limits.link_queue_bytes_max as usize {
+            self.socket.fail(io::Error::other("its unread MONITOR output exceeds limits.link_queue_bytes_max"));
+        } else if !lines.is_empty() {
+            replies.push(Reply::Encoded(lines.into_boxed_slice().into()), self.protocol);
         }
     }
 
@@ -407,7 +528,8 @@ impl Background {
     async fn finish(mut self) -> io::Result<()> {
         self.is_finishing = true;
         poll_fn(|cx| ready_if(self.poll(cx) && self.pipeline.is_idle())).await;
-        self.socket.close().await
+        let result = self.socket.close().await;
+        if self.channel.inbox.is_killed() { Ok(()) } else { result }
     }
 }
 

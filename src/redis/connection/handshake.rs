@@ -75,8 +75,9 @@ pub async fn until_logged_in(
         while !dispatcher.session.is_trusted() && !dispatcher.is_closing {
             let reply = match input.next(false, &frontend.config.limits) {
                 Ok(None) => break,
-                Ok(Some(words)) => match dispatcher.dispatch(words) {
-                    Dispatch::Planned(Plan::Reply(reply)) => reply,
+                Ok(Some(words)) => match dispatcher.dispatch(words, |_, _| ()) {
+                    Ok(Dispatch::Planned(Plan::Reply(reply))) => reply,
+                    Err(error) => error.into(),
                     _ => return Err(io::Error::other("an unauthenticated command needs the store")),
                 },
                 Err(error) => {
@@ -84,6 +85,9 @@ pub async fn until_logged_in(
                     Reply::Error(format!("NOAUTH Authentication required; before it: Protocol error: {error}").into())
                 }
             };
+            if let Reply::Error(message) = &reply {
+                dispatcher.session.client.channel.shared.statistics.count_error(message.as_bytes());
+            }
             reply.encode(dispatcher.session.protocol, &mut replies);
             allowed = allowed.max(INTERACTIVE_TIMEOUT);
         }

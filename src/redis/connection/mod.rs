@@ -1,7 +1,8 @@
 //! One client connection, served by one task.
 //!
 //! After the `handshake`, the `driver` parses commands from the `socket` and hands them to the `pipeline`. There they
-//! wait in per-key `queues` and run as a `batch`. `replies` puts the results back in command order.
+//! wait in per-key `queues` and run as a `batch`. `replies` puts the results back in command order. The `recorder`
+//! counts and times the commands.
 //!
 //! When the node stops, the connection answers the commands that it has read and then closes.
 
@@ -10,6 +11,7 @@ mod driver;
 mod handshake;
 mod pipeline;
 mod queues;
+mod recorder;
 mod replies;
 mod socket;
 

@@ -12,6 +12,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::batch::{self, Job};
 use super::queues::{KeyQueues, QueueId};
+use super::recorder::Recorder;
 use super::replies::{Replies, Ticket};
 use crate::commands::pubsub::publish_from_script;
 
@@ -22,6 +23,7 @@ enum Finished {
 
 pub struct Pipeline {
     pub replies: Replies,
+    pub recorder: Recorder,
     queues: KeyQueues<Job>,
     running: FuturesUnordered<LocalBoxFuture<'static, Finished>>,
     /// Scripts that have taken effect. Their messages wait until all earlier commands are complete.
@@ -35,10 +37,11 @@ pub struct Pipeline {
 }
 
 impl Pipeline {
-    pub fn new(limits: &NodeLimits) -> Pipeline {
+    pub fn new(limits: &NodeLimits, recorder: Recorder) -> Pipeline {
         let message_bytes_max = limits.message_bytes_max as usize;
         Pipeline {
             replies: Replies::new(message_bytes_max),
+            recorder,
             queues: KeyQueues::default(),
             running: FuturesUnordered::new(),
             unpublished: BTreeMap::new(),
@@ -76,6 +79,7 @@ impl Pipeline {
 
     /// Starts the batches that are ready and collects those that have finished.
     pub fn poll(&mut self, cx: &mut Context) {
+        self.recorder.expire_clock();
         loop {
             while let Some((queue, mut jobs)) = self.queues.start_batch(batch::length) {
                 let batch = async move { Finished::Batch { queue, replies: batch::run(&mut jobs).await, jobs } };
@@ -107,6 +111,6 @@ impl Pipeline {
         }
         self.jobs -= 1;
         self.reserved_bytes -= job.reservation();
-        self.replies.complete(job.ticket, reply);
+        self.replies.complete_with(job.ticket, reply, |reply| self.recorder.finish(&job.trace, reply, || job.words()));
     }
 }

@@ -120,7 +120,12 @@ impl Replies {
         matches!(&self.slots[self.index(ticket)], Slot::Joining { joiner, .. } if joiner.has_failed())
     }
 
-    pub fn complete(&mut self, ticket: Ticket, reply: Reply) {
+    fn complete(&mut self, ticket: Ticket, reply: Reply) {
+        self.complete_with(ticket, reply, |_| ());
+    }
+
+    /// `on_done` sees the command's reply, if this was its last part.
+    pub fn complete_with(&mut self, ticket: Ticket, reply: Reply, on_done: impl FnOnce(&Reply)) {
         let index = self.index(ticket);
         let reply = match &mut self.slots[index] {
             Slot::Pending => reply,
@@ -140,6 +145,7 @@ impl Replies {
             }
             Slot::Done(_) => unreachable!("each ticket is completed once"),
         };
+        on_done(&reply);
         let reply = if ticket.is_muted { Reply::Encoded(bytes::Bytes::new()) } else { reply };
         if index > 0 {
             let mut held_back = Output::default();

@@ -51,6 +51,10 @@ impl Socket {
         Socket { stream, input, is_input_closed: false, error: None, needs_flush: false, stall: None }
     }
 
+    pub fn has_failed(&self) -> bool {
+        self.error.is_some()
+    }
+
     pub fn fail(&mut self, error: io::Error) {
         self.error.get_or_insert(error);
         (self.input, self.is_input_closed) = (Input::default(), true);

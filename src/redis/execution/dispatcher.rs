@@ -76,13 +76,30 @@ impl Dispatcher {
         self.subscriptions.as_ref().map(|subscriptions| &subscriptions.mailbox)
     }
 
-    pub fn dispatch(&mut self, words: Vec<Bytes>) -> Dispatch {
+    pub fn subscription_counts(&self) -> [usize; 3] {
+        self.subscriptions.as_ref().map(Subscriptions::counts).unwrap_or_default()
+    }
+
+    /// The length of the open transaction.
+    pub fn queued(&self) -> Option<usize> {
+        self.transaction.as_ref().map(Transaction::queued)
+    }
+
+    /// `on_call` sees a well-formed command, and the session in which it would run.
+    ///
+    /// # Errors
+    /// If the command is rejected before it runs.
+    #[inline]
+    pub fn dispatch(&mut self, words: Vec<Bytes>, on_call: impl FnOnce(&Call, &Session)) -> CommandResult<Dispatch> {
         self.is_closing |= words.first().is_some_and(|name| is_http(name));
         if let (left @ 1.., None) = (self.session.caching_exceptions(), &self.transaction) {
             self.session.set_caching_exceptions(left - 1);
         }
-        let accepted = table::resolve(words).and_then(|call| self.accept(call));
-        accepted.unwrap_or_else(|error| Dispatch::Planned(self.reject(error).into()))
+        let accepted = table::resolve(words).and_then(|call| {
+            on_call(&call, self.transaction.as_ref().map_or(&self.session, |transaction| &transaction.preview));
+            self.accept(call)
+        });
+        accepted.map_err(|error| self.reject(error))
     }
 
     pub async fn run_exclusive(&mut self, call: Call) -> Plan {

@@ -24,7 +24,7 @@ pub enum Step {
 #[derive(Clone)]
 pub struct KeyCall {
     pub command: &'static Command,
-    arguments: Vec<Bytes>,
+    pub arguments: Vec<Bytes>,
 }
 
 impl KeyCall {

@@ -37,6 +37,10 @@ impl Subscriptions {
         Subscriptions { connection: session.id, redis, mailbox, topics: Default::default(), bytes: 0 }
     }
 
+    pub fn counts(&self) -> [usize; 3] {
+        self.topics.each_ref().map(BTreeMap::len)
+    }
+
     pub fn is_empty(&self) -> bool {
         self.topics.iter().all(BTreeMap::is_empty)
     }
@@ -117,7 +121,7 @@ impl Subscriptions {
 
     /// Redis counts shard channels apart from the rest.
     fn count(&self, kind: TopicKind) -> usize {
-        let [channels, patterns, shards] = self.topics.each_ref().map(BTreeMap::len);
+        let [channels, patterns, shards] = self.counts();
         if kind == TopicKind::Shard { shards } else { channels + patterns }
     }
 }

@@ -27,12 +27,16 @@ pub struct Transaction {
     calls: Option<Vec<Call>>,
     bytes: usize,
     /// Follows the queued `SELECT`s, so that commands are authorized for the database that they will use.
-    preview: Session,
+    pub preview: Session,
 }
 
 impl Transaction {
     pub fn new(session: &Session) -> Transaction {
         Transaction { calls: Some(vec![]), bytes: 0, preview: session.clone() }
+    }
+
+    pub fn queued(&self) -> usize {
+        self.calls.as_ref().map_or(0, Vec::len)
     }
 
     /// Makes `EXEC` fail.

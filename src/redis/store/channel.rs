@@ -24,6 +24,8 @@ use tokio::time::sleep;
 
 use super::connections::{Connections, Inbox};
 use super::cursors::CursorCache;
+use super::monitors::Monitors;
+use super::statistics::Statistics;
 use super::writes::RecentWrites;
 
 /// Enough to fill the replication batches, and few enough for a slow node to finish well within the request timeout.
@@ -39,6 +41,8 @@ const BACKOFF_TOTAL_MAX: Duration = Duration::from_secs(30);
 pub struct Shared {
     pub cursors: CursorCache,
     pub connections: Connections,
+    pub monitors: Monitors,
+    pub statistics: Statistics,
     /// The number of hold tokens issued.
     pub(super) hold_tokens: AtomicU64,
     window: Semaphore,
@@ -48,12 +52,14 @@ pub struct Shared {
 }
 
 impl Shared {
-    pub fn new(limits: &NodeLimits) -> Shared {
+    pub fn new(limits: &NodeLimits, statistics: Statistics) -> Shared {
         // The rest is left for the other APIs and for requests that peers forward.
         let window_slots = (limits.calls_in_flight_max / 4).clamp(1, WINDOW_SLOTS_MAX);
         Shared {
             cursors: CursorCache::default(),
             connections: Connections::default(),
+            monitors: Monitors::default(),
+            statistics,
             hold_tokens: AtomicU64::new(0),
             window: Semaphore::new(window_slots as usize),
             window_slots,

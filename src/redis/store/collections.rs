@@ -34,7 +34,7 @@ pub(crate) async fn read_collection(
     key: Key,
     options: Options,
 ) -> Result<Option<(AnyContents, Option<u64>)>, Failure> {
-    let shared = Arc::new(Shared::new(&node.config.node.limits));
+    let shared = Arc::new(Shared::new(&node.config.node.limits, Default::default()));
     let channel = Arc::new(Channel::new(node.clone(), shared, arbiter));
     let client = Client {
         channel,

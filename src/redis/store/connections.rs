@@ -1,18 +1,24 @@
 //! The Redis connections of this node, as far as one can affect another.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::Waker;
 
 use bytes::Bytes;
 use futures_util::task::AtomicWaker;
+use kv_core::allowance;
 use kv_resp::Reply;
+use kv_wire::redis::{ClientFilter, ClientQuery, MatchedClients};
 
+use super::profile::{Profile, Progress};
+use super::statistics::Statistics;
 use crate::arguments::weight;
 
 /// Beyond this, a client that does not read is told to drop its whole cache.
 const INVALIDATION_BYTES_MAX: usize = 1 << 20;
+/// The work units for one line of `CLIENT LIST`.
+const LINE_COST: usize = 64;
 
 /// By client ID.
 #[derive(Clone, Default)]
@@ -31,6 +37,24 @@ impl Connections {
         self.lock().get(&id).cloned()
     }
 
+    pub fn count(&self) -> usize {
+        self.lock().len()
+    }
+
+    /// Does nothing if that would exceed the thread's [`allowance`].
+    pub fn query(&self, query: &ClientQuery, statistics: &Statistics) -> MatchedClients {
+        let mut found = MatchedClients::default();
+        if allowance::spend(self.count() * LINE_COST).is_err() {
+            return found;
+        }
+        let all = Vec::from_iter(self.lock().values().cloned());
+        for inbox in all.iter().filter(|inbox| !inbox.is_killed() && inbox.matches(&query.filters)) {
+            found.count += usize::from(!query.kills || inbox.kill());
+            found.lines.extend((!query.kills).then(|| inbox.describe(statistics)));
+        }
+        found
+    }
+
     fn lock(&self) -> MutexGuard<'_, BTreeMap<u64, Arc<Inbox>>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -42,17 +66,25 @@ impl Drop for Registration {
     }
 }
 
-/// What other tasks have for one connection.
+/// What other tasks have for one connection, and know about it.
 #[derive(Default)]
 pub struct Inbox {
     waker: AtomicWaker,
     has_invalidations: AtomicBool,
+    is_killed: AtomicBool,
+    /// One more than the last command's index in the [`Statistics`].
+    command: AtomicUsize,
+    started_us: AtomicU64,
+    output_bytes: AtomicUsize,
     state: Mutex<InboxState>,
 }
 
 #[derive(Default)]
 pub struct InboxState {
     pub user: Option<String>,
+    pub profile: Option<Profile>,
+    /// The encoded lines for a monitor.
+    pub monitored: Vec<u8>,
     pub is_blocked: bool,
     /// The reply that `CLIENT UNBLOCK` has chosen for the blocked command.
     pub interruption: Option<Reply>,
@@ -82,6 +114,52 @@ impl Invalidations {
 impl Inbox {
     pub fn lock(&self) -> MutexGuard<'_, InboxState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    #[inline]
+    pub fn set_command(&self, index: usize, started_us: u64) {
+        self.command.store(index + 1, Ordering::Relaxed);
+        self.started_us.store(started_us, Ordering::Relaxed);
+    }
+
+    pub fn set_output_bytes(&self, bytes: usize) {
+        self.output_bytes.store(bytes, Ordering::Relaxed);
+    }
+
+    pub fn matches(&self, filters: &[ClientFilter]) -> bool {
+        self.lock().profile.as_ref().is_some_and(|profile| filters.iter().all(|filter| profile.matches(filter)))
+    }
+
+    /// The connection's line in `CLIENT LIST`.
+    pub fn describe(&self, statistics: &Statistics) -> String {
+        let (state, index) = (self.lock(), self.command.load(Ordering::Relaxed).checked_sub(1));
+        let progress = Progress {
+            command: index.map_or("NULL", |index| statistics.commands[index].name),
+            started_us: self.started_us.load(Ordering::Relaxed),
+            output_bytes: self.output_bytes.load(Ordering::Relaxed),
+            is_blocked: state.is_blocked,
+        };
+        state.profile.as_ref().map(|profile| profile.line(progress)).unwrap_or_default()
+    }
+
+    /// Returns whether this is the first request to close the connection.
+    pub fn kill(&self) -> bool {
+        let is_first = !self.is_killed.swap(true, Ordering::SeqCst);
+        self.waker.wake();
+        is_first
+    }
+
+    pub fn is_killed(&self) -> bool {
+        self.is_killed.load(Ordering::SeqCst)
+    }
+
+    /// Drops the line once more than `bytes_max` are waiting. The connection then closes.
+    pub fn push_monitored(&self, line: &[u8], bytes_max: usize) {
+        let monitored = &mut self.lock().monitored;
+        if monitored.len() <= bytes_max {
+            monitored.extend_from_slice(line);
+        }
+        self.waker.wake();
     }
 
     /// Returns whether a command was blocked.

@@ -5,10 +5,14 @@ mod client;
 mod collections;
 pub mod connections;
 mod cursors;
+pub mod excerpt;
 pub mod feeds;
 pub mod group;
 mod holds;
+pub mod monitors;
+pub mod profile;
 pub mod program;
+pub mod statistics;
 mod writes;
 
 pub use channel::{Backoff, Channel, Route, Shared};

@@ -1,7 +1,6 @@
 //! Every command: name, arity, access class, usage and handler.
 
 use kv_core::access::Right;
-use kv_resp::Reply;
 
 use super::collections::{HASHES, LISTS, READS_NOTE, SETS, SORTED_SETS, STORE_NOTE};
 use super::command::Access::{Cluster, Login, Open, Read, Update, Write};
@@ -11,7 +10,7 @@ use super::streams::subcommand;
 use crate::commands::cross_key::{self, Existing};
 use crate::commands::multi::sort::sort;
 use crate::commands::multi::strings::{bitop, pfcount, pfmerge};
-use crate::commands::{atomic, config, connection, keyspace, lcs, server, siblings, tracking, wait};
+use crate::commands::{atomic, clients, config, connection, keyspace, lcs, server, siblings, slowlog, tracking, wait};
 use crate::semantics::expiry::{self, EX, EXAT, PX, PXAT, expire, ttl};
 use crate::semantics::{bitfields, bits, hyperloglog, keys, numbers, strings};
 
@@ -250,9 +249,12 @@ const CLIENT: &[Command] = &[
     Command::new("client|id", 2, Login, "", Session(connection::client_id)),
     Command::new("client|getname", 2, Login, "", Session(connection::client_getname)),
     Command::new("client|setname", 3, Login, "name", Session(connection::client_setname)),
-    Command::new("client|setinfo", 4, Login, "attribute value", Session(|_, _| Ok(Reply::OK))).note("Ignored."),
-    Command::new("client|info", 2, Login, "", Session(connection::client_info)),
-    Command::new("client|list", -2, Login, "", Session(connection::client_list)).note("Shows only this connection."),
+    Command::new("client|setinfo", 4, Login, "attribute value", Session(connection::client_setinfo)),
+    Command::new("client|info", 2, Login, "", Session(clients::info)),
+    Command::new("client|list", -2, Login, "[ID id [id ...] | filter value ...]", Task(clients::list))
+        .note("Covers all nodes. Another user's connections need the watch or admin permission."),
+    Command::new("client|kill", -3, Login, "address | filter value ...", Task(clients::kill))
+        .note("Covers all nodes. Another user's connections need the admin permission."),
     Command::new("client|reply", 3, Login, "ON | OFF | SKIP", Session(connection::client_reply)),
     Command::new("client|unblock", -3, Login, "id [TIMEOUT | ERROR]", Task(connection::client_unblock))
         .note("Only on this node. Another user's connection needs the admin permission."),
@@ -276,6 +278,9 @@ const SERVER: &[Command] = &[
     Command::new("config", -2, Login, "", Container(CONFIG)),
     Command::new("info", -1, Login, "[section ...]", Task(server::info))
         .note("Describes this node, and counts the cluster's keys."),
+    Command::new("monitor", 1, Cluster(Right::Watch), "", Session(connection::monitor))
+        .note("Shows the commands that this node receives."),
+    Command::new("slowlog", -2, Login, "", Container(SLOWLOG)),
     Command::new("memory", -2, Read, "", Container(MEMORY)).keys(2, 2, 1),
     Command::new("time", 1, Login, "", Stateless(server::time)),
 ];
@@ -288,10 +293,19 @@ const COMMAND: &[Command] = &[
     Command::new("command|getkeys", -3, Login, "command [arg ...]", Handler::Introspection(Introspection::GetKeys)),
 ];
 
+const SLOWLOG: &[Command] = &[
+    Command::new("slowlog|get", -2, Cluster(Right::Watch), "[count]", Task(slowlog::get))
+        .note("Shows this node's slow requests of every API."),
+    Command::new("slowlog|len", 2, Cluster(Right::Watch), "", Task(slowlog::len)),
+    Command::new("slowlog|reset", 2, Cluster(Right::Admin), "", Task(slowlog::reset)),
+];
+
 const CONFIG: &[Command] = &[
     Command::new("config|get", -3, Cluster(Right::Watch), "pattern [pattern ...]", Task(config::get)),
-    Command::new("config|set", -4, Cluster(Right::Admin), "notify-keyspace-events classes", Task(config::set))
-        .note("Applies to the selected database, which must be transactional."),
+    Command::new("config|set", -4, Cluster(Right::Admin), "name value [name value ...]", Task(config::set))
+        .note("Sets `slowlog-*` for this node, or `notify-keyspace-events` for a transactional database."),
+    Command::new("config|resetstat", 2, Cluster(Right::Admin), "", Task(server::reset_statistics))
+        .note("Resets this node's `INFO`, but not its metrics."),
 ];
 
 /// A subcommand of every container.

@@ -4,7 +4,7 @@
 const HINTS: &[(&str, &str)] = &[
     ("use TYPE, OBJECT or MEMORY USAGE", "debug"),
     ("acknowledged writes are already stored; use kv-cli backup for a copy", "save bgsave bgrewriteaof lastsave"),
-    ("the node logs slow requests, and kv-cli stats shows the load", "slowlog latency monitor"),
+    ("use SLOWLOG, kv-cli top or kv-cli stats", "latency"),
     ("every node accepts and replicates writes", "replicaof slaveof failover"),
     ("use COPY, kv-cli export or kv-cli import", "dump restore migrate"),
     ("use EVAL or EVALSHA", "function fcall fcall_ro"),

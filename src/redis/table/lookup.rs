@@ -21,6 +21,18 @@ static BY_NAME: LazyLock<HashMap<Vec<u8>, &'static Command>> = LazyLock::new(|| 
     commands.map(|command| (command.name.to_uppercase().into_bytes(), command)).collect()
 });
 
+/// Every command that [`resolve`] can return.
+pub fn indexed() -> impl Iterator<Item = &'static Command> {
+    all().chain(all().flat_map(Command::subcommands)).chain([&HELP])
+}
+
+/// The command's index in [`indexed`].
+pub fn position(command: &'static Command) -> usize {
+    static BY_ADDRESS: LazyLock<HashMap<usize, usize>> =
+        LazyLock::new(|| indexed().map(|command| std::ptr::from_ref(command).addr()).zip(0..).collect());
+    BY_ADDRESS[&std::ptr::from_ref(command).addr()]
+}
+
 /// Looks up a command, or `container|subcommand`, in either case.
 pub fn find(name: &[u8]) -> Option<&'static Command> {
     BY_NAME.get(Keyword::new(name).as_bytes()).copied()
@@ -55,6 +67,18 @@ impl Call {
         let end = if last < 0 { self.words.len() as i64 + last } else { last } + 1;
         let fixed = self.words.iter().take(end as usize).skip(first.max(1) as usize).step_by(step.max(1) as usize);
         self.optional_destination().into_iter().chain(fixed).chain(self.counted_keys().unwrap_or_default())
+    }
+
+    /// Like [`Call::keys`], but also for a script with several keys.
+    pub fn declared_keys(&self) -> impl Iterator<Item = &Bytes> {
+        let is_script = matches!(self.command.handler, Handler::Scripting(Scripting::Eval | Scripting::EvalSha));
+        let count = is_script.then(|| parse_integer(&self.words[2]).unwrap_or(0)).filter(|count| *count > 1);
+        self.keys().chain(self.words.iter().skip(3).take(count.unwrap_or(0) as usize))
+    }
+
+    /// Whether all its arguments concern one key.
+    pub fn is_single_key(&self) -> bool {
+        matches!((self.command.handler, self.words.len()), (Handler::Key(_), _) | (Handler::PerKey(..), 2))
     }
 
     fn optional_destination(&self) -> Option<&Bytes> {

@@ -13,4 +13,4 @@ mod topology;
 
 pub use command::{Access, Command, Control, Flag, Handler, Join, Scripting};
 pub use introspection::introspect;
-pub use lookup::{Call, find_step, resolve};
+pub use lookup::{Call, find_step, indexed, position, resolve};

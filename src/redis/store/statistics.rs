@@ -1,0 +1,93 @@
+//! The counters of `INFO` that `CONFIG RESETSTAT` resets.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use kv_node::stats::workload::Peak;
+
+/// Scripts can invent error codes. Further codes, and unusual ones, count as `ERR`.
+const CODES_MAX: usize = 128;
+const CODE_BYTES_MAX: usize = 32;
+
+#[derive(Default)]
+pub struct Statistics {
+    pub commands: Vec<CommandCounters>,
+    state: Mutex<State>,
+}
+
+#[derive(Default)]
+struct State {
+    errors: BTreeMap<String, u64>,
+    /// The node's own counters never decrease, so `INFO` subtracts their values at the last reset.
+    baselines: BTreeMap<&'static str, u64>,
+}
+
+#[derive(Default)]
+pub struct CommandCounters {
+    pub name: &'static str,
+    pub calls: AtomicU64,
+    pub duration_us: AtomicU64,
+    pub rejected: AtomicU64,
+    pub failed: AtomicU64,
+    pub peak: Peak,
+}
+
+impl Statistics {
+    pub fn new(names: impl Iterator<Item = &'static str>) -> Statistics {
+        let commands = names.map(|name| CommandCounters { name, ..CommandCounters::default() }).collect();
+        Statistics { commands, state: Mutex::default() }
+    }
+
+    #[cold]
+    pub fn count_error(&self, message: &[u8]) {
+        let word = message.iter().take(CODE_BYTES_MAX).take_while(|byte| !byte.is_ascii_whitespace());
+        let (code, errors) = (String::from_iter(word.copied().map(char::from)), &mut self.lock().errors);
+        let is_usual = !code.is_empty() && code.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_');
+        let fits = errors.len() < CODES_MAX || errors.contains_key(&code);
+        *errors.entry(if is_usual && fits { code } else { "ERR".into() }).or_default() += 1;
+    }
+
+    /// `totals` are the node's counters.
+    pub fn reset(&self, totals: &[(&'static str, u64)]) {
+        *self.lock() = State { errors: BTreeMap::new(), baselines: totals.iter().copied().collect() };
+        self.commands.iter().flat_map(CommandCounters::all).for_each(|counter| counter.store(0, Relaxed));
+    }
+
+    pub fn total_lines(&self, totals: &[(&'static str, u64)]) -> String {
+        let State { errors, baselines } = &*self.lock();
+        let since =
+            totals.iter().map(|(name, total)| (*name, total.saturating_sub(*baselines.get(name).unwrap_or(&0))));
+        let own = [("total_error_replies", errors.values().sum())];
+        since.chain(own).map(|(name, count)| format!("{name}:{count}\r\n")).collect()
+    }
+
+    pub fn command_lines(&self) -> String {
+        let line = |command: &CommandCounters| {
+            let [calls, us, rejected, failed] = command.all().map(|counter| counter.load(Relaxed));
+            let (name, mean) = (command.name, us as f64 / calls.max(1) as f64);
+            (calls + rejected > 0).then(|| {
+                format!(
+                    "cmdstat_{name}:calls={calls},usec={us},usec_per_call={mean:.2},rejected_calls={rejected},\
+                     failed_calls={failed}\r\n"
+                )
+            })
+        };
+        self.commands.iter().filter_map(line).collect()
+    }
+
+    pub fn error_lines(&self) -> String {
+        self.lock().errors.iter().map(|(code, count)| format!("errorstat_{code}:count={count}\r\n")).collect()
+    }
+
+    fn lock(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl CommandCounters {
+    fn all(&self) -> [&AtomicU64; 4] {
+        [&self.calls, &self.duration_us, &self.rejected, &self.failed]
+    }
+}
