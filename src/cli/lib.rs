@@ -45,8 +45,10 @@ mod status;
 mod table;
 mod text;
 mod tombstones;
+mod top;
 mod user;
 mod write;
+mod zones;
 
 use clap::{CommandFactory, Parser, Subcommand};
 use connection::ConnectOptions;
@@ -120,6 +122,7 @@ enum Command {
     Status(status::Status),
     Ring(ring::Ring),
     Stats(stats::Stats),
+    Top(top::Top),
     Locate(locate::Locate),
     Hints(hints::Hints),
     Tombstones(tombstones::Tombstones),
@@ -213,6 +216,7 @@ fn run(connection: ConnectOptions, command: Command, output: &mut Output) -> Res
             Command::Restore(restore) => restore.run(connection, output).await,
             Command::Status(status) => status.run(connection, output).await,
             Command::Ring(ring) => ring.run(connection, output).await,
+            Command::Top(top) => top.run(connection, output).await,
             Command::Stats(stats) => stats.run(connection, output).await,
             Command::Locate(locate) => locate.run(connection, output).await,
             Command::Hints(hints) => hints.run(connection, output).await,

@@ -9,6 +9,7 @@
 //! - [`streams`] and [`notifications`] cover blocked readers, keyspace events, tracking and `WAIT` across nodes.
 //! - [`failover`] covers Sentinel and Cluster clients, and [`feature_gate`] streams during an upgrade.
 //! - [`max_bytes`], [`eviction`] and [`leader_zone`] cover those bucket properties.
+//! - [`monitoring`] covers `kv-cli top`, the commands for operators and the connection limit.
 //! - [`queues`] runs job queue libraries during restarts.
 //! - [`job_queues`] runs those that need a transactional bucket while its leader is killed.
 //! - [`ordering`], [`replication`], [`scripting`] and [`limits`] hold regression tests.
@@ -87,6 +88,7 @@ mod leader_zone;
 mod limits;
 mod max_bytes;
 mod merging;
+mod monitoring;
 mod notifications;
 mod ordering;
 mod pubsub;
