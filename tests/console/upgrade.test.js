@@ -8,7 +8,8 @@ import { Nodes, until } from "./nodes.js";
 const skip = !process.env.KV_RELEASED_BIN && "KV_RELEASED_BIN is not set";
 
 test("a node of the previous release is shown with its figures and its version", { skip }, async (t) => {
-  const [browser, nodes] = [await launch(), await Nodes.start({ released: [3] })];
+  const shared = "buckets.default = { n = 1, r = 1, w = 1 }";
+  const [browser, nodes] = [await launch(), await Nodes.start({ released: [3], shared })];
   t.after(() => nodes.stop());
   const page = await open(t, browser, nodes.url("/ui"));
   t.after(() => browser.close());
@@ -16,4 +17,10 @@ test("a node of the previous release is shown with its figures and its version",
   const [name, state, ...rest] = (await rows(page, "Nodes"))[2];
   assert.deepEqual([name, state, rest.at(-1)], ["Node 3", "up", "0.1.2"]);
   assert.equal((await (await fetch(nodes.url("/stats"))).json()).links_lost, 0);
+
+  // Some of these hashes are only on node 3, which lacks the commands for field TTLs.
+  for (const key of "abcdefgh") {
+    await until("hashes are enabled", async () => (await nodes.redis("HSET", key, ...Array(1000).keys())) === "500");
+    assert.equal((await fetch(nodes.url(`/ui/api/elements?bucket=default&key=${key}&type=hash`))).status, 200);
+  }
 });
