@@ -97,7 +97,7 @@ export class Elements {
   #rows(rows) {
     const hasExpiry = rows.some(({ cells }) => cells.length > 2);
     /** @type {import("./dom.js").Column[]} */
-    const columns = COLUMNS[this.type].map((heading) => [heading, "data"]);
+    const columns = COLUMNS[this.type].map((heading) => [heading, heading === "Index" ? "index" : "data"]);
     if (hasExpiry) columns.push(["Expires"]);
     if (this.#canWrite) columns.push(["Actions", "actions"]);
     const cells = rows.map((row) => [

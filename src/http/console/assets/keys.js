@@ -18,7 +18,7 @@ const COLLATOR = new Intl.Collator("en", { numeric: true });
 export class KeysView {
   #bucket = nameInput({ list: "buckets", placeholder: "default" });
   #buckets = h("datalist", { id: "buckets" });
-  #prefix = nameInput({ placeholder: "user:*" });
+  #prefix = nameInput({ placeholder: "*" });
   #key = nameInput({ required: true });
   #list = h("ul", { class: "keys", "aria-label": "Keys" });
   #status = h("div", { class: "muted", role: "status" });

@@ -176,7 +176,8 @@ function commandName(command) {
 
 /** @param {ClientIdentity} client */
 function clientName({ name }) {
-  return toText(encodeURIComponent(name)) || hint("unnamed");
+  const text = toText(encodeURIComponent(name));
+  return text ? h("span", { class: "client", title: text }, text) : hint("unnamed");
 }
 
 /** @param {number[]} nodes */
