@@ -11,7 +11,7 @@ let browser, nodes;
 before(async () => {
   // With one replica, the page's node lacks most collections.
   const shared =
-    '[buckets]\ndb1 = { n = 1, r = 1, w = 1 }\ndb2 = { collections = "merge" }\ndb3 = { transactions = true }\n';
+    'partitions = 16\n[buckets]\ndb1 = { n = 1, r = 1, w = 1 }\ndb2 = { collections = "merge" }\ndb3 = { transactions = true }\n';
   [browser, nodes] = [await launch(), await Nodes.start({ shared })];
 });
 after(() => Promise.all([browser?.close(), nodes?.stop()]));
@@ -101,7 +101,6 @@ test("a list keeps its page after a change, and refuses an edit once its element
   await click(page, "Save");
   await page.getByText("nothing was written").waitFor();
   assert.equal(await page.getByRole("textbox", { name: "Element" }).inputValue(), "mine");
-  await review(page, "keys-elements");
   await click(page, "Previous");
   await page.getByText(/^1–100 of/).waitFor();
 });
@@ -119,6 +118,7 @@ test("an edited field keeps its bytes and its TTL, and one that is cut cannot be
   );
   await click(rowOf(page, "token"), "Edit");
   await page.keyboard.type("!");
+  await review(page, "keys-elements");
   await click(page, "Save");
   await page.getByText("Element saved.").waitFor();
   assert.equal(await nodes.redis("HGET", "user", "token"), "a\r\n\\ +é!");

@@ -10,7 +10,7 @@ const MARKUP = "<img src=x onerror=alert(1)>";
 
 let browser, nodes;
 before(async () => {
-  const shared = '[buckets.carts]\nblind_write = "sibling"\n';
+  const shared = 'partitions = 16\n[buckets.carts]\nblind_write = "sibling"\n';
   [browser, nodes] = [await launch(), await Nodes.start({ zones: [MARKUP], shared })];
 });
 after(() => Promise.all([browser?.close(), nodes?.stop()]));
@@ -34,7 +34,7 @@ async function read(bucket, key) {
 }
 
 const listed = (page) => page.getByRole("list", { name: "Keys" }).getByRole("link").allTextContents();
-const elements = async (page) => (await rows(page, "Elements")).map((row) => row.slice(0, -1));
+const elementRows = async (page) => (await rows(page, "Elements")).map((row) => row.slice(0, -1));
 const valueField = (page) => page.getByRole("textbox", { name: "Value" });
 const written = (page) => page.getByRole("button", { name: "Edit", exact: true }).waitFor();
 
@@ -95,7 +95,10 @@ test("siblings are compared, and resolved by keeping or editing one", async (t) 
 test("an edit keeps the TTL, and is refused if the value has changed", async (t) => {
   await nodes.redis("SET", "session", "one", "EX", "3600");
   const page = await openKey(t, { key: "session" });
-  await page.getByText(/^(59m( \d+s)?|1h)$/).waitFor();
+  await page
+    .locator("dl")
+    .getByText(/^(59m( \d+s)?|1h)$/)
+    .waitFor();
   await click(page, "Edit");
   await valueField(page).fill("two");
   await click(page, "Save");
@@ -181,7 +184,7 @@ test("collections are shown as tables and can be deleted", async (t) => {
     await nodes.redis(command, command, ...elements);
     const page = await openKey(t, { key: command });
     await page.getByRole("region", { name: "Elements" }).waitFor();
-    const shown = await elements(page);
+    const shown = await elementRows(page);
     assert.deepEqual(command === "HSET" ? shown.sort() : shown, expected);
     if (command === "HSET") await review(page, "keys-hash");
     page.once("dialog", (dialog) => dialog.accept());
@@ -197,14 +200,14 @@ test("a stream shows its groups, and a hash the TTLs of its fields", async (t) =
   await nodes.redis("XREADGROUP", "GROUP", "workers", "bob", "STREAMS", "events", ">");
   const stream = await openKey(t, { key: "events" });
   await stream.getByRole("region", { name: "Elements" }).waitFor();
-  assert.deepEqual(await elements(stream), [["1-1", "user: ann, action: login"]]);
+  assert.deepEqual(await elementRows(stream), [["1-1", "user: ann, action: login"]]);
   assert.deepEqual(await rows(stream, "Consumer groups"), [["workers", "1-1", "1", "1"]]);
 
   await nodes.redis("HSET", "tokens", "a", "1", "b", "2");
   await nodes.redis("HEXPIREAT", "tokens", "4000000000", "FIELDS", "1", "a");
   const hash = await openKey(t, { key: "tokens" });
   await hash.getByRole("region", { name: "Elements" }).waitFor();
-  assert.match((await elements(hash)).join(";"), /^a,1,.*2096.*;b,2,never$/);
+  assert.match((await elementRows(hash)).join(";"), /^a,1,.*2096.*;b,2,never$/);
   await nodes.redis("DEL", "events", "tokens");
 });
 

@@ -8,7 +8,10 @@ import { Nodes } from "./nodes.js";
 let browser, nodes;
 const secrets = {};
 before(async () => {
-  [browser, nodes] = [await launch(), await Nodes.start({ tls: true, own: 'cors_origins = ["*"]' })];
+  [browser, nodes] = [
+    await launch(),
+    await Nodes.start({ tls: true, shared: "partitions = 16", own: 'cors_origins = ["*"]' }),
+  ];
   for (const [user, ...grant] of [
     ["operator", "all"],
     ["web", "read", "--bucket", "carts", "--prefix", "user-"],

@@ -11,7 +11,7 @@ const MARKUP = "<img/src=x/onerror=alert(1)>";
 
 let browser, nodes;
 before(async () => {
-  const shared = '[buckets.carts]\ncollections = "merge"\n[buckets.jobs]\ntransactions = true\n';
+  const shared = 'partitions = 16\n[buckets.carts]\ncollections = "merge"\n[buckets.jobs]\ntransactions = true\n';
   [browser, nodes] = [await launch(), await Nodes.start({ zones: ["east", "west", "north"], shared })];
 });
 after(() => Promise.all([browser?.close(), nodes?.stop()]));
