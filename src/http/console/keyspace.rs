@@ -36,7 +36,8 @@ pub async fn buckets(
     names.sort_by_cached_key(|name| Reverse(count_of(name).map(|count| count.keys)));
 
     let summary = |name: &Bytes| {
-        let (policy, replication) = (view.buckets.policy(name), view.ring.replication);
+        // The serialized policy omits the properties that are not set.
+        let (policy, replication) = (json!(view.buckets.policy(name)), view.ring.replication);
         let (kind, count, bytes) = match groups.iter().find(|group| group.bucket == *name) {
             Some(group) => ("transactional", group.leader.and(count_of(name)), group.leader.map(|_| group.bytes)),
             None => {
@@ -48,13 +49,13 @@ pub async fn buckets(
         json!({
             "name": escape(name),
             "kind": kind,
-            "locality": policy.locality,
+            "locality": view.buckets.policy(name).locality,
             "replicas": view.buckets.get(name).n.unwrap_or(replication).min(replication),
             "keys": count.map(|count| count.keys),
             "expiring": count.map(|count| count.expiring),
             "bytes": bytes,
-            "max_bytes": null,
-            "eviction": null,
+            "max_bytes": policy["max_bytes"],
+            "eviction": policy["eviction"],
         })
     };
     let buckets = Vec::from_iter(names.iter().take(BUCKETS_MAX).map(summary));
