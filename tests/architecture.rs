@@ -86,8 +86,7 @@ fn no_file_uses_a_forbidden_path() {
 }
 
 /// The modules of the Redis front end. Each may import only those before it.
-const RESP_LAYERS: &str =
-    "pacer error arguments semantics store collections session commands table execution connection listener fuzz";
+const RESP_LAYERS: &str = "pacer error arguments semantics store collections session commands table execution browse connection listener fuzz";
 
 /// Each file of the Redis front end with the files that it imports, as module paths.
 fn resp_imports() -> BTreeMap<String, BTreeSet<String>> {

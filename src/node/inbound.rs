@@ -211,7 +211,14 @@ impl Inbound {
             let on_done = move |receivers| respond(&outbox, Some(RedisResponse::Receivers(receivers)));
             return self.node.deliver(Publication { kind, channel, payload }, on_done);
         }
-        if !matches!(request, RedisRequest::Query { .. }) {
+        if let RedisRequest::Stats = request {
+            let (node, outbox) = (self.node.clone(), self.outbox.clone());
+            actix_rt::spawn(
+                async move { respond(&outbox, node.own_stats().await.map(Box::new).map(RedisResponse::Stats)) },
+            );
+            return;
+        }
+        if !matches!(request, RedisRequest::Query { .. } | RedisRequest::Clients(_)) {
             return respond(&self.outbox, self.node.serve_redis(request));
         }
         let has_room = |node: &NodeHandle, outbox: &Outbox<ToCoordinator>| {

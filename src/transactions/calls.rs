@@ -19,8 +19,11 @@ impl Group {
     pub(crate) async fn answer(self: Arc<Group>, OrderedCall { call, expires_ms, is_ordered, .. }: OrderedCall) {
         let messages::Call { id, request, caller, permit: _permit, arrived, deadline, .. } = call;
         let kind = if request.operation.is_write() { Kind::Write } else { Kind::Read };
+        let key = request.operation.key().clone();
         let result = self.run_call(request, kind, expires_ms, is_ordered, deadline).await;
-        self.record(kind, Some(arrived.elapsed()), &result);
+        let took = arrived.elapsed();
+        self.record(kind, Some(took), &result);
+        caller.on_latency(kind, &key, took);
         caller.answer(id, self.host.node().ring.load().ring.epoch, result);
     }
 

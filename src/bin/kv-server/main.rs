@@ -30,7 +30,7 @@ fn main() -> ExitCode {
         }
         _ => {}
     }
-    let Start { config, extra, log_format, scratch } = match arguments.start() {
+    let Start { mut config, extra, log_format, scratch } = match arguments.start() {
         Ok(start) => start,
         Err(error) => {
             eprintln!("{error}");
@@ -51,7 +51,7 @@ fn main() -> ExitCode {
     if let Some(scratch) = &scratch {
         log::info!("DEV: a single node; {} is deleted when it stops", scratch.path().display());
     }
-    for warning in config.warnings().into_iter().chain(files::raise_limit(&config.node)) {
+    for warning in config.warnings().into_iter().chain(files::raise_limit(&mut config.node)) {
         log::warn!("{warning}");
     }
     match kv_api::process::run_with(config, &extra) {

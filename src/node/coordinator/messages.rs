@@ -1,10 +1,12 @@
 //! Messages to a Coordinator.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use actix::prelude::*;
 use kv_core::id::{Epoch, StoreId};
-use kv_core::request::{Answer, Failure, Request};
+use kv_core::key::Key;
+use kv_core::request::{Answer, Failure, Kind, Request};
 use kv_core::version::Timestamp;
 use kv_wire::redis::Constraints;
 
@@ -64,6 +66,10 @@ impl OrderedCall {
 pub trait Answers: Send + Sync {
     /// `epoch` is that of this node's current ring.
     fn answer(&self, id: u64, epoch: Epoch, result: Result<Answer, Failure>);
+
+    /// Precedes the answer to a client's call that has run.
+    #[doc(hidden)]
+    fn on_latency(&self, _: Kind, _: &Key, _took: Duration) {}
 
     /// A forwarded command was not executed, because its write would get the timestamp `needed`, which is above the
     /// sender's limit.

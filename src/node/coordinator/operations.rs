@@ -444,10 +444,11 @@ impl Operations {
         let Some(Operation { header, kind }) = self.table.get(id) else { return };
         let Some(reply_to) = header.reply_to.take() else { return };
         let is_write = matches!(kind, OperationKind::Write(_));
-        if let ReplyTo::Caller { id: call, is_forwarded, .. } = reply_to {
+        if let ReplyTo::Caller { id: call, ref answers, is_forwarded, .. } = reply_to {
             let took = self.metrics.on_answered(&self.cluster, header, kind.request_kind(), call, &result);
             if !is_forwarded {
                 self.cluster.stats().traffic.record(kind.request_kind(), Some(took), &result);
+                answers.on_latency(kind.request_kind(), &header.key, took);
             }
         }
         let (job, timestamp_max) = match kind {

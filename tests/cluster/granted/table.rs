@@ -111,8 +111,9 @@ const RESP: [(Takes, &str); 15] = [
     (WRITE, "PUBLISH c m; SPUBLISH c m"),
     (READ, "SUBSCRIBE c; PSUBSCRIBE c*; SSUBSCRIBE c"),
     (LOGIN, "UNSUBSCRIBE; PUNSUBSCRIBE; SUNSUBSCRIBE; PUBSUB CHANNELS"),
-    (WATCH, "INFO memory; INFO stats; INFO clients; INFO kv; CONFIG GET *"),
-    (ADMIN, "SCRIPT FLUSH; CONFIG SET notify-keyspace-events Ex"),
+    (WATCH, "INFO memory; INFO stats; INFO clients; INFO kv; CONFIG GET *; INFO commandstats; SLOWLOG GET"),
+    (ADMIN, "SCRIPT FLUSH; CONFIG SET notify-keyspace-events Ex; CONFIG RESETSTAT; SLOWLOG RESET"),
+    (WATCH, "MONITOR"),
     (Takes::Nothing, "AUTH a b; RESET; QUIT"),
 ];
 
@@ -128,7 +129,7 @@ const HTTP: [(Takes, &str); 9] = [
         GET /buckets?buckets=true; GET /riak?buckets=stream;
         GET /buckets/{bucket}/datatypes/{key}; GET /buckets/{bucket}/counters/{key};
         GET /ui/api/buckets; GET /ui/api/keys?bucket=b; GET /ui/api/key?bucket=b&key=k;
-        GET /ui/api/download?bucket=b&key=k; GET /ui/api/locate?bucket=b&key=k",
+        GET /ui/api/download?bucket=b&key=k; GET /ui/api/locate?bucket=b&key=k; GET /ui/api/elements?bucket=b&key=k",
     ),
     (
         WRITE,
@@ -140,9 +141,14 @@ const HTTP: [(Takes, &str); 9] = [
         BOTH,
         "PUT /buckets/{bucket}/keys/{key}?returnbody=true; POST /buckets/{bucket}/datatypes;
         POST /buckets/{bucket}/datatypes/{key}; POST /buckets/{bucket}/counters/{key};
-        PUT /ui/api/key?bucket=b&key=k&vtag=0; POST /ui/api/resolve?bucket=b&key=k",
+        PUT /ui/api/key?bucket=b&key=k&vtag=0; POST /ui/api/resolve?bucket=b&key=k;
+        POST /ui/api/elements?bucket=b&key=k",
     ),
-    (WATCH, "GET /stats; GET /metrics; GET /ui/api/nodes"),
+    (
+        WATCH,
+        "GET /stats; GET /metrics; GET /ui/api/nodes; GET /ui/api/history; GET /ui/api/zones; GET /ui/api/workload;
+        GET /ui/api/keyspace",
+    ),
     (PROGRESS, "GET /ui/api/cluster"),
     (ADMIN, "PUT /buckets/{bucket}/props; DELETE /buckets/{bucket}/props; PUT /riak/{bucket}; PUT /types/{type}/props"),
 ];

@@ -108,6 +108,8 @@ pub const TRANSACTIONAL: [&str; 2] = ["MULTI", "WATCH"];
 
 /// Commands that are not compared, with the reason.
 pub const EXEMPT: &[(&str, &str)] = &[
+    ("MONITOR", "compared in monitoring.rs"),
+    ("SLOWLOG", "compared in monitoring.rs"),
     ("QUIT", "closes the connection"),
     ("WAIT", "depends on the replicas; only its arguments are compared"),
     ("DELEX", "not in Redis 7; checked against the model instead"),
