@@ -8,11 +8,13 @@ use std::sync::Arc;
 use bytes::{Buf, Bytes, BytesMut};
 use kv_core::access::Right;
 use kv_core::key::Key;
+use kv_core::policy::bucket_full;
 use kv_core::request::{Failure, Options};
 use kv_node::NodeHandle;
 use kv_node::access::Caller;
 use kv_resp::{Protocol, Reply};
 
+use crate::execution::adds_data;
 use crate::execution::{Step, forward, run};
 pub use crate::semantics::glob::Pattern;
 use crate::store::program::{Mode, Script, ScriptCall, WireStep, malformed};
@@ -79,9 +81,11 @@ impl KeyClient {
         }
     }
 
-    /// Does not check `max_bytes`, so the command must not add data. `arguments` follow the key.
-    /// A subcommand is named like `xinfo|groups`.
+    /// `arguments` follow the key. A subcommand is named like `xinfo|groups`.
     pub async fn call(&mut self, command: &'static str, arguments: &[Bytes]) -> Result<Response, Failure> {
+        if adds_data(command.as_bytes()) && self.client.node().is_full(&self.key.bucket) {
+            return Err(bucket_full(&self.key.bucket));
+        }
         let step = Step::from_wire(WireStep::Command([&[command.into()], arguments].concat()))?;
         self.send(step, command.split('|'), arguments).await
     }

@@ -16,8 +16,8 @@ use super::handshake::{
     VERSION_OF_COLLECTIONS, VERSION_OF_CONSTRAINTS, VERSION_OF_ENDPOINTS, VERSION_OF_GROUPS, VERSION_OF_PAGE_COPIES,
     VERSION_OF_STREAMS, VERSION_OF_WORKLOADS,
 };
-use crate::sizes::{BucketSizes, SizeRequest};
 use crate::report::StatsReport;
+use crate::sizes::{BucketSizes, SizeRequest};
 use crate::workload::WorkloadReport;
 
 /// What a client subscribes to. Each kind has its own namespace.

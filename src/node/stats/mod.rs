@@ -3,8 +3,8 @@
 mod histogram;
 mod names;
 mod traffic;
-mod zones;
 pub mod workload;
+mod zones;
 
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::time::Duration;

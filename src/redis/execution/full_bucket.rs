@@ -22,7 +22,7 @@ const COMMANDS_THAT_ADD: &str = "\
     geoadd georadius georadiusbymember geosearchstore xadd xsetid xgroup|create xgroup|createconsumer \
     kv.set kv.resolve kv.restore kv.pfmerge";
 
-fn adds_data(name: &[u8]) -> bool {
+pub fn adds_data(name: &[u8]) -> bool {
     COMMANDS_THAT_ADD.split(' ').any(|other| name.eq_ignore_ascii_case(other.as_bytes()))
 }
 

@@ -25,7 +25,7 @@ mod watch;
 
 pub use blocking::run_blocking;
 pub use dispatcher::{Dispatch, Dispatcher, is_http};
-pub use full_bucket::check_operation;
+pub use full_bucket::{adds_data, check_operation};
 pub use interpreter::interpret;
 pub use join::Joiner;
 pub use leader::execute;
