@@ -7,8 +7,7 @@
 //! The ring is refreshed in the background when a response carries a newer epoch or a node fails. It is refreshed
 //! before the next attempt when a key has moved or a request names an unknown node.
 
-use std::collections::BTreeMap;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
@@ -16,8 +15,7 @@ use std::time::Duration;
 use kv_core::bucket::Bucket;
 use kv_core::id::{Epoch, NodeId, Partition, StoreId};
 use kv_core::key::Key;
-use kv_core::ring::Member;
-use kv_core::ring::Ring;
+use kv_core::ring::{Member, Ring};
 use kv_wire::report::{Inspect, Inspection, RingReport};
 use kv_wire::resolver;
 use kv_wire::servers::is_same_place;

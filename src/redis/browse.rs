@@ -14,8 +14,7 @@ use kv_node::NodeHandle;
 use kv_node::access::Caller;
 use kv_resp::{Protocol, Reply};
 
-use crate::execution::adds_data;
-use crate::execution::{Step, forward, run};
+use crate::execution::{Step, adds_data, forward, run};
 pub use crate::semantics::glob::Pattern;
 use crate::store::program::{Mode, Script, ScriptCall, WireStep, malformed};
 use crate::store::{Channel, Client, Shared, unexpected_answer};

@@ -8,8 +8,7 @@ use kv_core::collection::Kind;
 use kv_core::id::{Epoch, NodeId, StoreId};
 use kv_core::key::Key;
 use kv_core::request::{Failure, Request, Value};
-use kv_core::version::Context;
-use kv_core::version::Timestamp;
+use kv_core::version::{Context, Timestamp};
 use serde::{Deserialize, Serialize};
 
 use super::handshake::{

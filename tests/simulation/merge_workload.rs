@@ -18,8 +18,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::cluster::{MERGE, RESP_PORT};
 use crate::history::What;
-use crate::history::merging::HealthyZone;
-use crate::history::merging::{COUNTED, Change, Element, Event, Id, Outcome, State};
+use crate::history::merging::{COUNTED, Change, Element, Event, HealthyZone, Id, Outcome, State};
 use crate::linearizability;
 use crate::nemesis::Kind;
 use crate::recorder::Recorder;

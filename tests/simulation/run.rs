@@ -16,24 +16,21 @@ use tokio::time::{Instant, sleep};
 
 use crate::alone::alone;
 use crate::cluster::{COPY, LWW, Shape, SimCluster};
-use crate::collection_workload;
 use crate::history::{ClientId, Fault, History};
 use crate::invariants::{self, Violation};
 use crate::judge::{judge, wait_until_whole};
 use crate::machine::Machine;
-use crate::merge_workload;
 use crate::nemesis::{CLOCK_JUMP_MS, Kind, LATENCY_MAX, LATENCY_MIN, Nemesis, Temper};
 use crate::operator::{Deed, Desk, Operator, OperatorHabits};
 use crate::recorder::Recorder;
 use crate::redis_workload::{self, Workload, scenarios};
 use crate::restorer::restore_again_and_again;
 use crate::shrink::Part;
-use crate::simulated_net;
 use crate::slow_links::Links;
-use crate::transaction_workload;
 use crate::warden::{self, Papers};
 use crate::workload::{Character, Habits, Worker};
 use crate::zones::Zones;
+use crate::{collection_workload, merge_workload, simulated_net, transaction_workload};
 
 /// The wall time at which a run starts: 2026, so that clocks can be skewed in both directions.
 pub const EPOCH: Duration = Duration::from_secs(1_767_225_600);

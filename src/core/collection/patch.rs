@@ -10,8 +10,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 pub use segment::{PageCursor, Segment};
 
-use super::page::Leaf;
-use super::page::{self, PageId, Reader, Reference, put_number, put_string};
+use super::page::{self, Leaf, PageId, Reader, Reference, put_number, put_string};
 use super::root::Parts;
 use super::tree::Load;
 use super::{PageError, PageResult, PageSource};

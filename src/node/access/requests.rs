@@ -23,8 +23,7 @@ use kv_wire::workload::{INSPECT_WORKLOAD, WorkloadReports};
 
 use super::Caller;
 use crate::NodeHandle;
-use crate::admission::extra_time;
-use crate::admission::overloaded;
+use crate::admission::{extra_time, overloaded};
 use crate::coordinator::messages::{Answers, Call};
 use crate::env::{Moment, now};
 use crate::gateway::GatewayConnection;

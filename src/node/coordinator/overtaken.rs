@@ -15,8 +15,7 @@ use kv_core::quorum::size::QuorumSizes;
 use kv_core::request::{Answer, Operation, Options, Request};
 use kv_core::version::{Object, Payload, Sibling, Timestamp};
 
-use super::request::locality_of;
-use super::request::{Continuation, Header, Job, PendingRequest, ReplyTo};
+use super::request::{Continuation, Header, Job, PendingRequest, ReplyTo, locality_of};
 
 /// The write to repeat, and the read of the newer version that precedes it.
 pub struct Overtaken {

@@ -15,8 +15,7 @@
 
 use kv_core::id::{Epoch, StoreId};
 use kv_core::mutant;
-use kv_core::path::{Path, Requirements, Source, WriteMode};
-use kv_core::path::{Scope, fits_zone};
+use kv_core::path::{Path, Requirements, Scope, Source, WriteMode, fits_zone};
 use kv_core::policy::Locality;
 use kv_core::request::{self, Answer, Failure, Kind, Request};
 use kv_core::version::Context;

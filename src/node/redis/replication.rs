@@ -17,8 +17,7 @@ use tokio::time::{sleep, timeout};
 use crate::NodeHandle;
 use crate::env::now;
 use crate::replica::messages::{Envelope, ReplicaBatch};
-use crate::stores::ChannelSink;
-use crate::stores::{Origin, arbiter_of};
+use crate::stores::{ChannelSink, Origin, arbiter_of};
 
 /// Both are small, because each answer carries a whole value.
 const CONCURRENT_KEYS: usize = 8;

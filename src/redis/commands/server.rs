@@ -16,8 +16,7 @@ use super::task::{Scope, Task};
 use crate::arguments::Arguments;
 use crate::error::CommandResult;
 use crate::session::Session;
-use crate::store::bucket_of;
-use crate::store::client::Client;
+use crate::store::{Client, bucket_of};
 
 /// Clients choose their commands by this version.
 const REDIS_VERSION: &str = "7.0.0";

@@ -5,8 +5,7 @@ use std::time::Duration;
 
 use bytes::BytesMut;
 use kv_config::NodeLimits;
-use kv_frontend::wrong_port;
-use kv_frontend::{Frontend, SEE_LOG};
+use kv_frontend::{Frontend, SEE_LOG, wrong_port};
 use kv_node::NodeHandle;
 use kv_node::env::now;
 use kv_resp::{self as protocol, Reply};

@@ -52,7 +52,7 @@ impl Takes {
 }
 
 /// `SHA` stands for the digest of `return 1`, which is loaded first.
-const RESP: [(Takes, &str); 15] = [
+const RESP: [(Takes, &str); 16] = [
     (
         LOGIN,
         r#"SCRIPT LOAD "return 1"; SCRIPT EXISTS SHA; EVAL "return 1" 0; PING; ECHO a; HELLO; ACL WHOAMI; SELECT 0; CLIENT ID; COMMAND COUNT;

@@ -17,8 +17,7 @@ use kv::core::key::Key;
 
 use super::Finding;
 use super::timeline::{Place, Timeline};
-use crate::history::merging::HealthyZone;
-use crate::history::merging::{COUNTED, Change, Element, Event, Id, Outcome, State};
+use crate::history::merging::{COUNTED, Change, Element, Event, HealthyZone, Id, Outcome, State};
 use crate::history::{History, What};
 
 pub struct Operation<'h> {

@@ -7,8 +7,7 @@ use super::entry::{Effect, Entry};
 use crate::collection::page::{Reader, put_number, put_string};
 use crate::collection::root::{PAGED, is_paged};
 use crate::collection::typed::name_of;
-use crate::collection::{End, Reservation};
-use crate::collection::{Kind, PageError, PageResult};
+use crate::collection::{End, Kind, PageError, PageResult, Reservation};
 use crate::version::{Actor, Dot, Timestamp, wall_ms};
 
 /// Flags in the first byte of a value.

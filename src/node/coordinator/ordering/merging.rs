@@ -16,8 +16,7 @@ use super::round::Round;
 use super::sequencer::Sequencer;
 use crate::coordinator::catch_up::{CatchUpOp, Progress};
 use crate::coordinator::operations::Operations;
-use crate::coordinator::request::locality_of;
-use crate::coordinator::request::{Continuation, Header, Job, Outcome, PendingRequest, ReplyTo};
+use crate::coordinator::request::{Continuation, Header, Job, Outcome, PendingRequest, ReplyTo, locality_of};
 use crate::coordinator::table::{Operation, OperationKind};
 
 impl Sequencer {

@@ -9,9 +9,8 @@ use kv_core::collection::{self, patch};
 use kv_core::id::StoreId;
 use kv_core::key::Key;
 use kv_core::mutant;
-use kv_core::path::Scope;
 use kv_core::path::{
-    Batch, BatchEntry, BatchQuorum, CachedClaim, NodeState, Requirements, RoundPath, Source, WriteMode,
+    Batch, BatchEntry, BatchQuorum, CachedClaim, NodeState, Requirements, RoundPath, Scope, Source, WriteMode,
 };
 use kv_core::quorum::claim::ClaimMachine;
 use kv_core::quorum::write_back::WriteBack;
@@ -21,8 +20,7 @@ use kv_core::version::fence::Ballot;
 use kv_core::version::{Context, Dot, Object, Timestamp};
 use kv_wire::compat;
 use kv_wire::message::ToReplica;
-use kv_wire::redis::Constraints;
-use kv_wire::redis::PageRequest;
+use kv_wire::redis::{Constraints, PageRequest};
 
 use super::base::{Base, Confirmation, LocalVersion};
 use super::cache::{Claim, Committed};

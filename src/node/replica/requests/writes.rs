@@ -1,13 +1,12 @@
 //! Writes: minting a new one, and merging one that another replica has minted.
 
 use bytes::Bytes;
-use kv_core::collection;
 use kv_core::collection::merge::delta::Delta;
 use kv_core::id::{Partition, StoreId};
 use kv_core::key::Key;
-use kv_core::mutant;
 use kv_core::version::mint::{Doubt, Time, Write};
 use kv_core::version::{Merged, Object, Payload};
+use kv_core::{collection, mutant};
 use kv_wire::message::ReplicaError;
 
 use super::Header;
@@ -16,8 +15,7 @@ use crate::replica::Replica;
 use crate::replica::admission::adds_data;
 use crate::replica::cache::{CachedRecord, Slot};
 use crate::replica::messages::OwnAnswer;
-use crate::replica::pages::PageChanges;
-use crate::replica::pages::replica_error;
+use crate::replica::pages::{PageChanges, replica_error};
 use crate::replica::records::{MergeBase, needs_long_join};
 use crate::replica::turn::{Check, LOG_TARGET, Outcome, Reply, Turn, malformed};
 use crate::stats::Counter;
