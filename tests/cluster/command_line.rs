@@ -215,7 +215,7 @@ impl Drop for RunningDemo {
 fn demo_help_lists_only_its_own_options() {
     let help = String::from_utf8(demo(&["--help"]).output().unwrap().stdout).unwrap();
     let options: Vec<&str> = help.split_whitespace().filter(|word| word.starts_with("--")).collect();
-    assert_eq!(options, ["--base-port", "--help"], "{help}");
+    assert_eq!(options, ["--base-port", "--zones", "--delay", "--help"], "{help}");
 
     // Node options are still parsed. With valid ones, the demo gets as far as rejecting the directory.
     let folder = tempfile::tempdir().unwrap();
@@ -226,6 +226,9 @@ fn demo_help_lists_only_its_own_options() {
         (&["--dev", "--config", "node.toml"], 2),
         (&["--base-port", "0"], 2),
         (&["--base-port", "65528"], 2),
+        (&["--zones", "1"], 2),
+        (&["--delay", "80ms"], 2),
+        (&["--zones", "2", "--delay", "80"], 2),
     ] {
         let output = demo(options).arg(folder.path()).output().unwrap();
         assert_eq!(output.status.code(), Some(expected), "{options:?}: {output:?}");

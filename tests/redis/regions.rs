@@ -133,6 +133,16 @@ async fn an_isolated_zone_serves_every_interface_and_converges() {
     east.expect(&format!("MSET {}", words("k# #", 200)), "OK").await;
     regions.until_links(&[1, 4], |link| link.round_trip_us.is_none() && link.lag_ms > 0).await;
     assert_eq!(http.get("/health/ready").await.status, 200);
+    let metrics = http.get("/metrics").await;
+    let gauges = |name| {
+        metrics
+            .text()
+            .lines()
+            .filter(move |line| line.starts_with(name))
+            .map(|line| line.rsplit(' ').next().unwrap().parse::<f64>().unwrap())
+    };
+    assert!(gauges("kv_zone_reachable{").eq([0.0; 2]));
+    assert_eq!(gauges("kv_zone_replication_lag_seconds{").filter(|lag| *lag > 0.0).count(), 2);
     for refused in ["SET lock 1 NX", "RPUSH list b", "DEL list", "KV.QUORUM LOCALITY CLUSTER; GET s"] {
         east.expect(refused, "-").await;
     }
