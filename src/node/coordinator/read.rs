@@ -75,7 +75,8 @@ pub fn candidates(
         let near = |store| primaries.iter().position(|primary| *primary == store).filter(|_| zone(store) == zone(own));
         live.sort_by_key(|store| near(*store).unwrap_or(usize::MAX));
     }
-    let fallbacks = if sizes.sloppy {
+    let has_fallbacks = !route.strangers.is_empty() || route.owners.len().max(route.others.len()) > sizes.n.into();
+    let fallbacks = if sizes.sloppy && has_fallbacks {
         route.fallbacks(sizes.n).filter(|&store| is_live(store)).take(sizes.n as usize).collect()
     } else {
         vec![]

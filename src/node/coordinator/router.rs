@@ -13,14 +13,18 @@
 //! If a replica names a ring that this node does not have yet, the operation waits for that ring until its deadline.
 //! A node without a lease may never get it, so there the replica counts as failed and the operation continues.
 
-use kv_core::id::{Epoch, StoreId};
+use std::sync::Arc;
+
+use kv_core::id::{Epoch, Partition, StoreId};
 use kv_core::mutant;
-use kv_core::path::{Path, Requirements, Scope, Source, WriteMode, fits_zone};
+use kv_core::path::{Path, Requirements, RoutedRequest, Scope, Source, WriteMode, fits_zone};
 use kv_core::policy::Locality;
 use kv_core::request::{self, Answer, Failure, Kind, Request};
+use kv_core::ring::Route;
 use kv_core::version::Context;
 use kv_wire::message::ReplicaError;
 
+use super::cluster::ClusterView;
 use super::forward::ForwardOp;
 use super::operations::Operations;
 use super::ordering::queue::Queues;
@@ -29,6 +33,7 @@ use super::request::{Continuation, Header, Job, Outcome, PendingRequest, Queued,
 use super::table::{Alarm, Operation, OperationKind};
 use crate::env::now;
 use crate::stats::Counter;
+use crate::view::RingView;
 
 /// Borrows the two places in which a request can end up. It has no state of its own.
 pub struct Router<'a> {
@@ -46,16 +51,12 @@ impl<'a> Router<'a> {
         let PendingRequest { reply_to, job, arrived, deadline } = pending;
         let (term, view) = self.ops.cluster.leased_ring();
         let key = job.request.operation.key().clone();
-        let (cluster, partition, mut routed) = (&self.ops.cluster, view.ring.partition_of(&key), job.routed());
-        let is_zonal = match job.locality {
-            Some(locality) => locality == Locality::Zone,
-            None => view.is_zoned(&key.bucket) && job.source.assigned_at().is_none(),
+        let (cluster, partition) = (&self.ops.cluster, view.ring.partition_of(&key));
+        let (scope, route) = match job.locality == Some(Locality::Zone) || view.is_zoned(&key.bucket) {
+            true => choose_scope(cluster, &view, partition, &job),
+            false => (Scope::Cluster, view.route(partition).clone()),
         };
-        let (mut scope, mut route) = cluster.route(&view, &key, partition, is_zonal && job.constraints.hold.is_none());
-        if scope == Scope::Zone && !fits_zone(cluster, &view.buckets, [view.route(partition), &route], routed) {
-            (scope, route) = cluster.route(&view, &key, partition, false);
-        }
-        routed.is_zonal = scope == Scope::Zone;
+        let routed = RoutedRequest { is_zonal: scope == Scope::Zone, ..job.routed() };
         let (kind, path) = (job.kind(), Path::choose(cluster, &view.ring, &view.buckets, &route, routed));
         let mut header = Header::new(key, route, arrived, deadline);
         header.scope = scope;
@@ -292,5 +293,18 @@ impl<'a> Router<'a> {
             pending.job.declined.clear();
             self.launch(pending);
         }
+    }
+}
+
+/// For a request that asks for a local quorum, or whose bucket does.
+#[inline(never)]
+fn choose_scope(cluster: &ClusterView, view: &RingView, partition: Partition, job: &Job) -> (Scope, Arc<Route>) {
+    let key = job.request.operation.key();
+    let is_zonal = job.locality.map_or(job.source.assigned_at().is_none(), |locality| locality == Locality::Zone);
+    match cluster.route(view, key, partition, is_zonal && job.constraints.hold.is_none()) {
+        (Scope::Zone, local) if !fits_zone(cluster, &view.buckets, [view.route(partition), &local], job.routed()) => {
+            cluster.route(view, key, partition, false)
+        }
+        chosen => chosen,
     }
 }
