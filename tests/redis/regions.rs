@@ -1,5 +1,6 @@
 //! Local quorums, on two nodes in each of three zones. Nodes 1 and 4 are in the zone `east`.
 
+use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::fs::{self, OpenOptions};
 use std::io::Write;
@@ -185,6 +186,18 @@ async fn exclusive_commands_see_local_writes_and_a_zone_survives_its_node() {
         locks = exclusive => assert_eq!(locks.iter().filter(|reply| *reply == "OK").count(), 1, "{locks:?}"),
         _ = writers => unreachable!("they never stop"),
     }
+
+    let writes = [0; 3].map(Cell::new);
+    let setters = join_all((4..=6).zip(&writes).map(async |(id, count)| {
+        let mut redis = regions.connect(id).await;
+        while writes.iter().any(|count| count.get() < 20) {
+            redis.expect("SET contended x", "OK").await;
+            count.set(count.get() + 1);
+        }
+    }));
+    // The update may lose to the setters until they stop, which they do only if it holds up none of them.
+    let (_, appended) = tokio::join!(setters, first.last_reply("APPEND contended y"));
+    assert!(!appended.contains("timed out"), "{appended}");
 
     first.expect("KV.QUORUM R 1 W 1", "OK").await;
     for number in 0..60 {

@@ -119,6 +119,16 @@ impl Queues {
         }
     }
 
+    /// Moves the requests with local quorums to the front. A connection has only one request in a queue.
+    pub(super) fn prefer_zonal(&mut self, key: &Key, table: &Table) {
+        if let Some(queue) = self.by_key.get_mut(key) {
+            queue
+                .waiting
+                .make_contiguous()
+                .sort_by_key(|id| table.queued(*id).is_some_and(|queued| !queued.needs.is_zonal));
+        }
+    }
+
     /// Keeps a round while it waits for replicas.
     pub(super) fn suspend(&mut self, round: Box<Round>) {
         if let Some(queue) = self.by_key.get_mut(round.key()) {

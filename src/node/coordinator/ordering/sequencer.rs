@@ -359,6 +359,10 @@ impl Sequencer {
     pub(super) fn retry(&mut self, ops: &mut Operations, round: Box<Round>, rival: Timestamp) {
         round.release(&mut ops.stores);
         self.queues.put_back(round.key(), round.batch());
+        // The writes of other zones can defeat every attempt. This zone's must not wait for all of them.
+        if round.scope() == Scope::AllZones {
+            self.queues.prefer_zonal(round.key(), &ops.table);
+        }
         let Some(retries) = self.queues.on_retry(round.key(), rival) else { return };
         for &id in round.batch() {
             let Some(Operation { header, kind: OperationKind::Queued(queued) }) = ops.table.get(id) else { continue };
