@@ -133,7 +133,7 @@ async fn an_isolated_zone_serves_every_interface_and_converges() {
 
     east.expect(&format!("MSET {}", words("k# #", 200)), "OK").await;
     regions.until_links(&[1, 4], |link| link.round_trip_us.is_none() && link.lag_ms > 0).await;
-    assert_eq!(http.get("/health/ready").await.status, 200);
+    until("the isolated node is ready", async || (http.get("/health/ready").await.status == 200).then_some(())).await;
     let metrics = http.get("/metrics").await;
     let gauges = |name| {
         metrics
