@@ -82,7 +82,8 @@ pub struct Pipeline {
 /// Resets everything that an episode can change.
 pub fn cleanup(keys: Keys) -> Vec<Pipeline> {
     let reset = |connection| Pipeline { connection, commands: vec![Command::new(&["RESET"])] };
-    let delete = [&["DEL"], &keys[..]].concat();
+    let computed = Vec::from_iter(keys.iter().map(|key| format!("{key}:spare")));
+    let delete = [&["DEL"], &keys[..], &Vec::from_iter(computed.iter().map(String::as_str))].concat();
     let commands = [&["SCRIPT", "FLUSH"], &["SELECT", "1"], &delete[..], &["SELECT", "0"], &delete[..]];
     let commands = commands.map(|words| Command::new(words).compared(Comparison::SameType)).into();
     (0..CONNECTIONS).map(reset).chain([Pipeline { connection: 0, commands }]).collect()
