@@ -16,7 +16,7 @@ use std::process::{Child, Command, ExitStatus, Stdio};
 use std::thread;
 
 use kv::testing::free_addresses;
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process, waitid};
 #[cfg(target_os = "linux")]
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 use tempfile::TempDir;
@@ -215,6 +215,9 @@ impl Cluster {
     /// Sends SIGSTOP. The kernel keeps the node's sockets open, but the node does not respond.
     pub fn pause(&mut self, id: u32) {
         self.signal(id, Signal::STOP);
+        // The other threads keep serving until the one that got the signal is scheduled.
+        let options = WaitIdOptions::STOPPED | WaitIdOptions::EXITED | WaitIdOptions::NOWAIT;
+        waitid(WaitId::Pid(Pid::from_child(&self.running[&id])), options).unwrap();
         self.paused.insert(id);
     }
 
