@@ -52,7 +52,7 @@ const RECORDED: [(Mutant, &[u64]); 58] = [
     (Mutant::ReadFromNewOwnersEarly, &[0, 1, 2]),
     (Mutant::ReadAddedReplicaEarly, &[2, 3]),
     (Mutant::DropBeforeDrained, &[1]),
-    (Mutant::LeaveBeforeEmpty, &[37]),
+    (Mutant::LeaveBeforeEmpty, &[66, 104]),
     (Mutant::ReportArrivedEarly, &[3, 7, 8]),
     (Mutant::ReapWithoutAskingAll, &[0, 6, 17]),
     (Mutant::ReapUnconditionally, &[0, 5, 15]),
