@@ -130,8 +130,10 @@ pub enum Allowance {
     GroupWriteUnderWatch,
     /// A read-only script may call `PFCOUNT`, and `SORT` and `GEORADIUS` without `STORE`.
     ReadWithoutStore,
-    /// KV checks all of a HyperLogLog on each use. Redis overlooks some damage.
+    /// KV checks all of a HyperLogLog on each use. Redis overlooks some damage, or finds it in another order.
     DamagedHyperLogLog,
+    /// `LCS` has a fixed limit. That of Redis follows `proto-max-bulk-len`.
+    LcsLimit,
 }
 
 impl Allowance {
@@ -164,12 +166,19 @@ impl Allowance {
             (Value::Line('-', error), _) if error.starts_with("ERR Write commands are not allowed") => {
                 mentions(command, "PFCOUNT SORT GEORADIUS GEORADIUSBYMEMBER").then_some(Allowance::ReadWithoutStore)
             }
-            (_, Value::Line('-', error)) if error.starts_with("INVALIDOBJ") => earlier
-                .iter()
-                .map(|(_, command, _)| *command)
-                .chain([command])
-                .any(|command| mentions(command, "APPEND SETRANGE SETBIT") || command.to_string().contains("'append'"))
-                .then_some(Allowance::DamagedHyperLogLog),
+            (Value::Line('-', error), _) if error.contains("transient memory for LCS") => Some(Allowance::LcsLimit),
+            (_, Value::Line('-', error)) | (Value::Line('-', error), Value::Line('-', _))
+                if error.starts_with("INVALIDOBJ") =>
+            {
+                earlier
+                    .iter()
+                    .map(|(_, command, _)| *command)
+                    .chain([command])
+                    .any(|command| {
+                        mentions(command, "APPEND SETRANGE SETBIT") || command.to_string().contains("'append'")
+                    })
+                    .then_some(Allowance::DamagedHyperLogLog)
+            }
             _ => None,
         }
     }

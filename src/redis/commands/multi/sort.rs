@@ -111,14 +111,21 @@ fn decode(contents: &[u8]) -> CommandResult<(Vec<Bytes>, bool)> {
 fn sort_by(elements: Vec<Bytes>, weights: Vec<Option<Bytes>>, is_alphabetic: bool) -> CommandResult<Vec<Bytes>> {
     let weighted = weights.into_iter().zip(elements).map(|(weight, element)| match weight {
         _ if is_alphabetic => Some((0.0, weight, element)),
-        Some(text) if !text.is_empty() => Some((scores::parse(text.trim_ascii_start()).ok()?, None, element)),
-        _ => Some((0.0, None, element)),
+        text => Some((parse_weight(&text.unwrap_or_default())?, None, element)),
     });
     let mut weighted: Vec<_> = weighted
         .collect::<Option<_>>()
         .ok_or(CommandError::other("One or more scores can't be converted into double"))?;
     weighted.sort_unstable_by(|left, right| left.partial_cmp(right).expect("no weight is NaN"));
     Ok(weighted.into_iter().map(|(.., element)| element).collect())
+}
+
+/// As in Redis, a weight ends at its first NUL, and an empty one is zero.
+fn parse_weight(text: &[u8]) -> Option<f64> {
+    match text.split(|byte| *byte == 0).next()? {
+        [] => Some(0.0),
+        number => scores::parse(number.trim_ascii_start()).ok(),
+    }
 }
 
 /// The value of each pattern for each element.
@@ -158,5 +165,16 @@ async fn look_up(pattern: &Bytes, element: &Bytes, keyspace: &dyn Keyspace) -> C
         Ok(Reply::Bulk(value)) => Ok(Some(value)),
         Err(error) if error.to_string() != WRONG_TYPE => Err(error),
         _ => Ok(None),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_weight_ends_at_a_nul() {
+        let weights = ["", "\0x", " 1.5\0x", " ", "1x"].map(|text| parse_weight(text.as_bytes()));
+        assert_eq!(weights, [Some(0.0), Some(0.0), Some(1.5), None, None]);
     }
 }
