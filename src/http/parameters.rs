@@ -122,7 +122,8 @@ impl Parameters {
 
     fn common(&self, n: u8) -> Options {
         let n = self.n_val.filter(|asked| *asked != QuorumSize::All).map(|asked| asked.of(n));
-        let mut options = Options { n, sloppy: self.sloppy, timeout_ms: self.timeout_ms, ..Options::default() };
+        let mut options = Options { sloppy: self.sloppy, timeout_ms: self.timeout_ms, ..Options::default() };
+        n.into_iter().for_each(|n| options.set_n(n));
         self.locality.into_iter().for_each(|locality| options.set_locality(locality));
         options
     }
@@ -176,6 +177,7 @@ mod tests {
     fn dw_and_node_confirms_raise_w() {
         assert_eq!(write("").w, None);
         assert_eq!(write("w=1").w, Some(Count(1)));
+        assert_eq!(write("n_val=254").locality(), None);
         assert_eq!(write("w=1&dw=quorum").w, Some(QuorumSize::Quorum));
         assert_eq!(write("w=all&dw=1&node_confirms=2").w, Some(QuorumSize::All));
         assert_eq!(write("dw=1").w, Some(QuorumSize::Quorum), "the bucket's w stays");

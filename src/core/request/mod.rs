@@ -52,6 +52,12 @@ pub struct Options {
 const LOCALITIES: [(Locality, u8); 2] = [(Locality::Cluster, 253), (Locality::Zone, 254)];
 
 impl Options {
+    /// Sets `n` from user input. A number that stands for a locality becomes 255, so that it is still refused.
+    #[doc(hidden)]
+    pub fn set_n(&mut self, n: u8) {
+        self.n = Some(if LOCALITIES.iter().any(|(_, reserved)| *reserved == n) { u8::MAX } else { n });
+    }
+
     /// Overrides the bucket's `locality`. This replaces any `n`, and setting `n` replaces it.
     pub fn set_locality(&mut self, locality: Locality) {
         self.n = LOCALITIES.into_iter().find(|(known, _)| *known == locality).map(|(_, n)| n);
