@@ -1,7 +1,6 @@
 //! Buckets that refuse data past `max_bytes`, and the ways to set that property.
 
 use std::fs;
-use std::process::Command;
 
 use kv::client::ClientError;
 use kv::core::id::NodeId;
@@ -30,17 +29,6 @@ const WHILE_FULL: &[&str] = &[
     "EVAL \"#!lua flags=allow-oom\nreturn redis.call('incr', KEYS[1])\" 1 c",
     "MGET a c renamed",
 ];
-
-fn cli(nodes: &Nodes, arguments: &str) -> Result<Value, String> {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_kv-cli"));
-    command.env("KV_SERVERS", nodes.cluster.address(1)).args(arguments.split(' ')).args(["--json", "--timeout", "30s"]);
-    let output = command.output().unwrap();
-    if output.status.success() {
-        Ok(serde_json::from_slice(&output.stdout).unwrap())
-    } else {
-        Err(format!("{output:?}"))
-    }
-}
 
 async fn until_full(redis: &mut Redis, is_full: bool) {
     let is_noticed = async || (redis.last_reply("LPUSHX absent x").await.starts_with("-OOM") == is_full).then_some(());
@@ -101,6 +89,8 @@ async fn a_full_bucket_refuses_what_redis_refuses() {
         let (http, path) = (nodes.http(2), format!("/buckets/{bucket}/keys/e"));
         assert_eq!(http.ask("PUT", &path, JSON, "12345").await.status, 507);
         assert_eq!(http.ask("DELETE", &path, &[], "").await.status, 204);
+        let removal = format!("/ui/api/elements?bucket={bucket}&key=list&type=list&action=remove");
+        assert_eq!(http.ask("POST", &removal, &[], "name=0&old=y").await.status, 204);
 
         nodes.set_bucket(&bucket, "max_bytes", "50kB").await;
         let elements = format!(" {}", "x".repeat(100)).repeat(1000);
@@ -141,7 +131,9 @@ async fn policies_are_configured_set_inherited_and_restored() {
     fs::write(&path, fs::read_to_string(&path).unwrap() + tables).unwrap();
     nodes.run_all().await;
     let policy = |all: &Value| json!(["locality", "leader_zone", "max_bytes", "eviction"].map(|name| &all[name]));
-    let shown = |nodes, arguments: &str| policy(&cli(nodes, &format!("bucket {arguments}")).unwrap()["properties"]);
+    let shown = |nodes: &Nodes, arguments: &str| {
+        policy(&nodes.cluster.cli(&format!("bucket {arguments}")).unwrap()["properties"])
+    };
     let inherited = json!(["zone", null, null, "none"]);
     for arguments in ["get listed", "get other", "set new r=1"] {
         assert_eq!(shown(&nodes, arguments), inherited, "{arguments}");
@@ -153,7 +145,7 @@ async fn policies_are_configured_set_inherited_and_restored() {
         ("cache leader_zone=east", "no node is in that zone"),
         ("new leader_zone=East", "needs transactions=true"),
     ] {
-        let error = cli(&nodes, &format!("bucket set {arguments}")).unwrap_err();
+        let error = nodes.cluster.cli(&format!("bucket set {arguments}")).unwrap_err();
         assert!(error.contains(reason), "{error}");
     }
 
@@ -167,12 +159,12 @@ async fn policies_are_configured_set_inherited_and_restored() {
     nodes.connect(1).await.expect("SELECT 1; SETRANGE k 1999 x", "2000").await;
 
     let backup = nodes.cluster.path("backup");
-    cli(&nodes, &format!("backup {}", backup.display())).unwrap();
-    cli(&target, &format!("restore {}", backup.display())).unwrap();
-    let mut expected = cli(&nodes, "bucket list").unwrap()["buckets"].take();
+    nodes.cluster.cli(&format!("backup {}", backup.display())).unwrap();
+    target.cluster.cli(&format!("restore {}", backup.display())).unwrap();
+    let mut expected = nodes.cluster.cli("bucket list").unwrap()["buckets"].take();
     assert_eq!(expected["default"]["max_bytes"], 1 << 30);
     expected["cache"]["leader_zone"] = Value::Null;
-    assert_eq!(cli(&target, "bucket list").unwrap()["buckets"], expected);
+    assert_eq!(target.cluster.cli("bucket list").unwrap()["buckets"], expected);
     target.connect(1).await.expect("SELECT 1; STRLEN k", "2000").await;
 
     assert_eq!(http.ask("DELETE", props, &[], "").await.status, 204);

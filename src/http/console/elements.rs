@@ -39,7 +39,7 @@ const SET_INDEX: &str = "
     if redis.call('LINDEX', KEYS[1], ARGV[1]) ~= ARGV[2] then return 0 end
     return redis.call('LSET', KEYS[1], ARGV[1], ARGV[3])";
 /// Redis removes only by value, so the element first gets a unique one.
-const REMOVE_INDEX: &str = "
+const REMOVE_INDEX: &str = "#!lua flags=allow-oom
     if redis.call('LINDEX', KEYS[1], ARGV[1]) ~= ARGV[2] then return 0 end
     redis.call('LSET', KEYS[1], ARGV[1], ARGV[3])
     return redis.call('LREM', KEYS[1], 1, ARGV[3])";
