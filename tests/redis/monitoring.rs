@@ -6,6 +6,8 @@ use std::time::Duration;
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use serde_json::{Value, json};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
 
 use crate::redis::{Redis, Reply, encode};
 use crate::servers::{Nodes, RedisServer, TIMING};
@@ -229,6 +231,19 @@ async fn limits_are_enforced_and_logged() {
     assert!(lines(&mut redis, "INFO stats").await.contains(&"rejected_connections:5".into()));
     expect_logged(&nodes, &["refused a connection", "limits.connections_max"]).await;
     assert!(nodes.cluster.log(1).matches("refused a connection").count() < refused);
+
+    let (http, mut kept_alive) = (nodes.http(1), vec![]);
+    for expected in [["HTTP/1.1 404"; 20].as_slice(), &["HTTP/1.1 503"]].concat() {
+        let (stream, mut status) = (kept_alive.push_mut(TcpStream::connect(&http.0).await.unwrap()), [0; 12]);
+        stream.write_all(b"GET /buckets/b/keys/k HTTP/1.1\r\nHost: localhost\r\n\r\n").await.unwrap();
+        within(SOON, "a response", stream.read_exact(&mut status)).await.unwrap();
+        assert_eq!(str::from_utf8(&status), Ok(expected));
+    }
+    assert_eq!(http.get("/health/live").await.status, 200);
+    drop(kept_alive);
+    let is_counted =
+        |line: &str| line.starts_with("kv_refused_connections_total{api=\"http\"}") && !line.ends_with(" 0");
+    until("the port has room", async || http.get("/metrics").await.text().lines().any(is_counted).then_some(())).await;
 
     monitor.expect("MONITOR", "OK").await;
     let command = format!("COMMAND INFO{}", format!(" {}", "\x01".repeat(1000)).repeat(100));

@@ -12,6 +12,7 @@ use kv::client::{Client, Locality};
 use kv::core::id::NodeId;
 use kv::testing::free_addresses;
 use kv::wire::report::{Inspect, Inspection};
+use kv::wire::tree::{TreeAnswer, TreeRequest};
 use kv_testing::wan::{self, Conditions, Wan};
 use kv_wire::zones::ZoneLink;
 
@@ -220,4 +221,25 @@ async fn exclusive_commands_see_local_writes_and_a_zone_survives_its_node() {
     for id in 2..=6 {
         assert!(regions.connect(id).await.sorted("SMEMBERS busy").await == members, "node {id}");
     }
+}
+
+#[tokio::test]
+async fn the_cluster_continues_without_a_destroyed_region() {
+    let mut regions = Regions::start().await;
+    let (mut south, mut east) = (regions.connect(3).await, regions.connect(1).await);
+    south.expect(&format!("SADD set {}; SET string 1; WAIT 5 0", words("m#", 3000)), "5").await;
+    regions.cluster.kill(&[3, 6]);
+    let client = regions.cluster.patient_client().await;
+    until("their sessions have expired", async || {
+        let live = client.tree(TreeRequest::List { path: "/kv/live".into(), recursive: false, sync: true }).await;
+        matches!(live, Ok(TreeAnswer::Listing { names, .. }) if names.len() == 4).then_some(())
+    })
+    .await;
+    for step in
+        ["remove 3", "remove 6", "replication 4", "commit --force --yes", "forget 3 --yes", "forget 6 --yes", "watch"]
+    {
+        regions.cluster.cli(&format!("cluster {step}")).unwrap();
+    }
+    east.expect("KV.QUORUM STRICT R all W all; APPEND string 2; GET string", "12").await;
+    east.expect("SCARD set", "3000").await;
 }
