@@ -8,24 +8,21 @@ use std::cell::Cell;
 use std::future::poll_fn;
 use std::io;
 use std::net::SocketAddr;
-use std::pin::{Pin, pin};
-use std::sync::Arc;
-use std::task::{Context, Poll};
+use std::pin::pin;
+use std::task::Poll;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::FutureExt;
-use futures_util::future::LocalBoxFuture;
 use kv_frontend::wrong_port;
-use kv_node::redis::broker::{Event, Mailbox};
 use kv_node::stats::Counter;
-use kv_resp::{self as protocol, Reply};
+use kv_resp::Reply;
 use kv_wire::net::Stream;
 use kv_wire::stranger::Protocol;
 use tokio::sync::watch;
 use tokio::task::yield_now;
-use tokio::time::{Sleep, sleep};
+use tokio::time::sleep;
 
+use super::background::Background;
 use super::batch::{Job, Work};
 use super::pipeline::Pipeline;
 use super::recorder::{Recorder, Trace};
@@ -35,7 +32,7 @@ use crate::arguments::{memory, weight};
 use crate::commands::{Scope, Task};
 use crate::error::CommandError;
 use crate::execution::forward::CLOSING;
-use crate::execution::{Dispatch, Dispatcher, Plan, Split, Step, push_reply, run_blocking};
+use crate::execution::{Dispatch, Dispatcher, Plan, Split, Step, run_blocking};
 use crate::pacer::Pacer;
 use crate::session::Session;
 use crate::store::Channel;
@@ -61,23 +58,9 @@ impl Connection {
         stream: Stream,
         local_address: Option<SocketAddr>,
         input: Input,
-        mut stop: watch::Receiver<bool>,
+        stop: watch::Receiver<bool>,
     ) -> Connection {
-        let client = &dispatcher.session.client;
-        let background = Background {
-            pipeline: Pipeline::new(client.limits(), Recorder::new(&dispatcher.session)),
-            socket: Socket::new(stream, input),
-            channel: client.channel.clone(),
-            stop: async move { _ = stop.changed().await }.boxed_local(),
-            idle_timer: None,
-            subscriber: None,
-            protocol: dispatcher.session.protocol,
-            is_subscribed: false,
-            is_monitor: false,
-            holds_invalidations: false,
-            is_finishing: false,
-            is_stopping: false,
-        };
+        let background = Background::new(&dispatcher.session, Socket::new(stream, input), stop);
         Connection { dispatcher, background, pacer: Pacer::default(), local_address, is_forwarding: false }
     }
 
@@ -386,153 +369,4 @@ impl Connection {
         log::info!(target: LOG_TARGET, "Redis client {} closed: {reason}", session.caller().from());
         self.dispatcher.is_closing = true;
     }
-}
-
-/// Everything that has to make progress while the main loop waits.
-struct Background {
-    pipeline: Pipeline,
-    socket: Socket,
-    channel: Arc<Channel>,
-    stop: LocalBoxFuture<'static, ()>,
-    idle_timer: Option<Pin<Box<Sleep>>>,
-    subscriber: Option<Arc<Mailbox>>,
-    protocol: protocol::Protocol,
-    is_subscribed: bool,
-    is_monitor: bool,
-    /// Set while a command runs whose reply has no place in the pipeline yet. Invalidations must follow that reply.
-    holds_invalidations: bool,
-    /// The main loop has ended.
-    is_finishing: bool,
-    /// The input was closed because the node is stopping.
-    is_stopping: bool,
-}
-
-impl Background {
-    /// Returns whether all available replies have been sent.
-    fn poll(&mut self, cx: &mut Context) -> bool {
-        if !self.socket.is_input_closed && self.stop.poll_unpin(cx).is_ready() {
-            (self.socket.is_input_closed, self.is_stopping) = (true, true);
-        }
-        if self.idle_timer.take_if(|timer| timer.poll_unpin(cx).is_ready()).is_some() {
-            self.socket.fail(io::Error::new(io::ErrorKind::TimedOut, "idle (limits.idle_timeout_ms)"));
-        }
-        self.pipeline.poll(cx);
-        self.deliver(cx);
-        let has_invalidations = self.channel.inbox.poll(cx.waker()) && !self.holds_invalidations;
-        let is_backlogged = has_invalidations && self.pipeline.is_backlogged();
-        if has_invalidations && !is_backlogged {
-            self.deliver_invalidations();
-        }
-        if self.is_monitor {
-            self.deliver_monitored();
-        }
-        self.channel.flush();
-        let message_bytes_max = self.channel.node.config.node.limits.message_bytes_max as usize;
-        // Only replies that exceed their reservations get this far: those of scripts, and siblings.
-        if self.pipeline.replies.bytes() > 2 * message_bytes_max {
-            self.socket.fail(io::Error::other("its unread replies exceed twice limits.message_bytes_max"));
-        }
-        let is_sent = self.socket.poll_write(cx, &mut self.pipeline.replies.output).is_ready();
-        if !is_sent && (self.pipeline.is_backlogged() || self.is_finishing) {
-            self.socket.read_ahead(cx, message_bytes_max / 2);
-        }
-        self.channel.inbox.set_output_bytes(self.pipeline.replies.bytes());
-        if self.channel.inbox.is_killed() && !self.socket.has_failed() {
-            self.socket.fail(io::ErrorKind::ConnectionAborted.into());
-            cx.waker().wake_by_ref();
-        }
-        if is_backlogged && !self.pipeline.is_backlogged() {
-            cx.waker().wake_by_ref();
-        }
-        is_sent
-    }
-
-    /// Moves published messages and confirmations into the replies.
-    fn deliver(&mut self, cx: &mut Context) {
-        let Some(mailbox) = &self.subscriber else { return };
-        let (replies, limits) = (&mut self.pipeline.replies, &self.channel.node.config.node.limits);
-        let push = |event: Event| {
-            let fits =
-                !matches!(event, Event::Message { .. }) || replies.bytes() <= limits.link_queue_bytes_max as usize;
-            if fits {
-                replies.push(push_reply(event), self.protocol);
-            }
-            fits
-        };
-        if !mailbox.take(cx.waker()).is_some_and(|events| events.into_iter().all(push)) {
-            self.socket.fail(io::Error::other("its unread messages exceed limits.link_queue_bytes_max"));
-        }
-    }
-
-    fn deliver_monitored(&mut self) {
-        let (lines, replies) = (std::mem::take(&mut self.channel.inbox.lock().monitored), &mut self.pipeline.replies);
-        if replies.bytes() + lines.len() > self.channel.node.config.node.limits.link_queue_bytes_max as usize {
-            self.socket.fail(io::Error::other("its unread MONITOR output exceeds limits.link_queue_bytes_max"));
-        } else if !lines.is_empty() {
-            replies.push(Reply::Encoded(lines.into_boxed_slice().into()), self.protocol);
-        }
-    }
-
-    /// In RESP2, only a subscriber can tell them from replies.
-    fn deliver_invalidations(&mut self) {
-        let (pending, is_resp3) = (self.channel.inbox.take_invalidations(), self.protocol == protocol::Protocol::Resp3);
-        let mut push = |head: &[&str], body| {
-            let parts = head.iter().map(|text| Reply::text(*text)).chain([body]);
-            self.pipeline.replies.push(Reply::Push(parts.collect()), self.protocol);
-        };
-        if let Some(id) = pending.broken_redirect.filter(|_| is_resp3) {
-            push(&["tracking-redir-broken"], Reply::Integer(id.cast_signed()));
-        }
-        if (pending.covers_all || !pending.names.is_empty()) && (is_resp3 || self.is_subscribed) {
-            let names = if pending.covers_all {
-                Reply::Null
-            } else {
-                Reply::Array(pending.names.into_iter().map(Reply::Bulk).collect())
-            };
-            push(if is_resp3 { &["invalidate"] } else { &["message", "__redis__:invalidate"] }, names);
-        }
-    }
-
-    async fn until(&mut self, condition: impl Fn(&Pipeline) -> bool) {
-        poll_fn(|cx| {
-            if !condition(&self.pipeline) {
-                self.poll(cx);
-            }
-            ready_if(condition(&self.pipeline))
-        })
-        .await;
-    }
-
-    async fn alongside<T>(&mut self, future: impl Future<Output = T>) -> T {
-        let mut future = pin!(future);
-        poll_fn(|cx| {
-            let result = future.as_mut().poll(cx);
-            if result.is_pending() {
-                self.poll(cx);
-            }
-            result
-        })
-        .await
-    }
-
-    /// Waits for more input, or for its end.
-    async fn read(&mut self) {
-        let buffered = self.socket.input.buffer.len();
-        poll_fn(|cx| {
-            self.poll(cx);
-            ready_if(self.socket.input.buffer.len() > buffered || self.socket.poll_read(cx).is_ready())
-        })
-        .await;
-    }
-
-    async fn finish(mut self) -> io::Result<()> {
-        self.is_finishing = true;
-        poll_fn(|cx| ready_if(self.poll(cx) && self.pipeline.is_idle())).await;
-        let result = self.socket.close().await;
-        if self.channel.inbox.is_killed() { Ok(()) } else { result }
-    }
-}
-
-fn ready_if(condition: bool) -> Poll<()> {
-    if condition { Poll::Ready(()) } else { Poll::Pending }
 }

@@ -2,10 +2,11 @@
 //!
 //! After the `handshake`, the `driver` parses commands from the `socket` and hands them to the `pipeline`. There they
 //! wait in per-key `queues` and run as a `batch`. `replies` puts the results back in command order. The `recorder`
-//! counts and times the commands.
+//! counts and times the commands. The `background` keeps all this moving while the driver waits.
 //!
 //! When the node stops, the connection answers the commands that it has read and then closes.
 
+mod background;
 mod batch;
 mod driver;
 mod handshake;

@@ -1,0 +1,187 @@
+//! What has to make progress while a connection's main loop waits: commands in flight, pushed messages and the socket.
+
+use std::future::poll_fn;
+use std::io;
+use std::pin::{Pin, pin};
+use std::sync::Arc;
+use std::task::{Context, Poll};
+
+use futures_util::FutureExt;
+use futures_util::future::LocalBoxFuture;
+use kv_node::redis::broker::{Event, Mailbox};
+use kv_resp::{Protocol, Reply};
+use tokio::sync::watch;
+use tokio::time::Sleep;
+
+use super::pipeline::Pipeline;
+use super::recorder::Recorder;
+use super::socket::Socket;
+use crate::execution::push_reply;
+use crate::session::Session;
+use crate::store::Channel;
+
+pub struct Background {
+    pub pipeline: Pipeline,
+    pub socket: Socket,
+    pub channel: Arc<Channel>,
+    stop: LocalBoxFuture<'static, ()>,
+    pub idle_timer: Option<Pin<Box<Sleep>>>,
+    pub subscriber: Option<Arc<Mailbox>>,
+    pub protocol: Protocol,
+    pub is_subscribed: bool,
+    pub is_monitor: bool,
+    /// Set while a command runs whose reply has no place in the pipeline yet. Invalidations must follow that reply.
+    pub holds_invalidations: bool,
+    /// The main loop has ended.
+    is_finishing: bool,
+    /// The input was closed because the node is stopping.
+    pub is_stopping: bool,
+}
+
+impl Background {
+    pub fn new(session: &Session, socket: Socket, mut stop: watch::Receiver<bool>) -> Background {
+        let client = &session.client;
+        Background {
+            pipeline: Pipeline::new(client.limits(), Recorder::new(session)),
+            socket,
+            channel: client.channel.clone(),
+            stop: async move { _ = stop.changed().await }.boxed_local(),
+            idle_timer: None,
+            subscriber: None,
+            protocol: session.protocol,
+            is_subscribed: false,
+            is_monitor: false,
+            holds_invalidations: false,
+            is_finishing: false,
+            is_stopping: false,
+        }
+    }
+
+    /// Returns whether all available replies have been sent.
+    pub fn poll(&mut self, cx: &mut Context) -> bool {
+        if !self.socket.is_input_closed && self.stop.poll_unpin(cx).is_ready() {
+            (self.socket.is_input_closed, self.is_stopping) = (true, true);
+        }
+        if self.idle_timer.take_if(|timer| timer.poll_unpin(cx).is_ready()).is_some() {
+            self.socket.fail(io::Error::new(io::ErrorKind::TimedOut, "idle (limits.idle_timeout_ms)"));
+        }
+        self.pipeline.poll(cx);
+        self.deliver(cx);
+        let has_invalidations = self.channel.inbox.poll(cx.waker()) && !self.holds_invalidations;
+        let is_backlogged = has_invalidations && self.pipeline.is_backlogged();
+        if has_invalidations && !is_backlogged {
+            self.deliver_invalidations();
+        }
+        if self.is_monitor {
+            self.deliver_monitored();
+        }
+        self.channel.flush();
+        let message_bytes_max = self.channel.node.config.node.limits.message_bytes_max as usize;
+        // Only replies that exceed their reservations get this far: those of scripts, and siblings.
+        if self.pipeline.replies.bytes() > 2 * message_bytes_max {
+            self.socket.fail(io::Error::other("its unread replies exceed twice limits.message_bytes_max"));
+        }
+        let is_sent = self.socket.poll_write(cx, &mut self.pipeline.replies.output).is_ready();
+        if !is_sent && (self.pipeline.is_backlogged() || self.is_finishing) {
+            self.socket.read_ahead(cx, message_bytes_max / 2);
+        }
+        self.channel.inbox.set_output_bytes(self.pipeline.replies.bytes());
+        if self.channel.inbox.is_killed() && !self.socket.has_failed() {
+            self.socket.fail(io::ErrorKind::ConnectionAborted.into());
+            cx.waker().wake_by_ref();
+        }
+        if is_backlogged && !self.pipeline.is_backlogged() {
+            cx.waker().wake_by_ref();
+        }
+        is_sent
+    }
+
+    /// Moves published messages and confirmations into the replies.
+    pub fn deliver(&mut self, cx: &mut Context) {
+        let Some(mailbox) = &self.subscriber else { return };
+        let (replies, limits) = (&mut self.pipeline.replies, &self.channel.node.config.node.limits);
+        let push = |event: Event| {
+            let fits =
+                !matches!(event, Event::Message { .. }) || replies.bytes() <= limits.link_queue_bytes_max as usize;
+            if fits {
+                replies.push(push_reply(event), self.protocol);
+            }
+            fits
+        };
+        if !mailbox.take(cx.waker()).is_some_and(|events| events.into_iter().all(push)) {
+            self.socket.fail(io::Error::other("its unread messages exceed limits.link_queue_bytes_max"));
+        }
+    }
+
+    fn deliver_monitored(&mut self) {
+        let (lines, replies) = (std::mem::take(&mut self.channel.inbox.lock().monitored), &mut self.pipeline.replies);
+        if replies.bytes() + lines.len() > self.channel.node.config.node.limits.link_queue_bytes_max as usize {
+            self.socket.fail(io::Error::other("its unread MONITOR output exceeds limits.link_queue_bytes_max"));
+        } else if !lines.is_empty() {
+            replies.push(Reply::Encoded(lines.into_boxed_slice().into()), self.protocol);
+        }
+    }
+
+    /// In RESP2, only a subscriber can tell them from replies.
+    fn deliver_invalidations(&mut self) {
+        let (pending, is_resp3) = (self.channel.inbox.take_invalidations(), self.protocol == Protocol::Resp3);
+        let mut push = |head: &[&str], body| {
+            let parts = head.iter().map(|text| Reply::text(*text)).chain([body]);
+            self.pipeline.replies.push(Reply::Push(parts.collect()), self.protocol);
+        };
+        if let Some(id) = pending.broken_redirect.filter(|_| is_resp3) {
+            push(&["tracking-redir-broken"], Reply::Integer(id.cast_signed()));
+        }
+        if (pending.covers_all || !pending.names.is_empty()) && (is_resp3 || self.is_subscribed) {
+            let names = if pending.covers_all {
+                Reply::Null
+            } else {
+                Reply::Array(pending.names.into_iter().map(Reply::Bulk).collect())
+            };
+            push(if is_resp3 { &["invalidate"] } else { &["message", "__redis__:invalidate"] }, names);
+        }
+    }
+
+    pub async fn until(&mut self, condition: impl Fn(&Pipeline) -> bool) {
+        poll_fn(|cx| {
+            if !condition(&self.pipeline) {
+                self.poll(cx);
+            }
+            ready_if(condition(&self.pipeline))
+        })
+        .await;
+    }
+
+    pub async fn alongside<T>(&mut self, future: impl Future<Output = T>) -> T {
+        let mut future = pin!(future);
+        poll_fn(|cx| {
+            let result = future.as_mut().poll(cx);
+            if result.is_pending() {
+                self.poll(cx);
+            }
+            result
+        })
+        .await
+    }
+
+    /// Waits for more input, or for its end.
+    pub async fn read(&mut self) {
+        let buffered = self.socket.input.buffer.len();
+        poll_fn(|cx| {
+            self.poll(cx);
+            ready_if(self.socket.input.buffer.len() > buffered || self.socket.poll_read(cx).is_ready())
+        })
+        .await;
+    }
+
+    pub async fn finish(mut self) -> io::Result<()> {
+        self.is_finishing = true;
+        poll_fn(|cx| ready_if(self.poll(cx) && self.pipeline.is_idle())).await;
+        let result = self.socket.close().await;
+        if self.channel.inbox.is_killed() { Ok(()) } else { result }
+    }
+}
+
+fn ready_if(condition: bool) -> Poll<()> {
+    if condition { Poll::Ready(()) } else { Poll::Pending }
+}
