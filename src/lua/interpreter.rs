@@ -8,6 +8,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::budget::{Budget, Limit, thread_cpu_time};
 use super::run_state::RunState;
+use super::shebang::Script;
 use super::vm::{Commands, Error, GLOBALS, Lua, REGISTRY, Result, Value, Vm};
 use super::{convert, library};
 use crate::sha1_hex;
@@ -19,6 +20,10 @@ const RETAINED_OBJECT_BYTES_MAX: usize = 64 << 10;
 const RETAINED_BYTES_MAX: usize = 2 << 20;
 /// The text of an uncaught error is cut to this length.
 const ERROR_BYTES_MAX: usize = 16 << 10;
+
+/// The chunk names. Each is also the registry's key for the compiled chunks of its kind.
+const SCRIPT: &str = "@user_script";
+const LIBRARY: &str = "@user_function";
 
 thread_local! {
     static IDLE: Cell<Option<Vm>> = const { Cell::new(None) };
@@ -36,23 +41,43 @@ pub struct Invocation<'a> {
 }
 
 pub(super) fn check(body: &[u8]) -> std::result::Result<(), Reply> {
-    metered(&mut Budget::default(), |lua| push_compiled(lua, body))
+    metered(&mut Budget::default(), |lua| push_compiled(lua, body, SCRIPT))
+}
+
+/// The name, description and flags of each function that a library registers.
+pub(super) fn list_functions(body: &[u8]) -> std::result::Result<Reply, Reply> {
+    metered(&mut Budget::default(), |lua| {
+        run_library(lua, body, None)?;
+        convert::to_reply(lua, lua.top(), Protocol::Resp2)
+    })
 }
 
 pub(super) fn execute(
-    body: &[u8],
+    Script { function, body, .. }: &Script,
     invocation: &Invocation,
     budget: &mut Budget,
     commands: &mut Commands,
 ) -> std::result::Result<Reply, Reply> {
     metered(budget, |lua| {
         lua.run_state().borrow_mut().random = xxh3_64(&invocation.seed.to_le_bytes());
-        reset_globals(lua, invocation.keys, invocation.arguments)?;
+
         lua.push_function(record_error_location, 0);
         let handler = lua.top();
-        push_compiled(lua, body)?;
-        match lua.with_commands(commands, || lua.call_with_handler(0, Some(1), handler)) {
-            Err(Error::Raised) => Err(Error::Message(describe_error(lua, invocation.source)?)),
+        if let Some(name) = function {
+            run_library(lua, body, Some(name))?;
+            push_lists(lua, [invocation.keys, invocation.arguments])?;
+        } else {
+            reset_globals(lua, invocation.keys, invocation.arguments)?;
+            push_compiled(lua, body, SCRIPT)?;
+        }
+        let arguments = lua.top() - handler - 1;
+        match lua.with_commands(commands, || lua.call_with_handler(arguments, Some(1), handler)) {
+            Err(Error::Raised) => {
+                let (mut text, location) = (describe_error(lua)?, lua.run_state().borrow_mut().error_location.take());
+                let name = || function.clone().unwrap_or_else(|| sha1_hex(invocation.source));
+                text.extend(location.map(|location| format!(" script: {}, on {location}.", name())));
+                Err(Error::Message(text))
+            }
             result => result.and_then(|()| convert::to_reply(lua, lua.top(), invocation.protocol)),
         }
     })
@@ -94,6 +119,9 @@ fn create() -> Result<Vm> {
     lua.push_function(|_| Err(library::READONLY.into()), 0);
     lua.push_function(refuse_global, 0);
     lua.call(3, Some(1))?;
+    lua.compile(include_bytes!("functions.lua"), b"=sandbox")?;
+    lua.push_copy(REGISTRY);
+    lua.call(1, Some(0))?;
     lua.replace(GLOBALS);
     lua.set_top(0);
     Ok(vm)
@@ -118,25 +146,43 @@ fn clean(vm: &Vm) -> bool {
 
 fn reset_globals(lua: &Lua, keys: &[Bytes], arguments: &[Bytes]) -> Result {
     lua.push_field(REGISTRY, "reset");
-    for list in [keys, arguments] {
+    push_lists(lua, [keys, arguments])?;
+    lua.call(2, Some(0))
+}
+
+fn push_lists(lua: &Lua, lists: [&[Bytes]; 2]) -> Result {
+    for list in lists {
         lua.push_table();
         for (position, item) in (1..).zip(list) {
             lua.push_bytes(item)?;
             lua.set_element(position);
         }
     }
-    lua.call(2, Some(0))
+    Ok(())
 }
 
-fn push_compiled(lua: &Lua, body: &[u8]) -> Result {
+/// Pushes the result of `run_library` in `functions.lua`. Commands are not available meanwhile.
+fn run_library(lua: &Lua, body: &[u8], function: Option<&str>) -> Result {
+    reset_globals(lua, &[], &[])?;
+    lua.push_field(REGISTRY, "run_library");
+    push_compiled(lua, body, LIBRARY)?;
+    function.iter().try_for_each(|name| lua.push_bytes(name.as_bytes()))?;
+    match lua.call(1 + i32::from(function.is_some()), Some(1)) {
+        Err(Error::Raised) => Err(Error::Message(format!("ERR Error registering functions: {}", describe_error(lua)?))),
+        result => result,
+    }
+}
+
+fn push_compiled(lua: &Lua, body: &[u8], chunk: &str) -> Result {
     let compile = || {
-        let message = || format!("ERR Error compiling script (new function): {}", error_text(lua.to_bytes(-1)));
-        lua.compile(body, b"@user_script").map_err(|_| Error::Message(message()))
+        let kind = if chunk == LIBRARY { "function" } else { "script (new function)" };
+        let message = || format!("ERR Error compiling {kind}: {}", error_text(lua.to_bytes(-1)));
+        lua.compile(body, chunk.as_bytes()).map_err(|_| Error::Message(message()))
     };
     if body.len() > RETAINED_OBJECT_BYTES_MAX {
         return compile();
     }
-    lua.push_field(REGISTRY, "compiled");
+    lua.push_field(REGISTRY, chunk);
     lua.push_bytes(body)?;
     if lua.look_up(-2) == Value::Nil {
         lua.pop(1);
@@ -164,8 +210,8 @@ fn record_error_location(lua: &Lua) -> Result<i32> {
 }
 
 /// Words the error value on top of the stack as Redis does.
-fn describe_error(lua: &Lua, source: &[u8]) -> Result<String> {
-    let text = if lua.is_table(-1) {
+fn describe_error(lua: &Lua) -> Result<String> {
+    Ok(if lua.is_table(-1) {
         lua.push_field(-1, "err");
         error_text(lua.to_bytes(-1))
     } else {
@@ -174,10 +220,6 @@ fn describe_error(lua: &Lua, source: &[u8]) -> Result<String> {
         lua.insert(-2);
         lua.call(1, Some(1))?;
         format!("ERR {}", error_text(lua.to_bytes(-1)))
-    };
-    Ok(match lua.run_state().borrow_mut().error_location.take() {
-        Some(location) => format!("{text} script: {}, on {location}.", sha1_hex(source)),
-        None => text,
     })
 }
 

@@ -14,6 +14,7 @@
 
 mod budget;
 mod convert;
+mod functions;
 mod interpreter;
 mod library;
 pub mod number;
@@ -28,6 +29,7 @@ use kv_resp::Reply;
 use sha1::{Digest, Sha1};
 
 pub use self::budget::Budget;
+pub use self::functions::{Function, Library};
 pub use self::interpreter::Invocation;
 pub use self::shebang::Flags;
 
@@ -38,13 +40,13 @@ fn sha1_hex(data: &[u8]) -> String {
 
 /// Checks the size and the shebang line of a script, but not its syntax.
 pub fn flags(source: &[u8]) -> Result<Flags, Reply> {
-    shebang::split(source).map(|(flags, _)| flags)
+    shebang::split(source).map(|script| script.flags)
 }
 
 /// Compiles a script without running it.
 pub fn check(source: &[u8]) -> Result<Flags, Reply> {
-    let (flags, body) = shebang::split(source)?;
-    interpreter::check(body).map(|()| flags)
+    let script = shebang::split(source)?;
+    interpreter::check(script.body).map(|()| script.flags)
 }
 
 /// Runs a script. `call` executes its commands.
@@ -56,6 +58,5 @@ pub fn execute(
     budget: &mut Budget,
     call: &mut dyn FnMut(&[Bytes]) -> Reply,
 ) -> Result<Reply, Reply> {
-    let (_, body) = shebang::split(invocation.source)?;
-    interpreter::execute(body, &invocation, budget, call)
+    interpreter::execute(&shebang::split(invocation.source)?, &invocation, budget, call)
 }

@@ -41,6 +41,17 @@ function registry.on_caught(text)
   string_metatable.__index = index_caught
 end
 
+-- A library has no KEYS and ARGV, and its `redis` is read-only. That has `register_function` while the top level runs.
+local library_redis = setmetatable({}, { __index = redis })
+local library_proxy = readonly(library_redis)
+function registry.set_registration(register_function)
+  library_redis.register_function = register_function
+  globals.KEYS, globals.ARGV, globals.redis = nil, nil, library_proxy
+  rawset(environment, "KEYS", nil)
+  rawset(environment, "ARGV", nil)
+  rawset(environment, "redis", nil)
+end
+
 -- A script may assign to KEYS, ARGV and redis, and to their fields: each run gets new tables.
 local redis_metatable = { __index = redis, __metatable = false }
 registry[redis_metatable] = redis
@@ -50,12 +61,12 @@ function registry.reset(keys, arguments)
   rawset(environment, "KEYS", keys)
   rawset(environment, "ARGV", arguments)
   rawset(environment, "redis", redis)
-  caught, string_metatable.__index = nil, string
+  caught, string_metatable.__index, library_redis.register_function = nil, string, nil
 end
 
 -- Lua creates these messages outside protected mode, where a failed allocation would exit the process. While they
 -- stay interned, they need no allocation.
 registry.messages = { "error in error handling", "C stack overflow", "cannot resume non-suspended coroutine" }
 
-registry.compiled, registry.tostring = {}, tostring
+registry["@user_script"], registry["@user_function"], registry.tostring = {}, {}, tostring
 return environment

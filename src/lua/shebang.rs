@@ -1,4 +1,4 @@
-//! The optional first line of a script: `#!lua flags=no-writes,allow-oom`.
+//! The optional first line of a script: `#!lua flags=no-writes,allow-oom`. A library's is `#!lua name=NAME`.
 
 use kv_resp::Reply;
 
@@ -15,14 +15,21 @@ pub struct Flags {
     pub allow_oom: bool,
 }
 
-/// Returns the flags and the Lua text. The text includes the shebang's newline, so line numbers do not shift.
-pub(super) fn split(source: &[u8]) -> Result<(Flags, &[u8]), Reply> {
+pub(super) struct Script<'a> {
+    pub flags: Flags,
+    /// If set, `body` is a library, and the script calls this function of it.
+    pub function: Option<String>,
+    /// It includes the shebang's newline, so line numbers do not shift.
+    pub body: &'a [u8],
+}
+
+pub(super) fn split(source: &[u8]) -> Result<Script<'_>, Reply> {
     if source.len() > SOURCE_BYTES_MAX {
         let limit = SOURCE_BYTES_MAX >> 20;
         return Err(error(&format!("the script is larger than {limit} MiB; pass data as arguments"), b""));
     }
     if !source.starts_with(b"#!") {
-        return Ok((Flags::default(), source));
+        return Ok(Script { flags: Flags::default(), function: None, body: source });
     }
     let end = source.iter().position(|byte| *byte == b'\n').ok_or_else(|| error("Invalid script shebang", b""))?;
     let (line, body) = source.split_at(end);
@@ -34,9 +41,13 @@ pub(super) fn split(source: &[u8]) -> Result<(Flags, &[u8]), Reply> {
     if let Some(engine) = words.next().filter(|engine| *engine != b"#!lua") {
         return Err(error("Unexpected engine in script shebang: ", engine));
     }
-    let mut flags = Flags { has_shebang: true, ..Flags::default() };
+    let (mut flags, mut function) = (Flags { has_shebang: true, ..Flags::default() }, None);
     // Redis refuses `name`, but earlier releases of KV accepted it.
     for option in words.filter(|option| !option.starts_with(b"name=") && *option != b"flags=") {
+        if let Some(name) = option.strip_prefix(b"function=") {
+            function = Some(String::from_utf8_lossy(name).into());
+            continue;
+        }
         let list = option.strip_prefix(b"flags=").ok_or_else(|| error("Unknown lua shebang option: ", option))?;
         for flag in list.split(|byte| *byte == b',') {
             match flag {
@@ -47,7 +58,32 @@ pub(super) fn split(source: &[u8]) -> Result<(Flags, &[u8]), Reply> {
             }
         }
     }
-    Ok((flags, body))
+    Ok(Script { flags, function, body })
+}
+
+/// Returns a library's name and its Lua text.
+pub(super) fn split_library(source: &[u8]) -> Result<(String, &[u8]), Reply> {
+    let source = source.strip_prefix(b"#!").ok_or_else(|| error("Missing library metadata", b""))?;
+    let end = source.iter().position(|byte| *byte == b'\n').ok_or_else(|| error("Invalid library metadata", b""))?;
+    let line = String::from_utf8_lossy(&source[..end]).replace(['"', '\''], "");
+    let (mut words, mut name) = (line.split_ascii_whitespace(), None);
+    let engine = words.next().unwrap_or_default();
+    for word in words {
+        let Some((_, value)) = word.split_once('=').filter(|(option, _)| option.eq_ignore_ascii_case("name")) else {
+            return Err(error("Invalid metadata value given: ", word.as_bytes()));
+        };
+        if name.replace(value).is_some() {
+            return Err(error("Invalid metadata value, name argument was given multiple times", b""));
+        }
+    }
+    let name = name.ok_or_else(|| error("Library name was not given", b""))?;
+    if name.is_empty() || !name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_') {
+        return Err(error("a library's name must consist of letters, digits and underscores", b""));
+    }
+    if !engine.eq_ignore_ascii_case("lua") {
+        return Err(error(&format!("Engine '{engine:.QUOTE_BYTES_MAX$}' not found"), b""));
+    }
+    Ok((name.into(), &source[end..]))
 }
 
 fn is_quote(byte: &u8) -> bool {
