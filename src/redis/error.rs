@@ -105,6 +105,11 @@ impl From<CommandError> for Reply {
     }
 }
 
+/// An error reply of the Lua sandbox.
+pub fn script_error(reply: Reply) -> CommandError {
+    if let Reply::Error(message) = reply { CommandError::Coded(message) } else { CommandError::other("invalid script") }
+}
+
 pub fn failure_reply(failure: Failure) -> Reply {
     CommandError::Store(failure).into()
 }

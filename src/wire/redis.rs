@@ -65,6 +65,8 @@ pub enum RedisRequest {
     Workload,
     /// Answered by `Stats`. Since version 5.
     Stats,
+    /// The function libraries have changed. Answered by `Receivers`. Since version 5.
+    InvalidateFunctions,
 }
 
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
@@ -242,7 +244,7 @@ impl RedisRequest {
             RedisRequest::Forward(_) => VERSION_OF_CONSTRAINTS,
             RedisRequest::Pages { .. } => VERSION_OF_PAGE_COPIES,
             RedisRequest::Group(_) | RedisRequest::Sizes(_) => VERSION_OF_GROUPS,
-            RedisRequest::EnableStreams => VERSION_OF_STREAMS,
+            RedisRequest::EnableStreams | RedisRequest::InvalidateFunctions => VERSION_OF_STREAMS,
             RedisRequest::Clients(_) | RedisRequest::Workload | RedisRequest::Stats => VERSION_OF_WORKLOADS,
             RedisRequest::Endpoint { .. } => VERSION_OF_ENDPOINTS,
             _ => VERSION_OF_COLLECTIONS,
@@ -255,6 +257,7 @@ impl RedisRequest {
             RedisRequest::EnableCollections
             | RedisRequest::EnableStreams
             | RedisRequest::Workload
+            | RedisRequest::InvalidateFunctions
             | RedisRequest::Stats => 0,
             RedisRequest::Clients(query) => query.filters.iter().map(ClientFilter::weight).sum(),
             RedisRequest::Endpoint { master_name } => master_name.as_ref().map_or(0, String::len),

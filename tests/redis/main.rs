@@ -10,6 +10,7 @@
 //! - [`failover`] covers Sentinel and Cluster clients, and [`feature_gate`] streams during an upgrade.
 //! - [`max_bytes`], [`eviction`] and [`leader_zone`] cover those bucket properties.
 //! - [`monitoring`] covers `kv-cli top`, the commands for operators and the connection limit.
+//! - [`functions`] covers `FUNCTION` and `FCALL`.
 //! - [`queues`] runs job queue libraries during restarts.
 //! - [`job_queues`] runs those that need a transactional bucket while its leader is killed.
 //! - [`ordering`], [`replication`], [`scripting`] and [`limits`] hold regression tests.
@@ -81,6 +82,7 @@ mod differential;
 mod eviction;
 mod failover;
 mod feature_gate;
+mod functions;
 mod histories;
 mod job_queues;
 mod large;

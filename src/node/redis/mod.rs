@@ -20,6 +20,7 @@ mod topology;
 mod unresolved;
 pub mod waiters;
 
+use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, OnceLock};
 
 use kv_config::NodeConfig;
@@ -49,6 +50,8 @@ pub struct RedisState {
     pub unresolved: UnresolvedWrites,
     /// Set by the first Redis connection.
     pub clients: OnceLock<ClientDirectory>,
+    /// Raising it makes the cached function libraries outdated.
+    pub function_changes: AtomicU64,
     pub groups: GroupsHandle,
     pub non_atomic: NonAtomicTransactions,
 }
@@ -58,7 +61,19 @@ impl RedisState {
         let gate = FeatureGate::load(&*engine)?;
         let pages = Arc::new(PageStore::new(engine));
         let (older_peers, waiters, broker, discovery, unresolved, clients, groups, non_atomic) = Default::default();
-        Ok(RedisState { pages, gate, older_peers, waiters, broker, discovery, unresolved, clients, groups, non_atomic })
+        Ok(RedisState {
+            pages,
+            gate,
+            older_peers,
+            waiters,
+            broker,
+            discovery,
+            unresolved,
+            clients,
+            function_changes: 0.into(),
+            groups,
+            non_atomic,
+        })
     }
 
     pub fn environment(&self, config: &NodeConfig, seed: u64) -> Environment {

@@ -1,6 +1,7 @@
 //! Sends and serves the [`RedisRequest`]s between nodes.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -22,6 +23,8 @@ use crate::stores::arbiter_of;
 
 /// The subscribers of a peer that takes longer are not counted. They may still receive the message.
 const PUBSUB_TIMEOUT: Duration = Duration::from_secs(1);
+/// A peer that takes longer learns of the change from the coordination service.
+const INVALIDATION_TIMEOUT: Duration = Duration::from_secs(2);
 const WORKLOAD_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl NodeHandle {
@@ -120,6 +123,13 @@ impl NodeHandle {
         all
     }
 
+    /// Makes this node and the reachable peers read the function libraries again before their next use.
+    #[doc(hidden)]
+    pub async fn invalidate_functions(&self) {
+        self.serve_redis(RedisRequest::InvalidateFunctions);
+        self.ask_redis(0, None, RedisRequest::InvalidateFunctions, INVALIDATION_TIMEOUT).await;
+    }
+
     pub(crate) async fn collect_workloads(&self) -> WorkloadReports {
         let own = self.serve_redis(RedisRequest::Workload);
         let responses = self.ask_redis(0, None, RedisRequest::Workload, WORKLOAD_TIMEOUT).await;
@@ -169,6 +179,10 @@ impl NodeHandle {
             }
             RedisRequest::Clients(query) => {
                 return Some(RedisResponse::Clients(redis.clients.get().map(|find| find(&query)).unwrap_or_default()));
+            }
+            RedisRequest::InvalidateFunctions => {
+                redis.function_changes.fetch_add(1, Ordering::SeqCst);
+                return Some(RedisResponse::Receivers(0));
             }
             RedisRequest::Workload => {
                 return Some(RedisResponse::Workload(Box::new(self.stats.workload.report(&self.config.node))));

@@ -9,6 +9,7 @@ pub mod cluster;
 pub mod config;
 pub mod connection;
 pub mod cross_key;
+pub mod functions;
 pub mod keyspace;
 pub mod lcs;
 pub mod multi;

@@ -12,7 +12,7 @@ use super::plan::{Plan, authorize, plan};
 use super::schedule::aborted;
 use super::scripts::{StagedScripts, needs_peers, prefetch};
 use super::subscriptions::Subscriptions;
-use super::transaction::Transaction;
+use super::transaction::{NOT_IN_TRANSACTIONS, Transaction};
 use super::watch::WatchedKeys;
 use crate::commands::tracking::tracking;
 use crate::error::{CommandError, CommandResult};
@@ -112,8 +112,8 @@ impl Dispatcher {
             }
             _ => {
                 let mut scripts = StagedScripts::default();
-                prefetch(&call, self.session.node()).await;
-                let plan = plan(call, &mut self.session, &mut scripts);
+                let fetched = prefetch(&call, &self.session.client).await;
+                let plan = fetched.and_then(|()| plan(call, &mut self.session, &mut scripts));
                 scripts.commit(self.session.node()).await;
                 plan
             }
@@ -169,7 +169,7 @@ impl Dispatcher {
         if call.blocks() || call.command.has(Flag::Waits) {
             return Ok(Dispatch::Blocking(call));
         }
-        if needs_peers(&call, self.session.node()) {
+        if needs_peers(&call, &self.session.client) {
             return Ok(Dispatch::Exclusive(call));
         }
         let mut scripts = StagedScripts::default();
@@ -199,7 +199,7 @@ impl Dispatcher {
         match (control, self.transaction.is_some()) {
             (Control::Exec, _) | (Control::Watch | Control::Tracking, false) => return Ok(Dispatch::Exclusive(call)),
             (Control::Subscribe(_) | Control::Unsubscribe(_) | Control::Tracking, true) => {
-                return Err(CommandError::other("Command not allowed inside a transaction"));
+                return Err(CommandError::other(NOT_IN_TRANSACTIONS));
             }
             (Control::Subscribe(_) | Control::Unsubscribe(_), false) => {
                 self.subscriptions.get_or_insert_with(|| Subscriptions::new(&self.session));

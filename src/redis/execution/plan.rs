@@ -109,8 +109,8 @@ pub fn plan(call: Call, session: &mut Session, scripts: &mut StagedScripts) -> C
             call.blocking()?;
             return Ok(Plan::Task(many_keys::task(function, call, session)));
         }
-        Handler::Scripting(kind @ (Scripting::Eval | Scripting::EvalSha)) => {
-            let (script, 0 | 1) = scripts.parse_eval(&call, kind == Scripting::EvalSha, session.node())? else {
+        Handler::Scripting(kind @ (Scripting::Eval | Scripting::EvalSha | Scripting::Function)) => {
+            let (script, 0 | 1) = scripts.parse_eval(&call, kind, &session.client)? else {
                 let advice = transactions_advice(&session.client.bucket);
                 return Err(CommandError::other(format!(
                     "a script may have at most one key, because keys live on different nodes; {advice}"
@@ -134,7 +134,7 @@ pub fn plan(call: Call, session: &mut Session, scripts: &mut StagedScripts) -> C
 fn runs_on_leader(call: &Call, session: &Session) -> CommandResult<bool> {
     Ok(match call.command.handler {
         Handler::Key(_) | Handler::PerKey(..) | Handler::Multi(_) => true,
-        Handler::Scripting(kind) => matches!(kind, Scripting::Eval | Scripting::EvalSha),
+
         // The task does not run. Building it checks the arguments and the permissions.
         Handler::Task(function) if call.command.atomic.is_some() => {
             match function(&mut call.arguments(), session)?.scope {
@@ -142,13 +142,13 @@ fn runs_on_leader(call: &Call, session: &Session) -> CommandResult<bool> {
                 _ => true,
             }
         }
-        _ => false,
+        handler => handler.runs_script(),
     })
 }
 
 fn plan_forward(mut call: Call, session: &Session, scripts: &mut StagedScripts) -> CommandResult<Plan> {
     if let Handler::Scripting(kind) = call.command.handler {
-        let (script, _) = scripts.parse_eval(&call, kind == Scripting::EvalSha, session.node())?;
+        let (script, _) = scripts.parse_eval(&call, kind, &session.client)?;
         (call.words[0], call.words[1]) = (if script.is_read_only { "eval_ro" } else { "eval" }.into(), script.source);
         call = table::resolve(call.words)?;
     } else if call.command.name == "flushdb" {

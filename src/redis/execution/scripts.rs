@@ -1,16 +1,18 @@
-//! `EVAL`, `EVALSHA` and `SCRIPT`.
+//! `EVAL`, `EVALSHA`, `FCALL` and `SCRIPT`.
 
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use kv_lua as lua;
 use kv_node::NodeHandle;
+use kv_node::redis::Feature;
 use kv_node::script_cache::sha1_hex;
 use kv_resp::Reply;
 
 use crate::arguments::Arguments;
-use crate::error::{CommandError, CommandResult};
+use crate::error::{CommandError, CommandResult, script_error};
 use crate::pacer::Pacer;
+use crate::store::Client;
 use crate::store::program::Script;
 use crate::table::{Access, Call, Handler, Scripting};
 
@@ -19,25 +21,28 @@ const NO_SCRIPT: CommandError =
     CommandError::Coded(std::borrow::Cow::Borrowed("NOSCRIPT No matching script. Please use EVAL."));
 
 /// Whether a call has to wait for other nodes, in [`prefetch`] or [`StagedScripts::commit`].
-pub fn needs_peers(call: &Call, node: &NodeHandle) -> bool {
+pub fn needs_peers(call: &Call, client: &Client) -> bool {
     match call.command.handler {
-        Handler::Scripting(Scripting::EvalSha) => node.scripts.get(&call.words[1]).is_none(),
+        Handler::Scripting(Scripting::EvalSha) => client.node().scripts.get(&call.words[1]).is_none(),
+        Handler::Scripting(Scripting::Function) => !client.channel.shared.functions.is_current(client.node()),
         handler => matches!(handler, Handler::Scripting(Scripting::Exists | Scripting::Flush)),
     }
 }
 
-/// Brings the scripts that a call names into this node's cache, if a peer has them.
-pub async fn prefetch(call: &Call, node: &NodeHandle) {
+/// Brings the scripts or the function that a call names into this node's caches, if they exist.
+pub async fn prefetch(call: &Call, client: &Client) -> CommandResult<()> {
     let digests = match call.command.handler {
         Handler::Scripting(Scripting::EvalSha) => &call.words[1..2],
         Handler::Scripting(Scripting::Exists) => call.arguments().rest(),
-        _ => return,
+        Handler::Scripting(Scripting::Function) => return Box::pin(client.functions()).await.map(drop),
+        _ => return Ok(()),
     };
     let mut pacer = Pacer::default();
     for digest in digests {
-        node.find_script(digest).await;
+        client.node().find_script(digest).await;
         pacer.pace(0).await;
     }
+    Ok(())
 }
 
 /// Changes to the script cache that later commands of a transaction see, and that an abort discards.
@@ -49,16 +54,17 @@ pub struct StagedScripts {
 
 impl StagedScripts {
     /// Parses `EVAL` and its variants. The script has only the first key, so this also returns their number.
-    pub fn parse_eval(&mut self, call: &Call, by_digest: bool, node: &NodeHandle) -> CommandResult<(Script, usize)> {
-        let mut arguments = call.arguments();
+    pub fn parse_eval(&mut self, call: &Call, kind: Scripting, client: &Client) -> CommandResult<(Script, usize)> {
+        let (node, mut arguments) = (client.node(), call.arguments());
         let script = arguments.bytes()?;
-        if by_digest && script.len() != DIGEST_BYTES {
+        if kind == Scripting::EvalSha && script.len() != DIGEST_BYTES {
             return Err(NO_SCRIPT);
         }
         let (keys, arguments) = split_keys(&mut arguments)?;
-        let source = match by_digest {
-            true => self.get(script, node).ok_or(NO_SCRIPT)?,
-            false => self.load(script, node).map(|_| script.clone())?,
+        let source = match kind {
+            Scripting::Function => function_script(script, client)?,
+            Scripting::EvalSha => self.get(script, node).ok_or(NO_SCRIPT)?,
+            _ => self.load(script, node).map(|_| script.clone())?,
         };
 
         let (flags, is_read_command) =
@@ -128,6 +134,11 @@ pub fn split_keys<'a>(arguments: &mut Arguments<'a>) -> CommandResult<(&'a [Byte
         .ok_or(CommandError::other("Number of keys can't be greater than number of args"))
 }
 
-fn script_error(reply: Reply) -> CommandError {
-    if let Reply::Error(message) = reply { CommandError::Coded(message) } else { CommandError::other("invalid script") }
+fn function_script(name: &[u8], client: &Client) -> CommandResult<Bytes> {
+    // A restore can bring libraries into a cluster with older nodes, so the check belongs to the call.
+    if !client.node().redis.gate.allows(Feature::Streams) {
+        return Err(CommandError::other("functions need release 0.1.3 or newer on every node; nothing was written"));
+    }
+    let script = client.channel.shared.functions.latest().script(name, &client.node().scripts);
+    script.ok_or(CommandError::other("Function not found"))
 }

@@ -20,6 +20,7 @@ use crate::table::{Access, Call, Flag, Handler};
 /// What a queued command occupies besides its arguments, including its place in the schedule.
 const CALL_OVERHEAD_BYTES: usize = 128;
 
+pub const NOT_IN_TRANSACTIONS: &str = "Command not allowed inside a transaction";
 const TOO_LARGE: &str = "the transaction is too large (limits.message_bytes_max)";
 
 pub struct Transaction {
@@ -47,6 +48,9 @@ impl Transaction {
     pub fn queue(&mut self, call: Call) -> CommandResult {
         authorize(&call, &mut self.preview)?;
         check_room(&call, &self.preview.client)?;
+        if call.command.has(Flag::NotInTransaction) {
+            return Err(CommandError::other(NOT_IN_TRANSACTIONS));
+        }
         let checked = match call.command.handler {
             Handler::Task(function) => function(&mut call.arguments(), &self.preview).map(drop),
             Handler::Session(select) if call.command.has(Flag::SelectsDatabase) => {
@@ -79,7 +83,7 @@ impl Transaction {
             // Permissions may have been revoked since the command was queued.
             authorize(&call, &mut draft)?;
             check_room(&call, &draft.client).map_err(|error| aborted(&error))?;
-            prefetch(&call, draft.node()).await;
+            prefetch(&call, &draft.client).await.map_err(|error| aborted(&error))?;
             let access = call.command.access;
             let publication = (matches!(call.command.flags, [Flag::Publishes(_)]) && draft.client.is_transactional())
                 .then(|| call.clone());

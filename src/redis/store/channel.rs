@@ -24,6 +24,7 @@ use tokio::time::sleep;
 
 use super::connections::{Connections, Inbox};
 use super::cursors::CursorCache;
+use super::functions::FunctionCache;
 use super::monitors::Monitors;
 use super::statistics::Statistics;
 use super::writes::RecentWrites;
@@ -41,6 +42,7 @@ const BACKOFF_TOTAL_MAX: Duration = Duration::from_secs(30);
 pub struct Shared {
     pub cursors: CursorCache,
     pub connections: Connections,
+    pub functions: Arc<FunctionCache>,
     pub monitors: Monitors,
     pub statistics: Statistics,
     /// The number of hold tokens issued.
@@ -58,6 +60,7 @@ impl Shared {
         Shared {
             cursors: CursorCache::default(),
             connections: Connections::default(),
+            functions: Arc::default(),
             monitors: Monitors::default(),
             statistics,
             hold_tokens: AtomicU64::new(0),

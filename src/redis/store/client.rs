@@ -22,6 +22,8 @@ use kv_wire::list::ListRequest;
 use kv_wire::redis::Hold;
 
 use super::channel::{Backoff, Channel, Route};
+use super::functions::Catalog;
+use crate::error::CommandResult;
 
 /// The user, database and quorums of a command, captured when it is parsed. A later `AUTH`, `SELECT` or `KV.QUORUM`
 /// gives the session a new `Client` and does not affect commands in flight.
@@ -146,6 +148,10 @@ impl Client {
         let mut options = Options { r: Some(QuorumSize::Quorum), pr: None, ..self.options.clone() };
         options.set_locality(Locality::Cluster);
         Client { options, ..self.clone() }
+    }
+
+    pub async fn functions(&self) -> CommandResult<Arc<Catalog>> {
+        self.channel.shared.functions.load(self.node()).await
     }
 
     /// Whether requests ask for local quorums.

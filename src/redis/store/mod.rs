@@ -7,6 +7,7 @@ pub mod connections;
 mod cursors;
 pub mod excerpt;
 pub mod feeds;
+pub mod functions;
 pub mod group;
 mod holds;
 pub mod monitors;

@@ -60,6 +60,8 @@ pub enum Flag {
     MayStore,
     /// Its `BY` and `GET` patterns may read any key.
     Sorts,
+    /// `EXEC` plans all commands before it runs any, so the later ones would not see the effect of this one.
+    NotInTransaction,
     /// Waits for replicas, except in a transaction.
     Waits,
     /// An update that promises no exclusivity, so it needs no majority in a bucket with `collections = merge`.
@@ -132,10 +134,17 @@ pub enum Control {
 pub enum Scripting {
     Eval,
     EvalSha,
+    Function,
     Load,
     Exists,
     Flush,
     Kill,
+}
+
+impl Handler {
+    pub fn runs_script(self) -> bool {
+        matches!(self, Handler::Scripting(Scripting::Eval | Scripting::EvalSha | Scripting::Function))
+    }
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -10,7 +10,9 @@ use super::streams::subcommand;
 use crate::commands::cross_key::{self, Existing};
 use crate::commands::multi::sort::sort;
 use crate::commands::multi::strings::{bitop, pfcount, pfmerge};
-use crate::commands::{atomic, clients, config, connection, keyspace, lcs, server, siblings, slowlog, tracking, wait};
+use crate::commands::{
+    atomic, clients, config, connection, functions, keyspace, lcs, server, siblings, slowlog, tracking, wait,
+};
 use crate::semantics::expiry::{self, EX, EXAT, PX, PXAT, expire, ttl};
 use crate::semantics::{bitfields, bits, hyperloglog, keys, numbers, strings};
 
@@ -219,6 +221,21 @@ const SCRIPTING: &[Command] = &[
     Command::new("eval_ro", -3, Read, "script numkeys [key] [arg ...]", Handler::Scripting(Scripting::Eval)),
     Command::new("evalsha_ro", -3, Read, "sha1 numkeys [key] [arg ...]", Handler::Scripting(Scripting::EvalSha)),
     Command::new("script", -2, Login, "", Container(SCRIPT)),
+    Command::new("fcall", -3, Update, "function numkeys [key] [arg ...]", Handler::Scripting(Scripting::Function)),
+    Command::new("fcall_ro", -3, Read, "function numkeys [key] [arg ...]", Handler::Scripting(Scripting::Function)),
+    Command::new("function", -2, Login, "", Container(FUNCTION)),
+];
+
+const FUNCTION: &[Command] = &[
+    Command::new("function|load", -3, Cluster(Right::Admin), "[REPLACE] code", Task(functions::load))
+        .flags(&[Flag::NotInTransaction]),
+    Command::new("function|delete", 3, Cluster(Right::Admin), "library", Task(functions::delete))
+        .flags(&[Flag::NotInTransaction]),
+    Command::new("function|flush", -2, Cluster(Right::Admin), "[ASYNC | SYNC]", Task(functions::flush))
+        .flags(&[Flag::NotInTransaction]),
+    Command::new("function|list", -2, Login, "[LIBRARYNAME pattern] [WITHCODE]", Task(functions::list)),
+    Command::new("function|stats", 2, Login, "", Task(functions::stats)).note("Shows no running function."),
+    Command::new("function|kill", 2, Login, "", Handler::Scripting(Scripting::Kill)).note("Always `NOTBUSY`."),
 ];
 
 const SCRIPT: &[Command] = &[

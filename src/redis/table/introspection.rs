@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use kv_resp::Reply;
 
-use super::command::{Access, Command, Flag, Handler, Introspection, Scripting};
+use super::command::{Access, Command, Flag, Introspection};
 use super::definitions::{GROUPS, all};
 use super::lookup::{Call, find, resolve};
 use crate::arguments::Arguments;
@@ -44,7 +44,7 @@ fn keys_of(words: &[Bytes]) -> CommandResult {
         _ => CommandError::other("Invalid command specified"),
     })?;
     let mut keys = Vec::from_iter(call.keys().cloned().map(Reply::Bulk));
-    if is_script(call.command) {
+    if call.command.handler.runs_script() {
         let mut arguments = Arguments::new("", &words[2..]);
         let declared = arguments.clamped().and_then(|count| arguments.take(count)).unwrap_or_default();
         keys = declared.iter().cloned().map(Reply::Bulk).collect();
@@ -54,10 +54,6 @@ fn keys_of(words: &[Bytes]) -> CommandResult {
         keys.reverse();
     }
     Ok(Reply::Array(keys))
-}
-
-fn is_script(command: &Command) -> bool {
-    matches!(command.handler, Handler::Scripting(Scripting::Eval | Scripting::EvalSha))
 }
 
 fn help(container: &Command) -> Reply {
@@ -76,7 +72,7 @@ fn describe(command: &Command) -> Reply {
         Access::Read => &["readonly"],
         Access::Write | Access::Update => &["write", "denyoom"],
     };
-    let is_movable = is_script(command)
+    let is_movable = command.handler.runs_script()
         || command.flags.iter().any(|flag| matches!(flag, Flag::KeyCountAt(_) | Flag::ReadsStreams | Flag::MayStore));
     // Cluster clients route these by their channel.
     let is_pubsub = super::pubsub::COMMANDS.iter().any(|other| other.name == command.name);

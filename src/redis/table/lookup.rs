@@ -7,7 +7,7 @@ use bytes::Bytes;
 use kv_core::hash::HashMap;
 
 use super::collections::INTERNAL;
-use super::command::{Command, Flag, Handler, Scripting};
+use super::command::{Command, Flag, Handler};
 use super::definitions::{HELP, all};
 use super::hints::hint;
 use crate::arguments::{Arguments, Keyword, parse_integer};
@@ -59,9 +59,7 @@ impl Call {
     /// A destination comes first.
     pub fn keys(&self) -> impl Iterator<Item = &Bytes> {
         let [first, last, step] = match self.command.handler {
-            Handler::Scripting(Scripting::Eval | Scripting::EvalSha) if parse_integer(&self.words[2]) == Ok(1) => {
-                [3, 3, 1]
-            }
+            handler if handler.runs_script() && parse_integer(&self.words[2]) == Ok(1) => [3, 3, 1],
             _ => self.command.key_positions,
         };
         let end = if last < 0 { self.words.len() as i64 + last } else { last } + 1;
@@ -71,7 +69,7 @@ impl Call {
 
     /// Like [`Call::keys`], but also for a script with several keys.
     pub fn declared_keys(&self) -> impl Iterator<Item = &Bytes> {
-        let is_script = matches!(self.command.handler, Handler::Scripting(Scripting::Eval | Scripting::EvalSha));
+        let is_script = self.command.handler.runs_script();
         let count = is_script.then(|| parse_integer(&self.words[2]).unwrap_or(0)).filter(|count| *count > 1);
         self.keys().chain(self.words.iter().skip(3).take(count.unwrap_or(0) as usize))
     }

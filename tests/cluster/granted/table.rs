@@ -52,7 +52,7 @@ impl Takes {
 }
 
 /// `SHA` stands for the digest of `return 1`, which is loaded first.
-const RESP: [(Takes, &str); 16] = [
+const RESP: [(Takes, &str); 20] = [
     (
         LOGIN,
         r#"SCRIPT LOAD "return 1"; SCRIPT EXISTS SHA; EVAL "return 1" 0; PING; ECHO a; HELLO; ACL WHOAMI; SELECT 0; CLIENT ID; COMMAND COUNT;
@@ -113,6 +113,10 @@ const RESP: [(Takes, &str); 16] = [
     (LOGIN, "UNSUBSCRIBE; PUNSUBSCRIBE; SUNSUBSCRIBE; PUBSUB CHANNELS"),
     (WATCH, "INFO memory; INFO stats; INFO clients; INFO kv; CONFIG GET *; INFO commandstats; SLOWLOG GET"),
     (ADMIN, "SCRIPT FLUSH; CONFIG SET notify-keyspace-events Ex; CONFIG RESETSTAT; SLOWLOG RESET"),
+    (ADMIN, "FUNCTION LOAD x; FUNCTION DELETE x; FUNCTION FLUSH"),
+    (LOGIN, "FUNCTION LIST; FCALL f 0"),
+    (READ, "FCALL_RO f 1 k"),
+    (BOTH, "FCALL f 1 k"),
     (WATCH, "MONITOR"),
     (Takes::Nothing, "AUTH a b; RESET; QUIT"),
 ];

@@ -110,6 +110,9 @@ pub const TRANSACTIONAL: [&str; 2] = ["MULTI", "WATCH"];
 pub const EXEMPT: &[(&str, &str)] = &[
     ("MONITOR", "compared in monitoring.rs"),
     ("SLOWLOG", "compared in monitoring.rs"),
+    ("FUNCTION", "compared in functions.rs"),
+    ("FCALL", "compared in functions.rs"),
+    ("FCALL_RO", "compared in functions.rs"),
     ("QUIT", "closes the connection"),
     ("WAIT", "depends on the replicas; only its arguments are compared"),
     ("DELEX", "not in Redis 7; checked against the model instead"),

@@ -1,0 +1,114 @@
+//! `FUNCTION`. `FCALL` runs as a script.
+
+use kv_lua::{Function, Library};
+use kv_resp::Reply;
+
+use super::task::{Scope, Task};
+use crate::arguments::{Arguments, Keyword};
+use crate::error::{CommandError, CommandResult, QUOTE_BYTES_MAX, quote, script_error};
+use crate::semantics::glob::{self, Pattern};
+use crate::session::Session;
+use crate::store::Client;
+use crate::store::functions::{BYTES_MAX, change_libraries, too_large};
+
+const ENGINE: &str = "LUA";
+
+pub fn load(arguments: &mut Arguments, session: &Session) -> CommandResult<Task> {
+    let (source, options) = arguments.rest().split_last().ok_or(CommandError::Syntax)?;
+    if let Some(option) = options.iter().find(|option| !option.eq_ignore_ascii_case(b"replace")) {
+        return Err(CommandError::other(format!("Unknown option given: {}", quote(option, QUOTE_BYTES_MAX))));
+    }
+    if source.len() > BYTES_MAX {
+        return Err(too_large());
+    }
+    let (client, source, replaces) = (session.client.clone(), source.clone(), !options.is_empty());
+    Ok(Task::new(Scope::AfterKeys, async move {
+        let library = client.workers().run(move || Library::load(source)).await.map_err(script_error)?;
+        let add = |libraries: CommandResult<Vec<Library>>| {
+            let mut libraries = libraries?;
+            match libraries.iter_mut().find(|known| known.name == library.name) {
+                Some(known) if replaces => *known = library.clone(),
+                Some(_) => return Err(CommandError::other(format!("Library '{}' already exists", library.name))),
+                None => libraries.push(library.clone()),
+            }
+            Ok(libraries)
+        };
+        change(&client, &format!("load {:.QUOTE_BYTES_MAX$}", library.name), add).await?;
+        Ok(Reply::text(library.name))
+    }))
+}
+
+pub fn delete(arguments: &mut Arguments, session: &Session) -> CommandResult<Task> {
+    let (client, name) = (session.client.clone(), arguments.bytes()?.clone());
+    Ok(Task::new(Scope::AfterKeys, async move {
+        let remove = |libraries: CommandResult<Vec<Library>>| {
+            let mut libraries = libraries?;
+            let index = libraries.iter().position(|library| library.name == name);
+            libraries.remove(index.ok_or(CommandError::other("Library not found"))?);
+            Ok(libraries)
+        };
+        change(&client, &format!("delete {}", quote(&name, QUOTE_BYTES_MAX)), remove).await
+    }))
+}
+
+pub fn flush(arguments: &mut Arguments, session: &Session) -> CommandResult<Task> {
+    if !matches!((arguments.keyword().as_deref(), arguments.rest()), (None | Some("ASYNC" | "SYNC"), [])) {
+        return Err(CommandError::other("FUNCTION FLUSH only supports SYNC|ASYNC option"));
+    }
+    let client = session.client.clone();
+    Ok(Task::new(Scope::AfterKeys, async move { change(&client, "flush", |_| Ok(vec![])).await }))
+}
+
+async fn change(
+    client: &Client,
+    audited: &str,
+    change: impl Fn(CommandResult<Vec<Library>>) -> CommandResult<Vec<Library>>,
+) -> CommandResult {
+    let result = change_libraries(client.node(), change).await;
+    client.caller.changed(&format!("function {audited}"), &result);
+    result.map(|()| Reply::OK)
+}
+
+pub fn list(arguments: &mut Arguments, session: &Session) -> CommandResult<Task> {
+    let (client, mut with_code, mut pattern) = (session.client.clone(), false, None);
+    while let Some(option) = arguments.optional() {
+        match &*Keyword::new(option) {
+            "WITHCODE" if !with_code => with_code = true,
+            "LIBRARYNAME" if pattern.is_none() => {
+                let given = arguments.optional().ok_or(CommandError::other("library name argument was not given"))?;
+                glob::check_length(given.len())?;
+                pattern = Some(Pattern::new(&given.to_ascii_lowercase()));
+            }
+            _ => return Err(CommandError::other(format!("Unknown argument {}", quote(option, QUOTE_BYTES_MAX)))),
+        }
+    }
+    Ok(Task::new(Scope::AfterKeys, async move {
+        let catalog = client.functions().await?;
+        let list = move || {
+            let matches = |name: &str| pattern.iter().all(|pattern| pattern.matches(name.to_lowercase().as_bytes()));
+            let wanted = catalog.libraries.iter().filter(|library| matches(&library.name));
+            Reply::Array(wanted.map(|library| describe(library, with_code)).collect())
+        };
+        Ok(client.workers().run(list).await)
+    }))
+}
+
+fn describe(Library { name, source, functions }: &Library, with_code: bool) -> Reply {
+    let function = |Function { name, description, flags }: &Function| {
+        let flags = Reply::Set(flags.iter().map(|flag| Reply::Status(flag.clone().into())).collect());
+        Reply::map([("name", Reply::text(name)), ("description", Reply::maybe(description.clone())), ("flags", flags)])
+    };
+    let functions = Reply::Array(functions.iter().map(function).collect());
+    let fields = [("library_name", Reply::text(name)), ("engine", Reply::text(ENGINE)), ("functions", functions)];
+    Reply::map(fields.into_iter().chain(with_code.then(|| ("library_code", Reply::Bulk(source.clone())))))
+}
+
+pub fn stats(_: &mut Arguments, session: &Session) -> CommandResult<Task> {
+    let client = session.client.clone();
+    Ok(Task::new(Scope::AfterKeys, async move {
+        let catalog = client.functions().await?;
+        let counts = [("libraries_count", catalog.libraries.len()), ("functions_count", catalog.function_count())];
+        let engine = Reply::map(counts.map(|(name, count)| (name, Reply::count(count))));
+        Ok(Reply::map([("running_script", Reply::Null), ("engines", Reply::map([(ENGINE, engine)]))]))
+    }))
+}

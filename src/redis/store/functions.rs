@@ -1,0 +1,201 @@
+//! The cluster's function libraries, which are stored in one znode.
+//!
+//! A node caches them from their first use. After a change, the writing node makes its peers' caches outdated before it
+//! replies. A watch covers the peers that it could not reach, and restores.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, OnceLock, PoisonError, RwLock, Weak};
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::select;
+use kv_core::msgpack;
+use kv_lua::Library;
+use kv_node::NodeHandle;
+use kv_node::gateway::GatewayConnection;
+use kv_node::script_cache::ScriptCache;
+use kv_wire::tree::{TreeAnswer, TreeFailure, TreeRequest};
+use tokio::sync::{Mutex, oneshot};
+use tokio::task::spawn_local;
+use tokio::time::{sleep, timeout};
+
+use crate::error::{CommandError, CommandResult};
+
+/// Outside `/kv`, so that backups include it.
+const PATH: &str = "/kv-functions";
+/// A write to the coordination service must stay below 1 MiB.
+pub const BYTES_MAX: usize = 1_000_000;
+const WRITE_ATTEMPTS: usize = 100;
+const WATCH_RETRY_DELAY: Duration = Duration::from_millis(500);
+
+#[derive(Default)]
+pub struct FunctionCache {
+    /// With the node's count of changes at the start of the read.
+    catalog: RwLock<Option<(u64, Arc<Catalog>)>>,
+    reading: Mutex<()>,
+    /// Dropping it ends the watch.
+    watch: OnceLock<oneshot::Sender<()>>,
+}
+
+#[derive(Default)]
+pub struct Catalog {
+    pub libraries: Vec<Library>,
+    /// By lowercase name.
+    entries: BTreeMap<Vec<u8>, CatalogEntry>,
+}
+
+struct CatalogEntry {
+    library: usize,
+    function: usize,
+    /// Each function's script repeats its library, so the scripts are kept only in the bounded script cache.
+    digest: OnceLock<String>,
+}
+
+impl Catalog {
+    fn new(libraries: Vec<Library>) -> CommandResult<Catalog> {
+        let mut entries = BTreeMap::new();
+        for (library, Library { functions, .. }) in libraries.iter().enumerate() {
+            for (function, name) in functions.iter().map(|function| &function.name).enumerate() {
+                let entry = CatalogEntry { library, function, digest: OnceLock::new() };
+                if entries.insert(name.to_ascii_lowercase().into(), entry).is_some() {
+                    return Err(CommandError::other(format!("Function {name} already exists")));
+                }
+            }
+        }
+        Ok(Catalog { libraries, entries })
+    }
+
+    pub fn function_count(&self) -> usize {
+        self.entries.len()
+    }
+
+    /// The script that calls a function.
+    pub fn script(&self, name: &[u8], cache: &ScriptCache) -> Option<Bytes> {
+        let CatalogEntry { library, function, digest } = self.entries.get(&name.to_ascii_lowercase())?;
+        digest.get().and_then(|digest| cache.get(digest.as_bytes())).or_else(|| {
+            let library = &self.libraries[*library];
+            let script = library.script(&library.functions[*function]);
+            _ = digest.set(cache.insert(&script));
+            Some(script.into())
+        })
+    }
+}
+
+impl FunctionCache {
+    /// The result of the last [`FunctionCache::load`].
+    pub fn latest(&self) -> Arc<Catalog> {
+        self.cached().unwrap_or_default().1
+    }
+
+    pub fn is_current(&self, node: &NodeHandle) -> bool {
+        self.cached().is_some_and(|(changes, _)| changes == node.redis.function_changes.load(Ordering::SeqCst))
+    }
+
+    fn cached(&self) -> Option<(u64, Arc<Catalog>)> {
+        self.catalog.read().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    async fn refresh(&self, node: &NodeHandle) -> CommandResult<()> {
+        let Ok(_reading) = timeout(node.config.node.timing.request_timeout(), self.reading.lock()).await else {
+            return Err(describe(TreeFailure::Unavailable { reason: "an earlier read has no answer".into() }));
+        };
+        if !self.is_current(node) {
+            let changes = node.redis.function_changes.load(Ordering::SeqCst);
+            let catalog = Catalog::new(decode(&read(node).await?.0)?)?;
+            *self.catalog.write().unwrap_or_else(PoisonError::into_inner) = Some((changes, Arc::new(catalog)));
+        }
+        Ok(())
+    }
+
+    /// Reads the libraries, unless the cache is current.
+    pub async fn load(self: &Arc<Self>, node: &NodeHandle) -> CommandResult<Arc<Catalog>> {
+        node.redis.gate.settled().await;
+        self.watch.get_or_init(|| {
+            let (stop, stopped) = oneshot::channel();
+            spawn_local(select(stopped, Box::pin(watch(node.clone(), Arc::downgrade(self)))));
+            stop
+        });
+        self.refresh(node).await.map(|()| self.latest())
+    }
+}
+
+/// Atomically replaces the libraries with the result of `change`, which gets an error if they are unreadable.
+pub async fn change_libraries(
+    node: &NodeHandle,
+    change: impl Fn(CommandResult<Vec<Library>>) -> CommandResult<Vec<Library>>,
+) -> CommandResult<()> {
+    for _ in 0..WRITE_ATTEMPTS {
+        let (old, expected) = read(node).await?;
+        let (path, data) = (PATH.into(), encode(&Catalog::new(change(decode(&old))?)?.libraries)?);
+        let written = match expected {
+            // Applications load their libraries at each start.
+            _ if data == old => Ok(TreeAnswer::Unchanged),
+            Some(_) => perform(node, TreeRequest::Set { path, data, expected }).await,
+            None => perform(node, TreeRequest::Create { path, data, sequential: false, held: false }).await,
+        };
+        if !matches!(written, Err(TreeFailure::BadVersion { .. } | TreeFailure::NodeExists { .. })) {
+            node.invalidate_functions().await;
+            return written.map(drop).map_err(describe);
+        }
+    }
+    Err(CommandError::Coded("TRYAGAIN other clients keep changing the functions; nothing was changed".into()))
+}
+
+pub fn too_large() -> CommandError {
+    CommandError::other(format!(
+        "all function libraries together are limited to {BYTES_MAX} bytes; nothing was changed"
+    ))
+}
+
+async fn watch(node: NodeHandle, cache: Weak<FunctionCache>) {
+    let mut seen = None;
+    loop {
+        match perform(&node, TreeRequest::Watch { path: PATH.into(), subtree: false, seen, wait_ms: u32::MAX }).await {
+            Ok(TreeAnswer::Watched(watched)) => {
+                seen = Some(watched.seen);
+                node.redis.function_changes.fetch_add(1, Ordering::SeqCst);
+            }
+            Ok(_) => {}
+            Err(_) => sleep(WATCH_RETRY_DELAY).await,
+        }
+        // A current cache outlasts an outage of the coordination service. The next command reports any error.
+        let Some(cache) = cache.upgrade() else { return };
+        _ = cache.refresh(&node).await;
+    }
+}
+
+/// The znode's data, and its version if it exists.
+async fn read(node: &NodeHandle) -> CommandResult<(Bytes, Option<u64>)> {
+    match perform(node, TreeRequest::Get { path: PATH.into(), sync: true }).await {
+        Ok(TreeAnswer::Node(znode)) => Ok((znode.data, Some(znode.stat.version))),
+        Ok(_) | Err(TreeFailure::NoNode { .. }) => Ok((Bytes::new(), None)),
+        Err(failure) => Err(describe(failure)),
+    }
+}
+
+async fn perform(node: &NodeHandle, request: TreeRequest) -> Result<TreeAnswer, TreeFailure> {
+    GatewayConnection::new(node.gateway.clone()).perform(request, node.config.node.timing.request_timeout()).await
+}
+
+fn encode(libraries: &[Library]) -> CommandResult<Bytes> {
+    if libraries.is_empty() {
+        return Ok(Bytes::new());
+    }
+    let data = rmp_serde::to_vec(libraries).expect("libraries serialize into memory");
+    if data.len() <= BYTES_MAX { Ok(data.into()) } else { Err(too_large()) }
+}
+
+fn decode(data: &[u8]) -> CommandResult<Vec<Library>> {
+    let damaged = |_| CommandError::other(format!("the znode {PATH} holds no libraries; FUNCTION FLUSH overwrites it"));
+    if data.is_empty() { Ok(vec![]) } else { msgpack::decode(data).map_err(damaged) }
+}
+
+fn describe(failure: TreeFailure) -> CommandError {
+    let code = match &failure {
+        failure if failure.outcome_unknown() => "UNKNOWN",
+        failure if failure.retryable() => "TRYAGAIN",
+        _ => "ERR",
+    };
+    CommandError::Coded(format!("{code} {failure}").into())
+}
