@@ -38,6 +38,7 @@ pub use spare::has_room;
 
 use super::identity::{self, Identity, Joined};
 use super::{StorageError, disk};
+use crate::file_lock::LockedFile;
 
 const ENGINE: &str = "engine";
 const COORDINATION: &str = "coordination.redb";
@@ -62,7 +63,7 @@ pub struct DataDir {
     missing: Option<Note>,
     /// The device and inode at the time of opening.
     place: Option<(u64, u64)>,
-    _lock: File,
+    _lock: LockedFile,
 }
 
 impl DataDir {
@@ -316,7 +317,10 @@ fn holds_anything(directory: &Path) -> io::Result<bool> {
 fn make_durable(path: &Path) -> io::Result<()> {
     let file = File::options().read(true).write(true).open(path)?;
     match file.try_lock() {
-        Ok(()) => disk::write_again(&file, file.metadata()?.len()),
+        Ok(()) => {
+            let locked = LockedFile(file);
+            disk::write_again(&locked.0, locked.0.metadata()?.len())
+        }
         Err(TryLockError::WouldBlock) => Ok(()),
         Err(TryLockError::Error(error)) => Err(error),
     }

@@ -30,6 +30,7 @@ mod conformance;
 pub mod directory;
 pub mod disk;
 mod error;
+mod file_lock;
 pub mod fjall;
 pub mod home;
 mod identity;

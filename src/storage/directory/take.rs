@@ -1,11 +1,12 @@
 //! Creates, validates and locks a data directory.
 
-use std::fs::{self, DirBuilder, File, OpenOptions, TryLockError};
+use std::fs::{self, DirBuilder, OpenOptions, TryLockError};
 use std::io::{self, Read, Seek, Write};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::Path;
 
 use super::{Expected, Identity, StorageError, aside, disk, identity};
+use crate::file_lock::LockedFile;
 
 pub(super) const LOCK: &str = "lock";
 
@@ -48,7 +49,7 @@ pub(super) fn refuse_foreign(path: &Path) -> Result<(), StorageError> {
 }
 
 /// Takes the lock and writes this process's id into it.
-pub(super) fn take_lock(path: &Path) -> Result<File, StorageError> {
+pub(super) fn take_lock(path: &Path) -> Result<LockedFile, StorageError> {
     let lock_path = path.join(LOCK);
     let at_lock = |source| StorageError::io(&lock_path, source);
     let mut lock =
@@ -62,11 +63,13 @@ pub(super) fn take_lock(path: &Path) -> Result<File, StorageError> {
         }
         Err(TryLockError::Error(error)) => return Err(at_lock(error)),
     }
-    lock.set_len(0)
-        .and_then(|()| lock.rewind())
-        .and_then(|()| writeln!(lock, "{}", std::process::id()))
+    let locked = LockedFile(lock);
+    let mut file = &locked.0;
+    file.set_len(0)
+        .and_then(|()| file.rewind())
+        .and_then(|()| writeln!(file, "{}", std::process::id()))
         .map_err(at_lock)?;
-    Ok(lock)
+    Ok(locked)
 }
 
 /// The device and inode of the directory at `path`.

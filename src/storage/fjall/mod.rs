@@ -73,6 +73,7 @@ use self::space_budget::SpaceBudget;
 use self::syncs::Syncs;
 use self::workers::{WORKERS, with_low_priority};
 use super::{Batch, Engine, KeyRange, Ranges, Space, StorageError, disk, key_range};
+use crate::file_lock::LockedFile;
 
 /// The engine's name in configuration and in the data directory.
 pub const NAME: &str = "fjall";
@@ -370,14 +371,14 @@ fn refuse_incomplete(path: &Path) -> Result<bool, StorageError> {
 }
 
 /// Locks an existing database while its files are repaired.
-fn hold(path: &Path) -> Result<File, StorageError> {
+fn hold(path: &Path) -> Result<LockedFile, StorageError> {
     let lock_path = path.join(LOCK_FILE);
     let at_lock = |error| StorageError::missing_or_io(&lock_path, error);
     let lock = File::options().read(true).write(true).open(&lock_path).map_err(at_lock)?;
     // Handles from a previous open in this process may linger briefly. Fjall retries too.
     for _ in 0..3 {
         match lock.try_lock() {
-            Ok(()) => return Ok(lock),
+            Ok(()) => return Ok(LockedFile(lock)),
             Err(TryLockError::WouldBlock) => thread::sleep(Duration::from_millis(100)),
             Err(TryLockError::Error(error)) => return Err(at_lock(error)),
         }
