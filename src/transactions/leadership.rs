@@ -137,9 +137,11 @@ impl Leadership {
             let is_paused = others_suffice && is_full(id);
             replica.network.peer(id, |peer| peer.is_paused = is_paused);
         }
-        leader
-            .is_disk_full
-            .store(!others_suffice && situation.voters.iter().flatten().copied().any(is_full), Ordering::Relaxed);
+        // A new leader may hear from a full replica before it hears from the others.
+        let is_awaited = |store| self.group.host.is_reachable(store) && !self.statuses.borrow().contains_key(&store);
+        let may_suffice = is_majority(&situation.voters, |id| with_room.contains(id) || is_awaited(id.store));
+        let is_any_full = situation.voters.iter().flatten().copied().any(is_full);
+        leader.is_disk_full.store(is_any_full && !may_suffice, Ordering::Relaxed);
         leader.is_serving.send_if_modified(|serves| std::mem::replace(serves, is_serving) != is_serving);
         self.group.set_leader(is_connected.then(|| (leader.clone(), self.describe(&situation, is_serving))));
         if self.group.host.limit().0.is_some_and(|max_bytes| replica.machine.header().totals.bytes > max_bytes) {
