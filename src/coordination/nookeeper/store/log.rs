@@ -5,7 +5,8 @@ use std::ops::RangeBounds;
 
 use openraft::storage::{LogFlushed, LogState, RaftLogStorage};
 use openraft::{
-    AnyError, Entry, ErrorSubject, ErrorVerb, LogId, OptionalSend, RaftLogReader, StorageError, StorageIOError, Vote,
+    AnyError, Entry, ErrorSubject, ErrorVerb, LeaderId, LogId, OptionalSend, RaftLogReader, StorageError,
+    StorageIOError, Vote,
 };
 use redb::Durability;
 
@@ -23,6 +24,8 @@ const BATCH_BYTES: u64 = 1 << 20;
 pub struct LogStore {
     pub(super) file: File,
     pub(super) incoming: Incoming,
+    /// In a reader: the stored vote's leader ID when the reader was created.
+    pub(super) reader_term: Option<LeaderId<RaftId>>,
 }
 
 /// The result of a storage call. openraft stops the replica at the first error.
@@ -41,8 +44,14 @@ impl RaftLogReader<Types> for LogStore {
         self.file.entries(range, u64::MAX).map_err(on(ErrorSubject::Logs, ErrorVerb::Read))
     }
 
+    /// openraft ends a replication task with a delay, so the log may have been purged, or rewritten by the next leader.
+    /// The task sends an empty result as a heartbeat.
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Outcome<Vec<Entry<Types>>> {
-        self.file.entries(start..end, BATCH_BYTES).map_err(on(ErrorSubject::Logs, ErrorVerb::Read))
+        let entries = self.file.entries(start..end, BATCH_BYTES).map_err(on(ErrorSubject::Logs, ErrorVerb::Read))?;
+        let term = self.read_vote().await?.map(|vote| vote.leader_id);
+        let is_deposed = self.reader_term.is_some() && self.reader_term != term;
+        let is_whole = entries.first().is_some_and(|first| first.log_id.index == start);
+        Ok(if is_whole && !is_deposed { entries } else { vec![] })
     }
 }
 
@@ -59,7 +68,9 @@ impl RaftLogStorage<Types> for LogStore {
     }
 
     async fn get_log_reader(&mut self) -> LogStore {
-        self.clone()
+        // An unreadable vote also fails the reads.
+        let reader_term = self.read_vote().await.ok().flatten().map(|vote| vote.leader_id);
+        LogStore { reader_term, ..self.clone() }
     }
 
     async fn save_vote(&mut self, vote: &Vote<RaftId>) -> Outcome<()> {

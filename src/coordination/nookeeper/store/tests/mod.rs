@@ -3,6 +3,7 @@
 mod damage;
 mod incoming;
 mod power;
+mod reader;
 mod restart;
 mod suite;
 
