@@ -8,6 +8,7 @@
 //! | `KV_SIM_SHRINK=0` | do not [shrink](crate::shrink) the first failing run |
 //! | `KV_SIM_ONLY` | replay only this part of a run, as printed after shrinking |
 
+use std::panic::catch_unwind;
 use std::time::Duration;
 
 use crate::numbers::number;
@@ -167,7 +168,7 @@ fn pass(plan: fn(u64) -> Plan, test: &str) {
     let (mut failed, mut operations) = (vec![], 0);
     for seed in seeds.clone() {
         let plan = || Plan { part: Part::wanted(), ..plan(seed) };
-        let report = run(plan());
+        let report = catch_unwind(|| run(plan())).unwrap_or_else(|_| panic!("again: {}", replay(seed, test)));
         operations += report.history.events().len();
         if std::env::var_os("KV_SIM_TRACE").is_some() {
             report.history.events().iter().for_each(|event| println!("{event}"));
