@@ -43,23 +43,28 @@ impl Handoff {
         }
     }
 
-    /// The delivery rate in bytes per second, if a delivery is running.
+    /// The delivery rate in bytes per second, if a delivery is running. An unreachable target's hints are scanned too,
+    /// which counts as a delivery only if it redirects some.
     fn rate(&self, target: StoreId) -> Option<u64> {
-        let delivery = self.deliveries.get(&target)?;
+        let delivery =
+            self.deliveries.get(&target).filter(|delivery| delivery.bytes > 0 || self.is_reachable(target))?;
         let seconds = delivery.begun.elapsed().as_secs_f64();
         Some((delivery.bytes as f64 / seconds.max(0.001)) as u64)
     }
 
+    fn is_reachable(&self, target: StoreId) -> bool {
+        self.parts.health.load().binary_search(&target).is_ok()
+    }
+
     /// Why nothing is being delivered to a target. `kv-cli` recognizes a leading `node N`.
     fn why(&self, target: StoreId) -> String {
-        let is_reachable = self.parts.health.load().binary_search(&target).is_ok();
         match (self.retries.get(&target), self.parts.ring.load().ring.member(target)) {
             (Some(retry), _) if retry.at > now() => {
                 let seconds = (retry.at - now()).as_secs() + 1;
                 format!("{}; retrying in {seconds} s", retry.reason)
             }
             (_, None) => "the target is no longer a member, and a current primary of the keys is down".into(),
-            (_, Some(member)) if !is_reachable => format!("node {} is down", member.node),
+            (_, Some(member)) if !self.is_reachable(target) => format!("node {} is down", member.node),
             (_, Some(_)) => "delivery is about to start".into(),
         }
     }
