@@ -8,7 +8,8 @@ import { Nodes, until } from "./nodes.js";
 
 let browser, nodes;
 before(async () => {
-  [browser, nodes] = [await launch(), await Nodes.start({ zones: ["east", "west", "north"] })];
+  const own = "[transfer]\nbytes_per_s_max = 400_000";
+  [browser, nodes] = [await launch(), await Nodes.start({ zones: ["east", "west", "north"], own })];
 });
 after(() => Promise.all([browser?.close(), nodes?.stop()]));
 
@@ -89,6 +90,8 @@ test("a killed node is marked down within 3 s, with a command, errors and a repa
 });
 
 test("the page follows a fourth node's join to its end", async (t) => {
+  // At the transfer rate limit, this data makes the rebalance last for many polls.
+  await nodes.redis("MSET", ...Array.from({ length: 500 }, (_, i) => [`moved${i}`, "x".repeat(2000)]).flat());
   const page = await open(t, browser, nodes.url("/ui"));
   nodes.run(4);
   const problem = page.locator(".problem", { hasText: "Node 4 has no partitions" });

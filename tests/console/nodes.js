@@ -1,6 +1,7 @@
 // Runs real nodes in a temporary directory.
 
 import { execFile, spawn } from "node:child_process";
+import { randomInt } from "node:crypto";
 import { once } from "node:events";
 import { mkdtempSync, openSync, readdirSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { createServer } from "node:net";
@@ -29,11 +30,21 @@ export async function until(what, attempt) {
   }
 }
 
+/** Ports are below the ephemeral range, so that no outgoing connection takes one while its node is not running. */
+let nextPort = randomInt(11_000, 30_000); // Browsers refuse port 10080.
+
 async function freeAddresses(count) {
-  const servers = Array.from({ length: count }, () => createServer().listen(0, "127.0.0.1"));
-  await Promise.all(servers.map((server) => once(server, "listening")));
-  const addresses = servers.map((server) => `127.0.0.1:${server.address().port}`);
-  await Promise.all(servers.map((server) => once(server.close(), "close")));
+  const addresses = [];
+  while (addresses.length < count) {
+    const server = createServer().listen(nextPort++, "127.0.0.1");
+    try {
+      await once(server, "listening");
+      addresses.push(`127.0.0.1:${server.address().port}`);
+      await once(server.close(), "close");
+    } catch (error) {
+      if (error.code !== "EADDRINUSE") throw error;
+    }
+  }
   return addresses;
 }
 
