@@ -1,6 +1,7 @@
 //! Acknowledgements are accurate: when a write is acknowledged, it is durable on W distinct stores, of which PW are
 //! primaries. While a partition is moving, this holds for both the old and the new set of primaries: PW stores are in
-//! the set, and W stores are in the set or in neither.
+//! the set, and W stores are in the set or in neither. A local quorum has only its zone's part of each set, so that
+//! the primaries of other zones are its fallbacks.
 //!
 //! Clients do not learn which ring served them, so an acknowledgement is valid if it satisfies any ring that a node
 //! used between request and response. A partitioned coordinator may serve sloppy requests with a very old ring.
@@ -17,6 +18,7 @@ use kv::core::ring::{Motion, Ring, Slice};
 
 use super::Finding;
 use super::timeline::Timeline;
+use crate::history::Quorums;
 
 /// How many stores had a write, counted for the set of primaries (old or new) that had the fewest.
 struct Held {
@@ -27,9 +29,23 @@ struct Held {
 }
 
 impl Held {
-    fn count(holders: &BTreeSet<StoreId>, ring: &Ring, key: &Key) -> Held {
+    /// The count for the whole cluster, and for each zone that could have served the write with a local quorum.
+    fn counts(holders: &BTreeSet<StoreId>, ring: &Ring, key: &Key, quorums: Quorums) -> Vec<Held> {
         let Slice { owners, motion, .. } = ring.slice(ring.partition_of(key));
-        let sides: Vec<&[StoreId]> = [&owners[..]].into_iter().chain(motion.as_ref().map(Motion::others)).collect();
+        let sides = Vec::from_iter([owners].into_iter().chain(motion.as_ref().map(Motion::others).map(Vec::from)));
+        let zone = |store: &StoreId| ring.member(*store).map(|member| &member.zone);
+        let mut counts = vec![Held::count(holders, &sides)];
+        for holder in holders.iter().filter(|_| quorums.sloppy && quorums.pw == 0) {
+            let mut local = sides.clone();
+            local.iter_mut().for_each(|side| side.retain(|store| zone(store) == zone(holder)));
+            if local.iter().all(|side| side.len() >= usize::from(quorums.w)) {
+                counts.push(Held::count(holders, &local));
+            }
+        }
+        counts
+    }
+
+    fn count(holders: &BTreeSet<StoreId>, sides: &[Vec<StoreId>]) -> Held {
         let strangers = holders.iter().filter(|store| sides.iter().all(|side| !side.contains(store))).count();
         let owners = sides.iter().map(|side| side.iter().filter(|store| holders.contains(store)).count()).min();
         let owners = owners.unwrap_or(0);
@@ -55,7 +71,8 @@ pub fn check(timeline: &Timeline) -> Vec<Finding> {
         let holders: BTreeSet<StoreId> = before.map(|trace| trace.store).collect();
         let (w, pw) = (usize::from(operation.quorums.w), usize::from(operation.quorums.pw));
         let rings = timeline.rings(operation.invoked, acknowledged);
-        let counts: Vec<Held> = rings.into_iter().map(|ring| Held::count(&holders, ring, operation.key)).collect();
+        let counts: Vec<Held> =
+            rings.into_iter().flat_map(|ring| Held::counts(&holders, ring, operation.key, operation.quorums)).collect();
         if counts.iter().any(|held| held.anybody >= w && held.owners >= pw) {
             continue;
         }
@@ -78,11 +95,11 @@ pub fn check(timeline: &Timeline) -> Vec<Finding> {
 
 #[cfg(test)]
 mod tests {
-    use kv::core::ring::{Motion, Slice};
+    use kv::core::ring::{Member, Motion, Ring, Slice};
 
-    use super::super::sketch::{SLOPPY, STRICT, Sketch};
+    use super::super::sketch::{SLOPPY, STRICT, Sketch, ring, store};
     use crate::history::Covering::Nothing;
-    use crate::history::Quorums;
+    use crate::history::{Quorums, What};
 
     const NAME: &str = "quorum honesty";
 
@@ -144,6 +161,25 @@ mod tests {
         assert_eq!(told(SLOPPY, &[1, 2, 3]), [too_few]);
         assert_eq!(told(SLOPPY, &[1, 4, 5]), [too_few]);
         assert_eq!(told(STRICT, &[1, 2, 6]), ["w1 was acknowledged with pw=2, held durably by 1 of the owners"]);
+    }
+
+    /// Store 4 replaces store 2. Odd and even stores are in different zones.
+    #[test]
+    fn a_moving_primary_is_a_fallback_of_another_zone() {
+        let slice = Slice { motion: Some(Motion::Pending(vec![1, 4, 3])), ..Slice::at_rest(vec![1, 2, 3]) };
+        let plain = ring(1, slice.clone());
+        let in_zone = |member: &Member| Member { zone: (member.node.0 % 2).to_string(), ..member.clone() };
+        let zoned = Ring::of(plain.epoch, 3, plain.members().iter().map(in_zone).collect(), &[slice]).unwrap();
+        let passes = |ring: &Ring, quorums, before: &[u128]| {
+            let mut sketch = Sketch::new();
+            sketch.record(What::Published { store: store(1), ring: ring.clone().into() });
+            put_in(sketch, quorums, before, &[]).is_empty()
+        };
+        assert!(passes(&zoned, SLOPPY, &[1, 2]));
+        assert!(!passes(&plain, SLOPPY, &[1, 2]));
+        assert!(!passes(&zoned, STRICT, &[1, 2]));
+        assert!(!passes(&zoned, SLOPPY, &[1]));
+        assert!(!passes(&zoned, SLOPPY, &[2, 4]));
     }
 
     /// A lagging node routes by its outdated ring.
