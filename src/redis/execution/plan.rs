@@ -134,7 +134,6 @@ pub fn plan(call: Call, session: &mut Session, scripts: &mut StagedScripts) -> C
 fn runs_on_leader(call: &Call, session: &Session) -> CommandResult<bool> {
     Ok(match call.command.handler {
         Handler::Key(_) | Handler::PerKey(..) | Handler::Multi(_) => true,
-
         // The task does not run. Building it checks the arguments and the permissions.
         Handler::Task(function) if call.command.atomic.is_some() => {
             match function(&mut call.arguments(), session)?.scope {
