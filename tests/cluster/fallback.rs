@@ -77,7 +77,7 @@ pub async fn a_further_owner_stands_in(mut cluster: Cluster) {
         client.put(key(i), "v").n(2).w(2).await.unwrap();
     }
     assert!(hints(&client, &[1, 3]).await > 0, "some key has node 2 among its first two owners");
-    cluster.restart(2).await;
+    cluster.run_all().await;
     until("the hints are delivered", async || (hints(&client, &[1, 3]).await == 0).then_some(())).await;
     for i in 0..KEYS {
         let read = client.get(key(i)).n(2).r(2).pr(2).await.unwrap();

@@ -48,7 +48,7 @@ async fn what_it_kept_for_the_other_one_is_not_lost() {
     for id in [1, 3, NEW] {
         nodes.restart(id).await;
     }
-    nodes.wait_until_linked().await;
+    nodes.wait_until_ready().await;
     let client = nodes.client().await;
     assert!(hints(&client, &[LEAVES]).await > 0);
 

@@ -55,7 +55,8 @@ async fn streams_wait_for_the_last_upgrade_and_then_exclude_the_previous_release
     // Node 1 restarts without seeing the old node.
     nodes.cluster.stop(3).await;
     nodes.cluster.stop(1).await;
-    nodes.cluster.restart(1).await;
+    nodes.cluster.run(1);
+    nodes.cluster.wait_until_ready().await;
     assert_refused(&nodes).await;
     for commands in ["XADD events 1-1 a b", "HSET hash a b; HEXPIRE hash 100 FIELDS 1 a"] {
         nodes.connect(1).await.expect(commands, "-ERR streams and field TTLs are unavailable").await;
@@ -76,7 +77,8 @@ async fn streams_wait_for_the_last_upgrade_and_then_exclude_the_previous_release
         nodes.cluster.stop(id).await;
     }
     nodes.cluster.run(1);
-    nodes.cluster.restart(2).await;
+    nodes.cluster.run(2);
+    nodes.cluster.wait_until_ready().await;
     let client = nodes.cluster.patient_client().await;
     for number in 0..KEYS {
         restore(&client, number).await.unwrap();

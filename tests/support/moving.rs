@@ -6,6 +6,7 @@ use kv::client::{Client, Put};
 use kv::core::id::NodeId;
 use kv::core::ring::change::Action;
 use kv::wire::change::{ChangeAnswer, ChangeReport, ChangeRequest, PlanReport};
+use kv::wire::report::Liveness;
 
 use crate::inspection::{cluster, locate};
 use crate::load::{Done, lost};
@@ -34,7 +35,8 @@ pub async fn is_known(nodes: &Cluster, id: u32) {
     let client = nodes.client().await;
     until(&format!("node {id} is known"), async || {
         let report = cluster(&client, 1).await?;
-        report.members.iter().any(|member| member.node == NodeId(id) && member.up).then_some(())
+        let member = report.members.iter().find(|member| member.node == NodeId(id))?;
+        (member.up && matches!(member.liveness, Liveness::Live { .. })).then_some(())
     })
     .await;
 }
