@@ -76,7 +76,7 @@ const RECORDED: [(Mutant, &[u64]); 58] = [
     (Mutant::LoseWakeUp, &[0]),
     (Mutant::DropMovedElement, &[1, 3]),
     (Mutant::RemoveUnseenAdds, &[0, 1]),
-    (Mutant::RepeatIncrements, &[0, 8]),
+    (Mutant::RepeatIncrements, &[5, 7, 11]),
     (Mutant::ReviveRemovedElements, &[0, 1]),
     (Mutant::ReplyBeforeCommit, &[0, 1, 2, 3]),
     (Mutant::ApplyOnWrongBase, &[2, 3, 7, 11]),
