@@ -9,8 +9,9 @@ use super::access::Login;
 ///
 /// Version 2 adds programs ([`kv_core::request::Change::Run`]) and key counts. Version 3 adds users. Version 4 adds
 /// ordered requests, claims and proposals, collections, pub/sub, requests to the script cache, and relayed connections.
-/// Version 5 adds chunks between nodes, and heartbeat replies to a client whose message is still arriving.
-pub const VERSIONS: (u16, u16) = (1, 5);
+/// Version 5 adds chunks between nodes, and heartbeat replies to a client whose message is still arriving. Version 6
+/// changes only the messages between nodes.
+pub const VERSIONS: (u16, u16) = (1, VERSION_6);
 
 /// The first version that has [`super::access`] and [`Refusal::Unproven`].
 pub const VERSION_OF_USERS: u16 = 3;
@@ -38,6 +39,9 @@ pub const VERSION_OF_ENDPOINTS: u16 = 5;
 /// The first version in which nodes report their workload and their Redis clients.
 #[doc(hidden)]
 pub const VERSION_OF_WORKLOADS: u16 = 5;
+
+/// The version of release 0.1.4.
+pub const VERSION_6: u16 = 6;
 
 /// Starts every [`Hello`], to distinguish another protocol from an unsupported version.
 pub const MAGIC: &str = "kv";

@@ -1,5 +1,4 @@
-//! The feature gate of the values that older releases cannot decode: collections before 0.1.2, and streams and field
-//! TTLs before 0.1.3.
+//! The feature gate of the values and messages that older releases cannot decode.
 //!
 //! A node enables a [`Feature`] once each of its peers has completed a handshake with a release that supports it, or
 //! once a peer reports that. The decision is stored and final. From then on the node has no data link with an older
@@ -10,7 +9,7 @@ use std::sync::atomic::{AtomicBool, AtomicU16, Ordering};
 use std::time::Duration;
 
 use kv_storage::{Batch, Engine, Space, StorageError};
-use kv_wire::handshake::{VERSION_OF_COLLECTIONS, VERSION_OF_STREAMS};
+use kv_wire::handshake::{VERSION_6, VERSION_OF_COLLECTIONS, VERSION_OF_STREAMS};
 use kv_wire::redis::RedisRequest;
 use tokio::sync::watch;
 
@@ -28,10 +27,12 @@ pub enum Feature {
     Collections = VERSION_OF_COLLECTIONS,
     /// Also field TTLs.
     Streams = VERSION_OF_STREAMS,
+    /// The messages and stored encodings that release 0.1.4 adds.
+    Version6 = VERSION_6,
 }
 
 impl Feature {
-    const ALL: [Feature; 2] = [Feature::Collections, Feature::Streams];
+    const ALL: [Feature; 3] = [Feature::Collections, Feature::Streams, Feature::Version6];
 
     /// The newest feature of a protocol version.
     pub fn of(version: u16) -> Option<Feature> {
@@ -41,7 +42,7 @@ impl Feature {
     pub fn announcement(self) -> RedisRequest {
         match self {
             Feature::Collections => RedisRequest::EnableCollections,
-            Feature::Streams => RedisRequest::EnableStreams,
+            Feature::Streams | Feature::Version6 => RedisRequest::EnableStreams,
         }
     }
 
@@ -50,6 +51,7 @@ impl Feature {
         match self {
             Feature::Collections => b"collections-enabled",
             Feature::Streams => b"streams-enabled",
+            Feature::Version6 => b"version-6-enabled",
         }
     }
 
@@ -60,8 +62,8 @@ impl Feature {
 
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "a node of release 0.1.2 cannot store streams and field TTLs, which this cluster enabled when all its members ran \
-     a newer release: upgrade that node to release 0.1.3"
+    "an older node cannot read the formats that this cluster enabled when all its members ran a newer release: upgrade \
+     that node to release 0.1.4"
 )]
 pub struct PeerLacksFeature;
 
@@ -75,7 +77,7 @@ pub struct FeatureGate {
     /// The number of the newest enabled feature, or zero.
     version: AtomicU16,
     is_unsaved: AtomicBool,
-    has_streams: watch::Sender<bool>,
+    changes: watch::Sender<Option<Feature>>,
     started: Moment,
 }
 
@@ -90,8 +92,8 @@ impl FeatureGate {
                 Err(error) => return Err(error),
             }
         }
-        let has_streams = watch::Sender::new(version >= VERSION_OF_STREAMS);
-        Ok(FeatureGate { version: version.into(), is_unsaved: false.into(), has_streams, started: now() })
+        let changes = watch::Sender::new(Feature::of(version));
+        Ok(FeatureGate { version: version.into(), is_unsaved: false.into(), changes, started: now() })
     }
 
     pub fn newest(&self) -> Option<Feature> {
@@ -117,9 +119,7 @@ impl FeatureGate {
         let is_news = self.version.fetch_max(feature as u16, Ordering::Relaxed) < feature as u16;
         if is_news {
             self.is_unsaved.store(true, Ordering::Release);
-            if feature == Feature::Streams {
-                self.has_streams.send_replace(true);
-            }
+            self.changes.send_modify(|newest| *newest = self.newest());
         }
         is_news
     }
@@ -134,15 +134,16 @@ impl FeatureGate {
         }
     }
 
-    /// Stores the decision to enable streams without waiting for a write, which this node may never receive.
+    /// Stores each decision without waiting for a write, which this node may never receive.
     pub(crate) fn save_eagerly(&self, disk: Disk) -> impl Future<Output = ()> + use<> {
-        let mut has_streams = self.has_streams.subscribe();
+        let mut changes = self.changes.subscribe();
         async move {
-            if has_streams.changed().await.is_ok() {
+            while changes.changed().await.is_ok() {
+                let Some(feature) = *changes.borrow_and_update() else { continue };
                 let mut batch = Batch::default();
-                Feature::Streams.save(&mut batch);
+                feature.save(&mut batch);
                 if let Ok(Ok(())) = disk.submit_awaited(batch).await {
-                    log::info!("enabled streams and field TTLs: every member runs release 0.1.3 or newer");
+                    log::info!("enabled the features of protocol version {}: every member supports it", feature as u16);
                 }
             }
         }
