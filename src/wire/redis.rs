@@ -12,8 +12,8 @@ use kv_core::version::{Context, Timestamp};
 use serde::{Deserialize, Serialize};
 
 use super::handshake::{
-    VERSION_OF_COLLECTIONS, VERSION_OF_CONSTRAINTS, VERSION_OF_ENDPOINTS, VERSION_OF_GROUPS, VERSION_OF_PAGE_COPIES,
-    VERSION_OF_STREAMS, VERSION_OF_WORKLOADS,
+    VERSION_6, VERSION_OF_COLLECTIONS, VERSION_OF_CONSTRAINTS, VERSION_OF_ENDPOINTS, VERSION_OF_GROUPS,
+    VERSION_OF_PAGE_COPIES, VERSION_OF_STREAMS, VERSION_OF_WORKLOADS,
 };
 use crate::report::StatsReport;
 use crate::sizes::{BucketSizes, SizeRequest};
@@ -56,6 +56,8 @@ pub enum RedisRequest {
     Sizes(SizeRequest),
     /// Replaces `EnableCollections` once every member also supports streams and field TTLs. Since version 5.
     EnableStreams,
+    /// Replaces `EnableStreams` once every member supports version 6.
+    EnableVersion6,
     /// Asks for the receiver's Redis address, and tells it the name that a Sentinel client uses. Answered by
     /// `Endpoint`. Without an answer, clients are not sent to the receiver. Since version 5.
     Endpoint { master_name: Option<String> },
@@ -241,6 +243,7 @@ impl RedisRequest {
     /// The first protocol version that has this request.
     pub fn version(&self) -> u16 {
         match self {
+            RedisRequest::EnableVersion6 => VERSION_6,
             RedisRequest::Forward(_) => VERSION_OF_CONSTRAINTS,
             RedisRequest::Pages { .. } => VERSION_OF_PAGE_COPIES,
             RedisRequest::Group(_) | RedisRequest::Sizes(_) => VERSION_OF_GROUPS,
@@ -256,6 +259,7 @@ impl RedisRequest {
         match self {
             RedisRequest::EnableCollections
             | RedisRequest::EnableStreams
+            | RedisRequest::EnableVersion6
             | RedisRequest::Workload
             | RedisRequest::InvalidateFunctions
             | RedisRequest::Stats => 0,

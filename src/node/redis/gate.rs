@@ -42,7 +42,8 @@ impl Feature {
     pub fn announcement(self) -> RedisRequest {
         match self {
             Feature::Collections => RedisRequest::EnableCollections,
-            Feature::Streams | Feature::Version6 => RedisRequest::EnableStreams,
+            Feature::Streams => RedisRequest::EnableStreams,
+            Feature::Version6 => RedisRequest::EnableVersion6,
         }
     }
 

@@ -167,6 +167,7 @@ impl NodeHandle {
         match request {
             RedisRequest::EnableCollections => _ = redis.gate.enable(Feature::Collections),
             RedisRequest::EnableStreams => _ = redis.gate.enable(Feature::Streams),
+            RedisRequest::EnableVersion6 => _ = redis.gate.enable(Feature::Version6),
             // The link passes these to a Coordinator, a Replica, the Inspector, the groups or `deliver`.
             RedisRequest::Forward(_)
             | RedisRequest::Group(_)
