@@ -306,6 +306,11 @@ impl Leaf {
         *self = Leaf { entries: [self.entries(), right.entries()].concat().into(), len: self.len + right.len };
     }
 
+    /// The parts of a split share one allocation, which the smallest of them would keep in memory.
+    pub fn reallocate(&mut self) {
+        self.entries = Bytes::copy_from_slice(&self.entries);
+    }
+
     /// Splits a leaf of at least two items near its middle. Returns the shortest separator and the right part.
     pub fn split(&mut self) -> (Separator, Leaf) {
         let before_middle = Items(&self.entries[..self.entries.len() / 2]).count();

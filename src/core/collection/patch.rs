@@ -5,12 +5,13 @@
 
 mod segment;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 pub use segment::{PageCursor, Segment};
 
-use super::page::{self, Leaf, PageId, Reader, Reference, put_number, put_string};
+pub use super::page::PageId;
+use super::page::{self, Leaf, Reader, Reference, put_number, put_string};
 use super::root::Parts;
 use super::tree::Load;
 use super::{PageError, PageResult, PageSource};
@@ -71,6 +72,16 @@ pub struct Plan {
 /// # Errors
 /// [`PageError::Missing`] if `new` refers to a page that neither it nor `old` has.
 pub fn plan(old: Option<&Bytes>, new: Option<&Bytes>, load: Load) -> PageResult<Plan> {
+    plan_except(old, new, &BTreeSet::new(), load)
+}
+
+/// Like [`plan`], but leaves it to the caller to delete these [removed branches](super::Collection::removed_branches).
+pub fn plan_except(
+    old: Option<&Bytes>,
+    new: Option<&Bytes>,
+    branches: &BTreeSet<PageId>,
+    load: Load,
+) -> PageResult<Plan> {
     let (mut plan, mut shared) = (Plan::default(), Vec::with_capacity(SHARED_PAGES_USUAL));
     if let Some(new) = new {
         let Attachments(attached) = Attachments::of(new)?;
@@ -99,6 +110,9 @@ pub fn plan(old: Option<&Bytes>, new: Option<&Bytes>, load: Load) -> PageResult<
                 found += 1;
                 return Ok(None);
             }
+            if branches.contains(id) {
+                return Ok(None);
+            }
             if plan.puts.binary_search_by_key(&id.slot, |(slot, _)| *slot).is_err() {
                 plan.removals.push(id.slot);
             }
@@ -111,6 +125,16 @@ pub fn plan(old: Option<&Bytes>, new: Option<&Bytes>, load: Load) -> PageResult<
         return Err(PageError::Missing);
     }
     Ok(plan)
+}
+
+/// The pages that a branch page refers to, each with whether it is a leaf.
+pub fn children(branch: &[u8]) -> PageResult<Vec<(PageId, bool)>> {
+    let mut children = vec![];
+    descend(branch, None, &mut |reference, is_leaf| {
+        children.push((reference.id, is_leaf));
+        Ok(None)
+    })?;
+    Ok(children)
 }
 
 /// The value with all pages attached.

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::merge::{self, Tracker, without_entries};
-use super::page::{Item, Reader, join_numbers, put_number, put_string, split_numbers};
+use super::page::{Item, PageId, Reader, join_numbers, put_number, put_string, split_numbers};
 use super::patch::Attachments;
 use super::tree::{Place, Tree};
 use super::typed::End;
@@ -231,6 +231,18 @@ impl Collection {
         self.trees[0].bytes() + self.reservations.iter().map(|reservation| reservation.element.len()).sum::<usize>()
     }
 
+    /// Roughly the size of [`Collection::encode`].
+    #[doc(hidden)]
+    pub fn changed_bytes(&self) -> usize {
+        self.trees.iter().map(Tree::changed_bytes).sum()
+    }
+
+    /// Stored branch pages that have been removed, with all pages below them, since the collection was decoded.
+    #[doc(hidden)]
+    pub fn removed_branches(&self) -> impl Iterator<Item = PageId> {
+        self.trees.iter().flat_map(Tree::removed_branches).copied()
+    }
+
     pub fn is_paged(&self) -> bool {
         self.trees.iter().any(Tree::is_paged)
     }
@@ -307,7 +319,7 @@ impl Collection {
     }
 
     pub(super) fn replace_tree<'a>(&mut self, index: Index, items: impl Iterator<Item = Item<'a>>) {
-        self.trees[index as usize] = Tree::from_items(items, true);
+        self.trees[index as usize].replace(items);
         self.is_modified |= self.trees[index as usize].len() > 0;
     }
 

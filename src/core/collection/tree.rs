@@ -36,6 +36,8 @@ pub enum Place {
 #[derive(Clone)]
 pub struct Tree {
     root: Arc<Node>,
+    /// The stored branches that have been removed with everything below them.
+    removed: Vec<PageId>,
 }
 
 #[derive(Clone)]
@@ -53,28 +55,40 @@ struct Child {
     slot: u64,
     /// `None` if the page has changed. It is then loaded.
     hash: Option<u64>,
+    /// See [`Tree::changed_bytes`].
+    changed_bytes: usize,
     node: OnceLock<Arc<Node>>,
 }
 
 impl Default for Tree {
     fn default() -> Tree {
-        Tree { root: Arc::new(Node::Leaf(Leaf::default())) }
+        Tree::new(Node::Leaf(Leaf::default()))
     }
 }
 
 impl Tree {
+    fn new(root: Node) -> Tree {
+        Tree { root: Arc::new(root), removed: vec![] }
+    }
+
     pub fn decode(root: Bytes) -> PageResult<Tree> {
-        Ok(Tree { root: Arc::new(Node::decode(root)?) })
+        Node::decode(root).map(Tree::new)
     }
 
     /// Much faster than a `put` of each item. Keys must be distinct and in order, or all empty. Unless `may_page`
     /// is set, the root is one leaf of any size, which the next `put` splits.
     pub fn from_items<'a>(items: impl Iterator<Item = Item<'a>>, may_page: bool) -> Tree {
-        let mut tree = Tree { root: Arc::new(Node::Leaf(Leaf::from_items(items))) };
+        let mut tree = Tree::new(Node::Leaf(Leaf::from_items(items)));
         if may_page {
             tree.split_root();
         }
         tree
+    }
+
+    /// Replaces all items. See [`Tree::from_items`].
+    pub fn replace<'a>(&mut self, items: impl Iterator<Item = Item<'a>>) {
+        self.root.list_stored_branches(&mut self.removed);
+        self.root = Tree::from_items(items, true).root;
     }
 
     /// Returns the root page, and calls `attach` with each changed page. New pages take slots after `last_slot`.
@@ -89,6 +103,15 @@ impl Tree {
     /// The encoded size of all items.
     pub fn bytes(&self) -> usize {
         self.root.bytes()
+    }
+
+    /// The size of the root and of the pages that have changed.
+    pub fn changed_bytes(&self) -> usize {
+        self.root.changed_bytes()
+    }
+
+    pub fn removed_branches(&self) -> &[PageId] {
+        &self.removed
     }
 
     pub fn is_paged(&self) -> bool {
@@ -147,7 +170,7 @@ impl Tree {
         if range.is_empty() {
             return Ok(());
         }
-        Arc::make_mut(&mut self.root).remove(load, range)?;
+        Arc::make_mut(&mut self.root).remove(load, range, &mut self.removed)?;
         while let Node::Branch { height, children } = &*self.root {
             self.root = match &children[..] {
                 [] => Tree::default().root,
@@ -168,8 +191,8 @@ impl Node {
         let mut children = Vec::with_capacity(page.len() / Reference::BYTES + 1);
         while !reader.is_empty() {
             let Reference { separator, len, bytes, id: PageId { slot, hash } } = Reference::read(&mut reader)?;
-            let separator = Separator::new(separator);
-            children.push(Child { separator, len, bytes, slot, hash: Some(hash), node: OnceLock::new() });
+            let (separator, node) = (Separator::new(separator), OnceLock::new());
+            children.push(Child { separator, len, bytes, slot, hash: Some(hash), changed_bytes: 0, node });
         }
         Ok(Node::Branch { height, children })
     }
@@ -181,7 +204,7 @@ impl Node {
         };
         let mut out = Vec::with_capacity(self.page_bytes() + BRANCH_BYTES_MAX / 4);
         out.push(height);
-        for Child { separator, len, bytes, slot, hash, node } in children {
+        for Child { separator, len, bytes, slot, hash, node, .. } in children {
             let id = match (hash, node.get()) {
                 (None, Some(node)) => {
                     *last_slot = last_slot.wrapping_add(u64::from(*slot == 0));
@@ -221,6 +244,19 @@ impl Node {
         match self {
             Node::Leaf(leaf) => leaf.entries().len(),
             Node::Branch { children, .. } => children.iter().map(|c| Reference::BYTES + c.separator.len()).sum(),
+        }
+    }
+
+    fn changed_bytes(&self) -> usize {
+        match self {
+            Node::Leaf(leaf) => leaf.entries().len(),
+            Node::Branch { children, .. } => children.iter().map(|child| Reference::BYTES + child.changed_bytes).sum(),
+        }
+    }
+
+    fn list_stored_branches(&self, found: &mut Vec<PageId>) {
+        if let Node::Branch { height, children } = self {
+            children.iter().for_each(|child| child.list_stored_branches(*height, found));
         }
     }
 
@@ -320,7 +356,7 @@ impl Node {
         Ok(())
     }
 
-    fn remove(&mut self, load: Load, range: Range<usize>) -> PageResult<()> {
+    fn remove(&mut self, load: Load, range: Range<usize>, removed: &mut Vec<PageId>) -> PageResult<()> {
         let (height, children) = match self {
             Node::Leaf(leaf) => {
                 leaf.splice(range.start, range.len(), None);
@@ -332,9 +368,9 @@ impl Node {
         let Some(&(first, _)) = parts.first() else { return Ok(()) };
         for (index, part) in parts.into_iter().rev() {
             if part.len() == children[index].len {
-                children.remove(index);
+                children.remove(index).list_stored_branches(height, removed);
             } else {
-                children[index].change(load, height, |node| node.remove(load, part))?;
+                children[index].change(load, height, |node| node.remove(load, part, removed))?;
             }
         }
         // At most two children have shrunk, and they are now adjacent.
@@ -345,7 +381,16 @@ impl Node {
 
 impl Child {
     fn new(separator: Separator, node: Node) -> Child {
-        Child { separator, len: node.len(), bytes: node.bytes(), slot: 0, hash: None, node: Arc::new(node).into() }
+        let (len, bytes, changed_bytes) = (node.len(), node.bytes(), node.changed_bytes());
+        Child { separator, len, bytes, slot: 0, hash: None, changed_bytes, node: Arc::new(node).into() }
+    }
+
+    /// Lists the topmost branches that are unchanged, starting with this page.
+    fn list_stored_branches(&self, parent_height: u8, found: &mut Vec<PageId>) {
+        match self.hash {
+            Some(hash) => found.extend((parent_height > 1).then_some(PageId { slot: self.slot, hash })),
+            None => self.node.get().into_iter().for_each(|node| node.list_stored_branches(found)),
+        }
     }
 
     fn load(&self, load: Load, parent_height: u8) -> PageResult<&Arc<Node>> {
@@ -369,7 +414,7 @@ impl Child {
         self.load(load, parent_height)?;
         let node = Arc::make_mut(self.node.get_mut().ok_or(PageError::Corrupt)?);
         let result = change(node)?;
-        (self.len, self.bytes, self.hash) = (node.len(), node.bytes(), None);
+        (self.len, self.bytes, self.changed_bytes, self.hash) = (node.len(), node.bytes(), node.changed_bytes(), None);
         Ok(result)
     }
 
@@ -406,8 +451,8 @@ fn overlaps(children: &[Child], range: Range<usize>) -> Vec<(usize, Range<usize>
 }
 
 /// Splits a changed child until no part is too large.
-fn split_child(children: &mut Vec<Child>, mut index: usize) {
-    let mut end = index + 1;
+fn split_child(children: &mut Vec<Child>, first: usize) {
+    let (mut index, mut end) = (first, first + 1);
     while index < end {
         let child = &mut children[index];
         let Some(node) = child.changed().filter(|node| node.is_overfull()).map(Arc::make_mut) else {
@@ -417,8 +462,16 @@ fn split_child(children: &mut Vec<Child>, mut index: usize) {
         let (separator, right) = node.split();
         let right = Child::new(separator, right);
         (child.len, child.bytes) = (child.len - right.len, child.bytes - right.bytes);
+        child.changed_bytes -= right.changed_bytes;
         children.insert(index + 1, right);
         end += 1;
+    }
+    if end > first + 1 {
+        for part in children[first..end].iter_mut().filter_map(Child::changed) {
+            if let Node::Leaf(leaf) = Arc::make_mut(part) {
+                leaf.reallocate();
+            }
+        }
     }
 }
 
