@@ -10,12 +10,13 @@
 //! - A *deferred* waiter has seen elements that it had to leave to older ones. Younger ones leave one element for it.
 //! - A waiter in its first attempt has no claim, so the clients of a long list pop concurrently.
 //!
-//! Reading a stream removes nothing, so every addition wakes all of its waiters, and they have no claims.
+//! The waiters of a stream have no claims. An addition wakes the oldest of each consumer group, and all without a group.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use bytes::Bytes;
 use kv_core::collection::Kind;
 use kv_core::key::Key;
 use tokio::sync::Notify;
@@ -25,12 +26,26 @@ pub struct Waiters(Mutex<Queues>);
 
 #[derive(Default)]
 struct Queues {
-    by_key: BTreeMap<(Key, u8), Queue>,
+    by_key: BTreeMap<QueueId, Queue>,
     last_id: u64,
     count: usize,
 }
 
-/// The waiters of one key and type. Their IDs are in the order of arrival.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+struct QueueId {
+    key: Key,
+    kind: Kind,
+    group: Option<Bytes>,
+}
+
+impl QueueId {
+    /// Whether each element goes to only one of the waiters.
+    fn is_exclusive(&self) -> bool {
+        self.kind != Kind::Stream || self.group.is_some()
+    }
+}
+
+/// The IDs of its waiters are in the order of arrival.
 #[derive(Default)]
 struct Queue {
     all: BTreeMap<u64, Arc<Signal>>,
@@ -55,8 +70,8 @@ impl Queue {
         }
     }
 
-    fn notify(&self, kind: u8, expects_element: bool) {
-        self.wake(self.all.keys().take(if kind == Kind::Stream as u8 { usize::MAX } else { 1 }), expects_element);
+    fn notify(&self, id: &QueueId, expects_element: bool) {
+        self.wake(self.all.keys().take(if id.is_exclusive() { 1 } else { usize::MAX }), expects_element);
     }
 
     fn wake_oldest(&self, expects_element: bool) {
@@ -74,8 +89,9 @@ impl Queue {
 
 impl Waiters {
     /// Register before the first attempt, so that no wake-up falls in between.
-    pub fn register(&self, keys: impl Iterator<Item = Key>, kind: Kind) -> Waiter<'_> {
-        let (keys, signal): (Vec<_>, _) = (keys.map(|key| (key, kind as u8)).collect(), Arc::<Signal>::default());
+    pub fn register(&self, keys: impl Iterator<Item = Key>, kind: Kind, group: Option<&Bytes>) -> Waiter<'_> {
+        let keys = Vec::from_iter(keys.map(|key| QueueId { key, kind, group: group.cloned() }));
+        let signal = Arc::<Signal>::default();
         let mut queues = self.lock();
         queues.last_id += 1;
         let id = queues.last_id;
@@ -86,12 +102,14 @@ impl Waiters {
     }
 
     pub fn wake(&self, key: Key, kind: Kind) {
-        self.lock().by_key.get(&(key, kind as u8)).into_iter().for_each(|queue| queue.notify(kind as u8, true));
+        let (queues, first) = (self.lock(), QueueId { key, kind, group: None });
+        let of_key = queues.by_key.range(&first..).take_while(|(id, _)| id.key == first.key && id.kind == kind);
+        of_key.for_each(|(id, queue)| queue.notify(id, true));
     }
 
     /// For when a wake-up may have been lost.
     pub fn wake_all(&self) {
-        self.lock().by_key.iter().for_each(|((_, kind), queue)| queue.notify(*kind, false));
+        self.lock().by_key.iter().for_each(|(id, queue)| queue.notify(id, false));
     }
 
     /// The waiters that have found their keys empty.
@@ -108,7 +126,7 @@ impl Waiters {
 pub struct Waiter<'a> {
     waiters: &'a Waiters,
     id: u64,
-    keys: Vec<(Key, u8)>,
+    keys: Vec<QueueId>,
     signal: Arc<Signal>,
     found_nothing: bool,
     is_counted: bool,
@@ -175,10 +193,11 @@ impl Waiter<'_> {
         }
     }
 
-    /// Whether it would be the one to be woken for any of its keys.
-    pub fn is_oldest(&self) -> bool {
+    /// Whether it would be woken for any of its keys.
+    pub fn is_next(&self) -> bool {
         let queues = self.waiters.lock();
-        self.keys.iter().filter_map(|key| queues.by_key.get(key)?.all.keys().next()).any(|id| *id == self.id)
+        let oldest = |key| queues.by_key.get(key)?.all.keys().next();
+        self.keys.iter().any(|key| !key.is_exclusive() || oldest(key) == Some(&self.id))
     }
 }
 
@@ -197,7 +216,7 @@ impl Drop for Waiter<'_> {
             }
             if queue.all.is_empty() {
                 queues.by_key.remove(key);
-            } else if passes_on && key.1 != Kind::Stream as u8 {
+            } else if passes_on && key.is_exclusive() {
                 queue.wake_oldest(true);
             }
         }
@@ -217,7 +236,8 @@ mod tests {
     #[test]
     fn a_wake_up_goes_to_the_oldest_waiter_and_is_passed_on_unless_it_was_used() {
         let (waiters, key) = (Waiters::default(), Key::bare("queue"));
-        let [mut first, mut second, third] = [(); 3].map(|()| waiters.register([key.clone()].into_iter(), Kind::List));
+        let [mut first, mut second, third] =
+            [(); 3].map(|()| waiters.register([key.clone()].into_iter(), Kind::List, None));
         first.on_empty();
         waiters.wake(key.clone(), Kind::SortedSet);
         assert!(!is_woken(&first));
@@ -232,10 +252,22 @@ mod tests {
     }
 
     #[test]
+    fn a_stream_wakes_one_consumer_of_each_group_and_every_other_reader() {
+        let (waiters, key) = (Waiters::default(), Key::bare("stream"));
+        let readers = [None, None, Some("a"), Some("a"), Some("b")]
+            .map(|group| waiters.register([key.clone()].into_iter(), Kind::Stream, group.map(Bytes::from).as_ref()));
+        waiters.wake(key, Kind::Stream);
+        assert_eq!(readers.each_ref().map(is_woken), [true, true, true, false, true]);
+        let [_, _, served, next, _] = readers;
+        drop(served);
+        assert!(is_woken(&next));
+    }
+
+    #[test]
     fn a_waiter_leaves_the_elements_that_older_ones_have_a_claim_on() {
         let waiters = Waiters::default();
         let [mut first, mut second, mut third] =
-            [(); 3].map(|()| waiters.register([Key::bare("queue")].into_iter(), Kind::List));
+            [(); 3].map(|()| waiters.register([Key::bare("queue")].into_iter(), Kind::List, None));
         assert!(!third.is_behind(0), "first attempts run concurrently");
         first.on_empty();
         assert!(second.must_defer(0, 100) && third.must_defer(0, 100) && is_woken(&first));

@@ -59,7 +59,9 @@ pub async fn run_blocking(mut call: Call, session: &mut Session, is_cancelled: &
     if call.command.name == "xread" {
         resolve_last_ids(&mut call, &keys, &client.with_majority_reads()).await?;
     }
-    let (mut waiter, mut was_empty) = (client.node().redis.waiters.register(keys.iter().cloned(), kind(&call)), false);
+    let group = call.stream_read().and_then(|read| read.group).map(|(group, _)| group);
+    let mut waiter = client.node().redis.waiters.register(keys.iter().cloned(), kind(&call), group);
+    let mut was_empty = false;
     loop {
         if client.is_transactional() {
             // This only counts the client as blocked. It waits at the leader.
@@ -97,7 +99,7 @@ pub async fn run_blocking(mut call: Call, session: &mut Session, is_cancelled: &
                 }
                 () = waiter.woken() => break,
                 () = sleep(if was_empty { RECHECK_INTERVAL } else { RETRY_DELAY }) => {
-                    if !was_empty || kind(&call) == Kind::Stream || waiter.is_oldest() {
+                    if !was_empty || waiter.is_next() {
                         break;
                     }
                 }

@@ -17,7 +17,7 @@ pub struct StreamRead<'a> {
     pub blocks: bool,
     pub timeout: Option<Duration>,
     /// With the consumer.
-    group: Option<(&'a Bytes, &'a Bytes)>,
+    pub group: Option<(&'a Bytes, &'a Bytes)>,
     count: usize,
     skips_ack: bool,
 }
