@@ -76,6 +76,25 @@ impl Clocks {
         if right_ms.abs_diff(own_ms) > APART_MS_MAX { right_ms } else { own_ms }
     }
 
+    /// The peers' times that are far from this node's, for as long as no majority has told which is correct.
+    #[doc(hidden)]
+    pub fn disputing_ms(&self, at: impl Fn() -> BootTime) -> Vec<u64> {
+        if self.agreed.load(Ordering::Relaxed) != UNKNOWN {
+            return vec![];
+        }
+        let state = self.lock();
+        let far = state.others.values().filter(|clock| clock.began.abs_diff(state.own.began) > APART_MS_MAX);
+        far.map(|clock| clock.began.saturating_add(millis(at())).max(0) as u64).collect()
+    }
+
+    /// Whether the majority contradicts the clock of a peer, or with `None` that of this node.
+    #[doc(hidden)]
+    pub fn is_skewed(&self, peer: Option<StoreId>) -> bool {
+        let state = self.lock();
+        let clock = peer.map_or(Some(&state.own), |peer| state.others.get(&peer));
+        state.by_majority && clock.is_some_and(|clock| clock.is_off)
+    }
+
     /// Records a peer's time sample, received when this node's clock showed `own_ms`.
     pub fn tell(&self, by: &Member, told: Told, own_ms: u64, at: BootTime) {
         if told.round_trip_ms > ROUND_TRIP_MS_MAX {

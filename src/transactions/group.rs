@@ -51,7 +51,7 @@ pub(crate) struct Local {
 
 impl Group {
     pub(crate) fn new(host: Host, redis: Execute) -> Group {
-        let config = &host.node().config.node;
+        let (config, began) = (&host.node().config.node, now());
         let settings = Arc::new(Settings {
             bucket: host.bucket.clone(),
             group: host.group,
@@ -60,6 +60,7 @@ impl Group {
             limits: config.limits.object.clone(),
             bytes_max: config.limits.message_bytes_max as usize / 4,
             script_time_max: config.timing.request_timeout(),
+            stopwatch: Box::new(move || began.elapsed()),
             redis,
             interpret: host.services.interpret(),
         });

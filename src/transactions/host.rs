@@ -17,6 +17,7 @@ use kv_node::groups::Services;
 use rand::RngCore;
 
 use crate::message::{Envelope, Message, Response, Status, decode, encode};
+use crate::state::SKEW_MS_MAX;
 
 /// For messages that the receiver answers at once. The links detect a dead peer sooner.
 pub const STATUS_TIMEOUT: Duration = Duration::from_secs(3);
@@ -117,6 +118,19 @@ impl Host {
     /// Nothing more joins a message of log entries or snapshot data that has this size.
     pub fn chunk_bytes(&self) -> usize {
         (self.node().config.node.limits.message_bytes_max as usize / 8).min(1 << 20)
+    }
+
+    /// The clock of a bucket whose time has reached `time_ms`. While the nodes' clocks differ and have no majority, this
+    /// is the earliest one that the bucket's time does not contradict, so that nothing expires too soon.
+    pub fn now_ms(&self, time_ms: u64) -> u64 {
+        let env = &self.node().env;
+        let (own_ms, others) = (env.wall_ms(), env.clocks().disputing_ms(|| env.boot_time()));
+        others.into_iter().chain([own_ms]).filter(|ms| ms + SKEW_MS_MAX >= time_ms).min().unwrap_or(own_ms)
+    }
+
+    /// Whether the store's clock is far from the majority's.
+    pub fn is_clock_skewed(&self, store: StoreId) -> bool {
+        self.node().env.clocks().is_skewed((store != self.store()).then_some(store))
     }
 
     pub fn random(&self) -> u64 {

@@ -10,7 +10,9 @@ use futures_util::future::{OptionFuture, join_all};
 use futures_util::stream::FuturesUnordered;
 use kv_core::id::StoreId;
 use kv_core::mutant;
+use kv_node::env::now;
 use kv_node::groups::Responder;
+use kv_node::redis::Feature;
 use openraft::LogIdOptionExt;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::{JoinHandle, spawn_local};
@@ -22,6 +24,8 @@ use crate::state::{self, Batch, Executor, Finished, Input, Job, Settings};
 
 /// Without requests, expired keys are removed at most this often. The longer interval follows changes of the clock.
 const EXPIRY_INTERVAL_MS: (u64, u64) = (100, 10_000);
+/// No batch commits during a run. After a run this long, the next long one waits until all replies have been released.
+const SLOW_RUN: Duration = Duration::from_millis(50);
 
 pub enum Channel {
     Local(oneshot::Sender<Response>),
@@ -100,6 +104,7 @@ impl Leader {
             Box::new(Executor::new(term, settings, machine.layers.clone(), host.random()))
         };
         let (mut is_serving, mut in_flight) = (self.is_serving.subscribe(), None::<JoinHandle<bool>>);
+        let (mut needs_thread, mut was_slow) = (false, false);
         loop {
             let mut turn = machine.turn.clone().lock_owned().await;
             while let Ok(job) = jobs.try_recv() {
@@ -114,16 +119,24 @@ impl Leader {
             }
             let (max_bytes, eviction) = host.limit();
             executor.set_limit(max_bytes.filter(|_| serves), eviction);
-            let input =
-                Input { now_ms: host.node().env.wall_ms(), is_disk_full: self.is_disk_full.load(Ordering::Relaxed) };
+            let input = Input {
+                now_ms: host.now_ms(executor.time_ms()),
+                is_disk_full: self.is_disk_full.load(Ordering::Relaxed),
+                has_older_nodes: !host.node().redis.gate.allows(Feature::Version6),
+            };
             let has_work = executor.has_work() || executor.cleanup_due_ms().is_some_and(|due| due <= input.now_ms);
             // A thread hop costs more than most batches.
-            if serves && has_work && host.node().env.workers().try_inline(|| executor.run(input)).is_none() {
+            needs_thread = serves
+                && has_work
+                && (needs_thread || host.node().env.workers().try_inline(|| executor.run(input)).is_none());
+            if needs_thread && !(was_slow && (in_flight.is_some() || executor.has_outcomes())) {
+                let began = now();
                 let run = move || {
                     executor.run(input);
                     (executor, turn)
                 };
                 (executor, turn) = host.blocking(run).await;
+                (needs_thread, was_slow) = (false, began.elapsed() > SLOW_RUN);
             }
             executor.damage.take().into_iter().for_each(|reason| replica.storage.report_damage(reason));
             if in_flight.is_none() {
@@ -146,7 +159,7 @@ impl Leader {
                 },
                 Some(job) = jobs.recv() => executor.push(job),
                 _ = is_serving.changed() => {}
-                () = tokio::task::yield_now(), if has_work => {}
+                () = tokio::task::yield_now(), if has_work && !needs_thread => {}
                 Some(()) = OptionFuture::from(wait_ms.map(|ms| sleep(Duration::from_millis(ms)))) => {}
             }
         }

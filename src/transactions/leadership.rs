@@ -154,6 +154,7 @@ impl Leadership {
         let successors = Voters::from_iter(situation.voters.last().into_iter().flatten().copied().filter(can_lead));
         let is_unfit = !can_lead(&replica.id) && !successors.is_empty();
         let change = if is_unfit { Some(Change::HandOver(successors)) } else { situation.next_change() };
+        let change = change.or_else(|| self.clock_successors(&situation).map(Change::HandOver));
         let change = change.or_else(|| Some(Change::HandOver([self.zone_successor(&situation)?].into())));
         self.has_news
             .set(change.is_some() || !is_serving || !members(&situation).all(|id| replica.matched(id) >= applied));
@@ -164,16 +165,27 @@ impl Leadership {
         }
     }
 
-    /// The voters in the bucket's `leader_zone` that could lead as well as this one.
-    fn preferred(&self, situation: &Situation) -> Voters {
+    /// The voters that could lead as well as this one, and have a correct clock.
+    fn candidates(&self, situation: &Situation) -> Voters {
         let reachable = self.status(situation.own).map_or(0, |own| own.reachable_voters);
         let is_fit = |id: &ReplicaId| {
-            self.group.host.is_in_leader_zone(id.store)
+            !self.group.host.is_clock_skewed(id.store)
                 && situation.is_ready(id)
                 && situation.targets.contains(&id.store)
                 && self.status(*id).is_some_and(|status| !status.is_full && status.reachable_voters >= reachable)
         };
         situation.voters.last().into_iter().flatten().copied().filter(is_fit).collect()
+    }
+
+    /// The candidates in the bucket's `leader_zone`.
+    fn preferred(&self, situation: &Situation) -> Voters {
+        self.candidates(situation).into_iter().filter(|id| self.group.host.is_in_leader_zone(id.store)).collect()
+    }
+
+    /// A leader whose clock is skewed uses the majority's time only until another voter can lead.
+    fn clock_successors(&self, situation: &Situation) -> Option<Voters> {
+        let is_skewed = self.group.host.is_clock_skewed(self.route.leader);
+        is_skewed.then(|| self.candidates(situation)).filter(|candidates| !candidates.is_empty())
     }
 
     fn zone_successor(&self, situation: &Situation) -> Option<ReplicaId> {
@@ -261,12 +273,12 @@ impl Leadership {
         let (host, replica) = (&self.group.host, &self.replica);
         let applied = replica.machine.applied();
         let lag = |id| applied.next_index().saturating_sub(replica.matched(id).map_or(0, |matched| matched + 1));
-        let is_healthy = |id: &&ReplicaId| self.status(**id).is_some_and(|status| status.is_healthy());
+        let is_ready = |id: &&ReplicaId| situation.is_ready(id);
         let report = GroupReport {
             bucket: host.name(),
             leader: Some(host.node().config.node.id),
             term: self.route.term,
-            voters: situation.voters.iter().map(|set| set.iter().filter(is_healthy).count() as u64).min().unwrap_or(0),
+            voters: situation.voters.iter().map(|set| set.iter().filter(is_ready).count() as u64).min().unwrap_or(0),
             replicas: host.replication() as u64,
             lag: members(situation).map(lag).max().unwrap_or(0),
             log_bytes: replica.log_bytes_from(0),

@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures_util::future::{Either, OptionFuture};
 use kv_core::id::{NodeId, StoreId};
 use kv_core::quorum::size::{read_sizes, write_sizes};
@@ -20,7 +21,7 @@ use crate::leader::Channel;
 use crate::message::{Executed, Message, Response, Route};
 use crate::state::native::Step;
 use crate::state::strings::Strings;
-use crate::state::{Attempt, Mode, Outcome, Request, read_committed};
+use crate::state::{Abort, Attempt, Mode, Outcome, Request, read_committed};
 
 /// The leader is checked at this interval while requests get no answers.
 const PROBE_INTERVAL: Duration = Duration::from_millis(500);
@@ -93,6 +94,8 @@ pub struct Replies {
     /// The number of receivers of each published message, as far as that is known.
     pub receivers: Vec<u64>,
     pub holders: Vec<NodeId>,
+    /// See [`Outcome::Incomplete`]. If it is set, there are no replies.
+    pub missing: Option<Bytes>,
 }
 
 /// Runs one request at a time. Each takes effect before the next or never, even if its outcome is unknown.
@@ -108,7 +111,7 @@ impl Drop for Slot {
 }
 
 impl Slot {
-    pub fn bucket(&self) -> &bytes::Bytes {
+    pub fn bucket(&self) -> &Bytes {
         &self.group.host.bucket
     }
 
@@ -162,11 +165,14 @@ impl Slot {
         let Executed { outcome, receivers, holders, .. } = executed;
         match outcome {
             Outcome::Failed(failure) => Err(*failure),
+            Outcome::Incomplete(missing) => {
+                Ok(Replies { replies: Strings(Bytes::new()), receivers, holders: vec![], missing: Some(missing) })
+            }
             Outcome::Replies(_) if holders.len() < replicas.into() => Err(group.shortfall(replicas, &holders)),
             Outcome::Replies(replies) => {
                 let mut holders = Vec::from_iter(holders.into_iter().map(|store| host.node_of(store)));
                 holders.sort_unstable();
-                Ok(Replies { replies: Strings(replies), receivers, holders })
+                Ok(Replies { replies: Strings(replies), receivers, holders, missing: None })
             }
         }
     }
@@ -195,7 +201,7 @@ impl Group {
             machine.applied().index().filter(|index| *index >= self.seen_index() && !machine.header().is_closed)?;
         let (turn, request, settings) =
             (machine.turn.clone().lock_owned().await, request.clone(), self.settings.clone());
-        let now_ms = self.host.node().env.wall_ms();
+        let now_ms = self.host.now_ms(machine.header().time_ms);
         let read = move || {
             let _held = &turn;
             read_committed(&request, settings.clone(), &machine.layers, now_ms)
@@ -204,8 +210,11 @@ impl Group {
             Some(replies) => replies,
             None => self.host.blocking(read).await,
         };
-        // A replica that was discarded meanwhile may have lost keys.
-        let outcome = Outcome::Replies(replies.ok().filter(|_| !replica.storage.is_closed())?);
+        let outcome = match replies {
+            Err(Abort::Incomplete(missing)) => Outcome::Incomplete(missing),
+            // A replica that was discarded meanwhile may have lost keys.
+            replies => Outcome::Replies(replies.ok().filter(|_| !replica.storage.is_closed())?),
+        };
         Some(Executed { outcome, index, receivers: vec![], holders: vec![] })
     }
 

@@ -24,7 +24,7 @@ use crate::wait::until;
 const KEYS: usize = 60;
 
 pub struct Nodes {
-    servers: Vec<Server>,
+    pub servers: Vec<Server>,
     leases: Vec<Lease>,
     /// Retries on another node when that is safe.
     pub client: Client,

@@ -67,19 +67,36 @@ impl Database<'_> {
     }
 
     fn get(&mut self, name: &Bytes) -> CommandResult<Option<Record>> {
-        self.check_name(name)?;
-        self.access(|transaction| transaction.get(name))
+        self.get_for("", name)
     }
 
-    /// Runs a single-key command.
-    pub fn with_entry(&mut self, name: &Bytes, command: impl FnOnce(&mut Entry) -> CommandResult) -> CommandResult {
-        let (record, environment) = (self.get(name)?, self.transaction.environment());
+    fn get_for(&mut self, command: &str, name: &Bytes) -> CommandResult<Option<Record>> {
+        self.check_name(name)?;
+        let record = self.access(|transaction| transaction.get(name))?;
+        let is_use = if self.transaction.no_touch { command == "touch" } else { !only_inspects(command) };
+        if record.is_some() && is_use {
+            self.transaction.touch(name);
+        }
+        Ok(record)
+    }
+
+    /// Runs a single-key command that is part of the command named `whole`.
+    pub fn with_entry(
+        &mut self,
+        name: &Bytes,
+        whole: &str,
+        command: impl FnOnce(&mut Entry) -> CommandResult,
+    ) -> CommandResult {
+        let (record, environment) = (self.get_for(whole, name)?, self.transaction.environment());
         let mut entry = Entry::from_record(name, record, self.transaction.setting(&self.settings.limits), environment);
         let result = command(&mut entry);
         let (page_error, work, change) = (entry.page_error().cloned(), entry.work_bytes(), entry.into_record());
         self.access(|transaction| {
             page_error.map_or(allowance::spend(work / BYTES_PER_WORK_UNIT), Err)?;
-            change.map_or(Ok(()), |record| transaction.set(name, record))
+            change.map_or(Ok(()), |record| match only_consumes(whole) {
+                true => transaction.set_without_waking(name, record),
+                false => transaction.set(name, record),
+            })
         })?;
         result
     }
@@ -88,10 +105,11 @@ impl Database<'_> {
     fn list(
         &mut self,
         from: &Cursor,
+        prefix: &[u8],
         pattern: &Pattern,
         mut visit: impl FnMut(Bytes, StoredRecord),
     ) -> CommandResult<(usize, Option<Cursor>)> {
-        let (found, next) = self.access(|transaction| transaction.list(from, pattern.prefix()))?;
+        let (found, next) = self.access(|transaction| transaction.list(from, prefix))?;
         let tried = found.len();
         for (name, record) in found {
             allowance::spend(pattern.cost(&name) / BYTES_PER_WORK_UNIT)?;
@@ -102,12 +120,31 @@ impl Database<'_> {
         Ok((tried, next))
     }
 
+    /// The prefixes of all matching keys that the user may read. They are disjoint.
+    fn prefixes(&self, pattern: &Pattern) -> Vec<Bytes> {
+        match &self.grants {
+            Some(grants) => grants.readable(&self.settings.bucket, pattern.prefix()),
+            None => vec![Bytes::copy_from_slice(pattern.prefix())],
+        }
+    }
+
     fn pattern(&self, text: &[u8]) -> CommandResult<Pattern> {
         glob::check_length(text.len())?;
         let pattern = Pattern::new(text);
         self.settings.limits.check_prefix(&self.settings.bucket, pattern.prefix())?;
         self.require(Need::Listing(&self.settings.bucket, pattern.prefix())).map(|()| pattern)
     }
+}
+
+/// Whether LRU eviction does not count the command as a use of its keys.
+fn only_inspects(command: &str) -> bool {
+    matches!(command, "exists" | "type" | "ttl" | "pttl" | "expiretime" | "pexpiretime" | "memory|usage")
+        || command.starts_with("object|")
+}
+
+/// Whether the command changes a stream without giving its blocked readers anything.
+fn only_consumes(command: &str) -> bool {
+    matches!(command, "xreadgroup" | "xack" | "xclaim" | "xautoclaim" | "xdel" | "xtrim")
 }
 
 pub fn rename(arguments: &mut Arguments, database: &mut Database, existing: Existing) -> CommandResult {
@@ -184,7 +221,7 @@ pub fn scan(arguments: &mut Arguments, database: &mut Database) -> CommandResult
     let mut next = Some(Cursor { partition: start.partition, after });
     for _ in 0..SCAN_PAGES_MAX {
         let Some(cursor) = next.take_if(|_| tried < count as usize) else { break };
-        let page = database.list(&cursor, &pattern, |name, record| {
+        let page = database.list(&cursor, pattern.prefix(), &pattern, |name, record| {
             let found = record.root().and_then(|root| collection::kind_of(root)).map_or("string", Kind::name);
             if type_name.as_ref().is_none_or(|wanted| wanted.eq_ignore_ascii_case(found.as_bytes())) {
                 names.push(Reply::Bulk(name));
@@ -200,12 +237,15 @@ pub fn scan(arguments: &mut Arguments, database: &mut Database) -> CommandResult
 }
 
 pub fn keys(arguments: &mut Arguments, database: &mut Database) -> CommandResult {
-    let (pattern, mut next) = (database.pattern(arguments.bytes()?)?, Some(Cursor::START));
-    let (mut names, mut bytes) = (vec![], 0);
-    while let Some(cursor) = next {
-        (_, next) = database.list(&cursor, &pattern, |name, _| bytes += names.push_mut(Reply::Bulk(name)).weight())?;
-        if bytes > database.settings.bytes_max {
-            return Err(CommandError::ReplyTooLarge);
+    let (pattern, mut names, mut bytes) = (database.pattern(arguments.bytes()?)?, vec![], 0);
+    for prefix in database.prefixes(&pattern) {
+        let mut next = Some(Cursor::START);
+        while let Some(cursor) = next {
+            let add = |name, _| bytes += names.push_mut(Reply::Bulk(name)).weight();
+            (_, next) = database.list(&cursor, &prefix, &pattern, add)?;
+            if bytes > database.settings.bytes_max {
+                return Err(CommandError::ReplyTooLarge);
+            }
         }
     }
     Ok(Reply::Array(names))
@@ -215,13 +255,17 @@ pub fn randomkey(_: &mut Arguments, database: &mut Database) -> CommandResult {
     const CANDIDATES: usize = 100;
     let (pattern, mut names) = (database.pattern(b"*")?, vec![]);
     let partition = Partition((database.transaction.random() % u64::from(database.settings.partitions)) as u16);
-    // The second pass wraps around.
-    for mut next in [Some(Cursor { partition, after: None }), Some(Cursor::START)] {
-        while let Some(cursor) =
-            next.filter(|next| names.is_empty() || next.after.is_some() && names.len() < CANDIDATES)
-        {
-            (_, next) = database.list(&cursor, &pattern, |name, _| names.push(name))?;
+    for prefix in database.prefixes(&pattern) {
+        let mut found = vec![];
+        // The second pass wraps around.
+        for mut next in [Some(Cursor { partition, after: None }), Some(Cursor::START)] {
+            while let Some(cursor) =
+                next.filter(|next| found.is_empty() || next.after.is_some() && found.len() < CANDIDATES)
+            {
+                (_, next) = database.list(&cursor, &prefix, &pattern, |name, _| found.push(name))?;
+            }
         }
+        names.append(&mut found);
     }
     let index = (database.transaction.random() as usize).checked_rem(names.len());
     Ok(Reply::maybe(index.map(|index| names.swap_remove(index))))
@@ -231,9 +275,12 @@ pub fn dbsize(_: &mut Arguments, database: &mut Database) -> CommandResult {
     if database.could(Need::Bucket(Right::Read, &database.settings.bucket)) {
         return Ok(Reply::count(database.access(Transaction::count)? as usize));
     }
-    let (pattern, mut next, mut count) = (database.pattern(b"*")?, Some(Cursor::START), 0);
-    while let Some(cursor) = next {
-        (_, next) = database.list(&cursor, &pattern, |_, _| count += 1)?;
+    let (pattern, mut count) = (database.pattern(b"*")?, 0);
+    for prefix in database.prefixes(&pattern) {
+        let mut next = Some(Cursor::START);
+        while let Some(cursor) = next {
+            (_, next) = database.list(&cursor, &prefix, &pattern, |_, _| count += 1)?;
+        }
     }
     Ok(Reply::count(count))
 }

@@ -14,7 +14,7 @@ use kv_node::redis::broker;
 use kv_node::workers::Workers;
 use kv_resp::{Protocol, Reply};
 use kv_transactions::state::strings::{self, Strings};
-use kv_transactions::state::{Abort, EventFilter, Progress, Transaction, WatchToken};
+use kv_transactions::state::{Abort, EventFilter, Interest, Progress, Transaction, WatchToken};
 use kv_wire::redis::TopicKind;
 
 use super::blocking::{is_stream_missing, kind, narrow, stream_missing_reply};
@@ -94,7 +94,7 @@ impl StepRun<'_> {
         }
         match reply {
             Reply::Null | Reply::NullArray => {
-                *progress = Progress::Blocked(keys, kind);
+                *progress = Progress::Blocked(interests(&call, keys), kind);
                 Ok(Reply::NullArray)
             }
             reply => Ok(reply),
@@ -162,6 +162,15 @@ impl StepRun<'_> {
         }
         Ok(reply)
     }
+}
+
+/// The readers of a stream share a queue if they have the same group, or wait for the same ID without one.
+fn interests(call: &Call, keys: Vec<Bytes>) -> Vec<Interest> {
+    let Some(read) = call.stream_read() else {
+        return keys.into_iter().map(|key| Interest { key, queue: Bytes::new() }).collect();
+    };
+    let queue = |id: &[u8]| [id, read.group.map_or(&[][..], |(group, _)| group)].concat().into();
+    read.keys.iter().zip(read.ids).map(|(key, id)| Interest { key: key.clone(), queue: queue(id) }).collect()
 }
 
 fn call_from_script(
@@ -243,10 +252,10 @@ fn run_unchecked(database: &mut Database, call: Call) -> CommandResult {
 /// Runs a single-key command that is part of `whole`, and publishes its keyspace notifications.
 fn apply(database: &mut Database, name: &Bytes, call: &KeyCall, whole: &Command) -> CommandResult {
     if database.transaction.event_filter().is_empty() {
-        return database.with_entry(name, |entry| call.apply(entry));
+        return database.with_entry(name, whole.name, |entry| call.apply(entry));
     }
     let mut events = vec![];
-    let reply = database.with_entry(name, |entry| {
+    let reply = database.with_entry(name, whole.name, |entry| {
         let (old_type, reply) = (entry.peek()?.map(|record| record.value.type_name()), call.apply(entry)?);
         let (command, arguments) = (call.command.name, call.arguments());
         events = Executed { command, whole: whole.name, arguments, reply: &reply, old_type }.events(entry);

@@ -5,6 +5,7 @@
 
 use std::collections::VecDeque;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use foldhash::HashMap;
@@ -21,7 +22,7 @@ use super::request::{Attempt, Language, Mode, Outcome, Request};
 use super::strings::{self, Strings};
 use super::tracking::{FeedId, Tracker, Tracking};
 use super::transaction::{Abort, Input, Progress, Publication, Settings, Transaction};
-use super::waiters::{Ticket, Waiters};
+use super::waiters::{Interest, Ticket, Waiters};
 use super::{keys, native};
 
 /// The steps of eviction in each run, besides those that make room for its requests.
@@ -60,8 +61,8 @@ pub struct Executor<R> {
     finished: Vec<Finished<R>>,
     reply_bytes: usize,
     replies: BytesMut,
-    /// See [`Transaction::clean_up`]. `None` after it has failed.
-    expired_until: Option<Bytes>,
+    /// When the requests of the current run must stop.
+    turn_end: Duration,
     /// Set when stored data was unreadable.
     pub damage: Option<String>,
 }
@@ -69,7 +70,7 @@ pub struct Executor<R> {
 /// The result of running a request's steps.
 enum Executed {
     Replied(Bytes),
-    Blocked(Vec<Bytes>, Kind),
+    Blocked(Vec<Interest>, Kind),
 }
 
 impl<R: Requester> Executor<R> {
@@ -89,7 +90,7 @@ impl<R: Requester> Executor<R> {
             finished: vec![],
             reply_bytes: 0,
             replies: BytesMut::new(),
-            expired_until: Some(Bytes::new()),
+            turn_end: Duration::ZERO,
             damage: None,
         }
     }
@@ -110,7 +111,7 @@ impl<R: Requester> Executor<R> {
     pub fn cleanup_due_ms(&self) -> Option<u64> {
         let layers = self.transaction.layers.lock();
         let may_expire =
-            self.expired_until.is_some() && layers.open_bytes() + self.reply_bytes < self.cleanup_bytes_max();
+            !self.transaction.cleanup.has_failed && layers.open_bytes() + self.reply_bytes < self.cleanup_bytes_max();
         layers.speculation.header.cleanup_due_ms().filter(|_| may_expire)
     }
 
@@ -119,7 +120,18 @@ impl<R: Requester> Executor<R> {
         !(self.queue.is_empty() && self.waiters.ready.is_empty()) && self.has_room() || self.may_evict()
     }
 
-    /// Runs requests until the open batch is full or the [`allowance`] is spent. No entry may be applied meanwhile.
+    /// Whether any outcome waits for [`Executor::seal`].
+    pub fn has_outcomes(&self) -> bool {
+        !self.finished.is_empty()
+    }
+
+    /// The time of the last run, or that of the last leader.
+    pub fn time_ms(&self) -> u64 {
+        self.transaction.now_ms()
+    }
+
+    /// Runs requests until the open batch is full, the [`allowance`] is spent or their turn is over. No entry may be
+    /// applied meanwhile.
     pub fn run(&mut self, input: Input) {
         let layers = self.transaction.layers.clone();
         if !layers.lock().is_leading(self.term) {
@@ -127,28 +139,36 @@ impl<R: Requester> Executor<R> {
         }
         self.transaction.header = layers.lock().speculation.header;
         self.tracking.sweep(input.now_ms);
-        self.clean_up(input);
+        self.transaction.set_input(input);
+        self.clean_up();
+        if self.transaction.follow_clock() {
+            self.run_requests();
+        }
+        self.release_messages();
+        layers.lock().speculation.header = self.transaction.header;
+    }
+
+    fn run_requests(&mut self) {
         for _ in 0..EVICTION_STEPS {
             if !self.may_evict() || is_spent() {
                 break;
             }
-            self.evict(input);
+            self.evict();
         }
-        while !is_spent() && self.has_room() {
+        self.turn_end = self.transaction.turn_end();
+        while !is_spent() && self.may_continue() {
             if self.transaction.evictor.is_behind(&self.transaction.header.totals) {
-                self.evict(input);
+                self.evict();
             } else if let Some(key) = self.waiters.ready.pop_front() {
-                if !self.serve_waiters(&key, input) {
+                if !self.serve_waiters(&key) {
                     self.waiters.ready.push_front(key);
                 }
             } else if let Some(job) = self.queue.pop_front() {
-                self.start(job, input);
+                self.start(job);
             } else {
                 break;
             }
         }
-        self.release_messages();
-        layers.lock().speculation.header = self.transaction.header;
     }
 
     /// Closes the open batch. The previous one must have been applied.
@@ -163,6 +183,10 @@ impl<R: Requester> Executor<R> {
         (self.transaction.layers.lock().seal(), std::mem::take(&mut self.finished))
     }
 
+    fn may_continue(&self) -> bool {
+        self.has_room() && !self.transaction.is_past(self.turn_end)
+    }
+
     fn has_room(&self) -> bool {
         self.transaction.layers.lock().open_bytes() + self.reply_bytes + self.replies.len()
             < self.transaction.settings.batch_bytes_max()
@@ -173,15 +197,17 @@ impl<R: Requester> Executor<R> {
         self.transaction.settings.batch_bytes_max() / 4
     }
 
-    fn clean_up(&mut self, input: Input) {
-        let now_ms = input.now_ms.max(self.transaction.now_ms());
-        while self.transaction.header.cleanup_due_ms().is_some_and(|due_ms| due_ms <= now_ms)
+    fn clean_up(&mut self) {
+        let mut turn_end = None;
+        while self.transaction.header.cleanup_due_ms().is_some_and(|due_ms| due_ms <= self.transaction.now_ms())
             && self.transaction.layers.lock().open_bytes() < self.cleanup_bytes_max()
-            && let Some(after) = self.expired_until.clone()
+            && !self.transaction.cleanup.has_failed
+            && !self.transaction.is_past(*turn_end.get_or_insert_with(|| self.transaction.turn_end()))
         {
-            match self.transact(input, |transaction, _| transaction.clean_up(after)) {
-                Err(_) if is_spent() => return,
-                result => self.expired_until = result.ok().map(|(until, _)| until),
+            match self.transact(|transaction, _| transaction.clean_up()) {
+                Ok((positions, _)) => self.transaction.cleanup = positions,
+                Err(abort) if is_transient(&abort) => return,
+                Err(_) => self.transaction.cleanup.has_failed = true,
             }
         }
     }
@@ -191,14 +217,14 @@ impl<R: Requester> Executor<R> {
         evictor.is_due(&header.totals) && layers.lock().open_bytes() < self.cleanup_bytes_max()
     }
 
-    fn evict(&mut self, input: Input) {
-        match self.transact(input, |transaction, _| transaction.evict()) {
+    fn evict(&mut self) {
+        match self.transact(|transaction, _| transaction.evict()) {
             Ok((candidate, _)) => candidate.iter().for_each(|candidate| self.transaction.evictor.forget(candidate)),
-            Err(_) => self.transaction.evictor.has_failed |= !is_spent(),
+            Err(abort) => self.transaction.evictor.has_failed |= !is_transient(&abort),
         }
     }
 
-    fn start(&mut self, job: Job<R>, input: Input) {
+    fn start(&mut self, job: Job<R>) {
         let Request { slot, attempt, .. } = job.request;
         let (latest, ticket) = self.slots.entry((job.origin, slot)).or_default();
         if attempt < *latest {
@@ -213,52 +239,52 @@ impl<R: Requester> Executor<R> {
         if job.request.language == Language::Poll {
             let (poll, may_wait) =
                 (msgpack::decode(&job.request.context).unwrap_or_default(), job.request.mode == Mode::Wait);
-            return self.tracking.poll(job.origin, poll, job, may_wait, input.now_ms);
+            return self.tracking.poll(job.origin, poll, job, may_wait, self.transaction.input.now_ms);
         }
-        let result = match self.recorded_replies(&job, input) {
+        let result = match self.recorded_replies(&job) {
             Ok(Some(replies)) => Ok(Executed::Replied(replies)),
             Ok(None) if job.request.mode == Mode::Cancel => Ok(Executed::Replied(Bytes::new())),
             Ok(None) if self.transaction.header.is_closed && !native::is_close(&job.request) => {
                 let moved = Failure::Moved { epoch: self.transaction.header.closing };
                 return self.finish(job, Outcome::Failed(moved.into()));
             }
-            Ok(None) => self.execute(job.origin, &job.request, input),
+            Ok(None) => self.execute(job.origin, &job.request),
             Err(abort) if is_spent() => Err(abort),
             // Only another replica can tell whether the request has taken effect.
             Err(_) => return,
         };
         match result {
-            Ok(Executed::Blocked(keys, kind)) => self.waiters.insert(ticket, job, keys, kind),
+            Ok(Executed::Blocked(interests, kind)) => self.waiters.insert(ticket, job, interests, kind),
             Err(_) if is_spent() => self.queue.push_front(job),
             result => self.finish(job, self.outcome(result)),
         }
     }
 
-    fn recorded_replies(&mut self, job: &Job<R>, input: Input) -> Result<Option<Bytes>, Abort> {
+    fn recorded_replies(&mut self, job: &Job<R>) -> Result<Option<Bytes>, Abort> {
         let Request { slot, attempt, .. } = job.request;
         if attempt.retry == 0 || mutant!(RunForwardedTwice) {
             return Ok(None);
         }
         let key = keys::replies(job.origin, slot);
-        let (recorded, _) = self.transact(input, |transaction, _| Ok(transaction.layers.lock().get(&key)?))?;
+        let (recorded, _) = self.transact(|transaction, _| Ok(transaction.layers.lock().get(&key)?))?;
         let recorded = recorded.and_then(Attempt::decode_replies);
         Ok(recorded.filter(|(request, _)| *request == attempt.request()).map(|(_, replies)| replies))
     }
 
-    /// Runs the first step, and the next ones until a limit is reached or blocked requests must be served.
-    fn execute(&mut self, origin: StoreId, request: &Request, input: Input) -> Result<Executed, Abort> {
+    /// Runs the first step, and the next ones until a limit is reached or blocked requests must be served. The origin
+    /// sends the rest again, which puts it behind the requests of other connections.
+    fn execute(&mut self, origin: StoreId, request: &Request) -> Result<Executed, Abort> {
         self.release_messages();
         let (client, mut has_effects) = (request.tracker.map(|tracker| (origin, tracker)), false);
         for (index, step) in Strings(request.steps.clone()).enumerate() {
-            if index > 0 && !(self.waiters.ready.is_empty() && self.has_room()) {
+            if index > 0 && !(self.waiters.ready.is_empty() && self.may_continue()) {
                 break;
             }
             let messages = self.transaction.messages.len();
-            match self.transact_for(client, input, |transaction, replies| run_step(request, step, transaction, replies))
-            {
-                Ok((Progress::Blocked(keys, kind), _)) if request.mode == Mode::Wait => {
+            match self.transact_for(client, |transaction, replies| run_step(request, step, transaction, replies)) {
+                Ok((Progress::Blocked(interests, kind), _)) if request.mode == Mode::Wait => {
                     self.replies.clear();
-                    return Ok(Executed::Blocked(keys, kind));
+                    return Ok(Executed::Blocked(interests, kind));
                 }
                 Ok((_, has_effect)) => has_effects |= has_effect,
                 Err(abort) if index == 0 => return Err(abort),
@@ -277,34 +303,36 @@ impl<R: Requester> Executor<R> {
     }
 
     /// Serves the requests that wait for `key`, oldest first. Returns `false` if it must be called again.
-    fn serve_waiters(&mut self, key: &Bytes, input: Input) -> bool {
-        let mut from = 0;
+    fn serve_waiters(&mut self, key: &Bytes) -> bool {
+        let mut heads = self.waiters.heads(key);
         while self.has_room() {
-            let kind = match self.transact(input, |transaction, _| transaction.get(key)) {
-                Ok((Some(Record { value: Value::Collection(collection), .. }), _)) => collection.kind(),
-                Ok(_) => Kind::Stream,
+            let Some((ticket, queue)) = heads.pop_first() else { return true };
+            let found = match self.transact(|transaction, _| transaction.get(key)) {
+                Ok((Some(Record { value: Value::Collection(collection), .. }), _)) => Some(collection.kind()),
+                Ok(_) => None,
                 Err(_) => return !is_spent(),
             };
             // The consumers of a stream must also learn that it is gone.
-            let candidates = [kind, Kind::Stream].into_iter().filter_map(|kind| self.waiters.next(key, kind, from));
-            let Some((ticket, job)) = candidates.min_by_key(|(ticket, _)| *ticket) else { return true };
-            from = ticket + 1;
-            if job.requester.is_closed() {
-                self.waiters.remove(ticket);
+            if found != Some(queue.0) && queue.0 != Kind::Stream {
                 continue;
             }
-            let (origin, request) = (job.origin, job.request.clone());
-            self.transaction.ready_key = Some(key.clone());
-            let result = self.execute(origin, &request, input);
-            self.transaction.ready_key = None;
-            match result {
-                Ok(Executed::Blocked(..)) => {}
-                Err(_) if is_spent() => break,
-                result => {
-                    let job = self.waiters.remove(ticket).expect("execution removes no waiter");
-                    self.finish(job, self.outcome(result));
+            if let Some(job) = self.waiters.get(ticket).filter(|job| !job.requester.is_closed()) {
+                let (origin, request) = (job.origin, job.request.clone());
+                self.transaction.ready_key = Some(key.clone());
+                let result = self.execute(origin, &request);
+                self.transaction.ready_key = None;
+                match result {
+                    Ok(Executed::Blocked(..)) => continue,
+                    Err(_) if is_spent() => break,
+                    result => {
+                        let job = self.waiters.remove(ticket).expect("execution removes no waiter");
+                        self.finish(job, self.outcome(result));
+                    }
                 }
+            } else {
+                self.waiters.remove(ticket);
             }
+            heads.extend(self.waiters.head(key, queue));
         }
         false
     }
@@ -312,23 +340,21 @@ impl<R: Requester> Executor<R> {
     /// Runs `body` atomically. Also returns whether it had an effect.
     fn transact<T>(
         &mut self,
-        input: Input,
         body: impl FnOnce(&mut Transaction, &mut BytesMut) -> Result<T, Abort>,
     ) -> Result<(T, bool), Abort> {
-        self.transact_for(None, input, body)
+        self.transact_for(None, body)
     }
 
     fn transact_for<T>(
         &mut self,
         client: Option<(StoreId, Tracker)>,
-        input: Input,
         body: impl FnOnce(&mut Transaction, &mut BytesMut) -> Result<T, Abort>,
     ) -> Result<(T, bool), Abort> {
         let (transaction, earlier_replies) = (&mut self.transaction, self.replies.len());
         let namespace = transaction.header.namespace;
         (transaction.tracked, transaction.is_native) =
-            (client.is_some_and(|(_, tracker)| tracker.records_reads).then(Vec::new), false);
-        transaction.begin(input);
+            (client.is_some_and(|(_, tracker)| tracker.records_reads).then(Default::default), false);
+        transaction.begin();
         let result = body(transaction, &mut self.replies).and_then(|result| Ok((result, transaction.commit()?)));
         if let Err(abort) = &result {
             transaction.roll_back();
@@ -344,7 +370,8 @@ impl<R: Requester> Executor<R> {
         if !self.tracking.is_empty() {
             self.track(client.map(|(origin, tracker)| (origin, tracker.id)));
         }
-        self.transaction.written.drain(..).for_each(|name| self.waiters.on_write(name));
+        let Transaction { written, wakes_waiters, .. } = &mut self.transaction;
+        written.drain(..).filter(|_| *wakes_waiters).for_each(|name| self.waiters.on_write(name));
         result
     }
 
@@ -374,6 +401,14 @@ impl<R: Requester> Executor<R> {
                      limits.message_bytes_max); nothing was written. Split it"
                 ))));
             }
+            Err(Abort::TooSlow) => {
+                return Outcome::Failed(Box::new(Failure::Invalid(format!(
+                    "the transaction was stopped after {} ms (four times timing.request_timeout_ms); nothing was \
+                     written. Split it",
+                    self.transaction.settings.time_max().as_millis()
+                ))));
+            }
+            Err(Abort::Incomplete(missing)) => return Outcome::Incomplete(missing),
             Err(Abort::DiskFull) => "the disks of the bucket's replicas are nearly full, so it accepts only removals \
                                      and TTL changes until space is freed (storage.disk_free_bytes_min)"
                 .into(),
@@ -402,13 +437,16 @@ pub fn read_committed(
     let speculation = std::mem::take(&mut layers.lock().speculation);
     let mut transaction = Transaction::new(settings, layers.clone(), now_ms ^ request.attempt.sequence << 32);
     transaction.header = layers.lock().header();
-    let (mut steps, mut replies, mut result) = (Strings(request.steps.clone()), BytesMut::new(), Ok(()));
-    while let Some(step) =
-        steps.next().filter(|_| result.is_ok() && replies.len() < transaction.settings.batch_bytes_max())
-    {
-        transaction.begin(Input { now_ms, is_disk_full: false });
+    transaction.set_input(Input { now_ms, ..Input::default() });
+    transaction.follow_clock();
+    let (mut replies, mut result, turn_end) = (BytesMut::new(), Ok(()), transaction.turn_end());
+    for step in Strings(request.steps.clone()) {
+        transaction.begin();
         result = run_step(request, step, &mut transaction, &mut replies).map(drop);
         transaction.roll_back();
+        if result.is_err() || replies.len() >= transaction.settings.batch_bytes_max() || transaction.is_past(turn_end) {
+            break;
+        }
     }
     layers.lock().speculation = speculation;
     result.map(|()| replies.freeze())
@@ -420,7 +458,7 @@ fn run_step(
     transaction: &mut Transaction,
     out: &mut BytesMut,
 ) -> Result<Progress, Abort> {
-    transaction.is_native = request.language == Language::Native;
+    (transaction.is_native, transaction.no_touch) = (request.language == Language::Native, request.no_touch);
     let execute = if transaction.is_native { native::execute } else { transaction.settings.redis };
     let start = out.len();
     let progress = strings::put_with(out, |out| execute(&request.context, step, transaction, out))?;
@@ -429,4 +467,8 @@ fn run_step(
 
 fn is_spent() -> bool {
     allowance::spend(0).is_err()
+}
+
+fn is_transient(abort: &Abort) -> bool {
+    is_spent() || *abort == Abort::TooSlow
 }

@@ -7,6 +7,7 @@
 //! | `p` | tree, slot | a page of a collection |
 //! | `x` | expiry time, name | a placeholder |
 //! | `d` | the prefix of a discarded tree's pages | the last page that has been deleted |
+//! | `d` | the key of a discarded branch page | the page's hash |
 //! | `s` | name | the progress of restoring a large collection |
 //! | `r` | origin, slot | the replies to a request. These are in the last namespace, which is never flushed. |
 
@@ -60,6 +61,16 @@ pub fn tree(namespace: u64, tree: u64) -> Bytes {
 
 pub fn page(tree: &[u8], slot: u64) -> Vec<u8> {
     [tree, &slot.to_be_bytes()].concat()
+}
+
+/// Splits the result of [`page`]. `None` for the result of [`tree`].
+pub fn parse_page(key: &[u8]) -> Option<(&[u8], u64)> {
+    let (tree, slot) = key.split_at_checked(size_of::<Section>() + size_of::<u64>())?;
+    Some((tree, u64::from_be_bytes(slot.try_into().ok()?)))
+}
+
+pub fn discarded(namespace: u64, tree_or_page: &[u8]) -> Vec<u8> {
+    [&section(namespace, DISCARDED)[..], tree_or_page].concat()
 }
 
 pub fn expiry(namespace: u64, at_ms: u64, name: &[u8]) -> Vec<u8> {

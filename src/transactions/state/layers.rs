@@ -240,6 +240,8 @@ impl Layers {
         open.bytes -= Arc::make_mut(&mut open.values).remove(&key).map_or(0, |value| key.len() + value.len());
         if let Some(replaced) = replaced {
             open.insert(key, replaced);
+        } else if let Some(index) = key.first_chunk().and_then(|section| open.indexes.get_mut(section)) {
+            index.remove(&key);
         }
     }
 
@@ -247,10 +249,12 @@ impl Layers {
         self.speculation.open.memory()
     }
 
-    /// Makes the open layer the proposed one, unless it is empty. The previous batch must have been applied.
+    /// Makes the open layer the proposed one, if there is a change. The previous batch must have been applied.
     pub(super) fn seal(&mut self) -> Option<Batch> {
         let Speculation { term, open, proposed, created, header } = &mut self.speculation;
-        let term = term.filter(|_| !open.values.is_empty())?;
+        // Requests have skipped the expired entries, so the next leader must start from this time.
+        let records_time = header.has_expired_entries() && header.time_ms > self.header.time_ms;
+        let term = term.filter(|_| !open.values.is_empty() || records_time)?;
         let mut changes = BytesMut::with_capacity(open.bytes + 2 * size_of::<u32>() * open.values.len());
         for (key, value) in open.values.iter() {
             strings::put(&mut changes, key);

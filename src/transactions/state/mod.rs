@@ -20,6 +20,7 @@ mod request;
 pub mod strings;
 #[cfg(test)]
 mod tests;
+mod time;
 pub mod tracking;
 mod transaction;
 mod waiters;
@@ -30,4 +31,6 @@ pub use executor::{Executor, Finished, Job, Requester, read_committed};
 pub use layers::{Checkpointed, Layers, Pairs, SharedLayers, describe_damage};
 pub use record::{Record, StoredRecord, Value};
 pub use request::{Attempt, Language, Mode, Outcome, Request};
+pub use time::{SKEW_MS_MAX, Stopwatch};
 pub use transaction::{Abort, Execute, Input, Progress, Publication, Settings, Transaction, WatchToken};
+pub use waiters::Interest;

@@ -146,6 +146,9 @@ fn run_call(call: Call, transaction: &mut Transaction) -> Result<Answer, Error> 
     let Call { operation, expires_ms, is_command, conflict, blind_write } = call;
     let (key, now_ms, group) = (operation.key().clone(), transaction.now_ms(), transaction.settings.group);
     let stored = transaction.stored(&key.name)?;
+    if stored.is_some() {
+        transaction.touch(&key.name);
+    }
     // A write that an ordinary bucket would keep as a sibling is refused, so that it replaces nothing unseen.
     let check_covers = |context: Option<&Bytes>| match (version_in(context, &key, group)?, &stored) {
         (seen, Some(stored)) if seen != stored.version && conflict == Conflict::Siblings => Err(Failure::BadContext(

@@ -1,5 +1,5 @@
 //! Reads the pages of one collection. A collection keeps what it has read and may be larger than memory, so there is a
-//! limit.
+//! limit for each command.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -16,7 +16,8 @@ pub const OVER_LIMIT: &str = "one request may read a quarter of limits.message_b
 struct LimitedPages {
     layers: Arc<SharedLayers>,
     tree: Key,
-    bytes: AtomicUsize,
+    /// See [`Transaction::read_bytes`].
+    bytes: Arc<AtomicUsize>,
     bytes_max: usize,
 }
 
@@ -31,6 +32,6 @@ impl PageSource for LimitedPages {
 impl Transaction {
     pub(super) fn pages_of(&self, tree: u64) -> Arc<dyn PageSource> {
         let (layers, bytes_max) = (self.layers.clone(), self.settings.bytes_max);
-        Arc::new(LimitedPages { layers, tree: self.tree_key(tree), bytes: AtomicUsize::new(0), bytes_max })
+        Arc::new(LimitedPages { layers, tree: self.tree_key(tree), bytes: self.read_bytes.clone(), bytes_max })
     }
 }

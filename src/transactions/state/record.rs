@@ -30,6 +30,14 @@ impl Value {
             Value::Collection(collection) => collection.bytes(),
         }
     }
+
+    /// The size of what storing the value would write.
+    pub(super) fn changed_bytes(&self) -> usize {
+        match self {
+            Value::String(bytes) => bytes.len(),
+            Value::Collection(collection) => collection.changed_bytes(),
+        }
+    }
 }
 
 #[derive(Clone, Debug)]

@@ -69,6 +69,9 @@ pub struct Request {
     /// As [`super::strings`]. Each step is a transaction of its own.
     #[serde(with = "kv_core::blob")]
     pub steps: Bytes,
+    /// Whether LRU eviction ignores the request's reads. Sent only if it is set, which release 0.1.3 cannot decode.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub no_touch: bool,
 }
 
 impl Request {
@@ -82,6 +85,7 @@ impl Request {
             tracker: None,
             context,
             steps,
+            no_touch: false,
         }
     }
 }
@@ -93,4 +97,6 @@ pub enum Outcome {
     Replies(#[serde(with = "kv_core::blob")] Bytes),
     /// The first step failed.
     Failed(Box<Failure>),
+    /// The first step had no effect, because it lacks an input that the origin has. The step's language describes that.
+    Incomplete(#[serde(with = "kv_core::blob")] Bytes),
 }

@@ -1,5 +1,7 @@
 //! Runs a leader's executor and a follower's layers against a sequential model.
 
+mod background;
+
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -7,7 +9,7 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use kv_core::allowance;
 use kv_core::collection::stream::StreamId;
-use kv_core::collection::{Collection, Kind, PageResult};
+use kv_core::collection::{Collection, End, Kind, PageResult};
 use kv_core::id::{NodeId, StoreId};
 use kv_core::listing::Cursor;
 use rand::rngs::SmallRng;
@@ -52,18 +54,23 @@ fn execute(_: &Bytes, step: Bytes, transaction: &mut Transaction, out: &mut Byte
                     transaction.set(&name(key), None)?;
                 }
             }
-            ["append", key] => {
+            ["append", key, kept] => {
                 let found = transaction.get(&name(key))?.map(|record| record.value);
                 let mut stream =
                     if let Some(Value::Collection(stream)) = found { stream } else { Collection::new(Kind::Stream) };
                 for _ in 0..100 {
                     stream.append_entry(StreamId(stream.stream_header().last_id.0 + 1, 0), &[vec![0; 500].into()])?;
                 }
-                stream.remove_elements(0..stream.len().saturating_sub(1000))?;
+                stream.remove_elements(0..stream.len().saturating_sub(kept.parse().unwrap()))?;
                 transaction.set(
                     &name(key),
                     Some(Record { value: Value::Collection(stream), metadata: None, expires_ms: None }),
                 )?;
+            }
+            ["read", key] => {
+                if let Some(Record { value: Value::Collection(stream), .. }) = transaction.get(&name(key))? {
+                    out.extend_from_slice(stream.elements(0..stream.len(), End::Front)?.len().to_string().as_bytes());
+                }
             }
             ["flush"] => transaction.flush()?,
             ["list"] => {
@@ -89,6 +96,7 @@ fn settings() -> Arc<Settings> {
         limits: Default::default(),
         bytes_max: 1 << 20,
         script_time_max: Duration::ZERO,
+        stopwatch: Box::new(|| Duration::ZERO),
         redis: execute,
         interpret: |_, _, _| unreachable!(),
     })
@@ -135,8 +143,8 @@ fn trimmed_and_deleted_streams_leave_no_pages() {
         }
         stored.values().filter(|value| !value.is_empty()).count()
     };
-    let full = entries_after("append s", 10);
-    assert!(full > 250 && entries_after("append s", 40) < full + 10);
+    let full = entries_after("append s 1000", 10);
+    assert!(full > 250 && entries_after("append s 1000", 40) < full + 10);
     assert!(entries_after("take s", 1) > 250, "the pages are deleted later");
     assert_eq!(entries_after("list", 3), 1, "only the recorded reply is left");
     assert_eq!(leader.lock().header().cleanup_due_ms(), None);
@@ -169,7 +177,7 @@ fn all_layers_together_behave_like_one_map() {
         }
         expected.push(reply);
         executor.push(job(&commands.join(","), now_ms, 0));
-        let input = Input { now_ms, is_disk_full: false };
+        let input = Input { now_ms, ..Input::default() };
         allowance::within(rng.random_range(1..5000), || executor.run(input));
         executor.run(input);
         assert_eq!(leader.lock().speculation.header.totals.keys, model.len() as u64, "at {now_ms}");

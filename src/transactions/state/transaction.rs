@@ -1,15 +1,21 @@
 //! One step's view of the whole bucket.
 //!
-//! A transaction keeps its most recent keys decoded, so that a script's many commands on a collection encode it once.
-//! Other changes are in the open layer, with an undo log.
+//! A transaction keeps its most recent keys `decoded`. Other changes are in the open layer, with an undo log. The limit
+//! applies to what the layer holds for the transaction, however often that was overwritten.
 
+mod decoded;
+
+use std::collections::BTreeSet;
+use std::collections::hash_map::Entry;
 use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
+use foldhash::HashMap;
 use kv_core::allowance::{self, BYTES_PER_WORK_UNIT};
 use kv_core::bucket::OnSiblings;
-use kv_core::collection::{Collection, Environment, Kind, PageError, PageSource, is_reduction, patch};
+use kv_core::collection::{Environment, Kind, PageError};
 use kv_core::id::{NodeId, Partition};
 use kv_core::key::Key;
 use kv_core::limits::Limits;
@@ -20,21 +26,24 @@ use kv_wire::redis::TopicKind;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
+use self::decoded::DecodedKeys;
 use super::batch::Header;
 use super::cache::Cache;
+use super::cleanup::Cleanup;
 use super::eviction::Evictor;
 use super::keys;
 use super::layers::{Pairs, SharedLayers};
-use super::record::{Record, StoredRecord, Value};
+use super::record::{Record, StoredRecord};
+use super::time::Stopwatch;
+use super::waiters::Interest;
 
-const DECODED_KEYS_MAX: usize = 16;
 /// The work units of reading or writing an entry, besides its bytes.
 const ENTRY_COST: usize = 16;
 /// What a change occupies in the layer and in the undo log, besides its key and value.
 const CHANGE_OVERHEAD_BYTES: usize = 64;
 const PLACEHOLDER: Bytes = Bytes::from_static(&[0]);
-/// The pages of a larger collection are deleted in the background.
-const DELETE_BYTES_MAX: usize = 256 << 10;
+/// Clearing a hash table takes time in proportion to its capacity.
+const UNDO_CAPACITY_MAX: usize = 256;
 const CURSOR_BYTES_MAX: usize = 2 << 20;
 
 /// Runs a step, given its request's context, and appends its reply.
@@ -48,7 +57,7 @@ type NamedRecords = Vec<(Bytes, StoredRecord)>;
 pub enum Progress {
     Done,
     /// The step would rather wait for a collection of this kind at one of the keys. Its reply is that of a timeout.
-    Blocked(Vec<Bytes>, Kind),
+    Blocked(Vec<Interest>, Kind),
 }
 
 /// The state of a key when a client began to watch it. The client's node keeps it, so the leader needs no state for it.
@@ -64,7 +73,11 @@ pub enum Abort {
     /// Stored data is unreadable, or the [`allowance`] is spent.
     Read(PageError),
     TooLarge,
+    /// See [`Settings::time_max`].
+    TooSlow,
     DiskFull,
+    /// See [`super::Outcome::Incomplete`].
+    Incomplete(Bytes),
 }
 
 impl From<PageError> for Abort {
@@ -85,11 +98,17 @@ pub struct Settings {
     /// The limit on a transaction's changes, and on its reply.
     pub bytes_max: usize,
     pub script_time_max: Duration,
+    pub stopwatch: Stopwatch,
     pub redis: Execute,
     pub interpret: Interpret,
 }
 
 impl Settings {
+    /// No command of a transaction starts later. Unlike the limit of scripts, it includes waiting for the disk or a CPU.
+    pub(super) fn time_max(&self) -> Duration {
+        4 * self.script_time_max
+    }
+
     /// No step starts once the changes and replies of a batch have this size, so that every entry fits in a message.
     pub(super) fn batch_bytes_max(&self) -> usize {
         (self.bytes_max / 4).min(4 << 20)
@@ -102,14 +121,8 @@ pub struct Input {
     pub now_ms: u64,
     /// Whether only transactions that add no data may commit.
     pub is_disk_full: bool,
-}
-
-struct DecodedKey {
-    name: Bytes,
-    partition: Partition,
-    stored: Option<StoredRecord>,
-    current: Option<Record>,
-    is_changed: bool,
+    /// Whether a node of release 0.1.3 could become the next leader.
+    pub has_older_nodes: bool,
 }
 
 /// Reused from step to step, between `begin` and a commit or rollback.
@@ -122,20 +135,31 @@ pub struct Transaction {
     pub(super) layers: Arc<SharedLayers>,
     pub(super) header: Header,
     pub(super) evictor: Evictor,
+    pub(super) cleanup: Cleanup,
     /// The names that this transaction has written.
     pub(super) written: Vec<Bytes>,
+    /// Whether any of those writes may concern a blocked request.
+    pub(super) wakes_waiters: bool,
     /// The names that it has read, if its client tracks them.
-    pub(super) tracked: Option<Vec<Bytes>>,
+    pub(super) tracked: Option<BTreeSet<Bytes>>,
     /// Whether the step leaves its keyspace notifications to the transaction.
     pub(super) is_native: bool,
+    /// See [`super::Request::no_touch`].
+    pub no_touch: bool,
     /// The messages of the whole request.
     pub(super) messages: Vec<Publication>,
     earlier_messages: usize,
     earlier_header: Header,
     pub(super) input: Input,
-    decoded: Vec<DecodedKey>,
-    key_buffer: Vec<u8>,
-    undo: Vec<(Bytes, Option<Bytes>)>,
+    /// The reading of the stopwatch at [`Input::now_ms`].
+    pub(super) input_at: Duration,
+    /// Set by the first [`Transaction::check_time`].
+    pub(super) deadline: Option<Duration>,
+    decoded: DecodedKeys,
+    /// The size of the pages that the current command has read.
+    pub(super) read_bytes: Arc<AtomicUsize>,
+    /// What the open layer had before the transaction.
+    undo: HashMap<Bytes, Option<Bytes>>,
     pub(super) bytes: usize,
     adds_data: bool,
     created: Vec<u64>,
@@ -151,16 +175,21 @@ impl Transaction {
             layers,
             header: Header::default(),
             evictor: Evictor::default(),
+            cleanup: Cleanup::default(),
             written: vec![],
+            wakes_waiters: false,
             tracked: None,
             is_native: false,
+            no_touch: false,
             messages: vec![],
             earlier_messages: 0,
             earlier_header: Header::default(),
             input: Input::default(),
-            decoded: vec![],
-            key_buffer: vec![],
-            undo: vec![],
+            input_at: Duration::ZERO,
+            deadline: None,
+            decoded: DecodedKeys::default(),
+            read_bytes: Arc::default(),
+            undo: HashMap::default(),
             bytes: 0,
             adds_data: false,
             created: vec![],
@@ -168,10 +197,12 @@ impl Transaction {
         }
     }
 
-    pub(super) fn begin(&mut self, input: Input) {
-        self.header.time_ms = self.header.time_ms.max(input.now_ms);
+    pub(super) fn begin(&mut self) {
         (self.earlier_header, self.earlier_messages) = (self.header, self.messages.len());
-        (self.input, self.bytes, self.adds_data) = (input, 0, false);
+        (self.bytes, self.adds_data, self.wakes_waiters, self.deadline) = (0, false, false, None);
+        if self.undo.capacity() > UNDO_CAPACITY_MAX {
+            self.undo = HashMap::default();
+        }
     }
 
     /// Returns whether the transaction has any effect. After an error the caller must roll back.
@@ -190,18 +221,13 @@ impl Transaction {
 
     /// Discards everything that the step has done so far.
     pub fn roll_back(&mut self) {
-        self.undo.drain(..).rev().for_each(|(key, replaced)| self.layers.lock().undo(key, replaced));
+        self.undo.drain().for_each(|(key, replaced)| self.layers.lock().undo(key, replaced));
         self.decoded.clear();
         self.written.clear();
         self.created.clear();
         self.messages.truncate(self.earlier_messages);
         self.header = self.earlier_header;
-        self.begin(self.input);
-    }
-
-    /// Milliseconds since 1970. Time stands still during a transaction.
-    pub fn now_ms(&self) -> u64 {
-        self.header.time_ms
+        self.begin();
     }
 
     /// Whether the bucket exceeded `max_bytes` when the step began, and has nothing to evict.
@@ -233,16 +259,30 @@ impl Transaction {
         Key { bucket: self.settings.bucket.clone(), name: name.clone() }
     }
 
-    /// A collection from here stays readable only until the transaction uses another key.
+    /// A collection from here stays readable only until the transaction's next access to a key.
     pub fn get(&mut self, name: &Bytes) -> Result<Option<Record>, Abort> {
+        self.begin_command()?;
         Ok(self.load(name)?.current.clone())
+    }
+
+    /// Counts as a use of an existing key, for LRU eviction.
+    #[inline]
+    pub fn touch(&mut self, name: &[u8]) {
+        if self.evictor.records_reads() {
+            self.evictor.on_read(name, self.next_version());
+        }
     }
 
     /// `None` deletes. A collection must be new, or derive from the last [`Transaction::get`] of this key.
     pub fn set(&mut self, name: &Bytes, record: Option<Record>) -> Result<(), Abort> {
-        let key = self.load(name)?;
-        let (existed, exists) = (key.current.is_some(), record.is_some());
-        (key.current, key.is_changed) = (record, true);
+        self.wakes_waiters = true;
+        self.set_without_waking(name, record)
+    }
+
+    /// Like [`Transaction::set`], for a change that cannot end the wait of a blocked request.
+    pub fn set_without_waking(&mut self, name: &Bytes, record: Option<Record>) -> Result<(), Abort> {
+        let exists = record.is_some();
+        let existed = self.change(name, record)?;
         if exists && !existed {
             self.notify(b'n', "new", name)?;
         }
@@ -256,8 +296,8 @@ impl Transaction {
     /// Records that the client may cache what it has read of these keys.
     pub fn track<'a>(&mut self, mut names: impl Iterator<Item = &'a Bytes>) -> Result<(), Abort> {
         names.try_for_each(|name| {
-            self.tracked.iter_mut().for_each(|tracked| tracked.push(name.clone()));
-            self.charge(name.len())
+            let is_new = self.tracked.as_mut().is_some_and(|tracked| tracked.insert(name.clone()));
+            if is_new { self.charge(name.len()) } else { Ok(()) }
         })
     }
 
@@ -268,6 +308,7 @@ impl Transaction {
 
     /// The key as it would be stored now.
     pub(super) fn stored(&mut self, name: &Bytes) -> Result<Option<StoredRecord>, Abort> {
+        self.begin_command()?;
         if self.load(name)?.is_changed {
             self.encode_all()?;
         }
@@ -287,6 +328,7 @@ impl Transaction {
     /// Creates an absent key from a record whose pages are stored already.
     pub(super) fn insert_stored(&mut self, name: &Bytes, record: StoredRecord) -> Result<(), Abort> {
         self.encode_all()?;
+        self.wakes_waiters = true;
         self.notify(b'n', "new", name)?;
         self.notify(b'$', "set", name)?;
         self.replace(name.clone(), self.partition_of(name), None, Some(record))
@@ -321,9 +363,9 @@ impl Transaction {
         let mut found = Vec::with_capacity(pairs.len());
         for (key, value) in pairs {
             let name = Bytes::copy_from_slice(&keys::parse_record(&key).1);
-            match StoredRecord::decode(&name, value)? {
-                record if record.is_expired(self.now_ms()) => self.set(&name, None)?,
-                record => found.push((name, record)),
+            let record = StoredRecord::decode(&name, value)?;
+            if !record.is_expired(self.now_ms()) {
+                found.push((name, record));
             }
         }
         Ok((found, from.advance(end.map(|key| keys::parse_record(&key).1), self.settings.partitions)))
@@ -358,15 +400,18 @@ impl Transaction {
     /// An empty value removes the key.
     pub(super) fn put(&mut self, key: impl Into<Bytes>, value: Bytes) -> Result<(), Abort> {
         let key = key.into();
-        self.charge(key.len() + value.len())?;
+        let (key_bytes, value_bytes) = (key.len(), value.len());
         let replaced = self.layers.lock().put(key.clone(), value);
-        self.undo.push((key, replaced));
-        Ok(())
+        match self.undo.entry(key) {
+            Entry::Vacant(entry) => _ = entry.insert(replaced),
+            Entry::Occupied(_) => self.bytes -= CHANGE_OVERHEAD_BYTES + key_bytes + replaced.map_or(0, |own| own.len()),
+        }
+        self.charge(key_bytes + value_bytes)
     }
 
     fn charge(&mut self, bytes: usize) -> Result<(), Abort> {
-        allowance::spend(ENTRY_COST + bytes / BYTES_PER_WORK_UNIT)?;
         self.bytes += CHANGE_OVERHEAD_BYTES + bytes;
+        allowance::spend(ENTRY_COST + bytes / BYTES_PER_WORK_UNIT)?;
         if self.bytes > self.settings.bytes_max { Err(Abort::TooLarge) } else { Ok(()) }
     }
 
@@ -374,115 +419,9 @@ impl Transaction {
         self.key(name).token().partition(self.settings.partitions)
     }
 
-    /// Stands for a collection in [`PageSource::page`].
+    /// Stands for a collection in [`kv_core::collection::PageSource::page`].
     pub(super) fn tree_key(&self, tree: u64) -> Key {
         Key { bucket: Bytes::new(), name: keys::tree(self.header.namespace, tree) }
-    }
-
-    /// Deletes the key if it has expired: a later leader with a slower clock must not serve it again.
-    fn load(&mut self, name: &Bytes) -> Result<&mut DecodedKey, Abort> {
-        if let Some(index) = self.decoded.iter().rposition(|key| key.name == *name) {
-            self.decoded[index..].rotate_left(1);
-            return Ok(self.decoded.last_mut().expect("the key was found"));
-        }
-        if self.decoded.len() == DECODED_KEYS_MAX {
-            let oldest = self.decoded.remove(0);
-            self.encode(oldest)?;
-        }
-        allowance::spend(ENTRY_COST)?;
-        let partition = self.partition_of(name);
-        keys::write_record(&mut self.key_buffer, self.header.namespace, partition, name);
-        let encoded = self.layers.lock().get(&self.key_buffer)?;
-        let stored = encoded.map(|encoded| StoredRecord::decode(name, encoded)).transpose()?;
-        let live = stored.as_ref().filter(|stored| !stored.is_expired(self.now_ms()));
-        let current = live.map(|stored| self.decode(stored)).transpose()?;
-        if self.evictor.records_reads() && current.is_some() {
-            self.evictor.on_read(name, self.next_version());
-        }
-        let is_changed = stored.is_some() && current.is_none();
-        if let Some(expired) = stored.as_ref().filter(|_| is_changed) {
-            self.notify_expired(name, expired)?;
-        }
-        Ok(self.decoded.push_mut(DecodedKey { name: name.clone(), partition, stored, current, is_changed }))
-    }
-
-    fn notify_expired(&mut self, name: &Bytes, record: &StoredRecord) -> Result<(), Abort> {
-        match self.decode(record)?.value {
-            Value::Collection(hash) if hash.own_expiry(record.expires_ms) != record.expires_ms => {
-                self.notify(b'h', "hexpired", name)?;
-                self.notify(b'g', "del", name)
-            }
-            _ => self.notify(b'x', "expired", name),
-        }
-    }
-
-    fn decode(&self, stored: &StoredRecord) -> Result<Record, Abort> {
-        let value = match stored.tree {
-            None => Value::String(stored.value.clone()),
-            Some(tree) => {
-                let source = || Some((self.pages_of(tree), Key::bare("")));
-                Value::Collection(Collection::decode(&stored.value, source)?)
-            }
-        };
-        Ok(Record { value, metadata: stored.metadata.clone(), expires_ms: stored.expires_ms })
-    }
-
-    fn encode_all(&mut self) -> Result<(), Abort> {
-        if !self.decoded.iter().any(|key| key.is_changed) {
-            self.decoded.clear();
-            return Ok(());
-        }
-        let mut decoded = std::mem::take(&mut self.decoded);
-        let result = decoded.drain(..).try_for_each(|key| self.encode(key));
-        self.decoded = decoded;
-        result
-    }
-
-    fn encode(&mut self, DecodedKey { name, partition, stored, current, is_changed }: DecodedKey) -> Result<(), Abort> {
-        if !is_changed {
-            return Ok(());
-        }
-        let mut old_tree = stored.as_ref().and_then(|stored| stored.tree);
-        let may_share_pages = match &current {
-            Some(Record { value: Value::Collection(new), .. }) => new.has_source() && new.is_paged(),
-            _ => false,
-        };
-        if let Some(tree) =
-            old_tree.take_if(|_| !may_share_pages && stored.as_ref().is_some_and(|old| old.bytes() > DELETE_BYTES_MAX))
-        {
-            self.discard_tree(tree)?;
-        }
-        let tree = old_tree.unwrap_or(self.next_version());
-        let mut new = current.map(|Record { value, metadata, expires_ms }| {
-            let (value, tree) = match value {
-                Value::String(bytes) => (bytes, None),
-                Value::Collection(collection) => (collection.encode(), Some(tree)),
-            };
-            StoredRecord { checksum: 0, version: 0, expires_ms, tree, metadata, value }
-        });
-        let [old_root, new_root] = [&stored, &new].map(|record| record.as_ref().and_then(StoredRecord::root));
-        self.adds_data |= self.input.is_disk_full
-            && match old_root.zip(new_root) {
-                Some((old, new)) => !is_reduction(old, new),
-                None => new.as_ref().is_some_and(|new| stored.as_ref().is_none_or(|old| old.value != new.value)),
-            };
-        if old_root.or(new_root).is_some() {
-            self.replace_pages(tree, old_tree.and(old_root), new_root)?;
-        }
-        if let Some(new) = new.as_mut().filter(|new| new.tree.is_some()) {
-            new.value = patch::root_of(&new.value);
-        }
-        self.replace(name, partition, stored, new)
-    }
-
-    fn replace_pages(&mut self, tree: u64, old: Option<&Bytes>, new: Option<&Bytes>) -> Result<(), Abort> {
-        let tree = self.tree_key(tree);
-        let plan = patch::plan(old, new, &|slot| self.layers.page(&tree, slot))?;
-        if plan.is_incomplete {
-            return Err(PageError::Corrupt.into());
-        }
-        let mut changes = plan.removals.into_iter().map(|slot| (slot, Bytes::new())).chain(plan.puts);
-        changes.try_for_each(|(slot, page)| self.put(keys::page(&tree.name, slot), page))
     }
 
     pub(super) fn next_version(&self) -> u64 {
@@ -502,10 +441,13 @@ impl Transaction {
         if old.is_none() {
             self.header.creations += 1;
             self.created.push(xxh3_64(&name));
+            self.bytes += size_of::<u64>();
         }
         new.iter_mut().for_each(|new| new.version = version);
         let encoded = new.as_mut().map(|new| new.encode(&name));
+        let earlier_changes = self.undo.len();
         self.put(keys::record(namespace, partition, &name), encoded.unwrap_or_default())?;
+        let is_first_write = self.undo.len() > earlier_changes;
         let totals = &mut self.header.totals;
         for (record, sign) in old.iter().map(|old| (old, -1)).chain(new.iter().map(|new| (new, 1))) {
             totals.keys = totals.keys.saturating_add_signed(sign);
@@ -521,10 +463,12 @@ impl Transaction {
         }
         if let Some(at_ms) = after.filter(|_| before != after) {
             self.put(keys::expiry(namespace, at_ms, &name), PLACEHOLDER)?;
-            self.header.next_expiry_ms = self.header.next_expiry_ms.min(at_ms);
+            let others_ms = if self.header.deadlines > 1 { self.header.next_expiry_ms } else { u64::MAX };
+            self.header.next_expiry_ms = others_ms.min(at_ms);
+            self.cleanup.on_deadline(at_ms);
         }
         after.into_iter().for_each(|at_ms| self.evictor.on_deadline(at_ms, &name));
-        self.written.push(name);
+        self.written.extend(is_first_write.then_some(name));
         Ok(())
     }
 }

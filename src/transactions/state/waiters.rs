@@ -8,16 +8,25 @@ use kv_core::collection::Kind;
 /// The position of a request in the order of arrival.
 pub type Ticket = u64;
 
+/// What a request waits for at one key.
+pub struct Interest {
+    pub key: Bytes,
+    /// While the oldest request of a queue stays blocked, so would the others. A consumer group is one queue.
+    pub queue: Bytes,
+}
+
+pub type QueueId = (Kind, Bytes);
+
 pub struct Waiters<T> {
     all: BTreeMap<Ticket, Waiter<T>>,
-    by_key: BTreeMap<Bytes, BTreeSet<(Kind, Ticket)>>,
+    by_key: BTreeMap<Bytes, BTreeMap<QueueId, BTreeSet<Ticket>>>,
     /// The keys with waiters that have been written, and not yet found empty.
     pub ready: VecDeque<Bytes>,
 }
 
 struct Waiter<T> {
     job: T,
-    keys: Vec<Bytes>,
+    interests: Vec<Interest>,
     kind: Kind,
 }
 
@@ -26,17 +35,25 @@ impl<T> Waiters<T> {
         Waiters { all: BTreeMap::new(), by_key: BTreeMap::new(), ready: VecDeque::new() }
     }
 
-    pub fn insert(&mut self, ticket: Ticket, job: T, keys: Vec<Bytes>, kind: Kind) {
-        for key in &keys {
-            self.by_key.entry(key.clone()).or_default().insert((kind, ticket));
+    pub fn insert(&mut self, ticket: Ticket, job: T, interests: Vec<Interest>, kind: Kind) {
+        for Interest { key, queue } in &interests {
+            self.by_key.entry(key.clone()).or_default().entry((kind, queue.clone())).or_default().insert(ticket);
         }
-        self.all.insert(ticket, Waiter { job, keys, kind });
+        self.all.insert(ticket, Waiter { job, interests, kind });
+    }
+
+    pub fn get(&self, ticket: Ticket) -> Option<&T> {
+        self.all.get(&ticket).map(|waiter| &waiter.job)
     }
 
     pub fn remove(&mut self, ticket: Ticket) -> Option<T> {
-        let Waiter { job, keys, kind } = self.all.remove(&ticket)?;
-        for key in keys {
-            if self.by_key.get_mut(&key).is_some_and(|queue| queue.remove(&(kind, ticket)) && queue.is_empty()) {
+        let Waiter { job, interests, kind } = self.all.remove(&ticket)?;
+        for Interest { key, queue } in interests {
+            let (Some(queues), id) = (self.by_key.get_mut(&key), (kind, queue)) else { continue };
+            if queues.get_mut(&id).is_some_and(|queue| queue.remove(&ticket) && queue.is_empty()) {
+                queues.remove(&id);
+            }
+            if queues.is_empty() {
                 self.by_key.remove(&key);
             }
         }
@@ -53,10 +70,14 @@ impl<T> Waiters<T> {
         self.ready.extend(self.by_key.keys().cloned());
     }
 
-    /// The oldest request from `from` on that waits for a collection of this kind at `key`.
-    pub fn next(&self, key: &[u8], kind: Kind, from: Ticket) -> Option<(Ticket, &T)> {
-        let (_, ticket) = self.by_key.get(key)?.range((kind, from)..=(kind, Ticket::MAX)).next()?;
-        Some((*ticket, &self.all[ticket].job))
+    /// The oldest request of each of the key's queues.
+    pub fn heads(&self, key: &[u8]) -> BTreeSet<(Ticket, QueueId)> {
+        let queues = self.by_key.get(key).into_iter().flatten();
+        queues.filter_map(|(id, queue)| Some((*queue.first()?, id.clone()))).collect()
+    }
+
+    pub fn head(&self, key: &[u8], queue: QueueId) -> Option<(Ticket, QueueId)> {
+        Some((*self.by_key.get(key)?.get(&queue)?.first()?, queue))
     }
 
     pub fn drain(&mut self) -> impl Iterator<Item = T> + use<T> {

@@ -1,0 +1,80 @@
+//! The bucket's time, and the limits on how long requests run.
+//!
+//! The time follows the leader's clock, and stands still while that is slightly behind, as after a change of leader. It
+//! goes back to a clock that is further behind, but only after everything that has expired is deleted. A key or field
+//! that was reported as expired therefore never returns.
+
+use std::time::Duration;
+
+use kv_core::allowance;
+use kv_core::skew::APART_MS_MAX;
+
+use super::batch::Header;
+use super::transaction::{Abort, Input, Transaction};
+
+/// The largest difference between two clocks that both agree with the majority.
+pub const SKEW_MS_MAX: u64 = 2 * APART_MS_MAX;
+
+/// How long cleanup or the steps of requests run before others get a turn.
+const TURN: Duration = Duration::from_millis(5);
+
+/// Returns the time since some fixed moment.
+pub type Stopwatch = Box<dyn Fn() -> Duration + Send + Sync>;
+
+impl Header {
+    /// Whether keys or fields may be stored that have expired.
+    pub(super) fn has_expired_entries(&self) -> bool {
+        self.deadlines > 0 && self.next_expiry_ms <= self.time_ms
+    }
+}
+
+impl Transaction {
+    /// Applies to the following steps.
+    pub(super) fn set_input(&mut self, input: Input) {
+        (self.input, self.input_at) = (input, self.elapsed());
+        self.header.time_ms = self.header.time_ms.max(input.now_ms);
+    }
+
+    /// Sets the time back if the clock was corrected. Returns `false` if cleanup must finish first.
+    pub(super) fn follow_clock(&mut self) -> bool {
+        if self.header.time_ms > self.input.now_ms + SKEW_MS_MAX && !self.cleanup.has_failed {
+            if self.header.has_expired_entries() {
+                return false;
+            }
+            self.header.time_ms = self.input.now_ms;
+        }
+        true
+    }
+
+    /// Milliseconds since 1970, for TTLs. It stands still during a transaction.
+    pub fn now_ms(&self) -> u64 {
+        self.header.time_ms
+    }
+
+    /// Like [`Transaction::now_ms`], but it keeps advancing.
+    pub fn clock_ms(&self) -> u64 {
+        self.now_ms().max(self.input.now_ms + (self.elapsed() - self.input_at).as_millis() as u64)
+    }
+
+    /// The end of a turn that begins now.
+    pub(super) fn turn_end(&self) -> Duration {
+        self.elapsed() + TURN
+    }
+
+    /// Never true on an event loop, where the [`allowance`] is a tighter and cheaper limit.
+    pub(super) fn is_past(&self, end: Duration) -> bool {
+        !allowance::is_limited() && self.elapsed() > end
+    }
+
+    pub(super) fn check_time(&mut self) -> Result<(), Abort> {
+        if allowance::is_limited() {
+            return Ok(());
+        }
+        let now = self.elapsed();
+        if now > *self.deadline.get_or_insert(now + self.settings.time_max()) { Err(Abort::TooSlow) } else { Ok(()) }
+    }
+
+    fn elapsed(&self) -> Duration {
+        (self.settings.stopwatch)()
+    }
+}
