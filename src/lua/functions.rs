@@ -34,14 +34,18 @@ impl Library {
         Ok(Library { name, source, functions })
     }
 
-    /// The script that calls one of its functions.
-    pub fn script(&self, Function { name, flags, .. }: &Function) -> Vec<u8> {
-        let body = &self.source[self.source.iter().take_while(|byte| **byte != b'\n').count()..];
-        [format!("#!lua function={name} flags={}", flags.join(",")).as_bytes(), body].concat()
+    /// The source from the newline of its shebang on.
+    pub fn body(&self) -> Bytes {
+        self.source.slice(self.source.iter().take_while(|byte| **byte != b'\n').count()..)
     }
 }
 
 impl Function {
+    /// The first line of the script that calls the function. The rest is the body of its library.
+    pub fn shebang(&self) -> String {
+        format!("#!lua function={} flags={}\n", self.name, self.flags.join(","))
+    }
+
     fn parse(registered: &Reply) -> Option<Function> {
         let bytes = |reply: &Reply| if let Reply::Bulk(bytes) = reply { Some(bytes.clone()) } else { None };
         let text = |reply: &Reply| String::from_utf8(bytes(reply)?.into()).ok();

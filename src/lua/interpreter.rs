@@ -32,6 +32,8 @@ thread_local! {
 /// The input of one run.
 pub struct Invocation<'a> {
     pub source: &'a Bytes,
+    /// From [`crate::Function::shebang`]. If it is set, `source` is the body of the library.
+    pub shebang: Option<&'a [u8]>,
     pub keys: &'a [Bytes],
     pub arguments: &'a [Bytes],
     /// The client's protocol.

@@ -58,5 +58,9 @@ pub fn execute(
     budget: &mut Budget,
     call: &mut dyn FnMut(&[Bytes]) -> Reply,
 ) -> Result<Reply, Reply> {
-    interpreter::execute(&shebang::split(invocation.source)?, &invocation, budget, call)
+    let script = match invocation.shebang {
+        Some(line) => shebang::Script { body: invocation.source, ..shebang::split(line)? },
+        None => shebang::split(invocation.source)?,
+    };
+    interpreter::execute(&script, &invocation, budget, call)
 }

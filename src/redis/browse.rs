@@ -75,7 +75,16 @@ impl KeyClient {
         ));
         let (caller, bucket) = (caller.clone(), key.bucket.clone());
         KeyClient {
-            client: Client { channel, caller, bucket, options, hold: None, is_watching: false, tracker: None },
+            client: Client {
+                channel,
+                caller,
+                bucket,
+                options,
+                hold: None,
+                is_watching: false,
+                no_touch: true,
+                tracker: None,
+            },
             key,
         }
     }
@@ -93,7 +102,8 @@ impl KeyClient {
         let key = Some(self.key.name.clone());
         let script = Script { source: source.into(), key, arguments: arguments.to_vec(), is_read_only: false };
         let is_bucket_full = self.client.node().is_full(&self.key.bucket);
-        let step = Step::Script(Box::new(ScriptCall { script, protocol: Protocol::Resp2, seed: 0, is_bucket_full }));
+        let step =
+            Step::Script(Box::new(ScriptCall { script, protocol: Protocol::Resp2, seed: 0, is_bucket_full }), None);
         self.send(step, ["eval", source, "1"].into_iter(), arguments).await
     }
 
@@ -112,7 +122,7 @@ impl KeyClient {
             }
             let words = before.map(Bytes::from).chain([key.name.clone()]).chain(after.iter().cloned());
             let call = table::resolve(words.collect()).map_err(malformed)?;
-            forward::run_commands(client, once((&call, Protocol::Resp2))).await
+            forward::run_commands(client, once((&call.into(), Protocol::Resp2))).await
         });
         let replies = poll_fn(|cx| {
             let result = request.as_mut().poll(cx);

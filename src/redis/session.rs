@@ -50,28 +50,34 @@ impl Session {
         };
         let rng = SmallRng::from_rng(&mut channel.node.env.rng(id, Purpose::Pick));
         channel.inbox.lock().user = caller.name().map(str::to_owned);
-        let client = Arc::new(Client {
+        let client = Client {
             channel,
             caller,
             bucket: bucket_of(0),
             options: Options::default(),
             hold: None,
             is_watching: false,
+            no_touch: false,
             tracker: None,
-        });
+        };
+        Session { id, rng, certificate_error, ..Session::of(client) }
+    }
+
+    /// A session without a connection's other settings, for the commands that run on behalf of a script.
+    pub fn of(client: Client) -> Session {
         Session {
-            id,
-            client,
+            id: 0,
+            client: Arc::new(client),
             protocol: Protocol::default(),
             name: Bytes::new(),
             library: Default::default(),
             is_monitor: false,
             database: 0,
-            rng,
+            rng: SmallRng::seed_from_u64(0),
             muted_replies: 0,
             tracking: None,
             caching_exceptions: 0,
-            certificate_error,
+            certificate_error: None,
         }
     }
 
@@ -123,6 +129,10 @@ impl Session {
         if self.client.is_watching != is_watching {
             Arc::make_mut(&mut self.client).is_watching = is_watching;
         }
+    }
+
+    pub fn set_no_touch(&mut self, no_touch: bool) {
+        Arc::make_mut(&mut self.client).no_touch = no_touch;
     }
 
     pub fn set_options(&mut self, options: Options) {

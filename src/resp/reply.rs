@@ -54,6 +54,8 @@ pub enum Reply {
     },
     /// A map, which is an array of two-element arrays in RESP2.
     NestedPairs(Vec<(Reply, Reply)>),
+    /// The only reply of a program that had no effect, because a script lacks this input. No client receives it.
+    Incomplete(#[serde(with = "kv_core::blob")] Bytes),
     /// A reply that is already in its connection's protocol.
     #[serde(skip)]
     Encoded(Bytes),
@@ -90,7 +92,7 @@ impl Reply {
             Reply::Integer(_) | Reply::Boolean(_) | Reply::Null | Reply::NullArray => 0,
             Reply::Status(text) | Reply::Error(text) => text.len(),
             Reply::Text(text) => text.len(),
-            Reply::Encoded(bytes) => bytes.len(),
+            Reply::Encoded(bytes) | Reply::Incomplete(bytes) => bytes.len(),
             Reply::Bulk(text) | Reply::Double(text) | Reply::BigNumber(text) | Reply::Verbatim { text, .. } => {
                 text.len()
             }
@@ -141,6 +143,7 @@ impl Reply {
             Reply::Boolean(value) if is_resp3 => line(out, b"#", if *value { b"t" } else { b"f" }),
             Reply::Boolean(value) => head(out, b':', i64::from(*value)),
             Reply::Publishing { reply, .. } => reply.encode(protocol, out),
+            Reply::Incomplete(_) => line(out, b"-", b"ERR the script lacks an input; nothing was written"),
             Reply::Encoded(bytes) => out.put_slice(bytes),
             Reply::Array(replies) | Reply::Set(replies) | Reply::Push(replies) => {
                 let mark = match self {

@@ -129,3 +129,21 @@ async fn eviction_follows_the_policy_and_is_announced() {
     until("the bucket has shrunk", has_shrunk).await;
     redis.expect(&format!("EXISTS{oldest}"), "100").await;
 }
+
+#[tokio::test]
+async fn inspecting_a_key_does_not_count_as_using_it() {
+    let nodes = Nodes::start_single_transactional().await;
+    nodes.set_bucket("default", "max_bytes", &(1000 * ENTRY_BYTES).to_string()).await;
+    nodes.set_bucket("default", "eviction", "lru").await;
+    let (redis, rng) = (&mut nodes.connect(1).await, &mut StdRng::seed_from_u64(crate::seed()));
+    write(redis, (0..100).map(|index| set(&format!("hot{index}"), rng))).await;
+    write(redis, (0..800).map(|index| set(&format!("cold{index}"), rng))).await;
+    redis.expect("CLIENT NO-TOUCH ON", "OK").await;
+    redis.pipeline(&Vec::from_iter((0..100).map(|index| format!("TOUCH hot{index}")))).await;
+    for command in ["STRLEN", "TTL", "EXISTS", "TYPE", "OBJECT ENCODING", "MEMORY USAGE", "WATCH"] {
+        redis.pipeline(&Vec::from_iter((0..800).map(|index| format!("{command} cold{index}")))).await;
+        redis.expect("CLIENT NO-TOUCH OFF", "OK").await;
+    }
+    write(redis, (0..400).map(|index| set(&format!("new{index}"), rng))).await;
+    assert_eq!(redis.sorted("KEYS hot*").await.len(), 100);
+}

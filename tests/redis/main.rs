@@ -6,6 +6,7 @@
 //! - [`merging`] covers buckets with `collections = merge`, through every interface.
 //! - [`regions`] covers local quorums in distant zones.
 //! - [`transactional`] and [`transactional_faults`] cover transactional buckets.
+//! - [`isolation`] covers what one client can cost the others.
 //! - [`streams`] and [`notifications`] cover blocked readers, keyspace events, tracking and `WAIT` across nodes.
 //! - [`failover`] covers Sentinel and Cluster clients, and [`feature_gate`] streams during an upgrade.
 //! - [`max_bytes`], [`eviction`] and [`leader_zone`] cover those bucket properties.
@@ -85,6 +86,7 @@ mod failover;
 mod feature_gate;
 mod functions;
 mod histories;
+mod isolation;
 mod job_queues;
 mod large;
 mod leader_zone;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::servers::Nodes;
+use crate::servers::{GATEWAY, Nodes};
 
 fn eval(script: &str) -> String {
     format!("EVAL \"{script}\" 1 key")
@@ -116,4 +116,60 @@ async fn scripts_are_not_quadratic_in_similar_strings() {
             redis.expect(&script, &STRINGS.to_string()).await;
         }
     }
+}
+
+#[tokio::test]
+async fn scripts_see_the_server_and_take_effect_once() {
+    let nodes = Nodes::start_transactional(&[0]).await;
+    let mut subscribers = vec![];
+    for node in 1..=3 {
+        subscribers.push_mut(nodes.connect(node).await).expect("SUBSCRIBE news7", "[subscribe, news7, 1]").await;
+    }
+    let count = "local n = 0 for i = 1, 100 do n = n + redis.call('pubsub', 'numsub', 'news' .. i)[2] end";
+    let write = eval(&format!("local runs = redis.call('incr', KEYS[1]) {count} return {{runs, n}}"));
+    let mut redis = nodes.connect(GATEWAY).await;
+    for database in [0, 1] {
+        redis.expect(&format!("SELECT {database}; {write}"), "[1, 3]").await;
+        redis.expect(&format!("INCR key; {write}; {write}; GET key"), "4").await;
+        redis.expect(&format!("WATCH key; MULTI; INCR key; {write}; {write}; EXEC"), "[5, [6, 3], [7, 3]]").await;
+        for (command, keys) in [("EVAL", "0"), ("EVAL_RO", "1 key")] {
+            let script = format!("{count} return {{n, redis.call('info', 'server'):sub(1, 8)}}");
+            redis.expect(&format!("{command} \"{script}\" {keys}"), "[3, # Server]").await;
+        }
+        let waits = "local began = redis.call('time')[2] repeat until redis.call('time')[2] ~= began return 1";
+        redis.expect(&eval(waits), "1").await;
+        let endless = "redis.call('del', KEYS[1]) for i = 1, 1000 do redis.call('pubsub', 'channels', i) end";
+        redis.expect(&eval(endless), "-ERR the script calls too many").await;
+        redis.expect("GET key", "7").await;
+    }
+}
+
+#[tokio::test]
+async fn the_cost_of_a_call_does_not_depend_on_the_size_of_its_source() {
+    const CALLS: u32 = 100;
+    let mut nodes = Nodes::start_transactional(&[0]).await;
+    let mut redis = nodes.connect(GATEWAY).await;
+    let mut calls = vec![];
+    for (name, padding) in [("small", String::new()), ("large", "x".repeat(900_000))] {
+        let body = format!("return redis.call('incr', KEYS[1]) --[[{padding}]]");
+        let library = format!("#!lua name={name}\nredis.register_function('{name}', function(KEYS) {body} end)");
+        redis.expect(&format!("FUNCTION LOAD \"{library}\""), name).await;
+        let digest = redis.last_reply(&format!("SCRIPT LOAD \"{body}\"")).await;
+        calls.push(format!("FCALL {name} 1 {name}; EVALSHA {digest} 1 {name}"));
+    }
+    for database in [1, 0] {
+        let (all_ticks, mut ticks) = (|| (1..=GATEWAY).map(|node| nodes.cpu_ticks(node)).sum::<u64>(), vec![]);
+        for call in &calls {
+            redis.expect(&format!("SELECT {database}; MULTI; {call}; EXEC"), "[1, 2]").await;
+            let before = all_ticks();
+            for index in 2..=CALLS {
+                redis.expect(call, &(2 * index).to_string()).await;
+            }
+            ticks.push(all_ticks() - before);
+        }
+        assert!(ticks[1] < 2 * ticks[0] + 20, "database {database}: {ticks:?}");
+    }
+    let leader = nodes.healthy_leader(0).await;
+    nodes.cluster.kill(&[leader]);
+    redis.expect(&calls[1], &(2 * CALLS + 2).to_string()).await;
 }

@@ -151,11 +151,20 @@ pub fn monitor(_: &mut Arguments, session: &mut Session) -> CommandResult {
 }
 
 /// `CLIENT NO-EVICT` and `NO-TOUCH`, which have no effect.
-pub fn client_switch(arguments: &mut Arguments, _: &mut Session) -> CommandResult {
+fn parse_switch(arguments: &mut Arguments) -> CommandResult<bool> {
     match arguments.keyword().as_deref() {
-        Some("ON" | "OFF") => Ok(Reply::OK),
+        Some(mode @ ("ON" | "OFF")) => Ok(mode == "ON"),
         _ => Err(CommandError::Syntax),
     }
+}
+
+pub fn client_no_evict(arguments: &mut Arguments, _: &mut Session) -> CommandResult {
+    parse_switch(arguments).map(|_| Reply::OK)
+}
+
+pub fn client_no_touch(arguments: &mut Arguments, session: &mut Session) -> CommandResult {
+    session.set_no_touch(parse_switch(arguments)?);
+    Ok(Reply::OK)
 }
 
 pub fn client_reply(arguments: &mut Arguments, session: &mut Session) -> CommandResult {

@@ -14,7 +14,8 @@ use super::replies::{Ticket, encode_on_worker, is_slow_to_encode};
 use crate::arguments::weight;
 use crate::commands::Task;
 use crate::error::failure_reply;
-use crate::execution::{self, Step, forward};
+use crate::execution::forward::{self, Forwarded};
+use crate::execution::{self, Step};
 use crate::store::program::Mode;
 use crate::store::{Client, unexpected_answer};
 use crate::table::{Access, Call};
@@ -25,7 +26,7 @@ pub enum Work {
     Step(Step),
     Task(Task),
     /// A command for the leader of a transactional bucket. The name of its key is empty.
-    Forward(Call),
+    Forward(Forwarded),
 }
 
 /// A command, or the part of one that concerns one key.
@@ -62,7 +63,7 @@ impl Job {
     pub fn words(&self) -> Option<Words> {
         match &self.work {
             Work::Step(Step::Command(call)) => Some(Words::of_step(call.command.name, &self.key, &call.arguments)),
-            Work::Forward(call) => Some(Words::of(call, &self.key.bucket)),
+            Work::Forward(Forwarded { call, .. }) => Some(Words::of(call, &self.key.bucket)),
             _ => None,
         }
     }
@@ -72,7 +73,7 @@ impl Job {
     }
 
     pub fn forwarded(&self) -> Option<&Call> {
-        if let Work::Forward(call) = &self.work { Some(call) } else { None }
+        if let Work::Forward(Forwarded { call, .. }) = &self.work { Some(call) } else { None }
     }
 
     /// Whether a batch that starts with this job still needs only a local quorum if `other` joins, and the reverse.
@@ -89,7 +90,7 @@ impl Job {
         let is_mixed = || match (&self.work, &other.work) {
             (Work::Step(one), Work::Step(other)) => Some(one.is_read_only() != other.is_read_only()),
             (Work::Forward(one), Work::Forward(other)) => {
-                Some(forward::is_plain_read(one) != forward::is_plain_read(other))
+                Some(forward::is_plain_read(&one.call) != forward::is_plain_read(&other.call))
             }
             _ => None,
         };
@@ -145,7 +146,11 @@ async fn execute(jobs: &mut [Job]) -> Vec<Reply> {
 }
 
 async fn execute_forwarded(jobs: &[Job]) -> Vec<Reply> {
-    let (calls, began) = (jobs.iter().filter_map(|job| Some((job.forwarded()?, job.ticket.protocol))), now());
+    let began = now();
+    let calls = jobs.iter().filter_map(|job| match &job.work {
+        Work::Forward(forwarded) => Some((forwarded, job.ticket.protocol)),
+        _ => None,
+    });
     let failure = match forward::run_commands(&jobs[0].client, calls).await {
         Ok(replies) if !replies.is_empty() => return replies,
         result => result.err().unwrap_or_else(unexpected_answer),

@@ -7,7 +7,8 @@ use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 
-use bytes::{Bytes, BytesMut};
+use bytes::{BufMut, Bytes, BytesMut};
+use kv_core::msgpack;
 use kv_core::request::{Failure, Kind};
 use kv_node::env::now;
 use kv_resp::{Protocol, Reply};
@@ -19,6 +20,7 @@ use tokio::time::{sleep, sleep_until};
 
 use super::plan::{Plan, authorize};
 use super::schedule::aborted;
+use super::script_inputs::Supplier;
 use super::watch::WatchedKeys;
 use crate::arguments::weight;
 use crate::commands::Scope;
@@ -26,13 +28,43 @@ use crate::error::{CommandError, CommandResult};
 use crate::session::Session;
 use crate::store::group::{RECEIVERS, StepKind, put_step, put_words};
 use crate::store::program::malformed;
+use crate::store::script_inputs::ScriptInputs;
 use crate::store::{Client, unexpected_answer};
-use crate::table::{Access, Call};
+use crate::table::{self, Access, Call};
 
 /// How often the permissions of a blocked client are checked.
 const AUTHORIZATION_INTERVAL: Duration = Duration::from_millis(500);
 
 pub const CLOSING: &str = "TRYAGAIN the connection is closing; nothing was popped";
+
+/// A command for the leader. A script without inputs is an `EVAL` or `EVAL_RO`.
+#[derive(Clone)]
+pub struct Forwarded {
+    pub call: Call,
+    pub inputs: Option<Box<ScriptInputs>>,
+}
+
+impl From<Call> for Forwarded {
+    fn from(call: Call) -> Forwarded {
+        Forwarded { call, inputs: None }
+    }
+}
+
+impl Forwarded {
+    fn encode(&self, protocol: Protocol, out: &mut BytesMut) {
+        let Some(inputs) = &self.inputs else { return put_words(out, StepKind::Command, protocol, &self.call.words) };
+        put_step(out, StepKind::Script, protocol, |out| {
+            let encoded = strings::put_with(out, |out| rmp_serde::encode::write(&mut out.writer(), inputs));
+            encoded.expect("encoding to memory succeeds");
+            self.call.words.iter().for_each(|word| strings::put(out, word));
+        });
+    }
+
+    pub fn decode(kind: StepKind, mut strings: Strings) -> CommandResult<Forwarded> {
+        let inputs = (kind == StepKind::Script).then(|| msgpack::decode(&strings.next().unwrap_or_default()));
+        Ok(Forwarded { inputs: inputs.transpose().map_err(malformed)?, call: table::resolve(strings.collect())? })
+    }
+}
 
 /// Whether a replica other than the leader could run the command. Only the leader remembers the cursors of `SCAN`.
 pub fn is_plain_read(call: &Call) -> bool {
@@ -42,12 +74,36 @@ pub fn is_plain_read(call: &Call) -> bool {
 /// Returns the replies of the first calls. The others had no effect.
 pub async fn run_commands(
     client: &Client,
-    calls: impl Iterator<Item = (&Call, Protocol)> + Clone,
+    mut calls: impl Iterator<Item = (&Forwarded, Protocol)> + Clone,
 ) -> Result<Vec<Reply>, Failure> {
-    let mut steps = BytesMut::with_capacity(calls.clone().map(|(call, _)| weight(&call.words)).sum());
-    let kind = if calls.clone().all(|(call, _)| is_plain_read(call)) { Kind::Read } else { Kind::Write };
-    calls.for_each(|(call, protocol)| put_words(&mut steps, StepKind::Command, protocol, &call.words));
-    Ok(client.submit(steps, kind, None).await?.replies.map(Reply::Encoded).collect())
+    let mut steps = BytesMut::with_capacity(calls.clone().map(|(one, _)| weight(&one.call.words)).sum());
+    let kind = if calls.clone().all(|(one, _)| is_plain_read(&one.call)) { Kind::Read } else { Kind::Write };
+    calls.clone().for_each(|(one, protocol)| one.encode(protocol, &mut steps));
+    let mut replies = client.submit(steps, kind, None).await?;
+    if let Some((first, protocol)) = calls.next().filter(|_| replies.missing.is_some()) {
+        let encode = |calls: &[(Forwarded, Protocol)], out: &mut BytesMut| calls[0].0.encode(protocol, out);
+        replies = Box::pin(resubmit(client, kind, replies, &mut [(first.clone(), protocol)], encode)).await?;
+    }
+    Ok(replies.replies.map(Reply::Encoded).collect())
+}
+
+/// Sends the step that `encode` makes of `calls` again, for as long as its scripts lack inputs.
+async fn resubmit(
+    client: &Client,
+    kind: Kind,
+    mut replies: Replies,
+    calls: &mut [(Forwarded, Protocol)],
+    encode: impl Fn(&[(Forwarded, Protocol)], &mut BytesMut),
+) -> Result<Replies, Failure> {
+    let mut supplier = Supplier::default();
+    while let Some(missing) = &replies.missing {
+        let scripts = calls.iter_mut().filter(|(one, _)| one.call.command.handler.runs_script());
+        supplier.supply(client, missing, scripts.map(|(script, _)| &mut script.inputs)).await?;
+        let mut step = BytesMut::new();
+        encode(calls, &mut step);
+        replies = client.submit(step, kind, None).await?;
+    }
+    Ok(replies)
 }
 
 /// Registers no waker: the connection polls again after it has set the flag.
@@ -138,25 +194,43 @@ pub async fn run_transaction(
     if watched.is_invalidated(client.now_ms()) {
         return Err(Reply::NullArray);
     }
-    let kind =
-        if tokens.is_empty() && forwarded().all(|(_, call)| is_plain_read(call)) { Kind::Read } else { Kind::Write };
+    let kind = if tokens.is_empty() && forwarded().all(|(_, one)| is_plain_read(&one.call)) {
+        Kind::Read
+    } else {
+        Kind::Write
+    };
     let (tokens, mut step) =
         (rmp_serde::to_vec(&tokens).map_err(|error| CommandError::from(malformed(error)))?, BytesMut::new());
-    put_step(&mut step, StepKind::Exec, session.protocol, |out| {
-        strings::put(out, &tokens);
-        forwarded().for_each(|(planned, call)| put_words(out, StepKind::Command, planned.protocol, &call.words));
-    });
-    let Replies { mut replies, receivers, .. } = client.submit(step, kind, None).await.map_err(CommandError::from)?;
+    let (mut calls, mut plans) = (vec![], Vec::with_capacity(planned.len()));
+    for Planned { plan, protocol, .. } in planned {
+        plans.push(match plan {
+            Plan::Forward(forwarded) => {
+                calls.push((forwarded, protocol));
+                None
+            }
+            local => Some(local),
+        });
+    }
+    let encode = |calls: &[(Forwarded, Protocol)], step: &mut BytesMut| {
+        put_step(step, StepKind::Exec, session.protocol, |out| {
+            strings::put(out, &tokens);
+            calls.iter().for_each(|(one, protocol)| one.encode(*protocol, out));
+        });
+    };
+    encode(&calls, &mut step);
+    let first = client.submit(step, kind, None).await.map_err(CommandError::from)?;
+    let Replies { mut replies, receivers, .. } =
+        resubmit(&client, kind, first, &mut calls, encode).await.map_err(CommandError::from)?;
     let mut parts = Strings(replies.next().unwrap_or_default());
     let mut next = || parts.next().ok_or_else(|| CommandError::from(unexpected_answer()));
     if let Some(reply) = Some(next()?).filter(|reply| !reply.is_empty()) {
         return Err(Reply::Encoded(reply));
     }
-    let mut replies = Vec::with_capacity(planned.len());
-    for Planned { plan, .. } in planned {
+    let mut replies = Vec::with_capacity(plans.len());
+    for plan in plans {
         replies.push(match plan {
-            Plan::Reply(reply) => reply,
-            Plan::Task(task) => task.reply.await,
+            Some(Plan::Reply(reply)) => reply,
+            Some(Plan::Task(task)) => task.reply.await,
             _ => with_receivers(next()?, &receivers),
         });
     }

@@ -99,7 +99,7 @@ fn program_adds_data(program: &Program) -> bool {
         Program::Commands(commands) => commands.iter().any(command_adds),
         Program::Steps { steps, .. } | Program::Mergeable { steps, .. } => steps.iter().any(|step| match step {
             WireStep::Command(words) => command_adds(words),
-            WireStep::Script(call) => !call.script.is_read_only,
+            WireStep::Script(call) | WireStep::ScriptWithInputs(call, _) => !call.script.is_read_only,
         }),
     }
 }

@@ -3,27 +3,18 @@
 
 use bytes::Bytes;
 use kv_core::allowance::{self, BYTES_PER_WORK_UNIT};
-use kv_core::mutant;
 use kv_core::request::{Failure, KeyState, Setting};
-use kv_lua::{self as lua, Budget, Invocation};
 use kv_resp::Reply;
-use kv_wire::redis::TopicKind;
 
-use super::full_bucket::ScriptCheck;
-use super::join::Joiner;
-use super::one_key;
-use super::step::{Decomposed, Step, decompose};
-use crate::arguments::weight;
-use crate::error::{CommandError, CommandResult, transactions_advice};
+use super::key_script::Scripts;
+use super::step::Step;
 use crate::semantics::Entry;
-use crate::store::program::{Mode, Program, Script, ScriptCall, WireStep, encode_replies};
-use crate::table::{self, Access, Call, Flag, Handler};
+use crate::store::program::{Mode, Program, WireStep, encode_replies};
 
 /// Bytes that an atomic program may scan or copy: some tens of milliseconds.
 const WORK_BYTES_MAX: usize = 256 << 20;
 /// A pipeline stops after this much work, or this many reply bytes from a primary, and continues in a new request.
 const PREFIX_BYTES_MAX: usize = 4 << 20;
-const PUBLISHED_BYTES_MAX: usize = 4 << 20;
 /// The work units of a step besides its arguments and pages.
 const STEP_COST: usize = 64;
 
@@ -44,16 +35,20 @@ pub fn interpret(program: &Bytes, state: &mut KeyState, setting: &Setting) -> Re
         Mode::Prefix => PREFIX_BYTES_MAX,
     };
     let mut entry = Entry::from_state(&key, state, *setting)?;
-    let replies = encode_replies(&evaluate(steps.iter(), &mut entry, mode, reply_bytes_max)?)?;
-    entry.commit(state)?;
-    Ok(replies)
+    let replies = evaluate(steps.iter(), &mut entry, mode, reply_bytes_max)?;
+    let encoded = encode_replies(&replies)?;
+    if !matches!(replies[..], [Reply::Incomplete(_)]) {
+        entry.commit(state)?;
+    }
+    Ok(encoded)
 }
 
 fn spend(cost: usize) -> Result<(), Failure> {
     allowance::spend(cost).map_err(|error| Failure::Invalid(error.to_string()))
 }
 
-/// As in Redis, a step that replies an error does not stop the others. After a failure the caller discards `entry`.
+/// As in Redis, a step that replies an error does not stop the others. The caller discards `entry` after a failure or
+/// [`Reply::Incomplete`].
 pub fn evaluate<'a>(
     steps: impl Iterator<Item = &'a Step>,
     entry: &mut Entry,
@@ -61,7 +56,7 @@ pub fn evaluate<'a>(
     reply_bytes_max: usize,
 ) -> Result<Vec<Reply>, Failure> {
     let work_bytes_max = if mode == Mode::Atomic { WORK_BYTES_MAX } else { PREFIX_BYTES_MAX };
-    let (mut replies, mut reply_bytes, mut budget) = (Vec::with_capacity(1), 0, None);
+    let (mut replies, mut reply_bytes, mut scripts) = (Vec::with_capacity(1), 0, None);
     let mut spent_bytes = 0;
     for step in steps {
         spend(STEP_COST + (entry.work_bytes() - spent_bytes) / BYTES_PER_WORK_UNIT)?;
@@ -75,15 +70,20 @@ pub fn evaluate<'a>(
             Err(_) if mode == Mode::Prefix => break,
             result => result?,
         }
-        let is_budget_shared = budget.is_some();
         let reply = match step {
             Step::Command(call) => call.apply(entry).unwrap_or_else(Reply::from),
-            Step::Script(call) => match run_script(call, entry, budget.get_or_insert_with(script_budget)) {
-                Err(_) if let Err(failure) = spend(0) => return Err(failure),
-                // Earlier scripts may have used up the budget. The next request gives this one its own.
-                Err(_) if mode == Mode::Prefix && is_budget_shared && entry.page_error().is_none() => break,
-                Ok(reply) | Err(reply) => reply,
-            },
+            Step::Script(call, inputs) => {
+                let scripts = scripts.get_or_insert_with(Scripts::new);
+                let position = scripts.count;
+                match scripts.run(call, inputs.as_deref(), entry) {
+                    Err(_) | Ok(Err(_)) if let Err(failure) = spend(0) => return Err(failure),
+                    Err(_) if mode == Mode::Prefix && !replies.is_empty() => break,
+                    Err(missing) => return Ok(vec![Reply::Incomplete(missing.encode(position))]),
+                    // Earlier scripts may have used up the budget. The next request gives this one its own.
+                    Ok(Err(_)) if mode == Mode::Prefix && position > 0 && entry.page_error().is_none() => break,
+                    Ok(Ok(reply) | Err(reply)) => reply,
+                }
+            }
         };
         entry.check_pages()?;
         reply_bytes += reply.weight();
@@ -101,118 +101,6 @@ pub fn check_limit(what: &str, used: usize, limit: usize) -> Result<(), Failure>
     )))
 }
 
-/// The budget of the scripts of one request.
-pub fn script_budget() -> Budget {
-    if allowance::is_limited() { Budget::brief() } else { Budget::default() }
-}
-
-/// A script that fails leaves `entry` as it was.
-pub fn run_script(call: &ScriptCall, entry: &mut Entry, budget: &mut Budget) -> Result<Reply, Reply> {
-    let Script { source, key, arguments, .. } = &call.script;
-    let invocation = Invocation { source, keys: key.as_slice(), arguments, protocol: call.protocol, seed: call.seed };
-    let mut room = ScriptCheck::new(source, call.is_bucket_full)?;
-    let mut draft = entry.clone();
-    let mut published = Published::default();
-    let mut redis_call = |words: &[Bytes]| {
-        call_from_script(words, &call.script, &mut draft, &mut published, &mut room).unwrap_or_else(Reply::from)
-    };
-    let result = lua::execute(invocation, budget, &mut redis_call);
-    if result.is_err() && budget.is_spent() {
-        // On an event loop, only the brief budget is spent, and a worker will run the script again.
-        let _ = allowance::spend(usize::MAX);
-    }
-    if result.is_ok() || mutant!(KeepWhatFailed) {
-        *entry = draft;
-    } else if let Some(error) = draft.page_error() {
-        entry.set_page_error(error);
-    }
-    let Published { messages, .. } = published;
-    result.map(|reply| if messages.is_empty() { reply } else { Reply::Publishing { reply: Box::new(reply), messages } })
-}
-
-/// The messages of a script. The client's node sends them once the script has taken effect.
-#[derive(Default)]
-struct Published {
-    messages: Vec<(TopicKind, Bytes, Bytes)>,
-    bytes: usize,
-}
-
-impl Published {
-    fn add(&mut self, kind: TopicKind, words: &[Bytes]) -> CommandResult {
-        self.bytes += weight(words);
-        if self.bytes > PUBLISHED_BYTES_MAX {
-            return Err(CommandError::other(format!("a script may publish at most {PUBLISHED_BYTES_MAX} bytes")));
-        }
-        self.messages.push((kind, words[1].clone(), words[2].clone()));
-        Ok(Reply::Integer(0))
-    }
-}
-
-pub const READ_ONLY_SCRIPT: &str = "Write commands are not allowed from read-only scripts.";
-pub const NOT_IN_SCRIPTS: &str = "This Redis command is not allowed from script";
-
-pub fn resolve_in_script(words: &[Bytes], is_read_only: bool) -> CommandResult<Call> {
-    let call = table::resolve(words.to_vec()).map_err(|error| match error {
-        CommandError::Arity(_) => CommandError::other("Wrong number of args calling Redis command from script"),
-        _ => CommandError::other("Unknown Redis command called from script"),
-    })?;
-    let not_allowed = CommandError::other(NOT_IN_SCRIPTS);
-    match call.command.handler {
-        Handler::Stateless(_) => return Ok(call),
-        _ if let [Flag::Publishes(_)] = call.command.flags => return Ok(call),
-        // Redis 7.0 allows only two of the blocking commands.
-        _ if call.command.has(Flag::Blocks) && !matches!(call.command.name, "blmpop" | "bzmpop") => {
-            return Err(not_allowed);
-        }
-        Handler::Key(_) | Handler::PerKey(..) | Handler::Multi(_) | Handler::Task(_) => {}
-        _ => return Err(not_allowed),
-    }
-    if is_read_only && call.command.access != Access::Read {
-        return Err(CommandError::other(READ_ONLY_SCRIPT));
-    }
-    if call.stream_read().is_some_and(|read| read.blocks) {
-        let name = words[0].escape_ascii();
-        return Err(CommandError::other(format!("{name} command is not allowed with BLOCK option from scripts")));
-    }
-    Ok(call)
-}
-
-fn call_from_script(
-    words: &[Bytes],
-    script: &Script,
-    entry: &mut Entry,
-    published: &mut Published,
-    room: &mut ScriptCheck,
-) -> CommandResult {
-    let call = resolve_in_script(words, script.is_read_only)?;
-    if let [Flag::Publishes(kind)] = call.command.flags {
-        return published.add(*kind, words);
-    }
-    if call.reads_any_key() || call.keys().any(|key| script.key.as_ref() != Some(key)) {
-        let advice = transactions_advice(b"BUCKET");
-        return Err(CommandError::other(format!(
-            "a script may access only KEYS[1], because keys live on different nodes; {advice}"
-        )));
-    }
-    room.check(&call)?;
-    match decompose(call)? {
-        Decomposed::One(_, call) => call.apply(entry),
-        Decomposed::Many(split) => {
-            let mut joiner = Joiner::new(split.join, split.len());
-            for (part, (_, call)) in split.enumerate() {
-                joiner.add(part, call.apply(entry).unwrap_or_else(Reply::from));
-            }
-            Ok(joiner.finish())
-        }
-        Decomposed::Other(call) => match call.command.handler {
-            // It has no valid keys, and says why.
-            Handler::Multi(function) => one_key::apply(function, call.arguments(), entry),
-            Handler::Stateless(function) => function(&mut call.arguments(), entry.now_ms()),
-            _ => Err(CommandError::other(NOT_IN_SCRIPTS)),
-        },
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use kv_core::bucket::OnSiblings;
@@ -225,7 +113,8 @@ mod tests {
 
     use super::*;
     use crate::arguments::split;
-    use crate::store::program::decode_replies;
+    use crate::error::CommandError;
+    use crate::store::program::{Script, ScriptCall, decode_replies};
 
     struct NoPages;
 

@@ -18,12 +18,13 @@ use kv_transactions::state::{Abort, EventFilter, Interest, Progress, Transaction
 use kv_wire::redis::TopicKind;
 
 use super::blocking::{is_stream_missing, kind, narrow, stream_missing_reply};
+use super::forward::Forwarded;
 use super::full_bucket::{ScriptCheck, check_call};
-use super::interpreter::{NOT_IN_SCRIPTS, READ_ONLY_SCRIPT, resolve_in_script};
 use super::join::Joiner;
 use super::plan::check_keys;
 use super::schedule::aborted;
-use super::scripts::split_keys;
+use super::script_inputs::{ServerCommands, is_server_command};
+use super::scripts::{NOT_IN_SCRIPTS, READ_ONLY_SCRIPT, resolve_in_script, split_keys};
 use super::step::{Decomposed, KeyCall, decompose};
 use crate::commands::atomic::Database;
 use crate::commands::multi::Keyspace;
@@ -32,7 +33,8 @@ use crate::error::{CommandError, CommandResult};
 use crate::semantics::events::Executed;
 use crate::store::group::{RECEIVERS, StepKind, parse_step};
 use crate::store::program::malformed;
-use crate::table::{self, Access, Call, Command, Flag, Handler, Join};
+use crate::store::script_inputs::{Missing, ScriptInputs, Source};
+use crate::table::{Access, Call, Command, Flag, Handler, Join};
 
 /// See [`kv_transactions::state::Execute`]. The context holds the user's grants, unless it is unrestricted.
 ///
@@ -46,10 +48,10 @@ pub fn execute(
 ) -> Result<Progress, Abort> {
     let grants = (!context.is_empty()).then(|| msgpack::decode(context).unwrap_or_default());
     let database = Database { settings: transaction.settings.clone(), transaction, grants, abort: None };
-    let (mut step_run, mut progress) = (StepRun { database, budget: None }, Progress::Done);
+    let (mut step_run, mut progress) = (StepRun { database, budget: None, scripts: 0 }, Progress::Done);
     match parse_step(step) {
-        Some((StepKind::Command, protocol, words)) => {
-            let reply = table::resolve(words.collect()).and_then(|call| step_run.alone(call, protocol, &mut progress));
+        Some((kind @ (StepKind::Command | StepKind::Script), protocol, strings)) => {
+            let reply = Forwarded::decode(kind, strings).and_then(|one| step_run.alone(one, protocol, &mut progress));
             reply.unwrap_or_else(Reply::from).encode(protocol, out);
         }
         Some((StepKind::Watch, _, names)) => {
@@ -78,13 +80,17 @@ struct StepRun<'a> {
     database: Database<'a>,
     /// The scripts of a transaction share it.
     budget: Option<Budget>,
+    /// The number of scripts that have begun.
+    scripts: usize,
 }
 
 impl StepRun<'_> {
     /// Only a command outside of a transaction or script can block.
-    fn alone(&mut self, call: Call, protocol: Protocol, progress: &mut Progress) -> CommandResult {
-        check_call(&call, self.database.transaction.is_full() && self.database.transaction.ready_key.is_none())?;
-        let Some((keys, _)) = call.blocking()? else { return self.command(call, protocol) };
+    fn alone(&mut self, forwarded: Forwarded, protocol: Protocol, progress: &mut Progress) -> CommandResult {
+        let call = &forwarded.call;
+        check_call(call, self.database.transaction.is_full() && self.database.transaction.ready_key.is_none())?;
+        let Some((keys, _)) = call.blocking()? else { return self.command(forwarded, protocol) };
+        let call = forwarded.call;
         let (kind, ready_key) = (kind(&call), self.database.transaction.ready_key.clone());
         let call = ready_key.as_ref().map(|key| narrow(&call, key, keys.len())).unwrap_or(call);
         let mut reply = run(&mut self.database, call.clone()).unwrap_or_else(Reply::from);
@@ -107,8 +113,9 @@ impl StepRun<'_> {
             msgpack::decode(&parts.next().unwrap_or_default()).map_err(|error| CommandError::from(malformed(error)));
         let watched: Vec<(Bytes, WatchToken)> = watched?;
         if self.database.transaction.is_full() {
-            let mut calls = parts.clone().filter_map(|part| table::resolve(parse_step(part)?.2.collect()).ok());
-            calls.try_for_each(|call| check_call(&call, true)).map_err(|error| aborted(&error))?;
+            let steps = parts.clone().filter_map(parse_step);
+            let mut calls = steps.filter_map(|(kind, _, strings)| Forwarded::decode(kind, strings).ok());
+            calls.try_for_each(|one| check_in_full_bucket(&one)).map_err(|error| aborted(&error))?;
         }
         for (name, token) in watched {
             if !self.database.access(|transaction| transaction.is_unchanged(&name, token))? {
@@ -117,13 +124,13 @@ impl StepRun<'_> {
         }
         let limit = out.len() + self.database.settings.bytes_max;
         strings::put(out, b"");
-        for (_, protocol, words) in parts.filter_map(parse_step) {
-            let reply = table::resolve(words.collect()).and_then(|call| match call.command.flags {
+        for (kind, protocol, strings) in parts.filter_map(parse_step) {
+            let reply = Forwarded::decode(kind, strings).and_then(|one| match one.call.command.flags {
                 [Flag::Publishes(kind)] => {
-                    let position = publish(&mut self.database, *kind, &call.words)? as u64;
+                    let position = publish(&mut self.database, *kind, &one.call.words)? as u64;
                     Ok(Reply::Encoded([&[RECEIVERS][..], &position.to_be_bytes()].concat().into()))
                 }
-                _ => self.command(call, protocol),
+                _ => self.command(one, protocol),
             });
             if let (Ok(Reply::Error(reason)), true) = (&reply, self.budget.as_ref().is_some_and(Budget::is_exceeded)) {
                 return Err(aborted(&CommandError::Coded(reason.clone())).into());
@@ -134,26 +141,36 @@ impl StepRun<'_> {
         Ok(())
     }
 
-    fn command(&mut self, call: Call, protocol: Protocol) -> CommandResult {
+    fn command(&mut self, Forwarded { call, inputs }: Forwarded, protocol: Protocol) -> CommandResult {
         match call.command.handler {
-            Handler::Scripting(_) => self.script(&call, protocol),
+            Handler::Scripting(_) => self.script(&call, inputs.as_deref(), protocol),
             _ => run(&mut self.database, call),
         }
     }
 
     /// As in Redis, a script that raises an error keeps its earlier writes. One that exceeds a limit has no effect.
-    fn script(&mut self, call: &Call, protocol: Protocol) -> CommandResult {
-        let (StepRun { database, budget }, mut arguments) = (self, call.arguments());
-        let (source, (keys, arguments)) = (arguments.bytes()?, split_keys(&mut arguments)?);
-        let invocation = Invocation { source, keys, arguments, protocol, seed: database.transaction.random() };
-        let mut room = ScriptCheck::new(source, database.transaction.is_full())?;
+    fn script(&mut self, call: &Call, inputs: Option<&ScriptInputs>, protocol: Protocol) -> CommandResult {
+        let (StepRun { database, budget, scripts }, mut arguments) = (self, call.arguments());
+        let position = std::mem::replace(scripts, *scripts + 1);
+        let incomplete = |missing: Missing| Abort::Incomplete(missing.encode(position));
+        let (first, (keys, arguments)) = (arguments.bytes()?, split_keys(&mut arguments)?);
+        let source = database.access(|_| Source::find(first, inputs).map_err(incomplete))?;
+        let seed = database.transaction.random();
+        let invocation = Invocation { source: &source.text, shebang: source.shebang, keys, arguments, protocol, seed };
+        let mut room = ScriptCheck::new(source.head(), database.transaction.is_full())?;
+        let mut server = ServerCommands::new(inputs);
         let time_max = database.settings.script_time_max;
         let budget = budget
             .get_or_insert_with(|| if allowance::is_limited() { Budget::brief() } else { Budget::timed(time_max) });
         let (is_read_only, steps) = (call.command.access == Access::Read, budget.steps());
-        let mut redis_call =
-            |words: &[Bytes]| call_from_script(database, words, is_read_only, &mut room).unwrap_or_else(Reply::from);
+        let mut redis_call = |words: &[Bytes]| {
+            call_from_script(database, words, is_read_only, &mut room, &mut server).unwrap_or_else(Reply::from)
+        };
         let (Ok(reply) | Err(reply)) = lua::execute(invocation, budget, &mut redis_call);
+        if let Err(missing) = server.finish() {
+            // Any other reason to abort may be the result of a placeholder.
+            database.abort = Some(incomplete(missing));
+        }
         // On an event loop this aborts a script that needs more than the brief budget, and it runs again elsewhere.
         let cost = if budget.is_exceeded() { usize::MAX } else { (steps - budget.steps()) / 4 };
         database.access(|_| Ok(allowance::spend(cost)?))?;
@@ -161,6 +178,13 @@ impl StepRun<'_> {
             database.transaction.roll_back();
         }
         Ok(reply)
+    }
+}
+
+fn check_in_full_bucket(Forwarded { call, inputs }: &Forwarded) -> CommandResult<()> {
+    match inputs.as_deref().map(|inputs| Source::find(&call.words[1], Some(inputs))) {
+        Some(Ok(source)) => ScriptCheck::new(source.head(), true).map(drop),
+        _ => check_call(call, true),
     }
 }
 
@@ -178,6 +202,7 @@ fn call_from_script(
     words: &[Bytes],
     is_read_only: bool,
     room: &mut ScriptCheck,
+    server: &mut ServerCommands,
 ) -> CommandResult {
     let call = resolve_in_script(words, is_read_only)?;
     if let [Flag::Publishes(kind)] = call.command.flags {
@@ -185,6 +210,9 @@ fn call_from_script(
             return Err(CommandError::other(READ_ONLY_SCRIPT));
         }
         return publish(database, *kind, words).map(|_| Reply::Integer(0));
+    }
+    if is_server_command(&call) {
+        return server.reply(call);
     }
     if database.grants.is_some() {
         let setting = database.transaction.setting(&database.settings.limits);
@@ -242,8 +270,7 @@ fn run_unchecked(database: &mut Database, call: Call) -> CommandResult {
         }
         Decomposed::Other(call) => match (call.command.handler, call.command.atomic) {
             (_, Some(function)) => function(&mut call.arguments(), database),
-            (Handler::Stateless(function), _) => function(&mut call.arguments(), database.transaction.now_ms()),
-
+            (Handler::Stateless(function), _) => function(&mut call.arguments(), database.transaction.clock_ms()),
             _ => Err(CommandError::other(NOT_IN_SCRIPTS)),
         },
     }

@@ -1,14 +1,16 @@
 //! Authorizes a call and decides how it runs. Neither has an effect on the store.
 
 use bytes::Bytes;
-use kv_core::access::{Denied, Need, Right};
+use kv_core::access::{Denied, Grant, Need, Right};
 use kv_core::request::Setting;
+use kv_node::access::Caller;
 use kv_resp::Reply;
 use rand::Rng;
 
-use super::interpreter::{run_script, script_budget};
+use super::forward::Forwarded;
 use super::many_keys;
-use super::scripts::StagedScripts;
+use super::runner::run_without_key;
+use super::scripts::{ParsedEval, StagedScripts};
 use super::step::{Decomposed, Split, Step, decompose};
 use crate::arguments::Arguments;
 use crate::commands::pubsub::publish_from_script;
@@ -16,8 +18,7 @@ use crate::commands::{Scope, Task};
 use crate::error::{CommandError, CommandResult, transactions_advice};
 use crate::semantics::Entry;
 use crate::session::Session;
-use crate::store::Client;
-use crate::store::program::{Script, ScriptCall};
+use crate::store::program::ScriptCall;
 use crate::table::{self, Access, Call, Flag, Handler, Scripting, introspect};
 
 pub enum Plan {
@@ -27,8 +28,8 @@ pub enum Plan {
     /// One step on each of several keys.
     Split(Split),
     Task(Task),
-    /// The leader of the transactional bucket runs the command. A script is an `EVAL` or `EVAL_RO`.
-    Forward(Call),
+    /// The leader of the transactional bucket runs the command.
+    Forward(Forwarded),
 }
 
 impl From<CommandError> for Plan {
@@ -47,7 +48,16 @@ pub fn authorize(call: &Call, session: &mut Session) -> Result<(), Denied> {
     if caller.is_unrestricted() {
         return Ok(());
     }
+    // A script makes all clients of the bucket wait, whether or not it goes on to access a key.
+    if call.command.handler.runs_script() && session.client.is_transactional() && !may_write_in(caller, bucket) {
+        caller.may(Need::Listing(bucket, b""))?;
+    }
     check_keys(call, bucket, || session.client.setting(0), |need| caller.may(need))
+}
+
+fn may_write_in(caller: &Caller, bucket: &Bytes) -> bool {
+    let is_in_bucket = |grant: &Grant| grant.scope.bucket.as_ref().is_none_or(|own| own == bucket);
+    caller.grants().is_some_and(|all| all.0.iter().any(|grant| grant.right == Right::Write && is_in_bucket(grant)))
 }
 
 /// Calls `may` with each permission that the call needs.
@@ -110,13 +120,13 @@ pub fn plan(call: Call, session: &mut Session, scripts: &mut StagedScripts) -> C
             return Ok(Plan::Task(many_keys::task(function, call, session)));
         }
         Handler::Scripting(kind @ (Scripting::Eval | Scripting::EvalSha | Scripting::Function)) => {
-            let (script, 0 | 1) = scripts.parse_eval(&call, kind, &session.client)? else {
+            let parsed @ ParsedEval { key_count: 0 | 1, .. } = scripts.parse_eval(&call, kind, &session.client)? else {
                 let advice = transactions_advice(&session.client.bucket);
                 return Err(CommandError::other(format!(
                     "a script may have at most one key, because keys live on different nodes; {advice}"
                 )));
             };
-            return Ok(plan_script(script, session));
+            return Ok(plan_script(parsed, session));
         }
         Handler::Scripting(Scripting::Load) => Reply::text(scripts.load(arguments.bytes()?, session.node())?),
         Handler::Scripting(Scripting::Exists) => scripts.exists(arguments.rest(), session.node()),
@@ -147,35 +157,32 @@ fn runs_on_leader(call: &Call, session: &Session) -> CommandResult<bool> {
 
 fn plan_forward(mut call: Call, session: &Session, scripts: &mut StagedScripts) -> CommandResult<Plan> {
     if let Handler::Scripting(kind) = call.command.handler {
-        let (script, _) = scripts.parse_eval(&call, kind, &session.client)?;
-        (call.words[0], call.words[1]) = (if script.is_read_only { "eval_ro" } else { "eval" }.into(), script.source);
-        call = table::resolve(call.words)?;
-    } else if call.command.name == "flushdb" {
+        let ParsedEval { script, inputs, .. } = scripts.parse_eval(&call, kind, &session.client)?;
+        let [writing, reading] = match kind {
+            Scripting::EvalSha if inputs.is_some() => ["evalsha", "evalsha_ro"],
+            Scripting::Function if inputs.is_some() => ["fcall", "fcall_ro"],
+            _ => ["eval", "eval_ro"],
+        };
+        (call.words[0], call.words[1]) = (if script.is_read_only { reading } else { writing }.into(), script.source);
+        return Ok(Plan::Forward(Forwarded { call: table::resolve(call.words)?, inputs }));
+    }
+    if call.command.name == "flushdb" {
         session.caller().began(&format!("flushdb in database {}", session.database));
     }
-    Ok(Plan::Forward(call))
+    Ok(Plan::Forward(call.into()))
 }
 
-fn plan_script(script: Script, session: &mut Session) -> Plan {
+fn plan_script(ParsedEval { script, inputs, .. }: ParsedEval, session: &mut Session) -> Plan {
     let is_bucket_full = session.node().is_full(&session.client.bucket);
     let call = ScriptCall { script, protocol: session.protocol, seed: session.rng.random(), is_bucket_full };
-    if let Some(key) = call.script.key.clone() {
-        return Plan::Step(key, Step::Script(Box::new(call)));
+    let (key, step) = (call.script.key.clone(), Step::Script(Box::new(call), inputs));
+    if let Some(key) = key {
+        return Plan::Step(key, step);
     }
     let client = session.client.clone();
     // Its messages must follow the earlier commands and their messages.
     Plan::Task(Task::new(Scope::AfterKeys, async move {
-        let run = |client: &Client, call: &ScriptCall| {
-            let mut entry = Entry::unloaded(b"", client.setting(0));
-            run_script(call, &mut entry, &mut script_budget()).unwrap_or_else(|error| error)
-        };
-        let reply = match client.workers().try_inline(|| run(&client, &call)) {
-            Some(reply) => reply,
-            None => {
-                let owned = client.clone();
-                client.workers().run(move || run(&owned, &call)).await
-            }
-        };
+        let reply = run_without_key(&client, &step).await?;
         Ok(publish_from_script(&client, reply).await)
     }))
 }

@@ -16,11 +16,12 @@ use kv_resp::Reply;
 use kv_wire::compat;
 
 use super::interpreter::evaluate;
+use super::script_inputs::with_inputs;
 use super::step::{KeyCall, Step};
-use crate::error::CommandError;
+use crate::error::{CommandError, CommandResult};
 use crate::semantics::{Entry, Primitive, Record, Value};
 use crate::store::program::{Mode, Program};
-use crate::store::{Client, Snapshot, unexpected_answer};
+use crate::store::{Client, Snapshot, only_reply, unexpected_answer};
 use crate::table::Access;
 
 /// Steps on a string that touch at most this many bytes, and have at most this many arguments each, are not metered.
@@ -46,7 +47,7 @@ pub async fn run(
         let snapshot = client.get_values(key).await?;
         let work_bytes = snapshot.values.first().map_or(0, |value| value.bytes.len()) * steps.clone().count();
         if snapshot.is_collection() || work_bytes > LIGHT_WORK_BYTES || !steps.clone().all(is_light) {
-            return Box::pin(read_metered(client, key, snapshot, &Vec::from_iter(steps), mode)).await;
+            return Box::pin(read_with_inputs(client, key, snapshot, &Vec::from_iter(steps), mode)).await;
         }
         let values = snapshot.values;
         let setting = client.setting(values.len());
@@ -72,15 +73,42 @@ fn is_light(step: &Step) -> bool {
     matches!(step, Step::Command(call) if call.arguments().len() <= LIGHT_ARGUMENTS_MAX)
 }
 
-/// Tries this node's pages first. Steps that need only the root of a collection succeed on any node.
-async fn read_metered(
+async fn read_with_inputs(
     client: &Client,
     key: &Key,
     snapshot: Snapshot,
     steps: &[&Step],
     mode: Mode,
 ) -> Result<Vec<Reply>, Failure> {
-    let (state, siblings) = (client.local_state(key, &snapshot), snapshot.values.len());
+    let read = async |steps: &[&Step]| read_metered(client, key, &snapshot, steps, mode).await.map(Some);
+    with_inputs(client, steps, read).await.map(Option::unwrap_or_default)
+}
+
+/// Runs a script that has no key on this node.
+pub async fn run_without_key(client: &Client, script: &Step) -> CommandResult {
+    let run = |client: &Client, steps: &[&Step]| {
+        evaluate(steps.iter().copied(), &mut Entry::unloaded(b"", client.setting(0)), Mode::Atomic, usize::MAX)
+            .map(Some)
+    };
+    let attempt = async |steps: &[&Step]| match client.workers().try_inline(|| run(client, steps)) {
+        Some(result) => result,
+        None => {
+            let (owned, steps) = (client.clone(), to_owned(steps));
+            client.workers().run(move || run(&owned, &Vec::from_iter(&steps))).await
+        }
+    };
+    only_reply(with_inputs(client, &[script], attempt).await?.unwrap_or_default())
+}
+
+/// Tries this node's pages first. Steps that need only the root of a collection succeed on any node.
+async fn read_metered(
+    client: &Client,
+    key: &Key,
+    snapshot: &Snapshot,
+    steps: &[&Step],
+    mode: Mode,
+) -> Result<Vec<Reply>, Failure> {
+    let (state, siblings) = (client.local_state(key, snapshot), snapshot.values.len());
     let read = move |client: &Client, key: &Key, state: &KeyState, steps: &[&Step]| {
         let mut entry = match Entry::from_state(&key.name, state, client.setting(siblings)) {
             Ok(entry) => entry,
@@ -103,7 +131,7 @@ async fn read_metered(
             if error == PageError::Corrupt {
                 client.node().verify_collection(key);
             }
-            client.query(key, snapshot, to_program(key, steps, mode)).await
+            client.query(key, snapshot.clone(), to_program(key, steps, mode)).await
         }
     }
 }
@@ -158,6 +186,16 @@ fn choose_write<'a>(client: &Client, key: &Key, steps: impl Iterator<Item = &'a 
 
 /// Runs the steps on the key's primary. Returns `None` if `condition` does not hold.
 pub async fn run_program(
+    client: &Client,
+    key: &Key,
+    steps: &[&Step],
+    mode: Mode,
+    condition: &Condition,
+) -> Result<Option<Vec<Reply>>, Failure> {
+    with_inputs(client, steps, async |steps: &[&Step]| send_program(client, key, steps, mode, condition).await).await
+}
+
+async fn send_program(
     client: &Client,
     key: &Key,
     steps: &[&Step],

@@ -9,12 +9,14 @@ use kv_node::redis::Feature;
 use kv_node::script_cache::sha1_hex;
 use kv_resp::Reply;
 
+use super::script_inputs::is_server_command;
 use crate::arguments::Arguments;
 use crate::error::{CommandError, CommandResult, script_error};
 use crate::pacer::Pacer;
 use crate::store::Client;
 use crate::store::program::Script;
-use crate::table::{Access, Call, Handler, Scripting};
+use crate::store::script_inputs::{ScriptInputs, Source};
+use crate::table::{self, Access, Call, Flag, Handler, Scripting};
 
 const DIGEST_BYTES: usize = 40;
 const NO_SCRIPT: CommandError =
@@ -52,28 +54,44 @@ pub struct StagedScripts {
     loaded: BTreeMap<Vec<u8>, Bytes>,
 }
 
+pub struct ParsedEval {
+    /// It has only the first key.
+    pub script: Script,
+    pub key_count: usize,
+    /// `None` while the cluster has nodes of release 0.1.3. The script then has the whole source.
+    pub inputs: Option<Box<ScriptInputs>>,
+}
+
 impl StagedScripts {
-    /// Parses `EVAL` and its variants. The script has only the first key, so this also returns their number.
-    pub fn parse_eval(&mut self, call: &Call, kind: Scripting, client: &Client) -> CommandResult<(Script, usize)> {
+    /// Parses `EVAL` and its variants.
+    pub fn parse_eval(&mut self, call: &Call, kind: Scripting, client: &Client) -> CommandResult<ParsedEval> {
         let (node, mut arguments) = (client.node(), call.arguments());
         let script = arguments.bytes()?;
         if kind == Scripting::EvalSha && script.len() != DIGEST_BYTES {
             return Err(NO_SCRIPT);
         }
         let (keys, arguments) = split_keys(&mut arguments)?;
-        let source = match kind {
-            Scripting::Function => function_script(script, client)?,
-            Scripting::EvalSha => self.get(script, node).ok_or(NO_SCRIPT)?,
-            _ => self.load(script, node).map(|_| script.clone())?,
+        let inputs = match kind {
+            Scripting::Function => function_inputs(script, client)?,
+            Scripting::EvalSha => {
+                let local_source = Some(self.get(script, node).ok_or(NO_SCRIPT)?);
+                ScriptInputs { digest: Some(script.clone()), local_source, ..ScriptInputs::default() }
+            }
+            _ => self.load(script, node).map(|_| ScriptInputs::default())?,
         };
-
+        let source = Source::find(script, Some(&inputs)).map_err(|_| NO_SCRIPT)?;
         let (flags, is_read_command) =
-            (lua::flags(&source).map_err(script_error)?, call.command.access == Access::Read);
+            (lua::flags(source.head()).map_err(script_error)?, call.command.access == Access::Read);
         if is_read_command && flags.has_shebang && !flags.no_writes {
             return Err(CommandError::other("Can not execute a script with write flag using *_ro command."));
         }
         let is_read_only = is_read_command || flags.no_writes;
-        Ok((Script { source, key: keys.first().cloned(), arguments: arguments.to_vec(), is_read_only }, keys.len()))
+        let (source, inputs) = match node.redis.gate.allows(Feature::Version6) {
+            true => (script.clone(), Some(Box::new(inputs))),
+            false => (source.join(), None),
+        };
+        let script = Script { source, key: keys.first().cloned(), arguments: arguments.to_vec(), is_read_only };
+        Ok(ParsedEval { script, key_count: keys.len(), inputs })
     }
 
     /// Checks a new script's syntax. Returns the digest.
@@ -134,11 +152,33 @@ pub fn split_keys<'a>(arguments: &mut Arguments<'a>) -> CommandResult<(&'a [Byte
         .ok_or(CommandError::other("Number of keys can't be greater than number of args"))
 }
 
-fn function_script(name: &[u8], client: &Client) -> CommandResult<Bytes> {
+fn function_inputs(name: &[u8], client: &Client) -> CommandResult<ScriptInputs> {
     // A restore can bring libraries into a cluster with older nodes, so the check belongs to the call.
     if !client.node().redis.gate.allows(Feature::Streams) {
         return Err(CommandError::other("functions need release 0.1.3 or newer on every node; nothing was written"));
     }
-    let script = client.channel.shared.functions.latest().script(name, &client.node().scripts);
-    script.ok_or(CommandError::other("Function not found"))
+    client.channel.shared.functions.latest().inputs(name).ok_or(CommandError::other("Function not found"))
+}
+
+pub const READ_ONLY_SCRIPT: &str = "Write commands are not allowed from read-only scripts.";
+pub const NOT_IN_SCRIPTS: &str = "This Redis command is not allowed from script";
+
+pub fn resolve_in_script(words: &[Bytes], is_read_only: bool) -> CommandResult<Call> {
+    let call = table::resolve(words.to_vec()).map_err(|error| match error {
+        CommandError::Arity(_) => CommandError::other("Wrong number of args calling Redis command from script"),
+        _ => CommandError::other("Unknown Redis command called from script"),
+    })?;
+    let not_allowed = CommandError::other(NOT_IN_SCRIPTS);
+    match call.command.handler {
+        Handler::Stateless(_) => return Ok(call),
+        _ if let [Flag::Publishes(_)] = call.command.flags => return Ok(call),
+        Handler::Key(_) | Handler::PerKey(..) | Handler::Multi(_) => {}
+        _ if is_server_command(&call) => return Ok(call),
+        Handler::Task(_) => {}
+        _ => return Err(not_allowed),
+    }
+    if is_read_only && call.command.access != Access::Read {
+        return Err(CommandError::other(READ_ONLY_SCRIPT));
+    }
+    Ok(call)
 }

@@ -9,6 +9,7 @@ use crate::arguments::{Arguments, weight};
 use crate::error::{CommandError, CommandResult};
 use crate::semantics::{Entry, geo, sorted_sets};
 use crate::store::program::{ScriptCall, WireStep, malformed};
+use crate::store::script_inputs::ScriptInputs;
 use crate::table::{self, Access, Call, Command, Flag, Handler, Join};
 
 /// The work units of each argument, which may be an element to add.
@@ -17,7 +18,7 @@ const ARGUMENT_COST: usize = 128;
 #[derive(Clone)]
 pub enum Step {
     Command(KeyCall),
-    Script(Box<ScriptCall>),
+    Script(Box<ScriptCall>, Option<Box<ScriptInputs>>),
 }
 
 /// A single-key command without its key, or a command whose keys are all the same with all its arguments.
@@ -68,14 +69,16 @@ impl Step {
         match step {
             WireStep::Command(words) if words.is_empty() => Err(malformed("empty command")),
             WireStep::Command(mut words) => KeyCall::named(&words.remove(0), words).map(Step::Command),
-            WireStep::Script(call) => Ok(Step::Script(Box::new(call))),
+            WireStep::Script(call) => Ok(Step::Script(Box::new(call), None)),
+            WireStep::ScriptWithInputs(call, inputs) => Ok(Step::Script(Box::new(call), Some(inputs))),
         }
     }
 
     pub fn to_wire(&self) -> WireStep {
         match self {
             Step::Command(call) => WireStep::Command(call.to_wire()),
-            Step::Script(call) => WireStep::Script(ScriptCall::clone(call)),
+            Step::Script(call, None) => WireStep::Script(ScriptCall::clone(call)),
+            Step::Script(call, Some(inputs)) => WireStep::ScriptWithInputs(ScriptCall::clone(call), inputs.clone()),
         }
     }
 
@@ -85,8 +88,8 @@ impl Step {
                 Access::Read
             }
             Step::Command(call) => call.command.access,
-            Step::Script(call) if call.script.is_read_only => Access::Read,
-            Step::Script(_) => Access::Update,
+            Step::Script(call, _) if call.script.is_read_only => Access::Read,
+            Step::Script(..) => Access::Update,
         }
     }
 
@@ -114,7 +117,12 @@ impl Step {
     }
 
     pub fn is_script(&self) -> bool {
-        matches!(self, Step::Script(_))
+        matches!(self, Step::Script(..))
+    }
+
+    /// `None` unless the step is a script.
+    pub fn script_inputs(&mut self) -> Option<&mut Option<Box<ScriptInputs>>> {
+        if let Step::Script(_, inputs) = self { Some(inputs) } else { None }
     }
 
     /// Whether the step may bring the key's value to this node.
@@ -128,7 +136,7 @@ impl Step {
     pub fn weight(&self) -> usize {
         match self {
             Step::Command(call) => weight(&call.arguments),
-            Step::Script(call) => call.script.source.len() + weight(&call.script.arguments),
+            Step::Script(call, _) => call.script.source.len() + weight(&call.script.arguments),
         }
     }
 }

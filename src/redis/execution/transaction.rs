@@ -91,12 +91,12 @@ impl Transaction {
                 // A wrong password is only the reply of its `AUTH`.
                 Err(denied @ CommandError::Denied(_)) if access != Access::Open => return Err(denied),
                 // The leader publishes it in the order of the commits.
-                Ok(_) if let Some(call) = publication => Plan::Forward(call),
+                Ok(_) if let Some(call) = publication => Plan::Forward(call.into()),
                 result => result.unwrap_or_else(Plan::from),
             };
             bytes += match &plan {
                 Plan::Reply(reply) => reply.weight(),
-                Plan::Forward(call) => weight(&call.words),
+                Plan::Forward(forwarded) => weight(&forwarded.call.words),
                 _ => 0,
             };
             if bytes > session.client.reply_bytes_max() {

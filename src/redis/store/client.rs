@@ -38,9 +38,12 @@ pub struct Client {
     pub tracker: Option<Tracker>,
     /// Set from `WATCH` to `EXEC`. A local quorum could return an older version than the watched one.
     pub is_watching: bool,
+    /// Whether LRU eviction ignores this client's reads.
+    pub no_touch: bool,
 }
 
 /// The result of a read.
+#[derive(Clone)]
 pub struct Snapshot {
     /// All siblings, newest first.
     pub values: Vec<Value>,

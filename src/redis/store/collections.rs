@@ -43,6 +43,7 @@ pub(crate) async fn read_collection(
         options,
         hold: None,
         is_watching: false,
+        no_touch: false,
         tracker: None,
     };
     let mut read = pin!(async { client.dump(&key, client.get(&key).await?).await });

@@ -11,15 +11,16 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::select;
 use kv_core::msgpack;
-use kv_lua::Library;
+use kv_lua::{Function, Library};
 use kv_node::NodeHandle;
 use kv_node::gateway::GatewayConnection;
-use kv_node::script_cache::ScriptCache;
+use kv_node::script_cache::sha1_hex;
 use kv_wire::tree::{TreeAnswer, TreeFailure, TreeRequest};
 use tokio::sync::{Mutex, oneshot};
 use tokio::task::spawn_local;
 use tokio::time::{sleep, timeout};
 
+use super::script_inputs::ScriptInputs;
 use crate::error::{CommandError, CommandResult};
 
 /// Outside `/kv`, so that backups include it.
@@ -42,22 +43,17 @@ pub struct FunctionCache {
 pub struct Catalog {
     pub libraries: Vec<Library>,
     /// By lowercase name.
-    entries: BTreeMap<Vec<u8>, CatalogEntry>,
-}
-
-struct CatalogEntry {
-    library: usize,
-    function: usize,
-    /// Each function's script repeats its library, so the scripts are kept only in the bounded script cache.
-    digest: OnceLock<String>,
+    entries: BTreeMap<Vec<u8>, ScriptInputs>,
 }
 
 impl Catalog {
     fn new(libraries: Vec<Library>) -> CommandResult<Catalog> {
         let mut entries = BTreeMap::new();
-        for (library, Library { functions, .. }) in libraries.iter().enumerate() {
-            for (function, name) in functions.iter().map(|function| &function.name).enumerate() {
-                let entry = CatalogEntry { library, function, digest: OnceLock::new() };
+        for library in &libraries {
+            let (digest, local_source) = (Some(sha1_hex(&library.body()).into()), Some(library.body()));
+            let shared = ScriptInputs { digest, local_source, ..ScriptInputs::default() };
+            for function @ Function { name, .. } in &library.functions {
+                let entry = ScriptInputs { shebang: Some(function.shebang().into()), ..shared.clone() };
                 if entries.insert(name.to_ascii_lowercase().into(), entry).is_some() {
                     return Err(CommandError::other(format!("Function {name} already exists")));
                 }
@@ -70,15 +66,9 @@ impl Catalog {
         self.entries.len()
     }
 
-    /// The script that calls a function.
-    pub fn script(&self, name: &[u8], cache: &ScriptCache) -> Option<Bytes> {
-        let CatalogEntry { library, function, digest } = self.entries.get(&name.to_ascii_lowercase())?;
-        digest.get().and_then(|digest| cache.get(digest.as_bytes())).or_else(|| {
-            let library = &self.libraries[*library];
-            let script = library.script(&library.functions[*function]);
-            _ = digest.set(cache.insert(&script));
-            Some(script.into())
-        })
+    /// The inputs of the script that calls a function.
+    pub fn inputs(&self, name: &[u8]) -> Option<ScriptInputs> {
+        self.entries.get(&name.to_ascii_lowercase()).cloned()
     }
 }
 

@@ -7,6 +7,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use kv_core::policy::Eviction;
 use kv_core::request::{Answer, Edited, Failure, Kind};
 use kv_node::env::now;
+use kv_node::redis::Feature;
 use kv_resp::Protocol;
 use kv_transactions::state::strings::{self, Strings};
 use kv_transactions::state::{Language, Request};
@@ -26,6 +27,8 @@ pub enum StepKind {
     Exec,
     /// The string, if any, is a new value for `notify-keyspace-events`. Replies the value.
     EventFilter,
+    /// The strings are a script's [inputs](super::script_inputs), and then the words. Since release 0.1.4.
+    Script,
 }
 
 /// Within the reply of an `Exec`, this byte and a position among the messages stand for the reply of `PUBLISH`.
@@ -44,7 +47,8 @@ pub fn put_words(out: &mut BytesMut, kind: StepKind, protocol: Protocol, words: 
 
 pub fn parse_step(mut step: Bytes) -> Option<(StepKind, Protocol, Strings)> {
     let [kind, protocol] = bytes::Buf::try_get_u16(&mut step).ok()?.to_be_bytes();
-    let kind = *[StepKind::Command, StepKind::Watch, StepKind::Exec, StepKind::EventFilter].get(usize::from(kind))?;
+    let kinds = [StepKind::Command, StepKind::Watch, StepKind::Exec, StepKind::EventFilter, StepKind::Script];
+    let kind = *kinds.get(usize::from(kind))?;
     Some((kind, if protocol == Protocol::Resp3 as u8 { Protocol::Resp3 } else { Protocol::Resp2 }, Strings(step)))
 }
 
@@ -81,7 +85,8 @@ impl Client {
         let (slot, began, may_block) = (self.channel.slot(&self.bucket)?, now(), interrupt.is_some());
         let grants = self.caller.grants().map(|grants| rmp_serde::to_vec(&grants)).transpose().map_err(malformed)?;
         let request = Request::new(Language::Redis, grants.unwrap_or_default().into(), steps.freeze());
-        let request = Request { tracker: self.tracker, ..request };
+        let no_touch = self.no_touch && self.node().redis.gate.allows(Feature::Version6);
+        let request = Request { tracker: self.tracker, no_touch, ..request };
         let result = slot.submit(Submission { request, kind, options: &self.options, deadline: None, interrupt }).await;
         let took = (!may_block).then(|| began.elapsed());
         match &result {

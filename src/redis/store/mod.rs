@@ -13,6 +13,7 @@ mod holds;
 pub mod monitors;
 pub mod profile;
 pub mod program;
+pub mod script_inputs;
 pub mod statistics;
 mod writes;
 

@@ -11,6 +11,7 @@ use kv_resp::{Protocol, Reply};
 use serde::{Deserialize, Serialize};
 
 use super::client::unexpected_answer;
+use super::script_inputs::ScriptInputs;
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Program {
@@ -35,10 +36,13 @@ pub enum Mode {
 pub enum WireStep {
     Command(Vec<Bytes>),
     Script(ScriptCall),
+    /// Since release 0.1.4.
+    ScriptWithInputs(ScriptCall, Box<ScriptInputs>),
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Script {
+    /// Or what names it, if the call has a [digest](ScriptInputs::digest).
     pub source: Bytes,
     pub key: Option<Bytes>,
     pub arguments: Vec<Bytes>,
@@ -69,7 +73,7 @@ impl Program {
         let cost = |words: &[Bytes]| words.iter().map(|word| 4 + word.len() / BYTES_PER_WORK_UNIT).sum::<usize>();
         let step_cost = |step: &WireStep| match step {
             WireStep::Command(words) => cost(words),
-            WireStep::Script(call) => cost(&call.script.arguments),
+            WireStep::Script(call) | WireStep::ScriptWithInputs(call, _) => cost(&call.script.arguments),
         };
         match self {
             Program::Commands(commands) => commands.iter().map(|words| cost(words)).sum(),

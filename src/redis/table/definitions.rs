@@ -286,8 +286,8 @@ const CLIENT: &[Command] = &[
     Command::new("client|caching", 3, Login, "YES | NO", Session(tracking::caching)),
     Command::new("client|getredir", 2, Login, "", Session(tracking::get_redirect)),
     Command::new("client|trackinginfo", 2, Login, "", Session(tracking::info)),
-    Command::new("client|no-evict", 3, Login, "mode", Session(connection::client_switch)).note("Ignored."),
-    Command::new("client|no-touch", 3, Login, "mode", Session(connection::client_switch)).note("Ignored."),
+    Command::new("client|no-evict", 3, Login, "mode", Session(connection::client_no_evict)).note("Ignored."),
+    Command::new("client|no-touch", 3, Login, "ON | OFF", Session(connection::client_no_touch)),
 ];
 
 const SERVER: &[Command] = &[

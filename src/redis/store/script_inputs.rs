@@ -1,0 +1,74 @@
+//! What a script needs from its client's node: its source, and the replies to commands about the server.
+//!
+//! `EVALSHA` and `FCALL` send a digest in place of the source. A script cannot wait for other nodes, as `PUBSUB NUMSUB`
+//! does. In both cases the node that runs the script discards the attempt and reports what is [`Missing`], and the
+//! client's node sends the request again with that.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::LazyLock;
+
+use bytes::Bytes;
+use kv_node::script_cache::ScriptCache;
+use kv_resp::Reply;
+use serde::{Deserialize, Serialize};
+
+/// The sources that have arrived with requests. Programs run without a handle to their node, and a digest means the
+/// same on every node, so this belongs to the process. `SCRIPT EXISTS` and `SCRIPT FLUSH` do not concern it.
+static RECEIVED: LazyLock<ScriptCache> = LazyLock::new(ScriptCache::default);
+
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct ScriptInputs {
+    /// In hexadecimal. `None` for `EVAL`, whose source is an argument.
+    pub digest: Option<Bytes>,
+    /// The first line of a function's script. The source is then the body of its library.
+    pub shebang: Option<Bytes>,
+    /// Only the client's node has this.
+    #[serde(skip)]
+    pub local_source: Option<Bytes>,
+    pub sent_source: Option<Bytes>,
+    /// By the words of the command.
+    pub replies: BTreeMap<Vec<Bytes>, Reply>,
+}
+
+pub struct Source<'a> {
+    /// See [`ScriptInputs::shebang`].
+    pub shebang: Option<&'a [u8]>,
+    /// The interpreter may keep it, so it is never a slice of a request.
+    pub text: Bytes,
+}
+
+impl<'a> Source<'a> {
+    /// `argument` is the first one of the command.
+    pub fn find(argument: &[u8], inputs: Option<&'a ScriptInputs>) -> Result<Source<'a>, Missing> {
+        let Some(ScriptInputs { digest: Some(digest), shebang, local_source, sent_source, .. }) = inputs else {
+            return Ok(Source { shebang: None, text: Bytes::copy_from_slice(argument) });
+        };
+        let known = local_source.clone().or_else(|| RECEIVED.get(digest));
+        let text = known.or_else(|| RECEIVED.get(RECEIVED.insert(sent_source.as_ref()?).as_bytes()));
+        Ok(Source { shebang: shebang.as_deref(), text: text.ok_or(Missing::Source)? })
+    }
+
+    /// The text that starts with the script's shebang, if it has one.
+    pub fn head(&self) -> &[u8] {
+        self.shebang.unwrap_or(&self.text)
+    }
+
+    /// The script as one text, for nodes of release 0.1.3.
+    pub fn join(self) -> Bytes {
+        // The body of a library starts with the newline of its own shebang.
+        self.shebang.map(|shebang| [shebang.trim_ascii_end(), &self.text].concat().into()).unwrap_or(self.text)
+    }
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub enum Missing {
+    Source,
+    Replies(BTreeSet<Vec<Bytes>>),
+}
+
+impl Missing {
+    /// `position` counts the earlier scripts of the request.
+    pub fn encode(&self, position: usize) -> Bytes {
+        rmp_serde::to_vec(&(position, self)).expect("encoding to memory succeeds").into()
+    }
+}
