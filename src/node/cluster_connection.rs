@@ -77,7 +77,7 @@ impl ClusterConnection {
         }
         let nookeeper = reception.nookeeper.get().cloned();
         let (end, ended) = watch::channel(None);
-        let driver = Driver::start(store, session.clone(), env.clone());
+        let driver = Driver::start(store, session.clone(), &config.cluster.coordination, env.clone());
         let (tell_presence, presence) = watch::channel(None);
         let listener = ViewListeners {
             reception: reception.clone(),

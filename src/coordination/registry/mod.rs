@@ -64,6 +64,7 @@ mod stored;
 mod tests;
 pub mod users;
 mod view;
+mod voters;
 
 pub use alarms::{dismiss, raise};
 pub use buckets::{BucketChanges, all_properties, buckets, properties, set_bucket, update_bucket};
@@ -83,3 +84,4 @@ pub use records::{
 pub use register::{Admitted, Joiner, acknowledge, register};
 pub use stored::{StoredError, decode_membership, encode_membership};
 pub use view::{Staged, View};
+pub use voters::{VOTERS_MIN, promote_voters, promoted_voters};

@@ -7,6 +7,9 @@
 //!
 //! A delay before each write batches the acknowledgements and reports of many nodes into one new ring. The delay is
 //! short if transfers are waiting for that ring, and longer while nodes have other partitions to copy.
+//!
+//! Between rebalances, the driver of a voter adds voters until there are three. Other nodes leave that to it, because a
+//! node that has joined lacks the cluster file, in which an operator may have chosen a single voter.
 
 #[cfg(test)]
 mod tests;
@@ -15,10 +18,11 @@ mod turn;
 use std::sync::Arc;
 use std::time::Duration;
 
+use kv_config::{CoordinationConfig, CoordinationKind};
 use kv_coordination::SharedSession;
 use kv_coordination::api::Session;
-use kv_coordination::registry::View;
 use kv_coordination::registry::change::{self, Driven, Settings};
+use kv_coordination::registry::{View, promote_voters, promoted_voters};
 use kv_core::id::StoreId;
 use kv_core::ring::change::WINDOW_DEFAULT;
 use tokio::sync::watch;
@@ -41,9 +45,10 @@ pub struct Driver(watch::Sender<Option<Arc<View>>>);
 
 impl Driver {
     /// Starts the driver, which uses whichever session is current.
-    pub fn start(store: StoreId, session: SharedSession, env: Env) -> Driver {
+    pub fn start(store: StoreId, session: SharedSession, config: &CoordinationConfig, env: Env) -> Driver {
+        let adds_voters = config.kind == CoordinationKind::Embedded && config.voters.len() != 1;
         let (views, seen) = watch::channel(None);
-        actix_rt::spawn(drive(store, session, env, seen));
+        actix_rt::spawn(drive(store, session, adds_voters, env, seen));
         Driver(views)
     }
 
@@ -53,7 +58,13 @@ impl Driver {
     }
 }
 
-async fn drive(store: StoreId, session: SharedSession, env: Env, mut views: watch::Receiver<Option<Arc<View>>>) {
+async fn drive(
+    store: StoreId,
+    session: SharedSession,
+    adds_voters: bool,
+    env: Env,
+    mut views: watch::Receiver<Option<Arc<View>>>,
+) {
     let mut turn = Turn::default();
     let mut pause = IDLE;
     loop {
@@ -63,6 +74,13 @@ async fn drive(store: StoreId, session: SharedSession, env: Env, mut views: watc
         let view = views.borrow_and_update().clone();
         let (Some(mut view), Some(session)) = (view, session.load_full()) else { continue };
         let Some(node) = view.stores.get(&store).map(|record| record.node) else { continue };
+        if adds_voters
+            && view.cluster.voters.contains(&node)
+            && promoted_voters(&view).is_some()
+            && let Ok(Err(error)) = timeout(session.timeout(), promote_voters(&**session)).await
+        {
+            log::info!("cannot add voters yet: {error}");
+        }
         if !delay(&view, node).is_zero() {
             // Another node acts first. Check later whether anything is left to do.
             sleep(IDLE).await;

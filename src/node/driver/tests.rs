@@ -47,7 +47,7 @@ async fn run(service: Local, node: u32, drives: bool, looks: usize) {
     registry::register(&**session, &joiner, 1).await.unwrap();
     let (store, shared) = (joiner.start.store, SharedSession::default());
     shared.store(Some(session.clone()));
-    let driver = Driver::start(store, shared, env(node));
+    let driver = Driver::start(store, shared, &CoordinationConfig::default(), env(node));
     let mut copied = Marks::new();
     for look in 1.. {
         let view = Arc::new(registry::read(&**session).await.unwrap());

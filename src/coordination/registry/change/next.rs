@@ -10,6 +10,7 @@ use kv_core::ring::change::{
 
 use super::super::records::{ClusterRecord, Rest, RingMember, RingRecord, StoreRecord, StoreState, Was};
 use super::super::view::View;
+use super::super::voters::next_voter;
 use super::commit::begun;
 use super::records::{ChangeRecord, Terms, TransferRecord};
 use super::replication;
@@ -180,7 +181,7 @@ fn end(view: &View, change: &ChangeRecord, now_ms: u64) -> Option<Next> {
     Some(Next::End { ring, change: change.into(), stores, cluster })
 }
 
-/// Replaces departed voters with live owners, preferably from the zone with the fewest voters.
+/// Replaces departed voters with live owners.
 fn voting_without(view: &View, gone: &[RingMember]) -> ClusterRecord {
     let mut cluster = view.cluster.clone();
     let has_gone = |node: NodeId| {
@@ -191,13 +192,9 @@ fn voting_without(view: &View, gone: &[RingMember]) -> ClusterRecord {
         if !has_gone(cluster.voters[i]) {
             continue;
         }
-        let owners =
-            view.ring.members.iter().filter(|member| member.standing == Standing::Owner && view.is_live(member));
-        let others = owners.filter(|member| !cluster.voters.contains(&member.node) && !has_gone(member.node));
-        let voters = cluster.voters.iter().filter(|node| !has_gone(**node)).filter_map(|node| view.present(*node));
-        let voters_in = |zone: &str| voters.clone().filter(|voter| voter.zone == zone).count();
-        if let Some(member) = others.min_by_key(|member| (voters_in(&member.zone), member.node)) {
-            cluster.voters[i] = member.node;
+        let remaining = Vec::from_iter(cluster.voters.iter().copied().filter(|node| !has_gone(*node)));
+        if let Some(node) = next_voter(view, &remaining) {
+            cluster.voters[i] = node;
         }
     }
     cluster
