@@ -3,7 +3,7 @@
 //! A rolling upgrade starts from the previous release only. Clients of every release are served.
 
 /// The oldest protocol version on a connection between nodes: the newest version of the previous release.
-pub const PEER_VERSION_MIN: u16 = 4;
+pub const PEER_VERSION_MIN: u16 = 5;
 
 /// The version that the programs of every [`Release`] report.
 const REPORTED: &str = "0.1.0";
@@ -40,7 +40,7 @@ pub fn correct_version(version: &mut String, protocol: u16) {
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[error(
     "a node of release {number}, commit {commit}, cannot share a cluster with release {}: upgrade every older node \
-     to release 0.1.2, commit 88a9931, first",
+     to release 0.1.3, commit 3c1a86e, first",
     env!("CARGO_PKG_VERSION")
 )]
 pub struct PeerTooOld {
@@ -63,7 +63,7 @@ mod tests {
     #[test]
     fn only_nodes_since_the_previous_release_are_accepted() {
         let refused = [1, 2, 3, 4, 5].map(|protocol| check_peer(protocol).err().map(|error| error.commit));
-        assert_eq!(refused, [Some("0f377e1"), Some("3d486cb"), Some("3d486cb"), None, None]);
+        assert_eq!(refused, [Some("0f377e1"), Some("3d486cb"), Some("3d486cb"), Some("88a9931"), None]);
     }
 
     #[test]

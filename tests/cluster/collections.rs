@@ -15,7 +15,7 @@ use crate::http_client::Http;
 use crate::process::{Cluster, Setup};
 use crate::redis::Redis;
 use crate::skip::{skip, skip_part};
-use crate::upgrade::older;
+use crate::upgrade::oldest;
 use crate::wait::until_ok;
 
 /// The collections of these tests are built in unoptimized programs, on a busy machine.
@@ -170,14 +170,14 @@ async fn every_interface_shows_replaces_or_refuses_a_collection() {
         Ok::<_, kv::client::ClientError>(())
     };
     assert!(listed.await.unwrap_err().is_wrong_type());
-    match older("kv-cli") {
+    match oldest("kv-cli") {
         Some(cli) => {
             for arguments in [&["get", "h"][..], &["get", "large"], &["export"]] {
                 let (code, stdout, stderr) = run(&mut nodes.command(&cli, arguments));
                 assert!(code == 2 && stdout.is_empty() && stderr.contains("WRONGTYPE"), "{stdout}{stderr}");
             }
         }
-        None => skip_part("KV_OLDER_BIN is not set"),
+        None => skip_part("KV_OLDEST_BIN is not set"),
     }
 
     assert!(client.put("large", "beside").sibling().await.unwrap_err().is_wrong_type());
@@ -263,7 +263,7 @@ async fn backups_and_exports_preserve_collections() {
     assert!(code == 2 && invalid.iter().all(|(_, reason)| stderr.contains(reason)), "{stderr}");
     assert_eq!(redis.ask("LLEN list").await, "3");
 
-    let Some(cli) = older("kv-cli") else { return skip_part("KV_OLDER_BIN is not set") };
+    let Some(cli) = oldest("kv-cli") else { return skip_part("KV_OLDEST_BIN is not set") };
     let (code, stdout, stderr) = run(&mut source.command(&cli, &["export", "--backup", "backup"]));
     assert!(code == 2 && stdout.is_empty() && stderr.contains("format 2"), "{stdout}{stderr}");
 }
@@ -283,7 +283,7 @@ async fn a_node_of_the_previous_release_shares_collections_and_shows_its_version
     }
     let status: serde_json::Value = serde_json::from_str(&nodes.prints(&["status", "--json"])).unwrap();
     let versions = [0, 2].map(|index| status["nodes"][index]["status"]["version"].as_str().unwrap());
-    assert_eq!(versions, [env!("CARGO_PKG_VERSION"), "0.1.2"]);
+    assert_eq!(versions, [env!("CARGO_PKG_VERSION"), "0.1.3"]);
 }
 
 #[tokio::test]

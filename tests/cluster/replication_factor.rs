@@ -100,18 +100,13 @@ async fn a_zone_is_added_and_removed_under_load() {
 }
 
 #[tokio::test]
-async fn a_new_factor_needs_an_upgraded_cluster_and_overrides_the_cluster_file() {
+async fn a_new_factor_works_with_the_previous_release_and_overrides_the_cluster_file() {
     let Some(released) = std::env::var_os("KV_RELEASED_BIN") else { return skip("KV_RELEASED_BIN is not set") };
     let mut nodes = Nodes::prepare(3, "");
     nodes.cluster.run_program(3, &Path::new(&released).join("kv-server"));
     nodes.run_all().await;
-    let stage = |nodes: &Nodes| run(&mut nodes.cli(&["cluster", "replication", "2"]));
-    let (code, _, error) = stage(&nodes);
-    assert!(code == 2 && error.contains("release 0.1.3"), "{code}: {error}");
-
-    nodes.cluster.stop(3).await;
-    nodes.cluster.restart(3).await;
-    until("the upgrade is noticed", async || (stage(&nodes).0 == 0).then_some(())).await;
+    let stage = || run(&mut nodes.cli(&["cluster", "replication", "2"])).0;
+    until("the nodes know each other's release", async || (stage() == 0).then_some(())).await;
     cli(&nodes, "cluster commit --yes");
     let client = nodes.cluster.patient_client().await;
     ended(&client, 1).await;

@@ -9,6 +9,7 @@ use serde_json::{Value, json};
 use crate::collections::{Nodes, run};
 use crate::skip::{skip, skip_part};
 use crate::transactional::{assert_reports, cli, cli_json};
+use crate::upgrade::older;
 use crate::wait::until;
 
 const AT_MS: u64 = 4_000_000_000_000;
@@ -63,8 +64,8 @@ async fn observe(nodes: &Nodes) -> Vec<String> {
     ask(nodes, &commands).await
 }
 
-fn released_cli(nodes: &Nodes, command: &str) -> Option<(i32, String, String)> {
-    let program = Path::new(&std::env::var_os("KV_RELEASED_BIN")?).join("kv-cli");
+fn older_cli(nodes: &Nodes, command: &str) -> Option<(i32, String, String)> {
+    let program = older("kv-cli")?;
     Some(run(&mut nodes.command(&program, &Vec::from_iter(command.split(' ')))))
 }
 
@@ -89,13 +90,13 @@ async fn check_reads(nodes: &Nodes) {
     assert!(matches!(all[..], [AnyValue::Collection { contents: Some(Contents::Hash(_)), expires_ms: None, .. }]));
 
     for command in ["read stream", "read paged-stream", "export --prefix empty"] {
-        let Some((code, stdout, stderr)) = released_cli(nodes, command) else {
-            return skip_part("KV_RELEASED_BIN is not set");
+        let Some((code, stdout, stderr)) = older_cli(nodes, command) else {
+            return skip_part("KV_OLDER_BIN is not set");
         };
         assert!(code == 2 && stdout.is_empty() && stderr.contains("is a Redis stream"), "{stdout}{stderr}");
     }
     for command in ["read paged-some", "export --prefix some"] {
-        let (code, stdout, stderr) = released_cli(nodes, command).unwrap();
+        let (code, stdout, stderr) = older_cli(nodes, command).unwrap();
         assert!(code == 0 && stdout.contains("\"f1\"") && !stdout.contains("\"f2\""), "{stdout}{stderr}");
     }
 }
@@ -121,12 +122,12 @@ async fn streams_and_field_ttls_survive_every_copy() {
     }
     check_hand_written_entries(&third).await;
 
-    let Some((code, _, stderr)) = released_cli(&ordinary, "restore backup") else { return };
+    let Some((code, _, stderr)) = older_cli(&ordinary, "restore backup") else { return };
     assert!(code == 2 && stderr.contains("format 3"), "{stderr}");
-    assert_eq!(released_cli(&ordinary, "backup old").unwrap().0, 0);
+    assert_eq!(older_cli(&ordinary, "backup old").unwrap().0, 0);
     assert_eq!(cli(&ordinary, "export --backup old"), cli(&ordinary, "export"));
-    assert_eq!(released_cli(&ordinary, "restore old").unwrap().0, 0);
-    assert_eq!(released_cli(&ordinary, "export --backup old --prefix some").unwrap().0, 2);
+    assert_eq!(older_cli(&ordinary, "restore old").unwrap().0, 0);
+    assert_eq!(older_cli(&ordinary, "export --backup old --prefix some").unwrap().0, 2);
 }
 
 async fn check_hand_written_entries(nodes: &Nodes) {
@@ -148,7 +149,7 @@ async fn check_hand_written_entries(nodes: &Nodes) {
 }
 
 #[tokio::test]
-async fn a_cluster_with_a_released_node_refuses_restored_streams() {
+async fn a_cluster_with_a_released_node_accepts_restored_streams() {
     let Some(released) = std::env::var_os("KV_RELEASED_BIN") else { return skip("KV_RELEASED_BIN is not set") };
     let source = Nodes::start(1, "").await;
     let mut mixed = Nodes::prepare(3, "");
@@ -160,12 +161,11 @@ async fn a_cluster_with_a_released_node_refuses_restored_streams() {
         assert!(from.put_typed(&key, &stream).await.unwrap());
         let read = from.get(&key).typed().await.unwrap().values;
         assert!(matches!(&read[..], [TypedValue::Collection { contents: Some(read), .. }] if *read == stream));
-        assert!(to.put_typed(&key, &stream).await.is_err());
     }
     for (key, object) in backed_up(&from).await {
-        assert!(to.merge(key, object, None).await.is_err());
+        to.merge(key, object, None).await.unwrap();
     }
-    assert_eq!(cli(&mixed, "keys"), "");
+    assert_eq!(cli(&mixed, "export"), cli(&source, "export"));
 }
 
 async fn backed_up(client: &Client) -> Vec<(kv::core::key::Key, bytes::Bytes)> {

@@ -19,10 +19,15 @@ use crate::process::{Cluster, Setup};
 use crate::skip::skip;
 use crate::wait::{SOON, until};
 
-const REMEDY: &str = "upgrade every older node to release 0.1.2, commit 88a9931, first";
+const REMEDY: &str = "upgrade every older node to release 0.1.3, commit 3c1a86e, first";
 const START: Start = Start { store: StoreId(7), number: 1, nonce: 1 };
 
 /// A program of release 0.1.1.
+pub fn oldest(program: &str) -> Option<PathBuf> {
+    std::env::var_os("KV_OLDEST_BIN").map(|folder| Path::new(&folder).join(program))
+}
+
+/// A program of release 0.1.2.
 pub fn older(program: &str) -> Option<PathBuf> {
     std::env::var_os("KV_OLDER_BIN").map(|folder| Path::new(&folder).join(program))
 }
@@ -50,32 +55,34 @@ async fn until_logged(cluster: &Cluster, id: u32, text: &str) {
 async fn an_old_caller_is_refused_as_a_node_and_served_as_a_client() {
     let cluster = Cluster::start_with(Setup { nodes: 1, ..Setup::default() }).await;
     let call = async |newest, role| greet(cluster.address(1), &Hello { newest, ..Hello::new(None, role) }).await.0;
-    for newest in 1..=3 {
+    for newest in 1..=4 {
         for role in node_roles() {
             match (newest, call(newest, role).await) {
-                // Only version 3 can decode `Unproven`.
+                // Versions 1 and 2 cannot decode `Unproven`.
                 (1 | 2, Welcome::Refused(Refusal::Starting { reason }))
-                | (3, Welcome::Refused(Refusal::Unproven { reason })) => assert!(reason.contains(REMEDY), "{reason}"),
+                | (3 | 4, Welcome::Refused(Refusal::Unproven { reason })) => {
+                    assert!(reason.contains(REMEDY), "{reason}")
+                }
                 other => panic!("{other:?}"),
             }
         }
         let welcome = call(newest, hello().role).await;
         assert!(matches!(welcome, Welcome::Accepted { version, .. } if version == newest), "{welcome:?}");
     }
-    let welcome = call(4, Role::Keeper(keeper(None, None))).await;
-    assert!(matches!(welcome, Welcome::Keeper { version: 4, .. }), "{welcome:?}");
+    let welcome = call(5, Role::Keeper(keeper(None, None))).await;
+    assert!(matches!(welcome, Welcome::Keeper { version: 5, .. }), "{welcome:?}");
 
     until_logged(&cluster, 1, "refused node 2").await;
     until_logged(&cluster, 1, "refused a new node").await;
     assert_eq!(cluster.log(1).matches(REMEDY).count(), 2, "each node is logged once");
 }
 
-/// Accepts every handshake with protocol version 3.
+/// Accepts every handshake with protocol version 4.
 async fn old_node(listener: TcpListener) {
     while let Ok((stream, _)) = listener.accept().await {
         let mut reader = FrameReader::new(stream, GREETING);
         let Ok(Some(Hello { role, .. })) = reader.read_one().await else { continue };
-        let (version, cluster, node, store) = (3, "test".into(), NodeId(1), START.store);
+        let (version, cluster, node, store) = (4, "test".into(), NodeId(1), START.store);
         let welcome = match role {
             Role::Keeper(_) => Welcome::Keeper { version, cluster, keeper: keeper(Some(ClusterId(1)), Some(node)) },
             _ => Welcome::Accepted { version, cluster, node, store, frame_bytes_max: 1 << 16, in_flight_max: 1 },
@@ -119,10 +126,10 @@ async fn an_upgrade_that_skips_a_release_is_explained_by_both_nodes() {
     cluster.run(1);
     until_logged(&cluster, 1, "refused node 2").await;
     until_logged(&cluster, 1, "no connection to peer").await;
-    until_logged(&cluster, 2, "no link to").await;
+    until_logged(&cluster, 2, "no connection to peer").await;
     let client = cluster.patient_client().await;
     until("node 1 is ready", async || client.inspect(NodeId(1), Inspect::Status).await.ok()).await;
-    for (id, version) in [(1, env!("CARGO_PKG_VERSION")), (2, "0.1.1")] {
+    for (id, version) in [(1, env!("CARGO_PKG_VERSION")), (2, "0.1.2")] {
         let status = status(&client, id).await;
         assert_eq!((status.version.as_str(), status.peers[0].up), (version, false));
     }

@@ -15,10 +15,10 @@ test("a node of the previous release is shown with its figures and its version",
   t.after(() => browser.close());
   await until("node 3 has a request rate", async () => (await rows(page, "Nodes"))[2][6] === "0");
   const [name, state, ...rest] = (await rows(page, "Nodes"))[2];
-  assert.deepEqual([name, state, rest.at(-1)], ["Node 3", "up", "0.1.2"]);
+  assert.deepEqual([name, state, rest.at(-1)], ["Node 3", "up", "0.1.3"]);
   assert.equal((await (await fetch(nodes.url("/stats"))).json()).links_lost, 0);
 
-  // Some of these hashes are only on node 3, which lacks the commands for field TTLs.
+  // Some of these hashes are only on node 3.
   for (const key of "abcdefgh") {
     await until("hashes are enabled", async () => (await nodes.redis("HSET", key, ...Array(1000).keys())) === "500");
     assert.equal((await fetch(nodes.url(`/ui/api/elements?bucket=default&key=${key}&type=hash`))).status, 200);

@@ -1,4 +1,4 @@
-//! Streams need every member to be upgraded, and then exclude the previous release.
+//! New formats need every member to be upgraded, and then exclude older releases.
 
 use std::path::Path;
 
@@ -12,8 +12,8 @@ use crate::servers::Nodes;
 use crate::skip::skip;
 use crate::wait::{until, until_ok};
 
-const ENABLED: &str = "enabled streams and field TTLs";
-const REFUSED: &str = "upgrade that node to release 0.1.3";
+const ENABLED: &str = "enabled the features of protocol version 6";
+const REFUSED: &str = "upgrade that node to release 0.1.4";
 /// Each node coordinates some of this many keys.
 const KEYS: u32 = 12;
 
@@ -33,34 +33,45 @@ async fn restore(client: &Client, number: u32) -> Result<(), ClientError> {
 async fn assert_refused(nodes: &Nodes) {
     let client = nodes.cluster.patient_client().await;
     let error = client.set_bucket("cache", [("max_bytes", "1MiB")]).await.unwrap_err().to_string();
-    assert!(error.contains("0.1.3") || error.contains("unknown bucket property"), "{error}");
+    assert!(error.contains("0.1.3"), "{error}");
     for number in 0..KEYS {
         let error = restore(&client, number).await.unwrap_err().to_string();
-        assert!(error.contains("0.1.3") || error.contains("malformed"), "{error}");
+        assert!(error.contains("0.1.3"), "{error}");
     }
 }
 
-#[tokio::test]
-async fn streams_wait_for_the_last_upgrade_and_then_exclude_the_previous_release() {
-    let Some(released) = std::env::var_os("KV_RELEASED_BIN") else { return skip("KV_RELEASED_BIN is not set") };
-    let (released, mut nodes) = (Path::new(&released).join("kv-server"), Nodes::prepare(3, ""));
-    nodes.cluster.run_program(3, &released);
-    nodes.run_all().await;
-    let mut redis = nodes.connect(1).await;
-    redis.expect("RPUSH list element", "1").await;
-    assert_refused(&nodes).await;
-    // The previous release does not report its Redis address.
-    assert!(redis.last_reply("CLUSTER INFO").await.contains("cluster_size:2"));
-
-    // Node 1 restarts without seeing the old node.
-    nodes.cluster.stop(3).await;
-    nodes.cluster.stop(1).await;
+async fn restart_without_node_3(nodes: &mut Nodes) {
+    for id in 1..=3 {
+        nodes.cluster.stop(id).await;
+    }
     nodes.cluster.run(1);
+    nodes.cluster.run(2);
     nodes.cluster.wait_until_ready().await;
+}
+
+#[tokio::test]
+async fn streams_wait_for_the_last_member_after_an_upgrade_with_downtime() {
+    let Some(older) = std::env::var_os("KV_OLDER_BIN") else { return skip("KV_OLDER_BIN is not set") };
+    let mut nodes = Nodes::prepare(3, "");
+    (1..=3).for_each(|id| nodes.cluster.run_program(id, &Path::new(&older).join("kv-server")));
+    nodes.run_all().await;
+    nodes.connect(1).await.expect("RPUSH list element", "1").await;
+    restart_without_node_3(&mut nodes).await;
     assert_refused(&nodes).await;
     for commands in ["XADD events 1-1 a b", "HSET hash a b; HEXPIRE hash 100 FIELDS 1 a"] {
         nodes.connect(1).await.expect(commands, "-ERR streams and field TTLs are unavailable").await;
     }
+}
+
+#[tokio::test]
+async fn version_6_waits_for_the_last_upgrade_and_then_excludes_the_previous_release() {
+    let Some(released) = std::env::var_os("KV_RELEASED_BIN") else { return skip("KV_RELEASED_BIN is not set") };
+    let (released, mut nodes) = (Path::new(&released).join("kv-server"), Nodes::prepare(3, ""));
+    nodes.cluster.run_program(3, &released);
+    nodes.run_all().await;
+    nodes.connect(1).await.expect("XADD earlier 1-1 a b", "1-1").await;
+    restart_without_node_3(&mut nodes).await;
+    assert!(!nodes.cluster.log(1).contains(ENABLED));
 
     nodes.run_all().await;
     for id in 1..=3 {
@@ -73,12 +84,7 @@ async fn streams_wait_for_the_last_upgrade_and_then_exclude_the_previous_release
     nodes.cluster.addresses.remove(&joiner);
 
     // The decision survives a restart of all nodes.
-    for id in 1..=3 {
-        nodes.cluster.stop(id).await;
-    }
-    nodes.cluster.run(1);
-    nodes.cluster.run(2);
-    nodes.cluster.wait_until_ready().await;
+    restart_without_node_3(&mut nodes).await;
     let client = nodes.cluster.patient_client().await;
     for number in 0..KEYS {
         restore(&client, number).await.unwrap();

@@ -119,12 +119,12 @@ async fn problems_on_different_nodes_are_found_through_any_node() {
 }
 
 #[tokio::test]
-async fn top_names_a_released_node_as_missing() {
+async fn top_includes_a_released_node() {
     let Some(released) = std::env::var_os("KV_RELEASED_BIN") else { return skip("KV_RELEASED_BIN is not set") };
     let mut nodes = Nodes::prepare(3, "");
     nodes.cluster.run_program(1, &Path::new(&released).join("kv-server"));
     nodes.run_all().await;
-    assert_eq!(top(&nodes).await["missing_nodes"], json!([1]));
+    assert_eq!(top(&nodes).await["missing_nodes"], json!([]));
     assert_eq!(lines(&mut nodes.connect(2).await, "CLIENT LIST").await.len(), 1);
 }
 

@@ -5,7 +5,7 @@ use actix_web::{HttpRequest, HttpResponse, web};
 use bytes::Bytes;
 use kv_core::access::{Need, Right};
 use kv_core::collection::Kind;
-use kv_core::request::{Failure, Options};
+use kv_core::request::Options;
 use kv_redis::browse::{KeyClient, Response};
 use rand::{Rng, TryRngCore};
 use serde::Serialize;
@@ -139,11 +139,7 @@ async fn scan(mut client: KeyClient, kind: Kind, cursor: Bytes) -> Result<Page, 
     rows.sort();
     if kind == Kind::Hash && !rows.is_empty() {
         let fields = ["FIELDS".into(), word(rows.len())].into_iter().chain(rows.iter().map(|row| row[0].clone()));
-        let times = match client.call("hpexpiretime", &Vec::from_iter(fields)).await {
-            // A replica of release 0.1.2 has no field TTLs.
-            Err(Failure::Invalid(reason)) if reason.contains("unknown command") => vec![],
-            response => texts(&response?),
-        };
+        let times = texts(&client.call("hpexpiretime", &Vec::from_iter(fields)).await?);
         rows.iter_mut()
             .zip(times)
             .filter(|(_, at_ms)| !at_ms.starts_with(b"-"))

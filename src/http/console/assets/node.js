@@ -108,7 +108,6 @@ function statusCards(status, load) {
       Clients: load && whole(load.connections),
       "Limit per port": load && whole(load.connections_max),
       Refused: load && whole(load.refused_connections),
-      // A node of release 0.1.2 lists no peers.
       "Cannot reach": status?.peers[0] && list(status.peers.flatMap(({ node, up }) => (up ? [] : `node ${node}`))),
     }),
   ];
