@@ -1,12 +1,13 @@
 //! `kv-cli status`: the health of every node. Also has [`ask_all`], which other commands use to query all members.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use clap::Args;
 use kv_client::{Client, ClientError};
+use kv_common::redundancy::single_points;
 use kv_core::id::NodeId;
 use kv_core::ring::{Member, Ring};
-use kv_wire::report::{Inspect, Inspection, PeerReport, StatusReport};
+use kv_wire::report::{Inspect, Inspection, PeerReport, ServiceReport, StatusReport};
 use serde_json::json;
 
 use crate::connection::ConnectOptions;
@@ -23,6 +24,8 @@ are down. Nodes with both tls and insecure = true also list their unencrypted an
 
 For a transactional bucket, VOTERS counts the healthy replicas, and LAG is the number of committed log entries that \
 the slowest one lacks.
+
+Notes name each node whose loss can stop the coordination service, a transactional bucket or quorum requests.
 
 With several named zones, ROUND TRIP is the longest that a node of one zone measures to the other, and REPLICATION LAG \
 is the age of the oldest write that the other zone has not acknowledged.
@@ -43,14 +46,16 @@ impl Status {
         let (reports, groups, zones) =
             tokio::try_join!(ask_all(&client, Inspect::Status), groups::reports(&client), zones::reports(&client))?;
         let up = reports.iter().filter(|(_, response)| response.is_ok()).map(|(member, _)| member.node);
-        let doors = Listeners::ask(&client, up).await;
+        let up = BTreeSet::from_iter(up);
+        let (doors, service) = tokio::join!(Listeners::ask(&client, up.iter().copied()), service(&client, &up));
+        let single_points = single_points(&ring, service.as_ref(), &groups, &up);
         let without_majority = without_majority(&ring.ring, &reports);
         if output.is_json() {
             let nodes: Vec<_> = reports.iter().map(|(member, response)| as_json(member, response, &doors)).collect();
             output.json(&json!({
                 "cluster": ring.cluster, "epoch": ring.ring.epoch.to_string(), "nodes": nodes,
                 "partitions_without_majority": without_majority, "transactional_buckets": groups,
-                "zone_links": zones,
+                "zone_links": zones, "single_points_of_failure": single_points,
             }));
             return Ok(Exit::Done);
         }
@@ -94,9 +99,20 @@ impl Status {
                 list(&unleased)
             ));
         }
+        for advice in single_points.iter().map(|point| point.advise("")) {
+            output.lines(format_args!("\n* {}\n  {}", advice.summary, advice.details.join(" ")));
+        }
         doors.print_insecure_clients(output);
         doors.print_expiring_certificates(&connection, output);
         Ok(Exit::Done)
+    }
+}
+
+/// The coordination service as the first node that is up sees it.
+async fn service(client: &Client, up: &BTreeSet<NodeId>) -> Option<ServiceReport> {
+    match client.inspect(*up.first()?, Inspect::Service).await {
+        Ok(Inspection::Service { service, .. }) => service.map(|service| *service),
+        _ => None,
     }
 }
 

@@ -6,6 +6,7 @@ use kv_node::NodeHandle;
 use serde_json::json;
 
 use super::backend::Backend;
+use super::cluster_health::Verdict;
 use super::error::HttpError;
 use super::readiness::{Condition, Readiness};
 
@@ -44,16 +45,15 @@ pub async fn ready(backend: web::Data<Backend>, readiness: web::Data<Readiness>)
     }
 }
 
-/// 200 if this node and its peers reach all primaries and have no fault, so that a rolling restart may continue.
+/// 200 if this node and its peers are connected, up to date and healthy, so that a rolling restart may continue.
 pub async fn cluster(backend: web::Data<Backend>, readiness: web::Data<Readiness>) -> HttpResponse {
-    let troubles = match own_condition(&backend).await {
+    match own_condition(&backend).await {
         Ok((node, own)) => {
-            let (peers, view) = (readiness.peers(&node).await, node.ring.load_full());
-            [&own].into_iter().chain(peers.iter()).flat_map(|condition| condition.obstacles(&view.ring)).collect()
+            let Verdict { troubles, warnings, .. } = readiness.cluster.verdict(&node, &own).await;
+            verdict(troubles, warnings)
         }
-        Err(error) => vec![error.reason().into()],
-    };
-    verdict(troubles, vec![])
+        Err(error) => verdict(vec![error.reason().into()], vec![]),
+    }
 }
 
 async fn own_condition(backend: &Backend) -> Result<(NodeHandle, Condition), HttpError> {

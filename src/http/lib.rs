@@ -15,6 +15,7 @@
 mod accept;
 mod auth;
 mod backend;
+mod cluster_health;
 mod conditions;
 mod console;
 mod cors;

@@ -1,4 +1,4 @@
-//! Decides whether a node is ready for clients, and whether the cluster is ready for the restart of another node.
+//! Decides whether a node is ready for clients.
 //!
 //! A load balancer drops the clients of an unready node, which helps them only if another node can do better. A node is
 //! therefore unready if it reaches too few nodes for a quorum, or if a peer lacks a fault that it has. Faults have one
@@ -12,23 +12,25 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use kv_core::id::NodeId;
-use kv_core::ring::Ring;
 use kv_node::NodeHandle;
 use kv_node::env::{Moment, now};
 use kv_node::view::RingView;
 use kv_wire::sample::Sample;
 use tokio::sync::Mutex;
 
+use super::cluster_health::ClusterHealth;
+
 /// How long a node that has just started waits for its lease and for links to all peers, some of which may be down.
 const STARTUP_S: u64 = 5;
 /// Probes need no authentication, so their rate must not determine the traffic between nodes.
-const PEERS_LIFETIME: Duration = Duration::from_millis(250);
+pub const CACHE_LIFETIME: Duration = Duration::from_millis(250);
 
 /// The state that a node's probes share.
 #[derive(Default)]
 pub struct Readiness {
     has_started: AtomicBool,
     peers: Mutex<Option<(Moment, Arc<[Condition]>)>>,
+    pub cluster: ClusterHealth,
 }
 
 /// What limits one node's service.
@@ -61,15 +63,13 @@ impl Readiness {
     }
 
     /// The conditions of the peers that report theirs.
-    pub async fn peers(&self, node: &NodeHandle) -> Arc<[Condition]> {
+    async fn peers(&self, node: &NodeHandle) -> Arc<[Condition]> {
         let mut cached = self.peers.lock().await;
-        if let Some((_, peers)) = cached.as_ref().filter(|(asked, _)| asked.elapsed() < PEERS_LIFETIME) {
+        if let Some((_, peers)) = cached.as_ref().filter(|(asked, _)| asked.elapsed() < CACHE_LIFETIME) {
             return peers.clone();
         }
         let (samples, view) = (node.peer_samples().await, node.ring.load_full());
-        // An older release does not report its links.
-        let complete = samples.iter().filter(|sample| !sample.status.peers.is_empty());
-        cached.insert((now(), complete.map(|sample| Condition::of(sample, &view)).collect())).1.clone()
+        cached.insert((now(), samples.iter().map(|sample| Condition::of(sample, &view)).collect())).1.clone()
     }
 }
 
@@ -107,12 +107,9 @@ impl Condition {
     }
 
     /// Why stopping another node could make requests fail, as far as this node's state shows.
-    pub fn obstacles(&self, ring: &Ring) -> Vec<String> {
-        let owners = ring.slices().iter().flat_map(|slice| &slice.owners);
-        let primaries: BTreeSet<_> = owners.map(|owner| ring.members()[*owner as usize].node).collect();
-        let lost = self.unreachable.intersection(&primaries).map(|peer| format!("cannot reach node {peer}"));
+    pub fn obstacles(&self, needed: &BTreeSet<NodeId>) -> Vec<String> {
+        let lost = self.unreachable.intersection(needed).map(|peer| format!("cannot reach node {peer}"));
         let others = [
-            (primaries.contains(&NodeId(0)), "waits for the partitions of a replaced store to be copied"),
             (self.has_invalid_certificate, "has an invalid certificate"),
             (self.read_only.is_some(), "refuses some writes"),
             (!self.is_leased, "has no lease"),

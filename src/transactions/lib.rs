@@ -25,6 +25,7 @@ mod backup;
 mod calls;
 mod election;
 mod group;
+mod health;
 mod host;
 mod leader;
 mod leader_zone;

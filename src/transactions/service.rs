@@ -1,7 +1,7 @@
 //! All groups of a node.
 
 use std::any::Any;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use kv_core::request::Failure;
 use kv_node::NodeHandle;
 use kv_node::coordinator::messages::OrderedCall;
 use kv_node::env::Moment;
-use kv_node::groups::{BackupSource, Groups, Pending, Responder, Services};
+use kv_node::groups::{BackupSource, GroupFault, Groups, Pending, Responder, Services};
 use kv_wire::group::GroupReport;
 use kv_wire::list::{ListPage, ListRequest};
 use tokio::time::timeout;
@@ -23,7 +23,7 @@ use crate::message::{Envelope, decode, encode};
 use crate::raft::storage::stored_groups;
 use crate::state::Execute;
 use crate::state::native::Step;
-use crate::{backup, lifecycle, supervisor};
+use crate::{backup, health, lifecycle, supervisor};
 
 /// Monitoring must also work while the cluster is impaired.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -162,6 +162,11 @@ impl Groups for Transactions {
                 _ => GroupReport { bucket: group.host.name(), ..GroupReport::default() },
             }
         })))
+    }
+
+    fn faults(&self) -> BoxFuture<'static, BTreeSet<GroupFault>> {
+        let checks = join_all(self.all().into_iter().map(|group| async move { health::faults(&group).await }));
+        Box::pin(async { checks.await.into_iter().flatten().collect() })
     }
 
     fn own_reports(&self) -> Vec<GroupReport> {

@@ -101,6 +101,7 @@ mod readdressed;
 mod readiness;
 mod reaped;
 mod recovered;
+mod redundancy;
 mod repaired;
 mod replication_factor;
 mod resp;

@@ -9,7 +9,10 @@ use kv::wire::tls::{Authority, Holder, Tls};
 
 use crate::collections::{Nodes, run};
 use crate::http_client::Http;
-use crate::wait::{patient, until_ok};
+use crate::inspection::{cluster, roles};
+use crate::moving::is_known;
+use crate::transactional::cli;
+use crate::wait::{patient, until, until_ok};
 
 const READY: &str = "/health/ready";
 const CLUSTER: &str = "/health/cluster";
@@ -51,6 +54,37 @@ async fn nodes_stay_ready_while_they_reach_a_quorum() {
     nodes.cluster.kill(&[2]);
     answers(&nodes.http(1), READY, 503, "too few nodes").await;
     assert_eq!(nodes.http(1).get("/health/live").await.status, 200);
+}
+
+#[tokio::test]
+async fn the_cluster_is_unhealthy_while_a_transactional_replica_catches_up() {
+    let mut nodes = Nodes::start(3, "[transfer]\nbytes_per_s_max = 262144\n").await;
+    cli(&nodes, "bucket set default transactions=true");
+    answers(&nodes.http(1), CLUSTER, 200, "true").await;
+    nodes.cluster.stop(3).await;
+    // More than the leader keeps in its log, so node 3 needs a snapshot, which is rate limited.
+    let client = nodes.cluster.patient_client().await;
+    for key in 0..100 {
+        client.put(key.to_string(), vec![0; 1_000_000]).await.unwrap();
+    }
+    nodes.run_all().await;
+    for id in 1..=3 {
+        answers(&nodes.http(id), CLUSTER, 503, r#"["node 3 has not caught up on a transactional bucket"]"#).await;
+    }
+}
+
+#[tokio::test]
+async fn the_cluster_is_unhealthy_while_a_voter_without_partitions_is_down() {
+    let mut nodes = Nodes::start(2, "").await;
+    let id = nodes.cluster.add(1);
+    nodes.cluster.restart(id).await;
+    is_known(&nodes.cluster, id).await;
+    nodes.cluster.wait_until_linked().await;
+    cli(&nodes, "cluster voters 1 2 3");
+    let client = nodes.cluster.patient_client().await;
+    until("node 3 votes", async || roles(&cluster(&client, 1).await?).0.contains(&id).then_some(())).await;
+    nodes.cluster.kill(&[id]);
+    answers(&nodes.http(1), CLUSTER, 503, "cannot reach node 3").await;
 }
 
 #[tokio::test]

@@ -1,19 +1,26 @@
 //! `kv-cli cluster voters`: chooses the voters of the coordination service.
 
 use std::collections::BTreeSet;
+use std::time::{Duration, Instant};
 
 use clap::Args;
-use kv_coordination::registry::{CLUSTER, ClusterRecord};
+use kv_client::Client;
+use kv_common::redundancy::of_coordination;
+use kv_coordination::registry::{CLUSTER, ClusterRecord, VOTERS_MIN};
 use kv_core::id::NodeId;
 use kv_core::ring::change::Standing;
 use kv_wire::report::{ClusterReport, Inspect, Inspection, ServiceReport};
 use kv_wire::tree::{TreeAnswer, TreeRequest};
 use serde_json::json;
+use tokio::time::sleep;
 
 use crate::connection::ConnectOptions;
 use crate::exit::{CliError, Exit};
-use crate::output::Output;
+use crate::output::{Output, note};
 use crate::table::list;
+
+const PROMOTION_TIMEOUT: Duration = Duration::from_secs(5);
+const PROMOTION_POLL: Duration = Duration::from_millis(100);
 
 const AFTER_HELP: &str = "\
 Membership changes and strict requests need a majority of the voters. To survive the loss of any zone, choose voters \
@@ -52,6 +59,21 @@ impl Voters {
             output.line(format_args!("the voters become nodes {}", list(&voters)));
         }
         Ok(Exit::Done)
+    }
+}
+
+/// Waits for the promotions that follow a rebalance, and warns if the coordination service still tolerates no failure.
+pub async fn await_promotions(client: &Client) {
+    let began = Instant::now();
+    while let Ok(Inspection::Cluster(report)) = client.inspect_any(Inspect::Cluster).await {
+        let up = report.members.iter().filter(|member| member.up);
+        let point = of_coordination(report.service.as_ref(), &up.clone().map(|member| member.node).collect());
+        let is_changing = matches!(&report.service, Some(ServiceReport::Nookeeper(service)) if service.changing);
+        let may_promote = up.filter(|member| member.standing == Standing::Owner).count() >= VOTERS_MIN;
+        if !(is_changing || point.is_some() && may_promote) || began.elapsed() >= PROMOTION_TIMEOUT {
+            return point.into_iter().for_each(|point| note(format_args!("warning: {}", point.advise("").summary)));
+        }
+        sleep(PROMOTION_POLL).await;
     }
 }
 

@@ -73,6 +73,7 @@ pub async fn nodes(
         .iter()
         .flat_map(|sample| problems::of_node(sample, &options))
         .chain(transactional_buckets.iter().filter_map(|group| problems::of_group(group, &options)))
+        .chain(problems::of_redundancy(&node, &nodes, &transactional_buckets, &options).await)
         .chain(problems::of_non_atomic_transactions(&node, &options))
         .collect();
     Ok(HttpResponse::Ok().json(Nodes { latency_bounds_us: &LATENCY_BOUNDS_US, nodes, transactional_buckets, problems }))

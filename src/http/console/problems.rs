@@ -3,6 +3,7 @@
 use kv_common::advice::format::{count, expiry, quoted};
 use kv_common::advice::{Advice, advise, primaries_per_partition};
 use kv_common::groups;
+use kv_common::redundancy::single_points;
 use kv_node::NodeHandle;
 use kv_wire::group::GroupReport;
 use kv_wire::report::{ClusterReport, Finding};
@@ -79,6 +80,20 @@ pub fn of_group(group: &GroupReport, options: &str) -> Option<Problem> {
     let Advice { summary, details, commands } = groups::advise(group, options)?;
     let severity = if group.leader.is_some() { Severity::Warning } else { Severity::Critical };
     Some(Problem { severity, summary, details, commands })
+}
+
+pub async fn of_redundancy(
+    node: &NodeHandle,
+    samples: &[Sample],
+    groups: &[GroupReport],
+    options: &str,
+) -> Vec<Problem> {
+    let Some(ring) = node.ring_report().await else { return vec![] };
+    let up = samples.iter().map(|sample| sample.status.node).collect();
+    Vec::from_iter(single_points(&ring, node.gateway.service().as_ref(), groups, &up).iter().map(|point| {
+        let Advice { summary, details, commands } = point.advise(options);
+        Problem { severity: Severity::Warning, summary, details, commands }
+    }))
 }
 
 /// Covers only this node's clients, because the released `Sample` cannot carry the counts of other nodes.

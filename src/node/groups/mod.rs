@@ -11,7 +11,7 @@ use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use kv_core::id::{Epoch, Partition, StoreId};
+use kv_core::id::{Epoch, NodeId, Partition, StoreId};
 use kv_core::request::Failure;
 use kv_core::transfer::Objects;
 use kv_wire::group::GroupReport;
@@ -24,6 +24,14 @@ use crate::transfer::Reports;
 
 pub type Pending<T> = BoxFuture<'static, Result<T, Failure>>;
 
+/// Why a group tolerates fewer failures than it should.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum GroupFault {
+    NoLeader,
+    /// The node's replica does not respond, does not vote yet or lacks committed entries.
+    Behind(NodeId),
+}
+
 pub trait Groups: Any + Send + Sync {
     /// Runs a request for a key of a transactional bucket.
     fn submit(&self, call: OrderedCall);
@@ -35,6 +43,9 @@ pub trait Groups: Any + Send + Sync {
 
     /// Asks the leader of every group.
     fn reports(&self) -> BoxFuture<'static, Vec<GroupReport>>;
+
+    /// Asks the replicas of every group.
+    fn faults(&self) -> BoxFuture<'static, BTreeSet<GroupFault>>;
 
     /// The groups that this node leads.
     fn own_reports(&self) -> Vec<GroupReport>;

@@ -8,14 +8,14 @@ use actix::prelude::*;
 use kv_core::id::NodeId;
 use kv_wire::message::{ToCoordinator, ToReplica};
 use kv_wire::redis::{RedisRequest, RedisResponse};
-use kv_wire::release::{PEER_VERSION_MIN, correct_version};
-use kv_wire::report::StatsReport;
+use kv_wire::report::{Inspect, Inspection, RingReport, StatsReport};
 use kv_wire::sample::Sample;
 
-use super::{Inspector, InspectorParts};
+use super::{Inspector, InspectorParts, Show};
 use crate::NodeHandle;
 use crate::connection_pool::messages::ReportPeers;
 use crate::env::now;
+use crate::groups::GroupFault;
 
 /// Measuring the disk usage visits every file of the store, so the result is reused for this long.
 const DISK_USAGE_LIFETIME: Duration = Duration::from_secs(10);
@@ -40,7 +40,7 @@ impl Handler<TakeSample> for Inspector {
         let peers = self.peers();
         Box::pin(async { (usage.await, peers.await) }.into_actor(self).map(|(usage, mut peers), this, _| {
             this.disk_usage = Some(usage);
-            // A sample lists the unreachable peers, or else one reachable peer: only release 0.1.2 lists none.
+            // A sample lists the unreachable peers, or else one reachable peer: release 0.1.3 ignores one without any.
             peers.sort_by_key(|peer| peer.up);
             peers.truncate(peers.partition_point(|peer| !peer.up).max(1));
             Sample {
@@ -95,12 +95,28 @@ impl NodeHandle {
         let mut answers = self.ask_peers(0, None, PEER_TIMEOUT, |id| ToReplica::Sample { id });
         let mut samples = vec![];
         while let Some(answer) = answers.recv().await {
-            if let ToCoordinator::Sample { mut sample, .. } = answer {
-                correct_version(&mut sample.status.version, PEER_VERSION_MIN);
+            if let ToCoordinator::Sample { sample, .. } = answer {
                 samples.push(*sample);
             }
         }
         samples
+    }
+
+    /// With all buckets, whatever the caller's permissions. `None` if the node is stopping.
+    #[doc(hidden)]
+    pub async fn ring_report(&self) -> Option<RingReport> {
+        match self.inspector.send(Show(Inspect::Ring)).await {
+            Ok(Inspection::Ring(report)) => Some(report),
+            _ => None,
+        }
+    }
+
+    #[doc(hidden)]
+    pub async fn group_faults(&self) -> BTreeSet<GroupFault> {
+        match self.redis.groups.get() {
+            Ok(groups) => groups.faults().await,
+            Err(_) => self.ring.load().buckets.groups().keys().map(|_| GroupFault::NoLeader).collect(),
+        }
     }
 
     /// With the disk usage of the last sample.

@@ -19,6 +19,7 @@ use self::bars::Bars;
 use self::eta::Eta;
 use self::outcome::{Outcome, outcome};
 use self::snapshot::Snapshot;
+use super::voters::await_promotions;
 use crate::connection::ConnectOptions;
 use crate::exit::{CliError, Exit};
 use crate::output::{Output, note};
@@ -76,6 +77,7 @@ impl Watch {
             poller.number = Some(snapshot.change.number);
             if let Some(Outcome { message, exit }) = outcome {
                 view.end();
+                await_promotions(&poller.changes.client).await;
                 match output.is_json() {
                     true => output.json_line(&snapshot.as_json()),
                     false => output.line(message),

@@ -1,0 +1,142 @@
+//! Finds the nodes whose loss would stop a service, for `kv-cli`, the health probes and the web console.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use kv_core::bucket::Bucket;
+use kv_core::group::home_partition;
+use kv_core::id::{NodeId, Partition};
+use kv_core::key::DEFAULT_BUCKET;
+use kv_core::ring::Ring;
+use kv_wire::group::GroupReport;
+use kv_wire::report::{RingReport, ServiceReport};
+use serde::Serialize;
+
+use crate::advice::Advice;
+
+const BUCKETS_NAMED_MAX: usize = 5;
+
+type Nodes = BTreeSet<NodeId>;
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Service {
+    Coordination,
+    Transactions,
+    /// In an ordinary bucket, the default quorums or a majority of some key's primaries.
+    Quorums,
+}
+
+/// A service that needs every one of `nodes`.
+#[derive(PartialEq, Eq, Debug, Serialize)]
+pub struct SinglePoint {
+    pub service: Service,
+    pub buckets: Vec<String>,
+    pub nodes: Nodes,
+}
+
+/// The single points of failure among the nodes that are `up`. A cluster of one node reports none.
+pub fn single_points(
+    RingReport { ring, buckets, .. }: &RingReport,
+    service: Option<&ServiceReport>,
+    groups: &[GroupReport],
+    up: &Nodes,
+) -> Vec<SinglePoint> {
+    if ring.members().len() == 1 {
+        return vec![];
+    }
+    let default = buckets.iter().all(|(name, _)| name != DEFAULT_BUCKET);
+    let default = default.then(|| (DEFAULT_BUCKET.to_string(), Bucket::default()));
+    let (mut found, mut by_needs) = (BTreeMap::<_, Vec<String>>::new(), BTreeMap::new());
+    for (name, bucket) in default.iter().chain(buckets) {
+        let needs = Needs::of(bucket, ring);
+        let key = if bucket.is_transactional() {
+            let replicas = needs.live_primaries(ring, home_partition(name.as_bytes(), ring.partitions()), up);
+            // The report does not say which replica is behind, so all of them are named.
+            let voters = groups.iter().find(|group| group.bucket == *name).map_or(usize::MAX, |it| it.voters as usize);
+            let is_minimum = needs.is_minimum(voters.min(replicas.len()));
+            (Service::Transactions, if is_minimum { replicas } else { Nodes::new() })
+        } else {
+            (Service::Quorums, by_needs.entry(needs).or_insert_with(|| needs.essential(ring, up)).clone())
+        };
+        found.entry(key).or_default().push(name.clone());
+    }
+    let found = found.into_iter().filter(|((_, nodes), _)| !nodes.is_empty());
+    let found = found.map(|((service, nodes), buckets)| SinglePoint { service, buckets, nodes });
+    of_coordination(service, up).into_iter().chain(found).collect()
+}
+
+pub fn of_coordination(service: Option<&ServiceReport>, up: &Nodes) -> Option<SinglePoint> {
+    let ServiceReport::Nookeeper(service) = service? else { return None };
+    let nodes = Nodes::from_iter(service.voters.iter().map(|voter| voter.node).filter(|node| up.contains(node)));
+    let is_minimum = nodes.len() == service.voters.len() / 2 + 1;
+    is_minimum.then_some(SinglePoint { service: Service::Coordination, buckets: vec![], nodes })
+}
+
+/// What the default quorums of a bucket with `n` replicas need.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Needs {
+    n: usize,
+    primaries: usize,
+    /// Including fallbacks.
+    nodes: usize,
+}
+
+impl Needs {
+    fn of(bucket: &Bucket, ring: &Ring) -> Needs {
+        let n = bucket.n.unwrap_or(u8::MAX).min(ring.owners(Partition(0)).len() as u8);
+        let nodes = bucket.r.of(n).max(bucket.w.of(n));
+        let primaries = match bucket.is_transactional() {
+            true => bucket.w.of(n).max(n / 2 + 1),
+            false => bucket.pr.of(n).max(bucket.pw.of(n)).max(if bucket.sloppy { 0 } else { nodes }),
+        };
+        Needs { n: n.into(), primaries: primaries.into(), nodes: nodes.into() }
+    }
+
+    fn is_minimum(self, primaries: usize) -> bool {
+        primaries == self.n / 2 + 1 || primaries == self.primaries
+    }
+
+    fn live_primaries(self, ring: &Ring, partition: Partition, up: &Nodes) -> Nodes {
+        ring.owners(partition).take(self.n).map(|member| member.node).filter(|node| up.contains(node)).collect()
+    }
+
+    /// The nodes without which some partition of an ordinary bucket would lack a quorum.
+    fn essential(self, ring: &Ring, up: &Nodes) -> Nodes {
+        if up.len() == self.nodes {
+            return up.clone();
+        }
+        let live = (0..ring.partitions()).map(|number| self.live_primaries(ring, Partition(number as u16), up));
+        live.filter(|primaries| self.is_minimum(primaries.len())).flatten().collect()
+    }
+}
+
+impl SinglePoint {
+    /// `cluster` holds the connection options to repeat in suggested commands.
+    pub fn advise(&self, cluster: &str) -> Advice {
+        const REPLICAS: &str =
+            "It takes three replicas that are up to date, and quorums below n, to tolerate a failure.";
+        const VOTERS: &str = "It takes three running voters to tolerate a failure; see `kv-cli cluster voters`.";
+        let (service, detail) = match self.service {
+            Service::Coordination => ("the coordination service".into(), VOTERS),
+            Service::Transactions => (format!("transactional {}", self.bucket_names()), REPLICAS),
+            Service::Quorums => (format!("quorum requests in {}", self.bucket_names()), REPLICAS),
+        };
+        let nodes = Vec::from_iter(self.nodes.iter().map(NodeId::to_string)).join(", ");
+        let subject = if self.nodes.len() == 1 { "node" } else { "any one of nodes" };
+        Advice {
+            summary: format!("The loss of {subject} {nodes} can stop {service}."),
+            details: vec![detail.into()],
+            commands: vec![format!("kv-cli{cluster} cluster status")],
+        }
+    }
+
+    fn bucket_names(&self) -> String {
+        let (named, others) = self.buckets.split_at(self.buckets.len().min(BUCKETS_NAMED_MAX));
+        let names = Vec::from_iter(named.iter().map(|name| name.escape_debug().to_string())).join(", ");
+        match (named.len(), others.len()) {
+            (1, _) => format!("bucket {names}"),
+            (_, 0) => format!("buckets {names}"),
+            (_, more) => format!("buckets {names} and {more} more"),
+        }
+    }
+}

@@ -1,0 +1,73 @@
+//! Decides whether a rolling restart may stop the next node.
+
+use std::collections::BTreeSet;
+
+use kv_common::redundancy::single_points;
+use kv_core::id::NodeId;
+use kv_node::NodeHandle;
+use kv_node::env::{Moment, now};
+use kv_node::groups::GroupFault;
+use kv_wire::report::ServiceReport;
+use tokio::sync::Mutex;
+
+use super::readiness::{CACHE_LIFETIME, Condition};
+
+/// The probe is unauthenticated, so these texts name no bucket.
+#[derive(Clone, Default)]
+pub struct Verdict {
+    pub troubles: Vec<String>,
+    /// What waiting does not change.
+    pub warnings: Vec<String>,
+    /// The primaries and the voters.
+    needed: BTreeSet<NodeId>,
+}
+
+/// The last verdict on everything but this node, which concurrent probes share.
+#[derive(Default)]
+pub struct ClusterHealth(Mutex<Option<(Moment, Verdict)>>);
+
+impl ClusterHealth {
+    pub async fn verdict(&self, node: &NodeHandle, own: &Condition) -> Verdict {
+        let mut cached = self.0.lock().await;
+        let mut verdict = match &*cached {
+            Some((at, verdict)) if at.elapsed() < CACHE_LIFETIME => verdict.clone(),
+            _ => {
+                let verdict = check(node).await;
+                cached.insert((now(), verdict)).1.clone()
+            }
+        };
+        verdict.troubles.extend(own.obstacles(&verdict.needed));
+        verdict
+    }
+}
+
+async fn check(node: &NodeHandle) -> Verdict {
+    let (samples, faults, report) = tokio::join!(node.peer_samples(), node.group_faults(), node.ring_report());
+    let (view, service) = (node.ring.load_full(), node.gateway.service());
+    let (members, mut troubles) = (view.ring.members(), vec![]);
+    let owners = view.ring.slices().iter().flat_map(|slice| &slice.owners);
+    let mut needed = BTreeSet::from_iter(owners.map(|owner| members[*owner as usize].node));
+    if needed.remove(&NodeId(0)) {
+        troubles.push("the partitions of a replaced store are being copied".into());
+    }
+    if let Some(ServiceReport::Nookeeper(service)) = &service {
+        needed.extend(service.voters.iter().map(|voter| voter.node));
+        if service.leader.is_none() {
+            troubles.push("the coordination service has no leader".into());
+        }
+        if service.changing || service.voters.iter().any(|voter| view.ring.member(voter.store).is_none()) {
+            troubles.push("the voters of the coordination service are changing".into());
+        }
+    }
+    let up = BTreeSet::from_iter(samples.iter().map(|sample| sample.status.node).chain([node.config.node.id]));
+    troubles.extend(samples.iter().flat_map(|sample| Condition::of(sample, &view).obstacles(&needed)));
+    troubles.extend(needed.difference(&up).map(|node| format!("node {node} does not answer")));
+    troubles.extend(faults.into_iter().map(|fault| match fault {
+        GroupFault::NoLeader => "a transactional bucket has no leader".into(),
+        GroupFault::Behind(node) => format!("node {node} has not caught up on a transactional bucket"),
+    }));
+    let points = report.iter().flat_map(|report| single_points(report, service.as_ref(), &[], &up));
+    let essential = BTreeSet::from_iter(points.flat_map(|point| point.nodes));
+    let warn = |node| format!("the loss of node {node} can stop a service; see `kv-cli status`");
+    Verdict { troubles, warnings: essential.into_iter().map(warn).collect(), needed }
+}

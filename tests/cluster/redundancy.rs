@@ -1,0 +1,80 @@
+//! A growing cluster gets three voters, and reports name the nodes that a service cannot do without.
+
+use serde_json::json;
+
+use crate::collections::Nodes;
+use crate::inspection::{cluster, roles};
+use crate::moving::is_known;
+use crate::transactional::{assert_reports, cli, cli_json};
+use crate::wait::{until, until_ok};
+
+async fn add(nodes: &mut Nodes, count: usize) {
+    for _ in 0..count {
+        let id = nodes.cluster.add(1);
+        nodes.cluster.restart(id).await;
+        is_known(&nodes.cluster, id).await;
+        cli(nodes, &format!("cluster join {id}"));
+    }
+    cli(nodes, "cluster commit --yes");
+}
+
+async fn until_voting(nodes: &Nodes, voters: [u32; 3]) {
+    let client = nodes.cluster.patient_client().await;
+    cli(nodes, "cluster watch");
+    until("three nodes vote", async || (roles(&cluster(&client, 1).await?).0 == voters).then_some(())).await;
+}
+
+#[tokio::test]
+async fn a_cluster_gets_three_voters_whenever_it_grows_to_three_nodes() {
+    let mut nodes = Nodes::start(1, "").await;
+    add(&mut nodes, 2).await;
+    until_voting(&nodes, [1, 2, 3]).await;
+
+    for command in ["leave 3", "commit --yes", "watch"] {
+        cli(&nodes, &format!("cluster {command}"));
+    }
+    nodes.cluster.ends(3).await;
+    add(&mut nodes, 1).await;
+    until_voting(&nodes, [1, 2, 4]).await;
+
+    nodes.cluster.kill(&[1]);
+    let client = nodes.cluster.patient_client().await;
+    until_ok("the metadata can change", async || client.set_bucket("other", [("conflict", "lww")]).await).await;
+}
+
+#[tokio::test]
+async fn a_single_voter_that_the_operator_chose_stays_and_is_reported() {
+    const WARNING: &str = "The loss of node 1 can stop the coordination service.";
+    let mut nodes = Nodes::prepare(2, "");
+    let path = nodes.cluster.path("cluster.toml");
+    let config = std::fs::read_to_string(&path).unwrap().replace("[coordination]", "[coordination]\nvoters = [1]");
+    std::fs::write(path, config).unwrap();
+    nodes.run_all().await;
+    add(&mut nodes, 1).await;
+    assert_reports(&nodes, "cluster watch", true, WARNING);
+    assert!(cli(&nodes, "status").contains(WARNING));
+    assert!(nodes.http(2).get("/ui/api/nodes").await.text().contains(WARNING));
+    assert!(nodes.http(2).get("/health/cluster").await.text().contains("the loss of node 1"));
+}
+
+#[tokio::test]
+async fn status_names_the_single_points_of_failure_of_each_service() {
+    let mut nodes = Nodes::start(3, "").await;
+    let until_reported = async |nodes: &Nodes, expected| {
+        until_ok("the status matches", async || {
+            let points = cli_json(nodes, "status")["single_points_of_failure"].take();
+            if points == expected { Ok(()) } else { Err(points) }
+        })
+        .await
+    };
+    cli(&nodes, "bucket set jobs transactions=true");
+    cli(&nodes, "bucket set ledger w=all");
+    until_reported(&nodes, json!([{ "service": "quorums", "buckets": ["ledger"], "nodes": [1, 2, 3] }])).await;
+    nodes.cluster.stop(3).await;
+    let expected = json!([
+        { "service": "coordination", "buckets": [], "nodes": [1, 2] },
+        { "service": "transactions", "buckets": ["jobs"], "nodes": [1, 2] },
+        { "service": "quorums", "buckets": ["default", "ledger"], "nodes": [1, 2] },
+    ]);
+    until_reported(&nodes, expected).await;
+}
