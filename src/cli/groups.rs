@@ -1,5 +1,7 @@
 //! Transactional buckets and the state of their Raft groups.
 
+use std::collections::BTreeMap;
+
 use kv_client::{Client, ClientError};
 use kv_common::groups::advise;
 use kv_core::bucket::Bucket;
@@ -22,17 +24,20 @@ pub fn transactional(client: &Client, name: impl AsRef<[u8]>) -> Option<Bucket> 
 pub async fn reports(client: &Client) -> Result<Vec<GroupReport>, ClientError> {
     let ring = client.ring();
     let buckets = ring.buckets.iter().filter(|(_, bucket)| bucket.is_transactional());
-    let mut groups =
-        Vec::from_iter(buckets.map(|(name, _)| GroupReport { bucket: name.clone(), ..Default::default() }));
-    if groups.is_empty() {
-        return Ok(groups);
-    }
+    let mut led = if buckets.clone().next().is_some() { from_leaders(client).await? } else { BTreeMap::new() };
+    let leaderless = |name: &String| GroupReport { bucket: name.clone(), ..Default::default() };
+    Ok(buckets.map(|(name, _)| led.remove(name).unwrap_or_else(|| leaderless(name))).collect())
+}
+
+/// The reports of the buckets whose leader answers, by name.
+pub async fn from_leaders(client: &Client) -> Result<BTreeMap<String, GroupReport>, ClientError> {
+    let mut groups = BTreeMap::<String, GroupReport>::new();
     for (member, response) in ask_all(client, Inspect::Stats).await? {
         let Ok(Inspection::Stats(stats)) = response else { continue };
         for report in GroupReport::from_counters(member.node, &stats.counters) {
             // A deposed leader may still report an earlier term.
-            if let Some(known) = groups.iter_mut().find(|it| it.bucket == report.bucket && it.term <= report.term) {
-                *known = report;
+            if groups.get(&report.bucket).is_none_or(|known| known.term <= report.term) {
+                groups.insert(report.bucket.clone(), report);
             }
         }
     }

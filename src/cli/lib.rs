@@ -14,6 +14,7 @@ mod connection;
 mod coord;
 mod data_types;
 mod delete;
+mod evictions;
 mod exit;
 mod export;
 mod export_format;

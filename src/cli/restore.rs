@@ -23,6 +23,7 @@ use crate::backup::metadata::Metadata;
 use crate::backup::tree::Tree;
 use crate::backup::{Manifest, folder};
 use crate::connection::ConnectOptions;
+use crate::evictions::EvictionCheck;
 use crate::exit::{CliError, Exit};
 use crate::in_flight::MAX_IN_FLIGHT;
 use crate::interrupt::Interrupt;
@@ -37,6 +38,9 @@ be the original cluster or a new one of any size. A restore is idempotent, so an
 
 Later changes stay in effect: writes and deletes, `bucket set`, and changes to users and znodes. Users and znodes are \
 restored only into a new cluster, and only once. A note lists what was left different from the backup.
+
+Transactional buckets are the exception: they keep no record of deletes, so keys deleted since the backup return, such \
+as finished jobs. Stop their applications first. The exit code is 2 if a bucket evicts keys during the restore.
 
 Nothing is restored if a bucket would discard the backup's siblings, or if the backup is older than the tombstone \
 grace period (reap.grace, one day by default) and could resurrect deleted keys. A new cluster accepts a backup of any \
@@ -117,10 +121,11 @@ impl Restore {
             let restored = self.restore_metadata(&client, &manifest, metadata.as_ref(), held_ms, &mut interrupt).await;
             report = restored.map_err(advised)?;
             report.note_kept();
-            target = Some(objects::Target { client, held_ms, concurrency: self.concurrency });
+            let evictions = EvictionCheck::start(&client).await;
+            target = Some(objects::Target { client, held_ms, concurrency: self.concurrency, evictions });
         }
         let mut progress = Progress::of_bytes(Some(manifest.bytes));
-        let merged = objects::merge(&self.folder, reader, target, &mut progress, &mut interrupt).await;
+        let merged = objects::merge(&self.folder, reader, &mut target, &mut progress, &mut interrupt).await;
         progress.end();
         let read = merged.inspect_err(|_| note(format_args!("note: stopped after {progress}"))).map_err(advised)?;
         let is_intact = read.checksum == manifest.checksum;
@@ -132,8 +137,12 @@ impl Restore {
         } else {
             self.print(&manifest, &report.restored, is_intact, &progress, output);
         }
+        let evicted = match target {
+            Some(target) => target.evictions.finish().await,
+            None => None,
+        };
         if is_intact {
-            return Ok(Exit::Done);
+            return Ok(evicted.unwrap_or(Exit::Done));
         }
         let unreadable = manifest.bytes.saturating_sub(read.bytes);
         let lost = manifest.keys.saturating_sub(read.keys);
@@ -206,7 +215,7 @@ impl Restore {
                 ));
             }
         }
-        Ok(())
+        checks::warn_of_undone_deletes(&self.folder, manifest, buckets, interrupt).await
     }
 
     /// `cluster` holds the connection options to repeat in suggested commands.

@@ -19,6 +19,11 @@ use super::change::{ChangeAnswer, ChangeRequest};
 /// [`BucketsReport`] has no field for them. Any user may read it, and sees the same buckets as in that report.
 pub const POLICIES: &str = "/kv/policies";
 
+/// The znode with the Redis function libraries. It is outside `/kv`, so that backups include it.
+pub const FUNCTIONS: &str = "/kv-functions";
+/// A write to the coordination service must stay below 1 MiB.
+pub const FUNCTIONS_BYTES_MAX: usize = 1_000_000;
+
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub enum TreeRequest {
     /// Reads a znode. Answered by [`TreeAnswer::Node`].

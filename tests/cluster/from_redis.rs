@@ -15,7 +15,8 @@ use serde_json::json;
 
 use crate::collections::{Nodes, run};
 use crate::skip::{skip, skip_unless_required};
-use crate::wait::until_ok;
+use crate::transactional::{assert_reports, cli, cli_json};
+use crate::wait::{until, until_ok};
 
 const PASSWORD: &str = "s3/cret";
 const DATABASES: [u32; 3] = [0, 1, 5];
@@ -401,4 +402,42 @@ async fn keys_that_vanish_during_an_import_make_it_fail() {
         });
         assert!(code == 2 && stderr.contains(reason), "{fault}: {code}: {stderr}");
     }
+}
+
+#[tokio::test]
+async fn function_libraries_are_copied_or_reported() {
+    let nodes = Nodes::start(1, "").await;
+    let address = free_addresses(1).unwrap().remove(0);
+    let Some(source) = Source::start(&nodes.cluster.path(""), address, &[]).await else { return };
+    let (target, import) = (format!("redis://{}", nodes.redis_address(1)), format!("import {}", source.url()));
+    let load = |url: &str, library: &str, function: &str, result: u32| {
+        let code =
+            format!("#!lua name={library}\nredis.register_function('{function}', function() return {result} end)");
+        cmd("FUNCTION").arg(&["LOAD", "REPLACE", &code]).exec(&mut connect(url, 0)).unwrap();
+    };
+    load(&target, "own", "kept", 1);
+    load(&target, "shop", "price", 2);
+    load(&source.url(), "shop", "price", 3);
+    assert_eq!(cli_json(&nodes, &format!("{import} --skip-existing"))["libraries"], 0);
+    assert_eq!(cli_json(&nodes, &import)["libraries"], 1);
+    let mut redis = nodes.redis(1).await;
+    until("the node has the library", async || (redis.ask("FCALL price 0").await == "3").then_some(())).await;
+
+    load(&source.url(), "other", "kept", 4);
+    assert_reports(&nodes, &import, false, "function kept already exists");
+    assert_eq!(redis.ask("FCALL kept 0").await, "1");
+    cmd("ACL").arg(&["SETUSER", "default", "-function"]).exec(&mut connect(&source.url(), 0)).unwrap();
+    assert_reports(&nodes, &import, false, "cannot copy the function libraries");
+}
+
+#[tokio::test]
+async fn an_import_fails_if_its_target_evicts() {
+    let nodes = Nodes::start(1, "").await;
+    let address = free_addresses(1).unwrap().remove(0);
+    let Some(source) = Source::start(&nodes.cluster.path(""), address, &[]).await else { return };
+    cli(&nodes, "bucket set db1 transactions=true max_bytes=1MiB eviction=ttl");
+    for key in 0..4 {
+        cmd("SETEX").arg(key).arg(1000).arg("x".repeat(400_000)).exec(&mut connect(&source.url(), 1)).unwrap();
+    }
+    assert_reports(&nodes, &format!("import {}", source.url()), false, "bucket db1 evicted");
 }

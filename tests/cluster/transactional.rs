@@ -217,3 +217,24 @@ async fn recovery_from_a_lost_majority_keeps_the_data_of_the_survivor() {
     assert_readable(&client, &keys).await;
     assert_eq!(client.get(&keys[0]).await.unwrap().value().unwrap(), "last");
 }
+
+#[tokio::test]
+async fn restores_and_imports_report_undone_deletes_and_evictions() {
+    let nodes = Nodes::start(1, "").await;
+    cli(&nodes, "bucket set default transactions=true max_bytes=8MiB eviction=lru");
+    let (client, mut redis) = (nodes.cluster.patient_client().await, nodes.redis(1).await);
+    // Only the last key exceeds the lower limit.
+    for key in ["a", "b", "c"] {
+        client.put(key, "x".repeat(400_000)).await.unwrap();
+    }
+    cli(&nodes, "backup backup");
+    cli(&nodes, "export -o keys.jsonl");
+    cli(&nodes, "import keys.jsonl");
+    assert_reports(&nodes, "restore backup", true, "keys deleted since the backup return");
+
+    cli(&nodes, "bucket set default max_bytes=1MiB");
+    for command in ["restore backup", "import keys.jsonl"] {
+        assert_eq!(redis.ask("FLUSHDB").await, "OK");
+        assert_reports(&nodes, command, false, "bucket default evicted");
+    }
+}

@@ -58,13 +58,16 @@ so an interrupted one can be run again.
 Temporary failures are retried. A line that still fails is reported and the import continues; the exit code is the \
 highest of any line. Input that ends inside an object, an array or a gzip stream is an error. The import stops early \
 if no node is reachable, if the cluster fails 100 lines in a row, or on Ctrl-C or SIGTERM, and prints a command to \
-resume. The first Ctrl-C waits for writes in progress; a second one exits immediately.
+resume. The first Ctrl-C waits for writes in progress; a second one exits immediately. The exit code is 2 if a target \
+bucket evicts keys during the import.
 
 Instead of a file, a URL redis://[[USER]:PASSWORD@]HOST[:PORT][/DATABASE] copies a running Redis or Valkey server, \
 with types and TTLs. Use rediss:// for TLS. The password can also be in REDISCLI_AUTH. Without DATABASE, all databases \
 are copied: 0 to the bucket default, 1 to db1, and so on. Keys that KV cannot store, such as module types, are listed \
 on standard error, and the exit code is 2. It is also 2 if the server evicts keys meanwhile or does not have all the \
 data, like a Sentinel or a replica that is not in sync. The copy is not a snapshot, so stop the server's writers first.
+
+The server's function libraries are copied too, which needs the admin permission.
 
 Examples:
   kv-cli import default.jsonl
@@ -117,7 +120,7 @@ impl Import {
                 return Err(CliError::Usage("--from-line applies only to a file".into()));
             }
             let server = Server::connect(&file, &self.redis_tls)?;
-            let scheduler = Scheduler::new(connect(&connection).await?, self.skip_existing, self.concurrency);
+            let scheduler = Scheduler::new(connect(&connection).await?, self.skip_existing, self.concurrency).await;
             return redis::import(server, self.redis_shard, scheduler, output).await;
         }
         if self.redis_shard {
@@ -131,7 +134,7 @@ impl Import {
         let mut interrupt = Interrupt::listen()?;
         let (mut progress, mut report) = (Progress::of_bytes(source.bytes), Report::default());
         let mut pages = reader::entries(source.text, self.from_line).map_err(CliError::Runtime)?;
-        let mut scheduler = Scheduler::new(client, self.skip_existing, self.concurrency);
+        let mut scheduler = Scheduler::new(client, self.skip_existing, self.concurrency).await;
         let mut ahead: VecDeque<(Result<Entry, ParseError>, usize)> = VecDeque::new();
         let mut last = self.from_line;
         let (mut reading, mut interrupted, mut stopped) = (true, None, false);
@@ -180,7 +183,12 @@ impl Import {
             Some(first) => (format!("some or all from line {first} onward"), first),
         });
         report.print_failures(left, &self.file(), |line| self.command(line, &connection));
-        Ok(report.exit().unwrap_or(if is_left { interrupted.unwrap_or(Exit::Interrupted) } else { Exit::Done }))
+        let evicted = if is_left { None } else { scheduler.evictions.finish().await };
+        Ok(report.exit().max(evicted).unwrap_or(if is_left {
+            interrupted.unwrap_or(Exit::Interrupted)
+        } else {
+            Exit::Done
+        }))
     }
 
     fn file(&self) -> String {

@@ -9,12 +9,14 @@ use tokio::task::JoinSet;
 
 use super::entry::Entry;
 use super::writer::{self, Outcome};
+use crate::evictions::EvictionCheck;
 use crate::exit::CliError;
 use crate::in_flight::InFlight;
 
 pub struct Scheduler {
-    client: Client,
-    skip_existing: bool,
+    pub client: Client,
+    pub skip_existing: bool,
+    pub evictions: EvictionCheck,
     in_flight: InFlight,
     running: JoinSet<(Job, Result<Outcome, ClientError>)>,
     /// The jobs queued behind each running write. Keys with the same token share a queue, which is harmless.
@@ -32,8 +34,9 @@ struct Job {
 }
 
 impl Scheduler {
-    pub fn new(client: Client, skip_existing: bool, most: u16) -> Scheduler {
+    pub async fn new(client: Client, skip_existing: bool, most: u16) -> Scheduler {
         Scheduler {
+            evictions: EvictionCheck::start(&client).await,
             client,
             skip_existing,
             in_flight: InFlight::new(most),
@@ -80,6 +83,9 @@ impl Scheduler {
             Err(error) => return Some(Err(CliError::Runtime(error.into()))),
         };
         self.in_flight.end(job.bytes, job.sent, Instant::now());
+        if let Ok(Outcome::Written(_)) = result {
+            self.evictions.on_write(&job.entry.key.bucket);
+        }
         self.begun.remove(&(job.entry.line, job.number));
         let token = job.entry.key.token();
         match self.queues.get_mut(&token).and_then(VecDeque::pop_front) {

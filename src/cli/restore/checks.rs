@@ -1,4 +1,4 @@
-//! Detects a restore that would lose siblings, or has keys that their bucket cannot store.
+//! Detects a restore that would lose siblings or undo deletes, or has keys that their bucket cannot store.
 //!
 //! A last-write-wins bucket keeps only the newest sibling but remembers the versions of the others, so a later restore
 //! cannot bring them back.
@@ -19,6 +19,7 @@ use crate::backup::{Manifest, folder};
 use crate::exit::CliError;
 use crate::interrupt::Interrupt;
 use crate::name::Name;
+use crate::output::note;
 
 /// The most buckets or keys to name in the error.
 const NAMED_MAX: usize = 10;
@@ -53,8 +54,7 @@ pub async fn check_transactional(
     interrupt: &mut Interrupt,
 ) -> Result<(), CliError> {
     let after = Buckets::new(target);
-    let was_ordinary = |name: &[u8]| manifest.transactional_buckets.iter().all(|other| other.as_bytes() != name);
-    let refuses = |name: &[u8]| after.get(name).is_transactional() && was_ordinary(name);
+    let refuses = |name: &[u8]| after.get(name).is_transactional() && !was_transactional(manifest, name);
     let affected = find(path, manifest, target, refuses, bucket_with_siblings, interrupt).await?;
     if affected.is_empty() {
         return Ok(());
@@ -74,8 +74,7 @@ pub async fn check_sizes(
     interrupt: &mut Interrupt,
 ) -> Result<(), CliError> {
     let after = Buckets::new(target);
-    let was_transactional = |name: &[u8]| manifest.transactional_buckets.iter().any(|other| other.as_bytes() == name);
-    let refuses = |name: &[u8]| was_transactional(name) && !after.get(name).is_transactional();
+    let refuses = |name: &[u8]| was_transactional(manifest, name) && !after.get(name).is_transactional();
     let large_key = |key: &Key, object: &Bytes| Segment::is_segment(object).then(|| key.to_string());
     let affected = find(path, manifest, target, refuses, large_key, interrupt).await?;
     if affected.is_empty() {
@@ -87,6 +86,31 @@ pub async fn check_sizes(
          export --backup`.",
         Vec::from_iter(affected).join(", ")
     )))
+}
+
+/// Warns if the backup has keys of a bucket that is or was transactional, because its deletes leave no tombstones.
+pub async fn warn_of_undone_deletes(
+    path: &Path,
+    manifest: &Manifest,
+    target: &ByName,
+    interrupt: &mut Interrupt,
+) -> Result<(), CliError> {
+    let after = Buckets::new(target);
+    let lacks_tombstones = |name: &[u8]| was_transactional(manifest, name) || after.get(name).is_transactional();
+    let bucket = |key: &Key, _: &Bytes| Some(Name::from(&key.bucket[..]).argument());
+    let affected = find(path, manifest, target, lacks_tombstones, bucket, interrupt).await?;
+    if !affected.is_empty() {
+        note(format_args!(
+            "warning: transactional buckets keep no record of deletes, so keys deleted since the backup return, such \
+             as finished jobs and released locks. Check these buckets before their applications resume: {}",
+            Vec::from_iter(affected).join(", ")
+        ));
+    }
+    Ok(())
+}
+
+fn was_transactional(manifest: &Manifest, bucket: &[u8]) -> bool {
+    manifest.transactional_buckets.iter().any(|name| name.as_bytes() == bucket)
 }
 
 fn bucket_with_siblings(key: &Key, object: &Bytes) -> Option<String> {

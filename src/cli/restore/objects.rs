@@ -14,6 +14,7 @@ use kv_core::key::Key;
 use tokio::task::{JoinError, JoinSet};
 
 use crate::backup::objects::{Chunk, Reader, Totals};
+use crate::evictions::EvictionCheck;
 use crate::exit::CliError;
 use crate::in_flight::InFlight;
 use crate::interrupt::Interrupt;
@@ -24,6 +25,7 @@ pub struct Target {
     /// See [`Client::merge`].
     pub held_ms: Option<u64>,
     pub concurrency: u16,
+    pub evictions: EvictionCheck,
 }
 
 /// The size of a merged object and the time it was sent.
@@ -42,7 +44,7 @@ pub async fn check_age(client: &Client, held_ms: Option<u64>) -> Result<(), CliE
 pub async fn merge(
     folder: &Path,
     mut reader: Reader,
-    target: Option<Target>,
+    target: &mut Option<Target>,
     progress: &mut Progress,
     interrupt: &mut Interrupt,
 ) -> Result<Totals, CliError> {
@@ -65,7 +67,8 @@ pub async fn merge(
                 next_segment = Some((key.clone(), offset + pages.len() as u64));
             }
             chunk_keys += u64::from(Segment::ends_key(&object.0));
-            let Some(Target { client, held_ms, .. }) = &target else { continue };
+            let Some(Target { client, held_ms, evictions, .. }) = target else { continue };
+            evictions.on_write(&key.bucket);
             while !in_flight.has_room() || follows_segment && !running.is_empty() {
                 finish_one(&mut running, &mut in_flight, interrupt).await?;
             }

@@ -71,6 +71,10 @@ impl Info {
         self.has_keyspace && self.numbered("db").all(|(_, counts)| count(counts) == Some("0"))
     }
 
+    pub fn libraries(&self) -> Option<u64> {
+        self.number("number_of_libraries")
+    }
+
     pub fn evicted_keys(&self) -> Option<u64> {
         self.number("evicted_keys")
     }

@@ -7,6 +7,7 @@
 
 mod budget;
 mod field_ttls;
+mod functions;
 mod info;
 mod reader;
 pub mod server;
@@ -59,6 +60,7 @@ struct Scanned {
 #[derive(Default)]
 struct Report {
     imported: u64,
+    libraries: functions::Outcome,
     existing: u64,
     expired: u64,
     failed: u64,
@@ -77,7 +79,9 @@ pub async fn import(
     let Survey { databases, keys, notes } =
         Survey::of(&mut server, &info, is_one_shard).map_err(|error| error.fatal(&server.address))?;
     notes.iter().for_each(|text| note(format_args!("note: {text}")));
-    let mut report = Report::default();
+    let libraries = functions::copy(&mut server, &info, &scheduler.client, scheduler.skip_existing).await;
+    let mut report =
+        Report { libraries: libraries.map_err(|error| error.fatal(&server.address))?, ..Report::default() };
     let (mut interrupt, mut progress) = (Interrupt::listen()?, Progress::of_keys(keys));
     let mut scanned = spawn_reader(Reader::new(server, info), databases).map_err(CliError::Runtime)?;
     let (mut number, mut logged, has_bar) = (0, Instant::now(), io::stderr().is_terminal());
@@ -122,9 +126,11 @@ pub async fn import(
     progress.end();
     let is_complete = is_complete && scheduler.is_done();
     report.print(is_complete, &progress, output);
+    let evicted = if is_complete { scheduler.evictions.finish().await } else { None };
+    let exit = report.exit.max(report.libraries.exit).max(evicted);
     match broken {
         Some(error) => Err(error),
-        None => Ok(interrupted.filter(|_| !is_complete).or(report.exit).unwrap_or(Exit::Done)),
+        None => Ok(interrupted.filter(|_| !is_complete).or(exit).unwrap_or(Exit::Done)),
     }
 }
 
@@ -205,11 +211,14 @@ impl Report {
         if output.is_json() {
             return output.json(&json!({
                 "keys": imported, "values": imported, "skipped": existing, "expired": expired, "failed": failed,
-                "failures": failures, "complete": is_complete,
+                "failures": failures, "complete": is_complete, "libraries": self.libraries.copied,
             }));
         }
         let others = [(existing, "already present"), (expired, "expired or deleted"), (failed, "skipped")];
         let others = others.iter().filter(|(count, _)| **count > 0).map(|(count, what)| format!(", {count} {what}"));
         output.line(format_args!("imported {}{}; read {progress}", count(imported, "key"), others.collect::<String>()));
+        if self.libraries.copied > 0 {
+            output.line(format_args!("function libraries imported: {}", self.libraries.copied));
+        }
     }
 }

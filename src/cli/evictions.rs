@@ -1,0 +1,119 @@
+//! Detects that a bucket evicted keys while an import or a restore wrote to it, although every write succeeded.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use kv_client::Client;
+use kv_core::policy::{BucketPolicy, Eviction, Policies};
+use kv_wire::group::GroupReport;
+use kv_wire::report::{Inspect, Inspection};
+use tokio::time::sleep;
+
+use crate::backup::tree::Tree;
+use crate::bucket::read_policies;
+use crate::exit::{CliError, Exit};
+use crate::groups;
+use crate::name::Name;
+use crate::output::note;
+use crate::text::count;
+
+/// How long a bucket may need to elect a leader, or to start an eviction that is due.
+const TIMEOUT: Duration = Duration::from_secs(5);
+const POLL: Duration = Duration::from_millis(100);
+
+pub struct EvictionCheck {
+    client: Client,
+    buckets: BTreeMap<String, EvictingBucket>,
+}
+
+struct EvictingBucket {
+    policy: BucketPolicy,
+    /// Its count of evicted keys before the first write.
+    before: Option<u64>,
+    is_written: bool,
+}
+
+impl EvictionCheck {
+    pub async fn start(client: &Client) -> EvictionCheck {
+        let policies = evicting_buckets(client).await.unwrap_or_else(|error| {
+            note(format_args!("warning: cannot check whether the target buckets evict keys: {error}"));
+            Policies::new()
+        });
+        let bucket = |(name, policy)| (name, EvictingBucket { policy, before: None, is_written: false });
+        let mut check = EvictionCheck { client: client.clone(), buckets: policies.into_iter().map(bucket).collect() };
+        let reports = check.reports(|_, _| true).await;
+        for (name, bucket) in &mut check.buckets {
+            bucket.before = reports.get(name).map(|report| report.evicted);
+        }
+        check
+    }
+
+    pub fn on_write(&mut self, bucket: &[u8]) {
+        if let Some(bucket) = str::from_utf8(bucket).ok().and_then(|name| self.buckets.get_mut(name)) {
+            bucket.is_written = true;
+        }
+    }
+
+    /// Reports each written bucket that has evicted keys. Returns the exit code if there is one.
+    pub async fn finish(mut self) -> Option<Exit> {
+        self.buckets.retain(|_, bucket| bucket.is_written);
+        let (reports, mut exit) = (self.reports(|bucket, report| bucket.evicted(report).is_some()).await, None);
+        for (name, bucket) in &self.buckets {
+            let evicted = reports.get(name).and_then(|report| bucket.evicted(report));
+            let name = Name::from(name.as_str()).argument();
+            match evicted {
+                Some(0) => {}
+                Some(keys) => {
+                    exit = Some(Exit::Usage);
+                    note(format_args!(
+                        "error: bucket {name} evicted {} meanwhile, so the copy may be incomplete.\nRaise its limit \
+                         with `kv-cli bucket set {name} max_bytes=SIZE`, and run the same command again.",
+                        count(keys, "key")
+                    ));
+                }
+                None => note(format_args!(
+                    "warning: bucket {name} may have evicted some of the keys; checking that needs the watch \
+                     permission and an answer from the bucket's leader"
+                )),
+            }
+        }
+        exit
+    }
+
+    /// Polls the leaders until the report of each bucket `is_final`, or until the timeout.
+    async fn reports(&self, is_final: fn(&EvictingBucket, &GroupReport) -> bool) -> BTreeMap<String, GroupReport> {
+        let began = Instant::now();
+        while !self.buckets.is_empty()
+            && let Ok(reports) = groups::from_leaders(&self.client).await
+        {
+            let is_done = |(name, bucket)| reports.get::<String>(name).is_some_and(|report| is_final(bucket, report));
+            if self.buckets.iter().all(is_done) || began.elapsed() >= TIMEOUT {
+                return reports;
+            }
+            sleep(POLL).await;
+        }
+        BTreeMap::new()
+    }
+}
+
+impl EvictingBucket {
+    /// The keys evicted since the start. `None` if that is unknown, or if the first eviction is still due.
+    fn evicted(&self, report: &GroupReport) -> Option<u64> {
+        let is_due = self.policy.max_bytes.is_some_and(|max_bytes| report.bytes > max_bytes)
+            && (self.policy.eviction == Eviction::Lru || report.expiring > 0);
+        report.evicted.checked_sub(self.before?).filter(|evicted| *evicted > 0 || !is_due)
+    }
+}
+
+async fn evicting_buckets(client: &Client) -> Result<Policies, CliError> {
+    // The client's own ring may lack the buckets that a restore has just created.
+    let Inspection::Ring(ring) = client.inspect_any(Inspect::Ring).await? else {
+        return Err(CliError::unexpected_response());
+    };
+    if !ring.buckets.iter().any(|(_, bucket)| bucket.is_transactional()) {
+        return Ok(Policies::new());
+    }
+    let mut policies = read_policies(Tree { client, sync: true }).await?;
+    policies.retain(|_, policy| policy.eviction != Eviction::None && policy.max_bytes.is_some());
+    Ok(policies)
+}
