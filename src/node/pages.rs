@@ -14,6 +14,7 @@ use kv_core::version::Object;
 use kv_storage::{Engine, Ranges, Space, StorageError};
 
 use super::disk::Ticket;
+use super::redis::{Feature, FeatureGate};
 
 /// In [`Space::Meta`]. The length-prefixed bucket, the length-prefixed name and the slot follow.
 const PREFIX: &[u8] = b"pages/";
@@ -26,6 +27,7 @@ pub struct PageStore {
     engine: Arc<dyn Engine>,
     /// The writes that are on their way to the engine, by key prefix. The disk queue's limit bounds them.
     in_flight: Mutex<BTreeMap<Bytes, StagedWrites>>,
+    gate: Option<Arc<FeatureGate>>,
 }
 
 /// The new content of each slot that one write changes, sorted by slot.
@@ -81,7 +83,12 @@ fn page_error(error: StorageError) -> PageError {
 
 impl PageStore {
     pub fn new(engine: Arc<dyn Engine>) -> PageStore {
-        PageStore { engine, in_flight: Mutex::default() }
+        PageStore { engine, in_flight: Mutex::default(), gate: None }
+    }
+
+    /// Lets commands use the encodings that the cluster has enabled.
+    pub(crate) fn with_gate(self, gate: Arc<FeatureGate>) -> PageStore {
+        PageStore { gate: Some(gate), ..self }
     }
 
     /// Makes a write of the key with this prefix visible before the engine has it.
@@ -137,6 +144,10 @@ impl PageSource for PageStore {
         let staged = self.lock().get(&stored[..stored.len() - size_of::<u64>()]).and_then(|writes| writes.get(slot));
         let page = staged.map_or_else(|| self.engine.get(Space::Meta, &stored).map_err(page_error), Ok)?;
         allowance::spend(READ_COST + page.as_ref().map_or(0, Bytes::len)).map(|()| page)
+    }
+
+    fn supports_deleted_consumers(&self) -> bool {
+        self.gate.as_ref().is_some_and(|gate| gate.allows(Feature::Version6))
     }
 }
 

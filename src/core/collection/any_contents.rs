@@ -198,7 +198,8 @@ impl StreamContents {
         for GroupContents { name, last_id, entries_read, consumers } in &self.groups {
             let group = stream.create_group(name, *last_id, *entries_read)?;
             for ConsumerContents { name, seen_ms, pending } in consumers {
-                let (consumer, _) = stream.touch_consumer(&group, name, *seen_ms)?;
+                let (mut consumer, _) = stream.touch_consumer(&group, name, *seen_ms)?;
+                stream.mark_active(&group, &mut consumer)?;
                 for (id, delivered_ms, deliveries) in pending {
                     stream.set_pending(&group, &consumer.delivery(*id, *delivered_ms, *deliveries))?;
                 }

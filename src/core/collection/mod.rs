@@ -23,6 +23,7 @@ mod any_contents;
 mod contents;
 pub mod diff;
 mod field_expiry;
+mod garbage;
 pub mod merge;
 mod page;
 pub mod patch;
@@ -39,7 +40,7 @@ use std::sync::Arc;
 pub use any_contents::{AnyContents, ConsumerContents, GroupContents, StreamContents};
 use bytes::Bytes;
 pub use contents::{Contents, ContentsKind};
-pub use field_expiry::first_field_expiry;
+pub use garbage::garbage_due_ms;
 pub use root::is_reduction;
 pub use root::{Collection, Reservation};
 use serde::{Deserialize, Serialize};
@@ -114,6 +115,18 @@ pub type PageResult<T> = Result<T, PageError>;
 pub trait PageSource: Send + Sync {
     /// The current content of a slot, which may belong to any version of the collection.
     fn page(&self, key: &Key, slot: u64) -> PageResult<Option<Bytes>>;
+
+    /// Checks that a reader may list this many elements. A short one takes far more memory in a list than in a page.
+    #[doc(hidden)]
+    fn check_listed(&self, _count: usize) -> PageResult<()> {
+        Ok(())
+    }
+
+    /// Whether every replica can read a stream that still stores the pending entries of a deleted consumer.
+    #[doc(hidden)]
+    fn supports_deleted_consumers(&self) -> bool {
+        false
+    }
 }
 
 /// What commands need from their node in order to work with collections.

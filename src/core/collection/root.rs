@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use super::field_expiry::HiddenFields;
 use super::merge::{self, Tracker, without_entries};
 use super::page::{Item, PageId, Reader, join_numbers, put_number, put_string, split_numbers};
 use super::patch::Attachments;
@@ -49,9 +50,10 @@ pub struct Collection {
     pub(super) reservations: Vec<Reservation>,
     pub(super) trees: Vec<Tree>,
     /// A few numbers in the root of an [extended](Collection::is_extended) collection.
-    summary: Bytes,
+    pub(super) summary: Bytes,
+    pub(super) hidden: HiddenFields,
     /// `None` if all pages are in memory.
-    source: Option<Arc<(Arc<dyn PageSource>, Key)>>,
+    pub(super) source: Option<Arc<(Arc<dyn PageSource>, Key)>>,
     pub(super) is_modified: bool,
     /// `None` in atomic mode.
     pub(super) tracker: Option<Tracker>,
@@ -102,6 +104,7 @@ impl Collection {
             reservations: vec![],
             trees,
             summary: Bytes::new(),
+            hidden: HiddenFields::default(),
             source: None,
             is_modified: false,
             tracker: None,
@@ -133,8 +136,8 @@ impl Collection {
         let trees = trees.into_iter().map(|root| Tree::decode(value.slice_ref(root))).collect::<PageResult<_>>()?;
         let source = is_paged(value).then(source).flatten().map(Arc::new);
         let tracker = merge::is_mergeable(value).then(|| Tracker::decode(value)).transpose()?;
-        let summary = value.slice_ref(summary);
-        Ok(Collection { kind, serial, reservations, trees, summary, source, is_modified: false, tracker })
+        let (summary, hidden) = (value.slice_ref(summary), HiddenFields::default());
+        Ok(Collection { kind, serial, reservations, trees, summary, hidden, source, is_modified: false, tracker })
     }
 
     /// From a value that has all its pages attached, as in a backup.
@@ -146,12 +149,23 @@ impl Collection {
     /// An atomic copy that needs none of the stored pages. Reserved elements are visible in it.
     pub fn detached(&self) -> PageResult<Collection> {
         let copy = AnyContents::of(self, 0)?.to_collection()?;
-        Ok(Collection { summary: self.summary.clone(), ..copy })
+        // Only the summary of a hash has something that its contents lack: the key's own expiry.
+        Ok(if self.kind == Kind::Hash { Collection { summary: self.summary.clone(), ..copy } } else { copy })
     }
 
     /// Whether the collection may refer to stored pages.
     pub fn has_source(&self) -> bool {
         self.source.is_some()
+    }
+
+    pub(super) fn source(&self) -> Option<&dyn PageSource> {
+        self.source.as_deref().map(|(pages, _)| &**pages)
+    }
+
+    /// See [`PageSource::check_listed`].
+    #[doc(hidden)]
+    pub fn check_listed(&self, count: usize) -> PageResult<()> {
+        self.source().map_or(Ok(()), |source| source.check_listed(count))
     }
 
     /// Whether this is a stream or has field TTLs, which releases before 0.1.3 cannot decode.
@@ -208,8 +222,12 @@ impl Collection {
         self.kind
     }
 
-    /// The number of elements, without reserved ones.
+    /// The number of elements, without reserved or hidden ones.
     pub fn len(&self) -> usize {
+        self.stored_len().saturating_sub(self.hidden.len)
+    }
+
+    pub(super) fn stored_len(&self) -> usize {
         self.trees[0].len()
     }
 
@@ -307,6 +325,10 @@ impl Collection {
         items.into_iter().map(decode).collect()
     }
 
+    pub(super) fn key_at(&self, index: Index, position: usize) -> PageResult<&[u8]> {
+        self.decode_items(index, position..position + 1, |item| Ok(item.key))?.pop().ok_or(PageError::Corrupt)
+    }
+
     pub(super) fn remove_key(&mut self, index: Index, key: &[u8]) -> PageResult<()> {
         let (position, found) = self.search(index, key)?;
         let end = position + usize::from(found.is_some());
@@ -332,16 +354,19 @@ impl Collection {
     }
 }
 
-/// Whether `new` is the collection `old` with fewer elements, or with only another expiry. Reads only their roots.
+/// Whether `new` is the collection `old` with fewer elements, or with only other TTLs or times. Reads only their roots.
 pub fn is_reduction(old: &Bytes, new: &Bytes) -> bool {
     let size = |value| {
-        let collection = Collection::decode(value, || None).ok()?;
+        let mut collection = Collection::decode(value, || None).ok()?;
+        if collection.kind == Kind::Hash {
+            collection.trees.truncate(1);
+        }
         let items = collection.trees.iter().map(Tree::len).sum::<usize>();
         Some((items + collection.reservations.len(), collection.bytes()))
     };
-    let trees = |value| Parts::of(value).map(|parts| parts.trees);
-    size(old).zip(size(new)).is_some_and(|(old_size, new_size)| {
-        new_size.1 <= old_size.1 && (new_size.0 < old_size.0 || trees(old) == trees(new))
+    let elements = |value| Parts::of(value).map(|parts| parts.trees[0]);
+    size(old).zip(size(new)).is_some_and(|((old_items, old_bytes), (new_items, new_bytes))| {
+        new_bytes <= old_bytes && (new_items < old_items || new_items == old_items && elements(old) == elements(new))
     })
 }
 

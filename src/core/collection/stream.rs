@@ -3,11 +3,14 @@
 //! | key | value |
 //! |---|---|
 //! | 0, group name | group number, last delivered ID, entries read plus 1 |
-//! | group number, `c`, consumer name | consumer number, time last seen |
+//! | group number, `c`, consumer name | consumer number, time last seen, time of the last delivery or 0 |
 //! | group number, `p`, entry ID | delivery time, deliveries, consumer number, consumer name |
 //! | group number, `q`, consumer number, entry ID | |
+//! | 2^64 - 1, group number, consumer number | empty; marks a deleted consumer whose pending entries are still stored |
 //!
 //! The trees count their items, so the number of consumers or pending entries takes two searches.
+
+mod deleted_consumers;
 
 use std::fmt;
 use std::ops::{Range, RangeInclusive};
@@ -15,6 +18,7 @@ use std::ops::{Range, RangeInclusive};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+pub(super) use self::deleted_consumers::cleanup_due_ms;
 use super::page::{Item, Reader, join_numbers, put_string, split_numbers};
 use super::root::Index;
 use super::tree::Place;
@@ -94,7 +98,10 @@ pub struct Group {
 pub struct Consumer {
     number: u64,
     pub name: Bytes,
+    /// When it last tried to read or claim.
     pub seen_ms: u64,
+    /// When it last received an entry to acknowledge.
+    pub active_ms: Option<u64>,
 }
 
 /// An entry that was delivered and not yet acknowledged.
@@ -116,16 +123,22 @@ impl Group {
     fn key(&self, section: u8, rest: &[u8]) -> Vec<u8> {
         join_numbers(&[self.number, section.into()], rest)
     }
+}
 
-    fn pending_prefix(&self, consumer_number: Option<u64>) -> Vec<u8> {
-        consumer_number.map_or_else(|| self.key(PENDING, &[]), |n| join_numbers(&[self.number, OWNED.into(), n], &[]))
+/// The prefix of a group's pending entries, or of the index of those that one consumer owns.
+fn pending_prefix(group: u64, consumer: Option<u64>) -> Vec<u8> {
+    match consumer {
+        None => join_numbers(&[group, PENDING.into()], &[]),
+        Some(consumer) => join_numbers(&[group, OWNED.into(), consumer], &[]),
     }
 }
 
 impl Consumer {
     fn decode(Item { key, value }: Item) -> PageResult<Consumer> {
-        let (([number, seen_ms], _), ([_, _], name)) = (split_numbers(value)?, split_numbers(key)?);
-        Ok(Consumer { number, name: Bytes::copy_from_slice(name), seen_ms })
+        let (([number, seen_ms], rest), ([_, _], name)) = (split_numbers(value)?, split_numbers(key)?);
+        // Release 0.1.3 stores one time, and sets it on each delivery.
+        let active_ms = split_numbers(rest).map_or(Some(seen_ms), |([at_ms], _)| (at_ms > 0).then_some(at_ms));
+        Ok(Consumer { number, name: Bytes::copy_from_slice(name), seen_ms, active_ms })
     }
 
     pub fn delivery(&self, id: StreamId, delivered_ms: u64, deliveries: u64) -> Pending {
@@ -157,8 +170,14 @@ impl Collection {
         StreamHeader { last_id, max_deleted_id, entries_added }
     }
 
-    pub fn set_stream_header(&mut self, StreamHeader { last_id, max_deleted_id, entries_added }: StreamHeader) {
-        self.set_summary(&[last_id.0, last_id.1, max_deleted_id.0, max_deleted_id.1, entries_added]);
+    pub fn set_stream_header(&mut self, header: StreamHeader) {
+        self.set_stream_summary(header, cleanup_due_ms(&self.summary));
+    }
+
+    fn set_stream_summary(&mut self, header: StreamHeader, cleanup_ms: Option<u64>) {
+        let StreamHeader { last_id, max_deleted_id: deleted, entries_added } = header;
+        let numbers = [last_id.0, last_id.1, deleted.0, deleted.1, entries_added, cleanup_ms.unwrap_or(0)];
+        self.set_summary(&numbers[..numbers.len() - usize::from(cleanup_ms.is_none())]);
     }
 
     /// `id` must be higher than [`StreamHeader::last_id`].
@@ -180,14 +199,17 @@ impl Collection {
     /// Up to `count` entries, starting at one end of the range.
     pub fn entries(&self, ids: RangeInclusive<StreamId>, from: End, count: usize) -> PageResult<Vec<StreamEntry>> {
         let positions = take(self.entry_positions(ids)?, from, count);
-        let mut entries = self.decode_items(Index::Elements, positions, |Item { key, value }| {
+        let (mut entries, mut listed) = (self.new_list(positions.len())?, 0);
+        for Item { key, value } in self.decode_items(Index::Elements, positions, Ok)? {
             let value = Bytes::copy_from_slice(value);
             let (mut reader, mut words) = (Reader(&value), vec![]);
             while !reader.is_empty() {
                 words.push(value.slice_ref(reader.string()?));
             }
-            Ok((StreamId::from_key(key)?, words))
-        })?;
+            listed += 1 + words.len();
+            self.check_listed(listed)?;
+            entries.push((StreamId::from_key(key)?, words));
+        }
         if from == End::Back {
             entries.reverse();
         }
@@ -203,6 +225,11 @@ impl Collection {
 
     pub fn groups(&self) -> PageResult<Vec<Group>> {
         self.decode_items(Index::Second, self.prefix_positions(vec![GROUPS])?, Group::decode)
+    }
+
+    #[doc(hidden)]
+    pub fn groups_len(&self) -> PageResult<usize> {
+        Ok(self.prefix_positions(vec![GROUPS])?.len())
     }
 
     /// The name must be unused.
@@ -229,23 +256,38 @@ impl Collection {
         self.decode_items(Index::Second, self.prefix_positions(group.key(CONSUMERS, &[]))?, Consumer::decode)
     }
 
-    /// Sets when a consumer was last seen. Also returns whether that created it.
-    pub fn touch_consumer(&mut self, group: &Group, name: &Bytes, seen_ms: u64) -> PageResult<(Consumer, bool)> {
-        let known = self.consumer(group, name)?.map(|consumer| consumer.number);
-        let number = known.unwrap_or_else(|| self.next_serial());
-        self.put(Index::Second, Place::Sorted, &group.key(CONSUMERS, name), &join_numbers(&[number, seen_ms], &[]))?;
-        Ok((Consumer { number, name: name.clone(), seen_ms }, known.is_none()))
+    #[doc(hidden)]
+    pub fn consumers_len(&self, group: &Group) -> PageResult<usize> {
+        Ok(self.prefix_positions(group.key(CONSUMERS, &[]))?.len())
     }
 
-    /// Returns the number of its pending entries, which are removed too.
-    pub fn remove_consumer(&mut self, group: &Group, consumer: &Consumer) -> PageResult<usize> {
-        let pending = self.pending(group, Some(consumer), ALL_IDS, End::Front, usize::MAX)?;
-        pending.iter().try_for_each(|pending| self.remove_pending(group, pending.id).map(drop))?;
-        self.remove_key(Index::Second, &group.key(CONSUMERS, &consumer.name)).map(|()| pending.len())
+    /// Sets when a consumer was last seen. Also returns whether that created it.
+    pub fn touch_consumer(&mut self, group: &Group, name: &Bytes, seen_ms: u64) -> PageResult<(Consumer, bool)> {
+        let known = self.consumer(group, name)?.map(|consumer| (consumer.number, consumer.active_ms));
+        let (number, active_ms) = known.unwrap_or_else(|| (self.next_serial(), None));
+        let consumer = Consumer { number, name: name.clone(), seen_ms, active_ms };
+        self.save_consumer(group, &consumer).map(|()| (consumer, known.is_none()))
+    }
+
+    /// Records that the consumer received an entry when it was last seen.
+    #[doc(hidden)]
+    pub fn mark_active(&mut self, group: &Group, consumer: &mut Consumer) -> PageResult<()> {
+        consumer.active_ms = Some(consumer.seen_ms);
+        self.save_consumer(group, consumer)
+    }
+
+    fn save_consumer(&mut self, group: &Group, consumer: &Consumer) -> PageResult<()> {
+        let value = join_numbers(&[consumer.number, consumer.seen_ms, consumer.active_ms.unwrap_or(0)], &[]);
+        self.put(Index::Second, Place::Sorted, &group.key(CONSUMERS, &consumer.name), &value)
     }
 
     pub fn pending_len(&self, group: &Group, owner: Option<&Consumer>) -> PageResult<usize> {
-        Ok(self.prefix_positions(group.pending_prefix(owner.map(|owner| owner.number)))?.len())
+        let stored = |consumer| self.prefix_positions(pending_prefix(group.number, consumer)).map(|all| all.len());
+        if let Some(owner) = owner {
+            return stored(Some(owner.number));
+        }
+        let deleted = self.deleted_consumers(group)?.into_iter().map(|consumer| stored(Some(consumer)));
+        Ok(stored(None)?.saturating_sub(deleted.sum::<PageResult<usize>>()?))
     }
 
     /// Up to `count` pending entries at one end of the range, in ascending order.
@@ -257,16 +299,26 @@ impl Collection {
         end: End,
         count: usize,
     ) -> PageResult<Vec<Pending>> {
-        let positions =
-            self.id_positions(Index::Second, &group.pending_prefix(owner.map(|owner| owner.number)), ids)?;
-        self.decode_items(Index::Second, take(positions, end, count), |item| match owner {
-            None => Pending::decode(item),
-            Some(_) => self.find_pending(group, StreamId::from_key(item.key)?)?.ok_or(PageError::Corrupt),
-        })
+        if let Some(owner) = owner {
+            let positions = self.id_positions(Index::Second, &pending_prefix(group.number, Some(owner.number)), ids)?;
+            return self.decode_items(Index::Second, take(positions, end, count), |item| {
+                self.stored_pending(group, StreamId::from_key(item.key)?)?.ok_or(PageError::Corrupt)
+            });
+        }
+        let mut found = vec![];
+        for run in self.pending_runs(group, ids, end, count)? {
+            found.extend(self.decode_items(Index::Second, run, Pending::decode)?);
+        }
+        Ok(found)
     }
 
     pub fn find_pending(&self, group: &Group, id: StreamId) -> PageResult<Option<Pending>> {
-        self.find(&id.key(&group.pending_prefix(None)), Pending::decode)
+        let Some(pending) = self.stored_pending(group, id)? else { return Ok(None) };
+        Ok((!self.is_consumer_deleted(group, pending.consumer_number)?).then_some(pending))
+    }
+
+    fn stored_pending(&self, group: &Group, id: StreamId) -> PageResult<Option<Pending>> {
+        self.find(&id.key(&pending_prefix(group.number, None)), Pending::decode)
     }
 
     /// Replaces an earlier delivery of the same entry.
@@ -274,16 +326,17 @@ impl Collection {
         let Pending { consumer_number, ref consumer, id, delivered_ms, deliveries } = *pending;
         self.remove_pending(group, id)?;
         let value = join_numbers(&[delivered_ms, deliveries, consumer_number], consumer);
-        self.put(Index::Second, Place::Sorted, &id.key(&group.pending_prefix(None)), &value)?;
-        self.put(Index::Second, Place::Sorted, &id.key(&group.pending_prefix(Some(consumer_number))), &[])
+        self.put(Index::Second, Place::Sorted, &id.key(&pending_prefix(group.number, None)), &value)?;
+        self.put(Index::Second, Place::Sorted, &id.key(&pending_prefix(group.number, Some(consumer_number))), &[])
     }
 
     /// Returns whether the entry was pending.
     pub fn remove_pending(&mut self, group: &Group, id: StreamId) -> PageResult<bool> {
         allowance::spend(PENDING_COST)?;
-        let Some(pending) = self.find_pending(group, id)? else { return Ok(false) };
-        self.remove_key(Index::Second, &id.key(&group.pending_prefix(Some(pending.consumer_number))))?;
-        self.remove_key(Index::Second, &id.key(&group.pending_prefix(None))).map(|()| true)
+        let Some(pending) = self.stored_pending(group, id)? else { return Ok(false) };
+        self.remove_key(Index::Second, &id.key(&pending_prefix(group.number, Some(pending.consumer_number))))?;
+        self.remove_key(Index::Second, &id.key(&pending_prefix(group.number, None)))?;
+        Ok(!self.is_consumer_deleted(group, pending.consumer_number)?)
     }
 }
 

@@ -39,7 +39,7 @@ pub type ScoredMember<'a> = (&'a [u8], f64);
 
 /// An element of a hash, set or sorted set.
 #[derive(Clone, Copy)]
-pub struct Member<'a>(Item<'a>);
+pub struct Member<'a>(pub(super) Item<'a>);
 
 impl<'a> Member<'a> {
     /// The field or member.
@@ -107,8 +107,14 @@ fn score_key(score: f64, member: &[u8]) -> Vec<u8> {
 
 /// Hashes, sets and sorted sets.
 impl Collection {
+    /// Room for up to `count` elements.
+    pub(super) fn new_list<T>(&self, count: usize) -> PageResult<Vec<T>> {
+        let count = count.min(self.stored_len());
+        self.check_listed(count).map(|()| Vec::with_capacity(count.min(RESERVED_MAX)))
+    }
+
     pub fn member<'a>(&'a self, name: &[u8]) -> PageResult<Option<&'a [u8]>> {
-        Ok(self.search(Index::Elements, &member_key(name))?.1)
+        Ok(if self.is_hidden(name)? { None } else { self.search(Index::Elements, &member_key(name))?.1 })
     }
 
     /// Returns whether it was present.
@@ -116,6 +122,8 @@ impl Collection {
         let (position, Some(value)) = self.search(Index::Elements, &member_key(name))? else { return Ok(false) };
         if self.kind() == Kind::SortedSet {
             self.remove_score(decode_score(value), name)?;
+        } else if self.is_hidden(name)? {
+            return Ok(false);
         } else if self.has_expiring_fields() {
             self.set_field_expiry(name, None)?;
         }
@@ -124,7 +132,10 @@ impl Collection {
 
     /// The members at these positions, in an arbitrary but stable order.
     pub fn members(&self, range: Range<usize>) -> PageResult<Vec<Member<'_>>> {
-        let mut members = Vec::with_capacity(range.len().min(self.len()).min(RESERVED_MAX));
+        if self.hidden.len > 0 {
+            return self.live_fields(range);
+        }
+        let mut members = self.new_list(range.len())?;
         self.scan(Index::Elements, range, false, |item| {
             members.push(Member(item));
             Continue(())
@@ -151,8 +162,8 @@ impl Collection {
         let Ok(cursor) = u32::try_from(cursor) else { return Ok((vec![], 0)) };
         let (start, _) = self.search(Index::Elements, &cursor.to_be_bytes())?;
         let hash = |item: Item| item.key.first_chunk().map_or(0, |hash| u32::from_be_bytes(*hash));
-        let (mut members, mut next) = (Vec::<Member>::new(), 0);
-        self.scan(Index::Elements, start..self.len(), false, |item| {
+        let (mut members, mut next) = (self.new_list::<Member>(count)?, 0);
+        self.scan(Index::Elements, start..self.stored_len(), false, |item| {
             if members.len() >= count && members.last().is_some_and(|last| hash(last.0) != hash(item)) {
                 next = hash(item).into();
                 return Break(());
@@ -160,7 +171,11 @@ impl Collection {
             members.push(Member(item));
             Continue(())
         })?;
-        Ok((members, next))
+        let mut live = Vec::with_capacity(members.len());
+        for member in members {
+            live.extend((!self.is_hidden(member.name())?).then_some(member));
+        }
+        Ok((live, next))
     }
 
     pub fn field(&self, field: &[u8]) -> PageResult<Option<&[u8]>> {
@@ -178,6 +193,7 @@ impl Collection {
     }
 
     fn write_field(&mut self, field: &[u8], value: &[u8], update: Update) -> PageResult<bool> {
+        self.remove_if_hidden(field)?;
         let key = member_key(field);
         let number = self.search(Index::Elements, &key)?.1.map(|old| split_field(old).0);
         self.serial = self.serial.wrapping_add(number.is_none().into());
@@ -242,7 +258,7 @@ impl Collection {
     }
 
     pub fn by_rank(&self, ranks: Range<usize>, is_reverse: bool) -> PageResult<Vec<ScoredMember<'_>>> {
-        let mut members = Vec::with_capacity(ranks.len().min(self.len()).min(RESERVED_MAX));
+        let mut members = self.new_list(ranks.len())?;
         self.scan(Index::Second, ranks, is_reverse, |Item { key, .. }| {
             members.push((key.get(SCORE_BYTES..).unwrap_or_default(), decode_score(key)));
             Continue(())
@@ -250,7 +266,17 @@ impl Collection {
         Ok(members)
     }
 
+    /// Visits the members that it removes or those that it keeps, whichever are fewer. A mergeable set has to account
+    /// for each removed member.
     pub fn remove_ranks(&mut self, ranks: Range<usize>) -> PageResult<()> {
+        if ranks.len() > self.len() / 2 && !self.is_mergeable() {
+            let kept = [self.by_rank(0..ranks.start, false)?, self.by_rank(ranks.end..self.len(), false)?];
+            let items = kept.into_iter().flatten().map(|(member, score)| (member_key(member), encode_score(score)));
+            let mut items = Vec::from_iter(items);
+            items.sort_unstable();
+            self.replace_tree(Index::Elements, items.iter().map(|(key, value)| Item { key, value }));
+            return self.remove(Index::Second, ranks);
+        }
         let keys: Vec<_> = self.by_rank(ranks.clone(), false)?.iter().map(|(member, _)| member_key(member)).collect();
         for key in keys {
             if let (position, Some(_)) = self.search(Index::Elements, &key)? {
@@ -273,7 +299,7 @@ impl Collection {
     }
 
     pub fn elements(&self, range: Range<usize>, from: End) -> PageResult<Vec<Bytes>> {
-        let mut elements = Vec::with_capacity(range.len().min(self.len()).min(RESERVED_MAX));
+        let mut elements = self.new_list(range.len())?;
         self.scan_list(range, from, |element| {
             elements.push(Bytes::copy_from_slice(element));
             Continue(())

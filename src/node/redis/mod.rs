@@ -42,7 +42,7 @@ pub type ClientDirectory = Box<dyn Fn(&ClientQuery) -> MatchedClients + Send + S
 
 pub struct RedisState {
     pub pages: Arc<PageStore>,
-    pub gate: FeatureGate,
+    pub gate: Arc<FeatureGate>,
     pub older_peers: OlderPeers,
     pub waiters: Waiters,
     pub broker: Broker,
@@ -58,8 +58,8 @@ pub struct RedisState {
 
 impl RedisState {
     pub fn open(engine: Arc<dyn Engine>) -> Result<RedisState, StorageError> {
-        let gate = FeatureGate::load(&*engine)?;
-        let pages = Arc::new(PageStore::new(engine));
+        let gate = Arc::new(FeatureGate::load(&*engine)?);
+        let pages = Arc::new(PageStore::new(engine).with_gate(gate.clone()));
         let (older_peers, waiters, broker, discovery, unresolved, clients, groups, non_atomic) = Default::default();
         Ok(RedisState {
             pages,

@@ -3,8 +3,8 @@
 //! A scan of the storage engine passes all deleted entries in its range, so no scan here repeats a long range.
 
 use bytes::{Buf, Bytes};
-use kv_core::collection::PageError;
 use kv_core::collection::patch::{self, PageId};
+use kv_core::collection::{Kind, PageError};
 use kv_core::version::wall_ms;
 
 use super::batch::Header;
@@ -14,6 +14,7 @@ use super::transaction::{Abort, Transaction};
 
 /// Each may be as large as a value.
 const FIELDS_PER_STEP: usize = 8;
+const PENDING_ENTRIES_PER_STEP: usize = 64;
 /// After this long without a write, expiry looks further ahead, so that the leader wakes less often.
 const IDLE_MS: u64 = 10_000;
 
@@ -125,15 +126,14 @@ impl Transaction {
     fn expire_key(&mut self, name: &Bytes) -> Result<bool, Abort> {
         let now_ms = self.now_ms();
         // Reading an expired key deletes it.
-        if let Some(Record { value: Value::Collection(mut hash), metadata, expires_ms }) = self.get(name)? {
-            hash.remove_expired_fields(now_ms, FIELDS_PER_STEP)?;
-            if !hash.has_expired_fields(now_ms) {
+        if let Some(Record { value: Value::Collection(mut collection), metadata, expires_ms }) = self.get(name)? {
+            let is_hash = collection.kind() == Kind::Hash;
+            collection.remove_garbage(now_ms, if is_hash { FIELDS_PER_STEP } else { PENDING_ENTRIES_PER_STEP })?;
+            if is_hash && !collection.has_garbage(now_ms) {
                 self.notify(b'h', "hexpired", name)?;
             }
-            self.set(
-                name,
-                (!hash.is_vacant()).then_some(Record { value: Value::Collection(hash), metadata, expires_ms }),
-            )?;
+            let value = (!collection.is_vacant()).then_some(Value::Collection(collection));
+            self.set(name, value.map(|value| Record { value, metadata, expires_ms }))?;
         }
         Ok(self.stored(name)?.and_then(|record| record.deadline_ms()).is_none_or(|at_ms| at_ms > now_ms))
     }

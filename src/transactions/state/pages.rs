@@ -12,6 +12,8 @@ use super::layers::SharedLayers;
 use super::transaction::Transaction;
 
 pub const OVER_LIMIT: &str = "one request may read a quarter of limits.message_bytes_max of it";
+/// A listed element counts as at least this much.
+const ELEMENT_BYTES_MIN: usize = 16;
 
 struct LimitedPages {
     layers: Arc<SharedLayers>,
@@ -19,6 +21,7 @@ struct LimitedPages {
     /// See [`Transaction::read_bytes`].
     bytes: Arc<AtomicUsize>,
     bytes_max: usize,
+    has_older_nodes: bool,
 }
 
 impl PageSource for LimitedPages {
@@ -27,11 +30,25 @@ impl PageSource for LimitedPages {
         let earlier = self.bytes.fetch_add(page.as_ref().map_or(0, Bytes::len), Ordering::Relaxed);
         if earlier > self.bytes_max { Err(PageError::Unreadable(OVER_LIMIT.into())) } else { Ok(page) }
     }
+
+    fn check_listed(&self, count: usize) -> PageResult<()> {
+        if count > self.bytes_max / ELEMENT_BYTES_MIN { Err(PageError::Unreadable(OVER_LIMIT.into())) } else { Ok(()) }
+    }
+
+    fn supports_deleted_consumers(&self) -> bool {
+        !self.has_older_nodes
+    }
 }
 
 impl Transaction {
     pub(super) fn pages_of(&self, tree: u64) -> Arc<dyn PageSource> {
         let (layers, bytes_max) = (self.layers.clone(), self.settings.bytes_max);
-        Arc::new(LimitedPages { layers, tree: self.tree_key(tree), bytes: self.read_bytes.clone(), bytes_max })
+        Arc::new(LimitedPages {
+            layers,
+            tree: self.tree_key(tree),
+            bytes: self.read_bytes.clone(),
+            bytes_max,
+            has_older_nodes: self.input.has_older_nodes,
+        })
     }
 }

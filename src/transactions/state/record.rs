@@ -101,9 +101,9 @@ impl StoredRecord {
         Ok(StoredRecord { checksum, version, expires_ms, tree, metadata, value: bytes })
     }
 
-    /// When the key or the first of its fields expires.
+    /// When the key expires or has garbage to remove, such as an expired field.
     pub fn deadline_ms(&self) -> Option<u64> {
-        self.root().and_then(|root| collection::first_field_expiry(root)).into_iter().chain(self.expires_ms).min()
+        self.root().and_then(|root| collection::garbage_due_ms(root)).into_iter().chain(self.expires_ms).min()
     }
 
     pub fn is_expired(&self, now_ms: u64) -> bool {

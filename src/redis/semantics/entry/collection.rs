@@ -18,6 +18,8 @@ use crate::error::{CommandError, CommandResult};
 const CHANGE_WORK_BYTES: usize = 512;
 /// The least that an element counts towards the size limit besides its content.
 const ELEMENT_OVERHEAD_MIN: usize = 2;
+/// A write in an ordinary bucket removes this much garbage, and more if it adds elements.
+const GARBAGE_PER_WRITE: usize = 8;
 
 impl Entry<'_> {
     /// The stored collection, of any kind.
@@ -56,12 +58,28 @@ impl Entry<'_> {
                 self.check_may_create()?;
             }
             self.check_supported(&draft)?;
+            let added = draft.len().saturating_sub(len);
+            draft.unhide_expired_fields();
+            self.remove_garbage(&mut draft, added, bytes)?;
             if draft.bytes() > bytes {
                 self.check_size(kind, draft.bytes(), "")?;
             }
             self.store(draft);
         }
         Ok(reply)
+    }
+
+    /// Only a transactional bucket removes garbage in the background. Elsewhere writes remove it faster than they add
+    /// elements, and it never makes one of them exceed the size limit.
+    fn remove_garbage(&self, draft: &mut Collection, added: usize, old_bytes: usize) -> PageResult<()> {
+        if self.is_transactional() {
+            return Ok(());
+        }
+        draft.remove_garbage(self.now_ms(), GARBAGE_PER_WRITE + 2 * added)?;
+        while draft.has_garbage(self.now_ms()) && draft.bytes() > old_bytes.max(self.collection_bytes_max()) {
+            draft.remove_garbage(self.now_ms(), GARBAGE_PER_WRITE)?;
+        }
+        Ok(())
     }
 
     /// Replaces a value of any type, and its expiry.
@@ -220,7 +238,7 @@ impl Entry<'_> {
         }
         draft.take_modified();
         draft.put_back_overdue(self.now_ms())?;
-        draft.remove_expired_fields(self.now_ms(), usize::MAX)?;
+        draft.hide_expired_fields(self.now_ms())?;
         Ok(draft)
     }
 
