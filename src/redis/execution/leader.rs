@@ -304,6 +304,10 @@ impl Keyspace for WholeBucket<'_, '_> {
         true
     }
 
+    fn result_bytes_max(&self) -> usize {
+        self.0.borrow().settings.bytes_max
+    }
+
     fn workers(&self) -> Option<&Workers> {
         None
     }

@@ -29,6 +29,11 @@ pub trait Keyspace {
         false
     }
 
+    /// No reply or stored value with more content than this can succeed.
+    fn result_bytes_max(&self) -> usize {
+        SOURCE_BYTES_MAX
+    }
+
     /// Whether no other command runs between the parts of this one.
     fn is_atomic(&self) -> bool {
         self.workers().is_none()

@@ -4,10 +4,12 @@
 //! is the cluster, and only each single-key command is atomic.
 
 pub mod algebra;
+mod combination;
 mod keyspace;
 pub mod moves;
 pub mod pops;
 pub mod sort;
+mod sources;
 pub mod streams;
 pub mod strings;
 mod timeout;

@@ -2,11 +2,12 @@
 
 use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
-use kv_core::collection::{AnyContents, Contents, WRONG_TYPE};
+use kv_core::collection::{AnyContents, Contents};
 use kv_resp::Reply;
 
 use super::algebra::{encode, store};
 use super::keyspace::{Keyspace, SOURCE_BYTES_MAX, compute};
+use super::sources::is_wrong_type;
 use crate::arguments::Arguments;
 use crate::error::{CommandError, CommandResult};
 use crate::semantics::scores;
@@ -134,16 +135,17 @@ async fn look_up_all(
     patterns: &[&Bytes],
     keyspace: &dyn Keyspace,
 ) -> CommandResult<Vec<Option<Bytes>>> {
+    let too_large = |limit| CommandError::other(format!("the values exceed {limit} bytes; sort fewer elements"));
+    let room = SOURCE_BYTES_MAX.checked_sub(size_of::<Reply>() * elements.len() * patterns.len());
+    let bytes_max = room.ok_or_else(|| too_large(SOURCE_BYTES_MAX))?.min(keyspace.result_bytes_max());
     let lookups =
         elements.iter().flat_map(|element| patterns.iter().map(|pattern| look_up(pattern, element, keyspace)));
     let (mut lookups, mut values, mut bytes) = (stream::iter(lookups).buffered(CONCURRENT_LOOKUPS), vec![], 0);
     let mut pacer = crate::pacer::Pacer::default();
     while let Some(value) = lookups.try_next().await? {
-        bytes += size_of::<Reply>() + values.push_mut(value).as_ref().map_or(0, Bytes::len);
-        if bytes > SOURCE_BYTES_MAX {
-            return Err(CommandError::other(format!(
-                "the values exceed {SOURCE_BYTES_MAX} bytes; sort fewer elements"
-            )));
+        bytes += values.push_mut(value).as_ref().map_or(0, Bytes::len);
+        if bytes > bytes_max {
+            return Err(too_large(bytes_max));
         }
         if keyspace.is_atomic() { kv_core::allowance::spend(ELEMENT_COST)? } else { pacer.pace(0).await }
     }
@@ -163,7 +165,7 @@ async fn look_up(pattern: &Bytes, element: &Bytes, keyspace: &dyn Keyspace) -> C
     let (command, field) = arrow.map_or(("get", vec![]), |arrow| ("hget", vec![pattern.slice(arrow + 2..)]));
     match keyspace.run(&key, command, field).await.map(Reply::detach) {
         Ok(Reply::Bulk(value)) => Ok(Some(value)),
-        Err(error) if error.to_string() != WRONG_TYPE => Err(error),
+        Err(error) if !is_wrong_type(&error) => Err(error),
         _ => Ok(None),
     }
 }
