@@ -83,6 +83,7 @@ chaos: build ## inject faults into five real nodes for MINUTES and check the gua
 		$(TEST_RELEASE) --test chaos -- --nocapture --test-threads 1 promises_hold callers_find_another_node both_sides
 
 redis-check: server test-clients ## check 10,000 histories, 1,000,000 replies against redis-server, and 10,000 jobs
+	@test -x "$(KV_NEWER_REDIS)" || { echo "set KV_NEWER_REDIS to the path of redis-server 7.4" >&2; exit 1; }
 	KV_REQUIRE_REDIS=1 KV_HISTORIES=10000 KV_COMMANDS=1000000 KV_ELEMENTS=250000 KV_COMPARED_ELEMENTS=200000 \
 		KV_JOBS=10000 KV_CACHE_MIB=128 KV_STREAM_ENTRIES=1000000 $(if $(SEED),KV_SEED=$(SEED)) \
 		$(TEST_RELEASE) --test redis -- --nocapture --test-threads 1 histories:: differential:: large:: only_the_pages \

@@ -162,6 +162,8 @@ async fn commands_that_only_remove_data_work_on_a_nearly_full_disk() {
         ("BRPOP jobs 1", "[jobs, g]"),
         ("LREM jobs 0 c", "1"),
         ("LTRIM jobs 0 1; LRANGE jobs 0 -1", "[b, d]"),
+        ("HEXPIRE user 600 FIELDS 2 a b", "[1, 1]"),
+        ("HGETEX user EX 900 FIELDS 1 b", "[2]"),
         ("HDEL user a", "1"),
         ("SREM tags member1", "1"),
         ("SPOP tags 500; SCARD tags", "499"),

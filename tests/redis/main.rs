@@ -30,7 +30,8 @@
 //! | `KV_CACHE_MIB` | cache size in [`transactional_faults`], which writes ten times as much |
 //! | `KV_LIMIT_MIB` | `max_bytes` in [`eviction`], which writes 20 times as much; from 100, disk use must level off |
 //! | `KV_STREAM_ENTRIES` | entries of the long stream in [`streams`]; from 1,000,000, its cost is limited |
-//! | `KV_NEWER_REDIS` | a `redis-server` 7.4; enables the comparison of field TTLs |
+//! | `KV_NEWER_REDIS` | a `redis-server` 7.4; enables the comparison of data commands |
+//! | `KV_REDIS_8` | a `redis-server` 8.8; enables the comparison of `HGETEX`, `HSETEX` and `HGETDEL` |
 //! | `KV_SEED` | seed of all generators |
 //! | `KV_REQUIRE_REDIS` | fail instead of skipping when `redis-server` is not installed |
 //!

@@ -204,8 +204,13 @@ impl RedisServer {
 
     /// Likewise for Redis 7.4.
     pub async fn start_newer() -> Option<RedisServer> {
-        let Some(program) = std::env::var_os("KV_NEWER_REDIS") else {
-            skip("KV_NEWER_REDIS is not set");
+        RedisServer::start_named("KV_NEWER_REDIS").await
+    }
+
+    /// Likewise for the program that an environment variable names.
+    pub async fn start_named(variable: &str) -> Option<RedisServer> {
+        let Some(program) = std::env::var_os(variable) else {
+            skip(&format!("{variable} is not set"));
             return None;
         };
         RedisServer::run(&program).await

@@ -17,6 +17,7 @@ async fn streams_work_across_nodes_in_every_kind_of_bucket() {
     }
     a_full_stream_can_be_consumed(&mut connect(&nodes, GATEWAY, 0).await).await;
     a_transactional_stream_may_exceed_a_message(&mut connect(&nodes, GATEWAY, 1).await).await;
+    a_consumer_is_deleted_in_the_background(&mut connect(&nodes, GATEWAY, 1).await).await;
     fields_expire(&nodes).await;
 
     let (mut reader, mut writer) = (connect(&nodes, GATEWAY, 1).await, connect(&nodes, GATEWAY, 1).await);
@@ -26,6 +27,37 @@ async fn streams_work_across_nodes_in_every_kind_of_bucket() {
     writer.expect("XADD log 7 f v", "7-0").await;
     reader.expect_next("[[log, [[7-0, [f, v]]]]]").await;
     writer.expect("SELECT 0; XPENDING s kept", "[1, 1-0, 1-0, [[c, 1]]]").await;
+}
+
+#[tokio::test]
+async fn groups_report_their_lag_and_the_activity_of_consumers() {
+    let nodes = Nodes::start(1).await;
+    let mut redis = nodes.connect(1).await;
+    redis.pipeline(&["XADD s 1-* f v"; 9]).await;
+    redis.expect("XGROUP CREATE s g 0; XREADGROUP GROUP g c COUNT 2 STREAMS s >; XTRIM s MAXLEN 1", "8").await;
+    for (commands, end) in [
+        ("XINFO GROUPS s", "lag, 1]]"),
+        ("XREADGROUP GROUP g c STREAMS s >; XINFO GROUPS s", "entries-read, 9, lag, 0]]"),
+        ("XREADGROUP GROUP g d STREAMS s >; XINFO CONSUMERS s g", "inactive, -1]]"),
+        ("MULTI; XCLAIM s g d 0 1-8; XINFO CONSUMERS s g; EXEC", "idle, 0, inactive, 0]]]"),
+    ] {
+        let reply = redis.last_reply(commands).await;
+        assert!(reply.ends_with(end), "{commands}: {reply}");
+    }
+}
+
+/// The pending entries are larger than a transaction may be.
+async fn a_consumer_is_deleted_in_the_background(redis: &mut Redis) {
+    let name = "c".repeat(900);
+    let add = "EVAL \"for i = 1, 500 do redis.call('xadd', 'jobs', '0-*', 'f', 'v') end\" 0";
+    redis.expect("XGROUP CREATE jobs g 0 MKSTREAM", "OK").await;
+    redis.pipeline(&[add, &format!("XREADGROUP GROUP g {name} STREAMS jobs >")].repeat(6)).await;
+    let delete = format!("XCLAIM jobs g d 0 0-2000; MULTI; XGROUP DELCONSUMER jobs g {name}; XPENDING jobs g; EXEC");
+    redis.expect(&delete, "[2999, [1, 0-2000, 0-2000, [[d, 1]]]]").await;
+    until("the pending entries are removed", async || {
+        (redis.last_reply("MEMORY USAGE jobs").await.parse::<u64>().unwrap() < 100_000).then_some(())
+    })
+    .await;
 }
 
 async fn connect(nodes: &Nodes, node: u32, database: u32) -> Redis {

@@ -16,7 +16,7 @@ use crate::table::{Access, Call};
 const COMMANDS_THAT_ADD: &str = "\
     set setnx setex psetex getset mset msetnx append setrange incr incrby incrbyfloat decr decrby copy sort \
     setbit bitfield bitop pfadd pfmerge \
-    hset hsetnx hmset hincrby hincrbyfloat hexpire hexpireat hpexpire hpexpireat \
+    hset hsetnx hsetex hmset hincrby hincrbyfloat hexpire hexpireat hpexpire hpexpireat \
     lpush lpushx rpush rpushx linsert lset lmove blmove rpoplpush brpoplpush \
     sadd sdiffstore sinterstore sunionstore zadd zincrby zdiffstore zinterstore zunionstore zrangestore \
     geoadd georadius georadiusbymember geosearchstore xadd xsetid xgroup|create xgroup|createconsumer \

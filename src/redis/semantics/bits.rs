@@ -29,18 +29,14 @@ pub fn setbit(arguments: &mut Arguments, entry: &mut Entry) -> CommandResult {
 }
 
 pub fn bitcount(arguments: &mut Arguments, entry: &mut Entry) -> CommandResult {
-    let Some(value) = entry.string()? else { return Ok(Reply::Integer(0)) };
     let (start, end) = match arguments.rest().len() {
         0 => (0, -1),
         2 | 3 => (arguments.integer()?, arguments.integer()?),
         _ => return Err(CommandError::Syntax),
     };
-    let bits = match arguments.keyword().as_deref() {
-        _ if start < 0 && end < start => None,
-        None | Some("BYTE") => resolve_range(value.len(), start, end).map(|bytes| bytes.start * 8..bytes.end * 8),
-        Some("BIT") => resolve_range(value.len() * 8, start, end),
-        Some(_) => return Err(CommandError::Syntax),
-    };
+    let unit = parse_unit(arguments)?;
+    let Some(value) = entry.string()? else { return Ok(Reply::Integer(0)) };
+    let bits = resolve_range(value.len() * 8 / unit, start, end).map(|range| range.start * unit..range.end * unit);
     let Some(bits) = bits else { return Ok(Reply::Integer(0)) };
     let count = count_ones(value, &bits);
     entry.charge(bits.len() / 8);
@@ -51,20 +47,16 @@ pub fn bitpos(arguments: &mut Arguments, entry: &mut Entry) -> CommandResult {
     let wanted @ 0..=1 = arguments.integer()? else {
         return Err(CommandError::other("The bit argument must be 1 or 0."));
     };
-    let Some(value) = entry.string()?.cloned() else { return Ok(Reply::Integer(-wanted)) };
     let start = match arguments.rest().len() {
         0 => 0,
         1..=3 => arguments.integer()?,
         _ => return Err(CommandError::Syntax),
     };
-    let (end, unit) = (arguments.optional(), arguments.keyword());
-    let unit = match unit.as_deref() {
-        None | Some("BYTE") => 8,
-        Some("BIT") => 1,
-        Some(_) => return Err(CommandError::Syntax),
-    };
+    let (end, unit) = (arguments.optional(), parse_unit(arguments)?);
+    let last = end.map_or(Ok(-1), |end| parse_integer(end))?;
+    let Some(value) = entry.string()?.cloned() else { return Ok(Reply::Integer(-wanted)) };
     let units = value.len() * 8 / unit;
-    let [start, last] = [start, end.map_or(Ok(-1), |end| parse_integer(end))?].map(|at| at.max(-(units as i64)));
+    let [start, last] = [start, last].map(|at| at.max(-(units as i64)));
     let Some(range) = resolve_range(units, start, last) else { return Ok(Reply::Integer(-1)) };
     let (bits, other) = (range.start * unit..range.end * unit, if wanted == 1 { 0 } else { 0xff });
     entry.charge(bits.len() / 8);
@@ -74,6 +66,15 @@ pub fn bitpos(arguments: &mut Arguments, entry: &mut Entry) -> CommandResult {
         .find(|at| bits.contains(at) && (value[at / 8] ^ other) & 0x80 >> (at % 8) != 0);
     // Unless the range has an end, the string continues with zeros.
     Ok(found.or((wanted == 0 && end.is_none()).then_some(bits.end)).map_or(Reply::Integer(-1), Reply::count))
+}
+
+/// In bits.
+fn parse_unit(arguments: &mut Arguments) -> CommandResult<usize> {
+    match arguments.keyword().as_deref() {
+        None | Some("BYTE") => Ok(8),
+        Some("BIT") => Ok(1),
+        Some(_) => Err(CommandError::Syntax),
+    }
 }
 
 /// The index of a bit's byte, and its mask.

@@ -137,7 +137,7 @@ fn parse_random_count(arguments: &mut Arguments, kind: Kind) -> CommandResult<(i
     }
 }
 
-fn negatable(arguments: &mut Arguments) -> CommandResult<i64> {
+pub fn negatable(arguments: &mut Arguments) -> CommandResult<i64> {
     Some(arguments.integer()?).filter(|count| *count != i64::MIN).ok_or_else(|| {
         CommandError::other(format!("value is out of range, value must between {} and {}", -i64::MAX, i64::MAX))
     })
@@ -148,6 +148,7 @@ pub fn sample<'a>(collection: &'a Collection, count: usize, rng: &mut SmallRng) 
     if count >= collection.len() {
         return Ok(collection.all_members()?);
     }
+    collection.check_listed(count)?;
     members_at(collection, rand::seq::index::sample(rng, collection.len(), count).into_iter())
 }
 
@@ -155,7 +156,7 @@ fn members_at(
     collection: &Collection,
     positions: impl ExactSizeIterator<Item = usize>,
 ) -> CommandResult<Vec<Member<'_>>> {
-    if positions.len() > collection.len() / LOOKUP_COST {
+    if positions.len() > collection.len() / LOOKUP_COST && collection.check_listed(collection.len()).is_ok() {
         let all = collection.members(0..collection.len())?;
         return Ok(positions.map(|position| all[position]).collect());
     }
@@ -168,7 +169,8 @@ pub fn scan(arguments: &mut Arguments, entry: &mut Entry, kind: Kind) -> Command
     let mut work_bytes = 0;
     let reply = entry.read(kind, |collection| {
         // Redis ignores the options if the key is missing.
-        let (pattern, count) = if collection.is_empty() { (None, 0) } else { parse_scan_options(arguments)? };
+        let ScanOptions { pattern, count, omits_values } =
+            if collection.is_empty() { ScanOptions::default() } else { ScanOptions::parse(arguments, kind)? };
         let (mut members, next) = match collection.len() {
             ..=SCAN_WHOLE_LEN_MAX => (collection.all_members()?, 0),
             _ => collection.scan_members(cursor, count)?,
@@ -183,7 +185,7 @@ pub fn scan(arguments: &mut Arguments, entry: &mut Entry, kind: Kind) -> Command
         }
         let items = members.into_iter().flat_map(|member| {
             let value = match kind {
-                Kind::Hash => Some(bulk(member.value())),
+                Kind::Hash if !omits_values => Some(bulk(member.value())),
                 Kind::SortedSet => Some(Reply::Bulk(scores::format(member.score()))),
                 _ => None,
             };
@@ -195,26 +197,34 @@ pub fn scan(arguments: &mut Arguments, entry: &mut Entry, kind: Kind) -> Command
     Ok(reply)
 }
 
-/// Accepts what `strtoul` does.
 fn parse_cursor(text: &[u8]) -> Option<u64> {
-    match str::from_utf8(text).ok()? {
-        "" => Some(0),
-        text => text.parse::<i128>().ok().filter(|n| n.unsigned_abs() <= u128::from(u64::MAX)).map(|n| n as u64),
-    }
+    let number: i128 = str::from_utf8(text.trim_ascii_start()).ok()?.parse().ok()?;
+    number.try_into().ok()
 }
 
-fn parse_scan_options(arguments: &mut Arguments) -> CommandResult<(Option<Pattern>, usize)> {
-    let (mut pattern, mut count) = (None, 10);
-    while let Some(option) = arguments.keyword() {
-        match &*option {
-            "MATCH" => pattern = Some(arguments.bytes()?),
-            "COUNT" => count = usize::try_from(arguments.integer()?).unwrap_or(0),
-            _ => return Err(CommandError::Syntax),
+#[derive(Default)]
+struct ScanOptions {
+    pattern: Option<Pattern>,
+    count: usize,
+    omits_values: bool,
+}
+
+impl ScanOptions {
+    fn parse(arguments: &mut Arguments, kind: Kind) -> CommandResult<ScanOptions> {
+        let (mut pattern, mut count, mut omits_values) = (None, 10, false);
+        while let Some(option) = arguments.keyword() {
+            match &*option {
+                "MATCH" => pattern = Some(arguments.bytes()?),
+                "COUNT" => count = usize::try_from(arguments.integer()?).unwrap_or(0),
+                "NOVALUES" if kind == Kind::Hash => omits_values = true,
+                "NOVALUES" => return Err(CommandError::other("NOVALUES option can only be used in HSCAN")),
+                _ => return Err(CommandError::Syntax),
+            }
+            if count == 0 {
+                return Err(CommandError::Syntax);
+            }
         }
-        if count == 0 {
-            return Err(CommandError::Syntax);
-        }
+        glob::check_length(pattern.map_or(0, Bytes::len))?;
+        Ok(ScanOptions { pattern: pattern.map(|pattern| Pattern::new(pattern)), count, omits_values })
     }
-    glob::check_length(pattern.map_or(0, Bytes::len))?;
-    Ok((pattern.map(|pattern| Pattern::new(pattern)), count))
 }

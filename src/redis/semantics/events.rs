@@ -24,10 +24,18 @@ impl Executed<'_> {
     /// In the order in which Redis publishes them.
     pub fn events(&self, entry: &Entry) -> Vec<Event> {
         let record = entry.peek().ok().flatten();
-        let Some(type_name) = record.map(|record| record.value.type_name()).or(self.old_type) else { return vec![] };
         if !entry.is_modified() {
             return vec![];
         }
+        let type_name = match record.map(|record| record.value.type_name()).or(self.old_type) {
+            Some(type_name) => type_name,
+            // It has created a hash whose fields had already expired.
+            None if self.command == "hsetex" => {
+                let events = [(b'n', "new"), (b'h', "hset"), (b'h', "hdel"), (b'g', "del")];
+                return events.map(|(class, name)| (class, name.into())).into();
+            }
+            None => return vec![],
+        };
         let class = match type_name {
             "string" => b'$',
             "stream" => b't',
@@ -38,7 +46,7 @@ impl Executed<'_> {
         let changes_ttl = matches!(self.command, "expire" | "pexpire" | "expireat" | "pexpireat" | "persist" | "getex");
         let own = match self.command {
             _ if changes_ttl => None,
-            "delex" | "getdel" | "xack" | "xclaim" | "xautoclaim" | "kv.xreadgroup" => None,
+            "delex" | "getdel" | "hgetex" | "xack" | "xclaim" | "xautoclaim" | "kv.xreadgroup" => None,
             "kv.restore" => record.map(|_| match self.whole {
                 "sort" => "sortstore",
                 "georadius" | "georadiusbymember" => "georadiusstore",
@@ -67,7 +75,8 @@ fn event_name(command: &str) -> &str {
         "incr" | "decr" | "decrby" => "incrby",
         "bitfield" => "setbit",
         "kv.pfmerge" => "pfadd",
-        "hmset" | "hsetnx" => "hset",
+        "hmset" | "hsetnx" | "hsetex" => "hset",
+        "hgetdel" => "hdel",
         "lpushx" => "lpush",
         "rpushx" => "rpush",
         "geoadd" => "zadd",

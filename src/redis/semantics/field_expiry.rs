@@ -18,24 +18,14 @@ const UNCHANGED: i64 = 0;
 const CHANGED: i64 = 1;
 pub const DELETED: i64 = 2;
 
-const INVALID_COUNT: &str = "Number of fields must be a positive integer";
+pub(super) const INVALID_COUNT: &str = "Number of fields must be a positive integer";
 
 pub fn expire(arguments: &mut Arguments, entry: &mut Entry, format: TimeFormat) -> CommandResult {
     let now_ms = entry.now_ms();
     entry.update(Hash, |hash| {
-        let time @ 0.. = arguments.integer()? else {
-            return Err(CommandError::other("invalid expire time, must be >= 0"));
-        };
-        let at_ms = format.resolve(time, now_ms).filter(|at_ms| *at_ms <= EXPIRY_MS_MAX);
-        let (at_ms, conditions) =
-            (at_ms.ok_or(CommandError::ExpireTime(arguments.command()))?, Conditions::parse_one(arguments));
+        let (at_ms, conditions) = (parse_time(arguments, format, now_ms)?, Conditions::parse_one(arguments));
         let fields = parse_fields(arguments, "Parameter `numFields` should be greater than 0")?;
-        if hash.is_mergeable() {
-            return Err(CommandError::other(
-                "the fields of a hash that merges cannot expire, because replicas could disagree on which write a TTL \
-                 belongs to; use EXPIRE, or a bucket with collections=atomic",
-            ));
-        }
+        check_may_expire(hash)?;
         for_each(hash, fields, |hash, field, current_ms| {
             Ok(match conditions.allows(current_ms, at_ms) {
                 false => UNCHANGED,
@@ -64,7 +54,27 @@ pub fn persist(arguments: &mut Arguments, entry: &mut Entry) -> CommandResult {
     })
 }
 
-fn parse_fields<'a>(arguments: &mut Arguments<'a>, invalid_count: &'static str) -> CommandResult<&'a [Bytes]> {
+pub(super) fn parse_time(arguments: &mut Arguments, format: TimeFormat, now_ms: u64) -> CommandResult<u64> {
+    let time @ 0.. = arguments.integer()? else {
+        return Err(CommandError::other("invalid expire time, must be >= 0"));
+    };
+    format
+        .resolve(time, now_ms)
+        .filter(|at_ms| *at_ms <= EXPIRY_MS_MAX)
+        .ok_or(CommandError::ExpireTime(arguments.command()))
+}
+
+pub(super) fn check_may_expire(hash: &Collection) -> CommandResult<()> {
+    (!hash.is_mergeable()).then_some(()).ok_or(CommandError::other(
+        "the fields of a hash that merges cannot expire, because replicas could disagree on which write a TTL belongs \
+         to; use EXPIRE, or a bucket with collections=atomic",
+    ))
+}
+
+pub(super) fn parse_fields<'a>(
+    arguments: &mut Arguments<'a>,
+    invalid_count: &'static str,
+) -> CommandResult<&'a [Bytes]> {
     if !arguments.skip_keyword("FIELDS") {
         return Err(CommandError::other("Mandatory argument FIELDS is missing or not at the right position"));
     }

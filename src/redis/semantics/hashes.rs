@@ -1,6 +1,8 @@
 //! Hash commands.
 
+use bytes::Bytes;
 use kv_core::allowance::{self, BYTES_PER_WORK_UNIT};
+use kv_core::collection::Collection;
 use kv_core::collection::Kind::Hash;
 use kv_resp::Reply;
 
@@ -41,18 +43,18 @@ pub fn hget(arguments: &mut Arguments, entry: &mut Entry) -> CommandResult {
 
 pub fn hmget(arguments: &mut Arguments, entry: &mut Entry) -> CommandResult {
     let bytes_max = 2 * entry.collection_bytes_max();
-    entry.read(Hash, |hash| {
-        let values = arguments.rest().iter().map(|field| hash.field(field)).collect::<Result<Vec<_>, _>>()?;
-        // Only repeated fields can get this far.
-        let bytes = values.iter().flatten().map(|value| value.len()).sum::<usize>();
-        if bytes > bytes_max {
-            return Err(CommandError::other(
-                "the reply would exceed twice limits.object_bytes_max; request fewer fields",
-            ));
-        }
-        allowance::spend(bytes / BYTES_PER_WORK_UNIT)?;
-        Ok(Reply::Array(values.into_iter().map(|value| value.map_or(Reply::Null, bulk)).collect()))
-    })
+    entry.read(Hash, |hash| values(hash, arguments.rest(), bytes_max).map(Reply::Array))
+}
+
+/// Fields may be repeated, so the size of the hash does not bound the result.
+pub(super) fn values(hash: &Collection, fields: &[Bytes], bytes_max: usize) -> CommandResult<Vec<Reply>> {
+    let values = fields.iter().map(|field| hash.field(field)).collect::<Result<Vec<_>, _>>()?;
+    let bytes = values.iter().flatten().map(|value| value.len()).sum::<usize>();
+    if bytes > bytes_max {
+        return Err(CommandError::other("the reply would exceed twice limits.object_bytes_max; request fewer fields"));
+    }
+    allowance::spend(bytes / BYTES_PER_WORK_UNIT)?;
+    Ok(values.into_iter().map(|value| value.map_or(Reply::Null, bulk)).collect())
 }
 
 pub fn hstrlen(arguments: &mut Arguments, entry: &mut Entry) -> CommandResult {

@@ -36,7 +36,7 @@ pub fn memory_usage(arguments: &mut Arguments, entry: &mut Entry) -> CommandResu
     }))
 }
 
-/// The encoding that Redis 7.0 would choose for a new value with these contents.
+/// The encoding that Redis 7.4 would choose for a new value with these contents.
 pub fn object_encoding(_: &mut Arguments, entry: &mut Entry) -> CommandResult {
     let kind = match entry.peek()?.map(|record| &record.value) {
         None => return Ok(Reply::Null),
@@ -49,11 +49,14 @@ pub fn object_encoding(_: &mut Arguments, entry: &mut Entry) -> CommandResult {
             Ok(collection.len() <= len_max && collection.members(0..collection.len())?.iter().all(fits))
         };
         Ok(Reply::text(match kind {
-            Kind::Hash if is_compact(512, |field| field.name().len().max(field.value().len()) <= 64)? => "listpack",
+            Kind::Hash if is_compact(512, |field| field.name().len().max(field.value().len()) <= 64)? => {
+                if collection.has_expiring_fields() { "listpackex" } else { "listpack" }
+            }
             Kind::Set if is_compact(512, |member| parse_integer(member.name()).is_ok())? => "intset",
-            Kind::SortedSet if is_compact(128, |member| member.name().len() <= 64)? => "listpack",
+            Kind::Set | Kind::SortedSet if is_compact(128, |member| member.name().len() <= 64)? => "listpack",
             Kind::Hash | Kind::Set => "hashtable",
             Kind::SortedSet => "skiplist",
+            Kind::List if collection.bytes() <= 8 << 10 => "listpack",
             Kind::List => "quicklist",
             Kind::Stream => "stream",
         }))

@@ -6,7 +6,7 @@ use kv_core::collection::Kind::List;
 use kv_core::collection::{Collection, End};
 use kv_resp::Reply;
 
-use super::elements::{pop_count, resolve_indexes};
+use super::elements::{negatable, pop_count, resolve_indexes};
 use super::entry::Entry;
 use crate::arguments::Arguments;
 use crate::error::{CommandError, CommandResult};
@@ -114,7 +114,7 @@ pub fn linsert(arguments: &mut Arguments, entry: &mut Entry) -> CommandResult {
 }
 
 pub fn lrem(arguments: &mut Arguments, entry: &mut Entry) -> CommandResult {
-    let count = arguments.integer()?;
+    let count = negatable(arguments)?;
     let mut search =
         Search { from: direction(count), count: count.unsigned_abs() as usize, ..Search::first(arguments.bytes()?) };
     let reply = entry.update(List, |list| {
@@ -134,7 +134,7 @@ pub fn lpos(arguments: &mut Arguments, entry: &mut Entry) -> CommandResult {
     while let Some(option) = arguments.keyword() {
         match (&*option, arguments.rest().len()) {
             ("RANK", 1..) => {
-                let rank = arguments.integer()?;
+                let rank = negatable(arguments)?;
                 search.from = direction(rank);
                 search.skipped = (rank.unsigned_abs() as usize).checked_sub(1).ok_or(CommandError::other(
                     "RANK can't be zero: use 1 to start from the first match, 2 from the second ... or use negative to \
@@ -195,8 +195,10 @@ impl<'a> Search<'a> {
                 return Continue(());
             }
             positions.push(if self.from == End::Front { visited - 1 } else { len - visited });
-            if positions.len() == self.count { Break(()) } else { Continue(()) }
+            let is_done = positions.len() == self.count || list.check_listed(positions.len()).is_err();
+            if is_done { Break(()) } else { Continue(()) }
         })?;
+        list.check_listed(positions.len())?;
         Ok(positions)
     }
 }

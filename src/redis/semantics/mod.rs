@@ -11,6 +11,7 @@ mod entry;
 pub mod events;
 pub mod expiry;
 pub mod field_expiry;
+pub mod field_updates;
 pub mod geo;
 pub mod glob;
 pub mod hashes;

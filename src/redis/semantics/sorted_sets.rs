@@ -112,10 +112,18 @@ pub fn zmscore(arguments: &mut Arguments, entry: &mut Entry) -> CommandResult {
 /// `ZRANK` counts from the front, which has the lowest scores.
 pub fn rank(arguments: &mut Arguments, entry: &mut Entry, from: End) -> CommandResult {
     let member = arguments.bytes()?;
+    if arguments.rest().len() > 1 {
+        return Err(CommandError::Arity(arguments.command()));
+    }
+    let with_score = arguments.skip_keyword("WITHSCORE");
+    arguments.end()?;
     entry.read(SortedSet, |set| {
-        let Some(score) = set.score(member)? else { return Ok(Reply::Null) };
+        let Some(score) = set.score(member)? else {
+            return Ok(if with_score { Reply::NullArray } else { Reply::Null });
+        };
         let rank = set.rank_of(score, member)?;
-        Ok(Reply::count(if from == End::Front { rank } else { set.len().saturating_sub(rank + 1) }))
+        let rank = Reply::count(if from == End::Front { rank } else { set.len().saturating_sub(rank + 1) });
+        Ok(if with_score { Reply::Array(vec![rank, scores::reply(score)]) } else { rank })
     })
 }
 

@@ -13,7 +13,8 @@ use crate::commands::multi::{algebra, moves, pops};
 use crate::semantics::expiry::{EX, EXAT, PX, PXAT};
 use crate::semantics::ranges::By;
 use crate::semantics::{
-    elements, field_expiry, geo, hashes, hyperloglog, lists, ranges, sets, sorted_sets, streams, transfer,
+    elements, field_expiry, field_updates, geo, hashes, hyperloglog, lists, ranges, sets, sorted_sets, streams,
+    transfer,
 };
 
 const POP: Handler = multi!(pops::pop);
@@ -42,7 +43,7 @@ pub const HASHES: &[Command] = &[
     Command::new("hkeys", 2, Read, "key", Key(hashes::hkeys)),
     Command::new("hvals", 2, Read, "key", Key(hashes::hvals)),
     Command::new("hrandfield", -2, Read, "key [count [WITHVALUES]]", key!(elements::random, Hash)),
-    Command::new("hscan", -3, Read, SCAN_USAGE, key!(elements::scan, Hash)),
+    Command::new("hscan", -3, Read, "key cursor [MATCH pattern] [COUNT count] [NOVALUES]", key!(elements::scan, Hash)),
     Command::new(
         "hexpire",
         -6,
@@ -76,6 +77,22 @@ pub const HASHES: &[Command] = &[
     Command::new("hexpiretime", -5, Read, FIELDS_USAGE, key!(field_expiry::ttl, EXAT)),
     Command::new("hpexpiretime", -5, Read, FIELDS_USAGE, key!(field_expiry::ttl, PXAT)),
     Command::new("hpersist", -5, Update, FIELDS_USAGE, Key(field_expiry::persist)),
+    Command::new("hgetdel", -5, Update, FIELDS_USAGE, Key(field_updates::hgetdel)).flags(&[ReturnsValue]),
+    Command::new(
+        "hgetex",
+        -5,
+        Update,
+        "key [EX s | PX ms | EXAT s | PXAT ms | PERSIST] FIELDS count field [field ...]",
+        Key(field_updates::hgetex),
+    )
+    .flags(&[ReturnsValue]),
+    Command::new(
+        "hsetex",
+        -6,
+        Update,
+        "key [FNX | FXX] [EX s | PX ms | EXAT s | PXAT ms | KEEPTTL] FIELDS count field value [field value ...]",
+        Key(field_updates::hsetex),
+    ),
 ];
 
 pub const SETS: &[Command] = &[
@@ -120,8 +137,8 @@ pub const SORTED_SETS: &[Command] = &[
     Command::new("zpopmax", -2, Update, "key [count]", key!(sorted_sets::pop, Back)).flags(&[ReturnsValue]),
     Command::new("zscore", 3, Read, "key member", Key(sorted_sets::zscore)),
     Command::new("zmscore", -3, Read, "key member [member ...]", Key(sorted_sets::zmscore)),
-    Command::new("zrank", 3, Read, "key member", key!(sorted_sets::rank, Front)),
-    Command::new("zrevrank", 3, Read, "key member", key!(sorted_sets::rank, Back)),
+    Command::new("zrank", -3, Read, "key member [WITHSCORE]", key!(sorted_sets::rank, Front)),
+    Command::new("zrevrank", -3, Read, "key member [WITHSCORE]", key!(sorted_sets::rank, Back)),
     Command::new("zcard", 2, Read, "key", Key(|_, entry| elements::len(entry, SortedSet))),
     Command::new("zcount", 4, Read, "key min max", key!(ranges::count, By::Score)),
     Command::new("zlexcount", 4, Read, "key min max", key!(ranges::count, By::Lex)),
@@ -217,6 +234,8 @@ pub const LISTS: &[Command] = &[
 pub const INTERNAL: &[Command] = &[
     Command::new("kv.dump", -2, Read, "key [RESERVED]", Key(transfer::dump)),
     Command::new("kv.zdump", -4, Read, "key start stop [option ...]", Key(ranges::dump)),
+    Command::new("kv.zrank", 4, Read, "key member WITHSCORE", key!(sorted_sets::rank, Front)),
+    Command::new("kv.zrevrank", 4, Read, "key member WITHSCORE", key!(sorted_sets::rank, Back)),
     Command::new("kv.restore", -5, Update, "key contents expires-ms REPLACE [checksum] | NX", Key(transfer::restore)),
     Command::new("kv.remove", -5, Update, "key HASH | SET context name [name ...]", Key(elements::remove_observed))
         .flags(&[Merges]),
@@ -227,7 +246,7 @@ pub const INTERNAL: &[Command] = &[
     Command::new("kv.geodump", -4, Read, "key command argument ...", Key(geo::search::dump)),
     Command::new("kv.pfmerge", 3, Update, "key sketch", Key(hyperloglog::merge)),
     Command::new("kv.xread", 4, Read, "key id count", Key(streams::entries::read)),
-    Command::new("kv.xcheck", 4, Read, "key group id", Key(streams::groups::check_read)),
+    Command::new("kv.xcheck", -4, Read, "key group id [consumer]", Key(streams::groups::check_read)),
     Command::new("kv.xreadgroup", -6, Update, "key group id consumer count [NOACK]", Key(streams::groups::read)),
 ];
 

@@ -44,6 +44,7 @@ const HASH: &[Definition] = &[
     ("HRANDFIELD", Key, Random, "$key | $key $sample | $key $sample WITHVALUES"),
     ("HRANDFIELD", Sample, Random, "$key | $key $sample | $key $sample WITHVALUES"),
     ("HSCAN", Key, Page { width: 2 }, "$key 0 COUNT 5000"),
+    ("HSCAN", Key, Page { width: 1 }, "$key 0 NOVALUES COUNT 5000"),
     ("HSCAN", Cursor, Exact, "$key 0 $element_scan $element_scan"),
 ];
 
@@ -80,8 +81,8 @@ const SORTED_SET: &[Definition] = &[
     ("ZCARD", Key, Exact, "$key"),
     ("ZSCORE", Key, Exact, "$key $member"),
     ("ZMSCORE", Key, Exact, "$key $members"),
-    ("ZRANK", Key, Exact, "$key $member"),
-    ("ZREVRANK", Key, Exact, "$key $member"),
+    ("ZRANK", Key, Exact, "$key $member | $key $member WITHSCORE"),
+    ("ZREVRANK", Key, Exact, "$key $member | $key $member WITHSCORE"),
     ("ZCOUNT", Key, Exact, "$key $bound $bound"),
     ("ZRANGE", Key, Exact, "$key $range $with_scores"),
     ("ZRANGESTORE", Key, Exact, "$key $key $range"),

@@ -85,7 +85,9 @@ fn stream_state(value: &Value) -> Value {
         let (fields, _) = items.as_chunks_mut();
         for [name, value] in &mut *fields {
             match (name.bytes(), value) {
-                (b"idle" | b"seen-time", Value::Line(':', ms)) => round(ms),
+                (b"idle" | b"inactive" | b"seen-time", Value::Line(':', ms)) => round(ms),
+                // A copy of a stream does not keep it.
+                (b"active-time", Value::Line(':', ms)) => ms.clear(),
                 (b"radix-tree-keys" | b"radix-tree-nodes", Value::Line(':', count)) => count.clear(),
                 _ => {}
             }

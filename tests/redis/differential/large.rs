@@ -85,10 +85,13 @@ const SPECIALIZED_CASES: &[&str] = &[
     "SORT_RO list ALPHA DESC; SORT list BY nosort LIMIT 9 $half; SORT list ALPHA STORE a; OBJECT ENCODING a",
 ];
 
-const FIELD_TTL_CASES: &[&str] = &["HSET a $first_fields; HEXPIREAT a 4000000000 FIELDS $size $names; \
+pub const FIELD_TTL_CASES: &[&str] = &["HSET a $first_fields; HEXPIREAT a 4000000000 FIELDS $size $names; \
     HPEXPIRE a 9000000 NX FIELDS $size $first_names; HEXPIRE a 5000 FIELDS 1 $name; HTTL a FIELDS 1 $name; COPY a b; \
     HPEXPIRETIME b FIELDS $size $first_names; HPERSIST a FIELDS $size $names; HPTTL a FIELDS 1 $name; \
     HPEXPIREAT b 1 FIELDS $size $names; HEXPIRETIME b FIELDS 1 $name; TTL b"];
+
+pub const REDIS_8_CASES: &[&str] = &["HSETEX a EXAT 4000000000 FIELDS $size $first_fields; COPY a b; \
+    HGETEX a PERSIST FIELDS $size $names; HEXPIRETIME a FIELDS $size $first_names; HGETDEL b FIELDS $size $names"];
 
 /// The cases that run at [`ELEMENTS_MAX`] by default.
 const LARGEST_CASES: &[&str] = &[
@@ -99,7 +102,7 @@ const LARGEST_CASES: &[&str] = &[
 
 #[test]
 fn every_collection_command_has_a_case() {
-    let names = [CASES, SPECIALIZED_CASES, FIELD_TTL_CASES]
+    let names = [CASES, SPECIALIZED_CASES, FIELD_TTL_CASES, REDIS_8_CASES]
         .into_iter()
         .flatten()
         .flat_map(|case| case.split("; "))
@@ -112,7 +115,7 @@ fn every_collection_command_has_a_case() {
 
 #[tokio::test]
 async fn commands_on_large_collections_match_redis() {
-    let Some(redis) = RedisServer::start().await else { return };
+    let Some(redis) = RedisServer::start_newer().await else { return };
     let nodes = Nodes::start(3).await;
     let mut runner = Runner::new(&redis, &nodes.addresses);
     run_cases(&mut runner, CASES, ELEMENTS_MIN);
@@ -126,16 +129,16 @@ async fn commands_on_large_collections_match_redis() {
 #[tokio::test]
 async fn specialized_commands_on_large_values_match_redis() {
     for is_transactional in [false, true] {
-        let Some(redis) = RedisServer::start().await else { return };
+        let Some(redis) = RedisServer::start_newer().await else { return };
         let nodes = if is_transactional { Nodes::start_single_transactional().await } else { Nodes::start(3).await };
         let mut runner = Runner::new(&redis, &nodes.addresses);
-        run_cases(&mut runner, SPECIALIZED_CASES, requested_size());
+        run_specialized(&mut runner, SPECIALIZED_CASES);
         runner.finish();
     }
 }
 
-pub fn run_field_ttls(runner: &mut Runner) {
-    run_cases(runner, FIELD_TTL_CASES, requested_size());
+pub fn run_specialized(runner: &mut Runner, cases: &[&str]) {
+    run_cases(runner, cases, requested_size());
 }
 
 fn requested_size() -> usize {

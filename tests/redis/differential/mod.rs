@@ -36,7 +36,8 @@ const CONNECTIONS: usize = 3;
 const CONTEXT_COMMANDS: usize = 14;
 
 fn themed_commands() -> impl DoubleEndedIterator<Item = &'static Definition> {
-    let themes = [specialized::NEWER_THEMES, specialized::THEMES, collections::THEMES].concat();
+    let themes =
+        [specialized::REDIS_8_THEMES, specialized::FIELD_TTL_THEMES, specialized::THEMES, collections::THEMES].concat();
     themes.into_iter().flatten().flat_map(|family| family.commands)
 }
 
@@ -56,21 +57,21 @@ async fn every_command_is_generated_or_exempt() {
 
 #[tokio::test]
 async fn random_commands_match_redis() {
-    let Some(redis) = RedisServer::start().await else { return };
+    let Some(redis) = RedisServer::start_newer().await else { return };
     let nodes = Nodes::start(3).await;
     Runner::new(&redis, &nodes.addresses).run_random(Generator::episode);
 }
 
 #[tokio::test]
 async fn random_commands_on_collections_match_redis() {
-    let Some(redis) = RedisServer::start().await else { return };
+    let Some(redis) = RedisServer::start_newer().await else { return };
     let nodes = Nodes::start(3).await;
     Runner::new(&redis, &nodes.addresses).run_random(Generator::collection_episode);
 }
 
 #[tokio::test]
 async fn random_commands_on_mergeable_values_match_redis() {
-    let Some(redis) = RedisServer::start().await else { return };
+    let Some(redis) = RedisServer::start_newer().await else { return };
     let nodes = Nodes::start(3).await;
     nodes.enable_merging("default").await;
     for episode in [Generator::collection_episode, Generator::episode] {
@@ -80,7 +81,7 @@ async fn random_commands_on_mergeable_values_match_redis() {
 
 #[tokio::test]
 async fn random_transactions_on_transactional_buckets_match_redis() {
-    let Some(redis) = RedisServer::start().await else { return };
+    let Some(redis) = RedisServer::start_newer().await else { return };
     let nodes = Nodes::start_transactional(&[0, 1]).await;
     let leader = nodes.healthy_leader(0).await;
     let follower = leader % 3 + 1;
@@ -90,7 +91,7 @@ async fn random_transactions_on_transactional_buckets_match_redis() {
 
 #[tokio::test]
 async fn specialized_commands_match_redis() {
-    let Some(redis) = RedisServer::start().await else { return };
+    let Some(redis) = RedisServer::start_newer().await else { return };
     let nodes = Nodes::start(3).await;
     let runner = || Runner::new(&redis, &nodes.addresses);
     runner().run_themes(specialized::THEMES, Generator::collection_episode, 4000);
@@ -100,14 +101,14 @@ async fn specialized_commands_match_redis() {
 
 #[tokio::test]
 async fn specialized_commands_on_transactional_buckets_match_redis() {
-    let Some(redis) = RedisServer::start().await else { return };
+    let Some(redis) = RedisServer::start_newer().await else { return };
     let nodes = Nodes::start_transactional(&[0, 1]).await;
     Runner::new(&redis, &nodes.addresses).run_themes(specialized::THEMES, Generator::transactional_episode, 6000);
 }
 
 #[tokio::test]
 async fn notifications_match_redis() {
-    let Some(redis) = RedisServer::start().await else { return };
+    let Some(redis) = RedisServer::start_newer().await else { return };
     let nodes = Nodes::start_single_transactional().await;
     let mut runner = Runner::new(&redis, &nodes.addresses);
     runner.subscribers = Some([&redis.address, nodes.address(1)].map(Subscriber::start));
@@ -115,14 +116,24 @@ async fn notifications_match_redis() {
 }
 
 #[tokio::test]
-async fn field_ttls_match_a_newer_redis() {
+async fn field_ttls_match_redis() {
     let Some(redis) = RedisServer::start_newer().await else { return };
+    compare_hashes(redis, large::FIELD_TTL_CASES, specialized::FIELD_TTL_THEMES).await;
+}
+
+#[tokio::test]
+async fn hash_commands_match_redis_8() {
+    let Some(redis) = RedisServer::start_named("KV_REDIS_8").await else { return };
+    compare_hashes(redis, large::REDIS_8_CASES, specialized::REDIS_8_THEMES).await;
+}
+
+async fn compare_hashes(redis: RedisServer, cases: &[&str], themes: &'static [Theme]) {
     for is_transactional in [false, true] {
         let nodes = if is_transactional { Nodes::start_single_transactional().await } else { Nodes::start(3).await };
         let mut runner = Runner::new(&redis, &nodes.addresses);
-        large::run_field_ttls(&mut runner);
+        large::run_specialized(&mut runner, cases);
         runner.subscribers = is_transactional.then(|| [&redis.address, nodes.address(1)].map(Subscriber::start));
-        runner.run_themes(specialized::NEWER_THEMES, Generator::newer_episode, 1000);
+        runner.run_themes(themes, Generator::newer_episode, 1000);
     }
 }
 

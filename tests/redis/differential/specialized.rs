@@ -18,8 +18,9 @@ pub const THEMES: &[Theme] = &[
     &[STREAMS, STREAMS, BITMAPS, Family { commands: GENERIC, fill: ("SADD", "$next") }],
 ];
 
-/// These need Redis 7.4.
-pub const NEWER_THEMES: &[Theme] = &[&[Family { commands: FIELD_EXPIRY, fill: ("HSET", "$next $index") }]];
+pub const REDIS_8_THEMES: &[Theme] = &[&[Family { commands: FIELD_UPDATES, fill: ("HSET", "$next $index") }]];
+/// A hash that merges has no field TTLs.
+pub const FIELD_TTL_THEMES: &[Theme] = &[&[Family { commands: FIELD_EXPIRY, fill: ("HSET", "$next $index") }]];
 
 const STREAMS: Family = Family { commands: STREAM, fill: (FILL_STREAM, "$next") };
 const BITMAPS: Family = Family { commands: BITMAP, fill: ("BITFIELD", "SET i16 $natural $index") };
@@ -53,6 +54,7 @@ const STREAM: &[Definition] = &[
     ("XRANGE", Key, Exact, "$key $id_bound $id_bound $pop_count | $key - + $pop_count"),
     ("XREVRANGE", Key, Exact, "$key $id_bound $id_bound $pop_count | $key + - $pop_count"),
     ("XREAD", Key, Exact, "$read STREAMS $key $id | $read STREAMS $key $key $id $id | $read STREAMS $key $"),
+    ("XREAD", Key, Exact, "$read STREAMS $key + | $read STREAMS $key $key + $id"),
     ("XREADGROUP", Key, Exact, "GROUP $group $consumer $read STREAMS $key $unread"),
     ("XREADGROUP", Key, Exact, "GROUP g c NOACK STREAMS $key > | GROUP g d $read STREAMS $key $key $unread $unread"),
     ("XACK", Key, Exact, "$key $group $ids"),
@@ -124,6 +126,14 @@ const FIELD_EXPIRY: &[Definition] = &[
     ("HGETALL", Key, UnorderedPairs, "$key"),
 ];
 
+const FIELD_UPDATES: &[Definition] = &[
+    ("HGETDEL", Key, Exact, "$key $counted_fields"),
+    ("HGETEX", Key, Exact, "$key $field_ttl $counted_fields | $key $field_ttl $counted_fields $field_ttl"),
+    ("HSETEX", Key, Exact, "$key $existence $field_ttl $counted_pairs | $key $existence $counted_pairs $existence"),
+    ("HPEXPIRETIME", Key, Time { per_second: 1000 }, "$key FIELDS 2 a b"),
+    ("HGETALL", Key, UnorderedPairs, "$key"),
+];
+
 /// `$new_id` is above all earlier IDs, and `$natural` an index that is not negative. `$lookup` reads other keys, so it
 /// is empty where only one key is allowed.
 pub const RULES: &[(&str, &str)] = &[
@@ -159,6 +169,9 @@ pub const RULES: &[(&str, &str)] = &[
     ("$sort", " | $order | $order ALPHA | GET # GET none | $order $lookup | $lookup $lookup"),
     ("$lookup", "BY k* | BY k*->f | GET k* | GET # GET k*->f"),
     ("$field", "a | a | b | $member"),
+    ("$field_ttl", " | $expiry | $expiry | $expiry | PERSIST | keepttl"),
+    ("$existence", " | | FNX | fxx"),
+    ("$counted_pairs", "FIELDS 1 $field $value | FIELDS 2 $field 1 $field 2 | FIELDS $count a 1"),
     ("$field_condition", " | $condition"),
     ("$counted_fields", "FIELDS 1 $field | FIELDS 2 a b | FIELDS 3 $field $field $field | FIELDS $count a"),
 ];

@@ -5,7 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use kv_resp::Reply;
 
-use super::keyspace::{Keyspace, SOURCE_BYTES_MAX};
+use super::keyspace::Keyspace;
 use super::timeout::parse_timeout_ms;
 use crate::arguments::Arguments;
 use crate::error::{CommandError, CommandResult};
@@ -42,9 +42,10 @@ impl<'a> StreamRead<'a> {
         }
         (read.keys, read.ids) = arguments.rest().split_at(arguments.rest().len() / 2);
         Err(CommandError::other(if read.keys.len() != read.ids.len() {
-            "Unbalanced XREAD list of streams: for each stream key an ID or '$' must be specified."
+            let (name, id) = (arguments.command(), if needs_group { '>' } else { '$' });
+            format!("Unbalanced '{name}' list of streams: for each stream key an ID or '{id}' must be specified.")
         } else if needs_group && read.group.is_none() {
-            "Missing GROUP option for XREADGROUP"
+            "Missing GROUP option for XREADGROUP".into()
         } else {
             return Ok(read);
         }))
@@ -61,7 +62,8 @@ pub async fn read(arguments: Arguments<'_>, keyspace: &dyn Keyspace) -> CommandR
         };
         // A mistake for a later key must be found before anything is delivered.
         if keys.len() == 1
-            || keyspace.run(key, "kv.xcheck", vec![group.clone(), id.clone()]).await? == Reply::Integer(1)
+            || keyspace.run(key, "kv.xcheck", vec![group.clone(), id.clone(), consumer.clone()]).await?
+                == Reply::Integer(1)
         {
             let words = [group, id, consumer, &count].into_iter().cloned().chain(skips_ack.then(|| "NOACK".into()));
             steps.push((key, "kv.xreadgroup", words.collect()));
@@ -69,7 +71,7 @@ pub async fn read(arguments: Arguments<'_>, keyspace: &dyn Keyspace) -> CommandR
     }
     let (mut found, mut bytes) = (vec![], 0);
     for (key, command, words) in steps {
-        let result = if bytes > SOURCE_BYTES_MAX {
+        let result = if bytes > keyspace.result_bytes_max() {
             Err(CommandError::ReplyTooLarge)
         } else {
             keyspace.run(key, command, words).await

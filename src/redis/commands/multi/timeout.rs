@@ -10,8 +10,10 @@ use crate::semantics::scores::parse_number;
 pub fn parse_timeout(text: &[u8]) -> CommandResult<Option<Duration>> {
     let seconds = parse_number(text).ok_or(CommandError::other("timeout is not a float or out of range"))?;
     let ms = (seconds * 1000.0).ceil();
-    // In Redis, a timeout that overflows becomes negative.
-    if !(0.0..i64::MAX as f64).contains(&ms) {
+    if ms >= i64::MAX as f64 {
+        return Err(CommandError::other("timeout is out of range"));
+    }
+    if ms < 0.0 {
         return Err(CommandError::other("timeout is negative"));
     }
     Ok((ms > 0.0).then(|| Duration::from_millis(ms as u64)))

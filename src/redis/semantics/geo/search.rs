@@ -15,6 +15,8 @@ use crate::semantics::{Entry, scores};
 
 /// The work units of measuring and formatting a member.
 const MEMBER_COST: usize = 16;
+/// A search with `ANY` checks after this many members whether it has enough.
+const SEARCH_STEP: usize = 128;
 
 #[derive(Default)]
 struct Query {
@@ -128,15 +130,21 @@ impl Query {
     fn run<'a>(&self, set: &'a Collection) -> CommandResult<Vec<Found<'a>>> {
         let Some((center, shape)) = self.center.zip(self.shape) else { return Ok(vec![]) };
         let (mut found, count) = (vec![], self.count.unwrap_or(usize::MAX));
-        for scores in shape.cover(center) {
+        'cells: for scores in shape.cover(center) {
             let ranks = set.rank_of(scores.start as f64, b"")?..set.rank_of(scores.end as f64, b"")?;
-            allowance::spend(MEMBER_COST * ranks.len())?;
-            found.extend(set.by_rank(ranks, false)?.into_iter().filter_map(|(member, score)| {
-                Some(Found { member, score, distance: shape.measure(center, Point::from_score(score))? / self.unit })
-            }));
-            if self.takes_any && found.len() >= count {
-                found.truncate(count);
-                break;
+            for ranks in ranks.clone().step_by(SEARCH_STEP).map(|start| start..ranks.end.min(start + SEARCH_STEP)) {
+                allowance::spend(MEMBER_COST * ranks.len())?;
+                found.extend(set.by_rank(ranks, false)?.into_iter().filter_map(|(member, score)| {
+                    Some(Found {
+                        member,
+                        score,
+                        distance: shape.measure(center, Point::from_score(score))? / self.unit,
+                    })
+                }));
+                if self.takes_any && found.len() >= count {
+                    found.truncate(count);
+                    break 'cells;
+                }
             }
         }
         match self.order.or((self.count.is_some() && !self.takes_any).then_some(End::Front)) {

@@ -8,7 +8,7 @@ use kv_core::collection::stream::{ALL_IDS, Consumer, Group, Pending, StreamId};
 use kv_core::collection::{Collection, End};
 use kv_resp::Reply;
 
-use super::groups::CONSUMER_CREATED;
+use super::groups::{CONSUMER_CREATED, was_seen_recently};
 use super::{Family, entry_reply, find_group, ids};
 use crate::arguments::{Arguments, Keyword};
 use crate::error::{CommandError, CommandResult, QUOTE_BYTES_MAX, quote};
@@ -66,8 +66,9 @@ impl<'a> PendingQuery<'a> {
         let (mut next, mut found) =
             ((owner.is_some() || self.consumer.is_none()).then_some(*self.range.start()), vec![]);
         while let Some(start) = next.filter(|_| found.len() < self.count) {
-            let page = stream.pending(group, owner.as_ref(), start..=*self.range.end(), End::Front, SEARCH_STEP)?;
-            next = page.get(SEARCH_STEP - 1).and_then(|last| last.id.checked_add(1));
+            let step = if self.idle_ms_min == 0 { self.count.min(SEARCH_STEP) } else { SEARCH_STEP };
+            let page = stream.pending(group, owner.as_ref(), start..=*self.range.end(), End::Front, step)?;
+            next = page.get(step - 1).and_then(|last| last.id.checked_add(1));
             found.extend(page.into_iter().filter(|pending| idle_ms(pending, now_ms) >= self.idle_ms_min));
         }
         let replies = found.into_iter().take(self.count).map(|pending| {
@@ -92,7 +93,7 @@ struct Claim {
     deliveries: Option<u64>,
     is_forced: bool,
     wants_only_ids: bool,
-    /// Set once it has an entry, with whether that created it.
+    /// Set once it has been seen, with whether that created it.
     consumer: Option<(Consumer, bool)>,
     claimed: Vec<Reply>,
     deleted: Vec<Reply>,
@@ -144,6 +145,16 @@ impl Claim {
         Ok(())
     }
 
+    /// Records the attempt in the consumer, even if it has claimed nothing.
+    fn finish(&mut self, stream: &mut Collection, group: &Group) -> CommandResult<()> {
+        if let Some((consumer, _)) = &mut self.consumer {
+            stream.mark_active(group, consumer)?;
+        } else if !was_seen_recently(stream, group, &self.name, self.now_ms)? {
+            self.consumer = Some(stream.touch_consumer(group, &self.name, self.now_ms)?);
+        }
+        Ok(())
+    }
+
     fn event(&self) -> Option<&'static str> {
         matches!(self.consumer, Some((_, true))).then_some(CONSUMER_CREATED)
     }
@@ -178,6 +189,7 @@ pub fn xclaim(arguments: &mut Arguments, entry: &mut Entry) -> CommandResult {
                 return Err(CommandError::other("the reply would exceed twice limits.object_bytes_max; claim fewer"));
             }
         }
+        claim.finish(stream, &group)?;
         Ok(Reply::Array(std::mem::take(&mut claim.claimed)))
     })?;
     entry.side_event = claim.event();
@@ -207,6 +219,7 @@ pub fn xautoclaim(arguments: &mut Arguments, entry: &mut Entry) -> CommandResult
                 break;
             }
         }
+        claim.finish(stream, &group)?;
         let [claimed, deleted] = [&mut claim.claimed, &mut claim.deleted].map(std::mem::take).map(Reply::Array);
         Ok(Reply::Array(vec![ids::reply(candidates.next().map_or(StreamId::MIN, |next| next.id)), claimed, deleted]))
     })?;

@@ -1,7 +1,7 @@
 //! Adding, reading and removing the entries of a stream.
 
 use kv_core::collection::Kind::Stream;
-use kv_core::collection::stream::{StreamEntry, StreamId};
+use kv_core::collection::stream::{ALL_IDS, StreamEntry, StreamId};
 use kv_core::collection::{Collection, End};
 use kv_resp::Reply;
 
@@ -202,6 +202,7 @@ pub fn read(arguments: &mut Arguments, entry: &mut Entry) -> CommandResult {
     entry.read(Stream, |stream| {
         let entries = match &id[..] {
             b"$" => vec![],
+            b"+" => stream.entries(ALL_IDS, End::Back, 1)?,
             b">" => {
                 return Err(CommandError::other(
                     "The > ID can be specified only when calling XREADGROUP using the GROUP <group> <consumer> option.",
@@ -238,6 +239,9 @@ pub fn xsetid(arguments: &mut Arguments, entry: &mut Entry) -> CommandResult {
     }
     entry.peek()?.ok_or(CommandError::other("no such key"))?;
     entry.update(Stream, |stream| {
+        if id < stream.stream_header().max_deleted_id {
+            return Err(CommandError::other("The ID specified in XSETID is smaller than current max_deleted_entry_id"));
+        }
         if stream.entry_id(stream.len().saturating_sub(1))? > Some(id) {
             return Err(too_small("ID", "target stream top item"));
         }

@@ -7,12 +7,15 @@ use kv_core::collection::{Collection, End};
 use kv_resp::Reply;
 
 use super::entries::{entries_after, or_unlimited};
+use super::progress::Progress;
 use super::{Family, entries_reply, entry_reply, find_group, ids};
 use crate::arguments::Arguments;
 use crate::error::{CommandError, CommandResult};
 use crate::semantics::Entry;
 
 pub(super) const CONSUMER_CREATED: &str = "xgroup-createconsumer";
+/// A read or claim that finds nothing records its consumer at most this often, because that is a replicated write.
+const SEEN_INTERVAL_MS: u64 = 1000;
 
 /// The arguments of `XGROUP CREATE` and `XGROUP SETID`.
 struct Position<'a> {
@@ -107,9 +110,10 @@ pub fn create_consumer(arguments: &mut Arguments, entry: &mut Entry) -> CommandR
 }
 
 pub fn delete_consumer(arguments: &mut Arguments, entry: &mut Entry) -> CommandResult {
+    let now_ms = entry.now_ms();
     update_group(entry, arguments.bytes()?, |stream, group| {
-        let consumer = stream.consumer(&group, arguments.bytes()?)?;
-        Ok(Reply::count(consumer.map_or(Ok(0), |consumer| stream.remove_consumer(&group, &consumer))?))
+        let Some(consumer) = stream.consumer(&group, arguments.bytes()?)? else { return Ok(Reply::Integer(0)) };
+        Ok(Reply::count(stream.discard_consumer(&group, &consumer, now_ms)?))
     })
 }
 
@@ -128,26 +132,31 @@ fn parse_read(arguments: &mut Arguments, stream: &Collection, key: &[u8]) -> Com
     let group = find_group(stream, key, arguments.bytes()?, Family::Read)?;
     match &arguments.bytes()?[..] {
         b">" => Ok((group, None)),
-        b"$" => Err(CommandError::other(
-            "The $ ID is meaningless in the context of XREADGROUP: you want to read the history of this consumer by \
-             specifying a proper ID, or use the > ID to get new messages. The $ ID would just return an empty result \
+        [symbol @ (b'$' | b'+')] => Err(CommandError::other(format!(
+            "The {0} ID is meaningless in the context of XREADGROUP: you want to read the history of this consumer by \
+             specifying a proper ID, or use the > ID to get new messages. The {0} ID would just return an empty result \
              set.",
-        )),
+            char::from(*symbol)
+        ))),
         id => Ok((group, ids::parse(id)?.checked_add(1))),
     }
 }
 
-/// `kv.xcheck group id` fails where [`read`] would, and replies whether that may have a result.
+pub(super) fn was_seen_recently(stream: &Collection, group: &Group, name: &[u8], now_ms: u64) -> CommandResult<bool> {
+    Ok(stream.consumer(group, name)?.is_some_and(|consumer| now_ms.abs_diff(consumer.seen_ms) < SEEN_INTERVAL_MS))
+}
+
+/// `kv.xcheck group id [consumer]` fails where [`read`] would, and replies whether that may have a result or an effect.
 pub fn check_read(arguments: &mut Arguments, entry: &mut Entry) -> CommandResult {
-    let key = entry.name();
+    let (key, now_ms) = (entry.name(), entry.now_ms());
     entry.read(Stream, |stream| {
         let (group, start) = parse_read(arguments, stream, key)?;
-        Ok(Reply::Integer((start.is_some() || group.last_id < stream.stream_header().last_id).into()))
+        let is_seen = arguments.optional().map_or(Ok(true), |name| was_seen_recently(stream, &group, name, now_ms))?;
+        Ok(Reply::Integer((!is_seen || start.is_some() || group.last_id < stream.stream_header().last_id).into()))
     })
 }
 
-/// `kv.xreadgroup group id consumer count [NOACK]` is `XREADGROUP` for one key. Without new entries it replies null
-/// and changes nothing.
+/// `kv.xreadgroup group id consumer count [NOACK]` is `XREADGROUP` for one key. Without new entries it replies null.
 pub fn read(arguments: &mut Arguments, entry: &mut Entry) -> CommandResult {
     let (key, now_ms, mut is_new) = (entry.name(), entry.now_ms(), false);
     arguments.rest().get(2).into_iter().try_for_each(|consumer| entry.check_stream_name(consumer))?;
@@ -155,17 +164,23 @@ pub fn read(arguments: &mut Arguments, entry: &mut Entry) -> CommandResult {
         let (mut group, start) = parse_read(arguments, stream, key)?;
         let (name, count, needs_ack) = (arguments.bytes()?, arguments.clamped()?, arguments.rest().is_empty());
         let entries = if start.is_none() { entries_after(stream, group.last_id, count)? } else { vec![] };
-        if start.is_none() && entries.is_empty() {
+        if start.is_none() && entries.is_empty() && was_seen_recently(stream, &group, name, now_ms)? {
             return Ok(Reply::Null);
         }
-        let consumer;
+        let mut consumer;
         (consumer, is_new) = stream.touch_consumer(&group, name, now_ms)?;
         if let Some(start) = start {
             return read_history(stream, &group, &consumer, start, or_unlimited(count));
         }
+        if entries.is_empty() {
+            return Ok(Reply::Null);
+        }
+        if needs_ack {
+            stream.mark_active(&group, &mut consumer)?;
+        }
+        let progress = Progress::of(stream)?;
         for (id, _) in &entries {
-            (group.entries_read, group.last_id) =
-                (count_until(stream, group.entries_read.map(|n| n.wrapping_add(1)), *id)?, *id);
+            progress.advance(&mut group, *id);
             if needs_ack {
                 stream.set_pending(&group, &consumer.delivery(*id, now_ms, 1))?;
             }
@@ -194,25 +209,4 @@ fn read_history(
         Ok(entry_reply(found))
     });
     replies.collect::<CommandResult<_>>().map(Reply::Array)
-}
-
-/// How many entries were ever added up to `id`, if that is known. A group's running count, `counted`, is valid unless
-/// an entry from `id` on was deleted.
-pub(super) fn count_until(stream: &Collection, counted: Option<u64>, id: StreamId) -> CommandResult<Option<u64>> {
-    let header = stream.stream_header();
-    if header.entries_added == 0 {
-        return Ok(Some(0));
-    }
-    if counted.is_some() && header.max_deleted_id < id {
-        return Ok(counted);
-    }
-    let first = stream.entry_id(0)?;
-    let has_gaps = first.is_some_and(|first| first <= header.max_deleted_id);
-    Ok(match first {
-        _ if counted.is_some() && !has_gaps => counted,
-        _ if id > header.last_id => None,
-        Some(first) if id < header.last_id => (!has_gaps && id <= first)
-            .then(|| header.entries_added.saturating_sub(stream.len() as u64) + u64::from(id == first)),
-        _ => Some(header.entries_added),
-    })
 }

@@ -6,13 +6,14 @@ use kv_core::collection::{Collection, End};
 use kv_resp::Reply;
 
 use super::entries::or_unlimited;
-use super::groups::count_until;
+use super::progress::Progress;
 use super::{Family, entries_reply, entry_reply, find_group, ids};
 use crate::arguments::Arguments;
 use crate::error::{CommandError, CommandResult};
 use crate::semantics::Entry;
 
 const FULL_COUNT_DEFAULT: usize = 10;
+const NEVER: Reply = Reply::Integer(-1);
 
 type Fields = Vec<(&'static str, Reply)>;
 
@@ -38,6 +39,7 @@ pub fn consumers(arguments: &mut Arguments, entry: &mut Entry) -> CommandResult 
                 ("name", Reply::Bulk(consumer.name.clone())),
                 ("pending", Reply::count(stream.pending_len(&group, Some(consumer))?)),
                 ("idle", number(now_ms.saturating_sub(consumer.seen_ms))),
+                ("inactive", consumer.active_ms.map_or(NEVER, |at_ms| number(now_ms.saturating_sub(at_ms)))),
             ])
         })
     })
@@ -48,7 +50,7 @@ pub fn groups(_: &mut Arguments, entry: &mut Entry) -> CommandResult {
         describe_each(stream.groups()?, |group| {
             let counts = vec![
                 ("name", Reply::Bulk(group.name.clone())),
-                ("consumers", Reply::count(stream.consumers(group)?.len())),
+                ("consumers", Reply::count(stream.consumers_len(group)?)),
                 ("pending", Reply::count(stream.pending_len(group, None)?)),
             ];
             Ok([counts, progress(stream, group)?].concat())
@@ -57,11 +59,10 @@ pub fn groups(_: &mut Arguments, entry: &mut Entry) -> CommandResult {
 }
 
 fn progress(stream: &Collection, group: &Group) -> CommandResult<Fields> {
-    let (added, read) = (stream.stream_header().entries_added, count_until(stream, group.entries_read, group.last_id)?);
     Ok(vec![
         ("last-delivered-id", ids::reply(group.last_id)),
         ("entries-read", group.entries_read.map_or(Reply::Null, number)),
-        ("lag", read.map_or(Reply::Null, |read| number(added.wrapping_sub(read)))),
+        ("lag", Progress::of(stream)?.lag(group).map_or(Reply::Null, number)),
     ])
 }
 
@@ -88,7 +89,7 @@ pub fn stream(arguments: &mut Arguments, entry: &mut Entry) -> CommandResult {
             fields.push(("entries", entries_reply(stream.entries(ALL_IDS, End::Front, count)?)));
             fields.push(("groups", describe_each(stream.groups()?, |group| full_group(stream, group, count))?));
         } else {
-            fields.push(("groups", Reply::count(stream.groups()?.len())));
+            fields.push(("groups", Reply::count(stream.groups_len()?)));
             for (name, end) in [("first-entry", End::Front), ("last-entry", End::Back)] {
                 fields.push((name, stream.entries(ALL_IDS, end, 1)?.pop().map_or(Reply::Null, entry_reply)));
             }
@@ -99,7 +100,11 @@ pub fn stream(arguments: &mut Arguments, entry: &mut Entry) -> CommandResult {
 
 fn full_group(stream: &Collection, group: &Group, count: usize) -> CommandResult<Fields> {
     let consumers = describe_each(stream.consumers(group)?, |consumer| {
-        let own = vec![("name", Reply::Bulk(consumer.name.clone())), ("seen-time", number(consumer.seen_ms))];
+        let own = vec![
+            ("name", Reply::Bulk(consumer.name.clone())),
+            ("seen-time", number(consumer.seen_ms)),
+            ("active-time", consumer.active_ms.map_or(NEVER, number)),
+        ];
         Ok([own, pending(stream, group, Some(consumer), count)?].concat())
     })?;
     let name = vec![("name", Reply::Bulk(group.name.clone()))];

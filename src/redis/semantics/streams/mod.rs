@@ -5,6 +5,7 @@ pub mod entries;
 pub mod groups;
 mod ids;
 pub mod info;
+mod progress;
 
 use kv_core::collection::Collection;
 use kv_core::collection::stream::{Group, StreamEntry};

@@ -1,0 +1,151 @@
+//! `HGETEX`, `HSETEX` and `HGETDEL`, as in Redis 8.
+
+use bytes::Bytes;
+use kv_core::collection::Collection;
+use kv_core::collection::Kind::Hash;
+use kv_resp::Reply;
+
+use super::elements::bulk;
+use super::entry::Entry;
+use super::expiry::TimeFormat;
+use super::field_expiry::{INVALID_COUNT, check_may_expire, parse_fields, parse_time};
+use super::hashes::values;
+use crate::arguments::{Arguments, Keyword};
+use crate::error::{CommandError, CommandResult, QUOTE_BYTES_MAX, quote};
+
+#[derive(Clone, Copy, PartialEq)]
+enum TtlChange {
+    Keep,
+    Clear,
+    Set(u64),
+    /// The given time has passed.
+    Delete,
+}
+
+impl TtlChange {
+    /// The field must exist.
+    fn apply(self, hash: &mut Collection, field: &[u8]) -> CommandResult<()> {
+        match self {
+            TtlChange::Keep => {}
+            TtlChange::Clear => hash.set_field_expiry(field, None)?,
+            TtlChange::Set(at_ms) => {
+                check_may_expire(hash)?;
+                hash.set_field_expiry(field, Some(at_ms))?;
+            }
+            TtlChange::Delete => hash.remove_member(field).map(drop)?,
+        }
+        Ok(())
+    }
+
+    fn event(self) -> Option<&'static str> {
+        match self {
+            TtlChange::Keep => None,
+            TtlChange::Clear => Some("hpersist"),
+            TtlChange::Set(_) => Some("hexpire"),
+            TtlChange::Delete => Some("hdel"),
+        }
+    }
+}
+
+/// The arguments of `HGETEX` and `HSETEX`, which may come in any order.
+#[derive(Default)]
+struct Options<'a> {
+    /// For `HSETEX`, each is followed by its value.
+    fields: &'a [Bytes],
+    ttl: Option<TtlChange>,
+    /// `FXX` or `FNX`.
+    must_exist: Option<bool>,
+}
+
+impl<'a> Options<'a> {
+    fn parse(arguments: &mut Arguments<'a>, now_ms: u64) -> CommandResult<Options<'a>> {
+        let (mut options, sets) = (Options::default(), arguments.command() == "hsetex");
+        let (flag, flag_change) = if sets { ("KEEPTTL", TtlChange::Keep) } else { ("PERSIST", TtlChange::Clear) };
+        let only_one = |names: &str| CommandError::other(format!("Only one of {names} arguments can be specified"));
+        while let Some(word) = arguments.optional() {
+            let option = Keyword::new(word);
+            match (&*option, TimeFormat::from_option(&option).ok()) {
+                ("FIELDS", _) => options.parse_fields(arguments, 1 + usize::from(sets))?,
+                ("FXX" | "FNX", _) if sets && options.must_exist.is_some() => return Err(only_one("FXX or FNX")),
+                (name @ ("FXX" | "FNX"), _) if sets => options.must_exist = Some(name == "FXX"),
+                (name, None) if name != flag => {
+                    return Err(CommandError::other(format!("unknown argument: {}", quote(word, QUOTE_BYTES_MAX))));
+                }
+                _ if options.ttl.is_some() => return Err(only_one(&format!("EX, PX, EXAT, PXAT or {flag}"))),
+                (_, None) => options.ttl = Some(flag_change),
+                _ if arguments.rest().is_empty() => return Err(CommandError::other("missing expire time")),
+                (_, Some(format)) => {
+                    let at_ms = parse_time(arguments, format, now_ms)?;
+                    options.ttl = Some(if at_ms > now_ms { TtlChange::Set(at_ms) } else { TtlChange::Delete });
+                }
+            }
+        }
+        if options.fields.is_empty() { Err(CommandError::other("missing FIELDS argument")) } else { Ok(options) }
+    }
+
+    fn parse_fields(&mut self, arguments: &mut Arguments<'a>, words_per_field: usize) -> CommandResult<()> {
+        if !self.fields.is_empty() {
+            return Err(CommandError::other("FIELDS keyword specified multiple times"));
+        }
+        if arguments.rest().is_empty() {
+            return Err(CommandError::Arity(arguments.command()));
+        }
+        let count = arguments.clamped().ok().filter(|count| (1..=i32::MAX as usize).contains(count));
+        let words = words_per_field * count.ok_or(CommandError::other("invalid number of fields"))?;
+        self.fields = arguments.take(words).map_err(|_| CommandError::other("wrong number of arguments"))?;
+        Ok(())
+    }
+}
+
+pub fn hgetdel(arguments: &mut Arguments, entry: &mut Entry) -> CommandResult {
+    entry.update(Hash, |hash| take_values(hash, parse_fields(arguments, INVALID_COUNT)?))
+}
+
+fn take_values(hash: &mut Collection, fields: &[Bytes]) -> CommandResult {
+    let mut replies = Vec::with_capacity(fields.len());
+    for field in fields {
+        replies.push(hash.field(field)?.map_or(Reply::Null, bulk));
+        hash.remove_member(field)?;
+    }
+    Ok(Reply::Array(replies))
+}
+
+pub fn hgetex(arguments: &mut Arguments, entry: &mut Entry) -> CommandResult {
+    let (now_ms, bytes_max, mut change) = (entry.now_ms(), 2 * entry.collection_bytes_max(), TtlChange::Keep);
+    let reply = entry.update(Hash, |hash| {
+        let Options { fields, ttl, .. } = Options::parse(arguments, now_ms)?;
+        change = ttl.unwrap_or(TtlChange::Keep);
+        if change == TtlChange::Delete {
+            return take_values(hash, fields);
+        }
+        let replies = values(hash, fields, bytes_max)?;
+        let mut found = fields.iter().zip(&replies).filter(|(_, value)| **value != Reply::Null);
+        found.try_for_each(|(field, _)| change.apply(hash, field))?;
+        Ok(Reply::Array(replies))
+    })?;
+    entry.side_event = change.event();
+    Ok(reply)
+}
+
+pub fn hsetex(arguments: &mut Arguments, entry: &mut Entry) -> CommandResult {
+    let Options { fields, ttl, must_exist } = Options::parse(arguments, entry.now_ms())?;
+    let (pairs, _) = fields.as_chunks();
+    entry.check_elements(fields)?;
+    entry.check_additions(Hash, pairs.iter().rev().map(|[field, value]| (&field[..], value.len())))?;
+    let reply = entry.update(Hash, |hash| {
+        if let Some(must_exist) = must_exist {
+            for [field, _] in pairs {
+                if hash.field(field)?.is_some() != must_exist {
+                    return Ok(Reply::Integer(0));
+                }
+            }
+        }
+        for [field, value] in pairs {
+            hash.set_field(field, value)?;
+            ttl.unwrap_or(TtlChange::Clear).apply(hash, field)?;
+        }
+        Ok(Reply::Integer(1))
+    })?;
+    entry.side_event = ttl.and_then(TtlChange::event);
+    Ok(reply)
+}
