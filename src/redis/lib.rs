@@ -39,8 +39,8 @@
 //!    `MULTI` and from Lua. A command that is not confined to one key goes in `commands` instead.
 //! 2. Add a row to `table/definitions.rs` or `table/collections.rs`. If it adds data, also name it in
 //!    `execution/full_bucket.rs`.
-//! 3. Run the tests. They fail until the command is in `docs/redis.md`, in the permission table of
-//!    `tests/cluster/granted` and in the differential test in `tests/redis`.
+//! 3. Run the tests. They fail until the command is in `docs/redis.md`, in `docs/complexity.md`, in the permission
+//!    table of `tests/cluster/granted` and in the differential test in `tests/redis`.
 
 mod arguments;
 pub mod browse;

@@ -6,6 +6,8 @@
 //! the `leader` instead.
 
 mod blocking;
+#[cfg(test)]
+mod cost_tests;
 mod dispatcher;
 pub mod forward;
 mod full_bucket;

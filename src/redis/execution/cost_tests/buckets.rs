@@ -1,0 +1,229 @@
+//! Buckets of each kind without a node. They have no cache, so every page that a command needs is counted.
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use bytes::{Bytes, BytesMut};
+use futures_util::FutureExt;
+use futures_util::future::{LocalBoxFuture, pending, ready};
+use kv_core::bucket::OnSiblings;
+use kv_core::collection::merge::{Stamp, Writer};
+use kv_core::collection::{Environment, PageResult, PageSource, is_marker, patch};
+use kv_core::id::{NodeId, StoreId};
+use kv_core::key::Key;
+use kv_core::limits::Limits;
+use kv_core::request::{KeyState, Operation, Setting, Value};
+use kv_core::version::{Actor, Dot};
+use kv_node::workers::Workers;
+use kv_resp::{Protocol, Reply};
+use kv_transactions::state::strings::Strings;
+use kv_transactions::state::{
+    Checkpointed, Executor, Header, Input, Job, Language, Layers, Outcome, Pairs, Request, Requester, Settings,
+    SharedLayers,
+};
+
+use super::meter::{Cost, count_page, measure};
+use crate::commands::multi::Keyspace;
+use crate::error::CommandResult;
+use crate::execution::interpreter::interpret;
+use crate::execution::leader::execute;
+use crate::execution::step::{Decomposed, KeyCall, decompose};
+use crate::semantics::Entry;
+use crate::store::group::{StepKind, put_words};
+use crate::table::{Call, Handler};
+
+pub trait Bucket {
+    /// Returns the reply in RESP2, or `None` if the command needs a node. Discards its changes unless it `commits`.
+    fn run(&mut self, call: Call, now_ms: u64, commits: bool) -> Option<(Bytes, Cost)>;
+}
+
+#[derive(Clone, Default)]
+struct Disk(Arc<Mutex<BTreeMap<Bytes, Bytes>>>);
+
+impl Disk {
+    /// An empty value removes its key.
+    fn write(&self, changes: impl Iterator<Item = (Bytes, Bytes)>) {
+        let mut map = self.0.lock().unwrap();
+        changes.for_each(|(key, value)| drop(if value.is_empty() { map.remove(&key) } else { map.insert(key, value) }));
+    }
+}
+
+impl Checkpointed for Disk {
+    fn get(&self, key: &[u8]) -> PageResult<Option<Bytes>> {
+        count_page();
+        Ok(self.0.lock().unwrap().get(key).map(|value| Bytes::copy_from_slice(value)))
+    }
+
+    fn scan(&self, prefix: &[u8], after: &[u8], limit: usize) -> PageResult<Pairs> {
+        let map = self.0.lock().unwrap();
+        let found =
+            map.range(Bytes::copy_from_slice(prefix.max(after))..).take_while(|(key, _)| key.starts_with(prefix));
+        let found = found.filter(|(key, _)| *key > after).take(limit).inspect(|_| count_page());
+        Ok(found.map(|(key, value)| (key.clone(), value.clone())).collect())
+    }
+}
+
+impl PageSource for Disk {
+    fn page(&self, key: &Key, slot: u64) -> PageResult<Option<Bytes>> {
+        self.get(&page_key(key, slot))
+    }
+
+    fn supports_deleted_consumers(&self) -> bool {
+        true
+    }
+}
+
+fn page_key(key: &Key, slot: u64) -> Bytes {
+    [&key.name[..], &slot.to_be_bytes()].concat().into()
+}
+
+pub struct Transactional {
+    disk: Disk,
+    header: Header,
+    pub bytes_max: usize,
+}
+
+impl Transactional {
+    pub fn new() -> Transactional {
+        Transactional { disk: Disk::default(), header: Header::default(), bytes_max: 64 << 20 }
+    }
+}
+
+struct Connected;
+
+impl Requester for Connected {
+    fn is_closed(&self) -> bool {
+        false
+    }
+}
+
+impl Bucket for Transactional {
+    fn run(&mut self, call: Call, now_ms: u64, commits: bool) -> Option<(Bytes, Cost)> {
+        let settings = Settings {
+            bucket: "bucket".into(),
+            group: 1,
+            node: NodeId(1),
+            partitions: 1,
+            limits: Limits::default(),
+            bytes_max: self.bytes_max,
+            script_time_max: Duration::from_secs(60),
+            stopwatch: Box::new(|| Duration::ZERO),
+            redis: execute,
+            interpret,
+        };
+        // Background work is no part of a command's cost, and commands must be cheap while it is behind.
+        let header = Header { deadlines: 0, discarded_trees: 0, ..self.header };
+        let layers = SharedLayers::new(Layers::new(header, Box::new(self.disk.clone())));
+        let (mut executor, mut steps) = (Executor::new(1, Arc::new(settings), layers, 0), BytesMut::new());
+        put_words(&mut steps, StepKind::Command, Protocol::Resp2, &call.words);
+        let request = Request::new(Language::Redis, Bytes::new(), steps.freeze());
+        executor.push(Job { origin: StoreId(1), request, requester: Connected });
+        let ((batch, mut finished), cost) = measure(|| {
+            executor.run(Input { now_ms, ..Input::default() });
+            executor.seal()
+        });
+        if let Some(batch) = batch.filter(|_| commits) {
+            self.disk.write(batch.changes());
+            self.header = batch.header;
+        }
+        Some(match finished.pop().unwrap().outcome {
+            Outcome::Replies(replies) => (Strings(replies).next().unwrap(), cost),
+            failed => (format!("-{failed:?}").into(), cost),
+        })
+    }
+}
+
+/// Does the work of a key's primary, up to the value that it would replicate.
+#[derive(Default)]
+pub struct Ordinary {
+    merges: bool,
+    disk: Disk,
+    values: BTreeMap<Bytes, Value>,
+    now_ms: u64,
+    commits: u64,
+    /// The writes of the current command. Its later parts do not see them.
+    writes: RefCell<Vec<Operation>>,
+}
+
+impl Ordinary {
+    pub fn new(merges: bool) -> Ordinary {
+        Ordinary { merges, ..Ordinary::default() }
+    }
+
+    fn apply(&self, name: &Bytes, call: &KeyCall) -> CommandResult {
+        let dot = Dot { actor: Actor { incarnation: 1, birth: 1 }, counter: self.commits + 1 };
+        let environment = Environment {
+            node: NodeId(1),
+            pages: Arc::new(self.disk.clone()),
+            may_create: true,
+            may_extend: true,
+            bytes_max: 64 << 20,
+            seed: 0,
+            writer: self.merges.then(|| Writer { stamp: Stamp::after(self.commits << 8, dot), creates: true }),
+        };
+        count_page();
+        let stored = self.values.get(name).map(|value| Value { bytes: value.bytes.to_vec().into(), ..value.clone() });
+        let mut state =
+            KeyState::new(Key::bare(name.clone()), Vec::from_iter(stored), None).with_environment(environment);
+        let setting = Setting { limits: &Limits::default(), now_ms: self.now_ms, on_siblings: OnSiblings::Error };
+        let mut entry = Entry::from_state(name, &state, setting)?;
+        let reply = call.apply(&mut entry)?;
+        entry.commit(&mut state)?;
+        self.writes.borrow_mut().extend(state.is_changed().then(|| state.write(self.now_ms)));
+        Ok(reply)
+    }
+
+    fn commit(&mut self, write: Operation) {
+        let Operation::Put { key, value: mut bytes, metadata, .. } = write else { panic!("a fixture deletes no key") };
+        if is_marker(metadata.as_ref()) {
+            let old = self.values.get(&key.name).map(|old| &old.bytes);
+            let plan = patch::plan(old, Some(&bytes), &|slot| self.disk.page(&key, slot)).unwrap();
+            self.disk.write(plan.puts.into_iter().map(|(slot, page)| (page_key(&key, slot), page)));
+            bytes = patch::root_of(&bytes);
+        }
+        self.values.insert(key.name, Value { bytes, metadata, written_ms: 0, expires_ms: None });
+        self.commits += 1;
+    }
+}
+
+impl Bucket for Ordinary {
+    fn run(&mut self, call: Call, now_ms: u64, commits: bool) -> Option<(Bytes, Cost)> {
+        self.now_ms = now_ms;
+        let (reply, cost) = measure(|| match decompose(call).unwrap() {
+            Decomposed::One(name, call) => Some(self.apply(&name, &call)),
+            Decomposed::Many(split) => split.map(|(name, call)| self.apply(&name, &call)).reduce(Result::and),
+            Decomposed::Other(call) => {
+                let Handler::Multi(function) = call.command.handler else { return None };
+                Some(function(call.arguments(), &*self).now_or_never().unwrap())
+            }
+        });
+        self.writes.take().into_iter().filter(|_| commits).for_each(|write| self.commit(write));
+        let mut encoded = BytesMut::new();
+        reply?.unwrap_or_else(Reply::from).encode(Protocol::Resp2, &mut encoded);
+        Some((encoded.freeze(), cost))
+    }
+}
+
+impl Keyspace for Ordinary {
+    fn run(&self, name: &Bytes, command: &'static str, arguments: Vec<Bytes>) -> LocalBoxFuture<'_, CommandResult> {
+        ready(self.apply(name, &KeyCall::named(command.as_bytes(), arguments).unwrap())).boxed_local()
+    }
+
+    fn workers(&self) -> Option<&Workers> {
+        None
+    }
+
+    fn sleep(&self, _: Duration) -> LocalBoxFuture<'_, ()> {
+        pending().boxed_local()
+    }
+
+    fn now_ms(&self) -> u64 {
+        self.now_ms
+    }
+
+    fn call_id(&self) -> i64 {
+        0
+    }
+}
