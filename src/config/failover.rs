@@ -14,13 +14,20 @@ pub struct FailoverConfig {
     pub advertise: Option<String>,
     /// Whether `INFO` and `HELLO` report a Redis Cluster.
     pub cluster_mode: bool,
+    /// If false, the commands of Redis Cluster are refused, and `cluster_mode` has no effect.
+    pub cluster_commands: bool,
     /// What `SENTINEL MASTERS` lists.
     pub master_names: Vec<String>,
 }
 
 impl Default for FailoverConfig {
     fn default() -> Self {
-        FailoverConfig { advertise: None, cluster_mode: false, master_names: vec!["mymaster".into()] }
+        FailoverConfig {
+            advertise: None,
+            cluster_mode: false,
+            cluster_commands: true,
+            master_names: vec!["mymaster".into()],
+        }
     }
 }
 
@@ -42,6 +49,7 @@ impl FailoverConfig {
             address => (!is_unspecified(split_address(address).ok()?.0)).then(|| Some(address.into())),
         });
         table.flag("cluster_mode", &mut self.cluster_mode);
+        table.flag("cluster_commands", &mut self.cluster_commands);
         let expected = "a list of names of up to 255 ASCII characters without spaces, as in [\"mymaster\"]";
         table.value("master_names", &mut self.master_names, expected, |value| {
             let names = value.as_array()?.iter().map(|name| name.get_ref().as_str());

@@ -146,6 +146,9 @@ pub enum Mutant {
     /// A checkpoint includes changes that are not committed.
     #[cfg(feature = "mutants")]
     CheckpointAheadOfLog,
+    /// A node keeps its subscribers although it has missed published messages.
+    #[cfg(feature = "mutants")]
+    IgnoreMessageGap,
     /// A replica that a higher replication factor adds is read before its transfer.
     #[cfg(feature = "mutants")]
     ReadAddedReplicaEarly,

@@ -18,7 +18,8 @@ use kv_wire::exchange::{LeavesAnswer, SumsAnswer};
 use kv_wire::heartbeat;
 use kv_wire::message::{ToCoordinator, ToReplica};
 use kv_wire::net::Stream;
-use kv_wire::redis::{ForwardedCommand, RedisRequest, RedisResponse};
+use kv_wire::publication::Publication;
+use kv_wire::redis::{ClientQuery, ForwardedCommand, RedisRequest, RedisResponse};
 use kv_wire::release::PEER_VERSION_MIN;
 use kv_wire::sample::LATENCY_BOUNDS_US;
 use tokio::io::{AsyncRead, split};
@@ -32,7 +33,6 @@ use super::coordinator::messages::{Answers, Call, OrderedCall};
 use super::env::{Moment, now};
 use super::groups::Responder;
 use super::outbox::{Order, Outbox, OutboxLimits, Weigh};
-use super::redis::broker::Publication;
 use super::replica::messages::{Envelope, ReplicaBatch, ReplicaSink};
 use super::stores::arbiter_of;
 
@@ -208,8 +208,18 @@ impl Inbound {
         }
         if let RedisRequest::Publish { kind, channel, payload } = request {
             let outbox = self.outbox.clone();
-            let on_done = move |receivers| respond(&outbox, Some(RedisResponse::Receivers(receivers)));
-            return self.node.deliver(Publication { kind, channel, payload }, on_done);
+            let on_done = move |counts: Vec<u64>| respond(&outbox, Some(RedisResponse::Receivers(counts[0])));
+            return self.node.deliver(vec![Publication { kind, channel, payload }], on_done);
+        }
+        if let RedisRequest::Messages(batch) = request {
+            let outbox = self.outbox.clone();
+            let on_done = move |counts| respond(&outbox, Some(RedisResponse::Delivered(counts)));
+            return self.node.receive_messages(*batch, on_done);
+        }
+        if let RedisRequest::Clients(query @ ClientQuery { kills: true, .. }) = request {
+            let (node, outbox) = (self.node.clone(), self.outbox.clone());
+            actix_rt::spawn(async move { respond(&outbox, node.query_own_clients(query).await) });
+            return;
         }
         if let RedisRequest::Stats = request {
             let (node, outbox) = (self.node.clone(), self.outbox.clone());

@@ -399,6 +399,7 @@ impl Node {
             let _ = tokio::time::timeout(self.handle.config.node.timing.silence(), self.handle.drained.closed()).await;
         }
         self.size_limits.abort();
+        self.handle.redis.publishers.stop();
         self.connection.end().await;
         self.handoff.do_send(Stop);
         self.handle.mover.do_send(Stop);

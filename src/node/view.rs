@@ -9,6 +9,7 @@ use std::sync::{Arc, OnceLock};
 use arc_swap::ArcSwap;
 use kv_core::access::Users;
 use kv_core::bucket::Buckets;
+use kv_core::group::{home_partition, target_voters};
 use kv_core::id::{Partition, StoreId};
 use kv_core::key::DEFAULT_BUCKET;
 use kv_core::path::zone_route;
@@ -73,6 +74,25 @@ impl RingView {
             n = n.min(primaries / zones.len() as u8);
         }
         bucket.r.of(n).max(bucket.w.of(n)).min(n / 2 + 1).into()
+    }
+
+    /// Whether a node that reaches only these stores, including its own, should serve the default bucket.
+    pub(crate) fn can_serve_default(&self, reaches: impl Fn(&StoreId) -> bool) -> bool {
+        let (name, members) = (DEFAULT_BUCKET.as_bytes(), self.ring.members());
+        if self.buckets.group(name).is_some() {
+            let slice = self.ring.slice(home_partition(name, self.ring.partitions()));
+            let targets = target_voters(&slice, self.buckets.get(name));
+            // During a rebalance, the voters may still be the former ones.
+            let former = &slice.owners[..targets.len().min(slice.owners.len())];
+            let is_majority =
+                |voters: &[StoreId]| 2 * voters.iter().filter(|store| reaches(store)).count() > voters.len();
+            return is_majority(&targets) || is_majority(former);
+        }
+        let holders = || members.iter().filter(|member| member.weight > 0);
+        let is_minority = 2 * holders().filter(|member| reaches(&member.store)).count() < holders().count();
+        let works_in_minority = self.has_zoned_buckets || self.buckets.merges(name) || self.default_quorum() == 1;
+        members.iter().filter(|member| reaches(&member.store)).count() >= self.default_quorum()
+            && (works_in_minority || !is_minority)
     }
 
     pub fn route(&self, partition: Partition) -> &Arc<Route> {

@@ -2,15 +2,18 @@
 
 use std::io;
 use std::net::SocketAddr;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use kv_config::{ListenError, Port};
 use kv_frontend::Frontend;
 use kv_node::access::Caller;
 use kv_node::admission::{Admission, EXTRA_TIME_MAX};
+use kv_node::redis::ClientDirectory;
 use kv_node::stats::Counter;
 use kv_wire::net::{self, Listener, Socket, Stream};
+use kv_wire::redis::{ClientFilter, ClientQuery, MatchedClients};
 use kv_wire::workload::Api;
 use rustix::net::sockopt::{set_socket_keepalive, set_tcp_keepidle};
 use tokio::io::AsyncWriteExt;
@@ -74,6 +77,19 @@ async fn refuse(mut stream: Stream, why: &str) -> io::Result<()> {
     Ok(())
 }
 
+struct Directory(Weak<Shared>);
+
+impl ClientDirectory for Directory {
+    fn query(&self, query: &ClientQuery) -> MatchedClients {
+        self.0.upgrade().map(|shared| shared.connections.query(query, &shared.statistics)).unwrap_or_default()
+    }
+
+    fn await_killed(&self, filters: &[ClientFilter]) -> BoxFuture<'static, ()> {
+        let connections = self.0.upgrade().map(|shared| shared.connections.clone()).unwrap_or_default();
+        Box::pin(connections.await_killed(filters))
+    }
+}
+
 /// An accepted connection before its handshake.
 struct Incoming {
     frontend: Frontend,
@@ -126,12 +142,7 @@ impl Incoming {
             return Ok(None);
         }
         let Some((node, mut input)) = until_served(frontend, &mut stream).await? else { return Ok(None) };
-        let shared = Arc::downgrade(&self.shared);
-        node.redis.clients.get_or_init(|| {
-            Box::new(move |query| {
-                shared.upgrade().map(|shared| shared.connections.query(query, &shared.statistics)).unwrap_or_default()
-            })
-        });
+        node.redis.clients.get_or_init(|| Box::new(Directory(Arc::downgrade(&self.shared))));
         let channel = Channel::new(node, self.shared.clone(), self.id as usize % frontend.env.arbiters());
         let mut dispatcher = Dispatcher::new(Session::new(self.id, Arc::new(channel), caller));
         let is_admitted =

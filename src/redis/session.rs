@@ -49,7 +49,6 @@ impl Session {
             other => (anonymous, other.and_then(Result::err)),
         };
         let rng = SmallRng::from_rng(&mut channel.node.env.rng(id, Purpose::Pick));
-        channel.inbox.lock().user = caller.name().map(str::to_owned);
         let client = Client {
             channel,
             caller,
@@ -148,7 +147,6 @@ impl Session {
     /// `None` logs in anonymously. After a failure the session keeps its user.
     pub fn log_in(&mut self, login: Option<&Login>) -> Result<(), Denied> {
         let caller = self.node().log_in(self.caller(), &String::from_utf8_lossy(&self.name), login)?;
-        self.client.channel.inbox.lock().user = caller.name().map(str::to_owned);
         Arc::make_mut(&mut self.client).caller = caller;
         Ok(())
     }

@@ -1,12 +1,15 @@
 //! The request loop of a leader. One batch is in flight at a time, while the next one executes.
 
+mod publishing;
+
 use std::pin::pin;
+use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures_util::StreamExt;
-use futures_util::future::{OptionFuture, join_all};
+use futures_util::future::OptionFuture;
 use futures_util::stream::FuturesUnordered;
 use kv_core::id::StoreId;
 use kv_core::mutant;
@@ -18,6 +21,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::{JoinHandle, spawn_local};
 use tokio::time::sleep;
 
+use self::publishing::GroupPublisher;
 use crate::message::{Executed, RaftMessage, Response, Route, encode};
 use crate::raft::Replica;
 use crate::state::{self, Batch, Executor, Finished, Input, Job, Settings};
@@ -103,6 +107,7 @@ impl Leader {
             let _turn = machine.turn.lock().await;
             Box::new(Executor::new(term, settings, machine.layers.clone(), host.random()))
         };
+        let publisher = Rc::new(GroupPublisher::start(host.clone(), self.route, &machine.header()));
         let (mut is_serving, mut in_flight) = (self.is_serving.subscribe(), None::<JoinHandle<bool>>);
         let (mut needs_thread, mut was_slow) = (false, false);
         loop {
@@ -142,7 +147,7 @@ impl Leader {
             if in_flight.is_none() {
                 let (batch, finished) = executor.seal();
                 if batch.is_some() || !finished.is_empty() {
-                    in_flight = Some(spawn_local(commit(replica.clone(), term, batch, finished)));
+                    in_flight = Some(spawn_local(commit(replica.clone(), publisher.clone(), term, batch, finished)));
                 }
             }
             self.is_drained.store(!serves && in_flight.is_none(), Ordering::Relaxed);
@@ -169,15 +174,17 @@ impl Leader {
 /// Commits a batch, or confirms the leadership, and then releases the outcomes. Returns whether the term continues.
 async fn commit(
     replica: Arc<Replica>,
+    publisher: Rc<GroupPublisher>,
     term: u64,
     batch: Option<Batch>,
     mut finished: Vec<Finished<Requester>>,
 ) -> bool {
     let applied = replica.machine.applied().index().unwrap_or(0);
     let index = match batch {
-        Some(batch) => {
+        Some(mut batch) => {
+            publisher.record(&mut batch, &finished);
             if mutant!(ReplyBeforeCommit) {
-                release(&replica, applied, std::mem::take(&mut finished));
+                release(&replica, &publisher, applied, std::mem::take(&mut finished));
             }
             if replica.machine.make_room().await.is_err() {
                 return false;
@@ -194,32 +201,33 @@ async fn commit(
             _ => return true,
         },
     };
-    release(&replica, index, finished);
+    release(&replica, &publisher, index, finished);
     true
 }
 
-fn release(replica: &Arc<Replica>, index: u64, finished: Vec<Finished<Requester>>) {
-    let (host, mut holders, mut waiting) = (&replica.storage.host, None, vec![]);
+fn release(replica: &Arc<Replica>, publisher: &GroupPublisher, index: u64, finished: Vec<Finished<Requester>>) {
+    let (receivers, mut published, mut holders, mut waiting) = (publisher.publish(&finished), 0, None, vec![]);
     let find_holders = || {
         let voters = Vec::from_iter(replica.membership().voter_ids());
         Vec::from_iter(voters.into_iter().filter(|id| replica.matched(*id) >= Some(index)).map(|id| id.store))
     };
     for Finished { requester, outcome, messages, replicas } in finished {
-        let Some(requester) = requester else {
-            messages.into_iter().for_each(|message| drop(host.services.publish(host.arbiter, message)));
-            continue;
-        };
+        let earlier = published;
+        published += messages.len();
+        let Some(requester) = requester else { continue };
         let holders = if requester.wants_holders { holders.get_or_insert_with(find_holders).clone() } else { vec![] };
         let mut executed = Executed { outcome, index, receivers: vec![], holders };
         if messages.is_empty() && replicas == 0 {
             requester.respond(Response::Executed(executed));
             continue;
         }
-        let published = join_all(messages.into_iter().map(|message| host.services.publish(host.arbiter, message)));
+        let receivers = receivers.clone().filter(|_| !messages.is_empty());
         let (replicated, holders) = oneshot::channel();
         waiting.extend((replicas > 0).then_some((replicas.into(), replicated)));
         spawn_local(async move {
-            executed.receivers = published.await;
+            if let Some(receivers) = receivers {
+                executed.receivers = receivers.await.get(earlier..published).unwrap_or_default().to_vec();
+            }
             executed.holders = holders.await.unwrap_or(executed.holders);
             requester.respond(Response::Executed(executed));
         });

@@ -26,6 +26,8 @@ pub mod message;
 pub mod net;
 pub mod progress;
 #[doc(hidden)]
+pub mod publication;
+#[doc(hidden)]
 pub mod redis;
 pub mod relay;
 pub mod release;

@@ -15,6 +15,7 @@ use super::handshake::{
     VERSION_6, VERSION_OF_COLLECTIONS, VERSION_OF_CONSTRAINTS, VERSION_OF_ENDPOINTS, VERSION_OF_GROUPS,
     VERSION_OF_PAGE_COPIES, VERSION_OF_STREAMS, VERSION_OF_WORKLOADS,
 };
+use crate::publication::{MessageBatch, Publication};
 use crate::report::StatsReport;
 use crate::sizes::{BucketSizes, SizeRequest};
 use crate::workload::WorkloadReport;
@@ -69,6 +70,11 @@ pub enum RedisRequest {
     Stats,
     /// The function libraries have changed. Answered by `Receivers`. Since version 5.
     InvalidateFunctions,
+    /// Replaces `Publish`. Answered by `Delivered`, and sent again until it is. Since version 6.
+    Messages(Box<MessageBatch>),
+    /// The sender is about to run a `FUNCTION` command that its client may also send to the receiver. Answered by
+    /// `Receivers`. If it is lost, that repetition fails. Since version 6.
+    ExpectRepeat { digest: u64 },
 }
 
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
@@ -217,6 +223,8 @@ impl Constraints {
 pub enum RedisResponse {
     Evaluated(Result<Bytes, Failure>),
     Receivers(u64),
+    /// Each message's number of receivers.
+    Delivered(Vec<u64>),
     /// Each topic that has subscribers, and their number.
     Topics(Vec<(Bytes, u64)>),
     /// The encoded object, and the snapshot that has its pages unless they are attached.
@@ -250,6 +258,7 @@ impl RedisRequest {
             RedisRequest::EnableStreams | RedisRequest::InvalidateFunctions => VERSION_OF_STREAMS,
             RedisRequest::Clients(_) | RedisRequest::Workload | RedisRequest::Stats => VERSION_OF_WORKLOADS,
             RedisRequest::Endpoint { .. } => VERSION_OF_ENDPOINTS,
+            RedisRequest::Messages(_) | RedisRequest::ExpectRepeat { .. } => VERSION_6,
             _ => VERSION_OF_COLLECTIONS,
         }
     }
@@ -262,7 +271,9 @@ impl RedisRequest {
             | RedisRequest::EnableVersion6
             | RedisRequest::Workload
             | RedisRequest::InvalidateFunctions
+            | RedisRequest::ExpectRepeat { .. }
             | RedisRequest::Stats => 0,
+            RedisRequest::Messages(batch) => batch.messages.iter().map(Publication::weight).sum(),
             RedisRequest::Clients(query) => query.filters.iter().map(ClientFilter::weight).sum(),
             RedisRequest::Endpoint { master_name } => master_name.as_ref().map_or(0, String::len),
             RedisRequest::Group(message) => message.len(),
@@ -288,6 +299,7 @@ impl RedisResponse {
         match self {
             RedisResponse::Evaluated(result) => result.as_ref().map_or(0, Bytes::len),
             RedisResponse::Receivers(_) | RedisResponse::Copied { .. } => 0,
+            RedisResponse::Delivered(counts) => size_of_val(&counts[..]),
             RedisResponse::Clients(found) => found.lines.len(),
             RedisResponse::Workload(report) => report.weight(),
             RedisResponse::Stats(report) => report.counters.iter().map(|(name, _)| name.len() + size_of::<u64>()).sum(),

@@ -17,8 +17,11 @@ if mode == "sentinel":
     assert sentinel.slave_for("mymaster").ping()
 else:
     client = redis.RedisCluster(startup_nodes=[ClusterNode(*address) for address in addresses])
-    assert len({client.get_node_from_key(key).name for key in keys}) == len(addresses)
-    assert len(client.cluster_nodes()) == len(client.cluster_shards()) == len(addresses)
+    primaries = len(client.get_primaries())
+    assert len({client.get_node_from_key(key).name for key in keys}) == len(client.cluster_shards()) == primaries
+    assert len(client.cluster_nodes()) == len(addresses)
+    client.function_load("#!lua name=shop\nredis.register_function('one', function() return 1 end)")
+    client.function_delete("shop")
     assert client.publish("channel", "message") == client.spublish("channel", "message") == 0
     assert not client.xread({"stream": 0})
     for key in [*keys, "", "{}a", "a{b}{c}", "{{a}}", "}a{", "ключ"]:

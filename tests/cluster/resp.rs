@@ -143,7 +143,7 @@ async fn commands_answer_as_a_redis_does() {
         ("KEYS ?", "[\"c\", \"b\", \"d\", \"n\"]"),
         ("DEL b c d", "3"),
         ("NONSENSE", "-ERR unknown command 'NONSENSE', with args beginning with:"),
-        ("WAITAOF 1 1 0", "-ERR unknown command 'WAITAOF': use WAIT, which counts stored copies"),
+        ("WAITAOF 0 -1 0", "-ERR value is out of range, must be positive"),
         ("CONFIG GET databases", "[\"databases\", \"16\"]"),
         ("CLIENT SETNAME me", "OK"),
         ("CLIENT GETNAME", "\"me\""),
@@ -166,7 +166,7 @@ async fn commands_answer_as_a_redis_does() {
         }
     }
     let hello = redis.ask("HELLO 3").await;
-    assert!(hello.starts_with("[\"server\", \"kv\", ") && hello.contains("\"proto\", 3"), "{hello}");
+    assert!(hello.starts_with("[\"server\", \"redis\", ") && hello.contains("\"proto\", 3"), "{hello}");
     assert_eq!(redis.ask("GET none").await, "nil");
 
     // Redis and native clients see the same value.

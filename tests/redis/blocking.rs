@@ -6,7 +6,7 @@ use tokio::task::JoinSet;
 
 use crate::redis::{Redis, Reply, encode};
 use crate::redis_model::leaves;
-use crate::servers::Nodes;
+use crate::servers::{GATEWAY, Nodes};
 use crate::wait::until;
 
 /// Half of the interval at which a waiter checks its keys without having been woken.
@@ -243,4 +243,25 @@ async fn an_invalid_blocking_command_does_not_abort_a_watched_transaction() {
     let nodes = Nodes::start(1).await;
     let reply = nodes.connect(1).await.last_reply("WATCH a; MULTI; RPUSH a 1; BLPOP a b never; EXEC").await;
     assert!(reply.starts_with("[1") && reply.contains("timeout is not a float"), "{reply}");
+}
+
+#[tokio::test]
+async fn a_killed_or_unblocked_client_takes_no_later_element() {
+    let nodes = Nodes::start_transactional(&[0]).await;
+    let leader = nodes.healthy_leader(0).await;
+    for round in 0..18 {
+        let (command, node) = [("KILL ID", leader), ("KILL ID", GATEWAY), ("UNBLOCK", GATEWAY)][round % 3];
+        let (mut waiter, mut admin) = (nodes.connect(GATEWAY).await, nodes.connect(node).await);
+        let select = format!("SELECT {}", round % 2);
+        let id = waiter.last_reply(&format!("{select}; CLIENT ID")).await;
+        // The empty keys keep the first attempt running while the client is interrupted.
+        let empty = String::from_iter((0..20).map(|index| format!("empty{index} ")));
+        waiter.send(&encode(&format!("BLPOP {empty}jobs 0"))).await;
+        let list = format!("{select}; CLIENT LIST ID {id}");
+        until("the client is blocked", async || admin.last_reply(&list).await.find("flags=b")).await;
+        let replies = admin.pipeline(&[&format!("CLIENT {command} {id}"), "RPUSH jobs job"]).await;
+        assert_eq!(replies, [Reply::Integer(1), Reply::Integer(1)]);
+        assert!(matches!(waiter.reply().await, None | Some(Reply::Null)), "round {round}");
+        admin.expect("LPOP jobs", "job").await;
+    }
 }

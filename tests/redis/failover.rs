@@ -5,12 +5,13 @@ use std::path::Path;
 use std::process::{Child, Stdio};
 use std::time::{Duration, Instant};
 
+use futures_util::future::join_all;
 use rustix::process::Signal;
 use tempfile::NamedTempFile;
 
 use crate::libraries::{SCRIPTS, command, libraries};
 use crate::servers::{GATEWAY, Nodes};
-use crate::wait::{patient, until, until_ok};
+use crate::wait::{SOON, patient, until, until_ok, within};
 
 const PAUSE_MAX: Duration = Duration::from_secs(5);
 
@@ -75,6 +76,73 @@ async fn nodes_agree_on_the_topology_and_announce_a_new_master() {
 }
 
 #[tokio::test]
+async fn a_transactional_database_is_one_shard_whose_primary_is_the_leader() {
+    let mut nodes = Nodes::start_transactional(&[0]).await;
+    let (leader, mut redis) = (nodes.healthy_leader(0).await, nodes.connect(GATEWAY).await);
+    let lines = until("all nodes are listed", async || {
+        Some(redis.last_reply("CLUSTER NODES").await).filter(|lines| lines.matches("connected").count() == 4)
+    })
+    .await;
+    assert!(lines.contains(&format!("{}@0 master", nodes.address(leader))), "{lines}");
+    assert_eq!(lines.matches("slave").count(), 3, "{lines}");
+    redis.expect("CLUSTER MYSHARDID", &nodes.connect(leader).await.last_reply("CLUSTER MYSHARDID").await).await;
+
+    // Two nodes remain, but only one of the three voters.
+    nodes.cluster.kill(&[1, 2]);
+    until("no node is offered", async || redis.last_reply("CLUSTER SLOTS").await.find("-CLUSTERDOWN")).await;
+}
+
+#[tokio::test]
+async fn every_primary_accepts_a_change_of_the_functions_once() {
+    const LOAD: &str = "FUNCTION LOAD \"#!lua name=shop\nredis.register_function('one', function() return 1 end)\"";
+    let nodes = Nodes::start(3).await;
+    let mut primaries = join_all([1, 2, 3].map(|id| nodes.connect(id))).await;
+    for concurrency in [1, 3] {
+        for (command, reply) in [(LOAD, "shop"), ("FUNCTION DELETE shop", "OK")] {
+            for expected in [reply, "-ERR Library"] {
+                for some in primaries.chunks_mut(concurrency) {
+                    join_all(some.iter_mut().map(|redis| redis.expect(command, expected))).await;
+                }
+            }
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_node_that_is_cut_off_sends_its_clients_elsewhere() {
+    let mut nodes = Nodes::start(3).await;
+    let (mut redis, mut subscriber) = (nodes.connect(1).await, nodes.connect(1).await);
+    let mut waiter = nodes.block(1, "BLPOP jobs 0").await;
+    subscriber.expect("SUBSCRIBE news", "[subscribe, news, 1]").await;
+    nodes.cluster.kill(&[2, 3]);
+    redis.expect("GET key", "-NOREPLICAS").await;
+
+    until("the node is cut off", async || redis.last_reply("CLUSTER SLOTS").await.find("-CLUSTERDOWN")).await;
+    redis.expect("KV.GET key R 1; PING", "PONG").await;
+    for command in ["SET key 1", "INCR key", "MGET a b", "MULTI; SET a 1; SET b 1; EXEC"] {
+        let mut redis = nodes.connect(1).await;
+        let reply = redis.last_reply(command).await;
+        assert!(reply.contains("-CLUSTERDOWN"), "{command}: {reply}");
+        assert_eq!(within(SOON, "the connection closes", redis.reply()).await, None);
+    }
+    assert!(waiter.next().await.to_string().starts_with("-CLUSTERDOWN"));
+    assert_eq!(within(SOON, "the subscriber is disconnected", subscriber.reply()).await, None);
+}
+
+#[tokio::test]
+async fn cluster_commands_can_be_refused() {
+    let mut nodes = Nodes::prepare(1, "");
+    let path = nodes.cluster.config(1);
+    fs::write(&path, fs::read_to_string(&path).unwrap().replace("[resp]", "[resp]\ncluster_commands = false")).unwrap();
+    nodes.run_all().await;
+    let mut redis = nodes.connect(1).await;
+    for command in ["CLUSTER INFO", "CLUSTER KEYSLOT a", "CLUSTER MYID", "READONLY", "READWRITE", "ASKING"] {
+        redis.expect(command, "-ERR This instance has cluster support disabled").await;
+    }
+    assert_eq!(master(&nodes, 1).await, 1);
+}
+
+#[tokio::test]
 async fn settings_change_what_a_node_reports() {
     let mut nodes = Nodes::prepare(1, "");
     for bad in ["resp.advertise=0.0.0.0:7000", "resp.advertise=host", "resp.master_names=[\"a b\"]"] {
@@ -96,6 +164,8 @@ async fn settings_change_what_a_node_reports() {
         ("INFO", "redis_mode:cluster"),
         ("INFO cluster", "cluster_enabled:1"),
         ("HELLO", "mode, cluster"),
+        ("HELLO", "server, redis, version, 7.4.0,"),
+        ("INFO", "redis_version:7.4.0"),
     ] {
         let reply = redis.last_reply(command).await;
         assert!(reply.contains(part), "{command}: {reply}");
@@ -140,7 +210,7 @@ async fn kill_master(mut nodes: Nodes, libraries: &Path, bucket: &str) {
         println!("{}, {bucket} bucket: continued after {pause:.2?}", client.name);
         pause
     });
-    let pauses = futures_util::future::join_all(recoveries).await;
+    let pauses = join_all(recoveries).await;
     assert!(pauses.iter().all(|pause| *pause < patient(PAUSE_MAX)), "{pauses:?}");
 }
 

@@ -171,3 +171,19 @@ async fn policies_are_configured_set_inherited_and_restored() {
     assert_eq!(shown(&nodes, "get db1"), inherited);
     assert_eq!(shown(&nodes, "set cache transactions=false"), json!(["cluster", null, 2_000_000, "none"]));
 }
+
+#[tokio::test]
+async fn used_memory_is_the_size_that_maxmemory_limits() {
+    let nodes = Nodes::start_single_transactional().await;
+    let mut redis = nodes.connect(1).await;
+    for (database, bucket) in ["default", "db1"].into_iter().enumerate() {
+        nodes.set_bucket(bucket, "max_bytes", "1000000").await;
+        redis.expect(&format!("SELECT {database}; SETRANGE key 99999 x"), "100000").await;
+        until("INFO has the size of the bucket", async || {
+            let Reply::Bulk(info) = redis.pipeline(&["INFO memory"]).await.remove(0) else { return None };
+            let used = str::from_utf8(&info).ok()?.lines().find_map(|line| line.strip_prefix("used_memory:"))?;
+            used.parse().ok().filter(|bytes: &u64| (100_000..101_000).contains(bytes))
+        })
+        .await;
+    }
+}

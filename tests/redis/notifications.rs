@@ -1,8 +1,10 @@
 //! Keyspace notifications, client-side caching and `WAIT`, across nodes and failures.
 
 use crate::differential::connection::{Connection, Value};
+use crate::libraries::{SCRIPTS, command, libraries};
 use crate::redis::{Redis, encode};
 use crate::servers::{GATEWAY, Nodes};
+use crate::wait::{SOON, within};
 
 /// A RESP3 connection that collects its invalidations.
 struct Cache {
@@ -12,7 +14,7 @@ struct Cache {
 
 impl Cache {
     fn open(nodes: &Nodes, options: &str) -> Cache {
-        let mut cache = Cache { connection: Connection::open(nodes.address(GATEWAY)), dropped: vec![] };
+        let mut cache = Cache { connection: Connection::open(nodes.addresses.last().unwrap()), dropped: vec![] };
         assert_eq!(cache.run(&format!("HELLO 3; CLIENT TRACKING ON {options}")), "+OK");
         cache
     }
@@ -98,4 +100,109 @@ async fn each_tracking_mode_gets_its_keys(nodes: &Nodes, writer: &mut Redis) {
     prefix.expect(&["cart"]);
     writer.expect("FLUSHDB", "OK").await;
     plain.expect(&[""]);
+}
+
+#[tokio::test]
+async fn a_subscriber_gets_every_event_or_is_disconnected() {
+    const EVENTS: usize = 10_000;
+    let mut nodes = Nodes::start_transactional(&[0]).await;
+    let (leader, mut subscriber) = (nodes.healthy_leader(0).await, nodes.connect(GATEWAY).await);
+    subscriber.last_reply("CONFIG SET notify-keyspace-events E$; SUBSCRIBE __keyevent@0__:set").await;
+    let script = format!("EVAL \"for i = 1, {EVENTS} do redis.call('set', i, 1) end\" 0");
+    nodes.connect(leader).await.expect(&script, "nil").await;
+    for key in 1..=EVENTS {
+        subscriber.expect_next(&format!("[message, __keyevent@0__:set, {key}]")).await;
+    }
+
+    nodes.cluster.kill(&[leader]);
+    nodes.connect(GATEWAY).await.expect("SET nothing-lost 1", "OK").await;
+    subscriber.expect_next("[message, __keyevent@0__:set, nothing-lost]").await;
+    nodes.run_all().await;
+
+    // The second event waits at the leader until the paused node acknowledges the first.
+    let leader = nodes.healthy_leader(0).await;
+    nodes.cluster.pause(GATEWAY);
+    for key in ["sent", "lost"] {
+        nodes.connect(leader).await.expect(&format!("SET {key} 1"), "OK").await;
+    }
+    nodes.cluster.kill(&[leader]);
+    nodes.cluster.resume(GATEWAY);
+    while let Some(event) = within(SOON, "the subscriber is disconnected", subscriber.reply()).await {
+        assert!(event.to_string().contains("sent"), "{event}");
+    }
+}
+
+#[tokio::test]
+async fn clients_learn_only_of_keys_that_their_current_user_may_read() {
+    let nodes = Nodes::start_single_transactional().await;
+    let cli = |arguments| nodes.cluster.cli(arguments).unwrap();
+    let secret = cli("user add web")["secret"].as_str().unwrap().to_owned();
+    cli("user grant web read --bucket default --prefix open");
+    cli("user grant web read --bucket redis-channels --prefix __key");
+    let (mut writer, mut subscriber, mut target) =
+        (nodes.connect(1).await, nodes.connect(1).await, nodes.connect(1).await);
+    writer.expect("CONFIG SET notify-keyspace-events KE$", "OK").await;
+    subscriber.expect(&format!("HELLO 3; PSUBSCRIBE *; AUTH web {secret}"), "OK").await;
+    let id = target.last_reply(&format!("HELLO 3 AUTH web {secret}; CLIENT ID")).await;
+    let _source = Cache::open(&nodes, &format!("BCAST PREFIX private REDIRECT {id}"));
+    let mut caches = ["BCAST", ""].map(|options| Cache::open(&nodes, options));
+    for (cache, login) in caches.iter_mut().zip(["AUTH", "HELLO 3 AUTH"]) {
+        cache.run(&format!("MGET private open; {login} web {secret}"));
+    }
+    writer.expect("PUBLISH news 1; SET private 1", "OK").await;
+    target.expect_next("[invalidate, nil]").await;
+    caches.iter_mut().for_each(|cache| cache.expect(&[""]));
+
+    writer.expect("SET private 2; SET open 1", "OK").await;
+    caches.iter_mut().for_each(|cache| cache.expect(&["open"]));
+    subscriber.expect_next("[pmessage, *, __keyspace@0__:open, set]").await;
+    subscriber.expect_next("[pmessage, *, __keyevent@0__:set, open]").await;
+
+    cli("user revoke web read --bucket default --prefix open");
+    writer.expect("SET open 2", "OK").await;
+    caches.iter_mut().for_each(|cache| cache.expect(&[""]));
+    subscriber.expect("PING", "PONG").await;
+}
+
+#[tokio::test]
+async fn a_connection_that_fills_the_tracking_table_does_not_evict_other_caches() {
+    let nodes = Nodes::start_single_transactional().await;
+    let (mut cache, mut other) = (Cache::open(&nodes, ""), nodes.connect(1).await);
+    cache.run("GET before");
+    other.expect("CLIENT TRACKING ON", "OK").await;
+    let long = "z".repeat(4000);
+    for batch in 0..170 {
+        let names = String::from_iter((0..100).map(|index| format!(" z{batch}:{index}{long}")));
+        other.expect(&format!("EXISTS{names}"), "0").await;
+    }
+    cache.run("MGET after changed; SET changed 1");
+    cache.expect(&["changed"]);
+}
+
+#[tokio::test]
+async fn the_cache_of_redis_py_works() {
+    let Some(libraries) = libraries() else { return };
+    let nodes = Nodes::start_single_transactional().await;
+    let script = format!("{SCRIPTS}/redis_cache.py");
+    let output = command("python3", &libraries).args([&script, nodes.address(1)]).output().unwrap();
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+}
+
+#[tokio::test]
+async fn waitaof_counts_only_copies_that_are_fsynced() {
+    let unsynced = Nodes::start(1).await;
+    let mut redis = unsynced.connect(1).await;
+    redis.expect("SET a 1; WAITAOF 0 0 0", "[0, 0]").await;
+    redis.expect("WAITAOF 1 0 0", "-ERR WAITAOF cannot be used").await;
+
+    let mut nodes = Nodes::prepare(3, "");
+    for path in [1, 2, 3].map(|id| nodes.cluster.config(id)) {
+        std::fs::write(&path, std::fs::read_to_string(&path).unwrap().replace("never", "always")).unwrap();
+    }
+    nodes.run_all().await;
+    let mut redis = nodes.connect(1).await;
+    redis.expect("SET a 1; WAITAOF 1 2 0", "[1, 2]").await;
+    redis.expect("WAITAOF 2 0 0", "-ERR value is out of range").await;
+    nodes.cluster.stop(3).await;
+    redis.expect("SET a 2; WAITAOF 1 2 50", "[1, 1]").await;
 }

@@ -53,6 +53,25 @@ async fn messages_reach_every_node_in_the_order_of_their_publisher() {
     plain.expect_next("[message, news.0, restarted]").await;
 }
 
+#[tokio::test]
+async fn a_broken_link_delays_messages_or_disconnects_the_subscriber() {
+    let limits = "[limits]\nobject_bytes_max = 1048576\nlink_queue_bytes_max = 1048576";
+    let mut nodes = Nodes::prepare_exactly(3, limits);
+    nodes.run_all().await;
+    let (mut publisher, mut subscriber) = (nodes.connect(1).await, nodes.connect(2).await);
+    subscriber.expect("SUBSCRIBE news", "[subscribe, news, 1]").await;
+    for (filler_bytes, expected) in [(1, Some("last")), (600_000, None)] {
+        let logged = nodes.cluster.log(1).len();
+        nodes.cluster.pause(2);
+        until("the link breaks", async || nodes.cluster.log(1)[logged..].find("no connection to peer")).await;
+        publisher.pipeline(&vec![format!("PUBLISH other {}", "x".repeat(filler_bytes)); 3]).await;
+        publisher.expect("PUBLISH news last", "0").await;
+        nodes.cluster.resume(2);
+        let message = within(SOON, "a message or a disconnect", subscriber.reply()).await;
+        assert_eq!(message.and_then(|message| leaves(&message).pop()).as_deref(), expected);
+    }
+}
+
 const KEYED_SCRIPT: &str = "EVAL \"redis.call('incr', KEYS[1]) redis.call('publish', 'news', ARGV[1])\" 1 key# #";
 
 /// Pipelines the templates in turn, with `#` replaced by a number that each publishes.

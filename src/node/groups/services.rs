@@ -11,7 +11,7 @@ use kv_core::request::{Answer, Failure, Interpret, Kind};
 use kv_core::version::Record;
 use kv_storage::{Batch, Engine, Space};
 use kv_wire::message::{ToCoordinator, ToReplica};
-use kv_wire::redis::{RedisRequest, RedisResponse, TopicKind};
+use kv_wire::redis::{RedisRequest, RedisResponse};
 
 use crate::NodeHandle;
 use crate::coordinator::RequestMetrics;
@@ -71,15 +71,6 @@ impl Services {
                 _ => None,
             }
         }
-    }
-
-    /// Publishes a message at once, and resolves to the number of its receivers.
-    pub fn publish(
-        &self,
-        arbiter: usize,
-        (kind, channel, payload): (TopicKind, Bytes, Bytes),
-    ) -> impl Future<Output = u64> + use<> {
-        self.node.publish(arbiter, kind, channel, payload)
     }
 
     /// Adds a client's request to the node's metrics. One that blocks has no meaningful latency.

@@ -37,6 +37,8 @@ const PARTITIONS_PER_MESSAGE: usize = 16;
 pub(crate) struct KnownSizes {
     /// The buckets that exceeded their limit at the last count, with their sizes.
     full: ArcSwap<BTreeMap<Bytes, u64>>,
+    /// The last count of the buckets that have a limit.
+    limited: ArcSwap<BucketSizes>,
     /// Saves requests the lookup in `full`.
     is_any_full: AtomicBool,
     /// The last count of all buckets, and when it ended. Locked during a count.
@@ -49,6 +51,17 @@ impl NodeHandle {
     #[inline]
     pub fn is_full(&self, bucket: &[u8]) -> bool {
         self.sizes.is_any_full.load(Ordering::Relaxed) && self.is_still_full(bucket)
+    }
+
+    /// The size that a bucket's `max_bytes` applies to. Zero if it is unknown.
+    #[doc(hidden)]
+    pub async fn limited_bytes(&self, bucket: &[u8]) -> u64 {
+        if self.ring.load().buckets.group(bucket).is_some() {
+            let reports = self.group_reports().await;
+            return reports.iter().find(|report| report.bucket.as_bytes() == bucket).map_or(0, |report| report.bytes);
+        }
+        let (sizes, partitions) = (self.sizes.limited.load(), self.ring.load().ring.partitions());
+        sizes.buckets.get(bucket).map_or(0, |size| sizes.estimate(size.bytes, partitions))
     }
 
     fn is_still_full(&self, bucket: &[u8]) -> bool {
@@ -74,6 +87,7 @@ impl NodeHandle {
                 let full = BTreeMap::from_iter(judged.filter(|(bucket, bytes)| self.exceeds_limit(bucket, *bytes)));
                 self.sizes.is_any_full.store(!full.is_empty(), Ordering::Relaxed);
                 self.sizes.full.store(Arc::new(full));
+                self.sizes.limited.store(Arc::new(sizes));
             }
             sleep(INTERVAL_MIN.max(INTERVAL_PER_COUNTER * limited * partitions)).await;
         }

@@ -1,104 +1,66 @@
 //! Delivers published messages to the subscribers that are connected to this node.
 //!
-//! A publisher's node sends each message to every reachable node, so no node needs to know another's subscriptions.
+//! Every node receives every message, so no node needs to know another's subscriptions.
 //!
-//! A message is matched against every pattern. If that takes more than one slice of work, the message joins a backlog,
-//! and so do all later ones, which keeps them in order. A task delivers one slice of the backlog per turn of its event
-//! loop.
+//! A message is matched against every pattern. Messages that take more than one slice of work join a backlog, and so do
+//! all later ones, which keeps them in order. A task delivers one slice of the backlog per turn of its event loop.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Bound;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::task::Waker;
+use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 use kv_core::access::{Need, Right};
+use kv_core::key::DEFAULT_BUCKET;
+use kv_wire::publication::Publication;
 use kv_wire::redis::TopicKind;
 
+use super::lock;
+use super::mailbox::{Event, Mailbox};
 use crate::access::Caller;
 
+/// Each node publishes on this channel for its own Sentinel clients.
+pub(super) const SWITCH_CHANNEL: Bytes = Bytes::from_static(b"+switch-master");
 /// Channels are authorized as the keys of this bucket.
 const CHANNEL_BUCKET: &[u8] = b"redis-channels";
-/// A queued message's share of the queue, and the bookkeeping of its two allocations.
-const MESSAGE_OVERHEAD_BYTES: usize = 256;
 /// The work of one slice, in comparisons of two bytes: less than a millisecond.
 const SLICE_COST_MAX: usize = 256 << 10;
-/// The work for a pattern besides its comparisons, and for each of its subscribers.
+/// The work for a pattern besides its comparisons.
 const VISIT_COST: usize = 64;
+/// The work for a message, and for each of its receivers.
+const SEND_COST: usize = 256;
 
 /// The permission to publish (`Write`) or to subscribe (`Read`) to a channel.
 pub fn need(right: Right, channel: &[u8]) -> Need<'_> {
     Need::Key(right, CHANNEL_BUCKET, channel)
 }
 
+/// Whether a user may see a message, or without a payload, the name of its channel. A keyspace notification also needs
+/// the permission to read its key.
+pub fn may_see(caller: &Caller, channel: &[u8], payload: Option<&[u8]>) -> bool {
+    caller.is_unrestricted()
+        || caller.could(need(Right::Read, channel))
+            && notified_key(channel, payload)
+                .is_none_or(|(bucket, name)| caller.could(Need::Key(Right::Read, &bucket, name)))
+}
+
+/// The bucket and the name of the key that a keyspace notification is about.
+fn notified_key<'a>(channel: &'a [u8], payload: Option<&'a [u8]>) -> Option<(Vec<u8>, &'a [u8])> {
+    let of_key = channel.strip_prefix(b"__keyspace@");
+    let rest = of_key.or_else(|| channel.strip_prefix(b"__keyevent@"))?;
+    let (database, rest) = rest.split_at(rest.iter().position(|byte| !byte.is_ascii_digit())?);
+    let subject = rest.strip_prefix(b"__:")?;
+    let bucket = if database == b"0" { DEFAULT_BUCKET.into() } else { [b"db", database].concat() };
+    Some((bucket, if of_key.is_some() { subject } else { payload? }))
+}
+
 pub type Matcher = Arc<dyn Fn(&[u8]) -> bool + Send + Sync>;
-
-/// What a connection sends to its subscriber. Confirmations queue with messages, which keeps them in order.
-#[derive(Clone, Debug)]
-pub enum Event {
-    Message {
-        kind: TopicKind,
-        topic: Bytes,
-        channel: Bytes,
-        payload: Bytes,
-    },
-    /// `remaining` counts the connection's subscriptions afterwards.
-    Subscribed {
-        kind: TopicKind,
-        topic: Bytes,
-        remaining: usize,
-    },
-    Unsubscribed {
-        kind: TopicKind,
-        topic: Option<Bytes>,
-        remaining: usize,
-    },
-}
-
-/// The events that one connection has not taken yet.
-pub struct Mailbox {
-    bytes_max: usize,
-    state: Mutex<MailboxState>,
-}
-
-#[derive(Default)]
-struct MailboxState {
-    events: VecDeque<Event>,
-    bytes: usize,
-    waker: Option<Waker>,
-}
-
-impl Mailbox {
-    pub fn new(bytes_max: usize) -> Mailbox {
-        Mailbox { bytes_max, state: Mutex::default() }
-    }
-
-    pub fn push(&self, event: Event) {
-        let mut state = lock(&self.state);
-        if let Event::Message { channel, payload, .. } = &event {
-            state.bytes = state.bytes.saturating_add(MESSAGE_OVERHEAD_BYTES + channel.len() + payload.len());
-        }
-        if state.bytes <= self.bytes_max {
-            state.events.push_back(event);
-        }
-        state.waker.take().into_iter().for_each(Waker::wake);
-    }
-
-    /// Takes all events, and wakes `waker` at the next one. `None` once an event was dropped for lack of room.
-    pub fn take(&self, waker: &Waker) -> Option<VecDeque<Event>> {
-        let mut state = lock(&self.state);
-        (state.bytes <= self.bytes_max).then(|| {
-            (state.bytes, state.waker) = (0, Some(waker.clone()));
-            std::mem::take(&mut state.events)
-        })
-    }
-}
 
 struct Topic {
     /// For a pattern.
     matcher: Option<Matcher>,
     /// By connection ID.
-    subscribers: BTreeMap<u64, (Caller, Arc<Mailbox>)>,
+    subscribers: BTreeMap<u64, Arc<Mailbox>>,
 }
 
 #[derive(Clone, Default)]
@@ -110,52 +72,48 @@ pub struct Broker {
 #[derive(Default)]
 struct Backlog {
     deliveries: VecDeque<Delivery>,
-    /// Includes the delivery in progress, so it is zero only if no task is running.
+    /// Without the delivery in progress.
     bytes: usize,
-    has_overflowed: bool,
+    has_task: bool,
 }
 
-/// A published message.
-pub struct Publication {
-    pub kind: TopicKind,
-    pub channel: Bytes,
-    pub payload: Bytes,
-}
-
-/// A message on its way to the subscribers.
+/// Messages on their way to the subscribers.
 struct Delivery {
-    message: Publication,
-    /// Whether the message has been copied out of the buffer that it arrived in.
-    is_detached: bool,
-    /// The last pattern that has been tried, or `Unbounded` before the first slice.
+    /// The first is in progress.
+    messages: VecDeque<Publication>,
+    /// The last pattern that has been tried for it, or `Unbounded` if it has not been begun.
     after: Bound<Bytes>,
-    receivers: u64,
-    on_done: Box<dyn FnOnce(u64) + Send>,
+    /// For each message, including those that are done.
+    receivers: Vec<u64>,
+    /// The work of the current slice.
+    cost: usize,
+    on_done: Box<dyn FnOnce(Vec<u64>) + Send>,
 }
 
 impl Delivery {
     fn weight(&self) -> usize {
-        MESSAGE_OVERHEAD_BYTES + self.message.channel.len() + self.message.payload.len()
-    }
-
-    fn detach(&mut self) {
-        if !std::mem::replace(&mut self.is_detached, true) {
-            for bytes in [&mut self.message.channel, &mut self.message.payload] {
-                *bytes = Bytes::copy_from_slice(bytes);
-            }
-        }
+        self.messages.iter().map(Publication::weight).sum()
     }
 
     /// Permissions are checked for each message, so a revocation applies at once.
     fn send(&mut self, kind: TopicKind, (name, topic): (&Bytes, &Topic)) {
-        for (caller, mailbox) in topic.subscribers.values() {
-            if caller.could(need(Right::Read, &self.message.channel)) {
-                self.detach();
-                let (channel, payload) = (self.message.channel.clone(), self.message.payload.clone());
-                mailbox.push(Event::Message { kind, topic: name.clone(), channel, payload });
-                self.receivers += 1;
-            }
+        let Publication { channel, payload, .. } = &self.messages[0];
+        let index = self.receivers.len() - self.messages.len();
+        for mailbox in topic.subscribers.values().filter(|mailbox| may_see(&mailbox.caller(), channel, Some(payload))) {
+            mailbox.push(Event::Message {
+                kind,
+                topic: name.clone(),
+                channel: channel.clone(),
+                payload: payload.clone(),
+            });
+            self.receivers[index] += 1;
         }
+        // The payload counts so that a connection can send one slice before it gets the next.
+        self.cost += SEND_COST * topic.subscribers.len() + payload.len();
+    }
+
+    fn finish(self) {
+        (self.on_done)(self.receivers);
     }
 }
 
@@ -169,12 +127,12 @@ pub struct Subscription<'a> {
 
 impl Broker {
     /// Queues the confirmation before any message. `remaining` counts the connection's subscriptions.
-    pub fn subscribe(&self, subscription: Subscription, remaining: usize, caller: &Caller, matcher: Option<Matcher>) {
+    pub fn subscribe(&self, subscription: Subscription, remaining: usize, matcher: Option<Matcher>) {
         let Subscription { connection, mailbox, kind, topic } = subscription;
         let mut topics = lock(&self.topics);
         let entry = topics[kind as usize].entry(topic.clone());
         let subscribers = &mut entry.or_insert(Topic { matcher, subscribers: BTreeMap::new() }).subscribers;
-        subscribers.insert(connection, (caller.clone(), mailbox.clone()));
+        subscribers.insert(connection, mailbox.clone());
         mailbox.push(Event::Subscribed { kind, topic: topic.clone(), remaining });
     }
 
@@ -188,31 +146,39 @@ impl Broker {
         }
     }
 
-    /// Calls `on_done` with the number of receivers. Drops the message if the backlog exceeds `backlog_bytes_max`.
-    pub fn deliver(&self, message: Publication, backlog_bytes_max: usize, on_done: impl FnOnce(u64) + Send + 'static) {
-        let mut delivery =
-            Delivery { message, is_detached: false, after: Bound::Unbounded, receivers: 0, on_done: Box::new(on_done) };
-        let is_next = lock(&self.backlog).bytes == 0;
+    /// Closes the connections of all subscribers that may have missed a message.
+    pub(super) fn disconnect_all(&self, reason: &'static str) {
+        for (_, topic) in lock(&self.topics).iter().flatten().filter(|(name, _)| **name != SWITCH_CHANNEL) {
+            topic.subscribers.values().for_each(|mailbox| mailbox.close(reason));
+        }
+    }
+
+    /// Calls `on_done` with each message's number of receivers. Disconnects the subscribers instead of exceeding
+    /// `backlog_bytes_max`.
+    pub(super) fn deliver(
+        &self,
+        messages: Vec<Publication>,
+        backlog_bytes_max: usize,
+        on_done: impl FnOnce(Vec<u64>) + Send + 'static,
+    ) {
+        let (receivers, on_done) = (vec![0; messages.len()], Box::new(on_done));
+        let mut delivery = Delivery { messages: messages.into(), after: Bound::Unbounded, receivers, cost: 0, on_done };
+        let is_next = delivery.messages.is_empty() || !lock(&self.backlog).has_task;
         if is_next && self.advance(&mut delivery) {
-            return (delivery.on_done)(delivery.receivers);
+            return delivery.finish();
         }
-        delivery.detach();
         let mut backlog = lock(&self.backlog);
-        if backlog.bytes > backlog_bytes_max {
-            if !std::mem::replace(&mut backlog.has_overflowed, true) {
-                log::warn!(
-                    "dropping published messages: those that wait to be matched against patterns exceed \
-                     limits.link_queue_bytes_max; subscribe to fewer patterns"
-                );
-            }
-            return (delivery.on_done)(delivery.receivers);
-        }
-        let is_idle = backlog.bytes == 0;
-        backlog.bytes += delivery.weight();
-        if is_idle {
+        if !std::mem::replace(&mut backlog.has_task, true) {
             actix_rt::spawn(self.clone().drain(delivery));
-        } else {
+        } else if backlog.bytes <= backlog_bytes_max {
+            backlog.bytes += delivery.weight();
             backlog.deliveries.push_back(delivery);
+        } else {
+            self.disconnect_all(
+                "the messages that wait to be matched against patterns exceed limits.link_queue_bytes_max; subscribe \
+                 to fewer patterns",
+            );
+            delivery.finish();
         }
     }
 
@@ -222,20 +188,29 @@ impl Broker {
             if !self.advance(&mut delivery) {
                 continue;
             }
-            let bytes = delivery.weight();
-            (delivery.on_done)(delivery.receivers);
+            delivery.finish();
             let mut backlog = lock(&self.backlog);
-            backlog.bytes -= bytes;
             match backlog.deliveries.pop_front() {
                 Some(next) => delivery = next,
                 None => return *backlog = Backlog::default(),
             }
+            backlog.bytes -= delivery.weight();
         }
     }
 
     /// Does one slice of a delivery, and returns whether it was the last.
     fn advance(&self, delivery: &mut Delivery) -> bool {
-        let (kind, channel) = (delivery.message.kind, delivery.message.channel.clone());
+        delivery.cost = 0;
+        while !delivery.messages.is_empty() && delivery.cost < SLICE_COST_MAX && self.advance_first(delivery) {
+            delivery.messages.pop_front();
+            delivery.cost += SEND_COST;
+        }
+        delivery.messages.is_empty()
+    }
+
+    /// Returns whether the first message is done.
+    fn advance_first(&self, delivery: &mut Delivery) -> bool {
+        let (kind, channel) = (delivery.messages[0].kind, delivery.messages[0].channel.clone());
         let topics = lock(&self.topics);
         if delivery.after == Bound::Unbounded
             && let Some(topic) = topics[kind as usize].get_key_value(&channel)
@@ -245,11 +220,11 @@ impl Broker {
         if kind != TopicKind::Channel {
             return true;
         }
-        let (mut candidates, mut cost) = (vec![], 0);
-        for (name, topic) in topics[TopicKind::Pattern as usize].range((delivery.after.clone(), Bound::Unbounded)) {
+        let (mut candidates, after) = (vec![], std::mem::replace(&mut delivery.after, Bound::Unbounded));
+        for (name, topic) in topics[TopicKind::Pattern as usize].range((after, Bound::Unbounded)) {
             candidates.extend(topic.matcher.clone().map(|matches| (name.clone(), matches)));
-            cost += VISIT_COST * (1 + topic.subscribers.len()) + channel.len() * name.len().min(channel.len());
-            if cost >= SLICE_COST_MAX {
+            delivery.cost += VISIT_COST * (1 + topic.subscribers.len()) + channel.len() * name.len().min(channel.len());
+            if delivery.cost >= SLICE_COST_MAX {
                 delivery.after = Bound::Excluded(name.clone());
                 break;
             }
@@ -261,7 +236,7 @@ impl Broker {
                 delivery.send(TopicKind::Pattern, topic);
             }
         }
-        cost < SLICE_COST_MAX
+        delivery.after == Bound::Unbounded
     }
 
     /// The subscriber counts of the named topics, or of all. Topics without subscribers are left out.
@@ -273,8 +248,4 @@ impl Broker {
             None => topics.iter().map(count).collect(),
         }
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -5,7 +5,9 @@
 //! | `gate` | whether every member supports collections, and streams |
 //! | `older_peers` | the members that need large collections whole |
 //! | `waiters` | the clients that are blocked on a key |
-//! | `broker` | this node's pub/sub subscriptions |
+//! | `publisher`, `receiver` | both ends of the numbered pub/sub messages between nodes |
+//! | `broker`, `mailbox` | this node's subscriptions, and each subscriber's queue |
+//! | `repeats` | the commands that a Cluster client sends to every primary |
 //! | `unresolved` | the keys whose last write had an unknown outcome |
 //! | `replication` | how many primaries have stored a write |
 //! | `topology` | the nodes that Sentinel and Cluster clients should use |
@@ -13,7 +15,11 @@
 
 pub mod broker;
 mod gate;
+pub mod mailbox;
 mod older_peers;
+mod publisher;
+mod receiver;
+mod repeats;
 mod replication;
 mod requests;
 mod topology;
@@ -21,16 +27,21 @@ mod unresolved;
 pub mod waiters;
 
 use std::sync::atomic::AtomicU64;
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
+use futures_util::future::BoxFuture;
 use kv_config::NodeConfig;
 use kv_core::collection::Environment;
 use kv_storage::{Engine, StorageError};
-use kv_wire::redis::{ClientQuery, MatchedClients};
+use kv_wire::redis::{ClientFilter, ClientQuery, MatchedClients};
 
 use self::broker::Broker;
 pub use self::gate::{Feature, FeatureGate};
 use self::older_peers::OlderPeers;
+use self::publisher::ClientPublishers;
+pub use self::publisher::Publisher;
+use self::receiver::Positions;
+use self::repeats::ExpectedRepeats;
 use self::topology::Discovery;
 pub use self::topology::Topology;
 use self::unresolved::UnresolvedWrites;
@@ -38,7 +49,13 @@ use self::waiters::Waiters;
 use super::groups::{GroupsHandle, NonAtomicTransactions};
 use super::pages::PageStore;
 
-pub type ClientDirectory = Box<dyn Fn(&ClientQuery) -> MatchedClients + Send + Sync>;
+/// This node's Redis connections.
+pub trait ClientDirectory: Send + Sync {
+    fn query(&self, query: &ClientQuery) -> MatchedClients;
+
+    /// Resolves once the killed connections that match have no command in progress.
+    fn await_killed(&self, filters: &[ClientFilter]) -> BoxFuture<'static, ()>;
+}
 
 pub struct RedisState {
     pub pages: Arc<PageStore>,
@@ -46,10 +63,13 @@ pub struct RedisState {
     pub older_peers: OlderPeers,
     pub waiters: Waiters,
     pub broker: Broker,
+    pub(crate) publishers: ClientPublishers,
+    positions: Mutex<Positions>,
+    pub repeats: ExpectedRepeats,
     pub discovery: Discovery,
     pub unresolved: UnresolvedWrites,
     /// Set by the first Redis connection.
-    pub clients: OnceLock<ClientDirectory>,
+    pub clients: OnceLock<Box<dyn ClientDirectory>>,
     /// Raising it makes the cached function libraries outdated.
     pub function_changes: AtomicU64,
     pub groups: GroupsHandle,
@@ -67,6 +87,9 @@ impl RedisState {
             older_peers,
             waiters,
             broker,
+            publishers: ClientPublishers::default(),
+            positions: Mutex::default(),
+            repeats: ExpectedRepeats::default(),
             discovery,
             unresolved,
             clients,
@@ -88,4 +111,8 @@ impl RedisState {
             writer: None,
         }
     }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -13,15 +13,14 @@ use kv_wire::compat;
 use kv_wire::message::{ToCoordinator, ToReplica};
 use kv_wire::redis::{ClientQuery, MatchedClients, RedisRequest, RedisResponse, TopicKind};
 use kv_wire::workload::WorkloadReports;
-use tokio::sync::oneshot;
+use tokio::time::timeout;
 
 use super::Feature;
-use super::broker::Publication;
 use crate::NodeHandle;
 use crate::replica::VerifyPages;
 use crate::stores::arbiter_of;
 
-/// The subscribers of a peer that takes longer are not counted. They may still receive the message.
+/// The subscribers of a peer that takes longer are not counted.
 const PUBSUB_TIMEOUT: Duration = Duration::from_secs(1);
 /// A peer that takes longer learns of the change from the coordination service.
 const INVALIDATION_TIMEOUT: Duration = Duration::from_secs(2);
@@ -71,29 +70,6 @@ impl NodeHandle {
         self.replicas[arbiter_of(partition, self.replicas.len())].do_send(VerifyPages(key.clone()));
     }
 
-    /// Returns the number of receivers in the cluster. Messages that one arbiter publishes arrive in order.
-    #[doc(hidden)]
-    pub fn publish(
-        &self,
-        arbiter: usize,
-        kind: TopicKind,
-        channel: Bytes,
-        payload: Bytes,
-    ) -> impl Future<Output = u64> + use<> {
-        let (done, local) = oneshot::channel();
-        let message = Publication { kind, channel: channel.clone(), payload: payload.clone() };
-        self.deliver(message, move |receivers| _ = done.send(receivers));
-        let request = RedisRequest::Publish { kind, channel, payload };
-        let receivers = |response| if let RedisResponse::Receivers(count) = response { count } else { 0 };
-        let remote = self.ask_redis(arbiter, None, request, PUBSUB_TIMEOUT);
-        async move { remote.await.into_iter().map(receivers).sum::<u64>() + local.await.unwrap_or(0) }
-    }
-
-    /// Delivers a message to this node's subscribers, and then calls `on_done` with their number.
-    pub(crate) fn deliver(&self, message: Publication, on_done: impl FnOnce(u64) + Send + 'static) {
-        self.redis.broker.deliver(message, self.config.node.limits.link_queue_bytes_max as usize, on_done);
-    }
-
     /// The subscriber counts in the cluster of the named topics, which must be distinct, or of all.
     #[doc(hidden)]
     pub async fn topics(&self, arbiter: usize, kind: TopicKind, names: Option<Vec<Bytes>>) -> BTreeMap<Bytes, u64> {
@@ -108,12 +84,10 @@ impl NodeHandle {
     /// Lists or closes Redis connections on this node and on the peers that answer.
     #[doc(hidden)]
     pub async fn query_clients(&self, arbiter: usize, query: ClientQuery) -> MatchedClients {
-        let (node, request) = (self.clone(), RedisRequest::Clients(query));
-        let remote = self.ask_redis(arbiter, None, request.clone(), self.config.node.timing.request_timeout());
-        let own = match self.env.workers().try_inline(|| self.serve_redis(request.clone())) {
-            Some(response) => response,
-            None => self.env.workers().run(move || node.serve_redis(request)).await,
-        };
+        // A peer may itself wait for one request timeout.
+        let patience = self.config.node.timing.request_timeout() * (1 + u32::from(query.kills));
+        let remote = self.ask_redis(arbiter, None, RedisRequest::Clients(query.clone()), patience);
+        let own = self.query_own_clients(query).await;
         let mut all = MatchedClients::default();
         for response in own.into_iter().chain(remote.await) {
             let RedisResponse::Clients(found) = response else { continue };
@@ -121,6 +95,20 @@ impl NodeHandle {
             all.lines += &found.lines;
         }
         all
+    }
+
+    /// Waits for the commands of killed connections, so that none takes effect after the reply to `CLIENT KILL`.
+    pub(crate) async fn query_own_clients(&self, query: ClientQuery) -> Option<RedisResponse> {
+        let (node, request) = (self.clone(), RedisRequest::Clients(query.clone()));
+        let response = match self.env.workers().try_inline(|| self.serve_redis(request.clone())) {
+            Some(response) => response,
+            None => self.env.workers().run(move || node.serve_redis(request)).await,
+        };
+        if let Some(clients) = self.redis.clients.get().filter(|_| query.kills) {
+            // A command that takes longer has an unknown outcome, like any that times out.
+            let _ = timeout(self.config.node.timing.request_timeout(), clients.await_killed(&query.filters)).await;
+        }
+        response
     }
 
     /// Makes this node and the reachable peers read the function libraries again before their next use.
@@ -174,12 +162,19 @@ impl NodeHandle {
             | RedisRequest::Sizes(_)
             | RedisRequest::Stats
             | RedisRequest::Pages { .. }
+            | RedisRequest::Messages(_)
             | RedisRequest::Publish { .. } => {}
+            RedisRequest::ExpectRepeat { digest } => {
+                redis.repeats.insert(digest);
+                return Some(RedisResponse::Receivers(0));
+            }
             RedisRequest::Endpoint { master_name } => {
                 return Some(RedisResponse::Endpoint(self.serve_endpoint(master_name).map(Box::new)));
             }
             RedisRequest::Clients(query) => {
-                return Some(RedisResponse::Clients(redis.clients.get().map(|find| find(&query)).unwrap_or_default()));
+                return Some(RedisResponse::Clients(
+                    redis.clients.get().map(|all| all.query(&query)).unwrap_or_default(),
+                ));
             }
             RedisRequest::InvalidateFunctions => {
                 redis.function_changes.fetch_add(1, Ordering::SeqCst);

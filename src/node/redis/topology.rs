@@ -8,21 +8,23 @@ use std::collections::{BTreeSet, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
-use bytes::Bytes;
 use kv_config::FailoverConfig;
 use kv_core::key::DEFAULT_BUCKET;
+use kv_wire::publication::Publication;
 use kv_wire::redis::{Endpoint, RedisRequest, RedisResponse, TopicKind, is_master_name};
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-use super::broker::Publication;
+use super::broker::SWITCH_CHANNEL;
+use super::publisher::RETENTION;
 use crate::NodeHandle;
 
-const SWITCH_CHANNEL: Bytes = Bytes::from_static(b"+switch-master");
 /// A slower peer is left out. ioredis waits one second for the slots.
 const LOOKUP_TIMEOUT: Duration = Duration::from_millis(700);
 /// Between lookups, while a client is subscribed to changes of the master.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// A node that is cut off disconnects its subscribers at this interval, if they may know other nodes.
+const REDIRECT_INTERVAL: Duration = Duration::from_secs(2);
 /// Beyond this, the master name that was least recently asked for is no longer announced.
 const NAMES_MAX: usize = 64;
 
@@ -53,6 +55,8 @@ struct State {
     own: Option<Endpoint>,
     /// The master names that clients have asked any node for.
     names: VecDeque<String>,
+    /// Whether a client has asked any node for the topology.
+    is_used: bool,
     lookups: u64,
     /// With the number of its lookup.
     latest: Option<(u64, Topology)>,
@@ -60,7 +64,11 @@ struct State {
 
 impl Discovery {
     pub fn is_cluster_mode(&self) -> bool {
-        self.config.get().is_some_and(|config| config.cluster_mode)
+        self.config.get().is_some_and(|config| config.cluster_mode && config.cluster_commands)
+    }
+
+    pub fn has_cluster_commands(&self) -> bool {
+        self.config.get().is_none_or(|config| config.cluster_commands)
     }
 
     pub fn master_names(&self) -> &[String] {
@@ -82,7 +90,14 @@ impl NodeHandle {
             address.map(|(host, port)| Endpoint { node, store, host, port, started_ms, leader_term: None });
         let handle = self.clone();
         actix_rt::spawn(async move {
+            let mut cut_off_for = Duration::ZERO;
             while timeout(POLL_INTERVAL, stop.changed()).await.is_err() {
+                if handle.is_cut_off() {
+                    cut_off_for += POLL_INTERVAL;
+                    handle.disconnect_subscribers_if_due(cut_off_for);
+                } else {
+                    cut_off_for = Duration::ZERO;
+                }
                 if handle.is_master_watched() {
                     tokio::select! {
                         biased;
@@ -126,12 +141,40 @@ impl NodeHandle {
                 state.names.push_front(name);
                 state.names.truncate(NAMES_MAX);
             }
+            state.is_used = true;
             state.own.clone()?
         };
         let led = self.redis.groups.get().ok()?.own_reports();
         let leader_term = led.iter().find(|group| group.bucket == DEFAULT_BUCKET).map(|group| group.term);
-        let has_quorum = 1 + self.health.load().len() >= self.ring.load().default_quorum();
-        has_quorum.then_some(Endpoint { leader_term, ..own })
+        (!self.is_cut_off()).then_some(Endpoint { leader_term, ..own })
+    }
+
+    /// Whether Cluster clients are given one primary, which is the leader of database 0.
+    #[doc(hidden)]
+    pub fn has_single_shard(&self) -> bool {
+        self.ring.load().buckets.group(DEFAULT_BUCKET.as_bytes()).is_some()
+    }
+
+    /// Whether a client whose command has failed should look for another node. The connections of Sentinel and Cluster
+    /// clients look like any other, so this holds for all connections once there are such clients.
+    #[doc(hidden)]
+    pub fn redirects_clients(&self) -> bool {
+        let discovery = &self.redis.discovery;
+        (discovery.is_cluster_mode() || discovery.lock().is_used) && self.is_cut_off()
+    }
+
+    fn is_cut_off(&self) -> bool {
+        let reached = self.health.load();
+        !self.ring.load().can_serve_default(|store| *store == self.start.store || reached.contains(store))
+    }
+
+    /// A subscriber sends no command that could fail. One that knows no other node stays until the peers begin to discard
+    /// its messages. Called at each poll, with the sum of the intervals since the node was cut off.
+    fn disconnect_subscribers_if_due(&self, cut_off_for: Duration) {
+        let is_interval_over = cut_off_for.as_millis().is_multiple_of(REDIRECT_INTERVAL.as_millis());
+        if cut_off_for == RETENTION || is_interval_over && self.redirects_clients() {
+            self.redis.broker.disconnect_all("this node is cut off from the majority, so it misses published messages");
+        }
     }
 
     /// Jedis relies on the announcements alone, so a lookup that a later one has overtaken must not be returned.
@@ -147,7 +190,7 @@ impl NodeHandle {
         {
             for name in BTreeSet::from_iter(discovery.master_names().iter().chain(&state.names)) {
                 let payload = format!("{name} {old} {new}").into();
-                self.deliver(Publication { kind: TopicKind::Channel, channel: SWITCH_CHANNEL, payload }, drop);
+                self.deliver(vec![Publication { kind: TopicKind::Channel, channel: SWITCH_CHANNEL, payload }], drop);
             }
         }
         topology

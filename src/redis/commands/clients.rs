@@ -49,7 +49,10 @@ pub fn kill(arguments: &mut Arguments, session: &Session) -> CommandResult<Task>
     // This connection is closed last, so that it gets the reply.
     filters.push(ClientFilter::Except(client.node().config.node.id, session.client_id()));
     Ok(Task::new(Scope::AfterKeys, async move {
+        // Two connections that kill each other must not wait for each other.
+        client.channel.inbox.is_settled.send_replace(true);
         let found = client.node().query_clients(client.channel.arbiter, ClientQuery { filters, kills: true }).await;
+        client.channel.inbox.is_settled.send_replace(false);
         let count = found.count + usize::from(kills_self && client.channel.inbox.kill());
         if count > 0 {
             client.caller.began(&format!("client kill {description}: {count} closed"));

@@ -1,4 +1,7 @@
 //! The `CLUSTER` commands. Slots only spread clients over the nodes, and say nothing about where a key is stored.
+//!
+//! If database 0 is transactional, there is one shard whose primary is the leader. The other nodes are listed as its
+//! replicas, so that clients know whom to ask when it fails. Otherwise each node is the primary of a shard.
 
 use kv_core::id::StoreId;
 use kv_node::NodeHandle;
@@ -13,59 +16,96 @@ use crate::session::Session;
 
 const SLOTS: usize = 16384;
 
+struct Shard<'a> {
+    /// The first and the last.
+    slots: [usize; 2],
+    /// The primary, and then its replicas.
+    nodes: Vec<&'a Endpoint>,
+}
+
+impl Shard<'_> {
+    /// Redis gives each primary a distinct configuration epoch, which rises with a failover.
+    fn epoch(&self) -> u64 {
+        self.nodes[0].leader_term.unwrap_or(self.nodes[0].node.0.into())
+    }
+}
+
+/// Applies `resp.cluster_commands`.
+pub fn check_enabled(command: &str, session: &Session) -> CommandResult<()> {
+    let is_refused = (command.starts_with("cluster|") || matches!(command, "readonly" | "readwrite" | "asking"))
+        && !session.node().redis.discovery.has_cluster_commands();
+    if is_refused { Err(CommandError::other("This instance has cluster support disabled")) } else { Ok(()) }
+}
+
 pub fn slots(_: &mut Arguments, session: &Session) -> CommandResult<Task> {
-    describe(session, None, |topology, _| {
-        let ranges = slot_ranges(topology).map(|(node, [first, last])| {
-            let (host, port) = (Reply::text(&node.host), Reply::Integer(node.port.into()));
-            let master = Reply::Array(vec![host, port, Reply::text(node_id(node.store)), Reply::map([])]);
-            Reply::Array(vec![Reply::count(first), Reply::count(last), master])
+    describe_shards(session, |shards, _| {
+        let ranges = shards.iter().map(|shard| {
+            let nodes = shard.nodes.iter().map(|node| {
+                let (host, port) = (Reply::text(&node.host), Reply::Integer(node.port.into()));
+                Reply::Array(vec![host, port, Reply::text(node_id(node.store)), Reply::map([])])
+            });
+            Reply::Array(shard.slots.into_iter().map(Reply::count).chain(nodes).collect())
         });
         Reply::Array(ranges.collect())
     })
 }
 
 pub fn shards(_: &mut Arguments, session: &Session) -> CommandResult<Task> {
-    describe(session, None, |topology, own| {
-        let shards = slot_ranges(topology).map(|(node, range)| {
+    describe_shards(session, |shards, own| {
+        let node = |(index, node): (usize, &&Endpoint)| {
             let fields = [
                 ("id", Reply::text(node_id(node.store))),
                 ("port", Reply::Integer(node.port.into())),
                 ("ip", Reply::text(&node.host)),
                 ("endpoint", Reply::text(&node.host)),
-                ("role", Reply::text("master")),
+                ("role", Reply::text(if index == 0 { "master" } else { "replica" })),
                 ("replication-offset", Reply::Integer(0)),
                 ("health", Reply::text("online")),
             ];
             let tls_port = own.config.node.tls.as_ref().map(|_| ("tls-port", Reply::Integer(node.port.into())));
-            let nodes = vec![Reply::map(fields.into_iter().chain(tls_port))];
-            Reply::map([("slots", Reply::Array(range.map(Reply::count).into())), ("nodes", Reply::Array(nodes))])
+            Reply::map(fields.into_iter().chain(tls_port))
+        };
+        let shards = shards.iter().map(|Shard { slots, nodes }| {
+            let nodes = nodes.iter().enumerate().map(node).collect();
+            Reply::map([("slots", Reply::Array(slots.map(Reply::count).into())), ("nodes", Reply::Array(nodes))])
         });
         Reply::Array(shards.collect())
     })
 }
 
 pub fn nodes(_: &mut Arguments, session: &Session) -> CommandResult<Task> {
-    describe(session, None, |topology, own| {
-        let lines = slot_ranges(topology).map(|(Endpoint { node, store, host, port, .. }, [first, last])| {
-            let flags = if *store == own.start.store { "myself,master" } else { "master" };
-            // Each master has a distinct configuration epoch. The node ID serves as that.
-            format!("{} {host}:{port}@0 {flags} - 0 0 {node} connected {first}-{last}\n", node_id(*store))
-        });
-        Reply::Text(lines.collect())
+    describe_shards(session, |shards, own| {
+        Reply::Text(shards.iter().flat_map(|shard| node_lines(shard, own)).map(|line| line + "\n").collect())
+    })
+}
+
+pub fn replicas(arguments: &mut Arguments, session: &Session) -> CommandResult<Task> {
+    let primary = arguments.bytes()?.clone();
+    describe_shards(session, move |shards, own| {
+        let named = shards.iter().filter(|shard| node_id(shard.nodes[0].store) == primary);
+        Reply::Array(named.flat_map(|shard| node_lines(shard, own).skip(1)).map(Reply::text).collect())
     })
 }
 
 pub fn info(_: &mut Arguments, session: &Session) -> CommandResult<Task> {
-    describe(session, None, |topology, own| {
-        let count = topology.nodes().len();
+    describe_shards(session, |shards, own| {
+        let own_shard = shards.iter().find(|shard| shard.nodes.iter().any(|node| node.store == own.start.store));
         Reply::Text(format!(
             "cluster_state:ok\r\ncluster_slots_assigned:{SLOTS}\r\ncluster_slots_ok:{SLOTS}\r\n\
-             cluster_slots_pfail:0\r\ncluster_slots_fail:0\r\ncluster_known_nodes:{count}\r\ncluster_size:{count}\r\n\
+             cluster_slots_pfail:0\r\ncluster_slots_fail:0\r\ncluster_known_nodes:{}\r\ncluster_size:{}\r\n\
              cluster_current_epoch:{}\r\ncluster_my_epoch:{}\r\n",
-            topology.nodes()[count - 1].node,
-            own.config.node.id,
+            shards.iter().map(|shard| shard.nodes.len()).sum::<usize>(),
+            shards.len(),
+            shards.iter().map(Shard::epoch).max().unwrap_or(0),
+            own_shard.map_or(0, Shard::epoch),
         ))
     })
+}
+
+pub fn myshardid(_: &mut Arguments, session: &mut Session) -> CommandResult {
+    let node = session.node();
+    let id = if node.has_single_shard() { node.cluster.0 } else { node.start.store.0 };
+    Ok(Reply::text(format!("{id:040x}")))
 }
 
 pub fn myid(_: &mut Arguments, session: &mut Session) -> CommandResult {
@@ -95,10 +135,32 @@ pub(super) fn node_id(store: StoreId) -> String {
     format!("{:032x}00000000", store.0)
 }
 
-/// Each node with its first and last slot.
-fn slot_ranges(topology: &Topology) -> impl Iterator<Item = (&Endpoint, [usize; 2])> {
-    let start = |index: usize| index * SLOTS / topology.nodes().len();
-    topology.nodes().iter().enumerate().map(move |(index, node)| (node, [start(index), start(index + 1) - 1]))
+fn describe_shards(
+    session: &Session,
+    reply: impl FnOnce(&[Shard], &NodeHandle) -> Reply + 'static,
+) -> CommandResult<Task> {
+    describe(session, None, |topology, own| {
+        let (mut nodes, master) = (Vec::from_iter(topology.nodes()), topology.master());
+        if own.has_single_shard() {
+            nodes.sort_by_key(|node| node.store != master.store);
+            return reply(&[Shard { slots: [0, SLOTS - 1], nodes }], own);
+        }
+        let start = |index: usize| index * SLOTS / topology.nodes().len();
+        let shard = |(index, node)| Shard { slots: [start(index), start(index + 1) - 1], nodes: vec![node] };
+        reply(&Vec::from_iter(nodes.into_iter().enumerate().map(shard)), own)
+    })
+}
+
+/// As in `CLUSTER NODES`.
+fn node_lines(shard: &Shard, own: &NodeHandle) -> impl Iterator<Item = String> {
+    let (primary, epoch, [first, last]) = (shard.nodes[0].store, shard.epoch(), shard.slots);
+    shard.nodes.iter().map(move |Endpoint { store, host, port, .. }| {
+        let (id, myself) = (node_id(*store), if *store == own.start.store { "myself," } else { "" });
+        match *store == primary {
+            true => format!("{id} {host}:{port}@0 {myself}master - 0 0 {epoch} connected {first}-{last}"),
+            false => format!("{id} {host}:{port}@0 {myself}slave {} 0 0 {epoch} connected", node_id(primary)),
+        }
+    })
 }
 
 fn hash_tag(key: &[u8]) -> Option<&[u8]> {

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use kv_core::access::{Denied, Need, Right};
 use kv_resp::{Protocol, Reply};
 use kv_wire::access::Login;
+use kv_wire::redis::ClientFilter;
 
 use super::task::{Scope, Task};
 use crate::arguments::{Arguments, Keyword, parse_integer};
@@ -56,8 +57,9 @@ pub fn hello(arguments: &mut Arguments, session: &mut Session) -> CommandResult 
     }
     (session.protocol, session.name) = (protocol, name);
     Ok(Reply::map([
-        ("server", Reply::text("kv")),
-        ("version", Reply::text(env!("CARGO_PKG_VERSION"))),
+        // redis-py enables its cache only for this name.
+        ("server", Reply::text("redis")),
+        ("version", Reply::text(super::server::REDIS_VERSION)),
         ("proto", Reply::Integer(protocol as i64)),
         ("id", client_id(arguments, session)?),
         ("mode", Reply::text(super::server::mode(session.node()))),
@@ -187,14 +189,16 @@ pub fn client_unblock(arguments: &mut Arguments, session: &Session) -> CommandRe
     };
     let target = find_connection(parse_integer(id)?.cast_unsigned(), session)?;
     Ok(Task::new(Scope::AfterKeys, async move {
-        Ok(Reply::Integer(target.is_some_and(|inbox| inbox.unblock(reply)).into()))
+        let Some(inbox) = target else { return Ok(Reply::Integer(0)) };
+        Ok(Reply::Integer(inbox.unblock(reply).await.into()))
     }))
 }
 
 /// A connection to this node. One of another user needs the admin permission.
 pub(super) fn find_connection(id: u64, session: &Session) -> CommandResult<Option<Arc<Inbox>>> {
     let found = session.client.channel.shared.connections.get(id);
-    if found.as_ref().is_some_and(|inbox| inbox.lock().user.as_deref() != session.caller().name()) {
+    let own = [ClientFilter::Owner(session.caller().name().map(str::to_owned))];
+    if found.as_ref().is_some_and(|inbox| !inbox.matches(&own)) {
         session.caller().may(Need::All(Right::Admin))?;
     }
     Ok(found)

@@ -2,6 +2,7 @@
 
 use kv_lua::{Function, Library};
 use kv_resp::Reply;
+use xxhash_rust::xxh3::xxh3_64;
 
 use super::task::{Scope, Task};
 use crate::arguments::{Arguments, Keyword};
@@ -23,17 +24,18 @@ pub fn load(arguments: &mut Arguments, session: &Session) -> CommandResult<Task>
     }
     let (client, source, replaces) = (session.client.clone(), source.clone(), !options.is_empty());
     Ok(Task::new(Scope::AfterKeys, async move {
+        let digest = xxh3_64(&source);
         let library = client.workers().run(move || Library::load(source)).await.map_err(script_error)?;
-        let add = |libraries: CommandResult<Vec<Library>>| {
-            let mut libraries = libraries?;
+        let add = |mut libraries: Vec<Library>, is_repeat: bool| {
             match libraries.iter_mut().find(|known| known.name == library.name) {
                 Some(known) if replaces => *known = library.clone(),
+                Some(known) if is_repeat && known.source == library.source => {}
                 Some(_) => return Err(CommandError::other(format!("Library '{}' already exists", library.name))),
                 None => libraries.push(library.clone()),
             }
             Ok(libraries)
         };
-        change(&client, &format!("load {:.QUOTE_BYTES_MAX$}", library.name), add).await?;
+        change_once(&client, &format!("load {:.QUOTE_BYTES_MAX$}", library.name), digest, add).await?;
         Ok(Reply::text(library.name))
     }))
 }
@@ -41,13 +43,11 @@ pub fn load(arguments: &mut Arguments, session: &Session) -> CommandResult<Task>
 pub fn delete(arguments: &mut Arguments, session: &Session) -> CommandResult<Task> {
     let (client, name) = (session.client.clone(), arguments.bytes()?.clone());
     Ok(Task::new(Scope::AfterKeys, async move {
-        let remove = |libraries: CommandResult<Vec<Library>>| {
-            let mut libraries = libraries?;
-            let index = libraries.iter().position(|library| library.name == name);
-            libraries.remove(index.ok_or(CommandError::other("Library not found"))?);
-            Ok(libraries)
+        let remove = |mut libraries: Vec<Library>, is_repeat: bool| {
+            let is_found = libraries.extract_if(.., |library| library.name == name).count() > 0;
+            (is_found || is_repeat).then_some(libraries).ok_or(CommandError::other("Library not found"))
         };
-        change(&client, &format!("delete {}", quote(&name, QUOTE_BYTES_MAX)), remove).await
+        change_once(&client, &format!("delete {}", quote(&name, QUOTE_BYTES_MAX)), xxh3_64(&name), remove).await
     }))
 }
 
@@ -57,6 +57,23 @@ pub fn flush(arguments: &mut Arguments, session: &Session) -> CommandResult<Task
     }
     let client = session.client.clone();
     Ok(Task::new(Scope::AfterKeys, async move { change(&client, "flush", |_| Ok(vec![])).await }))
+}
+
+/// For a change that fails the second time. `apply` is told whether another node has just received the same command,
+/// as happens when a Cluster client sends it to every primary.
+async fn change_once(
+    client: &Client,
+    audited: &str,
+    digest: u64,
+    apply: impl Fn(Vec<Library>, bool) -> CommandResult<Vec<Library>>,
+) -> CommandResult {
+    if client.functions().await.is_ok_and(|catalog| apply(catalog.libraries.to_vec(), false).is_ok()) {
+        client.node().announce_repeat(digest).await;
+    }
+    let repeats = &client.node().redis.repeats;
+    let result = change(client, audited, |libraries| apply(libraries?, repeats.contains(digest))).await;
+    repeats.remove(digest);
+    result
 }
 
 async fn change(

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use kv_core::access::Right;
 use kv_core::limits::Limits;
-use kv_node::redis::broker::need;
+use kv_node::redis::broker::{may_see, need};
 use kv_resp::Reply;
 use kv_wire::redis::TopicKind;
 
@@ -68,7 +68,7 @@ pub fn channels(arguments: &mut Arguments, session: &Session, kind: TopicKind) -
         let (mut shown, mut pacer) = (vec![], Pacer::default());
         for name in client.node().topics(client.channel.arbiter, kind, None).await.into_keys() {
             pacer.pace(pattern.cost(&name)).await;
-            if client.caller.could(need(Right::Read, &name)) && pattern.matches(&name) {
+            if may_see(&client.caller, &name, None) && pattern.matches(&name) {
                 shown.push(Reply::Bulk(name));
             }
         }

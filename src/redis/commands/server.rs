@@ -19,7 +19,7 @@ use crate::session::Session;
 use crate::store::{Client, bucket_of};
 
 /// Clients choose their commands by this version.
-const REDIS_VERSION: &str = "7.0.0";
+pub const REDIS_VERSION: &str = "7.4.0";
 /// Clients read these sections of `INFO` when they connect, so they need no permission.
 const PUBLIC_SECTIONS: [&str; 4] = ["Server", "Persistence", "Replication", "Cluster"];
 
@@ -52,11 +52,14 @@ pub fn info(arguments: &mut Arguments, session: &Session) -> CommandResult<Task>
     let scope = if is_ordered { Scope::AfterKeys } else { Scope::Keys(vec![]) };
     let age_max = if is_named("Keyspace") { Duration::ZERO } else { keyspace::RECENT };
     let shows_commands = ["Commandstats", "all", "everything"].into_iter().any(is_named) && is_shown("Commandstats")?;
-    let shows_errors = is_shown("Errorstats")?;
+    let (shows_memory, shows_errors) = (is_shown("Memory")?, is_shown("Errorstats")?);
     let has_groups = !session.node().ring.load().buckets.groups().is_empty();
     let (client, shows_groups, shows_keyspace) =
         (session.client.clone(), is_shown("Transactions")? && has_groups, is_shown("Keyspace")?);
     Ok(Task::new(scope, async move {
+        if shows_memory {
+            shown.push(memory_section(&client).await);
+        }
         let statistics = &client.channel.shared.statistics;
         shown.extend(shows_commands.then(|| format!("# Commandstats\r\n{}", statistics.command_lines())));
         shown.extend(shows_errors.then(|| format!("# Errorstats\r\n{}", statistics.error_lines())));
@@ -95,6 +98,17 @@ fn totals(client: &Client) -> [(&'static str, u64); 8] {
     ]
 }
 
+/// Alerts divide `used_memory` by `maxmemory`, so if the database has a limit, both describe the database.
+async fn memory_section(client: &Client) -> String {
+    let ((maxmemory, policy), resident) = (client.memory_limit(), resident_bytes().unwrap_or_default());
+    let used = if maxmemory > 0 { client.node().limited_bytes(&client.bucket).await as f64 } else { resident };
+    format!(
+        "# Memory\r\nused_memory:{used}\r\nused_memory_human:{:.2}M\r\nused_memory_rss:{resident}\r\n\
+         maxmemory:{maxmemory}\r\nmaxmemory_policy:{policy}\r\n",
+        used / f64::from(1 << 20)
+    )
+}
+
 async fn transactions_section(node: &NodeHandle) -> String {
     let reports = node.group_reports().await;
     let lines = (0..node.config.node.resp.databases).filter_map(|database| {
@@ -116,12 +130,10 @@ async fn keyspace_section(node: &NodeHandle, age_max: Duration) -> String {
     format!("# Keyspace\r\n{}", String::from_iter(lines))
 }
 
-fn info_sections(session: &Session) -> [(&'static str, String); 8] {
+fn info_sections(session: &Session) -> [(&'static str, String); 7] {
     let node = session.node();
     let shared = &session.client.channel.shared;
     let (clients, uptime_s) = (shared.connections.count(), node.env.uptime().as_secs());
-    let (maxmemory, maxmemory_policy) = session.client.memory_limit();
-    let memory = resident_bytes().unwrap_or_default();
     let view = node.ring.load();
     let port = node.config.node.resp.listen.as_deref().and_then(|listen| listen.rsplit(':').next()).unwrap_or_default();
     [
@@ -148,14 +160,6 @@ fn info_sections(session: &Session) -> [(&'static str, String); 8] {
                 "connected_clients:{clients}\r\nblocked_clients:{}\r\nmaxclients:{}\r\n",
                 node.redis.waiters.count(),
                 node.config.node.limits.connections_max
-            ),
-        ),
-        (
-            "Memory",
-            format!(
-                "used_memory:{memory}\r\nused_memory_human:{:.2}M\r\nused_memory_rss:{memory}\r\n\
-                 maxmemory:{maxmemory}\r\nmaxmemory_policy:{maxmemory_policy}\r\n",
-                memory / f64::from(1 << 20)
             ),
         ),
         ("Stats", shared.statistics.total_lines(&totals(&session.client))),

@@ -1,10 +1,14 @@
-//! `WAIT`. Its reply counts the copies of the connection's writes besides the first, and is a lower bound.
+//! `WAIT` and `WAITAOF`. They count the copies of the connection's writes besides the first, as a lower bound.
+//!
+//! With `storage.sync = "always"`, a replica acknowledges only what it has fsynced, so both count the same copies. The
+//! first copy stands for the local one of `WAITAOF`. With other settings, no copy is known to be fsynced.
 
 use std::cell::Cell;
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::{join_all, pending};
+use kv_config::{EngineKind, SyncPolicy};
 use kv_core::bucket::QuorumSize;
 use kv_core::key::Key;
 use kv_core::request::{Failure, Kind, Options};
@@ -16,11 +20,17 @@ use tokio::time::sleep;
 use super::multi::parse_timeout_ms;
 use super::task::{Scope, Task};
 use crate::arguments::Arguments;
-use crate::error::CommandResult;
+use crate::error::{CommandError, CommandResult};
 use crate::session::Session;
 use crate::store::Client;
 
 const RETRY_DELAY: Duration = Duration::from_millis(100);
+
+#[derive(Clone, Copy)]
+enum Form {
+    Wait,
+    WaitAof { has_fsync: bool },
+}
 
 /// The writes to one bucket.
 struct Progress {
@@ -33,14 +43,15 @@ struct Progress {
     keys: Option<Vec<Key>>,
 }
 
-/// In a transaction, `WAIT` replies at once.
+/// In a transaction, they reply at once.
 pub fn queued(arguments: &mut Arguments, session: &Session) -> CommandResult<Task> {
-    let (_, client) = (parse(arguments)?, session.client.clone());
-    Ok(Task::new(Scope::AfterKeys, async move { Ok(reply(&acknowledged(&client))) }))
+    let client = session.client.clone();
+    let (form, ..) = parse(arguments, &client)?;
+    Ok(Task::new(Scope::AfterKeys, async move { Ok(reply(form, &acknowledged(&client))) }))
 }
 
 pub async fn wait(mut arguments: Arguments<'_>, client: &Client, cancelled: impl Future<Output = ()>) -> CommandResult {
-    let ((wanted, timeout), buckets) = (parse(&mut arguments)?, acknowledged(client));
+    let ((form, wanted, timeout), buckets) = (parse(&mut arguments, client)?, acknowledged(client));
     let replicated = join_all(buckets.iter().map(|bucket| bucket.reach(wanted, client)));
     tokio::select! {
         biased;
@@ -48,16 +59,39 @@ pub async fn wait(mut arguments: Arguments<'_>, client: &Client, cancelled: impl
         () = cancelled => {}
         () = sleep(timeout.unwrap_or_default()), if timeout.is_some() => {}
     }
-    Ok(reply(&buckets))
+    Ok(reply(form, &buckets))
 }
 
-/// The number of nodes, and the timeout.
-fn parse(arguments: &mut Arguments) -> CommandResult<(usize, Option<Duration>)> {
-    Ok((arguments.clamped()? + 1, parse_timeout_ms(arguments.bytes()?)?))
+/// Also returns the number of nodes to wait for, and the timeout.
+fn parse(arguments: &mut Arguments, client: &Client) -> CommandResult<(Form, usize, Option<Duration>)> {
+    if arguments.command() == "wait" {
+        return Ok((Form::Wait, arguments.clamped()? + 1, parse_timeout_ms(arguments.bytes()?)?));
+    }
+    let local @ (0 | 1) = arguments.integer()? else {
+        return Err(CommandError::other("value is out of range, value must between 0 and 1"));
+    };
+    let Ok(replicas @ 0..) = arguments.integer() else {
+        return Err(CommandError::other("value is out of range, must be positive"));
+    };
+    let (timeout, storage) = (parse_timeout_ms(arguments.bytes()?)?, &client.node().config.node.storage);
+    let has_fsync = storage.sync == SyncPolicy::Always && storage.engine != EngineKind::Memory;
+    if !has_fsync && (local, replicas) != (0, 0) {
+        return Err(CommandError::other(
+            "WAITAOF cannot be used unless writes are fsynced before they are acknowledged (storage.sync = \"always\")",
+        ));
+    }
+    Ok((Form::WaitAof { has_fsync }, replicas as usize + 1, timeout))
 }
 
-fn reply(buckets: &[Progress]) -> Reply {
-    Reply::count(buckets.iter().map(|bucket| bucket.held.get()).min().unwrap_or(0).saturating_sub(1))
+fn reply(form: Form, buckets: &[Progress]) -> Reply {
+    let others = buckets.iter().map(|bucket| bucket.held.get()).min().unwrap_or(0).saturating_sub(1);
+    match form {
+        Form::Wait => Reply::count(others),
+        Form::WaitAof { has_fsync } => {
+            let counts = if has_fsync { [1, others] } else { [0, 0] };
+            Reply::Array(counts.map(Reply::count).into())
+        }
+    }
 }
 
 /// What the replies to the writes have promised already.

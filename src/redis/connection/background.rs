@@ -8,7 +8,7 @@ use std::task::{Context, Poll};
 
 use futures_util::FutureExt;
 use futures_util::future::LocalBoxFuture;
-use kv_node::redis::broker::{Event, Mailbox};
+use kv_node::redis::mailbox::{Event, Mailbox, OVERFLOW};
 use kv_resp::{Protocol, Reply};
 use tokio::sync::watch;
 use tokio::time::Sleep;
@@ -66,6 +66,7 @@ impl Background {
             self.socket.fail(io::Error::new(io::ErrorKind::TimedOut, "idle (limits.idle_timeout_ms)"));
         }
         self.pipeline.poll(cx);
+        self.socket.is_input_closed |= self.pipeline.is_redirected;
         self.deliver(cx);
         let has_invalidations = self.channel.inbox.poll(cx.waker()) && !self.holds_invalidations;
         let is_backlogged = has_invalidations && self.pipeline.is_backlogged();
@@ -108,8 +109,9 @@ impl Background {
             }
             fits
         };
-        if !mailbox.take(cx.waker()).is_some_and(|events| events.into_iter().all(push)) {
-            self.socket.fail(io::Error::other("its unread messages exceed limits.link_queue_bytes_max"));
+        let all_fit = mailbox.take(cx.waker()).map(|events| events.into_iter().all(push));
+        if all_fit != Ok(true) {
+            self.socket.fail(io::Error::other(all_fit.err().unwrap_or(OVERFLOW)));
         }
     }
 

@@ -37,7 +37,7 @@ use crate::pacer::Pacer;
 use crate::session::Session;
 use crate::store::Channel;
 use crate::store::profile::{Profile, short_name};
-use crate::table::{Call, Handler};
+use crate::table::{Call, Flag, Handler};
 
 const LOG_TARGET: &str = "kv::api::resp::connection";
 /// A multi-key command queues this many keys without waiting, so that a repeated key normally shares one request.
@@ -174,6 +174,7 @@ impl Connection {
         let session = &self.dispatcher.session;
         let caller = session.caller();
         caller.activity().identify(caller.name(), short_name(&session.name));
+        self.dispatcher.mailbox().inspect(|mailbox| mailbox.set_caller(caller.clone()));
         session.client.channel.inbox.lock().profile = Some(Profile {
             id: session.client_id(),
             node: session.node().config.node.id,
@@ -181,6 +182,7 @@ impl Connection {
             local_address: self.local_address,
             opened: self.background.pipeline.recorder.opened,
             user: caller.name().map(str::to_owned),
+            caller: (!caller.is_stranger() || !session.is_trusted()).then(|| caller.clone()),
             name: session.name.clone(),
             library: session.library.clone(),
             database: session.database,
@@ -244,6 +246,10 @@ impl Connection {
     /// no error, as in Redis: libraries close the connection to end a wait.
     async fn block(&mut self, call: Call) -> Option<Reply> {
         self.background.until(Pipeline::is_idle).await;
+        if self.background.channel.inbox.is_killed() {
+            return None;
+        }
+        let is_wait = call.command.has(Flag::Waits);
         let (background, is_cancelled) = (&mut self.background, Cell::new(false));
         let buffer_bytes_max = self.dispatcher.session.client.reply_bytes_max() / 2;
         background.channel.inbox.lock().is_blocked = true;
@@ -261,12 +267,10 @@ impl Connection {
         };
         let mut inbox = self.background.channel.inbox.lock();
         inbox.is_blocked = false;
-        if let Some(reply) = inbox.interruption.take().filter(|_| !self.background.socket.is_input_closed) {
-            return Some(if result == Err(CommandError::Coded(CLOSING.into())) {
-                reply
-            } else {
-                result.unwrap_or_else(Reply::from)
-            });
+        if let Some((reply, done)) = inbox.interruption.take().filter(|_| !self.background.socket.is_input_closed) {
+            let is_interrupted = result == Err(CommandError::Coded(CLOSING.into()));
+            let _ = done.send(is_interrupted || is_wait);
+            return Some(if is_interrupted { reply } else { result.unwrap_or_else(Reply::from) });
         }
         // Further buffered pops would consume elements for a client that is gone.
         self.dispatcher.is_closing |= result.is_err() && is_cancelled.get();
@@ -308,6 +312,16 @@ impl Connection {
     }
 
     async fn reply_in_any_size(&mut self, trace: Trace, mut reply: Reply) {
+        // The reply of `EXEC` has the errors of its commands.
+        let parts = match &mut reply {
+            Reply::Array(parts) => &mut parts[..],
+            whole => std::slice::from_mut(whole),
+        };
+        for part in parts {
+            if let Reply::Error(message) = part {
+                self.background.pipeline.on_error(message, self.dispatcher.session.node());
+            }
+        }
         self.recorder().finish(&trace, &reply, || None);
         if is_slow_to_encode(&reply) {
             let Session { client, protocol, .. } = &self.dispatcher.session;

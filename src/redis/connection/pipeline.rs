@@ -1,5 +1,6 @@
 //! The commands of a connection that have started and are not answered yet, and the limits on them.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::task::{Context, Poll};
 
@@ -7,6 +8,7 @@ use futures_util::future::LocalBoxFuture;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
 use kv_config::NodeLimits;
+use kv_node::NodeHandle;
 use kv_resp::Reply;
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -24,6 +26,8 @@ enum Finished {
 pub struct Pipeline {
     pub replies: Replies,
     pub recorder: Recorder,
+    /// The connection closes once it has answered the commands that it has received.
+    pub is_redirected: bool,
     queues: KeyQueues<Job>,
     running: FuturesUnordered<LocalBoxFuture<'static, Finished>>,
     /// Scripts that have taken effect. Their messages wait until all earlier commands are complete.
@@ -42,6 +46,7 @@ impl Pipeline {
         Pipeline {
             replies: Replies::new(message_bytes_max),
             recorder,
+            is_redirected: false,
             queues: KeyQueues::default(),
             running: FuturesUnordered::new(),
             unpublished: BTreeMap::new(),
@@ -104,7 +109,25 @@ impl Pipeline {
         }
     }
 
-    fn on_reply(&mut self, job: Job, reply: Reply) {
+    /// Sends the client elsewhere if its command failed because the node is cut off. A Cluster client looks for another
+    /// node after `CLUSTERDOWN`, and a Sentinel client after losing its connection.
+    #[cold]
+    pub fn on_error(&mut self, message: &mut Cow<'static, str>, node: &NodeHandle) {
+        if let Some((code @ ("NOREPLICAS" | "UNKNOWN"), reason)) = message.split_once(' ')
+            && node.redirects_clients()
+        {
+            self.is_redirected = true;
+            // Clients retry after `CLUSTERDOWN`, which is safe only if the command had no effect.
+            if code == "NOREPLICAS" {
+                *message = format!("CLUSTERDOWN this node is cut off from the majority; use another: {reason}").into();
+            }
+        }
+    }
+
+    fn on_reply(&mut self, job: Job, mut reply: Reply) {
+        if let Reply::Error(message) = &mut reply {
+            self.on_error(message, job.client.node());
+        }
         if matches!(reply, Reply::Publishing { .. }) {
             self.unpublished.insert(job.ticket, (job, reply));
             return;

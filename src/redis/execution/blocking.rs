@@ -82,7 +82,9 @@ pub async fn run_blocking(mut call: Call, session: &mut Session, is_cancelled: &
                 (deadline, None)
             }
             Outcome::Deferred => (deferred_deadline, None),
-            Outcome::Reply(Reply::Error(text)) if ReplyError::of(&text) == Some(ReplyError::Transient) => {
+            Outcome::Reply(Reply::Error(text))
+                if ReplyError::of(&text) == Some(ReplyError::Transient) && !client.node().redirects_clients() =>
+            {
                 waiter.on_failure();
                 (deadline, Some(text))
             }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use kv_core::access::Need;
-use kv_node::redis::broker::Mailbox;
+use kv_node::redis::mailbox::Mailbox;
 use kv_resp::{Protocol, Reply};
 
 use super::full_bucket::check_room;
@@ -14,10 +14,11 @@ use super::scripts::{StagedScripts, needs_peers, prefetch};
 use super::subscriptions::Subscriptions;
 use super::transaction::{NOT_IN_TRANSACTIONS, Transaction};
 use super::watch::WatchedKeys;
+use crate::commands::cluster;
 use crate::commands::tracking::tracking;
 use crate::error::{CommandError, CommandResult};
 use crate::session::Session;
-use crate::table::{self, Call, Control, Flag, Handler};
+use crate::table::{self, Access, Call, Control, Flag, Handler};
 
 pub enum Dispatch {
     Planned(Plan),
@@ -157,6 +158,9 @@ impl Dispatcher {
         {
             authorize(&call, &mut self.session)?;
             return reply_to_subscriber(&call).map(|reply| Dispatch::Planned(Plan::Reply(reply)));
+        }
+        if call.command.access == Access::Login && self.session.is_trusted() {
+            cluster::check_enabled(call.command.name, &self.session)?;
         }
         if let (Some(transaction), None | Some(Control::Unwatch)) = (&mut self.transaction, control) {
             return Ok(Dispatch::Planned(Plan::Reply(transaction.queue(call)?)));

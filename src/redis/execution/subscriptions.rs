@@ -6,7 +6,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use kv_core::access::Right;
 use kv_node::redis::RedisState;
-use kv_node::redis::broker::{Event, Mailbox, Matcher, Subscription, need};
+use kv_node::redis::broker::{Matcher, Subscription, need};
+use kv_node::redis::mailbox::{Event, Mailbox};
 use kv_resp::Reply;
 use kv_wire::redis::TopicKind;
 
@@ -32,7 +33,8 @@ pub struct Subscriptions {
 
 impl Subscriptions {
     pub fn new(session: &Session) -> Subscriptions {
-        let mailbox = Arc::new(Mailbox::new(session.client.limits().link_queue_bytes_max as usize));
+        let mailbox =
+            Arc::new(Mailbox::new(session.caller().clone(), session.client.limits().link_queue_bytes_max as usize));
         let redis = session.node().redis.clone();
         Subscriptions { connection: session.id, redis, mailbox, topics: Default::default(), bytes: 0 }
     }
@@ -68,7 +70,7 @@ impl Subscriptions {
                 self.bytes += weight;
             }
             let matcher = pattern.map(|pattern| -> Matcher { Arc::new(move |channel| pattern.matches(channel)) });
-            self.redis.broker.subscribe(self.describe(kind, &topic), self.count(kind), caller, matcher);
+            self.redis.broker.subscribe(self.describe(kind, &topic), self.count(kind), matcher);
             pacer.pace(weight).await;
         }
         Ok(())

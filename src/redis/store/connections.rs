@@ -7,9 +7,11 @@ use std::task::Waker;
 
 use bytes::Bytes;
 use futures_util::task::AtomicWaker;
+use kv_core::access::Grants;
 use kv_core::allowance;
 use kv_resp::Reply;
 use kv_wire::redis::{ClientFilter, ClientQuery, MatchedClients};
+use tokio::sync::{oneshot, watch};
 
 use super::profile::{Profile, Progress};
 use super::statistics::Statistics;
@@ -55,6 +57,18 @@ impl Connections {
         found
     }
 
+    /// Resolves once the killed connections that match have no command in progress.
+    pub fn await_killed(&self, filters: &[ClientFilter]) -> impl Future<Output = ()> + use<> {
+        let killed =
+            Vec::from_iter(self.lock().values().filter(|inbox| inbox.is_killed() && inbox.matches(filters)).cloned());
+        async move {
+            for inbox in killed {
+                // `inbox` owns the sender, so this cannot fail.
+                let _ = inbox.is_settled.subscribe().wait_for(|is_settled| *is_settled).await;
+            }
+        }
+    }
+
     fn lock(&self) -> MutexGuard<'_, BTreeMap<u64, Arc<Inbox>>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -62,7 +76,9 @@ impl Connections {
 
 impl Drop for Registration {
     fn drop(&mut self) {
-        self.0.lock().remove(&self.1);
+        if let Some(inbox) = self.0.lock().remove(&self.1) {
+            inbox.is_settled.send_replace(true);
+        }
     }
 }
 
@@ -72,6 +88,8 @@ pub struct Inbox {
     waker: AtomicWaker,
     has_invalidations: AtomicBool,
     is_killed: AtomicBool,
+    /// Whether `CLIENT KILL` need not wait for the connection: it has ended, or is itself in `CLIENT KILL`.
+    pub is_settled: watch::Sender<bool>,
     /// One more than the last command's index in the [`Statistics`].
     command: AtomicUsize,
     started_us: AtomicU64,
@@ -81,13 +99,12 @@ pub struct Inbox {
 
 #[derive(Default)]
 pub struct InboxState {
-    pub user: Option<String>,
     pub profile: Option<Profile>,
     /// The encoded lines for a monitor.
     pub monitored: Vec<u8>,
     pub is_blocked: bool,
-    /// The reply that `CLIENT UNBLOCK` has chosen for the blocked command.
-    pub interruption: Option<Reply>,
+    /// The reply that `CLIENT UNBLOCK` has chosen for the blocked command, and where to report whether it was used.
+    pub interruption: Option<(Reply, oneshot::Sender<bool>)>,
     invalidations: Invalidations,
 }
 
@@ -162,15 +179,23 @@ impl Inbox {
         self.waker.wake();
     }
 
-    /// Returns whether a command was blocked.
-    pub fn unblock(&self, reply: Reply) -> bool {
-        let mut state = self.lock();
-        let was_blocked = std::mem::take(&mut state.is_blocked);
-        if was_blocked {
-            state.interruption = Some(reply);
-            self.waker.wake();
+    /// Returns once the blocked command has ended: false if there was none, or if it was served first.
+    pub async fn unblock(&self, reply: Reply) -> bool {
+        let (done, is_interrupted) = oneshot::channel();
+        {
+            let mut state = self.lock();
+            if !std::mem::take(&mut state.is_blocked) {
+                return false;
+            }
+            state.interruption = Some((reply, done));
         }
-        was_blocked
+        self.waker.wake();
+        is_interrupted.await.unwrap_or(false)
+    }
+
+    /// Those of the connection's current user. `None` if it is unrestricted.
+    pub fn grants(&self) -> Option<Grants> {
+        self.lock().profile.as_ref().map_or(Some(Grants::default()), |profile| profile.caller.as_ref()?.grants())
     }
 
     pub fn invalidate(&self, change: impl FnOnce(&mut Invalidations)) {

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::FutureExt;
-use kv_core::access::{Need, Right};
+use kv_core::access::{Grants, Need, Right};
 use kv_core::msgpack;
 use kv_core::request::{Failure, Kind};
 use kv_node::env::now;
@@ -40,7 +40,8 @@ impl Feed {
     /// Returns once the leader of the client's bucket tracks for it. `receiver` is a client ID.
     pub async fn open(client: Client, poll: FeedPoll, receiver: u64) -> Result<Feed, Failure> {
         let slot = Transactions::of(client.node())?.group(&client.bucket)?.slot();
-        let mut poller = Poller { client: client.with_majority_reads(), slot, poll, receiver };
+        let grants = client.caller.grants();
+        let mut poller = Poller { client: client.with_majority_reads(), slot, poll, receiver, grants };
         (_, poller.poll.position) = poller.next_page().await?;
         Ok(Feed { bucket: client.bucket, task: spawn_local(poller.run()).abort_handle() })
     }
@@ -63,25 +64,40 @@ struct Poller {
     slot: Slot,
     poll: FeedPoll,
     receiver: u64,
+    /// Of the connection's user at the last poll. `client` keeps the user that enabled tracking.
+    grants: Option<Grants>,
 }
 
 impl Poller {
     async fn run(mut self) {
         loop {
             let began = now();
-            let Ok((mut names, position)) = self.next_page().await else {
+            let Ok((names, position)) = self.next_page().await else {
                 self.deliver(None);
                 self.poll.position = FeedPosition::default();
                 sleep_until(began + HEARTBEAT).await;
                 continue;
             };
-            names.retain(|name| self.client.caller.could(Need::Key(Right::Read, &self.client.bucket, name)));
-            if std::mem::replace(&mut self.poll.position, position).generation != position.generation {
-                self.deliver(None);
-            } else if !names.is_empty() {
-                self.deliver(Some(names));
+            let is_continued = std::mem::replace(&mut self.poll.position, position).generation == position.generation;
+            let names = self.visible(names).filter(|_| is_continued);
+            if names.as_ref().is_none_or(|names| !names.is_empty()) {
+                self.deliver(names);
             }
         }
+    }
+
+    /// The names that the receiver may be told. `None` if its cache may hold a key that cannot be named.
+    fn visible(&mut self, mut names: Vec<Bytes>) -> Option<Vec<Bytes>> {
+        let Client { channel, bucket, .. } = &self.client;
+        let may_read = |grants: &Option<Grants>, name: &Bytes| {
+            grants.as_ref().is_none_or(|grants| grants.meet(Need::Key(Right::Read, bucket, name)))
+        };
+        if std::mem::replace(&mut self.grants, channel.inbox.grants()) != self.grants {
+            return None;
+        }
+        names.retain(|name| may_read(&self.grants, name));
+        let of_receiver = channel.shared.connections.get(self.receiver).and_then(|inbox| inbox.grants());
+        names.iter().all(|name| may_read(&of_receiver, name)).then_some(names)
     }
 
     async fn next_page(&self) -> Result<FeedPage, Failure> {

@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 
 use bytes::Bytes;
 use kv_core::id::NodeId;
+use kv_node::access::Caller;
 use kv_node::env::Moment;
 use kv_resp::Protocol;
 use kv_wire::redis::ClientFilter;
@@ -20,6 +21,8 @@ pub struct Profile {
     pub local_address: Option<SocketAddr>,
     pub opened: Moment,
     pub user: Option<String>,
+    /// `None` if the next command logs the connection in anonymously.
+    pub caller: Option<Caller>,
     pub name: Bytes,
     /// Its name and version.
     pub library: [Bytes; 2],

@@ -140,6 +140,9 @@ const GENERIC: &[Command] = &[
     Command::new("wait", 3, Login, "replicas ms", Task(wait::queued))
         .flags(&[Flag::Waits])
         .note("Counts the copies besides the first."),
+    Command::new("waitaof", 4, Login, "local replicas ms", Task(wait::queued))
+        .flags(&[Flag::Waits])
+        .note("Needs `storage.sync = \"always\"`."),
 ];
 
 const OBJECT: &[Command] = &[

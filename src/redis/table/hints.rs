@@ -8,7 +8,6 @@ const HINTS: &[(&str, &str)] = &[
     ("every node accepts and replicates writes", "replicaof slaveof failover"),
     ("use COPY, kv-cli export or kv-cli import", "dump restore migrate"),
     ("use FUNCTION LIST WITHCODE and FUNCTION LOAD", "function|dump function|restore"),
-    ("use WAIT, which counts stored copies", "waitaof"),
     ("settings are read only at startup", "config|rewrite"),
     ("manage users with kv-cli user", "acl|setuser acl|getuser acl|deluser acl|list acl|users"),
 ];

@@ -33,12 +33,13 @@ const SENTINEL: &[Command] = &[
 
 const CLUSTER: &[Command] = &[
     Command::new("cluster|slots", 2, Login, "", Task(cluster::slots))
-        .note("Divides the slots among the live nodes. Any node serves any key."),
+        .note("One shard if database 0 is transactional, or else one for each live node."),
     Command::new("cluster|shards", 2, Login, "", Task(cluster::shards)),
     Command::new("cluster|nodes", 2, Login, "", Task(cluster::nodes)),
     Command::new("cluster|info", 2, Login, "", Task(cluster::info)),
     Command::new("cluster|keyslot", 3, Login, "key", Stateless(cluster::keyslot)),
     Command::new("cluster|myid", 2, Login, "", Session(cluster::myid)),
-    Command::new("cluster|replicas", 3, Login, "node-id", NO_REPLICAS).note("Always empty."),
-    Command::new("cluster|slaves", 3, Login, "node-id", NO_REPLICAS).note("Always empty."),
+    Command::new("cluster|myshardid", 2, Login, "", Session(cluster::myshardid)),
+    Command::new("cluster|replicas", 3, Login, "node-id", Task(cluster::replicas)),
+    Command::new("cluster|slaves", 3, Login, "node-id", Task(cluster::replicas)),
 ];

@@ -35,6 +35,14 @@ pub struct Header {
     /// The number of keys that have ever been evicted.
     #[serde(default)]
     pub evicted: u64,
+    /// The number of messages that have ever been published. Set after execution, and zero while a member runs release
+    /// 0.1.3, which cannot decode it.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub published: u64,
+}
+
+fn is_zero(number: &u64) -> bool {
+    *number == 0
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]

@@ -10,12 +10,16 @@ use bytes::Bytes;
 use kv_core::id::StoreId;
 use serde::{Deserialize, Serialize};
 
-/// Beyond this, tracked names are invalidated early.
+/// Beyond this, the oldest names of the feed that tracks the most are invalidated early.
 const TABLE_BYTES_MAX: usize = 64 << 20;
+/// How much of the table is freed at a time.
+const EVICTION_BYTES: usize = 32 << 10;
 /// The limits on undelivered names. Beyond them, a feed starts a new generation.
 const FEED_BYTES_MAX: usize = 1 << 20;
 const ALL_FEEDS_BYTES_MAX: usize = 64 << 20;
 const NAME_OVERHEAD_BYTES: usize = 96;
+/// A tracked name has an entry in two maps.
+const READ_OVERHEAD_BYTES: usize = 192;
 /// A feed ends when it has not been polled for this long.
 const IDLE_MS_MAX: u64 = 20_000;
 
@@ -54,6 +58,8 @@ struct Feed<J> {
     poll: FeedPoll,
     names: VecDeque<Bytes>,
     bytes: usize,
+    /// Its share of the table.
+    read_bytes: usize,
     polled_ms: u64,
     waiting: Option<J>,
 }
@@ -63,7 +69,13 @@ pub(super) struct Tracking<J> {
     with_prefixes: BTreeSet<FeedId>,
     /// The feeds whose poll can be answered.
     ready: BTreeSet<FeedId>,
-    readers: BTreeSet<(Bytes, FeedId)>,
+    /// The table of tracked names, each with the number of its last read.
+    readers: BTreeMap<(Bytes, FeedId), u64>,
+    /// The same entries by feed, oldest first.
+    reads: BTreeMap<(FeedId, u64), Bytes>,
+    last_read: u64,
+    /// The feeds that have ended and may still have names in the table.
+    ended: BTreeSet<FeedId>,
     table_bytes: usize,
     last_generation: u64,
     swept_ms: u64,
@@ -72,8 +84,19 @@ pub(super) struct Tracking<J> {
 impl<J> Tracking<J> {
     /// `seed` keeps the generations of different leaders apart.
     pub fn new(seed: u64) -> Tracking<J> {
-        let (feeds, with_prefixes, ready, readers) = Default::default();
-        Tracking { feeds, with_prefixes, ready, readers, table_bytes: 0, last_generation: seed / 2, swept_ms: 0 }
+        let (feeds, with_prefixes, ready, readers, reads, ended) = Default::default();
+        Tracking {
+            feeds,
+            with_prefixes,
+            ready,
+            readers,
+            reads,
+            last_read: 0,
+            ended,
+            table_bytes: 0,
+            last_generation: seed / 2,
+            swept_ms: 0,
+        }
     }
 
     pub fn is_empty(&self) -> bool {
@@ -87,7 +110,14 @@ impl<J> Tracking<J> {
         let feed = self.feeds.entry(id).or_insert_with(|| {
             self.last_generation += 1;
             let position = FeedPosition { generation: self.last_generation, count: 0 };
-            Feed { poll: FeedPoll { position, ..poll }, names: VecDeque::new(), bytes: 0, polled_ms: 0, waiting: None }
+            Feed {
+                poll: FeedPoll { position, ..poll },
+                names: VecDeque::new(),
+                bytes: 0,
+                read_bytes: 0,
+                polled_ms: 0,
+                waiting: None,
+            }
         });
         let position = &mut feed.poll.position;
         while seen.generation == position.generation
@@ -102,22 +132,29 @@ impl<J> Tracking<J> {
         }
     }
 
+    /// A read without a feed is not tracked, because the next poll starts a generation.
     pub fn on_read(&mut self, reader: FeedId, name: &[u8]) {
-        if self.readers.insert((Bytes::copy_from_slice(name), reader)) {
-            self.table_bytes += weight(name);
+        let Some(feed) = self.feeds.get_mut(&reader) else { return };
+        feed.read_bytes += read_weight(name);
+        self.table_bytes += read_weight(name);
+        self.last_read += 1;
+        let name = Bytes::copy_from_slice(name);
+        if let Some(earlier) = self.readers.get(&(name.clone(), reader)) {
+            self.untrack(reader, *earlier);
         }
-        while self.table_bytes > TABLE_BYTES_MAX
-            && let Some((name, reader)) = self.readers.pop_first()
-        {
-            self.table_bytes -= weight(&name);
-            self.send(reader, name, None);
+        self.readers.insert((name.clone(), reader), self.last_read);
+        self.reads.insert((reader, self.last_read), name);
+        while self.table_bytes > TABLE_BYTES_MAX {
+            let largest = || self.feeds.iter().max_by_key(|(_, feed)| feed.read_bytes).map(|(id, _)| id);
+            self.evict(*self.ended.first().or_else(largest).unwrap_or(&reader));
         }
     }
 
     pub fn on_write(&mut self, writer: Option<FeedId>, name: &Bytes) {
         let all_readers = (name.clone(), (StoreId(0), 0))..=(name.clone(), (StoreId(u128::MAX), u64::MAX));
-        let mut receivers = Vec::from_iter(self.readers.extract_if(all_readers, |_| true));
-        self.table_bytes -= receivers.len() * weight(name);
+        let reads = Vec::from_iter(self.readers.range(all_readers).map(|((_, id), read)| (*id, *read)));
+        let mut receivers =
+            Vec::from_iter(reads.into_iter().filter_map(|(id, read)| Some((self.untrack(id, read)?, id))));
         let matches = |id: &&FeedId| self.feeds[*id].poll.prefixes.iter().any(|prefix| name.starts_with(prefix));
         receivers.extend(self.with_prefixes.iter().filter(matches).map(|id| (Bytes::copy_from_slice(name), *id)));
         receivers.into_iter().for_each(|(name, id)| self.send(id, name, writer));
@@ -125,7 +162,8 @@ impl<J> Tracking<J> {
 
     pub fn on_flush(&mut self) {
         Vec::from_iter(self.feeds.keys().copied()).into_iter().for_each(|id| self.restart(id));
-        (self.readers, self.table_bytes) = Default::default();
+        self.feeds.values_mut().for_each(|feed| feed.read_bytes = 0);
+        (self.readers, self.reads, self.ended, self.table_bytes) = Default::default();
     }
 
     pub fn take_ready(&mut self) -> impl Iterator<Item = (J, FeedPage)> {
@@ -140,16 +178,41 @@ impl<J> Tracking<J> {
         self.feeds.values_mut().filter_map(|feed| feed.waiting.take())
     }
 
-    /// Ends the feeds of connections that are gone.
+    /// Ends the feeds of connections that are gone, and removes some of their names.
     pub fn sweep(&mut self, now_ms: u64) {
         if now_ms.abs_diff(self.swept_ms) > IDLE_MS_MAX / 2 {
             self.swept_ms = now_ms;
-            self.feeds.retain(|_, feed| now_ms.abs_diff(feed.polled_ms) < IDLE_MS_MAX);
+            let idle = self.feeds.extract_if(.., |_, feed| now_ms.abs_diff(feed.polled_ms) >= IDLE_MS_MAX);
+            self.ended.extend(idle.filter(|(_, feed)| feed.read_bytes > 0).map(|(id, _)| id));
             self.with_prefixes.retain(|id| self.feeds.contains_key(id));
-            if self.feeds.is_empty() {
-                self.on_flush();
-            }
         }
+        if let Some(id) = self.ended.first() {
+            self.evict(*id);
+        }
+    }
+
+    /// Invalidates the oldest names of a feed.
+    fn evict(&mut self, id: FeedId) {
+        let bytes_before = self.table_bytes;
+        while bytes_before - self.table_bytes < EVICTION_BYTES {
+            let oldest = self.reads.range((id, 0)..=(id, u64::MAX)).next().map(|((_, read), _)| *read);
+            let Some(name) = oldest.and_then(|read| self.untrack(id, read)) else {
+                self.ended.remove(&id);
+                return;
+            };
+            self.send(id, name, None);
+        }
+    }
+
+    fn untrack(&mut self, id: FeedId, read: u64) -> Option<Bytes> {
+        let name = self.reads.remove(&(id, read))?;
+        self.readers.remove(&(name.clone(), id));
+        self.table_bytes -= read_weight(&name);
+        if let Some(feed) = self.feeds.get_mut(&id) {
+            // The name may be from before the feed ended and was polled again.
+            feed.read_bytes = feed.read_bytes.saturating_sub(read_weight(&name));
+        }
+        Some(name)
     }
 
     fn send(&mut self, id: FeedId, name: Bytes, writer: Option<FeedId>) {
@@ -176,6 +239,10 @@ impl<J> Tracking<J> {
 
 fn weight(name: &[u8]) -> usize {
     NAME_OVERHEAD_BYTES + name.len()
+}
+
+fn read_weight(name: &[u8]) -> usize {
+    READ_OVERHEAD_BYTES + name.len()
 }
 
 #[cfg(test)]

@@ -115,6 +115,7 @@ pub const EXEMPT: &[(&str, &str)] = &[
     ("FCALL_RO", "compared in functions.rs"),
     ("QUIT", "closes the connection"),
     ("WAIT", "depends on the replicas; only its arguments are compared"),
+    ("WAITAOF", "depends on the replicas; see notifications.rs"),
     ("DELEX", "not in Redis 7; checked against the model instead"),
     ("SENTINEL", "describes the topology; see failover.rs"),
     ("CLUSTER", "describes the topology; see failover.rs"),
