@@ -122,6 +122,9 @@ pub enum Mutant {
     ReviveRemovedElements,
     /// A mergeable write with an unknown outcome is applied again.
     RepeatIncrements,
+    /// Every write of a mergeable value sets the TTL that it has seen, and so undoes a concurrent `EXPIRE`.
+    #[cfg(feature = "mutants")]
+    EveryWriteSetsTtl,
     /// A replica joins a delta although it has not seen its base.
     #[cfg(feature = "mutants")]
     JoinDeltaAcrossGap,

@@ -96,6 +96,39 @@ async fn both_sides_keep_their_writes_through_a_backup_and_a_repair() {
     }
 }
 
+#[tokio::test]
+async fn a_ttl_outlasts_concurrent_writes() {
+    let cases = [
+        ("counter", "INCR @", "EXPIRE @ 1000", "INCR @"),
+        ("string", "SET @ 1; SET @ 2", "INCR @; EXPIRE @ 1000", "INCR @"),
+        ("assigned", "INCR @", "SET @ 0 EX 1000", "INCR @"),
+        ("shortened", "SADD @ a; EXPIRE @ 9000", "PEXPIRE @ 1000000", "SADD @ b"),
+        ("hash", "HSET @ a 1 b 2", "EXPIRE @ 1000 NX", "HINCRBY @ a 1; HDEL @ b"),
+        ("board", "ZADD @ 1 a", "MULTI; ZADD @ 2 b; EXPIRE @ 1000; EXEC", "ZINCRBY @ 1 a"),
+        ("new", "DEL @", "SADD @ a; EXPIRE @ 1000", "SADD @ b"),
+    ];
+    let mut nodes = Nodes::start(3).await;
+    nodes.enable_merging("default").await;
+    let mut redis = nodes.connect(1).await;
+    for (key, before, ..) in cases {
+        redis.expect(&format!("KV.QUORUM W 3; {before}; PING").replace('@', key), "PONG").await;
+    }
+    let mut left = only(&mut nodes, 1).await;
+    for (key, _, expire, _) in cases {
+        left.expect(&format!("{expire}; EXISTS @").replace('@', key), "1").await;
+    }
+    let mut right = only(&mut nodes, 2).await;
+    for (key, .., write) in cases {
+        right.expect(&format!("{write}; EXISTS @").replace('@', key), "1").await;
+    }
+    nodes.run_all().await;
+    let mut redis = nodes.connect(3).await;
+    for (key, ..) in cases {
+        redis.expect(&format!("KV.QUORUM R ALL; EXISTS {key}"), "1").await;
+        redis.expect(&format!("EXPIRE {key} 2000 GT"), "1").await;
+    }
+}
+
 /// Paged values that differ are read through the key's queue, whose claim would be granted by any majority.
 #[tokio::test]
 async fn a_read_of_all_replicas_sees_the_writes_of_each() {

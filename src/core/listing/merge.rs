@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 
 use crate::bucket::Conflict;
-use crate::collection::merge;
+use crate::collection::{is_marker, merge};
 use crate::version::{Object, Payload};
 
 /// One primary's keys of a bucket and partition, starting after the cursor.
@@ -59,11 +59,13 @@ pub fn live(entries: Vec<(Bytes, Object)>, now_ms: u64) -> impl Iterator<Item = 
     entries.into_iter().filter(move |(_, object)| object.siblings.iter().any(|sibling| !sibling.is_deleted(now_ms)))
 }
 
-/// Strips an object's values and metadata. The result merges and expires like the full object.
+/// Strips an object's values and user metadata. The result merges and expires like the full object.
 pub fn outline(mut object: Object) -> Object {
     for sibling in &mut object.siblings {
         let heads = merge::value_of(sibling).and_then(merge::outline);
-        sibling.metadata.take_if(|_| heads.is_none());
+        if !is_marker(sibling.metadata.as_ref()) && !sibling.is_stripped() {
+            sibling.metadata = None;
+        }
         if let Payload::Value(bytes) = &mut sibling.payload {
             *bytes = heads.unwrap_or_default();
         }

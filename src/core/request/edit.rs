@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Failure, Operation, Value};
 use crate::bucket::OnSiblings;
-use crate::collection::merge::{self, Counter};
+use crate::collection::merge::{self, Counter, TtlRegister};
 use crate::collection::{self, Collection, ContentsKind, Environment, Kind, PageError};
 use crate::key::Key;
 use crate::limits::Limits;
@@ -132,6 +132,13 @@ struct CollectionState {
     /// The entries behind the value, if it is a string that is or may become a counter.
     counter: Option<Counter>,
     wakes_waiters: bool,
+    enables_ttl_register: bool,
+}
+
+impl CollectionState {
+    fn ttl_register(&mut self) -> Option<&mut TtlRegister> {
+        self.changed.as_mut().and_then(Collection::ttl_register).or(self.counter.as_mut().map(Counter::ttl_register))
+    }
 }
 
 impl PartialEq for CollectionState {
@@ -160,6 +167,11 @@ impl KeyState {
     /// `counter` must add up to the value.
     pub fn set_counter(&mut self, counter: Option<Counter>) {
         self.collections.counter = counter;
+    }
+
+    /// Lets a mergeable value record which writes have set its TTL. Every node must run release 0.1.4 or newer.
+    pub fn enable_ttl_register(&mut self) {
+        self.collections.enables_ttl_register = true;
     }
 
     /// The newest value, if it is a collection.
@@ -367,6 +379,11 @@ impl KeyState {
             (Change::Expire { .. }, _) => counter.filter(|_| value.is_some()),
             _ => None,
         };
+        if lifetime != Lifetime::Same
+            && let Some(ttl) = self.collections.ttl_register()
+        {
+            ttl.mark_written();
+        }
         self.expires_ms = match lifetime {
             Lifetime::Same => self.expires_ms,
             Lifetime::Unlimited => None,
@@ -390,7 +407,12 @@ impl KeyState {
     #[doc(hidden)]
     pub fn into_write(self, now_ms: u64) -> (Operation, Option<Counter>) {
         let writer = self.writer();
-        let KeyState { key, context, mut value, mut metadata, expires_ms, collections, .. } = self;
+        let KeyState { key, context, mut value, mut metadata, expires_ms, mut collections, .. } = self;
+        if collections.enables_ttl_register
+            && let Some(ttl) = collections.ttl_register()
+        {
+            ttl.enable();
+        }
         let mut counter = collections.counter.filter(Counter::has_entries);
         if let Some((counter, writer)) = counter.as_mut().zip(writer) {
             (value, metadata) = (Some(counter.encode(writer.stamp, expires_ms)), Some(collection::MARKER.into()));

@@ -5,18 +5,26 @@
 //! to read it as a value, on any release. A tombstone would not do, because a merge drops one that is beside a value.
 //!
 //! A mergeable value keeps its bytes until it is reaped, because a concurrent write with a longer TTL may revive it.
+//! A command's string keeps its deadline as its metadata, because that also ends a concurrent counter.
 
 use bytes::Bytes;
 
 use super::{Object, Payload, Sibling};
-use crate::collection::merge;
+use crate::collection::{self, merge};
 
 const STRIPPED_EXPIRY_MS: Option<u64> = Some(0);
 
 impl Sibling {
     #[doc(hidden)]
     pub fn is_stripped(&self) -> bool {
-        self.expires_ms == STRIPPED_EXPIRY_MS && (self.value_bytes() == 0 || merge::value_of(self).is_some())
+        self.expires_ms == STRIPPED_EXPIRY_MS
+            && (self.value_bytes() == 0 || self.stripped_deadline_ms().is_some() || merge::value_of(self).is_some())
+    }
+
+    /// When a stripped string expired, if it has kept that.
+    pub(crate) fn stripped_deadline_ms(&self) -> Option<u64> {
+        let is_stripped = self.expires_ms == STRIPPED_EXPIRY_MS && self.payload == Payload::Value(Bytes::new());
+        self.metadata.as_deref().filter(|_| is_stripped)?.try_into().ok().map(u64::from_be_bytes)
     }
 
     fn has_value(&self) -> bool {
@@ -53,9 +61,12 @@ impl Object {
     pub fn strip(&mut self, until_ms: u64) -> Option<u64> {
         let mut latest = None;
         for sibling in self.siblings.iter_mut().filter(|sibling| sibling.is_strippable(until_ms)) {
-            latest = latest.max(std::mem::replace(&mut sibling.expires_ms, STRIPPED_EXPIRY_MS));
+            let deadline = std::mem::replace(&mut sibling.expires_ms, STRIPPED_EXPIRY_MS);
+            latest = latest.max(deadline);
             if merge::value_of(sibling).is_none() {
-                (sibling.payload, sibling.metadata) = (Payload::Value(Bytes::new()), None);
+                let kept = deadline.filter(|_| sibling.is_command() && collection::value_of(sibling).is_none());
+                sibling.metadata = kept.map(|at| Bytes::copy_from_slice(&at.to_be_bytes()));
+                sibling.payload = Payload::Value(Bytes::new());
             }
         }
         latest

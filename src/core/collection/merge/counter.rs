@@ -4,9 +4,8 @@ use bytes::Bytes;
 
 use super::entry::{self, Effect, Entry, Update};
 use super::header::{self, DataType, Element, Head, Header};
-use super::{Stamp, Writer, find};
-use crate::collection;
-use crate::version::{Object, Payload, Timestamp};
+use super::{Stamp, TtlRegister, TtlWrite, Writer, find};
+use crate::version::{Object, Payload, Sibling, Timestamp};
 
 /// The entries behind a string.
 #[derive(Clone, Debug)]
@@ -15,30 +14,44 @@ pub struct Counter {
     entries: Vec<Entry>,
     /// The value of a plain string that the counter starts from, and its timestamp. It becomes an entry when written.
     assignment: Option<(Bytes, Timestamp)>,
+    ttl: TtlRegister,
 }
 
 impl Counter {
     /// The object's live counter, with the string that a concurrent command assigned. A plain string alone gives a
     /// counter that has no entries yet.
     pub fn of(object: &Object, now_ms: u64) -> Option<Counter> {
-        let command = object.newest_command().filter(|s| !s.is_deleted(now_ms) && collection::value_of(s).is_none());
-        let assignment = command.and_then(|sibling| match &sibling.payload {
-            Payload::Value(value) => Some((value.clone(), sibling.time & !0xff)),
-            Payload::Tombstone => None,
-        });
         let Some((_, value)) = find(object).filter(|(sibling, _)| !sibling.is_deleted(now_ms)) else {
-            return assignment.map(|(value, time)| Counter::starting_from(Some(value), time));
+            return Counter::of_string(object.readable(now_ms).max_by_key(|s| (s.time, s.dot))?);
         };
         // A counter has no trees, so most collections are ruled out without decoding.
         header::body_of(value).ok().filter(|body| body.is_empty())?;
         let header = Header::decode(value).ok()?;
-        let shown = header.shown();
+        let string = object.newest_command().filter(|s| !s.is_deleted(now_ms)).and_then(Counter::of_string);
+        let string_ttl = TtlWrite::concurrent_in(object);
+        let (shown, ttl) = (header.shown_with(string_ttl), TtlRegister::new(&header, DataType::Counter, string_ttl));
         let entries = header.inline.into_iter().filter(|e| shown.includes(e)).map(|element| element.entry).collect();
-        Some(Counter { created: shown.created, entries, assignment })
+        Some(Counter { created: shown.created, entries, assignment: string.and_then(|string| string.assignment), ttl })
     }
 
+    /// A counter without entries, if the sibling is a plain string.
+    pub fn of_string(sibling: &Sibling) -> Option<Counter> {
+        let Payload::Value(value) = &sibling.payload else { return None };
+        let ttl = TtlRegister::new(&Header::default(), DataType::Counter, Some(TtlWrite::of_string(sibling)?));
+        Some(Counter { ttl, ..Counter::starting_from(Some(value.clone()), sibling.time & !0xff) })
+    }
+
+    /// For a key that is absent, or whose string is not stored yet.
     fn starting_from(value: Option<Bytes>, time: Timestamp) -> Counter {
-        Counter { created: time, entries: vec![], assignment: value.map(|value| (value, time)) }
+        let mut ttl = TtlRegister::default();
+        if value.is_some() {
+            ttl.mark_written();
+        }
+        Counter { created: time, entries: vec![], assignment: value.map(|value| (value, time)), ttl }
+    }
+
+    pub fn ttl_register(&mut self) -> &mut TtlRegister {
+        &mut self.ttl
     }
 
     /// The counter after an increment of the string `value`, whose counter is `before`. `None` if the result is a
@@ -69,7 +82,8 @@ impl Counter {
         let data_type = DataType::Counter;
         let inline = self.entries.iter().map(|entry| Element { data_type, key: Bytes::new(), entry: entry.clone() });
         let heads = vec![Head { stamp, data_type, created: self.created, expires_ms }];
-        Header { heads, actors: vec![], inline: inline.collect() }.encode(&[], false)
+        let ttl_writes = self.ttl.commit(stamp.dot, data_type, expires_ms);
+        Header { heads, ttl_writes, actors: vec![], inline: inline.collect() }.encode(&[], false)
     }
 
     /// The entry keeps the string's timestamp, so that it does not outrank a later assignment on another replica.

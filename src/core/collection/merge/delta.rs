@@ -259,7 +259,7 @@ impl<'a> Delta<'a> {
             return Err(PageError::Missing);
         }
         let version_of = |object| Version::of(object).filter(|v| v.kind == *kind).ok_or(PageError::Missing);
-        let heads = version_of(&merged)?.header.heads;
+        let header = version_of(&merged)?.header;
         let (mut collection, reserved) = match find(ours).map(|_| version_of(ours)).transpose()? {
             Some(version) => (version.open(pages)?, version.header.inline),
             None => (Collection::new(*kind).into_mergeable(super::Stamp::NONE)?, vec![]),
@@ -294,7 +294,7 @@ impl<'a> Delta<'a> {
         let inline = survivors([&reserved, &self.version.header.inline], contexts, |element| &element.entry);
         collection.reservations = inline.iter().filter_map(Element::reservation).collect();
         let actors = collection.tracker.take().ok_or(PageError::Corrupt)?.actors;
-        let value = Header { heads, actors, inline }.encode(&collection.encode(), collection.is_vacant());
+        let value = Header { actors, inline, ..header }.encode(&collection.encode(), collection.is_vacant());
         let mut joined = with_value(merged, value);
         refresh_expiry(&mut joined);
         Ok((joined, Some(keys)))

@@ -4,17 +4,19 @@ use bytes::Bytes;
 
 use super::Stamp;
 use super::entry::{Effect, Entry};
+use super::ttl::{TtlWrite, longest};
 use crate::collection::page::{Reader, put_number, put_string};
 use crate::collection::root::{PAGED, is_paged};
 use crate::collection::typed::name_of;
 use crate::collection::{End, Kind, PageError, PageResult, Reservation};
-use crate::version::{Actor, Dot, Timestamp, wall_ms};
+use crate::version::{Actor, Dot, Timestamp, from_wall_us, wall_ms};
 
 /// Flags in the first byte of a value.
 const MERGEABLE: u8 = 0x40;
 const INCOMPLETE: u8 = 0x20;
 /// No element is shown.
 const EMPTY: u8 = 0x10;
+const HAS_TTL_REGISTER: u8 = 0x08;
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) enum DataType {
@@ -45,6 +47,8 @@ pub(super) struct Element {
 pub(super) struct Header {
     /// Oldest first. A decoded header has at least one.
     pub heads: Vec<Head>,
+    /// `None` if the value was written before every node ran release 0.1.4.
+    pub ttl_writes: Option<Vec<TtlWrite>>,
     /// The actors that entries in the tree refer to by position, each with its number of entries.
     pub actors: Vec<(Actor, u64)>,
     /// The entries outside the tree: a counter's, those of reserved members, and those that are not shown.
@@ -112,9 +116,35 @@ impl Header {
         self.heads.last().expect("a value has a head")
     }
 
+    pub fn shown(&self) -> Shown {
+        self.shown_with(None)
+    }
+
+    /// The longest TTL that a command has set applies, including that of a concurrent `string`. Heads that were written
+    /// after its deadline without knowing of it have created the key again, and keep the TTL that they knew.
+    pub fn shown_with(&self, string: Option<TtlWrite>) -> Shown {
+        let shown = self.shown_by_heads();
+        let Some(writes) = &self.ttl_writes else { return shown };
+        let writes = writes.iter().chain(&string).filter(|write| write.data_type == shown.data_type);
+        let Some(expires_ms) = longest(writes.map(|write| write.expires_ms)) else { return shown };
+        let Some(deadline) = expires_ms else { return Shown { expires_ms, ..shown } };
+        let is_late = |head: &&Head| {
+            head.data_type == shown.data_type
+                && wall_ms(head.stamp.time) >= deadline
+                && head.expires_ms.is_none_or(|at| at > deadline)
+        };
+        match longest(self.heads.iter().filter(is_late).map(|head| head.expires_ms)) {
+            None => Shown { expires_ms, ..shown },
+            Some(expires_ms) => {
+                let since = shown.since.max(from_wall_us(deadline * 1000));
+                Shown { created: shown.created.max(since), expires_ms, since, ..shown }
+            }
+        }
+    }
+
     /// The newest head decides the type. The heads of that type whose lifetimes overlap with its own are versions of
     /// one key, which gets the longest of their TTLs.
-    pub fn shown(&self) -> Shown {
+    fn shown_by_heads(&self) -> Shown {
         let Head { data_type, mut created, mut expires_ms, .. } = *self.newest();
         let same_type = || self.heads.iter().filter(|head| head.data_type == data_type);
         let had_expired = |head: &Head, time| head.expires_ms.is_some_and(|at| at <= wall_ms(time));
@@ -135,7 +165,8 @@ impl Header {
     pub fn all_actors(&self) -> impl Iterator<Item = Actor> {
         let stamps = self.heads.iter().map(|head| head.stamp).chain(self.inline.iter().map(|e| e.entry.stamp));
         let in_tree = self.actors.iter().filter(|(_, entries)| *entries > 0).map(|(actor, _)| *actor);
-        stamps.map(|stamp| stamp.dot.actor).chain(in_tree)
+        let of_ttl = self.ttl_writes.iter().flatten().map(|write| write.dot.actor);
+        stamps.map(|stamp| stamp.dot.actor).chain(in_tree).chain(of_ttl)
     }
 
     /// The whole value. `body` is the encoded collection of the shown elements.
@@ -145,7 +176,8 @@ impl Header {
 
     /// An incomplete value with these heads. Like a root, it counts as paged, so it is not stored without pages.
     pub fn outline(&self, is_empty: bool) -> Bytes {
-        Header { heads: self.heads.clone(), ..Header::default() }.encode_delta(&[], is_empty)
+        Header { heads: self.heads.clone(), ttl_writes: self.ttl_writes.clone(), ..Header::default() }
+            .encode_delta(&[], is_empty)
     }
 
     pub fn encode_delta(self, body: &[u8], is_empty: bool) -> Bytes {
@@ -168,14 +200,15 @@ impl Header {
                 put_actor(&mut header, actor);
             }
         }
-        for Element { data_type, key, entry } in &self.inline {
+        let ttl_writes = Vec::from_iter(self.ttl_writes.iter().flatten().copied().map(TtlWrite::to_element));
+        for Element { data_type, key, entry } in self.inline.iter().chain(&ttl_writes) {
             header.push(data_type.code());
             put_string(&mut header, key);
             put_stamp(&mut header, &entry.stamp);
             entry.effect.write(None, &mut header);
         }
         let mut value = Vec::with_capacity(size_of::<u64>() + header.len() + body.len());
-        value.push(MERGEABLE | flags);
+        value.push(MERGEABLE | flags | if self.ttl_writes.is_some() { HAS_TTL_REGISTER } else { 0 });
         put_string(&mut value, &header);
         value.extend_from_slice(body);
         value.into()
@@ -192,21 +225,26 @@ impl Header {
             let entries = from.number()?;
             header.actors.push((if entries > 0 { read_actor(from)? } else { Stamp::NONE.dot.actor }, entries));
         }
+        header.ttl_writes = has_flag(value, HAS_TTL_REGISTER).then(Vec::new);
         while !from.is_empty() {
             let (data_type, key) = (DataType::read(from)?, Bytes::copy_from_slice(from.string()?));
             let entry = Entry { stamp: read_stamp(from)?, effect: Effect::read(from, &[])? };
-            header.inline.push(Element { data_type, key, entry });
+            let element = Element { data_type, key, entry };
+            match TtlWrite::from_element(&element)? {
+                Some(write) => header.ttl_writes.get_or_insert_default().push(write),
+                None => header.inline.push(element),
+            }
         }
         if header.heads.is_empty() || !header.heads.is_sorted() { Err(PageError::Corrupt) } else { Ok(header) }
     }
 }
 
 impl DataType {
-    fn code(self) -> u8 {
+    pub fn code(self) -> u8 {
         if let DataType::Collection(kind) = self { kind as u8 } else { 0 }
     }
 
-    fn read(from: &mut Reader) -> PageResult<DataType> {
+    pub fn read(from: &mut Reader) -> PageResult<DataType> {
         let code = from.byte()?;
         let collections = [Kind::Hash, Kind::Set, Kind::SortedSet].map(DataType::Collection);
         collections.into_iter().chain([DataType::Counter]).find(|t| t.code() == code).ok_or(PageError::Corrupt)

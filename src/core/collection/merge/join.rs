@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use super::entry::{self, Effect, Entry};
 use super::header::{DataType, Element, Head, Header, body_of, is_mergeable};
-use super::{Stamp, Tracker, find, is_whole, value_of};
+use super::{Stamp, Tracker, TtlWrite, find, is_whole, value_of};
 use crate::collection::page::Item;
 use crate::collection::patch::Attachments;
 use crate::collection::typed::{join_field, score_keys};
@@ -20,13 +20,14 @@ struct Side<'a> {
     context: &'a Context,
     sibling: Option<&'a Sibling>,
     header: Header,
+    all_siblings: &'a [Sibling],
 }
 
 impl<'a> Side<'a> {
     fn of(object: &'a Object) -> Side<'a> {
         let decoded = find(object).and_then(|(sibling, value)| Some((Some(sibling), Header::decode(value).ok()?)));
         let (sibling, header) = decoded.unwrap_or_default();
-        Side { context: &object.context, sibling, header }
+        Side { context: &object.context, sibling, header, all_siblings: &object.siblings }
     }
 
     fn value(&self) -> Option<&'a Bytes> {
@@ -35,6 +36,13 @@ impl<'a> Side<'a> {
 
     fn keeps(&self, head: &Head) -> bool {
         self.header.heads.contains(head) || !self.context.covers(head.stamp.dot)
+    }
+
+    fn keeps_ttl(&self, write: &TtlWrite) -> bool {
+        let is_held = self.header.ttl_writes.iter().flatten().any(|own| own == write)
+            || self.all_siblings.iter().any(|string| string.dot == write.dot && value_of(string).is_none());
+        (is_held || !self.context.covers(write.dot))
+            && write.command_time.is_none_or(|time| time >= self.context.newest_command())
     }
 
     fn elements(&self) -> PageResult<Vec<Element>> {
@@ -72,7 +80,8 @@ pub fn join(ours: &Object, theirs: &Object) -> Option<Sibling> {
 /// What is left of an object's mergeable sibling after a write that has seen `seen`.
 pub(crate) fn without_seen(object: &Object, seen: &Context) -> Option<Sibling> {
     find(object).filter(|_| !seen.dominates(&object.context))?;
-    let (ours, writer) = (Side::of(object), Side { context: seen, sibling: None, header: Header::default() });
+    let (ours, writer) =
+        (Side::of(object), Side { context: seen, sibling: None, header: Header::default(), all_siblings: &[] });
     join_elements(&ours, &writer, surviving_heads(&ours, &writer), may_page(object))
 }
 
@@ -88,9 +97,19 @@ fn surviving_heads(ours: &Side, theirs: &Side) -> Vec<Head> {
     heads
 }
 
+fn surviving_ttl_writes(ours: &Side, theirs: &Side) -> Option<Vec<TtlWrite>> {
+    let (our_writes, their_writes) = (ours.header.ttl_writes.as_ref(), theirs.header.ttl_writes.as_ref());
+    our_writes.or(their_writes)?;
+    let mut writes = Vec::from_iter(our_writes.into_iter().chain(their_writes).flatten().copied());
+    writes.retain(|write| ours.keeps_ttl(write) && theirs.keeps_ttl(write));
+    writes.sort_unstable();
+    writes.dedup();
+    Some(writes)
+}
+
 fn join_elements(ours: &Side, theirs: &Side, heads: Vec<Head>, may_page: bool) -> Option<Sibling> {
     let Stamp { time, dot } = heads.last()?.stamp;
-    let header = Header { heads, ..Header::default() };
+    let header = Header { heads, ttl_writes: surviving_ttl_writes(ours, theirs), ..Header::default() };
     let are_whole = [ours, theirs].iter().all(|side| side.value().is_none_or(is_whole));
     let value = match are_whole.then(|| surviving_elements(ours, theirs)) {
         Some(Ok(elements)) => build(header, elements, may_page),

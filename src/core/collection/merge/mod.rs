@@ -7,7 +7,8 @@
 //!
 //! Each write also leaves a *head* (`header`) with the key's type and expiry, and replaces the heads that it has seen.
 //! Concurrent heads decide which entries are shown. The others are kept until the next write, because discarding them
-//! in a merge would make its result depend on the order of merges.
+//! in a merge would make its result depend on the order of merges. Only commands that set or clear the TTL decide the
+//! expiry of concurrent heads (`ttl`).
 //!
 //! All this is the value of one sibling, whose dot and timestamp are those of the newest head. The shown elements are
 //! in the same trees as those of any collection, each preceded by its entries (`tracker`), so commands, patches and
@@ -27,6 +28,7 @@ mod join;
 #[cfg(test)]
 mod tests;
 mod tracker;
+mod ttl;
 
 use bytes::Bytes;
 pub use change_log::ChangeLog;
@@ -38,6 +40,8 @@ use header::{DataType, Header};
 pub use join::are_concurrent;
 pub(crate) use join::{heads_survive, join, without_seen};
 pub(super) use tracker::{Tracker, without_entries};
+pub use ttl::TtlRegister;
+use ttl::TtlWrite;
 
 use super::{Kind, PageError, PageResult, patch, root};
 use crate::version::{Actor, Dot, Object, Payload, Sibling, Timestamp};
@@ -127,6 +131,7 @@ pub fn validate(object: &Object) -> PageResult<()> {
     let mut stamps = header.heads.iter().map(|head| head.stamp).chain(elements.iter().map(|e| e.entry.stamp));
     let is_valid = header.newest().stamp == Stamp { time: sibling.time, dot: sibling.dot }
         && stamps.all(|stamp| object.context.covers(stamp.dot))
+        && header.ttl_writes.iter().flatten().all(|write| object.context.covers(write.dot))
         && values.next().is_none();
     if is_valid { Ok(()) } else { Err(PageError::Corrupt) }
 }
@@ -136,15 +141,16 @@ pub fn is_whole(value: &Bytes) -> bool {
     !root::is_paged(value) || patch::plan(None, Some(value), &|_| Ok(None)).is_ok()
 }
 
-/// Derives the mergeable sibling's expiry from its heads. It counts as expired if it is empty, or if a concurrent
+/// Derives the mergeable sibling's expiry from its header. It counts as expired if it is empty, or if a concurrent
 /// command has stored a newer value.
 pub(crate) fn refresh_expiry(object: &mut Object) {
     let command = object.newest_command().filter(|command| command.payload != Payload::Tombstone).map(|s| s.time);
+    let string = find(object).and_then(|_| TtlWrite::concurrent_in(object));
     for sibling in &mut object.siblings {
         let Some(value) = value_of(sibling) else { continue };
         let Ok(header) = Header::decode(value) else { continue };
         let is_absent = header::is_empty(value) || command.is_some_and(|time| time > sibling.time);
-        sibling.expires_ms = if is_absent { Some(0) } else { header.shown().expires_ms };
+        sibling.expires_ms = if is_absent { Some(0) } else { header.shown_with(string).expires_ms };
     }
 }
 

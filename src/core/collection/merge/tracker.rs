@@ -2,9 +2,9 @@
 
 use bytes::Bytes;
 
-use super::Stamp;
 use super::entry::{self, Effect, Entry, Update};
 use super::header::{DataType, Element, Head, Header};
+use super::{Stamp, TtlRegister};
 use crate::collection::page::{Item, Reader, put_number, put_string};
 use crate::collection::root::Index;
 use crate::collection::tree::Place;
@@ -23,6 +23,7 @@ pub(in crate::collection) struct Tracker {
     pub(super) actors: Vec<(Actor, u64)>,
     /// The entries of the stored reservations.
     reserved: Vec<Element>,
+    ttl: TtlRegister,
 }
 
 /// An item's value as in an atomic collection.
@@ -33,14 +34,16 @@ pub(in crate::collection) fn without_entries(stored: &[u8]) -> &[u8] {
 
 impl Tracker {
     pub(super) fn new(stamp: Stamp) -> Tracker {
-        Tracker { stamp, created: stamp.time, actors: vec![], reserved: vec![] }
+        Tracker { stamp, created: stamp.time, actors: vec![], reserved: vec![], ttl: TtlRegister::default() }
     }
 
     pub fn decode(value: &[u8]) -> PageResult<Tracker> {
         let header = Header::decode(value)?;
-        let (shown, Header { actors, inline: mut reserved, .. }) = (header.shown(), header);
+        let shown = header.shown();
+        let ttl = TtlRegister::new(&header, shown.data_type, None);
+        let Header { actors, inline: mut reserved, .. } = header;
         reserved.retain(|element| shown.includes(element));
-        Ok(Tracker { stamp: Stamp::NONE, created: shown.created, actors, reserved })
+        Ok(Tracker { stamp: Stamp::NONE, created: shown.created, actors, reserved, ttl })
     }
 
     /// The value of a write. It has seen every head and entry, so those that were not shown are dropped.
@@ -56,7 +59,8 @@ impl Tracker {
         });
         let used = self.actors.iter().rposition(|(_, entries)| *entries > 0).map_or(0, |last| last + 1);
         let heads = vec![Head { stamp, data_type, created: self.created, expires_ms }];
-        Header { heads, actors: self.actors[..used].to_vec(), inline: inline.collect() }.encode(body, false)
+        let ttl_writes = self.ttl.clone().commit(stamp.dot, data_type, expires_ms);
+        Header { heads, ttl_writes, actors: self.actors[..used].to_vec(), inline: inline.collect() }.encode(body, false)
     }
 
     /// An item's entries, each with its actor's position.
@@ -115,6 +119,11 @@ impl Tracker {
 impl Collection {
     pub fn is_mergeable(&self) -> bool {
         self.tracker.is_some()
+    }
+
+    /// `None` for an atomic collection.
+    pub fn ttl_register(&mut self) -> Option<&mut TtlRegister> {
+        self.tracker.as_mut().map(|tracker| &mut tracker.ttl)
     }
 
     /// Sets the stamp that later changes of a mergeable collection get.

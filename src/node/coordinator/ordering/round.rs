@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use kv_core::collection::merge::{self, Stamp, Writer};
+use kv_core::collection::merge::{self, Counter, Stamp, Writer};
 use kv_core::collection::{self, patch};
 use kv_core::id::StoreId;
 use kv_core::key::Key;
@@ -17,7 +17,7 @@ use kv_core::quorum::write_back::WriteBack;
 use kv_core::request::{Answer, Edited, Failure, Kind, Operation, Request, Value};
 use kv_core::ring::Route;
 use kv_core::version::fence::Ballot;
-use kv_core::version::{Context, Dot, Object, Timestamp};
+use kv_core::version::{Context, Dot, Object, Payload, Sibling, Timestamp};
 use kv_wire::compat;
 use kv_wire::message::ToReplica;
 use kv_wire::redis::{Constraints, PageRequest};
@@ -449,6 +449,11 @@ impl Round {
             // A write that is not stamped starts an actor of its own, unless the replica already has one for the key.
             let written = writer.map(|writer| writer.stamp).filter(|written| is_stamped || written.dot().counter > 1);
             let local = written.map(|written| {
+                let counter = counter.or_else(|| {
+                    let Value { bytes, metadata, .. } = value.clone()?;
+                    let (dot, time, payload) = (written.dot(), claim.ballot, Payload::Value(bytes));
+                    Counter::of_string(&Sibling { dot, time, payload, metadata, expires_ms })
+                });
                 let dot = Dot { counter: written.dot().counter + 1, ..written.dot() };
                 LocalVersion { dot, time: written.time(), is_mergeable, counter }
             });

@@ -26,6 +26,7 @@ use crate::coordinator::router::Router;
 use crate::coordinator::table::{Alarm, Operation, OperationKind};
 use crate::coordinator::write_back::WriteBackOp;
 use crate::env::{Moment, now};
+use crate::redis::Feature;
 
 /// The retry pause grows by this per attempt and per position in the preference list, so rivals do not retry in step.
 const BACKOFF_STEP: Duration = Duration::from_millis(2);
@@ -184,6 +185,9 @@ impl Sequencer {
             let environment = redis.environment(ops.cluster.config(), now_ms ^ (ops.table.next_id() << 32));
             state = state.with_environment(Environment { writer: round.writer(&ops.cluster, &base), ..environment });
             state.set_counter(base.counter());
+            if redis.gate.allows(Feature::Version6) {
+                state.enable_ttl_register();
+            }
         }
         return_late_requests(ops, &round);
         round.drop_ended(&ops.table);

@@ -180,6 +180,13 @@ impl<'a> Entry<'a> {
     pub fn set_expiry(&mut self, expires_ms: Option<u64>) {
         let State::Present(record) = &mut self.state else { return };
         (record.expires_ms, self.is_modified) = (expires_ms, true);
+        let ttl = match &mut record.value {
+            Value::Collection(collection) => collection.ttl_register(),
+            Value::String(_) => self.counter.as_mut().map(Counter::ttl_register),
+        };
+        if let Some(ttl) = ttl {
+            ttl.mark_written();
+        }
         if expires_ms.is_some_and(|at| at <= self.setting.now_ms) {
             self.state = State::Absent;
         }
