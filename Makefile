@@ -4,7 +4,6 @@ TARGET := $(or $(CARGO_TARGET_DIR),target)
 BIN := $(TARGET)/release
 SEEDS ?= 200
 MINUTES ?= 10
-SIMULATION := cargo test --locked --profile simulation --features mutants --test simulation --test nookeeper --
 TEST_RELEASE := KV_BIN=$(abspath $(BIN)) cargo test --locked --all-features
 RUSTDOC := RUSTDOCFLAGS="-D warnings --cfg tokio_unstable" cargo doc --locked --no-deps
 
@@ -74,9 +73,8 @@ fix: ## format the code and apply clippy's suggestions
 	cargo clippy --fix --allow-dirty --allow-staged --workspace --all-targets --all-features
 	cargo fmt --all
 
-sim: ## check the invariants on SEEDS simulation seeds, then search for a seed that exposes each injected bug
-	KV_SIM_SEEDS=$(SEEDS) $(SIMULATION) --nocapture
-	$(SIMULATION) --nocapture --ignored every_mutant_is_found every_lie_is_found
+sim: ## check the invariants on SEEDS simulation seeds, and that they catch each injected bug
+	KV_SIM_SEEDS=$(SEEDS) tests/simulate.sh
 
 chaos: build ## inject faults into five real nodes for MINUTES and check the guarantees; SEED=N repeats a run
 	KV_CHAOS_MINUTES=$(MINUTES) $(if $(SEED),KV_CHAOS_SEED=$(SEED)) \

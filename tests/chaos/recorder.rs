@@ -163,7 +163,7 @@ mod tests {
     use crate::history::Covering;
     use crate::invariants;
 
-    const STRICT: Quorums = Quorums { n: 3, r: 2, w: 2, pr: 2, pw: 2, sloppy: false };
+    const STRICT: Quorums = Quorums { n: 3, r: 2, w: 2, pr: 2, pw: 2, sloppy: false, local: false };
     const CLIENT: ClientId = ClientId(1);
 
     /// A history of non-overlapping requests for one key.

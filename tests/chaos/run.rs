@@ -31,7 +31,7 @@ const CLIENTS: u32 = 10;
 /// The client that does the final reads.
 const JUDGE: ClientId = ClientId(CLIENTS);
 /// Quorums that require every primary.
-const EVERYBODY: Quorums = Quorums { n: 3, r: 3, w: 3, pr: 3, pw: 3, sloppy: false };
+const EVERYBODY: Quorums = Quorums { n: 3, r: 3, w: 3, pr: 3, pw: 3, sloppy: false, local: false };
 /// The timeout for the cluster to form.
 pub const READY_WITHIN: Duration = Duration::from_secs(60);
 /// The clients' request timeout: long enough for responses, and shorter than most faults.

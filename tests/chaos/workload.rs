@@ -94,7 +94,7 @@ impl Worker {
     }
 
     fn quorums(&mut self, character: Character) -> Quorums {
-        let quorums = |r, w, pr, pw, sloppy| Quorums { n: N, r, w, pr, pw, sloppy };
+        let quorums = |r, w, pr, pw, sloppy| Quorums { n: N, r, w, pr, pw, sloppy, local: false };
         let strict = [quorums(2, 2, 2, 2, false), quorums(2, 2, 2, 2, false), quorums(1, 3, 1, 3, false)];
         let sloppy = [
             quorums(2, 2, 0, 0, true),

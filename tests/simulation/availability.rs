@@ -75,7 +75,7 @@ fn in_turn(seed: u64) -> Plan {
     plan.temper.faults = vec![Kind::Kill, Kind::Stall, Kind::Lonely, Kind::Unled];
     plan.temper.rest = Some(Duration::from_secs(3));
     plan.temper.fault_min = Duration::from_secs(1);
-    plan.habits.quorums = Some(Quorums { n: 3, r: 2, w: 2, pr: 0, pw: 0, sloppy: true });
+    plan.habits.quorums = Some(Quorums { n: 3, r: 2, w: 2, pr: 0, pw: 0, sloppy: true, local: false });
     plan.habits.characters = &[Character::Context, Character::Blind, Character::Counter, Character::Counter];
     plan.habits.pause_max = Duration::from_millis(100);
     plan.habits.duration = Duration::from_secs(40);

@@ -85,7 +85,7 @@ pub async fn judge(
 /// Quorums that require all primaries.
 fn everybody(ring: &Ring) -> Quorums {
     let all = ring.replication;
-    Quorums { n: all, r: all, w: all, pr: all, pw: all, sloppy: false }
+    Quorums { n: all, r: all, w: all, pr: all, pw: all, sloppy: false, local: false }
 }
 
 /// Waits until every node is serving, reaches all its peers, holds a lease and uses the same ring, with no partition

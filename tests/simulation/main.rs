@@ -2,7 +2,7 @@
 //! the ring. The resulting [`history`] is checked against the [`invariants`].
 //!
 //! `make sim SEEDS=200` runs many seeds, and a failure prints its seed and how to reproduce it. The tests here run a
-//! few seeds, and check that runs are deterministic and that each mutant is caught on its recorded seed.
+//! few seeds, and check that runs are deterministic and that mutants are caught.
 
 mod history;
 mod invariants;

@@ -1,10 +1,10 @@
-//! Mutation tests for the checker: each mutant must violate an invariant, on its recorded seed and in a seed search.
+//! Mutation tests for the checker: each mutant must violate an invariant on some seed.
 //!
-//! `make sim` repeats the search, for all mutants or the one named by `KV_SIM_MUTANT`. Copy its output into
-//! [`RECORDED`] when a code change invalidates the seeds. `KV_SIM_SEED` tries one seed, and `KV_SIM_TRACE=1` prints its
-//! history.
+//! `make sim` checks all mutants, and other test runs a slice that the commit selects. `KV_SIM_MUTANT` selects one mutant,
+//! `KV_SIM_SEED` one seed, and `KV_SIM_TRACE=1` prints the histories.
 
-use std::time::Duration;
+use std::process::Command;
+use std::time::{Duration, Instant};
 
 use kv_core::mutants::{Mutant, activate};
 
@@ -14,16 +14,34 @@ use crate::numbers::number;
 use crate::operator::{Deed, OperatorHabits};
 use crate::redis_workload::scenarios;
 use crate::run::{Plan, Report, run};
+use crate::seeds::seeds;
 use crate::workload::Character;
 
 /// The number of seeds that a search tries.
 const SEARCH: u64 = 200;
 
-/// A search stops once this many seeds have caught the mutant.
-const ENOUGH: usize = 5;
+/// The same in a slice. A mutant that one seed in seven exposes escapes this many once in 10,000 searches.
+const SLICE_SEARCH: u64 = 60;
 
-/// The seeds that catch each mutant. There are several where unrelated code changes easily invalidate one.
-const RECORDED: [(Mutant, &[u64]); 58] = [
+/// After this long, a slice starts no further mutant.
+const SLICE_TIME: Duration = Duration::from_secs(45);
+
+/// Too few seeds expose these mutants for a slice to tell a broken checker from bad luck.
+const RARE: &[Mutant] = &[
+    Mutant::ContinueAfterWipe,
+    Mutant::ContinueForeignMark,
+    Mutant::StayOvertaken,
+    Mutant::SwitchBeforeAcknowledged,
+    Mutant::RetireBeforeAcknowledged,
+    Mutant::AcknowledgeWithWritesInFlight,
+    Mutant::LeaveBeforeEmpty,
+    Mutant::ContinueFencedClaim,
+    Mutant::AnswerFromCache,
+    Mutant::ConfirmUsersUnsaved,
+];
+
+/// Each mutant, and seeds that have exposed it. A search tries them first, so an outdated seed costs only time.
+const RECORDED: &[(Mutant, &[u64])] = &[
     (Mutant::AnswerBeforeDurable, &[0]),
     (Mutant::CountWithoutStoring, &[0]),
     (Mutant::DropDot, &[0]),
@@ -39,9 +57,7 @@ const RECORDED: [(Mutant, &[u64]); 58] = [
     (Mutant::KeepWhatFailed, &[0]),
     (Mutant::EditAgain, &[0]),
     (Mutant::JudgeByTheRead, &[0]),
-    // With this plan's clock skew, some seeds fail even without the mutant: writes whose quorums do not overlap are
-    // ordered by their timestamps (P8). The known seed is listed twice so that only `make sim` runs it.
-    (Mutant::StayOvertaken, &[18, 18]),
+    (Mutant::StayOvertaken, &[18]),
     (Mutant::KeepOldCommands, &[1, 4, 7]),
     (Mutant::SwitchBeforeProof, &[0, 1, 2]),
     (Mutant::SwitchBeforeAcknowledged, &[21, 40]),
@@ -83,8 +99,7 @@ const RECORDED: [(Mutant, &[u64]); 58] = [
     (Mutant::RunForwardedTwice, &[0, 3, 4, 5, 6]),
     (Mutant::ReadByDeposedLeader, &[1, 3, 4, 5, 7]),
     (Mutant::CheckpointAheadOfLog, &[2, 4, 6, 9, 10]),
-    // Few seeds catch this mutant. The known one is listed twice so that only `make sim` runs it.
-    (Mutant::ConfirmUsersUnsaved, &[1, 1]),
+    (Mutant::ConfirmUsersUnsaved, &[1]),
 ];
 
 const TRANSACTIONS: [Mutant; 5] = [
@@ -198,13 +213,13 @@ fn plan(mutant: Mutant, seed: u64) -> Plan {
 }
 
 /// Writes to all primaries and reads from one, so recency is violated as soon as one primary lacks a write.
-const READ_ONE: Quorums = Quorums { n: 3, r: 1, w: 3, pr: 1, pw: 3, sloppy: false };
+const READ_ONE: Quorums = Quorums { n: 3, r: 1, w: 3, pr: 1, pw: 3, sloppy: false, local: false };
 /// Writes to one primary and reads from all, so recency is violated as soon as a read skips that primary.
-const WRITE_ONE: Quorums = Quorums { n: 3, r: 3, w: 1, pr: 3, pw: 1, sloppy: false };
+const WRITE_ONE: Quorums = Quorums { n: 3, r: 3, w: 1, pr: 3, pw: 1, sloppy: false, local: false };
 /// Overlapping quorums of primaries, with hints for the writes that a primary misses.
-const OWNERS_AND_HINTS: Quorums = Quorums { n: 3, r: 2, w: 2, pr: 2, pw: 2, sloppy: true };
+const OWNERS_AND_HINTS: Quorums = Quorums { n: 3, r: 2, w: 2, pr: 2, pw: 2, sloppy: true, local: false };
 /// One replica is enough, so no other replica may be able to restore a write that it loses.
-const ONE_HOLDS: Quorums = Quorums { n: 3, r: 1, w: 1, pr: 0, pw: 0, sloppy: true };
+const ONE_HOLDS: Quorums = Quorums { n: 3, r: 1, w: 1, pr: 0, pw: 0, sloppy: true, local: false };
 
 /// Plans for the ring change mutants. Each has only the faults and operator actions that exercise the disabled rule,
 /// and its comment gives the conditions that expose the bug.
@@ -400,45 +415,62 @@ fn run_mutant(mutant: Mutant, seed: u64) -> Report {
     report
 }
 
-/// Only an invariant violation counts as catching a mutant. A cluster that never heals does not.
-fn is_caught(report: &Report) -> bool {
-    !report.violations.is_empty()
+/// The recorded seeds and those below `limit` that expose a mutant. Only an invariant violation counts, and a cluster
+/// that never heals does not.
+fn search(mutant: Mutant, recorded: &[u64], limit: u64) -> impl Iterator<Item = u64> {
+    let all = recorded.iter().copied().chain((0..limit).filter(|seed| !recorded.contains(seed)));
+    let seeds = number("KV_SIM_SEED").map_or_else(|| all.collect(), |seed| vec![seed]);
+    seeds.into_iter().filter(move |seed| {
+        let report = run_mutant(mutant, *seed);
+        trace(&report);
+        let found = report.violations.first();
+        found.inspect(|found| println!("{mutant:?} is caught on seed {seed}: {}", found.invariant)).is_some()
+    })
 }
 
-/// One mutant of replication and one of the Redis ordering protocol, which are quick enough for every test run.
+/// The start of the commit's hash. `None` outside a Git checkout.
+fn commit_number() -> Option<usize> {
+    let hash = Command::new("git").args(["rev-parse", "HEAD"]).output().ok()?.stdout;
+    usize::from_str_radix(str::from_utf8(hash.get(..7)?).ok()?, 16).ok()
+}
+
+/// Time decides how many mutants are checked, but never whether one counts as caught.
 #[test]
-fn the_checker_catches_mutants() {
-    are_caught(|mutant, _| [Mutant::AnswerBeforeDurable, Mutant::SkipWriteBack].contains(mutant));
+fn a_slice_of_the_mutants_is_caught() {
+    let mut mutants = Vec::from_iter(RECORDED.iter().filter(|(mutant, _)| !RARE.contains(mutant)));
+    let first = commit_number().unwrap_or(0) % mutants.len();
+    mutants.rotate_left(first);
+    let started = Instant::now();
+    let wanted = mutants.into_iter().filter(|(mutant, _)| is_wanted(mutant));
+    for &(mutant, recorded) in wanted.take_while(|_| started.elapsed() < SLICE_TIME) {
+        let is_caught = search(mutant, recorded, SLICE_SEARCH).next().is_some();
+        assert!(is_caught, "none of {SLICE_SEARCH} seeds exposes the mutant; repeat with KV_SIM_MUTANT={mutant:?}");
+    }
 }
 
 #[test]
-#[cfg_attr(debug_assertions, ignore = "slow without optimization: `make sim`")]
-fn every_mutant_that_is_easily_seen_is_caught_on_its_seed() {
-    are_caught(|mutant, seeds| !Mutant::MOVING.contains(mutant) && seeds.len() == 1);
+#[ignore = "slow: `make sim`"]
+fn every_mutant_is_caught() {
+    let wanted = RECORDED.iter().filter(|(mutant, _)| is_wanted(mutant));
+    let failures = Vec::from_iter(wanted.filter_map(|(mutant, recorded)| check(*mutant, recorded).err()));
+    assert!(failures.is_empty(), "{}", failures.join("\n"));
 }
 
-#[test]
-#[cfg_attr(debug_assertions, ignore = "slow without optimization: `make sim`")]
-fn every_mutant_of_data_is_caught_on_its_seeds() {
-    are_caught(|mutant, seeds| !Mutant::MOVING.contains(mutant) && seeds.len() > 1);
-}
-
-#[test]
-#[cfg_attr(debug_assertions, ignore = "slow without optimization: `make sim`")]
-fn every_mutant_of_ring_changes_is_caught_on_its_seed() {
-    are_caught(|mutant, _| Mutant::MOVING.contains(mutant));
-}
-
-fn are_caught(which: impl Fn(&Mutant, &[u64]) -> bool) {
-    let mut missed = vec![];
-    for (mutant, seeds) in RECORDED.iter().copied().filter(|(mutant, seeds)| which(mutant, seeds)) {
-        let caught = seeds.iter().map(|seed| (seed, run_mutant(mutant, *seed))).find(|(_, report)| is_caught(report));
-        match caught {
-            Some((seed, report)) => println!("{mutant:?} on seed {seed}: {}", report.violations[0].invariant),
-            None => missed.push((mutant, seeds)),
+/// Finds a seed that fails with the mutant and passes without it.
+fn check(mutant: Mutant, recorded: &[u64]) -> Result<(), String> {
+    for seed in search(mutant, recorded, SEARCH) {
+        let report = run(plan(mutant, seed));
+        trace(&report);
+        if report.passes() {
+            return Ok(());
+        }
+        // That plan has so much clock skew that some seeds fail by themselves: writes whose quorums do not overlap are
+        // ordered by their timestamps (P8).
+        if !Mutant::PLAIN.contains(&mutant) {
+            return Err(format!("seed {seed} of {mutant:?} fails without the mutant: {}", report.failure()));
         }
     }
-    assert!(missed.is_empty(), "not noticed on their seeds: {missed:?}; `make sim` finds others");
+    Err(format!("none of {SEARCH} seeds exposes {mutant:?}"))
 }
 
 #[test]
@@ -449,30 +481,23 @@ fn every_mutant_is_in_the_table_of_invariants() {
     assert_eq!(missing.map(|(mutant, _)| mutant).collect::<Vec<_>>(), [] as [&Mutant; 0]);
 }
 
-/// Every scripted schedule passes on the seed where it exposes its mutant, and on `KV_SIM_SEEDS` others.
+/// Every scripted schedule passes on `KV_SIM_SEEDS` seeds.
 #[test]
 #[cfg_attr(debug_assertions, ignore = "slow without optimization: `make sim`")]
 fn seeds_pass_with_redis_scenarios() {
     let is_scripted = |plan: &Plan| plan.redis.as_ref().is_some_and(|redis| !redis.scenario.is_empty());
-    for (mutant, recorded) in RECORDED {
-        let seeds = recorded.iter().copied().take(1).chain(0..number("KV_SIM_SEEDS").unwrap_or(0));
-        for plan in seeds.filter_map(|seed| ordering_plan(mutant, seed)).filter(is_scripted) {
+    let mut failures = vec![];
+    // This mutant shares the scenario of SkipStrictRewrite.
+    for &(mutant, _) in RECORDED.iter().filter(|(mutant, _)| *mutant != Mutant::EditAgain && is_wanted(mutant)) {
+        for plan in seeds(1).filter_map(|seed| ordering_plan(mutant, seed)).filter(is_scripted) {
             let (seed, report) = (plan.seed, run(plan));
-            assert!(report.passes(), "the scenario of {mutant:?} fails on seed {seed}: {}", report.failure());
+            trace(&report);
+            if !report.passes() {
+                failures.push(format!("the scenario of {mutant:?} fails on seed {seed}: {}", report.failure()));
+            }
         }
     }
-}
-
-/// The violations come from the mutants, not from their plans.
-#[test]
-#[cfg_attr(debug_assertions, ignore = "slow without optimization: `make sim`")]
-fn without_the_mutant_its_seed_passes() {
-    for (mutant, seeds) in RECORDED.into_iter().filter(|(mutant, _)| is_wanted(mutant)) {
-        let seed = number("KV_SIM_SEED").unwrap_or(seeds[0]);
-        let report = run(plan(mutant, seed));
-        trace(&report);
-        assert!(report.passes(), "{mutant:?}'s seed {seed} fails by itself: {}", report.failure());
-    }
+    assert!(failures.is_empty(), "{}", failures.join("\n"));
 }
 
 fn is_wanted(mutant: &Mutant) -> bool {
@@ -484,45 +509,4 @@ fn trace(report: &Report) {
         report.history.events().iter().for_each(|event| println!("{event}"));
         println!("{}", report.failure());
     }
-}
-
-#[test]
-#[ignore = "searches for new seeds: `make sim`"]
-fn every_mutant_is_found() {
-    let mut missed = vec![];
-    let seeds = number("KV_SIM_SEED").map_or(0..SEARCH, |seed| seed..seed + 1);
-    let others =
-        [Mutant::LeaseFromReply, Mutant::MergeOutdated].into_iter().chain(Mutant::REAPING).chain(Mutant::REPAIR);
-    for mutant in Mutant::DATA
-        .into_iter()
-        .chain(Mutant::COUNTING)
-        .chain(Mutant::PROGRAMS)
-        .chain(Mutant::PLAIN)
-        .chain(Mutant::MOVING)
-        .chain([Mutant::ReadAddedReplicaEarly])
-        .chain(Mutant::ACCESS)
-        .chain(Mutant::ORDERING)
-        .chain(Mutant::STRICT_ORDERING)
-        .chain(Mutant::EXPIRY)
-        .chain(Mutant::COLLECTIONS)
-        .chain(Mutant::MERGING)
-        .chain(TRANSACTIONS)
-        .chain(others)
-        .filter(is_wanted)
-    {
-        let caught: Vec<u64> = seeds.clone().filter(|seed| is_found(mutant, *seed)).take(ENOUGH).collect();
-        match caught.first() {
-            Some(seed) => println!("(Mutant::{mutant:?}, {seed}), // also {:?}", &caught[1..]),
-            None => missed.push(mutant),
-        }
-    }
-    assert!(missed.is_empty(), "{missed:?} are caught by none of seeds {seeds:?}");
-}
-
-fn is_found(mutant: Mutant, seed: u64) -> bool {
-    let report = run_mutant(mutant, seed);
-    trace(&report);
-    let found = report.violations.first();
-    found.inspect(|violation| println!("{mutant:?} is caught on seed {seed}: {violation}"));
-    found.is_some()
 }

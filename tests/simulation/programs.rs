@@ -23,7 +23,7 @@ const DIAL: Duration = Duration::from_millis(500);
 const ATTEMPTS: u32 = 5;
 
 /// The quorums of an atomic read-modify-write.
-const MAJORITY: Quorums = Quorums { n: N, r: 2, w: 2, pr: 2, pw: 2, sloppy: false };
+const MAJORITY: Quorums = Quorums { n: N, r: 2, w: 2, pr: 2, pw: 2, sloppy: false, local: false };
 
 /// Adds three and subtracts two, so that partial execution shows in the sum.
 const SCRIPT: &str = "redis.call('incrby', KEYS[1], 3) if ARGV[1] == 'fail' then error('no') end return redis.call('decrby', KEYS[1], 2)";

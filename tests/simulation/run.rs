@@ -124,6 +124,7 @@ impl Plan {
             quorums: None,
             names_quorums: false,
             apart: false,
+            has_zones: false,
         };
         let skew_max_ms = if rng.random_bool(0.5) { 0 } else { 500 };
         let operator = OperatorHabits { pause_max: Duration::from_secs(3), returns: true, is_automatic: false };

@@ -15,6 +15,11 @@ use crate::numbers::number;
 use crate::run::{Plan, Report, run};
 use crate::shrink::{Part, smallest};
 
+pub fn seeds(default_count: u64) -> std::ops::Range<u64> {
+    let first = number("KV_SIM_SEED").unwrap_or(0);
+    first..first + number("KV_SIM_SEEDS").unwrap_or(default_count)
+}
+
 fn replay(seed: u64, test: &str) -> String {
     format!(
         "KV_SIM_SEED={seed} KV_SIM_TRACE=1 cargo test --profile simulation --features mutants --test simulation -- seeds::{test} --exact --nocapture"
@@ -162,13 +167,15 @@ fn pass(plan: fn(u64) -> Plan, test: &str) {
     // `RUST_LOG=kv=debug` shows the nodes' logs in the order of events.
     let _ =
         env_logger::builder().filter_level(log::LevelFilter::Off).parse_default_env().format_timestamp(None).try_init();
-    let count = number("KV_SIM_SEEDS").unwrap_or(1);
-    let first = number("KV_SIM_SEED").unwrap_or(0);
-    let seeds = first..first + count;
+    let seeds = seeds(1);
     let (mut failed, mut operations) = (vec![], 0);
     for seed in seeds.clone() {
         let plan = || Plan { part: Part::wanted(), ..plan(seed) };
-        let report = catch_unwind(|| run(plan())).unwrap_or_else(|_| panic!("again: {}", replay(seed, test)));
+        let Ok(report) = catch_unwind(|| run(plan())) else {
+            println!("seed {seed} PANICS\nagain: {}", replay(seed, test));
+            failed.push(seed);
+            continue;
+        };
         operations += report.history.events().len();
         if std::env::var_os("KV_SIM_TRACE").is_some() {
             report.history.events().iter().for_each(|event| println!("{event}"));

@@ -14,9 +14,9 @@ use kv_core::mutants::{Mutant, activate};
 use crate::cluster::SimCluster;
 use crate::history::{Call, ClientId, Covering, History, Micros, Outcome, Quorums, What, WriteId};
 use crate::nemesis::Kind;
-use crate::numbers::number;
 use crate::recorder::Recorder;
 use crate::run::{CLIENTS, Plan, run};
+use crate::seeds::seeds;
 use crate::simulated_net::limit_bandwidth;
 use crate::workload::Character;
 
@@ -45,7 +45,8 @@ impl Links {
     /// Writes each large value to all primaries and reads it back. Fails if a node has lost its lease or a link.
     pub async fn write_large_values(self, servers: Builder, nodes: u32, recorder: &Recorder) -> Result<(), String> {
         let client = servers.timeout(Duration::from_secs(20)).connect().await.map_err(|error| error.to_string())?;
-        let (id, all) = (ClientId(CLIENTS + 1), Quorums { n: 3, r: 3, w: 3, pr: 3, pw: 3, sloppy: false });
+        let (id, all) =
+            (ClientId(CLIENTS + 1), Quorums { n: 3, r: 3, w: 3, pr: 3, pw: 3, sloppy: false, local: false });
         for number in 0..self.large_values {
             let (key, write) = (Key::bare(format!("large{number}")), recorder.next_write());
             let operation = recorder.invoke(id, &key, all, Call::Put { write, covering: Covering::Nothing });
@@ -95,11 +96,6 @@ fn is_failure(outcome: &Outcome) -> bool {
     matches!(outcome, Outcome::Failed(_) | Outcome::Unknown(_))
 }
 
-fn seeds(default_count: u64) -> std::ops::Range<u64> {
-    let first = number("KV_SIM_SEED").unwrap_or(0);
-    first..first + number("KV_SIM_SEEDS").unwrap_or(default_count)
-}
-
 #[test]
 fn seeds_pass_on_slow_links() {
     for seed in seeds(2) {
@@ -113,9 +109,9 @@ fn seeds_pass_on_slow_links() {
 #[test]
 fn small_requests_fail_if_large_messages_are_sent_whole() {
     activate(Some(Mutant::SendLargeMessagesWhole));
-    let report = run(plan(1));
+    let is_caught = (1..9).any(|seed| outcomes(&run(plan(seed)).history).any(|(_, outcome)| is_failure(outcome)));
     activate(None);
-    assert!(outcomes(&report.history).any(|(_, outcome)| is_failure(outcome)), "{}", report.failure());
+    assert!(is_caught);
 }
 
 /// The leader stays down for longer than a lease lasts, so strict requests continue only if the others elect a new one.

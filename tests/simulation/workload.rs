@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kv::client::{BlindWrite, Client, ClientError, Context, QuorumSize};
+use kv::client::{BlindWrite, Client, ClientError, Context, Locality, QuorumSize};
 use kv::core::key::Key;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
@@ -46,6 +46,8 @@ pub struct Habits {
     /// Whether each client can reach only one node, however stale. Otherwise all clients prefer the same primary of a
     /// key, which hides what the others lack.
     pub apart: bool,
+    /// Whether the default bucket has local quorums. Each request then chooses its own locality.
+    pub has_zones: bool,
 }
 
 /// The access pattern of a key.
@@ -129,7 +131,7 @@ impl Worker {
     async fn step(&mut self, is_idle: bool) {
         let character = *self.habits.characters.choose(&mut self.rng).expect("some");
         let key = character.key(self.rng.random_range(0..self.habits.keys));
-        let quorums = self.quorums(character);
+        let quorums = Quorums { local: self.habits.has_zones && self.rng.random(), ..self.quorums(character) };
         let (writes, choice) = (100 - self.habits.deletes, self.rng.random_range(0..100));
         if is_idle || !self.part.has(&String::from_utf8_lossy(&key.name)) {
             return;
@@ -152,7 +154,7 @@ impl Worker {
         if let Some(quorums) = self.habits.quorums {
             return quorums;
         }
-        let quorums = |r, w, pr, pw, sloppy| Quorums { n: N, r, w, pr, pw, sloppy };
+        let quorums = |r, w, pr, pw, sloppy| Quorums { n: N, r, w, pr, pw, sloppy, local: false };
         let strict = [quorums(2, 2, 2, 2, false), quorums(2, 2, 2, 2, false), quorums(1, 3, 1, 3, false)];
         let sloppy = [
             quorums(2, 2, 0, 0, true),
@@ -178,9 +180,18 @@ impl Worker {
         }
     }
 
+    /// What a request must specify, if its bucket has the other locality.
+    fn locality(&self, key: &Key, quorums: Quorums) -> Option<Locality> {
+        let is_bucket_local = self.habits.has_zones && key.bucket != LWW;
+        (quorums.local != is_bucket_local).then_some(if quorums.local { Locality::Zone } else { Locality::Cluster })
+    }
+
     async fn get(&mut self, key: &Key, quorums: Quorums) {
         let operation = self.recorder.invoke(self.id, key, quorums, Call::Get);
-        let get = self.client.get(&key.name).bucket(&key.bucket);
+        let mut get = self.client.get(&key.name).bucket(&key.bucket);
+        if let Some(locality) = self.locality(key, quorums) {
+            get = get.locality(locality);
+        }
         let result = get.r(self.size(quorums.r)).pr(self.size(quorums.pr)).sloppy(quorums.sloppy).await;
         let outcome = match result {
             Ok(read) => {
@@ -195,7 +206,7 @@ impl Worker {
     }
 
     async fn count(&mut self, key: &Key) {
-        let majority = Quorums { n: N, r: 2, w: 2, pr: 2, pw: 2, sloppy: false };
+        let majority = Quorums { n: N, r: 2, w: 2, pr: 2, pw: 2, sloppy: false, local: false };
         let operation = self.recorder.invoke(self.id, key, majority, Call::Count);
         let result = self.client.add(&key.name, 1).await;
         self.recorder.answer(operation, counted(result));
@@ -207,6 +218,9 @@ impl Worker {
         let operation = self.recorder.invoke(self.id, key, quorums, Call::Put { write, covering });
         let mut put = self.client.put(&key.name, write.to_value()).bucket(&key.bucket);
         put = put.w(self.size(quorums.w)).pw(self.size(quorums.pw)).sloppy(quorums.sloppy);
+        if let Some(locality) = self.locality(key, quorums) {
+            put = put.locality(locality);
+        }
         if let Some(context) = &context {
             put = put.context(context);
         }
@@ -230,6 +244,9 @@ impl Worker {
         let operation = self.recorder.invoke(self.id, key, quorums, Call::Delete { write, covering });
         let mut delete = self.client.delete(&key.name).bucket(&key.bucket);
         delete = delete.w(self.size(quorums.w)).pw(self.size(quorums.pw)).sloppy(quorums.sloppy);
+        if let Some(locality) = self.locality(key, quorums) {
+            delete = delete.locality(locality);
+        }
         if let Some((_, context)) = &seen {
             delete = delete.context(context);
         }

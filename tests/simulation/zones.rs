@@ -7,6 +7,7 @@ use kv_core::mutants::{Mutant, activate};
 use crate::nemesis::Kind;
 use crate::operator::Deed;
 use crate::run::{Plan, run};
+use crate::workload::Habits;
 
 /// Node 1 is in the first zone, node 2 in the second, and so on in turn.
 #[derive(Clone, Copy, Debug)]
@@ -104,15 +105,16 @@ impl Plan {
     /// Keeps three replicas, to which the numeric quorums of the other workloads refer.
     fn in_two_zones(self) -> Plan {
         let zones = Zones { count: 2, replication: 3, round_trip: Duration::from_millis(20), health: Health::Unknown };
-        Plan { zones: Some(zones), ..self }
+        Plan { zones: Some(zones), habits: Habits { has_zones: true, ..self.habits }, ..self }
     }
 }
 
 fn assert_caught(mutant: Mutant, invariant: &str) {
     activate(Some(mutant));
-    let report = run(Plan::zones(0));
+    let mut reports = (0..20).map(|number| run(Plan::healthy_zone(5 * number)));
+    let is_caught = reports.any(|report| report.violations.iter().any(|found| found.invariant == invariant));
     activate(None);
-    assert!(report.violations.iter().any(|found| found.invariant == invariant), "{}", report.failure());
+    assert!(is_caught, "no seed exposes {mutant:?}");
 }
 
 #[test]

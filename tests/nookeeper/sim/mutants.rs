@@ -1,8 +1,6 @@
-//! The checks are checked on the replicated service too: each planted mutant must break an invariant, on its recorded seed and
-//! within a search.
+//! Mutation tests for the checker of the replicated service: each mutant must violate an invariant on some seed.
 //!
-//! `KV_SIM_SEED` tries another seed, `KV_SIM_TRACE=1` prints its history. `make sim` searches anew; what it prints belongs into
-//! [`RECORDED`] when a change of the code has moved the seeds.
+//! `KV_SIM_SEED` tries only that seed, and `KV_SIM_TRACE=1` prints the histories.
 
 use std::time::Duration;
 
@@ -15,10 +13,7 @@ use crate::numbers::number;
 /// Seeds that a search tries.
 const SEARCH: u64 = 100;
 
-/// After so many a search stops.
-const ENOUGH: usize = 5;
-
-/// The seeds that caught each mutant; more than one where a change of the code elsewhere easily moves them.
+/// Seeds that have exposed each mutant. A search tries them first, so an outdated seed costs only time.
 const RECORDED: [(Mutant, &[u64]); 4] = [
     (Mutant::SessionExpiryByLocalClock, &[0]),
     (Mutant::LearnerReadAsCurrent, &[0]),
@@ -69,20 +64,22 @@ fn is_caught(report: &Report) -> bool {
     !report.violations.is_empty()
 }
 
-/// Asserts that a mutant is caught on one of its recorded seeds.
+/// Asserts that a mutant is caught on a seed that passes without it.
 fn assert_caught(mutant: Mutant) {
     let given = number("KV_SIM_SEED").map(|seed| vec![seed]);
-    let seeds = given.unwrap_or_else(|| seeds(mutant).to_vec());
+    let seeds = given.unwrap_or_else(|| seeds(mutant).iter().copied().chain(0..SEARCH).collect());
     for seed in &seeds {
         let report = run_mutant(mutant, *seed);
         if std::env::var_os("KV_SIM_TRACE").is_some() {
             println!("{}", report.history);
         }
         if is_caught(&report) {
+            let unmutated = run(plan(mutant, *seed));
+            assert!(unmutated.passes(), "seed {seed} fails without {mutant:?}: {}", unmutated.failure());
             return println!("{mutant:?} on seed {seed}: {}", report.violations[0].invariant);
         }
     }
-    panic!("{mutant:?} was not noticed on seeds {seeds:?}; `make sim` finds others");
+    panic!("no seed exposes {mutant:?}");
 }
 
 fn seeds(mutant: Mutant) -> &'static [u64] {
@@ -110,29 +107,4 @@ fn wiped_voter_votes_again_is_caught() {
 #[cfg_attr(debug_assertions, ignore = "slow without optimization: `make sim`")]
 fn rolled_back_voter_takes_part_is_caught() {
     assert_caught(Mutant::RolledBackVoterTakesPart);
-}
-
-/// The plans of the mutants are not what breaks the invariants.
-#[test]
-#[cfg_attr(debug_assertions, ignore = "slow without optimization: `make sim`")]
-fn without_the_mutant_its_seed_passes() {
-    for mutant in Mutant::COORDINATION {
-        let seed = *seeds(mutant).first().expect("a recorded seed");
-        let report = run(plan(mutant, seed));
-        assert!(report.passes(), "{mutant:?}'s seed {seed} fails by itself: {}", report.failure());
-    }
-}
-
-#[test]
-#[ignore = "searches for new seeds: `make sim`"]
-fn every_mutant_is_found() {
-    let mut missed = vec![];
-    for mutant in Mutant::COORDINATION {
-        let caught: Vec<u64> = (0..SEARCH).filter(|seed| is_caught(&run_mutant(mutant, *seed))).take(ENOUGH).collect();
-        match caught.first() {
-            Some(seed) => println!("(Mutant::{mutant:?}, {seed}), // also {:?}", &caught[1..]),
-            None => missed.push(mutant),
-        }
-    }
-    assert!(missed.is_empty(), "{missed:?} are caught by none of {SEARCH} seeds");
 }

@@ -70,6 +70,8 @@ pub struct Quorums {
     pub pr: u8,
     pub pw: u8,
     pub sloppy: bool,
+    /// Whether the request, or else its bucket, asks for a local quorum.
+    pub local: bool,
 }
 
 impl Quorums {

@@ -110,8 +110,9 @@ impl fmt::Display for WriteId {
 
 impl fmt::Display for Quorums {
     fn fmt(&self, f: &mut fmt::Formatter) -> fmt::Result {
-        let Quorums { n, r, w, pr, pw, sloppy } = self;
-        write!(f, "n={n} r={r} w={w} pr={pr} pw={pw}{}", if *sloppy { " sloppy" } else { "" })
+        let Quorums { n, r, w, pr, pw, sloppy, local } = self;
+        write!(f, "n={n} r={r} w={w} pr={pr} pw={pw}{}", if *sloppy { " sloppy" } else { "" })?;
+        f.write_str(if *local { " local" } else { "" })
     }
 }
 
@@ -165,7 +166,7 @@ mod tests {
     #[test]
     fn prints_what_happened() {
         let mut history = History::default();
-        let quorums = Quorums { n: 3, r: 2, w: 2, pr: 0, pw: 0, sloppy: true };
+        let quorums = Quorums { n: 3, r: 2, w: 2, pr: 0, pw: 0, sloppy: true, local: false };
         let (client, key) = (ClientId(4), Key::bare("k"));
         let get = history.invoke(5, client, &key, quorums, Call::Get);
         history.answer(60, get, Outcome::Read(vec![WriteId(1), WriteId::GARBAGE]));

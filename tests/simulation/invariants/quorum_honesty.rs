@@ -1,7 +1,7 @@
 //! Acknowledgements are accurate: when a write is acknowledged, it is durable on W distinct stores, of which PW are
 //! primaries. While a partition is moving, this holds for both the old and the new set of primaries: PW stores are in
 //! the set, and W stores are in the set or in neither. A local quorum has only its zone's part of each set, so that
-//! the primaries of other zones are its fallbacks.
+//! the primaries of other zones are its fallbacks. Only a sloppy write without PW that asks for one may count so.
 //!
 //! Clients do not learn which ring served them, so an acknowledgement is valid if it satisfies any ring that a node
 //! used between request and response. A partitioned coordinator may serve sloppy requests with a very old ring.
@@ -35,7 +35,7 @@ impl Held {
         let sides = Vec::from_iter([owners].into_iter().chain(motion.as_ref().map(Motion::others).map(Vec::from)));
         let zone = |store: &StoreId| ring.member(*store).map(|member| &member.zone);
         let mut counts = vec![Held::count(holders, &sides)];
-        for holder in holders.iter().filter(|_| quorums.sloppy && quorums.pw == 0) {
+        for holder in holders.iter().filter(|_| quorums.local && quorums.sloppy && quorums.pw == 0) {
             let mut local = sides.clone();
             local.iter_mut().for_each(|side| side.retain(|store| zone(store) == zone(holder)));
             if local.iter().all(|side| side.len() >= usize::from(quorums.w)) {
@@ -175,11 +175,13 @@ mod tests {
             sketch.record(What::Published { store: store(1), ring: ring.clone().into() });
             put_in(sketch, quorums, before, &[]).is_empty()
         };
-        assert!(passes(&zoned, SLOPPY, &[1, 2]));
-        assert!(!passes(&plain, SLOPPY, &[1, 2]));
-        assert!(!passes(&zoned, STRICT, &[1, 2]));
-        assert!(!passes(&zoned, SLOPPY, &[1]));
-        assert!(!passes(&zoned, SLOPPY, &[2, 4]));
+        let local = Quorums { local: true, ..SLOPPY };
+        assert!(passes(&zoned, local, &[1, 2]));
+        assert!(!passes(&zoned, SLOPPY, &[1, 2]));
+        assert!(!passes(&plain, local, &[1, 2]));
+        assert!(!passes(&zoned, Quorums { local: true, ..STRICT }, &[1, 2]));
+        assert!(!passes(&zoned, local, &[1]));
+        assert!(!passes(&zoned, local, &[2, 4]));
     }
 
     /// A lagging node routes by its outdated ring.

@@ -13,7 +13,7 @@ use crate::redis::Reply;
 use crate::{linearizability, redis_model};
 
 /// N = 3, with majorities of primaries.
-pub const STRICT: Quorums = Quorums { n: 3, r: 2, w: 2, pr: 2, pw: 2, sloppy: false };
+pub const STRICT: Quorums = Quorums { n: 3, r: 2, w: 2, pr: 2, pw: 2, sloppy: false, local: false };
 /// N = 3, with majorities that may include fallbacks.
 pub const SLOPPY: Quorums = Quorums { pr: 0, pw: 0, sloppy: true, ..STRICT };
 

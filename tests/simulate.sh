@@ -1,0 +1,25 @@
+#!/usr/bin/env bash
+# Runs every simulation test with optimization, and ends with the names of those that failed. A process can run only one
+# simulation at a time (nookeeper/alone.rs), so each test gets its own.
+set -euo pipefail
+cd "$(dirname "$0")/.."
+
+# run PROGRAM TEST
+run() {
+    local output result=ok
+    output=$("$1" "$2" --exact --include-ignored --nocapture 2>&1) || result=FAILED
+    printf '%s\n== %s: %s, %d s\n' "$output" "$result" "$2" $SECONDS
+}
+export -f run
+
+programs=$(cargo test --locked --profile simulation --features mutants --test simulation --test nookeeper --no-run \
+    --message-format json-render-diagnostics | sed -n '/"kind":\["test"\]/s/.*"executable":"\([^"]*\)".*/\1/p' | sort -r)
+log=$(mktemp)
+trap 'rm -f "$log"' EXIT
+while read -r program; do
+    for name in $("$program" --list | sed -n 's/: test$//p'); do
+        printf '%s\0' "$program" "$name"
+    done
+done <<<"$programs" | xargs -0 -n 2 -P "$(getconf _NPROCESSORS_ONLN)" bash -c 'run "$@"' run | tee "$log"
+printf '\nSummary: %d passed\n' "$(grep -c '^== ok' "$log")"
+! grep '^== FAILED' "$log"
