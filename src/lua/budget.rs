@@ -187,6 +187,6 @@ impl Meter {
 
     /// Any later step may visit a whole object of this size, so the larger it is, the more often the clock is read.
     pub fn expect_objects_of(&self, bytes: usize) {
-        self.check_interval.set((UNCHECKED_BYTES_MAX / bytes).min(self.check_interval.get()).max(1));
+        self.check_interval.set((UNCHECKED_BYTES_MAX / bytes.max(1)).min(self.check_interval.get()).max(1));
     }
 }

@@ -1,11 +1,12 @@
-//! Builds Lua 5.1 for the script sandbox, with the string hash of `vm/intern.h`.
+//! Builds Lua 5.1 for the script sandbox, with the additions of `vm/extensions.h`.
 
 fn main() {
-    println!("cargo:rerun-if-changed=build.rs");
-    println!("cargo:rerun-if-changed=vm/intern.h");
+    for file in ["build.rs", "vm/extensions.h", "vm/intern.h", "vm/snapshot.h"] {
+        println!("cargo:rerun-if-changed={file}");
+    }
     // `lua_src` takes compiler flags only from the environment. The path is relative because `CFLAGS` is split at
     // spaces.
-    let flags = format!("{} -Ivm -DLUA_USER_H=<intern.h>", std::env::var("CFLAGS").unwrap_or_default());
+    let flags = format!("{} -Ivm -DLUA_USER_H=<extensions.h>", std::env::var("CFLAGS").unwrap_or_default());
     // SAFETY: the build script has only one thread.
     unsafe { std::env::set_var("CFLAGS", flags) };
     let lua = lua_src::Build::new().build(lua_src::Lua51);

@@ -41,8 +41,11 @@ local function parse_arguments(...)
   return named
 end
 
--- Runs a library's top level. Returns the callback `wanted`, or else the name, description and flags of each function.
-function registry.run_library(chunk, wanted)
+local loaded
+
+-- Runs a library's top level. With `lists`, returns the name, description and flags of each function. Otherwise keeps
+-- their callbacks.
+function registry.run_library(chunk, lists)
   local callbacks, list, is_loading = {}, {}, true
   registry.set_registration(function(...)
     check(is_loading, "redis.register_function can only be called on FUNCTION LOAD command")
@@ -51,12 +54,18 @@ function registry.run_library(chunk, wanted)
     check(name:find("^[%w_]+$"), "a function's name must consist of letters, digits and underscores")
     check(not callbacks[name:lower()], "Function already exists in the library")
     callbacks[name:lower()] = arguments.callback
-    if not wanted then
+    if lists then
       list[#list + 1] = { name, arguments.description or false, parse_flags(arguments.flags or {}) }
     end
   end)
   chunk()
   is_loading = false
+  loaded = not lists and callbacks
+  return list
+end
+
+-- Prepares the globals for a call of the loaded library, and returns the callback.
+function registry.find_function(name)
   registry.set_registration(nil)
-  return wanted and (callbacks[wanted:lower()] or check(false, "Function not found")) or list
+  return loaded[name:lower()] or check(false, "Function not found")
 end

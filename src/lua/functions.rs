@@ -1,7 +1,7 @@
 //! The libraries of `FUNCTION LOAD`.
 //!
-//! No state outlives a run, so a call runs the library's top level again, and then one function that it has registered.
-//! To the rest of the node, that is a script whose shebang names the function.
+//! An interpreter runs a library's top level once, and restores the resulting state after each call. To the rest of the
+//! node, a call is a script whose shebang names the function.
 
 use bytes::Bytes;
 use kv_resp::Reply;

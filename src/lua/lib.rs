@@ -1,10 +1,10 @@
 //! The sandbox for Redis scripts.
 //!
-//! [`execute`] parses the `shebang`, compiles the source or finds it compiled, and runs it in this thread's
-//! `interpreter`. Scripts cannot be preempted, so all their work is charged to a `budget`: VM instructions,
-//! allocations, `library` functions, commands and the conversion of the result (`convert`). A script cannot catch an
-//! exceeded limit. Globals and libraries are read-only (`sandbox.lua`), and all other state is reset for each run.
-//! `vm` wraps Lua's C API and contains all unsafe code.
+//! [`execute`] parses the `shebang`, compiles the source or finds it compiled, and runs it in an `interpreter`: this
+//! thread's, or one from the `pool` for a library or large script. Scripts cannot be preempted, so all their work is
+//! charged to a `budget`: VM instructions, allocations, `library` functions, commands and the conversion of the result
+//! (`convert`). A script cannot catch an exceeded limit. Globals and libraries are read-only (`sandbox.lua`), and all
+//! other state is reset for each run. `vm` wraps Lua's C API and contains all unsafe code.
 //!
 //! The VM is Lua 5.1, as in Redis. Luau has interruptible patterns and read-only tables built in, but it formats
 //! numbers, orders table keys and words errors differently, which would change the results of existing scripts. It
@@ -18,6 +18,8 @@ mod functions;
 mod interpreter;
 mod library;
 pub mod number;
+mod pool;
+mod retention;
 mod run_state;
 mod shebang;
 #[cfg(test)]

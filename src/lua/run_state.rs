@@ -3,7 +3,7 @@
 use kv_resp::Protocol;
 
 /// Each run starts with a new one.
-#[derive(Default)]
+#[derive(Clone, PartialEq, Default)]
 pub(super) struct RunState {
     /// The protocol in which the script sees replies (`redis.setresp`).
     pub protocol: Protocol,
@@ -18,7 +18,7 @@ pub(super) struct RunState {
 }
 
 /// The options of one `cjson` module. Switches hold an index into `off`, `on`, `null`.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, PartialEq)]
 pub(super) struct JsonSettings {
     pub sparse_convert: i32,
     pub sparse_ratio: i32,

@@ -68,5 +68,5 @@ end
 -- stay interned, they need no allocation.
 registry.messages = { "error in error handling", "C stack overflow", "cannot resume non-suspended coroutine" }
 
-registry["@user_script"], registry["@user_function"], registry.tostring = {}, {}, tostring
+registry.compiled, registry.tostring = {}, tostring
 return environment

@@ -16,7 +16,7 @@ const GUARDS: &[(&str, &str, Guard)] = &[
     ("_G", "next", read_through_proxy),
     ("_G", "rawget", read_through_proxy),
     ("_G", "rawset", refuse_proxy),
-    ("_G", "setmetatable", refuse_proxy),
+    ("_G", "setmetatable", set_metatable),
     ("_G", "unpack", unpack),
     ("_G", "xpcall", xpcall),
     ("coroutine", "create", create_coroutine),
@@ -25,8 +25,10 @@ const GUARDS: &[(&str, &str, Guard)] = &[
     ("math", "min", charge_coercions),
     ("string", "char", charge_coercions),
     ("string", "format", charge_coercions),
+    ("table", "concat", check_time),
     ("table", "foreach", read_through_proxy),
     ("table", "insert", insert),
+    ("table", "maxn", check_time),
     ("table", "remove", remove),
     ("table", "sort", sort),
 ];
@@ -66,6 +68,16 @@ fn refuse_proxy(lua: &Lua) -> Result {
         return Err(Error::Raised);
     }
     Ok(())
+}
+
+fn set_metatable(lua: &Lua) -> Result {
+    lua.invalidate_snapshot_of(1);
+    refuse_proxy(lua)
+}
+
+/// For functions that visit a whole table. The meter does not know the size of a table that a library has kept.
+fn check_time(lua: &Lua) -> Result {
+    Ok(lua.meter().check_time()?)
 }
 
 fn collect_garbage(lua: &Lua) -> Result {

@@ -3,7 +3,6 @@
 use bytes::Bytes;
 use kv_resp::{Protocol, Reply};
 
-use crate::budget::{Limit, MEMORY_BYTES_MAX};
 use crate::convert::{push_reply, push_tagged, trim_line_breaks};
 use crate::number;
 use crate::sha1_hex;
@@ -22,7 +21,7 @@ const CONSTANTS: [(&str, i32); 10] = [
     ("REPL_SLAVE", 2),
     ("REPL_REPLICA", 2),
     ("REPL_ALL", 3),
-    ("REDIS_VERSION_NUM", 0x07_00_00),
+    ("REDIS_VERSION_NUM", 0x07_04_00),
 ];
 
 pub(super) fn install(lua: &Lua) {
@@ -42,7 +41,7 @@ pub(super) fn install(lua: &Lua) {
         lua.push_number(value.into());
         lua.set_field(name);
     }
-    lua.push_str("7.0.0");
+    lua.push_str("7.4.0");
     lua.set_field("REDIS_VERSION");
 }
 
@@ -75,10 +74,10 @@ fn command_arguments(lua: &Lua) -> Result<Option<Vec<Bytes>>> {
     let (mut arguments, mut total) = (Vec::with_capacity(lua.top() as usize), 0);
     for index in 1..=lua.top() {
         let argument = match lua.get(index) {
-            Value::String(bytes) if total + bytes.len() > MEMORY_BYTES_MAX => {
-                return Err(lua.meter().stop(Limit::Memory).into());
+            Value::String(bytes) => {
+                lua.check_memory(total + bytes.len())?;
+                Bytes::copy_from_slice(bytes)
             }
-            Value::String(bytes) => Bytes::copy_from_slice(bytes),
             Value::Number(number) => number::format(number, 17).into(),
             _ => return Ok(None),
         };

@@ -92,6 +92,7 @@ fn deterministic_limits_apply_without_the_clock() {
         ("spin()", "steps"),
         (rehash, "steps"),
         ("local t = {} for i = 1, 99 do t[i] = ('x'):rep(1e6 + i) end", "not enough memory"),
+        ("local t = {} for i = 1, 40 do t[i] = ('x'):rep(1e6 + i) end redis.call(unpack(t))", "not enough memory"),
         ("return copies(digits(), 9)", "reply is larger"),
     ] {
         let error = assert_stopped(script, Duration::from_secs(5));

@@ -1,5 +1,6 @@
 //! Tests of the sandbox alone. tests/redis/scripts.txt compares its replies with those of Redis.
 
+mod caching;
 mod limits;
 mod patterns;
 
@@ -24,7 +25,8 @@ fn commands(arguments: &[Bytes]) -> Reply {
 
 fn run_with(source: &str, arguments: &[Bytes], seed: u64, budget: &mut Budget) -> Result<Reply, String> {
     let source = &Bytes::from(source.to_owned());
-    let invocation = Invocation { source, keys: &["k".into()], arguments, protocol: Protocol::Resp3, seed };
+    let invocation =
+        Invocation { shebang: None, source, keys: &["k".into()], arguments, protocol: Protocol::Resp3, seed };
     execute(invocation, budget, &mut commands).map_err(|error| format!("{error:?}"))
 }
 

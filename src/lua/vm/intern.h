@@ -1,16 +1,11 @@
 /*
- * Replaces the function with which Lua 5.1 interns strings. build.rs makes lua.h include this file.
+ * Replaces the function with which Lua 5.1 interns strings.
  *
  * Lua hashes at most 32 bytes of a string. Strings that differ only in the other bytes all collide, so creating them,
  * or using them as table keys, takes quadratic time. The replacement hashes every byte.
  */
 
 #ifdef lstring_c
-
-/* Lua's internal headers need these types, which lua.h defines only after it has included this file. */
-typedef LUA_NUMBER lua_Number;
-typedef struct lua_Debug lua_Debug;
-typedef void (*lua_Hook)(lua_State *L, lua_Debug *ar);
 
 #include "lstring.h"
 
@@ -35,6 +30,16 @@ TString *luaS_newlstr(lua_State *L, const char *bytes, size_t length) {
         return string;
     }
     return newlstr(L, bytes, length, hash);
+}
+
+size_t kv_longest_string(lua_State *L) {
+    size_t longest = 0;
+    for (int bucket = 0; bucket < G(L)->strt.size; bucket++) {
+        for (GCObject *entry = G(L)->strt.hash[bucket]; entry; entry = entry->gch.next) {
+            longest = gco2ts(entry)->len > longest ? gco2ts(entry)->len : longest;
+        }
+    }
+    return longest;
 }
 
 /* Renames the definition that follows in lstring.c. */

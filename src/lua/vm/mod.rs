@@ -14,6 +14,7 @@ mod calls;
 mod heap;
 mod intern;
 mod rehash;
+mod snapshot;
 mod stack;
 
 use std::cell::{Cell, RefCell};
@@ -27,6 +28,7 @@ use mlua::ffi;
 
 pub(super) use self::calls::{Function, Guard, upvalue};
 use self::heap::Heap;
+pub(super) use self::snapshot::Snapshot;
 pub(super) use self::stack::{GLOBALS, REGISTRY, Value};
 use super::budget::{Budget, Limit, Meter};
 use super::run_state::RunState;
@@ -77,6 +79,14 @@ struct Shared {
 /// Owns a Lua state.
 pub(super) struct Vm(Rc<Shared>);
 
+// SAFETY: the `Rc` is never cloned, Lua has no thread-local state, and `commands` is set only during a borrow.
+unsafe impl Send for Vm {}
+
+unsafe extern "C" {
+    /// Defined in `intern.h`.
+    fn kv_longest_string(state: *mut ffi::lua_State) -> usize;
+}
+
 /// The stack of the running function, in the main thread or in a coroutine.
 pub(super) struct Lua<'vm> {
     state: *mut ffi::lua_State,
@@ -112,6 +122,12 @@ impl Vm {
     /// The size of the largest allocation since the last call.
     pub fn take_largest_allocation(&self) -> usize {
         self.0.heap.largest.take()
+    }
+
+    /// Visits all strings.
+    pub fn longest_string(&self) -> usize {
+        // SAFETY: the state is live, and the function only reads it.
+        unsafe { kv_longest_string(self.0.main_thread.get()) }
     }
 
     pub fn collect_garbage(&self) {

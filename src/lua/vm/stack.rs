@@ -150,17 +150,24 @@ impl Lua<'_> {
         unsafe { ffi::lua_pushlstring(self.state, text.as_ptr().cast(), text.len()) };
     }
 
-    pub fn push_bytes(&self, bytes: &[u8]) -> Result {
-        if self.shared.heap.bytes.get() + bytes.len() > MEMORY_BYTES_MAX {
+    /// Fails if the heap and this many more bytes exceed the memory limit.
+    pub fn check_memory(&self, bytes: usize) -> Result {
+        if self.shared.heap.bytes.get() + bytes > MEMORY_BYTES_MAX {
             return Err(self.meter().stop(Limit::Memory).into());
         }
+        Ok(())
+    }
+
+    pub fn push_bytes(&self, bytes: &[u8]) -> Result {
+        self.check_memory(bytes.len())?;
         unsafe { ffi::lua_pushlstring(self.state, bytes.as_ptr().cast(), bytes.len()) };
         self.charge(1 + bytes.len() / 1024)
     }
 
-    /// Appends to a string under construction, within the size limit.
+    /// Appends to a string under construction, within the limits on its size and on memory.
     pub fn append(&self, buffer: &mut Vec<u8>, bytes: &[u8]) -> Result {
         self.meter().check_size(buffer.len() + bytes.len())?;
+        self.check_memory(buffer.len() + bytes.len())?;
         buffer.extend_from_slice(bytes);
         Ok(())
     }

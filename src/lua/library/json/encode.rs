@@ -108,6 +108,7 @@ impl Encoder<'_> {
         for chunk in text.chunks(4096) {
             self.lua.charge(chunk.len() / 4)?;
             self.lua.meter().check_size(self.output.len())?;
+            self.lua.check_memory(self.output.len())?;
             for &byte in chunk {
                 match byte {
                     b'"' | b'\\' | b'/' => self.output.extend([b'\\', byte]),

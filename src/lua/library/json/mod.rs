@@ -69,6 +69,7 @@ fn fill_module(lua: &Lua, module: usize) {
 fn new_module(lua: &Lua) -> Result<i32> {
     lua.charge(500)?;
     let modules = &mut lua.run_state().borrow_mut().json;
+    lua.check_memory(size_of_val(&modules[..]))?;
     modules.resize(modules.len().max(1) + 1, JsonSettings::default());
     lua.push_table();
     fill_module(lua, modules.len() - 1);
