@@ -7,6 +7,8 @@
 mod history;
 mod invariants;
 
+#[path = "../../src/bin/kv-server/allocator.rs"]
+mod allocator;
 #[path = "../nookeeper/alone.rs"]
 mod alone;
 mod availability;
@@ -50,3 +52,6 @@ mod warden;
 mod watched;
 mod workload;
 mod zones;
+
+#[global_allocator]
+static ALLOCATOR: allocator::Allocator = allocator::Allocator;

@@ -1,7 +1,7 @@
 //! Mutation tests for the checker: each mutant must violate an invariant on some seed.
 //!
-//! `make sim` checks all mutants, and other test runs a slice that the commit selects. `KV_SIM_MUTANT` selects one mutant,
-//! `KV_SIM_SEED` one seed, and `KV_SIM_TRACE=1` prints the histories.
+//! `make sim` checks all mutants, and other test runs a slice that the commit selects. `KV_SIM_MUTANT` selects one
+//! mutant, `KV_SIM_SEED` one seed, and `KV_SIM_TRACE=1` prints the histories.
 
 use std::process::Command;
 use std::time::{Duration, Instant};
