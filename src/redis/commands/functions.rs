@@ -2,6 +2,7 @@
 
 use kv_lua::{Function, Library};
 use kv_resp::Reply;
+use kv_wire::tree::FUNCTIONS_BYTES_MAX;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::task::{Scope, Task};
@@ -10,7 +11,7 @@ use crate::error::{CommandError, CommandResult, QUOTE_BYTES_MAX, quote, script_e
 use crate::semantics::glob::{self, Pattern};
 use crate::session::Session;
 use crate::store::Client;
-use crate::store::functions::{BYTES_MAX, change_libraries, too_large};
+use crate::store::functions::{change_libraries, too_large};
 
 const ENGINE: &str = "LUA";
 
@@ -19,7 +20,7 @@ pub fn load(arguments: &mut Arguments, session: &Session) -> CommandResult<Task>
     if let Some(option) = options.iter().find(|option| !option.eq_ignore_ascii_case(b"replace")) {
         return Err(CommandError::other(format!("Unknown option given: {}", quote(option, QUOTE_BYTES_MAX))));
     }
-    if source.len() > BYTES_MAX {
+    if source.len() > FUNCTIONS_BYTES_MAX {
         return Err(too_large());
     }
     let (client, source, replaces) = (session.client.clone(), source.clone(), !options.is_empty());

@@ -15,7 +15,7 @@ use kv_lua::{Function, Library};
 use kv_node::NodeHandle;
 use kv_node::gateway::GatewayConnection;
 use kv_node::script_cache::sha1_hex;
-use kv_wire::tree::{TreeAnswer, TreeFailure, TreeRequest};
+use kv_wire::tree::{FUNCTIONS, FUNCTIONS_BYTES_MAX, TreeAnswer, TreeFailure, TreeRequest};
 use tokio::sync::{Mutex, oneshot};
 use tokio::task::spawn_local;
 use tokio::time::{sleep, timeout};
@@ -23,10 +23,6 @@ use tokio::time::{sleep, timeout};
 use super::script_inputs::ScriptInputs;
 use crate::error::{CommandError, CommandResult};
 
-/// Outside `/kv`, so that backups include it.
-const PATH: &str = "/kv-functions";
-/// A write to the coordination service must stay below 1 MiB.
-pub const BYTES_MAX: usize = 1_000_000;
 const WRITE_ATTEMPTS: usize = 100;
 const WATCH_RETRY_DELAY: Duration = Duration::from_millis(500);
 
@@ -117,7 +113,7 @@ pub async fn change_libraries(
 ) -> CommandResult<()> {
     for _ in 0..WRITE_ATTEMPTS {
         let (old, expected) = read(node).await?;
-        let (path, data) = (PATH.into(), encode(&Catalog::new(change(decode(&old))?)?.libraries)?);
+        let (path, data) = (FUNCTIONS.into(), encode(&Catalog::new(change(decode(&old))?)?.libraries)?);
         let written = match expected {
             // Applications load their libraries at each start.
             _ if data == old => Ok(TreeAnswer::Unchanged),
@@ -134,14 +130,16 @@ pub async fn change_libraries(
 
 pub fn too_large() -> CommandError {
     CommandError::other(format!(
-        "all function libraries together are limited to {BYTES_MAX} bytes; nothing was changed"
+        "all function libraries together are limited to {FUNCTIONS_BYTES_MAX} bytes; nothing was changed"
     ))
 }
 
 async fn watch(node: NodeHandle, cache: Weak<FunctionCache>) {
     let mut seen = None;
     loop {
-        match perform(&node, TreeRequest::Watch { path: PATH.into(), subtree: false, seen, wait_ms: u32::MAX }).await {
+        match perform(&node, TreeRequest::Watch { path: FUNCTIONS.into(), subtree: false, seen, wait_ms: u32::MAX })
+            .await
+        {
             Ok(TreeAnswer::Watched(watched)) => {
                 seen = Some(watched.seen);
                 node.redis.function_changes.fetch_add(1, Ordering::SeqCst);
@@ -157,7 +155,7 @@ async fn watch(node: NodeHandle, cache: Weak<FunctionCache>) {
 
 /// The znode's data, and its version if it exists.
 async fn read(node: &NodeHandle) -> CommandResult<(Bytes, Option<u64>)> {
-    match perform(node, TreeRequest::Get { path: PATH.into(), sync: true }).await {
+    match perform(node, TreeRequest::Get { path: FUNCTIONS.into(), sync: true }).await {
         Ok(TreeAnswer::Node(znode)) => Ok((znode.data, Some(znode.stat.version))),
         Ok(_) | Err(TreeFailure::NoNode { .. }) => Ok((Bytes::new(), None)),
         Err(failure) => Err(describe(failure)),
@@ -173,11 +171,12 @@ fn encode(libraries: &[Library]) -> CommandResult<Bytes> {
         return Ok(Bytes::new());
     }
     let data = rmp_serde::to_vec(libraries).expect("libraries serialize into memory");
-    if data.len() <= BYTES_MAX { Ok(data.into()) } else { Err(too_large()) }
+    if data.len() <= FUNCTIONS_BYTES_MAX { Ok(data.into()) } else { Err(too_large()) }
 }
 
 fn decode(data: &[u8]) -> CommandResult<Vec<Library>> {
-    let damaged = |_| CommandError::other(format!("the znode {PATH} holds no libraries; FUNCTION FLUSH overwrites it"));
+    let damaged =
+        |_| CommandError::other(format!("the znode {FUNCTIONS} holds no libraries; FUNCTION FLUSH overwrites it"));
     if data.is_empty() { Ok(vec![]) } else { msgpack::decode(data).map_err(damaged) }
 }
 
