@@ -239,8 +239,8 @@ async fn riak_data_types_are_the_same_keys() {
 
 #[tokio::test]
 async fn a_client_of_release_0_1_1_works_but_takes_no_backup() {
-    let Some(older) = std::env::var_os("KV_OLDER_BIN") else {
-        return crate::skip::skip("KV_OLDER_BIN is not set");
+    let Some(older) = std::env::var_os("KV_OLDEST_BIN") else {
+        return crate::skip::skip("KV_OLDEST_BIN is not set");
     };
     let nodes = Nodes::start(1).await;
     nodes.enable_merging("default").await;

@@ -124,9 +124,25 @@ const _: () = { fn f<'c>(value: &kv::client::Add<'c>) { match value {
     kv::client::Add { .. } => {  }
 } } };
 const _: () = { fn f(a0: kv::client::Add<'_>, a1: impl std::convert::AsRef<[u8]>) -> kv::client::Add<'_> { <kv::client::Add<'_>>::bucket(a0, a1) } };
+const _: () = { fn f(a0: kv::client::Add<'_>, a1: kv::client::Locality) -> kv::client::Add<'_> { <kv::client::Add<'_>>::locality(a0, a1) } };
 const _: () = { fn f(a0: kv::client::Add<'_>, a1: std::time::Duration) -> kv::client::Add<'_> { <kv::client::Add<'_>>::timeout(a0, a1) } };
 use kv::client::Answering as _;
 const _: () = { fn f<'c, T>(value: Box<kv::client::Answering<'c, T>>) -> Box<std::pin::Pin<std::boxed::Box<dyn std::future::Future<Output = std::result::Result<T, kv::client::ClientError>> + std::marker::Send + 'c>>> { value } };
+use kv::client::AnyContents as _;
+const _: () = { fn f(value: &kv::client::AnyContents) { match value {
+    kv::client::AnyContents::ExpiringHash { 0: f0 } => { let _: &std::vec::Vec<(bytes::Bytes, bytes::Bytes, std::option::Option<u64>)> = f0; }
+    kv::client::AnyContents::Stream { 0: f0 } => { let _: &kv::client::StreamContents = f0; }
+    kv::client::AnyContents::Plain { 0: f0 } => { let _: &kv::client::Contents = f0; }
+    _ => {  }
+} } };
+const _: () = { fn f(a0: &kv::core::collection::Collection, a1: u64) -> kv::core::collection::PageResult<kv::client::AnyContents> { <kv::client::AnyContents>::of(a0, a1) } };
+const _: () = { fn f(a0: std::vec::Vec<(bytes::Bytes, bytes::Bytes, std::option::Option<u64>)>) -> kv::client::AnyContents { <kv::client::AnyContents>::hash(a0) } };
+const _: () = { fn f(a0: kv::client::AnyContents) -> std::option::Option<kv::client::Contents> { <kv::client::AnyContents>::into_plain(a0) } };
+const _: () = { fn f<'this>(a0: &'this kv::client::AnyContents, a1: u64) -> bool { <kv::client::AnyContents>::is_vacant(a0, a1) } };
+const _: () = { fn f<'this>(a0: &'this kv::client::AnyContents) -> kv::core::collection::PageResult<kv::core::collection::Collection> { <kv::client::AnyContents>::to_collection(a0) } };
+const _: () = { fn f<'this>(a0: &'this kv::client::AnyContents) -> bytes::Bytes { <kv::client::AnyContents>::encode(a0) } };
+const _: () = { fn f(a0: &[u8]) -> kv::core::collection::PageResult<kv::client::AnyContents> { <kv::client::AnyContents>::decode(a0) } };
+const _: () = { fn f() where kv::client::AnyContents: serde::Serialize + std::clone::Clone + std::cmp::PartialEq + std::fmt::Debug + std::marker::Send + std::marker::Sync + std::marker::Unpin {} };
 use kv::client::AnyEntry as _;
 const _: () = { fn f(value: &kv::client::AnyEntry) { match value {
     kv::client::AnyEntry { key: f0, values: f1 } => { let _: &bytes::Bytes = f0; let _: &std::vec::Vec<kv::client::AnyValue> = f1; }
@@ -150,6 +166,7 @@ const _: () = { fn f(value: &kv::client::Backup) { match value {
 } } };
 const _: () = { fn f<'this>(a0: &'this kv::client::Backup) -> &'this [kv::wire::report::SnapshotReport] { <kv::client::Backup>::snapshots(a0) } };
 const _: () = { fn f<'this>(a0: &'this kv::client::Backup) -> &'this [(kv::core::id::NodeId, std::string::String)] { <kv::client::Backup>::missing(a0) } };
+const _: () = { fn f<'this>(a0: &'this kv::client::Backup) -> &'this [(std::string::String, std::string::String)] { <kv::client::Backup>::missing_buckets(a0) } };
 const _: () = { fn f<'this>(a0: &'this kv::client::Backup) -> u32 { <kv::client::Backup>::partitions(a0) } };
 const _: () = { fn f<'this>(a0: &'this kv::client::Backup) -> u64 { <kv::client::Backup>::unreadable(a0) } };
 const _: () = { async fn f<'this>(a0: &'this mut kv::client::Backup) -> std::result::Result<std::option::Option<kv::client::Copied>, kv::client::ClientError> { <kv::client::Backup>::next_page(a0).await } };
@@ -172,6 +189,7 @@ const _: () = { fn f(value: &kv::client::Builder) { match value {
 } } };
 const _: () = { fn f<S: std::convert::Into<std::string::String>>(a0: kv::client::Builder, a1: impl std::iter::IntoIterator<Item = S>) -> kv::client::Builder { <kv::client::Builder>::servers::<S>(a0, a1) } };
 const _: () = { fn f(a0: kv::client::Builder, a1: impl std::convert::Into<std::string::String>) -> kv::client::Builder { <kv::client::Builder>::cluster(a0, a1) } };
+const _: () = { fn f(a0: kv::client::Builder, a1: impl std::convert::Into<std::string::String>) -> kv::client::Builder { <kv::client::Builder>::zone(a0, a1) } };
 const _: () = { fn f(a0: kv::client::Builder, a1: impl std::convert::Into<std::path::PathBuf>) -> kv::client::Builder { <kv::client::Builder>::tls(a0, a1) } };
 const _: () = { fn f(a0: kv::client::Builder, a1: impl std::convert::Into<std::string::String>, a2: impl std::convert::Into<std::string::String>) -> kv::client::Builder { <kv::client::Builder>::user(a0, a1, a2) } };
 const _: () = { fn f(a0: kv::client::Builder, a1: impl std::convert::Into<std::string::String>) -> kv::client::Builder { <kv::client::Builder>::name(a0, a1) } };
@@ -193,6 +211,7 @@ const _: () = { async fn f<'this, G: std::convert::Into<kv::client::Get>>(a0: &'
 const _: () = { async fn f<'this, P: std::convert::Into<kv::client::Put>>(a0: &'this kv::client::Client, a1: impl std::iter::IntoIterator<Item = P>) -> std::vec::Vec<std::result::Result<kv::client::Written, kv::client::ClientError>> { <kv::client::Client>::multi_put::<P>(a0, a1).await } };
 const _: () = { async fn f<'this, D: std::convert::Into<kv::client::Delete>>(a0: &'this kv::client::Client, a1: impl std::iter::IntoIterator<Item = D>) -> std::vec::Vec<std::result::Result<kv::client::Written, kv::client::ClientError>> { <kv::client::Client>::multi_delete::<D>(a0, a1).await } };
 const _: () = { fn f<'c>(a0: &'c kv::client::Client, a1: impl std::convert::AsRef<[u8]>, a2: &'c kv::client::Contents) -> kv::client::PutCollection<'c> { <kv::client::Client>::put_collection(a0, a1, a2) } };
+const _: () = { fn f<'c>(a0: &'c kv::client::Client, a1: impl std::convert::AsRef<[u8]>, a2: &'c kv::client::AnyContents) -> kv::client::PutCollection<'c> { <kv::client::Client>::put_typed(a0, a1, a2) } };
 const _: () = { fn f<'this>(a0: &'this kv::client::Client, a1: impl std::convert::AsRef<[u8]>, a2: impl std::convert::Into<bytes::Bytes>) -> kv::client::Conditional<'this> { <kv::client::Client>::put_if_absent(a0, a1, a2) } };
 const _: () = { fn f<'this>(a0: &'this kv::client::Client, a1: impl std::convert::AsRef<[u8]>, a2: impl std::convert::Into<bytes::Bytes>, a3: std::option::Option<&kv::client::Context>) -> kv::client::Conditional<'this> { <kv::client::Client>::put_if_unchanged(a0, a1, a2, a3) } };
 const _: () = { fn f<'this>(a0: &'this kv::client::Client, a1: impl std::convert::AsRef<[u8]>, a2: std::option::Option<&kv::client::Context>) -> kv::client::Conditional<'this> { <kv::client::Client>::delete_if_unchanged(a0, a1, a2) } };
@@ -202,6 +221,7 @@ const _: () = { fn f<'this>(a0: &'this kv::client::Client, a1: impl std::convert
 const _: () = { fn f<'this>(a0: &'this kv::client::Client, a1: impl std::convert::AsRef<[u8]>) -> kv::client::Map<'this> { <kv::client::Client>::map(a0, a1) } };
 const _: () = { fn f<'this>(a0: &'this kv::client::Client, a1: impl std::convert::AsRef<[u8]>) -> kv::client::Listing<bytes::Bytes> { <kv::client::Client>::keys(a0, a1) } };
 const _: () = { fn f<'this>(a0: &'this kv::client::Client, a1: impl std::convert::AsRef<[u8]>) -> kv::client::Listing<kv::client::Entry> { <kv::client::Client>::entries(a0, a1) } };
+const _: () = { fn f<'this>(a0: &'this kv::client::Client, a1: impl std::convert::AsRef<[u8]>) -> kv::client::Listing<kv::client::TypedEntry> { <kv::client::Client>::typed_entries(a0, a1) } };
 const _: () = { fn f<'this>(a0: &'this kv::client::Client, a1: impl std::convert::AsRef<[u8]>) -> kv::client::Listing<kv::client::AnyEntry> { <kv::client::Client>::any_entries(a0, a1) } };
 const _: () = { fn f<'this>(a0: &'this kv::client::Client, a1: impl std::convert::AsRef<[u8]>) -> kv::client::Get<&'this kv::client::Client> { <kv::client::Client>::get(a0, a1) } };
 const _: () = { fn f<'this>(a0: &'this kv::client::Client, a1: impl std::convert::AsRef<[u8]>, a2: impl std::convert::Into<bytes::Bytes>) -> kv::client::Put<&'this kv::client::Client> { <kv::client::Client>::put(a0, a1, a2) } };
@@ -237,14 +257,19 @@ const _: () = { fn f<'this>(a0: &'this kv::client::ClientError) -> bool { <kv::c
 const _: () = { fn f<'this>(a0: &'this kv::client::ClientError) -> bool { <kv::client::ClientError>::outcome_unknown(a0) } };
 const _: () = { fn f<'this>(a0: &'this kv::client::ClientError) -> bool { <kv::client::ClientError>::retryable(a0) } };
 const _: () = { fn f() where kv::client::ClientError: std::clone::Clone + std::cmp::Eq + std::cmp::PartialEq + std::convert::From<kv::client::Failure> + std::convert::From<kv::client::servers::BadServers> + std::convert::From<kv::wire::tree::TreeFailure> + std::error::Error + std::fmt::Debug + std::fmt::Display + std::marker::Send + std::marker::Sync + std::marker::Unpin {} };
-const _: () = { fn f() where kv::testing::ClusterError: std::convert::From<kv::client::ClientError> {} };
 use kv::client::Conditional as _;
 const _: () = { fn f<'c>(value: &kv::client::Conditional<'c>) { match value {
     kv::client::Conditional { .. } => {  }
 } } };
 const _: () = { fn f(a0: kv::client::Conditional<'_>, a1: impl std::convert::AsRef<[u8]>) -> kv::client::Conditional<'_> { <kv::client::Conditional<'_>>::bucket(a0, a1) } };
+const _: () = { fn f(a0: kv::client::Conditional<'_>, a1: kv::client::Locality) -> kv::client::Conditional<'_> { <kv::client::Conditional<'_>>::locality(a0, a1) } };
 const _: () = { fn f(a0: kv::client::Conditional<'_>, a1: std::time::Duration) -> kv::client::Conditional<'_> { <kv::client::Conditional<'_>>::timeout(a0, a1) } };
 const _: () = { fn f(a0: kv::client::Conditional<'_>, a1: std::time::Duration) -> kv::client::Conditional<'_> { <kv::client::Conditional<'_>>::ttl(a0, a1) } };
+use kv::client::ConsumerContents as _;
+const _: () = { fn f(value: &kv::client::ConsumerContents) { match value {
+    kv::client::ConsumerContents { name: f0, seen_ms: f1, pending: f2, .. } => { let _: &bytes::Bytes = f0; let _: &u64 = f1; let _: &std::vec::Vec<(kv::client::StreamId, u64, u64)> = f2; }
+} } };
+const _: () = { fn f() where kv::client::ConsumerContents: serde::Serialize + std::clone::Clone + std::cmp::Eq + std::cmp::PartialEq + std::default::Default + std::fmt::Debug + std::marker::Send + std::marker::Sync + std::marker::Unpin {} };
 use kv::client::Contents as _;
 const _: () = { fn f(value: &kv::client::Contents) { match value {
     kv::client::Contents::Hash { 0: f0 } => { let _: &std::vec::Vec<(bytes::Bytes, bytes::Bytes)> = f0; }
@@ -278,6 +303,7 @@ const _: () = { fn f<'c>(value: &kv::client::Counter<'c>) { match value {
     kv::client::Counter { .. } => {  }
 } } };
 const _: () = { fn f(a0: kv::client::Counter<'_>, a1: impl std::convert::AsRef<[u8]>) -> kv::client::Counter<'_> { <kv::client::Counter<'_>>::bucket(a0, a1) } };
+const _: () = { fn f(a0: kv::client::Counter<'_>, a1: kv::client::Locality) -> kv::client::Counter<'_> { <kv::client::Counter<'_>>::locality(a0, a1) } };
 const _: () = { fn f(a0: kv::client::Counter<'_>, a1: std::time::Duration) -> kv::client::Counter<'_> { <kv::client::Counter<'_>>::timeout(a0, a1) } };
 const _: () = { fn f(a0: kv::client::Counter<'_>, a1: impl std::convert::Into<kv::client::QuorumSize>) -> kv::client::Counter<'_> { <kv::client::Counter<'_>>::r(a0, a1) } };
 const _: () = { fn f(a0: kv::client::Counter<'_>, a1: impl std::convert::Into<kv::client::QuorumSize>) -> kv::client::Counter<'_> { <kv::client::Counter<'_>>::w(a0, a1) } };
@@ -293,6 +319,7 @@ const _: () = { fn f<C>(value: &kv::client::Delete<C>) { match value {
 } } };
 const _: () = { fn f(a0: impl std::convert::AsRef<[u8]>) -> kv::client::Delete { <kv::client::Delete>::new(a0) } };
 const _: () = { fn f<C>(a0: kv::client::Delete<C>, a1: impl std::convert::AsRef<[u8]>) -> kv::client::Delete<C> { <kv::client::Delete<C>>::bucket(a0, a1) } };
+const _: () = { fn f<C>(a0: kv::client::Delete<C>, a1: kv::client::Locality) -> kv::client::Delete<C> { <kv::client::Delete<C>>::locality(a0, a1) } };
 const _: () = { fn f<C>(a0: kv::client::Delete<C>, a1: std::time::Duration) -> kv::client::Delete<C> { <kv::client::Delete<C>>::timeout(a0, a1) } };
 const _: () = { fn f<C>(a0: kv::client::Delete<C>, a1: u8) -> kv::client::Delete<C> { <kv::client::Delete<C>>::n(a0, a1) } };
 const _: () = { fn f<C>(a0: kv::client::Delete<C>, a1: bool) -> kv::client::Delete<C> { <kv::client::Delete<C>>::sloppy(a0, a1) } };
@@ -323,26 +350,33 @@ const _: () = { fn f(value: &kv::client::Failure) { match value {
     kv::client::Failure::NotCovered { partition: f0, needed: f1, owners: f2, missing: f3 } => { let _: &kv::core::id::Partition = f0; let _: &u8 = f1; let _: &u8 = f2; let _: &std::vec::Vec<(kv::core::id::NodeId, std::string::String)> = f3; }
     kv::client::Failure::ShuttingDown => {  }
 } } };
+const _: () = { fn f<'this>(a0: &'this kv::client::Failure) -> bool { <kv::client::Failure>::is_bucket_full(a0) } };
 const _: () = { fn f<'this>(a0: &'this kv::client::Failure) -> bool { <kv::client::Failure>::is_denied(a0) } };
 const _: () = { fn f<'this>(a0: &'this kv::client::Failure) -> bool { <kv::client::Failure>::outcome_unknown(a0) } };
 const _: () = { fn f<'this>(a0: &'this kv::client::Failure) -> bool { <kv::client::Failure>::retryable(a0) } };
 const _: () = { fn f<'this>(a0: &'this kv::client::Failure) -> bool { <kv::client::Failure>::may_succeed_elsewhere(a0) } };
 const _: () = { fn f() where kv::client::Failure: serde::Serialize + std::clone::Clone + std::cmp::Eq + std::cmp::PartialEq + std::convert::From<kv::core::access::Denied> + std::error::Error + std::fmt::Debug + std::fmt::Display + std::marker::Send + std::marker::Sync + std::marker::Unpin {} };
-const _: () = { fn f() where kv::client::ClientError: std::convert::From<kv::client::Failure> {} };
 use kv::client::Get as _;
 const _: () = { fn f<C>(value: &kv::client::Get<C>) { match value {
     kv::client::Get { .. } => {  }
 } } };
 const _: () = { fn f(a0: impl std::convert::AsRef<[u8]>) -> kv::client::Get { <kv::client::Get>::new(a0) } };
 const _: () = { fn f<C>(a0: kv::client::Get<C>, a1: impl std::convert::AsRef<[u8]>) -> kv::client::Get<C> { <kv::client::Get<C>>::bucket(a0, a1) } };
+const _: () = { fn f<C>(a0: kv::client::Get<C>, a1: kv::client::Locality) -> kv::client::Get<C> { <kv::client::Get<C>>::locality(a0, a1) } };
 const _: () = { fn f<C>(a0: kv::client::Get<C>, a1: std::time::Duration) -> kv::client::Get<C> { <kv::client::Get<C>>::timeout(a0, a1) } };
 const _: () = { fn f<C>(a0: kv::client::Get<C>, a1: u8) -> kv::client::Get<C> { <kv::client::Get<C>>::n(a0, a1) } };
 const _: () = { fn f<C>(a0: kv::client::Get<C>, a1: bool) -> kv::client::Get<C> { <kv::client::Get<C>>::sloppy(a0, a1) } };
 const _: () = { fn f<C>(a0: kv::client::Get<C>) -> kv::client::Get<C> { <kv::client::Get<C>>::strict(a0) } };
 const _: () = { fn f<C>(a0: kv::client::Get<C>, a1: impl std::convert::Into<kv::client::QuorumSize>) -> kv::client::Get<C> { <kv::client::Get<C>>::r(a0, a1) } };
 const _: () = { fn f<C>(a0: kv::client::Get<C>, a1: impl std::convert::Into<kv::client::QuorumSize>) -> kv::client::Get<C> { <kv::client::Get<C>>::pr(a0, a1) } };
+const _: () = { async fn f(a0: kv::client::Get<&kv::client::Client>) -> std::result::Result<kv::client::TypedRead, kv::client::ClientError> { <kv::client::Get<&kv::client::Client>>::typed(a0).await } };
 const _: () = { async fn f(a0: kv::client::Get<&kv::client::Client>) -> std::result::Result<kv::client::AnyRead, kv::client::ClientError> { <kv::client::Get<&kv::client::Client>>::any_type(a0).await } };
 const _: () = { async fn f(a0: kv::client::Get<&kv::client::Client>) -> std::result::Result<kv::client::AnyRead, kv::client::ClientError> { <kv::client::Get<&kv::client::Client>>::without_elements(a0).await } };
+use kv::client::GroupContents as _;
+const _: () = { fn f(value: &kv::client::GroupContents) { match value {
+    kv::client::GroupContents { name: f0, last_id: f1, entries_read: f2, consumers: f3, .. } => { let _: &bytes::Bytes = f0; let _: &kv::client::StreamId = f1; let _: &std::option::Option<u64> = f2; let _: &std::vec::Vec<kv::client::ConsumerContents> = f3; }
+} } };
+const _: () = { fn f() where kv::client::GroupContents: serde::Serialize + std::clone::Clone + std::cmp::Eq + std::cmp::PartialEq + std::default::Default + std::fmt::Debug + std::marker::Send + std::marker::Sync + std::marker::Unpin {} };
 use kv::client::Items as _;
 const _: () = { fn f<I>(value: &kv::client::Items<I>) { match value {
     kv::client::Items { .. } => {  }
@@ -351,11 +385,19 @@ use kv::client::Listing as _;
 const _: () = { fn f<I>(value: &kv::client::Listing<I>) { match value {
     kv::client::Listing { .. } => {  }
 } } };
+use kv::client::Locality as _;
+const _: () = { fn f(value: &kv::client::Locality) { match value {
+    kv::client::Locality::Cluster => {  }
+    kv::client::Locality::Zone => {  }
+    _ => {  }
+} } };
+const _: () = { fn f() where kv::client::Locality: serde::Serialize + std::clone::Clone + std::cmp::Eq + std::cmp::PartialEq + std::default::Default + std::fmt::Debug + std::fmt::Display + std::marker::Copy + std::marker::Send + std::marker::Sync + std::marker::Unpin + std::str::FromStr {} };
 use kv::client::Map as _;
 const _: () = { fn f<'c>(value: &kv::client::Map<'c>) { match value {
     kv::client::Map { .. } => {  }
 } } };
 const _: () = { fn f(a0: kv::client::Map<'_>, a1: impl std::convert::AsRef<[u8]>) -> kv::client::Map<'_> { <kv::client::Map<'_>>::bucket(a0, a1) } };
+const _: () = { fn f(a0: kv::client::Map<'_>, a1: kv::client::Locality) -> kv::client::Map<'_> { <kv::client::Map<'_>>::locality(a0, a1) } };
 const _: () = { fn f(a0: kv::client::Map<'_>, a1: std::time::Duration) -> kv::client::Map<'_> { <kv::client::Map<'_>>::timeout(a0, a1) } };
 const _: () = { fn f(a0: kv::client::Map<'_>, a1: impl std::convert::Into<kv::client::QuorumSize>) -> kv::client::Map<'_> { <kv::client::Map<'_>>::r(a0, a1) } };
 const _: () = { fn f(a0: kv::client::Map<'_>, a1: impl std::convert::Into<kv::client::QuorumSize>) -> kv::client::Map<'_> { <kv::client::Map<'_>>::w(a0, a1) } };
@@ -377,6 +419,7 @@ const _: () = { fn f<C>(value: &kv::client::Put<C>) { match value {
 } } };
 const _: () = { fn f(a0: impl std::convert::AsRef<[u8]>, a1: impl std::convert::Into<bytes::Bytes>) -> kv::client::Put { <kv::client::Put>::new(a0, a1) } };
 const _: () = { fn f<C>(a0: kv::client::Put<C>, a1: impl std::convert::AsRef<[u8]>) -> kv::client::Put<C> { <kv::client::Put<C>>::bucket(a0, a1) } };
+const _: () = { fn f<C>(a0: kv::client::Put<C>, a1: kv::client::Locality) -> kv::client::Put<C> { <kv::client::Put<C>>::locality(a0, a1) } };
 const _: () = { fn f<C>(a0: kv::client::Put<C>, a1: std::time::Duration) -> kv::client::Put<C> { <kv::client::Put<C>>::timeout(a0, a1) } };
 const _: () = { fn f<C>(a0: kv::client::Put<C>, a1: u8) -> kv::client::Put<C> { <kv::client::Put<C>>::n(a0, a1) } };
 const _: () = { fn f<C>(a0: kv::client::Put<C>, a1: bool) -> kv::client::Put<C> { <kv::client::Put<C>>::sloppy(a0, a1) } };
@@ -393,6 +436,7 @@ const _: () = { fn f<'c>(value: &kv::client::PutCollection<'c>) { match value {
     kv::client::PutCollection { .. } => {  }
 } } };
 const _: () = { fn f(a0: kv::client::PutCollection<'_>, a1: impl std::convert::AsRef<[u8]>) -> kv::client::PutCollection<'_> { <kv::client::PutCollection<'_>>::bucket(a0, a1) } };
+const _: () = { fn f(a0: kv::client::PutCollection<'_>, a1: kv::client::Locality) -> kv::client::PutCollection<'_> { <kv::client::PutCollection<'_>>::locality(a0, a1) } };
 const _: () = { fn f(a0: kv::client::PutCollection<'_>, a1: std::time::Duration) -> kv::client::PutCollection<'_> { <kv::client::PutCollection<'_>>::timeout(a0, a1) } };
 const _: () = { fn f(a0: kv::client::PutCollection<'_>, a1: impl std::convert::Into<std::option::Option<u64>>) -> kv::client::PutCollection<'_> { <kv::client::PutCollection<'_>>::expires_ms(a0, a1) } };
 const _: () = { fn f(a0: kv::client::PutCollection<'_>) -> kv::client::PutCollection<'_> { <kv::client::PutCollection<'_>>::if_absent(a0) } };
@@ -418,6 +462,7 @@ const _: () = { fn f<'c>(value: &kv::client::Set<'c>) { match value {
     kv::client::Set { .. } => {  }
 } } };
 const _: () = { fn f(a0: kv::client::Set<'_>, a1: impl std::convert::AsRef<[u8]>) -> kv::client::Set<'_> { <kv::client::Set<'_>>::bucket(a0, a1) } };
+const _: () = { fn f(a0: kv::client::Set<'_>, a1: kv::client::Locality) -> kv::client::Set<'_> { <kv::client::Set<'_>>::locality(a0, a1) } };
 const _: () = { fn f(a0: kv::client::Set<'_>, a1: std::time::Duration) -> kv::client::Set<'_> { <kv::client::Set<'_>>::timeout(a0, a1) } };
 const _: () = { fn f(a0: kv::client::Set<'_>, a1: impl std::convert::Into<kv::client::QuorumSize>) -> kv::client::Set<'_> { <kv::client::Set<'_>>::r(a0, a1) } };
 const _: () = { fn f(a0: kv::client::Set<'_>, a1: impl std::convert::Into<kv::client::QuorumSize>) -> kv::client::Set<'_> { <kv::client::Set<'_>>::w(a0, a1) } };
@@ -428,6 +473,44 @@ const _: () = { fn f(a0: kv::client::Set<'_>) -> kv::client::Set<'_> { <kv::clie
 const _: () = { async fn f<'this, M: std::convert::AsRef<[u8]>>(a0: &'this kv::client::Set<'_>, a1: impl std::iter::IntoIterator<Item = M>) -> std::result::Result<u64, kv::client::ClientError> { <kv::client::Set<'_>>::add::<M>(a0, a1).await } };
 const _: () = { async fn f<'this, M: std::convert::AsRef<[u8]>>(a0: &'this kv::client::Set<'_>, a1: impl std::iter::IntoIterator<Item = M>) -> std::result::Result<u64, kv::client::ClientError> { <kv::client::Set<'_>>::remove::<M>(a0, a1).await } };
 const _: () = { async fn f<'this>(a0: &'this kv::client::Set<'_>) -> std::result::Result<std::collections::BTreeSet<bytes::Bytes>, kv::client::ClientError> { <kv::client::Set<'_>>::members(a0).await } };
+use kv::client::StreamContents as _;
+const _: () = { fn f(value: &kv::client::StreamContents) { match value {
+    kv::client::StreamContents { header: f0, entries: f1, groups: f2, .. } => { let _: &kv::client::StreamHeader = f0; let _: &std::vec::Vec<kv::client::StreamEntry> = f1; let _: &std::vec::Vec<kv::client::GroupContents> = f2; }
+} } };
+const _: () = { fn f<'this>(a0: &'this kv::client::StreamContents) -> std::result::Result<(), &'static str> { <kv::client::StreamContents>::check(a0) } };
+const _: () = { fn f() where kv::client::StreamContents: serde::Serialize + std::clone::Clone + std::cmp::Eq + std::cmp::PartialEq + std::default::Default + std::fmt::Debug + std::marker::Send + std::marker::Sync + std::marker::Unpin {} };
+use kv::client::StreamEntry as _;
+const _: () = { fn f(value: Box<kv::client::StreamEntry>) -> Box<(kv::client::StreamId, std::vec::Vec<bytes::Bytes>)> { value } };
+use kv::client::StreamHeader as _;
+const _: () = { fn f(value: &kv::client::StreamHeader) { match value {
+    kv::client::StreamHeader { last_id: f0, max_deleted_id: f1, entries_added: f2, .. } => { let _: &kv::client::StreamId = f0; let _: &kv::client::StreamId = f1; let _: &u64 = f2; }
+} } };
+const _: () = { fn f() where kv::client::StreamHeader: serde::Serialize + std::clone::Clone + std::cmp::Eq + std::cmp::PartialEq + std::default::Default + std::fmt::Debug + std::marker::Copy + std::marker::Send + std::marker::Sync + std::marker::Unpin {} };
+use kv::client::StreamId as _;
+const _: () = { fn f(value: &kv::client::StreamId) { match value {
+    kv::client::StreamId { 0: f0, 1: f1 } => { let _: &u64 = f0; let _: &u64 = f1; }
+} } };
+const _: () = { fn f() { let _: &kv::client::StreamId = &<kv::client::StreamId>::MIN; } };
+const _: () = { fn f() { let _: &kv::client::StreamId = &<kv::client::StreamId>::MAX; } };
+const _: () = { fn f(a0: kv::client::StreamId, a1: i64) -> std::option::Option<kv::client::StreamId> { <kv::client::StreamId>::checked_add(a0, a1) } };
+const _: () = { fn f() where kv::client::StreamId: serde::Serialize + std::clone::Clone + std::cmp::Eq + std::cmp::Ord + std::cmp::PartialEq + std::cmp::PartialOrd + std::default::Default + std::fmt::Debug + std::fmt::Display + std::marker::Copy + std::marker::Send + std::marker::Sync + std::marker::Unpin {} };
+use kv::client::TypedEntry as _;
+const _: () = { fn f(value: &kv::client::TypedEntry) { match value {
+    kv::client::TypedEntry { key: f0, values: f1, .. } => { let _: &bytes::Bytes = f0; let _: &std::vec::Vec<kv::client::TypedValue> = f1; }
+} } };
+const _: () = { fn f() where kv::client::TypedEntry: std::clone::Clone + std::cmp::PartialEq + std::fmt::Debug + std::marker::Send + std::marker::Sync + std::marker::Unpin {} };
+use kv::client::TypedRead as _;
+const _: () = { fn f(value: &kv::client::TypedRead) { match value {
+    kv::client::TypedRead { values: f0, context: f1, replicas: f2, .. } => { let _: &std::vec::Vec<kv::client::TypedValue> = f0; let _: &std::option::Option<kv::client::Context> = f1; let _: &std::vec::Vec<kv::core::id::NodeId> = f2; }
+} } };
+const _: () = { fn f() where kv::client::TypedRead: std::clone::Clone + std::cmp::PartialEq + std::fmt::Debug + std::marker::Send + std::marker::Sync + std::marker::Unpin {} };
+use kv::client::TypedValue as _;
+const _: () = { fn f(value: &kv::client::TypedValue) { match value {
+    kv::client::TypedValue::String { 0: f0 } => { let _: &kv::client::Value = f0; }
+    kv::client::TypedValue::Collection { contents: f0, written_ms: f1, expires_ms: f2 } => { let _: &std::option::Option<kv::client::AnyContents> = f0; let _: &u64 = f1; let _: &std::option::Option<u64> = f2; }
+} } };
+const _: () = { fn f<'this>(a0: &'this kv::client::TypedValue) -> bool { <kv::client::TypedValue>::lacks_elements(a0) } };
+const _: () = { fn f() where kv::client::TypedValue: std::clone::Clone + std::cmp::PartialEq + std::fmt::Debug + std::marker::Send + std::marker::Sync + std::marker::Unpin {} };
 use kv::client::Value as _;
 const _: () = { fn f(value: &kv::client::Value) { match value {
     kv::client::Value { bytes: f0, metadata: f1, written_ms: f2, expires_ms: f3 } => { let _: &bytes::Bytes = f0; let _: &std::option::Option<bytes::Bytes> = f1; let _: &u64 = f2; let _: &std::option::Option<u64> = f3; }
@@ -577,7 +660,6 @@ const _: () = { fn f(value: &kv::config::ListenError) { match value {
 } } };
 const _: () = { fn f(a0: kv::config::Port, a1: &str, a2: std::io::Error) -> kv::config::ListenError { <kv::config::ListenError>::new(a0, a1, a2) } };
 const _: () = { fn f() where kv::config::ListenError: std::error::Error + std::fmt::Debug + std::fmt::Display + std::marker::Send + std::marker::Sync + std::marker::Unpin {} };
-const _: () = { fn f() where kv::api::server::ServeError: std::convert::From<kv::config::ListenError> {} };
 use kv::config::Loader as _;
 const _: () = { fn f(value: &kv::config::Loader) { match value {
     kv::config::Loader { .. } => {  }
@@ -824,7 +906,6 @@ const _: () = { fn f(value: &kv::coordination::nookeeper::FoundError) { match va
     kv::coordination::nookeeper::FoundError::Failed { cause: f0 } => { let _: &std::string::String = f0; }
 } } };
 const _: () = { fn f() where kv::coordination::nookeeper::FoundError: std::error::Error + std::fmt::Debug + std::fmt::Display + std::marker::Send + std::marker::Sync + std::marker::Unpin {} };
-const _: () = { fn f() where kv::node::bootstrap::BootstrapError: std::convert::From<kv::coordination::nookeeper::FoundError> {} };
 use kv::coordination::nookeeper::Judge as _;
 const _: () = { fn f(value: Box<kv::coordination::nookeeper::Judge>) -> Box<std::sync::Arc<dyn std::ops::Fn(&kv::wire::handshake::Keeper) -> std::result::Result<(), kv::wire::handshake::Refusal> + std::marker::Send + std::marker::Sync>> { value } };
 use kv::coordination::nookeeper::Nookeeper as _;
@@ -859,7 +940,6 @@ const _: () = { fn f(value: &kv::coordination::nookeeper::StartError) { match va
     kv::coordination::nookeeper::StartError::Raft { 0: f0 } => { let _: &openraft::error::Fatal<kv::coordination::nookeeper::types::RaftId> = f0; }
 } } };
 const _: () = { fn f() where kv::coordination::nookeeper::StartError: std::convert::From<kv::coordination::nookeeper::store::OpenError> + std::convert::From<openraft::ConfigError> + std::convert::From<openraft::error::Fatal<kv::coordination::nookeeper::types::RaftId>> + std::error::Error + std::fmt::Debug + std::fmt::Display + std::marker::Send + std::marker::Sync + std::marker::Unpin {} };
-const _: () = { fn f() where kv::node::bootstrap::BootstrapError: std::convert::From<kv::coordination::nookeeper::StartError> {} };
 use kv::coordination::nookeeper::Status as _;
 const _: () = { fn f(value: &kv::coordination::nookeeper::Status) { match value {
     kv::coordination::nookeeper::Status { own: f0, endpoint: f1, failed: f2, leader: f3, term: f4, leader_heard_ms: f5, voters: f6, changing: f7, learners: f8, last_log_index: f9, applied_index: f10, snapshot_index: f11, revision: f12, sessions: f13 } => { let _: &kv::coordination::nookeeper::types::RaftId = f0; let _: &kv::coordination::nookeeper::types::Endpoint = f1; let _: &std::option::Option<std::string::String> = f2; let _: &std::option::Option<kv::coordination::nookeeper::types::RaftId> = f3; let _: &u64 = f4; let _: &std::option::Option<u64> = f5; let _: &std::collections::BTreeMap<kv::coordination::nookeeper::types::RaftId, kv::coordination::nookeeper::types::Endpoint> = f6; let _: &bool = f7; let _: &std::collections::BTreeMap<kv::coordination::nookeeper::types::RaftId, kv::coordination::nookeeper::types::Endpoint> = f8; let _: &std::option::Option<u64> = f9; let _: &std::option::Option<u64> = f10; let _: &std::option::Option<u64> = f11; let _: &kv::coordination::tree::Revision = f12; let _: &std::vec::Vec<kv::coordination::nookeeper::SessionStatus> = f13; }
@@ -913,7 +993,6 @@ use kv::coordination::nookeeper::store::PathError as _;
 const _: () = { fn f<E: std::error::Error>(value: &kv::coordination::nookeeper::store::PathError<E>) { match value {
     kv::coordination::nookeeper::store::PathError { path: f0, cause: f1 } => { let _: &std::path::PathBuf = f0; let _: &E = f1; }
 } } };
-const _: () = { fn f() where kv::api::recovery::RecoveryError: std::convert::From<kv::coordination::nookeeper::store::PathError<kv::coordination::nookeeper::store::RecoverError>> {} };
 use kv::coordination::nookeeper::store::RecoverError as _;
 const _: () = { fn f(value: &kv::coordination::nookeeper::store::RecoverError) { match value {
     kv::coordination::nookeeper::store::RecoverError::Open { 0: f0 } => { let _: &kv::coordination::nookeeper::store::OpenError = f0; }
@@ -1144,7 +1223,6 @@ const _: () = { fn f(value: &kv::coordination::registry::Verdict) { match value 
 const _: () = { fn f() where kv::coordination::registry::Verdict: std::clone::Clone + std::cmp::Eq + std::cmp::PartialEq + std::error::Error + std::fmt::Debug + std::fmt::Display + std::marker::Send + std::marker::Sync + std::marker::Unpin {} };
 const _: () = { fn f() where kv::coordination::registry::Error: std::convert::From<kv::coordination::registry::Verdict> {} };
 const _: () = { fn f() where kv::wire::handshake::Refusal: std::convert::From<kv::coordination::registry::Verdict> {} };
-const _: () = { fn f() where kv::node::bootstrap::Ending: std::convert::From<kv::coordination::registry::Verdict> {} };
 use kv::coordination::registry::View as _;
 const _: () = { fn f(value: &kv::coordination::registry::View) { match value {
     kv::coordination::registry::View { cluster: f0, ring: f1, buckets: f2, stores: f3, live: f4, alarms: f5, staged: f6, change: f7, transfers: f8, revision: f9 } => { let _: &kv::coordination::registry::ClusterRecord = f0; let _: &kv::coordination::registry::RingRecord = f1; let _: &std::collections::BTreeMap<std::string::String, kv::core::bucket::Bucket> = f2; let _: &std::collections::BTreeMap<kv::core::id::StoreId, kv::coordination::registry::StoreRecord> = f3; let _: &std::collections::BTreeMap<kv::core::id::NodeId, kv::coordination::registry::Live> = f4; let _: &std::collections::BTreeMap<kv::core::id::StoreId, kv::coordination::registry::Alarm> = f5; let _: &kv::coordination::registry::Staged = f6; let _: &std::option::Option<kv::coordination::registry::change::ChangeRecord> = f7; let _: &std::collections::BTreeMap<kv::core::id::StoreId, kv::coordination::registry::change::TransferRecord> = f8; let _: &kv::coordination::tree::Revision = f9; }
@@ -1598,7 +1676,6 @@ const _: () = { fn f(value: &kv::core::access::Denied) { match value {
 const _: () = { fn f<'this>(a0: &'this kv::core::access::Denied) -> std::string::String { <kv::core::access::Denied>::told(a0) } };
 const _: () = { fn f() where kv::core::access::Denied: std::clone::Clone + std::cmp::Eq + std::cmp::PartialEq + std::error::Error + std::fmt::Debug + std::fmt::Display + std::marker::Send + std::marker::Sync + std::marker::Unpin {} };
 const _: () = { fn f() where kv::client::Failure: std::convert::From<kv::core::access::Denied> {} };
-const _: () = { fn f() where kv::wire::tree::TreeFailure: std::convert::From<kv::core::access::Denied> {} };
 use kv::core::access::Digest as _;
 const _: () = { fn f(value: &kv::core::access::Digest) { match value {
     kv::core::access::Digest { 0: f0 } => { let _: &std::string::String = f0; }
@@ -1797,6 +1874,8 @@ const _: () = { fn f(value: &kv::core::bucket::Bucket) { match value {
     kv::core::bucket::Bucket { n: f0, r: f1, w: f2, pr: f3, pw: f4, sloppy: f5, notfound_ok: f6, basic_quorum: f7, conflict: f8, blind_write: f9, resp_siblings: f10, collections: f11 } => { let _: &std::option::Option<u8> = f0; let _: &kv::client::QuorumSize = f1; let _: &kv::client::QuorumSize = f2; let _: &kv::client::QuorumSize = f3; let _: &kv::client::QuorumSize = f4; let _: &bool = f5; let _: &bool = f6; let _: &bool = f7; let _: &kv::core::bucket::Conflict = f8; let _: &kv::client::BlindWrite = f9; let _: &kv::core::bucket::OnSiblings = f10; let _: &kv::core::bucket::CollectionMode = f11; }
 } } };
 const _: () = { fn f<'de, __D>(a0: __D) -> std::result::Result<kv::core::bucket::Bucket, __D::Error> where kv::core::bucket::Bucket: std::default::Default, __D: serde::de::Deserializer<'de> { <kv::core::bucket::Bucket>::deserialize::<__D>(a0) } };
+const _: () = { fn f<'this>(a0: &'this kv::core::bucket::Bucket) -> bool { <kv::core::bucket::Bucket>::is_transactional(a0) } };
+const _: () = { fn f<'this>(a0: &'this kv::core::bucket::Bucket, a1: bool) -> kv::core::bucket::Bucket { <kv::core::bucket::Bucket>::with_transactions(a0, a1) } };
 const _: () = { fn f() where kv::core::bucket::Bucket: serde::Serialize + std::clone::Clone + std::cmp::Eq + std::cmp::PartialEq + std::default::Default + std::fmt::Debug + std::marker::Send + std::marker::Sync + std::marker::Unpin {} };
 use kv::core::bucket::Buckets as _;
 const _: () = { fn f(value: &kv::core::bucket::Buckets) { match value {
@@ -2073,6 +2152,37 @@ const _: () = { fn f(value: &kv::core::msgpack::DecodeError) { match value {
 const _: () = { fn f() where kv::core::msgpack::DecodeError: serde::de::Error + std::error::Error + std::fmt::Debug + std::fmt::Display + std::marker::Send + std::marker::Sync + std::marker::Unpin {} };
 use kv::core::msgpack::decode as _;
 const _: () = { fn f<'de, T: serde::de::Deserialize<'de>>(a0: &'de [u8]) -> std::result::Result<T, kv::core::msgpack::DecodeError> { kv::core::msgpack::decode::<T>(a0) } };
+use kv::core::policy as _;
+use kv::core::policy::BadLocality as _;
+const _: () = { fn f(value: &kv::core::policy::BadLocality) { match value {
+    kv::core::policy::BadLocality { .. } => {  }
+} } };
+const _: () = { fn f() where kv::core::policy::BadLocality: std::clone::Clone + std::cmp::Eq + std::cmp::PartialEq + std::error::Error + std::fmt::Debug + std::fmt::Display + std::marker::Send + std::marker::Sync + std::marker::Unpin {} };
+use kv::core::policy::BadPolicy as _;
+const _: () = { fn f(value: &kv::core::policy::BadPolicy) { match value {
+    kv::core::policy::BadPolicy { .. } => {  }
+} } };
+const _: () = { fn f() where kv::core::policy::BadPolicy: std::clone::Clone + std::cmp::Eq + std::cmp::PartialEq + std::error::Error + std::fmt::Debug + std::fmt::Display + std::marker::Send + std::marker::Sync + std::marker::Unpin {} };
+use kv::core::policy::BucketPolicy as _;
+const _: () = { fn f(value: &kv::core::policy::BucketPolicy) { match value {
+    kv::core::policy::BucketPolicy { locality: f0, leader_zone: f1, max_bytes: f2, eviction: f3, .. } => { let _: &kv::client::Locality = f0; let _: &std::option::Option<std::string::String> = f1; let _: &std::option::Option<u64> = f2; let _: &kv::core::policy::Eviction = f3; }
+} } };
+const _: () = { fn f() { let _: &&[&str] = &<kv::core::policy::BucketPolicy>::PROPERTIES; } };
+const _: () = { fn f(a0: kv::client::Locality) -> &'static kv::core::policy::BucketPolicy { <kv::core::policy::BucketPolicy>::of(a0) } };
+const _: () = { fn f<'this>(a0: &'this mut kv::core::policy::BucketPolicy, a1: &str, a2: &str) -> std::result::Result<(), kv::core::policy::BadPolicy> { <kv::core::policy::BucketPolicy>::set(a0, a1, a2) } };
+const _: () = { fn f<'this>(a0: &'this kv::core::policy::BucketPolicy) -> std::vec::Vec<(&'static str, std::string::String)> { <kv::core::policy::BucketPolicy>::properties(a0) } };
+const _: () = { fn f() where kv::core::policy::BucketPolicy: serde::Serialize + std::clone::Clone + std::cmp::Eq + std::cmp::PartialEq + std::default::Default + std::fmt::Debug + std::marker::Send + std::marker::Sync + std::marker::Unpin {} };
+use kv::core::policy::Eviction as _;
+const _: () = { fn f(value: &kv::core::policy::Eviction) { match value {
+    kv::core::policy::Eviction::None => {  }
+    kv::core::policy::Eviction::Lru => {  }
+    kv::core::policy::Eviction::Ttl => {  }
+    _ => {  }
+} } };
+const _: () = { fn f() where kv::core::policy::Eviction: serde::Serialize + std::clone::Clone + std::cmp::Eq + std::cmp::PartialEq + std::default::Default + std::fmt::Debug + std::fmt::Display + std::marker::Copy + std::marker::Send + std::marker::Sync + std::marker::Unpin {} };
+use kv::core::policy::Locality as _;
+use kv::core::policy::Policies as _;
+const _: () = { fn f(value: Box<kv::core::policy::Policies>) -> Box<std::collections::BTreeMap<std::string::String, kv::core::policy::BucketPolicy>> { value } };
 use kv::core::quorum as _;
 use kv::core::quorum::Shortfall as _;
 const _: () = { fn f(value: &kv::core::quorum::Shortfall) { match value {
@@ -2159,6 +2269,7 @@ const _: () = { fn f(value: &kv::core::quorum::size::QuorumSizes) { match value 
     kv::core::quorum::size::QuorumSizes { n: f0, needed: f1, primaries: f2, sloppy: f3 } => { let _: &u8 = f0; let _: &u8 = f1; let _: &u8 = f2; let _: &bool = f3; }
 } } };
 const _: () = { fn f<'this>(a0: &'this kv::core::quorum::size::QuorumSizes) -> bool { <kv::core::quorum::size::QuorumSizes>::is_strict(a0) } };
+const _: () = { fn f(a0: kv::core::quorum::size::QuorumSizes, a1: u8) -> kv::core::quorum::size::QuorumSizes { <kv::core::quorum::size::QuorumSizes>::resized(a0, a1) } };
 const _: () = { fn f() where kv::core::quorum::size::QuorumSizes: std::clone::Clone + std::cmp::Eq + std::cmp::PartialEq + std::fmt::Debug + std::marker::Copy + std::marker::Send + std::marker::Sync + std::marker::Unpin {} };
 use kv::core::quorum::size::read_sizes as _;
 const _: () = { fn f(a0: &kv::core::request::Options, a1: &kv::core::bucket::Bucket, a2: u8) -> std::result::Result<kv::core::quorum::size::QuorumSizes, kv::client::Failure> { kv::core::quorum::size::read_sizes(a0, a1, a2) } };
@@ -2403,6 +2514,9 @@ use kv::core::request::Options as _;
 const _: () = { fn f(value: &kv::core::request::Options) { match value {
     kv::core::request::Options { n: f0, r: f1, w: f2, pr: f3, pw: f4, sloppy: f5, strict: f6, notfound_ok: f7, basic_quorum: f8, alone: f9, timeout_ms: f10 } => { let _: &std::option::Option<u8> = f0; let _: &std::option::Option<kv::client::QuorumSize> = f1; let _: &std::option::Option<kv::client::QuorumSize> = f2; let _: &std::option::Option<kv::client::QuorumSize> = f3; let _: &std::option::Option<kv::client::QuorumSize> = f4; let _: &std::option::Option<bool> = f5; let _: &bool = f6; let _: &std::option::Option<bool> = f7; let _: &std::option::Option<bool> = f8; let _: &bool = f9; let _: &std::option::Option<u32> = f10; }
 } } };
+const _: () = { fn f<'this>(a0: &'this mut kv::core::request::Options, a1: kv::client::Locality) { <kv::core::request::Options>::set_locality(a0, a1) } };
+const _: () = { fn f<'this>(a0: &'this kv::core::request::Options) -> std::option::Option<kv::client::Locality> { <kv::core::request::Options>::locality(a0) } };
+const _: () = { fn f<'this>(a0: &'this mut kv::core::request::Options) -> std::option::Option<kv::client::Locality> { <kv::core::request::Options>::take_locality(a0) } };
 const _: () = { fn f() where kv::core::request::Options: serde::Serialize + std::clone::Clone + std::cmp::Eq + std::cmp::PartialEq + std::default::Default + std::fmt::Debug + std::marker::Send + std::marker::Sync + std::marker::Unpin {} };
 use kv::core::request::Request as _;
 const _: () = { fn f(value: &kv::core::request::Request) { match value {
@@ -2456,6 +2570,7 @@ const _: () = { fn f(a0: kv::core::id::Epoch, a1: u32, a2: u8, a3: std::vec::Vec
 const _: () = { fn f(a0: kv::core::id::Epoch, a1: u8, a2: std::vec::Vec<kv::core::ring::Member>, a3: &[kv::core::ring::Slice<u16>]) -> std::result::Result<kv::core::ring::Ring, kv::core::ring::RingError> { <kv::core::ring::Ring>::of(a0, a1, a2, a3) } };
 const _: () = { fn f<'this>(a0: &'this kv::core::ring::Ring) -> u32 { <kv::core::ring::Ring>::partitions(a0) } };
 const _: () = { fn f<'this>(a0: &'this kv::core::ring::Ring, a1: &kv::core::key::Key) -> kv::core::id::Partition { <kv::core::ring::Ring>::partition_of(a0, a1) } };
+const _: () = { fn f<'this>(a0: &'this kv::core::ring::Ring, a1: kv::core::id::Partition) -> u8 { <kv::core::ring::Ring>::replication_of(a0, a1) } };
 const _: () = { fn f<'this>(a0: &'this kv::core::ring::Ring, a1: kv::core::id::Partition) -> impl std::iter::ExactSizeIterator<Item = &'this kv::core::ring::Member> + std::clone::Clone { <kv::core::ring::Ring>::owners(a0, a1) } };
 const _: () = { fn f<'this>(a0: &'this kv::core::ring::Ring, a1: kv::core::id::Partition) -> impl std::iter::ExactSizeIterator<Item = &'this kv::core::ring::Member> + std::clone::Clone { <kv::core::ring::Ring>::others(a0, a1) } };
 const _: () = { fn f<'this>(a0: &'this kv::core::ring::Ring, a1: kv::core::id::StoreId, a2: kv::core::id::Partition, a3: u8) -> bool { <kv::core::ring::Ring>::owns(a0, a1, a2, a3) } };
@@ -2560,6 +2675,8 @@ const _: () = { fn f(value: &kv::core::ring::change::Action) { match value {
     kv::core::ring::change::Action::Replace { node: f0, by: f1 } => { let _: &kv::core::id::NodeId = f0; let _: &kv::core::id::NodeId = f1; }
     kv::core::ring::change::Action::Set { node: f0, weight: f1, zone: f2 } => { let _: &kv::core::id::NodeId = f0; let _: &std::option::Option<u32> = f1; let _: &std::option::Option<std::string::String> = f2; }
 } } };
+const _: () = { fn f(a0: std::num::NonZeroU8) -> kv::core::ring::change::Action { <kv::core::ring::change::Action>::replication(a0) } };
+const _: () = { fn f<'this>(a0: &'this kv::core::ring::change::Action) -> std::option::Option<u8> { <kv::core::ring::change::Action>::as_replication(a0) } };
 const _: () = { fn f<'this>(a0: &'this kv::core::ring::change::Action) -> impl std::iter::Iterator<Item = kv::core::id::NodeId> + use<> { <kv::core::ring::change::Action>::nodes(a0) } };
 const _: () = { fn f() where kv::core::ring::change::Action: serde::Serialize + std::clone::Clone + std::cmp::Eq + std::cmp::PartialEq + std::fmt::Debug + std::fmt::Display + std::marker::Send + std::marker::Sync + std::marker::Unpin {} };
 use kv::core::ring::change::Advance as _;
@@ -3182,7 +3299,6 @@ const _: () = { fn f(value: &kv::node::StartError) { match value {
     kv::node::StartError::Storage { 0: f0 } => { let _: &kv::storage::StorageError = f0; }
 } } };
 const _: () = { fn f() where kv::node::StartError: std::convert::From<kv::node::bootstrap::Ending> + std::convert::From<kv::storage::StorageError> + std::error::Error + std::fmt::Debug + std::fmt::Display + std::marker::Send + std::marker::Sync + std::marker::Unpin {} };
-const _: () = { fn f() where kv::api::server::ServeError: std::convert::From<kv::node::StartError> {} };
 use kv::node::access as _;
 use kv::node::access::Caller as _;
 const _: () = { fn f(value: &kv::node::access::Caller) { match value {
@@ -3302,7 +3418,6 @@ const _: () = { fn f(value: &kv::node::bootstrap::BootstrapError) { match value 
     kv::node::bootstrap::BootstrapError::Thread { 0: f0 } => { let _: &std::io::Error = f0; }
 } } };
 const _: () = { fn f() where kv::node::bootstrap::BootstrapError: std::convert::From<kv::coordination::nookeeper::FoundError> + std::convert::From<kv::coordination::nookeeper::StartError> + std::convert::From<kv::node::bootstrap::Ending> + std::convert::From<kv::storage::StorageError> + std::error::Error + std::fmt::Debug + std::fmt::Display + std::marker::Send + std::marker::Sync + std::marker::Unpin {} };
-const _: () = { fn f() where kv::api::server::ServeError: std::convert::From<kv::node::bootstrap::BootstrapError> {} };
 use kv::node::bootstrap::ClusterMember as _;
 const _: () = { fn f(value: &kv::node::bootstrap::ClusterMember) { match value {
     kv::node::bootstrap::ClusterMember { config: f0, cluster: f1, start: f2, status: f3, service: f4, session: f5, thread: f6 } => { let _: &std::sync::Arc<kv::config::Config> = f0; let _: &kv::core::id::ClusterId = f1; let _: &kv::core::id::Start = f2; let _: &kv::coordination::status::SharedStatus = f3; let _: &std::sync::Arc<dyn kv::coordination::api::Service> = f4; let _: &kv::coordination::SharedSession = f5; let _: &kv::node::bootstrap::Thread = f6; }
@@ -3321,7 +3436,6 @@ const _: () = { fn f<'this>(a0: &'this kv::node::bootstrap::Ending, a1: &mut dyn
 const _: () = { fn f<'this>(a0: &'this kv::node::bootstrap::Ending) { <kv::node::bootstrap::Ending>::tell(a0) } };
 const _: () = { fn f(a0: kv::node::bootstrap::Ending, a1: &mut dyn kv::storage::home::Home) -> kv::node::bootstrap::Ending { <kv::node::bootstrap::Ending>::with_holdings(a0, a1) } };
 const _: () = { fn f() where kv::node::bootstrap::Ending: std::clone::Clone + std::cmp::Eq + std::cmp::PartialEq + std::convert::From<kv::coordination::registry::Verdict> + std::error::Error + std::fmt::Debug + std::fmt::Display + std::marker::Send + std::marker::Sync + std::marker::Unpin {} };
-const _: () = { fn f() where kv::api::process::RunError: std::convert::From<kv::node::bootstrap::Ending> {} };
 const _: () = { fn f() where kv::node::bootstrap::BootstrapError: std::convert::From<kv::node::bootstrap::Ending> {} };
 const _: () = { fn f() where kv::node::StartError: std::convert::From<kv::node::bootstrap::Ending> {} };
 use kv::node::bootstrap::Present as _;
@@ -4387,10 +4501,6 @@ const _: () = { fn f(a0: &std::path::Path, a1: redb::DatabaseError) -> kv::stora
 const _: () = { fn f<'this>(a0: &'this kv::storage::StorageError) -> bool { <kv::storage::StorageError>::is_surely_unapplied(a0) } };
 const _: () = { fn f<'this>(a0: &'this kv::storage::StorageError) -> bool { <kv::storage::StorageError>::needs_reopen(a0) } };
 const _: () = { fn f() where kv::storage::StorageError: std::error::Error + std::fmt::Debug + std::fmt::Display + std::marker::Send + std::marker::Sync + std::marker::Unpin {} };
-const _: () = { fn f() where kv::api::process::RunError: std::convert::From<kv::storage::StorageError> {} };
-const _: () = { fn f() where kv::api::recovery::RecoveryError: std::convert::From<kv::storage::StorageError> {} };
-const _: () = { fn f() where kv::node::bootstrap::BootstrapError: std::convert::From<kv::storage::StorageError> {} };
-const _: () = { fn f() where kv::node::StartError: std::convert::From<kv::storage::StorageError> {} };
 use kv::storage::VALUE_BYTES_MAX as _;
 const _: () = { fn f() { let _: &usize = &kv::storage::VALUE_BYTES_MAX; } };
 use kv::storage::behind_damage as _;
@@ -4673,7 +4783,6 @@ const _: () = { fn f(value: &kv::wire::change::ChangeFailure) { match value {
 } } };
 const _: () = { fn f() where kv::wire::change::ChangeFailure: serde::Serialize + std::clone::Clone + std::cmp::Eq + std::cmp::PartialEq + std::error::Error + std::fmt::Debug + std::fmt::Display + std::marker::Send + std::marker::Sync + std::marker::Unpin {} };
 const _: () = { fn f() where kv::wire::tree::TreeFailure: std::convert::From<kv::wire::change::ChangeFailure> {} };
-const _: () = { fn f() where kv::coordination::registry::Error: std::convert::From<kv::wire::change::ChangeFailure> {} };
 use kv::wire::change::ChangeReport as _;
 const _: () = { fn f(value: &kv::wire::change::ChangeReport) { match value {
     kv::wire::change::ChangeReport { number: f0, origin: f1, through: f2, actions: f3, direction: f4, committed_ms: f5, ended_ms: f6, epoch: f7, phases: f8, waiting: f9, waiting_left_off: f10, stores: f11, leaving: f12 } => { let _: &u64 = f0; let _: &kv::core::ring::change::Origin = f1; let _: &kv::core::id::NodeId = f2; let _: &std::vec::Vec<kv::core::ring::change::Action> = f3; let _: &kv::core::ring::change::Direction = f4; let _: &u64 = f5; let _: &std::option::Option<u64> = f6; let _: &kv::core::id::Epoch = f7; let _: &kv::wire::change::Phases = f8; let _: &std::vec::Vec<kv::wire::change::WaitingReport> = f9; let _: &u32 = f10; let _: &std::vec::Vec<kv::wire::change::StoreProgress> = f11; let _: &std::vec::Vec<kv::core::id::StoreId> = f12; }
@@ -4827,7 +4936,7 @@ const _: () = { fn f(value: &kv::wire::handshake::Refusal) { match value {
     kv::wire::handshake::Refusal::TooManyConnections { limit: f0 } => { let _: &u32 = f0; }
     kv::wire::handshake::Refusal::Unproven { reason: f0 } => { let _: &std::string::String = f0; }
 } } };
-const _: () = { fn f() where kv::wire::handshake::Refusal: serde::Serialize + std::clone::Clone + std::cmp::Eq + std::cmp::PartialEq + std::convert::From<kv::coordination::registry::Verdict> + std::error::Error + std::fmt::Debug + std::fmt::Display + std::marker::Send + std::marker::Sync + std::marker::Unpin {} };
+const _: () = { fn f() where kv::wire::handshake::Refusal: serde::Serialize + std::clone::Clone + std::cmp::Eq + std::cmp::PartialEq + std::error::Error + std::fmt::Debug + std::fmt::Display + std::marker::Send + std::marker::Sync + std::marker::Unpin {} };
 const _: () = { fn f() where kv::wire::dial::DialError: std::convert::From<kv::wire::handshake::Refusal> {} };
 use kv::wire::handshake::Role as _;
 const _: () = { fn f(value: &kv::wire::handshake::Role) { match value {
@@ -4955,7 +5064,7 @@ const _: () = { fn f(value: &kv::wire::message::ToClient) { match value {
     kv::wire::message::ToClient::Goodbye { 0: f0 } => { let _: &std::string::String = f0; }
     kv::wire::message::ToClient::Access { id: f0, result: f1 } => { let _: &u64 = f0; let _: &std::result::Result<std::boxed::Box<kv::wire::access::AccessAnswer>, kv::wire::tree::TreeFailure> = f1; }
 } } };
-const _: () = { fn f() where kv::wire::message::ToClient: kv::node::outbox::Weigh + serde::Serialize + std::clone::Clone + std::cmp::PartialEq + std::fmt::Debug + std::marker::Send + std::marker::Sync + std::marker::Unpin {} };
+const _: () = { fn f() where kv::wire::message::ToClient: serde::Serialize + std::clone::Clone + std::cmp::PartialEq + std::fmt::Debug + std::marker::Send + std::marker::Sync + std::marker::Unpin {} };
 use kv::wire::message::ToCoordinator as _;
 const _: () = { fn f(value: &kv::wire::message::ToCoordinator) { match value {
     kv::wire::message::ToCoordinator::Stored { id: f0, leased: f1, met: f2, result: f3 } => { let _: &u64 = f0; let _: &bool = f1; let _: &bool = f2; let _: &std::result::Result<(), kv::wire::message::ReplicaError> = f3; }
@@ -4980,7 +5089,7 @@ const _: () = { fn f(value: &kv::wire::message::ToCoordinator) { match value {
     kv::wire::message::ToCoordinator::Sample { id: f0, sample: f1 } => { let _: &u64 = f0; let _: &std::boxed::Box<kv::wire::sample::Sample> = f1; }
 } } };
 const _: () = { fn f<'this>(a0: &'this kv::wire::message::ToCoordinator) -> u64 { <kv::wire::message::ToCoordinator>::id(a0) } };
-const _: () = { fn f() where kv::wire::message::ToCoordinator: kv::node::outbox::Weigh + serde::Serialize + std::clone::Clone + std::cmp::PartialEq + std::fmt::Debug + std::marker::Send + std::marker::Sync + std::marker::Unpin {} };
+const _: () = { fn f() where kv::wire::message::ToCoordinator: serde::Serialize + std::clone::Clone + std::cmp::PartialEq + std::fmt::Debug + std::marker::Send + std::marker::Sync + std::marker::Unpin {} };
 use kv::wire::message::ToNode as _;
 const _: () = { fn f(value: &kv::wire::message::ToNode) { match value {
     kv::wire::message::ToNode::Call { id: f0, epoch: f1, request: f2 } => { let _: &u64 = f0; let _: &std::option::Option<kv::core::id::Epoch> = f1; let _: &kv::core::request::Request = f2; }
@@ -5022,7 +5131,7 @@ const _: () = { fn f(value: &kv::wire::message::ToReplica) { match value {
 const _: () = { fn f<'this>(a0: &'this kv::wire::message::ToReplica) -> u16 { <kv::wire::message::ToReplica>::version(a0) } };
 const _: () = { fn f<'this>(a0: &'this kv::wire::message::ToReplica) -> std::option::Option<u32> { <kv::wire::message::ToReplica>::deadline_ms(a0) } };
 const _: () = { fn f<'this>(a0: &'this kv::wire::message::ToReplica) -> u64 { <kv::wire::message::ToReplica>::id(a0) } };
-const _: () = { fn f() where kv::wire::message::ToReplica: kv::node::outbox::Weigh + serde::Serialize + std::clone::Clone + std::cmp::PartialEq + std::fmt::Debug + std::marker::Send + std::marker::Sync + std::marker::Unpin {} };
+const _: () = { fn f() where kv::wire::message::ToReplica: serde::Serialize + std::clone::Clone + std::cmp::PartialEq + std::fmt::Debug + std::marker::Send + std::marker::Sync + std::marker::Unpin {} };
 use kv::wire::net as _;
 use kv::wire::net::Accept as _;
 const _: () = { struct S<This>(This); impl<This> kv::wire::net::Accept for S<This> where Self: std::marker::Send + std::marker::Sync {
@@ -5234,7 +5343,7 @@ use kv::wire::report::NookeeperReport as _;
 const _: () = { fn f(value: &kv::wire::report::NookeeperReport) { match value {
     kv::wire::report::NookeeperReport { role: f0, leader: f1, leader_heard_ms: f2, term: f3, generation: f4, voters: f5, changing: f6, learners: f7, revision: f8, applied: f9, last_log: f10, sessions: f11, sessions_open: f12, trouble: f13 } => { let _: &kv::wire::report::KeeperRole = f0; let _: &std::option::Option<kv::core::id::NodeId> = f1; let _: &std::option::Option<u64> = f2; let _: &u64 = f3; let _: &u32 = f4; let _: &std::vec::Vec<kv::wire::report::ParticipantReport> = f5; let _: &bool = f6; let _: &std::vec::Vec<kv::wire::report::ParticipantReport> = f7; let _: &u64 = f8; let _: &u64 = f9; let _: &u64 = f10; let _: &std::vec::Vec<kv::wire::report::SessionReport> = f11; let _: &u64 = f12; let _: &std::option::Option<std::string::String> = f13; }
 } } };
-const _: () = { fn f() where kv::wire::report::NookeeperReport: serde::Serialize + std::clone::Clone + std::cmp::Eq + std::cmp::PartialEq + std::convert::From<kv::coordination::nookeeper::Status> + std::default::Default + std::fmt::Debug + std::marker::Send + std::marker::Sync + std::marker::Unpin {} };
+const _: () = { fn f() where kv::wire::report::NookeeperReport: serde::Serialize + std::clone::Clone + std::cmp::Eq + std::cmp::PartialEq + std::default::Default + std::fmt::Debug + std::marker::Send + std::marker::Sync + std::marker::Unpin {} };
 use kv::wire::report::ParticipantReport as _;
 const _: () = { fn f(value: &kv::wire::report::ParticipantReport) { match value {
     kv::wire::report::ParticipantReport { store: f0, node: f1, address: f2 } => { let _: &kv::core::id::StoreId = f0; let _: &kv::core::id::NodeId = f1; let _: &std::string::String = f2; }
@@ -5380,8 +5489,6 @@ const _: () = { fn f(value: &kv::wire::servers::BadAddress) { match value {
     kv::wire::servers::BadAddress::Host { 0: f0 } => { let _: &std::string::String = f0; }
 } } };
 const _: () = { fn f() where kv::wire::servers::BadAddress: std::clone::Clone + std::cmp::Eq + std::cmp::PartialEq + std::error::Error + std::fmt::Debug + std::fmt::Display + std::marker::Send + std::marker::Sync + std::marker::Unpin {} };
-const _: () = { fn f() where kv::client::servers::BadServers: std::convert::From<kv::wire::servers::BadAddress> {} };
-const _: () = { fn f() where kv::config::Complaint: std::convert::From<kv::wire::servers::BadAddress> {} };
 use kv::wire::servers::BadServers as _;
 const _: () = { fn f(value: &kv::wire::servers::BadServers) { match value {
     kv::wire::servers::BadServers::Empty => {  }
@@ -5391,7 +5498,6 @@ const _: () = { fn f(value: &kv::wire::servers::BadServers) { match value {
     kv::wire::servers::BadServers::DuplicateAddress { address: f0, first: f1, second: f2 } => { let _: &std::string::String = f0; let _: &kv::core::id::NodeId = f1; let _: &kv::core::id::NodeId = f2; }
 } } };
 const _: () = { fn f() where kv::wire::servers::BadServers: std::clone::Clone + std::cmp::Eq + std::cmp::PartialEq + std::error::Error + std::fmt::Debug + std::fmt::Display + std::marker::Send + std::marker::Sync + std::marker::Unpin {} };
-const _: () = { fn f() where kv::config::Complaint: std::convert::From<kv::wire::servers::BadServers> {} };
 use kv::wire::servers::entries as _;
 const _: () = { fn f(a0: &str) -> impl std::iter::Iterator<Item = &str> { kv::wire::servers::entries(a0) } };
 use kv::wire::servers::is_same_place as _;
@@ -5481,7 +5587,7 @@ use kv::wire::tree::NodeStat as _;
 const _: () = { fn f(value: &kv::wire::tree::NodeStat) { match value {
     kv::wire::tree::NodeStat { created: f0, modified: f1, version: f2, children_version: f3, owner: f4, data_bytes: f5, children: f6 } => { let _: &u64 = f0; let _: &u64 = f1; let _: &u64 = f2; let _: &u64 = f3; let _: &std::option::Option<u64> = f4; let _: &u64 = f5; let _: &u64 = f6; }
 } } };
-const _: () = { fn f() where kv::wire::tree::NodeStat: serde::Serialize + std::clone::Clone + std::cmp::Eq + std::cmp::PartialEq + std::fmt::Debug + std::marker::Send + std::marker::Sync + std::marker::Unpin {} };
+const _: () = { fn f() where kv::wire::tree::NodeStat: serde::Serialize + std::clone::Clone + std::cmp::Eq + std::cmp::PartialEq + std::default::Default + std::fmt::Debug + std::marker::Send + std::marker::Sync + std::marker::Unpin {} };
 use kv::wire::tree::Seen as _;
 const _: () = { fn f(value: &kv::wire::tree::Seen) { match value {
     kv::wire::tree::Seen { revision: f0, digest: f1 } => { let _: &u64 = f0; let _: &u64 = f1; }
@@ -5520,7 +5626,6 @@ const _: () = { fn f<'this>(a0: &'this kv::wire::tree::TreeFailure) -> bool { <k
 const _: () = { fn f<'this>(a0: &'this kv::wire::tree::TreeFailure) -> bool { <kv::wire::tree::TreeFailure>::retryable(a0) } };
 const _: () = { fn f<'this>(a0: &'this kv::wire::tree::TreeFailure) -> bool { <kv::wire::tree::TreeFailure>::is_of_this_node(a0) } };
 const _: () = { fn f() where kv::wire::tree::TreeFailure: serde::Serialize + std::clone::Clone + std::cmp::Eq + std::cmp::PartialEq + std::convert::From<kv::core::access::Denied> + std::convert::From<kv::wire::change::ChangeFailure> + std::error::Error + std::fmt::Debug + std::fmt::Display + std::marker::Send + std::marker::Sync + std::marker::Unpin {} };
-const _: () = { fn f() where kv::client::ClientError: std::convert::From<kv::wire::tree::TreeFailure> {} };
 use kv::wire::tree::TreeNode as _;
 const _: () = { fn f(value: &kv::wire::tree::TreeNode) { match value {
     kv::wire::tree::TreeNode { path: f0, data: f1, stat: f2, revision: f3 } => { let _: &std::string::String = f0; let _: &bytes::Bytes = f1; let _: &kv::wire::tree::NodeStat = f2; let _: &u64 = f3; }
