@@ -12,3 +12,12 @@
 #![allow(warnings, clippy::all)]
 
 include!("released.rs");
+
+// The generator misses these, because the trait is in a later crate than the types.
+fn weights()
+where
+    kv::wire::message::ToClient: kv::node::outbox::Weigh,
+    kv::wire::message::ToCoordinator: kv::node::outbox::Weigh,
+    kv::wire::message::ToReplica: kv::node::outbox::Weigh,
+{
+}
