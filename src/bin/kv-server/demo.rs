@@ -140,6 +140,12 @@ impl Nodes {
         }
         // A separate process group keeps the terminal's Ctrl-C from reaching the children.
         command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log).process_group(0);
+        // The nodes of a demo that was killed would keep its ports.
+        #[cfg(target_os = "linux")]
+        // SAFETY: the closure only makes a system call.
+        unsafe {
+            command.pre_exec(|| Ok(rustix::process::set_parent_process_death_signal(Some(Signal::KILL))?));
+        }
         self.running.push((id, command.spawn()?));
         Ok(())
     }
