@@ -11,6 +11,7 @@ use super::plan::{Plan, authorize, plan};
 use super::scripts::StagedScripts;
 use super::step::Step;
 use crate::arguments::weight;
+use crate::commands::cluster;
 use crate::error::{CommandError, CommandResult};
 use crate::pacer::Pacer;
 use crate::session::Session;
@@ -110,6 +111,7 @@ impl Supplier {
 async fn answer(words: Vec<Bytes>, session: &mut Session) -> CommandResult {
     let call = Some(table::resolve(words)?).filter(is_server_command).ok_or_else(unexpected_answer)?;
     authorize(&call, session)?;
+    cluster::check_enabled(call.command.name, session)?;
     match plan(call, session, &mut StagedScripts::default())? {
         Plan::Reply(reply) => Ok(reply),
         Plan::Task(task) => Ok(task.reply.await),
