@@ -4,7 +4,7 @@ use crate::differential::connection::{Connection, Value};
 use crate::libraries::{SCRIPTS, command, libraries};
 use crate::redis::{Redis, encode};
 use crate::servers::{GATEWAY, Nodes};
-use crate::wait::{SOON, within};
+use crate::wait::{SOON, until, within};
 
 /// A RESP3 connection that collects its invalidations.
 struct Cache {
@@ -105,7 +105,8 @@ async fn each_tracking_mode_gets_its_keys(nodes: &Nodes, writer: &mut Redis) {
 #[tokio::test]
 async fn a_subscriber_gets_every_event_or_is_disconnected() {
     const EVENTS: usize = 10_000;
-    let mut nodes = Nodes::start_transactional(&[0]).await;
+    let timing = "[timing]\npeer_timeout_ms = 3000\nrequest_timeout_ms = 20000";
+    let mut nodes = Nodes::prepare_exactly(GATEWAY, timing).run_transactional(&[0]).await;
     let (leader, mut subscriber) = (nodes.healthy_leader(0).await, nodes.connect(GATEWAY).await);
     subscriber.last_reply("CONFIG SET notify-keyspace-events E$; SUBSCRIBE __keyevent@0__:set").await;
     let script = format!("EVAL \"for i = 1, {EVENTS} do redis.call('set', i, 1) end\" 0");
@@ -119,17 +120,15 @@ async fn a_subscriber_gets_every_event_or_is_disconnected() {
     subscriber.expect_next("[message, __keyevent@0__:set, nothing-lost]").await;
     nodes.run_all().await;
 
-    // The second event waits at the leader until the paused node acknowledges the first.
     let leader = nodes.healthy_leader(0).await;
+    let (logged, broken) =
+        (nodes.cluster.log(leader).len(), format!("no connection to peer {}", nodes.cluster.address(GATEWAY)));
     nodes.cluster.pause(GATEWAY);
-    for key in ["sent", "lost"] {
-        nodes.connect(leader).await.expect(&format!("SET {key} 1"), "OK").await;
-    }
+    until("the link breaks", async || nodes.cluster.log(leader)[logged..].find(&broken)).await;
+    nodes.connect(leader).await.expect("SET lost 1", "OK").await;
     nodes.cluster.kill(&[leader]);
     nodes.cluster.resume(GATEWAY);
-    while let Some(event) = within(SOON, "the subscriber is disconnected", subscriber.reply()).await {
-        assert!(event.to_string().contains("sent"), "{event}");
-    }
+    assert_eq!(within(SOON, "the subscriber is disconnected", subscriber.reply()).await, None);
 }
 
 #[tokio::test]

@@ -121,6 +121,12 @@ fn seeds_pass_with_transaction_failovers() {
     pass(Plan::transaction_failovers, "seeds_pass_with_transaction_failovers");
 }
 
+/// A subscriber gets every message of a transactional bucket or is disconnected.
+#[test]
+fn seeds_pass_with_transaction_messages() {
+    pass(Plan::transaction_messages, "seeds_pass_with_transaction_messages");
+}
+
 /// The last write without a context wins, whichever nodes coordinated the writes.
 #[test]
 fn seeds_pass_while_clients_write_plainly() {

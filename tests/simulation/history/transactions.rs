@@ -70,6 +70,15 @@ pub enum Event {
         replica: Value,
         leader: Value,
     },
+    /// On a new connection.
+    Subscribed {
+        client: ClientId,
+        node: u32,
+    },
+    Received {
+        client: ClientId,
+        number: u64,
+    },
     /// A node is the first to report the leader of a new term.
     Elected {
         leader: u32,

@@ -27,6 +27,7 @@
 //! | [`merged_values`] | P1, P2, P3 | in a bucket with `collections = merge`, every state equals a model's: adds win, and each increment counts once | RemoveUnseenAdds, RepeatIncrements, ReviveRemovedElements, JoinDeltaAcrossGap |
 //! | [`local_quorums`] | P12 | a healthy zone waits for no other zone, and reads its own writes | CountRemoteReplica |
 //! | [`woken_waiters`] | docs/redis.md | in a healthy cluster, a blocking pop waits at most one second while its key has an element | LoseWakeUp |
+//! | [`gapless_messages`] | docs/pubsub.md | a subscriber receives every message of a transactional bucket once and in order, or is disconnected | IgnoreMessageGap |
 //! | [`ordered_messages`] | docs/pubsub.md | a subscriber receives each publisher's messages in order and at most once, and all of them in a healthy cluster | |
 //! | [`newest_survives`] | P1, P8 | in an `lww` bucket, or without contexts, at most one value remains and no acknowledged write is surely newer | StayOvertaken, KeepOldCommands |
 //! | [`stale_leases`] | P6 | no store relies on its lease after the coordination service has ended its session | LeaseFromReply |
@@ -61,6 +62,7 @@ mod expiry;
 mod extra_elements;
 mod false_supersession;
 mod forgetful_stores;
+mod gapless_messages;
 mod left_empty;
 mod linearizable;
 mod local_quorums;
@@ -95,7 +97,7 @@ use crate::history::History;
 
 type Check = fn(&Timeline) -> Vec<Finding>;
 
-const INVARIANTS: [(&str, Check); 29] = [
+const INVARIANTS: [(&str, Check); 30] = [
     ("lost writes", lost_writes::check),
     ("left empty", left_empty::check),
     ("false supersession", false_supersession::check),
@@ -118,6 +120,7 @@ const INVARIANTS: [(&str, Check); 29] = [
     ("local quorums", local_quorums::check),
     ("woken waiters", woken_waiters::check),
     ("ordered messages", ordered_messages::check),
+    ("gapless messages", gapless_messages::check),
     ("newest survives", newest_survives::check),
     ("stale leases", stale_leases::check),
     ("forgetful stores", forgetful_stores::check),

@@ -58,6 +58,24 @@ impl Connection {
         (leader != 0).then_some((term, leader))
     }
 
+    /// Publishes the next value of a counter, in the transaction that increments it.
+    pub async fn publish(&mut self) {
+        const SCRIPT: &str = "EVAL \"redis.call('publish', 'numbers', redis.call('incr', 'published'))\" 0";
+        let Some(mut redis) = self.take_or_connect().await else { return };
+        self.redis = redis.ask_all(&[SCRIPT]).await.map(|_| redis);
+    }
+
+    /// Records those messages until the connection closes.
+    pub async fn subscribe(&mut self) {
+        let Some(mut redis) = self.take_or_connect().await else { return };
+        let Some([Reply::Array(_)]) = redis.ask_all(&["SUBSCRIBE numbers"]).await.as_deref() else { return };
+        self.record(Event::Subscribed { client: self.client, node: self.node });
+        while let Some(Reply::Array(parts)) = redis.reply().await {
+            let number = parts[2].to_string().trim_matches('"').parse().expect("the message is a number");
+            self.record(Event::Received { client: self.client, number });
+        }
+    }
+
     async fn take_or_connect(&mut self) -> Option<Redis> {
         match self.redis.take() {
             Some(redis) => Some(redis),

@@ -17,7 +17,7 @@ use std::time::Duration;
 use kv::core::id::NodeId;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 use self::connection::Connection;
 use self::generator::Generator;
@@ -49,6 +49,8 @@ pub struct Settings {
     pub writers_avoid_leader: bool,
     /// Whether all nodes restart when the faults end. That tests recovery, but hides a group that is stuck.
     pub ends_with_restart: bool,
+    /// Whether each node has a publisher and a subscriber in place of its readers.
+    pub has_channel: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -57,6 +59,8 @@ enum Role {
     Reader,
     ReplicaReader,
     Monitor,
+    Publisher,
+    Subscriber,
 }
 
 const ROLES: [Role; 5] = [Role::Writer, Role::Writer, Role::Reader, Role::ReplicaReader, Role::Monitor];
@@ -110,13 +114,17 @@ impl Workload {
 
     async fn run_connection(self: Rc<Self>, id: u32) {
         let mut rng = StdRng::seed_from_u64(self.seed ^ ((u64::from(id) + 1) << 40));
-        let role = ROLES[id as usize % ROLES.len()];
+        let role = match ROLES[id as usize % ROLES.len()] {
+            Role::Reader if self.settings.has_channel => Role::Publisher,
+            Role::ReplicaReader if self.settings.has_channel => Role::Subscriber,
+            role => role,
+        };
         let connect = |node| Connection::new(ClientId(id), node, role == Role::ReplicaReader, self.recorder.clone());
         let mut connection = connect(id / ROLES.len() as u32 + 1);
         let pause_max = match role {
-            Role::Writer => self.write_pause_max,
+            Role::Writer | Role::Publisher => self.write_pause_max,
             Role::Reader | Role::ReplicaReader => self.settings.read_pause_max,
-            Role::Monitor => 2 * RETRY_PAUSE,
+            Role::Monitor | Role::Subscriber => 2 * RETRY_PAUSE,
         };
         let start = Instant::now();
         loop {
@@ -126,6 +134,8 @@ impl Workload {
             match role {
                 Role::Monitor => self.monitor(&mut connection).await,
                 _ if !self.part.has(&format!("second{}", start.elapsed().as_secs())) => {}
+                Role::Publisher => _ = timeout(limit, connection.publish()).await,
+                Role::Subscriber => _ = timeout(remaining, connection.subscribe()).await,
                 Role::Writer => {
                     let must_move = self.settings.writers_avoid_leader && self.leader() == Some(connection.node);
                     if must_move || !self.write(&mut connection, limit, &mut rng).await {

@@ -52,7 +52,16 @@ impl Plan {
             read_pause_max: Duration::from_millis(300),
             writers_avoid_leader: false,
             ends_with_restart: rng.random_ratio(1, 4),
+            has_channel: false,
         });
+        plan
+    }
+
+    /// Scripts publish messages while the leader fails repeatedly.
+    pub fn transaction_messages(seed: u64) -> Plan {
+        let mut plan = Plan::transaction_failovers(seed);
+        plan.transactions = plan.transactions.map(|settings| Settings { has_channel: true, ..settings });
+        (plan.habits.duration, plan.habits.pause_max) = (Duration::from_secs(12), Duration::from_millis(60));
         plan
     }
 
@@ -70,7 +79,8 @@ impl Plan {
         plan.habits.pause_max = Duration::from_millis(if writers_avoid_leader { 400 } else { 100 });
         plan.habits.characters = &[];
         let read_pause_max = Duration::from_millis(100);
-        plan.transactions = Some(Settings { read_pause_max, writers_avoid_leader, ends_with_restart: false });
+        plan.transactions =
+            Some(Settings { read_pause_max, writers_avoid_leader, ends_with_restart: false, has_channel: false });
         plan
     }
 }
