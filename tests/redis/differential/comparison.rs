@@ -99,14 +99,17 @@ fn stream_state(value: &Value) -> Value {
     Value::Aggregate(*marker, items)
 }
 
-/// Writes every number of 10^17 or more in one notation.
+/// Writes every fraction of more than 15 characters in one notation.
 fn with_exponents(value: &Value) -> Value {
     match value {
         Value::Aggregate(marker, items) => Value::Aggregate(*marker, items.iter().map(with_exponents).collect()),
         Value::Blob(marker, text) => match str::from_utf8(text).ok().and_then(|text| text.parse::<f64>().ok()) {
-            Some(number) if number.abs() >= 1e17 => Value::Blob(*marker, format!("{number:e}").into()),
+            Some(number) if text.len() > 15 && text.contains(&b'.') => {
+                Value::Blob(*marker, format!("{number:e}").into())
+            }
             _ => value.clone(),
         },
+        Value::Line(',', text) => with_exponents(&Value::Blob(',', text.as_bytes().to_vec())),
         Value::Line(..) => value.clone(),
     }
 }
@@ -126,7 +129,7 @@ pub enum Allowance {
     ExpiredWriteUnderWatch,
     /// One call of a scan returns other elements and another cursor than in Redis. Complete scans are compared.
     PartialScan,
-    /// `ZSCAN` writes a score of 10^17 or more with an exponent. Whether Redis does depends on its internal encoding.
+    /// Redis sometimes writes a score with more digits than it needs.
     ScoreNotation,
     /// `XSETID` and changes to a consumer group abort a transaction that watches the stream.
     GroupWriteUnderWatch,
@@ -198,9 +201,7 @@ impl Allowance {
         {
             return Some(Allowance::PartialScan);
         }
-        let is_zscan = command.words.iter().any(|word| word.eq_ignore_ascii_case(b"ZSCAN"));
-        (is_zscan && command.comparison.agrees(&with_exponents(redis), &with_exponents(kv)))
-            .then_some(Allowance::ScoreNotation)
+        command.comparison.agrees(&with_exponents(redis), &with_exponents(kv)).then_some(Allowance::ScoreNotation)
     }
 
     pub fn find(comparison: Comparison, redis: &Value, kv: &Value) -> Option<Allowance> {

@@ -326,7 +326,7 @@ impl Generator {
         // mutation shifts arguments, which could turn a small number into a TTL.
         let (position, invalid) = (self.rng.random_range(0..command.words.len()), self.key().into());
         match self.rng.random_range(0..50) {
-            0..3 if NEVER_MUTATED.contains(&name) => {}
+            0..3 if NEVER_MUTATED.contains(&name) || name == "AUTH" => {}
             0 if (name, class) != ("SPOP", Class::Key) => command.words.truncate(position + 1),
             // Redis 7.0 applies the `SETNAME` of a `HELLO` that then fails. In KV a failed `HELLO` has no effect.
             1 if name != "HELLO" => command.words.push(invalid),

@@ -90,7 +90,8 @@ pub const COMMANDS: &[Definition] = &[
     ("FLUSHALL", Class::Keyspace, Exact, "$flush"),
     ("SCAN", Class::Scan, Exact, "0 | 0 $scan | 0 $scan $scan"),
     ("HELLO", Class::Session, SameType, " | 2 | 3 | 3 SETNAME $value | $integer"),
-    ("AUTH", Class::Session, Exact, "secret | default secret | nobody secret"),
+    // Redis 7.4 sends no reply to wrong credentials within a pipeline.
+    ("AUTH", Class::Session, Exact, "secret | default secret"),
     ("ACL", Class::Session, Exact, "WHOAMI"),
     ("CLIENT", Class::Session, Exact, "GETNAME | SETNAME $value | NO-EVICT on"),
     ("CLIENT", Class::Session, SameType, "ID | INFO | LIST"),

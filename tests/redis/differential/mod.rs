@@ -141,7 +141,8 @@ async fn compare_hashes(redis: RedisServer, cases: &[&str], themes: &'static [Th
 async fn connection_commands_match_redis() {
     const EXACT: &str = "WAIT 0 0; WAIT x 0; WAIT 0 x; WAIT 0 -1; CLIENT REPLY ON; CLIENT REPLY x; CLIENT UNBLOCK 0; \
         CLIENT UNBLOCK x; CLIENT UNBLOCK 0 x; CLIENT GETREDIR; CLIENT TRACKINGINFO; CLIENT TRACKING OFF; \
-        CLIENT TRACKING x; CLIENT CACHING YES; CONFIG GET notify-keyspace-events; OBJECT FREQ a; XINFO HELP x";
+        CLIENT TRACKING x; CLIENT CACHING YES; CONFIG GET notify-keyspace-events; OBJECT FREQ a; XINFO HELP x; \
+        AUTH nobody secret; AUTH a b c";
     const WITH_KEYS: &str = "GET a b; PING a; UNKNOWN a; MSET a 1 b 2; EVAL x 2 a b c; ZUNIONSTORE a 2 b c; \
         BITOP OR a b; SORT a STORE b; GEORADIUS a 0 0 1 m STORE b; XREAD COUNT 1 STREAMS a b 0 0; \
         XINFO STREAM a; BLPOP a b 0";
@@ -170,7 +171,14 @@ async fn a_cluster_with_a_released_node_matches_redis() {
     nodes.cluster.run_program(3, &Path::new(&released).join("kv-server"));
     nodes.run_all().await;
     // The released node is a primary of every key, and has a client.
-    Runner::new(&redis, &nodes.addresses).run_random(Generator::episode);
+    Runner::new(&redis, &nodes.addresses).run_random(|generator| {
+        // The two releases check the arguments of `BITCOUNT` in a different order, like Redis 7.0 and 7.4.
+        let mut episode = generator.episode();
+        let commands = episode.iter_mut().flat_map(|pipeline| &mut pipeline.commands);
+        let words = commands.flat_map(|command| &mut command.words);
+        words.filter(|word| word.eq_ignore_ascii_case(b"BITCOUNT")).for_each(|word| *word = b"GETRANGE".to_vec());
+        episode
+    });
 }
 
 #[tokio::test]
