@@ -101,6 +101,7 @@ async fn a_ttl_outlasts_concurrent_writes() {
     let cases = [
         ("counter", "INCR @", "EXPIRE @ 1000", "INCR @"),
         ("string", "SET @ 1; SET @ 2", "INCR @; EXPIRE @ 1000", "INCR @"),
+        ("integer", "SET @ 1", "INCR @", "EXPIRE @ 1000"),
         ("assigned", "INCR @", "SET @ 0 EX 1000", "INCR @"),
         ("shortened", "SADD @ a; EXPIRE @ 9000", "PEXPIRE @ 1000000", "SADD @ b"),
         ("hash", "HSET @ a 1 b 2", "EXPIRE @ 1000 NX", "HINCRBY @ a 1; HDEL @ b"),
@@ -127,6 +128,7 @@ async fn a_ttl_outlasts_concurrent_writes() {
         redis.expect(&format!("KV.QUORUM R ALL; EXISTS {key}"), "1").await;
         redis.expect(&format!("EXPIRE {key} 2000 GT"), "1").await;
     }
+    redis.expect("GET integer", "2").await;
 }
 
 /// Paged values that differ are read through the key's queue, whose claim would be granted by any majority.

@@ -170,6 +170,7 @@ impl KeyState {
     }
 
     /// Lets a mergeable value record which writes have set its TTL. Every node must run release 0.1.4 or newer.
+    #[doc(hidden)]
     pub fn enable_ttl_register(&mut self) {
         self.collections.enables_ttl_register = true;
     }
@@ -373,10 +374,16 @@ impl KeyState {
             // A mergeable value records its own expiry, so it has to be encoded again.
             self.collections.changed = self.collection()?;
         }
-        let counter = self.collections.counter.take();
+        let mut counter = self.collections.counter.take();
         self.collections.counter = match (&edit.change, self.writer()) {
             (Change::Add { number }, Some(writer)) => Counter::incremented(counter, self.string(), *number, writer),
-            (Change::Expire { .. }, _) => counter.filter(|_| value.is_some()),
+            (Change::Expire { .. }, writer) => {
+                // A counter has no metadata.
+                if let Some((counter, writer)) = counter.as_mut().zip(writer).filter(|_| metadata.is_none()) {
+                    counter.on_ttl_change(writer);
+                }
+                counter.filter(|_| value.is_some())
+            }
             _ => None,
         };
         if lifetime != Lifetime::Same

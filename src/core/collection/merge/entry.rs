@@ -68,12 +68,13 @@ pub(super) fn text(entries: &[Entry]) -> Bytes {
     let assigned = newest_assignment(entries);
     let total = |entry: &Entry| if let Effect::Total(total) = entry.effect { Some(total) } else { None };
     let sum = entries.iter().filter_map(total).reduce(i128::saturating_add);
-    let base = || match assigned {
-        None => Some(0),
-        Some(text) => str::from_utf8(text).ok()?.parse::<i64>().ok().filter(|n| n.to_string().as_bytes() == &text[..]),
-    };
+    let base = || assigned.map_or(Some(0), |text| integer(text));
     let sum = sum.and_then(|sum| Some(sum.saturating_add(base()?.into())));
     sum.map_or_else(|| assigned.cloned().unwrap_or_default(), |sum| sum.to_string().into())
+}
+
+pub(super) fn integer(text: &[u8]) -> Option<i64> {
+    str::from_utf8(text).ok()?.parse::<i64>().ok().filter(|number| number.to_string().as_bytes() == text)
 }
 
 /// Like [`text`], for a sorted set.

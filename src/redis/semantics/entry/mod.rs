@@ -180,6 +180,11 @@ impl<'a> Entry<'a> {
     pub fn set_expiry(&mut self, expires_ms: Option<u64>) {
         let State::Present(record) = &mut self.state else { return };
         (record.expires_ms, self.is_modified) = (expires_ms, true);
+        if let Some(counter) = self.counter.as_mut().filter(|_| record.metadata.is_none())
+            && let Some(writer) = self.environment.as_ref().and_then(|environment| environment.writer)
+        {
+            counter.on_ttl_change(writer);
+        }
         let ttl = match &mut record.value {
             Value::Collection(collection) => collection.ttl_register(),
             Value::String(_) => self.counter.as_mut().map(Counter::ttl_register),
