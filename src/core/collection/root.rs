@@ -56,7 +56,7 @@ pub struct Collection {
     pub(super) source: Option<Arc<(Arc<dyn PageSource>, Key)>>,
     pub(super) is_modified: bool,
     /// `None` in atomic mode.
-    pub(super) tracker: Option<Tracker>,
+    pub(super) tracker: Option<Box<Tracker>>,
 }
 
 /// The parts of an encoded collection.
@@ -135,7 +135,7 @@ impl Collection {
         }
         let trees = trees.into_iter().map(|root| Tree::decode(value.slice_ref(root))).collect::<PageResult<_>>()?;
         let source = is_paged(value).then(source).flatten().map(Arc::new);
-        let tracker = merge::is_mergeable(value).then(|| Tracker::decode(value)).transpose()?;
+        let tracker = merge::is_mergeable(value).then(|| Tracker::decode(value).map(Box::new)).transpose()?;
         let (summary, hidden) = (value.slice_ref(summary), HiddenFields::default());
         Ok(Collection { kind, serial, reservations, trees, summary, hidden, source, is_modified: false, tracker })
     }

@@ -146,7 +146,7 @@ impl Collection {
             Ok(())
         })?;
         self.replace_tree(Index::Elements, items.iter().map(|(key, value)| Item { key, value }));
-        self.tracker = Some(tracker);
+        self.tracker = Some(Box::new(tracker));
         Ok(self)
     }
 
