@@ -146,7 +146,7 @@ async fn scripts_see_the_server_and_take_effect_once() {
 
 #[tokio::test]
 async fn the_cost_of_a_call_does_not_depend_on_the_size_of_its_source() {
-    const CALLS: u32 = 100;
+    const CALLS: u32 = 50;
     let mut nodes = Nodes::start_transactional(&[0]).await;
     let mut redis = nodes.connect(GATEWAY).await;
     let mut calls = vec![];

@@ -3,12 +3,11 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
+use kv_core::access::Need;
 use kv_core::msgpack;
 use kv_core::request::Failure;
 use kv_resp::Reply;
 
-use super::plan::{Plan, authorize, plan};
-use super::scripts::StagedScripts;
 use super::step::Step;
 use crate::arguments::weight;
 use crate::commands::cluster;
@@ -17,7 +16,7 @@ use crate::pacer::Pacer;
 use crate::session::Session;
 use crate::store::script_inputs::{Missing, ScriptInputs};
 use crate::store::{Client, unexpected_answer};
-use crate::table::{self, Call};
+use crate::table::{self, Access, Call, Handler, introspect};
 
 /// For the commands about the server that one request's scripts call, with their replies.
 const BYTES_MAX: usize = 4 << 20;
@@ -110,11 +109,16 @@ impl Supplier {
 
 async fn answer(words: Vec<Bytes>, session: &mut Session) -> CommandResult {
     let call = Some(table::resolve(words)?).filter(is_server_command).ok_or_else(unexpected_answer)?;
-    authorize(&call, session)?;
+    if let Access::Cluster(right) = call.command.access {
+        session.caller().may(Need::All(right))?;
+    }
     cluster::check_enabled(call.command.name, session)?;
-    match plan(call, session, &mut StagedScripts::default())? {
-        Plan::Reply(reply) => Ok(reply),
-        Plan::Task(task) => Ok(task.reply.await),
+    match call.command.handler {
+        Handler::Stateless(function) => function(&mut call.arguments(), session.client.now_ms()),
+        Handler::Session(function) => function(&mut call.arguments(), session),
+        Handler::Task(function) => Ok(function(&mut call.arguments(), session)?.reply.await),
+        Handler::Introspection(subcommand) => introspect(Some(subcommand), &call),
+        Handler::Container(_) => introspect(None, &call),
         _ => Err(unexpected_answer().into()),
     }
 }

@@ -117,7 +117,7 @@ fn job(step: &str, sequence: u64, retry: u32) -> Job<()> {
 fn replies(finished: Vec<Finished<()>>) -> Vec<Bytes> {
     let reply = |finished: Finished<()>| match finished.outcome {
         Outcome::Replies(replies) => Strings(replies).next().unwrap(),
-        Outcome::Failed(_) => "failed".into(),
+        Outcome::Failed(_) | Outcome::Incomplete(_) => "failed".into(),
     };
     finished.into_iter().map(reply).collect()
 }
