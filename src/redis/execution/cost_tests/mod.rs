@@ -39,10 +39,11 @@ impl Growth {
         }
     }
 
-    /// The larger trees have one more level, fuller branches, and fewer elements that share a page.
+    /// The larger trees have one more level, fuller branches, and fewer elements that share a page. The constants
+    /// cover a bisection, which reads hardly any page of a small tree.
     fn measured(small: Cost, large: Cost) -> Growth {
         let is_within =
-            |factor| large.pages <= factor * (small.pages + 2) && large.bytes <= factor * (small.bytes + 8192);
+            |factor| large.pages <= factor * small.pages + 24 && large.bytes <= factor * small.bytes + (64 << 10);
         match (is_within(6), is_within(2 * SCALE)) {
             (true, _) => Growth::AtMostLogarithmic,
             (false, true) => Growth::Linear,
