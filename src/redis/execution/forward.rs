@@ -7,8 +7,7 @@ use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 
-use bytes::{BufMut, Bytes, BytesMut};
-use kv_core::msgpack;
+use bytes::{Bytes, BytesMut};
 use kv_core::request::{Failure, Kind};
 use kv_node::env::now;
 use kv_resp::{Protocol, Reply};
@@ -18,6 +17,7 @@ use kv_transactions::state::strings::{self, Strings};
 use tokio::sync::oneshot;
 use tokio::time::{sleep, sleep_until};
 
+use super::forwarded::Forwarded;
 use super::plan::{Plan, authorize};
 use super::schedule::aborted;
 use super::script_inputs::Supplier;
@@ -28,43 +28,13 @@ use crate::error::{CommandError, CommandResult};
 use crate::session::Session;
 use crate::store::group::{RECEIVERS, StepKind, put_step, put_words};
 use crate::store::program::malformed;
-use crate::store::script_inputs::ScriptInputs;
 use crate::store::{Client, unexpected_answer};
-use crate::table::{self, Access, Call};
+use crate::table::{Access, Call};
 
 /// How often the permissions of a blocked client are checked.
 const AUTHORIZATION_INTERVAL: Duration = Duration::from_millis(500);
 
 pub const CLOSING: &str = "TRYAGAIN the connection is closing; nothing was popped";
-
-/// A command for the leader. A script without inputs is an `EVAL` or `EVAL_RO`.
-#[derive(Clone)]
-pub struct Forwarded {
-    pub call: Call,
-    pub inputs: Option<Box<ScriptInputs>>,
-}
-
-impl From<Call> for Forwarded {
-    fn from(call: Call) -> Forwarded {
-        Forwarded { call, inputs: None }
-    }
-}
-
-impl Forwarded {
-    fn encode(&self, protocol: Protocol, out: &mut BytesMut) {
-        let Some(inputs) = &self.inputs else { return put_words(out, StepKind::Command, protocol, &self.call.words) };
-        put_step(out, StepKind::Script, protocol, |out| {
-            let encoded = strings::put_with(out, |out| rmp_serde::encode::write(&mut out.writer(), inputs));
-            encoded.expect("encoding to memory succeeds");
-            self.call.words.iter().for_each(|word| strings::put(out, word));
-        });
-    }
-
-    pub fn decode(kind: StepKind, mut strings: Strings) -> CommandResult<Forwarded> {
-        let inputs = (kind == StepKind::Script).then(|| msgpack::decode(&strings.next().unwrap_or_default()));
-        Ok(Forwarded { inputs: inputs.transpose().map_err(malformed)?, call: table::resolve(strings.collect())? })
-    }
-}
 
 /// Whether a replica other than the leader could run the command. Only the leader remembers the cursors of `SCAN`.
 pub fn is_plain_read(call: &Call) -> bool {

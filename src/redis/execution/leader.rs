@@ -18,7 +18,7 @@ use kv_transactions::state::{Abort, EventFilter, Interest, Progress, Transaction
 use kv_wire::redis::TopicKind;
 
 use super::blocking::{is_stream_missing, kind, narrow, stream_missing_reply};
-use super::forward::Forwarded;
+use super::forwarded::Forwarded;
 use super::full_bucket::{ScriptCheck, check_call};
 use super::join::Joiner;
 use super::plan::check_keys;

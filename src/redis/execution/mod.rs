@@ -10,6 +10,7 @@ mod blocking;
 mod cost_tests;
 mod dispatcher;
 pub mod forward;
+mod forwarded;
 mod full_bucket;
 mod interpreter;
 mod join;
@@ -29,6 +30,7 @@ mod watch;
 
 pub use blocking::run_blocking;
 pub use dispatcher::{Dispatch, Dispatcher, is_http};
+pub use forwarded::Forwarded;
 pub use full_bucket::{adds_data, check_operation};
 pub use interpreter::interpret;
 pub use join::Joiner;

@@ -7,7 +7,7 @@ use kv_node::access::Caller;
 use kv_resp::Reply;
 use rand::Rng;
 
-use super::forward::Forwarded;
+use super::forwarded::Forwarded;
 use super::many_keys;
 use super::runner::run_without_key;
 use super::scripts::{ParsedEval, StagedScripts};
