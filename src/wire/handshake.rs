@@ -191,10 +191,10 @@ mod tests {
 
     #[test]
     fn highest_common_version_wins() {
-        assert_eq!(hello(1, 7).agree("c"), Ok(5));
+        assert_eq!(hello(1, 7).agree("c"), Ok(6));
         assert_eq!(hello(1, 1).agree("c"), Ok(1));
-        assert_eq!(hello(6, 7).agree("c"), Err(Refusal::Version { oldest: 1, newest: 5 }));
-        assert_eq!(hello(0, 0).agree("c"), Err(Refusal::Version { oldest: 1, newest: 5 }));
+        assert_eq!(hello(7, 8).agree("c"), Err(Refusal::Version { oldest: 1, newest: 6 }));
+        assert_eq!(hello(0, 0).agree("c"), Err(Refusal::Version { oldest: 1, newest: 6 }));
     }
 
     #[test]

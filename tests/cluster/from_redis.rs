@@ -113,6 +113,10 @@ fn dump(connection: &mut Connection, numbers: &[usize]) -> Vec<(Vec<Vec<Vec<u8>>
         let mut items: Vec<_> = items.chunks(if matches!(number % 8, 0 | 2) { 2 } else { 1 }).map(Vec::from).collect();
         if number % 8 < 2 {
             items.sort();
+        } else if number % 8 == 2 {
+            // Redis 7.0 prints more digits of the same score.
+            let bits = |score: &[u8]| str::from_utf8(score).unwrap().parse::<f64>().unwrap().to_be_bytes();
+            items.iter_mut().for_each(|item| item[1] = bits(&item[1]).into());
         }
         (items, ::redis::from_redis_value_ref(&replies[1]).unwrap())
     };
@@ -227,11 +231,12 @@ fn query(connection: &mut Connection, command: &str) -> Value {
 fn assert_similar(original: &Value, copy: &Value) {
     fn comparable(items: &[Value]) -> Vec<&Value> {
         let text = |item| ::redis::from_redis_value_ref::<String>(item).unwrap_or_default();
-        items.chunks(2).filter(|pair| !text(&pair[0]).starts_with("radix-tree")).flatten().collect()
+        let differs = |field: String| field.starts_with("radix-tree") || field == "active-time";
+        items.chunks(2).filter(|pair| !differs(text(&pair[0]))).flatten().collect()
     }
     match (original, copy) {
         (Value::Int(original @ 1_000_000_000_000..), Value::Int(copy)) => assert!(original.abs_diff(*copy) < 30_000),
-        (Value::Array(original), Value::Array(copy)) if original.len() == copy.len() => {
+        (Value::Array(original), Value::Array(copy)) if comparable(original).len() == comparable(copy).len() => {
             comparable(original).into_iter().zip(comparable(copy)).for_each(|(a, b)| assert_similar(a, b))
         }
         _ => assert_eq!(original, copy),

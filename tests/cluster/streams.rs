@@ -61,7 +61,13 @@ async fn observe(nodes: &Nodes) -> Vec<String> {
         let times = format!("HPEXPIRETIME {key} FIELDS 3 f1 f2 f3");
         commands.extend([format!("HGETALL {key}"), times, format!("PEXPIRETIME {key}")]);
     }
-    ask(nodes, &commands).await
+    // A copy does not keep a consumer's `active-time`.
+    let without_active_times = |reply: &String| {
+        let mut parts = reply.split("\"active-time\", ");
+        let first = parts.next();
+        first.into_iter().chain(parts.map(|part| part.split_once(", ").unwrap().1)).collect()
+    };
+    ask(nodes, &commands).await.iter().map(without_active_times).collect()
 }
 
 fn older_cli(nodes: &Nodes, command: &str) -> Option<(i32, String, String)> {

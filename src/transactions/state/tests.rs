@@ -144,7 +144,8 @@ fn trimmed_and_deleted_streams_leave_no_pages() {
         stored.values().filter(|value| !value.is_empty()).count()
     };
     let full = entries_after("append s 1000", 10);
-    assert!(full > 250 && entries_after("append s 1000", 40) < full + 10);
+    entries_after("append s 1000", 40);
+    assert!(full > 250 && entries_after("list", 1) < full + 10);
     assert!(entries_after("take s", 1) > 250, "the pages are deleted later");
     assert_eq!(entries_after("list", 3), 1, "only the recorded reply is left");
     assert_eq!(leader.lock().header().cleanup_due_ms(), None);
