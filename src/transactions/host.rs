@@ -120,8 +120,8 @@ impl Host {
         (self.node().config.node.limits.message_bytes_max as usize / 8).min(1 << 20)
     }
 
-    /// The clock of a bucket whose time has reached `time_ms`. While the nodes' clocks differ and have no majority, this
-    /// is the earliest one that the bucket's time does not contradict, so that nothing expires too soon.
+    /// The clock of a bucket whose time has reached `time_ms`. While the nodes' clocks differ and have no majority,
+    /// this is the earliest one that the bucket's time does not contradict, so that nothing expires too soon.
     pub fn now_ms(&self, time_ms: u64) -> u64 {
         let env = &self.node().env;
         let (own_ms, others) = (env.wall_ms(), env.clocks().disputing_ms(|| env.boot_time()));

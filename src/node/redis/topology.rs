@@ -168,8 +168,8 @@ impl NodeHandle {
         !self.ring.load().can_serve_default(|store| *store == self.start.store || reached.contains(store))
     }
 
-    /// A subscriber sends no command that could fail. One that knows no other node stays until the peers begin to discard
-    /// its messages. Called at each poll, with the sum of the intervals since the node was cut off.
+    /// A subscriber sends no command that could fail. One that knows no other node stays until the peers begin to
+    /// discard its messages. Called at each poll, with the sum of the intervals since the node was cut off.
     fn disconnect_subscribers_if_due(&self, cut_off_for: Duration) {
         let is_interval_over = cut_off_for.as_millis().is_multiple_of(REDIRECT_INTERVAL.as_millis());
         if cut_off_for == RETENTION || is_interval_over && self.redirects_clients() {

@@ -10,7 +10,7 @@
 //! - A *deferred* waiter has seen elements that it had to leave to older ones. Younger ones leave one element for it.
 //! - A waiter in its first attempt has no claim, so the clients of a long list pop concurrently.
 //!
-//! The waiters of a stream have no claims. An addition wakes the oldest of each consumer group, and all without a group.
+//! The waiters of a stream have no claims. An entry wakes the oldest of each consumer group, and all without a group.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};

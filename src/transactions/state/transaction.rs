@@ -104,7 +104,7 @@ pub struct Settings {
 }
 
 impl Settings {
-    /// No command of a transaction starts later. Unlike the limit of scripts, it includes waiting for the disk or a CPU.
+    /// No command of a transaction starts later. Unlike the limit of scripts, it counts waits for the disk or a CPU.
     pub(super) fn time_max(&self) -> Duration {
         4 * self.script_time_max
     }
