@@ -63,6 +63,8 @@ pub struct Executor<R> {
     replies: BytesMut,
     /// When the requests of the current run must stop.
     turn_end: Duration,
+    /// After a slow request, cleanup may run until then, so that its share of the time does not vanish.
+    cleanup_until: Duration,
     /// Set when stored data was unreadable.
     pub damage: Option<String>,
 }
@@ -91,6 +93,7 @@ impl<R: Requester> Executor<R> {
             reply_bytes: 0,
             replies: BytesMut::new(),
             turn_end: Duration::ZERO,
+            cleanup_until: Duration::ZERO,
             damage: None,
         }
     }
@@ -169,6 +172,10 @@ impl<R: Requester> Executor<R> {
                 break;
             }
         }
+        if self.transaction.is_past(self.turn_end) {
+            let now = self.transaction.elapsed();
+            self.cleanup_until = now + (now - self.turn_end) / 4;
+        }
     }
 
     /// Closes the open batch. The previous one must have been applied.
@@ -198,11 +205,11 @@ impl<R: Requester> Executor<R> {
     }
 
     fn clean_up(&mut self) {
-        let mut turn_end = None;
+        let turn_end = self.transaction.turn_end().max(self.cleanup_until);
         while self.transaction.header.cleanup_due_ms().is_some_and(|due_ms| due_ms <= self.transaction.now_ms())
             && self.transaction.layers.lock().open_bytes() < self.cleanup_bytes_max()
             && !self.transaction.cleanup.has_failed
-            && !self.transaction.is_past(*turn_end.get_or_insert_with(|| self.transaction.turn_end()))
+            && !self.transaction.is_past(turn_end)
         {
             match self.transact(|transaction, _| transaction.clean_up()) {
                 Ok((positions, _)) => self.transaction.cleanup = positions,

@@ -88,6 +88,10 @@ fn execute(_: &Bytes, step: Bytes, transaction: &mut Transaction, out: &mut Byte
 }
 
 fn settings() -> Arc<Settings> {
+    settings_with(Box::new(|| Duration::ZERO))
+}
+
+fn settings_with(stopwatch: Stopwatch) -> Arc<Settings> {
     Arc::new(Settings {
         bucket: "bucket".into(),
         group: 1,
@@ -95,8 +99,8 @@ fn settings() -> Arc<Settings> {
         partitions: 1,
         limits: Default::default(),
         bytes_max: 1 << 20,
-        script_time_max: Duration::ZERO,
-        stopwatch: Box::new(|| Duration::ZERO),
+        script_time_max: Duration::from_secs(5),
+        stopwatch,
         redis: execute,
         interpret: |_, _, _| unreachable!(),
     })

@@ -74,7 +74,7 @@ impl Transaction {
         if now > *self.deadline.get_or_insert(now + self.settings.time_max()) { Err(Abort::TooSlow) } else { Ok(()) }
     }
 
-    fn elapsed(&self) -> Duration {
+    pub(super) fn elapsed(&self) -> Duration {
         (self.settings.stopwatch)()
     }
 }

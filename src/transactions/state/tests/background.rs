@@ -1,7 +1,7 @@
 //! Expiry and the deletion of pages, across changes of the leader and of its clock.
 
 use std::collections::BTreeSet;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
 use super::*;
 
@@ -142,6 +142,23 @@ fn keys_can_be_listed_while_more_expire_than_one_transaction_can_delete() {
     bucket.run_each(10_000, |index| format!("set {index} {at_ms}"));
     bucket.now_ms = at_ms;
     assert_eq!(bucket.run("set kept never,list"), "kept");
+}
+
+#[test]
+fn cleanup_gets_a_longer_turn_after_a_slow_request() {
+    let (mut bucket, readings) = (Bucket::new(), AtomicU64::new(0));
+    let at_ms = bucket.now_ms + 1;
+    bucket.run_each(1000, |index| format!("set {index} {at_ms}"));
+    // Each access to a key takes a millisecond.
+    let stopwatch = Box::new(move || Duration::from_millis(readings.fetch_add(1, Ordering::Relaxed)));
+    bucket.executor = Executor::new(bucket.term, settings_with(stopwatch), bucket.layers.clone(), 0);
+    bucket.now_ms = at_ms;
+    let [usual, after_slow] = [2000, 1].map(|reads| {
+        let before = bucket.layers.lock().header().totals.keys;
+        bucket.run(&vec!["read absent"; reads].join(","));
+        before - bucket.layers.lock().header().totals.keys
+    });
+    assert!(usual > 0 && after_slow > 4 * usual, "{usual} keys expired in a usual turn, and then {after_slow}");
 }
 
 #[test]
