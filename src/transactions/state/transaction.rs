@@ -73,7 +73,7 @@ pub enum Abort {
     /// Stored data is unreadable, or the [`allowance`] is spent.
     Read(PageError),
     TooLarge,
-    /// See [`Settings::time_max`].
+    /// The transaction has exceeded its time limit.
     TooSlow,
     DiskFull,
     /// See [`super::Outcome::Incomplete`].
