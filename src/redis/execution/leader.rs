@@ -25,7 +25,7 @@ use super::plan::check_keys;
 use super::schedule::aborted;
 use super::script_inputs::{ServerCommands, is_server_command};
 use super::scripts::{NOT_IN_SCRIPTS, READ_ONLY_SCRIPT, resolve_in_script, split_keys};
-use super::step::{Decomposed, KeyCall, decompose};
+use super::step::{Decomposed, KeyCall, check_pairs, decompose};
 use crate::commands::atomic::Database;
 use crate::commands::multi::Keyspace;
 use crate::commands::pubsub::check_size;
@@ -247,6 +247,10 @@ fn run_unchecked(database: &mut Database, call: Call) -> CommandResult {
         values.try_for_each(|value| database.settings.limits.check_value(value, None))?;
     }
     let whole = call.command;
+    if let Some(function) = whole.atomic {
+        check_pairs(&call)?;
+        return function(&mut call.arguments(), database);
+    }
     if let Handler::Multi(function) = whole.handler {
         let keyspace = WholeBucket(RefCell::new(database), whole);
         return function(call.arguments(), &keyspace).now_or_never().expect("this keyspace never waits");
@@ -268,9 +272,8 @@ fn run_unchecked(database: &mut Database, call: Call) -> CommandResult {
             }
             Ok(joiner.finish())
         }
-        Decomposed::Other(call) => match (call.command.handler, call.command.atomic) {
-            (_, Some(function)) => function(&mut call.arguments(), database),
-            (Handler::Stateless(function), _) => function(&mut call.arguments(), database.transaction.clock_ms()),
+        Decomposed::Other(call) => match call.command.handler {
+            Handler::Stateless(function) => function(&mut call.arguments(), database.transaction.clock_ms()),
             _ => Err(CommandError::other(NOT_IN_SCRIPTS)),
         },
     }

@@ -155,12 +155,18 @@ pub enum Decomposed {
     Other(Call),
 }
 
+/// Checks that each key of a command such as `MSET` has its value.
+#[inline]
+pub fn check_pairs(call: &Call) -> CommandResult<()> {
+    let [first, _, stride] = call.command.key_positions.map(|position| position as usize);
+    let is_complete = stride <= 1 || (call.words.len() - first).is_multiple_of(stride);
+    if is_complete { Ok(()) } else { Err(CommandError::Arity(call.command.name)) }
+}
+
 pub fn decompose(mut call: Call) -> CommandResult<Decomposed> {
     let command = call.command;
     let [first, _, stride] = command.key_positions.map(|position| position as usize);
-    if stride > 1 && !(call.words.len() - first).is_multiple_of(stride) {
-        return Err(CommandError::Arity(command.name));
-    }
+    check_pairs(&call)?;
     for flag in command.flags {
         if let Flag::SingleKeyForm(single) = flag
             && call.keys().all(|key| *key == call.words[first])
