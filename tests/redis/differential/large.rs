@@ -200,7 +200,8 @@ fn command(template: &str, size: usize) -> Command {
 /// A list variable has `size` elements. They start at 0 with the prefix `first_`, and otherwise at half of `size`.
 fn expand(word: &str, size: usize) -> Vec<String> {
     let name = |index: usize| format!("element{index:06}");
-    let (list, start) = word.strip_prefix("$first_").map_or((word.trim_start_matches('$'), size / 2), |list| (list, 0));
+    let variable = word.strip_prefix('$').unwrap_or_default();
+    let (list, start) = variable.strip_prefix("first_").map_or((variable, size / 2), |list| (list, 0));
     // Scores are in another order than names, and repeat.
     let score = |index: usize| (((index * 7919 + start) % (size / 3)) as f64 / 4.0).to_string();
     let degrees = |index: usize, limit: f64| (((index * index) as f64).sin() * limit).to_string();
