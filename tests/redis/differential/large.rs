@@ -81,7 +81,7 @@ const SPECIALIZED_CASES: &[&str] = &[
      GEORADIUSBYMEMBER_RO places $name 2000 km COUNT 50; GEORADIUSBYMEMBER places $name 500 mi ASC WITHCOORD",
     "GEOSEARCHSTORE a places FROMLONLAT 1 2 BYRADIUS 30000 km; GEORADIUS places 1 2 3000 km STOREDIST b",
     "PFADD a $first_names; PFADD b $names; GET a; PFCOUNT a b; PFMERGE a b; GET a; PFCOUNT a; PFCOUNT b",
-    "BITFIELD a SET i64 #$size -2; BITPOS a 1; BITOP NOT b a; BITPOS b 0; BITFIELD_RO b GET i64 #$size; GET b",
+    "BITFIELD a SET i64 #$half -2; BITPOS a 1; BITOP NOT b a; BITPOS b 0; BITFIELD_RO b GET i64 #$half; GET b",
     "SORT_RO list ALPHA DESC; SORT list BY nosort LIMIT 9 $half; SORT list ALPHA STORE a; OBJECT ENCODING a",
 ];
 

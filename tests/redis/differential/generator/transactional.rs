@@ -20,7 +20,8 @@ const DEPENDENT_SCRIPTS: &[&str] = &[
     "redis.call('rename', KEYS[1], ARGV[1]) redis.call('rename', KEYS[2], KEYS[1]) return redis.call('dbsize')",
     "local spare = KEYS[1] .. ':spare' redis.call('rename', KEYS[1], spare) redis.call('copy', KEYS[2], KEYS[1]) \
      return redis.call('rename', spare, ARGV[1])",
-    "local keys = redis.call('keys', '*') for _, key in ipairs(keys) do redis.call('persist', key) end return #keys",
+    "local keys = redis.call('keys', '*') table.sort(keys) \
+     for _, key in ipairs(keys) do redis.call('persist', key) end return #keys",
 ];
 
 /// Where a command will run.
