@@ -13,8 +13,9 @@
 //! 1. *First check.* The partition must not be rebalancing. Every ring member, and every removed store that may return,
 //!    must confirm that it uses the same ring, has no hint in the partition and does not need it repaired. A store that
 //!    is not a primary must have no data in the partition at all: no fallback copy, unfinished drain or rolled-back
-//!    transfer. An unreachable store blocks the round. A store that left gracefully is not asked, because it was empty
-//!    and accepted no writes.
+//!    transfer. An unreachable store blocks the round. So does one whose disk has failed, because it cannot know which
+//!    of its last writes a restart will find. A store that left gracefully is not asked, because it was empty and
+//!    accepted no writes.
 //! 2. *Wait* until every message in flight at the first check has arrived or is too old to be applied ([`Grace`]).
 //! 3. *Second check.* Every store must pass the same check, must not have restarted or accepted a hint in the
 //!    partition, and must have run for the whole wait by a clock that stops when the store is paused.

@@ -73,6 +73,10 @@ impl Admission {
         if self.disk.waiting_bytes() as u64 >= self.queue_bytes_max {
             return Err(ReplicaError::Overloaded("limits.disk_queue_bytes_max".into()));
         }
+        self.check_not_failed()
+    }
+
+    pub fn check_not_failed(&self) -> Check {
         self.gate.failure().map_or(Ok(()), |reason| Err(ReplicaError::ReadOnly(reason)))
     }
 

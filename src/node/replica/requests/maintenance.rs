@@ -72,6 +72,8 @@ impl Replica {
         if view.ring.epoch != epoch || view.ring.slice(partition).motion.is_some() {
             return Err(ReplicaError::Moved(view.ring.epoch));
         }
+        // A write whose fsync failed is not in the cache, but may be there after a restart.
+        self.admission.check_not_failed()?;
         let (records, mut ticket) = (&mut self.records, None);
         let answer = match request {
             ReapQuestion::Look => {
