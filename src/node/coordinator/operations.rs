@@ -422,6 +422,7 @@ impl Operations {
 
     /// Answers a request that is not in the table.
     pub fn reply(&mut self, reply_to: ReplyTo, kind: Kind, result: Outcome) {
+        let (reply_to, result) = reply_to.resolve(result);
         if let ReplyTo::Caller { is_forwarded, .. } = reply_to {
             RequestMetrics::count(self.cluster.stats(), kind, &result);
             if !is_forwarded {
@@ -440,6 +441,7 @@ impl Operations {
     fn answer(&mut self, id: u64, result: Outcome) {
         let Some(Operation { header, kind }) = self.table.get(id) else { return };
         let Some(reply_to) = header.reply_to.take() else { return };
+        let (reply_to, result) = reply_to.resolve(result);
         let is_write = matches!(kind, OperationKind::Write(_));
         if let ReplyTo::Caller { id: call, ref answers, is_forwarded, .. } = reply_to {
             let took = self.metrics.on_answered(&self.cluster, header, kind.request_kind(), call, &result);
@@ -482,6 +484,10 @@ impl Operations {
             ReplyTo::Internal(continuation) => {
                 self.continuations.push_back((continuation, result));
                 None
+            }
+            ReplyTo::Repeated(_) => {
+                let (reply_to, result) = reply_to.resolve(result);
+                self.deliver(reply_to, result, timestamp_max)
             }
         }
     }

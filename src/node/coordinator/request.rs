@@ -94,6 +94,30 @@ pub enum ReplyTo {
         command_key: Option<Token>,
     },
     Internal(Continuation),
+    /// The recipient of a write that has had its quorum once, and is being repeated.
+    Repeated(Box<ReplyTo>),
+}
+
+impl ReplyTo {
+    /// The final recipient, and the result for it. A repeated write that is refused may still take effect.
+    #[inline]
+    pub fn resolve(self, result: Outcome) -> (ReplyTo, Outcome) {
+        match self {
+            ReplyTo::Repeated(reply_to) => (*reply_to, result.map_err(failed_repeat)),
+            reply_to => (reply_to, result),
+        }
+    }
+}
+
+#[cold]
+fn failed_repeat(failure: Failure) -> Failure {
+    if failure.outcome_unknown() {
+        return failure;
+    }
+    log::debug!(target: "kv::node::coordinator", "cannot repeat a write: {failure}");
+    let reason = "the write was stored, but could not be ordered after a concurrent write; read the key to see which \
+                  took effect";
+    Failure::OutcomeUnknown(reason.into())
 }
 
 /// The Coordinator's next step after an operation that it started itself.

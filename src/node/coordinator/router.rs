@@ -202,7 +202,7 @@ impl<'a> Router<'a> {
         };
         let Some(seen) = seen else { return self.ops.reply(write.reply_to, Kind::Write, Ok(answer)) };
         write.job.mode = WriteMode::Repeated(self.ops.cluster.env().timestamp().max(seen.time.saturating_add(1)));
-        self.launch(write);
+        self.launch(PendingRequest { reply_to: ReplyTo::Repeated(Box::new(write.reply_to)), ..write });
     }
 
     pub fn on_ring_changed(&mut self) {

@@ -23,7 +23,7 @@ use kv_wire::message::{ReplicaError, ToReplica};
 
 use super::cluster::ClusterView;
 use super::overtaken::Overtaken;
-use super::request::{Header, Job, Outcome};
+use super::request::{Header, Job, Outcome, ReplyTo};
 use crate::env::{Moment, now};
 use crate::redis::Feature;
 use crate::stores::millis_left;
@@ -280,6 +280,10 @@ impl WriteOp {
 
     pub fn on_failed(&mut self, header: &Header, cluster: &ClusterView, by: StoreId, error: &ReplicaError) -> Recovery {
         if by == cluster.store() && !self.is_minted() {
+            // The other recoveries assume that the request has had no effect.
+            if matches!(header.reply_to, Some(ReplyTo::Repeated(_))) {
+                return Recovery::Fail(cluster.refusal(by, error));
+            }
             let refusal = match error {
                 ReplicaError::Late => MintRefusal::Late,
                 ReplicaError::Overloaded(_) => MintRefusal::Overloaded,
