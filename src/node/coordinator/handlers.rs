@@ -1,7 +1,6 @@
 //! The Coordinator's actix message handlers.
 
 use actix::prelude::*;
-use kv_core::mutant;
 
 use super::Coordinator;
 use super::messages::{Calls, Drain, Flush, OrderedCall, OrderedCalls, ReportLatencies, UsesBucket};
@@ -106,7 +105,7 @@ impl Handler<Drain> for Coordinator {
 
     fn handle(&mut self, _: Drain, ctx: &mut Context<Self>) -> Self::Result {
         let (done, drained) = tokio::sync::oneshot::channel();
-        (self.drained, self.is_stopping) = (Some(done), !mutant!(StopWithoutHandover));
+        self.drained = Some(done);
         self.turn(ctx, |this| this.ops.remote.stop(&mut this.ops.stores));
         // A second call to drain replaces the first; the first then counts as done.
         Box::pin(async move { drained.await.unwrap_or(()) })

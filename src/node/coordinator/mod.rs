@@ -61,6 +61,7 @@ use self::operations::Operations;
 pub use self::ordering::holds::HOLD_TIMEOUT;
 use kv_core::collection;
 use kv_core::id::{Partition, StoreId};
+use kv_core::mutant;
 use kv_core::path::Source;
 use kv_core::quorum::claim::ClaimMachine;
 use kv_core::request::{Failure, Kind, Operation as Requested};
@@ -130,6 +131,9 @@ impl Coordinator {
         let is_flush_queued = !self.ops.stores.is_empty();
         (self.ops.turn_start, self.has_sampled_latency) = (now(), false);
         self.ops.cluster.begin_turn();
+        if self.drained.is_some() && !self.is_stopping {
+            self.begin_handover();
+        }
         while let Some((id, alarm)) = self.ops.table.pop_due(self.ops.turn_start) {
             self.on_alarm(id, alarm);
         }
@@ -141,8 +145,18 @@ impl Coordinator {
         self.arm_alarm_timer(ctx);
         self.arm_delay_probe(ctx);
         if self.drained.is_some() && self.ops.table.unanswered() == 0 {
+            self.begin_handover();
             self.drained.take().map(|done| done.send(()));
         }
+    }
+
+    /// Starts to pass requests on to other primaries, once their claims can no longer fence a running round.
+    #[cold]
+    fn begin_handover(&mut self) {
+        // This keeps further rounds from continuing a retained claim.
+        self.ops.cluster.peers.disturb();
+        let is_safe = self.ops.table.unanswered() == 0 || !self.sequencer.relies_on_retained_claims();
+        self.is_stopping |= is_safe && !mutant!(StopWithoutHandover);
     }
 
     fn router(&mut self) -> Router<'_> {

@@ -140,6 +140,10 @@ impl Queues {
         self.by_key.get_mut(key)?.round.take()
     }
 
+    pub(super) fn rounds(&self) -> impl Iterator<Item = &Round> {
+        self.by_key.values().filter_map(|queue| queue.round.as_deref())
+    }
+
     pub(super) fn rival(&self, key: &Key) -> Timestamp {
         self.by_key.get(key).map_or(0, |queue| queue.rival)
     }

@@ -423,7 +423,7 @@ impl Round {
         let is_absent = matches!(operation, Operation::Delete { .. });
         let is_stamped = is_mergeable || is_absent && (was_mergeable || self.needs.merge.is_some());
         let stamp = writer.map(|writer| writer.stamp).filter(|_| is_stamped);
-        let (claim, is_retained) = (self.claim.get(), matches!(self.claim, ClaimState::Retained(_)));
+        let (claim, is_retained) = (self.claim.get(), self.has_retained_claim());
         let ballot = claim.map(|claim| Ballot { time: claim.ballot, is_retained });
         let quorum = self.quorum(table);
         let (mode, options) = WriteMode::of_round(self.needs, quorum, stamp, ballot)?;
@@ -461,6 +461,10 @@ impl Round {
             self.committed = Some(Committed { context: Default::default(), retained, local });
         }
         Some(job)
+    }
+
+    pub fn has_retained_claim(&self) -> bool {
+        matches!(self.claim, ClaimState::Retained(_))
     }
 
     /// Each executed request, and whether it changed the key.

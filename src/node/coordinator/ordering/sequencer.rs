@@ -55,6 +55,11 @@ impl Sequencer {
         self.queues.contains(key)
     }
 
+    /// Whether a running round would fail if another node claimed any key of its partition.
+    pub fn relies_on_retained_claims(&self) -> bool {
+        self.queues.rounds().any(Round::has_retained_claim)
+    }
+
     /// Ends a pause of the key's queue.
     pub fn wake(&mut self, key: &Key) {
         self.queues.wake(key);
