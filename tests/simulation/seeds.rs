@@ -169,6 +169,30 @@ fn a_learner_detects_that_its_disk_was_rolled_back() {
     assert!(report.passes(), "{}", report.failure());
 }
 
+/// On this seed a disk fails between a plain write and its repetition.
+#[test]
+#[cfg_attr(debug_assertions, ignore = "slow without optimization: `make sim`")]
+fn a_write_that_cannot_be_repeated_has_an_unknown_outcome() {
+    let report = run(Plan::plain(132));
+    assert!(report.passes(), "{}", report.failure());
+}
+
+/// On this seed a value whose fsync failed is on the disk after a restart, long after it was replaced.
+#[test]
+#[cfg_attr(debug_assertions, ignore = "slow without optimization: `make sim`")]
+fn a_failed_disk_blocks_reaping() {
+    let report = run(Plan::expiring(158));
+    assert!(report.passes(), "{}", report.failure());
+}
+
+/// On this seed a node begins to stop while it proposes under a retained claim.
+#[test]
+#[cfg_attr(debug_assertions, ignore = "slow without optimization: `make sim`")]
+fn a_handover_does_not_fence_a_running_round() {
+    let report = run(Plan::redis_healthy(40));
+    assert!(report.passes(), "{}", report.failure());
+}
+
 fn pass(plan: fn(u64) -> Plan, test: &str) {
     // `RUST_LOG=kv=debug` shows the nodes' logs in the order of events.
     let _ =
