@@ -153,7 +153,7 @@ impl ReplyBuilder<'_> {
             return Ok(Reply::Status(self.line(text)?.into()));
         }
         if let Value::Number(number) = lua.push_field(table, "double") {
-            return Ok(Reply::Double(self.copy(number::format(number, 17).as_bytes())?));
+            return Ok(Reply::Double(self.copy(number::format_shortest(number).as_bytes())?));
         }
         if let Value::String(digits) = lua.push_field(table, "big_number") {
             return Ok(Reply::BigNumber(self.line(digits)?.into()));

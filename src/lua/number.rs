@@ -20,6 +20,26 @@ pub fn format(number: f64, digits: i32) -> String {
     }
 }
 
+/// The fewest digits that identify the number, with an exponent where Redis 7.4 has one.
+#[doc(hidden)]
+pub fn format_shortest(number: f64) -> String {
+    if number.is_nan() {
+        return "nan".into();
+    }
+    if number == 0.0 || number.is_infinite() {
+        return number.to_string();
+    }
+    if number.fract() == 0.0 && number.abs() <= (i64::MAX / 2) as f64 {
+        return (number as i64).to_string();
+    }
+    let scientific = format!("{number:e}");
+    let (mantissa, exponent) = scientific.split_once('e').unwrap_or_default();
+    let exponent: i32 = exponent.parse().unwrap_or_default();
+    let decimals = mantissa.bytes().filter(u8::is_ascii_digit).count() as i32 - 1 - exponent;
+    let is_plain = (-7..7).contains(&decimals) || exponent.abs() < 4;
+    if is_plain { number.to_string() } else { format!("{mantissa}e{exponent:+}") }
+}
+
 fn trim_fraction(text: &str) -> &str {
     if text.contains('.') { text.trim_end_matches('0').trim_end_matches('.') } else { text }
 }

@@ -78,7 +78,7 @@ fn command_arguments(lua: &Lua) -> Result<Option<Vec<Bytes>>> {
                 lua.check_memory(total + bytes.len())?;
                 Bytes::copy_from_slice(bytes)
             }
-            Value::Number(number) => number::format(number, 17).into(),
+            Value::Number(number) => number::format_shortest(number + 0.0).into(),
             _ => return Ok(None),
         };
         total += argument.len();
@@ -131,7 +131,7 @@ fn log(lua: &Lua) -> Result<i32> {
         (..2, _) => raise(lua, "ERR redis.log() requires two arguments or more."),
         (_, None) => raise(lua, "ERR First argument must be a number (log level)."),
         (_, Some(0..=3)) => Ok(0),
-        _ => raise(lua, "ERR Invalid debug level."),
+        _ => raise(lua, "ERR Invalid log level."),
     }
 }
 

@@ -6,17 +6,9 @@ use kv_resp::Reply;
 
 use crate::error::{CommandError, CommandResult};
 
-/// The fewest digits that identify the number, with an exponent where Redis 7.4 has one.
+/// The score -0 is written as 0.
 pub fn format(score: f64) -> Bytes {
-    if score.fract() == 0.0 && score.abs() <= (i64::MAX / 2) as f64 {
-        return (score as i64).to_string().into();
-    }
-    let scientific = format!("{score:e}");
-    let Some((mantissa, exponent)) = scientific.split_once('e') else { return scientific.into() };
-    let exponent: i32 = exponent.parse().expect("an exponent is a small integer");
-    let decimals = mantissa.bytes().filter(u8::is_ascii_digit).count() as i32 - 1 - exponent;
-    let is_plain = (-7..7).contains(&decimals) || exponent.abs() < 4;
-    if is_plain { score.to_string() } else { format!("{mantissa}e{exponent:+}") }.into()
+    number::format_shortest(score + 0.0).into()
 }
 
 pub fn reply(score: f64) -> Reply {
