@@ -99,17 +99,19 @@ fn stream_state(value: &Value) -> Value {
     Value::Aggregate(*marker, items)
 }
 
-/// Writes every fraction of more than 15 characters in one notation.
-fn with_exponents(value: &Value) -> Value {
+/// Writes numbers in one notation: all of them, or the fractions of more than 15 characters.
+fn with_exponents(value: &Value, all: bool) -> Value {
     match value {
-        Value::Aggregate(marker, items) => Value::Aggregate(*marker, items.iter().map(with_exponents).collect()),
+        Value::Aggregate(marker, items) => {
+            Value::Aggregate(*marker, items.iter().map(|item| with_exponents(item, all)).collect())
+        }
         Value::Blob(marker, text) => match str::from_utf8(text).ok().and_then(|text| text.parse::<f64>().ok()) {
-            Some(number) if text.len() > 15 && text.contains(&b'.') => {
+            Some(number) if all || text.len() > 15 && text.contains(&b'.') => {
                 Value::Blob(*marker, format!("{number:e}").into())
             }
             _ => value.clone(),
         },
-        Value::Line(',', text) => with_exponents(&Value::Blob(',', text.as_bytes().to_vec())),
+        Value::Line(',', text) => with_exponents(&Value::Blob(',', text.as_bytes().to_vec()), all),
         Value::Line(..) => value.clone(),
     }
 }
@@ -139,9 +141,70 @@ pub enum Allowance {
     DamagedHyperLogLog,
     /// `LCS` has a fixed limit. That of Redis follows `proto-max-bulk-len`.
     LcsLimit,
+    /// An `LTRIM` that removes nothing does not abort a transaction that watches the list.
+    IdleTrimUnderWatch,
+    /// Adding an unchanged member to a mergeable value aborts a transaction that watches it.
+    RepeatedAddUnderWatch,
+    /// Redis checks a client's name only up to its first zero byte.
+    NameWithZeroByte,
+    /// KV checks the keys of a script's command before its other arguments.
+    UndeclaredKey,
+    /// `SORT` in Redis fails if `errno` is still `ERANGE` from an earlier command.
+    StaleRangeError,
+}
+
+fn mentions(command: &Command, names: &str) -> bool {
+    command.words.iter().any(|word| names.split(' ').any(|name| word.eq_ignore_ascii_case(name.as_bytes())))
+}
+
+/// Whether the command can change a HyperLogLog as a plain string.
+fn edits_bytes(command: &Command) -> bool {
+    mentions(command, "APPEND SETRANGE SETBIT") || command.to_string().contains("'append'")
 }
 
 impl Allowance {
+    pub fn of_unchanged_key(
+        command: &Command,
+        redis: &Value,
+        kv: &Value,
+        earlier: &[Exchange],
+        is_merging: bool,
+    ) -> Option<Allowance> {
+        let (own, ..) = earlier.last().filter(|_| command.label == "EXEC")?;
+        let start = earlier.iter().rposition(|(connection, command, _)| connection == own && command.label == "EXEC");
+        let mut watched = earlier[start.unwrap_or(0)..].iter().skip_while(|(_, command, _)| command.label != "WATCH");
+        let mut has_run = |names| watched.any(|(_, command, _)| mentions(command, names));
+        match (redis, kv) {
+            (Value::Line('*' | '_', _), Value::Aggregate('*', _)) => {
+                has_run("LTRIM").then_some(Allowance::IdleTrimUnderWatch)
+            }
+            (Value::Aggregate('*', _), Value::Line('*' | '_', _)) if is_merging => {
+                has_run("SADD ZADD").then_some(Allowance::RepeatedAddUnderWatch)
+            }
+            _ => None,
+        }
+    }
+
+    pub fn of_refusal(command: &Command, redis: &Value, kv: &Value, earlier: &[Exchange]) -> Option<Allowance> {
+        let says = |reply: &Value, text| reply.error().is_some_and(|error| error.contains(text));
+        if says(kv, "Client names cannot contain") && command.words.iter().any(|word| word.contains(&0)) {
+            Some(Allowance::NameWithZeroByte)
+        } else if says(kv, "a script may access only KEYS[1]") && says(redis, "timeout is") {
+            Some(Allowance::UndeclaredKey)
+        } else {
+            let has_overflowed = earlier.iter().any(|(_, command, _)| mentions(command, "1e5000"));
+            (says(redis, "can't be converted into double") && has_overflowed).then_some(Allowance::StaleRangeError)
+        }
+    }
+
+    /// A script can hide the error for a damaged HyperLogLog.
+    pub fn of_notifications(commands: &[Command], transcript: &[Exchange]) -> Option<Allowance> {
+        let updates_sketch = commands.iter().any(|command| mentions(command, "PFADD PFMERGE"));
+        let is_damaged = transcript.iter().any(|(_, command, _)| edits_bytes(command));
+        let is_script = commands.iter().any(|command| mentions(command, "EVAL"));
+        (is_script && updates_sketch && is_damaged).then_some(Allowance::DamagedHyperLogLog)
+    }
+
     pub fn of_transaction(command: &Command, redis: &Value, kv: &Value, earlier: &[Exchange]) -> Option<Allowance> {
         let only_redis_aborted = matches!((redis, kv), (Value::Line('*' | '_', _), Value::Aggregate('*', _)));
         let watch = earlier.iter().rposition(|(_, command, reply)| command.label == "WATCH" && reply.error().is_none());
@@ -155,9 +218,6 @@ impl Allowance {
     }
 
     pub fn of_specialized(command: &Command, redis: &Value, kv: &Value, earlier: &[Exchange]) -> Option<Allowance> {
-        let mentions = |command: &Command, names: &str| {
-            command.words.iter().any(|word| names.split(' ').any(|name| word.eq_ignore_ascii_case(name.as_bytes())))
-        };
         match (redis, kv) {
             (Value::Aggregate('*', _), Value::Line('*' | '_', _)) if command.label == "EXEC" => {
                 let (connection, ..) = earlier.last()?;
@@ -179,9 +239,7 @@ impl Allowance {
                     .iter()
                     .map(|(_, command, _)| *command)
                     .chain([command])
-                    .any(|command| {
-                        mentions(command, "APPEND SETRANGE SETBIT") || command.to_string().contains("'append'")
-                    })
+                    .any(edits_bytes)
                     .then_some(Allowance::DamagedHyperLogLog)
             }
             _ => None,
@@ -201,7 +259,9 @@ impl Allowance {
         {
             return Some(Allowance::PartialScan);
         }
-        command.comparison.agrees(&with_exponents(redis), &with_exponents(kv)).then_some(Allowance::ScoreNotation)
+        // `ZSCAN` in Redis writes the scores of a large set with 17 digits.
+        let [redis, kv] = replies.map(|reply| with_exponents(reply, mentions(command, "ZSCAN")));
+        command.comparison.agrees(&redis, &kv).then_some(Allowance::ScoreNotation)
     }
 
     pub fn find(comparison: Comparison, redis: &Value, kv: &Value) -> Option<Allowance> {

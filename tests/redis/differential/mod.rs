@@ -2,6 +2,7 @@
 //!
 //! Traffic comes in episodes that start from empty databases. An episode ends at the first difference after which the
 //! two servers may hold different data, so one run reports every distinct difference without its consequences.
+//! `KV_EPISODE` runs only the episode with that number, and prints all of it.
 
 mod collections;
 mod comparison;
@@ -75,7 +76,7 @@ async fn random_commands_on_mergeable_values_match_redis() {
     let nodes = Nodes::start(3).await;
     nodes.enable_merging("default").await;
     for episode in [Generator::collection_episode, Generator::episode] {
-        Runner::new(&redis, &nodes.addresses).run_random(episode);
+        Runner::new(&redis, &nodes.addresses).merging().run_random(episode);
     }
 }
 
@@ -96,7 +97,7 @@ async fn specialized_commands_match_redis() {
     let runner = || Runner::new(&redis, &nodes.addresses);
     runner().run_themes(specialized::THEMES, Generator::collection_episode, 4000);
     nodes.enable_merging("default").await;
-    runner().run_themes(specialized::THEMES, Generator::collection_episode, 2000);
+    runner().merging().run_themes(specialized::THEMES, Generator::collection_episode, 2000);
 }
 
 #[tokio::test]
@@ -183,7 +184,7 @@ async fn a_cluster_with_a_released_node_matches_redis() {
 
 #[tokio::test]
 async fn scripts_match_redis() {
-    let Some(redis) = RedisServer::start().await else { return };
+    let Some(redis) = RedisServer::start_newer().await else { return };
     let nodes = Nodes::start(3).await;
     let mut runner = Runner::new(&redis, &nodes.addresses);
     let corpus = fs::read_to_string("tests/redis/scripts.txt").unwrap();
@@ -204,6 +205,8 @@ struct Runner {
     connections: Vec<(Connection, Connection)>,
     /// On Redis and on a node, if notifications are compared.
     subscribers: Option<[Subscriber; 2]>,
+    is_merging: bool,
+    episode: u64,
     compared: u64,
     allowed: BTreeMap<Allowance, usize>,
     /// The count and the shortest example of each kind of difference.
@@ -214,7 +217,12 @@ impl Runner {
     fn new(redis: &RedisServer, nodes: &[String]) -> Runner {
         let pair = |node: &String| (Connection::open(&redis.address), Connection::open(node));
         let connections = nodes.iter().cycle().take(CONNECTIONS).map(pair).collect();
-        Runner { connections, subscribers: None, compared: 0, allowed: BTreeMap::new(), differences: BTreeMap::new() }
+        let (allowed, differences) = Default::default();
+        Runner { connections, subscribers: None, is_merging: false, episode: 0, compared: 0, allowed, differences }
+    }
+
+    fn merging(self) -> Runner {
+        Runner { is_merging: true, ..self }
     }
 
     fn run_random(self, episode: fn(&mut Generator) -> Vec<Pipeline>) {
@@ -225,6 +233,13 @@ impl Runner {
         let mut generator = Generator::new(crate::seed(), themes);
         let goal = number("KV_COMMANDS").unwrap_or(commands);
         let start = Instant::now();
+        if let Some(only) = number("KV_EPISODE") {
+            (0..only).for_each(|_| drop(episode(&mut generator)));
+            self.episode = only;
+            self.run(&episode(&mut generator));
+            self.run(&generator::cleanup(generator.keys));
+            return self.finish();
+        }
         while self.compared < goal {
             let tenths = self.compared * 10 / goal;
             self.run(&episode(&mut generator));
@@ -237,7 +252,7 @@ impl Runner {
             self.run(&generator::cleanup(generator.keys));
             subscribers.iter_mut().flatten().for_each(|subscriber| drop(subscriber.take()));
             self.subscribers = subscribers;
-            self.compared = compared;
+            (self.compared, self.episode) = (compared, self.episode + 1);
         }
         self.finish();
     }
@@ -260,7 +275,11 @@ impl Runner {
             if let Some([redis, kv]) = self.subscribers.as_mut().map(|both| both.each_mut().map(Subscriber::take))
                 && !notifications::agree(commands, &redis, &kv)
             {
-                self.record(&commands[0], &redis, &kv, &transcript[transcript.len() - commands.len()..]);
+                match Allowance::of_notifications(commands, &transcript) {
+                    Some(allowance) => *self.allowed.entry(allowance).or_default() += 1,
+                    None => self.record(&commands[0], &redis, &kv, &transcript),
+                }
+                return;
             }
         }
     }
@@ -274,24 +293,31 @@ impl Runner {
             && [redis.len(), kv.len()] == [command.queued.len(); 2]
         {
             let mut replies = command.queued.iter().zip(redis).zip(kv);
-            return replies.try_for_each(|((command, redis), kv)| self.compare(command, redis, kv, earlier));
+            let earlier = [earlier, &[(0, command, Value::Aggregate('*', redis.clone()))]].concat();
+            return replies.try_for_each(|((command, redis), kv)| self.compare(command, redis, kv, &earlier));
         }
         let both_failed = redis.error().is_some() && kv.error().is_some();
-        match Allowance::find(command.comparison, redis, kv)
+        let allowance = Allowance::find(command.comparison, redis, kv)
             .or(Allowance::of_specialized(command, redis, kv, earlier))
             .or(Allowance::of_scan(command, redis, kv))
             .or(Allowance::of_transaction(command, redis, kv, earlier))
-        {
+            .or(Allowance::of_unchanged_key(command, redis, kv, earlier, self.is_merging))
+            .or(Allowance::of_refusal(command, redis, kv, earlier));
+        match allowance {
             Some(allowance) => *self.allowed.entry(allowance).or_default() += 1,
             None => self.record(command, redis, kv, if both_failed { &[] } else { earlier }),
         }
-        if both_failed { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+        // A script may have failed at different commands.
+        let is_same_state = both_failed && allowance != Some(Allowance::DamagedHyperLogLog);
+        if is_same_state { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
     }
 
     fn record(&mut self, command: &Command, redis: &Value, kv: &Value, earlier: &[Exchange]) {
         let mut example =
             format!("{:.400}\n  redis: {:.400}\n  kv:    {:.400}", brief(command), brief(redis), brief(kv));
-        for (connection, command, reply) in &earlier[earlier.len().saturating_sub(CONTEXT_COMMANDS)..] {
+        example += &format!("\n  again: KV_EPISODE={}", self.episode);
+        let shown = if number("KV_EPISODE").is_some() { usize::MAX } else { CONTEXT_COMMANDS };
+        for (connection, command, reply) in &earlier[earlier.len().saturating_sub(shown)..] {
             example += &format!("\n    earlier on {connection}: {:.200} -> {:.60}", brief(command), brief(reply));
         }
         let signature = format!("{} {} {}", command.label, kind(redis), kind(kv));
