@@ -74,6 +74,12 @@ impl Batch {
         self.changes.push((space, key.into(), None));
     }
 
+    /// The size of the keys and values.
+    #[doc(hidden)]
+    pub fn bytes(&self) -> usize {
+        self.changes.iter().map(|(_, key, value)| key.len() + value.as_ref().map_or(0, Bytes::len)).sum()
+    }
+
     fn check(&self) -> Result<(), StorageError> {
         for (_, key, value) in &self.changes {
             if key.is_empty() || key.len() > KEY_BYTES_MAX {
@@ -88,6 +94,37 @@ impl Batch {
     }
 }
 
+/// The result of [`Ranges::scan_page`].
+#[derive(Clone, PartialEq, Eq, Default, Debug)]
+pub struct ScanPage {
+    pub entries: Vec<(Bytes, Bytes)>,
+    /// The position to continue after, which need not be a key. `None` at the end of the range.
+    pub next: Option<Bytes>,
+}
+
+/// What an engine holds in memory, and how far its background work is behind.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+pub struct EngineUsage {
+    pub memtable_bytes: u64,
+    /// Flushed memtables that snapshots still need.
+    pub snapshot_bytes: u64,
+    pub block_cache_bytes: u64,
+    /// The filters and indexes of tables that are kept outside the block cache.
+    pub index_bytes: u64,
+    /// Calls of [`Engine::get`].
+    pub reads: u64,
+    /// Those that were seen to wait for the disk.
+    pub slow_reads: u64,
+    /// Flushed tables that have not been compacted yet.
+    pub backlog_bytes: u64,
+    /// Above 0 the rate of writes is limited, and at 100 they stop.
+    pub pressure_percent: u64,
+    /// The batches that have waited for that limit.
+    pub throttled_batches: u64,
+    /// Whether the data of an older release is being rewritten.
+    pub is_migrating: bool,
+}
+
 /// Range scans over an engine or a snapshot. They may block on the disk.
 pub trait Ranges: Send + Sync {
     /// Returns up to `limit` entries whose keys start with `prefix` and are greater than `after`, in order and from one
@@ -99,6 +136,21 @@ pub trait Ranges: Send + Sync {
         after: Option<&[u8]>,
         limit: usize,
     ) -> Result<Vec<(Bytes, Bytes)>, StorageError>;
+
+    /// Like [`Ranges::scan`], but also limits the removed entries that it passes, which cost as much as others until a
+    /// compaction drops them. A page may therefore be short or empty before the end of the range.
+    #[doc(hidden)]
+    fn scan_page(
+        &self,
+        space: Space,
+        prefix: &[u8],
+        after: Option<&[u8]>,
+        limit: usize,
+    ) -> Result<ScanPage, StorageError> {
+        let entries = self.scan(space, prefix, after, limit)?;
+        let next = entries.last().filter(|_| entries.len() == limit).map(|(key, _)| key.clone());
+        Ok(ScanPage { entries, next })
+    }
 }
 
 /// An ordered, durable map. All methods may block on the disk; do not call [`apply`](Engine::apply) or
@@ -119,7 +171,8 @@ pub trait Engine: Ranges + 'static {
     /// Makes all applied batches durable. An error poisons the engine: it is read-only until it is reopened.
     fn sync(&self) -> Result<(), StorageError>;
 
-    /// A consistent view of the applied data. Overwritten data keeps its disk space until the snapshot is dropped.
+    /// A consistent view of the applied data. Overwritten data keeps its disk space until the snapshot is dropped, but
+    /// later writes add nothing to what it keeps.
     fn snapshot(&self) -> Result<Box<dyn Ranges>, StorageError>;
 
     /// Fails if the engine cannot write, for example after a background error that no call has reported.
@@ -139,6 +192,18 @@ pub trait Engine: Ranges + 'static {
 
     /// Approximate disk usage. May walk a directory, so keep it off the request path.
     fn disk_bytes(&self) -> u64;
+
+    /// Whether recent calls of [`Engine::get`] have waited for the disk. An event loop should then leave them to other
+    /// threads.
+    #[doc(hidden)]
+    fn has_slow_reads(&self) -> bool {
+        false
+    }
+
+    #[doc(hidden)]
+    fn usage(&self) -> EngineUsage {
+        EngineUsage::default()
+    }
 }
 
 /// Finds where to resume after [`Ranges::scan`] has hit [corruption](StorageError::Corrupt) directly after `after`.

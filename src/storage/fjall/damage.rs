@@ -39,7 +39,7 @@ fn make(path: &Path) {
         batch.put(Space::Hints, number.to_be_bytes().to_vec(), value(number));
         engine.apply(batch).unwrap();
         if number == BATCHES / 2 {
-            engine.spaces.iter().for_each(|space| space.rotate_memtable_and_wait().unwrap());
+            engine.store.spaces.iter().for_each(|space| space.rotate_memtable_and_wait().unwrap());
         }
     }
     drop(engine);

@@ -9,7 +9,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use super::super::{Batch, Space};
 
 /// The spaces that are metered. The pages of collections are in the second.
-pub(super) const SPACES: [Space; 2] = [Space::Objects, Space::Meta];
+const SPACES: [Space; 2] = [Space::Objects, Space::Meta];
 /// The key of the estimate in [`Space::Meta`].
 pub(super) const KEY: &[u8] = b"garbage";
 /// Less garbage is not worth a compaction, and a smaller change is not worth storing.
@@ -57,6 +57,13 @@ impl GarbageMeter {
     pub fn on_replaced(&self, bytes: u64) {
         self.replaced.fetch_add(bytes, Relaxed);
         self.garbage.fetch_add(bytes, Relaxed);
+    }
+
+    /// Counts a batch that has moved this much from one keyspace to another.
+    pub fn on_moved(&self, bytes: u64) {
+        self.written.fetch_add(bytes, Relaxed);
+        self.batches.fetch_add(1, Relaxed);
+        self.on_replaced(bytes);
     }
 
     /// Only one thread may call this.

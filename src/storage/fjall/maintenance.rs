@@ -2,22 +2,20 @@
 
 use std::convert::Infallible;
 use std::io;
-use std::path::Path;
 use std::sync::Arc;
 use std::sync::mpsc::{self, RecvTimeoutError, Sender};
 use std::thread::{self, JoinHandle};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use ::fjall::{Database, Keyspace};
-
+use super::compactors::{Compactors, Requests};
 use super::disposal::Disposal;
-use super::garbage::GarbageMeter;
-use super::leftovers::DeferredCleanup;
+use super::layout::Tree;
+use super::leftovers::{TableFiles, free_retired};
+use super::migration::{Migration, Progress};
 use super::numbered::Numbered;
-use super::pacing::CompactionPacer;
+use super::pacing::{CompactionPacer, WriteLoad};
 use super::reclaim::SpaceReclaimer;
-use super::snapshots::Snapshots;
-use super::space_budget::SpaceBudget;
+use super::store::{Store, lock};
 use super::tables_folder;
 use super::writeback::Writeback;
 
@@ -28,64 +26,97 @@ const REST: Duration = Duration::from_millis(30);
 /// An idle engine is polled once, and then left alone for this many intervals unless it is written to.
 const IDLE_SKIPS: u32 = 7;
 const ROOM_CHECK: Duration = Duration::from_secs(1);
-
-pub(super) struct MaintenanceParts {
-    pub database: Database,
-    pub spaces: Vec<Keyspace>,
-    pub pacer: CompactionPacer,
-    pub budget: Arc<SpaceBudget>,
-    pub snapshots: Snapshots,
-    pub meter: Arc<GarbageMeter>,
-}
+/// After each step, a migration pauses this many times as long.
+const MIGRATION_PAUSES: u32 = 4;
 
 /// Dropping this stops and joins the threads, which hold handles on the database.
 pub(super) struct Maintenance {
     pacer: CompactionPacer,
     _threads: [Repeating; 2],
+    _compactors: Compactors,
 }
 
 impl Maintenance {
-    pub fn start(path: &Path, parts: MaintenanceParts) -> io::Result<Maintenance> {
-        let MaintenanceParts { database, spaces, pacer, budget, snapshots, meter } = parts;
-        let mut reclaim =
-            SpaceReclaimer::new(database.clone(), spaces.clone(), budget.clone(), snapshots.clone(), meter.clone());
-        let reclaim = Repeating::start("squeezing", move || {
-            reclaim.poll();
-            ROOM_CHECK
-        })?;
-        let (mut journals, mut disposal) = (Numbered::new(path.into()), Disposal::default());
-        let mut tables: Vec<Writeback> = spaces.iter().map(|space| Writeback::new(tables_folder(space))).collect();
-        let mut leftovers: Vec<DeferredCleanup> = spaces.iter().cloned().map(DeferredCleanup::new).collect();
-        let pace = pacer.clone();
-        let (mut batches, mut skips_left) = (0, 0);
-        let polling = Repeating::start("attendant", move || {
-            let has_writes = std::mem::replace(&mut batches, meter.read().batches) != batches;
-            if !has_writes && skips_left > 0 {
-                skips_left -= 1;
-                return REST;
+    pub fn start(store: &Arc<Store>, pacer: CompactionPacer) -> io::Result<Maintenance> {
+        let compactors = Compactors::start(store, &pacer)?;
+        let (mut reclaimer, mut polled) = (SpaceReclaimer::new(store.clone(), pacer.clone()), None::<Instant>);
+        let (mut migration, migrated) = (Migration::default(), store.clone());
+        let rewriting = Repeating::start("kv-reclaim", move || {
+            let began = Instant::now();
+            let (progress, took) = (migration.step(&migrated), began.elapsed());
+            if progress != Progress::Moved || polled.is_none_or(|polled| polled.elapsed() >= ROOM_CHECK) {
+                reclaimer.poll(progress == Progress::NeedsSpace);
+                polled = Some(Instant::now());
             }
-            tables.iter_mut().for_each(Writeback::poll);
-            for space in &mut leftovers {
-                space.poll(&mut disposal);
-                space.delete_replaced_tables(&database, &snapshots);
-            }
-            budget.note(leftovers.iter().map(DeferredCleanup::needs).sum());
-            journals.begun().into_iter().for_each(|journal| disposal.hold(journal));
-            disposal.poll();
-            pace.poll(&spaces);
-            let is_writing = disposal.is_busy() || tables.iter().any(Writeback::are_written);
-            let is_idle = !has_writes && !is_writing && !leftovers.iter().any(DeferredCleanup::is_busy);
-            skips_left = if is_idle { IDLE_SKIPS } else { 0 };
-            if is_writing { TICK } else { REST }
+            if progress == Progress::Moved { (took * MIGRATION_PAUSES).min(ROOM_CHECK) } else { ROOM_CHECK }
         })?;
-        Ok(Maintenance { pacer, _threads: [polling, reclaim] })
+        let mut poller = Poller::new(store.clone(), pacer.clone(), compactors.requests.clone());
+        let polling = Repeating::start("kv-maintenance", move || poller.poll())?;
+        Ok(Maintenance { pacer, _threads: [polling, rewriting], _compactors: compactors })
     }
 }
 
 impl Drop for Maintenance {
     fn drop(&mut self) {
-        // Closing fjall waits for its compactions.
-        self.pacer.hurry();
+        self.pacer.close();
+    }
+}
+
+/// Follows the files and the backlog of all keyspaces.
+struct Poller {
+    store: Arc<Store>,
+    pacer: CompactionPacer,
+    load: WriteLoad,
+    compactions: Requests,
+    tables: [(TableFiles, Writeback); Tree::ALL.len()],
+    journals: Numbered,
+    disposal: Disposal,
+    batches: u64,
+    skips_left: u32,
+}
+
+impl Poller {
+    fn new(store: Arc<Store>, pacer: CompactionPacer, compactions: Requests) -> Poller {
+        Poller {
+            pacer,
+            load: WriteLoad::new(),
+            compactions,
+            tables: Tree::ALL.map(|tree| (TableFiles::new(tree), Writeback::new(tables_folder(store.space(tree))))),
+            journals: Numbered::new(store.path.clone()),
+            disposal: Disposal::default(),
+            batches: 0,
+            skips_left: 0,
+            store,
+        }
+    }
+
+    /// Returns the delay until the next call.
+    fn poll(&mut self) -> Duration {
+        let store = &*self.store;
+        let has_writes = std::mem::replace(&mut self.batches, store.meter.read().batches) != self.batches;
+        if !has_writes && self.skips_left > 0 {
+            self.skips_left -= 1;
+            return REST;
+        }
+        store.refresh();
+        let (view, mut is_busy) = (store.view.load_full(), has_writes);
+        for (files, writeback) in &mut self.tables {
+            writeback.poll();
+            if files.poll(store, view.tree(files.tree), &mut self.disposal) {
+                self.compactions.add(files.tree);
+            }
+            is_busy |= files.is_busy() || view.tree(files.tree).sealed > 0;
+        }
+        store.budget.note(self.tables.iter().map(|(files, _)| files.needs(view.tree(files.tree))).sum());
+        self.pacer.set_backlog(view.young_runs(), self.load.compaction_share(store, view.young_runs()));
+        drop(view);
+        self.journals.begun().into_iter().for_each(|journal| self.disposal.hold(journal));
+        free_retired(store);
+        self.disposal.poll();
+        let is_writing = self.disposal.is_busy() || self.tables.iter().any(|(_, writeback)| writeback.are_written());
+        let is_idle = !is_busy && !is_writing && lock(&store.retired).is_empty();
+        self.skips_left = if is_idle { IDLE_SKIPS } else { 0 };
+        if is_writing { TICK } else { REST }
     }
 }
 

@@ -9,12 +9,10 @@ use std::fs;
 
 use ::fjall::{AbstractTree, Keyspace, LsmError, SeqNo};
 
+use super::compactors::TABLE_BYTES;
 use super::numbered::number;
 use super::reclaim::LOG_TARGET;
 use super::tables_folder;
-
-/// The size of the output tables, as in fjall's own compactions.
-const TABLE_BYTES: u64 = 64 << 20;
 
 thread_local! {
     static COMPACTING: RefCell<Option<Keyspace>> = const { RefCell::new(None) };

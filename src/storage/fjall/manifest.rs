@@ -10,21 +10,31 @@ use std::path::Path;
 use xxhash_rust::xxh3::xxh3_128;
 
 use super::super::StorageError;
+use super::numbered::number;
 
-const TREES: &str = "keyspaces";
+pub(super) const TREES: &str = "keyspaces";
 const CURRENT: &str = "current";
 
-/// Checks every tree of a database whose creation was completed.
-pub(super) fn verify(database: &Path) -> Result<(), StorageError> {
+/// The trees that every database has: fjall's own, and the three of data directory format 3.
+const ORIGINAL_TREES: u64 = 4;
+
+/// Checks every tree of a database whose creation was completed. With `may_add`, a crash may have interrupted the
+/// creation of a later tree.
+pub(super) fn verify(database: &Path, may_add: bool) -> Result<(), StorageError> {
     let trees = database.join(TREES);
     let at_trees = |error| StorageError::missing_or_io(&trees, error);
     for entry in fs::read_dir(&trees).map_err(at_trees)? {
         let tree = entry.map_err(at_trees)?.path();
-        if tree.is_dir() {
+        if tree.is_dir() && !(may_add && is_unfinished(&tree)) {
             verify_tree(&tree)?;
         }
     }
     Ok(())
+}
+
+fn is_unfinished(tree: &Path) -> bool {
+    let has_tables = fs::read_dir(tree.join("tables")).is_ok_and(|mut tables| tables.next().is_some());
+    number(tree) >= Some(ORIGINAL_TREES) && !has_tables && matches!(tree.join(CURRENT).try_exists(), Ok(false))
 }
 
 fn verify_tree(tree: &Path) -> Result<(), StorageError> {

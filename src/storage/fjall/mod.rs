@@ -12,67 +12,80 @@
 //!   computes the space to keep free, and `reserve.rs` rejects writes below a minimum.
 //! - Deleted data keeps its space until new data displaces it. `garbage.rs` measures it and `reclaim.rs` frees it.
 //! - A failed batch may still reach the journal from fjall's buffer on close, so its outcome is unknown.
-//! - If background work fails, fjall's write stall never ends. [`Engine::apply`] stalls earlier and checks for errors.
+//! - Reads wait for flushes and compactions, and may see part of a batch. They use a `view.rs` instead.
+//! - Writes run at full speed until they stop, and that stall may never end. `throttle.rs` slows them earlier, and
+//!   `compactors.rs` keeps compacting.
+//! - A keyspace's limits are fixed at its creation. `layout.rs` turns them off, and `memtables.rs` has the real ones.
+//! - An idle keyspace can keep every journal from being deleted: `stragglers.rs`.
 //! - After a power loss a journal may be torn, and after a failed fsync it may show data that is not on the disk.
 //!   `journal.rs` repairs both before fjall reads it.
 //! - An fsync that waits behind a failing background fsync reports success. `syncs.rs` uses its own file handle.
 //! - Journal checksums do not cover sequence numbers, and a corrupt one causes a panic: `sequence.rs`.
 //! - A table is fsynced only when complete, which delays journal fsyncs. `writeback.rs` starts its writeback earlier.
-//! - Obsolete data is freed only when the next memtable fills, while reads wait. `leftovers.rs` frees it instead.
+//! - Obsolete data is freed only when the next memtable fills, while writes wait. `leftovers.rs` frees it instead.
 //! - Deleting a large file delays fsyncs. `disposal.rs` truncates it in steps first.
 //! - A compaction would occupy a core and the disk for seconds, and could fill the disk. `pacing.rs` paces it.
 //! - Worker threads compete with request threads. `workers.rs` lowers their priority.
 //! - Corrupt manifests and missing files go undetected, or are taken for an interrupted creation and deleted:
 //!   `manifest.rs`.
 //!
-//! Each space has its own memtables, and a journal is kept until all its data is flushed. The constants below therefore
-//! bound memory use and restart time.
+//! Each keyspace has its own memtables, and a journal is kept until all its data is flushed. `migration.rs` divides the
+//! data of an older store among the keyspaces, and `read_latency.rs` tells callers when to read on other threads.
 
 mod batches;
+mod compactors;
 mod disposal;
 mod garbage;
 mod journal;
+mod layout;
 mod leftovers;
 mod maintenance;
 mod major;
 mod manifest;
+mod memtables;
+mod migration;
 mod numbered;
 mod pacing;
+mod read_latency;
 mod reclaim;
 mod reserve;
 mod sequence;
-mod snapshots;
 mod space_budget;
+mod stepwise;
+mod store;
+mod stragglers;
 mod strays;
 mod syncs;
+mod throttle;
+mod tree_view;
+mod view;
 mod workers;
 mod writeback;
 
 use std::fs::{self, File, TryLockError};
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::Duration;
 
 use ::fjall::compaction::filter::Factory;
-use ::fjall::{
-    AbstractTree, Database, Error, Keyspace, KeyspaceCreateOptions, LsmError, PersistMode, Readable, Snapshot,
-};
+use ::fjall::{Database, Error, Keyspace, LsmError, SeqNo};
 use bytes::Bytes;
-use rand::rngs::OsRng;
-use rand::{Rng, TryRngCore};
 
-use self::garbage::GarbageMeter;
 use self::journal::Journals;
-use self::maintenance::{Maintenance, MaintenanceParts};
+use self::layout::{Layout, Tree};
+use self::maintenance::Maintenance;
 use self::pacing::CompactionPacer;
+use self::read_latency::ReadLatency;
 use self::reserve::Reserve;
-use self::snapshots::{ReadGuard, Snapshots};
 use self::space_budget::SpaceBudget;
+use self::store::{Keyspaces, Store, lock};
 use self::syncs::Syncs;
+use self::view::{Reader, View};
 use self::workers::{WORKERS, with_low_priority};
-use super::{Batch, Engine, KeyRange, Ranges, Space, StorageError, disk, key_range};
+use super::{Batch, Engine, EngineUsage, Ranges, ScanPage, Space, StorageError, disk};
 use crate::file_lock::LockedFile;
 
 /// The engine's name in configuration and in the data directory.
@@ -87,16 +100,7 @@ const LOCK_FILE: &str = "lock";
 /// Above this total journal size, memtables are flushed to free old journals. It bounds what a restart replays.
 const JOURNALS_BYTES_MAX: u64 = 256 << 20;
 
-const MEMTABLE_BYTES_MAX: u64 = 48 << 20;
-
-/// Writes stall at this many full memtables per space. Fjall stalls at 4, and an admitted batch adds at most two.
-const SEALED_MEMTABLES_MAX: usize = 2;
-
-/// Writes stall at this many level-0 runs, all of which a read must search. Fjall stalls at 30.
-const YOUNG_RUNS_MAX: usize = 20;
-
-/// The polling interval during a write stall.
-const CATCH_UP_POLL: Duration = Duration::from_millis(2);
+pub(crate) const MEMTABLE_BYTES_DEFAULT: u64 = 128 << 20;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Settings {
@@ -113,31 +117,34 @@ impl Default for Settings {
 }
 
 pub struct FjallEngine {
-    /// Dropped first, because it holds a handle on the database.
+    /// Dropped first, because it holds handles on the store.
     _maintenance: Maintenance,
-    path: PathBuf,
     reserve: Reserve,
-    budget: Arc<SpaceBudget>,
-    snapshots: Snapshots,
     syncs: Mutex<Syncs>,
-    meter: Arc<GarbageMeter>,
+    latency: ReadLatency,
     discarded_bytes: u64,
-    /// The first write failure, which all later writes repeat.
-    poison: OnceLock<String>,
-    /// In the order of [`Space::ALL`].
-    spaces: [Keyspace; Space::ALL.len()],
-    database: Database,
+    store: Arc<Store>,
 }
 
 impl FjallEngine {
     /// Opens the database in the directory `path`, or creates one if that is absent or empty.
     pub fn open(path: &Path, settings: &Settings) -> Result<FjallEngine, StorageError> {
+        FjallEngine::open_with(path, settings, MEMTABLE_BYTES_DEFAULT, false)
+    }
+
+    /// `is_separated` says that [`FjallEngine::separate_keyspaces`] applies, also to earlier starts.
+    pub(crate) fn open_with(
+        path: &Path,
+        settings: &Settings,
+        memtable_bytes: u64,
+        is_separated: bool,
+    ) -> Result<FjallEngine, StorageError> {
         let exists = refuse_incomplete(path)?;
         strays::refuse(path)?;
         let held = if exists { Some(hold(path)?) } else { None };
         let journals = Journals::open(path)?;
         if exists {
-            manifest::verify(path)?;
+            manifest::verify(path, !is_separated)?;
             journals.repair(path)?;
         }
         // Fjall takes the lock itself.
@@ -153,39 +160,29 @@ impl FjallEngine {
             .worker_threads(WORKERS);
         let database = with_low_priority(|| builder.open()).map_err(failed)?;
         let discarded_bytes = journals.discarded_bytes()?;
-        let space = |space| {
-            if exists && !database.keyspace_exists(name(space)) {
-                return Err(StorageError::corrupt(path, format!("its key space {:?} is missing", name(space))));
+        let space = |tree: Tree| {
+            if exists && (is_separated || !Tree::ADDED.contains(&tree)) && !database.keyspace_exists(tree.name()) {
+                return Err(StorageError::corrupt(path, format!("its key space {:?} is missing", tree.name())));
             }
-            database.keyspace(name(space), || options(space)).map_err(failed)
+            database.keyspace(tree.name(), layout::options).map_err(failed)
         };
-        let spaces = [space(Space::Objects)?, space(Space::Hints)?, space(Space::Meta)?];
+        let spaces: Vec<Keyspace> = Tree::ALL.into_iter().map(space).collect::<Result<_, _>>()?;
+        let spaces = Tree::ALL.map(|tree| spaces[tree as usize].clone());
         let at_path = |error| StorageError::io(path, error);
+        // Fjall does not fsync the directory entry of a new keyspace.
+        disk::sync_directory(&path.join(manifest::TREES)).map_err(at_path)?;
         let syncs = Syncs::new(path.into()).map_err(at_path)?;
-        // A lost estimate only delays a compaction.
-        let saved = spaces[Space::Meta as usize].get(garbage::KEY).ok().flatten();
-        let (snapshots, meter) = (Snapshots::default(), Arc::new(GarbageMeter::new(saved.as_deref())));
-        let parts = MaintenanceParts {
-            database: database.clone(),
-            spaces: spaces.to_vec(),
-            pacer,
-            budget: budget.clone(),
-            snapshots: snapshots.clone(),
-            meter: meter.clone(),
-        };
-        let maintenance = with_low_priority(|| Maintenance::start(path, parts)).map_err(at_path)?;
+        let store = Arc::new(Store::new(path.into(), database, spaces, budget, memtable_bytes));
+        if is_separated || Tree::ADDED.iter().any(|tree| !store.view.load().tree(*tree).is_empty()) {
+            migration::begin(&store);
+        }
         Ok(FjallEngine {
-            _maintenance: maintenance,
-            path: path.into(),
+            _maintenance: with_low_priority(|| Maintenance::start(&store, pacer)).map_err(at_path)?,
             reserve: Reserve::new(disk::write_floor(settings.reserve_bytes)),
-            budget,
-            snapshots,
             syncs: Mutex::new(syncs),
-            meter,
+            latency: ReadLatency::default(),
             discarded_bytes,
-            poison: OnceLock::new(),
-            spaces,
-            database,
+            store,
         })
     }
 
@@ -195,164 +192,132 @@ impl FjallEngine {
         self.discarded_bytes
     }
 
-    /// Stalls until flushes and compactions have caught up. Fjall's own stall begins later, and never ends if its
-    /// workers have died or are waiting for disk space.
-    fn catch_up(&self) -> Result<(), StorageError> {
-        loop {
-            self.check()?;
-            let is_behind = |space: &Keyspace| {
-                space.sealed_memtable_count() >= SEALED_MEMTABLES_MAX || space.tree.l0_run_count() >= YOUNG_RUNS_MAX
-            };
-            if !self.spaces.iter().any(is_behind) {
-                return Ok(());
-            }
-            if self.budget.bytes_for_merges() == 0 {
-                return Err(StorageError::DiskFull { path: self.path.clone(), bytes_free: self.budget.bytes_free() });
-            }
-            thread::sleep(CATCH_UP_POLL);
-        }
-    }
-
-    fn write_failed(&self, error: Error) -> StorageError {
-        let cause = match error {
-            Error::Poisoned => "in the background; see the log for the cause".into(),
-            Error::Io(error) => error.to_string(),
-            other => other.to_string(),
-        };
-        StorageError::Poisoned { cause: self.poison.get_or_init(|| cause).clone() }
+    /// Starts using a keyspace for each pattern of writes. Releases up to 0.1.3 must not open the database afterwards.
+    pub(crate) fn separate_keyspaces(&self) {
+        migration::begin(&self.store);
     }
 }
 
 impl Engine for FjallEngine {
     fn get(&self, space: Space, key: &[u8]) -> Result<Option<Bytes>, StorageError> {
-        let found = self.spaces[space as usize].get(key).map_err(|error| reading_failed(&self.path, error))?;
-        Ok(found.map(Bytes::from))
+        self.latency.measure(|| self.read(|reader| reader.get(space, key)))
     }
 
     fn apply(&self, mut batch: Batch) -> Result<(), StorageError> {
         batch.check()?;
-        self.reserve.admit(&self.path, &batch)?;
-        self.catch_up()?;
-        self.meter.on_apply(&mut batch);
-        // All changes of a batch share a sequence number; of two changes to one key, the later wins.
-        let mut changes = self.database.batch();
-        for (space, key, value) in batch.changes {
-            let keyspace = &self.spaces[space as usize];
-            match value {
-                Some(value) => changes.insert(keyspace, key, value),
-                None => changes.remove(keyspace, key),
-            }
-        }
-        changes.commit().map_err(|error| self.write_failed(error))
+        let (store, bytes) = (&*self.store, batch.bytes() as u64);
+        self.reserve.admit(&store.path, bytes)?;
+        store.throttle.admit(store, bytes)?;
+        store.meter.on_apply(&mut batch);
+        store.writer().apply(batch)
     }
 
     fn sync(&self) -> Result<(), StorageError> {
         self.check()?;
-        let mut syncs = self.syncs.lock().unwrap_or_else(PoisonError::into_inner);
-        syncs.sync().map_err(|error| self.write_failed(Error::Io(error)))
+        lock(&self.syncs).sync().map_err(|error| self.store.write_failed(Error::Io(error)))
     }
 
     fn snapshot(&self) -> Result<Box<dyn Ranges>, StorageError> {
-        let (path, spaces, reading) = (self.path.clone(), self.spaces.clone(), self.snapshots.begin());
-        Ok(Box::new(EngineSnapshot { path, spaces, snapshot: self.database.snapshot(), _reading: reading }))
+        let (path, view) = (self.store.path.clone(), self.store.view.load_full());
+        Ok(Box::new(EngineSnapshot { path, seqno: view.newest().seqno, view, _spaces: self.store.spaces.clone() }))
     }
 
     fn check(&self) -> Result<(), StorageError> {
-        if let Some(cause) = self.poison.get() {
-            return Err(StorageError::Poisoned { cause: cause.clone() });
-        }
-        // This writes nothing, since each batch is flushed when applied. It only detects whether fjall is poisoned.
-        self.database.persist(PersistMode::Buffer).map_err(|error| self.write_failed(error))
+        self.store.check()
     }
 
     /// Uses the reserve that the engine was opened with.
     fn bytes_wanted(&self, _: u64) -> u64 {
-        self.budget.bytes_wanted()
+        self.store.budget.bytes_wanted()
     }
 
     fn note_replaced(&self, bytes: u64) {
-        self.meter.on_replaced(bytes);
+        self.store.meter.on_replaced(bytes);
     }
 
     fn disk_bytes(&self) -> u64 {
-        disk::used_bytes(&self.path)
+        disk::used_bytes(&self.store.path)
+    }
+
+    fn has_slow_reads(&self) -> bool {
+        self.latency.is_slow()
+    }
+
+    fn usage(&self) -> EngineUsage {
+        let (store, view) = (&*self.store, self.store.view.load_full());
+        let tables = view.trees.iter().flat_map(|tree| tree.tables.iter());
+        EngineUsage {
+            memtable_bytes: view.memtable_bytes(),
+            snapshot_bytes: leftovers::pinned_bytes(store),
+            block_cache_bytes: store.database.cache_size(),
+            index_bytes: tables
+                .map(|table| (table.pinned_filter_size() + table.pinned_block_index_size()) as u64)
+                .sum(),
+            reads: self.latency.reads.load(Relaxed),
+            slow_reads: self.latency.slow_reads.load(Relaxed),
+            backlog_bytes: view.trees.iter().map(|tree| tree.tables.level_bytes[0]).sum(),
+            pressure_percent: (throttle::pressure(&view, &store.memtables) * 100.0).ceil() as u64,
+            throttled_batches: store.throttle.batches(),
+            is_migrating: view.layout == Layout::Moving,
+        }
     }
 }
 
-impl Ranges for FjallEngine {
-    fn scan(
-        &self,
-        space: Space,
-        prefix: &[u8],
-        after: Option<&[u8]>,
-        limit: usize,
-    ) -> Result<Vec<(Bytes, Bytes)>, StorageError> {
-        let _reading = self.snapshots.begin();
-        // An iterator over the keyspace itself could see part of a batch, so use a snapshot.
-        scan(&self.database.snapshot(), &self.path, &self.spaces[space as usize], key_range(prefix, after), limit)
+/// Reads from a [`View`].
+trait Viewed: Send + Sync {
+    fn read<T>(&self, read: impl FnOnce(Reader) -> Result<T, LsmError>) -> Result<T, StorageError>;
+}
+
+impl Viewed for FjallEngine {
+    fn read<T>(&self, read: impl FnOnce(Reader) -> Result<T, LsmError>) -> Result<T, StorageError> {
+        read(self.store.view.load().newest()).map_err(|error| reading_failed(&self.store.path, error.into()))
     }
 }
 
-/// A long-lived snapshot. Fjall keeps the tables that it needs.
+/// Keeps the memtables and tables that existed when it was taken, and no later ones.
 struct EngineSnapshot {
     path: PathBuf,
-    spaces: [Keyspace; Space::ALL.len()],
-    /// Must be dropped before `_reading`.
-    snapshot: Snapshot,
-    _reading: ReadGuard,
+    view: Arc<View>,
+    seqno: SeqNo,
+    _spaces: Arc<Keyspaces>,
 }
 
-impl Ranges for EngineSnapshot {
-    fn scan(
-        &self,
-        space: Space,
-        prefix: &[u8],
-        after: Option<&[u8]>,
-        limit: usize,
-    ) -> Result<Vec<(Bytes, Bytes)>, StorageError> {
-        scan(&self.snapshot, &self.path, &self.spaces[space as usize], key_range(prefix, after), limit)
+impl Viewed for EngineSnapshot {
+    fn read<T>(&self, read: impl FnOnce(Reader) -> Result<T, LsmError>) -> Result<T, StorageError> {
+        read(Reader { view: &self.view, seqno: self.seqno }).map_err(|error| reading_failed(&self.path, error.into()))
     }
 }
 
-fn scan(
-    snapshot: &Snapshot,
-    path: &Path,
-    space: &Keyspace,
-    range: Option<KeyRange>,
-    limit: usize,
-) -> Result<Vec<(Bytes, Bytes)>, StorageError> {
-    let Some(range) = range else { return Ok(Vec::new()) };
-    let read = |entry: ::fjall::Guard| {
-        let (key, value) = entry.into_inner().map_err(|error| reading_failed(path, error))?;
-        Ok((key.into(), value.into()))
-    };
-    snapshot.range(space, range).take(limit).map(read).collect()
+macro_rules! ranges {
+    ($($type:ty),*) => {$(
+        impl Ranges for $type {
+            fn scan(
+                &self,
+                space: Space,
+                prefix: &[u8],
+                after: Option<&[u8]>,
+                limit: usize,
+            ) -> Result<Vec<(Bytes, Bytes)>, StorageError> {
+                self.read(|reader| reader.scan(space, prefix, after, limit))
+            }
+
+            fn scan_page(
+                &self,
+                space: Space,
+                prefix: &[u8],
+                after: Option<&[u8]>,
+                limit: usize,
+            ) -> Result<ScanPage, StorageError> {
+                self.read(|reader| reader.page(space, prefix, after, limit))
+            }
+        }
+    )*};
 }
 
-fn name(space: Space) -> &'static str {
-    match space {
-        Space::Objects => "objects",
-        Space::Hints => "hints",
-        Space::Meta => "meta",
-    }
-}
+ranges!(FjallEngine, EngineSnapshot);
 
 fn tables_folder(space: &Keyspace) -> PathBuf {
     space.path().join("tables")
-}
-
-fn options(space: Space) -> KeyspaceCreateOptions {
-    KeyspaceCreateOptions::default().max_memtable_size(draw_memtable_bytes(space))
-}
-
-/// A random memtable size for a new space. A partition's replicas receive the same writes, so with equal sizes they
-/// would flush and compact at the same time, and no quorum could avoid the slow ones.
-fn draw_memtable_bytes(space: Space) -> u64 {
-    let bytes = match space {
-        Space::Objects => 16 << 20..MEMTABLE_BYTES_MAX,
-        Space::Hints | Space::Meta => 4 << 20..12 << 20,
-    };
-    OsRng.unwrap_err().random_range(bytes)
 }
 
 /// Whether a database exists. Rejects a non-empty directory without a version file, which fjall would overwrite.

@@ -1,58 +1,119 @@
 //! Rate-limits compactions, as RocksDB and Cassandra do.
 //!
 //! Fjall compacts at full speed, which takes a core and much of the disk's bandwidth for seconds and makes journal
-//! fsyncs several times slower. This module installs a compaction filter that keeps every record but sleeps every few
-//! milliseconds. It stops sleeping when level-0 runs pile up, since every read must search those.
+//! fsyncs several times slower. This module installs a compaction filter that keeps every record but sleeps after each
+//! millisecond. Compaction's share of the time rises with the backlog and with the rate at which writes add to it, so
+//! what a bulk load leaves behind is compacted slowly.
 //!
 //! A compaction also waits while the [`SpaceBudget`] has no space for it, because a write to a full disk would poison
 //! the engine. One that was started to [reclaim space](super::reclaim) is aborted instead, and also before it would
 //! stall writes.
 
+use std::cell::Cell;
 use std::io;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use ::fjall::LsmError;
 use ::fjall::compaction::filter::{CompactionFilter, CompactionFilterResult, Context, Factory, ItemAccessor, Verdict};
-use ::fjall::{AbstractTree, Keyspace, LsmError};
 
-use super::YOUNG_RUNS_MAX;
 use super::major::MajorCompaction;
 use super::space_budget::SpaceBudget;
+use super::store::Store;
+use super::throttle::YOUNG_RUNS_MAX;
 
 /// How long a compaction runs between two pauses.
-const STEP: Duration = Duration::from_millis(2);
-const PAUSE: Duration = Duration::from_millis(8);
+const STEP: Duration = Duration::from_millis(1);
+/// The least share of its time for which a compaction runs.
+const SHARE_MIN: f64 = 0.2;
+/// Compactions do not pause if the current writes would reach the limit of the backlog within this time.
+const HORIZON: Duration = Duration::from_secs(60);
+/// The time over which the rate of writes is averaged.
+const RATE_WINDOW: Duration = Duration::from_millis(200);
+const SPACE_POLL: Duration = Duration::from_millis(8);
 /// After waiting this long for space in total, a compaction may use the configured reserve.
 const PATIENCE: Duration = Duration::from_secs(2);
-/// Pauses stop at this many level-0 runs. Fjall starts compacting at four.
-const YOUNG_RUNS_URGENT: usize = 8;
-/// A major compaction, which keeps fjall from merging level 0, is aborted at this many runs.
+/// How long a shutdown waits for a compaction that can be aborted.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
+/// A major compaction, which keeps others from merging level 0, is aborted at this many runs.
 const YOUNG_RUNS_ABORT: usize = YOUNG_RUNS_MAX * 2 / 3;
+
+thread_local! {
+    static IS_ABORTABLE: Cell<bool> = const { Cell::new(false) };
+}
+
+/// Runs a compaction that a shutdown may abort. On one of fjall's workers, that would poison the database.
+pub(super) fn abortable<T>(compact: impl FnOnce() -> T) -> T {
+    IS_ABORTABLE.set(true);
+    let result = compact();
+    IS_ABORTABLE.set(false);
+    result
+}
+
+/// Measures the writes, to decide how fast compactions must be.
+pub(super) struct WriteLoad {
+    measured: Instant,
+    written_bytes: u64,
+    throttled: u64,
+    bytes_per_s: f64,
+    was_throttled: bool,
+}
+
+impl WriteLoad {
+    pub fn new() -> WriteLoad {
+        WriteLoad { measured: Instant::now(), written_bytes: 0, throttled: 0, bytes_per_s: 0.0, was_throttled: false }
+    }
+
+    pub fn compaction_share(&mut self, store: &Store, young_runs: usize) -> f64 {
+        let elapsed = self.measured.elapsed();
+        if elapsed >= RATE_WINDOW {
+            let (written_bytes, throttled) = (store.meter.read().written, store.throttle.batches());
+            let bytes_per_s = (written_bytes - self.written_bytes) as f64 / elapsed.as_secs_f64();
+            let was_throttled = throttled > self.throttled;
+            *self = WriteLoad { measured: Instant::now(), written_bytes, throttled, bytes_per_s, was_throttled };
+        }
+        let room_bytes = YOUNG_RUNS_MAX.saturating_sub(young_runs) as u64 * store.memtables.typical_bytes;
+        if self.was_throttled { 1.0 } else { share(self.bytes_per_s, room_bytes) }
+    }
+}
+
+/// `room_bytes` is how much can be written before the backlog stops the writes.
+fn share(bytes_per_s: f64, room_bytes: u64) -> f64 {
+    if room_bytes == 0 { 1.0 } else { (bytes_per_s * HORIZON.as_secs_f64() / room_bytes as f64).clamp(SHARE_MIN, 1.0) }
+}
 
 #[derive(Clone)]
 pub(super) struct CompactionPacer {
     budget: Arc<SpaceBudget>,
-    /// The most level-0 runs in any space.
+    /// The most level-0 runs in any keyspace.
     young_runs: Arc<AtomicUsize>,
-    is_closing: Arc<AtomicBool>,
+    pause_us: Arc<AtomicU64>,
+    closed_at: Arc<OnceLock<Instant>>,
 }
 
 impl CompactionPacer {
     pub fn new(budget: Arc<SpaceBudget>) -> CompactionPacer {
-        CompactionPacer { budget, young_runs: Arc::default(), is_closing: Arc::default() }
+        let (young_runs, pause_us, closed_at) = Default::default();
+        let pacer = CompactionPacer { budget, young_runs, pause_us, closed_at };
+        pacer.set_backlog(0, SHARE_MIN);
+        pacer
     }
 
-    /// Checks whether compaction is falling behind. Call it every few milliseconds.
-    pub fn poll(&self, spaces: &[Keyspace]) {
-        let young_runs = spaces.iter().map(|space| space.tree.l0_run_count()).max();
-        self.young_runs.store(young_runs.unwrap_or(0), Ordering::Relaxed);
+    /// Lets compactions run for `share` of their time.
+    pub fn set_backlog(&self, young_runs: usize, share: f64) {
+        self.young_runs.store(young_runs, Ordering::Relaxed);
+        self.pause_us.store(STEP.mul_f64(1.0 / share - 1.0).as_micros() as u64, Ordering::Relaxed);
     }
 
     /// Ends all pauses, because shutdown waits for the compactions to finish or abort.
-    pub fn hurry(&self) {
-        self.is_closing.store(true, Ordering::Relaxed);
+    pub fn close(&self) {
+        self.closed_at.get_or_init(Instant::now);
+    }
+
+    pub fn is_closing(&self) -> bool {
+        self.closed_at.get().is_some()
     }
 
     /// Blocks until there is space to continue. `waited` is the compaction's total wait so far. Fails if there is no
@@ -63,11 +124,11 @@ impl CompactionPacer {
             false => self.budget.bytes_for_the_last_merge() > 0,
         };
         while !has_room(*waited) {
-            if !may_wait || self.is_closing.load(Ordering::Relaxed) {
+            if !may_wait || self.is_closing() {
                 return Err(io::ErrorKind::StorageFull.into());
             }
-            thread::sleep(PAUSE);
-            *waited += PAUSE;
+            thread::sleep(SPACE_POLL);
+            *waited += SPACE_POLL;
         }
         Ok(())
     }
@@ -97,15 +158,17 @@ struct PacingFilter {
 impl PacingFilter {
     fn pause(&mut self) -> io::Result<()> {
         let is_first = self.resumed.replace(Instant::now()).is_none();
-        let is_closing = self.pacer.is_closing.load(Ordering::Relaxed);
+        let is_closing = self.pacer.is_closing();
+        let is_overdue =
+            IS_ABORTABLE.get() && self.pacer.closed_at.get().is_some_and(|at| at.elapsed() > CLOSE_TIMEOUT);
         let young_runs = self.pacer.young_runs.load(Ordering::Relaxed);
-        if self.major.is_some() && (is_closing || young_runs >= YOUNG_RUNS_ABORT) {
+        if is_overdue || self.major.is_some() && (is_closing || young_runs >= YOUNG_RUNS_ABORT) {
             return Err(io::Error::other("postponed for a shutdown or for new writes; no data is affected"));
         }
         self.pacer.wait_for_room(self.major.is_none(), &mut self.waited)?;
         let blocks_others = self.major.as_mut().is_some_and(MajorCompaction::blocks_others);
-        if !(is_first || is_closing || blocks_others || young_runs >= YOUNG_RUNS_URGENT) {
-            thread::sleep(PAUSE);
+        if !(is_first || is_closing || blocks_others) {
+            thread::sleep(Duration::from_micros(self.pacer.pause_us.load(Ordering::Relaxed)));
         }
         self.resumed = Some(Instant::now());
         Ok(())
@@ -137,9 +200,8 @@ impl Drop for PacingFilter {
 #[cfg(test)]
 mod tests {
     use std::path::Path;
-    use std::sync::atomic::AtomicU64;
 
-    use ::fjall::{Database, KeyspaceCreateOptions};
+    use ::fjall::{Database, Keyspace, KeyspaceCreateOptions};
     use rustix::time::{ClockId, clock_gettime};
 
     use super::*;
@@ -160,6 +222,14 @@ mod tests {
         }
         space.rotate_memtable_and_wait().unwrap();
         (database, space)
+    }
+
+    #[test]
+    fn the_share_follows_the_writes_and_the_backlog() {
+        const MIB: u64 = 1 << 20;
+        let share = |mib_per_s: u64, room_mib: u64| share((mib_per_s * MIB) as f64, room_mib * MIB);
+        assert_eq!([share(0, 100), share(1, 600), share(20, 600), share(0, 0)], [SHARE_MIN, SHARE_MIN, 1.0, 1.0]);
+        assert_eq!([share(5, 1200), share(5, 600), share(5, 300)], [0.25, 0.5, 1.0]);
     }
 
     #[test]

@@ -1,25 +1,30 @@
 //! Reclaims the space of deleted, overwritten and expired data.
 //!
-//! Fjall flushes only full memtables and compacts only levels that have grown, so garbage stays until enough new data
-//! follows it. This module flushes the memtables, which frees the old journals, and runs a major compaction when:
+//! Memtables are flushed only when full, and levels are compacted only when they have grown, so garbage stays until
+//! enough new data follows it. This module flushes the memtables, which frees the old journals, and compacts when:
 //!
-//! - a quarter of the data is [garbage](super::garbage), too much for the current writes to displace soon, and the
-//!   compaction is likely to end before they need another. It rewrites at most three bytes for each that it frees.
+//! - a quarter of the data is [garbage](super::garbage), too much for the current writes to displace soon. That
+//!   rewrites at most three bytes for each that it frees.
 //! - anything was written to a disk that is nearly full, and so accepts only deletes.
 //!
-//! A major compaction needs as much free space as the surviving data. It is aborted if space runs out or writes would
-//! stall, and a hopeless one is not started. Space must then come from fjall's own compactions or from the operator.
+//! A large keyspace is compacted [in steps](super::stepwise) if possible. Otherwise it gets a major compaction, provided
+//! that this is likely to end before the writes need another. A major compaction needs as much free space as the
+//! surviving data. It is aborted if space runs out or writes would stall, and a hopeless one is not started. Space must
+//! then come from ordinary compactions or from the operator.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
-use ::fjall::{AbstractTree, Database, Keyspace};
-
-use super::super::Space;
-use super::garbage::{self, GarbageMeter, Reading};
-use super::major;
-use super::snapshots::Snapshots;
-use super::space_budget::SpaceBudget;
+use super::compactors::TABLE_BYTES;
+use super::garbage::{self, Reading};
+use super::layout::Tree;
+use super::pacing::CompactionPacer;
+use super::stepwise::compact_in_steps;
+use super::store::Store;
+use super::tree_view::TreeView;
+use super::view::View;
+use super::{major, stragglers};
 
 pub(super) const LOG_TARGET: &str = "kv::storage::fjall::squeezing";
 
@@ -38,6 +43,8 @@ const WRITE_SECONDS: u64 = 60;
 const COMPACTION_BYTES_PER_S: u64 = 100 << 20;
 /// How much may be written during a compaction: about a third of what would stall writes.
 const BACKLOG_BYTES_MAX: u64 = 128 << 20;
+/// A smaller keyspace would be rewritten in one step anyway.
+const STEPWISE_BYTES_MIN: u64 = 16 * TABLE_BYTES;
 
 /// What decides whether to reclaim, in bytes.
 #[derive(Clone, Copy)]
@@ -59,17 +66,27 @@ impl Usage {
         self.is_significant(self.garbage)
             && self.in_tables >= TABLE_BYTES_MIN
             && self.garbage >= self.size / GARBAGE_DIVISOR
-            && self.size / COMPACTION_BYTES_PER_S * self.written_per_s <= BACKLOG_BYTES_MAX
             && self.size.saturating_sub(self.garbage) < self.free
     }
 }
 
+/// Whether a major compaction of this size is likely to end before the writes need another compaction.
+fn ends_in_time(bytes: u64, written_per_s: u64) -> bool {
+    bytes / COMPACTION_BYTES_PER_S * written_per_s <= BACKLOG_BYTES_MAX
+}
+
+/// The keyspaces whose garbage the meter counts.
+fn metered(view: &View) -> impl Iterator<Item = &TreeView> {
+    Tree::ALL.into_iter().filter(|tree| *tree != Tree::Hints).map(|tree| view.tree(tree))
+}
+
+fn is_flushing(view: &View) -> bool {
+    view.trees.iter().any(|tree| tree.sealed > 0)
+}
+
 pub(super) struct SpaceReclaimer {
-    database: Database,
-    spaces: Vec<Keyspace>,
-    budget: Arc<SpaceBudget>,
-    snapshots: Snapshots,
-    meter: Arc<GarbageMeter>,
+    store: Arc<Store>,
+    pacer: CompactionPacer,
     /// [`Reading::written`] at the last polls, oldest first.
     written: [u64; 3],
     /// The size of the objects, and [`Reading::written`] when it was measured.
@@ -82,22 +99,14 @@ pub(super) struct SpaceReclaimer {
     compacted_batches: u64,
     last: Option<Instant>,
     failures: u32,
+    journals_released: Option<Instant>,
 }
 
 impl SpaceReclaimer {
-    pub fn new(
-        database: Database,
-        spaces: Vec<Keyspace>,
-        budget: Arc<SpaceBudget>,
-        snapshots: Snapshots,
-        meter: Arc<GarbageMeter>,
-    ) -> SpaceReclaimer {
+    pub fn new(store: Arc<Store>, pacer: CompactionPacer) -> SpaceReclaimer {
         SpaceReclaimer {
-            database,
-            spaces,
-            budget,
-            snapshots,
-            meter,
+            store,
+            pacer,
             written: [0; 3],
             measured: (0, 0),
             flushed: Reading::default(),
@@ -105,75 +114,94 @@ impl SpaceReclaimer {
             compacted_batches: 0,
             last: None,
             failures: 0,
+            journals_released: None,
         }
     }
 
-    /// Starts or continues an attempt if one is needed. Call it once a second.
-    pub fn poll(&mut self) {
-        if self.is_pending {
-            return self.compact();
-        }
-        self.measure();
-        let reading = self.meter.read();
+    /// Starts or continues an attempt if one is needed. Call it once a second. `is_awaited` says that a migration waits
+    /// for the space of what it has moved.
+    pub fn poll(&mut self, is_awaited: bool) {
+        let store = self.store.clone();
+        store.refresh();
+        let (reading, journals) = (store.meter.read(), store.database.journal_count());
         let written_per_s = (reading.written - self.written[0]) / self.written.len() as u64;
         self.written = [self.written[1], self.written[2], reading.written];
-        let is_short = self.budget.is_short();
+        if journals > stragglers::JOURNALS_MAX && self.journals_released.is_none_or(|at| at.elapsed() >= PAUSE) {
+            self.journals_released = Some(Instant::now());
+            // The engine reports the failure to the next write.
+            drop(stragglers::release_journals(&store));
+        }
+        if self.is_pending {
+            return self.compact(written_per_s);
+        }
+        self.measure();
+        let is_short = store.budget.is_short();
         let pause = PAUSE * (1 << if is_short { 0 } else { self.failures.min(DOUBLINGS_MAX) });
         if self.last.is_some_and(|last| last.elapsed() < pause) {
             return;
         }
-        let free = self.budget.bytes_for_merges();
-        let in_tables = garbage::SPACES.iter().map(|space| self.spaces[*space as usize].tree.disk_space()).sum();
+        let free = store.budget.bytes_for_merges();
+        let in_tables = metered(&store.view.load()).map(|tree| tree.tables.bytes()).sum();
         let usage = Usage { size: self.measured.0, in_tables, garbage: reading.garbage, written_per_s, free };
-        self.is_pending = usage.needs_compaction() || is_short && reading.batches != self.compacted_batches;
-        let has_old_journals = self.database.journal_count() > 1;
-        if self.is_pending || has_old_journals && usage.is_significant(reading.replaced - self.flushed.replaced) {
+        self.is_pending = usage.needs_compaction()
+            || is_short && reading.batches != self.compacted_batches
+            || is_awaited && usage.is_significant(reading.garbage);
+        if self.is_pending || journals > 1 && usage.is_significant(reading.replaced - self.flushed.replaced) {
             self.flushed = reading;
-            for space in &self.spaces {
-                if let Err(error) = space.rotate_memtable() {
-                    log::warn!(target: LOG_TARGET, "cannot flush the memtables to reclaim disk space: {error}");
-                }
+            if let Err(error) = Tree::ALL.into_iter().try_for_each(|tree| store.writer().flush(tree)) {
+                log::warn!(target: LOG_TARGET, "cannot flush the memtables to reclaim disk space: {error}");
             }
         }
     }
 
-    /// Tells the meter how much fjall has freed since the last call.
+    /// Tells the meter how much flushes and compactions have freed since the last call.
     fn measure(&mut self) {
-        let trees = garbage::SPACES.map(|space| &self.spaces[space as usize].tree);
-        let (written, memtables) = (self.meter.read().written, trees.map(|tree| tree.active_memtable()));
-        // The size of a memtable that is being flushed is not available.
-        let is_flushing = trees.iter().any(|tree| tree.sealed_memtable_count() > 0);
-        let size = trees.iter().zip(memtables).map(|(tree, memtable)| tree.disk_space() + memtable.size()).sum();
-        if !is_flushing {
+        let (written, view) = (self.store.meter.read().written, self.store.view.load());
+        if !is_flushing(&view) {
+            let size = metered(&view).map(|tree| tree.tables.bytes() + tree.memtables[0].size()).sum();
             let (size_before, written_before) = std::mem::replace(&mut self.measured, (size, written));
-            self.meter.on_freed((size_before + written - written_before).saturating_sub(size));
+            self.store.meter.on_freed((size_before + written - written_before).saturating_sub(size));
         }
     }
 
-    fn compact(&mut self) {
-        let is_flushing = self.spaces.iter().any(|space| space.tree.sealed_memtable_count() > 0);
-        if is_flushing || self.database.active_compactions() > 0 {
+    fn compact(&mut self, written_per_s: u64) {
+        let store = &self.store;
+        let is_compacting = store.database.active_compactions() + store.compactions.load(Relaxed) > 0;
+        // While a snapshot is open, as during a backup, the old tables could not be deleted anyway.
+        if is_flushing(&store.view.load()) || is_compacting || store.has_snapshots() {
             return;
         }
-        // While a snapshot is open, as during a backup, the old tables could not be deleted anyway.
-        let Some(watermark) = self.snapshots.unread_before(&self.database) else { return };
-        let mut is_done = true;
-        for (name, space) in Space::ALL.into_iter().zip(&self.spaces) {
-            let size = space.tree.disk_space();
-            if size / LEFT_MIN > self.budget.bytes_for_merges() {
-                is_done = false;
-            } else if size > 0
-                && let Err(error) = major::compact(space, watermark)
-            {
-                log::info!(target: LOG_TARGET, "a compaction to reclaim disk space was abandoned: {error}");
-                is_done = false;
-            } else if name == Space::Objects {
-                self.meter.on_freed(self.flushed.garbage);
-                self.measured = (0, self.meter.read().written);
-            }
+        let is_done = Tree::ALL.map(|tree| self.compact_tree(tree, written_per_s));
+        if !is_done.contains(&false) {
+            store.refresh();
+            store.meter.on_freed(self.flushed.garbage);
+            self.measured = (0, store.meter.read().written);
         }
-        self.failures = if is_done { 0 } else { self.failures + 1 };
+        self.failures = if is_done.contains(&false) { self.failures + 1 } else { 0 };
         (self.compacted_batches, self.is_pending, self.last) = (self.flushed.batches, false, Some(Instant::now()));
+    }
+
+    /// Returns whether the keyspace's tables are free of garbage.
+    fn compact_tree(&self, tree: Tree, written_per_s: u64) -> bool {
+        let (store, tables) = (&*self.store, self.store.view.load().tree(tree).tables.clone());
+        let (bytes, is_short) = (tables.bytes(), store.budget.is_short());
+        if tables.level_bytes.last() == Some(&bytes) && tables.iter().all(|table| table.tombstone_count() == 0) {
+            return true;
+        }
+        // The reference would keep the input of each step on the disk.
+        drop(tables);
+        if bytes / LEFT_MIN > store.budget.bytes_for_merges() {
+            return false;
+        }
+        if bytes >= STEPWISE_BYTES_MIN && !is_short && compact_in_steps(store, &self.pacer, tree, TABLE_BYTES) {
+            return true;
+        }
+        (is_short || ends_in_time(bytes, written_per_s))
+            && major::compact(store.space(tree), store.database.visible_seqno())
+                .inspect_err(|error| {
+                    log::info!(target: LOG_TARGET, "a compaction to reclaim disk space was abandoned: {error}");
+                })
+                .is_ok()
     }
 }
 
@@ -196,6 +224,7 @@ mod tests {
         assert!(!Usage { free: GIB / 4, ..idle }.needs_compaction(), "its output does not fit");
         let large = Usage { size: 100 * GIB, garbage: 50 * GIB, free: 100 * GIB, ..idle };
         assert!(large.needs_compaction());
-        assert!(!Usage { written_per_s: MIB, ..large }.needs_compaction(), "writes would stall");
+        assert!(Usage { written_per_s: MIB, ..large }.needs_compaction(), "steps can run beside the writes");
+        assert!(ends_in_time(large.size, 0) && !ends_in_time(large.size, MIB), "writes would stall");
     }
 }

@@ -13,7 +13,7 @@ use std::path::Path;
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use super::super::{Batch, StorageError, disk};
+use super::super::{StorageError, disk};
 
 /// The reserve divided by this may be written between two checks.
 const UNCHECKED_DIVISOR: u64 = 16;
@@ -36,12 +36,10 @@ impl Reserve {
         Reserve { bytes, last: Mutex::new(None) }
     }
 
-    /// Rejects `batch` if the disk of `path` has less than the reserve free.
-    pub fn admit(&self, path: &Path, batch: &Batch) -> Result<(), StorageError> {
-        let bytes =
-            batch.changes.iter().map(|(_, key, value)| key.len() + value.as_ref().map_or(0, |value| value.len()));
+    /// Rejects a batch of this size if the disk of `path` has less than the reserve free.
+    pub fn admit(&self, path: &Path, bytes: u64) -> Result<(), StorageError> {
         let query = || disk::free_bytes(path).map_err(|error| StorageError::io(path, error));
-        match self.free_bytes_if_short(bytes.sum::<usize>() as u64, Instant::now(), query)? {
+        match self.free_bytes_if_short(bytes, Instant::now(), query)? {
             Some(bytes_free) => Err(StorageError::DiskFull { path: path.into(), bytes_free }),
             None => Ok(()),
         }

@@ -13,14 +13,35 @@ impl conformance::Opener for Directory {
     }
 
     fn open(&self) -> Arc<dyn Engine> {
-        Arc::new(open(self.0.path()))
+        Arc::new(open_separated(self.0.path(), MEMTABLE_BYTES_DEFAULT))
     }
 }
 
 conformance::suite!(Directory);
 
-fn open(path: &Path) -> FjallEngine {
-    FjallEngine::open(path, &Settings { cache_bytes: 1 << 20, reserve_bytes: 0 }).unwrap()
+const SETTINGS: Settings = Settings { cache_bytes: 1 << 20, reserve_bytes: 0 };
+
+/// With the layout of release 0.1.3.
+pub(super) fn open(path: &Path) -> FjallEngine {
+    FjallEngine::open(path, &SETTINGS).unwrap()
+}
+
+pub(super) fn open_separated(path: &Path, memtable_bytes: u64) -> FjallEngine {
+    FjallEngine::open_with(path, &SETTINGS, memtable_bytes, true).unwrap()
+}
+
+pub(super) fn until(what: &str, mut is_done: impl FnMut() -> bool) {
+    let began = std::time::Instant::now();
+    while !is_done() {
+        assert!(began.elapsed() < Duration::from_secs(120), "{what}");
+        thread::sleep(Duration::from_millis(5));
+    }
+}
+
+pub(super) fn flush(engine: &FjallEngine, tree: Tree) {
+    engine.store.writer().flush(tree).unwrap();
+    until("the flush ends", || engine.store.space(tree).sealed_memtable_count() == 0);
+    engine.store.refresh();
 }
 
 #[test]
@@ -57,7 +78,7 @@ fn an_idle_engine_frees_replaced_values_even_after_a_restart() {
         engine.apply(batch).unwrap();
     };
     (0..200).for_each(|number| write(number, VALUE_BYTES));
-    engine.spaces[Space::Objects as usize].rotate_memtable_and_wait().unwrap();
+    engine.store.space(Tree::Objects).rotate_memtable_and_wait().unwrap();
     engine.note_replaced(199 * VALUE_BYTES as u64);
     (1..200).for_each(|number| write(number, 1));
     drop(engine);
@@ -107,18 +128,11 @@ fn a_failure_in_the_background_poisons() {
     let error = (0..10_000)
         .find_map(|_| {
             let applied = engine.apply(batch.clone());
-            engine.spaces[Space::Objects as usize].rotate_memtable().unwrap();
+            engine.store.space(Tree::Objects).rotate_memtable().unwrap();
             applied.err()
         })
         .unwrap();
     assert!(error.needs_reopen(), "{error}");
     assert!(engine.sync().unwrap_err().needs_reopen());
     assert_eq!(engine.get(Space::Objects, b"key").unwrap().unwrap(), "value", "reads go on");
-}
-
-#[test]
-fn replicas_do_not_flush_at_the_same_time() {
-    let mut sizes = [(); 8].map(|()| draw_memtable_bytes(Space::Objects));
-    sizes.sort_unstable();
-    assert!(sizes[7] - sizes[0] > 2 << 20, "{sizes:?}");
 }

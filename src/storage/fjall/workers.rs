@@ -5,6 +5,7 @@
 //! - *Four workers*, however few cores there are. After a flush every worker is asked to compact. The first, which is
 //!   reserved for flushes, requeues the task until another takes it, and spins if all others are busy. With fjall's
 //!   default of two workers on two cores, one compaction occupied both. A single worker deadlocks on its full queue.
+//!   The workers compact only the keyspaces that an older release created.
 //! - *Lower priority*, so that request threads preempt them. Only slightly lower, because writes stall when the workers
 //!   fall behind.
 

@@ -1,0 +1,93 @@
+//! The threads that compact the keyspaces.
+//!
+//! Fjall attempts four compactions after each flush and none after a compaction. A backlog that has stopped the writes,
+//! and so the flushes, could therefore stay for ever. These threads make an attempt whenever a keyspace's tables change.
+
+use std::collections::VecDeque;
+use std::io;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, Condvar, Mutex, PoisonError};
+use std::thread::{self, JoinHandle};
+
+use ::fjall::compaction::Leveled;
+use ::fjall::{AbstractTree, Error};
+
+use super::layout::Tree;
+use super::pacing::{self, CompactionPacer};
+use super::store::{Store, lock};
+
+const THREADS: usize = 3;
+pub(super) const TABLE_BYTES: u64 = 64 << 20;
+
+/// The number of level-0 tables that are merged at once. The first level holds as many tables. Eight write a third
+/// fewer bytes than four, but keep more garbage, which matters more in a small keyspace and in a queue.
+pub(super) fn merge_width(tree: Tree, bytes: u64) -> u8 {
+    let is_queue = matches!(tree, Tree::Hints | Tree::Queues);
+    if is_queue || bytes < 6 * TABLE_BYTES { 4 } else { 8 }
+}
+
+/// Runs the compaction that `strategy` selects, if any. Returns whether it succeeded. A failure leaves its output on the
+/// disk until the next start, so it stops all writes.
+pub(super) fn compact(store: &Store, pacer: &CompactionPacer, tree: Tree, strategy: Leveled) -> bool {
+    store.compactions.fetch_add(1, Relaxed);
+    // Readers never use fjall's history of versions, so every replaced entry can be dropped.
+    let watermark = store.database.visible_seqno();
+    let result = pacing::abortable(|| store.space(tree).tree.compact(Arc::new(strategy), watermark));
+    store.compactions.fetch_sub(1, Relaxed);
+    let Err(error) = result else { return true };
+    if !pacer.is_closing() {
+        store.write_failed(Error::Storage(error));
+    }
+    false
+}
+
+/// The keyspaces to examine. `None` once the threads must exit.
+#[derive(Clone)]
+pub(super) struct Requests(Arc<(Mutex<Option<VecDeque<Tree>>>, Condvar)>);
+
+impl Requests {
+    pub fn add(&self, tree: Tree) {
+        if let Some(queue) = lock(&self.0.0).as_mut().filter(|queue| !queue.contains(&tree)) {
+            queue.push_back(tree);
+            self.0.1.notify_one();
+        }
+    }
+
+    fn next(&self) -> Option<Tree> {
+        let queue = self.0.1.wait_while(lock(&self.0.0), |queue| queue.as_ref().is_some_and(VecDeque::is_empty));
+        queue.unwrap_or_else(PoisonError::into_inner).as_mut()?.pop_front()
+    }
+}
+
+/// Dropping this waits for the running compactions.
+pub(super) struct Compactors {
+    pub requests: Requests,
+    threads: Vec<JoinHandle<()>>,
+}
+
+impl Compactors {
+    pub fn start(store: &Arc<Store>, pacer: &CompactionPacer) -> io::Result<Compactors> {
+        let requests = Requests(Arc::new((Mutex::new(Some(VecDeque::new())), Condvar::new())));
+        let mut compactors = Compactors { requests, threads: vec![] };
+        for _ in 0..THREADS {
+            let (store, pacer, requests) = (store.clone(), pacer.clone(), compactors.requests.clone());
+            compactors.threads.push(thread::Builder::new().name("kv-compaction".into()).spawn(move || {
+                while let Some(tree) = requests.next().filter(|_| store.check().is_ok()) {
+                    let width = merge_width(tree, store.view.load().tree(tree).tables.bytes());
+                    let strategy = Leveled::default().with_l0_threshold(width).with_table_target_size(TABLE_BYTES);
+                    compact(&store, &pacer, tree, strategy);
+                }
+            })?);
+        }
+        Ok(compactors)
+    }
+}
+
+impl Drop for Compactors {
+    fn drop(&mut self) {
+        *lock(&self.requests.0.0) = None;
+        self.requests.0.1.notify_all();
+        // A panic has already been logged.
+        self.threads.drain(..).for_each(|thread| drop(thread.join()));
+    }
+}

@@ -1,0 +1,139 @@
+//! Assigns keys to fjall's keyspaces: one for each pattern of writes.
+//!
+//! The released [`Space`] cannot gain variants, so the keys of [`Space::Meta`] are divided by their prefixes.
+//! `docs/formats.md` lists them. Fjall fixes a keyspace's options when it creates it, so a keyspace of an older store
+//! keeps the options of its release.
+
+use std::sync::Arc;
+
+use ::fjall::compaction::Leveled;
+use ::fjall::config::{CompressionPolicy, PartitioningPolicy};
+use ::fjall::{CompressionType, KeyspaceCreateOptions};
+
+use crate::Space;
+
+const PAGES: &[u8] = b"pages/";
+const REAP_QUEUE: &[u8] = b"reap/";
+const GROUPS: &[u8] = b"groups/";
+/// The prefixes of all keys that do not belong in [`Tree::Meta`].
+pub(super) const MOVED_PREFIXES: [&[u8]; 3] = [GROUPS, PAGES, REAP_QUEUE];
+/// A group's ID and a replica's incarnation precede the kind of a key.
+const GROUP_KIND_AT: usize = GROUPS.len() + 2 * size_of::<u64>();
+const GROUP_DATA: u8 = b'd';
+
+/// A keyspace. Each is an LSM tree with its own memtables.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Tree {
+    Objects,
+    Hints,
+    Meta,
+    /// The pages of collections in ordinary buckets.
+    Pages,
+    /// The records and pages of transactional buckets.
+    Records,
+    /// The reap queue and the Raft logs, which are appended to and truncated.
+    Queues,
+}
+
+impl Tree {
+    /// In the order of creation, which determines the directory names.
+    pub const ALL: [Tree; 6] = [Tree::Objects, Tree::Hints, Tree::Meta, Tree::Pages, Tree::Records, Tree::Queues];
+    /// The keyspaces that data directory format 4 adds.
+    pub const ADDED: [Tree; 3] = [Tree::Pages, Tree::Records, Tree::Queues];
+
+    pub fn name(self) -> &'static str {
+        match self {
+            Tree::Objects => "objects",
+            Tree::Hints => "hints",
+            Tree::Meta => "meta",
+            Tree::Pages => "pages",
+            Tree::Records => "records",
+            Tree::Queues => "queues",
+        }
+    }
+}
+
+/// Where the keys with a [moved prefix](MOVED_PREFIXES) are.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Layout {
+    /// In [`Tree::Meta`], where releases up to 0.1.3 look for them.
+    Shared,
+    /// In [`Tree::Meta`] or in their own keyspace, never in both: a write also removes its key from the former.
+    Moving,
+    Separate,
+}
+
+impl Layout {
+    /// The keyspace that a write of the key goes to.
+    pub fn tree_of(self, space: Space, key: &[u8]) -> Tree {
+        match space {
+            Space::Objects => Tree::Objects,
+            Space::Hints => Tree::Hints,
+            Space::Meta if self == Layout::Shared => Tree::Meta,
+            Space::Meta if key.starts_with(PAGES) => Tree::Pages,
+            Space::Meta if key.starts_with(GROUPS) && key.get(GROUP_KIND_AT) == Some(&GROUP_DATA) => Tree::Records,
+            Space::Meta if key.starts_with(GROUPS) || key.starts_with(REAP_QUEUE) => Tree::Queues,
+            Space::Meta => Tree::Meta,
+        }
+    }
+
+    /// Whether [`Tree::Meta`] may still have a key that belongs in `tree`.
+    pub fn may_be_unmoved(self, tree: Tree) -> bool {
+        self == Layout::Moving && Tree::ADDED.contains(&tree)
+    }
+
+    /// The keyspaces that may have keys with this prefix.
+    pub fn trees_of(self, space: Space, prefix: &[u8]) -> impl Iterator<Item = Tree> + use<> {
+        let own = self.tree_of(space, prefix);
+        let is_divided = space == Space::Meta && self != Layout::Shared;
+        let has_groups = GROUPS.starts_with(prefix) || prefix.starts_with(GROUPS) && prefix.len() <= GROUP_KIND_AT;
+        let others = [
+            (Tree::Pages, PAGES.starts_with(prefix)),
+            (Tree::Records, has_groups),
+            (Tree::Queues, has_groups || REAP_QUEUE.starts_with(prefix)),
+            (Tree::Meta, self.may_be_unmoved(own)),
+        ];
+        let others = others.into_iter().filter(move |(tree, may_have)| is_divided && *may_have && *tree != own);
+        std::iter::once(own).chain(others.map(|(tree, _)| tree))
+    }
+}
+
+/// The options of a new keyspace. The engine rotates its memtables and runs its compactions by limits that can change,
+/// so fjall's own limits are out of reach.
+pub(super) fn options() -> KeyspaceCreateOptions {
+    let never = Leveled::default().with_l0_threshold(u8::MAX).with_table_target_size(1 << 50);
+    // A table's whole filter or index takes up to a megabyte, which a cache miss would have to read.
+    let below_level_0 = || PartitioningPolicy::new([false, true]);
+    KeyspaceCreateOptions::default()
+        .max_memtable_size(1 << 30)
+        .compaction_strategy(Arc::new(never))
+        .data_block_compression_policy(CompressionPolicy::new([CompressionType::None, CompressionType::Lz4]))
+        .filter_block_partitioning_policy(below_level_0())
+        .index_block_partitioning_policy(below_level_0())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_prefix_of_a_key_leads_to_its_keyspace() {
+        for (key, tree) in [
+            (&b"pages/x"[..], Tree::Pages),
+            (b"reap/x", Tree::Queues),
+            (b"groups/1234567812345678l1", Tree::Queues),
+            (b"groups/1234567812345678d1", Tree::Records),
+            (b"group-identities/1", Tree::Meta),
+            (b"reaped", Tree::Meta),
+        ] {
+            assert_eq!(Layout::Separate.tree_of(Space::Meta, key), tree);
+            assert_eq!(Layout::Shared.tree_of(Space::Meta, key), Tree::Meta);
+            assert_eq!(Vec::from_iter(Layout::Separate.trees_of(Space::Meta, key)), [tree]);
+            for prefix in (0..=key.len()).map(|length| &key[..length]) {
+                let has = |layout: Layout, tree| layout.trees_of(Space::Meta, prefix).filter(|t| *t == tree).count();
+                let counts = [has(Layout::Separate, tree), has(Layout::Moving, tree), has(Layout::Moving, Tree::Meta)];
+                assert_eq!(counts, [1; 3], "{prefix:?}");
+            }
+        }
+    }
+}

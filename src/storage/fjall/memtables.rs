@@ -1,0 +1,61 @@
+//! Divides the memory for memtables among the keyspaces.
+//!
+//! Half of it is for the memtables that are being written, and half for those that are being flushed. A busy keyspace
+//! can use what the others leave.
+
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
+
+use rand::rngs::OsRng;
+use rand::{Rng, TryRngCore};
+
+use super::layout::Tree;
+use super::tree_view::memory_bytes;
+use super::view::View;
+
+/// A larger memtable saves little compaction, but lengthens a restart and adds to the memory of a snapshot.
+const TYPICAL_BYTES_MAX: u64 = 60 << 20;
+
+pub(super) struct MemtableLimits {
+    /// For all memtables together.
+    pub total_bytes: u64,
+    /// The mean size at which a memtable is flushed.
+    pub typical_bytes: u64,
+    /// The size for the next flush. A partition's replicas receive the same writes, so with equal sizes they would
+    /// flush and compact at the same time, and no quorum could avoid the slow ones.
+    next_bytes: AtomicU64,
+}
+
+impl MemtableLimits {
+    pub fn new(total_bytes: u64) -> MemtableLimits {
+        let typical_bytes = (total_bytes * 2 / 5).min(TYPICAL_BYTES_MAX);
+        MemtableLimits { total_bytes, typical_bytes, next_bytes: draw(typical_bytes).into() }
+    }
+
+    /// The keyspace whose memtable the caller must flush now.
+    pub fn due_for_flush(&self, view: &View) -> Option<Tree> {
+        let sizes = Tree::ALL.map(|tree| (tree, memory_bytes(&view.tree(tree).memtables[0])));
+        let (largest, bytes) = sizes.into_iter().max_by_key(|(_, bytes)| *bytes)?;
+        let total: u64 = sizes.iter().map(|(_, bytes)| bytes).sum();
+        (bytes >= self.next_bytes.load(Relaxed) || total >= self.total_bytes / 2).then(|| {
+            self.next_bytes.store(draw(self.typical_bytes), Relaxed);
+            largest
+        })
+    }
+}
+
+fn draw(typical_bytes: u64) -> u64 {
+    OsRng.unwrap_err().random_range(typical_bytes * 4 / 5..=typical_bytes * 6 / 5)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn replicas_do_not_flush_at_the_same_time() {
+        let mut sizes = [(); 16].map(|()| MemtableLimits::new(128 << 20).next_bytes.into_inner());
+        sizes.sort_unstable();
+        assert!(sizes[15] - sizes[0] > 2 << 20, "{sizes:?}");
+    }
+}

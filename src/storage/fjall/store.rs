@@ -1,0 +1,169 @@
+//! The open database, shared by the engine and its background threads. It commits batches and publishes [`View`]s.
+
+use std::path::PathBuf;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+
+use ::fjall::{Database, Error, Keyspace, PersistMode};
+use arc_swap::ArcSwap;
+use bytes::Bytes;
+
+use super::garbage::GarbageMeter;
+use super::layout::{Layout, Tree};
+use super::memtables::MemtableLimits;
+use super::space_budget::SpaceBudget;
+use super::throttle::Throttle;
+use super::tree_view::TreeView;
+use super::view::View;
+use crate::{Batch, StorageError};
+
+pub(super) type Keyspaces = [Keyspace; Tree::ALL.len()];
+
+pub(super) struct Store {
+    pub path: PathBuf,
+    pub view: ArcSwap<View>,
+    /// The replaced views. The last reference frees memtables and deletes tables, which no request should wait for.
+    pub retired: Mutex<Vec<Arc<View>>>,
+    /// Each snapshot holds a clone, which also keeps the database locked while the snapshot has its files.
+    pub spaces: Arc<Keyspaces>,
+    pub memtables: MemtableLimits,
+    pub throttle: Throttle,
+    pub budget: Arc<SpaceBudget>,
+    pub meter: GarbageMeter,
+    /// The compactions that the engine's own threads are running.
+    pub compactions: AtomicUsize,
+    writing: Mutex<()>,
+    /// The first write failure, which all later writes repeat.
+    poison: OnceLock<String>,
+    pub database: Database,
+}
+
+pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+impl Store {
+    pub fn new(path: PathBuf, database: Database, spaces: Keyspaces, budget: Arc<SpaceBudget>, memory: u64) -> Store {
+        let trees = spaces.each_ref().map(|space| Arc::new(TreeView::capture(space, None)));
+        let view = View { trees, layout: Layout::Shared, seqno: database.seqno().into() };
+        // A lost estimate only delays a compaction.
+        let garbage = view.newest().get_in(Tree::Meta, super::garbage::KEY).ok().flatten();
+        Store {
+            path,
+            view: ArcSwap::from_pointee(view),
+            retired: Mutex::default(),
+            spaces: Arc::new(spaces),
+            memtables: MemtableLimits::new(memory),
+            throttle: Throttle::default(),
+            budget,
+            meter: GarbageMeter::new(garbage.as_deref()),
+            compactions: AtomicUsize::new(0),
+            writing: Mutex::default(),
+            poison: OnceLock::new(),
+            database,
+        }
+    }
+
+    pub fn space(&self, tree: Tree) -> &Keyspace {
+        &self.spaces[tree as usize]
+    }
+
+    pub fn has_snapshots(&self) -> bool {
+        Arc::strong_count(&self.spaces) > 1
+    }
+
+    pub fn writer(&self) -> Writer<'_> {
+        Writer { store: self, _writing: lock(&self.writing) }
+    }
+
+    /// Publishes the results of flushes and compactions.
+    pub fn refresh(&self) {
+        let view = self.view.load_full();
+        let outdated = Tree::ALL.map(|tree| view.tree(tree).is_outdated(self.space(tree)));
+        if outdated.contains(&true) {
+            self.writer().publish(outdated, None);
+        }
+    }
+
+    /// See [`crate::Engine::check`].
+    pub fn check(&self) -> Result<(), StorageError> {
+        if let Some(cause) = self.poison.get() {
+            return Err(StorageError::Poisoned { cause: cause.clone() });
+        }
+        // This writes nothing, since each batch is flushed when applied. It only detects whether fjall is poisoned.
+        self.database.persist(PersistMode::Buffer).map_err(|error| self.write_failed(error))
+    }
+
+    /// Makes this and all later writes fail.
+    pub fn write_failed(&self, error: Error) -> StorageError {
+        let cause = match error {
+            Error::Poisoned => "in the background; see the log for the cause".into(),
+            Error::Io(error) => error.to_string(),
+            other => other.to_string(),
+        };
+        StorageError::Poisoned { cause: self.poison.get_or_init(|| cause).clone() }
+    }
+}
+
+/// The exclusive right to commit a batch or to replace the view. A view that was captured during a batch could have
+/// tables from which a flush has dropped the versions that its readers need.
+pub(super) struct Writer<'a> {
+    store: &'a Store,
+    _writing: MutexGuard<'a, ()>,
+}
+
+impl Writer<'_> {
+    pub fn apply(&self, batch: Batch) -> Result<(), StorageError> {
+        let layout = self.store.view.load().layout;
+        self.commit(batch.changes.into_iter().flat_map(|(space, key, value)| {
+            let tree = layout.tree_of(space, &key);
+            let unmoved = layout.may_be_unmoved(tree).then(|| (Tree::Meta, key.clone(), None));
+            std::iter::once((tree, key, value)).chain(unmoved)
+        }))
+    }
+
+    /// All changes share a sequence number; of two changes to one key, the later wins.
+    pub fn commit(&self, changes: impl Iterator<Item = (Tree, Bytes, Option<Bytes>)>) -> Result<(), StorageError> {
+        let (store, mut is_changed) = (self.store, [false; Tree::ALL.len()]);
+        let mut batch = store.database.batch();
+        changes.for_each(|(tree, key, value)| {
+            is_changed[tree as usize] = true;
+            match value {
+                Some(value) => batch.insert(store.space(tree), key, value),
+                None => batch.remove(store.space(tree), key),
+            }
+        });
+        batch.commit().map_err(|error| store.write_failed(error))?;
+        let view = store.view.load();
+        let is_rotated = |tree: Tree| is_changed[tree as usize] && view.tree(tree).lacks_memtable(store.space(tree));
+        let rotated = Tree::ALL.map(is_rotated);
+        match rotated.contains(&true) {
+            true => self.publish(rotated, None),
+            false => view.seqno.store(store.database.seqno(), Ordering::Release),
+        }
+        let full = store.memtables.due_for_flush(&store.view.load());
+        full.map_or(Ok(()), |tree| self.flush(tree))
+    }
+
+    /// Starts flushing the keyspace's memtable, unless it is empty.
+    pub fn flush(&self, tree: Tree) -> Result<(), StorageError> {
+        self.store.space(tree).rotate_memtable().map_err(|error| self.store.write_failed(error))?;
+        self.publish(Tree::ALL.map(|other| other == tree), None);
+        Ok(())
+    }
+
+    pub fn set_layout(&self, layout: Layout) {
+        self.publish([false; Tree::ALL.len()], Some(layout));
+    }
+
+    fn publish(&self, is_outdated: [bool; Tree::ALL.len()], layout: Option<Layout>) {
+        let (store, old) = (self.store, self.store.view.load_full());
+        let trees = Tree::ALL.map(|tree| match is_outdated[tree as usize] {
+            true => Arc::new(TreeView::capture(store.space(tree), Some(old.tree(tree)))),
+            false => old.trees[tree as usize].clone(),
+        });
+        let (layout, seqno) = (layout.unwrap_or(old.layout), store.database.seqno().into());
+        store.view.store(Arc::new(View { trees, layout, seqno }));
+        lock(&store.retired).push(old);
+    }
+}

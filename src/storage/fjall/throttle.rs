@@ -1,0 +1,105 @@
+//! Slows writers down when they outrun flushes or compactions.
+//!
+//! The allowed rate falls steadily as the backlog grows, so heavy writers settle at the rate that the disk sustains,
+//! and light ones never wait. Writes stop only at the limit of the backlog. Fjall's own stall begins later, and would
+//! never end if its workers had died or were waiting for disk space.
+
+use std::sync::Mutex;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
+use std::thread;
+use std::time::{Duration, Instant};
+
+use super::memtables::MemtableLimits;
+use super::store::{Store, lock};
+use super::tree_view::memory_bytes;
+use super::view::View;
+use crate::StorageError;
+
+/// Throttling begins at this many level-0 runs, all of which a read must search.
+const YOUNG_RUNS_THROTTLED: usize = 12;
+/// Writes stop at this many. Fjall stalls at 30.
+pub(super) const YOUNG_RUNS_MAX: usize = 20;
+/// Writes stop at this many full memtables in a keyspace. Fjall stalls at 4, and an admitted batch adds at most two.
+const SEALED_MEMTABLES_MAX: usize = 2;
+/// A batch waits while the earlier ones are further ahead of the allowed rate than this.
+const BURST_BYTES: f64 = (256 << 10) as f64;
+const POLL: Duration = Duration::from_millis(1);
+
+#[derive(Default)]
+pub(super) struct Throttle {
+    /// How far the writes are ahead of the allowed rate, and when that was computed.
+    debt: Mutex<Option<(f64, Instant)>>,
+    batches: AtomicU64,
+}
+
+impl Throttle {
+    /// Blocks until a batch of this size may be applied.
+    pub fn admit(&self, store: &Store, bytes: u64) -> Result<(), StorageError> {
+        let (mut debt, mut has_waited) = (lock(&self.debt), false);
+        loop {
+            store.check()?;
+            let pressure = pressure(&store.view.load(), &store.memtables);
+            if pressure == 0.0 {
+                *debt = None;
+                return Ok(());
+            }
+            let (now, rate) = (Instant::now(), allowed_bytes_per_s(pressure, &store.memtables));
+            let ahead = debt.map_or(0.0, |(ahead, at)| (ahead - rate * (now - at).as_secs_f64()).max(0.0));
+            if pressure < 1.0 && ahead <= BURST_BYTES {
+                *debt = Some((ahead + bytes as f64, now));
+                return Ok(());
+            }
+            *debt = Some((ahead, now));
+            if pressure >= 1.0 && store.budget.bytes_for_merges() == 0 {
+                return Err(StorageError::DiskFull { path: store.path.clone(), bytes_free: store.budget.bytes_free() });
+            }
+            self.batches.fetch_add(u64::from(!std::mem::replace(&mut has_waited, true)), Relaxed);
+            thread::sleep(POLL);
+            store.refresh();
+        }
+    }
+
+    /// How many batches have had to wait.
+    pub fn batches(&self) -> u64 {
+        self.batches.load(Relaxed)
+    }
+}
+
+/// The backlog of flushes and compactions: 0 until throttling begins, and 1 when writes stop.
+pub(super) fn pressure(view: &View, limits: &MemtableLimits) -> f64 {
+    let between = |value: f64, from: f64, to: f64| ((value - from) / (to - from)).clamp(0.0, 1.0);
+    let (mut pressure, mut is_flushing) = (0.0f64, false);
+    for tree in view.trees.iter().filter(|tree| tree.sealed > 0 || tree.tables.young_runs >= YOUNG_RUNS_THROTTLED) {
+        // Only a flush or compaction can lower the pressure, so an active memtable never counts as a whole one.
+        let filled = (memory_bytes(&tree.memtables[0]) as f64 / limits.typical_bytes as f64).min(0.95);
+        let (memtables, memtables_max) = (tree.sealed as f64 + filled, SEALED_MEMTABLES_MAX as f64);
+        let runs = tree.tables.young_runs as f64 + memtables;
+        pressure = pressure.max(between(runs, YOUNG_RUNS_THROTTLED as f64, YOUNG_RUNS_MAX as f64));
+        pressure = pressure.max(between(memtables, memtables_max - 0.5, memtables_max));
+        is_flushing |= tree.sealed > 0;
+    }
+    match is_flushing {
+        true => pressure.max(between(view.memtable_bytes() as f64 / limits.total_bytes as f64, 0.75, 1.0)),
+        false => pressure,
+    }
+}
+
+/// At half the pressure, filling a memtable takes two seconds.
+fn allowed_bytes_per_s(pressure: f64, limits: &MemtableLimits) -> f64 {
+    const FLOOR: f64 = 1.0 / 32.0;
+    limits.typical_bytes as f64 / 2.0 * ((1.0 - pressure) / pressure).max(FLOOR)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_rate_falls_without_a_step_and_stays_positive() {
+        let limits = MemtableLimits::new(128 << 20);
+        let rates = Vec::from_iter((10..=100).map(|percent| allowed_bytes_per_s(f64::from(percent) / 100.0, &limits)));
+        assert!(rates.windows(2).all(|pair| pair[1] <= pair[0] && pair[1] > pair[0] * 0.7), "{rates:?}");
+        assert!(rates[0] > 200e6 && rates[90] > 500e3, "{rates:?}");
+    }
+}

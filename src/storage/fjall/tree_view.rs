@@ -1,0 +1,214 @@
+//! Reads one version of a keyspace: a fixed list of memtables and tables.
+//!
+//! Fjall's own reads take a lock that flushes and compactions hold across five fsyncs, and its snapshots keep every
+//! later memtable and table. A [`TreeView`] takes no lock, and keeps only what existed when it was captured.
+
+use std::ops::Bound;
+use std::sync::Arc;
+
+use ::fjall::{AbstractTree, Keyspace, SeqNo, Slice};
+use bytes::Bytes;
+use lsm_tree::merge::Merger;
+use lsm_tree::table::filter::standard_bloom::Builder as BloomFilter;
+use lsm_tree::{InternalValue, Memtable, Result, Table};
+
+use crate::{KeyRange, ScanPage};
+
+/// A page ends after this many tombstones and replaced versions.
+pub(super) const SKIPPED_MAX: usize = 2048;
+/// The memory of a memtable's entry that fjall does not count: the skip list's tower and two allocations.
+const ENTRY_OVERHEAD_BYTES: u64 = 96;
+
+/// In key order, and the versions of a key from the newest.
+type Entries<'a> = Box<dyn Iterator<Item = Result<InternalValue>> + 'a>;
+type ReadRange = dyn Fn(&KeyRange, SeqNo) -> Entries<'static> + Send + Sync;
+
+pub(super) struct TreeView {
+    /// Newest first. The first is still being written.
+    pub memtables: Vec<Arc<Memtable>>,
+    /// The number of memtables that wait for their flush.
+    pub sealed: usize,
+    pub tables: Arc<Tables>,
+    /// Fjall's slower reader of the same version, if `memtables` is incomplete. Fjall shows only the active memtable,
+    /// so one that recovery has sealed is unknown here.
+    fallback: Option<Box<ReadRange>>,
+}
+
+pub(super) struct Tables {
+    pub version: u64,
+    /// The sorted runs of all levels, newest first.
+    runs: Vec<Vec<Table>>,
+    /// How many of them are in level 0.
+    pub young_runs: usize,
+    pub level_bytes: Vec<u64>,
+}
+
+impl Tables {
+    fn capture(space: &Keyspace, previous: Option<&Arc<Tables>>) -> Arc<Tables> {
+        let version = space.tree.current_version();
+        previous.filter(|previous| previous.version == version.id()).cloned().unwrap_or_else(|| {
+            Arc::new(Tables {
+                version: version.id(),
+                runs: version.iter_levels().flat_map(|level| level.iter()).map(|run| run.to_vec()).collect(),
+                young_runs: version.l0().run_count(),
+                level_bytes: version.iter_levels().map(|level| level.size()).collect(),
+            })
+        })
+    }
+
+    pub fn iter(&self) -> impl Iterator<Item = &Table> {
+        self.runs.iter().flatten()
+    }
+
+    pub fn bytes(&self) -> u64 {
+        self.level_bytes.iter().sum()
+    }
+}
+
+pub(super) fn memory_bytes(memtable: &Memtable) -> u64 {
+    memtable.size() + ENTRY_OVERHEAD_BYTES * memtable.len() as u64
+}
+
+impl TreeView {
+    /// No batch may be applied meanwhile.
+    pub fn capture(space: &Keyspace, previous: Option<&TreeView>) -> TreeView {
+        let (active, sealed) = loop {
+            let (active, sealed) = (space.tree.active_memtable(), space.tree.sealed_memtable_count());
+            if active.id() == space.tree.active_memtable().id() {
+                break (active, sealed);
+            }
+        };
+        // The tables are captured last, so they have everything that the memtables lack.
+        let tables = Tables::capture(space, previous.map(|previous| &previous.tables));
+        let unflushed = active.id().saturating_sub(sealed as u64)..active.id();
+        let known = previous.iter().flat_map(|previous| &previous.memtables);
+        let known = known.filter(|memtable| unflushed.contains(&memtable.id())).cloned();
+        let memtables = Vec::from_iter(std::iter::once(active).chain(known));
+        let fallback = (memtables.len() <= sealed).then(|| -> Box<ReadRange> {
+            let version = space.tree.get_version_history_lock().latest_version();
+            Box::new(move |range, seqno| {
+                Box::new(lsm_tree::Tree::create_internal_range::<Vec<u8>, _>(version.clone(), range, seqno, None))
+            })
+        });
+        TreeView { memtables, sealed, tables, fallback }
+    }
+
+    /// Whether fjall has rotated the memtable since the capture.
+    pub fn lacks_memtable(&self, space: &Keyspace) -> bool {
+        self.memtables[0].id() != space.tree.active_memtable().id()
+    }
+
+    /// Whether fjall has rotated, flushed or compacted anything since the capture.
+    pub fn is_outdated(&self, space: &Keyspace) -> bool {
+        self.lacks_memtable(space)
+            || self.sealed != space.tree.sealed_memtable_count()
+            || self.tables.version != space.tree.current_version().id()
+    }
+
+    pub fn memory_bytes(&self) -> u64 {
+        self.memtables.iter().map(|memtable| memory_bytes(memtable)).sum()
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.sealed == 0 && self.memtables[0].is_empty() && self.tables.runs.is_empty()
+    }
+
+    /// Ignores the batches from `seqno` on.
+    pub fn get(&self, key: &[u8], seqno: SeqNo) -> Result<Option<Bytes>> {
+        let newest = match &self.fallback {
+            Some(read) => {
+                read(&(Bound::Included(key.into()), Bound::Included(key.into())), seqno).next().transpose()?
+            }
+            None => self.find(key, seqno)?,
+        };
+        Ok(newest.filter(|entry| !entry.is_tombstone()).map(|entry| entry.value.into()))
+    }
+
+    fn find(&self, key: &[u8], seqno: SeqNo) -> Result<Option<InternalValue>> {
+        if let Some(entry) = self.memtables.iter().find_map(|memtable| memtable.get(key, seqno)) {
+            return Ok(Some(entry));
+        }
+        let hash = BloomFilter::get_hash(key);
+        for run in &self.tables.runs {
+            let candidate = run.get(run.partition_point(|table| last_key(table) < key));
+            if let Some(table) = candidate.filter(|table| first_key(table) <= key)
+                && let Some(entry) = table.get(key, SeqNo::MAX, hash)?
+            {
+                return Ok(Some(entry));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Ignores the batches from `seqno` on. `limit` must not be zero.
+    pub fn page(&self, range: &KeyRange, seqno: SeqNo, limit: usize) -> Result<ScanPage> {
+        let (mut entries, mut skipped, mut last) = (vec![], 0, None::<Slice>);
+        for entry in self.entries(range, seqno) {
+            let InternalValue { key, value } = entry?;
+            let is_replaced = last.as_ref() == Some(&key.user_key);
+            match is_replaced || key.is_tombstone() {
+                true => skipped += 1,
+                false => entries.push((key.user_key.clone().into(), value.into())),
+            }
+            if entries.len() == limit || skipped == SKIPPED_MAX {
+                return Ok(ScanPage { entries, next: Some(key.user_key.into()) });
+            }
+            last = Some(key.user_key);
+        }
+        Ok(ScanPage { entries, next: None })
+    }
+
+    /// Includes tombstones and replaced versions, which fjall's iterators would pass without a limit.
+    fn entries(&self, range: &KeyRange, seqno: SeqNo) -> Entries<'_> {
+        if let Some(read) = &self.fallback {
+            return read(range, seqno);
+        }
+        let [start, end] = [&range.0, &range.1].map(|bound| match bound {
+            Bound::Included(key) | Bound::Excluded(key) if key.is_empty() => Bound::Unbounded,
+            bound => bound.as_ref().map(|key| Slice::from(&key[..])),
+        });
+        let range = (start, end);
+        let memtables = self.memtables.iter().map(|memtable| memtable_entries(memtable, range.clone(), seqno));
+        let runs = self.tables.runs.iter().filter_map(|run| run_entries(run, &range));
+        Box::new(Merger::new(memtables.chain(runs).collect()))
+    }
+}
+
+fn first_key(table: &Table) -> &[u8] {
+    table.metadata.key_range.min()
+}
+
+fn last_key(table: &Table) -> &[u8] {
+    table.metadata.key_range.max()
+}
+
+type SliceRange = (Bound<Slice>, Bound<Slice>);
+
+fn memtable_entries(memtable: &Memtable, (start, end): SliceRange, seqno: SeqNo) -> Entries<'_> {
+    let position = |key: Slice, seqno| InternalValue::new_tombstone(key, seqno).key;
+    // The versions of a key are sorted from the highest sequence number to the lowest.
+    let bound = |bound, included: SeqNo, excluded: SeqNo| match bound {
+        Bound::Included(key) => Bound::Included(position(key, included)),
+        Bound::Excluded(key) => Bound::Excluded(position(key, excluded)),
+        Bound::Unbounded => Bound::Unbounded,
+    };
+    let entries = memtable.items.range((bound(start, SeqNo::MAX, 0), bound(end, 0, SeqNo::MAX)));
+    let visible = entries.filter(move |entry| entry.key().seqno < seqno);
+    Box::new(visible.map(|entry| Ok(InternalValue { key: entry.key().clone(), value: entry.value().clone() })))
+}
+
+/// `None` if no table overlaps the range.
+fn run_entries<'a>(run: &'a [Table], range: &SliceRange) -> Option<Entries<'a>> {
+    let first = run.partition_point(|table| match &range.0 {
+        Bound::Included(start) => last_key(table) < &start[..],
+        Bound::Excluded(start) => last_key(table) <= &start[..],
+        Bound::Unbounded => false,
+    });
+    let end = run.partition_point(|table| match &range.1 {
+        Bound::Included(end) => first_key(table) <= &end[..],
+        Bound::Excluded(end) => first_key(table) < &end[..],
+        Bound::Unbounded => true,
+    });
+    let (tables, range) = (run.get(first..end).filter(|tables| !tables.is_empty())?, range.clone());
+    Some(Box::new(tables.iter().flat_map(move |table| table.range(range.clone()))))
+}

@@ -1,0 +1,102 @@
+//! What readers see: a version of each keyspace, up to the last complete batch.
+//!
+//! Fjall inserts a batch's entries one by one. Its `get` sees them at once, and so does a snapshot if a flush or
+//! compaction ends meanwhile, because that publishes a later sequence number. A [`View`] has its own sequence number,
+//! which only the end of a batch advances.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use ::fjall::SeqNo;
+use bytes::Bytes;
+use lsm_tree::Result;
+
+use super::layout::{Layout, Tree};
+use super::tree_view::TreeView;
+use crate::{ScanPage, Space, key_range};
+
+pub(super) struct View {
+    /// In the order of [`Tree::ALL`].
+    pub trees: [Arc<TreeView>; Tree::ALL.len()],
+    pub layout: Layout,
+    /// The batches before this one are complete, and `trees` has them.
+    pub seqno: AtomicU64,
+}
+
+impl View {
+    pub fn tree(&self, tree: Tree) -> &TreeView {
+        &self.trees[tree as usize]
+    }
+
+    pub fn newest(&self) -> Reader<'_> {
+        Reader { view: self, seqno: self.seqno.load(Ordering::Acquire) }
+    }
+
+    pub fn memtable_bytes(&self) -> u64 {
+        self.trees.iter().map(|tree| tree.memory_bytes()).sum()
+    }
+
+    /// The most level-0 runs that any keyspace has, once its sealed memtables are flushed.
+    pub fn young_runs(&self) -> usize {
+        self.trees.iter().map(|tree| tree.tables.young_runs + tree.sealed).max().unwrap_or(0)
+    }
+}
+
+/// A view as it was before one batch.
+#[derive(Clone, Copy)]
+pub(super) struct Reader<'a> {
+    pub view: &'a View,
+    pub seqno: SeqNo,
+}
+
+impl Reader<'_> {
+    pub fn get(self, space: Space, key: &[u8]) -> Result<Option<Bytes>> {
+        let tree = self.view.layout.tree_of(space, key);
+        match self.get_in(tree, key)? {
+            None if self.view.layout.may_be_unmoved(tree) => self.get_in(Tree::Meta, key),
+            found => Ok(found),
+        }
+    }
+
+    pub fn get_in(self, tree: Tree, key: &[u8]) -> Result<Option<Bytes>> {
+        self.view.tree(tree).get(key, self.seqno)
+    }
+
+    /// See [`crate::Ranges::scan`].
+    pub fn scan(self, space: Space, prefix: &[u8], after: Option<&[u8]>, limit: usize) -> Result<Vec<(Bytes, Bytes)>> {
+        let ScanPage { mut entries, mut next } = self.page(space, prefix, after, limit)?;
+        while let Some(after) = next.filter(|_| entries.len() < limit) {
+            let page = self.page(space, prefix, Some(&after), limit - entries.len())?;
+            entries.extend(page.entries);
+            next = page.next;
+        }
+        Ok(entries)
+    }
+
+    /// See [`crate::Ranges::scan_page`].
+    pub fn page(self, space: Space, prefix: &[u8], after: Option<&[u8]>, limit: usize) -> Result<ScanPage> {
+        let mut pages = self.view.layout.trees_of(space, prefix).map(|tree| self.page_in(tree, prefix, after, limit));
+        let first = pages.next().transpose()?.unwrap_or_default();
+        pages.try_fold(first, |merged, page| Ok(merge(merged, page?, limit)))
+    }
+
+    pub fn page_in(self, tree: Tree, prefix: &[u8], after: Option<&[u8]>, limit: usize) -> Result<ScanPage> {
+        match key_range(prefix, after).filter(|_| limit > 0) {
+            Some(range) => self.view.tree(tree).page(&range, self.seqno, limit),
+            None => Ok(ScanPage::default()),
+        }
+    }
+}
+
+/// Merges the pages of two keyspaces, up to where both are complete.
+fn merge(a: ScanPage, b: ScanPage, limit: usize) -> ScanPage {
+    let mut next = a.next.into_iter().chain(b.next).min();
+    let entries = a.entries.into_iter().chain(b.entries);
+    let mut entries = Vec::from_iter(entries.filter(|(key, _)| next.as_ref().is_none_or(|next| key <= next)));
+    entries.sort_by(|(a, _), (b, _)| a.cmp(b));
+    if entries.len() >= limit {
+        entries.truncate(limit);
+        next = entries.last().map(|(key, _)| key.clone());
+    }
+    ScanPage { entries, next }
+}
