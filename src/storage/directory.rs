@@ -160,6 +160,18 @@ impl DataDir {
         self.change(|identity, path| identity.raise(path, generation))
     }
 
+    /// Durably raises the format to the newest, so that older releases refuse the directory.
+    pub(crate) fn upgrade_format(&mut self) -> Result<(), StorageError> {
+        self.change(|identity, _| {
+            identity.format = identity::FORMAT;
+            Ok(())
+        })
+    }
+
+    pub(crate) fn has_newest_format(&self) -> bool {
+        self.identity.format == identity::FORMAT
+    }
+
     /// Durably decrements the start number, so that the next open uses the same number again.
     pub fn withdraw_start(&mut self) -> Result<(), StorageError> {
         self.change(|identity, _| {

@@ -85,6 +85,13 @@ pub trait Home: Send {
     /// Opens the engine. Later calls return the same one.
     fn open_engine(&mut self) -> Result<Arc<dyn Engine>, StorageError>;
 
+    /// Upgrades the data of an older release to the newest format, which that release refuses. The engine rewrites the
+    /// data in the background.
+    #[doc(hidden)]
+    fn upgrade_format(&mut self) -> Result<(), StorageError> {
+        Ok(())
+    }
+
     /// A function that reports the disk's free space.
     fn free_space(&self) -> FreeSpace;
 
@@ -109,7 +116,7 @@ pub trait Home: Send {
 }
 
 /// Drops a home's engine handle if it is the last one. Otherwise returns the number of other handles.
-fn release(engine: &mut Option<Arc<dyn Engine>>) -> Result<(), usize> {
+fn release<E: ?Sized>(engine: &mut Option<Arc<E>>) -> Result<(), usize> {
     match engine.as_ref().map_or(0, |engine| Arc::strong_count(engine) - 1) {
         0 => {
             *engine = None;

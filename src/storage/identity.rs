@@ -13,9 +13,11 @@ use super::StorageError;
 
 pub(super) const FILE: &str = "store.toml";
 
-/// The only data directory format that this program reads and writes. Format 1 derived the store ID from the node ID,
-/// so a wiped store was indistinguishable from its predecessor.
-pub(super) const FORMAT: u64 = 3;
+/// The format of a new data directory. It has more keyspaces than format 3.
+pub(super) const FORMAT: u64 = 4;
+/// The oldest format that this program reads and writes. Format 1 derived the store ID from the node ID, so a wiped
+/// store was indistinguishable from its predecessor.
+const FORMAT_MIN: u64 = 3;
 
 const HEADER: &str = "# What this data directory of KV holds. Written by the node; a changed file is refused.\n";
 const CHECKSUM: &str = "checksum = ";
@@ -38,6 +40,7 @@ pub struct Identity {
     pub joined: Option<Joined>,
     /// The store that replaces this one; set only during a quarantine.
     pub(super) successor: Option<StoreId>,
+    pub(super) format: u64,
 }
 
 /// The cluster and node that a store belongs to.
@@ -87,6 +90,7 @@ impl Identity {
             generation: 0,
             joined: None,
             successor: None,
+            format: FORMAT,
         }
     }
 
@@ -99,12 +103,12 @@ impl Identity {
     }
 
     pub(super) fn encode(&self) -> Result<String, toml::ser::Error> {
-        let Identity { engine, store, start, engine_made, coordination_made, generation, joined, successor } =
+        let Identity { engine, store, start, engine_made, coordination_made, generation, joined, successor, format } =
             self.clone();
         let (cluster, cluster_id, node) =
             joined.map_or((None, None, None), |joined| (Some(joined.name), Some(joined.cluster), Some(joined.node)));
         let stored = Stored {
-            format: FORMAT,
+            format,
             engine,
             store,
             start,
@@ -128,7 +132,7 @@ impl Identity {
             Ok(AnyFormat { format: found }) if found > FORMAT => {
                 return Err(StorageError::NewerFormat { path: path.into(), found, known: FORMAT });
             }
-            Ok(AnyFormat { format: found }) if found < FORMAT => {
+            Ok(AnyFormat { format: found }) if found < FORMAT_MIN => {
                 return Err(StorageError::OlderFormat { path: path.into(), found, known: FORMAT });
             }
             _ => {}
@@ -144,8 +148,8 @@ impl Identity {
             (None, None, None) => None,
             _ => return Err(corrupt("it must have all or none of cluster, cluster_id and node")),
         };
-        let Stored { engine, store, start, engine_made, coordination_made, generation, successor, .. } = stored;
-        Ok(Identity { engine, store, start, engine_made, coordination_made, generation, joined, successor })
+        let Stored { engine, store, start, engine_made, coordination_made, generation, successor, format, .. } = stored;
+        Ok(Identity { engine, store, start, engine_made, coordination_made, generation, joined, successor, format })
     }
 
     /// See [`Home::adopt`](super::home::Home::adopt). `path` is used only in errors.
@@ -222,8 +226,8 @@ mod tests {
     #[test]
     fn another_format_is_called_newer_or_older() {
         let read = |text: &str| Identity::decode(Path::new(FILE), text.as_bytes()).unwrap_err();
-        let error = read("format = 4\nshape = \"unknown to this version\"\n");
-        assert!(matches!(error, StorageError::NewerFormat { found: 4, known: FORMAT, .. }), "{error}");
+        let error = read("format = 5\nshape = \"unknown to this version\"\n");
+        assert!(matches!(error, StorageError::NewerFormat { found: 5, known: FORMAT, .. }), "{error}");
         let error = read("format = 1\nnode = 1\n");
         assert!(matches!(error, StorageError::OlderFormat { found: 1, known: FORMAT, .. }), "{error}");
     }

@@ -17,7 +17,8 @@ const DATABASE_CACHE_BYTES: usize = 8 << 20;
 pub struct DiskHome {
     directory: DataDir,
     settings: Settings,
-    engine: Option<Arc<dyn Engine>>,
+    memtable_bytes: u64,
+    engine: Option<Arc<FjallEngine>>,
 }
 
 impl DiskHome {
@@ -38,7 +39,14 @@ impl DiskHome {
         if !directory.was_clean() && directory.identity().start > 1 {
             log::info!("the last shutdown was not clean; recovering from the journal");
         }
-        Ok(DiskHome { directory, settings, engine: None })
+        Ok(DiskHome { directory, settings, memtable_bytes: fjall::MEMTABLE_BYTES_DEFAULT, engine: None })
+    }
+
+    /// Sets the memory for the engine's memtables, which the released [`Settings`] has no field for.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_memtable_bytes(self, memtable_bytes: u64) -> DiskHome {
+        DiskHome { memtable_bytes, ..self }
     }
 
     /// The path of the coordination database, for offline tools.
@@ -118,7 +126,9 @@ impl Home for DiskHome {
         if let Some(engine) = &self.engine {
             return Ok(engine.clone());
         }
-        let engine = self.directory.open_engine(|path| FjallEngine::open(path, &self.settings))?;
+        let (memtable_bytes, is_separated) = (self.memtable_bytes, self.directory.has_newest_format());
+        let open = |path: &Path| FjallEngine::open_with(path, &self.settings, memtable_bytes, is_separated);
+        let engine = self.directory.open_engine(open)?;
         if engine.discarded_bytes() > 0 {
             log::warn!(
                 "recovery dropped {} bytes of journal that were never fsynced or are damaged",
@@ -126,6 +136,17 @@ impl Home for DiskHome {
             );
         }
         Ok(self.engine.insert(Arc::new(engine)).clone())
+    }
+
+    fn upgrade_format(&mut self) -> Result<(), StorageError> {
+        if !self.directory.has_newest_format() {
+            // Opening creates the keyspaces that the new format requires.
+            self.open_engine()?;
+            self.directory.upgrade_format()?;
+            self.engine.iter().for_each(|engine| engine.separate_keyspaces());
+            log::info!("upgraded the data directory to format 4, which releases up to 0.1.3 cannot open");
+        }
+        Ok(())
     }
 
     fn free_space(&self) -> FreeSpace {
