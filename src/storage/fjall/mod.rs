@@ -388,4 +388,8 @@ fn version_failed(version_file: &Path) -> StorageError {
 #[cfg(test)]
 mod damage;
 #[cfg(test)]
+mod migration_tests;
+#[cfg(test)]
 mod tests;
+#[cfg(test)]
+mod view_tests;
