@@ -3,11 +3,13 @@
 //! A write can block indefinitely, so no event loop makes one. Replicas submit batches; the thread applies all queued
 //! batches as one, fsyncs once, and sends each replica a [`Flushed`] message. With `sync = "interval"` it replies after
 //! applying and fsyncs periodically. With `"never"` it leaves flushing to the operating system. In simulation, a task
-//! with random virtual latencies replaces the thread.
+//! with random virtual latencies replaces the thread. A bulk write is applied in slices between the other batches.
 //!
 //! The [`Gate`] says whether the store accepts writes. While the disk is nearly full it accepts only those that free
 //! space, such as deletes. After a failed write or fsync it accepts none, because the disk's contents are unknown until
 //! a restart reads them. If the cause was a full disk, the node restarts itself once there is space.
+
+mod bulk;
 
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
@@ -16,12 +18,12 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use actix::Recipient;
-use bytes::Bytes;
 use kv_config::{StorageConfig, SyncPolicy};
 use kv_core::mutant;
-use kv_storage::{Batch, Engine, Space, StorageError, disk};
+use kv_storage::{Batch, Engine, StorageError, disk};
 use tokio::sync::{Notify, oneshot};
 
+use self::bulk::BulkQueue;
 use super::env::{Env, Moment, Purpose, now};
 use super::replica::messages::{Flushed, Unwritten};
 use super::stats::{Counter, Latency, Stats};
@@ -123,6 +125,8 @@ impl Chain {
 
 enum ToThread {
     Write(Job),
+    /// The flag cancels what has not been applied yet.
+    Bulk(Job, Arc<AtomicBool>),
     /// Write what is queued, fsync and exit.
     Finish,
 }
@@ -140,6 +144,12 @@ struct Job {
     bytes: usize,
     since: Moment,
     chain: Option<Chain>,
+}
+
+impl Job {
+    fn new(completion: Completion, batch: Batch, chain: Option<Chain>) -> Job {
+        Job { completion, bytes: batch.bytes(), batch, since: now(), chain }
+    }
 }
 
 /// The queue's size and latency, for admission control.
@@ -192,11 +202,6 @@ pub struct Disk {
 enum Queue {
     Thread(Sender<ToThread>),
     Task(Arc<(Mutex<Vec<Job>>, Notify)>),
-}
-
-fn bytes(batch: &Batch) -> usize {
-    let bytes = |(_, key, value): &(Space, Bytes, Option<Bytes>)| key.len() + value.as_ref().map_or(0, Bytes::len);
-    batch.changes.iter().map(bytes).sum()
 }
 
 /// Returns a disk's free bytes, or `None` if there is no disk.
@@ -257,8 +262,22 @@ impl Disk {
         receiver
     }
 
+    /// Submits a batch that need not be atomic, and that later batches may overtake. Its changes keep their order.
+    pub(crate) fn submit_bulk(
+        &self,
+        batch: Batch,
+        is_cancelled: Arc<AtomicBool>,
+    ) -> oneshot::Receiver<Result<(), Unwritten>> {
+        let Queue::Thread(thread) = &self.queue else { return self.submit_awaited(batch) };
+        let (sender, receiver) = oneshot::channel();
+        let job = Job::new(Completion::Task(sender), batch, None);
+        self.backlog.bytes.fetch_add(job.bytes, Ordering::Relaxed);
+        drop(thread.send(ToThread::Bulk(job, is_cancelled)));
+        receiver
+    }
+
     fn enqueue(&self, completion: Completion, batch: Batch, chain: Option<Chain>) {
-        let job = Job { completion, bytes: bytes(&batch), batch, since: now(), chain };
+        let job = Job::new(completion, batch, chain);
         self.backlog.bytes.fetch_add(job.bytes, Ordering::Relaxed);
         match &self.queue {
             // Sending fails only after `finish`, when no replica waits for a result.
@@ -305,9 +324,15 @@ struct Writer {
 impl Writer {
     fn run(self, queue: Receiver<ToThread>) {
         let (mut synced, mut checked, mut dirty, mut finished) = (now(), now(), false, false);
+        // An applied bulk write shares the fsync of the next group commit.
+        let (mut bulk, mut applied_bulk) = (BulkQueue::default(), None);
         self.check_health();
-        while !finished {
-            let wait = if dirty { self.interval.saturating_sub(synced.elapsed()) } else { CHECK_INTERVAL };
+        while !finished || !bulk.is_empty() || applied_bulk.is_some() {
+            let wait = match dirty {
+                _ if !bulk.is_empty() || applied_bulk.is_some() => Duration::ZERO,
+                true => self.interval.saturating_sub(synced.elapsed()),
+                false => CHECK_INTERVAL,
+            };
             let received: Vec<ToThread> = match queue.recv_timeout(wait) {
                 Ok(first) => std::iter::once(first).chain(queue.try_iter()).collect(),
                 Err(RecvTimeoutError::Timeout) => vec![],
@@ -317,13 +342,22 @@ impl Writer {
             for item in received {
                 match item {
                     ToThread::Write(job) => batch.push(job),
+                    ToThread::Bulk(job, is_cancelled) => bulk.push(job, is_cancelled),
                     ToThread::Finish => finished = true,
                 }
             }
+            let request_bytes = batch.iter().map(|job| job.bytes).sum();
+            batch.extend(applied_bulk.take());
             dirty |= self.policy == SyncPolicy::Interval && !batch.is_empty();
             if !batch.is_empty() {
                 let applied = self.apply(&mut batch);
                 self.report(batch, applied.and_then(|()| self.sync_if_always()));
+            }
+            match bulk.advance(request_bytes, |slice| self.engine.apply(slice)) {
+                Some((job, Some(Ok(())))) => applied_bulk = Some(Job { since: now(), ..job }),
+                Some((job, Some(Err(error)))) => self.report(vec![Job { since: now(), ..job }], Err(error)),
+                Some((job, None)) => _ = self.backlog.bytes.fetch_sub(job.bytes, Ordering::Relaxed),
+                None => {}
             }
             if dirty && synced.elapsed() >= self.interval {
                 self.sync_unawaited();

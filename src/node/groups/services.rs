@@ -1,6 +1,7 @@
 //! What a node provides to its Raft groups: the disk writer, the links and the liveness of its peers.
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use actix::prelude::*;
@@ -12,12 +13,14 @@ use kv_core::version::Record;
 use kv_storage::{Batch, Engine, Space};
 use kv_wire::message::{ToCoordinator, ToReplica};
 use kv_wire::redis::{RedisRequest, RedisResponse};
+use tokio::sync::oneshot;
 
 use crate::NodeHandle;
 use crate::coordinator::RequestMetrics;
 use crate::coordinator::messages::UsesBucket;
 use crate::disk::{Disk, Gate};
 use crate::outbox::Outbox;
+use crate::replica::messages::Unwritten;
 use crate::stats::{Counter, Latency};
 use crate::transfer::Watched;
 use crate::view::SharedHealth;
@@ -36,6 +39,10 @@ pub struct Services {
     pub(crate) health: Vec<SharedHealth>,
 }
 
+async fn flushed(result: oneshot::Receiver<Result<(), Unwritten>>) -> Result<(), String> {
+    result.await.map_or(Err("the node is stopping".into()), |result| result.map_err(|unwritten| unwritten.reason))
+}
+
 impl Services {
     pub fn store(&self) -> StoreId {
         self.node.start.store
@@ -51,8 +58,17 @@ impl Services {
 
     /// Queues a batch at once. It succeeds when it is as durable as the sync policy requires.
     pub fn write(&self, batch: Batch) -> impl Future<Output = Result<(), String>> + use<> {
-        let flushed = self.disk.submit_awaited(batch);
-        async move { flushed.await.map_or(Err("the node is stopping".into()), |result| result.map_err(|e| e.reason)) }
+        flushed(self.disk.submit_awaited(batch))
+    }
+
+    /// Like [`Services::write`], but the batch is not atomic and yields to other writes. Setting `is_cancelled` drops
+    /// the changes that are left.
+    pub fn write_bulk(
+        &self,
+        batch: Batch,
+        is_cancelled: Arc<AtomicBool>,
+    ) -> impl Future<Output = Result<(), String>> + use<> {
+        flushed(self.disk.submit_bulk(batch, is_cancelled))
     }
 
     /// Sends a message to the groups of a peer at once. `None` if the link fails or the peer does not support groups.

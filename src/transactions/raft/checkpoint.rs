@@ -1,6 +1,6 @@
 //! Writes the committed changes to the storage engine, and removes what flushes and snapshots leave behind.
 //!
-//! A checkpoint is written in small sorted batches, between which the log's writes get their turn. It need not be
+//! A checkpoint is written in sorted bulk writes, between which the log's writes get their turn. It need not be
 //! atomic, because applying the log again gives the same result.
 
 use std::sync::Arc;
@@ -20,7 +20,8 @@ use crate::state::keys;
 /// The longest time between a change and the checkpoint that has it.
 const INTERVAL: Duration = Duration::from_secs(3);
 const LAYER_BYTES_MIN: usize = 256 << 10;
-const LAYER_BYTES_MAX: usize = 64 << 20;
+/// Writing a larger layer would delay requests for too long after a burst of writes.
+const LAYER_BYTES_MAX: usize = 16 << 20;
 const BATCH_CHANGES_MAX: usize = 1024;
 const BATCH_BYTES_MAX: usize = 1 << 20;
 
@@ -106,11 +107,11 @@ impl Machine {
             self.layers.lock().refresh_cache(&rest[..count]);
             rest = &rest[count..];
             if !rest.is_empty() {
-                self.storage.write(std::mem::take(&mut batch)).await?;
+                self.storage.write_bulk(std::mem::take(&mut batch)).await?;
             }
         }
         self.storage.put(&mut batch, CHECKPOINT, &checkpoint);
-        self.storage.write(batch).await?;
+        self.storage.write_bulk(batch).await?;
         self.layers.lock().end_checkpoint();
         *lock(&self.durable) = checkpoint.clone();
         host.blocking(move || drop((frozen, changes))).await;

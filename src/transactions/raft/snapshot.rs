@@ -116,7 +116,7 @@ pub(super) async fn receive(machine: &Machine, area: u64, number: u64, pairs: Pa
     }
     let stored = machine.storage.area(area);
     let changes = pairs.into_iter().map(|(key, value)| (Space::Meta, stored.key(&key).into(), Some(value))).collect();
-    machine.storage.write(Batch { changes }).await.ok()?;
+    machine.storage.write_bulk(Batch { changes }).await.ok()?;
     *chunks += 1;
     Some(Response::Done)
 }

@@ -83,7 +83,7 @@ pub fn stored_groups(engine: &dyn Engine) -> Vec<u64> {
 pub struct Storage {
     pub host: Arc<Host>,
     prefix: Vec<u8>,
-    is_closed: AtomicBool,
+    is_closed: Arc<AtomicBool>,
     /// When each write in progress began.
     writes: Mutex<Vec<Moment>>,
     damage: Mutex<Option<String>>,
@@ -120,9 +120,18 @@ impl Storage {
 
     /// Writes a batch durably, and waits for as long as the disk is full. Fails once the storage is closed.
     pub async fn write(&self, batch: Batch) -> Result<(), String> {
+        self.repeat(|| self.host.services.write(batch.clone())).await
+    }
+
+    /// Like [`Storage::write`], for a batch that may be applied in parts, in order, between other writes.
+    pub async fn write_bulk(&self, batch: Batch) -> Result<(), String> {
+        self.repeat(|| self.host.services.write_bulk(batch.clone(), self.is_closed.clone())).await
+    }
+
+    async fn repeat<F: Future<Output = Result<(), String>>>(&self, write: impl Fn() -> F) -> Result<(), String> {
         let _write = WriteInProgress::begin(&self.writes);
         while !self.is_closed() {
-            if !self.host.services.gate.has_failed() && self.host.services.write(batch.clone()).await.is_ok() {
+            if !self.host.services.gate.has_failed() && write().await.is_ok() {
                 return Ok(());
             }
             tokio::time::sleep(RETRY_DELAY).await;
@@ -180,7 +189,7 @@ impl Storage {
             };
             let (batch, bytes, rest) = self.host.blocking(collect).await;
             if !batch.changes.is_empty() {
-                self.write(batch).await?;
+                self.write_bulk(batch).await?;
                 self.note_garbage(bytes as u64);
             }
             next = rest;
