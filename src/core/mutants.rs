@@ -155,6 +155,9 @@ pub enum Mutant {
     /// A replica that a higher replication factor adds is read before its transfer.
     #[cfg(feature = "mutants")]
     ReadAddedReplicaEarly,
+    /// A write does not wait for the running disk read of its key, whose outdated result is then cached.
+    #[cfg(feature = "mutants")]
+    WriteOvertakesRead,
 }
 
 #[cfg(feature = "mutants")]

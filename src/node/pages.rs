@@ -142,6 +142,10 @@ impl PageSource for PageStore {
     fn page(&self, key: &Key, slot: u64) -> PageResult<Option<Bytes>> {
         let stored = stored_key(key, slot);
         let staged = self.lock().get(&stored[..stored.len() - size_of::<u64>()]).and_then(|writes| writes.get(slot));
+        if staged.is_none() && self.engine.has_slow_reads() {
+            // This moves a computation from its event loop to a worker.
+            allowance::spend(usize::MAX)?;
+        }
         let page = staged.map_or_else(|| self.engine.get(Space::Meta, &stored).map_err(page_error), Ok)?;
         allowance::spend(READ_COST + page.as_ref().map_or(0, Bytes::len)).map(|()| page)
     }

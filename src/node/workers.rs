@@ -9,10 +9,12 @@
 
 use std::cell::Cell;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use kv_core::allowance;
 use tokio::sync::Semaphore;
+use tokio::task::{JoinError, JoinHandle};
 
 use super::env::{Moment, now};
 use super::watchdog::ProgressMonitor;
@@ -23,6 +25,10 @@ const ALLOWANCE: usize = 256 << 10;
 const BURST: Duration = Duration::from_millis(10);
 /// Small machines get more threads than cores, so that a few long computations do not delay all shorter ones.
 const THREADS_MIN: usize = 4;
+/// Reads that wait for the disk at the same time.
+const READERS: usize = 64;
+/// The virtual times that reads take in a simulation, in turn.
+const SIMULATED_READS_MS: [u64; 5] = [3, 1, 8, 2, 20];
 /// The virtual time that a computation takes in a simulation.
 const SIMULATED_DURATION: Duration = Duration::from_millis(20);
 
@@ -36,15 +42,18 @@ pub struct Workers {
     /// `None` in a simulation.
     threads: Option<Arc<Semaphore>>,
     running: Arc<ProgressMonitor>,
+    readers: Arc<Semaphore>,
+    simulated_reads: Arc<AtomicUsize>,
 }
 
 impl Workers {
     pub fn with_threads(count: usize, running: Arc<ProgressMonitor>) -> Workers {
-        Workers { threads: Some(Arc::new(Semaphore::new(count.max(THREADS_MIN)))), running }
+        Workers { threads: Some(Arc::new(Semaphore::new(count.max(THREADS_MIN)))), running, ..Workers::simulated() }
     }
 
     pub fn simulated() -> Workers {
-        Workers { threads: None, running: Arc::default() }
+        let (running, simulated_reads) = Default::default();
+        Workers { threads: None, running, readers: Arc::new(Semaphore::new(READERS)), simulated_reads }
     }
 
     /// Runs `work` on this event loop. Returns `None` if it exceeds its allowance or the loop has no time to spare.
@@ -66,8 +75,8 @@ impl Workers {
         T: Send + 'static,
         F: FnOnce() -> T + Send + 'static,
     {
-        let Workers { threads, running } = self.clone();
-        let task = tokio::spawn(async move {
+        let (threads, running) = (self.threads.clone(), self.running.clone());
+        result_of(tokio::spawn(async move {
             let Some(threads) = threads else {
                 tokio::time::sleep(SIMULATED_DURATION).await;
                 return Ok(work());
@@ -75,15 +84,26 @@ impl Workers {
             let _thread = threads.acquire().await;
             let _running = running.track();
             tokio::task::spawn_blocking(work).await
-        });
-        async move {
-            match task.await.flatten().map_err(tokio::task::JoinError::try_into_panic) {
-                Ok(result) => result,
-                Err(Ok(panic)) => std::panic::resume_unwind(panic),
-                // The runtime is shutting down, and will drop this future.
-                Err(Err(_)) => std::future::pending().await,
+        }))
+    }
+
+    /// Like [`Workers::run`], for a read that waits for the disk and so needs no core.
+    pub fn read<T, F>(&self, read: F) -> impl Future<Output = T> + use<T, F>
+    where
+        T: Send + 'static,
+        F: FnOnce() -> T + Send + 'static,
+    {
+        let readers = self.readers.clone();
+        let turn = self.threads.is_none().then(|| self.simulated_reads.fetch_add(1, Ordering::Relaxed));
+        result_of(tokio::spawn(async move {
+            if let Some(turn) = turn {
+                let result = read();
+                tokio::time::sleep(Duration::from_millis(SIMULATED_READS_MS[turn % SIMULATED_READS_MS.len()])).await;
+                return Ok(result);
             }
-        }
+            let _reader = readers.acquire().await;
+            tokio::task::spawn_blocking(read).await
+        }))
     }
 
     /// Runs `work`, which takes about `cost` work units and spends none, on this event loop if it is short.
@@ -97,6 +117,15 @@ impl Workers {
             Some(result) => result,
             None => self.run(work.expect("work that has not run is still there")).await,
         }
+    }
+}
+
+async fn result_of<T>(task: JoinHandle<Result<T, JoinError>>) -> T {
+    match task.await.flatten().map_err(JoinError::try_into_panic) {
+        Ok(result) => result,
+        Err(Ok(panic)) => std::panic::resume_unwind(panic),
+        // The runtime is shutting down, and will drop this future.
+        Err(Err(_)) => std::future::pending().await,
     }
 }
 

@@ -74,6 +74,11 @@ pub struct KeyCache {
     failed: Vec<usize>,
 }
 
+/// Copies bytes of the engine, which may be a slice of a whole block and would keep that in memory.
+pub fn detached(bytes: &[u8]) -> Bytes {
+    blob::compact(bytes.len(), |room| room.copy_from_slice(bytes))
+}
+
 impl CachedRecord {
     /// A record that was just encoded as `stored`.
     pub fn new(record: &Record, stored: Bytes) -> CachedRecord {
@@ -134,9 +139,11 @@ impl KeyCache {
             return Ok(slot);
         }
         let record = engine.get(Space::Objects, stored)?;
-        // The engine's bytes may be a slice of a whole block, which they would keep in memory.
-        let copy = |bytes: &[u8]| blob::compact(bytes.len(), |room| room.copy_from_slice(bytes));
-        Ok(self.insert(copy(stored), CachedRecord::found(record.map(|record| copy(&record)))))
+        Ok(self.insert(detached(stored), CachedRecord::found(record.as_deref().map(detached))))
+    }
+
+    pub fn contains(&self, stored: &[u8]) -> bool {
+        self.slots.contains_key(stored)
     }
 
     /// Adds an entry for a key that has none. `durable` must be what the engine holds.

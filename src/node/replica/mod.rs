@@ -1,8 +1,8 @@
 //! The replica actor, which serves reads and writes of this node's store.
 //!
 //! A node runs one replica per event-loop thread (arbiter), and each partition is pinned to one of them. A replica
-//! reads from the engine inline and merges versions with [`kv_core::version`]. It collects the writes of all
-//! requests in its mailbox into one batch for the [disk writer](super::disk). Three rules hold:
+//! reads from the engine inline, unless the disk is slow, and merges versions with [`kv_core::version`]. It collects the
+//! writes of all requests in its mailbox into one batch for the [disk writer](super::disk). Three rules hold:
 //!
 //! - A write is acknowledged only once its batch is durable.
 //! - A read returns only durable data, which a power loss cannot take back. A write builds on the newest version,
@@ -16,6 +16,7 @@
 //! | Type | File | Responsibility |
 //! |---|---|---|
 //! | `BackgroundQueue` | `background.rs` | defers maintenance requests while clients are active |
+//! | `PendingReads` | `reads.rs` | holds requests while another thread reads their record |
 //! | `Placement` | `placement.rs` | this store's role for a partition in the current ring |
 //! | `ParkedRequests` | `parking.rs` | holds requests that were routed by a newer ring |
 //! | `Copies` | `copies.rs` | holds the writes of a large collection while it catches up |
@@ -56,6 +57,7 @@ mod pages;
 mod parking;
 mod parts;
 mod placement;
+mod reads;
 pub mod reaping;
 mod records;
 mod requests;
@@ -105,6 +107,7 @@ use self::hints::HintStore;
 use self::messages::{Envelope, Flushed, Halt, Question, ReplicaBatch, ReplicaSink, Settle, Unwritten};
 use self::parking::ParkedRequests;
 use self::placement::Placement;
+use self::reads::PendingReads;
 use self::reaping::ReapParticipant;
 use self::records::RecordStore;
 use self::requests::Header;
@@ -119,6 +122,7 @@ use super::stats::Counter;
 pub struct Replica {
     parts: ReplicaParts,
     background: BackgroundQueue,
+    reads: PendingReads,
     placement: Placement,
     parked: ParkedRequests,
     copies: Copies,
@@ -158,6 +162,7 @@ impl Replica {
         }
         Replica {
             background: BackgroundQueue::default(),
+            reads: PendingReads::default(),
             placement,
             parked: ParkedRequests::default(),
             copies: Copies::new(),
@@ -205,7 +210,12 @@ impl Replica {
         }
     }
 
-    fn execute(&mut self, batch: ReplicaBatch, ctx: &mut Context<Self>) {
+    fn execute(&mut self, mut batch: ReplicaBatch, ctx: &mut Context<Self>) {
+        self.defer_for_reads(&mut batch, ctx);
+        self.execute_now(batch, ctx);
+    }
+
+    fn execute_now(&mut self, batch: ReplicaBatch, ctx: &mut Context<Self>) {
         self.execute_turn(batch, ctx);
         if self.held.has_released() {
             self.run_released(ctx);

@@ -12,6 +12,7 @@ use kv_core::quorum::age::{Asked, Judgement, Reading};
 use kv_wire::message::{ReplicaError, ToReplica};
 use kv_wire::redis::{PageRequest, RedisRequest};
 
+use super::held::HeldRequest;
 use super::messages::{Envelope, OwnQuestion, Question, ReplicaBatch, ReplicaSink};
 use super::placement::RingSnapshot;
 use super::turn::Check;
@@ -39,7 +40,7 @@ pub(super) fn judge(envelope: &Envelope, ring: &RingSnapshot) -> Judgement {
 
 #[derive(Default)]
 pub(super) struct ParkedRequests {
-    requests: VecDeque<(Arc<dyn ReplicaSink>, Envelope)>,
+    requests: VecDeque<HeldRequest>,
     bytes: usize,
     /// Fires at the earliest deadline.
     timer: Option<(Moment, SpawnHandle)>,
@@ -92,19 +93,23 @@ impl ParkedRequests {
         self.timer = None;
     }
 
-    /// Empties the queue. Consecutive requests from one sink form one batch.
     pub fn take_all(&mut self) -> impl Iterator<Item = ReplicaBatch> + use<> {
-        let mut parked = std::mem::take(&mut self.requests).into_iter().peekable();
         self.bytes = 0;
-        std::iter::from_fn(move || {
-            let (sink, first) = parked.next()?;
-            let mut questions = vec![first];
-            while let Some((_, next)) = parked.next_if(|(next, _)| Arc::ptr_eq(next, &sink)) {
-                questions.push(next);
-            }
-            Some(ReplicaBatch { questions, sink })
-        })
+        batches(std::mem::take(&mut self.requests))
     }
+}
+
+/// Consecutive requests from one sink form one batch.
+pub(super) fn batches(requests: impl IntoIterator<Item = HeldRequest>) -> impl Iterator<Item = ReplicaBatch> {
+    let mut requests = requests.into_iter().peekable();
+    std::iter::from_fn(move || {
+        let (sink, first) = requests.next()?;
+        let mut questions = vec![first];
+        while let Some((_, next)) = requests.next_if(|(next, _)| Arc::ptr_eq(next, &sink)) {
+            questions.push(next);
+        }
+        Some(ReplicaBatch { questions, sink })
+    })
 }
 
 pub(super) fn payload_bytes(question: &Question) -> usize {

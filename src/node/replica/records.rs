@@ -1,17 +1,19 @@
 //! Reads and writes a replica's records, and keeps the cache, the Merkle trees and the reap queue consistent with them.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use kv_core::collection::{self, PageError, diff, merge, patch};
 use kv_core::id::Partition;
 use kv_core::key::Key;
+use kv_core::mutant;
 use kv_core::reap::queue;
 use kv_core::version::{Context, Object, Record, Summary};
 use kv_storage::{Batch, Engine, Space, StorageError};
 use kv_wire::message::ReplicaError;
 
-use super::cache::{CachedRecord, KeyCache, Slot};
+use super::cache::{CachedRecord, KeyCache, Slot, Stored, detached};
 use super::damage::DamageTracker;
 use super::expiry::ExpiryCursors;
 use super::gaps::Gaps;
@@ -38,6 +40,8 @@ pub(super) struct RecordStore {
     replaced_bytes: usize,
     pub expiry: ExpiryCursors,
     pub gaps: Gaps,
+    /// The keys that another thread is reading, and that have not been written since.
+    loading: BTreeSet<Bytes>,
     /// Reused for encoding keys, so that a cache hit allocates nothing.
     key_buffer: Vec<u8>,
 }
@@ -66,6 +70,7 @@ impl RecordStore {
             replaced_bytes: 0,
             expiry,
             gaps,
+            loading: BTreeSet::new(),
             key_buffer: vec![],
         }
     }
@@ -118,6 +123,22 @@ impl RecordStore {
         let result = then(self, &stored);
         self.key_buffer = stored;
         result
+    }
+
+    /// Another thread is about to read a key that is not cached.
+    pub fn begin_read(&mut self, stored: Bytes) {
+        self.loading.insert(stored);
+    }
+
+    /// Caches the result of that read, unless the read failed or the key has been written meanwhile.
+    pub fn end_read(&mut self, stored: &[u8], record: Option<Stored>) {
+        if mutant!(WriteOvertakesRead) {
+            self.cache.evict(stored);
+        }
+        let is_current = self.loading.remove(stored) || mutant!(WriteOvertakesRead);
+        if let Some(record) = record.filter(|_| is_current && !self.cache.contains(stored)) {
+            self.cache.insert(detached(stored), CachedRecord::found(record));
+        }
     }
 
     /// Loads a key into the cache. Fails if its newest record is unreadable or has a bad header.
@@ -313,6 +334,9 @@ impl RecordStore {
             let (key, value) = entry.encode();
             turn.batch.put(Space::Meta, key, value);
         }
+        if !self.loading.is_empty() {
+            self.loading.remove(&stored);
+        }
         turn.batch.changes.push((Space::Objects, stored, new.record.clone()));
         self.cache.write(turn.ticket, slot, new);
     }
@@ -337,6 +361,7 @@ impl RecordStore {
         self.pages.on_settled(ticket);
         self.cache.failed(ticket, engine_shows_it, |_, _| {});
         self.merkle.update(|trees| trees.invalidate_all());
+        self.loading.clear();
         self.expiry.rewind();
         self.gaps = Gaps::default();
     }
