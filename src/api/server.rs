@@ -115,7 +115,7 @@ impl Server {
         frontend.spawn(|frontend| frontend.tend(stopped));
         let member = bootstrap.run(given).await?;
         let node = Node::start(member, home, reception, frontend.guard, resp::interpret, stats, env).await?;
-        let transactions = Transactions::start(node.services(), resp::execute);
+        let transactions = Transactions::start(node.services(), resp::STEPS);
         if let Some(address) = redis_address {
             node.handle.advertise_redis(failover.clone(), address.port(), stop.subscribe());
         }

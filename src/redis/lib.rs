@@ -31,7 +31,7 @@
 //! has them. `commands::multi` composes the collection commands over several keys from single-key commands.
 //!
 //! In a transactional bucket, a connection has one queue for all keys. `execution::forward` sends its commands to the
-//! bucket's leader, where [`execute`] calls the same `semantics` functions.
+//! bucket's leader, where [`STEPS`] call the same `semantics` functions.
 //!
 //! # Adding a command
 //!
@@ -58,4 +58,4 @@ mod session;
 mod store;
 mod table;
 
-pub use execution::{check_operation, execute, interpret};
+pub use execution::{STEPS, check_operation, interpret};

@@ -18,7 +18,7 @@ use crate::message::{Heartbeat, Leading, Message, RaftMessage, ReplicaStatus, Re
 use crate::raft::Replica;
 use crate::raft::types::ReplicaId;
 use crate::router::Router;
-use crate::state::{Execute, Header, Job, Language, Request, Settings};
+use crate::state::{Header, Job, Language, RedisSteps, Request, Settings};
 
 const LEADER_TIMEOUT: Duration = HEARTBEAT_INTERVAL.saturating_mul(3);
 
@@ -50,7 +50,7 @@ pub(crate) struct Local {
 }
 
 impl Group {
-    pub(crate) fn new(host: Host, redis: Execute) -> Group {
+    pub(crate) fn new(host: Host, redis: RedisSteps) -> Group {
         let (config, began) = (&host.node().config.node, now());
         let settings = Arc::new(Settings {
             bucket: host.bucket.clone(),

@@ -1,5 +1,6 @@
 //! The request loop of a leader. One batch is in flight at a time, while the next one executes.
 
+mod prefetch;
 mod publishing;
 
 use std::pin::pin;
@@ -21,6 +22,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::{JoinHandle, spawn_local};
 use tokio::time::sleep;
 
+use self::prefetch::Prefetcher;
 use self::publishing::GroupPublisher;
 use crate::message::{Executed, RaftMessage, Response, Route, encode};
 use crate::raft::Replica;
@@ -109,12 +111,13 @@ impl Leader {
         };
         let publisher = Rc::new(GroupPublisher::start(host.clone(), self.route, &machine.header()));
         let (mut is_serving, mut in_flight) = (self.is_serving.subscribe(), None::<JoinHandle<bool>>);
-        let (mut needs_thread, mut was_slow) = (false, false);
+        let (mut needs_thread, mut was_slow, mut prefetcher) = (false, false, Prefetcher::default());
         loop {
             let mut turn = machine.turn.clone().lock_owned().await;
             while let Ok(job) = jobs.try_recv() {
-                executor.push(job);
+                prefetcher.push(job, &mut executor, &replica);
             }
+            prefetcher.release(&mut executor);
             let (serves, leads) = (*is_serving.borrow_and_update(), machine.layers.lock().is_leading(term));
             if !serves || !leads {
                 executor.drain().for_each(|job| job.requester.respond(Response::NotLeader));
@@ -133,7 +136,9 @@ impl Leader {
             // A thread hop costs more than most batches.
             needs_thread = serves
                 && has_work
-                && (needs_thread || host.node().env.workers().try_inline(|| executor.run(input)).is_none());
+                && (needs_thread
+                    || replica.storage.engine().has_slow_reads()
+                    || host.node().env.workers().try_inline(|| executor.run(input)).is_none());
             if needs_thread && !(was_slow && (in_flight.is_some() || executor.has_outcomes())) {
                 let began = now();
                 let run = move || {
@@ -162,7 +167,8 @@ impl Leader {
                     Ok(true) => in_flight = None,
                     _ => return,
                 },
-                Some(job) = jobs.recv() => executor.push(job),
+                Some(job) = prefetcher.next() => executor.push(job),
+                Some(job) = jobs.recv() => prefetcher.push(job, &mut executor, &replica),
                 _ = is_serving.changed() => {}
                 () = tokio::task::yield_now(), if has_work && !needs_thread => {}
                 Some(()) = OptionFuture::from(wait_ms.map(|ms| sleep(Duration::from_millis(ms)))) => {}

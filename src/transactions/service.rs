@@ -21,7 +21,7 @@ use crate::group::Group;
 use crate::host::{Host, Shared, lock};
 use crate::message::{Envelope, decode, encode};
 use crate::raft::storage::stored_groups;
-use crate::state::Execute;
+use crate::state::RedisSteps;
 use crate::state::native::Step;
 use crate::{backup, health, lifecycle, supervisor};
 
@@ -31,14 +31,14 @@ const REPORT_TIMEOUT: Duration = Duration::from_secs(1);
 pub struct Transactions {
     services: Arc<Services>,
     shared: Arc<Shared>,
-    redis: Execute,
+    redis: RedisSteps,
     /// By ID. `None` once the node is stopping.
     groups: Mutex<Option<BTreeMap<u64, Arc<Group>>>>,
 }
 
 impl Transactions {
     /// Starts the groups of the ring, and follows its changes. `redis` runs the steps of Redis clients.
-    pub fn start(services: Arc<Services>, redis: Execute) -> Arc<Transactions> {
+    pub fn start(services: Arc<Services>, redis: RedisSteps) -> Arc<Transactions> {
         let all =
             Arc::new(Transactions { services, shared: Arc::default(), redis, groups: Some(BTreeMap::new()).into() });
         let weak = Arc::downgrade(&all);

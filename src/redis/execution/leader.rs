@@ -14,7 +14,7 @@ use kv_node::redis::broker;
 use kv_node::workers::Workers;
 use kv_resp::{Protocol, Reply};
 use kv_transactions::state::strings::{self, Strings};
-use kv_transactions::state::{Abort, EventFilter, Interest, Progress, Transaction, WatchToken};
+use kv_transactions::state::{Abort, EventFilter, Interest, Progress, RedisSteps, Transaction, WatchToken};
 use kv_wire::redis::TopicKind;
 
 use super::blocking::{is_stream_missing, kind, narrow, stream_missing_reply};
@@ -40,12 +40,7 @@ use crate::table::{Access, Call, Command, Flag, Handler, Join};
 ///
 /// # Errors
 /// If the transaction must be rolled back.
-pub fn execute(
-    context: &Bytes,
-    step: Bytes,
-    transaction: &mut Transaction,
-    out: &mut BytesMut,
-) -> Result<Progress, Abort> {
+fn execute(context: &Bytes, step: Bytes, transaction: &mut Transaction, out: &mut BytesMut) -> Result<Progress, Abort> {
     let grants = (!context.is_empty()).then(|| msgpack::decode(context).unwrap_or_default());
     let database = Database { settings: transaction.settings.clone(), transaction, grants, abort: None };
     let (mut step_run, mut progress) = (StepRun { database, budget: None, scripts: 0 }, Progress::Done);
@@ -75,6 +70,23 @@ pub fn execute(
     }
     step_run.database.abort.map_or(Ok(progress), Err)
 }
+
+fn declared_keys(step: Bytes) -> Vec<Bytes> {
+    match parse_step(step) {
+        Some((kind @ (StepKind::Command | StepKind::Script), _, strings)) => {
+            Forwarded::decode(kind, strings).map_or(vec![], |one| one.call.declared_keys().cloned().collect())
+        }
+        Some((StepKind::Watch, _, names)) => names.collect(),
+        Some((StepKind::Exec, _, parts)) => {
+            let is_command = |part: &Bytes| part.first() != Some(&(StepKind::Exec as u8));
+            parts.skip(1).filter(is_command).flat_map(declared_keys).collect()
+        }
+        Some((StepKind::EventFilter, ..)) | None => vec![],
+    }
+}
+
+/// What the leader of a transactional bucket needs to run Redis commands.
+pub const STEPS: RedisSteps = RedisSteps { execute, declared_keys };
 
 struct StepRun<'a> {
     database: Database<'a>,

@@ -34,7 +34,7 @@ pub use forwarded::Forwarded;
 pub use full_bucket::{adds_data, check_operation};
 pub use interpreter::interpret;
 pub use join::Joiner;
-pub use leader::execute;
+pub use leader::STEPS;
 pub use plan::Plan;
 pub use runner::run;
 pub use step::{Split, Step};

@@ -4,6 +4,10 @@
 //! therefore reports the leader's own batches as flushed at once. That is safe because nothing acts on a commit before
 //! [`Log::await_durable`]: neither the state machine nor a message to a follower. A leader that loses such an entry in
 //! a crash must win a new term, so it cannot write another entry with the same ID.
+//!
+//! The log departs from openraft's contract in one more way: it returns no entries to the replication of a deposed
+//! leader. The pinned version of openraft then sends a heartbeat. The optional `save_committed` is left out, because a
+//! restarted replica learns the commit index from its leader.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::fmt::Debug;

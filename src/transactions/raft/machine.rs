@@ -60,6 +60,10 @@ impl Machine {
         self.current.borrow().applied
     }
 
+    pub fn area(&self) -> u64 {
+        self.current.borrow().area
+    }
+
     pub fn header(&self) -> Header {
         self.current.borrow().header
     }

@@ -1,6 +1,7 @@
 //! A map that is limited in bytes, and evicts roughly the least recently used entries.
 
 use std::borrow::Borrow;
+use std::collections::hash_set;
 use std::hash::{Hash, Hasher};
 
 use bytes::Bytes;
@@ -54,6 +55,8 @@ impl Eq for Entry {}
 pub struct Cache {
     young: HashSet<Entry>,
     old: HashSet<Entry>,
+    /// The previous old half. Freeing it at once would take tens of milliseconds.
+    evicted: Option<hash_set::IntoIter<Entry>>,
     young_bytes: usize,
     bytes_max: usize,
 }
@@ -68,6 +71,10 @@ impl Cache {
         if std::mem::replace(&mut self.bytes_max, bytes_max) > bytes_max {
             *self = Cache::new(bytes_max);
         }
+    }
+
+    pub fn contains(&self, key: &[u8]) -> bool {
+        self.young.contains(key) || self.old.contains(key)
     }
 
     pub fn get(&mut self, key: &[u8]) -> Option<Bytes> {
@@ -91,10 +98,20 @@ impl Cache {
     }
 
     fn add(&mut self, entry: Entry) {
+        let mut freed_bytes = 0;
+        while let Some(evicted) = self.evicted.as_mut().filter(|_| freed_bytes < 2 * entry.weight()) {
+            match evicted.next() {
+                Some(entry) => freed_bytes += entry.weight(),
+                None => self.evicted = None,
+            }
+        }
         self.young_bytes += entry.weight();
         self.young_bytes -= self.young.replace(entry).as_ref().map_or(0, Entry::weight);
         if self.young_bytes > self.bytes_max / 2 {
-            (self.old, self.young_bytes) = (std::mem::take(&mut self.young), 0);
+            // Growing a large table would take as long.
+            let young = HashSet::with_capacity_and_hasher(self.young.len(), Default::default());
+            let evicted = std::mem::replace(&mut self.old, std::mem::replace(&mut self.young, young));
+            (self.evicted, self.young_bytes) = (Some(evicted.into_iter()), 0);
         }
     }
 }

@@ -106,6 +106,20 @@ impl<R: Requester> Executor<R> {
         self.queue.push_back(job);
     }
 
+    /// Up to `limit` keys of the map that the request will probably read from the storage engine.
+    pub fn uncached_keys(&self, request: &Request, limit: usize) -> Vec<Vec<u8>> {
+        let Transaction { settings, header, layers, .. } = &self.transaction;
+        let declared_keys =
+            if request.language == Language::Native { native::declared_keys } else { settings.redis.declared_keys };
+        let names = Strings(request.steps.clone()).take(limit).flat_map(declared_keys).take(limit);
+        let mut keys = Vec::from_iter(
+            names.map(|name| keys::record(header.namespace, self.transaction.partition_of(&name), &name)),
+        );
+        let layers = layers.lock();
+        keys.retain(|key| !layers.is_in_memory(key));
+        keys
+    }
+
     /// Removes the requests that have not taken effect.
     pub fn drain(&mut self) -> impl Iterator<Item = Job<R>> {
         self.waiters.drain().chain(self.queue.drain(..)).chain(self.tracking.drain())
@@ -466,7 +480,7 @@ fn run_step(
     out: &mut BytesMut,
 ) -> Result<Progress, Abort> {
     (transaction.is_native, transaction.no_touch) = (request.language == Language::Native, request.no_touch);
-    let execute = if transaction.is_native { native::execute } else { transaction.settings.redis };
+    let execute = if transaction.is_native { native::execute } else { transaction.settings.redis.execute };
     let start = out.len();
     let progress = strings::put_with(out, |out| execute(&request.context, step, transaction, out))?;
     if out.len() - start > transaction.settings.bytes_max { Err(Abort::TooLarge) } else { Ok(progress) }

@@ -187,6 +187,12 @@ impl Layers {
         self.frozen = Layer::default();
     }
 
+    /// Whether [`Layers::get`] needs no read of the storage engine.
+    pub(super) fn is_in_memory(&self, key: &[u8]) -> bool {
+        let layers = [&self.speculation.open, &self.speculation.proposed, &self.committed, &self.frozen];
+        layers.iter().any(|layer| layer.values.contains_key(key)) || self.cache.contains(key)
+    }
+
     pub(super) fn get(&mut self, key: &[u8]) -> PageResult<Option<Bytes>> {
         let layers = [&self.speculation.open, &self.speculation.proposed, &self.committed, &self.frozen];
         let value = match layers.iter().find_map(|layer| layer.values.get(key)).cloned().or_else(|| self.cache.get(key))

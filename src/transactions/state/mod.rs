@@ -32,5 +32,5 @@ pub use layers::{Checkpointed, Layers, Pairs, SharedLayers, describe_damage};
 pub use record::{Record, StoredRecord, Value};
 pub use request::{Attempt, Language, Mode, Outcome, Request};
 pub use time::{SKEW_MS_MAX, Stopwatch};
-pub use transaction::{Abort, Execute, Input, Progress, Publication, Settings, Transaction, WatchToken};
+pub use transaction::{Abort, Input, Progress, Publication, RedisSteps, Settings, Transaction, WatchToken};
 pub use waiters::Interest;

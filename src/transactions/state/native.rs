@@ -63,6 +63,13 @@ pub(super) fn is_close(request: &Request) -> bool {
     request.language == Language::Native && Strings(request.steps.clone()).all(is_close)
 }
 
+pub(super) fn declared_keys(step: Bytes) -> Vec<Bytes> {
+    match msgpack::decode(&step) {
+        Ok(Step::Call(call)) => vec![call.operation.key().name.clone()],
+        _ => vec![],
+    }
+}
+
 /// The causal context of a version. It has the format of an ordinary bucket's, with the group as its only actor.
 pub fn context_of(group: u64, version: u64) -> Context {
     // The low byte of a timestamp could mark it as a command's.

@@ -49,6 +49,14 @@ const CURSOR_BYTES_MAX: usize = 2 << 20;
 /// Runs a step, given its request's context, and appends its reply.
 pub type Execute = fn(&Bytes, Bytes, &mut Transaction, &mut BytesMut) -> Result<Progress, Abort>;
 
+/// The functions that understand the steps of Redis clients.
+#[derive(Clone, Copy)]
+pub struct RedisSteps {
+    pub execute: Execute,
+    /// The names of the keys that a step will probably read.
+    pub declared_keys: fn(Bytes) -> Vec<Bytes>,
+}
+
 /// A message's kind, channel and payload.
 pub type Publication = (TopicKind, Bytes, Bytes);
 
@@ -99,7 +107,7 @@ pub struct Settings {
     pub bytes_max: usize,
     pub script_time_max: Duration,
     pub stopwatch: Stopwatch,
-    pub redis: Execute,
+    pub redis: RedisSteps,
     pub interpret: Interpret,
 }
 

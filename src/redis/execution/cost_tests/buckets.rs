@@ -28,7 +28,7 @@ use super::meter::{Cost, count_page, measure};
 use crate::commands::multi::Keyspace;
 use crate::error::CommandResult;
 use crate::execution::interpreter::interpret;
-use crate::execution::leader::execute;
+use crate::execution::leader::STEPS;
 use crate::execution::step::{Decomposed, KeyCall, decompose};
 use crate::semantics::Entry;
 use crate::store::group::{StepKind, put_words};
@@ -110,7 +110,7 @@ impl Bucket for Transactional {
             bytes_max: self.bytes_max,
             script_time_max: Duration::from_secs(60),
             stopwatch: Box::new(|| Duration::ZERO),
-            redis: execute,
+            redis: STEPS,
             interpret,
         };
         // Background work is no part of a command's cost, and commands must be cheap while it is behind.
