@@ -5,7 +5,7 @@ use std::sync::Arc;
 use actix::prelude::*;
 use bytes::Bytes;
 use kv_core::reap::queue::{self, Entry};
-use kv_storage::{Space, StorageError};
+use kv_storage::Space;
 use kv_wire::report::{Inspection, ReapReport, TombstonesReport};
 
 use super::{Inspector, InspectorParts};
@@ -41,18 +41,15 @@ async fn count(parts: Arc<InspectorParts>, bucket: Option<Bytes>, reaping: ReapR
     };
     let (now_ms, mut after) = (parts.env.wall_ms(), None);
     loop {
-        let found: Result<_, StorageError> = parts.engine.scan(Space::Meta, queue::all(), after.as_deref(), SCAN);
-        let found = found.unwrap_or_else(|error| {
+        let page = parts.engine.scan_page(Space::Meta, queue::all(), after.as_deref(), SCAN).unwrap_or_else(|error| {
             log::error!("cannot read the tombstone queue: {error}");
-            vec![]
+            Default::default()
         });
-        found
-            .iter()
-            .filter_map(|(key, value)| Entry::decode(key, value))
-            .for_each(|entry| add(&mut report, &entry, now_ms));
-        match found.last() {
-            Some((last, _)) if found.len() == SCAN => after = Some(last.clone()),
-            _ => return report,
+        let entries = page.entries.iter().filter_map(|(key, value)| Entry::decode(key, value));
+        entries.for_each(|entry| add(&mut report, &entry, now_ms));
+        after = page.next;
+        if after.is_none() {
+            return report;
         }
         tokio::task::yield_now().await;
     }

@@ -37,9 +37,9 @@ pub(super) fn queued(
     after: Option<&Bytes>,
     limit: usize,
 ) -> Result<Page, StorageError> {
-    let found = engine.scan(Space::Meta, &queue::of(partition), after.map(|after| &after[..]), limit)?;
+    let found = engine.scan_page(Space::Meta, &queue::of(partition), after.map(|after| &after[..]), limit)?;
     let mut page = Page::default();
-    for (key, value) in &found {
+    for (key, value) in &found.entries {
         let Some(entry) = queue::Entry::decode(key, value) else { continue };
         if entry.since_ms > until_ms {
             return Ok(page);
@@ -54,15 +54,15 @@ pub(super) fn queued(
             page.stale.push(key.clone());
         }
     }
-    page.next = found.last().filter(|_| found.len() == limit).map(|(key, _)| key.clone());
+    page.next = found.next;
     Ok(page)
 }
 
-/// Whether the partition has a queue entry whose grace period started at or before `until_ms`.
+/// Whether the partition may have a queue entry whose grace period started at or before `until_ms`.
 pub(super) fn is_any(engine: &dyn Engine, partition: Partition, until_ms: u64) -> Result<bool, StorageError> {
-    let first = engine.scan(Space::Meta, &queue::of(partition), None, 1)?;
-    let entry = first.first().and_then(|(key, value)| queue::Entry::decode(key, value));
-    Ok(entry.is_some_and(|entry| entry.since_ms <= until_ms))
+    let page = engine.scan_page(Space::Meta, &queue::of(partition), None, 1)?;
+    let Some((key, value)) = page.entries.first() else { return Ok(page.next.is_some()) };
+    Ok(queue::Entry::decode(key, value).is_some_and(|entry| entry.since_ms <= until_ms))
 }
 
 /// An incremental scan of all keys for contexts to prune.

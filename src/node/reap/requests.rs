@@ -6,6 +6,7 @@ use actix::prelude::*;
 use kv_config::ReapConfig;
 use kv_core::id::{Partition, StoreId};
 use kv_core::reap::{Block, Candidate, ReapAnswer, ReapQuestion, RoundStep};
+use kv_core::yielding::PAUSE;
 use kv_storage::{Batch, Space, StorageError};
 use kv_wire::message::{ReplicaError, ToCoordinator, ToReplica};
 
@@ -64,7 +65,8 @@ impl Reaper {
                         return self.again(partition, wait, ctx);
                     }
                     match self.fill(partition, self.page_keys_max(backlog), ctx) {
-                        Ok(candidates) => {
+                        Ok(None) => return self.again(partition, PAUSE, ctx),
+                        Ok(Some(candidates)) => {
                             self.pace.spend(candidates.len() as u64);
                             if let Some(running) = self.rounds.get_mut(&partition) {
                                 running.page_keys = candidates.len();
@@ -110,27 +112,31 @@ impl Reaper {
         ctx.run_later(wait, move |this, ctx| this.advance(partition, ctx));
     }
 
-    /// The partition's next page of candidates: due tombstones first, then contexts to prune.
+    /// The partition's next page of candidates: due tombstones first, then contexts to prune. `None` if a scan has
+    /// passed only removed entries, and must be continued.
     fn fill(
         &mut self,
         partition: Partition,
         limit: usize,
         ctx: &mut Context<Self>,
-    ) -> Result<Vec<Candidate>, StorageError> {
+    ) -> Result<Option<Vec<Candidate>>, StorageError> {
         while let Some(running) = self.rounds.get_mut(&partition).filter(|running| !running.at_end) {
             let (engine, after) = (&*self.parts.engine, running.after.as_ref());
             let page = due::queued(engine, partition, running.until_ms, after, limit)?;
             (running.at_end, running.after) = (page.next.is_none(), page.next);
+            if page.due.is_empty() && page.stale.is_empty() && !running.at_end {
+                return Ok(None);
+            }
             if !page.stale.is_empty() {
                 let mut batch = Batch::default();
                 page.stale.into_iter().for_each(|key| batch.remove(Space::Meta, key));
                 self.parts.disk.submit(ctx.address().recipient(), 0, batch);
             }
             if !page.due.is_empty() {
-                return Ok(page.due);
+                return Ok(Some(page.due));
             }
         }
-        Ok(self.search.take(partition, limit))
+        Ok(Some(self.search.take(partition, limit)))
     }
 
     fn ask(&mut self, partition: Partition, whom: Vec<StoreId>, question: ReapQuestion, ctx: &mut Context<Self>) {

@@ -61,13 +61,16 @@ impl Cursor {
             (u64::BITS - (self.since_ms ^ until_ms).leading_zeros()).max(WINDOW_BITS_MIN).next_multiple_of(8);
         let start = [&queue::of(partition)[..], &self.since_ms.to_be_bytes()].concat();
         let window = &start[..start.len() - open_bits as usize / 8];
-        let found = engine.scan(Space::Meta, window, Some(self.after.as_deref().unwrap_or(&start)), CHUNK)?;
+        let found = engine.scan_page(Space::Meta, window, Some(self.after.as_deref().unwrap_or(&start)), CHUNK)?;
         let window_end_ms = until_ms | (u64::MAX >> (u64::BITS - open_bits));
         let (mut entries, mut next) = (vec![], Cursor::at(window_end_ms.saturating_add(1)));
-        if let Some((last, _)) = found.last().filter(|_| found.len() == CHUNK) {
-            next = Cursor { since_ms: self.since_ms, after: Some(last.clone()) };
+        if let Some(last) = found.next {
+            // The position may be a removed entry. A value that is written later may sort before it.
+            let time = last.get(start.len() - size_of::<u64>()..).and_then(|rest| rest.first_chunk());
+            let since_ms = time.map_or(self.since_ms, |time| u64::from_be_bytes(*time).max(self.since_ms));
+            next = Cursor { since_ms, after: Some(last) };
         }
-        for entry in found.iter().filter_map(|(key, value)| Entry::decode(key, value)) {
+        for entry in found.entries.iter().filter_map(|(key, value)| Entry::decode(key, value)) {
             if entry.since_ms > until_ms {
                 return Ok((entries, Cursor::at(entry.since_ms)));
             }

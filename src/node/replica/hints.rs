@@ -11,7 +11,7 @@ use kv_core::id::{Partition, StoreId};
 use kv_core::key::Key;
 use kv_core::mutant;
 use kv_core::version::{Clock, Object, Record};
-use kv_storage::{Engine, Space, StorageError};
+use kv_storage::{Engine, ScanPage, Space, StorageError};
 use kv_wire::message::ReplicaError;
 
 use super::cache::{CachedRecord, KeyCache};
@@ -157,12 +157,13 @@ impl HintStore {
         Ok(targets)
     }
 
-    /// Any store that has a hint in this partition, or would have one after a power loss.
+    /// Any store that may have a hint in this partition, or would have one after a power loss.
     pub fn any_target_in(&self, partition: Partition) -> Result<Option<StoreId>, ReplicaError> {
         let prefix = partition.0.to_be_bytes();
         for target in self.gauge.targets() {
             let prefix = hint::stored(target, &prefix);
-            if !self.engine.scan(Space::Hints, &prefix, None, 1).map_err(unreadable)?.is_empty() {
+            // Many removed hints count as one, until the target's backlog is empty or a compaction drops them.
+            if self.engine.scan_page(Space::Hints, &prefix, None, 1).map_err(unreadable)? != ScanPage::default() {
                 return Ok(Some(target));
             }
         }
@@ -239,10 +240,10 @@ impl HintStore {
         limit: usize,
     ) -> Result<(Vec<HeldHint>, Option<Bytes>), ReplicaError> {
         let prefix = hint::prefix(target);
-        let found = self.engine.scan(Space::Hints, &prefix, after.as_deref(), limit).map_err(unreadable)?;
-        let mut next = found.last().filter(|_| found.len() == limit).map(|(key, _)| key.clone());
+        let ScanPage { entries, mut next } =
+            self.engine.scan_page(Space::Hints, &prefix, after.as_deref(), limit).map_err(unreadable)?;
         let (mut hints, mut bytes) = (vec![], 0);
-        for (stored_hint, _) in found {
+        for (stored_hint, _) in entries {
             let Some((_, stored)) = hint::from_stored(&stored_hint) else { continue };
             match hinted_copy(turn, records, placement, &stored) {
                 Ok(HintedCopy::Durable(copy)) => {

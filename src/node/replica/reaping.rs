@@ -11,7 +11,7 @@ use kv_core::mutant;
 use kv_core::reap::{Removal, Standing, Stray, Vouched, queue};
 use kv_core::ring::Ring;
 use kv_core::version::Clock;
-use kv_storage::{Engine, Space, StorageError};
+use kv_storage::{Engine, Ranges, Space, StorageError};
 use kv_wire::message::ReplicaError;
 
 use super::cache::CachedRecord;
@@ -22,25 +22,47 @@ use super::records::{RecordStore, reap_gauge};
 use super::turn::{Turn, unreadable};
 use crate::env::{Env, Moment, now};
 use crate::stats::{Counter, Stats};
+use crate::workers::Workers;
 
 /// Queue entries per engine scan when counting them.
 const SCAN: usize = 1024;
 
 /// Initializes the gauges of tombstones and expiring values from the reap queue.
 pub fn count_fading(engine: &dyn Engine, stats: &Stats) -> Result<(), StorageError> {
-    let mut after = None;
-    loop {
-        let entries = engine.scan(Space::Meta, queue::all(), after.as_deref(), SCAN)?;
-        for (key, value) in &entries {
-            if let Some(entry) = queue::Entry::decode(key, value) {
-                stats.shift(reap_gauge(&entry), 1);
-            }
-        }
-        match entries.last() {
-            Some((last, _)) if entries.len() == SCAN => after = Some(last.clone()),
-            _ => return Ok(()),
-        }
+    let mut after = count_page(engine, None, stats)?;
+    while after.is_some() {
+        after = count_page(engine, after, stats)?;
     }
+    Ok(())
+}
+
+/// Like [`count_fading`], but returns a task for all but the first page. Writes may begin meanwhile.
+pub(crate) fn begin_counting(
+    engine: &dyn Engine,
+    stats: Arc<Stats>,
+    workers: Workers,
+) -> Result<impl Future<Output = ()> + use<>, StorageError> {
+    let after = count_page(engine, None, &stats)?;
+    let rest = after.map(|after| engine.snapshot().map(|snapshot| (snapshot, after))).transpose()?;
+    Ok(async move {
+        let mut rest = rest;
+        while let Some((snapshot, after)) = rest {
+            let stats = stats.clone();
+            let count = move || count_page(&*snapshot, Some(after), &stats).map(|next| Some((snapshot, next?)));
+            rest = workers.read(count).await.unwrap_or_else(|error| {
+                log::warn!("the gauges of tombstones and expiring values are too low until a restart: {error}");
+                None
+            });
+        }
+    })
+}
+
+/// Returns the position of the next page.
+fn count_page(queue: &dyn Ranges, after: Option<Bytes>, stats: &Stats) -> Result<Option<Bytes>, StorageError> {
+    let page = queue.scan_page(Space::Meta, queue::all(), after.as_deref(), SCAN)?;
+    let entries = page.entries.iter().filter_map(|(key, value)| queue::Entry::decode(key, value));
+    entries.for_each(|entry| stats.shift(reap_gauge(&entry), 1));
+    Ok(page.next)
 }
 
 /// Reports whether this replica could resurrect a deleted key, and purges tombstones once no store can.
