@@ -12,6 +12,7 @@ use kv_wire::tls::Tls;
 
 use super::cluster::ClusterConfig;
 use super::complaint::Complaint;
+use super::memory::MemoryConfig;
 use super::node::ExtraKeys;
 use super::paths::resolve;
 use super::problem::{ConfigError, Place, Problem, Problems};
@@ -35,6 +36,7 @@ pub struct ExtraConfig {
     pub failover: FailoverConfig,
     /// One for each of [`ClusterConfig::buckets`].
     pub policies: Policies,
+    pub memory: MemoryConfig,
 }
 
 /// The ways to start a node. Each has a method of [`Loader`] that describes it.
@@ -229,7 +231,7 @@ impl Draft {
         let source = Source::new(COMMAND_LINE);
         Draft {
             config: Config::default(),
-            extra: ExtraKeys::default(),
+            extra: ExtraKeys { memory: MemoryConfig::AUTO, ..ExtraKeys::default() },
             policies: Policies::new(),
             source,
             problems: Problems::default(),
@@ -258,6 +260,7 @@ impl Draft {
             }
         }
         node.check(&self.source, &mut self.problems);
+        self.extra.memory.check(&node.storage, &self.source, &mut self.problems);
         of_cluster
     }
 
@@ -320,7 +323,8 @@ impl Draft {
     }
 
     fn finish(self) -> Loaded {
-        self.problems.into_result((self.config, ExtraConfig { failover: self.extra.failover, policies: self.policies }))
+        let ExtraKeys { failover, memory, .. } = self.extra;
+        self.problems.into_result((self.config, ExtraConfig { failover, policies: self.policies, memory }))
     }
 }
 

@@ -67,6 +67,7 @@ pub(super) struct ExtraKeys {
     /// Becomes part of [`NodeConfig::tls`].
     pub public_tls: Option<PathBuf>,
     pub failover: FailoverConfig,
+    pub memory: super::MemoryConfig,
 }
 
 impl Default for NodeConfig {
@@ -141,7 +142,7 @@ impl NodeConfig {
         table.flag("insecure", &mut self.insecure);
         table.number("arbiters", &mut self.arbiters, 0..=1024, "a number of threads");
         table.section("http", |table| self.http.read(table));
-        table.section("storage", |table| self.storage.read(table));
+        table.section("storage", |table| self.storage.read(&mut extra.memory, table));
         table.section("limits", |table| self.limits.read(table));
         table.section("timing", |table| self.timing.read(table));
         table.section("transfer", |table| self.transfer.read(table));

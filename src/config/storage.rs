@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use super::MemoryConfig;
 use super::table::Table;
 
 /// Storage settings (`[storage]`).
@@ -90,11 +91,11 @@ impl Default for StorageConfig {
 }
 
 impl StorageConfig {
-    pub(super) fn read(&mut self, table: &mut Table) {
+    pub(super) fn read(&mut self, memory: &mut MemoryConfig, table: &mut Table) {
         table.word("engine", &mut self.engine, &EngineKind::WORDS);
         table.word("sync", &mut self.sync, &SyncPolicy::WORDS);
         table.number("sync_interval_ms", &mut self.sync_interval_ms, 1..=3_600_000, "a number of milliseconds");
-        table.number("cache_bytes", &mut self.cache_bytes, 1 << 20..=1 << 44, "a number of bytes");
+        memory.read(&mut self.cache_bytes, table);
         table.number("disk_free_bytes_min", &mut self.disk_free_bytes_min, 1 << 20..=1 << 50, "a number of bytes");
     }
 }

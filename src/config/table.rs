@@ -91,15 +91,16 @@ pub(super) struct Table<'f, 't> {
     known: Vec<String>,
 }
 
+pub fn integer(value: &DeValue) -> Option<i64> {
+    let DeValue::Integer(digits) = value else { return None };
+    i64::from_str_radix(digits.as_str(), digits.radix()).ok()
+}
+
 impl<'t> Table<'_, 't> {
     /// `what` describes the number in errors, such as `a number of bytes`.
     pub fn number<N: TryFrom<i64>>(&mut self, key: &str, into: &mut N, range: RangeInclusive<i64>, what: &str) {
-        self.value(key, into, &format!("{what} from {} to {}", range.start(), range.end()), |value| match value {
-            DeValue::Integer(digits) => i64::from_str_radix(digits.as_str(), digits.radix())
-                .ok()
-                .filter(|number| range.contains(number))
-                .and_then(|number| N::try_from(number).ok()),
-            _ => None,
+        self.value(key, into, &format!("{what} from {} to {}", range.start(), range.end()), |value| {
+            integer(value).filter(|number| range.contains(number)).and_then(|number| N::try_from(number).ok())
         });
     }
 

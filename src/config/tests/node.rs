@@ -155,7 +155,12 @@ fn invalid_values_are_reported_with_the_expected_ones() {
         ("storage.sync = true", "storage.sync: found true, expected \"always\" or \"interval\" or \"never\""),
         (
             "storage.cache_bytes = 1.5",
-            "storage.cache_bytes: found 1.5, expected a number of bytes from 1048576 to 17592186044416",
+            "storage.cache_bytes: found 1.5, expected \"auto\" or a number of bytes from 1048576 to 17592186044416",
+        ),
+        (
+            "storage = { memory_bytes = 200000000, cache_bytes = 200000000 }",
+            "storage.cache_bytes: found 200000000, expected \"auto\" or less than storage.memory_bytes, which includes \
+             the cache",
         ),
         ("limits.key_bytes_max = 0", "limits.key_bytes_max: found 0, expected a number of bytes from 1 to 32768"),
         (

@@ -69,7 +69,8 @@ fn an_unknown_key_gets_a_suggestion() {
     );
     assert_eq!(
         node_refusal("[storage]\nx = 1"),
-        "n.toml:5: storage.x: unknown key; valid keys: engine, sync, sync_interval_ms, cache_bytes, disk_free_bytes_min"
+        "n.toml:5: storage.x: unknown key; valid keys: engine, sync, sync_interval_ms, memory_bytes, cache_bytes, \
+         disk_free_bytes_min"
     );
     assert_eq!(
         cluster_refusal("[[nodes]]\nid = 4\naddress = \"a:1\"\nrack = \"r\""),
