@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use actix_rt::System;
 use kv_common::signals;
-use kv_config::{Config, EngineKind, ExtraConfig};
+use kv_config::{Config, EngineKind, ExtraConfig, MemoryBudget};
 use kv_core::id::{NodeId, StoreId};
 use kv_node::bootstrap::{Ending, SharedHome};
 use kv_node::env::Env;
@@ -72,13 +72,15 @@ type Stop<'a> = Pin<Box<dyn Future<Output = io::Result<()>> + 'a>>;
 
 /// Not generic, because every caller's crate would otherwise compile the whole start-up of a node again.
 fn run_with_restarts<'a>(
-    config: Config,
+    mut config: Config,
     extra: &ExtraConfig,
     started: &mut dyn FnMut(&Server),
     stop: &mut dyn FnMut() -> Stop<'a>,
 ) -> Result<(), RunError> {
+    let memory = extra.memory.budget(&config.node.storage);
+    config.node.storage.cache_bytes = memory.cache_bytes;
     loop {
-        let home = match open(&config) {
+        let home = match open(&config, memory) {
             Ok(home) => home,
             Err(error @ StorageError::DiskFull { .. }) => {
                 log::error!("{error}");
@@ -90,7 +92,7 @@ fn run_with_restarts<'a>(
             Err(error) => return Err(error.into()),
         };
         let home: SharedHome = Arc::new(Mutex::new(home));
-        let result = System::new().block_on(serve(&config, extra, &home, started, stop()));
+        let result = System::new().block_on(serve(&config, extra, memory, &home, started, stop()));
         // The actors ended with the system, so this should be the last reference.
         let home = Arc::into_inner(home).map(|home| home.into_inner().unwrap_or_else(|poisoned| poisoned.into_inner()));
         let Some(mut home) = home else {
@@ -119,6 +121,7 @@ fn run_with_restarts<'a>(
 async fn serve(
     config: &Config,
     extra: &ExtraConfig,
+    memory: MemoryBudget,
     home: &SharedHome,
     started: &mut dyn FnMut(&Server),
     stop: impl Future<Output = io::Result<()>>,
@@ -128,7 +131,7 @@ async fn serve(
         0 => cores,
         arbiters => arbiters as usize,
     };
-    let env = Env::real(arbiters).with_policies(extra.policies.clone());
+    let env = Env::real(arbiters).with_policies(extra.policies.clone()).with_memory_budget(memory.total_bytes);
     let mut stop = std::pin::pin!(stop);
     let result = tokio::select! {
         biased;
@@ -201,11 +204,11 @@ async fn mounted_over(home: &SharedHome) {
     }
 }
 
-fn open(config: &Config) -> Result<Box<dyn Home>, StorageError> {
+fn open(config: &Config, memory: MemoryBudget) -> Result<Box<dyn Home>, StorageError> {
     if config.node.storage.engine == EngineKind::Memory {
         return Ok(Box::new(MemoryDirectory::default().open(random_store_id())));
     }
-    Ok(Box::new(open_disk(config)?))
+    Ok(Box::new(open_disk(config)?.with_memtable_bytes(memory.memtable_bytes)))
 }
 
 pub(super) fn open_disk(config: &Config) -> Result<DiskHome, StorageError> {

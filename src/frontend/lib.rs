@@ -5,7 +5,6 @@
 //! `limits.connections_max`.
 
 pub mod files;
-pub mod memory;
 pub mod pending;
 pub mod wrong_port;
 

@@ -117,6 +117,7 @@ pub struct Env {
     watchdog: Arc<Watchdog>,
     workers: Workers,
     policies: Arc<Policies>,
+    memory_budget_bytes: u64,
 }
 
 /// The parameters that a simulation controls.
@@ -156,6 +157,7 @@ impl Env {
             watchdog,
             workers: Workers::with_threads(arbiters, computations),
             policies: Arc::default(),
+            memory_budget_bytes: 0,
         }
     }
 
@@ -174,6 +176,7 @@ impl Env {
             watchdog: Arc::default(),
             workers: Workers::simulated(),
             policies: Arc::default(),
+            memory_budget_bytes: 0,
         }
     }
 
@@ -182,6 +185,17 @@ impl Env {
     #[must_use]
     pub fn with_policies(self, policies: Policies) -> Env {
         Env { policies: Arc::new(policies), ..self }
+    }
+
+    /// Sets the budget that the metrics report.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_memory_budget(self, memory_budget_bytes: u64) -> Env {
+        Env { memory_budget_bytes, ..self }
+    }
+
+    pub(crate) fn memory_budget_bytes(&self) -> u64 {
+        self.memory_budget_bytes
     }
 
     pub(crate) fn configured_policies(&self) -> &Policies {

@@ -1,6 +1,6 @@
 //! Starts, connects and stops a node's actors.
 
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
 use actix::prelude::*;
@@ -8,6 +8,7 @@ use kv_coordination::nookeeper::Nookeeper;
 use kv_core::hint::Budget;
 use kv_core::mutant;
 use kv_core::request::Interpret;
+use kv_storage::home::Home;
 use kv_storage::{Engine, StorageError};
 
 use super::NodeHandle;
@@ -30,7 +31,7 @@ use super::lister::{Lister, ListerParts};
 use super::membership_watcher::MembershipWatcher;
 use super::peer_calls::PeerCalls;
 use super::reap::{Reaper, ReaperParts};
-use super::redis::RedisState;
+use super::redis::{Feature, RedisState};
 use super::replica::messages::Halt;
 use super::replica::needs_sync::NeedsSync;
 use super::replica::{HintGauge, Missed, ReapTimes, Replica, ReplicaParts, SavedTrees, reaping};
@@ -59,7 +60,7 @@ pub struct Node {
     connection: ClusterConnection,
     gate: Arc<Gate>,
     services: Arc<Services>,
-    size_limits: actix_rt::task::JoinHandle<()>,
+    tasks: Vec<actix_rt::task::JoinHandle<()>>,
 }
 
 /// Stops an actor that has no state to persist.
@@ -110,13 +111,14 @@ impl Node {
         let connection = ClusterConnection::begin(&member, home.clone(), reception, guard.users.clone(), &env).await?;
         let ClusterMember { config, cluster, start, .. } = member;
         let (ring, lease) = (connection.ring.clone(), connection.lease.clone());
-        let OpenStorage { engine, free_space, was_clean, saved_trees } = open(&env, home).await?;
         let budget =
             Budget { target_bytes_max: config.node.hints.target_bytes_max, bytes_max: config.node.hints.bytes_max };
-        let hints = Arc::new(HintGauge::count(&*engine, budget)?);
+        let OpenStorage { engine, free_space, was_clean, saved_trees, hints } =
+            open(&env, home.clone(), budget).await?;
+        stats.storage.attach(&engine, env.memory_budget_bytes());
         let missed = Arc::new(Missed::open(&*engine)?);
         let needs_sync = Arc::new(NeedsSync::open(&*engine)?);
-        reaping::count_fading(&*engine, &stats)?;
+        let counting = reaping::begin_counting(&*engine, stats.clone(), env.workers().clone())?;
         let redis = Arc::new(RedisState::open(engine.clone())?);
         let (disk, gate) = Disk::start(&env, engine.clone(), &config.node.storage, free_space, stats.clone());
         // A simulated node saves it with its next write, because another disk operation would change the recorded runs.
@@ -355,8 +357,14 @@ impl Node {
         }
         let (node, presence) = (handle.clone(), connection.presence.clone());
         let services = Arc::new(Services { node, engine, disk: disk.clone(), gate: gate.clone(), presence, health });
-        let size_limits = actix_rt::spawn(handle.clone().watch_size_limits());
-        Ok(Node { handle, disk, handoff, connection, gate, services, size_limits })
+        let mut tasks = vec![actix_rt::spawn(handle.clone().watch_size_limits()), actix_rt::spawn(counting)];
+        if handle.env.has_threads() {
+            tasks.push(actix_rt::spawn(upgrade_format(
+                handle.redis.gate.until(Feature::Version6),
+                Arc::downgrade(&home),
+            )));
+        }
+        Ok(Node { handle, disk, handoff, connection, gate, services, tasks })
     }
 
     #[doc(hidden)]
@@ -398,7 +406,7 @@ impl Node {
             // A peer that does not confirm in time sees the link break instead.
             let _ = tokio::time::timeout(self.handle.config.node.timing.silence(), self.handle.drained.closed()).await;
         }
-        self.size_limits.abort();
+        self.tasks.iter().for_each(|task| task.abort());
         self.handle.redis.publishers.stop();
         self.connection.end().await;
         self.handoff.do_send(Stop);
@@ -424,15 +432,26 @@ struct OpenStorage {
     free_space: FreeSpace,
     was_clean: bool,
     saved_trees: SavedTrees,
+    hints: Arc<HintGauge>,
+}
+
+/// Upgrades the data directory once no member runs an older release. Until then the node can be downgraded.
+async fn upgrade_format(all_upgraded: impl Future<Output = ()>, home: Weak<Mutex<Box<dyn Home>>>) {
+    all_upgraded.await;
+    let upgrade = move || home.upgrade().map_or(Ok(()), |home| lock(&home).upgrade_format());
+    if let Ok(Err(error)) = tokio::task::spawn_blocking(upgrade).await {
+        log::warn!("cannot upgrade the data directory's format; the next start will try again: {error}");
+    }
 }
 
 /// Opens the storage engine off the event loop. Recovery can be slow, and peer heartbeats must continue meanwhile.
-async fn open(env: &Env, home: SharedHome) -> Result<OpenStorage, StorageError> {
+async fn open(env: &Env, home: SharedHome, hint_budget: Budget) -> Result<OpenStorage, StorageError> {
     let open = move || {
         let mut home = lock(&home);
         let (engine, was_clean) = (home.open_engine()?, home.was_clean());
         let saved_trees = SavedTrees::take(&*engine, home.identity().start, was_clean)?;
-        Ok(OpenStorage { engine, free_space: home.free_space(), was_clean, saved_trees })
+        let hints = Arc::new(HintGauge::count(&*engine, hint_budget)?);
+        Ok(OpenStorage { engine, free_space: home.free_space(), was_clean, saved_trees, hints })
     };
     if !env.has_threads() {
         return open();

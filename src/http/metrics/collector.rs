@@ -3,6 +3,7 @@
 use std::fmt;
 
 use kv_core::request::Kind;
+use kv_node::stats::storage::StorageMetric;
 use kv_node::stats::{Counter, Distribution, Gauge, Latency, Outcome, Size};
 use kv_wire::group::GroupReport;
 use kv_wire::report::HintReport;
@@ -74,6 +75,18 @@ impl Snapshot {
                 let labels = [("operation", operation), ("outcome", outcome.name())];
                 let count = self.stats.requests(kind, *outcome);
                 family.encode_family(&labels)?.encode_counter::<NoLabelSet, _, u64>(&count, None)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn storage(&self, encoder: &mut DescriptorEncoder) -> fmt::Result {
+        for StorageMetric { name, help, is_counter, value } in self.stats.storage.metrics() {
+            let (name, kind) = (format!("kv_{name}"), if is_counter { MetricType::Counter } else { MetricType::Gauge });
+            let mut metric = encoder.encode_descriptor(&name, help, None, kind)?;
+            match is_counter {
+                true => metric.encode_counter::<NoLabelSet, _, u64>(&value, None)?,
+                false => encode_gauge(metric, value as f64)?,
             }
         }
         Ok(())
@@ -219,6 +232,7 @@ impl Collector for Snapshot {
                 encode_gauge(encoder.encode_descriptor(gauge.name, gauge.help, None, MetricType::Gauge)?, value)?;
             }
         }
+        self.storage(&mut encoder)?;
         self.by_node(&mut encoder)?;
         self.connections(&mut encoder)?;
         self.by_zone(&mut encoder)?;

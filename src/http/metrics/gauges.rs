@@ -1,6 +1,6 @@
 //! Gauges that are computed at scrape time, in addition to those in [`kv_node::stats`].
 
-use kv_frontend::memory::resident_bytes;
+use kv_node::stats::storage::resident_bytes;
 use kv_wire::list::KeyCount;
 use kv_wire::report::ServiceReport;
 
@@ -83,7 +83,7 @@ pub const GAUGES: [DerivedGauge; 25] = [
     gauge("kv_certificates_valid", "Whether the node's own and public certificates are valid; only with TLS.", |s| {
         s.certificate_left_s.and(number(s.are_certificates_valid))
     }),
-    gauge("process_resident_memory_bytes", "Resident memory of the process.", |_| resident_bytes()),
+    gauge("process_resident_memory_bytes", "Resident memory of the process.", |_| Some(resident_bytes()? as f64)),
     gauge("process_open_fds", "Open file descriptors.", |_| {
         number(std::fs::read_dir("/proc/self/fd").ok()?.count() as u64)
     }),

@@ -291,6 +291,7 @@ impl InspectorParts {
         counters.extend(zones.into_iter().flat_map(ZoneLink::into_counters));
         counters.extend(self.stats.gauges());
         counters.push(("disk_bytes".into(), disk_bytes));
+        counters.extend(self.stats.storage.metrics().into_iter().map(|metric| (metric.name.into(), metric.value)));
         let left_s = self.config.node.tls.as_ref().and_then(|tls| tls.left_s());
         counters.extend(left_s.map(|left_s| ("certificate_days".into(), left_s.max(0) as u64 / 86_400)));
         StatsReport { node: Some(self.config.node.id), counters, latencies: self.stats.latencies() }

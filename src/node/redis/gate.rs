@@ -150,6 +150,16 @@ impl FeatureGate {
         }
     }
 
+    /// Resolves when the feature is enabled.
+    pub(crate) fn until(&self, feature: Feature) -> impl Future<Output = ()> + use<> {
+        let mut changes = self.changes.subscribe();
+        async move {
+            if changes.wait_for(|newest| newest.is_some_and(|newest| newest as u16 >= feature as u16)).await.is_err() {
+                std::future::pending().await
+            }
+        }
+    }
+
     /// Gives a node that has just started the time to connect to its peers.
     pub async fn settled(&self) {
         while !self.is_enabled() && self.started.elapsed() < STARTUP_TIME {

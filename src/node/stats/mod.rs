@@ -2,6 +2,8 @@
 
 mod histogram;
 mod names;
+#[doc(hidden)]
+pub mod storage;
 mod traffic;
 pub mod workload;
 mod zones;
@@ -62,6 +64,8 @@ pub struct Stats {
     pub(crate) zones: zones::ZoneGauges,
     #[doc(hidden)]
     pub workload: Workload,
+    #[doc(hidden)]
+    pub storage: storage::StorageStats,
 }
 
 impl Default for Stats {
@@ -72,6 +76,7 @@ impl Default for Stats {
             latencies: Latency::ALL.iter().map(|_| AtomicHistogram::new(LATENCY_US_MAX)).collect(),
             sizes: Size::ALL.iter().map(|_| AtomicHistogram::new(SIZE_MAX)).collect(),
             requests: (0..2 * Outcome::ALL.len()).map(|_| AtomicU64::new(0)).collect(),
+            storage: Default::default(),
             expired_keys: AtomicU64::new(0),
             expiring_sibling_writes: AtomicU64::new(0),
             traffic: Traffic::default(),

@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use kv_core::access::{Need, Right};
 use kv_core::request;
-use kv_frontend::memory::resident_bytes;
 use kv_node::NodeHandle;
 use kv_node::lister::keyspace;
+use kv_node::stats::storage::resident_bytes;
 use kv_node::stats::{Counter, Outcome};
 use kv_resp::Reply;
 use kv_wire::group::GroupReport;
@@ -100,7 +100,7 @@ fn totals(client: &Client) -> [(&'static str, u64); 8] {
 
 /// Alerts divide `used_memory` by `maxmemory`, so if the database has a limit, both describe the database.
 async fn memory_section(client: &Client) -> String {
-    let ((maxmemory, policy), resident) = (client.memory_limit(), resident_bytes().unwrap_or_default());
+    let ((maxmemory, policy), resident) = (client.memory_limit(), resident_bytes().unwrap_or_default() as f64);
     let used = if maxmemory > 0 { client.node().limited_bytes(&client.bucket).await as f64 } else { resident };
     format!(
         "# Memory\r\nused_memory:{used}\r\nused_memory_human:{:.2}M\r\nused_memory_rss:{resident}\r\n\
