@@ -43,6 +43,7 @@ mod ring;
 mod staging;
 mod stats;
 mod status;
+mod storage;
 mod table;
 mod text;
 mod tombstones;

@@ -5,15 +5,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use clap::Args;
 use kv_client::{Client, ClientError};
 use kv_common::redundancy::single_points;
+use kv_common::zones::{has_zones, pairs};
 use kv_core::id::NodeId;
 use kv_core::ring::{Member, Ring};
-use kv_wire::report::{Inspect, Inspection, PeerReport, ServiceReport, StatusReport};
+use kv_wire::report::{Inspect, Inspection, PeerReport, ServiceReport, StatsReport, StatusReport};
 use serde_json::json;
 
 use crate::connection::ConnectOptions;
 use crate::exit::{CliError, Exit};
 use crate::listeners::Listeners;
 use crate::output::Output;
+use crate::storage::{self, StorageStatus};
 use crate::table::{Table, bytes, list, uptime};
 use crate::{groups, zones};
 
@@ -21,6 +23,10 @@ const AFTER_HELP: &str = "\
 STATE is as seen from this client, which reaches a node at its ADDRESS or else through the node that answered first. \
 CANNOT REACH lists the peers that the node has no connection to. HINTS counts the writes it stores for primaries that \
 are down. Nodes with both tls and insecure = true also list their unencrypted and anonymous clients.
+
+MEMORY is a node's resident memory, and BUDGET its storage.memory_bytes. CACHE MISSES counts the reads from the storage \
+engine since the node started, and BACKLOG is the flushed data that awaits compaction. Above 0% THROTTLE the rate of \
+writes is limited, and at 100% they stop.
 
 For a transactional bucket, VOTERS counts the healthy replicas, and LAG is the number of committed log entries that \
 the slowest one lacks.
@@ -34,6 +40,14 @@ Examples:
   kv-cli status
   kv-cli status --json --timeout 1s";
 
+async fn stats(client: &Client) -> Result<Vec<StatsReport>, ClientError> {
+    let reports = ask_all(client, Inspect::Stats).await?.into_iter().filter_map(|(member, response)| match response {
+        Ok(Inspection::Stats(report)) => Some(StatsReport { node: Some(member.node), ..report }),
+        _ => None,
+    });
+    Ok(reports.collect())
+}
+
 /// Show the status of every node
 #[derive(Args, Debug)]
 #[command(after_help = AFTER_HELP)]
@@ -43,8 +57,10 @@ impl Status {
     pub async fn run(self, connection: ConnectOptions, output: &mut Output) -> Result<Exit, CliError> {
         let client = connection.connect(None).await?;
         let ring = client.ring();
-        let (reports, groups, zones) =
-            tokio::try_join!(ask_all(&client, Inspect::Status), groups::reports(&client), zones::reports(&client))?;
+        let (reports, groups, stats) =
+            tokio::try_join!(ask_all(&client, Inspect::Status), groups::reports(&client), stats(&client))?;
+        let zones = if has_zones(&ring.ring) { pairs(&ring.ring, &stats) } else { vec![] };
+        let storage = Vec::from_iter(stats.iter().filter_map(StorageStatus::of));
         let up = reports.iter().filter(|(_, response)| response.is_ok()).map(|(member, _)| member.node);
         let up = BTreeSet::from_iter(up);
         let (doors, service) = tokio::join!(Listeners::ask(&client, up.iter().copied()), service(&client, &up));
@@ -55,7 +71,7 @@ impl Status {
             output.json(&json!({
                 "cluster": ring.cluster, "epoch": ring.ring.epoch.to_string(), "nodes": nodes,
                 "partitions_without_majority": without_majority, "transactional_buckets": groups,
-                "zone_links": zones, "single_points_of_failure": single_points,
+                "zone_links": zones, "single_points_of_failure": single_points, "storage": storage,
             }));
             return Ok(Exit::Done);
         }
@@ -78,6 +94,7 @@ impl Status {
             }
         }
         output.table(&table);
+        storage::print(&storage, output);
         zones::print(&zones, output);
         groups::print(&groups, output);
         for (node, trouble) in troubles(&reports) {

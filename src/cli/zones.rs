@@ -1,24 +1,9 @@
 //! The links between zones in `kv-cli status`.
 
-use kv_client::{Client, ClientError};
-use kv_common::zones::{ZonePair, has_zones, pairs};
-use kv_wire::report::{Inspect, Inspection, StatsReport};
+use kv_common::zones::ZonePair;
 
 use crate::output::Output;
-use crate::status::ask_all;
 use crate::table::Table;
-
-pub async fn reports(client: &Client) -> Result<Vec<ZonePair>, ClientError> {
-    let ring = client.ring();
-    if !has_zones(&ring.ring) {
-        return Ok(vec![]);
-    }
-    let reports = ask_all(client, Inspect::Stats).await?.into_iter().filter_map(|(member, response)| match response {
-        Ok(Inspection::Stats(report)) => Some(StatsReport { node: Some(member.node), ..report }),
-        _ => None,
-    });
-    Ok(pairs(&ring.ring, &Vec::from_iter(reports)))
-}
 
 pub fn print(pairs: &[ZonePair], output: &mut Output) {
     if !pairs.is_empty() {
