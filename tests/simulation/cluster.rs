@@ -68,6 +68,8 @@ pub struct Shape {
     pub zones: Option<Zones>,
     /// Whether the bucket of [`TRANSACTIONAL_DATABASE`] exists.
     pub has_transactions: bool,
+    /// Whether nodes cache only their last record. Such a node's disk has slow reads.
+    pub is_uncached: bool,
     /// The nodes' certificate file, if TLS and authentication are required.
     pub tls: Option<PathBuf>,
 }
@@ -77,6 +79,9 @@ impl Shape {
         let mut config = Config::default();
         config.cluster.name = NAME.into();
         config.cluster.partitions = 16;
+        if self.is_uncached {
+            config.node.storage.cache_bytes = 0;
+        }
         let entry = |id: u32| {
             let mut owner = NodeEntry::new(NodeId(id), format!("n{id}:{PORT}"));
             owner.zone = self.zones.map_or(owner.zone, |zones| format!("z{}", zones.of(id)));

@@ -91,7 +91,7 @@ impl Drive {
 
     /// Opens the data directory as a process does. An empty one gets the store ID `fresh`.
     pub fn open(&self, fresh: StoreId, recorder: Arc<Recorder>) -> WatchedHome {
-        WatchedHome { home: self.directory.open(fresh), engine: None, recorder }
+        WatchedHome { home: self.directory.open(fresh), engine: None, recorder, has_slow_reads: false }
     }
 }
 
@@ -101,6 +101,7 @@ pub struct WatchedHome {
     /// `None` until the engine is opened.
     engine: Option<Arc<dyn Engine>>,
     recorder: Arc<Recorder>,
+    pub has_slow_reads: bool,
 }
 
 impl Home for WatchedHome {
@@ -137,7 +138,8 @@ impl Home for WatchedHome {
         if let Some(engine) = &self.engine {
             return Ok(engine.clone());
         }
-        let engine = WatchedEngine::open(self.identity().store, self.home.open_engine()?, self.recorder.clone());
+        let (store, recorder) = (self.identity().store, self.recorder.clone());
+        let engine = WatchedEngine::open(store, self.home.open_engine()?, recorder, self.has_slow_reads);
         Ok(self.engine.insert(Arc::new(engine)).clone())
     }
 

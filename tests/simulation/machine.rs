@@ -223,7 +223,9 @@ impl Machine {
 
     async fn run(self: Arc<Self>) -> turmoil::Result {
         let seed = lock(&self.rng).random();
-        let home: Box<dyn Home> = Box::new(self.drive.open(self.draw(), self.recorder.clone()));
+        let mut home = self.drive.open(self.draw(), self.recorder.clone());
+        home.has_slow_reads = self.config.node.storage.cache_bytes == 0;
+        let home: Box<dyn Home> = Box::new(home);
         self.recorder.record(What::Started { store: home.identity().store });
         let home: SharedHome = Arc::new(Mutex::new(home));
         let (skew_ms, sync_us_max, observer) = (self.skew_ms.clone(), self.sync_us_max.clone(), self.recorder.clone());

@@ -95,6 +95,7 @@ const RECORDED: &[(Mutant, &[u64])] = &[
     (Mutant::RepeatIncrements, &[5, 7, 11]),
     (Mutant::ReviveRemovedElements, &[0, 1]),
     (Mutant::IgnoreMessageGap, &[1]),
+    (Mutant::WriteOvertakesRead, &[0]),
     (Mutant::ReplyBeforeCommit, &[0, 1, 2, 3]),
     (Mutant::ApplyOnWrongBase, &[2, 3, 7, 11]),
     (Mutant::RunForwardedTwice, &[0, 3, 4, 5, 6]),
@@ -124,6 +125,9 @@ fn plan(mutant: Mutant, seed: u64) -> Plan {
     }
     if Mutant::MERGING.contains(&mutant) {
         return Plan::merging_for(mutant, seed);
+    }
+    if mutant == Mutant::WriteOvertakesRead {
+        return Plan { has_slow_reads: true, ..Plan::of(seed) };
     }
     if mutant == Mutant::IgnoreMessageGap {
         return Plan::transaction_messages(seed);

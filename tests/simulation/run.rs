@@ -83,6 +83,8 @@ pub struct Plan {
     pub links: Option<Links>,
     /// Spreads the nodes over zones, and gives the ordinary buckets local quorums.
     pub zones: Option<Zones>,
+    /// Whether most requests miss the cache and wait for a read.
+    pub has_slow_reads: bool,
 }
 
 impl Plan {
@@ -152,6 +154,7 @@ impl Plan {
             transactions: None,
             links: None,
             zones: None,
+            has_slow_reads: false,
         }
     }
 
@@ -236,6 +239,12 @@ impl Plan {
         plan.habits.characters = &[Character::Plain];
         plan.habits.apart = true;
         plan
+    }
+
+    /// Each of the other workloads in turn, on disks with slow reads.
+    pub fn slow_reads(seed: u64) -> Plan {
+        let plans = [Plan::of, Plan::redis_strict, Plan::collections, Plan::transactions, Plan::merging, Plan::all];
+        Plan { has_slow_reads: true, ..plans[seed as usize % plans.len()](seed) }
     }
 
     /// Requires TLS and authentication. Rollbacks are disabled, because a rolled-back disk restores its old users along
@@ -365,6 +374,7 @@ pub fn run(plan: Plan) -> Report {
         tls: papers.as_deref().map(Papers::for_nodes),
         merges: plan.merging.is_some(),
         zones: plan.zones,
+        is_uncached: plan.has_slow_reads,
         has_transactions: plan.transactions.is_some(),
         resp: plan.is_locked
             || plan.has_redis_workload()

@@ -133,6 +133,12 @@ fn seeds_pass_while_clients_write_plainly() {
     pass(Plan::plain, "seeds_pass_while_clients_write_plainly");
 }
 
+/// Requests that wait for a disk read keep their order, and no read brings back a replaced record.
+#[test]
+fn seeds_pass_with_slow_reads() {
+    pass(Plan::slow_reads, "seeds_pass_with_slow_reads");
+}
+
 /// Tombstones are reaped while faults outlast the grace period.
 #[test]
 #[cfg_attr(debug_assertions, ignore = "slow without optimization: `make sim`")]

@@ -3,6 +3,7 @@
 //! It wraps the memory engine and decodes the records that each sync covered. Its reports are independent of the node's
 //! own state, so a replica that acknowledges too early is caught.
 
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
@@ -14,6 +15,8 @@ use kv::storage::{Batch, Engine, Ranges, Space, StorageError};
 use crate::collection_workload::pages;
 use crate::recorder::Recorder;
 
+const PHASE_CHECKS: u64 = 16;
+
 /// The engine of one start of one store.
 pub struct WatchedEngine {
     store: StoreId,
@@ -21,15 +24,17 @@ pub struct WatchedEngine {
     recorder: Arc<Recorder>,
     /// Records applied since the last sync.
     unsynced: Mutex<Vec<(Bytes, Bytes)>>,
+    /// If set, reads are slow, except in every fourth run of [`PHASE_CHECKS`] checks.
+    checks: Option<AtomicU64>,
 }
 
 impl WatchedEngine {
     /// Wraps a newly opened engine and reports its existing contents as durable, after an audit of its pages.
-    pub fn open(store: StoreId, engine: Arc<dyn Engine>, recorder: Arc<Recorder>) -> WatchedEngine {
+    pub fn open(store: StoreId, engine: Arc<dyn Engine>, recorder: Arc<Recorder>, is_slow: bool) -> WatchedEngine {
         pages::audit(store, &*engine, &recorder);
         let held = engine.scan(Space::Objects, &[], None, usize::MAX).expect("an open engine");
         held.iter().for_each(|(key, record)| report(store, key, record, &recorder));
-        WatchedEngine { store, engine, recorder, unsynced: Mutex::default() }
+        WatchedEngine { store, engine, recorder, unsynced: Mutex::default(), checks: is_slow.then(AtomicU64::default) }
     }
 }
 
@@ -63,6 +68,10 @@ impl Engine for WatchedEngine {
 
     fn snapshot(&self) -> Result<Box<dyn Ranges>, StorageError> {
         self.engine.snapshot()
+    }
+
+    fn has_slow_reads(&self) -> bool {
+        self.checks.as_ref().is_some_and(|checks| checks.fetch_add(1, Ordering::Relaxed) / PHASE_CHECKS % 4 != 3)
     }
 
     fn disk_bytes(&self) -> u64 {
