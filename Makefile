@@ -10,7 +10,7 @@ RUSTDOC := RUSTDOCFLAGS="-D warnings --cfg tokio_unstable" cargo doc --locked --
 .DEFAULT_GOAL := help
 .PHONY: help build server install debian cluster run1 run2 run3 test test-clients test-console check lint lint-all \
 	verify fix sim chaos redis-check fuzz bench bench-protocols bench-tls bench-doors bench-locked bench-join \
-	bench-overload bench-peers bench-regions bench-instructions bench-plan clean-data
+	bench-overload bench-peers bench-size bench-regions bench-instructions bench-plan clean-data
 
 help: ## list the targets
 	@awk -F ':.*## ' '/^[a-z0-9-]+:.*## / { printf "  make %-18s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -112,6 +112,9 @@ bench-overload: build ## measure throughput, latency, memory and recovery at twi
 
 bench-peers: build ## run the same workload on Redis, Kvrocks and etcd, if they are installed (7 minutes)
 	@$(BIN)/kv-bench peers --dir $(TARGET)
+
+bench-size: build ## measure 3,000,000 keys in both kinds of bucket, and in Kvrocks if it is installed (15 minutes)
+	@$(BIN)/kv-bench size --dir $(TARGET)
 
 bench-regions: build ## measure local quorums in three zones, and recovery from a partition (9 minutes)
 	@$(BIN)/kv-bench regions --dir $(TARGET)

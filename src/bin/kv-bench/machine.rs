@@ -42,6 +42,12 @@ pub fn processor_time_of(process: u32) -> Option<Duration> {
     Some(Duration::from_millis((ticks()? + ticks()?) * 1000 / TICKS))
 }
 
+/// The bytes that another process has caused to be written to disks.
+pub fn written_bytes(process: u32) -> Option<u64> {
+    let io = std::fs::read_to_string(format!("/proc/{process}/io")).ok()?;
+    io.lines().find_map(|line| line.strip_prefix("write_bytes:")?.trim().parse().ok())
+}
+
 /// CPU time that the hypervisor has stolen from this machine, with a resolution of 10 ms.
 pub fn stolen_time() -> Option<Duration> {
     let stat = std::fs::read_to_string("/proc/stat").ok()?;

@@ -25,6 +25,7 @@ mod protocols;
 mod regions;
 mod report;
 mod run;
+mod size;
 mod unauthenticated;
 
 use std::process::ExitCode;
@@ -46,6 +47,7 @@ Examples:
   kv-bench instructions get set                Instructions per request, which repeat on a busy machine
   kv-bench peers --dir .                       Comparison with Redis, Kvrocks and etcd, if they are installed
   kv-bench peers --transactions --dir .        A transactional bucket beside an ordinary one and Redis
+  kv-bench size --dir .                        Latency, CPU time and memory with data far beyond the cache
   kv-bench regions --dir .                     Local quorums in three zones that are 80 ms apart
   kv-bench exchange --different 0,1,100,10000  Cost of anti-entropy by the number of differing keys
   kv-bench plan --nodes 100 --zones 3          Time, memory, balance and data movement of partition placement";
@@ -82,6 +84,8 @@ enum Command {
     Instructions(instructions::Instructions),
     /// Compare KV with Redis, Kvrocks and etcd, each on three servers
     Peers(peers::Peers),
+    /// Measure latency, CPU time, memory and written bytes with far more data than the cache, beside Kvrocks
+    Size(size::Size),
     /// Measure local quorums in three distant zones: latency, concurrent writes, and recovery from a partition
     Regions(regions::Regions),
     /// Measure the traffic and time of an anti-entropy session, and the Merkle tree's cost per write
@@ -126,6 +130,7 @@ async fn main() -> ExitCode {
         Command::Unauthenticated(flood) => flood.execute().await,
         Command::Instructions(instructions) => instructions.execute().await,
         Command::Peers(peers) => peers.execute().await,
+        Command::Size(size) => size.execute().await,
         Command::Regions(regions) => regions.execute().await,
         Command::Exchange(exchange) => exchange.execute().await,
         Command::Plan(plan) => plan.execute(),

@@ -1,4 +1,4 @@
-//! A RESP connection that sends arbitrary commands, one at a time.
+//! A RESP connection that sends arbitrary commands.
 
 use std::io;
 
@@ -21,26 +21,31 @@ impl RespConnection {
 
     /// Sends a command and discards its reply. Fails if the reply is an error, null or empty.
     pub async fn execute(&mut self, command: &[Vec<u8>]) -> Result<(), BenchError> {
-        self.request(command, |_| {}).await
+        self.pipeline(&[command], |_| {}).await
     }
 
     /// Likewise for a command of words, but returns the strings and numbers of the reply.
     pub async fn query(&mut self, command: &str) -> Result<Vec<String>, BenchError> {
         let (words, mut reply) = (Vec::from_iter(command.split(' ').map(Vec::from)), vec![]);
-        self.request(&words, |part| reply.push(String::from_utf8_lossy(part).into())).await.map(|()| reply)
+        self.pipeline(&[words], |part| reply.push(String::from_utf8_lossy(part).into())).await.map(|()| reply)
     }
 
-    async fn request(&mut self, command: &[Vec<u8>], visit: impl FnMut(&[u8])) -> Result<(), BenchError> {
-        let result = timeout(RESPONSE_TIMEOUT, self.exchange(command, visit)).await;
-        let result = result.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));
-        result.map_err(|source| BenchError::Io { what: command[0].escape_ascii().to_string(), source })
-    }
-
-    async fn exchange(&mut self, command: &[Vec<u8>], mut visit: impl FnMut(&[u8])) -> io::Result<()> {
+    /// Sends commands together, and calls `visit` with the strings and numbers of their replies.
+    pub async fn pipeline(
+        &mut self,
+        commands: &[impl AsRef<[Vec<u8>]>],
+        visit: impl FnMut(&[u8]),
+    ) -> Result<(), BenchError> {
         let mut request = BytesMut::new();
-        put_command(&mut request, command);
-        self.0.get_mut().write_all(&request).await?;
-        let (mut unread, mut line, mut bulk) = (1, String::new(), vec![]);
+        commands.iter().for_each(|command| put_command(&mut request, command.as_ref()));
+        let result = timeout(RESPONSE_TIMEOUT, self.exchange(&request, commands.len(), visit)).await;
+        let result = result.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));
+        result.map_err(|source| BenchError::Io { what: commands[0].as_ref()[0].escape_ascii().to_string(), source })
+    }
+
+    async fn exchange(&mut self, request: &[u8], mut unread: usize, mut visit: impl FnMut(&[u8])) -> io::Result<()> {
+        self.0.get_mut().write_all(request).await?;
+        let (mut line, mut bulk) = (String::new(), vec![]);
         while unread > 0 {
             line.clear();
             self.0.read_line(&mut line).await?;

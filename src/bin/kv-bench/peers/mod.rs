@@ -15,7 +15,7 @@ use std::time::Duration;
 use clap::Args;
 use kv_core::request::Options;
 use outcome::{Outcome, Turn};
-use servers::Servers;
+pub use servers::Servers;
 
 use crate::BenchError;
 use crate::driver::{Commands, Data, Driver, Interface, Mix};

@@ -143,6 +143,10 @@ impl Servers {
         self.processes.iter().map(|process| machine::processor_time_of(process.id())).sum()
     }
 
+    pub fn process_ids(&self) -> Vec<u32> {
+        self.processes.iter().map(Child::id).collect()
+    }
+
     /// The addresses that accept requests.
     pub fn addresses(&self) -> &[String] {
         &self.addresses
