@@ -95,7 +95,7 @@ const RECORDED: &[(Mutant, &[u64])] = &[
     (Mutant::RepeatIncrements, &[5, 7, 11]),
     (Mutant::ReviveRemovedElements, &[0, 1]),
     (Mutant::IgnoreMessageGap, &[1]),
-    (Mutant::WriteOvertakesRead, &[0]),
+    (Mutant::WriteOvertakesRead, &[2]),
     (Mutant::ReplyBeforeCommit, &[0, 1, 2, 3]),
     (Mutant::ApplyOnWrongBase, &[2, 3, 7, 11]),
     (Mutant::RunForwardedTwice, &[0, 3, 4, 5, 6]),

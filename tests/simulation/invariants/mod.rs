@@ -8,7 +8,7 @@
 //! |---|---|---|---|
 //! | [`lost_writes`] | P1 | every final read returns each acknowledged put, or may have covered it | CountWithoutStoring, DropDot, SendOnlyNewSibling, DropBeforeDrained |
 //! | [`left_empty`] | P1 | a node that has left stores nothing, so its disk can be discarded | LeaveBeforeEmpty |
-//! | [`false_supersession`] | P2 | an unacknowledged put is not lost once it is durable on a disk that stays intact | |
+//! | [`false_supersession`] | P2 | an unacknowledged put is not lost once it is durable on a disk that stays intact | WriteOvertakesRead |
 //! | [`phantoms`] | P2 | a returned value comes from an earlier put to that key that did not fail, and appears once | RetryPut |
 //! | [`resurrection`] | P2 | no final read returns a value that an acknowledged write surely covered | ReapWithoutAskingAll, MergeOutdated |
 //! | [`dot_uniqueness`] | P2 | a key's dots and writes correspond one to one, and every stored dot was minted | ContinueAfterWipe, ContinueForeignMark, ContinueAfterHandoff |
