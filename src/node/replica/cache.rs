@@ -25,8 +25,11 @@ pub type Stored = Option<Bytes>;
 const OVERHEAD: usize = 192;
 /// How many entries the clock hand visits at most per insertion.
 const STEPS_MAX: usize = 32;
-/// The table is preallocated for entries of this size, because growing a large one takes milliseconds.
+/// The entries are preallocated for records of this size. Their memory is not touched until they are used.
 const TYPICAL_BYTES: usize = 512;
+/// Growing one large table would stall the event loop, and a preallocated one is resident after a few insertions. The
+/// number is prime, because a replica's partitions are evenly spaced.
+const SHARDS: usize = 61;
 
 /// One version of a key's record.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -61,7 +64,7 @@ struct InFlight {
 pub struct KeyCache {
     bytes_max: usize,
     bytes: usize,
-    slots: HashMap<Bytes, usize>,
+    slots: Box<[HashMap<Bytes, usize>; SHARDS]>,
     entries: Vec<Option<Entry>>,
     vacant: Vec<usize>,
     hand: usize,
@@ -77,6 +80,11 @@ pub struct KeyCache {
 /// Copies bytes of the engine, which may be a slice of a whole block and would keep that in memory.
 pub fn detached(bytes: &[u8]) -> Bytes {
     blob::compact(bytes.len(), |room| room.copy_from_slice(bytes))
+}
+
+/// By the low byte of the key's partition.
+fn shard(stored: &[u8]) -> usize {
+    stored.get(1).map_or(0, |byte| usize::from(*byte) % SHARDS)
 }
 
 impl CachedRecord {
@@ -112,12 +120,11 @@ impl Entry {
 impl KeyCache {
     /// Keeps about `bytes_max` bytes, or more while writes are in flight.
     pub fn new(bytes_max: usize) -> KeyCache {
-        let typical = bytes_max / TYPICAL_BYTES;
         KeyCache {
             bytes_max,
             bytes: 0,
-            slots: HashMap::with_capacity_and_hasher(typical, Default::default()),
-            entries: Vec::with_capacity(typical),
+            slots: Box::new(std::array::from_fn(|_| HashMap::default())),
+            entries: Vec::with_capacity(bytes_max / TYPICAL_BYTES),
             vacant: vec![],
             hand: 0,
             oversized: None,
@@ -128,7 +135,7 @@ impl KeyCache {
     }
 
     pub fn find(&mut self, stored: &[u8]) -> Option<Slot> {
-        let slot = *self.slots.get(stored)?;
+        let slot = *self.slots[shard(stored)].get(stored)?;
         self.entry_mut(Slot(slot)).is_referenced = true;
         Some(Slot(slot))
     }
@@ -143,7 +150,7 @@ impl KeyCache {
     }
 
     pub fn contains(&self, stored: &[u8]) -> bool {
-        self.slots.contains_key(stored)
+        self.slots[shard(stored)].contains_key(stored)
     }
 
     /// Adds an entry for a key that has none. `durable` must be what the engine holds.
@@ -157,7 +164,7 @@ impl KeyCache {
             self.entries.len() - 1
         });
         self.entries[slot] = Some(entry);
-        self.slots.insert(stored, slot);
+        self.slots[shard(&stored)].insert(stored, slot);
         if bytes > self.bytes_max / 2 {
             self.oversized = Some(slot);
         }
@@ -184,14 +191,14 @@ impl KeyCache {
     fn evict_at(&mut self, slot: usize) {
         if let Some(entry) = self.entries[slot].take_if(|entry| entry.is_settled()) {
             self.bytes -= entry.bytes();
-            self.slots.remove(&entry.key);
+            self.slots[shard(&entry.key)].remove(&entry.key);
             self.vacant.push(slot);
         }
     }
 
     /// Evicts a key's entry unless it is pinned.
     pub fn evict(&mut self, stored: &[u8]) {
-        if let Some(slot) = self.slots.get(stored) {
+        if let Some(slot) = self.slots[shard(stored)].get(stored) {
             self.evict_at(*slot);
         }
     }
@@ -247,13 +254,13 @@ impl KeyCache {
 
     /// The newest record of a key, if it has a write in flight.
     pub fn in_flight(&self, stored: &[u8]) -> Option<&CachedRecord> {
-        let entry = self.entry(Slot(*self.slots.get(stored)?));
+        let entry = self.entry(Slot(*self.slots[shard(stored)].get(stored)?));
         self.write_of(entry).map(|write| &write.cached)
     }
 
     /// The durable record of a key, if the engine may return a different one.
     pub fn unsettled(&self, stored: &[u8]) -> Option<&CachedRecord> {
-        let entry = self.entry(Slot(*self.slots.get(stored)?));
+        let entry = self.entry(Slot(*self.slots[shard(stored)].get(stored)?));
         (!entry.is_settled()).then_some(&entry.durable)
     }
 

@@ -122,7 +122,7 @@ fn stays_within_budget_and_keeps_referenced_entries() {
     for number in 0..1000 {
         cache.insert(numbered(number), cached("0123456789"));
         assert!(cache.find(&numbered(0)).is_some(), "used all the time");
-        assert!(cache.slots.len() <= 101 && cache.entries.len() <= 101);
+        assert!(cache.slots.iter().flatten().count() <= 101 && cache.entries.len() <= 101);
     }
     assert!(cache.find(&numbered(999)).is_some() && cache.find(&numbered(500)).is_none());
 }
@@ -134,7 +134,7 @@ fn entries_with_writes_in_flight_are_pinned() {
     (1..100).for_each(|number| _ = cache.insert(numbered(number), cached("0123456789")));
     cache.evict(&numbered(0));
     cache.evict_all();
-    assert_eq!((cache.slots.len(), cache.in_flight(&numbered(0))), (1, Some(&cached("new"))));
+    assert_eq!((cache.slots.iter().flatten().count(), cache.in_flight(&numbered(0))), (1, Some(&cached("new"))));
     cache.flushed(1, |_, _, _| {});
     let slot = cache.find(&numbered(0)).unwrap();
     assert_eq!((cache.durable(slot), cache.ticket(slot)), (&cached("new"), None));
