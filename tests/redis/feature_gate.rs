@@ -7,12 +7,12 @@ use kv_core::collection::{Collection, Kind, MARKER};
 use kv_core::key::Key;
 use kv_core::version::{Actor, Dot, Object, Payload, Sibling, next_edit};
 
-use crate::inspection::status;
 use crate::servers::Nodes;
 use crate::skip::skip;
-use crate::wait::{until, until_ok};
+use crate::wait::until;
 
 const ENABLED: &str = "enabled the features of protocol version 6";
+const UPGRADED: &str = "upgraded the data directory to format 4";
 const REFUSED: &str = "upgrade that node to release 0.1.4";
 /// Each node coordinates some of this many keys.
 const KEYS: u32 = 12;
@@ -77,6 +77,7 @@ async fn version_6_waits_for_the_last_upgrade_and_then_excludes_the_previous_rel
     for id in 1..=3 {
         until_logged(&nodes, id, ENABLED).await;
     }
+    until_logged(&nodes, 3, UPGRADED).await;
     let joiner = nodes.cluster.add_with(1, "");
     nodes.cluster.run_program(joiner, &released);
     assert!(!nodes.cluster.ends(joiner).await.success());
@@ -91,18 +92,29 @@ async fn version_6_waits_for_the_last_upgrade_and_then_excludes_the_previous_rel
     }
 
     nodes.cluster.run_program(3, &released);
-    until_logged(&nodes, 3, REFUSED).await;
-    until_ok("node 1 refuses to connect", async || {
-        let peer = status(&client, 1).await.peers.into_iter().find(|peer| peer.node.0 == 3).unwrap();
-        assert!(!peer.up);
-        peer.trouble.filter(|trouble| trouble.contains(REFUSED)).ok_or("no refusal")
-    })
-    .await;
+    assert!(!nodes.cluster.ends(3).await.success());
+    until_logged(&nodes, 3, "has format 4").await;
     nodes.connect(1).await.expect("XADD events 1-1 a b", "1-1").await;
 
-    nodes.cluster.kill(&[3]);
     nodes.run_all().await;
     let mut redis = nodes.connect(3).await;
     redis.expect("XLEN events", "1").await;
     redis.expect("TYPE stream0", "stream").await;
+}
+
+#[tokio::test]
+async fn a_node_can_be_downgraded_until_the_last_member_is_upgraded() {
+    let Some(released) = std::env::var_os("KV_RELEASED_BIN") else { return skip("KV_RELEASED_BIN is not set") };
+    let (released, mut nodes) = (Path::new(&released).join("kv-server"), Nodes::prepare(3, ""));
+    (1..=3).for_each(|id| nodes.cluster.run_program(id, &released));
+    nodes.run_all().await;
+    nodes.cluster.stop(1).await;
+    nodes.run_all().await;
+    let fields = String::from_iter((0..1000).map(|field| format!(" field{field} value")));
+    nodes.connect(1).await.expect(&format!("KV.QUORUM W 3; HSET hash{fields}"), "1000").await;
+    nodes.cluster.stop(1).await;
+    nodes.cluster.run_program(1, &released);
+    nodes.run_all().await;
+    nodes.connect(1).await.expect("KV.QUORUM R 3; HLEN hash", "1000").await;
+    assert!(!nodes.cluster.log(1).contains(UPGRADED));
 }
