@@ -32,7 +32,8 @@ async fn a_wiped_replica_catches_up_under_load_in_bounded_memory() {
     let cache_bytes = number("KV_CACHE_MIB").unwrap_or(4) << 20;
     let nodes = Nodes::prepare(GATEWAY, "");
     for config in (1..=3).map(|id| nodes.cluster.config(id)) {
-        let storage = format!("[storage]\ncache_bytes = {cache_bytes}\n");
+        let memory_bytes = (256 << 20) + 2 * cache_bytes;
+        let storage = format!("[storage]\nmemory_bytes = {memory_bytes}\ncache_bytes = {cache_bytes}\n");
         fs::write(&config, fs::read_to_string(&config).unwrap().replace("[storage]\n", &storage)).unwrap();
     }
     let mut nodes = nodes.run_transactional(&[0]).await;
@@ -59,8 +60,8 @@ async fn a_wiped_replica_catches_up_under_load_in_bounded_memory() {
     assert!(nodes.cluster.log(leader).contains("sending a snapshot"));
     let peaks = [leader, other, wiped].map(|id| nodes.peak_memory_mib(id));
     println!("{} MiB copied in {:.1?}; peak memory {peaks:?} MiB", (keys * VALUE_BYTES) >> 20, began.elapsed());
-    // The constant is for memtables, batches and the allocator. With the cache of `make redis-check`, the data is
-    // about twice the limit.
+    // The limit is the budget and 144 MiB for batches and the allocator. With the cache of `make redis-check`, the data
+    // is about twice the limit.
     assert!(peaks.iter().all(|peak| *peak < 400 + 2 * (cache_bytes >> 20)), "{peaks:?}");
 
     redis.expect("KV.QUORUM W 3; SET last 1", "OK").await;
