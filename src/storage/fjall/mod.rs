@@ -37,6 +37,7 @@ mod compactors;
 mod disposal;
 mod garbage;
 mod journal;
+mod key_filter;
 mod layout;
 mod leftovers;
 mod maintenance;

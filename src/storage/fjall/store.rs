@@ -125,16 +125,16 @@ impl Writer<'_> {
     /// All changes share a sequence number; of two changes to one key, the later wins.
     pub fn commit(&self, changes: impl Iterator<Item = (Tree, Bytes, Option<Bytes>)>) -> Result<(), StorageError> {
         let (store, mut is_changed) = (self.store, [false; Tree::ALL.len()]);
-        let mut batch = store.database.batch();
+        let (mut batch, view) = (store.database.batch(), store.view.load());
         changes.for_each(|(tree, key, value)| {
             is_changed[tree as usize] = true;
+            view.tree(tree).note_write(&key, store.memtables.typical_bytes);
             match value {
                 Some(value) => batch.insert(store.space(tree), key, value),
                 None => batch.remove(store.space(tree), key),
             }
         });
         batch.commit().map_err(|error| store.write_failed(error))?;
-        let view = store.view.load();
         let is_rotated = |tree: Tree| is_changed[tree as usize] && view.tree(tree).lacks_memtable(store.space(tree));
         let rotated = Tree::ALL.map(is_rotated);
         match rotated.contains(&true) {

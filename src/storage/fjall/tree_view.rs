@@ -4,7 +4,7 @@
 //! later memtable and table. A [`TreeView`] takes no lock, and keeps only what existed when it was captured.
 
 use std::ops::Bound;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use ::fjall::{AbstractTree, Keyspace, SeqNo, Slice};
 use bytes::Bytes;
@@ -12,6 +12,7 @@ use lsm_tree::merge::Merger;
 use lsm_tree::table::filter::standard_bloom::Builder as BloomFilter;
 use lsm_tree::{InternalValue, Memtable, Result, Table};
 
+use super::key_filter::KeyFilter;
 use crate::{KeyRange, ScanPage};
 
 /// A page ends after this many tombstones and replaced versions.
@@ -26,6 +27,8 @@ type ReadRange = dyn Fn(&KeyRange, SeqNo) -> Entries<'static> + Send + Sync;
 pub(super) struct TreeView {
     /// Newest first. The first is still being written.
     pub memtables: Vec<Arc<Memtable>>,
+    /// For each of `memtables`, unless it had entries when it was first captured. Set by its first write.
+    filters: Vec<Option<Arc<OnceLock<KeyFilter>>>>,
     /// The number of memtables that wait for their flush.
     pub sealed: usize,
     pub tables: Arc<Tables>,
@@ -84,13 +87,28 @@ impl TreeView {
         let known = previous.iter().flat_map(|previous| &previous.memtables);
         let known = known.filter(|memtable| unflushed.contains(&memtable.id())).cloned();
         let memtables = Vec::from_iter(std::iter::once(active).chain(known));
+        let filter = |memtable: &Arc<Memtable>| {
+            let mut known = previous.iter().flat_map(|previous| previous.memtables.iter().zip(&previous.filters));
+            match known.find(|(other, _)| other.id() == memtable.id()) {
+                Some((_, filter)) => filter.clone(),
+                None => memtable.is_empty().then(Arc::default),
+            }
+        };
+        let filters = memtables.iter().map(filter).collect();
         let fallback = (memtables.len() <= sealed).then(|| -> Box<ReadRange> {
             let version = space.tree.get_version_history_lock().latest_version();
             Box::new(move |range, seqno| {
                 Box::new(lsm_tree::Tree::create_internal_range::<Vec<u8>, _>(version.clone(), range, seqno, None))
             })
         });
-        TreeView { memtables, sealed, tables, fallback }
+        TreeView { memtables, filters, sealed, tables, fallback }
+    }
+
+    /// Must be called before `key` is written. A memtable is expected to grow to `memtable_bytes`.
+    pub fn note_write(&self, key: &[u8], memtable_bytes: u64) {
+        if let Some(filter) = &self.filters[0] {
+            filter.get_or_init(|| KeyFilter::new(memtable_bytes)).insert(BloomFilter::get_hash(key));
+        }
     }
 
     /// Whether fjall has rotated the memtable since the capture.
@@ -125,10 +143,14 @@ impl TreeView {
     }
 
     fn find(&self, key: &[u8], seqno: SeqNo) -> Result<Option<InternalValue>> {
-        if let Some(entry) = self.memtables.iter().find_map(|memtable| memtable.get(key, seqno)) {
-            return Ok(Some(entry));
-        }
         let hash = BloomFilter::get_hash(key);
+        for (memtable, filter) in self.memtables.iter().zip(&self.filters) {
+            if filter.as_ref().is_none_or(|filter| filter.get().is_some_and(|filter| filter.may_contain(hash)))
+                && let Some(entry) = memtable.get(key, seqno)
+            {
+                return Ok(Some(entry));
+            }
+        }
         for run in &self.tables.runs {
             let candidate = run.get(run.partition_point(|table| last_key(table) < key));
             if let Some(table) = candidate.filter(|table| first_key(table) <= key)
