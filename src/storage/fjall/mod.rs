@@ -62,6 +62,7 @@ mod tree_view;
 mod view;
 mod workers;
 mod writeback;
+mod zeroing;
 
 use std::fs::{self, File, TryLockError};
 use std::io;
@@ -215,7 +216,7 @@ impl Engine for FjallEngine {
 
     fn sync(&self) -> Result<(), StorageError> {
         self.check()?;
-        lock(&self.syncs).sync().map_err(|error| self.store.write_failed(Error::Io(error)))
+        lock(&self.syncs).sync(|| self.store.writer()).map_err(|error| self.store.write_failed(Error::Io(error)))
     }
 
     fn snapshot(&self) -> Result<Box<dyn Ranges>, StorageError> {

@@ -9,23 +9,31 @@ use std::io;
 use std::path::PathBuf;
 
 use super::numbered::{Numbered, number};
+use super::zeroing::Zeroing;
 
 pub(super) struct Syncs {
     files: Numbered,
     /// Oldest first; all but the last are complete.
     unsynced: Vec<File>,
+    /// For the last journal.
+    zeroing: Option<Zeroing>,
 }
 
 impl Syncs {
     pub fn new(folder: PathBuf) -> io::Result<Syncs> {
-        let mut syncs = Syncs { files: Numbered::new(folder), unsynced: vec![] };
+        let mut syncs = Syncs { files: Numbered::new(folder), unsynced: vec![], zeroing: None };
         syncs.open_new()?;
         Ok(syncs)
     }
 
-    /// Makes everything written to the journals durable.
-    pub fn sync(&mut self) -> io::Result<()> {
+    /// Makes everything written to the journals durable. `exclude_writes` must keep fjall from writing until its
+    /// result is dropped.
+    pub fn sync<T>(&mut self, exclude_writes: impl FnOnce() -> T) -> io::Result<()> {
         self.open_new()?;
+        if let Some(Err(error)) = self.zeroing.as_mut().map(|zeroing| zeroing.before_sync(exclude_writes)) {
+            log::debug!("cannot allocate the journal's blocks in advance: {error}");
+            self.zeroing = None;
+        }
         for journal in &self.unsynced {
             journal.sync_data()?;
         }
@@ -38,6 +46,7 @@ impl Syncs {
         begun.retain(|path| path.extension().is_some_and(|extension| extension == "jnl"));
         begun.sort_by_key(|path| number(path));
         for path in begun {
+            self.zeroing = Zeroing::open(&path);
             match File::open(path) {
                 // Fjall deletes a journal only when all its data is in fsynced tables.
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {}
