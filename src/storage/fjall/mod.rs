@@ -80,7 +80,6 @@ use self::journal::Journals;
 use self::layout::{Layout, Tree};
 use self::maintenance::Maintenance;
 use self::pacing::CompactionPacer;
-use self::read_latency::ReadLatency;
 use self::reserve::Reserve;
 use self::space_budget::SpaceBudget;
 use self::store::{Keyspaces, Store, lock};
@@ -123,7 +122,6 @@ pub struct FjallEngine {
     _maintenance: Maintenance,
     reserve: Reserve,
     syncs: Mutex<Syncs>,
-    latency: ReadLatency,
     discarded_bytes: u64,
     store: Arc<Store>,
 }
@@ -182,7 +180,6 @@ impl FjallEngine {
             _maintenance: with_low_priority(|| Maintenance::start(&store, pacer)).map_err(at_path)?,
             reserve: Reserve::new(disk::write_floor(settings.reserve_bytes)),
             syncs: Mutex::new(syncs),
-            latency: ReadLatency::default(),
             discarded_bytes,
             store,
         })
@@ -202,7 +199,7 @@ impl FjallEngine {
 
 impl Engine for FjallEngine {
     fn get(&self, space: Space, key: &[u8]) -> Result<Option<Bytes>, StorageError> {
-        self.latency.measure(|| self.read(|reader| reader.get(space, key)))
+        self.store.latency.measure(|| self.read(|reader| reader.get(space, key)))
     }
 
     fn apply(&self, mut batch: Batch) -> Result<(), StorageError> {
@@ -242,7 +239,7 @@ impl Engine for FjallEngine {
     }
 
     fn has_slow_reads(&self) -> bool {
-        self.latency.is_slow()
+        self.store.latency.is_slow()
     }
 
     fn usage(&self) -> EngineUsage {
@@ -255,8 +252,8 @@ impl Engine for FjallEngine {
             index_bytes: tables
                 .map(|table| (table.pinned_filter_size() + table.pinned_block_index_size()) as u64)
                 .sum(),
-            reads: self.latency.reads.load(Relaxed),
-            slow_reads: self.latency.slow_reads.load(Relaxed),
+            reads: store.latency.reads.load(Relaxed),
+            slow_reads: store.latency.slow_reads.load(Relaxed),
             backlog_bytes: view.trees.iter().map(|tree| tree.tables.level_bytes[0]).sum(),
             pressure_percent: (throttle::pressure(&view, &store.memtables) * 100.0).ceil() as u64,
             throttled_batches: store.throttle.batches(),

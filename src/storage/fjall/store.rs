@@ -11,6 +11,7 @@ use bytes::Bytes;
 use super::garbage::GarbageMeter;
 use super::layout::{Layout, Tree};
 use super::memtables::MemtableLimits;
+use super::read_latency::ReadLatency;
 use super::space_budget::SpaceBudget;
 use super::throttle::Throttle;
 use super::tree_view::TreeView;
@@ -28,6 +29,7 @@ pub(super) struct Store {
     pub spaces: Arc<Keyspaces>,
     pub memtables: MemtableLimits,
     pub throttle: Throttle,
+    pub latency: ReadLatency,
     pub budget: Arc<SpaceBudget>,
     pub meter: GarbageMeter,
     /// The compactions that the engine's own threads are running.
@@ -55,6 +57,7 @@ impl Store {
             spaces: Arc::new(spaces),
             memtables: MemtableLimits::new(memory),
             throttle: Throttle::default(),
+            latency: ReadLatency::new(),
             budget,
             meter: GarbageMeter::new(garbage.as_deref()),
             compactions: AtomicUsize::new(0),
