@@ -9,11 +9,12 @@ use std::time::{Duration, Instant};
 
 use super::compactors::{Compactors, Requests};
 use super::disposal::Disposal;
+use super::flushers::Flushers;
 use super::layout::Tree;
 use super::leftovers::{TableFiles, free_retired};
 use super::migration::{Migration, Progress};
 use super::numbered::Numbered;
-use super::pacing::{CompactionPacer, WriteLoad};
+use super::pacing::{CompactionPacer, Load};
 use super::reclaim::SpaceReclaimer;
 use super::store::{Store, lock};
 use super::tables_folder;
@@ -33,12 +34,13 @@ const MIGRATION_PAUSES: u32 = 4;
 pub(super) struct Maintenance {
     pacer: CompactionPacer,
     _threads: [Repeating; 2],
+    _flushers: Flushers,
     _compactors: Compactors,
 }
 
 impl Maintenance {
     pub fn start(store: &Arc<Store>, pacer: CompactionPacer) -> io::Result<Maintenance> {
-        let compactors = Compactors::start(store, &pacer)?;
+        let (flushers, compactors) = (Flushers::start(store, &pacer)?, Compactors::start(store, &pacer)?);
         let (mut reclaimer, mut polled) = (SpaceReclaimer::new(store.clone(), pacer.clone()), None::<Instant>);
         let (mut migration, migrated) = (Migration::default(), store.clone());
         let rewriting = Repeating::start("kv-reclaim", move || {
@@ -52,7 +54,7 @@ impl Maintenance {
         })?;
         let mut poller = Poller::new(store.clone(), pacer.clone(), compactors.requests.clone());
         let polling = Repeating::start("kv-maintenance", move || poller.poll())?;
-        Ok(Maintenance { pacer, _threads: [polling, rewriting], _compactors: compactors })
+        Ok(Maintenance { pacer, _threads: [polling, rewriting], _flushers: flushers, _compactors: compactors })
     }
 }
 
@@ -66,7 +68,7 @@ impl Drop for Maintenance {
 struct Poller {
     store: Arc<Store>,
     pacer: CompactionPacer,
-    load: WriteLoad,
+    load: Load,
     compactions: Requests,
     tables: [(TableFiles, Writeback); Tree::ALL.len()],
     journals: Numbered,
@@ -79,7 +81,7 @@ impl Poller {
     fn new(store: Arc<Store>, pacer: CompactionPacer, compactions: Requests) -> Poller {
         Poller {
             pacer,
-            load: WriteLoad::new(),
+            load: Load::new(),
             compactions,
             tables: Tree::ALL.map(|tree| (TableFiles::new(tree), Writeback::new(tables_folder(store.space(tree))))),
             journals: Numbered::new(store.path.clone()),

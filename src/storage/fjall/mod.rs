@@ -21,6 +21,8 @@
 //!   `journal.rs` repairs both before fjall reads it.
 //! - An fsync that waits behind a failing background fsync reports success. `syncs.rs` uses its own file handle.
 //! - Journal checksums do not cover sequence numbers, and a corrupt one causes a panic: `sequence.rs`.
+//! - A journal is sparse, so its fsyncs also write metadata. `zeroing.rs` allocates its blocks earlier.
+//! - A flush occupies the disk, which delays journal fsyncs. `flushers.rs` paces it.
 //! - A table is fsynced only when complete, which delays journal fsyncs. `writeback.rs` starts its writeback earlier.
 //! - Obsolete data is freed only when the next memtable fills, while writes wait. `leftovers.rs` frees it instead.
 //! - Deleting a large file delays fsyncs. `disposal.rs` truncates it in steps first.
@@ -35,6 +37,7 @@
 mod batches;
 mod compactors;
 mod disposal;
+mod flushers;
 mod garbage;
 mod journal;
 mod key_filter;

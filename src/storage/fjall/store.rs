@@ -8,6 +8,7 @@ use ::fjall::{Database, Error, Keyspace, PersistMode};
 use arc_swap::ArcSwap;
 use bytes::Bytes;
 
+use super::flushers::IdleFlushers;
 use super::garbage::GarbageMeter;
 use super::layout::{Layout, Tree};
 use super::memtables::MemtableLimits;
@@ -28,6 +29,7 @@ pub(super) struct Store {
     /// Each snapshot holds a clone, which also keeps the database locked while the snapshot has its files.
     pub spaces: Arc<Keyspaces>,
     pub memtables: MemtableLimits,
+    pub flushers: IdleFlushers,
     pub throttle: Throttle,
     pub latency: ReadLatency,
     pub budget: Arc<SpaceBudget>,
@@ -56,6 +58,7 @@ impl Store {
             retired: Mutex::default(),
             spaces: Arc::new(spaces),
             memtables: MemtableLimits::new(memory),
+            flushers: IdleFlushers::default(),
             throttle: Throttle::default(),
             latency: ReadLatency::new(),
             budget,
@@ -150,7 +153,9 @@ impl Writer<'_> {
 
     /// Starts flushing the keyspace's memtable, unless it is empty.
     pub fn flush(&self, tree: Tree) -> Result<(), StorageError> {
-        self.store.space(tree).rotate_memtable().map_err(|error| self.store.write_failed(error))?;
+        let (store, space) = (self.store, self.store.space(tree));
+        let rotate = || space.rotate_memtable().map_err(|error| store.write_failed(error));
+        store.flushers.seal(space, tree, rotate)?;
         self.publish(Tree::ALL.map(|other| other == tree), None);
         Ok(())
     }

@@ -1,0 +1,169 @@
+//! The threads that flush full memtables, no faster than the writes require.
+//!
+//! Fjall writes a memtable at full speed, and journal fsyncs wait up to 100 ms behind that. A flusher takes the
+//! keyspace's flush lock before the memtable is sealed. Fjall's worker then still rotates and deletes the journals, but
+//! finds nothing to write. Without a free flusher, the worker flushes as usual.
+
+use std::convert::Infallible;
+use std::io;
+use std::sync::mpsc::{self, Receiver, Sender};
+use std::sync::{Arc, Mutex};
+use std::thread::{self, JoinHandle};
+
+use ::fjall::{AbstractTree, Error, Keyspace, PersistMode, Slice};
+use lsm_tree::Memtable;
+
+use super::layout::Tree;
+use super::pacing::CompactionPacer;
+use super::store::{Store, lock};
+use super::throttle;
+use super::tree_view::memory_bytes;
+
+pub(super) const THREADS: usize = 2;
+/// A flush pauses as a compaction does, after this much. It takes about a millisecond.
+const STEP_BYTES: u64 = 160 << 10;
+/// A flush should end before the next memtable is this full.
+const FILLED_MAX: f64 = 0.4;
+
+struct Request {
+    tree: Tree,
+    /// Dropped once the flusher has the flush lock.
+    locked: Sender<Infallible>,
+    sealed: Receiver<Arc<Memtable>>,
+    /// The flusher's own channel, which it returns to the idle ones.
+    channel: Sender<Request>,
+}
+
+/// `None` unless the flushers are running.
+#[derive(Default)]
+pub(super) struct IdleFlushers(Mutex<Option<Vec<Sender<Request>>>>);
+
+impl IdleFlushers {
+    /// Passes the active memtable to a flusher if possible. `rotate` returns whether it has sealed that.
+    pub fn seal<E>(&self, space: &Keyspace, tree: Tree, rotate: impl FnOnce() -> Result<bool, E>) -> Result<(), E> {
+        let memtable = space.tree.active_memtable();
+        // An earlier flush would have the lock, and its table must be registered first.
+        let is_paced = memtable.size() > STEP_BYTES && space.tree.sealed_memtable_count() == 0;
+        let flusher = is_paced.then(|| self.reserve(tree)).flatten();
+        // Fjall may have sealed a memtable by itself meanwhile.
+        let is_oldest = space.tree.active_memtable().id() == memtable.id() && space.tree.sealed_memtable_count() == 0;
+        if rotate()?
+            && let Some(flusher) = flusher.filter(|_| is_oldest)
+        {
+            drop(flusher.send(memtable));
+        }
+        Ok(())
+    }
+
+    /// Returns once a flusher has the keyspace's flush lock.
+    fn reserve(&self, tree: Tree) -> Option<Sender<Arc<Memtable>>> {
+        let channel = lock(&self.0).as_mut()?.pop()?;
+        let ((locked, has_lock), (sender, sealed)) = (mpsc::channel(), mpsc::channel());
+        channel.clone().send(Request { tree, locked, sealed, channel }).ok()?;
+        let Err(_) = has_lock.recv();
+        Some(sender)
+    }
+}
+
+/// Dropping this waits for the running flushes.
+pub(super) struct Flushers {
+    store: Arc<Store>,
+    threads: Vec<JoinHandle<()>>,
+}
+
+impl Flushers {
+    pub fn start(store: &Arc<Store>, pacer: &CompactionPacer) -> io::Result<Flushers> {
+        let mut flushers = Flushers { store: store.clone(), threads: vec![] };
+        for _ in 0..THREADS {
+            let (sender, requests) = mpsc::channel();
+            lock(&store.flushers.0).get_or_insert_default().push(sender);
+            let (store, pacer) = (store.clone(), pacer.clone());
+            flushers.threads.push(thread::Builder::new().name("kv-flush".into()).spawn(move || {
+                for Request { tree, locked, sealed, channel } in requests {
+                    let _flushing = store.space(tree).tree.get_flush_lock();
+                    drop(locked);
+                    if let Ok(memtable) = sealed.recv()
+                        && let Err(error) = flush(&store, &pacer, tree, &memtable)
+                    {
+                        store.write_failed(error);
+                    }
+                    if let Some(idle) = lock(&store.flushers.0).as_mut() {
+                        idle.push(channel);
+                    }
+                }
+            })?);
+        }
+        Ok(flushers)
+    }
+}
+
+impl Drop for Flushers {
+    fn drop(&mut self) {
+        *lock(&self.store.flushers.0) = None;
+        // A panic has already been logged.
+        self.threads.drain(..).for_each(|thread| drop(thread.join()));
+    }
+}
+
+fn flush(store: &Store, pacer: &CompactionPacer, tree: Tree, memtable: &Memtable) -> Result<(), Error> {
+    // Otherwise a power loss could keep the part of a batch that is in this table, and lose the rest.
+    store.database.persist(PersistMode::SyncData)?;
+    let (mut step_bytes, mut last, count) = (0, None::<Slice>, memtable.len() as f64);
+    let paced = memtable.iter().enumerate().filter_map(|(index, entry)| {
+        let key = &entry.key.user_key;
+        if last.replace(key.clone()).as_ref() == Some(key) {
+            return None;
+        }
+        step_bytes += (key.len() + entry.value.len()) as u64;
+        if step_bytes >= STEP_BYTES {
+            step_bytes = 0;
+            if is_ahead(store, tree, index as f64 / count) {
+                pacer.pause();
+            }
+        }
+        Some(Ok(entry))
+    });
+    let lsm = &store.space(tree).tree;
+    if let Some((tables, _)) = lsm.flush_to_tables(paced)? {
+        lsm.register_tables(&tables, None, None, &[memtable.id()], store.database.visible_seqno())?;
+    }
+    Ok(())
+}
+
+/// Whether a flush that has written this fraction of its entries can pause.
+fn is_ahead(store: &Store, tree: Tree, progress: f64) -> bool {
+    let view = store.view.load();
+    let filled = memory_bytes(&view.tree(tree).memtables[0]) as f64 / store.memtables.typical_bytes as f64;
+    progress * FILLED_MAX >= filled && throttle::pressure(&view, &store.memtables) == 0.0
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::tests::{flush, open};
+    use super::*;
+    use crate::{Batch, Engine, Space};
+
+    #[test]
+    fn a_flusher_writes_the_newest_version_of_each_key() {
+        let dir = tempfile::tempdir().unwrap();
+        let engine = open(dir.path());
+        let value = |key: u16, round: u8| (!key.is_multiple_of(3) || round == 0).then(|| vec![round; 1000].into());
+        for round in 0..3 {
+            let changes = (0..500u16).map(|key| (Space::Objects, key.to_be_bytes().to_vec().into(), value(key, round)));
+            let mut batch = Batch::default();
+            batch.changes.extend(changes);
+            engine.apply(batch).unwrap();
+            if round != 1 {
+                flush(&engine, Tree::Objects);
+            }
+        }
+        let counts = Vec::from_iter(
+            engine.store.view.load().tree(Tree::Objects).tables.iter().map(|table| table.metadata.item_count),
+        );
+        assert_eq!(counts, [500, 500]);
+        assert!(engine.store.database.write_buffer_size() > 1_000_000, "fjall counts only its own flushes");
+        drop(engine);
+        let engine = open(dir.path());
+        assert!((0..500u16).all(|key| engine.get(Space::Objects, &key.to_be_bytes()).unwrap() == value(key, 2)));
+    }
+}
