@@ -111,7 +111,7 @@ impl Leader {
         };
         let publisher = Rc::new(GroupPublisher::start(host.clone(), self.route, &machine.header()));
         let (mut is_serving, mut in_flight) = (self.is_serving.subscribe(), None::<JoinHandle<bool>>);
-        let (mut needs_thread, mut was_slow, mut prefetcher) = (false, false, Prefetcher::default());
+        let (mut needs_thread, mut was_slow, mut prefetcher) = (false, false, Prefetcher::new(term));
         loop {
             let mut turn = machine.turn.clone().lock_owned().await;
             while let Ok(job) = jobs.try_recv() {
@@ -136,9 +136,7 @@ impl Leader {
             // A thread hop costs more than most batches.
             needs_thread = serves
                 && has_work
-                && (needs_thread
-                    || replica.storage.engine().has_slow_reads()
-                    || host.node().env.workers().try_inline(|| executor.run(input)).is_none());
+                && (needs_thread || host.node().env.workers().try_inline(|| executor.run(input)).is_none());
             if needs_thread && !(was_slow && (in_flight.is_some() || executor.has_outcomes())) {
                 let began = now();
                 let run = move || {

@@ -246,4 +246,8 @@ impl Checkpointed for Area<Arc<dyn Engine>> {
     fn scan(&self, prefix: &[u8], after: &[u8], limit: usize) -> PageResult<Pairs> {
         self.pairs(prefix, after, limit)
     }
+
+    fn is_slow(&self) -> bool {
+        self.ranges.has_slow_reads()
+    }
 }

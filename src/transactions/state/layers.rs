@@ -43,6 +43,11 @@ pub trait Checkpointed: Send + Sync {
 
     /// Up to `limit` entries whose keys start with `prefix` and are greater than `after`, in order.
     fn scan(&self, prefix: &[u8], after: &[u8], limit: usize) -> PageResult<Pairs>;
+
+    /// Whether reads wait for the disk, and so must not run on an event loop.
+    fn is_slow(&self) -> bool {
+        false
+    }
 }
 
 pub fn describe_damage(error: &PageError) -> String {
@@ -106,12 +111,13 @@ pub struct Layers {
     frozen: Layer,
     cache: Cache,
     checkpointed: Box<dyn Checkpointed>,
+    checkpoints: u64,
 }
 
 impl Layers {
     pub fn new(header: Header, checkpointed: Box<dyn Checkpointed>) -> Layers {
         let (speculation, created, committed, frozen) = Default::default();
-        Layers { speculation, header, created, committed, frozen, cache: Cache::new(0), checkpointed }
+        Layers { speculation, header, created, committed, frozen, cache: Cache::new(0), checkpointed, checkpoints: 0 }
     }
 
     /// The header of the committed state.
@@ -185,6 +191,24 @@ impl Layers {
 
     pub fn end_checkpoint(&mut self) {
         self.frozen = Layer::default();
+        self.checkpoints += 1;
+    }
+
+    /// How many checkpoints have ended.
+    pub fn checkpoints(&self) -> u64 {
+        self.checkpoints
+    }
+
+    /// Caches a value that the leader of `term` began to read from the storage engine after this many checkpoints,
+    /// unless it may be outdated.
+    pub fn cache_prefetched(&mut self, term: u64, checkpoints: u64, key: &[u8], value: &[u8]) {
+        if self.is_leading(term) && checkpoints == self.checkpoints && !self.is_in_memory(key) {
+            self.cache.insert(key, value);
+        }
+    }
+
+    fn spend_on_engine(&self) -> PageResult<()> {
+        allowance::spend(if self.checkpointed.is_slow() { usize::MAX } else { ENGINE_COST })
     }
 
     /// Whether [`Layers::get`] needs no read of the storage engine.
@@ -199,7 +223,7 @@ impl Layers {
         {
             Some(value) => value,
             None => {
-                allowance::spend(ENGINE_COST)?;
+                self.spend_on_engine()?;
                 let value = self.checkpointed.get(key)?.unwrap_or_default();
                 self.cache.insert(key, &value);
                 value
@@ -211,7 +235,8 @@ impl Layers {
 
     /// Some entries whose keys start with `prefix` and follow `after`, and the key to continue after, if any.
     pub(super) fn scan(&mut self, prefix: &[u8], after: &[u8]) -> PageResult<(Pairs, Option<Bytes>)> {
-        allowance::spend(ENGINE_COST + SCAN_STEP * INDEX_COST)?;
+        self.spend_on_engine()?;
+        allowance::spend(SCAN_STEP * INDEX_COST)?;
         let mut pages = vec![self.checkpointed.scan(prefix, after, SCAN_STEP)?];
         for layer in [&mut self.frozen, &mut self.committed, &mut self.speculation.proposed, &mut self.speculation.open]
         {

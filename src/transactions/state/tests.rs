@@ -222,6 +222,41 @@ fn a_delayed_copy_of_a_request_without_an_effect_does_not_run() {
     assert_eq!(run(&mut executor, jobs).1, ["", "", "a"]);
 }
 
+struct SlowDisk;
+
+impl Checkpointed for SlowDisk {
+    fn get(&self, _: &[u8]) -> PageResult<Option<Bytes>> {
+        Ok(Some("stored".into()))
+    }
+
+    fn scan(&self, _: &[u8], _: &[u8], _: usize) -> PageResult<Pairs> {
+        Ok(vec![])
+    }
+
+    fn is_slow(&self) -> bool {
+        true
+    }
+}
+
+#[test]
+fn an_event_loop_reads_a_slow_disk_only_through_current_prefetches() {
+    let mut layers = Layers::new(Header::default(), Box::new(SlowDisk));
+    layers.resize_cache(1 << 20);
+    layers.begin_term(2);
+    let before = layers.checkpoints();
+    layers.cache_prefetched(2, before, b"current", b"prefetched");
+    layers.cache_prefetched(1, before, b"of another term", b"prefetched");
+    layers.refresh_cache(&[("being written".into(), "new".into())]);
+    layers.cache_prefetched(2, before, b"being written", b"prefetched");
+    layers.end_checkpoint();
+    layers.cache_prefetched(2, before, b"before a checkpoint", b"prefetched");
+
+    let mut inline = |key: &str| allowance::within(1 << 20, || layers.get(key.as_bytes()).ok().flatten()).flatten();
+    let found = ["current", "being written", "of another term", "before a checkpoint"].map(&mut inline);
+    assert_eq!(found, [Some("prefetched".into()), Some("new".into()), None, None]);
+    assert_eq!(layers.get(b"before a checkpoint").unwrap().unwrap(), "stored");
+}
+
 #[test]
 fn a_batch_applies_only_in_its_term_and_on_its_predecessor() {
     let (leader, follower) = (layers(&Disk::default()), layers(&Disk::default()));
