@@ -1,5 +1,6 @@
 //! The request loop of a leader. One batch is in flight at a time, while the next one executes.
 
+mod confirmation;
 mod prefetch;
 mod publishing;
 
@@ -22,6 +23,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::{JoinHandle, spawn_local};
 use tokio::time::sleep;
 
+use self::confirmation::Confirmer;
 use self::prefetch::Prefetcher;
 use self::publishing::GroupPublisher;
 use crate::message::{Executed, RaftMessage, Response, Route, encode};
@@ -110,6 +112,7 @@ impl Leader {
             Box::new(Executor::new(term, settings, machine.layers.clone(), host.random()))
         };
         let publisher = Rc::new(GroupPublisher::start(host.clone(), self.route, &machine.header()));
+        let confirmer = Rc::new(Confirmer::new(term));
         let (mut is_serving, mut in_flight) = (self.is_serving.subscribe(), None::<JoinHandle<bool>>);
         let (mut needs_thread, mut was_slow, mut prefetcher) = (false, false, Prefetcher::new(term));
         loop {
@@ -150,7 +153,8 @@ impl Leader {
             if in_flight.is_none() {
                 let (batch, finished) = executor.seal();
                 if batch.is_some() || !finished.is_empty() {
-                    in_flight = Some(spawn_local(commit(replica.clone(), publisher.clone(), term, batch, finished)));
+                    let commit = commit(replica.clone(), publisher.clone(), confirmer.clone(), batch, finished);
+                    in_flight = Some(spawn_local(commit));
                 }
             }
             self.is_drained.store(!serves && in_flight.is_none(), Ordering::Relaxed);
@@ -179,7 +183,7 @@ impl Leader {
 async fn commit(
     replica: Arc<Replica>,
     publisher: Rc<GroupPublisher>,
-    term: u64,
+    confirmer: Rc<Confirmer>,
     batch: Option<Batch>,
     mut finished: Vec<Finished<Requester>>,
 ) -> bool {
@@ -198,12 +202,9 @@ async fn commit(
                 _ => return false,
             }
         }
-        None if mutant!(ReadByDeposedLeader) => applied,
-        None => match replica.raft.get_read_log_id().await {
-            Ok((Some(confirmed), _)) if confirmed.leader_id.term == term => applied,
-            // The origins send the requests again.
-            _ => return true,
-        },
+        None if mutant!(ReadByDeposedLeader) || confirmer.confirm(&replica).await => applied,
+        // The origins send the requests again.
+        None => return true,
     };
     release(&replica, &publisher, index, finished);
     true

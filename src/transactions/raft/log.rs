@@ -85,6 +85,11 @@ impl Log {
         self.bounds().last
     }
 
+    /// Raft stores a vote before it sends it.
+    pub fn vote(&self) -> Vote {
+        lock(&self.state).vote
+    }
+
     pub fn purged(&self) -> Option<u64> {
         self.bounds().purged.index()
     }
@@ -167,10 +172,10 @@ impl RaftLogReader<Types> for Arc<Log> {
     }
 
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> RaftResult<Vec<Entry>> {
-        let vote = lock(&self.state).vote;
+        let vote = self.vote();
         let entries = self.entries(start..end, self.storage.host.chunk_bytes()).await?;
         // The replication of a deposed leader ends with a delay, and its log may have been rewritten by then.
-        let is_leader = lock(&self.state).vote == vote && vote.leader_id.voted_for() == Some(self.own);
+        let is_leader = self.vote() == vote && vote.leader_id.voted_for() == Some(self.own);
         let is_whole = entries.first().is_some_and(|first| first.log_id.index == start);
         Ok(if is_leader && is_whole { entries } else { vec![] })
     }
@@ -196,7 +201,7 @@ impl RaftLogStorage<Types> for Arc<Log> {
     }
 
     async fn read_vote(&mut self) -> RaftResult<Option<Vote>> {
-        Ok(Some(lock(&self.state).vote))
+        Ok(Some(self.vote()))
     }
 
     /// Raft applies the log up to here before it starts, which hides a checkpoint that was interrupted.
