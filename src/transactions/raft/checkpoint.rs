@@ -1,7 +1,7 @@
 //! Writes the committed changes to the storage engine, and removes what flushes and snapshots leave behind.
 //!
-//! A checkpoint is written in sorted bulk writes, between which the log's writes get their turn. It need not be
-//! atomic, because applying the log again gives the same result.
+//! A checkpoint is written in sorted bulk writes, no faster than the next layer fills, so that it takes little from
+//! requests. It need not be atomic, because applying the log again gives the same result.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -24,6 +24,9 @@ const LAYER_BYTES_MIN: usize = 256 << 10;
 const LAYER_BYTES_MAX: usize = 16 << 20;
 const BATCH_CHANGES_MAX: usize = 1024;
 const BATCH_BYTES_MAX: usize = 1 << 20;
+/// A checkpoint that is ahead writes batches that are this many times smaller, and pauses after each.
+const PACED_DIVISOR: usize = 8;
+const PAUSE: Duration = Duration::from_millis(15);
 
 impl Machine {
     /// The size of the committed layer at which a checkpoint begins.
@@ -61,7 +64,7 @@ impl Machine {
                     }
                 };
                 let _ = timeout(INTERVAL, is_due).await;
-                if self.checkpoint(|_| ()).await.is_err() {
+                if self.write_checkpoint(|_| ()).await.is_err() {
                     return;
                 }
             }
@@ -77,6 +80,17 @@ impl Machine {
     /// Writes everything that has been applied, and calls `then` while the engine has exactly that state. It must be
     /// polled to its end, unless the replica stops.
     pub(super) async fn checkpoint<T>(&self, then: impl FnOnce(Checkpoint) -> T) -> Result<T, String> {
+        let _hurry = self.hurry.subscribe();
+        self.write_checkpoint(then).await
+    }
+
+    /// Whether a checkpoint that has written this fraction of its changes can pause.
+    fn is_ahead(&self, progress: f64) -> bool {
+        let filled = self.layers.lock().committed_bytes() as f64 / self.layer_bytes_max() as f64;
+        progress >= 2.0 * filled && self.hurry.receiver_count() == 0
+    }
+
+    async fn write_checkpoint<T>(&self, then: impl FnOnce(Checkpoint) -> T) -> Result<T, String> {
         let _checkpointing = self.checkpointing.lock().await;
         let previous = lock(&self.durable).clone();
         let (frozen, checkpoint) = {
@@ -97,8 +111,11 @@ impl Machine {
         let (mut rest, mut batch, mut written) = (&changes[..], Batch::default(), 0);
         self.storage.put(&mut batch, CHECKPOINT_TARGET, &checkpoint.applied);
         while !rest.is_empty() {
-            let (mut count, limit) = (0, written + BATCH_BYTES_MAX);
-            while let Some((key, value)) = rest.get(count).filter(|_| count < BATCH_CHANGES_MAX && written < limit) {
+            let progress = |left: usize| 1.0 - left as f64 / changes.len() as f64;
+            let is_paced = self.is_ahead(progress(rest.len().saturating_sub(BATCH_CHANGES_MAX)));
+            let divisor = if is_paced { PACED_DIVISOR } else { 1 };
+            let (mut count, count_max, limit) = (0, BATCH_CHANGES_MAX / divisor, written + BATCH_BYTES_MAX / divisor);
+            while let Some((key, value)) = rest.get(count).filter(|_| count < count_max && written < limit) {
                 // The value is a slice of a log entry, which the engine would keep in memory.
                 let stored = (!value.is_empty()).then(|| Bytes::copy_from_slice(value));
                 batch.changes.push((Space::Meta, area.key(key).into(), stored));
@@ -108,6 +125,9 @@ impl Machine {
             rest = &rest[count..];
             if !rest.is_empty() {
                 self.storage.write_bulk(std::mem::take(&mut batch)).await?;
+                if self.is_ahead(progress(rest.len())) {
+                    tokio::time::sleep(PAUSE).await;
+                }
             }
         }
         self.storage.put(&mut batch, CHECKPOINT, &checkpoint);
@@ -149,8 +169,8 @@ impl Machine {
 
 fn sorted<'a>(changes: impl Iterator<Item = (&'a Bytes, &'a Bytes)>) -> Vec<(Bytes, Bytes)> {
     // Most comparisons end within the first bytes, which saves reading the keys from all over the heap.
-    let start = |key: &Bytes| std::array::from_fn(|index| key.get(index).copied().unwrap_or(0));
-    let mut changes = Vec::from_iter(changes.map(|(key, value)| (u128::from_be_bytes(start(key)), key, value)));
+    let word = |key: &Bytes, at| u128::from_be_bytes(std::array::from_fn(|index| *key.get(at + index).unwrap_or(&0)));
+    let mut changes = Vec::from_iter(changes.map(|(key, value)| ([word(key, 0), word(key, 16)], key, value)));
     changes.sort_unstable();
     changes.into_iter().map(|(_, key, value)| (key.clone(), value.clone())).collect()
 }

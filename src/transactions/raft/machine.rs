@@ -29,6 +29,8 @@ pub struct Machine {
     /// Held while the map in the engine changes.
     pub(super) checkpointing: tokio::sync::Mutex<()>,
     pub(super) checkpoint_due: Notify,
+    /// Has a receiver for each task that waits for a checkpoint to end, which then makes no pauses.
+    pub(super) hurry: watch::Sender<()>,
     /// The number of chunks received into `incoming_area`. Held while a chunk is written or the snapshot installed.
     pub(super) incoming_chunks: tokio::sync::Mutex<u64>,
     pub(super) incoming_area: AtomicU64,
@@ -49,6 +51,7 @@ impl Machine {
             current: watch::Sender::new(stored.clone()),
             checkpointing: Default::default(),
             checkpoint_due: Notify::new(),
+            hurry: watch::Sender::new(()),
             incoming_chunks: Default::default(),
             incoming_area: stored.area.into(),
             sweep_due: Notify::new(),
@@ -143,6 +146,7 @@ impl RaftStateMachine<Types> for Arc<Machine> {
         data: Box<Cursor<Vec<u8>>>,
     ) -> RaftResult<()> {
         let checkpoint: Checkpoint = decode(&data.into_inner().into()).map_err(fatal)?;
+        let _hurry = self.hurry.subscribe();
         let (_checkpointing, mut batch) = (self.checkpointing.lock().await, Batch::default());
         self.storage.put(&mut batch, CHECKPOINT, &checkpoint);
         self.storage.write(batch).await.map_err(fatal)?;
