@@ -16,7 +16,7 @@ use kv_node::env::Purpose;
 use kv_node::groups::Services;
 use rand::RngCore;
 
-use crate::message::{Envelope, Message, Response, Status, decode, encode};
+use crate::message::{Envelope, Message, Response, Status, decode, encode_bulk};
 use crate::state::SKEW_MS_MAX;
 
 /// For messages that the receiver answers at once. The links detect a dead peer sooner.
@@ -144,8 +144,9 @@ impl Host {
         message: Message,
         timeout: Duration,
     ) -> impl Future<Output = Option<Response>> + use<> {
+        let bulk_bytes = message.bulk_bytes();
         let envelope = Envelope::Group { bucket: self.bucket.clone(), group: self.group, message };
-        let response = self.services.call(self.arbiter, to, encode(&envelope), timeout);
+        let response = self.services.call(self.arbiter, to, encode_bulk(&envelope, bulk_bytes), timeout);
         async move { decode(&response.await?).ok() }
     }
 

@@ -6,11 +6,12 @@ use bytes::Bytes;
 use kv_core::id::{Epoch, StoreId};
 use kv_core::{blob, msgpack};
 use kv_wire::group::GroupReport;
+use openraft::EntryPayload;
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, VoteRequest, VoteResponse};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use crate::raft::types::{Checkpoint, LogId, ReplicaId, Types, Vote};
+use crate::raft::types::{Checkpoint, Entry, LogId, ReplicaId, Types, Vote};
 use crate::state::{Outcome, Pairs, Request};
 
 #[derive(Serialize, Deserialize)]
@@ -149,9 +150,35 @@ pub struct Leading {
     pub report: GroupReport,
 }
 
+impl Message {
+    /// Roughly the size of the log entries or snapshot data in the message.
+    pub fn bulk_bytes(&self) -> usize {
+        const ENTRY_BYTES: usize = 256;
+        const CREATED_BYTES: usize = 9;
+        const PAIR_BYTES: usize = 10;
+        let Message::Raft(_, _, message) = self else { return 0 };
+        let entry_bytes = |entry: &Entry| match &entry.payload {
+            EntryPayload::Normal(batch) => ENTRY_BYTES + batch.changes.len() + CREATED_BYTES * batch.created.len(),
+            _ => ENTRY_BYTES,
+        };
+        match &**message {
+            RaftMessage::Append(request) => request.entries.iter().map(entry_bytes).sum(),
+            RaftMessage::Chunk { pairs, .. } => {
+                pairs.iter().map(|(key, value)| PAIR_BYTES + key.len() + value.len()).sum()
+            }
+            _ => 0,
+        }
+    }
+}
+
 pub fn encode(value: &impl Serialize) -> Bytes {
+    encode_bulk(value, 0)
+}
+
+/// Allocates `bulk_bytes` more in advance. A large buffer that grows is copied, and ends up to twice as large.
+pub fn encode_bulk(value: &impl Serialize, bulk_bytes: usize) -> Bytes {
     const USUAL_BYTES: usize = 256;
-    let mut out = Vec::with_capacity(USUAL_BYTES);
+    let mut out = Vec::with_capacity(USUAL_BYTES + bulk_bytes);
     rmp_serde::encode::write(&mut out, value).expect("encoding to memory succeeds");
     out.into()
 }
