@@ -1,7 +1,7 @@
 //! The threads that compact the keyspaces.
 //!
 //! Fjall attempts four compactions after each flush and none after a compaction. A backlog that has stopped the writes,
-//! and so the flushes, could therefore stay for ever. These threads make an attempt whenever a keyspace's tables change.
+//! and so the flushes, could stay for ever. These threads make an attempt whenever a keyspace's tables change.
 
 use std::collections::VecDeque;
 use std::io;
@@ -26,8 +26,8 @@ pub(super) fn merge_width(tree: Tree, bytes: u64) -> u8 {
     if is_queue || bytes < 6 * TABLE_BYTES { 4 } else { 8 }
 }
 
-/// Runs the compaction that `strategy` selects, if any. Returns whether it succeeded. A failure leaves its output on the
-/// disk until the next start, so it stops all writes.
+/// Runs the compaction that `strategy` selects, if any. Returns whether it succeeded. A failure leaves its output on
+/// the disk until the next start, so it stops all writes.
 pub(super) fn compact(store: &Store, pacer: &CompactionPacer, tree: Tree, strategy: Leveled) -> bool {
     store.compactions.fetch_add(1, Relaxed);
     // Readers never use fjall's history of versions, so every replaced entry can be dropped.

@@ -12,8 +12,9 @@ use std::path::PathBuf;
 
 /// Limits the open descriptors. Further files are freed at once.
 const HELD_MAX: usize = 64;
-/// Each poll frees the backlog divided by this, and at least [`BYTES_MIN`].
-const PART: u64 = 128;
+/// Each poll frees the backlog divided by one of these, and at least [`BYTES_MIN`].
+const PART: u64 = 1024;
+const PART_URGENT: u64 = 128;
 const BYTES_MIN: u64 = 256 << 10;
 
 /// Files that fjall has deleted or will delete.
@@ -35,7 +36,7 @@ impl Disposal {
     }
 
     /// Truncates the oldest deleted file by one step. Call it every few milliseconds.
-    pub fn poll(&mut self) {
+    pub fn poll(&mut self, is_space_short: bool) {
         for (path, file) in mem::take(&mut self.held) {
             let is_named = path.exists();
             match file.metadata() {
@@ -45,7 +46,8 @@ impl Disposal {
                 _ => {}
             }
         }
-        let part = (self.deleted.iter().map(|(_, bytes)| bytes).sum::<u64>() / PART).max(BYTES_MIN);
+        let divisor = if is_space_short || self.deleted.len() >= HELD_MAX / 2 { PART_URGENT } else { PART };
+        let part = (self.deleted.iter().map(|(_, bytes)| bytes).sum::<u64>() / divisor).max(BYTES_MIN);
         if let Some((file, bytes)) = self.deleted.front_mut() {
             *bytes = bytes.saturating_sub(part);
             if file.set_len(*bytes).is_err() || *bytes == 0 {
@@ -77,12 +79,12 @@ mod tests {
 
         let mut disposal = Disposal::default();
         [&deleted, &linked].into_iter().for_each(|path| disposal.hold(path.clone()));
-        disposal.poll();
+        disposal.poll(false);
         assert_eq!((len(), disposal.held.len(), disposal.is_busy()), (bytes, 2, false), "nothing is deleted yet");
 
         [&deleted, &linked].into_iter().for_each(|path| fs::remove_file(path).unwrap());
         for left in [2 * BYTES_MIN + 1, BYTES_MIN + 1, 1, 0] {
-            disposal.poll();
+            disposal.poll(false);
             assert_eq!((len(), disposal.held.len(), disposal.is_busy()), (left, 0, left > 0));
         }
         assert_eq!(fs::metadata(&backup).unwrap().len(), bytes);

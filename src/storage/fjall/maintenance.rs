@@ -114,7 +114,7 @@ impl Poller {
         drop(view);
         self.journals.begun().into_iter().for_each(|journal| self.disposal.hold(journal));
         free_retired(store);
-        self.disposal.poll();
+        self.disposal.poll(self.disposal.is_busy() && store.budget.is_short());
         let is_writing = self.disposal.is_busy() || self.tables.iter().any(|(_, writeback)| writeback.are_written());
         let is_idle = !is_busy && !is_writing && lock(&store.retired).is_empty();
         self.skips_left = if is_idle { IDLE_SKIPS } else { 0 };

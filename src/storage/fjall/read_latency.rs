@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicU32, AtomicU64};
 use std::time::{Duration, Instant};
 
 const SLOW: Duration = Duration::from_micros(80);
-/// Each read adds the microseconds that it has waited to the score, and subtracts a third of the time since the previous
+/// Each read adds the microseconds that it has waited to the score, and subtracts a third of the time since the last
 /// read, within these limits. So reads are slow if their mean wait exceeds the upper limit, or if it exceeds the cost
 /// of a hop and they would take a third of an event loop's time.
 const TOLERATED_US: (u32, u32) = (50, 200);

@@ -7,8 +7,8 @@
 //!   rewrites at most three bytes for each that it frees.
 //! - anything was written to a disk that is nearly full, and so accepts only deletes.
 //!
-//! A large keyspace is compacted [in steps](super::stepwise) if possible. Otherwise it gets a major compaction, provided
-//! that this is likely to end before the writes need another. A major compaction needs as much free space as the
+//! A large keyspace is compacted [in steps](super::stepwise) if possible. Otherwise it gets a major compaction, if
+//! that is likely to end before the writes need another. A major compaction needs as much free space as the
 //! surviving data. It is aborted if space runs out or writes would stall, and a hopeless one is not started. Space must
 //! then come from ordinary compactions or from the operator.
 
