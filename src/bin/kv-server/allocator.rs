@@ -1,48 +1,86 @@
-//! mimalloc as the global allocator.
+//! The global allocator: mimalloc for small blocks, and the system's for large ones.
+//!
+//! mimalloc keeps separate pages for each thread and size. With large blocks of many sizes that other threads free,
+//! such as log entries, those pages took four times the memory of the blocks.
 //!
 //! The `mimalloc` crate calls the aligned functions for every allocation, which takes three times the instructions.
 
-use std::alloc::{GlobalAlloc, Layout};
+use std::alloc::{GlobalAlloc, Layout, System};
 
 use libmimalloc_sys as sys;
 
 /// mimalloc aligns every block of at least this size to it, and a smaller block to at least its size.
 const NATURAL_ALIGNMENT: usize = 16;
+/// Above this size, mimalloc's pages grow from 64 KiB to 512 KiB.
+const SMALL_BYTES_MAX: usize = 10 << 10;
 
 pub struct Allocator;
+
+/// Keeps the process from holding much more memory than it uses. Call it before any thread starts. A system that
+/// refuses a setting only uses more memory.
+pub fn configure() {
+    // mimalloc spreads its pages thinly over its address space, and huge pages would make all of that resident.
+    #[cfg(target_os = "linux")]
+    let _ = rustix::thread::disable_transparent_huge_pages(true);
+    // By default glibc has eight arenas per core, and each keeps its own peak.
+    #[cfg(all(target_os = "linux", target_env = "gnu"))]
+    {
+        const CORES_PER_ARENA: usize = 8;
+        let arenas = std::thread::available_parallelism().map_or(1, |cores| cores.get().div_ceil(CORES_PER_ARENA));
+        // SAFETY: this parameter takes any positive number.
+        unsafe { libc::mallopt(libc::M_ARENA_MAX, arenas as i32) };
+    }
+}
 
 fn is_natural(size: usize, align: usize) -> bool {
     align <= NATURAL_ALIGNMENT && align <= size
 }
 
-// SAFETY: mimalloc returns null or a block of at least the requested size. The block is aligned by request or by
-// `is_natural`, and any block may be passed to `mi_free` and to either function that reallocates.
+// SAFETY: both allocators return null or a block of at least the requested size, which is aligned by request or by
+// `is_natural`. A block's size tells which allocator has it, and any of mimalloc's blocks may be passed to `mi_free`
+// and to either function that reallocates.
 unsafe impl GlobalAlloc for Allocator {
     #[inline]
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
-        let (size, align) = (layout.size(), layout.align());
-        unsafe { if is_natural(size, align) { sys::mi_malloc(size) } else { sys::mi_malloc_aligned(size, align) } }
-            .cast()
-    }
-
-    #[inline]
-    unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
-        let (size, align) = (layout.size(), layout.align());
-        unsafe { if is_natural(size, align) { sys::mi_zalloc(size) } else { sys::mi_zalloc_aligned(size, align) } }
-            .cast()
-    }
-
-    #[inline]
-    unsafe fn realloc(&self, block: *mut u8, layout: Layout, size: usize) -> *mut u8 {
-        match is_natural(size, layout.align()) {
-            true => unsafe { sys::mi_realloc(block.cast(), size) }.cast(),
-            false => unsafe { sys::mi_realloc_aligned(block.cast(), size, layout.align()) }.cast(),
+        match (layout.size(), layout.align()) {
+            (size, _) if size > SMALL_BYTES_MAX => unsafe { System.alloc(layout) },
+            (size, align) if is_natural(size, align) => unsafe { sys::mi_malloc(size) }.cast(),
+            (size, align) => unsafe { sys::mi_malloc_aligned(size, align) }.cast(),
         }
     }
 
     #[inline]
-    unsafe fn dealloc(&self, block: *mut u8, _: Layout) {
-        unsafe { sys::mi_free(block.cast()) }
+    unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
+        match (layout.size(), layout.align()) {
+            (size, _) if size > SMALL_BYTES_MAX => unsafe { System.alloc_zeroed(layout) },
+            (size, align) if is_natural(size, align) => unsafe { sys::mi_zalloc(size) }.cast(),
+            (size, align) => unsafe { sys::mi_zalloc_aligned(size, align) }.cast(),
+        }
+    }
+
+    #[inline]
+    unsafe fn realloc(&self, block: *mut u8, layout: Layout, size: usize) -> *mut u8 {
+        match (layout.size() > SMALL_BYTES_MAX, size > SMALL_BYTES_MAX) {
+            (false, false) if is_natural(size, layout.align()) => unsafe { sys::mi_realloc(block.cast(), size) }.cast(),
+            (false, false) => unsafe { sys::mi_realloc_aligned(block.cast(), size, layout.align()) }.cast(),
+            (true, true) => unsafe { System.realloc(block, layout, size) },
+            _ => unsafe {
+                let moved = self.alloc(Layout::from_size_align_unchecked(size, layout.align()));
+                if !moved.is_null() {
+                    moved.copy_from_nonoverlapping(block, size.min(layout.size()));
+                    self.dealloc(block, layout);
+                }
+                moved
+            },
+        }
+    }
+
+    #[inline]
+    unsafe fn dealloc(&self, block: *mut u8, layout: Layout) {
+        match layout.size() > SMALL_BYTES_MAX {
+            true => unsafe { System.dealloc(block, layout) },
+            false => unsafe { sys::mi_free(block.cast()) },
+        }
     }
 }
 
@@ -62,7 +100,10 @@ mod tests {
                 let blocks = blocks.map(|block| Allocator.realloc(block, layout, larger.size()));
                 assert!(blocks.iter().all(|block| !block.is_null() && block.addr() % align == 0), "{larger:?}");
                 assert!(std::slice::from_raw_parts(blocks[2], size).iter().all(|byte| *byte == 0));
-                blocks.into_iter().for_each(|block| Allocator.dealloc(block, larger));
+                blocks[0].write_bytes(7, size);
+                let blocks = blocks.map(|block| Allocator.realloc(block, larger, size));
+                assert!(std::slice::from_raw_parts(blocks[0], size).iter().all(|byte| *byte == 7));
+                blocks.into_iter().for_each(|block| Allocator.dealloc(block, layout));
             }
         }
     }

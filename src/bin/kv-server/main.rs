@@ -21,10 +21,7 @@ static ALLOCATOR: Allocator = Allocator;
 const EXIT_MISUSE: u8 = 2;
 
 fn main() -> ExitCode {
-    // mimalloc spreads large blocks thinly over its address space, and huge pages would make all of that resident. A
-    // kernel that refuses this only costs memory.
-    #[cfg(target_os = "linux")]
-    let _ = rustix::thread::disable_transparent_huge_pages(true);
+    allocator::configure();
     let mut arguments = Arguments::from_process();
     let command = arguments.command.take();
     match command {
