@@ -6,6 +6,7 @@ mod demo;
 mod files;
 mod health;
 mod logging;
+mod memory;
 mod recover;
 
 use std::io::{self, Write};
@@ -21,7 +22,7 @@ static ALLOCATOR: Allocator = Allocator;
 const EXIT_MISUSE: u8 = 2;
 
 fn main() -> ExitCode {
-    allocator::configure();
+    memory::configure();
     let mut arguments = Arguments::from_process();
     let command = arguments.command.take();
     match command {
