@@ -2,7 +2,7 @@
 //!
 //! A journal is a sparse file. The fsync of a new block must also write the file system's metadata, and on a journaling
 //! file system wait for that of all other files. Zeroing writes each block once more, so it is done only while the
-//! fsyncs are small, and write each block several times anyway.
+//! fsyncs are small. Such fsyncs write each block several times anyway.
 
 use std::fs::File;
 use std::io;
