@@ -175,6 +175,12 @@ pub trait Engine: Ranges + 'static {
     /// later writes add nothing to what it keeps.
     fn snapshot(&self) -> Result<Box<dyn Ranges>, StorageError>;
 
+    /// A snapshot that may lack the reap queue and the Raft logs, and so keeps less.
+    #[doc(hidden)]
+    fn snapshot_without_queues(&self) -> Result<Box<dyn Ranges>, StorageError> {
+        self.snapshot()
+    }
+
     /// Fails if the engine cannot write, for example after a background error that no call has reported.
     fn check(&self) -> Result<(), StorageError> {
         Ok(())
@@ -193,8 +199,13 @@ pub trait Engine: Ranges + 'static {
     /// Approximate disk usage. May walk a directory, so keep it off the request path.
     fn disk_bytes(&self) -> u64;
 
-    /// Whether recent calls of [`Engine::get`] have waited for the disk. An event loop should then leave them to other
-    /// threads.
+    /// Like [`Engine::get`], but returns `None` instead of waiting for the disk or failing.
+    #[doc(hidden)]
+    fn try_get(&self, space: Space, key: &[u8]) -> Option<Option<Bytes>> {
+        if self.has_slow_reads() { None } else { self.get(space, key).ok() }
+    }
+
+    /// Whether recent reads have needed the disk. An event loop should then leave scans to other threads.
     #[doc(hidden)]
     fn has_slow_reads(&self) -> bool {
         false

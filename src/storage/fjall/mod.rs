@@ -13,6 +13,7 @@
 //! - Deleted data keeps its space until new data displaces it. `garbage.rs` measures it and `reclaim.rs` frees it.
 //! - A failed batch may still reach the journal from fjall's buffer on close, so its outcome is unknown.
 //! - Reads wait for flushes and compactions, and may see part of a batch. They use a `view.rs` instead.
+//! - A read cannot be limited to what is in memory. One through `table_reader.rs` can.
 //! - Writes run at full speed until they stop, and that stall may never end. `throttle.rs` slows them earlier, and
 //!   `compactors.rs` keeps compacting.
 //! - A keyspace's limits are fixed at its creation. `layout.rs` turns them off, and `memtables.rs` has the real ones.
@@ -32,7 +33,7 @@
 //!   `manifest.rs`.
 //!
 //! Each keyspace has its own memtables, and a journal is kept until all its data is flushed. `migration.rs` divides the
-//! data of an older store among the keyspaces, and `read_latency.rs` tells callers when to read on other threads.
+//! data of an older store among the keyspaces.
 
 mod batches;
 mod compactors;
@@ -50,7 +51,7 @@ mod memtables;
 mod migration;
 mod numbered;
 mod pacing;
-mod read_latency;
+mod read_stats;
 mod reclaim;
 mod reserve;
 mod sequence;
@@ -60,6 +61,7 @@ mod store;
 mod stragglers;
 mod strays;
 mod syncs;
+mod table_reader;
 mod throttle;
 mod tree_view;
 mod view;
@@ -87,6 +89,7 @@ use self::reserve::Reserve;
 use self::space_budget::SpaceBudget;
 use self::store::{Keyspaces, Store, lock};
 use self::syncs::Syncs;
+use self::table_reader::ReadMode;
 use self::view::{Reader, View};
 use self::workers::{WORKERS, with_low_priority};
 use super::{Batch, Engine, EngineUsage, Ranges, ScanPage, Space, StorageError, disk};
@@ -202,7 +205,17 @@ impl FjallEngine {
 
 impl Engine for FjallEngine {
     fn get(&self, space: Space, key: &[u8]) -> Result<Option<Bytes>, StorageError> {
-        self.store.latency.measure(|| self.read(|reader| reader.get(space, key)))
+        self.store.read_stats.reads.fetch_add(1, Relaxed);
+        self.read(|reader| reader.get(space, key, ReadMode::Blocking))
+    }
+
+    fn try_get(&self, space: Space, key: &[u8]) -> Option<Option<Bytes>> {
+        let found = self.store.view.load().newest().get(space, key, ReadMode::NonBlocking).ok();
+        match found {
+            Some(_) => _ = self.store.read_stats.reads.fetch_add(1, Relaxed),
+            None => self.store.read_stats.on_disk_read(),
+        }
+        found
     }
 
     fn apply(&self, mut batch: Batch) -> Result<(), StorageError> {
@@ -224,6 +237,12 @@ impl Engine for FjallEngine {
         Ok(Box::new(EngineSnapshot { path, seqno: view.newest().seqno, view, _spaces: self.store.spaces.clone() }))
     }
 
+    fn snapshot_without_queues(&self) -> Result<Box<dyn Ranges>, StorageError> {
+        let (path, view) = (self.store.path.clone(), Arc::new(self.store.view.load().without(Tree::Queues)));
+        lock(&self.store.retired).push(view.clone());
+        Ok(Box::new(EngineSnapshot { path, seqno: view.newest().seqno, view, _spaces: self.store.spaces.clone() }))
+    }
+
     fn check(&self) -> Result<(), StorageError> {
         self.store.check()
     }
@@ -242,7 +261,7 @@ impl Engine for FjallEngine {
     }
 
     fn has_slow_reads(&self) -> bool {
-        self.store.latency.is_slow()
+        self.store.read_stats.has_recent_disk_read()
     }
 
     fn usage(&self) -> EngineUsage {
@@ -252,11 +271,9 @@ impl Engine for FjallEngine {
             memtable_bytes: view.memtable_bytes(),
             snapshot_bytes: leftovers::pinned_bytes(store),
             block_cache_bytes: store.database.cache_size(),
-            index_bytes: tables
-                .map(|table| (table.pinned_filter_size() + table.pinned_block_index_size()) as u64)
-                .sum(),
-            reads: store.latency.reads.load(Relaxed),
-            slow_reads: store.latency.slow_reads.load(Relaxed),
+            index_bytes: tables.map(|table| table.pinned_bytes()).sum(),
+            reads: store.read_stats.reads.load(Relaxed),
+            slow_reads: store.read_stats.slow_reads.load(Relaxed),
             backlog_bytes: view.trees.iter().map(|tree| tree.tables.level_bytes[0]).sum(),
             pressure_percent: (throttle::pressure(&view, &store.memtables) * 100.0).ceil() as u64,
             throttled_batches: store.throttle.batches(),
@@ -272,7 +289,8 @@ trait Viewed: Send + Sync {
 
 impl Viewed for FjallEngine {
     fn read<T>(&self, read: impl FnOnce(Reader) -> Result<T, LsmError>) -> Result<T, StorageError> {
-        read(self.store.view.load().newest()).map_err(|error| reading_failed(&self.store.path, error.into()))
+        let result = self.store.read_stats.watch(|| read(self.store.view.load().newest()));
+        result.map_err(|error| reading_failed(&self.store.path, error.into()))
     }
 }
 

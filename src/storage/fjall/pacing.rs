@@ -80,7 +80,7 @@ impl Load {
         if elapsed >= RATE_WINDOW {
             let (meter, throttled) = (store.meter.read(), store.throttle.batches());
             let (written_bytes, operations) =
-                (meter.written, meter.batches + store.latency.reads.load(Ordering::Relaxed));
+                (meter.written, meter.batches + store.read_stats.reads.load(Ordering::Relaxed));
             let per_s = |count: u64| count as f64 / elapsed.as_secs_f64();
             let share_min = match per_s(operations - self.operations) < IDLE_OPERATIONS_PER_S {
                 _ if throttled > self.throttled => 1.0,

@@ -12,7 +12,7 @@ use super::flushers::IdleFlushers;
 use super::garbage::GarbageMeter;
 use super::layout::{Layout, Tree};
 use super::memtables::MemtableLimits;
-use super::read_latency::ReadLatency;
+use super::read_stats::ReadStats;
 use super::space_budget::SpaceBudget;
 use super::throttle::Throttle;
 use super::tree_view::TreeView;
@@ -31,7 +31,7 @@ pub(super) struct Store {
     pub memtables: MemtableLimits,
     pub flushers: IdleFlushers,
     pub throttle: Throttle,
-    pub latency: ReadLatency,
+    pub read_stats: ReadStats,
     pub budget: Arc<SpaceBudget>,
     pub meter: GarbageMeter,
     /// The compactions that the engine's own threads are running.
@@ -60,7 +60,7 @@ impl Store {
             memtables: MemtableLimits::new(memory),
             flushers: IdleFlushers::default(),
             throttle: Throttle::default(),
-            latency: ReadLatency::new(),
+            read_stats: ReadStats::new(),
             budget,
             meter: GarbageMeter::new(garbage.as_deref()),
             compactions: AtomicUsize::new(0),

@@ -136,3 +136,20 @@ fn a_failure_in_the_background_poisons() {
     assert!(engine.sync().unwrap_err().needs_reopen());
     assert_eq!(engine.get(Space::Objects, b"key").unwrap().unwrap(), "value", "reads go on");
 }
+
+#[test]
+fn a_snapshot_without_queues_does_not_keep_their_memtables() {
+    let dir = tempfile::tempdir().unwrap();
+    let (engine, mut batch) = (open_separated(dir.path(), MEMTABLE_BYTES_DEFAULT), Batch::default());
+    batch.put(Space::Meta, &b"reap/1"[..], vec![1; 100_000]);
+    batch.put(Space::Meta, &b"pages/1"[..], vec![1; 1000]);
+    engine.apply(batch).unwrap();
+    let (snapshot, mut batch) = (engine.snapshot_without_queues().unwrap(), Batch::default());
+    batch.remove(Space::Meta, &b"pages/1"[..]);
+    engine.apply(batch).unwrap();
+    [Tree::Queues, Tree::Pages].into_iter().for_each(|tree| flush(&engine, tree));
+    until("only the page is kept", || (1000..100_000).contains(&engine.usage().snapshot_bytes));
+    assert_eq!(snapshot.scan(Space::Meta, b"pages/", None, 9).unwrap().len(), 1);
+    drop(snapshot);
+    until("nothing is kept", || engine.usage().snapshot_bytes == 0);
+}

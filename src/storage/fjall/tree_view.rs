@@ -3,6 +3,7 @@
 //! Fjall's own reads take a lock that flushes and compactions hold across five fsyncs, and its snapshots keep every
 //! later memtable and table. A [`TreeView`] takes no lock, and keeps only what existed when it was captured.
 
+use std::collections::HashMap;
 use std::ops::Bound;
 use std::sync::{Arc, OnceLock};
 
@@ -13,6 +14,7 @@ use lsm_tree::table::filter::standard_bloom::Builder as BloomFilter;
 use lsm_tree::{InternalValue, Memtable, Result, Table};
 
 use super::key_filter::KeyFilter;
+use super::table_reader::{ReadMode, TableReader, would_block};
 use crate::{KeyRange, ScanPage};
 
 /// A page ends after this many tombstones and replaced versions.
@@ -24,6 +26,7 @@ const ENTRY_OVERHEAD_BYTES: u64 = 96;
 type Entries<'a> = Box<dyn Iterator<Item = Result<InternalValue>> + 'a>;
 type ReadRange = dyn Fn(&KeyRange, SeqNo) -> Entries<'static> + Send + Sync;
 
+#[derive(Default)]
 pub(super) struct TreeView {
     /// Newest first. The first is still being written.
     pub memtables: Vec<Arc<Memtable>>,
@@ -37,10 +40,11 @@ pub(super) struct TreeView {
     fallback: Option<Box<ReadRange>>,
 }
 
+#[derive(Default)]
 pub(super) struct Tables {
     pub version: u64,
     /// The sorted runs of all levels, newest first.
-    runs: Vec<Vec<Table>>,
+    runs: Vec<Vec<Arc<TableReader>>>,
     /// How many of them are in level 0.
     pub young_runs: usize,
     pub level_bytes: Vec<u64>,
@@ -50,16 +54,23 @@ impl Tables {
     fn capture(space: &Keyspace, previous: Option<&Arc<Tables>>) -> Arc<Tables> {
         let version = space.tree.current_version();
         previous.filter(|previous| previous.version == version.id()).cloned().unwrap_or_else(|| {
+            let known: HashMap<_, _> =
+                previous.iter().flat_map(|previous| previous.iter()).map(|reader| (reader.id(), reader)).collect();
+            let reader = |table: &Table| match known.get(&table.id()) {
+                Some(reader) => Arc::clone(reader),
+                None => Arc::new(TableReader::new(space, table.clone())),
+            };
+            let runs = version.iter_levels().flat_map(|level| level.iter());
             Arc::new(Tables {
                 version: version.id(),
-                runs: version.iter_levels().flat_map(|level| level.iter()).map(|run| run.to_vec()).collect(),
+                runs: runs.map(|run| run.iter().map(reader).collect()).collect(),
                 young_runs: version.l0().run_count(),
                 level_bytes: version.iter_levels().map(|level| level.size()).collect(),
             })
         })
     }
 
-    pub fn iter(&self) -> impl Iterator<Item = &Table> {
+    pub fn iter(&self) -> impl Iterator<Item = &Arc<TableReader>> {
         self.runs.iter().flatten()
     }
 
@@ -132,17 +143,18 @@ impl TreeView {
     }
 
     /// Ignores the batches from `seqno` on.
-    pub fn get(&self, key: &[u8], seqno: SeqNo) -> Result<Option<Bytes>> {
+    pub fn get(&self, key: &[u8], seqno: SeqNo, mode: ReadMode) -> Result<Option<Bytes>> {
         let newest = match &self.fallback {
+            Some(_) if mode == ReadMode::NonBlocking => return Err(would_block()),
             Some(read) => {
                 read(&(Bound::Included(key.into()), Bound::Included(key.into())), seqno).next().transpose()?
             }
-            None => self.find(key, seqno)?,
+            None => self.find(key, seqno, mode)?,
         };
         Ok(newest.filter(|entry| !entry.is_tombstone()).map(|entry| entry.value.into()))
     }
 
-    fn find(&self, key: &[u8], seqno: SeqNo) -> Result<Option<InternalValue>> {
+    fn find(&self, key: &[u8], seqno: SeqNo, mode: ReadMode) -> Result<Option<InternalValue>> {
         let hash = BloomFilter::get_hash(key);
         for (memtable, filter) in self.memtables.iter().zip(&self.filters) {
             if filter.as_ref().is_none_or(|filter| filter.get().is_some_and(|filter| filter.may_contain(hash)))
@@ -154,7 +166,7 @@ impl TreeView {
         for run in &self.tables.runs {
             let candidate = run.get(run.partition_point(|table| last_key(table) < key));
             if let Some(table) = candidate.filter(|table| first_key(table) <= key)
-                && let Some(entry) = table.get(key, SeqNo::MAX, hash)?
+                && let Some(entry) = table.find(key, hash, mode)?
             {
                 return Ok(Some(entry));
             }
@@ -220,7 +232,7 @@ fn memtable_entries(memtable: &Memtable, (start, end): SliceRange, seqno: SeqNo)
 }
 
 /// `None` if no table overlaps the range.
-fn run_entries<'a>(run: &'a [Table], range: &SliceRange) -> Option<Entries<'a>> {
+fn run_entries<'a>(run: &'a [Arc<TableReader>], range: &SliceRange) -> Option<Entries<'a>> {
     let first = run.partition_point(|table| match &range.0 {
         Bound::Included(start) => last_key(table) < &start[..],
         Bound::Excluded(start) => last_key(table) <= &start[..],

@@ -12,6 +12,7 @@ use bytes::Bytes;
 use lsm_tree::Result;
 
 use super::layout::{Layout, Tree};
+use super::table_reader::ReadMode;
 use super::tree_view::TreeView;
 use crate::{ScanPage, Space, key_range};
 
@@ -32,6 +33,13 @@ impl View {
         Reader { view: self, seqno: self.seqno.load(Ordering::Acquire) }
     }
 
+    /// A copy for reading only, in which `tree` is empty.
+    pub fn without(&self, tree: Tree) -> View {
+        let mut trees = self.trees.clone();
+        trees[tree as usize] = Arc::default();
+        View { trees, layout: self.layout, seqno: self.newest().seqno.into() }
+    }
+
     pub fn memtable_bytes(&self) -> u64 {
         self.trees.iter().map(|tree| tree.memory_bytes()).sum()
     }
@@ -50,16 +58,17 @@ pub(super) struct Reader<'a> {
 }
 
 impl Reader<'_> {
-    pub fn get(self, space: Space, key: &[u8]) -> Result<Option<Bytes>> {
+    pub fn get(self, space: Space, key: &[u8], mode: ReadMode) -> Result<Option<Bytes>> {
         let tree = self.view.layout.tree_of(space, key);
-        match self.get_in(tree, key)? {
-            None if self.view.layout.may_be_unmoved(tree) => self.get_in(Tree::Meta, key),
+        let get_in = |tree| self.view.tree(tree).get(key, self.seqno, mode);
+        match get_in(tree)? {
+            None if self.view.layout.may_be_unmoved(tree) => get_in(Tree::Meta),
             found => Ok(found),
         }
     }
 
     pub fn get_in(self, tree: Tree, key: &[u8]) -> Result<Option<Bytes>> {
-        self.view.tree(tree).get(key, self.seqno)
+        self.view.tree(tree).get(key, self.seqno, ReadMode::Blocking)
     }
 
     /// See [`crate::Ranges::scan`].

@@ -1,0 +1,224 @@
+//! Looks up a key in one table, optionally without waiting for the disk.
+//!
+//! Fjall's own lookup always waits, so an event loop could not use it even for data that is in the page cache. It also
+//! caches every data block. With more data than cache, those evict the filters and indexes and are rarely used again.
+
+use std::borrow::Cow;
+use std::fs::File;
+use std::io;
+use std::ops::Deref;
+use std::sync::atomic::AtomicU32;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, OnceLock};
+
+use ::fjall::{AbstractTree, Keyspace, SeqNo};
+use lsm_tree::table::block::BlockType;
+use lsm_tree::table::filter::block::FilterBlock;
+use lsm_tree::table::{Block, BlockHandle, DataBlock, IndexBlock};
+use lsm_tree::{CompressionType, DescriptorTable, Error, GlobalTableId, InternalValue, Result, Table};
+
+/// One in this many data blocks from the page cache enters the block cache, so mostly the popular ones do.
+const ADMISSION_INTERVAL: u32 = 8;
+/// A larger block has little besides one large record, which the caller caches itself.
+const ADMITTED_BYTES_MAX: usize = 8 << 10;
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum ReadMode {
+    Blocking,
+    /// Fails with [`would_block`] unless the blocks are in memory.
+    NonBlocking,
+}
+
+pub(super) fn would_block() -> Error {
+    Error::Io(io::ErrorKind::WouldBlock.into())
+}
+
+pub(super) struct TableReader {
+    table: Table,
+    id: GlobalTableId,
+    files: Option<Arc<DescriptorTable>>,
+    /// The top-level indexes of the filter and of the data. Fjall does not share its own copies.
+    filter_index: OnceLock<IndexBlock>,
+    data_index: OnceLock<IndexBlock>,
+    loads: AtomicU32,
+}
+
+impl Deref for TableReader {
+    type Target = Table;
+
+    fn deref(&self) -> &Table {
+        &self.table
+    }
+}
+
+impl TableReader {
+    pub fn new(space: &Keyspace, table: Table) -> TableReader {
+        let (id, files) = ((space.tree.id(), table.id()).into(), space.tree.tree_config().descriptor_table.clone());
+        let (filter_index, data_index, loads) = Default::default();
+        TableReader { table, id, files, filter_index, data_index, loads }
+    }
+
+    /// The memory of the filters and indexes that are not in the block cache.
+    pub fn pinned_bytes(&self) -> u64 {
+        let own = [&self.filter_index, &self.data_index].map(|index| index.get().map_or(0, |index| index.inner.size()));
+        (self.pinned_filter_size() + self.pinned_block_index_size() + own.iter().sum::<usize>()) as u64
+    }
+
+    /// The newest version of the key, whose Bloom filter hash is `hash`.
+    pub fn find(&self, key: &[u8], hash: u64, mode: ReadMode) -> Result<Option<InternalValue>> {
+        if !self.may_contain(key, hash, mode)? {
+            return Ok(None);
+        }
+        let top = match self.data_index.get().is_some() || self.pinned_block_index_size() > 0 {
+            true => Cow::Borrowed(self.pinned(&self.data_index, self.regions.tli, mode)?),
+            false => Cow::Owned(IndexBlock::new(self.load(self.regions.tli, BlockType::Index, mode)?)),
+        };
+        let mut handle = search(&top, key);
+        if let Some(partition) = handle.filter(|_| self.regions.index.is_some()) {
+            handle = search(&IndexBlock::new(self.load(partition, BlockType::Index, mode)?), key);
+        }
+        let Some(handle) = handle else { return Ok(None) };
+        Ok(DataBlock::new(self.load(handle, BlockType::Data, mode)?).point_read(key, SeqNo::MAX))
+    }
+
+    fn may_contain(&self, key: &[u8], hash: u64, mode: ReadMode) -> Result<bool> {
+        if let Some(filter) = &self.pinned_filter_block {
+            return filter.maybe_contains_hash(hash);
+        }
+        let handle = match self.regions.filter_tli {
+            Some(index) => search(self.pinned(&self.filter_index, index, mode)?, key),
+            None => self.regions.filter,
+        };
+        let Some(handle) = handle else { return Ok(true) };
+        FilterBlock::new(self.load(handle, BlockType::Filter, mode)?).maybe_contains_hash(hash)
+    }
+
+    fn pinned<'a>(&self, cell: &'a OnceLock<IndexBlock>, at: BlockHandle, mode: ReadMode) -> Result<&'a IndexBlock> {
+        match cell.get() {
+            Some(index) => Ok(index),
+            None => self.read(at, BlockType::Index, mode).map(|block| cell.get_or_init(|| IndexBlock::new(block))),
+        }
+    }
+
+    /// Reads a block through the block cache.
+    fn load(&self, handle: BlockHandle, kind: BlockType, mode: ReadMode) -> Result<Block> {
+        if let Some(block) = self.cache.get_block(self.id, handle.offset()) {
+            return Ok(block);
+        }
+        let block = self.read(handle, kind, mode)?;
+        if kind != BlockType::Data
+            || mode == ReadMode::Blocking
+            || block.size() <= ADMITTED_BYTES_MAX && self.loads.fetch_add(1, Relaxed).is_multiple_of(ADMISSION_INTERVAL)
+        {
+            self.cache.insert_block(self.id, handle.offset(), block.clone());
+        }
+        Ok(block)
+    }
+
+    fn read(&self, handle: BlockHandle, kind: BlockType, mode: ReadMode) -> Result<Block> {
+        let compression = match kind {
+            BlockType::Data => self.metadata.data_block_compression,
+            BlockType::Index => self.metadata.index_block_compression,
+            _ => CompressionType::None,
+        };
+        let file = self.file()?;
+        let block = match mode {
+            ReadMode::Blocking => Block::from_file(&file, handle, compression)?,
+            ReadMode::NonBlocking => {
+                Block::from_reader(&mut &read_from_page_cache(&file, handle).ok_or_else(would_block)?[..], compression)?
+            }
+        };
+        if block.header.block_type == kind { Ok(block) } else { Err(Error::InvalidHeader("block of another type")) }
+    }
+
+    fn file(&self) -> io::Result<Arc<File>> {
+        if let Some(file) = self.files.as_ref().and_then(|files| files.access_for_table(&self.id)) {
+            return Ok(file);
+        }
+        let file = Arc::new(File::open(&*self.path)?);
+        self.files.iter().for_each(|files| files.insert_for_table(self.id, file.clone()));
+        Ok(file)
+    }
+}
+
+/// The first block that does not end before `key`. It has the key's newest version, if there is one.
+fn search(index: &IndexBlock, key: &[u8]) -> Option<BlockHandle> {
+    let mut entries = index.iter();
+    entries.seek(key, SeqNo::MAX).then(|| entries.next())?.map(|entry| BlockHandle::new(entry.offset, entry.size))
+}
+
+/// `None` if a part of the block is not cached, in which case the kernel starts reading it, or if the file system
+/// cannot tell.
+#[cfg(target_os = "linux")]
+fn read_from_page_cache(file: &File, handle: BlockHandle) -> Option<Vec<u8>> {
+    use rustix::io::{ReadWriteFlags, preadv2};
+    let mut bytes = vec![0; handle.size() as usize];
+    let length = preadv2(file, &mut [io::IoSliceMut::new(&mut bytes)], *handle.offset(), ReadWriteFlags::NOWAIT);
+    (length == Ok(bytes.len())).then_some(bytes)
+}
+
+#[cfg(not(target_os = "linux"))]
+fn read_from_page_cache(_: &File, _: BlockHandle) -> Option<Vec<u8>> {
+    None
+}
+
+#[cfg(test)]
+mod tests {
+    use ::fjall::config::PinningPolicy;
+    use ::fjall::{Database, KeyspaceCreateOptions};
+
+    use super::super::layout::{self, Tree};
+    use super::super::tests::{flush, open};
+    use super::super::tree_view::TreeView;
+    use super::*;
+    use crate::{Batch, Engine, Space};
+
+    #[test]
+    fn lookups_agree_with_fjall_in_every_kind_of_table() {
+        let dir = tempfile::tempdir().unwrap();
+        let database = Database::builder(dir.path()).cache_size(0).open().unwrap();
+        let unpinned = || KeyspaceCreateOptions::default().index_block_pinning_policy(PinningPolicy::all(false));
+        for (number, options) in [layout::options, KeyspaceCreateOptions::default, unpinned].into_iter().enumerate() {
+            let space = database.keyspace(&number.to_string(), options).unwrap();
+            // The snapshot keeps the versions of one key, which then span several blocks.
+            let _snapshot = database.snapshot();
+            (0..8000u32).for_each(|key| space.insert((2 * key).to_be_bytes(), format!("{key:200}")).unwrap());
+            (0..50).for_each(|version| space.insert(700u32.to_be_bytes(), [version; 1000]).unwrap());
+            (0..500u32).for_each(|key| space.remove((6 * key).to_be_bytes()).unwrap());
+            space.rotate_memtable_and_wait().unwrap();
+            for _ in 0..2 {
+                let view = TreeView::capture(&space, None);
+                for key in (0..16_020u32).step_by(7).map(u32::to_be_bytes) {
+                    let expected = space.get(key).unwrap().map(Into::into);
+                    match view.get(&key, SeqNo::MAX, ReadMode::NonBlocking) {
+                        Err(Error::Io(error)) => assert_eq!(error.kind(), io::ErrorKind::WouldBlock),
+                        found => assert_eq!(found.unwrap(), expected),
+                    }
+                    assert_eq!(view.get(&key, SeqNo::MAX, ReadMode::Blocking).unwrap(), expected);
+                }
+                space.major_compact().unwrap();
+            }
+        }
+    }
+
+    #[cfg(target_os = "linux")]
+    #[test]
+    fn a_key_that_is_only_on_the_disk_needs_a_blocking_read() {
+        let dir = tempfile::tempdir().unwrap();
+        let (engine, mut batch) = (open(dir.path()), Batch::default());
+        (0..=u8::MAX).for_each(|key| batch.put(Space::Objects, vec![key], vec![key; 5000]));
+        engine.apply(batch).unwrap();
+        flush(&engine, Tree::Objects);
+        let file = engine.store.view.load().tree(Tree::Objects).tables.iter().next().unwrap().file().unwrap();
+        // A fast disk may complete a read before the system call that has started it returns.
+        let is_refused = |key: &u8| {
+            rustix::fs::fadvise(&*file, 0, None, rustix::fs::Advice::DontNeed).unwrap();
+            engine.try_get(Space::Objects, &[*key]).is_none()
+        };
+        let key = (0..=u8::MAX).find(is_refused).unwrap();
+        assert!(engine.has_slow_reads());
+        let value = Some(vec![key; 5000].into());
+        assert_eq!(engine.get(Space::Objects, &[key]).unwrap(), value);
+        assert_eq!(engine.try_get(Space::Objects, &[key]), Some(value));
+    }
+}
