@@ -85,7 +85,7 @@ impl Archivist {
 
     fn take(&mut self) -> Result<SnapshotReport, String> {
         let (view, own) = (self.parts.ring.load_full(), self.parts.start.store);
-        let objects = self.parts.engine.snapshot().map_err(|error| error.to_string())?;
+        let objects = self.parts.engine.snapshot_without_queues().map_err(|error| error.to_string())?;
         self.open(Arc::new(Snapshot { own, objects, view }), None)
     }
 

@@ -30,7 +30,7 @@ impl Snapshot {
         let take = async move {
             let storage = &machine.storage;
             let (checkpoint, ranges) =
-                machine.checkpoint(|checkpoint| (checkpoint, storage.engine().snapshot())).await?;
+                machine.checkpoint(|checkpoint| (checkpoint, storage.engine().snapshot_without_queues())).await?;
             let (ranges, prefix) = (ranges.map_err(|error| error.to_string())?, storage.area(checkpoint.area).prefix);
             Ok(Snapshot { checkpoint, map: Area { ranges, prefix } })
         };
