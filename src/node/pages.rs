@@ -81,6 +81,15 @@ fn page_error(error: StorageError) -> PageError {
     }
 }
 
+/// Reads a key of [`Space::Meta`]. A wait for the disk exceeds any allowance, which moves the caller's computation from
+/// its event loop to another thread.
+pub fn get_within_allowance(engine: &dyn Engine, key: &[u8]) -> PageResult<Result<Option<Bytes>, StorageError>> {
+    match allowance::is_limited().then(|| engine.try_get(Space::Meta, key)).flatten() {
+        Some(value) => Ok(Ok(value)),
+        None => allowance::spend(usize::MAX).map(|()| engine.get(Space::Meta, key)),
+    }
+}
+
 impl PageStore {
     pub fn new(engine: Arc<dyn Engine>) -> PageStore {
         PageStore { engine, in_flight: Mutex::default(), gate: None }
@@ -142,11 +151,7 @@ impl PageSource for PageStore {
     fn page(&self, key: &Key, slot: u64) -> PageResult<Option<Bytes>> {
         let stored = stored_key(key, slot);
         let staged = self.lock().get(&stored[..stored.len() - size_of::<u64>()]).and_then(|writes| writes.get(slot));
-        if staged.is_none() && self.engine.has_slow_reads() {
-            // This moves a computation from its event loop to a worker.
-            allowance::spend(usize::MAX)?;
-        }
-        let page = staged.map_or_else(|| self.engine.get(Space::Meta, &stored).map_err(page_error), Ok)?;
+        let page = staged.map_or_else(|| get_within_allowance(&*self.engine, &stored)?.map_err(page_error), Ok)?;
         allowance::spend(READ_COST + page.as_ref().map_or(0, Bytes::len)).map(|()| page)
     }
 

@@ -12,7 +12,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
+use bytes::Bytes;
 use kv_core::allowance;
+use kv_storage::{Engine, Space};
 use tokio::sync::Semaphore;
 use tokio::task::{JoinError, JoinHandle};
 
@@ -25,8 +27,13 @@ const ALLOWANCE: usize = 256 << 10;
 const BURST: Duration = Duration::from_millis(10);
 /// Small machines get more threads than cores, so that a few long computations do not delay all shorter ones.
 const THREADS_MIN: usize = 4;
-/// Reads that wait for the disk at the same time.
-const READERS: usize = 64;
+/// Reads that wait for the disk at the same time. With this many waiting, callers skip [`Engine::try_get`]: it starts
+/// a disk read, which blocks once the device's queue is full.
+pub const READERS: usize = 64;
+/// A local SSD completes a read within this time, and polling for it costs less than a hop to another thread.
+const POLL_TIME: Duration = Duration::from_micros(150);
+/// After this many failures in a row, only one read in this many is polled.
+const FAILED_POLLS_MAX: usize = 16;
 /// The virtual times that reads take in a simulation, in turn.
 const SIMULATED_READS_MS: [u64; 5] = [3, 1, 8, 2, 20];
 /// The virtual time that a computation takes in a simulation.
@@ -43,6 +50,7 @@ pub struct Workers {
     threads: Option<Arc<Semaphore>>,
     running: Arc<ProgressMonitor>,
     readers: Arc<Semaphore>,
+    failed_polls: Arc<AtomicUsize>,
     simulated_reads: Arc<AtomicUsize>,
 }
 
@@ -52,8 +60,8 @@ impl Workers {
     }
 
     pub fn simulated() -> Workers {
-        let (running, simulated_reads) = Default::default();
-        Workers { threads: None, running, readers: Arc::new(Semaphore::new(READERS)), simulated_reads }
+        let (running, failed_polls, simulated_reads) = Default::default();
+        Workers { threads: None, running, readers: Arc::new(Semaphore::new(READERS)), failed_polls, simulated_reads }
     }
 
     /// Runs `work` on this event loop. Returns `None` if it exceeds its allowance or the loop has no time to spare.
@@ -85,6 +93,52 @@ impl Workers {
             let _running = running.track();
             tokio::task::spawn_blocking(work).await
         }))
+    }
+
+    /// Reads a key for which [`Engine::try_get`] has failed. The result is `None` if this fails too.
+    pub fn get(
+        &self,
+        engine: &Arc<dyn Engine>,
+        space: Space,
+        key: Bytes,
+    ) -> impl Future<Output = Option<Option<Bytes>>> + use<> {
+        let (workers, engine) = (self.clone(), Arc::downgrade(engine));
+        async move {
+            match workers.poll(|| engine.upgrade()?.try_get(space, &key)).await {
+                None => workers.read(move || engine.upgrade()?.get(space, &key).ok()).await,
+                found => found,
+            }
+        }
+    }
+
+    /// Repeats a failed read between the event loop's other work, unless the disk has been too slow for that.
+    async fn poll<T>(&self, mut read: impl FnMut() -> Option<T>) -> Option<T> {
+        let failures = self.failed_polls.load(Ordering::Relaxed);
+        if self.threads.is_some() && (failures < FAILED_POLLS_MAX || failures.is_multiple_of(FAILED_POLLS_MAX)) {
+            let until = now() + POLL_TIME;
+            loop {
+                tokio::task::yield_now().await;
+                if let Some(found) = read() {
+                    self.failed_polls.store(0, Ordering::Relaxed);
+                    return Some(found);
+                } else if now() >= until {
+                    break;
+                }
+            }
+        }
+        self.failed_polls.fetch_add(1, Ordering::Relaxed);
+        None
+    }
+
+    /// Like [`Workers::read`], but does not keep the engine open while it waits for a thread. The result is `None` if
+    /// the engine has closed.
+    pub fn read_engine<T, F>(&self, engine: &Arc<dyn Engine>, read: F) -> impl Future<Output = Option<T>> + use<T, F>
+    where
+        T: Send + 'static,
+        F: FnOnce(&dyn Engine) -> Option<T> + Send + 'static,
+    {
+        let engine = Arc::downgrade(engine);
+        self.read(move || read(&*engine.upgrade()?))
     }
 
     /// Like [`Workers::run`], for a read that waits for the disk and so needs no core.
@@ -152,6 +206,17 @@ mod tests {
         let workers = workers();
         assert_eq!(workers.try_inline(|| std::thread::sleep(20 * BURST)), Some(()));
         assert_eq!(workers.try_inline(|| ()), None);
+    }
+
+    #[tokio::test]
+    async fn a_slow_disk_is_rarely_polled_until_it_is_fast_again() {
+        let workers = workers();
+        for _ in 0..=FAILED_POLLS_MAX {
+            assert_eq!(workers.poll(|| None::<()>).await, None);
+        }
+        for count in 1..2 * FAILED_POLLS_MAX {
+            assert_eq!(workers.poll(|| Some(())).await.is_some(), count >= FAILED_POLLS_MAX);
+        }
     }
 
     #[tokio::test]

@@ -1,13 +1,13 @@
-//! Reads the declared keys of waiting requests in parallel while the disk is slow.
+//! Reads the declared keys of waiting requests in parallel while reads need the disk.
 //!
 //! The executor runs one request at a time, so its own reads cannot overlap. These reads only fill the cache, and the
 //! requests keep their order.
 
-use std::sync::Arc;
-
+use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::future::{FutureExt, LocalBoxFuture, join_all};
 use futures_util::stream::FuturesOrdered;
+use kv_node::workers::READERS;
 use kv_storage::Space;
 
 use super::Requester;
@@ -19,12 +19,14 @@ const KEYS_MAX: usize = 256;
 
 pub(super) struct Prefetcher {
     term: u64,
-    jobs: FuturesOrdered<LocalBoxFuture<'static, Job<Requester>>>,
+    /// Each with the number of its reads, of which `reads` is the sum.
+    jobs: FuturesOrdered<LocalBoxFuture<'static, (Job<Requester>, usize)>>,
+    reads: usize,
 }
 
 impl Prefetcher {
     pub fn new(term: u64) -> Prefetcher {
-        Prefetcher { term, jobs: FuturesOrdered::new() }
+        Prefetcher { term, jobs: FuturesOrdered::new(), reads: 0 }
     }
 
     /// Passes the job to the executor, unless it must wait for its own reads or for an earlier job's.
@@ -32,34 +34,41 @@ impl Prefetcher {
         let (storage, mut reads) = (&replica.storage, vec![]);
         if storage.engine().has_slow_reads() {
             let area = storage.area(replica.machine.area());
+            let (engine, workers) = (storage.engine(), storage.host.node().env.workers());
             for key in executor.uncached_keys(&job.request, KEYS_MAX) {
-                let (engine, stored) = (Arc::downgrade(storage.engine()), area.key(&key));
-                let (term, layers) = (self.term, replica.machine.layers.clone());
+                let (term, layers, stored) = (self.term, replica.machine.layers.clone(), area.key(&key));
                 let checkpoints = layers.lock().checkpoints();
                 // The executor repeats a read that has failed, and handles the error.
-                let read = move || engine.upgrade()?.get(Space::Meta, &stored).ok();
-                reads.push(storage.host.node().env.workers().read(read).map(move |value| {
+                let cache = move |value: Option<Option<Bytes>>| {
                     if let Some(value) = value {
                         layers.lock().cache_prefetched(term, checkpoints, &key, &value.unwrap_or_default());
                     }
-                }));
+                };
+                let has_room = self.reads + reads.len() < READERS;
+                match has_room.then(|| engine.try_get(Space::Meta, &stored)).flatten() {
+                    None => reads.push(workers.get(engine, Space::Meta, stored.into()).map(cache)),
+                    found => cache(found),
+                }
             }
         }
+        self.reads += reads.len();
         match reads.is_empty() && self.jobs.is_empty() {
             true => executor.push(job),
-            false => self.jobs.push_back(join_all(reads).map(|_| job).boxed_local()),
+            false => self.jobs.push_back(join_all(reads).map(|reads| (job, reads.len())).boxed_local()),
         }
     }
 
     /// The oldest job, once its keys have been read. `None` if no job waits.
     pub async fn next(&mut self) -> Option<Job<Requester>> {
-        self.jobs.next().await
+        let (job, reads) = self.jobs.next().await?;
+        self.reads -= reads;
+        Some(job)
     }
 
     /// Passes on the jobs that are ready.
     pub fn release(&mut self, executor: &mut Executor<Requester>) {
         while !self.jobs.is_empty()
-            && let Some(job) = self.jobs.next().now_or_never().flatten()
+            && let Some(job) = self.next().now_or_never().flatten()
         {
             executor.push(job);
         }

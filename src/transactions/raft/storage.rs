@@ -9,6 +9,7 @@ use bytes::{BufMut, Bytes};
 use kv_core::collection::{PageError, PageResult};
 use kv_core::id::Epoch;
 use kv_node::env::{Moment, now};
+use kv_node::pages::get_within_allowance;
 use kv_storage::{Batch, Engine, Ranges, Space};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -240,7 +241,7 @@ impl<R: std::ops::Deref<Target: Ranges>> Area<R> {
 
 impl Checkpointed for Area<Arc<dyn Engine>> {
     fn get(&self, key: &[u8]) -> PageResult<Option<Bytes>> {
-        self.ranges.get(Space::Meta, &self.key(key)).map_err(|error| PageError::Unreadable(error.to_string()))
+        get_within_allowance(&*self.ranges, &self.key(key))?.map_err(|error| PageError::Unreadable(error.to_string()))
     }
 
     fn scan(&self, prefix: &[u8], after: &[u8], limit: usize) -> PageResult<Pairs> {

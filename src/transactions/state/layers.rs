@@ -44,7 +44,7 @@ pub trait Checkpointed: Send + Sync {
     /// Up to `limit` entries whose keys start with `prefix` and are greater than `after`, in order.
     fn scan(&self, prefix: &[u8], after: &[u8], limit: usize) -> PageResult<Pairs>;
 
-    /// Whether reads wait for the disk, and so must not run on an event loop.
+    /// Whether scans may wait for the disk, and so must not run on an event loop.
     fn is_slow(&self) -> bool {
         false
     }
@@ -207,10 +207,6 @@ impl Layers {
         }
     }
 
-    fn spend_on_engine(&self) -> PageResult<()> {
-        allowance::spend(if self.checkpointed.is_slow() { usize::MAX } else { ENGINE_COST })
-    }
-
     /// Whether [`Layers::get`] needs no read of the storage engine.
     pub(super) fn is_in_memory(&self, key: &[u8]) -> bool {
         let layers = [&self.speculation.open, &self.speculation.proposed, &self.committed, &self.frozen];
@@ -223,7 +219,7 @@ impl Layers {
         {
             Some(value) => value,
             None => {
-                self.spend_on_engine()?;
+                allowance::spend(ENGINE_COST)?;
                 let value = self.checkpointed.get(key)?.unwrap_or_default();
                 self.cache.insert(key, &value);
                 value
@@ -235,8 +231,7 @@ impl Layers {
 
     /// Some entries whose keys start with `prefix` and follow `after`, and the key to continue after, if any.
     pub(super) fn scan(&mut self, prefix: &[u8], after: &[u8]) -> PageResult<(Pairs, Option<Bytes>)> {
-        self.spend_on_engine()?;
-        allowance::spend(SCAN_STEP * INDEX_COST)?;
+        allowance::spend(if self.checkpointed.is_slow() { usize::MAX } else { ENGINE_COST + SCAN_STEP * INDEX_COST })?;
         let mut pages = vec![self.checkpointed.scan(prefix, after, SCAN_STEP)?];
         for layer in [&mut self.frozen, &mut self.committed, &mut self.speculation.proposed, &mut self.speculation.open]
         {
