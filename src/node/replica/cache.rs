@@ -145,8 +145,12 @@ impl KeyCache {
         if let Some(slot) = self.find(stored) {
             return Ok(slot);
         }
-        let record = engine.get(Space::Objects, stored)?;
-        Ok(self.insert(detached(stored), CachedRecord::found(record.as_deref().map(detached))))
+        Ok(self.insert_found(stored, engine.get(Space::Objects, stored)?))
+    }
+
+    /// Like [`KeyCache::insert`], for what the engine has just returned.
+    pub fn insert_found(&mut self, stored: &[u8], record: Stored) -> Slot {
+        self.insert(detached(stored), CachedRecord::found(record.as_deref().map(detached)))
     }
 
     pub fn contains(&self, stored: &[u8]) -> bool {

@@ -23,7 +23,7 @@ use crate::disk::Ticket;
 /// How much one call reads at most.
 pub(super) const BUDGET: Budget = Budget { keys: 1024, bytes: 256 << 10, time: STEP };
 /// How many keys one call looks up at most.
-const LOOKUPS_MAX: usize = 128;
+pub(super) const LOOKUPS_MAX: usize = 128;
 
 /// Reads the versions of up to `limit` keys that fall into `leaves`, in a tree of `leaf_count` leaves.
 pub(super) fn read_versions(

@@ -4,7 +4,7 @@
 //! cursors are not stored: after a restart the sweep reads the queue once from its start. The reaper's slow scan of all
 //! keys reports what the queue does not show, such as an expired sibling beside a permanent one.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use actix::prelude::*;
@@ -20,6 +20,7 @@ use kv_storage::{Engine, Space, StorageError};
 use kv_wire::message::ReplicaError;
 
 use super::cache::CachedRecord;
+use super::prefetch::Prefetch;
 use super::turn::Turn;
 use super::{Replica, when_quiet};
 use crate::env::{Moment, now};
@@ -28,6 +29,10 @@ use crate::env::{Moment, now};
 pub(super) const TICK: Duration = Duration::from_millis(500);
 /// Queue entries per engine scan.
 pub(super) const CHUNK: usize = 32;
+/// A step ends once this many partitions need the disk.
+const PREFETCHED_MAX: usize = 16;
+/// A prefetch includes the values that may expire before the sweep returns to their partition.
+const PREFETCH_AHEAD_MS: u64 = 2000;
 /// The length of the time ranges to which a scan is confined, if possible.
 const WINDOW_BITS_MIN: u32 = 16;
 
@@ -126,6 +131,9 @@ pub(super) struct Sweep {
     last: u16,
     /// When the running sweep began.
     started: Option<Moment>,
+    /// The partitions whose next chunk has been prefetched. Its first key is read even from the disk, so that the sweep
+    /// advances.
+    prefetched: BTreeSet<Partition>,
 }
 
 /// Asks a replica to strip the expired values of a stored key.
@@ -171,13 +179,19 @@ impl Replica {
         // Steps grow for as long as the sweep is behind, so that it keeps up with the writes of a saturated node.
         let budget = (STEP * (1 + started.elapsed().as_secs() as u32)).min(PUT_OFF_MAX);
         let deadline = turn.now + budget;
-        while let Some((partition, cursor)) = self.records.expiry.next_due(Partition(self.sweep.last), until_ms) {
-            if now() >= deadline {
+        let mut waiting = BTreeMap::new();
+        while let Some((partition, mut cursor)) = self.records.expiry.next_due(Partition(self.sweep.last), until_ms) {
+            if now() >= deadline || waiting.len() >= PREFETCHED_MAX || waiting.contains_key(&partition) {
                 self.sweep.started = Some(started);
-                when_quiet(ctx, turn.now.elapsed().max(PAUSE), now(), Replica::sweep_step);
+                self.sweep.prefetched.extend(waiting.keys());
+                let (prefetches, pause) = (waiting.into_values(), turn.now.elapsed().max(PAUSE));
+                self.after_prefetch(prefetches, ctx, move |_, ctx| when_quiet(ctx, pause, now(), Replica::sweep_step));
                 break;
             }
-            let cursor = self.sweep_chunk(&mut turn, partition, &cursor, until_ms, deadline);
+            if !self.sweep_chunk(&mut turn, partition, &mut cursor, until_ms, deadline) {
+                let until_ms = until_ms.saturating_add(PREFETCH_AHEAD_MS);
+                waiting.insert(partition, Prefetch::Expired { partition, cursor: cursor.clone(), until_ms });
+            }
             self.records.expiry.set(partition, cursor);
             self.sweep.last = partition.0;
         }
@@ -185,26 +199,35 @@ impl Replica {
         self.commit(turn.batch, ctx);
     }
 
-    /// Returns the partition's new cursor.
+    /// Advances the cursor. Returns `false` if the rest of the chunk needs a prefetch.
     fn sweep_chunk(
         &mut self,
         turn: &mut Turn,
         partition: Partition,
-        cursor: &Cursor,
+        cursor: &mut Cursor,
         until_ms: u64,
         deadline: Moment,
-    ) -> Cursor {
+    ) -> bool {
+        let mut is_prefetched = self.sweep.prefetched.remove(&partition);
+        if !is_prefetched && self.records.engine().has_slow_reads() {
+            return false;
+        }
         let (entries, next) = cursor.read(self.records.engine(), partition, until_ms).unwrap_or_else(|error| {
             log::warn!("cannot read the expiring keys of partition {partition}; a slower scan will find them: {error}");
             (vec![], Cursor::at(u64::MAX))
         });
         for entry in entries {
+            if !std::mem::take(&mut is_prefetched) && !self.records.try_load(&entry.stored) {
+                return false;
+            }
             self.strip(turn, &entry.stored, until_ms);
+            *cursor = Cursor::behind(&entry);
             if now() >= deadline {
-                return Cursor::behind(&entry);
+                return true;
             }
         }
-        next
+        *cursor = next;
+        true
     }
 
     fn strip(&mut self, turn: &mut Turn, stored: &Bytes, until_ms: u64) {

@@ -57,6 +57,7 @@ mod pages;
 mod parking;
 mod parts;
 mod placement;
+mod prefetch;
 mod reads;
 pub mod reaping;
 mod records;
@@ -107,6 +108,7 @@ use self::hints::HintStore;
 use self::messages::{Envelope, Flushed, Halt, Question, ReplicaBatch, ReplicaSink, Settle, Unwritten};
 use self::parking::ParkedRequests;
 use self::placement::Placement;
+use self::prefetch::Prefetch;
 use self::reads::PendingReads;
 use self::reaping::ReapParticipant;
 use self::records::RecordStore;
@@ -373,9 +375,13 @@ impl Replica {
         self.records.scan_tree_page(exchange::BUDGET);
         self.commit_repair_marks(ctx);
         self.is_tree_build_paused = true;
-        when_quiet(ctx, started.elapsed().max(PAUSE), now(), |this, ctx| {
-            this.is_tree_build_paused = false;
-            this.start_building_trees(ctx);
+        let pause = started.elapsed().max(PAUSE);
+        let next = self.records.merkle().trees().next_page().filter(|_| self.parts.engine.has_slow_reads());
+        self.after_prefetch(next.map(|(partition, after)| Prefetch::of_walk(partition, after)), ctx, move |_, ctx| {
+            when_quiet(ctx, pause, now(), |this, ctx| {
+                this.is_tree_build_paused = false;
+                this.start_building_trees(ctx);
+            });
         });
         true
     }

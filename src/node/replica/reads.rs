@@ -1,12 +1,13 @@
-//! Reads records on other threads while the disk is slow, so that reads overlap and the event loop does not wait.
+//! Reads records from the disk on other threads, so that reads overlap and the event loop does not wait.
 //!
-//! A request whose record is not cached starts a read. It waits for that read, and so do all later requests for the key,
-//! in order. Writes that are not requests, such as expiry, do not wait: they make the read's result outdated.
+//! A request whose record is not in memory starts a read. It waits for that read, and so do all later requests for the
+//! key, in order. Writes that are not requests, such as expiry, do not wait: they make the read's result outdated.
 
 use std::sync::Arc;
 
 use actix::prelude::*;
 use bytes::Bytes;
+use futures_util::future::join_all;
 use kv_core::hash::HashMap;
 use kv_core::key::Key;
 use kv_core::mutant;
@@ -15,10 +16,12 @@ use kv_wire::message::{ReplicaError, ToCoordinator, ToReplica};
 use kv_wire::redis::RedisRequest;
 
 use super::Replica;
-use super::cache::{Stored, detached};
+use super::cache::Stored;
 use super::held::HeldRequest;
 use super::messages::{Envelope, OwnQuestion, Question, ReplicaBatch, ReplicaSink};
 use super::parking::{batches, payload_bytes};
+use super::prefetch::Prefetch;
+use crate::workers::READERS;
 
 /// Per replica.
 const BYTES_MAX: usize = 32 << 20;
@@ -29,6 +32,13 @@ const REQUEST_OVERHEAD_BYTES: usize = 512;
 pub(super) struct PendingReads {
     waiting: HashMap<Bytes, Vec<HeldRequest>>,
     bytes: usize,
+}
+
+/// What a request must wait for.
+enum Wait {
+    /// By its stored key.
+    Record(Bytes),
+    Prefetch(Prefetch),
 }
 
 fn key_of(question: &Question) -> Option<&Key> {
@@ -59,54 +69,97 @@ fn bytes_of(envelope: &Envelope) -> usize {
 impl Replica {
     /// Takes the requests that must wait for a read out of the batch.
     #[inline]
-    pub(super) fn defer_for_reads(&mut self, batch: &mut ReplicaBatch, ctx: &Context<Self>) {
-        let is_slow = self.records.engine().has_slow_reads();
-        if is_slow || !self.reads.waiting.is_empty() {
-            let questions = std::mem::take(&mut batch.questions).into_iter();
-            batch.questions =
-                questions.filter_map(|envelope| self.defer(envelope, &batch.sink, is_slow, ctx)).collect();
+    pub(super) fn defer_for_reads(&mut self, batch: &mut ReplicaBatch, ctx: &mut Context<Self>) {
+        let mut questions = batch.questions.iter().enumerate();
+        let Some((first, wait)) = questions.find_map(|(index, envelope)| Some((index, self.wait_of(envelope)?))) else {
+            return;
+        };
+        let mut known = Some(wait);
+        for envelope in batch.questions.split_off(first) {
+            match known.take().or_else(|| self.wait_of(&envelope)) {
+                Some(wait) => self.defer(wait, envelope, batch.sink.clone(), ctx),
+                None => batch.questions.push(envelope),
+            }
         }
     }
 
-    /// Returns the request if it can be served now.
-    fn defer(
-        &mut self,
-        envelope: Envelope,
-        sink: &Arc<dyn ReplicaSink>,
-        is_slow: bool,
-        ctx: &Context<Self>,
-    ) -> Option<Envelope> {
-        let Some(key) = key_of(&envelope.question) else { return Some(envelope) };
-        let stored = key.stored(envelope.partition);
-        let is_reading = self.reads.waiting.contains_key(&stored);
-        let is_read = matches!(envelope.question, Question::Any(ToReplica::Fetch { .. }));
-        if !is_reading && (!is_slow || self.records.cache().contains(&stored))
-            || mutant!(WriteOvertakesRead) && !is_read
-        {
-            return Some(envelope);
-        }
-        if self.reads.bytes >= BYTES_MAX {
-            let error = ReplicaError::Overloaded("the limit on requests that wait for disk reads".into());
-            self.reply(&**sink, vec![ToCoordinator::Failed { id: envelope.id(), error }]);
+    /// Also caches the request's record, if the engine has that in memory.
+    #[inline]
+    fn wait_of(&mut self, envelope: &Envelope) -> Option<Wait> {
+        let Some(key) = key_of(&envelope.question) else {
+            return Prefetch::of_request(envelope, &mut self.records).map(Wait::Prefetch);
+        };
+        if mutant!(WriteOvertakesRead) && !matches!(envelope.question, Question::Any(ToReplica::Fetch { .. })) {
             return None;
         }
-        if !is_reading {
-            self.start_read(stored.clone(), ctx);
+        let must_wait = self.records.with_stored_key(envelope.partition, key, |records, stored| {
+            let waiting = &self.reads.waiting;
+            waiting.contains_key(stored)
+                || !(records.cache().contains(stored) || waiting.len() < READERS && records.try_load(stored))
+        });
+        must_wait.then(|| Wait::Record(key.stored(envelope.partition)))
+    }
+
+    fn defer(&mut self, wait: Wait, envelope: Envelope, sink: Arc<dyn ReplicaSink>, ctx: &mut Context<Self>) {
+        if self.reads.bytes >= BYTES_MAX {
+            let error = ReplicaError::Overloaded("the limit on requests that wait for disk reads".into());
+            return self.reply(&*sink, vec![ToCoordinator::Failed { id: envelope.id(), error }]);
         }
-        self.reads.bytes += bytes_of(&envelope);
-        self.reads.waiting.entry(stored).or_default().push((sink.clone(), envelope));
-        None
+        match wait {
+            Wait::Record(stored) => {
+                if !self.reads.waiting.contains_key(&stored) {
+                    self.start_read(stored.clone(), ctx);
+                }
+                self.reads.bytes += bytes_of(&envelope);
+                self.reads.waiting.entry(stored).or_default().push((sink, envelope));
+            }
+            Wait::Prefetch(prefetch) => {
+                let bytes = REQUEST_OVERHEAD_BYTES + prefetch.bytes();
+                self.reads.bytes += bytes;
+                self.after_prefetch([prefetch], ctx, move |this, ctx| {
+                    this.reads.bytes -= bytes;
+                    this.execute_now(ReplicaBatch { questions: vec![envelope], sink }, ctx);
+                });
+            }
+        }
+    }
+
+    /// Calls `then` at once if there is no prefetch.
+    pub(super) fn after_prefetch(
+        &mut self,
+        prefetches: impl IntoIterator<Item = Prefetch>,
+        ctx: &mut Context<Self>,
+        then: impl FnOnce(&mut Replica, &mut Context<Replica>) + Send + 'static,
+    ) {
+        let start = |prefetch: Prefetch| prefetch.start(self.parts.env.workers(), &self.parts.engine);
+        let reads = Vec::from_iter(prefetches.into_iter().map(start));
+        if reads.is_empty() {
+            return then(self, ctx);
+        }
+        let replica = ctx.address();
+        actix_rt::spawn(async move {
+            join_all(reads).await;
+            replica.do_send(PrefetchEnded(then));
+        });
     }
 
     fn start_read(&mut self, stored: Bytes, ctx: &Context<Self>) {
         self.records.begin_read(stored.clone());
-        // A read that waits for a thread must not keep the engine open.
-        let (engine, key, replica) = (Arc::downgrade(&self.parts.engine), stored.clone(), ctx.address());
-        let read = self.parts.env.workers().read(move || {
-            let record = engine.upgrade()?.get(Space::Objects, &key).ok()?;
-            Some(record.as_deref().map(detached))
-        });
+        let read = self.parts.env.workers().get(&self.parts.engine, Space::Objects, stored.clone());
+        let replica = ctx.address();
         actix_rt::spawn(async move { replica.do_send(ReadEnded { stored, record: read.await }) });
+    }
+}
+
+#[derive(Message)]
+#[rtype(result = "()")]
+struct PrefetchEnded<F>(F);
+
+impl<F: FnOnce(&mut Replica, &mut Context<Replica>)> Handler<PrefetchEnded<F>> for Replica {
+    type Result = ();
+
+    fn handle(&mut self, PrefetchEnded(then): PrefetchEnded<F>, ctx: &mut Context<Self>) {
+        then(self, ctx);
     }
 }
 

@@ -13,7 +13,7 @@ use kv_core::version::{Context, Object, Record, Summary};
 use kv_storage::{Batch, Engine, Space, StorageError};
 use kv_wire::message::ReplicaError;
 
-use super::cache::{CachedRecord, KeyCache, Slot, Stored, detached};
+use super::cache::{CachedRecord, KeyCache, Slot, Stored};
 use super::damage::DamageTracker;
 use super::expiry::ExpiryCursors;
 use super::gaps::Gaps;
@@ -125,6 +125,17 @@ impl RecordStore {
         result
     }
 
+    /// Loads a key into the cache, unless that would wait for the disk or fail. Returns whether the key is cached.
+    #[inline]
+    pub fn try_load(&mut self, stored: &[u8]) -> bool {
+        self.cache.contains(stored)
+            || self
+                .engine
+                .try_get(Space::Objects, stored)
+                .map(|record| self.cache.insert_found(stored, record))
+                .is_some()
+    }
+
     /// Another thread is about to read a key that is not cached.
     pub fn begin_read(&mut self, stored: Bytes) {
         self.loading.insert(stored);
@@ -137,7 +148,7 @@ impl RecordStore {
         }
         let is_current = self.loading.remove(stored) || mutant!(WriteOvertakesRead);
         if let Some(record) = record.filter(|_| is_current && !self.cache.contains(stored)) {
-            self.cache.insert(detached(stored), CachedRecord::found(record));
+            self.cache.insert_found(stored, record);
         }
     }
 

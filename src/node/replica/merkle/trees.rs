@@ -204,6 +204,14 @@ impl Trees {
         found
     }
 
+    /// The partition and position at which [`Trees::scan_page`] will continue.
+    pub(crate) fn next_page(&self) -> Option<(Partition, Option<Bytes>)> {
+        let &(partition, purpose) = self.unfinished.front()?;
+        let trees = if purpose == Purpose::Build { &self.trees } else { &self.second };
+        let Coverage::UpTo(after) = &trees.get(&partition)?.coverage else { return None };
+        Some((partition, after.clone()))
+    }
+
     /// Replaces the tree with the freshly built one.
     fn end_verification(&mut self, partition: Partition) -> Option<(Partition, usize)> {
         let second = self.second.remove(&partition).filter(|second| matches!(second.coverage, Coverage::Complete))?;

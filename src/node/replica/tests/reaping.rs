@@ -29,7 +29,7 @@ use crate::view::{RingView, SharedRing};
 
 const OWNER: u128 = 1;
 const STRANGER: u128 = 2;
-const EPOCH: Epoch = Epoch { generation: 0, counter: 0 };
+pub(super) const EPOCH: Epoch = Epoch { generation: 0, counter: 0 };
 
 struct Sink(UnboundedSender<ToCoordinator>);
 
@@ -45,7 +45,7 @@ impl ReplicaSink for Sink {
 }
 
 /// The stranger has zero weight, so it owns no partition.
-fn ring() -> SharedRing {
+fn ring(stores: &[u128]) -> SharedRing {
     let member = |store: u128| Member {
         store: StoreId(store),
         node: NodeId(store as u32),
@@ -54,12 +54,12 @@ fn ring() -> SharedRing {
         weight: u32::from(store == OWNER),
         stands_in: Default::default(),
     };
-    let ring = Ring::new(EPOCH, 1, 1, vec![member(OWNER), member(STRANGER)]).expect("a valid ring");
+    let ring = Ring::new(EPOCH, 1, 1, stores.iter().copied().map(member).collect()).expect("a valid ring");
     Arc::new(ArcSwap::from_pointee(RingView::new(ring, Buckets::default())))
 }
 
 /// A store whose grace period is zero.
-struct Machine {
+pub(super) struct Machine {
     replica: Addr<Replica>,
     engine: Arc<dyn Engine>,
     stats: Arc<Stats>,
@@ -67,7 +67,15 @@ struct Machine {
 
 impl Machine {
     fn start(store: u128) -> Machine {
-        let engine: Arc<dyn Engine> = Arc::new(MemoryDisk::new().open());
+        Machine::new(store, &[OWNER, STRANGER], Arc::new(MemoryDisk::new().open()))
+    }
+
+    /// The only member of its cluster.
+    pub fn alone(engine: Arc<dyn Engine>) -> Machine {
+        Machine::new(OWNER, &[OWNER], engine)
+    }
+
+    fn new(store: u128, members: &[u128], engine: Arc<dyn Engine>) -> Machine {
         let (env, stats) = (Env::real(1), Arc::new(Stats::default()));
         let (disk, gate) =
             Disk::start(&env, engine.clone(), &StorageConfig::default(), Box::new(|| None), stats.clone());
@@ -81,7 +89,7 @@ impl Machine {
             engine: engine.clone(),
             disk,
             gate,
-            ring: ring(),
+            ring: ring(members),
             limits: NodeLimits::default(),
             request_timeout: Duration::from_secs(5),
             recent_bytes_max: 1 << 20,
@@ -92,7 +100,7 @@ impl Machine {
         Machine { replica: env.start(0, move |_| Replica::new(parts, 0)), engine, stats }
     }
 
-    async fn call(&self, question: ToReplica) -> ToCoordinator {
+    pub async fn call(&self, question: ToReplica) -> ToCoordinator {
         let (sink, mut answers) = unbounded_channel();
         let questions = vec![Envelope::new(Partition(0), now(), question)];
         self.replica.do_send(ReplicaBatch { questions, sink: Arc::new(Sink(sink)) });
@@ -143,7 +151,7 @@ fn key() -> kv_core::key::Key {
 }
 
 /// The object after the given number of writes, with this as the last payload.
-fn object(counter: u64, payload: Payload) -> Object {
+pub(super) fn object(counter: u64, payload: Payload) -> Object {
     let dot = Dot { actor: Actor { incarnation: 7, birth: 1 }, counter };
     let mut object = Object::default();
     (1..=counter).for_each(|counter| object.context.add(Dot { counter, ..dot }, counter));
@@ -151,7 +159,7 @@ fn object(counter: u64, payload: Payload) -> Object {
     object
 }
 
-fn value() -> Payload {
+pub(super) fn value() -> Payload {
     Payload::Value(Bytes::from_static(b"value"))
 }
 
