@@ -7,7 +7,7 @@ use bytes::Bytes;
 use kv_core::id::Partition;
 use kv_core::reap::{Candidate, queue};
 use kv_core::version::Record;
-use kv_storage::{Engine, Space, StorageError};
+use kv_storage::{Engine, ScanPage, Space, StorageError};
 
 /// Records per storage scan while their size is unknown. The engine reads whole records, however large.
 const CHUNK: usize = 8;
@@ -59,10 +59,13 @@ pub(super) fn queued(
 }
 
 /// Whether the partition may have a queue entry whose grace period started at or before `until_ms`.
-pub(super) fn is_any(engine: &dyn Engine, partition: Partition, until_ms: u64) -> Result<bool, StorageError> {
-    let page = engine.scan_page(Space::Meta, &queue::of(partition), None, 1)?;
-    let Some((key, value)) = page.entries.first() else { return Ok(page.next.is_some()) };
-    Ok(queue::Entry::decode(key, value).is_some_and(|entry| entry.since_ms <= until_ms))
+pub(super) fn is_any(engine: &dyn Engine, partition: Partition, until_ms: u64) -> bool {
+    let page = engine.scan_page(Space::Meta, &queue::of(partition), None, 1).unwrap_or_else(|error| {
+        log::warn!(target: "kv::node::reap", "cannot read the tombstone queue of partition {partition}: {error}");
+        ScanPage::default()
+    });
+    let Some((key, value)) = page.entries.first() else { return page.next.is_some() };
+    queue::Entry::decode(key, value).is_some_and(|entry| entry.since_ms <= until_ms)
 }
 
 /// An incremental scan of all keys for contexts to prune.
@@ -89,6 +92,19 @@ pub(super) struct PruneCriteria {
 }
 
 impl Search {
+    /// A search that continues this one, on any thread. [`Search::join`] adds its findings.
+    pub fn fork(&self) -> Search {
+        let Search { partition, entries_most, has_expiring_sibling, .. } = *self;
+        Search { partition, after: self.after.clone(), entries_most, has_expiring_sibling, ..Search::default() }
+    }
+
+    pub fn join(&mut self, mut step: Search) {
+        for (partition, found) in std::mem::take(&mut step.prunable) {
+            found.into_iter().for_each(|candidate| self.add(partition, candidate));
+        }
+        *self = Search { prunable: std::mem::take(&mut self.prunable), ..step };
+    }
+
     /// Scans up to `keys` more keys of the `owned` partitions; a small partition counts as a full chunk. At the end of
     /// a pass, returns the number of entries in the largest context.
     pub fn look(
@@ -136,8 +152,11 @@ impl Search {
         if object.fades() || since_ms > criteria.until_ms || object.idle_entries() < criteria.entries_min {
             return;
         }
+        self.add(partition, Candidate { stored: stored.clone(), clock: object.clock(), prunes: true });
+    }
+
+    fn add(&mut self, partition: Partition, candidate: Candidate) {
         let known = self.prunable.entry(partition).or_default();
-        let candidate = Candidate { stored: stored.clone(), clock: object.clock(), prunes: true };
         if known.len() < PRUNABLE_MAX && !known.contains(&candidate) {
             known.push(candidate);
         }

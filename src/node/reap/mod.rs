@@ -26,7 +26,7 @@ use kv_core::id::{Epoch, NodeId, Partition, StoreId};
 use kv_core::reap::{Block, Round};
 use kv_core::ring::Ring;
 use kv_core::transfer::Pace;
-use kv_storage::Engine;
+use kv_storage::{Engine, StorageError};
 
 use self::due::{PruneCriteria, Search};
 use self::messages::ReportReaping;
@@ -42,8 +42,11 @@ use super::view::SharedRing;
 
 /// The interval at which a share of the partitions is checked.
 const TICK: Duration = Duration::from_secs(1);
-/// The interval and size of a step of the context scan. A step blocks the event loop for about a millisecond.
+/// The interval and size of a step of the context scan.
 const SEARCH_EVERY: Duration = Duration::from_millis(100);
+/// A scan passes every version of a hot key that the engine still holds in memory, so a step can take long. The next
+/// one waits this many times as long, up to a limit.
+const SEARCH_REST: (u32, Duration) = (19, Duration::from_secs(10));
 const SEARCHED_MAX: usize = 100;
 /// A context can be pruned only after the grace period, so more frequent passes over a small store would find nothing.
 const PASSES_PER_GRACE_MAX: u64 = 100;
@@ -71,6 +74,8 @@ pub struct Reaper {
     started: Moment,
     /// The next partition to check.
     next: u32,
+    /// Whether a tick is still reading the queues of its partitions.
+    is_checking: bool,
     rounds: BTreeMap<Partition, ActiveRound>,
     /// The rounds that wait to start a page because too many keys are in flight, oldest first.
     ready: VecDeque<Partition>,
@@ -80,6 +85,8 @@ pub struct Reaper {
     /// When the current or last pass of the scan began, and `Stats::expiring_sibling_writes` at that time.
     pass_start: (Moment, u64),
     is_between_passes: bool,
+    /// The earliest time for the next step of the scan; `None` during a step.
+    search_at: Option<Moment>,
     pace: Pace,
     /// What blocked each partition's last round.
     blocked: BTreeMap<Partition, Block>,
@@ -100,7 +107,7 @@ struct ActiveRound {
     ready_since: Option<Duration>,
     /// The keys in the current page.
     page_keys: usize,
-    /// The outstanding requests, which time out at `deadline`.
+    /// The outstanding requests, which time out at `deadline`, or the read of a page.
     waiting: BTreeSet<u64>,
     deadline: Duration,
 }
@@ -114,12 +121,14 @@ impl Reaper {
             parts,
             started: now(),
             next: 0,
+            is_checking: false,
             rounds: BTreeMap::new(),
             ready: VecDeque::new(),
             questions: BTreeMap::new(),
             search: Search::default(),
             pass_start: (now(), 0),
             is_between_passes: false,
+            search_at: Some(now()),
             pace,
             blocked: BTreeMap::new(),
             differing: BTreeMap::new(),
@@ -137,7 +146,7 @@ impl Reaper {
 
     /// Checks this tick's share of the partitions.
     fn tick(&mut self, tick: Duration, ctx: &mut Context<Self>) {
-        if !self.stores.can_ask() {
+        if !self.stores.can_ask() || self.is_checking {
             return;
         }
         self.resume_ready(ctx);
@@ -145,11 +154,23 @@ impl Reaper {
         let all = view.ring.partitions();
         let interval_ms = u128::from(self.parts.config.node.reap.interval_ms);
         let due = (tick.as_millis() * u128::from(all)).div_ceil(interval_ms).min(all.into()) as u32;
-        for _ in 0..due {
-            let partition = Partition((self.next % all) as u16);
-            self.next = (self.next + 1) % all;
-            self.consider(&view.ring, partition, ctx);
-        }
+        let partitions = (self.next..self.next + due).map(|number| Partition((number % all) as u16));
+        let check = |partition| {
+            let place = view.ring.owners(partition).position(|owner| owner.store == self.parts.own);
+            (partition, place.map(|place| self.until_ms(place)))
+        };
+        let checks = Vec::from_iter(partitions.filter(|partition| !self.rounds.contains_key(partition)).map(check));
+        (self.next, self.is_checking) = ((self.next + due) % all, true);
+        let read = move |engine: &dyn Engine| {
+            Vec::from_iter(checks.into_iter().map(|(partition, until_ms)| {
+                (partition, until_ms.is_some_and(|until_ms| due::is_any(engine, partition, until_ms)))
+            }))
+        };
+        self.read(ctx, read, |this, checked, ctx| {
+            this.is_checking = false;
+            let view = this.parts.ring.load_full();
+            checked.into_iter().for_each(|(partition, is_queued)| this.consider(&view.ring, partition, is_queued, ctx));
+        });
     }
 
     /// Only the scan finds a value that expires before its key, so it does not pause while the store has one.
@@ -161,7 +182,31 @@ impl Reaper {
             || started.elapsed() >= period.min(PASS_PERIOD_MAX)
     }
 
-    fn search(&mut self) {
+    /// Calls `read` on another thread, and `then` with its result. A simulated fast disk takes no time.
+    fn read<T: Send + 'static>(
+        &mut self,
+        ctx: &mut Context<Self>,
+        read: impl FnOnce(&dyn Engine) -> T + Send + 'static,
+        then: impl FnOnce(&mut Reaper, T, &mut Context<Self>) + 'static,
+    ) {
+        let ReaperParts { env, engine, .. } = &self.parts;
+        if !env.has_threads() && !engine.has_slow_reads() {
+            let result = read(&**engine);
+            return then(self, result, ctx);
+        }
+        let result = env.workers().read_engine(engine, |engine| Some(read(engine)));
+        ctx.spawn(result.into_actor(self).map(|result, this, ctx| {
+            if let Some(result) = result {
+                then(this, result, ctx);
+                this.resume_ready(ctx);
+            }
+        }));
+    }
+
+    fn search(&mut self, ctx: &mut Context<Self>) {
+        if self.search_at.is_none_or(|at| now() < at) {
+            return;
+        }
         if self.is_between_passes {
             if !self.is_pass_due() {
                 return;
@@ -169,12 +214,24 @@ impl Reaper {
             self.pass_start = (now(), self.parts.stats.expiring_sibling_writes());
             (self.is_between_passes, self.search.has_expiring_sibling) = (false, false);
         }
-        let (view, own, reap) = (self.parts.ring.load(), self.parts.own, &self.parts.config.node.reap);
-        let ring = &view.ring;
-        let owned = |partition| ring.owners(partition).any(|owner| owner.store == own);
+        let (view, own, reap) = (self.parts.ring.load_full(), self.parts.own, &self.parts.config.node.reap);
         let (until_ms, now_ms) = (self.until_ms(0), self.parts.env.wall_ms());
         let criteria = PruneCriteria { entries_min: reap.context_entries_min.into(), until_ms, now_ms };
-        match self.search.look(&*self.parts.engine, ring.partitions(), owned, SEARCHED_MAX, criteria) {
+        let mut step = self.search.fork();
+        self.search_at = None;
+        let look = move |engine: &dyn Engine| {
+            let (began, owned) = (now(), |partition| view.ring.owners(partition).any(|owner| owner.store == own));
+            (step.look(engine, view.ring.partitions(), owned, SEARCHED_MAX, criteria), step, began.elapsed())
+        };
+        self.read(ctx, look, |this, (result, step, took), _| {
+            this.search.join(step);
+            this.search_at = Some(now() + (took * SEARCH_REST.0).min(SEARCH_REST.1));
+            this.on_searched(result);
+        });
+    }
+
+    fn on_searched(&mut self, result: Result<Option<usize>, StorageError>) {
+        match result {
             Ok(Some(entries_most)) => {
                 self.parts.stats.set(Gauge::ContextEntriesMost, entries_most as u64);
                 self.is_between_passes = true;
@@ -187,20 +244,12 @@ impl Reaper {
         }
     }
 
-    /// Starts a round if the partition has candidates.
-    fn consider(&mut self, ring: &Ring, partition: Partition, ctx: &mut Context<Self>) {
-        if self.rounds.contains_key(&partition) {
-            return;
-        }
+    /// Starts a round if the partition has candidates. `is_queued` says that its queue has some.
+    fn consider(&mut self, ring: &Ring, partition: Partition, is_queued: bool, ctx: &mut Context<Self>) {
         let owners: Vec<StoreId> = ring.owners(partition).map(|owner| owner.store).collect();
         let place = owners.iter().position(|owner| *owner == self.parts.own);
         let until_ms = self.until_ms(place.unwrap_or(0));
-        let is_due = place.is_some()
-            && (self.search.has(partition)
-                || due::is_any(&*self.parts.engine, partition, until_ms).unwrap_or_else(|error| {
-                    log::warn!("cannot read the tombstone queue of partition {partition}: {error}");
-                    false
-                }));
+        let is_due = place.is_some() && (is_queued || self.search.has(partition));
         if !is_due {
             self.blocked.remove(&partition);
             self.differing.remove(&partition);
@@ -260,8 +309,7 @@ impl Actor for Reaper {
     fn started(&mut self, ctx: &mut Context<Self>) {
         let tick = TICK.min(Duration::from_millis(self.parts.config.node.reap.interval_ms));
         periodic::repeat(ctx, tick, 50, move |this, ctx| this.tick(tick, ctx));
-        // A scan passes every version of a hot key that the engine still holds in memory, so a step can take long.
-        periodic::repeat(ctx, SEARCH_EVERY, 5, |this, _| this.search());
+        ctx.run_interval(SEARCH_EVERY, Reaper::search);
     }
 }
 

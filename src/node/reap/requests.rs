@@ -7,7 +7,7 @@ use kv_config::ReapConfig;
 use kv_core::id::{Partition, StoreId};
 use kv_core::reap::{Block, Candidate, ReapAnswer, ReapQuestion, RoundStep};
 use kv_core::yielding::PAUSE;
-use kv_storage::{Batch, Space, StorageError};
+use kv_storage::{Batch, Engine, Space, StorageError};
 use kv_wire::message::{ReplicaError, ToCoordinator, ToReplica};
 
 use super::{Reaper, due};
@@ -64,23 +64,7 @@ impl Reaper {
                     if !wait.is_zero() {
                         return self.again(partition, wait, ctx);
                     }
-                    match self.fill(partition, self.page_keys_max(backlog), ctx) {
-                        Ok(None) => return self.again(partition, PAUSE, ctx),
-                        Ok(Some(candidates)) => {
-                            self.pace.spend(candidates.len() as u64);
-                            if let Some(running) = self.rounds.get_mut(&partition) {
-                                running.page_keys = candidates.len();
-                                running.round.fill(candidates);
-                            }
-                        }
-                        Err(error) => {
-                            log::warn!(
-                                target: "kv::node::reap::asking",
-                                "cannot read the tombstone queue of partition {partition}: {error}"
-                            );
-                            return self.blocks(partition, Block::Unable(self.parts.own));
-                        }
-                    }
+                    return self.start_page(partition, self.page_keys_max(backlog), ctx);
                 }
                 RoundStep::Done => return self.end(partition),
             }
@@ -112,31 +96,60 @@ impl Reaper {
         ctx.run_later(wait, move |this, ctx| this.advance(partition, ctx));
     }
 
-    /// The partition's next page of candidates: due tombstones first, then contexts to prune. `None` if a scan has
-    /// passed only removed entries, and must be continued.
-    fn fill(
+    /// Finds the partition's next page of candidates: due tombstones first, then contexts to prune.
+    fn start_page(&mut self, partition: Partition, limit: usize, ctx: &mut Context<Self>) {
+        let Some(running) = self.rounds.get_mut(&partition) else { return };
+        if running.at_end {
+            let candidates = self.search.take(partition, limit);
+            return self.fill(partition, candidates, ctx);
+        }
+        let (id, until_ms, after) = (self.stores.number(), running.until_ms, running.after.clone());
+        running.waiting.insert(id);
+        running.page_keys = limit;
+        let read = move |engine: &dyn Engine| due::queued(engine, partition, until_ms, after.as_ref(), limit);
+        self.read(ctx, read, move |this, page, ctx| this.on_page(partition, id, page, ctx));
+    }
+
+    fn on_page(
         &mut self,
         partition: Partition,
-        limit: usize,
+        id: u64,
+        page: Result<due::Page, StorageError>,
         ctx: &mut Context<Self>,
-    ) -> Result<Option<Vec<Candidate>>, StorageError> {
-        while let Some(running) = self.rounds.get_mut(&partition).filter(|running| !running.at_end) {
-            let (engine, after) = (&*self.parts.engine, running.after.as_ref());
-            let page = due::queued(engine, partition, running.until_ms, after, limit)?;
-            (running.at_end, running.after) = (page.next.is_none(), page.next);
-            if page.due.is_empty() && page.stale.is_empty() && !running.at_end {
-                return Ok(None);
+    ) {
+        let Some(running) = self.rounds.get_mut(&partition).filter(|running| running.waiting.contains(&id)) else {
+            return;
+        };
+        running.waiting.remove(&id);
+        let page = match page {
+            Ok(page) => page,
+            Err(error) => {
+                log::warn!(
+                    target: "kv::node::reap::asking",
+                    "cannot read the tombstone queue of partition {partition}: {error}"
+                );
+                return self.blocks(partition, Block::Unable(self.parts.own));
             }
-            if !page.stale.is_empty() {
-                let mut batch = Batch::default();
-                page.stale.into_iter().for_each(|key| batch.remove(Space::Meta, key));
-                self.parts.disk.submit(ctx.address().recipient(), 0, batch);
-            }
-            if !page.due.is_empty() {
-                return Ok(Some(page.due));
-            }
+        };
+        (running.at_end, running.after, running.page_keys) = (page.next.is_none(), page.next, 0);
+        if !page.stale.is_empty() {
+            let mut batch = Batch::default();
+            page.stale.into_iter().for_each(|key| batch.remove(Space::Meta, key));
+            self.parts.disk.submit(ctx.address().recipient(), 0, batch);
         }
-        Ok(Some(self.search.take(partition, limit)))
+        match (page.due.is_empty(), running.at_end) {
+            (false, _) => self.fill(partition, page.due, ctx),
+            (true, true) => self.advance(partition, ctx),
+            (true, false) => self.again(partition, PAUSE, ctx),
+        }
+    }
+
+    fn fill(&mut self, partition: Partition, candidates: Vec<Candidate>, ctx: &mut Context<Self>) {
+        let Some(running) = self.rounds.get_mut(&partition) else { return };
+        self.pace.spend(candidates.len() as u64);
+        running.page_keys = candidates.len();
+        running.round.fill(candidates);
+        self.advance(partition, ctx);
     }
 
     fn ask(&mut self, partition: Partition, whom: Vec<StoreId>, question: ReapQuestion, ctx: &mut Context<Self>) {
