@@ -102,14 +102,14 @@ impl Layout {
 /// so fjall's own limits are out of reach.
 pub(super) fn options() -> KeyspaceCreateOptions {
     let never = Leveled::default().with_l0_threshold(u8::MAX).with_table_target_size(1 << 50);
-    // A table's whole filter or index takes up to a megabyte, which a cache miss would have to read.
-    let below_level_0 = || PartitioningPolicy::new([false, true]);
+    // A table's whole filter or index takes up to a megabyte, which a cache miss would have to read. The filters
+    // of level 0 stay in memory.
     KeyspaceCreateOptions::default()
         .max_memtable_size(1 << 30)
         .compaction_strategy(Arc::new(never))
-        .data_block_compression_policy(CompressionPolicy::new([CompressionType::None, CompressionType::Lz4]))
-        .filter_block_partitioning_policy(below_level_0())
-        .index_block_partitioning_policy(below_level_0())
+        .data_block_compression_policy(CompressionPolicy::all(CompressionType::Lz4))
+        .filter_block_partitioning_policy(PartitioningPolicy::new([false, true]))
+        .index_block_partitioning_policy(PartitioningPolicy::all(true))
 }
 
 #[cfg(test)]
