@@ -4,9 +4,10 @@
 //! would drop it under a lock that every write takes, and only when the next memtable fills. This module ends fjall's
 //! references as soon as possible, so that those of a [retired view](super::store::Store::retired) are the last.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, VecDeque};
 use std::fs;
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use ::fjall::AbstractTree;
 
@@ -21,6 +22,9 @@ use super::tree_view::{TreeView, memory_bytes};
 
 /// Polls between two measurements of the unused tables.
 const MEASURE_POLLS: u64 = 50;
+/// How long a poll frees memory at the full share, and how many entries it frees between two readings of the clock.
+const FREEING_TIME: Duration = Duration::from_millis(30);
+const FREEING_STEP: usize = 64;
 
 /// Follows the table files of one keyspace.
 pub(super) struct TableFiles {
@@ -39,7 +43,7 @@ impl TableFiles {
     }
 
     /// Passes the replaced tables to `disposal`, and returns whether the tables have changed. Call it every few
-    /// milliseconds, before [`free_retired`].
+    /// milliseconds, before [`ViewCollector::poll`].
     pub fn poll(&mut self, store: &Store, view: &TreeView, disposal: &mut Disposal) -> bool {
         let space = store.space(self.tree);
         let has_changed = self.version.replace(view.tables.version) != Some(view.tables.version);
@@ -78,10 +82,33 @@ impl TableFiles {
     }
 }
 
-/// Drops the retired views that no reader has.
-pub(super) fn free_retired(store: &Store) {
-    let unread = Vec::from_iter(lock(&store.retired).extract_if(.., |view| Arc::strong_count(view) == 1));
-    drop(unread);
+/// Frees the retired views that no reader has, and their memtables in steps.
+#[derive(Default)]
+pub(super) struct ViewCollector {
+    /// The original size of each memtable, and an iterator that frees one of its entries per item.
+    memtables: VecDeque<(u64, Box<dyn Iterator<Item = ()>>)>,
+}
+
+impl ViewCollector {
+    /// `share` is the share of the time that background work may take.
+    pub fn poll(&mut self, store: &Store, share: f64) {
+        let unread = Vec::from_iter(lock(&store.retired).extract_if(.., |view| Arc::strong_count(view) == 1));
+        let trees = unread.into_iter().filter_map(Arc::into_inner).flat_map(|view| view.trees);
+        for memtable in trees.filter_map(Arc::into_inner).flat_map(|tree| tree.memtables).filter_map(Arc::into_inner) {
+            self.memtables.push_back((memory_bytes(&memtable), Box::new(memtable.items.into_iter().map(drop))));
+        }
+        while self.memtables.iter().map(|(bytes, _)| bytes).sum::<u64>() > store.memtables.total_bytes / 2 {
+            self.memtables.pop_front();
+        }
+        let (began, limit) = (Instant::now(), FREEING_TIME.mul_f64(share));
+        while !self.memtables.is_empty() && began.elapsed() < limit {
+            self.memtables.pop_front_if(|(_, entries)| entries.nth(FREEING_STEP).is_none());
+        }
+    }
+
+    pub fn is_busy(&self, store: &Store) -> bool {
+        !self.memtables.is_empty() || !lock(&store.retired).is_empty()
+    }
 }
 
 /// The memory of the flushed memtables that snapshots still need.

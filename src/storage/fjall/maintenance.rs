@@ -11,21 +11,26 @@ use super::compactors::{Compactors, Requests};
 use super::disposal::Disposal;
 use super::flushers::Flushers;
 use super::layout::Tree;
-use super::leftovers::{TableFiles, free_retired};
+use super::leftovers::{TableFiles, ViewCollector};
+use super::load::Load;
 use super::migration::{Migration, Progress};
 use super::numbered::Numbered;
-use super::pacing::{CompactionPacer, Load};
+use super::pacing::CompactionPacer;
 use super::reclaim::SpaceReclaimer;
-use super::store::{Store, lock};
+use super::store::Store;
 use super::tables_folder;
 use super::writeback::Writeback;
 
-/// The polling interval while tables are being written or deleted files truncated.
+/// The polling interval while tables are being written or deleted files truncated, unless that work is slow.
 const TICK: Duration = Duration::from_millis(10);
 /// The polling interval otherwise.
 const REST: Duration = Duration::from_millis(30);
 /// An idle engine is polled once, and then left alone for this many intervals unless it is written to.
 const IDLE_SKIPS: u32 = 7;
+/// Background work counts as slow below this share of the time.
+const SLOW_SHARE: f64 = 0.1;
+/// Deleted files are freed urgently unless the spare space is this many times their size.
+const SPARE_FACTOR: u64 = 8;
 const ROOM_CHECK: Duration = Duration::from_secs(1);
 /// After each step, a migration pauses this many times as long.
 const MIGRATION_PAUSES: u32 = 4;
@@ -43,7 +48,7 @@ impl Maintenance {
         let (flushers, compactors) = (Flushers::start(store, &pacer)?, Compactors::start(store, &pacer)?);
         let (mut reclaimer, mut polled) = (SpaceReclaimer::new(store.clone(), pacer.clone()), None::<Instant>);
         let (mut migration, migrated) = (Migration::default(), store.clone());
-        let rewriting = Repeating::start("kv-reclaim", move || {
+        let rewrite = move || {
             let began = Instant::now();
             let (progress, took) = (migration.step(&migrated), began.elapsed());
             if progress != Progress::Moved || polled.is_none_or(|polled| polled.elapsed() >= ROOM_CHECK) {
@@ -51,9 +56,13 @@ impl Maintenance {
                 polled = Some(Instant::now());
             }
             if progress == Progress::Moved { (took * MIGRATION_PAUSES).min(ROOM_CHECK) } else { ROOM_CHECK }
-        })?;
+        };
+        let rewriting = Repeating::start("kv-reclaim", || rewrite)?;
         let mut poller = Poller::new(store.clone(), pacer.clone(), compactors.requests.clone());
-        let polling = Repeating::start("kv-maintenance", move || poller.poll())?;
+        let polling = Repeating::start("kv-maintenance", || {
+            let mut views = ViewCollector::default();
+            move || poller.poll(&mut views)
+        })?;
         Ok(Maintenance { pacer, _threads: [polling, rewriting], _flushers: flushers, _compactors: compactors })
     }
 }
@@ -73,6 +82,7 @@ struct Poller {
     tables: [(TableFiles, Writeback); Tree::ALL.len()],
     journals: Numbered,
     disposal: Disposal,
+    polled: Instant,
     batches: u64,
     skips_left: u32,
 }
@@ -86,6 +96,7 @@ impl Poller {
             tables: Tree::ALL.map(|tree| (TableFiles::new(tree), Writeback::new(tables_folder(store.space(tree))))),
             journals: Numbered::new(store.path.clone()),
             disposal: Disposal::default(),
+            polled: Instant::now(),
             batches: 0,
             skips_left: 0,
             store,
@@ -93,7 +104,7 @@ impl Poller {
     }
 
     /// Returns the delay until the next call.
-    fn poll(&mut self) -> Duration {
+    fn poll(&mut self, views: &mut ViewCollector) -> Duration {
         let store = &*self.store;
         let has_writes = std::mem::replace(&mut self.batches, store.meter.read().batches) != self.batches;
         if !has_writes && self.skips_left > 0 {
@@ -110,15 +121,22 @@ impl Poller {
             is_busy |= files.is_busy() || view.tree(files.tree).sealed > 0;
         }
         store.budget.note(self.tables.iter().map(|(files, _)| files.needs(view.tree(files.tree))).sum());
-        self.pacer.set_backlog(view.young_runs(), self.load.compaction_share(store, view.young_runs()));
+        self.load.measure(store, &view);
+        let share = self.load.compaction_share(store, &view);
+        self.pacer.set_backlog(view.young_runs(), share);
         drop(view);
-        self.journals.begun().into_iter().for_each(|journal| self.disposal.hold(journal));
-        free_retired(store);
-        self.disposal.poll(self.disposal.is_busy() && store.budget.is_short());
-        let is_writing = self.disposal.is_busy() || self.tables.iter().any(|(_, writeback)| writeback.are_written());
-        let is_idle = !is_busy && !is_writing && lock(&store.retired).is_empty();
+        self.journals.begun().into_iter().for_each(|journal| self.disposal.hold_journal(journal));
+        views.poll(store, share);
+        let (backlog, budget) = (self.disposal.backlog_bytes(), &store.budget);
+        let is_short =
+            backlog > 0 && budget.bytes_free().saturating_sub(budget.bytes_wanted()) < SPARE_FACTOR * backlog;
+        let elapsed = std::mem::replace(&mut self.polled, Instant::now()).elapsed().min(2 * REST);
+        self.disposal.poll((self.load.disposal_bytes_per_s(backlog) * elapsed.as_secs_f64()) as u64, is_short);
+        let is_writing =
+            self.disposal.backlog_bytes() > 0 || self.tables.iter().any(|(_, writeback)| writeback.are_written());
+        let is_idle = !is_busy && !is_writing && !views.is_busy(store);
         self.skips_left = if is_idle { IDLE_SKIPS } else { 0 };
-        if is_writing { TICK } else { REST }
+        if is_short || is_writing && share >= SLOW_SHARE { TICK } else { REST }
     }
 }
 
@@ -126,11 +144,11 @@ impl Poller {
 struct Repeating(Option<(Sender<Infallible>, JoinHandle<()>)>);
 
 impl Repeating {
-    /// `work` returns the delay until its next run.
-    fn start(name: &str, mut work: impl FnMut() -> Duration + Send + 'static) -> io::Result<Repeating> {
+    /// The thread calls `create` for its task, which returns the delay until its next run.
+    fn start<W: FnMut() -> Duration>(name: &str, create: impl FnOnce() -> W + Send + 'static) -> io::Result<Repeating> {
         let (running, ended) = mpsc::channel();
         let thread = thread::Builder::new().name(name.into()).spawn(move || {
-            let mut pause = TICK;
+            let (mut work, mut pause) = (create(), TICK);
             while ended.recv_timeout(pause) == Err(RecvTimeoutError::Timeout) {
                 pause = work();
             }

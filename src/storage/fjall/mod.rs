@@ -44,6 +44,7 @@ mod journal;
 mod key_filter;
 mod layout;
 mod leftovers;
+mod load;
 mod maintenance;
 mod major;
 mod manifest;

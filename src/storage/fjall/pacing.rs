@@ -2,8 +2,7 @@
 //!
 //! Fjall compacts at full speed, which takes a core and much of the disk's bandwidth for seconds and makes journal
 //! fsyncs several times slower. This module installs a compaction filter that keeps every record but sleeps after each
-//! millisecond. Compaction's share of the time rises with the backlog and with the rate at which writes add to it, so
-//! what a bulk load leaves behind is compacted slowly while there are requests.
+//! millisecond, for as long as the [load](super::load) allows.
 //!
 //! A compaction also waits while the [`SpaceBudget`] has no space for it, because a write to a full disk would poison
 //! the engine. One that was started to [reclaim space](super::reclaim) is aborted instead, and also before it would
@@ -19,23 +18,13 @@ use std::time::{Duration, Instant};
 use ::fjall::LsmError;
 use ::fjall::compaction::filter::{CompactionFilter, CompactionFilterResult, Context, Factory, ItemAccessor, Verdict};
 
+use super::load::SHARE_BUSY_MAX;
 use super::major::MajorCompaction;
 use super::space_budget::SpaceBudget;
-use super::store::Store;
 use super::throttle::YOUNG_RUNS_MAX;
 
 /// How long a compaction runs between two pauses.
 const STEP: Duration = Duration::from_millis(1);
-/// While the engine serves requests, compactions run for at least this share of the time per core, up to a limit.
-const SHARE_PER_CORE: f64 = 0.0125;
-const SHARE_BUSY_MAX: f64 = 0.2;
-const SHARE_IDLE: f64 = 0.5;
-/// An engine with fewer reads and batches than this counts as idle.
-const IDLE_OPERATIONS_PER_S: f64 = 50.0;
-/// Compactions do not pause if the current writes would reach the limit of the backlog within this time.
-const HORIZON: Duration = Duration::from_secs(60);
-/// The time over which the rate of writes is averaged.
-const RATE_WINDOW: Duration = Duration::from_millis(200);
 const SPACE_POLL: Duration = Duration::from_millis(8);
 /// After waiting this long for space in total, a compaction may use the configured reserve.
 const PATIENCE: Duration = Duration::from_secs(2);
@@ -54,59 +43,6 @@ pub(super) fn abortable<T>(compact: impl FnOnce() -> T) -> T {
     let result = compact();
     IS_ABORTABLE.set(false);
     result
-}
-
-/// Measures the requests, to decide how fast compactions must be.
-pub(super) struct Load {
-    measured: Instant,
-    written_bytes: u64,
-    operations: u64,
-    throttled: u64,
-    bytes_per_s: f64,
-    share_min: f64,
-    busy_share: f64,
-}
-
-impl Load {
-    pub fn new() -> Load {
-        let cores = thread::available_parallelism().map_or(1, usize::from);
-        let (measured, busy_share) = (Instant::now(), (SHARE_PER_CORE * cores as f64).min(SHARE_BUSY_MAX));
-        let (written_bytes, operations, throttled, bytes_per_s) = Default::default();
-        Load { measured, written_bytes, operations, throttled, bytes_per_s, share_min: SHARE_IDLE, busy_share }
-    }
-
-    pub fn compaction_share(&mut self, store: &Store, young_runs: usize) -> f64 {
-        let elapsed = self.measured.elapsed();
-        if elapsed >= RATE_WINDOW {
-            let (meter, throttled) = (store.meter.read(), store.throttle.batches());
-            let (written_bytes, operations) =
-                (meter.written, meter.batches + store.read_stats.reads.load(Ordering::Relaxed));
-            let per_s = |count: u64| count as f64 / elapsed.as_secs_f64();
-            let share_min = match per_s(operations - self.operations) < IDLE_OPERATIONS_PER_S {
-                _ if throttled > self.throttled => 1.0,
-                true => SHARE_IDLE,
-                false => self.busy_share,
-            };
-            let bytes_per_s = per_s(written_bytes - self.written_bytes);
-            *self = Load {
-                measured: Instant::now(),
-                written_bytes,
-                operations,
-                throttled,
-                bytes_per_s,
-                share_min,
-                ..*self
-            };
-        }
-        let room_bytes = YOUNG_RUNS_MAX.saturating_sub(young_runs) as u64 * store.memtables.typical_bytes;
-        share(self.bytes_per_s, room_bytes).max(self.share_min)
-    }
-}
-
-/// `room_bytes` is how much can be written before the backlog stops the writes. The square keeps the share low during
-/// a short burst, such as a checkpoint.
-fn share(bytes_per_s: f64, room_bytes: u64) -> f64 {
-    if room_bytes == 0 { 1.0 } else { (bytes_per_s * HORIZON.as_secs_f64() / room_bytes as f64).min(1.0).powi(2) }
 }
 
 #[derive(Clone)]
@@ -254,14 +190,6 @@ mod tests {
         }
         space.rotate_memtable_and_wait().unwrap();
         (database, space)
-    }
-
-    #[test]
-    fn the_share_follows_the_writes_and_the_backlog() {
-        const MIB: u64 = 1 << 20;
-        let share = |mib_per_s: u64, room_mib: u64| share((mib_per_s * MIB) as f64, room_mib * MIB);
-        assert_eq!([share(0, 100), share(1, 480), share(20, 600), share(0, 0)], [0.0, 1.0 / 64.0, 1.0, 1.0]);
-        assert_eq!([share(5, 1200), share(5, 600), share(5, 300)], [0.0625, 0.25, 1.0]);
     }
 
     #[test]

@@ -31,6 +31,7 @@ pub(super) struct Throttle {
     /// How far the writes are ahead of the allowed rate, and when that was computed.
     debt: Mutex<Option<(f64, Instant)>>,
     batches: AtomicU64,
+    pauses: AtomicU64,
 }
 
 impl Throttle {
@@ -55,9 +56,15 @@ impl Throttle {
                 return Err(StorageError::DiskFull { path: store.path.clone(), bytes_free: store.budget.bytes_free() });
             }
             self.batches.fetch_add(u64::from(!std::mem::replace(&mut has_waited, true)), Relaxed);
+            self.pauses.fetch_add(1, Relaxed);
             thread::sleep(POLL);
             store.refresh();
         }
+    }
+
+    /// Keeps rising while a batch waits.
+    pub fn pauses(&self) -> u64 {
+        self.pauses.load(Relaxed)
     }
 
     /// How many batches have had to wait.

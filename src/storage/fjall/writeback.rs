@@ -13,7 +13,7 @@ use std::path::PathBuf;
 use super::numbered::Numbered;
 
 /// The smallest range that is worth a system call.
-const BYTES_MIN: u64 = 1 << 20;
+const BYTES_MIN: u64 = 256 << 10;
 /// A table that has not grown for this many polls is considered complete.
 const TICKS_WHOLE: u32 = 100;
 
