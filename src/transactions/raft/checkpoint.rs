@@ -26,7 +26,7 @@ const BATCH_CHANGES_MAX: usize = 1024;
 const BATCH_BYTES_MAX: usize = 1 << 20;
 /// A checkpoint that is ahead writes batches that are this many times smaller, and pauses after each.
 const PACED_DIVISOR: usize = 8;
-const PAUSE: Duration = Duration::from_millis(15);
+const PAUSE: Duration = Duration::from_millis(40);
 
 impl Machine {
     /// The size of the committed layer at which a checkpoint begins.
