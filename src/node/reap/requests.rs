@@ -43,31 +43,30 @@ impl Reaper {
     /// Advances a round until it has to wait.
     pub(super) fn advance(&mut self, partition: Partition, ctx: &mut Context<Self>) {
         let (clock, epoch) = (self.clock(), self.parts.ring.load().ring.epoch);
-        while let Some(running) = self.rounds.get_mut(&partition) {
-            if running.epoch != epoch {
-                return self.blocks(partition, Block::RingChanged(epoch));
-            }
-            if !running.waiting.is_empty() {
-                return;
-            }
-            running.round.rested(clock);
-            match running.round.next() {
-                RoundStep::Ask(whom, question) => return self.ask(partition, whom, question, ctx),
-                RoundStep::Rest(until) => return self.again(partition, until.saturating_sub(clock), ctx),
-                RoundStep::Fill => {
-                    running.page_keys = 0;
-                    let backlog = clock.saturating_sub(*running.ready_since.get_or_insert(clock));
-                    if !self.has_room() {
-                        return self.ready.push_back(partition);
-                    }
-                    let wait = self.pace.wait(clock);
-                    if !wait.is_zero() {
-                        return self.again(partition, wait, ctx);
-                    }
-                    return self.start_page(partition, self.page_keys_max(backlog), ctx);
+        let Some(running) = self.rounds.get_mut(&partition) else { return };
+        if running.epoch != epoch {
+            return self.blocks(partition, Block::RingChanged(epoch));
+        }
+        if !running.waiting.is_empty() {
+            return;
+        }
+        running.round.rested(clock);
+        match running.round.next() {
+            RoundStep::Ask(whom, question) => self.ask(partition, whom, question, ctx),
+            RoundStep::Rest(until) => self.again(partition, until.saturating_sub(clock), ctx),
+            RoundStep::Fill => {
+                running.page_keys = 0;
+                let backlog = clock.saturating_sub(*running.ready_since.get_or_insert(clock));
+                if !self.has_room() {
+                    return self.ready.push_back(partition);
                 }
-                RoundStep::Done => return self.end(partition),
+                let wait = self.pace.wait(clock);
+                if !wait.is_zero() {
+                    return self.again(partition, wait, ctx);
+                }
+                self.start_page(partition, self.page_keys_max(backlog), ctx);
             }
+            RoundStep::Done => self.end(partition),
         }
     }
 
