@@ -2,6 +2,9 @@
 
 use std::sync::Arc;
 
+use rand::rngs::StdRng;
+use rand::{Rng, SeedableRng};
+
 use super::*;
 use crate::conformance;
 
@@ -74,7 +77,8 @@ fn an_idle_engine_frees_replaced_values_even_after_a_restart() {
     let engine = open(dir.path());
     let write = |number: u8, bytes: usize| {
         let mut batch = Batch::default();
-        batch.put(Space::Objects, vec![number], vec![number; bytes]);
+        let incompressible = StdRng::seed_from_u64(number.into()).random_iter::<u8>().take(bytes);
+        batch.put(Space::Objects, vec![number], Vec::from_iter(incompressible));
         engine.apply(batch).unwrap();
     };
     (0..200).for_each(|number| write(number, VALUE_BYTES));

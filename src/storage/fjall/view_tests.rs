@@ -77,6 +77,7 @@ fn a_backlog_is_compacted_without_further_writes() {
         write(&engine, Space::Objects, 0..100, Some(&[round]));
         engine.store.writer().flush(Tree::Objects).unwrap();
     }
+    flush(&engine, Tree::Objects);
     until("level 0 is merged", || engine.store.view.load().young_runs() < 4);
     assert_eq!(engine.usage().pressure_percent, 0);
 }

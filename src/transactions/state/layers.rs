@@ -39,6 +39,7 @@ pub type Pairs = Vec<(Bytes, Bytes)>;
 
 /// The part of the map that checkpoints have written.
 pub trait Checkpointed: Send + Sync {
+    /// A wait for the disk exceeds any [`allowance`].
     fn get(&self, key: &[u8]) -> PageResult<Option<Bytes>>;
 
     /// Up to `limit` entries whose keys start with `prefix` and are greater than `after`, in order.

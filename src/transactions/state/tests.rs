@@ -226,7 +226,7 @@ struct SlowDisk;
 
 impl Checkpointed for SlowDisk {
     fn get(&self, _: &[u8]) -> PageResult<Option<Bytes>> {
-        Ok(Some("stored".into()))
+        allowance::spend(usize::MAX).map(|()| Some("stored".into()))
     }
 
     fn scan(&self, _: &[u8], _: &[u8], _: usize) -> PageResult<Pairs> {
