@@ -12,6 +12,8 @@ use std::collections::{BTreeMap, VecDeque};
 use bytes::Bytes;
 use kv_core::blob;
 use kv_core::hash::HashMap;
+use kv_core::id::Partition;
+use kv_core::key::Key;
 use kv_core::merkle::UNREADABLE;
 use kv_core::version::{Record, Summary};
 use kv_storage::{Engine, Space, StorageError};
@@ -151,6 +153,15 @@ impl KeyCache {
     /// Like [`KeyCache::insert`], for what the engine has just returned.
     pub fn insert_found(&mut self, stored: &[u8], record: Stored) -> Slot {
         self.insert(detached(stored), CachedRecord::found(record.as_deref().map(detached)))
+    }
+
+    /// Whether a slot, which may no longer be valid, has this key. It costs less than a search.
+    #[inline]
+    pub fn is_slot_of(&self, slot: Slot, partition: Partition, key: &Key) -> bool {
+        let Some(Some(entry)) = self.entries.get(slot.0) else { return false };
+        let [p0, p1, l0, l1, ref rest @ ..] = entry.key[..] else { return false };
+        u16::from_be_bytes([p0, p1]) == partition.0
+            && rest.split_at_checked(u16::from_be_bytes([l0, l1]).into()) == Some((&key.bucket, &key.name))
     }
 
     pub fn contains(&self, stored: &[u8]) -> bool {

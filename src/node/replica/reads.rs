@@ -70,6 +70,7 @@ impl Replica {
     /// Takes the requests that must wait for a read out of the batch.
     #[inline]
     pub(super) fn defer_for_reads(&mut self, batch: &mut ReplicaBatch, ctx: &mut Context<Self>) {
+        self.records.clear_preloaded();
         let mut questions = batch.questions.iter().enumerate();
         let Some((first, wait)) = questions.find_map(|(index, envelope)| Some((index, self.wait_of(envelope)?))) else {
             return;
@@ -89,13 +90,13 @@ impl Replica {
         let Some(key) = key_of(&envelope.question) else {
             return Prefetch::of_request(envelope, &mut self.records).map(Wait::Prefetch);
         };
-        if mutant!(WriteOvertakesRead) && !matches!(envelope.question, Question::Any(ToReplica::Fetch { .. })) {
+        let is_fetch = matches!(envelope.question, Question::Any(ToReplica::Fetch { .. }));
+        if mutant!(WriteOvertakesRead) && !is_fetch {
             return None;
         }
         let must_wait = self.records.with_stored_key(envelope.partition, key, |records, stored| {
             let waiting = &self.reads.waiting;
-            waiting.contains_key(stored)
-                || !(records.cache().contains(stored) || waiting.len() < READERS && records.try_load(stored))
+            waiting.contains_key(stored) || !records.preload(stored, is_fetch, waiting.len() < READERS)
         });
         must_wait.then(|| Wait::Record(key.stored(envelope.partition)))
     }

@@ -1,6 +1,6 @@
 //! Reads and writes a replica's records, and keeps the cache, the Merkle trees and the reap queue consistent with them.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -42,6 +42,8 @@ pub(super) struct RecordStore {
     pub gaps: Gaps,
     /// The keys that another thread is reading, and that have not been written since.
     loading: BTreeSet<Bytes>,
+    /// The slots that a batch's fetches and then its other requests will probably load, in that order.
+    preloaded: (VecDeque<Slot>, VecDeque<Slot>),
     /// Reused for encoding keys, so that a cache hit allocates nothing.
     key_buffer: Vec<u8>,
 }
@@ -71,6 +73,7 @@ impl RecordStore {
             expiry,
             gaps,
             loading: BTreeSet::new(),
+            preloaded: Default::default(),
             key_buffer: vec![],
         }
     }
@@ -128,12 +131,34 @@ impl RecordStore {
     /// Loads a key into the cache, unless that would wait for the disk or fail. Returns whether the key is cached.
     #[inline]
     pub fn try_load(&mut self, stored: &[u8]) -> bool {
-        self.cache.contains(stored)
-            || self
-                .engine
-                .try_get(Space::Objects, stored)
-                .map(|record| self.cache.insert_found(stored, record))
-                .is_some()
+        self.cache.contains(stored) || self.try_read(stored).is_some()
+    }
+
+    fn try_read(&mut self, stored: &[u8]) -> Option<Slot> {
+        Some(self.cache.insert_found(stored, self.engine.try_get(Space::Objects, stored)?))
+    }
+
+    /// Like [`RecordStore::try_load`], and saves the key's request a second search of the cache.
+    #[inline]
+    pub fn preload(&mut self, stored: &[u8], is_fetch: bool, may_read: bool) -> bool {
+        let Some(slot) = self.cache.find(stored).or_else(|| may_read.then(|| self.try_read(stored))?) else {
+            return false;
+        };
+        if is_fetch { &mut self.preloaded.0 } else { &mut self.preloaded.1 }.push_back(slot);
+        true
+    }
+
+    pub fn clear_preloaded(&mut self) {
+        self.preloaded.0.clear();
+        self.preloaded.1.clear();
+    }
+
+    #[inline]
+    fn look_up(&mut self, partition: Partition, key: &Key) -> Result<Slot, StorageError> {
+        match self.preloaded.0.pop_front().or_else(|| self.preloaded.1.pop_front()) {
+            Some(slot) if self.cache.is_slot_of(slot, partition, key) => Ok(slot),
+            _ => self.with_stored_key(partition, key, |this, stored| this.cache.look_up(&*this.engine, stored)),
+        }
     }
 
     /// Another thread is about to read a key that is not cached.
@@ -154,19 +179,30 @@ impl RecordStore {
 
     /// Loads a key into the cache. Fails if its newest record is unreadable or has a bad header.
     pub fn load(&mut self, partition: Partition, key: &Key) -> Result<Slot, ReplicaError> {
-        self.with_stored_key(partition, key, Self::load_stored)
+        let found = self.look_up(partition, key);
+        self.check_loaded(found, || key.stored(partition))
     }
 
     pub fn load_stored(&mut self, stored: &[u8]) -> Result<Slot, ReplicaError> {
-        let slot = match self.cache.look_up(&*self.engine, stored) {
+        let found = self.cache.look_up(&*self.engine, stored);
+        self.check_loaded(found, || Bytes::copy_from_slice(stored))
+    }
+
+    #[inline]
+    fn check_loaded(
+        &mut self,
+        found: Result<Slot, StorageError>,
+        stored: impl Fn() -> Bytes,
+    ) -> Result<Slot, ReplicaError> {
+        let slot = match found {
             Err(error @ StorageError::Corrupt { .. }) => {
-                self.report_corrupt(stored);
+                self.report_corrupt(&stored());
                 return Err(unreadable(error));
             }
             slot => slot.map_err(unreadable)?,
         };
         if let Some(Err(error)) = self.cache.newest(slot).record.as_deref().map(Record::check_header) {
-            self.report_corrupt(stored);
+            self.report_corrupt(&stored());
             return Err(malformed(error));
         }
         Ok(slot)
@@ -174,24 +210,22 @@ impl RecordStore {
 
     /// Loads and decodes a key's newest record. A corrupt record is not an error here, since the merge replaces it.
     pub fn load_for_merge(&mut self, partition: Partition, key: &Key) -> Result<MergeBase, ReplicaError> {
-        self.with_stored_key(partition, key, |this, stored| {
-            match this.cache.look_up(&*this.engine, stored) {
-                Ok(slot) => {
-                    let newest = this.cache.newest(slot).record.as_ref();
-                    if let Ok(record) = newest.map_or(Ok(Record::default()), Record::decode) {
-                        this.cache.cache_summary(slot, &record);
-                        return Ok(MergeBase { slot, record, is_corrupt: false });
-                    }
+        match self.look_up(partition, key) {
+            Ok(slot) => {
+                let newest = self.cache.newest(slot).record.as_ref();
+                if let Ok(record) = newest.map_or(Ok(Record::default()), Record::decode) {
+                    self.cache.cache_summary(slot, &record);
+                    return Ok(MergeBase { slot, record, is_corrupt: false });
                 }
-                Err(StorageError::Corrupt { .. }) => {}
-                Err(error) => return Err(unreadable(error)),
             }
-            this.report_corrupt(stored);
-            let slot = this.cache.look_up(&*this.engine, stored);
-            let slot =
-                slot.unwrap_or_else(|_| this.cache.insert(Bytes::copy_from_slice(stored), CachedRecord::default()));
-            Ok(MergeBase { slot, record: Record::default(), is_corrupt: true })
-        })
+            Err(StorageError::Corrupt { .. }) => {}
+            Err(error) => return Err(unreadable(error)),
+        }
+        let stored = key.stored(partition);
+        self.report_corrupt(&stored);
+        let slot = self.cache.look_up(&*self.engine, &stored);
+        let slot = slot.unwrap_or_else(|_| self.cache.insert(stored, CachedRecord::default()));
+        Ok(MergeBase { slot, record: Record::default(), is_corrupt: true })
     }
 
     pub fn evict(&mut self, partition: Partition, key: &Key) {

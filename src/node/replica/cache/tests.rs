@@ -152,3 +152,15 @@ fn an_oversized_record_is_not_cached_and_evicts_no_other() {
     cache.flushed(1, |_, _, _| {});
     assert!(cache.find(&numbered(1)).is_none() && cache.bytes < 1000);
 }
+
+#[test]
+fn a_slot_matches_only_its_own_key_until_it_is_evicted() {
+    let (mut cache, key) = (KeyCache::new(1 << 20), Key::new("ab", "c"));
+    let slot = cache.insert_found(&key.stored(Partition(1)), None);
+    assert!(cache.is_slot_of(slot, Partition(1), &key));
+    for (partition, bucket, name) in [(256, "ab", "c"), (1, "a", "bc"), (1, "ax", "c"), (1, "ab", "cd")] {
+        assert!(!cache.is_slot_of(slot, Partition(partition), &Key::new(bucket, name)));
+    }
+    cache.evict_all();
+    assert!(!cache.is_slot_of(slot, Partition(1), &key));
+}
