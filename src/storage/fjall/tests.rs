@@ -88,9 +88,11 @@ fn an_idle_engine_frees_replaced_values_even_after_a_restart() {
     drop(engine);
 
     let (engine, began) = (open(dir.path()), std::time::Instant::now());
-    assert!(engine.disk_bytes() > 15 << 20);
-    while engine.disk_bytes() > 2 << 20 {
-        assert!(began.elapsed() < Duration::from_secs(120), "{} bytes are left", engine.disk_bytes());
+    // The journal stays until it has 64 MB.
+    let table_bytes = || disk::used_bytes(&dir.path().join(manifest::TREES));
+    assert!(table_bytes() > 15 << 20);
+    while table_bytes() > 2 << 20 {
+        assert!(began.elapsed() < Duration::from_secs(120), "{} bytes are left", table_bytes());
         thread::sleep(Duration::from_millis(100));
     }
     let length = |key: u8| engine.get(Space::Objects, &[key]).unwrap().unwrap().len();
