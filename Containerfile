@@ -17,6 +17,6 @@ WORKDIR /var/lib/kv
 VOLUME /var/lib/kv
 EXPOSE 8000 8098 6380
 STOPSIGNAL SIGTERM
-# Default: a single node without authentication. For a cluster, see docs/containers.md.
+# Default: a single node without authentication. For a cluster, see docs/operations/containers.md.
 ENTRYPOINT ["kv-server"]
 CMD ["--dev", "--insecure", "--data-dir", "/var/lib/kv/dev", "--listen", "0.0.0.0:8000", "--http", "0.0.0.0:8098", "--resp", "0.0.0.0:6380"]

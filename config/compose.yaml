@@ -1,5 +1,5 @@
 # Three nodes with TLS on one machine: docker compose -f config/compose.yaml up --wait
-# See docs/containers.md.
+# See docs/operations/containers.md.
 
 name: kv
 

@@ -14,7 +14,7 @@ install -d "$root/lib/systemd/system"
 sed 's|/usr/local/bin/|/usr/bin/|' 'config/systemd/kv@.service' >"$root/lib/systemd/system/kv@.service"
 # Same layout as the repository, so that relative links work.
 install -Dm644 -t "$root/usr/share/doc/kv" README.md
-install -Dm644 -t "$root/usr/share/doc/kv/docs" docs/*
+find docs -type f -exec install -Dm644 {} "$root/usr/share/doc/kv/{}" \;
 install -Dm644 -t "$root/usr/share/doc/kv/config" config/{reference.toml,grafana.json,*.yaml,haproxy.cfg}
 install -Dm644 LICENSE-MIT "$root/usr/share/doc/kv/copyright"
 install -d "$root"/usr/share/{bash-completion/completions,zsh/vendor-completions,fish/vendor_completions.d,man/man1}

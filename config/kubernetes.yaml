@@ -1,4 +1,4 @@
-# Three nodes with TLS. Create the Secret kv-tls and set the image first; see docs/containers.md.
+# Three nodes with TLS. Create the Secret kv-tls and set the image first; see docs/operations/containers.md.
 
 # Gives each pod the name POD.kv-peers.NAMESPACE.svc.
 apiVersion: v1

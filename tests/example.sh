@@ -1,12 +1,14 @@
 #!/usr/bin/env bash
-# Does the first program of docs/client.md compile in a package of its own, with the dependencies that stand there?
+# Does the first program of docs/getting-started/client.md compile in a package of its own, with the dependencies that
+# stand there?
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
 target=$(realpath -m "${CARGO_TARGET_DIR:-target}")
 package=$target/example
 block() {
-    awk -v begin="\`\`\`$1" '$0 == begin { inside = 1; next } inside && /^```/ { exit } inside' docs/client.md
+    awk -v begin="\`\`\`$1" '$0 == begin { inside = 1; next } inside && /^```/ { exit } inside' \
+        docs/getting-started/client.md
 }
 mkdir -p "$package/src"
 {

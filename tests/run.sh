@@ -36,8 +36,8 @@ if [[ ${1:-} == all ]]; then
     other_suites=()
 else
     end_to_end_filters=(
-        bad_input:: blocking:: collections:: command_line:: fallback:: hinted:: http:: manual:: merging::
-        native_client:: one_killed:: pubsub:: replication:: rolling_restart:: siblings::
+        bad_input:: blocking:: collections:: command_line:: fallback:: hinted:: http:: manual:: manual_links::
+        merging:: native_client:: one_killed:: pubsub:: replication:: rolling_restart:: siblings::
     )
     for slow in nookeeper::tests::cut_off:: registry::tests::history:: anti_entropy::tests::converging:: \
         reap::tests::histories:: transfer::tests::copying:: transfer::tests::draining:: fjall::damage::; do

@@ -211,7 +211,7 @@ impl Restore {
             if !buckets.get(name).is_some_and(|bucket| bucket.is_transactional()) {
                 note(format_args!(
                     "warning: bucket {name} was transactional, but stays ordinary because it is not empty or keeps \
-                     its current properties; see docs/transactions.md to move it"
+                     its current properties; see docs/concepts/transactions.md to move it"
                 ));
             }
         }

@@ -104,5 +104,5 @@ impl Client {
 
 /// Compiles the examples in the manual.
 #[cfg(doctest)]
-#[doc = include_str!("../../docs/client.md")]
+#[doc = include_str!("../../docs/getting-started/client.md")]
 struct Manual;

@@ -15,7 +15,7 @@ pub fn advise(group: &GroupReport, cluster: &str) -> Option<Advice> {
         None => (
             format!("Transactional bucket {bucket} has no leader."),
             "It needs a majority of its replicas. Start the nodes that are down; if they are lost, see \
-             docs/recovery.md.",
+             docs/operations/recovery.md.",
         ),
         Some(_) if voters < replicas => (
             format!("Transactional bucket {bucket} has only {voters} of {replicas} voters."),

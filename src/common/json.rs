@@ -1,4 +1,4 @@
-//! The JSON form of a collection, which the HTTP API and `kv-cli` share. `docs/export.md` specifies it.
+//! The JSON form of a collection, which the HTTP API and `kv-cli` share. `docs/operations/export.md` specifies it.
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;

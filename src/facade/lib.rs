@@ -6,7 +6,7 @@
 //! cluster inside a test.
 //!
 //! The other modules are the released parts of the crates that implement `kv-server` and `kv-cli`.
-//! `docs/architecture.md` in the repository describes them.
+//! `docs/internals/architecture.md` in the repository describes them.
 //!
 // Without its feature a module does not exist, so its link points to the module list.
 #![cfg_attr(not(feature = "client"), doc = "[`client`]: #modules")]

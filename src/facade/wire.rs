@@ -1,4 +1,5 @@
-//! The native protocol: length-prefixed MessagePack over TCP or TLS. `docs/protocol.md` specifies the client side.
+//! The native protocol: length-prefixed MessagePack over TCP or TLS. `docs/reference/protocol.md` specifies the client
+//! side.
 
 /// Credentials, and the messages that manage users and report a node's security status.
 pub mod access {

@@ -1,4 +1,4 @@
-//! The Redis protocol front end. `docs/redis.md` describes what it promises to clients.
+//! The Redis protocol front end. `docs/reference/redis.md` describes what it promises to clients.
 //!
 //! The wire format is in `kv_resp`, and the script sandbox in `kv_lua`.
 //! Each module imports only modules below it in this table, which `tests/architecture.rs` enforces.
@@ -39,8 +39,8 @@
 //!    `MULTI` and from Lua. A command that is not confined to one key goes in `commands` instead.
 //! 2. Add a row to `table/definitions.rs` or `table/collections.rs`. If it adds data, also name it in
 //!    `execution/full_bucket.rs`.
-//! 3. Run the tests. They fail until the command is in `docs/redis.md`, in `docs/complexity.md`, in the permission
-//!    table of `tests/cluster/granted` and in the differential test in `tests/redis`.
+//! 3. Run the tests. They fail until the command is in `docs/reference/redis.md`, in `docs/reference/complexity.md`, in
+//!    the permission table of `tests/cluster/granted` and in the differential test in `tests/redis`.
 
 mod arguments;
 pub mod browse;

@@ -1,4 +1,5 @@
-//! The native protocol: length-prefixed MessagePack over TCP or TLS. `docs/protocol.md` specifies the client side.
+//! The native protocol: length-prefixed MessagePack over TCP or TLS. `docs/reference/protocol.md` specifies the client
+//! side.
 //!
 //! A connection opens with a [`handshake`], then carries [`frame`]s in both directions. A frame holds a batch of
 //! [`message`]s, so a burst of operations costs one system call and one length check. [`net`] provides real or

@@ -1,4 +1,4 @@
-"""A minimal client for KV's native protocol, as specified in docs/protocol.md.
+"""A minimal client for KV's native protocol, as specified in docs/reference/protocol.md.
 
 Needs the msgpack package. To test it against a node: python3 native_client.py HOST PORT
 """
@@ -17,7 +17,7 @@ HANDSHAKE_BYTES_MAX = 1024
 
 
 class KvError(Exception):
-    """A refusal or failure from the node. docs/protocol.md says which may be retried."""
+    """A refusal or failure from the node. docs/reference/protocol.md says which may be retried."""
 
     def __init__(self, error: Any) -> None:
         super().__init__(error)

@@ -84,6 +84,7 @@ mod liveness;
 mod made_apart;
 mod majority_down;
 mod manual;
+mod manual_links;
 mod metrics;
 mod moved;
 mod moving_killed;

@@ -1,4 +1,4 @@
-//! Runs the examples in the README and in `docs/`, and checks their links.
+//! Runs the examples in the README and in `docs/`.
 //!
 //! A `console` block has commands and their expected output. An `sh` block has commands that must succeed. An
 //! `sh ignore` block is not run. Each page gets its own `kv-server demo try` cluster.
@@ -14,6 +14,7 @@ use kv::testing::free_addresses;
 use rustix::process::{Pid, Signal, kill_process, kill_process_group};
 use tempfile::TempDir;
 
+use crate::manual_links::files_below;
 use crate::skip::skip;
 use crate::wait::until;
 
@@ -226,57 +227,35 @@ macro_rules! pages {
 
 pages! {
     readme_examples "README.md"
-    backup_examples "docs/backup.md"
-    collections_examples "docs/collections.md"
-    consistency_examples "docs/consistency.md"
-    deletes_examples "docs/deletes.md"
-    export_examples "docs/export.md"
-    http_examples "docs/http.md"
-    membership_examples "docs/membership.md"
-    merging_examples "docs/merging.md"
-    pubsub_examples "docs/pubsub.md"
-    redis_examples "docs/redis.md"
-    repair_examples "docs/repair.md"
-    scaling_examples "docs/scaling.md"
-    siblings_examples "docs/siblings.md"
-    security_examples "docs/security.md"
-    streams_examples "docs/streams.md"
-    transactions_examples "docs/transactions.md"
-    notifications_examples "docs/notifications.md"
+    backup_examples "docs/operations/backup.md"
+    collections_examples "docs/reference/collections.md"
+    consistency_examples "docs/concepts/consistency.md"
+    deletes_examples "docs/concepts/deletes.md"
+    export_examples "docs/operations/export.md"
+    http_examples "docs/reference/http.md"
+    membership_examples "docs/concepts/membership.md"
+    merging_examples "docs/concepts/merging.md"
+    pubsub_examples "docs/reference/pubsub.md"
+    redis_examples "docs/reference/redis.md"
+    repair_examples "docs/concepts/repair.md"
+    scaling_examples "docs/operations/scaling.md"
+    siblings_examples "docs/concepts/siblings.md"
+    security_examples "docs/operations/security.md"
+    streams_examples "docs/reference/streams.md"
+    transactions_examples "docs/concepts/transactions.md"
+    notifications_examples "docs/reference/notifications.md"
 }
 
 #[test]
-fn every_page_is_linked_and_every_command_is_run() {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let readme = fs::read_to_string(root.join("README.md")).unwrap();
-    let mut pages = vec![("README.md".to_string(), readme.clone())];
-    for entry in fs::read_dir(root.join("docs")).unwrap() {
-        let name = format!("docs/{}", entry.unwrap().file_name().display());
-        assert!(readme.contains(&format!("({name})")), "the README does not link to {name}");
-        if name.ends_with(".md") {
-            pages.push((name.clone(), fs::read_to_string(root.join(&name)).unwrap()));
-        }
+fn every_page_with_commands_is_run() {
+    for page in files_below("docs").into_iter().filter(|name| name.ends_with(".md")) {
+        let has_commands = !steps(&fs::read_to_string(&page).unwrap()).is_empty();
+        assert_eq!(
+            has_commands,
+            PAGES.contains(&page.as_str()),
+            "`pages!` must list {page} exactly if it has commands"
+        );
     }
-    for (name, text) in pages {
-        assert!(steps(&text).is_empty() || PAGES.contains(&name.as_str()), "{name} has commands: add it to `pages!`");
-        let page = root.join(&name);
-        let links = text.split("](").skip(1).filter_map(|rest| rest.split(')').next());
-        for link in links.filter(|link| !link.contains("://")) {
-            let (file, anchor) = link.split_once('#').unwrap_or((link, ""));
-            let target = if file.is_empty() { page.clone() } else { page.parent().unwrap().join(file) };
-            assert!(target.exists(), "{name} links to {link}, which does not exist");
-            assert!(anchor.is_empty() || has_heading(&target, anchor), "{name} links to {link}: no such heading");
-        }
-    }
-}
-
-/// Whether a Markdown file has a heading with this GitHub-style anchor.
-fn has_heading(file: &Path, anchor: &str) -> bool {
-    let text = fs::read_to_string(file).unwrap();
-    text.lines().filter(|line| line.starts_with('#')).any(|heading| {
-        let slug = heading.trim_start_matches('#').trim().to_lowercase().replace(' ', "-");
-        slug.chars().filter(|&c| c.is_alphanumeric() || "-_".contains(c)).eq(anchor.chars())
-    })
 }
 
 #[test]

@@ -1,6 +1,6 @@
 //! Checks the Prometheus metrics, and that the documentation and the dashboard match them.
 //!
-//! `UPDATE=1 cargo test --test cluster metrics` regenerates `docs/metrics.md`.
+//! `UPDATE=1 cargo test --test cluster metrics` regenerates `docs/reference/metrics.md`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
@@ -15,7 +15,7 @@ use kv::wire::tls::Tls;
 use crate::granted::certificates;
 use crate::http_client::Http;
 
-const TABLE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/docs/metrics.md");
+const TABLE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/docs/reference/metrics.md");
 const DASHBOARD: &str = include_str!("../../config/grafana.json");
 
 /// With `tls`, the nodes export additional metrics but still accept unauthenticated plaintext connections.
@@ -29,7 +29,7 @@ async fn cluster(tls: Option<Tls>) -> (Cluster, Http) {
     (builder.start().await.unwrap(), Http(first))
 }
 
-/// Generates `docs/metrics.md` from the served metrics.
+/// Generates `docs/reference/metrics.md` from the served metrics.
 fn table(served: &str) -> String {
     let mut table = String::from(
         "# Metrics\n\nEach node serves these Prometheus metrics at `/metrics` on its HTTP port. Counters reset when the node restarts.\n\n| Name | Type | Description |\n|---|---|---|\n",
@@ -70,7 +70,7 @@ async fn they_are_listed_drawn_and_well_formed() {
     if std::env::var_os("UPDATE").is_some() {
         std::fs::write(TABLE, &table).unwrap();
     }
-    assert_eq!(std::fs::read_to_string(TABLE).unwrap(), table, "docs/metrics.md is out of date");
+    assert_eq!(std::fs::read_to_string(TABLE).unwrap(), table, "docs/reference/metrics.md is out of date");
     let strangers: Vec<&str> = names(DASHBOARD).difference(&names(&served)).copied().collect();
     assert!(strangers.is_empty(), "the dashboard draws what there is not: {strangers:?}");
 

@@ -1,4 +1,4 @@
-//! Runs the Python client that was written from `docs/protocol.md`.
+//! Runs the Python client that was written from `docs/reference/protocol.md`.
 
 use kv::config::SyncPolicy;
 use kv::testing::Cluster;

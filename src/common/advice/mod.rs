@@ -55,7 +55,7 @@ pub fn advise(finding: &Finding, report: &ClusterReport, cluster: &str) -> Advic
             ),
             if reached < needed {
                 "Cluster metadata cannot change; reads and sloppy writes continue. Start the voters that are down. \
-                 If a majority is permanently lost, use `kv-server recover` as described in docs/recovery.md."
+                 If a majority is permanently lost, use `kv-server recover`: see docs/operations/recovery.md."
             } else {
                 "Cluster metadata cannot change until an election ends; reads and sloppy writes continue."
             },

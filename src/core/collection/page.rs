@@ -1,4 +1,4 @@
-//! The byte format of tree pages. `docs/formats.md` describes it.
+//! The byte format of tree pages. `docs/internals/formats.md` describes it.
 
 use std::ops::Deref;
 use std::sync::Arc;

@@ -1,8 +1,8 @@
 //! `GET /metrics`, in the Prometheus text format or in OpenMetrics.
 //!
 //! Each scrape takes a `Snapshot` of the statistics that `kv-cli` also shows, and `collector` encodes it. Names follow
-//! Prometheus conventions: a `kv_` prefix, base units and `_total` for counters. Tests check `docs/metrics.md` and the
-//! dashboard in `config/grafana.json` against the output.
+//! Prometheus conventions: a `kv_` prefix, base units and `_total` for counters. Tests check
+//! `docs/reference/metrics.md` and the dashboard in `config/grafana.json` against the output.
 
 mod collector;
 mod gauges;

@@ -1,4 +1,4 @@
-//! The node's metrics. A variant's doc comment is its help text in `/metrics` and in `docs/metrics.md`.
+//! The node's metrics. A variant's doc comment is its help text in `/metrics` and in `docs/reference/metrics.md`.
 
 use kv_core::request::{Answer, Failure};
 

@@ -126,7 +126,7 @@ mod tests {
             format!("| {group} | class | notes |\n|---|---|---|\n{}", commands.iter().map(rows).collect::<String>())
         };
         let tables = GROUPS.iter().map(table).collect::<Vec<_>>().join("\n");
-        let page = include_str!("../../../docs/redis.md");
-        assert!(page.contains(&tables), "docs/redis.md needs these tables:\n{tables}");
+        let page = include_str!("../../../docs/reference/redis.md");
+        assert!(page.contains(&tables), "docs/reference/redis.md needs these tables:\n{tables}");
     }
 }

@@ -1,4 +1,5 @@
-//! The command table. Dispatch, permission checks, `COMMAND` and the reference in `docs/redis.md` all derive from it.
+//! The command table. Dispatch, permission checks, `COMMAND` and the reference in `docs/reference/redis.md` all derive
+//! from it.
 
 mod collections;
 mod command;

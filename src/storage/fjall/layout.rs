@@ -1,8 +1,8 @@
 //! Assigns keys to fjall's keyspaces: one for each pattern of writes.
 //!
 //! The released [`Space`] cannot gain variants, so the keys of [`Space::Meta`] are divided by their prefixes.
-//! `docs/formats.md` lists them. Fjall fixes a keyspace's options when it creates it, so a keyspace of an older store
-//! keeps the options of its release.
+//! `docs/internals/formats.md` lists them. Fjall fixes a keyspace's options when it creates it, so a keyspace of an
+//! older store keeps the options of its release.
 
 use std::sync::Arc;
 

@@ -1,4 +1,5 @@
-//! Decides whether KV's reply agrees with that of Redis, and lists the differences that `docs/redis.md` allows.
+//! Decides whether KV's reply agrees with that of Redis, and lists the differences that `docs/reference/redis.md`
+//! allows.
 
 use super::Exchange;
 use super::connection::Value;
@@ -127,7 +128,8 @@ pub enum Allowance {
     LimitName,
     /// `INCRBYFLOAT` and `HINCRBYFLOAT` differ beyond 15 digits, because Redis uses `long double`.
     FloatPrecision,
-    /// `SET` with an expiry in the past leaves a missing key missing, so it does not abort a transaction that watches it.
+    /// `SET` with an expiry in the past leaves a missing key missing, so it does not abort a transaction that watches
+    /// it.
     ExpiredWriteUnderWatch,
     /// One call of a scan returns other elements and another cursor than in Redis. Complete scans are compared.
     PartialScan,

@@ -1,8 +1,8 @@
 //! Invariants that every history must satisfy, under any faults.
 //!
 //! Each invariant is a module whose header explains the check. The table gives the guarantee that it tests (see
-//! `docs/guarantees.md`) and the injected bugs ([`kv_core::mutants`]) that it detects first on the seeds recorded in
-//! `tests/simulation/mutants.rs`.
+//! `docs/concepts/guarantees.md`) and the injected bugs ([`kv_core::mutants`]) that it detects first on the seeds
+//! recorded in `tests/simulation/mutants.rs`.
 //!
 //! | invariant | guarantee | what it checks | mutants |
 //! |---|---|---|---|
@@ -26,16 +26,16 @@
 //! | [`extra_elements`] | P2, P10 | no element is a phantom, returns after its removal or reaches two consumers, except after a move of unknown outcome | |
 //! | [`merged_values`] | P1, P2, P3 | in a bucket with `collections = merge`, every state equals a model's: adds win, and each increment counts once | RemoveUnseenAdds, RepeatIncrements, ReviveRemovedElements, JoinDeltaAcrossGap |
 //! | [`local_quorums`] | P12 | a healthy zone waits for no other zone, and reads its own writes | CountRemoteReplica |
-//! | [`woken_waiters`] | docs/redis.md | in a healthy cluster, a blocking pop waits at most one second while its key has an element | LoseWakeUp |
-//! | [`gapless_messages`] | docs/pubsub.md | a subscriber receives every message of a transactional bucket once and in order, or is disconnected | IgnoreMessageGap |
-//! | [`ordered_messages`] | docs/pubsub.md | a subscriber receives each publisher's messages in order and at most once, and all of them in a healthy cluster | |
+//! | [`woken_waiters`] | docs/reference/redis.md | in a healthy cluster, a blocking pop waits at most one second while its key has an element | LoseWakeUp |
+//! | [`gapless_messages`] | docs/reference/pubsub.md | a subscriber receives every message of a transactional bucket once and in order, or is disconnected | IgnoreMessageGap |
+//! | [`ordered_messages`] | docs/reference/pubsub.md | a subscriber receives each publisher's messages in order and at most once, and all of them in a healthy cluster | |
 //! | [`newest_survives`] | P1, P8 | in an `lww` bucket, or without contexts, at most one value remains and no acknowledged write is surely newer | StayOvertaken, KeepOldCommands |
 //! | [`stale_leases`] | P6 | no store relies on its lease after the coordination service has ended its session | LeaseFromReply |
 //! | [`forgetful_stores`] | P1, P6 | a rolled-back store never relies on its lease, and is detected and replaced | |
 //! | [`reaped`] | P2 | no key is reaped within the grace period of an acknowledged write; with a short grace period, no tombstone remains at the end | ReapBeforeGrace |
 //! | [`expiry`] | P2 | no store drops a value before it expires, whatever its clock shows; a key has its value until then and none after | StripByOwnClock |
 //! | [`ring_shape`] | P4 | in every epoch, each partition has enough distinct primaries, which keep their positions; epochs increase; no step is skipped | SurvivorsChangePlace |
-//! | [`shut_out`] | docs/security.md | after a user's removal is acknowledged or its certificate expires, only nodes reported as missing serve it | JudgeAtLoginOnly, AwaitOnlyLiveNodes, ConfirmUsersUnsaved |
+//! | [`shut_out`] | docs/operations/security.md | after a user's removal is acknowledged or its certificate expires, only nodes reported as missing serve it | JudgeAtLoginOnly, AwaitOnlyLiveNodes, ConfirmUsersUnsaved |
 //!
 //! Four more mutants affect only the coordination service and are caught by its own simulation, `tests/nookeeper`:
 //! SessionExpiryByLocalClock, LearnerReadAsCurrent, WipedVoterVotesAgain, RolledBackVoterTakesPart.

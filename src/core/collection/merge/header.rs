@@ -1,4 +1,4 @@
-//! The part of a mergeable value that precedes its trees. `docs/formats.md` describes the encoding.
+//! The part of a mergeable value that precedes its trees. `docs/internals/formats.md` describes the encoding.
 
 use bytes::Bytes;
 

@@ -1,4 +1,4 @@
-//! Checks the complexity that `docs/complexity.md` states for each command of the table.
+//! Checks the complexity that `docs/reference/complexity.md` states for each command of the table.
 
 mod buckets;
 mod calls;
@@ -30,7 +30,8 @@ enum Growth {
 impl Growth {
     fn stated(command: &Command) -> Option<Growth> {
         let name = format!("`{}`", command.name.split('|').next()?.to_uppercase());
-        let rows = include_str!("../../../../docs/complexity.md").lines().filter(|line| line.starts_with("| O("));
+        let rows =
+            include_str!("../../../../docs/reference/complexity.md").lines().filter(|line| line.starts_with("| O("));
         let cells = rows.map(|row| Vec::from_iter(row.split('|'))).find(|cells| cells[2].contains(&name))?;
         match cells[1].trim() {
             "O(1)" | "O(log N)" | "O(M log N)" | "O(M + log N)" => Some(Growth::AtMostLogarithmic),
@@ -89,7 +90,7 @@ fn compare<B: Bucket>(new: impl Fn() -> B, fixture: &str, calls: &str) {
             failures.push(report);
         }
     }
-    assert!(failures.is_empty(), "these calls contradict docs/complexity.md: {failures:#?}");
+    assert!(failures.is_empty(), "these calls contradict docs/reference/complexity.md: {failures:#?}");
 }
 
 #[test]
@@ -98,7 +99,7 @@ fn every_command_on_data_has_a_stated_complexity_and_a_call() {
     for command @ Command { name, access, handler, .. } in table::indexed() {
         let runs_others = matches!(handler, Handler::Container(_) | Handler::Scripting(_)) || *name == "exec";
         if matches!(access, Access::Read | Access::Write | Access::Update) && !runs_others {
-            assert!(Growth::stated(command).is_some(), "add {name} to docs/complexity.md");
+            assert!(Growth::stated(command).is_some(), "add {name} to docs/reference/complexity.md");
             assert!(called.contains(name), "add a call of {name} to calls.rs");
         }
     }
