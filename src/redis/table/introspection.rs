@@ -107,26 +107,71 @@ fn synopsis(command: &Command) -> String {
 mod tests {
     use super::*;
 
-    fn rows(command: &Command) -> String {
-        let class = match command.access {
-            _ if !command.subcommands().is_empty() => return command.subcommands().iter().map(rows).collect(),
+    /// One command for each note that does not hold in a transactional bucket.
+    const NON_TRANSACTIONAL_NOTES: &str =
+        "bitop pfcount pfmerge smove blpop xread mget mset msetnx rename renamenx scan dbsize flushdb exec watch eval";
+
+    fn holds_in_every_bucket(note: &str) -> bool {
+        NON_TRANSACTIONAL_NOTES.split(' ').all(|name| find(name.as_bytes()).unwrap().note != note)
+    }
+
+    fn class(command: &Command) -> &'static str {
+        match command.access {
             Access::Open | Access::Login | Access::Cluster(_) => "",
             Access::Read => "read",
             Access::Write => "write",
             Access::Update if command.has(Flag::Merges) => "merge",
             Access::Update if command.has(Flag::MergesUnconditionally) => "merge; update with a condition",
             Access::Update => "update",
-        };
-        format!("| `{}` | {class} | {} |\n", synopsis(command).replace('|', "\\|"), command.note)
+        }
+    }
+
+    /// The subcommands, or else the command itself.
+    fn leaves(command: &Command) -> &[Command] {
+        if command.subcommands().is_empty() { std::slice::from_ref(command) } else { command.subcommands() }
+    }
+
+    /// Each distinct value of `property`, with the names of the commands that have it.
+    fn names_by<'a>(
+        commands: impl Iterator<Item = &'a Command>,
+        property: fn(&Command) -> &'static str,
+    ) -> Vec<(&'static str, String)> {
+        let mut rows: Vec<(&'static str, String)> = vec![];
+        for command in commands.flat_map(leaves) {
+            let name = command.name.to_uppercase().replace('|', " ");
+            match rows.iter().position(|row| row.0 == property(command)) {
+                Some(index) => rows[index].1 += &format!(", `{name}`"),
+                None => rows.push((property(command), format!("`{name}`"))),
+            }
+        }
+        rows
     }
 
     #[test]
     fn the_manual_has_every_command() {
-        let table = |(group, commands): &(&str, &[Command])| {
-            format!("| {group} | class | notes |\n|---|---|---|\n{}", commands.iter().map(rows).collect::<String>())
-        };
-        let tables = GROUPS.iter().map(table).collect::<Vec<_>>().join("\n");
+        let mut classes = String::from("| Group | Class | Commands |\n|---|---|---|\n");
+        for (group, commands) in GROUPS {
+            for (class, names) in names_by(commands.iter(), class) {
+                classes += &format!("| {group} | {class} | {names} |\n");
+            }
+        }
+        let mut general = String::from("| Commands | Note |\n|---|---|\n");
+        let mut non_transactional = String::from("| Commands | In an ordinary or merging bucket |\n|---|---|\n");
+        let (own, standard): (Vec<&Command>, Vec<&Command>) = all().partition(|each| each.name.starts_with("kv."));
+        for (note, names) in names_by(standard.into_iter(), |command| command.note) {
+            if !note.is_empty() {
+                let table = if holds_in_every_bucket(note) { &mut general } else { &mut non_transactional };
+                *table += &format!("| {names} | {note} |\n");
+            }
+        }
+        let mut extensions = String::from("| Syntax | Effect |\n|---|---|\n");
+        for command in own {
+            extensions += &format!("| `{}` | {} |\n", synopsis(command).replace('|', "\\|"), command.note);
+        }
         let page = include_str!("../../../docs/reference/redis.md");
-        assert!(page.contains(&tables), "docs/reference/redis.md needs these tables:\n{tables}");
+        for table in [classes, general, non_transactional, extensions] {
+            let is_present = page.split("\n\n").any(|block| block.trim_end() == table.trim_end());
+            assert!(is_present, "docs/reference/redis.md needs this table:\n{table}");
+        }
     }
 }
