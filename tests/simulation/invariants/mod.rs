@@ -26,7 +26,7 @@
 //! | [`extra_elements`] | P2, P10 | no element is a phantom, returns after its removal or reaches two consumers, except after a move of unknown outcome | |
 //! | [`merged_values`] | P1, P2, P3 | in a bucket with `collections = merge`, every state equals a model's: adds win, and each increment counts once | RemoveUnseenAdds, RepeatIncrements, ReviveRemovedElements, JoinDeltaAcrossGap |
 //! | [`local_quorums`] | P12 | a healthy zone waits for no other zone, and reads its own writes | CountRemoteReplica |
-//! | [`woken_waiters`] | docs/reference/redis.md | in a healthy cluster, a blocking pop waits at most one second while its key has an element | LoseWakeUp |
+//! | [`woken_waiters`] | docs/reference/collections.md | in a healthy cluster, a blocking pop waits at most one second while its key has an element | LoseWakeUp |
 //! | [`gapless_messages`] | docs/reference/pubsub.md | a subscriber receives every message of a transactional bucket once and in order, or is disconnected | IgnoreMessageGap |
 //! | [`ordered_messages`] | docs/reference/pubsub.md | a subscriber receives each publisher's messages in order and at most once, and all of them in a healthy cluster | |
 //! | [`newest_survives`] | P1, P8 | in an `lww` bucket, or without contexts, at most one value remains and no acknowledged write is surely newer | StayOvertaken, KeepOldCommands |
