@@ -131,7 +131,7 @@ async fn serve(
         0 => cores,
         arbiters => arbiters as usize,
     };
-    let env = Env::real(arbiters).with_policies(extra.policies.clone()).with_memory_budget(memory.total_bytes);
+    let env = Env::real(arbiters).with_buckets(extra.buckets.clone()).with_memory_budget(memory.total_bytes);
     let mut stop = std::pin::pin!(stop);
     let result = tokio::select! {
         biased;

@@ -4,15 +4,15 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use kv_client::Client;
-use kv_coordination::registry;
-use kv_core::bucket::{Bucket as Properties, Buckets};
+use kv_core::bucket::{BucketSettings, Buckets, PROPERTIES, Property};
+use kv_core::compat::is_extension;
 use kv_core::id::Epoch;
-use kv_core::policy::{BucketPolicy, Policies};
 use kv_wire::report::{Inspect, Inspection};
-use kv_wire::tree::{BucketsReport, POLICIES, TreeAnswer, TreeRequest};
+use kv_wire::tree::{BucketsReport, TreeAnswer, TreeRequest};
 use serde_json::json;
 
 use crate::backup::tree::Tree;
+use crate::compat::read_extensions;
 use crate::connection::ConnectOptions;
 use crate::exit::{CliError, Exit};
 use crate::name::Name;
@@ -41,7 +41,7 @@ impl Bucket {
 
 const LIST_HELP: &str = "\
 Values in parentheses are built-in defaults. Buckets that are not listed use the properties of the bucket `default`.
-The columns locality, leader_zone, max_bytes and eviction appear once a bucket sets them.
+Further columns, such as max_bytes, appear once a bucket sets them.
 
 Examples:
   kv-cli bucket list
@@ -69,12 +69,9 @@ impl List {
     async fn run(self, connection: ConnectOptions, output: &mut Output) -> Result<Exit, CliError> {
         let client = connection.connect(None).await?;
         let (report, all) = read(&client).await?;
+        let buckets = all.configured().keys().map(|name| (name, all.settings(name.as_bytes())));
         if output.is_json() {
-            let buckets: serde_json::Map<_, _> = report
-                .buckets
-                .iter()
-                .map(|(name, bucket)| (name.clone(), with_policy(bucket, all.policy(name.as_bytes()))))
-                .collect();
+            let buckets = serde_json::Map::from_iter(buckets.map(|(name, bucket)| (name.clone(), json!(bucket))));
             let epoch = report.epoch.to_string();
             output.json(&json!({ "epoch": epoch, "replication": report.replication, "buckets": buckets }));
             return Ok(Exit::Done);
@@ -82,16 +79,15 @@ impl List {
         output.line(format_args!("ring epoch {}, replication {}", report.epoch, report.replication));
         output.line("");
         let mut table = Table::new(["BUCKET"]);
-        let in_use = Vec::from_iter(all.policies().values().flat_map(|policy| policy.differences(&Default::default())));
-        let is_shown = |name| !BucketPolicy::PROPERTIES.contains(&name) || in_use.iter().any(|used| used.0 == name);
-        for (name, _) in built_in().into_iter().filter(|(name, _)| is_shown(*name)) {
-            table.add_column(&name.to_uppercase().replace('_', " "), OPTIONAL.iter().position(|other| *other == name));
+        let is_used = |property: &Property| buckets.clone().any(|(_, bucket)| property.is_set(bucket));
+        let columns = Vec::from_iter(PROPERTIES.iter().filter(|property| !is_extension(property) || is_used(property)));
+        for Property { name, .. } in &columns {
+            table.add_column(&name.to_uppercase().replace('_', " "), OPTIONAL.iter().position(|other| other == name));
         }
-        for (name, bucket) in &report.buckets {
-            let rows = rows(bucket, all.policy(name.as_bytes()), report.replication);
-            let cells = rows.filter(|row| is_shown(row.name)).map(|row| match row.is_set {
-                true => row.value,
-                false => format!("({})", row.value),
+        for (name, bucket) in buckets {
+            let cells = columns.iter().map(|property| match shown(property, bucket, report.replication) {
+                value if property.is_set(bucket) => value,
+                value => format!("({value})"),
             });
             table.row([Name::from(name.as_str()).to_string()].into_iter().chain(cells));
         }
@@ -126,28 +122,15 @@ impl Get {
     }
 }
 
-const SET_HELP: &str = "\
-Properties:
-  n              replicas per key: a number or default; at most the cluster's replication factor
-  r, w           read and write quorum: a number, one, quorum or all
-  pr, pw         how many of those replicas must be primaries; same values, or 0
-  sloppy         whether fallbacks replace primaries that are down: true or false
-  notfound_ok    whether a not-found response counts towards r: true or false
-  basic_quorum   if it does not, whether a majority of not-found responses ends the read
-  conflict       siblings (keep concurrent values) or lww (last write wins, by timestamp)
-  blind_write    what a write without a causal context does: supersede (overwrite) or sibling
-  resp_siblings  what Redis commands do with siblings: error, or newest (use the newest value)
-  collections    how new hashes, sets, sorted sets and counters treat concurrent writes: atomic (writes need a
-                 majority) or merge (CRDTs, which stay writable in a partition)
-  transactions   whether MULTI and Lua scripts are atomic over any keys: true or false. Never inherited, and
-                 replaces pr and pw. To change it, the bucket must be empty and all nodes must be up
-  locality       which replicas count towards r and w: cluster, or zone (those in the zone of the node that
-                 receives the request). Not for a transactional bucket
-  leader_zone    the zone that a transactional bucket's leader should be in, or none. Never inherited
-  max_bytes      the size past which writes that add data fail, such as 100MiB, or none. Never inherited
-  eviction       what a full transactional bucket deletes instead: lru (the least recently used keys), ttl
-                 (those that expire soonest) or none. Never inherited
+fn set_help() -> String {
+    let describe = |property: &Property| {
+        let lines = String::from_iter(property.description().map(|line| format!("      {line}\n")));
+        format!("  {}: {}\n{lines}", property.name, property.syntax())
+    };
+    format!("Properties:\n{}\n{SET_HELP}", String::from_iter(PROPERTIES.iter().map(describe)))
+}
 
+const SET_HELP: &str = "\
 The update is atomic, and other properties keep their values. A bucket without its own properties starts with those of \
 the bucket `default`.
 
@@ -161,7 +144,7 @@ Examples:
 
 /// Set a bucket's properties
 #[derive(Args, Debug)]
-#[command(after_help = SET_HELP)]
+#[command(after_help = set_help())]
 pub struct Set {
     /// Bucket name
     name: Name,
@@ -178,11 +161,9 @@ impl Set {
                 "properties can be set only on buckets with UTF-8 names; other buckets use the properties of default";
             return Err(CliError::Usage(reason.into()));
         };
-        let sets_mode = self.properties.iter().any(|(property, _)| {
-            property == "collections"
-                || property == "transactions"
-                || BucketPolicy::PROPERTIES.contains(&property.as_str())
-        });
+        // The properties of the first release only set the defaults of requests.
+        let sets_mode =
+            self.properties.iter().any(|(name, _)| Property::named(name).is_ok_and(|known| known.since > 1));
         let set = TreeRequest::SetBucket { bucket: name.clone(), properties: self.properties };
         let TreeAnswer::BucketSet { epoch, replication, bucket } = client.tree(set).await? else {
             return Err(CliError::unexpected_response());
@@ -190,9 +171,9 @@ impl Set {
         if sets_mode {
             _ = tokio::time::timeout(APPLIED_WITHIN, until_applied(&client, epoch)).await;
         }
-        let policies = read_policies(Tree { client: &client, sync: true }).await;
-        let policies = policies.inspect_err(|_| note("note: the properties were set, but cannot be shown"))?;
-        let all = Buckets::new([(&name, &bucket)]).with_policies(policies);
+        let extensions = read_extensions(Tree { client: &client, sync: true }).await;
+        let extensions = extensions.inspect_err(|_| note("note: the properties were set, but cannot be shown"))?;
+        let all = Buckets::resolve(extensions.join_report(&[(name, bucket)]));
         print(&self.name, true, &all, replication, epoch, output);
         Ok(Exit::Done)
     }
@@ -207,88 +188,41 @@ async fn until_applied(client: &Client, epoch: Epoch) {
     }
 }
 
-/// Parses `property=value`. Property names and values are case-insensitive, except for the name of a zone.
+/// Parses `property=value`. The node reports unknown names and values, because it may have a later release.
 fn assignment(text: &str) -> Result<(String, String), String> {
-    match text.to_ascii_lowercase().split_once('=') {
-        Some((property @ "leader_zone", value)) if !value.is_empty() => {
-            Ok((property.into(), text[property.len() + 1..].into()))
-        }
-        Some((property, value)) if !property.is_empty() && !value.is_empty() => Ok((property.into(), value.into())),
-        _ => Err("expected PROPERTY=VALUE, such as r=quorum".into()),
-    }
+    let parts = text.split_once('=').filter(|(name, value)| !name.is_empty() && !value.is_empty());
+    let (name, value) = parts.ok_or("expected PROPERTY=VALUE, such as r=quorum")?;
+    let name = name.to_ascii_lowercase();
+    let normalized = Property::named(&name).and_then(|property| property.normalize(value));
+    Ok((name, normalized.unwrap_or_else(|_| value.into())))
 }
 
 async fn read(client: &Client) -> Result<(BucketsReport, Buckets), CliError> {
     let TreeAnswer::Buckets(report) = client.tree(TreeRequest::Buckets).await? else {
         return Err(CliError::unexpected_response());
     };
-    let all = Buckets::new(report.buckets.iter().map(|(name, bucket)| (name, bucket)));
-    Ok((report, all.with_policies(read_policies(Tree { client, sync: true }).await?)))
+    let configured = read_extensions(Tree { client, sync: true }).await?.join_report(&report.buckets);
+    Ok((report, Buckets::resolve(configured)))
 }
 
-pub async fn read_policies(tree: Tree<'_>) -> Result<Policies, CliError> {
-    match tree.read(POLICIES).await {
-        // Only a node of an older release, which has no policies, reserves this read for administrators.
-        Err(error) if error.exit() == Exit::Denied => Ok(Policies::new()),
-        read => Ok(read?.unwrap_or_default().value),
-    }
-}
-
-fn all_properties(bucket: &Properties, policy: &BucketPolicy) -> Vec<(&'static str, String)> {
-    let mut all = registry::all_properties(bucket);
-    all.push(("transactions", bucket.is_transactional().to_string()));
-    all.extend(policy.properties());
-    all
-}
-
-fn built_in() -> Vec<(&'static str, String)> {
-    all_properties(&Properties::default(), &BucketPolicy::default())
-}
-
-pub fn as_json(bucket: &Properties) -> serde_json::Value {
-    let mut shown = json!(bucket.with_transactions(false));
-    shown["transactions"] = bucket.is_transactional().into();
-    shown
-}
-
-fn with_policy(bucket: &Properties, policy: &BucketPolicy) -> serde_json::Value {
-    let mut shown = as_json(bucket);
-    for (property, value) in registry::policy_json(policy) {
-        shown[property] = value;
-    }
-    shown
-}
-
-struct Row {
-    name: &'static str,
-    value: String,
-    /// Whether the value differs from the built-in default.
-    is_set: bool,
-}
-
-fn rows(bucket: &Properties, policy: &BucketPolicy, replication: u8) -> impl Iterator<Item = Row> {
-    let n = bucket.n.unwrap_or(replication).to_string();
-    let both = all_properties(bucket, policy).into_iter().zip(built_in());
-    both.map(move |((name, value), (_, built_in))| {
-        let is_set = value != built_in;
-        Row { name, value: if name == "n" { n.clone() } else { value }, is_set }
-    })
+fn shown(property: &Property, bucket: &BucketSettings, replication: u8) -> String {
+    property.get(&BucketSettings { n: bucket.n.or(Some(replication)), ..bucket.clone() })
 }
 
 fn print(name: &Name, own: bool, all: &Buckets, replication: u8, epoch: Epoch, output: &mut Output) {
-    let (bucket, policy) = (all.get(name.as_ref()), all.policy(name.as_ref()));
+    let bucket = all.settings(name.as_ref());
     if output.is_json() {
-        let set: Vec<_> =
-            rows(bucket, policy, replication).filter(|row| own && row.is_set).map(|row| row.name).collect();
-        let (epoch, shown) = (epoch.to_string(), with_policy(bucket, policy));
-        output.json(&json!({ "bucket": name.as_json(), "own": own, "epoch": epoch, "properties": shown, "set": set }));
+        let set = PROPERTIES.iter().filter(|property| own && property.is_set(bucket)).map(|property| property.name);
+        let (epoch, set) = (epoch.to_string(), Vec::from_iter(set));
+        output.json(&json!({ "bucket": name.as_json(), "own": own, "epoch": epoch, "properties": bucket, "set": set }));
         return;
     }
     output.line(format_args!("bucket {name}, ring epoch {epoch}"));
     output.line("");
     let mut table = Table::new(["PROPERTY", "VALUE", ""]);
-    for row in rows(bucket, policy, replication) {
-        table.row([row.name.into(), row.value, if row.is_set { "set" } else { "default" }.into()]);
+    for property in PROPERTIES {
+        let origin = if property.is_set(bucket) { "set" } else { "default" };
+        table.row([property.name.into(), shown(property, bucket, replication), origin.into()]);
     }
     output.table(&table);
 }

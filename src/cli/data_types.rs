@@ -5,7 +5,7 @@ use std::time::Instant;
 use clap::{Args, Subcommand};
 use kv_client::{AnyContents, Client, ClientError, Contents, Failure, QuorumSize};
 use kv_common::json::{Binary, CollectionJson};
-use kv_core::policy::Locality;
+use kv_core::bucket::Locality;
 use kv_core::request::Kind;
 use serde_json::json;
 

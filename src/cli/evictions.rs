@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use kv_client::Client;
-use kv_core::policy::{BucketPolicy, Eviction, Policies};
+use kv_core::bucket::{BucketMap, BucketSettings, Eviction};
 use kv_wire::group::GroupReport;
 use kv_wire::report::{Inspect, Inspection};
 use tokio::time::sleep;
 
 use crate::backup::tree::Tree;
-use crate::bucket::read_policies;
+use crate::compat::read_extensions;
 use crate::exit::{CliError, Exit};
 use crate::groups;
 use crate::name::Name;
@@ -27,7 +27,7 @@ pub struct EvictionCheck {
 }
 
 struct EvictingBucket {
-    policy: BucketPolicy,
+    settings: BucketSettings,
     /// Its count of evicted keys before the first write.
     before: Option<u64>,
     is_written: bool,
@@ -35,12 +35,12 @@ struct EvictingBucket {
 
 impl EvictionCheck {
     pub async fn start(client: &Client) -> EvictionCheck {
-        let policies = evicting_buckets(client).await.unwrap_or_else(|error| {
+        let evicting = evicting_buckets(client).await.unwrap_or_else(|error| {
             note(format_args!("warning: cannot check whether the target buckets evict keys: {error}"));
-            Policies::new()
+            BucketMap::new()
         });
-        let bucket = |(name, policy)| (name, EvictingBucket { policy, before: None, is_written: false });
-        let mut check = EvictionCheck { client: client.clone(), buckets: policies.into_iter().map(bucket).collect() };
+        let bucket = |(name, settings)| (name, EvictingBucket { settings, before: None, is_written: false });
+        let mut check = EvictionCheck { client: client.clone(), buckets: evicting.into_iter().map(bucket).collect() };
         let reports = check.reports(|_, _| true).await;
         for (name, bucket) in &mut check.buckets {
             bucket.before = reports.get(name).map(|report| report.evicted);
@@ -99,21 +99,21 @@ impl EvictionCheck {
 impl EvictingBucket {
     /// The keys evicted since the start. `None` if that is unknown, or if the first eviction is still due.
     fn evicted(&self, report: &GroupReport) -> Option<u64> {
-        let is_due = self.policy.max_bytes.is_some_and(|max_bytes| report.bytes > max_bytes)
-            && (self.policy.eviction == Eviction::Lru || report.expiring > 0);
+        let is_due = self.settings.max_bytes.is_some_and(|max_bytes| report.bytes > max_bytes)
+            && (self.settings.eviction == Eviction::Lru || report.expiring > 0);
         report.evicted.checked_sub(self.before?).filter(|evicted| *evicted > 0 || !is_due)
     }
 }
 
-async fn evicting_buckets(client: &Client) -> Result<Policies, CliError> {
+async fn evicting_buckets(client: &Client) -> Result<BucketMap, CliError> {
     // The client's own ring may lack the buckets that a restore has just created.
     let Inspection::Ring(ring) = client.inspect_any(Inspect::Ring).await? else {
         return Err(CliError::unexpected_response());
     };
     if !ring.buckets.iter().any(|(_, bucket)| bucket.is_transactional()) {
-        return Ok(Policies::new());
+        return Ok(BucketMap::new());
     }
-    let mut policies = read_policies(Tree { client, sync: true }).await?;
-    policies.retain(|_, policy| policy.eviction != Eviction::None && policy.max_bytes.is_some());
-    Ok(policies)
+    let mut evicting = read_extensions(Tree { client, sync: true }).await?.join_report(&ring.buckets);
+    evicting.retain(|_, settings| settings.eviction != Eviction::None && settings.max_bytes.is_some());
+    Ok(evicting)
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use kv_client::{Client, ClientError};
 use kv_common::groups::advise;
-use kv_core::bucket::Bucket;
+use kv_core::bucket::BucketSettings;
 use kv_wire::group::GroupReport;
 use kv_wire::report::{Inspect, Inspection};
 
@@ -14,10 +14,10 @@ use crate::status::ask_all;
 use crate::table::{Table, bytes};
 
 /// The properties of a bucket, if it is transactional.
-pub fn transactional(client: &Client, name: impl AsRef<[u8]>) -> Option<Bucket> {
+pub fn transactional(client: &Client, name: impl AsRef<[u8]>) -> Option<BucketSettings> {
     let ring = client.ring();
     let (_, bucket) = ring.buckets.iter().find(|(other, _)| other.as_bytes() == name.as_ref())?;
-    bucket.is_transactional().then(|| bucket.clone())
+    Some(bucket.decode()).filter(|bucket| bucket.transactions)
 }
 
 /// One report for each transactional bucket.

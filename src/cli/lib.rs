@@ -8,6 +8,7 @@ mod backup;
 mod bucket;
 mod certs;
 mod cluster;
+mod compat;
 mod completions;
 mod confirm;
 mod connection;

@@ -8,7 +8,7 @@ use clap::builder::{PathBufValueParser, TypedValueParser};
 use humantime::DurationError;
 use kv_client::QuorumSize;
 use kv_config::{parse_duration, resolve};
-use kv_core::policy::Locality;
+use kv_core::bucket::Locality;
 
 use crate::name::Name;
 

@@ -55,10 +55,10 @@ impl QuorumRequest<'_> {
         unleased: &[NodeId],
     ) -> Vec<String> {
         let (ring, options) = (&report.ring, self.options);
-        let buckets = Buckets::new(report.buckets.iter().map(|(name, bucket)| (name, bucket)));
-        let bucket = buckets.get(options.bucket.as_ref());
+        let buckets = Buckets::resolve(kv_core::compat::decode_buckets(&report.buckets));
+        let bucket = buckets.settings(options.bucket.as_ref());
         let n = options.n.or(bucket.n).map_or(ring.replication, |n| n.min(ring.replication));
-        if bucket.is_transactional() {
+        if bucket.transactions {
             let weaker = match kind {
                 Kind::Read => Some("accept a possibly stale value with --r 1".into()),
                 Kind::Write => (got > n / 2).then(|| format!("accept a weaker guarantee with --w {got}")),

@@ -15,6 +15,8 @@ use std::path::PathBuf;
 use clap::Args;
 use kv_client::{Client, ClientError, Failure};
 use kv_coordination::registry::{CLUSTER, ClusterRecord};
+use kv_core::bucket::{BucketMap, Buckets};
+use kv_core::compat::decode_buckets;
 use serde::Serialize;
 use serde_json::json;
 
@@ -170,7 +172,7 @@ impl Restore {
                 if error.exit() == Exit::QuorumNotMet && (self.data_only || has_source_store(client, manifest)) =>
             {
                 note(format_args!("note: restoring only keys: {error}"));
-                self.check_buckets(manifest, &client.ring().buckets.iter().cloned().collect(), interrupt).await?;
+                self.check_buckets(manifest, decode_buckets(&client.ring().buckets), interrupt).await?;
                 return Ok(report);
             }
             Err(error) => return Err(error),
@@ -184,7 +186,7 @@ impl Restore {
             true => buckets::Plan::default(),
             false => current.plan(client, manifest, policy, interrupt).await?,
         };
-        self.check_buckets(manifest, &current.after(&plan), interrupt).await?;
+        self.check_buckets(manifest, current.after(&plan), interrupt).await?;
         plan.apply(client, &current, &mut report, interrupt).await?;
         match metadata {
             Some(metadata) => {
@@ -199,16 +201,17 @@ impl Restore {
     async fn check_buckets(
         &self,
         manifest: &Manifest,
-        buckets: &buckets::ByName,
+        buckets: BucketMap,
         interrupt: &mut Interrupt,
     ) -> Result<(), CliError> {
+        let buckets = &Buckets::resolve(buckets);
         checks::check_sizes(&self.folder, manifest, buckets, interrupt).await?;
         checks::check_transactional(&self.folder, manifest, buckets, interrupt).await?;
         if !self.drop_siblings {
             checks::check_siblings(&self.folder, manifest, buckets, interrupt).await?;
         }
-        for name in &manifest.transactional_buckets {
-            if !buckets.get(name).is_some_and(|bucket| bucket.is_transactional()) {
+        for (name, before) in &manifest.buckets {
+            if before.transactions && !buckets.is_transactional(name.as_bytes()) {
                 note(format_args!(
                     "warning: bucket {name} was transactional, but stays ordinary because it is not empty or keeps \
                      its current properties; see docs/concepts/transactions.md to move it"

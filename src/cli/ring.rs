@@ -6,12 +6,12 @@ mod moves;
 use std::collections::BTreeMap;
 
 use clap::Args;
-use kv_core::bucket::Bucket;
+use kv_core::bucket::BucketMap;
+use kv_core::compat::decode_buckets;
 use kv_core::id::{NodeId, Partition};
 use kv_core::ring::Ring as Owners;
 use serde_json::json;
 
-use crate::bucket;
 use crate::connection::ConnectOptions;
 use crate::exit::{CliError, Exit};
 use crate::name::Name;
@@ -61,7 +61,7 @@ impl Ring {
         let ring = &report.ring;
         if output.is_json() {
             let buckets: BTreeMap<_, _> =
-                report.buckets.iter().map(|(name, bucket)| (name, bucket::as_json(bucket))).collect();
+                report.buckets.iter().map(|(name, bucket)| (name, crate::compat::reported_json(bucket))).collect();
             output.json(&json!({
                 "cluster": report.cluster,
                 "epoch": ring.epoch.to_string(),
@@ -88,7 +88,7 @@ impl Ring {
         }
         if !report.buckets.is_empty() {
             output.line("");
-            output.table(&buckets(&report.buckets, ring.replication));
+            output.table(&buckets(&decode_buckets(&report.buckets), ring.replication));
         }
         if self.partitions {
             let mut table = Table::new(["PARTITION", "PRIMARIES"]);
@@ -143,18 +143,17 @@ fn members_json(ring: &Owners) -> Vec<serde_json::Value> {
     shown.collect()
 }
 
-fn buckets(buckets: &[(String, Bucket)], replication: u8) -> Table {
+fn buckets(buckets: &BucketMap, replication: u8) -> Table {
     let mut table = Table::new(["BUCKET", "N", "R", "W"])
         .optional([("PR", 3), ("PW", 2), ("SLOPPY", 4)])
         .required(["CONFLICT"])
         .optional([("BLIND WRITE", 1)]);
-    let has_transactions = buckets.iter().any(|(_, bucket)| bucket.is_transactional());
+    let has_transactions = buckets.values().any(|bucket| bucket.transactions);
     if has_transactions {
         table.add_column("TRANSACTIONS", None);
     }
     for (name, bucket) in buckets {
-        let transactions = has_transactions.then(|| bucket.is_transactional().to_string());
-        let bucket = bucket.with_transactions(false);
+        let transactions = has_transactions.then(|| bucket.transactions.to_string());
         let n = bucket.n.unwrap_or(replication).to_string();
         let sizes = [bucket.r, bucket.w, bucket.pr, bucket.pw].map(|size| size.to_string());
         let words = [format!("{:?}", bucket.conflict), format!("{:?}", bucket.blind_write)].map(|w| w.to_lowercase());

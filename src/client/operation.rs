@@ -52,9 +52,9 @@ macro_rules! key_options {
             self
         }
 
-        /// Counts the replicas of the [client's zone](crate::Builder::zone) or of the whole cluster. Default: the bucket's
-        /// setting. It replaces any `n`.
-        pub fn locality(mut self, locality: kv_core::policy::Locality) -> Self {
+        /// Counts the replicas of the [client's zone](crate::Builder::zone) or of the whole cluster. Default: the
+        /// bucket's setting. It replaces any `n`.
+        pub fn locality(mut self, locality: kv_core::bucket::Locality) -> Self {
             self.common.options.set_locality(locality);
             self
         }

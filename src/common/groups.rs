@@ -1,6 +1,6 @@
 //! How `kv-cli` and the web console describe the Raft groups of transactional buckets.
 
-use kv_core::bucket::Bucket;
+use kv_core::bucket::BucketSettings;
 use kv_core::group::home_partition;
 use kv_core::ring::{Motion, Ring};
 use kv_wire::group::GroupReport;
@@ -27,7 +27,7 @@ pub fn advise(group: &GroupReport, cluster: &str) -> Option<Advice> {
 }
 
 /// Corrects a node's report for a key of a transactional bucket, which is placed by the bucket's name alone.
-pub fn relocate(report: &mut LocateReport, ring: &Ring, name: &[u8], bucket: &Bucket) {
+pub fn relocate(report: &mut LocateReport, ring: &Ring, name: &[u8], bucket: &BucketSettings) {
     report.partition = home_partition(name, ring.partitions());
     let slice = &ring.slices()[usize::from(report.partition.0)];
     report.since = slice.since;

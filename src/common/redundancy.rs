@@ -2,7 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kv_core::bucket::Bucket;
+use kv_core::bucket::BucketSettings;
+use kv_core::compat::decode_buckets;
 use kv_core::group::home_partition;
 use kv_core::id::{NodeId, Partition};
 use kv_core::key::DEFAULT_BUCKET;
@@ -45,11 +46,11 @@ pub fn single_points(
         return vec![];
     }
     let default = buckets.iter().all(|(name, _)| name != DEFAULT_BUCKET);
-    let default = default.then(|| (DEFAULT_BUCKET.to_string(), Bucket::default()));
+    let default = default.then(|| (DEFAULT_BUCKET.to_string(), BucketSettings::default()));
     let (mut found, mut by_needs) = (BTreeMap::<_, Vec<String>>::new(), BTreeMap::new());
-    for (name, bucket) in default.iter().chain(buckets) {
-        let needs = Needs::of(bucket, ring);
-        let key = if bucket.is_transactional() {
+    for (name, bucket) in default.into_iter().chain(decode_buckets(buckets)) {
+        let needs = Needs::of(&bucket, ring);
+        let key = if bucket.transactions {
             let replicas = needs.live_primaries(ring, home_partition(name.as_bytes(), ring.partitions()), up);
             // The report does not say which replica is behind, so all of them are named.
             let voters = groups.iter().find(|group| group.bucket == *name).map_or(usize::MAX, |it| it.voters as usize);
@@ -82,10 +83,10 @@ struct Needs {
 }
 
 impl Needs {
-    fn of(bucket: &Bucket, ring: &Ring) -> Needs {
+    fn of(bucket: &BucketSettings, ring: &Ring) -> Needs {
         let n = bucket.n.unwrap_or(u8::MAX).min(ring.owners(Partition(0)).len() as u8);
         let nodes = bucket.r.of(n).max(bucket.w.of(n));
-        let primaries = match bucket.is_transactional() {
+        let primaries = match bucket.transactions {
             true => bucket.w.of(n).max(n / 2 + 1),
             false => bucket.pr.of(n).max(bucket.pw.of(n)).max(if bucket.sloppy { 0 } else { nodes }),
         };

@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
-use kv_core::bucket::Bucket;
+use kv_core::bucket::BucketMap;
+use kv_core::compat::{Bucket, encode_buckets};
 use kv_core::id::NodeId;
 use kv_core::key::DEFAULT_BUCKET;
-use kv_core::policy::Policies;
 use kv_core::ring::{PARTITIONS_DEFAULT, PARTITIONS_MAX, REPLICATION_DEFAULT};
 use kv_wire::servers::{is_same_place, split_address};
 
@@ -90,18 +90,19 @@ impl ClusterConfig {
         self.nodes.iter().find(|node| node.id == id)
     }
 
-    pub(super) fn read(&mut self, policies: &mut Policies, table: &mut Table) {
+    pub(super) fn read(&mut self, buckets: &mut BucketMap, table: &mut Table) {
         table.text("name", &mut self.name);
         table.require("name", "a cluster name, identical on every node");
         table.number("partitions", &mut self.partitions, 1..=PARTITIONS_MAX.into(), "a power of two");
         table.number("replication", &mut self.replication, 1..=255, "a number of replicas");
         self.nodes.clear();
         table.sections("nodes", |_, entry| self.nodes.push(read_node(entry)));
-        table.section("buckets", |table| *policies = buckets::read(&mut self.buckets, &self.nodes, table));
+        table.section("buckets", |table| buckets::read(buckets, table));
+        self.buckets = encode_buckets(buckets);
         table.section("coordination", |table| self.coordination.read(table));
     }
 
-    pub(super) fn check(&self, source: &Source, problems: &mut Problems) {
+    pub(super) fn check(&self, buckets: &BucketMap, source: &Source, problems: &mut Problems) {
         if !self.partitions.is_power_of_two() {
             let above = self.partitions.next_power_of_two();
             let complaint = Complaint::NotPowerOfTwo { partitions: self.partitions, below: above / 2, above };
@@ -116,7 +117,7 @@ impl ClusterConfig {
             let complaint = Complaint::TooFewNodes { replication: self.replication, nodes: owners };
             problems.push(source.problem("replication", complaint));
         }
-        buckets::check(&self.buckets, self.replication, source, problems);
+        buckets::check(buckets, self, source, problems);
         self.check_coordination(source, problems);
     }
 

@@ -4,8 +4,8 @@ use std::io;
 use std::net::TcpListener;
 use std::path::Path;
 
+use kv_core::bucket::BucketMap;
 use kv_core::id::NodeId;
-use kv_core::policy::Policies;
 use kv_core::ring::REPLICATION_DEFAULT;
 use kv_wire::servers::{parse_servers, split_address};
 use kv_wire::tls::Tls;
@@ -35,7 +35,7 @@ type Loaded = Result<(Config, ExtraConfig), ConfigError>;
 pub struct ExtraConfig {
     pub failover: FailoverConfig,
     /// One for each of [`ClusterConfig::buckets`].
-    pub policies: Policies,
+    pub buckets: BucketMap,
     pub memory: MemoryConfig,
 }
 
@@ -221,7 +221,7 @@ impl Loader {
 struct Draft {
     config: Config,
     extra: ExtraKeys,
-    policies: Policies,
+    buckets: BucketMap,
     source: Source,
     problems: Problems,
 }
@@ -232,7 +232,7 @@ impl Draft {
         Draft {
             config: Config::default(),
             extra: ExtraKeys { memory: MemoryConfig::AUTO, ..ExtraKeys::default() },
-            policies: Policies::new(),
+            buckets: BucketMap::new(),
             source,
             problems: Problems::default(),
         }
@@ -275,8 +275,8 @@ impl Draft {
             }
         };
         let (cluster, mut own) = (&mut self.config.cluster, Problems::default());
-        if let Some(source) = read_file(&file, &text, &mut own, |table| cluster.read(&mut self.policies, table)) {
-            cluster.check(&source, &mut own);
+        if let Some(source) = read_file(&file, &text, &mut own, |table| cluster.read(&mut self.buckets, table)) {
+            cluster.check(&self.buckets, &source, &mut own);
         }
         self.problems.extend(own)
     }
@@ -298,8 +298,8 @@ impl Draft {
         all.set("coordination.bootstrap", "true", COMMAND_LINE);
         all.extend(settings);
         let (cluster, mut source, mut own) = (&mut self.config.cluster, Source::new(COMMAND_LINE), Problems::default());
-        all.read(&mut source, &mut own, |table| cluster.read(&mut self.policies, table));
-        cluster.check(&source, &mut own);
+        all.read(&mut source, &mut own, |table| cluster.read(&mut self.buckets, table));
+        cluster.check(&self.buckets, &source, &mut own);
         self.problems.extend(own)
     }
 
@@ -324,7 +324,7 @@ impl Draft {
 
     fn finish(self) -> Loaded {
         let ExtraKeys { failover, memory, .. } = self.extra;
-        self.problems.into_result((self.config, ExtraConfig { failover, policies: self.policies, memory }))
+        self.problems.into_result((self.config, ExtraConfig { failover, buckets: self.buckets, memory }))
     }
 }
 

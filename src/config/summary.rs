@@ -1,6 +1,6 @@
 //! The summary and warnings that `kv-server` prints for a valid configuration.
 
-use kv_core::bucket::{Bucket, Conflict};
+use kv_core::bucket::{BucketSettings, Conflict};
 use kv_core::id::NodeId;
 use kv_core::key::DEFAULT_BUCKET;
 
@@ -50,7 +50,7 @@ impl Config {
             cluster.partitions,
             count(cluster.replication.into(), "node"),
             coordination(cluster),
-            guarantees(cluster.bucket(DEFAULT_BUCKET.as_bytes()), cluster.replication, cluster.nodes.len()),
+            guarantees(&cluster.bucket(DEFAULT_BUCKET.as_bytes()).decode(), cluster.replication, cluster.nodes.len()),
         )
     }
 
@@ -131,9 +131,9 @@ fn coordination(cluster: &ClusterConfig) -> String {
     format!("{who}; {bootstrap}. {removal}.")
 }
 
-fn guarantees(bucket: &Bucket, replication: u8, nodes: usize) -> String {
+fn guarantees(bucket: &BucketSettings, replication: u8, nodes: usize) -> String {
     let n = bucket.n.unwrap_or(replication);
-    if bucket.is_transactional() {
+    if bucket.transactions {
         return format!(
             "The default bucket is transactional: one Raft log orders its writes, which need {} of {n} replicas.",
             bucket.w.of(n).max(n / 2 + 1)

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::bucket::Bucket;
+use crate::bucket::BucketSettings;
 use crate::id::{Epoch, Partition, StoreId};
 use crate::key::Token;
 use crate::ring::{Motion, Slice};
@@ -53,7 +53,7 @@ pub fn home_partition(bucket: &[u8], partitions: u32) -> Partition {
 
 /// The stores that should be voters, given the slice of the home partition. The group moves while that is pending.
 /// It shrinks only after the switch, because a rollback would leave it with too few voters to serve.
-pub fn target_voters(slice: &Slice, bucket: &Bucket) -> Vec<StoreId> {
+pub fn target_voters(slice: &Slice, bucket: &BucketSettings) -> Vec<StoreId> {
     let stores = match &slice.motion {
         Some(Motion::Pending(target)) if !slice.is_shrinking() => target,
         _ => &slice.owners,

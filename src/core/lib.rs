@@ -12,6 +12,7 @@
 //! | repair and tombstone purging | [`anti_entropy`], [`merkle`], [`reap`] |
 //! | overload and clock skew | [`shedding`], [`yielding`], `allowance`, [`skew`] |
 //! | encoding | [`msgpack`], [`form`], [`blob`], [`hash`] |
+//! | released types and encodings | [`compat`] |
 
 pub mod access;
 pub mod allowance;
@@ -20,6 +21,7 @@ pub mod blob;
 pub mod bucket;
 #[doc(hidden)]
 pub mod collection;
+pub mod compat;
 pub mod form;
 pub mod group;
 pub mod hash;
@@ -32,7 +34,6 @@ pub mod merkle;
 pub mod msgpack;
 pub mod mutants;
 pub mod path;
-pub mod policy;
 pub mod quorum;
 pub mod reap;
 pub mod request;

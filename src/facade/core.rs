@@ -32,9 +32,8 @@ pub mod blob {
 
 /// Bucket properties: default quorums and conflict handling.
 pub mod bucket {
-    pub use kv_core::bucket::{
-        BadQuorumSize, BlindWrite, Bucket, Buckets, CollectionMode, Conflict, OnSiblings, QuorumSize,
-    };
+    pub use kv_core::bucket::{BadQuorumSize, BlindWrite, Buckets, CollectionMode, Conflict, OnSiblings, QuorumSize};
+    pub use kv_core::compat::Bucket;
 }
 
 #[doc(hidden)]
@@ -97,7 +96,8 @@ pub mod msgpack {
 
 /// The bucket properties `locality`, `leader_zone`, `max_bytes` and `eviction`.
 pub mod policy {
-    pub use kv_core::policy::{BadLocality, BadPolicy, BucketPolicy, Eviction, Locality, Policies};
+    pub use kv_core::bucket::{BadLocality, Eviction, Locality};
+    pub use kv_core::compat::{BadPolicy, BucketPolicy, Policies};
 }
 
 /// Quorum logic: which replicas a request contacts, and when it has succeeded or failed.
@@ -118,7 +118,8 @@ pub mod quorum {
 
     /// Resolves a request's options and its bucket's defaults to quorum sizes.
     pub mod size {
-        pub use kv_core::quorum::size::{QuorumSizes, read_sizes, write_sizes};
+        pub use kv_core::compat::{read_sizes, write_sizes};
+        pub use kv_core::quorum::size::QuorumSizes;
     }
 
     /// Counts replies against a quorum.

@@ -5,7 +5,7 @@ use actix_web::ResponseError;
 use actix_web::http::StatusCode;
 use actix_web::http::header::{HeaderMap, HeaderName, HeaderValue};
 use bytes::Bytes;
-use kv_core::bucket::Bucket;
+use kv_core::bucket::BucketSettings;
 use kv_core::key::Key;
 use kv_core::request::Value;
 use kv_core::version::{Actor, Context, Dot, Payload, Sibling, Timestamp};
@@ -64,7 +64,7 @@ fn check_quorums(parameters: &Parameters) {
         assert!([options.r, options.pr].iter().flatten().all(|size| size.of(N) <= N));
         assert!(options.r.is_none_or(|r| r.of(N) > 0));
     }
-    if let Ok(options) = parameters.clone().delete().write(&Bucket::default(), N) {
+    if let Ok(options) = parameters.clone().delete().write(&BucketSettings::default(), N) {
         assert!([options.w, options.pw].iter().flatten().all(|size| size.of(N) <= N));
         assert!(options.w.is_none_or(|w| w.of(N) > 0));
     }

@@ -8,7 +8,7 @@ use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
 use kv_common::json::{Binary, CollectionJson};
 use kv_core::access::{Need, Right};
-use kv_core::bucket::{Bucket, OnSiblings, QuorumSize};
+use kv_core::bucket::{BucketSettings, OnSiblings, QuorumSize};
 use kv_core::collection::AnyContents;
 use kv_core::key::Key;
 use kv_core::request::{Answer, Change, Condition, Edit, Lifetime, Operation, Options};
@@ -37,7 +37,7 @@ pub struct ObjectRequest<'r> {
     pub(super) headers: &'r HeaderMap,
     form: Form,
     pub(super) parameters: Parameters,
-    pub(super) bucket: Bucket,
+    pub(super) bucket: BucketSettings,
     /// The bucket's effective N.
     pub(super) n: u8,
 }
@@ -62,7 +62,7 @@ impl<'r> ObjectRequest<'r> {
     ) -> Result<Self, HttpError> {
         let (bucket, n) = backend.with_node(|node| {
             let view = node.ring.load();
-            let (bucket, replication) = (view.buckets.get(bucket).clone(), view.ring.replication);
+            let (bucket, replication) = (view.buckets.settings(bucket).clone(), view.ring.replication);
             let n = bucket.n.unwrap_or(replication).min(replication);
             (bucket, n)
         })?;
@@ -117,7 +117,7 @@ impl<'r> ObjectRequest<'r> {
                 return Err(found.not_found());
             }
             // A transactional bucket would refuse this context after a concurrent write.
-            seen = found.context.filter(|_| !self.bucket.is_transactional());
+            seen = found.context.filter(|_| !self.bucket.transactions);
         }
         let context = context(self.headers, &VCLOCK)?.or(seen);
         self.backend.execute(self.caller, Operation::Delete { key, context }, options).await?;
@@ -153,11 +153,11 @@ impl<'r> ObjectRequest<'r> {
     /// Reads the key, evaluates the preconditions and applies `change` with a compare-and-set. Retries on contention.
     async fn change_if(&self, key: &Key, change: Change, options: Options) -> Result<Option<Bytes>, HttpError> {
         // Use the quorums of an ordinary write. An edit needs a majority in any case.
-        let (w, pw) = (options.w.or(Some(self.bucket.w)), options.pw.or(Some(self.bucket.with_transactions(false).pw)));
+        let (w, pw) = (options.w.or(Some(self.bucket.w)), options.pw.or(Some(self.bucket.pw)));
         let options = Options { w, pw, ..options };
         let majority = Some(QuorumSize::Quorum);
         // The leader of a transactional bucket needs no lease.
-        let strict = !self.bucket.is_transactional();
+        let strict = !self.bucket.transactions;
         let read = Options { r: majority, strict, timeout_ms: options.timeout_ms, ..Options::default() };
         for _ in 0..ATTEMPTS_MAX {
             let found = self.fetch(key.clone(), read.clone()).await?;

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use actix_web::web::Query;
-use kv_core::bucket::{Bucket, QuorumSize};
-use kv_core::policy::Locality;
+use kv_core::bucket::Locality;
+use kv_core::bucket::{BucketSettings, QuorumSize};
 use kv_core::request::Options;
 
 use super::error::HttpError;
@@ -102,7 +102,7 @@ impl Parameters {
     }
 
     /// The write options. Acknowledged writes are durable, so W is the largest of `w`, `dw` and `node_confirms`.
-    pub fn write(&self, bucket: &Bucket, n: u8) -> Result<Options, HttpError> {
+    pub fn write(&self, bucket: &BucketSettings, n: u8) -> Result<Options, HttpError> {
         self.check(n, [self.w, self.pw, self.dw, self.node_confirms])?;
         // A size keeps its name, because the key has more than `n` replicas during some changes of the factor.
         let rank = |size: &QuorumSize| (size.of(n), size.of(u8::MAX));
@@ -170,7 +170,7 @@ mod tests {
     use super::*;
 
     fn write(query: &str) -> Options {
-        Parameters::parse(query).unwrap().write(&Bucket::default(), 3).unwrap()
+        Parameters::parse(query).unwrap().write(&BucketSettings::default(), 3).unwrap()
     }
 
     #[test]
@@ -187,7 +187,7 @@ mod tests {
     #[test]
     fn rw_sets_r_and_w_of_a_delete() {
         let delete = Parameters::parse("rw=all&w=1").unwrap().delete();
-        let (read, write) = (delete.read(3).unwrap(), delete.write(&Bucket::default(), 3).unwrap());
+        let (read, write) = (delete.read(3).unwrap(), delete.write(&BucketSettings::default(), 3).unwrap());
         assert_eq!((read.r, write.w), (Some(All), Some(Count(1))));
     }
 

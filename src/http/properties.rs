@@ -10,15 +10,14 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use kv_coordination::registry::{decode_policies, policy_json, properties};
+use kv_coordination::registry::compat::{EXTENSIONS_PATH, Extensions};
 use kv_core::access::Need;
-use kv_core::bucket::{Bucket, Buckets, Conflict, QuorumSize, TYPES, type_of};
+use kv_core::bucket::{BucketSettings, Buckets, Conflict, PROPERTIES, Property, QuorumSize, TYPES, type_of};
 use kv_core::id::Epoch;
 use kv_core::key::DEFAULT_BUCKET;
-use kv_core::policy::BucketPolicy;
 use kv_node::access::Caller;
 use kv_node::gateway::GatewayConnection;
-use kv_wire::tree::{POLICIES, TreeAnswer, TreeFailure, TreeRequest};
+use kv_wire::tree::{TreeAnswer, TreeFailure, TreeRequest};
 use serde_json::{Map, Value, json};
 use tokio::time::sleep;
 
@@ -33,6 +32,7 @@ const RIAK_ROOT: &str = "/riak";
 const ALLOW_MULT: &str = "allow_mult";
 const LAST_WRITE_WINS: &str = "last_write_wins";
 const TRANSACTIONS: &str = "transactions";
+const COLLECTIONS: &str = "collections";
 const DATATYPE: &str = "datatype";
 const LOCALITY: &str = "locality";
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -46,22 +46,21 @@ pub async fn get(backend: &Backend, caller: &Caller, bucket: &[u8]) -> Result<Va
     caller.may(Need::Properties(bucket))?;
     let gateway = gateway(backend)?;
     let (all, replication) = load_buckets(backend, &gateway).await?;
-    let properties = all.get(bucket);
+    let properties = all.settings(bucket);
     let n = properties.n.unwrap_or(replication);
     let riak_only = load_riak_only(&gateway, bucket).await.map_or_else(|_| Map::new(), |(riak_only, _)| riak_only);
-    let implemented = implemented(bucket, properties, n, &riak_only).into_iter().chain(policy_json(all.policy(bucket)));
+    let implemented = implemented(bucket, properties, n, &riak_only);
     Ok(Value::Object(ignored_defaults().into_iter().chain(riak_only).chain(implemented).collect()))
 }
 
 /// All buckets and the replication factor. Without the coordination service, returns this node's copy.
 async fn load_buckets(backend: &Backend, gateway: &GatewayConnection) -> Result<(Buckets, u8), HttpError> {
-    let get_policies = TreeRequest::Get { path: POLICIES.into(), sync: false };
+    let get_extensions = TreeRequest::Get { path: EXTENSIONS_PATH.into(), sync: false };
     if let Ok(TreeAnswer::Buckets(report)) = gateway.perform(TreeRequest::Buckets, TIMEOUT).await
-        && let Ok(TreeAnswer::Node(node)) = gateway.perform(get_policies, TIMEOUT).await
-        && let Some(policies) = decode_policies(&node.data)
+        && let Ok(TreeAnswer::Node(node)) = gateway.perform(get_extensions, TIMEOUT).await
+        && let Some(extensions) = Extensions::decode(&node.data)
     {
-        let all = Buckets::new(report.buckets.iter().map(|(name, bucket)| (name, bucket)));
-        return Ok((all.with_policies(policies), report.replication));
+        return Ok((Buckets::resolve(extensions.join_report(&report.buckets)), report.replication));
     }
     backend.with_node(|node| {
         let view = node.ring.load();
@@ -72,10 +71,12 @@ async fn load_buckets(backend: &Backend, gateway: &GatewayConnection) -> Result<
 /// The properties of the bucket type whose own are stored under `name`.
 pub async fn get_type(backend: &Backend, caller: &Caller, name: &[u8]) -> Result<Value, HttpError> {
     let mut properties = get(backend, caller, DEFAULT_BUCKET.as_bytes()).await?;
-    properties[TRANSACTIONS] = false.into();
     let any_bucket = [name, b"/"].concat();
-    for (property, value) in backend.with_node(|node| policy_json(node.ring.load().buckets.policy(&any_bucket)))? {
-        properties[property] = value;
+    let mut own = backend.with_node(|node| json!(node.ring.load().buckets.settings(&any_bucket)))?;
+    for Property { name, .. } in
+        http_properties().filter(|property| !property.is_inherited || property.name == LOCALITY)
+    {
+        properties[name] = own[name].take();
     }
     if let Some(data_type) = data_type(backend, &any_bucket).await? {
         properties[DATATYPE] = data_type;
@@ -128,7 +129,7 @@ async fn set(backend: &Backend, bucket: &[u8], body: &[u8]) -> Result<(), HttpEr
     let (bucket_name, gateway) = (text(bucket)?, gateway(backend)?);
     let (present, n) = backend.with_node(|node| {
         let view = node.ring.load();
-        let bucket = view.buckets.get(bucket).clone();
+        let bucket = view.buckets.settings(bucket).clone();
         (bucket.clone(), bucket.n.unwrap_or(view.ring.replication))
     })?;
     let is_single = match given.contains_key(LAST_WRITE_WINS) {
@@ -145,25 +146,25 @@ async fn set(backend: &Backend, bucket: &[u8], body: &[u8]) -> Result<(), HttpEr
     Ok(())
 }
 
-/// Restores the properties of the `default` bucket. `transactions` stays as it is.
+/// Restores the properties of the `default` bucket. The kind of the bucket stays as it is.
 async fn reset(backend: &Backend, bucket: &[u8]) -> Result<(), HttpError> {
     let (bucket_name, gateway) = (text(bucket)?, gateway(backend)?);
-    let (default, policy, has_fewer) = backend.with_node(|node| {
-        let view = node.ring.load();
-        let n = |bucket: &Bucket| bucket.n.unwrap_or(view.ring.replication);
-        let default = match bucket == DEFAULT_BUCKET.as_bytes() {
-            true => Bucket::default(),
-            false => view.buckets.get(DEFAULT_BUCKET.as_bytes()).clone(),
-        };
-        let has_fewer = n(view.buckets.get(bucket)) < n(&default);
-        let inherits = bucket != DEFAULT_BUCKET.as_bytes() && !view.buckets.get(bucket).is_transactional();
-        let locality = inherits.then(|| view.buckets.policy(DEFAULT_BUCKET.as_bytes()).locality);
-        (default, BucketPolicy::of(locality.unwrap_or_default()), has_fewer)
-    })?;
-    let all =
-        properties(&default).into_iter().chain(policy.properties()).map(|(name, value)| (name.to_string(), value));
-    // `n` can only be lowered, because additional primaries would have none of the bucket's data.
-    let changes = all.filter(|(name, _)| name != "n" || !has_fewer).collect();
+    let view = backend.with_node(|node| node.ring.load_full())?;
+    let default = match bucket == DEFAULT_BUCKET.as_bytes() {
+        true => BucketSettings::default(),
+        false => view.buckets.settings(DEFAULT_BUCKET.as_bytes()).inherited(),
+    };
+    let present = view.buckets.settings(bucket);
+    let wanted = default.with_transactions(present.transactions);
+    let n = |bucket: &BucketSettings| bucket.n.unwrap_or(view.ring.replication);
+    let is_reset = |property: &&Property| match property.name {
+        TRANSACTIONS | COLLECTIONS => false,
+        // `n` can only be lowered, because additional primaries would have none of the bucket's data.
+        "n" => n(present) >= n(&wanted),
+        _ => true,
+    };
+    let changes =
+        PROPERTIES.iter().filter(is_reset).map(|property| (property.name.into(), property.get(&wanted))).collect();
     apply(backend, &gateway, bucket_name, changes).await?;
     match gateway.perform(TreeRequest::Delete { path: path(bucket), expected: None }, TIMEOUT).await {
         Ok(_) | Err(TreeFailure::NoNode { .. }) => Ok(()),
@@ -204,26 +205,22 @@ async fn wait_for_epoch(backend: &Backend, epoch: Epoch) -> Result<(), HttpError
     tokio::time::timeout(APPLY_TIMEOUT, waiting).await.unwrap_or(Ok(()))
 }
 
+fn http_properties() -> impl Iterator<Item = &'static Property> {
+    PROPERTIES.iter().filter(|property| property.is_in_http)
+}
+
 /// The properties that KV implements.
-fn implemented(name: &[u8], bucket: &Bucket, n: u8, riak_only: &Map<String, Value>) -> Map<String, Value> {
+fn implemented(name: &[u8], bucket: &BucketSettings, n: u8, riak_only: &Map<String, Value>) -> Map<String, Value> {
     let (_, name) = type_and_name(name);
-    let (is_transactional, bucket) = (bucket.is_transactional(), bucket.with_transactions(false));
-    let siblings = bucket.conflict == Conflict::Siblings;
-    let implemented = json!({
-        "name": String::from_utf8_lossy(name),
-        "n_val": n,
-        "r": bucket.r,
-        "w": bucket.w,
-        "pr": bucket.pr,
-        "pw": bucket.pw,
-        "notfound_ok": bucket.notfound_ok,
-        "basic_quorum": bucket.basic_quorum,
-        TRANSACTIONS: is_transactional,
-        ALLOW_MULT: siblings,
-        LAST_WRITE_WINS: !siblings && flag_of(riak_only, LAST_WRITE_WINS) != Some(false),
-    });
-    let Value::Object(implemented) = implemented else { return Map::new() };
-    implemented
+    let (mut values, siblings) = (json!(bucket), bucket.conflict == Conflict::Siblings);
+    let renamed = [
+        ("name", json!(String::from_utf8_lossy(name))),
+        ("n_val", json!(n)),
+        (ALLOW_MULT, json!(siblings)),
+        (LAST_WRITE_WINS, json!(!siblings && flag_of(riak_only, LAST_WRITE_WINS) != Some(false))),
+    ];
+    let native = http_properties().map(|property| (property.name, values[property.name].take()));
+    native.chain(renamed).map(|(name, value)| (name.into(), value)).collect()
 }
 
 /// Riak's defaults for the properties that KV ignores.
@@ -251,7 +248,7 @@ fn ignored_defaults() -> Map<String, Value> {
 type Changes = (Vec<(String, String)>, Map<String, Value>);
 
 /// Translates Riak's properties for a bucket with `n` replicas. `is_single` means that `allow_mult = false` is stored.
-fn changes(given: &Map<String, Value>, present: &Bucket, n: u8, is_single: bool) -> Result<Changes, HttpError> {
+fn changes(given: &Map<String, Value>, present: &BucketSettings, n: u8, is_single: bool) -> Result<Changes, HttpError> {
     let (mut changes, mut riak_only) = (vec![], Map::new());
     let mut set = |name: &str, value: String| changes.push((name.to_string(), value));
     let mut w = None;
@@ -259,28 +256,26 @@ fn changes(given: &Map<String, Value>, present: &Bucket, n: u8, is_single: bool)
         let wrong =
             |expected: &str| HttpError::bad_request(format!("invalid value {value} for {name}: expected {expected}"));
         let flag = || value.as_bool().ok_or_else(|| wrong("true or false"));
-        let size = || {
-            let word = value.as_str().map_or_else(|| value.to_string(), String::from);
-            word.parse::<QuorumSize>().map_err(|_| wrong("a number from 0 to 255, or one, quorum or all"))
+        let text = match value {
+            Value::Null => "none".into(),
+            Value::String(text) => text.clone(),
+            other => other.to_string(),
         };
+        let size = || text.parse::<QuorumSize>().map_err(|_| wrong("a number from 0 to 255, or one, quorum or all"));
         match name.as_str() {
             "name" => {}
             "n_val" => set("n", value.to_string()),
-            "r" | "pr" | "pw" => set(name, size()?.to_string()),
             "w" => w = Some(size()?),
             // Clients send back the properties that they have read.
-            TRANSACTIONS if flag()? == present.is_transactional() => {}
-            "notfound_ok" | "basic_quorum" | TRANSACTIONS => set(name, flag()?.to_string()),
+            TRANSACTIONS if flag()? == present.transactions => {}
             DATATYPE if !value.as_str().is_some_and(is_data_type) => return Err(wrong("counter, set or map")),
             DATATYPE => {
-                set("collections", "merge".into());
+                set(COLLECTIONS, "merge".into());
                 riak_only.insert(name.clone(), value.clone());
             }
-            _ if BucketPolicy::PROPERTIES.contains(&name.as_str()) => match value {
-                Value::Null => set(name, "none".into()),
-                Value::String(text) => set(name, text.clone()),
-                other => set(name, other.to_string()),
-            },
+            _ if let Some(property) = http_properties().find(|property| property.name == name) => {
+                set(name, property.normalize(&text).map_err(|_| wrong(&property.syntax()))?);
+            }
             ALLOW_MULT | LAST_WRITE_WINS => _ = riak_only.insert(name.clone(), flag()?.into()),
             _ => {
                 if name == "dw" || name == "node_confirms" {
@@ -373,7 +368,7 @@ mod tests {
     use super::*;
 
     fn changed(given: Value) -> (Vec<(String, String)>, Map<String, Value>) {
-        changes(given.as_object().unwrap(), &Bucket::default(), 3, false).unwrap()
+        changes(given.as_object().unwrap(), &BucketSettings::default(), 3, false).unwrap()
     }
 
     fn pairs(pairs: &[(&str, &str)]) -> Vec<(String, String)> {
@@ -401,7 +396,7 @@ mod tests {
             (json!({ "last_write_wins": false }), false, &[siblings]),
             (json!({ "last_write_wins": false }), true, &[lww]),
         ] {
-            let changed = changes(given.as_object().unwrap(), &Bucket::default(), 3, is_single).unwrap();
+            let changed = changes(given.as_object().unwrap(), &BucketSettings::default(), 3, is_single).unwrap();
             assert_eq!(changed.0, pairs(wanted), "{given}");
         }
     }
@@ -415,7 +410,7 @@ mod tests {
             (Conflict::Lww, Map::new(), json!([false, true])),
             (Conflict::Lww, plain, json!([false, false])),
         ] {
-            let shown = implemented(b"b", &Bucket { conflict, ..Bucket::default() }, 3, &riak_only);
+            let shown = implemented(b"b", &BucketSettings { conflict, ..BucketSettings::default() }, 3, &riak_only);
             assert_eq!(json!([shown[ALLOW_MULT], shown[LAST_WRITE_WINS]]), shown_as);
         }
     }
@@ -429,7 +424,7 @@ mod tests {
 
     #[test]
     fn native_properties_are_reported() {
-        let bucket = Bucket { conflict: Conflict::Lww, r: QuorumSize::One, ..Bucket::default() };
+        let bucket = BucketSettings { conflict: Conflict::Lww, r: QuorumSize::One, ..BucketSettings::default() };
         let shown = implemented(b"types/t/b", &bucket, 3, &Map::new());
         assert_eq!((&shown["name"], &shown["r"], &shown["w"]), (&json!("b"), &json!("one"), &json!("quorum")));
         assert_eq!((&shown["allow_mult"], &shown["last_write_wins"]), (&json!(false), &json!(true)));
@@ -437,8 +432,9 @@ mod tests {
 
     #[test]
     fn invalid_values_are_rejected() {
-        let refused =
-            |given: Value| changes(given.as_object().unwrap(), &Bucket::default(), 3, false).unwrap_err().to_string();
+        let refused = |given: Value| {
+            changes(given.as_object().unwrap(), &BucketSettings::default(), 3, false).unwrap_err().to_string()
+        };
         assert_eq!(
             refused(json!({ "allow_mult": "yes" })),
             "400 Bad Request: invalid value \"yes\" for allow_mult: expected true or false"

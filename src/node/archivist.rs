@@ -180,7 +180,7 @@ impl BackupSource for Snapshot {
     fn read(&self, after: Option<Bytes>, strays: bool) -> Result<Objects, String> {
         let mut page = self.read_page(after, strays).map_err(|error| error.to_string())?;
         // These are tombstones from before the bucket became transactional.
-        page.objects.retain(|(key, _)| self.view.buckets.group(&key.bucket).is_none());
+        page.objects.retain(|(key, _)| !self.view.buckets.is_transactional(&key.bucket));
         Ok(page)
     }
 }

@@ -11,9 +11,9 @@ use std::time::Duration;
 
 use actix::prelude::*;
 use kv_coordination::clock;
+use kv_core::bucket::BucketMap;
 use kv_core::id::StoreId;
 use kv_core::key::Key;
-use kv_core::policy::Policies;
 use kv_core::reap::horizon::Horizon;
 use kv_core::ring::{Member, Ring};
 use kv_core::version::{Dot, Object, Timestamp};
@@ -116,7 +116,7 @@ pub struct Env {
     hybrid: Arc<HybridClock>,
     watchdog: Arc<Watchdog>,
     workers: Workers,
-    policies: Arc<Policies>,
+    buckets: Arc<BucketMap>,
     memory_budget_bytes: u64,
 }
 
@@ -156,7 +156,7 @@ impl Env {
             hybrid: Arc::default(),
             watchdog,
             workers: Workers::with_threads(arbiters, computations),
-            policies: Arc::default(),
+            buckets: Arc::default(),
             memory_budget_bytes: 0,
         }
     }
@@ -175,16 +175,16 @@ impl Env {
             hybrid: Arc::default(),
             watchdog: Arc::default(),
             workers: Workers::simulated(),
-            policies: Arc::default(),
+            buckets: Arc::default(),
             memory_budget_bytes: 0,
         }
     }
 
-    /// Sets the policies of the configured buckets, which the released `Config` has no field for.
+    /// Sets the properties of the configured buckets, which the released `Config` has no field for.
     #[doc(hidden)]
     #[must_use]
-    pub fn with_policies(self, policies: Policies) -> Env {
-        Env { policies: Arc::new(policies), ..self }
+    pub fn with_buckets(self, buckets: BucketMap) -> Env {
+        Env { buckets: Arc::new(buckets), ..self }
     }
 
     /// Sets the budget that the metrics report.
@@ -198,8 +198,9 @@ impl Env {
         self.memory_budget_bytes
     }
 
-    pub(crate) fn configured_policies(&self) -> &Policies {
-        &self.policies
+    pub(crate) fn configured_buckets(&self, cluster: &kv_config::ClusterConfig) -> BucketMap {
+        let extensions = |name| self.buckets.get(name).cloned().unwrap_or_default();
+        cluster.buckets.iter().map(|(name, bucket)| (name.clone(), bucket.decode_with(extensions(name)))).collect()
     }
 
     pub fn arbiters(&self) -> usize {

@@ -5,8 +5,8 @@
 //!
 //! ```text
 //! api ─▶ Coordinator ─▶ stores ─▶ { Replica, ConnectionPool }   MembershipWatcher ─▶ RingManager ─▶ ring snapshot
-//! inbound links ─▶ Replica (and, forwarded, Coordinator)        RingManager ─▶ { Coordinator, Replica, ConnectionPool }
-//!                  Handoff, Mover, AntiEntropy, Reaper, Lister, Inspector ─▶ stores
+//! inbound links ─▶ Replica (and, forwarded, Coordinator)        RingManager ─▶ { Coordinator, Replica, ConnectionPool
+//! } Handoff, Mover, AntiEntropy, Reaper, Lister, Inspector ─▶ stores
 //! ```
 //!
 //! The one exception is a Replica's background task that fetches the pages of a collection through the ConnectionPool.
@@ -167,7 +167,7 @@ impl NodeHandle {
         let view = self.ring.load();
         let queue_of = |OrderedCall { call: Call { request, .. }, constraints, .. }: &OrderedCall| {
             let (key, options) = (request.operation.key(), &request.options);
-            let primaries = || options.pr.unwrap_or(view.buckets.get(&key.bucket).pr).of(view.ring.replication);
+            let primaries = || options.pr.unwrap_or(view.buckets.settings(&key.bucket).pr).of(view.ring.replication);
             let writes = request.operation.is_write() || constraints.after.is_some();
             (writes || options.strict || primaries() > 0).then(|| view.ring.partition_of(key))
         };

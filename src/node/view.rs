@@ -9,11 +9,11 @@ use std::sync::{Arc, OnceLock};
 use arc_swap::ArcSwap;
 use kv_core::access::Users;
 use kv_core::bucket::Buckets;
+use kv_core::bucket::Locality;
 use kv_core::group::{home_partition, target_voters};
 use kv_core::id::{Partition, StoreId};
 use kv_core::key::DEFAULT_BUCKET;
 use kv_core::path::zone_route;
-use kv_core::policy::Locality;
 use kv_core::ring::{Ring, Route};
 
 #[derive(Debug)]
@@ -34,7 +34,7 @@ impl RingView {
         let has_zones = ring.members().windows(2).any(|pair| pair[0].zone != pair[1].zone);
         let zone_routes = vec![OnceLock::new(); if has_zones { ring.partitions() as usize } else { 0 }];
         let has_zoned_buckets =
-            has_zones && buckets.policies().values().any(|policy| policy.locality == Locality::Zone);
+            has_zones && buckets.configured().values().any(|bucket| bucket.locality == Locality::Zone);
         RingView { ring, buckets, routes, zone_routes, has_zoned_buckets }
     }
 
@@ -42,14 +42,14 @@ impl RingView {
     #[doc(hidden)]
     #[inline]
     pub fn is_zoned(&self, bucket: &[u8]) -> bool {
-        self.has_zoned_buckets && self.buckets.policy(bucket).locality == Locality::Zone
+        self.has_zoned_buckets && self.buckets.settings(bucket).locality == Locality::Zone
     }
 
     /// The route of a local quorum. `own` is the local store.
     pub(crate) fn zone_route(&self, partition: Partition, bucket: &[u8], own: StoreId) -> Option<Arc<Route>> {
         let cached = self.zone_routes.get(usize::from(partition.0))?;
         let compute = |n| zone_route(&self.ring, self.route(partition), n, own).map(Arc::new);
-        self.buckets.get(bucket).n.map_or_else(|| cached.get_or_init(|| compute(u8::MAX)).clone(), compute)
+        self.buckets.settings(bucket).n.map_or_else(|| cached.get_or_init(|| compute(u8::MAX)).clone(), compute)
     }
 
     /// The fewest primaries that a local quorum of `own` may refer to, in a bucket with `n` replicas.
@@ -65,7 +65,7 @@ impl RingView {
     /// loss of one node would then make all others unready.
     #[doc(hidden)]
     pub fn default_quorum(&self) -> usize {
-        let bucket = self.buckets.get(DEFAULT_BUCKET.as_bytes());
+        let bucket = self.buckets.settings(DEFAULT_BUCKET.as_bytes());
         let primaries = self.ring.slices().first().map_or(1, |slice| slice.owners.len() as u8);
         let mut n = bucket.n.unwrap_or(primaries).min(primaries);
         // An isolated zone still serves the buckets with local quorums.
@@ -79,9 +79,9 @@ impl RingView {
     /// Whether a node that reaches only these stores, including its own, should serve the default bucket.
     pub(crate) fn can_serve_default(&self, reaches: impl Fn(&StoreId) -> bool) -> bool {
         let (name, members) = (DEFAULT_BUCKET.as_bytes(), self.ring.members());
-        if self.buckets.group(name).is_some() {
+        if self.buckets.is_transactional(name) {
             let slice = self.ring.slice(home_partition(name, self.ring.partitions()));
-            let targets = target_voters(&slice, self.buckets.get(name));
+            let targets = target_voters(&slice, self.buckets.settings(name));
             // During a rebalance, the voters may still be the former ones.
             let former = &slice.owners[..targets.len().min(slice.owners.len())];
             let is_majority =

@@ -7,8 +7,8 @@ use std::sync::Arc;
 
 use bytes::{Buf, Bytes, BytesMut};
 use kv_core::access::Right;
+use kv_core::compat::bucket_full;
 use kv_core::key::Key;
-use kv_core::policy::bucket_full;
 use kv_core::request::{Failure, Options};
 use kv_node::NodeHandle;
 use kv_node::access::Caller;

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use kv_core::bucket::QuorumSize;
+use kv_core::bucket::{BucketSettings, QuorumSize};
 use kv_core::id::NodeId;
 use kv_core::request::{Answer, Failure, Kind, Operation, Options, Request};
 use kv_node::coordinator::messages::{self, OrderedCall};
@@ -48,9 +48,9 @@ impl Group {
                 return Err(Failure::Outdated { age_ms, age_ms_max });
             }
         }
-        let bucket = self.host.node().ring.load().buckets.get(&self.host.bucket).clone();
-        let call =
-            Call { operation, expires_ms, is_command, conflict: bucket.conflict, blind_write: bucket.blind_write };
+        let BucketSettings { conflict, blind_write, .. } =
+            *self.host.node().ring.load().buckets.settings(&self.host.bucket);
+        let call = Call { operation, expires_ms, is_command, conflict, blind_write };
         let (mut answer, holders) = self.run_with(&Step::Call(call), kind, &options, Some(deadline)).await?;
         match &mut answer {
             Answer::Written { replicas, .. } => *replicas = holders,

@@ -8,9 +8,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, FutureExt};
 use futures_util::stream::FuturesUnordered;
+use kv_core::bucket::Eviction;
 use kv_core::group::{GroupSpec, Phase, home_partition, target_voters};
 use kv_core::id::{NodeId, Partition, StoreId};
-use kv_core::policy::Eviction;
 use kv_node::NodeHandle;
 use kv_node::env::Purpose;
 use kv_node::groups::Services;
@@ -77,7 +77,7 @@ impl Host {
     /// The stores that should be voters, in order of preference.
     pub fn targets(&self) -> Vec<StoreId> {
         let view = self.node().ring.load();
-        let mut targets = target_voters(&view.ring.slice(self.home()), view.buckets.get(&self.bucket));
+        let mut targets = target_voters(&view.ring.slice(self.home()), view.buckets.settings(&self.bucket));
         targets.retain(|store| !self.is_lost(*store));
         targets
     }
@@ -86,24 +86,24 @@ impl Host {
     pub fn replication(&self) -> usize {
         let view = self.node().ring.load();
         let slice = view.ring.slice(self.home());
-        target_voters(&slice, view.buckets.get(&self.bucket)).len().min(slice.owners.len())
+        target_voters(&slice, view.buckets.settings(&self.bucket)).len().min(slice.owners.len())
     }
 
     /// The bucket's `max_bytes` and `eviction`.
     pub fn limit(&self) -> (Option<u64>, Eviction) {
         let view = self.node().ring.load();
-        let policy = view.buckets.policy(&self.bucket);
-        (policy.max_bytes, policy.eviction)
+        let bucket = view.buckets.settings(&self.bucket);
+        (bucket.max_bytes, bucket.eviction)
     }
 
     pub fn leader_zone(&self) -> Option<String> {
-        self.node().ring.load().buckets.policy(&self.bucket).leader_zone.clone()
+        self.node().ring.load().buckets.settings(&self.bucket).leader_zone.clone()
     }
 
     /// False if the bucket has no `leader_zone`.
     pub fn is_in_leader_zone(&self, store: StoreId) -> bool {
         let view = self.node().ring.load();
-        let zone = view.buckets.policy(&self.bucket).leader_zone.as_ref();
+        let zone = view.buckets.settings(&self.bucket).leader_zone.as_ref();
         zone.is_some_and(|zone| view.ring.member(store).is_some_and(|member| member.zone == *zone))
     }
 

@@ -131,11 +131,7 @@ impl Slot {
         let sizes = {
             let view = host.node().ring.load();
             let sizes = if kind == Kind::Read { read_sizes } else { write_sizes };
-            sizes(
-                options,
-                &view.buckets.get(&host.bucket).with_transactions(false),
-                view.ring.replication_of(host.home()),
-            )?
+            sizes(options, view.buckets.settings(&host.bucket), view.ring.replication_of(host.home()))?
         };
         let was_pending = {
             let Slots { is_pending, sequence, .. } = &mut *lock(&router.slots);

@@ -27,6 +27,12 @@ impl Release {
     }
 }
 
+/// The number of the first release that has this protocol version.
+pub fn first_with(protocol: u16) -> &'static str {
+    let later = if protocol == 5 { "0.1.3" } else { env!("CARGO_PKG_VERSION") };
+    Release::of(protocol).map_or(later, |release| release.number)
+}
+
 /// Corrects the version that a node reported on a connection with this `protocol` version.
 pub fn correct_version(version: &mut String, protocol: u16) {
     if let Some(release) = Release::of(protocol).filter(|_| version == REPORTED) {

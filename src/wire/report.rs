@@ -16,7 +16,7 @@ pub use cluster::{
     ClusterReport, Finding, Gap, LeaseReport, Liveness, MemberReport, SessionState, StoreFate, UnderReplicated,
 };
 pub use hints::{HintReport, HintsReport};
-use kv_core::bucket::Bucket;
+use kv_core::compat::Bucket;
 use kv_core::id::{Epoch, NodeId, Partition, StoreId};
 use kv_core::key::Key;
 use kv_core::ring::Ring;

@@ -9,15 +9,11 @@ mod failure;
 
 use bytes::Bytes;
 pub use failure::TreeFailure;
-use kv_core::bucket::Bucket;
+use kv_core::compat::Bucket;
 use kv_core::id::Epoch;
 use serde::{Deserialize, Serialize};
 
 use super::change::{ChangeAnswer, ChangeRequest};
-
-/// Not a znode: a [`TreeRequest::Get`] of this path returns the buckets' policies as JSON, because the released
-/// [`BucketsReport`] has no field for them. Any user may read it, and sees the same buckets as in that report.
-pub const POLICIES: &str = "/kv/policies";
 
 /// The znode with the Redis function libraries. It is outside `/kv`, so that backups include it.
 pub const FUNCTIONS: &str = "/kv-functions";

@@ -11,11 +11,11 @@ use kv::coordination::nookeeper::Nookeeper;
 use kv::core::hint;
 use kv::core::id::StoreId;
 use kv::core::key::Key;
-use kv::core::policy::{BucketPolicy, Locality};
 use kv::node::bootstrap::{Ending, SharedHome};
 use kv::node::env::{Env, Simulated};
 use kv::storage::home::Home;
 use kv::storage::{Ranges, Space};
+use kv_core::bucket::{BucketSettings, Locality};
 use kv_core::mutant;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
@@ -234,8 +234,9 @@ impl Machine {
         let zoned = ["default", MERGE]
             .into_iter()
             .filter(|name| has_zones && (*name != MERGE || cluster.buckets.contains_key(MERGE)));
-        let policies = zoned.map(|name| (name.into(), BucketPolicy::of(Locality::Zone).clone())).collect();
-        let env = Env::simulated(1, Simulated { seed, skew_ms, sync_us_max, observer }).with_policies(policies);
+        let local = BucketSettings { locality: Locality::Zone, ..BucketSettings::default() };
+        let buckets = zoned.map(|name| (name.into(), local.clone())).collect();
+        let env = Env::simulated(1, Simulated { seed, skew_ms, sync_us_max, observer }).with_buckets(buckets);
         match Server::start(self.config.clone(), home.clone(), None, env).await {
             Ok(server) => self.serve(server, home).await,
             // A peer may give the node a reason to stop during the handshake, before it starts serving.

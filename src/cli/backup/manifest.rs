@@ -1,18 +1,16 @@
 //! The manifest of a backup.
 
-use std::collections::BTreeMap;
-
 use bytes::Bytes;
 use kv_client::Backup;
-use kv_core::bucket::Bucket;
+use kv_core::bucket::BucketMap;
 use kv_core::collection::patch::Segment;
 use kv_core::collection::{Collection, value_of};
 use kv_core::id::{ClusterId, NodeId, StoreId};
-use kv_core::policy::Policies;
 use kv_core::version::Object;
 use kv_wire::report::SnapshotReport;
 use serde::{Deserialize, Serialize};
 
+use crate::compat::ManifestBuckets;
 use crate::text::count;
 
 /// The newest format that this version reads. A backup gets the oldest one that has all its keys, so that earlier
@@ -50,13 +48,8 @@ pub struct Manifest {
     /// Members that did not respond. Other replicas covered their partitions.
     pub missing: Vec<NodeId>,
     /// Buckets that had their own properties.
-    pub buckets: BTreeMap<String, Bucket>,
-    /// Those of `buckets` that had `transactions = true`.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub transactional_buckets: Vec<String>,
-    /// The policies of `buckets` that differ from the built-in one.
-    #[serde(default, skip_serializing_if = "Policies::is_empty")]
-    pub policies: Policies,
+    #[serde(flatten, serialize_with = "ManifestBuckets::write", deserialize_with = "ManifestBuckets::read")]
+    pub buckets: BucketMap,
     /// Number of keys, including tombstones.
     pub keys: u64,
     /// Size of the `objects` file.
@@ -94,7 +87,7 @@ pub struct NodeSnapshot {
 
 impl Manifest {
     /// Creates the manifest for a backup that has just started. The totals and the checksum are filled in at the end.
-    pub fn begin(backup: &Backup, cluster: &str, buckets: &[(String, Bucket)], policies: Policies) -> Manifest {
+    pub fn begin(backup: &Backup, cluster: &str, buckets: BucketMap) -> Manifest {
         let snapshots = backup.snapshots();
         let part = |snapshot: &SnapshotReport| NodeSnapshot {
             node: snapshot.node,
@@ -103,7 +96,6 @@ impl Manifest {
             epoch: snapshot.epoch.to_string(),
             taken_ms: snapshot.taken_ms,
         };
-        let transactional = buckets.iter().filter(|(_, bucket)| bucket.is_transactional());
         Manifest {
             format: FORMAT_WITHOUT_COLLECTIONS,
             version: env!("CARGO_PKG_VERSION").into(),
@@ -113,9 +105,7 @@ impl Manifest {
             partitions: backup.partitions(),
             nodes: snapshots.iter().map(part).collect(),
             missing: backup.missing().iter().map(|(node, _)| *node).collect(),
-            buckets: buckets.iter().map(|(name, bucket)| (name.clone(), bucket.with_transactions(false))).collect(),
-            transactional_buckets: transactional.map(|(name, _)| name.clone()).collect(),
-            policies,
+            buckets,
             keys: 0,
             bytes: 0,
             checksum: String::new(),

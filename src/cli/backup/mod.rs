@@ -15,9 +15,9 @@ use std::time::Instant;
 
 use clap::Args;
 use kv_client::{Backup as BackupReader, Client};
-use kv_core::bucket::Bucket;
+use kv_core::bucket::{BucketMap, Property};
+use kv_core::compat::{decode_buckets, is_extension};
 use kv_core::id::NodeId;
-use kv_core::policy::{BucketPolicy, Policies};
 use kv_core::transfer::Pace;
 use kv_wire::tree::{TreeAnswer, TreeRequest};
 use serde_json::json;
@@ -27,7 +27,7 @@ use self::folder::BackupWriter;
 pub use self::manifest::Manifest;
 use self::metadata::Metadata;
 use self::tree::Tree;
-use crate::bucket::read_policies;
+use crate::compat::read_extensions;
 use crate::connection::ConnectOptions;
 use crate::exit::{CliError, Exit};
 use crate::interrupt::Interrupt;
@@ -77,7 +77,7 @@ impl Backup {
             let client = connection.connect(None).await?;
             read_metadata(&client).await.map(|metadata| (client, metadata))
         };
-        let (client, (buckets, policies, metadata)) = tokio::select! {
+        let (client, (buckets, metadata)) = tokio::select! {
             biased;
             exit = interrupt.recv() => return Err(CliError::Interrupted(exit)),
             prepared = prepare => prepared?,
@@ -91,7 +91,7 @@ impl Backup {
         for (bucket, reason) in backup.missing_buckets() {
             note(format_args!("warning: this backup will not include the transactional bucket {bucket}: {reason}"));
         }
-        let manifest = Manifest::begin(&backup, &client.ring().cluster, &buckets, policies);
+        let manifest = Manifest::begin(&backup, &client.ring().cluster, buckets);
         let mut progress = Progress::of_partitions();
         let copied = tokio::select! {
             biased;
@@ -121,26 +121,26 @@ impl Backup {
 }
 
 /// Keys are backed up even while the coordination service is unavailable, with whatever metadata can be read.
-async fn read_metadata(client: &Client) -> Result<(Vec<(String, Bucket)>, Policies, Option<Metadata>), CliError> {
+async fn read_metadata(client: &Client) -> Result<(BucketMap, Option<Metadata>), CliError> {
     let (buckets, sync) = match client.tree(TreeRequest::Buckets).await {
         Ok(TreeAnswer::Buckets(report)) => (report.buckets, true),
         _ => (client.ring().buckets.clone(), false),
     };
     let tree = Tree { client, sync };
-    let (policies, metadata) = match tokio::try_join!(read_policies(tree), Metadata::read(tree)) {
+    let (extensions, metadata) = match tokio::try_join!(read_extensions(tree), Metadata::read(tree)) {
         Ok(read) => read,
         Err(error) if error.exit() == Exit::Denied => return Err(error),
         Err(error) => {
             note(format_args!("warning: this backup will not include users or znodes: {error}"));
-            note(format_args!("warning: nor will it include the properties {}", BucketPolicy::PROPERTIES.join(", ")));
-            return Ok((buckets, Policies::new(), None));
+            note(format_args!("warning: nor will it include the properties {}", Property::names(is_extension)));
+            return Ok((decode_buckets(&buckets), None));
         }
     };
     if !sync {
         note("warning: the coordination service is unavailable; the backup may lack recent changes to metadata");
     }
     metadata.warn_if_incomplete();
-    Ok((buckets, policies, Some(metadata)))
+    Ok((extensions.join_report(&buckets), Some(metadata)))
 }
 
 async fn copy(

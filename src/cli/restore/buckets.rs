@@ -8,11 +8,10 @@ use std::collections::BTreeMap;
 
 use futures_util::future::try_join_all;
 use kv_client::{Backup, Client};
-use kv_coordination::registry::{BUCKETS, BucketRecord, all_properties, properties};
-use kv_core::bucket::{Bucket, CollectionMode, Conflict, QuorumSize};
+use kv_coordination::registry::{BUCKETS, BucketRecord};
+use kv_core::bucket::{BucketMap, BucketSettings, Conflict, PROPERTIES, Property, QuorumSize};
 use kv_core::id::Epoch;
 use kv_core::key::DEFAULT_BUCKET;
-use kv_core::policy::{BucketPolicy, Policies};
 use kv_wire::tree::{TreeAnswer, TreeRequest};
 use percent_encoding::percent_decode_str;
 
@@ -20,7 +19,7 @@ use super::checks::has_siblings;
 use super::{Policy, Report, propagation};
 use crate::backup::Manifest;
 use crate::backup::tree::{BATCH, Tree, child};
-use crate::bucket::read_policies;
+use crate::compat::read_extensions;
 use crate::exit::CliError;
 use crate::interrupt::Interrupt;
 use crate::output::note;
@@ -28,13 +27,12 @@ use crate::output::note;
 /// The epoch of the properties that come from the configuration file.
 const BOOTSTRAP: Epoch = Epoch { generation: 0, counter: 1 };
 
-pub type ByName = BTreeMap<String, Bucket>;
-
 /// The target cluster's buckets.
 pub struct CurrentBuckets {
     replication: u8,
-    records: BTreeMap<String, BucketRecord>,
-    policies: Policies,
+    settings: BucketMap,
+    /// When each bucket last changed.
+    epochs: BTreeMap<String, Epoch>,
     zones: Vec<String>,
 }
 
@@ -49,9 +47,7 @@ enum Contents {
 
 #[derive(Default)]
 pub struct Plan {
-    changes: Vec<(String, Bucket)>,
-    /// The policies of `changes`.
-    policies: Policies,
+    changes: Vec<(String, BucketSettings)>,
     kept: Vec<String>,
     /// Describes each property that will differ from the backup's.
     adjustments: Vec<String>,
@@ -59,17 +55,17 @@ pub struct Plan {
 
 impl CurrentBuckets {
     pub async fn read(tree: Tree<'_>, replication: u8) -> Result<CurrentBuckets, CliError> {
-        let mut records = BTreeMap::new();
+        let (mut settings, mut epochs, extensions) = (BucketMap::new(), BTreeMap::new(), read_extensions(tree).await?);
         for names in tree.children(BUCKETS).await?.0.chunks(BATCH) {
             let read = names.iter().map(|name| async move { tree.read::<BucketRecord>(&child(BUCKETS, name)).await });
             for (name, record) in names.iter().zip(try_join_all(read).await?) {
-                records.extend(
-                    record.map(|record| (percent_decode_str(name).decode_utf8_lossy().into_owned(), record.value)),
-                );
+                let (Some(record), name) = (record, percent_decode_str(name).decode_utf8_lossy()) else { continue };
+                settings.insert(name.to_string(), extensions.join(&name, &record.value.properties));
+                epochs.insert(name.into(), record.value.epoch);
             }
         }
         let zones = tree.client.ring().ring.members().iter().map(|member| member.zone.clone()).collect();
-        Ok(CurrentBuckets { replication, records, policies: read_policies(tree).await?, zones })
+        Ok(CurrentBuckets { replication, settings, epochs, zones })
     }
 
     /// Reads the cluster's keys only if a change could lose some of them.
@@ -81,79 +77,64 @@ impl CurrentBuckets {
         interrupt: &mut Interrupt,
     ) -> Result<Plan, CliError> {
         let backup = &self.with_possible_modes(client, manifest).await?;
-        let plan = self.plan_for(backup, &manifest.policies, policy, |_| Contents::Nothing);
-        if plan.changes == self.plan_for(backup, &manifest.policies, policy, |_| Contents::Siblings).changes {
+        let plan = self.plan_for(backup, policy, |_| Contents::Nothing);
+        if plan.changes == self.plan_for(backup, policy, |_| Contents::Siblings).changes {
             return Ok(plan);
         }
         let mut snapshot = client.backup(&[]).await?;
         let contents = self.contents(&mut snapshot, backup, interrupt).await;
         snapshot.release().await;
         let contents = contents?;
-        Ok(self.plan_for(backup, &manifest.policies, policy, |name| contents.get(name).copied().unwrap_or_default()))
+        Ok(self.plan_for(backup, policy, |name| contents.get(name).copied().unwrap_or_default()))
     }
 
     /// The backup's buckets, which are transactional only where no existing key prevents it.
-    async fn with_possible_modes(&self, client: &Client, manifest: &Manifest) -> Result<ByName, CliError> {
+    async fn with_possible_modes(&self, client: &Client, manifest: &Manifest) -> Result<BucketMap, CliError> {
         let mut buckets = manifest.buckets.clone();
-        for (name, bucket) in buckets.iter_mut().filter(|(name, _)| manifest.transactional_buckets.contains(name)) {
-            *bucket = bucket.with_transactions(self.get(name).is_transactional() || is_empty(client, name).await?);
+        for (name, bucket) in buckets.iter_mut().filter(|(_, bucket)| bucket.transactions) {
+            bucket.transactions = self.get(name).transactions || is_empty(client, name).await?;
         }
         Ok(buckets)
     }
 
     /// The properties of all buckets once `plan` is applied.
-    pub fn after(&self, plan: &Plan) -> ByName {
-        let current = self.records.iter().map(|(name, record)| (name.clone(), record.properties.clone()));
-        current.chain(plan.changes.iter().cloned()).collect()
+    pub fn after(&self, plan: &Plan) -> BucketMap {
+        self.settings.clone().into_iter().chain(plan.changes.iter().cloned()).collect()
     }
 
-    fn get(&self, name: &str) -> Bucket {
-        let inherited = || self.records.get(DEFAULT_BUCKET).map(|record| record.properties.with_transactions(false));
-        self.records.get(name).map(|record| record.properties.clone()).or_else(inherited).unwrap_or_default()
+    fn get(&self, name: &str) -> BucketSettings {
+        let inherited = || self.settings.get(DEFAULT_BUCKET).map(BucketSettings::inherited);
+        self.settings.get(name).cloned().or_else(inherited).unwrap_or_default()
     }
 
-    fn plan_for(
-        &self,
-        backup: &ByName,
-        policies: &Policies,
-        policy: Policy,
-        contents: impl Fn(&str) -> Contents,
-    ) -> Plan {
+    fn plan_for(&self, backup: &BucketMap, policy: Policy, contents: impl Fn(&str) -> Contents) -> Plan {
         let mut plan = Plan::default();
         for (name, wanted) in backup {
-            let record = self.records.get(name);
             let is_later = match policy {
                 Policy::Keep => true,
-                Policy::Fill => record.is_some_and(|record| record.epoch != BOOTSTRAP),
+                Policy::Fill => self.epochs.get(name).is_some_and(|epoch| *epoch != BOOTSTRAP),
                 Policy::Overwrite => false,
             };
-            let fitted = fit(wanted, &self.get(name), self.replication, contents(name));
-            let wanted_policy = policies.get(name).cloned().unwrap_or_default();
-            let mut fitted_policy = wanted_policy.fitted(fitted.is_transactional());
-            fitted_policy.leader_zone.take_if(|zone| !self.zones.contains(zone));
-            let is_current = record.is_some_and(|record| record.properties == fitted)
-                && self.policies.get(name).cloned().unwrap_or_default() == fitted_policy;
+            let mut fitted = fit(wanted, &self.get(name), self.replication, contents(name));
+            fitted.leader_zone.take_if(|zone| !self.zones.contains(zone));
+            let is_current = self.settings.get(name) == Some(&fitted);
             if is_later {
                 plan.kept.extend((!is_current).then(|| name.clone()));
                 continue;
             }
-            let both = all_properties(wanted).into_iter().zip(all_properties(&fitted));
-            let both = both.chain(wanted_policy.properties().into_iter().zip(fitted_policy.properties()));
-            let is_transactional = fitted.is_transactional();
-            for ((property, wanted), (_, fitted)) in both.filter(|(wanted, fitted)| wanted != fitted) {
-                let reason = match property {
+            for (property, wanted, value) in wanted.differences(&fitted) {
+                let reason = match property.name {
+                    "transactions" => continue,
+                    _ if !property.applies_to(&fitted) && fitted.transactions => "it is transactional",
+                    _ if !property.applies_to(&fitted) => "it is not transactional",
                     "conflict" => "it already has siblings",
                     "n" => "n cannot exceed the replication factor, be raised, or be lowered on existing keys",
-                    "pr" | "pw" | "collections" if self.get(name).is_transactional() => "it is transactional",
-                    "locality" => "it is transactional",
-                    "leader_zone" if is_transactional => "no node is in that zone",
-                    "leader_zone" | "eviction" => "it is not transactional",
+                    "leader_zone" => "no node is in that zone",
                     _ => "it must fit n",
                 };
-                plan.adjustments.push(format!("bucket {name} gets {property}={fitted}, not {wanted}: {reason}"));
+                plan.adjustments.push(format!("bucket {name} gets {}={value}, not {wanted}: {reason}", property.name));
             }
             if !is_current {
-                plan.policies.insert(name.clone(), fitted_policy);
                 plan.changes.push((name.clone(), fitted));
             }
         }
@@ -166,14 +147,14 @@ impl CurrentBuckets {
     async fn contents(
         &self,
         snapshot: &mut Backup,
-        backup: &ByName,
+        backup: &BucketMap,
         interrupt: &mut Interrupt,
     ) -> Result<BTreeMap<String, Contents>, CliError> {
         let mut contents = BTreeMap::<String, Contents>::new();
         while let Some(page) = snapshot.next_page().await? {
             interrupt.check().await?;
             for (key, object) in page.objects {
-                let has_properties = |name: &&str| backup.contains_key(*name) || self.records.contains_key(*name);
+                let has_properties = |name: &&str| backup.contains_key(*name) || self.settings.contains_key(*name);
                 let name = str::from_utf8(&key.bucket).ok().filter(has_properties).unwrap_or(DEFAULT_BUCKET);
                 let found = if has_siblings(&object) { Contents::Siblings } else { Contents::Keys };
                 let known = contents.entry(name.into()).or_default();
@@ -193,7 +174,7 @@ impl Plan {
         report: &mut Report,
         interrupt: &mut Interrupt,
     ) -> Result<(), CliError> {
-        let leaves_lww = |(name, bucket): &(String, Bucket)| {
+        let leaves_lww = |(name, bucket): &(String, BucketSettings)| {
             current.get(name).conflict == Conflict::Lww && bucket.conflict != Conflict::Lww
         };
         let needs_all_nodes = self.changes.iter().any(leaves_lww);
@@ -202,19 +183,15 @@ impl Plan {
         }
         self.adjustments.iter().for_each(|adjustment| note(format_args!("note: {adjustment}")));
         report.kept.buckets = self.kept;
-        let mut latest = current.records.values().map(|record| record.epoch).max().unwrap_or(BOOTSTRAP);
-        let uses_merge = (self.changes.iter().map(|(_, bucket)| bucket))
-            .chain(current.records.values().map(|record| &record.properties))
-            .any(|bucket| bucket.collections == CollectionMode::Merge);
+        let mut latest = current.epochs.values().copied().max().unwrap_or(BOOTSTRAP);
+        // Nodes of older releases reject the later properties, so those are sent only if some bucket uses them.
+        let all = || self.changes.iter().map(|(_, bucket)| bucket).chain(current.settings.values());
+        let is_needed = |property: &&Property| property.since == 1 || all().any(|bucket| property.is_set(bucket));
+        let needed = Vec::from_iter(PROPERTIES.iter().filter(is_needed));
         for (name, bucket) in self.changes {
             interrupt.check().await?;
-            let mut properties = if uses_merge { all_properties(&bucket) } else { properties(&bucket).into() };
-            properties.extend(bucket.is_transactional().then(|| ("transactions", "true".into())));
-            // Nodes of older releases reject these names.
-            if self.policies[&name] != BucketPolicy::default() || !current.policies.is_empty() {
-                properties.extend(self.policies[&name].properties());
-            }
-            let properties = properties.into_iter().map(|(property, value)| (property.to_string(), value)).collect();
+            let sent = needed.iter().filter(|property| property.name != "transactions" || bucket.transactions);
+            let properties = sent.map(|property| (property.name.into(), property.get(&bucket))).collect();
             let set = TreeRequest::SetBucket { bucket: name.clone(), properties };
             let TreeAnswer::BucketSet { epoch, .. } = client.tree(set).await? else {
                 return Err(CliError::unexpected_response());
@@ -241,9 +218,8 @@ async fn is_empty(client: &Client, bucket: &str) -> Result<bool, CliError> {
 }
 
 /// The properties closest to `wanted` that are valid and safe for a bucket that now has `current`.
-fn fit(wanted: &Bucket, current: &Bucket, replication: u8, contents: Contents) -> Bucket {
-    let is_transactional = wanted.is_transactional() || current.is_transactional();
-    let wanted = wanted.with_transactions(false);
+fn fit(wanted: &BucketSettings, current: &BucketSettings, replication: u8, contents: Contents) -> BucketSettings {
+    let is_transactional = wanted.transactions || current.transactions;
     let mut n = wanted.n.filter(|n| *n <= replication);
     let (from, to) = (current.n.unwrap_or(replication), n.unwrap_or(replication));
     if to > from || (to < from && contents > Contents::Nothing) {
@@ -258,25 +234,26 @@ fn fit(wanted: &Bucket, current: &Bucket, replication: u8, contents: Contents) -
     let ((r, pr), (w, pw)) = (quorums(wanted.r, wanted.pr), quorums(wanted.w, wanted.pw));
     let keeps_siblings = contents == Contents::Siblings && current.conflict == Conflict::Siblings;
     let conflict = if keeps_siblings { Conflict::Siblings } else { wanted.conflict };
-    let collections = if is_transactional { CollectionMode::Atomic } else { wanted.collections };
-    Bucket { n, r, pr, w, pw, conflict, collections, ..wanted }.with_transactions(is_transactional)
+    BucketSettings { n, r, pr, w, pw, conflict, ..wanted.clone() }.with_transactions(is_transactional)
 }
 
 #[cfg(test)]
 mod tests {
+    use kv_core::bucket::CollectionMode;
+
     use super::*;
 
-    fn lww(n: Option<u8>) -> Bucket {
-        Bucket { n, conflict: Conflict::Lww, ..Bucket::default() }
+    fn lww(n: Option<u8>) -> BucketSettings {
+        BucketSettings { n, conflict: Conflict::Lww, ..BucketSettings::default() }
     }
 
     #[test]
     fn properties_are_fitted_to_the_cluster_and_its_data() {
-        let plain = Bucket::default();
-        let large = Bucket { n: Some(5), w: 5.into(), pw: 4.into(), r: QuorumSize::All, ..plain.clone() };
-        let small = Bucket { n: None, w: 2.into(), pw: 2.into(), ..large.clone() };
+        let plain = BucketSettings::default();
+        let large = BucketSettings { n: Some(5), w: 5.into(), pw: 4.into(), r: QuorumSize::All, ..plain.clone() };
+        let small = BucketSettings { n: None, w: 2.into(), pw: 2.into(), ..large.clone() };
         assert_eq!(fit(&large, &plain, 2, Contents::Nothing), small);
-        let strict = Bucket { r: 1.into(), pr: QuorumSize::Quorum, ..plain.clone() };
+        let strict = BucketSettings { r: 1.into(), pr: QuorumSize::Quorum, ..plain.clone() };
         assert_eq!(fit(&strict, &plain, 3, Contents::Nothing).r, QuorumSize::Quorum, "pr is not weakened");
         assert_eq!(fit(&plain, &lww(Some(1)), 3, Contents::Nothing).n, Some(1), "n cannot be raised");
 
@@ -285,23 +262,20 @@ mod tests {
         assert_eq!(fit(&lww(Some(1)), &plain, 3, Contents::Siblings), plain);
 
         let transactional = plain.with_transactions(true);
-        let merging = Bucket { collections: CollectionMode::Merge, ..plain.clone() };
+        let merging = BucketSettings { collections: CollectionMode::Merge, ..plain.clone() };
         assert_eq!(fit(&transactional, &merging, 3, Contents::Nothing), transactional);
         assert_eq!(fit(&merging, &transactional, 3, Contents::Nothing), transactional);
     }
 
     #[test]
     fn the_backup_replaces_configured_properties_but_not_later_ones() {
-        let record = |counter| BucketRecord {
-            properties: Bucket::default(),
-            epoch: Epoch { generation: 0, counter },
-            rest: Default::default(),
-        };
-        let records = [("default", record(1)), ("later", record(2))].map(|(name, record)| (name.to_string(), record));
-        let current = CurrentBuckets { replication: 3, records: records.into(), policies: [].into(), zones: vec![] };
-        let backup: ByName = ["default", "later", "new"].map(|name| (name.to_string(), lww(None))).into();
+        let epochs =
+            [("default", 1), ("later", 2)].map(|(name, counter)| (name.to_string(), Epoch { generation: 0, counter }));
+        let settings = epochs.iter().map(|(name, _)| (name.clone(), BucketSettings::default())).collect();
+        let current = CurrentBuckets { replication: 3, settings, epochs: epochs.into(), zones: vec![] };
+        let backup: BucketMap = ["default", "later", "new"].map(|name| (name.to_string(), lww(None))).into();
         let planned = |policy| {
-            let plan = current.plan_for(&backup, &Policies::new(), policy, |_| Contents::Nothing);
+            let plan = current.plan_for(&backup, policy, |_| Contents::Nothing);
             (Vec::from_iter(plan.changes.into_iter().map(|(name, _)| name)).join(" "), plan.kept.join(" "))
         };
         assert_eq!(planned(Policy::Fill), ("new default".into(), "later".into()));

@@ -13,7 +13,6 @@ use kv_core::collection::patch::Segment;
 use kv_core::key::Key;
 use kv_core::version::Object;
 
-use super::buckets::ByName;
 use crate::backup::objects::Chunk;
 use crate::backup::{Manifest, folder};
 use crate::exit::CliError;
@@ -28,12 +27,13 @@ const NAMED_MAX: usize = 10;
 pub async fn check_siblings(
     path: &Path,
     manifest: &Manifest,
-    target: &ByName,
+    target: &Buckets,
     interrupt: &mut Interrupt,
 ) -> Result<(), CliError> {
-    let (before, after) = (Buckets::new(&manifest.buckets), Buckets::new(target));
-    let discards =
-        |name: &[u8]| before.get(name).conflict != Conflict::Lww && after.get(name).conflict == Conflict::Lww;
+    let before = Buckets::resolve(manifest.buckets.clone());
+    let discards = |name: &[u8]| {
+        before.settings(name).conflict != Conflict::Lww && target.settings(name).conflict == Conflict::Lww
+    };
     let affected = find(path, manifest, target, discards, bucket_with_siblings, interrupt).await?;
     if affected.is_empty() {
         return Ok(());
@@ -50,11 +50,10 @@ pub async fn check_siblings(
 pub async fn check_transactional(
     path: &Path,
     manifest: &Manifest,
-    target: &ByName,
+    target: &Buckets,
     interrupt: &mut Interrupt,
 ) -> Result<(), CliError> {
-    let after = Buckets::new(target);
-    let refuses = |name: &[u8]| after.get(name).is_transactional() && !was_transactional(manifest, name);
+    let refuses = |name: &[u8]| target.is_transactional(name) && !was_transactional(manifest, name);
     let affected = find(path, manifest, target, refuses, bucket_with_siblings, interrupt).await?;
     if affected.is_empty() {
         return Ok(());
@@ -70,11 +69,10 @@ pub async fn check_transactional(
 pub async fn check_sizes(
     path: &Path,
     manifest: &Manifest,
-    target: &ByName,
+    target: &Buckets,
     interrupt: &mut Interrupt,
 ) -> Result<(), CliError> {
-    let after = Buckets::new(target);
-    let refuses = |name: &[u8]| was_transactional(manifest, name) && !after.get(name).is_transactional();
+    let refuses = |name: &[u8]| was_transactional(manifest, name) && !target.is_transactional(name);
     let large_key = |key: &Key, object: &Bytes| Segment::is_segment(object).then(|| key.to_string());
     let affected = find(path, manifest, target, refuses, large_key, interrupt).await?;
     if affected.is_empty() {
@@ -92,11 +90,10 @@ pub async fn check_sizes(
 pub async fn warn_of_undone_deletes(
     path: &Path,
     manifest: &Manifest,
-    target: &ByName,
+    target: &Buckets,
     interrupt: &mut Interrupt,
 ) -> Result<(), CliError> {
-    let after = Buckets::new(target);
-    let lacks_tombstones = |name: &[u8]| was_transactional(manifest, name) || after.get(name).is_transactional();
+    let lacks_tombstones = |name: &[u8]| was_transactional(manifest, name) || target.is_transactional(name);
     let bucket = |key: &Key, _: &Bytes| Some(Name::from(&key.bucket[..]).argument());
     let affected = find(path, manifest, target, lacks_tombstones, bucket, interrupt).await?;
     if !affected.is_empty() {
@@ -110,7 +107,7 @@ pub async fn warn_of_undone_deletes(
 }
 
 fn was_transactional(manifest: &Manifest, bucket: &[u8]) -> bool {
-    manifest.transactional_buckets.iter().any(|name| name.as_bytes() == bucket)
+    str::from_utf8(bucket).ok().and_then(|name| manifest.buckets.get(name)).is_some_and(|bucket| bucket.transactions)
 }
 
 fn bucket_with_siblings(key: &Key, object: &Bytes) -> Option<String> {
@@ -121,12 +118,12 @@ fn bucket_with_siblings(key: &Key, object: &Bytes) -> Option<String> {
 async fn find(
     path: &Path,
     manifest: &Manifest,
-    target: &ByName,
+    target: &Buckets,
     is_selected: impl Fn(&[u8]) -> bool,
     report: fn(&Key, &Bytes) -> Option<String>,
     interrupt: &mut Interrupt,
 ) -> Result<BTreeSet<String>, CliError> {
-    if !manifest.buckets.keys().chain(target.keys()).any(|name| is_selected(name.as_bytes())) {
+    if !manifest.buckets.keys().chain(target.configured().keys()).any(|name| is_selected(name.as_bytes())) {
         return Ok(BTreeSet::new());
     }
     let (mut reader, mut affected) = (folder::open(path)?.1, BTreeSet::new());

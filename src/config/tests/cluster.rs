@@ -115,7 +115,7 @@ fn quorums_can_be_met() {
             "n = 4",
             "12: buckets.b.n: 4 replicas are more than the cluster's replication = 3; lower n or raise replication",
         ),
-        ("n = 0", "12: buckets.b.n: found 0, expected a number of replicas from 1 to 255"),
+        ("n = 0", "12: buckets.b.n: found 0, expected a number from 1 to 255, or \"default\""),
         ("r = 4", "12: buckets.b.r: 4 cannot be met by n = 3 replicas; use 1 to 3, or one, quorum or all"),
         ("n = 2\nw = 3", "13: buckets.b.w: 3 cannot be met by n = 2 replicas; use 1 to 2, or one, quorum or all"),
         ("w = 0", "12: buckets.b.w: 0 cannot be met by n = 3 replicas; use 1 to 3, or one, quorum or all"),
@@ -133,6 +133,12 @@ fn quorums_can_be_met() {
     ] {
         assert_eq!(refusal(keys), format!("c.toml:{message}"), "{keys}");
     }
+}
+
+#[test]
+fn impossible_quorums_do_not_make_a_bucket_transactional() {
+    let refusal = cluster_refusal("[buckets.b]\npr = 255\npw = 255\n");
+    assert!(refusal.contains("buckets.b.pr: 255 is more than r = 2"), "{refusal}");
 }
 
 #[test]

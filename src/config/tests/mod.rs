@@ -11,7 +11,7 @@ mod syntax;
 use std::fs;
 use std::path::Path;
 
-use kv_core::bucket::Bucket;
+use kv_core::compat::Bucket;
 use kv_core::id::NodeId;
 
 use super::*;

@@ -35,11 +35,20 @@ fn read(cluster: &str, node: &str) -> (Config, Vec<String>) {
 fn the_reference_shows_the_defaults() {
     let (cluster, node) = halves();
     let (mut shown, _) = read(cluster, node);
-    let default = shown.cluster.buckets.get_mut("default").expect("shown");
-    assert_eq!(default.n.take(), Some(shown.cluster.replication), "by default n is replication");
     let voters = std::mem::take(&mut shown.cluster.coordination.voters);
     assert_eq!(voters, shown.cluster.voters(), "by default the lowest three vote");
     assert_eq!(shown, Config::default());
+}
+
+#[test]
+fn the_reference_shows_the_table_of_bucket_properties() {
+    let mut section = "[buckets.default]\n".to_string();
+    for property in kv_core::bucket::PROPERTIES {
+        section.extend(property.description().map(|line| format!("# {line}\n")));
+        let value = property.default_value();
+        section += &format!("{} = {}\n", property.name, value.parse().unwrap_or(toml::Value::String(value)));
+    }
+    assert!(REFERENCE.contains(&section), "config/reference.toml needs this section:\n{section}");
 }
 
 #[test]

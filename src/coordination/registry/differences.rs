@@ -1,14 +1,13 @@
 //! Compares a node's configuration with the registry.
 
 use kv_config::{ClusterConfig, CoordinationConfig};
-use kv_core::bucket::Buckets;
-use kv_core::policy::Policies;
+use kv_core::bucket::{BucketMap, Buckets};
 
 use super::records::RingMember;
 use super::view::View;
 
 /// Returns one log message per difference. The registry takes precedence; the configuration only seeds the bootstrap.
-pub fn differences(view: &View, config: &ClusterConfig) -> Vec<String> {
+pub fn differences_with(view: &View, config: &ClusterConfig, buckets: &BucketMap) -> Vec<String> {
     let mut messages = vec![];
     let cluster = &view.cluster;
     compare(&mut messages, "name", &config.name, &cluster.name);
@@ -32,23 +31,12 @@ pub fn differences(view: &View, config: &ClusterConfig) -> Vec<String> {
     for RingMember { node, address, .. } in view.ring.members.iter().filter(unlisted) {
         messages.push(format!("the cluster has node {node} at {address}, which the configuration does not list"));
     }
-    let kept = Buckets::new(&view.buckets);
+    let kept = Buckets::resolve(view.bucket_settings());
     // Buckets that the configuration does not mention are not compared.
-    for name in config.buckets.keys() {
-        let (ours, theirs) = (config.bucket(name.as_bytes()), kept.get(name.as_bytes()));
-        for (property, configured, kept) in super::buckets::differences(ours, theirs) {
-            compare(&mut messages, &format!("{property} of bucket '{name}'"), configured, kept);
-        }
-    }
-    messages
-}
-
-/// Like [`differences`], for the policies of the buckets that the configuration mentions.
-pub fn policy_differences(view: &View, configured: &Policies) -> Vec<String> {
-    let (mut messages, mut kept) = (vec![], view.ring.policies());
-    for (name, policy) in configured {
-        for (property, configured, kept) in policy.differences(&kept.remove(name).unwrap_or_default()) {
-            compare(&mut messages, &format!("{property} of bucket '{name}'"), configured, kept);
+    for (name, ours) in buckets {
+        let theirs = kept.configured().get(name).unwrap_or(kept.settings(name.as_bytes()));
+        for (property, configured, kept) in ours.differences(theirs) {
+            compare(&mut messages, &format!("{} of bucket '{name}'", property.name), configured, kept);
         }
     }
     messages

@@ -4,11 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use kv_config::NodeEntry;
-use kv_core::bucket::Bucket;
+use kv_core::bucket::BucketMap;
+use kv_core::compat::Bucket;
 use kv_core::group::{GroupSpec, Phase, home_partition, target_voters};
 use kv_core::id::{ClusterId, Epoch, NodeId, StoreId};
 use kv_core::key::DEFAULT_BUCKET;
-use kv_core::policy::Policies;
 use kv_core::ring::{Ring, Slice};
 
 use super::access::{self, Attempts, WriteOutcome};
@@ -40,28 +40,15 @@ pub struct Founding {
     pub buckets: BTreeMap<String, Bucket>,
 }
 
-/// Bootstraps the cluster in one atomic write. `now_ms` is the Unix time, and `draw` generates random store IDs.
-///
-/// # Errors
-/// [`Error::OtherCluster`] if the service already holds a different cluster; [`Error::Invalid`] for invalid parameters.
-pub async fn found(
-    session: &dyn Session,
-    founding: &Founding,
-    now_ms: u64,
-    draw: &mut (dyn FnMut() -> StoreId + Send),
-) -> Result<ClusterRecord, Error> {
-    found_with(session, founding, &Policies::new(), now_ms, draw).await
-}
-
-/// Like [`found`], with policies for the buckets of `founding`.
+/// Like [`found`](super::found), with `buckets` in place of those of `founding`.
 pub async fn found_with(
     session: &dyn Session,
     founding: &Founding,
-    policies: &Policies,
+    buckets: &BucketMap,
     now_ms: u64,
     draw: &mut (dyn FnMut() -> StoreId + Send),
 ) -> Result<ClusterRecord, Error> {
-    let records = records(founding, policies, now_ms, draw)?;
+    let records = records(founding, buckets, now_ms, draw)?;
     let cluster = paths::path(paths::CLUSTER)?;
     let mut attempts = Attempts::at(paths::CLUSTER);
     loop {
@@ -115,7 +102,7 @@ pub async fn recovered(session: &dyn Session, generation: u32) -> Result<(), Err
 /// The operations that create a new cluster's records.
 fn records(
     founding: &Founding,
-    policies: &Policies,
+    buckets: &BucketMap,
     now_ms: u64,
     draw: &mut (dyn FnMut() -> StoreId + Send),
 ) -> Result<Vec<Change>, Error> {
@@ -150,14 +137,14 @@ fn records(
         };
         changes.push(access::create(paths::store(*store)?, &record, persistent)?);
     }
-    let mut buckets = founding.buckets.clone();
+    let mut buckets = buckets.clone();
     buckets.entry(DEFAULT_BUCKET.into()).or_default();
-    for (name, properties) in buckets {
-        super::buckets::check(&name, &properties, founding.replication)?;
-        ring.set_policy(&name, policies.get(&name).cloned().unwrap_or_default(), properties.is_transactional())?;
-        if properties.is_transactional() {
+    for (name, settings) in buckets {
+        super::buckets::check(&name, &settings, founding.replication)?;
+        let properties = ring.store_bucket(&name, &settings)?;
+        if settings.transactions {
             let home = home_partition(name.as_bytes(), founding.partitions);
-            let founders = target_voters(&ring.named_slices()[usize::from(home.0)], &properties);
+            let founders = target_voters(&ring.named_slices()[usize::from(home.0)], &settings);
             ring.set_group(&name, Some(GroupSpec { founders, phase: Phase::Active, ..GroupSpec::new(&name, FIRST) }));
         }
         let record = BucketRecord { properties, epoch: FIRST, rest: Rest::new() };

@@ -45,18 +45,15 @@ pub async fn replace_group(
         }
         ring.value.epoch.counter += 1;
         ring.value.set_group(bucket, next.clone());
-        if next.is_none()
-            && let Some(policy) = ring.value.policies().get(bucket)
-        {
-            ring.value.set_policy(bucket, policy.fitted(false), false)?;
-        }
-        let mut changes = vec![access::set(ring_path.clone(), &ring.value, &ring.stat)?];
+        let mut changes = vec![];
         if next.is_none()
             && let Some(record) = access::read::<BucketRecord>(session, &path).await?
         {
-            let (properties, epoch) = (record.value.properties.with_transactions(false), ring.value.epoch);
+            let settings = ring.value.extensions().join(bucket, &record.value.properties).with_transactions(false);
+            let (properties, epoch) = (ring.value.store_bucket(bucket, &settings)?, ring.value.epoch);
             changes.push(access::set(path.clone(), &BucketRecord { properties, epoch, ..record.value }, &record.stat)?);
         }
+        changes.insert(0, access::set(ring_path.clone(), &ring.value, &ring.stat)?);
         if access::write(session, changes).await? == WriteOutcome::Applied {
             return Ok(());
         }

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use kv_core::bucket::Bucket;
+use kv_core::compat::Bucket;
 use kv_core::id::{ClusterId, Epoch, NodeId, Start, StoreId};
 pub use kv_core::ring::change::Standing;
 use kv_core::ring::{Member, Ring, Slice, StandIn};

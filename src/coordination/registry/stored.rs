@@ -3,10 +3,11 @@
 //! The file is JSON. Its format number is decoded first, so that a newer file is not reported as damaged.
 
 use kv_core::access::Users;
+use kv_core::bucket::Buckets;
 use kv_core::group::GroupSpecs;
-use kv_core::policy::Policies;
 use serde::{Deserialize, Serialize};
 
+use super::compat::Extensions;
 use crate::Membership;
 
 /// The format that this release writes, and the newest that it reads.
@@ -33,12 +34,12 @@ struct StoredFile<M, U> {
     users: Option<U>,
     #[serde(default, skip_serializing_if = "GroupSpecs::is_empty")]
     groups: GroupSpecs,
-    #[serde(default, skip_serializing_if = "Policies::is_empty")]
-    policies: Policies,
+    #[serde(default, skip_serializing_if = "Extensions::is_empty")]
+    policies: Extensions,
 }
 
 pub fn encode_membership(membership: &Membership, users: &Users) -> Result<Vec<u8>, StoredError> {
-    let (groups, policies) = (membership.buckets.groups().clone(), membership.buckets.policies().clone());
+    let (groups, policies) = (membership.buckets.groups().clone(), Extensions::of(membership.buckets.configured()));
     Ok(serde_json::to_vec_pretty(&StoredFile { format: FORMAT, membership, users: Some(users), groups, policies })?)
 }
 
@@ -48,7 +49,8 @@ pub fn decode_membership(content: &[u8]) -> Result<(Membership, Users), StoredEr
         return Err(StoredError::Newer { found: format });
     }
     let stored: StoredFile<Membership, Users> = serde_json::from_slice(content)?;
-    let buckets = stored.membership.buckets.with_groups(stored.groups).with_policies(stored.policies);
+    let buckets =
+        Buckets::resolve(stored.policies.join_all(&stored.membership.buckets.into())).with_groups(stored.groups);
     Ok((Membership { buckets, ..stored.membership }, stored.users.unwrap_or_default()))
 }
 
@@ -57,9 +59,9 @@ mod tests {
     use std::collections::BTreeMap;
 
     use kv_core::access::{Grant, Right, Scope, UserChange};
-    use kv_core::bucket::Bucket;
+    use kv_core::bucket::{BucketSettings, Locality};
+    use kv_core::compat::Bucket;
     use kv_core::id::{Epoch, NodeId, StoreId};
-    use kv_core::policy::{BucketPolicy, Locality};
     use kv_core::ring::Member;
 
     use super::*;
@@ -88,8 +90,8 @@ mod tests {
         let users = users.changed("web", &UserChange::Grant(vec![Grant { scope, right: Right::Read }])).unwrap();
         let released = serde_json::to_vec(&serde_json::json!({ "format": 1, "membership": membership })).unwrap();
         assert_eq!(decode_membership(&released).unwrap(), (membership.clone(), Users::default()));
-        let policies = Policies::from([("ü".into(), BucketPolicy::of(Locality::Zone).clone())]);
-        let membership = Membership { buckets: membership.buckets.with_policies(policies), ..membership };
+        let local = BucketSettings { n: Some(2), locality: Locality::Zone, ..BucketSettings::default() };
+        let membership = Membership { buckets: Buckets::resolve([("ü".into(), local)].into()), ..membership };
         let content = encode_membership(&membership, &users).unwrap();
         assert_eq!(decode_membership(&content).unwrap(), (membership, users));
         for cut in 0..content.len() {

@@ -2,7 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use kv_core::bucket::{Bucket, Buckets};
+use kv_core::bucket::Buckets;
+use kv_core::compat::Bucket;
 use kv_core::id::{NodeId, Start, StoreId};
 
 use super::change::{ChangeRecord, PlanRecord, TransferRecord};
@@ -50,7 +51,7 @@ impl View {
             replication: self.cluster.replication,
             members: self.ring.placed(),
             slices: self.ring.slices.clone(),
-            buckets: Buckets::new(&self.buckets).with_groups(self.ring.groups()).with_policies(self.ring.policies()),
+            buckets: Buckets::resolve(self.bucket_settings()).with_groups(self.ring.groups()),
         }
     }
 

@@ -30,9 +30,8 @@ pub use self::request::{MergeQuorums, Path, ProgramKind, Requirements, RoutedReq
 pub use self::round::{Batch, BatchEntry, BatchQuorum, CachedClaim, RoundPath};
 pub use self::scope::{Scope, fits_zone, zone_route};
 pub use self::write::{MintRecovery, MintRefusal, OnConflict, WriteMode};
-use super::bucket::Buckets;
+use super::bucket::BucketSettings;
 use super::id::{Epoch, NodeId, StoreId};
-use super::key::Key;
 use super::limits::Limits;
 use super::ring::Ring;
 use super::version::Timestamp;
@@ -120,8 +119,8 @@ pub trait NodeState {
     /// False if the local disk is full or has failed.
     fn accepts_writes(&self) -> bool;
 
-    /// Whether the new keys of the key's bucket are mergeable.
-    fn merges(&self, buckets: &Buckets, key: &Key) -> bool;
+    /// Whether the bucket's new keys are mergeable.
+    fn merges(&self, bucket: &BucketSettings) -> bool;
 
     /// A snapshot of the reachable stores, including the local one.
     fn live(&self) -> impl Fn(StoreId) -> bool;

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::{NodeState, Source};
-use crate::bucket::{BlindWrite, Buckets, QuorumSize};
+use crate::bucket::{BlindWrite, BucketKind, BucketSettings, QuorumSize};
 use crate::id::{Epoch, StoreId};
 use crate::mutant;
 use crate::quorum::size::{QuorumSizes, read_sizes, resize, write_sizes};
@@ -86,12 +86,16 @@ impl Path {
     pub fn choose(
         node: &impl NodeState,
         ring: &Ring,
-        buckets: &Buckets,
+        bucket: &BucketSettings,
         route: &Route,
         routed: RoutedRequest,
     ) -> Result<Path, Failure> {
         let (operation, source) = (&routed.request.operation, routed.source);
         let quorum = if operation.is_write() { Path::Write } else { Path::Read };
+        // The request was admitted before its bucket changed. The change waits for the rounds that have begun.
+        if bucket.kind() == BucketKind::Transactional && !source.is_round() {
+            return Err(Failure::Invalid("the bucket has just become transactional; repeat the request".into()));
+        }
         if !routed.may_queue() {
             return Ok(quorum);
         }
@@ -104,8 +108,8 @@ impl Path {
         }
         let unordered = if is_plain_write(operation) { Path::Sloppy } else { quorum };
         let needs = match routed.is_zonal {
-            true => Requirements::in_zone(buckets, route.owners.len() as u8, routed.request)?,
-            false => Requirements::of(node, buckets, ring.replication_of(route.partition), routed)?,
+            true => Requirements::in_zone(bucket, route.owners.len() as u8, routed.request)?,
+            false => Requirements::of(node, bucket, ring.replication_of(route.partition), routed)?,
         };
         let Some(needs) = needs else {
             return Ok(unordered);
@@ -157,12 +161,11 @@ impl Requirements {
     /// `None` if the request does not queue.
     fn of(
         node: &impl NodeState,
-        buckets: &Buckets,
+        bucket: &BucketSettings,
         replication: u8,
         routed: RoutedRequest,
     ) -> Result<Option<Requirements>, Failure> {
         let Request { operation, options } = routed.request;
-        let bucket = buckets.get(&operation.key().bucket);
         let n = bucket.n.unwrap_or(replication).min(replication);
         let majority = QuorumSize::Quorum.of(n);
         let needs = Requirements { n, r: majority, w: majority, is_strict: false, merge: None, is_zonal: false };
@@ -178,11 +181,11 @@ impl Requirements {
                 let is_strict = sizes.primaries >= majority;
                 (sizes.needed >= majority).then_some(Requirements { w: sizes.needed, is_strict, ..needs })
             }
-            Operation::Edit { key, edit } => {
+            Operation::Edit { edit, .. } => {
                 let w = [options.w, options.pw].into_iter().flatten().map(|size| size.of(n)).fold(majority, u8::max);
                 write_sizes(&Options { w: Some(QuorumSize::Count(w)), ..Options::default() }, bucket, replication)?;
                 let is_strict = options.strict || options.pw.unwrap_or(bucket.pw).of(n) >= majority;
-                let (mut r, mut merge, merges) = (majority, None, node.merges(buckets, key));
+                let (mut r, mut merge, merges) = (majority, None, node.merges(bucket));
                 // In an atomic bucket, a mergeable program is a read of a key that was created while the bucket merged.
                 if is_mergeable(edit, routed.program) && (merges || routed.program.is_some()) {
                     let options = Options { n: None, ..options.clone() };
@@ -201,11 +204,10 @@ impl Requirements {
 
     /// Likewise for a request that [fits](super::fits_zone) a zone with `n` primaries. One live primary can order it.
     fn in_zone(
-        buckets: &Buckets,
+        bucket: &BucketSettings,
         n: u8,
         Request { operation, options }: &Request,
     ) -> Result<Option<Requirements>, Failure> {
-        let bucket = buckets.get(&operation.key().bucket);
         let read = match operation {
             Operation::Put { context: None, .. } if bucket.blind_write == BlindWrite::Supersede => None,
             Operation::Delete { context: None, .. } | Operation::Edit { .. } => Some(read_sizes(options, bucket, n)?),

@@ -4,7 +4,7 @@
 
 use super::request::is_mergeable;
 use super::{NodeState, RoutedRequest};
-use crate::bucket::Buckets;
+use crate::bucket::BucketSettings;
 use crate::id::StoreId;
 use crate::mutant;
 use crate::quorum::size::{QuorumSizes, read_sizes, write_sizes};
@@ -43,9 +43,14 @@ pub fn zone_route(ring: &Ring, route: &Route, n: u8, own: StoreId) -> Option<Rou
 }
 
 /// Whether a request that asks for a local quorum can have one on `local`, the [`zone_route`] of `route`.
-pub fn fits_zone(node: &impl NodeState, buckets: &Buckets, [route, local]: [&Route; 2], routed: RoutedRequest) -> bool {
+pub fn fits_zone(
+    node: &impl NodeState,
+    bucket: &BucketSettings,
+    [route, local]: [&Route; 2],
+    routed: RoutedRequest,
+) -> bool {
     let (Request { operation, options }, is_live) = (routed.request, node.live());
-    let (bucket, n) = (buckets.get(&operation.key().bucket), local.owners.len() as u8);
+    let n = local.owners.len() as u8;
     let live = local.owners.iter().filter(|store| is_live(**store)).count();
     // Fallbacks lack the key's data, so distant primaries are better than none.
     let has_data = live > 0 || !route.owners.iter().any(|store| is_live(*store));
@@ -61,8 +66,8 @@ pub fn fits_zone(node: &impl NodeState, buckets: &Buckets, [route, local]: [&Rou
             Operation::Get { .. } => may_read(),
             Operation::Put { .. } | Operation::Delete { context: Some(_), .. } => may_write(),
             Operation::Delete { context: None, .. } => may_read() && may_write(),
-            Operation::Edit { key, edit } => {
-                is_mergeable(edit, routed.program) && node.merges(buckets, key) && may_read() && may_write()
+            Operation::Edit { edit, .. } => {
+                is_mergeable(edit, routed.program) && node.merges(bucket) && may_read() && may_write()
             }
             Operation::Merge { .. } => false,
         }

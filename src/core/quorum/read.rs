@@ -12,7 +12,7 @@ use bytes::Bytes;
 use super::Shortfall;
 use super::size::QuorumSizes;
 use super::tally::{Tally, Verdict};
-use crate::bucket::{Bucket, Conflict};
+use crate::bucket::{BucketSettings, Conflict};
 use crate::collection::merge::is_same_version;
 use crate::id::StoreId;
 use crate::request::Options;
@@ -44,7 +44,8 @@ pub enum NotFound {
 
 impl NotFound {
     /// The request's setting, or else the bucket's.
-    pub fn of(options: &Options, bucket: &Bucket) -> NotFound {
+    #[doc(hidden)]
+    pub fn resolve(options: &Options, bucket: &BucketSettings) -> NotFound {
         match options.notfound_ok.unwrap_or(bucket.notfound_ok) {
             true => NotFound::Counts,
             false => NotFound::Ignored { basic: options.basic_quorum.unwrap_or(bucket.basic_quorum) },

@@ -1,6 +1,6 @@
 //! Resolves a request's options and its bucket's defaults to quorum sizes.
 
-use crate::bucket::{Bucket, QuorumSize};
+use crate::bucket::{BucketSettings, QuorumSize};
 use crate::request::{Failure, Options};
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -50,26 +50,26 @@ pub fn resize(size: u8, from: u8, to: u8) -> u8 {
 
 /// How many primaries of any list a request may use. Unlike N, this does not depend on the replication factor.
 #[inline]
-pub fn n_max(options: &Options, bucket: &Bucket) -> u8 {
+pub fn n_max(options: &Options, bucket: &BucketSettings) -> u8 {
     options.n.or(bucket.n).unwrap_or(u8::MAX)
 }
 
 /// Fails if the sizes are impossible with this replication factor.
-pub fn read_sizes(options: &Options, bucket: &Bucket, replication: u8) -> Result<QuorumSizes, Failure> {
+pub fn read_sizes(options: &Options, bucket: &BucketSettings, replication: u8) -> Result<QuorumSizes, Failure> {
     let n = replicas(options, bucket, replication)?;
     let (r, pr) = (options.r.unwrap_or(bucket.r).of(n), options.pr.unwrap_or(bucket.pr).of(n));
     sizes(options, bucket, n, ("r", r), ("pr", pr))
 }
 
 /// Fails if the sizes are impossible with this replication factor.
-pub fn write_sizes(options: &Options, bucket: &Bucket, replication: u8) -> Result<QuorumSizes, Failure> {
+pub fn write_sizes(options: &Options, bucket: &BucketSettings, replication: u8) -> Result<QuorumSizes, Failure> {
     let n = replicas(options, bucket, replication)?;
     let (w, pw) = (options.w.unwrap_or(bucket.w).of(n), options.pw.unwrap_or(bucket.pw).of(n));
     sizes(options, bucket, n, ("w", w), ("pw", pw))
 }
 
 #[inline(always)]
-fn replicas(options: &Options, bucket: &Bucket, replication: u8) -> Result<u8, Failure> {
+fn replicas(options: &Options, bucket: &BucketSettings, replication: u8) -> Result<u8, Failure> {
     let most = bucket.n.unwrap_or(replication).min(replication);
     match options.n.filter(|_| options.locality().is_none()) {
         Some(0) => Err(Failure::Invalid("n=0: at least one replica must be used".into())),
@@ -83,7 +83,7 @@ fn replicas(options: &Options, bucket: &Bucket, replication: u8) -> Result<u8, F
 #[inline(always)]
 fn sizes(
     options: &Options,
-    bucket: &Bucket,
+    bucket: &BucketSettings,
     n: u8,
     (name, needed): (&str, u8),
     (primary_name, primaries): (&str, u8),
@@ -111,20 +111,20 @@ mod tests {
     use crate::bucket::QuorumSize::*;
 
     fn refused(options: Options) -> String {
-        write_sizes(&options, &Bucket::default(), 3).unwrap_err().to_string()
+        write_sizes(&options, &BucketSettings::default(), 3).unwrap_err().to_string()
     }
 
     #[test]
     fn named_sizes_depend_on_n() {
         let options = Options { n: Some(2), r: Some(All), ..Options::default() };
-        let sizes = read_sizes(&options, &Bucket::default(), 3).unwrap();
+        let sizes = read_sizes(&options, &BucketSettings::default(), 3).unwrap();
         assert_eq!(sizes, QuorumSizes { n: 2, needed: 2, primaries: 0, sloppy: true });
     }
 
     #[test]
     fn strict_means_primaries_only() {
         let options = Options { w: Some(Count(3)), strict: true, ..Options::default() };
-        let sizes = write_sizes(&options, &Bucket::default(), 3).unwrap();
+        let sizes = write_sizes(&options, &BucketSettings::default(), 3).unwrap();
         assert_eq!(sizes, QuorumSizes { n: 3, needed: 3, primaries: 3, sloppy: false });
     }
 

@@ -17,7 +17,7 @@ use super::collection::merge::{self, Counter};
 use super::id::NodeId;
 use super::key::Key;
 use super::version::{Object, Payload, Sibling};
-use crate::policy::Locality;
+use crate::bucket::Locality;
 
 /// A request's consistency level and timeout. `None` selects the bucket's setting.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]

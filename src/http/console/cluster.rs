@@ -111,12 +111,12 @@ pub async fn locate(
         return Err(unexpected_answer());
     };
     let view = node.ring.load();
-    let bucket = view.buckets.get(&key.bucket);
-    if bucket.is_transactional() {
+    let bucket = view.buckets.settings(&key.bucket);
+    if bucket.transactions {
         relocate(&mut report, &view.ring, &key.bucket, bucket);
     }
     let mut document = json!(report);
-    document["transactions"] = bucket.is_transactional().into();
+    document["transactions"] = bucket.transactions.into();
     document["epoch"] = report.epoch.to_string().into();
     document["since"] = report.since.to_string().into();
     Ok(HttpResponse::Ok().json(document))

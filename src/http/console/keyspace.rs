@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use actix_web::{HttpResponse, web};
 use bytes::Bytes;
+use kv_core::bucket::Eviction;
 use kv_core::key::DEFAULT_BUCKET;
 use kv_node::NodeHandle;
 use kv_node::lister::keyspace::RECENT;
@@ -30,32 +31,31 @@ pub async fn buckets(
     let (view, counters) = (node.ring.load(), BTreeMap::from_iter(stats.counters));
     let count_of = |name: &Bytes| Some(counts.as_ref()?.get(name).copied().unwrap_or_default());
 
-    let configured = BTreeMap::from(view.buckets.clone()).into_keys().chain([DEFAULT_BUCKET.into()]).map(Bytes::from);
+    let configured = view.buckets.configured().keys().cloned().chain([DEFAULT_BUCKET.into()]).map(Bytes::from);
     let counted = counts.iter().flat_map(|counts| counts.keys().cloned());
     let mut names = Vec::from_iter(BTreeSet::from_iter(configured.chain(counted)));
     names.sort_by_cached_key(|name| Reverse(count_of(name).map(|count| count.keys)));
 
     let summary = |name: &Bytes| {
-        // The serialized policy omits the properties that are not set.
-        let (policy, replication) = (json!(view.buckets.policy(name)), view.ring.replication);
-        let (kind, count, bytes) = match groups.iter().find(|group| group.bucket == *name) {
-            Some(group) => ("transactional", group.leader.and(count_of(name)), group.leader.map(|_| group.bytes)),
+        let (bucket, replication) = (view.buckets.settings(name), view.ring.replication);
+        let (count, bytes) = match groups.iter().find(|group| group.bucket == *name) {
+            Some(group) => (group.leader.and(count_of(name)), group.leader.map(|_| group.bytes)),
             None => {
                 let bytes = counters.get(&format!("buckets.{}.bytes", String::from_utf8_lossy(name))).copied();
-                let (kind, count) = (if view.buckets.merges(name) { "merging" } else { "ordinary" }, count_of(name));
-                (kind, count, bytes.or(count.is_some_and(|count| count.keys == 0).then_some(0)))
+                let count = count_of(name);
+                (count, bytes.or(count.is_some_and(|count| count.keys == 0).then_some(0)))
             }
         };
         json!({
             "name": escape(name),
-            "kind": kind,
-            "locality": view.buckets.policy(name).locality,
-            "replicas": view.buckets.get(name).n.unwrap_or(replication).min(replication),
+            "kind": bucket.kind(),
+            "locality": bucket.locality,
+            "replicas": bucket.n.unwrap_or(replication).min(replication),
             "keys": count.map(|count| count.keys),
             "expiring": count.map(|count| count.expiring),
             "bytes": bytes,
-            "max_bytes": policy["max_bytes"],
-            "eviction": policy["eviction"],
+            "max_bytes": bucket.max_bytes,
+            "eviction": (bucket.eviction != Eviction::None).then_some(bucket.eviction),
         })
     };
     let buckets = Vec::from_iter(names.iter().take(BUCKETS_MAX).map(summary));

@@ -99,7 +99,7 @@ pub async fn of_redundancy(
 /// Covers only this node's clients, because the released `Sample` cannot carry the counts of other nodes.
 pub fn of_non_atomic_transactions(node: &NodeHandle, options: &str) -> Vec<Problem> {
     let (id, mut counts) = (node.config.node.id, node.redis.non_atomic.counts());
-    counts.retain(|bucket, _| node.ring.load().buckets.group(bucket).is_none());
+    counts.retain(|bucket, _| !node.ring.load().buckets.is_transactional(bucket));
     Vec::from_iter(counts.iter().map(|(bucket, number)| {
         let (bucket, transactions) = (bucket.escape_ascii(), count(number, "transaction"));
         let summary = format!("Node {id} ran {transactions} over several keys of bucket {bucket}.");

@@ -7,9 +7,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use kv_coordination::registry::{decode_policies, encode_policies};
+use kv_coordination::registry::compat::{EXTENSIONS_PATH, Extensions};
 use kv_core::access::{Denied, Need, Right};
-use kv_core::bucket::Bucket;
+use kv_core::compat::Bucket;
 use kv_core::id::{NodeId, Partition};
 use kv_core::listing::Cursor;
 use kv_core::request::{Failure, Operation, Request};
@@ -18,7 +18,7 @@ use kv_wire::group::GroupReport;
 use kv_wire::list::{ListPage, ListRequest};
 use kv_wire::report::{BackupRequest, Inspect, Inspection};
 use kv_wire::sample::Sample;
-use kv_wire::tree::{POLICIES, TreeAnswer, TreeFailure, TreeRequest};
+use kv_wire::tree::{TreeAnswer, TreeFailure, TreeRequest};
 use kv_wire::workload::{INSPECT_WORKLOAD, WorkloadReports};
 
 use super::Caller;
@@ -142,7 +142,7 @@ impl NodeHandle {
             self.stats.count(Counter::Overloaded);
             return Err(overloaded("limits.calls_in_flight_max"));
         };
-        if self.ring.load().buckets.group(&request.bucket).is_some() {
+        if self.ring.load().buckets.is_transactional(&request.bucket) {
             return self.redis.groups.get()?.list(request, deadline).await;
         }
         self.lister.send(List { request, deleted, deadline, permit }).await.unwrap_or(Err(Failure::ShuttingDown))
@@ -151,7 +151,7 @@ impl NodeHandle {
     /// Counts a bucket's keys. Replicas keep counts only for whole buckets, so for a caller with narrower read access
     /// every partition is reported as unknown and has to be listed.
     pub async fn count(&self, caller: &Caller, bucket: Bytes, deadline: Moment) -> Result<Counted, Failure> {
-        if !caller.could(Need::Bucket(Right::Read, &bucket)) || self.ring.load().buckets.group(&bucket).is_some() {
+        if !caller.could(Need::Bucket(Right::Read, &bucket)) || self.ring.load().buckets.is_transactional(&bucket) {
             let unknown = (0..self.ring.load().ring.partitions()).map(|partition| Partition(partition as u16));
             return Ok(Counted { keys: 0, unknown: unknown.collect() });
         }
@@ -240,7 +240,7 @@ impl NodeHandle {
         // The audit text omits znode data, which may be secret.
         let (need, change) = match &request {
             TreeRequest::Buckets => (Need::Login, None),
-            TreeRequest::Get { path, .. } if path == POLICIES => (Need::Login, None),
+            TreeRequest::Get { path, .. } if path == EXTENSIONS_PATH => (Need::Login, None),
             TreeRequest::Get { .. } | TreeRequest::List { .. } | TreeRequest::Watch { .. } => (ADMIN, None),
             TreeRequest::Create { path, .. } => (ADMIN, Some(format!("coord create {path}"))),
             TreeRequest::Set { path, .. } => (ADMIN, Some(format!("coord set {path}"))),
@@ -256,10 +256,10 @@ impl NodeHandle {
         match (&mut answer, change) {
             (answer, Some(change)) => caller.changed(&change, answer),
             (Ok(TreeAnswer::Buckets(report)), _) => hide_others(caller, &mut report.buckets),
-            (Ok(TreeAnswer::Node(node)), _) if node.path == POLICIES => {
-                let mut policies = decode_policies(&node.data).unwrap_or_default();
-                policies.retain(|name, _| caller.could(Need::Properties(name.as_bytes())));
-                node.data = encode_policies(&policies);
+            (Ok(TreeAnswer::Node(node)), _) if node.path == EXTENSIONS_PATH => {
+                let mut extensions = Extensions::decode(&node.data).unwrap_or_default();
+                extensions.retain(|name| caller.could(Need::Properties(name.as_bytes())));
+                node.data = extensions.encode();
             }
             // The permission may have been revoked while the watch was waiting.
             (Ok(TreeAnswer::Watched(_)), _) => caller.may(ADMIN)?,

@@ -245,8 +245,8 @@ impl Bootstrap {
                     let stores = participants.iter().map(|(id, endpoint)| (endpoint.node(), id.store));
                     let stores: BTreeMap<NodeId, StoreId> = stores.chain([own]).collect();
                     let founding = founding(&config, cluster, &stores);
-                    let (policies, mut draw) = (env.configured_policies(), || super::draw(&mut rng));
-                    let founded = registry::found_with(&*session, &founding, policies, env.wall_ms(), &mut draw).await;
+                    let (buckets, mut draw) = (&env.configured_buckets(&config), || super::draw(&mut rng));
+                    let founded = registry::found_with(&*session, &founding, buckets, env.wall_ms(), &mut draw).await;
                     // If closing fails, the session expires.
                     let _ = session.close().await;
                     match founded {

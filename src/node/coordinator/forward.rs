@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
+use kv_core::bucket::Locality;
 use kv_core::id::StoreId;
 use kv_core::path::Scope;
-use kv_core::policy::Locality;
 use kv_core::version::{Timestamp, from_wall_us};
 use kv_wire::handshake::VERSION_OF_CONSTRAINTS;
 use kv_wire::message::ToReplica;

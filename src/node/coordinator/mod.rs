@@ -51,7 +51,7 @@ use std::time::Duration;
 
 use actix::prelude::*;
 use bytes::Bytes;
-use kv_core::policy::Locality;
+use kv_core::bucket::Locality;
 
 use self::cluster::ClusterView;
 pub use self::cluster::CoordinatorParts;
@@ -207,7 +207,7 @@ impl Coordinator {
         let view = self.ops.cluster.ring().load();
         for ordered in calls {
             let Call { id, request, caller, .. } = &ordered.call;
-            let is_transactional = view.buckets.group(&request.operation.key().bucket).is_some();
+            let is_transactional = view.buckets.is_transactional(&request.operation.key().bucket);
             match self.ops.cluster.redis.as_ref().filter(|_| is_transactional).map(|redis| redis.groups.get()) {
                 None => self.admit(ordered),
                 Some(Ok(groups)) => groups.submit(ordered),

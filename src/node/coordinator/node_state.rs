@@ -2,9 +2,8 @@
 
 use std::time::Duration;
 
-use kv_core::bucket::Buckets;
+use kv_core::bucket::{BucketKind, BucketSettings};
 use kv_core::id::{NodeId, StoreId};
-use kv_core::key::Key;
 use kv_core::limits::Limits;
 use kv_core::path::NodeState;
 use kv_core::ring::Ring;
@@ -46,8 +45,8 @@ impl NodeState for ClusterView {
         ClusterView::accepts_writes(self)
     }
 
-    fn merges(&self, buckets: &Buckets, key: &Key) -> bool {
-        buckets.merges(&key.bucket) && self.redis.as_ref().is_some_and(|redis| redis.gate.is_enabled())
+    fn merges(&self, bucket: &BucketSettings) -> bool {
+        bucket.kind() == BucketKind::Merging && self.redis.as_ref().is_some_and(|redis| redis.gate.is_enabled())
     }
 
     fn live(&self) -> impl Fn(StoreId) -> bool {

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use kv_core::bucket::BucketSettings;
 use kv_core::id::{Epoch, Partition, StoreId};
 use kv_core::key::Key;
 use kv_core::path::{Placement, Scope, Source};
@@ -126,8 +127,15 @@ impl Operations {
     }
 
     /// Starts a write here, forwards it, or parks it until a newer ring arrives.
-    pub fn start_write(&mut self, view: &RingView, term: Term, header: Header, job: Box<Job>) -> Result<u64, Failure> {
-        let (own, bucket) = (self.cluster.store(), view.buckets.get(&header.key.bucket));
+    pub fn start_write(
+        &mut self,
+        view: &RingView,
+        bucket: &BucketSettings,
+        term: Term,
+        header: Header,
+        job: Box<Job>,
+    ) -> Result<u64, Failure> {
+        let own = self.cluster.store();
         // The quorum of an outdated round may be impossible with the partition's new replication factor.
         if job.mode.depends_on_read() && job.source.assigned_at() != Some(header.route.since) {
             return Err(Failure::Moved { epoch: header.route.since });

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use kv_core::bucket::BucketSettings;
 use kv_core::collection::{self, merge};
 use kv_core::id::StoreId;
 use kv_core::mutant;
@@ -30,11 +31,11 @@ const NO_OPERATION: u64 = 0;
 pub fn plan(
     cluster: &ClusterView,
     view: &RingView,
+    bucket: &BucketSettings,
     term: Term,
     header: &mut Header,
     options: &Options,
 ) -> Result<(ReadMachine, Vec<ReadAction>), Failure> {
-    let bucket = view.buckets.get(&header.key.bucket);
     let sizes = read_sizes(options, bucket, header.replication(&view.ring))?;
     header.has_preferred_replicas = match header.scope {
         Scope::Cluster => false,
@@ -45,7 +46,7 @@ pub fn plan(
     let (machine, actions) =
         ReadMachine::start(sizes, bucket.conflict, candidates(cluster, view, header, &header.route, sizes))
             .map_err(|shortfall| cluster.failure(header, Kind::Read, shortfall))?;
-    let mut machine = machine.valuing(NotFound::of(options, bucket));
+    let mut machine = machine.valuing(NotFound::resolve(options, bucket));
     machine.n_max = n_max(options, bucket);
     machine.prefers_primaries = header.is_ordered && sizes.needed > sizes.n / 2 && !mutant!(HedgeToFallback);
     Ok((machine, actions))

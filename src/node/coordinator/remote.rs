@@ -59,7 +59,7 @@ impl RemoteWrites {
     /// Sends a minted object to the primaries that are not on the write's own route. `id` belongs to no operation.
     pub fn send(&mut self, id: u64, header: &Header, object: &Bytes, cluster: &ClusterView, stores: &mut Stores) {
         let (view, Header { key, route: local, .. }, is_live) = (cluster.ring().load(), header, cluster.live());
-        let (route, n) = (view.route(local.partition), view.buckets.get(&key.bucket).n.unwrap_or(u8::MAX));
+        let (route, n) = (view.route(local.partition), view.buckets.settings(&key.bucket).n.unwrap_or(u8::MAX));
         let (partition, epoch, deadline_ms) = (route.partition, route.since, millis_left(header.deadline));
         let (bytes, sent_ms) = (WRITE_OVERHEAD_BYTES + key.name.len() + object.len(), cluster.env().wall_ms());
         let arriving = route.others(n).iter().filter(|store| !route.owners(n).contains(store));

@@ -4,10 +4,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use kv_core::bucket::Locality;
 use kv_core::id::{NodeId, StoreId};
 use kv_core::key::{Key, Token};
 use kv_core::path::{Requirements, RoutedRequest, Scope, Source, WriteMode};
-use kv_core::policy::Locality;
 use kv_core::request::{Answer, Edited, Failure, Kind, Request};
 use kv_core::ring::{Ring, Route};
 use kv_core::version::Timestamp;

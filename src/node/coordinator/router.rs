@@ -15,10 +15,10 @@
 
 use std::sync::Arc;
 
+use kv_core::bucket::{BucketSettings, Locality};
 use kv_core::id::{Epoch, Partition, StoreId};
 use kv_core::mutant;
 use kv_core::path::{Path, Requirements, RoutedRequest, Scope, Source, WriteMode, fits_zone};
-use kv_core::policy::Locality;
 use kv_core::request::{self, Answer, Failure, Kind, Request};
 use kv_core::ring::Route;
 use kv_core::version::Context;
@@ -52,21 +52,22 @@ impl<'a> Router<'a> {
         let (term, view) = self.ops.cluster.leased_ring();
         let key = job.request.operation.key().clone();
         let (cluster, partition) = (&self.ops.cluster, view.ring.partition_of(&key));
+        let bucket = view.buckets.settings(&key.bucket);
         let (scope, route) = match job.locality == Some(Locality::Zone) || view.is_zoned(&key.bucket) {
-            true => choose_scope(cluster, &view, partition, &job),
+            true => choose_scope(cluster, &view, bucket, partition, &job),
             false => (Scope::Cluster, view.route(partition).clone()),
         };
         let routed = RoutedRequest { is_zonal: scope == Scope::Zone, ..job.routed() };
-        let (kind, path) = (job.kind(), Path::choose(cluster, &view.ring, &view.buckets, &route, routed));
+        let (kind, path) = (job.kind(), Path::choose(cluster, &view.ring, bucket, &route, routed));
         let mut header = Header::new(key, route, arrived, deadline);
         header.scope = scope;
         (header.is_ordered, header.needs_context) = (job.source.is_ordered(), job.needs_context);
         let started = match path {
             Ok(Path::Read) => {
-                let planned = read::plan(&self.ops.cluster, &view, term, &mut header, &job.request.options);
+                let planned = read::plan(&self.ops.cluster, &view, bucket, term, &mut header, &job.request.options);
                 planned.map(|(machine, actions)| self.ops.start_read(header, machine, actions))
             }
-            Ok(Path::Write) => self.ops.start_write(&view, term, header, job),
+            Ok(Path::Write) => self.ops.start_write(&view, bucket, term, header, job),
             Ok(Path::Queue(needs)) => Ok(self.enqueue(header, job, needs)),
             Ok(Path::Forward(primary)) => Ok(self.ops.forward(header, ForwardOp::new(job, vec![primary]))),
             Ok(Path::AwaitRing(epoch)) => Ok(self.ops.await_ring(header, job, epoch)),
@@ -298,11 +299,17 @@ impl<'a> Router<'a> {
 
 /// For a request that asks for a local quorum, or whose bucket does.
 #[inline(never)]
-fn choose_scope(cluster: &ClusterView, view: &RingView, partition: Partition, job: &Job) -> (Scope, Arc<Route>) {
+fn choose_scope(
+    cluster: &ClusterView,
+    view: &RingView,
+    bucket: &BucketSettings,
+    partition: Partition,
+    job: &Job,
+) -> (Scope, Arc<Route>) {
     let key = job.request.operation.key();
     let is_zonal = job.locality.map_or(job.source.assigned_at().is_none(), |locality| locality == Locality::Zone);
     match cluster.route(view, key, partition, is_zonal && job.constraints.hold.is_none()) {
-        (Scope::Zone, local) if !fits_zone(cluster, &view.buckets, [view.route(partition), &local], job.routed()) => {
+        (Scope::Zone, local) if !fits_zone(cluster, bucket, [view.route(partition), &local], job.routed()) => {
             cluster.route(view, key, partition, false)
         }
         chosen => chosen,

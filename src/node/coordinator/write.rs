@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use kv_core::bucket::{BlindWrite, Bucket};
+use kv_core::bucket::{BlindWrite, BucketSettings};
 use kv_core::collection::{self, Collection, diff, merge, patch};
 use kv_core::id::StoreId;
 use kv_core::key::Key;
@@ -45,7 +45,7 @@ pub enum Content {
 }
 
 impl Content {
-    pub fn of(cluster: &ClusterView, job: &Job, bucket: &Bucket) -> Result<Content, Failure> {
+    pub fn of(cluster: &ClusterView, job: &Job, bucket: &BucketSettings) -> Result<Content, Failure> {
         if let Operation::Merge { key, object, held_ms } = &job.request.operation {
             return Content::restored(cluster, key, object, *held_ms);
         }

@@ -4,14 +4,15 @@ use std::sync::Weak;
 use std::time::Duration;
 
 use kv_coordination::api::Session;
-use kv_coordination::registry::{self, BucketChanges, View};
+use kv_coordination::registry::compat::EXTENSIONS_PATH;
+use kv_coordination::registry::{self, View};
+use kv_core::bucket::{BucketSettings, PROPERTIES, PropertyChanges};
+use kv_core::compat::{Bucket, is_extension};
 use kv_core::group::Phase;
-use kv_core::policy::BucketPolicy;
 use kv_core::request::Failure;
-use kv_wire::tree::{BucketsReport, NodeStat, POLICIES, TreeAnswer, TreeFailure, TreeNode};
+use kv_wire::tree::{BucketsReport, NodeStat, TreeAnswer, TreeFailure, TreeNode};
 
 use super::Gateway;
-use crate::redis::Feature;
 
 /// More than the number of properties that a bucket has.
 const PROPERTIES_MAX: usize = 32;
@@ -32,10 +33,10 @@ impl Gateway {
         }))
     }
 
-    /// Answers a read of [`POLICIES`].
-    pub(super) async fn policies(&self, session: &dyn Session) -> Result<TreeAnswer, TreeFailure> {
-        let data = registry::encode_policies(&self.view(session).await?.ring.policies());
-        Ok(TreeAnswer::Node(TreeNode { path: POLICIES.into(), data, stat: NodeStat::default(), revision: 0 }))
+    /// Answers a read of [`EXTENSIONS_PATH`].
+    pub(super) async fn extensions(&self, session: &dyn Session) -> Result<TreeAnswer, TreeFailure> {
+        let data = self.view(session).await?.ring.extensions().encode();
+        Ok(TreeAnswer::Node(TreeNode { path: EXTENSIONS_PATH.into(), data, stat: NodeStat::default(), revision: 0 }))
     }
 
     pub(super) async fn set_bucket(
@@ -48,45 +49,40 @@ impl Gateway {
             let reason = format!("specify between 1 and {PROPERTIES_MAX} properties to set");
             return Err(TreeFailure::Invalid { reason });
         }
-        let (mut changes, mut transactions) = (BucketChanges::default(), None);
-        let mut policy_changes = vec![];
-        for (property, value) in properties {
-            if property == "transactions" {
-                let reason = format!("invalid value '{value}' for transactions: expected true or false");
-                transactions = Some(value.parse().map_err(|_| TreeFailure::Invalid { reason })?);
-            } else if BucketPolicy::PROPERTIES.contains(&property.as_str()) {
-                self.check_supported(property, value).await?;
-                policy_changes.push((property.as_str(), value.as_str()));
-            } else {
-                changes.add(property, value).map_err(|error| self.registry_failure(error))?;
-            }
+        let mut changes = PropertyChanges::default();
+        for (name, value) in properties {
+            changes.add(name, value).map_err(|error| TreeFailure::Invalid { reason: error.to_string() })?;
         }
+        self.check_supported(changes.values()).await?;
+        let transactions = changes.transactions();
         // The change would be reverted anyway, but it pauses the bucket's requests meanwhile.
         if transactions == Some(true) && !self.view(session).await?.ring.groups().contains_key(bucket) {
             self.check_empty(bucket).await?;
         }
-        let set = registry::update_bucket(session, bucket, &changes, &policy_changes, transactions).await;
+        let set = registry::update_bucket(session, bucket, &changes).await;
         let set = set.map_err(|error| self.registry_failure(error))?;
-        let (view, bucket) = match transactions {
+        let (view, settings) = match transactions {
             Some(is_enabled) => {
                 (self.await_mode(session, bucket, is_enabled).await?, set.with_transactions(is_enabled))
             }
             None => (self.view(session).await?, set),
         };
+        let bucket = Bucket::encode(&settings);
         Ok(TreeAnswer::BucketSet { epoch: view.ring.epoch, replication: view.cluster.replication, bucket })
     }
 
-    /// A node of an older release would ignore a policy.
-    async fn check_supported(&self, property: &str, value: &str) -> Result<(), TreeFailure> {
-        let mut policy = BucketPolicy::default();
-        policy.set(property, value).map_err(|error| TreeFailure::Invalid { reason: error.to_string() })?;
-        if policy != BucketPolicy::default()
+    /// A node would ignore an extension that its release does not know.
+    async fn check_supported(&self, settings: &BucketSettings) -> Result<(), TreeFailure> {
+        let set = PROPERTIES.iter().filter(|property| is_extension(property) && property.is_set(settings));
+        if let Some(newest) = set.max_by_key(|property| property.since)
             && let Some(redis) = self.redis.get().and_then(Weak::upgrade)
         {
             redis.gate.settled().await;
-            if !redis.gate.allows(Feature::Streams) {
+            if redis.gate.newest().is_none_or(|feature| (feature as u16) < newest.since) {
+                let (name, value, release) =
+                    (newest.name, newest.get(settings), kv_wire::release::first_with(newest.since));
                 let reason = format!(
-                    "{property}={value} needs release 0.1.3 on every member; start, upgrade or remove the others, \
+                    "{name}={value} needs release {release} on every member; start, upgrade or remove the others, \
                      then set it again"
                 );
                 return Err(TreeFailure::Invalid { reason });

@@ -4,8 +4,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kv_coordination::api::Session;
+use kv_coordination::registry::compat::EXTENSIONS_PATH;
 use kv_coordination::tree::{CreateMode, Path, Stat};
-use kv_wire::tree::{POLICIES, Seen, TreeAnswer, TreeFailure, TreeRequest};
+use kv_wire::tree::{Seen, TreeAnswer, TreeFailure, TreeRequest};
 use tokio::sync::watch;
 use tokio::time::timeout;
 
@@ -85,9 +86,9 @@ impl GatewayConnection {
         let session = self.gateway.session()?;
         let session = &**session;
         let answer = match request {
-            TreeRequest::Get { path: at, sync } if at == POLICIES => {
+            TreeRequest::Get { path: at, sync } if at == EXTENSIONS_PATH => {
                 self.sync_if(session, sync).await?;
-                return self.gateway.policies(session).await;
+                return self.gateway.extensions(session).await;
             }
             TreeRequest::Get { path: at, sync } => {
                 let at = path(&at)?;

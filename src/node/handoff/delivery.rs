@@ -149,7 +149,7 @@ pub(super) fn is_down(store: StoreId, reachable: &[StoreId], presence: Option<&P
 fn places(view: &RingView, key: &Key) -> BTreeSet<StoreId> {
     let ring = &view.ring;
     let partition = ring.partition_of(key);
-    let n = view.buckets.get(&key.bucket).n.unwrap_or(u8::MAX) as usize;
+    let n = view.buckets.settings(&key.bucket).n.unwrap_or(u8::MAX) as usize;
     ring.owners(partition).take(n).chain(ring.others(partition).take(n)).map(|member| member.store).collect()
 }
 

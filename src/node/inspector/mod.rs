@@ -302,7 +302,7 @@ impl InspectorParts {
         RingReport {
             cluster: self.config.cluster.name.clone(),
             ring: view.ring.clone(),
-            buckets: BTreeMap::from(view.buckets.clone()).into_iter().collect(),
+            buckets: kv_core::compat::encode_buckets(view.buckets.configured()),
         }
     }
 }

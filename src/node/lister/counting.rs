@@ -50,7 +50,7 @@ impl Lister {
         let (answer, answered) = oneshot::channel();
         let (view, reached) = (self.parts.ring.load_full(), self.parts.health.load_full());
         let id = self.stores.number();
-        let n = bucket.and_then(|bucket| view.buckets.get(bucket).n).unwrap_or(u8::MAX);
+        let n = bucket.and_then(|bucket| view.buckets.settings(bucket).n).unwrap_or(u8::MAX);
         let (mut missing, mut counted) = (BTreeMap::new(), BucketCounts::default());
         for partition in (0..view.ring.partitions()).map(|partition| Partition(partition as u16)) {
             let mut owners = bucket.map_or(vec![], |bucket| near_set(&view, partition, bucket, self.parts.store));

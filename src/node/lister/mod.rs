@@ -129,7 +129,7 @@ impl Lister {
         ctx: &mut Context<Self>,
     ) {
         let view = self.parts.ring.load_full();
-        let bucket = view.buckets.get(&asked.request.bucket);
+        let bucket = view.buckets.settings(&asked.request.bucket);
         let mut sizes = match read_sizes(&Options::default(), bucket, view.ring.replication_of(asked.cursor.partition))
         {
             Ok(sizes) => sizes,

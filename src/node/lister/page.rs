@@ -72,7 +72,7 @@ impl PageRequest {
             Stage::Values => names = partly_listed(&pages),
             Stage::Lookup { values, .. } => pages.push(std::mem::take(values)),
         }
-        let merged = merge(pages, request.keys_max as usize, view.buckets.get(&request.bucket).conflict);
+        let merged = merge(pages, request.keys_max as usize, view.buckets.settings(&request.bucket).conflict);
         names.retain(|name| find(&merged.entries, name).is_some_and(|object| !object.is_deleted(now_ms)));
         if !names.is_empty() {
             *stage = Stage::Lookup { values: OwnerPage { entries: merged.entries, end: merged.end }, names };

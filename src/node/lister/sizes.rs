@@ -56,7 +56,7 @@ impl NodeHandle {
     /// The size that a bucket's `max_bytes` applies to. Zero if it is unknown.
     #[doc(hidden)]
     pub async fn limited_bytes(&self, bucket: &[u8]) -> u64 {
-        if self.ring.load().buckets.group(bucket).is_some() {
+        if self.ring.load().buckets.is_transactional(bucket) {
             let reports = self.group_reports().await;
             return reports.iter().find(|report| report.bucket.as_bytes() == bucket).map_or(0, |report| report.bytes);
         }
@@ -69,8 +69,9 @@ impl NodeHandle {
     }
 
     fn exceeds_limit(&self, bucket: &[u8], bytes: u64) -> bool {
-        let buckets = &self.ring.load().buckets;
-        buckets.group(bucket).is_none() && buckets.policy(bucket).max_bytes.is_some_and(|max_bytes| bytes > max_bytes)
+        let view = self.ring.load();
+        let bucket = view.buckets.settings(bucket);
+        !bucket.transactions && bucket.max_bytes.is_some_and(|max_bytes| bytes > max_bytes)
     }
 
     pub(crate) async fn watch_size_limits(self) {

@@ -210,8 +210,8 @@ impl Watcher {
                 self.published = Some(epoch);
             }
             if !std::mem::replace(&mut self.compared, true) {
-                let mut differences = registry::differences(&view, &parts.config.cluster);
-                differences.extend(registry::policy_differences(&view, parts.env.configured_policies()));
+                let cluster = &parts.config.cluster;
+                let differences = registry::differences_with(&view, cluster, &parts.env.configured_buckets(cluster));
                 differences.iter().for_each(|told| log::warn!("{told}"));
             }
             parts.listener.seen(&view);

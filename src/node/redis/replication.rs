@@ -57,7 +57,7 @@ impl NodeHandle {
 
     async fn poll_replicas(&self, arbiter: usize, key: &Key, w: usize, progress: &mut Progress) {
         let view = self.ring.load_full();
-        let n = view.buckets.get(&key.bucket).n.unwrap_or(u8::MAX);
+        let n = view.buckets.settings(&key.bucket).n.unwrap_or(u8::MAX);
         let primaries = view.route(view.ring.partition_of(key)).owners(n);
         progress.holders.retain(|store| primaries.contains(store));
         if progress.holders.len() == primaries.len() {

@@ -185,7 +185,7 @@ impl NodeHandle {
             }
             RedisRequest::Wake { key, kind } => redis.waiters.wake(key, kind),
             RedisRequest::Query { key, values, program } => {
-                let on_siblings = self.ring.load().buckets.get(&key.bucket).resp_siblings;
+                let on_siblings = self.ring.load().buckets.settings(&key.bucket).resp_siblings;
                 let setting =
                     Setting { limits: &self.config.node.limits.object, now_ms: self.env.wall_ms(), on_siblings };
                 let mut state =

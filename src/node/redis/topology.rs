@@ -152,7 +152,7 @@ impl NodeHandle {
     /// Whether Cluster clients are given one primary, which is the leader of database 0.
     #[doc(hidden)]
     pub fn has_single_shard(&self) -> bool {
-        self.ring.load().buckets.group(DEFAULT_BUCKET.as_bytes()).is_some()
+        self.ring.load().buckets.is_transactional(DEFAULT_BUCKET.as_bytes())
     }
 
     /// Whether a client whose command has failed should look for another node. The connections of Sentinel and Cluster

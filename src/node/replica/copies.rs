@@ -114,7 +114,7 @@ impl Replica {
         let slot = self.records.load(partition, key).ok().filter(|slot| self.records.decode_newest(*slot).is_ok());
         let ours = slot.map(|slot| self.records.newest_root(slot)).transpose()?.flatten();
         let (pages, workers) = (self.records.pages().clone(), self.parts.env.workers().clone());
-        let conflict = self.parts.ring.load().buckets.get(&key.bucket).conflict;
+        let conflict = self.parts.ring.load().buckets.settings(&key.bucket).conflict;
         Ok(CopyTask { key: key.clone(), ours, conflict, pages, workers })
     }
 

@@ -51,7 +51,7 @@ impl Replica {
 
     /// The merge of the stored object with a delta, as a patch.
     pub(super) fn join_delta(&mut self, turn: &Turn, key: &Key, ours: &Object, delta: &Delta) -> PageResult<Object> {
-        let conflict = turn.ring.view.buckets.get(&key.bucket).conflict;
+        let conflict = turn.ring.view.buckets.settings(&key.bucket).conflict;
         let (joined, changed) =
             delta.join(ours, self.overlap(key, ours, delta), conflict, Pages { key, source: &self.page_source() })?;
         changed.into_iter().for_each(|changed| self.changes.record(key, ours, joined.clock(), changed));

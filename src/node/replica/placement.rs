@@ -56,7 +56,7 @@ impl Placement {
     /// Whether this store is a primary of the key, given the replication factor of its bucket.
     pub fn is_primary_of(&self, partition: Partition, key: &Key) -> bool {
         let view = self.ring.load();
-        let n = view.buckets.get(&key.bucket).n.unwrap_or(u8::MAX);
+        let n = view.buckets.settings(&key.bucket).n.unwrap_or(u8::MAX);
         view.ring.owns(self.store, partition, n)
     }
 

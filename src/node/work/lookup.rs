@@ -17,7 +17,7 @@ pub struct StoreLookup<'a> {
 
 impl KeyLookup for StoreLookup<'_> {
     fn replicas(&self, key: &Key) -> usize {
-        self.view.buckets.get(&key.bucket).n.unwrap_or(u8::MAX).into()
+        self.view.buckets.settings(&key.bucket).n.unwrap_or(u8::MAX).into()
     }
 
     fn is_hinted(&self, stored: &Bytes) -> bool {

@@ -70,7 +70,7 @@ async fn held_move(
     existing: Existing,
 ) -> CommandResult<Option<bool>> {
     // The keys of a transactional bucket have no queue to hold.
-    let has_queue = |key: &Key| client.node().ring.load().buckets.group(&key.bucket).is_none();
+    let has_queue = |key: &Key| !client.node().ring.load().buckets.is_transactional(&key.bucket);
     let run = async |client: &Client| move_value(client, source, destination, existing).await;
     if !has_queue(source) {
         return run(client).await;

@@ -102,7 +102,8 @@ fn acknowledged(client: &Client) -> Vec<Progress> {
         writes.quorums.push((client.bucket.clone(), Some(QuorumSize::All)));
     }
     let describe = |(bucket, w): (Bytes, Option<QuorumSize>)| {
-        let (properties, is_transactional) = (view.buckets.get(&bucket), view.buckets.group(&bucket).is_some());
+        let properties = view.buckets.settings(&bucket);
+        let is_transactional = properties.transactions;
         let n = properties.n.unwrap_or(u8::MAX).min(view.ring.replication);
         let w = if is_transactional { QuorumSize::Quorum } else { w.unwrap_or(properties.w) };
         let keys =

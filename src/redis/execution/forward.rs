@@ -129,7 +129,7 @@ impl Planned {
         match &self.plan {
             Plan::Forward(_) => true,
             Plan::Task(task) if let Scope::Keys(keys) = &task.scope => {
-                keys.iter().any(|key| self.client.node().ring.load().buckets.group(&key.bucket).is_some())
+                keys.iter().any(|key| self.client.node().ring.load().buckets.is_transactional(&key.bucket))
             }
             _ => false,
         }

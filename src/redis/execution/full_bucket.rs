@@ -4,7 +4,7 @@
 //! whole command, transaction or script.
 
 use bytes::Bytes;
-use kv_core::policy::bucket_full;
+use kv_core::compat::bucket_full;
 use kv_core::request::{Change, Failure, Operation};
 use kv_node::NodeHandle;
 

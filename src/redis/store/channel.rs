@@ -133,7 +133,7 @@ impl Channel {
     pub fn recent_writes(&self) -> RecentWrites {
         let (mut writes, view) = (lock(&self.unsent).writes.close(), self.node.ring.load());
         let slots = lock(&self.slots);
-        let buckets = slots.iter().map(|slot| slot.bucket()).filter(|bucket| view.buckets.group(bucket).is_some());
+        let buckets = slots.iter().map(|slot| slot.bucket()).filter(|bucket| view.buckets.is_transactional(bucket));
         writes.quorums.extend(buckets.map(|bucket| (bucket.clone(), None)));
         writes
     }

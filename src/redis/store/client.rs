@@ -5,12 +5,12 @@ use std::sync::Arc;
 use bytes::Bytes;
 use kv_config::NodeLimits;
 use kv_core::access::{Denied, Need, Right};
+use kv_core::bucket::Locality;
 use kv_core::bucket::{OnSiblings, QuorumSize};
 use kv_core::collection::{Kind, is_marker, kind_of};
 use kv_core::id::NodeId;
 use kv_core::key::{DEFAULT_BUCKET, Key};
 use kv_core::listing::Cursor;
-use kv_core::policy::Locality;
 use kv_core::request::{Answer, Change, Condition, Edit, Edited, Failure, Operation, Options, Request, Setting, Value};
 use kv_node::NodeHandle;
 use kv_node::access::Caller;
@@ -128,7 +128,7 @@ impl Client {
     }
 
     pub fn on_siblings(&self) -> OnSiblings {
-        self.node().ring.load().buckets.get(&self.bucket).resp_siblings
+        self.node().ring.load().buckets.settings(&self.bucket).resp_siblings
     }
 
     /// Whether the key's bucket has `collections = merge`, and every member supports that.

@@ -4,7 +4,7 @@
 //! protocol, so the client's node only copies the reply.
 
 use bytes::{BufMut, Bytes, BytesMut};
-use kv_core::policy::Eviction;
+use kv_core::bucket::Eviction;
 use kv_core::request::{Answer, Edited, Failure, Kind};
 use kv_node::env::now;
 use kv_node::redis::Feature;
@@ -55,19 +55,19 @@ pub fn parse_step(mut step: Bytes) -> Option<(StepKind, Protocol, Strings)> {
 impl Client {
     #[inline]
     pub fn is_transactional(&self) -> bool {
-        self.node().ring.load().buckets.group(&self.bucket).is_some()
+        self.node().ring.load().buckets.is_transactional(&self.bucket)
     }
 
     /// The database's limit as Redis's `maxmemory` and `maxmemory-policy`.
     pub fn memory_limit(&self) -> (u64, &'static str) {
         let view = self.node().ring.load();
-        let policy = view.buckets.policy(&self.bucket);
-        let name = match policy.eviction {
+        let bucket = view.buckets.settings(&self.bucket);
+        let name = match bucket.eviction {
             Eviction::Lru => "allkeys-lru",
             Eviction::Ttl => "volatile-ttl",
             _ => "noeviction",
         };
-        (policy.max_bytes.unwrap_or(0), name)
+        (bucket.max_bytes.unwrap_or(0), name)
     }
 
     /// Of the buckets that this node leads, so that the sum over all nodes is the cluster's count.

@@ -1,9 +1,9 @@
 //! A connection's recent writes to ordinary buckets, for `WAIT`.
 
 use bytes::Bytes;
+use kv_core::bucket::Locality;
 use kv_core::bucket::QuorumSize;
 use kv_core::key::Key;
-use kv_core::policy::Locality;
 use kv_core::request::Options;
 
 /// Most connections never use `WAIT`, so the limit is low until they do.

@@ -10,8 +10,8 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use foldhash::HashMap;
+use kv_core::bucket::Eviction;
 use kv_core::id::Partition;
-use kv_core::policy::Eviction;
 use kv_core::version::Timestamp;
 use xxhash_rust::xxh3::xxh3_64;
 

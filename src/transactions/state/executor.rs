@@ -9,9 +9,9 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use foldhash::HashMap;
+use kv_core::bucket::Eviction;
 use kv_core::collection::Kind;
 use kv_core::id::StoreId;
-use kv_core::policy::Eviction;
 use kv_core::request::Failure;
 use kv_core::{allowance, msgpack, mutant};
 

@@ -4,7 +4,7 @@
 //! rebalance raises it, each in one write with a new ring. A partition with more primaries than that uses them all, and
 //! bucket properties that are valid for the lower factor are valid in either direction.
 
-use kv_core::bucket::Bucket;
+use kv_core::bucket::BucketSettings;
 use kv_core::ring::change::{Action, Direction, Refusal};
 
 use super::super::buckets;
@@ -55,13 +55,13 @@ pub(super) fn can_be_forced(view: &View, refusal: &Refusal) -> bool {
 /// Fails if a bucket's properties would be invalid with the factor `to`, or would promise less.
 pub(super) fn check_buckets(view: &View, to: u8) -> Result<(), Error> {
     let from = target(view, Direction::Forward);
-    for (name, bucket) in &view.buckets {
+    for (name, bucket) in &view.bucket_settings() {
         // With a single replica, every size is a majority by accident.
         let is_weaker =
             || from > 1 && guarantees(bucket, from).into_iter().zip(guarantees(bucket, to)).any(|(was, is)| was && !is);
         let problem = match bucket.n {
             Some(n) if n > to => format!("has n={n}; set n=default, or at most {to},"),
-            None if buckets::check(name, bucket, to).is_err() || !bucket.is_transactional() && is_weaker() => format!(
+            None if buckets::check(name, bucket, to).is_err() || !bucket.transactions && is_weaker() => format!(
                 "has quorums that would be impossible, or lose their majority or overlap, with {to} replicas; set \
                  its r, w, pr and pw to quorum or all instead of numbers, or give it its own n,"
             ),
@@ -74,7 +74,7 @@ pub(super) fn check_buckets(view: &View, to: u8) -> Result<(), Error> {
 }
 
 /// Whether reads overlap writes, and which sizes are majorities.
-fn guarantees(bucket: &Bucket, n: u8) -> [bool; 6] {
+fn guarantees(bucket: &BucketSettings, n: u8) -> [bool; 6] {
     let [r, w, pr, pw] = [bucket.r, bucket.w, bucket.pr, bucket.pw].map(|size| u16::from(size.of(n)));
     [r + w, pr + pw, 2 * r, 2 * w, 2 * pr, 2 * pw].map(|sum| sum > n.into())
 }

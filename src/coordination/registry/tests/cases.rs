@@ -1,7 +1,7 @@
 //! Registration scenarios.
 
 use kv_config::ClusterConfig;
-use kv_core::bucket::Bucket;
+use kv_core::compat::Bucket;
 use kv_core::id::Epoch;
 use kv_wire::handshake;
 
@@ -31,7 +31,7 @@ async fn invalid_bootstrap_is_refused() {
     let twice = Founding { nodes: [founding(7).nodes, founding(7).nodes].concat(), ..founding(7) };
     let strange_voter = Founding { voters: vec![NodeId(9)], ..founding(7) };
     let odd_partitions = Founding { partitions: 15, ..founding(7) };
-    let unmet = BTreeMap::from([("b".into(), kv_core::bucket::Bucket { n: Some(4), ..Default::default() })]);
+    let unmet = BTreeMap::from([("b".into(), kv_core::compat::Bucket { n: Some(4), ..Default::default() })]);
     for bad in [twice, strange_voter, odd_partitions, Founding { buckets: unmet, ..founding(7) }] {
         let refused = found(&*session, &bad, 1, &mut counted()).await;
         assert!(matches!(refused, Err(Error::Invalid { .. })), "{refused:?}");

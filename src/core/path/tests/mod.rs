@@ -11,9 +11,9 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::{NodeState, Requirements, Source};
-use crate::bucket::{Bucket, Buckets, OnSiblings};
+use crate::bucket::{BucketKind, BucketSettings, OnSiblings};
 use crate::id::{Epoch, NodeId, Partition, StoreId};
-use crate::key::{DEFAULT_BUCKET, Key};
+use crate::key::Key;
 use crate::limits::Limits;
 use crate::request::{Change, Condition, Edit, Failure, Kind, Operation, Options, Request};
 use crate::ring::{Member, Ring, Route};
@@ -31,7 +31,7 @@ const MOVED: Failure = Failure::Moved { epoch: CURRENT };
 struct Scene {
     own: u128,
     route: Route,
-    bucket: Bucket,
+    bucket: BucketSettings,
     limits: Limits,
     down: Vec<u128>,
     drained: Vec<u128>,
@@ -47,7 +47,7 @@ impl Default for Scene {
         Scene {
             own: 1,
             route: Route { partition: Partition(0), since: CURRENT, owners, others: vec![], strangers },
-            bucket: Bucket::default(),
+            bucket: BucketSettings::default(),
             limits: Limits::default(),
             down: vec![],
             drained: vec![],
@@ -56,12 +56,6 @@ impl Default for Scene {
             is_starting: false,
             are_links_stable: true,
         }
-    }
-}
-
-impl Scene {
-    fn buckets(&self) -> Buckets {
-        Buckets::new([(&DEFAULT_BUCKET.to_string(), &self.bucket)])
     }
 }
 
@@ -98,8 +92,8 @@ impl NodeState for Scene {
         self.accepts_writes
     }
 
-    fn merges(&self, buckets: &Buckets, key: &Key) -> bool {
-        buckets.merges(&key.bucket)
+    fn merges(&self, bucket: &BucketSettings) -> bool {
+        bucket.kind() == BucketKind::Merging
     }
 
     fn live(&self) -> impl Fn(StoreId) -> bool {

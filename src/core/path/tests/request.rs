@@ -63,7 +63,7 @@ fn forward(store: u128) -> Result<Path, Failure> {
 fn choose(Case { scene, request, source, program, after, declined }: &Case) -> Result<Path, Failure> {
     let routed =
         RoutedRequest { request, source: *source, program: *program, after: *after, declined, is_zonal: false };
-    Path::choose(scene, &ring(), &scene.buckets(), &scene.route, routed)
+    Path::choose(scene, &ring(), &scene.bucket, &scene.route, routed)
 }
 
 #[test]

@@ -30,7 +30,7 @@ fn only_requests_without_exclusivity_fit_a_zone() {
     let fits = |(scene, request): &(Scene, Option<Request>)| {
         let (request, source) = (&request.clone().unwrap_or_else(set), Source::Command);
         let routed = RoutedRequest { request, source, program: None, after: None, declined: &[], is_zonal: false };
-        fits_zone(scene, &scene.buckets(), [&scene.route, &local_route(scene).unwrap()], routed)
+        fits_zone(scene, &scene.bucket, [&scene.route, &local_route(scene).unwrap()], routed)
     };
     let merging = |(scene, request): &mut (Scene, Option<Request>), edit| {
         (scene.bucket.collections, *request) = (crate::bucket::CollectionMode::Merge, Some(edit));

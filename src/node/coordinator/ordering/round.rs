@@ -102,10 +102,11 @@ impl Round {
         let (scope, route) = cluster.route(view, &key, view.ring.partition_of(&key), needs.is_zonal);
         // The writes of local quorums ignore a retained claim.
         let committed = committed.filter(|_| scope == Scope::Cluster);
-        let n_max = view.buckets.get(&key.bucket).n.unwrap_or(u8::MAX);
+        let bucket = view.buckets.settings(&key.bucket);
+        let n_max = bucket.n.unwrap_or(u8::MAX);
         let n = if needs.is_zonal { route.owners.len() as u8 } else { view.ring.replication_of(route.partition) };
         let needs = needs.resized(n.min(n_max));
-        let bucket_merges = cluster.merges(&view.buckets, &key);
+        let bucket_merges = cluster.merges(bucket);
         let each = batch.iter().filter_map(|id| table.queued(*id)).map(|queued| queued.job.constraints);
         let constraints = each.fold(Constraints::default(), |all, one| Constraints {
             after: all.after.max(one.after),
@@ -284,7 +285,7 @@ impl Round {
         cluster: &ClusterView,
         stores: &mut Stores,
     ) -> ClaimMachine {
-        let conflict = cluster.ring().load().buckets.get(&self.key.bucket).conflict;
+        let conflict = cluster.ring().load().buckets.settings(&self.key.bucket).conflict;
         let (primaries, partition, epoch) = (self.route.owners(self.needs.n), self.route.partition, self.route.since);
         let mut machine = ClaimMachine::new(cluster.store(), primaries, self.needs.r, conflict, &cluster.live());
         machine.include(self.other_acceptors(), &cluster.live());

@@ -159,7 +159,7 @@ impl Replica {
         (mut theirs, encoded): (Object, &Bytes),
         hint: Option<(StoreId, bool)>,
     ) -> Result<Option<Ticket>, ReplicaError> {
-        let conflict = turn.ring.view.buckets.get(&key.bucket).conflict;
+        let conflict = turn.ring.view.buckets.settings(&key.bucket).conflict;
         let joined = Delta::of(key, &theirs).map(|delta| self.join_delta(turn, key, &record.object, &delta));
         let is_delta = joined.is_some();
         if let Some(joined) = joined {

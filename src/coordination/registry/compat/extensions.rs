@@ -1,0 +1,104 @@
+//! The properties that a [`Bucket`] cannot hold. The ring record, the cached membership and a backup's manifest all
+//! store them under the key `policies`.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use kv_core::bucket::{BucketMap, BucketSettings, PROPERTIES, Property};
+use kv_core::compat::{Bucket, is_extension};
+use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value, json};
+
+use crate::registry::{Error, RingRecord, View};
+
+/// Not a znode: reading this path returns the [`Extensions`] that belong to a report of the buckets. Any user may read
+/// it, and sees the same buckets as in that report.
+pub const EXTENSIONS_PATH: &str = "/kv/policies";
+
+const FIELD: &str = "policies";
+
+/// The ring record must fit in one write, also while a rebalance enlarges it.
+const BYTES_MAX: usize = 128 << 10;
+
+/// By bucket and property, the values that differ from the built-in default.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct Extensions(BTreeMap<String, Map<String, Value>>);
+
+impl Extensions {
+    pub fn of(buckets: &BucketMap) -> Extensions {
+        let mut extensions = Extensions::default();
+        buckets.iter().for_each(|(name, settings)| extensions.set(name, settings));
+        extensions
+    }
+
+    fn set(&mut self, name: &str, settings: &BucketSettings) {
+        let set = PROPERTIES.iter().filter(|property| is_extension(property) && property.is_set(settings));
+        let values = Map::from_iter(set.map(|Property { name, .. }| (name.to_string(), json!(settings)[name].take())));
+        match values.is_empty() {
+            true => self.0.remove(name),
+            false => self.0.insert(name.into(), values),
+        };
+    }
+
+    /// All settings of a bucket. Skips the properties and values that only a later release knows.
+    pub fn join(&self, name: &str, bucket: &Bucket) -> BucketSettings {
+        let mut settings = BucketSettings::default();
+        for (property, value) in self.0.get(name).into_iter().flatten() {
+            let text = value.as_str().map_or_else(|| value.to_string(), String::from);
+            _ = Property::named(property).and_then(|property| property.set(&mut settings, &text));
+        }
+        bucket.decode_with(settings)
+    }
+
+    pub fn join_all(&self, buckets: &BTreeMap<String, Bucket>) -> BucketMap {
+        buckets.iter().map(|(name, bucket)| (name.clone(), self.join(name, bucket))).collect()
+    }
+
+    pub fn join_report(&self, buckets: &[(String, Bucket)]) -> BucketMap {
+        buckets.iter().map(|(name, bucket)| (name.clone(), self.join(name, bucket))).collect()
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    pub fn retain(&mut self, keeps: impl Fn(&str) -> bool) {
+        self.0.retain(|name, _| keeps(name));
+    }
+
+    pub fn encode(&self) -> Bytes {
+        json!(self).to_string().into()
+    }
+
+    pub fn decode(data: &[u8]) -> Option<Extensions> {
+        serde_json::from_slice(data).ok()
+    }
+}
+
+impl RingRecord {
+    #[doc(hidden)]
+    pub fn extensions(&self) -> Extensions {
+        self.rest.get(FIELD).and_then(|stored| Extensions::deserialize(stored).ok()).unwrap_or_default()
+    }
+
+    /// Stores a bucket's extensions, and returns the properties that belong in its own record.
+    pub(in crate::registry) fn store_bucket(&mut self, name: &str, settings: &BucketSettings) -> Result<Bucket, Error> {
+        let mut extensions = self.extensions();
+        extensions.set(name, settings);
+        if extensions.encode().len() > BYTES_MAX {
+            let names = Property::names(is_extension);
+            let reason = format!("bucket '{name}': too many buckets set one of {names}; reset those of unused buckets");
+            return Err(Error::Invalid { reason });
+        }
+        if !extensions.is_empty() || self.rest.contains_key(FIELD) {
+            self.rest.insert(FIELD.into(), json!(extensions));
+        }
+        Ok(Bucket::encode(settings))
+    }
+}
+
+impl View {
+    pub(in crate::registry) fn bucket_settings(&self) -> BucketMap {
+        self.ring.extensions().join_all(&self.buckets)
+    }
+}

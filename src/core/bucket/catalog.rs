@@ -1,0 +1,127 @@
+//! The settings of all buckets, including what they inherit.
+
+use std::collections::BTreeMap;
+
+use super::{BucketSettings, CollectionMode, Locality};
+use crate::compat::ReleasedBuckets;
+use crate::group::{GroupSpec, GroupSpecs};
+use crate::key::DEFAULT_BUCKET;
+
+/// The buckets that have their own properties, by name.
+pub type BucketMap = BTreeMap<String, BucketSettings>;
+
+/// The start of the name of a bucket that has a Riak bucket type.
+pub const TYPES: &[u8] = b"types/";
+
+/// `types/TYPE` of the bucket `types/TYPE/NAME`.
+pub fn type_of(bucket: &[u8]) -> Option<&[u8]> {
+    let length = bucket.strip_prefix(TYPES)?.iter().position(|byte| *byte == b'/')?;
+    Some(&bucket[..TYPES.len() + length])
+}
+
+/// The configured buckets and the defaults for all others.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Buckets {
+    configured: BucketMap,
+    /// The configured buckets, with what their types add.
+    effective: BTreeMap<Vec<u8>, BucketSettings>,
+    /// For the other buckets of each configured type.
+    by_type: BTreeMap<Vec<u8>, BucketSettings>,
+    /// For all remaining buckets.
+    inherited: BucketSettings,
+    has_transactions: bool,
+    groups: GroupSpecs,
+    pub(crate) released: ReleasedBuckets,
+}
+
+#[doc(hidden)]
+impl Buckets {
+    pub fn resolve(configured: BucketMap) -> Buckets {
+        let inherited = configured.get(DEFAULT_BUCKET).map(BucketSettings::inherited).unwrap_or_default();
+        let (mut effective, mut by_type) = (BTreeMap::new(), BTreeMap::new());
+        for (name, own) in &configured {
+            let name = name.as_bytes();
+            let of_type = type_of(name).and_then(|of_type| configured.get(str::from_utf8(of_type).ok()?));
+            effective.insert(name.into(), of_type.map_or_else(|| own.clone(), |of_type| with_type(own, of_type)));
+            if name.starts_with(TYPES) && type_of(name).is_none() {
+                by_type.insert(name.into(), with_type(&inherited, own));
+            }
+        }
+        let has_transactions = configured.values().any(|settings| settings.transactions);
+        let (released, groups) = (ReleasedBuckets::new(&configured, &inherited), GroupSpecs::new());
+        Buckets { configured, effective, by_type, inherited, has_transactions, groups, released }
+    }
+
+    #[must_use]
+    pub fn with_groups(self, groups: GroupSpecs) -> Buckets {
+        Buckets { groups, ..self }
+    }
+
+    #[inline]
+    pub fn settings(&self, name: &[u8]) -> &BucketSettings {
+        self.effective.get(name).or_else(|| self.by_type.get(type_of(name)?)).unwrap_or(&self.inherited)
+    }
+
+    /// The properties as they were set.
+    pub fn configured(&self) -> &BucketMap {
+        &self.configured
+    }
+
+    #[inline]
+    pub fn is_transactional(&self, name: &[u8]) -> bool {
+        self.has_transactions && self.settings(name).transactions
+    }
+
+    #[inline]
+    pub fn groups(&self) -> &GroupSpecs {
+        &self.groups
+    }
+
+    /// The Raft group of a transactional bucket.
+    #[inline]
+    pub fn group(&self, name: &[u8]) -> Option<&GroupSpec> {
+        self.groups.get(str::from_utf8(name).ok()?)
+    }
+
+    /// The buckets that have `max_bytes` and are not transactional.
+    pub fn limited(&self) -> impl Iterator<Item = &[u8]> {
+        let limited = self.effective.iter().filter(|(_, bucket)| bucket.max_bytes.is_some() && !bucket.transactions);
+        limited.map(|(name, _)| &name[..])
+    }
+
+    pub fn any_merges(&self) -> bool {
+        self.configured.values().any(|bucket| bucket.collections == CollectionMode::Merge)
+    }
+}
+
+/// A bucket type can make its buckets merge, and give them local quorums.
+fn with_type(own: &BucketSettings, of_type: &BucketSettings) -> BucketSettings {
+    let collections = if of_type.collections == CollectionMode::Merge { of_type.collections } else { own.collections };
+    let locality = if of_type.locality == Locality::Zone { of_type.locality } else { own.locality };
+    BucketSettings { collections, locality, ..own.clone() }.with_transactions(own.transactions)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn buckets_inherit_from_the_default_and_from_their_type() {
+        let plain = BucketSettings::default();
+        let local = BucketSettings { locality: Locality::Zone, collections: CollectionMode::Merge, ..plain.clone() };
+        let limited = BucketSettings { max_bytes: Some(1), ..local.clone() };
+        let names = ["default", "own", "types/t", "types/t/own", "types/t/ordered"];
+        let own = |name: &str| plain.with_transactions(name.ends_with("ordered"));
+        for (parent, heirs, others) in [
+            ("default", ["other", "types/u/other"], ["own", "types/t/own"]),
+            ("types/t", ["types/t/other", "types/t/own"], ["other", "types/t/ordered"]),
+        ] {
+            let mut configured = BucketMap::from(names.map(|name| (name.into(), own(name))));
+            configured.insert(parent.into(), limited.clone());
+            let buckets = Buckets::resolve(configured);
+            let settings = |name: &str| buckets.settings(name.as_bytes()).clone();
+            assert_eq!(settings(parent), limited);
+            assert_eq!((heirs.map(settings), others.map(settings)), ([local.clone(), local.clone()], others.map(own)));
+        }
+    }
+}

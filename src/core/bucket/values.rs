@@ -1,0 +1,239 @@
+//! The values of bucket properties, and their syntax.
+
+use std::fmt;
+use std::str::FromStr;
+
+use serde::{Deserialize, Serialize};
+
+use super::QuorumSize;
+
+/// The value of a property that is not set.
+const NONE: &str = "none";
+const ZONE_BYTES_MAX: usize = 255;
+const BINARY_UNITS: [(&str, u64); 4] = [("TiB", 1 << 40), ("GiB", 1 << 30), ("MiB", 1 << 20), ("KiB", 1 << 10)];
+const DECIMAL_UNITS: [(&str, u64); 6] =
+    [("TB", 1_000_000_000_000), ("GB", 1_000_000_000), ("MB", 1_000_000), ("kB", 1000), ("B", 1), ("", 1)];
+
+/// What happens to concurrent writes of one key.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Conflict {
+    /// Keep all of them for the reader to resolve.
+    #[default]
+    Siblings,
+    /// Last write wins, by hybrid logical clock and then by dot. The other writes are lost.
+    Lww,
+}
+
+/// What a write without a causal context replaces.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum BlindWrite {
+    /// The coordinating replica's values and all older writes without a context, like Redis `SET`.
+    #[default]
+    Supersede,
+    /// Nothing: the write becomes a sibling of the existing values.
+    Sibling,
+}
+
+/// What a command that expects a single value does if the key has siblings.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum OnSiblings {
+    /// Fail with an error that explains how to resolve them.
+    #[default]
+    Error,
+    Newest,
+}
+
+/// How a bucket's new hashes, sets, sorted sets and counters treat concurrent writes.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum CollectionMode {
+    /// Writes have one order, and need a majority of the key's primaries.
+    #[default]
+    Atomic,
+    /// The values are CRDTs: writes continue on a sloppy quorum, and concurrent ones are merged.
+    Merge,
+}
+
+/// Which keys a transactional bucket deletes to stay within `max_bytes`.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+#[non_exhaustive]
+pub enum Eviction {
+    /// Writes that add data fail instead.
+    #[default]
+    None,
+    /// Approximately the least recently used.
+    Lru,
+    /// Those that expire soonest. Keys without a TTL stay.
+    Ttl,
+}
+
+impl fmt::Display for Eviction {
+    fn fmt(&self, f: &mut fmt::Formatter) -> fmt::Result {
+        f.write_str(&self.format())
+    }
+}
+
+/// Which replicas count towards R and W.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+#[non_exhaustive]
+pub enum Locality {
+    /// The replicas of all zones.
+    #[default]
+    Cluster,
+    /// The replicas in the zone of the node that receives the request. Other zones get each write asynchronously.
+    Zone,
+}
+
+impl fmt::Display for Locality {
+    fn fmt(&self, f: &mut fmt::Formatter) -> fmt::Result {
+        f.write_str(&self.format())
+    }
+}
+
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+#[error("'{0}' is not a locality: use zone or cluster")]
+pub struct BadLocality(String);
+
+impl FromStr for Locality {
+    type Err = BadLocality;
+
+    fn from_str(text: &str) -> Result<Locality, BadLocality> {
+        Locality::parse(text).ok_or_else(|| BadLocality(text.into()))
+    }
+}
+
+pub(super) trait PropertyValue: Sized {
+    /// The valid values, quoted as in TOML.
+    const EXPECTED: &str;
+
+    fn parse(text: &str) -> Option<Self>;
+
+    fn format(&self) -> String;
+}
+
+macro_rules! words {
+    ($($type:ty { $first:literal = $first_value:expr $(, $word:literal = $value:expr)* })*) => {$(
+        impl PropertyValue for $type {
+            const EXPECTED: &str = concat!('"', $first, '"' $(, " or \"", $word, '"')*);
+
+            fn parse(text: &str) -> Option<Self> {
+                let mut words = [($first, $first_value) $(, ($word, $value))*].into_iter();
+                words.find(|(word, _)| word.eq_ignore_ascii_case(text)).map(|(_, value)| value)
+            }
+
+            fn format(&self) -> String {
+                [$(($word, $value)),*].iter().find(|(_, value)| value == self).map_or($first, |(word, _)| word).into()
+            }
+        }
+    )*};
+}
+
+words! {
+    Conflict { "siblings" = Self::Siblings, "lww" = Self::Lww }
+    BlindWrite { "supersede" = Self::Supersede, "sibling" = Self::Sibling }
+    OnSiblings { "error" = Self::Error, "newest" = Self::Newest }
+    CollectionMode { "atomic" = Self::Atomic, "merge" = Self::Merge }
+    Locality { "cluster" = Self::Cluster, "zone" = Self::Zone }
+    Eviction { "lru" = Self::Lru, "ttl" = Self::Ttl, "none" = Self::None }
+}
+
+impl PropertyValue for bool {
+    const EXPECTED: &str = "true or false";
+
+    fn parse(text: &str) -> Option<Self> {
+        text.to_ascii_lowercase().parse().ok()
+    }
+
+    fn format(&self) -> String {
+        self.to_string()
+    }
+}
+
+impl PropertyValue for QuorumSize {
+    const EXPECTED: &str = r#"a number from 0 to 255, or "one", "quorum" or "all""#;
+
+    fn parse(text: &str) -> Option<Self> {
+        text.parse().ok()
+    }
+
+    fn format(&self) -> String {
+        self.to_string()
+    }
+}
+
+/// `None` is the cluster's replication factor.
+pub type Replicas = Option<u8>;
+
+impl PropertyValue for Replicas {
+    const EXPECTED: &str = r#"a number from 1 to 255, or "default""#;
+
+    fn parse(text: &str) -> Option<Self> {
+        if text.eq_ignore_ascii_case("default") { Some(None) } else { text.parse().ok().filter(|n| *n > 0).map(Some) }
+    }
+
+    fn format(&self) -> String {
+        self.map_or("default".into(), |n| n.to_string())
+    }
+}
+
+pub type ZoneName = Option<String>;
+
+impl PropertyValue for ZoneName {
+    const EXPECTED: &str = r#"the name of a zone, or "none""#;
+
+    fn parse(text: &str) -> Option<Self> {
+        (1..=ZONE_BYTES_MAX).contains(&text.len()).then(|| (text != NONE).then(|| text.into()))
+    }
+
+    fn format(&self) -> String {
+        self.as_deref().unwrap_or(NONE).into()
+    }
+}
+
+pub type ByteLimit = Option<u64>;
+
+impl PropertyValue for ByteLimit {
+    const EXPECTED: &str = r#"a whole number above 0 with an optional unit, such as "100MiB" or "2GB", or "none""#;
+
+    fn parse(text: &str) -> Option<Self> {
+        if text.eq_ignore_ascii_case(NONE) { Some(None) } else { parse_size(text).map(Some) }
+    }
+
+    fn format(&self) -> String {
+        self.map_or(NONE.into(), format_size)
+    }
+}
+
+fn parse_size(text: &str) -> Option<u64> {
+    let (digits, unit) = text.split_at(text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len()));
+    let mut units = BINARY_UNITS.into_iter().chain(DECIMAL_UNITS);
+    let (_, factor) = units.find(|(name, _)| name.eq_ignore_ascii_case(unit.trim_start()))?;
+    digits.parse::<u64>().ok()?.checked_mul(factor).filter(|bytes| *bytes > 0)
+}
+
+/// Exact, in the largest unit that divides the size.
+fn format_size(bytes: u64) -> String {
+    let units = BINARY_UNITS.into_iter().chain(DECIMAL_UNITS).filter(|(_, factor)| bytes.is_multiple_of(*factor));
+    let (unit, factor) = units.max_by_key(|(_, factor)| *factor).unwrap_or(("", 1));
+    format!("{}{unit}", bytes / factor)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn sizes_are_exact() {
+        for (text, bytes) in [("100MiB", 100 << 20), ("2GB", 2_000_000_000), ("1025", 1025)] {
+            assert_eq!((parse_size(&text.to_lowercase()), format_size(bytes)), (Some(bytes), text.into()));
+        }
+        for wrong in ["", "0", "-1", "1.5GiB", "MiB", "1M", "16777216TiB"] {
+            assert_eq!(parse_size(wrong), None, "{wrong}");
+        }
+    }
+}
