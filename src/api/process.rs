@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use actix_rt::System;
 use kv_common::signals;
-use kv_config::{Config, EngineKind, ExtraConfig, MemoryBudget};
+use kv_config::{Config, EngineKind, MemoryBudget, Settings};
 use kv_core::id::{NodeId, StoreId};
 use kv_node::bootstrap::{Ending, SharedHome};
 use kv_node::env::Env;
@@ -45,46 +45,55 @@ pub enum RunError {
 
 /// Runs a node until a signal stops it, or until it has left the cluster.
 pub fn run(config: Config) -> Result<(), RunError> {
-    run_with(config, &ExtraConfig::default())
+    run_with(config.into())
 }
 
-/// Like [`run`], with the settings that [`Config`] has no field for.
-pub fn run_with(config: Config, extra: &ExtraConfig) -> Result<(), RunError> {
+/// Like [`run`], with every configuration key.
+pub fn run_with(settings: Settings) -> Result<(), RunError> {
     // Pending handshakes alone can exceed the usual 1024 descriptors, which would leave none for storage.
     let allowed = getrlimit(Resource::Nofile);
     if let Err(error) = setrlimit(Resource::Nofile, Rlimit { current: allowed.maximum, ..allowed }) {
         log::debug!("cannot raise the limit on open files: {error}");
     }
-    run_with_restarts(config, extra, &mut |_| (), &mut || Box::pin(signals::told_to_stop()))
+    run_with_restarts(settings, &mut |_| (), &mut || Box::pin(signals::told_to_stop()))
 }
 
 /// Blocks while the node runs. Calls `started` when it is ready, and stops when the future from `stop` resolves. Both
 /// are called again after each in-process restart.
 pub fn run_until<F: Future<Output = io::Result<()>>>(
     config: Config,
+    started: impl FnMut(&Server),
+    stop: impl FnMut() -> F,
+) -> Result<(), RunError> {
+    run_until_with(config.into(), started, stop)
+}
+
+/// Like [`run_until`], with every configuration key.
+pub fn run_until_with<F: Future<Output = io::Result<()>>>(
+    settings: Settings,
     mut started: impl FnMut(&Server),
     mut stop: impl FnMut() -> F,
 ) -> Result<(), RunError> {
-    run_with_restarts(config, &ExtraConfig::default(), &mut started, &mut || Box::pin(stop()))
+    run_with_restarts(settings, &mut started, &mut || Box::pin(stop()))
 }
 
 type Stop<'a> = Pin<Box<dyn Future<Output = io::Result<()>> + 'a>>;
 
 /// Not generic, because every caller's crate would otherwise compile the whole start-up of a node again.
 fn run_with_restarts<'a>(
-    mut config: Config,
-    extra: &ExtraConfig,
+    mut settings: Settings,
     started: &mut dyn FnMut(&Server),
     stop: &mut dyn FnMut() -> Stop<'a>,
 ) -> Result<(), RunError> {
-    let memory = extra.memory.budget(&config.node.storage);
-    config.node.storage.cache_bytes = memory.cache_bytes;
+    let memory = settings.memory.budget(&settings.config().node.storage);
+    settings.configure(|config| config.node.storage.cache_bytes = memory.cache_bytes);
+    let config = settings.config();
     loop {
-        let home = match open(&config, memory) {
+        let home = match open(config, memory) {
             Ok(home) => home,
             Err(error @ StorageError::DiskFull { .. }) => {
                 log::error!("{error}");
-                match System::new().block_on(wait_for_disk_space(&config, stop())).map_err(RunError::Signals)? {
+                match System::new().block_on(wait_for_disk_space(config, stop())).map_err(RunError::Signals)? {
                     true => continue,
                     false => return Ok(()),
                 }
@@ -92,7 +101,7 @@ fn run_with_restarts<'a>(
             Err(error) => return Err(error.into()),
         };
         let home: SharedHome = Arc::new(Mutex::new(home));
-        let result = System::new().block_on(serve(&config, extra, memory, &home, started, stop()));
+        let result = System::new().block_on(serve(&settings, &home, started, stop()));
         // The actors ended with the system, so this should be the last reference.
         let home = Arc::into_inner(home).map(|home| home.into_inner().unwrap_or_else(|poisoned| poisoned.into_inner()));
         let Some(mut home) = home else {
@@ -119,25 +128,24 @@ fn run_with_restarts<'a>(
 
 /// Serves until `stop`. Returns the reason if the node ended by itself.
 async fn serve(
-    config: &Config,
-    extra: &ExtraConfig,
-    memory: MemoryBudget,
+    settings: &Settings,
     home: &SharedHome,
     started: &mut dyn FnMut(&Server),
     stop: impl Future<Output = io::Result<()>>,
 ) -> Result<Option<Ending>, RunError> {
+    let config = settings.config();
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
     let arbiters = match config.node.arbiters {
         0 => cores,
         arbiters => arbiters as usize,
     };
-    let env = Env::real(arbiters).with_buckets(extra.buckets.clone()).with_memory_budget(memory.total_bytes);
+    let env = Env::real(arbiters).with_settings(settings.clone());
     let mut stop = std::pin::pin!(stop);
     let result = tokio::select! {
         biased;
         stopped = &mut stop => stopped.map(|()| None).map_err(RunError::Signals),
         () = mounted_over(home) => Ok(Some(Ending::Covered)),
-        server = Server::start_with(config.clone(), &extra.failover, home.clone(), None, env.clone()) => match server {
+        server = Server::start(config.clone(), home.clone(), None, env.clone()) => match server {
             Ok(server) => {
                 if let Some(address) = server.address() {
                     log::info!("serving on {address} with {arbiters} event-loop thread(s)");

@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kv_config::{Config, FailoverConfig, ListenError, Port};
+use kv_config::{Config, ListenError, Port};
 use kv_coordination::api::Service;
 use kv_frontend::Frontend;
 use kv_http::server::Http;
@@ -66,19 +66,10 @@ impl Server {
     /// Opens the ports, creates or joins the cluster and starts the node. This waits indefinitely for other nodes, and
     /// meanwhile clients are told that the node is starting. Drop the future to give up.
     ///
-    /// `given` replaces the configured coordination service.
+    /// `given` replaces the configured coordination service. The keys that `config` cannot hold come from
+    /// [`Env::with_settings`].
     pub async fn start(
         config: Config,
-        home: SharedHome,
-        given: Option<Arc<dyn Service>>,
-        env: Env,
-    ) -> Result<Server, ServeError> {
-        Server::start_with(config, &FailoverConfig::default(), home, given, env).await
-    }
-
-    pub(crate) async fn start_with(
-        config: Config,
-        failover: &FailoverConfig,
         home: SharedHome,
         given: Option<Arc<dyn Service>>,
         env: Env,
@@ -117,7 +108,7 @@ impl Server {
         let node = Node::start(member, home, reception, frontend.guard, resp::interpret, stats, env).await?;
         let transactions = Transactions::start(node.services(), resp::STEPS);
         if let Some(address) = redis_address {
-            node.handle.advertise_redis(failover.clone(), address.port(), stop.subscribe());
+            node.handle.advertise_redis(node.handle.env.settings().failover.clone(), address.port(), stop.subscribe());
         }
         published.send_replace(Some(node.handle.clone()));
         Ok(Server { node, transactions, address, http, published, stop })

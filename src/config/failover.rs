@@ -1,4 +1,4 @@
-//! The keys of `[resp]` for Sentinel and Cluster clients. The released `RespConfig` cannot gain fields.
+//! The keys of `[resp]` for Sentinel and Cluster clients.
 
 use kv_wire::redis::is_master_name;
 use kv_wire::servers::split_address;

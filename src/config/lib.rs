@@ -2,7 +2,7 @@
 //!
 //! `cluster.toml` holds what all nodes share ([`ClusterConfig`]). A node's own file ([`NodeConfig`]) refers to it, and
 //! flags and environment variables override the values that differ between machines ([`Overrides`]). They can
-//! also replace both files ([`Loader`]).
+//! also replace both files ([`Loader`]). The result is one [`Settings`].
 //!
 //! The cluster file only seeds a new cluster. Afterwards the coordination service is authoritative, and differences are
 //! logged. A joining node therefore has no cluster file: it names seed nodes ([`NodeConfig::join`]), and its
@@ -16,8 +16,10 @@
 //! between starts, so the code that uses them reports it.
 
 mod anti_entropy;
+mod assignments;
 mod buckets;
 mod cluster;
+mod compat;
 mod complaint;
 mod coordination;
 mod duration;
@@ -30,13 +32,13 @@ mod memory;
 mod nearest;
 mod network;
 mod node;
+mod overrides;
 mod paths;
 mod problem;
 mod reap;
 mod resp;
 mod settings;
 mod source;
-mod start;
 mod storage;
 mod summary;
 mod table;
@@ -55,21 +57,22 @@ pub use failover::FailoverConfig;
 pub use hints::HintsConfig;
 pub use http::HttpConfig;
 pub use limits::NodeLimits;
-pub use loader::{ExtraConfig, Loader, StartMode};
+pub use loader::{Loader, StartMode};
 pub use memory::{MemoryBudget, MemoryConfig};
 pub use network::{ListenError, Port};
 pub use node::NodeConfig;
+pub use overrides::Overrides;
 pub use paths::resolve;
 pub use problem::{ConfigError, Place, Problem};
 pub use reap::ReapConfig;
 pub use resp::RespConfig;
-pub use start::Overrides;
+pub use settings::Settings;
 pub use storage::{EngineKind, StorageConfig, SyncPolicy};
 pub use text::read as read_text;
 pub use timing::Timing;
 pub use transfer::TransferConfig;
 
-/// Everything a node needs to start. The default is node 1 of the local cluster.
+/// The main keys of a node's [`Settings`], which suffice to start it. The default is node 1 of the local cluster.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Config {
     pub cluster: ClusterConfig,

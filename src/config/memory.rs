@@ -1,4 +1,4 @@
-//! The memory budget, `storage.memory_bytes`, and its division. The released [`StorageConfig`] cannot gain fields.
+//! The memory budget, `storage.memory_bytes`, and its division.
 
 use std::path::Path;
 

@@ -9,7 +9,6 @@ use kv_wire::tls::{BadFile, Tls, Transport};
 use super::anti_entropy::AntiEntropyConfig;
 use super::cluster::{ClusterConfig, NodeEntry, WEIGHT_DEFAULT, WEIGHT_MAX, ZONE_DEFAULT};
 use super::complaint::Complaint;
-use super::failover::FailoverConfig;
 use super::hints::HintsConfig;
 use super::http::HttpConfig;
 use super::limits::NodeLimits;
@@ -18,6 +17,7 @@ use super::paths::{check_data_dir, joined_cluster};
 use super::problem::Problems;
 use super::reap::ReapConfig;
 use super::resp::RespConfig;
+use super::settings::Settings;
 use super::source::Source;
 use super::storage::{EngineKind, StorageConfig};
 use super::table::Table;
@@ -60,14 +60,12 @@ pub struct NodeConfig {
     pub resp: RespConfig,
 }
 
-/// The keys of a node file that [`NodeConfig`] has no field for.
+/// The keys of a node file that only the loader uses.
 #[derive(Default)]
-pub(super) struct ExtraKeys {
+pub(super) struct FilePaths {
     pub cluster: PathBuf,
     /// Becomes part of [`NodeConfig::tls`].
     pub public_tls: Option<PathBuf>,
-    pub failover: FailoverConfig,
-    pub memory: super::MemoryConfig,
 }
 
 impl Default for NodeConfig {
@@ -98,6 +96,51 @@ impl Default for NodeConfig {
     }
 }
 
+impl Settings {
+    pub(super) fn read_node(&mut self, paths: &mut FilePaths, table: &mut Table) {
+        let node = &mut self.config.node;
+        table.path("cluster", &mut paths.cluster);
+        table.value("join", &mut node.join, "a list of host:port, as in [\"10.0.0.1:8000\"]", |value| {
+            let seeds = value.as_array().filter(|seeds| !seeds.is_empty())?.iter();
+            seeds.map(|seed| seed.get_ref().as_str().map(String::from)).collect()
+        });
+        table.number("id", &mut node.id.0, 1..=u32::MAX.into(), "a node id");
+        table.text("listen", &mut node.listen);
+        table.text("advertise", &mut node.advertise);
+        table.path("data_dir", &mut node.data_dir);
+        table.text("zone", &mut node.zone);
+        table.number("weight", &mut node.weight, 0..=WEIGHT_MAX, "a weight");
+        table.value(
+            "tls",
+            &mut node.tls,
+            "\"none\" or the path of a file with the certificate, key and CA certificates",
+            |value| {
+                let path = value.as_str().filter(|path| !path.is_empty())?;
+                Some((path != "none").then(|| Tls::new(path)))
+            },
+        );
+        let expected = "\"none\" or the path of a file with a certificate and its key";
+        table.value("public_tls", &mut paths.public_tls, expected, |value| {
+            let path = value.as_str().filter(|path| !path.is_empty())?;
+            Some((path != "none").then(|| path.into()))
+        });
+        table.flag("insecure", &mut node.insecure);
+        table.number("arbiters", &mut node.arbiters, 0..=1024, "a number of threads");
+        table.section("http", |table| node.http.read(table));
+        table.section("storage", |table| node.storage.read(&mut self.memory, table));
+        table.section("limits", |table| node.limits.read(table));
+        table.section("timing", |table| node.timing.read(table));
+        table.section("transfer", |table| node.transfer.read(table));
+        table.section("hints", |table| node.hints.read(table));
+        table.section("reap", |table| node.reap.read(table));
+        table.section("anti_entropy", |table| node.anti_entropy.read(table));
+        table.section("resp", |table| {
+            node.resp.read(table);
+            self.failover.read(table);
+        });
+    }
+}
+
 impl NodeConfig {
     /// Whether the node joins through seed nodes instead of reading a cluster file.
     pub fn joins(&self) -> bool {
@@ -111,48 +154,6 @@ impl NodeConfig {
 
     pub fn transport(&self) -> Transport {
         Transport::new(self.tls.clone(), self.insecure)
-    }
-
-    pub(super) fn read(&mut self, extra: &mut ExtraKeys, table: &mut Table) {
-        table.path("cluster", &mut extra.cluster);
-        table.value("join", &mut self.join, "a list of host:port, as in [\"10.0.0.1:8000\"]", |value| {
-            let seeds = value.as_array().filter(|seeds| !seeds.is_empty())?.iter();
-            seeds.map(|seed| seed.get_ref().as_str().map(String::from)).collect()
-        });
-        table.number("id", &mut self.id.0, 1..=u32::MAX.into(), "a node id");
-        table.text("listen", &mut self.listen);
-        table.text("advertise", &mut self.advertise);
-        table.path("data_dir", &mut self.data_dir);
-        table.text("zone", &mut self.zone);
-        table.number("weight", &mut self.weight, 0..=WEIGHT_MAX, "a weight");
-        table.value(
-            "tls",
-            &mut self.tls,
-            "\"none\" or the path of a file with the certificate, key and CA certificates",
-            |value| {
-                let path = value.as_str().filter(|path| !path.is_empty())?;
-                Some((path != "none").then(|| Tls::new(path)))
-            },
-        );
-        let expected = "\"none\" or the path of a file with a certificate and its key";
-        table.value("public_tls", &mut extra.public_tls, expected, |value| {
-            let path = value.as_str().filter(|path| !path.is_empty())?;
-            Some((path != "none").then(|| path.into()))
-        });
-        table.flag("insecure", &mut self.insecure);
-        table.number("arbiters", &mut self.arbiters, 0..=1024, "a number of threads");
-        table.section("http", |table| self.http.read(table));
-        table.section("storage", |table| self.storage.read(&mut extra.memory, table));
-        table.section("limits", |table| self.limits.read(table));
-        table.section("timing", |table| self.timing.read(table));
-        table.section("transfer", |table| self.transfer.read(table));
-        table.section("hints", |table| self.hints.read(table));
-        table.section("reap", |table| self.reap.read(table));
-        table.section("anti_entropy", |table| self.anti_entropy.read(table));
-        table.section("resp", |table| {
-            self.resp.read(table);
-            extra.failover.read(table);
-        });
     }
 
     /// Fills in the omitted values that depend on other values.

@@ -48,7 +48,7 @@ pub mod native {
 
 /// Runs a node as a process, with its data directory, threads and signals.
 pub mod process {
-    pub use kv_api::process::{RunError, run, run_until};
+    pub use kv_api::process::{RunError, run, run_until, run_until_with, run_with};
 }
 
 /// Forced recovery of the embedded coordination service, on a stopped node.

@@ -3,6 +3,6 @@
 pub use kv_config::{
     AntiEntropyConfig, ClusterConfig, Complaint, Config, ConfigError, CoordinationConfig, CoordinationKind, EngineKind,
     HintsConfig, HttpConfig, KeyHint, ListenError, Loader, NodeConfig, NodeEntry, NodeLimits, Overrides, Place, Port,
-    Problem, ReapConfig, RespConfig, StorageConfig, SyncPolicy, Timing, TransferConfig, parse_duration, read_text,
-    resolve,
+    Problem, ReapConfig, RespConfig, Settings, StartMode, StorageConfig, SyncPolicy, Timing, TransferConfig,
+    parse_duration, read_text, resolve,
 };

@@ -10,8 +10,8 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use actix::prelude::*;
+use kv_config::Settings;
 use kv_coordination::clock;
-use kv_core::bucket::BucketMap;
 use kv_core::id::StoreId;
 use kv_core::key::Key;
 use kv_core::reap::horizon::Horizon;
@@ -116,8 +116,7 @@ pub struct Env {
     hybrid: Arc<HybridClock>,
     watchdog: Arc<Watchdog>,
     workers: Workers,
-    buckets: Arc<BucketMap>,
-    memory_budget_bytes: u64,
+    settings: Arc<Settings>,
 }
 
 /// The parameters that a simulation controls.
@@ -156,8 +155,7 @@ impl Env {
             hybrid: Arc::default(),
             watchdog,
             workers: Workers::with_threads(arbiters, computations),
-            buckets: Arc::default(),
-            memory_budget_bytes: 0,
+            settings: Arc::default(),
         }
     }
 
@@ -175,32 +173,19 @@ impl Env {
             hybrid: Arc::default(),
             watchdog: Arc::default(),
             workers: Workers::simulated(),
-            buckets: Arc::default(),
-            memory_budget_bytes: 0,
+            settings: Arc::default(),
         }
     }
 
-    /// Sets the properties of the configured buckets, which the released `Config` has no field for.
-    #[doc(hidden)]
+    /// Gives the node the configuration keys that a `Config` cannot hold.
     #[must_use]
-    pub fn with_buckets(self, buckets: BucketMap) -> Env {
-        Env { buckets: Arc::new(buckets), ..self }
+    pub fn with_settings(self, settings: Settings) -> Env {
+        Env { settings: Arc::new(settings), ..self }
     }
 
-    /// Sets the budget that the metrics report.
     #[doc(hidden)]
-    #[must_use]
-    pub fn with_memory_budget(self, memory_budget_bytes: u64) -> Env {
-        Env { memory_budget_bytes, ..self }
-    }
-
-    pub(crate) fn memory_budget_bytes(&self) -> u64 {
-        self.memory_budget_bytes
-    }
-
-    pub(crate) fn configured_buckets(&self, cluster: &kv_config::ClusterConfig) -> BucketMap {
-        let extensions = |name| self.buckets.get(name).cloned().unwrap_or_default();
-        cluster.buckets.iter().map(|(name, bucket)| (name.clone(), bucket.decode_with(extensions(name)))).collect()
+    pub fn settings(&self) -> &Settings {
+        &self.settings
     }
 
     pub fn arbiters(&self) -> usize {

@@ -115,7 +115,7 @@ impl Node {
             Budget { target_bytes_max: config.node.hints.target_bytes_max, bytes_max: config.node.hints.bytes_max };
         let OpenStorage { engine, free_space, was_clean, saved_trees, hints } =
             open(&env, home.clone(), budget).await?;
-        stats.storage.attach(&engine, env.memory_budget_bytes());
+        stats.storage.attach(&engine, env.settings().memory.budget(&config.node.storage).total_bytes);
         let missed = Arc::new(Missed::open(&*engine)?);
         let needs_sync = Arc::new(NeedsSync::open(&*engine)?);
         let counting = reaping::begin_counting(&*engine, stats.clone(), env.workers().clone())?;

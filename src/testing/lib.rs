@@ -13,9 +13,8 @@ use std::time::Duration;
 
 use kv_api::process::RunError;
 use kv_client::{self as client, Client, ClientError};
-use kv_config::{ClusterConfig, Config, CoordinationConfig, NodeEntry, SyncPolicy};
+use kv_config::{Config, Loader, Overrides, Settings, StartMode, SyncPolicy};
 use kv_core::id::NodeId;
-use kv_core::ring::REPLICATION_DEFAULT;
 pub use links::{wait_until_linked, wait_until_ready};
 pub use ports::free_addresses;
 use tempfile::TempDir;
@@ -23,15 +22,16 @@ use tempfile::TempDir;
 use self::node::Running;
 
 const LINKED_WITHIN: Duration = Duration::from_secs(30);
-/// Short, so that restarted nodes reconnect quickly.
-const RECONNECT_MAX_MS: u64 = 100;
+/// Restarted nodes reconnect quickly, and all nodes fit in one process.
+const KEYS: [(&str, &str); 4] =
+    [("name", "testing"), ("arbiters", "1"), ("timing.reconnect_max_ms", "100"), ("storage.memory_bytes", "402653184")];
 
 type Change = Box<dyn Fn(&mut Config)>;
 
 /// Why a test cluster could not be started or changed.
 #[derive(Debug, thiserror::Error)]
 pub enum ClusterError {
-    /// A temporary directory, a free port or a thread could not be obtained.
+    /// A temporary directory, a free port or a thread could not be obtained, or a configuration key is invalid.
     #[error("cannot set up the test cluster: {0}")]
     Surroundings(#[from] io::Error),
     /// A node failed to start or to stop cleanly.
@@ -72,6 +72,7 @@ pub enum ClusterError {
 /// let five_quick_nodes = Cluster::builder()
 ///     .nodes(5)
 ///     .sync(SyncPolicy::Never)
+///     .set("buckets.cache.max_bytes", "100MiB")
 ///     .configure(|config| config.node.timing.hedge_max_ms = 50)
 ///     .start()
 ///     .await?;
@@ -81,7 +82,7 @@ pub enum ClusterError {
 #[must_use = "a builder does nothing until `start` is called"]
 pub struct Builder {
     nodes: u32,
-    sync: SyncPolicy,
+    keys: Vec<(String, String)>,
     configure: Vec<Change>,
 }
 
@@ -93,8 +94,13 @@ impl Builder {
     }
 
     /// Sets the fsync policy. Default: [`SyncPolicy::Always`]. [`SyncPolicy::Never`] makes tests faster.
-    pub fn sync(mut self, sync: SyncPolicy) -> Builder {
-        self.sync = sync;
+    pub fn sync(self, sync: SyncPolicy) -> Builder {
+        self.set("storage.sync", &sync.to_string())
+    }
+
+    /// Sets any key of the configuration files on every node, like `kv-server --set KEY=VALUE`.
+    pub fn set(mut self, key: &str, value: &str) -> Builder {
+        self.keys.push((key.into(), value.into()));
         self
     }
 
@@ -107,33 +113,25 @@ impl Builder {
     /// Starts the nodes and waits until they are connected to each other and hold leases.
     ///
     /// # Errors
-    /// If a node fails to start, or the cluster is not ready within 30 s.
+    /// If a key is invalid, a node fails to start, or the cluster is not ready within 30 s.
     pub async fn start(self) -> Result<Cluster, ClusterError> {
         let directory = TempDir::with_prefix("kv-testing-")?;
         let addresses = free_addresses(self.nodes as usize)?;
-        let entries: Vec<_> = (1..).zip(addresses).map(|(id, address)| NodeEntry::new(NodeId(id), address)).collect();
-        let shared = ClusterConfig {
-            name: "testing".into(),
-            replication: self.nodes.min(REPLICATION_DEFAULT.into()) as u8,
-            nodes: entries.clone(),
-            coordination: CoordinationConfig { bootstrap: true, ..CoordinationConfig::default() },
-            ..ClusterConfig::default()
-        };
-        let configs = entries.into_iter().map(|NodeEntry { id, address, .. }| {
-            let mut config = Config { cluster: shared.clone(), ..Config::default() };
-            config.node.id = id;
-            (config.node.listen, config.node.advertise) = (address.clone(), address);
-            config.node.data_dir = directory.path().join(format!("node{id}"));
-            config.node.arbiters = 1;
-            config.node.storage.sync = self.sync;
-            config.node.timing.reconnect_max_ms = RECONNECT_MAX_MS;
-            self.configure.iter().for_each(|change| change(&mut config));
-            (id, config)
-        });
-        let mut cluster = Cluster { running: BTreeMap::new(), configs: configs.collect(), _directory: directory };
+        let list = Vec::from_iter((1..).zip(addresses).map(|(id, address)| format!("{id}|{address}"))).join(",");
+        let mut all = BTreeMap::new();
+        for id in (1..=self.nodes).map(NodeId) {
+            let data_dir = Some(directory.path().join(format!("node{id}")));
+            let mut loader = Loader::new(&Overrides { id: Some(id), data_dir, ..Overrides::default() });
+            self.keys.iter().for_each(|(key, value)| loader.set(key, value, "Builder::set"));
+            let loaded = loader.load(StartMode::Nodes(&list));
+            let mut settings = loaded.map_err(|error| io::Error::new(io::ErrorKind::InvalidInput, error))?;
+            self.configure.iter().for_each(|change| settings.configure(change));
+            all.insert(id, settings);
+        }
+        let mut cluster = Cluster { running: BTreeMap::new(), settings: all, _directory: directory };
         // Spawn all nodes before waiting for any: creating the cluster needs a majority.
-        for (id, config) in &cluster.configs {
-            cluster.running.insert(*id, Running::spawn(config.clone())?);
+        for (id, settings) in &cluster.settings {
+            cluster.running.insert(*id, Running::spawn(settings.clone())?);
         }
         for running in cluster.running.values_mut() {
             running.started().await?;
@@ -147,7 +145,7 @@ impl Builder {
 pub struct Cluster {
     /// Declared before the directory, so that the nodes stop before their data is deleted.
     running: BTreeMap<NodeId, Running>,
-    configs: BTreeMap<NodeId, Config>,
+    settings: BTreeMap<NodeId, Settings>,
     _directory: TempDir,
 }
 
@@ -162,7 +160,7 @@ impl Cluster {
 
     /// Returns a [`Builder`] for a cluster with other settings.
     pub fn builder() -> Builder {
-        Builder { nodes: 3, sync: SyncPolicy::default(), configure: vec![] }
+        Builder { nodes: 3, keys: KEYS.map(|(key, value)| (key.into(), value.into())).into(), configure: vec![] }
     }
 
     /// Connects a client with default settings. With TLS it uses the first node's certificate, which has full access.
@@ -174,13 +172,13 @@ impl Cluster {
     }
 
     fn client_builder(&self) -> client::Builder {
-        let tls = self.configs.values().find_map(|config| config.node.tls.as_ref());
+        let tls = self.settings.values().map(Settings::config).find_map(|config| config.node.tls.as_ref());
         tls.map_or_else(Client::builder, |tls| Client::builder().tls(tls.path()))
     }
 
     /// The `host:port` of every node, running or not, ordered by id.
     pub fn servers(&self) -> Vec<String> {
-        self.configs.values().map(|config| config.node.listen.clone()).collect()
+        self.settings.values().map(Settings::config).map(|config| config.node.listen.clone()).collect()
     }
 
     /// Stops a node cleanly and keeps its data. Waits until the other nodes have noticed and, if a majority of the
@@ -205,21 +203,21 @@ impl Cluster {
     }
 
     async fn run(&mut self, node: NodeId) -> Result<(), ClusterError> {
-        let config = self.configs.get(&node).filter(|_| !self.running.contains_key(&node));
-        let config = config.ok_or(ClusterError::WrongState(node))?;
-        let mut running = Running::spawn(config.clone())?;
+        let settings = self.settings.get(&node).filter(|_| !self.running.contains_key(&node));
+        let settings = settings.ok_or(ClusterError::WrongState(node))?;
+        let mut running = Running::spawn(settings.clone())?;
         running.started().await?;
         self.running.insert(node, running);
         Ok(())
     }
 
     fn listening(&self) -> BTreeMap<NodeId, String> {
-        self.running.keys().map(|id| (*id, self.configs[id].node.listen.clone())).collect()
+        self.running.keys().map(|id| (*id, self.settings[id].config().node.listen.clone())).collect()
     }
 
     async fn wait_until_settled(&self) -> Result<(), ClusterError> {
         let servers = self.listening();
-        let Some(config) = self.configs.values().next() else { return Ok(()) };
+        let Some(config) = self.settings.values().map(Settings::config).next() else { return Ok(()) };
         let voters = config.cluster.voters();
         let voting = voters.iter().filter(|node| servers.contains_key(node)).count();
         if servers.is_empty() {

@@ -2,9 +2,9 @@
 
 use std::thread::{self, JoinHandle};
 
-use kv_api::process::{RunError, run_until};
+use kv_api::process::{RunError, run_until_with};
 use kv_api::server::Server;
-use kv_config::Config;
+use kv_config::Settings;
 use kv_core::id::NodeId;
 use tokio::sync::{oneshot, watch};
 
@@ -22,8 +22,8 @@ pub(super) struct Running {
 
 impl Running {
     /// Returns before the node is ready, which may depend on other nodes.
-    pub(super) fn spawn(config: Config) -> Result<Running, ClusterError> {
-        let node = config.node.id;
+    pub(super) fn spawn(settings: Settings) -> Result<Running, ClusterError> {
+        let node = settings.config().node.id;
         let (started_sender, started) = oneshot::channel();
         let (stop, stopped) = watch::channel(false);
         let (ended_sender, ended) = oneshot::channel();
@@ -38,7 +38,7 @@ impl Running {
                     Ok(())
                 }
             };
-            let result = run_until(config, started, until);
+            let result = run_until_with(settings, started, until);
             // The receiver is gone if the cluster is being dropped.
             let _ = ended_sender.send(result);
         })?;

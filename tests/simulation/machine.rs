@@ -235,8 +235,9 @@ impl Machine {
             .into_iter()
             .filter(|name| has_zones && (*name != MERGE || cluster.buckets.contains_key(MERGE)));
         let local = BucketSettings { locality: Locality::Zone, ..BucketSettings::default() };
-        let buckets = zoned.map(|name| (name.into(), local.clone())).collect();
-        let env = Env::simulated(1, Simulated { seed, skew_ms, sync_us_max, observer }).with_buckets(buckets);
+        let mut settings = kv::config::Settings::default();
+        settings.buckets = zoned.map(|name| (name.into(), local.clone())).collect();
+        let env = Env::simulated(1, Simulated { seed, skew_ms, sync_us_max, observer }).with_settings(settings);
         match Server::start(self.config.clone(), home.clone(), None, env).await {
             Ok(server) => self.serve(server, home).await,
             // A peer may give the node a reason to stop during the handshake, before it starts serving.

@@ -7,7 +7,7 @@ use clap::builder::{BoolishValueParser, Resettable};
 use clap::error::ErrorKind;
 use clap::parser::ValueSource;
 use clap::{Arg, ArgMatches, Args, CommandFactory, FromArgMatches, Parser, Subcommand};
-use kv_config::{Config, ConfigError, ExtraConfig, Loader, Overrides, StartMode};
+use kv_config::{ConfigError, Loader, Overrides, Settings, StartMode};
 use kv_core::id::NodeId;
 use kv_wire::servers::entries;
 use tempfile::TempDir;
@@ -231,8 +231,7 @@ fn id_from_hostname() -> u32 {
 }
 
 pub struct Start {
-    pub config: Config,
-    pub extra: ExtraConfig,
+    pub settings: Settings,
     pub log_format: LogFormat,
     /// The temporary data directory of a `--dev` node, deleted on drop.
     pub scratch: Option<TempDir>,
@@ -267,7 +266,7 @@ impl Arguments {
     pub fn start(self) -> Result<Start, StartError> {
         let (joins, has_data_dir) = (!self.overrides.join.is_empty(), self.overrides.data_dir.is_some());
         let (loader, mut scratch) = (self.overrides.loader(), None);
-        let (config, extra) = match (&self.short[..], self.dev, &self.config, &self.nodes) {
+        let settings = match (&self.short[..], self.dev, &self.config, &self.nodes) {
             ([id, listen, servers], ..) => loader.load(StartMode::ShortForm { id: short_id(id), listen, servers }),
             // The container image passes --dev by default. Each member would become a separate, insecure cluster.
             (_, true, _, Some(_)) => usage(
@@ -287,14 +286,14 @@ impl Arguments {
                 "no configuration given: use --config FILE, --nodes LIST, ID LISTEN SERVERS, --join HOST:PORT or --dev",
             ),
         }?;
-        Ok(Start { config, extra, log_format: self.log_format, scratch })
+        Ok(Start { settings, log_format: self.log_format, scratch })
     }
 
     /// The node's HTTP address. `--http` alone is enough, and otherwise the configuration has it.
     pub fn http_listen(self) -> Result<String, String> {
         let listen = match self.overrides.http.clone() {
             Some(listen) => Some(listen).filter(|listen| listen != "none"),
-            None => self.start().map_err(|error| error.to_string())?.config.node.http.listen,
+            None => self.start().map_err(|error| error.to_string())?.settings.config().node.http.listen.clone(),
         };
         listen.ok_or_else(|| "the node has no HTTP port to query; set http.listen (--http)".into())
     }

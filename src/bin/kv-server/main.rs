@@ -32,13 +32,14 @@ fn main() -> ExitCode {
         }
         _ => {}
     }
-    let Start { mut config, extra, log_format, scratch } = match arguments.start() {
+    let Start { mut settings, log_format, scratch } = match arguments.start() {
         Ok(start) => start,
         Err(error) => {
             eprintln!("{error}");
             return ExitCode::from(EXIT_MISUSE);
         }
     };
+    let config = settings.config();
     match command {
         None | Some(Command::Demo(_) | Command::Health { .. }) => {}
         Some(Command::Check) => {
@@ -46,17 +47,19 @@ fn main() -> ExitCode {
             _ = writeln!(io::stdout(), "ok\n{}", config.summary());
             return ExitCode::SUCCESS;
         }
-        Some(Command::Recover { yes }) => return recover::run(&config, yes),
+        Some(Command::Recover { yes }) => return recover::run(config, yes),
     }
     logging::start(config.node.id, log_format);
     log::info!("kv-server {}: {}", env!("CARGO_PKG_VERSION"), config.summary());
     if let Some(scratch) = &scratch {
         log::info!("DEV: a single node; {} is deleted when it stops", scratch.path().display());
     }
-    for warning in config.warnings().into_iter().chain(files::raise_limit(&mut config.node)) {
+    let mut warnings = config.warnings();
+    settings.configure(|config| warnings.extend(files::raise_limit(&mut config.node)));
+    for warning in warnings {
         log::warn!("{warning}");
     }
-    match kv_api::process::run_with(config, &extra) {
+    match kv_api::process::run_with(settings) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             log::error!("{error}");

@@ -23,12 +23,13 @@ fn with_alternative(half: &str) -> String {
 
 /// Reads both files without cross-key checks. Also returns the keys that they omit.
 fn read(cluster: &str, node: &str) -> (Config, Vec<String>) {
-    let (mut config, mut problems, mut path) = (Config::default(), Problems::default(), Default::default());
-    let read_cluster = read_file("cluster", cluster, &mut problems, |table| config.cluster.read(&mut [].into(), table));
-    let read_node = read_file("node", node, &mut problems, |table| config.node.read(&mut path, table));
+    let (mut all, mut problems, mut path) = (Settings::default(), Problems::default(), Default::default());
+    let read_cluster =
+        read_file("cluster", cluster, &mut problems, |table| all.config.cluster.read(&mut all.buckets, table));
+    let read_node = read_file("node", node, &mut problems, |table| all.read_node(&mut path, table));
     let sources = [read_cluster, read_node].map(|source| source.expect("TOML"));
     let left_out = sources.iter().flat_map(|source| source.defaulted().clone()).collect();
-    (problems.into_result(config).unwrap_or_else(|error| panic!("{error}")), left_out)
+    (problems.into_result(all.config).unwrap_or_else(|error| panic!("{error}")), left_out)
 }
 
 #[test]

@@ -245,7 +245,7 @@ impl Bootstrap {
                     let stores = participants.iter().map(|(id, endpoint)| (endpoint.node(), id.store));
                     let stores: BTreeMap<NodeId, StoreId> = stores.chain([own]).collect();
                     let founding = founding(&config, cluster, &stores);
-                    let (buckets, mut draw) = (&env.configured_buckets(&config), || super::draw(&mut rng));
+                    let (buckets, mut draw) = (&env.settings().buckets_of(&config), || super::draw(&mut rng));
                     let founded = registry::found_with(&*session, &founding, buckets, env.wall_ms(), &mut draw).await;
                     // If closing fails, the session expires.
                     let _ = session.close().await;

@@ -60,7 +60,7 @@ impl Bootstrap {
             let (own, store) = (self.config.node.id, self.start().store);
             let id = ClusterId(self.rng.random());
             let founding = founding(&self.config.cluster, id, &BTreeMap::from([(own, store)]));
-            let (buckets, now_ms) = (&self.env.configured_buckets(&self.config.cluster), self.env.wall_ms());
+            let (buckets, now_ms) = (&self.env.settings().buckets_of(&self.config.cluster), self.env.wall_ms());
             match registry::found_with(session, &founding, buckets, now_ms, &mut || draw(&mut self.rng)).await {
                 // `OtherCluster`: another node created it first.
                 Ok(_) | Err(registry::Error::OtherCluster { .. }) => {}

@@ -211,7 +211,7 @@ impl Watcher {
             }
             if !std::mem::replace(&mut self.compared, true) {
                 let cluster = &parts.config.cluster;
-                let differences = registry::differences_with(&view, cluster, &parts.env.configured_buckets(cluster));
+                let differences = registry::differences_with(&view, cluster, &parts.env.settings().buckets_of(cluster));
                 differences.iter().for_each(|told| log::warn!("{told}"));
             }
             parts.listener.seen(&view);

@@ -1,4 +1,4 @@
-//! The ways to build a [`Config`], and the flags that override a file.
+//! The flags that override a file.
 
 use std::path::{Path, PathBuf};
 
@@ -7,9 +7,7 @@ use kv_wire::tls::Tls;
 
 use super::node::NodeConfig;
 use super::paths::resolve;
-use super::problem::ConfigError;
 use super::source::Source;
-use super::{Config, Loader};
 
 /// Flags and environment variables that override the file. Paths are relative to the working directory.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -66,32 +64,5 @@ impl Overrides {
         }
         node.insecure |= self.insecure;
         node.new_disk |= self.new_disk;
-    }
-}
-
-impl Config {
-    /// Reads a node file and the cluster file that it names, if any.
-    pub fn load(path: &Path, overrides: &Overrides) -> Result<Config, ConfigError> {
-        Loader::new(overrides).file(path)
-    }
-
-    /// The short form `ID LISTEN SERVERS`, where `servers` is `1|host:port,2|host:port`.
-    ///
-    /// The nodes create the cluster if it does not exist. Replication is 3, or the node count if that is lower. The
-    /// data directory defaults to `data/node<ID>`. `overrides.id`, `listen` and `join` are ignored.
-    pub fn from_servers(id: NodeId, listen: &str, servers: &str, overrides: &Overrides) -> Result<Config, ConfigError> {
-        Loader::new(overrides).short_form(id, listen, servers)
-    }
-
-    /// A node without a file that joins through `overrides.join`. The listen address, which is also advertised, and the
-    /// data directory are required.
-    pub fn join(overrides: &Overrides) -> Result<Config, ConfigError> {
-        Loader::new(overrides).join()
-    }
-
-    /// A single-node development cluster on ports 8000 (native), 8098 (HTTP) and 6380 (Redis). If `overrides.listen` is
-    /// set, HTTP and Redis are off unless they are overridden too.
-    pub fn dev(data_dir: &Path, overrides: &Overrides) -> Result<Config, ConfigError> {
-        Loader::new(overrides).dev(data_dir)
     }
 }
