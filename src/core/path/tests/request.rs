@@ -67,6 +67,15 @@ fn choose(Case { scene, request, source, program, after, declined }: &Case) -> R
 }
 
 #[test]
+fn only_a_begun_round_continues_in_a_bucket_that_became_transactional() {
+    for (source, continues) in [(Source::Client, false), (Source::Command, false), (Source::Round(CURRENT), true)] {
+        let mut case = Case { source, ..Case::default() };
+        case.scene.bucket.transactions = true;
+        assert_eq!(choose(&case).is_ok(), continues, "{source:?}");
+    }
+}
+
+#[test]
 fn of_unordered_requests_only_edits_queue() {
     let restore = request(Operation::Merge { key: Key::bare("k"), object: Bytes::new(), held_ms: None });
     let (client, forwarded) = (Source::Client, Source::Forwarded(CURRENT));
