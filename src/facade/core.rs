@@ -3,8 +3,9 @@
 /// Users, permissions and the reasons for denying access.
 pub mod access {
     pub use kv_core::access::{
-        BadChange, Denied, Digest, Grant, Grants, Need, Right, Scope, User, UserChange, Users, is_denial, is_name,
+        BadChange, Denied, Digest, Grant, Grants, Need, Right, Scope, User, UserChange, Users, is_name,
     };
+    pub use kv_core::compat::is_denial;
 }
 
 /// Anti-entropy state machines, which keep the primaries of a partition identical.
@@ -43,7 +44,7 @@ pub mod collection {
         PageResult, PageSource, Reservation, ScoredMember, WRONG_TYPE, check_metadata, is_marker, kind_of, paged_value,
         replace_value, value_of, wrong_type,
     };
-    pub use kv_wire::compat::is_wrong_type;
+    pub use kv_core::compat::is_wrong_type;
 
     pub mod merge {
         pub use kv_core::collection::merge::{

@@ -7,8 +7,7 @@ use actix_web::http::StatusCode;
 use actix_web::http::header::{ContentType, HeaderName, RETRY_AFTER, WWW_AUTHENTICATE};
 use actix_web::{HttpResponse, ResponseError};
 use kv_core::access::Denied;
-use kv_core::request::{Failure, Kind};
-use kv_wire::compat::is_wrong_type;
+use kv_core::request::{Failure, FailureKind, Kind};
 use kv_wire::tree::TreeFailure;
 
 /// An error status with a plain-text body.
@@ -86,10 +85,13 @@ impl From<Failure> for HttpError {
         let unavailable = |riak_message: String| {
             HttpError::new(StatusCode::SERVICE_UNAVAILABLE, format!("{riak_message}\n{failure}"))
         };
+        let cause = FailureKind::of(&failure);
         match &failure {
-            _ if failure.is_denied() => HttpError::new(StatusCode::FORBIDDEN, failure.to_string()),
-            _ if is_wrong_type(&failure) => HttpError::wrong_type(failure.to_string()),
-            _ if failure.is_bucket_full() => HttpError::new(StatusCode::INSUFFICIENT_STORAGE, failure.to_string()),
+            _ if cause == FailureKind::Denied => HttpError::new(StatusCode::FORBIDDEN, failure.to_string()),
+            _ if cause == FailureKind::WrongType => HttpError::wrong_type(failure.to_string()),
+            _ if cause == FailureKind::BucketFull => {
+                HttpError::new(StatusCode::INSUFFICIENT_STORAGE, failure.to_string())
+            }
             Failure::Invalid(_) | Failure::BadContext(_) => HttpError::bad_request(failure.to_string()),
             Failure::TooLarge { .. } => HttpError::new(StatusCode::PAYLOAD_TOO_LARGE, failure.to_string()),
             Failure::TooMany { .. } | Failure::Siblings { .. } => {

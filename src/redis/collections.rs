@@ -4,7 +4,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
-use kv_core::collection::{self, AnyContents, Collection, Environment, WRONG_TYPE};
+use kv_core::collection::{self, AnyContents, Collection, Environment, PageError, WRONG_TYPE};
 use kv_core::id::Epoch;
 use kv_core::key::Key;
 use kv_core::request::{self, Answer, Failure, Operation, Options, Request, Value};
@@ -12,7 +12,6 @@ use kv_node::NodeHandle;
 use kv_node::access::Caller;
 use kv_node::coordinator::messages::{Answers, OrderedCall};
 use kv_wire::collection::VERSION_OF_STREAMS;
-use kv_wire::compat::page_error;
 use kv_wire::handshake::VERSION_OF_COLLECTIONS;
 use kv_wire::list::ListPage;
 use tokio::sync::oneshot;
@@ -64,7 +63,7 @@ impl AnyRead<'_> {
             // A hash that exists at the time of the read has a field that is live at this earlier time.
             let now_ms = self.node.env.wall_ms();
             let mut answer = match self.get(self.options.clone()).await {
-                Err(failure) if page_error(&failure).is_some() => {
+                Err(failure) if PageError::of(&failure).is_some() => {
                     self.get(Options { strict: true, sloppy: None, ..self.options.clone() }).await?
                 }
                 answer => answer?,

@@ -7,9 +7,8 @@ use std::borrow::Cow;
 
 use kv_core::access::Denied;
 use kv_core::collection::{PageError, WRONG_TYPE};
-use kv_core::request::Failure;
+use kv_core::request::{Failure, FailureKind};
 use kv_resp::Reply;
-use kv_wire::compat::is_wrong_type;
 
 /// An error message quotes at most this much client input.
 pub const QUOTE_BYTES_MAX: usize = 128;
@@ -77,6 +76,7 @@ fn describe_denial(denied: &Denied) -> String {
 }
 
 fn describe_failure(failure: &Failure) -> String {
+    let kind = FailureKind::of(failure);
     let code = match failure {
         Failure::Siblings { count } => {
             return format!(
@@ -84,9 +84,9 @@ fn describe_failure(failure: &Failure) -> String {
                  them with one"
             );
         }
-        failure if is_wrong_type(failure) => return WRONG_TYPE.into(),
-        failure if failure.is_bucket_full() => return CommandError::BucketFull.to_string(),
-        failure if failure.is_denied() => "NOPERM",
+        _ if kind == FailureKind::WrongType => return WRONG_TYPE.into(),
+        _ if kind == FailureKind::BucketFull => return CommandError::BucketFull.to_string(),
+        _ if kind == FailureKind::Denied => "NOPERM",
         failure if failure.outcome_unknown() => "UNKNOWN",
         Failure::QuorumNotMet { .. }
         | Failure::Timeout { .. }

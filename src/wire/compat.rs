@@ -1,43 +1,18 @@
-//! The released encodings that carry a type as text or as raw bytes.
-//!
-//! [`Failure`] cannot gain variants, a program is opaque bytes, and a program's error replies are text. Released nodes
-//! and clients nevertheless act on what some of these say. This module decodes them, so that other code branches on
-//! types. None of these encodings may change: the tests pin both what this release writes and what it reads.
+//! The types that released programs and their error replies carry as raw bytes and as text. The tests pin both what
+//! this release writes and what it reads.
 
-use kv_core::collection::PageError;
+use kv_core::collection::WRONG_TYPE;
 use kv_core::path::ProgramKind;
-use kv_core::request::{Change, Edit, Failure, Operation};
+use kv_core::request::{Change, Edit, Operation};
 
 /// The MessagePack header of the enum variant `Mergeable`.
 const MERGEABLE_PROGRAM: &[u8] = b"\x81\xa9Mergeable";
-
-/// The reasons in a [`Failure::Unavailable`].
-const MISSING_PAGES: &str = "the replica lacks this version of the collection";
-const CORRUPT_PAGES: &str = "the collection is corrupt";
-
-/// A whole error reply, or the start of the reason in a [`Failure::Invalid`].
-const WRONG_TYPE: &str = "WRONGTYPE Operation against a key holding the wrong kind of value";
 
 /// `None` unless the operation runs a program.
 #[inline]
 pub fn program_kind(operation: &Operation) -> Option<ProgramKind> {
     let Operation::Edit { edit: Edit { change: Change::Run { program }, .. }, .. } = operation else { return None };
     Some(if program.starts_with(MERGEABLE_PROGRAM) { ProgramKind::Mergeable } else { ProgramKind::Exclusive })
-}
-
-/// Whether a request failed for lack of pages. It had no effect, and a replica that has them can run it.
-pub fn page_error(failure: &Failure) -> Option<PageError> {
-    let Failure::Unavailable { reason, .. } = failure else { return None };
-    match reason.as_str() {
-        MISSING_PAGES => Some(PageError::Missing),
-        CORRUPT_PAGES => Some(PageError::Corrupt),
-        _ => None,
-    }
-}
-
-/// Whether a request failed because its key holds a value of another type.
-pub fn is_wrong_type(failure: &Failure) -> bool {
-    matches!(failure, Failure::Invalid(reason) if reason.starts_with(WRONG_TYPE))
 }
 
 /// The Redis error replies that decide how a command continues.
@@ -59,10 +34,12 @@ impl ReplyError {
 
 #[cfg(test)]
 mod tests {
-    use kv_core::collection::{Contents, Kind, wrong_type};
+    use kv_core::collection::{Contents, Kind, PageError, wrong_type};
+    use kv_core::compat::is_wrong_type;
     use kv_core::id::NodeId;
     use kv_core::key::Key;
     use kv_core::msgpack;
+    use kv_core::request::Failure;
 
     use super::*;
     use crate::collection::{self, ReadMode};
@@ -98,12 +75,12 @@ mod tests {
         for (error, bytes) in [(PageError::Missing, missing), (PageError::Corrupt, corrupt)] {
             assert_eq!(rmp_serde::to_vec(&error.clone().failure(NodeId(2))).unwrap(), bytes);
             let failure = msgpack::decode::<Failure>(bytes).unwrap();
-            assert_eq!([page_error(&failure), PageError::of(&failure)], [Some(error.clone()), Some(error)]);
+            assert_eq!(PageError::of(&failure), Some(error));
         }
         // A coordinator reports a replica's refusal with that refusal's text.
-        assert_eq!(ReplicaError::MissingPages.to_string(), MISSING_PAGES);
-        assert_eq!(page_error(&PageError::Unreadable("disk".into()).failure(NodeId(2))), None);
-        assert_eq!(page_error(&Failure::Invalid(CORRUPT_PAGES.into())), None);
+        assert_eq!(ReplicaError::MissingPages.to_string(), "the replica lacks this version of the collection");
+        assert_eq!(PageError::of(&PageError::Unreadable("disk".into()).failure(NodeId(2))), None);
+        assert_eq!(PageError::of(&Failure::Invalid("the collection is corrupt".into())), None);
     }
 
     #[test]
@@ -112,7 +89,7 @@ mod tests {
         let failure = wrong_type(&[Kind::Hash as u8]);
         assert!(failure.to_string().starts_with(&format!("{released}: it is a Redis hash")), "{failure}");
         assert!(is_wrong_type(&failure) && !is_wrong_type(&Failure::Invalid("w=0".into())));
-        assert_eq!(kv_core::collection::WRONG_TYPE, released);
+        assert_eq!(WRONG_TYPE, released);
     }
 
     #[test]

@@ -33,7 +33,7 @@ use tokio::time::{sleep, timeout};
 use super::health::Health;
 use super::in_flight::InFlight;
 use super::{LinkRequest, LinkResponse, Queued, Relay};
-use crate::error::TLS_FAILURE;
+use crate::compat;
 
 /// A batch is sent at this size, which bounds how long a small request waits behind large ones.
 const BATCH_BYTES: usize = 256 << 10;
@@ -222,7 +222,7 @@ fn is_from_tls(error: &io::Error) -> bool {
 }
 
 fn tls_failure(reason: impl std::fmt::Display) -> io::Error {
-    io::Error::other(format!("{TLS_FAILURE}{reason}"))
+    io::Error::other(compat::tls_failure(reason))
 }
 
 impl Connection {

@@ -15,13 +15,6 @@ mod users;
 pub use grants::{Grant, Grants, Need, Right, Scope};
 pub use users::{BadChange, Digest, User, UserChange, Users, is_name};
 
-use super::request::Failure;
-
-/// The prefix that marks a denial in an error's text. Denials cannot have their own error variant, because released
-/// programs must still compile against and decode those enums. Only [`Denied::told`] writes the prefix, and only
-/// [`is_denial`] reads it.
-const DENIED: &str = "access denied: ";
-
 /// Why authentication or authorization failed. The operation was not performed.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum Denied {
@@ -47,23 +40,4 @@ pub enum Denied {
         /// The [`Need`] as text.
         need: String,
     },
-}
-
-impl Denied {
-    /// The message to send to a client, which [`is_denial`] recognizes.
-    pub fn told(&self) -> String {
-        format!("{DENIED}{self}")
-    }
-}
-
-/// Whether an error's text came from [`Denied::told`]. Outside error types, use their `is_denied` method, such as
-/// [`Failure::is_denied`], instead of inspecting text.
-pub fn is_denial(reason: &str) -> bool {
-    reason.starts_with(DENIED)
-}
-
-impl From<Denied> for Failure {
-    fn from(denied: Denied) -> Failure {
-        Failure::Invalid(denied.told())
-    }
 }

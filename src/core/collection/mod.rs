@@ -95,20 +95,6 @@ pub enum PageError {
     Unreadable(String),
 }
 
-impl PageError {
-    /// The failure of a request that met this error on `node`.
-    pub fn failure(self, node: NodeId) -> Failure {
-        Failure::Unavailable { node, reason: self.to_string() }
-    }
-
-    /// The inverse of [`PageError::failure`], for applications. Nodes use `compat::page_error` of the wire crate, which
-    /// does not depend on this release's wording.
-    pub fn of(failure: &Failure) -> Option<PageError> {
-        let Failure::Unavailable { reason, .. } = failure else { return None };
-        [PageError::Missing, PageError::Corrupt].into_iter().find(|error| error.to_string() == *reason)
-    }
-}
-
 pub type PageResult<T> = Result<T, PageError>;
 
 /// The pages of a store's collections.

@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use crate::bucket::{BucketSettings, Eviction, Locality, Property};
-use crate::request::Failure;
 
 /// By bucket name.
 pub type Policies = BTreeMap<String, BucketPolicy>;
@@ -83,22 +82,4 @@ fn expected(name: &str) -> String {
 pub struct BadPolicy {
     property: String,
     value: String,
-}
-
-/// [`Failure`] cannot gain a variant, so a full bucket is a [`Failure::Invalid`] with this prefix.
-const FULL: &str = "OOM ";
-
-/// The error of a write that would add data to a bucket that has exceeded `max_bytes`.
-pub fn bucket_full(bucket: &[u8]) -> Failure {
-    Failure::Invalid(format!(
-        "{FULL}bucket {} has exceeded its max_bytes; nothing was written. Delete keys or raise the limit",
-        bucket.escape_ascii()
-    ))
-}
-
-impl Failure {
-    /// Whether a write was refused because its bucket has exceeded `max_bytes`.
-    pub fn is_bucket_full(&self) -> bool {
-        matches!(self, Failure::Invalid(reason) if reason.starts_with(FULL))
-    }
 }

@@ -51,7 +51,7 @@ pub fn resize(size: u8, from: u8, to: u8) -> u8 {
 /// How many primaries of any list a request may use. Unlike N, this does not depend on the replication factor.
 #[inline]
 pub fn n_max(options: &Options, bucket: &BucketSettings) -> u8 {
-    options.n.or(bucket.n).unwrap_or(u8::MAX)
+    options.replicas().limit().or(bucket.n).unwrap_or(u8::MAX)
 }
 
 /// Fails if the sizes are impossible with this replication factor.
@@ -71,7 +71,7 @@ pub fn write_sizes(options: &Options, bucket: &BucketSettings, replication: u8) 
 #[inline(always)]
 fn replicas(options: &Options, bucket: &BucketSettings, replication: u8) -> Result<u8, Failure> {
     let most = bucket.n.unwrap_or(replication).min(replication);
-    match options.n.filter(|_| options.locality().is_none()) {
+    match options.replicas().limit() {
         Some(0) => Err(Failure::Invalid("n=0: at least one replica must be used".into())),
         Some(n) if n > most => {
             Err(Failure::Invalid(format!("n={n}, but the bucket keeps {most} replicas; a request may only lower n")))

@@ -3,7 +3,6 @@
 use serde::{Deserialize, Serialize};
 
 use super::Kind;
-use crate::access::is_denial;
 use crate::id::{Epoch, NodeId, Partition};
 
 /// Why a request failed.
@@ -110,13 +109,24 @@ pub enum Failure {
     ShuttingDown,
 }
 
-impl Failure {
-    /// Whether the caller's user was removed or lacks a permission. The wire format has no variant for this, so a
-    /// denial is a [`Failure::Invalid`] with a fixed prefix.
-    pub fn is_denied(&self) -> bool {
-        matches!(self, Failure::Invalid(reason) if is_denial(reason))
-    }
+/// The causes that callers act on, but that have no variant of their own in [`Failure`]. The request had no effect.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum FailureKind {
+    /// The caller's user was removed or lacks a permission.
+    Denied,
+    /// The key holds a value of another type.
+    WrongType,
+    /// The bucket has exceeded `max_bytes`.
+    BucketFull,
+    /// The replica lacks this version of a collection. One that has it can run the request.
+    MissingPages,
+    CorruptPages,
+    /// A transaction has read too much of a collection.
+    ReadLimit,
+    Other,
+}
 
+impl Failure {
     /// Whether the operation may have taken effect despite the error. Do not resend such a write as a new one.
     pub fn outcome_unknown(&self) -> bool {
         match self {

@@ -9,7 +9,7 @@ use bytes::Bytes;
 #[doc(hidden)]
 pub use edit::KeyState as Held;
 pub use edit::{Change, Condition, Edit, Edited, Interpret, KeyState, Lifetime, Setting};
-pub use failure::Failure;
+pub use failure::{Failure, FailureKind};
 use serde::{Deserialize, Serialize};
 
 use super::bucket::{BlindWrite, QuorumSize};
@@ -47,32 +47,20 @@ pub struct Options {
     pub timeout_ms: Option<u32>,
 }
 
-/// `Options` is released and cannot gain a field. A locality also chooses among the primaries, so it takes the place of
-/// `n`. An older node refuses these values.
-const LOCALITIES: [(Locality, u8); 2] = [(Locality::Cluster, 253), (Locality::Zone, 254)];
+/// The replicas that a request's [`Options`] select.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum ReplicaChoice {
+    /// The bucket decides.
+    Bucket,
+    /// Only the first primaries.
+    First(u8),
+    Within(Locality),
+}
 
-impl Options {
-    /// Sets `n` from user input. A number that stands for a locality becomes 255, so that it is still refused.
-    #[doc(hidden)]
-    pub fn set_n(&mut self, n: u8) {
-        self.n = Some(if LOCALITIES.iter().any(|(_, reserved)| *reserved == n) { u8::MAX } else { n });
-    }
-
-    /// Overrides the bucket's `locality`. This replaces any `n`, and setting `n` replaces it.
-    pub fn set_locality(&mut self, locality: Locality) {
-        self.n = LOCALITIES.into_iter().find(|(known, _)| *known == locality).map(|(_, n)| n);
-    }
-
+impl ReplicaChoice {
     #[inline]
-    pub fn locality(&self) -> Option<Locality> {
-        let n = self.n?;
-        LOCALITIES.into_iter().find(|(_, known)| *known == n).map(|(locality, _)| locality)
-    }
-
-    /// Removes the override, so that `n` is a number of primaries.
-    #[inline]
-    pub fn take_locality(&mut self) -> Option<Locality> {
-        self.locality().inspect(|_| self.n = None)
+    pub fn limit(self) -> Option<u8> {
+        if let ReplicaChoice::First(n) = self { Some(n) } else { None }
     }
 }
 

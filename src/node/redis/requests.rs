@@ -9,7 +9,6 @@ use kv_core::collection::{Environment, PageError};
 use kv_core::id::{NodeId, StoreId};
 use kv_core::key::Key;
 use kv_core::request::{Failure, KeyState, Setting, Value};
-use kv_wire::compat;
 use kv_wire::message::{ToCoordinator, ToReplica};
 use kv_wire::redis::{ClientQuery, MatchedClients, RedisRequest, RedisResponse, TopicKind};
 use kv_wire::workload::WorkloadReports;
@@ -191,7 +190,7 @@ impl NodeHandle {
                 let mut state =
                     KeyState::new(key.clone(), values, None).with_environment(self.collection_environment());
                 let result = (self.interpret)(&program, &mut state, &setting);
-                if result.as_ref().err().and_then(compat::page_error) == Some(PageError::Corrupt) {
+                if result.as_ref().err().and_then(PageError::of) == Some(PageError::Corrupt) {
                     self.verify_collection(&key);
                 }
                 return Some(RedisResponse::Evaluated(result));

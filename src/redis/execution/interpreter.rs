@@ -197,7 +197,7 @@ mod tests {
             vec![WireStep::Script(ScriptCall { script, protocol: Protocol::Resp2, seed: 0, is_bucket_full: false })];
         let program = Program::Steps { key: "k".into(), mode: Mode::Atomic, steps };
         let failure = interpret(&program.encode().unwrap(), &mut state, &setting).unwrap_err();
-        assert_eq!((kv_wire::compat::page_error(&failure), state.is_changed()), (Some(PageError::Missing), false));
+        assert_eq!((PageError::of(&failure), state.is_changed()), (Some(PageError::Missing), false));
     }
 
     /// The replies, and whether an initially absent key was written.

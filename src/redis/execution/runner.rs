@@ -113,7 +113,7 @@ async fn read_metered(
         let mut entry = match Entry::from_state(&key.name, state, client.setting(siblings)) {
             Ok(entry) => entry,
             // The replicas may have concurrent versions, which one of them must join.
-            Err(failure) => return compat::page_error(&failure).map_or(Ok(Err(failure)), Err),
+            Err(failure) => return PageError::of(&failure).map_or(Ok(Err(failure)), Err),
         };
         let result = evaluate(steps.iter().copied(), &mut entry, mode, client.reply_bytes_max());
         entry.page_error().cloned().map_or(Ok(result), Err)

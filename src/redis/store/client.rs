@@ -7,7 +7,7 @@ use kv_config::NodeLimits;
 use kv_core::access::{Denied, Need, Right};
 use kv_core::bucket::Locality;
 use kv_core::bucket::{OnSiblings, QuorumSize};
-use kv_core::collection::{Kind, is_marker, kind_of};
+use kv_core::collection::{Kind, PageError, is_marker, kind_of};
 use kv_core::id::NodeId;
 use kv_core::key::{DEFAULT_BUCKET, Key};
 use kv_core::listing::Cursor;
@@ -191,7 +191,7 @@ impl Client {
         let get = || Operation::Get { key: key.clone() };
         Snapshot::from_answer(match self.send(route, get).await {
             // The replicas that answered lack a collection's pages. A strict read moves to one that has them.
-            Err(failure) if compat::page_error(&failure).is_some() => {
+            Err(failure) if PageError::of(&failure).is_some() => {
                 let mut strict = self.clone();
                 (strict.options.strict, strict.options.sloppy) = (true, None);
                 Box::pin(async move { strict.send(route, get).await }).await?

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use kv_core::access::Right;
-use kv_core::collection::{AnyContents, is_marker, merge};
+use kv_core::collection::{AnyContents, PageError, is_marker, merge};
 use kv_core::key::Key;
 use kv_core::request::{Change, Condition, Failure, KeyState, Options, Value};
 use kv_node::NodeHandle;
@@ -73,7 +73,7 @@ impl Client {
         if !replicas.contains(&node.config.node.id) {
             let program = self.encode(program.clone()).await?;
             match node.query(self.channel.arbiter, key.clone(), values, &replicas, program).await {
-                Err(failure) if compat::page_error(&failure).is_some() => {}
+                Err(failure) if PageError::of(&failure).is_some() => {}
                 result => return self.decode(result?).await,
             }
         }
@@ -102,7 +102,7 @@ impl Client {
                     return Ok(Some(Dump { contents, expires_ms }));
                 }
             }
-            Err(failure) if compat::page_error(&failure).is_some() => {}
+            Err(failure) if PageError::of(&failure).is_some() => {}
             Err(failure) => return Err(failure),
         }
         let replies = self.query(key, snapshot, one_command(key, "kv.dump", vec!["RESERVED".into()])).await?;

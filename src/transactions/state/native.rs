@@ -4,20 +4,18 @@ mod restore;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use kv_core::bucket::{BlindWrite, Conflict};
-use kv_core::collection::{self, Environment};
+use kv_core::collection::{self, Environment, PageError};
 use kv_core::compat::bucket_full;
 use kv_core::id::{Epoch, StoreId};
 use kv_core::key::Key;
 use kv_core::listing::Cursor;
-use kv_core::request::{Answer, Condition, Edit, Edited, Failure, KeyState, Operation};
+use kv_core::request::{Answer, Condition, Edit, Edited, Failure, FailureKind, KeyState, Operation};
 use kv_core::version::{Actor, Context};
 use kv_core::{blob, msgpack};
-use kv_wire::compat;
 use kv_wire::list::{ListPage, ListRequest, Listed};
 use serde::{Deserialize, Serialize};
 
 use super::keys;
-use super::pages::OVER_LIMIT;
 use super::record::{Record, StoredRecord, Value};
 use super::request::{Attempt, Language, Request};
 use super::strings::{self, Strings};
@@ -87,10 +85,10 @@ enum Error {
 
 impl From<Failure> for Error {
     fn from(failure: Failure) -> Error {
-        if matches!(&failure, Failure::Unavailable { reason, .. } if reason.ends_with(OVER_LIMIT)) {
+        if FailureKind::of(&failure) == FailureKind::ReadLimit {
             return Error::Aborted(Abort::TooLarge);
         }
-        compat::page_error(&failure).map_or(Error::Refused(failure), |error| Error::Aborted(error.into()))
+        PageError::of(&failure).map_or(Error::Refused(failure), |error| Error::Aborted(error.into()))
     }
 }
 

@@ -11,7 +11,6 @@ use kv_core::key::Key;
 use super::layers::SharedLayers;
 use super::transaction::Transaction;
 
-pub const OVER_LIMIT: &str = "one request may read a quarter of limits.message_bytes_max of it";
 /// A listed element counts as at least this much.
 const ELEMENT_BYTES_MIN: usize = 16;
 
@@ -28,11 +27,11 @@ impl PageSource for LimitedPages {
     fn page(&self, _: &Key, slot: u64) -> PageResult<Option<Bytes>> {
         let page = self.layers.page(&self.tree, slot)?;
         let earlier = self.bytes.fetch_add(page.as_ref().map_or(0, Bytes::len), Ordering::Relaxed);
-        if earlier > self.bytes_max { Err(PageError::Unreadable(OVER_LIMIT.into())) } else { Ok(page) }
+        if earlier > self.bytes_max { Err(PageError::read_limit()) } else { Ok(page) }
     }
 
     fn check_listed(&self, count: usize) -> PageResult<()> {
-        if count > self.bytes_max / ELEMENT_BYTES_MIN { Err(PageError::Unreadable(OVER_LIMIT.into())) } else { Ok(()) }
+        if count > self.bytes_max / ELEMENT_BYTES_MIN { Err(PageError::read_limit()) } else { Ok(()) }
     }
 
     fn supports_deleted_consumers(&self) -> bool {

@@ -90,10 +90,7 @@ pub enum Abort {
 
 impl From<PageError> for Abort {
     fn from(error: PageError) -> Abort {
-        match error {
-            PageError::Unreadable(reason) if reason == super::pages::OVER_LIMIT => Abort::TooLarge,
-            error => Abort::Read(error),
-        }
+        if error == PageError::read_limit() { Abort::TooLarge } else { Abort::Read(error) }
     }
 }
 

@@ -24,22 +24,14 @@ pub enum Action {
     Set { node: NodeId, weight: Option<u32>, zone: Option<String> },
 }
 
-/// The reserved node ID. `Action` is released and cannot gain a variant, so the replication factor is staged as the
-/// weight of this node. An older release refuses that, because no such node is a member.
-const CLUSTER: NodeId = NodeId(0);
+/// What an [`Action`] changes.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum ActionKind<'a> {
+    Member(&'a Action),
+    Replication(NonZeroU8),
+}
 
 impl Action {
-    /// Changes the replication factor.
-    pub fn replication(factor: NonZeroU8) -> Action {
-        Action::Set { node: CLUSTER, weight: Some(factor.get().into()), zone: None }
-    }
-
-    /// The factor, if this is an [`Action::replication`].
-    pub fn as_replication(&self) -> Option<u8> {
-        let Action::Set { node: CLUSTER, weight: Some(factor @ 1..), zone: None } = self else { return None };
-        u8::try_from(*factor).ok()
-    }
-
     pub fn nodes(&self) -> impl Iterator<Item = NodeId> + use<> {
         let (node, by) = match self {
             Action::Replace { node, by } => (*node, Some(*by)),
@@ -78,7 +70,9 @@ pub fn stage(staged: &mut Vec<Action>, action: Action) -> Vec<Action> {
 impl fmt::Display for Action {
     fn fmt(&self, f: &mut fmt::Formatter) -> fmt::Result {
         match self {
-            _ if let Some(factor) = self.as_replication() => write!(f, "the replication factor becomes {factor}"),
+            _ if let ActionKind::Replication(factor) = ActionKind::of(self) => {
+                write!(f, "the replication factor becomes {factor}")
+            }
             Action::Join { node } => write!(f, "node {node} joins"),
             Action::Leave { node } => write!(f, "node {node} leaves"),
             Action::Remove { node } => write!(f, "node {node} is removed"),

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{Action, Refusal, Standing};
+use super::{Action, ActionKind, Refusal, Standing};
 use crate::id::{NodeId, StoreId};
 use crate::ring::Member;
 
@@ -47,7 +47,9 @@ pub(super) struct ActionOutcome {
 pub(super) fn apply(parties: &[Party], actions: &[Action]) -> ActionOutcome {
     let mut applied = ActionOutcome { parties: parties.to_vec(), swaps: BTreeMap::new(), refusals: vec![] };
     for action in actions {
-        if let Err(refusal) = applied.apply(action) {
+        if let ActionKind::Member(action) = ActionKind::of(action)
+            && let Err(refusal) = applied.apply(action)
+        {
             applied.refusals.push(refusal);
         }
     }
@@ -84,7 +86,6 @@ impl ActionOutcome {
             }
             Action::Remove { node } => self.remove(*node),
             Action::Replace { node, by } => self.replace(*node, *by),
-            Action::Set { .. } if action.as_replication().is_some() => Ok(()),
             Action::Set { node, weight, zone } => {
                 let party = self.member(*node)?;
                 party.weight = weight.unwrap_or(party.weight);

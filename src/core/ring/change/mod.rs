@@ -40,7 +40,7 @@ mod target;
 mod tests;
 mod why;
 
-pub use action::{Action, stage};
+pub use action::{Action, ActionKind, stage};
 pub use advance::{Advance, ChangeStep, WINDOW_DEFAULT, advance};
 pub use facts::{Facts, Marks, arrivals};
 pub use guard::{Hold, Suspect, may_remove};

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kv_core::collection::merge::{self, Counter, Stamp, Writer};
-use kv_core::collection::{self, patch};
+use kv_core::collection::{self, PageError, patch};
 use kv_core::id::StoreId;
 use kv_core::key::Key;
 use kv_core::mutant;
@@ -18,7 +18,6 @@ use kv_core::request::{Answer, Edited, Failure, Kind, Operation, Request, Value}
 use kv_core::ring::Route;
 use kv_core::version::fence::Ballot;
 use kv_core::version::{Context, Dot, Object, Payload, Sibling, Timestamp};
-use kv_wire::compat;
 use kv_wire::message::ToReplica;
 use kv_wire::redis::{Constraints, PageRequest};
 
@@ -390,10 +389,7 @@ impl Round {
 
     /// Why the batch could not be executed here, if the local store lacks pages of the base.
     pub fn page_failure(&self) -> Option<&Failure> {
-        self.results
-            .iter()
-            .filter_map(|result| result.as_ref().err())
-            .find(|failure| compat::page_error(failure).is_some())
+        self.results.iter().filter_map(|result| result.as_ref().err()).find(|failure| PageError::of(failure).is_some())
     }
 
     pub fn page_source(&self) -> Option<StoreId> {
