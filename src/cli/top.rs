@@ -6,7 +6,8 @@ use std::time::Duration;
 use clap::Args;
 use kv_client::Client;
 use kv_common::workload::{KeyName, Workload, combine};
-use kv_wire::workload::{ClientIdentity, INSPECT_WORKLOAD, WorkloadReports};
+use kv_wire::compat::ReportRequest;
+use kv_wire::workload::{ClientIdentity, WorkloadReports};
 
 use crate::connection::ConnectOptions;
 use crate::exit::{CliError, Exit};
@@ -81,8 +82,8 @@ async fn fetch(client: &Client) -> Result<WorkloadReports, CliError> {
     let (ring, mut error) = (client.ring(), None);
     for node in [None].into_iter().chain(ring.ring.members().iter().map(|member| Some(member.node))) {
         let answer = match node {
-            None => client.inspect_any(INSPECT_WORKLOAD).await,
-            Some(node) => client.inspect(node, INSPECT_WORKLOAD).await,
+            None => client.inspect_any(ReportRequest::Workload.encode()).await,
+            Some(node) => client.inspect(node, ReportRequest::Workload.encode()).await,
         };
         match answer.map(|answer| WorkloadReports::from_inspection(&answer)) {
             Ok(Some(reports)) => return Ok(reports),

@@ -18,7 +18,7 @@ use kv_core::request::{Failure, Operation, Options, Request};
 use kv_core::ring::{Member, Ring};
 use kv_core::transfer::Objects;
 use kv_core::version::Object;
-use kv_wire::group::{BACKUP_START, backup_bucket, backup_cursor};
+use kv_wire::compat::BackupCommand;
 use kv_wire::report::{BackupAnswer, BackupRequest, Inspect, Inspection, SnapshotReport};
 use tokio::time::{Instant, sleep};
 
@@ -113,7 +113,7 @@ impl Client {
         if let (Some((partition, needed, owners)), true, None) = (uncovered, nodes.is_empty(), &failure) {
             failure = Some(Failure::NotCovered { partition, needed, owners, missing: missing.clone() }.into());
         }
-        let source = |snapshot| Source::new(snapshot, (!transactional.is_empty()).then_some(BACKUP_START));
+        let source = |snapshot| Source::new(snapshot, BackupCommand::first_cursor(!transactional.is_empty()));
         let mut backup = Backup {
             client: self.clone(),
             sources: snapshots.iter().map(source).collect(),
@@ -197,10 +197,7 @@ impl Client {
 }
 
 fn takes_snapshot(request: &BackupRequest) -> bool {
-    match request {
-        BackupRequest::Read { after: Some(cursor), .. } => backup_bucket(cursor).is_some(),
-        other => *other == BackupRequest::Take,
-    }
+    matches!(BackupCommand::decode(request.clone()), BackupCommand::Take | BackupCommand::TakeBucket { .. })
 }
 
 /// The first partition without a majority of available primaries, with the numbers of needed and of all primaries.
@@ -282,10 +279,10 @@ impl Backup {
         let mut refusals = vec![];
         for SnapshotReport { node, snapshot, .. } in candidates {
             self.keep().await?;
-            let take = BackupRequest::Read { snapshot, after: Some(backup_cursor(bucket)), strays: false };
+            let take = BackupCommand::TakeBucket { snapshot, bucket: bucket.to_owned().into() }.encode();
             let reason = match self.client.ask_for_backup(node, take).await {
                 Ok(BackupAnswer::Taken(taken)) => {
-                    self.sources.push(Source::new(&taken, Some(BACKUP_START)));
+                    self.sources.push(Source::new(&taken, BackupCommand::first_cursor(true)));
                     return Ok(());
                 }
                 Ok(_) => "unexpected response to a backup request".into(),

@@ -1,6 +1,6 @@
 //! The keys of `[resp]` for Sentinel and Cluster clients.
 
-use kv_wire::redis::is_master_name;
+use kv_wire::peer::is_master_name;
 use kv_wire::servers::split_address;
 
 use super::network::is_unspecified;

@@ -70,7 +70,7 @@ pub mod net {
 
 #[doc(hidden)]
 pub mod redis {
-    pub use kv_wire::redis::{RedisRequest, RedisResponse, TopicKind};
+    pub use kv_wire::peer::{PeerRequest as RedisRequest, PeerResponse as RedisResponse, TopicKind};
 }
 
 /// Operator reports on a node, the ring, a key's replicas and the cluster.

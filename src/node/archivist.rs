@@ -23,7 +23,7 @@ use kv_core::id::{ClusterId, NodeId, Partition, Start, StoreId};
 use kv_core::transfer::Objects;
 use kv_core::version::Record;
 use kv_storage::{Engine, Ranges, StorageError};
-use kv_wire::group::backup_bucket;
+use kv_wire::compat::BackupCommand;
 use kv_wire::report::{BackupAnswer, BackupRequest, SnapshotReport};
 
 use super::env::{Env, Moment, now};
@@ -116,6 +116,18 @@ impl Archivist {
         Ok(SnapshotReport { snapshot: number, node, cluster, store: own, start: start.number, epoch, taken_ms })
     }
 
+    fn read(&mut self, number: u64, after: Option<Bytes>, strays: bool) -> ResponseActFuture<Self, BackupAnswer> {
+        let reason = match self.find(number) {
+            // Two references are the map's and this one. A third belongs to a read in progress.
+            Ok(snapshot) if Arc::strong_count(&snapshot) > 2 => "another read of this snapshot is in progress".into(),
+            Ok(snapshot) => {
+                return Box::pin(page(self.parts.env.has_threads(), snapshot, after, strays).into_actor(self));
+            }
+            Err(reason) => reason,
+        };
+        Box::pin(fut::ready(BackupAnswer::Refused(reason)))
+    }
+
     /// Looks up a snapshot and resets its idle timer.
     fn find(&mut self, number: u64) -> Result<Arc<dyn BackupSource>, String> {
         let open = self
@@ -202,29 +214,19 @@ impl Handler<Archive> for Archivist {
     type Result = ResponseActFuture<Self, BackupAnswer>;
 
     fn handle(&mut self, archive: Archive, _: &mut Context<Self>) -> Self::Result {
-        let answer = match archive.0 {
-            BackupRequest::Take => self.take().map(BackupAnswer::Taken),
-            BackupRequest::Keep { snapshot } => self.find(snapshot).map(|_| BackupAnswer::Done),
-            BackupRequest::Release { snapshot } => {
+        let answer = match BackupCommand::decode(archive.0) {
+            BackupCommand::Take => self.take().map(BackupAnswer::Taken),
+            BackupCommand::Keep { snapshot } => self.find(snapshot).map(|_| BackupAnswer::Done),
+            BackupCommand::Release { snapshot } => {
                 self.snapshots.remove(&snapshot);
                 Ok(BackupAnswer::Done)
             }
-            BackupRequest::Read { after: Some(cursor), .. } if let Some(bucket) = backup_bucket(&cursor) => {
-                return self.take_transactional(bucket);
-            }
-            BackupRequest::Read { after: None, .. } if self.groups.get().is_ok_and(|groups| groups.has_keys()) => {
+            BackupCommand::TakeBucket { bucket, .. } => return self.take_transactional(bucket),
+            BackupCommand::Start { has_buckets: false, .. } if self.groups.get().is_ok_and(|all| all.has_keys()) => {
                 Err("the backup would lack the transactional buckets; upgrade the client".into())
             }
-            BackupRequest::Read { snapshot, after, strays } => match self.find(snapshot) {
-                // Two references are the map's and this one. A third belongs to a read in progress.
-                Ok(snapshot) if Arc::strong_count(&snapshot) > 2 => {
-                    Err("another read of this snapshot is in progress".into())
-                }
-                Ok(snapshot) => {
-                    return Box::pin(page(self.parts.env.has_threads(), snapshot, after, strays).into_actor(self));
-                }
-                Err(reason) => Err(reason),
-            },
+            BackupCommand::Start { snapshot, strays, .. } => return self.read(snapshot, None, strays),
+            BackupCommand::Continue { snapshot, strays, after } => return self.read(snapshot, Some(after), strays),
         };
         Box::pin(fut::ready(answer.unwrap_or_else(BackupAnswer::Refused)))
     }
@@ -232,7 +234,7 @@ impl Handler<Archive> for Archivist {
 
 /// Reads a page off the event loop, so that requests are not delayed.
 async fn page(has_threads: bool, snapshot: Arc<dyn BackupSource>, after: Option<Bytes>, strays: bool) -> BackupAnswer {
-    let read = move || snapshot.read(after.filter(|after| !after.is_empty()), strays);
+    let read = move || snapshot.read(after, strays);
     let page = match has_threads {
         true => tokio::task::spawn_blocking(read).await.unwrap_or(Err(StorageError::Closed.to_string())),
         false => read(),

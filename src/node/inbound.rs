@@ -8,7 +8,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use kv_core::collection::PageError;
 use kv_core::id::{Epoch, Partition, StoreId};
 use kv_core::request::{Answer, Failure, Request, Value};
 use kv_core::transfer::Versions;
@@ -18,8 +17,7 @@ use kv_wire::exchange::{LeavesAnswer, SumsAnswer};
 use kv_wire::heartbeat;
 use kv_wire::message::{ToCoordinator, ToReplica};
 use kv_wire::net::Stream;
-use kv_wire::publication::Publication;
-use kv_wire::redis::{ClientQuery, ForwardedCommand, RedisRequest, RedisResponse};
+use kv_wire::peer::{ForwardedCommand, PeerMessage, PeerReply, PeerRequest};
 use kv_wire::release::PEER_VERSION_MIN;
 use kv_wire::sample::LATENCY_BOUNDS_US;
 use tokio::io::{AsyncRead, split};
@@ -31,8 +29,8 @@ use super::connection_pool::LinkReader;
 use super::connection_pool::messages::Called;
 use super::coordinator::messages::{Answers, Call, OrderedCall};
 use super::env::{Moment, now};
-use super::groups::Responder;
 use super::outbox::{Order, Outbox, OutboxLimits, Weigh};
+use super::peer_server::PeerServer;
 use super::replica::messages::{Envelope, ReplicaBatch, ReplicaSink};
 use super::stores::arbiter_of;
 
@@ -65,7 +63,7 @@ pub async fn serve_peer(
         outbox: outbox.clone(),
         silence,
         drain_confirmed: Notify::new(),
-        query_turn: Arc::default(),
+        requests: PeerServer::new(node.clone(), from, outbox.clone()),
     };
     node.redis.older_peers.on_connected(from, version);
     node.redis.waiters.wake_all();
@@ -89,7 +87,7 @@ struct Inbound {
     outbox: Arc<Outbox<ToCoordinator>>,
     silence: Duration,
     drain_confirmed: Notify,
-    query_turn: Arc<tokio::sync::Mutex<()>>,
+    requests: PeerServer,
 }
 
 impl Inbound {
@@ -144,7 +142,7 @@ impl Inbound {
                             let call = self.admit(id, epoch, request, arrived, deadline, &answers);
                             ordered.extend(call.map(|call| OrderedCall { expires_ms, ..OrderedCall::new(call) }));
                         }
-                        ToReplica::Redis { id, request: RedisRequest::Forward(command) } => {
+                        PeerMessage { id, request: PeerRequest::Forward(command) } => {
                             let ForwardedCommand { epoch, deadline_ms, request, expires_ms, is_ordered, constraints } =
                                 *command;
                             let deadline = began + Duration::from_millis(deadline_ms.into());
@@ -160,8 +158,8 @@ impl Inbound {
                                 });
                             }
                         }
-                        ToReplica::Redis { id, request } if !matches!(request, RedisRequest::Pages { .. }) => {
-                            self.serve_redis(id, request)
+                        PeerMessage { id, request } if !matches!(request, PeerRequest::Pages { .. }) => {
+                            self.requests.serve(id, request)
                         }
                         ToReplica::Sample { id } => self.serve_sample(id),
                         ToReplica::DrainedAck => self.drain_confirmed.notify_one(),
@@ -188,67 +186,6 @@ impl Inbound {
                 self.node.submit_ordered(self.arbiter, ordered);
             }
         }
-    }
-
-    fn serve_redis(&self, id: u64, request: RedisRequest) {
-        let respond = move |outbox: &Outbox<ToCoordinator>, response: Option<RedisResponse>| {
-            let _ = response.map(|response| outbox.push(ToCoordinator::Redis { id, response }));
-        };
-        if let RedisRequest::Group(message) = request {
-            let responder = Responder::new(id, self.outbox.clone());
-            if let Ok(groups) = self.node.redis.groups.get() {
-                groups.serve(self.from, message, responder);
-            }
-            return;
-        }
-        if let RedisRequest::Sizes(request) = request {
-            let (node, outbox) = (self.node.clone(), self.outbox.clone());
-            actix_rt::spawn(async move { respond(&outbox, Some(RedisResponse::Sizes(node.own_sizes(request).await))) });
-            return;
-        }
-        if let RedisRequest::Publish { kind, channel, payload } = request {
-            let outbox = self.outbox.clone();
-            let on_done = move |counts: Vec<u64>| respond(&outbox, Some(RedisResponse::Receivers(counts[0])));
-            return self.node.deliver(vec![Publication { kind, channel, payload }], on_done);
-        }
-        if let RedisRequest::Messages(batch) = request {
-            let outbox = self.outbox.clone();
-            let on_done = move |counts| respond(&outbox, Some(RedisResponse::Delivered(counts)));
-            return self.node.receive_messages(*batch, on_done);
-        }
-        if let RedisRequest::Clients(query @ ClientQuery { kills: true, .. }) = request {
-            let (node, outbox) = (self.node.clone(), self.outbox.clone());
-            actix_rt::spawn(async move { respond(&outbox, node.query_own_clients(query).await) });
-            return;
-        }
-        if let RedisRequest::Stats = request {
-            let (node, outbox) = (self.node.clone(), self.outbox.clone());
-            actix_rt::spawn(
-                async move { respond(&outbox, node.own_stats().await.map(Box::new).map(RedisResponse::Stats)) },
-            );
-            return;
-        }
-        if !matches!(request, RedisRequest::Query { .. } | RedisRequest::Clients(_)) {
-            return respond(&self.outbox, self.node.serve_redis(request));
-        }
-        let has_room = |node: &NodeHandle, outbox: &Outbox<ToCoordinator>| {
-            outbox.bytes() < node.config.node.limits.link_queue_bytes_max as usize
-        };
-        if has_room(&self.node, &self.outbox)
-            && let Some(response) = self.node.env.workers().try_inline(|| self.node.serve_redis(request.clone()))
-        {
-            return respond(&self.outbox, response);
-        }
-        // A long query may have a large reply, so the link runs one at a time.
-        let (node, outbox, turn) = (self.node.clone(), self.outbox.clone(), self.query_turn.clone());
-        actix_rt::spawn(async move {
-            let _turn = turn.lock().await;
-            let response = match has_room(&node, &outbox) {
-                true => node.env.workers().clone().run(move || node.serve_redis(request)).await,
-                false => Some(RedisResponse::Evaluated(Err(PageError::Missing.failure(node.config.node.id)))),
-            };
-            respond(&outbox, response);
-        });
     }
 
     fn serve_sample(&self, id: u64) {
@@ -292,7 +229,7 @@ fn partition_of(question: &ToReplica, partitions: u32) -> Partition {
         | ToReplica::Claim { key, .. }
         | ToReplica::Propose { key, .. }
         | ToReplica::Release { key, .. }
-        | ToReplica::Redis { request: RedisRequest::Pages { key, .. }, .. } => key.token().partition(partitions),
+        | PeerMessage { request: PeerRequest::Pages { key, .. }, .. } => key.token().partition(partitions),
         ToReplica::Leaves { partition, .. }
         | ToReplica::Sums { partition, .. }
         | ToReplica::Clocks { partition, .. }
@@ -309,7 +246,7 @@ fn partition_of(question: &ToReplica, partitions: u32) -> Partition {
         | ToReplica::ForwardOrdered { .. }
         | ToReplica::DrainedAck
         | ToReplica::Script { .. }
-        | ToReplica::Redis { .. }
+        | PeerMessage { .. }
         | ToReplica::Sample { .. }
         | ToReplica::Ping(_) => Partition(0),
     }
@@ -366,7 +303,7 @@ impl Weigh for ToCoordinator {
                 ToCoordinator::Clocks { result: Ok(page), .. } => clocks_weight(page),
                 ToCoordinator::Page { result: Ok(page), .. } => page.weight(),
                 ToCoordinator::Scanned { scanned, .. } => scanned.weight(),
-                ToCoordinator::Redis { response, .. } => response.weight(),
+                PeerReply { response, .. } => response.weight(),
                 ToCoordinator::BucketsCounted { buckets: Some(buckets), .. } => {
                     buckets.keys().map(|bucket| OVERHEAD + bucket.len()).sum()
                 }

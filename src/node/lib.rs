@@ -58,6 +58,7 @@ pub mod membership_watcher;
 pub mod outbox;
 pub mod pages;
 mod peer_calls;
+mod peer_server;
 mod periodic;
 pub mod reap;
 pub mod redis;

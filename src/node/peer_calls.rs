@@ -6,6 +6,7 @@ use std::time::Duration;
 use actix::prelude::*;
 use kv_core::id::StoreId;
 use kv_wire::message::{ToCoordinator, ToReplica};
+use kv_wire::peer::{PeerMessage, PeerReply, PeerRequest, PeerResponse};
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 
 use super::NodeHandle;
@@ -23,6 +24,26 @@ impl NodeHandle {
         request: impl FnOnce(u64) -> ToReplica + Send + 'static,
     ) -> UnboundedReceiver<ToCoordinator> {
         self.peer_caller(arbiter).ask(peers, timeout, request)
+    }
+
+    /// Sends the request at once, and resolves to the responses.
+    pub(crate) fn request_peers(
+        &self,
+        arbiter: usize,
+        peers: Option<Vec<StoreId>>,
+        request: PeerRequest,
+        timeout: Duration,
+    ) -> impl Future<Output = Vec<PeerResponse>> + use<> {
+        let mut answers = self.ask_peers(arbiter, peers, timeout, move |id| PeerMessage { id, request });
+        async move {
+            let mut responses = vec![];
+            while let Some(answer) = answers.recv().await {
+                if let PeerReply { response, .. } = answer {
+                    responses.push(response);
+                }
+            }
+            responses
+        }
     }
 
     pub(super) fn peer_caller(&self, arbiter: usize) -> PeerCaller {

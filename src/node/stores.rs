@@ -15,7 +15,7 @@ use kv_core::id::{Epoch, Partition, StoreId};
 use kv_core::key::Key;
 use kv_core::transfer::Whom;
 use kv_wire::message::{ReplicaError, ToCoordinator, ToReplica};
-use kv_wire::redis::{PageRequest, RedisRequest, RedisResponse};
+use kv_wire::peer::{PageRequest, PeerMessage, PeerReply, PeerRequest, PeerResponse};
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 
 use super::env::{Moment, now};
@@ -184,7 +184,7 @@ impl Stores {
 
     /// Queues a request to the local store that has no reply.
     pub(crate) fn tell_own(&mut self, partition: Partition, key: Key, request: PageRequest) {
-        self.ask(self.own, partition, ToReplica::Redis { id: 0, request: RedisRequest::Pages { key, request } });
+        self.ask(self.own, partition, PeerMessage { id: 0, request: PeerRequest::Pages { key, request } });
     }
 
     fn remote_batch(&mut self, store: StoreId) -> &mut Vec<ToReplica> {
@@ -231,13 +231,13 @@ pub(crate) fn store_from(source: StoreId, store: ToReplica) -> ToReplica {
 }
 
 pub(crate) fn copy_request(id: u64, key: Key, epoch: Epoch, source: StoreId, hint: Option<StoreId>) -> ToReplica {
-    ToReplica::Redis { id, request: RedisRequest::Pages { key, request: PageRequest::Copy { epoch, source, hint } } }
+    PeerMessage { id, request: PeerRequest::Pages { key, request: PageRequest::Copy { epoch, source, hint } } }
 }
 
 /// The size of the pages that replicas have fetched in order to answer requests from [`store_from`].
 pub(crate) fn copied_bytes(answers: &[ToCoordinator]) -> u64 {
     let bytes = |answer: &ToCoordinator| match answer {
-        ToCoordinator::Redis { response: RedisResponse::Copied { bytes }, .. } => *bytes,
+        PeerReply { response: PeerResponse::Copied { bytes }, .. } => *bytes,
         _ => 0,
     };
     answers.iter().map(bytes).sum()

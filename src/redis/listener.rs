@@ -13,7 +13,7 @@ use kv_node::admission::{Admission, EXTRA_TIME_MAX};
 use kv_node::redis::ClientDirectory;
 use kv_node::stats::Counter;
 use kv_wire::net::{self, Listener, Socket, Stream};
-use kv_wire::redis::{ClientFilter, ClientQuery, MatchedClients};
+use kv_wire::peer::{ClientFilter, ClientQuery, MatchedClients};
 use kv_wire::workload::Api;
 use rustix::net::sockopt::{set_socket_keepalive, set_tcp_keepidle};
 use tokio::io::AsyncWriteExt;

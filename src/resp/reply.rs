@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 
 use bytes::{BufMut, Bytes, BytesMut};
-use kv_wire::redis::TopicKind;
+use kv_wire::peer::TopicKind;
 use serde::{Deserialize, Serialize};
 
 /// A connection's protocol version, chosen with `HELLO`.

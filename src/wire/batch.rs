@@ -17,7 +17,7 @@ use serde::de::DeserializeOwned;
 
 use super::frame::{self, FrameError};
 use super::message::{Object, ToCoordinator, ToReplica};
-use super::redis::{Constraints, ForwardedCommand, RedisRequest};
+use super::peer::{Constraints, ForwardedCommand, PeerMessage, PeerRequest};
 
 /// The most messages that [`Batch::capacity`] asks room for, because the count comes from the peer.
 const CAPACITY_MAX: usize = 1024;
@@ -91,7 +91,7 @@ pub fn write_request(request: &ToReplica, to: &mut BytesMut) -> bool {
             ballot.time.write(to);
             ballot.is_retained.write(to);
         }
-        ToReplica::Redis { id, request: RedisRequest::Forward(command) } => return write_command(*id, command, to),
+        PeerMessage { id, request: PeerRequest::Forward(command) } => return write_command(*id, command, to),
         _ => return false,
     }
     true
@@ -286,7 +286,7 @@ impl Decode for ToReplica {
             let ballot = Ballot { time: from.read()?, is_retained: from.read()? };
             Some(ToReplica::Propose { id, epoch, deadline_ms, key, object, ballot })
         } else if from.consume(REDIS) {
-            Some(ToReplica::Redis { id: from.read()?, request: RedisRequest::Forward(read_command(from)?) })
+            Some(PeerMessage { id: from.read()?, request: PeerRequest::Forward(read_command(from)?) })
         } else {
             None
         }
@@ -396,7 +396,7 @@ mod tests {
                 constraints: Constraints::default(),
             };
             change(&mut command);
-            ToReplica::Redis { id: 9, request: RedisRequest::Forward(Box::new(command)) }
+            PeerMessage { id: 9, request: PeerRequest::Forward(Box::new(command)) }
         };
         let requests = [
             forward(|_| {}),

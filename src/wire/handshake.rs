@@ -19,10 +19,10 @@ pub const VERSION_OF_USERS: u16 = 3;
 /// The first version whose nodes can store collections.
 pub const VERSION_OF_COLLECTIONS: u16 = 4;
 
-/// The first version whose forwarded commands carry [`super::redis::Constraints`].
+/// The first version whose forwarded commands carry [`super::peer::Constraints`].
 pub const VERSION_OF_CONSTRAINTS: u16 = 5;
 
-/// The first version that has [`super::redis::PageRequest`].
+/// The first version that has [`super::peer::PageRequest`].
 pub const VERSION_OF_PAGE_COPIES: u16 = 5;
 
 /// The first version whose links between nodes carry chunks, and whose clients accept more `Pong`s than they asked for.

@@ -25,11 +25,10 @@ pub mod join;
 pub mod list;
 pub mod message;
 pub mod net;
+pub mod peer;
 pub mod progress;
 #[doc(hidden)]
 pub mod publication;
-#[doc(hidden)]
-pub mod redis;
 pub mod relay;
 pub mod release;
 pub mod report;

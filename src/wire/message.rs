@@ -20,7 +20,7 @@ use serde::{Deserialize, Serialize};
 use super::access::{AccessAnswer, AccessRequest};
 use super::exchange::{LeavesAnswer, SumsAnswer};
 use super::list::{KeyCount, ListPage, ListRequest, Scan, Scanned};
-use super::redis::{RedisRequest, RedisResponse};
+use super::peer::{PeerRequest, PeerResponse};
 use super::report::{Inspect, Inspection};
 use super::sample::Sample;
 use super::tree::{TreeAnswer, TreeFailure, TreeRequest};
@@ -235,9 +235,9 @@ pub enum ToReplica {
     Release { key: Key, ballot: Timestamp },
     /// Confirms [`ToCoordinator::Drained`], so that the receiver can close the link. Since version 4.
     DrainedAck,
-    /// Answered by [`ToCoordinator::Redis`], if at all. Since version 4.
+    /// Any [`PeerRequest`]. Answered by [`ToCoordinator::Redis`], if at all. Since version 4.
     #[doc(hidden)]
-    Redis { id: u64, request: RedisRequest },
+    Redis { id: u64, request: PeerRequest },
     /// Requests the node's status and traffic. Answered by [`ToCoordinator::Sample`]. Since version 4.
     #[doc(hidden)]
     Sample { id: u64 },
@@ -287,7 +287,7 @@ impl ToReplica {
             | ToReplica::Claim { deadline_ms, .. }
             | ToReplica::Propose { deadline_ms, .. }
             | ToReplica::Scan { deadline_ms, .. } => Some(*deadline_ms),
-            ToReplica::Redis { request: RedisRequest::Forward(command), .. } => Some(command.deadline_ms),
+            ToReplica::Redis { request: PeerRequest::Forward(command), .. } => Some(command.deadline_ms),
             _ => None,
         }
     }
@@ -415,7 +415,7 @@ pub enum ToCoordinator {
     Drained,
     /// The answer to [`ToReplica::Redis`].
     #[doc(hidden)]
-    Redis { id: u64, response: RedisResponse },
+    Redis { id: u64, response: PeerResponse },
     /// The answer to [`ToReplica::Sample`].
     #[doc(hidden)]
     Sample { id: u64, sample: Box<Sample> },

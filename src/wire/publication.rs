@@ -4,7 +4,7 @@ use bytes::Bytes;
 use kv_core::id::StoreId;
 use serde::{Deserialize, Serialize};
 
-use crate::redis::TopicKind;
+use crate::peer::TopicKind;
 
 /// A published message.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]

@@ -1,19 +1,10 @@
 //! What the clients of a node are doing, for `kv-cli top` and the web console. Since version 5.
-//!
-//! The messages of clients are released and cannot gain variants, so the reports travel inside those of backups.
 
 use std::net::{IpAddr, SocketAddr};
 
 use kv_core::id::NodeId;
 use kv_core::key::Key;
-use kv_core::transfer::Objects;
 use serde::{Deserialize, Serialize};
-
-use crate::frame;
-use crate::report::{BackupAnswer, BackupRequest, Inspect, Inspection};
-
-/// Asks a node for the [`WorkloadReports`]. No snapshot has this ID, so an older node does nothing.
-pub const INSPECT_WORKLOAD: Inspect = Inspect::Backup(BackupRequest::Keep { snapshot: u64::MAX });
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
@@ -95,19 +86,4 @@ pub struct WorkloadReports {
     pub nodes: Vec<WorkloadReport>,
     /// The members that are down, slow or of an older release.
     pub missing: Vec<NodeId>,
-}
-
-impl WorkloadReports {
-    /// The answer to [`INSPECT_WORKLOAD`].
-    pub fn to_inspection(&self) -> Inspection {
-        let mut encoded = bytes::BytesMut::new();
-        frame::serialize(self, &mut encoded);
-        Inspection::Backup(BackupAnswer::Page(Objects { next: Some(encoded.freeze()), ..Objects::default() }))
-    }
-
-    /// `None` for the answer of an older node.
-    pub fn from_inspection(inspection: &Inspection) -> Option<WorkloadReports> {
-        let Inspection::Backup(BackupAnswer::Page(page)) = inspection else { return None };
-        frame::decode(page.next.as_ref()?).ok()
-    }
 }

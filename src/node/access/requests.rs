@@ -14,12 +14,13 @@ use kv_core::id::{NodeId, Partition};
 use kv_core::listing::Cursor;
 use kv_core::request::{Failure, Operation, Request};
 use kv_wire::access::{AccessAnswer, AccessRequest, Login, UsersReport};
+use kv_wire::compat::ReportRequest;
 use kv_wire::group::GroupReport;
 use kv_wire::list::{ListPage, ListRequest};
 use kv_wire::report::{BackupRequest, Inspect, Inspection};
 use kv_wire::sample::Sample;
 use kv_wire::tree::{TreeAnswer, TreeFailure, TreeRequest};
-use kv_wire::workload::{INSPECT_WORKLOAD, WorkloadReports};
+use kv_wire::workload::WorkloadReports;
 
 use super::Caller;
 use crate::NodeHandle;
@@ -160,9 +161,10 @@ impl NodeHandle {
 
     /// Produces a report, or starts a repair or backup, if the caller has the permission.
     pub async fn show(&self, caller: &Caller, what: Inspect) -> Result<Inspection, Failure> {
-        if what == INSPECT_WORKLOAD {
-            return Ok(self.workload(caller).await?.to_inspection());
-        }
+        let what = match ReportRequest::decode(what) {
+            ReportRequest::Workload => return Ok(self.workload(caller).await?.to_inspection()),
+            ReportRequest::Other(what) => what,
+        };
         caller.may(match &what {
             // Every client needs the ring to route requests.
             Inspect::Ring => Need::Login,

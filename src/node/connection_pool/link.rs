@@ -18,8 +18,8 @@ use kv_wire::handshake::{Hello, Role, Welcome};
 use kv_wire::heartbeat;
 use kv_wire::message::{ReplicaError, ToCoordinator, ToReplica};
 use kv_wire::net::Stream;
+use kv_wire::peer::{PeerMessage, PeerRequest};
 use kv_wire::progress::ProgressWriter;
-use kv_wire::redis::RedisRequest;
 use rand::Rng;
 use rand::rngs::StdRng;
 use tokio::io::{ReadHalf, WriteHalf, split};
@@ -300,15 +300,15 @@ pub(super) fn request_order(request: &ToReplica) -> Order {
         | ToReplica::Claim { key, .. }
         | ToReplica::Propose { key, .. }
         | ToReplica::Release { key, .. }
-        | ToReplica::Redis {
-            request: RedisRequest::Wake { key, .. } | RedisRequest::Query { key, .. } | RedisRequest::Pages { key, .. },
+        | PeerMessage {
+            request: PeerRequest::Wake { key, .. } | PeerRequest::Query { key, .. } | PeerRequest::Pages { key, .. },
             ..
         } => of_key(key),
         ToReplica::Forward { request, .. } | ToReplica::ForwardOrdered { request, .. } => {
             of_key(request.operation.key())
         }
-        ToReplica::Redis { request: RedisRequest::Forward(command), .. } => of_key(command.request.operation.key()),
-        ToReplica::Redis { request: RedisRequest::Publish { .. }, .. } => Order::Group(0),
+        PeerMessage { request: PeerRequest::Forward(command), .. } => of_key(command.request.operation.key()),
+        PeerMessage { request: PeerRequest::Publish { .. }, .. } => Order::Group(0),
         // The receiver stops when it arrives.
         ToReplica::DrainedAck => Order::Last,
         _ => Order::Any,
@@ -332,7 +332,7 @@ impl Weigh for ToReplica {
                 | ToReplica::Claim { key, .. }
                 | ToReplica::Release { key, .. } => key.name.len(),
                 ToReplica::Forward { request, .. } | ToReplica::ForwardOrdered { request, .. } => request.weight(),
-                ToReplica::Redis { request, .. } => request.weight(),
+                PeerMessage { request, .. } => request.weight(),
                 ToReplica::Count { bucket, .. } => bucket.len(),
                 ToReplica::Scan { scan, .. } | ToReplica::ScanValues { scan, .. } => {
                     scan.prefix.len() + scan.after.as_ref().map_or(0, Bytes::len)
@@ -367,7 +367,7 @@ impl Weigh for ToReplica {
         | ToReplica::Scan { deadline_ms, .. } = self
         {
             *deadline_ms = deadline_ms.saturating_sub(waited_ms);
-        } else if let ToReplica::Redis { request: RedisRequest::Forward(command), .. } = self {
+        } else if let PeerMessage { request: PeerRequest::Forward(command), .. } = self {
             command.deadline_ms = command.deadline_ms.saturating_sub(waited_ms);
         }
     }

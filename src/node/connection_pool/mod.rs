@@ -22,6 +22,7 @@ use kv_config::Config;
 use kv_core::id::{ClusterId, NodeId, Start, StoreId};
 use kv_core::ring::Member;
 use kv_wire::message::{ReplicaError, ToReplica};
+use kv_wire::peer::PeerMessage;
 use kv_wire::report::PeerReport;
 use tokio::sync::Notify;
 
@@ -106,7 +107,7 @@ impl ConnectionPool {
         let is_news = Feature::of(oldest).is_some_and(|feature| gate.enable(feature));
         let Some(feature) = gate.newest() else { return };
         for store in self.peers.keys().filter(|store| is_news || connected == Some(**store)) {
-            self.send(*store, vec![ToReplica::Redis { id: 0, request: feature.announcement() }]);
+            self.send(*store, vec![PeerMessage { id: 0, request: feature.announcement() }]);
         }
     }
 

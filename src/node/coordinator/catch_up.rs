@@ -8,7 +8,7 @@ use bytes::Bytes;
 use kv_core::id::StoreId;
 use kv_core::path::Scope;
 use kv_core::version::Context;
-use kv_wire::redis::PageRequest;
+use kv_wire::peer::PageRequest;
 
 use super::request::Header;
 use crate::replica::messages::OwnQuestion;

@@ -8,7 +8,7 @@ use kv_core::path::Scope;
 use kv_core::version::{Timestamp, from_wall_us};
 use kv_wire::handshake::VERSION_OF_CONSTRAINTS;
 use kv_wire::message::ToReplica;
-use kv_wire::redis::{Constraints, ForwardedCommand, RedisRequest};
+use kv_wire::peer::{Constraints, ForwardedCommand, PeerMessage, PeerRequest};
 
 use super::cluster::ClusterView;
 use super::peers::Peers;
@@ -71,7 +71,7 @@ impl ForwardOp {
             let until = self.job.may_be_outranked().then(|| self.extend_limit(cluster));
             let constraints = Constraints { until, ..self.job.constraints };
             let command = ForwardedCommand { epoch, deadline_ms, request, expires_ms, is_ordered, constraints };
-            ToReplica::Redis { id, request: RedisRequest::Forward(Box::new(command)) }
+            PeerMessage { id, request: PeerRequest::Forward(Box::new(command)) }
         } else if is_ordered {
             ToReplica::ForwardOrdered { id, epoch, deadline_ms, request, expires_ms }
         } else {

@@ -8,7 +8,7 @@ use kv_core::id::{Epoch, StoreId};
 use kv_core::key::Key;
 use kv_core::request::{Answer, Failure, Kind, Request};
 use kv_core::version::Timestamp;
-use kv_wire::redis::Constraints;
+use kv_wire::peer::Constraints;
 
 use crate::admission::{Permit, overloaded};
 use crate::env::Moment;

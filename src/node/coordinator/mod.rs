@@ -66,7 +66,7 @@ use kv_core::path::Source;
 use kv_core::quorum::claim::ClaimMachine;
 use kv_core::request::{Failure, Kind, Operation as Requested};
 use kv_wire::message::{Object, ReplicaError, ToCoordinator, ToReplica};
-use kv_wire::redis::RedisResponse;
+use kv_wire::peer::{PeerReply, PeerResponse};
 
 use self::ordering::sequencer::Sequencer;
 use self::request::{Continuation, Job, PendingRequest, ReplyTo};
@@ -354,7 +354,7 @@ impl Coordinator {
             ToCoordinator::Page { id, result } => {
                 self.on_pulled(id, from, result.unwrap_or_default().objects.pop().map(|(_, object)| object))
             }
-            ToCoordinator::Redis { response: RedisResponse::Copied { .. }, .. } => {}
+            PeerReply { response: PeerResponse::Copied { .. }, .. } => {}
             ToCoordinator::Drained => self.on_drained(from),
             ToCoordinator::Failed { id, error } => self.on_failed(id, from, error),
             _ => log::debug!("ignoring an unexpected reply from store {from:?}"),

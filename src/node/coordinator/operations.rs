@@ -16,8 +16,8 @@ use kv_core::request::{Failure, Kind};
 use kv_core::ring::Route;
 use kv_core::version::Timestamp;
 use kv_core::{collection, mutant};
-use kv_wire::message::{ReplicaError, ToReplica};
-use kv_wire::redis::RedisRequest;
+use kv_wire::message::ReplicaError;
+use kv_wire::peer::{PeerMessage, PeerRequest};
 
 use super::cluster::ClusterView;
 use super::forward::ForwardOp;
@@ -334,8 +334,8 @@ impl Operations {
         let Some(redis) = &self.cluster.redis else { return };
         redis.waiters.wake(key.clone(), kind);
         for peer in self.cluster.reachable().iter().filter(|_| !mutant!(LoseWakeUp)) {
-            let request = RedisRequest::Wake { key: key.clone(), kind };
-            self.stores.ask(*peer, Partition(0), ToReplica::Redis { id: 0, request });
+            let request = PeerRequest::Wake { key: key.clone(), kind };
+            self.stores.ask(*peer, Partition(0), PeerMessage { id: 0, request });
         }
     }
 

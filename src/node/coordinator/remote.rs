@@ -10,7 +10,7 @@ use bytes::Bytes;
 use kv_core::id::{Partition, StoreId};
 use kv_core::key::Key;
 use kv_wire::message::ToReplica;
-use kv_wire::redis::PageRequest;
+use kv_wire::peer::PageRequest;
 
 use super::cluster::ClusterView;
 use super::request::Header;

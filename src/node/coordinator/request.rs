@@ -13,7 +13,7 @@ use kv_core::ring::{Ring, Route};
 use kv_core::version::Timestamp;
 use kv_wire::compat;
 use kv_wire::message::ToReplica;
-use kv_wire::redis::Constraints;
+use kv_wire::peer::Constraints;
 
 use super::messages::Answers;
 use crate::admission::{Permit, Room};

@@ -11,8 +11,8 @@ use kv_core::key::Key;
 use kv_core::request::{Answer, Failure, Interpret, Kind};
 use kv_core::version::Record;
 use kv_storage::{Batch, Engine, Space};
-use kv_wire::message::{ToCoordinator, ToReplica};
-use kv_wire::redis::{RedisRequest, RedisResponse};
+use kv_wire::message::ToCoordinator;
+use kv_wire::peer::{PeerMessage, PeerReply, PeerRequest, PeerResponse};
 use tokio::sync::oneshot;
 
 use crate::NodeHandle;
@@ -79,11 +79,11 @@ impl Services {
         message: Bytes,
         timeout: Duration,
     ) -> impl Future<Output = Option<Bytes>> + use<> {
-        let request = move |id| ToReplica::Redis { id, request: RedisRequest::Group(message) };
+        let request = move |id| PeerMessage { id, request: PeerRequest::Group(message) };
         let mut answers = self.node.ask_peers(arbiter, Some(vec![to]), timeout, request);
         async move {
             match answers.recv().await? {
-                ToCoordinator::Redis { response: RedisResponse::Group(response), .. } => response,
+                PeerReply { response: PeerResponse::Group(response), .. } => response,
                 _ => None,
             }
         }
@@ -153,8 +153,8 @@ impl Responder {
 
 impl Drop for Responder {
     fn drop(&mut self) {
-        let response = RedisResponse::Group(self.response.take());
+        let response = PeerResponse::Group(self.response.take());
         // If the link is closed, the peer has already failed the request.
-        let _ = self.outbox.push(ToCoordinator::Redis { id: self.id, response });
+        let _ = self.outbox.push(PeerReply { id: self.id, response });
     }
 }

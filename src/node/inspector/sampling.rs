@@ -7,7 +7,7 @@ use std::time::Duration;
 use actix::prelude::*;
 use kv_core::id::NodeId;
 use kv_wire::message::{ToCoordinator, ToReplica};
-use kv_wire::redis::{RedisRequest, RedisResponse};
+use kv_wire::peer::{PeerRequest, PeerResponse};
 use kv_wire::report::{Inspect, Inspection, RingReport, StatsReport};
 use kv_wire::sample::Sample;
 
@@ -127,8 +127,8 @@ impl NodeHandle {
     /// The counters of this node and of the peers that answer. The caller must have checked the `watch` permission.
     #[doc(hidden)]
     pub async fn cluster_stats(&self) -> Vec<StatsReport> {
-        let responses = self.ask_redis(0, None, RedisRequest::Stats, PEER_TIMEOUT).await;
-        let report = |response| if let RedisResponse::Stats(report) = response { Some(*report) } else { None };
+        let responses = self.request_peers(0, None, PeerRequest::Stats, PEER_TIMEOUT).await;
+        let report = |response| if let PeerResponse::Stats(report) = response { Some(*report) } else { None };
         self.own_stats().await.into_iter().chain(responses.into_iter().filter_map(report)).collect()
     }
 

@@ -12,7 +12,7 @@ use std::time::Duration;
 use arc_swap::ArcSwap;
 use bytes::Bytes;
 use kv_core::id::{Partition, StoreId};
-use kv_wire::redis::{RedisRequest, RedisResponse};
+use kv_wire::peer::{PeerRequest, PeerResponse};
 use kv_wire::sizes::{BucketSizes, SizeRequest};
 use tokio::sync::Mutex;
 use tokio::time::{sleep, timeout};
@@ -125,11 +125,16 @@ impl NodeHandle {
         }
         let own_request = SizeRequest { partitions: shares.remove(&own).unwrap_or_default(), only_limited };
         let pending = Vec::from_iter(shares.into_iter().map(|(peer, partitions)| {
-            self.ask_redis(0, Some(vec![peer]), RedisRequest::Sizes(SizeRequest { partitions, only_limited }), within)
+            self.request_peers(
+                0,
+                Some(vec![peer]),
+                PeerRequest::Sizes(SizeRequest { partitions, only_limited }),
+                within,
+            )
         }));
         let mut total = timeout(within, self.own_sizes(own_request)).await.unwrap_or_default();
         for responses in pending {
-            if let Some(RedisResponse::Sizes(sizes)) = responses.await.pop() {
+            if let Some(PeerResponse::Sizes(sizes)) = responses.await.pop() {
                 total.merge(&sizes);
             }
         }

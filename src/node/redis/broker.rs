@@ -12,8 +12,8 @@ use std::sync::{Arc, Mutex};
 use bytes::Bytes;
 use kv_core::access::{Need, Right};
 use kv_core::key::DEFAULT_BUCKET;
+use kv_wire::peer::TopicKind;
 use kv_wire::publication::Publication;
-use kv_wire::redis::TopicKind;
 
 use super::lock;
 use super::mailbox::{Event, Mailbox};

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use kv_storage::{Batch, Engine, Space, StorageError};
 use kv_wire::handshake::{VERSION_6, VERSION_OF_COLLECTIONS, VERSION_OF_STREAMS};
-use kv_wire::redis::RedisRequest;
+use kv_wire::peer::PeerRequest;
 use tokio::sync::watch;
 
 use crate::disk::Disk;
@@ -39,11 +39,11 @@ impl Feature {
         Feature::ALL.into_iter().rfind(|feature| *feature as u16 <= version)
     }
 
-    pub fn announcement(self) -> RedisRequest {
+    pub fn announcement(self) -> PeerRequest {
         match self {
-            Feature::Collections => RedisRequest::EnableCollections,
-            Feature::Streams => RedisRequest::EnableStreams,
-            Feature::Version6 => RedisRequest::EnableVersion6,
+            Feature::Collections => PeerRequest::EnableCollections,
+            Feature::Streams => PeerRequest::EnableStreams,
+            Feature::Version6 => PeerRequest::EnableVersion6,
         }
     }
 

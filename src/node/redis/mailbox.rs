@@ -5,7 +5,7 @@ use std::sync::Mutex;
 use std::task::Waker;
 
 use bytes::Bytes;
-use kv_wire::redis::TopicKind;
+use kv_wire::peer::TopicKind;
 
 use super::lock;
 use crate::access::Caller;

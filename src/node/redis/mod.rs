@@ -11,7 +11,7 @@
 //! | `unresolved` | the keys whose last write had an unknown outcome |
 //! | `replication` | how many primaries have stored a write |
 //! | `topology` | the nodes that Sentinel and Cluster clients should use |
-//! | `requests` | both ends of the [requests](kv_wire::redis) between nodes |
+//! | `requests` | the operations that ask other nodes |
 
 pub mod broker;
 mod gate;
@@ -33,7 +33,7 @@ use futures_util::future::BoxFuture;
 use kv_config::NodeConfig;
 use kv_core::collection::Environment;
 use kv_storage::{Engine, StorageError};
-use kv_wire::redis::{ClientFilter, ClientQuery, MatchedClients};
+use kv_wire::peer::{ClientFilter, ClientQuery, MatchedClients};
 
 use self::broker::Broker;
 pub use self::gate::{Feature, FeatureGate};

@@ -11,8 +11,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use kv_core::id::{NodeId, StoreId};
+use kv_wire::peer::{PeerRequest, PeerResponse, TopicKind};
 use kv_wire::publication::{MessageBatch, Position, Publication, Source};
-use kv_wire::redis::{RedisRequest, RedisResponse, TopicKind};
 use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
 use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout_at};
@@ -219,8 +219,8 @@ impl Sender {
         if !self.node.redis.gate.allows(Feature::Version6) {
             return Some(self.send_singly(&batch.messages).await);
         }
-        match self.ask(RedisRequest::Messages(Box::new(batch))).await? {
-            RedisResponse::Delivered(counts) => Some(counts),
+        match self.ask(PeerRequest::Messages(Box::new(batch))).await? {
+            PeerResponse::Delivered(counts) => Some(counts),
             _ => None,
         }
     }
@@ -230,15 +230,15 @@ impl Sender {
         let mut counts = vec![];
         for some in messages.chunks(SINGLE_REQUESTS_MAX) {
             let ask =
-                |Publication { kind, channel, payload }| self.ask(RedisRequest::Publish { kind, channel, payload });
-            let count = |response| if let Some(RedisResponse::Receivers(count)) = response { count } else { 0 };
+                |Publication { kind, channel, payload }| self.ask(PeerRequest::Publish { kind, channel, payload });
+            let count = |response| if let Some(PeerResponse::Receivers(count)) = response { count } else { 0 };
             counts.extend(join_all(some.iter().cloned().map(ask)).await.into_iter().map(count));
         }
         counts
     }
 
-    fn ask(&self, request: RedisRequest) -> impl Future<Output = Option<RedisResponse>> + use<> {
-        let responses = self.node.ask_redis(self.arbiter, Some(vec![self.peer]), request, SEND_TIMEOUT);
+    fn ask(&self, request: PeerRequest) -> impl Future<Output = Option<PeerResponse>> + use<> {
+        let responses = self.node.request_peers(self.arbiter, Some(vec![self.peer]), request, SEND_TIMEOUT);
         async move { responses.await.pop() }
     }
 }

@@ -65,7 +65,7 @@ impl NodeHandle {
 
 #[cfg(test)]
 mod tests {
-    use kv_wire::redis::TopicKind;
+    use kv_wire::peer::TopicKind;
 
     use super::Arrival::{AfterGap, InOrder};
     use super::*;

@@ -8,7 +8,7 @@ use std::collections::VecDeque;
 use std::sync::Mutex;
 use std::time::Duration;
 
-use kv_wire::redis::RedisRequest;
+use kv_wire::peer::PeerRequest;
 
 use super::lock;
 use crate::NodeHandle;
@@ -23,7 +23,7 @@ const ANNOUNCE_TIMEOUT: Duration = Duration::from_secs(1);
 pub struct ExpectedRepeats(Mutex<VecDeque<(u64, Moment)>>);
 
 impl ExpectedRepeats {
-    pub(super) fn insert(&self, digest: u64) {
+    pub(crate) fn insert(&self, digest: u64) {
         let mut all = lock(&self.0);
         all.push_front((digest, now()));
         all.truncate(COUNT_MAX);
@@ -42,7 +42,7 @@ impl NodeHandle {
     #[doc(hidden)]
     pub async fn announce_repeat(&self, digest: u64) {
         if !self.has_single_shard() {
-            self.ask_redis(0, None, RedisRequest::ExpectRepeat { digest }, ANNOUNCE_TIMEOUT).await;
+            self.request_peers(0, None, PeerRequest::ExpectRepeat { digest }, ANNOUNCE_TIMEOUT).await;
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Sends and serves the [`RedisRequest`]s between nodes.
+//! The operations of the Redis API that involve other nodes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering;
@@ -9,12 +9,10 @@ use kv_core::collection::{Environment, PageError};
 use kv_core::id::{NodeId, StoreId};
 use kv_core::key::Key;
 use kv_core::request::{Failure, KeyState, Setting, Value};
-use kv_wire::message::{ToCoordinator, ToReplica};
-use kv_wire::redis::{ClientQuery, MatchedClients, RedisRequest, RedisResponse, TopicKind};
+use kv_wire::peer::{ClientQuery, MatchedClients, PeerRequest, PeerResponse, TopicKind};
 use kv_wire::workload::WorkloadReports;
 use tokio::time::timeout;
 
-use super::Feature;
 use crate::NodeHandle;
 use crate::replica::VerifyPages;
 use crate::stores::arbiter_of;
@@ -55,9 +53,9 @@ impl NodeHandle {
             |store: &StoreId| *store != self.start.store && replicas.contains(&view.ring.node_of(*store));
         let peer = view.route(view.ring.partition_of(&key)).owners.iter().copied().find(is_candidate);
         let (request, timeout) =
-            (RedisRequest::Query { key, values, program }, self.config.node.timing.request_timeout());
-        match self.ask_redis(arbiter, Some(Vec::from_iter(peer)), request, timeout).await.pop() {
-            Some(RedisResponse::Evaluated(result)) => result,
+            (PeerRequest::Query { key, values, program }, self.config.node.timing.request_timeout());
+        match self.request_peers(arbiter, Some(Vec::from_iter(peer)), request, timeout).await.pop() {
+            Some(PeerResponse::Evaluated(result)) => result,
             _ => Err(PageError::Missing.failure(self.config.node.id)),
         }
     }
@@ -73,8 +71,8 @@ impl NodeHandle {
     #[doc(hidden)]
     pub async fn topics(&self, arbiter: usize, kind: TopicKind, names: Option<Vec<Bytes>>) -> BTreeMap<Bytes, u64> {
         let mut counts = BTreeMap::from_iter(self.redis.broker.topics(kind, names.as_deref()));
-        for response in self.ask_redis(arbiter, None, RedisRequest::Topics { kind, names }, PUBSUB_TIMEOUT).await {
-            let RedisResponse::Topics(topics) = response else { continue };
+        for response in self.request_peers(arbiter, None, PeerRequest::Topics { kind, names }, PUBSUB_TIMEOUT).await {
+            let PeerResponse::Topics(topics) = response else { continue };
             topics.into_iter().for_each(|(name, count)| *counts.entry(name).or_default() += count);
         }
         counts
@@ -85,11 +83,10 @@ impl NodeHandle {
     pub async fn query_clients(&self, arbiter: usize, query: ClientQuery) -> MatchedClients {
         // A peer may itself wait for one request timeout.
         let patience = self.config.node.timing.request_timeout() * (1 + u32::from(query.kills));
-        let remote = self.ask_redis(arbiter, None, RedisRequest::Clients(query.clone()), patience);
-        let own = self.query_own_clients(query).await;
-        let mut all = MatchedClients::default();
-        for response in own.into_iter().chain(remote.await) {
-            let RedisResponse::Clients(found) = response else { continue };
+        let remote = self.request_peers(arbiter, None, PeerRequest::Clients(query.clone()), patience);
+        let mut all = self.query_own_clients(query).await;
+        for response in remote.await {
+            let PeerResponse::Clients(found) = response else { continue };
             all.count += found.count;
             all.lines += &found.lines;
         }
@@ -97,11 +94,11 @@ impl NodeHandle {
     }
 
     /// Waits for the commands of killed connections, so that none takes effect after the reply to `CLIENT KILL`.
-    pub(crate) async fn query_own_clients(&self, query: ClientQuery) -> Option<RedisResponse> {
-        let (node, request) = (self.clone(), RedisRequest::Clients(query.clone()));
-        let response = match self.env.workers().try_inline(|| self.serve_redis(request.clone())) {
+    pub(crate) async fn query_own_clients(&self, query: ClientQuery) -> MatchedClients {
+        let (node, request) = (self.clone(), query.clone());
+        let response = match self.env.workers().try_inline(|| self.match_clients(&request)) {
             Some(response) => response,
-            None => self.env.workers().run(move || node.serve_redis(request)).await,
+            None => self.env.workers().run(move || node.match_clients(&request)).await,
         };
         if let Some(clients) = self.redis.clients.get().filter(|_| query.kills) {
             // A command that takes longer has an unknown outcome, like any that times out.
@@ -113,92 +110,34 @@ impl NodeHandle {
     /// Makes this node and the reachable peers read the function libraries again before their next use.
     #[doc(hidden)]
     pub async fn invalidate_functions(&self) {
-        self.serve_redis(RedisRequest::InvalidateFunctions);
-        self.ask_redis(0, None, RedisRequest::InvalidateFunctions, INVALIDATION_TIMEOUT).await;
+        self.redis.function_changes.fetch_add(1, Ordering::SeqCst);
+        self.request_peers(0, None, PeerRequest::InvalidateFunctions, INVALIDATION_TIMEOUT).await;
     }
 
     pub(crate) async fn collect_workloads(&self) -> WorkloadReports {
-        let own = self.serve_redis(RedisRequest::Workload);
-        let responses = self.ask_redis(0, None, RedisRequest::Workload, WORKLOAD_TIMEOUT).await;
-        let report = |response| if let RedisResponse::Workload(report) = response { Some(*report) } else { None };
-        let mut nodes = Vec::from_iter(responses.into_iter().chain(own).filter_map(report));
+        let own = self.stats.workload.report(&self.config.node);
+        let responses = self.request_peers(0, None, PeerRequest::Workload, WORKLOAD_TIMEOUT).await;
+        let report = |response| if let PeerResponse::Workload(report) = response { Some(*report) } else { None };
+        let mut nodes = Vec::from_iter(responses.into_iter().filter_map(report).chain([own]));
         nodes.sort_by_key(|report| report.node);
         let mut missing = BTreeSet::from_iter(self.ring.load().ring.members().iter().map(|member| member.node));
         missing.retain(|node| nodes.iter().all(|report| report.node != *node));
         WorkloadReports { nodes, missing: missing.into_iter().collect() }
     }
 
-    /// Sends the request at once.
-    pub(crate) fn ask_redis(
-        &self,
-        arbiter: usize,
-        peers: Option<Vec<StoreId>>,
-        request: RedisRequest,
-        timeout: Duration,
-    ) -> impl Future<Output = Vec<RedisResponse>> + use<> {
-        let mut answers = self.ask_peers(arbiter, peers, timeout, move |id| ToReplica::Redis { id, request });
-        async move {
-            let mut responses = vec![];
-            while let Some(answer) = answers.recv().await {
-                if let ToCoordinator::Redis { response, .. } = answer {
-                    responses.push(response);
-                }
-            }
-            responses
-        }
+    pub(crate) fn match_clients(&self, query: &ClientQuery) -> MatchedClients {
+        self.redis.clients.get().map(|all| all.query(query)).unwrap_or_default()
     }
 
-    /// Serves a peer's request. Only `Query` and `Clients` take long.
-    pub(crate) fn serve_redis(&self, request: RedisRequest) -> Option<RedisResponse> {
-        let redis = &self.redis;
-        match request {
-            RedisRequest::EnableCollections => _ = redis.gate.enable(Feature::Collections),
-            RedisRequest::EnableStreams => _ = redis.gate.enable(Feature::Streams),
-            RedisRequest::EnableVersion6 => _ = redis.gate.enable(Feature::Version6),
-            // The link passes these to a Coordinator, a Replica, the Inspector, the groups or `deliver`.
-            RedisRequest::Forward(_)
-            | RedisRequest::Group(_)
-            | RedisRequest::Sizes(_)
-            | RedisRequest::Stats
-            | RedisRequest::Pages { .. }
-            | RedisRequest::Messages(_)
-            | RedisRequest::Publish { .. } => {}
-            RedisRequest::ExpectRepeat { digest } => {
-                redis.repeats.insert(digest);
-                return Some(RedisResponse::Receivers(0));
-            }
-            RedisRequest::Endpoint { master_name } => {
-                return Some(RedisResponse::Endpoint(self.serve_endpoint(master_name).map(Box::new)));
-            }
-            RedisRequest::Clients(query) => {
-                return Some(RedisResponse::Clients(
-                    redis.clients.get().map(|all| all.query(&query)).unwrap_or_default(),
-                ));
-            }
-            RedisRequest::InvalidateFunctions => {
-                redis.function_changes.fetch_add(1, Ordering::SeqCst);
-                return Some(RedisResponse::Receivers(0));
-            }
-            RedisRequest::Workload => {
-                return Some(RedisResponse::Workload(Box::new(self.stats.workload.report(&self.config.node))));
-            }
-            RedisRequest::Wake { key, kind } => redis.waiters.wake(key, kind),
-            RedisRequest::Query { key, values, program } => {
-                let on_siblings = self.ring.load().buckets.settings(&key.bucket).resp_siblings;
-                let setting =
-                    Setting { limits: &self.config.node.limits.object, now_ms: self.env.wall_ms(), on_siblings };
-                let mut state =
-                    KeyState::new(key.clone(), values, None).with_environment(self.collection_environment());
-                let result = (self.interpret)(&program, &mut state, &setting);
-                if result.as_ref().err().and_then(PageError::of) == Some(PageError::Corrupt) {
-                    self.verify_collection(&key);
-                }
-                return Some(RedisResponse::Evaluated(result));
-            }
-            RedisRequest::Topics { kind, names } => {
-                return Some(RedisResponse::Topics(redis.broker.topics(kind, names.as_deref())));
-            }
+    /// The receiver's side of [`NodeHandle::query`].
+    pub(crate) fn evaluate(&self, key: &Key, values: Vec<Value>, program: &Bytes) -> Result<Bytes, Failure> {
+        let on_siblings = self.ring.load().buckets.settings(&key.bucket).resp_siblings;
+        let setting = Setting { limits: &self.config.node.limits.object, now_ms: self.env.wall_ms(), on_siblings };
+        let mut state = KeyState::new(key.clone(), values, None).with_environment(self.collection_environment());
+        let result = (self.interpret)(program, &mut state, &setting);
+        if result.as_ref().err().and_then(PageError::of) == Some(PageError::Corrupt) {
+            self.verify_collection(key);
         }
-        None
+        result
     }
 }

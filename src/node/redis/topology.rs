@@ -10,8 +10,8 @@ use std::time::Duration;
 
 use kv_config::FailoverConfig;
 use kv_core::key::DEFAULT_BUCKET;
+use kv_wire::peer::{Endpoint, PeerRequest, PeerResponse, TopicKind, is_master_name};
 use kv_wire::publication::Publication;
-use kv_wire::redis::{Endpoint, RedisRequest, RedisResponse, TopicKind, is_master_name};
 use tokio::sync::watch;
 use tokio::time::timeout;
 
@@ -118,9 +118,9 @@ impl NodeHandle {
             state.lookups += 1;
             state.lookups
         };
-        let request = RedisRequest::Endpoint { master_name: master_name.clone() };
-        let responses = self.ask_redis(arbiter, None, request, LOOKUP_TIMEOUT).await;
-        let endpoint = |response| if let RedisResponse::Endpoint(found) = response { found } else { None };
+        let request = PeerRequest::Endpoint { master_name: master_name.clone() };
+        let responses = self.request_peers(arbiter, None, request, LOOKUP_TIMEOUT).await;
+        let endpoint = |response| if let PeerResponse::Endpoint(found) = response { found } else { None };
         let found = responses.into_iter().filter_map(endpoint).map(|found| *found);
         let mut nodes = Vec::from_iter(found.chain(self.serve_endpoint(master_name)));
         nodes.sort_by_key(|endpoint| endpoint.node);
@@ -133,7 +133,7 @@ impl NodeHandle {
         (!nodes.is_empty()).then(|| self.adopt_topology(number, Topology(nodes.into())))
     }
 
-    pub(super) fn serve_endpoint(&self, master_name: Option<String>) -> Option<Endpoint> {
+    pub(crate) fn serve_endpoint(&self, master_name: Option<String>) -> Option<Endpoint> {
         let own = {
             let mut state = self.redis.discovery.lock();
             if let Some(name) = master_name.filter(|name| is_master_name(name)) {

@@ -17,7 +17,7 @@ use kv_core::id::{Epoch, Partition, StoreId};
 use kv_core::key::Key;
 use kv_core::version::Object;
 use kv_wire::message::{ReplicaError, ToCoordinator, ToReplica};
-use kv_wire::redis::{PageRequest, RedisRequest, RedisResponse};
+use kv_wire::peer::{PageRequest, PeerMessage, PeerReply, PeerRequest, PeerResponse};
 use tokio::sync::Semaphore;
 
 use super::Replica;
@@ -98,9 +98,9 @@ fn written_key(question: &Question) -> Option<&Key> {
             | ToReplica::Propose { key, .. }
             | ToReplica::Claim { key, .. }
             | ToReplica::Release { key, .. }
-            | ToReplica::Redis {
+            | PeerMessage {
                 request:
-                    RedisRequest::Pages { key, request: PageRequest::Copy { .. } | PageRequest::Pin | PageRequest::Unpin },
+                    PeerRequest::Pages { key, request: PageRequest::Copy { .. } | PageRequest::Pin | PageRequest::Unpin },
                 ..
             },
         ) => Some(key),
@@ -191,8 +191,8 @@ impl Handler<CopyEnded> for Replica {
                     self.changes.record(&key, &before, after, changed);
                 }
                 if fetched_bytes > 0 {
-                    let response = RedisResponse::Copied { bytes: fetched_bytes as u64 };
-                    sink.answer(vec![ToCoordinator::Redis { id, response }]);
+                    let response = PeerResponse::Copied { bytes: fetched_bytes as u64 };
+                    sink.answer(vec![PeerReply { id, response }]);
                 }
                 let question = Question::Any(ToReplica::Store { id, epoch, deadline_ms: 0, key, object, hint });
                 requests.push_front((sink, Envelope { partition, expires, question }));

@@ -14,7 +14,7 @@ use kv_core::id::StoreId;
 use kv_core::key::Key;
 use kv_core::version::{Clock, Object};
 use kv_wire::message::{ReplicaError, ToCoordinator, ToReplica};
-use kv_wire::redis::{PageRequest, RedisRequest, RedisResponse};
+use kv_wire::peer::{PageRequest, PeerMessage, PeerReply, PeerRequest, PeerResponse};
 use tokio::sync::Semaphore;
 
 use super::pages::replica_error;
@@ -130,7 +130,7 @@ impl CopyTask {
         memory: Arc<Semaphore>,
         sync: Option<SyncMode>,
     ) -> Result<Prepared, CopyError> {
-        let RedisResponse::Opened { object, snapshot } = source.ask(request).await? else {
+        let PeerResponse::Opened { object, snapshot } = source.ask(request).await? else {
             return Err(unexpected_reply().into());
         };
         let (Some(root), Some(snapshot)) = (&object, snapshot) else {
@@ -198,16 +198,16 @@ impl Source {
                     .push(async move { (self.ask(PageRequest::Read { snapshot, pages: pages.clone() }).await, pages) });
             }
             let Some((response, request)) = reads.next().await else { return Ok(diff) };
-            let RedisResponse::Pages(pages) = response? else { return Err(unexpected_reply()) };
+            let PeerResponse::Pages(pages) = response? else { return Err(unexpected_reply()) };
             diff.on_pages(request, pages).map_err(source_error)?;
         }
     }
 
-    async fn ask(&self, request: PageRequest) -> Result<RedisResponse, ReplicaError> {
-        let request = RedisRequest::Pages { key: self.key.clone(), request };
-        let message = move |id| ToReplica::Redis { id, request };
+    async fn ask(&self, request: PageRequest) -> Result<PeerResponse, ReplicaError> {
+        let request = PeerRequest::Pages { key: self.key.clone(), request };
+        let message = move |id| PeerMessage { id, request };
         match self.peers.ask(Some(vec![self.store]), READ_TIMEOUT, message).recv().await {
-            Some(ToCoordinator::Redis { response, .. }) => Ok(response),
+            Some(PeerReply { response, .. }) => Ok(response),
             Some(ToCoordinator::Failed { error: error @ ReplicaError::MissingPages, .. }) => Err(error),
             Some(ToCoordinator::Failed { error, .. }) => Err(source_error(error)),
             _ => Err(source_error(ReplicaError::Unreachable)),
@@ -215,7 +215,7 @@ impl Source {
     }
 
     fn message(&self, id: u64, request: PageRequest) -> ToReplica {
-        ToReplica::Redis { id, request: RedisRequest::Pages { key: self.key.clone(), request } }
+        PeerMessage { id, request: PeerRequest::Pages { key: self.key.clone(), request } }
     }
 }
 

@@ -7,7 +7,7 @@ use kv_core::collection::{PageResult, PageSource};
 use kv_core::key::Key;
 use kv_core::version::{Context, Object};
 use kv_wire::message::{ReplicaError, ToCoordinator};
-use kv_wire::redis::RedisResponse;
+use kv_wire::peer::{PeerReply, PeerResponse};
 
 use super::Replica;
 use super::messages::ReplicaSink;
@@ -80,8 +80,8 @@ impl Replica {
         let bytes_max = self.parts.limits.message_bytes_max as usize / 2;
         let answer = move || match delta::of_elements(&object, &base, &changed, Pages { key: &key, source: &source }) {
             Ok(delta) if delta.encoded_bytes() <= bytes_max => {
-                let response = RedisResponse::Opened { object: Some(delta.encode()), snapshot: None };
-                ToCoordinator::Redis { id, response }
+                let response = PeerResponse::Opened { object: Some(delta.encode()), snapshot: None };
+                PeerReply { id, response }
             }
             Ok(_) => ToCoordinator::Failed { id, error: ReplicaError::MissingPages },
             Err(error) => ToCoordinator::Failed { id, error: replica_error(error) },

@@ -10,7 +10,7 @@ use actix::prelude::*;
 use kv_config::NodeLimits;
 use kv_core::quorum::age::{Asked, Judgement, Reading};
 use kv_wire::message::{ReplicaError, ToReplica};
-use kv_wire::redis::{PageRequest, RedisRequest};
+use kv_wire::peer::{PageRequest, PeerMessage, PeerRequest};
 
 use super::held::HeldRequest;
 use super::messages::{Envelope, OwnQuestion, Question, ReplicaBatch, ReplicaSink};
@@ -29,8 +29,8 @@ pub(super) fn judge(envelope: &Envelope, ring: &RingSnapshot) -> Judgement {
         Question::Any(ToReplica::Store { epoch, hint: Some(_), .. }) => (epoch, Asked::Hint),
         Question::Any(ToReplica::Fetch { epoch, reading, .. }) => (epoch, Asked::Fetch(*reading)),
         Question::Any(ToReplica::Claim { epoch, .. }) => (epoch, Asked::Fetch(Reading::Strict)),
-        Question::Any(ToReplica::Redis {
-            request: RedisRequest::Pages { request: PageRequest::Copy { epoch, hint, .. }, .. },
+        Question::Any(PeerMessage {
+            request: PeerRequest::Pages { request: PageRequest::Copy { epoch, hint, .. }, .. },
             ..
         }) => (epoch, if hint.is_some() { Asked::Hint } else { Asked::Store }),
         _ => return Judgement::Serve,

@@ -13,7 +13,7 @@ use kv_core::key::Key;
 use kv_core::mutant;
 use kv_storage::Space;
 use kv_wire::message::{ReplicaError, ToCoordinator, ToReplica};
-use kv_wire::redis::RedisRequest;
+use kv_wire::peer::{PeerMessage, PeerRequest};
 
 use super::Replica;
 use super::cache::Stored;
@@ -50,7 +50,7 @@ fn key_of(question: &Question) -> Option<&Key> {
             | ToReplica::Claim { key, .. }
             | ToReplica::Propose { key, .. }
             | ToReplica::Release { key, .. }
-            | ToReplica::Redis { request: RedisRequest::Pages { key, .. }, .. },
+            | PeerMessage { request: PeerRequest::Pages { key, .. }, .. },
         )
         | Question::Own(
             OwnQuestion::Mint { key, .. }

@@ -10,7 +10,7 @@ use kv_core::collection::{PageSource, diff};
 use kv_core::id::Partition;
 use kv_core::key::Key;
 use kv_wire::message::{ReplicaError, ToCoordinator};
-use kv_wire::redis::RedisResponse;
+use kv_wire::peer::{PeerReply, PeerResponse};
 
 use super::messages::ReplicaSink;
 use super::turn::{Outcome, Reply, Turn, unreadable};
@@ -56,8 +56,8 @@ impl Replica {
                 (root, Some(self.snapshots.last_id))
             }
         };
-        let response = RedisResponse::Opened { object, snapshot };
-        Ok(Reply::after(self.records.cache().ticket(slot), ToCoordinator::Redis { id, response }))
+        let response = PeerResponse::Opened { object, snapshot };
+        Ok(Reply::after(self.records.cache().ticket(slot), PeerReply { id, response }))
     }
 
     /// Reads pages on a worker, which also sends the reply.
@@ -73,7 +73,7 @@ impl Replica {
         let (pages, replica) = (pages.clone(), ctx.address());
         drop(self.parts.env.workers().run(move || {
             sink.answer(vec![match diff::read_pages(&request, READ_BYTES_MAX, &|slot| pages.page(&key, slot)) {
-                Ok(pages) => ToCoordinator::Redis { id, response: RedisResponse::Pages(pages) },
+                Ok(pages) => PeerReply { id, response: PeerResponse::Pages(pages) },
                 Err(error) => {
                     replica.do_send(VerifyPages(key));
                     ToCoordinator::Failed { id, error: ReplicaError::Unreadable(error.to_string()) }

@@ -15,7 +15,7 @@ use kv_core::id::{Partition, StoreId};
 use kv_core::key::Key;
 use kv_core::version::{self, Object};
 use kv_wire::message::{ReplicaError, ToCoordinator, ToReplica};
-use kv_wire::redis::RedisResponse;
+use kv_wire::peer::{PeerReply, PeerResponse};
 
 use super::Replica;
 use super::copies::VerifyPages;
@@ -175,7 +175,7 @@ impl Handler<SyncEnded> for Replica {
         for (sink, id) in copies.into_iter().map(|(sink, copy)| (sink, copy.id())) {
             sink.answer(match result.clone() {
                 Ok(bytes) => vec![
-                    ToCoordinator::Redis { id, response: RedisResponse::Copied { bytes: bytes as u64 } },
+                    PeerReply { id, response: PeerResponse::Copied { bytes: bytes as u64 } },
                     ToCoordinator::Stored { id, leased: false, met: false, result: Ok(()) },
                 ],
                 Err(error) => vec![ToCoordinator::Failed { id, error }],

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use kv_core::access::{Need, Right};
 use kv_core::id::NodeId;
 use kv_resp::Reply;
-use kv_wire::redis::{ClientFilter, ClientQuery};
+use kv_wire::peer::{ClientFilter, ClientQuery};
 
 use super::task::{Scope, Task};
 use crate::arguments::{Arguments, Keyword, parse_integer, weight};

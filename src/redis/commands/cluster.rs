@@ -7,7 +7,7 @@ use kv_core::id::StoreId;
 use kv_node::NodeHandle;
 use kv_node::redis::Topology;
 use kv_resp::Reply;
-use kv_wire::redis::Endpoint;
+use kv_wire::peer::Endpoint;
 
 use super::task::{Scope, Task};
 use crate::arguments::Arguments;

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use kv_core::access::{Denied, Need, Right};
 use kv_resp::{Protocol, Reply};
 use kv_wire::access::Login;
-use kv_wire::redis::ClientFilter;
+use kv_wire::peer::ClientFilter;
 
 use super::task::{Scope, Task};
 use crate::arguments::{Arguments, Keyword, parse_integer};

@@ -7,7 +7,7 @@ use kv_core::access::Right;
 use kv_core::limits::Limits;
 use kv_node::redis::broker::{may_see, need};
 use kv_resp::Reply;
-use kv_wire::redis::TopicKind;
+use kv_wire::peer::TopicKind;
 
 use super::task::{Scope, Task};
 use crate::arguments::Arguments;

@@ -2,7 +2,7 @@
 
 use kv_node::redis::Topology;
 use kv_resp::Reply;
-use kv_wire::redis::{Endpoint, is_master_name};
+use kv_wire::peer::{Endpoint, is_master_name};
 
 use super::cluster::{describe, node_id};
 use super::task::Task;

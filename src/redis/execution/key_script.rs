@@ -5,7 +5,7 @@ use kv_core::{allowance, mutant};
 use kv_lua::{self as lua, Budget, Invocation};
 use kv_node::env::{Moment, now};
 use kv_resp::Reply;
-use kv_wire::redis::TopicKind;
+use kv_wire::peer::TopicKind;
 
 use super::full_bucket::ScriptCheck;
 use super::join::Joiner;

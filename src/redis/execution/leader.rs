@@ -15,7 +15,7 @@ use kv_node::workers::Workers;
 use kv_resp::{Protocol, Reply};
 use kv_transactions::state::strings::{self, Strings};
 use kv_transactions::state::{Abort, EventFilter, Interest, Progress, RedisSteps, Transaction, WatchToken};
-use kv_wire::redis::TopicKind;
+use kv_wire::peer::TopicKind;
 
 use super::blocking::{is_stream_missing, kind, narrow, stream_missing_reply};
 use super::forwarded::Forwarded;

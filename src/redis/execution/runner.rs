@@ -13,7 +13,6 @@ use kv_core::collection::PageError;
 use kv_core::key::Key;
 use kv_core::request::{Change, Condition, Failure, KeyState};
 use kv_resp::Reply;
-use kv_wire::compat;
 
 use super::interpreter::evaluate;
 use super::script_inputs::with_inputs;

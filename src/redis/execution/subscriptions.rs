@@ -9,7 +9,7 @@ use kv_node::redis::RedisState;
 use kv_node::redis::broker::{Matcher, Subscription, need};
 use kv_node::redis::mailbox::{Event, Mailbox};
 use kv_resp::Reply;
-use kv_wire::redis::TopicKind;
+use kv_wire::peer::TopicKind;
 
 use crate::commands::pubsub::check_topic;
 use crate::error::{CommandError, CommandResult};

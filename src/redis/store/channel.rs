@@ -18,7 +18,7 @@ use kv_node::access::Caller;
 use kv_node::coordinator::messages::{Answers, Call, OrderedCall};
 use kv_node::watchdog::ProgressMonitor;
 use kv_transactions::{Slot, Transactions};
-use kv_wire::redis::{Constraints, Hold};
+use kv_wire::peer::{Constraints, Hold};
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::sleep;
 

@@ -17,9 +17,8 @@ use kv_node::access::Caller;
 use kv_node::env::{Moment, now};
 use kv_node::workers::Workers;
 use kv_transactions::state::tracking::Tracker;
-use kv_wire::compat;
 use kv_wire::list::ListRequest;
-use kv_wire::redis::Hold;
+use kv_wire::peer::Hold;
 
 use super::channel::{Backoff, Channel, Route};
 use super::functions::Catalog;

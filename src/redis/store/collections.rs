@@ -12,7 +12,7 @@ use kv_core::request::{Change, Condition, Failure, KeyState, Options, Value};
 use kv_node::NodeHandle;
 use kv_node::access::Caller;
 use kv_resp::Reply;
-use kv_wire::compat::{self, ReplyError};
+use kv_wire::compat::ReplyError;
 
 use super::channel::{Channel, Route, Shared};
 use super::client::{Client, Snapshot, unexpected_answer};

@@ -10,7 +10,7 @@ use futures_util::task::AtomicWaker;
 use kv_core::access::Grants;
 use kv_core::allowance;
 use kv_resp::Reply;
-use kv_wire::redis::{ClientFilter, ClientQuery, MatchedClients};
+use kv_wire::peer::{ClientFilter, ClientQuery, MatchedClients};
 use tokio::sync::{oneshot, watch};
 
 use super::profile::{Profile, Progress};

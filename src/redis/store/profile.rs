@@ -7,7 +7,7 @@ use kv_core::id::NodeId;
 use kv_node::access::Caller;
 use kv_node::env::Moment;
 use kv_resp::Protocol;
-use kv_wire::redis::ClientFilter;
+use kv_wire::peer::ClientFilter;
 
 pub const DEFAULT_USER: &str = "default";
 /// Longer names are cut in a listing.

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use kv_core::access::Right;
-use kv_wire::redis::TopicKind;
+use kv_wire::peer::TopicKind;
 
 use crate::arguments::Arguments;
 use crate::commands::Task;

@@ -1,6 +1,6 @@
 //! The pub/sub commands.
 
-use kv_wire::redis::TopicKind::{Channel, Pattern, Shard};
+use kv_wire::peer::TopicKind::{Channel, Pattern, Shard};
 
 use super::command::Access::Login;
 use super::command::Handler::{self, Container, Task};

@@ -3,7 +3,7 @@
 use std::fmt;
 
 use bytes::Bytes;
-use kv_wire::redis::TopicKind;
+use kv_wire::peer::TopicKind;
 use serde::{Deserialize, Serialize};
 
 use super::transaction::{Abort, Transaction};

@@ -22,7 +22,7 @@ use kv_core::limits::Limits;
 use kv_core::listing::Cursor;
 use kv_core::request::{Interpret, Setting};
 use kv_core::version::from_wall_us;
-use kv_wire::redis::TopicKind;
+use kv_wire::peer::TopicKind;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 

@@ -7,7 +7,7 @@ use std::collections::HashMap;
 use std::time::Duration;
 
 use kv_core::key::Key;
-use kv_wire::redis::{Hold, HoldAction};
+use kv_wire::peer::{Hold, HoldAction};
 
 use crate::env::{Moment, now};
 

@@ -19,7 +19,7 @@ use kv_core::ring::Route;
 use kv_core::version::fence::Ballot;
 use kv_core::version::{Context, Dot, Object, Payload, Sibling, Timestamp};
 use kv_wire::message::ToReplica;
-use kv_wire::redis::{Constraints, PageRequest};
+use kv_wire::peer::{Constraints, PageRequest};
 
 use super::base::{Base, Confirmation, LocalVersion};
 use super::cache::{Claim, Committed};

@@ -10,7 +10,7 @@ use kv_core::path::{RoundPath, Scope};
 use kv_core::quorum::claim::{ClaimMachine, ClaimOutcome};
 use kv_core::request::{Answer, Failure, KeyState};
 use kv_core::version::{Timestamp, next_edit};
-use kv_wire::redis::PageRequest;
+use kv_wire::peer::PageRequest;
 
 use super::base::{Base, Confirmation};
 use super::cache::VersionCache;

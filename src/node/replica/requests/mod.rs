@@ -12,7 +12,7 @@ use kv_core::id::Partition;
 use kv_core::key::Key;
 use kv_wire::exchange::{LeavesAnswer, SumsAnswer};
 use kv_wire::message::{self, Examined, ReplicaError, ToCoordinator, ToReplica};
-use kv_wire::redis::{PageRequest, RedisRequest};
+use kv_wire::peer::{PageRequest, PeerMessage, PeerRequest};
 
 use super::cache::CachedRecord;
 use super::copies::{CopyKind, PendingStore};
@@ -86,7 +86,7 @@ impl Replica {
                     Err(error) => Err(error),
                 };
             }
-            ToReplica::Redis { request: RedisRequest::Pages { key, request }, .. } => {
+            PeerMessage { request: PeerRequest::Pages { key, request }, .. } => {
                 return self.dispatch_pages(turn, header, (key, request), sink.clone(), ctx);
             }
             ToReplica::Claim { key, ballot, .. } => return self.claim(turn, header, &key, ballot),
@@ -168,7 +168,7 @@ impl Replica {
             | ToReplica::ForwardOrdered { .. }
             | ToReplica::DrainedAck
             | ToReplica::Script { .. }
-            | ToReplica::Redis { .. }
+            | PeerMessage { .. }
             | ToReplica::Sample { .. }
             | ToReplica::Ping(_) => return Err(ReplicaError::Malformed("not a replica request".into())),
         };

@@ -1,4 +1,6 @@
-//! Requests between nodes that serve the Redis API. Since version 4.
+//! Requests between nodes, for everything but the replication of single keys. Since version 4.
+//!
+//! Unlike the released [messages](crate::message) that carry them, these enums may gain variants.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -15,6 +17,7 @@ use super::handshake::{
     VERSION_6, VERSION_OF_COLLECTIONS, VERSION_OF_CONSTRAINTS, VERSION_OF_ENDPOINTS, VERSION_OF_GROUPS,
     VERSION_OF_PAGE_COPIES, VERSION_OF_STREAMS, VERSION_OF_WORKLOADS,
 };
+pub use crate::compat::{PeerMessage, PeerReply};
 use crate::publication::{MessageBatch, Publication};
 use crate::report::StatsReport;
 use crate::sizes::{BucketSizes, SizeRequest};
@@ -29,7 +32,7 @@ pub enum TopicKind {
 }
 
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
-pub enum RedisRequest {
+pub enum PeerRequest {
     /// The sender knows that every member supports collections. Not answered, and repeated on each new link.
     EnableCollections,
     /// An empty list or sorted set has received an element. Not answered; if it is lost, waiters notice later.
@@ -142,7 +145,7 @@ pub fn is_master_name(name: &str) -> bool {
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub enum PageRequest {
     /// Like `ToReplica::Store` of the newest object on `source`, from which the receiver fetches the pages that it
-    /// lacks. The key's later writes wait for it. [`RedisResponse::Copied`] precedes the answer. If the receiver is the
+    /// lacks. The key's later writes wait for it. [`PeerResponse::Copied`] precedes the answer. If the receiver is the
     /// source, it verifies its pages instead.
     Copy {
         epoch: Epoch,
@@ -220,7 +223,7 @@ impl Constraints {
 }
 
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
-pub enum RedisResponse {
+pub enum PeerResponse {
     Evaluated(Result<Bytes, Failure>),
     Receivers(u64),
     /// Each message's number of receivers.
@@ -247,70 +250,71 @@ pub enum RedisResponse {
     Stats(Box<StatsReport>),
 }
 
-impl RedisRequest {
+impl PeerRequest {
     /// The first protocol version that has this request.
     pub fn version(&self) -> u16 {
         match self {
-            RedisRequest::EnableVersion6 => VERSION_6,
-            RedisRequest::Forward(_) => VERSION_OF_CONSTRAINTS,
-            RedisRequest::Pages { .. } => VERSION_OF_PAGE_COPIES,
-            RedisRequest::Group(_) | RedisRequest::Sizes(_) => VERSION_OF_GROUPS,
-            RedisRequest::EnableStreams | RedisRequest::InvalidateFunctions => VERSION_OF_STREAMS,
-            RedisRequest::Clients(_) | RedisRequest::Workload | RedisRequest::Stats => VERSION_OF_WORKLOADS,
-            RedisRequest::Endpoint { .. } => VERSION_OF_ENDPOINTS,
-            RedisRequest::Messages(_) | RedisRequest::ExpectRepeat { .. } => VERSION_6,
-            _ => VERSION_OF_COLLECTIONS,
+            PeerRequest::Forward(_) => VERSION_OF_CONSTRAINTS,
+            PeerRequest::Pages { .. } => VERSION_OF_PAGE_COPIES,
+            PeerRequest::Group(_) | PeerRequest::Sizes(_) => VERSION_OF_GROUPS,
+            PeerRequest::EnableStreams | PeerRequest::InvalidateFunctions => VERSION_OF_STREAMS,
+            PeerRequest::Clients(_) | PeerRequest::Workload | PeerRequest::Stats => VERSION_OF_WORKLOADS,
+            PeerRequest::Endpoint { .. } => VERSION_OF_ENDPOINTS,
+            PeerRequest::EnableVersion6 | PeerRequest::Messages(_) | PeerRequest::ExpectRepeat { .. } => VERSION_6,
+            PeerRequest::EnableCollections
+            | PeerRequest::Wake { .. }
+            | PeerRequest::Query { .. }
+            | PeerRequest::Publish { .. }
+            | PeerRequest::Topics { .. } => VERSION_OF_COLLECTIONS,
         }
     }
 
     /// The size of the payload in bytes.
     pub fn weight(&self) -> usize {
         match self {
-            RedisRequest::EnableCollections
-            | RedisRequest::EnableStreams
-            | RedisRequest::EnableVersion6
-            | RedisRequest::Workload
-            | RedisRequest::InvalidateFunctions
-            | RedisRequest::ExpectRepeat { .. }
-            | RedisRequest::Stats => 0,
-            RedisRequest::Messages(batch) => batch.messages.iter().map(Publication::weight).sum(),
-            RedisRequest::Clients(query) => query.filters.iter().map(ClientFilter::weight).sum(),
-            RedisRequest::Endpoint { master_name } => master_name.as_ref().map_or(0, String::len),
-            RedisRequest::Group(message) => message.len(),
-            RedisRequest::Sizes(request) => size_of_val(&request.partitions[..]),
-            RedisRequest::Wake { key, .. } => key.name.len(),
-            RedisRequest::Query { key, values, program } => {
+            PeerRequest::EnableCollections
+            | PeerRequest::EnableStreams
+            | PeerRequest::EnableVersion6
+            | PeerRequest::Workload
+            | PeerRequest::InvalidateFunctions
+            | PeerRequest::ExpectRepeat { .. }
+            | PeerRequest::Stats => 0,
+            PeerRequest::Messages(batch) => batch.messages.iter().map(Publication::weight).sum(),
+            PeerRequest::Clients(query) => query.filters.iter().map(ClientFilter::weight).sum(),
+            PeerRequest::Endpoint { master_name } => master_name.as_ref().map_or(0, String::len),
+            PeerRequest::Group(message) => message.len(),
+            PeerRequest::Sizes(request) => size_of_val(&request.partitions[..]),
+            PeerRequest::Wake { key, .. } => key.name.len(),
+            PeerRequest::Query { key, values, program } => {
                 key.name.len() + program.len() + values.iter().map(Value::weight).sum::<usize>()
             }
-            RedisRequest::Publish { channel, payload, .. } => channel.len() + payload.len(),
-            RedisRequest::Topics { names, .. } => names.iter().flatten().map(Bytes::len).sum(),
-            RedisRequest::Forward(command) => command.request.weight(),
-            RedisRequest::Pages { key, request: PageRequest::Read { pages, .. } } => {
+            PeerRequest::Publish { channel, payload, .. } => channel.len() + payload.len(),
+            PeerRequest::Topics { names, .. } => names.iter().flatten().map(Bytes::len).sum(),
+            PeerRequest::Forward(command) => command.request.weight(),
+            PeerRequest::Pages { key, request: PageRequest::Read { pages, .. } } => {
                 key.name.len() + size_of_val(&pages[..])
             }
-            RedisRequest::Pages { key, .. } => key.name.len(),
+            PeerRequest::Pages { key, .. } => key.name.len(),
         }
     }
 }
 
-impl RedisResponse {
+impl PeerResponse {
     /// The size of the payload in bytes.
     pub fn weight(&self) -> usize {
         match self {
-            RedisResponse::Evaluated(result) => result.as_ref().map_or(0, Bytes::len),
-            RedisResponse::Receivers(_) | RedisResponse::Copied { .. } => 0,
-            RedisResponse::Delivered(counts) => size_of_val(&counts[..]),
-            RedisResponse::Clients(found) => found.lines.len(),
-            RedisResponse::Workload(report) => report.weight(),
-            RedisResponse::Stats(report) => report.counters.iter().map(|(name, _)| name.len() + size_of::<u64>()).sum(),
-            RedisResponse::Endpoint(found) => {
-                found.as_ref().map_or(0, |found| size_of::<Endpoint>() + found.host.len())
-            }
-            RedisResponse::Opened { object, .. } => object.as_ref().map_or(0, Bytes::len),
-            RedisResponse::Group(response) => response.as_ref().map_or(0, Bytes::len),
-            RedisResponse::Sizes(sizes) => sizes.weight(),
-            RedisResponse::Pages(pages) => pages.iter().map(Bytes::len).sum(),
-            RedisResponse::Topics(topics) => topics.iter().map(|(name, _)| name.len() + size_of::<u64>()).sum(),
+            PeerResponse::Evaluated(result) => result.as_ref().map_or(0, Bytes::len),
+            PeerResponse::Receivers(_) | PeerResponse::Copied { .. } => 0,
+            PeerResponse::Delivered(counts) => size_of_val(&counts[..]),
+            PeerResponse::Clients(found) => found.lines.len(),
+            PeerResponse::Workload(report) => report.weight(),
+            PeerResponse::Stats(report) => report.counters.iter().map(|(name, _)| name.len() + size_of::<u64>()).sum(),
+            PeerResponse::Endpoint(found) => found.as_ref().map_or(0, |found| size_of::<Endpoint>() + found.host.len()),
+            PeerResponse::Opened { object, .. } => object.as_ref().map_or(0, Bytes::len),
+            PeerResponse::Group(response) => response.as_ref().map_or(0, Bytes::len),
+            PeerResponse::Sizes(sizes) => sizes.weight(),
+            PeerResponse::Pages(pages) => pages.iter().map(Bytes::len).sum(),
+            PeerResponse::Topics(topics) => topics.iter().map(|(name, _)| name.len() + size_of::<u64>()).sum(),
         }
     }
 }

@@ -1,0 +1,142 @@
+//! The operator requests that travel as the messages of backups.
+
+use bytes::Bytes;
+use kv_core::transfer::Objects;
+
+use crate::frame;
+use crate::report::{BackupAnswer, BackupRequest, Inspect, Inspection};
+use crate::workload::WorkloadReports;
+
+/// No snapshot has this ID, so a node before release 0.1.3 does nothing.
+const WORKLOAD: Inspect = Inspect::Backup(BackupRequest::Keep { snapshot: u64::MAX });
+
+/// No stored key starts like this, because its bucket would be empty.
+const BUCKET_PREFIX: &[u8] = b"\xff\xff\0\0";
+
+/// What an [`Inspect`] asks for.
+#[derive(Clone, PartialEq, Debug)]
+pub enum ReportRequest {
+    /// The [`WorkloadReports`] of all nodes.
+    Workload,
+    Other(Inspect),
+}
+
+impl ReportRequest {
+    pub fn decode(inspect: Inspect) -> ReportRequest {
+        if inspect == WORKLOAD { ReportRequest::Workload } else { ReportRequest::Other(inspect) }
+    }
+
+    pub fn encode(self) -> Inspect {
+        match self {
+            ReportRequest::Workload => WORKLOAD,
+            ReportRequest::Other(inspect) => inspect,
+        }
+    }
+}
+
+impl WorkloadReports {
+    /// The answer to [`ReportRequest::Workload`].
+    pub fn to_inspection(&self) -> Inspection {
+        let mut encoded = bytes::BytesMut::new();
+        frame::serialize(self, &mut encoded);
+        Inspection::Backup(BackupAnswer::Page(Objects { next: Some(encoded.freeze()), ..Objects::default() }))
+    }
+
+    /// `None` for the answer of an older node.
+    pub fn from_inspection(inspection: &Inspection) -> Option<WorkloadReports> {
+        let Inspection::Backup(BackupAnswer::Page(page)) = inspection else { return None };
+        frame::decode(page.next.as_ref()?).ok()
+    }
+}
+
+/// What a [`BackupRequest`] asks for.
+#[derive(Clone, PartialEq, Debug)]
+pub enum BackupCommand {
+    /// Takes a snapshot of the buckets that are not transactional.
+    Take,
+    /// Takes a snapshot of a transactional bucket, for the backup that has `snapshot` on this node.
+    TakeBucket {
+        snapshot: u64,
+        bucket: Bytes,
+    },
+    /// Reads the first page. `has_buckets` says that the client also reads the transactional buckets.
+    Start {
+        snapshot: u64,
+        strays: bool,
+        has_buckets: bool,
+    },
+    Continue {
+        snapshot: u64,
+        strays: bool,
+        after: Bytes,
+    },
+    Keep {
+        snapshot: u64,
+    },
+    Release {
+        snapshot: u64,
+    },
+}
+
+impl BackupCommand {
+    pub fn decode(request: BackupRequest) -> BackupCommand {
+        match request {
+            BackupRequest::Take => BackupCommand::Take,
+            BackupRequest::Keep { snapshot } => BackupCommand::Keep { snapshot },
+            BackupRequest::Release { snapshot } => BackupCommand::Release { snapshot },
+            BackupRequest::Read { snapshot, after, strays } => match after {
+                Some(cursor) if cursor.starts_with(BUCKET_PREFIX) => {
+                    BackupCommand::TakeBucket { snapshot, bucket: cursor.slice(BUCKET_PREFIX.len()..) }
+                }
+                Some(after) if !after.is_empty() => BackupCommand::Continue { snapshot, strays, after },
+                start => BackupCommand::Start { snapshot, strays, has_buckets: start.is_some() },
+            },
+        }
+    }
+
+    pub fn encode(self) -> BackupRequest {
+        let (snapshot, after, strays) = match self {
+            BackupCommand::Take => return BackupRequest::Take,
+            BackupCommand::Keep { snapshot } => return BackupRequest::Keep { snapshot },
+            BackupCommand::Release { snapshot } => return BackupRequest::Release { snapshot },
+            BackupCommand::TakeBucket { snapshot, bucket } => {
+                (snapshot, Some([BUCKET_PREFIX, &bucket].concat().into()), false)
+            }
+            BackupCommand::Start { snapshot, strays, has_buckets } => {
+                (snapshot, Self::first_cursor(has_buckets), strays)
+            }
+            BackupCommand::Continue { snapshot, strays, after } => (snapshot, Some(after), strays),
+        };
+        BackupRequest::Read { snapshot, after, strays }
+    }
+
+    /// The cursor of [`BackupCommand::Start`].
+    pub fn first_cursor(has_buckets: bool) -> Option<Bytes> {
+        has_buckets.then(Bytes::new)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    proptest! {
+        #[test]
+        fn requests_round_trip(snapshot in prop_oneof![Just(u64::MAX), 0..9u64], strays: bool, name in "[a-c]{0,2}") {
+            let of_bucket = Some([&b"\xff\xff\0\0"[..], name.as_bytes()].concat().into());
+            let take = BackupRequest::Read { snapshot, after: of_bucket, strays: false };
+            let bucket = Bytes::from(name);
+            let reads = [None, Some(bucket.clone())].map(|after| BackupRequest::Read { snapshot, after, strays });
+            prop_assert_eq!(BackupCommand::decode(take.clone()), BackupCommand::TakeBucket { snapshot, bucket });
+            let (keep, release) = (BackupRequest::Keep { snapshot }, BackupRequest::Release { snapshot });
+            for request in reads.into_iter().chain([take, BackupRequest::Take, keep.clone(), release]) {
+                prop_assert_eq!(&BackupCommand::decode(request.clone()).encode(), &request);
+                let report = ReportRequest::decode(Inspect::Backup(request.clone()));
+                prop_assert_eq!(report == ReportRequest::Workload, request == keep && snapshot == u64::MAX);
+                prop_assert_eq!(report.encode(), Inspect::Backup(request));
+            }
+        }
+    }
+}
