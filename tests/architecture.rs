@@ -15,7 +15,22 @@ struct Rule {
     reason: &'static str,
 }
 
-const RULES: [Rule; 4] = [
+const RULES: [Rule; 7] = [
+    Rule {
+        directory: "src/node/actors",
+        forbidden: &["crate::admin", "crate::backup", "crate::repair", "crate::NodeHandle"],
+        reason: "the request path does not depend on background work",
+    },
+    Rule {
+        directory: "src/node/repair",
+        forbidden: &["crate::admin", "crate::backup", "crate::actors::coordinator", "crate::NodeHandle"],
+        reason: "repair reaches data only through the Replicas and the store",
+    },
+    Rule {
+        directory: "src/node/backup",
+        forbidden: &["crate::admin", "crate::repair", "crate::peers", "crate::NodeHandle"],
+        reason: "a node only reads its own snapshots for a backup",
+    },
     Rule {
         directory: "src/transactions/state",
         forbidden: &[

@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
-use kv_node::env::{Moment, now};
+use kv_node::runtime::env::{Moment, now};
 
 /// Each node is logged once in this period.
 const PERIOD: Duration = Duration::from_secs(60);

@@ -1,7 +1,7 @@
 //! Authentication, by `Authorization: Basic` or else by the client certificate.
 //!
-//! Handlers extract an [`Authenticated`] caller, which every request to the node needs. The result is cached per connection until the
-//! header changes.
+//! Handlers extract an [`Authenticated`] caller, which every request to the node needs. The result is cached per
+//! connection until the header changes.
 
 use std::cell::RefCell;
 use std::future::{Ready, ready};
@@ -15,8 +15,8 @@ use actix_web::{Error, FromRequest, HttpRequest, web};
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use kv_core::access::Need;
-use kv_node::access::Caller;
-use kv_node::admission::Permit;
+use kv_node::clients::access::Caller;
+use kv_node::clients::admission::Permit;
 use kv_wire::access::Login;
 
 use super::backend::Backend;

@@ -8,8 +8,8 @@ use kv_core::access::Need;
 use kv_core::listing::{Cursor, PAGE_KEYS_MAX};
 use kv_core::request::Failure;
 use kv_node::NodeHandle;
-use kv_node::access::Caller;
-use kv_node::env::Moment;
+use kv_node::clients::access::Caller;
+use kv_node::runtime::env::Moment;
 use kv_wire::list::ListRequest;
 
 use super::backend::Backend;

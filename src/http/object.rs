@@ -13,7 +13,7 @@ use kv_core::collection::AnyContents;
 use kv_core::key::Key;
 use kv_core::request::{Answer, Change, Condition, Edit, Lifetime, Operation, Options};
 use kv_core::version::Context;
-use kv_node::access::Caller;
+use kv_node::clients::access::Caller;
 use kv_redis::collections::Render;
 use rand::{Rng, TryRngCore};
 

@@ -13,8 +13,8 @@ use std::time::Duration;
 
 use kv_core::id::NodeId;
 use kv_node::NodeHandle;
-use kv_node::env::{Moment, now};
-use kv_node::view::RingView;
+use kv_node::cluster::view::RingView;
+use kv_node::runtime::env::{Moment, now};
 use kv_wire::sample::Sample;
 use tokio::sync::Mutex;
 

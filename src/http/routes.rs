@@ -5,7 +5,7 @@ use actix_web::http::{Method, StatusCode};
 use actix_web::web::{self, ServiceConfig};
 use actix_web::{HttpRequest, HttpResponse};
 use kv_core::key::Key;
-use kv_node::env::now;
+use kv_node::runtime::env::now;
 use serde_json::{Map, json};
 
 use super::backend::Backend;

@@ -1,15 +1,15 @@
 //! The `log` crate's macros, with default targets that follow the paths of the crate `kv`.
 //!
 //! Log targets are a released interface: `RUST_LOG=kv::node=debug` must not depend on which crate holds the module. The
-//! workspace therefore imports this crate under the name `log`, and a message from `kv_node::replica` gets the target
-//! `kv::node::replica`.
+//! workspace therefore imports this crate under the name `log`, and a message from `kv_node::actors::replica` gets the
+//! target `kv::node::replica`.
 
 #[doc(hidden)]
 pub use log::log as with_target;
 pub use log::{Level, LevelFilter, Record};
 
-/// The target of each crate's root. The programs are not listed, because they log under their own names.
-const CRATES: [(&str, &str); 15] = [
+/// The targets of crates and of folders. The first match applies. The programs log under their own names.
+const TARGETS: &[(&str, &str)] = &[
     ("kv_api", "kv::api"),
     ("kv_client", "kv::client"),
     ("kv_common", "kv::api"),
@@ -19,6 +19,15 @@ const CRATES: [(&str, &str); 15] = [
     ("kv_frontend", "kv::api::frontend"),
     ("kv_http", "kv::api::http"),
     ("kv_lua", "kv::api::resp::lua"),
+    ("kv_node::actors", "kv::node"),
+    ("kv_node::admin", "kv::node"),
+    ("kv_node::backup", "kv::node"),
+    ("kv_node::clients", "kv::node"),
+    ("kv_node::cluster", "kv::node"),
+    ("kv_node::peers", "kv::node"),
+    ("kv_node::repair", "kv::node"),
+    ("kv_node::runtime", "kv::node"),
+    ("kv_node::store", "kv::node"),
     ("kv_node", "kv::node"),
     ("kv_redis", "kv::api::resp"),
     ("kv_storage", "kv::storage"),
@@ -38,9 +47,9 @@ impl Target {
     pub const fn of(module_path: &str) -> Target {
         let (path, empty) = (module_path.as_bytes(), Target { bytes: [0; 96], length: 0 });
         let mut index = 0;
-        while index < CRATES.len() {
-            let (name, root) = CRATES[index];
-            if let Some(modules) = strip_crate(path, name.as_bytes()) {
+        while index < TARGETS.len() {
+            let (name, root) = TARGETS[index];
+            if let Some(modules) = strip_module(path, name.as_bytes()) {
                 return empty.append(root.as_bytes()).append(modules);
             }
             index += 1;
@@ -62,8 +71,8 @@ impl Target {
     }
 }
 
-/// The rest of `path`, if its first segment is `name`.
-const fn strip_crate<'a>(mut path: &'a [u8], mut name: &[u8]) -> Option<&'a [u8]> {
+/// The rest of `path`, if its first segments are `name`.
+const fn strip_module<'a>(mut path: &'a [u8], mut name: &[u8]) -> Option<&'a [u8]> {
     loop {
         match (path, name) {
             ([] | [b':', ..], []) => return Some(path),
@@ -115,7 +124,9 @@ mod tests {
     fn a_module_logs_under_its_path_in_the_facade() {
         for (module, target) in [
             ("kv_node", "kv::node"),
-            ("kv_node::replica::turn", "kv::node::replica::turn"),
+            ("kv_node::actors::replica::turn", "kv::node::replica::turn"),
+            ("kv_node::peers::stores", "kv::node::stores"),
+            ("kv_node::groups", "kv::node::groups"),
             ("kv_redis::listener", "kv::api::resp::listener"),
             ("kv_common::signals", "kv::api::signals"),
             ("kv_client::link", "kv::client::link"),

@@ -11,35 +11,35 @@ use kv_core::request::Interpret;
 use kv_storage::home::Home;
 use kv_storage::{Engine, StorageError};
 
-use super::NodeHandle;
-use super::access::Guard;
-use super::admission::{Admission, EXTRA_TIME_MAX};
-use super::anti_entropy::{AntiEntropy, AntiEntropyParts};
-use super::archivist::{Archivist, ArchivistParts};
-use super::bootstrap::{ClusterMember, Ending, Reception, SharedHome, lock};
-use super::cluster_connection::ClusterConnection;
-use super::connection_pool::{ConnectionPool, PoolParts, Routes};
-use super::coordinator::messages::Drain;
-use super::coordinator::{Coordinator, CoordinatorParts};
-use super::disk::{Disk, FreeSpace, Gate};
-use super::env::{Env, now};
-use super::gateway::Gateway;
-use super::groups::{GatedReports, Services};
-use super::handoff::{Handoff, HandoffParts};
-use super::inspector::{Inspector, InspectorParts, ShowThrough};
-use super::lister::{Lister, ListerParts};
-use super::membership_watcher::MembershipWatcher;
-use super::peer_calls::PeerCalls;
-use super::reap::{Reaper, ReaperParts};
-use super::redis::{Feature, RedisState};
-use super::replica::messages::Halt;
-use super::replica::needs_sync::NeedsSync;
-use super::replica::{HintGauge, Missed, ReapTimes, Replica, ReplicaParts, SavedTrees, reaping};
-use super::ring_manager::{Follow, Follower, RingManager};
-use super::stats::Stats;
-use super::stores::{AskThrough, Origin, StoreEvent};
-use super::transfer::{Mover, MoverParts, ToRegistry};
-use super::view::no_health;
+use crate::NodeHandle;
+use crate::actors::connection_pool::{ConnectionPool, PoolParts, Routes};
+use crate::actors::coordinator::messages::Drain;
+use crate::actors::coordinator::{Coordinator, CoordinatorParts};
+use crate::actors::membership_watcher::MembershipWatcher;
+use crate::actors::replica::messages::Halt;
+use crate::actors::replica::needs_sync::NeedsSync;
+use crate::actors::replica::{HintGauge, Missed, ReapTimes, Replica, ReplicaParts, SavedTrees, reaping};
+use crate::actors::ring_manager::{Follow, Follower, RingManager};
+use crate::admin::gateway::Gateway;
+use crate::admin::inspector::{Inspector, InspectorParts, ShowThrough};
+use crate::backup::archivist::{Archivist, ArchivistParts};
+use crate::clients::access::Guard;
+use crate::clients::admission::{Admission, EXTRA_TIME_MAX};
+use crate::clients::lister::{Lister, ListerParts};
+use crate::cluster::bootstrap::{ClusterMember, Ending, Reception, SharedHome, lock};
+use crate::cluster::cluster_connection::ClusterConnection;
+use crate::cluster::view::no_health;
+use crate::groups::{GatedReports, Services};
+use crate::peers::peer_calls::PeerCalls;
+use crate::peers::stores::{AskThrough, Origin, StoreEvent};
+use crate::redis::{Feature, RedisState};
+use crate::repair::anti_entropy::{AntiEntropy, AntiEntropyParts};
+use crate::repair::handoff::{Handoff, HandoffParts};
+use crate::repair::reap::{Reaper, ReaperParts};
+use crate::repair::transfer::{Mover, MoverParts, ToRegistry};
+use crate::runtime::env::{Env, now};
+use crate::stats::Stats;
+use crate::store::disk::{Disk, FreeSpace, Gate};
 
 /// Why a node failed to start.
 #[derive(Debug, thiserror::Error)]
@@ -64,7 +64,7 @@ pub struct Node {
 }
 
 /// Stops an actor that has no state to persist.
-pub(super) struct Stop;
+pub(crate) struct Stop;
 
 impl Message for Stop {
     type Result = ();

@@ -11,7 +11,7 @@ use kv_core::compat::bucket_full;
 use kv_core::key::Key;
 use kv_core::request::{Failure, Options};
 use kv_node::NodeHandle;
-use kv_node::access::Caller;
+use kv_node::clients::access::Caller;
 use kv_resp::{Protocol, Reply};
 
 use crate::execution::{Step, adds_data, forward, run};

@@ -6,8 +6,8 @@ use std::time::Duration;
 use kv_core::bucket::{BucketSettings, QuorumSize};
 use kv_core::id::NodeId;
 use kv_core::request::{Answer, Failure, Kind, Operation, Options, Request};
-use kv_node::coordinator::messages::{self, OrderedCall};
-use kv_node::env::Moment;
+use kv_node::actors::coordinator::messages::{self, OrderedCall};
+use kv_node::runtime::env::Moment;
 use serde::de::DeserializeOwned;
 
 use crate::group::Group;

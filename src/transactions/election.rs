@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::StreamExt;
-use kv_node::env::now;
+use kv_node::runtime::env::now;
 use tokio::time::sleep;
 
 use crate::group::Group;

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use futures_util::StreamExt;
 use kv_core::id::StoreId;
-use kv_node::env::{Moment, now};
 use kv_node::groups::Responder;
+use kv_node::runtime::env::{Moment, now};
 use tokio::sync::watch;
 
 use crate::host::{Host, lock};

@@ -12,8 +12,8 @@ use kv_core::bucket::Eviction;
 use kv_core::group::{GroupSpec, Phase, home_partition, target_voters};
 use kv_core::id::{NodeId, Partition, StoreId};
 use kv_node::NodeHandle;
-use kv_node::env::Purpose;
 use kv_node::groups::Services;
+use kv_node::runtime::env::Purpose;
 use rand::RngCore;
 
 use crate::message::{Envelope, Message, Response, Status, decode, encode_bulk};

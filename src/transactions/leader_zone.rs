@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use kv_node::env::Moment;
+use kv_node::runtime::env::Moment;
 
 use crate::membership::Voters;
 use crate::raft::types::ReplicaId;

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use kv_core::id::StoreId;
 use kv_core::mutant;
-use kv_node::env::{Moment, now};
+use kv_node::runtime::env::{Moment, now};
 use kv_wire::group::GroupReport;
 use openraft::{ChangeMembers, EmptyNode, LogIdOptionExt};
 use tokio::time::{sleep, timeout};

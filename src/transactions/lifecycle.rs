@@ -18,8 +18,8 @@ use kv_coordination::registry;
 use kv_core::group::{GroupSpec, Phase};
 use kv_core::id::{NodeId, StoreId};
 use kv_core::request::Failure;
-use kv_node::env::now;
 use kv_node::groups::Services;
+use kv_node::runtime::env::now;
 use kv_storage::{Batch, Space};
 use tokio::time::{sleep, timeout};
 

@@ -10,7 +10,7 @@ use futures_util::future::{Either, OptionFuture};
 use kv_core::id::{NodeId, StoreId};
 use kv_core::quorum::size::{read_sizes, write_sizes};
 use kv_core::request::{Failure, Kind, Options};
-use kv_node::env::{Moment, now};
+use kv_node::runtime::env::{Moment, now};
 use openraft::LogIdOptionExt;
 use tokio::sync::{Notify, Semaphore, oneshot, watch};
 use tokio::time::{sleep, sleep_until, timeout};

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kv_core::group::{GroupSpec, Phase};
-use kv_node::env::{Moment, now};
+use kv_node::runtime::env::{Moment, now};
 use kv_storage::{Batch, Space};
 use tokio::sync::watch;
 use tokio::time::sleep;

@@ -6,7 +6,7 @@ use std::io::Write;
 use clap::ValueEnum;
 use env_logger::Builder;
 use kv_core::id::NodeId;
-use kv_node::bootstrap::learned_id;
+use kv_node::cluster::bootstrap::learned_id;
 use log::{LevelFilter, Record};
 use serde::Serialize;
 
@@ -14,8 +14,8 @@ use serde::Serialize;
 const FILTER_DEFAULT: &str = "info,actix_server=warn,fjall=warn,lsm_tree=warn,tracing=warn,openraft=error";
 
 /// Targets that are off unless `RUST_LOG` names their library. openraft logs an unreachable or not yet started member
-/// several times a second, while [`kv_node::connection_pool`] logs it once and [`kv_coordination::nookeeper`] logs
-/// lasting problems. The HTTP server logs malformed client requests as its own errors.
+/// several times a second, while [`kv_node::actors::connection_pool`] logs it once and [`kv_coordination::nookeeper`]
+/// logs lasting problems. The HTTP server logs malformed client requests as its own errors.
 const NOISY_TARGETS: [&str; 3] = ["openraft::replication", "openraft::core::raft_core", "actix_http::h1"];
 
 /// Prefixes of the log targets in this program.

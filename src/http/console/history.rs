@@ -11,7 +11,7 @@ use kv_core::access::{Need, Right};
 use kv_core::id::{NodeId, StoreId};
 use kv_frontend::Frontend;
 use kv_node::NodeHandle;
-use kv_node::env::{Moment, now};
+use kv_node::runtime::env::{Moment, now};
 use kv_wire::sample::{Sample, TrafficReport};
 use serde::Serialize;
 use tokio::time::sleep;

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use kv_core::bucket::Eviction;
 use kv_core::key::DEFAULT_BUCKET;
 use kv_node::NodeHandle;
-use kv_node::lister::keyspace::RECENT;
+use kv_node::clients::lister::keyspace::RECENT;
 use kv_wire::report::{Inspect, Inspection};
 use serde_json::json;
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 use actix_web::{HttpResponse, web};
 use kv_core::collection::Collection;
 use kv_node::NodeHandle;
-use kv_node::env::now;
+use kv_node::runtime::env::now;
 use kv_redis::browse::Pattern;
 use kv_redis::collections::is_collection;
 use kv_wire::list::{ListRequest, Listed};

@@ -8,7 +8,7 @@ use kv_core::access::{Need, Right};
 use kv_core::collection::{AnyContents, Contents, GroupContents};
 use kv_core::key::Key;
 use kv_core::request::{Operation, Value};
-use kv_node::access::Caller;
+use kv_node::clients::access::Caller;
 use kv_redis::collections::is_collection;
 use serde_json::json;
 

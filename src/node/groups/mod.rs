@@ -18,9 +18,9 @@ use kv_wire::group::GroupReport;
 use kv_wire::list::{ListPage, ListRequest};
 
 pub use self::services::{Responder, Services};
-use crate::coordinator::messages::OrderedCall;
-use crate::env::Moment;
-use crate::transfer::Reports;
+use crate::actors::coordinator::messages::OrderedCall;
+use crate::repair::transfer::Reports;
+use crate::runtime::env::Moment;
 
 pub type Pending<T> = BoxFuture<'static, Result<T, Failure>>;
 
@@ -87,7 +87,7 @@ impl GroupsHandle {
 pub(crate) struct GatedReports {
     pub reports: Arc<dyn Reports>,
     pub groups: GroupsHandle,
-    pub ring: crate::view::SharedRing,
+    pub ring: crate::cluster::view::SharedRing,
 }
 
 impl GatedReports {

@@ -16,14 +16,14 @@ use kv_wire::peer::{PeerMessage, PeerReply, PeerRequest, PeerResponse};
 use tokio::sync::oneshot;
 
 use crate::NodeHandle;
-use crate::coordinator::RequestMetrics;
-use crate::coordinator::messages::UsesBucket;
-use crate::disk::{Disk, Gate};
-use crate::outbox::Outbox;
-use crate::replica::messages::Unwritten;
+use crate::actors::coordinator::RequestMetrics;
+use crate::actors::coordinator::messages::UsesBucket;
+use crate::actors::replica::messages::Unwritten;
+use crate::cluster::view::SharedHealth;
+use crate::peers::outbox::Outbox;
+use crate::repair::transfer::Watched;
 use crate::stats::{Counter, Latency};
-use crate::transfer::Watched;
-use crate::view::SharedHealth;
+use crate::store::disk::{Disk, Gate};
 
 /// Records per engine scan. Each may be as large as `limits.object_bytes_max`.
 const SCAN_STEP: usize = 8;

@@ -17,7 +17,7 @@ use kv_wire::publication::Publication;
 
 use super::lock;
 use super::mailbox::{Event, Mailbox};
-use crate::access::Caller;
+use crate::clients::access::Caller;
 
 /// Each node publishes on this channel for its own Sentinel clients.
 pub(super) const SWITCH_CHANNEL: Bytes = Bytes::from_static(b"+switch-master");

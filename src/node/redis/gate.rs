@@ -13,8 +13,8 @@ use kv_wire::handshake::{VERSION_6, VERSION_OF_COLLECTIONS, VERSION_OF_STREAMS};
 use kv_wire::peer::PeerRequest;
 use tokio::sync::watch;
 
-use crate::disk::Disk;
-use crate::env::{Moment, now};
+use crate::runtime::env::{Moment, now};
+use crate::store::disk::Disk;
 
 /// How long a new node may need to reach all its peers.
 const STARTUP_TIME: Duration = Duration::from_secs(3);

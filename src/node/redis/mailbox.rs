@@ -8,7 +8,7 @@ use bytes::Bytes;
 use kv_wire::peer::TopicKind;
 
 use super::lock;
-use crate::access::Caller;
+use crate::clients::access::Caller;
 
 /// A queued message's share of the queue, and the bookkeeping of its two allocations.
 const MESSAGE_OVERHEAD_BYTES: usize = 256;

@@ -10,6 +10,7 @@
 //! | `repeats` | the commands that a Cluster client sends to every primary |
 //! | `unresolved` | the keys whose last write had an unknown outcome |
 //! | `replication` | how many primaries have stored a write |
+//! | `script_cache` | the Lua scripts that clients have loaded |
 //! | `topology` | the nodes that Sentinel and Cluster clients should use |
 //! | `requests` | the operations that ask other nodes |
 
@@ -22,6 +23,7 @@ mod receiver;
 mod repeats;
 mod replication;
 mod requests;
+pub mod script_cache;
 mod topology;
 mod unresolved;
 pub mod waiters;
@@ -46,8 +48,8 @@ use self::topology::Discovery;
 pub use self::topology::Topology;
 use self::unresolved::UnresolvedWrites;
 use self::waiters::Waiters;
-use super::groups::{GroupsHandle, NonAtomicTransactions};
-use super::pages::PageStore;
+use crate::groups::{GroupsHandle, NonAtomicTransactions};
+use crate::store::pages::PageStore;
 
 /// This node's Redis connections.
 pub trait ClientDirectory: Send + Sync {

@@ -19,7 +19,7 @@ use tokio::time::{sleep, timeout_at};
 
 use super::{Feature, lock};
 use crate::NodeHandle;
-use crate::env::{Moment, now};
+use crate::runtime::env::{Moment, now};
 
 /// How long messages are kept for a peer that cannot be reached.
 pub(super) const RETENTION: Duration = Duration::from_secs(10);

@@ -12,7 +12,7 @@ use kv_wire::peer::PeerRequest;
 
 use super::lock;
 use crate::NodeHandle;
-use crate::env::{Moment, now};
+use crate::runtime::env::{Moment, now};
 
 const AGE_MAX: Duration = Duration::from_secs(10);
 /// Beyond this, the oldest announcement is forgotten.

@@ -15,9 +15,9 @@ use kv_wire::message::{ToCoordinator, ToReplica};
 use tokio::time::{sleep, timeout};
 
 use crate::NodeHandle;
-use crate::env::now;
-use crate::replica::messages::{Envelope, ReplicaBatch};
-use crate::stores::{ChannelSink, Origin, arbiter_of};
+use crate::actors::replica::messages::{Envelope, ReplicaBatch};
+use crate::peers::stores::{ChannelSink, Origin, arbiter_of};
+use crate::runtime::env::now;
 
 /// Both are small, because each answer carries a whole value.
 const CONCURRENT_KEYS: usize = 8;

@@ -14,8 +14,8 @@ use kv_wire::workload::WorkloadReports;
 use tokio::time::timeout;
 
 use crate::NodeHandle;
-use crate::replica::VerifyPages;
-use crate::stores::arbiter_of;
+use crate::actors::replica::VerifyPages;
+use crate::peers::stores::arbiter_of;
 
 /// The subscribers of a peer that takes longer are not counted.
 const PUBSUB_TIMEOUT: Duration = Duration::from_secs(1);

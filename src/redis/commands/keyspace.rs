@@ -15,7 +15,7 @@ use kv_core::allowance::BYTES_PER_WORK_UNIT;
 use kv_core::id::Partition;
 use kv_core::listing::{Cursor, PAGE_KEYS_MAX};
 use kv_core::request::{Failure, Kind};
-use kv_node::env::Purpose;
+use kv_node::runtime::env::Purpose;
 use kv_resp::{Protocol, Reply};
 use rand::Rng;
 use rand::seq::IndexedRandom;

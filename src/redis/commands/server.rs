@@ -5,7 +5,7 @@ use std::time::Duration;
 use kv_core::access::{Need, Right};
 use kv_core::request;
 use kv_node::NodeHandle;
-use kv_node::lister::keyspace;
+use kv_node::clients::lister::keyspace;
 use kv_node::stats::storage::resident_bytes;
 use kv_node::stats::{Counter, Outcome};
 use kv_resp::Reply;

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use kv_core::key::Key;
 use kv_core::request::Failure;
-use kv_node::env::now;
+use kv_node::runtime::env::now;
 use kv_resp::Reply;
 
 use super::recorder::{Trace, Words};

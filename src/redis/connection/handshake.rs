@@ -7,7 +7,7 @@ use bytes::BytesMut;
 use kv_config::NodeLimits;
 use kv_frontend::{Frontend, SEE_LOG, wrong_port};
 use kv_node::NodeHandle;
-use kv_node::env::now;
+use kv_node::runtime::env::now;
 use kv_resp::{self as protocol, Reply};
 use kv_wire::net::{self, Stream};
 use kv_wire::stranger::Protocol;

@@ -9,8 +9,8 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
 use kv_core::key::Key;
-use kv_node::access::Caller;
-use kv_node::env::{Moment, now};
+use kv_node::clients::access::Caller;
+use kv_node::runtime::env::{Moment, now};
 use kv_node::stats::workload::{SlowEntry, short_key};
 use kv_resp::Reply;
 

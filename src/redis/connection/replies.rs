@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 
 use bytes::BytesMut;
-use kv_node::workers::Workers;
+use kv_node::runtime::workers::Workers;
 use kv_resp::{Output, Protocol, Reply};
 
 use crate::error::CommandError;

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use kv_core::request::{Failure, Kind};
-use kv_node::env::now;
+use kv_node::runtime::env::now;
 use kv_resp::{Protocol, Reply};
 use kv_transactions::Replies;
 use kv_transactions::state::Mode;

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use kv_core::{allowance, mutant};
 use kv_lua::{self as lua, Budget, Invocation};
-use kv_node::env::{Moment, now};
+use kv_node::runtime::env::{Moment, now};
 use kv_resp::Reply;
 use kv_wire::peer::TopicKind;
 

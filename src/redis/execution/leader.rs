@@ -11,7 +11,7 @@ use kv_core::collection::Kind;
 use kv_core::{allowance, msgpack};
 use kv_lua::{self as lua, Budget, Invocation};
 use kv_node::redis::broker;
-use kv_node::workers::Workers;
+use kv_node::runtime::workers::Workers;
 use kv_resp::{Protocol, Reply};
 use kv_transactions::state::strings::{self, Strings};
 use kv_transactions::state::{Abort, EventFilter, Interest, Progress, RedisSteps, Transaction, WatchToken};

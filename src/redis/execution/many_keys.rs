@@ -5,7 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::LocalBoxFuture;
-use kv_node::workers::Workers;
+use kv_node::runtime::workers::Workers;
 use rand::Rng;
 
 use super::runner::run;

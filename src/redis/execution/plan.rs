@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use kv_core::access::{Denied, Grant, Need, Right};
 use kv_core::request::Setting;
-use kv_node::access::Caller;
+use kv_node::clients::access::Caller;
 use kv_resp::Reply;
 use rand::Rng;
 

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use kv_lua as lua;
 use kv_node::NodeHandle;
 use kv_node::redis::Feature;
-use kv_node::script_cache::sha1_hex;
+use kv_node::redis::script_cache::sha1_hex;
 use kv_resp::Reply;
 
 use super::script_inputs::is_server_command;

@@ -10,7 +10,7 @@ use kv_core::collection::{AnyContents, PageError, is_marker, merge};
 use kv_core::key::Key;
 use kv_core::request::{Change, Condition, Failure, KeyState, Options, Value};
 use kv_node::NodeHandle;
-use kv_node::access::Caller;
+use kv_node::clients::access::Caller;
 use kv_resp::Reply;
 use kv_wire::compat::ReplyError;
 

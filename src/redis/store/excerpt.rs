@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use kv_core::access::{Need, Right};
 use kv_core::key::Key;
-use kv_node::access::Caller;
+use kv_node::clients::access::Caller;
 
 const REDACTED: &str = "(redacted)";
 /// Their arguments may be passwords.

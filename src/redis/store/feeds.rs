@@ -9,7 +9,7 @@ use futures_util::FutureExt;
 use kv_core::access::{Grants, Need, Right};
 use kv_core::msgpack;
 use kv_core::request::{Failure, Kind};
-use kv_node::env::now;
+use kv_node::runtime::env::now;
 use kv_transactions::state::tracking::{FeedPage, FeedPoll, FeedPosition};
 use kv_transactions::state::{Language, Mode, Request};
 use kv_transactions::{Slot, Submission, Transactions};

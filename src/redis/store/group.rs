@@ -6,8 +6,8 @@
 use bytes::{BufMut, Bytes, BytesMut};
 use kv_core::bucket::Eviction;
 use kv_core::request::{Answer, Edited, Failure, Kind};
-use kv_node::env::now;
 use kv_node::redis::Feature;
+use kv_node::runtime::env::now;
 use kv_resp::Protocol;
 use kv_transactions::state::strings::{self, Strings};
 use kv_transactions::state::{Language, Request};

@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 use kv_core::access::Right;
 use kv_core::key::Key;
 use kv_core::request::{Condition, Failure};
-use kv_node::coordinator::HOLD_TIMEOUT;
+use kv_node::actors::coordinator::HOLD_TIMEOUT;
 use kv_wire::peer::{Hold, HoldAction};
 use tokio::time::sleep;
 use xxhash_rust::xxh3::xxh3_64_with_seed;

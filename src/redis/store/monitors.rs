@@ -8,7 +8,7 @@ use std::sync::{Arc, PoisonError, RwLock};
 use bytes::Bytes;
 use kv_core::access::{Need, Right};
 use kv_core::key::Key;
-use kv_node::access::Caller;
+use kv_node::clients::access::Caller;
 
 use super::connections::Inbox;
 use super::excerpt::{may_see_arguments, redacted};

@@ -4,8 +4,8 @@ use std::net::SocketAddr;
 
 use bytes::Bytes;
 use kv_core::id::NodeId;
-use kv_node::access::Caller;
-use kv_node::env::Moment;
+use kv_node::clients::access::Caller;
+use kv_node::runtime::env::Moment;
 use kv_resp::Protocol;
 use kv_wire::peer::ClientFilter;
 

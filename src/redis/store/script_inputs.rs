@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::LazyLock;
 
 use bytes::Bytes;
-use kv_node::script_cache::ScriptCache;
+use kv_node::redis::script_cache::ScriptCache;
 use kv_resp::Reply;
 use serde::{Deserialize, Serialize};
 

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
-use kv_node::env::now;
+use kv_node::runtime::env::now;
 use openraft::raft::AppendEntriesRequest;
 use tokio::time::sleep;
 

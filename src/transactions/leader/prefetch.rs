@@ -7,7 +7,7 @@ use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::future::{FutureExt, LocalBoxFuture, join_all};
 use futures_util::stream::FuturesOrdered;
-use kv_node::workers::READERS;
+use kv_node::runtime::workers::READERS;
 use kv_storage::Space;
 
 use super::Requester;

@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 use bytes::Bytes;
 use kv_core::collection::{PageError, PageResult};
 use kv_core::transfer::Pace;
-use kv_node::env::now;
+use kv_node::runtime::env::now;
 use kv_storage::{Batch, Ranges, Space};
 
 use super::Replica;
@@ -69,7 +69,7 @@ pub struct Reader {
     after: Bytes,
     digest: u64,
     pace: Pace,
-    began: kv_node::env::Moment,
+    began: kv_node::runtime::env::Moment,
 }
 
 impl Reader {

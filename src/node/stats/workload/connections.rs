@@ -10,7 +10,7 @@ use std::time::Duration;
 use kv_wire::workload::{Api, ClientIdentity, ClientLoad};
 
 use super::{ROWS_MAX, lock};
-use crate::env::{Moment, now};
+use crate::runtime::env::{Moment, now};
 
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
 

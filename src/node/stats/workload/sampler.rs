@@ -11,7 +11,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::sketch::Sketch;
 use super::{ROWS_MAX, lock};
-use crate::env::{Moment, now};
+use crate::runtime::env::{Moment, now};
 
 /// A report ends the window if that is at least this old. Otherwise it repeats the last one.
 const WINDOW_MIN: Duration = Duration::from_millis(900);

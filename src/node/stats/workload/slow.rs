@@ -14,7 +14,7 @@ use kv_core::key::Key;
 use kv_wire::workload::{ClientIdentity, SlowRequest};
 
 use super::{ROWS_MAX, lock};
-use crate::env::Moment;
+use crate::runtime::env::Moment;
 
 /// The limit of `slowlog-max-len`. An entry has at most about 7 kB.
 pub const ENTRIES_MAX: usize = 10_000;

@@ -5,7 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::LocalBoxFuture;
 use kv_core::allowance;
-use kv_node::workers::Workers;
+use kv_node::runtime::workers::Workers;
 
 use crate::arguments::Arguments;
 use crate::error::CommandResult;

@@ -16,7 +16,7 @@ use kv_core::key::Key;
 use kv_core::limits::Limits;
 use kv_core::request::{KeyState, Operation, Setting, Value};
 use kv_core::version::{Actor, Dot};
-use kv_node::workers::Workers;
+use kv_node::runtime::workers::Workers;
 use kv_resp::{Protocol, Reply};
 use kv_transactions::state::strings::Strings;
 use kv_transactions::state::{

@@ -1,0 +1,438 @@
+//! One outgoing link: connecting, sending, receiving, failure detection and reconnecting.
+
+use std::collections::BTreeMap;
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use actix::Recipient;
+use bytes::{Bytes, BytesMut};
+use kv_core::key::Key;
+use kv_core::reap::ReapQuestion;
+use kv_core::ring::Member;
+use kv_wire::batch::{self, Batch};
+use kv_wire::dial::dial;
+use kv_wire::handshake::{Hello, Role, Welcome};
+use kv_wire::heartbeat;
+use kv_wire::message::{ReplicaError, ToCoordinator, ToReplica};
+use kv_wire::net::Stream;
+use kv_wire::peer::{PeerMessage, PeerRequest};
+use kv_wire::progress::ProgressWriter;
+use rand::Rng;
+use rand::rngs::StdRng;
+use tokio::io::{ReadHalf, WriteHalf, split};
+use tokio::sync::{Notify, oneshot};
+use tokio::time::{sleep, timeout};
+
+use super::messages::LinkEvent;
+use super::{LinkReader, PoolParts, Routes};
+use crate::peers::outbox::{Order, Outbox, Weigh};
+use crate::peers::stores::{Origin, StoreEvent};
+use crate::redis::RedisState;
+use crate::runtime::env::Moment;
+
+/// Checks per ping interval while a reply is overdue.
+const OVERDUE_CHECKS: u32 = 5;
+/// A peer's longest recent silence decays by one part in this many per reply, which halves it in about ten seconds.
+const SILENCE_DECAY: u32 = 64;
+
+/// The time of the peer's last sign of life: microseconds since the pool started plus one, or zero for never.
+#[derive(Debug, Default)]
+pub(super) struct LastSeen(AtomicU64);
+
+impl LastSeen {
+    fn touch(&self, since: Moment) {
+        self.0.store(since.elapsed().as_micros() as u64 + 1, Ordering::Relaxed);
+    }
+
+    /// `None` if no message has arrived yet.
+    pub(super) fn ago(&self, since: Moment) -> Option<Duration> {
+        match self.0.load(Ordering::Relaxed) {
+            0 => None,
+            at => Some(since.elapsed().saturating_sub(Duration::from_micros(at - 1))),
+        }
+    }
+}
+
+/// Maintains the link to one peer.
+pub(super) struct Dialer {
+    pub callee: Member,
+    pub parts: PoolParts,
+    pub routes: Arc<Routes>,
+    pub redis: Option<Arc<RedisState>>,
+    pub pool: Recipient<LinkEvent>,
+    pub last_seen: Arc<LastSeen>,
+    /// Notified when the peer connects to this node.
+    pub called: Arc<Notify>,
+    pub started: Moment,
+    pub rng: StdRng,
+}
+
+struct Wire {
+    reader: LinkReader<ReadHalf<Stream>>,
+    write: WriteHalf<Stream>,
+    version: u16,
+    frame_bytes_max: u32,
+}
+
+impl Dialer {
+    pub(super) async fn run(mut self) {
+        let timing = self.parts.config.node.timing.clone();
+        let mut pause_ms = timing.reconnect_min_ms;
+        loop {
+            let error = match self.dial().await {
+                Ok(wire) => {
+                    pause_ms = timing.reconnect_min_ms;
+                    self.exchange(wire).await
+                }
+                Err(error) => error,
+            };
+            self.parts.stats.zones.set_round_trip(self.callee.store, None);
+            self.pool.do_send(LinkEvent::Down { store: self.callee.store, reason: error.to_string() });
+            let jittered = self.rng.random_range(pause_ms / 2..=pause_ms);
+            let is_called = timeout(Duration::from_millis(jittered), self.called.notified()).await.is_ok();
+            // The peer's listener may open slightly after its outgoing connections.
+            pause_ms = if is_called { timing.reconnect_min_ms } else { (pause_ms * 2).min(timing.reconnect_max_ms) };
+        }
+    }
+
+    /// Tries the ring's address, then the configured one: the peer may have moved while the ring could not change.
+    async fn dial(&self) -> io::Result<Wire> {
+        let callee = &self.callee;
+        let listed = self.parts.config.cluster.node(callee.node).map(|listed| &listed.address);
+        match (self.dial_at(&callee.address).await, listed.filter(|listed| **listed != callee.address)) {
+            (Err(error), Some(listed)) => self.dial_at(listed).await.map_err(|_| error),
+            (dialled, _) => dialled,
+        }
+    }
+
+    async fn dial_at(&self, address: &str) -> io::Result<Wire> {
+        let limit = Duration::from_millis(self.parts.config.node.timing.connect_timeout_ms);
+        let role = Role::Peer {
+            node: self.parts.config.node.id,
+            cluster: self.parts.cluster,
+            start: self.parts.start,
+            callee: self.callee.store,
+            arbiter: self.parts.arbiter as u16,
+        };
+        let hello = Hello::new(Some(self.parts.config.cluster.name.clone()), role);
+        let (Welcome::Accepted { version, frame_bytes_max, .. }, stream) =
+            dial(address, &hello, limit, &self.parts.config.node.transport()).await?
+        else {
+            return Err(io::Error::new(
+                io::ErrorKind::InvalidData,
+                "unexpected handshake reply: meant for a coordination link",
+            ));
+        };
+        self.check_version(version)?;
+        let (read, write) = split(stream);
+        Ok(Wire {
+            reader: LinkReader::new(read, self.parts.config.node.limits.frames()),
+            write,
+            version,
+            frame_bytes_max,
+        })
+    }
+
+    fn check_version(&self, version: u16) -> io::Result<()> {
+        Ok(self.redis.iter().try_for_each(|redis| redis.gate.check_peer(version))?)
+    }
+
+    /// Sends requests and receives replies until the link fails.
+    async fn exchange(&self, wire: Wire) -> io::Error {
+        let Wire { mut reader, write, version, frame_bytes_max } = wire;
+        let (attach, attached) = oneshot::channel();
+        self.last_seen.touch(self.started);
+        self.pool.do_send(LinkEvent::Up { store: self.callee.store, version, attach });
+        let Ok(outbox) = attached.await else { return io::ErrorKind::ConnectionAborted.into() };
+        // A peer that neither reads nor answers fails the heartbeat sooner.
+        let stall = Duration::from_millis(self.parts.config.node.limits.idle_timeout_ms);
+        // A peer of an older release sends nothing while it receives a long message.
+        let mut write = ProgressWriter::new(write, || self.last_seen.touch(self.started));
+        let discard = |message: &ToReplica| self.refuse_if_expired(message);
+        let result = tokio::select! {
+            biased;
+            result = self.receive(&mut reader, &outbox, version) => result,
+            result = outbox.write_discarding(&mut write, frame_bytes_max, stall, discard) => result,
+            error = self.heartbeat(&outbox) => Err(error),
+        };
+        outbox.close();
+        result.err().unwrap_or_else(|| io::Error::new(io::ErrorKind::UnexpectedEof, "closed by the peer"))
+    }
+
+    /// An expired request would only delay the requests behind it until they expire too.
+    fn refuse_if_expired(&self, message: &ToReplica) -> bool {
+        let is_expired = message.deadline_ms() == Some(0);
+        if is_expired {
+            let (from, refused) = (self.callee.store, vec![(message.id(), ReplicaError::Late)]);
+            route(&self.routes, refused, |(id, _)| *id, |refused| StoreEvent::Refused { from, refused });
+        }
+        is_expired
+    }
+
+    async fn receive(
+        &self,
+        reader: &mut LinkReader<ReadHalf<Stream>>,
+        outbox: &Outbox<ToReplica>,
+        version: u16,
+    ) -> io::Result<()> {
+        let mut messages = vec![];
+        while reader.read(outbox, &mut messages).await? {
+            self.check_version(version)?;
+            self.last_seen.touch(self.started);
+            let mut answers: Vec<ToCoordinator> = vec![];
+            for (_, frame) in messages.drain(..) {
+                let batch = Batch::new(&frame)?;
+                answers.reserve(batch.capacity());
+                for answer in batch {
+                    match answer? {
+                        ToCoordinator::Pong(pong) => {
+                            let Some(reading) = heartbeat::told(pong, self.beat()) else { continue };
+                            self.parts.env.tell_clock(&self.callee, reading);
+                            self.parts
+                                .stats
+                                .zones
+                                .set_round_trip(self.callee.store, Some(Duration::from_millis(reading.round_trip_ms)));
+                        }
+                        answer => answers.push(answer),
+                    }
+                }
+            }
+            let from = self.callee.store;
+            route(&self.routes, answers, ToCoordinator::id, |answers| StoreEvent::Answers { from, answers });
+        }
+        Ok(())
+    }
+
+    /// Sends pings and reports when the peer falls silent or recovers. Returns after `peer_timeout_ms` of silence.
+    async fn heartbeat(&self, outbox: &Outbox<ToReplica>) -> io::Error {
+        let timing = &self.parts.config.node.timing;
+        let (interval, limit) =
+            (Duration::from_millis(timing.ping_interval_ms), Duration::from_millis(timing.peer_timeout_ms));
+        let (mut silence, mut is_silent) = (Silence::default(), false);
+        loop {
+            // If the outbox is full, the replies to its messages serve as heartbeats.
+            let _ = outbox.push(ToReplica::Ping(self.beat()));
+            let pause = if silence.is_overdue { interval / OVERDUE_CHECKS } else { interval };
+            sleep(pause).await;
+            let silent =
+                silence.check(self.last_seen.0.load(Ordering::Relaxed), self.last_seen.ago(self.started), pause);
+            if silent >= limit {
+                let message = format!("no reply for {} ms (peer_timeout_ms)", timing.peer_timeout_ms);
+                return io::Error::new(io::ErrorKind::TimedOut, message);
+            }
+            if is_silent != silence.is_suspicious(silent, timing.silence()) {
+                is_silent = !is_silent;
+                self.pool.do_send(LinkEvent::Silent { store: self.callee.store, is_silent });
+            }
+        }
+    }
+
+    /// The ID of a ping is its send time in milliseconds, so that the reply gives the round-trip time.
+    fn beat(&self) -> u64 {
+        self.started.elapsed().as_millis() as u64
+    }
+}
+
+/// Measures a peer's silence. Only time during which this node ran counts, so a paused node does not suspect its peers.
+#[derive(Default)]
+struct Silence {
+    /// The last value of [`LastSeen`].
+    last_seen: u64,
+    /// The sum of the planned pauses since then, including the one in which the message arrived.
+    awake: Duration,
+    /// Whether a whole pause has passed without a message.
+    is_overdue: bool,
+    /// The longest recent silence that ended. Replies from a busy machine are often late.
+    usual: Duration,
+}
+
+impl Silence {
+    /// Returns the length of the silence after a pause; zero if a message arrived during it.
+    fn check(&mut self, last_seen: u64, ago: Option<Duration>, pause: Duration) -> Duration {
+        self.is_overdue = last_seen == self.last_seen;
+        if self.is_overdue {
+            self.awake += pause;
+            return ago.unwrap_or_default().min(self.awake);
+        }
+        let ended = Duration::from_micros(last_seen - self.last_seen).min(self.awake + pause);
+        self.usual = ended.max(self.usual - self.usual / SILENCE_DECAY);
+        (self.last_seen, self.awake) = (last_seen, pause);
+        Duration::ZERO
+    }
+
+    /// Whether a silence exceeds both `least` and twice the usual one.
+    fn is_suspicious(&self, silent: Duration, least: Duration) -> bool {
+        silent > least.max(2 * self.usual)
+    }
+}
+
+/// Delivers items to the actors that sent the requests, in one message each.
+pub(super) fn route<T>(routes: &Routes, items: Vec<T>, id: impl Fn(&T) -> u64, event: impl Fn(Vec<T>) -> StoreEvent) {
+    let mut by_origin: BTreeMap<Origin, Vec<T>> = BTreeMap::new();
+    let first = items.first().and_then(|item| Origin::of(id(item)));
+    if let Some(only) = first.filter(|first| items.iter().all(|item| Origin::of(id(item)) == Some(*first))) {
+        by_origin.insert(only, items);
+    } else {
+        for item in items {
+            if let Some(origin) = Origin::of(id(&item)) {
+                by_origin.entry(origin).or_default().push(item);
+            }
+        }
+    }
+    for (origin, items) in by_origin {
+        if let Some(route) = routes.get(&origin) {
+            route.do_send(event(items));
+        }
+    }
+}
+
+/// The requests for one key stay in order, as do published messages. Other requests are independent, or are sent only
+/// after the replies that they depend on.
+pub(super) fn request_order(request: &ToReplica) -> Order {
+    let of_key = |key: &Key| Order::Group(BuildHasherDefault::<DefaultHasher>::new().hash_one(key));
+    match request {
+        ToReplica::Store { key, .. }
+        | ToReplica::Fetch { key, .. }
+        | ToReplica::Examine { key, .. }
+        | ToReplica::Claim { key, .. }
+        | ToReplica::Propose { key, .. }
+        | ToReplica::Release { key, .. }
+        | PeerMessage {
+            request: PeerRequest::Wake { key, .. } | PeerRequest::Query { key, .. } | PeerRequest::Pages { key, .. },
+            ..
+        } => of_key(key),
+        ToReplica::Forward { request, .. } | ToReplica::ForwardOrdered { request, .. } => {
+            of_key(request.operation.key())
+        }
+        PeerMessage { request: PeerRequest::Forward(command), .. } => of_key(command.request.operation.key()),
+        PeerMessage { request: PeerRequest::Publish { .. }, .. } => Order::Group(0),
+        // The receiver stops when it arrives.
+        ToReplica::DrainedAck => Order::Last,
+        _ => Order::Any,
+    }
+}
+
+impl Weigh for ToReplica {
+    fn write_directly(&self, out: &mut BytesMut) -> bool {
+        batch::write_request(self, out)
+    }
+
+    fn weight(&self) -> usize {
+        const OVERHEAD: usize = 64;
+        OVERHEAD
+            + match self {
+                ToReplica::Store { key, object, .. } | ToReplica::Propose { key, object, .. } => {
+                    key.name.len() + object.len()
+                }
+                ToReplica::Fetch { key, .. }
+                | ToReplica::Examine { key, .. }
+                | ToReplica::Claim { key, .. }
+                | ToReplica::Release { key, .. } => key.name.len(),
+                ToReplica::Forward { request, .. } | ToReplica::ForwardOrdered { request, .. } => request.weight(),
+                PeerMessage { request, .. } => request.weight(),
+                ToReplica::Count { bucket, .. } => bucket.len(),
+                ToReplica::Scan { scan, .. } | ToReplica::ScanValues { scan, .. } => {
+                    scan.prefix.len() + scan.after.as_ref().map_or(0, Bytes::len)
+                }
+                ToReplica::ScanNames { names, .. } => names.iter().map(|name| size_of::<Bytes>() + name.len()).sum(),
+                ToReplica::Clocks { leaves, after, .. } => 4 * leaves.len() + after.as_ref().map_or(0, Bytes::len),
+                ToReplica::Sums { nodes, .. } => size_of_val(&nodes[..]),
+                ToReplica::Pull { after, .. } => after.as_ref().map_or(0, Bytes::len),
+                ToReplica::Objects { keys, .. } => keys.iter().map(|key| size_of::<Bytes>() + key.len()).sum(),
+                ToReplica::Reap { question, .. } => reap_weight(question),
+                ToReplica::Leaves { .. }
+                | ToReplica::CountBuckets { .. }
+                | ToReplica::Missed { .. }
+                | ToReplica::Script { .. }
+                | ToReplica::Sample { .. }
+                | ToReplica::Ping(_)
+                | ToReplica::DrainedAck => 0,
+            }
+    }
+
+    /// The receiver counts from the first byte. Queueing must not extend the timeout past a version's age limit.
+    fn waited(&mut self, waited: Duration) {
+        let waited_ms = u32::try_from(waited.as_millis()).unwrap_or(u32::MAX);
+        if let ToReplica::Store { deadline_ms, .. }
+        | ToReplica::Fetch { deadline_ms, .. }
+        | ToReplica::Forward { deadline_ms, .. }
+        | ToReplica::ForwardOrdered { deadline_ms, .. }
+        | ToReplica::Claim { deadline_ms, .. }
+        | ToReplica::Propose { deadline_ms, .. }
+        | ToReplica::ScanValues { deadline_ms, .. }
+        | ToReplica::ScanNames { deadline_ms, .. }
+        | ToReplica::Scan { deadline_ms, .. } = self
+        {
+            *deadline_ms = deadline_ms.saturating_sub(waited_ms);
+        } else if let PeerMessage { request: PeerRequest::Forward(command), .. } = self {
+            command.deadline_ms = command.deadline_ms.saturating_sub(waited_ms);
+        }
+    }
+}
+
+fn reap_weight(question: &ReapQuestion) -> usize {
+    match question {
+        ReapQuestion::Look => 0,
+        ReapQuestion::Held(keys) => keys.iter().map(|key| size_of_val(key) + key.0.len()).sum(),
+        ReapQuestion::Remove(removals) => {
+            removals.iter().map(|removal| size_of_val(removal) + removal.stored.len()).sum()
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MS: Duration = Duration::from_millis(1);
+    const LEAST: Duration = Duration::from_millis(500);
+
+    #[derive(Default)]
+    struct Peer {
+        silence: Silence,
+        now: Duration,
+        spoke: Duration,
+    }
+
+    impl Peer {
+        /// Checks after a pause of `planned` ms that took `took` ms and ended with a message if the peer `speaks`.
+        fn check(&mut self, planned: u32, took: u32, speaks: bool) -> (u128, bool) {
+            self.now += took * MS;
+            if speaks {
+                self.spoke = self.now;
+            }
+            let last_seen = self.spoke.as_micros() as u64 + 1;
+            let silent = self.silence.check(last_seen, Some(self.now - self.spoke), planned * MS);
+            (silent.as_millis(), self.silence.is_suspicious(silent, LEAST))
+        }
+    }
+
+    #[test]
+    fn silence_is_counted_from_the_last_message() {
+        let mut peer = Peer::default();
+        (0..9).for_each(|_| assert_eq!(peer.check(250, 250, true), (0, false)));
+        assert_eq!(peer.check(250, 251, false), (251, false));
+        assert_eq!([(); 5].map(|()| peer.check(50, 50, false).1), [false, false, false, false, true]);
+        assert_eq!(peer.check(50, 50, true), (0, false));
+    }
+
+    #[test]
+    fn a_paused_node_does_not_suspect_its_peer() {
+        let mut peer = Peer::default();
+        peer.check(250, 250, true);
+        assert_eq!(peer.check(250, 9000, false), (500, false));
+    }
+
+    #[test]
+    fn a_peer_that_is_often_late_is_suspected_later() {
+        let mut peer = Peer::default();
+        peer.check(250, 250, true);
+        (0..8).for_each(|_| _ = peer.check(100, 100, false));
+        assert_eq!(peer.check(100, 100, true), (0, false));
+        assert!((0..15).all(|_| !peer.check(100, 100, false).1), "it was silent for 0.9 s before");
+        assert!((0..5).any(|_| peer.check(100, 100, false).1));
+    }
+}

@@ -1,0 +1,494 @@
+//! The Coordinator actor: runs client requests against the replicas of their keys.
+//!
+//! Each arbiter (event-loop thread) has one Coordinator, which serves that arbiter's connections. An operation in
+//! flight is a table entry with a state machine from [`kv_core::quorum`], not a future, so any number of them share
+//! one timer. No handler waits. The requests to replicas that result from a whole mailbox of messages leave as one
+//! batch per [store](crate::peers::stores).
+//!
+//! The parts, each of which uses only those below it:
+//!
+//! | part | responsibility |
+//! |---|---|
+//! | [`Coordinator`] | admits calls (`LoadShedder`), and dispatches replies, link events and alarms |
+//! | `ordering::Sequencer` | runs Redis commands and edits in one order per key |
+//! | `Router` | starts a request on its `Path`, and restarts it after a refusal or a ring change |
+//! | `Operations` | executes the state machines' actions and delivers results |
+//! | `Table` | the operations in flight and their alarms |
+//! | `read`, `WriteOp`, `ForwardOp`, `WriteBackOp`, `CatchUpOp` | the state, messages and result of one operation |
+//! | `RemoteWrites` | the writes of local quorums on their way to other zones |
+//! | `ClusterView` | the ring, the lease, and what is known about peers |
+//!
+//! These parts do not choose a request's path. They execute the decisions of [`kv_core::path`].
+//!
+//! A plain write passes through `Coordinator::admit`, `Router::launch`, `Operations::start_write`, and then
+//! `Operations::apply_write` once for each reply.
+
+mod alarms;
+mod catch_up;
+mod cluster;
+mod forward;
+mod handlers;
+mod lagging;
+mod latency;
+pub mod messages;
+mod metrics;
+mod node_state;
+mod operations;
+mod ordering;
+mod overtaken;
+mod peers;
+mod read;
+mod remote;
+mod request;
+mod router;
+mod shedding;
+mod table;
+mod write;
+mod write_back;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use actix::prelude::*;
+use bytes::Bytes;
+use kv_core::bucket::Locality;
+
+use self::cluster::ClusterView;
+pub use self::cluster::CoordinatorParts;
+use self::messages::{Call, Flush, OrderedCall};
+pub(crate) use self::metrics::RequestMetrics;
+use self::operations::Operations;
+pub use self::ordering::holds::HOLD_TIMEOUT;
+use kv_core::collection;
+use kv_core::id::{Partition, StoreId};
+use kv_core::mutant;
+use kv_core::path::Source;
+use kv_core::quorum::claim::ClaimMachine;
+use kv_core::request::{Failure, Kind, Operation as Requested};
+use kv_wire::message::{Object, ReplicaError, ToCoordinator, ToReplica};
+use kv_wire::peer::{PeerReply, PeerResponse};
+
+use self::ordering::sequencer::Sequencer;
+use self::request::{Continuation, Job, PendingRequest, ReplyTo};
+use self::router::Router;
+use self::shedding::LoadShedder;
+use self::table::{Alarm, Operation, OperationKind};
+use self::write::{Minted, Recovery};
+use crate::actors::connection_pool::ConnectionPool;
+use crate::actors::replica::Replica;
+use crate::actors::replica::messages::OwnAnswer;
+use crate::peers::stores::{Origin, Stores};
+use crate::redis::RedisState;
+use crate::runtime::env::{Moment, now};
+use crate::stats::Counter;
+
+/// Coordinates the requests of one arbiter.
+pub struct Coordinator {
+    ops: Operations,
+    sequencer: Sequencer,
+    shedder: LoadShedder,
+    /// The timer for the table's next alarm, and when it fires.
+    timer: Option<(Moment, SpawnHandle)>,
+    /// Replies that arrive together are one latency sample, or one large batch would displace all others.
+    has_sampled_latency: bool,
+    is_stopping: bool,
+    /// Notified when a stopping node has answered its last request.
+    drained: Option<tokio::sync::oneshot::Sender<()>>,
+}
+
+impl Coordinator {
+    /// `own` is the address at which this actor will run.
+    pub fn new(
+        parts: CoordinatorParts,
+        replicas: Arc<Vec<Addr<Replica>>>,
+        pool: Addr<ConnectionPool>,
+        own: Addr<Coordinator>,
+    ) -> Coordinator {
+        let mut stores = Stores::new(Origin::Coordinator, parts.store, replicas);
+        stores.connect(pool.recipient(), own.clone().recipient());
+        let sequencer = Sequencer::new(&parts, own.recipient());
+        let shedder = LoadShedder::new(&parts.config.node.limits, parts.admission.clone());
+        let ops = Operations::new(ClusterView::new(parts), stores);
+        Coordinator {
+            ops,
+            sequencer,
+            shedder,
+            timer: None,
+            has_sampled_latency: false,
+            is_stopping: false,
+            drained: None,
+        }
+    }
+
+    pub(crate) fn sharing(mut self, redis: Arc<RedisState>) -> Coordinator {
+        self.ops.cluster.redis = Some(redis);
+        self
+    }
+
+    /// Handles one message: overdue alarms first, then `work`, then whatever these made ready. Requests to replicas
+    /// are sent by a [`Flush`] that queues behind the messages already in the mailbox.
+    fn turn(&mut self, ctx: &mut Context<Self>, work: impl FnOnce(&mut Self)) {
+        let is_flush_queued = !self.ops.stores.is_empty();
+        (self.ops.turn_start, self.has_sampled_latency) = (now(), false);
+        self.ops.cluster.begin_turn();
+        if self.drained.is_some() && !self.is_stopping {
+            self.begin_handover();
+        }
+        while let Some((id, alarm)) = self.ops.table.pop_due(self.ops.turn_start) {
+            self.on_alarm(id, alarm);
+        }
+        work(self);
+        self.run_continuations();
+        if !is_flush_queued && !self.ops.stores.is_empty() {
+            ctx.notify(Flush);
+        }
+        self.arm_alarm_timer(ctx);
+        self.arm_delay_probe(ctx);
+        if self.drained.is_some() && self.ops.table.unanswered() == 0 {
+            self.begin_handover();
+            self.drained.take().map(|done| done.send(()));
+        }
+    }
+
+    /// Starts to pass requests on to other primaries, once their claims can no longer fence a running round.
+    #[cold]
+    fn begin_handover(&mut self) {
+        // This keeps further rounds from continuing a retained claim.
+        self.ops.cluster.peers.disturb();
+        let is_safe = self.ops.table.unanswered() == 0 || !self.sequencer.relies_on_retained_claims();
+        self.is_stopping |= is_safe && !mutant!(StopWithoutHandover);
+    }
+
+    fn router(&mut self) -> Router<'_> {
+        self.sequencer.router(&mut self.ops)
+    }
+
+    fn run_continuations(&mut self) {
+        loop {
+            match self.ops.next_continuation() {
+                Some((Continuation::Round(key), result)) => self.sequencer.on_round_result(&mut self.ops, &key, result),
+                Some((Continuation::RoundRead(key), read)) => self.sequencer.on_sloppy_read(&mut self.ops, &key, read),
+                Some((Continuation::DeleteRead(delete), result)) => self.router().on_delete_read(*delete, result),
+                Some((Continuation::DeleteWrite(reply_to), result)) => self.router().on_deleted(*reply_to, result),
+                Some((Continuation::Overtaken(write), result)) => self.router().repeat_write(write.0, write.1, result),
+                None if let Some(key) = self.sequencer.next_ready() => {
+                    self.sequencer.start_round(&mut self.ops, key, self.is_stopping)
+                }
+                None => return,
+            }
+        }
+    }
+
+    fn arm_alarm_timer(&mut self, ctx: &mut Context<Self>) {
+        let Some(next) = self.ops.table.next_alarm() else { return };
+        if self.timer.as_ref().is_some_and(|(at, _)| *at <= next) {
+            return;
+        }
+        if let Some((_, later)) = self.timer.take() {
+            ctx.cancel_future(later);
+        }
+        let handle = ctx.run_later(next.saturating_duration_since(now()), |this, ctx| {
+            this.timer = None;
+            this.turn(ctx, |_| {});
+        });
+        self.timer = Some((next, handle));
+    }
+
+    fn arm_delay_probe(&mut self, ctx: &mut Context<Self>) {
+        let Some(pause) = self.shedder.schedule_probe() else { return };
+        ctx.run_later(pause, |this, ctx| {
+            this.shedder.on_probe();
+            this.arm_delay_probe(ctx);
+        });
+    }
+
+    /// Passes the calls for transactional buckets to their groups, and starts the others.
+    fn admit_all(&mut self, calls: impl Iterator<Item = OrderedCall>) {
+        let view = self.ops.cluster.ring().load();
+        for ordered in calls {
+            let Call { id, request, caller, .. } = &ordered.call;
+            let is_transactional = view.buckets.is_transactional(&request.operation.key().bucket);
+            match self.ops.cluster.redis.as_ref().filter(|_| is_transactional).map(|redis| redis.groups.get()) {
+                None => self.admit(ordered),
+                Some(Ok(groups)) => groups.submit(ordered),
+                Some(Err(failure)) => caller.answer(*id, view.ring.epoch, Err(failure)),
+            }
+        }
+    }
+
+    /// Starts a call, or refuses it if it is invalid or the node is stopping or overloaded.
+    fn admit(&mut self, OrderedCall { call, expires_ms, is_ordered, needs_context, constraints }: OrderedCall) {
+        let Call { id, request, caller, permit, arrived, deadline, forwarded } = call;
+        let source = match (forwarded, is_ordered) {
+            (None, false) => Source::Client,
+            (None, true) => Source::Command,
+            (Some(epoch), false) => Source::Forwarded(epoch),
+            (Some(epoch), true) => Source::ForwardedCommand(epoch),
+        };
+        let mut job = Job::new(request, source);
+        job.locality = job.request.options.take_locality().or(forwarded.map(|_| Locality::Cluster));
+        (job.expires_ms, job.constraints, job.needs_context) = (expires_ms, constraints, needs_context);
+        let command_key = job.may_be_outranked().then(|| job.request.operation.key().token());
+        let reply_to = ReplyTo::Caller { id, answers: caller, permit, is_forwarded: forwarded.is_some(), command_key };
+        let (kind, key) = (job.kind(), job.request.operation.key());
+        while let Some(oldest) = self.ops.excess_lingering() {
+            self.on_alarm(oldest, Alarm::Deadline);
+        }
+        let config = self.ops.cluster.config();
+        // A request for a key with a running round is declined after that round, so the next primary has no rival.
+        let joins_queue = || job.routed().may_queue() && self.sequencer.has_queue(key) && self.drained.is_some();
+        let checked = if self.is_stopping && !joins_queue() {
+            Err(Failure::ShuttingDown)
+        } else if let Requested::Put { metadata, .. } = &job.request.operation
+            && let Err(reserved) = collection::check_metadata(metadata.as_ref())
+        {
+            Err(reserved)
+        } else {
+            // Redis clients do not retry, so ordered calls are not shed. Their connections are slowed down instead.
+            let checked = config.limits.object.check_key(key);
+            checked.and_then(|()| {
+                if is_ordered || constraints.until.is_some() { Ok(()) } else { self.shedder.check(deadline) }
+            })
+        };
+        if let Err(failure) = checked {
+            return self.ops.reply(reply_to, kind, Err(failure));
+        }
+        self.ops.cluster.stats().count(if kind == Kind::Read { Counter::Reads } else { Counter::Writes });
+        let timeout = job.request.options.timeout_ms.map(|ms| Duration::from_millis(ms as u64));
+        let deadline = timeout.map_or(deadline, |timeout| deadline.min(arrived + timeout));
+        // A version that was sent any later could resurrect a key whose tombstone has been reaped.
+        let deadline = deadline.min(arrived + config.reap.grace().version_age_max());
+        self.router().launch(PendingRequest { reply_to, job, arrived, deadline });
+    }
+
+    fn on_alarm(&mut self, id: u64, alarm: Alarm) {
+        let Some(Operation { header, kind }) = self.ops.table.get(id) else { return };
+        match (kind, alarm) {
+            // Under overload every replica is slow, and a hedge would only add work.
+            (OperationKind::Read(_), Alarm::Hedge) if self.shedder.is_shedding() => {}
+            (OperationKind::Read(machine), Alarm::Hedge) => {
+                let actions = machine.on_slow();
+                if !actions.is_empty() {
+                    self.ops.cluster.stats().count(Counter::Hedges);
+                }
+                self.ops.apply_read(id, actions);
+            }
+            (OperationKind::Read(machine), Alarm::Deadline) => {
+                let actions = machine.on_deadline();
+                self.ops.apply_read(id, actions);
+                self.ops.table.remove(id);
+            }
+            (OperationKind::Write(write), Alarm::Deadline) => {
+                let actions = write.on_deadline();
+                self.ops.apply_write(id, actions);
+                self.ops.stop_waiting(id);
+                self.ops.table.remove(id);
+            }
+            (OperationKind::Write(_), Alarm::Hedge) => self.ops.stop_waiting(id),
+            (OperationKind::Write(_), Alarm::Retry) => self.ops.resend_write(id),
+            (OperationKind::Forward(forward), Alarm::Deadline) => {
+                let failure = self.ops.cluster.timeout(header, forward.job().kind(), Some(forward.target()));
+                self.ops.finish(id, Err(failure));
+            }
+            (OperationKind::Waiting { job, .. }, Alarm::Deadline) => {
+                let failure = self.ops.cluster.timeout(header, job.kind(), None);
+                self.ops.finish(id, Err(failure));
+            }
+            (OperationKind::Waiting { .. }, Alarm::Retry) => self.router().relaunch(id),
+            // The request's round continues without it.
+            (OperationKind::Queued(queued), Alarm::Deadline) => {
+                let failure = queued.timeout(header, self.ops.cluster.config().id);
+                self.ops.finish(id, Err(failure));
+            }
+            (OperationKind::Claim(_), _) => self.update_claim(id, |claim| claim.wait_for_all(false)),
+            (OperationKind::WriteBack(write_back), Alarm::Deadline) => {
+                let result = write_back.give_up();
+                self.ops.finish(id, result);
+            }
+            (OperationKind::Pull | OperationKind::Resend { .. }, Alarm::Deadline) => _ = self.ops.table.remove(id),
+            (OperationKind::CatchUp(_), Alarm::Deadline) => self.sequencer.abandon_catch_up(&mut self.ops, id, None),
+            (OperationKind::Backoff, Alarm::Deadline) => {
+                self.sequencer.wake(&header.key);
+                self.ops.table.remove(id);
+            }
+            (_, Alarm::Hedge | Alarm::Retry) => {}
+        }
+    }
+
+    fn on_own_answer(&mut self, answer: OwnAnswer) {
+        match answer {
+            OwnAnswer::Minted { id, object, context, siblings, met } => {
+                let actions = self.ops.on_minted(id, Minted { object, context, siblings }, met);
+                // If the ring has changed meanwhile, the write is sent along the new route instead.
+                if !self.router().rebase(id) {
+                    self.ops.apply_write(id, actions);
+                }
+            }
+            OwnAnswer::Opened { id, object, dot } => self.sequencer.on_opened(&mut self.ops, id, object, dot),
+            OwnAnswer::Refused { id, failure } => self.ops.finish(id, Err(failure)),
+            OwnAnswer::Hints { .. } => {}
+        }
+    }
+
+    fn on_answer(&mut self, from: StoreId, answer: ToCoordinator) {
+        match answer {
+            ToCoordinator::Stored { id, leased, met, result: Ok(()) } => self.ops.on_stored(id, from, leased, met),
+            ToCoordinator::Stored { id, result: Err(error), .. } => self.on_failed(id, from, error),
+            ToCoordinator::Fetched { id, leased, result } => self.on_fetched(id, from, result, leased),
+            ToCoordinator::Forwarded { id, result: Err(Failure::Moved { epoch }) } => {
+                self.on_failed(id, from, ReplicaError::Moved(epoch))
+            }
+            ToCoordinator::Forwarded { id, result: Err(refusal) } if refusal.may_succeed_elsewhere() => {
+                self.router().forward_elsewhere(id, from, refusal)
+            }
+            // A drained peer may still refuse a request that has been sent elsewhere.
+            ToCoordinator::Forwarded { .. } if self.ops.cluster.peers.is_drained(from) => {}
+            ToCoordinator::Forwarded { id, result } => self.ops.finish(id, result),
+            ToCoordinator::ClaimRefused { id, ballot } if self.ops.forward_again(id, from, ballot) => {}
+            ToCoordinator::ClaimRefused { id, ballot } => self.update_claim(id, |claim| claim.on_refused(from, ballot)),
+            ToCoordinator::Superseded { id } => {
+                let Some((header, write)) = self.ops.table.write(id) else { return };
+                let recovery = write.on_superseded(header, &self.ops.cluster, from);
+                self.recover_write(id, recovery);
+            }
+            ToCoordinator::Page { id, result } => {
+                self.on_pulled(id, from, result.unwrap_or_default().objects.pop().map(|(_, object)| object))
+            }
+            PeerReply { response: PeerResponse::Copied { .. }, .. } => {}
+            ToCoordinator::Drained => self.on_drained(from),
+            ToCoordinator::Failed { id, error } => self.on_failed(id, from, error),
+            _ => log::debug!("ignoring an unexpected reply from store {from:?}"),
+        }
+    }
+
+    fn on_pulled(&mut self, id: u64, source: StoreId, object: Option<Bytes>) {
+        if let Some((write, to)) = self.ops.on_pulled(id, source, object) {
+            self.on_failed(write, to, ReplicaError::Late);
+        }
+    }
+
+    /// The reply to a read's fetch, or the grant of a claim.
+    fn on_fetched(&mut self, id: u64, from: StoreId, result: Result<Option<Object>, ReplicaError>, leased: bool) {
+        let Some(took) = self.ops.record_reply(id, from) else { return };
+        let result = result.map(|object| object.map(|object| object.0));
+        let Some(Operation { kind: OperationKind::Read(machine), .. }) = self.ops.table.get(id) else {
+            return self.update_claim(id, |claim| {
+                if !result.is_ok_and(|object| claim.on_granted(from, object, leased).is_ok()) {
+                    claim.on_failed(from);
+                }
+            });
+        };
+        let actions = result.and_then(|object| {
+            machine.on_fetched(from, object, leased).map_err(|bad| ReplicaError::Malformed(bad.to_string()))
+        });
+        match actions {
+            Ok(actions) => {
+                if from != self.ops.cluster.store() && !std::mem::replace(&mut self.has_sampled_latency, true) {
+                    self.ops.cluster.latencies.record(from, took);
+                }
+                self.ops.apply_read(id, actions);
+            }
+            Err(error) => self.on_failed(id, from, error),
+        }
+    }
+
+    /// Store `from` failed or refused its part of operation `id`.
+    fn on_failed(&mut self, id: u64, from: StoreId, error: ReplicaError) {
+        log::debug!("operation {id} failed on store {from:?}: {error}");
+        if self.ops.remote.on_reply(id, from, false, &mut self.ops.stores) {
+            return;
+        }
+        if error == ReplicaError::MissingPages && self.ops.resend_with_pages(id, from) {
+            return;
+        }
+        if let ReplicaError::Moved(since) = error
+            && self.router().on_moved(id, since)
+        {
+            return;
+        }
+        let Some(Operation { header, kind }) = self.ops.table.get(id) else { return };
+        match kind {
+            OperationKind::Read(machine) => {
+                let actions = machine.on_failed(from);
+                self.ops.apply_read(id, actions);
+            }
+            OperationKind::Write(write) => {
+                let recovery = write.on_failed(header, &self.ops.cluster, from, &error);
+                self.recover_write(id, recovery);
+            }
+            // Of these errors, only `Moved` proves that the target has not executed the request.
+            OperationKind::Forward(forward) if forward.target() == from && matches!(error, ReplicaError::Moved(_)) => {
+                self.on_undelivered(id, from, error)
+            }
+            // The replica is up, so the round tries again instead of declining its requests.
+            OperationKind::Claim(_) if matches!(error, ReplicaError::Late | ReplicaError::Moved(_)) => {
+                self.update_claim(id, |claim| claim.on_refused(from, 0));
+            }
+            OperationKind::Claim(_) => self.update_claim(id, |claim| claim.on_failed(from)),
+            OperationKind::WriteBack(_) => self.ops.on_written_back(id, from, Err(error)),
+            OperationKind::CatchUp(_) => self.sequencer.on_catch_up_failed(&mut self.ops, id, from, &error),
+            OperationKind::Resend { .. } if from == self.ops.cluster.store() => self.on_pulled(id, from, None),
+            OperationKind::Forward(_)
+            | OperationKind::Resend { .. }
+            | OperationKind::Waiting { .. }
+            | OperationKind::Queued(_)
+            | OperationKind::Pull
+            | OperationKind::Backoff => {}
+        }
+    }
+
+    /// A message of operation `id` certainly had no effect on `to`, so a forwarded request may go elsewhere.
+    fn on_undelivered(&mut self, id: u64, to: StoreId, error: ReplicaError) {
+        if let Some(Operation { kind: OperationKind::Forward(_), .. }) = self.ops.table.get(id) {
+            let refusal = self.ops.cluster.refusal(to, &error);
+            return self.router().forward_elsewhere(id, to, refusal);
+        }
+        self.on_failed(id, to, error);
+    }
+
+    fn recover_write(&mut self, id: u64, recovery: Recovery) {
+        match recovery {
+            Recovery::Continue { actions, resend_at } => {
+                if let Some(at) = resend_at {
+                    self.ops.table.set_alarm(at, id, Alarm::Retry);
+                }
+                self.ops.apply_write(id, actions);
+            }
+            Recovery::RetryRound => self.sequencer.on_conflict(&mut self.ops, id),
+            Recovery::ReturnToSender => self.ops.return_to_sender(id, self.ops.cluster.env().timestamp()),
+            Recovery::Fail(failure) => self.ops.finish(id, Err(failure)),
+        }
+    }
+
+    fn update_claim(&mut self, id: u64, event: impl FnOnce(&mut ClaimMachine)) {
+        self.sequencer.update_claim(&mut self.ops, id, event);
+    }
+
+    /// `peer` has stopped responding. Only forwarded requests give up: other operations can use other replicas.
+    fn on_silent(&mut self, peer: StoreId) {
+        self.ops.cluster.peers.disturb();
+        for id in self.ops.table.ids() {
+            self.router().give_up_forward(id, peer, "is not responding");
+        }
+    }
+
+    /// The link to `peer` broke, so none of its outstanding replies will arrive.
+    fn on_lost(&mut self, peer: StoreId) {
+        self.ops.cluster.peers.on_lost(peer);
+        self.ops.remote.on_lost(peer, &mut self.ops.stores);
+        for id in self.ops.table.ids() {
+            if !self.router().give_up_forward(id, peer, "disconnected before it replied") {
+                self.on_failed(id, peer, ReplicaError::Unreachable);
+            }
+        }
+    }
+
+    /// A stopping peer has answered every request that it executed. The others go elsewhere.
+    fn on_drained(&mut self, peer: StoreId) {
+        self.ops.cluster.peers.on_drained(peer);
+        for id in self.ops.table.ids() {
+            self.router().forward_elsewhere(id, peer, Failure::ShuttingDown);
+        }
+        self.ops.stores.ask(peer, Partition(0), ToReplica::DrainedAck);
+    }
+}

@@ -1,0 +1,66 @@
+//! What the Coordinator needs to know about its peers, beyond which are reachable.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use kv_core::id::StoreId;
+
+use crate::runtime::env::{Moment, now};
+
+/// Time for other nodes to notice that this one is back and to finish the rounds that they ran in its place.
+const SETTLING_TIME: Duration = Duration::from_secs(2);
+/// Time for a node's first links to come up. Until then a missing link does not mean that the peer is down.
+const STARTUP_TIME: Duration = Duration::from_millis(500);
+
+pub struct Peers {
+    started: Moment,
+    disturbed: Moment,
+    /// The protocol version of each connected peer.
+    versions: BTreeMap<StoreId, u16>,
+    /// Peers that are stopping. They still serve as replicas but coordinate nothing.
+    drained: BTreeSet<StoreId>,
+}
+
+impl Peers {
+    pub fn new() -> Peers {
+        Peers { started: now(), disturbed: now(), versions: BTreeMap::new(), drained: BTreeSet::new() }
+    }
+
+    pub fn on_connected(&mut self, store: StoreId, version: u16) {
+        self.on_lost(store);
+        self.versions.insert(store, version);
+    }
+
+    pub fn on_lost(&mut self, store: StoreId) {
+        self.versions.remove(&store);
+        self.drained.remove(&store);
+        self.disturb();
+    }
+
+    pub fn on_drained(&mut self, store: StoreId) {
+        self.drained.insert(store);
+        self.disturb();
+    }
+
+    /// Records that another node may be running rounds in this node's place.
+    pub fn disturb(&mut self) {
+        self.disturbed = now();
+    }
+
+    /// Whether the links had settled at `moment` and nothing has changed since.
+    pub fn is_stable_since(&self, moment: Moment) -> bool {
+        moment >= self.disturbed + SETTLING_TIME
+    }
+
+    pub fn is_starting(&self) -> bool {
+        self.started.elapsed() < STARTUP_TIME
+    }
+
+    pub fn predates(&self, store: StoreId, version: u16) -> bool {
+        self.versions.get(&store).is_some_and(|theirs| *theirs < version)
+    }
+
+    pub fn is_drained(&self, store: StoreId) -> bool {
+        self.drained.contains(&store)
+    }
+}

@@ -1,0 +1,293 @@
+//! The Merkle trees of a replica's partitions, kept equal to the durable records.
+//!
+//! A tree is built on first use, by scanning the partition in key order one page at a time. A write that becomes
+//! durable meanwhile is applied only if its key is at or before the cursor, since the scan will reach the others. Once
+//! the tree is complete, each durable change costs two additions. Trees are built one at a time, in request order. They
+//! last until they are [invalidated](Trees::invalidate), and [survive a clean shutdown](super::saved).
+//!
+//! A tree reflects what was written, which the disk may have lost since. So each partition is periodically *verified*:
+//! a second tree is built by the same scan while the first keeps answering, and then replaces it. If the two differ,
+//! anti-entropy compares the partition with its other primaries and finds the corrupt records by their leaves.
+//!
+//! Only the leaves are kept in memory. [`leaf_count`](kv_core::merkle::leaf_count) bounds their total size.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use bytes::Bytes;
+use kv_core::id::Partition;
+use kv_core::merkle::{Leaves, UNREADABLE};
+use kv_core::transfer::Holding;
+use kv_core::version::{Clock, Summary};
+use kv_storage::Engine;
+use kv_wire::exchange::{LeavesAnswer, SumsAnswer};
+use kv_wire::sizes::BucketSizes;
+
+use super::key_counts::{KeyCounts, count_of};
+use super::saved::SavedTree;
+use crate::actors::replica::cache::{CachedRecord, KeyCache};
+use crate::actors::replica::page_bytes;
+use crate::actors::replica::walk::{Budget, Visited, Walk};
+
+#[derive(Default)]
+pub struct Trees {
+    trees: BTreeMap<Partition, Tree>,
+    /// The second trees of the partitions that are being verified.
+    second: BTreeMap<Partition, Tree>,
+    /// Incomplete trees, in request order.
+    unfinished: VecDeque<(Partition, Purpose)>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Purpose {
+    Build,
+    Verify,
+}
+
+/// The findings of one page's scan.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Findings {
+    /// Stored keys of undecodable records.
+    pub damaged: Vec<Bytes>,
+    /// A partition with an unreadable range, whose keys are unknown.
+    pub gap: Option<Partition>,
+    /// A partition whose verification has finished, and the number of leaves that differed.
+    pub verified: Option<(Partition, usize)>,
+}
+
+struct Tree {
+    leaves: Leaves,
+    keys: u64,
+    bytes: u64,
+    key_counts: KeyCounts,
+    coverage: Coverage,
+}
+
+/// How much of its partition a tree covers.
+enum Coverage {
+    /// The keys up to the scan's cursor; `None` before the first page.
+    UpTo(Option<Bytes>),
+    Complete,
+    Failed(String),
+}
+
+impl Trees {
+    /// Returns a partition's leaves or the progress of its build, and starts a build if needed. A failed build is
+    /// reported once; the next call starts another.
+    pub fn leaves(&mut self, partition: Partition, leaf_count: usize) -> Result<LeavesAnswer, String> {
+        let complete = |tree: &Tree| {
+            LeavesAnswer::Whole(Holding { leaves: tree.leaves.clone(), keys: tree.keys, bytes: tree.bytes })
+        };
+        let tree = self.tree(partition, leaf_count)?;
+        Ok(tree.map_or_else(|done_keys| LeavesAnswer::Building { done_keys }, complete))
+    }
+
+    /// Like [`Trees::leaves`], for the sums of some inner nodes.
+    pub fn sums(
+        &mut self,
+        partition: Partition,
+        leaf_count: usize,
+        depth: u32,
+        nodes: &[u32],
+    ) -> Result<SumsAnswer, String> {
+        let tree = self.tree(partition, leaf_count)?;
+        let sums = |tree: &Tree| SumsAnswer::Whole(tree.leaves.sums(depth, nodes));
+        Ok(tree.map_or_else(|done_keys| SumsAnswer::Building { done_keys }, sums))
+    }
+
+    /// `None` until the tree is complete.
+    pub fn key_counts(&mut self, partition: Partition, leaf_count: usize) -> Option<KeyCounts> {
+        Some(self.tree(partition, leaf_count).ok()?.ok()?.key_counts.clone())
+    }
+
+    /// Adds a complete tree's share of some buckets, or of all. If it has too many to count those, it is built again.
+    pub fn measure(
+        &mut self,
+        partition: Partition,
+        leaf_count: usize,
+        only: Option<&[&[u8]]>,
+        sizes: &mut BucketSizes,
+    ) {
+        let Ok(Ok(Tree { key_counts, .. })) = self.tree(partition, leaf_count) else { return };
+        key_counts.add_to(sizes, only);
+        if let Some(buckets) = only.filter(|buckets| !buckets.iter().all(|bucket| key_counts.covers(bucket))) {
+            self.second.entry(partition).or_insert_with(|| {
+                self.unfinished.push_back((partition, Purpose::Verify));
+                Tree { key_counts: KeyCounts::pinning(buckets.iter().copied()), ..Tree::empty(leaf_count) }
+            });
+        }
+    }
+
+    /// A complete tree, or the number of keys scanned so far.
+    fn tree(&mut self, partition: Partition, leaf_count: usize) -> Result<Result<&Tree, u64>, String> {
+        if let Some(Tree { coverage: Coverage::Failed(reason), .. }) = self.trees.get(&partition) {
+            let reason = reason.clone();
+            self.trees.remove(&partition);
+            return Err(reason);
+        }
+        let tree = self.trees.entry(partition).or_insert_with(|| {
+            self.unfinished.push_back((partition, Purpose::Build));
+            Tree::empty(leaf_count)
+        });
+        Ok(if matches!(tree.coverage, Coverage::Complete) { Ok(tree) } else { Err(tree.keys) })
+    }
+
+    /// Starts verifying a partition, unless its tree is incomplete or already being verified.
+    pub fn verify(&mut self, partition: Partition) {
+        let Some(Tree { coverage: Coverage::Complete, leaves, key_counts, .. }) = self.trees.get(&partition) else {
+            return;
+        };
+        let leaf_count = leaves.count();
+        self.second.entry(partition).or_insert_with(|| {
+            self.unfinished.push_back((partition, Purpose::Verify));
+            Tree { key_counts: KeyCounts::pinning(key_counts.pinned()), ..Tree::empty(leaf_count) }
+        });
+    }
+
+    /// Installs a tree that was saved at a clean shutdown.
+    pub fn adopt(&mut self, partition: Partition, saved: SavedTree) {
+        let SavedTree { leaves, keys, bytes, key_counts } = saved;
+        self.trees.insert(partition, Tree { leaves, keys, bytes, key_counts, coverage: Coverage::Complete });
+    }
+
+    pub fn complete(&self) -> impl Iterator<Item = (Partition, SavedTree)> {
+        let save = |tree: &Tree| {
+            let Tree { leaves, keys, bytes, key_counts, .. } = tree;
+            SavedTree { leaves: leaves.clone(), keys: *keys, bytes: *bytes, key_counts: key_counts.clone() }
+        };
+        let complete = self.trees.iter().filter(|(_, tree)| matches!(tree.coverage, Coverage::Complete));
+        complete.map(move |(partition, tree)| (*partition, save(tree)))
+    }
+
+    /// The numbers of complete and of incomplete trees.
+    pub fn count(&self) -> (usize, usize) {
+        let complete = self.trees.values().filter(|tree| matches!(tree.coverage, Coverage::Complete)).count();
+        (complete, self.trees.len() - complete)
+    }
+
+    pub fn is_unfinished(&self) -> bool {
+        !self.unfinished.is_empty()
+    }
+
+    /// Scans one page for the oldest incomplete tree.
+    pub fn scan_page(&mut self, engine: &dyn Engine, cache: &KeyCache, page: Budget) -> Findings {
+        let mut found = Findings::default();
+        let Some(&(partition, purpose)) = self.unfinished.front() else { return found };
+        let trees = match purpose {
+            Purpose::Build => &mut self.trees,
+            Purpose::Verify => &mut self.second,
+        };
+        let Some(Tree { coverage: Coverage::UpTo(after), .. }) = trees.get(&partition) else {
+            self.unfinished.pop_front();
+            return found;
+        };
+        let after = after.clone();
+        let Some(tree) = trees.get_mut(&partition) else { return found };
+        let walk = Walk::new(engine, cache, partition);
+        let read = walk.on(after, page, |key, record| {
+            if tree.replace(&key, &CachedRecord::default(), &CachedRecord::found(Some(record))) == Some(UNREADABLE) {
+                found.damaged.push(key);
+            }
+            Visited::GoOn
+        });
+        found.gap = walk.met_damage().then_some(partition);
+        tree.coverage = match read {
+            Ok(Some(last)) => Coverage::UpTo(Some(last)),
+            Ok(None) => Coverage::Complete,
+            Err(error) => Coverage::Failed(error.to_string()),
+        };
+        if !matches!(tree.coverage, Coverage::UpTo(_)) {
+            self.unfinished.pop_front();
+            if purpose == Purpose::Verify {
+                found.verified = self.end_verification(partition);
+            }
+        }
+        found
+    }
+
+    /// The partition and position at which [`Trees::scan_page`] will continue.
+    pub(crate) fn next_page(&self) -> Option<(Partition, Option<Bytes>)> {
+        let &(partition, purpose) = self.unfinished.front()?;
+        let trees = if purpose == Purpose::Build { &self.trees } else { &self.second };
+        let Coverage::UpTo(after) = &trees.get(&partition)?.coverage else { return None };
+        Some((partition, after.clone()))
+    }
+
+    /// Replaces the tree with the freshly built one.
+    fn end_verification(&mut self, partition: Partition) -> Option<(Partition, usize)> {
+        let second = self.second.remove(&partition).filter(|second| matches!(second.coverage, Coverage::Complete))?;
+        let first = self.trees.get_mut(&partition).filter(|first| matches!(first.coverage, Coverage::Complete))?;
+        let wrong = first.leaves.differing(&second.leaves).len();
+        *first = second;
+        Some((partition, wrong))
+    }
+
+    /// Applies a change of a key's durable record.
+    pub fn flushed(&mut self, key: &Bytes, before: &CachedRecord, after: &CachedRecord) {
+        let Some(partition) = key.first_chunk().map(|bytes| Partition(u16::from_be_bytes(*bytes))) else { return };
+        for tree in [self.trees.get_mut(&partition), self.second.get_mut(&partition)].into_iter().flatten() {
+            if tree.covers(key) {
+                tree.replace(key, before, after);
+            }
+        }
+    }
+
+    /// Drops all trees, because a change may have been missed. Each is rebuilt on its next use.
+    pub fn invalidate_all(&mut self) {
+        *self = Trees::default();
+    }
+
+    pub fn invalidate(&mut self, partition: Partition) {
+        self.trees.remove(&partition);
+        self.second.remove(&partition);
+    }
+
+    /// The memory used by all leaves.
+    pub fn bytes(&self) -> usize {
+        let trees = self.trees.len() + self.second.len();
+        trees * self.trees.first_key_value().map_or(0, |(_, tree)| tree.leaves.bytes())
+    }
+}
+
+impl Tree {
+    fn empty(leaf_count: usize) -> Tree {
+        Tree {
+            leaves: Leaves::new(leaf_count),
+            keys: 0,
+            bytes: 0,
+            key_counts: KeyCounts::default(),
+            coverage: Coverage::UpTo(None),
+        }
+    }
+
+    fn covers(&self, key: &Bytes) -> bool {
+        match &self.coverage {
+            Coverage::UpTo(last) => last.as_ref().is_some_and(|last| key <= last),
+            Coverage::Complete => true,
+            Coverage::Failed(_) => false,
+        }
+    }
+
+    /// Returns the key's new version, if it has a record.
+    fn replace(&mut self, key: &Bytes, before: &CachedRecord, after: &CachedRecord) -> Option<Clock> {
+        let (then, now) = (before.summary(), after.summary());
+        self.leaves.replace(key, then.map(|then| then.clock), now.map(|now| now.clock));
+        let size = |cached: &CachedRecord, summary: Option<Summary>| {
+            let record = cached.record.as_ref().filter(|_| summary.is_some_and(|summary| summary.has_value));
+            record.map_or(0, |record| (key.len() + record.len() + page_bytes(record)) as i64)
+        };
+        self.key_counts.resize(key, count_of(then), count_of(now), size(after, now) - size(before, then));
+        let bytes =
+            |cached: &CachedRecord| cached.record.as_ref().map_or(0, |record| (key.len() + record.len()) as u64);
+        self.keys = self.keys + now.iter().len() as u64 - then.iter().len() as u64;
+        self.bytes = self.bytes + bytes(after) - bytes(before);
+        now.map(|now| now.clock)
+    }
+}
+
+/// The version of an encoded record, or [`UNREADABLE`].
+pub fn version(record: Bytes) -> Clock {
+    CachedRecord::found(Some(record)).summary().map_or(UNREADABLE, |held| held.clock)
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,485 @@
+//! Reads and writes a replica's records, and keeps the cache, the Merkle trees and the reap queue consistent with them.
+
+use std::collections::{BTreeSet, VecDeque};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use kv_core::collection::{self, PageError, diff, merge, patch};
+use kv_core::id::Partition;
+use kv_core::key::Key;
+use kv_core::mutant;
+use kv_core::reap::queue;
+use kv_core::version::{Context, Object, Record, Summary};
+use kv_storage::{Batch, Engine, Space, StorageError};
+use kv_wire::message::ReplicaError;
+
+use super::cache::{CachedRecord, KeyCache, Slot, Stored};
+use super::damage::DamageTracker;
+use super::expiry::ExpiryCursors;
+use super::gaps::Gaps;
+use super::merkle::MerkleIndex;
+use super::needs_sync::NeedsSync;
+use super::pages::{PageChanges, PageWriter, replica_error};
+use super::turn::{Turn, malformed, unreadable};
+use super::walk::{Budget, Walk};
+use crate::redis::RedisState;
+use crate::stats::{Counter, Gauge, Stats};
+use crate::store::disk::{Chain, Ticket};
+use crate::store::pages::{PageStore, whole_object};
+
+/// Any method that finds a corrupt record reports it, which marks the partition for repair.
+pub(super) struct RecordStore {
+    engine: Arc<dyn Engine>,
+    stats: Arc<Stats>,
+    cache: KeyCache,
+    merkle: MerkleIndex,
+    damage: DamageTracker,
+    pages: PageWriter,
+    redis: Option<Arc<RedisState>>,
+    /// The size of replaced pages and reap queue entries, not yet reported to the engine.
+    replaced_bytes: usize,
+    pub expiry: ExpiryCursors,
+    pub gaps: Gaps,
+    /// The keys that another thread is reading, and that have not been written since.
+    loading: BTreeSet<Bytes>,
+    /// The slots that a batch's fetches and then its other requests will probably load, in that order.
+    preloaded: (VecDeque<Slot>, VecDeque<Slot>),
+    /// Reused for encoding keys, so that a cache hit allocates nothing.
+    key_buffer: Vec<u8>,
+}
+
+/// The record that an incoming object is merged into.
+pub(super) struct MergeBase {
+    pub slot: Slot,
+    pub record: Record,
+    /// The stored record is unreadable, and `record` is empty.
+    pub is_corrupt: bool,
+}
+
+impl RecordStore {
+    pub fn new(engine: Arc<dyn Engine>, cache_bytes: usize, needs_sync: Arc<NeedsSync>, stats: Arc<Stats>) -> Self {
+        let (merkle, damage) = (MerkleIndex::new(stats.clone()), DamageTracker::new(needs_sync, stats.clone()));
+        let (expiry, gaps) = (ExpiryCursors::default(), Gaps::default());
+        let pages = PageWriter::new(Arc::new(PageStore::new(engine.clone())));
+        RecordStore {
+            engine,
+            stats,
+            cache: KeyCache::new(cache_bytes),
+            merkle,
+            damage,
+            pages,
+            redis: None,
+            replaced_bytes: 0,
+            expiry,
+            gaps,
+            loading: BTreeSet::new(),
+            preloaded: Default::default(),
+            key_buffer: vec![],
+        }
+    }
+
+    /// Lets other actors see the pages that are in flight.
+    pub fn share_pages(&mut self, redis: Arc<RedisState>) {
+        (self.pages, self.redis) = (PageWriter::new(redis.pages.clone()), Some(redis));
+    }
+
+    pub fn pages(&self) -> &Arc<PageStore> {
+        self.pages.store()
+    }
+
+    pub fn chain(&self) -> Option<Chain> {
+        self.pages.chain()
+    }
+
+    /// The engine's view includes writes that are not durable yet; [`RecordStore::cache`] corrects it.
+    pub fn engine(&self) -> &dyn Engine {
+        &*self.engine
+    }
+
+    pub fn cache(&self) -> &KeyCache {
+        &self.cache
+    }
+
+    pub fn merkle(&mut self) -> &mut MerkleIndex {
+        &mut self.merkle
+    }
+
+    /// The stored form of a slot's key.
+    pub fn key(&self, slot: Slot) -> &Bytes {
+        self.cache.key(slot)
+    }
+
+    pub fn walk(&self, partition: Partition) -> Walk<'_> {
+        Walk::new(&*self.engine, &self.cache, partition)
+    }
+
+    /// Calls `then` with a key's stored form, without allocating.
+    pub fn with_stored_key<T>(
+        &mut self,
+        partition: Partition,
+        key: &Key,
+        then: impl FnOnce(&mut Self, &[u8]) -> T,
+    ) -> T {
+        let mut stored = std::mem::take(&mut self.key_buffer);
+        stored.clear();
+        key.store_in(partition, &mut stored);
+        let result = then(self, &stored);
+        self.key_buffer = stored;
+        result
+    }
+
+    /// Loads a key into the cache, unless that would wait for the disk or fail. Returns whether the key is cached.
+    #[inline]
+    pub fn try_load(&mut self, stored: &[u8]) -> bool {
+        self.cache.contains(stored) || self.try_read(stored).is_some()
+    }
+
+    fn try_read(&mut self, stored: &[u8]) -> Option<Slot> {
+        Some(self.cache.insert_found(stored, self.engine.try_get(Space::Objects, stored)?))
+    }
+
+    /// Like [`RecordStore::try_load`], and saves the key's request a second search of the cache.
+    #[inline]
+    pub fn preload(&mut self, stored: &[u8], is_fetch: bool, may_read: bool) -> bool {
+        let Some(slot) = self.cache.find(stored).or_else(|| may_read.then(|| self.try_read(stored))?) else {
+            return false;
+        };
+        if is_fetch { &mut self.preloaded.0 } else { &mut self.preloaded.1 }.push_back(slot);
+        true
+    }
+
+    pub fn clear_preloaded(&mut self) {
+        self.preloaded.0.clear();
+        self.preloaded.1.clear();
+    }
+
+    #[inline]
+    fn look_up(&mut self, partition: Partition, key: &Key) -> Result<Slot, StorageError> {
+        match self.preloaded.0.pop_front().or_else(|| self.preloaded.1.pop_front()) {
+            Some(slot) if self.cache.is_slot_of(slot, partition, key) => Ok(slot),
+            _ => self.with_stored_key(partition, key, |this, stored| this.cache.look_up(&*this.engine, stored)),
+        }
+    }
+
+    /// Another thread is about to read a key that is not cached.
+    pub fn begin_read(&mut self, stored: Bytes) {
+        self.loading.insert(stored);
+    }
+
+    /// Caches the result of that read, unless the read failed or the key has been written meanwhile.
+    pub fn end_read(&mut self, stored: &[u8], record: Option<Stored>) {
+        if mutant!(WriteOvertakesRead) {
+            self.cache.evict(stored);
+        }
+        let is_current = self.loading.remove(stored) || mutant!(WriteOvertakesRead);
+        if let Some(record) = record.filter(|_| is_current && !self.cache.contains(stored)) {
+            self.cache.insert_found(stored, record);
+        }
+    }
+
+    /// Loads a key into the cache. Fails if its newest record is unreadable or has a bad header.
+    pub fn load(&mut self, partition: Partition, key: &Key) -> Result<Slot, ReplicaError> {
+        let found = self.look_up(partition, key);
+        self.check_loaded(found, || key.stored(partition))
+    }
+
+    pub fn load_stored(&mut self, stored: &[u8]) -> Result<Slot, ReplicaError> {
+        let found = self.cache.look_up(&*self.engine, stored);
+        self.check_loaded(found, || Bytes::copy_from_slice(stored))
+    }
+
+    #[inline]
+    fn check_loaded(
+        &mut self,
+        found: Result<Slot, StorageError>,
+        stored: impl Fn() -> Bytes,
+    ) -> Result<Slot, ReplicaError> {
+        let slot = match found {
+            Err(error @ StorageError::Corrupt { .. }) => {
+                self.report_corrupt(&stored());
+                return Err(unreadable(error));
+            }
+            slot => slot.map_err(unreadable)?,
+        };
+        if let Some(Err(error)) = self.cache.newest(slot).record.as_deref().map(Record::check_header) {
+            self.report_corrupt(&stored());
+            return Err(malformed(error));
+        }
+        Ok(slot)
+    }
+
+    /// Loads and decodes a key's newest record. A corrupt record is not an error here, since the merge replaces it.
+    pub fn load_for_merge(&mut self, partition: Partition, key: &Key) -> Result<MergeBase, ReplicaError> {
+        match self.look_up(partition, key) {
+            Ok(slot) => {
+                let newest = self.cache.newest(slot).record.as_ref();
+                if let Ok(record) = newest.map_or(Ok(Record::default()), Record::decode) {
+                    self.cache.cache_summary(slot, &record);
+                    return Ok(MergeBase { slot, record, is_corrupt: false });
+                }
+            }
+            Err(StorageError::Corrupt { .. }) => {}
+            Err(error) => return Err(unreadable(error)),
+        }
+        let stored = key.stored(partition);
+        self.report_corrupt(&stored);
+        let slot = self.cache.look_up(&*self.engine, &stored);
+        let slot = slot.unwrap_or_else(|_| self.cache.insert(stored, CachedRecord::default()));
+        Ok(MergeBase { slot, record: Record::default(), is_corrupt: true })
+    }
+
+    pub fn evict(&mut self, partition: Partition, key: &Key) {
+        self.with_stored_key(partition, key, |this, stored| this.cache.evict(stored));
+    }
+
+    /// Decodes a key's newest record, durable or not. A key without one has the empty record.
+    pub fn decode_newest(&mut self, slot: Slot) -> Result<Record, ReplicaError> {
+        match self.cache.newest(slot).record.as_ref().map_or(Ok(Record::default()), Record::decode) {
+            Ok(record) => {
+                self.cache.cache_summary(slot, &record);
+                Ok(record)
+            }
+            Err(error) => {
+                let stored = self.key(slot).clone();
+                self.report_corrupt(&stored);
+                Err(malformed(error))
+            }
+        }
+    }
+
+    /// The summary of a key's newest record, after checking that the record decodes.
+    pub fn checked_summary(&mut self, slot: Slot) -> Result<Option<Summary>, ReplicaError> {
+        self.decode_newest(slot)?;
+        Ok(self.cache.newest(slot).summary())
+    }
+
+    /// Attaches its pages to `ours`, the key's newest object, if a merge with `theirs` will join mergeable values.
+    pub fn prepare_join(
+        &mut self,
+        turn: &mut Turn,
+        slot: Slot,
+        key: &Key,
+        ours: &mut Object,
+        theirs: &Object,
+    ) -> Result<(), ReplicaError> {
+        // A patch cannot be joined, so the pages would be read for nothing.
+        let is_joinable = || merge::find(theirs).is_none_or(|(_, value)| merge::is_whole(value));
+        if has_mergeable_pages(ours) && merge::are_concurrent(ours, theirs) && is_joinable() {
+            *ours = self.with_pages(turn, slot, key)?;
+        }
+        Ok(())
+    }
+
+    /// Likewise for a write, which removes only those elements that its context `seen` covers.
+    pub fn prepare_partial_delete(
+        &mut self,
+        turn: &mut Turn,
+        slot: Slot,
+        key: &Key,
+        ours: &mut Object,
+        seen: &Context,
+    ) -> Result<(), ReplicaError> {
+        if has_mergeable_pages(ours) && !seen.dominates(&ours.context) {
+            *ours = self.with_pages(turn, slot, key)?;
+        }
+        Ok(())
+    }
+
+    fn with_pages(&mut self, turn: &mut Turn, slot: Slot, key: &Key) -> Result<Object, ReplicaError> {
+        Object::decode(&self.whole_newest(turn, slot, key)?.ok_or(ReplicaError::MissingPages)?).map_err(malformed)
+    }
+
+    /// Detaches the pages that `object` carries, and plans to store them with it. `None` if no pages are involved.
+    pub fn plan_pages(
+        &self,
+        slot: Slot,
+        key: &Key,
+        object: &mut Object,
+        is_corrupt: bool,
+    ) -> Result<Option<PageChanges>, ReplicaError> {
+        let (old, new) = (self.cache.newest(slot).record.as_ref(), collection::paged_value(object));
+        if new.is_none() && !is_corrupt && !old.is_some_and(|record| Record::is_paged(record)) {
+            return Ok(None);
+        }
+        if merge::is_incomplete(object) {
+            return Err(ReplicaError::MissingPages);
+        }
+        self.pages.check_chain()?;
+        let changes = self.pages.plan(key.clone(), old, is_corrupt, new).map_err(replica_error)?;
+        if let Some(root) = new.map(patch::root_of) {
+            collection::replace_value(object, root);
+        }
+        Ok(Some(changes))
+    }
+
+    /// The newest object, which has no pages attached. Fails if its pages may never reach the disk.
+    pub fn newest_root(&self, slot: Slot) -> Result<Option<Bytes>, ReplicaError> {
+        self.pages.check_chain()?;
+        object_of(self.cache.newest(slot))
+    }
+
+    /// The newest object for another store: whole, unless it has a large collection whose pages that store can fetch.
+    pub fn export_newest(&mut self, turn: &mut Turn, slot: Slot, key: &Key) -> Result<Option<Bytes>, ReplicaError> {
+        let root = self.newest_root(slot)?.filter(diff::has_large_collection);
+        match root.filter(|_| self.redis.as_ref().is_some_and(|redis| redis.older_peers.is_empty())) {
+            Some(root) => Ok(Some(root)),
+            None => self.whole_newest(turn, slot, key),
+        }
+    }
+
+    /// The newest object with all pages of its collection; those of an older version may be overwritten.
+    pub fn whole_newest(&mut self, turn: &mut Turn, slot: Slot, key: &Key) -> Result<Option<Bytes>, ReplicaError> {
+        let Some(object) = self.newest_root(slot)? else { return Ok(None) };
+        let whole = whole_object(&**self.pages.store(), key, &object);
+        whole.map(Some).map_err(|error| self.on_lost_pages(turn, slot, key, error))
+    }
+
+    /// The pages of the key's newest record could not be read. Makes the record corrupt, so that it is repaired.
+    pub fn on_lost_pages(&mut self, turn: &mut Turn, slot: Slot, key: &Key, error: PageError) -> ReplicaError {
+        // After a failed write, the engine may have the pages of a record that it does not have.
+        if !matches!(error, PageError::Unreadable(_)) && !self.cache.overrides_engine(slot) {
+            let invalid = CachedRecord::found(self.cache.newest(slot).record.as_deref().map(Record::invalidated));
+            self.write_with_pages(turn, slot, invalid, Some(PageChanges::none(key.clone())));
+            let stored = self.key(slot).clone();
+            self.report_corrupt(&stored);
+        }
+        ReplicaError::Unreadable(error.to_string())
+    }
+
+    /// Like [`RecordStore::write_with_pages`], for a record that keeps the collection of the previous one or has none.
+    pub fn write(&mut self, turn: &mut Turn, slot: Slot, new: CachedRecord) {
+        let old = self.cache.newest(slot).record.as_ref().filter(|record| Record::is_paged(record));
+        let pages = old.and_then(|_| Key::from_stored(self.key(slot))).and_then(|(_, key)| {
+            let is_kept = new.record.as_deref().is_some_and(Record::is_paged);
+            if is_kept { Some(PageChanges::none(key)) } else { self.pages.plan(key, old, false, None).ok() }
+        });
+        self.write_with_pages(turn, slot, new, pages);
+    }
+
+    /// Adds a key's new record, or its removal, to the turn's batch, and moves its entry in the reap queue. The
+    /// previous record may never have reached the disk, so nothing relies on its queue entry existing.
+    pub fn write_with_pages(&mut self, turn: &mut Turn, slot: Slot, new: CachedRecord, pages: Option<PageChanges>) {
+        // This record may replace a paged one on disk, if the write that removes those pages is rejected.
+        let may_orphan_pages = self.cache.durable(slot).record.as_deref().is_some_and(Record::is_paged);
+        let key = || may_orphan_pages.then(|| Key::from_stored(self.cache.key(slot))).flatten().map(|(_, key)| key);
+        if let Some(changes) = pages.or_else(|| key().map(PageChanges::none)) {
+            self.replaced_bytes += changes.replaced_bytes();
+            self.pages.write(turn, changes);
+        }
+        let stored = self.key(slot).clone();
+        let queue_entry = |summary: Summary| queue::Entry::of(&stored, &summary);
+        if let Some(old) = self.cache.newest(slot).summary().and_then(queue_entry) {
+            self.stats.shift(reap_gauge(&old), -1);
+            let (key, value) = old.encode();
+            self.replaced_bytes += key.len() + value.len();
+            turn.batch.remove(Space::Meta, key);
+        }
+        if let Some(entry) = new.summary().and_then(queue_entry) {
+            self.stats.shift(reap_gauge(&entry), 1);
+            let (key, value) = entry.encode();
+            turn.batch.put(Space::Meta, key, value);
+        }
+        if !self.loading.is_empty() {
+            self.loading.remove(&stored);
+        }
+        turn.batch.changes.push((Space::Objects, stored, new.record.clone()));
+        self.cache.write(turn.ticket, slot, new);
+    }
+
+    pub fn on_flushed(&mut self, ticket: Ticket) {
+        self.pages.on_settled(ticket);
+        let mut replaced_bytes = std::mem::take(&mut self.replaced_bytes);
+        self.cache.flushed(ticket, |key, before, after| {
+            self.merkle.on_flushed(key, before, after);
+            self.expiry.on_flushed(key, after);
+            self.gaps.on_flushed(key, after);
+            if after.has_expiring_sibling {
+                self.stats.count_expiring_sibling_write();
+            }
+            replaced_bytes += before.record.as_ref().map_or(0, |record| key.len() + record.len());
+        });
+        self.engine.note_replaced(replaced_bytes as u64);
+    }
+
+    /// Also drops all trees, because the failed writes may or may not be on the disk.
+    pub fn on_failed(&mut self, ticket: Ticket, engine_shows_it: bool) {
+        self.pages.on_settled(ticket);
+        self.cache.failed(ticket, engine_shows_it, |_, _| {});
+        self.merkle.update(|trees| trees.invalidate_all());
+        self.loading.clear();
+        self.expiry.rewind();
+        self.gaps = Gaps::default();
+    }
+
+    /// Scans one page for the oldest incomplete tree. Damage found this way is already reflected in that tree.
+    pub fn scan_tree_page(&mut self, budget: Budget) {
+        let findings = self.merkle.update(|trees| trees.scan_page(&*self.engine, &self.cache, budget));
+        for stored in &findings.damaged {
+            self.damage.report_record(&mut self.cache, stored);
+        }
+        if let Some(partition) = findings.gap {
+            self.damage.report_gap(&mut self.cache, partition);
+        }
+        if let Some((partition, wrong_leaves)) = findings.verified {
+            self.stats.count(Counter::MerkleVerified);
+            if wrong_leaves > 0 {
+                self.damage.report_mismatch(&mut self.cache, partition, wrong_leaves);
+            }
+        }
+    }
+
+    /// Also drops the partition's tree, which still contains the record as it was written.
+    pub fn report_corrupt(&mut self, stored: &[u8]) {
+        if let Some(partition) = self.damage.report_record(&mut self.cache, stored) {
+            self.merkle.update(|trees| trees.invalidate(partition));
+        }
+    }
+
+    /// Like [`RecordStore::report_corrupt`], for an unreadable range.
+    pub fn report_gap(&mut self, partition: Partition) {
+        if self.damage.report_gap(&mut self.cache, partition) {
+            self.merkle.update(|trees| trees.invalidate(partition));
+        }
+    }
+
+    pub fn on_repaired(&mut self, slot: Slot) {
+        self.damage.on_repaired(self.cache.key(slot));
+    }
+
+    pub fn take_repair_marks(&mut self) -> Batch {
+        self.damage.take_marks()
+    }
+}
+
+/// Whether a merge with `theirs` will join mergeable values of which one is large.
+pub(super) fn needs_long_join(ours: &Object, theirs: &Object) -> bool {
+    let [our_value, their_value] = [ours, theirs].map(|object| merge::find(object).map(|(_, value)| value));
+    [our_value, their_value].into_iter().flatten().any(|value| diff::is_large(value))
+        && merge::are_concurrent(ours, theirs)
+        && collection::paged_value(theirs).is_none_or(merge::is_whole)
+}
+
+fn has_mergeable_pages(object: &Object) -> bool {
+    collection::paged_value(object).is_some_and(|value| merge::is_mergeable(value))
+}
+
+/// The gauge that counts an entry of the reap queue.
+pub(super) fn reap_gauge(entry: &queue::Entry) -> Gauge {
+    if entry.expires { Gauge::ExpiringValues } else { Gauge::Tombstones }
+}
+
+/// Roughly what the pages of a record's collection add to its size.
+pub(crate) fn page_bytes(record: &Bytes) -> usize {
+    let record = Some(record).filter(|record| Record::is_paged(record)).and_then(|record| Record::decode(record).ok());
+    record
+        .as_ref()
+        .and_then(|record| collection::paged_value(&record.object))
+        .map_or(0, |value| patch::whole_bytes(value))
+}
+
+/// The encoded object within a record.
+#[inline(always)]
+pub(super) fn object_of(cached: &CachedRecord) -> Result<Option<Bytes>, ReplicaError> {
+    let split = |record| Record::split(record).map(|(_, object)| object);
+    cached.record.as_ref().map(split).transpose().map_err(malformed)
+}

@@ -1,0 +1,98 @@
+//! Runs operators' requests against the coordination service, using the node's own session.
+//!
+//! The gateway is not an actor, because it owns no session: it uses whichever one is currently published, and fails
+//! with `NotConnected` if there is none. Each client connection gets a [`GatewayConnection`], which owns its watches
+//! and ephemeral znodes.
+//!
+//! There are limits on concurrent requests, watches and ephemeral znodes per connection, names per listing, znodes per
+//! watch, and the duration of every request.
+
+mod buckets;
+mod changes;
+#[cfg(test)]
+mod changes_tests;
+mod connection;
+mod ephemeral;
+mod failure;
+mod knowledge;
+mod read;
+#[cfg(test)]
+mod tests;
+mod users;
+mod watching;
+
+use std::sync::{Arc, OnceLock, Weak};
+
+pub use connection::GatewayConnection;
+pub use knowledge::{Knowledge, Registry};
+use kv_coordination::SharedSession;
+use kv_coordination::api::Session;
+use kv_coordination::status::SharedStatus;
+use kv_core::id::NodeId;
+use kv_wire::report::ServiceReport;
+use kv_wire::tree::TreeFailure;
+
+use crate::clients::admission::{Admission, Permit};
+use crate::groups::GroupsHandle;
+use crate::redis::RedisState;
+
+/// Concurrent requests across all connections. Each may hold a watch in the coordination service.
+const REQUESTS_MAX: u32 = 256;
+
+/// The entry point for administrative requests, shared by all connections.
+pub struct Gateway {
+    node: NodeId,
+    session: SharedSession,
+    status: SharedStatus,
+    admission: Arc<Admission>,
+    pub(crate) groups: OnceLock<GroupsHandle>,
+    pub(crate) redis: OnceLock<Weak<RedisState>>,
+    wall_ms: Box<dyn Fn() -> u64 + Send + Sync>,
+}
+
+impl Gateway {
+    /// `wall_ms` returns Unix time in milliseconds.
+    pub fn new(
+        node: NodeId,
+        session: SharedSession,
+        status: SharedStatus,
+        wall_ms: impl Fn() -> u64 + Send + Sync + 'static,
+    ) -> Arc<Gateway> {
+        Arc::new(Gateway {
+            node,
+            session,
+            status,
+            admission: Admission::new(REQUESTS_MAX),
+            groups: OnceLock::new(),
+            redis: OnceLock::new(),
+            wall_ms: Box::new(wall_ms),
+        })
+    }
+
+    pub fn shared_session(&self) -> &SharedSession {
+        &self.session
+    }
+
+    /// The coordination service's status. `None` for a service supplied by the embedding program.
+    pub fn service(&self) -> Option<ServiceReport> {
+        Some(self.status.load_full()?.report())
+    }
+
+    fn admit(&self) -> Result<Permit, TreeFailure> {
+        let what = "too many concurrent administrative requests";
+        self.admission.admit().ok_or_else(|| TreeFailure::TooMany { what: what.into(), limit: REQUESTS_MAX })
+    }
+
+    /// The current session. It may expire while in use; a later call returns its successor.
+    fn session(&self) -> Result<Arc<Box<dyn Session>>, TreeFailure> {
+        self.session.load_full().ok_or_else(|| self.not_connected("it has no session"))
+    }
+
+    fn wall_ms(&self) -> u64 {
+        (self.wall_ms)()
+    }
+
+    fn not_connected(&self, reason: &str) -> TreeFailure {
+        TreeFailure::NotConnected { node: self.node, reason: reason.into() }
+    }
+}

@@ -1,0 +1,243 @@
+//! Serves snapshots of the store for online backups.
+//!
+//! An engine snapshot is cheap and reflects a single point in time, so it contains a prefix of each client's ordered
+//! writes. The backup client takes a snapshot on every node at the same time and reads it page by page. The node writes
+//! nothing and keeps one page in memory: a local copy would be lost with the disk, and would need space on a disk that
+//! may be nearly full.
+//!
+//! A snapshot may include writes that are applied but not yet fsynced. That is safe: it contains every acknowledged
+//! write, and an unacknowledged write is allowed to take effect.
+//!
+//! A transactional bucket has a snapshot of its own, which the client takes on one of its replicas.
+//!
+//! An open snapshot makes the engine retain overwritten data. Snapshots are therefore limited in number and expire when
+//! idle, in case the client has gone.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use actix::prelude::*;
+use bytes::Bytes;
+use kv_core::id::{ClusterId, NodeId, Partition, Start, StoreId};
+use kv_core::transfer::Objects;
+use kv_core::version::Record;
+use kv_storage::{Engine, Ranges, StorageError};
+use kv_wire::compat::BackupCommand;
+use kv_wire::report::{BackupAnswer, BackupRequest, SnapshotReport};
+
+use crate::actors::replica::{Budget, KeyCache, Visited, Walk, page_bytes, put};
+use crate::cluster::view::{RingView, SharedRing};
+use crate::groups::{BackupSource, GroupsHandle};
+use crate::runtime::env::{Env, Moment, now};
+use crate::store::pages::{SnapshotPages, whole_object};
+
+const SNAPSHOTS_MAX: usize = 4;
+const IDLE: Duration = Duration::from_secs(60);
+/// The size of a page. A single large object may exceed it.
+const PAGE: Budget = Budget { keys: 4096, bytes: 1 << 20, time: Duration::MAX };
+/// Partitions scanned per page. Even an empty partition costs a lookup.
+const PARTITIONS_MAX: u32 = 4096;
+
+pub struct ArchivistParts {
+    pub node: NodeId,
+    pub cluster: ClusterId,
+    pub start: Start,
+    pub ring: SharedRing,
+    pub engine: Arc<dyn Engine>,
+    pub env: Env,
+}
+
+/// The actor that owns the open snapshots.
+pub struct Archivist {
+    parts: ArchivistParts,
+    snapshots: BTreeMap<u64, OpenSnapshot>,
+    last: u64,
+    groups: GroupsHandle,
+}
+
+struct OpenSnapshot {
+    snapshot: Arc<dyn BackupSource>,
+    /// `None` for a snapshot of the ordinary buckets.
+    bucket: Option<Bytes>,
+    last_used: Moment,
+}
+
+/// The store's objects, with the ring that determines which of them it is a primary for.
+struct Snapshot {
+    own: StoreId,
+    objects: Box<dyn Ranges>,
+    view: Arc<RingView>,
+}
+
+#[derive(Message)]
+#[rtype(result = "BackupAnswer")]
+pub struct Archive(pub BackupRequest);
+
+impl Archivist {
+    pub fn new(parts: ArchivistParts) -> Archivist {
+        Archivist { parts, snapshots: BTreeMap::new(), last: 0, groups: GroupsHandle::default() }
+    }
+
+    pub(crate) fn with_groups(self, groups: GroupsHandle) -> Archivist {
+        Archivist { groups, ..self }
+    }
+
+    fn take(&mut self) -> Result<SnapshotReport, String> {
+        let (view, own) = (self.parts.ring.load_full(), self.parts.start.store);
+        let objects = self.parts.engine.snapshot_without_queues().map_err(|error| error.to_string())?;
+        self.open(Arc::new(Snapshot { own, objects, view }), None)
+    }
+
+    fn take_transactional(&self, bucket: Bytes) -> ResponseActFuture<Self, BackupAnswer> {
+        let snapshot = self.groups.get().map(|groups| groups.snapshot(bucket.clone()));
+        let snapshot = async move { snapshot?.await };
+        Box::pin(snapshot.into_actor(self).map(|snapshot, this, _| {
+            let opened =
+                snapshot.map_err(|failure| failure.to_string()).and_then(|snapshot| this.open(snapshot, Some(bucket)));
+            opened.map_or_else(BackupAnswer::Refused, BackupAnswer::Taken)
+        }))
+    }
+
+    fn open(&mut self, snapshot: Arc<dyn BackupSource>, bucket: Option<Bytes>) -> Result<SnapshotReport, String> {
+        if self.snapshots.values().filter(|open| open.bucket == bucket).count() >= SNAPSHOTS_MAX {
+            return Err(format!(
+                "{SNAPSHOTS_MAX} backups are already running; retry later (an abandoned backup expires after a minute)"
+            ));
+        }
+        let ArchivistParts { node, cluster, start, ring, env, .. } = &self.parts;
+        let (epoch, own) = (ring.load().ring.epoch, start.store);
+        self.last += 1;
+        // Include the start number, so that a backup cannot continue on a different snapshot after a restart.
+        let number = (start.number << 32) | self.last;
+
+        self.snapshots.insert(number, OpenSnapshot { snapshot, bucket, last_used: now() });
+        let (node, cluster, taken_ms) = (*node, *cluster, env.wall_ms());
+        Ok(SnapshotReport { snapshot: number, node, cluster, store: own, start: start.number, epoch, taken_ms })
+    }
+
+    fn read(&mut self, number: u64, after: Option<Bytes>, strays: bool) -> ResponseActFuture<Self, BackupAnswer> {
+        let reason = match self.find(number) {
+            // Two references are the map's and this one. A third belongs to a read in progress.
+            Ok(snapshot) if Arc::strong_count(&snapshot) > 2 => "another read of this snapshot is in progress".into(),
+            Ok(snapshot) => {
+                return Box::pin(page(self.parts.env.has_threads(), snapshot, after, strays).into_actor(self));
+            }
+            Err(reason) => reason,
+        };
+        Box::pin(fut::ready(BackupAnswer::Refused(reason)))
+    }
+
+    /// Looks up a snapshot and resets its idle timer.
+    fn find(&mut self, number: u64) -> Result<Arc<dyn BackupSource>, String> {
+        let open = self
+            .snapshots
+            .get_mut(&number)
+            .ok_or("the snapshot has expired or the node restarted; start the backup again")?;
+        open.last_used = now();
+        Ok(open.snapshot.clone())
+    }
+}
+
+impl Snapshot {
+    /// Adds a record's object to `page`, with all pages of its collection.
+    fn put_whole(&self, page: &mut Objects, stored: Bytes, record: &Bytes) {
+        let count = page.objects.len();
+        put(page, stored.clone(), record);
+        let Some((key, object)) = page.objects.get_mut(count).filter(|_| Record::is_paged(record)) else { return };
+        match whole_object(&SnapshotPages(&*self.objects), key, object) {
+            Ok(whole) => *object = whole,
+            Err(_) => {
+                page.objects.pop();
+                page.unreadable.push(stored);
+            }
+        }
+    }
+
+    /// Reads one page after the key `after`. `strays` includes partitions for which this store is not a primary.
+    fn read_page(&self, mut after: Option<Bytes>, strays: bool) -> Result<Objects, StorageError> {
+        let (mut page, mut left, nothing_in_flight) = (Objects::default(), PAGE, KeyCache::new(0));
+        let partitions = self.view.ring.partitions();
+        let first = after.as_ref().and_then(|after| after.first_chunk()).map_or(0, |bytes| u16::from_be_bytes(*bytes));
+        for number in u32::from(first)..partitions.min(u32::from(first) + PARTITIONS_MAX) {
+            let partition = Partition(number as u16);
+            if strays || self.view.ring.owns(self.own, partition, u8::MAX) {
+                let walk = Walk::new(&*self.objects, &nothing_in_flight, partition);
+                let budget = left;
+                let visit = |stored: Bytes, record: Bytes| {
+                    left.keys = left.keys.saturating_sub(1);
+                    left.bytes = left.bytes.saturating_sub(stored.len() + record.len() + page_bytes(&record));
+                    self.put_whole(&mut page, stored, &record);
+                    if left.bytes > 0 { Visited::GoOn } else { Visited::Enough }
+                };
+                page.next = walk.on(after, budget, visit)?;
+                if walk.met_damage() {
+                    page.unreadable.push(beginning_of(partition));
+                }
+                if page.next.is_some() {
+                    return Ok(page);
+                }
+            }
+            after = None;
+            page.next = (number + 1 < partitions).then(|| beginning_of(Partition(partition.0 + 1)));
+            if left.keys == 0 || left.bytes == 0 {
+                break;
+            }
+        }
+        Ok(page)
+    }
+}
+
+impl BackupSource for Snapshot {
+    fn read(&self, after: Option<Bytes>, strays: bool) -> Result<Objects, String> {
+        let mut page = self.read_page(after, strays).map_err(|error| error.to_string())?;
+        // These are tombstones from before the bucket became transactional.
+        page.objects.retain(|(key, _)| !self.view.buckets.is_transactional(&key.bucket));
+        Ok(page)
+    }
+}
+
+/// A key that sorts before all keys of `partition` and after those of the previous partition.
+fn beginning_of(partition: Partition) -> Bytes {
+    Bytes::copy_from_slice(&partition.0.to_be_bytes())
+}
+
+impl Actor for Archivist {
+    type Context = Context<Self>;
+
+    fn started(&mut self, ctx: &mut Context<Self>) {
+        ctx.run_interval(IDLE / 4, |this, _| this.snapshots.retain(|_, open| open.last_used.elapsed() < IDLE));
+    }
+}
+
+impl Handler<Archive> for Archivist {
+    type Result = ResponseActFuture<Self, BackupAnswer>;
+
+    fn handle(&mut self, archive: Archive, _: &mut Context<Self>) -> Self::Result {
+        let answer = match BackupCommand::decode(archive.0) {
+            BackupCommand::Take => self.take().map(BackupAnswer::Taken),
+            BackupCommand::Keep { snapshot } => self.find(snapshot).map(|_| BackupAnswer::Done),
+            BackupCommand::Release { snapshot } => {
+                self.snapshots.remove(&snapshot);
+                Ok(BackupAnswer::Done)
+            }
+            BackupCommand::TakeBucket { bucket, .. } => return self.take_transactional(bucket),
+            BackupCommand::Start { has_buckets: false, .. } if self.groups.get().is_ok_and(|all| all.has_keys()) => {
+                Err("the backup would lack the transactional buckets; upgrade the client".into())
+            }
+            BackupCommand::Start { snapshot, strays, .. } => return self.read(snapshot, None, strays),
+            BackupCommand::Continue { snapshot, strays, after } => return self.read(snapshot, Some(after), strays),
+        };
+        Box::pin(fut::ready(answer.unwrap_or_else(BackupAnswer::Refused)))
+    }
+}
+
+/// Reads a page off the event loop, so that requests are not delayed.
+async fn page(has_threads: bool, snapshot: Arc<dyn BackupSource>, after: Option<Bytes>, strays: bool) -> BackupAnswer {
+    let read = move || snapshot.read(after, strays);
+    let page = match has_threads {
+        true => tokio::task::spawn_blocking(read).await.unwrap_or(Err(StorageError::Closed.to_string())),
+        false => read(),
+    };
+    page.map_or_else(BackupAnswer::Refused, BackupAnswer::Page)
+}

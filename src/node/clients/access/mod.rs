@@ -1,0 +1,90 @@
+//! Authentication and authorization, shared by the native, HTTP and Redis listeners.
+//!
+//! 1. A listener creates an unauthenticated [`Caller`] for each connection. It has no permissions.
+//! 2. The caller [authenticates](crate::NodeHandle::log_in) with a user name and secret or with a client certificate. A
+//!    node that does not require authentication also admits anonymous callers.
+//! 3. The listener makes each request on behalf of a caller (`requests`), and [`Caller::may`] checks it against the
+//!    current users. Users are published as a snapshot, like the ring, so a check sends no message and a change applies
+//!    immediately to open connections.
+//! 4. Logins, denials and administrative changes go to the `audit` log. A node with TLS that does not require
+//!    authentication yet lists the clients that the requirement would lock out (`stragglers`).
+//!
+//! A forwarded request is authorized only by the node that first received it. Certificates are verified only during the
+//! TLS handshake.
+
+mod activity;
+mod audit;
+mod caller;
+mod requests;
+mod stragglers;
+
+use std::fmt;
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+pub use caller::Caller;
+use kv_config::NodeConfig;
+use kv_core::access::Grants;
+use kv_wire::access::DoorsReport;
+use kv_wire::tls::Tls;
+
+use self::audit::{Audit, Event};
+use self::stragglers::Stragglers;
+use crate::cluster::view::SharedUsers;
+use crate::stats::Stats;
+
+/// The access control state that all of a node's listeners share.
+pub struct Guard {
+    /// Published by the `MembershipWatcher`.
+    pub(crate) users: SharedUsers,
+    /// The grants of administrators and of admitted anonymous callers.
+    everything: Grants,
+    tls: Option<Tls>,
+    is_locked: bool,
+    audit: Audit,
+    stats: Arc<Stats>,
+    stragglers: Stragglers,
+}
+
+impl Guard {
+    /// A guard with no users yet.
+    pub fn new(config: &NodeConfig, stats: Arc<Stats>) -> Arc<Guard> {
+        stats.workload.slow.configure(config.timing.slow_request_ms);
+        Arc::new(Guard {
+            users: SharedUsers::default(),
+            everything: Grants::all(),
+            tls: config.tls.clone(),
+            is_locked: config.is_locked(),
+            audit: Audit::new(stats.clone()),
+            stats,
+            stragglers: Stragglers::default(),
+        })
+    }
+
+    /// Whether a user with this name exists.
+    pub fn knows(&self, user: &str) -> bool {
+        self.users.load().by_name.contains_key(user)
+    }
+
+    /// Records a connection that ended before authentication.
+    pub fn turned_away(&self, door: &str, from: SocketAddr, why: &dyn fmt::Display) {
+        let why = why.to_string();
+        self.audit.record(
+            Event::Handshake,
+            format_args!("user=- from={from} door={door}: {}", why.replace(char::is_control, " ")),
+        );
+    }
+
+    /// Logs the summary of suppressed audit lines for every window that has expired.
+    pub fn sum_up(&self) {
+        self.audit.sum_up();
+    }
+
+    fn report(&self) -> DoorsReport {
+        DoorsReport {
+            is_locked: self.is_locked,
+            certificate_left_s: self.tls.as_ref().and_then(Tls::left_s),
+            stragglers: self.stragglers.report(),
+        }
+    }
+}

@@ -1,0 +1,306 @@
+//! The operations that listeners request on behalf of a caller, and the permission that each needs.
+//!
+//! The matches here are exhaustive, so a new kind of request does not compile until it is assigned a permission.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use kv_coordination::registry::compat::{EXTENSIONS_PATH, Extensions};
+use kv_core::access::{Denied, Need, Right};
+use kv_core::compat::Bucket;
+use kv_core::id::{NodeId, Partition};
+use kv_core::listing::Cursor;
+use kv_core::request::{Failure, Operation, Request};
+use kv_wire::access::{AccessAnswer, AccessRequest, Login, UsersReport};
+use kv_wire::compat::ReportRequest;
+use kv_wire::group::GroupReport;
+use kv_wire::list::{ListPage, ListRequest};
+use kv_wire::report::{BackupRequest, Inspect, Inspection};
+use kv_wire::sample::Sample;
+use kv_wire::tree::{TreeAnswer, TreeFailure, TreeRequest};
+use kv_wire::workload::WorkloadReports;
+
+use super::Caller;
+use crate::NodeHandle;
+use crate::actors::coordinator::messages::{Answers, Call};
+use crate::admin::gateway::GatewayConnection;
+use crate::admin::inspector::Show;
+use crate::clients::admission::{extra_time, overloaded};
+use crate::clients::lister::messages::{Count, Counted, List};
+use crate::runtime::env::{Moment, now};
+use crate::stats::Counter;
+
+const ADMIN: Need = Need::All(Right::Admin);
+const WATCH: Need = Need::All(Right::Watch);
+
+impl NodeHandle {
+    /// Authenticates a caller by `login` if given, otherwise by its certificate. `program` is the client's
+    /// self-reported name.
+    ///
+    /// # Errors
+    /// If the credentials match no user, or there are none and the node requires authentication.
+    pub fn log_in(&self, caller: &Caller, program: &str, login: Option<&Login>) -> Result<Caller, Denied> {
+        let caller = caller.log_in(&self.config.cluster.name, program, login)?;
+        caller.activity().identify(caller.name(), program);
+        Ok(caller)
+    }
+
+    /// Authorizes a new request and reserves capacity for it, returning the call to pass to a coordinator.
+    ///
+    /// # Errors
+    /// A denial, or [`Failure::Overloaded`] if too many requests are in flight.
+    #[inline(always)]
+    pub fn admit(
+        &self,
+        caller: &Caller,
+        id: u64,
+        request: Request,
+        answers: Arc<dyn Answers>,
+    ) -> Result<Call, Failure> {
+        Need::of(&request.operation).try_for_each(|need| caller.may(need))?;
+        caller.activity().on_request(&request.operation);
+        if let Operation::Merge { .. } = request.operation {
+            caller.restores();
+        }
+        self.admit_authorized(id, request, answers)
+    }
+
+    /// Like [`NodeHandle::admit`], for an edit whose program is known to need only one permission.
+    #[doc(hidden)]
+    pub fn admit_with(
+        &self,
+        right: Right,
+        caller: &Caller,
+        id: u64,
+        request: Request,
+        answers: Arc<dyn Answers>,
+    ) -> Result<Call, Failure> {
+        caller.may(Need::key(right, request.operation.key()))?;
+        self.admit_authorized(id, request, answers)
+    }
+
+    #[inline(always)]
+    fn admit_authorized(&self, id: u64, request: Request, answers: Arc<dyn Answers>) -> Result<Call, Failure> {
+        let permit = self.admission.admit_call(&request).inspect_err(|_| {
+            self.stats.count(Counter::Overloaded);
+            self.stats.traffic.count_error();
+        })?;
+        let arrived = now();
+        let deadline = match request.options.timeout_ms {
+            Some(timeout_ms) => arrived + Duration::from_millis(timeout_ms.into()),
+            None => arrived + self.config.node.timing.request_timeout() + extra_time(&request),
+        };
+        Ok(Call { id, request, caller: answers, permit, arrived, deadline, forwarded: None })
+    }
+
+    /// Lists one page of the keys that the caller may read, including deleted keys if `deleted` is set.
+    ///
+    /// Forbidden keys must not be scanned at all, because a cursor reveals the last key scanned. Each partition is
+    /// therefore listed once per readable prefix, in prefix order.
+    ///
+    /// # Errors
+    /// A denial if the caller may read none of the keys, and the errors of [`List`].
+    pub async fn list(
+        &self,
+        caller: &Caller,
+        request: ListRequest,
+        deleted: bool,
+        deadline: Moment,
+    ) -> Result<ListPage, Failure> {
+        self.config.node.limits.object.check_prefix(&request.bucket, &request.prefix)?;
+        let prefixes = caller.readable(&request.bucket, &request.prefix)?;
+        let partitions = self.ring.load().ring.partitions();
+        let from = request.cursor.as_ref().map_or(Ok(Cursor::START), |cursor| Cursor::decode(cursor, partitions));
+        let from = from.map_err(|bad| Failure::Invalid(bad.to_string()))?;
+        let partitions_done = u32::from(from.partition.0);
+        for (i, prefix) in prefixes.iter().enumerate() {
+            let Some(cursor) = from.within(prefix) else { continue };
+            let part = ListRequest { prefix: prefix.clone(), cursor: Some(cursor.encode()), ..request.clone() };
+            let page = self.page(part, deleted, deadline).await?;
+            if page.partitions_done == partitions_done || i + 1 == prefixes.len() {
+                return Ok(page);
+            }
+            if let Some(last) = page.keys.last() {
+                let next = Some(Cursor { after: Some(last.name.clone()), ..from }.encode());
+                return Ok(ListPage { next, partitions_done, ..page });
+            }
+        }
+        let next = from.advance(None, partitions).map(|next| next.encode());
+        Ok(ListPage { keys: vec![], next, partitions_done: partitions_done + 1, partitions })
+    }
+
+    /// Lists one page across all buckets, to discover bucket names. The result is unfiltered: show the caller only the
+    /// buckets that [`Caller::could`] allows.
+    pub async fn survey(&self, caller: &Caller, request: ListRequest, deadline: Moment) -> Result<ListPage, Failure> {
+        caller.may(Need::Buckets)?;
+        self.page(request, false, deadline).await
+    }
+
+    async fn page(&self, request: ListRequest, deleted: bool, deadline: Moment) -> Result<ListPage, Failure> {
+        let Some(permit) = self.admission.admit() else {
+            self.stats.count(Counter::Overloaded);
+            return Err(overloaded("limits.calls_in_flight_max"));
+        };
+        if self.ring.load().buckets.is_transactional(&request.bucket) {
+            return self.redis.groups.get()?.list(request, deadline).await;
+        }
+        self.lister.send(List { request, deleted, deadline, permit }).await.unwrap_or(Err(Failure::ShuttingDown))
+    }
+
+    /// Counts a bucket's keys. Replicas keep counts only for whole buckets, so for a caller with narrower read access
+    /// every partition is reported as unknown and has to be listed.
+    pub async fn count(&self, caller: &Caller, bucket: Bytes, deadline: Moment) -> Result<Counted, Failure> {
+        if !caller.could(Need::Bucket(Right::Read, &bucket)) || self.ring.load().buckets.is_transactional(&bucket) {
+            let unknown = (0..self.ring.load().ring.partitions()).map(|partition| Partition(partition as u16));
+            return Ok(Counted { keys: 0, unknown: unknown.collect() });
+        }
+        self.lister.send(Count { bucket, deadline }).await.map_err(|_| Failure::ShuttingDown)
+    }
+
+    /// Produces a report, or starts a repair or backup, if the caller has the permission.
+    pub async fn show(&self, caller: &Caller, what: Inspect) -> Result<Inspection, Failure> {
+        let what = match ReportRequest::decode(what) {
+            ReportRequest::Workload => return Ok(self.workload(caller).await?.to_inspection()),
+            ReportRequest::Other(what) => what,
+        };
+        caller.may(match &what {
+            // Every client needs the ring to route requests.
+            Inspect::Ring => Need::Login,
+            Inspect::Locate(key) => Need::key(Right::Read, key),
+            Inspect::Status | Inspect::Stats | Inspect::Tombstones(_) => WATCH,
+            Inspect::Cluster | Inspect::Service | Inspect::Transfers | Inspect::Hints | Inspect::AntiEntropy => {
+                Need::Progress
+            }
+            Inspect::Repair { .. } | Inspect::Backup(_) => ADMIN,
+        })?;
+        match &what {
+            Inspect::Repair { .. } => caller.began("repair"),
+            Inspect::Backup(BackupRequest::Take) => caller.began("backup"),
+            _ => {}
+        }
+        let mut shown = self.inspector.send(Show(what)).await.map_err(|_| Failure::ShuttingDown)?;
+        if let Inspection::Ring(report) = &mut shown {
+            hide_others(caller, &mut report.buckets);
+        }
+        if let (Inspection::Stats(report), Ok(groups)) = (&mut shown, self.redis.groups.get()) {
+            report.counters.extend(groups.own_reports().into_iter().flat_map(GroupReport::into_counters));
+            report.counters.extend(self.size_counters().await);
+        }
+        Ok(shown)
+    }
+
+    /// The status and traffic of every node that answers.
+    #[doc(hidden)]
+    pub async fn samples(&self, caller: &Caller) -> Result<Vec<Sample>, Denied> {
+        caller.may(WATCH)?;
+        Ok(self.collect_samples().await)
+    }
+
+    /// The workload of every node that answers, without the keys that the caller may not read.
+    #[doc(hidden)]
+    pub async fn workload(&self, caller: &Caller) -> Result<WorkloadReports, Denied> {
+        caller.may(WATCH)?;
+        let mut reports = self.collect_workloads().await;
+        for report in &mut reports.nodes {
+            let slow = report.slowest.iter_mut().map(|slow| &mut slow.key);
+            for key in report.keys.iter_mut().map(|(key, _)| key).chain(slow) {
+                key.take_if(|key| !caller.could(Need::key(Right::Read, key)));
+            }
+        }
+        Ok(reports)
+    }
+
+    /// The nodes that this one cannot reach; `None` if the caller may not see that.
+    #[doc(hidden)]
+    pub async fn unreachable_nodes(&self, caller: &Caller) -> Option<BTreeSet<NodeId>> {
+        if caller.could(Need::Progress) { Some(self.peers_without_link().await) } else { None }
+    }
+
+    /// The state of every transactional bucket. The caller must have checked the `watch` permission.
+    #[doc(hidden)]
+    pub async fn group_reports(&self) -> Vec<GroupReport> {
+        match self.redis.groups.get() {
+            Ok(groups) => groups.reports().await,
+            Err(_) => vec![],
+        }
+    }
+
+    /// The node's status without a permission check, for readiness probes.
+    pub async fn own_status(&self) -> Option<Inspection> {
+        self.inspector.send(Show(Inspect::Status)).await.ok()
+    }
+
+    /// Authorizes a request to the coordination service and runs it with [`GatewayConnection::perform`].
+    pub async fn ask_tree(
+        caller: &Caller,
+        gateway: &GatewayConnection,
+        request: TreeRequest,
+        within: Duration,
+    ) -> Result<TreeAnswer, TreeFailure> {
+        // The audit text omits znode data, which may be secret.
+        let (need, change) = match &request {
+            TreeRequest::Buckets => (Need::Login, None),
+            TreeRequest::Get { path, .. } if path == EXTENSIONS_PATH => (Need::Login, None),
+            TreeRequest::Get { .. } | TreeRequest::List { .. } | TreeRequest::Watch { .. } => (ADMIN, None),
+            TreeRequest::Create { path, .. } => (ADMIN, Some(format!("coord create {path}"))),
+            TreeRequest::Set { path, .. } => (ADMIN, Some(format!("coord set {path}"))),
+            TreeRequest::Delete { path, .. } => (ADMIN, Some(format!("coord delete {path}"))),
+            TreeRequest::SetBucket { bucket, properties } => {
+                (Need::to_configure(bucket.as_bytes()), Some(format!("bucket set {bucket} {properties:?}")))
+            }
+            TreeRequest::Change(change) if change.is_write() => (ADMIN, Some(format!("cluster {change:?}"))),
+            TreeRequest::Change(_) => (Need::Progress, None),
+        };
+        caller.may(need)?;
+        let mut answer = gateway.perform(request, within).await;
+        match (&mut answer, change) {
+            (answer, Some(change)) => caller.changed(&change, answer),
+            (Ok(TreeAnswer::Buckets(report)), _) => hide_others(caller, &mut report.buckets),
+            (Ok(TreeAnswer::Node(node)), _) if node.path == EXTENSIONS_PATH => {
+                let mut extensions = Extensions::decode(&node.data).unwrap_or_default();
+                extensions.retain(|name| caller.could(Need::Properties(name.as_bytes())));
+                node.data = extensions.encode();
+            }
+            // The permission may have been revoked while the watch was waiting.
+            (Ok(TreeAnswer::Watched(_)), _) => caller.may(ADMIN)?,
+            _ => {}
+        }
+        answer
+    }
+
+    /// Shows or changes users and permissions, or reports on the listeners.
+    pub async fn access(
+        &self,
+        caller: &Caller,
+        request: AccessRequest,
+        within: Duration,
+    ) -> Result<AccessAnswer, TreeFailure> {
+        // Leave time to send the response that lists the nodes still missing the change.
+        let until = now() + within.mul_f64(0.9);
+        let (users, wait) = match request {
+            AccessRequest::Doors => {
+                caller.may(Need::Progress)?;
+                return Ok(AccessAnswer::Doors(self.guard.report()));
+            }
+            AccessRequest::Users { wait } => {
+                caller.may(ADMIN)?;
+                (self.gateway.users(until).await?, wait)
+            }
+            AccessRequest::Change { user, change } => {
+                caller.may(ADMIN)?;
+                let changed = self.gateway.change_user(&user, &change, until).await;
+                caller.changed(&format!("user {user} {change}"), &changed);
+                (Arc::new(changed?), true)
+            }
+        };
+        let missing = self.gateway.missing(users.version, wait, until).await?;
+        Ok(AccessAnswer::Users(UsersReport::new(&users, missing, self.guard.is_locked)))
+    }
+}
+
+/// Removes the buckets on which the caller has no permission.
+fn hide_others(caller: &Caller, buckets: &mut Vec<(String, Bucket)>) {
+    buckets.retain(|(name, _)| caller.could(Need::Properties(name.as_bytes())));
+}

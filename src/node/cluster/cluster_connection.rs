@@ -1,0 +1,269 @@
+//! Connects a running node to its cluster: the coordination session, the lease and the ring.
+//!
+//! An existing member starts from the last known ring in its data directory. Only a new member waits for the
+//! coordination service. The `MembershipWatcher` delivers all later changes.
+
+use std::future::Future;
+use std::sync::Arc;
+use std::time::Duration;
+
+use actix::prelude::*;
+use kv_config::Config;
+use kv_coordination::nookeeper::Nookeeper;
+use kv_coordination::registry::{self, Joiner, Verdict, View};
+use kv_coordination::status::SharedStatus;
+use kv_coordination::{Membership, SharedSession};
+use kv_core::access::Users;
+use kv_core::ring::Ring;
+use tokio::sync::{oneshot, watch};
+use tokio::time::{sleep, timeout};
+
+use crate::actors::membership_watcher::{LastKnown, Leave, Listener, MembershipWatcher, WatcherParts};
+use crate::actors::ring_manager::{NewMembership, RingManager};
+use crate::cluster::bootstrap::{ClusterMember, Ending, Reception, SharedHome, Thread, lock, refused_for_good};
+use crate::cluster::driver::Driver;
+use crate::cluster::lease::Lease;
+use crate::cluster::view::{SharedRing, SharedUsers};
+use crate::repair::transfer::{Presence, Watched};
+use crate::runtime::env::Env;
+use crate::start::{StartError, Stop};
+
+const ALARM_RETRY_DELAY: Duration = Duration::from_secs(1);
+/// How long a starting node waits for the current users before it enforces the last known ones.
+const USERS_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long a voter that has left the ring waits for its successor.
+const DEMOTION_TIMEOUT: Duration = Duration::from_secs(10);
+const DEMOTION_POLL: Duration = Duration::from_millis(50);
+
+pub struct ClusterConnection {
+    pub ring: SharedRing,
+    pub ring_manager: Addr<RingManager>,
+    pub lease: Lease,
+    pub session: SharedSession,
+    pub status: SharedStatus,
+    /// Node liveness according to the coordination service.
+    pub presence: Watched,
+    /// This node's Raft replica, if the cluster uses the embedded service.
+    pub nookeeper: Option<Nookeeper>,
+    watcher: Addr<MembershipWatcher>,
+    ended: watch::Receiver<Option<Ending>>,
+    thread: Thread,
+}
+
+impl ClusterConnection {
+    /// Starts following the cluster. Returns once the first ring is available.
+    pub async fn begin(
+        member: &ClusterMember,
+        home: SharedHome,
+        reception: Arc<Reception>,
+        users: SharedUsers,
+        env: &Env,
+    ) -> Result<ClusterConnection, StartError> {
+        let config = &member.config;
+        let (lease, session) = (Lease::none(), member.session.clone());
+        let (publish, first) = oneshot::channel();
+        let (store, observing) = (reception.me().start.store, env.clone());
+        let tell = move |ring: &Ring| {
+            if let Some(observer) = observing.observer() {
+                observer.published(store, ring);
+            }
+        };
+        let ring_manager = env.start(0, move |_| RingManager::new(publish, tell));
+        let last_known = Arc::new(LocalRingCache { home, thread: member.thread.clone() });
+        if let Some((known, known_users)) = last_known.load() {
+            users.store(known_users.into());
+            log::info!("starting with the last known ring, epoch {}", known.epoch);
+            ring_manager.do_send(NewMembership(known));
+        }
+        let nookeeper = reception.nookeeper.get().cloned();
+        let (end, ended) = watch::channel(None);
+        let driver = Driver::start(store, session.clone(), &config.cluster.coordination, env.clone());
+        let (tell_presence, presence) = watch::channel(None);
+        let listener = ViewListeners {
+            reception: reception.clone(),
+            nookeeper: nookeeper.clone(),
+            driver,
+            presence: tell_presence,
+            end: end.clone(),
+        };
+        let parts = WatcherParts {
+            service: member.service.clone(),
+            joiner: joiner(config, &reception),
+            timeout: Duration::from_millis(config.cluster.coordination.session_timeout_ms),
+            config: config.clone(),
+            lease: lease.clone(),
+            session: session.clone(),
+            users: users.clone(),
+            last_known,
+            ring_manager: ring_manager.clone(),
+            listener: Arc::new(listener),
+            env: env.clone(),
+        };
+        let watcher = env.start(0, move |_| MembershipWatcher::new(parts));
+        if let Some(nookeeper) = &nookeeper {
+            let refused = nookeeper.refused();
+            actix_rt::spawn(async move { end_with(&end, refused_for_good(refused).await) });
+        }
+        actix_rt::spawn(raise_copy_alarms(reception.clone(), session.clone()));
+        reception.wait_for("waiting for the ring from the coordination service".into());
+        let ring = tokio::select! {
+            biased;
+            ring = first => ring.map_err(|_| StartError::NoRing)?,
+            ending = ending(ended.clone()) => return Err(ending.into()),
+        };
+        // A user may have been removed while this node was down.
+        if !users.load().by_name.is_empty()
+            && timeout(USERS_TIMEOUT, presence.clone().wait_for(Option::is_some)).await.is_err()
+        {
+            log::warn!(
+                "the coordination service has not responded yet; enforcing the last known users and permissions"
+            );
+        }
+        let thread = member.thread.clone();
+        Ok(ClusterConnection {
+            ring,
+            ring_manager,
+            lease,
+            session,
+            status: member.status.clone(),
+            presence,
+            nookeeper,
+            watcher,
+            ended,
+            thread,
+        })
+    }
+
+    /// Resolves when the node must stop or restart.
+    pub fn ended(&self) -> impl Future<Output = Ending> + use<> {
+        ending(self.ended.clone())
+    }
+
+    /// Closes the session, so that peers notice immediately, and stops the Raft replica.
+    pub async fn end(self) {
+        // An error means that the watcher has already stopped.
+        let _ = self.watcher.send(Leave).await;
+        self.watcher.do_send(Stop);
+        self.ring_manager.do_send(Stop);
+        if let Some(nookeeper) = self.nookeeper {
+            self.thread.run(async move { nookeeper.stop().await }).await;
+        }
+    }
+}
+
+fn joiner(config: &Config, reception: &Reception) -> Joiner {
+    let me = reception.me();
+    Joiner {
+        cluster: me.cluster,
+        node: me.node,
+        start: me.start,
+        address: config.node.advertise.clone(),
+        zone: None,
+        weight: None,
+    }
+}
+
+async fn ending(mut ended: watch::Receiver<Option<Ending>>) -> Ending {
+    match ended.wait_for(Option::is_some).await.map(|ending| ending.clone()) {
+        Ok(Some(ending)) => ending,
+        _ => std::future::pending().await,
+    }
+}
+
+fn end_with(end: &watch::Sender<Option<Ending>>, ending: Ending) {
+    // The first reason wins.
+    end.send_if_modified(|end| end.is_none() && end.replace(ending).is_none());
+}
+
+/// Raises alarms about the store copies that this node refused. Runs until the node stops.
+async fn raise_copy_alarms(reception: Arc<Reception>, session: SharedSession) {
+    loop {
+        let (store, alarm) = reception.suspects.next().await;
+        let raised = match session.load_full() {
+            Some(session) => registry::raise(&**session, store, alarm).await.map_err(|error| error.to_string()),
+            None => Err("this node has no session with the coordination service".into()),
+        };
+        if let Err(reason) = raised {
+            log::warn!("refused a copy of store {store} but cannot record the alarm yet, retrying: {reason}");
+            reception.suspects.put_back(store);
+            sleep(ALARM_RETRY_DELAY).await;
+        }
+    }
+}
+
+/// Saves the last known ring and users in the data directory, using the coordination thread for the blocking I/O.
+struct LocalRingCache {
+    home: SharedHome,
+    thread: Thread,
+}
+
+impl LocalRingCache {
+    fn load(&self) -> Option<(Membership, Users)> {
+        let content = lock(&self.home).load_ring()?;
+        registry::decode_membership(&content).map_err(|error| log::warn!("{error}")).ok()
+    }
+}
+
+impl LastKnown for LocalRingCache {
+    fn save(&self, membership: Membership, users: Arc<Users>) -> oneshot::Receiver<()> {
+        let (home, (tell, told)) = (self.home.clone(), oneshot::channel());
+        self.thread.spawn(async move {
+            let saved = registry::encode_membership(&membership, &users).map(|content| lock(&home).save_ring(&content));
+            match saved {
+                Ok(Ok(())) => _ = tell.send(()),
+                Ok(Err(error)) => log::error!("cannot save the ring and users for the next start: {error}"),
+                Err(error) => log::error!("cannot save the ring and users for the next start: {error}"),
+            }
+        });
+        told
+    }
+}
+
+/// Passes each registry update to the handshake checks, the Raft replica, the rebalance driver and the background
+/// actors.
+struct ViewListeners {
+    reception: Arc<Reception>,
+    nookeeper: Option<Nookeeper>,
+    driver: Driver,
+    presence: watch::Sender<Option<Arc<Presence>>>,
+    end: watch::Sender<Option<Ending>>,
+}
+
+impl Listener for ViewListeners {
+    fn seen(&self, view: &Arc<View>) {
+        self.reception.learn(view.stores.clone());
+        if let Some(nookeeper) = &self.nookeeper {
+            nookeeper.set_roster(view.roster());
+        }
+        self.driver.seen(view);
+        // Notify even if liveness is unchanged, because the ring may have changed.
+        self.presence.send_replace(Some(Arc::new(Presence::of(view))));
+    }
+
+    fn left(&self, view: &View) {
+        self.nookeeper.iter().for_each(|nookeeper| nookeeper.set_roster(view.roster()));
+    }
+
+    fn refused(&self, verdict: &Verdict) {
+        let (end, ending) = (self.end.clone(), Ending::from(verdict.clone()));
+        let Some(nookeeper) = self.nookeeper.clone().filter(|_| matches!(verdict, Verdict::Left { .. })) else {
+            return end_with(&end, ending);
+        };
+        // If a majority of the voters left together and stopped at once, their successors could never be promoted.
+        actix_rt::spawn(async move {
+            let demoted = async {
+                while let status = nookeeper.status()
+                    && (status.changing || status.voters.contains_key(&status.own))
+                {
+                    sleep(DEMOTION_POLL).await;
+                }
+            };
+            if timeout(DEMOTION_TIMEOUT, demoted).await.is_err() {
+                log::warn!(
+                    "this node has left but is still a voter; restart it if the coordination service loses its majority"
+                );
+            }
+            end_with(&end, ending);
+        });
+    }
+}

@@ -1,0 +1,122 @@
+//! Serves the [`PeerRequest`]s of one incoming link.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use kv_core::collection::PageError;
+use kv_core::id::StoreId;
+use kv_wire::message::ToCoordinator;
+use kv_wire::peer::{PeerReply, PeerRequest, PeerResponse};
+use kv_wire::publication::Publication;
+use tokio::sync::Mutex;
+
+use crate::NodeHandle;
+use crate::groups::Responder;
+use crate::peers::outbox::Outbox;
+use crate::redis::Feature;
+
+#[derive(Clone)]
+pub(crate) struct PeerServer {
+    node: NodeHandle,
+    from: StoreId,
+    outbox: Arc<Outbox<ToCoordinator>>,
+    long_turn: Arc<Mutex<()>>,
+}
+
+impl PeerServer {
+    pub fn new(node: NodeHandle, from: StoreId, outbox: Arc<Outbox<ToCoordinator>>) -> PeerServer {
+        PeerServer { node, from, outbox, long_turn: Arc::default() }
+    }
+
+    /// Runs on the link's event loop, so a request that waits or computes for long continues elsewhere.
+    pub fn serve(&self, id: u64, request: PeerRequest) {
+        let (node, redis, outbox) = (&self.node, &self.node.redis, self.outbox.clone());
+        let respond = move |response| _ = outbox.push(PeerReply { id, response });
+        match request {
+            // The link passes these to a Coordinator or a Replica.
+            PeerRequest::Forward(_) | PeerRequest::Pages { .. } => {}
+            PeerRequest::EnableCollections => _ = redis.gate.enable(Feature::Collections),
+            PeerRequest::EnableStreams => _ = redis.gate.enable(Feature::Streams),
+            PeerRequest::EnableVersion6 => _ = redis.gate.enable(Feature::Version6),
+            PeerRequest::Group(message) => {
+                let responder = Responder::new(id, self.outbox.clone());
+                if let Ok(groups) = redis.groups.get() {
+                    groups.serve(self.from, message, responder);
+                }
+            }
+            PeerRequest::Wake { key, kind } => redis.waiters.wake(key, kind),
+            PeerRequest::Publish { kind, channel, payload } => {
+                let on_done = move |counts: Vec<u64>| respond(PeerResponse::Receivers(counts[0]));
+                node.deliver(vec![Publication { kind, channel, payload }], on_done);
+            }
+            PeerRequest::Messages(batch) => {
+                node.receive_messages(*batch, move |counts| respond(PeerResponse::Delivered(counts)))
+            }
+            PeerRequest::Topics { kind, names } => {
+                respond(PeerResponse::Topics(redis.broker.topics(kind, names.as_deref())))
+            }
+            PeerRequest::ExpectRepeat { digest } => {
+                redis.repeats.insert(digest);
+                respond(PeerResponse::Receivers(0));
+            }
+            PeerRequest::InvalidateFunctions => {
+                redis.function_changes.fetch_add(1, Ordering::SeqCst);
+                respond(PeerResponse::Receivers(0));
+            }
+            PeerRequest::Endpoint { master_name } => {
+                respond(PeerResponse::Endpoint(node.serve_endpoint(master_name).map(Box::new)))
+            }
+            PeerRequest::Workload => {
+                respond(PeerResponse::Workload(Box::new(node.stats.workload.report(&node.config.node))))
+            }
+            PeerRequest::Sizes(request) => {
+                self.spawn(async move |node| respond(PeerResponse::Sizes(node.own_sizes(request).await)))
+            }
+            PeerRequest::Stats => self.spawn(async move |node| {
+                if let Some(report) = node.own_stats().await {
+                    respond(PeerResponse::Stats(Box::new(report)));
+                }
+            }),
+            PeerRequest::Clients(query) if query.kills => {
+                self.spawn(async move |node| respond(PeerResponse::Clients(node.query_own_clients(query).await)));
+            }
+            PeerRequest::Clients(query) => {
+                self.compute(respond, move |node| PeerResponse::Clients(node.match_clients(&query)))
+            }
+            PeerRequest::Query { key, values, program } => {
+                self.compute(respond, move |node| {
+                    PeerResponse::Evaluated(node.evaluate(&key, values.clone(), &program))
+                });
+            }
+        }
+    }
+
+    fn spawn<F: Future<Output = ()> + 'static>(&self, task: impl FnOnce(NodeHandle) -> F) {
+        actix_rt::spawn(task(self.node.clone()));
+    }
+
+    /// A long computation may have a large reply, so the link runs one at a time.
+    fn compute(
+        &self,
+        respond: impl FnOnce(PeerResponse) + 'static,
+        work: impl Fn(&NodeHandle) -> PeerResponse + Send + 'static,
+    ) {
+        if self.has_room()
+            && let Some(response) = self.node.env.workers().try_inline(|| work(&self.node))
+        {
+            return respond(response);
+        }
+        let server = self.clone();
+        actix_rt::spawn(async move {
+            let _turn = server.long_turn.lock().await;
+            respond(match server.has_room() {
+                true => server.node.env.workers().clone().run(move || work(&server.node)).await,
+                false => PeerResponse::Evaluated(Err(PageError::Missing.failure(server.node.config.node.id))),
+            });
+        });
+    }
+
+    fn has_room(&self) -> bool {
+        self.outbox.bytes() < self.node.config.node.limits.link_queue_bytes_max as usize
+    }
+}

@@ -1,0 +1,253 @@
+//! The step executor shared by partition transfers, drains and anti-entropy.
+//!
+//! A [`Work`](kv_core::transfer::Work) is a state machine that returns its next step and is given the result.
+//! [`Works`] turns each step into requests to [stores](crate::peers::stores) and collects the responses. The actor that
+//! owns it applies the rate limits, feeds in the responses and handles the [finished steps](Landed).
+//!
+//! A task has at most one step in flight. A step that stores objects succeeds only when they are durable, and a step
+//! that times out fails.
+
+mod flight;
+mod lookup;
+mod task;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+pub use flight::{Outcome, Response};
+use kv_core::id::StoreId;
+use kv_core::transfer::{Whom, WorkAnswer, WorkStep, turn};
+use kv_wire::message::{ReplicaError, ToCoordinator, ToReplica};
+pub use lookup::StoreLookup;
+pub use task::{AsWork, Id, Task};
+#[doc(hidden)]
+pub use {flight::Response as Came, lookup::StoreLookup as LookedUp};
+
+use self::flight::Flight;
+use crate::actors::replica::messages::OwnQuestion;
+use crate::peers::stores::{StoreEvent, Stores, copied_bytes, millis, store_from};
+
+/// An actor's tasks and their steps in flight.
+pub struct Works<I, J> {
+    pub stores: Stores,
+    pub tasks: BTreeMap<I, Task<I, J>>,
+    flights: BTreeMap<u64, Flight<I>>,
+    /// Maps each outstanding request to its key in `flights`.
+    questions: BTreeMap<u64, u64>,
+    /// See [`Works::take_copied_bytes`].
+    copied_bytes: u64,
+}
+
+/// The limits that apply to every step.
+#[derive(Clone, Copy, Debug)]
+pub struct Terms {
+    /// The step's timeout.
+    pub patience: Duration,
+    /// How long after it was read an object may still be stored. A tombstone that covers it could be purged later.
+    pub version_age_max: Duration,
+    /// Bytes of objects per request.
+    pub page_bytes_max: u32,
+}
+
+/// A finished step.
+#[derive(Debug)]
+pub struct Landed<I> {
+    pub task: I,
+    pub whom: Whom,
+    pub began: Duration,
+    pub outcome: Outcome,
+}
+
+/// The result of starting a step.
+#[derive(Debug)]
+pub enum Stepped<I> {
+    UnderWay,
+    /// The task has no more steps.
+    Complete,
+    /// The step finished immediately, because it needed no requests.
+    Landed(Landed<I>),
+}
+
+impl<I: Id, J: AsWork> Works<I, J> {
+    pub fn new(stores: Stores) -> Works<I, J> {
+        Works { stores, tasks: BTreeMap::new(), flights: BTreeMap::new(), questions: BTreeMap::new(), copied_bytes: 0 }
+    }
+
+    /// The size of the pages that replicas have fetched for the steps since the last call. The objects of a step do not
+    /// include those of large collections.
+    pub(crate) fn take_copied_bytes(&mut self) -> u64 {
+        std::mem::take(&mut self.copied_bytes)
+    }
+
+    /// The number of steps in flight.
+    pub fn under_way(&self) -> usize {
+        self.flights.len()
+    }
+
+    /// The next task to run, unless `at_once_max` steps are in flight.
+    pub fn turn(&self, clock: Duration, at_once_max: usize) -> Option<I> {
+        let candidates = self.tasks.values().filter_map(Task::candidate);
+        let busy = self.tasks.values().filter_map(Task::busy);
+        turn(clock, candidates, busy, at_once_max)
+    }
+
+    /// The next time at which a task becomes ready or a step times out.
+    pub fn wakes_at(&self, clock: Duration) -> Option<Duration> {
+        let wakes = self.tasks.values().filter_map(Task::wakes_at).filter(|at| *at > clock);
+        wakes.chain(self.flights.values().map(|flight| flight.deadline)).min()
+    }
+
+    /// Removes the tasks that fail `keep`, and ignores their outstanding responses.
+    pub fn retain(&mut self, keep: impl Fn(&I, &Task<I, J>) -> bool) {
+        self.tasks.retain(|id, task| keep(id, task));
+        let (tasks, questions) = (&self.tasks, &mut self.questions);
+        self.flights.retain(|_, flight| {
+            let goes_on = tasks.contains_key(&flight.task);
+            if !goes_on {
+                questions.retain(|id, _| !flight.waiting().contains(id));
+            }
+            goes_on
+        });
+    }
+
+    /// Starts a task's next step.
+    pub fn step(&mut self, id: I, clock: Duration, terms: Terms) -> Stepped<I> {
+        let Some(task) = self.tasks.get_mut(&id) else { return Stepped::Complete };
+        let Terms { mut patience, version_age_max, page_bytes_max } = terms;
+        let mut step = task.job.work().next();
+        match &step {
+            WorkStep::Ask(whom, _) => (task.read_at, task.read_from) = (clock, *whom),
+            // These objects waited too long and must be read again.
+            WorkStep::Store(..) if clock >= task.read_at + version_age_max => {
+                task.job.work().failed();
+                (step, task.read_at) = (task.job.work().next(), clock);
+                if let WorkStep::Ask(whom, _) = step {
+                    task.read_from = whom;
+                }
+            }
+            WorkStep::Store(..) => patience = patience.min(task.read_at + version_age_max - clock),
+            WorkStep::Drop(_) | WorkStep::Done => {}
+        }
+        let whom = match step {
+            WorkStep::Done => return Stepped::Complete,
+            WorkStep::Ask(whom, _) | WorkStep::Store(whom, _) => whom,
+            WorkStep::Drop(_) => Whom::Own,
+        };
+        task.begins_step(clock);
+        // A peer gets only objects that were read here.
+        let source = self.stores.of(if whom == Whom::Own { task.read_from } else { Whom::Own });
+        let (wanted, questions) = (step.clone(), self.ask(id, step, source, patience, page_bytes_max));
+        let first = questions.first().copied();
+        let flight = Flight::new(id, whom, clock, patience, wanted, questions);
+        let Some(first) = first else {
+            return Stepped::Landed(Landed { task: id, whom, began: clock, outcome: flight.outcome() });
+        };
+        self.questions.extend(flight.waiting().iter().map(|question| (*question, first)));
+        self.flights.insert(first, flight);
+        Stepped::UnderWay
+    }
+
+    /// Sends a step's requests and returns their IDs. The objects to store were read from `source`.
+    fn ask(
+        &mut self,
+        id: I,
+        step: WorkStep,
+        source: StoreId,
+        patience: Duration,
+        page_bytes_max: u32,
+    ) -> BTreeSet<u64> {
+        let (partition, epoch, deadline_ms) = (id.partition(), id.since(), millis(patience));
+        let (stores, mut questions) = (&mut self.stores, BTreeSet::new());
+        let mut number = |stores: &mut Stores| {
+            let id = stores.number();
+            questions.insert(id);
+            id
+        };
+        match step {
+            WorkStep::Ask(whom, ask) => {
+                let question = flight::question(number(stores), (partition, epoch), ask, page_bytes_max);
+                stores.ask(stores.of(whom), partition, question);
+            }
+            WorkStep::Store(whom, objects) => {
+                for (key, object) in objects {
+                    let (id, hint) = (number(stores), None);
+                    let question = ToReplica::Store { id, epoch, deadline_ms, key, object, hint };
+                    stores.ask(stores.of(whom), partition, store_from(source, question));
+                }
+            }
+            WorkStep::Drop(drops) => {
+                for (key, clock) in drops {
+                    let question = OwnQuestion::Drop { id: number(stores), key, clock };
+                    stores.ask_own(partition, question);
+                }
+            }
+            WorkStep::Done => {}
+        }
+        stores.send();
+        questions
+    }
+
+    /// Handles responses and link failures. Returns the steps that finished.
+    pub fn heard(&mut self, event: StoreEvent) -> Vec<Landed<I>> {
+        match event {
+            StoreEvent::Answers { from, answers } => {
+                self.copied_bytes += copied_bytes(&answers);
+                let whom = self.stores.name(from);
+                let came = |answer: ToCoordinator| Some((answer.id(), flight::came(answer)?));
+                answers.into_iter().filter_map(came).filter_map(|(id, came)| self.came(whom, id, came)).collect()
+            }
+            StoreEvent::Refused { from, refused } => {
+                let came = refused.into_iter().map(|(id, error)| (id, Response::Failed(error)));
+                came.filter_map(|(id, came)| self.came(Whom::Peer(from), id, came)).collect()
+            }
+            StoreEvent::Own(_) | StoreEvent::Silent { .. } => vec![],
+            StoreEvent::Lost { from } => self.lost(from),
+        }
+    }
+
+    fn lost(&mut self, store: StoreId) -> Vec<Landed<I>> {
+        self.fail(|flight| flight.whom == Whom::Peer(store), ReplicaError::Unreachable)
+    }
+
+    /// Fails the steps that have timed out.
+    pub fn give_up(&mut self, clock: Duration) -> Vec<Landed<I>> {
+        self.fail(|flight| flight.deadline <= clock, ReplicaError::Late)
+    }
+
+    fn fail(&mut self, which: impl Fn(&Flight<I>) -> bool, error: ReplicaError) -> Vec<Landed<I>> {
+        let failed: Vec<u64> = self.flights.iter().filter(|(_, flight)| which(flight)).map(|(n, _)| *n).collect();
+        let mut landed = vec![];
+        for number in failed {
+            let Some(flight) = self.flights.get(&number) else { continue };
+            let (whom, questions) = (flight.whom, flight.waiting().clone());
+            landed.extend(questions.into_iter().filter_map(|id| self.came(whom, id, Response::Failed(error.clone()))));
+        }
+        landed
+    }
+
+    /// Records a response. Returns its step if that is now finished.
+    fn came(&mut self, whom: Whom, id: u64, came: Response) -> Option<Landed<I>> {
+        let number = *self.questions.get(&id)?;
+        let flight = self.flights.get_mut(&number).filter(|flight| flight.whom == whom)?;
+        self.questions.remove(&id);
+        if !flight.came(id, came) {
+            return None;
+        }
+        let flight = self.flights.remove(&number)?;
+        Some(Landed { task: flight.task, whom, began: flight.begun, outcome: flight.outcome() })
+    }
+}
+
+/// The approximate number of bytes received from a peer, for rate limiting.
+pub fn weight(whom: Whom, answer: &WorkAnswer) -> u64 {
+    /// The size of a version, excluding its key.
+    const CLOCK_BYTES: usize = 20;
+    let bytes: usize = match (whom, answer) {
+        (Whom::Own, _) | (_, WorkAnswer::Stored | WorkAnswer::Dropped { .. }) => 0,
+        (_, WorkAnswer::Holding(holding)) => holding.leaves.bytes(),
+        (_, WorkAnswer::Sums(sums)) => size_of_val(&sums.0[..]),
+        (_, WorkAnswer::Versions(page)) => page.clocks.iter().map(|(key, _)| key.len() + CLOCK_BYTES).sum(),
+        (_, WorkAnswer::Objects(page)) => page.objects.iter().map(|(key, object)| key.name.len() + object.len()).sum(),
+    };
+    bytes as u64
+}

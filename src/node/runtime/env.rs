@@ -1,0 +1,338 @@
+//! The node's environment: clocks, randomness and the event loops that actors run on.
+//!
+//! In production, actors run on several actix arbiters (event-loop threads) and use the machine's clocks. In a
+//! simulation, everything runs on the simulated host's loop, time is virtual, and all randomness derives from one seed.
+//! Sockets are abstracted separately in [`kv_wire::net`], and storage is passed in.
+
+use std::ops::Add;
+use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use actix::prelude::*;
+use kv_config::Settings;
+use kv_coordination::clock;
+use kv_core::id::StoreId;
+use kv_core::key::Key;
+use kv_core::reap::horizon::Horizon;
+use kv_core::ring::{Member, Ring};
+use kv_core::version::{Dot, Object, Timestamp};
+use kv_wire::heartbeat::Told;
+use kv_wire::net;
+use rand::rngs::StdRng;
+use rand::{RngCore, SeedableRng, TryRngCore};
+
+use crate::runtime::clocks::Clocks;
+use crate::runtime::hybrid::HybridClock;
+use crate::runtime::watchdog::Watchdog;
+use crate::runtime::workers::Workers;
+
+/// Monotonic time, which is virtual in a simulation.
+pub type Moment = tokio::time::Instant;
+
+pub fn now() -> Moment {
+    Moment::now()
+}
+
+/// Monotonic time that, unlike [`Moment`], keeps advancing while the machine is suspended. Leases use it, because other
+/// nodes keep running during a suspend. Values are comparable only within one start of a node.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub struct BootTime {
+    nanos: u64,
+}
+
+impl BootTime {
+    pub fn after_boot(elapsed: Duration) -> BootTime {
+        BootTime { nanos: elapsed.as_nanos().try_into().unwrap_or(u64::MAX) }
+    }
+
+    pub fn nanos(self) -> u64 {
+        self.nanos
+    }
+}
+
+impl Add<Duration> for BootTime {
+    type Output = BootTime;
+
+    fn add(self, later: Duration) -> BootTime {
+        BootTime::after_boot(Duration::from_nanos(self.nanos).saturating_add(later))
+    }
+}
+
+/// Receives a node's internal events, so that a simulation can check invariants.
+pub trait Observer: Send + Sync {
+    /// `store` assigned a dot to a write.
+    fn minted(&self, store: StoreId, key: &Key, dot: Dot, object: &Object);
+
+    /// `store` relied on its lease: its replica responded as leased, or its coordinator completed a strict request.
+    /// This must never happen after the coordination service has expired the lease's session.
+    fn strict_counted(&self, _store: StoreId) {}
+
+    /// `store` purged a tombstone.
+    fn reaped(&self, _store: StoreId, _key: &Key) {}
+
+    /// `store` dropped the bytes of a value that expired at this Unix time.
+    fn stripped(&self, _store: StoreId, _key: &Key, _expired_ms: u64) {}
+
+    /// The node of `store` published a ring. Epochs increase within one start.
+    fn published(&self, _store: StoreId, _ring: &Ring) {}
+}
+
+/// Selects an independent random stream, so that one use of randomness does not affect the others.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Purpose {
+    /// Replica incarnations.
+    Incarnation = 1,
+    /// Reconnect jitter.
+    Reconnect = 2,
+    /// Simulated disk latency.
+    Disk = 3,
+    /// IDs and jitter during bootstrap.
+    Bootstrap = 4,
+    /// The starting point of the Merkle verification cycle.
+    Verify = 5,
+    /// Choosing a random item to return.
+    Pick = 6,
+}
+
+#[derive(Clone)]
+enum Placement {
+    /// Everything runs on the current event loop.
+    Here,
+    /// One thread per event loop: the handles of all, and the arbiters that this environment must stop.
+    Arbiters(Arc<Vec<ArbiterHandle>>, Arc<Mutex<Vec<Arbiter>>>),
+}
+
+/// A node's environment. Cheap to clone.
+#[derive(Clone)]
+pub struct Env {
+    placement: Placement,
+    seed: [u8; 32],
+    arbiters: usize,
+    simulated: Option<Simulated>,
+    clocks: Arc<Clocks>,
+    /// The origin of a simulated node's [`BootTime`].
+    made: Moment,
+    hybrid: Arc<HybridClock>,
+    watchdog: Arc<Watchdog>,
+    workers: Workers,
+    settings: Arc<Settings>,
+}
+
+/// The parameters that a simulation controls.
+#[derive(Clone)]
+pub struct Simulated {
+    /// The seed of all the node's randomness. The caller must use a different one for each start.
+    pub seed: u64,
+    /// The wall clock's offset. May change while the node runs.
+    pub skew_ms: Arc<AtomicI64>,
+    /// The longest fsync latency. May change while the node runs.
+    pub sync_us_max: Arc<AtomicU64>,
+    pub observer: Arc<dyn Observer>,
+}
+
+impl Env {
+    /// Uses real threads, the machine's clocks and OS randomness. Must be called inside an actix system.
+    pub fn real(arbiters: usize) -> Env {
+        let mut seed = [0; 32];
+        rand::rngs::OsRng.unwrap_err().fill_bytes(&mut seed);
+        let started: Vec<Arbiter> = (1..arbiters).map(|_| Arbiter::new()).collect();
+        let handles: Vec<_> = std::iter::once(Arbiter::current()).chain(started.iter().map(Arbiter::handle)).collect();
+        let watchdog = Arc::new(Watchdog::default());
+        for (index, handle) in handles.iter().enumerate() {
+            handle.spawn(watchdog.heartbeat(format!("arbiter {index}")));
+        }
+        handles[0].spawn(watchdog.check_stages());
+        let computations = Arc::default();
+        watchdog.watch("computations", &computations, Duration::ZERO);
+        Env {
+            placement: Placement::Arbiters(Arc::new(handles), Arc::new(Mutex::new(started))),
+            seed,
+            arbiters,
+            simulated: None,
+            clocks: Arc::default(),
+            made: now(),
+            hybrid: Arc::default(),
+            watchdog,
+            workers: Workers::with_threads(arbiters, computations),
+            settings: Arc::default(),
+        }
+    }
+
+    /// Runs `arbiters` logical event loops on the current one.
+    pub fn simulated(arbiters: usize, simulated: Simulated) -> Env {
+        let mut seed = [0; 32];
+        rand::rngs::SmallRng::seed_from_u64(simulated.seed).fill_bytes(&mut seed);
+        Env {
+            placement: Placement::Here,
+            seed,
+            arbiters,
+            simulated: Some(simulated),
+            clocks: Arc::default(),
+            made: now(),
+            hybrid: Arc::default(),
+            watchdog: Arc::default(),
+            workers: Workers::simulated(),
+            settings: Arc::default(),
+        }
+    }
+
+    /// Gives the node the configuration keys that a `Config` cannot hold.
+    #[must_use]
+    pub fn with_settings(self, settings: Settings) -> Env {
+        Env { settings: Arc::new(settings), ..self }
+    }
+
+    #[doc(hidden)]
+    pub fn settings(&self) -> &Settings {
+        &self.settings
+    }
+
+    pub fn arbiters(&self) -> usize {
+        self.arbiters
+    }
+
+    /// Whether blocking I/O can be moved to another thread. False in a simulation.
+    pub fn has_threads(&self) -> bool {
+        matches!(self.placement, Placement::Arbiters(..))
+    }
+
+    #[doc(hidden)]
+    pub fn watchdog(&self) -> &Watchdog {
+        &self.watchdog
+    }
+
+    #[doc(hidden)]
+    pub fn workers(&self) -> &Workers {
+        &self.workers
+    }
+
+    /// A random stream determined by the seed, `place` and `purpose`.
+    pub fn rng(&self, place: u64, purpose: Purpose) -> StdRng {
+        let mut seed = self.seed;
+        seed.iter_mut().zip(place.to_le_bytes()).for_each(|(s, p)| *s ^= p);
+        seed[31] ^= purpose as u8;
+        StdRng::from_seed(seed)
+    }
+
+    /// Unix time in milliseconds, corrected if the majority of nodes contradicts this node's clock.
+    pub fn wall_ms(&self) -> u64 {
+        self.clocks.right_ms(self.own_wall_ms(), || self.boot_time())
+    }
+
+    pub fn clocks(&self) -> &Clocks {
+        &self.clocks
+    }
+
+    /// The latest expiry whose value may be stripped in a ring of this many members, if enough clocks are known.
+    pub(crate) fn expiry_horizon_ms(&self, horizon: &mut Horizon, members: usize) -> Option<u64> {
+        self.clocks.horizon_ms(horizon, members, self.wall_ms(), self.boot_time())
+    }
+
+    #[doc(hidden)]
+    pub fn uptime(&self) -> Duration {
+        self.made.elapsed()
+    }
+
+    /// Records a peer's time sample.
+    pub(crate) fn tell_clock(&self, by: &Member, told: Told) {
+        self.clocks.tell(by, told, self.own_wall_ms(), self.boot_time());
+        let (right_us, since_boot) = self.right_us();
+        self.hybrid.hear(told.wall_ms * 1000, right_us, since_boot);
+    }
+
+    /// A hybrid logical clock timestamp for a new version.
+    pub fn timestamp(&self) -> Timestamp {
+        let (right_us, since_boot) = self.right_us();
+        self.hybrid.now(right_us, since_boot)
+    }
+
+    /// Uncorrected Unix time in milliseconds.
+    pub(crate) fn own_wall_ms(&self) -> u64 {
+        self.own_wall_us() / 1000
+    }
+
+    /// Like [`Env::wall_ms`], in microseconds, and the time since boot.
+    fn right_us(&self) -> (u64, Duration) {
+        let (own_us, since_boot) = (self.own_wall_us(), self.since_boot());
+        let right_ms = self.clocks.right_ms(own_us / 1000, || BootTime::after_boot(since_boot));
+        (right_ms * 1000 + own_us % 1000, since_boot)
+    }
+
+    fn own_wall_us(&self) -> u64 {
+        let skew_ms = self.simulated.as_ref().map_or(0, |s| s.skew_ms.load(Ordering::Relaxed));
+        (net::wall().as_micros() as i64).saturating_add(skew_ms * 1000).max(0) as u64
+    }
+
+    /// The current time on the clock that counts suspend. A simulated node is never suspended.
+    pub fn boot_time(&self) -> BootTime {
+        BootTime::after_boot(self.since_boot())
+    }
+
+    fn since_boot(&self) -> Duration {
+        if self.simulated.is_some() { self.made.elapsed() } else { clock::since_boot() }
+    }
+
+    pub fn observer(&self) -> Option<&dyn Observer> {
+        self.simulated.as_ref().map(|s| &*s.observer)
+    }
+
+    /// Draws the latency of one simulated fsync.
+    pub fn sync_latency(&self, rng: &mut impl rand::Rng) -> Duration {
+        let most = self.simulated.as_ref().map_or(0, |s| s.sync_us_max.load(Ordering::Relaxed));
+        Duration::from_micros(rng.random_range(0..=most))
+    }
+
+    /// Starts an actor on an arbiter. The index wraps around.
+    pub fn start<A, F>(&self, arbiter: usize, make: F) -> Addr<A>
+    where
+        A: Actor<Context = Context<A>>,
+        F: FnOnce(&mut Context<A>) -> A + Send + 'static,
+    {
+        match &self.placement {
+            Placement::Here => A::create(make),
+            Placement::Arbiters(handles, _) => A::start_in_arbiter(&handles[arbiter % handles.len()], make),
+        }
+    }
+
+    pub fn spawn<F, T>(&self, arbiter: usize, make: F)
+    where
+        F: FnOnce() -> T + Send + 'static,
+        T: Future<Output = ()> + 'static,
+    {
+        match &self.placement {
+            Placement::Here => {
+                actix_rt::spawn(make());
+            }
+            Placement::Arbiters(handles, _) => {
+                handles[arbiter % handles.len()].spawn_fn(move || {
+                    actix_rt::spawn(make());
+                });
+            }
+        }
+    }
+
+    /// Takes ownership of an extra arbiter, so that [`Env::stop_arbiters`] stops it too.
+    pub fn keep(&self, arbiter: Arbiter) -> ArbiterHandle {
+        let handle = arbiter.handle();
+        handle.spawn(self.watchdog.heartbeat("auxiliary arbiter".into()));
+        if let Placement::Arbiters(_, started) = &self.placement {
+            started.lock().expect("no panic while the arbiters are locked").push(arbiter);
+        }
+        handle
+    }
+
+    /// Stops the arbiters that this environment owns, and waits until their actors are dropped.
+    pub fn stop_arbiters(&self) {
+        let Placement::Arbiters(_, started) = &self.placement else { return };
+        let started = std::mem::take(&mut *started.lock().expect("no panic while the arbiters are locked"));
+        for arbiter in &started {
+            arbiter.stop();
+        }
+        for arbiter in started {
+            if arbiter.join().is_err() {
+                log::error!("an event-loop thread panicked");
+            }
+        }
+    }
+}

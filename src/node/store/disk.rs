@@ -1,0 +1,482 @@
+//! The disk writer: one thread that performs all of a node's storage writes, with group commit.
+//!
+//! A write can block indefinitely, so no event loop makes one. Replicas submit batches; the thread applies all queued
+//! batches as one, fsyncs once, and sends each replica a [`Flushed`] message. With `sync = "interval"` it replies after
+//! applying and fsyncs periodically. With `"never"` it leaves flushing to the operating system. In simulation, a task
+//! with random virtual latencies replaces the thread. A bulk write is applied in slices between the other batches.
+//!
+//! The [`Gate`] says whether the store accepts writes. While the disk is nearly full it accepts only those that free
+//! space, such as deletes. After a failed write or fsync it accepts none, because the disk's contents are unknown until
+//! a restart reads them. If the cause was a full disk, the node restarts itself once there is space.
+
+mod bulk;
+
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
+use std::sync::{Arc, Mutex, OnceLock};
+use std::thread::JoinHandle;
+use std::time::Duration;
+
+use actix::Recipient;
+use kv_config::{StorageConfig, SyncPolicy};
+use kv_core::mutant;
+use kv_storage::{Batch, Engine, StorageError, disk};
+use tokio::sync::{Notify, oneshot};
+
+use self::bulk::BulkQueue;
+use crate::actors::replica::messages::{Flushed, Unwritten};
+use crate::runtime::env::{Env, Moment, Purpose, now};
+use crate::stats::{Counter, Latency, Stats};
+
+/// The sequence number of a batch, counted per replica.
+pub type Ticket = u64;
+
+/// How often the engine's health and the free space are checked.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Whether a store accepts writes.
+#[derive(Debug, Default)]
+pub struct Gate {
+    failed: OnceLock<String>,
+    full: AtomicBool,
+    /// Whether so little is free that the engine rejects deletes too.
+    exhausted: AtomicBool,
+    /// Whether the disk was full when the write failed.
+    was_full: AtomicBool,
+    /// Notified when such a disk has space again.
+    room: Notify,
+}
+
+impl Gate {
+    /// The reason why writes other than deletes are rejected, if they are.
+    pub fn closed(&self) -> Option<String> {
+        let full = || match self.exhausted.load(Ordering::Relaxed) {
+            true => "its disk is full, so it accepts no writes, not even deletes, until space is freed",
+            false => {
+                "its disk is nearly full, so it accepts only deletes, removals of elements and TTL changes until \
+                 space is freed (storage.disk_free_bytes_min)"
+            }
+        };
+        self.failure().or_else(|| self.is_full().then(full).map(str::to_string))
+    }
+
+    /// The reason why all writes are rejected, if they are.
+    pub fn failure(&self) -> Option<String> {
+        self.failed.get().cloned()
+    }
+
+    /// Resolves when the store has failed because its disk was full, and the disk has space again.
+    pub async fn can_be_reopened(&self) {
+        self.room.notified().await;
+    }
+
+    /// Whether all writes are accepted.
+    pub fn is_open(&self) -> bool {
+        !self.has_failed() && !self.is_full()
+    }
+
+    fn is_full(&self) -> bool {
+        self.full.load(Ordering::Relaxed)
+    }
+
+    /// Whether a write or fsync has failed, leaving the disk's contents unknown.
+    pub fn has_failed(&self) -> bool {
+        self.failed.get().is_some()
+    }
+
+    fn fail(&self, reason: String, was_full: bool) {
+        let advice = match was_full {
+            true => "the disk is full; the node restarts itself once space is freed",
+            false => "check the disk, then restart the node",
+        };
+        if self.failed.set(format!("{reason}: {advice}")).is_ok() {
+            self.was_full.store(was_full, Ordering::Relaxed);
+            log::error!("this replica rejects all writes: {}", self.failed.get().map_or("", String::as_str));
+        }
+    }
+
+    fn update_free_space(&self, bytes_free: u64, bytes_wanted: u64) {
+        let full = bytes_free < bytes_wanted;
+        if self.full.swap(full, Ordering::Relaxed) != full {
+            let [free, wanted] = [bytes_free, bytes_wanted].map(|bytes| bytes >> 20);
+            if full {
+                log::warn!(
+                    "the disk is nearly full ({free} MiB free): only removals are accepted until {wanted} MiB are free"
+                );
+            } else {
+                log::warn!("the disk has free space again ({free} MiB)");
+            }
+        }
+        if !full && self.has_failed() && self.was_full.load(Ordering::Relaxed) {
+            self.room.notify_one();
+        }
+    }
+}
+
+/// Links batches that build on each other. Once the engine has rejected one, the writer rejects the rest.
+#[derive(Clone, Default)]
+pub(crate) struct Chain(Arc<AtomicBool>);
+
+impl Chain {
+    pub fn is_broken(&self) -> bool {
+        self.0.load(Ordering::Relaxed)
+    }
+}
+
+enum ToThread {
+    Write(Job),
+    /// The flag cancels what has not been applied yet.
+    Bulk(Job, Arc<AtomicBool>),
+    /// Write what is queued, fsync and exit.
+    Finish,
+}
+
+/// The recipient of a batch's result.
+enum Completion {
+    Replica(Recipient<Flushed>, Ticket),
+    Task(oneshot::Sender<Result<(), Unwritten>>),
+}
+
+struct Job {
+    completion: Completion,
+    /// Emptied when it is applied.
+    batch: Batch,
+    bytes: usize,
+    since: Moment,
+    chain: Option<Chain>,
+}
+
+impl Job {
+    fn new(completion: Completion, batch: Batch, chain: Option<Chain>) -> Job {
+        Job { completion, bytes: batch.bytes(), batch, since: now(), chain }
+    }
+}
+
+/// The queue's size and latency, for admission control.
+#[derive(Debug)]
+struct Backlog {
+    /// Submitted and not yet reported to the replicas.
+    bytes: AtomicUsize,
+    /// The longest wait in the last group commit.
+    waited_us: AtomicU64,
+    /// When the current group commit began, in microseconds since `made` plus one; zero if none is running.
+    begun_us: AtomicU64,
+    made: Moment,
+}
+
+impl Backlog {
+    fn new() -> Arc<Backlog> {
+        let [waited_us, begun_us] = [0, 0].map(AtomicU64::new);
+        Arc::new(Backlog { bytes: AtomicUsize::new(0), waited_us, begun_us, made: now() })
+    }
+
+    fn begin(&self) {
+        self.begun_us.store(self.made.elapsed().as_micros() as u64 + 1, Ordering::Relaxed);
+    }
+
+    fn end(&self, waited: Duration) {
+        self.waited_us.store(waited.as_micros() as u64, Ordering::Relaxed);
+        self.begun_us.store(0, Ordering::Relaxed);
+    }
+
+    /// The latency of the last group commit or the age of the current one, whichever is greater.
+    fn delay(&self) -> Duration {
+        let begun = self.begun_us.load(Ordering::Relaxed);
+        if begun == 0 && self.bytes.load(Ordering::Relaxed) == 0 {
+            return Duration::ZERO;
+        }
+        let taken = if begun == 0 { 0 } else { (self.made.elapsed().as_micros() as u64 + 1).saturating_sub(begun) };
+        Duration::from_micros(taken.max(self.waited_us.load(Ordering::Relaxed)))
+    }
+}
+
+/// A handle to the disk writer. The queue has no limit of its own: replicas reject writes while it is too long.
+#[derive(Clone)]
+pub struct Disk {
+    queue: Queue,
+    backlog: Arc<Backlog>,
+    thread: Arc<Mutex<Option<JoinHandle<()>>>>,
+}
+
+#[derive(Clone)]
+enum Queue {
+    Thread(Sender<ToThread>),
+    Task(Arc<(Mutex<Vec<Job>>, Notify)>),
+}
+
+/// Returns a disk's free bytes, or `None` if there is no disk.
+pub type FreeSpace = Box<dyn Fn() -> Option<u64> + Send>;
+
+impl Disk {
+    /// Starts the thread, or the simulated task, that writes to `engine`. The thread exits when all handles are
+    /// dropped.
+    pub fn start(
+        env: &Env,
+        engine: Arc<dyn Engine>,
+        config: &StorageConfig,
+        free_space: FreeSpace,
+        stats: Arc<Stats>,
+    ) -> (Disk, Arc<Gate>) {
+        let (gate, backlog) = (Arc::new(Gate::default()), Backlog::new());
+        let writer = Writer {
+            backlog: backlog.clone(),
+            engine,
+            policy: config.sync,
+            interval: Duration::from_millis(config.sync_interval_ms),
+            space: (free_space, config.disk_free_bytes_min),
+            gate: gate.clone(),
+            stats,
+        };
+        if env.has_threads() {
+            let (sender, receiver) = channel();
+            let thread = std::thread::Builder::new()
+                .name("kv-disk".into())
+                .spawn(move || writer.run(receiver))
+                .expect("the operating system gives a thread");
+            let thread = Arc::new(Mutex::new(Some(thread)));
+            return (Disk { queue: Queue::Thread(sender), backlog, thread }, gate);
+        }
+        let queue = Arc::new((Mutex::new(vec![]), Notify::new()));
+        actix_rt::spawn(writer.run_simulated(queue.clone(), env.clone()));
+        (Disk { queue: Queue::Task(queue), backlog, thread: Arc::default() }, gate)
+    }
+
+    /// Submits a batch. `replica` gets a [`Flushed`] once the batch is as durable as the sync policy requires.
+    pub fn submit(&self, replica: Recipient<Flushed>, ticket: Ticket, batch: Batch) {
+        self.submit_chained(replica, ticket, batch, None);
+    }
+
+    pub(crate) fn submit_chained(
+        &self,
+        replica: Recipient<Flushed>,
+        ticket: Ticket,
+        batch: Batch,
+        chain: Option<Chain>,
+    ) {
+        self.enqueue(Completion::Replica(replica, ticket), batch, chain);
+    }
+
+    pub(crate) fn submit_awaited(&self, batch: Batch) -> oneshot::Receiver<Result<(), Unwritten>> {
+        let (sender, receiver) = oneshot::channel();
+        self.enqueue(Completion::Task(sender), batch, None);
+        receiver
+    }
+
+    /// Submits a batch that need not be atomic, and that later batches may overtake. Its changes keep their order.
+    pub(crate) fn submit_bulk(
+        &self,
+        batch: Batch,
+        is_cancelled: Arc<AtomicBool>,
+    ) -> oneshot::Receiver<Result<(), Unwritten>> {
+        let Queue::Thread(thread) = &self.queue else { return self.submit_awaited(batch) };
+        let (sender, receiver) = oneshot::channel();
+        let job = Job::new(Completion::Task(sender), batch, None);
+        self.backlog.bytes.fetch_add(job.bytes, Ordering::Relaxed);
+        drop(thread.send(ToThread::Bulk(job, is_cancelled)));
+        receiver
+    }
+
+    fn enqueue(&self, completion: Completion, batch: Batch, chain: Option<Chain>) {
+        let job = Job::new(completion, batch, chain);
+        self.backlog.bytes.fetch_add(job.bytes, Ordering::Relaxed);
+        match &self.queue {
+            // Sending fails only after `finish`, when no replica waits for a result.
+            Queue::Thread(sender) => drop(sender.send(ToThread::Write(job))),
+            Queue::Task(queue) => {
+                queue.0.lock().expect("no panic while the queue is locked").push(job);
+                queue.1.notify_one();
+            }
+        }
+    }
+
+    /// Bytes submitted and not yet reported as flushed.
+    pub fn waiting_bytes(&self) -> usize {
+        self.backlog.bytes.load(Ordering::Relaxed)
+    }
+
+    /// An estimate of the minimum latency of a batch submitted now.
+    pub fn delay(&self) -> Duration {
+        self.backlog.delay()
+    }
+
+    /// Blocks until all submitted batches are written, and fsynced unless the policy is `never`. Call it last.
+    pub fn finish(&self) {
+        if let Queue::Thread(sender) = &self.queue {
+            drop(sender.send(ToThread::Finish));
+        }
+        let thread = self.thread.lock().expect("no panic while a thread is joined").take();
+        if thread.is_some_and(|thread| thread.join().is_err()) {
+            log::error!("the disk thread panicked");
+        }
+    }
+}
+
+struct Writer {
+    engine: Arc<dyn Engine>,
+    backlog: Arc<Backlog>,
+    policy: SyncPolicy,
+    interval: Duration,
+    space: (FreeSpace, u64),
+    gate: Arc<Gate>,
+    stats: Arc<Stats>,
+}
+
+impl Writer {
+    fn run(self, queue: Receiver<ToThread>) {
+        let (mut synced, mut checked, mut dirty, mut finished) = (now(), now(), false, false);
+        // An applied bulk write shares the fsync of the next group commit.
+        let (mut bulk, mut applied_bulk) = (BulkQueue::default(), None);
+        self.check_health();
+        while !finished || !bulk.is_empty() || applied_bulk.is_some() {
+            let wait = match dirty {
+                _ if !bulk.is_empty() || applied_bulk.is_some() => Duration::ZERO,
+                true => self.interval.saturating_sub(synced.elapsed()),
+                false => CHECK_INTERVAL,
+            };
+            let received: Vec<ToThread> = match queue.recv_timeout(wait) {
+                Ok(first) => std::iter::once(first).chain(queue.try_iter()).collect(),
+                Err(RecvTimeoutError::Timeout) => vec![],
+                Err(RecvTimeoutError::Disconnected) => vec![ToThread::Finish],
+            };
+            let mut batch = vec![];
+            for item in received {
+                match item {
+                    ToThread::Write(job) => batch.push(job),
+                    ToThread::Bulk(job, is_cancelled) => bulk.push(job, is_cancelled),
+                    ToThread::Finish => finished = true,
+                }
+            }
+            let request_bytes = batch.iter().map(|job| job.bytes).sum();
+            batch.extend(applied_bulk.take());
+            dirty |= self.policy == SyncPolicy::Interval && !batch.is_empty();
+            if !batch.is_empty() {
+                let applied = self.apply(&mut batch);
+                self.report(batch, applied.and_then(|()| self.sync_if_always()));
+            }
+            match bulk.advance(request_bytes, |slice| self.engine.apply(slice)) {
+                Some((job, Some(Ok(())))) => applied_bulk = Some(Job { since: now(), ..job }),
+                Some((job, Some(Err(error)))) => self.report(vec![Job { since: now(), ..job }], Err(error)),
+                Some((job, None)) => _ = self.backlog.bytes.fetch_sub(job.bytes, Ordering::Relaxed),
+                None => {}
+            }
+            if dirty && synced.elapsed() >= self.interval {
+                self.sync_unawaited();
+                (dirty, synced) = (false, now());
+            }
+            if checked.elapsed() >= CHECK_INTERVAL {
+                self.check_health();
+                checked = now();
+            }
+        }
+        if self.policy != SyncPolicy::Never {
+            self.sync_unawaited();
+        }
+    }
+
+    async fn run_simulated(self, queue: Arc<(Mutex<Vec<Job>>, Notify)>, env: Env) {
+        let mut rng = env.rng(0, Purpose::Disk);
+        loop {
+            queue.1.notified().await;
+            let mut jobs = std::mem::take(&mut *queue.0.lock().expect("no panic while the queue is locked"));
+            if jobs.is_empty() {
+                continue;
+            }
+            let result = self.apply(&mut jobs);
+            if mutant!(AnswerBeforeDurable) {
+                self.report(jobs, result);
+                tokio::time::sleep(self.interval).await;
+                self.sync_unawaited();
+                continue;
+            }
+            tokio::time::sleep(env.sync_latency(&mut rng)).await;
+            self.report(jobs, result.and_then(|()| self.sync_if_always()));
+        }
+    }
+
+    fn apply(&self, jobs: &mut [Job]) -> Result<(), StorageError> {
+        self.backlog.begin();
+        if jobs.iter().filter_map(|job| job.chain.as_ref()).any(Chain::is_broken) {
+            return Err(StorageError::DiskFull { path: "engine".into(), bytes_free: (self.space.0)().unwrap_or(0) });
+        }
+        let mut all = Batch::default();
+        for Job { batch, .. } in jobs {
+            // There is usually only one job.
+            match all.changes.is_empty() {
+                true => std::mem::swap(&mut all, batch),
+                false => all.changes.append(&mut batch.changes),
+            }
+        }
+        self.engine.apply(all)
+    }
+
+    fn sync_if_always(&self) -> Result<(), StorageError> {
+        if self.policy != SyncPolicy::Always {
+            return Ok(());
+        }
+        self.stats.count(Counter::Syncs);
+        self.engine.sync()
+    }
+
+    /// An fsync that no batch waits for. If it fails, the store fails.
+    fn sync_unawaited(&self) {
+        self.stats.count(Counter::Syncs);
+        if let Err(error) = self.engine.sync() {
+            self.failed(error);
+        }
+    }
+
+    /// Sends the result to the replicas. A batch that was certainly not applied fails alone. Any other error leaves the
+    /// disk's contents unknown, so all later batches fail too.
+    fn report(&self, jobs: Vec<Job>, result: Result<(), StorageError>) {
+        let unwritten = match result {
+            Err(error) if error.is_surely_unapplied() => {
+                self.stats.count(Counter::StorageErrors);
+                jobs.iter()
+                    .filter_map(|job| job.chain.as_ref())
+                    .for_each(|chain| chain.0.store(true, Ordering::Relaxed));
+                log::warn!("storage rejected a batch and wrote none of it: {error}");
+                Some(Unwritten { reason: error.to_string(), engine_shows_it: false })
+            }
+            Err(error) => {
+                self.failed(error);
+                None
+            }
+            Ok(()) => None,
+        };
+        let lasting = |reason: &String| Unwritten { reason: reason.clone(), engine_shows_it: true };
+        let unwritten = self.gate.failed.get().map(lasting).or(unwritten);
+        self.backlog.end(jobs.iter().map(|job| job.since.elapsed()).max().unwrap_or_default());
+        for job in jobs {
+            self.stats.measure(Latency::Disk, job.since.elapsed());
+            self.backlog.bytes.fetch_sub(job.bytes, Ordering::Relaxed);
+            let result = unwritten.clone().map_or(Ok(()), Err);
+            match job.completion {
+                Completion::Replica(replica, ticket) => replica.do_send(Flushed { ticket, result }),
+                Completion::Task(task) => drop(task.send(result)),
+            }
+        }
+    }
+
+    fn failed(&self, error: StorageError) {
+        self.stats.count(Counter::StorageErrors);
+        // A background failure is noticed late, possibly when there is space again.
+        let was_full = self.gate.is_full() || (self.space.0)().is_some_and(|free| free < self.bytes_wanted());
+        self.gate.fail(error.to_string(), was_full);
+    }
+
+    fn check_health(&self) {
+        if let Err(error) = self.engine.check()
+            && !self.gate.has_failed()
+        {
+            self.failed(error);
+        }
+        if let Some(free) = (self.space.0)() {
+            self.gate.exhausted.store(free < disk::write_floor(self.space.1), Ordering::Relaxed);
+            self.gate.update_free_space(free, self.bytes_wanted());
+        }
+    }
+
+    fn bytes_wanted(&self) -> u64 {
+        self.engine.bytes_wanted(self.space.1)
+    }
+}

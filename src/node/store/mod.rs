@@ -1,0 +1,4 @@
+//! Access to the storage engine: the [`disk`] writer, and the [`pages`] of collections.
+
+pub mod disk;
+pub mod pages;
