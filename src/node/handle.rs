@@ -13,16 +13,15 @@ use crate::actors::coordinator::messages::{Call, Calls, OrderedCall, OrderedCall
 use crate::actors::replica::Replica;
 use crate::admin::gateway::Gateway;
 use crate::admin::inspector::Inspector;
-use crate::backup::archivist::Archivist;
 use crate::clients::access::Guard;
 use crate::clients::admission::Admission;
 use crate::clients::lister::Lister;
+use crate::clients::lister::sizes::KnownSizes;
 use crate::cluster::lease::Lease;
 use crate::cluster::view::{SharedHealth, SharedRing};
 use crate::peers::peer_calls::PeerCalls;
 use crate::peers::stores::arbiter_of;
 use crate::redis::RedisState;
-use crate::redis::script_cache::ScriptCache;
 use crate::repair::anti_entropy::AntiEntropy;
 use crate::repair::reap::Reaper;
 use crate::repair::transfer::Mover;
@@ -43,21 +42,8 @@ pub struct NodeHandle {
     pub replicas: Arc<Vec<Addr<Replica>>>,
     /// One per arbiter.
     pub pools: Arc<Vec<Addr<ConnectionPool>>>,
-    /// The peers that the first arbiter reaches.
-    pub(crate) health: SharedHealth,
-    pub(crate) inspector: Addr<Inspector>,
-    pub(crate) archivist: Addr<Archivist>,
-    pub(crate) lister: Addr<Lister>,
-    /// Set when a stopping node has answered its last request. Each inbound link holds a receiver until its peer knows.
-    pub(crate) drained: tokio::sync::watch::Sender<bool>,
-    #[doc(hidden)]
-    pub scripts: Arc<ScriptCache>,
-    pub(crate) sizes: Arc<crate::clients::lister::sizes::KnownSizes>,
     #[doc(hidden)]
     pub redis: Arc<RedisState>,
-    pub(crate) interpret: Interpret,
-    /// One per arbiter.
-    pub(crate) peer_calls: Arc<Vec<Addr<PeerCalls>>>,
     pub mover: Addr<Mover>,
     pub reaper: Addr<Reaper>,
     pub anti_entropy: Addr<AntiEntropy>,
@@ -68,6 +54,21 @@ pub struct NodeHandle {
     pub admission: Arc<Admission>,
     pub stats: Arc<Stats>,
     pub env: Env,
+    pub(crate) inner: Arc<Internals>,
+}
+
+/// The parts that listeners reach only through methods.
+pub(crate) struct Internals {
+    /// The peers that the first arbiter reaches.
+    pub health: SharedHealth,
+    pub inspector: Addr<Inspector>,
+    pub lister: Addr<Lister>,
+    /// Set when a stopping node has answered its last request. Each inbound link holds a receiver until its peer knows.
+    pub drained: tokio::sync::watch::Sender<bool>,
+    pub sizes: KnownSizes,
+    pub interpret: Interpret,
+    /// One per arbiter.
+    pub peer_calls: Vec<Addr<PeerCalls>>,
 }
 
 impl NodeHandle {

@@ -32,6 +32,7 @@ pub mod admin;
 pub mod backup;
 pub mod clients;
 pub mod cluster;
+mod context;
 pub mod groups;
 mod handle;
 pub mod peers;

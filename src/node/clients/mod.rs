@@ -3,3 +3,15 @@
 pub mod access;
 pub mod admission;
 pub mod lister;
+
+use actix::prelude::*;
+
+use self::lister::{Lister, ListerParts};
+use crate::actors::replica::ReplicaParts;
+use crate::context::NodeContext;
+
+pub(crate) fn start_lister(context: &NodeContext) -> Addr<Lister> {
+    let ReplicaParts { store, ring, stats, env, .. } = context.shared.clone();
+    let (config, health, replicas) = (context.config.clone(), context.health[0].clone(), context.replicas.clone());
+    context.shared.env.start(0, move |_| Lister::new(ListerParts { store, config, ring, health, replicas, stats, env }))
+}

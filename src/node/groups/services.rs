@@ -49,7 +49,7 @@ impl Services {
     }
 
     pub fn interpret(&self) -> Interpret {
-        self.node.interpret
+        self.node.inner.interpret
     }
 
     pub fn is_reachable(&self, arbiter: usize, store: StoreId) -> bool {

@@ -93,7 +93,7 @@ struct Inbound {
 impl Inbound {
     /// Tells the peer when this node has drained, and holds up the stop until the peer confirms. Never returns.
     async fn announce_drain(&self) -> io::Result<()> {
-        let mut drained = self.node.drained.subscribe();
+        let mut drained = self.node.inner.drained.subscribe();
         if drained.wait_for(|is_drained| *is_drained).await.is_ok() {
             let _ = self.outbox.push(ToCoordinator::Drained);
             self.drain_confirmed.notified().await;
@@ -134,7 +134,7 @@ impl Inbound {
                             forwards.extend(self.admit(id, epoch, request, arrived, deadline, &answers));
                         }
                         ToReplica::Script { id, request } => {
-                            let source = self.node.scripts.serve(request);
+                            let source = self.node.redis.scripts.serve(request);
                             let _ = self.outbox.push(ToCoordinator::Script { id, source });
                         }
                         ToReplica::ForwardOrdered { id, epoch, deadline_ms, request, expires_ms } => {

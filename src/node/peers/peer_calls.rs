@@ -47,7 +47,7 @@ impl NodeHandle {
     }
 
     pub(crate) fn peer_caller(&self, arbiter: usize) -> PeerCaller {
-        PeerCaller { calls: self.peer_calls[arbiter].clone(), pool: self.pools[arbiter].clone().recipient() }
+        PeerCaller { calls: self.inner.peer_calls[arbiter].clone(), pool: self.pools[arbiter].clone().recipient() }
     }
 }
 

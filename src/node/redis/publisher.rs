@@ -115,7 +115,7 @@ impl Publisher {
         queues.retain(|store, _| is_peer(node, *store));
         for peer in view.ring.members().iter().map(|member| member.store).filter(|store| is_peer(node, *store)) {
             let shared = queues.entry(peer).or_insert_with(|| Arc::new(Queue::new(first, self.previous_ms).into()));
-            let (mut queue, is_reachable) = (lock(shared), node.health.load().contains(&peer));
+            let (mut queue, is_reachable) = (lock(shared), node.inner.health.load().contains(&peer));
             while queue.bytes > node.config.node.limits.link_queue_bytes_max as usize {
                 queue.discard_oldest(node.env.wall_ms());
             }

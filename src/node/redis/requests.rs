@@ -134,7 +134,7 @@ impl NodeHandle {
         let on_siblings = self.ring.load().buckets.settings(&key.bucket).resp_siblings;
         let setting = Setting { limits: &self.config.node.limits.object, now_ms: self.env.wall_ms(), on_siblings };
         let mut state = KeyState::new(key.clone(), values, None).with_environment(self.collection_environment());
-        let result = (self.interpret)(program, &mut state, &setting);
+        let result = (self.inner.interpret)(program, &mut state, &setting);
         if result.as_ref().err().and_then(PageError::of) == Some(PageError::Corrupt) {
             self.verify_collection(key);
         }

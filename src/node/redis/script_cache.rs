@@ -122,19 +122,19 @@ impl NodeHandle {
     /// Looks up a hexadecimal digest on this node, then on every reachable peer.
     #[doc(hidden)]
     pub async fn find_script(&self, digest: &[u8]) -> Option<Bytes> {
-        if let Some(source) = self.scripts.get(digest) {
+        if let Some(source) = self.redis.scripts.get(digest) {
             return Some(source);
         }
         let digest = parse_digest(digest)?;
         let source = self.broadcast(ScriptRequest::Find(digest)).await?;
-        self.scripts.lock().insert(digest, &source);
+        self.redis.scripts.lock().insert(digest, &source);
         Some(source)
     }
 
     /// Empties the cache of this node and of every reachable peer.
     #[doc(hidden)]
     pub async fn flush_scripts(&self) {
-        self.scripts.serve(ScriptRequest::Flush);
+        self.redis.scripts.serve(ScriptRequest::Flush);
         self.broadcast(ScriptRequest::Flush).await;
     }
 

@@ -164,7 +164,7 @@ impl NodeHandle {
     }
 
     fn is_cut_off(&self) -> bool {
-        let reached = self.health.load();
+        let reached = self.inner.health.load();
         !self.ring.load().can_serve_default(|store| *store == self.start.store || reached.contains(store))
     }
 

@@ -25,7 +25,7 @@ const NO_SCRIPT: CommandError =
 /// Whether a call has to wait for other nodes, in [`prefetch`] or [`StagedScripts::commit`].
 pub fn needs_peers(call: &Call, client: &Client) -> bool {
     match call.command.handler {
-        Handler::Scripting(Scripting::EvalSha) => client.node().scripts.get(&call.words[1]).is_none(),
+        Handler::Scripting(Scripting::EvalSha) => client.node().redis.scripts.get(&call.words[1]).is_none(),
         Handler::Scripting(Scripting::Function) => !client.channel.shared.functions.is_current(client.node()),
         handler => matches!(handler, Handler::Scripting(Scripting::Exists | Scripting::Flush)),
     }
@@ -124,7 +124,7 @@ impl StagedScripts {
         }
         let mut pacer = Pacer::default();
         for source in self.loaded.values() {
-            node.scripts.insert(source);
+            node.redis.scripts.insert(source);
             pacer.pace(source.len()).await;
         }
     }
@@ -132,12 +132,12 @@ impl StagedScripts {
     /// [`StagedScripts::commit`] for a single call that does not need peers.
     pub fn commit_locally(self, node: &NodeHandle) {
         for source in self.loaded.values() {
-            node.scripts.insert(source);
+            node.redis.scripts.insert(source);
         }
     }
 
     fn get(&self, digest: &[u8], node: &NodeHandle) -> Option<Bytes> {
-        let cached = node.scripts.get(digest).filter(|_| !self.is_flushed);
+        let cached = node.redis.scripts.get(digest).filter(|_| !self.is_flushed);
         cached.or_else(|| self.loaded.get(&digest.to_ascii_lowercase()).cloned())
     }
 }

@@ -78,7 +78,7 @@ impl NodeHandle {
     /// `None` if the node is stopping.
     #[doc(hidden)]
     pub async fn own_sample(&self) -> Option<Sample> {
-        self.inspector.send(TakeSample).await.ok()
+        self.inner.inspector.send(TakeSample).await.ok()
     }
 
     /// The samples of this node and of the peers that answer, in node order.
@@ -105,7 +105,7 @@ impl NodeHandle {
     /// With all buckets, whatever the caller's permissions. `None` if the node is stopping.
     #[doc(hidden)]
     pub async fn ring_report(&self) -> Option<RingReport> {
-        match self.inspector.send(Show(Inspect::Ring)).await {
+        match self.inner.inspector.send(Show(Inspect::Ring)).await {
             Ok(Inspection::Ring(report)) => Some(report),
             _ => None,
         }
@@ -121,7 +121,7 @@ impl NodeHandle {
 
     /// With the disk usage of the last sample.
     pub(crate) async fn own_stats(&self) -> Option<StatsReport> {
-        self.inspector.send(TakeStats).await.ok()
+        self.inner.inspector.send(TakeStats).await.ok()
     }
 
     /// The counters of this node and of the peers that answer. The caller must have checked the `watch` permission.

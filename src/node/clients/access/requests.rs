@@ -146,7 +146,7 @@ impl NodeHandle {
         if self.ring.load().buckets.is_transactional(&request.bucket) {
             return self.redis.groups.get()?.list(request, deadline).await;
         }
-        self.lister.send(List { request, deleted, deadline, permit }).await.unwrap_or(Err(Failure::ShuttingDown))
+        self.inner.lister.send(List { request, deleted, deadline, permit }).await.unwrap_or(Err(Failure::ShuttingDown))
     }
 
     /// Counts a bucket's keys. Replicas keep counts only for whole buckets, so for a caller with narrower read access
@@ -156,7 +156,7 @@ impl NodeHandle {
             let unknown = (0..self.ring.load().ring.partitions()).map(|partition| Partition(partition as u16));
             return Ok(Counted { keys: 0, unknown: unknown.collect() });
         }
-        self.lister.send(Count { bucket, deadline }).await.map_err(|_| Failure::ShuttingDown)
+        self.inner.lister.send(Count { bucket, deadline }).await.map_err(|_| Failure::ShuttingDown)
     }
 
     /// Produces a report, or starts a repair or backup, if the caller has the permission.
@@ -180,7 +180,7 @@ impl NodeHandle {
             Inspect::Backup(BackupRequest::Take) => caller.began("backup"),
             _ => {}
         }
-        let mut shown = self.inspector.send(Show(what)).await.map_err(|_| Failure::ShuttingDown)?;
+        let mut shown = self.inner.inspector.send(Show(what)).await.map_err(|_| Failure::ShuttingDown)?;
         if let Inspection::Ring(report) = &mut shown {
             hide_others(caller, &mut report.buckets);
         }
@@ -229,7 +229,7 @@ impl NodeHandle {
 
     /// The node's status without a permission check, for readiness probes.
     pub async fn own_status(&self) -> Option<Inspection> {
-        self.inspector.send(Show(Inspect::Status)).await.ok()
+        self.inner.inspector.send(Show(Inspect::Status)).await.ok()
     }
 
     /// Authorizes a request to the coordination service and runs it with [`GatewayConnection::perform`].

@@ -41,7 +41,7 @@ impl NodeHandle {
     /// The caller must have checked the `watch` permission.
     #[doc(hidden)]
     pub async fn keyspace(&self, age_max: Duration) -> Keyspace {
-        let mut keyspace = self.lister.send(CountKeyspace { age_max }).await.ok()??;
+        let mut keyspace = self.inner.lister.send(CountKeyspace { age_max }).await.ok()??;
         for GroupReport { bucket, keys, expiring, .. } in self.group_reports().await {
             if keys > 0 {
                 Arc::make_mut(&mut keyspace).insert(bucket.into(), KeyCount { keys, expiring });

@@ -50,7 +50,7 @@ impl NodeHandle {
     #[doc(hidden)]
     #[inline]
     pub fn is_full(&self, bucket: &[u8]) -> bool {
-        self.sizes.is_any_full.load(Ordering::Relaxed) && self.is_still_full(bucket)
+        self.inner.sizes.is_any_full.load(Ordering::Relaxed) && self.is_still_full(bucket)
     }
 
     /// The size that a bucket's `max_bytes` applies to. Zero if it is unknown.
@@ -60,12 +60,12 @@ impl NodeHandle {
             let reports = self.group_reports().await;
             return reports.iter().find(|report| report.bucket.as_bytes() == bucket).map_or(0, |report| report.bytes);
         }
-        let (sizes, partitions) = (self.sizes.limited.load(), self.ring.load().ring.partitions());
+        let (sizes, partitions) = (self.inner.sizes.limited.load(), self.ring.load().ring.partitions());
         sizes.buckets.get(bucket).map_or(0, |size| sizes.estimate(size.bytes, partitions))
     }
 
     fn is_still_full(&self, bucket: &[u8]) -> bool {
-        self.sizes.full.load().get(bucket).is_some_and(|bytes| self.exceeds_limit(bucket, *bytes))
+        self.inner.sizes.full.load().get(bucket).is_some_and(|bytes| self.exceeds_limit(bucket, *bytes))
     }
 
     fn exceeds_limit(&self, bucket: &[u8], bytes: u64) -> bool {
@@ -86,9 +86,9 @@ impl NodeHandle {
                     false => (bucket.clone(), size.bytes),
                 });
                 let full = BTreeMap::from_iter(judged.filter(|(bucket, bytes)| self.exceeds_limit(bucket, *bytes)));
-                self.sizes.is_any_full.store(!full.is_empty(), Ordering::Relaxed);
-                self.sizes.full.store(Arc::new(full));
-                self.sizes.limited.store(Arc::new(sizes));
+                self.inner.sizes.is_any_full.store(!full.is_empty(), Ordering::Relaxed);
+                self.inner.sizes.full.store(Arc::new(full));
+                self.inner.sizes.limited.store(Arc::new(sizes));
             }
             sleep(INTERVAL_MIN.max(INTERVAL_PER_COUNTER * limited * partitions)).await;
         }
@@ -96,7 +96,7 @@ impl NodeHandle {
 
     /// `buckets.NAME.keys` and `buckets.NAME.bytes` of the largest buckets.
     pub(crate) async fn size_counters(&self) -> Vec<(String, u64)> {
-        let mut reported = self.sizes.reported.lock().await;
+        let mut reported = self.inner.sizes.reported.lock().await;
         let (_, sizes) = match &mut *reported {
             Some(recent) if recent.0.elapsed() < RECENT => recent,
             outdated => {
@@ -115,7 +115,7 @@ impl NodeHandle {
     }
 
     async fn count_sizes(&self, only_limited: bool, within: Duration) -> BucketSizes {
-        let (view, reached, own) = (self.ring.load_full(), self.health.load_full(), self.start.store);
+        let (view, reached, own) = (self.ring.load_full(), self.inner.health.load_full(), self.start.store);
         let mut shares = BTreeMap::<StoreId, Vec<Partition>>::new();
         for partition in (0..view.ring.partitions()).map(|partition| Partition(partition as u16)) {
             let mut owners = view.ring.owners(partition).map(|owner| owner.store);
