@@ -3,8 +3,7 @@
 use std::time::Duration;
 
 use actix_web::web::Query;
-use kv_core::bucket::Locality;
-use kv_core::bucket::{BucketSettings, QuorumSize};
+use kv_core::bucket::{BucketSettings, Locality, QuorumSize};
 use kv_core::request::Options;
 
 use super::error::HttpError;

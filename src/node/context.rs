@@ -3,7 +3,9 @@
 use std::sync::Arc;
 
 use actix::prelude::*;
+use kv_config::Config;
 use kv_core::hint::Budget;
+use kv_core::id::{ClusterId, Start};
 use kv_storage::home::Home;
 use kv_storage::{Engine, StorageError};
 
@@ -13,14 +15,11 @@ use crate::actors::ring_manager::{Follow, Follower};
 use crate::clients::admission::{Admission, EXTRA_TIME_MAX};
 use crate::cluster::bootstrap::{ClusterMember, SharedHome, lock};
 use crate::cluster::cluster_connection::ClusterConnection;
-use crate::cluster::view::SharedHealth;
-use crate::cluster::view::no_health;
+use crate::cluster::view::{SharedHealth, no_health};
 use crate::redis::RedisState;
 use crate::runtime::env::Env;
 use crate::stats::Stats;
 use crate::store::disk::{Disk, FreeSpace};
-use kv_config::Config;
-use kv_core::id::{ClusterId, Start};
 
 /// What a node's actors are built from.
 pub(crate) struct NodeContext {

@@ -2,8 +2,7 @@
 
 use std::io;
 use std::pin::Pin;
-use std::sync::Arc;
-use std::sync::OnceLock;
+use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -13,7 +12,6 @@ use kv_core::id::{NodeId, StoreId};
 use kv_core::request::Operation;
 use kv_core::version::Object;
 use kv_wire::access::Login;
-use kv_wire::collection;
 use kv_wire::frame::{self, FrameError, FrameLimits, FrameReader, GREETING};
 use kv_wire::handshake::{Hello, Refusal, Role, VERSION_OF_COLLECTIONS, VERSION_OF_USERS, Welcome};
 use kv_wire::message::{ToClient, ToNode};
@@ -22,8 +20,8 @@ use kv_wire::progress::ProgressWriter;
 use kv_wire::relay::{RelayAnswer, RelayHello};
 use kv_wire::release::correct_version;
 use kv_wire::report::Inspection;
-use kv_wire::stranger;
 use kv_wire::tls::Transport;
+use kv_wire::{collection, stranger};
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 use tokio::io::{AsyncRead, AsyncWriteExt, ReadBuf, ReadHalf, WriteHalf};

@@ -41,8 +41,7 @@ pub use any_contents::{AnyContents, ConsumerContents, GroupContents, StreamConte
 use bytes::Bytes;
 pub use contents::{Contents, ContentsKind};
 pub use garbage::garbage_due_ms;
-pub use root::is_reduction;
-pub use root::{Collection, Reservation};
+pub use root::{Collection, Reservation, is_reduction};
 use serde::{Deserialize, Serialize};
 pub use typed::{End, Member, ORDERED_LEN_MAX, ScoredMember};
 

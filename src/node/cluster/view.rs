@@ -9,8 +9,7 @@ use std::sync::{Arc, OnceLock};
 
 use arc_swap::ArcSwap;
 use kv_core::access::Users;
-use kv_core::bucket::Buckets;
-use kv_core::bucket::Locality;
+use kv_core::bucket::{Buckets, Locality};
 use kv_core::group::{home_partition, target_voters};
 use kv_core::id::{Partition, StoreId};
 use kv_core::key::DEFAULT_BUCKET;

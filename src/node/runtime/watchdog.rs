@@ -4,7 +4,8 @@
 //! while its requests wait for something that never happens. The stages of a request that have a bounded duration are
 //! therefore counted by a [`ProgressMonitor`]. Waiting in a queue is not, because overload may prolong it at will.
 
-use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 

@@ -1,8 +1,7 @@
 //! A connection's recent writes to ordinary buckets, for `WAIT`.
 
 use bytes::Bytes;
-use kv_core::bucket::Locality;
-use kv_core::bucket::QuorumSize;
+use kv_core::bucket::{Locality, QuorumSize};
 use kv_core::key::Key;
 use kv_core::request::Options;
 

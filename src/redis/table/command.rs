@@ -220,4 +220,5 @@ macro_rules! multi {
     };
 }
 
-pub(super) use {key, multi};
+pub(super) use key;
+pub(super) use multi;

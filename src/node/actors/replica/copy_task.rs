@@ -19,7 +19,6 @@ use tokio::sync::Semaphore;
 
 use super::pages::replica_error;
 use super::snapshots::READ_BYTES_MAX;
-use super::sync::SyncMode;
 use super::turn::malformed;
 use crate::peers::peer_calls::PeerCaller;
 use crate::runtime::workers::Workers;
@@ -57,6 +56,14 @@ impl Prepared {
     fn of(object: Option<Bytes>) -> Prepared {
         Prepared { object, ..Prepared::default() }
     }
+}
+
+/// The attempts of one sync, cheapest first.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum SyncMode {
+    Changes,
+    /// The source could not build a delta, or it could not be joined.
+    Whole,
 }
 
 pub(super) struct CopyTask {

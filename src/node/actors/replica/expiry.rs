@@ -15,14 +15,16 @@ use kv_core::mutant;
 use kv_core::reap::horizon::Horizon;
 use kv_core::reap::queue::{self, Entry};
 use kv_core::version::Summary;
-use kv_core::yielding::{PAUSE, PUT_OFF_MAX, STEP};
+use kv_core::yielding::{PUT_OFF_MAX, STEP};
 use kv_storage::{Engine, Space, StorageError};
 use kv_wire::message::ReplicaError;
 
+use super::ReplicaParts;
 use super::cache::CachedRecord;
+use super::hints::HintStore;
 use super::prefetch::Prefetch;
+use super::records::RecordStore;
 use super::turn::Turn;
-use super::{Replica, when_quiet};
 use crate::runtime::env::{Moment, now};
 
 /// How often a replica looks for expired values.
@@ -126,7 +128,7 @@ impl ExpiryCursors {
 pub(super) struct Sweep {
     horizon: Horizon,
     /// The latest expiry that may be stripped; `None` while too few clocks are known.
-    until_ms: Option<u64>,
+    pub until_ms: Option<u64>,
     /// The partition of the last chunk.
     last: u16,
     /// When the running sweep began.
@@ -141,74 +143,66 @@ pub(super) struct Sweep {
 #[rtype(result = "()")]
 pub(crate) struct StripExpired(pub Bytes);
 
-impl Handler<StripExpired> for Replica {
-    type Result = ();
-
-    fn handle(&mut self, StripExpired(stored): StripExpired, ctx: &mut Context<Self>) {
-        let Some(until_ms) = self.strippable_until_ms() else { return };
-        let mut turn = self.begin_turn(self.parts.store);
-        self.strip(&mut turn, &stored, until_ms);
-        self.commit_repair_marks(ctx);
-        self.commit(turn.batch, ctx);
-    }
+/// The parts of a replica that stripping a value changes.
+pub(super) struct Stripper<'a> {
+    pub parts: &'a ReplicaParts,
+    pub records: &'a mut RecordStore,
+    pub hints: &'a mut HintStore,
 }
 
-impl Replica {
-    pub(super) fn on_expiry_tick(&mut self, ctx: &mut Context<Self>) {
-        let (env, view) = (&self.parts.env, self.parts.ring.load_full());
+impl Sweep {
+    /// Advances the horizon. Returns whether a sweep should start.
+    pub fn on_tick(&mut self, parts: &ReplicaParts) -> bool {
+        let (env, view) = (&parts.env, parts.ring.load_full());
         // A replaced store has no node.
         let members = view.ring.members().iter().filter(|member| member.node != NodeId(0)).count();
-        self.sweep.until_ms = env.expiry_horizon_ms(&mut self.sweep.horizon, members);
+        self.until_ms = env.expiry_horizon_ms(&mut self.horizon, members);
         if mutant!(StripByOwnClock) {
-            self.sweep.until_ms = Some(env.own_wall_ms());
+            self.until_ms = Some(env.own_wall_ms());
         }
-        if self.sweep.started.is_none() {
-            self.sweep_step(ctx);
-        }
+        self.started.is_none()
     }
 
-    /// `None` if nothing may be stripped or written now.
-    fn strippable_until_ms(&self) -> Option<u64> {
-        self.sweep.until_ms.filter(|_| !self.is_halting && self.admission.check_disk().is_ok())
+    pub fn abandon(&mut self) {
+        self.started = None;
     }
 
-    fn sweep_step(&mut self, ctx: &mut Context<Self>) {
-        let started = self.sweep.started.take().unwrap_or_else(now);
-        let Some(until_ms) = self.strippable_until_ms() else { return };
-        let mut turn = self.begin_turn(self.parts.store);
+    /// Returns the reads that the next step needs, or `None` if the sweep has ended.
+    pub fn step(&mut self, store: &mut Stripper, turn: &mut Turn, until_ms: u64) -> Option<Vec<Prefetch>> {
+        let started = self.started.take().unwrap_or_else(now);
         // Steps grow for as long as the sweep is behind, so that it keeps up with the writes of a saturated node.
         let budget = (STEP * (1 + started.elapsed().as_secs() as u32)).min(PUT_OFF_MAX);
         let deadline = turn.now + budget;
         let mut waiting = BTreeMap::new();
-        while let Some((partition, mut cursor)) = self.records.expiry.next_due(Partition(self.sweep.last), until_ms) {
+        while let Some((partition, mut cursor)) = store.records.expiry.next_due(Partition(self.last), until_ms) {
             if now() >= deadline || waiting.len() >= PREFETCHED_MAX || waiting.contains_key(&partition) {
-                self.sweep.started = Some(started);
-                self.sweep.prefetched.extend(waiting.keys());
-                let (prefetches, pause) = (waiting.into_values(), turn.now.elapsed().max(PAUSE));
-                self.after_prefetch(prefetches, ctx, move |_, ctx| when_quiet(ctx, pause, now(), Replica::sweep_step));
-                break;
+                self.started = Some(started);
+                self.prefetched.extend(waiting.keys());
+                return Some(waiting.into_values().collect());
             }
-            if !self.sweep_chunk(&mut turn, partition, &mut cursor, until_ms, deadline) {
+            let is_prefetched = self.prefetched.remove(&partition);
+            if !store.strip_chunk(turn, partition, &mut cursor, until_ms, deadline, is_prefetched) {
                 let until_ms = until_ms.saturating_add(PREFETCH_AHEAD_MS);
                 waiting.insert(partition, Prefetch::Expired { partition, cursor: cursor.clone(), until_ms });
             }
-            self.records.expiry.set(partition, cursor);
-            self.sweep.last = partition.0;
+            store.records.expiry.set(partition, cursor);
+            self.last = partition.0;
         }
-        self.commit_repair_marks(ctx);
-        self.commit(turn.batch, ctx);
+        None
     }
+}
 
+impl Stripper<'_> {
     /// Advances the cursor. Returns `false` if the rest of the chunk needs a prefetch.
-    fn sweep_chunk(
+    fn strip_chunk(
         &mut self,
         turn: &mut Turn,
         partition: Partition,
         cursor: &mut Cursor,
         until_ms: u64,
         deadline: Moment,
+        mut is_prefetched: bool,
     ) -> bool {
-        let mut is_prefetched = self.sweep.prefetched.remove(&partition);
         if !is_prefetched && self.records.engine().has_slow_reads() {
             return false;
         }
@@ -230,7 +224,7 @@ impl Replica {
         true
     }
 
-    fn strip(&mut self, turn: &mut Turn, stored: &Bytes, until_ms: u64) {
+    pub fn strip(&mut self, turn: &mut Turn, stored: &Bytes, until_ms: u64) {
         // The record store has reported the damage, and the repaired record will be queued again.
         if let Err(error) = self.try_strip(turn, stored, until_ms) {
             log::debug!("cannot drop an expired value: {error}");

@@ -17,12 +17,12 @@
 //! | Type | File | Responsibility |
 //! |---|---|---|
 //! | `BackgroundQueue` | `background.rs` | defers maintenance requests while clients are active |
-//! | `PendingReads` | `reads.rs` | holds requests while another thread reads their record |
+//! | `PendingReads` | `requests/reads.rs` | holds requests while another thread reads their record |
 //! | `Placement` | `placement.rs` | this store's role for a partition in the current ring |
 //! | `ParkedRequests` | `parking.rs` | holds requests that were routed by a newer ring |
 //! | `Copies` | `copies.rs` | holds the writes of a large collection while it catches up |
 //! | `HeldRequests` | `held.rs` | holds the writes of other zones during a local round, or until their base arrives |
-//! | `ChangeLog` | `deltas.rs` | the elements that recent writes changed |
+//! | `Deltas` | `deltas.rs` | the elements that recent writes changed |
 //! | `Snapshots` | `snapshots.rs` | versions of large collections that peers are fetching |
 //! | `Admission` | `admission.rs` | rejects requests that are late or cannot be written |
 //! | `HintStore` | `hints.rs` | hints for unreachable primaries |
@@ -59,12 +59,10 @@ mod parking;
 mod parts;
 mod placement;
 mod prefetch;
-mod reads;
 pub mod reaping;
 mod records;
 mod requests;
 mod snapshots;
-mod sync;
 #[cfg(test)]
 mod tests;
 mod turn;
@@ -80,7 +78,6 @@ pub(crate) use counting::MeasureBuckets;
 pub(crate) use exchange::put;
 pub(crate) use expiry::StripExpired;
 pub use hints::HintGauge;
-use kv_core::collection::merge::ChangeLog;
 use kv_core::id::{Partition, StoreId};
 use kv_core::mutant;
 use kv_core::quorum::age::Judgement;
@@ -103,6 +100,7 @@ use self::admission::Admission;
 use self::background::BackgroundQueue;
 use self::commit::CommitQueue;
 use self::copies::Copies;
+use self::deltas::Deltas;
 use self::expiry::{Cursor, Sweep};
 use self::held::HeldRequests;
 use self::hints::HintStore;
@@ -110,10 +108,10 @@ use self::messages::{Envelope, Flushed, Halt, Question, ReplicaBatch, ReplicaSin
 use self::parking::ParkedRequests;
 use self::placement::Placement;
 use self::prefetch::Prefetch;
-use self::reads::PendingReads;
 use self::reaping::ReapParticipant;
 use self::records::RecordStore;
 use self::requests::Header;
+use self::requests::reads::PendingReads;
 use self::snapshots::Snapshots;
 use self::turn::{Outcome, Reply, Turn};
 use crate::actors::ring_manager::RingChanged;
@@ -130,7 +128,7 @@ pub struct Replica {
     parked: ParkedRequests,
     copies: Copies,
     held: HeldRequests,
-    changes: ChangeLog,
+    deltas: Deltas,
     snapshots: Snapshots,
     admission: Admission,
     hints: HintStore,
@@ -170,7 +168,7 @@ impl Replica {
             parked: ParkedRequests::default(),
             copies: Copies::new(),
             held: HeldRequests::default(),
-            changes: ChangeLog::new(deltas::CHANGE_LOG_BYTES),
+            deltas: Deltas::new(),
             snapshots: Snapshots::default(),
             admission: Admission::open(&parts),
             hints: HintStore::new(
@@ -417,7 +415,9 @@ impl Actor for Replica {
             this.snapshots.close_idle();
             this.held.unpin_older_than(this.parts.request_timeout);
             this.run_released(ctx);
-            this.on_expiry_tick(ctx);
+            if this.sweep.on_tick(&this.parts) {
+                this.sweep_step(ctx);
+            }
         });
     }
 }

@@ -12,10 +12,12 @@ use kv_core::key::Key;
 use kv_wire::message::{ReplicaError, ToCoordinator};
 use kv_wire::peer::{PeerReply, PeerResponse};
 
+use super::VerifyPages;
 use super::messages::ReplicaSink;
+use super::records::RecordStore;
 use super::turn::{Outcome, Reply, Turn, unreadable};
-use super::{Replica, VerifyPages};
 use crate::runtime::env::{Moment, now};
+use crate::runtime::workers::Workers;
 use crate::store::pages::PageSnapshot;
 
 /// A snapshot keeps the engine from freeing space, so an unused one is dropped after this long.
@@ -39,39 +41,45 @@ impl Snapshots {
     pub fn close_idle(&mut self) {
         self.open.retain(|_, (_, used)| used.elapsed() < IDLE_TIMEOUT);
     }
-}
 
-impl Replica {
-    pub(super) fn open_snapshot(&mut self, turn: &mut Turn, id: u64, partition: Partition, key: &Key) -> Outcome {
-        let slot = self.records.load(partition, key)?;
-        let (object, snapshot) = match self.records.newest_root(slot)?.filter(diff::has_large_collection) {
-            None => (self.records.whole_newest(turn, slot, key)?, None),
-            Some(_) if self.snapshots.open.len() >= SNAPSHOTS_MAX => {
+    pub fn open(
+        &mut self,
+        records: &mut RecordStore,
+        turn: &mut Turn,
+        id: u64,
+        partition: Partition,
+        key: &Key,
+    ) -> Outcome {
+        let slot = records.load(partition, key)?;
+        let (object, snapshot) = match records.newest_root(slot)?.filter(diff::has_large_collection) {
+            None => (records.whole_newest(turn, slot, key)?, None),
+            Some(_) if self.open.len() >= SNAPSHOTS_MAX => {
                 return Err(ReplicaError::Overloaded("the limit on concurrent copies of collections".into()));
             }
             root => {
-                let pages = self.records.pages().snapshot(key).map_err(unreadable)?;
-                self.snapshots.last_id += 1;
-                self.snapshots.open.insert(self.snapshots.last_id, (Arc::new(pages), now()));
-                (root, Some(self.snapshots.last_id))
+                let pages = records.pages().snapshot(key).map_err(unreadable)?;
+                self.last_id += 1;
+                self.open.insert(self.last_id, (Arc::new(pages), now()));
+                (root, Some(self.last_id))
             }
         };
         let response = PeerResponse::Opened { object, snapshot };
-        Ok(Reply::after(self.records.cache().ticket(slot), PeerReply { id, response }))
+        Ok(Reply::after(records.cache().ticket(slot), PeerReply { id, response }))
     }
 
     /// Reads pages on a worker, which also sends the reply.
-    pub(super) fn read_snapshot(
+    pub fn read(
         &mut self,
+        workers: &Workers,
         (id, sink): (u64, Arc<dyn ReplicaSink>),
         (key, snapshot): (Key, u64),
         request: Vec<(u64, u64)>,
-        ctx: &Context<Self>,
+        replica: Recipient<VerifyPages>,
     ) -> Outcome {
-        let (pages, used) = self.snapshots.open.get_mut(&snapshot).ok_or(ReplicaError::Late)?;
+        let (pages, used) = self.open.get_mut(&snapshot).ok_or(ReplicaError::Late)?;
         *used = now();
-        let (pages, replica) = (pages.clone(), ctx.address());
-        drop(self.parts.env.workers().run(move || {
+        let pages = pages.clone();
+        drop(workers.run(move || {
             sink.answer(vec![match diff::read_pages(&request, READ_BYTES_MAX, &|slot| pages.page(&key, slot)) {
                 Ok(pages) => PeerReply { id, response: PeerResponse::Pages(pages) },
                 Err(error) => {

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-pub(super) use self::key_counts::count_of;
+pub(super) use self::key_counts::{KeyCounts, count_of};
 pub use self::saved::SavedTrees;
 pub(super) use self::trees::{Trees, version};
 use super::cache::CachedRecord;

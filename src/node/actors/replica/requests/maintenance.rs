@@ -1,18 +1,26 @@
-//! The requests of background work: dropping copies, noting missed writes, reaping and comparing Merkle trees.
+//! Background work: dropping copies, noting missed writes, expiry, reaping, counting and comparing Merkle trees.
 
-use actix::Context;
-use kv_core::id::{Epoch, StoreId};
+use std::collections::BTreeMap;
+
+use actix::prelude::*;
+use bytes::Bytes;
+use kv_core::id::{Epoch, Partition, StoreId};
 use kv_core::key::Key;
 use kv_core::reap::{ReapAnswer, ReapQuestion};
 use kv_core::version::Clock;
+use kv_core::yielding::PAUSE;
+use kv_wire::list::KeyCount;
 use kv_wire::message::{ReplicaError, ToCoordinator};
+use kv_wire::sizes::BucketSizes;
 
 use super::Header;
 use crate::actors::replica::cache::CachedRecord;
+use crate::actors::replica::expiry::Stripper;
 use crate::actors::replica::merkle::Trees;
 use crate::actors::replica::needs_sync::Why;
 use crate::actors::replica::turn::{Outcome, Reply, Turn};
-use crate::actors::replica::{Replica, missed};
+use crate::actors::replica::{MeasureBuckets, Replica, StripExpired, counting, missed, when_quiet};
+use crate::runtime::env::now;
 
 impl Replica {
     /// Removes a copy that the primaries are known to hold; see `OwnQuestion::Drop`.
@@ -111,5 +119,69 @@ impl Replica {
             answer = self.records.merkle().update(|trees| query(trees, leaf_count));
         }
         answer.map_err(ReplicaError::Unreadable)
+    }
+
+    /// The counts by bucket; `None` until the partition's tree is built, and if it has too many buckets.
+    pub(super) fn count_keys(
+        &mut self,
+        turn: &Turn,
+        partition: Partition,
+        ctx: &mut Context<Self>,
+    ) -> Result<Option<BTreeMap<Bytes, KeyCount>>, ReplicaError> {
+        self.placement.check_partition(partition)?;
+        self.placement.check_primary(partition)?;
+        let leaf_count = self.placement.leaf_count();
+        let Some(mut counts) = self.records.merkle().update(|trees| trees.key_counts(partition, leaf_count)) else {
+            self.start_building_trees(ctx);
+            return Ok(None);
+        };
+        counting::correct(&mut counts, &self.records, turn, partition)?;
+        Ok(counts.into_buckets())
+    }
+
+    /// `None` if nothing may be stripped or written now.
+    fn strippable_until_ms(&self) -> Option<u64> {
+        self.sweep.until_ms.filter(|_| !self.is_halting && self.admission.check_disk().is_ok())
+    }
+
+    pub(in crate::actors::replica) fn sweep_step(&mut self, ctx: &mut Context<Self>) {
+        let Some(until_ms) = self.strippable_until_ms() else { return self.sweep.abandon() };
+        let mut turn = self.begin_turn(self.parts.store);
+        let mut store = Stripper { parts: &self.parts, records: &mut self.records, hints: &mut self.hints };
+        if let Some(prefetches) = self.sweep.step(&mut store, &mut turn, until_ms) {
+            let pause = turn.now.elapsed().max(PAUSE);
+            self.after_prefetch(prefetches, ctx, move |_, ctx| when_quiet(ctx, pause, now(), Replica::sweep_step));
+        }
+        self.commit_repair_marks(ctx);
+        self.commit(turn.batch, ctx);
+    }
+}
+
+impl Handler<StripExpired> for Replica {
+    type Result = ();
+
+    fn handle(&mut self, StripExpired(stored): StripExpired, ctx: &mut Context<Self>) {
+        let Some(until_ms) = self.strippable_until_ms() else { return };
+        let mut turn = self.begin_turn(self.parts.store);
+        let mut store = Stripper { parts: &self.parts, records: &mut self.records, hints: &mut self.hints };
+        store.strip(&mut turn, &stored, until_ms);
+        self.commit_repair_marks(ctx);
+        self.commit(turn.batch, ctx);
+    }
+}
+
+impl Handler<MeasureBuckets> for Replica {
+    type Result = MessageResult<MeasureBuckets>;
+
+    fn handle(&mut self, MeasureBuckets(request): MeasureBuckets, ctx: &mut Context<Self>) -> Self::Result {
+        let (view, leaf_count, mut sizes) =
+            (self.parts.ring.load_full(), self.placement.leaf_count(), BucketSizes::default());
+        let limited = request.only_limited.then(|| Vec::from_iter(view.buckets.limited()));
+        let owned = request.partitions.into_iter().filter(|partition| self.placement.check_primary(*partition).is_ok());
+        self.records.merkle().update(|trees| {
+            owned.for_each(|partition| trees.measure(partition, leaf_count, limited.as_deref(), &mut sizes));
+        });
+        self.start_building_trees(ctx);
+        MessageResult(sizes)
     }
 }

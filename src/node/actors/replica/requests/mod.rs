@@ -1,8 +1,11 @@
 //! Dispatches the replica's requests and serves the reads. Each handler checks admission, calls the components that
 //! own the state, and says when to reply.
 
+mod copies;
 mod maintenance;
 mod paxos;
+pub(super) mod reads;
+mod sync;
 mod writes;
 
 use std::sync::Arc;
@@ -14,12 +17,12 @@ use kv_wire::exchange::{LeavesAnswer, SumsAnswer};
 use kv_wire::message::{self, Examined, ReplicaError, ToCoordinator, ToReplica};
 use kv_wire::peer::{PageRequest, PeerMessage, PeerRequest};
 
+use self::sync::SyncTarget;
 use super::cache::CachedRecord;
 use super::copies::{CopyKind, PendingStore};
 use super::merkle::Trees;
 use super::messages::{Envelope, OwnAnswer, OwnQuestion, Question, ReplicaSink};
 use super::records::object_of;
-use super::sync::SyncTarget;
 use super::turn::{Outcome, Reply, Turn};
 use super::{Replica, exchange, listing, live_listing};
 use crate::peers::stores::copy_request;
@@ -196,7 +199,14 @@ impl Replica {
                 let kind = if source == self.parts.store { CopyKind::Verify } else { CopyKind::Fetch(source) };
                 self.start_copy(PendingStore { id, partition, epoch, expires, key, hint, sink }, kind, ctx)
             }
-            PageRequest::Changes { seen } => self.send_changes(turn, header, (key, &seen), sink),
+            PageRequest::Changes { seen } => self.deltas.send_changes(
+                (&mut self.records, &mut self.snapshots),
+                &self.parts,
+                turn,
+                header,
+                (key, &seen),
+                sink,
+            ),
             PageRequest::Pin => {
                 self.held.pin(key);
                 Ok(Reply::None)
@@ -206,8 +216,14 @@ impl Replica {
                 Ok(Reply::None)
             }
             PageRequest::Hint { target } => self.keep_hint(turn, partition, &key, target).map(|()| Reply::None),
-            PageRequest::Open => self.open_snapshot(turn, id, partition, &key),
-            PageRequest::Read { snapshot, pages } => self.read_snapshot((id, sink), (key, snapshot), pages, ctx),
+            PageRequest::Open => self.snapshots.open(&mut self.records, turn, id, partition, &key),
+            PageRequest::Read { snapshot, pages } => self.snapshots.read(
+                self.parts.env.workers(),
+                (id, sink),
+                (key, snapshot),
+                pages,
+                ctx.address().recipient(),
+            ),
             PageRequest::Close { snapshot } => {
                 self.snapshots.close(snapshot);
                 Ok(Reply::None)

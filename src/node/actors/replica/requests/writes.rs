@@ -74,7 +74,7 @@ impl Replica {
         };
         self.admission
             .check_space(|| held.is_some_and(|held| adds_data(&held, &minted.record.object, turn.wall_ms)))?;
-        let delta = old.and_then(|old| self.delta_of_write(key, &old, &minted.record.object));
+        let delta = old.and_then(|old| self.deltas.of_write(&self.records, key, &old, &minted.record.object));
         // Other replicas get the changed elements or pages of a collection, which the record does not keep.
         let sent = delta.as_ref().unwrap_or(&minted.record.object);
         let with_pages = collection::paged_value(sent).map(|_| sent.encode());
@@ -117,7 +117,7 @@ impl Replica {
         let base = self.records.load_for_merge(header.partition, key)?;
         self.check_space(turn, header.partition, key, &base, &theirs)?;
         let is_long = match Delta::of(key, &theirs) {
-            Some(delta) => self.is_long_delta(key, &base.record.object, &theirs, &delta),
+            Some(delta) => self.deltas.is_long(key, &base.record.object, &theirs, &delta),
             None => needs_long_join(&base.record.object, &theirs),
         };
         if is_long && !base.is_corrupt {
@@ -160,7 +160,8 @@ impl Replica {
         hint: Option<(StoreId, bool)>,
     ) -> Result<Option<Ticket>, ReplicaError> {
         let conflict = turn.ring.view.buckets.settings(&key.bucket).conflict;
-        let joined = Delta::of(key, &theirs).map(|delta| self.join_delta(turn, key, &record.object, &delta));
+        let joined =
+            Delta::of(key, &theirs).map(|delta| self.deltas.join(&self.records, turn, key, &record.object, &delta));
         let is_delta = joined.is_some();
         if let Some(joined) = joined {
             theirs = joined.map_err(replica_error).inspect_err(|_| {

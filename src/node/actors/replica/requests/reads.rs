@@ -15,12 +15,12 @@ use kv_storage::Space;
 use kv_wire::message::{ReplicaError, ToCoordinator, ToReplica};
 use kv_wire::peer::{PeerMessage, PeerRequest};
 
-use super::Replica;
-use super::cache::Stored;
-use super::held::HeldRequest;
-use super::messages::{Envelope, OwnQuestion, Question, ReplicaBatch, ReplicaSink};
-use super::parking::{batches, payload_bytes};
-use super::prefetch::Prefetch;
+use crate::actors::replica::Replica;
+use crate::actors::replica::cache::Stored;
+use crate::actors::replica::held::HeldRequest;
+use crate::actors::replica::messages::{Envelope, OwnQuestion, Question, ReplicaBatch, ReplicaSink};
+use crate::actors::replica::parking::{batches, payload_bytes};
+use crate::actors::replica::prefetch::Prefetch;
 use crate::runtime::workers::READERS;
 
 /// Per replica.
@@ -29,7 +29,7 @@ const REQUEST_OVERHEAD_BYTES: usize = 512;
 
 /// The requests that wait for a read, by stored key.
 #[derive(Default)]
-pub(super) struct PendingReads {
+pub(in crate::actors::replica) struct PendingReads {
     waiting: HashMap<Bytes, Vec<HeldRequest>>,
     bytes: usize,
 }
@@ -69,7 +69,7 @@ fn bytes_of(envelope: &Envelope) -> usize {
 impl Replica {
     /// Takes the requests that must wait for a read out of the batch.
     #[inline]
-    pub(super) fn defer_for_reads(&mut self, batch: &mut ReplicaBatch, ctx: &mut Context<Self>) {
+    pub(in crate::actors::replica) fn defer_for_reads(&mut self, batch: &mut ReplicaBatch, ctx: &mut Context<Self>) {
         self.records.clear_preloaded();
         let mut questions = batch.questions.iter().enumerate();
         let Some((first, wait)) = questions.find_map(|(index, envelope)| Some((index, self.wait_of(envelope)?))) else {
@@ -126,7 +126,7 @@ impl Replica {
     }
 
     /// Calls `then` at once if there is no prefetch.
-    pub(super) fn after_prefetch(
+    pub(in crate::actors::replica) fn after_prefetch(
         &mut self,
         prefetches: impl IntoIterator<Item = Prefetch>,
         ctx: &mut Context<Self>,

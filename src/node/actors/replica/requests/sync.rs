@@ -17,12 +17,12 @@ use kv_core::version::{self, Object};
 use kv_wire::message::{ReplicaError, ToCoordinator, ToReplica};
 use kv_wire::peer::{PeerReply, PeerResponse};
 
-use super::Replica;
-use super::copies::VerifyPages;
-use super::copy_task::{CopyError, Prepared};
-use super::held::{HeldRequest, Settled};
-use super::messages::{Envelope, Question, ReplicaBatch};
-use super::turn::{Check, Outcome, Reply, Turn, malformed, unreadable};
+use crate::actors::replica::Replica;
+use crate::actors::replica::copies::VerifyPages;
+use crate::actors::replica::copy_task::{CopyError, Prepared, SyncMode};
+use crate::actors::replica::held::{HeldRequest, Settled};
+use crate::actors::replica::messages::{Envelope, Question, ReplicaBatch};
+use crate::actors::replica::turn::{Check, Outcome, Reply, Turn, malformed, unreadable};
 use crate::peers::stores::ChannelSink;
 use crate::runtime::env::now;
 
@@ -36,14 +36,6 @@ pub(super) struct SyncTarget {
     pub source: StoreId,
     /// The primary for which this store is a fallback.
     pub hint: Option<StoreId>,
-}
-
-/// The attempts of one sync, cheapest first.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum SyncMode {
-    Changes,
-    /// The source could not build a delta, or it could not be joined.
-    Whole,
 }
 
 impl Replica {
@@ -124,7 +116,7 @@ impl Replica {
 
     /// Runs the requests that are no longer held. Each may release more.
     #[cold]
-    pub(super) fn run_released(&mut self, ctx: &mut Context<Self>) {
+    pub(in crate::actors::replica) fn run_released(&mut self, ctx: &mut Context<Self>) {
         for _ in 0..RELEASED_AT_ONCE {
             let Some((sink, envelope)) = self.held.next_released() else { return };
             self.execute_turn(ReplicaBatch { questions: vec![envelope], sink }, ctx);
