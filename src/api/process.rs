@@ -222,7 +222,7 @@ fn open(config: &Config, memory: MemoryBudget) -> Result<Box<dyn Home>, StorageE
 pub(super) fn open_disk(config: &Config) -> Result<DiskHome, StorageError> {
     let settings = &config.node.storage;
     let cluster = (!config.node.joins()).then(|| config.cluster.name.clone());
-    let node = (config.node.id != NodeId(0)).then_some(config.node.id);
+    let node = (config.node.id != NodeId::NONE).then_some(config.node.id);
     let fjall =
         storage::fjall::Settings { cache_bytes: settings.blocks_bytes(), reserve_bytes: settings.disk_free_bytes_min };
     DiskHome::open(&config.node.data_dir, cluster, node, fjall, random_store_id())

@@ -1,10 +1,13 @@
-//! The released forms of bucket properties in reports and backups.
+//! The released forms of bucket properties in reports and backups, and the refusals of older nodes.
 
 use std::collections::BTreeMap;
 
 use kv_coordination::registry::compat::{EXTENSIONS_PATH, Extensions};
 use kv_core::bucket::{BucketMap, BucketSettings};
 use kv_core::compat::Bucket;
+use kv_core::id::NodeId;
+use kv_core::ring::change::Refusal;
+use kv_wire::change::ChangeFailure;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use serde_json::{Value, json};
 
@@ -18,6 +21,11 @@ pub async fn read_extensions(tree: Tree<'_>) -> Result<Extensions, CliError> {
         Err(error) if error.exit() == Exit::Denied => Ok(Extensions::default()),
         read => Ok(read?.unwrap_or_default().value),
     }
+}
+
+/// A node before release 0.1.3 takes a new replication factor for a change of node 0.
+pub fn is_factor_unsupported(failure: &ChangeFailure) -> bool {
+    *failure == ChangeFailure::Refused(vec![Refusal::Unknown { node: NodeId(0) }])
 }
 
 /// The properties that a ring report has.

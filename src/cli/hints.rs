@@ -67,7 +67,7 @@ fn table(reports: &[(NodeId, HintsReport)]) -> Table {
     for (target, node, report) in rows {
         // A former member has no node ID.
         let target =
-            if target == NodeId(0) { format!("store {}", store(report.store)) } else { format!("node {target}") };
+            if target == NodeId::NONE { format!("store {}", store(report.store)) } else { format!("node {target}") };
         table.row([
             target,
             format!("node {node}"),

@@ -94,7 +94,7 @@ impl Client {
         let ring = &report.ring;
         let transactional = Vec::from_iter(report.buckets.iter().filter(|(_, bucket)| bucket.is_transactional()));
         let is_wanted =
-            |member: &&Member| member.node != NodeId(0) && (nodes.is_empty() || nodes.contains(&member.node));
+            |member: &&Member| member.node != NodeId::NONE && (nodes.is_empty() || nodes.contains(&member.node));
         let members: Vec<NodeId> = ring.members().iter().filter(is_wanted).map(|member| member.node).collect();
         if let Some(unknown) = nodes.iter().find(|node| !members.contains(node)) {
             return Err(ClientError::UnknownNode(*unknown));
@@ -291,7 +291,7 @@ impl Backup {
             };
             refusals.push((node, reason));
         }
-        let (node, reason) = refusals.into_iter().next().unwrap_or((NodeId(0), "no node responded".into()));
+        let (node, reason) = refusals.into_iter().next().unwrap_or((NodeId::NONE, "no node responded".into()));
         if is_required {
             let reason = format!("no replica can back up the transactional bucket '{bucket}': {reason}");
             return Err(Failure::Unavailable { node, reason }.into());

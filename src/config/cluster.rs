@@ -144,7 +144,7 @@ impl ClusterConfig {
 }
 
 fn read_node(table: &mut Table) -> NodeEntry {
-    let mut node = NodeEntry::new(NodeId(0), "");
+    let mut node = NodeEntry::new(NodeId::NONE, "");
     table.number("id", &mut node.id.0, 1..=u32::MAX.into(), "a node id");
     table.require("id", "a node id, 1 or higher");
     table.text("address", &mut node.address);

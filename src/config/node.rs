@@ -163,7 +163,7 @@ impl NodeConfig {
                 self.advertise.clone_from(&self.listen);
             }
             if !source.has("id") {
-                self.id = NodeId(0);
+                self.id = NodeId::NONE;
             }
         } else if let Some(entry) = cluster.node(self.id) {
             for (key, value) in [("advertise", &mut self.advertise), ("listen", &mut self.listen)] {

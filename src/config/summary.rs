@@ -25,7 +25,7 @@ impl Config {
         };
         if node.joins() {
             let who = match node.id {
-                NodeId(0) => "This node (id assigned by the cluster)".into(),
+                NodeId::NONE => "This node (id assigned by the cluster)".into(),
                 id => format!("Node {id}"),
             };
             return format!(

@@ -11,6 +11,12 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 #[serde(transparent)]
 pub struct NodeId(pub u32);
 
+impl NodeId {
+    /// IDs start at 1. A replaced store has no node, and a joining node may have no ID yet.
+    #[doc(hidden)]
+    pub const NONE: NodeId = NodeId(0);
+}
+
 impl fmt::Display for NodeId {
     fn fmt(&self, f: &mut fmt::Formatter) -> fmt::Result {
         write!(f, "{}", self.0)

@@ -47,7 +47,7 @@ async fn check(node: &NodeHandle) -> Verdict {
     let (members, mut troubles) = (view.ring.members(), vec![]);
     let owners = view.ring.slices().iter().flat_map(|slice| &slice.owners);
     let mut needed = BTreeSet::from_iter(owners.map(|owner| members[*owner as usize].node));
-    if needed.remove(&NodeId(0)) {
+    if needed.remove(&NodeId::NONE) {
         troubles.push("the partitions of a replaced store are being copied".into());
     }
     if let Some(ServiceReport::Nookeeper(service)) = &service {

@@ -77,7 +77,7 @@ impl Condition {
     pub fn of(sample: &Sample, view: &RingView) -> Condition {
         let status = &sample.status;
         let unreachable: BTreeSet<_> = status.peers.iter().filter(|peer| !peer.up).map(|peer| peer.node).collect();
-        let is_reached = |node| node != NodeId(0) && !unreachable.contains(&node);
+        let is_reached = |node| node != NodeId::NONE && !unreachable.contains(&node);
         Condition {
             node: status.node,
             is_cut_off: view.ring.members().iter().filter(|member| is_reached(member.node)).count()

@@ -108,7 +108,7 @@ async fn decide(group: &Arc<Group>, spec: &GroupSpec, has_lost_store: bool) -> O
 /// The ring's stores that are not permanently lost.
 fn members(services: &Services) -> BTreeSet<StoreId> {
     let (view, presence) = (services.node.ring.load(), services.presence.borrow().clone());
-    let served = view.ring.members().iter().filter(|member| member.node != NodeId(0)).map(|member| member.store);
+    let served = view.ring.members().iter().filter(|member| member.node != NodeId::NONE).map(|member| member.store);
     served.filter(|store| !presence.as_ref().is_some_and(|presence| presence.is_lost(*store))).collect()
 }
 

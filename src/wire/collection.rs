@@ -12,6 +12,8 @@ use kv_core::msgpack;
 use kv_core::request::{Change, Condition, Edit, Failure, Operation};
 use serde::{Deserialize, Serialize};
 
+use crate::compat::ReplyError;
+
 /// The first version whose clients receive streams and the TTLs of hash fields.
 pub const VERSION_OF_STREAMS: u16 = 5;
 
@@ -105,8 +107,9 @@ pub fn last_number(replies: &[u8]) -> Option<Result<i64, Failure>> {
     let error = replies.iter().find(|reply| matches!(reply, Reply::Error(_)));
     Some(match error.or(replies.last())? {
         Reply::Integer(number) => Ok(*number),
-        // A node of an earlier release ran the program.
-        Reply::Error(error) if error.starts_with("ERR unknown command") => Err(Failure::Invalid(NOT_UPGRADED.into())),
+        Reply::Error(error) if ReplyError::of(error) == Some(ReplyError::UnknownCommand) => {
+            Err(Failure::Invalid(NOT_UPGRADED.into()))
+        }
         Reply::Error(error) => {
             let rest = if is_partial { "; the request's other changes were applied" } else { "" };
             Err(Failure::Invalid(format!("{}{rest}", error.strip_prefix("ERR ").unwrap_or(error))))

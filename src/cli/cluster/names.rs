@@ -16,7 +16,7 @@ impl Names {
     pub fn of(ring: &Ring, change: Option<&ChangeReport>) -> Names {
         let members = ring.members().iter().map(|member| (member.store, member.node));
         let stores = change.iter().flat_map(|change| &change.stores).map(|store| (store.store, store.node));
-        Names(members.chain(stores).filter(|(_, node)| *node != NodeId(0)).collect())
+        Names(members.chain(stores).filter(|(_, node)| *node != NodeId::NONE).collect())
     }
 
     pub fn name(&self, store: StoreId) -> String {

@@ -130,7 +130,7 @@ fn members(report: &ClusterReport) -> Table {
         .optional([("SESSION", 3), ("HEARTBEAT", 2), ("STORE", 1)]);
     for member in &report.members {
         let MemberReport { node, address, zone, weight, standing, partitions, up, store, .. } = member;
-        let node = if *node == NodeId(0) { "-".into() } else { node.to_string() };
+        let node = if *node == NodeId::NONE { "-".into() } else { node.to_string() };
         let zone = if zone.is_empty() { "-".into() } else { zone.clone() };
         let link = if *up { "up" } else { "down" }.into();
         let [session, heard] = liveness(member.liveness, has_leader(report));
@@ -171,7 +171,7 @@ fn under_replicated(report: &ClusterReport) -> String {
         .gaps
         .iter()
         .map(|gap| match gap.node {
-            NodeId(0) => format!("{} for store {:?}, which was replaced", gap.partitions, gap.store),
+            NodeId::NONE => format!("{} for store {:?}, which was replaced", gap.partitions, gap.store),
             node => format!("{} for node {node}", gap.partitions),
         })
         .collect();

@@ -2,11 +2,10 @@
 
 use kv_client::{Client, ClientError};
 use kv_common::advice::remedies;
-use kv_core::id::NodeId;
-use kv_core::ring::change::Refusal;
 use kv_wire::change::{ChangeAnswer, ChangeFailure, ChangeReport, ChangeRequest, PlanReport, StagedReport};
 use kv_wire::tree::TreeFailure;
 
+use crate::compat::is_factor_unsupported;
 use crate::connection::ConnectOptions;
 use crate::exit::CliError;
 
@@ -42,12 +41,10 @@ impl RebalanceClient {
 
     pub async fn stage(&self, request: ChangeRequest) -> Result<StagedReport, CliError> {
         let is_factor = matches!(&request, ChangeRequest::Stage(action) if action.as_replication().is_some());
-        // An older node takes the action for one about node 0.
-        let unsupported = ChangeFailure::Refused(vec![Refusal::Unknown { node: NodeId(0) }]);
         match self.client.change(request).await {
             Ok(ChangeAnswer::Staged(staged)) => Ok(staged),
             Ok(_) => Err(CliError::unexpected_response()),
-            Err(ClientError::Tree(TreeFailure::Change(failure))) if is_factor && failure == unsupported => {
+            Err(ClientError::Tree(TreeFailure::Change(failure))) if is_factor && is_factor_unsupported(&failure) => {
                 Err(CliError::Usage("a new replication factor needs release 0.1.3 or newer on every node".into()))
             }
             Err(error) => Err(advised(error, &self.cluster)),

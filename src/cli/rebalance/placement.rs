@@ -49,7 +49,7 @@ pub fn planned(plan: &PlanReport, ring: &Ring) -> Option<Explanation> {
 pub fn present(ring: &Ring) -> Option<Explanation> {
     let owners: Vec<Vec<StoreId>> = ring.slices().iter().map(|slice| stores(ring, &slice.owners)).collect();
     // A store without a node is being replaced and must not be assigned partitions.
-    let members: Vec<Member> = ring.members().iter().filter(|member| member.node != NodeId(0)).cloned().collect();
+    let members: Vec<Member> = ring.members().iter().filter(|member| member.node != NodeId::NONE).cloned().collect();
     explain(ring.replication, &members, Some(&owners), &owners).ok()
 }
 

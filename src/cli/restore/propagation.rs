@@ -50,5 +50,5 @@ async fn find_member(client: &Client, matches: impl Fn(Liveness) -> bool) -> Res
     let Inspection::Cluster(report) = client.inspect_any(Inspect::Cluster).await? else {
         return Err(CliError::unexpected_response());
     };
-    Ok(report.members.iter().find(|member| member.node != NodeId(0) && matches(member.liveness)).map(|it| it.node))
+    Ok(report.members.iter().find(|member| member.node != NodeId::NONE && matches(member.liveness)).map(|it| it.node))
 }

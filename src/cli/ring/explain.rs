@@ -129,7 +129,7 @@ fn farthest(nodes: &[NodeShare]) -> String {
         return "Every node has exactly its fair share.".into();
     }
     let name = match worst.node {
-        Some(node) if node != NodeId(0) => format!("node {node}"),
+        Some(node) if node != NodeId::NONE => format!("node {node}"),
         _ => format!("store {} (being drained)", table::store(worst.store)),
     };
     format!("Largest deviation from a fair share: {name}, by {:.1} replicas. Less than 1 is optimal.", off(worst))

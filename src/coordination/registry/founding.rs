@@ -171,7 +171,7 @@ fn member(entry: &NodeEntry, store: Option<StoreId>, draw: &mut (dyn FnMut() -> 
 fn placed(founding: &Founding, members: &[RingMember]) -> Result<Vec<Slice<u16>>, Error> {
     let refuse = |reason: String| Err(Error::Invalid { reason });
     let nodes: BTreeSet<NodeId> = members.iter().map(|member| member.node).collect();
-    if nodes.len() < members.len() || nodes.contains(&NodeId(0)) {
+    if nodes.len() < members.len() || nodes.contains(&NodeId::NONE) {
         return refuse("node IDs must be unique and at least 1".into());
     }
     if let Some(unlisted) = founding.voters.iter().find(|voter| !nodes.contains(voter)) {

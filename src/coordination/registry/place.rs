@@ -82,7 +82,7 @@ pub(super) fn place(registered: &RegistryState, joiner: &Joiner) -> Result<JoinK
     let mut present = ring.value.members.iter().filter(|member| member.is_present());
     let at_address = |member: &&RingMember| member.address.eq_ignore_ascii_case(&joiner.address);
     let before = match joiner.node {
-        Some(NodeId(0)) => return Err(Error::Invalid { reason: "node IDs start at 1".into() }),
+        Some(NodeId::NONE) => return Err(Error::Invalid { reason: "node IDs start at 1".into() }),
         Some(node) => present.clone().find(|member| member.node == node),
         // Without a node ID, a member's address identifies the node.
         None => present.clone().find(at_address),

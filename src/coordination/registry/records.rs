@@ -120,7 +120,7 @@ impl RingMember {
     pub fn placed(&self) -> Member {
         Member {
             store: self.store,
-            node: if self.is_present() { self.node } else { NodeId(0) },
+            node: if self.is_present() { self.node } else { NodeId::NONE },
             address: self.address.clone(),
             zone: self.zone.clone(),
             weight: if matches!(self.standing, Standing::Owner | Standing::Replaced) { self.weight } else { 0 },

@@ -199,13 +199,13 @@ impl Ring {
 
     /// The node that serves `store`, or the reserved node ID 0 if the store is not a member.
     pub fn node_of(&self, store: StoreId) -> NodeId {
-        self.member(store).map_or(NodeId(0), |m| m.node)
+        self.member(store).map_or(NodeId::NONE, |m| m.node)
     }
 
     /// Counts the partitions for which at most half of the primaries are reached. A store without a node never is.
     #[doc(hidden)]
     pub fn partitions_without_majority(&self, is_reached: impl Fn(NodeId) -> bool) -> usize {
-        let reached: Vec<_> = self.members().iter().map(|m| m.node != NodeId(0) && is_reached(m.node)).collect();
+        let reached: Vec<_> = self.members().iter().map(|m| m.node != NodeId::NONE && is_reached(m.node)).collect();
         let lacks =
             |owners: &[u16]| 2 * owners.iter().filter(|owner| reached[**owner as usize]).count() <= owners.len();
         self.slices().iter().filter(|slice| lacks(&slice.owners)).count()

@@ -245,7 +245,7 @@ impl Sender {
 
 /// A replaced store has no node.
 fn is_peer(node: &NodeHandle, store: StoreId) -> bool {
-    store != node.start.store && node.ring.load().ring.member(store).is_some_and(|member| member.node != NodeId(0))
+    store != node.start.store && node.ring.load().ring.member(store).is_some_and(|member| member.node != NodeId::NONE)
 }
 
 fn batch_bytes_max(node: &NodeHandle) -> usize {

@@ -21,12 +21,15 @@ pub enum ReplyError {
     WrongType,
     /// The command had no effect, and may succeed later.
     Transient,
+    /// A node of an earlier release ran the program.
+    UnknownCommand,
 }
 
 impl ReplyError {
     pub fn of(message: &str) -> Option<ReplyError> {
         match message.split_once(' ')? {
             ("NOREPLICAS" | "TRYAGAIN", _) => Some(ReplyError::Transient),
+            ("ERR", rest) if rest.starts_with("unknown command") => Some(ReplyError::UnknownCommand),
             _ => (message == WRONG_TYPE).then_some(ReplyError::WrongType),
         }
     }

@@ -33,7 +33,7 @@ fn kept(node: NodeId, report: &HintsReport) -> Vec<String> {
         let HintReport { keys, waiting, .. } = hint;
         // A former member has no node ID.
         let target = match hint.node {
-            NodeId(0) => format!("store {}", store(hint.store)),
+            NodeId::NONE => format!("store {}", store(hint.store)),
             node => format!("node {node}"),
         };
         let why = waiting.as_deref().map_or_else(String::new, |why| format!(": {why}"));

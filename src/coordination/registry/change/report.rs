@@ -173,7 +173,7 @@ fn stores(view: &View, change: &ChangeRecord, moves: &Moves, slices: &[Slice]) -
     let live: BTreeSet<StoreId> = view.live.values().map(|live| live.store).collect();
     let progress = counts.into_iter().map(|(store, Count { arrived, drained })| StoreProgress {
         store,
-        node: view.stores.get(&store).map_or(NodeId(0), |record| record.node),
+        node: view.stores.get(&store).map_or(NodeId::NONE, |record| record.node),
         is_live: live.contains(&store),
         arrived,
         drained,

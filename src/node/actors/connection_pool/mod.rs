@@ -115,7 +115,7 @@ impl ConnectionPool {
     fn follow_ring(&mut self, ctx: &mut Context<Self>) {
         let view = self.parts.ring.load_full();
         // A replaced store has no node. Another store answers at its address.
-        let served = |member: &&Member| member.node != NodeId(0);
+        let served = |member: &&Member| member.node != NodeId::NONE;
         let is_member = |store: StoreId, peer: &Peer| {
             view.ring.member(store).filter(served).is_some_and(|m| m.address == peer.address)
         };

@@ -54,7 +54,7 @@ impl NodeState for ClusterView {
     }
 
     fn reaches_all_members(&self, ring: &Ring) -> bool {
-        ring.members().iter().filter(|member| member.node != NodeId(0)).count() == self.reachable().len() + 1
+        ring.members().iter().filter(|member| member.node != NodeId::NONE).count() == self.reachable().len() + 1
     }
 
     fn latency_us(&self, store: StoreId) -> u32 {

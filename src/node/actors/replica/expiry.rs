@@ -155,7 +155,7 @@ impl Sweep {
     pub fn on_tick(&mut self, parts: &ReplicaParts) -> bool {
         let (env, view) = (&parts.env, parts.ring.load_full());
         // A replaced store has no node.
-        let members = view.ring.members().iter().filter(|member| member.node != NodeId(0)).count();
+        let members = view.ring.members().iter().filter(|member| member.node != NodeId::NONE).count();
         self.until_ms = env.expiry_horizon_ms(&mut self.horizon, members);
         if mutant!(StripByOwnClock) {
             self.until_ms = Some(env.own_wall_ms());

@@ -104,7 +104,7 @@ impl Facts<'_> {
             return known.standing;
         }
         match (member.node, member.weight) {
-            (NodeId(0), _) => Standing::Replaced,
+            (NodeId::NONE, _) => Standing::Replaced,
             (_, 0) => Standing::Guest,
             _ => Standing::Owner,
         }
@@ -204,7 +204,7 @@ fn stores(registry: &Registry) -> Vec<Finding> {
 
 /// Findings about members that are down, unreachable or behind.
 fn nodes(report: &ClusterReport) -> Vec<Finding> {
-    let others = report.members.iter().filter(|member| member.node != report.asked && member.node != NodeId(0));
+    let others = report.members.iter().filter(|member| member.node != report.asked && member.node != NodeId::NONE);
     others.filter_map(|member| node(report, member)).collect()
 }
 

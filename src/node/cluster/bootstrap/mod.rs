@@ -222,7 +222,7 @@ static LEARNED_ID: AtomicU32 = AtomicU32::new(0);
 /// The ID that a node of this process last got from its cluster or its data directory. It is for the logger, which also
 /// belongs to the process and starts before the node.
 pub fn learned_id() -> Option<NodeId> {
-    Some(NodeId(LEARNED_ID.load(Ordering::Relaxed))).filter(|node| *node != NodeId(0))
+    Some(NodeId(LEARNED_ID.load(Ordering::Relaxed))).filter(|node| *node != NodeId::NONE)
 }
 
 fn start(home: &SharedHome, nonce: u64) -> Start {
@@ -236,7 +236,7 @@ fn keeper(config: &Config, home: &SharedHome, nonce: u64) -> Keeper {
     let start = start(home, nonce);
     let home = lock(home);
     let identity = home.identity();
-    let configured = (config.node.id != NodeId(0)).then_some(config.node.id);
+    let configured = (config.node.id != NodeId::NONE).then_some(config.node.id);
     Keeper {
         cluster: identity.joined.as_ref().map(|joined| joined.cluster),
         generation: identity.generation,
@@ -271,7 +271,7 @@ async fn register(
 ) -> Result<Admission, registry::Error> {
     let Join { node, start, address, zone, weight, new_disk } = join.clone();
     // A node's new store keeps the zone and weight of its old one, unless the configuration sets others.
-    let unset = NodeEntry::new(NodeId(0), "");
+    let unset = NodeEntry::new(NodeId::NONE, "");
     let (zone, weight) = ((zone != unset.zone).then_some(zone), (weight != unset.weight).then_some(weight));
     let joiner = Joiner { cluster: None, node, start, address, zone, weight };
     if !new_disk && let Some(before) = registry::predecessor(session, &joiner).await? {

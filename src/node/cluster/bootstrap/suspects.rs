@@ -47,7 +47,7 @@ impl Suspects {
         };
         let alarm = Alarm {
             kind,
-            node: caller.node.unwrap_or(NodeId(0)),
+            node: caller.node.unwrap_or(NodeId::NONE),
             address: caller.address.clone(),
             start: caller.start.number,
             nonce: caller.start.nonce,

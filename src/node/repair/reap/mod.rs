@@ -282,7 +282,7 @@ impl Reaper {
         let presence = self.parts.presence.borrow().clone().ok_or(Block::Unheard)?;
         let absent: Vec<StoreId> = presence.absent().keys().copied().collect();
         // A replaced store (node 0) is never asked, because its data is permanently lost.
-        let served = ring.members().iter().filter(|member| member.node != NodeId(0)).map(|member| member.store);
+        let served = ring.members().iter().filter(|member| member.node != NodeId::NONE).map(|member| member.store);
         let others = served.filter(|store| !owners.contains(store)).collect();
         Round::new(owners, others, &absent, self.clock())
     }
