@@ -4,9 +4,10 @@
 //! mailbox space.
 //!
 //! ```text
-//! api ─▶ Coordinator ─▶ stores ─▶ { Replica, ConnectionPool }   MembershipWatcher ─▶ RingManager ─▶ ring snapshot
-//! inbound links ─▶ Replica (and, forwarded, Coordinator)        RingManager ─▶ { Coordinator, Replica, ConnectionPool
-//! } Handoff, Mover, AntiEntropy, Reaper, Lister, Inspector ─▶ stores
+//! api ─▶ Coordinator ─▶ stores ─▶ { Replica, ConnectionPool }
+//! inbound links ─▶ Replica (and, forwarded, Coordinator)
+//! MembershipWatcher ─▶ RingManager ─▶ { ring snapshot, Coordinator, Replica, ConnectionPool }
+//! Handoff, Mover, AntiEntropy, Reaper, Lister, Inspector ─▶ stores
 //! ```
 //!
 //! The one exception is a Replica's background task that fetches the pages of a collection through the ConnectionPool.
