@@ -46,7 +46,7 @@ pub(super) fn check(buckets: &BucketMap, cluster: &ClusterConfig, source: &Sourc
     for (name, bucket) in buckets {
         let is_unknown = |zone: &&String| bucket.transactions && cluster.nodes.iter().all(|node| node.zone != **zone);
         let unknown_zone = bucket.leader_zone.iter().filter(is_unknown).map(|zone| {
-            ("leader_zone", Complaint::unexpected(&format!("{zone:?}"), "the zone of one of the nodes, or \"none\""))
+            ("leader_zone", Complaint::unexpected(format!("{zone:?}"), "the zone of one of the nodes, or \"none\""))
         });
         let others = bucket.problems(cluster.replication).into_iter().map(|problem| explain(problem, bucket));
         for (key, complaint) in others.chain(unknown_zone) {
@@ -67,7 +67,7 @@ fn explain(problem: BadSettings, bucket: &BucketSettings) -> (&'static str, Comp
         }
         BadSettings::NeedsTransactions { property, .. } | BadSettings::ExcludesTransactions { property } => {
             let expected = format!("{:?}, unless transactions is {}", property.default_value(), !bucket.transactions);
-            (property.name, Complaint::unexpected(&format!("{:?}", property.get(bucket)), &expected))
+            (property.name, Complaint::unexpected(format!("{:?}", property.get(bucket)), &expected))
         }
     }
 }

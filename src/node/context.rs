@@ -6,7 +6,6 @@ use actix::prelude::*;
 use kv_config::Config;
 use kv_core::hint::Budget;
 use kv_core::id::{ClusterId, Start};
-use kv_storage::home::Home;
 use kv_storage::{Engine, StorageError};
 
 use crate::actors::replica::needs_sync::NeedsSync;

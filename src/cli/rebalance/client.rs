@@ -78,7 +78,8 @@ fn advised(error: ClientError, cluster: &str) -> CliError {
 
 #[cfg(test)]
 mod tests {
-    use kv_core::ring::change::Origin;
+    use kv_core::id::NodeId;
+    use kv_core::ring::change::{Origin, Refusal};
 
     use super::*;
     use crate::exit::Exit;
