@@ -137,7 +137,7 @@ fn quorums_can_be_met() {
 
 #[test]
 fn impossible_quorums_do_not_make_a_bucket_transactional() {
-    let refusal = cluster_refusal("[buckets.b]\npr = 255\npw = 255\n");
+    let refusal = load(NODE, &format!("{CLUSTER}[buckets.b]\npr = 255\npw = 255\n")).unwrap_err().join("\n");
     assert!(refusal.contains("buckets.b.pr: 255 is more than r = 2"), "{refusal}");
 }
 
