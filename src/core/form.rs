@@ -69,6 +69,11 @@ pub struct Reader<'a> {
 }
 
 impl<'a> Reader<'a> {
+    /// How much of the buffer precedes the next read.
+    pub fn offset(&self) -> usize {
+        self.buffer.len() - self.rest.len()
+    }
+
     #[inline]
     pub fn new(buffer: &'a Bytes, offset: usize) -> Reader<'a> {
         Reader { buffer, rest: &buffer[offset..] }

@@ -53,10 +53,12 @@ pub struct Leaves {
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Sums(pub Vec<u128>);
 
-/// A key's leaf index and hash.
-struct Slot {
-    leaf: usize,
-    key: u128,
+/// What a change of a key's version adds to the key's leaf.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct LeafDelta {
+    /// The low bits of the key's hash, which select the leaf.
+    pub selector: u16,
+    pub sum: u128,
 }
 
 impl Leaves {
@@ -75,7 +77,7 @@ impl Leaves {
 
     /// The leaf index of a key in stored form. Independent of the bits that select the key's partition.
     pub fn leaf_of(&self, stored: &[u8]) -> u32 {
-        self.slot(stored).leaf as u32
+        LeafDelta::new(stored, None, None).leaf(self.count())
     }
 
     pub fn add(&mut self, stored: &[u8], clock: Clock) {
@@ -88,13 +90,7 @@ impl Leaves {
 
     /// Records a change of a key's version. `None` means that the key is absent.
     pub fn replace(&mut self, stored: &[u8], before: Option<Clock>, after: Option<Clock>) {
-        if before == after {
-            return;
-        }
-        let slot = self.slot(stored);
-        let sum = &mut self.sums[slot.leaf];
-        *sum = sum.wrapping_sub(before.map_or(0, |clock| slot.hash(clock)));
-        *sum = sum.wrapping_add(after.map_or(0, |clock| slot.hash(clock)));
+        LeafDelta::new(stored, before, after).apply(self);
     }
 
     /// The indices of the leaves that differ, in order. If the leaf counts differ, all leaves do.
@@ -134,20 +130,31 @@ impl Leaves {
     pub fn bytes(&self) -> usize {
         self.count() * LEAF_BYTES
     }
-
-    fn slot(&self, stored: &[u8]) -> Slot {
-        let key = xxh3_128(stored);
-        // The count is a power of two, so the modulo is unbiased.
-        Slot { leaf: key as usize % self.count(), key }
-    }
 }
 
-impl Slot {
-    fn hash(&self, clock: Clock) -> u128 {
-        let mut bytes = [0; 2 * LEAF_BYTES];
-        bytes[..LEAF_BYTES].copy_from_slice(&self.key.to_be_bytes());
-        bytes[LEAF_BYTES..].copy_from_slice(&clock.0.to_be_bytes());
-        xxh3_128(&bytes)
+impl LeafDelta {
+    /// `None` means that the key is absent.
+    pub fn new(stored: &[u8], before: Option<Clock>, after: Option<Clock>) -> LeafDelta {
+        let key = xxh3_128(stored);
+        let hash = |clock: Clock| {
+            let mut bytes = [0; 2 * LEAF_BYTES];
+            bytes[..LEAF_BYTES].copy_from_slice(&key.to_be_bytes());
+            bytes[LEAF_BYTES..].copy_from_slice(&clock.0.to_be_bytes());
+            xxh3_128(&bytes)
+        };
+        LeafDelta { selector: key as u16, sum: after.map_or(0, hash).wrapping_sub(before.map_or(0, hash)) }
+    }
+
+    /// `leaf_count` is a power of two.
+    #[inline]
+    pub fn leaf(self, leaf_count: usize) -> u32 {
+        u32::from(self.selector) & (leaf_count as u32 - 1)
+    }
+
+    #[inline]
+    pub fn apply(self, leaves: &mut Leaves) {
+        let sum = &mut leaves.sums[self.leaf(leaves.count()) as usize];
+        *sum = sum.wrapping_add(self.sum);
     }
 }
 

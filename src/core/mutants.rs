@@ -158,6 +158,9 @@ pub enum Mutant {
     /// A write does not wait for the running disk read of its key, whose outdated result is then cached.
     #[cfg(feature = "mutants")]
     WriteOvertakesRead,
+    /// The checkpoint of a Merkle tree has the log position of writes that the tree does not include yet.
+    #[cfg(feature = "mutants")]
+    CheckpointAheadOfData,
 }
 
 #[cfg(feature = "mutants")]

@@ -11,6 +11,8 @@
 
 mod bulk;
 
+use std::cell::RefCell;
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::sync::{Arc, Mutex, OnceLock};
@@ -18,9 +20,10 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use actix::Recipient;
+use bytes::Bytes;
 use kv_config::{StorageConfig, SyncPolicy};
 use kv_core::mutant;
-use kv_storage::{Batch, Engine, StorageError, disk};
+use kv_storage::{Batch, Engine, Space, StorageError, disk};
 use tokio::sync::{Notify, oneshot};
 
 use self::bulk::BulkQueue;
@@ -123,6 +126,13 @@ impl Chain {
     }
 }
 
+/// An entry of [`Space::Meta`] that records the rejection of a batch. The writer adds it to the next batch that it
+/// applies, which may be before the replica has learned of the rejection.
+pub struct RejectionMarker {
+    pub key: Bytes,
+    pub value: u64,
+}
+
 enum ToThread {
     Write(Job),
     /// The flag cancels what has not been applied yet.
@@ -144,11 +154,12 @@ struct Job {
     bytes: usize,
     since: Moment,
     chain: Option<Chain>,
+    marker: Option<RejectionMarker>,
 }
 
 impl Job {
     fn new(completion: Completion, batch: Batch, chain: Option<Chain>) -> Job {
-        Job { completion, bytes: batch.bytes(), batch, since: now(), chain }
+        Job { completion, bytes: batch.bytes(), batch, since: now(), chain, marker: None }
     }
 }
 
@@ -225,6 +236,7 @@ impl Disk {
             interval: Duration::from_millis(config.sync_interval_ms),
             space: (free_space, config.disk_free_bytes_min),
             gate: gate.clone(),
+            markers: RefCell::default(),
             stats,
         };
         if env.has_threads() {
@@ -243,22 +255,23 @@ impl Disk {
 
     /// Submits a batch. `replica` gets a [`Flushed`] once the batch is as durable as the sync policy requires.
     pub fn submit(&self, replica: Recipient<Flushed>, ticket: Ticket, batch: Batch) {
-        self.submit_chained(replica, ticket, batch, None);
+        self.enqueue(Job::new(Completion::Replica(replica, ticket), batch, None));
     }
 
-    pub(crate) fn submit_chained(
+    pub(crate) fn submit_logged(
         &self,
         replica: Recipient<Flushed>,
         ticket: Ticket,
         batch: Batch,
         chain: Option<Chain>,
+        marker: RejectionMarker,
     ) {
-        self.enqueue(Completion::Replica(replica, ticket), batch, chain);
+        self.enqueue(Job { marker: Some(marker), ..Job::new(Completion::Replica(replica, ticket), batch, chain) });
     }
 
     pub(crate) fn submit_awaited(&self, batch: Batch) -> oneshot::Receiver<Result<(), Unwritten>> {
         let (sender, receiver) = oneshot::channel();
-        self.enqueue(Completion::Task(sender), batch, None);
+        self.enqueue(Job::new(Completion::Task(sender), batch, None));
         receiver
     }
 
@@ -276,8 +289,7 @@ impl Disk {
         receiver
     }
 
-    fn enqueue(&self, completion: Completion, batch: Batch, chain: Option<Chain>) {
-        let job = Job::new(completion, batch, chain);
+    fn enqueue(&self, job: Job) {
         self.backlog.bytes.fetch_add(job.bytes, Ordering::Relaxed);
         match &self.queue {
             // Sending fails only after `finish`, when no replica waits for a result.
@@ -318,6 +330,8 @@ struct Writer {
     interval: Duration,
     space: (FreeSpace, u64),
     gate: Arc<Gate>,
+    /// The [`RejectionMarker`]s that are not written yet.
+    markers: RefCell<BTreeMap<Bytes, u64>>,
     stats: Arc<Stats>,
 }
 
@@ -406,7 +420,9 @@ impl Writer {
                 false => all.changes.append(&mut batch.changes),
             }
         }
-        self.engine.apply(all)
+        let mut markers = self.markers.borrow_mut();
+        markers.iter().for_each(|(key, value)| all.put(Space::Meta, key.clone(), value.to_be_bytes().to_vec()));
+        self.engine.apply(all).map(|()| markers.clear())
     }
 
     fn sync_if_always(&self) -> Result<(), StorageError> {
@@ -450,6 +466,9 @@ impl Writer {
             self.stats.measure(Latency::Disk, job.since.elapsed());
             self.backlog.bytes.fetch_sub(job.bytes, Ordering::Relaxed);
             let result = unwritten.clone().map_or(Ok(()), Err);
+            if let Some(RejectionMarker { key, value }) = job.marker.filter(|_| result.is_err()) {
+                self.markers.borrow_mut().insert(key, value);
+            }
             match job.completion {
                 Completion::Replica(replica, ticket) => replica.do_send(Flushed { ticket, result }),
                 Completion::Task(task) => drop(task.send(result)),

@@ -14,9 +14,10 @@ use crate::Space;
 
 const PAGES: &[u8] = b"pages/";
 const REAP_QUEUE: &[u8] = b"reap/";
+const CHANGE_LOG: &[u8] = b"changes/";
 const GROUPS: &[u8] = b"groups/";
 /// The prefixes of all keys that do not belong in [`Tree::Meta`].
-pub(super) const MOVED_PREFIXES: [&[u8]; 3] = [GROUPS, PAGES, REAP_QUEUE];
+pub(super) const MOVED_PREFIXES: [&[u8]; 4] = [CHANGE_LOG, GROUPS, PAGES, REAP_QUEUE];
 /// A group's ID and a replica's incarnation precede the kind of a key.
 const GROUP_KIND_AT: usize = GROUPS.len() + 2 * size_of::<u64>();
 const GROUP_DATA: u8 = b'd';
@@ -31,7 +32,7 @@ pub(super) enum Tree {
     Pages,
     /// The records and pages of transactional buckets.
     Records,
-    /// The reap queue and the Raft logs, which are appended to and truncated.
+    /// The reap queue, the change logs and the Raft logs, which are appended to and truncated.
     Queues,
 }
 
@@ -72,7 +73,9 @@ impl Layout {
             Space::Meta if self == Layout::Shared => Tree::Meta,
             Space::Meta if key.starts_with(PAGES) => Tree::Pages,
             Space::Meta if key.starts_with(GROUPS) && key.get(GROUP_KIND_AT) == Some(&GROUP_DATA) => Tree::Records,
-            Space::Meta if key.starts_with(GROUPS) || key.starts_with(REAP_QUEUE) => Tree::Queues,
+            Space::Meta if [CHANGE_LOG, GROUPS, REAP_QUEUE].iter().any(|prefix| key.starts_with(prefix)) => {
+                Tree::Queues
+            }
             Space::Meta => Tree::Meta,
         }
     }
@@ -90,7 +93,7 @@ impl Layout {
         let others = [
             (Tree::Pages, PAGES.starts_with(prefix)),
             (Tree::Records, has_groups),
-            (Tree::Queues, has_groups || REAP_QUEUE.starts_with(prefix)),
+            (Tree::Queues, has_groups || REAP_QUEUE.starts_with(prefix) || CHANGE_LOG.starts_with(prefix)),
             (Tree::Meta, self.may_be_unmoved(own)),
         ];
         let others = others.into_iter().filter(move |(tree, may_have)| is_divided && *may_have && *tree != own);
@@ -120,6 +123,7 @@ mod tests {
     fn every_prefix_of_a_key_leads_to_its_keyspace() {
         for (key, tree) in [
             (&b"pages/x"[..], Tree::Pages),
+            (b"changes/x", Tree::Queues),
             (b"reap/x", Tree::Queues),
             (b"groups/1234567812345678l1", Tree::Queues),
             (b"groups/1234567812345678d1", Tree::Records),

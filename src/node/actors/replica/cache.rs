@@ -101,6 +101,12 @@ impl CachedRecord {
         CachedRecord { record, ..CachedRecord::default() }
     }
 
+    /// Like [`CachedRecord::found`], for a caller that needs the summary repeatedly.
+    pub fn summarized(record: Bytes) -> CachedRecord {
+        let found = CachedRecord::found(Some(record));
+        CachedRecord { summary: found.summary(), ..found }
+    }
+
     /// `None` if there is no record. An undecodable record has the version [`UNREADABLE`].
     pub fn summary(&self) -> Option<Summary> {
         let unreadable = Summary { clock: UNREADABLE, since_ms: 0, fades: false, has_value: false };

@@ -37,10 +37,10 @@ impl CommitQueue {
         !self.batch.changes.is_empty() && !std::mem::replace(&mut self.is_submit_scheduled, true)
     }
 
-    /// Closes the next batch for submission, unless it is empty.
-    pub fn take_batch(&mut self) -> Option<(Ticket, Batch)> {
+    /// Closes the next batch for submission, unless it is empty and may not be.
+    pub fn take_batch(&mut self, may_be_empty: bool) -> Option<(Ticket, Batch)> {
         self.is_submit_scheduled = false;
-        (!self.batch.changes.is_empty()).then(|| {
+        (may_be_empty || !self.batch.changes.is_empty()).then(|| {
             self.submitted += 1;
             (self.submitted, std::mem::take(&mut self.batch))
         })

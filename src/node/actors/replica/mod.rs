@@ -85,9 +85,9 @@ use kv_core::version::mint::Life;
 use kv_core::yielding::{self, PAUSE, STEP, Shown};
 use kv_storage::Batch;
 use kv_wire::message::{ReplicaError, ToCoordinator, ToReplica};
-pub use merkle::SavedTrees;
 #[doc(hidden)]
 pub use merkle::SavedTrees as KeptTrees;
+pub use merkle::{Recovered, SavedTrees};
 pub use missed::Missed;
 pub use parts::{ReapTimes, ReplicaParts};
 use rand::Rng;
@@ -104,6 +104,7 @@ use self::deltas::Deltas;
 use self::expiry::{Cursor, Sweep};
 use self::held::HeldRequests;
 use self::hints::HintStore;
+use self::merkle::MerkleIndex;
 use self::messages::{Envelope, Flushed, Halt, Question, ReplicaBatch, ReplicaSink, Settle, Unwritten};
 use self::parking::ParkedRequests;
 use self::placement::Placement;
@@ -118,6 +119,9 @@ use crate::actors::ring_manager::RingChanged;
 use crate::redis::RedisState;
 use crate::runtime::env::{Moment, Purpose, now};
 use crate::stats::Counter;
+
+/// How many bytes of Merkle trees a replica saves per tick, besides those that accompany its writes.
+const CHECKPOINT_BYTES_PER_TICK: usize = 1 << 20;
 
 /// Serves the partitions that are pinned to one event-loop thread.
 pub struct Replica {
@@ -153,10 +157,7 @@ impl Replica {
         let mut rng = env.rng(arbiter as u64, Purpose::Incarnation);
         let life = new_life(&parts, &mut rng);
         let placement = Placement::new(parts.store, parts.ring.clone(), arbiter, env.arbiters());
-        let mut records =
-            RecordStore::new(engine.clone(), parts.recent_bytes_max, parts.needs_sync.clone(), stats.clone());
-        let is_pinned_here = |partition| placement.is_pinned_here(partition);
-        records.merkle().update(|trees| parts.kept_trees.give(trees, placement.leaf_count(), is_pinned_here));
+        let mut records = RecordStore::new(&parts, MerkleIndex::open(&parts, &placement, arbiter));
         let partitions = (0..parts.ring.load().ring.partitions()).map(|partition| Partition(partition as u16));
         for partition in partitions.filter(|partition| placement.is_pinned_here(*partition)) {
             records.expiry.set(partition, Cursor::default());
@@ -321,9 +322,18 @@ impl Replica {
         self.commit(marks, ctx);
     }
 
-    fn submit(&mut self, ctx: &Context<Self>) {
-        if let Some((ticket, batch)) = self.commits.take_batch() {
-            self.parts.disk.submit_chained(ctx.address().recipient(), ticket, batch, self.records.chain());
+    /// With `checkpoint_bytes`, submits a batch even if there are no writes.
+    fn submit(&mut self, checkpoint_bytes: usize, ctx: &Context<Self>) {
+        if let Some((ticket, mut batch)) = self.commits.take_batch(checkpoint_bytes > 0) {
+            let marker = self.records.merkle().complete_batch(ticket, &mut batch, checkpoint_bytes);
+            self.parts.disk.submit_logged(ctx.address().recipient(), ticket, batch, self.records.chain(), marker);
+        }
+    }
+
+    /// Saves some of the Merkle trees that need a checkpoint, unless one page of a scan would rebuild each.
+    fn save_trees(&mut self, ctx: &Context<Self>) {
+        if self.parts.gate.is_open() && self.records.merkle().trees().has_unsaved(exchange::BUDGET.keys as u64) {
+            self.submit(CHECKPOINT_BYTES_PER_TICK, ctx);
         }
     }
 
@@ -413,6 +423,7 @@ impl Actor for Replica {
     fn started(&mut self, ctx: &mut Context<Self>) {
         crate::runtime::periodic::repeat(ctx, expiry::TICK, 50, |this, ctx| {
             this.snapshots.close_idle();
+            this.save_trees(ctx);
             this.held.unpin_older_than(this.parts.request_timeout);
             this.run_released(ctx);
             if this.sweep.on_tick(&this.parts) {
@@ -448,7 +459,7 @@ impl Handler<Submit> for Replica {
     type Result = ();
 
     fn handle(&mut self, _: Submit, ctx: &mut Context<Self>) {
-        self.submit(ctx);
+        self.submit(0, ctx);
     }
 }
 
@@ -497,7 +508,7 @@ impl Handler<Settle> for Replica {
     }
 }
 
-/// Stops serving, waits for the writes in flight, and saves the Merkle trees as the replica's last write. Resolves once
+/// Stops serving, waits for the writes in flight, and saves the Merkle trees that need a checkpoint. Resolves once
 /// the trees have been submitted to the disk writer.
 impl Handler<Halt> for Replica {
     type Result = ResponseActFuture<Self, ()>;
@@ -505,9 +516,8 @@ impl Handler<Halt> for Replica {
     fn handle(&mut self, _: Halt, _: &mut Context<Self>) -> Self::Result {
         self.is_halting = true;
         Box::pin(actix::fut::wrap_future(self.commits.settled()).map(|(), this: &mut Self, ctx: &mut Context<Self>| {
-            for batch in this.parts.kept_trees.keep(this.records.merkle().trees()) {
-                this.commit(batch, ctx);
-                this.submit(ctx);
+            if this.records.merkle().trees().has_unsaved(0) {
+                this.submit(usize::MAX, ctx);
             }
             ctx.stop();
         }))

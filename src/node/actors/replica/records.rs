@@ -18,8 +18,8 @@ use super::damage::DamageTracker;
 use super::expiry::ExpiryCursors;
 use super::gaps::Gaps;
 use super::merkle::MerkleIndex;
-use super::needs_sync::NeedsSync;
 use super::pages::{PageChanges, PageWriter, replica_error};
+use super::parts::ReplicaParts;
 use super::turn::{Turn, malformed, unreadable};
 use super::walk::{Budget, Walk};
 use crate::redis::RedisState;
@@ -57,14 +57,15 @@ pub(super) struct MergeBase {
 }
 
 impl RecordStore {
-    pub fn new(engine: Arc<dyn Engine>, cache_bytes: usize, needs_sync: Arc<NeedsSync>, stats: Arc<Stats>) -> Self {
-        let (merkle, damage) = (MerkleIndex::new(stats.clone()), DamageTracker::new(needs_sync, stats.clone()));
+    pub fn new(parts: &ReplicaParts, merkle: MerkleIndex) -> Self {
+        let (engine, stats) = (parts.engine.clone(), parts.stats.clone());
+        let damage = DamageTracker::new(parts.needs_sync.clone(), stats.clone());
         let (expiry, gaps) = (ExpiryCursors::default(), Gaps::default());
         let pages = PageWriter::new(Arc::new(PageStore::new(engine.clone())));
         RecordStore {
             engine,
             stats,
-            cache: KeyCache::new(cache_bytes),
+            cache: KeyCache::new(parts.recent_bytes_max),
             merkle,
             damage,
             pages,
@@ -382,6 +383,7 @@ impl RecordStore {
         if !self.loading.is_empty() {
             self.loading.remove(&stored);
         }
+        self.merkle.on_write(&stored, self.cache.newest(slot), &new);
         turn.batch.changes.push((Space::Objects, stored, new.record.clone()));
         self.cache.write(turn.ticket, slot, new);
     }
@@ -398,14 +400,14 @@ impl RecordStore {
             }
             replaced_bytes += before.record.as_ref().map_or(0, |record| key.len() + record.len());
         });
+        self.merkle.on_batch_flushed(ticket);
         self.engine.note_replaced(replaced_bytes as u64);
     }
 
-    /// Also drops all trees, because the failed writes may or may not be on the disk.
     pub fn on_failed(&mut self, ticket: Ticket, engine_shows_it: bool) {
         self.pages.on_settled(ticket);
         self.cache.failed(ticket, engine_shows_it, |_, _| {});
-        self.merkle.update(|trees| trees.invalidate_all());
+        self.merkle.on_failed();
         self.loading.clear();
         self.expiry.rewind();
         self.gaps = Gaps::default();

@@ -1,28 +1,53 @@
 //! A replica's Merkle trees, which anti-entropy and transfers compare with those of other stores.
 
+mod change;
 mod key_counts;
+mod log;
 mod saved;
+#[cfg(test)]
+mod tests;
 mod trees;
 
 use std::sync::Arc;
 
 use bytes::Bytes;
+use kv_core::id::Partition;
+use kv_storage::Batch;
 
+use self::change::TreeChange;
 pub(super) use self::key_counts::{KeyCounts, count_of};
-pub use self::saved::SavedTrees;
+use self::log::{ChangeLog, LogId};
+pub use self::saved::{Recovered, SavedTrees};
 pub(super) use self::trees::{Trees, version};
 use super::cache::CachedRecord;
+use super::parts::ReplicaParts;
+use super::placement::Placement;
 use crate::stats::{Gauge, Stats};
+use crate::store::disk::{RejectionMarker, Ticket};
 
-/// Wraps [`Trees`] to keep the node's gauges up to date.
+/// A simulation writes too little to reach the usual distance between rounds of checkpoints.
+const SIMULATED_ROUND_BYTES: u64 = 4 << 10;
+
+/// Keeps the change log and the node's gauges up to date with the [`Trees`].
 pub(super) struct MerkleIndex {
     trees: Trees,
+    log: ChangeLog,
     stats: Arc<Stats>,
 }
 
+fn partition_of(stored: &[u8]) -> Option<Partition> {
+    stored.first_chunk().map(|bytes| Partition(u16::from_be_bytes(*bytes)))
+}
+
 impl MerkleIndex {
-    pub fn new(stats: Arc<Stats>) -> MerkleIndex {
-        MerkleIndex { trees: Trees::default(), stats }
+    pub fn open(parts: &ReplicaParts, placement: &Placement, arbiter: usize) -> MerkleIndex {
+        let id = LogId { start: parts.kept_trees.start, arbiter: arbiter as u16 };
+        let log = ChangeLog::new(id, (!parts.env.has_threads()).then_some(SIMULATED_ROUND_BYTES));
+        let mut found = parts.kept_trees.split_off(|partition| placement.is_pinned_here(partition));
+        found.trees.retain(|_, tree| tree.leaves.count() == placement.leaf_count());
+        let mut index = MerkleIndex { trees: Trees::default(), log, stats: parts.stats.clone() };
+        index.update(|trees| found.trees.into_iter().for_each(|(partition, tree)| trees.adopt(partition, tree)));
+        index
     }
 
     pub fn trees(&self) -> &Trees {
@@ -39,9 +64,30 @@ impl MerkleIndex {
         result
     }
 
+    /// Logs a write of the next batch. `before` is the key's newest record.
+    pub fn on_write(&mut self, key: &Bytes, before: &CachedRecord, after: &CachedRecord) {
+        let change = TreeChange::new(key, before, after);
+        self.log.append(key, &change);
+    }
+
+    /// See [`ChangeLog::complete_batch`].
+    pub fn complete_batch(&mut self, ticket: Ticket, batch: &mut Batch, checkpoint_bytes: usize) -> RejectionMarker {
+        self.log.complete_batch((ticket, batch), &mut self.trees, checkpoint_bytes)
+    }
+
     /// Applies a durable change. It affects no gauge, so the write path skips [`MerkleIndex::update`].
     pub fn on_flushed(&mut self, key: &Bytes, before: &CachedRecord, after: &CachedRecord) {
         self.trees.flushed(key, before, after);
+    }
+
+    pub fn on_batch_flushed(&mut self, ticket: Ticket) {
+        self.log.on_flushed(ticket);
+    }
+
+    /// Drops all trees, because the failed writes may or may not be on the disk.
+    pub fn on_failed(&mut self) {
+        self.log.on_failed();
+        self.update(Trees::invalidate_all);
     }
 
     fn gauges(&self) -> [(Gauge, usize); 3] {

@@ -1,189 +1,161 @@
-//! Saves Merkle trees across a clean shutdown, because building one scans a complete partition.
+//! Recovers the Merkle trees at a start, from the checkpoints and [change logs](super::log) of the previous start.
 //!
-//! A saved tree is valid only if nothing was written after it. That holds if the shutdown completed
-//! ([`Home::was_clean`](kv_storage::home::Home::was_clean)) and the tree carries the previous start's number. A
-//! start deletes all saved trees before it serves, so none is loaded twice.
+//! A tree whose checkpoint or log is missing, incomplete or unreadable is rebuilt by a scan. A start deletes all
+//! checkpoints and logs before it serves, and ignores those of earlier starts: an older release may have run since.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, PoisonError};
 
 use bytes::Bytes;
+use kv_core::form::Reader;
 use kv_core::id::Partition;
-use kv_core::merkle::Leaves;
 use kv_core::msgpack;
 use kv_storage::{Batch, Engine, Space, StorageError};
 use serde::{Deserialize, Serialize};
 
-use super::key_counts::KeyCounts;
-use super::trees::Trees;
+use super::change::TreeChange;
+use super::log::{self as change_log, HEAD, LogId, REJECTED, SEGMENT};
+use super::partition_of;
+use super::trees::TreeContents;
 
 const LOG_TARGET: &str = "kv::node::replica::tree_kept";
 /// Followed by the partition number in two big-endian bytes.
 const PREFIX: &[u8] = b"tree/";
-/// Trees per scan or batch: a few megabytes.
-const AT_ONCE: usize = 256;
+/// Entries per scan: a few megabytes.
+const SCAN_STEP: usize = 256;
 
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct SavedTree {
-    pub leaves: Leaves,
-    pub keys: u64,
-    /// The total size of the keys and records.
-    pub bytes: u64,
-    pub key_counts: KeyCounts,
+#[derive(Serialize, Deserialize)]
+pub(super) struct Checkpoint<T = TreeContents> {
+    pub log: LogId,
+    pub position: u64,
+    pub tree: T,
 }
 
-/// The trees loaded at startup, until the replicas take them, and the start number to save the next ones under.
+impl Checkpoint {
+    pub fn key(partition: Partition) -> Vec<u8> {
+        [PREFIX, &partition.0.to_be_bytes()].concat()
+    }
+}
+
+impl Checkpoint<&TreeContents> {
+    pub fn encode(&self) -> Bytes {
+        // The engine keeps the allocation until it flushes.
+        rmp_serde::to_vec(self).expect("a tree serializes into memory").into_boxed_slice().into()
+    }
+}
+
+/// What the previous start has left.
+#[derive(Debug, Default)]
+pub struct Recovered {
+    pub trees: BTreeMap<Partition, TreeContents>,
+}
+
+/// The trees recovered at startup, until the replicas take them.
 #[derive(Debug, Default)]
 pub struct SavedTrees {
-    start: u64,
-    found: Mutex<BTreeMap<Partition, SavedTree>>,
+    pub(super) start: u64,
+    found: Mutex<Recovered>,
 }
 
 impl SavedTrees {
-    /// Loads the trees of start `start - 1` if it shut down cleanly, and deletes all saved trees. If the deletion
-    /// fails, the node starts without trees; no later start accepts the number that they carry.
+    /// Recovers the trees of start `start - 1`, and deletes all checkpoints and logs. If the deletion fails, a later
+    /// start repeats it.
     ///
     /// # Errors
     /// The engine cannot be read.
     pub fn take(engine: &dyn Engine, start: u64, was_clean: bool) -> Result<SavedTrees, StorageError> {
-        let (mut found, mut after) = (BTreeMap::new(), None::<Bytes>);
-        let mut removals = Batch::default();
-        loop {
-            let stored = engine.scan(Space::Meta, PREFIX, after.as_deref(), AT_ONCE)?;
-            for (key, value) in &stored {
-                removals.remove(Space::Meta, key.clone());
-                found.extend(partition_of(key).zip(decode(value, start.wrapping_sub(1))).filter(|_| was_clean));
-            }
-            match stored.last() {
-                Some((last, _)) if stored.len() == AT_ONCE => after = Some(last.clone()),
-                _ => break,
-            }
+        let (found, mut removals) = (Recovered::read(engine, start.wrapping_sub(1), was_clean)?, Batch::default());
+        for prefix in [PREFIX, change_log::PREFIX] {
+            visit(engine, prefix, |key, _| removals.remove(Space::Meta, key.to_vec()))?;
         }
         if !removals.changes.is_empty()
             && let Err(error) = engine.apply(removals).and_then(|()| engine.sync())
         {
-            log::warn!(target: LOG_TARGET, "the saved Merkle trees will be rebuilt; cannot delete them: {error}");
-            found.clear();
+            log::warn!(target: LOG_TARGET, "cannot delete the change log of the previous start: {error}");
         }
-        if !found.is_empty() {
-            log::info!(target: LOG_TARGET, "loaded the saved Merkle trees of {} partitions", found.len());
+        if !found.trees.is_empty() {
+            log::info!(target: LOG_TARGET, "loaded the saved Merkle trees of {} partitions", found.trees.len());
         }
         Ok(SavedTrees { start, found: Mutex::new(found) })
     }
 
-    /// Moves the trees of the partitions that `wants` selects into `trees`. Drops any with another leaf count.
-    pub fn give(&self, trees: &mut Trees, leaf_count: usize, wants: impl Fn(Partition) -> bool) {
+    /// Takes what belongs to the partitions that `wants` selects.
+    pub(super) fn split_off(&self, wants: impl Fn(Partition) -> bool) -> Recovered {
         let mut found = self.found.lock().unwrap_or_else(PoisonError::into_inner);
-        for (partition, saved) in found.extract_if(.., |partition, _| wants(*partition)) {
-            if saved.leaves.count() == leaf_count {
-                trees.adopt(partition, saved);
-            }
-        }
+        let trees = found.trees.extract_if(.., |partition, _| wants(*partition)).collect();
+        Recovered { trees }
     }
+}
 
-    /// The batches that save these trees. The replica must write nothing after them.
-    pub fn keep(&self, trees: &Trees) -> Vec<Batch> {
-        let complete: Vec<(Partition, SavedTree)> = trees.complete().collect();
-        let batch = |some: &[(Partition, SavedTree)]| {
-            let mut batch = Batch::default();
-            for (partition, saved) in some {
-                batch.put(Space::Meta, [PREFIX, &partition.0.to_be_bytes()].concat(), encode(saved, self.start));
+impl Recovered {
+    /// `start` must be the last start that has written to the engine.
+    pub fn read(engine: &dyn Engine, start: u64, was_clean: bool) -> Result<Recovered, StorageError> {
+        let (mut recovered, mut checkpoints) = (Recovered::default(), BTreeMap::new());
+        visit(engine, PREFIX, |key, value| {
+            let Some(partition) = partition_of(&key[PREFIX.len()..]) else { return };
+            if let Ok(checkpoint) = msgpack::decode::<Checkpoint>(value) {
+                checkpoints.extend((checkpoint.log.start == start).then_some((partition, checkpoint)));
+            } else if let Ok((saved_by, tree)) = msgpack::decode::<(u64, TreeContents)>(value) {
+                // Releases up to 0.1.3 have no log, and save their trees as the last write of a clean shutdown.
+                recovered.trees.extend((was_clean && saved_by == start).then_some((partition, tree)));
             }
-            batch
+        })?;
+        for id in BTreeSet::from_iter(checkpoints.values().map(|checkpoint| checkpoint.log)) {
+            let mut own = BTreeMap::from_iter(checkpoints.extract_if(.., |_, checkpoint| checkpoint.log == id));
+            let valid_from = replay(engine, id, |position, key, change| {
+                let checkpoint = partition_of(&key).and_then(|partition| own.get_mut(&partition));
+                if let Some(checkpoint) = checkpoint.filter(|checkpoint| checkpoint.position <= position) {
+                    checkpoint.tree.apply(&key, &change);
+                }
+            });
+            let Some(valid_from) = valid_from else {
+                log::warn!(target: LOG_TARGET, "the change log is incomplete; {} Merkle trees will be rebuilt", own.len());
+                continue;
+            };
+            let valid = own.into_iter().filter(|(_, checkpoint)| checkpoint.position >= valid_from);
+            recovered.trees.extend(valid.map(|(partition, checkpoint)| (partition, checkpoint.tree)));
+        }
+        Ok(recovered)
+    }
+}
+
+/// Calls `apply` with each position, key and change. If the log is complete, returns the lowest position of a
+/// checkpoint that it can bring up to date.
+fn replay(engine: &dyn Engine, id: LogId, mut apply: impl FnMut(u64, Bytes, TreeChange)) -> Option<u64> {
+    let number = |bytes: &[u8], at: usize| bytes.get(at..)?.first_chunk().copied().map(u64::from_be_bytes);
+    let head = engine.get(Space::Meta, &id.key(HEAD)).ok()??;
+    let (first, tail_start, end, tail) = (number(&head, 0)?, number(&head, 8)?, number(&head, 16)?, head.slice(24..));
+    // Returns the position up to which the log is complete with these changes.
+    let mut extend = |reached: u64, start: u64, changes: &Bytes| {
+        let (mut reader, end) = (Reader::new(changes, 0), start + changes.len() as u64);
+        while reader.offset() < changes.len() {
+            let (position, (key, change)) = (start + reader.offset() as u64, TreeChange::decode(&mut reader)?);
+            apply(position, key, change);
+        }
+        (start <= reached).then_some(reached.max(end))
+    };
+    let (prefix, mut reached) = (id.key(SEGMENT), Some(first));
+    let segment = |key: &Bytes, changes: &Bytes| {
+        reached = reached.and_then(|reached| extend(reached, number(key, prefix.len())?, changes));
+    };
+    visit(engine, &prefix, segment).ok()?;
+    extend(reached?, tail_start, &tail).filter(|reached| *reached == end)?;
+    match engine.get(Space::Meta, &id.key(REJECTED)).ok()? {
+        Some(rejected) => number(&rejected, 0)?.checked_add(1),
+        None => Some(0),
+    }
+}
+
+/// Stops early at corruption, which must not keep the node from starting.
+fn visit(engine: &dyn Engine, prefix: &[u8], mut each: impl FnMut(&Bytes, &Bytes)) -> Result<(), StorageError> {
+    let mut after = Some(Bytes::new());
+    while after.is_some() {
+        let page = match engine.scan_page(Space::Meta, prefix, after.as_deref(), SCAN_STEP) {
+            Err(StorageError::Corrupt { .. }) => break,
+            page => page?,
         };
-        complete.chunks(AT_ONCE).map(batch).collect()
+        page.entries.iter().for_each(|(key, value)| each(key, value));
+        after = page.next;
     }
-}
-
-fn partition_of(stored: &[u8]) -> Option<Partition> {
-    let bytes = stored.strip_prefix(PREFIX)?.try_into().ok()?;
-    Some(Partition(u16::from_be_bytes(bytes)))
-}
-
-fn encode(saved: &SavedTree, start: u64) -> Vec<u8> {
-    rmp_serde::to_vec(&(start, saved)).expect("a tree serializes into memory")
-}
-
-/// `None` for a tree from another start or in another format.
-fn decode(value: &Bytes, start: u64) -> Option<SavedTree> {
-    let (saved_by, saved): (u64, SavedTree) = msgpack::decode(value).ok()?;
-    (saved_by == start).then_some(saved)
-}
-
-#[cfg(test)]
-mod tests {
-    use kv_core::version::Clock;
-    use kv_storage::Ranges;
-    use kv_storage::memory::{MemoryDisk, MemoryEngine};
-
-    use super::*;
-
-    const LEAVES: usize = 64;
-
-    fn trees(partitions: u16) -> Trees {
-        let mut trees = Trees::default();
-        for partition in 0..partitions {
-            let mut leaves = Leaves::new(LEAVES);
-            leaves.add(&partition.to_be_bytes(), Clock(1));
-            trees.adopt(
-                Partition(partition),
-                SavedTree { leaves, keys: 1, bytes: u64::from(partition), key_counts: KeyCounts::default() },
-            );
-        }
-        trees
-    }
-
-    fn saved_by(engine: &MemoryEngine, start: u64, trees: &Trees) {
-        let saved = SavedTrees { start, ..SavedTrees::default() };
-        saved.keep(trees).into_iter().for_each(|batch| engine.apply(batch).unwrap());
-    }
-
-    fn found(engine: &MemoryEngine, start: u64, was_clean: bool) -> BTreeMap<Partition, SavedTree> {
-        let (saved, mut trees) = (SavedTrees::take(engine, start, was_clean).unwrap(), Trees::default());
-        saved.give(&mut trees, LEAVES, |_| true);
-        trees.complete().collect()
-    }
-
-    #[test]
-    fn the_next_start_loads_saved_trees_once() {
-        let engine = MemoryDisk::new().open();
-        let before = trees(300);
-        saved_by(&engine, 7, &before);
-        assert_eq!(found(&engine, 8, true), before.complete().collect());
-        assert_eq!(found(&engine, 8, true), BTreeMap::new());
-        assert!(engine.scan(Space::Meta, PREFIX, None, 1).unwrap().is_empty());
-    }
-
-    #[test]
-    fn possibly_stale_trees_are_discarded() {
-        for (start, was_clean) in [(8, false), (9, true), (7, true)] {
-            let engine = MemoryDisk::new().open();
-            saved_by(&engine, 7, &trees(3));
-            assert_eq!(found(&engine, start, was_clean), BTreeMap::new());
-            assert!(engine.scan(Space::Meta, PREFIX, None, 1).unwrap().is_empty(), "it is removed");
-        }
-    }
-
-    #[test]
-    fn a_full_disk_does_not_prevent_startup() {
-        let disk = MemoryDisk::new();
-        let engine = disk.open();
-        saved_by(&engine, 7, &trees(3));
-        disk.set_full(true);
-        assert_eq!(found(&engine, 8, true), BTreeMap::new());
-        disk.set_full(false);
-        assert_eq!(found(&engine, 9, true), BTreeMap::new(), "nor are they taken up later");
-    }
-
-    #[test]
-    fn each_replica_takes_only_its_own_trees_of_the_right_size() {
-        let engine = MemoryDisk::new().open();
-        saved_by(&engine, 1, &trees(4));
-        let saved = SavedTrees::take(&engine, 2, true).unwrap();
-        let (mut even, mut odd) = (Trees::default(), Trees::default());
-        saved.give(&mut even, LEAVES, |partition| partition.0.is_multiple_of(2));
-        saved.give(&mut odd, 2 * LEAVES, |_| true);
-        assert_eq!(even.count(), (2, 0));
-        assert_eq!(odd.count(), (0, 0));
-    }
+    Ok(())
 }

@@ -3,7 +3,7 @@
 //! A tree is built on first use, by scanning the partition in key order one page at a time. A write that becomes
 //! durable meanwhile is applied only if its key is at or before the cursor, since the scan will reach the others. Once
 //! the tree is complete, each durable change costs two additions. Trees are built one at a time, in request order. They
-//! last until they are [invalidated](Trees::invalidate), and [survive a clean shutdown](super::saved).
+//! last until they are [invalidated](Trees::invalidate), and [survive a restart](super::log).
 //!
 //! A tree reflects what was written, which the disk may have lost since. So each partition is periodically *verified*:
 //! a second tree is built by the same scan while the first keeps answering, and then replaces it. If the two differ,
@@ -11,21 +11,22 @@
 //!
 //! Only the leaves are kept in memory. [`leaf_count`](kv_core::merkle::leaf_count) bounds their total size.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
 use kv_core::id::Partition;
 use kv_core::merkle::{Leaves, UNREADABLE};
 use kv_core::transfer::Holding;
-use kv_core::version::{Clock, Summary};
+use kv_core::version::Clock;
 use kv_storage::Engine;
 use kv_wire::exchange::{LeavesAnswer, SumsAnswer};
 use kv_wire::sizes::BucketSizes;
+use serde::{Deserialize, Serialize};
 
-use super::key_counts::{KeyCounts, count_of};
-use super::saved::SavedTree;
+use super::change::TreeChange;
+use super::key_counts::KeyCounts;
+use super::partition_of;
 use crate::actors::replica::cache::{CachedRecord, KeyCache};
-use crate::actors::replica::page_bytes;
 use crate::actors::replica::walk::{Budget, Visited, Walk};
 
 #[derive(Default)]
@@ -35,6 +36,10 @@ pub struct Trees {
     second: BTreeMap<Partition, Tree>,
     /// Incomplete trees, in request order.
     unfinished: VecDeque<(Partition, Purpose)>,
+    /// The complete trees that need a checkpoint.
+    unsaved: BTreeSet<Partition>,
+    /// The partitions whose checkpoint must be removed.
+    invalidated: BTreeSet<Partition>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -55,11 +60,19 @@ pub struct Findings {
 }
 
 struct Tree {
-    leaves: Leaves,
-    keys: u64,
-    bytes: u64,
-    key_counts: KeyCounts,
+    contents: TreeContents,
     coverage: Coverage,
+    /// Whether the tree has changed since its last checkpoint.
+    is_changed: bool,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct TreeContents {
+    pub leaves: Leaves,
+    pub keys: u64,
+    /// The total size of the keys and records.
+    pub bytes: u64,
+    pub key_counts: KeyCounts,
 }
 
 /// How much of its partition a tree covers.
@@ -74,7 +87,7 @@ impl Trees {
     /// Returns a partition's leaves or the progress of its build, and starts a build if needed. A failed build is
     /// reported once; the next call starts another.
     pub fn leaves(&mut self, partition: Partition, leaf_count: usize) -> Result<LeavesAnswer, String> {
-        let complete = |tree: &Tree| {
+        let complete = |tree: &TreeContents| {
             LeavesAnswer::Whole(Holding { leaves: tree.leaves.clone(), keys: tree.keys, bytes: tree.bytes })
         };
         let tree = self.tree(partition, leaf_count)?;
@@ -90,7 +103,7 @@ impl Trees {
         nodes: &[u32],
     ) -> Result<SumsAnswer, String> {
         let tree = self.tree(partition, leaf_count)?;
-        let sums = |tree: &Tree| SumsAnswer::Whole(tree.leaves.sums(depth, nodes));
+        let sums = |tree: &TreeContents| SumsAnswer::Whole(tree.leaves.sums(depth, nodes));
         Ok(tree.map_or_else(|done_keys| SumsAnswer::Building { done_keys }, sums))
     }
 
@@ -107,18 +120,18 @@ impl Trees {
         only: Option<&[&[u8]]>,
         sizes: &mut BucketSizes,
     ) {
-        let Ok(Ok(Tree { key_counts, .. })) = self.tree(partition, leaf_count) else { return };
+        let Ok(Ok(TreeContents { key_counts, .. })) = self.tree(partition, leaf_count) else { return };
         key_counts.add_to(sizes, only);
         if let Some(buckets) = only.filter(|buckets| !buckets.iter().all(|bucket| key_counts.covers(bucket))) {
             self.second.entry(partition).or_insert_with(|| {
                 self.unfinished.push_back((partition, Purpose::Verify));
-                Tree { key_counts: KeyCounts::pinning(buckets.iter().copied()), ..Tree::empty(leaf_count) }
+                Tree::empty(leaf_count, KeyCounts::pinning(buckets.iter().copied()))
             });
         }
     }
 
     /// A complete tree, or the number of keys scanned so far.
-    fn tree(&mut self, partition: Partition, leaf_count: usize) -> Result<Result<&Tree, u64>, String> {
+    fn tree(&mut self, partition: Partition, leaf_count: usize) -> Result<Result<&TreeContents, u64>, String> {
         if let Some(Tree { coverage: Coverage::Failed(reason), .. }) = self.trees.get(&partition) {
             let reason = reason.clone();
             self.trees.remove(&partition);
@@ -126,36 +139,50 @@ impl Trees {
         }
         let tree = self.trees.entry(partition).or_insert_with(|| {
             self.unfinished.push_back((partition, Purpose::Build));
-            Tree::empty(leaf_count)
+            Tree::empty(leaf_count, KeyCounts::default())
         });
-        Ok(if matches!(tree.coverage, Coverage::Complete) { Ok(tree) } else { Err(tree.keys) })
+        Ok(if matches!(tree.coverage, Coverage::Complete) { Ok(&tree.contents) } else { Err(tree.contents.keys) })
     }
 
     /// Starts verifying a partition, unless its tree is incomplete or already being verified.
     pub fn verify(&mut self, partition: Partition) {
-        let Some(Tree { coverage: Coverage::Complete, leaves, key_counts, .. }) = self.trees.get(&partition) else {
+        let Some(Tree { coverage: Coverage::Complete, contents, .. }) = self.trees.get(&partition) else {
             return;
         };
-        let leaf_count = leaves.count();
         self.second.entry(partition).or_insert_with(|| {
             self.unfinished.push_back((partition, Purpose::Verify));
-            Tree { key_counts: KeyCounts::pinning(key_counts.pinned()), ..Tree::empty(leaf_count) }
+            Tree::empty(contents.leaves.count(), KeyCounts::pinning(contents.key_counts.pinned()))
         });
     }
 
-    /// Installs a tree that was saved at a clean shutdown.
-    pub fn adopt(&mut self, partition: Partition, saved: SavedTree) {
-        let SavedTree { leaves, keys, bytes, key_counts } = saved;
-        self.trees.insert(partition, Tree { leaves, keys, bytes, key_counts, coverage: Coverage::Complete });
+    /// Installs a recovered tree.
+    pub fn adopt(&mut self, partition: Partition, contents: TreeContents) {
+        self.trees.insert(partition, Tree { contents, coverage: Coverage::Complete, is_changed: true });
+        self.unsaved.insert(partition);
     }
 
-    pub fn complete(&self) -> impl Iterator<Item = (Partition, SavedTree)> {
-        let save = |tree: &Tree| {
-            let Tree { leaves, keys, bytes, key_counts, .. } = tree;
-            SavedTree { leaves: leaves.clone(), keys: *keys, bytes: *bytes, key_counts: key_counts.clone() }
-        };
-        let complete = self.trees.iter().filter(|(_, tree)| matches!(tree.coverage, Coverage::Complete));
-        complete.map(move |(partition, tree)| (*partition, save(tree)))
+    /// Makes a checkpoint due for each complete tree that has changed.
+    pub fn begin_round(&mut self) {
+        let due = self.trees.iter().filter(|(_, tree)| tree.is_changed && matches!(tree.coverage, Coverage::Complete));
+        self.unsaved.extend(due.map(|(partition, _)| *partition));
+    }
+
+    /// Whether a checkpoint is due for a tree with at least this many keys.
+    pub fn has_unsaved(&self, keys_min: u64) -> bool {
+        self.unsaved.iter().any(|partition| self.trees[partition].contents.keys >= keys_min)
+    }
+
+    /// The caller must write the tree's checkpoint.
+    pub fn next_unsaved(&mut self) -> Option<(Partition, &TreeContents)> {
+        let partition = self.unsaved.pop_first()?;
+        let tree = self.trees.get_mut(&partition)?;
+        tree.is_changed = false;
+        Some((partition, &tree.contents))
+    }
+
+    /// The caller must remove the partition's checkpoint.
+    pub fn next_invalidated(&mut self) -> Option<Partition> {
+        self.invalidated.pop_first()
     }
 
     /// The numbers of complete and of incomplete trees.
@@ -184,7 +211,9 @@ impl Trees {
         let Some(tree) = trees.get_mut(&partition) else { return found };
         let walk = Walk::new(engine, cache, partition);
         let read = walk.on(after, page, |key, record| {
-            if tree.replace(&key, &CachedRecord::default(), &CachedRecord::found(Some(record))) == Some(UNREADABLE) {
+            let record = CachedRecord::summarized(record);
+            tree.contents.apply(&key, &TreeChange::new(&key, &CachedRecord::default(), &record));
+            if record.summary().is_some_and(|summary| summary.clock == UNREADABLE) {
                 found.damaged.push(key);
             }
             Visited::GoOn
@@ -199,6 +228,8 @@ impl Trees {
             self.unfinished.pop_front();
             if purpose == Purpose::Verify {
                 found.verified = self.end_verification(partition);
+            } else if matches!(tree.coverage, Coverage::Complete) {
+                self.unsaved.insert(partition);
             }
         }
         found
@@ -216,47 +247,50 @@ impl Trees {
     fn end_verification(&mut self, partition: Partition) -> Option<(Partition, usize)> {
         let second = self.second.remove(&partition).filter(|second| matches!(second.coverage, Coverage::Complete))?;
         let first = self.trees.get_mut(&partition).filter(|first| matches!(first.coverage, Coverage::Complete))?;
-        let wrong = first.leaves.differing(&second.leaves).len();
+        let wrong = first.contents.leaves.differing(&second.contents.leaves).len();
+        if wrong > 0 {
+            self.invalidated.insert(partition);
+            self.unsaved.insert(partition);
+        }
         *first = second;
         Some((partition, wrong))
     }
 
     /// Applies a change of a key's durable record.
     pub fn flushed(&mut self, key: &Bytes, before: &CachedRecord, after: &CachedRecord) {
-        let Some(partition) = key.first_chunk().map(|bytes| Partition(u16::from_be_bytes(*bytes))) else { return };
+        let Some(partition) = partition_of(key) else { return };
         for tree in [self.trees.get_mut(&partition), self.second.get_mut(&partition)].into_iter().flatten() {
             if tree.covers(key) {
-                tree.replace(key, before, after);
+                tree.contents.apply(key, &TreeChange::new(key, before, after));
+                tree.is_changed = true;
             }
         }
     }
 
     /// Drops all trees, because a change may have been missed. Each is rebuilt on its next use.
     pub fn invalidate_all(&mut self) {
-        *self = Trees::default();
+        self.invalidated.extend(self.trees.keys());
+        *self = Trees { invalidated: std::mem::take(&mut self.invalidated), ..Trees::default() };
     }
 
     pub fn invalidate(&mut self, partition: Partition) {
         self.trees.remove(&partition);
         self.second.remove(&partition);
+        self.unsaved.remove(&partition);
+        self.invalidated.insert(partition);
     }
 
     /// The memory used by all leaves.
     pub fn bytes(&self) -> usize {
         let trees = self.trees.len() + self.second.len();
-        trees * self.trees.first_key_value().map_or(0, |(_, tree)| tree.leaves.bytes())
+        trees * self.trees.first_key_value().map_or(0, |(_, tree)| tree.contents.leaves.bytes())
     }
 }
 
 impl Tree {
-    fn empty(leaf_count: usize) -> Tree {
-        Tree {
-            leaves: Leaves::new(leaf_count),
-            keys: 0,
-            bytes: 0,
-            key_counts: KeyCounts::default(),
-            coverage: Coverage::UpTo(None),
-        }
+    fn empty(leaf_count: usize, key_counts: KeyCounts) -> Tree {
+        let contents = TreeContents { leaves: Leaves::new(leaf_count), keys: 0, bytes: 0, key_counts };
+        Tree { contents, coverage: Coverage::UpTo(None), is_changed: true }
     }
 
     fn covers(&self, key: &Bytes) -> bool {
@@ -266,21 +300,15 @@ impl Tree {
             Coverage::Failed(_) => false,
         }
     }
+}
 
-    /// Returns the key's new version, if it has a record.
-    fn replace(&mut self, key: &Bytes, before: &CachedRecord, after: &CachedRecord) -> Option<Clock> {
-        let (then, now) = (before.summary(), after.summary());
-        self.leaves.replace(key, then.map(|then| then.clock), now.map(|now| now.clock));
-        let size = |cached: &CachedRecord, summary: Option<Summary>| {
-            let record = cached.record.as_ref().filter(|_| summary.is_some_and(|summary| summary.has_value));
-            record.map_or(0, |record| (key.len() + record.len() + page_bytes(record)) as i64)
-        };
-        self.key_counts.resize(key, count_of(then), count_of(now), size(after, now) - size(before, then));
-        let bytes =
-            |cached: &CachedRecord| cached.record.as_ref().map_or(0, |record| (key.len() + record.len()) as u64);
-        self.keys = self.keys + now.iter().len() as u64 - then.iter().len() as u64;
-        self.bytes = self.bytes + bytes(after) - bytes(before);
-        now.map(|now| now.clock)
+impl TreeContents {
+    pub(super) fn apply(&mut self, key: &Bytes, change: &TreeChange) {
+        let [before, after] = change.counts;
+        change.leaf.apply(&mut self.leaves);
+        self.key_counts.resize(key, before.unwrap_or_default(), after.unwrap_or_default(), change.value_bytes);
+        self.keys = (self.keys + u64::from(after.is_some())).saturating_sub(before.is_some().into());
+        self.bytes = self.bytes.saturating_add_signed(change.stored_bytes);
     }
 }
 
