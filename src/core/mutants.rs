@@ -161,6 +161,9 @@ pub enum Mutant {
     /// The checkpoint of a Merkle tree has the log position of writes that the tree does not include yet.
     #[cfg(feature = "mutants")]
     CheckpointAheadOfData,
+    /// A comparison takes the recently written keys for all differences, without comparing the rest of their leaves.
+    #[cfg(feature = "mutants")]
+    TrustChangeLog,
 }
 
 #[cfg(feature = "mutants")]

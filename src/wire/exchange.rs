@@ -3,7 +3,8 @@
 //! 1. Both stores return their [Merkle leaves](kv_core::merkle). If these are equal, the session ends. A store
 //!    builds its leaves with one incremental scan of the partition, reports its progress until then, and maintains them
 //!    afterwards.
-//! 2. Both return the versions of the keys under the differing leaves, in pages.
+//! 2. Both return the versions of the keys under the differing leaves, in pages. That scans the partition, so
+//!    they try their [recently written keys](kv_core::transfer::log_search) first.
 //! 3. The objects that differ are fetched by key and sent on as ordinary [`Store`](super::message::ToReplica::Store)
 //!    requests.
 //!

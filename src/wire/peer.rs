@@ -7,9 +7,10 @@ use std::net::SocketAddr;
 
 use bytes::Bytes;
 use kv_core::collection::Kind;
-use kv_core::id::{Epoch, NodeId, StoreId};
+use kv_core::id::{Epoch, NodeId, Partition, StoreId};
 use kv_core::key::Key;
 use kv_core::request::{Failure, Request, Value};
+use kv_core::transfer::log_search::{LogPage, LogQuery};
 use kv_core::version::{Context, Timestamp};
 use serde::{Deserialize, Serialize};
 
@@ -78,6 +79,15 @@ pub enum PeerRequest {
     /// The sender is about to run a `FUNCTION` command that its client may also send to the receiver. Answered by
     /// `Receivers`. If it is lost, that repetition fails. Since version 6.
     ExpectRepeat { digest: u64 },
+    /// A request to the partition's replica. Since version 6.
+    Repair { partition: Partition, request: RepairRequest },
+}
+
+/// The requests of anti-entropy and transfers that [`crate::exchange`] lacks.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub enum RepairRequest {
+    /// Answered by `Log`. If it is lost, it is sent again.
+    SearchLog(LogQuery),
 }
 
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
@@ -248,6 +258,7 @@ pub enum PeerResponse {
     Clients(MatchedClients),
     Workload(Box<WorkloadReport>),
     Stats(Box<StatsReport>),
+    Log(Box<LogPage>),
 }
 
 impl PeerRequest {
@@ -260,7 +271,10 @@ impl PeerRequest {
             PeerRequest::EnableStreams | PeerRequest::InvalidateFunctions => VERSION_OF_STREAMS,
             PeerRequest::Clients(_) | PeerRequest::Workload | PeerRequest::Stats => VERSION_OF_WORKLOADS,
             PeerRequest::Endpoint { .. } => VERSION_OF_ENDPOINTS,
-            PeerRequest::EnableVersion6 | PeerRequest::Messages(_) | PeerRequest::ExpectRepeat { .. } => VERSION_6,
+            PeerRequest::EnableVersion6
+            | PeerRequest::Messages(_)
+            | PeerRequest::ExpectRepeat { .. }
+            | PeerRequest::Repair { .. } => VERSION_6,
             PeerRequest::EnableCollections
             | PeerRequest::Wake { .. }
             | PeerRequest::Query { .. }
@@ -282,6 +296,7 @@ impl PeerRequest {
             PeerRequest::Messages(batch) => batch.messages.iter().map(Publication::weight).sum(),
             PeerRequest::Clients(query) => query.filters.iter().map(ClientFilter::weight).sum(),
             PeerRequest::Endpoint { master_name } => master_name.as_ref().map_or(0, String::len),
+            PeerRequest::Repair { request: RepairRequest::SearchLog(query), .. } => query.weight(),
             PeerRequest::Group(message) => message.len(),
             PeerRequest::Sizes(request) => size_of_val(&request.partitions[..]),
             PeerRequest::Wake { key, .. } => key.name.len(),
@@ -312,6 +327,7 @@ impl PeerResponse {
             PeerResponse::Endpoint(found) => found.as_ref().map_or(0, |found| size_of::<Endpoint>() + found.host.len()),
             PeerResponse::Opened { object, .. } => object.as_ref().map_or(0, Bytes::len),
             PeerResponse::Group(response) => response.as_ref().map_or(0, Bytes::len),
+            PeerResponse::Log(page) => page.weight(),
             PeerResponse::Sizes(sizes) => sizes.weight(),
             PeerResponse::Pages(pages) => pages.iter().map(Bytes::len).sum(),
             PeerResponse::Topics(topics) => topics.iter().map(|(name, _)| name.len() + size_of::<u64>()).sum(),

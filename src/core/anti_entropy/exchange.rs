@@ -8,7 +8,8 @@ use super::descent::{Descent, DescentStep};
 use crate::id::StoreId;
 use crate::key::Key;
 use crate::transfer::join::{Difference, Join, NextPage};
-use crate::transfer::work::{left_of, page_of};
+use crate::transfer::log_search::LogSearch;
+use crate::transfer::work::{KEYS_MAX, left_of, page_of};
 use crate::transfer::{Ask, Checkpoint, KeyLookup, Objects, Versions, Whom, Work, WorkAnswer, WorkStep};
 use crate::version::{Clock, Object};
 
@@ -44,6 +45,8 @@ pub struct Exchange {
     place: usize,
     /// Limits the exchange to this bucket.
     bucket: Option<Bytes>,
+    /// The number of local keys at the start.
+    keys: u64,
     exchanged: Exchanged,
     stage: Stage,
     /// Consecutive failed steps.
@@ -62,6 +65,7 @@ enum Stage {
 #[derive(Clone, PartialEq, Eq, Debug)]
 struct Compare {
     leaves: Vec<u32>,
+    search: LogSearch,
     join: Join,
     /// Keys to fetch from the peer.
     wanted: Vec<Bytes>,
@@ -75,7 +79,7 @@ impl Exchange {
     /// `place` is the later of the two stores' positions in the preference list. An exchange limited to a `bucket` does
     /// not prove that the partition is in sync.
     pub fn new(peer: StoreId, place: usize, bucket: Option<Bytes>) -> Exchange {
-        Exchange { peer, place, bucket, exchanged: Exchanged::default(), stage: Stage::Look, attempts: 0 }
+        Exchange { peer, place, bucket, keys: 0, exchanged: Exchanged::default(), stage: Stage::Look, attempts: 0 }
     }
 
     pub fn exchanged(&self) -> Exchanged {
@@ -100,6 +104,7 @@ impl Exchange {
                 self.exchanged.leaves = leaves.len() as u64;
                 let (wanted, offered) = (vec![], BTreeMap::new());
                 Stage::Compare(Box::new(Compare {
+                    search: LogSearch::new(Whom::Peer(self.peer), &leaves, self.keys),
                     leaves,
                     join: Join::begin(),
                     wanted,
@@ -145,7 +150,7 @@ impl Exchange {
             compare.store(Whom::Own, page.objects);
             return;
         }
-        let asked = page_of(&compare.offers());
+        let asked = compare.offers();
         let mut lacking = vec![];
         for (key, object) in page.objects {
             let stored = asked.iter().find(|stored| Key::from_stored(stored).is_some_and(|(_, k)| k == key));
@@ -194,7 +199,7 @@ impl Compare {
     }
 
     fn offers(&self) -> Vec<Bytes> {
-        self.offered.keys().cloned().collect()
+        self.offered.keys().take(KEYS_MAX).cloned().collect()
     }
 
     fn is_idle(&self) -> bool {
@@ -209,7 +214,7 @@ impl Compare {
             return WorkStep::Ask(peer, Ask::Objects { keys: page_of(&self.wanted) });
         }
         if !self.offered.is_empty() {
-            return WorkStep::Ask(Whom::Own, Ask::Objects { keys: page_of(&self.offers()) });
+            return WorkStep::Ask(Whom::Own, Ask::Objects { keys: self.offers() });
         }
         let leaves = self.leaves.clone();
         match self.join.needs() {
@@ -237,7 +242,10 @@ impl Work for Exchange {
     fn answered(&mut self, answer: WorkAnswer, lookup: &dyn KeyLookup) -> Option<Checkpoint> {
         self.attempts = 0;
         match answer {
-            WorkAnswer::Holding(holding) => self.descended(DescentStep::Level(Descent::from(holding.leaves))),
+            WorkAnswer::Holding(holding) => {
+                self.keys = holding.keys;
+                self.descended(DescentStep::Level(Descent::from(holding.leaves)));
+            }
             WorkAnswer::Sums(sums) => {
                 if let Stage::Descend(descent) = &self.stage {
                     let below = Descent::clone(descent).compare(&sums);
@@ -251,6 +259,10 @@ impl Work for Exchange {
         }
         self.settle();
         None
+    }
+
+    fn log_search(&mut self) -> Option<&mut LogSearch> {
+        if let Stage::Compare(compare) = &mut self.stage { Some(&mut compare.search) } else { None }
     }
 
     fn failed(&mut self) {

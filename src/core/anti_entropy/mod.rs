@@ -8,7 +8,8 @@
 //!    when the peer returns, or on an operator's request. Otherwise it is due once per round.
 //! 2. An [`Exchange`] is the comparison, a [`Work`](crate::transfer::Work) like a partition transfer. It fetches
 //!    the 16-byte root of the peer's Merkle tree and stops if that matches. Otherwise it descends to the differing
-//!    leaves, compares the versions of their keys, and merges each object into the side that lacks it.
+//!    leaves, compares the versions of their keys, and merges each object into the side that lacks it. It
+//!    [looks for those keys](crate::transfer::log_search) among the recently written ones before it scans.
 //! 3. [`Throttle`] limits the rate and [`QuietHours`] pauses rounds. [`Rounds`] picks the partitions to rescan for bit
 //!    rot.
 //!

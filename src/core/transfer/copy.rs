@@ -4,6 +4,7 @@ use bytes::Bytes;
 
 use super::checkpoint::{Checkpoint, TransferId};
 use super::join::{Difference, Join, NextPage};
+use super::log_search::LogSearch;
 use super::missing::UnreadableKeys;
 use super::work::{Ask, Holding, KeyLookup, Objects, Versions, Whom, Work, WorkAnswer, WorkStep, left_of, page_of};
 use crate::id::StoreId;
@@ -84,6 +85,7 @@ struct Bulk {
 #[derive(Clone, PartialEq, Eq, Debug)]
 struct Compare {
     leaves: Vec<u32>,
+    search: LogSearch,
     join: Join,
     /// Keys to fetch from the source.
     wanted: Vec<Bytes>,
@@ -146,7 +148,8 @@ impl Transfer {
             self.stage = Stage::Done;
         } else {
             let (join, wanted, missing) = (Join::begin(), vec![], UnreadableKeys::default());
-            self.stage = Stage::Compare(Box::new(Compare { leaves, join, wanted, missing }));
+            let search = LogSearch::new(self.source(), &leaves, self.progress.keys_expected);
+            self.stage = Stage::Compare(Box::new(Compare { leaves, search, join, wanted, missing }));
         }
     }
 
@@ -284,6 +287,10 @@ impl Work for Transfer {
         };
         self.settle();
         checkpoint
+    }
+
+    fn log_search(&mut self) -> Option<&mut LogSearch> {
+        if let Stage::Compare(compare) = &mut self.stage { Some(&mut compare.search) } else { None }
     }
 
     fn failed(&mut self) {

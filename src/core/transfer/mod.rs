@@ -27,6 +27,7 @@ mod checkpoint;
 mod copy;
 mod drain;
 pub(super) mod join;
+pub mod log_search;
 mod missing;
 mod pace;
 mod share;

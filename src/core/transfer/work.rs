@@ -6,13 +6,14 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::checkpoint::Checkpoint;
+use super::log_search::LogSearch;
 use crate::id::StoreId;
 use crate::key::Key;
 use crate::merkle::{Leaves, Sums};
 use crate::version::Clock;
 
 /// Keys per request.
-const KEYS_MAX: usize = 512;
+pub(crate) const KEYS_MAX: usize = 512;
 
 /// As many leading keys as fit in one request.
 pub(crate) fn page_of(keys: &[Bytes]) -> Vec<Bytes> {
@@ -141,4 +142,10 @@ pub trait Work {
     /// Objects bound for a peer are read again, because a version must not be sent long after it was read
     /// ([`crate::reap`]). Incoming transfer data need not be, because a partition is not reaped while it moves.
     fn failed(&mut self);
+
+    /// The search that can answer the [`Ask::Clocks`] steps without a scan. An executor runs all of it or none.
+    #[doc(hidden)]
+    fn log_search(&mut self) -> Option<&mut LogSearch> {
+        None
+    }
 }

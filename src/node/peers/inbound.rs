@@ -158,7 +158,9 @@ impl Inbound {
                                 });
                             }
                         }
-                        PeerMessage { id, request } if !matches!(request, PeerRequest::Pages { .. }) => {
+                        PeerMessage { id, request }
+                            if !matches!(request, PeerRequest::Pages { .. } | PeerRequest::Repair { .. }) =>
+                        {
                             self.requests.serve(id, request)
                         }
                         ToReplica::Sample { id } => self.serve_sample(id),
@@ -235,6 +237,7 @@ fn partition_of(question: &ToReplica, partitions: u32) -> Partition {
         | ToReplica::Clocks { partition, .. }
         | ToReplica::Pull { partition, .. }
         | ToReplica::Objects { partition, .. }
+        | PeerMessage { request: PeerRequest::Repair { partition, .. }, .. }
         | ToReplica::Missed { partition, .. }
         | ToReplica::Reap { partition, .. }
         | ToReplica::CountBuckets { partition, .. }

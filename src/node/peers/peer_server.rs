@@ -34,7 +34,7 @@ impl PeerServer {
         let respond = move |response| _ = outbox.push(PeerReply { id, response });
         match request {
             // The link passes these to a Coordinator or a Replica.
-            PeerRequest::Forward(_) | PeerRequest::Pages { .. } => {}
+            PeerRequest::Forward(_) | PeerRequest::Pages { .. } | PeerRequest::Repair { .. } => {}
             PeerRequest::EnableCollections => _ = redis.gate.enable(Feature::Collections),
             PeerRequest::EnableStreams => _ = redis.gate.enable(Feature::Streams),
             PeerRequest::EnableVersion6 => _ = redis.gate.enable(Feature::Version6),

@@ -2,28 +2,31 @@
 //!
 //! Each call does a bounded amount of work, so that client requests do not wait for it, and returns where to resume.
 
-use std::collections::BTreeSet;
-
 use bytes::Bytes;
 use kv_core::id::Partition;
 use kv_core::key::Key;
-use kv_core::merkle::{Leaves, UNREADABLE};
+use kv_core::merkle::{LeafDelta, UNREADABLE};
+use kv_core::transfer::log_search::{LogPage, LogQuery};
 use kv_core::transfer::{Objects, Versions};
 use kv_core::version::{Object, Record};
 use kv_core::yielding::STEP;
 use kv_storage::Space;
+use kv_wire::exchange::SumsAnswer;
 use kv_wire::message::ReplicaError;
 
 use super::merkle::version;
 use super::records::{RecordStore, page_bytes};
 use super::turn::{Turn, unreadable};
 use super::walk::{Budget, Visited};
+use crate::runtime::env::now;
 use crate::store::disk::Ticket;
 
 /// How much one call reads at most.
 pub(super) const BUDGET: Budget = Budget { keys: 1024, bytes: 256 << 10, time: STEP };
 /// How many keys one call looks up at most.
 pub(super) const LOOKUPS_MAX: usize = 128;
+/// A log search gives up on a leaf whose candidates have larger records than this, since it reads them in one call.
+const CANDIDATE_BYTES_MAX: usize = 16 << 20;
 
 /// Reads the versions of up to `limit` keys that fall into `leaves`, in a tree of `leaf_count` leaves.
 pub(super) fn read_versions(
@@ -34,16 +37,56 @@ pub(super) fn read_versions(
     after: Option<Bytes>,
     limit: usize,
 ) -> Result<Versions, ReplicaError> {
-    let (wanted, shape) = (BTreeSet::from_iter(leaves), Leaves::new(leaf_count));
+    let mut is_wanted = vec![false; leaf_count];
+    leaves.iter().filter(|leaf| (**leaf as usize) < leaf_count).for_each(|leaf| is_wanted[*leaf as usize] = true);
     let mut clocks = vec![];
     let next = walk(records, partition, after, BUDGET, |key, record| {
-        if wanted.contains(&shape.leaf_of(&key)) {
+        if is_wanted[LeafDelta::new(&key, None, None).leaf(leaf_count) as usize] {
             clocks.push((key, Some(version(record)).filter(|clock| *clock != UNREADABLE)));
         }
         if clocks.len() < limit { Visited::GoOn } else { Visited::Enough }
     })?;
     clocks.iter().filter(|(_, clock)| clock.is_none()).for_each(|(stored, _)| records.report_corrupt(stored));
     Ok(Versions { clocks, next })
+}
+
+/// Answers for as many leaves as the budget allows. `None` if only a scan can: the tree is incomplete, or a candidate
+/// is unreadable or too large.
+pub(super) fn search_log(
+    records: &mut RecordStore,
+    partition: Partition,
+    leaf_count: usize,
+    query: &LogQuery,
+) -> Option<LogPage> {
+    let leaves = Vec::from_iter(query.leaves.iter().map(|(leaf, _)| *leaf));
+    let sums = records.merkle().update(|trees| trees.sums(partition, leaf_count, u32::MAX, &leaves));
+    let Ok(SumsAnswer::Whole(sums)) = sums else { return None };
+    let (mut page, mut key_bytes, mut bytes, began) = (LogPage::default(), 0, 0, now());
+    for (leaf, sum) in query.leaves.iter().zip(sums.0) {
+        let mut candidates = vec![];
+        for stored in records.merkle().candidates(partition, leaf, query.depth) {
+            let record = durable_record(records, &stored).ok()?;
+            (key_bytes, bytes) = (key_bytes + stored.len(), bytes + record.as_ref().map_or(0, Bytes::len));
+            let clock = record.map(version);
+            if clock == Some(UNREADABLE) || key_bytes > BUDGET.bytes || bytes > CANDIDATE_BYTES_MAX {
+                return None;
+            }
+            candidates.push((stored, clock));
+        }
+        page.push(sum, candidates);
+        if key_bytes > 0 && (bytes >= BUDGET.bytes || began.elapsed() >= BUDGET.time) {
+            break;
+        }
+    }
+    Some(page)
+}
+
+/// Bypasses the cache, so that these reads do not evict the keys that clients use.
+fn durable_record(records: &RecordStore, stored: &[u8]) -> Result<Option<Bytes>, ReplicaError> {
+    match records.cache().unsettled(stored) {
+        Some(durable) => Ok(durable.record.clone()),
+        None => records.engine().get(Space::Objects, stored).map_err(unreadable),
+    }
 }
 
 /// Objects whose collections still lack their pages.
@@ -118,12 +161,7 @@ pub(super) fn read_keys(
         if !stored.starts_with(&partition.0.to_be_bytes()) {
             return Err(ReplicaError::Malformed(format!("a key is not in partition {partition}")));
         }
-        let record = match records.cache().unsettled(&stored) {
-            Some(durable) => Ok(durable.record.clone()),
-            // Bypass the cache, so that these reads do not evict the keys that clients use.
-            None => records.engine().get(Space::Objects, &stored).map_err(unreadable),
-        };
-        match record {
+        match durable_record(records, &stored) {
             Ok(Some(record)) if bytes > 0 && bytes + draft.page_bytes + record.len() > BUDGET.bytes => {
                 draft.page.left_over.push(stored);
                 break;

@@ -13,6 +13,7 @@ use kv_core::listing::{PAGE_BYTES_MAX, PAGE_KEYS_MAX};
 use kv_core::reap::ReapQuestion;
 use kv_storage::{Engine, Space, StorageError};
 use kv_wire::message::ToReplica;
+use kv_wire::peer::{PeerMessage, PeerRequest, RepairRequest};
 
 use super::exchange::{BUDGET, LOOKUPS_MAX};
 use super::expiry::Cursor;
@@ -62,6 +63,14 @@ impl Prefetch {
             _ if !records.engine().has_slow_reads() => return None,
             Question::Any(ToReplica::Objects { keys, .. }) => {
                 Prefetch::Keys(keys.iter().take(LOOKUPS_MAX).cloned().collect())
+            }
+            Question::Any(PeerMessage {
+                request: PeerRequest::Repair { partition, request: RepairRequest::SearchLog(query) },
+                ..
+            }) => {
+                let keys =
+                    query.leaves.iter().flat_map(|leaf| records.merkle().candidates(*partition, leaf, query.depth));
+                Prefetch::Keys(keys.take(LOOKUPS_MAX).collect())
             }
             Question::Any(ToReplica::ScanNames { scan, names, .. }) => {
                 Prefetch::Keys(names.iter().take(PAGE_KEYS_MAX as usize).map(|name| scan.stored(name)).collect())

@@ -17,7 +17,7 @@ use super::cache::{CachedRecord, KeyCache, Slot, Stored};
 use super::damage::DamageTracker;
 use super::expiry::ExpiryCursors;
 use super::gaps::Gaps;
-use super::merkle::MerkleIndex;
+use super::merkle::{MerkleIndex, recent_keys_bytes};
 use super::pages::{PageChanges, PageWriter, replica_error};
 use super::parts::ReplicaParts;
 use super::turn::{Turn, malformed, unreadable};
@@ -65,7 +65,7 @@ impl RecordStore {
         RecordStore {
             engine,
             stats,
-            cache: KeyCache::new(parts.recent_bytes_max),
+            cache: KeyCache::new(parts.recent_bytes_max - recent_keys_bytes(parts)),
             merkle,
             damage,
             pages,

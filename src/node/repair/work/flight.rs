@@ -8,6 +8,8 @@ use kv_core::transfer::{Ask, Whom, WorkAnswer, WorkStep};
 use kv_wire::exchange::{LeavesAnswer, SumsAnswer};
 use kv_wire::message::{ReplicaError, ToCoordinator, ToReplica};
 
+use super::Landed;
+
 /// Versions per request. A replica may return fewer.
 const CLOCKS_MAX: u32 = 1024;
 
@@ -41,7 +43,8 @@ pub struct Flight<I> {
     pub whom: Whom,
     pub begun: Duration,
     pub deadline: Duration,
-    step: WorkStep,
+    /// `None` for a query of a log search.
+    pub step: Option<WorkStep>,
     waiting: BTreeSet<u64>,
     came: Vec<Response>,
 }
@@ -53,7 +56,7 @@ impl<I> Flight<I> {
         whom: Whom,
         begun: Duration,
         patience: Duration,
-        step: WorkStep,
+        step: Option<WorkStep>,
         questions: BTreeSet<u64>,
     ) -> Flight<I> {
         Flight { task, whom, begun, deadline: begun + patience, step, waiting: questions, came: vec![] }
@@ -72,25 +75,32 @@ impl<I> Flight<I> {
         self.waiting.is_empty()
     }
 
+    pub fn finish(self) -> Landed<I>
+    where
+        I: Copy,
+    {
+        Landed { task: self.task, whom: self.whom, began: self.begun, outcome: self.outcome() }
+    }
+
     /// Combines the responses. The step fails if any request failed.
-    pub fn outcome(self) -> Outcome {
+    fn outcome(self) -> Outcome {
         let mut kept = 0;
         for came in self.came {
             match (&self.step, came) {
                 (_, Response::Failed(error)) => return Outcome::Failed(error),
                 (_, Response::Building(keys)) => return Outcome::Building(keys),
-                (WorkStep::Ask(_, ask), Response::Answer(answer)) if answers(ask, &answer) => {
+                (Some(WorkStep::Ask(_, ask)), Response::Answer(answer)) if answers(ask, &answer) => {
                     return Outcome::Answered(answer);
                 }
-                (WorkStep::Store(..), Response::Done { .. }) => {}
-                (WorkStep::Drop(_), Response::Done { met }) => kept += u64::from(met),
+                (Some(WorkStep::Store(..)), Response::Done { .. }) => {}
+                (Some(WorkStep::Drop(_)), Response::Done { met }) => kept += u64::from(met),
                 (_, Response::Answer(_) | Response::Done { .. }) => {
                     return Outcome::Failed(ReplicaError::Malformed("the response does not match the request".into()));
                 }
             }
         }
         match self.step {
-            WorkStep::Drop(_) => Outcome::Answered(WorkAnswer::Dropped { kept }),
+            Some(WorkStep::Drop(_)) => Outcome::Answered(WorkAnswer::Dropped { kept }),
             _ => Outcome::Answered(WorkAnswer::Stored),
         }
     }

@@ -16,8 +16,10 @@ use std::time::Duration;
 
 pub use flight::{Outcome, Response};
 use kv_core::id::StoreId;
+use kv_core::transfer::log_search::{LogPage, SearchStep};
 use kv_core::transfer::{Whom, WorkAnswer, WorkStep, turn};
 use kv_wire::message::{ReplicaError, ToCoordinator, ToReplica};
+use kv_wire::peer::{PeerMessage, PeerReply, PeerRequest, PeerResponse, RepairRequest};
 pub use lookup::StoreLookup;
 pub use task::{AsWork, Id, Task};
 #[doc(hidden)]
@@ -73,8 +75,8 @@ impl<I: Id, J: AsWork> Works<I, J> {
         Works { stores, tasks: BTreeMap::new(), flights: BTreeMap::new(), questions: BTreeMap::new(), copied_bytes: 0 }
     }
 
-    /// The size of the pages that replicas have fetched for the steps since the last call. The objects of a step do not
-    /// include those of large collections.
+    /// The bytes received since the last call that no finished step includes: those of log searches, and the pages that
+    /// replicas have fetched for large collections.
     pub(crate) fn take_copied_bytes(&mut self) -> u64 {
         std::mem::take(&mut self.copied_bytes)
     }
@@ -114,6 +116,10 @@ impl<I: Id, J: AsWork> Works<I, J> {
     pub fn step(&mut self, id: I, clock: Duration, terms: Terms) -> Stepped<I> {
         let Some(task) = self.tasks.get_mut(&id) else { return Stepped::Complete };
         let Terms { mut patience, version_age_max, page_bytes_max } = terms;
+        if let Some(step) = task.job.work().log_search().and_then(|search| search.step()) {
+            task.begins_step(clock);
+            return self.search(id, step, clock, patience);
+        }
         let mut step = task.job.work().next();
         match &step {
             WorkStep::Ask(whom, _) => (task.read_at, task.read_from) = (clock, *whom),
@@ -137,14 +143,42 @@ impl<I: Id, J: AsWork> Works<I, J> {
         // A peer gets only objects that were read here.
         let source = self.stores.of(if whom == Whom::Own { task.read_from } else { Whom::Own });
         let (wanted, questions) = (step.clone(), self.ask(id, step, source, patience, page_bytes_max));
-        let first = questions.first().copied();
-        let flight = Flight::new(id, whom, clock, patience, wanted, questions);
-        let Some(first) = first else {
-            return Stepped::Landed(Landed { task: id, whom, began: clock, outcome: flight.outcome() });
-        };
+        self.await_responses(Flight::new(id, whom, clock, patience, Some(wanted), questions))
+    }
+
+    fn await_responses(&mut self, flight: Flight<I>) -> Stepped<I> {
+        let Some(first) = flight.waiting().first().copied() else { return Stepped::Landed(flight.finish()) };
         self.questions.extend(flight.waiting().iter().map(|question| (*question, first)));
         self.flights.insert(first, flight);
         Stepped::UnderWay
+    }
+
+    fn search(&mut self, task: I, step: SearchStep, clock: Duration, patience: Duration) -> Stepped<I> {
+        let (whom, query) = match step {
+            SearchStep::Query(whom, query) => (whom, query),
+            SearchStep::Found(versions) => {
+                let outcome = Outcome::Answered(WorkAnswer::Versions(versions));
+                return Stepped::Landed(Landed { task, whom: Whom::Own, began: clock, outcome });
+            }
+        };
+        let (id, partition) = (self.stores.number(), task.partition());
+        let request = PeerRequest::Repair { partition, request: RepairRequest::SearchLog(query) };
+        self.stores.ask(self.stores.of(whom), partition, PeerMessage { id, request });
+        self.stores.send();
+        self.await_responses(Flight::new(task, whom, clock, patience, None, [id].into()))
+    }
+
+    /// Ends the query with this ID, if there is one. The task's next step follows without a [`Landed`].
+    fn on_log_page(&mut self, whom: Whom, id: u64, page: LogPage) {
+        let is_query = |_: &u64, flight: &mut Flight<I>| flight.whom == whom && flight.step.is_none();
+        let Some((_, flight)) = self.flights.extract_if(id..=id, is_query).next() else { return };
+        self.questions.remove(&id);
+        self.copied_bytes += if whom == Whom::Own { 0 } else { page.weight() as u64 };
+        let Some(task) = self.tasks.get_mut(&flight.task) else { return };
+        task.ends_step(flight.begun);
+        if let Some(search) = task.job.work().log_search() {
+            search.on_page(page);
+        }
     }
 
     /// Sends a step's requests and returns their IDs. The objects to store were read from `source`.
@@ -193,16 +227,32 @@ impl<I: Id, J: AsWork> Works<I, J> {
             StoreEvent::Answers { from, answers } => {
                 self.copied_bytes += copied_bytes(&answers);
                 let whom = self.stores.name(from);
-                let came = |answer: ToCoordinator| Some((answer.id(), flight::came(answer)?));
-                answers.into_iter().filter_map(came).filter_map(|(id, came)| self.came(whom, id, came)).collect()
+                answers.into_iter().filter_map(|answer| self.on_answer(whom, answer)).collect()
             }
             StoreEvent::Refused { from, refused } => {
-                let came = refused.into_iter().map(|(id, error)| (id, Response::Failed(error)));
-                came.filter_map(|(id, came)| self.came(Whom::Peer(from), id, came)).collect()
+                let answers = refused.into_iter().map(|(id, error)| ToCoordinator::Failed { id, error });
+                answers.filter_map(|answer| self.on_answer(Whom::Peer(from), answer)).collect()
             }
             StoreEvent::Own(_) | StoreEvent::Silent { .. } => vec![],
             StoreEvent::Lost { from } => self.lost(from),
         }
+    }
+
+    fn on_answer(&mut self, whom: Whom, answer: ToCoordinator) -> Option<Landed<I>> {
+        let id = answer.id();
+        let response = match answer {
+            PeerReply { response: PeerResponse::Log(page), .. } => {
+                self.on_log_page(whom, id, *page);
+                return None;
+            }
+            // A peer of release 0.1.3 has no log.
+            ToCoordinator::Failed { error: ReplicaError::Older, .. } => {
+                self.on_log_page(whom, id, LogPage::default());
+                Response::Failed(ReplicaError::Older)
+            }
+            answer => flight::came(answer)?,
+        };
+        self.came(whom, id, response)
     }
 
     fn lost(&mut self, store: StoreId) -> Vec<Landed<I>> {
@@ -233,8 +283,7 @@ impl<I: Id, J: AsWork> Works<I, J> {
         if !flight.came(id, came) {
             return None;
         }
-        let flight = self.flights.remove(&number)?;
-        Some(Landed { task: flight.task, whom, began: flight.begun, outcome: flight.outcome() })
+        self.flights.remove(&number).map(Flight::finish)
     }
 }
 

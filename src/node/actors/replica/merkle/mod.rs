@@ -3,20 +3,25 @@
 mod change;
 mod key_counts;
 mod log;
+mod recent;
 mod saved;
 #[cfg(test)]
 mod tests;
 mod trees;
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use kv_core::id::Partition;
+use kv_core::merkle::LeafDelta;
+use kv_core::transfer::log_search::DEPTH_MAX;
 use kv_storage::Batch;
 
 use self::change::TreeChange;
 pub(super) use self::key_counts::{KeyCounts, count_of};
 use self::log::{ChangeLog, LogId};
+use self::recent::RecentKeys;
 pub use self::saved::{Recovered, SavedTrees};
 pub(super) use self::trees::{Trees, version};
 use super::cache::CachedRecord;
@@ -32,7 +37,13 @@ const SIMULATED_ROUND_BYTES: u64 = 4 << 10;
 pub(super) struct MerkleIndex {
     trees: Trees,
     log: ChangeLog,
+    recent: RecentKeys,
     stats: Arc<Stats>,
+}
+
+/// The part of a replica's record cache that holds its recently written keys instead.
+pub(super) fn recent_keys_bytes(parts: &ReplicaParts) -> usize {
+    parts.recent_bytes_max / 8
 }
 
 fn partition_of(stored: &[u8]) -> Option<Partition> {
@@ -45,7 +56,9 @@ impl MerkleIndex {
         let log = ChangeLog::new(id, (!parts.env.has_threads()).then_some(SIMULATED_ROUND_BYTES));
         let mut found = parts.kept_trees.split_off(|partition| placement.is_pinned_here(partition));
         found.trees.retain(|_, tree| tree.leaves.count() == placement.leaf_count());
-        let mut index = MerkleIndex { trees: Trees::default(), log, stats: parts.stats.clone() };
+        let mut recent = RecentKeys::new(recent_keys_bytes(parts), placement.leaf_count());
+        found.keys.iter().for_each(|key| recent.insert(key, LeafDelta::new(key, None, None)));
+        let mut index = MerkleIndex { trees: Trees::default(), log, recent, stats: parts.stats.clone() };
         index.update(|trees| found.trees.into_iter().for_each(|(partition, tree)| trees.adopt(partition, tree)));
         index
     }
@@ -68,6 +81,13 @@ impl MerkleIndex {
     pub fn on_write(&mut self, key: &Bytes, before: &CachedRecord, after: &CachedRecord) {
         let change = TreeChange::new(key, before, after);
         self.log.append(key, &change);
+        self.recent.insert(key, change.leaf);
+    }
+
+    /// The keys that a log query names for a leaf, and the leaf's `depth` newest ones.
+    pub fn candidates(&self, partition: Partition, (leaf, keys): &(u32, Vec<Bytes>), depth: u32) -> BTreeSet<Bytes> {
+        let newest = self.recent.newest(partition, *leaf, depth.min(DEPTH_MAX) as usize);
+        keys.iter().take(2 * DEPTH_MAX as usize).cloned().chain(newest).collect()
     }
 
     /// See [`ChangeLog::complete_batch`].

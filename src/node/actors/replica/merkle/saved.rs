@@ -3,7 +3,7 @@
 //! A tree whose checkpoint or log is missing, incomplete or unreadable is rebuilt by a scan. A start deletes all
 //! checkpoints and logs before it serves, and ignores those of earlier starts: an older release may have run since.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::{Mutex, PoisonError};
 
 use bytes::Bytes;
@@ -23,6 +23,8 @@ const LOG_TARGET: &str = "kv::node::replica::tree_kept";
 const PREFIX: &[u8] = b"tree/";
 /// Entries per scan: a few megabytes.
 const SCAN_STEP: usize = 256;
+/// How much of the end of each log provides the recently written keys.
+const RECENT_BYTES_MAX: u64 = 4 << 20;
 
 #[derive(Serialize, Deserialize)]
 pub(super) struct Checkpoint<T = TreeContents> {
@@ -48,6 +50,8 @@ impl Checkpoint<&TreeContents> {
 #[derive(Debug, Default)]
 pub struct Recovered {
     pub trees: BTreeMap<Partition, TreeContents>,
+    /// The stored keys at the ends of the logs, oldest first.
+    pub(super) keys: Vec<Bytes>,
 }
 
 /// The trees recovered at startup, until the replicas take them.
@@ -83,7 +87,9 @@ impl SavedTrees {
     pub(super) fn split_off(&self, wants: impl Fn(Partition) -> bool) -> Recovered {
         let mut found = self.found.lock().unwrap_or_else(PoisonError::into_inner);
         let trees = found.trees.extract_if(.., |partition, _| wants(*partition)).collect();
-        Recovered { trees }
+        let keys;
+        (keys, found.keys) = found.keys.drain(..).partition(|key| partition_of(key).is_some_and(&wants));
+        Recovered { trees, keys }
     }
 }
 
@@ -102,12 +108,16 @@ impl Recovered {
         })?;
         for id in BTreeSet::from_iter(checkpoints.values().map(|checkpoint| checkpoint.log)) {
             let mut own = BTreeMap::from_iter(checkpoints.extract_if(.., |_, checkpoint| checkpoint.log == id));
+            let mut keys = VecDeque::new();
             let valid_from = replay(engine, id, |position, key, change| {
                 let checkpoint = partition_of(&key).and_then(|partition| own.get_mut(&partition));
                 if let Some(checkpoint) = checkpoint.filter(|checkpoint| checkpoint.position <= position) {
                     checkpoint.tree.apply(&key, &change);
                 }
+                while keys.pop_front_if(|(at, _): &mut (u64, Bytes)| *at + RECENT_BYTES_MAX < position).is_some() {}
+                keys.push_back((position, key));
             });
+            recovered.keys.extend(keys.into_iter().map(|(_, key)| key));
             let Some(valid_from) = valid_from else {
                 log::warn!(target: LOG_TARGET, "the change log is incomplete; {} Merkle trees will be rebuilt", own.len());
                 continue;

@@ -15,7 +15,7 @@ use kv_core::id::Partition;
 use kv_core::key::Key;
 use kv_wire::exchange::{LeavesAnswer, SumsAnswer};
 use kv_wire::message::{self, Examined, ReplicaError, ToCoordinator, ToReplica};
-use kv_wire::peer::{PageRequest, PeerMessage, PeerRequest};
+use kv_wire::peer::{PageRequest, PeerMessage, PeerReply, PeerRequest, PeerResponse, RepairRequest};
 
 use self::sync::SyncTarget;
 use super::cache::CachedRecord;
@@ -156,6 +156,12 @@ impl Replica {
                 let (leaf_count, limit) = (self.placement.leaf_count(), limit as usize);
                 let page = exchange::read_versions(&mut self.records, partition, &leaves, leaf_count, after, limit)?;
                 ToCoordinator::Clocks { id, result: Ok(page) }
+            }
+            PeerMessage { request: PeerRequest::Repair { request: RepairRequest::SearchLog(query), .. }, .. } => {
+                self.placement.check_partition(partition)?;
+                let page = exchange::search_log(&mut self.records, partition, self.placement.leaf_count(), &query);
+                self.start_building_trees(ctx);
+                PeerReply { id, response: PeerResponse::Log(page.unwrap_or_default().into()) }
             }
             ToReplica::Pull { after, bytes_max, .. } => {
                 self.placement.check_partition(partition)?;
