@@ -25,7 +25,8 @@ macro_rules! suite {
         crate::conformance::suite!($opener:
             absent_keys_are_none puts_overwrites_and_removes spaces_are_apart later_changes_of_a_batch_win
             empty_and_binary_values scans_in_order scans_by_prefix_after_and_limit reopening_shows_everything_synced
-            large_values many_keys refuses_what_it_cannot_store scans_see_whole_batches a_snapshot_stays_as_it_was behaves_like_a_map);
+            large_values many_keys refuses_what_it_cannot_store scans_see_whole_batches a_snapshot_stays_as_it_was
+            scans_end_at_a_size behaves_like_a_map);
     };
 }
 pub(super) use suite;
@@ -120,6 +121,15 @@ pub(super) fn scans_by_prefix_after_and_limit(opener: &impl Opener) {
     assert_eq!(keys(&*engine, b"ab", Some(b"ab15"), 10), ["ab2"], "after need not be there");
     assert_eq!(keys(&*engine, b"\xff\xff", None, 10), [&b"\xff\xff"[..], b"\xff\xff1"]);
     assert_eq!(keys(&*engine, b"", Some(b"ac"), 10), [&b"\xff"[..], b"\xff\xff", b"\xff\xff1"]);
+}
+
+pub(super) fn scans_end_at_a_size(opener: &impl Opener) {
+    let engine = opener.open();
+    [b"a", b"b", b"c"].into_iter().for_each(|key| put(&*engine, Space::Objects, key, b"1234"));
+    for (bytes_max, count, next) in [(1, 1, Some("a")), (6, 2, Some("b")), (16, 3, None)] {
+        let page = engine.scan_bytes(Space::Objects, b"", None, (9, bytes_max)).unwrap();
+        assert_eq!((page.entries.len(), page.next), (count, next.map(Bytes::from)));
+    }
 }
 
 pub(super) fn reopening_shows_everything_synced(opener: &impl Opener) {

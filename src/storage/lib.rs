@@ -151,6 +151,29 @@ pub trait Ranges: Send + Sync {
         let next = entries.last().filter(|_| entries.len() == limit).map(|(key, _)| key.clone());
         Ok(ScanPage { entries, next })
     }
+
+    /// Like [`Ranges::scan_page`], and ends with the entry that reaches `bytes_max`. Each scan begins with a search of
+    /// every run of tables, so a long read should use this with a high `limit`.
+    #[doc(hidden)]
+    fn scan_bytes(
+        &self,
+        space: Space,
+        prefix: &[u8],
+        after: Option<&[u8]>,
+        (limit, bytes_max): (usize, usize),
+    ) -> Result<ScanPage, StorageError> {
+        let mut page = self.scan_page(space, prefix, after, limit.min(64))?;
+        let mut sizes = page.entries.iter().map(|(key, value)| key.len() + value.len());
+        let mut bytes = 0;
+        if let Some(last) = sizes.position(|size| {
+            bytes += size;
+            bytes >= bytes_max
+        }) {
+            page.entries.truncate(last + 1);
+            page.next = Some(page.entries[last].0.clone());
+        }
+        Ok(page)
+    }
 }
 
 /// An ordered, durable map. All methods may block on the disk; do not call [`apply`](Engine::apply) or

@@ -305,7 +305,8 @@ struct EngineSnapshot {
 
 impl Viewed for EngineSnapshot {
     fn read<T>(&self, read: impl FnOnce(Reader) -> Result<T, LsmError>) -> Result<T, StorageError> {
-        read(Reader { view: &self.view, seqno: self.seqno }).map_err(|error| reading_failed(&self.path, error.into()))
+        read(Reader { seqno: self.seqno, ..self.view.newest() })
+            .map_err(|error| reading_failed(&self.path, error.into()))
     }
 }
 
@@ -330,6 +331,16 @@ macro_rules! ranges {
                 limit: usize,
             ) -> Result<ScanPage, StorageError> {
                 self.read(|reader| reader.page(space, prefix, after, limit))
+            }
+
+            fn scan_bytes(
+                &self,
+                space: Space,
+                prefix: &[u8],
+                after: Option<&[u8]>,
+                (limit, bytes_max): (usize, usize),
+            ) -> Result<ScanPage, StorageError> {
+                self.read(|reader| Reader { bytes_max, ..reader }.page(space, prefix, after, limit))
             }
         }
     )*};

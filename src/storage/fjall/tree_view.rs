@@ -175,16 +175,19 @@ impl TreeView {
     }
 
     /// Ignores the batches from `seqno` on. `limit` must not be zero.
-    pub fn page(&self, range: &KeyRange, seqno: SeqNo, limit: usize) -> Result<ScanPage> {
-        let (mut entries, mut skipped, mut last) = (vec![], 0, None::<Slice>);
+    pub fn page(&self, range: &KeyRange, seqno: SeqNo, limit: usize, bytes_max: usize) -> Result<ScanPage> {
+        let (mut entries, mut bytes, mut skipped, mut last) = (vec![], 0, 0, None::<Slice>);
         for entry in self.entries(range, seqno) {
             let InternalValue { key, value } = entry?;
             let is_replaced = last.as_ref() == Some(&key.user_key);
             match is_replaced || key.is_tombstone() {
                 true => skipped += 1,
-                false => entries.push((key.user_key.clone().into(), value.into())),
+                false => {
+                    bytes += key.user_key.len() + value.len();
+                    entries.push((key.user_key.clone().into(), value.into()));
+                }
             }
-            if entries.len() == limit || skipped == SKIPPED_MAX {
+            if entries.len() == limit || bytes >= bytes_max || skipped == SKIPPED_MAX {
                 return Ok(ScanPage { entries, next: Some(key.user_key.into()) });
             }
             last = Some(key.user_key);

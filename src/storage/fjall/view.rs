@@ -30,7 +30,7 @@ impl View {
     }
 
     pub fn newest(&self) -> Reader<'_> {
-        Reader { view: self, seqno: self.seqno.load(Ordering::Acquire) }
+        Reader { view: self, seqno: self.seqno.load(Ordering::Acquire), bytes_max: usize::MAX }
     }
 
     /// A copy for reading only, in which `tree` is empty.
@@ -55,6 +55,8 @@ impl View {
 pub(super) struct Reader<'a> {
     pub view: &'a View,
     pub seqno: SeqNo,
+    /// A keyspace's page ends with the entry that reaches this size.
+    pub bytes_max: usize,
 }
 
 impl Reader<'_> {
@@ -91,7 +93,7 @@ impl Reader<'_> {
 
     pub fn page_in(self, tree: Tree, prefix: &[u8], after: Option<&[u8]>, limit: usize) -> Result<ScanPage> {
         match key_range(prefix, after).filter(|_| limit > 0) {
-            Some(range) => self.view.tree(tree).page(&range, self.seqno, limit),
+            Some(range) => self.view.tree(tree).page(&range, self.seqno, limit, self.bytes_max),
             None => Ok(ScanPage::default()),
         }
     }

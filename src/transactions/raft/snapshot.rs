@@ -11,7 +11,7 @@ use kv_storage::{Batch, Ranges, Space};
 
 use super::Replica;
 use super::machine::Machine;
-use super::storage::{Area, SCAN_STEP};
+use super::storage::Area;
 use super::types::{Checkpoint, Vote};
 use crate::host::lock;
 use crate::message::Response;
@@ -39,24 +39,11 @@ impl Snapshot {
     }
 
     /// The entries that follow `after`, and the digest of the records among them.
-    fn chunk(&self, mut after: Bytes, bytes_max: usize) -> PageResult<(Pairs, u64)> {
+    fn chunk(&self, after: Bytes, bytes_max: usize) -> PageResult<(Pairs, u64)> {
         let records = keys::section(self.checkpoint.header.namespace, keys::RECORD);
-        let (mut chunk, mut bytes, mut digest) = (vec![], 0, 0);
-        while bytes < bytes_max {
-            let pairs = self.map.pairs(b"", &after, SCAN_STEP)?;
-            if pairs.is_empty() {
-                break;
-            }
-            for (key, value) in pairs {
-                if key.starts_with(&records) {
-                    digest ^= StoredRecord::decode(&keys::parse_record(&key).1, value.clone())?.checksum;
-                }
-                (bytes, after) = (bytes + key.len() + value.len(), key.clone());
-                chunk.push((key, value));
-                if bytes >= bytes_max {
-                    break;
-                }
-            }
+        let (chunk, mut digest) = (self.map.chunk(&after, bytes_max)?, 0);
+        for (key, value) in chunk.iter().filter(|(key, _)| key.starts_with(&records)) {
+            digest ^= StoredRecord::decode(&keys::parse_record(key).1, value.clone())?.checksum;
         }
         Ok((chunk, digest))
     }

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use bytes::{BufMut, Bytes};
+use bytes::{Buf, BufMut, Bytes};
 use kv_core::collection::{PageError, PageResult};
 use kv_core::id::Epoch;
 use kv_node::runtime::env::{Moment, now};
@@ -230,6 +230,22 @@ pub struct Area<R> {
 impl<R: std::ops::Deref<Target: Ranges>> Area<R> {
     pub fn key(&self, key: &[u8]) -> Vec<u8> {
         [&self.prefix, key].concat()
+    }
+
+    /// The entries that follow `after`, up to the one that reaches `bytes_max`.
+    pub fn chunk(&self, after: &[u8], mut bytes_max: usize) -> PageResult<Pairs> {
+        let (mut pairs, mut next) = (vec![], Some(Bytes::from(self.key(after))));
+        while next.is_some() && bytes_max > 0 {
+            let page = self.ranges.scan_bytes(Space::Meta, &self.prefix, next.as_deref(), (usize::MAX, bytes_max));
+            let page = page.map_err(|error| PageError::Unreadable(error.to_string()))?;
+            next = page.next;
+            pairs.extend(page.entries.into_iter().map(|(mut key, value)| {
+                bytes_max = bytes_max.saturating_sub(key.len() + value.len());
+                key.advance(self.prefix.len());
+                (key, value)
+            }));
+        }
+        Ok(pairs)
     }
 
     pub fn pairs(&self, prefix: &[u8], after: &[u8], limit: usize) -> PageResult<Pairs> {

@@ -26,7 +26,6 @@ use crate::runtime::workers::Workers;
 const THREADS: usize = 8;
 /// A thread reads no further key after this much.
 const LOOKUP_BYTES_MAX: usize = 4 << 20;
-const SCAN_STEP_MAX: usize = 128;
 
 pub(super) enum Prefetch {
     /// Stored keys.
@@ -137,11 +136,13 @@ impl Prefetch {
             }
             Prefetch::Range { prefix, mut after, keys_max, bytes_max } => {
                 while count < keys_max && bytes < bytes_max {
-                    let step = count.clamp(FIRST_STEP, SCAN_STEP_MAX);
-                    let found = engine.scan(Space::Objects, &prefix, after.as_deref(), step)?;
-                    let Some((last, _)) = found.get(step - 1) else { break };
-                    bytes += found.iter().map(|(key, record)| key.len() + record.len()).sum::<usize>();
-                    (count, after) = (count + step, Some(last.clone()));
+                    let limits = (keys_max - count, bytes_max - bytes);
+                    let page = engine.scan_bytes(Space::Objects, &prefix, after.as_deref(), limits)?;
+                    if page.next.is_none() || page.entries.is_empty() {
+                        break;
+                    }
+                    bytes += page.entries.iter().map(|(key, record)| key.len() + record.len()).sum::<usize>();
+                    (count, after) = (count + page.entries.len(), page.next);
                 }
             }
             Prefetch::Expired { partition, cursor, until_ms } => {

@@ -9,15 +9,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kv_core::id::Partition;
-use kv_storage::{self as storage, Ranges, Space, StorageError};
+use kv_storage::{self as storage, Ranges, ScanPage, Space, StorageError};
 
 use super::cache::KeyCache;
 use crate::runtime::env::now;
 
-/// Entries per engine scan. The engine loads values of any size, so this bounds peak memory.
-const CHUNK_MAX: usize = 64;
-/// Entries in the first scan, when the record size is still unknown.
-const CHUNK_FIRST: usize = 8;
+/// Entries per engine scan, if the time is limited.
+const CHUNK_MAX: usize = 512;
 
 pub struct Walk<'a> {
     source: &'a dyn Ranges,
@@ -26,7 +24,7 @@ pub struct Walk<'a> {
     met_damage: Cell<bool>,
 }
 
-/// Limits for one call of [`Walk::on`], which always visits at least one record.
+/// Limits for one call of [`Walk::on`], which visits at least one record unless it meets many removed ones.
 #[derive(Clone, Copy, Debug)]
 pub struct Budget {
     pub keys: usize,
@@ -63,27 +61,26 @@ impl<'a> Walk<'a> {
     ) -> Result<Option<Bytes>, StorageError> {
         let prefix = self.partition.0.to_be_bytes();
         let (mut keys, mut bytes, mut is_careful, begun) = (0, 0, false, now());
+        let chunk_max = if budget.time == Duration::MAX { usize::MAX } else { CHUNK_MAX };
         loop {
-            if keys > 0 && begun.elapsed() >= budget.time {
-                return Ok(after);
-            }
-            let wanted = if is_careful { 1 } else { chunk(budget, keys, bytes) };
-            let shown = match self.source.scan(Space::Objects, &prefix, after.as_deref(), wanted) {
-                Err(StorageError::Corrupt { .. }) if !is_careful => {
-                    // Read one entry at a time, to return everything before the damage.
-                    is_careful = true;
-                    continue;
-                }
-                Err(StorageError::Corrupt { .. }) => {
-                    self.met_damage.set(true);
-                    let behind = storage::behind_damage(self.source, Space::Objects, &prefix, after.as_deref());
-                    let Some(behind) = behind else { return Ok(None) };
-                    (after, is_careful) = (Some(behind), false);
-                    continue;
-                }
-                shown => shown?,
-            };
-            let last = shown.last().filter(|_| shown.len() == wanted).map(|(key, _)| key.clone());
+            let count = if is_careful { 1 } else { budget.keys.saturating_sub(keys).clamp(1, chunk_max) };
+            let limits = (count, budget.bytes.saturating_sub(bytes).max(1));
+            let ScanPage { entries: shown, next: last } =
+                match self.source.scan_bytes(Space::Objects, &prefix, after.as_deref(), limits) {
+                    Err(StorageError::Corrupt { .. }) if !is_careful => {
+                        // Read one entry at a time, to return everything before the damage.
+                        is_careful = true;
+                        continue;
+                    }
+                    Err(StorageError::Corrupt { .. }) => {
+                        self.met_damage.set(true);
+                        let behind = storage::behind_damage(self.source, Space::Objects, &prefix, after.as_deref());
+                        let Some(behind) = behind else { return Ok(None) };
+                        (after, is_careful) = (Some(behind), false);
+                        continue;
+                    }
+                    shown => shown?,
+                };
             for (key, record) in self.cache.durable_among(shown, &prefix, after.as_deref(), last.as_deref()) {
                 let weight = key.len() + record.len();
                 if keys > 0 && (keys >= budget.keys || bytes + weight > budget.bytes) {
@@ -95,17 +92,10 @@ impl<'a> Walk<'a> {
                     return Ok(after);
                 }
             }
-            if last.is_none() {
-                return Ok(None);
+            if last.is_none() || keys >= budget.keys || bytes >= budget.bytes || begun.elapsed() >= budget.time {
+                return Ok(last);
             }
             after = last;
         }
     }
-}
-
-/// How many entries to read next: as many as will probably fit the budget.
-fn chunk(budget: Budget, keys: usize, bytes: usize) -> usize {
-    let Some(mean) = bytes.checked_div(keys) else { return CHUNK_FIRST };
-    let fitting = budget.bytes.saturating_sub(bytes) / mean.max(1) + 1;
-    fitting.min(budget.keys.saturating_sub(keys)).clamp(1, CHUNK_MAX)
 }
