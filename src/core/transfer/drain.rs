@@ -14,8 +14,8 @@ use crate::ring::Slice;
 use crate::version::Clock;
 
 /// The approximate number of keys per pass, which bounds a drain's memory. A larger partition takes several passes,
-/// each over a range of leaves.
-const KEYS_AT_ONCE: u64 = if cfg!(test) { 16 } else { 1 << 16 };
+/// each over a range of keys.
+const KEYS_AT_ONCE: usize = if cfg!(test) { 16 } else { 1 << 13 };
 /// Keys dropped per step.
 const DROPS_MAX: usize = 128;
 
@@ -52,9 +52,9 @@ pub struct Drain {
     partition: Partition,
     owners: Vec<Owner>,
     drained: Drained,
-    /// The leaves of the current pass.
-    round: std::ops::Range<usize>,
-    /// The keys in those leaves. `sums` covers exactly these.
+    /// The current pass covers the keys after the first of these, up to the second. `None` is the partition's edge.
+    range: (Option<Bytes>, Option<Bytes>),
+    /// The keys in that range. `sums` covers exactly these.
     held: BTreeMap<Bytes, Clock>,
     sums: Leaves,
     stage: Stage,
@@ -106,7 +106,7 @@ impl Drain {
             partition,
             owners: owners(slice, lost),
             drained: Drained::default(),
-            round: 0..0,
+            range: (None, None),
             held: BTreeMap::new(),
             sums: Leaves::new(leaf_count(partitions)),
             stage: Stage::Look,
@@ -136,19 +136,14 @@ impl Drain {
     }
 
     fn leaves(&self) -> Vec<u32> {
-        self.round.clone().map(|leaf| leaf as u32).collect()
+        (0..self.sums.count() as u32).collect()
     }
 
     /// Starts the first pass, given the number of local keys.
     fn looked(&mut self, keys: u64) {
         self.drained.keys = self.drained.keys.max(keys);
         self.stage = if keys == 0 || self.owners.is_empty() { Stage::Done } else { Stage::List(None) };
-        self.round = 0..self.leaves_at_once();
-    }
-
-    fn leaves_at_once(&self) -> usize {
-        let rounds = self.drained.keys.div_ceil(KEYS_AT_ONCE).max(1) as usize;
-        self.sums.count().div_ceil(rounds).max(1)
+        self.range = (None, None);
     }
 
     fn listed(&mut self, page: Versions, lookup: &dyn KeyLookup) {
@@ -164,10 +159,11 @@ impl Drain {
                 }
             }
         }
+        self.range.1.clone_from(&page.next);
         self.stage = match page.next {
-            Some(next) => Stage::List(Some(next)),
-            None if mutant!(DropBeforeDrained) => Stage::Drop,
-            None => self.owner(0),
+            Some(next) if self.held.len() < KEYS_AT_ONCE => Stage::List(Some(next)),
+            _ if mutant!(DropBeforeDrained) => Stage::Drop,
+            _ => self.owner(0),
         };
         self.end_of_round();
     }
@@ -200,7 +196,10 @@ impl Drain {
             self.owner(number + 1)
         } else {
             let leaves: BTreeSet<u32> = lacking.iter().map(|stored| self.sums.leaf_of(stored)).collect();
-            Stage::Owner(number, Exchange::Clocks { leaves: leaves.into_iter().collect(), after: None, lacking })
+            Stage::Owner(
+                number,
+                Exchange::Clocks { leaves: leaves.into_iter().collect(), after: self.range.0.clone(), lacking },
+            )
         };
     }
 
@@ -213,7 +212,7 @@ impl Drain {
                         lacking.remove(&stored);
                     }
                 }
-                if page.next.is_some() {
+                if page.next.as_ref().zip(lacking.last()).is_some_and(|(next, last)| next < last) {
                     *after = page.next;
                 } else {
                     let (number, lacking) = (*number, lacking.iter().cloned().collect());
@@ -275,8 +274,8 @@ impl Drain {
             return;
         }
         self.sums = Leaves::new(self.sums.count());
-        self.round = self.round.end..(self.round.end + self.leaves_at_once()).min(self.sums.count());
-        self.stage = if self.round.is_empty() { Stage::Done } else { Stage::List(None) };
+        self.range.0 = self.range.1.take();
+        self.stage = self.range.0.clone().map_or(Stage::Done, |after| Stage::List(Some(after)));
     }
 }
 

@@ -275,3 +275,17 @@ fn without_the_owners_acknowledgement_writes_are_lost() {
     activate(None);
     assert!(world.is_lost);
 }
+
+#[test]
+fn the_steps_grow_in_proportion_to_the_keys() {
+    let steps = |keys: u16| {
+        let mut world = World::new(4, false);
+        for store in world.owners.iter_mut().chain([&mut world.own]) {
+            (0..keys).for_each(|number| store.write(number, 7, true, 1));
+        }
+        let steps = std::iter::from_fn(|| (world.drain.next() != WorkStep::Done).then(|| world.step())).count();
+        assert!(world.own.held.is_empty() && !world.is_lost);
+        steps
+    };
+    assert!(steps(640) <= 11 * steps(64));
+}

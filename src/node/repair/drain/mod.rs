@@ -15,13 +15,15 @@ use kv_core::hint;
 use kv_core::id::{Partition, StoreId};
 use kv_core::ring::Ring;
 use kv_core::version::Record;
-use kv_storage::{Engine, Space, StorageError};
+use kv_core::yielding::PAUSE;
+use kv_storage::{Engine, ScanPage, Space, StorageError};
 
 use crate::actors::replica::HintGauge;
 
 /// Keys per storage scan.
 const SCAN: usize = 64;
-/// After this many hinted keys, the partition is reported as found and the drain checks the rest.
+/// After this many hinted keys, or at a long run of removed ones, the partition is reported as found and the drain
+/// checks the rest.
 const KEYS_MAX: usize = 512;
 
 /// A cursor that cycles through all partitions.
@@ -71,32 +73,32 @@ impl Sweep {
 fn holds_unhinted(engine: &dyn Engine, partition: Partition, targets: &[StoreId]) -> Result<bool, StorageError> {
     let (mut after, mut seen): (Option<Bytes>, usize) = (None, 0);
     loop {
-        let keys = engine.scan(Space::Objects, &partition.0.to_be_bytes(), after.as_deref(), SCAN)?;
+        let ScanPage { entries: keys, next } =
+            engine.scan_page(Space::Objects, &partition.0.to_be_bytes(), after.as_deref(), SCAN)?;
         for (stored, _) in &keys {
             if !is_hinted(engine, stored, targets)? {
                 return Ok(true);
             }
         }
         seen += keys.len();
-        match keys.last() {
-            Some((last, _)) if keys.len() == SCAN && seen < KEYS_MAX => after = Some(last.clone()),
-            last => return Ok(last.is_some() && keys.len() == SCAN),
+        match next {
+            Some(_) if keys.len() == SCAN && seen < KEYS_MAX => after = next,
+            _ => return Ok(next.is_some()),
         }
     }
 }
 
-/// Whether the store has any readable record.
-pub(crate) fn holds_any(engine: &dyn Engine) -> Result<bool, StorageError> {
+/// Whether the store has any readable record. It pauses, because a drained store has a tombstone for each key.
+pub(crate) async fn holds_any(engine: &dyn Engine) -> Result<bool, StorageError> {
     let mut after: Option<Bytes> = None;
     loop {
-        let records = engine.scan(Space::Objects, &[], after.as_deref(), SCAN)?;
-        if records.iter().any(|(_, record)| Record::decode(record).is_ok()) {
-            return Ok(true);
+        let page = engine.scan_page(Space::Objects, &[], after.as_deref(), SCAN)?;
+        let has_record = page.entries.iter().any(|(_, record)| Record::decode(record).is_ok());
+        if has_record || page.next.is_none() {
+            return Ok(has_record);
         }
-        match records.last() {
-            Some((last, _)) if records.len() == SCAN => after = Some(last.clone()),
-            _ => return Ok(false),
-        }
+        after = page.next;
+        tokio::time::sleep(PAUSE).await;
     }
 }
 

@@ -8,9 +8,11 @@
 use actix::prelude::*;
 use kv_core::ring::StandIn;
 
-use super::Mover;
+use super::{Mover, MoverParts};
 use crate::actors::replica::messages::Settle;
 use crate::repair::drain;
+
+const LOG_TARGET: &str = "kv::node::transfer::farewell";
 
 impl Mover {
     /// Whether this store must become empty. The sweep then checks all partitions at once.
@@ -19,11 +21,29 @@ impl Mover {
     }
 
     /// Reports the store as empty if the rebalance is waiting only for that, once the deletions are durable.
-    pub(super) fn report_if_empty(&self, ctx: &mut Context<Self>) {
+    pub(super) fn report_if_empty(&mut self, ctx: &mut Context<Self>) {
         let epoch = self.parts.ring.load().ring.epoch;
         let presence = self.parts.presence.borrow().clone();
         let change = presence.and_then(|presence| presence.may_say_farewell(self.parts.own, epoch));
-        let Some(change) = change.filter(|_| self.is_leaving() && self.holds_nothing()) else { return };
+        let Some(change) = change.filter(|_| self.is_leaving() && !self.is_checking_emptiness) else { return };
+        let MoverParts { engine, hints, missed, .. } = &self.parts;
+        if !hints.targets().is_empty() || !missed.targets().is_empty() {
+            return;
+        }
+        self.is_checking_emptiness = true;
+        let engine = engine.clone();
+        ctx.spawn(async move { drain::holds_any(&*engine).await }.into_actor(self).map(move |holds_any, this, ctx| {
+            this.is_checking_emptiness = false;
+            match holds_any {
+                // Under another ring, the store may have taken writes behind the scan.
+                Ok(false) if this.parts.ring.load().ring.epoch == epoch => this.report_empty(change, ctx),
+                Ok(_) => {}
+                Err(error) => log::warn!(target: LOG_TARGET, "cannot check whether the store is empty: {error}"),
+            }
+        }));
+    }
+
+    fn report_empty(&self, change: u64, ctx: &mut Context<Self>) {
         // Recently dropped keys could reappear after a power loss, so wait until the drops are persisted.
         let settled: Vec<_> = self.parts.replicas.iter().map(|replica| replica.send(Settle)).collect();
         let (reports, gate) = (self.parts.reports.clone(), self.parts.gate.clone());
@@ -37,20 +57,5 @@ impl Mover {
                 reports.emptied(change);
             }
         }));
-    }
-
-    fn holds_nothing(&self) -> bool {
-        let waits_for_somebody = !self.parts.hints.targets().is_empty() || !self.parts.missed.targets().is_empty();
-        !waits_for_somebody
-            && drain::holds_any(&*self.parts.engine).map_or_else(
-                |error| {
-                    log::warn!(
-                        target: "kv::node::transfer::farewell",
-                        "cannot check whether the store is empty: {error}"
-                    );
-                    false
-                },
-                |holds| !holds,
-            )
     }
 }

@@ -97,6 +97,7 @@ pub struct Mover {
     /// Partitions in which the sweep found keys that do not belong here.
     found: BTreeSet<Partition>,
     sweep: Sweep,
+    is_checking_emptiness: bool,
     /// The completions reported since `last_full_report`.
     reported: BTreeSet<Aged>,
     last_full_report: Duration,
@@ -127,6 +128,7 @@ impl Mover {
             drained: BTreeSet::new(),
             found: BTreeSet::new(),
             sweep,
+            is_checking_emptiness: false,
             reported: BTreeSet::new(),
             last_full_report: Duration::ZERO,
             looks_soon: false,
