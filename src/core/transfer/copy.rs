@@ -16,7 +16,8 @@ use crate::mutant;
 /// crash.
 const CHECKPOINT_BYTES: u64 = 1 << 20;
 const CHECKPOINT_PAGES: u32 = 16;
-/// If at most one leaf in this many differs, the bulk copy is skipped and only those leaves are compared.
+/// If at most one leaf in this many differs or one key in this many is missing, the bulk copy is skipped and only the
+/// differing leaves are compared.
 const FEW: usize = 8;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -132,16 +133,18 @@ impl Transfer {
     fn holding(&mut self, holding: Holding) {
         if let Stage::Look(frozen) = &self.stage {
             let frozen = frozen.clone();
-            return self.looked(&frozen, &holding.leaves);
+            return self.looked(&frozen, &holding);
         }
         (self.progress.keys_expected, self.progress.bytes_expected) = (holding.keys, holding.bytes);
         self.stage = Stage::Look(holding.leaves);
     }
 
     /// Chooses the next stage from the local leaves, before or after the bulk copy.
-    fn looked(&mut self, frozen: &Leaves, own: &Leaves) {
-        let leaves = own.differing(frozen);
-        let is_little = leaves.len() * FEW <= frozen.count();
+    fn looked(&mut self, frozen: &Leaves, own: &Holding) {
+        let leaves = own.leaves.differing(frozen);
+        let expected = self.progress.keys_expected;
+        let has_most = self.checkpoint.after.is_none() && own.keys >= expected - expected / FEW as u64;
+        let is_little = leaves.len() * FEW <= frozen.count() || has_most;
         if !self.checkpoint.is_whole && !is_little {
             self.stage = Stage::Bulk(Bulk { frozen: frozen.clone(), bytes: 0, pages: 0, next: None });
         } else if leaves.is_empty() || mutant!(ReportArrivedEarly) {

@@ -4,13 +4,13 @@
 //! new primaries, and existing data must be copied. There are two kinds of work:
 //!
 //! 1. A [`Transfer`] copies the partition to a new primary. [`sources`] picks the primary being replaced if it is live
-//!    and in sync, and otherwise all other primaries, since any of them may have the only surviving copy of a write.
-//!    The transfer starts once every live node has acknowledged the new ring, so that no write in flight can reach only
-//!    the old primaries. It first *freezes* the source by fetching its Merkle leaves: the new primary must end up with
-//!    everything that was durable on the source at that moment, and later writes arrive through their own quorums. It
-//!    copies the data in key order, saving a [`Checkpoint`] as it goes. Finally it compares its leaves with the frozen
-//!    ones, compares key versions in the leaves that differ, and copies the differing objects. Every leaf is either
-//!    equal or compared key by key, so one pass suffices under any write load.
+//!    and in sync, and otherwise all other primaries in turn, since any of them may have the only surviving copy of a
+//!    write. The transfer starts once every live node has acknowledged the new ring, so that no write in flight can
+//!    reach only the old primaries. It first *freezes* the source by fetching its Merkle leaves: the new primary must
+//!    end up with everything that was durable on the source at that moment, and later writes arrive through their own
+//!    quorums. It copies the data in key order, saving a [`Checkpoint`] as it goes. Finally it compares its leaves with
+//!    the frozen ones, compares key versions in the leaves that differ, and copies the differing objects. Every leaf is
+//!    either equal or compared key by key, so one pass suffices under any write load.
 //! 2. A [`Drain`] removes keys for which this store is not a primary, because it gave up the partition, its transfer
 //!    was rolled back, or it was absent for long. It compares its keys with every current primary and sends what each
 //!    lacks. When all of a key's primaries have persisted a version, it drops exactly that version. It skips a

@@ -51,7 +51,7 @@ pub struct Arrival {
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum ArrivalState {
-    /// These transfers are still needed.
+    /// These transfers are needed next.
     From(Vec<TransferId>),
     /// Blocked, for this reason.
     Waits(String),
@@ -147,10 +147,11 @@ impl AgendaInputs<'_> {
         }
         match sources(slice, self.own, place, |store| presence.condition(store, partition)) {
             Sources::From(sources) if sources.iter().all(|source| done.contains(source)) => ArrivalState::Complete,
-            Sources::From(sources) => {
-                // A new replication factor makes every primary a source. All but the first send only what differs.
-                let at_once = if slice.others().len() == slice.owners.len() { sources.len() } else { 1 };
-                let missing = sources.into_iter().filter(|source| !done.contains(source)).take(at_once);
+            Sources::From(mut sources) => {
+                // One source at a time, so that all but the first send only what differs. Each is the first for some.
+                let first = usize::from(partition.0) % sources.len();
+                sources.rotate_left(first);
+                let missing = sources.into_iter().filter(|source| !done.contains(source)).take(1);
                 ArrivalState::From(missing.map(|source| TransferId { partition, since, source }).collect())
             }
             Sources::Waiting(unfit) => {
@@ -230,8 +231,8 @@ mod tests {
         let all = presence(&[(0, 5), (1, 5), (2, 6), (4, 5)]);
         assert_eq!(*state(&agenda(Some(&all), &[], false, &[])), ArrivalState::From(vec![id(1)]));
         let without = presence(&[(0, 5), (2, 6), (4, 5)]);
-        assert_eq!(*state(&agenda(Some(&without), &[], false, &[])), ArrivalState::From(vec![id(0), id(2)]));
-        assert_eq!(*state(&agenda(Some(&without), &[0], true, &[])), ArrivalState::From(vec![id(2)]));
+        assert_eq!(*state(&agenda(Some(&without), &[], false, &[])), ArrivalState::From(vec![id(2)]));
+        assert_eq!(*state(&agenda(Some(&without), &[2], true, &[])), ArrivalState::From(vec![id(0)]));
         let two_down = presence(&[(0, 5), (4, 5)]);
         let reason = ArrivalState::Waits("node 1 is down, node 2 is down".into());
         assert_eq!(*state(&agenda(Some(&two_down), &[], false, &[])), reason);

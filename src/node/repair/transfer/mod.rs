@@ -196,7 +196,10 @@ impl Mover {
             let checkpoints = &self.checkpoints;
             let begin = || {
                 let transfer = Transfer::new(id, arrival.place, own, &arrival.owners, checkpoints.get(&id));
-                Task::new(TaskId::Transfer(id), Job::Transfer(transfer.into()), now)
+                let mut task = Task::new(TaskId::Transfer(id), Job::Transfer(transfer.into()), now);
+                // A partition that only needs a comparison with a further source goes ahead of new ones.
+                task.begun = self.done.contains_key(&(id.partition, id.since)).then_some(now);
+                task
             };
             self.works.tasks.entry(TaskId::Transfer(id)).or_insert_with(begin).is_wanted = true;
         }
