@@ -22,7 +22,7 @@ impl Default for TransferConfig {
         TransferConfig {
             bytes_per_s_max: 32 << 20,
             at_once_max: 4,
-            page_bytes_max: 64 << 10,
+            page_bytes_max: 256 << 10,
             busy_percent_max: 30,
             sweep_interval_ms: 60_000,
         }

@@ -164,6 +164,12 @@ pub enum Mutant {
     /// A comparison takes the recently written keys for all differences, without comparing the rest of their leaves.
     #[cfg(feature = "mutants")]
     TrustChangeLog,
+    /// A transfer stores a record without merging it with the writes that the store has taken meanwhile.
+    #[cfg(feature = "mutants")]
+    IngestOverNewerWrite,
+    /// A transferred record keeps the actor mark of the store that minted it.
+    #[cfg(feature = "mutants")]
+    IngestActorMark,
 }
 
 #[cfg(feature = "mutants")]

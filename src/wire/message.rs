@@ -20,7 +20,7 @@ use serde::{Deserialize, Serialize};
 use super::access::{AccessAnswer, AccessRequest};
 use super::exchange::{LeavesAnswer, SumsAnswer};
 use super::list::{KeyCount, ListPage, ListRequest, Scan, Scanned};
-use super::peer::{PeerRequest, PeerResponse};
+use super::peer::{PeerRequest, PeerResponse, RepairRequest};
 use super::report::{Inspect, Inspection};
 use super::sample::Sample;
 use super::tree::{TreeAnswer, TreeFailure, TreeRequest};
@@ -286,6 +286,10 @@ impl ToReplica {
             | ToReplica::ForwardOrdered { deadline_ms, .. }
             | ToReplica::Claim { deadline_ms, .. }
             | ToReplica::Propose { deadline_ms, .. }
+            | ToReplica::Redis {
+                request: PeerRequest::Repair { request: RepairRequest::Ingest { deadline_ms, .. }, .. },
+                ..
+            }
             | ToReplica::Scan { deadline_ms, .. } => Some(*deadline_ms),
             ToReplica::Redis { request: PeerRequest::Forward(command), .. } => Some(command.deadline_ms),
             _ => None,

@@ -88,6 +88,9 @@ pub enum PeerRequest {
 pub enum RepairRequest {
     /// Answered by `Log`. If it is lost, it is sent again.
     SearchLog(LogQuery),
+    /// Stores those objects of a transfer that need no merge. Answered by `Ingested` once they are durable. It goes
+    /// only to the local store.
+    Ingest { epoch: Epoch, deadline_ms: u32, objects: Vec<(Key, Bytes)> },
 }
 
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
@@ -259,6 +262,14 @@ pub enum PeerResponse {
     Workload(Box<WorkloadReport>),
     Stats(Box<StatsReport>),
     Log(Box<LogPage>),
+    /// Each object of `rest` needs a request of its own.
+    Ingested {
+        rest: Vec<(Key, Bytes)>,
+    },
+}
+
+fn weight_of(objects: &[(Key, Bytes)]) -> usize {
+    objects.iter().map(|(key, object)| key.name.len() + object.len()).sum()
 }
 
 impl PeerRequest {
@@ -297,6 +308,7 @@ impl PeerRequest {
             PeerRequest::Clients(query) => query.filters.iter().map(ClientFilter::weight).sum(),
             PeerRequest::Endpoint { master_name } => master_name.as_ref().map_or(0, String::len),
             PeerRequest::Repair { request: RepairRequest::SearchLog(query), .. } => query.weight(),
+            PeerRequest::Repair { request: RepairRequest::Ingest { objects, .. }, .. } => weight_of(objects),
             PeerRequest::Group(message) => message.len(),
             PeerRequest::Sizes(request) => size_of_val(&request.partitions[..]),
             PeerRequest::Wake { key, .. } => key.name.len(),
@@ -328,6 +340,7 @@ impl PeerResponse {
             PeerResponse::Opened { object, .. } => object.as_ref().map_or(0, Bytes::len),
             PeerResponse::Group(response) => response.as_ref().map_or(0, Bytes::len),
             PeerResponse::Log(page) => page.weight(),
+            PeerResponse::Ingested { rest } => weight_of(rest),
             PeerResponse::Sizes(sizes) => sizes.weight(),
             PeerResponse::Pages(pages) => pages.iter().map(Bytes::len).sum(),
             PeerResponse::Topics(topics) => topics.iter().map(|(name, _)| name.len() + size_of::<u64>()).sum(),

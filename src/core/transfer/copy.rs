@@ -157,9 +157,9 @@ impl Transfer {
     }
 
     /// Queues the objects whose bucket's N includes this store's position.
-    fn take(&mut self, objects: &[(Key, Bytes)], lookup: &dyn KeyLookup) {
-        let belonging = objects.iter().filter(|(key, _)| self.place < lookup.replicas(key));
-        self.storing.extend(belonging.cloned());
+    fn take(&mut self, objects: Vec<(Key, Bytes)>, lookup: &dyn KeyLookup) {
+        let belonging = objects.into_iter().filter(|(key, _)| self.place < lookup.replicas(key));
+        self.storing.extend(belonging);
     }
 
     fn stored(&mut self) -> Option<Checkpoint> {
@@ -198,8 +198,9 @@ impl Transfer {
         is_due.then(|| self.checkpoint.clone())
     }
 
-    fn objects(&mut self, page: Objects, lookup: &dyn KeyLookup) -> Option<Checkpoint> {
-        self.take(&page.objects, lookup);
+    fn objects(&mut self, mut page: Objects, lookup: &dyn KeyLookup) -> Option<Checkpoint> {
+        let is_bulk = matches!(self.stage, Stage::Bulk(_));
+        self.take(if is_bulk { std::mem::take(&mut page.objects) } else { page.objects.clone() }, lookup);
         match &mut self.stage {
             Stage::Bulk(bulk) => {
                 // Records that the source could not read show up as differing leaves in the comparison.

@@ -144,6 +144,10 @@ impl Stores {
         self.connection.is_some()
     }
 
+    pub(crate) fn origin(&self) -> Origin {
+        self.origin
+    }
+
     pub fn of(&self, whom: Whom) -> StoreId {
         match whom {
             Whom::Own => self.own,

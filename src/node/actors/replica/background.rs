@@ -8,10 +8,13 @@ use std::collections::VecDeque;
 use kv_core::yielding::{IDLE, Shown, UNPAUSED_MAX};
 
 use super::messages::ReplicaBatch;
+use super::parking::payload_bytes;
 use crate::runtime::env::{Moment, now};
 
 /// Requests executed together. A batch can hold a whole page of objects, which would take ten times a step's budget.
 const CHUNK_MAX: usize = 8;
+/// A request of this size runs alone.
+const LARGE_BYTES: usize = 8 << 10;
 
 #[derive(Default)]
 pub(super) struct BackgroundQueue {
@@ -47,8 +50,10 @@ impl BackgroundQueue {
     /// Takes the oldest requests, at most [`CHUNK_MAX`] of them.
     pub fn pop(&mut self) -> Option<ReplicaBatch> {
         let mut batch = self.waiting.pop_front()?;
-        if batch.questions.len() > CHUNK_MAX {
-            let questions = batch.questions.split_off(CHUNK_MAX);
+        let is_large = batch.questions.first().is_some_and(|first| payload_bytes(&first.question) >= LARGE_BYTES);
+        let count = if is_large { 1 } else { CHUNK_MAX };
+        if batch.questions.len() > count {
+            let questions = batch.questions.split_off(count);
             self.waiting.push_front(ReplicaBatch { questions, sink: batch.sink.clone() });
         }
         Some(batch)

@@ -55,6 +55,7 @@ struct Entry {
     /// The engine may return a write that failed, so reads must use this entry instead.
     overrides_engine: bool,
     is_referenced: bool,
+    is_transient: bool,
 }
 
 struct InFlight {
@@ -144,7 +145,8 @@ impl KeyCache {
 
     pub fn find(&mut self, stored: &[u8]) -> Option<Slot> {
         let slot = *self.slots[shard(stored)].get(stored)?;
-        self.entry_mut(Slot(slot)).is_referenced = true;
+        let entry = self.entry_mut(Slot(slot));
+        (entry.is_referenced, entry.is_transient) = (true, false);
         Some(Slot(slot))
     }
 
@@ -159,6 +161,17 @@ impl KeyCache {
     /// Like [`KeyCache::insert`], for what the engine has just returned.
     pub fn insert_found(&mut self, stored: &[u8], record: Stored) -> Slot {
         self.insert(detached(stored), CachedRecord::found(record.as_deref().map(detached)))
+    }
+
+    /// Adds a key without a record, which is evicted after its write unless another request uses it meanwhile.
+    pub fn insert_transient(&mut self, stored: &[u8]) -> Slot {
+        let slot = self.insert_found(stored, None);
+        self.entry_mut(slot).is_transient = true;
+        slot
+    }
+
+    pub fn is_transient(&self, slot: Slot) -> bool {
+        self.entry(slot).is_transient
     }
 
     /// Whether a slot, which may no longer be valid, has this key. It costs less than a search.
@@ -177,7 +190,14 @@ impl KeyCache {
     /// Adds an entry for a key that has none. `durable` must be what the engine holds.
     pub fn insert(&mut self, stored: Bytes, durable: CachedRecord) -> Slot {
         self.make_room();
-        let entry = Entry { key: stored.clone(), durable, newest: None, overrides_engine: false, is_referenced: false };
+        let entry = Entry {
+            key: stored.clone(),
+            durable,
+            newest: None,
+            overrides_engine: false,
+            is_referenced: false,
+            is_transient: false,
+        };
         let bytes = entry.bytes();
         self.bytes += bytes;
         let slot = self.vacant.pop().unwrap_or_else(|| {
@@ -368,7 +388,7 @@ impl KeyCache {
             let Some(entry) = &mut self.entries[slot] else { continue };
             entry.newest.take_if(|newest| *newest == number);
             each(slot, entry, cached, &mut self.bytes);
-            if entry.bytes() > self.bytes_max / 2 {
+            if entry.is_transient || entry.bytes() > self.bytes_max / 2 {
                 self.evict_at(slot);
             }
         }

@@ -10,7 +10,7 @@ use actix::prelude::*;
 use kv_config::NodeLimits;
 use kv_core::quorum::age::{Asked, Judgement, Reading};
 use kv_wire::message::{ReplicaError, ToReplica};
-use kv_wire::peer::{PageRequest, PeerMessage, PeerRequest};
+use kv_wire::peer::{PageRequest, PeerMessage, PeerRequest, RepairRequest};
 
 use super::held::HeldRequest;
 use super::messages::{Envelope, OwnQuestion, Question, ReplicaBatch, ReplicaSink};
@@ -33,6 +33,10 @@ pub(super) fn judge(envelope: &Envelope, ring: &RingSnapshot) -> Judgement {
             request: PeerRequest::Pages { request: PageRequest::Copy { epoch, hint, .. }, .. },
             ..
         }) => (epoch, if hint.is_some() { Asked::Hint } else { Asked::Store }),
+        Question::Any(PeerMessage {
+            request: PeerRequest::Repair { request: RepairRequest::Ingest { epoch, .. }, .. },
+            ..
+        }) => (epoch, Asked::Store),
         _ => return Judgement::Serve,
     };
     ring.state_of(envelope.partition).judge(*epoch, asked)
@@ -115,6 +119,7 @@ pub(super) fn batches(requests: impl IntoIterator<Item = HeldRequest>) -> impl I
 pub(super) fn payload_bytes(question: &Question) -> usize {
     match question {
         Question::Any(ToReplica::Store { object, .. } | ToReplica::Propose { object, .. }) => object.len(),
+        Question::Any(PeerMessage { request: request @ PeerRequest::Repair { .. }, .. }) => request.weight(),
         _ => 0,
     }
 }

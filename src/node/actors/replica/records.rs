@@ -229,6 +229,18 @@ impl RecordStore {
         Ok(MergeBase { slot, record: Record::default(), is_corrupt: true })
     }
 
+    /// A [transient](KeyCache::insert_transient) slot, if the key is known to have no record without a disk read.
+    pub fn reserve_new(&mut self, partition: Partition, key: &Key) -> Option<Slot> {
+        if mutant!(IngestOverNewerWrite) {
+            return self.look_up(partition, key).ok();
+        }
+        self.with_stored_key(partition, key, |this, stored| {
+            let is_unused = !this.cache.contains(stored) && !this.loading.contains(stored);
+            let is_new = is_unused && this.engine.try_get(Space::Objects, stored) == Some(None);
+            is_new.then(|| this.cache.insert_transient(stored))
+        })
+    }
+
     pub fn evict(&mut self, partition: Partition, key: &Key) {
         self.with_stored_key(partition, key, |this, stored| this.cache.evict(stored));
     }
@@ -383,7 +395,7 @@ impl RecordStore {
         if !self.loading.is_empty() {
             self.loading.remove(&stored);
         }
-        self.merkle.on_write(&stored, self.cache.newest(slot), &new);
+        self.merkle.on_write(&stored, self.cache.newest(slot), &new, self.cache.is_transient(slot));
         turn.batch.changes.push((Space::Objects, stored, new.record.clone()));
         self.cache.write(turn.ticket, slot, new);
     }

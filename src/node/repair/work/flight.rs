@@ -9,6 +9,7 @@ use kv_wire::exchange::{LeavesAnswer, SumsAnswer};
 use kv_wire::message::{ReplicaError, ToCoordinator, ToReplica};
 
 use super::Landed;
+use crate::runtime::env::{Moment, now};
 
 /// Versions per request. A replica may return fewer.
 const CLOCKS_MAX: u32 = 1024;
@@ -43,7 +44,9 @@ pub struct Flight<I> {
     pub whom: Whom,
     pub begun: Duration,
     pub deadline: Duration,
-    /// `None` for a query of a log search.
+    /// The same deadline, for the requests that follow an ingest.
+    pub expires: Moment,
+    /// Without the objects to store. `None` for a query of a log search.
     pub step: Option<WorkStep>,
     waiting: BTreeSet<u64>,
     came: Vec<Response>,
@@ -59,12 +62,25 @@ impl<I> Flight<I> {
         step: Option<WorkStep>,
         questions: BTreeSet<u64>,
     ) -> Flight<I> {
-        Flight { task, whom, begun, deadline: begun + patience, step, waiting: questions, came: vec![] }
+        Flight {
+            task,
+            whom,
+            begun,
+            deadline: begun + patience,
+            expires: now() + patience,
+            step,
+            waiting: questions,
+            came: vec![],
+        }
     }
 
     /// The IDs of the outstanding requests.
     pub fn waiting(&self) -> &BTreeSet<u64> {
         &self.waiting
+    }
+
+    pub fn wait_for(&mut self, id: u64) {
+        self.waiting.insert(id);
     }
 
     /// Records a response. Returns whether the step is complete.

@@ -14,8 +14,10 @@ mod task;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use bytes::Bytes;
 pub use flight::{Outcome, Response};
 use kv_core::id::StoreId;
+use kv_core::key::Key;
 use kv_core::transfer::log_search::{LogPage, SearchStep};
 use kv_core::transfer::{Whom, WorkAnswer, WorkStep, turn};
 use kv_wire::message::{ReplicaError, ToCoordinator, ToReplica};
@@ -27,7 +29,10 @@ pub use {flight::Response as Came, lookup::StoreLookup as LookedUp};
 
 use self::flight::Flight;
 use crate::actors::replica::messages::OwnQuestion;
-use crate::peers::stores::{StoreEvent, Stores, copied_bytes, millis, store_from};
+use crate::peers::stores::{Origin, StoreEvent, Stores, copied_bytes, millis, millis_left, store_from};
+
+/// Objects per ingest request, which take about a millisecond.
+const INGESTED_MAX: usize = 320;
 
 /// An actor's tasks and their steps in flight.
 pub struct Works<I, J> {
@@ -142,7 +147,8 @@ impl<I: Id, J: AsWork> Works<I, J> {
         task.begins_step(clock);
         // A peer gets only objects that were read here.
         let source = self.stores.of(if whom == Whom::Own { task.read_from } else { Whom::Own });
-        let (wanted, questions) = (step.clone(), self.ask(id, step, source, patience, page_bytes_max));
+        let wanted = if let WorkStep::Store(whom, _) = step { WorkStep::Store(whom, vec![]) } else { step.clone() };
+        let questions = self.ask(id, step, source, patience, page_bytes_max);
         self.await_responses(Flight::new(id, whom, clock, patience, Some(wanted), questions))
     }
 
@@ -202,13 +208,17 @@ impl<I: Id, J: AsWork> Works<I, J> {
                 let question = flight::question(number(stores), (partition, epoch), ask, page_bytes_max);
                 stores.ask(stores.of(whom), partition, question);
             }
-            WorkStep::Store(whom, objects) => {
-                for (key, object) in objects {
-                    let (id, hint) = (number(stores), None);
-                    let question = ToReplica::Store { id, epoch, deadline_ms, key, object, hint };
-                    stores.ask(stores.of(whom), partition, store_from(source, question));
+            WorkStep::Store(Whom::Own, objects) if stores.origin() == Origin::Transfer => {
+                let mut rest = objects.into_iter();
+                while rest.len() > 0 {
+                    let objects = rest.by_ref().take(INGESTED_MAX).collect();
+                    let request = RepairRequest::Ingest { epoch, deadline_ms, objects };
+                    let question =
+                        PeerMessage { id: number(stores), request: PeerRequest::Repair { partition, request } };
+                    stores.ask(stores.of(Whom::Own), partition, question);
                 }
             }
+            WorkStep::Store(whom, objects) => return self.store_each(id, (source, whom), objects, deadline_ms),
             WorkStep::Drop(drops) => {
                 for (key, clock) in drops {
                     let question = OwnQuestion::Drop { id: number(stores), key, clock };
@@ -219,6 +229,37 @@ impl<I: Id, J: AsWork> Works<I, J> {
         }
         stores.send();
         questions
+    }
+
+    /// Sends one request for each object, and returns their IDs.
+    fn store_each(
+        &mut self,
+        task: I,
+        (source, target): (StoreId, Whom),
+        objects: Vec<(Key, Bytes)>,
+        deadline_ms: u32,
+    ) -> BTreeSet<u64> {
+        let (stores, mut questions) = (&mut self.stores, BTreeSet::new());
+        for (key, object) in objects {
+            let id = stores.number();
+            let question = ToReplica::Store { id, epoch: task.since(), deadline_ms, key, object, hint: None };
+            stores.ask(stores.of(target), task.partition(), store_from(source, question));
+            questions.insert(id);
+        }
+        stores.send();
+        questions
+    }
+
+    /// Extends the step of the ingest request `id` by the objects that it has not stored.
+    fn store_rest(&mut self, id: u64, rest: Vec<(Key, Bytes)>) -> Option<()> {
+        let number = *self.questions.get(&id)?;
+        let &Flight { task, expires, .. } = self.flights.get(&number)?;
+        let source = self.stores.of(self.tasks.get(&task)?.read_from);
+        for id in self.store_each(task, (source, Whom::Own), rest, millis_left(expires)) {
+            self.questions.insert(id, number);
+            self.flights.get_mut(&number)?.wait_for(id);
+        }
+        Some(())
     }
 
     /// Handles responses and link failures. Returns the steps that finished.
@@ -244,6 +285,10 @@ impl<I: Id, J: AsWork> Works<I, J> {
             PeerReply { response: PeerResponse::Log(page), .. } => {
                 self.on_log_page(whom, id, *page);
                 return None;
+            }
+            PeerReply { response: PeerResponse::Ingested { rest }, .. } if whom == Whom::Own => {
+                self.store_rest(id, rest)?;
+                Response::Done { met: false }
             }
             // A peer of release 0.1.3 has no log.
             ToCoordinator::Failed { error: ReplicaError::Older, .. } => {

@@ -78,10 +78,12 @@ impl MerkleIndex {
     }
 
     /// Logs a write of the next batch. `before` is the key's newest record.
-    pub fn on_write(&mut self, key: &Bytes, before: &CachedRecord, after: &CachedRecord) {
+    pub fn on_write(&mut self, key: &Bytes, before: &CachedRecord, after: &CachedRecord, is_transferred: bool) {
         let change = TreeChange::new(key, before, after);
         self.log.append(key, &change);
-        self.recent.insert(key, change.leaf);
+        if !is_transferred {
+            self.recent.insert(key, change.leaf);
+        }
     }
 
     /// The keys that a log query names for a leaf, and the leaf's `depth` newest ones.

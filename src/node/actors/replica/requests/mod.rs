@@ -2,6 +2,7 @@
 //! own the state, and says when to reply.
 
 mod copies;
+mod ingest;
 mod maintenance;
 mod paxos;
 pub(super) mod reads;
@@ -91,6 +92,11 @@ impl Replica {
             }
             PeerMessage { request: PeerRequest::Pages { key, request }, .. } => {
                 return self.dispatch_pages(turn, header, (key, request), sink.clone(), ctx);
+            }
+            PeerMessage {
+                request: PeerRequest::Repair { request: RepairRequest::Ingest { objects, .. }, .. }, ..
+            } => {
+                return self.ingest(turn, header, objects);
             }
             ToReplica::Claim { key, ballot, .. } => return self.claim(turn, header, &key, ballot),
             ToReplica::Propose { ref key, ref object, ballot, .. } => {
