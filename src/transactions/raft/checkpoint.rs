@@ -12,6 +12,7 @@ use kv_storage::{Batch, Space};
 use tokio::time::timeout;
 
 use super::machine::Machine;
+use super::snapshot::abandon_stalled;
 use super::storage::{CHECKPOINT, CHECKPOINT_TARGET, DATA, numbered};
 use super::types::Checkpoint;
 use crate::host::{Share, lock};
@@ -71,7 +72,11 @@ impl Machine {
         };
         let sweeps = async {
             while self.sweep().await.is_ok() {
-                self.sweep_due.notified().await;
+                tokio::select! {
+                    biased;
+                    () = self.sweep_due.notified() => {}
+                    () = abandon_stalled(&self) => {}
+                }
             }
         };
         tokio::join!(checkpoints, sweeps);

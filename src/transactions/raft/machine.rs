@@ -10,7 +10,7 @@ use openraft::{EmptyNode, EntryPayload, RaftSnapshotBuilder, Snapshot, SnapshotM
 use tokio::sync::{Notify, watch};
 
 use super::log::Log;
-use super::storage::{CHECKPOINT, Storage};
+use super::storage::{CHECKPOINT, INCOMING, Storage};
 use super::types::{Checkpoint, Entry, LogId, Membership, RaftResult, ReplicaId, Types, fatal};
 use crate::host::lock;
 use crate::message::{decode, encode};
@@ -43,6 +43,9 @@ impl Machine {
         if stored.applied.map(|applied| applied.index) < log.purged() {
             return Err("the checkpoint is older than the Raft log".into());
         }
+        let is_intact = |(area, _): &(u64, u64)| storage.read(&storage.area(*area).prefix) == Ok(Some(()));
+        let incoming = storage.read(&storage.key(INCOMING)).ok().flatten().filter(is_intact);
+        let (incoming_area, incoming_chunks) = incoming.unwrap_or((stored.area, 0));
         Ok(Arc::new(Machine {
             layers: SharedLayers::new(Layers::new(stored.header, Box::new(storage.area(stored.area)))),
             storage,
@@ -52,8 +55,8 @@ impl Machine {
             checkpointing: Default::default(),
             checkpoint_due: Notify::new(),
             hurry: watch::Sender::new(()),
-            incoming_chunks: Default::default(),
-            incoming_area: stored.area.into(),
+            incoming_chunks: incoming_chunks.into(),
+            incoming_area: incoming_area.into(),
             sweep_due: Notify::new(),
             durable: Mutex::new(stored),
         }))

@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use kv_node::runtime::env::now;
 use openraft::error::{
     Fatal, InstallSnapshotError, RPCError, RaftError, ReplicationClosed, StreamingError, Unreachable,
 };
@@ -17,14 +18,18 @@ use openraft::{AnyError, EmptyNode, LogIdOptionExt, RaftNetwork, RaftNetworkFact
 use tokio::sync::Semaphore;
 
 use super::machine::Machine;
-use super::snapshot::Reader;
+use super::snapshot::{RESUME_WINDOW, Reader};
 use super::types::{Checkpoint, LogId, ReplicaId, Types, Vote};
 use crate::host::lock;
 use crate::message::{Message, RaftMessage, Response};
+use crate::state::Pairs;
 
 /// Enough for the largest entry on a slow link. The links detect a dead peer much sooner.
 const TIMEOUT: Duration = Duration::from_secs(300);
 const BACKOFF: Duration = Duration::from_millis(100);
+/// A member that is reachable and rejects a chunk this often gets a new snapshot. One that is starting does so briefly.
+const REJECTIONS_MAX: u32 = 12;
+const RESEND_DELAY: Duration = Duration::from_millis(400);
 /// Each batch of reads sends a message to every voter, and waits only for a majority.
 const MESSAGES_IN_FLIGHT_MAX: usize = 32;
 
@@ -130,6 +135,21 @@ impl Connection {
         self.network.peer(self.to, |peer| peer.acknowledged = peer.acknowledged.max((term, last)));
     }
 
+    /// Repeats a chunk until it is durable, for as long as the log after `known` is kept.
+    async fn send_chunk(&self, (area, number): (u64, u64), pairs: Pairs, known: Option<LogId>) -> Option<()> {
+        let (network, began, mut rejections) = (&self.network, now(), 0);
+        while network.call(self.to, RaftMessage::Chunk { area, number, pairs: pairs.clone() }).await.is_none() {
+            let Machine { storage, log, .. } = &*network.machine;
+            rejections += u32::from(storage.host.is_reachable(self.to.store));
+            let is_needed = !storage.is_closed() && log.purged() <= known.index();
+            if !is_needed || rejections >= REJECTIONS_MAX || began.elapsed() >= RESUME_WINDOW {
+                return None;
+            }
+            tokio::time::sleep(RESEND_DELAY).await;
+        }
+        Some(())
+    }
+
     /// Sends a snapshot that is at least as new as `known`, which Raft believes it is sending.
     async fn send_snapshot(&self, vote: Vote, known: Option<LogId>) -> Option<Vote> {
         let (Connection { network, to, .. }, host) = (self, &self.network.machine.storage.host);
@@ -144,9 +164,10 @@ impl Connection {
         let checkpoint = Box::new(Checkpoint { area, ..reader.snapshot.checkpoint.clone() });
         let (node, keys) = (host.node_of(to.store), checkpoint.header.totals.keys);
         log::info!("bucket {}: sending a snapshot of {keys} keys to node {node}", host.name());
-        while let Some(pairs) = reader.next().await.ok()? {
-            network.call(*to, RaftMessage::Chunk { area, number: chunks, pairs }).await?;
-            chunks += 1;
+        let mut next = reader.next().await.ok()?;
+        while let Some(pairs) = next {
+            let (sent, read) = tokio::join!(self.send_chunk((area, chunks), pairs, known), reader.next());
+            (next, chunks) = (sent.and(read.ok())?, chunks + 1);
         }
         let Response::Installed(theirs) = network.call(*to, RaftMessage::Install { vote, chunks, checkpoint }).await?
         else {

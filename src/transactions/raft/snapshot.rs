@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use bytes::Bytes;
 use kv_core::collection::{PageError, PageResult};
@@ -11,11 +12,14 @@ use kv_storage::{Batch, Ranges, Space};
 
 use super::Replica;
 use super::machine::Machine;
-use super::storage::Area;
+use super::storage::{Area, DATA, INCOMING, numbered};
 use super::types::{Checkpoint, Vote};
 use crate::host::lock;
 use crate::message::Response;
 use crate::state::{Pairs, StoredRecord, describe_damage, keys};
+
+/// How long the transfer of a snapshot can be interrupted and still continue.
+pub(super) const RESUME_WINDOW: Duration = Duration::from_secs(300);
 
 /// The state at a checkpoint, in a snapshot of the engine.
 pub struct Snapshot {
@@ -89,12 +93,15 @@ impl Reader {
     }
 }
 
-/// The first chunk, number zero, abandons any other transfer.
+/// The first chunk, number zero, abandons any other transfer. The last chunk may be repeated.
 pub(super) async fn receive(machine: &Machine, area: u64, number: u64, pairs: Pairs) -> Option<Response> {
     let mut chunks = machine.incoming_chunks.lock().await;
     if number == 0 && machine.incoming_area.swap(area, Ordering::Relaxed) != area {
         *chunks = 0;
         machine.sweep_due.notify_one();
+    }
+    if (area, number + 1) == (machine.incoming_area.load(Ordering::Relaxed), *chunks) {
+        return Some(Response::Done);
     }
     if (area, number) != (machine.incoming_area.load(Ordering::Relaxed), *chunks)
         || !machine.storage.host.services.gate.is_open()
@@ -103,9 +110,27 @@ pub(super) async fn receive(machine: &Machine, area: u64, number: u64, pairs: Pa
     }
     let stored = machine.storage.area(area);
     let changes = pairs.into_iter().map(|(key, value)| (Space::Meta, stored.key(&key).into(), Some(value))).collect();
-    machine.storage.write_bulk(Batch { changes }).await.ok()?;
+    let mut batch = Batch { changes };
+    if number == 0 {
+        machine.storage.put(&mut batch, &numbered(DATA, area), &());
+    }
+    machine.storage.put(&mut batch, INCOMING, &(area, number + 1));
+    machine.storage.write_bulk(batch).await.ok()?;
     *chunks += 1;
     Some(Response::Done)
+}
+
+/// Resolves once it has given up a transfer that the leader will not continue.
+pub(super) async fn abandon_stalled(machine: &Machine) {
+    let mut before = None;
+    loop {
+        tokio::time::sleep(RESUME_WINDOW).await;
+        let chunks = machine.incoming_chunks.lock().await;
+        let (area, current) = (machine.incoming_area.load(Ordering::Relaxed), lock(&machine.durable).area);
+        if before.replace((area, *chunks)) == Some((area, *chunks)) && area != current {
+            return machine.incoming_area.store(current, Ordering::Relaxed);
+        }
+    }
 }
 
 pub(super) async fn install(replica: &Replica, vote: Vote, chunks: u64, checkpoint: Checkpoint) -> Option<Response> {

@@ -31,7 +31,10 @@ pub const LOG: u8 = b'l';
 pub const CHECKPOINT: &[u8] = b"c";
 /// The entry up to which the last checkpoint has begun to write.
 pub const CHECKPOINT_TARGET: &[u8] = b"t";
-/// Followed by an area and a key of the state's map.
+/// The area of the last snapshot that was received, and the number of its chunks so far.
+pub const INCOMING: &[u8] = b"i";
+/// Followed by an area and a key of the state's map. A received area also has the empty key, which shows that no
+/// sweep of it has begun.
 pub const DATA: u8 = b'd';
 
 const RETRY_DELAY: Duration = Duration::from_millis(200);
