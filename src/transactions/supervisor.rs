@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kv_core::group::{GroupSpec, Phase};
+use kv_node::repair::transfer::anti_entropy_rate;
 use kv_node::runtime::env::{Moment, now};
 use kv_storage::{Batch, Space};
 use tokio::sync::watch;
@@ -276,7 +277,7 @@ async fn verify(replica: Arc<Replica>) {
     }
     loop {
         sleep(Duration::from_millis(std::mem::replace(&mut wait_ms, config.verify_interval_ms))).await;
-        let Ok(mut reader) = Reader::open(&replica.machine, config.bytes_per_s_max).await else { continue };
+        let Ok(mut reader) = Reader::open(&replica.machine, anti_entropy_rate).await else { continue };
         while let Ok(Some(_)) = reader.next().await {}
     }
 }

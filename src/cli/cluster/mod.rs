@@ -9,6 +9,7 @@ mod commit;
 mod forget;
 mod names;
 mod plan;
+mod rate;
 mod stage;
 mod status;
 mod stores;
@@ -38,6 +39,7 @@ pub enum Cluster {
     Commit(commit::Commit),
     Clear(stage::Clear),
     Watch(watch::Watch),
+    Rate(rate::Rate),
     TurnBack(turn_back::TurnBack),
     AutoRemove(auto_remove::AutoRemove),
     Forget(forget::Forget),
@@ -61,6 +63,7 @@ impl Cluster {
             Cluster::Commit(commit) => return commit.run(connection, output).await,
             Cluster::Clear(clear) => return clear.run(connection, output).await,
             Cluster::Watch(watch) => return watch.run(connection, output).await,
+            Cluster::Rate(rate) => return rate.run(connection, output).await,
             Cluster::TurnBack(turn_back) => return turn_back.run(connection, output).await,
             Cluster::AutoRemove(auto_remove) => return auto_remove.run(connection, output).await,
             Cluster::Forget(forget) => return forget.run(connection, output).await,

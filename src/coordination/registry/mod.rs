@@ -10,6 +10,7 @@
 //! | `/kv/plan`, `/kv/change`, `/kv/transfers/STORE` | rebalance state | see [`change`] |
 //! | `/kv/users` | all users and their permissions | [`users::change`] |
 //! | `/kv/restores` | the clusters whose users and znodes were restored here | `kv-cli restore` |
+//! | `/kv/rate-limits` | [`RateLimits`] of transfers and anti-entropy | `kv-cli cluster rate` |
 //! | `/kv/alarms/STORE` | [`Alarm`]: a rejected copy of a store | [`register`], [`dismiss`] |
 //!
 //! Records are JSON, so that any tool can read them. `STORE` is the hexadecimal ID of a store (one data directory),
@@ -56,6 +57,7 @@ mod paths;
 mod place;
 mod plan;
 mod predecessor;
+mod rate_limits;
 mod reading;
 mod records;
 mod register;
@@ -76,6 +78,7 @@ pub use groups::replace_group;
 pub use judge::{judge, judge_by};
 pub use paths::{ALARMS, BUCKETS, CHANGE, CLUSTER, LIVE, PLAN, RING, ROOT, STORES, TRANSFERS, USERS};
 pub use predecessor::{Predecessor, predecessor};
+pub use rate_limits::RateLimits;
 pub use reading::{Reader, read};
 pub use records::{
     Alarm, AlarmKind, BucketRecord, ClusterRecord, Live, Rest, RingMember, RingRecord, Standing, StoreRecord,

@@ -20,6 +20,11 @@ impl Throttle {
         Throttle { bytes: Pace::new(bytes_per_s_max, now), keys: Pace::new(keys_per_s_max, now) }
     }
 
+    #[doc(hidden)]
+    pub fn set_rate(&mut self, bytes_per_s_max: u64) {
+        self.bytes.set_rate(bytes_per_s_max);
+    }
+
     /// How long to wait before the next step.
     pub fn wait(&mut self, now: Duration) -> Duration {
         self.bytes.wait(now).max(self.keys.wait(now))

@@ -13,4 +13,4 @@ pub use catalog::{BucketMap, Buckets, TYPES, type_of};
 pub use property::{BadProperty, Property, PropertyChanges};
 pub use quorum_size::{BadQuorumSize, QuorumSize};
 pub use settings::{BadSettings, BucketKind, BucketSettings, PROPERTIES};
-pub use values::{BadLocality, BlindWrite, CollectionMode, Conflict, Eviction, Locality, OnSiblings};
+pub use values::{BadLocality, BlindWrite, CollectionMode, Conflict, Eviction, Locality, OnSiblings, parse_size};

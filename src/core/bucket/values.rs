@@ -209,7 +209,8 @@ impl PropertyValue for ByteLimit {
     }
 }
 
-fn parse_size(text: &str) -> Option<u64> {
+/// A positive number with an optional unit, such as `64MiB` or `1 GB`.
+pub fn parse_size(text: &str) -> Option<u64> {
     let (digits, unit) = text.split_at(text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len()));
     let mut units = BINARY_UNITS.into_iter().chain(DECIMAL_UNITS);
     let (_, factor) = units.find(|(name, _)| name.eq_ignore_ascii_case(unit.trim_start()))?;

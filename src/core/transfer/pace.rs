@@ -24,6 +24,12 @@ impl Pace {
         pace
     }
 
+    /// A debt is repaid at the new rate.
+    #[doc(hidden)]
+    pub fn set_rate(&mut self, bytes_per_s_max: u64) {
+        self.bytes_per_s_max = bytes_per_s_max;
+    }
+
     fn burst(&self) -> i64 {
         self.bytes_in(BURST).max(1)
     }

@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use kv_node::repair::transfer::transfer_rate;
 use kv_node::runtime::env::now;
 use openraft::error::{
     Fatal, InstallSnapshotError, RPCError, RaftError, ReplicationClosed, StreamingError, Unreachable,
@@ -160,7 +161,7 @@ impl Connection {
         if network.machine.log.purged() > known.index() {
             return None;
         }
-        let mut reader = Reader::open(&network.machine, host.node().config.node.transfer.bytes_per_s_max).await.ok()?;
+        let mut reader = Reader::open(&network.machine, transfer_rate).await.ok()?;
         let checkpoint = Box::new(Checkpoint { area, ..reader.snapshot.checkpoint.clone() });
         let (node, keys) = (host.node_of(to.store), checkpoint.header.totals.keys);
         log::info!("bucket {}: sending a snapshot of {keys} keys to node {node}", host.name());

@@ -5,8 +5,10 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
+use kv_config::Config;
 use kv_core::collection::{PageError, PageResult};
 use kv_core::transfer::Pace;
+use kv_node::repair::transfer::Watched;
 use kv_node::runtime::env::now;
 use kv_storage::{Batch, Ranges, Space};
 
@@ -53,22 +55,26 @@ impl Snapshot {
     }
 }
 
+type RateLimit = fn(&Watched, &Config) -> u64;
+
 /// Reads a whole snapshot at a limited rate, and compares it with the digest that the leader computed.
 pub struct Reader {
     machine: Arc<Machine>,
     pub snapshot: Arc<Snapshot>,
     after: Bytes,
     digest: u64,
+    rate: RateLimit,
     pace: Pace,
     began: kv_node::runtime::env::Moment,
 }
 
 impl Reader {
-    pub async fn open(machine: &Arc<Machine>, bytes_per_s_max: u64) -> Result<Reader, String> {
+    pub async fn open(machine: &Arc<Machine>, rate: RateLimit) -> Result<Reader, String> {
         let (snapshot, began) = (Arc::new(Snapshot::take(machine).await?), now());
         let after = Bytes::copy_from_slice(&snapshot.checkpoint.header.namespace.to_be_bytes());
-        let pace = Pace::new(bytes_per_s_max, began.elapsed());
-        Ok(Reader { machine: machine.clone(), snapshot, after, digest: 0, pace, began })
+        let services = &machine.storage.host.services;
+        let pace = Pace::new(rate(&services.presence, &services.node.config), began.elapsed());
+        Ok(Reader { machine: machine.clone(), snapshot, after, digest: 0, rate, pace, began })
     }
 
     /// An error also marks the replica as damaged.
@@ -77,8 +83,20 @@ impl Reader {
         result.inspect_err(|reason| self.machine.storage.report_damage(reason.clone()))
     }
 
+    /// Waits for the rate limit, which an operator may change meanwhile.
+    async fn pause(&mut self) {
+        let services = &self.machine.storage.host.services;
+        loop {
+            self.pace.set_rate((self.rate)(&services.presence, &services.node.config));
+            match self.pace.wait(self.began.elapsed()) {
+                Duration::ZERO => return,
+                wait => tokio::time::sleep(wait.min(Duration::from_secs(1))).await,
+            }
+        }
+    }
+
     async fn read(&mut self) -> PageResult<Option<Pairs>> {
-        tokio::time::sleep(self.pace.wait(self.began.elapsed())).await;
+        self.pause().await;
         let (snapshot, after, bytes_max) =
             (self.snapshot.clone(), self.after.clone(), self.machine.storage.host.chunk_bytes());
         let (chunk, digest) = self.machine.storage.host.blocking(move || snapshot.chunk(after, bytes_max)).await?;

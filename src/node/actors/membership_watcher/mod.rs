@@ -30,7 +30,7 @@ use std::time::Duration;
 use actix::prelude::*;
 use kv_config::Config;
 use kv_coordination::api::Service;
-use kv_coordination::registry::{Joiner, Verdict, View};
+use kv_coordination::registry::{Joiner, RateLimits, Verdict, View};
 use kv_coordination::{Membership, SharedSession};
 use kv_core::access::Users;
 use tokio::sync::oneshot;
@@ -54,6 +54,12 @@ pub trait LastKnown: Send + Sync {
 pub trait Listener: Send + Sync {
     /// Called after each read of the registry. The ring in `view` is already published.
     fn seen(&self, view: &Arc<View>);
+
+    /// Called instead of `seen`.
+    #[doc(hidden)]
+    fn seen_with_limits(&self, view: &Arc<View>, _limits: RateLimits) {
+        self.seen(view);
+    }
 
     /// Called before `refused` with the view in which this store has left the ring.
     #[doc(hidden)]

@@ -36,7 +36,7 @@ use crate::actors::replica::{HintGauge, Replica};
 use crate::clients::admission::Admission;
 use crate::cluster::view::{SharedHealth, SharedRing};
 use crate::peers::stores::{AskThrough, Origin, StoreEvent, Stores};
-use crate::repair::transfer::{Reports, Watched};
+use crate::repair::transfer::{Reports, Watched, anti_entropy_rate};
 use crate::repair::work::Works;
 use crate::runtime::env::{Env, Moment, Purpose, now};
 use crate::runtime::periodic;
@@ -129,6 +129,7 @@ impl AntiEntropy {
             return;
         }
         let (clock, view) = (self.clock(), self.parts.ring.load_full());
+        self.throttle.set_rate(anti_entropy_rate(&self.parts.presence, &self.parts.config));
         let live = self.parts.health.load().iter().copied().collect();
         let marked = self.parts.needs_sync.list();
         let marks: BTreeMap<Partition, Mark> =

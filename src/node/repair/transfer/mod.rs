@@ -34,7 +34,7 @@ use kv_core::ring::Ring;
 use kv_core::transfer::{Drain, Pace, Share, Transfer, TransferId};
 use kv_storage::{Engine, StorageError};
 use kv_wire::report::{TransferPhase, TransferReport, TransfersReport};
-pub use presence::Presence;
+pub use presence::{Presence, anti_entropy_rate, transfer_rate};
 pub use reports::{Reports, ToRegistry};
 use tokio::sync::watch;
 
@@ -146,6 +146,7 @@ impl Mover {
             return;
         }
         let view = self.parts.ring.load_full();
+        self.pace.set_rate(transfer_rate(&self.parts.presence, &self.parts.config));
         let presence = self.parts.presence.borrow().clone();
         let begun = self.works.tasks.keys().filter_map(|id| match id {
             TaskId::Transfer(id) => Some((id.partition, id.since)),

@@ -2,9 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kv_coordination::registry::{View, change};
+use kv_config::Config;
+use kv_coordination::registry::{RateLimits, View, change};
 use kv_core::id::{Epoch, NodeId, Partition, StoreId};
 use kv_core::transfer::Condition;
+
+use super::Watched;
 
 /// The state of each store according to the registry. A store is live if its node has a session.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
@@ -19,6 +22,7 @@ pub struct Presence {
     absent: BTreeMap<StoreId, NodeId>,
     /// Leaving stores that have yet to report themselves empty, each with the number of its rebalance.
     leaving: BTreeMap<StoreId, u64>,
+    limits: RateLimits,
 }
 
 impl Presence {
@@ -33,7 +37,12 @@ impl Presence {
             needs_sync: needs_sync.filter(|(_, partitions)| !partitions.is_empty()).collect(),
             lost: lost.collect(),
             leaving: change::leaving(view).into_iter().collect(),
+            limits: RateLimits::default(),
         }
+    }
+
+    pub(crate) fn with_limits(self, limits: RateLimits) -> Presence {
+        Presence { limits, ..self }
     }
 
     /// The live stores that have not acknowledged `since`. Their writes may still reach only the old primaries.
@@ -75,6 +84,19 @@ impl Presence {
             _ => Condition::Good,
         }
     }
+}
+
+/// Returns a node's current limit in bytes per second.
+pub type RateLimit = fn(&Watched, &Config) -> u64;
+
+pub fn transfer_rate(presence: &Watched, config: &Config) -> u64 {
+    let set = presence.borrow().as_ref().and_then(|presence| presence.limits.transfer_bytes_per_s);
+    set.map_or(config.node.transfer.bytes_per_s_max, u64::from)
+}
+
+pub fn anti_entropy_rate(presence: &Watched, config: &Config) -> u64 {
+    let set = presence.borrow().as_ref().and_then(|presence| presence.limits.anti_entropy_bytes_per_s);
+    set.map_or(config.node.anti_entropy.bytes_per_s_max, u64::from)
 }
 
 #[cfg(test)]
