@@ -3,6 +3,7 @@
 pub mod advice;
 pub mod groups;
 pub mod json;
+pub mod rebalance;
 pub mod redundancy;
 pub mod signals;
 pub mod workload;

@@ -13,6 +13,7 @@ pub mod change;
 pub mod chunk;
 pub mod collection;
 pub mod compat;
+pub mod copying;
 pub mod dial;
 pub mod exchange;
 pub mod frame;

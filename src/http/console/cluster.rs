@@ -2,6 +2,7 @@
 
 use actix_web::{HttpResponse, web};
 use kv_common::groups::relocate;
+use kv_common::rebalance::remaining;
 use kv_common::zones::{has_zones, pairs};
 use kv_core::access::{Need, Right};
 use kv_node::NodeHandle;
@@ -49,6 +50,9 @@ pub async fn cluster(
     document["problems"] = json!(problems::of_cluster(&report, &problems::cli_options(&node)));
     if let Some(change) = &report.change {
         document["change"]["descriptions"] = change.actions.iter().map(ToString::to_string).collect();
+        let left = remaining(&change.stores, &node.cluster_stats().await);
+        document["change"]["bytes_left"] = json!(left.map(|left| left.bytes));
+        document["change"]["left_ms"] = json!(left.and_then(|left| left.millis));
     }
     Ok(HttpResponse::Ok().json(document))
 }

@@ -99,6 +99,8 @@ fn cluster() -> Value {
         ("number", integer()),
         ("direction", one_of(&["forward", "turning_back"])),
         ("descriptions", array(string())),
+        ("bytes_left", described(nullable(integer()), "An estimate of what remains to be copied")),
+        ("left_ms", described(nullable(integer()), "The time that this takes at the recent rate")),
         ("phases", object(["to_do", "pending", "switched", "draining", "done"].map(|phase| (phase, integer())))),
     ]);
     object([

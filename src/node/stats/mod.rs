@@ -1,5 +1,6 @@
 //! The node's counters, gauges and histograms.
 
+mod copying;
 mod histogram;
 mod names;
 #[doc(hidden)]
@@ -66,6 +67,8 @@ pub struct Stats {
     pub workload: Workload,
     #[doc(hidden)]
     pub storage: storage::StorageStats,
+    #[doc(hidden)]
+    pub copying: copying::CopyMeter,
 }
 
 impl Default for Stats {
@@ -77,6 +80,7 @@ impl Default for Stats {
             sizes: Size::ALL.iter().map(|_| AtomicHistogram::new(SIZE_MAX)).collect(),
             requests: (0..2 * Outcome::ALL.len()).map(|_| AtomicU64::new(0)).collect(),
             storage: Default::default(),
+            copying: Default::default(),
             expired_keys: AtomicU64::new(0),
             expiring_sibling_writes: AtomicU64::new(0),
             traffic: Traffic::default(),

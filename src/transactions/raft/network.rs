@@ -19,7 +19,7 @@ use openraft::{AnyError, EmptyNode, LogIdOptionExt, RaftNetwork, RaftNetworkFact
 use tokio::sync::Semaphore;
 
 use super::machine::Machine;
-use super::snapshot::{RESUME_WINDOW, Reader};
+use super::snapshot::{RESUME_WINDOW, Reader, size_of_pairs};
 use super::types::{Checkpoint, LogId, ReplicaId, Types, Vote};
 use crate::host::lock;
 use crate::message::{Message, RaftMessage, Response};
@@ -165,8 +165,10 @@ impl Connection {
         let checkpoint = Box::new(Checkpoint { area, ..reader.snapshot.checkpoint.clone() });
         let (node, keys) = (host.node_of(to.store), checkpoint.header.totals.keys);
         log::info!("bucket {}: sending a snapshot of {keys} keys to node {node}", host.name());
+        let mut progress = host.node().stats.copying.begin_snapshot(checkpoint.header.totals.bytes);
         let mut next = reader.next().await.ok()?;
         while let Some(pairs) = next {
+            progress.advance(size_of_pairs(&pairs));
             let (sent, read) = tokio::join!(self.send_chunk((area, chunks), pairs, known), reader.next());
             (next, chunks) = (sent.and(read.ok())?, chunks + 1);
         }

@@ -5,10 +5,9 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
-use kv_config::Config;
 use kv_core::collection::{PageError, PageResult};
 use kv_core::transfer::Pace;
-use kv_node::repair::transfer::Watched;
+use kv_node::repair::transfer::RateLimit;
 use kv_node::runtime::env::now;
 use kv_storage::{Batch, Ranges, Space};
 
@@ -54,8 +53,6 @@ impl Snapshot {
         Ok((chunk, digest))
     }
 }
-
-type RateLimit = fn(&Watched, &Config) -> u64;
 
 /// Reads a whole snapshot at a limited rate, and compares it with the digest that the leader computed.
 pub struct Reader {
@@ -106,9 +103,13 @@ impl Reader {
             None if self.digest == self.snapshot.checkpoint.header.totals.digest => return Ok(None),
             None => return Err(PageError::Unreadable("its records differ from the digest in the log".into())),
         }
-        self.pace.spend(chunk.iter().map(|(key, value)| (key.len() + value.len()) as u64).sum());
+        self.pace.spend(size_of_pairs(&chunk));
         Ok(Some(chunk))
     }
+}
+
+pub(super) fn size_of_pairs(pairs: &Pairs) -> u64 {
+    pairs.iter().map(|(key, value)| (key.len() + value.len()) as u64).sum()
 }
 
 /// The first chunk, number zero, abandons any other transfer. The last chunk may be repeated.

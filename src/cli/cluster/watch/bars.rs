@@ -9,7 +9,6 @@ use kv_wire::change::StoreProgress;
 use super::snapshot::Snapshot;
 use super::transfers::speed;
 use crate::rebalance::summary;
-use crate::table::uptime;
 use crate::text;
 
 const WAITS_SHOWN: usize = 4;
@@ -32,7 +31,7 @@ impl Bars {
 
     pub fn show(&mut self, snapshot: &Snapshot) {
         let change = &snapshot.change;
-        let left = snapshot.left.map_or(String::new(), |left| format!(", about {} left", uptime(left.as_secs())));
+        let left: String = snapshot.estimates().map(|estimate| format!(", {estimate}")).collect();
         let message = format!("{}, {}", summary::describe(change), summary::origin(change));
         self.total.set_prefix(text::line(&message).into_owned());
         self.total.set_length(u64::from(summary::total(&change.phases)));

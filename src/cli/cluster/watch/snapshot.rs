@@ -1,7 +1,9 @@
 //! Polls the state of a rebalance.
 
+use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
+use kv_common::rebalance::remaining;
 use kv_wire::change::{ChangeReport, StoreProgress};
 use serde_json::{Value, json};
 
@@ -12,6 +14,7 @@ use crate::cluster::names::Names;
 use crate::cluster::waits;
 use crate::exit::CliError;
 use crate::rebalance::client::RebalanceClient;
+use crate::table::{bytes, uptime};
 
 pub struct Snapshot {
     pub change: ChangeReport,
@@ -20,6 +23,8 @@ pub struct Snapshot {
     pub transfers: Transfers,
     /// Estimated time remaining at the recent rate.
     pub left: Option<Duration>,
+    /// An estimate of what remains to be copied.
+    pub bytes_left: Option<u64>,
 }
 
 /// Returns `None` if no rebalance was ever committed.
@@ -28,13 +33,20 @@ pub async fn poll(changes: &RebalanceClient, eta: &mut Eta) -> Result<Option<Sna
     let names = Names::of(&changes.client.ring().ring, Some(&change));
     let (done, all) = steps(&change.stores);
     eta.record(Instant::now(), change.number, change.direction, done);
-    let left = eta.left(all.saturating_sub(done));
     let taking_part = change.stores.iter().filter(|store| store.is_live && change.ended_ms.is_none());
-    let transfers = transfers::ask(&changes.client, taking_part.map(|store| store.node)).await;
+    // Any member may be sending a Raft snapshot.
+    let members = BTreeSet::from_iter(changes.client.ring().ring.members().iter().map(|member| member.node));
+    let (transfers, stats) = tokio::join!(
+        transfers::ask(&changes.client, taking_part.map(|store| store.node)),
+        transfers::stats(&changes.client, members.into_iter().filter(|_| change.ended_ms.is_none())),
+    );
+    let copying = remaining(&change.stores, &stats);
+    let left =
+        copying.and_then(|copying| copying.millis).map(Duration::from_millis).or(eta.left(all.saturating_sub(done)));
     let mut waits = waits::lines(&change.waiting, change.waiting_left_off, &names);
     waits.extend(transfers.iter().flat_map(|(node, report)| transfers::reasons(*node, report)));
     waits.extend(leaving::reasons(&changes.client, &change).await);
-    Ok(Some(Snapshot { change, waits, transfers, left }))
+    Ok(Some(Snapshot { change, waits, transfers, left, bytes_left: copying.map(|copying| copying.bytes) }))
 }
 
 /// Returns the completed and total number of partition copies and drains.
@@ -44,12 +56,19 @@ fn steps(stores: &[StoreProgress]) -> (u64, u64) {
 }
 
 impl Snapshot {
+    /// The bytes and the time that are left, where they are known.
+    pub fn estimates(&self) -> impl Iterator<Item = String> + use<> {
+        let time = self.left.map(|left| format!("about {} left", uptime(left.as_secs())));
+        self.bytes_left.map(|left| format!("{} to copy", bytes(left))).into_iter().chain(time)
+    }
+
     pub fn as_json(&self) -> Value {
         let mut document = json!(self.change);
         document["epoch"] = json!(self.change.epoch.to_string());
         document["transfers"] = self.transfers.iter().map(|(node, report)| (node.to_string(), json!(report))).collect();
         document["reasons"] = json!(self.waits);
         document["left_ms"] = json!(self.left.map(|left| left.as_millis() as u64));
+        document["bytes_left"] = json!(self.bytes_left);
         document
     }
 }
@@ -65,7 +84,13 @@ pub mod tests {
     pub fn half() -> Snapshot {
         let waits = vec!["partition 7 waits for node 4 to finish copying".into()];
         let transfers = [(NodeId(4), copying())].into();
-        Snapshot { change: joining(), waits, transfers, left: Some(Duration::from_secs(75)) }
+        Snapshot {
+            change: joining(),
+            waits,
+            transfers,
+            left: Some(Duration::from_secs(75)),
+            bytes_left: Some(300 << 20),
+        }
     }
 
     #[test]

@@ -1,11 +1,11 @@
 // The progress of the running rebalance.
 
 import { h, hint } from "./dom.js";
-import { whole } from "./format.js";
+import { bytes, duration, whole } from "./format.js";
 import { sum } from "./history.js";
 
 /** @param {Rebalance} change */
-export function rebalanceProgress({ number, direction, descriptions, phases }) {
+export function rebalanceProgress({ number, direction, descriptions, phases, bytes_left, left_ms }) {
   const total = sum(Object.values(phases));
   const rest = Object.entries({
     copying: phases.pending,
@@ -13,6 +13,8 @@ export function rebalanceProgress({ number, direction, descriptions, phases }) {
     draining: phases.draining,
     waiting: phases.to_do,
   }).flatMap(([phase, partitions]) => (partitions ? `${whole(partitions)} ${phase}` : []));
+  if (bytes_left) rest.push(`${bytes(bytes_left)} to copy`);
+  if (left_ms) rest.push(`about ${duration(left_ms / 1000)} left`);
   const state = direction === "turning_back" ? " is rolling back" : "";
   return h(
     "section",

@@ -32,6 +32,8 @@ interface Rebalance {
   number: number;
   direction: "forward" | "turning_back";
   descriptions: string[];
+  bytes_left?: number | null;
+  left_ms?: number | null;
   phases: Record<"to_do" | "pending" | "switched" | "draining" | "done", number>;
 }
 

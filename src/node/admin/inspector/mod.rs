@@ -290,6 +290,7 @@ impl InspectorParts {
         let zones = self.stats.zones.links(&self.ring.load().ring, self.store, &backlogs, self.env.wall_ms());
         counters.extend(zones.into_iter().flat_map(ZoneLink::into_counters));
         counters.extend(self.stats.gauges());
+        counters.extend(self.stats.copying.progress().into_counters());
         counters.push(("disk_bytes".into(), disk_bytes));
         counters.extend(self.stats.storage.metrics().into_iter().map(|metric| (metric.name.into(), metric.value)));
         let left_s = self.config.node.tls.as_ref().and_then(|tls| tls.left_s());

@@ -31,10 +31,10 @@ use actix::prelude::*;
 use kv_config::Config;
 use kv_core::id::{Partition, StoreId};
 use kv_core::ring::Ring;
-use kv_core::transfer::{Drain, Pace, Share, Transfer, TransferId};
+use kv_core::transfer::{Drain, Pace, Phase, Share, Transfer, TransferId};
 use kv_storage::{Engine, StorageError};
 use kv_wire::report::{TransferPhase, TransferReport, TransfersReport};
-pub use presence::{Presence, anti_entropy_rate, transfer_rate};
+pub use presence::{Presence, RateLimit, anti_entropy_rate, transfer_rate};
 pub use reports::{Reports, ToRegistry};
 use tokio::sync::watch;
 
@@ -50,7 +50,7 @@ use crate::repair::drain::Sweep;
 use crate::repair::work::{Task, Works};
 use crate::runtime::env::{Moment, now};
 use crate::runtime::periodic;
-use crate::stats::Stats;
+use crate::stats::{Counter, Stats};
 use crate::store::disk::{Disk, Gate};
 
 const LOOK_INTERVAL: Duration = Duration::from_secs(1);
@@ -248,6 +248,19 @@ impl Mover {
         self.found.extend(found);
         self.look(ctx);
         self.report_if_empty(ctx);
+        self.measure_progress();
+    }
+
+    fn measure_progress(&self) {
+        let running = self.works.tasks.values().filter_map(|task| match &task.job {
+            Job::Transfer(transfer) if transfer.phase() != Phase::Freeze => Some(transfer.progress()),
+            _ => None,
+        });
+        let finished = self.finished.values().map(|report| report.bytes_expected);
+        let sizes = Vec::from_iter(running.clone().map(|progress| progress.bytes_expected).chain(finished));
+        let (stats, mean) = (&self.parts.stats, sizes.iter().sum::<u64>() / sizes.len().max(1) as u64);
+        let partial = running.map(|progress| progress.bytes).sum();
+        stats.copying.sample(self.clock(), stats.counted(Counter::TransferBytes), mean, partial);
     }
 
     fn transfers(&self) -> TransfersReport {
