@@ -139,7 +139,8 @@ impl Home for WatchedHome {
             return Ok(engine.clone());
         }
         let (store, recorder) = (self.identity().store, self.recorder.clone());
-        let engine = WatchedEngine::open(store, self.home.open_engine()?, recorder, self.has_slow_reads);
+        let engine =
+            WatchedEngine::open(store, self.identity().start, self.home.open_engine()?, recorder, self.has_slow_reads);
         Ok(self.engine.insert(Arc::new(engine)).clone())
     }
 

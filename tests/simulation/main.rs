@@ -12,6 +12,7 @@ mod allocator;
 #[path = "../nookeeper/alone.rs"]
 mod alone;
 mod availability;
+mod change_log;
 mod cluster;
 mod collection_workload;
 mod copies;

@@ -75,6 +75,10 @@ const RECORDED: &[(Mutant, &[u64])] = &[
     (Mutant::ReapBeforeGrace, &[0]),
     (Mutant::StripByOwnClock, &[1]),
     (Mutant::SkipLastLeaf, &[1, 2, 3]),
+    (Mutant::TrustChangeLog, &[1]),
+    (Mutant::CheckpointAheadOfData, &[0]),
+    (Mutant::IngestOverNewerWrite, &[0]),
+    (Mutant::IngestActorMark, &[0]),
     (Mutant::JudgeAtLoginOnly, &[0]),
     (Mutant::AwaitOnlyLiveNodes, &[0, 7, 9]),
     (Mutant::SetBypassesQueue, &[0, 1, 2]),
@@ -114,7 +118,9 @@ const TRANSACTIONS: [Mutant; 5] = [
 
 /// A plan that exercises the mutated code. The seed determines the rest.
 fn plan(mutant: Mutant, seed: u64) -> Plan {
-    if Mutant::MOVING.contains(&mutant) || mutant == Mutant::ReadAddedReplicaEarly {
+    if Mutant::MOVING.contains(&mutant)
+        || matches!(mutant, Mutant::ReadAddedReplicaEarly | Mutant::IngestOverNewerWrite | Mutant::IngestActorMark)
+    {
         return moving_plan(mutant, seed);
     }
     if let Some(plan) = ordering_plan(mutant, seed) {
@@ -128,6 +134,15 @@ fn plan(mutant: Mutant, seed: u64) -> Plan {
     }
     if mutant == Mutant::WriteOvertakesRead {
         return Plan { has_slow_reads: true, ..Plan::of(seed) };
+    }
+    if mutant == Mutant::CheckpointAheadOfData {
+        return Plan::of(seed);
+    }
+    if mutant == Mutant::TrustChangeLog {
+        // Without a cache, a replica remembers only its last few keys.
+        let mut plan = Plan { has_slow_reads: true, ..plan(Mutant::SkipLastLeaf, seed) };
+        plan.habits.keys = 24;
+        return plan;
     }
     if mutant == Mutant::IgnoreMessageGap {
         return Plan::transaction_messages(seed);
@@ -252,12 +267,23 @@ fn moving_plan(mutant: Mutant, seed: u64) -> Plan {
     match mutant {
         // A read reaches only a new primary that lacks data. It receives every new write, so use enough keys that some
         // are not rewritten.
-        Mutant::SwitchBeforeProof | Mutant::ReadFromNewOwnersEarly | Mutant::ReportArrivedEarly => {
+        Mutant::SwitchBeforeProof
+        | Mutant::ReadFromNewOwnersEarly
+        | Mutant::ReportArrivedEarly
+        | Mutant::IngestActorMark => {
             plan.deeds = vec![Deed::Replace; 2];
             plan.habits.quorums = Some(READ_ONE);
             plan.habits.keys = 24;
         }
-        // The same for a primary that replaces no other.
+        // A slow source sends the durable version of a key, while the new primary already has a later write.
+        Mutant::IngestOverNewerWrite => {
+            faults(&mut plan, Kind::SlowDisk, 60_000, 61_000);
+            (plan.temper.pause_max, plan.operator.pause_max) = (Duration::from_millis(60), Duration::from_secs(2));
+            plan.deeds = vec![Deed::Replace; 4];
+            plan.habits.characters = &[Character::Context, Character::Blind];
+            (plan.habits.keys, plan.habits.duration) = (2, Duration::from_secs(12));
+        }
+        // A read reaches only a primary that lacks data and replaces no other.
         Mutant::ReadAddedReplicaEarly => {
             plan.deeds = [Deed::RaiseReplication, Deed::LowerReplication].repeat(2);
             (plan.habits.quorums, plan.habits.names_quorums) = (Some(READ_ONE), true);

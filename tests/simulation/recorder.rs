@@ -35,6 +35,8 @@ struct State {
     /// The newest ring that any node has used.
     ring: Option<Arc<Ring>>,
     writes: u64,
+    /// The first store that has marked a record with each incarnation.
+    incarnations: BTreeMap<u64, StoreId>,
     /// The dots that each store has already reported as durable.
     told: BTreeSet<(StoreId, Key, Dot)>,
     /// A tombstone carries no write ID, so each key may have only one delete that can still be minted.
@@ -52,6 +54,11 @@ impl Recorder {
     /// The newest ring that any node has used. One exists by the time clients start.
     pub fn ring(&self) -> Arc<Ring> {
         self.state().ring.clone().expect("the cluster has formed")
+    }
+
+    /// Returns whether no other store has used the incarnation.
+    pub fn claim_incarnation(&self, incarnation: u64, store: StoreId) -> bool {
+        *self.state().incarnations.entry(incarnation).or_insert(store) == store
     }
 
     pub fn next_write(&self) -> WriteId {

@@ -3,7 +3,8 @@
 //! It wraps the memory engine and decodes the records that each sync covered. Its reports are independent of the node's
 //! own state, so a replica that acknowledges too early is caught.
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
@@ -12,14 +13,22 @@ use kv::core::key::Key;
 use kv::core::version::Record;
 use kv::storage::{Batch, Engine, Ranges, Space, StorageError};
 
+use crate::change_log;
 use crate::collection_workload::pages;
+use crate::history::What;
 use crate::recorder::Recorder;
 
 const PHASE_CHECKS: u64 = 16;
+/// The change log is audited after this many batches.
+const AUDIT_INTERVAL: u64 = 64;
 
 /// The engine of one start of one store.
 pub struct WatchedEngine {
     store: StoreId,
+    start: u64,
+    batches: AtomicU64,
+    /// After a rejected removal, a new record may replace one that it has not seen.
+    has_rejected: AtomicBool,
     engine: Arc<dyn Engine>,
     recorder: Arc<Recorder>,
     /// Records applied since the last sync.
@@ -29,12 +38,38 @@ pub struct WatchedEngine {
 }
 
 impl WatchedEngine {
-    /// Wraps a newly opened engine and reports its existing contents as durable, after an audit of its pages.
-    pub fn open(store: StoreId, engine: Arc<dyn Engine>, recorder: Arc<Recorder>, is_slow: bool) -> WatchedEngine {
+    /// Wraps a newly opened engine and reports its existing contents as durable, after an audit.
+    pub fn open(
+        store: StoreId,
+        start: u64,
+        engine: Arc<dyn Engine>,
+        recorder: Arc<Recorder>,
+        is_slow: bool,
+    ) -> WatchedEngine {
         pages::audit(store, &*engine, &recorder);
+        change_log::damage(store, start, &*engine);
+        change_log::audit(store, start.wrapping_sub(1), &*engine, &recorder);
         let held = engine.scan(Space::Objects, &[], None, usize::MAX).expect("an open engine");
         held.iter().for_each(|(key, record)| report(store, key, record, &recorder));
-        WatchedEngine { store, engine, recorder, unsynced: Mutex::default(), checks: is_slow.then(AtomicU64::default) }
+        let ((batches, has_rejected, unsynced), checks) = (Default::default(), is_slow.then(AtomicU64::default));
+        WatchedEngine { store, start, batches, has_rejected, engine, recorder, unsynced, checks }
+    }
+
+    /// Compares each record of a batch with the one that it replaces.
+    fn audit_records(&self, batch: &Batch) {
+        let report = |problem| self.recorder.record(What::Inconsistent { store: self.store, problem });
+        let (decode, mut newest) = (|record: Option<Bytes>| Record::decode(&record?).ok(), BTreeMap::new());
+        for (_, key, new) in batch.changes.iter().filter(|(space, ..)| *space == Space::Objects) {
+            let old = newest.insert(key, new.clone()).unwrap_or_else(|| self.engine.get(Space::Objects, key).ok()?);
+            let Some(new) = decode(new.clone()) else { continue };
+            if new.mark.is_some_and(|mark| !self.recorder.claim_incarnation(mark.incarnation, self.store)) {
+                report(format!("{key:?} has the actor mark of another store"));
+            }
+            let is_hidden = |old: Record| old.object.siblings.iter().any(|old| !new.object.context.covers(old.dot));
+            if decode(old).is_some_and(is_hidden) && !self.has_rejected.load(Ordering::Relaxed) {
+                report(format!("a record of {key:?} replaces a version that it has not seen"));
+            }
+        }
     }
 }
 
@@ -54,7 +89,11 @@ impl Engine for WatchedEngine {
     fn apply(&self, batch: Batch) -> Result<(), StorageError> {
         let objects = batch.changes.iter().filter(|(space, ..)| *space == Space::Objects);
         let records: Vec<_> = objects.filter_map(|(_, key, record)| Some((key.clone(), record.clone()?))).collect();
-        self.engine.apply(batch)?;
+        self.audit_records(&batch);
+        self.engine.apply(batch).inspect_err(|_| self.has_rejected.store(true, Ordering::Relaxed))?;
+        if self.batches.fetch_add(1, Ordering::Relaxed).is_multiple_of(AUDIT_INTERVAL) {
+            change_log::audit(self.store, self.start, &*self.engine, &self.recorder);
+        }
         self.unsynced.lock().unwrap().extend(records);
         Ok(())
     }

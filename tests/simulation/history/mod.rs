@@ -274,6 +274,11 @@ pub enum What {
         store: StoreId,
         holds: Vec<String>,
     },
+    /// An audit of a store's engine has failed.
+    Inconsistent {
+        store: StoreId,
+        problem: String,
+    },
     /// The replacement, if any, that the coordination service records for a rolled-back store at the end.
     Replaced {
         store: StoreId,

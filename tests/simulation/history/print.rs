@@ -67,6 +67,7 @@ impl fmt::Display for What {
             What::MajorityBack => f.write_str("the coordination service can have a majority again"),
             What::Left { store, holds } if holds.is_empty() => write!(f, "{store:?} has left and holds nothing"),
             What::Left { store, holds } => write!(f, "{store:?} has left and holds {}", holds.join(", ")),
+            What::Inconsistent { store, problem } => write!(f, "{store:?}: {problem}"),
             What::SetAside { store } => write!(f, "{store:?} is set aside"),
             What::Deleted { node, keys, .. } => write!(f, "node {node} has {keys} deleted keys"),
             What::Settled => f.write_str("settled"),

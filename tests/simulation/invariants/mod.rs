@@ -14,7 +14,8 @@
 //! | [`dot_uniqueness`] | P2 | a key's dots and writes correspond one to one, and every stored dot was minted | ContinueAfterWipe, ContinueForeignMark, ContinueAfterHandoff |
 //! | [`strict_recency`] | P6 | with PR + PW > N, a read sees every write acknowledged before it started, and nothing that such a write covered | SwitchBeforeProof, SwitchBeforeAcknowledged, RetireBeforeAcknowledged, AcknowledgeWithWritesInFlight, ReadFromNewOwnersEarly, ReadAddedReplicaEarly, ReportArrivedEarly, ReapUnconditionally |
 //! | [`context_monotonicity`] | P6 | a session's reads are monotonic where its quorums guarantee it | |
-//! | [`convergence`] | P7 | at the end, a key's primaries are identical and no other store has a copy | SkipLastLeaf |
+//! | [`convergence`] | P7 | at the end, a key's primaries are identical and no other store has a copy | SkipLastLeaf, TrustChangeLog |
+//! | [`consistent_stores`] | P1, P7 | a recovered Merkle tree equals its records; a record covers the one that it replaces, and has no other store's actor mark | CheckpointAheadOfData, IngestOverNewerWrite, IngestActorMark |
 //! | [`quorum_honesty`] | P5 | an acknowledged write was durable on W stores, including PW primaries; a failed write is stored nowhere | AnswerBeforeDurable, WriteQuorumInNewSetOnly |
 //! | [`counted_once`] | P8 | a counter's sums are unique, increase and never exceed the possible increments; increments succeed at the end | IgnoreClaims, KeepWhatFailed |
 //! | [`locked_once`] | P8 | two clients never hold a lock at once | |
@@ -54,6 +55,7 @@
 mod calls;
 mod causality;
 mod complete_pages;
+mod consistent_stores;
 mod context_monotonicity;
 mod convergence;
 mod counted_once;
@@ -97,7 +99,7 @@ use crate::history::History;
 
 type Check = fn(&Timeline) -> Vec<Finding>;
 
-const INVARIANTS: [(&str, Check); 30] = [
+const INVARIANTS: [(&str, Check); 31] = [
     ("lost writes", lost_writes::check),
     ("left empty", left_empty::check),
     ("false supersession", false_supersession::check),
@@ -128,6 +130,7 @@ const INVARIANTS: [(&str, Check); 30] = [
     ("reaped", reaped::check),
     ("expiry", expiry::check),
     ("shut out", shut_out::check),
+    ("consistent stores", consistent_stores::check),
 ];
 
 /// Checks every invariant. An empty result is a pass.

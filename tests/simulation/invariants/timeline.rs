@@ -152,6 +152,7 @@ impl<'h> Timeline<'h> {
                 | What::MajorityLost
                 | What::MajorityBack
                 | What::Left { .. }
+                | What::Inconsistent { .. }
                 | What::Deleted { .. } => {}
             }
         }
