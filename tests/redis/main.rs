@@ -100,6 +100,7 @@ mod ordering;
 mod pubsub;
 mod queues;
 mod regions;
+mod repair;
 mod replication;
 mod scripting;
 mod servers;

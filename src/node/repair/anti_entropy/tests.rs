@@ -61,6 +61,22 @@ fn after_an_unclean_start_everything_is_compared() {
 }
 
 #[test]
+fn recent_differences_are_found_without_listing_other_keys() {
+    run(async {
+        let (world, keys) = (world(at_rest()), keys(2000));
+        for store in [OLD, STAYS] {
+            world.store(store, &keys, 1).await;
+        }
+        world.store(OLD, &keys[..20], 2).await;
+        world.store(STAYS, &keys[20..40], 2).await;
+        world.reach(&[STAYS]);
+        let _anti_entropy = world.anti_entropy(OLD, true, |_| {});
+        world.until_async(async || world.holding(OLD).await == world.holding(STAYS).await).await;
+        assert_eq!(world.counted(OLD, Counter::ExchangeKeys), 2 * 40);
+    });
+}
+
+#[test]
 fn equal_primaries_exchange_only_roots() {
     run(async {
         let world = world(at_rest());
