@@ -163,11 +163,9 @@ impl KeyCache {
         self.insert(detached(stored), CachedRecord::found(record.as_deref().map(detached)))
     }
 
-    /// Adds a key without a record, which is evicted after its write unless another request uses it meanwhile.
-    pub fn insert_transient(&mut self, stored: &[u8]) -> Slot {
-        let slot = self.insert_found(stored, None);
+    /// The entry is evicted after its write, unless another request uses it meanwhile.
+    pub fn make_transient(&mut self, slot: Slot) {
         self.entry_mut(slot).is_transient = true;
-        slot
     }
 
     pub fn is_transient(&self, slot: Slot) -> bool {

@@ -15,6 +15,7 @@ use kv_wire::message::ReplicaError;
 
 use super::cache::{CachedRecord, KeyCache, Slot, Stored};
 use super::damage::DamageTracker;
+use super::exchange::{BUDGET, LOOKUPS_MAX};
 use super::expiry::ExpiryCursors;
 use super::gaps::Gaps;
 use super::merkle::{MerkleIndex, recent_keys_bytes};
@@ -44,6 +45,8 @@ pub(super) struct RecordStore {
     loading: BTreeSet<Bytes>,
     /// The slots that a batch's fetches and then its other requests will probably load, in that order.
     preloaded: (VecDeque<Slot>, VecDeque<Slot>),
+    /// Zero if the cache is too small to keep what is read ahead.
+    read_ahead_bytes: usize,
     /// Reused for encoding keys, so that a cache hit allocates nothing.
     key_buffer: Vec<u8>,
 }
@@ -75,6 +78,7 @@ impl RecordStore {
             gaps,
             loading: BTreeSet::new(),
             preloaded: Default::default(),
+            read_ahead_bytes: if parts.recent_bytes_max >= 4 * BUDGET.bytes { BUDGET.bytes } else { 0 },
             key_buffer: vec![],
         }
     }
@@ -229,7 +233,7 @@ impl RecordStore {
         Ok(MergeBase { slot, record: Record::default(), is_corrupt: true })
     }
 
-    /// A [transient](KeyCache::insert_transient) slot, if the key is known to have no record without a disk read.
+    /// The key's slot, if it is known to have no record without a disk read.
     pub fn reserve_new(&mut self, partition: Partition, key: &Key) -> Option<Slot> {
         if mutant!(IngestOverNewerWrite) {
             return self.look_up(partition, key).ok();
@@ -237,8 +241,29 @@ impl RecordStore {
         self.with_stored_key(partition, key, |this, stored| {
             let is_unused = !this.cache.contains(stored) && !this.loading.contains(stored);
             let is_new = is_unused && this.engine.try_get(Space::Objects, stored) == Some(None);
-            is_new.then(|| this.cache.insert_transient(stored))
+            is_new.then(|| this.cache.insert_found(stored, None))
         })
+    }
+
+    /// Like [`RecordStore::write`], for a record that a rebalance adds or drops. It does not stay in the cache.
+    pub fn write_moved(&mut self, turn: &mut Turn, slot: Slot, new: CachedRecord) {
+        self.cache.make_transient(slot);
+        self.write(turn, slot, new);
+    }
+
+    /// Caches the records that follow an uncached key, for requests that come in key order. One scan costs much less
+    /// than their lookups.
+    pub fn read_ahead(&mut self, stored: &[u8]) {
+        if self.cache.contains(stored) || self.engine.has_slow_reads() || self.read_ahead_bytes == 0 {
+            return;
+        }
+        let (partition, limits) = (&stored[..size_of::<Partition>()], (LOOKUPS_MAX, self.read_ahead_bytes));
+        let page = self.engine.scan_bytes(Space::Objects, partition, Some(stored), limits).unwrap_or_default();
+        for (key, record) in page.entries {
+            if !self.cache.contains(&key) {
+                self.cache.insert_found(&key, Some(record));
+            }
+        }
     }
 
     pub fn evict(&mut self, partition: Partition, key: &Key) {

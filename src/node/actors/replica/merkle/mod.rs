@@ -77,11 +77,12 @@ impl MerkleIndex {
         result
     }
 
-    /// Logs a write of the next batch. `before` is the key's newest record.
-    pub fn on_write(&mut self, key: &Bytes, before: &CachedRecord, after: &CachedRecord, is_transferred: bool) {
+    /// Logs a write of the next batch. `before` is the key's newest record. The keys that a rebalance moves would
+    /// displace all recent ones.
+    pub fn on_write(&mut self, key: &Bytes, before: &CachedRecord, after: &CachedRecord, is_moved: bool) {
         let change = TreeChange::new(key, before, after);
         self.log.append(key, &change);
-        if !is_transferred {
+        if !is_moved {
             self.recent.insert(key, change.leaf);
         }
     }

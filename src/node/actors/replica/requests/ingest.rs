@@ -38,14 +38,15 @@ impl Replica {
             return None;
         }
         let (merged, _) = record.merge(object, turn.ring.view.buckets.settings(&key.bucket).conflict, &self.life);
-        let slot = (merged == Merged::Replaced).then(|| self.records.reserve_new(partition, key))??;
+        let is_as_sent = merged == Merged::Replaced && encoded.len() == record.object.encoded_bytes();
+        let slot = is_as_sent.then(|| self.records.reserve_new(partition, key))??;
         if mutant!(IngestActorMark) {
             record.mark = record.object.siblings.last().map(|sibling| sibling.dot.actor);
         }
         record.renew(turn.wall_ms);
         self.acceptor.judge_store(self.records.key(slot), &Object::default(), &record.object);
         self.held.on_merged(key, &record.object.context);
-        self.records.write_with_pages(turn, slot, CachedRecord::new(&record, record.encode_around(encoded)), None);
+        self.records.write_moved(turn, slot, CachedRecord::new(&record, record.encode_around(encoded)));
         Some(())
     }
 }

@@ -37,7 +37,7 @@ impl Replica {
         if is_in_flight || held != Some(clock) || has_hints || self.placement.is_primary_of(header.partition, key) {
             return Ok(Reply::Now(answer(true)));
         }
-        self.records.write(turn, slot, CachedRecord::default());
+        self.records.write_moved(turn, slot, CachedRecord::default());
         Ok(Reply::WhenDurable(turn.ticket, answer(false)))
     }
 

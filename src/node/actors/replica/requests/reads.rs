@@ -95,6 +95,9 @@ impl Replica {
             return None;
         }
         let must_wait = self.records.with_stored_key(envelope.partition, key, |records, stored| {
+            if matches!(envelope.question, Question::Own(OwnQuestion::Drop { .. })) {
+                records.read_ahead(stored);
+            }
             let waiting = &self.reads.waiting;
             waiting.contains_key(stored) || !records.preload(stored, is_fetch, waiting.len() < READERS)
         });
