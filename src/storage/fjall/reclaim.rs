@@ -89,6 +89,8 @@ pub(super) struct SpaceReclaimer {
     pacer: CompactionPacer,
     /// [`Reading::written`] at the last polls, oldest first.
     written: [u64; 3],
+    /// Likewise for [`Reading::replaced`].
+    replaced: [u64; 3],
     /// The size of the objects, and [`Reading::written`] when it was measured.
     measured: (u64, u64),
     /// The meter when the memtables were last flushed here.
@@ -108,6 +110,7 @@ impl SpaceReclaimer {
             store,
             pacer,
             written: [0; 3],
+            replaced: [0; 3],
             measured: (0, 0),
             flushed: Reading::default(),
             is_pending: false,
@@ -126,6 +129,8 @@ impl SpaceReclaimer {
         let (reading, journals) = (store.meter.read(), store.database.journal_count());
         let written_per_s = (reading.written - self.written[0]) / self.written.len() as u64;
         self.written = [self.written[1], self.written[2], reading.written];
+        let replaced_per_s = (reading.replaced - self.replaced[0]) / self.replaced.len() as u64;
+        self.replaced = [self.replaced[1], self.replaced[2], reading.replaced];
         if journals > stragglers::JOURNALS_MAX && self.journals_released.is_none_or(|at| at.elapsed() >= PAUSE) {
             self.journals_released = Some(Instant::now());
             // The engine reports the failure to the next write.
@@ -143,7 +148,9 @@ impl SpaceReclaimer {
         let free = store.budget.bytes_for_merges();
         let in_tables = metered(&store.view.load()).map(|tree| tree.tables.bytes()).sum();
         let usage = Usage { size: self.measured.0, in_tables, garbage: reading.garbage, written_per_s, free };
-        self.is_pending = usage.needs_compaction()
+        // A compaction would rewrite data that is about to be removed as well.
+        let is_emptying = replaced_per_s > written_per_s && replaced_per_s * WRITE_SECONDS > reading.garbage;
+        self.is_pending = usage.needs_compaction() && !is_emptying
             || is_short && reading.batches != self.compacted_batches
             || is_awaited && usage.is_significant(reading.garbage);
         if self.is_pending || journals > 1 && usage.is_significant(reading.replaced - self.flushed.replaced) {
