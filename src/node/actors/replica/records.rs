@@ -437,7 +437,7 @@ impl RecordStore {
             }
             replaced_bytes += before.record.as_ref().map_or(0, |record| key.len() + record.len());
         });
-        self.merkle.on_batch_flushed(ticket);
+        replaced_bytes += self.merkle.on_batch_flushed(ticket);
         self.engine.note_replaced(replaced_bytes as u64);
     }
 

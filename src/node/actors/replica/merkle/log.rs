@@ -77,6 +77,9 @@ pub struct ChangeLog {
     /// The end of the last submitted batch.
     submitted: u64,
     in_flight: VecDeque<(Ticket, u64)>,
+    head_bytes: usize,
+    /// The size of the entries that batches have replaced or removed, until it is reported to the engine.
+    pub replaced_bytes: usize,
 }
 
 impl ChangeLog {
@@ -95,6 +98,8 @@ impl ChangeLog {
             durable: 0,
             submitted: 0,
             in_flight: VecDeque::new(),
+            head_bytes: 0,
+            replaced_bytes: 0,
         }
     }
 
@@ -139,10 +144,12 @@ impl ChangeLog {
         let added = self.unwritten.changes.len();
         batch.changes.append(&mut self.unwritten.changes);
         for _ in 0..added + REMOVALS_MAX {
-            let Some((start, _)) = self.segments.pop_front_if(|(_, end)| *end <= self.first) else { break };
+            let Some((start, end)) = self.segments.pop_front_if(|(_, end)| *end <= self.first) else { break };
             batch.remove(Space::Meta, self.id.segment_key(start));
+            self.replaced_bytes += (end - start) as usize;
         }
         let head = [[self.first, self.tail_start, end].map(u64::to_be_bytes).as_flattened(), &self.tail].concat();
+        self.replaced_bytes += std::mem::replace(&mut self.head_bytes, self.head_key.len() + head.len());
         batch.put(Space::Meta, self.head_key.clone(), head);
         RejectionMarker { key: self.rejected_key.clone(), value: end }
     }
@@ -158,6 +165,7 @@ impl ChangeLog {
             let position = if mutant!(CheckpointAheadOfData) { self.end() } else { self.durable };
             let checkpoint = Checkpoint { log: self.id, position, tree }.encode();
             bytes_left = bytes_left.saturating_sub(checkpoint.len());
+            self.replaced_bytes += if self.round > self.first { checkpoint.len() } else { 0 };
             batch.put(Space::Meta, Checkpoint::key(partition), checkpoint);
         }
     }

@@ -103,8 +103,10 @@ impl MerkleIndex {
         self.trees.flushed(key, before, after);
     }
 
-    pub fn on_batch_flushed(&mut self, ticket: Ticket) {
+    /// Returns how much of the log has become garbage since the last call.
+    pub fn on_batch_flushed(&mut self, ticket: Ticket) -> usize {
         self.log.on_flushed(ticket);
+        std::mem::take(&mut self.log.replaced_bytes)
     }
 
     /// Drops all trees, because the failed writes may or may not be on the disk.

@@ -70,7 +70,10 @@ impl SavedTrees {
     pub fn take(engine: &dyn Engine, start: u64, was_clean: bool) -> Result<SavedTrees, StorageError> {
         let (found, mut removals) = (Recovered::read(engine, start.wrapping_sub(1), was_clean)?, Batch::default());
         for prefix in [PREFIX, change_log::PREFIX] {
-            visit(engine, prefix, |key, _| removals.remove(Space::Meta, key.to_vec()))?;
+            visit(engine, prefix, |key, value| {
+                engine.note_replaced((key.len() + value.len()) as u64);
+                removals.remove(Space::Meta, key.to_vec());
+            })?;
         }
         if !removals.changes.is_empty()
             && let Err(error) = engine.apply(removals).and_then(|()| engine.sync())
