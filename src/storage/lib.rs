@@ -234,6 +234,12 @@ pub trait Engine: Ranges + 'static {
         false
     }
 
+    /// Whether the disk had lost synced batches when the engine was opened, and may have kept a part of them.
+    #[doc(hidden)]
+    fn has_partial_batches(&self) -> bool {
+        false
+    }
+
     #[doc(hidden)]
     fn usage(&self) -> EngineUsage {
         EngineUsage::default()

@@ -62,8 +62,8 @@ impl Journals {
     }
 
     /// Truncates a torn tail and makes the rest durable. Fails if the journals are missing or corrupt, or have a
-    /// corrupt sequence number. The database must not be open.
-    pub fn repair(&self, directory: &Path) -> Result<(), StorageError> {
+    /// corrupt sequence number. The database must not be open. Returns the last batch's sequence number.
+    pub fn repair(&self, directory: &Path) -> Result<Option<u64>, StorageError> {
         let Some((last, sealed)) = self.0.split_last() else {
             return Err(StorageError::corrupt(directory, "its journal is missing"));
         };
@@ -82,7 +82,7 @@ impl Journals {
             }
             last.file.set_len(whole).map_err(at_path)?;
         }
-        disk::write_again(&last.file, whole).map_err(at_path)
+        disk::write_again(&last.file, whole).map(|()| sequence.last).map_err(at_path)
     }
 
     /// Bytes of data truncated since [`Journals::open`].

@@ -79,7 +79,7 @@ use std::thread;
 use std::time::Duration;
 
 use ::fjall::compaction::filter::Factory;
-use ::fjall::{Database, Error, Keyspace, LsmError, SeqNo};
+use ::fjall::{AbstractTree, Database, Error, Keyspace, LsmError, SeqNo};
 use bytes::Bytes;
 
 use self::journal::Journals;
@@ -130,6 +130,7 @@ pub struct FjallEngine {
     reserve: Reserve,
     syncs: Mutex<Syncs>,
     discarded_bytes: u64,
+    has_partial_batches: bool,
     store: Arc<Store>,
 }
 
@@ -150,9 +151,10 @@ impl FjallEngine {
         strays::refuse(path)?;
         let held = if exists { Some(hold(path)?) } else { None };
         let journals = Journals::open(path)?;
+        let mut last_batch = None;
         if exists {
             manifest::verify(path, !is_separated)?;
-            journals.repair(path)?;
+            last_batch = journals.repair(path)?;
         }
         // Fjall takes the lock itself.
         drop(held);
@@ -175,6 +177,7 @@ impl FjallEngine {
         };
         let spaces: Vec<Keyspace> = Tree::ALL.into_iter().map(space).collect::<Result<_, _>>()?;
         let spaces = Tree::ALL.map(|tree| spaces[tree as usize].clone());
+        let flushed = spaces.iter().filter_map(|space| space.tree.get_highest_persisted_seqno()).max();
         let at_path = |error| StorageError::io(path, error);
         // Fjall does not fsync the directory entry of a new keyspace.
         disk::sync_directory(&path.join(manifest::TREES)).map_err(at_path)?;
@@ -188,6 +191,7 @@ impl FjallEngine {
             reserve: Reserve::new(disk::write_floor(settings.reserve_bytes)),
             syncs: Mutex::new(syncs),
             discarded_bytes,
+            has_partial_batches: flushed > last_batch && (last_batch.is_some() || discarded_bytes > 0),
             store,
         })
     }
@@ -259,6 +263,10 @@ impl Engine for FjallEngine {
 
     fn disk_bytes(&self) -> u64 {
         disk::used_bytes(&self.store.path)
+    }
+
+    fn has_partial_batches(&self) -> bool {
+        self.has_partial_batches
     }
 
     fn has_slow_reads(&self) -> bool {

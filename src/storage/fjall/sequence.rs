@@ -12,7 +12,7 @@ const SEQUENCE_NUMBER_MAX: u64 = 1 << 56;
 
 #[derive(Default)]
 pub(super) struct Sequence {
-    last: Option<u64>,
+    pub last: Option<u64>,
 }
 
 impl Sequence {

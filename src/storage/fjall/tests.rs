@@ -48,6 +48,16 @@ pub(super) fn flush(engine: &FjallEngine, tree: Tree) {
 }
 
 #[test]
+fn a_table_that_is_ahead_of_the_journal_is_reported() {
+    let dir = tempfile::tempdir().unwrap();
+    let journal = batches::examples::written(dir.path());
+    flush(&open(dir.path()), Tree::Meta);
+    assert!(!open(dir.path()).has_partial_batches());
+    fs::write(dir.path().join("0.jnl"), &journal[..batches::examples::heads(&journal)[2]]).unwrap();
+    assert!(open(dir.path()).has_partial_batches());
+}
+
+#[test]
 fn a_fresh_store_is_small() {
     let dir = tempfile::tempdir().unwrap();
     let engine = open(dir.path());

@@ -100,6 +100,9 @@ impl Recovered {
     /// `start` must be the last start that has written to the engine.
     pub fn read(engine: &dyn Engine, start: u64, was_clean: bool) -> Result<Recovered, StorageError> {
         let (mut recovered, mut checkpoints) = (Recovered::default(), BTreeMap::new());
+        if engine.has_partial_batches() {
+            return Ok(recovered);
+        }
         visit(engine, PREFIX, |key, value| {
             let Some(partition) = partition_of(&key[PREFIX.len()..]) else { return };
             if let Ok(checkpoint) = msgpack::decode::<Checkpoint>(value) {
