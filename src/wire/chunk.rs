@@ -27,6 +27,8 @@ const MARKER: u8 = 0xc1;
 /// Takes the place of the lane in an acknowledgement.
 const ACKNOWLEDGEMENT: u8 = 0xff;
 const HEADER: usize = 6;
+/// One growing buffer would be copied repeatedly, into memory that the kernel must first map.
+const PART_BYTES: usize = 8 << 10;
 
 /// An encoded batch that shares its large byte strings with the messages, so that they are copied only piece by piece.
 #[derive(Default)]
@@ -76,6 +78,9 @@ impl Encoded {
 impl io::Write for Encoded {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         if bytes.len() < blob::SHARED_BYTES_MIN {
+            if self.tail.len() + bytes.len() > PART_BYTES {
+                self.parts.push_back(std::mem::replace(&mut self.tail, BytesMut::with_capacity(PART_BYTES)).freeze());
+            }
             self.tail.extend_from_slice(bytes);
         } else {
             self.parts.extend([self.tail.split().freeze(), blob::share(bytes)]);
