@@ -4,6 +4,7 @@
 //! restores znodes and users; and [`objects`] merges the keys. Every step is idempotent.
 
 mod buckets;
+mod bulk;
 mod checks;
 mod metadata;
 mod objects;

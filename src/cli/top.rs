@@ -6,7 +6,7 @@ use std::time::Duration;
 use clap::Args;
 use kv_client::Client;
 use kv_common::workload::{KeyName, Workload, combine};
-use kv_wire::compat::ReportRequest;
+use kv_wire::compat::{ReportAnswer, ReportRequest};
 use kv_wire::workload::{ClientIdentity, WorkloadReports};
 
 use crate::connection::ConnectOptions;

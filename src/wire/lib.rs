@@ -34,6 +34,7 @@ pub mod relay;
 pub mod release;
 pub mod report;
 pub mod resolver;
+pub mod restore;
 #[doc(hidden)]
 pub mod sample;
 pub mod servers;

@@ -88,8 +88,8 @@ pub enum PeerRequest {
 pub enum RepairRequest {
     /// Answered by `Log`. If it is lost, it is sent again.
     SearchLog(LogQuery),
-    /// Stores those objects of a transfer that need no merge. Answered by `Ingested` once they are durable. It goes
-    /// only to the local store.
+    /// Stores those objects of a transfer or a restore that need no merge. Answered by `Ingested` once they are
+    /// durable.
     Ingest { epoch: Epoch, deadline_ms: u32, objects: Vec<(Key, Bytes)> },
 }
 

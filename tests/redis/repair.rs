@@ -108,6 +108,30 @@ async fn a_wiped_node_copies_each_key_once_at_the_rate_that_is_set() {
 }
 
 #[tokio::test]
+async fn a_restore_ingests_new_keys_and_merges_the_others() {
+    const KEYS: u64 = 3000;
+    let ((source, mut target), folder) = (tokio::join!(Nodes::start(3), Nodes::start(3)), tempfile::tempdir().unwrap());
+    let backup = folder.path().join("backup");
+    write(&source, 3, 0..KEYS, 5).await;
+    source.connect(1).await.expect("HSET hash field value; SET expiring 1 EX 1000", "OK").await;
+    source.cluster.cli(&format!("backup {}", backup.display())).unwrap();
+    write(&target, 3, 0..10, 7).await;
+    assert_eq!(target.cluster.cli(&format!("restore {}", backup.display())).unwrap()["keys"], KEYS + 2);
+
+    let client = target.cluster.patient_client().await;
+    assert!(counter(&client, 3, "writes").await < KEYS / 10, "few keys had a request of their own");
+    target.connect(1).await.expect("HGET hash field", "value").await;
+    target.connect(1).await.expect("PERSIST expiring", "1").await;
+    until_replicas_agree(&client, 0..10).await;
+    target.cluster.kill(&[1, 2]);
+    let mut local = target.connect(3).await;
+    local.expect("KV.QUORUM R 1", "OK").await;
+    let lengths = local.pipeline(&Vec::from_iter((0..KEYS).map(|key| format!("STRLEN {key}")))).await;
+    let is_wrong = |key: &usize| lengths[*key].to_string() != if *key < 10 { "7" } else { "5" };
+    assert_eq!((0..lengths.len()).find(is_wrong), None);
+}
+
+#[tokio::test]
 async fn a_snapshot_continues_after_its_receiver_is_killed() {
     const KEYS: u64 = 2400;
     let mut nodes = Nodes::start_transactional(&[0]).await;

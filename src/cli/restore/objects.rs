@@ -13,10 +13,11 @@ use kv_core::collection::patch::Segment;
 use kv_core::key::Key;
 use tokio::task::{JoinError, JoinSet};
 
+use super::bulk::BulkRestore;
 use crate::backup::objects::{Chunk, Reader, Totals};
 use crate::evictions::EvictionCheck;
 use crate::exit::CliError;
-use crate::in_flight::InFlight;
+use crate::in_flight::{InFlight, MAX_IN_FLIGHT};
 use crate::interrupt::Interrupt;
 use crate::progress::Progress;
 
@@ -49,14 +50,19 @@ pub async fn merge(
     interrupt: &mut Interrupt,
 ) -> Result<Totals, CliError> {
     let (mut keys, mut bytes) = (0, 0);
-    let mut next_segment = None;
+    let (mut next_segment, mut bulk) = (None, BulkRestore::default());
     let mut running = JoinSet::<MergeResult>::new();
     let mut in_flight = InFlight::new(target.as_ref().map_or(1, |target| target.concurrency));
     while let Some(chunk) = reader.next().map_err(|error| CliError::file(folder, error))? {
         interrupt.check().await?;
         let Chunk::Intact(objects, chunk_bytes) = chunk else { continue };
         let mut chunk_keys = 0;
-        for (key, object) in objects {
+        // A lower concurrency limits the load, which pages would exceed.
+        let is_restored = match target.as_ref().filter(|target| target.concurrency >= MAX_IN_FLIGHT) {
+            Some(target) => bulk.restore(&target.client, target.held_ms, &objects).await,
+            None => vec![false; objects.len()],
+        };
+        for ((key, object), is_restored) in objects.into_iter().zip(is_restored) {
             let mut follows_segment = false;
             if let Some(Segment { offset, pages, .. }) = Segment::decode(&object.0) {
                 follows_segment = offset > 0;
@@ -69,6 +75,9 @@ pub async fn merge(
             chunk_keys += u64::from(Segment::ends_key(&object.0));
             let Some(Target { client, held_ms, evictions, .. }) = target else { continue };
             evictions.on_write(&key.bucket);
+            if is_restored {
+                continue;
+            }
             while !in_flight.has_room() || follows_segment && !running.is_empty() {
                 finish_one(&mut running, &mut in_flight, interrupt).await?;
             }

@@ -2,13 +2,16 @@
 
 use bytes::Bytes;
 use kv_core::transfer::Objects;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
 
 use crate::frame;
 use crate::report::{BackupAnswer, BackupRequest, Inspect, Inspection};
+use crate::restore::{RestorePage, Restored};
 use crate::workload::WorkloadReports;
 
-/// No snapshot has this ID, so a node before release 0.1.3 does nothing.
-const WORKLOAD: Inspect = Inspect::Backup(BackupRequest::Keep { snapshot: u64::MAX });
+/// No snapshot has this ID, so an older node refuses the request or does nothing.
+const NO_SNAPSHOT: u64 = u64::MAX;
 
 /// No stored key starts like this, because its bucket would be empty.
 const BUCKET_PREFIX: &[u8] = b"\xff\xff\0\0";
@@ -18,36 +21,56 @@ const BUCKET_PREFIX: &[u8] = b"\xff\xff\0\0";
 pub enum ReportRequest {
     /// The [`WorkloadReports`] of all nodes.
     Workload,
+    /// Answered by [`Restored`].
+    Restore(RestorePage),
     Other(Inspect),
 }
 
 impl ReportRequest {
     pub fn decode(inspect: Inspect) -> ReportRequest {
-        if inspect == WORKLOAD { ReportRequest::Workload } else { ReportRequest::Other(inspect) }
+        match &inspect {
+            Inspect::Backup(BackupRequest::Keep { snapshot: NO_SNAPSHOT }) => ReportRequest::Workload,
+            Inspect::Backup(BackupRequest::Read { snapshot: NO_SNAPSHOT, after: Some(page), .. }) => {
+                frame::decode(page).map_or(ReportRequest::Other(inspect), ReportRequest::Restore)
+            }
+            _ => ReportRequest::Other(inspect),
+        }
     }
 
     pub fn encode(self) -> Inspect {
         match self {
-            ReportRequest::Workload => WORKLOAD,
+            ReportRequest::Workload => Inspect::Backup(BackupRequest::Keep { snapshot: NO_SNAPSHOT }),
+            ReportRequest::Restore(page) => Inspect::Backup(BackupRequest::Read {
+                snapshot: NO_SNAPSHOT,
+                after: Some(serialize(&page)),
+                strays: false,
+            }),
             ReportRequest::Other(inspect) => inspect,
         }
     }
 }
 
-impl WorkloadReports {
-    /// The answer to [`ReportRequest::Workload`].
-    pub fn to_inspection(&self) -> Inspection {
-        let mut encoded = bytes::BytesMut::new();
-        frame::serialize(self, &mut encoded);
-        Inspection::Backup(BackupAnswer::Page(Objects { next: Some(encoded.freeze()), ..Objects::default() }))
+fn serialize(value: &impl Serialize) -> Bytes {
+    let mut encoded = bytes::BytesMut::new();
+    frame::serialize(value, &mut encoded);
+    encoded.freeze()
+}
+
+/// The answer to a [`ReportRequest`] that has no variant in [`Inspection`].
+pub trait ReportAnswer: Serialize + DeserializeOwned {
+    fn to_inspection(&self) -> Inspection {
+        Inspection::Backup(BackupAnswer::Page(Objects { next: Some(serialize(self)), ..Objects::default() }))
     }
 
     /// `None` for the answer of an older node.
-    pub fn from_inspection(inspection: &Inspection) -> Option<WorkloadReports> {
+    fn from_inspection(inspection: &Inspection) -> Option<Self> {
         let Inspection::Backup(BackupAnswer::Page(page)) = inspection else { return None };
         frame::decode(page.next.as_ref()?).ok()
     }
 }
+
+impl ReportAnswer for WorkloadReports {}
+impl ReportAnswer for Restored {}
 
 /// What a [`BackupRequest`] asks for.
 #[derive(Clone, PartialEq, Debug)]

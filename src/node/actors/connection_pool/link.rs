@@ -18,7 +18,7 @@ use kv_wire::handshake::{Hello, Role, Welcome};
 use kv_wire::heartbeat;
 use kv_wire::message::{ReplicaError, ToCoordinator, ToReplica};
 use kv_wire::net::Stream;
-use kv_wire::peer::{PeerMessage, PeerRequest};
+use kv_wire::peer::{PeerMessage, PeerRequest, RepairRequest};
 use kv_wire::progress::ProgressWriter;
 use rand::Rng;
 use rand::rngs::StdRng;
@@ -364,6 +364,10 @@ impl Weigh for ToReplica {
         | ToReplica::Propose { deadline_ms, .. }
         | ToReplica::ScanValues { deadline_ms, .. }
         | ToReplica::ScanNames { deadline_ms, .. }
+        | PeerMessage {
+            request: PeerRequest::Repair { request: RepairRequest::Ingest { deadline_ms, .. }, .. },
+            ..
+        }
         | ToReplica::Scan { deadline_ms, .. } = self
         {
             *deadline_ms = deadline_ms.saturating_sub(waited_ms);

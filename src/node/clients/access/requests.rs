@@ -14,7 +14,7 @@ use kv_core::id::{NodeId, Partition};
 use kv_core::listing::Cursor;
 use kv_core::request::{Failure, Operation, Request};
 use kv_wire::access::{AccessAnswer, AccessRequest, Login, UsersReport};
-use kv_wire::compat::ReportRequest;
+use kv_wire::compat::{ReportAnswer, ReportRequest};
 use kv_wire::group::GroupReport;
 use kv_wire::list::{ListPage, ListRequest};
 use kv_wire::report::{BackupRequest, Inspect, Inspection};
@@ -163,6 +163,11 @@ impl NodeHandle {
     pub async fn show(&self, caller: &Caller, what: Inspect) -> Result<Inspection, Failure> {
         let what = match ReportRequest::decode(what) {
             ReportRequest::Workload => return Ok(self.workload(caller).await?.to_inspection()),
+            ReportRequest::Restore(page) => {
+                caller.may(ADMIN)?;
+                caller.restores();
+                return Ok(self.restore_page(page).await.to_inspection());
+            }
             ReportRequest::Other(what) => what,
         };
         caller.may(match &what {

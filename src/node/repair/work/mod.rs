@@ -22,6 +22,7 @@ use kv_core::transfer::log_search::{LogPage, SearchStep};
 use kv_core::transfer::{Whom, WorkAnswer, WorkStep, turn};
 use kv_wire::message::{ReplicaError, ToCoordinator, ToReplica};
 use kv_wire::peer::{PeerMessage, PeerReply, PeerRequest, PeerResponse, RepairRequest};
+use kv_wire::restore::PAGE_OBJECTS_MAX;
 pub use lookup::StoreLookup;
 pub use task::{AsWork, Id, Task};
 #[doc(hidden)]
@@ -30,9 +31,6 @@ pub use {flight::Response as Came, lookup::StoreLookup as LookedUp};
 use self::flight::Flight;
 use crate::actors::replica::messages::OwnQuestion;
 use crate::peers::stores::{Origin, StoreEvent, Stores, copied_bytes, millis, millis_left, store_from};
-
-/// Objects per ingest request, which take about a millisecond.
-const INGESTED_MAX: usize = 320;
 
 /// An actor's tasks and their steps in flight.
 pub struct Works<I, J> {
@@ -211,7 +209,7 @@ impl<I: Id, J: AsWork> Works<I, J> {
             WorkStep::Store(Whom::Own, objects) if stores.origin() == Origin::Transfer => {
                 let mut rest = objects.into_iter();
                 while rest.len() > 0 {
-                    let objects = rest.by_ref().take(INGESTED_MAX).collect();
+                    let objects = rest.by_ref().take(PAGE_OBJECTS_MAX).collect();
                     let request = RepairRequest::Ingest { epoch, deadline_ms, objects };
                     let question =
                         PeerMessage { id: number(stores), request: PeerRequest::Repair { partition, request } };

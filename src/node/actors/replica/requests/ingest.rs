@@ -1,4 +1,4 @@
-//! Stores a page of a transfer with one request.
+//! Stores a page of a transfer or a restore with one request.
 //!
 //! Nearly all of its keys are new here. Their records are written in key order around the objects as they were
 //! received, and stay neither in the cache nor among the recently written keys. The rest is returned to the sender.

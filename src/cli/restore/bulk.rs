@@ -1,0 +1,47 @@
+//! Restores the new keys of a chunk in pages, which cost the cluster much less than a merge for each key.
+
+use kv_client::Client;
+use kv_core::key::Key;
+use kv_wire::compat::{ReportAnswer, ReportRequest};
+use kv_wire::message::Object;
+use kv_wire::restore::{PAGE_OBJECTS_MAX, RestorePage, Restored};
+use tokio::task::JoinSet;
+
+/// A larger object gains little from sharing a request.
+const OBJECT_BYTES_MAX: usize = 16 << 10;
+/// After a chunk whose keys mostly needed merges, this many are not tried.
+const SKIPPED_CHUNKS: u32 = 15;
+
+#[derive(Default)]
+pub struct BulkRestore {
+    chunks_to_skip: u32,
+}
+
+impl BulkRestore {
+    /// Returns for each object whether it was restored. A failure only leaves more objects to merge.
+    pub async fn restore(&mut self, client: &Client, held_ms: Option<u64>, objects: &[(Key, Object)]) -> Vec<bool> {
+        let mut is_restored = vec![false; objects.len()];
+        if self.chunks_to_skip > 0 {
+            self.chunks_to_skip -= 1;
+            return is_restored;
+        }
+        let small = Vec::from_iter((0..objects.len()).filter(|at| objects[*at].1.0.len() <= OBJECT_BYTES_MAX));
+        let (mut pages, report) = (JoinSet::new(), client.ring());
+        for positions in small.chunks(PAGE_OBJECTS_MAX).map(<[usize]>::to_vec) {
+            let objects = Vec::from_iter(positions.iter().map(|at| (objects[*at].0.clone(), objects[*at].1.0.clone())));
+            let Some(primary) = report.ring.owners(report.ring.partition_of(&objects[0].0)).next() else { continue };
+            let (client, node) = (client.clone(), primary.node);
+            let request = ReportRequest::Restore(RestorePage { held_ms, objects }).encode();
+            pages.spawn(async move {
+                let Restored(restored) = Restored::from_inspection(&client.inspect(node, request).await.ok()?)?;
+                Some(Vec::from_iter(restored.into_iter().filter_map(|at| positions.get(at).copied())))
+            });
+        }
+        let restored = Vec::from_iter(pages.join_all().await.into_iter().flatten().flatten());
+        if restored.len() < small.len().div_ceil(2) {
+            self.chunks_to_skip = SKIPPED_CHUNKS;
+        }
+        restored.into_iter().for_each(|at| is_restored[at] = true);
+        is_restored
+    }
+}
