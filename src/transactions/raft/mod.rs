@@ -10,6 +10,7 @@ mod network;
 pub mod snapshot;
 pub mod storage;
 pub mod types;
+mod yielding;
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::{Arc, Mutex};

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use kv_node::repair::transfer::transfer_rate;
 use kv_node::runtime::env::now;
+use kv_node::stats::Counter;
 use openraft::error::{
     Fatal, InstallSnapshotError, RPCError, RaftError, ReplicationClosed, StreamingError, Unreachable,
 };
@@ -21,6 +22,7 @@ use tokio::sync::Semaphore;
 use super::machine::Machine;
 use super::snapshot::{RESUME_WINDOW, Reader, size_of_pairs};
 use super::types::{Checkpoint, LogId, ReplicaId, Types, Vote};
+use super::yielding::{Load, SnapshotThrottle};
 use crate::host::lock;
 use crate::message::{Message, RaftMessage, Response};
 use crate::state::Pairs;
@@ -151,12 +153,21 @@ impl Connection {
         Some(())
     }
 
+    fn load(&self) -> Load {
+        let machine = &self.network.machine;
+        let stats = &machine.storage.host.node().stats;
+        let requests = [Counter::Reads, Counter::Writes, Counter::ReplicaRequests].map(|kind| stats.counted(kind));
+        Load { requests: requests.iter().sum(), log_bytes: machine.header().log_bytes }
+    }
+
     /// Sends a snapshot that is at least as new as `known`, which Raft believes it is sending.
     async fn send_snapshot(&self, vote: Vote, known: Option<LogId>) -> Option<Vote> {
         let (Connection { network, to, .. }, host) = (self, &self.network.machine.storage.host);
-        let (area, mut chunks) = (host.random(), 1);
+        let (area, mut chunks, began) = (host.random(), 1, now());
         // No snapshot is taken for a replica that is down.
         network.call(*to, RaftMessage::Chunk { area, number: 0, pairs: vec![] }).await?;
+        let limits = &host.node().config.node.transfer;
+        let mut throttle = SnapshotThrottle::new(limits.busy_percent_max, self.load(), began.elapsed());
         network.peer(*to, |peer| peer.snapshot_index = known.index());
         if network.machine.log.purged() > known.index() {
             return None;
@@ -168,9 +179,15 @@ impl Connection {
         let mut progress = host.node().stats.copying.begin_snapshot(checkpoint.header.totals.bytes);
         let mut next = reader.next().await.ok()?;
         while let Some(pairs) = next {
-            progress.advance(size_of_pairs(&pairs));
-            let (sent, read) = tokio::join!(self.send_chunk((area, chunks), pairs, known), reader.next());
-            (next, chunks) = (sent.and(read.ok())?, chunks + 1);
+            let (bytes, start) = (size_of_pairs(&pairs), began.elapsed());
+            progress.advance(bytes);
+            let send = async { self.send_chunk((area, chunks), pairs, known).await.map(|()| began.elapsed()) };
+            let (end, read) = tokio::join!(send, reader.next());
+            (next, chunks, reader.chunk_bytes) = (read.ok()?, chunks + 1, host.chunk_bytes());
+            if let Some(pause) = throttle.on_chunk_sent(bytes, start..end?, self.load()) {
+                reader.chunk_bytes = reader.chunk_bytes.min(limits.page_bytes_max as usize);
+                tokio::time::sleep(pause).await;
+            }
         }
         let Response::Installed(theirs) = network.call(*to, RaftMessage::Install { vote, chunks, checkpoint }).await?
         else {

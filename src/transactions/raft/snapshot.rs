@@ -58,6 +58,7 @@ impl Snapshot {
 pub struct Reader {
     machine: Arc<Machine>,
     pub snapshot: Arc<Snapshot>,
+    pub(super) chunk_bytes: usize,
     after: Bytes,
     digest: u64,
     rate: RateLimit,
@@ -71,7 +72,8 @@ impl Reader {
         let after = Bytes::copy_from_slice(&snapshot.checkpoint.header.namespace.to_be_bytes());
         let services = &machine.storage.host.services;
         let pace = Pace::new(rate(&services.presence, &services.node.config), began.elapsed());
-        Ok(Reader { machine: machine.clone(), snapshot, after, digest: 0, rate, pace, began })
+        let chunk_bytes = machine.storage.host.chunk_bytes();
+        Ok(Reader { machine: machine.clone(), snapshot, chunk_bytes, after, digest: 0, rate, pace, began })
     }
 
     /// An error also marks the replica as damaged.
@@ -94,8 +96,7 @@ impl Reader {
 
     async fn read(&mut self) -> PageResult<Option<Pairs>> {
         self.pause().await;
-        let (snapshot, after, bytes_max) =
-            (self.snapshot.clone(), self.after.clone(), self.machine.storage.host.chunk_bytes());
+        let (snapshot, after, bytes_max) = (self.snapshot.clone(), self.after.clone(), self.chunk_bytes);
         let (chunk, digest) = self.machine.storage.host.blocking(move || snapshot.chunk(after, bytes_max)).await?;
         self.digest ^= digest;
         match chunk.last() {
