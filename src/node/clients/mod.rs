@@ -3,6 +3,7 @@
 pub mod access;
 pub mod admission;
 pub mod lister;
+mod restore;
 
 use actix::prelude::*;
 
