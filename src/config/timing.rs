@@ -15,7 +15,7 @@ const MS_MAX: i64 = 86_400_000;
 pub struct Timing {
     /// For requests without their own timeout. The outcome of a write that times out may be unknown.
     pub request_timeout_ms: u64,
-    /// Time between pings on an idle link.
+    /// Time between pings of a peer. Idle peers of a cluster with more than five nodes get fewer.
     pub ping_interval_ms: u64,
     /// Silence after which a peer is marked down, its link is closed and fallbacks are used.
     pub peer_timeout_ms: u64,

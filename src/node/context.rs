@@ -8,6 +8,7 @@ use kv_core::hint::Budget;
 use kv_core::id::{ClusterId, Start};
 use kv_storage::{Engine, StorageError};
 
+use crate::actors::connection_pool::Probes;
 use crate::actors::replica::needs_sync::NeedsSync;
 use crate::actors::replica::{HintGauge, Missed, ReapTimes, Replica, ReplicaParts, SavedTrees, reaping};
 use crate::actors::ring_manager::{Follow, Follower};
@@ -32,6 +33,7 @@ pub(crate) struct NodeContext {
     /// One per arbiter, like `health`.
     pub replicas: Arc<Vec<Addr<Replica>>>,
     pub health: Vec<SharedHealth>,
+    pub probes: Arc<Probes>,
     pub admission: Arc<Admission>,
     pub redis: Arc<RedisState>,
 }
@@ -91,7 +93,18 @@ impl NodeContext {
         let admission = Admission::of_calls(&config.node.limits);
         env.watchdog().watch("requests", &admission.progress, config.node.timing.request_timeout() + EXTRA_TIME_MAX);
         Ok((
-            NodeContext { config, cluster, start, shared: parts, was_clean, replicas, health, admission, redis },
+            NodeContext {
+                config,
+                cluster,
+                start,
+                shared: parts,
+                was_clean,
+                replicas,
+                health,
+                probes: Arc::default(),
+                admission,
+                redis,
+            },
             counting,
         ))
     }

@@ -48,11 +48,12 @@ pub(crate) async fn start_pair(
         arbiter,
     };
     let parts = CoordinatorParts { store, config, ring, health, gate, lease, admission, interpret, stats, env };
-    let (sender, started) = tokio::sync::oneshot::channel();
+    let ((sender, started), probes) = (tokio::sync::oneshot::channel(), context.probes.clone());
     let coordinator = context.shared.env.start(arbiter, move |ctx: &mut Context<Coordinator>| {
         let own = ctx.address();
         routes.insert(Origin::Coordinator, own.clone().recipient());
-        let pool = ConnectionPool::new(pool, routes).notifying(own.clone().recipient()).sharing(redis.clone()).start();
+        let pool =
+            ConnectionPool::new(pool, routes).notifying(own.clone().recipient()).sharing(redis.clone(), probes).start();
         // The receiver is awaited below.
         drop(sender.send(pool.clone()));
         Coordinator::new(parts, replicas, pool, own).sharing(redis)

@@ -59,6 +59,9 @@ pub struct Stats {
     /// Read counts by outcome, followed by write counts.
     requests: Vec<AtomicU64>,
     expired_keys: AtomicU64,
+    /// The messages that this node has sent on its own links, pings included.
+    peer_requests: AtomicU64,
+    peer_pings: AtomicU64,
     expiring_sibling_writes: AtomicU64,
     #[doc(hidden)]
     pub traffic: Traffic,
@@ -81,6 +84,8 @@ impl Default for Stats {
             requests: (0..2 * Outcome::ALL.len()).map(|_| AtomicU64::new(0)).collect(),
             storage: Default::default(),
             copying: Default::default(),
+            peer_requests: AtomicU64::new(0),
+            peer_pings: AtomicU64::new(0),
             expired_keys: AtomicU64::new(0),
             expiring_sibling_writes: AtomicU64::new(0),
             traffic: Traffic::default(),
@@ -91,6 +96,20 @@ impl Default for Stats {
 }
 
 impl Stats {
+    pub(crate) fn count_peer_requests(&self, count: usize) {
+        self.peer_requests.fetch_add(count as u64, Ordering::Relaxed);
+    }
+
+    pub(crate) fn count_ping(&self) {
+        self.count_peer_requests(1);
+        self.peer_pings.fetch_add(1, Ordering::Relaxed);
+    }
+
+    pub(crate) fn peer_counters(&self) -> [(String, u64); 2] {
+        [("peer_requests", &self.peer_requests), ("peer_pings", &self.peer_pings)]
+            .map(|(name, count)| (name.into(), count.load(Ordering::Relaxed)))
+    }
+
     /// Increments a counter.
     pub fn count(&self, counter: Counter) {
         self.add(counter, 1);

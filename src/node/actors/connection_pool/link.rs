@@ -1,10 +1,9 @@
-//! One outgoing link: connecting, sending, receiving, failure detection and reconnecting.
+//! One outgoing link: connecting, sending, receiving and reconnecting.
 
 use std::collections::BTreeMap;
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use actix::Recipient;
@@ -24,37 +23,15 @@ use rand::Rng;
 use rand::rngs::StdRng;
 use tokio::io::{ReadHalf, WriteHalf, split};
 use tokio::sync::{Notify, oneshot};
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
+use super::heartbeat::LastSeen;
 use super::messages::LinkEvent;
 use super::{LinkReader, PoolParts, Routes};
 use crate::peers::outbox::{Order, Outbox, Weigh};
 use crate::peers::stores::{Origin, StoreEvent};
 use crate::redis::RedisState;
 use crate::runtime::env::Moment;
-
-/// Checks per ping interval while a reply is overdue.
-const OVERDUE_CHECKS: u32 = 5;
-/// A peer's longest recent silence decays by one part in this many per reply, which halves it in about ten seconds.
-const SILENCE_DECAY: u32 = 64;
-
-/// The time of the peer's last sign of life: microseconds since the pool started plus one, or zero for never.
-#[derive(Debug, Default)]
-pub(super) struct LastSeen(AtomicU64);
-
-impl LastSeen {
-    fn touch(&self, since: Moment) {
-        self.0.store(since.elapsed().as_micros() as u64 + 1, Ordering::Relaxed);
-    }
-
-    /// `None` if no message has arrived yet.
-    pub(super) fn ago(&self, since: Moment) -> Option<Duration> {
-        match self.0.load(Ordering::Relaxed) {
-            0 => None,
-            at => Some(since.elapsed().saturating_sub(Duration::from_micros(at - 1))),
-        }
-    }
-}
 
 /// Maintains the link to one peer.
 pub(super) struct Dialer {
@@ -66,6 +43,8 @@ pub(super) struct Dialer {
     pub last_seen: Arc<LastSeen>,
     /// Notified when the peer connects to this node.
     pub called: Arc<Notify>,
+    /// See [`Probes`](super::Probes).
+    pub probe: Arc<Notify>,
     pub started: Moment,
     pub rng: StdRng,
 }
@@ -205,68 +184,6 @@ impl Dialer {
         }
         Ok(())
     }
-
-    /// Sends pings and reports when the peer falls silent or recovers. Returns after `peer_timeout_ms` of silence.
-    async fn heartbeat(&self, outbox: &Outbox<ToReplica>) -> io::Error {
-        let timing = &self.parts.config.node.timing;
-        let (interval, limit) =
-            (Duration::from_millis(timing.ping_interval_ms), Duration::from_millis(timing.peer_timeout_ms));
-        let (mut silence, mut is_silent) = (Silence::default(), false);
-        loop {
-            // If the outbox is full, the replies to its messages serve as heartbeats.
-            let _ = outbox.push(ToReplica::Ping(self.beat()));
-            let pause = if silence.is_overdue { interval / OVERDUE_CHECKS } else { interval };
-            sleep(pause).await;
-            let silent =
-                silence.check(self.last_seen.0.load(Ordering::Relaxed), self.last_seen.ago(self.started), pause);
-            if silent >= limit {
-                let message = format!("no reply for {} ms (peer_timeout_ms)", timing.peer_timeout_ms);
-                return io::Error::new(io::ErrorKind::TimedOut, message);
-            }
-            if is_silent != silence.is_suspicious(silent, timing.silence()) {
-                is_silent = !is_silent;
-                self.pool.do_send(LinkEvent::Silent { store: self.callee.store, is_silent });
-            }
-        }
-    }
-
-    /// The ID of a ping is its send time in milliseconds, so that the reply gives the round-trip time.
-    fn beat(&self) -> u64 {
-        self.started.elapsed().as_millis() as u64
-    }
-}
-
-/// Measures a peer's silence. Only time during which this node ran counts, so a paused node does not suspect its peers.
-#[derive(Default)]
-struct Silence {
-    /// The last value of [`LastSeen`].
-    last_seen: u64,
-    /// The sum of the planned pauses since then, including the one in which the message arrived.
-    awake: Duration,
-    /// Whether a whole pause has passed without a message.
-    is_overdue: bool,
-    /// The longest recent silence that ended. Replies from a busy machine are often late.
-    usual: Duration,
-}
-
-impl Silence {
-    /// Returns the length of the silence after a pause; zero if a message arrived during it.
-    fn check(&mut self, last_seen: u64, ago: Option<Duration>, pause: Duration) -> Duration {
-        self.is_overdue = last_seen == self.last_seen;
-        if self.is_overdue {
-            self.awake += pause;
-            return ago.unwrap_or_default().min(self.awake);
-        }
-        let ended = Duration::from_micros(last_seen - self.last_seen).min(self.awake + pause);
-        self.usual = ended.max(self.usual - self.usual / SILENCE_DECAY);
-        (self.last_seen, self.awake) = (last_seen, pause);
-        Duration::ZERO
-    }
-
-    /// Whether a silence exceeds both `least` and twice the usual one.
-    fn is_suspicious(&self, silent: Duration, least: Duration) -> bool {
-        silent > least.max(2 * self.usual)
-    }
 }
 
 /// Delivers items to the actors that sent the requests, in one message each.
@@ -384,59 +301,5 @@ fn reap_weight(question: &ReapQuestion) -> usize {
         ReapQuestion::Remove(removals) => {
             removals.iter().map(|removal| size_of_val(removal) + removal.stored.len()).sum()
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    const MS: Duration = Duration::from_millis(1);
-    const LEAST: Duration = Duration::from_millis(500);
-
-    #[derive(Default)]
-    struct Peer {
-        silence: Silence,
-        now: Duration,
-        spoke: Duration,
-    }
-
-    impl Peer {
-        /// Checks after a pause of `planned` ms that took `took` ms and ended with a message if the peer `speaks`.
-        fn check(&mut self, planned: u32, took: u32, speaks: bool) -> (u128, bool) {
-            self.now += took * MS;
-            if speaks {
-                self.spoke = self.now;
-            }
-            let last_seen = self.spoke.as_micros() as u64 + 1;
-            let silent = self.silence.check(last_seen, Some(self.now - self.spoke), planned * MS);
-            (silent.as_millis(), self.silence.is_suspicious(silent, LEAST))
-        }
-    }
-
-    #[test]
-    fn silence_is_counted_from_the_last_message() {
-        let mut peer = Peer::default();
-        (0..9).for_each(|_| assert_eq!(peer.check(250, 250, true), (0, false)));
-        assert_eq!(peer.check(250, 251, false), (251, false));
-        assert_eq!([(); 5].map(|()| peer.check(50, 50, false).1), [false, false, false, false, true]);
-        assert_eq!(peer.check(50, 50, true), (0, false));
-    }
-
-    #[test]
-    fn a_paused_node_does_not_suspect_its_peer() {
-        let mut peer = Peer::default();
-        peer.check(250, 250, true);
-        assert_eq!(peer.check(250, 9000, false), (500, false));
-    }
-
-    #[test]
-    fn a_peer_that_is_often_late_is_suspected_later() {
-        let mut peer = Peer::default();
-        peer.check(250, 250, true);
-        (0..8).for_each(|_| _ = peer.check(100, 100, false));
-        assert_eq!(peer.check(100, 100, true), (0, false));
-        assert!((0..15).all(|_| !peer.check(100, 100, false).1), "it was silent for 0.9 s before");
-        assert!((0..5).any(|_| peer.check(100, 100, false).1));
     }
 }

@@ -10,6 +10,7 @@
 //! peer was only busy. After the full timeout the link is closed, which fails all requests on it. Any bytes from
 //! the peer end its silence, and so does evidence that it reads a long message.
 
+mod heartbeat;
 mod link;
 pub mod messages;
 mod reader;
@@ -26,6 +27,8 @@ use kv_wire::peer::PeerMessage;
 use kv_wire::report::PeerReport;
 use tokio::sync::Notify;
 
+use self::heartbeat::LastSeen;
+pub(crate) use self::heartbeat::Probes;
 use self::messages::{Called, LinkEvent, PeerConnected, PeersReported, ReportPeers};
 pub(crate) use self::reader::LinkReader;
 use crate::actors::ring_manager::RingChanged;
@@ -61,7 +64,7 @@ struct Peer {
     called: Arc<Notify>,
     link: tokio::task::JoinHandle<()>,
     address: String,
-    last_seen: Arc<link::LastSeen>,
+    last_seen: Arc<LastSeen>,
     /// Whether a link has ever been up. Until then the peer may simply not have started.
     was_connected: bool,
     last_error: Option<String>,
@@ -74,6 +77,7 @@ pub struct ConnectionPool {
     started: Moment,
     subscriber: Option<Recipient<PeerConnected>>,
     redis: Option<Arc<RedisState>>,
+    probes: Arc<Probes>,
 }
 
 impl ConnectionPool {
@@ -86,6 +90,7 @@ impl ConnectionPool {
             started: now(),
             subscriber: None,
             redis: None,
+            probes: Arc::default(),
         }
     }
 
@@ -95,8 +100,8 @@ impl ConnectionPool {
         self
     }
 
-    pub(crate) fn sharing(mut self, redis: Arc<RedisState>) -> ConnectionPool {
-        self.redis = Some(redis);
+    pub(crate) fn sharing(mut self, redis: Arc<RedisState>, probes: Arc<Probes>) -> ConnectionPool {
+        (self.redis, self.probes) = (Some(redis), probes);
         self
     }
 
@@ -132,7 +137,7 @@ impl ConnectionPool {
             if member.store == self.parts.start.store || self.peers.contains_key(&member.store) {
                 continue;
             }
-            let (last_seen, called) = (Arc::new(link::LastSeen::default()), Arc::new(Notify::new()));
+            let (last_seen, called) = (Arc::new(LastSeen::default()), Arc::new(Notify::new()));
             let dialer = link::Dialer {
                 callee: member.clone(),
                 parts: self.parts.clone(),
@@ -141,6 +146,7 @@ impl ConnectionPool {
                 pool: ctx.address().recipient(),
                 last_seen: last_seen.clone(),
                 called: called.clone(),
+                probe: self.probes.of(member.store),
                 started: self.started,
                 rng: self.parts.env.rng(member.store.0 as u64 ^ self.parts.arbiter as u64, Purpose::Reconnect),
             };
@@ -182,15 +188,19 @@ impl ConnectionPool {
     }
 
     fn send(&self, to: StoreId, mut messages: Vec<ToReplica>) {
-        let link = self.peers.get(&to).and_then(|peer| Some((peer.outbox.as_deref()?, peer.version)));
+        let link = self.peers.get(&to).and_then(|peer| Some((peer.outbox.as_deref()?, peer)));
         // The feature gate may have opened since the handshake. The link then ends with the peer's next message.
-        let link = link.filter(|(_, version)| self.redis.iter().all(|redis| redis.gate.check_peer(*version).is_ok()));
+        let link = link.filter(|(_, peer)| self.redis.iter().all(|redis| redis.gate.check_peer(peer.version).is_ok()));
         let refuse = |messages: Vec<ToReplica>, error: ReplicaError| {
             messages.into_iter().map(|message| (message.id(), error.clone())).collect::<Vec<_>>()
         };
         let refused = match link {
             None => refuse(messages, ReplicaError::Unreachable),
-            Some((outbox, version)) => {
+            Some((outbox, &Peer { version, ref last_seen, .. })) => {
+                self.parts.stats.count_peer_requests(messages.len());
+                if messages.iter().any(|message| message.id() != 0) {
+                    last_seen.on_request();
+                }
                 let mut refused = vec![];
                 if version < kv_wire::handshake::VERSIONS.1 {
                     let unknown = messages.extract_if(.., |message| message.version() > version).collect();
@@ -302,8 +312,11 @@ impl Handler<Called> for ConnectionPool {
     type Result = ();
 
     fn handle(&mut self, Called(by): Called, _: &mut Context<Self>) {
-        if let Some(peer) = self.peers.get(&by).filter(|peer| peer.outbox.is_none()) {
-            peer.called.notify_one();
+        match self.peers.get(&by) {
+            Some(peer) if peer.outbox.is_none() => peer.called.notify_one(),
+            // The peer may have restarted without closing the link.
+            Some(peer) => peer.last_seen.on_request(),
+            None => {}
         }
     }
 }

@@ -17,7 +17,7 @@ pub fn add_links(peers: &mut Vec<PeerReport>, links: Vec<PeerReport>) {
             Some(peer) => {
                 peer.up &= link.up;
                 peer.in_flight += link.in_flight;
-                peer.last_heard_ms = peer.last_heard_ms.max(link.last_heard_ms);
+                peer.last_heard_ms = peer.last_heard_ms.into_iter().chain(link.last_heard_ms).min();
                 peer.trouble = peer.trouble.take().or(link.trouble);
             }
         }

@@ -283,6 +283,7 @@ impl InspectorParts {
     fn stats(&self, disk_bytes: u64) -> StatsReport {
         let backlogs = self.hints.backlogs();
         let mut counters = self.stats.counters();
+        counters.extend(self.stats.peer_counters());
         counters.push(("calls_in_flight".into(), self.admission.taken() as u64));
         counters.push(("calls_bytes".into(), self.admission.bytes()));
         counters.push(("hints".into(), backlogs.targets().map(|(_, waiting)| waiting.keys).sum()));
