@@ -152,6 +152,9 @@ pub enum Mutant {
     /// A node keeps its subscribers although it has missed published messages.
     #[cfg(feature = "mutants")]
     IgnoreMessageGap,
+    /// A blocked client does not look at its keys again once their primaries know that it waits.
+    #[cfg(feature = "mutants")]
+    SkipCheckAfterRegistration,
     /// A replica that a higher replication factor adds is read before its transfer.
     #[cfg(feature = "mutants")]
     ReadAddedReplicaEarly,

@@ -81,6 +81,9 @@ pub enum PeerRequest {
     ExpectRepeat { digest: u64 },
     /// A request to the partition's replica. Since version 6.
     Repair { partition: Partition, request: RepairRequest },
+    /// Asks for a `Wake` for the keys with these tokens. Answered by `Receivers`. If it is lost, waiters notice an
+    /// element later. Since version 6.
+    AwaitKeys { tokens: Vec<u64> },
 }
 
 /// The requests of anti-entropy and transfers that [`crate::exchange`] lacks.
@@ -285,6 +288,7 @@ impl PeerRequest {
             PeerRequest::EnableVersion6
             | PeerRequest::Messages(_)
             | PeerRequest::ExpectRepeat { .. }
+            | PeerRequest::AwaitKeys { .. }
             | PeerRequest::Repair { .. } => VERSION_6,
             PeerRequest::EnableCollections
             | PeerRequest::Wake { .. }
@@ -311,6 +315,7 @@ impl PeerRequest {
             PeerRequest::Repair { request: RepairRequest::Ingest { objects, .. }, .. } => weight_of(objects),
             PeerRequest::Group(message) => message.len(),
             PeerRequest::Sizes(request) => size_of_val(&request.partitions[..]),
+            PeerRequest::AwaitKeys { tokens } => size_of_val(&tokens[..]),
             PeerRequest::Wake { key, .. } => key.name.len(),
             PeerRequest::Query { key, values, program } => {
                 key.name.len() + program.len() + values.iter().map(Value::weight).sum::<usize>()

@@ -44,6 +44,10 @@ impl PeerServer {
                     groups.serve(self.from, message, responder);
                 }
             }
+            PeerRequest::AwaitKeys { tokens } => {
+                redis.waiters.routes.register(self.from, tokens);
+                respond(PeerResponse::Receivers(0));
+            }
             PeerRequest::Wake { key, kind } => redis.waiters.wake(key, kind),
             PeerRequest::Publish { kind, channel, payload } => {
                 let on_done = move |counts: Vec<u64>| respond(PeerResponse::Receivers(counts[0]));

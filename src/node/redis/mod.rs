@@ -4,7 +4,7 @@
 //! |---|---|
 //! | `gate` | whether every member supports collections, and streams |
 //! | `older_peers` | the members that need large collections whole |
-//! | `waiters` | the clients that are blocked on a key |
+//! | `waiters`, `wake_routes` | the clients that are blocked on a key, and the nodes that have them |
 //! | `publisher`, `receiver` | both ends of the numbered pub/sub messages between nodes |
 //! | `broker`, `mailbox` | this node's subscriptions, and each subscriber's queue |
 //! | `repeats` | the commands that a Cluster client sends to every primary |
@@ -27,6 +27,7 @@ pub mod script_cache;
 mod topology;
 mod unresolved;
 pub mod waiters;
+mod wake_routes;
 
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};

@@ -1,8 +1,8 @@
 //! The clients of this node that wait for an element of a list, sorted set or stream.
 //!
-//! A key's primary keeps no record of them, so nothing has to move when the primary changes. It tells every node when
-//! an empty collection receives an element. Each node then wakes its oldest waiter, which pops like any other client. A
-//! waiter that leaves without having found the keys empty wakes the next one.
+//! When an empty collection receives an element, its primary tells the nodes that wait (`wake_routes`). Each of
+//! them wakes its oldest waiter, which pops like any other client. A waiter that leaves without having found the keys
+//! empty wakes the next one.
 //!
 //! A client can see an element before the wake-up has arrived, so it pops only if no older waiter has a claim:
 //!
@@ -21,8 +21,13 @@ use kv_core::collection::Kind;
 use kv_core::key::Key;
 use tokio::sync::Notify;
 
+use super::wake_routes::WakeRoutes;
+
 #[derive(Default)]
-pub struct Waiters(Mutex<Queues>);
+pub struct Waiters {
+    queues: Mutex<Queues>,
+    pub(crate) routes: WakeRoutes,
+}
 
 #[derive(Default)]
 struct Queues {
@@ -102,13 +107,23 @@ impl Waiters {
     }
 
     pub fn wake(&self, key: Key, kind: Kind) {
+        self.notify(key, kind, true);
+    }
+
+    /// For when the key may have received an element without a wake-up.
+    pub(super) fn check_again(&self, key: Key, kind: Kind) {
+        self.notify(key, kind, false);
+    }
+
+    fn notify(&self, key: Key, kind: Kind, expects_element: bool) {
         let (queues, first) = (self.lock(), QueueId { key, kind, group: None });
         let of_key = queues.by_key.range(&first..).take_while(|(id, _)| id.key == first.key && id.kind == kind);
-        of_key.for_each(|(id, queue)| queue.notify(id, true));
+        of_key.for_each(|(id, queue)| queue.notify(id, expects_element));
     }
 
     /// For when a wake-up may have been lost.
     pub fn wake_all(&self) {
+        self.routes.forget_sent();
         self.lock().by_key.iter().for_each(|(id, queue)| queue.notify(id, false));
     }
 
@@ -118,7 +133,7 @@ impl Waiters {
     }
 
     fn lock(&self) -> MutexGuard<'_, Queues> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.queues.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -79,6 +79,7 @@ pub async fn run_blocking(mut call: Call, session: &mut Session, is_cancelled: &
         let (deadline, failure) = match outcome.unwrap_or_else(|error| Outcome::Reply(error.into())) {
             Outcome::Empty => {
                 waiter.on_empty();
+                client.node().request_wake_ups(client.channel.arbiter, &keys, kind(&call));
                 (deadline, None)
             }
             Outcome::Deferred => (deferred_deadline, None),
@@ -171,7 +172,7 @@ async fn attempt(
                 length if waiter.must_defer(index, length) => return Ok(Outcome::Deferred),
                 _ => {}
             }
-        } else if reads_first && length(&session.client, key, kind(call)).await == Ok(0) {
+        } else if reads_first && length(&session.client.with_quorum_reads(), key, kind(call)).await == Ok(0) {
             continue;
         }
         match pop(narrow(call, &key.name, keys.len()), session).await? {

@@ -146,9 +146,14 @@ impl Client {
 
     /// A client whose reads see every acknowledged read-modify-write, even if the bucket's `r` is 1.
     pub fn with_majority_reads(&self) -> Client {
-        let mut options = Options { r: Some(QuorumSize::Quorum), pr: None, ..self.options.clone() };
-        options.set_locality(Locality::Cluster);
-        Client { options, ..self.clone() }
+        let mut client = self.with_quorum_reads();
+        client.options.set_locality(Locality::Cluster);
+        client
+    }
+
+    /// Like [`Client::with_majority_reads`], but a local quorum stays local.
+    pub fn with_quorum_reads(&self) -> Client {
+        Client { options: Options { r: Some(QuorumSize::Quorum), pr: None, ..self.options.clone() }, ..self.clone() }
     }
 
     pub async fn functions(&self) -> CommandResult<Arc<Catalog>> {

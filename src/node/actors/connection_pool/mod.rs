@@ -253,6 +253,8 @@ impl Handler<RingChanged> for ConnectionPool {
 
     fn handle(&mut self, _: RingChanged, ctx: &mut Context<Self>) {
         self.follow_ring(ctx);
+        // New primaries do not know this node's blocked clients.
+        self.redis.iter().filter(|_| self.parts.arbiter == 0).for_each(|redis| redis.waiters.wake_all());
     }
 }
 

@@ -34,6 +34,7 @@ use crate::clients::admission::Room;
 use crate::cluster::lease::Term;
 use crate::cluster::view::RingView;
 use crate::peers::stores::{Stores, millis, millis_left, store_from};
+use crate::redis::Feature;
 use crate::runtime::env::{Moment, now};
 use crate::stats::Counter;
 
@@ -329,11 +330,17 @@ impl Operations {
         None
     }
 
-    /// Tells every node that a list or sorted set is no longer empty.
+    /// Tells the nodes that wait for it that a list or sorted set is no longer empty.
     pub fn wake_waiters(&mut self, key: &Key, kind: collection::Kind) {
         let Some(redis) = &self.cluster.redis else { return };
         redis.waiters.wake(key.clone(), kind);
-        for peer in self.cluster.reachable().iter().filter(|_| !mutant!(LoseWakeUp)) {
+        let view = self.cluster.ring().load();
+        // Nodes register only with primaries, and those of release 0.1.3 do not register.
+        let has_registrations = redis.gate.allows(Feature::Version6)
+            && view.ring.owns(self.cluster.store(), view.ring.partition_of(key), u8::MAX);
+        let waiting = has_registrations.then(|| redis.waiters.routes.waiting_for(key.token())).flatten();
+        let peers = waiting.unwrap_or_else(|| self.cluster.reachable().iter().copied().collect());
+        for peer in peers.iter().filter(|_| !mutant!(LoseWakeUp)) {
             let request = PeerRequest::Wake { key: key.clone(), kind };
             self.stores.ask(*peer, Partition(0), PeerMessage { id: 0, request });
         }
