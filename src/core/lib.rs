@@ -40,6 +40,7 @@ pub mod request;
 pub mod ring;
 pub mod shedding;
 pub mod skew;
+pub mod topic_filter;
 pub mod transfer;
 pub mod version;
 pub mod yielding;

@@ -152,6 +152,12 @@ pub enum Mutant {
     /// A node keeps its subscribers although it has missed published messages.
     #[cfg(feature = "mutants")]
     IgnoreMessageGap,
+    /// A subscription is confirmed before the nodes that publish know of it.
+    #[cfg(feature = "mutants")]
+    ConfirmSubscriptionEarly,
+    /// A publisher keeps using the filter of a node that no longer answers its pings.
+    #[cfg(feature = "mutants")]
+    UseLapsedFilter,
     /// A blocked client does not look at its keys again once their primaries know that it waits.
     #[cfg(feature = "mutants")]
     SkipCheckAfterRegistration,

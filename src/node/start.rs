@@ -196,6 +196,7 @@ impl Node {
     /// all writes to disk.
     pub async fn stop(self) {
         let patience = Duration::from_millis(self.handle.config.node.timing.drain_timeout_ms);
+        self.handle.release_filters();
         // Drain concurrently, so that more arbiters do not lengthen the shutdown.
         let draining = self.handle.coordinators.iter().map(|coordinator| actix_rt::spawn(coordinator.send(Drain)));
         let deadline = now() + patience;

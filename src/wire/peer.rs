@@ -10,6 +10,7 @@ use kv_core::collection::Kind;
 use kv_core::id::{Epoch, NodeId, Partition, StoreId};
 use kv_core::key::Key;
 use kv_core::request::{Failure, Request, Value};
+use kv_core::topic_filter::FilterUpdate;
 use kv_core::transfer::log_search::{LogPage, LogQuery};
 use kv_core::version::{Context, Timestamp};
 use serde::{Deserialize, Serialize};
@@ -84,6 +85,10 @@ pub enum PeerRequest {
     /// Asks for a `Wake` for the keys with these tokens. Answered by `Receivers`. If it is lost, waiters notice an
     /// element later. Since version 6.
     AwaitKeys { tokens: Vec<u64> },
+    /// Answered by `Filter`: at once if `is_first`, and otherwise when the receiver's subscriptions change. It also
+    /// acknowledges the previous answer. The sender uses the filter until `lease_ms` after each ping on this link, so
+    /// zero ends that, and is not answered. Since version 6.
+    FollowFilter { is_first: bool, lease_ms: u32 },
 }
 
 /// The requests of anti-entropy and transfers that [`crate::exchange`] lacks.
@@ -265,6 +270,7 @@ pub enum PeerResponse {
     Workload(Box<WorkloadReport>),
     Stats(Box<StatsReport>),
     Log(Box<LogPage>),
+    Filter(Box<FilterUpdate>),
     /// Each object of `rest` needs a request of its own.
     Ingested {
         rest: Vec<(Key, Bytes)>,
@@ -289,6 +295,7 @@ impl PeerRequest {
             | PeerRequest::Messages(_)
             | PeerRequest::ExpectRepeat { .. }
             | PeerRequest::AwaitKeys { .. }
+            | PeerRequest::FollowFilter { .. }
             | PeerRequest::Repair { .. } => VERSION_6,
             PeerRequest::EnableCollections
             | PeerRequest::Wake { .. }
@@ -307,6 +314,7 @@ impl PeerRequest {
             | PeerRequest::Workload
             | PeerRequest::InvalidateFunctions
             | PeerRequest::ExpectRepeat { .. }
+            | PeerRequest::FollowFilter { .. }
             | PeerRequest::Stats => 0,
             PeerRequest::Messages(batch) => batch.messages.iter().map(Publication::weight).sum(),
             PeerRequest::Clients(query) => query.filters.iter().map(ClientFilter::weight).sum(),
@@ -344,6 +352,7 @@ impl PeerResponse {
             PeerResponse::Endpoint(found) => found.as_ref().map_or(0, |found| size_of::<Endpoint>() + found.host.len()),
             PeerResponse::Opened { object, .. } => object.as_ref().map_or(0, Bytes::len),
             PeerResponse::Group(response) => response.as_ref().map_or(0, Bytes::len),
+            PeerResponse::Filter(update) => size_of_val(&update.added[..]) + size_of_val(&update.removed[..]),
             PeerResponse::Log(page) => page.weight(),
             PeerResponse::Ingested { rest } => weight_of(rest),
             PeerResponse::Sizes(sizes) => sizes.weight(),

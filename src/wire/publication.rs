@@ -38,13 +38,17 @@ pub struct Position {
     pub number: u64,
 }
 
-/// Consecutive messages, possibly none. The sender no longer has earlier ones.
+/// Of the messages from `first` to before `end`, those that the receiver may have subscribers for. The sender no longer
+/// has earlier ones.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct MessageBatch {
     pub source: Source,
     pub first: Position,
+    pub end: u64,
     /// The receiver has acknowledged those earlier messages that were published after this time, in milliseconds since
     /// 1970. One that has started since then has missed none.
     pub complete_since_ms: u64,
     pub messages: Vec<Publication>,
+    /// One for each message, ascending.
+    pub numbers: Vec<u64>,
 }

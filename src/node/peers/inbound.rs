@@ -126,6 +126,7 @@ impl Inbound {
                 for message in messages {
                     match message? {
                         ToReplica::Ping(ping) => {
+                            self.requests.on_ping();
                             let pong = heartbeat::answer(ping, self.node.env.own_wall_ms());
                             let _ = self.outbox.push(ToCoordinator::Pong(pong));
                         }

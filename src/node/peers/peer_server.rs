@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use kv_core::collection::PageError;
 use kv_core::id::StoreId;
@@ -13,19 +14,23 @@ use tokio::sync::Mutex;
 use crate::NodeHandle;
 use crate::groups::Responder;
 use crate::peers::outbox::Outbox;
-use crate::redis::Feature;
+use crate::redis::{Feature, LinkId};
 
 #[derive(Clone)]
 pub(crate) struct PeerServer {
     node: NodeHandle,
-    from: StoreId,
+    link: LinkId,
     outbox: Arc<Outbox<ToCoordinator>>,
     long_turn: Arc<Mutex<()>>,
 }
 
 impl PeerServer {
     pub fn new(node: NodeHandle, from: StoreId, outbox: Arc<Outbox<ToCoordinator>>) -> PeerServer {
-        PeerServer { node, from, outbox, long_turn: Arc::default() }
+        PeerServer { link: node.redis.broker.filter.on_link(from), node, outbox, long_turn: Arc::default() }
+    }
+
+    pub fn on_ping(&self) {
+        self.node.redis.broker.filter.on_ping(self.link);
     }
 
     /// Runs on the link's event loop, so a request that waits or computes for long continues elsewhere.
@@ -41,17 +46,21 @@ impl PeerServer {
             PeerRequest::Group(message) => {
                 let responder = Responder::new(id, self.outbox.clone());
                 if let Ok(groups) = redis.groups.get() {
-                    groups.serve(self.from, message, responder);
+                    groups.serve(self.link.from, message, responder);
                 }
             }
             PeerRequest::AwaitKeys { tokens } => {
-                redis.waiters.routes.register(self.from, tokens);
+                redis.waiters.routes.register(self.link.from, tokens);
                 respond(PeerResponse::Receivers(0));
             }
             PeerRequest::Wake { key, kind } => redis.waiters.wake(key, kind),
             PeerRequest::Publish { kind, channel, payload } => {
                 let on_done = move |counts: Vec<u64>| respond(PeerResponse::Receivers(counts[0]));
                 node.deliver(vec![Publication { kind, channel, payload }], on_done);
+            }
+            PeerRequest::FollowFilter { is_first, lease_ms } => {
+                let respond = move |update| respond(PeerResponse::Filter(Box::new(update)));
+                redis.broker.filter.follow(self.link, is_first, Duration::from_millis(lease_ms.into()), respond);
             }
             PeerRequest::Messages(batch) => {
                 node.receive_messages(*batch, move |counts| respond(PeerResponse::Delivered(counts)))

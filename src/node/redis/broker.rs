@@ -1,7 +1,5 @@
 //! Delivers published messages to the subscribers that are connected to this node.
 //!
-//! Every node receives every message, so no node needs to know another's subscriptions.
-//!
 //! A message is matched against every pattern. Messages that take more than one slice of work join a backlog, and so do
 //! all later ones, which keeps them in order. A task delivers one slice of the backlog per turn of its event loop.
 
@@ -12,11 +10,13 @@ use std::sync::{Arc, Mutex};
 use bytes::Bytes;
 use kv_core::access::{Need, Right};
 use kv_core::key::DEFAULT_BUCKET;
+use kv_core::topic_filter::{Slot, channel_slot};
 use kv_wire::peer::TopicKind;
 use kv_wire::publication::Publication;
 
 use super::lock;
 use super::mailbox::{Event, Mailbox};
+use super::own_filter::{FilterVersion, OwnFilter};
 use crate::clients::access::Caller;
 
 /// Each node publishes on this channel for its own Sentinel clients.
@@ -59,6 +59,9 @@ pub type Matcher = Arc<dyn Fn(&[u8]) -> bool + Send + Sync>;
 struct Topic {
     /// For a pattern.
     matcher: Option<Matcher>,
+    /// Its slot in the filter, unless other nodes send its messages anyway.
+    slot: Option<Slot>,
+    version: FilterVersion,
     /// By connection ID.
     subscribers: BTreeMap<u64, Arc<Mailbox>>,
 }
@@ -67,6 +70,7 @@ struct Topic {
 pub struct Broker {
     topics: Arc<Mutex<[BTreeMap<Bytes, Topic>; 3]>>,
     backlog: Arc<Mutex<Backlog>>,
+    pub(crate) filter: Arc<OwnFilter>,
 }
 
 #[derive(Default)]
@@ -81,6 +85,8 @@ struct Backlog {
 struct Delivery {
     /// The first is in progress.
     messages: VecDeque<Publication>,
+    /// Newer topics do not get these messages, because their publisher may skip the following ones.
+    version_max: FilterVersion,
     /// The last pattern that has been tried for it, or `Unbounded` if it has not been begun.
     after: Bound<Bytes>,
     /// For each message, including those that are done.
@@ -97,6 +103,9 @@ impl Delivery {
 
     /// Permissions are checked for each message, so a revocation applies at once.
     fn send(&mut self, kind: TopicKind, (name, topic): (&Bytes, &Topic)) {
+        if topic.version > self.version_max {
+            return;
+        }
         let Publication { channel, payload, .. } = &self.messages[0];
         let index = self.receivers.len() - self.messages.len();
         for mailbox in topic.subscribers.values().filter(|mailbox| may_see(&mailbox.caller(), channel, Some(payload))) {
@@ -126,21 +135,26 @@ pub struct Subscription<'a> {
 }
 
 impl Broker {
-    /// Queues the confirmation before any message. `remaining` counts the connection's subscriptions.
-    pub fn subscribe(&self, subscription: Subscription, remaining: usize, matcher: Option<Matcher>) {
+    /// Queues the confirmation before any message. `remaining` counts the connection's subscriptions. A pattern comes
+    /// with the slot of its prefix.
+    pub fn subscribe(&self, subscription: Subscription, remaining: usize, pattern: Option<(Matcher, Slot)>) {
         let Subscription { connection, mailbox, kind, topic } = subscription;
         let mut topics = lock(&self.topics);
-        let entry = topics[kind as usize].entry(topic.clone());
-        let subscribers = &mut entry.or_insert(Topic { matcher, subscribers: BTreeMap::new() }).subscribers;
+        let Topic { subscribers, version, .. } = topics[kind as usize].entry(topic.clone()).or_insert_with(|| {
+            let (matcher, slot) = pattern.unzip();
+            let slot = slot.or_else(|| (*topic != SWITCH_CHANNEL).then(|| channel_slot(topic)));
+            Topic { matcher, slot, version: slot.map_or(0, |slot| self.filter.add(slot)), subscribers: BTreeMap::new() }
+        });
         subscribers.insert(connection, mailbox.clone());
-        mailbox.push(Event::Subscribed { kind, topic: topic.clone(), remaining });
+        mailbox.push(Event::Subscribed { kind, topic: topic.clone(), remaining, version: *version });
     }
 
     pub fn unsubscribe(&self, Subscription { connection, kind, topic, .. }: Subscription) {
         let topics = &mut lock(&self.topics)[kind as usize];
-        if let Some(Topic { subscribers, .. }) = topics.get_mut(topic) {
+        if let Some(Topic { subscribers, slot, .. }) = topics.get_mut(topic) {
             subscribers.remove(&connection);
             if subscribers.is_empty() {
+                slot.iter().for_each(|slot| self.filter.remove(*slot));
                 topics.remove(topic);
             }
         }
@@ -158,11 +172,13 @@ impl Broker {
     pub(super) fn deliver(
         &self,
         messages: Vec<Publication>,
+        version_max: FilterVersion,
         backlog_bytes_max: usize,
         on_done: impl FnOnce(Vec<u64>) + Send + 'static,
     ) {
         let (receivers, on_done) = (vec![0; messages.len()], Box::new(on_done));
-        let mut delivery = Delivery { messages: messages.into(), after: Bound::Unbounded, receivers, cost: 0, on_done };
+        let mut delivery =
+            Delivery { messages: messages.into(), version_max, after: Bound::Unbounded, receivers, cost: 0, on_done };
         let is_next = delivery.messages.is_empty() || !lock(&self.backlog).has_task;
         if is_next && self.advance(&mut delivery) {
             return delivery.finish();

@@ -7,7 +7,7 @@ use std::task::Waker;
 use bytes::Bytes;
 use kv_wire::peer::TopicKind;
 
-use super::lock;
+use super::{FilterVersion, lock};
 use crate::clients::access::Caller;
 
 /// A queued message's share of the queue, and the bookkeeping of its two allocations.
@@ -24,11 +24,13 @@ pub enum Event {
         channel: Bytes,
         payload: Bytes,
     },
-    /// `remaining` counts the connection's subscriptions afterwards.
+    /// `remaining` counts the connection's subscriptions afterwards. The client must not receive this before
+    /// `NodeHandle::await_subscriptions` has resolved for `version`.
     Subscribed {
         kind: TopicKind,
         topic: Bytes,
         remaining: usize,
+        version: FilterVersion,
     },
     Unsubscribed {
         kind: TopicKind,

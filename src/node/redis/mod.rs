@@ -5,7 +5,8 @@
 //! | `gate` | whether every member supports collections, and streams |
 //! | `older_peers` | the members that need large collections whole |
 //! | `waiters`, `wake_routes` | the clients that are blocked on a key, and the nodes that have them |
-//! | `publisher`, `receiver` | both ends of the numbered pub/sub messages between nodes |
+//! | `publisher`, `peer_queue`, `receiver` | both ends of the numbered pub/sub messages between nodes |
+//! | `own_filter`, `peer_filters` | which nodes may have subscribers of a channel |
 //! | `broker`, `mailbox` | this node's subscriptions, and each subscriber's queue |
 //! | `repeats` | the commands that a Cluster client sends to every primary |
 //! | `unresolved` | the keys whose last write had an unknown outcome |
@@ -18,6 +19,9 @@ pub mod broker;
 mod gate;
 pub mod mailbox;
 mod older_peers;
+mod own_filter;
+mod peer_filters;
+mod peer_queue;
 mod publisher;
 mod receiver;
 mod repeats;
@@ -41,6 +45,9 @@ use kv_wire::peer::{ClientFilter, ClientQuery, MatchedClients};
 use self::broker::Broker;
 pub use self::gate::{Feature, FeatureGate};
 use self::older_peers::OlderPeers;
+pub use self::own_filter::FilterVersion;
+pub(crate) use self::own_filter::LinkId;
+use self::peer_filters::PeerFilters;
 use self::publisher::ClientPublishers;
 pub use self::publisher::Publisher;
 use self::receiver::Positions;
@@ -68,6 +75,7 @@ pub struct RedisState {
     pub scripts: script_cache::ScriptCache,
     pub broker: Broker,
     pub(crate) publishers: ClientPublishers,
+    pub(crate) peer_filters: PeerFilters,
     positions: Mutex<Positions>,
     pub repeats: ExpectedRepeats,
     pub discovery: Discovery,
@@ -93,6 +101,7 @@ impl RedisState {
             scripts: Default::default(),
             broker,
             publishers: ClientPublishers::default(),
+            peer_filters: PeerFilters::default(),
             positions: Mutex::default(),
             repeats: ExpectedRepeats::default(),
             discovery,

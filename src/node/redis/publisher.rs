@@ -1,28 +1,29 @@
-//! Sends the messages of one [`Source`] to every node.
+//! Sends the messages of one [`Source`] to the nodes that [may have subscribers](super::peer_filters).
 //!
 //! Each peer has a queue, and one batch of it in flight, so a burst of messages cannot fill the link. A batch is sent
 //! again until it is acknowledged. Messages that exceed the queue's limits are discarded, and the peer's
 //! [receiver](super::receiver) notices that from the numbers.
+//!
+//! No message is skipped while an earlier one is in flight, which could reach a new subscriber that then misses it.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
-use kv_core::id::{NodeId, StoreId};
+use kv_core::id::{Epoch, NodeId, StoreId};
 use kv_wire::peer::{PeerRequest, PeerResponse, TopicKind};
 use kv_wire::publication::{MessageBatch, Position, Publication, Source};
-use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
+use tokio::sync::mpsc::unbounded_channel;
 use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout_at};
 
+use super::peer_queue::{Chunk, Counts, PeerQueue};
 use super::{Feature, lock};
 use crate::NodeHandle;
-use crate::runtime::env::{Moment, now};
+use crate::runtime::env::now;
 
-/// How long messages are kept for a peer that cannot be reached.
-pub(super) const RETENTION: Duration = Duration::from_secs(10);
 /// The subscribers of a peer that takes longer are not counted. They still receive the message.
 const COUNT_TIMEOUT: Duration = Duration::from_secs(1);
 /// The link detects a dead peer much sooner.
@@ -43,32 +44,19 @@ pub struct Publisher {
 
 struct State {
     next: Position,
-    queues: BTreeMap<StoreId, Arc<Mutex<Queue>>>,
-}
-
-struct Queue {
-    chunks: VecDeque<Chunk>,
-    bytes: usize,
-    /// Of the first queued message.
-    first: Position,
-    /// See [`MessageBatch::complete_since_ms`].
-    complete_since_ms: u64,
-    has_sender: bool,
-}
-
-/// Messages that were published together, and fit in one batch.
-#[derive(Clone)]
-struct Chunk {
-    messages: Arc<[Publication]>,
-    bytes: usize,
-    published: Moment,
-    /// Takes the number of the first message, and each message's count of receivers.
-    counts: Option<UnboundedSender<(u64, Vec<u64>)>>,
+    /// The ring that `queues` is for, and whether all its members have filters.
+    members: Option<(Epoch, bool)>,
+    queues: BTreeMap<StoreId, Arc<Mutex<PeerQueue>>>,
 }
 
 impl Publisher {
     pub fn new(source: Source, arbiter: usize, next: Position, previous_ms: u64) -> Publisher {
-        Publisher { source, arbiter, previous_ms, state: Mutex::new(State { next, queues: BTreeMap::new() }) }
+        Publisher {
+            source,
+            arbiter,
+            previous_ms,
+            state: Mutex::new(State { next, members: None, queues: BTreeMap::new() }),
+        }
     }
 
     pub fn next_number(&self) -> u64 {
@@ -90,96 +78,50 @@ impl Publisher {
         }));
         let ((counts, mut remote), (done, local)) = (unbounded_channel(), oneshot::channel());
         let (first, deadline) = (self.enqueue(node, &messages, &counts), now() + COUNT_TIMEOUT);
-        let batch = MessageBatch { source: self.source, first, complete_since_ms: self.previous_ms, messages };
+        let (source, end) = (self.source, first.number + messages.len() as u64);
+        let numbers = (first.number..end).collect();
+        let batch = MessageBatch { source, first, end, complete_since_ms: self.previous_ms, messages, numbers };
         node.receive_messages(batch, move |counts| _ = done.send(counts));
         async move {
             let mut totals = local.await.unwrap_or_default();
-            while let Ok(Some((number, counts))) = timeout_at(deadline, remote.recv()).await {
-                let totals = totals.iter_mut().skip((number - first.number) as usize);
-                totals.zip(counts).for_each(|(total, count)| *total += count);
+            while let Ok(Some((number, count))) = timeout_at(deadline, remote.recv()).await {
+                totals.get_mut((number - first.number) as usize).into_iter().for_each(|total| *total += count);
             }
             totals
         }
     }
 
     /// Returns the position of the first message.
-    fn enqueue(
-        &self,
-        node: &NodeHandle,
-        messages: &[Publication],
-        counts: &UnboundedSender<(u64, Vec<u64>)>,
-    ) -> Position {
-        let (State { next, queues }, view) = (&mut *lock(&self.state), node.ring.load());
-        let (first, chunks) = (*next, split(messages, batch_bytes_max(node)));
+    fn enqueue(&self, node: &NodeHandle, messages: &[Publication], counts: &Counts) -> Position {
+        let State { next, members, queues } = &mut *lock(&self.state);
+        let (first, chunks) = (*next, Chunk::split(messages, self.source, next.number, batch_bytes_max(node)));
         next.number += messages.len() as u64;
-        queues.retain(|store, _| is_peer(node, *store));
-        for peer in view.ring.members().iter().map(|member| member.store).filter(|store| is_peer(node, *store)) {
-            let shared = queues.entry(peer).or_insert_with(|| Arc::new(Queue::new(first, self.previous_ms).into()));
-            let (mut queue, is_reachable) = (lock(shared), node.inner.health.load().contains(&peer));
-            while queue.bytes > node.config.node.limits.link_queue_bytes_max as usize {
-                queue.discard_oldest(node.env.wall_ms());
-            }
+        let current @ (_, has_filters) = (node.ring.load().ring.epoch, node.redis.gate.allows(Feature::Version6));
+        if members.replace(current) != Some(current) {
+            let (peers, new) = (peers(node), || Arc::new(PeerQueue::new(first, self.previous_ms).into()));
+            *queues = peers.iter().map(|peer| (*peer, queues.remove(peer).unwrap_or_else(new))).collect();
+            node.follow_filters(if has_filters { &peers } else { &[] });
+        }
+        let (filters, boot_time) = (node.redis.peer_filters.read(), node.env.boot_time());
+        for (&peer, shared) in &*queues {
+            let (mut queue, filter) = (lock(shared), filters.of(peer, boot_time));
+            queue.end = next.number;
+            queue.needs_position |= chunks.is_empty();
+            queue.make_room(node.config.node.limits.link_queue_bytes_max as usize, || node.env.wall_ms());
             for chunk in &chunks {
-                queue.bytes += chunk.bytes;
-                queue.chunks.push_back(Chunk { counts: is_reachable.then(|| counts.clone()), ..chunk.clone() });
+                if chunk.is_needed(filter) {
+                    let is_reachable = node.inner.health.load().binary_search(&peer).is_ok();
+                    queue.push(chunk, is_reachable.then(|| counts.clone()));
+                } else if queue.has_sender {
+                    queue.push(chunk, None);
+                }
             }
-            if !std::mem::replace(&mut queue.has_sender, true) {
+            if !queue.is_idle() && !std::mem::replace(&mut queue.has_sender, true) {
                 let (node, queue) = (node.clone(), shared.clone());
                 actix_rt::spawn(Sender { node, source: self.source, arbiter: self.arbiter, peer, queue }.run());
             }
         }
         first
-    }
-}
-
-impl Queue {
-    fn new(first: Position, complete_since_ms: u64) -> Queue {
-        Queue { chunks: VecDeque::new(), bytes: 0, first, complete_since_ms, has_sender: false }
-    }
-
-    fn next_batch(&self, source: Source, bytes_max: usize) -> MessageBatch {
-        let (mut messages, mut bytes) = (vec![], 0);
-        for chunk in &self.chunks {
-            bytes += chunk.bytes;
-            if bytes > bytes_max && !messages.is_empty() {
-                break;
-            }
-            messages.extend_from_slice(&chunk.messages);
-        }
-        MessageBatch { source, first: self.first, complete_since_ms: self.complete_since_ms, messages }
-    }
-
-    /// `counts` is the answer to the batch from `first`, part of which may have been discarded meanwhile.
-    fn on_acknowledged(&mut self, first: u64, counts: &[u64]) {
-        while let number = self.first.number
-            && let Some(rest @ [_, ..]) = counts.get((number - first) as usize..)
-            && let Some(chunk) = self.pop()
-        {
-            if let Some(publisher) = chunk.counts {
-                // The publisher may have stopped waiting.
-                let _ = publisher.send((number, rest.iter().copied().take(chunk.messages.len()).collect()));
-            }
-        }
-    }
-
-    fn on_failure(&mut self, now_ms: u64) {
-        while self.chunks.front().is_some_and(|chunk| chunk.published.elapsed() > RETENTION) {
-            self.discard_oldest(now_ms);
-        }
-        self.chunks.iter_mut().for_each(|chunk| chunk.counts = None);
-    }
-
-    fn discard_oldest(&mut self, now_ms: u64) {
-        if let Some(chunk) = self.pop() {
-            self.complete_since_ms = now_ms.saturating_sub(chunk.published.elapsed().as_millis() as u64);
-        }
-    }
-
-    fn pop(&mut self) -> Option<Chunk> {
-        let chunk = self.chunks.pop_front()?;
-        self.bytes -= chunk.bytes;
-        self.first.number += chunk.messages.len() as u64;
-        Some(chunk)
     }
 }
 
@@ -189,21 +131,21 @@ struct Sender {
     source: Source,
     arbiter: usize,
     peer: StoreId,
-    queue: Arc<Mutex<Queue>>,
+    queue: Arc<Mutex<PeerQueue>>,
 }
 
 impl Sender {
     async fn run(self) {
-        loop {
-            let batch = lock(&self.queue).next_batch(self.source, batch_bytes_max(&self.node));
-            let first = batch.first.number;
-            if let Some(counts) = self.send(batch).await {
-                let mut queue = lock(&self.queue);
-                queue.on_acknowledged(first, &counts);
-                queue.has_sender = !queue.chunks.is_empty() || queue.first.number > first + counts.len() as u64;
-                if !queue.has_sender {
-                    return;
+        while self.has_work() {
+            let Some(batch) = self.next_batch() else {
+                if !lock(&self.queue).is_idle() {
+                    tokio::task::yield_now().await;
                 }
+                continue;
+            };
+            let (end, numbers) = (batch.end, batch.numbers.clone());
+            if let Some(counts) = self.send(batch).await {
+                lock(&self.queue).on_acknowledged(end, numbers.into_iter().zip(counts));
             } else {
                 lock(&self.queue).on_failure(self.node.env.wall_ms());
                 let has_publisher = Arc::strong_count(&self.queue) > 1;
@@ -213,6 +155,18 @@ impl Sender {
                 sleep(RETRY_DELAY).await;
             }
         }
+    }
+
+    fn has_work(&self) -> bool {
+        let mut queue = lock(&self.queue);
+        queue.has_sender = !queue.is_idle();
+        queue.has_sender
+    }
+
+    fn next_batch(&self) -> Option<MessageBatch> {
+        let filters = self.node.redis.peer_filters.read();
+        let mut queue = lock(&self.queue);
+        queue.next_batch(self.source, filters.of(self.peer, self.node.env.boot_time()), batch_bytes_max(&self.node))
     }
 
     async fn send(&self, batch: MessageBatch) -> Option<Vec<u64>> {
@@ -243,27 +197,18 @@ impl Sender {
     }
 }
 
+pub(super) fn peers(node: &NodeHandle) -> Vec<StoreId> {
+    node.ring.load().ring.members().iter().map(|member| member.store).filter(|store| is_peer(node, *store)).collect()
+}
+
 /// A replaced store has no node.
-fn is_peer(node: &NodeHandle, store: StoreId) -> bool {
+pub(super) fn is_peer(node: &NodeHandle, store: StoreId) -> bool {
     store != node.start.store && node.ring.load().ring.member(store).is_some_and(|member| member.node != NodeId::NONE)
 }
 
 fn batch_bytes_max(node: &NodeHandle) -> usize {
     let limits = &node.config.node.limits;
     BATCH_BYTES_MAX.min(limits.link_queue_bytes_max as usize / 8).min(limits.message_bytes_max as usize / 8)
-}
-
-fn split(mut messages: &[Publication], bytes_max: usize) -> Vec<Chunk> {
-    let mut chunks = vec![];
-    while !messages.is_empty() {
-        let (mut count, mut bytes) = (0, 0);
-        while count < messages.len() && bytes < bytes_max {
-            (count, bytes) = (count + 1, bytes + messages[count].weight());
-        }
-        chunks.push(Chunk { messages: messages[..count].into(), bytes, published: now(), counts: None });
-        messages = &messages[count..];
-    }
-    chunks
 }
 
 /// The publishers of this node's clients, by arbiter.

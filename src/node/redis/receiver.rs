@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use kv_core::mutant;
 use kv_wire::publication::{MessageBatch, Position, Publication, Source};
 
-use super::lock;
+use super::{FilterVersion, lock};
 use crate::NodeHandle;
 
 /// The position of each source's next message.
@@ -28,13 +28,13 @@ impl Positions {
     /// `started_ms` is when this node started.
     fn advance(&mut self, batch: &MessageBatch, started_ms: u64) -> Arrival {
         let (first, count, expected) = (batch.first, batch.messages.len(), self.0.get(&batch.source).copied());
-        let end = Position { number: first.number + count as u64, ..first };
+        let end = Position { number: batch.end, ..first };
         self.0.insert(batch.source, expected.map_or(end, |expected| expected.max(end)));
         match expected {
             Some(expected) if end <= expected => Arrival::InOrder { duplicates: count },
-            Some(expected) if first <= expected || first.number == expected.number => {
-                Arrival::InOrder { duplicates: (expected.number - first.number) as usize }
-            }
+            Some(expected) if first <= expected || first.number == expected.number => Arrival::InOrder {
+                duplicates: batch.numbers.iter().take(count).filter(|it| **it < expected.number).count(),
+            },
             None if batch.complete_since_ms < started_ms => Arrival::InOrder { duplicates: 0 },
             _ if first.number == 0 || mutant!(IgnoreMessageGap) => Arrival::InOrder { duplicates: 0 },
             _ => Arrival::AfterGap,
@@ -54,12 +54,22 @@ impl NodeHandle {
             }
         };
         batch.messages.drain(..duplicates);
-        self.deliver(batch.messages, move |counts| on_done([vec![0; duplicates], counts].concat()));
+        let version_max = match batch.source {
+            Source::Node { store, .. } => self.redis.broker.filter.version_at(store),
+            // Any node may publish the next message.
+            Source::Group { .. } => self.confirmed_filter_version(),
+        };
+        let on_done = move |counts| on_done([vec![0; duplicates], counts].concat());
+        self.redis.broker.deliver(batch.messages, version_max, self.backlog_bytes_max(), on_done);
     }
 
     /// Like [`NodeHandle::receive_messages`], for messages without numbers.
     pub(crate) fn deliver(&self, messages: Vec<Publication>, on_done: impl FnOnce(Vec<u64>) + Send + 'static) {
-        self.redis.broker.deliver(messages, self.config.node.limits.link_queue_bytes_max as usize, on_done);
+        self.redis.broker.deliver(messages, FilterVersion::MAX, self.backlog_bytes_max(), on_done);
+    }
+
+    fn backlog_bytes_max(&self) -> usize {
+        self.config.node.limits.link_queue_bytes_max as usize
     }
 }
 
@@ -74,6 +84,8 @@ mod tests {
         MessageBatch {
             source: Source::Group { id: 1, generation: 0 },
             first: Position { term, number },
+            end: number + count as u64,
+            numbers: (number..).take(count).collect(),
             complete_since_ms: 100,
             messages: vec![Publication { kind: TopicKind::Channel, channel: "a".into(), payload: "b".into() }; count],
         }
@@ -90,6 +102,12 @@ mod tests {
             ("a leader that failed before it sent", batch(3, 6, 0), AfterGap),
             ("its late message", batch(2, 5, 1), InOrder { duplicates: 1 }),
             ("a restarted node", batch(4, 0, 1), InOrder { duplicates: 0 }),
+            (
+                "skipped messages",
+                MessageBatch { end: 9, numbers: vec![5], ..batch(4, 1, 1) },
+                InOrder { duplicates: 0 },
+            ),
+            ("their retry", MessageBatch { end: 10, numbers: vec![5, 9], ..batch(4, 1, 2) }, InOrder { duplicates: 1 }),
         ] {
             assert_eq!(positions.advance(&batch, 0), arrival, "{case}");
         }

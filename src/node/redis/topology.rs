@@ -16,7 +16,7 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 
 use super::broker::SWITCH_CHANNEL;
-use super::publisher::RETENTION;
+use super::peer_queue::RETENTION;
 use crate::NodeHandle;
 
 /// A slower peer is left out. ioredis waits one second for the slots.

@@ -8,6 +8,7 @@ use std::task::{Context, Poll};
 
 use futures_util::FutureExt;
 use futures_util::future::LocalBoxFuture;
+use kv_node::redis::FilterVersion;
 use kv_node::redis::mailbox::{Event, Mailbox, OVERFLOW};
 use kv_resp::{Protocol, Reply};
 use tokio::sync::watch;
@@ -27,6 +28,8 @@ pub struct Background {
     stop: LocalBoxFuture<'static, ()>,
     pub idle_timer: Option<Pin<Box<Sleep>>>,
     pub subscriber: Option<Arc<Mailbox>>,
+    /// Holds back the output, which confirms subscriptions, until the nodes that publish know of them.
+    unconfirmed: Option<(FilterVersion, LocalBoxFuture<'static, ()>)>,
     pub protocol: Protocol,
     pub is_subscribed: bool,
     pub is_monitor: bool,
@@ -48,6 +51,7 @@ impl Background {
             stop: async move { _ = stop.changed().await }.boxed_local(),
             idle_timer: None,
             subscriber: None,
+            unconfirmed: None,
             protocol: session.protocol,
             is_subscribed: false,
             is_monitor: false,
@@ -82,7 +86,9 @@ impl Background {
         if self.pipeline.replies.bytes() > 2 * message_bytes_max {
             self.socket.fail(io::Error::other("its unread replies exceed twice limits.message_bytes_max"));
         }
-        let is_sent = self.socket.poll_write(cx, &mut self.pipeline.replies.output).is_ready();
+        self.unconfirmed.take_if(|(_, confirmed)| confirmed.poll_unpin(cx).is_ready());
+        let is_sent =
+            !self.has_unconfirmed() && self.socket.poll_write(cx, &mut self.pipeline.replies.output).is_ready();
         if !is_sent && (self.pipeline.is_backlogged() || self.is_finishing) {
             self.socket.read_ahead(cx, message_bytes_max / 2);
         }
@@ -102,6 +108,13 @@ impl Background {
         let Some(mailbox) = &self.subscriber else { return };
         let (replies, limits) = (&mut self.pipeline.replies, &self.channel.node.config.node.limits);
         let push = |event: Event| {
+            if let Event::Subscribed { version, .. } = event
+                && self.unconfirmed.as_ref().is_none_or(|(awaited, _)| *awaited < version)
+            {
+                let channel = self.channel.clone();
+                self.unconfirmed =
+                    Some((version, Box::pin(async move { channel.node.await_subscriptions(version).await })));
+            }
             let fits =
                 !matches!(event, Event::Message { .. }) || replies.bytes() <= limits.link_queue_bytes_max as usize;
             if fits {
@@ -150,6 +163,18 @@ impl Background {
                 self.poll(cx);
             }
             ready_if(condition(&self.pipeline))
+        })
+        .await;
+    }
+
+    pub fn has_unconfirmed(&self) -> bool {
+        self.unconfirmed.is_some()
+    }
+
+    pub async fn until_confirmed(&mut self) {
+        poll_fn(|cx| {
+            self.poll(cx);
+            ready_if(!self.has_unconfirmed())
         })
         .await;
     }

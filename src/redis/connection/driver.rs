@@ -97,6 +97,9 @@ impl Connection {
             if let Some(observation) = observation {
                 self.recorder().publish(*observation);
             }
+            if self.background.has_unconfirmed() && !matches!(dispatch, Dispatch::Subscription(_)) {
+                self.background.until_confirmed().await;
+            }
             let plan = match dispatch {
                 Dispatch::Planned(plan) => plan,
                 waiting => match Box::pin(self.wait_for_plan(waiting, &mut trace)).await {
@@ -232,6 +235,8 @@ impl Connection {
             match self.background.socket.input.next(session.is_trusted(), session.client.limits()) {
                 Ok(Some(words)) => return Some(words),
                 Ok(None) if self.background.socket.is_input_closed => break,
+                // Further subscriptions could hold back the output indefinitely.
+                Ok(None) if self.background.has_unconfirmed() => self.background.until_confirmed().await,
                 Ok(None) => self.background.read().await,
                 Err(error) => {
                     self.reply(Reply::Error(format!("ERR Protocol error: {error}").into()));

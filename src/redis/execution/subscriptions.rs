@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use kv_core::access::Right;
+use kv_core::topic_filter::prefix_slot;
 use kv_node::redis::RedisState;
 use kv_node::redis::broker::{Matcher, Subscription, need};
 use kv_node::redis::mailbox::{Event, Mailbox};
@@ -69,8 +70,9 @@ impl Subscriptions {
             if self.topics[kind as usize].insert(topic.clone(), weight).is_none() {
                 self.bytes += weight;
             }
+            let slot = pattern.as_ref().map(|pattern| prefix_slot(pattern.prefix()));
             let matcher = pattern.map(|pattern| -> Matcher { Arc::new(move |channel| pattern.matches(channel)) });
-            self.redis.broker.subscribe(self.describe(kind, &topic), self.count(kind), matcher);
+            self.redis.broker.subscribe(self.describe(kind, &topic), self.count(kind), matcher.zip(slot));
             pacer.pace(weight).await;
         }
         Ok(())
@@ -147,7 +149,7 @@ pub fn push_reply(event: Event) -> Reply {
             let parts = (kind == TopicKind::Pattern).then_some(topic).into_iter().chain([channel, payload]);
             [name(["message", "pmessage", "smessage"], kind)].into_iter().chain(parts.map(Reply::Bulk)).collect()
         }
-        Event::Subscribed { kind, topic, remaining } => {
+        Event::Subscribed { kind, topic, remaining, .. } => {
             vec![name(["subscribe", "psubscribe", "ssubscribe"], kind), Reply::Bulk(topic), Reply::count(remaining)]
         }
         Event::Unsubscribed { kind, topic, remaining } => {

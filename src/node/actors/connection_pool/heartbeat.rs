@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use kv_config::Timing;
 use kv_core::id::StoreId;
+use kv_wire::heartbeat;
 use kv_wire::message::ToReplica;
 use tokio::sync::Notify;
 use tokio::time::{sleep, sleep_until};
@@ -103,7 +104,7 @@ impl Dialer {
             let sent_ms = self.beat();
             // If the outbox is full, the replies to its messages serve as heartbeats.
             let _ = outbox.push(ToReplica::Ping(sent_ms));
-            self.parts.stats.count_peer_requests(1);
+            self.parts.stats.count_ping();
             let pause = if silence.is_overdue { interval / OVERDUE_CHECKS } else { interval };
             sleep(pause).await;
             let silent = silence.check(self.last_seen.at(), self.last_seen.ago(self.started), pause);
@@ -131,6 +132,16 @@ impl Dialer {
         }
     }
 
+    pub(super) fn on_pong(&self, pong: u64) {
+        let Some(reading) = heartbeat::told(pong, self.beat()) else { return };
+        let (env, round_trip) = (&self.parts.env, Duration::from_millis(reading.round_trip_ms));
+        if let Some(redis) = self.redis.as_ref().filter(|_| self.parts.arbiter == 0) {
+            redis.peer_filters.on_pong(self.callee.store, round_trip, env.boot_time());
+        }
+        env.tell_clock(&self.callee, reading);
+        self.parts.stats.zones.set_round_trip(self.callee.store, Some(round_trip));
+    }
+
     /// `None` if it is due. A pool's links use the same times, so that its event loop wakes once for all of them.
     fn next_idle_ping(&self, sent_ms: u64, interval: Duration) -> Option<Moment> {
         let members = self.parts.ring.load().ring.members().len();
@@ -140,7 +151,7 @@ impl Dialer {
     }
 
     /// The ID of a ping is its send time in milliseconds, so that the reply gives the round-trip time.
-    pub(super) fn beat(&self) -> u64 {
+    fn beat(&self) -> u64 {
         self.started.elapsed().as_millis() as u64
     }
 }

@@ -14,7 +14,6 @@ use kv_core::ring::Member;
 use kv_wire::batch::{self, Batch};
 use kv_wire::dial::dial;
 use kv_wire::handshake::{Hello, Role, Welcome};
-use kv_wire::heartbeat;
 use kv_wire::message::{ReplicaError, ToCoordinator, ToReplica};
 use kv_wire::net::Stream;
 use kv_wire::peer::{PeerMessage, PeerRequest, RepairRequest};
@@ -123,6 +122,7 @@ impl Dialer {
     async fn exchange(&self, wire: Wire) -> io::Error {
         let Wire { mut reader, write, version, frame_bytes_max } = wire;
         let (attach, attached) = oneshot::channel();
+        self.redis.iter().for_each(|redis| redis.peer_filters.drop_filter(self.callee.store));
         self.last_seen.touch(self.started);
         self.pool.do_send(LinkEvent::Up { store: self.callee.store, version, attach });
         let Ok(outbox) = attached.await else { return io::ErrorKind::ConnectionAborted.into() };
@@ -167,14 +167,7 @@ impl Dialer {
                 answers.reserve(batch.capacity());
                 for answer in batch {
                     match answer? {
-                        ToCoordinator::Pong(pong) => {
-                            let Some(reading) = heartbeat::told(pong, self.beat()) else { continue };
-                            self.parts.env.tell_clock(&self.callee, reading);
-                            self.parts
-                                .stats
-                                .zones
-                                .set_round_trip(self.callee.store, Some(Duration::from_millis(reading.round_trip_ms)));
-                        }
+                        ToCoordinator::Pong(pong) => self.on_pong(pong),
                         answer => answers.push(answer),
                     }
                 }

@@ -28,7 +28,7 @@ use kv_wire::report::PeerReport;
 use tokio::sync::Notify;
 
 use self::heartbeat::LastSeen;
-pub(crate) use self::heartbeat::Probes;
+pub(crate) use self::heartbeat::{Probes, idle_period};
 use self::messages::{Called, LinkEvent, PeerConnected, PeersReported, ReportPeers};
 pub(crate) use self::reader::LinkReader;
 use crate::actors::ring_manager::RingChanged;
