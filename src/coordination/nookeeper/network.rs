@@ -3,7 +3,6 @@
 use std::io;
 use std::sync::{Arc, OnceLock};
 
-use openraft::RaftMetrics;
 use openraft::error::{
     InstallSnapshotError, NetworkError, PayloadTooLarge, RPCError, RaftError, RemoteError, Unreachable,
 };
@@ -12,6 +11,7 @@ use openraft::raft::{
     AppendEntriesRequest, AppendEntriesResponse, InstallSnapshotRequest, InstallSnapshotResponse, VoteRequest,
     VoteResponse,
 };
+use openraft::{Entry, EntryPayload, RaftMetrics};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -20,9 +20,13 @@ use super::link::Links;
 use super::link::message::{self, Answer, Call, RaftCall, SnapshotChunk};
 use super::timing::Timing;
 use super::types::{Endpoint, RaftId, Types};
+use crate::state::{Action, Command};
 
 /// Larger appends are split, so that a slow link carries each within its timeout.
 const APPEND_BYTES_MAX: usize = 256 << 10;
+
+/// Fewer nodes renew their sessions too rarely to gain from a delay.
+const MANY_NODES: u64 = 8;
 
 type Failure<E> = RPCError<RaftId, Endpoint, E>;
 
@@ -76,6 +80,15 @@ impl Network {
         std::future::pending().await
     }
 
+    /// Whether the peer, whose log ends at `index`, lacks less than one renewal of each node and has no vote.
+    fn is_current_learner_among_many(&self, index: u64) -> bool {
+        self.metrics.get().map(watch::Receiver::borrow).is_some_and(|metrics| {
+            let (members, last) = (&metrics.membership_config, metrics.last_log_index.unwrap_or(0));
+            let count = members.nodes().count() as u64;
+            count >= MANY_NODES && index + count > last && members.voter_ids().all(|voter| voter != self.to)
+        })
+    }
+
     /// The error for a failed peer or a response of the wrong type.
     fn strange<E: std::error::Error>(&self, answer: Answer) -> Failure<E> {
         Unreachable::new(&io::Error::other(match answer {
@@ -94,6 +107,8 @@ impl RaftNetwork<Types> for Network {
     ) -> Result<AppendEntriesResponse<RaftId>, Failure<RaftError<RaftId>>> {
         let (entries, last) = (request.entries.len(), request.prev_log_id.map(|id| id.index));
         let is_heartbeat = std::mem::replace(&mut self.has_appended, true) && entries == 0;
+        let may_pause = entries > 0 && request.entries.iter().all(is_renewal);
+        let end = request.entries.last().map_or(0, |entry| entry.log_id.index);
         let body = message::encode(&Call::Raft(RaftCall::Append(request)));
         if body.len() > APPEND_BYTES_MAX && entries > 1 {
             return Err(PayloadTooLarge::new_entries_hint(entries as u64 / 2).into());
@@ -106,6 +121,10 @@ impl RaftNetwork<Types> for Network {
                 return Err(NetworkError::new(&io::Error::other("new log entries replace the heartbeat")).into());
             }
         };
+        // Each append costs a learner an fsync, so the other nodes' renewals should share the next one.
+        if may_pause && self.is_current_learner_among_many(end) {
+            tokio::time::sleep(self.timing.heartbeat() / 2).await;
+        }
         match answer {
             Answer::Append(response) => Ok(response),
             other => Err(self.strange(other)),
@@ -147,6 +166,10 @@ impl RaftNetwork<Types> for Network {
     fn backoff(&self) -> Backoff {
         Backoff::new(std::iter::repeat(self.timing.heartbeat()))
     }
+}
+
+fn is_renewal(entry: &Entry<Types>) -> bool {
+    matches!(entry.payload, EntryPayload::Normal(Command { action: Action::Renew { .. }, .. }))
 }
 
 /// Handles a Raft RPC from another replica.

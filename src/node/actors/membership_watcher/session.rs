@@ -269,10 +269,10 @@ async fn renew(parts: &WatcherParts, session: &dyn Session, granted: Duration) -
     let (mut pause, patience) = (usual, granted.mul_f64(RENEWAL_SHARE));
     loop {
         sleep(pause).await;
-        let sent = now();
+        let (sent, period) = (now(), time_to_next_renewal(usual, parts.env.wall_ms()));
         let renewal = parts.lease.renew(&parts.env, granted, session.renew());
         pause = match timeout(patience, renewal).await {
-            Ok(Ok(())) => usual.saturating_sub(sent.elapsed()),
+            Ok(Ok(())) => period.saturating_sub(sent.elapsed()),
             Ok(Err(api::Error::SessionExpired)) => return Err(api::Error::SessionExpired.into()),
             Ok(Err(error)) => {
                 log::info!("cannot renew the coordination session, retrying: {error}");
@@ -284,6 +284,12 @@ async fn renew(parts: &WatcherParts, session: &dyn Session, granted: Duration) -
             }
         };
     }
+}
+
+/// At most `period`. All nodes renew at its multiples on the wall clock, so that their log entries share appends.
+fn time_to_next_renewal(period: Duration, wall_ms: u64) -> Duration {
+    let late = Duration::from_millis(wall_ms % (period.as_millis() as u64).max(1));
+    if late > period * 31 / 32 { period } else { period - late }
 }
 
 /// Exponential backoff with jitter, so that nodes that failed together do not retry together.
