@@ -1,7 +1,8 @@
 //! Finds the nodes that Sentinel and Cluster clients should use.
 //!
-//! Nothing is stored: for each command, a node asks its peers for their [`Endpoint`]s. The master and the slots depend
-//! only on the answers, so nodes that reach each other agree. Disagreement is safe, because any node serves any key.
+//! A node asks its peers for their [`Endpoint`]s. The master and the slots depend only on the answers, so nodes that
+//! reach each other agree. Disagreement is safe, because any node serves any key. In a large cluster, commands share
+//! the answers for a short time.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeSet, VecDeque};
@@ -9,6 +10,7 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
 use kv_config::FailoverConfig;
+use kv_core::id::StoreId;
 use kv_core::key::DEFAULT_BUCKET;
 use kv_wire::peer::{Endpoint, PeerRequest, PeerResponse, TopicKind, is_master_name};
 use kv_wire::publication::Publication;
@@ -18,6 +20,7 @@ use tokio::time::timeout;
 use super::broker::SWITCH_CHANNEL;
 use super::peer_queue::RETENTION;
 use crate::NodeHandle;
+use crate::runtime::env::{Moment, now};
 
 /// A slower peer is left out. ioredis waits one second for the slots.
 const LOOKUP_TIMEOUT: Duration = Duration::from_millis(700);
@@ -25,6 +28,10 @@ const LOOKUP_TIMEOUT: Duration = Duration::from_millis(700);
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// A node that is cut off disconnects its subscribers at this interval, if they may know other nodes.
 const REDIRECT_INTERVAL: Duration = Duration::from_secs(2);
+/// With fewer peers, each command has a lookup of its own.
+const SHARING_PEERS_MIN: usize = 8;
+/// A lookup is shared for this long per peer, which limits a node to 100 requests per second.
+const SHARING_TIME_PER_PEER: Duration = Duration::from_millis(10);
 /// Beyond this, the master name that was least recently asked for is no longer announced.
 const NAMES_MAX: usize = 64;
 
@@ -47,6 +54,8 @@ impl Topology {
 pub struct Discovery {
     config: OnceLock<FailoverConfig>,
     state: Mutex<State>,
+    /// When the last shared lookup ended, and the peers that it asked.
+    shared: tokio::sync::Mutex<Option<(Moment, Arc<Vec<StoreId>>)>>,
 }
 
 #[derive(Default)]
@@ -113,6 +122,21 @@ impl NodeHandle {
     /// `None` if no reachable node can serve clients. All nodes announce later changes under `master_name` too.
     #[doc(hidden)]
     pub async fn topology(&self, arbiter: usize, master_name: Option<String>) -> Option<Topology> {
+        let (discovery, peers) = (&self.redis.discovery, self.inner.health.load_full());
+        let is_new_name = master_name.as_ref().is_some_and(|name| !discovery.lock().names.contains(name));
+        if peers.len() < SHARING_PEERS_MIN || is_new_name {
+            return self.look_up_topology(arbiter, master_name).await;
+        }
+        let (mut shared, age_max) = (discovery.shared.lock().await, SHARING_TIME_PER_PEER * peers.len() as u32);
+        if shared.as_ref().is_some_and(|(ended, asked)| ended.elapsed() < age_max && *asked == peers) {
+            return discovery.lock().latest.clone().map(|(_, topology)| topology);
+        }
+        let topology = self.look_up_topology(arbiter, master_name).await;
+        *shared = topology.is_some().then(|| (now(), peers));
+        topology
+    }
+
+    async fn look_up_topology(&self, arbiter: usize, master_name: Option<String>) -> Option<Topology> {
         let number = {
             let mut state = self.redis.discovery.lock();
             state.lookups += 1;
