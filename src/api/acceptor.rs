@@ -61,7 +61,7 @@ struct Handshake {
 struct Admitted {
     kind: Kind,
     caller: Caller,
-    /// Counts towards `limits.connections_max`. Nodes are admitted even without one.
+    /// Counts towards `limits.connections_max`. Nodes need none.
     permit: Option<Permit>,
 }
 
@@ -225,7 +225,7 @@ impl Handshake {
                 )
             }
         };
-        Ok((welcome, Admitted { kind, caller, permit: self.permits.admit() }))
+        Ok((welcome, Admitted { kind, caller, permit: None }))
     }
 
     fn too_old(&self, node: &str, reason: String) -> Rejection {

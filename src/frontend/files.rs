@@ -2,12 +2,23 @@
 
 use rustix::process::{Resource, getrlimit};
 
-/// Descriptors for the storage engine, plus a margin for the log, the coordination service and peer connections.
+/// Descriptors for the storage engine, plus a margin for the log and for connections in their handshake.
 pub const RESERVED_FILES: u64 = 1200;
+/// What a full port leaves to the others, so that operators can still connect.
+pub const SPARE_CONNECTIONS: u64 = 64;
 
 /// The current limit of this process.
 pub fn limit() -> u64 {
     getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX)
+}
+
+/// A link in each direction for every event loop, and likewise for the coordination service.
+pub fn for_peers(members: usize, arbiters: usize) -> u64 {
+    2 * (members.saturating_sub(1) * (arbiters + 1)) as u64
+}
+
+pub fn port_connections_max(file_limit: u64) -> u64 {
+    connections_max(file_limit).saturating_sub(SPARE_CONNECTIONS).max(1)
 }
 
 /// For all ports together.

@@ -163,8 +163,12 @@ impl Frontend {
     #[doc(hidden)]
     pub fn admit(&self, port: &Arc<Admission>, api: Api, from: SocketAddr) -> Option<Permit> {
         let connections = &self.stats.workload.connections;
+        let members = self.node.borrow().as_ref().map_or(0, |node| node.ring.load().ring.members().len());
+        let file_limit = files::limit().saturating_sub(files::for_peers(members, self.env.arbiters()));
+        let has_files = u64::from(port.taken()) < files::port_connections_max(file_limit)
+            && connections.total() <= files::connections_max(file_limit);
         match port.admit() {
-            Some(permit) if connections.total() <= files::connections_max(files::limit()) => return Some(permit),
+            Some(permit) if has_files => return Some(permit),
             Some(_) => connections.refuse(api, from, "the open file limit"),
             None => connections.refuse(api, from, "limits.connections_max"),
         }

@@ -3,6 +3,9 @@
 use std::collections::BTreeSet;
 use std::fs;
 
+use kv_wire::dial::{DialError, dial};
+use kv_wire::handshake::{Hello, Refusal, Role};
+use kv_wire::tls::Transport;
 use tokio::task::JoinSet;
 
 use crate::redis::{Redis, Reply, encode};
@@ -194,4 +197,22 @@ async fn a_queued_transaction_takes_no_more_memory_than_its_limit() {
         let grown = nodes.peak_memory_mib(1) - before;
         assert!(grown < 32, "a transaction of at most 16 MiB took {grown} MiB");
     }
+}
+
+#[tokio::test]
+async fn clients_and_peers_do_not_take_each_others_connections() {
+    let mut nodes = Nodes::start_with(3, "[limits]\nconnections_max = 4").await;
+    let hello = Hello::new(None, Role::Client { name: "test".into() });
+    let (address, transport) = (nodes.cluster.address(1).to_owned(), Transport::default());
+    let (connect, mut clients) = (async || dial(&address, &hello, SOON, &transport).await, vec![]);
+    for _ in 0..4 {
+        clients.push(until_ok("a client is admitted", &connect).await);
+    }
+    assert!(matches!(connect().await, Err(DialError::Refused(Refusal::TooManyConnections { .. }))));
+    nodes.cluster.kill(&[3]);
+    nodes.cluster.run(3);
+    let mut redis = until_ok("the node listens", async || Redis::dial(nodes.address(3)).await).await;
+    let is_answer = |reply: &String| reply == "nil";
+    until("it reads from node 1", async || Some(redis.last_reply("KV.QUORUM R 3; GET key").await).filter(is_answer))
+        .await;
 }

@@ -1,11 +1,8 @@
 //! Raises the limit on open files, and fits `limits.connections_max` to it.
 
 use kv_config::NodeConfig;
-use kv_frontend::files::{self, RESERVED_FILES};
+use kv_frontend::files::{self, RESERVED_FILES, SPARE_CONNECTIONS};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
-
-/// What a full port leaves to the others, so that operators can still connect.
-const SPARE_CONNECTIONS: u64 = 64;
 
 /// Raises the soft limit as far as allowed. If it is still too low, lowers the connection limit and returns a warning.
 pub fn raise_limit(node: &mut NodeConfig) -> Option<String> {
@@ -26,7 +23,7 @@ fn needed(connections_max: u32) -> u64 {
 
 fn fit(connections_max: &mut u32, limit: u64) -> Option<String> {
     let needed = Some(needed(*connections_max)).filter(|needed| *needed > limit)?;
-    let allowed = files::connections_max(limit).saturating_sub(SPARE_CONNECTIONS).max(1);
+    let allowed = files::port_connections_max(limit);
     *connections_max = allowed.min((*connections_max).into()) as u32;
     Some(format!(
         "the open file limit is {limit}, but this node may need {needed}, so it runs with limits.connections_max = \
