@@ -26,7 +26,7 @@ pub(super) const WEIGHT_DEFAULT: u32 = 100;
 pub struct ClusterConfig {
     /// Checked in every handshake, so that two clusters never mix.
     pub name: String,
-    /// A power of two up to 65,536, fixed when the cluster is created. About ten times the largest node count.
+    /// A power of two, fixed when the cluster is created. About ten times the largest node count.
     pub partitions: u32,
     /// Primary replicas per partition, and so the upper bound of a bucket's `n`.
     pub replication: u8,

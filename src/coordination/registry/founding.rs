@@ -16,7 +16,7 @@ use super::error::Error;
 use super::paths;
 use super::records::{BucketRecord, ClusterRecord, Rest, RingMember, RingRecord, Standing, StoreRecord, StoreState};
 use crate::api::Session;
-use crate::tree::{Change, CreateMode};
+use crate::tree::{Change, CreateMode, Limits};
 
 /// The epoch of a cluster's first ring.
 const FIRST: Epoch = Epoch { generation: 0, counter: 1 };
@@ -40,6 +40,26 @@ pub struct Founding {
     pub buckets: BTreeMap<String, Bucket>,
 }
 
+/// Refuses a new cluster that could not rebalance, because its ring and a move of every partition exceed one write.
+pub fn check_partitions(partitions: u32, replication: u8, nodes: usize) -> Result<(), Error> {
+    /// A partition's number, epoch and punctuation.
+    const PARTITION_BYTES: u64 = 24;
+    const NODE_BYTES: u64 = 512;
+    // The ring has one list of primaries, and a move has two.
+    let lists_bytes = 3 * u64::from(replication) * (nodes.to_string().len() as u64 + 1);
+    let free_bytes = Limits::default().write_bytes_max.saturating_sub(NODE_BYTES * nodes as u64);
+    let most = 1 << (free_bytes / (PARTITION_BYTES + lists_bytes)).max(1).ilog2();
+    if partitions <= most {
+        return Ok(());
+    }
+    let reason = format!(
+        "the cluster was not created: with {nodes} nodes and {replication} replicas, a rebalance of {partitions} \
+         partitions would not fit in the coordination service. Set partitions to at most {most}; about ten for each \
+         node are enough"
+    );
+    Err(Error::Invalid { reason })
+}
+
 /// Like [`found`](super::found), with `buckets` in place of those of `founding`.
 pub async fn found_with(
     session: &dyn Session,
@@ -59,6 +79,7 @@ pub async fn found_with(
                 ClusterRecord { id, name, .. } => Err(Error::OtherCluster { id, name }),
             };
         }
+        check_partitions(founding.partitions, founding.replication, founding.nodes.len())?;
         let mut changes = vec![];
         for folder in paths::FOLDERS {
             let path = paths::path(folder)?;

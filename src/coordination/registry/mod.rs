@@ -73,7 +73,7 @@ pub use buckets::update_bucket;
 pub use compat::{BucketChanges, all_properties, buckets, differences, found, properties, set_bucket};
 pub use differences::differences_with;
 pub use error::{Error, Verdict};
-pub use founding::{Founding, found_with, recovered};
+pub use founding::{Founding, check_partitions, found_with, recovered};
 pub use groups::replace_group;
 pub use judge::{judge, judge_by};
 pub use paths::{ALARMS, BUCKETS, CHANGE, CLUSTER, LIVE, PLAN, RING, ROOT, STORES, TRANSFERS, USERS};

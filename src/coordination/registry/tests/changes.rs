@@ -34,7 +34,10 @@ struct Nodes {
 impl Nodes {
     /// Nodes 1 to 3 hold all partitions; higher ones are guests.
     async fn new(count: u32) -> Nodes {
-        let (service, _) = founded().await;
+        Nodes::of(founded().await.0, count).await
+    }
+
+    async fn of(service: Local, count: u32) -> Nodes {
         let (sessions, admitted, keeping) = (BTreeMap::new(), BTreeMap::new(), BTreeSet::new());
         let mut nodes = Nodes { service, sessions, admitted, now_ms: 1_000_000, keeping };
         for node in 1..=count {
@@ -151,6 +154,22 @@ fn failure(result: Result<ChangeRecord, Error>) -> ChangeFailure {
         Err(Error::Change(failure)) => failure,
         other => panic!("{other:?}"),
     }
+}
+
+#[tokio::test]
+async fn the_most_partitions_that_a_cluster_may_have_can_all_move() {
+    let service = Local::new();
+    let session = open(&service).await;
+    let create = async |partitions| found(&*session, &Founding { partitions, ..founding(7) }, 1, &mut counted()).await;
+    assert!(create(1 << 15).await.unwrap_err().to_string().contains("at most 16384"));
+    create(1 << 14).await.unwrap();
+    let nodes = Nodes::of(service, 4).await;
+    assert_eq!(nodes.commit(&[Action::Replace { node: n(3), by: n(4) }]).await.unwrap().moves().len(), 1 << 14);
+    while nodes.view().await.change.unwrap().is_running() {
+        nodes.work().await;
+        advance_once(nodes.any(), &Settings { node: n(1), window: 4096 }, nodes.now_ms).await.unwrap();
+    }
+    assert!(check_partitions(1 << 14, 3, 99).is_ok() && check_partitions(1 << 13, 3, 999).is_ok());
 }
 
 #[tokio::test]

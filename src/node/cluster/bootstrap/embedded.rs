@@ -180,6 +180,9 @@ impl Bootstrap {
         &mut self,
         founders: BTreeMap<NodeId, StoreId>,
     ) -> Result<BTreeMap<NodeId, StoreId>, BootstrapError> {
+        let config = &self.config.cluster;
+        registry::check_partitions(config.partitions, config.replication, config.nodes.len())
+            .map_err(|error| BootstrapError::Service(error.to_string()))?;
         let cluster = ClusterId(self.rng.random());
         let (name, node, store) = (self.config.cluster.name.clone(), self.config.node.id, self.start().store);
         log::info!("creating cluster '{name}' ({cluster}) with {} nodes", founders.len());
