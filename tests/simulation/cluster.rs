@@ -72,6 +72,7 @@ pub struct Shape {
     pub is_uncached: bool,
     /// The nodes' certificate file, if TLS and authentication are required.
     pub tls: Option<PathBuf>,
+    pub configure: fn(&mut Config),
 }
 
 impl Shape {
@@ -133,6 +134,7 @@ impl Shape {
         repair.enabled = self.repair_ms.is_some();
         repair.interval_ms = self.repair_ms.unwrap_or(repair.interval_ms);
         repair.verify_interval_ms = repair.interval_ms.saturating_mul(3);
+        (self.configure)(&mut config);
         config
     }
 }

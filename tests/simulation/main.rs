@@ -25,6 +25,7 @@ mod linearizability;
 #[path = "../nookeeper/lock.rs"]
 mod lock;
 mod machine;
+mod many_nodes;
 mod merge_workload;
 mod mutants;
 mod nemesis;
@@ -41,6 +42,7 @@ mod redis;
 mod redis_model;
 mod redis_workload;
 mod restorer;
+mod routing;
 mod run;
 mod seeds;
 mod sessions;

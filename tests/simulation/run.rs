@@ -6,7 +6,9 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
+use futures_util::future::LocalBoxFuture;
 use kv::client::{Builder, Client};
+use kv::config::Config;
 use kv::core::id::NodeId;
 use kv::core::ring::Ring;
 use rand::rngs::StdRng;
@@ -38,6 +40,9 @@ pub const EPOCH: Duration = Duration::from_secs(1_767_225_600);
 pub const CLIENTS: u32 = 4;
 /// How long the operator may take to finish its current action after faults end.
 const OPERATOR_PATIENCE: Duration = Duration::from_secs(120);
+
+/// A client with checks of its own.
+pub type Script = Box<dyn FnOnce(Client) -> LocalBoxFuture<'static, Result<(), String>>>;
 
 /// The parameters of a run, derived from a seed.
 pub struct Plan {
@@ -85,6 +90,10 @@ pub struct Plan {
     pub zones: Option<Zones>,
     /// Whether most requests miss the cache and wait for a read.
     pub has_slow_reads: bool,
+    /// Makes the last changes to each node's configuration.
+    pub configure: fn(&mut Config),
+    /// Runs beside the clients.
+    pub script: Option<Script>,
 }
 
 impl Plan {
@@ -155,6 +164,8 @@ impl Plan {
             links: None,
             zones: None,
             has_slow_reads: false,
+            configure: |_| {},
+            script: None,
         }
     }
 
@@ -337,8 +348,8 @@ struct Stage {
     /// The initial ring, or the reason that the cluster did not form.
     formed: RefCell<Option<Result<Ring, String>>>,
     verdict: RefCell<Option<Result<(), String>>>,
-    /// The result of writing large values over slow links; `None` until it is known.
-    large_values: RefCell<Option<Result<(), String>>>,
+    /// The result of the script, or of writing large values over slow links; `None` until it is known.
+    script: RefCell<Option<Result<(), String>>>,
     desk: Rc<Desk>,
     redis: Option<Rc<Workload>>,
     collections: Option<Rc<collection_workload::Workload>>,
@@ -353,7 +364,7 @@ impl Stage {
     }
 }
 
-pub fn run(plan: Plan) -> Report {
+pub fn run(mut plan: Plan) -> Report {
     let _alone = alone();
     let mut rng = StdRng::seed_from_u64(plan.seed);
     let skews_ms =
@@ -374,9 +385,11 @@ pub fn run(plan: Plan) -> Report {
         tls: papers.as_deref().map(Papers::for_nodes),
         merges: plan.merging.is_some(),
         zones: plan.zones,
+        configure: plan.configure,
         is_uncached: plan.has_slow_reads,
         has_transactions: plan.transactions.is_some(),
         resp: plan.is_locked
+            || plan.script.is_some()
             || plan.has_redis_workload()
             || plan.habits.characters.iter().any(|character| character.is_of_redis()),
     };
@@ -389,6 +402,8 @@ pub fn run(plan: Plan) -> Report {
         .simulation_duration(Duration::from_secs(600))
         .min_message_latency(LATENCY_MIN)
         .max_message_latency(LATENCY_MAX)
+        // The cost of a step grows with the cube of the number of hosts.
+        .tick_duration(Duration::from_millis(if plan.nodes > 10 { 5 } else { 1 }))
         .tcp_capacity(4096)
         .enable_random_order()
         .build();
@@ -402,7 +417,7 @@ pub fn run(plan: Plan) -> Report {
         done: RefCell::default(),
         formed: RefCell::default(),
         verdict: RefCell::default(),
-        large_values: RefCell::new(plan.links.is_none().then_some(Ok(()))),
+        script: RefCell::new((plan.links.is_none() && plan.script.is_none()).then_some(Ok(()))),
         desk: Rc::default(),
         redis: Workload::new(&plan, recorder.clone()),
         collections: collection_workload::Workload::new(&plan, recorder.clone()),
@@ -452,9 +467,19 @@ pub fn run(plan: Plan) -> Report {
         sim.client("loader", async move {
             stage.reached(Phase::Working).await?;
             let written = links.write_large_values(servers, nodes, &recorder).await;
-            *stage.large_values.borrow_mut() = Some(written);
+            *stage.script.borrow_mut() = Some(written);
             Ok(())
         });
+    }
+    if let Some(script) = plan.script.take() {
+        let (servers, stage, seed) = (servers.clone(), stage.clone(), plan.seed);
+        sim.client("script", async move {
+            stage.reached(Phase::Working).await?;
+            let result = script(connect(servers, seed).await).await;
+            *stage.script.borrow_mut() = Some(result);
+            Ok(())
+        });
+        cluster.nodes.iter().for_each(|node| sim.set_link_latency("script", node.machine.name.as_str(), LATENCY_MIN));
     }
     sim.client("judge", judging(servers, &plan, recorder.clone(), stage.clone()));
 
@@ -521,7 +546,7 @@ fn play(
     nemesis.begin(sim.elapsed());
     let death = if plan.operator.returns { Fault::Crash } else { Fault::Gone };
     let (began, mut scripted) = (sim.elapsed(), plan.redis.iter().flat_map(|redis| redis.scenario).peekable());
-    while *stage.done.borrow() < CLIENTS || stage.large_values.borrow().is_none() {
+    while *stage.done.borrow() < CLIENTS || stage.script.borrow().is_none() {
         while let Some((_, action)) = scripted.next_if(|(ms, _)| began + Duration::from_millis(*ms) <= sim.elapsed()) {
             scenarios::inject(*action, sim, cluster);
         }
@@ -545,7 +570,8 @@ fn play(
     if plan.links.is_some_and(|links| links.large_values > 0) {
         Links::FAST.apply(sim, cluster);
     }
-    nemesis.relent(sim, cluster, plan.transactions.is_none_or(|settings| settings.ends_with_restart));
+    let restarts_all = plan.nodes < 10 && plan.transactions.is_none_or(|settings| settings.ends_with_restart);
+    nemesis.relent(sim, cluster, restarts_all);
     stage.phase.send_replace(Phase::Settling);
     while stage.verdict.borrow().is_none() {
         nemesis.obey(sim, cluster, &stage.desk, death);
@@ -555,7 +581,7 @@ fn play(
     }
     cluster.record_registry();
     cluster.nodes.iter().for_each(|node| node.machine.audit_pages());
-    stage.verdict.take().and_then(Result::err).or(stage.large_values.take().and_then(Result::err))
+    stage.verdict.take().and_then(Result::err).or(stage.script.take().and_then(Result::err))
 }
 
 /// The operator host's task: runs the planned restores and ring changes.

@@ -48,10 +48,14 @@ pub enum Kind {
     Lonely,
     /// One zone is partitioned from the others. Clients can reach all nodes.
     IsolateZone,
+    /// All machines of one zone lose power.
+    PowerLossOfZone,
     /// A machine loses power and starts again at once, while requests that it has seen are still running.
     Reboot,
     /// The node with this index stops gracefully and starts again. With bursts of one, restarts do not overlap.
     GracefulRestart(usize),
+    /// Likewise for each node in turn.
+    RollingRestart,
     /// A fault of the transactional bucket's leader, or of a random node if no leader is known to run.
     BucketLeader(LeaderFault),
 }

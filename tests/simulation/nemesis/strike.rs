@@ -37,6 +37,17 @@ impl Nemesis {
                 cluster.nodes[node].machine.request_restart(self.lasting());
                 None
             }
+            Kind::RollingRestart => {
+                cluster.nodes.get(self.strikes as usize - 1)?.machine.request_restart(self.lasting());
+                None
+            }
+            Kind::PowerLossOfZone => {
+                let (zones, mut nodes) = (cluster.zones()?, cluster.may_stop());
+                let zone = self.rng.random_range(0..zones.count);
+                nodes.retain(|node| zones.of(*node as u32 + 1) == zone);
+                nodes.iter().for_each(|node| cluster.stop(sim, *node, Fault::PowerLoss, &mut self.rng));
+                Some(Ending::Restart(nodes))
+            }
             Kind::PowerLossOfMany => {
                 let mut nodes = cluster.may_stop();
                 nodes.shuffle(&mut self.rng);
