@@ -77,3 +77,11 @@ pub fn isolate_cores<T>(start: impl FnOnce() -> T) -> (T, bool) {
 pub fn isolate_cores<T>(start: impl FnOnce() -> T) -> (T, bool) {
     (start(), false)
 }
+
+/// How often the threads of a process have been woken after a wait.
+pub fn wake_ups(process: u32) -> Option<u64> {
+    let threads = std::fs::read_dir(format!("/proc/{process}/task")).ok()?.flatten();
+    let statuses = threads.filter_map(|thread| std::fs::read_to_string(thread.path().join("status")).ok());
+    let count = |line: &str| line.strip_prefix("voluntary_ctxt_switches:")?.trim().parse::<u64>().ok();
+    statuses.map(|status| status.lines().find_map(count)).sum()
+}

@@ -25,6 +25,7 @@ mod protocols;
 mod regions;
 mod report;
 mod run;
+mod scale;
 mod size;
 mod unauthenticated;
 
@@ -48,6 +49,7 @@ Examples:
   kv-bench peers --dir .                       Comparison with Redis, Kvrocks and etcd, if they are installed
   kv-bench peers --transactions --dir .        A transactional bucket beside an ordinary one and Redis
   kv-bench size --dir .                        Latency, CPU time and memory with data far beyond the cache
+  kv-bench nodes 5x1 30x1 5x8                  Cost of a command by the number of nodes and event loops
   kv-bench regions --dir .                     Local quorums in three zones that are 80 ms apart
   kv-bench exchange --different 0,1,100,10000  Cost of anti-entropy by the number of differing keys
   kv-bench plan --nodes 100 --zones 3          Time, memory, balance and data movement of partition placement";
@@ -86,6 +88,8 @@ enum Command {
     Peers(peers::Peers),
     /// Measure latency, CPU time, memory and written bytes with far more data than the cache, beside Kvrocks
     Size(size::Size),
+    /// Compare the cost of commands, and of idling, in clusters with more nodes or event loops
+    Nodes(scale::Scale),
     /// Measure local quorums in three distant zones: latency, concurrent writes, and recovery from a partition
     Regions(regions::Regions),
     /// Measure the traffic and time of an anti-entropy session, and the Merkle tree's cost per write
@@ -131,6 +135,7 @@ async fn main() -> ExitCode {
         Command::Instructions(instructions) => instructions.execute().await,
         Command::Peers(peers) => peers.execute().await,
         Command::Size(size) => size.execute().await,
+        Command::Nodes(scale) => scale.execute().await,
         Command::Regions(regions) => regions.execute().await,
         Command::Exchange(exchange) => exchange.execute().await,
         Command::Plan(plan) => plan.execute(),

@@ -134,10 +134,22 @@ struct Launch {
     buckets: &'static str,
     /// The nodes, if they are behind relays.
     sites: Vec<Site>,
+    shape: Option<Shape>,
+}
+
+#[derive(Clone, Copy, Serialize)]
+pub struct Shape {
+    pub nodes: u32,
+    /// Event loops on each node.
+    pub loops: u16,
 }
 
 impl Launch {
     fn founders(&self) -> u32 {
+        self.shape.map_or(self.replication(), |shape| shape.nodes)
+    }
+
+    fn replication(&self) -> u32 {
         NODES.max(self.sites.len() as u32)
     }
 }
@@ -179,6 +191,12 @@ impl Nodes {
     pub fn start_with_cache(cache_bytes: u64, below: Option<&Path>) -> Result<Nodes, BenchError> {
         let storage = StorageTable { sync: Sync::Never, cache_bytes: Some(cache_bytes) };
         Nodes::start_for(None, storage, toml::Table::new(), below, Launch::default())
+    }
+
+    /// Starts nodes that never fsync and have small caches.
+    pub fn start_shaped(shape: Shape, below: Option<&Path>) -> Result<Nodes, BenchError> {
+        let storage = StorageTable { sync: Sync::Never, cache_bytes: Some(64 << 20) };
+        Nodes::start_for(None, storage, toml::Table::new(), below, Launch { shape: Some(shape), ..Launch::default() })
     }
 
     /// Starts three nodes that require TLS and authentication. Call [`Nodes::add_user`] before sending requests.
@@ -331,7 +349,7 @@ impl Nodes {
         let cluster = ClusterFile {
             name: NAME,
             partitions: 256,
-            replication: self.launch.founders() as u8,
+            replication: self.launch.replication() as u8,
             nodes: entries.collect(),
             coordination,
         };
@@ -351,7 +369,7 @@ impl Nodes {
             advertise: address.clone(),
             data_dir: self.directory.path().join(format!("data{id}")),
             tls: self.certificate("node.pem"),
-            arbiters: 1,
+            arbiters: self.launch.shape.map_or(1, |shape| shape.loops),
             storage: self.storage,
             transfer: self.transfer.clone(),
             resp: ListenTable { listen: resp.clone() },
