@@ -11,7 +11,8 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
-const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(500);
+const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(2);
+const STAGE_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// Far above the delays of an overloaded loop, because a failed liveness probe gets the process killed.
 const STUCK_AFTER: Duration = Duration::from_secs(10);
 /// After the whole process was paused, all heartbeats are late. Healthy loops catch up within this time.
@@ -108,10 +109,10 @@ impl Watchdog {
         let stages = self.stages.clone();
         async move {
             loop {
-                sleep(HEARTBEAT_INTERVAL).await;
+                sleep(STAGE_CHECK_INTERVAL).await;
                 lock(&stages).retain_mut(|stage| {
                     let Some(monitor) = stage.monitor.upgrade() else { return false };
-                    stage.oldest = if monitor.advance() { Duration::ZERO } else { stage.oldest + HEARTBEAT_INTERVAL };
+                    stage.oldest = if monitor.advance() { Duration::ZERO } else { stage.oldest + STAGE_CHECK_INTERVAL };
                     true
                 });
             }
