@@ -6,6 +6,7 @@
 
 pub use kv_core::version::fuzz as contexts;
 pub use kv_http::fuzz as headers;
+pub use kv_rdb::fuzz as rdb;
 pub use kv_redis::fuzz as resp;
 pub use kv_wire::fuzz as frames;
 
@@ -17,9 +18,10 @@ pub struct Target {
     pub seeds: fn() -> Vec<Vec<u8>>,
 }
 
-pub const TARGETS: [Target; 4] = [
+pub const TARGETS: [Target; 5] = [
     Target { name: "frames", check: frames::check, seeds: frames::seeds },
     Target { name: "resp", check: resp::check, seeds: resp::seeds },
     Target { name: "headers", check: headers::check, seeds: headers::seeds },
     Target { name: "contexts", check: contexts::check, seeds: contexts::seeds },
+    Target { name: "rdb", check: rdb::check, seeds: rdb::seeds },
 ];

@@ -6,7 +6,7 @@ mod target;
 use kv::fuzzing::TARGETS;
 use proptest::prelude::*;
 use proptest::sample::Index;
-use proptest::test_runner::{Config, TestRunner};
+use proptest::test_runner::{Config, RngSeed, TestRunner};
 
 /// A valid input with some bytes changed, followed by the tail of another one.
 fn nearly_good(seeds: Vec<Vec<u8>>) -> impl Strategy<Value = Vec<u8>> {
@@ -26,7 +26,7 @@ fn whatever_comes_no_promise_is_broken() {
         seeds.iter().for_each(|seed| target::check(target.name, seed));
         let noise = proptest::collection::vec(any::<u8>(), 0..200);
         let inputs = prop_oneof![1 => noise.boxed(), 9 => nearly_good(seeds).boxed()];
-        let config = Config { failure_persistence: None, ..Config::with_cases(4000) };
+        let config = Config { failure_persistence: None, rng_seed: RngSeed::Fixed(0), ..Config::with_cases(4000) };
         let run = TestRunner::new(config).run(&inputs, |input| {
             target::check(target.name, &input);
             Ok(())

@@ -1,0 +1,135 @@
+//! A whole file: the header, the keys and other records, and the checksum.
+
+use std::io::{BufRead, Write};
+
+use bytes::Bytes;
+
+use crate::decoder::{Splitter, decode};
+use crate::format::CRC;
+use crate::format::opcodes::*;
+use crate::input::Input;
+use crate::{Error, PartSink, Result, Value, Version};
+
+const MAGIC: [&[u8]; 2] = [b"REDIS", b"VALKEY"];
+const STRING_BYTES_MAX: usize = 128 << 20;
+/// A diskless transfer ends with this many hex digits, which `redis-cli --rdb -` passes on.
+const TRANSFER_MARK_BYTES: usize = 40;
+
+#[derive(Clone, PartialEq, Debug)]
+pub enum Item {
+    Key {
+        database: u32,
+        name: Bytes,
+        expires_ms: Option<u64>,
+        value: Value,
+    },
+    /// The source code of a function library.
+    Library(Bytes),
+    /// Names the type of some state that a module keeps outside of keys, such as the definitions of indexes.
+    ModuleState(String),
+}
+
+pub struct Reader<'a> {
+    input: Input<'a>,
+    version: Version,
+    database: u32,
+    part_bytes: usize,
+}
+
+/// Whether the input starts like an RDB file, or is cut off within the magic bytes.
+pub fn has_magic(head: &[u8]) -> bool {
+    !head.is_empty() && MAGIC.iter().any(|magic| head.starts_with(magic) || magic.starts_with(head))
+}
+
+impl<'a> Reader<'a> {
+    /// A collection that takes more than `part_bytes` of memory is read in parts.
+    pub fn new(source: impl BufRead + 'a, part_bytes: usize) -> Result<Reader<'a>> {
+        let mut input = Input::new(source, STRING_BYTES_MAX);
+        let header: [u8; 9] = input.array()?;
+        let number = MAGIC.iter().find_map(|magic| str::from_utf8(header.strip_prefix(*magic)?).ok()?.parse().ok());
+        let version = number.map(Version).filter(|version| version.is_known() && version.header().as_bytes() == header);
+        let version = version.ok_or_else(|| Error::Unknown(format!("the header {}", header.escape_ascii())))?;
+        Ok(Reader { input, version, database: 0, part_bytes })
+    }
+
+    /// The number of bytes read.
+    pub fn offset(&self) -> u64 {
+        self.input.offset
+    }
+
+    pub fn warnings(&self) -> impl Iterator<Item = &'static str> {
+        self.input.warnings.iter().copied()
+    }
+
+    /// Returns `None` at the end of an intact file. Until then, the checksum has not confirmed any item.
+    pub fn next_item(&mut self, sink: PartSink) -> Result<Option<Item>> {
+        let (input, mut expires_ms) = (&mut self.input, None);
+        loop {
+            match input.byte()? {
+                END => return self.finish().map(|()| None),
+                SELECT => self.database = input.length()?.try_into().map_err(|_| Error::Corrupt("database"))?,
+                EXPIRY_S => expires_ms = Some(1000 * u64::from(u32::from_le_bytes(input.array()?))),
+                EXPIRY_MS => expires_ms = input.time()?,
+                FREQUENCY => input.skip(1)?,
+                IDLE | ENTERPRISE_IDLE | ENTERPRISE_SLOT => input.skip_lengths(1)?,
+                RESIZE => input.skip_lengths(2)?,
+                SLOT_INFO => input.skip_lengths(3)?,
+                AUXILIARY => {
+                    if let (b"aof-base", b"1") = (&input.string()?[..], &input.string()?[..]) {
+                        input
+                            .warnings
+                            .insert("the file is the base of an AOF, and lacks the writes of its other files");
+                    }
+                }
+                LIBRARY => return Ok(Some(Item::Library(input.string()?))),
+                MODULE_STATE => {
+                    let name = input.module_name()?;
+                    return input.skip_module_data().map(|()| Some(Item::ModuleState(name)));
+                }
+                VALKEY_SLOT_IMPORT if self.version.is_valkey() => {
+                    return Err(Error::Unknown("a slot migration in progress; save the file after it".into()));
+                }
+                KEY_METADATA => {
+                    input.warnings.insert("the metadata that modules have attached to keys is left out");
+                    (0..input.length()?).try_for_each(|_| input.skip(4).and_then(|()| input.skip_module_data()))?
+                }
+                code => {
+                    input.has_skipped = false;
+                    let name = input.string()?;
+                    let mut value = decode(input, self.version, code, Splitter { part_bytes: self.part_bytes, sink })?;
+                    if input.has_skipped {
+                        value = Value::Unsupported(format!("a string of more than {} MiB", STRING_BYTES_MAX >> 20));
+                    }
+                    return Ok(Some(Item::Key { database: self.database, name, expires_ms, value }));
+                }
+            }
+        }
+    }
+
+    fn finish(&mut self) -> Result<()> {
+        let (expected, input) = (self.input.checksum(), &mut self.input);
+        match if self.version < Version::FIRST_WITH_CHECKSUM { 0 } else { u64::from_le_bytes(input.array()?) } {
+            0 => _ = input.warnings.insert("the file has no checksum, so damage to its values cannot be detected"),
+            stored if stored != expected => return Err(Error::Checksum),
+            _ => {}
+        }
+        let is_mark = |mark: [u8; TRANSFER_MARK_BYTES]| mark.iter().all(u8::is_ascii_hexdigit);
+        let is_complete = input.is_at_end()? || input.array().is_ok_and(is_mark) && input.is_at_end()?;
+        if is_complete { Ok(()) } else { Err(Error::TrailingData) }
+    }
+}
+
+/// Adds the header and the checksum to the output of an [`Encoder`](crate::Encoder).
+pub fn write_file(version: Version, mut body: impl BufRead, mut out: impl Write) -> Result<()> {
+    let mut checksum = CRC.digest();
+    let mut write = |bytes: &[u8]| {
+        checksum.update(bytes);
+        out.write_all(bytes).map(|()| bytes.len())
+    };
+    write(version.header().as_bytes())?;
+    while let written @ 1.. = write(body.fill_buf()?)? {
+        body.consume(written);
+    }
+    write(&[END])?;
+    Ok(out.write_all(&checksum.finalize().to_le_bytes())?)
+}

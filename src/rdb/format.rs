@@ -1,0 +1,90 @@
+//! The versions, type numbers and opcodes of the format.
+
+use crc::{CRC_64_REDIS, Crc, Table};
+
+pub static CRC: Crc<u64, Table<16>> = Crc::<u64, Table<16>>::new(&CRC_64_REDIS);
+
+/// A server loads its own version and earlier ones, but Valkey none of those from 12 that Redis has added.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub struct Version(pub u16);
+
+impl Version {
+    pub(crate) const FIRST_WITH_CHECKSUM: Version = Version(5);
+    /// Adds streams.
+    pub const REDIS_5: Version = Version(9);
+    /// Adds functions, and the counters of streams.
+    pub const REDIS_7: Version = Version(10);
+    /// Adds field TTLs.
+    pub const REDIS_7_4: Version = Version(12);
+    /// Needed only for a stream that has a string of certain lengths, which servers encode differently.
+    pub const REDIS_8_8: Version = Version(14);
+    /// Adds field TTLs to version 11.
+    pub const VALKEY_9: Version = Version(80);
+
+    pub(crate) fn is_known(self) -> bool {
+        (Version(1)..=Version::REDIS_8_8).contains(&self) || self.is_valkey()
+    }
+
+    pub(crate) fn is_valkey(self) -> bool {
+        self == Version::VALKEY_9
+    }
+
+    pub(crate) fn header(self) -> String {
+        if self.is_valkey() { format!("VALKEY{:03}", self.0) } else { format!("REDIS{:04}", self.0) }
+    }
+}
+
+pub mod types {
+    pub const STRING: u8 = 0;
+    pub const LIST: u8 = 1;
+    pub const SET: u8 = 2;
+    pub const ZSET_TEXT: u8 = 3;
+    pub const HASH: u8 = 4;
+    pub const ZSET: u8 = 5;
+    pub const MODULE_OPAQUE: u8 = 6;
+    pub const MODULE: u8 = 7;
+    pub const HASH_ZIPMAP: u8 = 9;
+    pub const LIST_ZIPLIST: u8 = 10;
+    pub const SET_INTSET: u8 = 11;
+    pub const ZSET_ZIPLIST: u8 = 12;
+    pub const HASH_ZIPLIST: u8 = 13;
+    pub const LIST_ZIPLISTS: u8 = 14;
+    pub const STREAM: u8 = 15;
+    pub const HASH_LISTPACK: u8 = 16;
+    pub const ZSET_LISTPACK: u8 = 17;
+    pub const LIST_LISTPACKS: u8 = 18;
+    pub const STREAM_WITH_COUNTERS: u8 = 19;
+    pub const SET_LISTPACK: u8 = 20;
+    pub const STREAM_WITH_ACTIVE_TIMES: u8 = 21;
+    pub const VALKEY_HASH_TTLS: u8 = 22;
+    // The remaining types belong to Redis. Only the release candidates of 7.4 wrote the first two.
+    pub const HASH_TTLS_RC: u8 = 22;
+    pub const HASH_LISTPACK_TTLS_RC: u8 = 23;
+    pub const HASH_TTLS: u8 = 24;
+    pub const HASH_LISTPACK_TTLS: u8 = 25;
+    pub const STREAM_WITH_PRODUCERS: u8 = 26;
+    pub const STREAM_WITH_NACKS: u8 = 27;
+    pub const ARRAY: u8 = 28;
+}
+
+pub mod opcodes {
+    pub const ENTERPRISE_IDLE: u8 = 107;
+    pub const ENTERPRISE_SLOT: u8 = 121;
+    pub const VALKEY_SLOT_IMPORT: u8 = 243;
+    pub const KEY_METADATA: u8 = 243;
+    pub const SLOT_INFO: u8 = 244;
+    pub const LIBRARY: u8 = 245;
+    pub const MODULE_STATE: u8 = 247;
+    pub const IDLE: u8 = 248;
+    pub const FREQUENCY: u8 = 249;
+    pub const AUXILIARY: u8 = 250;
+    pub const RESIZE: u8 = 251;
+    pub const EXPIRY_MS: u8 = 252;
+    pub const EXPIRY_S: u8 = 253;
+    pub const SELECT: u8 = 254;
+    pub const END: u8 = 255;
+}
+
+/// The flags of an entry in a stream's listpack.
+pub const ENTRY_DELETED: i64 = 1;
+pub const ENTRY_SAME_FIELDS: i64 = 2;

@@ -1,0 +1,46 @@
+//! The payload of `DUMP` and `RESTORE`: a type, a value, the version and a checksum.
+
+use bytes::Bytes;
+
+use crate::decoder::{self, Splitter};
+use crate::format::CRC;
+use crate::input::Input;
+use crate::{Encoder, Error, Result, Value, Version};
+
+/// Uses the oldest version that holds the value.
+pub fn encode(value: &Value) -> Result<Bytes> {
+    let mut encoder = Encoder::new(vec![], None);
+    match value {
+        Value::String(string) => encoder.string(string)?,
+        Value::Collection(contents) => encoder.collection(&|visit| visit(contents))?,
+        Value::Unsupported(description) => return Err(Error::Unknown(description.clone())),
+    }
+    let (body, version) = encoder.finish();
+    Ok(seal(body, version))
+}
+
+pub(crate) fn seal(mut body: Vec<u8>, version: Version) -> Bytes {
+    body.extend(version.0.to_le_bytes());
+    body.extend(CRC.checksum(&body).to_le_bytes());
+    body.into()
+}
+
+/// # Errors
+/// [`Error::Checksum`] also for an unknown version. [`Error::TooLarge`] if the value needs over `bytes_max` of memory.
+pub fn decode(payload: &[u8], bytes_max: usize) -> Result<Value> {
+    let (sealed, checksum) = payload.split_last_chunk().ok_or(Error::Checksum)?;
+    let (body, version) = sealed.split_last_chunk().ok_or(Error::Checksum)?;
+    let version = Version(u16::from_le_bytes(*version));
+    if !version.is_known() || CRC.checksum(sealed) != u64::from_le_bytes(*checksum) {
+        return Err(Error::Checksum);
+    }
+    let mut input = Input::new(body, bytes_max);
+    input.decompressed_bytes_left = bytes_max as u64;
+    let (code, sink) = (input.byte()?, &mut |_| Err(Error::TooLarge));
+    match decoder::decode(&mut input, version, code, Splitter { part_bytes: bytes_max, sink })? {
+        _ if input.has_skipped => Err(Error::TooLarge),
+        _ if !input.is_at_end()? => Err(Error::TrailingData),
+        Value::Collection(contents) if contents.is_vacant(0) => Err(Error::Corrupt("empty collection")),
+        value => Ok(value),
+    }
+}
