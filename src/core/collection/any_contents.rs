@@ -118,6 +118,17 @@ impl AnyContents {
         }
     }
 
+    /// Every field, value and member.
+    pub fn strings(&self) -> Box<dyn Iterator<Item = &Bytes> + '_> {
+        match self {
+            AnyContents::Plain(Contents::Set(all) | Contents::List(all)) => Box::new(all.iter()),
+            AnyContents::Plain(Contents::SortedSet(all)) => Box::new(all.iter().map(|(member, _)| member)),
+            AnyContents::Plain(Contents::Hash(all)) => Box::new(all.iter().flat_map(|(field, value)| [field, value])),
+            AnyContents::ExpiringHash(all) => Box::new(all.iter().flat_map(|(field, value, _)| [field, value])),
+            AnyContents::Stream(stream) => Box::new(stream.entries.iter().flat_map(|(_, words)| words)),
+        }
+    }
+
     pub fn kind(&self) -> Kind {
         match self {
             AnyContents::Plain(contents) => contents.kind().into(),
@@ -177,6 +188,11 @@ impl StreamContents {
     }
 
     fn of(stream: &Collection) -> PageResult<StreamContents> {
+        let (groups, entries) = (StreamContents::groups_of(stream)?, stream.entries(ALL_IDS, End::Front, usize::MAX)?);
+        Ok(StreamContents { header: stream.stream_header(), entries, groups })
+    }
+
+    pub(super) fn groups_of(stream: &Collection) -> PageResult<Vec<GroupContents>> {
         let mut groups = vec![];
         for group in stream.groups()? {
             let mut consumers = vec![];
@@ -188,12 +204,15 @@ impl StreamContents {
             let (last_id, entries_read) = (group.last_id, group.entries_read);
             groups.push(GroupContents { name: group.name, last_id, entries_read, consumers });
         }
-        let entries = stream.entries(ALL_IDS, End::Front, usize::MAX)?;
-        Ok(StreamContents { header: stream.stream_header(), entries, groups })
+        Ok(groups)
     }
 
     fn to_collection(&self) -> PageResult<Collection> {
         let mut stream = Collection::from_entries(&self.entries);
+        self.add_header_and_groups(&mut stream).map(|()| stream)
+    }
+
+    pub(super) fn add_header_and_groups(&self, stream: &mut Collection) -> PageResult<()> {
         stream.set_stream_header(self.header);
         for GroupContents { name, last_id, entries_read, consumers } in &self.groups {
             let group = stream.create_group(name, *last_id, *entries_read)?;
@@ -205,6 +224,6 @@ impl StreamContents {
                 }
             }
         }
-        Ok(stream)
+        Ok(())
     }
 }

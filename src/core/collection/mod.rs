@@ -26,6 +26,7 @@ mod field_expiry;
 mod garbage;
 pub mod merge;
 mod page;
+mod paged;
 pub mod patch;
 mod root;
 pub mod stream;
@@ -41,6 +42,7 @@ pub use any_contents::{AnyContents, ConsumerContents, GroupContents, StreamConte
 use bytes::Bytes;
 pub use contents::{Contents, ContentsKind};
 pub use garbage::garbage_due_ms;
+pub use paged::PagedCollection;
 pub use root::{Collection, Reservation, is_reduction};
 use serde::{Deserialize, Serialize};
 pub use typed::{End, Member, ORDERED_LEN_MAX, ScoredMember};

@@ -22,7 +22,7 @@ use crate::mutant;
 const SHARED_PAGES_USUAL: usize = 128;
 
 /// The pages that a value carries, by slot.
-pub struct Attachments(BTreeMap<u64, Bytes>);
+pub struct Attachments(pub(super) BTreeMap<u64, Bytes>);
 
 impl Attachments {
     pub fn of(value: &Bytes) -> PageResult<Attachments> {
