@@ -15,7 +15,7 @@ use crate::table::{Access, Call};
 
 const COMMANDS_THAT_ADD: &str = "\
     set setnx setex psetex getset mset msetnx append setrange incr incrby incrbyfloat decr decrby copy sort \
-    setbit bitfield bitop pfadd pfmerge \
+    setbit bitfield bitop pfadd pfmerge restore restore-asking \
     hset hsetnx hsetex hmset hincrby hincrbyfloat hexpire hexpireat hpexpire hpexpireat \
     lpush lpushx rpush rpushx linsert lset lmove blmove rpoplpush brpoplpush \
     sadd sdiffstore sinterstore sunionstore zadd zincrby zdiffstore zinterstore zunionstore zrangestore \

@@ -37,6 +37,7 @@ impl Executed<'_> {
             None => return vec![],
         };
         let class = match type_name {
+            _ if self.command.starts_with("restore") => b'g',
             "string" => b'$',
             "stream" => b't',
             other => other.as_bytes()[0],
@@ -47,6 +48,7 @@ impl Executed<'_> {
         let own = match self.command {
             _ if changes_ttl => None,
             "delex" | "getdel" | "hgetex" | "xack" | "xclaim" | "xautoclaim" | "kv.xreadgroup" => None,
+            "restore" | "restore-asking" => record.map(|_| "restore"),
             "kv.restore" => record.map(|_| match self.whole {
                 "sort" => "sortstore",
                 "georadius" | "georadiusbymember" => "georadiusstore",

@@ -6,6 +6,7 @@
 
 pub mod bitfields;
 pub mod bits;
+pub mod dump;
 pub mod elements;
 mod entry;
 pub mod events;

@@ -14,7 +14,7 @@ use crate::commands::{
     atomic, clients, config, connection, functions, keyspace, lcs, server, siblings, slowlog, tracking, wait,
 };
 use crate::semantics::expiry::{self, EX, EXAT, PX, PXAT, expire, ttl};
-use crate::semantics::{bitfields, bits, hyperloglog, keys, numbers, strings};
+use crate::semantics::{bitfields, bits, dump, hyperloglog, keys, numbers, strings};
 
 pub static GROUPS: &[(&str, &[Command])] = &[
     ("string", STRINGS),
@@ -107,6 +107,8 @@ const HYPERLOGLOGS: &[Command] = &[
         .note("Reads the sources, then merges them into the destination atomically."),
 ];
 
+const RESTORE_USAGE: &str = "key ms payload [REPLACE] [ABSTTL] [IDLETIME s | FREQ n]";
+
 const GENERIC: &[Command] = &[
     Command::new("type", 2, Read, "key", Key(keys::type_of)),
     Command::new("ttl", 2, Read, "key", Key(|_, entry| ttl(entry, EX))),
@@ -136,6 +138,9 @@ const GENERIC: &[Command] = &[
         .keys(1, 1, 1)
         .flags(&[Flag::Sorts, Flag::MayStore, Flag::Stores])
         .note("A read unless it stores."),
+    Command::new("dump", 2, Read, "key", Key(dump::dump)),
+    Command::new("restore", -4, Update, RESTORE_USAGE, Key(dump::restore)).note("Ignores `IDLETIME` and `FREQ`."),
+    Command::new("restore-asking", -4, Update, RESTORE_USAGE, Key(dump::restore)),
     Command::new("object", -2, Read, "", Container(OBJECT)).keys(2, 2, 1),
     Command::new("wait", 3, Login, "replicas ms", Task(wait::queued))
         .flags(&[Flag::Waits])

@@ -6,7 +6,7 @@ const HINTS: &[(&str, &str)] = &[
     ("acknowledged writes are already stored; use kv-cli backup for a copy", "save bgsave bgrewriteaof lastsave"),
     ("use SLOWLOG, kv-cli top or kv-cli stats", "latency"),
     ("every node accepts and replicates writes", "replicaof slaveof failover"),
-    ("use COPY, kv-cli export or kv-cli import", "dump restore migrate"),
+    ("use DUMP and RESTORE, or kv-cli export --format rdb", "migrate"),
     ("use FUNCTION LIST WITHCODE and FUNCTION LOAD", "function|dump function|restore"),
     ("settings are read only at startup", "config|rewrite"),
     ("manage users with kv-cli user", "acl|setuser acl|getuser acl|deluser acl|list acl|users"),

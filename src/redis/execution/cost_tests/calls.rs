@@ -24,7 +24,7 @@ pub const HASH_CALLS: &str = "HSET hash @9 2; HMSET hash new 2; HSETNX hash @9 2
     HRANDFIELD hash -2; HSCAN hash 0; HTTL hash FIELDS 1 @2; HPTTL hash FIELDS 1 @9; HEXPIRETIME hash FIELDS 1 @2;
     HPEXPIRETIME hash FIELDS 1 @2; HPERSIST hash FIELDS 1 @2; OBJECT ENCODING hash; EXPIRE hash 9; DEL hash";
 
-pub const CALLS: &str = "HGETALL hash; HKEYS hash; HVALS hash;
+pub const CALLS: &str = "HGETALL hash; HKEYS hash; HVALS hash; DUMP hash;
     GET text; MGET text short; GETSET text v; GETDEL text; GETEX text EX 9; SET text v; SETNX text v; SETEX text 9 v;
     PSETEX text 9 v; MSET text v; MSETNX text v; APPEND text v; STRLEN text; GETRANGE text 1 2; SUBSTR text 1 2;
     SETRANGE text 1 v; GETBIT text 1; SETBIT text 1 1; BITCOUNT text; BITPOS text 1; BITFIELD text SET u8 0 1;
@@ -74,8 +74,9 @@ pub const ATOMIC_CALLS: &str = "HEXPIRE hash 9 FIELDS 1 @9; HPEXPIRE expired 9 F
     XGROUP SETID stream g 0; XGROUP CREATECONSUMER crowd g new; XGROUP DELCONSUMER stream g c; XGROUP DESTROY stream g;
     XGROUP DESTROY crowd g";
 
-/// They run only on a node, which turns them into requests of the native API.
-pub const UNMEASURED: [&str; 7] = ["watch", "move", "flushall", "kv.get", "kv.set", "kv.del", "kv.resolve"];
+/// They run only on a node, which turns them into requests of the native API, or have a binary argument.
+pub const UNMEASURED: [&str; 9] =
+    ["watch", "move", "flushall", "kv.get", "kv.set", "kv.del", "kv.resolve", "restore", "restore-asking"];
 
 pub fn lines(text: &str) -> impl Iterator<Item = &str> {
     text.split(';').map(str::trim)
