@@ -20,7 +20,9 @@ impl Settings {
     /// Changes the keys that a [`Config`] has. The result is not validated.
     pub fn configure(&mut self, change: impl FnOnce(&mut Config)) {
         let cache_bytes = self.config.node.storage.cache_bytes;
+        let value_bytes_max = self.config.node.limits.object.value_bytes_max;
         change(&mut self.config);
+        self.is_value_limit_auto &= self.config.node.limits.object.value_bytes_max == value_bytes_max;
         self.memory.sizes_cache &= self.config.node.storage.cache_bytes == cache_bytes;
         self.buckets = self.buckets_of(&self.config.cluster);
     }
@@ -33,7 +35,7 @@ impl Settings {
     }
 
     fn into_config(mut self) -> Config {
-        self.memory.sizes_cache = false;
+        (self.memory.sizes_cache, self.is_value_limit_auto) = (false, false);
         if self != Settings::from(self.config.clone()) {
             log::warn!("ignoring the configuration keys that a Config cannot hold; use kv::config::Settings instead");
         }

@@ -6,7 +6,7 @@ use kv_wire::frame::FrameLimits;
 use super::complaint::Complaint;
 use super::problem::Problems;
 use super::source::Source;
-use super::table::Table;
+use super::table::{Table, integer};
 
 /// Lengths are encoded in 31 bits.
 const BYTES_MAX: i64 = i32::MAX as i64;
@@ -72,13 +72,19 @@ impl NodeLimits {
         FrameLimits { frame_bytes_max: self.frame_bytes_max, message_bytes_max: self.message_bytes_max }
     }
 
-    pub(super) fn read(&mut self, table: &mut Table) {
+    pub(super) fn read(&mut self, is_value_limit_auto: &mut bool, table: &mut Table) {
         let object = &mut self.object;
         let bytes = "a number of bytes";
         // A stored key includes its bucket and must fit the engine's limit of 65,535 bytes.
         table.number("bucket_bytes_max", &mut object.bucket_bytes_max, 1..=1024, bytes);
         table.number("key_bytes_max", &mut object.key_bytes_max, 1..=32_768, bytes);
-        table.number("value_bytes_max", &mut object.value_bytes_max, 1..=BYTES_MAX, bytes);
+        let mut value_limit = (object.value_bytes_max, *is_value_limit_auto);
+        let expected = format!("{bytes} from 1 to {BYTES_MAX}, or \"auto\"");
+        table.value("value_bytes_max", &mut value_limit, &expected, |value| match value.as_str() {
+            Some("auto") => Some((Limits::default().value_bytes_max, true)),
+            _ => integer(value).filter(|bytes| (1..=BYTES_MAX).contains(bytes)).map(|bytes| (bytes as u32, false)),
+        });
+        (object.value_bytes_max, *is_value_limit_auto) = value_limit;
         table.number("metadata_bytes_max", &mut object.metadata_bytes_max, 0..=BYTES_MAX, bytes);
         table.number("object_bytes_max", &mut object.object_bytes_max, 1..=BYTES_MAX, bytes);
         table.number("frame_bytes_max", &mut self.frame_bytes_max, 1024..=BYTES_MAX, bytes);

@@ -195,7 +195,7 @@ struct Draft {
 
 impl Draft {
     fn new() -> Draft {
-        let settings = Settings { memory: MemoryConfig::AUTO, ..Settings::default() };
+        let settings = Settings { memory: MemoryConfig::AUTO, is_value_limit_auto: true, ..Settings::default() };
         Draft {
             settings,
             paths: FilePaths::default(),

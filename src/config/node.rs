@@ -128,7 +128,7 @@ impl Settings {
         table.number("arbiters", &mut node.arbiters, 0..=1024, "a number of threads");
         table.section("http", |table| node.http.read(table));
         table.section("storage", |table| node.storage.read(&mut self.memory, table));
-        table.section("limits", |table| node.limits.read(table));
+        table.section("limits", |table| node.limits.read(&mut self.is_value_limit_auto, table));
         table.section("timing", |table| node.timing.read(table));
         table.section("transfer", |table| node.transfer.read(table));
         table.section("hints", |table| node.hints.read(table));

@@ -4,6 +4,7 @@ use std::path::Path;
 
 use kv_core::bucket::{BucketMap, BucketSettings};
 use kv_core::key::DEFAULT_BUCKET;
+use kv_core::limits::Limits;
 
 use super::{Config, ConfigError, FailoverConfig, Loader, MemoryConfig, Overrides, StartMode};
 
@@ -21,12 +22,20 @@ pub struct Settings {
     pub failover: FailoverConfig,
     #[doc(hidden)]
     pub memory: MemoryConfig,
+    /// Whether `limits.value_bytes_max` is higher in transactional buckets, because the configuration does not set it.
+    pub(super) is_value_limit_auto: bool,
 }
 
 impl Default for Settings {
     fn default() -> Self {
-        let (config, failover, memory) = Default::default();
-        Settings { config, buckets: [(DEFAULT_BUCKET.into(), BucketSettings::default())].into(), failover, memory }
+        let (config, failover, memory, is_value_limit_auto) = Default::default();
+        Settings {
+            config,
+            buckets: [(DEFAULT_BUCKET.into(), BucketSettings::default())].into(),
+            failover,
+            memory,
+            is_value_limit_auto,
+        }
     }
 }
 
@@ -34,6 +43,16 @@ impl Settings {
     /// Reads a node file and the cluster file that it names, if any.
     pub fn load(path: &Path, overrides: &Overrides) -> Result<Settings, ConfigError> {
         Loader::new(overrides).load(StartMode::File(path))
+    }
+
+    /// The limits in a kind of bucket. A transactional one has no siblings, so one value may fill a whole object.
+    #[doc(hidden)]
+    pub fn limits(&self, is_transactional: bool) -> Limits {
+        let mut limits = self.config.node.limits.object.clone();
+        if is_transactional && self.is_value_limit_auto {
+            limits.value_bytes_max = limits.object_bytes_max;
+        }
+        limits
     }
 
     /// The keys that a [`Config`] has.

@@ -118,9 +118,14 @@ impl Backend {
 
     /// Reads a request body of at most `limits.value_bytes_max`.
     pub async fn read_body(&self, headers: &HeaderMap, body: web::Payload) -> Result<Bytes, HttpError> {
+        self.read_value(b"", headers, body).await
+    }
+
+    /// Like [`Backend::read_body`], with the limit of a bucket.
+    pub async fn read_value(&self, bucket: &[u8], headers: &HeaderMap, body: web::Payload) -> Result<Bytes, HttpError> {
         let (limit, time_limit) = self.with_node(|node| {
-            let limits = &node.config.node.limits;
-            (limits.object.value_bytes_max, Duration::from_millis(limits.idle_timeout_ms))
+            let limits = node.env.settings().limits(node.ring.load().buckets.is_transactional(bucket));
+            (limits.value_bytes_max, Duration::from_millis(node.config.node.limits.idle_timeout_ms))
         })?;
         let too_large = || {
             let reason = format!("the body is too large: the limit is {limit} bytes (limits.value_bytes_max)");

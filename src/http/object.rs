@@ -134,7 +134,7 @@ impl<'r> ObjectRequest<'r> {
         let options = self.parameters.write(&self.bucket, self.n)?;
         let metadata = Some(Metadata::of(self.headers)?.encode());
         let context = context(self.headers, &VCLOCK)?;
-        let value = self.backend.read_body(self.headers, body).await?;
+        let value = self.backend.read_value(&key.bucket, self.headers, body).await?;
         if self.is_conditional() {
             let change = Change::Put { value, metadata, lifetime: Lifetime::Unlimited };
             return self.change_if(key, change, options).await;

@@ -57,7 +57,7 @@ impl Group {
             group: host.group,
             node: config.id,
             partitions: host.node().ring.load().ring.partitions(),
-            limits: config.limits.object.clone(),
+            limits: host.node().env.settings().limits(true),
             bytes_max: config.limits.message_bytes_max as usize / 4,
             script_time_max: config.timing.request_timeout(),
             stopwatch: Box::new(move || began.elapsed()),

@@ -164,7 +164,7 @@ pub async fn write(
     let (object, key) = open(&backend, &caller, &request, &query)?;
     caller.may(Need::key(Right::Write, &key))?;
     let (sent, ttl_ms) = (Metadata::of(request.headers())?, query.number("ttl_ms")?);
-    let bytes = backend.read_body(request.headers(), body).await?;
+    let bytes = backend.read_value(&key.bucket, request.headers(), body).await?;
     let (metadata, expires_ms) = match &object.parameters.vtag {
         None => (Some(sent.encode()), None),
         Some(tag) => {

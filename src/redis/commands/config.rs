@@ -31,7 +31,10 @@ pub fn get(arguments: &mut Arguments, session: &Session) -> CommandResult<Task> 
         ("maxclients", node.limits.connections_max.to_string()),
         ("maxmemory", maxmemory.to_string()),
         ("maxmemory-policy", maxmemory_policy.into()),
-        ("proto-max-bulk-len", node.limits.object.value_bytes_max.to_string()),
+        (
+            "proto-max-bulk-len",
+            session.node().env.settings().limits(client.is_transactional()).value_bytes_max.to_string(),
+        ),
         ("save", String::new()),
         (SLOW_THRESHOLD, slow.threshold_us().to_string()),
         (SLOW_ENTRIES, slow.capacity().to_string()),

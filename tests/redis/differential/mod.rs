@@ -56,6 +56,9 @@ async fn every_command_is_generated_or_exempt() {
     assert!(mismatched.is_empty(), "the command table and differential/grammar.rs disagree on {mismatched:?}");
 }
 
+/// Equals the `proto-max-bulk-len` of the Redis server.
+const VALUE_LIMIT: &str = "[limits]\nvalue_bytes_max = 1048576\n";
+
 #[tokio::test]
 async fn random_commands_match_redis() {
     let Some(redis) = RedisServer::start_newer().await else { return };
@@ -83,7 +86,7 @@ async fn random_commands_on_mergeable_values_match_redis() {
 #[tokio::test]
 async fn random_transactions_on_transactional_buckets_match_redis() {
     let Some(redis) = RedisServer::start_newer().await else { return };
-    let nodes = Nodes::start_transactional(&[0, 1]).await;
+    let nodes = Nodes::prepare(crate::servers::GATEWAY, VALUE_LIMIT).run_transactional(&[0, 1]).await;
     let leader = nodes.healthy_leader(0).await;
     let follower = leader % 3 + 1;
     let addresses = [leader, follower, GATEWAY].map(|id| nodes.address(id).to_owned());
@@ -103,7 +106,7 @@ async fn specialized_commands_match_redis() {
 #[tokio::test]
 async fn specialized_commands_on_transactional_buckets_match_redis() {
     let Some(redis) = RedisServer::start_newer().await else { return };
-    let nodes = Nodes::start_transactional(&[0, 1]).await;
+    let nodes = Nodes::prepare(crate::servers::GATEWAY, VALUE_LIMIT).run_transactional(&[0, 1]).await;
     Runner::new(&redis, &nodes.addresses).run_themes(specialized::THEMES, Generator::transactional_episode, 6000);
 }
 
