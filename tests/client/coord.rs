@@ -187,6 +187,7 @@ async fn buckets_are_listed_set_and_shown() {
             ["leader_zone", "none", "default"],
             ["max_bytes", "none", "default"],
             ["eviction", "none", "default"],
+            ["importer", "none", "default"],
         ]
     );
     let list = cli(&cluster, &["bucket", "list"]).await;

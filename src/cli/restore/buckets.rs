@@ -117,6 +117,7 @@ impl CurrentBuckets {
             };
             let mut fitted = fit(wanted, &self.get(name), self.replication, contents(name));
             fitted.leader_zone.take_if(|zone| !self.zones.contains(zone));
+            fitted.importer = self.get(name).importer;
             let is_current = self.settings.get(name) == Some(&fitted);
             if is_later {
                 plan.kept.extend((!is_current).then(|| name.clone()));
@@ -129,6 +130,7 @@ impl CurrentBuckets {
                     _ if !property.applies_to(&fitted) => "it is not transactional",
                     "conflict" => "it already has siblings",
                     "n" => "n cannot exceed the replication factor, be raised, or be lowered on existing keys",
+                    "importer" => "a restore does not continue an import",
                     "leader_zone" => "no node is in that zone",
                     _ => "it must fit n",
                 };

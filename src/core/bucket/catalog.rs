@@ -30,6 +30,7 @@ pub struct Buckets {
     /// For all remaining buckets.
     inherited: BucketSettings,
     has_transactions: bool,
+    has_importer: bool,
     groups: GroupSpecs,
     pub(crate) released: ReleasedBuckets,
 }
@@ -48,8 +49,9 @@ impl Buckets {
             }
         }
         let has_transactions = configured.values().any(|settings| settings.transactions);
+        let has_importer = configured.values().any(|settings| settings.importer.is_some());
         let (released, groups) = (ReleasedBuckets::new(&configured, &inherited), GroupSpecs::new());
-        Buckets { configured, effective, by_type, inherited, has_transactions, groups, released }
+        Buckets { configured, effective, by_type, inherited, has_transactions, has_importer, groups, released }
     }
 
     #[must_use]
@@ -87,6 +89,11 @@ impl Buckets {
     pub fn limited(&self) -> impl Iterator<Item = &[u8]> {
         let limited = self.effective.iter().filter(|(_, bucket)| bucket.max_bytes.is_some() && !bucket.transactions);
         limited.map(|(name, _)| &name[..])
+    }
+
+    #[inline]
+    pub fn any_has_importer(&self) -> bool {
+        self.has_importer
     }
 
     pub fn any_merges(&self) -> bool {

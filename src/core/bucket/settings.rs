@@ -3,7 +3,7 @@
 use serde::Serialize;
 
 use super::property::Applies::{Always, IgnoredWithTransactions, WithTransactions, WithoutTransactions};
-use super::values::{ByteLimit, PropertyValue, Replicas, ZoneName};
+use super::values::{ByteLimit, ImporterId, PropertyValue, Replicas, ZoneName};
 use super::{BlindWrite, CollectionMode, Conflict, Eviction, Locality, OnSiblings, Property, QuorumSize};
 
 /// A row has the help text, name, type and default, and then the fields of [`Property`] that differ from the usual.
@@ -79,6 +79,9 @@ properties! {
     max_bytes: ByteLimit = None, since: 5, is_inherited: false;
     /// The keys that a full bucket deletes instead: "lru" (least recently used) or "ttl" (soonest to expire).
     eviction: Eviction = Eviction::None, since: 5, applies: WithTransactions, is_inherited: false;
+    /// Set by `kv-cli import --follow` until its cut-over. Meanwhile Redis clients cannot write to the bucket.
+    /// "none" stops that import and allows writes.
+    importer: Option<ImporterId> = None, since: 6, is_inherited: false, is_in_http: false;
 }
 
 /// How a bucket replicates its writes.

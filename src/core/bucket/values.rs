@@ -195,6 +195,22 @@ impl PropertyValue for ZoneName {
     }
 }
 
+/// Identifies one run of `kv-cli import --follow`.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize)]
+pub struct ImporterId(pub String);
+
+impl PropertyValue for Option<ImporterId> {
+    const EXPECTED: &str = r#"the ID of an import, or "none""#;
+
+    fn parse(text: &str) -> Option<Self> {
+        ZoneName::parse(text).map(|id| id.map(ImporterId))
+    }
+
+    fn format(&self) -> String {
+        self.as_ref().map_or(NONE, |id| &id.0).into()
+    }
+}
+
 pub type ByteLimit = Option<u64>;
 
 impl PropertyValue for ByteLimit {

@@ -43,10 +43,29 @@ fn check_when_full(call: &Call) -> CommandResult<()> {
     }
 }
 
-/// [`check_call`] on the client's node.
+/// [`check_call`] on the client's node, which also refuses the writes that an import would overwrite.
 #[inline]
 pub fn check_room(call: &Call, client: &Client) -> CommandResult<()> {
+    if writes(call) && client.node().ring.load().buckets.any_has_importer() {
+        check_importer(call, client)?;
+    }
     check_call(call, client.node().is_full(&client.bucket))
+}
+
+#[cold]
+fn check_importer(call: &Call, client: &Client) -> CommandResult<()> {
+    let may_write_elsewhere = match call.command.name {
+        "copy" => call.words[3..].iter().any(|option| option.eq_ignore_ascii_case(b"db")),
+        name => matches!(name, "move" | "flushall"),
+    };
+    if may_write_elsewhere || client.node().ring.load().buckets.settings(&client.bucket).importer.is_some() {
+        return Err(CommandError::Coded(
+            "READONLY `kv-cli import --follow` has not finished; nothing was written. Stop the writers of its source, \
+             then send it SIGINT"
+                .into(),
+        ));
+    }
+    Ok(())
 }
 
 /// Checks the commands of one script. Only its first write can be refused, so that it does not stop halfway.
