@@ -26,7 +26,9 @@ use kv_node::clients::access::Caller;
 use kv_node::peers::outbox::{Outbox, OutboxLimits};
 use kv_node::runtime::env::{Moment, now};
 use kv_redis::collections::{AnyRead, convert_listing, is_collection, native_encoding, transactional_read_bytes_max};
+use kv_wire::capabilities::Capabilities;
 use kv_wire::collection::{ReadMode, unexpected_stream};
+use kv_wire::compat::ReportAnswer;
 use kv_wire::frame::{self, FrameReader};
 use kv_wire::handshake::{VERSION_OF_CHUNKS, VERSION_OF_COLLECTIONS, VERSIONS};
 use kv_wire::message::{ToClient, ToNode};
@@ -277,6 +279,10 @@ impl Session {
             {
                 let reason = "this client cannot back up buckets with collections=merge; upgrade kv-cli";
                 self.answer_later(async move |_| ToClient::Shown { id, result: Err(Failure::Invalid(reason.into())) })
+            }
+            ToNode::Inspect { id, what } if what == Capabilities::REQUEST && self.caller.could(Need::Login) => {
+                let result = Ok(Box::new(kv_redis::capabilities(&self.node).to_inspection()));
+                self.answer_later(async move |_| ToClient::Shown { id, result })
             }
             ToNode::Inspect { id, what } => self.answer_later(async move |Session { node, caller, .. }| {
                 ToClient::Shown { id, result: node.show(caller, what).await.map(Box::new) }

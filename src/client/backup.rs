@@ -300,7 +300,9 @@ impl Backup {
         Ok(())
     }
 
-    async fn keep(&mut self) -> Result<(), ClientError> {
+    /// Keeps the snapshots from lapsing while the caller reads no page.
+    #[doc(hidden)]
+    pub async fn keep(&mut self) -> Result<(), ClientError> {
         if self.kept.elapsed() < KEEP_EVERY {
             return Ok(());
         }

@@ -6,6 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use kv_core::collection::{AnyContents, Contents};
 use kv_core::id::NodeId;
+use kv_core::key::Key;
 use kv_core::request::{Answer, Edited, Failure, Request, Value};
 use kv_wire as wire;
 use kv_wire::collection::ReadMode;
@@ -114,21 +115,34 @@ impl<'c> IntoFuture for PutCollection<'c> {
             Elements::Typed(contents) => contents.encode(),
         };
         let operation = wire::collection::write_encoded(common.key(), contents, expires_ms, replaces);
-        let request = Request { operation, options: common.options };
-        let usual = client.topology.settings().timeout;
-        let timeout = common.timeout.unwrap_or(usual.saturating_mul(1 + (request.weight() / BYTES_PER_TIMEOUT) as u32));
-        Box::pin(async move {
-            let (answer, address) = dispatch::perform(&client.topology, request, Some(timeout)).await?;
-            let replies = Edited::from_answer(answer, &address)?.before.unwrap_or_default();
-            match wire::collection::was_written(&replies) {
-                Some(written) => Ok(written?),
-                None => Err(ClientError::OutcomeUnknown { address, reason: "the response was malformed".into() }),
-            }
-        })
+        Box::pin(client.write_whole(Request { operation, options: common.options }, common.timeout))
     }
 }
 
 impl Client {
+    async fn write_whole(&self, request: Request, timeout: Option<Duration>) -> Result<bool, ClientError> {
+        let usual = self.topology.settings().timeout;
+        let timeout = timeout.unwrap_or(usual.saturating_mul(1 + (request.weight() / BYTES_PER_TIMEOUT) as u32));
+        let (answer, address) = dispatch::perform(&self.topology, request, Some(timeout)).await?;
+        let replies = Edited::from_answer(answer, &address)?.before.unwrap_or_default();
+        match wire::collection::was_written(&replies) {
+            Some(written) => Ok(written?),
+            None => Err(ClientError::OutcomeUnknown { address, reason: "the response was malformed".into() }),
+        }
+    }
+
+    /// See [`wire::collection::write_string`].
+    #[doc(hidden)]
+    pub async fn write_string(
+        &self,
+        key: Key,
+        value: Option<Bytes>,
+        expires_ms: Option<u64>,
+    ) -> Result<(), ClientError> {
+        let operation = wire::collection::write_string(key, value, expires_ms);
+        self.write_whole(Request { operation, options: Default::default() }, None).await.map(drop)
+    }
+
     /// Atomically replaces a key's values, of any type, with a collection. It needs the permissions to read and write
     /// the key, and a majority of its primaries. The timeout grows with the size of the collection.
     ///

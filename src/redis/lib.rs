@@ -59,3 +59,4 @@ mod store;
 mod table;
 
 pub use execution::{STEPS, check_operation, interpret};
+pub use table::capabilities;

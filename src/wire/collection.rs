@@ -10,6 +10,7 @@ use kv_core::collection::{Contents, WRONG_TYPE};
 use kv_core::key::Key;
 use kv_core::msgpack;
 use kv_core::request::{Change, Condition, Edit, Failure, Operation};
+use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
 
 use crate::compat::ReplyError;
@@ -65,6 +66,7 @@ enum Step {
 #[derive(Deserialize)]
 enum Reply {
     Integer(i64),
+    Status(IgnoredAny),
     Error(String),
 }
 
@@ -79,6 +81,16 @@ pub fn write_encoded(key: Key, contents: Bytes, expires_ms: Option<u64>, replace
     let expires_ms = expires_ms.map_or(0, |ms| ms.clamp(1, i64::MAX as u64)).to_string();
     let mode = if replaces { "REPLACE" } else { "NX" };
     let command = vec!["kv.restore".into(), contents, expires_ms.into(), mode.into()];
+    run(key, Program::Commands(vec![command]).encode())
+}
+
+/// `SET` with an exact expiry time, or `DEL` if there is no value.
+pub fn write_string(key: Key, value: Option<Bytes>, expires_ms: Option<u64>) -> Operation {
+    let command = match (value, expires_ms.map(|ms| ms.clamp(1, i64::MAX as u64))) {
+        (None, _) => vec!["delex".into()],
+        (Some(value), None) => vec!["set".into(), value],
+        (Some(value), Some(at_ms)) => vec!["set".into(), value, "PXAT".into(), at_ms.to_string().into()],
+    };
     run(key, Program::Commands(vec![command]).encode())
 }
 
@@ -107,6 +119,7 @@ pub fn last_number(replies: &[u8]) -> Option<Result<i64, Failure>> {
     let error = replies.iter().find(|reply| matches!(reply, Reply::Error(_)));
     Some(match error.or(replies.last())? {
         Reply::Integer(number) => Ok(*number),
+        Reply::Status(_) => Ok(1),
         Reply::Error(error) if ReplyError::of(error) == Some(ReplyError::UnknownCommand) => {
             Err(Failure::Invalid(NOT_UPGRADED.into()))
         }

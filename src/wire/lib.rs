@@ -9,6 +9,7 @@
 
 pub mod access;
 pub mod batch;
+pub mod capabilities;
 pub mod change;
 pub mod chunk;
 pub mod collection;

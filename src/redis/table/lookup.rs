@@ -5,6 +5,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kv_core::hash::HashMap;
+use kv_node::NodeHandle;
+use kv_wire::capabilities::Capabilities;
 
 use super::collections::INTERNAL;
 use super::command::{Command, Flag, Handler};
@@ -24,6 +26,13 @@ static BY_NAME: LazyLock<HashMap<Vec<u8>, &'static Command>> = LazyLock::new(|| 
 /// Every command that [`resolve`] can return.
 pub fn indexed() -> impl Iterator<Item = &'static Command> {
     all().chain(all().flat_map(Command::subcommands)).chain([&HELP])
+}
+
+/// The commands and limits of a node.
+pub fn capabilities(node: &NodeHandle) -> Capabilities {
+    let commands = indexed().map(|command| command.name.into()).collect();
+    let [ordinary, transactional] = [false, true].map(|is_transactional| node.env.settings().limits(is_transactional));
+    Capabilities { commands, databases: node.config.node.resp.databases, ordinary, transactional }
 }
 
 /// The command's index in [`indexed`].

@@ -14,4 +14,4 @@ mod topology;
 
 pub use command::{Access, Command, Control, Flag, Handler, Join, Scripting};
 pub use introspection::introspect;
-pub use lookup::{Call, find_step, indexed, position, resolve};
+pub use lookup::{Call, capabilities, find_step, indexed, position, resolve};

@@ -5,6 +5,7 @@ use kv_core::transfer::Objects;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+use crate::capabilities::Capabilities;
 use crate::frame;
 use crate::report::{BackupAnswer, BackupRequest, Inspect, Inspection};
 use crate::restore::{RestorePage, Restored};
@@ -71,6 +72,12 @@ pub trait ReportAnswer: Serialize + DeserializeOwned {
 
 impl ReportAnswer for WorkloadReports {}
 impl ReportAnswer for Restored {}
+impl ReportAnswer for Capabilities {}
+
+impl Capabilities {
+    /// The listener answers this, because the node does not know the Redis commands.
+    pub const REQUEST: Inspect = Inspect::Backup(BackupRequest::Release { snapshot: NO_SNAPSHOT });
+}
 
 /// What a [`BackupRequest`] asks for.
 #[derive(Clone, PartialEq, Debug)]
