@@ -1,22 +1,29 @@
-//! `kv-cli export`: writes a bucket's keys and values as JSON Lines.
+//! `kv-cli export`: writes a bucket's keys and values as JSON Lines, or the Redis databases as an RDB file.
 
 use std::fs::{self, File};
 use std::io::{self, BufWriter, Write};
 use std::path::{Path, PathBuf};
 
-use clap::Args;
+use clap::builder::{PossibleValuesParser, TypedValueParser};
+use clap::{Args, ValueEnum};
 use kv_client::{Page, TypedEntry};
+use kv_core::key::DEFAULT_BUCKET;
+use kv_rdb::Version;
 
 use crate::connection::ConnectOptions;
 use crate::exit::{CliError, Exit};
 use crate::export_format::ExportedKey;
+use crate::export_rdb::RdbExport;
 use crate::export_source::Source;
 use crate::interrupt::Interrupt;
 use crate::keys::Range;
+use crate::name::Name;
 use crate::options::path;
 use crate::output::note;
 use crate::progress::Progress;
 use crate::staging::{Staging, create_private};
+
+const RDB_VERSIONS: [&str; 6] = ["9", "10", "11", "12", "14", "80"];
 
 const AFTER_HELP: &str = "\
 Writes one JSON object per line, in the same order as `kv-cli keys`:
@@ -31,18 +38,33 @@ An export is not a snapshot: each key is read at a different time. If too few pr
 exit code is 3. FILE is replaced only when the export is complete; an error or a signal leaves it unchanged. Only \
 you can read it.
 
+--format rdb writes a file that Redis and Valkey load, with the functions and, without --bucket, all databases. It \
+reads snapshots as a backup does, which needs the admin permission.
+
 Examples:
+  kv-cli export --format rdb -o dump.rdb
   kv-cli export -o default.jsonl
   kv-cli export --bucket carts | gzip > carts.jsonl.gz
   kv-cli export --servers old:8000 | kv-cli import - --servers new:8000
   kv-cli export --backup monday --prefix ann | kv-cli import -    rewrite old values";
 
-/// Export a bucket's keys and values as JSON Lines
+/// Export a bucket's keys and values as JSON Lines, or as an RDB file for Redis
 #[derive(Args, Debug)]
 #[command(after_help = AFTER_HELP)]
 pub struct Export {
-    #[command(flatten)]
-    range: Range,
+    /// Bucket name [default: default]
+    #[arg(long)]
+    bucket: Option<Name>,
+    /// Include only keys with this prefix
+    #[arg(long, value_name = "PREFIX", default_value = "", hide_default_value = true)]
+    prefix: Name,
+    /// Output format
+    #[arg(long, default_value = "json")]
+    format: Format,
+    /// 9 (Redis 5), 10 (7.0), 11 (7.2), 12 (7.4), 14 (8.8) or 80 (Valkey 9) [default: the lowest that holds the data]
+    #[arg(long, value_name = "N", hide_possible_values = true)]
+    #[arg(value_parser = PossibleValuesParser::new(RDB_VERSIONS).try_map(|it| it.parse::<u16>()))]
+    rdb_version: Option<u16>,
     /// Output file, or - for standard output [default: -]
     #[arg(long, short, value_name = "FILE", default_value = "-", hide_default_value = true, value_parser = path())]
     output: PathBuf,
@@ -51,13 +73,26 @@ pub struct Export {
     backup: Option<PathBuf>,
 }
 
+#[derive(Clone, Copy, PartialEq, Debug, ValueEnum)]
+enum Format {
+    Json,
+    Rdb,
+}
+
 impl Export {
     pub async fn run(self, connection: ConnectOptions) -> Result<Exit, CliError> {
+        if self.rdb_version.is_some() && self.format != Format::Rdb {
+            return Err(CliError::Usage("--rdb-version needs --format rdb".into()));
+        }
         let mut interrupt = if is_standard(&self.output) { Interrupt::ctrl_c()? } else { Interrupt::listen()? };
         let mut target = Target::open(&self.output).map_err(|error| self.write_error(error))?;
+        if self.format == Format::Rdb {
+            return self.write_rdb(&connection, target, interrupt).await;
+        }
+        let range = Range { bucket: self.bucket.clone().unwrap_or(DEFAULT_BUCKET.into()), prefix: self.prefix.clone() };
         let mut source = match &self.backup {
-            Some(folder) => Source::backup(folder, &self.range)?,
-            None => Source::cluster(&connection.connect(None).await?, &self.range),
+            Some(folder) => Source::backup(folder, &range)?,
+            None => Source::cluster(connection.connect(None).await?, &range),
         };
         let mut progress = Progress::of_partitions();
         loop {
@@ -80,7 +115,7 @@ impl Export {
                 }
             };
             let (done, all) = (page.partitions_done, page.partitions);
-            match self.write(page, &mut target) {
+            match Export::write(&range.bucket, page, &mut target) {
                 Ok((keys, bytes)) => progress.advance(done.into(), all.into(), keys, bytes),
                 Err(error) if error.kind() == io::ErrorKind::BrokenPipe => return Ok(Exit::Done),
                 Err(error) => return Err(self.write_error(error)),
@@ -92,11 +127,40 @@ impl Export {
         Ok(Exit::Done)
     }
 
+    async fn write_rdb(
+        &self,
+        connection: &ConnectOptions,
+        mut target: Target,
+        mut interrupt: Interrupt,
+    ) -> Result<Exit, CliError> {
+        let (backup, bucket, version) = (self.backup.as_deref(), self.bucket.as_ref(), self.rdb_version.map(Version));
+        let export = RdbExport { backup, bucket, prefix: self.prefix.as_ref(), version };
+        let mut progress = Progress::of_partitions();
+        let body = tokio::select! {
+            exit = interrupt.recv() => Err(CliError::Interrupted(exit)),
+            body = export.encode(connection, &mut progress) => body,
+        };
+        progress.end();
+        let body = body.inspect_err(|_| note("note: nothing was written"))?;
+        let written = kv_rdb::write_file(body.version, body.content, &mut target.writer).map_err(io::Error::other);
+        written.and_then(|()| target.finish()).map_err(|error| self.write_error(error))?;
+        let readers = match body.version {
+            Version::REDIS_5 => "Redis 5 or newer, and Valkey",
+            Version::REDIS_7 => "Redis 7.0 or newer, and Valkey",
+            Version::REDIS_7_4 => "Redis 7.4 or newer; Valkey 9 needs --rdb-version 80",
+            Version::REDIS_8_8 => "Redis 8.8 or newer; another server needs its own --rdb-version",
+            Version::VALKEY_9 => "Valkey 9 or newer",
+            _ => "Redis 7.2 or newer, and Valkey",
+        };
+        note(format_args!("exported {progress}, for {readers}"));
+        Ok(if body.lacks_siblings { Exit::Usage } else { Exit::Done })
+    }
+
     /// Returns the number of keys and bytes written.
-    fn write(&self, page: Page<TypedEntry>, target: &mut Target) -> io::Result<(u64, u64)> {
+    fn write(bucket: &Name, page: Page<TypedEntry>, target: &mut Target) -> io::Result<(u64, u64)> {
         let (keys, mut bytes) = (page.items.len() as u64, 0);
         for entry in page.items {
-            let mut line = serde_json::to_vec(&ExportedKey::new(self.range.bucket.as_ref(), entry))?;
+            let mut line = serde_json::to_vec(&ExportedKey::new(bucket.as_ref(), entry))?;
             line.push(b'\n');
             bytes += line.len() as u64;
             target.writer.write_all(&line)?;

@@ -121,8 +121,7 @@ impl AnyRead<'_> {
         match transactional_read_bytes_max(self.node, key) {
             Some(limit) if bytes > limit as usize => Err(Failure::Invalid(format!(
                 "{key} cannot be read whole: the {kind} has {bytes} bytes, the limit is {limit} (a quarter of \
-                 limits.message_bytes_max). Read it in ranges with Redis commands, or take a backup and use \
-                 `kv-cli export --backup`"
+                 limits.message_bytes_max). Read it in ranges with Redis commands, or use `kv-cli export`"
             ))),
             _ => Ok(()),
         }

@@ -210,7 +210,8 @@ async fn a_collection_of_many_messages_is_restored_atomically() {
     let exported: Value = serde_json::from_slice(&fs::read(file("large.jsonl")).unwrap()).unwrap();
     assert_eq!(exported["values"][0]["value"]["entries"].as_array().unwrap().len(), ENTRIES);
     let is_clear = |text: &str| text.contains("default/large") && text.contains("limits.message_bytes_max");
-    for arguments in [&["export"][..], &["read", "large"], &["import", "large.jsonl"]] {
+    assert!(cli(&source, "export").contains(&fs::read_to_string(file("large.jsonl")).unwrap()));
+    for arguments in [&["read", "large"], &["import", "large.jsonl"]] {
         let (code, _, stderr) = run(&mut source.cli(arguments));
         assert!(code != 0 && is_clear(&stderr), "{arguments:?}: {stderr}");
     }

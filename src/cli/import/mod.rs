@@ -22,6 +22,7 @@ use std::time::Duration;
 use clap::Args;
 use kv_client::Client;
 
+pub use self::entry::now_ms;
 use self::entry::{Entry, ParseError};
 use self::redis::server::{Server, TlsOptions, is_url};
 use self::report::Report;

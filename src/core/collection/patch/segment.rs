@@ -6,7 +6,7 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::collection::page::{self, PageId, Reference, put_number, put_string};
+use crate::collection::page::{self, PageId, Reference};
 use crate::collection::root::Parts;
 use crate::collection::tree::Load;
 use crate::collection::{Collection, PageError, PageResult, merge};
@@ -67,16 +67,6 @@ impl Segment {
         let mut entry = vec![if cursor.is_done() { LAST } else { MORE }];
         rmp_serde::encode::write(&mut entry, &segment).expect("writing to a vector cannot fail");
         Ok(entry.into())
-    }
-
-    /// The root with its pages attached. The caller has added those of all later segments.
-    pub fn into_whole(self) -> PageResult<Value> {
-        let (mut cursor, mut whole) = (PageCursor::start(&self.root.bytes)?, self.root.bytes.to_vec());
-        for page in self.pages {
-            put_number(&mut whole, cursor.advance(&page)?);
-            put_string(&mut whole, &page);
-        }
-        cursor.is_done().then(|| Value { bytes: whole.into(), ..self.root }).ok_or(PageError::Missing)
     }
 }
 

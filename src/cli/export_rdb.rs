@@ -1,0 +1,107 @@
+//! `kv-cli export --format rdb`.
+//!
+//! The header has the version, which depends on the data, so the keys first go to a temporary file.
+
+use std::fs::File;
+use std::io::{BufReader, BufWriter, Seek};
+use std::path::Path;
+
+use kv_client::TypedValue;
+use kv_core::key::Key;
+use kv_lua::Library;
+use kv_rdb::{Encoder, Error, Version};
+use kv_wire::tree::FUNCTIONS;
+
+use crate::backup::folder;
+use crate::connection::ConnectOptions;
+use crate::databases::database_of;
+use crate::exit::CliError;
+use crate::libraries;
+use crate::name::Name;
+use crate::page_file::describe_temporary_error;
+use crate::progress::Progress;
+use crate::snapshot::{Snapshot, Stored};
+
+pub struct RdbExport<'a> {
+    pub backup: Option<&'a Path>,
+    /// `None` for all databases.
+    pub bucket: Option<&'a Name>,
+    pub prefix: &'a [u8],
+    pub version: Option<Version>,
+}
+
+/// The input of [`kv_rdb::write_file`].
+pub struct RdbBody {
+    pub version: Version,
+    pub content: BufReader<File>,
+    /// Whether a key had values besides the exported one.
+    pub lacks_siblings: bool,
+}
+
+impl RdbExport<'_> {
+    pub async fn encode(&self, connection: &ConnectOptions, progress: &mut Progress) -> Result<RdbBody, CliError> {
+        let file_error = |error| CliError::Usage(describe_temporary_error(error));
+        let mut encoder = Encoder::new(BufWriter::new(tempfile::tempfile().map_err(file_error)?), self.version);
+        let ((libraries, mut snapshot), mut lacks_siblings) = (self.open(connection).await?, false);
+        for library in libraries {
+            encoder.library(&library.source).map_err(|error| encoding_error(&library.name, error))?;
+        }
+        while let Some(page) = snapshot.next_page(|key| self.includes(key)).await? {
+            for (key, _) in page.items.iter().filter(|(_, it)| matches!(it, Stored::Values(all) if all.len() > 1)) {
+                progress.note(format_args!("error: {key} has siblings; only its newest value is exported"));
+                lacks_siblings = true;
+            }
+            progress.advance(page.partitions_done.into(), page.partitions.into(), page.items.len() as u64, 0);
+            let now_ms = snapshot.now_ms;
+            let encode_page = move || {
+                for (key, stored) in page.items {
+                    encode_key(&mut encoder, &key, &stored, now_ms).map_err(|error| encoding_error(&key, error))?;
+                }
+                Ok::<_, CliError>(encoder)
+            };
+            encoder = snapshot.run_slow(encode_page).await??;
+        }
+        let (mut content, version) = encoder.finish();
+        progress.count_bytes(content.stream_position().map_err(file_error)?);
+        content.rewind().map_err(file_error)?;
+        Ok(RdbBody { version, content: BufReader::new(content.into_parts().0), lacks_siblings })
+    }
+
+    async fn open(&self, connection: &ConnectOptions) -> Result<(Vec<Library>, Snapshot), CliError> {
+        let Some(path) = self.backup else {
+            let client = connection.connect(None).await?;
+            return Ok((libraries::read(&client).await?.0, Snapshot::take(&client).await?));
+        };
+        let metadata = folder::read_metadata(path, &folder::open(path)?.0)?;
+        let stored = metadata.iter().flat_map(|metadata| &metadata.znodes).find(|znode| znode.path == FUNCTIONS);
+        Ok((libraries::decode(stored.map_or(&[], |znode| &znode.data))?, Snapshot::open(path)?))
+    }
+
+    fn includes(&self, key: &Key) -> bool {
+        key.name.starts_with(self.prefix)
+            && self.bucket.map_or(database_of(&key.bucket).is_some(), |bucket| key.bucket == bucket.as_ref())
+    }
+}
+
+fn encode_key(encoder: &mut Encoder<BufWriter<File>>, key: &Key, stored: &Stored, now_ms: u64) -> kv_rdb::Result<()> {
+    let (database, name) = (database_of(&key.bucket).unwrap_or(0), key.name.clone());
+    match stored {
+        Stored::Large { collection, expires_ms, .. } => encoder
+            .key(database, name, *expires_ms)
+            .collection(&|visit| collection.parts(now_ms).try_for_each(|part| visit(&part?))),
+        Stored::Values(values) => match &values[0] {
+            TypedValue::String(value) => encoder.key(database, name, value.expires_ms).string(&value.bytes),
+            TypedValue::Collection { contents, expires_ms, .. } => {
+                encoder.key(database, name, *expires_ms).collection(&|visit| contents.iter().try_for_each(visit))
+            }
+        },
+    }
+}
+
+fn encoding_error(subject: &dyn std::fmt::Display, error: Error) -> CliError {
+    CliError::Usage(match error {
+        Error::Io(error) => describe_temporary_error(error),
+        Error::NeedsNewerVersion(..) => format!("{subject}: {error}; raise or omit --rdb-version"),
+        _ => format!("{subject}: {error}"),
+    })
+}

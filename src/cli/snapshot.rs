@@ -1,0 +1,165 @@
+//! Reads the live values of a backup, or of new snapshots of a cluster. Unlike a listing, it handles keys of any size.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use kv_client::{AnyContents, Backup, Client, ClientError, Failure, Page, TypedValue, Value};
+use kv_core::collection::patch::{PageCursor, Segment};
+use kv_core::collection::{Collection, PageResult, PagedCollection, is_marker};
+use kv_core::key::Key;
+use kv_core::version::Object;
+use tokio::time::timeout;
+
+use crate::backup::folder;
+use crate::backup::objects::{Chunk, Reader};
+use crate::exit::CliError;
+use crate::groups::transactional;
+use crate::import::now_ms;
+use crate::page_file::PageFile;
+
+pub struct Snapshot {
+    source: Source,
+    partitions: u32,
+    pub now_ms: u64,
+    /// The segments of the current key so far.
+    partial: Option<(PageCursor, Arc<PageFile>)>,
+}
+
+enum Source {
+    Cluster(Backup),
+    Folder { path: PathBuf, objects: Box<Reader>, checksum: String },
+}
+
+pub enum Stored {
+    /// Siblings, newest first; never empty.
+    Values(Vec<TypedValue>),
+    Large {
+        collection: PagedCollection,
+        written_ms: u64,
+        expires_ms: Option<u64>,
+    },
+}
+
+impl Snapshot {
+    /// Needs the admin permission.
+    pub async fn take(client: &Client) -> Result<Snapshot, CliError> {
+        let backup = client.backup(&[]).await?;
+        Ok(Snapshot {
+            partitions: backup.partitions(),
+            source: Source::Cluster(backup),
+            now_ms: now_ms(),
+            partial: None,
+        })
+    }
+
+    pub fn open(path: &Path) -> Result<Snapshot, CliError> {
+        let (manifest, objects) = folder::open(path)?;
+        let source = Source::Folder { path: path.into(), objects: objects.into(), checksum: manifest.checksum };
+        Ok(Snapshot { source, partitions: manifest.partitions, now_ms: now_ms(), partial: None })
+    }
+
+    pub async fn next_page(&mut self, wants: impl Fn(&Key) -> bool) -> Result<Option<Page<(Key, Stored)>>, CliError> {
+        let Some(objects) = self.source.next_objects().await? else { return Ok(None) };
+        let partitions_done = objects.last().map_or(0, |(key, _)| key.token().partition(self.partitions).0.into());
+        let mut items = vec![];
+        for (key, entry) in objects.into_iter().filter(|(key, _)| wants(key)) {
+            let stored = self.decode(&entry).map_err(|error| CliError::Usage(format!("{key}: {error}")))?;
+            items.extend(stored.map(|stored| (key, stored)));
+        }
+        Ok(Some(Page { items, partitions_done, partitions: self.partitions }))
+    }
+
+    /// Runs work that may take longer than the nodes keep an idle snapshot.
+    pub async fn run_slow<T: Send + 'static>(
+        &mut self,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<T, CliError> {
+        let mut work = tokio::task::spawn_blocking(work);
+        loop {
+            match (timeout(Duration::from_secs(1), &mut work).await, &mut self.source) {
+                (Ok(result), _) => return result.map_err(|error| CliError::Runtime(error.into())),
+                (Err(_), Source::Cluster(backup)) => backup.keep().await?,
+                (Err(_), Source::Folder { .. }) => {}
+            }
+        }
+    }
+
+    /// `None` if the key is deleted or expired, or has further segments.
+    fn decode(&mut self, entry: &Bytes) -> PageResult<Option<Stored>> {
+        let Some(Segment { root, pages, .. }) = Segment::decode(entry) else {
+            let values = Object::decode(entry).map(|object| Value::all(&object, self.now_ms)).unwrap_or_default();
+            let values = values.into_iter().map(|value| self.decode_value(value)).collect::<PageResult<Vec<_>>>()?;
+            return Ok((!values.is_empty()).then_some(Stored::Values(values)));
+        };
+        if root.expires_ms.is_some_and(|at_ms| at_ms <= self.now_ms) {
+            return Ok(None);
+        }
+        let (mut cursor, file) = match self.partial.take() {
+            Some(partial) => partial,
+            None => (PageCursor::start(&root.bytes)?, PageFile::create()?),
+        };
+        pages.iter().try_for_each(|page| file.store(cursor.advance(page)?, page))?;
+        if !Segment::ends_key(entry) {
+            self.partial = Some((cursor, file));
+            return Ok(None);
+        }
+        let collection = PagedCollection { root: root.bytes, pages: file };
+        let expires_ms = collection.open()?.own_expiry(root.expires_ms);
+        Ok(Some(Stored::Large { collection, written_ms: root.written_ms, expires_ms }))
+    }
+
+    fn decode_value(&self, value: Value) -> PageResult<TypedValue> {
+        if !is_marker(value.metadata.as_ref()) {
+            return Ok(TypedValue::String(value));
+        }
+        let collection = Collection::from_whole(&value.bytes)?;
+        let (written_ms, expires_ms) = (value.written_ms, collection.own_expiry(value.expires_ms));
+        let contents = Some(AnyContents::of(&collection, self.now_ms)?);
+        Ok(TypedValue::Collection { contents, written_ms, expires_ms })
+    }
+}
+
+impl Source {
+    async fn next_objects(&mut self) -> Result<Option<Vec<(Key, Bytes)>>, CliError> {
+        let (path, objects, checksum) = match self {
+            Source::Cluster(backup) => return Ok(backup.next_page().await?.map(|page| page.objects)),
+            Source::Folder { path, objects, checksum } => (path, objects, checksum),
+        };
+        // Signals are delivered only while the runtime has control.
+        tokio::task::yield_now().await;
+        match objects.next().map_err(|error| CliError::file(path, error))? {
+            None if objects.checksum() == *checksum => Ok(None),
+            Some(Chunk::Intact(objects, _)) => Ok(Some(objects.into_iter().map(|(key, it)| (key, it.0)).collect())),
+            None | Some(Chunk::Corrupt) => Err(CliError::file(
+                path,
+                "the backup is corrupt or truncated; `kv-cli restore` restores the readable part, and `--check` \
+                 reports its size",
+            )),
+        }
+    }
+}
+
+impl Stored {
+    /// Reads a large collection into memory.
+    pub fn into_values(self, now_ms: u64) -> PageResult<Vec<TypedValue>> {
+        match self {
+            Stored::Values(values) => Ok(values),
+            Stored::Large { collection, written_ms, expires_ms } => {
+                let contents = Some(AnyContents::of(&collection.open()?, now_ms)?);
+                Ok(vec![TypedValue::Collection { contents, written_ms, expires_ms }])
+            }
+        }
+    }
+}
+
+/// Reads a key with its elements. `None` if it may be too large for one message, so that it needs a [`Snapshot`].
+pub async fn read_whole(client: &Client, key: &Key) -> Result<Option<Vec<TypedValue>>, ClientError> {
+    match client.get(&key.name).bucket(&key.bucket).typed().await {
+        Err(ClientError::Failure(Failure::Invalid(_))) if transactional(client, &key.bucket).is_some() => {
+            client.get(&key.name).bucket(&key.bucket).without_elements().await.map(|_| None)
+        }
+        read => Ok(Some(read?.values)),
+    }
+}
