@@ -1,6 +1,7 @@
 //! The buckets that the Redis API uses for its databases.
 
 use bytes::Bytes;
+use kv_client::{Client, ClientError};
 use kv_core::key::{DEFAULT_BUCKET, Key};
 
 use crate::name::Name;
@@ -25,4 +26,14 @@ pub fn database_of(bucket: &[u8]) -> Option<u32> {
 
 pub fn describe(key: &Key) -> String {
     format!("{} in database {}", Name::from(&key.name[..]).argument(), database_of(&key.bucket).unwrap_or(0))
+}
+
+pub async fn is_empty(client: &Client, database: u32) -> Result<bool, ClientError> {
+    let mut listing = client.keys(bucket_of(database));
+    while let Some(page) = listing.next_page().await? {
+        if !page.items.is_empty() {
+            return Ok(false);
+        }
+    }
+    Ok(true)
 }

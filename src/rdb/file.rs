@@ -36,9 +36,11 @@ pub struct Reader<'a> {
     part_bytes: usize,
 }
 
-/// Whether the input starts like an RDB file, or is cut off within the magic bytes.
+/// Whether the input starts like an RDB file, even if its magic bytes are cut off or one of them is damaged.
 pub fn has_magic(head: &[u8]) -> bool {
-    !head.is_empty() && MAGIC.iter().any(|magic| head.starts_with(magic) || magic.starts_with(head))
+    let differences = |magic: &[u8]| magic.iter().zip(head).filter(|(one, other)| one != other).count();
+    let has_version = |magic: &[u8]| head.get(magic.len()) == Some(&b'0');
+    !head.is_empty() && MAGIC.iter().any(|magic| differences(magic) <= has_version(magic).into())
 }
 
 impl<'a> Reader<'a> {

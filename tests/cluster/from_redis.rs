@@ -365,7 +365,7 @@ async fn a_server_without_all_the_data_is_refused() {
         let restricted = format!("redis://reader:p@{}/0", source.address);
         for (url, reason) in [(source.url(), reason), (restricted, reason_without_info)] {
             let (code, _, stderr) = run(&mut nodes.cli(&["import", &url]));
-            assert!(code == 2 && stderr.contains(reason), "{url}: {code}: {stderr}");
+            assert!(code == if reason == absent { 5 } else { 2 } && stderr.contains(reason), "{url}: {code}: {stderr}");
         }
         if reason == "--redis-shard" {
             nodes.prints(&["import", &source.url(), reason]);

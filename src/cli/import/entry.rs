@@ -6,6 +6,8 @@ use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
 use kv_client::AnyContents;
+use kv_core::collection::PagedCollection;
+use kv_core::collection::patch::whole_bytes;
 use kv_core::key::{DEFAULT_BUCKET, Key};
 use serde::Deserialize;
 use serde_json::value::RawValue;
@@ -13,6 +15,7 @@ use serde_json::value::RawValue;
 use super::collection;
 use super::splitter::{OBJECT_BYTES_MAX, Object};
 use crate::options;
+use crate::page_file::LARGE_BYTES;
 
 pub const NOT_UTF8: &str = "invalid UTF-8";
 
@@ -21,7 +24,7 @@ pub struct Entry {
     /// The line on which the object starts.
     pub line: u64,
     pub key: Key,
-    /// Siblings, newest first. A collection has none.
+    /// Siblings, newest first. A collection has none. No value at all deletes the key.
     pub values: Vec<Value>,
 }
 
@@ -40,6 +43,28 @@ pub enum Data {
         metadata: Option<Bytes>,
     },
     Collection(AnyContents),
+    Large(PagedCollection),
+}
+
+impl Data {
+    /// Roughly what the limits on sizes count.
+    pub fn bytes(&self) -> usize {
+        match self {
+            Data::String { bytes, .. } => bytes.len(),
+            Data::Collection(contents) => contents.strings().map(|string| string.len() + size_of::<u64>()).sum(),
+            Data::Large(collection) => whole_bytes(&collection.root),
+        }
+    }
+
+    /// Roughly the memory that it takes until it is written.
+    pub fn memory(&self) -> usize {
+        match self {
+            Data::String { bytes, .. } => bytes.len(),
+            Data::Collection(contents) => contents.strings().map(|string| string.len() + 2 * size_of::<Bytes>()).sum(),
+            // An ordinary bucket gets it whole.
+            Data::Large(_) => 4 * LARGE_BYTES,
+        }
+    }
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -108,7 +133,7 @@ impl Entry {
         }
         if object.text.len() > OBJECT_BYTES_MAX {
             let (start, mib) = (String::from_utf8_lossy(&object.text[..80]), OBJECT_BYTES_MAX >> 20);
-            let advice = "use backup and restore for a key of that size";
+            let advice = "use `kv-cli export --format rdb` for a key of that size";
             return Err(invalid(None, format!("the entry {start}... does not end within {mib} MiB; {advice}")));
         }
         let text = str::from_utf8(&object.text).map_err(|_| invalid(None, NOT_UTF8.into()))?;

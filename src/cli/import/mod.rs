@@ -1,11 +1,14 @@
-//! `kv-cli import`: writes keys and values from a JSON file, or from a Redis server ([`redis`]).
+//! `kv-cli import`: writes keys and values from a JSON file, an RDB file ([`rdb`]) or a Redis server ([`redis`]).
 //!
-//! [`source`] decodes the file, [`splitter`] splits it into objects and [`entry`] parses them. [`scheduler`] runs the
-//! writes ([`writer`]) concurrently but keeps entries for the same key in order, so the last one wins. Entries are
+//! [`source`] decodes a JSON file, [`splitter`] splits it into objects and [`entry`] parses them. [`scheduler`] runs
+//! the writes ([`writer`]) concurrently but keeps entries for the same key in order, so the last one wins. Entries are
 //! independent, so an interrupted import can resume at any line or start again.
 
 mod collection;
+mod copy;
+mod dataset;
 mod entry;
+mod rdb;
 mod reader;
 mod redis;
 mod report;
@@ -22,12 +25,15 @@ use std::time::Duration;
 use clap::Args;
 use kv_client::Client;
 
+use self::dataset::{Keys, Overview, ReadKeys};
 pub use self::entry::now_ms;
 use self::entry::{Entry, ParseError};
-use self::redis::server::{Server, TlsOptions, is_url};
+use self::redis::server::{Endpoint, TlsOptions, is_url};
+use self::redis::topology::Topology;
 use self::report::Report;
 use self::scheduler::Scheduler;
 use self::source::Source;
+use self::writer::WriteOptions;
 use crate::connection::ConnectOptions;
 use crate::exit::{CliError, Exit};
 use crate::in_flight::MAX_IN_FLIGHT;
@@ -62,28 +68,30 @@ if no node is reachable, if the cluster fails 100 lines in a row, or on Ctrl-C o
 resume. The first Ctrl-C waits for writes in progress; a second one exits immediately. The exit code is 2 if a target \
 bucket evicts keys during the import.
 
-Instead of a file, a URL redis://[[USER]:PASSWORD@]HOST[:PORT][/DATABASE] copies a running Redis or Valkey server, \
-with types and TTLs. Use rediss:// for TLS. The password can also be in REDISCLI_AUTH. Without DATABASE, all databases \
-are copied: 0 to the bucket default, 1 to db1, and so on. Keys that KV cannot store, such as module types, are listed \
-on standard error, and the exit code is 2. It is also 2 if the server evicts keys meanwhile or does not have all the \
-data, like a Sentinel or a replica that is not in sync. The copy is not a snapshot, so stop the server's writers first.
+FILE can also be an RDB file of Redis or Valkey, which is checked before anything is written. A URL \
+redis://[[USER]:PASSWORD@]HOST[:PORT][/DATABASE] copies a running server, the primary of a Sentinel, or a whole Redis \
+Cluster. Use rediss:// for TLS. The password can also be in REDISCLI_AUTH. Without DATABASE, all databases are copied: \
+0 to the bucket default, 1 to db1, and so on. Keys that KV cannot store, such as module types, are listed on standard \
+error, and the exit code is 2. It is also 2 if the server evicts keys meanwhile or is a replica that is not in sync. \
+Function libraries and very large collections need the admin permission.
 
-The server's function libraries are copied too, which needs the admin permission.
+The copy of a server is not a snapshot, so stop its writers first.
 
 Examples:
   kv-cli import default.jsonl
   kv-cli import carts.jsonl.gz
+  kv-cli import dump.rdb
   jq -c 'to_entries[]' ages.json | kv-cli import -    {\"ann\": 31, \"bob\": 47}
   kv-cli import default.jsonl --skip-existing         do not overwrite existing keys
   kv-cli import default.jsonl --from-line 5001        resume after line 5000
   kv-cli import default.jsonl --concurrency 16        limit the load on a busy cluster
   kv-cli import redis://old:6379                      copy all databases of a Redis server";
 
-/// Import keys and values from a JSON file or a Redis server
+/// Import keys and values from a JSON file, an RDB file or a Redis server
 #[derive(Args, Debug)]
 #[command(after_help = AFTER_HELP)]
 pub struct Import {
-    /// JSON file, - for standard input, or a redis:// or rediss:// URL
+    /// JSON or RDB file, - for standard input, or a redis:// or rediss:// URL
     #[arg(value_parser = crate::options::path())]
     file: PathBuf,
     /// Skip keys that already have a value
@@ -97,9 +105,12 @@ pub struct Import {
     #[arg(long, value_name = "LINES", default_value_t = MAX_IN_FLIGHT)]
     #[arg(value_parser = clap::value_parser!(u16).range(1..=4096))]
     concurrency: u16,
-    /// Copy a node of a Redis Cluster although it has only a part of the keys
+    /// Copy only this node of a Redis Cluster
     #[arg(long)]
     redis_shard: bool,
+    /// The primary to copy, if a Sentinel monitors several
+    #[arg(long, value_name = "NAME")]
+    redis_master: Option<String>,
     #[command(flatten)]
     redis_tls: TlsOptions,
 }
@@ -116,26 +127,58 @@ async fn connect(connection: &ConnectOptions) -> Result<Client, CliError> {
 impl Import {
     pub async fn run(self, connection: ConnectOptions, output: &mut Output) -> Result<Exit, CliError> {
         let file = self.file.to_string_lossy();
-        if is_url(&file) {
-            if self.from_line > 1 {
-                return Err(CliError::Usage("--from-line applies only to a file".into()));
-            }
-            let server = Server::connect(&file, &self.redis_tls)?;
-            let scheduler = Scheduler::new(connect(&connection).await?, self.skip_existing, self.concurrency).await;
-            return redis::import(server, self.redis_shard, scheduler, output).await;
-        }
-        if self.redis_shard {
-            return Err(CliError::Usage("--redis-shard needs a redis:// or rediss:// URL".into()));
+        let source = (!is_url(&file)).then(|| self.open_file()).transpose()?;
+        let dataset = match source {
+            Some(source) if !source.is_rdb => return self.import_json(source, connection, output).await,
+            _ if self.from_line > 1 => return Err(CliError::Usage("--from-line applies only to a JSON file".into())),
+            Some(source) => rdb::open(source, self.file.clone())?,
+            None => redis::open(self.topology()?)?,
+        };
+        self.use_dataset(dataset, connect(&connection).await?, output).await
+    }
+
+    fn topology(&self) -> Result<Topology, CliError> {
+        let endpoint = Endpoint::parse(&self.file.to_string_lossy(), &self.redis_tls)?;
+        Ok(Topology::new(endpoint, self.redis_master.clone(), self.redis_shard))
+    }
+
+    async fn use_dataset(
+        &self,
+        (overview, read): (Overview, ReadKeys),
+        client: Client,
+        output: &mut Output,
+    ) -> Result<Exit, CliError> {
+        let keys = Keys::spawn(read)?;
+        copy::copy(overview, keys, self.scheduler(client, true).await, output).await
+    }
+
+    async fn scheduler(&self, client: Client, uses_commands: bool) -> Scheduler {
+        let options = WriteOptions { skip_existing: self.skip_existing, uses_commands, ..WriteOptions::default() };
+        Scheduler::new(client, options, self.concurrency).await
+    }
+
+    fn open_file(&self) -> Result<Source, CliError> {
+        let flags = [("--redis-shard", self.redis_shard), ("--redis-master", self.redis_master.is_some())];
+        if let Some((flag, _)) = flags.iter().find(|(_, is_set)| *is_set) {
+            return Err(CliError::Usage(format!("{flag} needs a redis:// or rediss:// URL")));
         }
         if self.redis_tls.is_set() {
             return Err(CliError::Usage("--redis-ca and --redis-cert need a rediss:// URL".into()));
         }
-        let source = Source::open(&self.file)?;
+        Source::open(&self.file)
+    }
+
+    async fn import_json(
+        &self,
+        source: Source,
+        connection: ConnectOptions,
+        output: &mut Output,
+    ) -> Result<Exit, CliError> {
         let client = connect(&connection).await?;
         let mut interrupt = Interrupt::listen()?;
         let (mut progress, mut report) = (Progress::of_bytes(source.bytes), Report::default());
         let mut pages = reader::entries(source.text, self.from_line).map_err(CliError::Runtime)?;
-        let mut scheduler = Scheduler::new(client, self.skip_existing, self.concurrency).await;
+        let mut scheduler = self.scheduler(client, false).await;
         let mut ahead: VecDeque<(Result<Entry, ParseError>, usize)> = VecDeque::new();
         let mut last = self.from_line;
         let (mut reading, mut interrupted, mut stopped) = (true, None, false);

@@ -3,19 +3,22 @@
 use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::time::Instant;
 
+use bytes::Bytes;
 use kv_client::{Client, ClientError};
 use kv_core::key::Token;
 use tokio::task::JoinSet;
 
 use super::entry::Entry;
-use super::writer::{self, Outcome};
+use super::writer::{self, Outcome, WriteOptions};
 use crate::evictions::EvictionCheck;
 use crate::exit::CliError;
 use crate::in_flight::InFlight;
 
 pub struct Scheduler {
     pub client: Client,
-    pub skip_existing: bool,
+    pub options: WriteOptions,
+    /// See [`WriteOptions::is_new`].
+    pub empty_buckets: BTreeSet<Bytes>,
     pub evictions: EvictionCheck,
     in_flight: InFlight,
     running: JoinSet<(Job, Result<Outcome, ClientError>)>,
@@ -34,11 +37,12 @@ struct Job {
 }
 
 impl Scheduler {
-    pub async fn new(client: Client, skip_existing: bool, most: u16) -> Scheduler {
+    pub async fn new(client: Client, options: WriteOptions, most: u16) -> Scheduler {
         Scheduler {
             evictions: EvictionCheck::start(&client).await,
             client,
-            skip_existing,
+            options,
+            empty_buckets: BTreeSet::new(),
             in_flight: InFlight::new(most),
             running: JoinSet::new(),
             queues: HashMap::new(),
@@ -97,9 +101,10 @@ impl Scheduler {
 
     fn send(&mut self, mut job: Job) {
         job.sent = Instant::now();
-        let (client, skip_existing) = (self.client.clone(), self.skip_existing);
+        let is_new = self.empty_buckets.contains(&job.entry.key.bucket);
+        let (client, options) = (self.client.clone(), WriteOptions { is_new, ..self.options });
         self.running.spawn(async move {
-            let result = writer::write(&client, &job.entry, skip_existing).await;
+            let result = writer::write(&client, &job.entry, options).await;
             (job, result)
         });
     }

@@ -1,4 +1,4 @@
-//! Opens the input of an import as UTF-8 text.
+//! Opens the input of an import as UTF-8 text or as an RDB file.
 //!
 //! Detects and decodes gzip and UTF-16. Other recognizable formats are rejected with a conversion hint before anything
 //! is written.
@@ -23,16 +23,21 @@ pub struct Source {
     pub text: Box<dyn BufRead + Send>,
     /// The length of `text`, if known.
     pub bytes: Option<u64>,
+    pub is_rdb: bool,
+    /// Whether it can be opened a second time.
+    pub is_regular_file: bool,
 }
 
+pub const AOF_ADVICE: &str = "start redis-server with --appendonly yes on a copy of the AOF files, run `redis-cli \
+--rdb dump.rdb`, and import dump.rdb. Do not replay the commands: that loses keys whose TTL was extended.";
+
 /// The magic bytes, description and conversion command of each unsupported format.
-const MAGIC_BYTES: [(&[u8], &str, &str); 6] = [
+const MAGIC_BYTES: [(&[u8], &str, &str); 5] = [
     (b"\x28\xb5\x2f\xfd", "compressed with zstd", "zstd -dc FILE | kv-cli import -"),
     (b"BZh", "compressed with bzip2", "bzip2 -dc FILE | kv-cli import -"),
     (b"\xfd7zXZ\0", "compressed with xz", "xz -dc FILE | kv-cli import -"),
     (b"\x04\x22\x4d\x18", "compressed with lz4", "lz4 -dc FILE | kv-cli import -"),
     (b"PK\x03\x04", "a zip archive", "unzip -p FILE | kv-cli import -"),
-    (b"REDIS", "a Redis RDB dump", "load FILE into a Redis server, then kv-cli import redis://HOST"),
 ];
 const CSV_TO_JSON: &str = "python3 -c 'import csv, json, sys; [print(json.dumps(row)) for row in \
 csv.DictReader(sys.stdin)]' < FILE | kv-cli import -";
@@ -51,13 +56,15 @@ impl Source {
                     "this is a backup. To merge it into the cluster: kv-cli restore {folder}\nTo import its values as \
                      new writes: kv-cli export --backup {folder} | kv-cli import -"
                 ),
+                false if path.ends_with("appendonlydir") => format!("this is an append-only file (AOF); {AOF_ADVICE}"),
                 false => "this is a directory; specify a file".into(),
             };
             return Err(CliError::file(path, reason));
         }
         let file = File::open(path).map_err(trouble)?;
         let about = file.metadata().map_err(trouble)?;
-        Source::of(Box::new(file), about.is_file().then_some(about.len()), path)
+        let source = Source::of(Box::new(file), about.is_file().then_some(about.len()), path)?;
+        Ok(Source { is_regular_file: about.is_file(), ..source })
     }
 
     fn of(mut raw: Box<dyn Read + Send>, bytes: Option<u64>, path: &Path) -> Result<Source, CliError> {
@@ -73,14 +80,19 @@ impl Source {
             let decoded = Transcoder { text, decoder: Some(encoding.new_decoder_with_bom_removal()) };
             return Source::of(Box::new(decoded), None, path);
         }
-        match detect_format(&head) {
+        // A file that is empty, or whose magic bytes are damaged, must not pass for JSON.
+        let has_rdb_name = [".rdb", ".rdb.gz"].iter().any(|suffix| path.to_string_lossy().ends_with(suffix));
+        let is_json = head.starts_with(b"{\"");
+        let has_other_magic = MAGIC_BYTES.iter().any(|(magic, ..)| head.starts_with(magic));
+        let is_rdb = kv_rdb::has_magic(&head) || has_rdb_name && !is_json && !has_other_magic;
+        match detect_format(&head).filter(|_| !is_rdb) {
             Some((is, instead)) => {
-                let expected = r#"expected JSON, such as {"key": "a", "value": "b"} on each line"#;
+                let expected = r#"expected JSON, such as {"key": "a", "value": "b"} on each line, or an RDB file"#;
                 let name = if path == Path::new("-") { "FILE".into() } else { quoted(path.display().to_string()) };
                 let instead = instead.map(|command| format!("\nTry: {}", command.replace("FILE", &name)));
                 Err(CliError::file(path, format!("the input is {is}; {expected}{}", instead.unwrap_or_default())))
             }
-            None => Ok(Source { text: Box::new(text), bytes }),
+            None => Ok(Source { text: Box::new(text), bytes, is_rdb, is_regular_file: false }),
         }
     }
 }
@@ -103,6 +115,11 @@ fn detect_format(head: &[u8]) -> Option<(&'static str, Option<&'static str>)> {
     if let Some((_, is, instead)) = MAGIC_BYTES.iter().find(|(mark, ..)| head.starts_with(mark)) {
         return Some((is, Some(instead)));
     }
+    if matches!(head, [b'*', b'0'..=b'9', ..])
+        || [&b"#TS:"[..], b"file appendonly"].iter().any(|it| head.starts_with(it))
+    {
+        return Some(("a Redis append-only file (AOF)", Some(AOF_ADVICE)));
+    }
     let text = head.strip_prefix(b"\xef\xbb\xbf").unwrap_or(head).trim_ascii_start();
     // A truncated first line may be followed by valid ones.
     let is_known = head.len() < HEAD_BYTES_MIN || text.contains(&b'\n');
@@ -117,7 +134,6 @@ fn detect_format(head: &[u8]) -> Option<(&'static str, Option<&'static str>)> {
     let words = first.to_ascii_uppercase();
     Some(match first {
         _ if text.contains(&0) => ("binary data", None),
-        [b'*', b'0'..=b'9', ..] => ("a Redis append-only file (AOF)", Some("redis-cli -p 6380 --pipe < FILE")),
         _ if words.starts_with(b"SET ") || words.starts_with(b"SELECT ") => {
             ("a list of Redis commands", Some("redis-cli -p 6380 < FILE"))
         }
@@ -209,7 +225,7 @@ mod tests {
         for (content, what) in [
             (&b"\x28\xb5\x2f\xfd\x04\x00\x00"[..], "the input is compressed with zstd; expected JSON"),
             (b"PK\x03\x04 and more", "a zip archive"),
-            (b"REDIS0011\xfa\x09redis-ver", "a Redis RDB dump"),
+            (b"file appendonly.aof.1.base.rdb seq 1 type b\n", "redis-cli --rdb"),
             (b"*3\r\n$3\r\nSET\r\n", "a Redis append-only file (AOF)"),
             (b"set a b\nset c d\n", "a list of Redis commands"),
             (b"key,value\na,b\n", "CSV"),

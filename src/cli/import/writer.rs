@@ -2,17 +2,24 @@
 //!
 //! The key is read first, and every value of the entry is written with the causal context of that read. Siblings
 //! therefore stay siblings, a retry replaces whatever the previous attempt wrote, and a repeated import leaves the same
-//! values. A collection replaces the key in one atomic step instead.
+//! values. A collection replaces the key in one atomic step instead, unless it needs segments.
 
 use std::time::{Duration, Instant};
 
 use kv_client::{BlindWrite, Client, ClientError, Failure};
 use kv_core::bucket::Conflict;
+use kv_core::collection::patch::whole_bytes;
+use kv_core::collection::{AnyContents, PagedCollection};
+use kv_core::key::Key;
+use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
 use super::entry::{Data, Entry, Value, now_ms};
 use crate::groups::transactional;
+use crate::page_file::{CollectionBuilder, LARGE_BYTES};
 
+/// A larger value is not sent whole. A node closes the connection on a request above `limits.message_bytes_max`.
+pub const MESSAGE_BYTES_MAX: usize = 128 << 20;
 const ATTEMPTS: u32 = 6;
 /// Delay before the first retry. It doubles with each attempt.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
@@ -29,10 +36,20 @@ pub enum Outcome {
     Expired,
 }
 
-pub async fn write(client: &Client, entry: &Entry, mut skip_existing: bool) -> Result<Outcome, ClientError> {
+#[derive(Clone, Copy, Default)]
+pub struct WriteOptions {
+    pub skip_existing: bool,
+    /// Writes strings as Redis commands, which need a majority but keep exact expiry times and leave no siblings.
+    pub uses_commands: bool,
+    /// Whether the bucket was empty before the import.
+    pub is_new: bool,
+    pub is_single_attempt: bool,
+}
+
+pub async fn write(client: &Client, entry: &Entry, mut options: WriteOptions) -> Result<Outcome, ClientError> {
     let (began, mut attempts, mut pause) = (Instant::now(), 0, RETRY_DELAY);
     loop {
-        let error = match replace(client, entry, &mut skip_existing).await {
+        let error = match replace(client, entry, &mut options).await {
             Ok(done) => return Ok(done),
             Err(error) => error,
         };
@@ -42,7 +59,7 @@ pub async fn write(client: &Client, entry: &Entry, mut skip_existing: bool) -> R
             // An unknown outcome is safe to retry, because the next attempt replaces it.
             _ => (error.retryable() || error.outcome_unknown()) && attempts < ATTEMPTS,
         };
-        if !may_help {
+        if !may_help || options.is_single_attempt {
             return Err(with_size_advice(error, entry));
         }
         sleep(pause).await;
@@ -60,16 +77,93 @@ fn with_size_advice(mut error: ClientError, entry: &Entry) -> ClientError {
     error
 }
 
-async fn replace(client: &Client, entry: &Entry, skip_existing: &mut bool) -> Result<Outcome, ClientError> {
-    let Entry { key, values, .. } = entry;
-    if let [Value { data: Data::Collection(contents), expires_ms }] = &values[..] {
-        if expires_ms.is_some_and(|expires_ms| expires_ms <= now_ms()) || contents.is_vacant(now_ms()) {
+/// The rare cases are boxed, because each write copies this future several times.
+async fn replace(client: &Client, entry: &Entry, options: &mut WriteOptions) -> Result<Outcome, ClientError> {
+    let (Entry { key, values, .. }, skip_existing) = (entry, options.skip_existing);
+    let (data, expires_ms) = match &values[..] {
+        [] => return Box::pin(client.write_string(key.clone(), None, None)).await.map(|()| Outcome::Written(0)),
+        [Value { data, expires_ms }] => (data, *expires_ms),
+        _ => return Box::pin(replace_siblings(client, entry, &mut options.skip_existing)).await,
+    };
+    let is_transactional = || transactional(client, &key.bucket).is_some();
+    let write = CollectionWrite { client, key, expires_ms, skip_existing };
+    match data {
+        Data::String { bytes, .. } if options.uses_commands && !skip_existing => {
+            if expires_ms.is_none() && (options.is_new || is_transactional()) {
+                client.put(&key.name, bytes.clone()).bucket(&key.bucket).blind(BlindWrite::Supersede).await?;
+            } else {
+                Box::pin(client.write_string(key.clone(), Some(bytes.clone()), expires_ms)).await?;
+            }
+            Ok(Outcome::Written(1))
+        }
+        Data::String { .. } => Box::pin(replace_siblings(client, entry, &mut options.skip_existing)).await,
+        _ if expires_ms.is_some_and(|expires_ms| expires_ms <= now_ms()) => Ok(Outcome::Expired),
+        Data::Collection(contents) if data.bytes() <= LARGE_BYTES || !is_transactional() => write.whole(contents).await,
+        Data::Collection(contents) => {
+            let contents = contents.clone();
+            let built = spawn_blocking(|| CollectionBuilder::default().add(contents)).await.map_err(invalid)?;
+            Box::pin(write.large(&built.map_err(invalid)?)).await
+        }
+        Data::Large(collection) => Box::pin(write.large(collection)).await,
+    }
+}
+
+struct CollectionWrite<'a> {
+    client: &'a Client,
+    key: &'a Key,
+    expires_ms: Option<u64>,
+    skip_existing: bool,
+}
+
+impl CollectionWrite<'_> {
+    async fn whole(&self, contents: &AnyContents) -> Result<Outcome, ClientError> {
+        if contents.is_vacant(now_ms()) {
             return Ok(Outcome::Expired);
         }
-        let put = client.put_typed(&key.name, contents).bucket(&key.bucket).expires_ms(*expires_ms);
-        let put = if *skip_existing { put.if_absent() } else { put };
-        return Ok(if put.await? { Outcome::Written(1) } else { Outcome::Skipped });
+        let put = self.client.put_typed(&self.key.name, contents).bucket(&self.key.bucket).expires_ms(self.expires_ms);
+        let put = if self.skip_existing { put.if_absent() } else { put };
+        Ok(if put.await? { Outcome::Written(1) } else { Outcome::Skipped })
     }
+
+    /// Segments need a transactional bucket and the admin permission.
+    async fn large(&self, collection: &PagedCollection) -> Result<Outcome, ClientError> {
+        let fits_message = whole_bytes(&collection.root) <= MESSAGE_BYTES_MAX;
+        if transactional(self.client, &self.key.bucket).is_some() {
+            match self.in_segments(collection).await {
+                Err(error) if error.is_denied() && fits_message => {}
+                result => return result,
+            }
+        } else if !fits_message {
+            return Err(invalid("it is too large for an ordinary bucket; it needs a transactional one"));
+        }
+        self.whole(&collection.open().and_then(|opened| AnyContents::of(&opened, 0)).map_err(invalid)?).await
+    }
+
+    async fn in_segments(&self, collection: &PagedCollection) -> Result<Outcome, ClientError> {
+        let CollectionWrite { client, key, .. } = *self;
+        let mut exists = !client.get(&key.name).bucket(&key.bucket).without_elements().await?.values.is_empty();
+        if exists && self.skip_existing {
+            return Ok(Outcome::Skipped);
+        }
+        for segment in collection.segments(self.expires_ms).map_err(invalid)? {
+            let segment = segment.map_err(invalid)?;
+            if std::mem::take(&mut exists) {
+                // A key that exists ignores segments. This one shows that they are allowed before the key is deleted.
+                client.merge(key.clone(), segment.clone(), None).await?;
+                client.delete(&key.name).bucket(&key.bucket).await?;
+            }
+            client.merge(key.clone(), segment, None).await?;
+        }
+        Ok(Outcome::Written(1))
+    }
+}
+
+fn invalid(reason: impl ToString) -> ClientError {
+    Failure::Invalid(reason.to_string()).into()
+}
+
+async fn replace_siblings(client: &Client, entry: &Entry, skip_existing: &mut bool) -> Result<Outcome, ClientError> {
+    let Entry { key, values, .. } = entry;
     let held = client.get(&key.name).bucket(&key.bucket).without_elements().await?;
     if *skip_existing && !held.values.is_empty() {
         return Ok(Outcome::Skipped);

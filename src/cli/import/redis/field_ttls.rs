@@ -6,7 +6,8 @@ use kv_client::{AnyContents, Contents};
 use super::budget::PAGE_ELEMENTS_MAX;
 use super::reader::Reader;
 use super::server::{Error, reply};
-use super::types::{Found, MISSING, command, expiry};
+use super::types::{MISSING, command, expiry};
+use crate::import::dataset::Found;
 use crate::import::entry::{Data, Value};
 
 /// What the server needs for a field in a request and in its reply, besides the name.
@@ -27,7 +28,7 @@ pub fn add(reader: &mut Reader, found: &mut [(Vec<u8>, Found)]) -> Result<(), Er
             Ok(expiries) => {
                 let fields = fields_of(found).iter().cloned().zip(expiries);
                 let live = fields.filter_map(|((field, value), at_ms)| Some((field, value, at_ms?))).collect();
-                if let Found::Value(value, _) = found {
+                if let Found::Value(value) = found {
                     value.data = Data::Collection(AnyContents::hash(live));
                 }
             }
@@ -39,6 +40,9 @@ pub fn add(reader: &mut Reader, found: &mut [(Vec<u8>, Found)]) -> Result<(), Er
 
 /// Tries the command without arguments, because an error would repeat them and the client library needs it in UTF-8.
 fn may_exist(reader: &mut Reader) -> Result<bool, Error> {
+    if reader.latest.lacks_field_ttls() {
+        return Ok(false);
+    }
     if reader.may_have_field_ttls.is_none() {
         let reason = reply(reader.server.query::<()>(redis::cmd("HPTTL")))?.err().unwrap_or_default().to_lowercase();
         reader.may_have_field_ttls = Some(!reason.contains("unknown command") && !reason.contains("unsupported"));
@@ -76,7 +80,7 @@ fn read(reader: &mut Reader, found: &[(Vec<u8>, Found)]) -> Result<Vec<Expiries>
 
 fn fields_of(found: &Found) -> &[(Bytes, Bytes)] {
     match found {
-        Found::Value(Value { data: Data::Collection(AnyContents::Plain(Contents::Hash(fields))), .. }, _) => fields,
+        Found::Value(Value { data: Data::Collection(AnyContents::Plain(Contents::Hash(fields))), .. }) => fields,
         _ => &[],
     }
 }

@@ -11,7 +11,7 @@ const HEADROOM_BYTES_MIN: u64 = 512 << 10;
 const AGAIN: &str = "and run the same command again.";
 
 /// The fields of `INFO`. Managed services and proxies omit some, and ACL rules may deny all of them.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub struct Info {
     fields: BTreeMap<String, String>,
     /// Whether it lists the databases.
@@ -36,21 +36,49 @@ impl Info {
 
     pub fn parse(text: &str) -> Info {
         let fields = text.lines().filter_map(|line| line.split_once(':'));
-        let fields = fields.map(|(name, value)| (name.into(), value.into())).collect();
+        // Every module has a line of the same name.
+        let unique = |name: &str, value| if name == "module" { format!("module:{value}") } else { name.into() };
+        let fields = fields.map(|(name, value)| (unique(name, value), value.into())).collect();
         Info { fields, has_keyspace: text.contains("# Keyspace"), refusal: None }
     }
 
-    fn get(&self, name: &str) -> Option<&str> {
+    pub fn get(&self, name: &str) -> Option<&str> {
         self.fields.get(name).map(String::as_str)
     }
 
-    fn number(&self, name: &str) -> Option<u64> {
+    pub fn number(&self, name: &str) -> Option<u64> {
         self.get(name)?.parse().ok()
     }
 
     /// The fields whose name is `prefix` and a number, with that number. Their values are lists for [`item`].
     pub fn numbered<'a>(&'a self, prefix: &'a str) -> impl Iterator<Item = (u32, &'a str)> {
         self.fields.iter().filter_map(move |(name, list)| Some((name.strip_prefix(prefix)?.parse().ok()?, &**list)))
+    }
+
+    /// The databases that have keys, with their counts.
+    pub fn databases(&self, only: Option<u32>) -> impl Iterator<Item = (u32, u64)> {
+        let wanted = self.numbered("db").filter(move |(database, _)| only.is_none_or(|only| only == *database));
+        wanted.map(|(database, counts)| (database, item(counts, "keys").and_then(|it| it.parse().ok()).unwrap_or(0)))
+    }
+
+    /// The commands that have run, with their numbers of calls. Since Redis 7, a subcommand is `container|name`.
+    pub fn commands(&self) -> impl Iterator<Item = (&str, u64)> {
+        let calls = |list| item(list, "calls")?.parse().ok().filter(|calls| *calls > 0);
+        self.fields.iter().filter_map(move |(name, list)| Some((name.strip_prefix("cmdstat_")?, calls(list)?)))
+    }
+
+    /// The total calls of the commands whose names have one of these prefixes.
+    pub fn calls(&self, prefixes: &[&str]) -> u64 {
+        let matching = self.commands().filter(|(name, _)| prefixes.iter().any(|prefix| name.starts_with(prefix)));
+        matching.map(|(_, calls)| calls).sum()
+    }
+
+    pub fn modules(&self) -> impl Iterator<Item = &str> {
+        self.fields.keys().filter_map(|line| item(line.strip_prefix("module:")?, "name"))
+    }
+
+    pub fn is_sentinel(&self) -> bool {
+        self.has_mode("sentinel")
     }
 
     fn has_mode(&self, mode: &str) -> bool {
@@ -61,7 +89,7 @@ impl Info {
         self.has_mode("cluster") || self.get("cluster_enabled") == Some("1")
     }
 
-    fn is_replica(&self) -> bool {
+    pub fn is_replica(&self) -> bool {
         matches!(self.get("role"), Some("slave" | "replica"))
     }
 
@@ -100,11 +128,7 @@ impl Info {
     /// Fails unless the server has a current copy of the data, and can be read without harm.
     pub fn check(&self) -> Result<(), Error> {
         let is_set = |name| self.get(name) == Some("1");
-        let (reason, advice) = if self.has_mode("sentinel") {
-            let primaries: Vec<_> = self.numbered("master").filter_map(|(_, list)| item(list, "address")).collect();
-            let list = if primaries.is_empty() { String::new() } else { format!(": {}", primaries.join(", ")) };
-            ("it is a Sentinel, which has no keys", format!("Import from the primary that it monitors{list}."))
-        } else if is_set("loading") || is_set("async_loading") {
+        let (reason, advice) = if is_set("loading") || is_set("async_loading") {
             ("it is still loading its data", format!("Wait until it has finished, {AGAIN}"))
         } else if self.is_replica() && self.refusal.is_some() {
             let advice = "Import from the primary, or allow INFO (the ACL rule +info).";
@@ -126,14 +150,13 @@ impl Info {
     /// Fails if a scan that began at `earlier` may have missed keys.
     pub fn check_since(&self, earlier: &Info) -> Result<(), Error> {
         let differs = |name| self.get(name).zip(earlier.get(name)).is_some_and(|(now, before)| now != before);
-        let calls = |info: &Info, name| item(info.get(name)?, "calls")?.parse::<u64>().ok();
-        let was_called = |name| calls(self, name) > calls(earlier, name);
+        let flushes = |info: &Info| info.calls(&["flushall", "flushdb", "swapdb"]);
         let evicted = self.evicted_keys().zip(earlier.evicted_keys()).map(|(now, before)| now.saturating_sub(before));
         let (reason, advice) = if let Some(evicted @ 1..) = evicted {
             (format!("it evicted {evicted} of its keys during the import"), make_room())
         } else if differs("run_id") || differs("role") || self.is_replica() && differs("master_replid") {
             ("it restarted or failed over during the import".into(), format!("Find the current primary, {AGAIN}"))
-        } else if ["cmdstat_flushall", "cmdstat_flushdb", "cmdstat_swapdb"].into_iter().any(was_called) {
+        } else if flushes(self) != flushes(earlier) {
             ("a database was flushed or swapped during the import".into(), format!("Stop its writers, {AGAIN}"))
         } else {
             return self.check();
@@ -167,7 +190,6 @@ mod tests {
     fn only_a_complete_and_current_copy_is_usable() {
         let full = "maxmemory:9000000 used_memory:8900000 db0:keys=5,expires=0 maxmemory_policy";
         for (info, reason) in [
-            ("server_mode:sentinel master0:name=m,address=db:1,slaves=0", "monitors: db:1."),
             ("loading:1", "loading"),
             ("role:slave master_link_status:down", "not in sync"),
             ("role:slave master_link_status:up master_sync_in_progress:1", "not in sync"),

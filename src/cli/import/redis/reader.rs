@@ -12,7 +12,11 @@ use super::field_ttls;
 use super::info::Info;
 use super::server::{Error, Server, reply};
 use super::stream::StreamReader;
-use super::types::{Found, KEY_BYTES_MAX, Page, Type, command, memory_usage, size, too_large};
+use super::types::{NO_TTL, Page, Type, add_part, command, memory_usage, size};
+use crate::databases::key_of;
+use crate::import::dataset::{Emit, Found};
+use crate::import::writer::MESSAGE_BYTES_MAX;
+use crate::page_file::{CollectionBuilder, LARGE_BYTES};
 
 /// Attempts to read a key that keeps changing.
 const ATTEMPTS_MAX: usize = 3;
@@ -23,8 +27,12 @@ const FRAMING_BYTES: usize = 48;
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 const WOULD_EVICT: &str = "reading its elements would make Redis evict keys; raise its maxmemory and import again";
 
-/// Takes a key, and returns whether to continue.
-type Emit<'a> = &'a mut dyn FnMut(Vec<u8>, Found) -> bool;
+/// A position in a database.
+#[derive(Default)]
+pub struct Scan {
+    cursor: Option<u64>,
+    pager: Pager,
+}
 
 pub struct Reader {
     pub server: Server,
@@ -32,56 +40,40 @@ pub struct Reader {
     pub may_have_field_ttls: Option<bool>,
     /// The server's state before the import.
     initial: Info,
+    pub latest: Info,
     checked: Instant,
     budget: Budget,
 }
 
 impl Reader {
     pub fn new(server: Server, initial: Info) -> Reader {
-        let may_have_field_ttls = initial.lacks_field_ttls().then_some(false);
-        Reader { server, may_have_field_ttls, budget: Budget::of(&initial), initial, checked: Instant::now() }
+        let (budget, latest) = (Budget::of(&initial), initial.clone());
+        Reader { server, may_have_field_ttls: None, budget, initial, latest, checked: Instant::now() }
     }
 
-    /// Passes each key of the selected database to `emit`. Returns whether that took all of them.
-    pub fn read_all(&mut self, emit: Emit) -> Result<bool, Error> {
-        // If the server does not report evictions, only a decrease in its keys can show them.
-        let count_keys = |reader: &mut Reader| match reader.initial.evicted_keys() {
-            Some(_) => Ok(0),
-            None => reader.server.query::<u64>(cmd("DBSIZE")),
-        };
-        let keys_before = count_keys(self)?;
-        let (mut pager, mut position) = (Pager::default(), Some(0));
-        while let Some(cursor) = position {
-            let count = pager.next_count(self.budget()?);
-            let (next, keys): (u64, Vec<Vec<u8>>) =
-                self.server.query(cmd("SCAN").arg(cursor).arg("COUNT").arg(count).take())?;
-            pager.record(keys.len(), size(&keys));
-            if !self.read_scanned(keys, emit)? {
-                return Ok(false);
-            }
-            position = (next != 0).then_some(next);
+    /// The next keys of the selected database. `None` at its end.
+    pub fn scan(&mut self, scan: &mut Scan) -> Result<Option<Vec<Vec<u8>>>, Error> {
+        if scan.cursor == Some(0) {
+            return Ok(None);
         }
-        self.check()?;
-        match keys_before.saturating_sub(count_keys(self)?) {
-            0 => Ok(true),
-            lost => Err(Error::Unusable {
-                reason: format!("it lost {lost} of its keys during the import, and may have evicted them"),
-                advice: "Only INFO can tell eviction from expiry: allow it (the ACL rule +info), and run the same \
-                         command again."
-                    .into(),
-            }),
-        }
+        let (cursor, count) = (scan.cursor.unwrap_or(0), scan.pager.next_count(self.budget()?));
+        let (next, keys): (u64, Vec<Vec<u8>>) =
+            self.server.query(cmd("SCAN").arg(cursor).arg("COUNT").arg(count).take())?;
+        scan.cursor = Some(next);
+        scan.pager.record(keys.len(), size(&keys));
+        Ok(Some(keys))
     }
 
     /// Fails if the server has lost keys or is no longer usable.
-    fn check(&mut self) -> Result<(), Error> {
+    pub fn check(&mut self) -> Result<(), Error> {
         let info = Info::read(&mut self.server)?;
         if let (Some(refusal), None) = (&info.refusal, &self.initial.refusal) {
             let advice = "Fix the cause and run the same command again.".into();
             return Err(Error::Unusable { reason: format!("it no longer answers INFO: {refusal}"), advice });
         }
         (self.budget, self.checked) = (Budget::of(&info), Instant::now());
-        info.check_since(&self.initial)
+        self.latest = info;
+        self.latest.check_since(&self.initial)
     }
 
     /// The budget of the next request. No reply may be outstanding.
@@ -92,14 +84,19 @@ impl Reader {
         Ok(self.budget)
     }
 
-    fn read_scanned(&mut self, keys: Vec<Vec<u8>>, emit: Emit) -> Result<bool, Error> {
-        let (mut typed, mut small, mut alone) = (vec![], vec![], vec![]);
+    /// Reads a page of keys from the selected database. Returns whether `emit` took all of them.
+    pub fn read_keys(&mut self, keys: Vec<Vec<u8>>, emit: Emit) -> Result<bool, Error> {
+        let (mut typed, mut small, mut alone, mut unread) = (vec![], vec![], vec![], vec![]);
         self.server.send(keys.iter().map(|key| command("TYPE", key)))?;
         for key in keys {
             match reply(self.server.receive::<String>())?.map(|name| Type::parse(&name)) {
                 Ok(Ok(kind)) => typed.push((key, kind)),
+                Ok(Err(Found::Gone)) => unread.push((key, Found::Gone)),
                 _ => alone.push(key),
             }
+        }
+        if !self.finish(unread, emit)? {
+            return Ok(false);
         }
         self.server.send(typed.iter().flat_map(|(key, kind)| kind.measure(key, PAGE_ELEMENTS_MAX)))?;
         for (key, kind) in typed {
@@ -141,7 +138,7 @@ impl Reader {
 
     fn finish(&mut self, mut found: Vec<(Vec<u8>, Found)>, emit: Emit) -> Result<bool, Error> {
         field_ttls::add(self, &mut found)?;
-        Ok(found.into_iter().all(|(key, found)| emit(key, found)))
+        Ok(found.into_iter().all(|(key, found)| emit(key_of(self.server.database, key), found)))
     }
 
     fn read_alone(&mut self, key: &[u8]) -> Result<Found, Error> {
@@ -175,12 +172,14 @@ impl Reader {
             && measured.bytes.is_some()
             && bytes.saturating_add(elements.saturating_mul(FRAMING_BYTES)) <= budget.burst_bytes;
         let items = match kind {
-            Type::String if bytes > KEY_BYTES_MAX => return Ok(Some(too_large())),
+            Type::String if bytes > MESSAGE_BYTES_MAX => {
+                return Ok(Some(Found::Skipped(format!("it is too large: more than {} MiB", MESSAGE_BYTES_MAX >> 20))));
+            }
             Type::String if bytes > budget.reply_bytes && !is_whole => self.read_string(key, bytes)?,
             Type::String => Some(Vec::from_iter(self.server.query::<Option<Vec<u8>>>(command("GET", key))?)),
             _ if bytes / elements > budget.element_bytes_max => return Ok(Some(Found::Skipped(WOULD_EVICT.into()))),
             Type::List if is_whole => Some(self.server.query(command("LRANGE", key).arg(0).arg(-1).take())?),
-            _ => self.read_pages(key, kind, measured)?,
+            _ => return self.read_pages(key, kind, measured),
         };
         items.map(|items| Ok(kind.found(items, self.server.query(command("PTTL", key))?))).transpose()
     }
@@ -212,11 +211,11 @@ impl Reader {
         Ok((value.len() == length && value == read()?).then(|| vec![value]))
     }
 
-    /// Stops early once the collection is above [`KEY_BYTES_MAX`].
-    fn read_pages(&mut self, key: &[u8], kind: Type, measured: Size) -> Result<Option<Vec<Vec<u8>>>, Error> {
+    fn read_pages(&mut self, key: &[u8], kind: Type, measured: Size) -> Result<Option<Found>, Error> {
+        let mut builder = CollectionBuilder::default();
         let mut pager = Pager::new(measured, kind.overhead_bytes());
         let (mut items, mut bytes, mut next) = (Vec::<Vec<u8>>::new(), 0, Some(0));
-        while let Some(position) = next.filter(|_| bytes <= KEY_BYTES_MAX) {
+        while let Some(position) = next {
             let count = pager.next_count(self.budget()?);
             self.server.send([kind.page(key, position, count)])?;
             let mut page = kind.receive(&mut self.server, position, count)?;
@@ -229,10 +228,25 @@ impl Reader {
                 page.items.remove(0);
             }
             pager.record(kind.elements(&page), size(&page.items));
+            if bytes > LARGE_BYTES && !page.items.is_empty() {
+                let part = self.with_field_ttls(key, kind.found(std::mem::take(&mut items), NO_TTL))?;
+                if let skipped @ Found::Skipped(_) = add_part(&mut builder, part) {
+                    return Ok(Some(skipped));
+                }
+                bytes = 0;
+            }
             bytes += size(&page.items);
             items.extend(page.items);
             next = page.next;
         }
-        Ok(Some(items))
+        let last = kind.found(items, self.server.query(command("PTTL", key))?);
+        Ok(Some(if builder.is_empty() { last } else { add_part(&mut builder, self.with_field_ttls(key, last)?) }))
+    }
+
+    fn with_field_ttls(&mut self, key: &[u8], part: Found) -> Result<Found, Error> {
+        let mut found = [(key.into(), part)];
+        field_ttls::add(self, &mut found)?;
+        let [(_, part)] = found;
+        Ok(part)
     }
 }

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use clap::Args;
 use redis::{
-    ClientTlsConfig, Cmd, Connection, ConnectionAddr, ErrorKind, FromRedisValue, IntoConnectionInfo, ProtocolVersion,
-    RedisError, TlsCertificates, Value,
+    ClientTlsConfig, Cmd, Connection, ConnectionAddr, ConnectionInfo, ErrorKind, FromRedisValue, IntoConnectionInfo,
+    ProtocolVersion, RedisConnectionInfo, RedisError, TlsCertificates, Value,
 };
 
 use crate::exit::{CliError, Exit};
@@ -37,7 +37,15 @@ pub struct Server {
     connection: Connection,
     /// `host:port`.
     pub address: String,
-    /// The database that the URL names.
+    /// The selected one.
+    pub database: u32,
+}
+
+/// A parsed URL. The primaries behind a Sentinel or in a cluster share its credentials and certificates.
+#[derive(Clone)]
+pub struct Endpoint {
+    info: ConnectionInfo,
+    certificates: Option<TlsCertificates>,
     pub database: Option<u32>,
 }
 
@@ -76,8 +84,8 @@ impl TlsOptions {
     }
 }
 
-impl Server {
-    pub fn connect(url: &str, tls: &TlsOptions) -> Result<Server, CliError> {
+impl Endpoint {
+    pub fn parse(url: &str, tls: &TlsOptions) -> Result<Endpoint, CliError> {
         let invalid = |reason: &str| {
             CliError::Usage(format!(
                 "invalid Redis URL: {reason}; the form is redis://[[USER]:PASSWORD@]HOST[:PORT][/DATABASE]"
@@ -99,13 +107,38 @@ impl Server {
         let names_database = after_host.trim_start_matches('/').starts_with(|c| c != '?' && c != '#');
         let database = names_database.then(|| u32::try_from(settings.db())).transpose();
         let database = database.map_err(|_| invalid("the database is out of range"))?;
-        let (address, info) = (info.addr().to_string(), info.set_redis_settings(settings));
-        let client = match info.addr() {
-            ConnectionAddr::TcpTls { .. } => redis::Client::build_with_tls(info, tls.certificates()?),
-            _ if tls.is_set() => {
-                return Err(CliError::Usage("--redis-ca and --redis-cert need a rediss:// URL".into()));
+        let is_tls = matches!(info.addr(), ConnectionAddr::TcpTls { .. });
+        if tls.is_set() && !is_tls {
+            return Err(CliError::Usage("--redis-ca and --redis-cert need a rediss:// URL".into()));
+        }
+        let certificates = is_tls.then(|| tls.certificates()).transpose()?;
+        Ok(Endpoint { info: info.set_redis_settings(settings.set_db(0)), certificates, database })
+    }
+
+    pub fn address(&self) -> String {
+        self.info.addr().to_string()
+    }
+
+    pub fn without_credentials(&self) -> Endpoint {
+        let settings = RedisConnectionInfo::default().set_skip_set_lib_name();
+        Endpoint { info: self.info.clone().set_redis_settings(settings), ..self.clone() }
+    }
+
+    /// An address without a host has that of the URL.
+    pub fn connect(&self, address: &str) -> Result<Server, CliError> {
+        let mut target = self.info.addr().clone();
+        if let ConnectionAddr::Tcp(host, port) | ConnectionAddr::TcpTls { host, port, .. } = &mut target {
+            let parts = address.rsplit_once(':').and_then(|(name, number)| Some((name, number.parse().ok()?)));
+            let (name, number) = parts.ok_or_else(|| Error::Reply("the address is invalid".into()).fatal(address))?;
+            *port = number;
+            if !name.is_empty() {
+                *host = name.trim_matches(['[', ']']).into();
             }
-            _ => redis::Client::open(info),
+        }
+        let (address, info) = (target.to_string(), self.info.clone().set_addr(target));
+        let client = match self.certificates.clone() {
+            Some(certificates) => redis::Client::build_with_tls(info, certificates),
+            None => redis::Client::open(info),
         };
         let client = client.map_err(|error| CliError::Usage(format!("cannot use the certificates: {error}")))?;
         let connect = || {
@@ -115,7 +148,18 @@ impl Server {
             Ok(connection)
         };
         let connection = connect().map_err(|error| Error::Connection(error).fatal(&address))?;
-        Ok(Server { connection, address, database })
+        Ok(Server { connection, address, database: 0 })
+    }
+}
+
+impl Server {
+    /// Sends nothing unless the database changes. A proxy may lack `SELECT`, and a user the permission for it.
+    pub fn select(&mut self, database: u32) -> Result<(), Error> {
+        if database != self.database {
+            self.query::<()>(redis::cmd("SELECT").arg(database).take())?;
+            self.database = database;
+        }
+        Ok(())
     }
 
     /// Pipelines commands. Call [`Server::receive`] once for each.
@@ -143,6 +187,10 @@ impl Server {
 }
 
 impl Error {
+    pub fn unusable(reason: impl Into<String>, advice: impl Into<String>) -> Error {
+        Error::Unusable { reason: reason.into(), advice: advice.into() }
+    }
+
     /// The error that ends the import.
     pub fn fatal(self, address: &str) -> CliError {
         let (is_denied, is_unreachable, reason) = match self {
@@ -152,8 +200,7 @@ impl Error {
             }
             Error::Reply(reply) => (reply.starts_with("NOAUTH") || reply.starts_with("NOPERM"), false, reply),
             Error::Connection(error) => {
-                let is_denied =
-                    error.kind() == ErrorKind::AuthenticationFailed || is_denial(error.detail().unwrap_or(""));
+                let is_denied = error.kind() == ErrorKind::AuthenticationFailed;
                 (is_denied, error.is_unrecoverable_error() || error.is_io_error(), error.to_string())
             }
         };
@@ -171,11 +218,6 @@ impl Error {
         };
         CliError::Redis { message: format!("Redis at {address}: {reason}\n{advice}"), exit }
     }
-}
-
-/// For the `SELECT` that follows connecting, the client reports the text of an error without its code.
-fn is_denial(text: &str) -> bool {
-    text.contains("Authentication required") || text.contains("no permissions")
 }
 
 /// Separates an error reply, which concerns one key, from a broken connection.

@@ -12,9 +12,11 @@ use redis::{Cmd, FromRedisValue, Value, cmd};
 use super::budget::{Pager, Size};
 use super::reader::Reader;
 use super::server::Error;
-use super::types::{Found, KEY_BYTES_MAX, command, size, too_large};
+use super::types::{NO_TTL, add_part, command, size};
+use crate::import::dataset::Found;
 use crate::import::entry::{Data, now_ms};
 use crate::import::stream::parse_id;
+use crate::page_file::{CollectionBuilder, LARGE_BYTES};
 
 /// Roughly what an entry or a pending entry needs in a reply, besides its strings.
 const ENTRY_BYTES: usize = 48;
@@ -25,7 +27,7 @@ struct Fields(HashMap<String, Value>);
 pub struct StreamReader<'a> {
     reader: &'a mut Reader,
     key: &'a [u8],
-    /// Reading stops above [`KEY_BYTES_MAX`].
+    /// The size of the current part.
     bytes: usize,
 }
 
@@ -39,14 +41,14 @@ impl StreamReader<'_> {
     }
 
     fn stream(&mut self, measured: Size) -> Result<Found, Error> {
-        let mut stream = StreamContents::default();
+        let (mut stream, mut builder, mut entries) = (StreamContents::default(), CollectionBuilder::default(), 0);
         for fields in self.list(self.xinfo("GROUPS"))? {
             stream.groups.push(self.group(&Fields(fields))?);
         }
         let fields = Fields(self.reader.server.query(self.xinfo("STREAM"))?);
         stream.header.last_id = id(fields.get("last-generated-id")?)?;
         let (mut pager, mut next) = (Pager::new(measured, 0), Some(StreamId::MIN));
-        while let Some(start) = next.filter(|_| self.bytes <= KEY_BYTES_MAX) {
+        while let Some(start) = next {
             let (count, before) = (pager.next_count(self.reader.budget()?), self.bytes);
             let ids = [start.to_string(), stream.header.last_id.to_string()];
             let page: Vec<(String, Vec<Vec<u8>>)> =
@@ -60,16 +62,21 @@ impl StreamReader<'_> {
                 next = id.checked_add(1).filter(|_| length == count);
             }
             pager.record(length, self.bytes - before);
-        }
-        if self.bytes > KEY_BYTES_MAX {
-            return Ok(too_large());
+            entries += length as u64;
+            if self.bytes > LARGE_BYTES {
+                let mut part = StreamContents::default();
+                (part.entries, self.bytes) = (std::mem::take(&mut stream.entries), 0);
+                if let skipped @ Found::Skipped(_) = add_part(&mut builder, found(part, NO_TTL)) {
+                    return Ok(skipped);
+                }
+            }
         }
         // Servers before 7.0 lack these two.
         stream.header.max_deleted_id =
             fields.get::<Option<_>>("max-deleted-entry-id")?.map_or(Ok(StreamId::MIN), id)?;
-        stream.header.entries_added = fields.count("entries-added")?.unwrap_or(0).max(stream.entries.len() as u64);
-        let ttl_ms = self.reader.server.query(command("PTTL", self.key))?;
-        Ok(Found::new(Data::Collection(AnyContents::Stream(stream)), self.bytes, ttl_ms))
+        stream.header.entries_added = fields.count("entries-added")?.unwrap_or(0).max(entries);
+        let last = found(stream, self.reader.server.query(command("PTTL", self.key))?);
+        Ok(if builder.is_empty() { last } else { add_part(&mut builder, last) })
     }
 
     fn group(&mut self, fields: &Fields) -> Result<GroupContents, Error> {
@@ -78,7 +85,7 @@ impl StreamReader<'_> {
             consumers.entry(fields.get("name")?).or_default().seen_ms = time_before(fields.get("idle")?);
         }
         let (mut pager, mut next) = (Pager::default(), Some(StreamId::MIN));
-        while let Some(start) = next.filter(|_| self.bytes <= KEY_BYTES_MAX) {
+        while let Some(start) = next {
             let (count, before) = (pager.next_count(self.reader.budget()?), self.bytes);
             let page: Vec<(String, Vec<u8>, i64, u64)> =
                 self.list(command("XPENDING", self.key).arg(&name).arg(start.to_string()).arg("+").arg(count).take())?;
@@ -121,6 +128,10 @@ impl Fields {
     fn count(&self, name: &str) -> Result<Option<u64>, Error> {
         Ok(self.get::<Option<i64>>(name)?.and_then(|count| count.try_into().ok()))
     }
+}
+
+fn found(stream: StreamContents, ttl_ms: i64) -> Found {
+    Found::new(Data::Collection(AnyContents::Stream(stream)), ttl_ms)
 }
 
 fn convert<T: FromRedisValue>(value: Value) -> Result<T, Error> {

@@ -6,28 +6,20 @@ use redis::{Cmd, cmd};
 
 use super::budget::Size;
 use super::server::{Error, Server, reply};
+use crate::import::dataset::Found;
 use crate::import::entry::{Data, Value, now_ms};
+use crate::page_file::CollectionBuilder;
 
-/// A larger key is not sent to the cluster, which applies its own limits to the others. A node closes the connection on
-/// a request above `limits.message_bytes_max`.
-pub const KEY_BYTES_MAX: usize = 128 << 20;
 /// Roughly what an element costs in a request, besides its bytes.
 const ELEMENT_BYTES: usize = 16;
 /// The TTL of a key or field that does not exist.
 pub const MISSING: i64 = -2;
-
-pub enum Found {
-    /// With its approximate size.
-    Value(Value, usize),
-    /// It was deleted, or has expired, since the scan.
-    Gone,
-    Skipped(String),
-}
+pub const NO_TTL: i64 = -1;
 
 impl Found {
     /// `ttl_ms` is the reply of `PTTL`.
-    pub fn new(data: Data, bytes: usize, ttl_ms: i64) -> Found {
-        if ttl_ms == MISSING { Found::Gone } else { Found::Value(Value { data, expires_ms: expiry(ttl_ms) }, bytes) }
+    pub fn new(data: Data, ttl_ms: i64) -> Found {
+        if ttl_ms == MISSING { Found::Gone } else { Found::Value(Value { data, expires_ms: expiry(ttl_ms) }) }
     }
 }
 
@@ -122,12 +114,8 @@ impl Type {
 
     /// `ttl_ms` is the reply of `PTTL`. A scan may have repeated elements, which storing the collection removes.
     pub fn found(self, items: Vec<Vec<u8>>, ttl_ms: i64) -> Found {
-        let bytes = size(&items);
         if items.is_empty() || ttl_ms == MISSING {
             return Found::Gone;
-        }
-        if bytes > KEY_BYTES_MAX {
-            return too_large();
         }
         let mut items = items.into_iter().map(Bytes::from);
         let collection = |contents| Data::Collection(AnyContents::Plain(contents));
@@ -146,7 +134,7 @@ impl Type {
                 collection(Contents::SortedSet(members))
             }
         };
-        Found::new(data, bytes, ttl_ms)
+        Found::new(data, ttl_ms)
     }
 }
 
@@ -170,6 +158,11 @@ pub fn size(items: &[Vec<u8>]) -> usize {
     items.iter().map(|item| item.len() + ELEMENT_BYTES).sum()
 }
 
-pub fn too_large() -> Found {
-    Found::Skipped(format!("it is too large: more than {} MiB", KEY_BYTES_MAX >> 20))
+/// Moves a part of a large collection to a file, and returns the collection so far.
+pub fn add_part(builder: &mut CollectionBuilder, part: Found) -> Found {
+    let Found::Value(Value { data: Data::Collection(contents), expires_ms }) = part else { return part };
+    match builder.add(contents) {
+        Ok(collection) => Found::Value(Value { data: Data::Large(collection), expires_ms }),
+        Err(error) => Found::Skipped(error.to_string()),
+    }
 }

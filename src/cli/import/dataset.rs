@@ -1,0 +1,117 @@
+//! The data of a Redis server or of an RDB file. A thread reads it, a bounded number of bytes ahead of its consumer.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::thread;
+
+use bytes::Bytes;
+use kv_core::key::Key;
+use kv_lua::Library;
+use kv_resp::Reply;
+use tokio::runtime::Handle;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
+
+use super::entry::Value;
+use super::redis::info::Info;
+use crate::exit::{CliError, Exit};
+
+/// How far the reader may be ahead. One batch is always allowed.
+const AHEAD_BYTES: usize = 8 << 20;
+const AHEAD_BATCHES: usize = 16;
+const BATCH_KEYS: usize = 128;
+const BATCH_BYTES: usize = 256 << 10;
+
+/// Takes a key, and returns whether to continue.
+pub type Emit<'a> = &'a mut dyn FnMut(Key, Found) -> bool;
+pub type ReadKeys = Box<dyn FnOnce(Emit) -> Result<(), CliError> + Send>;
+
+pub enum Found {
+    Value(Value),
+    /// It was deleted, or has expired.
+    Gone,
+    Skipped(String),
+}
+
+/// What is known before the keys are read.
+#[derive(Default)]
+pub struct Overview {
+    /// An estimate.
+    pub keys: u64,
+    pub databases: BTreeSet<u32>,
+    /// Whether the URL names one database.
+    pub is_one_database: bool,
+    pub libraries: Libraries,
+    /// Each primary. Empty for a file.
+    pub servers: Vec<Info>,
+}
+
+#[derive(Default)]
+pub struct Libraries {
+    pub loaded: Vec<Library>,
+    /// Why libraries are missing.
+    pub errors: Vec<(String, Exit)>,
+}
+
+type Batch = (std::vec::IntoIter<(Key, Found)>, OwnedSemaphorePermit);
+
+pub struct Keys {
+    batches: mpsc::Receiver<Result<Batch, CliError>>,
+    current: Option<Batch>,
+}
+
+impl Libraries {
+    pub fn add(&mut self, code: Bytes) {
+        let shebang = String::from_utf8_lossy(&code).lines().next().unwrap_or_default().escape_debug().to_string();
+        let reason = match Library::load(code) {
+            Ok(library) if self.loaded.contains(&library) => return,
+            Ok(library) if self.loaded.iter().all(|other| other.name != library.name) => {
+                return self.loaded.push(library);
+            }
+            Ok(_) => "it differs between the primaries".into(),
+            Err(Reply::Error(reason)) => reason,
+            Err(_) => "it does not load".into(),
+        };
+        let name = shebang.split_once("name=").map_or(&*shebang, |(_, name)| name);
+        self.errors.push((format!("skipped function library {name}: {reason}"), Exit::Usage));
+    }
+
+    pub fn fail(&mut self, error: &CliError) {
+        self.errors.push((format!("cannot copy the function libraries: {error}"), error.exit()));
+    }
+}
+
+impl Keys {
+    pub fn spawn(read: ReadKeys) -> Result<Keys, CliError> {
+        let (sender, batches) = mpsc::channel(AHEAD_BATCHES);
+        let (room, runtime) = (Arc::new(Semaphore::new(AHEAD_BYTES)), Handle::current());
+        let run = move || {
+            let send = |(keys, bytes): (Vec<_>, usize)| {
+                let acquired = runtime.block_on(room.clone().acquire_many_owned(bytes.min(AHEAD_BYTES) as u32));
+                acquired.is_ok_and(|permit| sender.blocking_send(Ok((keys.into_iter(), permit))).is_ok())
+            };
+            let mut batch = (vec![], 0);
+            let result = read(&mut |key, found| {
+                batch.1 += key.name.len() + if let Found::Value(value) = &found { value.data.memory() } else { 0 };
+                batch.0.push((key, found));
+                batch.0.len() < BATCH_KEYS && batch.1 < BATCH_BYTES || send(std::mem::take(&mut batch))
+            });
+            if let (true, Err(error)) = (send(batch), result) {
+                _ = sender.blocking_send(Err(error));
+            }
+        };
+        thread::Builder::new().name("reading".into()).spawn(run).map_err(CliError::Runtime)?;
+        Ok(Keys { batches, current: None })
+    }
+
+    /// Cancel-safe.
+    pub async fn next(&mut self) -> Result<Option<(Key, Found)>, CliError> {
+        loop {
+            if let Some(next) = self.current.as_mut().and_then(|(keys, _)| keys.next()) {
+                return Ok(Some(next));
+            }
+            self.current = None;
+            let Some(batch) = self.batches.recv().await else { return Ok(None) };
+            self.current = Some(batch?);
+        }
+    }
+}
