@@ -13,7 +13,7 @@ use crate::text::quoted;
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Exit {
     Done = 0,
-    /// The key or znode does not exist.
+    /// The key or znode does not exist, or `import --verify` has found differences.
     NotFound = 1,
     /// The command is invalid as given; retrying will not help.
     Usage = 2,

@@ -33,7 +33,7 @@ enum Source {
 }
 
 pub enum Stored {
-    /// Siblings, newest first; never empty.
+    /// Siblings, newest first.
     Values(Vec<TypedValue>),
     Large {
         collection: PagedCollection,

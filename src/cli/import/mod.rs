@@ -4,7 +4,9 @@
 //! the writes ([`writer`]) concurrently but keeps entries for the same key in order, so the last one wins. Entries are
 //! independent, so an interrupted import can resume at any line or start again.
 
+mod check;
 mod collection;
+mod compare;
 mod copy;
 mod dataset;
 mod entry;
@@ -16,6 +18,7 @@ mod scheduler;
 mod source;
 mod splitter;
 mod stream;
+mod verify;
 mod writer;
 
 use std::collections::VecDeque;
@@ -25,7 +28,7 @@ use std::time::Duration;
 use clap::Args;
 use kv_client::Client;
 
-use self::dataset::{Keys, Overview, ReadKeys};
+use self::dataset::Keys;
 pub use self::entry::now_ms;
 use self::entry::{Entry, ParseError};
 use self::redis::server::{Endpoint, TlsOptions, is_url};
@@ -94,8 +97,14 @@ pub struct Import {
     /// JSON or RDB file, - for standard input, or a redis:// or rediss:// URL
     #[arg(value_parser = crate::options::path())]
     file: PathBuf,
+    /// Write nothing; report what would not work (exit code 2) and how to prepare the cluster
+    #[arg(long, group = "mode")]
+    check: bool,
+    /// Write nothing; compare both sides and name the keys that differ (exit code 1)
+    #[arg(long, group = "mode", conflicts_with = "redis_shard")]
+    verify: bool,
     /// Skip keys that already have a value
-    #[arg(long)]
+    #[arg(long, group = "mode")]
     skip_existing: bool,
     /// Start at this line
     #[arg(long, value_name = "N", default_value_t = 1, hide_default_value = true)]
@@ -128,28 +137,28 @@ impl Import {
     pub async fn run(self, connection: ConnectOptions, output: &mut Output) -> Result<Exit, CliError> {
         let file = self.file.to_string_lossy();
         let source = (!is_url(&file)).then(|| self.open_file()).transpose()?;
-        let dataset = match source {
+        let (overview, read) = match source {
+            Some(source) if !source.is_rdb && (self.check || self.verify) => {
+                return Err(CliError::Usage("--check and --verify need an RDB file or a Redis URL".into()));
+            }
             Some(source) if !source.is_rdb => return self.import_json(source, connection, output).await,
             _ if self.from_line > 1 => return Err(CliError::Usage("--from-line applies only to a JSON file".into())),
             Some(source) => rdb::open(source, self.file.clone())?,
             None => redis::open(self.topology()?)?,
         };
-        self.use_dataset(dataset, connect(&connection).await?, output).await
+        let (client, keys) = (connect(&connection).await?, Keys::spawn(read)?);
+        if self.check {
+            check::check(overview, keys, &client, &connection.as_arguments(None), output).await
+        } else if self.verify {
+            verify::verify(overview, keys, &client, output).await
+        } else {
+            copy::copy(overview, keys, self.scheduler(client, true).await, output).await
+        }
     }
 
     fn topology(&self) -> Result<Topology, CliError> {
         let endpoint = Endpoint::parse(&self.file.to_string_lossy(), &self.redis_tls)?;
         Ok(Topology::new(endpoint, self.redis_master.clone(), self.redis_shard))
-    }
-
-    async fn use_dataset(
-        &self,
-        (overview, read): (Overview, ReadKeys),
-        client: Client,
-        output: &mut Output,
-    ) -> Result<Exit, CliError> {
-        let keys = Keys::spawn(read)?;
-        copy::copy(overview, keys, self.scheduler(client, true).await, output).await
     }
 
     async fn scheduler(&self, client: Client, uses_commands: bool) -> Scheduler {
