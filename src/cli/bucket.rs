@@ -169,7 +169,7 @@ impl Set {
             return Err(CliError::unexpected_response());
         };
         if sets_mode {
-            _ = tokio::time::timeout(APPLIED_WITHIN, until_applied(&client, epoch)).await;
+            await_applied(&client, epoch).await;
         }
         let extensions = read_extensions(Tree { client: &client, sync: true }).await;
         let extensions = extensions.inspect_err(|_| note("note: the properties were set, but cannot be shown"))?;
@@ -181,6 +181,10 @@ impl Set {
 
 /// Waits for the nodes that answer. A key keeps the mode that it is created with, so the caller's next write must not
 /// reach a node before the change does.
+pub async fn await_applied(client: &Client, epoch: Epoch) {
+    _ = tokio::time::timeout(APPLIED_WITHIN, until_applied(client, epoch)).await;
+}
+
 async fn until_applied(client: &Client, epoch: Epoch) {
     let is_behind = |answer: &_| matches!(answer, Ok(Inspection::Ring(report)) if report.ring.epoch < epoch);
     while ask_all(client, Inspect::Ring).await.is_ok_and(|answers| answers.iter().any(|(_, a)| is_behind(a))) {
@@ -197,7 +201,7 @@ fn assignment(text: &str) -> Result<(String, String), String> {
     Ok((name, normalized.unwrap_or_else(|_| value.into())))
 }
 
-async fn read(client: &Client) -> Result<(BucketsReport, Buckets), CliError> {
+pub async fn read(client: &Client) -> Result<(BucketsReport, Buckets), CliError> {
     let TreeAnswer::Buckets(report) = client.tree(TreeRequest::Buckets).await? else {
         return Err(CliError::unexpected_response());
     };

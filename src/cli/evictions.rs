@@ -55,7 +55,7 @@ impl EvictionCheck {
     }
 
     /// Reports each written bucket that has evicted keys. Returns the exit code if there is one.
-    pub async fn finish(mut self) -> Option<Exit> {
+    pub async fn finish(&mut self) -> Option<Exit> {
         self.buckets.retain(|_, bucket| bucket.is_written);
         let (reports, mut exit) = (self.reports(|bucket, report| bucket.evicted(report).is_some()).await, None);
         for (name, bucket) in &self.buckets {

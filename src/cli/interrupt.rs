@@ -18,6 +18,8 @@ const GRACE: Duration = Duration::from_secs(10);
 
 /// Whether a command is listening for SIGTERM and SIGHUP.
 static LISTENING: AtomicBool = AtomicBool::new(false);
+/// Whether that command may take any time to finish.
+static UNLIMITED: AtomicBool = AtomicBool::new(false);
 /// Whether a command has received one of them.
 static TERMINATING: AtomicBool = AtomicBool::new(false);
 
@@ -32,6 +34,12 @@ impl Interrupt {
         let mut interrupt = Interrupt::ctrl_c()?;
         interrupt.0.extend(termination_signals().map_err(CliError::Runtime)?);
         Ok(interrupt)
+    }
+
+    /// For a command that never blocks the runtime, and that a second signal ends.
+    pub fn without_deadline() -> Result<Interrupt, CliError> {
+        UNLIMITED.store(true, Ordering::SeqCst);
+        Interrupt::listen()
     }
 
     /// For a command with nothing to clean up, which the other signals should end at once.
@@ -56,6 +64,7 @@ impl Interrupt {
 
 impl Drop for Interrupt {
     fn drop(&mut self) {
+        UNLIMITED.store(false, Ordering::SeqCst);
         LISTENING.store(is_terminating(), Ordering::SeqCst);
     }
 }
@@ -85,6 +94,9 @@ async fn next(signals: &mut [(Signal, Exit)]) -> Exit {
 fn exit_after_grace() {
     let Ok(runtime) = tokio::runtime::Builder::new_current_thread().enable_io().build() else { return };
     let Some(exit) = runtime.block_on(async { Some(next(&mut termination_signals().ok()?).await) }) else { return };
+    while UNLIMITED.load(Ordering::SeqCst) {
+        thread::sleep(GRACE);
+    }
     if LISTENING.load(Ordering::SeqCst) {
         thread::sleep(GRACE);
     }

@@ -141,7 +141,7 @@ impl Restore {
             self.print(&manifest, &report.restored, is_intact, &progress, output);
         }
         let evicted = match target {
-            Some(target) => target.evictions.finish().await,
+            Some(mut target) => target.evictions.finish().await,
             None => None,
         };
         if is_intact {

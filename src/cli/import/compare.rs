@@ -53,7 +53,7 @@ fn is_close(one: Option<u64>, other: Option<u64>) -> bool {
     one.zip(other).map_or(one == other, |(one, other)| one.abs_diff(other) <= TOLERANCE_MS)
 }
 
-fn kind(data: &Data) -> Option<Kind> {
+pub fn kind(data: &Data) -> Option<Kind> {
     match data {
         Data::String { .. } => None,
         Data::Collection(contents) => Some(contents.kind()),

@@ -10,6 +10,7 @@ mod compare;
 mod copy;
 mod dataset;
 mod entry;
+mod follow;
 mod rdb;
 mod reader;
 mod redis;
@@ -78,7 +79,9 @@ Cluster. Use rediss:// for TLS. The password can also be in REDISCLI_AUTH. Witho
 error, and the exit code is 2. It is also 2 if the server evicts keys meanwhile or is a replica that is not in sync. \
 Function libraries and very large collections need the admin permission.
 
-The copy of a server is not a snapshot, so stop its writers first.
+The copy of a server is not a snapshot, so stop its writers first, or use --follow. That also copies later changes and \
+deletions, and keeps Redis clients from writing to the buckets meanwhile. To cut over, stop the writers and then press \
+Ctrl-C or send SIGTERM. Exit code 0 means that both sides are equal and the buckets are writable.
 
 Examples:
   kv-cli import default.jsonl
@@ -88,7 +91,8 @@ Examples:
   kv-cli import default.jsonl --skip-existing         do not overwrite existing keys
   kv-cli import default.jsonl --from-line 5001        resume after line 5000
   kv-cli import default.jsonl --concurrency 16        limit the load on a busy cluster
-  kv-cli import redis://old:6379                      copy all databases of a Redis server";
+  kv-cli import redis://old:6379                      copy all databases of a Redis server
+  kv-cli import redis://old:6379 --follow             copy it while it is in use";
 
 /// Import keys and values from a JSON file, an RDB file or a Redis server
 #[derive(Args, Debug)]
@@ -97,6 +101,12 @@ pub struct Import {
     /// JSON or RDB file, - for standard input, or a redis:// or rediss:// URL
     #[arg(value_parser = crate::options::path())]
     file: PathBuf,
+    /// Keep copying a server's changes until SIGINT or SIGTERM
+    #[arg(long, group = "mode", conflicts_with = "redis_shard")]
+    follow: bool,
+    /// Let --follow start on buckets that have keys, and delete those that the server lacks
+    #[arg(long, requires = "follow")]
+    overwrite: bool,
     /// Write nothing; report what would not work (exit code 2) and how to prepare the cluster
     #[arg(long, group = "mode")]
     check: bool,
@@ -144,6 +154,10 @@ impl Import {
             Some(source) if !source.is_rdb => return self.import_json(source, connection, output).await,
             _ if self.from_line > 1 => return Err(CliError::Usage("--from-line applies only to a JSON file".into())),
             Some(source) => rdb::open(source, self.file.clone())?,
+            None if self.follow => {
+                let (topology, client) = (self.topology()?, connect(&connection).await?);
+                return follow::follow(topology, self.scheduler(client, true).await, self.overwrite, output).await;
+            }
             None => redis::open(self.topology()?)?,
         };
         let (client, keys) = (connect(&connection).await?, Keys::spawn(read)?);
@@ -167,7 +181,11 @@ impl Import {
     }
 
     fn open_file(&self) -> Result<Source, CliError> {
-        let flags = [("--redis-shard", self.redis_shard), ("--redis-master", self.redis_master.is_some())];
+        let flags = [
+            ("--follow", self.follow),
+            ("--redis-shard", self.redis_shard),
+            ("--redis-master", self.redis_master.is_some()),
+        ];
         if let Some((flag, _)) = flags.iter().find(|(_, is_set)| *is_set) {
             return Err(CliError::Usage(format!("{flag} needs a redis:// or rediss:// URL")));
         }
