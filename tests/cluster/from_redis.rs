@@ -23,17 +23,17 @@ const DATABASES: [u32; 3] = [0, 1, 5];
 const BATCH: usize = 1000;
 
 /// A `redis-server` with a password, killed on drop.
-struct Source {
-    address: String,
+pub struct Source {
+    pub address: String,
     process: Child,
 }
 
 impl Source {
-    async fn start(directory: &Path, address: String, arguments: &[&str]) -> Option<Source> {
+    pub async fn start(directory: &Path, address: String, arguments: &[&str]) -> Option<Source> {
         Source::start_program("redis-server", directory, address, arguments).await
     }
 
-    async fn start_program(program: &str, directory: &Path, address: String, arguments: &[&str]) -> Option<Source> {
+    pub async fn start_program(program: &str, directory: &Path, address: String, arguments: &[&str]) -> Option<Source> {
         let (host, port) = address.rsplit_once(':').unwrap();
         let mut command = Command::new(program);
         command.args(arguments).args(["--bind", host, "--port", port, "--save", "", "--requirepass", PASSWORD]);
@@ -49,7 +49,7 @@ impl Source {
         Some(source)
     }
 
-    fn url(&self) -> String {
+    pub fn url(&self) -> String {
         format!("redis://:s3%2Fcret@{}", self.address)
     }
 }
@@ -61,7 +61,7 @@ impl Drop for Source {
     }
 }
 
-fn connect(url: &str, database: u32) -> Connection {
+pub fn connect(url: &str, database: u32) -> Connection {
     ::redis::Client::open(format!("{url}/{database}")).unwrap().get_connection().unwrap()
 }
 
@@ -223,7 +223,7 @@ async fn an_import_lists_what_it_skips_and_never_prints_the_password() {
     }
 }
 
-fn query(connection: &mut Connection, command: &str) -> Value {
+pub fn query(connection: &mut Connection, command: &str) -> Value {
     ::redis::Cmd::new().arg(Vec::from_iter(command.split(' '))).query(connection).expect(command)
 }
 
