@@ -72,7 +72,12 @@ pub(super) async fn serve_version(
         in_flight: AtomicU32::new(0),
         answered: Notify::new(),
     });
-    let reads = Arc::new(ReadAnswers { session: answers.clone(), in_flight: AtomicU32::new(0) });
+    let reads = Arc::new(ReadAnswers {
+        session: answers.clone(),
+        in_flight: AtomicU32::new(0),
+        reserved_bytes: limits.object.value_bytes_max as usize,
+        backlog_bytes_max: limits.message_bytes_max as usize,
+    });
     let gateway = GatewayConnection::new(node.gateway.clone());
     let has_pinged = Cell::new(false);
     let session =
@@ -135,6 +140,10 @@ impl Answers for SessionAnswers {
 struct ReadAnswers {
     session: Arc<SessionAnswers>,
     in_flight: AtomicU32,
+    /// The room that each read has. A value of a transactional bucket can exceed it.
+    reserved_bytes: usize,
+    /// Beyond this many unsent bytes, the read of such a value fails.
+    backlog_bytes_max: usize,
 }
 
 impl Answers for ReadAnswers {
@@ -142,7 +151,13 @@ impl Answers for ReadAnswers {
         self.session.on_latency(kind, key, took);
     }
 
-    fn answer(&self, id: u64, epoch: Epoch, result: Result<Answer, Failure>) {
+    fn answer(&self, id: u64, epoch: Epoch, mut result: Result<Answer, Failure>) {
+        if let Ok(Answer::Read { values, .. }) = &result
+            && values.iter().any(|value| value.bytes.len() > self.reserved_bytes)
+            && self.session.outbox.bytes() > self.backlog_bytes_max
+        {
+            result = Err(Failure::Overloaded { limit: "limits.message_bytes_max".into(), retry_after_ms: 100 });
+        }
         self.in_flight.fetch_sub(1, Ordering::Relaxed);
         self.session.answer(id, epoch, result);
     }

@@ -7,8 +7,9 @@ use bytes::{Bytes, BytesMut};
 use kv::client::{Client, ClientError, Context, Failure, Put};
 use kv::core::key::Key;
 use kv::core::request::{Operation, Options};
+use kv::wire::frame::{FrameLimits, FrameReader};
 use kv::wire::handshake::{Hello, Refusal, VERSIONS, Welcome};
-use kv::wire::message::ToNode;
+use kv::wire::message::{ToClient, ToNode};
 use kv::wire::tls::Transport;
 use rand::rngs::SmallRng;
 use rand::{RngCore, SeedableRng};
@@ -236,6 +237,32 @@ async fn half_open_and_slow_connections_are_closed_in_time() {
     let call = framed(&vec![ToNode::Call { id: 1, epoch: None, request }]);
     drip(slow.socket(), &call).await;
     logged(&cluster, 1, "idle (limits.idle_timeout_ms)").await;
+}
+
+#[tokio::test]
+async fn unread_large_values_do_not_pile_up() {
+    const READS: usize = 60;
+    let nodes = crate::collections::Nodes::start(1, "[limits]\nmessage_bytes_max = 67108864").await;
+    nodes.prints(&["bucket", "set", "default", "transactions=true"]);
+    let client = nodes.cluster.patient_client().await;
+    client.put("large", vec![0; 4 << 20]).await.unwrap();
+    client.put("marker", "").await.unwrap();
+    let mut operations = vec![Operation::Get { key: Key::bare("large") }; READS];
+    operations.push(Operation::Delete { key: Key::bare("marker"), context: None });
+    let requests =
+        operations.into_iter().map(|operation| kv::core::request::Request { operation, options: Options::default() });
+    let calls = Vec::from_iter((1..).zip(requests).map(|(id, request)| ToNode::Call { id, epoch: None, request }));
+    let mut slow = Native::connect(nodes.cluster.address(1)).await;
+    slow.socket().write_all(&framed(&calls)).await.unwrap();
+    until("the last call has run", async || client.get("marker").await.ok()?.value().is_none().then_some(())).await;
+
+    let (mut reader, mut answers) = (FrameReader::new(slow.socket(), FrameLimits::default()), vec![]);
+    while answers.len() <= READS {
+        let messages: Vec<ToClient> = reader.read_one().await.unwrap().unwrap();
+        answers.extend(messages);
+    }
+    answers.retain(|answer| matches!(answer, ToClient::Answer { result: Err(Failure::Overloaded { .. }), .. }));
+    assert!((1..READS).contains(&answers.len()), "{} reads were refused", answers.len());
 }
 
 #[tokio::test]
