@@ -94,7 +94,7 @@ Keys and bucket names are byte strings. Those that are not printable text are sh
 
 Exit codes:
   0  success
-  1  not found
+  1  not found, or import --verify found differences
   2  invalid request: bad arguments or context, version mismatch, limit exceeded
   3  quorum not met, timeout, or no lease for --strict, --pr or --pw; a write was not applied
   4  write outcome unknown: read the key before writing it again

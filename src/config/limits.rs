@@ -16,7 +16,7 @@ const BYTES_MAX: i64 = i32::MAX as i64;
 pub struct NodeLimits {
     /// Limits on keys and values, written directly in `[limits]`. Requests over them fail.
     pub object: Limits,
-    /// Open connections, including those of peers. Further clients get an error and are disconnected.
+    /// Open client connections; peers do not count. Further clients get an error and are disconnected.
     pub connections_max: u32,
     /// Requests in flight on the node. Further requests fail as overloaded, with a retry delay.
     pub calls_in_flight_max: u32,

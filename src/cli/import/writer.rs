@@ -1,6 +1,6 @@
 //! Writes one import entry.
 //!
-//! The key is read first, and every value of the entry is written with the causal context of that read. Siblings
+//! For JSON, the key is read first, and every value is written with the causal context of that read. Siblings
 //! therefore stay siblings, a retry replaces whatever the previous attempt wrote, and a repeated import leaves the same
 //! values. A collection replaces the key in one atomic step instead, unless it needs segments.
 
