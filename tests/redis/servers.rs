@@ -252,7 +252,8 @@ impl Cluster {
     /// Runs `kv-cli --json` through node 1, and returns its last document.
     pub fn cli(&self, arguments: &str) -> Result<serde_json::Value, String> {
         let mut command = Command::new(env!("CARGO_BIN_EXE_kv-cli"));
-        command.env("KV_SERVERS", self.address(1)).args(arguments.split(' ')).args(["--json", "--timeout", "30s"]);
+        let servers = Vec::from_iter(self.addresses.values().cloned()).join(",");
+        command.env("KV_SERVERS", servers).args(arguments.split(' ')).args(["--json", "--timeout", "30s"]);
         let output = command.output().unwrap();
         let last = serde_json::Deserializer::from_slice(&output.stdout).into_iter().last();
         last.filter(|_| output.status.success()).map(Result::unwrap).ok_or_else(|| format!("{output:?}"))
