@@ -91,7 +91,7 @@ impl Backup {
         let stored = self.get(&keys::record(self.snapshot.checkpoint.header.namespace, partition, &key.name))?;
         let record = StoredRecord::decode(&key.name, stored.ok_or(PageError::Missing)?)?;
         let load = self.loader(record.tree.ok_or(PageError::Missing)?);
-        let segment = Segment::read(record.into_value(), &mut cursor, self.page_bytes(), &load)?;
+        let segment = Segment::read(record.into_value(), false, &mut cursor, self.page_bytes(), &load)?;
         let position = rmp_serde::to_vec(&(&key.name, &cursor)).expect("encoding to memory succeeds");
         page.next =
             Some(if cursor.is_done() { key.stored(partition) } else { [SEGMENT_CURSOR, &position].concat().into() });

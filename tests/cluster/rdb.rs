@@ -256,7 +256,12 @@ async fn large_keys_pass_in_segments() {
     query(&mut redis, "HSET hash 900 changed");
     let (_, stdout, stderr) = run(&mut nodes.cli(&["import", &source.url(), "--verify"]));
     assert!(stdout.contains("1 difference") && stderr.contains("hash in database 0"), "{stdout}{stderr}");
-    cli(&nodes, &format!("import {}", source.url()));
+    let (mut import, mut reader) = (nodes.cli(&["import", &source.url()]).spawn().unwrap(), kv(&nodes, 0));
+    while import.try_wait().unwrap().is_none() {
+        assert_eq!(query(&mut reader, "EXISTS hash list stream"), Value::Int(3), "a key is replaced atomically");
+        tokio::time::sleep(std::time::Duration::from_millis(10)).await;
+    }
+    assert!(import.wait().unwrap().success());
     cli(&nodes, "export --format rdb -o dump.rdb");
     let reads = ["DEBUG DIGEST", "XPENDING stream g"];
     let original = reads.map(|line| query(&mut redis, line));

@@ -2,7 +2,7 @@
 //!
 //! For JSON, the key is read first, and every value is written with the causal context of that read. Siblings
 //! therefore stay siblings, a retry replaces whatever the previous attempt wrote, and a repeated import leaves the same
-//! values. A collection replaces the key in one atomic step instead, unless it needs segments.
+//! values. A collection replaces the key in one atomic step instead.
 
 use std::time::{Duration, Instant};
 
@@ -141,18 +141,17 @@ impl CollectionWrite<'_> {
 
     async fn in_segments(&self, collection: &PagedCollection) -> Result<Outcome, ClientError> {
         let CollectionWrite { client, key, .. } = *self;
-        let mut exists = !client.get(&key.name).bucket(&key.bucket).without_elements().await?.values.is_empty();
-        if exists && self.skip_existing {
+        let read = || client.get(&key.name).bucket(&key.bucket).without_elements();
+        let before = read().await?;
+        let replaces = !before.values.is_empty();
+        if replaces && self.skip_existing {
             return Ok(Outcome::Skipped);
         }
-        for segment in collection.segments(self.expires_ms).map_err(invalid)? {
-            let segment = segment.map_err(invalid)?;
-            if std::mem::take(&mut exists) {
-                // A key that exists ignores segments. This one shows that they are allowed before the key is deleted.
-                client.merge(key.clone(), segment.clone(), None).await?;
-                client.delete(&key.name).bucket(&key.bucket).await?;
-            }
-            client.merge(key.clone(), segment, None).await?;
+        for segment in collection.segments(self.expires_ms, replaces).map_err(invalid)? {
+            client.merge(key.clone(), segment.map_err(invalid)?, None).await?;
+        }
+        if replaces && read().await?.context == before.context {
+            return Err(invalid("release 0.1.3 cannot replace a key this large; upgrade all nodes, or delete the key"));
         }
         Ok(Outcome::Written(1))
     }

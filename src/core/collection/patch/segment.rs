@@ -24,6 +24,9 @@ pub struct Segment {
     /// The number of pages in the earlier segments.
     pub offset: u64,
     pub pages: Vec<Bytes>,
+    /// Whether the collection replaces an existing value. Only imports set it, and release 0.1.3 cannot decode it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub replaces: bool,
 }
 
 /// A position among the pages of a collection.
@@ -53,8 +56,14 @@ impl Segment {
     }
 
     /// Encodes the segment at `cursor`. Its pages exceed `bytes_max` only if it has just one.
-    pub fn read(root: Value, cursor: &mut PageCursor, bytes_max: usize, load: Load) -> PageResult<Bytes> {
-        let (mut segment, mut bytes) = (Segment { root, offset: cursor.offset, pages: vec![] }, 0);
+    pub fn read(
+        root: Value,
+        replaces: bool,
+        cursor: &mut PageCursor,
+        bytes_max: usize,
+        load: Load,
+    ) -> PageResult<Bytes> {
+        let (mut segment, mut bytes) = (Segment { root, offset: cursor.offset, pages: vec![], replaces }, 0);
         while let Some((slot, ..)) = cursor.expected.last() {
             let page = load(*slot)?.ok_or(PageError::Missing)?;
             bytes += page.len();

@@ -1,4 +1,4 @@
-//! Restores the keys of a backup. A key that exists is left unchanged.
+//! Restores the keys of a backup. A key that exists is left unchanged, unless an import replaces it.
 //!
 //! The pages of a collection that arrives in [segments](Segment) go to a tree that no record refers to, and the last
 //! segment writes the record. The progress is replicated, so a restore continues after a failover or an interruption.
@@ -55,11 +55,14 @@ fn record_of(object: &Bytes, conflict: Conflict, now_ms: u64) -> Result<Option<R
 
 /// A refusal does not roll the transaction back, so all checks precede the first change.
 fn add_segment(key: &Key, segment: Segment, transaction: &mut Transaction) -> Result<(), Error> {
-    let Segment { root: request::Value { bytes: root, expires_ms, .. }, offset, pages } = segment;
+    let Segment { root: request::Value { bytes: root, expires_ms, .. }, offset, pages, replaces } = segment;
     let (name, namespace, root_hash) = (&key.name, transaction.header.namespace, xxh3_64(&root));
     let staged_key = keys::staged(namespace, name);
     let mut earlier = read_staged(&staged_key, transaction)?;
-    if transaction.stored(name)?.is_some() || expires_ms.is_some_and(|at_ms| at_ms <= transaction.now_ms()) {
+    // A client repeats the last segment if the response was lost.
+    let is_repeated = |stored: &StoredRecord| offset > 0 && earlier.is_none() && stored.value == root;
+    let keeps_stored = transaction.stored(name)?.is_some_and(|stored| !replaces || is_repeated(&stored));
+    if keeps_stored || !replaces && expires_ms.is_some_and(|at_ms| at_ms <= transaction.now_ms()) {
         if let Some(Staged { tree, .. }) = earlier {
             transaction.discard_tree(tree)?;
             transaction.put(staged_key, Bytes::new())?;
@@ -89,6 +92,9 @@ fn add_segment(key: &Key, segment: Segment, transaction: &mut Transaction) -> Re
     if staged.cursor.is_done() {
         let tree = Some(staged.tree);
         let record = StoredRecord { checksum: 0, version: 0, expires_ms, tree, metadata: None, value: root };
+        if replaces {
+            transaction.set(name, None)?;
+        }
         transaction.insert_stored(name, record)?;
     } else {
         encode(&staged, &mut progress);
