@@ -143,6 +143,13 @@ impl Client {
         self.write_whole(Request { operation, options: Default::default() }, None).await.map(drop)
     }
 
+    /// See [`wire::collection::create_string`]. Returns whether the key was absent.
+    #[doc(hidden)]
+    pub async fn create_string(&self, key: Key, value: Bytes, expires_ms: u64) -> Result<bool, ClientError> {
+        let operation = wire::collection::create_string(key, value, expires_ms);
+        self.write_whole(Request { operation, options: Default::default() }, None).await
+    }
+
     /// Atomically replaces a key's values, of any type, with a collection. It needs the permissions to read and write
     /// the key, and a majority of its primaries. The timeout grows with the size of the collection.
     ///

@@ -23,6 +23,14 @@ pub struct Conditional<'c> {
 impl Conditional<'_> {
     key_options!();
 
+    /// Stores opaque metadata with the value, such as HTTP headers.
+    pub fn metadata(mut self, new: Option<Bytes>) -> Self {
+        if let Change::Put { metadata, .. } = &mut self.change {
+            *metadata = new;
+        }
+        self
+    }
+
     /// Expires the written value after `ttl`. Has no effect on a delete.
     pub fn ttl(mut self, ttl: Duration) -> Self {
         if let Change::Put { lifetime, .. } = &mut self.change {

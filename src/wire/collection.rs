@@ -67,6 +67,7 @@ enum Step {
 enum Reply {
     Integer(i64),
     Status(IgnoredAny),
+    Null,
     Error(String),
 }
 
@@ -92,6 +93,12 @@ pub fn write_string(key: Key, value: Option<Bytes>, expires_ms: Option<u64>) -> 
         (Some(value), Some(at_ms)) => vec!["set".into(), value, "PXAT".into(), at_ms.to_string().into()],
     };
     run(key, Program::Commands(vec![command]).encode())
+}
+
+/// `SET NX` with an exact expiry time.
+pub fn create_string(key: Key, value: Bytes, expires_ms: u64) -> Operation {
+    let at_ms = expires_ms.clamp(1, i64::MAX as u64).to_string();
+    run(key, Program::Commands(vec![vec!["set".into(), value, "NX".into(), "PXAT".into(), at_ms.into()]]).encode())
 }
 
 /// Runs Redis commands atomically, each without its key. All must be mergeable and reply a number.
@@ -120,6 +127,7 @@ pub fn last_number(replies: &[u8]) -> Option<Result<i64, Failure>> {
     Some(match error.or(replies.last())? {
         Reply::Integer(number) => Ok(*number),
         Reply::Status(_) => Ok(1),
+        Reply::Null => Ok(0),
         Reply::Error(error) if ReplyError::of(error) == Some(ReplyError::UnknownCommand) => {
             Err(Failure::Invalid(NOT_UPGRADED.into()))
         }

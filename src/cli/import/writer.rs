@@ -96,6 +96,18 @@ async fn replace(client: &Client, entry: &Entry, options: &mut WriteOptions) -> 
             }
             Ok(Outcome::Written(1))
         }
+        Data::String { bytes, metadata } if skip_existing => {
+            let put = client.put_if_absent(&key.name, bytes.clone()).bucket(&key.bucket).metadata(metadata.clone());
+            let was_absent = match expires_ms.map(|at_ms| (at_ms, at_ms.saturating_sub(now_ms()))) {
+                None => put.await?,
+                Some((_, 0)) => return Ok(Outcome::Expired),
+                Some((at_ms, _)) if options.uses_commands && metadata.is_none() => {
+                    Box::pin(client.create_string(key.clone(), bytes.clone(), at_ms)).await?
+                }
+                Some((_, left_ms)) => put.ttl(Duration::from_millis(left_ms)).await?,
+            };
+            Ok(if was_absent { Outcome::Written(1) } else { Outcome::Skipped })
+        }
         Data::String { .. } => Box::pin(replace_siblings(client, entry, &mut options.skip_existing)).await,
         _ if expires_ms.is_some_and(|expires_ms| expires_ms <= now_ms()) => Ok(Outcome::Expired),
         Data::Collection(contents) if data.bytes() <= LARGE_BYTES || !is_transactional() => write.whole(contents).await,
