@@ -10,6 +10,7 @@
 //! | `/kv/plan`, `/kv/change`, `/kv/transfers/STORE` | rebalance state | see [`change`] |
 //! | `/kv/users` | all users and their permissions | [`users::change`] |
 //! | `/kv/restores` | the clusters whose users and znodes were restored here | `kv-cli restore` |
+//! | `/kv/last-backup` | [`LastBackup`]: the time of the newest complete backup | `kv-cli backup` |
 //! | `/kv/rate-limits` | [`RateLimits`] of transfers and anti-entropy | `kv-cli cluster rate` |
 //! | `/kv/alarms/STORE` | [`Alarm`]: a rejected copy of a store | [`register`], [`dismiss`] |
 //!
@@ -53,6 +54,7 @@ mod error;
 mod founding;
 mod groups;
 mod judge;
+mod last_backup;
 mod paths;
 mod place;
 mod plan;
@@ -76,6 +78,7 @@ pub use error::{Error, Verdict};
 pub use founding::{Founding, check_partitions, found_with, recovered};
 pub use groups::replace_group;
 pub use judge::{judge, judge_by};
+pub use last_backup::{BackupAge, LastBackup};
 pub use paths::{ALARMS, BUCKETS, CHANGE, CLUSTER, LIVE, PLAN, RING, ROOT, STORES, TRANSFERS, USERS};
 pub use predecessor::{Predecessor, predecessor};
 pub use rate_limits::RateLimits;

@@ -48,6 +48,7 @@ pub async fn cluster(
     let mut document = json!(report);
     document["epoch"] = report.epoch.to_string().into();
     document["problems"] = json!(problems::of_cluster(&report, &problems::cli_options(&node)));
+    document["backup"] = json!(node.gateway.backup_age().await);
     if let Some(change) = &report.change {
         document["change"]["descriptions"] = change.actions.iter().map(ToString::to_string).collect();
         let left = remaining(&change.stores, &node.cluster_stats().await);

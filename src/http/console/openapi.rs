@@ -95,6 +95,7 @@ fn cluster() -> Value {
         ("partitions", integer()),
         ("up", boolean()),
     ]);
+    let backup = object([("exists", boolean()), ("age_s", integer())]);
     let change = object([
         ("number", integer()),
         ("direction", one_of(&["forward", "turning_back"])),
@@ -110,6 +111,7 @@ fn cluster() -> Value {
         ("members", array(member)),
         ("under_replicated", object([("partitions", integer()), ("without_owner", integer())])),
         ("change", described(nullable(change), "The running rebalance")),
+        ("backup", described(nullable(backup), "The age of the newest complete backup, or else of the cluster")),
         ("problems", problems()),
     ])
 }

@@ -27,7 +27,7 @@ fn keys(snapshot: &Snapshot, of: fn(&KeyCount) -> u64) -> Option<f64> {
 }
 
 /// In output order.
-pub const GAUGES: [DerivedGauge; 25] = [
+pub const GAUGES: [DerivedGauge; 26] = [
     gauge("kv_keys", "Keys in the whole cluster that have a value; every node reports the total.", |s| {
         keys(s, |count| count.keys)
     }),
@@ -82,6 +82,9 @@ pub const GAUGES: [DerivedGauge; 25] = [
     ),
     gauge("kv_certificates_valid", "Whether the node's own and public certificates are valid; only with TLS.", |s| {
         s.certificate_left_s.and(number(s.are_certificates_valid))
+    }),
+    gauge("kv_backup_age_seconds", "Age of the newest complete backup, or of the cluster if it has none.", |s| {
+        number(s.backup_age_s?)
     }),
     gauge("process_resident_memory_bytes", "Resident memory of the process.", |_| Some(resident_bytes()? as f64)),
     gauge("process_open_fds", "Open file descriptors.", |_| {

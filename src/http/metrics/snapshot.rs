@@ -30,6 +30,7 @@ pub struct Snapshot {
     pub are_certificates_valid: bool,
     /// The partitions for which this node reaches no majority of the primaries.
     pub without_majority: usize,
+    pub backup_age_s: Option<u64>,
     pub status: StatusReport,
     pub cluster: ClusterReport,
     pub hints: HintsReport,
@@ -55,7 +56,8 @@ impl Snapshot {
         match (show(Inspect::Status).await?, show(Inspect::Cluster).await?, show(Inspect::Hints).await?) {
             (Inspection::Status(status), Inspection::Cluster(cluster), Inspection::Hints(hints)) => {
                 let (cluster, hints) = (*cluster, *hints);
-                let (keyspace, groups) = tokio::join!(node.keyspace(keyspace::RECENT), node.group_reports());
+                let (keyspace, groups, backup) =
+                    tokio::join!(node.keyspace(keyspace::RECENT), node.group_reports(), node.gateway.backup_age());
                 let is_up = |node| cluster.members.iter().any(|member| member.node == node && member.up);
                 let without_majority = node.ring.load().ring.partitions_without_majority(is_up);
                 let are_certificates_valid = backend.certificate_problems().is_empty();
@@ -67,6 +69,7 @@ impl Snapshot {
                     certificate_left_s,
                     are_certificates_valid,
                     without_majority,
+                    backup_age_s: backup.map(|backup| backup.age_s),
                     status,
                     cluster,
                     hints,

@@ -136,6 +136,8 @@ function nodeTable(cluster, report) {
     `${count(report.partitions, "partition")}${lacking ? `, ${whole(lacking)} under-replicated` : ""}`,
     count(report.replication, "replica"),
   ];
+  const { backup } = report;
+  if (backup) summary.push(backup.exists ? `last backup ${duration(backup.age_s)} ago` : "no backup");
   return [
     h("h2", {}, "Nodes ", h("small", {}, summary.join(" · "))),
     table(

@@ -44,6 +44,7 @@ interface ClusterReport {
   members: Member[];
   under_replicated: { partitions: number; without_owner: number };
   change: Rebalance | null;
+  backup?: { exists: boolean; age_s: number } | null;
   problems: Problem[];
 }
 

@@ -22,15 +22,18 @@ mod users;
 mod watching;
 
 use std::sync::{Arc, OnceLock, Weak};
+use std::time::Duration;
 
 pub use connection::GatewayConnection;
 pub use knowledge::{Knowledge, Registry};
 use kv_coordination::SharedSession;
 use kv_coordination::api::Session;
+use kv_coordination::registry::BackupAge;
 use kv_coordination::status::SharedStatus;
 use kv_core::id::NodeId;
 use kv_wire::report::ServiceReport;
 use kv_wire::tree::TreeFailure;
+use tokio::time::timeout;
 
 use crate::clients::admission::{Admission, Permit};
 use crate::groups::GroupsHandle;
@@ -38,6 +41,8 @@ use crate::redis::RedisState;
 
 /// Concurrent requests across all connections. Each may hold a watch in the coordination service.
 const REQUESTS_MAX: u32 = 256;
+/// An unreachable ZooKeeper must not make a scrape of the metrics fail.
+const BACKUP_AGE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The entry point for administrative requests, shared by all connections.
 pub struct Gateway {
@@ -76,6 +81,13 @@ impl Gateway {
     /// The coordination service's status. `None` for a service supplied by the embedding program.
     pub fn service(&self) -> Option<ServiceReport> {
         Some(self.status.load_full()?.report())
+    }
+
+    /// `None` while the coordination service is unavailable.
+    #[doc(hidden)]
+    pub async fn backup_age(&self) -> Option<BackupAge> {
+        let session = self.session().ok()?;
+        timeout(BACKUP_AGE_TIMEOUT, BackupAge::read(&**session, self.wall_ms())).await.ok()?.ok()?
     }
 
     fn admit(&self) -> Result<Permit, TreeFailure> {

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use kv_coordination::registry::LastBackup;
 use kv_coordination::registry::compat::{EXTENSIONS_PATH, Extensions};
 use kv_core::access::{Denied, Need, Right};
 use kv_core::compat::Bucket;
@@ -248,6 +249,7 @@ impl NodeHandle {
         let (need, change) = match &request {
             TreeRequest::Buckets => (Need::Login, None),
             TreeRequest::Get { path, .. } if path == EXTENSIONS_PATH => (Need::Login, None),
+            TreeRequest::Get { path, .. } if path == LastBackup::PATH => (WATCH, None),
             TreeRequest::Get { .. } | TreeRequest::List { .. } | TreeRequest::Watch { .. } => (ADMIN, None),
             TreeRequest::Create { path, .. } => (ADMIN, Some(format!("coord create {path}"))),
             TreeRequest::Set { path, .. } => (ADMIN, Some(format!("coord set {path}"))),
