@@ -6,13 +6,16 @@ use clap::Args;
 use kv_client::{Client, ClientError};
 use kv_common::redundancy::single_points;
 use kv_common::zones::{has_zones, pairs};
+use kv_coordination::registry::LastBackup;
 use kv_core::id::NodeId;
 use kv_core::ring::{Member, Ring};
 use kv_wire::report::{Inspect, Inspection, PeerReport, ServiceReport, StatsReport, StatusReport};
 use serde_json::json;
 
+use crate::backup::tree::Tree;
 use crate::connection::ConnectOptions;
 use crate::exit::{CliError, Exit};
+use crate::import::now_ms;
 use crate::listeners::Listeners;
 use crate::output::Output;
 use crate::storage::{self, StorageStatus};
@@ -63,7 +66,9 @@ impl Status {
         let storage = Vec::from_iter(stats.iter().filter_map(StorageStatus::of));
         let up = reports.iter().filter(|(_, response)| response.is_ok()).map(|(member, _)| member.node);
         let up = BTreeSet::from_iter(up);
-        let (doors, service) = tokio::join!(Listeners::ask(&client, up.iter().copied()), service(&client, &up));
+        let (doors, service, backup) =
+            tokio::join!(Listeners::ask(&client, up.iter().copied()), service(&client, &up), last_backup(&client));
+        let age_s = |last: LastBackup| now_ms().saturating_sub(last.taken_ms) / 1000;
         let single_points = single_points(&ring, service.as_ref(), &groups, &up);
         let without_majority = without_majority(&ring.ring, &reports);
         if output.is_json() {
@@ -72,10 +77,16 @@ impl Status {
                 "cluster": ring.cluster, "epoch": ring.ring.epoch.to_string(), "nodes": nodes,
                 "partitions_without_majority": without_majority, "transactional_buckets": groups,
                 "zone_links": zones, "single_points_of_failure": single_points, "storage": storage,
+                "last_backup": backup.flatten().map(|last| json!({ "taken_ms": last.taken_ms, "age_s": age_s(last) })),
             }));
             return Ok(Exit::Done);
         }
-        output.line(format_args!("cluster {}, ring epoch {}", ring.cluster, ring.ring.epoch));
+        let backup = match backup {
+            Some(Some(last)) => format!(", last backup {} ago", uptime(age_s(last))),
+            Some(None) => ", no backup".into(),
+            None => String::new(),
+        };
+        output.line(format_args!("cluster {}, ring epoch {}{backup}", ring.cluster, ring.ring.epoch));
         output.line("");
         let mut table = Table::new(["NODE", "ADDRESS", "STATE"])
             .optional([("UPTIME", 5), ("VERSION", 7), ("EPOCH", 4), ("ENGINE", 1), ("SYNC", 2)])
@@ -123,6 +134,12 @@ impl Status {
         doors.print_expiring_certificates(&connection, output);
         Ok(Exit::Done)
     }
+}
+
+/// The outer `None` means that the record cannot be read.
+async fn last_backup(client: &Client) -> Option<Option<LastBackup>> {
+    let record = Tree { client, sync: false }.read(LastBackup::PATH).await.ok()?;
+    Some(record.map(|record| record.value))
 }
 
 /// The coordination service as the first node that is up sees it.
