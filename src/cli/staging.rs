@@ -52,11 +52,15 @@ impl Staging {
     pub fn commit(self) -> io::Result<()> {
         File::open(self.content())?.sync_all()?;
         fs::rename(self.content(), &self.destination)?;
-        match File::open(parent(&self.destination)) {
-            // A directory can be writable without being readable.
-            Err(error) if error.kind() == io::ErrorKind::PermissionDenied => Ok(()),
-            parent => parent?.sync_all(),
-        }
+        sync_parent(&self.destination)
+    }
+}
+
+pub fn sync_parent(path: &Path) -> io::Result<()> {
+    match File::open(parent(path)) {
+        // A directory can be writable without being readable.
+        Err(error) if error.kind() == io::ErrorKind::PermissionDenied => Ok(()),
+        parent => parent?.sync_all(),
     }
 }
 
