@@ -1,0 +1,115 @@
+//! Adds one backup to a series.
+
+use super::codec::Codec;
+use super::differential::Differ;
+use super::manifest::{FORMAT, Layout, MANIFEST, Manifest, to_json};
+use super::metadata::{METADATA, Metadata};
+use super::objects::{Entry, count_keys, entry_bytes};
+use super::parts::{Files, PartWriter};
+use super::place::Place;
+use super::series::{PendingBackup, Series};
+use super::stored::StoredBackup;
+use crate::exit::CliError;
+use crate::import::now_ms;
+use crate::output::note;
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Mode {
+    /// The place must have no backup.
+    First,
+    Full,
+    Cheapest,
+}
+
+pub struct SeriesWriter {
+    pub pending: PendingBackup,
+    files: Files,
+    parts: PartWriter,
+    /// With the uncompressed size of the base.
+    differ: Option<(Differ, u64)>,
+    keys: u64,
+    bytes: u64,
+}
+
+impl SeriesWriter {
+    pub async fn begin(place: &Place, codec: &Codec, mode: Mode, new: &Manifest) -> Result<SeriesWriter, CliError> {
+        if place.read(MANIFEST, None).await?.is_some() {
+            return Err(place.error("it is a single backup, not a series; choose another place"));
+        }
+        let series = Series::list(place).await?;
+        let is_full = match series.newest() {
+            None => true,
+            Some(_) if mode == Mode::First => {
+                return Err(place.error("it already has a backup; add --series, or choose another place"));
+            }
+            // The schedule of a new, empty cluster would otherwise prune the backups of the lost one.
+            Some((_, newest)) if newest.cluster_id != new.cluster_id => {
+                return Err(place.error("it has the backups of another cluster; choose another place"));
+            }
+            Some(_) if mode == Mode::Full => true,
+            Some((_, newest)) if newest.is_encrypted() && !codec.encrypts() => {
+                return Err(place.error("the series is encrypted; pass --key-file, or --full to end the encryption"));
+            }
+            Some((name, newest)) => {
+                // This fails with a wrong key, which a full backup would not notice.
+                if let Some(previous) = StoredBackup::without_base(place.child(name), codec).await? {
+                    previous.parts().fill().await?;
+                }
+                newest.is_encrypted() != codec.encrypts()
+            }
+        };
+        if let Err(error) = series.delete_abandoned(now_ms()).await {
+            note(format_args!("warning: cannot delete an unfinished backup: {error}"));
+        }
+        let (pending, mut differ) = (series.begin(is_full, now_ms()).await?, None);
+        if let Some(directory) = pending.base.as_ref().map(|base| place.child(&base.name)) {
+            let base = StoredBackup::without_base(directory.clone(), codec).await?;
+            let base = base.ok_or_else(|| directory.error("it was deleted during the backup; run it again"))?;
+            differ = Some((Differ::new(base.parts(), new.partitions), base.manifest.bytes));
+        }
+        let files = Files { directory: pending.directory.clone(), codec: codec.clone() };
+        Ok(SeriesWriter { pending, parts: PartWriter::new(files.clone()), files, differ, keys: 0, bytes: 0 })
+    }
+
+    /// Returns the size of the entries.
+    pub async fn add(&mut self, entries: Vec<Entry>) -> Result<u64, CliError> {
+        let bytes = entries.iter().map(entry_bytes).sum();
+        (self.keys, self.bytes) = (self.keys + count_keys(&entries), self.bytes + bytes);
+        for entry in entries {
+            match &mut self.differ {
+                Some((differ, _)) => differ.add(entry, &mut self.parts).await?,
+                None => self.parts.push(&entry.0, &entry.1).await?,
+            }
+        }
+        self.parts.write_if_due().await?;
+        Ok(bytes)
+    }
+
+    /// Why a full backup should replace this differential one.
+    pub fn needs_full(&self, has_all_keys: bool) -> Option<String> {
+        let (differ, base_bytes) = self.differ.as_ref()?;
+        let full_bytes = if has_all_keys { self.bytes } else { self.bytes.max(*base_bytes) };
+        differ.damage.clone().or((self.parts.bytes > full_bytes / 2).then(|| "most of the data has changed".into()))
+    }
+
+    /// Writes everything but the manifest, which it completes.
+    pub async fn finish(&mut self, manifest: &mut Manifest, metadata: Option<&Metadata>) -> Result<(), CliError> {
+        if let Some((differ, _)) = &mut self.differ {
+            differ.advance(None, &mut self.parts).await?;
+        }
+        let layout = Layout { base: self.pending.base.clone(), ..self.parts.finish().await? };
+        if let Some(metadata) = metadata {
+            let stored = self.files.write(&layout.file_name(METADATA), to_json(metadata)).await?;
+            manifest.metadata = Some(metadata.summary(&stored));
+        }
+        (manifest.format, manifest.keys, manifest.bytes) = (FORMAT, self.keys, self.bytes);
+        (manifest.checksum, manifest.layout) = (layout.checksum(), Some(layout));
+        Ok(())
+    }
+
+    /// Best effort. A later backup deletes what remains.
+    pub async fn discard(mut self) {
+        self.parts.cancel().await;
+        _ = self.pending.discard().await;
+    }
+}
