@@ -10,6 +10,8 @@ use kv_client::{Page, TypedEntry};
 use kv_core::key::DEFAULT_BUCKET;
 use kv_rdb::Version;
 
+use crate::backup::codec::KeyOption;
+use crate::backup::stored::StoredBackup;
 use crate::connection::ConnectOptions;
 use crate::exit::{CliError, Exit};
 use crate::export_format::ExportedKey;
@@ -68,9 +70,11 @@ pub struct Export {
     /// Output file, or - for standard output [default: -]
     #[arg(long, short, value_name = "FILE", default_value = "-", hide_default_value = true, value_parser = path())]
     output: PathBuf,
-    /// Read from a `kv-cli backup` directory instead of the cluster
-    #[arg(long, value_name = "FOLDER", value_parser = path())]
+    /// Read from a backup or series, in a directory or s3://BUCKET/PREFIX, instead of the cluster
+    #[arg(long, value_name = "PLACE", value_parser = path())]
     backup: Option<PathBuf>,
+    #[command(flatten)]
+    key: KeyOption,
 }
 
 #[derive(Clone, Copy, PartialEq, Debug, ValueEnum)]
@@ -84,14 +88,21 @@ impl Export {
         if self.rdb_version.is_some() && self.format != Format::Rdb {
             return Err(CliError::Usage("--rdb-version needs --format rdb".into()));
         }
+        let backup = match &self.backup {
+            Some(place) => Some(StoredBackup::open(place, &self.key.codec()?).await?),
+            None if self.key.is_set() => {
+                return Err(CliError::Usage("--key-file needs --backup; an export is not encrypted".into()));
+            }
+            None => None,
+        };
         let mut interrupt = if is_standard(&self.output) { Interrupt::ctrl_c()? } else { Interrupt::listen()? };
         let mut target = Target::open(&self.output).map_err(|error| self.write_error(error))?;
         if self.format == Format::Rdb {
-            return self.write_rdb(&connection, target, interrupt).await;
+            return self.write_rdb(&connection, backup.as_ref(), target, interrupt).await;
         }
         let range = Range { bucket: self.bucket.clone().unwrap_or(DEFAULT_BUCKET.into()), prefix: self.prefix.clone() };
-        let mut source = match &self.backup {
-            Some(folder) => Source::backup(folder, &range)?,
+        let mut source = match &backup {
+            Some(backup) => Source::backup(backup, &range).await?,
             None => Source::cluster(connection.connect(None).await?, &range),
         };
         let mut progress = Progress::of_partitions();
@@ -130,16 +141,14 @@ impl Export {
     async fn write_rdb(
         &self,
         connection: &ConnectOptions,
+        backup: Option<&StoredBackup>,
         mut target: Target,
         mut interrupt: Interrupt,
     ) -> Result<Exit, CliError> {
-        let (backup, bucket, version) = (self.backup.as_deref(), self.bucket.as_ref(), self.rdb_version.map(Version));
+        let (bucket, version) = (self.bucket.as_ref(), self.rdb_version.map(Version));
         let export = RdbExport { backup, bucket, prefix: self.prefix.as_ref(), version };
         let mut progress = Progress::of_partitions();
-        let body = tokio::select! {
-            exit = interrupt.recv() => Err(CliError::Interrupted(exit)),
-            body = export.encode(connection, &mut progress) => body,
-        };
+        let body = interrupt.cancels(export.encode(connection, &mut progress)).await;
         progress.end();
         let body = body.inspect_err(|_| note("note: nothing was written"))?;
         let written = kv_rdb::write_file(body.version, body.content, &mut target.writer).map_err(io::Error::other);

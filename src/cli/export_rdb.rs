@@ -4,7 +4,6 @@
 
 use std::fs::File;
 use std::io::{BufReader, BufWriter, Seek};
-use std::path::Path;
 
 use kv_client::TypedValue;
 use kv_core::key::Key;
@@ -12,7 +11,7 @@ use kv_lua::Library;
 use kv_rdb::{Encoder, Error, Version};
 use kv_wire::tree::FUNCTIONS;
 
-use crate::backup::folder;
+use crate::backup::stored::StoredBackup;
 use crate::connection::ConnectOptions;
 use crate::databases::database_of;
 use crate::exit::CliError;
@@ -23,7 +22,7 @@ use crate::progress::Progress;
 use crate::snapshot::{Snapshot, Stored};
 
 pub struct RdbExport<'a> {
-    pub backup: Option<&'a Path>,
+    pub backup: Option<&'a StoredBackup>,
     /// `None` for all databases.
     pub bucket: Option<&'a Name>,
     pub prefix: &'a [u8],
@@ -68,13 +67,13 @@ impl RdbExport<'_> {
     }
 
     async fn open(&self, connection: &ConnectOptions) -> Result<(Vec<Library>, Snapshot), CliError> {
-        let Some(path) = self.backup else {
+        let Some(backup) = self.backup else {
             let client = connection.connect(None).await?;
             return Ok((libraries::read(&client).await?.0, Snapshot::take(&client).await?));
         };
-        let metadata = folder::read_metadata(path, &folder::open(path)?.0)?;
+        let metadata = backup.metadata().await?;
         let stored = metadata.iter().flat_map(|metadata| &metadata.znodes).find(|znode| znode.path == FUNCTIONS);
-        Ok((libraries::decode(stored.map_or(&[], |znode| &znode.data))?, Snapshot::open(path)?))
+        Ok((libraries::decode(stored.map_or(&[], |znode| &znode.data))?, Snapshot::open(backup).await?))
     }
 
     fn includes(&self, key: &Key) -> bool {

@@ -1,12 +1,12 @@
 //! The source of a JSON export: a running cluster or a backup.
 
 use std::collections::{BTreeSet, VecDeque};
-use std::path::Path;
 
 use futures_util::future::try_join_all;
 use kv_client::{Client, ClientError, Listing, Page, TypedEntry, TypedValue};
 use kv_core::key::Key;
 
+use crate::backup::stored::StoredBackup;
 use crate::exit::CliError;
 use crate::keys::Range;
 use crate::snapshot::{Snapshot, Stored, read_whole};
@@ -39,10 +39,10 @@ impl Source {
     }
 
     /// Lists the keys that were live in the backup and have not expired since.
-    pub fn backup(folder: &Path, range: &Range) -> Result<Source, CliError> {
+    pub async fn backup(backup: &StoredBackup, range: &Range) -> Result<Source, CliError> {
         let (bucket, prefix) = (range.bucket.as_ref().to_vec(), range.prefix.as_ref().to_vec());
         let filter = move |key: &Key| key.bucket == bucket && key.name.starts_with(&prefix);
-        Ok(Source::Snapshot(Snapshot::open(folder)?.into(), Box::new(filter)))
+        Ok(Source::Snapshot(Snapshot::open(backup).await?.into(), Box::new(filter)))
     }
 
     pub async fn next_page(&mut self) -> Result<Option<Page<TypedEntry>>, CliError> {

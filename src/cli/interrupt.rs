@@ -54,6 +54,15 @@ impl Interrupt {
         exit
     }
 
+    /// Runs `work` until a signal arrives.
+    pub async fn cancels<T>(&mut self, work: impl Future<Output = Result<T, CliError>>) -> Result<T, CliError> {
+        tokio::select! {
+            biased;
+            exit = self.recv() => Err(CliError::Interrupted(exit)),
+            result = work => result,
+        }
+    }
+
     /// Fails if a signal has arrived. Call it between steps that must not be cancelled.
     pub async fn check(&mut self) -> Result<(), CliError> {
         // Signals are delivered only while the runtime has control.

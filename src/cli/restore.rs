@@ -22,9 +22,11 @@ use serde::Serialize;
 use serde_json::json;
 
 use self::buckets::CurrentBuckets;
+use crate::backup::Manifest;
+use crate::backup::codec::KeyOption;
 use crate::backup::metadata::Metadata;
+use crate::backup::stored::StoredBackup;
 use crate::backup::tree::Tree;
-use crate::backup::{Manifest, folder};
 use crate::connection::ConnectOptions;
 use crate::evictions::EvictionCheck;
 use crate::exit::{CliError, Exit};
@@ -61,9 +63,11 @@ Examples:
 #[derive(Args, Debug)]
 #[command(after_help = AFTER_HELP)]
 pub struct Restore {
-    /// Directory created by `kv-cli backup`
-    #[arg(value_parser = path())]
+    /// A backup, or a series for its newest backup: a directory or s3://BUCKET/PREFIX
+    #[arg(value_name = "PLACE", value_parser = path())]
     folder: PathBuf,
+    #[command(flatten)]
+    key: KeyOption,
     /// Only verify that the whole backup is readable
     #[arg(long)]
     check: bool,
@@ -112,57 +116,57 @@ struct Report {
 
 impl Restore {
     pub async fn run(self, connection: ConnectOptions, output: &mut Output) -> Result<Exit, CliError> {
-        let (manifest, reader) = folder::open(&self.folder)?;
-        let metadata = if self.data_only { None } else { folder::read_metadata(&self.folder, &manifest)? };
+        let backup = StoredBackup::open(&self.folder, &self.key.codec()?).await?;
+        let (manifest, mut reader) = (&backup.manifest, backup.objects().await?);
+        let metadata = if self.data_only { None } else { backup.metadata().await? };
         metadata.iter().for_each(Metadata::warn_if_incomplete);
         let client = if self.check { None } else { Some(connection.connect(None).await?) };
         let mut interrupt = Interrupt::listen()?;
         let advised = |error| self.advised(error, &connection.as_arguments(None));
         let (mut report, mut target) = (Report::default(), None);
         if let Some(client) = client {
-            let held_ms = if self.force { None } else { Some(held_ms(&client, &manifest).await) };
-            let restored = self.restore_metadata(&client, &manifest, metadata.as_ref(), held_ms, &mut interrupt).await;
+            let held_ms = if self.force { None } else { Some(held_ms(&client, manifest).await) };
+            let restored = self.restore_metadata(&client, &backup, metadata.as_ref(), held_ms, &mut interrupt).await;
             report = restored.map_err(advised)?;
             report.note_kept();
             let evictions = EvictionCheck::start(&client).await;
             target = Some(objects::Target { client, held_ms, concurrency: self.concurrency, evictions });
         }
         let mut progress = Progress::of_bytes(Some(manifest.bytes));
-        let merged = objects::merge(&self.folder, reader, &mut target, &mut progress, &mut interrupt).await;
+        let merged = objects::merge(&mut reader, &mut target, &mut progress, &mut interrupt).await;
         progress.end();
-        let read = merged.inspect_err(|_| note(format_args!("note: stopped after {progress}"))).map_err(advised)?;
-        let is_intact = read.checksum == manifest.checksum;
+        let (keys, bytes) =
+            merged.inspect_err(|_| note(format_args!("note: stopped after {progress}"))).map_err(advised)?;
+        let is_intact = reader.damage().is_none();
         if output.is_json() {
             output.json(&json!({
-                "folder": self.folder, "manifest": manifest, "keys": read.keys, "merged": !self.check,
-                "intact": is_intact, "restored": report.restored, "kept": report.kept,
+                "folder": backup.directory().path.to_string_lossy(), "manifest": manifest, "keys": keys,
+                "merged": !self.check, "intact": is_intact, "restored": report.restored, "kept": report.kept,
             }));
         } else {
-            self.print(&manifest, &report.restored, is_intact, &progress, output);
+            self.print(manifest, &report.restored, is_intact, &progress, output);
         }
         let evicted = match target {
             Some(mut target) => target.evictions.finish().await,
             None => None,
         };
-        if is_intact {
-            return Ok(evicted.unwrap_or(Exit::Done));
-        }
-        let unreadable = manifest.bytes.saturating_sub(read.bytes);
-        let lost = manifest.keys.saturating_sub(read.keys);
+        let Some(damage) = reader.damage() else { return Ok(evicted.unwrap_or(Exit::Done)) };
+        let unreadable = manifest.bytes.saturating_sub(bytes);
+        let lost = manifest.keys.saturating_sub(keys);
         let what = format!("{unreadable} bytes are unreadable and {lost} of {} keys are missing", manifest.keys);
-        Err(CliError::file(&self.folder, format!("the backup is corrupt or truncated: {what}")))
+        Err(CliError::file(&self.folder, format!("the backup is corrupt or truncated: {what}; {damage}")))
     }
 
     /// Runs the checks, then restores everything but the keys.
     async fn restore_metadata(
         &self,
         client: &Client,
-        manifest: &Manifest,
+        backup: &StoredBackup,
         metadata: Option<&Metadata>,
         held_ms: Option<u64>,
         interrupt: &mut Interrupt,
     ) -> Result<Report, CliError> {
-        let (tree, mut report) = (Tree { client, sync: true }, Report::default());
+        let (manifest, tree, mut report) = (&backup.manifest, Tree { client, sync: true }, Report::default());
         if manifest.keys > 0 {
             objects::check_age(client, held_ms).await?;
         }
@@ -173,7 +177,7 @@ impl Restore {
                 if error.exit() == Exit::QuorumNotMet && (self.data_only || has_source_store(client, manifest)) =>
             {
                 note(format_args!("note: restoring only keys: {error}"));
-                self.check_buckets(manifest, decode_buckets(&client.ring().buckets), interrupt).await?;
+                self.check_buckets(backup, decode_buckets(&client.ring().buckets), interrupt).await?;
                 return Ok(report);
             }
             Err(error) => return Err(error),
@@ -187,7 +191,7 @@ impl Restore {
             true => buckets::Plan::default(),
             false => current.plan(client, manifest, policy, interrupt).await?,
         };
-        self.check_buckets(manifest, current.after(&plan), interrupt).await?;
+        self.check_buckets(backup, current.after(&plan), interrupt).await?;
         plan.apply(client, &current, &mut report, interrupt).await?;
         match metadata {
             Some(metadata) => {
@@ -201,17 +205,17 @@ impl Restore {
 
     async fn check_buckets(
         &self,
-        manifest: &Manifest,
+        backup: &StoredBackup,
         buckets: BucketMap,
         interrupt: &mut Interrupt,
     ) -> Result<(), CliError> {
         let buckets = &Buckets::resolve(buckets);
-        checks::check_sizes(&self.folder, manifest, buckets, interrupt).await?;
-        checks::check_transactional(&self.folder, manifest, buckets, interrupt).await?;
+        checks::check_sizes(backup, buckets, interrupt).await?;
+        checks::check_transactional(backup, buckets, interrupt).await?;
         if !self.drop_siblings {
-            checks::check_siblings(&self.folder, manifest, buckets, interrupt).await?;
+            checks::check_siblings(backup, buckets, interrupt).await?;
         }
-        for (name, before) in &manifest.buckets {
+        for (name, before) in &backup.manifest.buckets {
             if before.transactions && !buckets.is_transactional(name.as_bytes()) {
                 note(format_args!(
                     "warning: bucket {name} was transactional, but stays ordinary because it is not empty or keeps \
@@ -219,7 +223,7 @@ impl Restore {
                 ));
             }
         }
-        checks::warn_of_undone_deletes(&self.folder, manifest, buckets, interrupt).await
+        checks::warn_of_undone_deletes(backup, buckets, interrupt).await
     }
 
     /// `cluster` holds the connection options to repeat in suggested commands.
@@ -228,7 +232,7 @@ impl Restore {
             CliError::Client(error) if !error.is_denied() => error,
             other => return other,
         };
-        let folder = quoted(self.folder.display().to_string());
+        let folder = quoted(self.folder.display().to_string()) + &self.key.as_argument();
         let advice = match &error {
             ClientError::Failure(Failure::Outdated { .. }) => format!(
                 "To restore anyway: kv-cli restore {folder} --force{cluster}\nTo import values as new writes: kv-cli \

@@ -1,8 +1,7 @@
 //! Reads the live values of a backup, or of new snapshots of a cluster. Unlike a listing, it handles keys of any size.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
 use kv_client::{AnyContents, Backup, Client, ClientError, Failure, Page, TypedValue, Value};
@@ -10,10 +9,10 @@ use kv_core::collection::patch::{PageCursor, Segment};
 use kv_core::collection::{Collection, PageResult, PagedCollection, is_marker};
 use kv_core::key::Key;
 use kv_core::version::Object;
-use tokio::time::timeout;
 
-use crate::backup::folder;
-use crate::backup::objects::{Chunk, Reader};
+use crate::backup::objects::Chunk;
+use crate::backup::source::keep_during;
+use crate::backup::stored::{Reader, StoredBackup};
 use crate::exit::CliError;
 use crate::groups::transactional;
 use crate::import::now_ms;
@@ -29,7 +28,7 @@ pub struct Snapshot {
 
 enum Source {
     Cluster(Backup),
-    Folder { path: PathBuf, objects: Box<Reader>, checksum: String },
+    Folder { path: PathBuf, objects: Reader },
 }
 
 pub enum Stored {
@@ -54,10 +53,9 @@ impl Snapshot {
         })
     }
 
-    pub fn open(path: &Path) -> Result<Snapshot, CliError> {
-        let (manifest, objects) = folder::open(path)?;
-        let source = Source::Folder { path: path.into(), objects: objects.into(), checksum: manifest.checksum };
-        Ok(Snapshot { source, partitions: manifest.partitions, now_ms: now_ms(), partial: None })
+    pub async fn open(backup: &StoredBackup) -> Result<Snapshot, CliError> {
+        let source = Source::Folder { path: backup.directory().path.clone(), objects: backup.objects().await? };
+        Ok(Snapshot { source, partitions: backup.manifest.partitions, now_ms: now_ms(), partial: None })
     }
 
     pub async fn next_page(&mut self, wants: impl Fn(&Key) -> bool) -> Result<Option<Page<(Key, Stored)>>, CliError> {
@@ -76,14 +74,12 @@ impl Snapshot {
         &mut self,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, CliError> {
-        let mut work = tokio::task::spawn_blocking(work);
-        loop {
-            match (timeout(Duration::from_secs(1), &mut work).await, &mut self.source) {
-                (Ok(result), _) => return result.map_err(|error| CliError::Runtime(error.into())),
-                (Err(_), Source::Cluster(backup)) => backup.keep().await?,
-                (Err(_), Source::Folder { .. }) => {}
-            }
-        }
+        let work = tokio::task::spawn_blocking(work);
+        let result = match &mut self.source {
+            Source::Cluster(backup) => keep_during(backup, work).await?,
+            Source::Folder { .. } => work.await,
+        };
+        result.map_err(|error| CliError::Runtime(error.into()))
     }
 
     /// `None` if the key is deleted or expired, or has further segments.
@@ -123,19 +119,22 @@ impl Snapshot {
 
 impl Source {
     async fn next_objects(&mut self) -> Result<Option<Vec<(Key, Bytes)>>, CliError> {
-        let (path, objects, checksum) = match self {
+        let (path, objects) = match self {
             Source::Cluster(backup) => return Ok(backup.next_page().await?.map(|page| page.objects)),
-            Source::Folder { path, objects, checksum } => (path, objects, checksum),
+            Source::Folder { path, objects } => (path, objects),
         };
         // Signals are delivered only while the runtime has control.
         tokio::task::yield_now().await;
-        match objects.next().map_err(|error| CliError::file(path, error))? {
-            None if objects.checksum() == *checksum => Ok(None),
-            Some(Chunk::Intact(objects, _)) => Ok(Some(objects.into_iter().map(|(key, it)| (key, it.0)).collect())),
-            None | Some(Chunk::Corrupt) => Err(CliError::file(
+        match (objects.next().await?, objects.damage()) {
+            (None, None) => Ok(None),
+            (Some(Chunk::Intact(objects, _)), _) => Ok(Some(objects)),
+            (_, damage) => Err(CliError::file(
                 path,
-                "the backup is corrupt or truncated; `kv-cli restore` restores the readable part, and `--check` \
-                 reports its size",
+                format!(
+                    "the backup is corrupt or truncated: {}; `kv-cli restore` restores the readable part, and \
+                     `--check` reports its size",
+                    damage.unwrap_or("a chunk is malformed")
+                ),
             )),
         }
     }

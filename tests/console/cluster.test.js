@@ -46,6 +46,13 @@ test("an open page costs its node less than 1% of a core", async (t) => {
   assert.ok(withPage - idle < 0.01);
 });
 
+test("the overview shows the age of the last backup", async (t) => {
+  const page = await open(t, browser, nodes.url("/ui"));
+  await page.getByText("no backup").waitFor();
+  await nodes.cli("backup", "monday");
+  await page.getByText(/last backup \d+s ago/).waitFor();
+});
+
 test("the charts show the requests of all nodes, and count a forwarded one once", async (t) => {
   const page = await open(t, browser, nodes.url("/ui", 2));
   const before = await clientRequests();

@@ -9,23 +9,27 @@ use kv_core::id::{ClusterId, NodeId, StoreId};
 use kv_core::version::Object;
 use kv_wire::report::SnapshotReport;
 use serde::{Deserialize, Serialize};
+use xxhash_rust::xxh3::xxh3_64;
 
 use crate::compat::ManifestBuckets;
 use crate::text::count;
 
+pub const MANIFEST: &str = "manifest.json";
+
 /// The newest format that this version reads. A backup gets the oldest one that has all its keys, so that earlier
 /// releases refuse only what they would misread.
-pub const FORMAT: u32 = 3;
+pub const FORMAT: u32 = 4;
+const FORMAT_WITHOUT_PARTS: u32 = 3;
 const FORMAT_WITHOUT_STREAMS: u32 = 2;
 const FORMAT_WITHOUT_COLLECTIONS: u32 = 1;
 
 /// The oldest format that can hold an entry of the `objects` file.
 pub fn format_of(entry: &Bytes) -> u32 {
     if Segment::is_segment(entry) {
-        return FORMAT;
+        return FORMAT_WITHOUT_PARTS;
     }
     let format = |value| match Collection::decode(value, || None) {
-        Ok(collection) if collection.is_extended() => FORMAT,
+        Ok(collection) if collection.is_extended() => FORMAT_WITHOUT_PARTS,
         _ => FORMAT_WITHOUT_STREAMS,
     };
     let object = Object::decode(entry).unwrap_or_default();
@@ -33,7 +37,7 @@ pub fn format_of(entry: &Bytes) -> u32 {
 }
 
 /// The contents of `manifest.json`, which is written last.
-#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
 pub struct Manifest {
     pub format: u32,
     /// The version of `kv-cli` that wrote the backup.
@@ -52,15 +56,72 @@ pub struct Manifest {
     pub buckets: BucketMap,
     /// Number of keys, including tombstones.
     pub keys: u64,
-    /// Size of the `objects` file.
+    /// Uncompressed size of the keys and objects.
     pub bytes: u64,
-    /// Hex-encoded xxh3-64 checksum of the `objects` file.
+    /// Hex-encoded xxh3-64 checksum of the `objects` file, or of the list of its parts.
     pub checksum: String,
     /// Records that one node could not read. The backup has the other replicas' copies.
     pub unreadable: u64,
     /// `None` if an earlier release wrote the backup, or if the coordination service was unreachable.
     #[serde(default)]
     pub metadata: Option<MetadataSummary>,
+    /// `None` for a plain directory with one uncompressed `objects` file.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub layout: Option<Layout>,
+}
+
+/// How a backup of a series is stored.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct Layout {
+    pub encrypted: bool,
+    /// `None` for a full backup.
+    pub base: Option<Base>,
+    pub parts: Vec<Part>,
+}
+
+/// The full backup that a differential one depends on.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Base {
+    pub name: String,
+    /// The number and the stored size of the backups from that one until the previous one, including pruned ones.
+    pub earlier_backups: u64,
+    pub earlier_bytes: u64,
+}
+
+/// A file of objects as it is stored.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Part {
+    pub bytes: u64,
+    pub checksum: String,
+}
+
+pub fn checksum(content: &[u8]) -> String {
+    format!("{:016x}", xxh3_64(content))
+}
+
+pub fn to_json(document: &impl Serialize) -> Vec<u8> {
+    let mut text = serde_json::to_vec_pretty(document).expect("all map keys are strings");
+    text.push(b'\n');
+    text
+}
+
+impl Layout {
+    pub fn checksum(&self) -> String {
+        let names = self.base.iter().map(|base| &base.name).chain(self.parts.iter().map(|part| &part.checksum));
+        checksum(String::from_iter(names.map(String::as_str)).as_bytes())
+    }
+
+    pub fn stored_bytes(&self) -> u64 {
+        self.parts.iter().map(|part| part.bytes).fold(0, u64::saturating_add)
+    }
+
+    pub fn part_name(&self, number: usize) -> String {
+        self.file_name(&format!("objects-{number:06}"))
+    }
+
+    pub fn file_name(&self, stem: &str) -> String {
+        format!("{stem}.gz{}", if self.encrypted { ".age" } else { "" })
+    }
 }
 
 /// Describes `metadata.json`.
@@ -106,12 +167,44 @@ impl Manifest {
             nodes: snapshots.iter().map(part).collect(),
             missing: backup.missing().iter().map(|(node, _)| *node).collect(),
             buckets,
-            keys: 0,
-            bytes: 0,
-            checksum: String::new(),
-            unreadable: 0,
-            metadata: None,
+            ..Manifest::default()
         }
+    }
+
+    pub fn parse(text: &[u8]) -> Result<Manifest, String> {
+        #[derive(Deserialize)]
+        struct Header {
+            format: u64,
+        }
+        let corrupt = |error| format!("{MANIFEST} is corrupt: {error}");
+        // Check the format first, because the rest of a newer manifest may not parse.
+        let Header { format } = serde_json::from_slice(text).map_err(corrupt)?;
+        if format > u64::from(FORMAT) {
+            return Err(format!("the backup has format {format}; this kv-cli reads formats up to {FORMAT}"));
+        }
+        let manifest: Manifest = serde_json::from_slice(text).map_err(corrupt)?;
+        let is_consistent = match &manifest.layout {
+            Some(layout) => layout.checksum() == manifest.checksum,
+            None => manifest.format <= FORMAT_WITHOUT_PARTS,
+        };
+        if is_consistent && manifest.partitions > 0 { Ok(manifest) } else { Err(format!("{MANIFEST} is corrupt")) }
+    }
+
+    /// The name of the full backup, if this is a differential one.
+    pub fn base(&self) -> Option<&str> {
+        Some(&self.layout.as_ref()?.base.as_ref()?.name)
+    }
+
+    pub fn kind(&self) -> &'static str {
+        if self.base().is_some() { "differential" } else { "full" }
+    }
+
+    pub fn is_encrypted(&self) -> bool {
+        self.layout.as_ref().is_some_and(|layout| layout.encrypted)
+    }
+
+    pub fn stored_bytes(&self) -> u64 {
+        self.layout.as_ref().map_or(self.bytes, Layout::stored_bytes)
     }
 
     pub fn describe_metadata(&self) -> String {

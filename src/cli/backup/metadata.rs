@@ -13,9 +13,12 @@ use kv_core::id::ClusterId;
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
 use super::history::{HISTORY, History};
+use super::manifest::{MetadataSummary, checksum};
 use super::tree::{BATCH, Tree, child};
 use crate::exit::CliError;
 use crate::output::note;
+
+pub const METADATA: &str = "metadata.json";
 
 /// The contents of `metadata.json`.
 #[derive(Serialize, Deserialize)]
@@ -59,6 +62,10 @@ impl Metadata {
             }
         }
         Ok(metadata)
+    }
+
+    pub fn summary(&self, stored: &[u8]) -> MetadataSummary {
+        MetadataSummary { users: self.users.by_name.len(), znodes: self.znodes.len(), checksum: checksum(stored) }
     }
 
     pub fn warn_if_incomplete(&self) {

@@ -2,39 +2,56 @@
 //!
 //! All nodes take a snapshot at the same time and keep serving. The snapshots are read together and merged, so the
 //! backup stores each key once rather than once per replica. See [`kv_client::Backup`].
+//!
+//! [`source`] reads the cluster. [`folder`] writes a plain directory, and [`series_writer`] adds compressed [`parts`] to
+//! a [`series`] in a [`place`]. [`stored`] reads both.
 
-pub mod folder;
+pub mod codec;
+mod differential;
+mod folder;
 pub mod history;
+pub mod list;
+mod local;
 mod manifest;
+#[cfg(test)]
+mod memory;
 pub mod metadata;
 pub mod objects;
+mod parts;
+mod place;
+mod s3;
+mod series;
+mod series_writer;
+pub mod source;
+pub mod stored;
 pub mod tree;
 
-use std::path::PathBuf;
-use std::time::Instant;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use clap::Args;
-use kv_client::{Backup as BackupReader, Client};
-use kv_core::bucket::{BucketMap, Property};
-use kv_core::compat::{decode_buckets, is_extension};
-use kv_core::id::NodeId;
-use kv_core::transfer::Pace;
-use kv_wire::tree::{TreeAnswer, TreeRequest};
+use futures_util::FutureExt;
+use kv_client::Client;
 use serde_json::json;
-use tokio::time::sleep;
+use tokio::time::timeout;
 
+use self::codec::{Codec, KeyOption};
 use self::folder::BackupWriter;
 pub use self::manifest::Manifest;
-use self::metadata::Metadata;
-use self::tree::Tree;
-use crate::compat::read_extensions;
+use self::place::Place;
+use self::series::Series;
+use self::series_writer::{Mode, SeriesWriter};
+use self::source::{Source, keep_during, record_backup};
 use crate::connection::ConnectOptions;
 use crate::exit::{CliError, Exit};
 use crate::interrupt::Interrupt;
 use crate::options::path;
 use crate::output::{Output, note};
-use crate::progress::Progress;
+use crate::table::bytes;
 use crate::text::count;
+
+/// How long a failed backup tries to delete its files.
+const CLEANUP_TIMEOUT: Duration = Duration::from_secs(8);
 
 const AFTER_HELP: &str = "\
 All nodes take a snapshot at the same time and keep serving requests. The backup contains every write acknowledged \
@@ -42,15 +59,19 @@ before then. Each key is stored once, merged from all replicas, with its sibling
 The backup also has the bucket properties, the users with their permissions and secret hashes, and the persistent \
 znodes outside /kv.
 
-FOLDER is created only when the backup is complete, and only you can read it. An error, Ctrl-C, SIGTERM or SIGHUP \
-leaves nothing behind and releases the snapshots. A node that is down is skipped if a majority of each partition's \
+A backup appears only when it is complete, and only you can read a local one. An error, Ctrl-C, SIGTERM or SIGHUP \
+deletes its files and releases the snapshots. A node that is down is skipped if a majority of each partition's \
 primaries remains. The backup fails if a node restarts during it.
+
+With --series, PLACE holds many compressed backups. Each stores only what changed since the last full one, unless a new \
+full one is cheaper. S3 uses AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_REGION and AWS_ENDPOINT_URL.
 
 Use `kv-cli restore` to restore it. Tombstones are kept for reap.grace (one day by default), and restoring an older \
 backup into the same cluster can resurrect deleted keys. Back up more often than that.
 
 Examples:
   kv-cli backup /backups/shop-$(date +%F)
+  kv-cli backup s3://backups/shop --series --keep 28 --key-file backup.key
   kv-cli backup monday --mib-per-s 50      limit the load on the nodes
   kv-cli backup node2 --node 2             only node 2's partitions";
 
@@ -58,9 +79,21 @@ Examples:
 #[derive(Args, Debug)]
 #[command(after_help = AFTER_HELP)]
 pub struct Backup {
-    /// Directory to create
+    /// Directory to create, or s3://BUCKET/PREFIX
     #[arg(value_parser = path())]
-    folder: PathBuf,
+    place: PathBuf,
+    /// Add a full or differential backup to the series in PLACE
+    #[arg(long, conflicts_with = "node")]
+    series: bool,
+    /// Afterwards, delete all but the newest N backups and the full ones that they need
+    #[arg(long, value_name = "N", requires = "series", conflicts_with = "node")]
+    #[arg(value_parser = clap::value_parser!(u32).range(1..))]
+    keep: Option<u32>,
+    /// Take a full backup, for example to change the encryption key
+    #[arg(long, requires = "series")]
+    full: bool,
+    #[command(flatten)]
+    key: KeyOption,
     /// Back up only this node's data; may be repeated
     #[arg(long, value_name = "ID")]
     node: Vec<u32>,
@@ -71,94 +104,115 @@ pub struct Backup {
 
 impl Backup {
     pub async fn run(self, connection: ConnectOptions, output: &mut Output) -> Result<Exit, CliError> {
-        let mut interrupt = Interrupt::listen()?;
-        let writer = BackupWriter::begin(&self.folder)?;
-        let prepare = async {
-            let client = connection.connect(None).await?;
-            read_metadata(&client).await.map(|metadata| (client, metadata))
+        let (place, codec, interrupt) = (Place::open(&self.place)?, self.key.codec()?, &mut Interrupt::listen()?);
+        let is_plain = place.is_local() && !self.series && !codec.encrypts();
+        let plain = is_plain.then(|| BackupWriter::begin(&self.place)).transpose()?;
+        let client = interrupt.cancels(connection.connect(None)).await?;
+        let (source, name) = match plain {
+            Some(writer) => (self.write_plain(&client, writer, interrupt).await?, None),
+            None => self.write_series(&client, &place, &codec, interrupt).await.map(|(it, name)| (it, Some(name)))?,
         };
-        let (client, (buckets, metadata)) = tokio::select! {
-            biased;
-            exit = interrupt.recv() => return Err(CliError::Interrupted(exit)),
-            prepared = prepare => prepared?,
+        let is_whole = self.node.is_empty() && source.metadata.is_some();
+        if is_whole && let Err(error) = record_backup(&client, source.manifest.taken_ms).await {
+            note(format_args!("warning: the backup is complete, but the cluster has not recorded its time: {error}"));
+        }
+        // A backup without users and znodes must not displace those that have them.
+        let pruned = match (&name, self.keep.filter(|_| is_whole)) {
+            (Some(name), Some(keep)) => {
+                interrupt.cancels(async { Series::list(&place).await?.prune(name, keep as usize).await }).await
+            }
+            _ => Ok(vec![]),
         };
-        let nodes: Vec<NodeId> = self.node.iter().copied().map(NodeId).collect();
-        // Cancelling this would abandon the snapshots that have been taken.
-        let mut backup = client.backup(&nodes).await?;
-        for (node, reason) in backup.missing() {
-            note(format_args!("note: node {node} is skipped; other primaries cover its partitions: {reason}"));
-        }
-        for (bucket, reason) in backup.missing_buckets() {
-            note(format_args!("warning: this backup will not include the transactional bucket {bucket}: {reason}"));
-        }
-        let manifest = Manifest::begin(&backup, &client.ring().cluster, buckets);
-        let mut progress = Progress::of_partitions();
-        let copied = tokio::select! {
-            biased;
-            exit = interrupt.recv() => Err(CliError::Interrupted(exit)),
-            copied = copy(&mut backup, writer, self.mib_per_s, &mut progress) => copied,
-        };
-        progress.end();
-        backup.release().await;
-        let writer = copied.inspect_err(|_| note(format_args!("note: {} was not written", self.folder.display())))?;
-        let manifest = writer.finish(Manifest { unreadable: backup.unreadable(), ..manifest }, metadata.as_ref())?;
-        if manifest.unreadable > 0 {
-            let records = count(manifest.unreadable, "record");
-            note(format_args!("note: one node could not read {records}; other replicas' copies were used"));
-        }
-        self.print(&manifest, &progress, output);
+        let folder = name.map_or(self.place.clone(), |name| self.place.join(name));
+        print(&source, &folder, pruned.as_deref().unwrap_or_default(), output);
+        pruned.inspect_err(|_| note("note: the backup is complete, but pruning did not finish"))?;
         Ok(Exit::Done)
     }
 
-    fn print(&self, manifest: &Manifest, progress: &Progress, output: &mut Output) {
-        if output.is_json() {
-            return output.json(&json!({ "folder": self.folder, "manifest": manifest }));
+    async fn write_plain(
+        &self,
+        client: &Client,
+        mut writer: BackupWriter,
+        interrupt: &mut Interrupt,
+    ) -> Result<Source, CliError> {
+        let mut source = Source::open(client, &self.node, interrupt).await?;
+        let copied = interrupt.cancels(source.copy(self.mib_per_s, async |page| writer.add(page).map(Some))).await;
+        source.close().await;
+        copied.inspect_err(|_| note(format_args!("note: {} was not written", self.place.display())))?;
+        source.manifest = writer.finish(source.manifest, source.metadata.as_ref())?;
+        Ok(source)
+    }
+
+    /// Also returns the new backup's name.
+    async fn write_series(
+        &self,
+        client: &Client,
+        place: &Place,
+        codec: &Codec,
+        interrupt: &mut Interrupt,
+    ) -> Result<(Source, String), CliError> {
+        let mut mode = match (self.series, self.full) {
+            (false, _) => Mode::First,
+            (true, true) => Mode::Full,
+            (true, false) => Mode::Cheapest,
+        };
+        loop {
+            let mut source = Source::open(client, &self.node, interrupt).await?;
+            let begin = keep_during(&mut source.snapshots, SeriesWriter::begin(place, codec, mode, &source.manifest));
+            let mut writer = match interrupt.cancels(begin).await.flatten() {
+                Ok(writer) => writer,
+                Err(error) => {
+                    source.close().await;
+                    return Err(error);
+                }
+            };
+            let needs_full = interrupt.cancels(self.copy(&mut source, &mut writer)).await;
+            source.close().await;
+            match needs_full {
+                Ok(None) => {
+                    interrupt.cancels(writer.pending.commit(&source.manifest)).await?;
+                    return Ok((source, writer.pending.name));
+                }
+                Ok(Some(reason)) => {
+                    note(format_args!("note: taking a full backup, because {reason}"));
+                    mode = Mode::Full;
+                    interrupt.cancels(writer.discard().map(Ok)).await?;
+                }
+                Err(error) => {
+                    note(format_args!("note: no backup was added to {}", self.place.display()));
+                    _ = timeout(CLEANUP_TIMEOUT, writer.discard()).await;
+                    return Err(error);
+                }
+            }
         }
-        let nodes: Vec<String> = manifest.nodes.iter().map(|part| part.node.to_string()).collect();
-        output.line(format_args!("backed up {progress}, from node {}, to {}", nodes.join(", "), self.folder.display()));
-        output.line(format_args!("metadata: {}", manifest.describe_metadata()));
+    }
+
+    /// Returns the result of [`SeriesWriter::needs_full`].
+    async fn copy(&self, source: &mut Source, writer: &mut SeriesWriter) -> Result<Option<String>, CliError> {
+        let write = async |page| Ok(Some(writer.add(page).await?).filter(|_| writer.needs_full(false).is_none()));
+        let has_all_keys = source.copy(self.mib_per_s, write).await?;
+        if has_all_keys {
+            writer.finish(&mut source.manifest, source.metadata.as_ref()).await?;
+        }
+        Ok(writer.needs_full(has_all_keys))
     }
 }
 
-/// Keys are backed up even while the coordination service is unavailable, with whatever metadata can be read.
-async fn read_metadata(client: &Client) -> Result<(BucketMap, Option<Metadata>), CliError> {
-    let (buckets, sync) = match client.tree(TreeRequest::Buckets).await {
-        Ok(TreeAnswer::Buckets(report)) => (report.buckets, true),
-        _ => (client.ring().buckets.clone(), false),
-    };
-    let tree = Tree { client, sync };
-    let (extensions, metadata) = match tokio::try_join!(read_extensions(tree), Metadata::read(tree)) {
-        Ok(read) => read,
-        Err(error) if error.exit() == Exit::Denied => return Err(error),
-        Err(error) => {
-            note(format_args!("warning: this backup will not include users or znodes: {error}"));
-            note(format_args!("warning: nor will it include the properties {}", Property::names(is_extension)));
-            return Ok((decode_buckets(&buckets), None));
-        }
-    };
-    if !sync {
-        note("warning: the coordination service is unavailable; the backup may lack recent changes to metadata");
+fn print(source: &Source, folder: &Path, pruned: &[String], output: &mut Output) {
+    let Source { manifest, progress, .. } = source;
+    if manifest.unreadable > 0 {
+        let records = count(manifest.unreadable, "record");
+        note(format_args!("note: one node could not read {records}; other replicas' copies were used"));
     }
-    metadata.warn_if_incomplete();
-    Ok((extensions.join_report(&buckets), Some(metadata)))
-}
-
-async fn copy(
-    backup: &mut BackupReader,
-    mut writer: BackupWriter,
-    mib_per_s: Option<u32>,
-    progress: &mut Progress,
-) -> Result<BackupWriter, CliError> {
-    let began = Instant::now();
-    let mut pace = mib_per_s.map(|mib| Pace::new(u64::from(mib) << 20, began.elapsed()));
-    while let Some(copied) = backup.next_page().await? {
-        let keys = objects::count_keys(&copied.objects);
-        let bytes = writer.add(copied.objects)?;
-        progress.advance(copied.partitions_done.into(), backup.partitions().into(), keys, bytes);
-        if let Some(pace) = &mut pace {
-            pace.spend(bytes);
-            sleep(pace.wait(began.elapsed())).await;
-        }
+    if output.is_json() {
+        return output.json(&json!({ "folder": folder.to_string_lossy(), "manifest": manifest, "pruned": pruned }));
     }
-    Ok(writer)
+    let nodes: Vec<String> = manifest.nodes.iter().map(|part| part.node.to_string()).collect();
+    output.line(format_args!("backed up {progress}, from node {}, to {}", nodes.join(", "), folder.display()));
+    output.line(format_args!("metadata: {}", manifest.describe_metadata()));
+    if manifest.layout.is_some() {
+        let encrypted = if manifest.is_encrypted() { ", encrypted" } else { "" };
+        output.line(format_args!("stored: {}, {}{encrypted}", bytes(manifest.stored_bytes()), manifest.kind()));
+    }
+    pruned.iter().for_each(|name| output.line(format_args!("pruned: {name}")));
 }

@@ -1,11 +1,11 @@
 //! Restores the new keys of a chunk in pages, which cost the cluster much less than a merge for each key.
 
 use kv_client::Client;
-use kv_core::key::Key;
 use kv_wire::compat::{ReportAnswer, ReportRequest};
-use kv_wire::message::Object;
 use kv_wire::restore::{PAGE_OBJECTS_MAX, RestorePage, Restored};
 use tokio::task::JoinSet;
+
+use crate::backup::objects::Entry;
 
 /// A larger object gains little from sharing a request.
 const OBJECT_BYTES_MAX: usize = 16 << 10;
@@ -19,16 +19,16 @@ pub struct BulkRestore {
 
 impl BulkRestore {
     /// Returns for each object whether it was restored. A failure only leaves more objects to merge.
-    pub async fn restore(&mut self, client: &Client, held_ms: Option<u64>, objects: &[(Key, Object)]) -> Vec<bool> {
+    pub async fn restore(&mut self, client: &Client, held_ms: Option<u64>, objects: &[Entry]) -> Vec<bool> {
         let mut is_restored = vec![false; objects.len()];
         if self.chunks_to_skip > 0 {
             self.chunks_to_skip -= 1;
             return is_restored;
         }
-        let small = Vec::from_iter((0..objects.len()).filter(|at| objects[*at].1.0.len() <= OBJECT_BYTES_MAX));
+        let small = Vec::from_iter((0..objects.len()).filter(|at| objects[*at].1.len() <= OBJECT_BYTES_MAX));
         let (mut pages, report) = (JoinSet::new(), client.ring());
         for positions in small.chunks(PAGE_OBJECTS_MAX).map(<[usize]>::to_vec) {
-            let objects = Vec::from_iter(positions.iter().map(|at| (objects[*at].0.clone(), objects[*at].1.0.clone())));
+            let objects = Vec::from_iter(positions.iter().map(|at| objects[*at].clone()));
             let Some(primary) = report.ring.owners(report.ring.partition_of(&objects[0].0)).next() else { continue };
             let (client, node) = (client.clone(), primary.node);
             let request = ReportRequest::Restore(RestorePage { held_ms, objects }).encode();

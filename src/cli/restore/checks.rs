@@ -4,7 +4,6 @@
 //! cannot bring them back.
 
 use std::collections::BTreeSet;
-use std::path::Path;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
@@ -13,8 +12,9 @@ use kv_core::collection::patch::Segment;
 use kv_core::key::Key;
 use kv_core::version::Object;
 
+use crate::backup::Manifest;
 use crate::backup::objects::Chunk;
-use crate::backup::{Manifest, folder};
+use crate::backup::stored::StoredBackup;
 use crate::exit::CliError;
 use crate::interrupt::Interrupt;
 use crate::name::Name;
@@ -25,16 +25,15 @@ const NAMED_MAX: usize = 10;
 
 /// Fails if the backup has siblings that a cluster with the buckets `target` would discard.
 pub async fn check_siblings(
-    path: &Path,
-    manifest: &Manifest,
+    backup: &StoredBackup,
     target: &Buckets,
     interrupt: &mut Interrupt,
 ) -> Result<(), CliError> {
-    let before = Buckets::resolve(manifest.buckets.clone());
+    let before = Buckets::resolve(backup.manifest.buckets.clone());
     let discards = |name: &[u8]| {
         before.settings(name).conflict != Conflict::Lww && target.settings(name).conflict == Conflict::Lww
     };
-    let affected = find(path, manifest, target, discards, bucket_with_siblings, interrupt).await?;
+    let affected = find(backup, target, discards, bucket_with_siblings, interrupt).await?;
     if affected.is_empty() {
         return Ok(());
     }
@@ -48,13 +47,12 @@ pub async fn check_siblings(
 
 /// Fails if the backup has siblings for a bucket that is transactional in `target`.
 pub async fn check_transactional(
-    path: &Path,
-    manifest: &Manifest,
+    backup: &StoredBackup,
     target: &Buckets,
     interrupt: &mut Interrupt,
 ) -> Result<(), CliError> {
-    let refuses = |name: &[u8]| target.is_transactional(name) && !was_transactional(manifest, name);
-    let affected = find(path, manifest, target, refuses, bucket_with_siblings, interrupt).await?;
+    let refuses = |name: &[u8]| target.is_transactional(name) && !was_transactional(&backup.manifest, name);
+    let affected = find(backup, target, refuses, bucket_with_siblings, interrupt).await?;
     if affected.is_empty() {
         return Ok(());
     }
@@ -66,15 +64,10 @@ pub async fn check_transactional(
 }
 
 /// Fails if the backup has a collection in segments for a bucket that is ordinary in `target`.
-pub async fn check_sizes(
-    path: &Path,
-    manifest: &Manifest,
-    target: &Buckets,
-    interrupt: &mut Interrupt,
-) -> Result<(), CliError> {
-    let refuses = |name: &[u8]| was_transactional(manifest, name) && !target.is_transactional(name);
+pub async fn check_sizes(backup: &StoredBackup, target: &Buckets, interrupt: &mut Interrupt) -> Result<(), CliError> {
+    let refuses = |name: &[u8]| was_transactional(&backup.manifest, name) && !target.is_transactional(name);
     let large_key = |key: &Key, object: &Bytes| Segment::is_segment(object).then(|| key.to_string());
-    let affected = find(path, manifest, target, refuses, large_key, interrupt).await?;
+    let affected = find(backup, target, refuses, large_key, interrupt).await?;
     if affected.is_empty() {
         return Ok(());
     }
@@ -88,14 +81,13 @@ pub async fn check_sizes(
 
 /// Warns if the backup has keys of a bucket that is or was transactional, because its deletes leave no tombstones.
 pub async fn warn_of_undone_deletes(
-    path: &Path,
-    manifest: &Manifest,
+    backup: &StoredBackup,
     target: &Buckets,
     interrupt: &mut Interrupt,
 ) -> Result<(), CliError> {
-    let lacks_tombstones = |name: &[u8]| was_transactional(manifest, name) || target.is_transactional(name);
+    let lacks_tombstones = |name: &[u8]| was_transactional(&backup.manifest, name) || target.is_transactional(name);
     let bucket = |key: &Key, _: &Bytes| Some(Name::from(&key.bucket[..]).argument());
-    let affected = find(path, manifest, target, lacks_tombstones, bucket, interrupt).await?;
+    let affected = find(backup, target, lacks_tombstones, bucket, interrupt).await?;
     if !affected.is_empty() {
         note(format_args!(
             "warning: transactional buckets keep no record of deletes, so keys deleted since the backup return, such \
@@ -114,25 +106,28 @@ fn bucket_with_siblings(key: &Key, object: &Bytes) -> Option<String> {
     has_siblings(object).then(|| Name::from(&key.bucket[..]).argument())
 }
 
-/// What `report` returns for the objects of the selected buckets. Reads them only if any bucket is selected.
+/// What `report` returns for the objects of the selected buckets. Stops reading once it has named them all.
 async fn find(
-    path: &Path,
-    manifest: &Manifest,
+    backup: &StoredBackup,
     target: &Buckets,
     is_selected: impl Fn(&[u8]) -> bool,
     report: fn(&Key, &Bytes) -> Option<String>,
     interrupt: &mut Interrupt,
 ) -> Result<BTreeSet<String>, CliError> {
-    if !manifest.buckets.keys().chain(target.configured().keys()).any(|name| is_selected(name.as_bytes())) {
+    let configured = backup.manifest.buckets.keys().chain(target.configured().keys()).map(String::as_bytes);
+    let selected = BTreeSet::from_iter(configured.filter(|name| is_selected(name)).map(|it| Name::from(it).argument()));
+    if selected.is_empty() {
         return Ok(BTreeSet::new());
     }
-    let (mut reader, mut affected) = (folder::open(path)?.1, BTreeSet::new());
-    while let Some(chunk) = reader.next().map_err(|error| CliError::file(path, error))? {
+    let (mut reader, mut affected) = (backup.objects().await?, BTreeSet::new());
+    while !selected.is_subset(&affected)
+        && let Some(chunk) = interrupt.cancels(reader.next()).await?
+    {
         interrupt.check().await?;
         let Chunk::Intact(objects, _) = chunk else { continue };
         for (key, object) in objects {
             if affected.len() < NAMED_MAX && is_selected(&key.bucket) {
-                affected.extend(report(&key, &object.0));
+                affected.extend(report(&key, &object));
             }
         }
     }

@@ -4,7 +4,6 @@
 //! versions are created and no store continues another store's counters. The result is therefore independent of the
 //! source cluster, the number of nodes and the order of keys. Only the segments of a large collection need an order.
 
-use std::path::Path;
 use std::time::Instant;
 
 use bytes::Bytes;
@@ -14,7 +13,8 @@ use kv_core::key::Key;
 use tokio::task::{JoinError, JoinSet};
 
 use super::bulk::BulkRestore;
-use crate::backup::objects::{Chunk, Reader, Totals};
+use crate::backup::objects::Chunk;
+use crate::backup::stored::Reader;
 use crate::evictions::EvictionCheck;
 use crate::exit::CliError;
 use crate::in_flight::{InFlight, MAX_IN_FLIGHT};
@@ -41,19 +41,18 @@ pub async fn check_age(client: &Client, held_ms: Option<u64>) -> Result<(), CliE
     }
 }
 
-/// Returns the totals of the readable objects. Without a target, only reads them.
+/// Returns the number and the size of the readable objects. Without a target, only reads them.
 pub async fn merge(
-    folder: &Path,
-    mut reader: Reader,
+    reader: &mut Reader,
     target: &mut Option<Target>,
     progress: &mut Progress,
     interrupt: &mut Interrupt,
-) -> Result<Totals, CliError> {
+) -> Result<(u64, u64), CliError> {
     let (mut keys, mut bytes) = (0, 0);
     let (mut next_segment, mut bulk) = (None, BulkRestore::default());
     let mut running = JoinSet::<MergeResult>::new();
     let mut in_flight = InFlight::new(target.as_ref().map_or(1, |target| target.concurrency));
-    while let Some(chunk) = reader.next().map_err(|error| CliError::file(folder, error))? {
+    while let Some(chunk) = interrupt.cancels(reader.next()).await? {
         interrupt.check().await?;
         let Chunk::Intact(objects, chunk_bytes) = chunk else { continue };
         let mut chunk_keys = 0;
@@ -64,7 +63,7 @@ pub async fn merge(
         };
         for ((key, object), is_restored) in objects.into_iter().zip(is_restored) {
             let mut follows_segment = false;
-            if let Some(Segment { offset, pages, .. }) = Segment::decode(&object.0) {
+            if let Some(Segment { offset, pages, .. }) = Segment::decode(&object) {
                 follows_segment = offset > 0;
                 // An earlier segment was in a corrupt chunk, so the key is lost.
                 if follows_segment && next_segment != Some((key.clone(), offset)) {
@@ -72,7 +71,7 @@ pub async fn merge(
                 }
                 next_segment = Some((key.clone(), offset + pages.len() as u64));
             }
-            chunk_keys += u64::from(Segment::ends_key(&object.0));
+            chunk_keys += u64::from(Segment::ends_key(&object));
             let Some(Target { client, held_ms, evictions, .. }) = target else { continue };
             evictions.on_write(&key.bucket);
             if is_restored {
@@ -81,9 +80,9 @@ pub async fn merge(
             while !in_flight.has_room() || follows_segment && !running.is_empty() {
                 finish_one(&mut running, &mut in_flight, interrupt).await?;
             }
-            let (client, held_ms, size, sent) = (client.clone(), *held_ms, object.0.len(), Instant::now());
+            let (client, held_ms, size, sent) = (client.clone(), *held_ms, object.len(), Instant::now());
             in_flight.begin(size);
-            running.spawn(async move { client.merge(key, object.0, held_ms).await.map(|_| (size, sent)) });
+            running.spawn(async move { client.merge(key, object, held_ms).await.map(|_| (size, sent)) });
         }
         (keys, bytes) = (keys + chunk_keys, bytes + chunk_bytes);
         progress.advance_by(chunk_bytes, chunk_keys);
@@ -91,7 +90,7 @@ pub async fn merge(
     while !running.is_empty() {
         finish_one(&mut running, &mut in_flight, interrupt).await?;
     }
-    Ok(Totals { keys, bytes, checksum: reader.checksum() })
+    Ok((keys, bytes))
 }
 
 async fn finish_one(
