@@ -28,8 +28,8 @@ pub fn describe(key: &Key) -> String {
     format!("{} in database {}", Name::from(&key.name[..]).argument(), database_of(&key.bucket).unwrap_or(0))
 }
 
-pub async fn is_empty(client: &Client, database: u32) -> Result<bool, ClientError> {
-    let mut listing = client.keys(bucket_of(database));
+pub async fn is_empty(client: &Client, bucket: impl AsRef<[u8]>) -> Result<bool, ClientError> {
+    let mut listing = client.keys(bucket);
     while let Some(page) = listing.next_page().await? {
         if !page.items.is_empty() {
             return Ok(false);

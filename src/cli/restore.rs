@@ -9,6 +9,7 @@ mod checks;
 mod metadata;
 mod objects;
 mod propagation;
+mod single_bucket;
 mod znodes;
 
 use std::path::PathBuf;
@@ -22,6 +23,7 @@ use serde::Serialize;
 use serde_json::json;
 
 use self::buckets::CurrentBuckets;
+use self::single_bucket::BucketRestore;
 use crate::backup::Manifest;
 use crate::backup::codec::KeyOption;
 use crate::backup::metadata::Metadata;
@@ -32,10 +34,13 @@ use crate::evictions::EvictionCheck;
 use crate::exit::{CliError, Exit};
 use crate::in_flight::MAX_IN_FLIGHT;
 use crate::interrupt::Interrupt;
+use crate::name::Name;
 use crate::options::path;
 use crate::output::{Output, note};
 use crate::progress::Progress;
 use crate::text::{count, quoted};
+
+const WHOLE_BACKUP_OPTIONS: [&str; 4] = ["check", "data_only", "overwrite_metadata", "force"];
 
 const AFTER_HELP: &str = "\
 Restores bucket properties, znodes and users, and then merges each key with the cluster's current data. The target can \
@@ -51,11 +56,14 @@ Nothing is restored if a bucket would discard the backup's siblings, or if the b
 grace period (reap.grace, one day by default) and could resurrect deleted keys. A new cluster accepts a backup of any \
 age.
 
-To recover values that were deleted or overwritten, import them as new writes:
+--bucket instead copies one bucket as new writes, whatever the backup's age, and never replaces a key. That undoes a \
+FLUSHDB. To recover values that were overwritten, import them:
   kv-cli export --backup monday --bucket carts --prefix ann | kv-cli import -
 
 Examples:
   kv-cli restore monday
+  kv-cli restore s3://backups/shop --key-file backup.key
+  kv-cli restore monday --bucket db1 --into db9
   kv-cli restore monday --check            verify the backup without restoring it
   kv-cli restore monday --data-only        for a test cluster with its own users";
 
@@ -68,6 +76,15 @@ pub struct Restore {
     folder: PathBuf,
     #[command(flatten)]
     key: KeyOption,
+    /// Copy only this bucket, as new writes into an empty bucket
+    #[arg(long, conflicts_with_all = WHOLE_BACKUP_OPTIONS)]
+    bucket: Option<Name>,
+    /// The bucket that receives the keys [default: the same as --bucket]
+    #[arg(long, value_name = "BUCKET", requires = "bucket", conflicts_with_all = WHOLE_BACKUP_OPTIONS)]
+    into: Option<Name>,
+    /// Allow that bucket to have keys, and leave them unchanged
+    #[arg(long, requires = "bucket", conflicts_with_all = WHOLE_BACKUP_OPTIONS)]
+    skip_existing: bool,
     /// Only verify that the whole backup is readable
     #[arg(long)]
     check: bool,
@@ -117,6 +134,12 @@ struct Report {
 impl Restore {
     pub async fn run(self, connection: ConnectOptions, output: &mut Output) -> Result<Exit, CliError> {
         let backup = StoredBackup::open(&self.folder, &self.key.codec()?).await?;
+        if let Some(source) = &self.bucket {
+            let Restore { skip_existing, drop_siblings, concurrency, .. } = self;
+            let target = self.into.as_ref().unwrap_or(source);
+            let restore = BucketRestore { backup: &backup, source, target, skip_existing, drop_siblings, concurrency };
+            return restore.run(&connection, output).await;
+        }
         let (manifest, mut reader) = (&backup.manifest, backup.objects().await?);
         let metadata = if self.data_only { None } else { backup.metadata().await? };
         metadata.iter().for_each(Metadata::warn_if_incomplete);

@@ -110,7 +110,8 @@ impl Snapshot {
         if !is_marker(value.metadata.as_ref()) {
             return Ok(TypedValue::String(value));
         }
-        let collection = Collection::from_whole(&value.bytes)?;
+        // Without the copy, the elements would keep a whole part of the backup in memory.
+        let collection = Collection::from_whole(&Bytes::copy_from_slice(&value.bytes))?;
         let (written_ms, expires_ms) = (value.written_ms, collection.own_expiry(value.expires_ms));
         let contents = Some(AnyContents::of(&collection, self.now_ms)?);
         Ok(TypedValue::Collection { contents, written_ms, expires_ms })

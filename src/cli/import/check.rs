@@ -151,7 +151,7 @@ impl Report {
     ) -> Result<(), CliError> {
         let (bucket, mut properties) = (bucket_of(database), String::new());
         let is_transactional = transactional(client, &bucket).is_some();
-        if !is_empty(client, database).await? {
+        if !is_empty(client, bucket_of(database)).await? {
             let kind = if is_transactional { "" } else { ", and it cannot become transactional" };
             self.notes.push(format!("bucket {bucket} already has keys, so --follow needs --overwrite{kind}"));
         }

@@ -59,7 +59,7 @@ pub async fn copy(
     }
     libraries.errors.iter().for_each(|(message, _)| note(format_args!("error: {message}")));
     for database in databases.into_iter().filter(|_| keys >= MANY_KEYS) {
-        if is_empty(&scheduler.client, database).await.unwrap_or(false) {
+        if is_empty(&scheduler.client, bucket_of(database)).await.unwrap_or(false) {
             scheduler.empty_buckets.insert(bucket_of(database).into());
         }
     }

@@ -9,18 +9,18 @@ mod collection;
 mod compare;
 mod copy;
 mod dataset;
-mod entry;
+pub mod entry;
 mod follow;
 mod rdb;
 mod reader;
 mod redis;
 mod report;
-mod scheduler;
+pub mod scheduler;
 mod source;
 mod splitter;
 mod stream;
 mod verify;
-mod writer;
+pub mod writer;
 
 use std::collections::VecDeque;
 use std::path::PathBuf;
@@ -139,7 +139,7 @@ pub fn has_credentials(argument: &str) -> bool {
     is_url(argument) && argument.contains('@')
 }
 
-async fn connect(connection: &ConnectOptions) -> Result<Client, CliError> {
+pub async fn connect(connection: &ConnectOptions) -> Result<Client, CliError> {
     connection.connect_with(connection.builder(None)?.dead_after(DEAD_AFTER)).await
 }
 

@@ -20,6 +20,7 @@ use super::{Policy, Report, propagation};
 use crate::backup::Manifest;
 use crate::backup::tree::{BATCH, Tree, child};
 use crate::compat::read_extensions;
+use crate::databases::is_empty;
 use crate::exit::CliError;
 use crate::interrupt::Interrupt;
 use crate::output::note;
@@ -86,6 +87,14 @@ impl CurrentBuckets {
         snapshot.release().await;
         let contents = contents?;
         Ok(self.plan_for(backup, policy, |name| contents.get(name).copied().unwrap_or_default()))
+    }
+
+    /// Gives an empty bucket the properties of another, unless it has its own.
+    pub fn plan_copy(&self, name: &str, original: &BucketSettings) -> Plan {
+        if self.settings.contains_key(name) || name == DEFAULT_BUCKET || self.get(name) == *original {
+            return Plan::default();
+        }
+        self.plan_for(&[(name.into(), original.clone())].into(), Policy::Fill, |_| Contents::Nothing)
     }
 
     /// The backup's buckets, which are transactional only where no existing key prevents it.
@@ -207,16 +216,6 @@ impl Plan {
             propagation::wait_for(client, latest, needs_all_nodes, interrupt).await
         }
     }
-}
-
-async fn is_empty(client: &Client, bucket: &str) -> Result<bool, CliError> {
-    let mut keys = client.keys(bucket);
-    while let Some(page) = keys.next_page().await? {
-        if !page.items.is_empty() {
-            return Ok(false);
-        }
-    }
-    Ok(true)
 }
 
 /// The properties closest to `wanted` that are valid and safe for a bucket that now has `current`.

@@ -86,7 +86,7 @@ impl Target {
     }
 
     pub fn is_empty(&self, database: u32) -> Result<bool, CliError> {
-        self.request(async |client| is_empty(client, database).await)
+        self.request(async |client| is_empty(client, bucket_of(database)).await)
     }
 
     pub fn claim(&mut self, databases: &BTreeSet<u32>) -> Result<(), CliError> {
