@@ -6,6 +6,8 @@ RUN cargo install --locked --path . --root /usr/local
 
 FROM docker.io/library/debian:bookworm-slim
 COPY --from=build /usr/local/bin/kv-server /usr/local/bin/kv-cli /usr/local/bin/
+# For backups to S3.
+COPY --from=build /etc/ssl/certs/ca-certificates.crt /etc/ssl/certs/
 COPY config/reference.toml /usr/share/doc/kv/
 # Fixed IDs, so that mounted keys and volumes can be given to this user. A new volume inherits its mount point's owner.
 RUN groupadd --system --gid 999 kv \

@@ -24,7 +24,7 @@ server: ## build only kv-server and kv-cli in release mode
 install: ## install the programs with cargo
 	cargo install --locked --path .
 
-debian: build ## build a Debian package with the programs, a systemd unit, completions and manual pages
+debian: build ## build a Debian package with the programs, systemd units, completions and manual pages
 	config/debian.sh $(BIN) $(TARGET)/debian
 
 cluster: server ## run three nodes in the foreground; Ctrl-C stops them

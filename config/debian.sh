@@ -11,7 +11,9 @@ chmod 755 "$root"
 
 install -Dt "$root/usr/bin" "$bin"/kv-{server,cli,bench}
 install -d "$root/lib/systemd/system"
-sed 's|/usr/local/bin/|/usr/bin/|' 'config/systemd/kv@.service' >"$root/lib/systemd/system/kv@.service"
+for unit in config/systemd/*; do
+    sed 's|/usr/local/bin/|/usr/bin/|' "$unit" >"$root/lib/systemd/system/${unit##*/}"
+done
 # Same layout as the repository, so that relative links work.
 install -Dm644 -t "$root/usr/share/doc/kv" README.md
 find docs -type f -exec install -Dm644 {} "$root/usr/share/doc/kv/{}" \;
@@ -36,7 +38,8 @@ Architecture: $architecture
 Maintainer: The KV project <kv@localhost>
 Installed-Size: $(du -sk --exclude=DEBIAN "$root" | cut -f1)
 Depends: $needs, passwd
-Suggests: redis-tools
+Recommends: ca-certificates
+Suggests: age, redis-tools
 Section: database
 Priority: optional
 Description: Dynamo-style replicated key-value store

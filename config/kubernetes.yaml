@@ -152,3 +152,52 @@ spec:
         accessModes: [ReadWriteOnce]
         resources:
           requests: {storage: 10Gi}
+---
+# Create its two Secrets, and then set `suspend: false`; see "Schedule" in docs/operations/backup.md.
+apiVersion: batch/v1
+kind: CronJob
+metadata:
+  name: kv-backup
+spec:
+  suspend: true
+  schedule: "17 */6 * * *"
+  concurrencyPolicy: Forbid
+  jobTemplate:
+    spec:
+      backoffLimit: 3
+      template:
+        metadata:
+          labels: {app.kubernetes.io/name: kv-backup}
+        spec:
+          restartPolicy: Never
+          automountServiceAccountToken: false
+          enableServiceLinks: false
+          securityContext:
+            runAsNonRoot: true
+            runAsUser: 999
+            runAsGroup: 999
+            fsGroup: 999
+            seccompProfile: {type: RuntimeDefault}
+          containers:
+            - name: backup
+              image: registry.example.com/kv:latest
+              command: [kv-cli, backup, $(BACKUP_PLACE), --series, --keep, "28", --key-file, /etc/kv/backup.key]
+              env:
+                - {name: KV_SERVERS, value: "kv:8000"}
+                - {name: KV_TLS, value: /etc/kv/admin.pem}
+              envFrom:
+                - secretRef: {name: kv-backup-env}
+              resources:
+                requests: {cpu: 500m, memory: 256Mi}
+              securityContext:
+                allowPrivilegeEscalation: false
+                readOnlyRootFilesystem: true
+                capabilities:
+                  drop: [ALL]
+              volumeMounts:
+                - {name: keys, mountPath: /etc/kv, readOnly: true}
+          volumes:
+            - name: keys
+              secret:
+                secretName: kv-backup-keys
+                defaultMode: 288 # 0440
