@@ -49,7 +49,7 @@ fn table(served: &str) -> String {
 }
 
 /// The metric names that occur in `text`.
-fn names(text: &str) -> BTreeSet<&str> {
+pub fn names(text: &str) -> BTreeSet<&str> {
     let words = text.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
     words.filter(|word| word.starts_with("kv_") || word.starts_with("process_")).collect()
 }

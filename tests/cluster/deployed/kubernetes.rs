@@ -1,4 +1,4 @@
-//! `config/kubernetes.yaml`: the first start, a pod that moves, a renewed Secret, and a fourth pod.
+//! `config/kubernetes.yaml`: the first start, a backup, a pod that moves, a renewed Secret, and a fourth pod.
 
 use std::collections::BTreeMap;
 use std::fs::{self, Permissions};
@@ -80,6 +80,19 @@ impl Set<'_> {
     }
 }
 
+/// Runs the CronJob's container, while the Service routes to `node`.
+async fn run_backup(network: &Network, cron_job: &Value, node: &Container) {
+    let spec = &cron_job["spec"]["jobTemplate"]["spec"]["template"]["spec"]["containers"][0];
+    let mut pod = Container { dns: "service".into(), ..network.container("backup", 21) };
+    network.publish("service", &[("kv".into(), node.ip.clone())], 0);
+    pod.environment =
+        list(&spec["env"]).iter().map(|it| (text(&it["name"]).into(), text(&it["value"]).into())).collect();
+    pod.mounts.push(network.mount("certs", text(&spec["volumeMounts"][0]["mountPath"])));
+    crate::backup_series::write_key(&network.path("certs/backup.key"));
+    let arguments = texts(&spec["command"])[1..].join(" ").replace("$(BACKUP_PLACE)", "series");
+    network.cli(&pod, &arguments, |out| out.contains("backed up 1 key") && out.contains("encrypted")).await;
+}
+
 #[tokio::test]
 async fn the_pods_form_a_cluster_move_and_scale() {
     let Some(mut network) = Network::new() else { return };
@@ -111,6 +124,7 @@ async fn the_pods_form_a_cluster_move_and_scale() {
     let forwarded = format!("{}:{}", pods[0].ip, network.ports[0]);
     admin.environment = [("KV_SERVERS".into(), forwarded), ("KV_TLS".into(), "certs/admin.pem".into())].into();
     network.cli(&admin, "set before 1 --w 3", |out| out.contains("held by node 1, 2, 3")).await;
+    run_backup(&network, of_kind("CronJob"), &pods[0]).await;
 
     // The renewed Secret has the three files that cert-manager writes.
     network.exec(&admin, &[&ISSUE[..], &["--renew"]].concat()).unwrap();

@@ -1,0 +1,106 @@
+//! `kv-cli restore --bucket`.
+
+use std::collections::BTreeMap;
+use std::process::Stdio;
+
+use ::redis::{Commands, pipe};
+use serde_json::Value;
+
+use crate::collections::Nodes;
+use crate::from_redis::query;
+use crate::rdb::kv;
+use crate::transactional::{assert_reports, cli, cli_json};
+
+const WRITES: &str = "SET string a; SET expiring b PXAT 4000000000000; INCRBY counter 7; HSET hash a 1 b 2; \
+    HINCRBY hash n 3; SADD set a b c; SREM set b; ZADD zset 1.5 a 2 b; RPUSH list b a b; PEXPIREAT list 4000000000000; \
+    XADD stream 1-1 f v; XGROUP CREATE stream g 0; XREADGROUP GROUP g c STREAMS stream >; SET gone x; DEL gone";
+
+/// The values of each key, without the times of their writes.
+fn contents(nodes: &Nodes, bucket: &str) -> BTreeMap<String, Value> {
+    let entry = |line| {
+        let mut entry: Value = serde_json::from_str(line).unwrap();
+        for value in entry["values"].as_array_mut().unwrap() {
+            value["written_ms"].take();
+            if value["type"] == "set" {
+                value["value"].as_array_mut().unwrap().sort_by_key(Value::to_string);
+            }
+        }
+        (entry["key"].as_str().unwrap().into(), entry["values"].take())
+    };
+    let exported = cli(nodes, &format!("export --bucket {bucket}"));
+    exported.lines().map(entry).collect()
+}
+
+#[tokio::test]
+async fn every_kind_of_bucket_is_copied_and_a_flush_is_undone() {
+    let nodes = Nodes::start(3, "").await;
+    for (database, kind) in [(1, "conflict=lww"), (2, "collections=merge"), (3, "transactions=true")] {
+        let (bucket, copy, mut redis) = (format!("db{database}"), format!("db1{database}"), kv(&nodes, database));
+        cli(&nodes, &format!("bucket set {bucket} {kind}"));
+        WRITES.split("; ").for_each(|command| _ = query(&mut redis, command));
+        if database != 2 {
+            query(&mut redis, "HPEXPIREAT hash 4000000000000 FIELDS 1 a");
+        }
+        let (original, restore) = (contents(&nodes, &bucket), format!("restore series --bucket {bucket}"));
+        assert_eq!(original.len(), 8);
+        cli(&nodes, "backup series --series");
+        query(&mut redis, "SADD set later");
+        assert_reports(&nodes, &restore, false, "is not empty");
+
+        assert_eq!(cli_json(&nodes, &format!("{restore} --into {copy}"))["keys"], 8);
+        assert_eq!(contents(&nodes, &copy), original, "{kind}");
+        let properties = |bucket| cli_json(&nodes, &format!("bucket get {bucket}"))["properties"].take();
+        assert_eq!(properties(&copy), properties(&bucket));
+
+        query(&mut redis, "FLUSHDB");
+        cli(&nodes, &restore);
+        assert_eq!(contents(&nodes, &bucket), original, "{kind}");
+        let updated = pipe().incr("counter", 1).hincr("hash", "n", 1).sadd("set", &["a", "b"]).query(&mut redis);
+        assert_eq!(updated, Ok((8, 4, 1)));
+
+        pipe().del("list").set("expiring", "new").exec(&mut redis).unwrap();
+        let mut expected = contents(&nodes, &bucket);
+        expected.insert("list".into(), original["list"].clone());
+        assert_eq!(cli_json(&nodes, &format!("{restore} --skip-existing"))["skipped"], 7);
+        assert_eq!(contents(&nodes, &bucket), expected, "{kind}");
+    }
+}
+
+#[tokio::test]
+async fn siblings_and_metadata_are_kept_or_nothing_is_written() {
+    let nodes = Nodes::start(1, "").await;
+    for command in ["set cart a", "set cart b --sibling", "bucket set newest conflict=lww"] {
+        cli(&nodes, command);
+    }
+    nodes.http(1).ask("PUT", "/buckets/default/keys/page", &["Content-Type: text/html"], "<p>").await;
+    cli(&nodes, "backup plain");
+    cli(&nodes, "restore plain --bucket default --into copy");
+    let copy = contents(&nodes, "copy");
+    assert!(copy["cart"][1]["value"] == "a" && !copy["page"][0]["metadata"].is_null(), "{copy:?}");
+    assert_eq!(copy, contents(&nodes, "default"));
+
+    assert_reports(&nodes, "restore plain --bucket typo", false, "no keys in bucket typo");
+    assert_reports(&nodes, "restore plain --bucket default --into newest", false, "--drop-siblings");
+    cli(&nodes, "restore plain --bucket default --into newest --drop-siblings");
+    assert_eq!(cli(&nodes, "get cart --bucket newest"), "b\n");
+}
+
+#[tokio::test]
+async fn concurrent_writes_are_never_replaced() {
+    let (nodes, keys) = (Nodes::start(3, "").await, Vec::from_iter(0..1000));
+    cli(&nodes, "bucket set db1 transactions=true");
+    for (database, bucket) in [(0, "default"), (1, "db1")] {
+        let mut redis = kv(&nodes, database);
+        let () = redis.mset(&Vec::from_iter(keys.iter().map(|key| (key, "old")))).unwrap();
+        cli(&nodes, "backup series --series");
+        query(&mut redis, "FLUSHDB");
+        let mut command = nodes.cli(&["restore", "series", "--bucket", bucket, "--skip-existing"]);
+        let (mut restore, mut expected) = (command.stdout(Stdio::null()).spawn().unwrap(), vec!["old"; keys.len()]);
+        for key in keys.iter().take_while(|_| restore.try_wait().unwrap().is_none()) {
+            let () = redis.set(key, "new").unwrap();
+            expected[*key] = "new";
+        }
+        assert!(restore.wait().unwrap().success());
+        assert_eq!(redis.mget::<_, Vec<String>>(&keys).unwrap(), expected);
+    }
+}
