@@ -226,6 +226,11 @@ async fn a_wrong_key_a_missing_base_and_damage_give_clear_errors() {
     assert_reports(&nodes, "backups series", false, "its base");
     fs::rename(&moved, &full).unwrap();
 
+    let manifest = fs::read_to_string(full.join("manifest.json")).unwrap();
+    fs::write(full.join("manifest.json"), manifest.replace("\"partitions\": 16", "\"partitions\": 17")).unwrap();
+    assert_reports(&nodes, restore, false, "does not match");
+    fs::write(full.join("manifest.json"), manifest).unwrap();
+
     let mut part = fs::read(full.join("objects-000000.gz.age")).unwrap();
     part[9000] ^= 1;
     fs::write(full.join("objects-000000.gz.age"), part).unwrap();

@@ -35,7 +35,13 @@ impl StoredBackup {
         if let Some(name) = backup.manifest.base() {
             let base = StoredBackup::without_base(backup.directory().sibling(name), codec).await?;
             let missing = format!("this differential backup needs the full backup {name} beside it, which is missing");
-            backup.base = Some(base.ok_or_else(|| backup.directory().error(missing))?.into());
+            let base = base.ok_or_else(|| backup.directory().error(missing))?;
+            // The number of partitions determines the order in which the two are merged.
+            let origin = |manifest: &Manifest| (manifest.cluster_id, manifest.partitions);
+            if origin(&base.manifest) != origin(&backup.manifest) || base.manifest.base().is_some() {
+                return Err(backup.directory().error(format!("its manifest does not match that of its base, {name}")));
+            }
+            backup.base = Some(base.into());
         }
         Ok(backup)
     }
