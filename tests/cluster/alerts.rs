@@ -71,10 +71,11 @@ async fn only_an_old_backup_and_a_stopped_node_fire_alerts() {
 
     // The test of promtool covers the delays.
     let rules = Vec::from_iter(RULES.lines().filter(|line| !line.trim().starts_with("for: "))).join("\n");
+    let targets = [1, 2, 3].map(|id| nodes.http(id).0);
     let config = json!({
         "global": { "scrape_interval": "2s", "evaluation_interval": "1s" },
         "rule_files": ["rules.yaml"],
-        "scrape_configs": [{ "job_name": "kv", "static_configs": [{ "targets": ([1, 2, 3].map(|id| nodes.http(id).0)) }] }],
+        "scrape_configs": [{ "job_name": "kv", "static_configs": [{ "targets": targets }] }],
     });
     fs::write(nodes.cluster.path("rules.yaml"), rules).unwrap();
     fs::write(nodes.cluster.path("prometheus.yaml"), config.to_string()).unwrap();

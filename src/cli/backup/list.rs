@@ -15,8 +15,8 @@ use crate::table::{Table, bytes};
 
 const AFTER_HELP: &str = "\
 Lists the complete backups, oldest first. It needs neither a cluster nor the encryption key. KEYS includes tombstones, \
-and STORED is the size of the backup's own objects. The exit code is 1 if there is no backup, and 2 if one lacks a file \
-or its base. `kv-cli restore PLACE/NAME --check` also verifies the contents.
+and STORED is the size of the backup's own objects. The exit code is 1 if there is no backup, and 2 if one lacks a \
+file or its base. `kv-cli restore PLACE/NAME --check` also verifies the contents.
 
 Examples:
   kv-cli backups /backups/shop

@@ -3,8 +3,8 @@
 //! All nodes take a snapshot at the same time and keep serving. The snapshots are read together and merged, so the
 //! backup stores each key once rather than once per replica. See [`kv_client::Backup`].
 //!
-//! [`source`] reads the cluster. [`folder`] writes a plain directory, and [`series_writer`] adds compressed [`parts`] to
-//! a [`series`] in a [`place`]. [`stored`] reads both.
+//! [`source`] reads the cluster. [`folder`] writes a plain directory, and [`series_writer`] adds compressed [`parts`]
+//! to a [`series`] in a [`place`]. [`stored`] reads both.
 
 pub mod codec;
 mod differential;
@@ -63,8 +63,8 @@ A backup appears only when it is complete, and only you can read a local one. An
 deletes its files and releases the snapshots. A node that is down is skipped if a majority of each partition's \
 primaries remains. The backup fails if a node restarts during it.
 
-With --series, PLACE holds many compressed backups. Each stores only what changed since the last full one, unless a new \
-full one is cheaper. S3 uses AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_REGION and AWS_ENDPOINT_URL.
+With --series, PLACE holds many compressed backups. Each stores only what changed since the last full one, unless a \
+new full one is cheaper. S3 uses AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_REGION and AWS_ENDPOINT_URL.
 
 Use `kv-cli restore` to restore it. Tombstones are kept for reap.grace (one day by default), and restoring an older \
 backup into the same cluster can resurrect deleted keys. Back up more often than that.

@@ -105,7 +105,7 @@ impl Series {
         Ok(PendingBackup { name, directory, base })
     }
 
-    /// Differences grow over time. Once one exceeds the mean size since the full backup, a new full one lowers that mean.
+    /// Differences grow. Once one exceeds the mean size since the full backup, a new full one lowers that mean.
     fn next_base(&self) -> Option<Base> {
         let (name, newest) = self.newest()?;
         let first = || Base { name: name.into(), earlier_backups: 0, earlier_bytes: 0 };

@@ -106,7 +106,7 @@ impl BucketRestore<'_> {
                     }
                     Stored::Values(values) if !self.drop_siblings && storable(&values, settings) < values.len() => {
                         format!(
-                            "{key} has siblings that cannot be written to bucket {target}. To keep only the newest value, \
+                            "{key} has siblings that cannot be written to bucket {target}. To keep only the newest, \
                          add --drop-siblings."
                         )
                     }
