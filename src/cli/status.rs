@@ -66,13 +66,14 @@ impl Status {
         let storage = Vec::from_iter(stats.iter().filter_map(StorageStatus::of));
         let up = reports.iter().filter(|(_, response)| response.is_ok()).map(|(member, _)| member.node);
         let up = BTreeSet::from_iter(up);
-        let (doors, service, backup) =
+        let (listeners, service, backup) =
             tokio::join!(Listeners::ask(&client, up.iter().copied()), service(&client, &up), last_backup(&client));
         let age_s = |last: LastBackup| now_ms().saturating_sub(last.taken_ms) / 1000;
         let single_points = single_points(&ring, service.as_ref(), &groups, &up);
         let without_majority = without_majority(&ring.ring, &reports);
         if output.is_json() {
-            let nodes: Vec<_> = reports.iter().map(|(member, response)| as_json(member, response, &doors)).collect();
+            let nodes: Vec<_> =
+                reports.iter().map(|(member, response)| as_json(member, response, &listeners)).collect();
             output.json(&json!({
                 "cluster": ring.cluster, "epoch": ring.ring.epoch.to_string(), "nodes": nodes,
                 "partitions_without_majority": without_majority, "transactional_buckets": groups,
@@ -130,8 +131,8 @@ impl Status {
         for advice in single_points.iter().map(|point| point.advise("")) {
             output.lines(format_args!("\n* {}\n  {}", advice.summary, advice.details.join(" ")));
         }
-        doors.print_insecure_clients(output);
-        doors.print_expiring_certificates(&connection, output);
+        listeners.print_insecure_clients(output);
+        listeners.print_expiring_certificates(&connection, output);
         Ok(Exit::Done)
     }
 }
@@ -229,13 +230,13 @@ fn described(peer: &PeerReport) -> String {
     peer.trouble.as_ref().map_or_else(|| peer.node.to_string(), |why| format!("{} ({why})", peer.node))
 }
 
-fn as_json(member: &Member, response: &Result<Inspection, ClientError>, doors: &Listeners) -> serde_json::Value {
+fn as_json(member: &Member, response: &Result<Inspection, ClientError>, listeners: &Listeners) -> serde_json::Value {
     match response {
         Ok(Inspection::Status(status)) => {
             let mut shown = json!(status);
             shown["epoch"] = json!(status.epoch.to_string());
-            let doors = doors.0.get(&member.node);
-            json!({ "node": member.node, "address": member.address, "up": true, "status": shown, "doors": doors })
+            let listeners = listeners.0.get(&member.node);
+            json!({ "node": member.node, "address": member.address, "up": true, "status": shown, "doors": listeners })
         }
         other => {
             json!({ "node": member.node, "address": member.address, "up": false, "trouble": failure_reason(other) })
