@@ -179,6 +179,9 @@ pub enum Mutant {
     /// A transferred record keeps the actor mark of the store that minted it.
     #[cfg(feature = "mutants")]
     IngestActorMark,
+    /// A backup takes two snapshots for equal although one has a write that is not in its Merkle tree yet.
+    #[cfg(feature = "mutants")]
+    BackupIgnoresWritesInFlight,
 }
 
 #[cfg(feature = "mutants")]

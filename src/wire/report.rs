@@ -10,7 +10,7 @@ mod tombstones;
 mod transfers;
 
 pub use anti_entropy::{AntiEntropyReport, ExchangeReport, RepairReport, UnsyncedReport};
-pub use backup::{BackupAnswer, BackupRequest, SnapshotReport};
+pub use backup::{BackupAnswer, BackupRequest, SnapshotReport, SnapshotRoots};
 use bytes::Bytes;
 pub use cluster::{
     ClusterReport, Finding, Gap, LeaseReport, Liveness, MemberReport, SessionState, StoreFate, UnderReplicated,

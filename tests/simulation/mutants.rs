@@ -79,6 +79,7 @@ const RECORDED: &[(Mutant, &[u64])] = &[
     (Mutant::CheckpointAheadOfData, &[0]),
     (Mutant::IngestOverNewerWrite, &[0]),
     (Mutant::IngestActorMark, &[0]),
+    (Mutant::BackupIgnoresWritesInFlight, &[0]),
     (Mutant::JudgeAtLoginOnly, &[0]),
     (Mutant::AwaitOnlyLiveNodes, &[0, 7, 9]),
     (Mutant::SetBypassesQueue, &[0, 1, 2]),
@@ -152,6 +153,9 @@ fn plan(mutant: Mutant, seed: u64) -> Plan {
     }
     if Mutant::ACCESS.contains(&mutant) {
         return locked_plan(mutant, seed);
+    }
+    if mutant == Mutant::BackupIgnoresWritesInFlight {
+        return Plan { restore_after: Some(Duration::from_millis(50)), repair_ms: Some(1000), ..restoring_plan(seed) };
     }
     if mutant == Mutant::MergeOutdated {
         return restoring_plan(seed);

@@ -598,7 +598,7 @@ fn operating(
         stage.reached(Phase::Working).await?;
         if let Some(age_max) = restore_after {
             let client = connect(servers.clone(), seed.rotate_left(16)).await;
-            restore_again_and_again(client, stage.desk.clone(), seed, age_max).await;
+            restore_again_and_again(client, &recorder, stage.desk.clone(), seed, age_max).await;
         }
         if !deeds.is_empty() {
             let client = connect(servers, seed.rotate_left(8)).await;

@@ -19,14 +19,16 @@ use std::time::Duration;
 
 use actix::prelude::*;
 use bytes::Bytes;
+use futures_util::future::join_all;
 use kv_core::id::{ClusterId, NodeId, Partition, Start, StoreId};
 use kv_core::transfer::Objects;
 use kv_core::version::Record;
 use kv_storage::{Engine, Ranges, StorageError};
-use kv_wire::compat::BackupCommand;
-use kv_wire::report::{BackupAnswer, BackupRequest, SnapshotReport};
+use kv_wire::compat::{BackupCommand, ReportAnswer};
+use kv_wire::report::{BackupAnswer, BackupRequest, SnapshotReport, SnapshotRoots};
 
-use crate::actors::replica::{Budget, KeyCache, Visited, Walk, page_bytes, put};
+use crate::actors::replica::messages::ReadRoots;
+use crate::actors::replica::{Budget, KeyCache, Replica, Visited, Walk, page_bytes, put};
 use crate::cluster::view::{RingView, SharedRing};
 use crate::groups::{BackupSource, GroupsHandle};
 use crate::runtime::env::{Env, Moment, now};
@@ -34,6 +36,8 @@ use crate::store::pages::{SnapshotPages, whole_object};
 
 const SNAPSHOTS_MAX: usize = 4;
 const IDLE: Duration = Duration::from_secs(60);
+/// A busy event loop delays a snapshot by at most this long. Its partitions then have no root.
+const ROOTS_TIMEOUT: Duration = Duration::from_millis(100);
 /// The size of a page. A single large object may exceed it.
 const PAGE: Budget = Budget { keys: 4096, bytes: 1 << 20, time: Duration::MAX };
 /// Partitions scanned per page. Even an empty partition costs a lookup.
@@ -53,6 +57,7 @@ pub struct Archivist {
     parts: ArchivistParts,
     snapshots: BTreeMap<u64, OpenSnapshot>,
     last: u64,
+    replicas: Arc<Vec<Addr<Replica>>>,
     groups: GroupsHandle,
 }
 
@@ -60,6 +65,7 @@ struct OpenSnapshot {
     snapshot: Arc<dyn BackupSource>,
     /// `None` for a snapshot of the ordinary buckets.
     bucket: Option<Bytes>,
+    roots: SnapshotRoots,
     last_used: Moment,
 }
 
@@ -76,30 +82,55 @@ pub struct Archive(pub BackupRequest);
 
 impl Archivist {
     pub fn new(parts: ArchivistParts) -> Archivist {
-        Archivist { parts, snapshots: BTreeMap::new(), last: 0, groups: GroupsHandle::default() }
+        Archivist {
+            parts,
+            snapshots: BTreeMap::new(),
+            last: 0,
+            replicas: Arc::default(),
+            groups: GroupsHandle::default(),
+        }
     }
 
-    pub(crate) fn with_groups(self, groups: GroupsHandle) -> Archivist {
-        Archivist { groups, ..self }
+    pub(crate) fn with_stores(self, replicas: Arc<Vec<Addr<Replica>>>, groups: GroupsHandle) -> Archivist {
+        Archivist { replicas, groups, ..self }
     }
 
-    fn take(&mut self) -> Result<SnapshotReport, String> {
+    fn take(&self) -> ResponseActFuture<Self, BackupAnswer> {
+        let (replicas, engine) = (self.replicas.clone(), self.parts.engine.clone());
+        let take = async move {
+            // A root that is the same before and after the snapshot is also that of the snapshot.
+            let before = read_roots(&replicas).await;
+            let objects = engine.snapshot_without_queues().map_err(|error| error.to_string())?;
+            let mut roots = read_roots(&replicas).await;
+            roots.retain(|partition, root| before.get(partition) == Some(root));
+            Ok((objects, SnapshotRoots(roots)))
+        };
+        // A restore relies on the snapshot being no older than this.
+        let taken_ms = self.parts.env.wall_ms();
         let (view, own) = (self.parts.ring.load_full(), self.parts.start.store);
-        let objects = self.parts.engine.snapshot_without_queues().map_err(|error| error.to_string())?;
-        self.open(Arc::new(Snapshot { own, objects, view }), None)
+        Box::pin(take.into_actor(self).map(move |taken: Result<_, String>, this, _| {
+            let open = |(objects, roots)| this.open(Arc::new(Snapshot { own, objects, view }), None, roots);
+            let opened = taken.and_then(open).map(|report| SnapshotReport { taken_ms, ..report });
+            opened.map_or_else(BackupAnswer::Refused, BackupAnswer::Taken)
+        }))
     }
 
     fn take_transactional(&self, bucket: Bytes) -> ResponseActFuture<Self, BackupAnswer> {
         let snapshot = self.groups.get().map(|groups| groups.snapshot(bucket.clone()));
         let snapshot = async move { snapshot?.await };
         Box::pin(snapshot.into_actor(self).map(|snapshot, this, _| {
-            let opened =
-                snapshot.map_err(|failure| failure.to_string()).and_then(|snapshot| this.open(snapshot, Some(bucket)));
+            let open = |snapshot| this.open(snapshot, Some(bucket), SnapshotRoots::default());
+            let opened = snapshot.map_err(|failure| failure.to_string()).and_then(open);
             opened.map_or_else(BackupAnswer::Refused, BackupAnswer::Taken)
         }))
     }
 
-    fn open(&mut self, snapshot: Arc<dyn BackupSource>, bucket: Option<Bytes>) -> Result<SnapshotReport, String> {
+    fn open(
+        &mut self,
+        snapshot: Arc<dyn BackupSource>,
+        bucket: Option<Bytes>,
+        roots: SnapshotRoots,
+    ) -> Result<SnapshotReport, String> {
         if self.snapshots.values().filter(|open| open.bucket == bucket).count() >= SNAPSHOTS_MAX {
             return Err(format!(
                 "{SNAPSHOTS_MAX} backups are already running; retry later (an abandoned backup expires after a minute)"
@@ -111,13 +142,13 @@ impl Archivist {
         // Include the start number, so that a backup cannot continue on a different snapshot after a restart.
         let number = (start.number << 32) | self.last;
 
-        self.snapshots.insert(number, OpenSnapshot { snapshot, bucket, last_used: now() });
+        self.snapshots.insert(number, OpenSnapshot { snapshot, bucket, roots, last_used: now() });
         let (node, cluster, taken_ms) = (*node, *cluster, env.wall_ms());
         Ok(SnapshotReport { snapshot: number, node, cluster, store: own, start: start.number, epoch, taken_ms })
     }
 
     fn read(&mut self, number: u64, after: Option<Bytes>, strays: bool) -> ResponseActFuture<Self, BackupAnswer> {
-        let reason = match self.find(number) {
+        let reason = match self.find(number).map(|open| open.snapshot.clone()) {
             // Two references are the map's and this one. A third belongs to a read in progress.
             Ok(snapshot) if Arc::strong_count(&snapshot) > 2 => "another read of this snapshot is in progress".into(),
             Ok(snapshot) => {
@@ -129,13 +160,13 @@ impl Archivist {
     }
 
     /// Looks up a snapshot and resets its idle timer.
-    fn find(&mut self, number: u64) -> Result<Arc<dyn BackupSource>, String> {
+    fn find(&mut self, number: u64) -> Result<&OpenSnapshot, String> {
         let open = self
             .snapshots
             .get_mut(&number)
             .ok_or("the snapshot has expired or the node restarted; start the backup again")?;
         open.last_used = now();
-        Ok(open.snapshot.clone())
+        Ok(open)
     }
 }
 
@@ -197,6 +228,11 @@ impl BackupSource for Snapshot {
     }
 }
 
+async fn read_roots(replicas: &[Addr<Replica>]) -> BTreeMap<Partition, u128> {
+    let answers = join_all(replicas.iter().map(|replica| replica.send(ReadRoots).timeout(ROOTS_TIMEOUT))).await;
+    answers.into_iter().flatten().flatten().collect()
+}
+
 /// A key that sorts before all keys of `partition` and after those of the previous partition.
 fn beginning_of(partition: Partition) -> Bytes {
     Bytes::copy_from_slice(&partition.0.to_be_bytes())
@@ -215,7 +251,8 @@ impl Handler<Archive> for Archivist {
 
     fn handle(&mut self, archive: Archive, _: &mut Context<Self>) -> Self::Result {
         let answer = match BackupCommand::decode(archive.0) {
-            BackupCommand::Take => self.take().map(BackupAnswer::Taken),
+            BackupCommand::Take => return self.take(),
+            BackupCommand::Roots { snapshot } => self.find(snapshot).map(|open| open.roots.to_backup_answer()),
             BackupCommand::Keep { snapshot } => self.find(snapshot).map(|_| BackupAnswer::Done),
             BackupCommand::Release { snapshot } => {
                 self.snapshots.remove(&snapshot);

@@ -12,6 +12,6 @@ pub(crate) fn start(context: &NodeContext) -> Addr<Archivist> {
     let ReplicaParts { engine, ring, env, .. } = context.shared.clone();
     let (node, cluster, start) = (context.config.node.id, context.cluster, context.start);
     let archivist = Archivist::new(ArchivistParts { node, cluster, start, ring, engine, env });
-    let archivist = archivist.with_groups(context.redis.groups.clone());
+    let archivist = archivist.with_stores(context.replicas.clone(), context.redis.groups.clone());
     context.shared.env.start(0, move |_| archivist)
 }

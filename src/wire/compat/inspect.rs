@@ -7,7 +7,7 @@ use serde::de::DeserializeOwned;
 
 use crate::capabilities::Capabilities;
 use crate::frame;
-use crate::report::{BackupAnswer, BackupRequest, Inspect, Inspection};
+use crate::report::{BackupAnswer, BackupRequest, Inspect, Inspection, SnapshotRoots};
 use crate::restore::{RestorePage, Restored};
 use crate::workload::WorkloadReports;
 
@@ -16,6 +16,9 @@ const NO_SNAPSHOT: u64 = u64::MAX;
 
 /// No stored key starts like this, because its bucket would be empty.
 const BUCKET_PREFIX: &[u8] = b"\xff\xff\0\0";
+
+/// No stored key follows this, so an older node returns an empty page.
+const ROOTS_CURSOR: &[u8] = b"\xff\xff\xff\xff";
 
 /// What an [`Inspect`] asks for.
 #[derive(Clone, PartialEq, Debug)]
@@ -60,7 +63,11 @@ fn serialize(value: &impl Serialize) -> Bytes {
 /// The answer to a [`ReportRequest`] that has no variant in [`Inspection`].
 pub trait ReportAnswer: Serialize + DeserializeOwned {
     fn to_inspection(&self) -> Inspection {
-        Inspection::Backup(BackupAnswer::Page(Objects { next: Some(serialize(self)), ..Objects::default() }))
+        Inspection::Backup(self.to_backup_answer())
+    }
+
+    fn to_backup_answer(&self) -> BackupAnswer {
+        BackupAnswer::Page(Objects { next: Some(serialize(self)), ..Objects::default() })
     }
 
     /// `None` for the answer of an older node.
@@ -73,6 +80,7 @@ pub trait ReportAnswer: Serialize + DeserializeOwned {
 impl ReportAnswer for WorkloadReports {}
 impl ReportAnswer for Restored {}
 impl ReportAnswer for Capabilities {}
+impl ReportAnswer for SnapshotRoots {}
 
 impl Capabilities {
     /// The listener answers this, because the node does not know the Redis commands.
@@ -88,6 +96,10 @@ pub enum BackupCommand {
     TakeBucket {
         snapshot: u64,
         bucket: Bytes,
+    },
+    /// Answered by [`SnapshotRoots`].
+    Roots {
+        snapshot: u64,
     },
     /// Reads the first page. `has_buckets` says that the client also reads the transactional buckets.
     Start {
@@ -118,6 +130,7 @@ impl BackupCommand {
                 Some(cursor) if cursor.starts_with(BUCKET_PREFIX) => {
                     BackupCommand::TakeBucket { snapshot, bucket: cursor.slice(BUCKET_PREFIX.len()..) }
                 }
+                Some(cursor) if cursor == ROOTS_CURSOR => BackupCommand::Roots { snapshot },
                 Some(after) if !after.is_empty() => BackupCommand::Continue { snapshot, strays, after },
                 start => BackupCommand::Start { snapshot, strays, has_buckets: start.is_some() },
             },
@@ -132,6 +145,7 @@ impl BackupCommand {
             BackupCommand::TakeBucket { snapshot, bucket } => {
                 (snapshot, Some([BUCKET_PREFIX, &bucket].concat().into()), false)
             }
+            BackupCommand::Roots { snapshot } => (snapshot, Some(Bytes::from_static(ROOTS_CURSOR)), false),
             BackupCommand::Start { snapshot, strays, has_buckets } => {
                 (snapshot, Self::first_cursor(has_buckets), strays)
             }
@@ -160,6 +174,8 @@ mod tests {
             let bucket = Bytes::from(name);
             let reads = [None, Some(bucket.clone())].map(|after| BackupRequest::Read { snapshot, after, strays });
             prop_assert_eq!(BackupCommand::decode(take.clone()), BackupCommand::TakeBucket { snapshot, bucket });
+            let roots = BackupCommand::Roots { snapshot };
+            prop_assert_eq!(BackupCommand::decode(roots.clone().encode()), roots);
             let (keep, release) = (BackupRequest::Keep { snapshot }, BackupRequest::Release { snapshot });
             for request in reads.into_iter().chain([take, BackupRequest::Take, keep.clone(), release]) {
                 prop_assert_eq!(&BackupCommand::decode(request.clone()).encode(), &request);

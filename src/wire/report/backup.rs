@@ -1,7 +1,9 @@
 //! The messages with which a backup reads a node's snapshot.
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
-use kv_core::id::{ClusterId, Epoch, NodeId, StoreId};
+use kv_core::id::{ClusterId, Epoch, NodeId, Partition, StoreId};
 use kv_core::transfer::Objects;
 use serde::{Deserialize, Serialize};
 
@@ -49,3 +51,7 @@ pub struct SnapshotReport {
     /// Milliseconds since 1970, by the node's clock.
     pub taken_ms: u64,
 }
+
+/// The Merkle roots of a snapshot's partitions, as far as they are known.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct SnapshotRoots(pub BTreeMap<Partition, u128>);

@@ -3,6 +3,7 @@
 //! Requests that any node may send use the wire types [`ToReplica`] and [`ToCoordinator`]. [`OwnQuestion`] and
 //! [`OwnAnswer`] are local to a node. In all of them, `id` is chosen by the caller and echoed in the reply.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -174,6 +175,11 @@ pub struct HeldHint {
     pub object: Bytes,
     pub clock: Clock,
 }
+
+/// Requests the Merkle roots of the partitions that have a complete tree and no write in flight.
+#[derive(Message)]
+#[rtype(result = "BTreeMap<Partition, u128>")]
+pub(crate) struct ReadRoots;
 
 /// The disk writer's result for all batches up to and including `ticket`.
 #[derive(Message)]

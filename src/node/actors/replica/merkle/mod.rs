@@ -46,7 +46,7 @@ pub(super) fn recent_keys_bytes(parts: &ReplicaParts) -> usize {
     parts.recent_bytes_max / 8
 }
 
-fn partition_of(stored: &[u8]) -> Option<Partition> {
+pub(super) fn partition_of(stored: &[u8]) -> Option<Partition> {
     stored.first_chunk().map(|bytes| Partition(u16::from_be_bytes(*bytes)))
 }
 

@@ -107,6 +107,12 @@ impl Trees {
         Ok(tree.map_or_else(|done_keys| SumsAnswer::Building { done_keys }, sums))
     }
 
+    /// The roots of the complete trees.
+    pub fn roots(&self) -> BTreeMap<Partition, u128> {
+        let complete = self.trees.iter().filter(|(_, tree)| matches!(tree.coverage, Coverage::Complete));
+        complete.map(|(partition, tree)| (*partition, tree.contents.leaves.root())).collect()
+    }
+
     /// `None` until the tree is complete.
     pub fn key_counts(&mut self, partition: Partition, leaf_count: usize) -> Option<KeyCounts> {
         Some(self.tree(partition, leaf_count).ok()?.ok()?.key_counts.clone())

@@ -6,6 +6,7 @@ use actix::prelude::*;
 use bytes::Bytes;
 use kv_core::id::{Epoch, Partition, StoreId};
 use kv_core::key::Key;
+use kv_core::mutant;
 use kv_core::reap::{ReapAnswer, ReapQuestion};
 use kv_core::version::Clock;
 use kv_core::yielding::PAUSE;
@@ -16,7 +17,8 @@ use kv_wire::sizes::BucketSizes;
 use super::Header;
 use crate::actors::replica::cache::CachedRecord;
 use crate::actors::replica::expiry::Stripper;
-use crate::actors::replica::merkle::Trees;
+use crate::actors::replica::merkle::{Trees, partition_of};
+use crate::actors::replica::messages::ReadRoots;
 use crate::actors::replica::needs_sync::Why;
 use crate::actors::replica::turn::{Outcome, Reply, Turn};
 use crate::actors::replica::{MeasureBuckets, Replica, StripExpired, counting, missed, when_quiet};
@@ -167,6 +169,19 @@ impl Handler<StripExpired> for Replica {
         store.strip(&mut turn, &stored, until_ms);
         self.commit_repair_marks(ctx);
         self.commit(turn.batch, ctx);
+    }
+}
+
+impl Handler<ReadRoots> for Replica {
+    type Result = MessageResult<ReadRoots>;
+
+    fn handle(&mut self, _: ReadRoots, _: &mut Context<Self>) -> Self::Result {
+        let mut roots = self.records.merkle().trees().roots();
+        let unsettled = self.records.cache().all_unsettled(&[]).filter(|_| !mutant!(BackupIgnoresWritesInFlight));
+        for partition in unsettled.filter_map(|(stored, ..)| partition_of(stored)) {
+            roots.remove(&partition);
+        }
+        MessageResult(roots)
     }
 }
 

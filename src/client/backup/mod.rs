@@ -6,7 +6,8 @@
 //!
 //! Each transactional bucket adds a snapshot of its own, from one of its replicas.
 
-use std::collections::{BTreeMap, VecDeque};
+mod merger;
+
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -16,12 +17,11 @@ use kv_core::id::{NodeId, Partition};
 use kv_core::key::Key;
 use kv_core::request::{Failure, Operation, Options, Request};
 use kv_core::ring::{Member, Ring};
-use kv_core::transfer::Objects;
-use kv_core::version::Object;
-use kv_wire::compat::BackupCommand;
-use kv_wire::report::{BackupAnswer, BackupRequest, Inspect, Inspection, SnapshotReport};
+use kv_wire::compat::{BackupCommand, ReportAnswer};
+use kv_wire::report::{BackupAnswer, BackupRequest, Inspect, Inspection, SnapshotReport, SnapshotRoots};
 use tokio::time::{Instant, sleep};
 
+use self::merger::{Merger, Source, merged};
 use super::answer::FromAnswer;
 use super::{Client, ClientError, Written, dispatch};
 
@@ -35,15 +35,13 @@ const KEEP_EVERY: Duration = Duration::from_secs(15);
 /// A backup in progress, from [`Client::backup`]. Read it with [`Backup::next_page`].
 pub struct Backup {
     client: Client,
-    sources: Vec<Source>,
+    merger: Merger,
     snapshots: Vec<SnapshotReport>,
     missing: Vec<(NodeId, String)>,
     missing_buckets: Vec<(String, String)>,
-    partitions: u32,
     /// Whether to include the copies that nodes hold for other nodes.
     strays: bool,
     kept: Instant,
-    unreadable: u64,
 }
 
 /// One page of a [`Backup`].
@@ -54,23 +52,6 @@ pub struct Copied {
     pub objects: Vec<(Key, Bytes)>,
     /// Progress: how many partitions have been read completely.
     pub partitions_done: u32,
-}
-
-/// A snapshot of one node's ordinary buckets, or of one transactional bucket.
-struct Source {
-    node: NodeId,
-    snapshot: u64,
-    /// Fetched but not yet returned, sorted by stored key.
-    buffered: VecDeque<(Bytes, Key, Bytes)>,
-    rest: Rest,
-}
-
-/// The part of a snapshot that has not been fetched.
-#[derive(Clone, PartialEq, Eq, Debug)]
-enum Rest {
-    /// Everything after this cursor; `None` is the start.
-    After(Option<Bytes>),
-    Nothing,
 }
 
 impl Client {
@@ -113,18 +94,22 @@ impl Client {
         if let (Some((partition, needed, owners)), true, None) = (uncovered, nodes.is_empty(), &failure) {
             failure = Some(Failure::NotCovered { partition, needed, owners, missing: missing.clone() }.into());
         }
-        let source = |snapshot| Source::new(snapshot, BackupCommand::first_cursor(!transactional.is_empty()));
+        let source = |taken: &SnapshotReport| {
+            Source::new(taken.node, taken.snapshot, BackupCommand::first_cursor(!transactional.is_empty()))
+        };
         let mut backup = Backup {
             client: self.clone(),
-            sources: snapshots.iter().map(source).collect(),
+            merger: Merger::new(snapshots.iter().map(source).collect(), ring.partitions()),
             snapshots,
             missing,
             missing_buckets: vec![],
-            partitions: ring.partitions(),
             strays: uncovered.is_none(),
             kept: Instant::now(),
-            unreadable: 0,
         };
+        // Without strays, a node omits some partitions whatever their roots.
+        if failure.is_none() && backup.strays {
+            failure = backup.compare_roots().await.err();
+        }
         for (name, _) in transactional {
             if failure.is_none() {
                 failure = backup.add_transactional(ring, name, nodes.is_empty()).await.err();
@@ -180,10 +165,7 @@ impl Client {
             let error = match self.inspect(node, Inspect::Backup(request.clone())).await {
                 Ok(Inspection::Backup(BackupAnswer::Refused(reason))) => Failure::Unavailable { node, reason }.into(),
                 Ok(Inspection::Backup(answer)) => return Ok(answer),
-                Ok(_) => {
-                    let reason = "unexpected response to a backup request".into();
-                    return Err(ClientError::Protocol { address: format!("node {node}"), reason });
-                }
+                Ok(_) => return Err(unexpected_response(node)),
                 Err(error) => error,
             };
             // A retry could create a second snapshot, and would only delay skipping a node that is down.
@@ -194,6 +176,10 @@ impl Client {
             pause *= 2;
         }
     }
+}
+
+fn unexpected_response(node: NodeId) -> ClientError {
+    ClientError::Protocol { address: format!("node {node}"), reason: "unexpected response to a backup request".into() }
 }
 
 fn takes_snapshot(request: &BackupRequest) -> bool {
@@ -228,12 +214,12 @@ impl Backup {
 
     /// The cluster's total number of partitions.
     pub fn partitions(&self) -> u32 {
-        self.partitions
+        self.merger.partitions
     }
 
     /// How many corrupt records were skipped so far. Other nodes' copies of those keys are included.
     pub fn unreadable(&self) -> u64 {
-        self.unreadable
+        self.merger.unreadable
     }
 
     /// Returns the next page. At the end it releases the snapshots and returns `None`.
@@ -242,14 +228,14 @@ impl Backup {
     /// If a node stops answering or has restarted. The backup cannot be resumed.
     pub async fn next_page(&mut self) -> Result<Option<Copied>, ClientError> {
         self.keep().await?;
-        while self.sources.iter().any(|source| source.buffered.is_empty() && source.rest != Rest::Nothing) {
+        while self.merger.sources.iter().any(|source| source.next_read().is_some()) {
             self.refill().await?;
         }
-        if self.sources.iter().all(|source| source.buffered.is_empty()) {
+        let buffered = self.merger.take_common();
+        if buffered.is_empty() {
             self.release().await;
             return Ok(None);
         }
-        let buffered = take_common(&mut self.sources);
         let partitions_done = buffered.last_key_value().and_then(|(stored, _)| stored.first_chunk()).copied();
         let partitions_done = partitions_done.map_or(0, |bytes| u16::from_be_bytes(bytes).into());
         let ring = self.client.ring();
@@ -267,7 +253,17 @@ impl Backup {
     /// Releases the snapshots of an unfinished backup. Otherwise the nodes drop them after a minute.
     pub async fn release(&mut self) {
         let release = |source: Source| (source.node, BackupRequest::Release { snapshot: source.snapshot });
-        self.client.ask_all(std::mem::take(&mut self.sources).into_iter().map(release)).await;
+        self.client.ask_all(std::mem::take(&mut self.merger.sources).into_iter().map(release)).await;
+    }
+
+    async fn compare_roots(&mut self) -> Result<(), ClientError> {
+        let request = |source: &Source| (source.node, BackupCommand::Roots { snapshot: source.snapshot }.encode());
+        let mut roots = vec![];
+        for (_, answer) in self.client.ask_all(self.merger.sources.iter().map(request)).await {
+            roots.push(SnapshotRoots::from_inspection(&Inspection::Backup(answer?)).unwrap_or_default());
+        }
+        self.merger.skip_duplicates(&roots);
+        Ok(())
     }
 
     /// Takes a snapshot of a transactional bucket on the first node that can provide one.
@@ -282,7 +278,11 @@ impl Backup {
             let take = BackupCommand::TakeBucket { snapshot, bucket: bucket.to_owned().into() }.encode();
             let reason = match self.client.ask_for_backup(node, take).await {
                 Ok(BackupAnswer::Taken(taken)) => {
-                    self.sources.push(Source::new(&taken, BackupCommand::first_cursor(true)));
+                    self.merger.sources.push(Source::new(
+                        taken.node,
+                        taken.snapshot,
+                        BackupCommand::first_cursor(true),
+                    ));
                     return Ok(());
                 }
                 Ok(_) => "unexpected response to a backup request".into(),
@@ -307,7 +307,7 @@ impl Backup {
             return Ok(());
         }
         self.kept = Instant::now();
-        let waiting = self.sources.iter().filter(|source| source.rest != Rest::Nothing);
+        let waiting = self.merger.sources.iter().filter(|source| source.may_be_read());
         let keep = |source: &Source| (source.node, BackupRequest::Keep { snapshot: source.snapshot });
         let answers = self.client.ask_all(waiting.map(keep)).await;
         answers.into_iter().try_for_each(|(_, answer)| answer.map(drop))
@@ -316,134 +316,15 @@ impl Backup {
     /// Fetches a page for every source whose buffer is empty.
     async fn refill(&mut self) -> Result<(), ClientError> {
         let strays = self.strays;
-        let request = |source: &Source| match &source.rest {
-            Rest::After(after) if source.buffered.is_empty() => {
-                let (snapshot, after) = (source.snapshot, after.clone());
-                Some((source.node, BackupRequest::Read { snapshot, after, strays }))
-            }
-            _ => None,
+        let request = |source: &Source| {
+            Some((source.node, BackupRequest::Read { snapshot: source.snapshot, after: source.next_read()?, strays }))
         };
-        let answers = self.client.ask_all(self.sources.iter().filter_map(request)).await;
-        for (source, (_, answer)) in self.sources.iter_mut().filter(|source| request(source).is_some()).zip(answers) {
-            let BackupAnswer::Page(page) = answer? else { continue };
-            self.unreadable += page.unreadable.len() as u64;
-            source.add(page, self.partitions);
+        let mut pages = vec![];
+        for (node, answer) in self.client.ask_all(self.merger.sources.iter().filter_map(request)).await {
+            let BackupAnswer::Page(page) = answer? else { return Err(unexpected_response(node)) };
+            pages.push(page);
         }
+        self.merger.add(pages);
         Ok(())
-    }
-}
-
-impl Source {
-    fn new(taken: &SnapshotReport, start: Option<Bytes>) -> Source {
-        Source { node: taken.node, snapshot: taken.snapshot, buffered: VecDeque::new(), rest: Rest::After(start) }
-    }
-
-    fn add(&mut self, page: Objects, partitions: u32) {
-        let stored = |key: &Key| key.stored(key.token().partition(partitions));
-        self.buffered.extend(page.objects.into_iter().map(|(key, object)| (stored(&key), key, object)));
-        self.rest = page.next.map_or(Rest::Nothing, |next| Rest::After(Some(next)));
-    }
-}
-
-/// Removes and groups the buffered copies up to the last key for which no source can have further copies.
-fn take_common(sources: &mut [Source]) -> BTreeMap<Bytes, (Key, Vec<Bytes>)> {
-    let ends = sources.iter().filter(|source| source.rest != Rest::Nothing);
-    let end = ends.filter_map(|source| source.buffered.back()).map(|(stored, ..)| stored.clone()).min();
-    let mut taken = BTreeMap::<Bytes, (Key, Vec<Bytes>)>::new();
-    for source in sources {
-        let is_common = |buffered: &mut (Bytes, Key, Bytes)| end.as_ref().is_none_or(|end| buffered.0 <= *end);
-        while let Some((stored, key, object)) = source.buffered.pop_front_if(is_common) {
-            taken.entry(stored).or_insert_with(|| (key, vec![])).1.push(object);
-        }
-    }
-    taken
-}
-
-/// Merges the copies of one key. They are usually identical, which avoids decoding.
-fn merged(mut copies: Vec<Bytes>, conflict: Conflict) -> Option<Bytes> {
-    let first = copies.pop()?;
-    if copies.iter().all(|copy| *copy == first) {
-        return Some(first);
-    }
-    let mut objects = copies.iter().chain([&first]).filter_map(|copy| Object::decode(copy).ok());
-    let mut merged = objects.next()?;
-    objects.for_each(|object| _ = merged.merge(&object, conflict));
-    Some(merged.encode())
-}
-
-#[cfg(test)]
-mod tests {
-    use kv_core::version::{Actor, Dot, Payload, Sibling};
-    use proptest::prelude::*;
-
-    use super::*;
-
-    const PARTITIONS: u32 = 4;
-
-    fn object(actor: u64) -> Object {
-        let dot = Dot { actor: Actor { incarnation: actor, birth: 1 }, counter: 1 };
-        let mut object = Object::default();
-        object.context.add(dot, 1);
-        let payload = Payload::Value(Bytes::new());
-        object.siblings.push(Sibling { dot, time: 1, payload, metadata: None, expires_ms: None });
-        object
-    }
-
-    /// One node's keys, each with the actor that wrote it.
-    type NodeKeys = BTreeMap<u8, u64>;
-
-    /// Splits a node's keys into pages of `size`, followed by an empty last page.
-    fn pages(buffered: &NodeKeys, size: usize) -> VecDeque<Objects> {
-        let keyed = |(name, actor): (&u8, &u64)| {
-            let key = Key::bare(vec![*name]);
-            (key.stored(key.token().partition(PARTITIONS)), key, object(*actor).encode())
-        };
-        let mut all: Vec<_> = buffered.iter().map(keyed).collect();
-        all.sort();
-        let mut pages: VecDeque<Objects> = all
-            .chunks(size)
-            .map(|some| Objects {
-                objects: some.iter().map(|(_, key, object)| (key.clone(), object.clone())).collect(),
-                next: some.last().map(|(stored, ..)| stored.clone()),
-                ..Objects::default()
-            })
-            .collect();
-        pages.push_back(Objects::default());
-        pages
-    }
-
-    proptest! {
-        #[test]
-        fn each_key_appears_once_with_all_copies_merged(
-            nodes in proptest::collection::vec((proptest::collection::btree_map(0..40u8, 1..4u64, 0..30), 1..7usize), 1..4),
-        ) {
-            let mut left: Vec<_> = nodes.iter().map(|(buffered, size)| pages(buffered, *size)).collect();
-            let source = |_| Source { node: NodeId(1), snapshot: 1, buffered: VecDeque::new(), rest: Rest::After(None) };
-            let mut sources: Vec<Source> = left.iter().map(source).collect();
-            let mut found = vec![];
-            loop {
-                for (source, pages) in sources.iter_mut().zip(&mut left) {
-                    while source.buffered.is_empty() && source.rest != Rest::Nothing {
-                        source.add(pages.pop_front().expect("the last one says so"), PARTITIONS);
-                    }
-                }
-                if sources.iter().all(|source| source.buffered.is_empty()) {
-                    break;
-                }
-                let taken = take_common(&mut sources);
-                prop_assert!(!taken.is_empty());
-                found.extend(taken.into_iter().map(|(stored, (key, copies))| (stored, key, merged(copies, Conflict::Siblings))));
-            }
-            prop_assert!(found.is_sorted_by(|(one, ..), (next, ..)| one < next));
-            let mut wanted = BTreeMap::<u8, Object>::new();
-            for (name, actor) in nodes.iter().flat_map(|(buffered, _)| buffered) {
-                wanted.entry(*name).or_default().merge(&object(*actor), Conflict::Siblings);
-            }
-            let found: BTreeMap<u8, Object> = found
-                .into_iter()
-                .map(|(_, key, copy)| (key.name[0], Object::decode(&copy.expect("a copy")).expect("an object")))
-                .collect();
-            prop_assert_eq!(found, wanted);
-        }
     }
 }

@@ -1,0 +1,250 @@
+//! Merges the sorted pages of several snapshots, and decides which pages to read.
+//!
+//! Snapshots with the same Merkle root for a partition have the same versions of its keys, so only one of them is read.
+//! A tree does not know of later damage to the disk: after any unreadable record, all snapshots are read.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+use bytes::Bytes;
+use kv_core::bucket::Conflict;
+use kv_core::id::{NodeId, Partition};
+use kv_core::key::Key;
+use kv_core::transfer::Objects;
+use kv_core::version::Object;
+use kv_wire::report::SnapshotRoots;
+
+pub(super) struct Merger {
+    pub sources: Vec<Source>,
+    pub partitions: u32,
+    pub unreadable: u64,
+    /// The last stored key that has been taken.
+    position: Bytes,
+}
+
+/// A snapshot of one node's ordinary buckets, or of one transactional bucket.
+pub(super) struct Source {
+    pub node: NodeId,
+    pub snapshot: u64,
+    /// Fetched but not yet returned, sorted by stored key.
+    buffered: VecDeque<(Bytes, Key, Bytes)>,
+    rest: Rest,
+    /// The partitions that another source provides.
+    skipped: BTreeSet<Partition>,
+}
+
+/// The part of a snapshot that has not been fetched.
+#[derive(Clone, PartialEq, Eq, Debug)]
+enum Rest {
+    /// Everything after this cursor; `None` is the start.
+    After(Option<Bytes>),
+    Nothing,
+}
+
+impl Source {
+    pub fn new(node: NodeId, snapshot: u64, start: Option<Bytes>) -> Source {
+        Source { node, snapshot, buffered: VecDeque::new(), rest: Rest::After(start), skipped: BTreeSet::new() }
+    }
+
+    pub fn may_be_read(&self) -> bool {
+        self.rest != Rest::Nothing || !self.skipped.is_empty()
+    }
+
+    /// The cursor of the page that the merge waits for, if any.
+    pub fn next_read(&self) -> Option<Option<Bytes>> {
+        match &self.rest {
+            Rest::After(after) if self.buffered.is_empty() => Some(after.clone()),
+            _ => None,
+        }
+    }
+
+    fn add(&mut self, page: Objects, partitions: u32) {
+        let stored = |key: &Key| key.stored(key.token().partition(partitions));
+        self.buffered.extend(page.objects.into_iter().map(|(key, object)| (stored(&key), key, object)));
+        let next = page.next.and_then(|next| self.advance(next, partitions));
+        self.rest = next.map_or(Rest::Nothing, |next| Rest::After(Some(next)));
+    }
+
+    /// Moves a cursor past the skipped partitions.
+    fn advance(&self, cursor: Bytes, partitions: u32) -> Option<Bytes> {
+        let current = cursor.first_chunk().map(|bytes| Partition(u16::from_be_bytes(*bytes)));
+        let Some(current) = current.filter(|current| self.skipped.contains(current)) else { return Some(cursor) };
+        let mut later = (u32::from(current.0)..partitions).map(|number| Partition(number as u16));
+        later.find(|partition| !self.skipped.contains(partition)).map(beginning_of)
+    }
+}
+
+impl Merger {
+    pub fn new(sources: Vec<Source>, partitions: u32) -> Merger {
+        Merger { sources, partitions, unreadable: 0, position: beginning_of(Partition(0)) }
+    }
+
+    /// `roots` has an entry for each source.
+    pub fn skip_duplicates(&mut self, roots: &[SnapshotRoots]) {
+        let mut groups = BTreeMap::<_, Vec<usize>>::new();
+        for (index, roots) in roots.iter().enumerate() {
+            roots.0.iter().for_each(|root| groups.entry(root).or_default().push(index));
+        }
+        for ((partition, _), equal) in groups {
+            // The nodes share the load in ranges, because a page does not end with its partition.
+            let chosen = equal[usize::from(partition.0) * equal.len() / self.partitions as usize % equal.len()];
+            for index in equal.into_iter().filter(|index| *index != chosen) {
+                self.sources[index].skipped.insert(*partition);
+            }
+        }
+    }
+
+    /// Takes the page of each [`Source::next_read`], in order.
+    pub fn add(&mut self, pages: Vec<Objects>) {
+        let is_damaged = pages.iter().any(|page| !page.unreadable.is_empty());
+        for (source, page) in self.sources.iter_mut().filter(|source| source.next_read().is_some()).zip(pages) {
+            // A source that skips partitions will read a damaged page again.
+            if source.skipped.is_empty() {
+                self.unreadable += page.unreadable.len() as u64;
+            }
+            source.add(page, self.partitions);
+        }
+        for source in self.sources.iter_mut().filter(|source| is_damaged && !source.skipped.is_empty()) {
+            *source = Source::new(source.node, source.snapshot, Some(self.position.clone()));
+        }
+    }
+
+    /// Removes and groups the buffered copies up to the last key for which no source can have further copies.
+    pub fn take_common(&mut self) -> BTreeMap<Bytes, (Key, Vec<Bytes>)> {
+        let ends = self.sources.iter().filter(|source| source.rest != Rest::Nothing);
+        let end = ends.filter_map(|source| source.buffered.back()).map(|(stored, ..)| stored.clone()).min();
+        let mut taken = BTreeMap::<Bytes, (Key, Vec<Bytes>)>::new();
+        for source in &mut self.sources {
+            let is_common = |buffered: &mut (Bytes, Key, Bytes)| end.as_ref().is_none_or(|end| buffered.0 <= *end);
+            while let Some((stored, key, object)) = source.buffered.pop_front_if(is_common) {
+                taken.entry(stored).or_insert_with(|| (key, vec![])).1.push(object);
+            }
+        }
+        if let Some((last, _)) = taken.last_key_value() {
+            self.position = last.clone();
+        }
+        taken
+    }
+}
+
+fn beginning_of(partition: Partition) -> Bytes {
+    Bytes::copy_from_slice(&partition.0.to_be_bytes())
+}
+
+/// Merges the copies of one key. They are usually identical, which avoids decoding.
+pub(super) fn merged(mut copies: Vec<Bytes>, conflict: Conflict) -> Option<Bytes> {
+    let first = copies.pop()?;
+    if copies.iter().all(|copy| *copy == first) {
+        return Some(first);
+    }
+    let mut objects = copies.iter().chain([&first]).filter_map(|copy| Object::decode(copy).ok());
+    let mut merged = objects.next()?;
+    objects.for_each(|object| _ = merged.merge(&object, conflict));
+    Some(merged.encode())
+}
+
+#[cfg(test)]
+mod tests {
+    use kv_core::merkle::LeafDelta;
+    use kv_core::version::{Actor, Dot, Payload, Sibling};
+    use proptest::collection::{btree_map, btree_set, vec};
+    use proptest::prelude::*;
+
+    use super::*;
+
+    const PARTITIONS: u32 = 8;
+
+    fn object(actor: u64) -> Object {
+        let dot = Dot { actor: Actor { incarnation: actor, birth: 1 }, counter: 1 };
+        let mut object = Object::default();
+        object.context.add(dot, 1);
+        let payload = Payload::Value(Bytes::new());
+        object.siblings.push(Sibling { dot, time: 1, payload, metadata: None, expires_ms: None });
+        object
+    }
+
+    #[derive(Clone)]
+    struct Node {
+        /// Each key with the actor that wrote it.
+        keys: BTreeMap<u8, u64>,
+        damaged: BTreeSet<u8>,
+        page_keys: usize,
+        has_roots: bool,
+    }
+
+    impl Node {
+        fn records(&self) -> BTreeMap<Bytes, (Key, Object)> {
+            let keys = self.keys.iter().map(|(name, actor)| (Key::bare(vec![*name]), object(*actor)));
+            keys.map(|(key, object)| (key.stored(key.token().partition(PARTITIONS)), (key, object))).collect()
+        }
+
+        fn roots(&self) -> SnapshotRoots {
+            let mut roots = SnapshotRoots::default();
+            for (stored, (key, object)) in self.records().into_iter().filter(|_| self.has_roots) {
+                let sum = LeafDelta::new(&stored, None, Some(object.clock())).sum;
+                *roots.0.entry(key.token().partition(PARTITIONS)).or_default() ^= sum;
+            }
+            roots
+        }
+
+        fn page(&self, after: Option<Bytes>) -> Objects {
+            let mut page = Objects::default();
+            let later = self.records().into_iter().filter(|(stored, _)| Some(stored) > after.as_ref());
+            for (stored, (key, object)) in later.take(self.page_keys) {
+                page.next = Some(stored.clone());
+                match self.damaged.contains(&key.name[0]) {
+                    true => page.unreadable.push(stored),
+                    false => page.objects.push((key, object.encode())),
+                }
+            }
+            page
+        }
+    }
+
+    /// Returns the backup, and how many records were read for it.
+    fn back_up(nodes: &[Node]) -> (BTreeMap<u8, Object>, usize) {
+        let mut merger = Merger::new(nodes.iter().map(|_| Source::new(NodeId(1), 1, None)).collect(), PARTITIONS);
+        merger.skip_duplicates(&Vec::from_iter(nodes.iter().map(Node::roots)));
+        let (mut found, mut read, mut last) = (BTreeMap::new(), 0, Bytes::new());
+        while merger.sources.iter().any(|source| source.rest != Rest::Nothing || !source.buffered.is_empty()) {
+            let sources = merger.sources.iter().zip(nodes);
+            let pages = Vec::from_iter(sources.filter_map(|(source, node)| Some(node.page(source.next_read()?))));
+            read += pages.iter().map(|page| page.objects.len()).sum::<usize>();
+            if !pages.is_empty() {
+                merger.add(pages);
+                continue;
+            }
+            for (stored, (key, copies)) in merger.take_common() {
+                assert!(stored > std::mem::replace(&mut last, stored.clone()));
+                found.insert(key.name[0], Object::decode(&merged(copies, Conflict::Siblings).unwrap()).unwrap());
+            }
+        }
+        (found, read)
+    }
+
+    #[test]
+    fn equal_snapshots_are_read_once() {
+        let keys = (0..200).map(|name| (name, 1)).collect();
+        let (found, read) = back_up(&vec![Node { keys, damaged: BTreeSet::new(), page_keys: 2, has_roots: true }; 3]);
+        assert!(found.len() == 200 && read <= 210, "{read}");
+    }
+
+    proptest! {
+        #[test]
+        fn each_key_appears_once_with_all_readable_copies_merged(
+            shared in btree_map(0..40u8, 1..4u64, 0..30),
+            nodes in vec((btree_map(0..40u8, 1..4u64, 0..6), btree_set(0..40u8, 0..3), 1..7usize, 0..5), 1..5),
+        ) {
+            let nodes = Vec::from_iter(nodes.into_iter().map(|(own, damaged, page_keys, release)| {
+                let keys = shared.clone().into_iter().chain(own).collect();
+                Node { keys, damaged, page_keys, has_roots: release > 0 }
+            }));
+            let mut wanted = BTreeMap::<u8, Object>::new();
+            for node in &nodes {
+                for (name, actor) in node.keys.iter().filter(|(name, _)| !node.damaged.contains(name)) {
+                    wanted.entry(*name).or_default().merge(&object(*actor), Conflict::Siblings);
+                }
+            }
+            prop_assert_eq!(back_up(&nodes).0, wanted);
+        }
+    }
+}
