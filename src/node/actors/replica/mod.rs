@@ -26,7 +26,7 @@
 //! | `Snapshots` | `snapshots.rs` | versions of large collections that peers are fetching |
 //! | `Admission` | `admission.rs` | rejects requests that are late or cannot be written |
 //! | `HintStore` | `hints.rs` | hints for unreachable primaries |
-//! | `RecordStore` | `records.rs` | records, with their cache, Merkle trees and corruption tracking |
+//! | `RecordStore` | `records/` | records, with their cache, Merkle trees and corruption tracking |
 //! | `PageWriter` | `pages.rs` | the pages of collections, as part of the `RecordStore` |
 //! | `Acceptor` | `acceptor.rs` | per-key Paxos state for atomic read-modify-write |
 //! | `Sweep` | `expiry.rs` | strips expired values |
