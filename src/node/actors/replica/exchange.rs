@@ -10,7 +10,7 @@ use kv_core::transfer::log_search::{LogPage, LogQuery};
 use kv_core::transfer::{Objects, Versions};
 use kv_core::version::{Object, Record};
 use kv_core::yielding::STEP;
-use kv_storage::Space;
+use kv_storage::{ScanPage, Space};
 use kv_wire::exchange::SumsAnswer;
 use kv_wire::message::ReplicaError;
 
@@ -40,7 +40,7 @@ pub(super) fn read_versions(
     let mut is_wanted = vec![false; leaf_count];
     leaves.iter().filter(|leaf| (**leaf as usize) < leaf_count).for_each(|leaf| is_wanted[*leaf as usize] = true);
     let mut clocks = vec![];
-    let next = walk(records, partition, after, BUDGET, |key, record| {
+    let next = walk(records, partition, after, BUDGET, None, |key, record| {
         if is_wanted[LeafDelta::new(&key, None, None).leaf(leaf_count) as usize] {
             clocks.push((key, Some(version(record)).filter(|clock| *clock != UNREADABLE)));
         }
@@ -138,10 +138,11 @@ pub(super) fn read_range(
     partition: Partition,
     after: Option<Bytes>,
     bytes_max: usize,
+    scanned: Option<ScanPage>,
 ) -> Result<Draft, ReplicaError> {
     let mut draft = Draft::default();
     let budget = Budget { bytes: bytes_max.min(BUDGET.bytes), ..BUDGET };
-    draft.page.next = walk(records, partition, after, budget, |stored, record| {
+    draft.page.next = walk(records, partition, after, budget, scanned, |stored, record| {
         draft.put(stored, &record);
         if draft.page_bytes <= budget.bytes { Visited::GoOn } else { Visited::Enough }
     })?;
@@ -185,9 +186,10 @@ fn walk(
     partition: Partition,
     after: Option<Bytes>,
     budget: Budget,
+    scanned: Option<ScanPage>,
     visit: impl FnMut(Bytes, Bytes) -> Visited,
 ) -> Result<Option<Bytes>, ReplicaError> {
-    let walk = records.walk(partition);
+    let walk = records.walk(partition).with_page(scanned);
     let next = walk.on(after, budget, visit).map_err(unreadable)?;
     if walk.met_damage() {
         records.report_gap(partition);

@@ -80,9 +80,7 @@ impl Prefetch {
                 keys_max: scan.keys_max.min(PAGE_KEYS_MAX) as usize + FIRST_STEP,
                 bytes_max: PAGE_BYTES_MAX,
             },
-            Question::Any(ToReplica::Clocks { after, .. } | ToReplica::Pull { after, .. }) => {
-                Prefetch::of_walk(envelope.partition, after.clone())
-            }
+            Question::Any(ToReplica::Clocks { after, .. }) => Prefetch::of_walk(envelope.partition, after.clone()),
             Question::Own(OwnQuestion::ScanHints { target, after, limit, .. }) => {
                 Prefetch::Hints { target: *target, after: after.clone(), limit: *limit }
             }

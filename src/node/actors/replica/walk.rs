@@ -22,6 +22,7 @@ pub struct Walk<'a> {
     cache: &'a KeyCache,
     partition: Partition,
     met_damage: Cell<bool>,
+    scanned: Cell<Option<ScanPage>>,
 }
 
 /// Limits for one call of [`Walk::on`], which visits at least one record unless it meets many removed ones.
@@ -43,7 +44,13 @@ pub enum Visited {
 
 impl<'a> Walk<'a> {
     pub fn new(source: &'a dyn Ranges, cache: &'a KeyCache, partition: Partition) -> Walk<'a> {
-        Walk { source, cache, partition, met_damage: Cell::new(false) }
+        Walk { source, cache, partition, met_damage: Cell::new(false), scanned: Cell::new(None) }
+    }
+
+    /// Makes the next call of [`Walk::on`] visit only this page, which another thread has scanned from the same
+    /// position. The records are then durable, but may have been replaced since that scan.
+    pub fn with_page(self, scanned: Option<ScanPage>) -> Walk<'a> {
+        Walk { scanned: Cell::new(scanned), ..self }
     }
 
     /// Whether the walk has skipped an unreadable range.
@@ -65,22 +72,24 @@ impl<'a> Walk<'a> {
         loop {
             let count = if is_careful { 1 } else { budget.keys.saturating_sub(keys).clamp(1, chunk_max) };
             let limits = (count, budget.bytes.saturating_sub(bytes).max(1));
-            let ScanPage { entries: shown, next: last } =
-                match self.source.scan_bytes(Space::Objects, &prefix, after.as_deref(), limits) {
-                    Err(StorageError::Corrupt { .. }) if !is_careful => {
-                        // Read one entry at a time, to return everything before the damage.
-                        is_careful = true;
-                        continue;
-                    }
-                    Err(StorageError::Corrupt { .. }) => {
-                        self.met_damage.set(true);
-                        let behind = storage::behind_damage(self.source, Space::Objects, &prefix, after.as_deref());
-                        let Some(behind) = behind else { return Ok(None) };
-                        (after, is_careful) = (Some(behind), false);
-                        continue;
-                    }
-                    shown => shown?,
-                };
+            let scan = || self.source.scan_bytes(Space::Objects, &prefix, after.as_deref(), limits);
+            let scanned = self.scanned.take();
+            let is_last = scanned.is_some();
+            let ScanPage { entries: shown, next: last } = match scanned.map_or_else(scan, Ok) {
+                Err(StorageError::Corrupt { .. }) if !is_careful => {
+                    // Read one entry at a time, to return everything before the damage.
+                    is_careful = true;
+                    continue;
+                }
+                Err(StorageError::Corrupt { .. }) => {
+                    self.met_damage.set(true);
+                    let behind = storage::behind_damage(self.source, Space::Objects, &prefix, after.as_deref());
+                    let Some(behind) = behind else { return Ok(None) };
+                    (after, is_careful) = (Some(behind), false);
+                    continue;
+                }
+                shown => shown?,
+            };
             for (key, record) in self.cache.durable_among(shown, &prefix, after.as_deref(), last.as_deref()) {
                 let weight = key.len() + record.len();
                 if keys > 0 && (keys >= budget.keys || bytes + weight > budget.bytes) {
@@ -92,7 +101,8 @@ impl<'a> Walk<'a> {
                     return Ok(after);
                 }
             }
-            if last.is_none() || keys >= budget.keys || bytes >= budget.bytes || begun.elapsed() >= budget.time {
+            let is_spent = keys >= budget.keys || bytes >= budget.bytes || begun.elapsed() >= budget.time;
+            if is_last || last.is_none() || is_spent {
                 return Ok(last);
             }
             after = last;

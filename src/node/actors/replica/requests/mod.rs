@@ -171,7 +171,8 @@ impl Replica {
             }
             ToReplica::Pull { after, bytes_max, .. } => {
                 self.placement.check_partition(partition)?;
-                let draft = exchange::read_range(&mut self.records, partition, after, bytes_max as usize)?;
+                let scanned = self.reads.scanned.take();
+                let draft = exchange::read_range(&mut self.records, partition, after, bytes_max as usize, scanned)?;
                 return self.send_objects(turn, id, draft);
             }
             ToReplica::Objects { keys, .. } => {

@@ -11,12 +11,13 @@ use futures_util::future::join_all;
 use kv_core::hash::HashMap;
 use kv_core::key::Key;
 use kv_core::mutant;
-use kv_storage::Space;
+use kv_storage::{ScanPage, Space};
 use kv_wire::message::{ReplicaError, ToCoordinator, ToReplica};
 use kv_wire::peer::{PeerMessage, PeerRequest};
 
 use crate::actors::replica::Replica;
 use crate::actors::replica::cache::Stored;
+use crate::actors::replica::exchange::BUDGET;
 use crate::actors::replica::held::HeldRequest;
 use crate::actors::replica::messages::{Envelope, OwnQuestion, Question, ReplicaBatch, ReplicaSink};
 use crate::actors::replica::parking::{batches, payload_bytes};
@@ -32,6 +33,8 @@ const REQUEST_OVERHEAD_BYTES: usize = 512;
 pub(in crate::actors::replica) struct PendingReads {
     waiting: HashMap<Bytes, Vec<HeldRequest>>,
     bytes: usize,
+    /// The result of a [`Wait::Page`], while its request runs.
+    pub(super) scanned: Option<ScanPage>,
 }
 
 /// What a request must wait for.
@@ -39,6 +42,11 @@ enum Wait {
     /// By its stored key.
     Record(Bytes),
     Prefetch(Prefetch),
+    /// A transfer compares the Merkle trees afterwards, so its page need not be read again as a prefetch is.
+    Page {
+        after: Option<Bytes>,
+        bytes_max: usize,
+    },
 }
 
 fn key_of(question: &Question) -> Option<&Key> {
@@ -88,7 +96,12 @@ impl Replica {
     #[inline]
     fn wait_of(&mut self, envelope: &Envelope) -> Option<Wait> {
         let Some(key) = key_of(&envelope.question) else {
-            return Prefetch::of_request(envelope, &mut self.records).map(Wait::Prefetch);
+            return match &envelope.question {
+                Question::Any(ToReplica::Pull { after, bytes_max, .. }) if self.parts.engine.has_slow_reads() => {
+                    Some(Wait::Page { after: after.clone(), bytes_max: BUDGET.bytes.min(*bytes_max as usize) })
+                }
+                _ => Prefetch::of_request(envelope, &mut self.records).map(Wait::Prefetch),
+            };
         };
         let is_fetch = matches!(envelope.question, Question::Any(ToReplica::Fetch { .. }));
         if mutant!(WriteOvertakesRead) && !is_fetch {
@@ -116,6 +129,18 @@ impl Replica {
                 }
                 self.reads.bytes += bytes_of(&envelope);
                 self.reads.waiting.entry(stored).or_default().push((sink, envelope));
+            }
+            Wait::Page { after, bytes_max } => {
+                let (prefix, bytes) = (envelope.partition.0.to_be_bytes(), REQUEST_OVERHEAD_BYTES);
+                let scan = self.parts.env.workers().read_engine(&self.parts.engine, move |engine| {
+                    engine.scan_bytes(Space::Objects, &prefix, after.as_deref(), (BUDGET.keys, bytes_max)).ok()
+                });
+                self.reads.bytes += bytes;
+                ctx.spawn(scan.into_actor(self).map(move |scanned, this, ctx| {
+                    (this.reads.bytes, this.reads.scanned) = (this.reads.bytes - bytes, scanned);
+                    this.execute_now(ReplicaBatch { questions: vec![envelope], sink }, ctx);
+                    this.reads.scanned = None;
+                }));
             }
             Wait::Prefetch(prefetch) => {
                 let bytes = REQUEST_OVERHEAD_BYTES + prefetch.bytes();

@@ -1,6 +1,7 @@
 //! The event loop reads no record that is only on the disk.
 
 use std::collections::BTreeSet;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::thread::{self, ThreadId};
 use std::time::Duration;
@@ -27,6 +28,7 @@ struct ColdEngine {
     unread: Mutex<BTreeSet<Bytes>>,
     /// The thread of each first read.
     readers: Mutex<Vec<ThreadId>>,
+    scanned_records: AtomicUsize,
 }
 
 fn keys() -> impl Iterator<Item = Key> {
@@ -50,7 +52,8 @@ impl ColdEngine {
             batch.put(Space::Objects, stored, record.encode().0);
         }
         engine.apply(batch).unwrap();
-        Arc::new(ColdEngine { engine, unread: Mutex::new(stored_keys().collect()), readers: Mutex::default() })
+        let (readers, scanned_records) = Default::default();
+        Arc::new(ColdEngine { engine, unread: Mutex::new(stored_keys().collect()), readers, scanned_records })
     }
 
     fn on_read(&self, key: &[u8]) {
@@ -73,7 +76,10 @@ impl Ranges for ColdEngine {
         after: Option<&[u8]>,
         limit: usize,
     ) -> Result<Vec<(Bytes, Bytes)>, StorageError> {
-        self.engine.scan(space, prefix, after, limit).inspect(|all| all.iter().for_each(|(key, _)| self.on_read(key)))
+        let entries = self.engine.scan(space, prefix, after, limit)?;
+        entries.iter().for_each(|(key, _)| self.on_read(key));
+        self.scanned_records.fetch_add(if space == Space::Objects { entries.len() } else { 0 }, Ordering::Relaxed);
+        Ok(entries)
     }
 }
 
@@ -127,6 +133,22 @@ fn requests_read_the_disk_on_other_threads() {
             assert!(engine.was_read_only_by_other_threads(), "{answer:?}");
         });
     }
+}
+
+#[test]
+fn a_transfer_scans_each_record_once() {
+    System::new().block_on(async {
+        let engine = ColdEngine::new(None);
+        let (machine, mut found, mut next) = (Machine::alone(engine.clone()), vec![], Some(None));
+        while let Some(after) = next {
+            let pull = ToReplica::Pull { id: 1, epoch: EPOCH, partition: PARTITION, after, bytes_max: 1 << 20 };
+            let ToCoordinator::Page { result: Ok(page), .. } = machine.call(pull).await else { panic!("no page") };
+            found.extend(page.objects.into_iter().map(|(key, _)| key));
+            next = page.next.map(Some);
+        }
+        assert_eq!(found, Vec::from_iter(keys()));
+        assert_eq!(engine.scanned_records.load(Ordering::Relaxed), found.len());
+    });
 }
 
 #[test]
