@@ -19,7 +19,7 @@ pub use flight::{Outcome, Response};
 use kv_core::id::StoreId;
 use kv_core::key::Key;
 use kv_core::transfer::log_search::{LogPage, SearchStep};
-use kv_core::transfer::{Whom, WorkAnswer, WorkStep, turn};
+use kv_core::transfer::{Candidate, Whom, WorkAnswer, WorkStep, turn};
 use kv_wire::message::{ReplicaError, ToCoordinator, ToReplica};
 use kv_wire::peer::{PeerMessage, PeerReply, PeerRequest, PeerResponse, RepairRequest};
 use kv_wire::restore::PAGE_OBJECTS_MAX;
@@ -93,7 +93,10 @@ impl<I: Id, J: AsWork> Works<I, J> {
     pub fn turn(&self, clock: Duration, at_once_max: usize) -> Option<I> {
         let candidates = self.tasks.values().filter_map(Task::candidate);
         let busy = self.tasks.values().filter_map(Task::busy);
-        turn(clock, candidates, busy, at_once_max)
+        match self.stores.origin() {
+            Origin::Transfer => turn(clock, first_of_each_peer(clock, candidates), busy, at_once_max),
+            _ => turn(clock, candidates, busy, at_once_max),
+        }
     }
 
     /// The next time at which a task becomes ready or a step times out.
@@ -330,6 +333,16 @@ impl<I: Id, J: AsWork> Works<I, J> {
     }
 }
 
+/// Keeps each peer's first ready task, so that partitions arrive one after another. Otherwise all that have ever waited
+/// would take turns: none would finish early, and each flushed table would overlap all others.
+fn first_of_each_peer<I: Ord + Copy>(clock: Duration, all: impl Iterator<Item = Candidate<I>>) -> Vec<Candidate<I>> {
+    let mut ready = Vec::from_iter(all.filter(|candidate| candidate.not_before <= clock));
+    ready.sort_by_key(|candidate| (!candidate.is_begun, candidate.id));
+    let mut peers = BTreeSet::new();
+    ready.retain(|candidate| candidate.burdens == Whom::Own || peers.insert(candidate.burdens));
+    ready
+}
+
 /// The approximate number of bytes received from a peer, for rate limiting.
 pub fn weight(whom: Whom, answer: &WorkAnswer) -> u64 {
     /// The size of a version, excluding its key.
@@ -342,4 +355,23 @@ pub fn weight(whom: Whom, answer: &WorkAnswer) -> u64 {
         (_, WorkAnswer::Objects(page)) => page.objects.iter().map(|(key, object)| key.name.len() + object.len()).sum(),
     };
     bytes as u64
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_source_sends_its_partitions_in_order_unless_one_waits() {
+        let (a, b, ms) = (Whom::Peer(StoreId(1)), Whom::Peer(StoreId(2)), Duration::from_millis);
+        let tasks = [(0, a, 9), (1, a, 0), (2, b, 0), (3, a, 0), (4, b, 0), (5, Whom::Own, 0), (6, Whom::Own, 0)];
+        let candidates = tasks.into_iter().map(|(id, burdens, not_before)| Candidate {
+            id,
+            burdens,
+            is_begun: true,
+            not_before: ms(not_before),
+            idle_since: ms(6 - id),
+        });
+        assert_eq!(Vec::from_iter(first_of_each_peer(ms(8), candidates).iter().map(|it| it.id)), [1, 2, 5, 6]);
+    }
 }
