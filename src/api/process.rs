@@ -11,6 +11,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use actix_rt::System;
+use futures_util::stream::{FuturesUnordered, StreamExt};
 use kv_common::signals;
 use kv_config::{Config, EngineKind, MemoryBudget, Settings};
 use kv_core::id::{NodeId, StoreId};
@@ -101,7 +102,7 @@ fn run_with_restarts<'a>(
             Err(error) => return Err(error.into()),
         };
         let home: SharedHome = Arc::new(Mutex::new(home));
-        let result = System::new().block_on(serve(&settings, &home, started, stop()));
+        let result = System::new().block_on(with_own_waker(serve(&settings, &home, started, stop())));
         // The actors ended with the system, so this should be the last reference.
         let home = Arc::into_inner(home).map(|home| home.into_inner().unwrap_or_else(|poisoned| poisoned.into_inner()));
         let Some(mut home) = home else {
@@ -124,6 +125,11 @@ fn run_with_restarts<'a>(
             Err(error) => return home.close().map_err(RunError::Storage).and(Err(error)),
         }
     }
+}
+
+/// The runtime polls its main future whenever any task has run, which is several times for each request.
+async fn with_own_waker<T>(future: impl Future<Output = T>) -> T {
+    FuturesUnordered::from_iter([future]).select_next_some().await
 }
 
 /// Serves until `stop`. Returns the reason if the node ended by itself.
