@@ -7,6 +7,8 @@ use std::process::{Command, Stdio};
 
 use kv::client::Client;
 use kv::core::id::NodeId;
+use kv::storage::fjall::{FjallEngine, Settings};
+use kv::storage::{Batch, Engine, Ranges, Space};
 use kv::wire::change::{ChangeAnswer, ChangeReport, ChangeRequest};
 use kv::wire::report::{Inspect, Inspection};
 use kv_wire::copying::CopyProgress;
@@ -129,6 +131,38 @@ async fn a_restore_ingests_new_keys_and_merges_the_others() {
     let lengths = local.pipeline(&Vec::from_iter((0..KEYS).map(|key| format!("STRLEN {key}")))).await;
     let is_wrong = |key: &usize| lengths[*key].to_string() != if *key < 10 { "7" } else { "5" };
     assert_eq!((0..lengths.len()).find(is_wrong), None);
+}
+
+/// Replaces or removes a stopped node's records, and leaves its Merkle trees as they are. The first page of a backup
+/// comes from all nodes, so those records stay.
+fn damage(nodes: &Nodes, id: u32, record: Option<&'static str>) {
+    std::fs::remove_file(nodes.cluster.data(id).join("clean")).unwrap();
+    let engine = FjallEngine::open(&nodes.cluster.data(id).join("engine"), &Settings::default()).unwrap();
+    let damaged = engine.scan(Space::Objects, b"", None, usize::MAX).unwrap().into_iter().skip(200).step_by(100);
+    let changes = damaged.map(|(key, _)| (Space::Objects, key, record.map(Into::into))).collect();
+    engine.apply(Batch { changes }).unwrap();
+    engine.sync().unwrap();
+}
+
+#[tokio::test]
+async fn a_backup_lacks_no_key_that_one_replica_has_lost() {
+    const KEYS: u64 = 1000;
+    for record in [Some("garbage"), None] {
+        let (mut nodes, folder) = (Nodes::start(3).await, tempfile::tempdir().unwrap());
+        write(&nodes, 3, 0..KEYS, 10_000).await;
+        nodes.cluster.cli("repair").unwrap();
+        nodes.cluster.stop(2).await;
+        damage(&nodes, 2, record);
+        nodes.run_all().await;
+        let back_up = || nodes.cluster.cli(&format!("backup {}/backup", folder.path().display()));
+        if record.is_none() {
+            let error = format!("{:?}", back_up().unwrap_err());
+            assert!(error.contains("start the backup again"), "{error}");
+        }
+        let manifest = &back_up().unwrap()["manifest"];
+        assert_eq!(manifest["keys"], KEYS);
+        assert_eq!(manifest["unreadable"] != 0, record.is_some());
+    }
 }
 
 #[tokio::test]

@@ -19,7 +19,6 @@ use std::time::Duration;
 
 use actix::prelude::*;
 use bytes::Bytes;
-use futures_util::future::join_all;
 use kv_core::id::{ClusterId, NodeId, Partition, Start, StoreId};
 use kv_core::transfer::Objects;
 use kv_core::version::Record;
@@ -27,7 +26,7 @@ use kv_storage::{Engine, Ranges, StorageError};
 use kv_wire::compat::{BackupCommand, ReportAnswer};
 use kv_wire::report::{BackupAnswer, BackupRequest, SnapshotReport, SnapshotRoots};
 
-use crate::actors::replica::messages::ReadRoots;
+use super::roots::RootCheck;
 use crate::actors::replica::{Budget, KeyCache, Replica, Visited, Walk, page_bytes, put};
 use crate::cluster::view::{RingView, SharedRing};
 use crate::groups::{BackupSource, GroupsHandle};
@@ -36,8 +35,6 @@ use crate::store::pages::{SnapshotPages, whole_object};
 
 const SNAPSHOTS_MAX: usize = 4;
 const IDLE: Duration = Duration::from_secs(60);
-/// A busy event loop delays a snapshot by at most this long. Its partitions then have no root.
-const ROOTS_TIMEOUT: Duration = Duration::from_millis(100);
 /// The size of a page. A single large object may exceed it.
 const PAGE: Budget = Budget { keys: 4096, bytes: 1 << 20, time: Duration::MAX };
 /// Partitions scanned per page. Even an empty partition costs a lookup.
@@ -74,6 +71,7 @@ struct Snapshot {
     own: StoreId,
     objects: Box<dyn Ranges>,
     view: Arc<RingView>,
+    check: RootCheck,
 }
 
 #[derive(Message)]
@@ -96,20 +94,14 @@ impl Archivist {
     }
 
     fn take(&self) -> ResponseActFuture<Self, BackupAnswer> {
-        let (replicas, engine) = (self.replicas.clone(), self.parts.engine.clone());
-        let take = async move {
-            // A root that is the same before and after the snapshot is also that of the snapshot.
-            let before = read_roots(&replicas).await;
-            let objects = engine.snapshot_without_queues().map_err(|error| error.to_string())?;
-            let mut roots = read_roots(&replicas).await;
-            roots.retain(|partition, root| before.get(partition) == Some(root));
-            Ok((objects, SnapshotRoots(roots)))
-        };
+        let engine = self.parts.engine.clone();
+        let take = RootCheck::around(self.replicas.clone(), move || engine.snapshot_without_queues());
         // A restore relies on the snapshot being no older than this.
         let taken_ms = self.parts.env.wall_ms();
         let (view, own) = (self.parts.ring.load_full(), self.parts.start.store);
-        Box::pin(take.into_actor(self).map(move |taken: Result<_, String>, this, _| {
-            let open = |(objects, roots)| this.open(Arc::new(Snapshot { own, objects, view }), None, roots);
+        Box::pin(take.into_actor(self).map(move |(objects, check), this, _| {
+            let (taken, roots) = (objects.map_err(|error| error.to_string()), check.roots.clone());
+            let open = |objects| this.open(Arc::new(Snapshot { own, objects, view, check }), None, roots);
             let opened = taken.and_then(open).map(|report| SnapshotReport { taken_ms, ..report });
             opened.map_or_else(BackupAnswer::Refused, BackupAnswer::Taken)
         }))
@@ -186,10 +178,11 @@ impl Snapshot {
     }
 
     /// Reads one page after the key `after`. `strays` includes partitions for which this store is not a primary.
-    fn read_page(&self, mut after: Option<Bytes>, strays: bool) -> Result<Objects, StorageError> {
+    fn read_page(&self, mut after: Option<Bytes>, strays: bool) -> Result<Objects, String> {
         let (mut page, mut left, nothing_in_flight) = (Objects::default(), PAGE, KeyCache::new(0));
         let partitions = self.view.ring.partitions();
         let first = after.as_ref().and_then(|after| after.first_chunk()).map_or(0, |bytes| u16::from_be_bytes(*bytes));
+        let mut sum = self.check.resume(after.as_ref());
         for number in u32::from(first)..partitions.min(u32::from(first) + PARTITIONS_MAX) {
             let partition = Partition(number as u16);
             if strays || self.view.ring.owns(self.own, partition, u8::MAX) {
@@ -198,18 +191,22 @@ impl Snapshot {
                 let visit = |stored: Bytes, record: Bytes| {
                     left.keys = left.keys.saturating_sub(1);
                     left.bytes = left.bytes.saturating_sub(stored.len() + record.len() + page_bytes(&record));
+                    sum = sum.map(|sum| RootCheck::add(sum, &stored, &record));
                     self.put_whole(&mut page, stored, &record);
                     if left.bytes > 0 { Visited::GoOn } else { Visited::Enough }
                 };
-                page.next = walk.on(after, budget, visit)?;
+                page.next = walk.on(after, budget, visit).map_err(|error| error.to_string())?;
                 if walk.met_damage() {
                     page.unreadable.push(beginning_of(partition));
+                }
+                if let Some(sum) = sum.filter(|_| page.unreadable.is_empty()) {
+                    self.check.on_read(partition, page.next.as_ref(), sum)?;
                 }
                 if page.next.is_some() {
                     return Ok(page);
                 }
             }
-            after = None;
+            (after, sum) = (None, Some(0));
             page.next = (number + 1 < partitions).then(|| beginning_of(Partition(partition.0 + 1)));
             if left.keys == 0 || left.bytes == 0 {
                 break;
@@ -221,16 +218,11 @@ impl Snapshot {
 
 impl BackupSource for Snapshot {
     fn read(&self, after: Option<Bytes>, strays: bool) -> Result<Objects, String> {
-        let mut page = self.read_page(after, strays).map_err(|error| error.to_string())?;
+        let mut page = self.read_page(after, strays)?;
         // These are tombstones from before the bucket became transactional.
         page.objects.retain(|(key, _)| !self.view.buckets.is_transactional(&key.bucket));
         Ok(page)
     }
-}
-
-async fn read_roots(replicas: &[Addr<Replica>]) -> BTreeMap<Partition, u128> {
-    let answers = join_all(replicas.iter().map(|replica| replica.send(ReadRoots).timeout(ROOTS_TIMEOUT))).await;
-    answers.into_iter().flatten().flatten().collect()
 }
 
 /// A key that sorts before all keys of `partition` and after those of the previous partition.

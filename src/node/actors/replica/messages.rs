@@ -181,6 +181,11 @@ pub struct HeldHint {
 #[rtype(result = "BTreeMap<Partition, u128>")]
 pub(crate) struct ReadRoots;
 
+/// Starts comparing every Merkle tree with the disk.
+#[derive(Message)]
+#[rtype(result = "()")]
+pub(crate) struct VerifyTrees;
+
 /// The disk writer's result for all batches up to and including `ticket`.
 #[derive(Message)]
 #[rtype(result = "()")]

@@ -87,6 +87,7 @@ use kv_storage::Batch;
 use kv_wire::message::{ReplicaError, ToCoordinator, ToReplica};
 #[doc(hidden)]
 pub use merkle::SavedTrees as KeptTrees;
+pub(crate) use merkle::version;
 pub use merkle::{Recovered, SavedTrees};
 pub use missed::Missed;
 pub use parts::{ReapTimes, ReplicaParts};

@@ -107,10 +107,11 @@ impl Trees {
         Ok(tree.map_or_else(|done_keys| SumsAnswer::Building { done_keys }, sums))
     }
 
-    /// The roots of the complete trees.
+    /// The roots of the complete trees that are not being verified.
     pub fn roots(&self) -> BTreeMap<Partition, u128> {
         let complete = self.trees.iter().filter(|(_, tree)| matches!(tree.coverage, Coverage::Complete));
-        complete.map(|(partition, tree)| (*partition, tree.contents.leaves.root())).collect()
+        let trusted = complete.filter(|(partition, _)| !self.second.contains_key(partition));
+        trusted.map(|(partition, tree)| (*partition, tree.contents.leaves.root())).collect()
     }
 
     /// `None` until the tree is complete.

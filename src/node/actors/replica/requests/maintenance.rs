@@ -18,7 +18,7 @@ use super::Header;
 use crate::actors::replica::cache::CachedRecord;
 use crate::actors::replica::expiry::Stripper;
 use crate::actors::replica::merkle::{Trees, partition_of};
-use crate::actors::replica::messages::ReadRoots;
+use crate::actors::replica::messages::{ReadRoots, VerifyTrees};
 use crate::actors::replica::needs_sync::Why;
 use crate::actors::replica::turn::{Outcome, Reply, Turn};
 use crate::actors::replica::{MeasureBuckets, Replica, StripExpired, counting, missed, when_quiet};
@@ -182,6 +182,15 @@ impl Handler<ReadRoots> for Replica {
             roots.remove(&partition);
         }
         MessageResult(roots)
+    }
+}
+
+impl Handler<VerifyTrees> for Replica {
+    type Result = ();
+
+    fn handle(&mut self, _: VerifyTrees, ctx: &mut Context<Self>) {
+        self.records.merkle().update(|trees| trees.roots().into_keys().for_each(|partition| trees.verify(partition)));
+        self.start_building_trees(ctx);
     }
 }
 
