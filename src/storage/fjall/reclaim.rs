@@ -142,7 +142,9 @@ impl SpaceReclaimer {
         self.measure();
         let is_short = store.budget.is_short();
         let pause = PAUSE * (1 << if is_short { 0 } else { self.failures.min(DOUBLINGS_MAX) });
-        if self.last.is_some_and(|last| last.elapsed() < pause) {
+        // A second sealed memtable would stop all writes until the running flush has ended.
+        let would_stall = !is_short && is_flushing(&store.view.load());
+        if would_stall || self.last.is_some_and(|last| last.elapsed() < pause) {
             return;
         }
         let free = store.budget.bytes_for_merges();
@@ -214,10 +216,35 @@ impl SpaceReclaimer {
 
 #[cfg(test)]
 mod tests {
+    use ::fjall::AbstractTree;
+
+    use super::super::tests::{open, until};
     use super::*;
+    use crate::{Batch, Engine, Space};
 
     const MIB: u64 = 1 << 20;
     const GIB: u64 = 1 << 30;
+
+    #[test]
+    fn reclaiming_does_not_stop_the_writes_during_a_flush() {
+        let dir = tempfile::tempdir().unwrap();
+        let engine = open(dir.path());
+        let (store, batch) = (&engine.store, Batch { changes: vec![(Space::Objects, "key".into(), Some("1".into()))] });
+        let mut reclaimer = SpaceReclaimer::new(store.clone(), CompactionPacer::new(store.budget.clone()));
+        let running_flush = store.space(Tree::Objects).tree.get_flush_lock();
+        engine.apply(batch.clone()).unwrap();
+        store.writer().flush(Tree::Objects).unwrap();
+        engine.apply(batch).unwrap();
+        engine.note_replaced(GIB);
+        reclaimer.poll(true);
+        let pressure_percent = engine.usage().pressure_percent;
+        drop(running_flush);
+        assert_eq!(pressure_percent, 0);
+        until("the attempt begins", || {
+            reclaimer.poll(true);
+            reclaimer.is_pending
+        });
+    }
 
     #[test]
     fn a_compaction_must_be_worthwhile_and_affordable() {
