@@ -22,6 +22,9 @@ const YOUNG_RUNS_THROTTLED: usize = 12;
 pub(super) const YOUNG_RUNS_MAX: usize = 20;
 /// Writes stop at this many full memtables in a keyspace. Fjall stalls at 4, and an admitted batch adds at most two.
 const SEALED_MEMTABLES_MAX: usize = 2;
+/// At that limit, the active memtable may still grow to this size, at which fjall seals none. To delete a journal,
+/// fjall may seal a nearly empty memtable during a flush, and even light writes would have to wait for that flush.
+const GRACE_BYTES: u64 = 2 << 20;
 /// A batch waits while the earlier ones are further ahead of the allowed rate than this.
 const BURST_BYTES: f64 = (256 << 10) as f64;
 const POLL: Duration = Duration::from_millis(1);
@@ -40,7 +43,7 @@ impl Throttle {
         let (mut debt, mut has_waited) = (lock(&self.debt), false);
         loop {
             store.check()?;
-            let pressure = pressure(&store.view.load(), &store.memtables);
+            let pressure = pressure_on_batch(&store.view.load(), &store.memtables, bytes);
             if pressure == 0.0 {
                 *debt = None;
                 return Ok(());
@@ -75,6 +78,10 @@ impl Throttle {
 
 /// The backlog of flushes and compactions: 0 until throttling begins, and 1 when writes stop.
 pub(super) fn pressure(view: &View, limits: &MemtableLimits) -> f64 {
+    pressure_on_batch(view, limits, GRACE_BYTES)
+}
+
+fn pressure_on_batch(view: &View, limits: &MemtableLimits, batch_bytes: u64) -> f64 {
     let between = |value: f64, from: f64, to: f64| ((value - from) / (to - from)).clamp(0.0, 1.0);
     let (mut pressure, mut is_flushing) = (0.0f64, false);
     for tree in view.trees.iter().filter(|tree| tree.sealed > 0 || tree.tables.young_runs >= YOUNG_RUNS_THROTTLED) {
@@ -83,7 +90,9 @@ pub(super) fn pressure(view: &View, limits: &MemtableLimits) -> f64 {
         let (memtables, memtables_max) = (tree.sealed as f64 + filled, SEALED_MEMTABLES_MAX as f64);
         let runs = tree.tables.young_runs as f64 + memtables;
         pressure = pressure.max(between(runs, YOUNG_RUNS_THROTTLED as f64, YOUNG_RUNS_MAX as f64));
-        pressure = pressure.max(between(memtables, memtables_max - 0.5, memtables_max));
+        if tree.sealed != SEALED_MEMTABLES_MAX || memory_bytes(&tree.memtables[0]) + batch_bytes >= GRACE_BYTES {
+            pressure = pressure.max(between(memtables, memtables_max - 0.5, memtables_max));
+        }
         is_flushing |= tree.sealed > 0;
     }
     match is_flushing {
@@ -100,7 +109,30 @@ fn allowed_bytes_per_s(pressure: f64, limits: &MemtableLimits) -> f64 {
 
 #[cfg(test)]
 mod tests {
+    use ::fjall::AbstractTree;
+
+    use super::super::layout::Tree;
+    use super::super::tests::open;
     use super::*;
+    use crate::{Batch, Engine, Space};
+
+    #[test]
+    fn a_second_sealed_memtable_stops_only_large_writes() {
+        let dir = tempfile::tempdir().unwrap();
+        let engine = open(dir.path());
+        let (store, space) = (&engine.store, engine.store.space(Tree::Objects));
+        let _flushing = space.tree.get_flush_lock();
+        for expected in [[0.0, 0.0], [0.0, 1.0], [1.0, 1.0]] {
+            let mut batch = Batch::default();
+            batch.put(Space::Objects, vec![1], vec![1]);
+            engine.apply(batch).unwrap();
+            assert!(space.rotate_memtable().unwrap());
+            store.refresh();
+            let pressure = |bytes| pressure_on_batch(&store.view.load(), &store.memtables, bytes);
+            assert_eq!([1000, GRACE_BYTES].map(pressure), expected);
+        }
+        assert_eq!(store.throttle.batches(), 0);
+    }
 
     #[test]
     fn the_rate_falls_without_a_step_and_stays_positive() {
