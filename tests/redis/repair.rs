@@ -133,35 +133,37 @@ async fn a_restore_ingests_new_keys_and_merges_the_others() {
     assert_eq!((0..lengths.len()).find(is_wrong), None);
 }
 
-/// Replaces or removes a stopped node's records, and leaves its Merkle trees as they are. The first page of a backup
-/// comes from all nodes, so those records stay.
-fn damage(nodes: &Nodes, id: u32, record: Option<&'static str>) {
-    std::fs::remove_file(nodes.cluster.data(id).join("clean")).unwrap();
-    let engine = FjallEngine::open(&nodes.cluster.data(id).join("engine"), &Settings::default()).unwrap();
-    let damaged = engine.scan(Space::Objects, b"", None, usize::MAX).unwrap().into_iter().skip(200).step_by(100);
-    let changes = damaged.map(|(key, _)| (Space::Objects, key, record.map(Into::into))).collect();
-    engine.apply(Batch { changes }).unwrap();
+/// Removes the first record of a partition that a backup reads from the stopped node 2, or corrupts the last, or both.
+/// The Merkle trees stay as they are.
+fn damage(nodes: &Nodes, is_lost: bool, is_corrupt: bool) {
+    std::fs::remove_file(nodes.cluster.data(2).join("clean")).unwrap();
+    let engine = FjallEngine::open(&nodes.cluster.data(2).join("engine"), &Settings::default()).unwrap();
+    let records = engine.scan(Space::Objects, &8u16.to_be_bytes(), None, usize::MAX).unwrap();
+    let lost = is_lost.then(|| (Space::Objects, records[0].0.clone(), None));
+    let corrupt = is_corrupt.then(|| (Space::Objects, records.last().unwrap().0.clone(), Some("garbage".into())));
+    engine.apply(Batch { changes: lost.into_iter().chain(corrupt).collect() }).unwrap();
     engine.sync().unwrap();
 }
 
 #[tokio::test]
 async fn a_backup_lacks_no_key_that_one_replica_has_lost() {
     const KEYS: u64 = 1000;
-    for record in [Some("garbage"), None] {
+    for (is_lost, is_corrupt) in [(false, true), (true, false), (true, true)] {
         let (mut nodes, folder) = (Nodes::start(3).await, tempfile::tempdir().unwrap());
-        write(&nodes, 3, 0..KEYS, 10_000).await;
+        // A partition is larger than a page of the backup.
+        write(&nodes, 3, 0..KEYS, 30_000).await;
         nodes.cluster.cli("repair").unwrap();
         nodes.cluster.stop(2).await;
-        damage(&nodes, 2, record);
+        damage(&nodes, is_lost, is_corrupt);
         nodes.run_all().await;
         let back_up = || nodes.cluster.cli(&format!("backup {}/backup", folder.path().display()));
-        if record.is_none() {
+        if is_lost {
             let error = format!("{:?}", back_up().unwrap_err());
             assert!(error.contains("start the backup again"), "{error}");
         }
         let manifest = &back_up().unwrap()["manifest"];
         assert_eq!(manifest["keys"], KEYS);
-        assert_eq!(manifest["unreadable"] != 0, record.is_some());
+        assert!(is_lost || manifest["unreadable"] == 1, "{manifest}");
     }
 }
 

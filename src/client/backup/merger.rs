@@ -2,6 +2,9 @@
 //!
 //! Snapshots with the same Merkle root for a partition have the same versions of its keys, so only one of them is read.
 //! A tree does not know of later damage to the disk: after any unreadable record, all snapshots are read.
+//!
+//! A node checks a partition against its root only at its end, and only if it was all readable. The snapshots are
+//! therefore read again from the start of the current partition, to confirm the keys that were taken from it.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -13,12 +16,16 @@ use kv_core::transfer::Objects;
 use kv_core::version::Object;
 use kv_wire::report::SnapshotRoots;
 
+/// Each stored key with its encoded copies.
+type Copies = BTreeMap<Bytes, (Key, Vec<Bytes>)>;
+
 pub(super) struct Merger {
     pub sources: Vec<Source>,
     pub partitions: u32,
     pub unreadable: u64,
     /// The last stored key that has been taken.
     position: Bytes,
+    missed: Option<MissedVersion>,
 }
 
 /// A snapshot of one node's ordinary buckets, or of one transactional bucket.
@@ -28,8 +35,27 @@ pub(super) struct Source {
     /// Fetched but not yet returned, sorted by stored key.
     buffered: VecDeque<(Bytes, Key, Bytes)>,
     rest: Rest,
-    /// The partitions that another source provides.
-    skipped: BTreeSet<Partition>,
+    coverage: Coverage,
+}
+
+/// Which partitions are read from a source.
+#[derive(PartialEq, Eq)]
+enum Coverage {
+    All,
+    /// Other sources provide the skipped partitions.
+    Shared {
+        skipped: BTreeSet<Partition>,
+    },
+    /// All, since an unreadable record. `was_skipped` refers to the partition that was current then.
+    Rewound {
+        was_skipped: bool,
+    },
+}
+
+/// A replica has a version of a key that the backup has passed without it.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct MissedVersion {
+    pub node: NodeId,
 }
 
 /// The part of a snapshot that has not been fetched.
@@ -42,11 +68,23 @@ enum Rest {
 
 impl Source {
     pub fn new(node: NodeId, snapshot: u64, start: Option<Bytes>) -> Source {
-        Source { node, snapshot, buffered: VecDeque::new(), rest: Rest::After(start), skipped: BTreeSet::new() }
+        Source { node, snapshot, buffered: VecDeque::new(), rest: Rest::After(start), coverage: Coverage::All }
     }
 
     pub fn may_be_read(&self) -> bool {
-        self.rest != Rest::Nothing || !self.skipped.is_empty()
+        self.rest != Rest::Nothing || self.is_shared()
+    }
+
+    pub fn has_roots(&self) -> bool {
+        self.coverage != Coverage::All
+    }
+
+    fn is_shared(&self) -> bool {
+        matches!(self.coverage, Coverage::Shared { .. })
+    }
+
+    fn skips(&self, partition: Partition) -> bool {
+        matches!(&self.coverage, Coverage::Shared { skipped } if skipped.contains(&partition))
     }
 
     /// The cursor of the page that the merge waits for, if any.
@@ -66,16 +104,18 @@ impl Source {
 
     /// Moves a cursor past the skipped partitions.
     fn advance(&self, cursor: Bytes, partitions: u32) -> Option<Bytes> {
-        let current = cursor.first_chunk().map(|bytes| Partition(u16::from_be_bytes(*bytes)));
-        let Some(current) = current.filter(|current| self.skipped.contains(current)) else { return Some(cursor) };
+        let current = partition_of(&cursor);
+        if !self.skips(current) {
+            return Some(cursor);
+        }
         let mut later = (u32::from(current.0)..partitions).map(|number| Partition(number as u16));
-        later.find(|partition| !self.skipped.contains(partition)).map(beginning_of)
+        later.find(|partition| !self.skips(*partition)).map(beginning_of)
     }
 }
 
 impl Merger {
     pub fn new(sources: Vec<Source>, partitions: u32) -> Merger {
-        Merger { sources, partitions, unreadable: 0, position: beginning_of(Partition(0)) }
+        Merger { sources, partitions, unreadable: 0, position: beginning_of(Partition(0)), missed: None }
     }
 
     /// `roots` has an entry for each source.
@@ -84,46 +124,76 @@ impl Merger {
         for (index, roots) in roots.iter().enumerate() {
             roots.0.iter().for_each(|root| groups.entry(root).or_default().push(index));
         }
+        let mut skipped = BTreeMap::<usize, BTreeSet<Partition>>::new();
         for ((partition, _), equal) in groups {
             // The nodes share the load in ranges, because a page does not end with its partition.
             let chosen = equal[usize::from(partition.0) * equal.len() / self.partitions as usize % equal.len()];
-            for index in equal.into_iter().filter(|index| *index != chosen) {
-                self.sources[index].skipped.insert(*partition);
+            for index in equal {
+                skipped.entry(index).or_default().extend((index != chosen).then_some(*partition));
             }
         }
+        for (index, skipped) in skipped {
+            self.sources[index].coverage = Coverage::Shared { skipped };
+        }
+    }
+
+    pub fn is_finished(&self) -> bool {
+        self.missed.is_none()
+            && self.sources.iter().all(|source| source.rest == Rest::Nothing && source.buffered.is_empty())
     }
 
     /// Takes the page of each [`Source::next_read`], in order.
     pub fn add(&mut self, pages: Vec<Objects>) {
         let is_damaged = pages.iter().any(|page| !page.unreadable.is_empty());
         for (source, page) in self.sources.iter_mut().filter(|source| source.next_read().is_some()).zip(pages) {
-            // A source that skips partitions will read a damaged page again.
-            if source.skipped.is_empty() {
+            // A shared source will read a damaged page again.
+            if !source.is_shared() {
                 self.unreadable += page.unreadable.len() as u64;
             }
             source.add(page, self.partitions);
         }
-        for source in self.sources.iter_mut().filter(|source| is_damaged && !source.skipped.is_empty()) {
-            *source = Source::new(source.node, source.snapshot, Some(self.position.clone()));
+        let current = partition_of(&self.position);
+        for source in self.sources.iter_mut().filter(|source| is_damaged && source.is_shared()) {
+            let coverage = Coverage::Rewound { was_skipped: source.skips(current) };
+            *source = Source { coverage, ..Source::new(source.node, source.snapshot, Some(beginning_of(current))) };
         }
     }
 
-    /// Removes and groups the buffered copies up to the last key for which no source can have further copies.
-    pub fn take_common(&mut self) -> BTreeMap<Bytes, (Key, Vec<Bytes>)> {
+    /// Removes and groups the buffered copies up to the last key for which no source can have further copies. The
+    /// result is empty while keys are being read again. An error is permanent.
+    pub fn take_common(&mut self) -> Result<Copies, MissedVersion> {
         let ends = self.sources.iter().filter(|source| source.rest != Rest::Nothing);
         let end = ends.filter_map(|source| source.buffered.back()).map(|(stored, ..)| stored.clone()).min();
-        let mut taken = BTreeMap::<Bytes, (Key, Vec<Bytes>)>::new();
+        let (mut taken, mut included, mut skipped) = (Copies::new(), BTreeSet::new(), vec![]);
         for source in &mut self.sources {
             let is_common = |buffered: &mut (Bytes, Key, Bytes)| end.as_ref().is_none_or(|end| buffered.0 <= *end);
             while let Some((stored, key, object)) = source.buffered.pop_front_if(is_common) {
-                taken.entry(stored).or_insert_with(|| (key, vec![])).1.push(object);
+                match source.coverage {
+                    Coverage::Rewound { was_skipped } if stored <= self.position => {
+                        let Ok(object) = Object::decode(&object) else { continue };
+                        match was_skipped {
+                            true => skipped.push((source.node, (stored, object.clock().0))),
+                            false => _ = included.insert((stored, object.clock().0)),
+                        }
+                    }
+                    _ => taken.entry(stored).or_insert_with(|| (key, vec![])).1.push(object),
+                }
             }
+        }
+        let missed = skipped.into_iter().find(|(_, version)| !included.contains(version));
+        self.missed = self.missed.or(missed.map(|(node, _)| MissedVersion { node }));
+        if let Some(missed) = self.missed {
+            return Err(missed);
         }
         if let Some((last, _)) = taken.last_key_value() {
             self.position = last.clone();
         }
-        taken
+        Ok(taken)
     }
+}
+
+pub(super) fn partition_of(stored: &[u8]) -> Partition {
+    Partition(stored.first_chunk().map_or(0, |bytes| u16::from_be_bytes(*bytes)))
 }
 
 fn beginning_of(partition: Partition) -> Bytes {
@@ -167,6 +237,8 @@ mod tests {
         /// Each key with the actor that wrote it.
         keys: BTreeMap<u8, u64>,
         damaged: BTreeSet<u8>,
+        /// Keys that only the Merkle tree still has.
+        lost: BTreeSet<u8>,
         page_keys: usize,
         has_roots: bool,
     }
@@ -192,6 +264,7 @@ mod tests {
             for (stored, (key, object)) in later.take(self.page_keys) {
                 page.next = Some(stored.clone());
                 match self.damaged.contains(&key.name[0]) {
+                    _ if self.lost.contains(&key.name[0]) => {}
                     true => page.unreadable.push(stored),
                     false => page.objects.push((key, object.encode())),
                 }
@@ -201,11 +274,11 @@ mod tests {
     }
 
     /// Returns the backup, and how many records were read for it.
-    fn back_up(nodes: &[Node]) -> (BTreeMap<u8, Object>, usize) {
+    fn back_up(nodes: &[Node]) -> Result<(BTreeMap<u8, Object>, usize), MissedVersion> {
         let mut merger = Merger::new(nodes.iter().map(|_| Source::new(NodeId(1), 1, None)).collect(), PARTITIONS);
         merger.skip_duplicates(&Vec::from_iter(nodes.iter().map(Node::roots)));
         let (mut found, mut read, mut last) = (BTreeMap::new(), 0, Bytes::new());
-        while merger.sources.iter().any(|source| source.rest != Rest::Nothing || !source.buffered.is_empty()) {
+        while !merger.is_finished() {
             let sources = merger.sources.iter().zip(nodes);
             let pages = Vec::from_iter(sources.filter_map(|(source, node)| Some(node.page(source.next_read()?))));
             read += pages.iter().map(|page| page.objects.len()).sum::<usize>();
@@ -213,19 +286,36 @@ mod tests {
                 merger.add(pages);
                 continue;
             }
-            for (stored, (key, copies)) in merger.take_common() {
+            for (stored, (key, copies)) in merger.take_common()? {
                 assert!(stored > std::mem::replace(&mut last, stored.clone()));
                 found.insert(key.name[0], Object::decode(&merged(copies, Conflict::Siblings).unwrap()).unwrap());
             }
         }
-        (found, read)
+        Ok((found, read))
+    }
+
+    fn equal_nodes() -> Vec<Node> {
+        let (keys, (damaged, lost)) = ((0..200).map(|name| (name, 1)).collect(), Default::default());
+        vec![Node { keys, damaged, lost, page_keys: 2, has_roots: true }; 3]
     }
 
     #[test]
     fn equal_snapshots_are_read_once() {
-        let keys = (0..200).map(|name| (name, 1)).collect();
-        let (found, read) = back_up(&vec![Node { keys, damaged: BTreeSet::new(), page_keys: 2, has_roots: true }; 3]);
+        let (found, read) = back_up(&equal_nodes()).unwrap();
         assert!(found.len() == 200 && read <= 210, "{read}");
+    }
+
+    #[test]
+    fn an_unreadable_record_does_not_hide_a_lost_one_before_it() {
+        let records = equal_nodes()[0].records().into_iter().filter(|(stored, _)| partition_of(stored) == Partition(1));
+        let names = Vec::from_iter(records.map(|(_, (key, _))| key.name[0]));
+        // The first node provides this partition.
+        for (losing, keys) in [(0, None), (1, Some(200))] {
+            let mut nodes = equal_nodes();
+            nodes[0].damaged.insert(names[10]);
+            nodes[losing].lost.insert(names[2]);
+            assert_eq!(back_up(&nodes).ok().map(|(found, _)| found.len()), keys);
+        }
     }
 
     proptest! {
@@ -236,7 +326,7 @@ mod tests {
         ) {
             let nodes = Vec::from_iter(nodes.into_iter().map(|(own, damaged, page_keys, release)| {
                 let keys = shared.clone().into_iter().chain(own).collect();
-                Node { keys, damaged, page_keys, has_roots: release > 0 }
+                Node { keys, damaged, lost: BTreeSet::new(), page_keys, has_roots: release > 0 }
             }));
             let mut wanted = BTreeMap::<u8, Object>::new();
             for node in &nodes {
@@ -244,7 +334,7 @@ mod tests {
                     wanted.entry(*name).or_default().merge(&object(*actor), Conflict::Siblings);
                 }
             }
-            prop_assert_eq!(back_up(&nodes).0, wanted);
+            prop_assert_eq!(back_up(&nodes).unwrap().0, wanted);
         }
     }
 }

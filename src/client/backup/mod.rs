@@ -21,7 +21,7 @@ use kv_wire::compat::{BackupCommand, ReportAnswer};
 use kv_wire::report::{BackupAnswer, BackupRequest, Inspect, Inspection, SnapshotReport, SnapshotRoots};
 use tokio::time::{Instant, sleep};
 
-use self::merger::{Merger, Source, merged};
+use self::merger::{Merger, MissedVersion, Source, merged, partition_of};
 use super::answer::FromAnswer;
 use super::{Client, ClientError, Written, dispatch};
 
@@ -225,19 +225,25 @@ impl Backup {
     /// Returns the next page. At the end it releases the snapshots and returns `None`.
     ///
     /// # Errors
-    /// If a node stops answering or has restarted. The backup cannot be resumed.
+    /// If a node stops answering, has restarted or has lost a record. The backup cannot be resumed.
     pub async fn next_page(&mut self) -> Result<Option<Copied>, ClientError> {
-        self.keep().await?;
-        while self.merger.sources.iter().any(|source| source.next_read().is_some()) {
-            self.refill().await?;
-        }
-        let buffered = self.merger.take_common();
-        if buffered.is_empty() {
-            self.release().await;
-            return Ok(None);
-        }
-        let partitions_done = buffered.last_key_value().and_then(|(stored, _)| stored.first_chunk()).copied();
-        let partitions_done = partitions_done.map_or(0, |bytes| u16::from_be_bytes(bytes).into());
+        let (buffered, partitions_done) = loop {
+            self.keep().await?;
+            while self.merger.sources.iter().any(|source| source.next_read().is_some()) {
+                self.refill().await?;
+            }
+            if self.merger.is_finished() {
+                self.release().await;
+                return Ok(None);
+            }
+            let buffered = match self.merger.take_common() {
+                Ok(buffered) => buffered,
+                Err(missed) => return Err(self.start_repair(missed).await),
+            };
+            if let Some(last) = buffered.keys().next_back().map(|stored| partition_of(stored)) {
+                break (buffered, last.0.into());
+            }
+        };
         let ring = self.client.ring();
         let conflict = |key: &Key| {
             let bucket = ring.buckets.iter().find(|(name, _)| name.as_bytes() == &key.bucket[..]);
@@ -264,6 +270,15 @@ impl Backup {
         }
         self.merger.skip_duplicates(&roots);
         Ok(())
+    }
+
+    /// Makes the nodes verify their Merkle trees, so that the next backup reads the replicas that differ.
+    async fn start_repair(&self, MissedVersion { node }: MissedVersion) -> ClientError {
+        let request = |source: &Source| (source.node, BackupCommand::Verify { snapshot: source.snapshot }.encode());
+        self.client.ask_all(self.merger.sources.iter().filter(|source| source.has_roots()).map(request)).await;
+        let reason = "its records differ from those of a replica with the same Merkle root, and both are being \
+                      repaired; start the backup again, and check the nodes' disks";
+        Failure::Unavailable { node, reason: reason.into() }.into()
     }
 
     /// Takes a snapshot of a transactional bucket on the first node that can provide one.

@@ -26,7 +26,7 @@ use kv_storage::{Engine, Ranges, StorageError};
 use kv_wire::compat::{BackupCommand, ReportAnswer};
 use kv_wire::report::{BackupAnswer, BackupRequest, SnapshotReport, SnapshotRoots};
 
-use super::roots::RootCheck;
+use super::roots::{RootCheck, verify_trees};
 use crate::actors::replica::{Budget, KeyCache, Replica, Visited, Walk, page_bytes, put};
 use crate::cluster::view::{RingView, SharedRing};
 use crate::groups::{BackupSource, GroupsHandle};
@@ -245,6 +245,9 @@ impl Handler<Archive> for Archivist {
         let answer = match BackupCommand::decode(archive.0) {
             BackupCommand::Take => return self.take(),
             BackupCommand::Roots { snapshot } => self.find(snapshot).map(|open| open.roots.to_backup_answer()),
+            BackupCommand::Verify { snapshot } => {
+                self.find(snapshot).map(|_| BackupAnswer::Done).inspect(|_| verify_trees(&self.replicas))
+            }
             BackupCommand::Keep { snapshot } => self.find(snapshot).map(|_| BackupAnswer::Done),
             BackupCommand::Release { snapshot } => {
                 self.snapshots.remove(&snapshot);

@@ -53,8 +53,7 @@ impl RootCheck {
         if let Some(next) = next {
             self.sums.lock().expect("no panic while the sums are locked").insert(next.clone(), sum);
         } else if self.roots.0.get(&partition).is_some_and(|root| *root != sum) {
-            // The trees have no roots until they are verified, so the next backup also reads the other replicas.
-            self.replicas.iter().for_each(|replica| replica.do_send(VerifyTrees));
+            verify_trees(&self.replicas);
             return Err(format!(
                 "its records of partition {partition} differ from their Merkle tree and are being repaired; start the \
                  backup again, and check the node's disk"
@@ -62,6 +61,11 @@ impl RootCheck {
         }
         Ok(())
     }
+}
+
+/// The trees have no roots until they are verified, so the next backup also reads the other replicas.
+pub(super) fn verify_trees(replicas: &[Addr<Replica>]) {
+    replicas.iter().for_each(|replica| replica.do_send(VerifyTrees));
 }
 
 async fn read_roots(replicas: &[Addr<Replica>]) -> BTreeMap<Partition, u128> {

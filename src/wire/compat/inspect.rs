@@ -17,8 +17,9 @@ const NO_SNAPSHOT: u64 = u64::MAX;
 /// No stored key starts like this, because its bucket would be empty.
 const BUCKET_PREFIX: &[u8] = b"\xff\xff\0\0";
 
-/// No stored key follows this, so an older node returns an empty page.
+/// No stored key follows these, so an older node returns an empty page.
 const ROOTS_CURSOR: &[u8] = b"\xff\xff\xff\xff";
+const VERIFY_CURSOR: &[u8] = b"\xff\xff\xff\xfe";
 
 /// What an [`Inspect`] asks for.
 #[derive(Clone, PartialEq, Debug)]
@@ -101,6 +102,10 @@ pub enum BackupCommand {
     Roots {
         snapshot: u64,
     },
+    /// Starts checking the node's Merkle trees against its records.
+    Verify {
+        snapshot: u64,
+    },
     /// Reads the first page. `has_buckets` says that the client also reads the transactional buckets.
     Start {
         snapshot: u64,
@@ -131,6 +136,7 @@ impl BackupCommand {
                     BackupCommand::TakeBucket { snapshot, bucket: cursor.slice(BUCKET_PREFIX.len()..) }
                 }
                 Some(cursor) if cursor == ROOTS_CURSOR => BackupCommand::Roots { snapshot },
+                Some(cursor) if cursor == VERIFY_CURSOR => BackupCommand::Verify { snapshot },
                 Some(after) if !after.is_empty() => BackupCommand::Continue { snapshot, strays, after },
                 start => BackupCommand::Start { snapshot, strays, has_buckets: start.is_some() },
             },
@@ -146,6 +152,7 @@ impl BackupCommand {
                 (snapshot, Some([BUCKET_PREFIX, &bucket].concat().into()), false)
             }
             BackupCommand::Roots { snapshot } => (snapshot, Some(Bytes::from_static(ROOTS_CURSOR)), false),
+            BackupCommand::Verify { snapshot } => (snapshot, Some(Bytes::from_static(VERIFY_CURSOR)), false),
             BackupCommand::Start { snapshot, strays, has_buckets } => {
                 (snapshot, Self::first_cursor(has_buckets), strays)
             }
@@ -174,8 +181,9 @@ mod tests {
             let bucket = Bytes::from(name);
             let reads = [None, Some(bucket.clone())].map(|after| BackupRequest::Read { snapshot, after, strays });
             prop_assert_eq!(BackupCommand::decode(take.clone()), BackupCommand::TakeBucket { snapshot, bucket });
-            let roots = BackupCommand::Roots { snapshot };
-            prop_assert_eq!(BackupCommand::decode(roots.clone().encode()), roots);
+            for command in [BackupCommand::Roots { snapshot }, BackupCommand::Verify { snapshot }] {
+                prop_assert_eq!(BackupCommand::decode(command.clone().encode()), command);
+            }
             let (keep, release) = (BackupRequest::Keep { snapshot }, BackupRequest::Release { snapshot });
             for request in reads.into_iter().chain([take, BackupRequest::Take, keep.clone(), release]) {
                 prop_assert_eq!(&BackupCommand::decode(request.clone()).encode(), &request);
