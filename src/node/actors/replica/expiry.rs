@@ -15,7 +15,7 @@ use kv_core::mutant;
 use kv_core::reap::horizon::Horizon;
 use kv_core::reap::queue::{self, Entry};
 use kv_core::version::Summary;
-use kv_core::yielding::{PUT_OFF_MAX, STEP};
+use kv_core::yielding::{PAUSE, PUT_OFF_MAX, STEP};
 use kv_storage::{Engine, Space, StorageError};
 use kv_wire::message::ReplicaError;
 
@@ -29,6 +29,9 @@ use crate::runtime::env::{Moment, now};
 
 /// How often a replica looks for expired values.
 pub(super) const TICK: Duration = Duration::from_millis(500);
+/// A sweep is spread over this part of its tick by longer pauses, so that a request rarely waits for several steps.
+const SPREAD: Duration = Duration::from_millis(400);
+const SPREAD_PAUSE: Duration = Duration::from_millis(15);
 /// Queue entries per engine scan.
 pub(super) const CHUNK: usize = 32;
 /// A step ends once this many partitions need the disk.
@@ -161,6 +164,11 @@ impl Sweep {
             self.until_ms = Some(env.own_wall_ms());
         }
         self.started.is_none()
+    }
+
+    /// The least time until the next step.
+    pub fn pause_min(&self) -> Duration {
+        if self.started.is_some_and(|started| started.elapsed() < SPREAD) { SPREAD_PAUSE } else { PAUSE }
     }
 
     pub fn abandon(&mut self) {

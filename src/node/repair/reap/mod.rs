@@ -166,10 +166,16 @@ impl Reaper {
                 (partition, until_ms.is_some_and(|until_ms| due::is_any(engine, partition, until_ms)))
             }))
         };
-        self.read(ctx, read, |this, checked, ctx| {
+        self.read(ctx, read, move |this, checked, ctx| {
             this.is_checking = false;
-            let view = this.parts.ring.load_full();
-            checked.into_iter().for_each(|(partition, is_queued)| this.consider(&view.ring, partition, is_queued, ctx));
+            // Rounds that start together would also delete their tombstones together, and requests would wait.
+            for (index, (partition, is_queued)) in (0..).zip(checked) {
+                if is_queued {
+                    ctx.run_later(tick * index / due, move |this, ctx| this.consider(partition, true, ctx));
+                } else {
+                    this.consider(partition, false, ctx);
+                }
+            }
         });
     }
 
@@ -245,7 +251,12 @@ impl Reaper {
     }
 
     /// Starts a round if the partition has candidates. `is_queued` says that its queue has some.
-    fn consider(&mut self, ring: &Ring, partition: Partition, is_queued: bool, ctx: &mut Context<Self>) {
+    fn consider(&mut self, partition: Partition, is_queued: bool, ctx: &mut Context<Self>) {
+        if self.rounds.contains_key(&partition) {
+            return;
+        }
+        let view = self.parts.ring.load_full();
+        let ring: &Ring = &view.ring;
         let owners: Vec<StoreId> = ring.owners(partition).map(|owner| owner.store).collect();
         let place = owners.iter().position(|owner| *owner == self.parts.own);
         let until_ms = self.until_ms(place.unwrap_or(0));

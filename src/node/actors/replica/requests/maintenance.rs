@@ -9,7 +9,6 @@ use kv_core::key::Key;
 use kv_core::mutant;
 use kv_core::reap::{ReapAnswer, ReapQuestion};
 use kv_core::version::Clock;
-use kv_core::yielding::PAUSE;
 use kv_wire::list::KeyCount;
 use kv_wire::message::{ReplicaError, ToCoordinator};
 use kv_wire::sizes::BucketSizes;
@@ -151,7 +150,7 @@ impl Replica {
         let mut turn = self.begin_turn(self.parts.store);
         let mut store = Stripper { parts: &self.parts, records: &mut self.records, hints: &mut self.hints };
         if let Some(prefetches) = self.sweep.step(&mut store, &mut turn, until_ms) {
-            let pause = turn.now.elapsed().max(PAUSE);
+            let pause = turn.now.elapsed().max(self.sweep.pause_min());
             self.after_prefetch(prefetches, ctx, move |_, ctx| when_quiet(ctx, pause, now(), Replica::sweep_step));
         }
         self.commit_repair_marks(ctx);
