@@ -152,8 +152,8 @@ async fn commands_that_only_remove_data_work_on_a_nearly_full_disk() {
     nodes.cluster.ids().into_iter().for_each(|id| nodes.cluster.run(id));
     for id in nodes.cluster.ids() {
         let mut redis = until_ok("the node listens", async || Redis::dial(nodes.address(id)).await).await;
-        let is_full = |reply: String| reply.contains("full").then_some(());
-        until("writes are refused", async || is_full(redis.last_reply("KV.QUORUM W 3; SET probe 1").await)).await;
+        let is_full = |reply: String| if reply.contains("full") { Ok(()) } else { Err(reply) };
+        until_ok("writes are refused", async || is_full(redis.last_reply("KV.QUORUM W 3; SET probe 1").await)).await;
         until("all nodes have leases", async || {
             (redis.last_reply("KV.QUORUM R 3 PR 3; LLEN jobs").await == "7").then_some(())
         })

@@ -240,6 +240,8 @@ impl Disk {
             stats,
         };
         if env.has_threads() {
+            // Requests may arrive before the thread's first check has ended.
+            writer.check_space();
             let (sender, receiver) = channel();
             let thread = std::thread::Builder::new()
                 .name("kv-disk".into())
@@ -489,6 +491,10 @@ impl Writer {
         {
             self.failed(error);
         }
+        self.check_space();
+    }
+
+    fn check_space(&self) {
         if let Some(free) = (self.space.0)() {
             self.gate.exhausted.store(free < disk::write_floor(self.space.1), Ordering::Relaxed);
             self.gate.update_free_space(free, self.bytes_wanted());
@@ -497,5 +503,22 @@ impl Writer {
 
     fn bytes_wanted(&self) -> u64 {
         self.engine.bytes_wanted(self.space.1)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use kv_storage::memory::MemoryDisk;
+
+    use super::*;
+
+    #[actix_rt::test]
+    async fn a_full_disk_closes_the_gate_before_the_thread_has_checked_it() {
+        let caller = std::thread::current().id();
+        let free_space = Box::new(move || (std::thread::current().id() == caller).then_some(0));
+        let (env, engine) = (Env::real(1), Arc::new(MemoryDisk::new().open()));
+        let (disk, gate) = Disk::start(&env, engine, &StorageConfig::default(), free_space, Arc::default());
+        assert!(!gate.is_open());
+        disk.finish();
     }
 }
