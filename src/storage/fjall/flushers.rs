@@ -139,7 +139,8 @@ fn is_ahead(store: &Store, tree: Tree, progress: f64) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use super::super::tests::{flush, open};
+    use super::super::memtables::AGE_BYTES_MAX;
+    use super::super::tests::{flush, open, until};
     use super::*;
     use crate::{Batch, Engine, Space};
 
@@ -165,5 +166,26 @@ mod tests {
         drop(engine);
         let engine = open(dir.path());
         assert!((0..500u16).all(|key| engine.get(Space::Objects, &key.to_be_bytes()).unwrap() == value(key, 2)));
+    }
+
+    #[test]
+    fn an_old_memtable_is_flushed_before_the_journals_reach_their_limit() {
+        let dir = tempfile::tempdir().unwrap();
+        let engine = open(dir.path());
+        let write = |space, bytes: u64| {
+            let mut batch = Batch::default();
+            batch.put(space, &b"key"[..], vec![0; bytes as usize]);
+            engine.apply(batch).unwrap();
+        };
+        let hints = || engine.store.view.load().trees[Tree::Hints as usize].clone();
+        write(Space::Hints, 2 * STEP_BYTES);
+        for _ in 0..8 {
+            (0..20).for_each(|_| write(Space::Objects, AGE_BYTES_MAX / 160));
+            assert_eq!(hints().memtables[0].len(), 1);
+            flush(&engine, Tree::Objects);
+        }
+        write(Space::Objects, 1);
+        assert!(hints().memtables[0].is_empty());
+        until("the hints are flushed", || hints().tables.bytes() > 0);
     }
 }

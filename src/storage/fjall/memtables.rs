@@ -15,6 +15,9 @@ use super::view::View;
 
 /// A larger memtable saves little compaction, but lengthens a restart and adds to the memory of a snapshot.
 const TYPICAL_BYTES_MAX: u64 = 60 << 20;
+/// A memtable is also flushed once other keyspaces have flushed this much, because it keeps their journals from being
+/// deleted. That bounds what a restart replays.
+pub(super) const AGE_BYTES_MAX: u64 = 160 << 20;
 
 pub(super) struct MemtableLimits {
     /// For all memtables together.
@@ -24,12 +27,15 @@ pub(super) struct MemtableLimits {
     /// The size for the next flush. A partition's replicas receive the same writes, so with equal sizes they would
     /// flush and compact at the same time, and no quorum could avoid the slow ones.
     next_bytes: AtomicU64,
+    /// For each keyspace, how much the others have flushed since its memtable was first written.
+    age_bytes: [AtomicU64; Tree::ALL.len()],
 }
 
 impl MemtableLimits {
     pub fn new(total_bytes: u64) -> MemtableLimits {
         let typical_bytes = (total_bytes * 2 / 5).min(TYPICAL_BYTES_MAX);
-        MemtableLimits { total_bytes, typical_bytes, next_bytes: draw(typical_bytes).into() }
+        let (next_bytes, age_bytes) = (draw(typical_bytes).into(), Default::default());
+        MemtableLimits { total_bytes, typical_bytes, next_bytes, age_bytes }
     }
 
     /// The keyspace whose memtable the caller must flush now.
@@ -37,10 +43,20 @@ impl MemtableLimits {
         let sizes = Tree::ALL.map(|tree| (tree, memory_bytes(&view.tree(tree).memtables[0])));
         let (largest, bytes) = sizes.into_iter().max_by_key(|(_, bytes)| *bytes)?;
         let total: u64 = sizes.iter().map(|(_, bytes)| bytes).sum();
-        (bytes >= self.next_bytes.load(Relaxed) || total >= self.total_bytes / 2).then(|| {
+        if bytes >= self.next_bytes.load(Relaxed) || total >= self.total_bytes / 2 {
             self.next_bytes.store(draw(self.typical_bytes), Relaxed);
-            largest
-        })
+            return Some(largest);
+        }
+        let old = Tree::ALL.into_iter().find(|tree| self.age_bytes[*tree as usize].load(Relaxed) >= AGE_BYTES_MAX);
+        old.filter(|_| !view.is_flushing())
+    }
+
+    /// Call it with the view from before the memtable of `flushed` was sealed.
+    pub fn on_flush(&self, view: &View, flushed: Tree) {
+        let size = |tree: Tree| view.tree(tree).memtables[0].size();
+        for (tree, age) in Tree::ALL.into_iter().zip(&self.age_bytes) {
+            age.store(if tree == flushed || size(tree) == 0 { 0 } else { age.load(Relaxed) + size(flushed) }, Relaxed);
+        }
     }
 }
 

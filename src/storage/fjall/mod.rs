@@ -105,8 +105,8 @@ const VERSION_FILE: &str = "version";
 /// Locked while a database is open.
 const LOCK_FILE: &str = "lock";
 
-/// Above this total journal size, memtables are flushed to free old journals. It bounds what a restart replays.
-const JOURNALS_BYTES_MAX: u64 = 256 << 20;
+/// Above this total journal size, fjall flushes the old memtables itself, at full speed.
+const JOURNALS_BYTES_MAX: u64 = 2 * memtables::AGE_BYTES_MAX;
 
 pub(crate) const MEMTABLE_BYTES_DEFAULT: u64 = 128 << 20;
 

@@ -80,10 +80,6 @@ fn metered(view: &View) -> impl Iterator<Item = &TreeView> {
     Tree::ALL.into_iter().filter(|tree| *tree != Tree::Hints).map(|tree| view.tree(tree))
 }
 
-fn is_flushing(view: &View) -> bool {
-    view.trees.iter().any(|tree| tree.sealed > 0)
-}
-
 pub(super) struct SpaceReclaimer {
     store: Arc<Store>,
     pacer: CompactionPacer,
@@ -143,7 +139,7 @@ impl SpaceReclaimer {
         let is_short = store.budget.is_short();
         let pause = PAUSE * (1 << if is_short { 0 } else { self.failures.min(DOUBLINGS_MAX) });
         // A second sealed memtable would stop all writes until the running flush has ended.
-        let would_stall = !is_short && is_flushing(&store.view.load());
+        let would_stall = !is_short && store.view.load().is_flushing();
         if would_stall || self.last.is_some_and(|last| last.elapsed() < pause) {
             return;
         }
@@ -166,7 +162,7 @@ impl SpaceReclaimer {
     /// Tells the meter how much flushes and compactions have freed since the last call.
     fn measure(&mut self) {
         let (written, view) = (self.store.meter.read().written, self.store.view.load());
-        if !is_flushing(&view) {
+        if !view.is_flushing() {
             let size = metered(&view).map(|tree| tree.tables.bytes() + tree.memtables[0].size()).sum();
             let (size_before, written_before) = std::mem::replace(&mut self.measured, (size, written));
             self.store.meter.on_freed((size_before + written - written_before).saturating_sub(size));
@@ -177,7 +173,7 @@ impl SpaceReclaimer {
         let store = &self.store;
         let is_compacting = store.database.active_compactions() + store.compactions.load(Relaxed) > 0;
         // While a snapshot is open, as during a backup, the old tables could not be deleted anyway.
-        if is_flushing(&store.view.load()) || is_compacting || store.has_snapshots() {
+        if store.view.load().is_flushing() || is_compacting || store.has_snapshots() {
             return;
         }
         let is_done = Tree::ALL.map(|tree| self.compact_tree(tree, written_per_s));

@@ -156,6 +156,7 @@ impl Writer<'_> {
         let (store, space) = (self.store, self.store.space(tree));
         let rotate = || space.rotate_memtable().map_err(|error| store.write_failed(error));
         store.flushers.seal(space, tree, rotate)?;
+        store.memtables.on_flush(&store.view.load(), tree);
         self.publish(Tree::ALL.map(|other| other == tree), None);
         Ok(())
     }

@@ -44,6 +44,10 @@ impl View {
         self.trees.iter().map(|tree| tree.memory_bytes()).sum()
     }
 
+    pub fn is_flushing(&self) -> bool {
+        self.trees.iter().any(|tree| tree.sealed > 0)
+    }
+
     /// The most level-0 runs that any keyspace has, once its sealed memtables are flushed.
     pub fn young_runs(&self) -> usize {
         self.trees.iter().map(|tree| tree.tables.young_runs + tree.sealed).max().unwrap_or(0)
