@@ -146,6 +146,9 @@ pub enum Mutant {
     /// A leader answers reads without confirming its leadership.
     #[cfg(feature = "mutants")]
     ReadByDeposedLeader,
+    /// A follower accepts an unconfirmed read from the leader of an earlier term.
+    #[cfg(feature = "mutants")]
+    ConfirmDeposedLeader,
     /// A checkpoint includes changes that are not committed.
     #[cfg(feature = "mutants")]
     CheckpointAheadOfLog,

@@ -18,7 +18,7 @@ use crate::message::{Heartbeat, Leading, Message, RaftMessage, ReplicaStatus, Re
 use crate::raft::Replica;
 use crate::raft::types::ReplicaId;
 use crate::router::Router;
-use crate::state::{Header, Job, Language, RedisSteps, Request, Settings};
+use crate::state::{Header, Job, Language, Mode, RedisSteps, Request, Settings};
 
 const LEADER_TIMEOUT: Duration = HEARTBEAT_INTERVAL.saturating_mul(3);
 
@@ -171,7 +171,13 @@ impl Group {
     }
 
     pub(crate) fn execute(&self, route: Route, origin: StoreId, request: Request, channel: Channel) {
-        let requester = Requester { channel, wants_holders: request.language == Language::Native };
+        // An origin that cannot confirm the leadership sends the request again.
+        let may_confirm = matches!(channel, Channel::Remote(_))
+            && request.attempt.retry == 0
+            && request.mode == Mode::Run
+            && request.language != Language::Poll;
+        let wants_holders = request.language == Language::Native;
+        let requester = Requester { channel, wants_holders, confirming_origin: may_confirm.then_some(origin) };
         match &lock(&self.local).leader {
             Some((leader, _)) if leader.route == route => leader.submit(Job { origin, request, requester }),
             _ => requester.respond(Response::NotLeader),

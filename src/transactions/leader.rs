@@ -4,6 +4,7 @@ mod confirmation;
 mod prefetch;
 mod publishing;
 
+use std::cell::LazyCell;
 use std::pin::pin;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -44,6 +45,8 @@ pub enum Channel {
 pub struct Requester {
     pub channel: Channel,
     pub wants_holders: bool,
+    /// The origin, if it may get [`Response::Unconfirmed`].
+    pub confirming_origin: Option<StoreId>,
 }
 
 impl Requester {
@@ -151,7 +154,10 @@ impl Leader {
             }
             executor.damage.take().into_iter().for_each(|reason| replica.storage.report_damage(reason));
             if in_flight.is_none() {
-                let (batch, finished) = executor.seal();
+                let (batch, mut finished) = executor.seal();
+                if batch.is_none() && !finished.is_empty() {
+                    release_unconfirmed(&replica, &confirmer, &mut finished);
+                }
                 if batch.is_some() || !finished.is_empty() {
                     let commit = commit(replica.clone(), publisher.clone(), confirmer.clone(), batch, finished);
                     in_flight = Some(spawn_local(commit));
@@ -210,17 +216,38 @@ async fn commit(
     true
 }
 
+/// Of the outcomes of a batch without changes, releases those whose origins can confirm the leadership.
+fn release_unconfirmed(replica: &Replica, confirmer: &Confirmer, finished: &mut Vec<Finished<Requester>>) {
+    let index = replica.machine.applied().index().unwrap_or(0);
+    let holders = LazyCell::new(|| find_holders(replica, index));
+    let followers = LazyCell::new(|| confirmer.sufficient_followers(replica));
+    for next in std::mem::take(finished) {
+        let origin = next.requester.as_ref().and_then(|requester| requester.confirming_origin);
+        let origin = origin.filter(|_| next.messages.is_empty() && next.replicas == 0);
+        match (origin.and_then(|origin| followers.iter().find(|id| id.store == origin)), next) {
+            (Some(follower), Finished { requester: Some(requester), outcome, .. }) => {
+                let holders = if requester.wants_holders { holders.clone() } else { vec![] };
+                let executed = Executed { outcome, index, receivers: vec![], holders };
+                requester.respond(Response::Unconfirmed(*follower, executed));
+            }
+            (_, next) => finished.push(next),
+        }
+    }
+}
+
+/// The voters that are known to have the entry at `index`.
+fn find_holders(replica: &Replica, index: u64) -> Vec<StoreId> {
+    replica.membership().voter_ids().filter(|id| replica.matched(*id) >= Some(index)).map(|id| id.store).collect()
+}
+
 fn release(replica: &Arc<Replica>, publisher: &GroupPublisher, index: u64, finished: Vec<Finished<Requester>>) {
-    let (receivers, mut published, mut holders, mut waiting) = (publisher.publish(&finished), 0, None, vec![]);
-    let find_holders = || {
-        let voters = Vec::from_iter(replica.membership().voter_ids());
-        Vec::from_iter(voters.into_iter().filter(|id| replica.matched(*id) >= Some(index)).map(|id| id.store))
-    };
+    let (receivers, mut published, mut waiting) = (publisher.publish(&finished), 0, vec![]);
+    let holders = LazyCell::new(|| find_holders(replica, index));
     for Finished { requester, outcome, messages, replicas } in finished {
         let earlier = published;
         published += messages.len();
         let Some(requester) = requester else { continue };
-        let holders = if requester.wants_holders { holders.get_or_insert_with(find_holders).clone() } else { vec![] };
+        let holders = if requester.wants_holders { holders.clone() } else { vec![] };
         let mut executed = Executed { outcome, index, receivers: vec![], holders };
         if messages.is_empty() && replicas == 0 {
             requester.respond(Response::Executed(executed));

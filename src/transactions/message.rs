@@ -28,7 +28,7 @@ pub enum Envelope {
 
 #[derive(Serialize, Deserialize)]
 pub enum Message {
-    /// Answered by `Executed` or `NotLeader`. Without an answer, the request may or may not take effect.
+    /// Answered by `Executed`, `Unconfirmed` or `NotLeader`. Without an answer, the request may or may not take effect.
     Execute(Route, Request),
     /// Answered by `Status`. From the leader, it is also the heartbeat.
     Status(Option<Heartbeat>),
@@ -68,6 +68,9 @@ pub enum Response {
     Voted(Box<VoteResponse<ReplicaId>>),
     Installed(Vote),
     Done,
+    /// The outcome of a request that changed nothing. It is valid if this replica of the receiver still follows the
+    /// leader, because the two are a majority. Since version 6.
+    Unconfirmed(ReplicaId, Executed),
 }
 
 impl Response {

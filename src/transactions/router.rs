@@ -8,6 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::{Either, OptionFuture};
 use kv_core::id::{NodeId, StoreId};
+use kv_core::mutant;
 use kv_core::quorum::size::{read_sizes, write_sizes};
 use kv_core::request::{Failure, Kind, Options};
 use kv_node::runtime::env::{Moment, now};
@@ -19,6 +20,7 @@ use crate::group::Group;
 use crate::host::lock;
 use crate::leader::Channel;
 use crate::message::{Executed, Message, Response, Route};
+use crate::raft::types::ReplicaId;
 use crate::state::native::Step;
 use crate::state::strings::Strings;
 use crate::state::{Abort, Attempt, Mode, Outcome, Request, read_committed};
@@ -246,7 +248,8 @@ impl Group {
             tokio::select! {
                 biased;
                 Some(response) = response => match response {
-                    Some(Response::Executed(executed)) => {
+                    Some(Response::Unconfirmed(follower, _)) if !self.confirms(follower, route) => {}
+                    Some(Response::Executed(executed) | Response::Unconfirmed(_, executed)) => {
                         router.responses.fetch_add(1, Ordering::Relaxed);
                         router.index.fetch_max(executed.index, Ordering::Relaxed);
                         return Ok(executed);
@@ -273,6 +276,12 @@ impl Group {
                 served_at = now();
             }
         }
+    }
+
+    /// See [`Response::Unconfirmed`].
+    fn confirms(&self, follower: ReplicaId, route: Route) -> bool {
+        let own = self.replica().filter(|own| (own.generation, own.id) == (route.generation, follower));
+        own.is_some_and(|own| own.is_in_term(route.term) || mutant!(ConfirmDeposedLeader))
     }
 
     /// Sends the request at once.

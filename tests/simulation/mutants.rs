@@ -105,6 +105,7 @@ const RECORDED: &[(Mutant, &[u64])] = &[
     (Mutant::ApplyOnWrongBase, &[2, 3, 7, 11]),
     (Mutant::RunForwardedTwice, &[0, 3, 4, 5, 6]),
     (Mutant::ReadByDeposedLeader, &[1, 3, 4, 5, 7]),
+    (Mutant::ConfirmDeposedLeader, &[0]),
     (Mutant::CheckpointAheadOfLog, &[2, 4, 6, 9, 10]),
     (Mutant::ConfirmUsersUnsaved, &[1]),
 ];
@@ -147,6 +148,9 @@ fn plan(mutant: Mutant, seed: u64) -> Plan {
     }
     if mutant == Mutant::IgnoreMessageGap {
         return Plan::transaction_messages(seed);
+    }
+    if mutant == Mutant::ConfirmDeposedLeader {
+        return Plan::deposed_leaders(seed);
     }
     if TRANSACTIONS.contains(&mutant) {
         return Plan::transaction_failovers(seed);

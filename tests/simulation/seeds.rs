@@ -121,6 +121,12 @@ fn seeds_pass_with_transaction_failovers() {
     pass(Plan::transaction_failovers, "seeds_pass_with_transaction_failovers");
 }
 
+/// A follower returns no stale read from a leader that has been replaced.
+#[test]
+fn seeds_pass_with_deposed_leaders() {
+    pass(Plan::deposed_leaders, "seeds_pass_with_deposed_leaders");
+}
+
 /// A subscriber gets every message of a transactional bucket or is disconnected.
 #[test]
 fn seeds_pass_with_transaction_messages() {

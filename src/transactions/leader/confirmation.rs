@@ -1,13 +1,15 @@
 //! Confirms that a leader still leads, before it answers reads.
 //!
 //! openraft asks every voter. A majority is enough, so this asks the followers that were the fastest last time, and the
-//! others only if those are late. That halves the messages of a read in a group of three.
+//! others only if those are late. That halves the messages of a read in a group of three. In such a group, a follower
+//! that has forwarded a read confirms the term itself when the reply arrives, which saves the round trip.
 
 use std::cell::RefCell;
 use std::time::Duration;
 
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
+use kv_node::redis::Feature;
 use kv_node::runtime::env::now;
 use openraft::raft::AppendEntriesRequest;
 use tokio::time::sleep;
@@ -36,6 +38,19 @@ pub(super) struct Confirmer {
 impl Confirmer {
     pub fn new(term: u64) -> Confirmer {
         Confirmer { term, last: RefCell::default() }
+    }
+
+    /// The followers that each form a majority with the leader. Empty unless the leader is still in this term.
+    pub fn sufficient_followers(&self, replica: &Replica) -> Vec<ReplicaId> {
+        if !replica.is_in_term(self.term) || !replica.storage.host.node().redis.gate.allows(Feature::Version6) {
+            return vec![];
+        }
+        match &replica.machine.membership().membership().get_joint_config()[..] {
+            [voters] if voters.len() <= 3 && voters.contains(&replica.id) => {
+                voters.iter().copied().filter(|id| *id != replica.id).collect()
+            }
+            _ => vec![],
+        }
     }
 
     /// Whether a majority was still in this term at some time after the call.

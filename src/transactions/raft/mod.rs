@@ -16,6 +16,7 @@ use std::collections::{BTreeSet, VecDeque};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
 use openraft::{Raft, ServerState, SnapshotPolicy};
 use tokio::time::{sleep, timeout};
 
@@ -91,6 +92,15 @@ impl Replica {
         (metrics.state == ServerState::Leader).then_some(metrics.current_term)
     }
 
+    /// Whether this replica has accepted the leader of `term`, and has voted in no later term.
+    pub fn is_in_term(&self, term: u64) -> bool {
+        let vote = self.log.vote();
+        vote.is_committed()
+            && vote.leader_id.term == term
+            && !self.storage.is_closed()
+            && self.storage.host.is_current(self.generation)
+    }
+
     /// The latest membership in the log, which may not be committed.
     pub fn membership(&self) -> Arc<Membership> {
         self.raft.metrics().borrow().membership_config.clone()
@@ -140,6 +150,12 @@ impl Replica {
         let response = match message {
             // Raft would queue these without a limit.
             _ if self.storage.is_stalled() => return None,
+            // A confirmation of the leader's term changes nothing, so it need not wait for Raft's task.
+            RaftMessage::Append(AppendEntriesRequest { vote, prev_log_id: None, entries, leader_commit: None })
+                if entries.is_empty() && self.is_in_term(vote.leader_id.term) =>
+            {
+                Response::Appended(AppendEntriesResponse::Success)
+            }
             RaftMessage::Append(request) => {
                 if !request.entries.is_empty() {
                     self.machine.make_room().await.ok()?;

@@ -21,7 +21,7 @@
 //! | [`locked_once`] | P8 | two clients never hold a lock at once | |
 //! | [`linearizable`] | P10 | the Redis operations on each key have a serial order that respects real time and pipeline order | SetBypassesQueue, SkipWriteBack, HedgeToFallback, StandInSkipsClaim, ContinueFencedClaim, AnswerFromCache, SkipStrictRewrite, ForgetBallotCeiling, IgnoreTimeLimits, ForgetUnknownWrites, IgnoreOtherWrites, EditAgain, JudgeByTheRead |
 //! | [`redis_availability`] | P10 | every Redis operation succeeds in a healthy cluster, and a share of them under faults | StopWithoutHandover |
-//! | [`strict_serializability`] | P11 | in a transactional bucket, transactions are atomic, run at most once and have a serial order that respects real time; replicas show committed states and converge | ReplyBeforeCommit, ApplyOnWrongBase, RunForwardedTwice, ReadByDeposedLeader, CheckpointAheadOfLog |
+//! | [`strict_serializability`] | P11 | in a transactional bucket, transactions are atomic, run at most once and have a serial order that respects real time; replicas show committed states and converge | ReplyBeforeCommit, ApplyOnWrongBase, RunForwardedTwice, ReadByDeposedLeader, ConfirmDeposedLeader, CheckpointAheadOfLog |
 //! | [`complete_pages`] | P1 | a store has all pages of its collections and no others, after every restart and at the end | PatchWrongBase |
 //! | [`lost_elements`] | P1, P10 | a strict read of a collection returns each acknowledged element that no command may have removed; a move never loses its element | DropMovedElement |
 //! | [`extra_elements`] | P2, P10 | no element is a phantom, returns after its removal or reaches two consumers, except after a move of unknown outcome | |

@@ -64,6 +64,8 @@ pub enum Kind {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum LeaderFault {
     Isolate,
+    /// Like `Isolate`, but the link to the next leader returns later than the others.
+    IsolateFromSuccessor,
     DropOutgoing,
     DropIncoming,
     PowerLoss,

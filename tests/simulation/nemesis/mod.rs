@@ -64,6 +64,8 @@ pub struct Bursts {
 enum Ending {
     Restart(Vec<usize>),
     Repair(Vec<(String, String)>),
+    /// Repairs the links, except that to the transactional bucket's leader.
+    RepairFollowers(Vec<(String, String)>),
     Release(Vec<(String, String)>),
     /// Turns a slow link into a partition.
     Silence(String, String),
@@ -235,6 +237,12 @@ impl Nemesis {
             }
             Ending::Restart(nodes) => nodes.into_iter().for_each(|node| cluster.restart(sim, node)),
             Ending::Repair(cut) => cut.iter().for_each(|(a, b)| sim.repair(a.as_str(), b.as_str())),
+            Ending::RepairFollowers(cut) => {
+                let leader = self.bucket_leader.map(|node| &cluster.nodes[node].machine.name);
+                let (later, now) = cut.into_iter().partition(|(_, peer)| Some(peer) == leader);
+                self.end(sim, cluster, Ending::Repair(now));
+                return Some(Ending::Repair(later));
+            }
             Ending::Release(held) => held.iter().for_each(|(a, b)| sim.release(a.as_str(), b.as_str())),
             Ending::HealthyDisk(node) => cluster.nodes[node].machine.slow_disk(1),
             Ending::RepairDisk(node) => self.reboot(sim, cluster, node, Fault::Crash),

@@ -199,6 +199,10 @@ impl Nemesis {
         let leader = peers.remove(node);
         let links: Vec<_> = match fault {
             LeaderFault::Isolate => return Some(self.cut(sim, vec![leader], peers)),
+            LeaderFault::IsolateFromSuccessor => {
+                peers.iter().for_each(|peer| sim.partition(leader.as_str(), peer.as_str()));
+                return Some(Ending::RepairFollowers(peers.into_iter().map(|peer| (leader.clone(), peer)).collect()));
+            }
             LeaderFault::DropOutgoing => peers.into_iter().map(|peer| (leader.clone(), peer)).collect(),
             LeaderFault::DropIncoming => peers.into_iter().map(|peer| (peer, leader.clone())).collect(),
             LeaderFault::PowerLoss => {

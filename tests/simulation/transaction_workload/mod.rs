@@ -5,6 +5,7 @@
 //! every node must accept a write, and its replica must converge.
 
 mod connection;
+mod deposed_leaders;
 mod generator;
 mod plans;
 mod request;
@@ -49,8 +50,16 @@ pub struct Settings {
     pub writers_avoid_leader: bool,
     /// Whether all nodes restart when the faults end. That tests recovery, but hides a group that is stuck.
     pub ends_with_restart: bool,
-    /// Whether each node has a publisher and a subscriber in place of its readers.
-    pub has_channel: bool,
+    pub clients: Clients,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Clients {
+    Readers,
+    /// Each node has a publisher and a subscriber in place of its readers.
+    Channel,
+    /// The only client is that of [`deposed_leaders`].
+    DeposedLeaders,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -104,6 +113,12 @@ impl Workload {
 
     /// Runs the connections of one client host to the end of the workload.
     pub async fn run_host(self: Rc<Self>, host: u32) {
+        if self.settings.clients == Clients::DeposedLeaders {
+            if host == 0 {
+                self.read_from_deposed_leaders().await;
+            }
+            return;
+        }
         let ids = 0..self.nodes * ROLES.len() as u32;
         let ids = ids.filter(|id| id % CLIENTS == host && self.part.has(&format!("client{host}")));
         let tasks: Vec<_> = ids.map(|id| tokio::task::spawn_local(self.clone().run_connection(id))).collect();
@@ -115,8 +130,8 @@ impl Workload {
     async fn run_connection(self: Rc<Self>, id: u32) {
         let mut rng = StdRng::seed_from_u64(self.seed ^ ((u64::from(id) + 1) << 40));
         let role = match ROLES[id as usize % ROLES.len()] {
-            Role::Reader if self.settings.has_channel => Role::Publisher,
-            Role::ReplicaReader if self.settings.has_channel => Role::Subscriber,
+            Role::Reader if self.settings.clients == Clients::Channel => Role::Publisher,
+            Role::ReplicaReader if self.settings.clients == Clients::Channel => Role::Subscriber,
             role => role,
         };
         let connect = |node| Connection::new(ClientId(id), node, role == Role::ReplicaReader, self.recorder.clone());

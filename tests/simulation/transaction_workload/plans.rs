@@ -5,7 +5,7 @@ use std::time::Duration;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
-use super::Settings;
+use super::{Clients, Settings};
 use crate::history::Fault;
 use crate::nemesis::{Bursts, Kind, LeaderFault};
 use crate::operator::Deed;
@@ -52,15 +52,26 @@ impl Plan {
             read_pause_max: Duration::from_millis(300),
             writers_avoid_leader: false,
             ends_with_restart: rng.random_ratio(1, 4),
-            has_channel: false,
+            clients: Clients::Readers,
         });
+        plan
+    }
+
+    /// A replaced leader reaches a follower again before it reaches its successor.
+    pub fn deposed_leaders(seed: u64) -> Plan {
+        let mut plan = Plan::transaction_failovers(seed);
+        plan.transactions = plan.transactions.map(|settings| Settings { clients: Clients::DeposedLeaders, ..settings });
+        plan.temper.faults = vec![Kind::BucketLeader(LeaderFault::IsolateFromSuccessor)];
+        (plan.temper.fault_min, plan.temper.fault_max) = (Duration::from_secs(4), Duration::from_secs(5));
+        plan.temper.bursts = Some(Bursts { size: 1, calm: Duration::from_secs(3) });
+        (plan.skew_max_ms, plan.habits.duration) = (0, Duration::from_secs(40));
         plan
     }
 
     /// Scripts publish messages while the leader fails repeatedly.
     pub fn transaction_messages(seed: u64) -> Plan {
         let mut plan = Plan::transaction_failovers(seed);
-        plan.transactions = plan.transactions.map(|settings| Settings { has_channel: true, ..settings });
+        plan.transactions = plan.transactions.map(|settings| Settings { clients: Clients::Channel, ..settings });
         (plan.habits.duration, plan.habits.pause_max) = (Duration::from_secs(12), Duration::from_millis(60));
         plan
     }
@@ -79,8 +90,12 @@ impl Plan {
         plan.habits.pause_max = Duration::from_millis(if writers_avoid_leader { 400 } else { 100 });
         plan.habits.characters = &[];
         let read_pause_max = Duration::from_millis(100);
-        plan.transactions =
-            Some(Settings { read_pause_max, writers_avoid_leader, ends_with_restart: false, has_channel: false });
+        plan.transactions = Some(Settings {
+            read_pause_max,
+            writers_avoid_leader,
+            ends_with_restart: false,
+            clients: Clients::Readers,
+        });
         plan
     }
 }
