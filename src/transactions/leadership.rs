@@ -266,7 +266,16 @@ impl Leadership {
         let bytes = (host.node().config.node.storage.records_bytes() as usize)
             .checked_div(caches)
             .filter(|_| machine.header().version > 0);
-        machine.layers.lock().resize_cache(bytes.unwrap_or(0));
+        self.set_cache_bytes(bytes.unwrap_or(0));
+    }
+
+    fn set_cache_bytes(&self, bytes: usize) {
+        let Some(removed) = self.replica.machine.layers.lock().resize_cache(bytes) else { return };
+        if self.group.host.node().env.has_threads()
+            && let Ok(runtime) = tokio::runtime::Handle::try_current()
+        {
+            runtime.spawn_blocking(move || drop(removed));
+        }
     }
 
     fn describe(&self, situation: &Situation, is_serving: bool) -> Leading {
@@ -350,7 +359,7 @@ impl Drop for Leadership {
     fn drop(&mut self) {
         self.group.set_leader(None);
         // The uncommitted layers are dropped with the next batch or term, because a script may still be using them.
-        self.replica.machine.layers.lock().resize_cache(0);
+        self.set_cache_bytes(0);
     }
 }
 

@@ -130,8 +130,9 @@ impl Layers {
         self.committed.memory()
     }
 
-    pub fn resize_cache(&mut self, bytes_max: usize) {
-        self.cache.resize(bytes_max);
+    /// Returns the entries that a lower limit has removed, which may take long to drop.
+    pub fn resize_cache(&mut self, bytes_max: usize) -> Option<impl Send + use<>> {
+        self.cache.resize(bytes_max)
     }
 
     /// The replica must have applied an entry of `term`.
