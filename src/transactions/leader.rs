@@ -169,6 +169,7 @@ impl Leader {
             drop(turn);
             let wait_ms =
                 due_ms.map(|due| due.saturating_sub(input.now_ms).clamp(EXPIRY_INTERVAL_MS.0, EXPIRY_INTERVAL_MS.1));
+            let awaits_commit = needs_thread && in_flight.is_some();
             tokio::select! {
                 biased;
                 Some(committed) = OptionFuture::from(in_flight.as_mut()) => match committed {
@@ -178,7 +179,7 @@ impl Leader {
                 Some(job) = prefetcher.next() => executor.push(job),
                 Some(job) = jobs.recv() => prefetcher.push(job, &mut executor, &replica),
                 _ = is_serving.changed() => {}
-                () = tokio::task::yield_now(), if has_work && !needs_thread => {}
+                () = tokio::task::yield_now(), if has_work && !awaits_commit => {}
                 Some(()) = OptionFuture::from(wait_ms.map(|ms| sleep(Duration::from_millis(ms)))) => {}
             }
         }

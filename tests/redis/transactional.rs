@@ -5,7 +5,7 @@ use std::process::Command;
 
 use crate::redis::{Redis, encode};
 use crate::servers::{GATEWAY, Nodes};
-use crate::wait::until;
+use crate::wait::{SOON, until, within};
 
 #[tokio::test]
 async fn a_transactional_bucket_keeps_its_promises() {
@@ -110,4 +110,20 @@ async fn watches_and_blocked_clients_survive_a_failover(nodes: &mut Nodes, redis
     changed.expect("MULTI; DEL present; EXEC", "nil").await;
     blocked.expect_next("job").await;
     redis.expect("KV.QUORUM W 3; SET present 2", "-UNKNOWN").await;
+}
+
+#[tokio::test]
+async fn a_slow_script_behind_a_forwarded_read_runs_without_another_request() {
+    const SLOW: &str = "EVAL \"for i=1,1e7 do end return redis.call('get','a')\" 0";
+    let nodes = Nodes::start_transactional(&[0]).await;
+    let follower = nodes.healthy_leader(0).await % 3 + 1;
+    let (mut a, mut b, mut c) = tokio::join!(nodes.connect(follower), nodes.connect(follower), nodes.connect(follower));
+    a.expect("SET a 1", "OK").await;
+    // An internal request wakes the leader every ten seconds, so only many such waits exceed the timeout.
+    let rounds = async {
+        for _ in 0..15 {
+            tokio::join!(a.expect(SLOW, "1"), b.expect("GET a", "1"), c.expect(SLOW, "1"));
+        }
+    };
+    within(SOON, "the scripts end", rounds).await;
 }
