@@ -121,7 +121,7 @@ impl TableReader {
             BlockType::Index => self.metadata.index_block_compression,
             _ => CompressionType::None,
         };
-        let file = self.file()?;
+        let file = self.file(mode)?;
         let block = match mode {
             ReadMode::Blocking => Block::from_file(&file, handle, compression)?,
             ReadMode::NonBlocking => {
@@ -131,13 +131,32 @@ impl TableReader {
         if block.header.block_type == kind { Ok(block) } else { Err(Error::InvalidHeader("block of another type")) }
     }
 
-    fn file(&self) -> io::Result<Arc<File>> {
-        if let Some(file) = self.files.as_ref().and_then(|files| files.access_for_table(&self.id)) {
+    /// Scans and blocking reads share fjall's descriptor. Event loops get one without readahead, which the kernel would
+    /// start whenever a missing page follows a cached one. Fjall caches it as that of a blob file: KV has none.
+    fn file(&self, mode: ReadMode) -> io::Result<Arc<File>> {
+        let cached = self.files.as_ref().and_then(|files| match mode {
+            ReadMode::Blocking => files.access_for_table(&self.id),
+            ReadMode::NonBlocking => files.access_for_blob_file(&self.id),
+        });
+        if let Some(file) = cached {
             return Ok(file);
         }
         let file = Arc::new(File::open(&*self.path)?);
-        self.files.iter().for_each(|files| files.insert_for_table(self.id, file.clone()));
+        #[cfg(target_os = "linux")]
+        if mode == ReadMode::NonBlocking {
+            let _ = rustix::fs::fadvise(&*file, 0, None, rustix::fs::Advice::Random);
+        }
+        self.files.iter().for_each(|files| match mode {
+            ReadMode::Blocking => files.insert_for_table(self.id, file.clone()),
+            ReadMode::NonBlocking => files.insert_for_blob_file(self.id, file.clone()),
+        });
         Ok(file)
+    }
+}
+
+impl Drop for TableReader {
+    fn drop(&mut self) {
+        self.files.iter().for_each(|files| files.remove_for_blob_file(&self.id));
     }
 }
 
@@ -209,7 +228,17 @@ mod tests {
         (0..=u8::MAX).for_each(|key| batch.put(Space::Objects, vec![key], vec![key; 5000]));
         engine.apply(batch).unwrap();
         flush(&engine, Tree::Objects);
-        let file = engine.store.view.load().tree(Tree::Objects).tables.iter().next().unwrap().file().unwrap();
+        let file = engine
+            .store
+            .view
+            .load()
+            .tree(Tree::Objects)
+            .tables
+            .iter()
+            .next()
+            .unwrap()
+            .file(ReadMode::Blocking)
+            .unwrap();
         // A fast disk may complete a read before the system call that has started it returns.
         let is_refused = |key: &u8| {
             rustix::fs::fadvise(&*file, 0, None, rustix::fs::Advice::DontNeed).unwrap();
@@ -220,5 +249,32 @@ mod tests {
         let value = Some(vec![key; 5000].into());
         assert_eq!(engine.get(Space::Objects, &[key]).unwrap(), value);
         assert_eq!(engine.try_get(Space::Objects, &[key]), Some(value));
+    }
+
+    #[cfg(target_os = "linux")]
+    #[test]
+    fn a_nonblocking_read_starts_no_readahead_and_leaves_no_descriptor() {
+        use lsm_tree::table::BlockOffset;
+        use nix::sys::resource::{UsageWho, getrusage};
+
+        let dir = tempfile::tempdir().unwrap();
+        let database = Database::builder(dir.path()).open().unwrap();
+        let space = database.keyspace("objects", KeyspaceCreateOptions::default).unwrap();
+        space.insert("key", vec![1; 4 << 20]).unwrap();
+        space.rotate_memtable_and_wait().unwrap();
+        let view = TreeView::capture(&space, None);
+        let file = view.tables.iter().next().unwrap().file(ReadMode::NonBlocking).unwrap();
+        rustix::fs::fadvise(&*file, 0, None, rustix::fs::Advice::DontNeed).unwrap();
+        let read = |offset| {
+            let bytes_read = || getrusage(UsageWho::RUSAGE_THREAD).unwrap().block_reads() * 512;
+            let before = bytes_read();
+            read_from_page_cache(&file, BlockHandle::new(BlockOffset(offset), 64 << 10));
+            bytes_read() - before
+        };
+        // The first call may also read this test's code from the disk.
+        read(2 << 20);
+        assert!(read(0) <= 64 << 10);
+        drop(view);
+        assert_eq!(Arc::strong_count(&file), 1);
     }
 }
