@@ -16,6 +16,7 @@ use super::load::Load;
 use super::migration::{Migration, Progress};
 use super::numbered::Numbered;
 use super::pacing::CompactionPacer;
+use super::preload::preload_new_tables;
 use super::reclaim::SpaceReclaimer;
 use super::store::Store;
 use super::tables_folder;
@@ -32,13 +33,14 @@ const SLOW_SHARE: f64 = 0.1;
 /// Deleted files are freed urgently unless the spare space is this many times their size.
 const SPARE_FACTOR: u64 = 8;
 const ROOM_CHECK: Duration = Duration::from_secs(1);
+const PRELOAD_CHECK: Duration = Duration::from_millis(500);
 /// After each step, a migration pauses this many times as long.
 const MIGRATION_PAUSES: u32 = 4;
 
 /// Dropping this stops and joins the threads, which hold handles on the database.
 pub(super) struct Maintenance {
     pacer: CompactionPacer,
-    _threads: [Repeating; 2],
+    _threads: [Repeating; 3],
     _flushers: Flushers,
     _compactors: Compactors,
 }
@@ -58,12 +60,23 @@ impl Maintenance {
             if progress == Progress::Moved { (took * MIGRATION_PAUSES).min(ROOM_CHECK) } else { ROOM_CHECK }
         };
         let rewriting = Repeating::start("kv-reclaim", || rewrite)?;
+        let (preloaded, preload_pacer) = (store.clone(), pacer.clone());
+        let preload = move || {
+            preload_new_tables(&preloaded, &preload_pacer);
+            PRELOAD_CHECK
+        };
+        let preloading = Repeating::start("kv-preload", || preload)?;
         let mut poller = Poller::new(store.clone(), pacer.clone(), compactors.requests.clone());
         let polling = Repeating::start("kv-maintenance", || {
             let mut views = ViewCollector::default();
             move || poller.poll(&mut views)
         })?;
-        Ok(Maintenance { pacer, _threads: [polling, rewriting], _flushers: flushers, _compactors: compactors })
+        Ok(Maintenance {
+            pacer,
+            _threads: [polling, rewriting, preloading],
+            _flushers: flushers,
+            _compactors: compactors,
+        })
     }
 }
 

@@ -14,6 +14,7 @@
 //! - A failed batch may still reach the journal from fjall's buffer on close, so its outcome is unknown.
 //! - Reads wait for flushes and compactions, and may see part of a batch. They use a `view.rs` instead.
 //! - A read cannot be limited to what is in memory. One through `table_reader.rs` can.
+//! - The partitions of filters and indexes are read one by one, on their first use. `preload.rs` reads them earlier.
 //! - Writes run at full speed until they stop, and that stall may never end. `throttle.rs` slows them earlier, and
 //!   `compactors.rs` keeps compacting.
 //! - A keyspace's limits are fixed at its creation. `layout.rs` turns them off, and `memtables.rs` has the real ones.
@@ -52,6 +53,7 @@ mod memtables;
 mod migration;
 mod numbered;
 mod pacing;
+mod preload;
 mod read_stats;
 mod reclaim;
 mod reserve;

@@ -7,8 +7,8 @@ use std::borrow::Cow;
 use std::fs::File;
 use std::io;
 use std::ops::Deref;
-use std::sync::atomic::AtomicU32;
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicU32};
 use std::sync::{Arc, OnceLock};
 
 use ::fjall::{AbstractTree, Keyspace, SeqNo};
@@ -41,6 +41,7 @@ pub(super) struct TableReader {
     filter_index: OnceLock<IndexBlock>,
     data_index: OnceLock<IndexBlock>,
     loads: AtomicU32,
+    pub is_preloaded: AtomicBool,
 }
 
 impl Deref for TableReader {
@@ -54,14 +55,35 @@ impl Deref for TableReader {
 impl TableReader {
     pub fn new(space: &Keyspace, table: Table) -> TableReader {
         let (id, files) = ((space.tree.id(), table.id()).into(), space.tree.tree_config().descriptor_table.clone());
-        let (filter_index, data_index, loads) = Default::default();
-        TableReader { table, id, files, filter_index, data_index, loads }
+        let (filter_index, data_index, loads, is_preloaded) = Default::default();
+        TableReader { table, id, files, filter_index, data_index, loads, is_preloaded }
     }
 
     /// The memory of the filters and indexes that are not in the block cache.
     pub fn pinned_bytes(&self) -> u64 {
         let own = [&self.filter_index, &self.data_index].map(|index| index.get().map_or(0, |index| index.inner.size()));
         (self.pinned_filter_size() + self.pinned_block_index_size() + own.iter().sum::<usize>()) as u64
+    }
+
+    /// The size of the filter and of the index, where they are partitioned.
+    pub fn partition_bytes(&self) -> u64 {
+        let regions = [self.regions.filter_tli.and(self.regions.filter), self.regions.index];
+        regions.into_iter().flatten().map(|region| u64::from(region.size())).sum()
+    }
+
+    /// Reads those partitions into the block cache, while `may_continue` allows another.
+    pub fn preload(&self, mut may_continue: impl FnMut() -> bool) -> Result<()> {
+        let tops = [
+            (&self.filter_index, self.regions.filter_tli, BlockType::Filter),
+            (&self.data_index, self.regions.index.and(Some(self.regions.tli)), BlockType::Index),
+        ];
+        for (cell, top, kind) in tops {
+            let Some(top) = top else { continue };
+            for entry in self.pinned(cell, top, ReadMode::Blocking)?.iter().take_while(|_| may_continue()) {
+                self.load(BlockHandle::new(entry.offset, entry.size), kind, ReadMode::Blocking)?;
+            }
+        }
+        Ok(())
     }
 
     /// The newest version of the key, whose Bloom filter hash is `hash`.
