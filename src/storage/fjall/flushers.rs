@@ -24,6 +24,12 @@ pub(super) const THREADS: usize = 2;
 const STEP_BYTES: u64 = 160 << 10;
 /// A flush should end before the next memtable is this full.
 const FILLED_MAX: f64 = 0.4;
+/// A flush that is too late for that still pauses if it would let the memtable grow by at most this much more.
+const LATE_GROWTH: f64 = 0.15;
+/// A flush does not pause at this [pressure](throttle::pressure), or if the next memtable is this full.
+const URGENT: f64 = 0.75;
+/// The schedule is renewed after this fraction of the entries.
+const SCHEDULE_PROGRESS: f64 = 1.0 / 32.0;
 
 struct Request {
     tree: Tree,
@@ -109,6 +115,7 @@ fn flush(store: &Store, pacer: &CompactionPacer, tree: Tree, memtable: &Memtable
     // Otherwise a power loss could keep the part of a batch that is in this table, and lose the rest.
     store.database.persist(PersistMode::SyncData)?;
     let (mut step_bytes, mut last, count) = (0, None::<Slice>, memtable.len() as f64);
+    let mut schedule = Schedule::default();
     let paced = memtable.iter().enumerate().filter_map(|(index, entry)| {
         let key = &entry.key.user_key;
         if last.replace(key.clone()).as_ref() == Some(key) {
@@ -117,7 +124,7 @@ fn flush(store: &Store, pacer: &CompactionPacer, tree: Tree, memtable: &Memtable
         step_bytes += (key.len() + entry.value.len()) as u64;
         if step_bytes >= STEP_BYTES {
             step_bytes = 0;
-            if is_ahead(store, tree, index as f64 / count) {
+            if may_pause(store, tree, &mut schedule, index as f64 / count) {
                 pacer.pause();
             }
         }
@@ -130,11 +137,30 @@ fn flush(store: &Store, pacer: &CompactionPacer, tree: Tree, memtable: &Memtable
     Ok(())
 }
 
-/// Whether a flush that has written this fraction of its entries can pause.
-fn is_ahead(store: &Store, tree: Tree, progress: f64) -> bool {
+/// `progress` is the fraction of the entries that the flush has written.
+fn may_pause(store: &Store, tree: Tree, schedule: &mut Schedule, progress: f64) -> bool {
     let view = store.view.load();
     let filled = memory_bytes(&view.tree(tree).memtables[0]) as f64 / store.memtables.typical_bytes as f64;
-    progress * FILLED_MAX >= filled && throttle::pressure(&view, &store.memtables) == 0.0
+    schedule.is_ahead(progress, filled) && filled.max(throttle::pressure(&view, &store.memtables)) < URGENT
+}
+
+/// A recent progress of a flush, and how full the next memtable was then. Measuring from there spreads the delay from
+/// a burst of writes over the rest of the flush.
+#[derive(Default)]
+struct Schedule {
+    progress: f64,
+    filled: f64,
+}
+
+impl Schedule {
+    fn is_ahead(&mut self, progress: f64, filled: f64) -> bool {
+        let growth_max = ((FILLED_MAX - self.filled) / (1.0 - self.progress)).max(LATE_GROWTH);
+        let is_ahead = filled - self.filled <= (progress - self.progress) * growth_max;
+        if progress - self.progress >= SCHEDULE_PROGRESS {
+            *self = Schedule { progress, filled };
+        }
+        is_ahead
+    }
 }
 
 #[cfg(test)]
@@ -143,6 +169,27 @@ mod tests {
     use super::super::tests::{flush, open, until};
     use super::*;
     use crate::{Batch, Engine, Space};
+
+    /// Models a flush of 300 steps. Returns the most steps without a pause, and how full the next memtable gets.
+    fn model(mut filled: f64, growth_per_pause: f64) -> (u32, f64) {
+        let (mut schedule, mut steps, mut steps_max) = (Schedule::default(), 0, 0);
+        for step in 1..300 {
+            steps += 1;
+            steps_max = steps_max.max(steps);
+            if schedule.is_ahead(f64::from(step) / 300.0, filled) {
+                (steps, filled) = (0, filled + growth_per_pause);
+            }
+        }
+        (steps_max, filled)
+    }
+
+    #[test]
+    fn a_flush_keeps_up_with_the_writes_in_short_bursts() {
+        for (burst, growth, filled_max) in [(0.0, 0.004, 0.42), (0.2, 0.0004, 0.4), (0.5, 0.0004, 0.65)] {
+            let (steps, filled) = model(burst, growth);
+            assert!(steps <= 11 && filled <= filled_max, "after {burst}: {steps} steps, {filled} full");
+        }
+    }
 
     #[test]
     fn a_flusher_writes_the_newest_version_of_each_key() {
