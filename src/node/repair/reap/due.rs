@@ -9,11 +9,9 @@ use kv_core::reap::{Candidate, queue};
 use kv_core::version::Record;
 use kv_storage::{Engine, ScanPage, Space, StorageError};
 
-/// Records per storage scan while their size is unknown. The engine reads whole records, however large.
-const CHUNK: usize = 8;
-/// The most records per storage scan. Each scan has a fixed cost of several records.
-const CHUNK_MAX: usize = 64;
-/// Bytes per search step. The last chunk may exceed it.
+/// A storage scan has a fixed cost, so it counts as at least this many keys.
+const SCAN_KEYS_MIN: usize = 8;
+/// Bytes per search step. The last record may exceed it.
 const BYTES_MAX: usize = 128 << 10;
 /// Candidates remembered per partition. A later pass finds the rest.
 const PRUNABLE_MAX: usize = 4096;
@@ -105,8 +103,8 @@ impl Search {
         *self = Search { prunable: std::mem::take(&mut self.prunable), ..step };
     }
 
-    /// Scans up to `keys` more keys of the `owned` partitions; a small partition counts as a full chunk. At the end of
-    /// a pass, returns the number of entries in the largest context.
+    /// Scans up to `keys` more keys of the `owned` partitions. At the end of a pass, returns the number of entries in
+    /// the largest context.
     pub fn look(
         &mut self,
         engine: &dyn Engine,
@@ -122,20 +120,17 @@ impl Search {
                 return Ok(Some(std::mem::take(&mut self.entries_most)));
             }
             let partition = Partition(self.partition as u16);
-            let (mut found, left) = (vec![], BYTES_MAX - bytes);
-            let chunk = bytes.checked_div(seen).map_or(CHUNK, |mean| (left / mean.max(1)).clamp(CHUNK, CHUNK_MAX));
+            let (mut page, limits) = (ScanPage::default(), (keys - seen, BYTES_MAX - bytes));
             if owned(partition) {
-                found = engine.scan(Space::Objects, &partition.0.to_be_bytes(), self.after.as_deref(), chunk)?;
-                seen += found.len().max(CHUNK);
+                page = engine.scan_bytes(Space::Objects, &partition.0.to_be_bytes(), self.after.as_deref(), limits)?;
+                seen += page.entries.len().max(SCAN_KEYS_MIN);
             }
-            for (stored, record) in &found {
-                bytes += record.len();
+            for (stored, record) in &page.entries {
+                bytes += stored.len() + record.len();
                 self.see(partition, stored, record, criteria);
             }
-            match found.last() {
-                Some((last, _)) if found.len() == chunk => self.after = Some(last.clone()),
-                _ => (self.after, self.partition) = (None, self.partition + 1),
-            }
+            self.partition += u32::from(page.next.is_none());
+            self.after = page.next;
         }
         Ok(None)
     }
