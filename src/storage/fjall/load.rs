@@ -11,7 +11,7 @@ use lsm_tree::MemtableId;
 
 use super::layout::Tree;
 use super::store::Store;
-use super::throttle::YOUNG_RUNS_MAX;
+use super::throttle::YOUNG_RUNS_HIGH;
 use super::view::View;
 
 /// While the engine serves requests, compactions run for at least this share of the time per core, up to a limit.
@@ -21,7 +21,7 @@ const SHARE_IDLE: f64 = 0.5;
 /// An engine is idle if it has taken this long for this many reads and batches.
 const IDLE_TIME: Duration = Duration::from_secs(1);
 const IDLE_OPERATIONS: u64 = 50;
-/// Compactions do not pause if the current writes would reach the limit of the backlog within this time.
+/// Compactions do not pause if the current writes would reach [`YOUNG_RUNS_HIGH`] within this time.
 const HORIZON: Duration = Duration::from_secs(60);
 /// The time over which the rate of writes is averaged.
 const RATE_WINDOW: Duration = Duration::from_millis(100);
@@ -109,7 +109,7 @@ impl Load {
     /// The share that the most urgent keyspace needs.
     pub fn compaction_share(&self, store: &Store, view: &View) -> f64 {
         let shares = self.writes.iter().zip(&view.trees).map(|(rate, tree)| {
-            let runs_left = YOUNG_RUNS_MAX.saturating_sub(tree.tables.young_runs + tree.sealed);
+            let runs_left = YOUNG_RUNS_HIGH.saturating_sub(tree.tables.young_runs + tree.sealed);
             share(rate.bytes_per_s, runs_left as u64 * store.memtables.typical_bytes)
         });
         shares.fold(self.share_min(), f64::max)
@@ -123,7 +123,7 @@ impl Load {
     }
 }
 
-/// `room_bytes` is how much can be written before the backlog stops the writes. The square keeps the share low during
+/// `room_bytes` is how much can be written before the backlog is too high. The square keeps the share low during
 /// a short burst, such as a checkpoint.
 fn share(bytes_per_s: f64, room_bytes: u64) -> f64 {
     if room_bytes == 0 { 1.0 } else { (bytes_per_s * HORIZON.as_secs_f64() / room_bytes as f64).min(1.0).powi(2) }

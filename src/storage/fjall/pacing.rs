@@ -21,7 +21,7 @@ use ::fjall::compaction::filter::{CompactionFilter, CompactionFilterResult, Cont
 use super::load::SHARE_BUSY_MAX;
 use super::major::MajorCompaction;
 use super::space_budget::SpaceBudget;
-use super::throttle::YOUNG_RUNS_MAX;
+use super::throttle::YOUNG_RUNS_HIGH;
 
 /// How long a compaction runs between two pauses.
 const STEP: Duration = Duration::from_millis(1);
@@ -31,7 +31,7 @@ const PATIENCE: Duration = Duration::from_secs(2);
 /// How long a shutdown waits for a compaction that can be aborted.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 /// A major compaction, which keeps others from merging level 0, is aborted at this many runs.
-const YOUNG_RUNS_ABORT: usize = YOUNG_RUNS_MAX * 2 / 3;
+const YOUNG_RUNS_ABORT: usize = YOUNG_RUNS_HIGH * 2 / 3;
 
 thread_local! {
     static IS_ABORTABLE: Cell<bool> = const { Cell::new(false) };

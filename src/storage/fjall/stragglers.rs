@@ -8,6 +8,7 @@ use bytes::Bytes;
 
 use super::layout::{Layout, Tree};
 use super::store::Store;
+use super::throttle::YOUNG_RUNS_MAX;
 use crate::StorageError;
 
 /// More journals than this exist only if one is held back.
@@ -19,7 +20,8 @@ pub(super) fn release_journals(store: &Store) -> Result<(), StorageError> {
     let writer = store.writer();
     let view = store.view.load_full();
     for tree in Tree::ALL.into_iter().filter(|tree| view.layout != Layout::Shared || !Tree::ADDED.contains(tree)) {
-        if view.tree(tree).memory_bytes() == 0 && matches!(view.newest().get_in(tree, UNUSED_KEY), Ok(None)) {
+        let is_idle = view.tree(tree).memory_bytes() == 0 && view.tree(tree).tables.young_runs < YOUNG_RUNS_MAX;
+        if is_idle && matches!(view.newest().get_in(tree, UNUSED_KEY), Ok(None)) {
             writer.commit(std::iter::once((tree, Bytes::from_static(UNUSED_KEY), None)))?;
             writer.flush(tree)?;
         }

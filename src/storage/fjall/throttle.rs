@@ -18,8 +18,10 @@ use crate::StorageError;
 
 /// Throttling begins at this many level-0 runs, all of which a read must search.
 const YOUNG_RUNS_THROTTLED: usize = 12;
+/// Compactions aim to stay below this many. From here on, writes fail if the disk has no space for a compaction.
+pub(super) const YOUNG_RUNS_HIGH: usize = 20;
 /// Writes stop at this many. Fjall stalls at 30.
-pub(super) const YOUNG_RUNS_MAX: usize = 20;
+pub(super) const YOUNG_RUNS_MAX: usize = 26;
 /// Writes stop at this many full memtables in a keyspace. Fjall stalls at 4, and an admitted batch adds at most two.
 const SEALED_MEMTABLES_MAX: usize = 2;
 /// At that limit, the active memtable may still grow to this size, at which fjall seals none. To delete a journal,
@@ -43,21 +45,22 @@ impl Throttle {
         let (mut debt, mut has_waited) = (lock(&self.debt), false);
         loop {
             store.check()?;
-            let pressure = pressure_on_batch(&store.view.load(), &store.memtables, bytes);
+            let backlog = Backlog::measure(&store.view.load(), &store.memtables, bytes);
+            let pressure = backlog.pressure();
             if pressure == 0.0 {
                 *debt = None;
                 return Ok(());
             }
-            let (now, rate) = (Instant::now(), allowed_bytes_per_s(pressure, &store.memtables));
+            if (pressure >= 1.0 || backlog.runs >= YOUNG_RUNS_HIGH as f64) && store.budget.bytes_for_merges() == 0 {
+                return Err(StorageError::DiskFull { path: store.path.clone(), bytes_free: store.budget.bytes_free() });
+            }
+            let (now, rate) = (Instant::now(), backlog.allowed_bytes_per_s(&store.memtables));
             let ahead = debt.map_or(0.0, |(ahead, at)| (ahead - rate * (now - at).as_secs_f64()).max(0.0));
             if pressure < 1.0 && ahead <= BURST_BYTES {
                 *debt = Some((ahead + bytes as f64, now));
                 return Ok(());
             }
             *debt = Some((ahead, now));
-            if pressure >= 1.0 && store.budget.bytes_for_merges() == 0 {
-                return Err(StorageError::DiskFull { path: store.path.clone(), bytes_free: store.budget.bytes_free() });
-            }
             self.batches.fetch_add(u64::from(!std::mem::replace(&mut has_waited, true)), Relaxed);
             self.pauses.fetch_add(1, Relaxed);
             thread::sleep(POLL);
@@ -78,33 +81,55 @@ impl Throttle {
 
 /// The backlog of flushes and compactions: 0 until throttling begins, and 1 when writes stop.
 pub(super) fn pressure(view: &View, limits: &MemtableLimits) -> f64 {
-    pressure_on_batch(view, limits, GRACE_BYTES)
+    Backlog::measure(view, limits, GRACE_BYTES).pressure()
 }
 
-fn pressure_on_batch(view: &View, limits: &MemtableLimits, batch_bytes: u64) -> f64 {
-    let between = |value: f64, from: f64, to: f64| ((value - from) / (to - from)).clamp(0.0, 1.0);
-    let (mut pressure, mut is_flushing) = (0.0f64, false);
-    for tree in view.trees.iter().filter(|tree| tree.sealed > 0 || tree.tables.young_runs >= YOUNG_RUNS_THROTTLED) {
-        // Only a flush or compaction can lower the pressure, so an active memtable never counts as a whole one.
-        let filled = (memory_bytes(&tree.memtables[0]) as f64 / limits.typical_bytes as f64).min(0.95);
-        let (memtables, memtables_max) = (tree.sealed as f64 + filled, SEALED_MEMTABLES_MAX as f64);
-        let runs = tree.tables.young_runs as f64 + memtables;
-        pressure = pressure.max(between(runs, YOUNG_RUNS_THROTTLED as f64, YOUNG_RUNS_MAX as f64));
-        if tree.sealed != SEALED_MEMTABLES_MAX || memory_bytes(&tree.memtables[0]) + batch_bytes >= GRACE_BYTES {
-            pressure = pressure.max(between(memtables, memtables_max - 0.5, memtables_max));
+struct Backlog {
+    /// The most level-0 runs in a keyspace, including its memtables. Only counted where they may matter.
+    runs: f64,
+    flush_pressure: f64,
+}
+
+fn between(value: f64, from: f64, to: f64) -> f64 {
+    ((value - from) / (to - from)).clamp(0.0, 1.0)
+}
+
+impl Backlog {
+    fn measure(view: &View, limits: &MemtableLimits, batch_bytes: u64) -> Backlog {
+        let (mut runs, mut pressure, mut is_flushing) = (0.0f64, 0.0f64, false);
+        for tree in view.trees.iter().filter(|tree| tree.sealed > 0 || tree.tables.young_runs >= YOUNG_RUNS_THROTTLED) {
+            let active_bytes = memory_bytes(&tree.memtables[0]);
+            // Only a flush or compaction can lower the pressure, so an active memtable never counts as a whole one.
+            let filled = (active_bytes as f64 / limits.typical_bytes as f64).min(0.95);
+            let (memtables, memtables_max) = (tree.sealed as f64 + filled, SEALED_MEMTABLES_MAX as f64);
+            runs = runs.max(tree.tables.young_runs as f64 + memtables);
+            if tree.sealed != SEALED_MEMTABLES_MAX || active_bytes + batch_bytes >= GRACE_BYTES {
+                pressure = pressure.max(between(memtables, memtables_max - 0.5, memtables_max));
+            }
+            is_flushing |= tree.sealed > 0;
         }
-        is_flushing |= tree.sealed > 0;
+        if is_flushing {
+            pressure = pressure.max(between(view.memtable_bytes() as f64 / limits.total_bytes as f64, 0.75, 1.0));
+        }
+        Backlog { runs, flush_pressure: pressure }
     }
-    match is_flushing {
-        true => pressure.max(between(view.memtable_bytes() as f64 / limits.total_bytes as f64, 0.75, 1.0)),
-        false => pressure,
-    }
-}
 
-/// At half the pressure, filling a memtable takes two seconds.
-fn allowed_bytes_per_s(pressure: f64, limits: &MemtableLimits) -> f64 {
-    const FLOOR: f64 = 1.0 / 32.0;
-    limits.typical_bytes as f64 / 2.0 * ((1.0 - pressure) / pressure).max(FLOOR)
+    fn compaction_pressure(&self) -> f64 {
+        between(self.runs, YOUNG_RUNS_THROTTLED as f64, YOUNG_RUNS_MAX as f64)
+    }
+
+    fn pressure(&self) -> f64 {
+        self.flush_pressure.max(self.compaction_pressure())
+    }
+
+    /// A flush ends within seconds. A compaction can take minutes and removes its runs only at its end, so the rate
+    /// falls exponentially with the runs, to a memtable in 512 seconds.
+    fn allowed_bytes_per_s(&self, limits: &MemtableLimits) -> f64 {
+        let (flush, compaction) = (self.flush_pressure, self.compaction_pressure());
+        let for_flushes = ((1.0 - flush) / flush / 2.0).max(1.0 / 64.0);
+        let for_compactions = (-7.0 * compaction).exp2() / compaction / 4.0;
+        limits.typical_bytes as f64 * for_flushes.min(for_compactions)
+    }
 }
 
 #[cfg(test)]
@@ -128,16 +153,30 @@ mod tests {
             engine.apply(batch).unwrap();
             assert!(space.rotate_memtable().unwrap());
             store.refresh();
-            let pressure = |bytes| pressure_on_batch(&store.view.load(), &store.memtables, bytes);
+            let pressure = |bytes| Backlog::measure(&store.view.load(), &store.memtables, bytes).pressure();
             assert_eq!([1000, GRACE_BYTES].map(pressure), expected);
         }
         assert_eq!(store.throttle.batches(), 0);
     }
 
     #[test]
+    fn writes_continue_through_a_compaction_of_five_minutes() {
+        // Small records take more memory than their batch has bytes.
+        const MEMORY_PER_BYTE: f64 = 2.5;
+        let limits = MemtableLimits::new(128 << 20);
+        let mut backlog = Backlog { runs: 16.0, flush_pressure: 0.0 };
+        for second in 0..300 {
+            let rate = backlog.allowed_bytes_per_s(&limits);
+            assert!(backlog.pressure() < 1.0 && rate > 100e3, "{rate} bytes per second after {second} s");
+            backlog.runs += rate * MEMORY_PER_BYTE / limits.typical_bytes as f64;
+        }
+    }
+
+    #[test]
     fn the_rate_falls_without_a_step_and_stays_positive() {
         let limits = MemtableLimits::new(128 << 20);
-        let rates = Vec::from_iter((10..=100).map(|percent| allowed_bytes_per_s(f64::from(percent) / 100.0, &limits)));
+        let backlogs = (10..=100).map(|percent| Backlog { runs: 0.0, flush_pressure: f64::from(percent) / 100.0 });
+        let rates = Vec::from_iter(backlogs.map(|backlog| backlog.allowed_bytes_per_s(&limits)));
         assert!(rates.windows(2).all(|pair| pair[1] <= pair[0] && pair[1] > pair[0] * 0.7), "{rates:?}");
         assert!(rates[0] > 200e6 && rates[90] > 500e3, "{rates:?}");
     }
