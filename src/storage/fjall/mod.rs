@@ -14,6 +14,7 @@
 //! - A failed batch may still reach the journal from fjall's buffer on close, so its outcome is unknown.
 //! - Reads wait for flushes and compactions, and may see part of a batch. They use a `view.rs` instead.
 //! - A read cannot be limited to what is in memory. One through `table_reader.rs` can.
+//! - A scan fills the block cache. One through `table_scan.rs` does not.
 //! - The partitions of filters and indexes are read one by one, on their first use. `preload.rs` reads them earlier.
 //! - Writes run at full speed until they stop, and that stall may never end. `throttle.rs` slows them earlier, and
 //!   `compactors.rs` keeps compacting.
@@ -65,6 +66,7 @@ mod stragglers;
 mod strays;
 mod syncs;
 mod table_reader;
+mod table_scan;
 mod throttle;
 mod tree_view;
 mod view;

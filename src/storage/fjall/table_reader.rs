@@ -17,7 +17,6 @@ use lsm_tree::table::filter::block::FilterBlock;
 use lsm_tree::table::{Block, BlockHandle, DataBlock, IndexBlock};
 use lsm_tree::{CompressionType, DescriptorTable, Error, GlobalTableId, InternalValue, Result, Table};
 
-/// One in this many data blocks from the page cache enters the block cache, so mostly the popular ones do.
 const ADMISSION_INTERVAL: u32 = 8;
 /// A larger block has little besides one large record, which the caller caches itself.
 const ADMITTED_BYTES_MAX: usize = 8 << 10;
@@ -27,6 +26,17 @@ pub(super) enum ReadMode {
     Blocking,
     /// Fails with [`would_block`] unless the blocks are in memory.
     NonBlocking,
+}
+
+/// Whether a block that is read enters the block cache.
+#[derive(Clone, Copy)]
+pub(super) enum Admission {
+    Always,
+    /// One in [`ADMISSION_INTERVAL`] does, so mostly the popular ones do.
+    Sampled {
+        bytes_max: usize,
+    },
+    Never,
 }
 
 pub(super) fn would_block() -> Error {
@@ -91,16 +101,27 @@ impl TableReader {
         if !self.may_contain(key, hash, mode)? {
             return Ok(None);
         }
+        let index = self.index_after(key, SeqNo::MAX, mode)?;
+        let Some(handle) = index.and_then(|index| search(&index, key, SeqNo::MAX)) else { return Ok(None) };
+        let admission = match mode {
+            ReadMode::Blocking => Admission::Always,
+            ReadMode::NonBlocking => Admission::Sampled { bytes_max: ADMITTED_BYTES_MAX },
+        };
+        Ok(self.data_block(handle, mode, admission)?.point_read(key, SeqNo::MAX))
+    }
+
+    /// The part of the index that lists the first block to end after this version of the key.
+    pub fn index_after(&self, key: &[u8], seqno: SeqNo, mode: ReadMode) -> Result<Option<Cow<'_, IndexBlock>>> {
+        let load = |handle| Ok(Cow::Owned(IndexBlock::new(self.load(handle, BlockType::Index, mode)?)));
         let top = match self.data_index.get().is_some() || self.pinned_block_index_size() > 0 {
             true => Cow::Borrowed(self.pinned(&self.data_index, self.regions.tli, mode)?),
-            false => Cow::Owned(IndexBlock::new(self.load(self.regions.tli, BlockType::Index, mode)?)),
+            false => load(self.regions.tli)?,
         };
-        let mut handle = search(&top, key);
-        if let Some(partition) = handle.filter(|_| self.regions.index.is_some()) {
-            handle = search(&IndexBlock::new(self.load(partition, BlockType::Index, mode)?), key);
-        }
-        let Some(handle) = handle else { return Ok(None) };
-        Ok(DataBlock::new(self.load(handle, BlockType::Data, mode)?).point_read(key, SeqNo::MAX))
+        if self.regions.index.is_some() { search(&top, key, seqno).map(load).transpose() } else { Ok(Some(top)) }
+    }
+
+    pub fn data_block(&self, handle: BlockHandle, mode: ReadMode, admission: Admission) -> Result<DataBlock> {
+        self.load_with(handle, BlockType::Data, mode, admission).map(DataBlock::new)
     }
 
     fn may_contain(&self, key: &[u8], hash: u64, mode: ReadMode) -> Result<bool> {
@@ -108,7 +129,7 @@ impl TableReader {
             return filter.maybe_contains_hash(hash);
         }
         let handle = match self.regions.filter_tli {
-            Some(index) => search(self.pinned(&self.filter_index, index, mode)?, key),
+            Some(index) => search(self.pinned(&self.filter_index, index, mode)?, key, SeqNo::MAX),
             None => self.regions.filter,
         };
         let Some(handle) = handle else { return Ok(true) };
@@ -122,16 +143,24 @@ impl TableReader {
         }
     }
 
-    /// Reads a block through the block cache.
     fn load(&self, handle: BlockHandle, kind: BlockType, mode: ReadMode) -> Result<Block> {
+        self.load_with(handle, kind, mode, Admission::Always)
+    }
+
+    /// Reads a block through the block cache.
+    fn load_with(&self, handle: BlockHandle, kind: BlockType, mode: ReadMode, admission: Admission) -> Result<Block> {
         if let Some(block) = self.cache.get_block(self.id, handle.offset()) {
             return Ok(block);
         }
         let block = self.read(handle, kind, mode)?;
-        if kind != BlockType::Data
-            || mode == ReadMode::Blocking
-            || block.size() <= ADMITTED_BYTES_MAX && self.loads.fetch_add(1, Relaxed).is_multiple_of(ADMISSION_INTERVAL)
-        {
+        let is_admitted = match admission {
+            Admission::Always => true,
+            Admission::Sampled { bytes_max } => {
+                block.size() <= bytes_max && self.loads.fetch_add(1, Relaxed).is_multiple_of(ADMISSION_INTERVAL)
+            }
+            Admission::Never => false,
+        };
+        if is_admitted {
             self.cache.insert_block(self.id, handle.offset(), block.clone());
         }
         Ok(block)
@@ -182,10 +211,10 @@ impl Drop for TableReader {
     }
 }
 
-/// The first block that does not end before `key`. It has the key's newest version, if there is one.
-fn search(index: &IndexBlock, key: &[u8]) -> Option<BlockHandle> {
+/// The first block that ends after this version of the key. With `SeqNo::MAX`, it has the key's newest version, if any.
+fn search(index: &IndexBlock, key: &[u8], seqno: SeqNo) -> Option<BlockHandle> {
     let mut entries = index.iter();
-    entries.seek(key, SeqNo::MAX).then(|| entries.next())?.map(|entry| BlockHandle::new(entry.offset, entry.size))
+    entries.seek(key, seqno).then(|| entries.next())?.map(|entry| BlockHandle::new(entry.offset, entry.size))
 }
 
 /// `None` if a part of the block is not cached, in which case the kernel starts reading it, or if the file system
@@ -205,17 +234,36 @@ fn read_from_page_cache(_: &File, _: BlockHandle) -> Option<Vec<u8>> {
 
 #[cfg(test)]
 mod tests {
+    use std::ops::Bound::{Excluded, Included, Unbounded};
+
     use ::fjall::config::PinningPolicy;
     use ::fjall::{Database, KeyspaceCreateOptions};
 
     use super::super::layout::{self, Tree};
+    use super::super::table_scan::{SliceRange, TableScan};
     use super::super::tests::{flush, open};
     use super::super::tree_view::TreeView;
     use super::*;
     use crate::{Batch, Engine, Space};
 
+    fn check_scans(table: &TableReader) {
+        let key = |key: u32| ::fjall::Slice::from(key.to_be_bytes());
+        let parts = |entry: Result<InternalValue>| entry.map(|it| (it.is_tombstone(), it.key, it.value)).unwrap();
+        let check = |range: SliceRange| {
+            assert!(
+                TableScan::new(table, range.clone()).map(parts).eq(table.range(range.clone()).map(parts)),
+                "{range:?}"
+            );
+        };
+        check((Unbounded, Unbounded));
+        for start in (0..5).chain(640..760).chain((760..15_990).step_by(97)).chain(15_990..16_002) {
+            check((Included(key(start)), Excluded(key(start + 50))));
+            check((Excluded(key(start)), Included(key(start + 50))));
+        }
+    }
+
     #[test]
-    fn lookups_agree_with_fjall_in_every_kind_of_table() {
+    fn lookups_and_scans_agree_with_fjall_in_every_kind_of_table() {
         let dir = tempfile::tempdir().unwrap();
         let database = Database::builder(dir.path()).cache_size(0).open().unwrap();
         let unpinned = || KeyspaceCreateOptions::default().index_block_pinning_policy(PinningPolicy::all(false));
@@ -237,6 +285,7 @@ mod tests {
                     }
                     assert_eq!(view.get(&key, SeqNo::MAX, ReadMode::Blocking).unwrap(), expected);
                 }
+                view.tables.iter().for_each(|table| check_scans(table));
                 space.major_compact().unwrap();
             }
         }

@@ -15,6 +15,7 @@ use lsm_tree::{InternalValue, Memtable, Result, Table};
 
 use super::key_filter::KeyFilter;
 use super::table_reader::{ReadMode, TableReader, would_block};
+use super::table_scan::{SliceRange, TableScan};
 use crate::{KeyRange, ScanPage};
 
 /// A page ends after this many tombstones and replaced versions.
@@ -219,8 +220,6 @@ fn last_key(table: &Table) -> &[u8] {
     table.metadata.key_range.max()
 }
 
-type SliceRange = (Bound<Slice>, Bound<Slice>);
-
 fn memtable_entries(memtable: &Memtable, (start, end): SliceRange, seqno: SeqNo) -> Entries<'_> {
     let position = |key: Slice, seqno| InternalValue::new_tombstone(key, seqno).key;
     // The versions of a key are sorted from the highest sequence number to the lowest.
@@ -247,5 +246,5 @@ fn run_entries<'a>(run: &'a [Arc<TableReader>], range: &SliceRange) -> Option<En
         Bound::Unbounded => true,
     });
     let (tables, range) = (run.get(first..end).filter(|tables| !tables.is_empty())?, range.clone());
-    Some(Box::new(tables.iter().flat_map(move |table| table.range(range.clone()))))
+    Some(Box::new(tables.iter().flat_map(move |table| TableScan::new(table, range.clone()))))
 }

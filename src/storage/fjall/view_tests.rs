@@ -128,3 +128,31 @@ fn random_changes_match_a_map_across_flushes_and_restarts() {
         }
     }
 }
+
+#[test]
+fn a_long_scan_bypasses_the_block_cache() {
+    for value_bytes in [400, 10_000] {
+        let dir = tempfile::tempdir().unwrap();
+        let engine = FjallEngine::open(dir.path(), &Settings::default()).unwrap();
+        let keys = 8 * MIB as usize / value_bytes;
+        write(&engine, Space::Objects, 0..keys as u32, Some(&vec![1; value_bytes]));
+        flush(&engine, Tree::Objects);
+        for source in [&*engine.snapshot().unwrap(), &engine] {
+            let page = |after: Option<&[u8]>| source.scan_page(Space::Objects, b"", after, 64).unwrap();
+            let pages = std::iter::successors(Some(page(None)), |last| Some(page(Some(last.next.as_ref()?))));
+            assert_eq!(pages.map(|page| page.entries.len()).sum::<usize>(), keys);
+        }
+        let cached = engine.usage().block_cache_bytes;
+        assert!(cached < MIB / 2, "{cached} bytes are cached");
+    }
+}
+
+#[test]
+fn the_first_block_of_a_repeated_scan_is_cached() {
+    let dir = tempfile::tempdir().unwrap();
+    let engine = open_separated(dir.path(), 64 * MIB);
+    write(&engine, Space::Objects, 0..10, Some(&[1; 100_000]));
+    flush(&engine, Tree::Objects);
+    (0..20).for_each(|_| assert_eq!(engine.scan(Space::Objects, b"", None, 5).unwrap().len(), 5));
+    assert_eq!(engine.usage().block_cache_bytes / 100_000, 1);
+}

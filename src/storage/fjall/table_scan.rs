@@ -1,0 +1,98 @@
+//! Scans a range of one table.
+//!
+//! Fjall's own iterator caches every block, so a backup or a repair would fill the block cache with blocks that it
+//! reads once. Here, only the first block of a scan may enter the cache. That one is read again by each poll of a
+//! queue, and by each page of a long scan while other tables supply the entries.
+
+use std::ops::Bound;
+
+use ::fjall::{SeqNo, Slice};
+use lsm_tree::table::block::decoder::ParsedItem;
+use lsm_tree::table::data_block::Iter as BlockIter;
+use lsm_tree::table::{BlockHandle, DataBlock, IndexBlock, KeyedBlockHandle};
+use lsm_tree::{InternalValue, Result};
+
+use super::table_reader::{Admission, ReadMode, TableReader};
+
+pub(super) type SliceRange = (Bound<Slice>, Bound<Slice>);
+
+self_cell::self_cell!(
+    struct BlockCursor {
+        owner: DataBlock,
+        #[covariant]
+        dependent: BlockIter,
+    }
+);
+
+/// Yields keys in order, and the versions of a key from the newest.
+pub(super) struct TableScan<'a> {
+    table: &'a TableReader,
+    range: SliceRange,
+    /// The next block is the first that ends after this version of this key.
+    position: (Slice, SeqNo),
+    /// The part of the index that lists `block`.
+    index: Option<IndexBlock>,
+    block: Option<BlockCursor>,
+}
+
+impl TableScan<'_> {
+    pub fn new(table: &TableReader, range: SliceRange) -> TableScan<'_> {
+        let position = match range.0.clone() {
+            Bound::Included(start) => (start, SeqNo::MAX),
+            Bound::Excluded(start) => (start, 0),
+            Bound::Unbounded => (Slice::empty(), SeqNo::MAX),
+        };
+        TableScan { table, range, position, index: None, block: None }
+    }
+
+    fn next_entry(&mut self) -> Result<Option<InternalValue>> {
+        loop {
+            if let Some(cursor) = &mut self.block
+                && let Some(entry) =
+                    cursor.with_dependent_mut(|block, entries| Some(entries.next()?.materialize(block.as_slice())))
+            {
+                let is_in_range = match &self.range.1 {
+                    Bound::Included(end) => entry.key.user_key <= end,
+                    Bound::Excluded(end) => entry.key.user_key < end,
+                    Bound::Unbounded => true,
+                };
+                return Ok(is_in_range.then_some(entry));
+            }
+            let Some(handle) = self.next_handle()? else { return Ok(None) };
+            let is_first = self.block.is_none();
+            let admission = if is_first { Admission::Sampled { bytes_max: usize::MAX } } else { Admission::Never };
+            let at = BlockHandle::new(handle.offset(), handle.size());
+            self.block = Some(BlockCursor::new(self.table.data_block(at, ReadMode::Blocking, admission)?, |block| {
+                let mut entries = block.iter();
+                match &self.range.0 {
+                    Bound::Included(start) if is_first => _ = entries.seek(start),
+                    Bound::Excluded(start) if is_first => _ = entries.seek_exclusive(start),
+                    _ => {}
+                }
+                entries
+            }));
+            self.position = (handle.end_key().clone(), handle.seqno());
+        }
+    }
+
+    fn next_handle(&mut self) -> Result<Option<KeyedBlockHandle>> {
+        let (key, seqno) = (&self.position.0[..], self.position.1);
+        let search = |index: &IndexBlock| {
+            let mut entries = index.iter();
+            entries.seek(key, seqno).then(|| entries.next())?.map(|entry| entry.materialize(index.as_slice()))
+        };
+        if let Some(handle) = self.index.as_ref().and_then(search) {
+            return Ok(Some(handle));
+        }
+        self.index = self.table.index_after(key, seqno, ReadMode::Blocking)?.map(|index| index.into_owned());
+        Ok(self.index.as_ref().and_then(search))
+    }
+}
+
+impl Iterator for TableScan<'_> {
+    type Item = Result<InternalValue>;
+
+    fn next(&mut self) -> Option<Self::Item> {
+        self.next_entry().transpose()
+    }
+}
