@@ -10,8 +10,8 @@ use super::access::Login;
 /// Version 2 adds programs ([`kv_core::request::Change::Run`]) and key counts. Version 3 adds users. Version 4 adds
 /// ordered requests, claims and proposals, collections, pub/sub, requests to the script cache, and relayed connections.
 /// Version 5 adds chunks between nodes, and heartbeat replies to a client whose message is still arriving. Version 6
-/// changes only the messages between nodes.
-pub const VERSIONS: (u16, u16) = (1, VERSION_6);
+/// changes only the messages between nodes. Version 7 adds passwords.
+pub const VERSIONS: (u16, u16) = (1, VERSION_7);
 
 /// The first version that has [`super::access`] and [`Refusal::Unproven`].
 pub const VERSION_OF_USERS: u16 = 3;
@@ -42,6 +42,9 @@ pub const VERSION_OF_WORKLOADS: u16 = 5;
 
 /// The version of release 0.1.4.
 pub const VERSION_6: u16 = 6;
+
+/// The version of release 0.1.5.
+pub const VERSION_7: u16 = 7;
 
 /// Starts every [`Hello`], to distinguish another protocol from an unsupported version.
 pub const MAGIC: &str = "kv";
@@ -191,10 +194,10 @@ mod tests {
 
     #[test]
     fn highest_common_version_wins() {
-        assert_eq!(hello(1, 7).agree("c"), Ok(6));
+        assert_eq!(hello(1, 8).agree("c"), Ok(7));
         assert_eq!(hello(1, 1).agree("c"), Ok(1));
-        assert_eq!(hello(7, 8).agree("c"), Err(Refusal::Version { oldest: 1, newest: 6 }));
-        assert_eq!(hello(0, 0).agree("c"), Err(Refusal::Version { oldest: 1, newest: 6 }));
+        assert_eq!(hello(8, 9).agree("c"), Err(Refusal::Version { oldest: 1, newest: 7 }));
+        assert_eq!(hello(0, 0).agree("c"), Err(Refusal::Version { oldest: 1, newest: 7 }));
     }
 
     #[test]

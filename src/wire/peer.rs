@@ -16,7 +16,7 @@ use kv_core::version::{Context, Timestamp};
 use serde::{Deserialize, Serialize};
 
 use super::handshake::{
-    VERSION_6, VERSION_OF_COLLECTIONS, VERSION_OF_CONSTRAINTS, VERSION_OF_ENDPOINTS, VERSION_OF_GROUPS,
+    VERSION_6, VERSION_7, VERSION_OF_COLLECTIONS, VERSION_OF_CONSTRAINTS, VERSION_OF_ENDPOINTS, VERSION_OF_GROUPS,
     VERSION_OF_PAGE_COPIES, VERSION_OF_STREAMS, VERSION_OF_WORKLOADS,
 };
 pub use crate::compat::{PeerMessage, PeerReply};
@@ -64,6 +64,8 @@ pub enum PeerRequest {
     EnableStreams,
     /// Replaces `EnableStreams` once every member supports version 6.
     EnableVersion6,
+    /// Replaces `EnableVersion6` once every member supports version 7.
+    EnableVersion7,
     /// Asks for the receiver's Redis address, and tells it the name that a Sentinel client uses. Answered by
     /// `Endpoint`. Without an answer, clients are not sent to the receiver. Since version 5.
     Endpoint { master_name: Option<String> },
@@ -297,6 +299,7 @@ impl PeerRequest {
             | PeerRequest::AwaitKeys { .. }
             | PeerRequest::FollowFilter { .. }
             | PeerRequest::Repair { .. } => VERSION_6,
+            PeerRequest::EnableVersion7 => VERSION_7,
             PeerRequest::EnableCollections
             | PeerRequest::Wake { .. }
             | PeerRequest::Query { .. }
@@ -311,6 +314,7 @@ impl PeerRequest {
             PeerRequest::EnableCollections
             | PeerRequest::EnableStreams
             | PeerRequest::EnableVersion6
+            | PeerRequest::EnableVersion7
             | PeerRequest::Workload
             | PeerRequest::InvalidateFunctions
             | PeerRequest::ExpectRepeat { .. }

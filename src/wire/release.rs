@@ -3,12 +3,12 @@
 //! A rolling upgrade starts from the previous release only. Clients of every release are served.
 
 /// The oldest protocol version on a connection between nodes: the newest version of the previous release.
-pub const PEER_VERSION_MIN: u16 = 5;
+pub const PEER_VERSION_MIN: u16 = 6;
 
-/// The version that the programs of every [`Release`] report.
+/// The version that the programs of the releases before 0.1.3 report.
 const REPORTED: &str = "0.1.0";
 
-/// A release that does not report its own number.
+/// An earlier release.
 struct Release {
     number: &'static str,
     commit: &'static str,
@@ -21,6 +21,8 @@ impl Release {
             ..=1 => ("0.1.0", "0f377e1"),
             2..=3 => ("0.1.1", "3d486cb"),
             4 => ("0.1.2", "88a9931"),
+            5 => ("0.1.3", "3c1a86e"),
+            6 => ("0.1.4", "21b2148"),
             _ => return None,
         };
         Some(Release { number, commit })
@@ -29,8 +31,7 @@ impl Release {
 
 /// The number of the first release that has this protocol version.
 pub fn first_with(protocol: u16) -> &'static str {
-    let later = if protocol == 5 { "0.1.3" } else { env!("CARGO_PKG_VERSION") };
-    Release::of(protocol).map_or(later, |release| release.number)
+    Release::of(protocol).map_or(env!("CARGO_PKG_VERSION"), |release| release.number)
 }
 
 /// Corrects the version that a node reported on a connection with this `protocol` version.
@@ -46,7 +47,7 @@ pub fn correct_version(version: &mut String, protocol: u16) {
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[error(
     "a node of release {number}, commit {commit}, cannot share a cluster with release {}: upgrade every older node \
-     to release 0.1.3, commit 3c1a86e, first",
+     to release 0.1.4, commit 21b2148, first",
     env!("CARGO_PKG_VERSION")
 )]
 pub struct PeerTooOld {
@@ -68,8 +69,8 @@ mod tests {
 
     #[test]
     fn only_nodes_since_the_previous_release_are_accepted() {
-        let refused = [1, 2, 3, 4, 5].map(|protocol| check_peer(protocol).err().map(|error| error.commit));
-        assert_eq!(refused, [Some("0f377e1"), Some("3d486cb"), Some("3d486cb"), Some("88a9931"), None]);
+        let refused = [1, 3, 4, 5, 6, 7].map(|protocol| check_peer(protocol).err().map(|error| error.commit));
+        assert_eq!(refused, [Some("0f377e1"), Some("3d486cb"), Some("88a9931"), Some("3c1a86e"), None, None]);
     }
 
     #[test]

@@ -43,6 +43,7 @@ impl PeerServer {
             PeerRequest::EnableCollections => _ = redis.gate.enable(Feature::Collections),
             PeerRequest::EnableStreams => _ = redis.gate.enable(Feature::Streams),
             PeerRequest::EnableVersion6 => _ = redis.gate.enable(Feature::Version6),
+            PeerRequest::EnableVersion7 => _ = redis.gate.enable(Feature::Version7),
             PeerRequest::Group(message) => {
                 let responder = Responder::new(id, self.outbox.clone());
                 if let Ok(groups) = redis.groups.get() {

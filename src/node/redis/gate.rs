@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicBool, AtomicU16, Ordering};
 use std::time::Duration;
 
 use kv_storage::{Batch, Engine, Space, StorageError};
-use kv_wire::handshake::{VERSION_6, VERSION_OF_COLLECTIONS, VERSION_OF_STREAMS};
+use kv_wire::handshake::{VERSION_6, VERSION_7, VERSION_OF_COLLECTIONS, VERSION_OF_STREAMS};
 use kv_wire::peer::PeerRequest;
 use tokio::sync::watch;
 
@@ -29,10 +29,12 @@ pub enum Feature {
     Streams = VERSION_OF_STREAMS,
     /// The messages and stored encodings that release 0.1.4 adds.
     Version6 = VERSION_6,
+    /// The messages and stored encodings that release 0.1.5 adds.
+    Version7 = VERSION_7,
 }
 
 impl Feature {
-    const ALL: [Feature; 3] = [Feature::Collections, Feature::Streams, Feature::Version6];
+    const ALL: [Feature; 4] = [Feature::Collections, Feature::Streams, Feature::Version6, Feature::Version7];
 
     /// The newest feature of a protocol version.
     pub fn of(version: u16) -> Option<Feature> {
@@ -44,6 +46,7 @@ impl Feature {
             Feature::Collections => PeerRequest::EnableCollections,
             Feature::Streams => PeerRequest::EnableStreams,
             Feature::Version6 => PeerRequest::EnableVersion6,
+            Feature::Version7 => PeerRequest::EnableVersion7,
         }
     }
 
@@ -53,6 +56,7 @@ impl Feature {
             Feature::Collections => b"collections-enabled",
             Feature::Streams => b"streams-enabled",
             Feature::Version6 => b"version-6-enabled",
+            Feature::Version7 => b"version-7-enabled",
         }
     }
 
@@ -64,7 +68,8 @@ impl Feature {
 #[derive(Debug, thiserror::Error)]
 #[error(
     "an older node cannot read the formats that this cluster enabled when all its members ran a newer release: upgrade \
-     that node to release 0.1.4"
+     that node to release {}",
+    env!("CARGO_PKG_VERSION")
 )]
 pub struct PeerLacksFeature;
 
