@@ -95,4 +95,7 @@ async fn only_an_old_backup_and_a_stopped_node_fire_alerts() {
     cli(&nodes, "backup second");
     nodes.cluster.stop(3).await;
     until_firing(&prometheus, &["KvBucketRedundancyLost", "KvNodeDown", "KvRedundancyLost"]).await;
+    nodes.cluster.stop(2).await;
+    nodes.cluster.stop(1).await;
+    until_firing(&prometheus, &["KvClusterDown", "KvNodeDown"]).await;
 }

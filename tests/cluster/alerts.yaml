@@ -7,11 +7,229 @@ tests:
     input_series:
       - {series: 'up{job="kv"}', values: 1+0x60}
       - {series: 'up{job="kv-bad"}', values: 0+0x60}
+      - {series: 'up{job="kv-bad", instance="other"}', values: 1+0x60}
     promql_expr_test:
       - &delayed {expr: 'ALERTS{alertstate="firing"}', eval_time: 0m, exp_samples: []}
-      - expr: &firing 'count by (alertname, job) (ALERTS{alertstate="firing"})'
+      - expr: &firing 'count by (alertname, job) (ALERTS{alertstate="firing", job!=""})'
         eval_time: 2m
         exp_samples: [{labels: '{alertname="KvNodeDown", job="kv-bad"}', value: 1}]
+  - interval: 1m
+    input_series:
+      - {series: 'up{job="kv"}', values: 1+0x60}
+      - {series: 'up{job="kv-bad"}', values: 0+0x60}
+    promql_expr_test:
+      - *delayed
+      - expr: *firing
+        eval_time: 2m
+        exp_samples:
+          - {labels: '{alertname="KvClusterDown", job="kv-bad"}', value: 1}
+          - {labels: '{alertname="KvNodeDown", job="kv-bad"}', value: 1}
+  - interval: 1m
+    input_series:
+      - {series: 'up{job="kv"}', values: 1+0x60}
+      - {series: 'up{job="kv-bad"}', values: 1 stale}
+    promql_expr_test:
+      - *delayed
+      - expr: *firing
+        eval_time: 1h
+        exp_samples: [{labels: '{alertname="KvClusterDown", job="kv-bad"}', value: 1}]
+  - interval: 1m
+    input_series:
+      - {series: 'up{job="other"}', values: 0+0x60}
+    promql_expr_test:
+      - *delayed
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 5m
+        exp_samples: [{labels: '{alertname="KvNoTargets"}', value: 1}]
+  - interval: 1m
+    input_series:
+      - {series: 'up{job="kv"}', values: 1+0x60}
+      - {series: 'up{job="kv-bad"}', values: 1+0x60}
+      - {series: 'kv_ring_members{job="kv"}', values: 1+0x60}
+      - {series: 'kv_ring_members{job="kv-bad"}', values: 2+0x60}
+    promql_expr_test:
+      - *delayed
+      - expr: *firing
+        eval_time: 15m
+        exp_samples: [{labels: '{alertname="KvNodeNotMonitored", job="kv-bad"}', value: 1}]
+  - interval: 1m
+    input_series:
+      - {series: 'kv_uptime_seconds{job="kv"}', values: 90 5 65 5+60x9}
+      - {series: 'kv_uptime_seconds{job="kv-bad"}', values: 90 5 65 5 65 5+60x9}
+    promql_expr_test:
+      - *delayed
+      - expr: *firing
+        eval_time: 7m
+        exp_samples: [{labels: '{alertname="KvNodeRestarting", job="kv-bad"}', value: 1}]
+  - interval: 1m
+    input_series:
+      - {series: 'kv_failed_requests_total{job="kv"}', values: 0+1x60}
+      - {series: 'kv_failed_requests_total{job="kv-bad"}', values: 0+20x60}
+      - {series: 'kv_reads_total{job="kv"}', values: 0+900x60}
+      - {series: 'kv_reads_total{job="kv-bad"}', values: 0+900x60}
+      - {series: 'kv_writes_total{job="kv"}', values: 0+0x60}
+      - {series: 'kv_writes_total{job="kv-bad"}', values: 0+0x60}
+    promql_expr_test:
+      - *delayed
+      - expr: *firing
+        eval_time: 7m
+        exp_samples: [{labels: '{alertname="KvRequestsFailing", job="kv-bad"}', value: 1}]
+  - interval: 1m
+    input_series:
+      - {series: 'kv_refused_connections_total{job="kv"}', values: 1+0x60}
+      - {series: 'kv_refused_connections_total{job="kv-bad"}', values: 0 1+0x60}
+    promql_expr_test:
+      - *delayed
+      - expr: *firing
+        eval_time: 2m
+        exp_samples: [{labels: '{alertname="KvConnectionsRefused", job="kv-bad"}', value: 1}]
+  - interval: 1m
+    input_series:
+      - {series: 'kv_storage_errors_total{job="kv"}', values: 1+0x60}
+      - {series: 'kv_storage_errors_total{job="kv-bad"}', values: 0 1+0x60}
+    promql_expr_test:
+      - *delayed
+      - expr: *firing
+        eval_time: 2m
+        exp_samples: [{labels: '{alertname="KvStorageErrors", job="kv-bad"}', value: 1}]
+  - interval: 1m
+    input_series:
+      - {series: 'kv_hints_refused_total{job="kv"}', values: 1+0x60}
+      - {series: 'kv_hints_refused_total{job="kv-bad"}', values: 0 1+0x60}
+    promql_expr_test:
+      - *delayed
+      - expr: *firing
+        eval_time: 2m
+        exp_samples: [{labels: '{alertname="KvHintsRefused", job="kv-bad"}', value: 1}]
+  - interval: 1m
+    input_series:
+      - {series: 'kv_logins_refused_total{job="kv"}', values: 0 50+0x60}
+      - {series: 'kv_logins_refused_total{job="kv-bad"}', values: 0+20x60}
+    promql_expr_test:
+      - *delayed
+      - expr: *firing
+        eval_time: 12m
+        exp_samples: [{labels: '{alertname="KvAccessDenied", job="kv-bad"}', value: 1}]
+  - interval: 1m
+    input_series:
+      - {series: 'kv_requests_denied_total{job="kv"}', values: 0 50+0x60}
+      - {series: 'kv_requests_denied_total{job="kv-bad"}', values: 0+20x60}
+    promql_expr_test:
+      - *delayed
+      - expr: *firing
+        eval_time: 12m
+        exp_samples: [{labels: '{alertname="KvAccessDenied", job="kv-bad"}', value: 1}]
+  - interval: 1m
+    input_series:
+      - {series: 'kv_bucket_fill_ratio{job="kv"}', values: 0.8+0x60}
+      - {series: 'kv_bucket_fill_ratio{job="kv-bad"}', values: 0.95+0x60}
+    promql_expr_test:
+      - *delayed
+      - expr: *firing
+        eval_time: 15m
+        exp_samples: [{labels: '{alertname="KvBucketFilling", job="kv-bad"}', value: 1}]
+  - interval: 1m
+    input_series:
+      - {series: 'kv_bucket_fill_ratio{job="kv"}', values: 0.99+0x60}
+      - {series: 'kv_bucket_fill_ratio{job="kv-bad"}', values: 1.01 0.99 1.01 0.99}
+    promql_expr_test:
+      - *delayed
+      - expr: *firing
+        eval_time: 3m
+        exp_samples: [{labels: '{alertname="KvBucketFull", job="kv-bad"}', value: 1}]
+  - interval: 1m
+    input_series:
+      - {series: 'kv_damaged_records_total{job="kv"}', values: 0+0x60}
+      - {series: 'kv_damaged_records_total{job="kv-bad"}', values: 1+0x60}
+      - {series: 'kv_damaged_mended_total{job="kv"}', values: 0+0x60}
+      - {series: 'kv_damaged_mended_total{job="kv-bad"}', values: 1+0x60}
+    promql_expr_test:
+      - *delayed
+      - expr: *firing
+        eval_time: 20m
+        exp_samples: [{labels: '{alertname="KvCorruptionFound", job="kv-bad"}', value: 1}]
+  - interval: 1m
+    input_series:
+      - {series: 'kv_merkle_leaves_wrong_total{job="kv"}', values: 0+0x60}
+      - {series: 'kv_merkle_leaves_wrong_total{job="kv-bad"}', values: 1+0x60}
+    promql_expr_test:
+      - *delayed
+      - expr: *firing
+        eval_time: 1m
+        exp_samples: [{labels: '{alertname="KvCorruptionFound", job="kv-bad"}', value: 1}]
+  - interval: 1m
+    input_series:
+      - {series: 'kv_damaged_records_total{job="kv"}', values: 1+0x60}
+      - {series: 'kv_damaged_records_total{job="kv-bad"}', values: 1+0x60}
+      - {series: 'kv_damaged_mended_total{job="kv"}', values: 1+0x60}
+      - {series: 'kv_damaged_mended_total{job="kv-bad"}', values: 0+0x60}
+    promql_expr_test:
+      - *delayed
+      - expr: *firing
+        eval_time: 1h
+        exp_samples: [{labels: '{alertname="KvCorruptionNotRepaired", job="kv-bad"}', value: 1}]
+  - interval: 1m
+    input_series:
+      - {series: 'kv_exchange_unreadable_total{job="kv"}', values: 1+0x60}
+      - {series: 'kv_exchange_unreadable_total{job="kv-bad"}', values: 0 1+0x60}
+    promql_expr_test:
+      - *delayed
+      - expr: *firing
+        eval_time: 16m
+        exp_samples: [{labels: '{alertname="KvCorruptionNotRepaired", job="kv-bad"}', value: 1}]
+  - interval: 1m
+    input_series:
+      - {series: 'kv_transfer_unreadable_total{job="kv"}', values: 1+0x60}
+      - {series: 'kv_transfer_unreadable_total{job="kv-bad"}', values: 0 1+0x60}
+    promql_expr_test:
+      - *delayed
+      - expr: *firing
+        eval_time: 16m
+        exp_samples: [{labels: '{alertname="KvCorruptionNotRepaired", job="kv-bad"}', value: 1}]
+  - interval: 1m
+    input_series:
+      - {series: 'kv_change_running{job="kv"}', values: 1+0x60}
+      - {series: 'kv_change_running{job="kv-bad"}', values: 1+0x60}
+      - {series: 'kv_ring_epoch{job="kv"}', values: 0+1x60}
+      - {series: 'kv_ring_epoch{job="kv-bad"}', values: 1+0x60}
+    promql_expr_test:
+      - *delayed
+      - expr: *firing
+        eval_time: 30m
+        exp_samples: [{labels: '{alertname="KvRebalanceStuck", job="kv-bad"}', value: 1}]
+  - interval: 1m
+    input_series:
+      - {series: 'kv_change_running{job="kv"}', values: 1+0x60}
+      - {series: 'kv_change_running{job="kv-bad"}', values: 1+0x60}
+      - {series: 'kv_transfer_bytes_total{job="kv"}', values: 0+1x60}
+      - {series: 'kv_transfer_bytes_total{job="kv-bad"}', values: 1+0x60}
+    promql_expr_test:
+      - *delayed
+      - expr: *firing
+        eval_time: 30m
+        exp_samples: [{labels: '{alertname="KvRebalanceStuck", job="kv-bad"}', value: 1}]
+  - interval: 1m
+    input_series:
+      - {series: 'kv_change_running{job="kv"}', values: 1+0x60}
+      - {series: 'kv_change_running{job="kv-bad"}', values: 1+0x60}
+      - {series: 'kv_snapshot_sent_bytes_total{job="kv"}', values: 0+1x60}
+      - {series: 'kv_snapshot_sent_bytes_total{job="kv-bad"}', values: 1+0x60}
+    promql_expr_test:
+      - *delayed
+      - expr: *firing
+        eval_time: 30m
+        exp_samples: [{labels: '{alertname="KvRebalanceStuck", job="kv-bad"}', value: 1}]
+  - interval: 1m
+    input_series:
+      - {series: 'kv_change_running{job="kv"}', values: 1+0x1400 0+0x40}
+      - {series: 'kv_change_running{job="kv-bad"}', values: 1+0x1440}
+      - {series: 'kv_ring_epoch{job="kv"}', values: 0+1x1440}
+      - {series: 'kv_ring_epoch{job="kv-bad"}', values: 0+1x1440}
+    promql_expr_test:
+      - *delayed
+      - expr: *firing
+        eval_time: 24h
+        exp_samples: [{labels: '{alertname="KvRebalanceSlow", job="kv-bad"}', value: 1}]
   - interval: 1m
     input_series:
       - {series: 'kv_partitions_under_replicated{job="kv"}', values: 0+0x60}

@@ -12,8 +12,11 @@ use kv::node::stats::{Latency, Size};
 use kv::testing::{Cluster, free_addresses};
 use kv::wire::tls::Tls;
 
+use crate::collections::Nodes;
 use crate::granted::certificates;
 use crate::http_client::Http;
+use crate::transactional::cli;
+use crate::wait::until_ok;
 
 const TABLE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/docs/reference/metrics.md");
 const DASHBOARD: &str = include_str!("../../config/grafana.json");
@@ -90,4 +93,32 @@ async fn they_are_listed_drawn_and_well_formed() {
         }
         Err(error) => crate::skip::skip_part(&format!("promtool does not start: {error}")),
     }
+}
+
+#[tokio::test]
+async fn only_buckets_that_refuse_writes_have_a_fill_ratio_above_one() {
+    let nodes = Nodes::start(1, "").await;
+    let client = nodes.cluster.patient_client().await;
+    for (bucket, properties) in [
+        ("cache", "max_bytes=1MiB transactions=true eviction=lru"),
+        ("large", "max_bytes=9MiB"),
+        ("ordinary", "max_bytes=1MiB"),
+        ("persistent", "max_bytes=1MiB transactions=true eviction=ttl"),
+        ("transactional", "max_bytes=1MiB transactions=true"),
+    ] {
+        cli(&nodes, &format!("bucket set {bucket} {properties}"));
+        for key in ["a", "b"] {
+            client.put(key, vec![0u8; 600_000]).bucket(bucket).await.unwrap();
+        }
+    }
+    until_ok("the sizes are counted", async || {
+        let response = nodes.http(1).get("/metrics").await;
+        let full = Vec::from_iter(response.text().lines().filter_map(|line| {
+            let (bucket, ratio) = line.strip_prefix("kv_bucket_fill_ratio{bucket=\"")?.split_once("\"} ")?;
+            Some((bucket, ratio.parse::<f64>().unwrap() > 1.0))
+        }));
+        let expected = [("large", false), ("ordinary", true), ("persistent", true), ("transactional", true)];
+        if full == expected { Ok(()) } else { Err(format!("{full:?}")) }
+    })
+    .await;
 }

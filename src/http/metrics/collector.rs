@@ -135,6 +135,11 @@ impl Snapshot {
             let labels = [("bucket", escape(group.bucket.as_bytes()))];
             family.encode_family(&labels)?.encode_counter::<NoLabelSet, _, u64>(&count, None)?;
         }
+        let help = "Size of a bucket that cannot evict keys, relative to its max_bytes. Above 1 it refuses writes.";
+        let mut family = encoder.encode_descriptor("kv_bucket_fill_ratio", help, None, MetricType::Gauge)?;
+        for (bucket, ratio) in &self.fill_ratios {
+            encode_gauge(family.encode_family(&[("bucket", escape(bucket))])?, *ratio)?;
+        }
         let help = "Transactions over several keys of an ordinary bucket, which are atomic only per key.";
         let mut family = encoder.encode_descriptor("kv_non_atomic_transactions", help, None, MetricType::Counter)?;
         for (bucket, count) in &self.non_atomic {
@@ -216,6 +221,16 @@ impl Collector for Snapshot {
             ("kv_keyspace_hits", "Reads coordinated by this node that found a value.", hits),
             ("kv_keyspace_misses", "Reads coordinated by this node that found no value.", misses),
             ("kv_expired_keys", "Keys whose expired values were dropped from this node.", self.stats.expired_keys()),
+            (
+                "kv_failed_requests",
+                "Requests of this node's clients that failed because of a fault or overload.",
+                self.stats.traffic.report().errors,
+            ),
+            (
+                "kv_snapshot_sent_bytes",
+                "Bytes of transactional buckets sent to new or outdated replicas.",
+                self.stats.copying.snapshot_bytes_sent(),
+            ),
         ] {
             let mut metric = encoder.encode_descriptor(name, help, None, MetricType::Counter)?;
             metric.encode_counter::<NoLabelSet, _, u64>(&count, None)?;

@@ -35,6 +35,10 @@ impl CopyMeter {
         self.state().progress
     }
 
+    pub fn snapshot_bytes_sent(&self) -> u64 {
+        self.state().snapshot_bytes_sent
+    }
+
     /// `received_bytes` counts from the node's start. For the other sizes, see [`CopyProgress`].
     pub(crate) fn sample(&self, now: Duration, received_bytes: u64, partition_bytes: u64, partial_bytes: u64) {
         let State { progress, snapshot_bytes_sent, samples } = &mut *self.state();

@@ -4,10 +4,8 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use kv_core::request::{Answer, Failure, Kind};
+use kv_core::request::{Answer, Failure, FailureKind, Kind};
 use kv_wire::sample::{LATENCY_BOUNDS_US, TrafficReport};
-
-use super::Outcome;
 
 #[derive(Debug, Default)]
 pub struct Traffic {
@@ -24,8 +22,7 @@ impl Traffic {
             let bucket = LATENCY_BOUNDS_US.partition_point(|bound| *bound < us).min(buckets.len() - 1);
             buckets[bucket].fetch_add(1, Ordering::Relaxed);
         }
-        // An invalid request is the client's error.
-        if !matches!(Outcome::of(result), Outcome::Ok | Outcome::NotFound | Outcome::Refused) {
+        if result.as_ref().is_err_and(is_server_fault) {
             self.count_error();
         }
     }
@@ -44,6 +41,12 @@ impl Traffic {
     }
 }
 
+/// An invalid request is the client's error.
+#[cold]
+fn is_server_fault(failure: &Failure) -> bool {
+    failure.retryable() || failure.outcome_unknown() || FailureKind::of(failure) == FailureKind::CorruptPages
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -58,5 +61,13 @@ mod tests {
         let TrafficReport { reads, writes, errors } = traffic.report();
         assert_eq!((reads[0], reads[1], reads[reads.len() - 1], reads.iter().sum::<u64>()), (2, 1, 1, 4));
         assert_eq!((writes.iter().sum::<u64>(), errors), (0, 1));
+    }
+
+    #[test]
+    fn an_unavailable_replica_counts_as_an_error() {
+        let traffic = Traffic::default();
+        let failure = Failure::Unavailable { node: kv_core::id::NodeId(1), reason: "its disk is full".into() };
+        traffic.record(Kind::Write, None, &Err(failure));
+        assert_eq!(traffic.report().errors, 1);
     }
 }

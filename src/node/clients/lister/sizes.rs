@@ -11,7 +11,9 @@ use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use bytes::Bytes;
+use kv_core::bucket::Eviction;
 use kv_core::id::{Partition, StoreId};
+use kv_wire::group::GroupReport;
 use kv_wire::peer::{PeerRequest, PeerResponse};
 use kv_wire::sizes::{BucketSizes, SizeRequest};
 use tokio::sync::Mutex;
@@ -62,6 +64,29 @@ impl NodeHandle {
         }
         let (sizes, partitions) = (self.inner.sizes.limited.load(), self.ring.load().ring.partitions());
         sizes.buckets.get(bucket).map_or(0, |size| sizes.estimate(size.bytes, partitions))
+    }
+
+    /// The size of each bucket relative to its `max_bytes`, unless it can make room by evicting keys.
+    #[doc(hidden)]
+    pub fn fill_ratios(&self, groups: &[GroupReport]) -> BTreeMap<Bytes, f64> {
+        let view = self.ring.load();
+        let can_evict = |group: &GroupReport| match view.buckets.settings(group.bucket.as_bytes()).eviction {
+            Eviction::Ttl => group.expiring > 0,
+            policy => policy == Eviction::Lru,
+        };
+        let transactional = groups
+            .iter()
+            .filter(|group| group.leader.is_some() && !can_evict(group))
+            .map(|group| (Bytes::from(group.bucket.clone()), group.bytes));
+        let sizes = self.inner.sizes.limited.load();
+        let partitions = view.ring.partitions();
+        let ordinary =
+            sizes.buckets.iter().map(|(bucket, size)| (bucket.clone(), sizes.estimate(size.bytes, partitions)));
+        let ratios = ordinary.chain(transactional).filter_map(|(bucket, bytes)| {
+            let max_bytes = view.buckets.settings(&bucket).max_bytes?;
+            Some((bucket, bytes as f64 / max_bytes as f64))
+        });
+        ratios.collect()
     }
 
     fn is_still_full(&self, bucket: &[u8]) -> bool {
