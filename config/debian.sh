@@ -46,18 +46,6 @@ Description: Dynamo-style replicated key-value store
  KV partitions keys by consistent hashing and replicates them with tunable
  quorums. The systemd unit kv@NAME runs the node of /etc/kv/NAME.toml.
 END
-cat >"$root/DEBIAN/postrm" <<'END'
-#!/bin/sh
-set -e
-if [ -d /run/systemd/system ]; then systemctl daemon-reload; fi
-END
-# The name is taken while a node runs under an older unit, which had a dynamic user.
-cat "$root/DEBIAN/postrm" - >"$root/DEBIAN/postinst" <<'END'
-grep -q '^kv:' /etc/passwd || useradd --system --user-group --home-dir /var/lib/kv --shell /usr/sbin/nologin kv || {
-    echo 'Cannot create the user kv. Stop all kv@ units, then run: dpkg --configure kv' >&2
-    exit 1
-}
-END
-chmod 755 "$root"/DEBIAN/post{inst,rm}
+install -m755 -t "$root/DEBIAN" config/debian/{postinst,prerm,postrm}
 mkdir -p "$folder"
 dpkg-deb --root-owner-group -b "$root" "$folder/kv_${version}_$architecture.deb"

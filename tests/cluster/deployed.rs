@@ -3,6 +3,7 @@
 //! Commands, variables, mounts and probes are read from those files. Only port numbers and mount points are replaced.
 
 mod compose;
+mod debian;
 mod haproxy;
 mod kubernetes;
 mod network;
