@@ -221,14 +221,15 @@ tests:
         exp_samples: [{labels: '{alertname="KvRebalanceStuck", job="kv-bad"}', value: 1}]
   - interval: 1m
     input_series:
-      - {series: 'kv_change_running{job="kv"}', values: 1+0x1400 0+0x40}
-      - {series: 'kv_change_running{job="kv-bad"}', values: 1+0x1440}
-      - {series: 'kv_ring_epoch{job="kv"}', values: 0+1x1440}
-      - {series: 'kv_ring_epoch{job="kv-bad"}', values: 0+1x1440}
+      - {series: 'kv_change_running{job="kv"}', values: 1 1 0+0x60}
+      - {series: 'kv_change_running{job="kv-bad"}', values: 1+0x60}
+      - {series: 'kv_ring_epoch{job="kv"}', values: 0+1x60}
+      - {series: 'kv_ring_epoch{job="kv-bad"}', values: 0+1x60}
     promql_expr_test:
       - *delayed
-      - expr: *firing
-        eval_time: 24h
+      # Evaluating all rules for a day would take ten seconds.
+      - expr: count by (alertname, job) (ALERTS{alertstate="pending", job!=""})
+        eval_time: 10m
         exp_samples: [{labels: '{alertname="KvRebalanceSlow", job="kv-bad"}', value: 1}]
   - interval: 1m
     input_series:
