@@ -11,9 +11,9 @@ use crate::servers::Nodes;
 use crate::skip::skip;
 use crate::wait::until;
 
-const ENABLED: &str = "enabled the features of protocol version 6";
+const ENABLED: &str = "enabled the features of protocol version 7";
 const UPGRADED: &str = "upgraded the data directory to format 4";
-const REFUSED: &str = "upgrade that node to release 0.1.4";
+const REFUSED: &str = "upgrade that node to release 0.1.5";
 /// Each node coordinates some of this many keys.
 const KEYS: u32 = 12;
 
@@ -50,7 +50,7 @@ async fn restart_without_node_3(nodes: &mut Nodes) {
 }
 
 #[tokio::test]
-async fn streams_wait_for_the_last_member_after_an_upgrade_with_downtime() {
+async fn new_formats_wait_for_the_last_member_after_an_upgrade_with_downtime() {
     let Some(older) = std::env::var_os("KV_OLDER_BIN") else { return skip("KV_OLDER_BIN is not set") };
     let mut nodes = Nodes::prepare(3, "");
     (1..=3).for_each(|id| nodes.cluster.run_program(id, &Path::new(&older).join("kv-server")));
@@ -61,10 +61,19 @@ async fn streams_wait_for_the_last_member_after_an_upgrade_with_downtime() {
     for commands in ["XADD events 1-1 a b", "HSET hash a b; HEXPIRE hash 100 FIELDS 1 a"] {
         nodes.connect(1).await.expect(commands, "-ERR streams and field TTLs are unavailable").await;
     }
+    assert!(!nodes.cluster.log(1).contains(UPGRADED));
+
+    nodes.run_all().await;
+    until_logged(&nodes, 3, UPGRADED).await;
+    nodes.connect(3).await.expect("LLEN list", "1").await;
+    nodes.cluster.stop(3).await;
+    nodes.cluster.run_program(3, &Path::new(&older).join("kv-server"));
+    assert!(!nodes.cluster.ends(3).await.success());
+    until_logged(&nodes, 3, "has format 4").await;
 }
 
 #[tokio::test]
-async fn version_6_waits_for_the_last_upgrade_and_then_excludes_the_previous_release() {
+async fn version_7_waits_for_the_last_upgrade_and_then_excludes_the_previous_release() {
     let Some(released) = std::env::var_os("KV_RELEASED_BIN") else { return skip("KV_RELEASED_BIN is not set") };
     let (released, mut nodes) = (Path::new(&released).join("kv-server"), Nodes::prepare(3, ""));
     nodes.cluster.run_program(3, &released);
@@ -77,7 +86,6 @@ async fn version_6_waits_for_the_last_upgrade_and_then_excludes_the_previous_rel
     for id in 1..=3 {
         until_logged(&nodes, id, ENABLED).await;
     }
-    until_logged(&nodes, 3, UPGRADED).await;
     let joiner = nodes.cluster.add_with(1, "");
     nodes.cluster.run_program(joiner, &released);
     assert!(!nodes.cluster.ends(joiner).await.success());
@@ -92,10 +100,10 @@ async fn version_6_waits_for_the_last_upgrade_and_then_excludes_the_previous_rel
     }
 
     nodes.cluster.run_program(3, &released);
-    assert!(!nodes.cluster.ends(3).await.success());
-    until_logged(&nodes, 3, "has format 4").await;
+    until_logged(&nodes, 3, REFUSED).await;
     nodes.connect(1).await.expect("XADD events 1-1 a b", "1-1").await;
 
+    nodes.cluster.kill(&[3]);
     nodes.run_all().await;
     let mut redis = nodes.connect(3).await;
     redis.expect("XLEN events", "1").await;
@@ -116,5 +124,5 @@ async fn a_node_can_be_downgraded_until_the_last_member_is_upgraded() {
     nodes.cluster.run_program(1, &released);
     nodes.run_all().await;
     nodes.connect(1).await.expect("KV.QUORUM R 3; HLEN hash", "1000").await;
-    assert!(!nodes.cluster.log(1).contains(UPGRADED));
+    assert!(!nodes.cluster.log(1).contains(ENABLED));
 }

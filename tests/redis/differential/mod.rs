@@ -175,14 +175,7 @@ async fn a_cluster_with_a_released_node_matches_redis() {
     nodes.cluster.run_program(3, &Path::new(&released).join("kv-server"));
     nodes.run_all().await;
     // The released node is a primary of every key, and has a client.
-    Runner::new(&redis, &nodes.addresses).run_random(|generator| {
-        // The two releases check the arguments of `BITCOUNT` in a different order, like Redis 7.0 and 7.4.
-        let mut episode = generator.episode();
-        let commands = episode.iter_mut().flat_map(|pipeline| &mut pipeline.commands);
-        let words = commands.flat_map(|command| &mut command.words);
-        words.filter(|word| word.eq_ignore_ascii_case(b"BITCOUNT")).for_each(|word| *word = b"GETRANGE".to_vec());
-        episode
-    });
+    Runner::new(&redis, &nodes.addresses).run_random(Generator::episode);
 }
 
 #[tokio::test]
