@@ -144,7 +144,7 @@ impl Handshake {
         let mut reader = FrameReader::new(stream, GREETING);
         let (answer, outcome) = match reader.read_one().await.map(|hello| hello.map(RelayHello::into_parts)) {
             Ok(None) => return Ok(None),
-            Ok(Some((hello, target))) => match self.admit(&hello, reader.get_mut()) {
+            Ok(Some((hello, target))) => match self.admit(&hello, reader.get_mut()).await {
                 Ok((welcome, admitted)) => (welcome, Ok(Some(admitted.bound_for(target)))),
                 Err(Rejection::Denied(denied)) => (refusal_with(denial_reason(&denied), &hello), Ok(None)),
                 Err(Rejection::TooOld(reason)) => (refusal_with(reason, &hello), Ok(None)),
@@ -182,7 +182,7 @@ impl Handshake {
         io::Error::new(io::ErrorKind::InvalidData, format!("wrong port: the client speaks {protocol}"))
     }
 
-    fn admit(&self, hello: &Hello, stream: &Stream) -> Result<(Welcome, Admitted), Rejection> {
+    async fn admit(&self, hello: &Hello, stream: &mut Stream) -> Result<(Welcome, Admitted), Rejection> {
         let (reception, anonymous) =
             (&self.frontend.reception, Caller::new(&self.frontend.guard, NAME, self.from, stream));
         let name = reception.name();
@@ -195,8 +195,8 @@ impl Handshake {
             Ok(caller)
         };
         let (welcome, kind, caller) = match &hello.role {
-            Role::Client { name } => return self.admit_client(version, &anonymous, name, None),
-            Role::User { name, login } => return self.admit_client(version, &anonymous, name, Some(login)),
+            Role::Client { name } => return self.admit_client(version, &anonymous, name, None).await,
+            Role::User { name, login } => return self.admit_client(version, &anonymous, name, Some(login)).await,
             Role::Keeper(other) => {
                 let caller = admit_node(&other.node.map_or("a new node".into(), |node| format!("node {node}")))?;
                 reception.judge_caller(other, self.frontend.env.wall_ms())?;
@@ -234,7 +234,7 @@ impl Handshake {
         Rejection::TooOld(reason)
     }
 
-    fn admit_client(
+    async fn admit_client(
         &self,
         version: u16,
         anonymous: &Caller,
@@ -254,6 +254,10 @@ impl Handshake {
             }
             .into());
         };
+        if let Some(login) = login {
+            let verified = node.verify_password(anonymous, login).await;
+            verified.map_err(|failure| Refusal::Starting { reason: failure.to_string() })?;
+        }
         let caller = node.log_in(anonymous, program, login)?;
         let permit = self.frontend.admit(&self.permits, Api::Native, self.from);
         let permit = permit.ok_or(Refusal::TooManyConnections { limit: config.limits.connections_max })?;

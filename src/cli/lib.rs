@@ -36,6 +36,7 @@ mod name;
 mod options;
 mod output;
 mod page_file;
+mod password;
 mod progress;
 mod prompt;
 mod quorum;

@@ -1,6 +1,6 @@
 //! `kv-cli user`: manages users, secrets and permissions.
 //!
-//! Secrets are generated locally; only their digests are sent to the cluster.
+//! Secrets are generated or read locally; only their hashes are sent to the cluster.
 
 use clap::{Args, Subcommand};
 use kv_client::ClientError;
@@ -12,6 +12,7 @@ use crate::connection::ConnectOptions;
 use crate::exit::{CliError, Exit};
 use crate::name::Name;
 use crate::output::{Output, note};
+use crate::password;
 use crate::table::Table;
 
 pub const AFTER_HELP: &str = "\
@@ -26,6 +27,7 @@ Each change waits until every node enforces it, including on open connections. N
 
 Examples:
   kv-cli user add web > web.secret
+  kv-cli user add default --password-stdin < redis.password
   kv-cli user grant web read,write --bucket carts --prefix user-
   kv-cli user rotate web      deploy the new secret to all clients, then:
   kv-cli user retire web
@@ -43,6 +45,9 @@ pub enum User {
         /// Do not generate a secret; the user authenticates with a certificate (kv-cli certs --client NAME)
         #[arg(long)]
         no_secret: bool,
+        /// Read an existing password from standard input instead of generating a secret
+        #[arg(long, conflicts_with = "no_secret")]
+        password_stdin: bool,
     },
     /// Remove a user; its secrets and certificates stop working
     #[command(visible_aliases = ["rm", "del"])]
@@ -52,7 +57,13 @@ pub enum User {
     /// Revoke all grants of these permissions within the given bucket and prefix
     Revoke(Rights),
     /// Generate and print a second secret; both are valid until `retire`
-    Rotate(UserName),
+    Rotate {
+        /// User name
+        name: String,
+        /// Read an existing password from standard input instead of generating a secret
+        #[arg(long)]
+        password_stdin: bool,
+    },
     /// Revoke the older of a user's two secrets
     Retire(UserName),
     /// Wait until every node has applied the latest user and permission changes
@@ -100,9 +111,15 @@ impl Rights {
 
 impl User {
     pub async fn run(self, connection: ConnectOptions, output: &mut Output) -> Result<Exit, CliError> {
+        let password = match self {
+            User::Add { password_stdin: true, .. } | User::Rotate { password_stdin: true, .. } => {
+                Some(password::read()?.hash())
+            }
+            _ => None,
+        };
         let client = connection.connect(None).await?;
         let (cli, mut secret) = (format!("kv-cli{} user", connection.as_arguments(None)), None);
-        let mut draw = || secret.insert(Secret::draw()).digest();
+        let new_hash = || password.unwrap_or_else(|| secret.insert(Secret::draw()).digest());
         let (name, change) = match &self {
             User::List | User::Wait => {
                 let waits = matches!(self, User::Wait);
@@ -115,11 +132,11 @@ impl User {
                 let exit = report_unconfirmed(&report, &cli);
                 return Ok(if waits { exit } else { Exit::Done });
             }
-            User::Add { name, no_secret } => (name, UserChange::Add((!no_secret).then(draw))),
+            User::Add { name, no_secret, .. } => (name, UserChange::Add((!no_secret).then(new_hash))),
             User::Remove(UserName { name }) => (name, UserChange::Remove),
             User::Grant(rights) => (&rights.name, UserChange::Grant(rights.grants())),
             User::Revoke(rights) => (&rights.name, UserChange::Revoke(rights.grants())),
-            User::Rotate(UserName { name }) => (name, UserChange::Rotate(draw())),
+            User::Rotate { name, .. } => (name, UserChange::Rotate(new_hash())),
             User::Retire(UserName { name }) => (name, UserChange::Retire),
         };
         let mut report = client.change_user(name, change).await.map_err(|error| advised(error, &cli))?;
@@ -140,7 +157,7 @@ impl User {
             User::Add { name, .. } => {
                 note(format_args!("The user has no permissions yet: `{cli} grant {name} read,write --bucket BUCKET`"))
             }
-            User::Rotate(UserName { name }) if report.users.iter().any(|user| user.secrets > 1) => {
+            User::Rotate { name, .. } if report.users.iter().any(|user| user.secrets > 1) => {
                 note(format_args!("Once all clients use the new secret: `{cli} retire {name}`"));
             }
             _ => {}

@@ -14,7 +14,9 @@ use actix_web::middleware::Next;
 use actix_web::{Error, FromRequest, HttpRequest, web};
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
+use futures_util::future::{Either, LocalBoxFuture};
 use kv_core::access::Need;
+use kv_node::NodeHandle;
 use kv_node::clients::access::Caller;
 use kv_node::clients::admission::Permit;
 use kv_wire::access::Login;
@@ -44,38 +46,55 @@ pub struct Authenticated(pub Caller);
 
 impl FromRequest for Authenticated {
     type Error = HttpError;
-    type Future = Ready<Result<Authenticated, HttpError>>;
+    type Future = Either<Ready<Result<Self, HttpError>>, LocalBoxFuture<'static, Result<Self, HttpError>>>;
 
     fn from_request(request: &HttpRequest, _: &mut Payload) -> Self::Future {
-        ready(caller(request).map(Authenticated))
+        match cached_caller(request) {
+            Some(caller) => Either::Left(ready(Authenticated::check(caller))),
+            None => Either::Right(Box::pin(log_in(request.clone()))),
+        }
     }
 }
 
-fn caller(request: &HttpRequest) -> Result<Caller, HttpError> {
+impl Authenticated {
+    fn check(caller: Caller) -> Result<Authenticated, HttpError> {
+        caller.may(Need::Login)?;
+        Ok(Authenticated(caller))
+    }
+}
+
+fn cached_caller(request: &HttpRequest) -> Option<Caller> {
+    let state = request.conn_data::<ConnectionAuth>()?.0.borrow();
+    let is_current = !state.caller.is_stranger() && state.header.as_ref() == request.headers().get(AUTHORIZATION);
+    is_current.then(|| state.caller.clone())
+}
+
+async fn log_in(request: HttpRequest) -> Result<Authenticated, HttpError> {
     let (Some(auth), Some(backend)) = (request.conn_data::<ConnectionAuth>(), request.app_data::<web::Data<Backend>>())
     else {
         return Err(HttpError::stopping());
     };
-    let State { caller, header: cached_header, permit } = &mut *auth.0.borrow_mut();
+    let caller = auth.0.borrow().caller.clone();
+    caller.is_heard()?;
+    let node = backend.with_node(NodeHandle::clone)?;
     let header = request.headers().get(AUTHORIZATION);
-    if caller.is_stranger() || cached_header.as_ref() != header {
-        caller.is_heard()?;
-        let program = request.headers().get(USER_AGENT).and_then(|agent| agent.to_str().ok()).unwrap_or_default();
-        let logged_in = backend.with_node(|node| {
-            // A proxy in front of a node without TLS may forward its own credentials.
-            let login = header.and_then(basic).filter(|login| caller.is_encrypted() || node.guard.knows(&login.user));
-            node.log_in(caller, program, login.as_ref())
-        })??;
-        backend.admit_connection(caller, permit)?;
-        (*caller, *cached_header) = (logged_in, header.cloned());
+    // A proxy in front of a node without TLS may forward its own credentials.
+    let login = header.and_then(basic).filter(|login| caller.is_encrypted() || node.guard.knows(&login.user));
+    if let Some(login) = &login {
+        node.verify_password(&caller, login).await?;
     }
-    caller.may(Need::Login)?;
-    Ok(caller.clone())
+    let program = request.headers().get(USER_AGENT).and_then(|agent| agent.to_str().ok()).unwrap_or_default();
+    let logged_in = node.log_in(&caller, program, login.as_ref())?;
+    let mut state = auth.0.borrow_mut();
+    backend.admit_connection(&caller, &mut state.permit)?;
+    state.caller = logged_in.clone();
+    state.header = header.cloned();
+    Authenticated::check(logged_in)
 }
 
 /// Authenticates only if that is required, so that an open node can serve static pages before it is ready.
-pub fn authenticate_if_required(request: &HttpRequest, backend: &Backend) -> Result<(), HttpError> {
-    if backend.is_locked() { caller(request).map(drop) } else { Ok(()) }
+pub async fn authenticate_if_required(request: &HttpRequest, backend: &Backend) -> Result<(), HttpError> {
+    if backend.is_locked() { Authenticated::extract(request).await.map(drop) } else { Ok(()) }
 }
 
 /// Middleware that closes unauthenticated connections after their first response.

@@ -23,7 +23,7 @@ const RESOURCES: [(&str, &str); 9] = [
 
 /// Returns JSON, or HTML for a browser.
 pub async fn resources(backend: web::Data<Backend>, request: HttpRequest) -> Result<HttpResponse, HttpError> {
-    auth::authenticate_if_required(&request, &backend)?;
+    auth::authenticate_if_required(&request, &backend).await?;
     let links: Vec<String> = RESOURCES.iter().map(|(name, path)| format!("<{path}>; rel=\"{name}\"")).collect();
     let mut response = HttpResponse::Ok();
     response.insert_header((LINK, links.join(", ")));

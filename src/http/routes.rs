@@ -42,7 +42,7 @@ async fn ping() -> HttpResponse {
 }
 
 async fn openapi(backend: web::Data<Backend>, request: HttpRequest) -> Result<HttpResponse, HttpError> {
-    auth::authenticate_if_required(&request, &backend)?;
+    auth::authenticate_if_required(&request, &backend).await?;
     Ok(HttpResponse::Ok().json(openapi::document()))
 }
 

@@ -8,7 +8,20 @@ use kv_core::id::NodeId;
 use rand::{Rng, TryRngCore};
 use serde::{Deserialize, Serialize};
 
-/// A user's password. `Debug` hides it.
+/// Why a change that [sets a password](sets_password) is refused. An older node would refuse the user's logins.
+pub const PASSWORDS_NEED_UPGRADE: &str =
+    "the user was not changed: passwords need release 0.1.5 on every member; start, upgrade or remove the others first";
+
+/// Whether this is the slow hash of a password, which names its algorithm in the PHC string format.
+pub fn is_password_hash(digest: &Digest) -> bool {
+    digest.0.starts_with('$')
+}
+
+pub fn sets_password(change: &UserChange) -> bool {
+    matches!(change, UserChange::Add(Some(digest)) | UserChange::Rotate(digest) if is_password_hash(digest))
+}
+
+/// A user's generated secret or password. `Debug` hides it.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Secret(pub String);
@@ -19,7 +32,7 @@ impl Secret {
         Secret(hex::encode(rand::rngs::OsRng.unwrap_err().random::<[u8; 32]>()))
     }
 
-    /// The stored form. A fast hash is enough, because 256 random bits cannot be brute-forced.
+    /// The stored form of a generated secret. A fast hash is enough, because 256 random bits cannot be brute-forced.
     pub fn digest(&self) -> Digest {
         Digest(hex::encode(ring::digest::digest(&ring::digest::SHA256, self.0.as_bytes())))
     }

@@ -27,6 +27,8 @@ pub mod join;
 pub mod list;
 pub mod message;
 pub mod net;
+#[cfg(feature = "server")]
+pub mod password;
 pub mod peer;
 pub mod progress;
 #[doc(hidden)]

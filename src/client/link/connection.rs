@@ -11,9 +11,9 @@ use kv_core::collection::value_of;
 use kv_core::id::{NodeId, StoreId};
 use kv_core::request::Operation;
 use kv_core::version::Object;
-use kv_wire::access::Login;
+use kv_wire::access::{AccessRequest, Login, PASSWORDS_NEED_UPGRADE, sets_password};
 use kv_wire::frame::{self, FrameError, FrameLimits, FrameReader, GREETING};
-use kv_wire::handshake::{Hello, Refusal, Role, VERSION_OF_COLLECTIONS, VERSION_OF_USERS, Welcome};
+use kv_wire::handshake::{Hello, Refusal, Role, VERSION_7, VERSION_OF_COLLECTIONS, VERSION_OF_USERS, Welcome};
 use kv_wire::message::{ToClient, ToNode};
 use kv_wire::net::{Destination, Stream};
 use kv_wire::progress::ProgressWriter;
@@ -331,6 +331,13 @@ async fn write(
                 && matches!(&call.ask, LinkRequest::Call { request, .. } if has_collection(&request.operation))
             {
                 call.refuse(collection::NOT_UPGRADED);
+                continue;
+            }
+            // An older node would store a hash that it cannot verify.
+            if version < VERSION_7
+                && matches!(&call.ask, LinkRequest::Access(AccessRequest::Change { change, .. }) if sets_password(change))
+            {
+                call.refuse(PASSWORDS_NEED_UPGRADE);
                 continue;
             }
             bytes += call.ask.weight();

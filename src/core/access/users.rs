@@ -16,8 +16,8 @@ const GRANTS_MAX: usize = 256;
 /// How many revoked secrets are remembered, to distinguish them from wrong ones.
 const REVOKED_MAX: usize = 256;
 
-/// The SHA-256 of a secret, in hexadecimal. Comparison need not be constant-time, because a digest does not reveal its
-/// secret.
+/// The stored hash of a secret: hexadecimal SHA-256 for a generated one, and a PHC string for a password. Comparison
+/// need not be constant-time, because the SHA-256 of a random secret does not reveal it.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Digest(pub String);

@@ -46,7 +46,7 @@ const FILES: &[(&str, &str)] = embed![
 
 /// Scripts and styles need a nonce, because `'self'` would also allow every stored value.
 pub async fn page(backend: web::Data<Backend>, request: HttpRequest) -> Result<HttpResponse, HttpError> {
-    authenticate_if_required(&request, &backend)?;
+    authenticate_if_required(&request, &backend).await?;
     let nonce = format!("{:032x}", rand::rngs::OsRng.unwrap_err().random::<u128>());
     let policy = format!(
         "default-src 'none'; script-src 'nonce-{nonce}'; style-src 'nonce-{nonce}'; img-src 'self'; \
@@ -63,7 +63,7 @@ pub async fn file(
     request: HttpRequest,
     name: web::Path<String>,
 ) -> Result<HttpResponse, HttpError> {
-    authenticate_if_required(&request, &backend)?;
+    authenticate_if_required(&request, &backend).await?;
     let (name, text) = FILES.iter().find(|(known, _)| *known == name.as_str()).ok_or_else(HttpError::not_found)?;
     let content_type = match name.rsplit('.').next() {
         Some("js") => "text/javascript; charset=utf-8",

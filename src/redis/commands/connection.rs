@@ -15,6 +15,7 @@ use crate::session::Session;
 use crate::store::bucket_of;
 use crate::store::connections::Inbox;
 use crate::store::profile::DEFAULT_USER;
+use crate::table::Call;
 
 pub fn ping(arguments: &mut Arguments, _now_ms: u64) -> CommandResult {
     match arguments.rest() {
@@ -28,6 +29,44 @@ pub fn echo(arguments: &mut Arguments, _now_ms: u64) -> CommandResult {
     Ok(Reply::Bulk(arguments.bytes()?.clone()))
 }
 
+#[derive(Default)]
+struct HelloOptions {
+    credentials: Option<(Bytes, Bytes)>,
+    name: Option<Bytes>,
+}
+
+impl HelloOptions {
+    fn parse(arguments: &mut Arguments) -> CommandResult<HelloOptions> {
+        let mut options = HelloOptions::default();
+        while let Some(option) = arguments.optional() {
+            match (&*Keyword::new(option), arguments.rest().len()) {
+                ("AUTH", 2..) => options.credentials = Some((arguments.bytes()?.clone(), arguments.bytes()?.clone())),
+                ("SETNAME", 1..) => options.name = Some(parse_name(arguments)?),
+                _ => {
+                    let option = quote(option, QUOTE_BYTES_MAX);
+                    return Err(CommandError::other(format!("Syntax error in HELLO option '{option}'")));
+                }
+            }
+        }
+        Ok(options)
+    }
+}
+
+/// The credentials of a well-formed `AUTH` or `HELLO`.
+pub fn login_of(call: &Call) -> Option<Login> {
+    let mut arguments = call.arguments();
+    match (call.command.name, arguments.rest()) {
+        ("auth", [password]) => Some(Login::of(DEFAULT_USER.as_bytes(), password)),
+        ("auth", [user, password]) => Some(Login::of(user, password)),
+        ("hello", _) => {
+            let _version = arguments.optional()?;
+            let (user, password) = HelloOptions::parse(&mut arguments).ok()?.credentials?;
+            Some(Login::of(&user, &password))
+        }
+        _ => None,
+    }
+}
+
 pub fn hello(arguments: &mut Arguments, session: &mut Session) -> CommandResult {
     let protocol = match arguments.optional().map(|version| parse_integer(version)) {
         None => session.protocol,
@@ -36,19 +75,10 @@ pub fn hello(arguments: &mut Arguments, session: &mut Session) -> CommandResult 
         Some(Ok(_)) => return Err(CommandError::Coded("NOPROTO unsupported protocol version".into())),
         Some(Err(_)) => return Err(CommandError::other("Protocol version is not an integer or out of range")),
     };
-    let (mut credentials, mut name) = (None, session.name.clone());
-    while let Some(option) = arguments.optional() {
-        match (&*Keyword::new(option), arguments.rest().len()) {
-            ("AUTH", 2..) => credentials = Some((arguments.bytes()?, arguments.bytes()?)),
-            ("SETNAME", 1..) => name = parse_name(arguments)?,
-            _ => {
-                let option = quote(option, QUOTE_BYTES_MAX);
-                return Err(CommandError::other(format!("Syntax error in HELLO option '{option}'")));
-            }
-        }
-    }
+    let HelloOptions { credentials, name } = HelloOptions::parse(arguments)?;
+    let name = name.unwrap_or_else(|| session.name.clone());
     if let Some((user, password)) = credentials {
-        log_in(Some(user), password, session)?;
+        log_in(Some(&user), &password, session)?;
     }
     // A client that may stay anonymous is not logged in yet, because `AUTH` may follow.
     if !session.is_trusted() || !session.caller().is_stranger() {

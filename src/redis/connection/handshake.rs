@@ -3,7 +3,7 @@
 use std::io;
 use std::time::Duration;
 
-use bytes::BytesMut;
+use bytes::{Bytes, BytesMut};
 use kv_config::NodeLimits;
 use kv_frontend::{Frontend, SEE_LOG, wrong_port};
 use kv_node::NodeHandle;
@@ -74,11 +74,10 @@ pub async fn until_logged_in(
         while !dispatcher.session.is_trusted() && !dispatcher.is_closing {
             let reply = match input.next(false, &frontend.config.limits) {
                 Ok(None) => break,
-                Ok(Some(words)) => match dispatcher.dispatch(words, |_, _| ()) {
-                    Ok(Dispatch::Planned(Plan::Reply(reply))) => reply,
-                    Err(error) => error.into(),
-                    _ => return Err(io::Error::other("an unauthenticated command needs the store")),
-                },
+                Ok(Some(words)) => {
+                    allowed = allowed.max(INTERACTIVE_TIMEOUT);
+                    timeout_at(started + allowed, run_unauthenticated(dispatcher, words)).await.map_err(late)??
+                }
                 Err(error) => {
                     dispatcher.is_closing = true;
                     Reply::Error(format!("NOAUTH Authentication required; before it: Protocol error: {error}").into())
@@ -88,7 +87,6 @@ pub async fn until_logged_in(
                 dispatcher.session.client.channel.shared.statistics.count_error(message.as_bytes());
             }
             reply.encode(dispatcher.session.protocol, &mut replies);
-            allowed = allowed.max(INTERACTIVE_TIMEOUT);
         }
         let written = async {
             stream.write_all_buf(&mut replies).await?;
@@ -107,6 +105,20 @@ pub async fn until_logged_in(
         if timeout_at(started + allowed, stream.read_buf(&mut input.buffer)).await.map_err(late)?? == 0 {
             return Ok(false);
         }
+    }
+}
+
+async fn run_unauthenticated(dispatcher: &mut Dispatcher, words: Vec<Bytes>) -> io::Result<Reply> {
+    let plan = match dispatcher.dispatch(words, |_, _| ()) {
+        Ok(Dispatch::Planned(plan)) => Some(plan),
+        // A password has to be verified.
+        Ok(Dispatch::Exclusive(call)) => Some(Box::pin(dispatcher.run_exclusive(call)).await),
+        Ok(Dispatch::Blocking(_) | Dispatch::Subscription(_)) => None,
+        Err(error) => return Ok(error.into()),
+    };
+    match plan {
+        Some(Plan::Reply(reply)) => Ok(reply),
+        _ => Err(io::Error::other("an unauthenticated command needs the store")),
     }
 }
 

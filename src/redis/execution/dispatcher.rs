@@ -9,8 +9,9 @@ use kv_resp::{Protocol, Reply};
 
 use super::full_bucket::check_room;
 use super::plan::{Plan, authorize, plan};
+use super::prefetch::{must_wait, prefetch};
 use super::schedule::aborted;
-use super::scripts::{StagedScripts, needs_peers, prefetch};
+use super::scripts::StagedScripts;
 use super::subscriptions::Subscriptions;
 use super::transaction::{NOT_IN_TRANSACTIONS, Transaction};
 use super::watch::WatchedKeys;
@@ -173,7 +174,7 @@ impl Dispatcher {
         if call.blocks() || call.command.has(Flag::Waits) {
             return Ok(Dispatch::Blocking(call));
         }
-        if needs_peers(&call, &self.session.client) {
+        if must_wait(&call, &self.session.client) {
             return Ok(Dispatch::Exclusive(call));
         }
         let mut scripts = StagedScripts::default();

@@ -19,6 +19,7 @@ mod leader;
 mod many_keys;
 mod one_key;
 mod plan;
+mod prefetch;
 mod runner;
 mod schedule;
 mod script_inputs;

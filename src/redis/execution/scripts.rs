@@ -22,31 +22,6 @@ const DIGEST_BYTES: usize = 40;
 const NO_SCRIPT: CommandError =
     CommandError::Coded(std::borrow::Cow::Borrowed("NOSCRIPT No matching script. Please use EVAL."));
 
-/// Whether a call has to wait for other nodes, in [`prefetch`] or [`StagedScripts::commit`].
-pub fn needs_peers(call: &Call, client: &Client) -> bool {
-    match call.command.handler {
-        Handler::Scripting(Scripting::EvalSha) => client.node().redis.scripts.get(&call.words[1]).is_none(),
-        Handler::Scripting(Scripting::Function) => !client.channel.shared.functions.is_current(client.node()),
-        handler => matches!(handler, Handler::Scripting(Scripting::Exists | Scripting::Flush)),
-    }
-}
-
-/// Brings the scripts or the function that a call names into this node's caches, if they exist.
-pub async fn prefetch(call: &Call, client: &Client) -> CommandResult<()> {
-    let digests = match call.command.handler {
-        Handler::Scripting(Scripting::EvalSha) => &call.words[1..2],
-        Handler::Scripting(Scripting::Exists) => call.arguments().rest(),
-        Handler::Scripting(Scripting::Function) => return Box::pin(client.functions()).await.map(drop),
-        _ => return Ok(()),
-    };
-    let mut pacer = Pacer::default();
-    for digest in digests {
-        client.node().find_script(digest).await;
-        pacer.pace(0).await;
-    }
-    Ok(())
-}
-
 /// Changes to the script cache that later commands of a transaction see, and that an abort discards.
 #[derive(Default)]
 pub struct StagedScripts {

@@ -7,13 +7,14 @@ use std::sync::{Arc, Once};
 use bytes::Bytes;
 use kv_core::access::{Denied, Digest, Grants, Need, Users, is_name};
 use kv_core::mutant;
-use kv_wire::access::{Login, Straggler};
+use kv_wire::access::{Login, Straggler, is_password_hash};
 use kv_wire::net::Stream;
 use kv_wire::tls::Holder;
 
 use super::Guard;
 use super::activity::Activity;
 use super::audit::Event;
+use super::passwords::Lookup;
 
 /// A client's self-reported program name is truncated to this length.
 const PROGRAM_CHARS_MAX: usize = 64;
@@ -92,11 +93,21 @@ impl Caller {
         let Connection { guard, holder, .. } = &*self.0.connection;
         let user = |name: &String, secret: Option<Digest>| {
             let users = guard.users.load_full();
-            users.grants(name, secret.as_ref()).map_err(|denied| self.refuse(Some(name), denied))?;
+            users.grants(name, secret.as_ref()).map_err(|denied| {
+                let is_hidden = denied == Denied::WrongSecret && may_be_password(name, &users);
+                self.refuse(Some(if is_hidden { "?" } else { name }), denied)
+            })?;
             Ok(Identity::User { name: name.clone(), secret, frozen: mutant!(JudgeAtLoginOnly).then_some(users) })
         };
         let (identity, by) = match (login, holder) {
-            (Some(login), _) => (user(&login.user, Some(login.secret.digest()))?, "secret"),
+            (Some(login), _) => {
+                let digest = match guard.passwords.look_up(login) {
+                    Lookup::Match(stored) => stored,
+                    // It may be a revoked secret, which has its own error.
+                    Lookup::Mismatch | Lookup::Unverified(..) => login.secret.digest(),
+                };
+                (user(&login.user, Some(digest))?, "secret")
+            }
             (None, Some(holder)) if holder.is_admin(cluster) => {
                 (Identity::Administrator(holder.name.clone()), "an administrator's certificate")
             }
@@ -241,6 +252,11 @@ impl Caller {
     pub fn from(&self) -> SocketAddr {
         self.0.connection.from
     }
+}
+
+/// Unlike a generated secret, a password that a client sends in the wrong field can look like a user name.
+fn may_be_password(name: &str, users: &Users) -> bool {
+    !users.by_name.contains_key(name) && users.by_name.values().flat_map(|user| &user.secrets).any(is_password_hash)
 }
 
 impl Identity {

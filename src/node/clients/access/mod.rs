@@ -2,7 +2,8 @@
 //!
 //! 1. A listener creates an unauthenticated [`Caller`] for each connection. It has no permissions.
 //! 2. The caller [authenticates](crate::NodeHandle::log_in) with a user name and secret or with a client certificate. A
-//!    node that does not require authentication also admits anonymous callers.
+//!    node that does not require authentication also admits anonymous callers. The listener first waits for the slow
+//!    hash of a password that is not cached (`passwords`).
 //! 3. The listener makes each request on behalf of a caller (`requests`), and [`Caller::may`] checks it against the
 //!    current users. Users are published as a snapshot, like the ring, so a check sends no message and a change applies
 //!    immediately to open connections.
@@ -15,6 +16,7 @@
 mod activity;
 mod audit;
 mod caller;
+mod passwords;
 mod requests;
 mod stragglers;
 
@@ -29,6 +31,7 @@ use kv_wire::access::DoorsReport;
 use kv_wire::tls::Tls;
 
 use self::audit::{Audit, Event};
+use self::passwords::PasswordVerifier;
 use self::stragglers::Stragglers;
 use crate::cluster::view::SharedUsers;
 use crate::stats::Stats;
@@ -37,6 +40,7 @@ use crate::stats::Stats;
 pub struct Guard {
     /// Published by the `MembershipWatcher`.
     pub(crate) users: SharedUsers,
+    passwords: Arc<PasswordVerifier>,
     /// The grants of administrators and of admitted anonymous callers.
     everything: Grants,
     tls: Option<Tls>,
@@ -50,8 +54,10 @@ impl Guard {
     /// A guard with no users yet.
     pub fn new(config: &NodeConfig, stats: Arc<Stats>) -> Arc<Guard> {
         stats.workload.slow.configure(config.timing.slow_request_ms);
+        let users = SharedUsers::default();
         Arc::new(Guard {
-            users: SharedUsers::default(),
+            passwords: Arc::new(PasswordVerifier::new(users.clone())),
+            users,
             everything: Grants::all(),
             tls: config.tls.clone(),
             is_locked: config.is_locked(),

@@ -14,7 +14,7 @@ use kv_core::compat::Bucket;
 use kv_core::id::{NodeId, Partition};
 use kv_core::listing::Cursor;
 use kv_core::request::{Failure, Operation, Request};
-use kv_wire::access::{AccessAnswer, AccessRequest, Login, UsersReport};
+use kv_wire::access::{AccessAnswer, AccessRequest, Login, PASSWORDS_NEED_UPGRADE, UsersReport, sets_password};
 use kv_wire::compat::{ReportAnswer, ReportRequest};
 use kv_wire::group::GroupReport;
 use kv_wire::list::{ListPage, ListRequest};
@@ -22,14 +22,18 @@ use kv_wire::report::{BackupRequest, Inspect, Inspection};
 use kv_wire::sample::Sample;
 use kv_wire::tree::{TreeAnswer, TreeFailure, TreeRequest};
 use kv_wire::workload::WorkloadReports;
+use tokio::task::JoinSet;
+use tokio::time::timeout;
 
 use super::Caller;
+use super::passwords::Lookup;
 use crate::NodeHandle;
 use crate::actors::coordinator::messages::{Answers, Call};
 use crate::admin::gateway::GatewayConnection;
 use crate::admin::inspector::Show;
 use crate::clients::admission::{extra_time, overloaded};
 use crate::clients::lister::messages::{Count, Counted, List};
+use crate::redis::Feature;
 use crate::runtime::env::{Moment, now};
 use crate::stats::Counter;
 
@@ -38,7 +42,7 @@ const WATCH: Need = Need::All(Right::Watch);
 
 impl NodeHandle {
     /// Authenticates a caller by `login` if given, otherwise by its certificate. `program` is the client's
-    /// self-reported name.
+    /// self-reported name. A password is accepted only after [`NodeHandle::verify_password`].
     ///
     /// # Errors
     /// If the credentials match no user, or there are none and the node requires authentication.
@@ -46,6 +50,33 @@ impl NodeHandle {
         let caller = caller.log_in(&self.config.cluster.name, program, login)?;
         caller.activity().identify(caller.name(), program);
         Ok(caller)
+    }
+
+    /// Whether [`NodeHandle::verify_password`] has to wait.
+    #[doc(hidden)]
+    pub fn needs_verification(&self, caller: &Caller, login: &Login) -> bool {
+        let may_log_in = caller.is_encrypted() || !self.guard.is_locked;
+        may_log_in && matches!(self.guard.passwords.look_up(login), Lookup::Unverified(..))
+    }
+
+    /// Computes any slow hash that [`NodeHandle::log_in`] needs to accept or refuse this login.
+    ///
+    /// # Errors
+    /// [`Failure::Overloaded`] if too many other logins are waiting. A wrong password is no error here.
+    pub async fn verify_password(&self, caller: &Caller, login: &Login) -> Result<(), Failure> {
+        if !self.needs_verification(caller, login) {
+            return Ok(());
+        }
+        // A task cannot hold up the queue when the connection stops polling, and the set ends it with the connection.
+        let mut task = JoinSet::new();
+        task.spawn(self.guard.passwords.clone().verify(login.clone(), caller.from().ip()));
+        // Leave time to send the error before the handshake expires.
+        let within = Duration::from_millis(self.config.node.limits.handshake_timeout_ms).mul_f64(0.9);
+        timeout(within, task.join_next()).await.map(drop).map_err(|_| {
+            self.stats.count(Counter::Overloaded);
+            self.stats.traffic.count_error();
+            overloaded("password verifications within limits.handshake_timeout_ms")
+        })
     }
 
     /// Authorizes a new request and reserves capacity for it, returning the call to pass to a coordinator.
@@ -297,6 +328,12 @@ impl NodeHandle {
             }
             AccessRequest::Change { user, change } => {
                 caller.may(ADMIN)?;
+                if sets_password(&change) {
+                    self.redis.gate.settled().await;
+                    if !self.redis.gate.allows(Feature::Version7) {
+                        return Err(TreeFailure::Invalid { reason: PASSWORDS_NEED_UPGRADE.into() });
+                    }
+                }
                 let changed = self.gateway.change_user(&user, &change, until).await;
                 caller.changed(&format!("user {user} {change}"), &changed);
                 (Arc::new(changed?), true)
