@@ -7,7 +7,7 @@
 //! - **Recovering.** If a majority of the voters is permanently lost, the other replicas stop. The one with the latest
 //!   log becomes the only voter of a new generation, so only writes that no survivor has are lost.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -27,10 +27,11 @@ use crate::group::Group;
 use crate::host::{Host, blocking};
 use crate::membership::is_majority;
 use crate::message::{Envelope, ReplicaStatus, decode, encode};
-use crate::raft::storage::{Identity, Storage};
+use crate::raft::storage::Storage;
 use crate::state::native::Step;
 
 const RETRY_DELAY: Duration = Duration::from_millis(500);
+const WARNING_INTERVAL: Duration = Duration::from_secs(5);
 /// The bucket may have many tombstones.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long a check waits for links that are still connecting, and for requests in flight.
@@ -78,7 +79,18 @@ async fn decide(group: &Arc<Group>, spec: &GroupSpec, has_lost_store: bool) -> O
             Some(is_empty.then(|| GroupSpec { founders: host.targets(), ..with_phase(Phase::Active) }))
         }
         Phase::Recovering => {
+            // Read before the survey, so that a node that returns meanwhile is in one of the two.
+            let presence = host.services.presence.borrow().clone()?;
             let replicas = survey(group, spec).await?;
+            if let Some(node) = awaited_node(&replicas, presence.absent()) {
+                log::warn!(
+                    "bucket {}: no member has its data, but the removed node {node} may; start that node, or run \
+                     `kv-cli cluster forget {node}` to continue with an empty bucket",
+                    host.name()
+                );
+                sleep(WARNING_INTERVAL).await;
+                return None;
+            }
             let generation = replicas.iter().map(|replica| replica.generation).fold(spec.generation, u32::max) + 1;
             let founder = match latest(&replicas) {
                 Some(latest) => latest.id.store,
@@ -128,6 +140,11 @@ fn latest(replicas: &[ReplicaStatus]) -> Option<&ReplicaStatus> {
     let usable =
         replicas.iter().filter(|replica| replica.is_running && (replica.last_log.is_some() || !has_unreadable_log));
     usable.max_by_key(|replica| (replica.last_log.map(|last| (replica.generation, last)), !replica.is_damaged))
+}
+
+/// A removed node that may have the last copy. It would discard that if it returned to a new, empty generation.
+fn awaited_node(replicas: &[ReplicaStatus], removed: &BTreeMap<StoreId, NodeId>) -> Option<NodeId> {
+    removed.values().next().copied().filter(|_| replicas.iter().all(|replica| replica.last_log.is_none()))
 }
 
 fn has_lost_majority(host: &Host, spec: &GroupSpec, replicas: &[ReplicaStatus]) -> bool {
@@ -182,14 +199,27 @@ pub async fn find_obstacle(services: Arc<Services>, bucket: Bytes) -> Option<Str
     }
 }
 
-/// Removes the records of a group that the ring no longer has.
+/// Removes the records of a group that the registry lists as closed.
 pub async fn remove_closed(host: Host) -> Result<(), String> {
-    let (epoch, storage) = (host.node().ring.load().ring.epoch, Storage::new(Arc::new(host), None));
-    let Some(identity) = storage.read::<Identity>(&storage.identity_key())? else { return Ok(()) };
-    // A forced recovery of the coordination service may have lost a group that was never closed.
-    if identity.epoch.generation != epoch.generation || identity.epoch >= epoch {
-        return Ok(());
-    }
+    let storage = Storage::new(Arc::new(host), None);
     storage.remove_range(storage.key(b""), None).await?;
-    storage.write(Batch { changes: vec![(Space::Meta, storage.identity_key().into(), None)] }).await
+    storage.write(Batch { changes: vec![(Space::Meta, storage.identity_key().into(), None)] }).await?;
+    log::info!("removed the records of a former transactional bucket");
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_group_restarts_empty_only_if_no_removed_node_may_have_its_data() {
+        let empty = ReplicaStatus { is_running: true, ..ReplicaStatus::default() };
+        let filled = ReplicaStatus { last_log: Some(Default::default()), ..empty.clone() };
+        let removed = BTreeMap::from([(StoreId(4), NodeId(4))]);
+        assert_eq!(awaited_node(&[], &BTreeMap::new()), None);
+        assert_eq!(awaited_node(&[], &removed), Some(NodeId(4)));
+        assert_eq!(awaited_node(std::slice::from_ref(&empty), &removed), Some(NodeId(4)));
+        assert_eq!(awaited_node(&[empty, filled], &removed), None);
+    }
 }

@@ -92,28 +92,29 @@ impl Transactions {
     }
 }
 
-/// Starts new groups, and removes the records of closed ones.
+/// Starts new groups, and removes the records of closed ones. A group that the ring merely lacks keeps its records,
+/// because the coordination service may have lost it.
 async fn follow_ring(all: Weak<Transactions>) -> Option<()> {
     let services = all.upgrade()?.services.clone();
-    let (mut presence, mut stored) = (services.presence.clone(), stored_groups(&*services.engine));
+    let mut presence = services.presence.clone();
+    // The groups that may have records but are not running, each with the stop signal of its last supervisor.
+    let mut inactive = BTreeMap::from_iter(stored_groups(&*services.engine).into_iter().map(|id| (id, None)));
     drop(services);
     loop {
-        if presence.borrow_and_update().is_some() {
+        let current = presence.borrow_and_update().clone();
+        if let Some(current) = current {
             let all = all.upgrade()?;
-            all.all();
-            let mut closed =
-                BTreeMap::from_iter(stored.drain(..).filter(|id| !all.is_in_ring(*id)).map(|id| (id, None)));
-            closed.extend(
-                lock(&all.groups)
-                    .as_mut()?
-                    .extract_if(.., |id, _| !all.is_in_ring(*id))
-                    .map(|(id, group)| (id, Some(group))),
-            );
-            for (id, group) in closed {
+            for group in all.all() {
+                inactive.remove(&group.id());
+            }
+            for (id, group) in lock(&all.groups).as_mut()?.extract_if(.., |id, _| !all.is_in_ring(*id)) {
+                inactive.insert(id, Some(group.is_stopping.clone()));
+            }
+            for (id, is_stopping) in inactive.extract_if(.., |id, _| current.is_group_closed(*id)) {
                 let host = all.host(Bytes::new(), id);
                 tokio::task::spawn_local(async move {
-                    if let Some(group) = group {
-                        group.is_stopping.closed().await;
+                    if let Some(is_stopping) = is_stopping {
+                        is_stopping.closed().await;
                     }
                     if let Err(error) = lifecycle::remove_closed(host).await {
                         log::warn!("cannot remove the records of a former transactional bucket: {error}");

@@ -219,6 +219,34 @@ async fn recovery_from_a_lost_majority_keeps_the_data_of_the_survivor() {
 }
 
 #[tokio::test]
+async fn a_replica_is_deleted_when_its_group_is_closed_but_not_when_the_ring_loses_it() {
+    const REMOVED: &str = "removed the records of a former transactional bucket";
+    let nodes = Nodes::start(1, "").await;
+    let paths = ["/kv/buckets/default", "/kv/ring"];
+    let read = |path: &str| serde_json::from_str::<Value>(&cli(&nodes, &format!("coord get {path}"))).unwrap();
+    let ordinary = paths.map(read);
+    cli(&nodes, "bucket set default transactions=true");
+    let client = nodes.cluster.patient_client().await;
+    client.put("key", "value").await.unwrap();
+    let transactional = paths.map(read);
+
+    for records in [ordinary, transactional] {
+        for (path, mut record) in paths.into_iter().zip(records) {
+            record["epoch"] = read("/kv/ring")["epoch"].take();
+            nodes.prints(&["coord", "set", path, &record.to_string(), "--force"]);
+        }
+        crate::ring::change(&client, &[1], |_| {}).await;
+        // Closing another group gives the node the time that a deletion takes.
+        let removals = || nodes.cluster.log(1).matches(REMOVED).count();
+        let before = removals();
+        cli(&nodes, "bucket set jobs transactions=true");
+        cli(&nodes, "bucket set jobs transactions=false");
+        until("the closed group is removed", async || (removals() > before).then_some(())).await;
+    }
+    assert_readable(&client, &["key".into()]).await;
+}
+
+#[tokio::test]
 async fn restores_and_imports_report_undone_deletes_and_evictions() {
     let nodes = Nodes::start(1, "").await;
     cli(&nodes, "bucket set default transactions=true max_bytes=8MiB eviction=lru");

@@ -94,6 +94,7 @@ impl Reader {
         if again.value.as_ref().is_none_or(|stat| stat.version != ring.stat.version) {
             return Ok(None);
         }
+        check_complete(&ring.value, &buckets).map_err(|detail| Error::Malformed { path: ring_path, detail })?;
         let staged = access::read::<PlanRecord>(session, &paths::path(paths::PLAN)?).await?;
         let change = read_if_changed(session, &paths::path(paths::CHANGE)?, &mut self.change).await?;
         let stores: Records<_, StoreRecord> = below(session, paths::STORES, |name| name.parse().ok()).await?;
@@ -126,6 +127,22 @@ impl Reader {
         };
         Ok(Some((view, versions)))
     }
+}
+
+/// Rejects a ring that has lost a group or a member, because a rebalance would leave their data behind.
+fn check_complete(ring: &RingRecord, buckets: &BTreeMap<String, BucketRecord>) -> Result<(), String> {
+    let groups = ring.groups();
+    for (name, record) in buckets {
+        if record.properties.is_transactional() && !groups.contains_key(name) {
+            return Err(format!("the transactional bucket '{name}' has no group"));
+        }
+    }
+    for (partition, slice) in ring.slices.iter().enumerate() {
+        if slice.named().any(|index| usize::from(*index) >= ring.members.len()) {
+            return Err(format!("partition {partition} is assigned to an unknown member"));
+        }
+    }
+    Ok(())
 }
 
 /// Returns the record cached in `known` if it is current; otherwise reads and caches it.

@@ -6,10 +6,19 @@
 use std::collections::BTreeMap;
 
 use kv_core::compat::Bucket;
+use kv_core::group::GroupSpecs;
 use kv_core::id::{ClusterId, Epoch, NodeId, Start, StoreId};
 pub use kv_core::ring::change::Standing;
 use kv_core::ring::{Member, Ring, Slice, StandIn};
-use serde::{Deserialize, Serialize};
+use serde::de::{DeserializeOwned, Error as _};
+use serde::{Deserialize, Deserializer, Serialize};
+
+use super::compat::Extensions;
+
+// The released `RingRecord` cannot gain fields, so these are in its `rest`.
+pub(super) const GROUPS: &str = "groups";
+pub(super) const CLOSED_GROUPS: &str = "closed_groups";
+pub(super) const POLICIES: &str = "policies";
 
 /// The fields that this release does not know.
 pub type Rest = serde_json::Map<String, serde_json::Value>;
@@ -45,11 +54,29 @@ pub struct RingRecord {
     /// One per partition, with indices into `members`.
     #[serde(default)]
     pub slices: Vec<Slice<u16>>,
-    #[serde(flatten)]
+    #[serde(flatten, deserialize_with = "checked_rest")]
     pub rest: Rest,
 }
 
+/// Rejects a ring whose groups or policies are undecodable, so that no reader or writer takes them for absent.
+fn checked_rest<'de, D: Deserializer<'de>>(from: D) -> Result<Rest, D::Error> {
+    let rest = Rest::deserialize(from)?;
+    decode_field::<GroupSpecs>(&rest, GROUPS).map_err(D::Error::custom)?;
+    decode_field::<Vec<u64>>(&rest, CLOSED_GROUPS).map_err(D::Error::custom)?;
+    decode_field::<Extensions>(&rest, POLICIES).map_err(D::Error::custom)?;
+    Ok(rest)
+}
+
+fn decode_field<T: DeserializeOwned + Default>(rest: &Rest, name: &str) -> Result<T, String> {
+    rest.get(name).map_or_else(|| Ok(T::default()), T::deserialize).map_err(|error| format!("{name}: {error}"))
+}
+
 impl RingRecord {
+    /// One of the fields that [`checked_rest`] has validated.
+    pub(super) fn checked_field<T: DeserializeOwned + Default>(&self, name: &str) -> T {
+        decode_field(&self.rest, name).unwrap_or_default()
+    }
+
     /// Converts a ring's slices to indices into `members`, which must include all of the ring's members.
     pub fn slices_of(ring: &Ring, members: &[RingMember]) -> Vec<Slice<u16>> {
         let number = |store: StoreId| members.iter().position(|member| member.store == store).map(|i| i as u16);

@@ -4,18 +4,17 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use kv_core::bucket::{BucketMap, BucketSettings, PROPERTIES, Property};
+use kv_core::bucket::{BucketMap, BucketSettings, Property};
 use kv_core::compat::{Bucket, is_extension};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 
+use crate::registry::records::POLICIES;
 use crate::registry::{Error, RingRecord, View};
 
 /// Not a znode: reading this path returns the [`Extensions`] that belong to a report of the buckets. Any user may read
 /// it, and sees the same buckets as in that report.
 pub const EXTENSIONS_PATH: &str = "/kv/policies";
-
-const FIELD: &str = "policies";
 
 /// The ring record must fit in one write, also while a rebalance enlarges it.
 const BYTES_MAX: usize = 128 << 10;
@@ -31,13 +30,19 @@ impl Extensions {
         extensions
     }
 
+    /// Touches only the properties that change, and so keeps those that [`Extensions::join`] skips.
     fn set(&mut self, name: &str, settings: &BucketSettings) {
-        let set = PROPERTIES.iter().filter(|property| is_extension(property) && property.is_set(settings));
-        let values = Map::from_iter(set.map(|Property { name, .. }| (name.to_string(), json!(settings)[name].take())));
-        match values.is_empty() {
-            true => self.0.remove(name),
-            false => self.0.insert(name.into(), values),
-        };
+        let changes = self.join(name, &Bucket::default()).differences(settings);
+        let mut values = self.0.remove(name).unwrap_or_default();
+        for (property, ..) in changes.into_iter().filter(|(property, ..)| is_extension(property)) {
+            match property.is_set(settings) {
+                true => values.insert(property.name.into(), json!(settings)[property.name].take()),
+                false => values.remove(property.name),
+            };
+        }
+        if !values.is_empty() {
+            self.0.insert(name.into(), values);
+        }
     }
 
     /// All settings of a bucket. Skips the properties and values that only a later release knows.
@@ -78,7 +83,7 @@ impl Extensions {
 impl RingRecord {
     #[doc(hidden)]
     pub fn extensions(&self) -> Extensions {
-        self.rest.get(FIELD).and_then(|stored| Extensions::deserialize(stored).ok()).unwrap_or_default()
+        self.checked_field(POLICIES)
     }
 
     /// Stores a bucket's extensions, and returns the properties that belong in its own record.
@@ -90,8 +95,8 @@ impl RingRecord {
             let reason = format!("bucket '{name}': too many buckets set one of {names}; reset those of unused buckets");
             return Err(Error::Invalid { reason });
         }
-        if !extensions.is_empty() || self.rest.contains_key(FIELD) {
-            self.rest.insert(FIELD.into(), json!(extensions));
+        if !extensions.is_empty() || self.rest.contains_key(POLICIES) {
+            self.rest.insert(POLICIES.into(), json!(extensions));
         }
         Ok(Bucket::encode(settings))
     }

@@ -4,6 +4,7 @@ mod buckets;
 mod cases;
 mod changes;
 mod history;
+mod malformed;
 mod unsure;
 
 use std::collections::BTreeMap;

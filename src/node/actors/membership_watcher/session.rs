@@ -165,6 +165,9 @@ impl Watcher {
             self.gather(session, &mut *watch).await?;
             while let Err(ended) = self.refresh(session, admitted).await {
                 match ended {
+                    SessionEnd::Registry(error @ Error::Malformed { .. }) => {
+                        log::error!("{error}; this node keeps its last ring until the record is corrected")
+                    }
                     SessionEnd::Registry(error) if error.retryable() => {
                         log::info!("cannot read the cluster metadata, retrying: {error}")
                     }

@@ -22,6 +22,7 @@ pub struct Presence {
     absent: BTreeMap<StoreId, NodeId>,
     /// Leaving stores that have yet to report themselves empty, each with the number of its rebalance.
     leaving: BTreeMap<StoreId, u64>,
+    closed_groups: Vec<u64>,
     limits: RateLimits,
 }
 
@@ -37,6 +38,7 @@ impl Presence {
             needs_sync: needs_sync.filter(|(_, partitions)| !partitions.is_empty()).collect(),
             lost: lost.collect(),
             leaving: change::leaving(view).into_iter().collect(),
+            closed_groups: view.ring.closed_groups(),
             limits: RateLimits::default(),
         }
     }
@@ -71,6 +73,12 @@ impl Presence {
         self.lost.contains(&store)
     }
 
+    /// Whether the registry records that a transactional bucket's group was closed while empty.
+    #[doc(hidden)]
+    pub fn is_group_closed(&self, id: u64) -> bool {
+        self.closed_groups.contains(&id)
+    }
+
     pub fn needs_sync(&self, store: StoreId) -> BTreeSet<Partition> {
         self.needs_sync.get(&store).cloned().unwrap_or_default()
     }
@@ -101,6 +109,10 @@ pub fn anti_entropy_rate(presence: &Watched, config: &Config) -> u64 {
 
 #[cfg(test)]
 impl Presence {
+    pub fn with_leaving(self, store: StoreId) -> Presence {
+        Presence { leaving: [(store, 1)].into(), ..self }
+    }
+
     /// Marks these stores as lost.
     pub fn without(self, lost: impl IntoIterator<Item = StoreId>) -> Presence {
         Presence { lost: lost.into_iter().collect(), ..self }
