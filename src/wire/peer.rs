@@ -101,6 +101,9 @@ pub enum RepairRequest {
     /// Stores those objects of a transfer or a restore that need no merge. Answered by `Ingested` once they are
     /// durable.
     Ingest { epoch: Epoch, deadline_ms: u32, objects: Vec<(Key, Bytes)> },
+    /// Ends a transfer. Answered by `Readable`, or fails with `ReplicaError::Unreadable` if the receiver's scans of the
+    /// partition skip a damaged range. If it is lost, it is sent again. Since version 7.
+    CheckReadable,
 }
 
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
@@ -272,6 +275,7 @@ pub enum PeerResponse {
     Workload(Box<WorkloadReport>),
     Stats(Box<StatsReport>),
     Log(Box<LogPage>),
+    Readable,
     Filter(Box<FilterUpdate>),
     /// Each object of `rest` needs a request of its own.
     Ingested {
@@ -293,6 +297,7 @@ impl PeerRequest {
             PeerRequest::EnableStreams | PeerRequest::InvalidateFunctions => VERSION_OF_STREAMS,
             PeerRequest::Clients(_) | PeerRequest::Workload | PeerRequest::Stats => VERSION_OF_WORKLOADS,
             PeerRequest::Endpoint { .. } => VERSION_OF_ENDPOINTS,
+            PeerRequest::Repair { request: RepairRequest::CheckReadable, .. } => VERSION_7,
             PeerRequest::EnableVersion6
             | PeerRequest::Messages(_)
             | PeerRequest::ExpectRepeat { .. }
@@ -319,6 +324,7 @@ impl PeerRequest {
             | PeerRequest::InvalidateFunctions
             | PeerRequest::ExpectRepeat { .. }
             | PeerRequest::FollowFilter { .. }
+            | PeerRequest::Repair { request: RepairRequest::CheckReadable, .. }
             | PeerRequest::Stats => 0,
             PeerRequest::Messages(batch) => batch.messages.iter().map(Publication::weight).sum(),
             PeerRequest::Clients(query) => query.filters.iter().map(ClientFilter::weight).sum(),
@@ -348,7 +354,7 @@ impl PeerResponse {
     pub fn weight(&self) -> usize {
         match self {
             PeerResponse::Evaluated(result) => result.as_ref().map_or(0, Bytes::len),
-            PeerResponse::Receivers(_) | PeerResponse::Copied { .. } => 0,
+            PeerResponse::Receivers(_) | PeerResponse::Copied { .. } | PeerResponse::Readable => 0,
             PeerResponse::Delivered(counts) => size_of_val(&counts[..]),
             PeerResponse::Clients(found) => found.lines.len(),
             PeerResponse::Workload(report) => report.weight(),

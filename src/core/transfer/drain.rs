@@ -57,6 +57,10 @@ pub struct Drain {
     /// The keys in that range. `sums` covers exactly these.
     held: BTreeMap<Bytes, Clock>,
     sums: Leaves,
+    /// The unreadable keys in that range of which no primary has shown a readable version yet.
+    unconfirmed: BTreeSet<Bytes>,
+    /// How many of those the earlier passes have left.
+    unreplicated: u64,
     stage: Stage,
 }
 
@@ -109,6 +113,8 @@ impl Drain {
             range: (None, None),
             held: BTreeMap::new(),
             sums: Leaves::new(leaf_count(partitions)),
+            unconfirmed: BTreeSet::new(),
+            unreplicated: 0,
             stage: Stage::Look,
         }
     }
@@ -127,10 +133,18 @@ impl Drain {
         self.drained
     }
 
+    /// The number of unreadable keys of which no primary has a readable version.
+    #[doc(hidden)]
+    pub fn unreplicated(&self) -> u64 {
+        self.unreplicated
+    }
+
     fn begin_again(&mut self) {
         let Drained { keys, dropped, sent, sent_bytes, .. } = self.drained;
         self.drained = Drained { keys, dropped, sent, sent_bytes, ..Drained::default() };
         self.held.clear();
+        self.unconfirmed.clear();
+        self.unreplicated = 0;
         self.sums = Leaves::new(self.sums.count());
         self.stage = Stage::Look;
     }
@@ -148,9 +162,11 @@ impl Drain {
 
     fn listed(&mut self, page: Versions, lookup: &dyn KeyLookup) {
         for (stored, clock) in page.clocks {
-            match clock {
-                Some(_) if Key::from_stored(&stored).is_none() => self.drained.unreadable += 1,
-                None => self.drained.unreadable += 1,
+            match clock.filter(|_| Key::from_stored(&stored).is_some()) {
+                None => {
+                    self.drained.unreadable += 1;
+                    self.unconfirmed.insert(stored);
+                }
                 Some(_) if lookup.is_hinted(&stored) => self.drained.hinted += 1,
                 Some(_) if self.is_orphaned(&stored, lookup) => self.drained.orphaned += 1,
                 Some(clock) => {
@@ -161,7 +177,7 @@ impl Drain {
         }
         self.range.1.clone_from(&page.next);
         self.stage = match page.next {
-            Some(next) if self.held.len() < KEYS_AT_ONCE => Stage::List(Some(next)),
+            Some(next) if self.held.len() + self.unconfirmed.len() < KEYS_AT_ONCE => Stage::List(Some(next)),
             _ if mutant!(DropBeforeDrained) => Stage::Drop,
             _ => self.owner(0),
         };
@@ -175,10 +191,12 @@ impl Drain {
     }
 
     /// The stage for the first primary from index `number` on that is not skipped, or `Drop` if there is none or
-    /// nothing to send.
+    /// nothing to compare.
     fn owner(&self, number: usize) -> Stage {
         match (number..self.owners.len()).find(|&number| !self.owners[number].is_lost) {
-            Some(number) if !self.held.is_empty() => Stage::Owner(number, Exchange::Leaves),
+            Some(number) if !self.held.is_empty() || !self.unconfirmed.is_empty() => {
+                Stage::Owner(number, Exchange::Leaves)
+            }
             _ => Stage::Drop,
         }
     }
@@ -192,10 +210,11 @@ impl Drain {
                 && Key::from_stored(stored).is_none_or(|(_, key)| place < lookup.replicas(&key))
         };
         let lacking: BTreeSet<Bytes> = self.held.keys().filter(is_lacking).cloned().collect();
-        self.stage = if lacking.is_empty() {
+        self.stage = if lacking.is_empty() && self.unconfirmed.is_empty() {
             self.owner(number + 1)
         } else {
-            let leaves: BTreeSet<u32> = lacking.iter().map(|stored| self.sums.leaf_of(stored)).collect();
+            let leaves: BTreeSet<u32> =
+                lacking.union(&self.unconfirmed).map(|stored| self.sums.leaf_of(stored)).collect();
             Stage::Owner(
                 number,
                 Exchange::Clocks { leaves: leaves.into_iter().collect(), after: self.range.0.clone(), lacking },
@@ -211,8 +230,12 @@ impl Drain {
                     if clock.is_some() && clock.as_ref() == self.held.get(&stored) {
                         lacking.remove(&stored);
                     }
+                    if clock.is_some() {
+                        self.unconfirmed.remove(&stored);
+                    }
                 }
-                if page.next.as_ref().zip(lacking.last()).is_some_and(|(next, last)| next < last) {
+                let last = lacking.last().max(self.unconfirmed.last());
+                if page.next.as_ref().zip(last).is_some_and(|(next, last)| next < last) {
                     *after = page.next;
                 } else {
                     let (number, lacking) = (*number, lacking.iter().cloned().collect());
@@ -274,6 +297,7 @@ impl Drain {
             return;
         }
         self.sums = Leaves::new(self.sums.count());
+        self.unreplicated += std::mem::take(&mut self.unconfirmed).len() as u64;
         self.range.0 = self.range.1.take();
         self.stage = self.range.0.clone().map_or(Stage::Done, |after| Stage::List(Some(after)));
     }

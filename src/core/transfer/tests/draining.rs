@@ -186,6 +186,10 @@ proptest! {
         prop_assert!(world.own.held.keys().all(|stored| world.own.unreadable.contains(stored) || waits(stored)));
         let is_left = world.own.held.keys().any(|stored| waits(stored) && !world.own.unreadable.contains(stored));
         prop_assert_eq!(world.drain.drained().is_empty(), !is_left);
+        let primaries = || world.slice.named().filter(|store| !world.lost.contains(store));
+        let is_only_here =
+            |key: &&Bytes| primaries().all(|store| !world.owners[store.0 as usize - 1].held.contains_key(*key));
+        prop_assert_eq!(world.drain.unreplicated(), world.own.unreadable.iter().filter(is_only_here).count() as u64);
     }
 }
 

@@ -63,6 +63,10 @@ impl DamageTracker {
         is_new
     }
 
+    pub fn has_gap(&self, partition: Partition) -> bool {
+        self.gaps.contains(&partition)
+    }
+
     /// Reports that a rescan of the partition disagrees with its Merkle tree.
     pub fn report_mismatch(&mut self, cache: &mut KeyCache, partition: Partition, leaves: usize) {
         cache.evict_all();

@@ -8,11 +8,13 @@
 //! [`crate::repair::transfer`] then runs a normal [`kv_core::transfer::Drain`], which drops a version only when every
 //! primary has it or a newer one.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
 use kv_core::hint;
 use kv_core::id::{Partition, StoreId};
+use kv_core::key::Key;
 use kv_core::ring::Ring;
 use kv_core::version::Record;
 use kv_core::yielding::PAUSE;
@@ -88,12 +90,16 @@ fn holds_unhinted(engine: &dyn Engine, partition: Partition, targets: &[StoreId]
     }
 }
 
-/// Whether the store has any readable record. It pauses, because a drained store has a tombstone for each key.
-pub(crate) async fn holds_any(engine: &dyn Engine) -> Result<bool, StorageError> {
+/// Whether the store has any record, apart from the unreadable ones of the `replicated` partitions. It pauses, because
+/// a drained store has a tombstone for each key.
+pub(crate) async fn holds_any(engine: &dyn Engine, replicated: &BTreeSet<Partition>) -> Result<bool, StorageError> {
+    let is_replicated =
+        |stored: &Bytes| Key::from_stored(stored).is_some_and(|(partition, _)| replicated.contains(&partition));
     let mut after: Option<Bytes> = None;
     loop {
         let page = engine.scan_page(Space::Objects, &[], after.as_deref(), SCAN)?;
-        let has_record = page.entries.iter().any(|(_, record)| Record::decode(record).is_ok());
+        let has_record =
+            page.entries.iter().any(|(stored, record)| !is_replicated(stored) || Record::decode(record).is_ok());
         if has_record || page.next.is_none() {
             return Ok(has_record);
         }
@@ -116,7 +122,6 @@ pub(crate) fn is_hinted(engine: &dyn Engine, stored: &[u8], targets: &[StoreId])
 mod tests {
     use kv_core::hint::Budget;
     use kv_core::id::{Epoch, NodeId};
-    use kv_core::key::Key;
     use kv_core::ring::{Member, Slice};
     use kv_storage::Batch;
     use kv_storage::memory::MemoryDisk;

@@ -76,6 +76,11 @@ pub use AgendaInputs as Known;
 
 impl Agenda {
     pub fn of(ring: &Ring, inputs: &AgendaInputs) -> Agenda {
+        Agenda::with_partial(ring, inputs, &BTreeSet::new())
+    }
+
+    /// `partial` are the transfers that have copied all that their source can read, which is not all that it had.
+    pub(super) fn with_partial(ring: &Ring, inputs: &AgendaInputs, partial: &BTreeSet<TransferId>) -> Agenda {
         let mut agenda = Agenda::default();
         let number = ring.members().iter().position(|member| member.store == inputs.own);
         for (i, numbered) in ring.slices().iter().enumerate() {
@@ -90,7 +95,7 @@ impl Agenda {
             let slice = ring.slice(partition);
             let aged = (partition, slice.since);
             if let Some(place) = arrival_place(&slice, inputs.own) {
-                let state = inputs.state(ring, aged, &slice, place);
+                let state = inputs.state(ring, aged, &slice, place, partial);
                 agenda.arriving.insert(aged, Arrival { place, owners: slice.owners, state });
             } else if !slice.owners.contains(&inputs.own) && !slice.others().contains(&inputs.own) {
                 let owners = || slice.owners.iter().chain(slice.others()).copied();
@@ -128,11 +133,20 @@ impl AgendaInputs<'_> {
         self.presence.is_some_and(|presence| !presence.is_lost(store) && !presence.is_live(store))
     }
 
-    fn state(&self, ring: &Ring, aged: Aged, slice: &Slice, place: usize) -> ArrivalState {
+    fn state(
+        &self,
+        ring: &Ring,
+        aged: Aged,
+        slice: &Slice,
+        place: usize,
+        partial: &BTreeSet<TransferId>,
+    ) -> ArrivalState {
         let (partition, since) = aged;
         let none = BTreeSet::new();
         let done = self.done.get(&aged).unwrap_or(&none);
-        if has_arrived(slice, self.own, place, done, |store| self.is_lost(store)) {
+        // Like a lost store, such a source has nothing more to send, and all other primaries must make up for it.
+        let is_partial = |source| partial.contains(&TransferId { partition, since, source });
+        if has_arrived(slice, self.own, place, done, |store| self.is_lost(store) || is_partial(store)) {
             return ArrivalState::Complete;
         }
         let Some(presence) = self.presence else {
@@ -145,7 +159,8 @@ impl AgendaInputs<'_> {
                 return ArrivalState::Waits(format!("{} must acknowledge ring {since} first", lagging.join(", ")));
             }
         }
-        match sources(slice, self.own, place, |store| presence.condition(store, partition)) {
+        let condition = |store| if is_partial(store) { Condition::Lost } else { presence.condition(store, partition) };
+        match sources(slice, self.own, place, condition) {
             Sources::From(sources) if sources.iter().all(|source| done.contains(source)) => ArrivalState::Complete,
             Sources::From(mut sources) => {
                 // One source at a time, so that all but the first send only what differs. Each is the first for some.
@@ -161,7 +176,15 @@ impl AgendaInputs<'_> {
                 });
                 ArrivalState::Waits(unfit.collect::<Vec<_>>().join(", "))
             }
-            Sources::Nobody => ArrivalState::Waits("no primary is left to copy from".into()),
+            Sources::Nobody => match slice.owners.iter().find(|owner| is_partial(**owner) && !self.is_lost(**owner)) {
+                Some(damaged) => ArrivalState::Waits(format!(
+                    "{} cannot read a key range, and no primary has a whole copy; run `kv-cli cluster turn-back`, or \
+                     if that node is leaving, stop and forget it once all other partitions have moved",
+                    node(*damaged)
+                )),
+                None if slice.owners.iter().copied().any(is_partial) => ArrivalState::Complete,
+                None => ArrivalState::Waits("no primary is left to copy from".into()),
+            },
         }
     }
 }

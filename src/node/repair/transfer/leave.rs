@@ -32,13 +32,19 @@ impl Mover {
         }
         self.is_checking_emptiness = true;
         let engine = engine.clone();
-        ctx.spawn(async move { drain::holds_any(&*engine).await }.into_actor(self).map(move |holds_any, this, ctx| {
+        let replicated = self.replicated.clone();
+        let check = async move { drain::holds_any(&*engine, &replicated).await };
+        ctx.spawn(check.into_actor(self).map(move |holds_any, this, ctx| {
             this.is_checking_emptiness = false;
             match holds_any {
                 // Under another ring, the store may have taken writes behind the scan.
                 Ok(false) if this.parts.ring.load().ring.epoch == epoch => this.report_empty(change, ctx),
                 Ok(_) => {}
-                Err(error) => log::warn!(target: LOG_TARGET, "cannot check whether the store is empty: {error}"),
+                Err(error) => log::warn!(
+                    target: LOG_TARGET,
+                    "cannot check whether the store is empty: {error}. To give up what is unreadable, stop this node \
+                     and run `kv-cli cluster forget`"
+                ),
             }
         }));
     }

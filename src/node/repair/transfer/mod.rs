@@ -90,12 +90,16 @@ pub struct Mover {
     checkpoints: Checkpoints,
     /// The completed sources of partitions that are still in the same ownership change.
     done: BTreeMap<Aged, BTreeSet<StoreId>>,
+    /// The transfers that have ended, but whose source has skipped an unreadable range.
+    partial: BTreeSet<TransferId>,
     /// The final reports of completed transfers.
     finished: BTreeMap<TransferId, TransferReport>,
     /// Completed drains that are still on the agenda.
     drained: BTreeSet<Aged>,
     /// Partitions in which the sweep found keys that do not belong here.
     found: BTreeSet<Partition>,
+    /// Partitions whose last drain left unreadable records, and found all of those keys on the primaries.
+    replicated: BTreeSet<Partition>,
     sweep: Sweep,
     is_checking_emptiness: bool,
     /// The completions reported since `last_full_report`.
@@ -124,9 +128,11 @@ impl Mover {
             share,
             checkpoints,
             done: BTreeMap::new(),
+            partial: BTreeSet::new(),
             finished: BTreeMap::new(),
             drained: BTreeSet::new(),
             found: BTreeSet::new(),
+            replicated: BTreeSet::new(),
             sweep,
             is_checking_emptiness: false,
             reported: BTreeSet::new(),
@@ -153,7 +159,7 @@ impl Mover {
             TaskId::Drain(_) => None,
         });
         let begun = begun.chain(self.done.keys().copied()).collect();
-        self.agenda = Agenda::of(
+        self.agenda = Agenda::with_partial(
             &view.ring,
             &agenda::AgendaInputs {
                 own: self.parts.own,
@@ -162,6 +168,7 @@ impl Mover {
                 begun: &begun,
                 found: &self.found,
             },
+            &self.partial,
         );
         self.end_tasks(ctx);
         self.begin_tasks(&view.ring);
@@ -181,6 +188,7 @@ impl Mover {
             (TaskId::Drain(_), Job::Transfer(_)) => false,
         });
         self.done.retain(|aged, _| agenda.arriving.contains_key(aged));
+        self.partial.retain(|id| agenda.arriving.contains_key(&(id.partition, id.since)));
         self.finished.retain(|id, _| agenda.arriving.contains_key(&(id.partition, id.since)));
         self.drained.retain(|aged| agenda.draining.contains_key(aged));
         // Until the coordination service responds, the ring may be a stale one from disk, so keep all checkpoints.

@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use actix::prelude::*;
-use kv_core::transfer::{Checkpoint, Drain, Drained, Haste, Progress, Whom};
+use kv_core::ring::StandIn;
+use kv_core::transfer::{Checkpoint, Drain, Drained, Haste, Phase, Progress, TransferId, Whom};
 use kv_wire::message::ReplicaError;
 
 use super::Mover;
@@ -76,10 +77,22 @@ impl Mover {
             page_bytes_max: self.parts.config.node.transfer.page_bytes_max,
         };
         self.note_missed(id);
-        match self.works.step(id, self.clock(), terms) {
+        let stepped = match self.copied(id) {
+            Some(transfer) => self.works.check_readable(id, transfer.source, self.clock(), terms.patience),
+            None => self.works.step(id, self.clock(), terms),
+        };
+        match stepped {
             Stepped::UnderWay => {}
             Stepped::Complete => self.complete(id, ctx),
             Stepped::Landed(landed) => self.on_step_finished(landed, ctx),
+        }
+    }
+
+    /// The task's transfer, if all that remains is to ask the source whether it has skipped anything.
+    fn copied(&self, id: TaskId) -> Option<TransferId> {
+        match &self.works.tasks.get(&id)?.job {
+            Job::Transfer(transfer) if transfer.phase() == Phase::Done => Some(transfer.id()),
+            _ => None,
         }
     }
 
@@ -113,6 +126,17 @@ impl Mover {
             Whom::Own => "this node".to_string(),
             Whom::Peer(store) => format!("node {}", view.ring.node_of(store)),
         };
+        match (self.copied(id), &outcome) {
+            // A source of release 0.1.4 cannot tell.
+            (Some(_), Outcome::Answered(_) | Outcome::Failed(ReplicaError::Older)) => return self.complete(id, ctx),
+            (Some(transfer), Outcome::Failed(ReplicaError::Unreadable(_))) => {
+                log::warn!("the copy of partition {} lacks a key range that {who} cannot read", transfer.partition);
+                self.partial.insert(transfer);
+                self.works.tasks.remove(&id);
+                return self.look_soon(ctx);
+            }
+            _ => {}
+        }
         let Some(task) = self.works.tasks.get_mut(&id) else { return };
         match outcome {
             Outcome::Answered(answer) => {
@@ -182,11 +206,22 @@ impl Mover {
             (TaskId::Drain(aged), Job::Drain(drain)) => {
                 let drained = drain.drained();
                 let to = self.agenda.draining.get(&aged);
-                if !drained.is_empty()
+                let unreplicated = drain.unreplicated();
+                // Unreadable records stay on the disk, but a store that leaves gives up its disk.
+                let leaves = self.parts.ring.load().ring.stands_in(self.parts.own) != StandIn::InTurn;
+                match drained.unreadable > 0 && unreplicated == 0 {
+                    true => self.replicated.insert(aged.0),
+                    false => self.replicated.remove(&aged.0),
+                };
+                if (!drained.is_empty() || leaves && unreplicated > 0)
                     && let Some(to) = to
                 {
                     let Drained { hinted, changed, orphaned, .. } = drained;
                     let reason = match orphaned {
+                        0 if drained.is_empty() => format!(
+                            "{unreplicated} unreadable keys have no copy on a primary; restore them from a backup, or \
+                             stop and forget this node once all other partitions have moved"
+                        ),
                         0 => format!("{hinted} keys await hinted handoff, {changed} changed"),
                         _ => format!("{orphaned} keys have no surviving primary to receive them"),
                     };

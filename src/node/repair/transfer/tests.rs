@@ -1,5 +1,7 @@
 //! Tests of the mover with real replicas, in-memory disks, a fixed ring and a fake connection pool.
 
+mod damage;
+mod damaged_engine;
 pub(crate) mod world;
 
 use std::time::Duration;

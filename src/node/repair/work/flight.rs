@@ -18,7 +18,7 @@ const CLOCKS_MAX: u32 = 1024;
 #[derive(Clone, PartialEq, Debug)]
 pub enum Response {
     Answer(WorkAnswer),
-    /// A store or drop is durable.
+    /// A store or drop is durable, or a check has passed.
     Done {
         /// For a drop: the key was kept, because the replica had something other than the expected version.
         met: bool,
@@ -46,7 +46,7 @@ pub struct Flight<I> {
     pub deadline: Duration,
     /// The same deadline, for the requests that follow an ingest.
     pub expires: Moment,
-    /// Without the objects to store. `None` for a query of a log search.
+    /// Without the objects to store. `None` for a query of a log search, and `Done` for a transfer's final check.
     pub step: Option<WorkStep>,
     waiting: BTreeSet<u64>,
     came: Vec<Response>,
@@ -108,7 +108,7 @@ impl<I> Flight<I> {
                 (Some(WorkStep::Ask(_, ask)), Response::Answer(answer)) if answers(ask, &answer) => {
                     return Outcome::Answered(answer);
                 }
-                (Some(WorkStep::Store(..)), Response::Done { .. }) => {}
+                (Some(WorkStep::Store(..) | WorkStep::Done), Response::Done { .. }) => {}
                 (Some(WorkStep::Drop(_)), Response::Done { met }) => kept += u64::from(met),
                 (_, Response::Answer(_) | Response::Done { .. }) => {
                     return Outcome::Failed(ReplicaError::Malformed("the response does not match the request".into()));

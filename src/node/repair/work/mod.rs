@@ -175,6 +175,24 @@ impl<I: Id, J: AsWork> Works<I, J> {
         self.await_responses(Flight::new(task, whom, clock, patience, None, [id].into()))
     }
 
+    /// Starts a step that fails with [`ReplicaError::Unreadable`] if scans of `source` skip a part of the partition.
+    pub(crate) fn check_readable(
+        &mut self,
+        task: I,
+        source: StoreId,
+        clock: Duration,
+        patience: Duration,
+    ) -> Stepped<I> {
+        if let Some(task) = self.tasks.get_mut(&task) {
+            task.begins_step(clock);
+        }
+        let id = self.stores.number();
+        let request = PeerRequest::Repair { partition: task.partition(), request: RepairRequest::CheckReadable };
+        self.stores.ask(source, task.partition(), PeerMessage { id, request });
+        self.stores.send();
+        self.await_responses(Flight::new(task, Whom::Peer(source), clock, patience, Some(WorkStep::Done), [id].into()))
+    }
+
     /// Ends the query with this ID, if there is one. The task's next step follows without a [`Landed`].
     fn on_log_page(&mut self, whom: Whom, id: u64, page: LogPage) {
         let is_query = |_: &u64, flight: &mut Flight<I>| flight.whom == whom && flight.step.is_none();
@@ -291,6 +309,7 @@ impl<I: Id, J: AsWork> Works<I, J> {
                 self.store_rest(id, rest)?;
                 Response::Done { met: false }
             }
+            PeerReply { response: PeerResponse::Readable, .. } => Response::Done { met: false },
             // A peer of release 0.1.3 has no log.
             ToCoordinator::Failed { error: ReplicaError::Older, .. } => {
                 self.on_log_page(whom, id, LogPage::default());

@@ -64,6 +64,8 @@ struct Tree {
     coverage: Coverage,
     /// Whether the tree has changed since its last checkpoint.
     is_changed: bool,
+    /// The scan skipped an unreadable range. Such a tree gets no checkpoint, which would hide that after a restart.
+    has_gap: bool,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -164,7 +166,7 @@ impl Trees {
 
     /// Installs a recovered tree.
     pub fn adopt(&mut self, partition: Partition, contents: TreeContents) {
-        self.trees.insert(partition, Tree { contents, coverage: Coverage::Complete, is_changed: true });
+        self.trees.insert(partition, Tree { contents, coverage: Coverage::Complete, is_changed: true, has_gap: false });
         self.unsaved.insert(partition);
     }
 
@@ -181,7 +183,8 @@ impl Trees {
 
     /// The caller must write the tree's checkpoint.
     pub fn next_unsaved(&mut self) -> Option<(Partition, &TreeContents)> {
-        let partition = self.unsaved.pop_first()?;
+        let mut due = std::iter::from_fn(|| self.unsaved.pop_first());
+        let partition = due.find(|partition| !self.trees[partition].has_gap)?;
         let tree = self.trees.get_mut(&partition)?;
         tree.is_changed = false;
         Some((partition, &tree.contents))
@@ -225,6 +228,7 @@ impl Trees {
             }
             Visited::GoOn
         });
+        tree.has_gap |= walk.met_damage();
         found.gap = walk.met_damage().then_some(partition);
         tree.coverage = match read {
             Ok(Some(last)) => Coverage::UpTo(Some(last)),
@@ -255,7 +259,7 @@ impl Trees {
         let second = self.second.remove(&partition).filter(|second| matches!(second.coverage, Coverage::Complete))?;
         let first = self.trees.get_mut(&partition).filter(|first| matches!(first.coverage, Coverage::Complete))?;
         let wrong = first.contents.leaves.differing(&second.contents.leaves).len();
-        if wrong > 0 {
+        if wrong > 0 || second.has_gap {
             self.invalidated.insert(partition);
             self.unsaved.insert(partition);
         }
@@ -297,7 +301,7 @@ impl Trees {
 impl Tree {
     fn empty(leaf_count: usize, key_counts: KeyCounts) -> Tree {
         let contents = TreeContents { leaves: Leaves::new(leaf_count), keys: 0, bytes: 0, key_counts };
-        Tree { contents, coverage: Coverage::UpTo(None), is_changed: true }
+        Tree { contents, coverage: Coverage::UpTo(None), is_changed: true, has_gap: false }
     }
 
     fn covers(&self, key: &Bytes) -> bool {

@@ -390,6 +390,10 @@ impl RecordStore {
         }
     }
 
+    pub fn has_unreadable_range(&self, partition: Partition) -> bool {
+        self.damage.has_gap(partition)
+    }
+
     pub fn on_repaired(&mut self, slot: Slot) {
         self.damage.on_repaired(self.cache.key(slot));
     }

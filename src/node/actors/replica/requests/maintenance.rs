@@ -9,6 +9,7 @@ use kv_core::key::Key;
 use kv_core::mutant;
 use kv_core::reap::{ReapAnswer, ReapQuestion};
 use kv_core::version::Clock;
+use kv_wire::exchange::LeavesAnswer;
 use kv_wire::list::KeyCount;
 use kv_wire::message::{ReplicaError, ToCoordinator};
 use kv_wire::sizes::BucketSizes;
@@ -19,7 +20,7 @@ use crate::actors::replica::expiry::Stripper;
 use crate::actors::replica::merkle::{Trees, partition_of};
 use crate::actors::replica::messages::{ReadRoots, VerifyTrees};
 use crate::actors::replica::needs_sync::Why;
-use crate::actors::replica::turn::{Outcome, Reply, Turn};
+use crate::actors::replica::turn::{Check, Outcome, Reply, Turn};
 use crate::actors::replica::{MeasureBuckets, Replica, StripExpired, counting, missed, when_quiet};
 use crate::runtime::env::now;
 
@@ -120,6 +121,17 @@ impl Replica {
             answer = self.records.merkle().update(|trees| query(trees, leaf_count));
         }
         answer.map_err(ReplicaError::Unreadable)
+    }
+
+    /// Fails if scans of the partition skip a damaged range. After a restart, building the tree finds that again.
+    pub(super) fn check_readable(&mut self, partition: Partition, ctx: &mut Context<Self>) -> Check {
+        self.placement.check_partition(partition)?;
+        let query = |trees: &mut Trees, leaf_count| trees.leaves(partition, leaf_count);
+        let tree = self.query_tree(query, |answer| matches!(answer, LeavesAnswer::Building { .. }), ctx);
+        if self.records.has_unreadable_range(partition) {
+            return Err(ReplicaError::Unreadable(format!("a key range of partition {partition} is damaged")));
+        }
+        if matches!(tree, Ok(LeavesAnswer::Whole(_))) { Ok(()) } else { Err(ReplicaError::Late) }
     }
 
     /// The counts by bucket; `None` until the partition's tree is built, and if it has too many buckets.

@@ -169,6 +169,10 @@ impl Replica {
                 self.start_building_trees(ctx);
                 PeerReply { id, response: PeerResponse::Log(page.unwrap_or_default().into()) }
             }
+            PeerMessage { request: PeerRequest::Repair { request: RepairRequest::CheckReadable, .. }, .. } => {
+                self.check_readable(partition, ctx)?;
+                PeerReply { id, response: PeerResponse::Readable }
+            }
             ToReplica::Pull { after, bytes_max, .. } => {
                 self.placement.check_partition(partition)?;
                 let scanned = self.reads.scanned.take();

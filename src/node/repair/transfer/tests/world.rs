@@ -14,7 +14,7 @@ use kv_core::id::{Epoch, NodeId, Partition, StoreId};
 use kv_core::key::Key;
 use kv_core::merkle::Leaves;
 use kv_core::quorum::age::Reading;
-use kv_core::ring::{Member, Ring, Slice};
+use kv_core::ring::{Member, Ring, Slice, StandIn};
 use kv_core::transfer::{Holding, Objects};
 use kv_core::version::{self, Dot, Object, Payload, Sibling};
 use kv_storage::memory::MemoryDisk;
@@ -29,6 +29,7 @@ use tokio::sync::{mpsc, watch};
 use super::super::agenda::Aged;
 use super::super::messages::ReportTransfers;
 use super::super::{Mover, MoverParts, Presence, Reports};
+use super::damaged_engine::DamagedEngine;
 use crate::actors::replica::messages::{Envelope, Halt, ReplicaBatch, ReplicaSink};
 use crate::actors::replica::needs_sync::NeedsSync;
 use crate::actors::replica::{HintGauge, Missed, ReapTimes, Replica, ReplicaParts};
@@ -96,7 +97,7 @@ fn ring(slice: &Slice) -> Ring {
 
 struct Machine {
     disk: MemoryDisk,
-    engine: Arc<dyn Engine>,
+    engine: Arc<DamagedEngine>,
     queue: Disk,
     gate: Arc<Gate>,
     hints: Arc<HintGauge>,
@@ -109,7 +110,7 @@ struct Machine {
 impl Machine {
     fn start(store: StoreId, disk: MemoryDisk, ring: &SharedRing) -> Machine {
         let (env, stats) = (Env::real(1), Arc::new(Stats::default()));
-        let engine: Arc<dyn Engine> = Arc::new(disk.open());
+        let engine = Arc::new(DamagedEngine { inner: disk.open(), damaged_key: Default::default() });
         let storage = StorageConfig::default();
         let (queue, gate) = Disk::start(&env, engine.clone(), &storage, Box::new(|| None), stats.clone());
         let hints = Arc::new(HintGauge::count(&*engine, Budget::UNBOUNDED).expect("the engine reads"));
@@ -377,6 +378,30 @@ impl World {
         let mut batch = Batch::default();
         batch.put(Space::Objects, key.stored(PARTITION), &b"rotten"[..]);
         self.machines[&store].engine.apply(batch).expect("the engine writes");
+    }
+
+    /// Makes the range around a key unreadable, so that a scan cannot tell which keys it has missed.
+    pub fn damage_range(&self, store: StoreId, key: &Key) {
+        self.machines[&store].engine.damaged_key.set(key.stored(PARTITION)).expect("one range per store");
+    }
+
+    pub fn change_presence(&self, change: impl FnOnce(Presence) -> Presence) {
+        let presence = self.presence.borrow().clone().unwrap_or_default();
+        self.presence.send_replace(Some(Arc::new(change(Presence::clone(&presence)))));
+    }
+
+    /// Makes a rebalance wait for the store to report that it is empty.
+    pub fn leave(&self, store: StoreId) {
+        let before = ring(&self.slice);
+        let mut members = before.members().to_vec();
+        members.iter_mut().find(|member| member.store == store).expect("a member").stands_in = StandIn::Never;
+        let after = Ring::of(before.epoch, 3, members, before.slices()).expect("a ring");
+        self.ring.store(Arc::new(RingView::new(after, Buckets::default())));
+        self.change_presence(|presence| presence.with_leaving(store));
+    }
+
+    pub fn is_emptied(&self) -> bool {
+        self.told.emptied.lock().expect("unpoisoned").is_some()
     }
 
     pub fn on_disk(&self, store: StoreId, key: &Key) -> Option<Bytes> {
