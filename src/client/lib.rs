@@ -29,6 +29,8 @@ use std::time::Duration;
 
 pub use answer::{Read, Written};
 pub use backup::{Backup, Copied};
+#[doc(hidden)]
+pub use backup::{IncompleteBucket, ReplicaFault};
 pub use builder::Builder;
 pub use collection::{AnyEntry, AnyRead, AnyValue, PutCollection};
 pub use conditional::Conditional;

@@ -6,6 +6,7 @@
 //!
 //! Each transactional bucket adds a snapshot of its own, from one of its replicas.
 
+mod completeness;
 mod merger;
 
 use std::time::Duration;
@@ -21,6 +22,8 @@ use kv_wire::compat::{BackupCommand, ReportAnswer};
 use kv_wire::report::{BackupAnswer, BackupRequest, Inspect, Inspection, SnapshotReport, SnapshotRoots};
 use tokio::time::{Instant, sleep};
 
+use self::completeness::{Completeness, SnapshotHealth};
+pub use self::completeness::{IncompleteBucket, ReplicaFault};
 use self::merger::{Merger, MissedVersion, Source, merged, partition_of};
 use super::answer::FromAnswer;
 use super::{Client, ClientError, Written, dispatch};
@@ -36,6 +39,7 @@ const KEEP_EVERY: Duration = Duration::from_secs(15);
 pub struct Backup {
     client: Client,
     merger: Merger,
+    completeness: Completeness,
     snapshots: Vec<SnapshotReport>,
     missing: Vec<(NodeId, String)>,
     missing_buckets: Vec<(String, String)>,
@@ -58,7 +62,7 @@ impl Client {
     /// Starts a backup of `nodes`, or of all members if `nodes` is empty.
     ///
     /// A full backup skips unreachable members ([`Backup::missing`]) as long as it reaches a majority of each
-    /// partition's primaries, which together have every write that a quorum acknowledged. A backup of named nodes needs
+    /// partition's primaries, and [`Backup::is_complete`] tells whether they sufficed. A backup of named nodes needs
     /// no majority. Without one, it omits their copies of partitions that they do not own, because only the primaries
     /// know whether those copies are obsolete. It also omits the transactional buckets that those nodes cannot provide
     /// ([`Backup::missing_buckets`]).
@@ -100,12 +104,20 @@ impl Client {
         let mut backup = Backup {
             client: self.clone(),
             merger: Merger::new(snapshots.iter().map(source).collect(), ring.partitions()),
+            completeness: Completeness {
+                report: report.clone(),
+                snapshots: snapshots.iter().map(|taken| (taken.node, SnapshotHealth::new(taken.store))).collect(),
+                is_selection: !nodes.is_empty(),
+            },
             snapshots,
             missing,
             missing_buckets: vec![],
             strays: uncovered.is_none(),
             kept: Instant::now(),
         };
+        if failure.is_none() {
+            failure = backup.read_repair_marks().await.err();
+        }
         // Without strays, a node omits some partitions whatever their roots.
         if failure.is_none() && backup.strays {
             failure = backup.compare_roots().await.err();
@@ -202,7 +214,7 @@ impl Backup {
         &self.snapshots
     }
 
-    /// The members that were skipped, with the reasons. The other primaries cover their partitions.
+    /// The members that were skipped, with the reasons.
     pub fn missing(&self) -> &[(NodeId, String)] {
         &self.missing
     }
@@ -220,6 +232,17 @@ impl Backup {
     /// How many corrupt records were skipped so far. Other nodes' copies of those keys are included.
     pub fn unreadable(&self) -> u64 {
         self.merger.unreadable
+    }
+
+    /// Whether the backup has every write that its bucket's quorum acknowledged, despite the skipped members and the
+    /// unreadable records. Check this after the last page, and before you delete an older backup.
+    pub fn is_complete(&self) -> bool {
+        self.missing_buckets.is_empty() && self.incomplete_buckets().is_empty()
+    }
+
+    #[doc(hidden)]
+    pub fn incomplete_buckets(&self) -> Vec<IncompleteBucket> {
+        self.completeness.incomplete_buckets()
     }
 
     /// Returns the next page. At the end it releases the snapshots and returns `None`.
@@ -262,6 +285,16 @@ impl Backup {
         self.client.ask_all(std::mem::take(&mut self.merger.sources).into_iter().map(release)).await;
     }
 
+    async fn read_repair_marks(&mut self) -> Result<(), ClientError> {
+        for (node, snapshot) in &mut self.completeness.snapshots {
+            let Inspection::AntiEntropy(report) = self.client.inspect(*node, Inspect::AntiEntropy).await? else {
+                return Err(unexpected_response(*node));
+            };
+            snapshot.needs_repair = report.needs_sync.iter().map(|marked| marked.partition).collect();
+        }
+        Ok(())
+    }
+
     async fn compare_roots(&mut self) -> Result<(), ClientError> {
         let request = |source: &Source| (source.node, BackupCommand::Roots { snapshot: source.snapshot }.encode());
         let mut roots = vec![];
@@ -269,6 +302,10 @@ impl Backup {
             roots.push(SnapshotRoots::from_inspection(&Inspection::Backup(answer?)).unwrap_or_default());
         }
         self.merger.skip_duplicates(&roots);
+        // Both are sorted by node.
+        for (snapshot, roots) in self.completeness.snapshots.values_mut().zip(roots) {
+            snapshot.roots = roots;
+        }
         Ok(())
     }
 
@@ -337,6 +374,9 @@ impl Backup {
         let mut pages = vec![];
         for (node, answer) in self.client.ask_all(self.merger.sources.iter().filter_map(request)).await {
             let BackupAnswer::Page(page) = answer? else { return Err(unexpected_response(node)) };
+            for stored in &page.unreadable {
+                self.completeness.on_unreadable(node, stored);
+            }
             pages.push(page);
         }
         self.merger.add(pages);
