@@ -11,6 +11,8 @@
 //! | `/kv/users` | all users and their permissions | [`users::change`] |
 //! | `/kv/restores` | the clusters whose users and znodes were restored here | `kv-cli restore` |
 //! | `/kv/last-backup` | [`LastBackup`]: the time of the newest complete backup | `kv-cli backup` |
+//! | `/kv/backup-places` | [`BackupPlaces`]: the age of each series, and whether pruning failed | `kv-cli backup` |
+//! | `/kv/suspended-limits` | the `max_bytes` of the buckets that are being restored | `kv-cli restore` |
 //! | `/kv/rate-limits` | [`RateLimits`] of transfers and anti-entropy | `kv-cli cluster rate` |
 //! | `/kv/alarms/STORE` | [`Alarm`]: a rejected copy of a store | [`register`], [`dismiss`] |
 //!
@@ -46,6 +48,7 @@
 
 mod access;
 mod alarms;
+mod backup_places;
 mod buckets;
 pub mod change;
 pub mod compat;
@@ -71,6 +74,7 @@ mod view;
 mod voters;
 
 pub use alarms::{dismiss, raise};
+pub use backup_places::{BackupPlace, BackupPlaces};
 pub use buckets::update_bucket;
 pub use compat::{BucketChanges, all_properties, buckets, differences, found, properties, set_bucket};
 pub use differences::differences_with;

@@ -252,6 +252,7 @@ impl Collector for Snapshot {
         self.connections(&mut encoder)?;
         self.by_zone(&mut encoder)?;
         self.by_bucket(&mut encoder)?;
+        self.backup_places.encode(&mut encoder)?;
         self.requests(&mut encoder)?;
         self.latencies(&mut encoder)?;
         self.sizes(&mut encoder)

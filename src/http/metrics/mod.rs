@@ -4,6 +4,7 @@
 //! Prometheus conventions: a `kv_` prefix, base units and `_total` for counters. Tests check
 //! `docs/reference/metrics.md` and the dashboard in `config/grafana.json` against the output.
 
+mod backups;
 mod collector;
 mod gauges;
 mod snapshot;

@@ -14,6 +14,7 @@ use kv_wire::group::GroupReport;
 use kv_wire::report::{ClusterReport, HintsReport, Inspect, Inspection, StatusReport};
 use kv_wire::zones::ZoneLink;
 
+use super::backups::PlaceMetrics;
 use crate::backend::Backend;
 use crate::error::HttpError;
 
@@ -31,6 +32,7 @@ pub struct Snapshot {
     /// The partitions for which this node reaches no majority of the primaries.
     pub without_majority: usize,
     pub backup_age_s: Option<u64>,
+    pub backup_places: PlaceMetrics,
     pub status: StatusReport,
     pub cluster: ClusterReport,
     pub hints: HintsReport,
@@ -57,8 +59,12 @@ impl Snapshot {
         match (show(Inspect::Status).await?, show(Inspect::Cluster).await?, show(Inspect::Hints).await?) {
             (Inspection::Status(status), Inspection::Cluster(cluster), Inspection::Hints(hints)) => {
                 let (cluster, hints) = (*cluster, *hints);
-                let (keyspace, groups, backup) =
-                    tokio::join!(node.keyspace(keyspace::RECENT), node.group_reports(), node.gateway.backup_age());
+                let (keyspace, groups, backup, backup_places) = tokio::join!(
+                    node.keyspace(keyspace::RECENT),
+                    node.group_reports(),
+                    node.gateway.backup_age(),
+                    PlaceMetrics::gather(&node)
+                );
                 let is_up = |node| cluster.members.iter().any(|member| member.node == node && member.up);
                 let without_majority = node.ring.load().ring.partitions_without_majority(is_up);
                 let are_certificates_valid = backend.certificate_problems().is_empty();
@@ -71,6 +77,7 @@ impl Snapshot {
                     are_certificates_valid,
                     without_majority,
                     backup_age_s: backup.map(|backup| backup.age_s),
+                    backup_places,
                     status,
                     cluster,
                     hints,

@@ -28,7 +28,7 @@ pub use connection::GatewayConnection;
 pub use knowledge::{Knowledge, Registry};
 use kv_coordination::SharedSession;
 use kv_coordination::api::Session;
-use kv_coordination::registry::BackupAge;
+use kv_coordination::registry::{BackupAge, BackupPlaces};
 use kv_coordination::status::SharedStatus;
 use kv_core::id::NodeId;
 use kv_wire::report::ServiceReport;
@@ -88,6 +88,13 @@ impl Gateway {
     pub async fn backup_age(&self) -> Option<BackupAge> {
         let session = self.session().ok()?;
         timeout(BACKUP_AGE_TIMEOUT, BackupAge::read(&**session, self.wall_ms())).await.ok()?.ok()?
+    }
+
+    /// `None` while the coordination service is unavailable.
+    #[doc(hidden)]
+    pub async fn backup_places(&self) -> Option<BackupPlaces> {
+        let session = self.session().ok()?;
+        timeout(BACKUP_AGE_TIMEOUT, BackupPlaces::read(&**session)).await.ok()?.ok()
     }
 
     fn admit(&self) -> Result<Permit, TreeFailure> {

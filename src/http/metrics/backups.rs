@@ -1,0 +1,46 @@
+//! The metrics of each place that holds a series of backups.
+
+use std::fmt;
+
+use kv_node::NodeHandle;
+use prometheus_client::encoding::DescriptorEncoder;
+use prometheus_client::metrics::MetricType;
+
+#[derive(Debug, Default)]
+pub struct PlaceMetrics {
+    ages_s: Vec<(String, u64)>,
+    pruning_failed: Vec<(String, u64)>,
+}
+
+impl PlaceMetrics {
+    /// The result is empty while the coordination service is unavailable.
+    pub async fn gather(node: &NodeHandle) -> PlaceMetrics {
+        let mut metrics = PlaceMetrics::default();
+        for (name, place) in node.gateway.backup_places().await.unwrap_or_default().places {
+            metrics.ages_s.push((name.clone(), place.age_s(node.env.wall_ms())));
+            metrics.pruning_failed.push((name, place.pruning_failed.into()));
+        }
+        metrics
+    }
+
+    pub fn encode(&self, encoder: &mut DescriptorEncoder) -> fmt::Result {
+        for (name, help, values) in [
+            (
+                "kv_backup_place_age_seconds",
+                "Age of the newest complete backup of a series, or of its first attempt, by place.",
+                &self.ages_s,
+            ),
+            (
+                "kv_backup_pruning_failed",
+                "Whether the last pruning of a series failed, by place.",
+                &self.pruning_failed,
+            ),
+        ] {
+            let mut family = encoder.encode_descriptor(name, help, None, MetricType::Gauge)?;
+            for (place, value) in values {
+                family.encode_family(&[("place", place.as_str())])?.encode_gauge(&(*value as f64))?;
+            }
+        }
+        Ok(())
+    }
+}
