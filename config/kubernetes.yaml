@@ -162,9 +162,17 @@ spec:
   suspend: true
   schedule: "17 */6 * * *"
   concurrencyPolicy: Forbid
+  startingDeadlineSeconds: 3600
   jobTemplate:
     spec:
+      # A run that hangs must end before the next one can start.
+      activeDeadlineSeconds: 18000
       backoffLimit: 3
+      # These exit codes usually need an operator, so they wait for the schedule.
+      podFailurePolicy:
+        rules:
+          - action: FailJob
+            onExitCodes: {operator: In, values: [2, 6]}
       template:
         metadata:
           labels: {app.kubernetes.io/name: kv-backup}

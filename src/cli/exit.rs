@@ -51,6 +51,9 @@ pub enum CliError {
     Servers(#[from] BadServers),
     #[error("{path}: {reason}")]
     File { path: String, reason: String },
+    /// The file system or object storage of a backup failed. An outage can end without any change by the operator.
+    #[error("{path}: {reason}")]
+    Storage { path: String, reason: String, is_outage: bool },
     /// Invalid arguments that clap cannot detect.
     #[error("{0}")]
     Usage(String),
@@ -82,6 +85,7 @@ impl CliError {
     pub fn exit(&self) -> Exit {
         let error = match self {
             CliError::Client(error) | CliError::Advised { error, .. } => error,
+            CliError::Storage { is_outage: true, .. } => return Exit::CannotConnect,
             CliError::NotHeld(_) => return Exit::NotFound,
             CliError::Interrupted(exit) | CliError::Redis { exit, .. } => return *exit,
             _ => return Exit::Usage,

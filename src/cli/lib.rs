@@ -223,7 +223,7 @@ fn run(connection: ConnectOptions, command: Command, output: &mut Output) -> Res
             Command::Export(export) => export.run(connection).await,
             Command::Import(import) => import.run(connection, output).await,
             Command::Backup(backup) => backup.run(connection, output).await,
-            Command::Backups(backups) => backups.run(output).await,
+            Command::Backups(backups) => backups.run(connection, output).await,
             Command::Restore(restore) => restore.run(connection, output).await,
             Command::Status(status) => status.run(connection, output).await,
             Command::Ring(ring) => ring.run(connection, output).await,

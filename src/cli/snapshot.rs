@@ -6,10 +6,11 @@ use std::sync::Arc;
 use bytes::Bytes;
 use kv_client::{AnyContents, Backup, Client, ClientError, Failure, Page, TypedValue, Value};
 use kv_core::collection::patch::{PageCursor, Segment};
-use kv_core::collection::{Collection, PageResult, PagedCollection, is_marker};
+use kv_core::collection::{Collection, PageError, PageResult, PagedCollection, is_marker};
 use kv_core::key::Key;
 use kv_core::version::Object;
 
+use crate::backup::gap::{Gap, describe_gaps};
 use crate::backup::objects::Chunk;
 use crate::backup::source::keep_during;
 use crate::backup::stored::{Reader, StoredBackup};
@@ -28,7 +29,7 @@ pub struct Snapshot {
 
 enum Source {
     Cluster(Backup),
-    Folder { path: PathBuf, objects: Reader },
+    Folder { path: PathBuf, objects: Reader, gaps: Vec<Gap> },
 }
 
 pub enum Stored {
@@ -54,7 +55,13 @@ impl Snapshot {
     }
 
     pub async fn open(backup: &StoredBackup) -> Result<Snapshot, CliError> {
-        let source = Source::Folder { path: backup.directory().path.clone(), objects: backup.objects().await? };
+        Snapshot::open_with(backup, Gap::affects_keys).await
+    }
+
+    /// Reading fails after the last page if the backup has a gap that `matters`.
+    pub async fn open_with(backup: &StoredBackup, matters: impl Fn(&Gap) -> bool) -> Result<Snapshot, CliError> {
+        let gaps = backup.manifest.gaps.iter().filter(|gap| matters(gap)).cloned().collect();
+        let source = Source::Folder { path: backup.directory().path.clone(), objects: backup.objects().await?, gaps };
         Ok(Snapshot { source, partitions: backup.manifest.partitions, now_ms: now_ms(), partial: None })
     }
 
@@ -85,7 +92,7 @@ impl Snapshot {
     /// `None` if the key is deleted or expired, or has further segments.
     fn decode(&mut self, entry: &Bytes) -> PageResult<Option<Stored>> {
         let Some(Segment { root, pages, .. }) = Segment::decode(entry) else {
-            let values = Object::decode(entry).map(|object| Value::all(&object, self.now_ms)).unwrap_or_default();
+            let values = Value::all(&Object::decode(entry).map_err(|_| PageError::Corrupt)?, self.now_ms);
             let values = values.into_iter().map(|value| self.decode_value(value)).collect::<PageResult<Vec<_>>>()?;
             return Ok((!values.is_empty()).then_some(Stored::Values(values)));
         };
@@ -120,14 +127,19 @@ impl Snapshot {
 
 impl Source {
     async fn next_objects(&mut self) -> Result<Option<Vec<(Key, Bytes)>>, CliError> {
-        let (path, objects) = match self {
-            Source::Cluster(backup) => return Ok(backup.next_page().await?.map(|page| page.objects)),
-            Source::Folder { path, objects } => (path, objects),
+        let (path, objects, gaps) = match self {
+            Source::Cluster(backup) => return next_of_cluster(backup).await,
+            Source::Folder { path, objects, gaps } => (path, objects, gaps),
         };
         // Signals are delivered only while the runtime has control.
         tokio::task::yield_now().await;
         match (objects.next().await?, objects.damage()) {
-            (None, None) => Ok(None),
+            (None, None) => match describe_gaps(&*gaps) {
+                Some(gaps) => {
+                    Err(CliError::file(path, format!("the backup {gaps}; `kv-cli restore` restores the rest")))
+                }
+                None => Ok(None),
+            },
             (Some(Chunk::Intact(objects, _)), _) => Ok(Some(objects)),
             (_, damage) => Err(CliError::file(
                 path,
@@ -138,6 +150,16 @@ impl Source {
                 ),
             )),
         }
+    }
+}
+
+async fn next_of_cluster(backup: &mut Backup) -> Result<Option<Vec<(Key, Bytes)>>, CliError> {
+    if let Some(page) = backup.next_page().await? {
+        return Ok(Some(page.objects));
+    }
+    match describe_gaps(&Vec::from_iter(backup.incomplete_buckets().into_iter().map(Gap::from))) {
+        Some(gaps) => Err(CliError::Usage(format!("the cluster's snapshot {gaps}; fix what `kv-cli status` reports"))),
+        None => Ok(None),
     }
 }
 

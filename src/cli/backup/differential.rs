@@ -50,7 +50,7 @@ impl Differ {
     /// Records the deletions before `end`, or all remaining ones.
     pub async fn advance(&mut self, end: Option<&Key>, output: &mut PartWriter) -> Result<(), CliError> {
         while self.damage.is_none() {
-            self.damage = self.base.fill().await?;
+            self.damage = self.base.fill_if_readable().await?;
             let precedes = |(key, _): &mut Entry| end.is_none_or(|end| compare(key, end, self.partitions).is_lt());
             let Some((key, _)) = self.base.entries.pop_front_if(precedes) else { break };
             if self.last.as_ref().is_none_or(|(last, _)| *last != key) {

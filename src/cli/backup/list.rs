@@ -1,13 +1,17 @@
-//! `kv-cli backups`: lists a series.
+//! `kv-cli backups`: lists a series, or removes it from the metrics.
 
 use std::path::PathBuf;
 
 use clap::Args;
+use kv_coordination::registry::BackupPlaces;
 use serde_json::json;
 
+use super::gap::describe_gaps;
 use super::manifest::{MANIFEST, Manifest};
 use super::place::Place;
 use super::series::{Series, State, rfc3339};
+use super::tree::Tree;
+use crate::connection::ConnectOptions;
 use crate::exit::{CliError, Exit};
 use crate::options::path;
 use crate::output::{Output, note};
@@ -15,12 +19,13 @@ use crate::table::{Table, bytes};
 
 const AFTER_HELP: &str = "\
 Lists the complete backups, oldest first. It needs neither a cluster nor the encryption key. KEYS includes tombstones, \
-and STORED is the size of the backup's own objects. The exit code is 1 if there is no backup, and 2 if one lacks a \
-file or its base. `kv-cli restore PLACE/NAME --check` also verifies the contents.
+and STORED is the size of the backup's own objects. The exit code is 1 if there is no backup, and 2 if one is \
+incomplete, or lacks a file or its base. `kv-cli restore PLACE/NAME --check` also verifies the contents.
 
 Examples:
   kv-cli backups /backups/shop
-  kv-cli backups s3://backups/shop --json";
+  kv-cli backups s3://backups/shop --json
+  kv-cli backups /backups/old --forget     end the alerts for a retired place";
 
 /// List the backups of a series
 #[derive(Args, Debug)]
@@ -29,27 +34,65 @@ pub struct Backups {
     /// Directory or s3://BUCKET/PREFIX
     #[arg(value_parser = path())]
     place: PathBuf,
+    /// Remove the place from the cluster's metrics; this deletes no backup
+    #[arg(long)]
+    forget: bool,
 }
 
 impl Backups {
-    pub async fn run(self, output: &mut Output) -> Result<Exit, CliError> {
+    pub async fn run(self, connection: ConnectOptions, output: &mut Output) -> Result<Exit, CliError> {
+        if self.forget { self.forget(connection, output).await } else { self.list(output).await }
+    }
+
+    async fn forget(&self, connection: ConnectOptions, output: &mut Output) -> Result<Exit, CliError> {
+        let client = connection.connect(None).await?;
+        // The metrics' own label works too, and needs neither the directory nor the settings of S3.
+        let mut names = vec![self.place.display().to_string()];
+        names.extend(Place::open(&self.place).map(|place| place.canonical_name()));
+        let remove = |BackupPlaces { places }: &mut BackupPlaces| {
+            let removed = names.iter().find(|name| places.remove(*name).is_some());
+            removed.ok_or_else(|| Vec::from_iter(places.keys().cloned()))
+        };
+        match (Tree { client: &client, sync: true }).update(BackupPlaces::PATH, remove).await? {
+            Ok(name) if output.is_json() => output.json(&json!({ "forgotten": name })),
+            Ok(name) => output.line(format_args!("removed {name} from the metrics; its backups are unchanged")),
+            Err(known) => {
+                let known = if known.is_empty() { "none".into() } else { known.join(", ") };
+                note(format_args!("the cluster has no record of {}; its places are: {known}", self.place.display()));
+                return Ok(Exit::NotFound);
+            }
+        }
+        Ok(Exit::Done)
+    }
+
+    async fn list(&self, output: &mut Output) -> Result<Exit, CliError> {
         let place = Place::open(&self.place)?;
         let single = place.read(MANIFEST, None).await?.map(|text| Manifest::parse(&text)).transpose();
         let (single, series) = (single.map_err(|reason| place.error(reason))?, Series::list(&place).await?);
-        let backups = Vec::from_iter(single.iter().map(|manifest| (".", manifest)).chain(series.complete()));
+        let intact = single.iter().map(|manifest| (".", manifest)).chain(series.intact());
+        let (backups, incomplete): (Vec<_>, Vec<_>) = intact.partition(|(_, manifest)| manifest.is_complete());
+        for (name, manifest) in &incomplete {
+            note(format_args!("error: {name} {}", describe_gaps(&manifest.gaps).unwrap_or_default()));
+        }
         let mut damaged = vec![];
         for member in &series.members {
             match &member.state {
-                State::Unfinished => note(format_args!("note: {} is in progress or was interrupted", member.name)),
-                State::Unreadable(reason) | State::Damaged(reason) => {
+                State::Unfinished if member.has_content() => {
+                    note(format_args!("note: {} is in progress or was interrupted", member.name))
+                }
+                State::Unreadable(reason) | State::Damaged(_, reason) => {
                     note(format_args!("error: {}: {reason}", member.name));
                     damaged.push(json!({ "name": member.name, "reason": reason }));
                 }
-                State::Complete(_) => {}
+                State::Unfinished | State::Intact(_) => {}
             }
         }
         if output.is_json() {
-            output.json(&json!({ "backups": Vec::from_iter(backups.iter().map(as_json)), "damaged": damaged }));
+            output.json(&json!({
+                "backups": Vec::from_iter(backups.iter().map(as_json)),
+                "incomplete": Vec::from_iter(incomplete.iter().map(as_json)),
+                "damaged": damaged,
+            }));
         } else if backups.is_empty() {
             note(format_args!("{} has no complete backup", self.place.display()));
         } else {
@@ -62,7 +105,7 @@ impl Backups {
             }
             output.table(&table);
         }
-        Ok(match (damaged.is_empty(), backups.is_empty()) {
+        Ok(match (damaged.is_empty() && incomplete.is_empty(), backups.is_empty()) {
             (false, _) => Exit::Usage,
             (true, true) => Exit::NotFound,
             (true, false) => Exit::Done,
@@ -74,5 +117,6 @@ fn as_json((name, backup): &(&str, &Manifest)) -> serde_json::Value {
     json!({
         "name": name, "kind": backup.kind(), "base": backup.base(), "cluster": backup.cluster, "keys": backup.keys,
         "taken_ms": backup.taken_ms, "stored_bytes": backup.stored_bytes(), "encrypted": backup.is_encrypted(),
+        "gaps": backup.gaps,
     })
 }

@@ -8,9 +8,12 @@ use kv_core::collection::{Collection, value_of};
 use kv_core::id::{ClusterId, NodeId, StoreId};
 use kv_core::version::Object;
 use kv_wire::report::SnapshotReport;
+use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
+use super::gap::Gap;
+use super::objects::Entry;
 use crate::compat::ManifestBuckets;
 use crate::text::count;
 
@@ -18,7 +21,8 @@ pub const MANIFEST: &str = "manifest.json";
 
 /// The newest format that this version reads. A backup gets the oldest one that has all its keys, so that earlier
 /// releases refuse only what they would misread.
-pub const FORMAT: u32 = 4;
+pub const FORMAT: u32 = 5;
+pub const FORMAT_WITHOUT_GAPS: u32 = 4;
 const FORMAT_WITHOUT_PARTS: u32 = 3;
 const FORMAT_WITHOUT_STREAMS: u32 = 2;
 const FORMAT_WITHOUT_COLLECTIONS: u32 = 1;
@@ -49,7 +53,7 @@ pub struct Manifest {
     pub taken_ms: u64,
     pub partitions: u32,
     pub nodes: Vec<NodeSnapshot>,
-    /// Members that did not respond. Other replicas covered their partitions.
+    /// Members that did not respond.
     pub missing: Vec<NodeId>,
     /// Buckets that had their own properties.
     #[serde(flatten, serialize_with = "ManifestBuckets::write", deserialize_with = "ManifestBuckets::read")]
@@ -60,14 +64,36 @@ pub struct Manifest {
     pub bytes: u64,
     /// Hex-encoded xxh3-64 checksum of the `objects` file, or of the list of its parts.
     pub checksum: String,
-    /// Records that one node could not read. The backup has the other replicas' copies.
+    /// Records and ranges that a node could not read.
     pub unreadable: u64,
+    /// Empty if the backup is complete.
+    #[serde(default)]
+    pub gaps: Vec<Gap>,
+    /// `None` if an earlier release wrote the backup.
+    #[serde(default)]
+    pub longest_names: Option<NameLengths>,
     /// `None` if an earlier release wrote the backup, or if the coordination service was unreachable.
     #[serde(default)]
     pub metadata: Option<MetadataSummary>,
     /// `None` for a plain directory with one uncompressed `objects` file.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub layout: Option<Layout>,
+}
+
+/// Lets a restore check the target's limits without reading the keys.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct NameLengths {
+    pub bucket_bytes: usize,
+    pub key_bytes: usize,
+}
+
+impl NameLengths {
+    pub fn include(&mut self, entries: &[Entry]) {
+        for (key, _) in entries {
+            self.bucket_bytes = self.bucket_bytes.max(key.bucket.len());
+            self.key_bytes = self.key_bytes.max(key.name.len());
+        }
+    }
 }
 
 /// How a backup of a series is stored.
@@ -175,19 +201,33 @@ impl Manifest {
         #[derive(Deserialize)]
         struct Header {
             format: u64,
+            gaps: Option<IgnoredAny>,
         }
         let corrupt = |error| format!("{MANIFEST} is corrupt: {error}");
         // Check the format first, because the rest of a newer manifest may not parse.
-        let Header { format } = serde_json::from_slice(text).map_err(corrupt)?;
+        let Header { format, gaps } = serde_json::from_slice(text).map_err(corrupt)?;
         if format > u64::from(FORMAT) {
             return Err(format!("the backup has format {format}; this kv-cli reads formats up to {FORMAT}"));
         }
-        let manifest: Manifest = serde_json::from_slice(text).map_err(corrupt)?;
+        let mut manifest: Manifest = serde_json::from_slice(text).map_err(corrupt)?;
         let is_consistent = match &manifest.layout {
             Some(layout) => layout.checksum() == manifest.checksum,
-            None => manifest.format <= FORMAT_WITHOUT_PARTS,
+            None => manifest.format <= FORMAT_WITHOUT_PARTS || !manifest.is_complete(),
         };
+        if gaps.is_none() {
+            manifest.gaps = Gap::infer(&manifest);
+        }
         if is_consistent && manifest.partitions > 0 { Ok(manifest) } else { Err(format!("{MANIFEST} is corrupt")) }
+    }
+
+    /// Also raises the format, because an earlier release would take the backup for complete.
+    pub fn add_gap(&mut self, gap: Gap) {
+        self.format = FORMAT;
+        self.gaps.push(gap);
+    }
+
+    pub fn is_complete(&self) -> bool {
+        self.gaps.is_empty()
     }
 
     /// The name of the full backup, if this is a differential one.

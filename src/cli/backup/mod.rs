@@ -9,6 +9,7 @@
 pub mod codec;
 mod differential;
 mod folder;
+pub mod gap;
 pub mod history;
 pub mod list;
 mod local;
@@ -19,6 +20,8 @@ pub mod metadata;
 pub mod objects;
 mod parts;
 mod place;
+mod records;
+pub mod retry;
 mod s3;
 mod series;
 mod series_writer;
@@ -37,11 +40,14 @@ use tokio::time::timeout;
 
 use self::codec::{Codec, KeyOption};
 use self::folder::BackupWriter;
-pub use self::manifest::Manifest;
+use self::gap::describe_gaps;
+pub use self::manifest::{Manifest, NameLengths};
 use self::place::Place;
+use self::records::{newest, record_backup, record_place};
 use self::series::Series;
+use self::series::pruning::Retention;
 use self::series_writer::{Mode, SeriesWriter};
-use self::source::{Source, keep_during, record_backup};
+use self::source::{Source, keep_during};
 use crate::connection::ConnectOptions;
 use crate::exit::{CliError, Exit};
 use crate::interrupt::Interrupt;
@@ -59,9 +65,12 @@ before then. Each key is stored once, merged from all replicas, with its sibling
 The backup also has the bucket properties, the users with their permissions and secret hashes, and the persistent \
 znodes outside /kv.
 
-A backup appears only when it is complete, and only you can read a local one. An error, Ctrl-C, SIGTERM or SIGHUP \
+A backup appears only when it has finished, and only you can read a local one. An error, Ctrl-C, SIGTERM or SIGHUP \
 deletes its files and releases the snapshots. A node that is down is skipped if a majority of each partition's \
 primaries remains. The backup fails if a node restarts during it.
+
+If a skipped node or an unreadable record may have had the only copy of a write, the backup is kept but marked as \
+incomplete. It prunes nothing, and the exit code is 2. The exit code is 5 if S3 is unavailable for three minutes.
 
 With --series, PLACE holds many compressed backups. Each stores only what changed since the last full one, unless a \
 new full one is cheaper. S3 uses AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_REGION and AWS_ENDPOINT_URL.
@@ -85,7 +94,7 @@ pub struct Backup {
     /// Add a full or differential backup to the series in PLACE
     #[arg(long, conflicts_with = "node")]
     series: bool,
-    /// Afterwards, delete all but the newest N backups and the full ones that they need
+    /// Afterwards, delete all but the newest N complete backups and the full ones that they need
     #[arg(long, value_name = "N", requires = "series", conflicts_with = "node")]
     #[arg(value_parser = clap::value_parser!(u32).range(1..))]
     keep: Option<u32>,
@@ -108,22 +117,35 @@ impl Backup {
         let is_plain = place.is_local() && !self.series && !codec.encrypts();
         let plain = is_plain.then(|| BackupWriter::begin(&self.place)).transpose()?;
         let client = interrupt.cancels(connection.connect(None)).await?;
+        // The age of a schedule must grow even if none of its backups ever succeeds.
+        if self.keep.is_some() {
+            interrupt.cancels(record_place(&client, &place, |_| {}).map(Ok)).await?;
+        }
         let (source, name) = match plain {
             Some(writer) => (self.write_plain(&client, writer, interrupt).await?, None),
             None => self.write_series(&client, &place, &codec, interrupt).await.map(|(it, name)| (it, Some(name)))?,
         };
-        let is_whole = self.node.is_empty() && source.metadata.is_some();
-        if is_whole && let Err(error) = record_backup(&client, source.manifest.taken_ms).await {
+        let folder = name.as_ref().map_or(self.place.clone(), |name| self.place.join(name));
+        if let Some(gaps) = describe_gaps(&source.manifest.gaps) {
+            print(&source, &folder, &[], output);
+            let advice = "It was kept, and nothing was pruned. Fix what `kv-cli status` reports, then back up again.";
+            return Err(CliError::file(&folder, format!("the backup {gaps}. {advice}")));
+        }
+        let taken_ms = source.manifest.taken_ms;
+        if self.node.is_empty()
+            && let Err(error) = record_backup(&client, taken_ms).await
+        {
             note(format_args!("warning: the backup is complete, but the cluster has not recorded its time: {error}"));
         }
-        // A backup without users and znodes must not displace those that have them.
-        let pruned = match (&name, self.keep.filter(|_| is_whole)) {
-            (Some(name), Some(keep)) => {
-                interrupt.cancels(async { Series::list(&place).await?.prune(name, keep as usize).await }).await
-            }
-            _ => Ok(vec![]),
-        };
-        let folder = name.map_or(self.place.clone(), |name| self.place.join(name));
+        if self.series {
+            record_place(&client, &place, |record| record.taken_ms = Some(newest(record.taken_ms, taken_ms))).await;
+        }
+        let mut pruned = Ok(vec![]);
+        if let Some((name, keep)) = name.zip(self.keep) {
+            let retention = Retention { keep: keep as usize, replicas_min: replicas_min(&client, &source.manifest) };
+            pruned = interrupt.cancels(async { Series::list(&place).await?.prune(&name, retention).await }).await;
+            record_place(&client, &place, |record| record.pruning_failed = pruned.is_err()).await;
+        }
         print(&source, &folder, pruned.as_deref().unwrap_or_default(), output);
         pruned.inspect_err(|_| note("note: the backup is complete, but pruning did not finish"))?;
         Ok(Exit::Done)
@@ -198,14 +220,24 @@ impl Backup {
     }
 }
 
+fn replicas_min(client: &Client, manifest: &Manifest) -> usize {
+    let report = client.ring();
+    let of_partitions = report.ring.slices().iter().map(|slice| slice.owners.len());
+    let of_buckets = manifest.buckets.values().filter_map(|bucket| bucket.n).map(usize::from);
+    of_partitions.chain(of_buckets).min().unwrap_or(1)
+}
+
 fn print(source: &Source, folder: &Path, pruned: &[String], output: &mut Output) {
     let Source { manifest, progress, .. } = source;
-    if manifest.unreadable > 0 {
+    if manifest.unreadable > 0 && manifest.is_complete() {
         let records = count(manifest.unreadable, "record");
-        note(format_args!("note: one node could not read {records}; other replicas' copies were used"));
+        note(format_args!("note: the nodes could not read {records}; other replicas' copies were used"));
     }
     if output.is_json() {
-        return output.json(&json!({ "folder": folder.to_string_lossy(), "manifest": manifest, "pruned": pruned }));
+        return output.json(&json!({
+            "folder": folder.to_string_lossy(), "manifest": manifest, "pruned": pruned,
+            "complete": manifest.is_complete(),
+        }));
     }
     let nodes: Vec<String> = manifest.nodes.iter().map(|part| part.node.to_string()).collect();
     output.line(format_args!("backed up {progress}, from node {}, to {}", nodes.join(", "), folder.display()));

@@ -165,6 +165,16 @@ impl PartReader {
         Ok(None)
     }
 
+    /// Like [`fill`](PartReader::fill), but a part that the storage refuses to read also counts as damaged.
+    pub async fn fill_if_readable(&mut self) -> Result<Option<String>, CliError> {
+        match self.fill().await {
+            Err(CliError::Storage { path, reason, is_outage: false }) => {
+                Ok(Some(format!("{path} is unreadable: {reason}")))
+            }
+            filled => filled,
+        }
+    }
+
     fn download(&mut self, number: usize) {
         let (files, name) = (self.files.clone(), self.layout.part_name(number));
         let download = |part: Part| tokio::spawn(async move { files.read(&name, &part.checksum).await });

@@ -15,13 +15,18 @@ use crate::exit::CliError;
 
 pub type StoreFuture<'a, T> = BoxFuture<'a, io::Result<T>>;
 
-/// Every operation sees the effects of those that finished before it began.
+/// Every operation sees the effects of those that finished before it began. [`io::ErrorKind::TimedOut`] means an
+/// outage.
 pub trait Store: Send + Sync {
     fn read(&self, path: PathBuf, range: Option<Range<u64>>) -> StoreFuture<'_, Bytes>;
     /// Creates a file atomically and durably.
     fn write(&self, path: PathBuf, content: Bytes) -> StoreFuture<'_, ()>;
     fn list(&self, path: PathBuf) -> StoreFuture<'_, Listing>;
     fn delete(&self, path: PathBuf) -> StoreFuture<'_, ()>;
+    /// A name that is the same for every spelling of `path`.
+    fn canonical_name(&self, path: &Path) -> String {
+        path.display().to_string()
+    }
     /// Removes a directory if it is empty.
     fn remove_directory(&self, _path: &Path) {}
 }
@@ -61,6 +66,10 @@ impl Place {
         !self.path.to_string_lossy().starts_with(&format!("{SCHEME}://"))
     }
 
+    pub fn canonical_name(&self) -> String {
+        self.store.canonical_name(&self.path)
+    }
+
     pub fn child(&self, name: &str) -> Place {
         Place { store: self.store.clone(), path: self.path.join(name) }
     }
@@ -81,7 +90,7 @@ impl Place {
     }
 
     pub async fn write(&self, name: &str, content: Bytes) -> Result<(), CliError> {
-        self.store.write(self.path.join(name), content).await.map_err(|error| self.child(name).error(error))
+        self.store.write(self.path.join(name), content).await.map_err(|error| self.child(name).storage_error(error))
     }
 
     /// A directory that does not exist is empty.
@@ -96,7 +105,12 @@ impl Place {
     fn if_found<T>(&self, result: io::Result<T>) -> Result<Option<T>, CliError> {
         match result {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-            result => result.map(Some).map_err(|error| self.error(error)),
+            result => result.map(Some).map_err(|error| self.storage_error(error)),
         }
+    }
+
+    fn storage_error(&self, error: io::Error) -> CliError {
+        let is_outage = error.kind() == io::ErrorKind::TimedOut;
+        CliError::Storage { path: self.path.display().to_string(), reason: error.to_string(), is_outage }
     }
 }

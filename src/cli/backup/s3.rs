@@ -6,29 +6,46 @@
 use std::error::Error;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use std::{env, fs, io};
 
 use bytes::Bytes;
-use object_store::aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey as ConfigKey};
+use futures_util::TryFutureExt;
+use object_store::aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey as ConfigKey, Checksum};
+use object_store::client::{HttpError, HttpErrorKind};
 use object_store::path::Path as ObjectPath;
-use object_store::{Certificate, ClientOptions, GetOptions, ObjectMeta, ObjectStore, ObjectStoreExt, RetryConfig};
+use object_store::{
+    Certificate, ClientConfigKey, ClientOptions, GetOptions, ObjectMeta, ObjectStore, ObjectStoreExt, RetryConfig,
+    RetryError,
+};
 use reqwest::Url;
 
 use super::place::{FileInfo, Listing, Store, StoreFuture};
+use super::retry::with_retries;
+
+#[cfg(test)]
+mod tests;
 
 pub const SCHEME: &str = "s3";
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(300);
-const RETRIES_MAX: usize = 15;
+/// S3 sends these with the status 400 or 409, although the same request can succeed later.
+const TRANSIENT_CODES: [&str; 5] =
+    ["RequestTimeout", "IncompleteBody", "BadDigest", "OperationAborted", "ConditionalRequestConflict"];
 
-pub struct S3Store(AmazonS3);
+pub struct S3Store {
+    client: AmazonS3,
+    /// A bucket with Object Lock requires a checksum header on uploads, but some other services reject it.
+    checksum_client: AmazonS3,
+    rejects_checksums: AtomicBool,
+    /// `None` for AWS.
+    endpoint: Option<Url>,
+}
 
 impl S3Store {
     /// `location` is `BUCKET/PREFIX`. This sends no request.
     pub fn open(location: &str) -> Result<S3Store, Box<dyn Error>> {
         let bucket = location.split('/').next().filter(|name| is_name(name)).ok_or("expected s3://BUCKET/PREFIX")?;
-        #[expect(deprecated, reason = "the nodes use this provider too")]
-        let _ = rustls::crypto::ring::default_provider().install_default();
         // Only an explicit endpoint can have the scheme `http`.
         let mut options = ClientOptions::new().with_timeout(REQUEST_TIMEOUT).with_allow_http(true);
         if let Some(file) = env::var_os("AWS_CA_BUNDLE").filter(|file| !file.is_empty()) {
@@ -49,25 +66,58 @@ impl S3Store {
         if has_profile && builder.get_config_value(&ConfigKey::AccessKeyId).is_none() {
             return Err("AWS_PROFILE is not supported; set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY".into());
         }
-        let retry = RetryConfig { max_retries: RETRIES_MAX, retry_timeout: 3 * REQUEST_TIMEOUT, ..Default::default() };
-        Ok(S3Store(builder.with_bucket_name(bucket).with_retry(retry).with_disable_bulk_delete(true).build()?))
+        S3Store::new(builder.with_bucket_name(bucket))
+    }
+
+    fn new(builder: AmazonS3Builder) -> Result<S3Store, Box<dyn Error>> {
+        #[expect(deprecated, reason = "the nodes use this provider too")]
+        let _ = rustls::crypto::ring::default_provider().install_default();
+        // The library's own retries omit stalled uploads and broken listings.
+        let no_retries = RetryConfig { max_retries: 0, ..RetryConfig::default() };
+        let mut builder = builder.with_retry(no_retries).with_disable_bulk_delete(true);
+        let endpoint =
+            [ConfigKey::S3Endpoint, ConfigKey::Endpoint].iter().find_map(|key| builder.get_config_value(key));
+        let endpoint = endpoint.as_deref().map(Url::parse).transpose()?;
+        let mut client = builder.clone().build();
+        // The system may have no CA certificates, which this endpoint does not need.
+        if client.is_err() && endpoint.as_ref().is_some_and(|url| url.scheme() == "http") {
+            builder = builder.with_config(ConfigKey::Client(ClientConfigKey::NoSystemCertificates), "true");
+            client = builder.clone().build();
+        }
+        let client = client.map_err(describe)?;
+        let checksum_client = builder.with_checksum_algorithm(Checksum::SHA256).build().map_err(describe)?;
+        Ok(S3Store { client, checksum_client, rejects_checksums: AtomicBool::new(false), endpoint })
     }
 }
 
 impl Store for S3Store {
     fn read(&self, path: PathBuf, range: Option<Range<u64>>) -> StoreFuture<'_, Bytes> {
-        request(
-            async move { self.0.get_opts(&object(&path)?, GetOptions::new().with_range(range)).await?.bytes().await },
-        )
+        request(&path, move |object| {
+            let options = GetOptions::new().with_range(range.clone());
+            async move { self.client.get_opts(&object, options).await?.bytes().await }
+        })
     }
 
     fn write(&self, path: PathBuf, content: Bytes) -> StoreFuture<'_, ()> {
-        request(async move { self.0.put(&object(&path)?, content.into()).await.map(drop) })
+        Box::pin(async move {
+            if self.rejects_checksums.load(Ordering::Relaxed) {
+                return put(&self.client, &path, &content).await;
+            }
+            let refusal = match put(&self.checksum_client, &path, &content).await {
+                Err(error) if !is_outage(&error) => error,
+                result => return result,
+            };
+            put(&self.client, &path, &content)
+                .await
+                .map_err(|error| if is_outage(&error) { error } else { refusal })?;
+            self.rejects_checksums.store(true, Ordering::Relaxed);
+            Ok(())
+        })
     }
 
     fn list(&self, path: PathBuf) -> StoreFuture<'_, Listing> {
-        request(async move {
-            let listed = self.0.list_with_delimiter(Some(&object(&path)?)).await?;
+        request(&path, move |object| async move {
+            let listed = self.client.list_with_delimiter(Some(&object)).await?;
             let name = |path: &ObjectPath| path.filename().unwrap_or_default().to_string();
             let file = |meta: &ObjectMeta| {
                 let modified_ms = meta.last_modified.timestamp_millis().try_into().unwrap_or(0);
@@ -79,7 +129,16 @@ impl Store for S3Store {
     }
 
     fn delete(&self, path: PathBuf) -> StoreFuture<'_, ()> {
-        request(async move { self.0.delete(&object(&path)?).await })
+        request(&path, move |object| async move { self.client.delete(&object).await })
+    }
+
+    /// Two services can have buckets of the same name.
+    fn canonical_name(&self, path: &Path) -> String {
+        let url = format!("{SCHEME}://{}", PathBuf::from_iter(path.components().skip(1)).display());
+        match &self.endpoint {
+            Some(endpoint) => format!("{url} at {}", endpoint.origin().ascii_serialization()),
+            None => url,
+        }
     }
 }
 
@@ -102,25 +161,53 @@ fn checked(key: ConfigKey, value: &str) -> Result<String, &'static str> {
     }
 }
 
-/// Drops the scheme and the bucket.
-fn object(url: &Path) -> object_store::Result<ObjectPath> {
-    Ok(ObjectPath::parse(PathBuf::from_iter(url.components().skip(2)).to_string_lossy())?)
+fn put<'a>(client: &'a AmazonS3, url: &Path, content: &'a Bytes) -> StoreFuture<'a, ()> {
+    request(url, move |object| async move { client.put(&object, content.clone().into()).await.map(drop) })
 }
 
-fn request<'a, T>(future: impl Future<Output = object_store::Result<T>> + Send + 'a) -> StoreFuture<'a, T> {
-    Box::pin(async { future.await.map_err(describe) })
+fn request<'a, T: Send + 'a, F: Future<Output = object_store::Result<T>> + Send + 'a>(
+    url: &Path,
+    send: impl Fn(ObjectPath) -> F + Send + 'a,
+) -> StoreFuture<'a, T> {
+    // The first two components are the scheme and the bucket.
+    let object = ObjectPath::parse(PathBuf::from_iter(url.components().skip(2)).to_string_lossy());
+    Box::pin(async move {
+        let object = object.map_err(io::Error::other)?;
+        with_retries(is_outage, move || send(object.clone()).map_err(describe)).await
+    })
+}
+
+fn is_outage(error: &io::Error) -> bool {
+    error.kind() == io::ErrorKind::TimedOut
 }
 
 /// Prefers the server's own message to the whole response, and adds the cause of a failed connection.
 fn describe(error: object_store::Error) -> io::Error {
     let text = error.to_string();
     let element = |name| Some(text.split_once(&format!("<{name}>"))?.1.split_once('<')?.0);
-    let cause = std::iter::successors(error.source(), |cause| (*cause).source()).last().map(ToString::to_string);
-    let message = match (element("Code"), element("Message"), cause) {
-        (Some(code), Some(message), _) => format!("S3 replied {code}: {message}"),
-        (.., Some(cause)) if !text.contains(&cause) => format!("{text}: {cause}; check the AWS_* variables"),
+    let causes = || std::iter::successors(error.source(), |cause| (*cause).source());
+    let cause = causes().last().map(ToString::to_string).unwrap_or_default();
+    let status = causes().find_map(|cause| cause.downcast_ref::<RetryError>()?.status());
+    let transport = causes().find_map(|cause| cause.downcast_ref::<HttpError>()).map(HttpError::kind);
+    // The library hides the types of TLS and XML errors.
+    let is_untrusted = status.is_none() && cause.contains("certificate");
+    let is_transient = match status.map(|status| status.as_u16()) {
+        Some(501 | 507) => false,
+        Some(408 | 429 | 500..) => true,
+        Some(_) => element("Code").is_some_and(|code| TRANSIENT_CODES.contains(&code)),
+        None if text.contains("invalid list response") => true,
+        None => !is_untrusted && transport.is_some_and(|kind| kind != HttpErrorKind::InvalidRequest),
+    };
+    let message = match (element("Code"), element("Message")) {
+        (Some(code), Some(message)) => format!("S3 replied {code}: {message}"),
+        _ if is_untrusted => format!("{cause}; install the package ca-certificates, or set AWS_CA_BUNDLE"),
+        _ if !text.contains(&cause) => format!("{text}: {cause}; check the AWS_* variables"),
         _ => text.clone(),
     };
-    let is_absent = matches!(error, object_store::Error::NotFound { .. }) && element("Code") != Some("NoSuchBucket");
-    io::Error::new(if is_absent { io::ErrorKind::NotFound } else { io::ErrorKind::Other }, message)
+    let kind = match error {
+        object_store::Error::NotFound { .. } if element("Code") != Some("NoSuchBucket") => io::ErrorKind::NotFound,
+        _ if is_transient => io::ErrorKind::TimedOut,
+        _ => io::ErrorKind::Other,
+    };
+    io::Error::new(kind, message)
 }

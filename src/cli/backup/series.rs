@@ -1,18 +1,19 @@
-//! A series of backups in one place: which are complete, what the next one builds on, and what can be pruned.
+//! A series of backups in one place: which are complete, and what the next one builds on. [`pruning`] deletes them.
 //!
 //! Runs take no lock, because a lock would outlive a killed run. These rules make concurrent runs safe:
 //!
 //! - Each run writes to a directory of its own, and never overwrites a file.
-//! - The manifest is written last and deleted first.
+//! - The manifest is written last and deleted first. A marker that names the cluster is written first and deleted last.
 //! - A differential run first writes a pin that names its base, and then confirms that no other backup has completed.
 //! - A run prunes only after it has completed, only older backups, and never a pinned one. So either the pruning run
 //!   sees the pin, or the pinning run sees the new backup.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::{Duration, UNIX_EPOCH};
 
 use bytes::Bytes;
 use futures_util::future::try_join_all;
+use kv_core::id::ClusterId;
 use ring::rand::{SystemRandom, generate};
 
 use super::local::PARTIAL;
@@ -21,11 +22,11 @@ use super::metadata::METADATA;
 use super::place::{FileInfo, Place};
 use crate::exit::CliError;
 
+pub mod pruning;
 #[cfg(test)]
 mod tests;
 
-/// An unfinished backup without a new file for this long has been killed.
-const ABANDONED_AFTER_MS: u64 = 3_600_000;
+const CLUSTER_PREFIX: &str = "cluster-";
 const PIN_PREFIX: &str = "base-";
 const CONCURRENT_DELETES: usize = 16;
 
@@ -45,11 +46,12 @@ pub struct Member {
 pub enum State {
     /// It is running, was killed, or is being deleted.
     Unfinished,
-    /// Its manifest is corrupt or from a newer release. It is never pruned.
+    /// Its directory or manifest cannot be read, or the manifest is from a newer release. It is never pruned.
     Unreadable(String),
     /// It lacks a file or its base.
-    Damaged(String),
-    Complete(Box<Manifest>),
+    Damaged(Box<Manifest>, String),
+    /// It has all its files. The manifest says whether it is complete.
+    Intact(Box<Manifest>),
 }
 
 /// A backup that has no manifest yet.
@@ -66,11 +68,16 @@ impl Series {
             // A backup that vanishes meanwhile was pruned by a newer one, which this order finds complete.
             let mut series = Series { place: place.clone(), members: vec![] };
             for name in &names {
-                let mut member = Member::read(&place.child(name), name).await?;
-                if let Some(base) = member.manifest().and_then(Manifest::base)
-                    && !series.complete().any(|(name, _)| name == base)
+                let mut member = match Member::read(&place.child(name), name).await {
+                    Err(CliError::Storage { reason, is_outage: false, .. }) => Member::unreadable(name, reason),
+                    member => member?,
+                };
+                if let State::Intact(manifest) = &member.state
+                    && let Some(base) = manifest.base()
+                    && !series.intact().any(|(name, _)| name == base)
                 {
-                    member.state = State::Damaged(format!("its base, the full backup {base}, is missing or damaged"));
+                    let reason = format!("its base, the full backup {base}, is missing or damaged");
+                    member.state = State::Damaged(manifest.clone(), reason);
                 }
                 series.members.push(member);
             }
@@ -81,8 +88,20 @@ impl Series {
         }
     }
 
+    pub fn intact(&self) -> impl DoubleEndedIterator<Item = (&str, &Manifest)> {
+        self.members.iter().filter_map(|member| match &member.state {
+            State::Intact(manifest) => Some((member.name.as_str(), &**manifest)),
+            _ => None,
+        })
+    }
+
     pub fn complete(&self) -> impl DoubleEndedIterator<Item = (&str, &Manifest)> {
-        self.members.iter().filter_map(|member| Some((member.name.as_str(), member.manifest()?)))
+        self.members.iter().filter_map(|member| Some((member.name.as_str(), member.complete()?)))
+    }
+
+    /// Its backup may be damaged or incomplete.
+    pub fn last_manifest(&self) -> Option<&Manifest> {
+        self.members.iter().rev().find_map(Member::manifest)
     }
 
     pub fn newest(&self) -> Option<(&str, &Manifest)> {
@@ -90,11 +109,12 @@ impl Series {
     }
 
     /// Starts a differential backup if that is allowed and cheaper, and otherwise a full one.
-    pub async fn begin(&self, is_full: bool, now_ms: u64) -> Result<PendingBackup, CliError> {
+    pub async fn begin(&self, cluster: ClusterId, is_full: bool, now_ms: u64) -> Result<PendingBackup, CliError> {
         let number = self.members.last().and_then(|last| parse_name(&last.name)).map_or(1, |(last, _)| last + 1);
         let random = generate::<[u8; 4]>(&SystemRandom::new()).map_err(|_| self.place.error("no random source"))?;
         let name = format!("{number:06}-{}-{}", timestamp(now_ms), hex::encode(random.expose()));
         let (directory, mut base) = (self.place.child(&name), self.next_base().filter(|_| !is_full));
+        directory.write(&cluster_marker(cluster), Bytes::new()).await?;
         if let Some(pin) = base.as_ref().map(|base| format!("{PIN_PREFIX}{}", base.name)) {
             directory.write(&pin, Bytes::new()).await?;
             if Series::list(&self.place).await?.newest() != self.newest() {
@@ -114,58 +134,49 @@ impl Series {
         base.earlier_bytes = base.earlier_bytes.saturating_add(newest.stored_bytes());
         (newest.stored_bytes() <= base.earlier_bytes / base.earlier_backups).then_some(base)
     }
-
-    /// Deletes the backups before the `keep` complete ones that end with `own`, unless they are needed as a base.
-    /// Returns their names.
-    pub async fn prune(&self, own: &str, keep: usize) -> Result<Vec<String>, CliError> {
-        let (mut pruned, mut needed, mut kept) = (vec![], BTreeSet::new(), 0);
-        for member in self.members.iter().rev() {
-            let is_prunable = matches!(member.state, State::Complete(_) | State::Damaged(_));
-            if kept >= keep && is_prunable && !needed.contains(member.name.as_str()) {
-                delete(&self.place.child(&member.name)).await?;
-                pruned.push(member.name.clone());
-                continue;
-            }
-            needed.extend(member.files.keys().filter_map(|name| name.strip_prefix(PIN_PREFIX)));
-            // A copy of the series may lack the pins, which are empty files.
-            needed.extend(member.manifest().and_then(Manifest::base));
-            kept += usize::from(member.manifest().is_some() && (kept > 0 || member.name == own));
-        }
-        Ok(pruned)
-    }
-
-    pub async fn delete_abandoned(&self, now_ms: u64) -> Result<(), CliError> {
-        let limit_ms = now_ms.saturating_sub(ABANDONED_AFTER_MS);
-        for member in self.members.iter().filter(|member| matches!(member.state, State::Unfinished)) {
-            let is_abandoned = match member.files.values().map(|file| file.modified_ms).max() {
-                Some(modified_ms) => modified_ms < limit_ms,
-                None => parse_name(&member.name).is_some_and(|(_, began)| *began < *timestamp(limit_ms)),
-            };
-            if is_abandoned {
-                delete(&self.place.child(&member.name)).await?;
-            }
-        }
-        Ok(())
-    }
 }
 
 impl Member {
     async fn read(directory: &Place, name: &str) -> Result<Member, CliError> {
-        let (manifest, files) = (directory.read(MANIFEST, None).await?, own_files(directory).await?);
-        let state = match manifest.filter(|_| files.contains_key(MANIFEST)).map(|text| Manifest::parse(&text)) {
-            None => State::Unfinished,
-            Some(Err(reason)) => State::Unreadable(reason),
-            Some(Ok(Manifest { layout: None, .. })) => State::Unreadable("it was not written with --series".into()),
-            Some(Ok(manifest)) => match missing_file(&manifest, &files) {
-                Some(file) => State::Damaged(format!("{file} is missing or has the wrong size")),
-                None => State::Complete(manifest.into()),
-            },
-        };
-        Ok(Member { name: name.into(), state, files })
+        // Another run can write the manifest between the two requests, and later delete it.
+        for _ in 0..3 {
+            let manifest = directory.read(MANIFEST, None).await?;
+            let files = own_files(directory).await?;
+            if manifest.is_some() != files.contains_key(MANIFEST) {
+                continue;
+            }
+            let state = match manifest.map(|text| Manifest::parse(&text)) {
+                None => State::Unfinished,
+                Some(Err(reason)) => State::Unreadable(reason),
+                Some(Ok(Manifest { layout: None, .. })) => State::Unreadable("it was not written with --series".into()),
+                Some(Ok(manifest)) => match missing_file(&manifest, &files) {
+                    Some(file) => State::Damaged(manifest.into(), format!("{file} is missing or has the wrong size")),
+                    None => State::Intact(manifest.into()),
+                },
+            };
+            return Ok(Member { name: name.into(), state, files });
+        }
+        Ok(Member::unreadable(name, format!("its listing and a read disagree on whether {MANIFEST} exists")))
+    }
+
+    fn unreadable(name: &str, reason: String) -> Member {
+        Member { name: name.into(), state: State::Unreadable(reason), files: BTreeMap::new() }
+    }
+
+    /// A versioned bucket can still list the directory of a pruned backup, and release 0.1.4 leaves the marker.
+    pub fn has_content(&self) -> bool {
+        self.files.keys().any(|name| !name.starts_with(CLUSTER_PREFIX))
     }
 
     fn manifest(&self) -> Option<&Manifest> {
-        if let State::Complete(manifest) = &self.state { Some(manifest) } else { None }
+        match &self.state {
+            State::Intact(manifest) | State::Damaged(manifest, _) => Some(manifest),
+            State::Unfinished | State::Unreadable(_) => None,
+        }
+    }
+
+    fn complete(&self) -> Option<&Manifest> {
+        self.manifest().filter(|manifest| matches!(self.state, State::Intact(_)) && manifest.is_complete())
     }
 }
 
@@ -181,7 +192,7 @@ impl PendingBackup {
     }
 
     pub async fn discard(&self) -> Result<(), CliError> {
-        delete(&self.directory).await
+        delete(&self.directory, &own_files(&self.directory).await?).await
     }
 }
 
@@ -209,6 +220,10 @@ fn timestamp(at_ms: u64) -> String {
     rfc3339(at_ms).replace(['-', ':'], "")
 }
 
+fn cluster_marker(cluster: ClusterId) -> String {
+    format!("{CLUSTER_PREFIX}{:032x}", cluster.0)
+}
+
 fn missing_file(manifest: &Manifest, files: &BTreeMap<String, FileInfo>) -> Option<String> {
     let layout = manifest.layout.as_ref()?;
     let mut parts = layout.parts.iter().enumerate().map(|(number, part)| (layout.part_name(number), part.bytes));
@@ -224,15 +239,24 @@ async fn own_files(directory: &Place) -> Result<BTreeMap<String, FileInfo>, CliE
 fn is_own_file(name: &str) -> bool {
     let name = name.strip_suffix(PARTIAL).and_then(|name| name.strip_suffix('.')).unwrap_or(name);
     let is_number = |text: &str| text.len() >= 6 && text.bytes().all(|byte| byte.is_ascii_digit());
+    let is_cluster_id = |text: &str| hex::decode(text).is_ok_and(|id| id.len() == size_of::<ClusterId>());
     match name.strip_suffix(".age").unwrap_or(name).strip_suffix(".gz") {
         Some(stem) => stem == METADATA || stem.strip_prefix("objects-").is_some_and(is_number),
-        None => name == MANIFEST || name.strip_prefix(PIN_PREFIX).and_then(parse_name).is_some(),
+        None => {
+            name == MANIFEST
+                || name.strip_prefix(CLUSTER_PREFIX).is_some_and(is_cluster_id)
+                || name.strip_prefix(PIN_PREFIX).and_then(parse_name).is_some()
+        }
     }
 }
 
-async fn delete(directory: &Place) -> Result<(), CliError> {
-    directory.delete(MANIFEST).await?;
-    for names in Vec::from_iter(own_files(directory).await?.into_keys()).chunks(CONCURRENT_DELETES) {
+async fn delete(directory: &Place, files: &BTreeMap<String, FileInfo>) -> Result<(), CliError> {
+    if files.contains_key(MANIFEST) {
+        directory.delete(MANIFEST).await?;
+    }
+    let others = files.keys().filter(|name| *name != MANIFEST);
+    let (markers, content): (Vec<_>, Vec<_>) = others.partition(|name| name.starts_with(CLUSTER_PREFIX));
+    for names in content.chunks(CONCURRENT_DELETES).chain([&markers[..]]) {
         try_join_all(names.iter().map(|name| directory.delete(name))).await?;
     }
     directory.store.remove_directory(&directory.path);

@@ -2,7 +2,7 @@
 
 use super::codec::Codec;
 use super::differential::Differ;
-use super::manifest::{FORMAT, Layout, MANIFEST, Manifest, to_json};
+use super::manifest::{FORMAT_WITHOUT_GAPS, Layout, MANIFEST, Manifest, to_json};
 use super::metadata::{METADATA, Metadata};
 use super::objects::{Entry, count_keys, entry_bytes};
 use super::parts::{Files, PartWriter};
@@ -37,31 +37,25 @@ impl SeriesWriter {
             return Err(place.error("it is a single backup, not a series; choose another place"));
         }
         let series = Series::list(place).await?;
-        let is_full = match series.newest() {
+        let is_full = match series.last_manifest() {
             None => true,
             Some(_) if mode == Mode::First => {
                 return Err(place.error("it already has a backup; add --series, or choose another place"));
             }
-            // The schedule of a new, empty cluster would otherwise prune the backups of the lost one.
-            Some((_, newest)) if newest.cluster_id != new.cluster_id => {
+            // The schedule of a new, empty cluster would otherwise hide the backups of the lost one.
+            Some(last) if last.cluster_id != new.cluster_id => {
                 return Err(place.error("it has the backups of another cluster; choose another place"));
             }
             Some(_) if mode == Mode::Full => true,
-            Some((_, newest)) if newest.is_encrypted() && !codec.encrypts() => {
+            Some(last) if last.is_encrypted() && !codec.encrypts() => {
                 return Err(place.error("the series is encrypted; pass --key-file, or --full to end the encryption"));
             }
-            Some((name, newest)) => {
-                // This fails with a wrong key, which a full backup would not notice.
-                if let Some(previous) = StoredBackup::without_base(place.child(name), codec).await? {
-                    previous.parts().fill().await?;
-                }
-                newest.is_encrypted() != codec.encrypts()
-            }
+            Some(_) => !can_continue(&series, place, codec).await?,
         };
-        if let Err(error) = series.delete_abandoned(now_ms()).await {
+        if let Err(error) = series.delete_abandoned(new.cluster_id, now_ms()).await {
             note(format_args!("warning: cannot delete an unfinished backup: {error}"));
         }
-        let (pending, mut differ) = (series.begin(is_full, now_ms()).await?, None);
+        let (pending, mut differ) = (series.begin(new.cluster_id, is_full, now_ms()).await?, None);
         if let Some(directory) = pending.base.as_ref().map(|base| place.child(&base.name)) {
             let base = StoredBackup::without_base(directory.clone(), codec).await?;
             let base = base.ok_or_else(|| directory.error("it was deleted during the backup; run it again"))?;
@@ -102,7 +96,9 @@ impl SeriesWriter {
             let stored = self.files.write(&layout.file_name(METADATA), to_json(metadata)).await?;
             manifest.metadata = Some(metadata.summary(&stored));
         }
-        (manifest.format, manifest.keys, manifest.bytes) = (FORMAT, self.keys, self.bytes);
+        manifest.format = manifest.format.max(FORMAT_WITHOUT_GAPS);
+        manifest.keys = self.keys;
+        manifest.bytes = self.bytes;
         (manifest.checksum, manifest.layout) = (layout.checksum(), Some(layout));
         Ok(())
     }
@@ -112,4 +108,13 @@ impl SeriesWriter {
         self.parts.cancel().await;
         _ = self.pending.discard().await;
     }
+}
+
+/// Whether a differential backup is possible. Fails with a wrong key, which a full backup would not notice.
+async fn can_continue(series: &Series, place: &Place, codec: &Codec) -> Result<bool, CliError> {
+    let Some((name, newest)) = series.newest() else { return Ok(false) };
+    if let Some(previous) = StoredBackup::without_base(place.child(name), codec).await? {
+        previous.parts().fill_if_readable().await?;
+    }
+    Ok(newest.is_encrypted() == codec.encrypts())
 }

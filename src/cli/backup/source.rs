@@ -1,10 +1,9 @@
-//! The cluster's side of a backup: its metadata, its snapshots, and its record of the last backup.
+//! The cluster's side of a backup: its metadata and its snapshots.
 
 use std::pin::pin;
 use std::time::{Duration, Instant};
 
 use kv_client::{Backup, Client};
-use kv_coordination::registry::LastBackup;
 use kv_core::bucket::{BucketMap, Property};
 use kv_core::compat::{decode_buckets, is_extension};
 use kv_core::id::NodeId;
@@ -12,13 +11,13 @@ use kv_core::transfer::Pace;
 use kv_wire::tree::{TreeAnswer, TreeRequest};
 use tokio::time::{sleep, timeout};
 
-use super::manifest::{Manifest, to_json};
+use super::gap::Gap;
+use super::manifest::Manifest;
 use super::metadata::Metadata;
 use super::objects::{Entry, count_keys};
 use super::tree::Tree;
 use crate::compat::read_extensions;
 use crate::exit::{CliError, Exit};
-use crate::import::now_ms;
 use crate::interrupt::Interrupt;
 use crate::output::note;
 use crate::progress::Progress;
@@ -37,12 +36,19 @@ impl Source {
         // Cancelling this would abandon the snapshots that have been taken.
         let snapshots = client.backup(&Vec::from_iter(nodes.iter().copied().map(NodeId))).await?;
         for (node, reason) in snapshots.missing() {
-            note(format_args!("note: node {node} is skipped; other primaries cover its partitions: {reason}"));
+            note(format_args!("note: node {node} is skipped: {reason}"));
         }
         for (bucket, reason) in snapshots.missing_buckets() {
             note(format_args!("warning: this backup will not include the transactional bucket {bucket}: {reason}"));
         }
-        let manifest = Manifest::begin(&snapshots, &client.ring().cluster, buckets);
+        let mut manifest = Manifest::begin(&snapshots, &client.ring().cluster, buckets);
+        // A backup of named nodes is meant to work without the coordination service.
+        if metadata.is_none() && nodes.is_empty() {
+            manifest.add_gap(Gap::in_metadata("they could not be read"));
+        }
+        if metadata.as_ref().is_some_and(|metadata| !metadata.truncated.is_empty()) {
+            manifest.add_gap(Gap::in_metadata("a znode has too many children to list"));
+        }
         Ok(Source { snapshots, manifest, metadata, progress: Progress::of_partitions() })
     }
 
@@ -56,6 +62,7 @@ impl Source {
         let mut pace = mib_per_s.map(|mib| Pace::new(u64::from(mib) << 20, began.elapsed()));
         while let Some(page) = self.snapshots.next_page().await? {
             let keys = count_keys(&page.objects);
+            self.manifest.longest_names.get_or_insert_default().include(&page.objects);
             let Some(bytes) = keep_during(&mut self.snapshots, write(page.objects)).await?? else { return Ok(false) };
             self.progress.advance(page.partitions_done.into(), self.manifest.partitions.into(), keys, bytes);
             if let Some(pace) = &mut pace {
@@ -64,6 +71,9 @@ impl Source {
             }
         }
         self.manifest.unreadable = self.snapshots.unreadable();
+        for bucket in self.snapshots.incomplete_buckets() {
+            self.manifest.add_gap(bucket.into());
+        }
         Ok(true)
     }
 
@@ -80,21 +90,6 @@ pub async fn keep_during<T>(snapshots: &mut Backup, work: impl Future<Output = T
         match timeout(Duration::from_secs(1), &mut work).await {
             Ok(result) => return Ok(result),
             Err(_) => snapshots.keep().await?,
-        }
-    }
-}
-
-/// Keeps the record of a concurrent, later backup, but not a time in the future.
-pub async fn record_backup(client: &Client, taken_ms: u64) -> Result<(), CliError> {
-    let tree = Tree { client, sync: true };
-    loop {
-        let stored = tree.get(LastBackup::PATH).await?;
-        let last = stored.as_ref().and_then(|stored| serde_json::from_slice::<LastBackup>(&stored.data).ok());
-        let (record, version) = (to_json(&LastBackup { taken_ms }).into(), stored.map(|stored| stored.stat.version));
-        if last.is_some_and(|last| (taken_ms..=now_ms()).contains(&last.taken_ms))
-            || tree.put(LastBackup::PATH, record, version).await?.is_some()
-        {
-            return Ok(());
         }
     }
 }

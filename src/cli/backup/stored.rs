@@ -4,6 +4,7 @@ use std::path::Path;
 
 use super::codec::Codec;
 use super::differential::Overlay;
+use super::gap::{Gap, describe_gaps};
 use super::manifest::{Layout, MANIFEST, Manifest, checksum};
 use super::metadata::{METADATA, Metadata};
 use super::objects::{Chunk, FileReader};
@@ -46,14 +47,34 @@ impl StoredBackup {
         Ok(backup)
     }
 
+    /// A backup that may lack keys is chosen only if there is no other.
     async fn newest(series: &Place, codec: &Codec) -> Result<StoredBackup, CliError> {
+        let mut incomplete = None;
         for name in member_names(series).await?.iter().rev() {
-            if let Some(backup) = StoredBackup::without_base(series.child(name), codec).await? {
-                note(format_args!("note: reading the newest backup, {name}"));
-                return Ok(backup);
+            let Some(backup) = StoredBackup::without_base(series.child(name), codec).await? else { continue };
+            if backup.manifest.gaps.iter().any(Gap::affects_keys) {
+                incomplete.get_or_insert(backup);
+                continue;
             }
+            match incomplete {
+                Some(newer) => note(format_args!(
+                    "warning: reading the newest backup with all keys, {name}; {} is newer, but incomplete",
+                    newer.directory().path.display()
+                )),
+                None => note(format_args!("note: reading the newest backup, {name}")),
+            }
+            return Ok(backup);
         }
-        Err(series.error("not a backup: manifest.json is missing, and it contains no complete backup"))
+        incomplete
+            .ok_or_else(|| series.error("not a backup: manifest.json is missing, and it contains no complete backup"))
+    }
+
+    /// Fails if the backup has a gap that `matters`.
+    pub fn check_complete(&self, matters: impl Fn(&Gap) -> bool) -> Result<(), CliError> {
+        match describe_gaps(self.manifest.gaps.iter().filter(|gap| matters(gap))) {
+            Some(gaps) => Err(self.directory().error(format!("the backup {gaps}"))),
+            None => Ok(()),
+        }
     }
 
     pub async fn without_base(directory: Place, codec: &Codec) -> Result<Option<StoredBackup>, CliError> {

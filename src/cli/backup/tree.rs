@@ -76,6 +76,21 @@ impl Tree<'_> {
         record.version = version.or(record.version);
         Ok(version.is_some())
     }
+
+    /// Changes a record atomically, and repeats `change` if another client has written meanwhile.
+    pub async fn update<T, R>(self, path: &str, change: impl Fn(&mut T) -> R) -> Result<R, CliError>
+    where
+        T: Serialize + DeserializeOwned + Default + Clone + PartialEq,
+    {
+        loop {
+            let mut record = self.read::<T>(path).await?.unwrap_or_default();
+            let before = record.value.clone();
+            let result = change(&mut record.value);
+            if record.value == before || self.write(path, &mut record).await? {
+                return Ok(result);
+            }
+        }
+    }
 }
 
 pub fn child(parent: &str, name: &str) -> String {

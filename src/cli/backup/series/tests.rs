@@ -1,13 +1,17 @@
 //! Runs backups concurrently, and kills them at any step.
 
 use std::cell::RefCell;
+use std::collections::BTreeSet;
 
 use futures_util::FutureExt;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
+use super::pruning::{ABANDONED_AFTER_MS, Retention};
 use super::*;
 use crate::backup::manifest::{FORMAT, Layout, Part};
 use crate::backup::memory::MemoryStore;
+
+const CLUSTER: ClusterId = ClusterId(0);
 
 /// A run that breaks one rule of the protocol.
 #[derive(Clone, Copy, PartialEq, Debug)]
@@ -37,7 +41,7 @@ impl Model {
     /// A full backup has 100 bytes. Distinct times keep the random part of a name from affecting the order.
     async fn back_up(&self, is_full: bool, changed_bytes: u64, now_s: u64) -> Result<Manifest, CliError> {
         let series = Series::list(&self.place).await?;
-        let mut pending = series.begin(is_full, 1000 * now_s).await?;
+        let mut pending = series.begin(CLUSTER, is_full, 1000 * now_s).await?;
         if let (Some(Mutant::NoConfirmation), None, Some(base)) = (self.mutant, &pending.base, series.next_base())
             && !is_full
         {
@@ -57,9 +61,9 @@ impl Model {
         self.committed.borrow_mut().insert(pending.name.clone());
         let mut series = Series::list(&self.place).await?;
         if self.mutant == Some(Mutant::IgnoresPins) {
-            series.members.iter_mut().for_each(|member| member.files.clear());
+            series.members.iter_mut().for_each(|member| member.files.retain(|name, _| !name.starts_with(PIN_PREFIX)));
         }
-        series.prune(&pending.name, self.keep).await?;
+        series.prune(&pending.name, Retention { keep: self.keep, replicas_min: 1 }).await?;
         Ok(manifest)
     }
 
@@ -67,7 +71,7 @@ impl Model {
     fn is_valid(&self) -> bool {
         let series = finish(Series::list(&self.place));
         let is_complete = |name: &String| series.complete().any(|(other, _)| other == name);
-        series.members.iter().all(|member| matches!(member.state, State::Unfinished | State::Complete(_)))
+        series.members.iter().all(|member| matches!(member.state, State::Unfinished | State::Intact(_)))
             && self.committed.borrow().iter().rev().take(self.keep).all(is_complete)
     }
 }
@@ -95,7 +99,10 @@ fn passes(seed: u64, mutant: Option<Mutant>) -> bool {
         }
     }
     let later_ms = 2 * ABANDONED_AFTER_MS;
-    finish(finish(Series::list(&model.place)).delete_abandoned(later_ms));
+    // The first pass keeps a base that another abandoned run has pinned.
+    for _ in 0..2 {
+        finish(finish(Series::list(&model.place)).delete_abandoned(CLUSTER, later_ms));
+    }
     (0..model.keep).for_each(|_| _ = finish(model.back_up(true, 0, later_ms / 1000)));
     model.is_valid() && finish(member_names(&model.place)).len() == model.keep
 }
@@ -110,6 +117,28 @@ fn concurrent_and_killed_runs_damage_no_backup() {
 fn each_mutant_is_caught() {
     for mutant in [Mutant::NoConfirmation, Mutant::IgnoresPins, Mutant::ManifestFirst] {
         assert!((0..200).any(|seed| !passes(seed, Some(mutant))), "{mutant:?}");
+    }
+}
+
+#[test]
+fn a_missing_manifest_alone_is_no_reason_to_delete_a_backup() {
+    // Each case has the backup that loses its manifest, the cluster that cleans up, and the backups that remain.
+    for (case, lost, cluster, remaining) in [
+        ("the base of others", 0, CLUSTER, 3),
+        ("of another cluster", 1, ClusterId(7), 3),
+        ("the newest", 2, CLUSTER, 3),
+        ("replaced", 1, CLUSTER, 2),
+    ] {
+        let model = Model::new(3, None);
+        for is_full in [true, false, true] {
+            finish(model.back_up(is_full, 1, 0));
+        }
+        let names = finish(member_names(&model.place));
+        let directory = model.place.child(&names[lost]);
+        finish(directory.write("metadata.json.gz", Bytes::new()));
+        finish(directory.delete(MANIFEST));
+        finish(finish(Series::list(&model.place)).delete_abandoned(cluster, 2 * ABANDONED_AFTER_MS));
+        assert_eq!(finish(member_names(&model.place)).len(), remaining, "{case}");
     }
 }
 
