@@ -6,10 +6,12 @@
 mod buckets;
 mod bulk;
 mod checks;
+mod limits;
 mod metadata;
 mod objects;
 mod propagation;
 mod single_bucket;
+mod size_limit;
 mod znodes;
 
 use std::path::PathBuf;
@@ -50,7 +52,8 @@ Later changes stay in effect: writes and deletes, `bucket set`, and changes to u
 restored only into a new cluster, and only once. A note lists what was left different from the backup.
 
 Transactional buckets are the exception: they keep no record of deletes, so keys deleted since the backup return, such \
-as finished jobs. Stop their applications first. The exit code is 2 if a bucket evicts keys during the restore.
+as finished jobs. Stop their applications first. The exit code is 2 if a bucket evicts keys during the restore, \
+or if the backup is incomplete.
 
 Nothing is restored if a bucket would discard the backup's siblings, or if the backup is older than the tombstone \
 grace period (reap.grace, one day by default) and could resurrect deleted keys. A new cluster accepts a backup of any \
@@ -71,7 +74,7 @@ Examples:
 #[derive(Args, Debug)]
 #[command(after_help = AFTER_HELP)]
 pub struct Restore {
-    /// A backup, or a series for its newest backup: a directory or s3://BUCKET/PREFIX
+    /// A backup, or a series for its newest backup with all keys: a directory or s3://BUCKET/PREFIX
     #[arg(value_name = "PLACE", value_parser = path())]
     folder: PathBuf,
     #[command(flatten)]
@@ -165,15 +168,19 @@ impl Restore {
             output.json(&json!({
                 "folder": backup.directory().path.to_string_lossy(), "manifest": manifest, "keys": keys,
                 "merged": !self.check, "intact": is_intact, "restored": report.restored, "kept": report.kept,
+                "complete": manifest.is_complete(),
             }));
         } else {
-            self.print(manifest, &report.restored, is_intact, &progress, output);
+            self.print(manifest, &report.restored, is_intact && manifest.is_complete(), &progress, output);
         }
         let evicted = match target {
             Some(mut target) => target.evictions.finish().await,
             None => None,
         };
-        let Some(damage) = reader.damage() else { return Ok(evicted.unwrap_or(Exit::Done)) };
+        let Some(damage) = reader.damage() else {
+            backup.check_complete(|gap| gap.affects_keys() || !self.data_only)?;
+            return Ok(evicted.unwrap_or(Exit::Done));
+        };
         let unreadable = manifest.bytes.saturating_sub(bytes);
         let lost = manifest.keys.saturating_sub(keys);
         let what = format!("{unreadable} bytes are unreadable and {lost} of {} keys are missing", manifest.keys);
@@ -192,6 +199,7 @@ impl Restore {
         let (manifest, tree, mut report) = (&backup.manifest, Tree { client, sync: true }, Report::default());
         if manifest.keys > 0 {
             objects::check_age(client, held_ms).await?;
+            interrupt.cancels(limits::check_names(client, backup)).await?;
         }
         let (cluster, current) = match read_target(tree).await {
             Ok(target) => target,
@@ -303,6 +311,15 @@ impl Report {
             note("To undo these changes, including any revocations, restore with --overwrite-metadata.");
         }
     }
+}
+
+/// Every write of a restore is safe to repeat.
+fn is_transient(error: &ClientError) -> bool {
+    error.retryable() || error.outcome_unknown()
+}
+
+fn refusal(reason: String) -> CliError {
+    CliError::Usage(format!("nothing was restored: {reason}"))
 }
 
 async fn read_target(tree: Tree<'_>) -> Result<(ClusterRecord, CurrentBuckets), CliError> {

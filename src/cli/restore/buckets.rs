@@ -86,6 +86,10 @@ impl CurrentBuckets {
         let contents = self.contents(&mut snapshot, backup, interrupt).await;
         snapshot.release().await;
         let contents = contents?;
+        // The keys that could not be read may have siblings.
+        if !snapshot.is_complete() {
+            return Ok(self.plan_for(backup, policy, |_| Contents::Siblings));
+        }
         Ok(self.plan_for(backup, policy, |name| contents.get(name).copied().unwrap_or_default()))
     }
 
@@ -111,7 +115,7 @@ impl CurrentBuckets {
         self.settings.clone().into_iter().chain(plan.changes.iter().cloned()).collect()
     }
 
-    fn get(&self, name: &str) -> BucketSettings {
+    pub fn get(&self, name: &str) -> BucketSettings {
         let inherited = || self.settings.get(DEFAULT_BUCKET).map(BucketSettings::inherited);
         self.settings.get(name).cloned().or_else(inherited).unwrap_or_default()
     }

@@ -13,7 +13,10 @@ use kv_core::key::Key;
 use tokio::task::{JoinError, JoinSet};
 
 use super::bulk::BulkRestore;
+use super::is_transient;
+use super::limits::RefusedKeys;
 use crate::backup::objects::Chunk;
+use crate::backup::retry::with_retries;
 use crate::backup::stored::Reader;
 use crate::evictions::EvictionCheck;
 use crate::exit::CliError;
@@ -29,8 +32,12 @@ pub struct Target {
     pub evictions: EvictionCheck,
 }
 
-/// The size of a merged object and the time it was sent.
-type MergeResult = Result<(usize, Instant), ClientError>;
+struct MergeResult {
+    key: Key,
+    size: usize,
+    sent: Instant,
+    error: Option<ClientError>,
+}
 
 /// Fails if the cluster rejects a backup of this age. Only the nodes know the limit. They check it before they decode
 /// the object, and an empty object is invalid, so nothing is written.
@@ -51,6 +58,7 @@ pub async fn merge(
     let (mut keys, mut bytes) = (0, 0);
     let (mut next_segment, mut bulk) = (None, BulkRestore::default());
     let mut running = JoinSet::<MergeResult>::new();
+    let mut refused = RefusedKeys::default();
     let mut in_flight = InFlight::new(target.as_ref().map_or(1, |target| target.concurrency));
     while let Some(chunk) = interrupt.cancels(reader.next()).await? {
         interrupt.check().await?;
@@ -78,33 +86,38 @@ pub async fn merge(
                 continue;
             }
             while !in_flight.has_room() || follows_segment && !running.is_empty() {
-                finish_one(&mut running, &mut in_flight, interrupt).await?;
+                finish_one(&mut running, &mut in_flight, &mut refused, interrupt).await?;
             }
             let (client, held_ms, size, sent) = (client.clone(), *held_ms, object.len(), Instant::now());
             in_flight.begin(size);
-            running.spawn(async move { client.merge(key, object, held_ms).await.map(|_| (size, sent)) });
+            running.spawn(async move {
+                let merged = with_retries(is_transient, || client.merge(key.clone(), object.clone(), held_ms)).await;
+                MergeResult { key, size, sent, error: merged.err() }
+            });
         }
         (keys, bytes) = (keys + chunk_keys, bytes + chunk_bytes);
         progress.advance_by(chunk_bytes, chunk_keys);
     }
     while !running.is_empty() {
-        finish_one(&mut running, &mut in_flight, interrupt).await?;
+        finish_one(&mut running, &mut in_flight, &mut refused, interrupt).await?;
     }
+    refused.finish()?;
     Ok((keys, bytes))
 }
 
 async fn finish_one(
     running: &mut JoinSet<MergeResult>,
     in_flight: &mut InFlight,
+    refused: &mut RefusedKeys,
     interrupt: &mut Interrupt,
 ) -> Result<(), CliError> {
     tokio::select! {
         biased;
         exit = interrupt.recv() => Err(CliError::Interrupted(exit)),
         Some(done) = running.join_next() => {
-            let (size, sent) = done.map_err(|error: JoinError| CliError::Runtime(error.into()))??;
-            in_flight.end(size, sent, Instant::now());
-            Ok(())
+            let merged = done.map_err(|error: JoinError| CliError::Runtime(error.into()))?;
+            in_flight.end(merged.size, merged.sent, Instant::now());
+            merged.error.map_or(Ok(()), |error| refused.add(&merged.key, error))
         }
     }
 }

@@ -1,0 +1,80 @@
+//! Suspends the `max_bytes` of a bucket while `restore --bucket` writes to it.
+//!
+//! The backup of a full bucket exceeds its limit, and the nodes cannot tell the copy from other writes. The limit is
+//! saved in a znode first, so that the next run reinstates it if this one is killed.
+
+use std::collections::BTreeMap;
+
+use kv_client::Client;
+use kv_core::bucket::{BucketSettings, Eviction};
+use kv_core::id::Epoch;
+use kv_wire::tree::{TreeAnswer, TreeRequest};
+
+use super::{is_transient, propagation, read_target};
+use crate::backup::retry::with_retries;
+use crate::backup::tree::Tree;
+use crate::exit::CliError;
+use crate::interrupt::Interrupt;
+use crate::output::note;
+use crate::text::quoted;
+
+const PATH: &str = "/kv/suspended-limits";
+
+/// The `max_bytes` of each bucket.
+type SuspendedLimits = BTreeMap<String, u64>;
+
+pub struct SizeLimit<'a> {
+    tree: Tree<'a>,
+    bucket: &'a str,
+    max_bytes: u64,
+}
+
+impl<'a> SizeLimit<'a> {
+    /// `None` if the bucket refuses no write for its size.
+    pub async fn save(
+        client: &'a Client,
+        bucket: &'a str,
+        settings: &BucketSettings,
+    ) -> Result<Option<SizeLimit<'a>>, CliError> {
+        if settings.eviction == Eviction::Lru {
+            return Ok(None);
+        }
+        let tree = Tree { client, sync: true };
+        let save = |limits: &mut SuspendedLimits| {
+            limits.extend(settings.max_bytes.map(|max_bytes| (bucket.into(), max_bytes)));
+            limits.get(bucket).copied()
+        };
+        Ok(tree.update(PATH, save).await?.map(|max_bytes| SizeLimit { tree, bucket, max_bytes }))
+    }
+
+    /// The caller must [`reinstate`](SizeLimit::reinstate) it, even after an error.
+    pub async fn suspend(&self, interrupt: &mut Interrupt) -> Result<(), CliError> {
+        note(format_args!("note: max_bytes={} of bucket {} is suspended during the copy", self.max_bytes, self.bucket));
+        let epoch = self.set("none".into()).await?;
+        propagation::wait_for(self.tree.client, epoch, false, interrupt).await
+    }
+
+    pub async fn reinstate(&self, interrupt: &mut Interrupt) -> Result<(), CliError> {
+        let reinstate = async {
+            let (_, buckets) = read_target(self.tree).await?;
+            // An operator may have set another limit meanwhile.
+            if buckets.get(self.bucket).max_bytes.is_none() {
+                self.set(self.max_bytes.to_string()).await?;
+            }
+            self.tree.update(PATH, |limits: &mut SuspendedLimits| _ = limits.remove(self.bucket)).await
+        };
+        interrupt.cancels(reinstate).await.inspect_err(|_| {
+            let command = format!("kv-cli bucket set {} max_bytes={}", quoted(self.bucket), self.max_bytes);
+            note(format_args!("warning: the bucket may still have no size limit; restore again, or run `{command}`"));
+        })
+    }
+
+    async fn set(&self, max_bytes: String) -> Result<Epoch, CliError> {
+        let request =
+            TreeRequest::SetBucket { bucket: self.bucket.into(), properties: [("max_bytes".into(), max_bytes)].into() };
+        match with_retries(is_transient, || self.tree.client.tree(request.clone())).await? {
+            TreeAnswer::BucketSet { epoch, .. } => Ok(epoch),
+            _ => Err(CliError::unexpected_response()),
+        }
+    }
+}
