@@ -34,12 +34,12 @@ fn json(mut command: Command) -> Value {
     serde_json::from_str(&stdout).unwrap()
 }
 
-fn column(listed: &Value, field: &str) -> Vec<String> {
+pub fn column(listed: &Value, field: &str) -> Vec<String> {
     listed["backups"].as_array().unwrap().iter().map(|backup| backup[field].as_str().unwrap().into()).collect()
 }
 
 /// Writes values of 1,000 bytes that hardly compress.
-fn fill(nodes: &Nodes, database: u32, keys: u64) {
+pub fn fill(nodes: &Nodes, database: u32, keys: u64) {
     let mut commands = pipe();
     for key in 0..keys {
         let word = |seed| xxhash_rust::xxh3::xxh3_64_with_seed(&key.to_le_bytes(), seed).to_le_bytes();
@@ -48,7 +48,7 @@ fn fill(nodes: &Nodes, database: u32, keys: u64) {
     commands.exec(&mut kv(nodes, database)).unwrap();
 }
 
-fn back_up(nodes: &Nodes, options: &str) -> PathBuf {
+pub fn back_up(nodes: &Nodes, options: &str) -> PathBuf {
     nodes.cluster.path(cli_json(nodes, &format!("backup series --series{options}"))["folder"].as_str().unwrap())
 }
 

@@ -6,6 +6,7 @@ use std::process::Stdio;
 use ::redis::{Commands, pipe};
 use serde_json::Value;
 
+use crate::backup_series::{back_up, fill};
 use crate::collections::Nodes;
 use crate::from_redis::query;
 use crate::rdb::kv;
@@ -103,4 +104,51 @@ async fn concurrent_writes_are_never_replaced() {
         assert!(restore.wait().unwrap().success());
         assert_eq!(redis.mget::<_, Vec<String>>(&keys).unwrap(), expected);
     }
+}
+
+#[tokio::test]
+async fn a_full_bucket_is_restored_and_keeps_its_limit() {
+    let nodes = Nodes::start(1, "").await;
+    let max_bytes = |bucket: &str| cli_json(&nodes, &format!("bucket get {bucket}"))["properties"]["max_bytes"].take();
+    for (database, kind) in [(1, "transactions=true"), (2, "conflict=siblings")] {
+        let bucket = format!("db{database}");
+        cli(&nodes, &format!("bucket set {bucket} {kind}"));
+        fill(&nodes, database, 300);
+        cli(&nodes, &format!("bucket set {bucket} max_bytes=10000"));
+        cli(&nodes, "backup series --series");
+        let original = (contents(&nodes, &bucket), max_bytes(&bucket));
+        query(&mut kv(&nodes, database), "FLUSHDB");
+        cli(&nodes, &format!("restore series --bucket {bucket}"));
+        assert!((contents(&nodes, &bucket), max_bytes(&bucket)) == original, "{kind}");
+    }
+
+    // A run that is killed leaves this state.
+    cli(&nodes, r#"coord set --force /kv/suspended-limits {"db1":10000}"#);
+    cli(&nodes, "bucket set db1 max_bytes=none");
+    cli(&nodes, "restore series --bucket db1 --skip-existing");
+    assert_eq!(max_bytes("db1"), max_bytes("db2"));
+}
+
+#[tokio::test]
+async fn nothing_is_written_if_a_key_exceeds_a_limit_of_the_target() {
+    let source = Nodes::start(1, "").await;
+    let target =
+        Nodes::start(1, "[limits]\nkey_bytes_max = 50\nvalue_bytes_max = 2000\nobject_bytes_max = 9000\n").await;
+    let restore = format!("restore {}", source.cluster.path("series").display());
+    for (database, write, limit) in [
+        (1, format!("SET large {}", "x".repeat(2001)), "value_bytes_max"),
+        (2, format!("HSET large field {}", "x".repeat(2001)), "value_bytes_max"),
+        (3, format!("RPUSH large{}", " 0123456789".repeat(1000)), "object_bytes_max"),
+        (4, format!("SET {} value", "k".repeat(51)), "key_bytes_max"),
+    ] {
+        fill(&source, database, 30);
+        query(&mut kv(&source, database), &write);
+        back_up(&source, "");
+        assert_reports(&target, &format!("{restore} --bucket db{database}"), false, limit);
+    }
+    assert_reports(&target, &restore, false, "key_bytes_max");
+    assert!((1..=4).all(|database| contents(&target, &format!("db{database}")).is_empty()));
+
+    cli(&target, "set large smaller --bucket db1");
+    assert_eq!(cli_json(&target, &format!("{restore} --bucket db1 --skip-existing"))["keys"], 30);
 }

@@ -52,6 +52,7 @@ mod alerts;
 mod all_killed;
 mod all_restarted;
 mod backed_up;
+mod backup_faults;
 mod backup_series;
 mod bad_input;
 mod bucket_restore;
