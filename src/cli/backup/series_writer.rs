@@ -50,7 +50,7 @@ impl SeriesWriter {
             Some(last) if last.is_encrypted() && !codec.encrypts() => {
                 return Err(place.error("the series is encrypted; pass --key-file, or --full to end the encryption"));
             }
-            Some(_) => !can_continue(&series, place, codec).await?,
+            Some(_) => !can_continue(&series, place, codec, new).await?,
         };
         if let Err(error) = series.delete_abandoned(new.cluster_id, now_ms()).await {
             note(format_args!("warning: cannot delete an unfinished backup: {error}"));
@@ -111,8 +111,10 @@ impl SeriesWriter {
 }
 
 /// Whether a differential backup is possible. Fails with a wrong key, which a full backup would not notice.
-async fn can_continue(series: &Series, place: &Place, codec: &Codec) -> Result<bool, CliError> {
-    let Some((name, newest)) = series.newest() else { return Ok(false) };
+async fn can_continue(series: &Series, place: &Place, codec: &Codec, new: &Manifest) -> Result<bool, CliError> {
+    let Some((name, newest)) = series.newest().filter(|(_, newest)| newest.cluster_id == new.cluster_id) else {
+        return Ok(false);
+    };
     if let Some(previous) = StoredBackup::without_base(place.child(name), codec).await? {
         previous.parts().fill_if_readable().await?;
     }
