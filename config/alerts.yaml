@@ -312,3 +312,26 @@ groups:
             Read the log of the kv-backup unit or CronJob, fix the cause and take a backup. Without a schedule, set one
             up (docs/operations/backup.md). The age counts from a backup's start, so raise this limit if one takes
             hours.
+
+      # KvBackupOld covers the case that every place is old.
+      - alert: KvBackupPlaceOld
+        expr: >-
+          min by (job, place) (kv_backup_place_age_seconds) > 13 * 3600
+          unless on (job) min by (job) (kv_backup_age_seconds) > 13 * 3600
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.place }} has had no complete backup for 13 hours"
+          description: >-
+            Read the log of that schedule, fix the cause and take a backup. If the place is retired, run
+            `kv-cli backups '{{ $labels.place }}' --forget`. Raise this limit for a place with a slower schedule.
+
+      - alert: KvBackupPruningFailed
+        expr: max by (job, place) (kv_backup_pruning_failed) == 1
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "Old backups in {{ $labels.place }} could not be deleted"
+          description: >-
+            The newest backup is complete, but the place keeps growing. Read the log of that schedule, and check that it
+            may delete files. The next successful run with --keep ends this alert.

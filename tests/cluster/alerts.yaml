@@ -383,8 +383,28 @@ tests:
     input_series:
       - {series: 'kv_backup_age_seconds{job="kv"}', values: 45000+0x60}
       - {series: 'kv_backup_age_seconds{job="kv-bad"}', values: 47000+0x60}
+      - {series: 'kv_backup_place_age_seconds{job="kv-bad", place="/local"}', values: 47000+0x60}
     promql_expr_test:
       - *delayed
       - expr: *firing
         eval_time: 15m
         exp_samples: [{labels: '{alertname="KvBackupOld", job="kv-bad"}', value: 1}]
+  - interval: 1m
+    input_series:
+      - {series: 'kv_backup_age_seconds{job="kv-bad"}', values: 45000+0x60}
+      - {series: 'kv_backup_place_age_seconds{job="kv-bad", place="/local"}', values: 45000+0x60}
+      - {series: 'kv_backup_place_age_seconds{job="kv-bad", place="s3://remote"}', values: 47000+0x60}
+    promql_expr_test:
+      - *delayed
+      - expr: *firing
+        eval_time: 15m
+        exp_samples: [{labels: '{alertname="KvBackupPlaceOld", job="kv-bad"}', value: 1}]
+  - interval: 1m
+    input_series:
+      - {series: 'kv_backup_pruning_failed{job="kv", place="/local"}', values: 0+0x60}
+      - {series: 'kv_backup_pruning_failed{job="kv-bad", place="/local"}', values: 1+0x60}
+    promql_expr_test:
+      - *delayed
+      - expr: *firing
+        eval_time: 15m
+        exp_samples: [{labels: '{alertname="KvBackupPruningFailed", job="kv-bad"}', value: 1}]
