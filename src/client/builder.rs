@@ -121,7 +121,8 @@ impl Builder {
     }
 
     /// Sets the timeout for connecting to one node, including the handshake. Default: 1 s. Resolving the node's name
-    /// counts only towards the request [timeout](Builder::timeout).
+    /// counts only towards the request [timeout](Builder::timeout). A node that has accepted the connection gets 4 s
+    /// more to verify the secret of a [user](Builder::user).
     pub fn connect_timeout(mut self, timeout: Duration) -> Builder {
         self.0.connect_timeout = timeout;
         self

@@ -26,7 +26,7 @@ use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 use tokio::io::{AsyncRead, AsyncWriteExt, ReadBuf, ReadHalf, WriteHalf};
 use tokio::sync::mpsc;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::health::Health;
 use super::in_flight::InFlight;
@@ -46,6 +46,8 @@ const BACKOFF_LONGEST: Duration = Duration::from_secs(2);
 const CHECKS_PER_TIMEOUT: u32 = 5;
 /// Idle connections are pinged, so that the node does not close them.
 const IDLE_PING: Duration = Duration::from_secs(5);
+/// Added to the connect timeout once a secret is sent, because the node may have to compute the hash of a password.
+const VERIFICATION_TIME: Duration = Duration::from_secs(4);
 const NO_USERS: &str = "the node runs a release without authentication; upgrade it";
 const NO_RELAY: &str = "the node runs a release that cannot relay connections; upgrade it";
 
@@ -148,10 +150,9 @@ pub(super) async fn dial_relayed(relay: &Relay, options: &ConnectOptions) -> Res
         let answer: Option<RelayAnswer> = reader.read_one().await?;
         answer.ok_or(io::ErrorKind::UnexpectedEof)?.map_err(io::Error::other)?;
         let (relayed, cluster) = (reader.into_inner()?.read.unsplit(writer), options.cluster.get().map(String::as_str));
-        let stream = options.transport.connect_through(relayed, cluster).await;
-        handshake(stream.map_err(|error| classify(error, options))?, None, options).await
+        options.transport.connect_through(relayed, cluster).await.map_err(|error| classify(error, options))
     };
-    within_timeout(inner, options).await
+    establish(inner, None, options).await
 }
 
 /// `target` asks the node at `address` to relay the connection, unless it is that node.
@@ -159,18 +160,27 @@ async fn dial(address: &str, target: Option<NodeId>, options: &ConnectOptions) -
     let destination = Destination::resolve(address).await.map_err(|error| error.to_string())?;
     let connect = async {
         let stream = options.transport.connect_to(&destination, options.cluster.get().map(String::as_str)).await;
-        handshake(stream.map_err(|error| classify(error, options))?, target, options).await
+        stream.map_err(|error| classify(error, options))
     };
-    within_timeout(connect, options).await
+    establish(connect, target, options).await
 }
 
-async fn within_timeout(
-    connect: impl Future<Output = io::Result<Connection>>,
+/// Connects and performs the handshake, within the connect timeout.
+async fn establish(
+    connect: impl Future<Output = io::Result<Stream>>,
+    target: Option<NodeId>,
     options: &ConnectOptions,
 ) -> Result<Connection, String> {
-    match timeout(options.connect_timeout, connect).await {
-        Ok(connected) => connected.map_err(|error| error.to_string()),
-        Err(_) => Err(format!("no handshake within {} ms", options.connect_timeout.as_millis())),
+    let started = Instant::now();
+    let stream = within(started, options.connect_timeout, connect).await?;
+    let extra = if options.login.is_some() { VERIFICATION_TIME } else { Duration::ZERO };
+    within(started, options.connect_timeout.saturating_add(extra), handshake(stream, target, options)).await
+}
+
+async fn within<T>(started: Instant, limit: Duration, step: impl Future<Output = io::Result<T>>) -> Result<T, String> {
+    match timeout(limit.saturating_sub(started.elapsed()), step).await {
+        Ok(result) => result.map_err(|error| error.to_string()),
+        Err(_) => Err(format!("no handshake within {} ms", limit.as_millis())),
     }
 }
 

@@ -1,10 +1,14 @@
 //! Users with an existing password instead of a generated secret.
 
 use std::fs::{self, File};
+use std::time::Duration;
 
 use futures_util::future::join_all;
+use kv::client::Client;
 use kv::core::access::{Right, UserChange};
 use kv_wire::password::Password;
+use tokio::io::copy_bidirectional;
+use tokio::net::{TcpListener, TcpStream};
 
 use super::{Locked, grants, login};
 use crate::collections::{Nodes, run};
@@ -108,4 +112,20 @@ async fn passwords_wait_for_the_last_upgrade_and_survive_the_previous_cli() {
         assert_eq!(code, 0, "{command}: {stderr}");
     }
     assert!(accepts(&nodes, 1, "password").await && accepts(&nodes, 2, "password").await);
+}
+
+#[tokio::test]
+async fn a_login_may_take_longer_than_the_connect_timeout() {
+    const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
+    let nodes = Nodes::start(1, "").await;
+    let secret = cli(&nodes, "user add web");
+    let proxy = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let builder = Client::builder().servers([proxy.local_addr().unwrap().to_string()]).connect_timeout(CONNECT_TIMEOUT);
+    let mut node = TcpStream::connect(nodes.cluster.address(1)).await.unwrap();
+    tokio::spawn(async move {
+        let (mut client, _) = proxy.accept().await?;
+        tokio::time::sleep(2 * CONNECT_TIMEOUT).await;
+        copy_bidirectional(&mut client, &mut node).await
+    });
+    builder.timeout(Duration::from_secs(30)).user("web", secret.trim()).connect().await.unwrap();
 }
