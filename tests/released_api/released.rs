@@ -68,6 +68,10 @@ use kv::api::process::run as _;
 const _: () = { fn f(a0: kv::config::Config) -> std::result::Result<(), kv::api::process::RunError> { kv::api::process::run(a0) } };
 use kv::api::process::run_until as _;
 const _: () = { fn f<F: std::future::Future<Output = std::io::Result<()>>>(a0: kv::config::Config, a1: impl std::ops::FnMut(&kv::api::server::Server), a2: impl std::ops::FnMut() -> F) -> std::result::Result<(), kv::api::process::RunError> { kv::api::process::run_until::<F>(a0, a1, a2) } };
+use kv::api::process::run_until_with as _;
+const _: () = { fn f<F: std::future::Future<Output = std::io::Result<()>>>(a0: kv::config::Settings, a1: impl std::ops::FnMut(&kv::api::server::Server), a2: impl std::ops::FnMut() -> F) -> std::result::Result<(), kv::api::process::RunError> { kv::api::process::run_until_with::<F>(a0, a1, a2) } };
+use kv::api::process::run_with as _;
+const _: () = { fn f(a0: kv::config::Settings) -> std::result::Result<(), kv::api::process::RunError> { kv::api::process::run_with(a0) } };
 use kv::api::recovery as _;
 use kv::api::recovery::Recovery as _;
 const _: () = { fn f(value: &kv::api::recovery::Recovery) { match value {
@@ -140,6 +144,7 @@ const _: () = { fn f(a0: std::vec::Vec<(bytes::Bytes, bytes::Bytes, std::option:
 const _: () = { fn f(a0: kv::client::AnyContents) -> std::option::Option<kv::client::Contents> { <kv::client::AnyContents>::into_plain(a0) } };
 const _: () = { fn f<'this>(a0: &'this kv::client::AnyContents, a1: u64) -> bool { <kv::client::AnyContents>::is_vacant(a0, a1) } };
 const _: () = { fn f<'this>(a0: &'this kv::client::AnyContents) -> kv::core::collection::PageResult<kv::core::collection::Collection> { <kv::client::AnyContents>::to_collection(a0) } };
+const _: () = { fn f<'this>(a0: &'this kv::client::AnyContents) -> std::boxed::Box<dyn std::iter::Iterator<Item = &'this bytes::Bytes> + 'this> { <kv::client::AnyContents>::strings(a0) } };
 const _: () = { fn f<'this>(a0: &'this kv::client::AnyContents) -> bytes::Bytes { <kv::client::AnyContents>::encode(a0) } };
 const _: () = { fn f(a0: &[u8]) -> kv::core::collection::PageResult<kv::client::AnyContents> { <kv::client::AnyContents>::decode(a0) } };
 const _: () = { fn f() where kv::client::AnyContents: serde::Serialize + std::clone::Clone + std::cmp::PartialEq + std::fmt::Debug + std::marker::Send + std::marker::Sync + std::marker::Unpin {} };
@@ -264,6 +269,7 @@ const _: () = { fn f<'c>(value: &kv::client::Conditional<'c>) { match value {
 const _: () = { fn f(a0: kv::client::Conditional<'_>, a1: impl std::convert::AsRef<[u8]>) -> kv::client::Conditional<'_> { <kv::client::Conditional<'_>>::bucket(a0, a1) } };
 const _: () = { fn f(a0: kv::client::Conditional<'_>, a1: kv::client::Locality) -> kv::client::Conditional<'_> { <kv::client::Conditional<'_>>::locality(a0, a1) } };
 const _: () = { fn f(a0: kv::client::Conditional<'_>, a1: std::time::Duration) -> kv::client::Conditional<'_> { <kv::client::Conditional<'_>>::timeout(a0, a1) } };
+const _: () = { fn f(a0: kv::client::Conditional<'_>, a1: std::option::Option<bytes::Bytes>) -> kv::client::Conditional<'_> { <kv::client::Conditional<'_>>::metadata(a0, a1) } };
 const _: () = { fn f(a0: kv::client::Conditional<'_>, a1: std::time::Duration) -> kv::client::Conditional<'_> { <kv::client::Conditional<'_>>::ttl(a0, a1) } };
 use kv::client::ConsumerContents as _;
 const _: () = { fn f(value: &kv::client::ConsumerContents) { match value {
@@ -350,8 +356,8 @@ const _: () = { fn f(value: &kv::client::Failure) { match value {
     kv::client::Failure::NotCovered { partition: f0, needed: f1, owners: f2, missing: f3 } => { let _: &kv::core::id::Partition = f0; let _: &u8 = f1; let _: &u8 = f2; let _: &std::vec::Vec<(kv::core::id::NodeId, std::string::String)> = f3; }
     kv::client::Failure::ShuttingDown => {  }
 } } };
-const _: () = { fn f<'this>(a0: &'this kv::client::Failure) -> bool { <kv::client::Failure>::is_bucket_full(a0) } };
 const _: () = { fn f<'this>(a0: &'this kv::client::Failure) -> bool { <kv::client::Failure>::is_denied(a0) } };
+const _: () = { fn f<'this>(a0: &'this kv::client::Failure) -> bool { <kv::client::Failure>::is_bucket_full(a0) } };
 const _: () = { fn f<'this>(a0: &'this kv::client::Failure) -> bool { <kv::client::Failure>::outcome_unknown(a0) } };
 const _: () = { fn f<'this>(a0: &'this kv::client::Failure) -> bool { <kv::client::Failure>::retryable(a0) } };
 const _: () = { fn f<'this>(a0: &'this kv::client::Failure) -> bool { <kv::client::Failure>::may_succeed_elsewhere(a0) } };
@@ -614,6 +620,7 @@ const _: () = { fn f(a0: &std::path::Path, a1: &kv::config::Overrides) -> std::r
 const _: () = { fn f<'this>(a0: &'this kv::config::Config) -> std::string::String { <kv::config::Config>::summary(a0) } };
 const _: () = { fn f<'this>(a0: &'this kv::config::Config) -> std::vec::Vec<std::string::String> { <kv::config::Config>::warnings(a0) } };
 const _: () = { fn f() where kv::config::Config: std::clone::Clone + std::cmp::Eq + std::cmp::PartialEq + std::default::Default + std::fmt::Debug + std::marker::Send + std::marker::Sync + std::marker::Unpin {} };
+const _: () = { fn f() where kv::config::Settings: std::convert::From<kv::config::Config> {} };
 use kv::config::ConfigError as _;
 const _: () = { fn f(value: &kv::config::ConfigError) { match value {
     kv::config::ConfigError { problems: f0 } => { let _: &std::vec::Vec<kv::config::Problem> = f0; }
@@ -664,14 +671,15 @@ use kv::config::Loader as _;
 const _: () = { fn f(value: &kv::config::Loader) { match value {
     kv::config::Loader { .. } => {  }
 } } };
-const _: () = { fn f(a0: &kv::config::Overrides) -> kv::config::Loader { <kv::config::Loader>::new(a0) } };
-const _: () = { fn f<'this>(a0: &'this mut kv::config::Loader, a1: &str, a2: &str, a3: &'static str) { <kv::config::Loader>::set(a0, a1, a2, a3) } };
-const _: () = { fn f<'this>(a0: &'this mut kv::config::Loader, a1: &str, a2: &str, a3: &'static str) { <kv::config::Loader>::set_text(a0, a1, a2, a3) } };
 const _: () = { fn f(a0: kv::config::Loader, a1: &std::path::Path) -> std::result::Result<kv::config::Config, kv::config::ConfigError> { <kv::config::Loader>::file(a0, a1) } };
 const _: () = { fn f(a0: kv::config::Loader, a1: &str) -> std::result::Result<kv::config::Config, kv::config::ConfigError> { <kv::config::Loader>::nodes(a0, a1) } };
 const _: () = { fn f(a0: kv::config::Loader, a1: kv::core::id::NodeId, a2: &str, a3: &str) -> std::result::Result<kv::config::Config, kv::config::ConfigError> { <kv::config::Loader>::short_form(a0, a1, a2, a3) } };
 const _: () = { fn f(a0: kv::config::Loader) -> std::result::Result<kv::config::Config, kv::config::ConfigError> { <kv::config::Loader>::join(a0) } };
 const _: () = { fn f(a0: kv::config::Loader, a1: &std::path::Path) -> std::result::Result<kv::config::Config, kv::config::ConfigError> { <kv::config::Loader>::dev(a0, a1) } };
+const _: () = { fn f(a0: &kv::config::Overrides) -> kv::config::Loader { <kv::config::Loader>::new(a0) } };
+const _: () = { fn f<'this>(a0: &'this mut kv::config::Loader, a1: &str, a2: &str, a3: &'static str) { <kv::config::Loader>::set(a0, a1, a2, a3) } };
+const _: () = { fn f<'this>(a0: &'this mut kv::config::Loader, a1: &str, a2: &str, a3: &'static str) { <kv::config::Loader>::set_text(a0, a1, a2, a3) } };
+const _: () = { fn f(a0: kv::config::Loader, a1: kv::config::StartMode<'_>) -> std::result::Result<kv::config::Settings, kv::config::ConfigError> { <kv::config::Loader>::load(a0, a1) } };
 const _: () = { fn f() where kv::config::Loader: std::marker::Send + std::marker::Sync + std::marker::Unpin {} };
 use kv::config::NodeConfig as _;
 const _: () = { fn f(value: &kv::config::NodeConfig) { match value {
@@ -732,6 +740,23 @@ const _: () = { fn f(value: &kv::config::RespConfig) { match value {
     kv::config::RespConfig { listen: f0, password: f1, databases: f2 } => { let _: &std::option::Option<std::string::String> = f0; let _: &std::option::Option<std::string::String> = f1; let _: &u32 = f2; }
 } } };
 const _: () = { fn f() where kv::config::RespConfig: std::clone::Clone + std::cmp::Eq + std::cmp::PartialEq + std::default::Default + std::fmt::Debug + std::marker::Send + std::marker::Sync + std::marker::Unpin {} };
+use kv::config::Settings as _;
+const _: () = { fn f(value: &kv::config::Settings) { match value {
+    kv::config::Settings { .. } => {  }
+} } };
+const _: () = { fn f<'this>(a0: &'this mut kv::config::Settings, a1: impl std::ops::FnOnce(&mut kv::config::Config)) { <kv::config::Settings>::configure(a0, a1) } };
+const _: () = { fn f(a0: &std::path::Path, a1: &kv::config::Overrides) -> std::result::Result<kv::config::Settings, kv::config::ConfigError> { <kv::config::Settings>::load(a0, a1) } };
+const _: () = { fn f<'this>(a0: &'this kv::config::Settings) -> &'this kv::config::Config { <kv::config::Settings>::config(a0) } };
+const _: () = { fn f() where kv::config::Settings: std::clone::Clone + std::cmp::Eq + std::cmp::PartialEq + std::convert::From<kv::config::Config> + std::default::Default + std::fmt::Debug + std::marker::Send + std::marker::Sync + std::marker::Unpin {} };
+use kv::config::StartMode as _;
+const _: () = { fn f<'a>(value: &kv::config::StartMode<'a>) { match value {
+    kv::config::StartMode::File { 0: f0 } => { let _: &&'a std::path::Path = f0; }
+    kv::config::StartMode::Nodes { 0: f0 } => { let _: &&'a str = f0; }
+    kv::config::StartMode::ShortForm { id: f0, listen: f1, servers: f2 } => { let _: &kv::core::id::NodeId = f0; let _: &&'a str = f1; let _: &&'a str = f2; }
+    kv::config::StartMode::Join => {  }
+    kv::config::StartMode::Dev { 0: f0 } => { let _: &&'a std::path::Path = f0; }
+    _ => {  }
+} } };
 use kv::config::StorageConfig as _;
 const _: () = { fn f(value: &kv::config::StorageConfig) { match value {
     kv::config::StorageConfig { engine: f0, sync: f1, sync_interval_ms: f2, cache_bytes: f3, disk_free_bytes_min: f4 } => { let _: &kv::config::EngineKind = f0; let _: &kv::config::SyncPolicy = f1; let _: &u64 = f2; let _: &u64 = f3; let _: &u64 = f4; }
@@ -1881,6 +1906,10 @@ use kv::core::bucket::Buckets as _;
 const _: () = { fn f(value: &kv::core::bucket::Buckets) { match value {
     kv::core::bucket::Buckets { .. } => {  }
 } } };
+const _: () = { fn f<'this>(a0: &'this kv::core::bucket::Buckets, a1: &[u8]) -> bool { <kv::core::bucket::Buckets>::is_transactional(a0, a1) } };
+const _: () = { fn f<'this>(a0: &'this kv::core::bucket::Buckets) -> impl std::iter::Iterator<Item = &'this [u8]> { <kv::core::bucket::Buckets>::limited(a0) } };
+const _: () = { fn f<'this>(a0: &'this kv::core::bucket::Buckets) -> bool { <kv::core::bucket::Buckets>::any_has_importer(a0) } };
+const _: () = { fn f<'this>(a0: &'this kv::core::bucket::Buckets) -> bool { <kv::core::bucket::Buckets>::any_merges(a0) } };
 const _: () = { fn f<'a>(a0: impl std::iter::IntoIterator<Item = (&'a std::string::String, &'a kv::core::bucket::Bucket)>) -> kv::core::bucket::Buckets { <kv::core::bucket::Buckets>::new(a0) } };
 const _: () = { fn f<'this>(a0: &'this kv::core::bucket::Buckets, a1: &[u8]) -> &'this kv::core::bucket::Bucket { <kv::core::bucket::Buckets>::get(a0, a1) } };
 const _: () = { fn f<'this>(a0: &'this kv::core::bucket::Buckets, a1: &[u8]) -> bool { <kv::core::bucket::Buckets>::merges(a0, a1) } };
@@ -3615,6 +3644,7 @@ const _: () = { fn f(value: &kv::node::env::Env) { match value {
 } } };
 const _: () = { fn f(a0: usize) -> kv::node::env::Env { <kv::node::env::Env>::real(a0) } };
 const _: () = { fn f(a0: usize, a1: kv::node::env::Simulated) -> kv::node::env::Env { <kv::node::env::Env>::simulated(a0, a1) } };
+const _: () = { fn f(a0: kv::node::env::Env, a1: kv::config::Settings) -> kv::node::env::Env { <kv::node::env::Env>::with_settings(a0, a1) } };
 const _: () = { fn f<'this>(a0: &'this kv::node::env::Env) -> usize { <kv::node::env::Env>::arbiters(a0) } };
 const _: () = { fn f<'this>(a0: &'this kv::node::env::Env) -> bool { <kv::node::env::Env>::has_threads(a0) } };
 const _: () = { fn f<'this>(a0: &'this kv::node::env::Env, a1: u64, a2: kv::node::env::Purpose) -> rand::rngs::StdRng { <kv::node::env::Env>::rng(a0, a1, a2) } };
@@ -3911,9 +3941,9 @@ const _: () = { fn f(value: &kv::node::replica::messages::Flushed) { match value
     kv::node::replica::messages::Flushed { ticket: f0, result: f1 } => { let _: &kv::node::disk::Ticket = f0; let _: &std::result::Result<(), kv::node::replica::messages::Unwritten> = f1; }
 } } };
 const _: () = { fn f() where kv::node::replica::messages::Flushed: actix::Message + std::marker::Send + std::marker::Sync + std::marker::Unpin {} };
+const _: () = { fn f() where kv::node::replica::Replica: actix::Handler<kv::node::replica::messages::Flushed> {} };
 const _: () = { fn f() where kv::node::anti_entropy::AntiEntropy: actix::Handler<kv::node::replica::messages::Flushed> {} };
 const _: () = { fn f() where kv::node::reap::Reaper: actix::Handler<kv::node::replica::messages::Flushed> {} };
-const _: () = { fn f() where kv::node::replica::Replica: actix::Handler<kv::node::replica::messages::Flushed> {} };
 const _: () = { fn f() where kv::node::transfer::Mover: actix::Handler<kv::node::replica::messages::Flushed> {} };
 use kv::node::replica::messages::Halt as _;
 const _: () = { fn f(value: &kv::node::replica::messages::Halt) { match value {
@@ -4198,9 +4228,9 @@ const _: () = { fn f(value: &kv::node::stores::AskThrough) { match value {
     kv::node::stores::AskThrough { 0: f0 } => { let _: &actix::Recipient<kv::node::stores::PeerSend> = f0; }
 } } };
 const _: () = { fn f() where kv::node::stores::AskThrough: actix::Message + std::marker::Send + std::marker::Sync + std::marker::Unpin {} };
+const _: () = { fn f() where kv::node::lister::Lister: actix::Handler<kv::node::stores::AskThrough> {} };
 const _: () = { fn f() where kv::node::anti_entropy::AntiEntropy: actix::Handler<kv::node::stores::AskThrough> {} };
 const _: () = { fn f() where kv::node::handoff::Handoff: actix::Handler<kv::node::stores::AskThrough> {} };
-const _: () = { fn f() where kv::node::lister::Lister: actix::Handler<kv::node::stores::AskThrough> {} };
 const _: () = { fn f() where kv::node::reap::Reaper: actix::Handler<kv::node::stores::AskThrough> {} };
 const _: () = { fn f() where kv::node::transfer::Mover: actix::Handler<kv::node::stores::AskThrough> {} };
 use kv::node::stores::Origin as _;
@@ -4233,11 +4263,11 @@ const _: () = { fn f(value: &kv::node::stores::StoreEvent) { match value {
     kv::node::stores::StoreEvent::Lost { from: f0 } => { let _: &kv::core::id::StoreId = f0; }
 } } };
 const _: () = { fn f() where kv::node::stores::StoreEvent: actix::Message + std::marker::Send + std::marker::Sync + std::marker::Unpin {} };
-const _: () = { fn f() where kv::node::anti_entropy::AntiEntropy: actix::Handler<kv::node::stores::StoreEvent> {} };
 const _: () = { fn f() where kv::node::coordinator::Coordinator: actix::Handler<kv::node::stores::StoreEvent> {} };
-const _: () = { fn f() where kv::node::handoff::Handoff: actix::Handler<kv::node::stores::StoreEvent> {} };
 const _: () = { fn f() where kv::node::inspector::Inspector: actix::Handler<kv::node::stores::StoreEvent> {} };
 const _: () = { fn f() where kv::node::lister::Lister: actix::Handler<kv::node::stores::StoreEvent> {} };
+const _: () = { fn f() where kv::node::anti_entropy::AntiEntropy: actix::Handler<kv::node::stores::StoreEvent> {} };
+const _: () = { fn f() where kv::node::handoff::Handoff: actix::Handler<kv::node::stores::StoreEvent> {} };
 const _: () = { fn f() where kv::node::reap::Reaper: actix::Handler<kv::node::stores::StoreEvent> {} };
 const _: () = { fn f() where kv::node::transfer::Mover: actix::Handler<kv::node::stores::StoreEvent> {} };
 use kv::node::stores::Stores as _;
@@ -4678,6 +4708,7 @@ const _: () = { fn f(value: &kv::testing::Builder) { match value {
 } } };
 const _: () = { fn f(a0: kv::testing::Builder, a1: u32) -> kv::testing::Builder { <kv::testing::Builder>::nodes(a0, a1) } };
 const _: () = { fn f(a0: kv::testing::Builder, a1: kv::config::SyncPolicy) -> kv::testing::Builder { <kv::testing::Builder>::sync(a0, a1) } };
+const _: () = { fn f(a0: kv::testing::Builder, a1: &str, a2: &str) -> kv::testing::Builder { <kv::testing::Builder>::set(a0, a1, a2) } };
 const _: () = { fn f(a0: kv::testing::Builder, a1: impl std::ops::Fn(&mut kv::config::Config) + 'static) -> kv::testing::Builder { <kv::testing::Builder>::configure(a0, a1) } };
 const _: () = { async fn f(a0: kv::testing::Builder) -> std::result::Result<kv::testing::Cluster, kv::testing::ClusterError> { <kv::testing::Builder>::start(a0).await } };
 const _: () = { fn f() where kv::testing::Builder: std::marker::Unpin {} };
