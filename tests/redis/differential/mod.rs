@@ -170,7 +170,7 @@ async fn a_cluster_with_a_released_node_matches_redis() {
     let Some(released) = std::env::var_os("KV_RELEASED_BIN") else {
         return skip("KV_RELEASED_BIN is not set");
     };
-    let Some(redis) = RedisServer::start().await else { return };
+    let Some(redis) = RedisServer::start_newer().await else { return };
     let mut nodes = Nodes::prepare(3, "");
     nodes.cluster.run_program(3, &Path::new(&released).join("kv-server"));
     nodes.run_all().await;
