@@ -49,8 +49,12 @@ impl<'a> Reader<'a> {
         let mut input = Input::new(source, STRING_BYTES_MAX);
         let header: [u8; 9] = input.array()?;
         let number = MAGIC.iter().find_map(|magic| str::from_utf8(header.strip_prefix(*magic)?).ok()?.parse().ok());
-        let version = number.map(Version).filter(|version| version.is_known() && version.header().as_bytes() == header);
+        let version = number.map(Version).filter(|version| version.0 > 0 && version.header().as_bytes() == header);
         let version = version.ok_or_else(|| Error::Unknown(format!("the header {}", header.escape_ascii())))?;
+        // A new encoding gets a new type or opcode, which is an error only if the file uses it.
+        if !version.is_known() {
+            input.warnings.insert("the file's RDB version is newer than this release, but all its encodings are known");
+        }
         Ok(Reader { input, version, database: 0, part_bytes })
     }
 

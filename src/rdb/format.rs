@@ -22,11 +22,11 @@ impl Version {
     pub const VALKEY_9: Version = Version(80);
 
     pub(crate) fn is_known(self) -> bool {
-        (Version(1)..=Version::REDIS_8_8).contains(&self) || self.is_valkey()
+        (Version(1)..=Version::REDIS_8_8).contains(&self) || self == Version::VALKEY_9
     }
 
     pub(crate) fn is_valkey(self) -> bool {
-        self == Version::VALKEY_9
+        self >= Version::VALKEY_9
     }
 
     pub(crate) fn header(self) -> String {

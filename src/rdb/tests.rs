@@ -31,6 +31,16 @@ fn both_dialects_round_trip() {
 }
 
 #[test]
+fn a_newer_version_is_read_unless_it_has_a_new_type() {
+    for version in [Version(15), Version(81)] {
+        assert_eq!(read(&file(Some(version)).unwrap()).unwrap(), read(&file(None).unwrap()).unwrap());
+        let mut unknown = vec![];
+        write_file(version, &b"\x28\x01k\x01v"[..], &mut unknown).unwrap();
+        assert!(matches!(read(&unknown), Err(Error::Unknown(_))));
+    }
+}
+
+#[test]
 fn every_truncation_and_flipped_bit_is_an_error() {
     let file = file(None).unwrap();
     for offset in 0..file.len() {
