@@ -1,7 +1,7 @@
 //! `kv-cli export`: writes a bucket's keys and values as JSON Lines, or the Redis databases as an RDB file.
 
 use std::fs::{self, File};
-use std::io::{self, BufWriter, Write};
+use std::io::{self, BufWriter, Read, Write};
 use std::path::{Path, PathBuf};
 
 use clap::builder::{PossibleValuesParser, TypedValueParser};
@@ -60,9 +60,9 @@ pub struct Export {
     /// Include only keys with this prefix
     #[arg(long, value_name = "PREFIX", default_value = "", hide_default_value = true)]
     prefix: Name,
-    /// Output format
-    #[arg(long, default_value = "json")]
-    format: Format,
+    /// Output format [default: rdb if FILE ends in .rdb, otherwise json]
+    #[arg(long)]
+    format: Option<Format>,
     /// 9 (Redis 5), 10 (7.0), 11 (7.2), 12 (7.4), 14 (8.8) or 80 (Valkey 9) [default: the lowest that holds the data]
     #[arg(long, value_name = "N", hide_possible_values = true)]
     #[arg(value_parser = PossibleValuesParser::new(RDB_VERSIONS).try_map(|it| it.parse::<u16>()))]
@@ -83,9 +83,28 @@ enum Format {
     Rdb,
 }
 
+impl Format {
+    /// The format without `--format`. JSON must not take the place of a file that Redis is meant to load.
+    fn of(path: &Path) -> Result<Format, CliError> {
+        let name = path.file_name().unwrap_or_default().to_string_lossy().to_lowercase();
+        if name.ends_with(".rdb") {
+            return Ok(Format::Rdb);
+        }
+        let mut head = [0; 9];
+        let is_file = !is_standard(path) && path.is_file();
+        let has_head = is_file && File::open(path).and_then(|mut file| file.read_exact(&mut head)).is_ok();
+        if has_head && kv_rdb::has_magic(&head) || name.contains(".rdb") && !name.contains("json") {
+            let reason = "this looks like an RDB file; add --format rdb or --format json. Nothing was written";
+            return Err(CliError::file(path, reason));
+        }
+        Ok(Format::Json)
+    }
+}
+
 impl Export {
     pub async fn run(self, connection: ConnectOptions) -> Result<Exit, CliError> {
-        if self.rdb_version.is_some() && self.format != Format::Rdb {
+        let format = self.format.map_or_else(|| Format::of(&self.output), Ok)?;
+        if self.rdb_version.is_some() && format != Format::Rdb {
             return Err(CliError::Usage("--rdb-version needs --format rdb".into()));
         }
         let backup = match &self.backup {
@@ -97,7 +116,7 @@ impl Export {
         };
         let mut interrupt = if is_standard(&self.output) { Interrupt::ctrl_c()? } else { Interrupt::listen()? };
         let mut target = Target::open(&self.output).map_err(|error| self.write_error(error))?;
-        if self.format == Format::Rdb {
+        if format == Format::Rdb {
             return self.write_rdb(&connection, backup.as_ref(), target, interrupt).await;
         }
         let range = Range { bucket: self.bucket.clone().unwrap_or(DEFAULT_BUCKET.into()), prefix: self.prefix.clone() };
