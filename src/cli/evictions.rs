@@ -64,11 +64,18 @@ impl EvictionCheck {
             match evicted {
                 Some(0) => {}
                 Some(keys) => {
-                    exit = Some(Exit::Usage);
+                    exit = exit.max(Some(Exit::Usage));
                     note(format_args!(
                         "error: bucket {name} evicted {} meanwhile, so the copy may be incomplete.\nRaise its limit \
                          with `kv-cli bucket set {name} max_bytes=SIZE`, and run the same command again.",
                         count(keys, "key")
+                    ));
+                }
+                None if bucket.before.is_some() => {
+                    exit = exit.max(Some(Exit::QuorumNotMet));
+                    note(format_args!(
+                        "error: the leader of bucket {name} did not confirm that it has kept all keys. Check the \
+                         bucket with `kv-cli status`, and run the same command again."
                     ));
                 }
                 None => note(format_args!(
