@@ -1,6 +1,5 @@
 //! The buckets that the Redis API uses for its databases.
 
-use bytes::Bytes;
 use kv_client::{Client, ClientError};
 use kv_core::key::{DEFAULT_BUCKET, Key};
 
@@ -13,10 +12,6 @@ pub fn bucket_of(database: u32) -> String {
     if database == 0 { DEFAULT_BUCKET.into() } else { format!("db{database}") }
 }
 
-pub fn key_of(database: u32, name: impl Into<Bytes>) -> Key {
-    Key { bucket: bucket_of(database).into(), name: name.into() }
-}
-
 pub fn database_of(bucket: &[u8]) -> Option<u32> {
     match bucket {
         [b'd', b'b', b'1'..=b'9', ..] => str::from_utf8(&bucket[2..]).ok()?.parse().ok(),
@@ -25,7 +20,11 @@ pub fn database_of(bucket: &[u8]) -> Option<u32> {
 }
 
 pub fn describe(key: &Key) -> String {
-    format!("{} in database {}", Name::from(&key.name[..]).argument(), database_of(&key.bucket).unwrap_or(0))
+    let name = Name::from(&key.name[..]).argument();
+    match database_of(&key.bucket) {
+        Some(database) => format!("{name} in database {database}"),
+        None => format!("{name} in bucket {}", Name::from(&key.bucket[..]).argument()),
+    }
 }
 
 pub async fn is_empty(client: &Client, bucket: impl AsRef<[u8]>) -> Result<bool, ClientError> {

@@ -36,6 +36,13 @@ pub async fn store(client: &Client, new: &[Library], replaced: &[Library]) -> Re
     Err(CliError::Usage("other clients keep changing them; run the same command again".into()))
 }
 
+/// Fails if [`store`] would, when `new` replaces the libraries of the same names.
+pub async fn check(client: &Client, new: &[Library]) -> Result<(), CliError> {
+    let (mut kept, _) = read(client).await?;
+    kept.retain(|library| new.iter().all(|other| other.name != library.name));
+    encode(&[&kept, new].concat()).map(drop)
+}
+
 pub fn decode(data: &[u8]) -> Result<Vec<Library>, CliError> {
     let damaged =
         |_| CliError::Usage(format!("the znode {FUNCTIONS} holds no libraries; FUNCTION FLUSH overwrites it"));

@@ -16,35 +16,36 @@ use crate::transactional::{assert_reports, cli};
 use crate::wait::{until, until_ok};
 
 /// The rules that the manual gives.
-const READER: &str = "ACL SETUSER reader on >p ~* &__redis__:* +@read +select +info +ping +subscribe +client|id \
-                      +client|tracking +function|list";
+pub const READER: &str = "ACL SETUSER reader on >p ~* &__redis__:* +@read +select +info +ping +subscribe +client|id \
+                      +client|tracking +function|list +cluster|nodes +asking";
 /// `#` is a random number.
 const WRITES: &str = "SET k# #; INCR k#; DEL k#; EXPIRE k# 1000#; PERSIST k#; RENAME k# k#; MOVE k# 1; HSET k# # #; \
                       SADD k# #; ZADD k# # #; RPUSH jobs # #; LMOVE jobs running LEFT RIGHT; XADD stream * f #; \
                       XREADGROUP GROUP g # COUNT 1 STREAMS stream >; SET k# # PX 1; SELECT 0; SELECT 0; SELECT 1";
 
 /// Killed on drop.
-struct Follower(Child);
+pub struct Follower(Child);
 
 impl Follower {
-    fn spawn(nodes: &Nodes, url: &str) -> Follower {
-        let mut command = nodes.cli(&["import", url, "--follow"]);
+    pub fn spawn(nodes: &Nodes, arguments: &str) -> Follower {
+        let mut command = nodes.cli(&["import", "--follow"]);
+        command.args(arguments.split_whitespace());
         Follower(
             command.stdout(Stdio::null()).stderr(File::create(nodes.cluster.path("log")).unwrap()).spawn().unwrap(),
         )
     }
 
-    async fn start(nodes: &Nodes, url: &str) -> Follower {
-        let follower = Follower::spawn(nodes, url);
+    pub async fn start(nodes: &Nodes, arguments: &str) -> Follower {
+        let follower = Follower::spawn(nodes, arguments);
         until_logged(nodes, "following: lag").await;
         follower
     }
 
-    fn terminate(&self) {
+    pub fn terminate(&self) {
         assert!(Command::new("sh").args(["-c", &format!("kill {}", self.0.id())]).status().unwrap().success());
     }
 
-    async fn exit_code(mut self) -> Option<i32> {
+    pub async fn exit_code(mut self) -> Option<i32> {
         until("the follower exits", async || self.0.try_wait().unwrap()).await.code()
     }
 
@@ -61,11 +62,11 @@ impl Drop for Follower {
     }
 }
 
-fn log(nodes: &Nodes) -> String {
+pub fn log(nodes: &Nodes) -> String {
     fs::read_to_string(nodes.cluster.path("log")).unwrap()
 }
 
-async fn until_logged(nodes: &Nodes, text: &str) {
+pub async fn until_logged(nodes: &Nodes, text: &str) {
     until_ok(text, async || log(nodes).contains(text).then_some(()).ok_or_else(|| log(nodes))).await;
 }
 
@@ -138,9 +139,11 @@ async fn a_follower_cannot_delete_live_data() {
     assert_eq!(until("the cut-over fails", async || write()).await.code(), Some(2), "{}", log(&nodes));
     assert!(reply(&mut kv, &words("SET live 1")).is_err_and(|error| error.contains("--follow")));
 
-    let follower = Follower::start(&nodes, &url).await;
     query(&mut redis, "FLUSHALL");
-    until_logged(&nodes, "only copy").await;
+    assert_reports(&nodes, &format!("import {url} --follow"), false, "only copy");
+    assert_eq!(query(&mut kv, "EXISTS marker"), Value::Int(1));
+    let follower = Follower::start(&nodes, &format!("{url} --overwrite")).await;
+    catch_up(&nodes, &mut redis).await;
     cli(&nodes, "bucket set default importer=none");
     query(&mut kv, "SET live 1");
     query(&mut redis, "SET stale 1");
@@ -222,23 +225,83 @@ async fn one_address_finds_all_primaries_of_a_cluster() {
 }
 
 #[tokio::test]
-async fn a_follower_moves_to_the_new_primary_of_a_sentinel() {
+async fn a_follower_outlives_a_sentinel_that_has_its_own_password() {
     let nodes = Nodes::start(1, "").await;
-    let Some(old) = start_source(&nodes, "redis-server", 10).await else { return };
-    let new = start_source(&nodes, "redis-server", 10).await.unwrap();
-    fs::write(nodes.cluster.path("sentinel.conf"), "").unwrap();
-    let address = free_addresses(1).unwrap().remove(0);
-    let sentinel = Source::start(&nodes.cluster.path(""), address, &["sentinel.conf", "--sentinel"]).await.unwrap();
-    let monitor = |primary: &Source, key: &str| {
-        query(&mut connect(&primary.url(), 3), &format!("SET {key} 1"));
-        let mut redis = connect(&sentinel.url(), 0);
-        _ = reply(&mut redis, &words("SENTINEL REMOVE main"));
-        query(&mut redis, &format!("SENTINEL MONITOR main {} 2", primary.address.replace(':', " ")));
-    };
-    let url = format!("{}/3", sentinel.url());
-    monitor(&old, "old");
-    let follower = Follower::start(&nodes, &url).await;
-    monitor(&new, "new");
-    follower.cut_over(&nodes, &url).await;
-    assert_eq!(cli(&nodes, "keys --bucket db3"), "new\n");
+    let Some(primary) = start_source(&nodes, "redis-server", 10).await else { return };
+    let mut redis = connect(&primary.url(), 0);
+    query(&mut redis, "CONFIG SET requirepass data");
+    let monitor = format!("monitor main {} 2", primary.address.replace(':', " "));
+    let mut sentinels = vec![];
+    for (file, address) in ["1.conf", "2.conf"].into_iter().zip(free_addresses(2).unwrap()) {
+        // With an absent replica, only a Sentinel can confirm the primary.
+        let absent = free_addresses(1).unwrap()[0].replace(':', " ");
+        let config =
+            format!("sentinel {monitor}\nsentinel auth-pass main data\nsentinel known-replica main {absent}\n");
+        fs::write(nodes.cluster.path(file), config).unwrap();
+        sentinels.push(Source::start(&nodes.cluster.path(""), address, &[file, "--sentinel"]).await.unwrap());
+    }
+    let others = || query(&mut connect(&sentinels[0].url(), 0), "SENTINEL SENTINELS main");
+    until("the Sentinels meet", async || (others() != Value::Array(vec![])).then_some(())).await;
+    let mut command = nodes.cli(&["import", &sentinels[0].url(), "--follow"]);
+    command.env("REDISCLI_AUTH", "data").stdout(Stdio::null()).stderr(File::create(nodes.cluster.path("log")).unwrap());
+    let follower = Follower(command.spawn().unwrap());
+    catch_up(&nodes, &mut redis).await;
+    sentinels.remove(0);
+    query(&mut redis, "INCR marker");
+    follower.cut_over(&nodes, &format!("redis://:data@{}", primary.address)).await;
+}
+
+#[tokio::test]
+async fn nothing_of_a_rehearsal_remains() {
+    let nodes = Nodes::start(1, "").await;
+    let Some(source) = start_source(&nodes, "redis-server", 10).await else { return };
+    let url = source.url();
+    let mut redis = connect(&url, 1);
+    let library = "#!lua name=old\nredis.register_function('f', function() end)";
+    words("FUNCTION LOAD").arg(library).exec(&mut redis).unwrap();
+    query(&mut redis, "RPUSH jobs a");
+    cli(&nodes, &format!("import {url}"));
+    for line in ["LPOP jobs", "FUNCTION FLUSH", "SELECT 0", "SET user ann"] {
+        query(&mut redis, line);
+    }
+    assert_eq!(Follower::spawn(&nodes, &url).exit_code().await, Some(2));
+    Follower::start(&nodes, &format!("{url} --overwrite")).await.cut_over(&nodes, &url).await;
+    assert_eq!(query(&mut kv(&nodes, 1), "DBSIZE"), Value::Int(0));
+}
+
+#[tokio::test]
+async fn only_writes_to_the_followed_database_prevent_a_cut_over() {
+    let nodes = Nodes::start(1, "").await;
+    let Some(source) = start_source(&nodes, "redis-server", 10).await else { return };
+    query(&mut connect(&source.url(), 0), "SET counter 1000000");
+    for (written, expected) in [(2, 2), (0, 0)] {
+        let mut redis = connect(&source.url(), written);
+        let mut follower = Follower::start(&nodes, &format!("{}/2 --bucket db5", source.url())).await;
+        follower.terminate();
+        let write = async || {
+            query(&mut redis, "INCR counter");
+            follower.0.try_wait().unwrap()
+        };
+        assert_eq!(until("the follower exits", write).await.code(), Some(expected), "{}", log(&nodes));
+    }
+    assert_eq!(query(&mut kv(&nodes, 5), "INCR counter"), query(&mut connect(&source.url(), 2), "INCR counter"));
+}
+
+#[tokio::test]
+async fn values_may_change_across_a_restart_with_an_append_only_file() {
+    let nodes = Nodes::start(1, "").await;
+    let addresses = free_addresses(2).unwrap();
+    let directory = nodes.cluster.path("");
+    let arguments = ["--appendonly", "yes", "--appendfsync", "no"];
+    let start = async |index: usize| Source::start(&directory, addresses[index].clone(), &arguments).await;
+    let Some(source) = start(0).await else { return };
+    let follower = Follower::start(&nodes, &source.url()).await;
+    catch_up(&nodes, &mut connect(&source.url(), 0)).await;
+    drop(source);
+    // The follower cannot see this write before it compares both sides.
+    let hidden = start(1).await.unwrap();
+    until_ok("the file is loaded", async || reply(&mut connect(&hidden.url(), 0), &words("INCR marker"))).await;
+    drop(hidden);
+    let source = start(0).await.unwrap();
+    follower.cut_over(&nodes, &source.url()).await;
 }

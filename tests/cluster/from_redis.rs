@@ -18,7 +18,7 @@ use crate::skip::{skip, skip_unless_required};
 use crate::transactional::{assert_reports, cli, cli_json};
 use crate::wait::{until, until_ok};
 
-const PASSWORD: &str = "s3/cret";
+pub const PASSWORD: &str = "s3/cret";
 const DATABASES: [u32; 3] = [0, 1, 5];
 const BATCH: usize = 1000;
 

@@ -1,30 +1,44 @@
 //! `kv-cli import --check`: reads the source, and reports what would not work and how to prepare the cluster.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 
+use bytes::Bytes;
 use kv_client::Client;
-use kv_core::key::Key;
+use kv_core::bucket::{BucketSettings, CollectionMode};
+use kv_core::key::{Key, Token};
 use kv_wire::capabilities::Capabilities;
 use kv_wire::compat::ReportAnswer;
 use serde::Serialize;
 
+use super::compare::from_stored;
 use super::dataset::{Found, Keys, Overview};
 use super::entry::Data;
 use super::redis::info::Info;
-use crate::databases::{bucket_of, describe, is_empty};
+use super::size::{KeySize, RECORD_BYTES, StoredSize};
+use crate::databases::{database_of, describe, is_empty};
 use crate::exit::{CliError, Exit};
-use crate::groups::transactional;
+use crate::export_source::Source;
+use crate::keys::Range;
+use crate::libraries;
+use crate::name::Name;
 use crate::output::Output;
 use crate::progress::Progress;
+use crate::snapshot::Stored;
 use crate::table::bytes;
 use crate::text::count;
 
 /// Replicas, Sentinels and operators send these commands, but applications do not.
-const ADMINISTRATION: &str = "acl bgrewriteaof bgsave cluster config debug failover lastsave latency memory migrate \
-    module psync replconf replicaof save shutdown slaveof sync";
+const ADMINISTRATION: &str = "acl asking bgrewriteaof bgsave client|pause client|unpause cluster \
+    command|getkeysandflags commandlog config debug failover function|dump function|restore hotkeys lastsave latency \
+    lolwut memory migrate module pfdebug pfselftest psync replconf replicaof restore-asking save script|debug shutdown \
+    slaveof sync trimslots";
+/// The prefixes of the commands that are atomic over several keys only in a transactional bucket.
+const ATOMIC_COMMANDS: &[&str] = &["eval", "fcall", "exec", "watch"];
+const RESET_ADVICE: &str = "the counts of commands include past use. To count only current use, run CONFIG RESETSTAT \
+    on the source, let the application run, and check again";
 const LISTED_KEYS_MAX: u64 = 100;
-/// A generous size of a record's version, checksum and index entries.
-const RECORD_BYTES: u64 = 100;
+/// A suggested `max_bytes` is at least this multiple of the data.
+const HEADROOM_MIN: f64 = 1.25;
 /// A compaction writes its output before it deletes its input.
 const COMPACTION_FACTOR: u64 = 2;
 
@@ -42,6 +56,14 @@ struct Report {
     commands: Vec<String>,
 }
 
+/// What the import writes to one bucket.
+#[derive(Default)]
+struct Writes {
+    size: StoredSize,
+    /// Collected only if the bucket has a size limit.
+    keys: HashSet<Token>,
+}
+
 pub async fn check(
     overview: Overview,
     mut keys: Keys,
@@ -54,10 +76,26 @@ pub async fn check(
     let (mut report, mut progress) = (Report::default(), Progress::of_keys(overview.keys));
     report.check_servers(&overview.servers, &node);
     report.problems.extend(overview.libraries.errors.iter().map(|(message, _)| message.clone()));
+    if !overview.libraries.loaded.is_empty()
+        && let Err(error) = libraries::check(client, &overview.libraries.loaded).await
+    {
+        report.problems.push(format!("cannot copy the function libraries: {error}"));
+    }
+    let (_, buckets) = crate::bucket::read(client).await?;
+    let mut writes = BTreeMap::<Bytes, Writes>::new();
     while let Some((key, found)) = keys.next().await? {
         progress.count_key();
         let problem = match found {
-            Found::Value(value) => report.check_key(&key, &value.data, &node, client)?,
+            Found::Value(value) => {
+                let settings = buckets.settings(&key.bucket);
+                let size = measure(&key, &value.data)?;
+                let written = writes.entry(key.bucket.clone()).or_default();
+                written.size.add(size.stored);
+                written.keys.extend(settings.max_bytes.map(|_| key.token()));
+                report.keys += 1;
+                report.bytes += (key.name.len() + value.data.bytes()) as u64;
+                report.check_key(&key, &size, settings, &node)
+            }
             Found::Skipped(reason) => Some(reason),
             Found::Gone => None,
         };
@@ -70,28 +108,75 @@ pub async fn check(
         report.problems.push(format!("{} cannot be imported", count(more, "more key")));
     }
     report.disk_bytes = COMPACTION_FACTOR * (report.bytes + RECORD_BYTES * report.keys);
-    for database in overview.databases.iter().copied().chain(overview.databases.is_empty().then_some(0)) {
-        if report.require("resp.databases", database as usize + 1, node.databases) {
-            report.problems.push(format!("clients cannot select database {database}"));
+    let used = if overview.databases.is_empty() { [0].into() } else { overview.databases };
+    for database in &used | &overview.mapping.covered_databases(client).await? {
+        let name = Name::from(overview.mapping.bucket_of(database));
+        let settings = buckets.settings(name.as_ref());
+        if !is_empty(client, &name).await? {
+            let consequence = match used.contains(&database) {
+                false => ", which deletes all of them",
+                true if settings.transactions => "",
+                true => ", and it cannot become transactional",
+            };
+            report.notes.push(format!("bucket {name} already has keys, so --follow needs --overwrite{consequence}"));
         }
-        report.prepare_bucket(database, &overview.servers, client, arguments).await?;
+        if !used.contains(&database) {
+            continue;
+        }
+        match database_of(name.as_ref()) {
+            None => report.notes.push(format!("bucket {name} is not a database that Redis clients can select")),
+            Some(number) if report.require("resp.databases", number as usize + 1, node.databases) => {
+                report.problems.push(format!("clients cannot select database {number}"));
+            }
+            Some(_) => {}
+        }
+        let mut written = writes.remove(name.as_ref()).unwrap_or_default();
+        if settings.max_bytes.is_some() {
+            written.size.add(size_of_other_keys(client, &name, &written.keys).await?);
+        }
+        report.prepare_bucket(&name, settings, written.size, &overview.servers, arguments);
     }
     report.print(output);
     Ok(if report.problems.is_empty() { Exit::Done } else { Exit::Usage })
 }
 
+fn measure(key: &Key, data: &Data) -> Result<KeySize, CliError> {
+    KeySize::of(key, data).map_err(|error| CliError::Usage(format!("{}: {error}", describe(key))))
+}
+
+async fn size_of_other_keys(client: &Client, bucket: &Name, replaced: &HashSet<Token>) -> Result<StoredSize, CliError> {
+    let mut entries = Source::cluster(client.clone(), &Range { bucket: bucket.clone(), prefix: "".into() });
+    let mut size = StoredSize::default();
+    while let Some(page) = entries.next_page().await? {
+        for entry in page.items {
+            let key = Key { bucket: bucket.clone().into(), name: entry.key };
+            if !replaced.contains(&key.token()) {
+                for value in from_stored(Stored::Values(entry.values)) {
+                    size.add(measure(&key, &value.data)?.stored);
+                }
+            }
+        }
+    }
+    Ok(size)
+}
+
 impl Report {
     fn check_servers(&mut self, servers: &[Info], node: &Capabilities) {
-        let mut missing = BTreeMap::<String, u64>::new();
+        let mut missing = BTreeMap::<&str, u64>::new();
         for (name, calls) in servers.iter().flat_map(Info::commands) {
             if !node.commands.iter().any(|known| known == name) && !name.ends_with("|help") {
-                *missing.entry(name.replace('|', " ")).or_default() += calls;
+                *missing.entry(name).or_default() += calls;
             }
         }
         for (name, calls) in missing {
-            let is_administration = ADMINISTRATION.split(' ').any(|other| name.split(' ').next() == Some(other));
+            let is_administration =
+                ADMINISTRATION.split(' ').any(|other| name == other || name.split('|').next() == Some(other));
+            let name = name.replace('|', " ");
             let list = if is_administration { &mut self.notes } else { &mut self.problems };
             list.push(format!("KV lacks {}, which the source has run {}", name.to_uppercase(), count(calls, "time")));
+        }
+        if !self.problems.is_empty() {
+            self.notes.push(RESET_ADVICE.into());
         }
         if servers.iter().all(|info| info.commands().next().is_none()) {
             self.notes.push("the application's commands were not checked, because that needs INFO commandstats".into());
@@ -105,32 +190,22 @@ impl Report {
     }
 
     /// Returns why the bucket would refuse the key now. The settings assume that it becomes transactional.
-    fn check_key(
-        &mut self,
-        key: &Key,
-        data: &Data,
-        node: &Capabilities,
-        client: &Client,
-    ) -> Result<Option<String>, CliError> {
-        (self.keys, self.bytes) = (self.keys + 1, self.bytes + (key.name.len() + data.bytes()) as u64);
-        let longest_of = |part: &kv_client::AnyContents| part.strings().map(|it| it.len()).max().unwrap_or(0);
-        let longest = match data {
-            Data::String { bytes, .. } => Ok(bytes.len()),
-            Data::Collection(contents) => Ok(longest_of(contents)),
-            Data::Large(all) => all.parts(0).try_fold(0, |most, part| part.map(|part| longest_of(&part).max(most))),
-        };
-        let (longest, limits) = (longest.map_err(|error| CliError::Usage(error.to_string()))?, &node.transactional);
+    fn check_key(&mut self, key: &Key, size: &KeySize, bucket: &BucketSettings, node: &Capabilities) -> Option<String> {
+        let limits = &node.transactional;
+        let KeySize { longest_string, largest_element, .. } = *size;
         self.require("limits.key_bytes_max", key.name.len(), limits.key_bytes_max);
-        self.require("limits.object_bytes_max", longest, limits.object_bytes_max);
-        let fits_ordinary = longest <= node.ordinary.value_bytes_max as usize
-            && data.bytes() <= node.ordinary.object_bytes_max as usize;
-        Ok(if self.require("limits.value_bytes_max", longest, limits.value_bytes_max) {
-            Some(format!("it has a value of {longest} bytes, and the limit is {}", limits.value_bytes_max))
-        } else if !fits_ordinary && transactional(client, &key.bucket).is_none() {
-            Some(format!("its {} fit only in a transactional bucket", bytes(data.bytes() as u64)))
+        let exceeds_object = self.require("limits.object_bytes_max", largest_element, limits.object_bytes_max);
+        let fits_ordinary = longest_string <= node.ordinary.value_bytes_max as usize
+            && size.object_bytes_in(bucket) <= u64::from(node.ordinary.object_bytes_max);
+        if self.require("limits.value_bytes_max", longest_string, limits.value_bytes_max) {
+            Some(format!("it has a value of {longest_string} bytes, and the limit is {}", limits.value_bytes_max))
+        } else if exceeds_object {
+            Some(format!("it has an element of {largest_element} bytes, and the limit is {}", limits.object_bytes_max))
+        } else if !fits_ordinary && !bucket.transactions {
+            Some(format!("its {} fit only in a transactional bucket", bytes(size.object_bytes_in(bucket))))
         } else {
             limits.check_key(key).err().map(|failure| failure.to_string())
-        })
+        }
     }
 
     /// Returns whether the setting is too low.
@@ -142,31 +217,50 @@ impl Report {
         needed > current as usize
     }
 
-    async fn prepare_bucket(
+    fn prepare_bucket(
         &mut self,
-        database: u32,
+        name: &Name,
+        bucket: &BucketSettings,
+        size: StoredSize,
         servers: &[Info],
-        client: &Client,
         arguments: &str,
-    ) -> Result<(), CliError> {
-        let (bucket, mut properties) = (bucket_of(database), String::new());
-        let is_transactional = transactional(client, &bucket).is_some();
-        if !is_empty(client, bucket_of(database)).await? {
-            let kind = if is_transactional { "" } else { ", and it cannot become transactional" };
-            self.notes.push(format!("bucket {bucket} already has keys, so --follow needs --overwrite{kind}"));
-        }
-        if !is_transactional {
+    ) {
+        let mut properties = String::new();
+        if !bucket.transactions {
             properties += " transactions=true";
+            if bucket.collections == CollectionMode::Merge {
+                properties += " collections=atomic";
+            }
+            if servers.iter().any(|info| info.calls(ATOMIC_COMMANDS) > 0) {
+                self.problems.push(format!(
+                    "the source has run scripts or transactions, and bucket {name} is not transactional, so it refuses \
+                     or splits those that use several keys"
+                ));
+            }
         }
-        let max_bytes: u64 = servers.iter().filter_map(|info| info.number("maxmemory")).sum();
-        match servers.first().and_then(|info| info.get("maxmemory_policy")?.split_once('-')).filter(|_| max_bytes > 0) {
-            Some(("allkeys", _)) => properties += &format!(" max_bytes={max_bytes} eviction=lru"),
-            Some(_) => properties += &format!(" max_bytes={max_bytes} eviction=ttl"),
+        let needed = size.bytes_in(bucket);
+        let low_limit = bucket.max_bytes.filter(|limit| *limit < needed);
+        if let Some(limit) = low_limit {
+            self.problems.push(format!("bucket {name} needs {}, and its max_bytes is {}", bytes(needed), bytes(limit)));
+        }
+        let total = |field| servers.iter().filter_map(|info| info.number(field)).sum::<u64>();
+        let maxmemory = total("maxmemory");
+        let policy = servers.first().and_then(|info| info.get("maxmemory_policy")?.split_once('-'));
+        let new_policy = policy.filter(|_| maxmemory > 0 && bucket.max_bytes.is_none());
+        if low_limit.is_some() || new_policy.is_some() {
+            // The bucket can grow by the same factor as the source.
+            let growth = maxmemory as f64 / total("used_memory").max(1) as f64;
+            let max_bytes = maxmemory.max((needed as f64 * growth.max(HEADROOM_MIN)) as u64);
+            properties += &format!(" max_bytes={max_bytes}");
+        }
+        match new_policy {
+            Some(("allkeys", _)) => properties += " eviction=lru",
+            Some(_) => properties += " eviction=ttl",
             None => {}
         }
-        self.commands
-            .extend((!properties.is_empty()).then(|| format!("kv-cli bucket set {bucket}{properties}{arguments}")));
-        Ok(())
+        if !properties.is_empty() {
+            self.commands.push(format!("kv-cli bucket set {}{properties}{arguments}", name.argument()));
+        }
     }
 
     fn print(&self, output: &mut Output) {

@@ -105,7 +105,10 @@ fn elements_of(part: &AnyContents, is_first: bool) -> Vec<Element> {
                 all.push(element((&group.name, group.last_id.0, group.last_id.1)));
                 for consumer in &group.consumers {
                     all.push(element(&consumer.name));
-                    all.extend(consumer.pending.iter().map(|(id, _, deliveries)| element((id.0, id.1, deliveries))));
+                    for (id, delivered_ms, deliveries) in &consumer.pending {
+                        let is_released = consumer.name.is_empty() && *delivered_ms == 0;
+                        all.push(element((id.0, id.1, deliveries, is_released)));
+                    }
                 }
             }
             all

@@ -13,7 +13,7 @@ use super::dataset::{Found, Keys, Overview};
 use super::entry::Entry;
 use super::scheduler::Scheduler;
 use super::writer::Outcome;
-use crate::databases::{DATABASES, bucket_of, database_of, describe, is_empty};
+use crate::databases::{DATABASES, database_of, describe, is_empty};
 use crate::exit::{CliError, Exit};
 use crate::interrupt::Interrupt;
 use crate::name::Name;
@@ -46,8 +46,8 @@ pub async fn copy(
     mut scheduler: Scheduler,
     output: &mut Output,
 ) -> Result<Exit, CliError> {
-    let (Overview { keys, databases, mut libraries, .. }, mut report) = (overview, Report::default());
-    if let Some(last) = databases.last().filter(|last| **last >= DATABASES) {
+    let (Overview { keys, databases, mapping, mut libraries, .. }, mut report) = (overview, Report::default());
+    if let Some(last) = databases.last().filter(|last| **last >= DATABASES && mapping.bucket.is_none()) {
         note(format_args!("note: clients can select database {last} only if resp.databases is above {last}"));
     }
     if !libraries.loaded.is_empty() {
@@ -59,8 +59,8 @@ pub async fn copy(
     }
     libraries.errors.iter().for_each(|(message, _)| note(format_args!("error: {message}")));
     for database in databases.into_iter().filter(|_| keys >= MANY_KEYS) {
-        if is_empty(&scheduler.client, bucket_of(database)).await.unwrap_or(false) {
-            scheduler.empty_buckets.insert(bucket_of(database).into());
+        if is_empty(&scheduler.client, mapping.bucket_of(database)).await.unwrap_or(false) {
+            scheduler.empty_buckets.insert(mapping.bucket_of(database).into());
         }
     }
     let (mut interrupt, mut progress) = (Interrupt::listen()?, Progress::of_keys(keys));

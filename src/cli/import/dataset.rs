@@ -12,6 +12,7 @@ use tokio::runtime::Handle;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 
 use super::entry::Value;
+use super::mapping::Mapping;
 use super::redis::info::Info;
 use crate::exit::{CliError, Exit};
 
@@ -33,13 +34,11 @@ pub enum Found {
 }
 
 /// What is known before the keys are read.
-#[derive(Default)]
 pub struct Overview {
     /// An estimate.
     pub keys: u64,
     pub databases: BTreeSet<u32>,
-    /// Whether the URL names one database.
-    pub is_one_database: bool,
+    pub mapping: Mapping,
     pub libraries: Libraries,
     /// Each primary. Empty for a file.
     pub servers: Vec<Info>,
@@ -50,6 +49,8 @@ pub struct Libraries {
     pub loaded: Vec<Library>,
     /// Why libraries are missing.
     pub errors: Vec<(String, Exit)>,
+    /// Whether a server does not tell if it has any.
+    pub is_unknown: bool,
 }
 
 type Batch = (std::vec::IntoIter<(Key, Found)>, OwnedSemaphorePermit);
@@ -57,9 +58,27 @@ type Batch = (std::vec::IntoIter<(Key, Found)>, OwnedSemaphorePermit);
 pub struct Keys {
     batches: mpsc::Receiver<Result<Batch, CliError>>,
     current: Option<Batch>,
+    reader: Option<thread::JoinHandle<()>>,
+}
+
+impl Found {
+    pub fn memory(&self) -> usize {
+        if let Found::Value(value) = self { value.data.memory() } else { 0 }
+    }
+}
+
+impl Overview {
+    pub fn new(mapping: Mapping) -> Overview {
+        let databases = BTreeSet::from_iter(mapping.only());
+        Overview { keys: 0, databases, mapping, libraries: Libraries::default(), servers: vec![] }
+    }
 }
 
 impl Libraries {
+    pub fn is_complete(&self) -> bool {
+        self.errors.is_empty() && !self.is_unknown
+    }
+
     pub fn add(&mut self, code: Bytes) {
         let shebang = String::from_utf8_lossy(&code).lines().next().unwrap_or_default().escape_debug().to_string();
         let reason = match Library::load(code) {
@@ -91,7 +110,7 @@ impl Keys {
             };
             let mut batch = (vec![], 0);
             let result = read(&mut |key, found| {
-                batch.1 += key.name.len() + if let Found::Value(value) = &found { value.data.memory() } else { 0 };
+                batch.1 += key.name.len() + found.memory();
                 batch.0.push((key, found));
                 batch.0.len() < BATCH_KEYS && batch.1 < BATCH_BYTES || send(std::mem::take(&mut batch))
             });
@@ -99,8 +118,8 @@ impl Keys {
                 _ = sender.blocking_send(Err(error));
             }
         };
-        thread::Builder::new().name("reading".into()).spawn(run).map_err(CliError::Runtime)?;
-        Ok(Keys { batches, current: None })
+        let reader = thread::Builder::new().name("reading".into()).spawn(run).map_err(CliError::Runtime)?;
+        Ok(Keys { batches, current: None, reader: Some(reader) })
     }
 
     /// Cancel-safe.
@@ -110,7 +129,13 @@ impl Keys {
                 return Ok(Some(next));
             }
             self.current = None;
-            let Some(batch) = self.batches.recv().await else { return Ok(None) };
+            let Some(batch) = self.batches.recv().await else {
+                // A panic also closes the channel.
+                return match self.reader.take().map(thread::JoinHandle::join) {
+                    Some(Err(_)) => Err(CliError::Usage("an internal error stopped the reading of the source".into())),
+                    _ => Ok(None),
+                };
+            };
             self.current = Some(batch?);
         }
     }

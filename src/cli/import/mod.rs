@@ -11,11 +11,13 @@ mod copy;
 mod dataset;
 pub mod entry;
 mod follow;
+mod mapping;
 mod rdb;
 mod reader;
 mod redis;
 mod report;
 pub mod scheduler;
+mod size;
 mod source;
 mod splitter;
 mod stream;
@@ -32,6 +34,8 @@ use kv_client::Client;
 use self::dataset::Keys;
 pub use self::entry::now_ms;
 use self::entry::{Entry, ParseError};
+use self::follow::Consent;
+use self::mapping::Mapping;
 use self::redis::server::{Endpoint, TlsOptions, is_url};
 use self::redis::topology::Topology;
 use self::report::Report;
@@ -72,7 +76,7 @@ if no node is reachable, if the cluster fails 100 lines in a row, or on Ctrl-C o
 resume. The first Ctrl-C waits for writes in progress; a second one exits immediately. The exit code is 2 if a target \
 bucket evicts keys during the import.
 
-FILE can also be an RDB file of Redis or Valkey, which is checked before anything is written. A URL \
+FILE can also be one or more RDB files of Redis or Valkey, which are checked before anything is written. A URL \
 redis://[[USER]:PASSWORD@]HOST[:PORT][/DATABASE] copies a running server, the primary of a Sentinel, or a whole Redis \
 Cluster. Use rediss:// for TLS. The password can also be in REDISCLI_AUTH. Without DATABASE, all databases are copied: \
 0 to the bucket default, 1 to db1, and so on. Keys that KV cannot store, such as module types, are listed on standard \
@@ -81,7 +85,8 @@ Function libraries and very large collections need the admin permission.
 
 The copy of a server is not a snapshot, so stop its writers first, or use --follow. That also copies later changes and \
 deletions, and keeps Redis clients from writing to the buckets meanwhile. To cut over, stop the writers and then press \
-Ctrl-C or send SIGTERM. Exit code 0 means that both sides are equal and the buckets are writable.
+Ctrl-C or send SIGTERM. Exit code 0 means that both sides are equal and the buckets are writable. If the source \
+restarts or fails over and may have lost data, the follower pauses and keeps its copy.
 
 Examples:
   kv-cli import default.jsonl
@@ -92,6 +97,8 @@ Examples:
   kv-cli import default.jsonl --from-line 5001        resume after line 5000
   kv-cli import default.jsonl --concurrency 16        limit the load on a busy cluster
   kv-cli import redis://old:6379                      copy all databases of a Redis server
+  kv-cli import redis://old:6379/0 --bucket db3       copy one database into another
+  kv-cli import shard-*.rdb --verify                  compare with all files of a Redis Cluster
   kv-cli import redis://old:6379 --follow             copy it while it is in use";
 
 /// Import keys and values from a JSON file, an RDB file or a Redis server
@@ -101,12 +108,24 @@ pub struct Import {
     /// JSON or RDB file, - for standard input, or a redis:// or rediss:// URL
     #[arg(value_parser = crate::options::path())]
     file: PathBuf,
+    /// Further RDB files, such as those of the other primaries of a Redis Cluster
+    #[arg(value_name = "RDB", value_parser = crate::options::path())]
+    more_files: Vec<PathBuf>,
+    /// Copy only this database of a server or an RDB file
+    #[arg(long, value_name = "N")]
+    database: Option<u32>,
+    /// Copy one database into this bucket instead of its usual one
+    #[arg(long, value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    bucket: Option<String>,
     /// Keep copying a server's changes until SIGINT or SIGTERM
     #[arg(long, group = "mode", conflicts_with = "redis_shard")]
     follow: bool,
     /// Let --follow start on buckets that have keys, and delete those that the server lacks
     #[arg(long, requires = "follow")]
     overwrite: bool,
+    /// Let --follow start although the server may have lost data, and delete or replace KV's copy of that data
+    #[arg(long, requires = "follow")]
+    accept_loss: bool,
     /// Write nothing; report what would not work (exit code 2) and how to prepare the cluster
     #[arg(long, group = "mode")]
     check: bool,
@@ -146,17 +165,28 @@ pub async fn connect(connection: &ConnectOptions) -> Result<Client, CliError> {
 impl Import {
     pub async fn run(self, connection: ConnectOptions, output: &mut Output) -> Result<Exit, CliError> {
         let file = self.file.to_string_lossy();
+        if !self.more_files.is_empty()
+            && (is_url(&file) || self.more_files.iter().any(|it| is_url(&it.to_string_lossy())))
+        {
+            return Err(CliError::Usage("a Redis URL must be the only source".into()));
+        }
         let source = (!is_url(&file)).then(|| self.open_file()).transpose()?;
         let (overview, read) = match source {
             Some(source) if !source.is_rdb && (self.check || self.verify) => {
                 return Err(CliError::Usage("--check and --verify need an RDB file or a Redis URL".into()));
             }
-            Some(source) if !source.is_rdb => return self.import_json(source, connection, output).await,
+            Some(source) if !source.is_rdb && (self.database.is_some() || self.bucket.is_some()) => {
+                return Err(CliError::Usage("--database and --bucket need an RDB file or a Redis URL".into()));
+            }
+            Some(source) if !source.is_rdb && self.more_files.is_empty() => {
+                return self.import_json(source, connection, output).await;
+            }
             _ if self.from_line > 1 => return Err(CliError::Usage("--from-line applies only to a JSON file".into())),
-            Some(source) => rdb::open(source, self.file.clone())?,
+            Some(source) => rdb::open(self.rdb_files(source)?, self.mapping(None)?)?,
             None if self.follow => {
                 let (topology, client) = (self.topology()?, connect(&connection).await?);
-                return follow::follow(topology, self.scheduler(client, true).await, self.overwrite, output).await;
+                let consent = Consent { overwrite: self.overwrite, accept_loss: self.accept_loss };
+                return follow::follow(topology, self.scheduler(client, true).await, consent, output).await;
             }
             None => redis::open(self.topology()?)?,
         };
@@ -172,7 +202,26 @@ impl Import {
 
     fn topology(&self) -> Result<Topology, CliError> {
         let endpoint = Endpoint::parse(&self.file.to_string_lossy(), &self.redis_tls)?;
-        Ok(Topology::new(endpoint, self.redis_master.clone(), self.redis_shard))
+        let mapping = self.mapping(endpoint.database)?;
+        Ok(Topology::new(endpoint, self.redis_master.clone(), mapping, self.redis_shard))
+    }
+
+    fn mapping(&self, url_database: Option<u32>) -> Result<Mapping, CliError> {
+        if self.database.zip(url_database).is_some_and(|(one, other)| one != other) {
+            return Err(CliError::Usage("--database and the URL name different databases".into()));
+        }
+        Ok(Mapping { database: self.database.or(url_database), bucket: self.bucket.clone() })
+    }
+
+    fn rdb_files(&self, first: Source) -> Result<Vec<(Source, PathBuf)>, CliError> {
+        let mut files = vec![(first, self.file.clone())];
+        for path in &self.more_files {
+            files.push((Source::open(path)?, path.clone()));
+        }
+        match files.iter().find(|(source, _)| !source.is_rdb) {
+            Some((_, path)) => Err(CliError::file(path, "only RDB files can be read together; nothing was written")),
+            None => Ok(files),
+        }
     }
 
     async fn scheduler(&self, client: Client, uses_commands: bool) -> Scheduler {

@@ -1,4 +1,4 @@
-//! Reads an RDB file twice: once to check all of it, and once for its keys.
+//! Reads RDB files twice: once to check all of them, and once for their keys.
 
 use std::collections::BTreeSet;
 use std::io::{self, BufRead, BufReader, Seek};
@@ -8,8 +8,8 @@ use kv_rdb::{Error, Item, Reader, Value as Decoded};
 
 use super::dataset::{Emit, Found, Overview, ReadKeys};
 use super::entry::{Data, Value, now_ms};
+use super::mapping::Mapping;
 use super::source::{AOF_ADVICE, Source};
-use crate::databases::key_of;
 use crate::exit::CliError;
 use crate::output::note;
 use crate::page_file::{CollectionBuilder, LARGE_BYTES, describe_temporary_error};
@@ -17,42 +17,71 @@ use crate::progress::Progress;
 
 /// The decoder counts more for each element than other readers do.
 const PART_BYTES: usize = 2 * LARGE_BYTES;
+const SERVER_ADVICE: &str =
+    "If Redis or Valkey loads this file, import from that server: kv-cli import redis://HOST:PORT";
 
-pub fn open(mut source: Source, path: PathBuf) -> Result<(Overview, ReadKeys), CliError> {
-    let (overview, input): (_, Box<dyn BufRead + Send>) = if source.is_regular_file {
-        // Opened now, because a server may replace its dump during the check.
-        let second = Source::open(&path)?;
-        (check(source.text, source.bytes, &path)?, second.text)
-    } else {
-        let file_error = |error| CliError::Usage(describe_temporary_error(error));
-        let mut copy = tempfile::tempfile().map_err(file_error)?;
-        let bytes = io::copy(&mut source.text, &mut copy).map_err(|error| {
-            CliError::file(&path, format!("cannot copy the input into TMPDIR: {error}; nothing was written"))
-        })?;
-        copy.rewind().map_err(file_error)?;
-        let overview = check(BufReader::new(&copy), Some(bytes), &path)?;
-        copy.rewind().map_err(file_error)?;
-        (overview, Box::new(BufReader::new(copy)))
+pub fn open(files: Vec<(Source, PathBuf)>, mapping: Mapping) -> Result<(Overview, ReadKeys), CliError> {
+    let mut overview = Overview::new(mapping.clone());
+    let mut inputs = vec![];
+    for (source, path) in files {
+        inputs.push((check_and_rewind(source, &path, &mut overview)?, path));
+    }
+    let read = move |emit: Emit| {
+        for (input, path) in inputs {
+            if !read_keys(input, &mapping, emit).map_err(|error| CliError::file(&path, error))? {
+                break;
+            }
+        }
+        Ok(())
     };
-    let read = move |emit: Emit| read_keys(input, emit).map_err(|error| CliError::file(&path, error));
     Ok((overview, Box::new(read)))
 }
 
-fn check(input: impl BufRead, bytes: Option<u64>, path: &Path) -> Result<Overview, CliError> {
+fn check_and_rewind(
+    mut source: Source,
+    path: &Path,
+    overview: &mut Overview,
+) -> Result<Box<dyn BufRead + Send>, CliError> {
+    if source.is_regular_file {
+        // Opened now, because a server may replace its dump during the check.
+        let second = Source::open(path)?;
+        check(source.text, source.bytes, path, overview)?;
+        return Ok(second.text);
+    }
+    let file_error = |error| CliError::Usage(describe_temporary_error(error));
+    let mut copy = tempfile::tempfile().map_err(file_error)?;
+    let bytes = io::copy(&mut source.text, &mut copy).map_err(|error| {
+        CliError::file(path, format!("cannot copy the input into TMPDIR: {error}; nothing was written"))
+    })?;
+    copy.rewind().map_err(file_error)?;
+    check(BufReader::new(&copy), Some(bytes), path, overview)?;
+    copy.rewind().map_err(file_error)?;
+    Ok(Box::new(BufReader::new(copy)))
+}
+
+fn check(input: impl BufRead, bytes: Option<u64>, path: &Path, overview: &mut Overview) -> Result<(), CliError> {
     let refuse = |offset: u64, error: Error| {
-        let is_aof = matches!(error, Error::TrailingData);
-        let advice =
-            if is_aof { format!("\nIf this is an append-only file (AOF), {AOF_ADVICE}") } else { String::new() };
+        let advice = match error {
+            Error::TrailingData => {
+                format!("\nGive several RDB files as separate arguments. For an append-only file (AOF), {AOF_ADVICE}")
+            }
+            Error::Io(_) | Error::Checksum => String::new(),
+            _ => format!("\n{SERVER_ADVICE}"),
+        };
         CliError::file(path, format!("invalid RDB file at byte {offset}: {error}; nothing was written{advice}"))
     };
     let mut reader = Reader::new(input, PART_BYTES).map_err(|error| refuse(0, error))?;
-    let (mut overview, mut modules, mut codes) = (Overview::default(), BTreeSet::new(), vec![]);
+    let mut modules = BTreeSet::new();
+    let mut codes = vec![];
     let (mut progress, mut shown) = (Progress::of_bytes(bytes), 0);
     while let Some(item) = reader.next_item(&mut |_| Ok(())).map_err(|error| refuse(reader.offset(), error))? {
         match item {
             Item::Key { database, .. } => {
-                overview.keys += 1;
-                overview.databases.insert(database);
+                overview.mapping.check_unambiguous(database)?;
+                if overview.mapping.includes(database) {
+                    overview.keys += 1;
+                    overview.databases.insert(database);
+                }
                 progress.advance_by(reader.offset() - std::mem::replace(&mut shown, reader.offset()), 1);
             }
             Item::Library(code) => codes.push(code),
@@ -65,15 +94,19 @@ fn check(input: impl BufRead, bytes: Option<u64>, path: &Path) -> Result<Overvie
     for name in modules {
         note(format_args!("warning: the data that the module type {name} keeps outside of keys is left out"));
     }
-    Ok(overview)
+    Ok(())
 }
 
-fn read_keys(input: impl BufRead, emit: Emit) -> Result<(), Error> {
+/// Returns whether `emit` took all keys.
+fn read_keys(input: impl BufRead, mapping: &Mapping, emit: Emit) -> Result<bool, Error> {
     let mut reader = Reader::new(input, PART_BYTES)?;
     loop {
         let mut builder = CollectionBuilder::default();
-        let Some(item) = reader.next_item(&mut |part| Ok(builder.add(part).map(drop)?))? else { return Ok(()) };
+        let Some(item) = reader.next_item(&mut |part| Ok(builder.add(part).map(drop)?))? else { return Ok(true) };
         let Item::Key { database, name, expires_ms, value } = item else { continue };
+        if !mapping.includes(database) {
+            continue;
+        }
         let live = |data| Found::Value(Value { data, expires_ms });
         let found = match value {
             _ if expires_ms.is_some_and(|at_ms| at_ms <= now_ms()) => Found::Gone,
@@ -82,8 +115,8 @@ fn read_keys(input: impl BufRead, emit: Emit) -> Result<(), Error> {
             Decoded::Collection(last) => live(Data::Large(builder.add(last)?)),
             Decoded::Unsupported(what) => Found::Skipped(format!("KV does not support {what}")),
         };
-        if !emit(key_of(database, name), found) {
-            return Ok(());
+        if !emit(mapping.key_of(database, name), found) {
+            return Ok(false);
         }
     }
 }

@@ -39,6 +39,9 @@ const MAGIC_BYTES: [(&[u8], &str, &str); 5] = [
     (b"\x04\x22\x4d\x18", "compressed with lz4", "lz4 -dc FILE | kv-cli import -"),
     (b"PK\x03\x04", "a zip archive", "unzip -p FILE | kv-cli import -"),
 ];
+const TAR_MAGIC_OFFSET: usize = 257;
+const TAR_ADVICE: &str = "unpack it with `tar -xf FILE`, and import the RDB or JSON files in it. For a backup of KV, \
+use `kv-cli restore DIRECTORY`.";
 const CSV_TO_JSON: &str = "python3 -c 'import csv, json, sys; [print(json.dumps(row)) for row in \
 csv.DictReader(sys.stdin)]' < FILE | kv-cli import -";
 
@@ -84,7 +87,7 @@ impl Source {
         let has_rdb_name = [".rdb", ".rdb.gz"].iter().any(|suffix| path.to_string_lossy().ends_with(suffix));
         let is_json = head.starts_with(b"{\"");
         let has_other_magic = MAGIC_BYTES.iter().any(|(magic, ..)| head.starts_with(magic));
-        let is_rdb = kv_rdb::has_magic(&head) || has_rdb_name && !is_json && !has_other_magic;
+        let is_rdb = kv_rdb::has_magic(&head) || has_rdb_name && !is_json && !has_other_magic && !is_tar(&head);
         match detect_format(&head).filter(|_| !is_rdb) {
             Some((is, instead)) => {
                 let expected = r#"expected JSON, such as {"key": "a", "value": "b"} on each line, or an RDB file"#;
@@ -110,8 +113,17 @@ fn head(source: &mut dyn Read) -> io::Result<Vec<u8>> {
     Ok(head)
 }
 
+/// Recognizes the POSIX and GNU formats.
+fn is_tar(head: &[u8]) -> bool {
+    let magic = head.get(TAR_MAGIC_OFFSET..).unwrap_or_default();
+    magic.starts_with(b"ustar\x0000") || magic.starts_with(b"ustar  \0")
+}
+
 /// If the input is not JSON, returns a description of its format and possibly a conversion command.
 fn detect_format(head: &[u8]) -> Option<(&'static str, Option<&'static str>)> {
+    if is_tar(head) {
+        return Some(("a tar archive", Some(TAR_ADVICE)));
+    }
     if let Some((_, is, instead)) = MAGIC_BYTES.iter().find(|(mark, ..)| head.starts_with(mark)) {
         return Some((is, Some(instead)));
     }
@@ -224,6 +236,8 @@ mod tests {
     fn other_formats_are_identified() {
         for (content, what) in [
             (&b"\x28\xb5\x2f\xfd\x04\x00\x00"[..], "the input is compressed with zstd; expected JSON"),
+            (&[&[0; TAR_MAGIC_OFFSET][..], b"ustar\x0000"].concat(), "tar -xf"),
+            (&compressed(&[&[0; TAR_MAGIC_OFFSET][..], b"ustar  \0"].concat()), "tar -xf"),
             (b"PK\x03\x04 and more", "a zip archive"),
             (b"file appendonly.aof.1.base.rdb seq 1 type b\n", "redis-cli --rdb"),
             (b"*3\r\n$3\r\nSET\r\n", "a Redis append-only file (AOF)"),

@@ -12,7 +12,7 @@ use super::compare::{difference, expires_soon, from_stored};
 use super::copy::{LISTED_MAX, failure_json};
 use super::dataset::{Found, Keys, Overview};
 use super::entry::Value;
-use crate::databases::{DATABASES, bucket_of, describe, key_of};
+use crate::databases::describe;
 use crate::exit::{CliError, Exit};
 use crate::libraries;
 use crate::output::{Output, note};
@@ -43,10 +43,8 @@ pub async fn verify(overview: Overview, keys: Keys, client: &Client, output: &mu
     verifier.compare_oversized().await?;
     verifier.seen.sort_unstable();
     verifier.seen.dedup();
-    let mut databases = overview.databases.clone();
-    databases.extend((0..DATABASES).filter(|_| !overview.is_one_database));
-    for database in databases {
-        verifier.find_extra_keys(database).await?;
+    for database in &overview.databases | &overview.mapping.covered_databases(client).await? {
+        verifier.find_extra_keys(overview.mapping.bucket_of(database)).await?;
     }
     let Verifier { progress, seen, differing, listed, .. } = verifier;
     progress.end();
@@ -75,8 +73,9 @@ async fn compare_libraries(overview: &Overview, client: &Client) -> Result<Vec<S
     let changed = source.loaded.iter().filter(|it| stored.iter().all(|other| other.source != it.source));
     let changed = changed.map(|it| format!("function library {} differs or is missing in KV", it.name));
     let extra = stored.iter().filter(|it| source.loaded.iter().all(|other| other.name != it.name));
-    let extra =
-        extra.filter(|_| !overview.is_one_database).map(|it| format!("function library {} is only in KV", it.name));
+    let extra = extra
+        .filter(|_| overview.mapping.only().is_none())
+        .map(|it| format!("function library {} is only in KV", it.name));
     Ok(changed.chain(extra).chain(source.errors.iter().map(|(message, _)| message.clone())).collect())
 }
 
@@ -123,15 +122,15 @@ impl Verifier<'_> {
         Ok(())
     }
 
-    async fn find_extra_keys(&mut self, database: u32) -> Result<(), CliError> {
-        let mut listing = self.client.typed_entries(bucket_of(database));
+    async fn find_extra_keys(&mut self, bucket: String) -> Result<(), CliError> {
+        let mut listing = self.client.typed_entries(&bucket);
         let is_expiring = |value: &TypedValue| match value {
             TypedValue::String(value) => expires_soon(value.expires_ms),
             TypedValue::Collection { expires_ms, .. } => expires_soon(*expires_ms),
         };
         while let Some(page) = listing.next_page().await? {
             for entry in page.items.into_iter().filter(|entry| !entry.values.iter().all(is_expiring)) {
-                let key = key_of(database, entry.key);
+                let key = Key::new(bucket.clone(), entry.key);
                 let is_extra = self.seen.binary_search(&self.hasher.hash_one(&key)).is_err();
                 self.report(&key, is_extra.then(|| "it is only in KV".into()));
             }

@@ -9,6 +9,7 @@
 //! | `/kv/buckets/NAME` | [`BucketRecord`]: a bucket's properties | [`set_bucket`] |
 //! | `/kv/plan`, `/kv/change`, `/kv/transfers/STORE` | rebalance state | see [`change`] |
 //! | `/kv/users` | all users and their permissions | [`users::change`] |
+//! | `/kv/import-*` | the source servers of an unfinished import | `kv-cli import --follow` |
 //! | `/kv/restores` | the clusters whose users and znodes were restored here | `kv-cli restore` |
 //! | `/kv/last-backup` | [`LastBackup`]: the time of the newest complete backup | `kv-cli backup` |
 //! | `/kv/backup-places` | [`BackupPlaces`]: the age of each series, and whether pruning failed | `kv-cli backup` |

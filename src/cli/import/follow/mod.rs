@@ -2,9 +2,16 @@
 //!
 //! A key is always copied whole, with its current TTL. No command is replayed, so the order of changes does not matter,
 //! and a key that expires here before its renewal arrives is written again. If a change may have been missed, a new
-//! [`session`] copies everything. The work runs on a thread of its own, because the Redis connections block.
+//! [`session`] copies everything, unless the [`guard`] finds that the source may have lost data ([`history`]).
+//!
+//! The work runs on a thread of its own, because the Redis connections block.
 
 mod changes;
+mod differences;
+mod follower;
+mod guard;
+mod history;
+mod queue;
 mod session;
 mod shard;
 mod target;
@@ -20,10 +27,13 @@ use indicatif::{ProgressBar, ProgressStyle};
 use serde_json::json;
 use tokio::sync::oneshot;
 
-use self::session::Follower;
+use self::follower::Follower;
+pub use self::guard::Consent;
 use self::target::Target;
+use super::mapping::capabilities;
 use super::redis::topology::Topology;
 use super::scheduler::Scheduler;
+use crate::databases::bucket_of;
 use crate::exit::{CliError, Exit};
 use crate::interrupt::Interrupt;
 use crate::output::{Output, note};
@@ -46,6 +56,8 @@ struct Shared {
 enum Status {
     #[default]
     Connecting,
+    /// The source may have lost data.
+    Paused,
     Copying {
         copied: usize,
         keys: u64,
@@ -60,17 +72,20 @@ enum Status {
 pub async fn follow(
     topology: Topology,
     scheduler: Scheduler,
-    overwrite: bool,
+    consent: Consent,
     output: &mut Output,
 ) -> Result<Exit, CliError> {
     let (mut interrupt, shared) = (Interrupt::without_deadline()?, Arc::new(Shared::default()));
-    let source = format!("{} {}", topology.endpoint.address(), topology.master.as_deref().unwrap_or_default());
-    let (target, state, (sender, mut ended)) =
-        (Target::new(scheduler, &source, overwrite), shared.clone(), oneshot::channel());
-    thread::spawn(move || {
-        let (rechecks, libraries) = Default::default();
-        _ = sender.send(Follower { topology, target, shared: &state, rechecks, libraries }.run());
-    });
+    let mapping = topology.mapping.clone();
+    let mut source = format!("{} {}", topology.endpoint.address(), topology.master.as_deref().unwrap_or_default());
+    if let Some(database) = mapping.only().filter(|database| mapping.bucket_of(*database) != bucket_of(*database)) {
+        source += &format!(" {database}");
+    }
+    let limits = capabilities(&scheduler.client).await?.map(|node| node.transactional);
+    let target = Target::new(scheduler, &source, mapping, limits);
+    let state = shared.clone();
+    let (sender, mut ended) = oneshot::channel();
+    thread::spawn(move || _ = sender.send(Follower { topology, target, consent, shared: &state }.run()));
     let (mut ticks, mut logged) = (tokio::time::interval(STATUS_INTERVAL), (Status::Connecting, Instant::now()));
     let line = ProgressBar::no_length().with_style(ProgressStyle::default_spinner());
     let result = loop {
@@ -120,6 +135,7 @@ impl Status {
     fn to_json(self) -> serde_json::Value {
         match self {
             Status::Connecting => json!({ "state": "connecting" }),
+            Status::Paused => json!({ "state": "connecting", "possible_loss": true }),
             Status::Copying { copied, keys } => json!({ "state": "copying", "copied": copied, "keys": keys }),
             Status::Following { as_of, skipped } => {
                 json!({ "state": "following", "lag_ms": as_of.elapsed().as_millis() as u64, "skipped": skipped })
@@ -132,6 +148,7 @@ impl fmt::Display for Status {
     fn fmt(&self, f: &mut fmt::Formatter) -> fmt::Result {
         match self {
             Status::Connecting => f.write_str("connecting to the source"),
+            Status::Paused => f.write_str("paused: the source may have lost data"),
             Status::Copying { copied, keys } => {
                 write!(f, "copying {}: {} so far", count(keys, "key"), count(copied, "write"))
             }

@@ -1,25 +1,34 @@
 //! The cluster, as the follower's thread uses it, and the follower's claim on its buckets.
 //!
 //! The claim is the bucket property `importer`. Redis clients can write only without it, and the follower only with it.
+//! A znode for each claimed bucket tells the next run which servers the copy came from.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{BuildHasher, RandomState};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use kv_client::{Client, ClientError};
-use kv_core::bucket::BucketMap;
+use bytes::Bytes;
+use kv_client::{Client, ClientError, Listing};
 use kv_core::key::Key;
+use kv_core::limits::Limits;
 use kv_wire::tree::{TreeAnswer, TreeRequest};
+use serde::{Deserialize, Serialize};
 use tokio::runtime::Handle;
 use xxhash_rust::xxh3::xxh3_64;
 
+use super::history::Checkpoint;
+use super::queue::Rechecks;
+use crate::backup::tree::Tree;
 use crate::bucket::{await_applied, read};
-use crate::databases::{bucket_of, database_of, is_empty};
+use crate::databases::is_empty;
 use crate::exit::{CliError, Exit};
+use crate::import::dataset::Libraries;
 use crate::import::entry::{Entry, Value};
+use crate::import::mapping::Mapping;
 use crate::import::scheduler::Scheduler;
 use crate::import::writer::Outcome;
+use crate::libraries;
 use crate::output::note;
 
 /// No write starts later than this after the claim was confirmed.
@@ -28,11 +37,27 @@ const RETRY_DELAY: Duration = Duration::from_millis(200);
 
 pub type WriteResult = (Key, Result<Outcome, ClientError>);
 
+/// What a later run needs to continue an import.
+#[derive(Clone, Default, Serialize, Deserialize)]
+pub struct ImportState {
+    pub source: Checkpoint,
+    /// The names of the libraries that are deleted if the source lacks them.
+    pub libraries: BTreeSet<String>,
+    /// Whether any run has had `--overwrite`.
+    pub overwrite: bool,
+}
+
 pub struct Target {
-    pub scheduler: Scheduler,
+    scheduler: Scheduler,
     /// The claimed ones.
     pub databases: BTreeSet<u32>,
-    pub may_overwrite: bool,
+    pub state: ImportState,
+    pub rechecks: Rechecks,
+    /// The content of the znodes.
+    saved_state: Bytes,
+    mapping: Mapping,
+    /// `None` if the node does not report them.
+    limits: Option<Limits>,
     runtime: Handle,
     /// The start of the ID of every follower of this source.
     prefix: String,
@@ -45,13 +70,33 @@ pub fn is_temporary(exit: Exit) -> bool {
     matches!(exit, Exit::QuorumNotMet | Exit::OutcomeUnknown | Exit::CannotConnect)
 }
 
+pub fn occupied_error(buckets: &[String]) -> CliError {
+    CliError::Usage(format!(
+        "these buckets already have keys or another import, and were not changed: {}. --follow deletes every key that \
+         the source lacks; to allow that, add --overwrite. To follow only one database, add --database",
+        buckets.join(", ")
+    ))
+}
+
 impl Target {
-    pub fn new(mut scheduler: Scheduler, source: &str, may_overwrite: bool) -> Target {
+    pub fn new(mut scheduler: Scheduler, source: &str, mapping: Mapping, limits: Option<Limits>) -> Target {
         scheduler.options.is_single_attempt = true;
         let prefix = format!("{:08x}-", xxh3_64(source.as_bytes()) as u32);
         let id = format!("{prefix}{:08x}", RandomState::new().hash_one(0) as u32);
-        let (runtime, confirmed, (databases, results)) = (Handle::current(), Instant::now(), Default::default());
-        Target { scheduler, databases, may_overwrite, runtime, prefix, id, confirmed, results }
+        Target {
+            scheduler,
+            databases: BTreeSet::new(),
+            state: ImportState::default(),
+            rechecks: Rechecks::new(),
+            saved_state: Bytes::new(),
+            mapping,
+            limits,
+            runtime: Handle::current(),
+            prefix,
+            id,
+            confirmed: Instant::now(),
+            results: vec![],
+        }
     }
 
     /// Repeats a request for as long as the cluster is unavailable.
@@ -73,42 +118,99 @@ impl Target {
         }
     }
 
-    /// The databases whose importer has an ID with this prefix.
-    fn claimed_by(&self, prefix: &str) -> Result<BTreeSet<u32>, CliError> {
-        let mut buckets: BucketMap = self.request(read)?.1.configured().clone();
-        buckets.retain(|_, bucket| bucket.importer.as_ref().is_some_and(|id| id.0.starts_with(prefix)));
-        Ok(buckets.keys().filter_map(|name| database_of(name.as_bytes())).collect())
+    /// The ID of the follower that has claimed each database's bucket.
+    pub fn importers(&self) -> Result<BTreeMap<u32, String>, CliError> {
+        let (_, buckets) = self.request(read)?;
+        let claims = buckets.configured().iter().filter_map(|(name, bucket)| {
+            Some((self.mapping.database_of(name.as_bytes())?, bucket.importer.clone()?.0))
+        });
+        Ok(claims.collect())
     }
 
-    /// The databases of an earlier follower of this source that did not cut over.
-    pub fn unfinished(&self) -> Result<BTreeSet<u32>, CliError> {
-        self.claimed_by(&self.prefix)
+    pub fn has_same_url(&self, importer: &str) -> bool {
+        importer.starts_with(&self.prefix)
+    }
+
+    pub fn accepts_name(&self, key: &Key) -> bool {
+        self.limits.as_ref().is_none_or(|limits| limits.check_key(key).is_ok())
+    }
+
+    pub fn keys(&self, database: u32) -> Listing<Bytes> {
+        self.scheduler.client.keys(self.mapping.bucket_of(database))
     }
 
     pub fn is_empty(&self, database: u32) -> Result<bool, CliError> {
-        self.request(async |client| is_empty(client, bucket_of(database)).await)
+        self.request(async |client| is_empty(client, self.mapping.bucket_of(database)).await)
+    }
+
+    /// Claims the buckets that are not claimed yet, unless one is in use.
+    pub fn claim_unused(&mut self, databases: &BTreeSet<u32>) -> Result<(), CliError> {
+        for database in databases - &self.databases {
+            if self.importers()?.contains_key(&database) || !self.is_empty(database)? {
+                return Err(occupied_error(&[self.mapping.bucket_of(database)]));
+            }
+            self.claim(&[database].into())?;
+        }
+        Ok(())
     }
 
     pub fn claim(&mut self, databases: &BTreeSet<u32>) -> Result<(), CliError> {
-        let new = databases - &self.databases;
-        for database in &new - &self.unfinished()? {
-            if !self.may_overwrite && (self.claimed_by("")?.contains(&database) || !self.is_empty(database)?) {
-                return Err(CliError::Usage(format!(
-                    "bucket {} already has keys or another import, and was not changed. --follow deletes every key \
-                     that the source lacks; to allow that, add --overwrite",
-                    bucket_of(database)
-                )));
-            }
+        // The state comes first, so that a claim never refers to that of an abandoned import.
+        self.databases.extend(databases);
+        self.saved_state.clear();
+        self.save_state()?;
+        self.set_importer(databases, &self.id)
+    }
+
+    fn state_path(&self, database: u32) -> String {
+        format!("/kv/import-{database}-{:016x}", xxh3_64(self.mapping.bucket_of(database).as_bytes()))
+    }
+
+    /// A missing or unreadable state names no servers, so every key is compared.
+    pub fn load_state(&self, database: u32) -> Result<ImportState, CliError> {
+        let znode = self.request(async |client| Tree { client, sync: true }.get(&self.state_path(database)).await)?;
+        Ok(znode.and_then(|znode| serde_json::from_slice(&znode.data).ok()).unwrap_or_default())
+    }
+
+    pub fn save_state(&mut self) -> Result<(), CliError> {
+        let state = Bytes::from(serde_json::to_vec(&self.state).expect("the state serializes into memory"));
+        if state == self.saved_state {
+            return Ok(());
         }
-        self.set_importer(&new, &self.id)?;
-        self.databases.extend(new);
+        for path in self.databases.iter().map(|database| self.state_path(*database)) {
+            let written = self.request(async |client| {
+                let tree = Tree { client, sync: true };
+                let version = tree.get(&path).await?.map(|znode| znode.stat.version);
+                tree.put(&path, state.clone(), version).await
+            })?;
+            written.ok_or_else(|| CliError::Usage("stopped, because another follower uses the same bucket".into()))?;
+        }
+        self.saved_state = state;
         Ok(())
+    }
+
+    /// Deletes an earlier copy only if the source has listed all its libraries.
+    pub fn store_libraries(&mut self, found: &Libraries) -> Result<(), CliError> {
+        let names = BTreeSet::from_iter(found.loaded.iter().map(|library| library.name.clone()));
+        self.state.libraries.extend(names.iter().cloned());
+        self.save_state()?;
+        let replaced = if found.is_complete() { &self.state.libraries } else { &names };
+        let (mut stored, _) = self.request(libraries::read)?;
+        stored.retain(|library| replaced.contains(&library.name));
+        if stored != found.loaded {
+            self.request(async |client| libraries::store(client, &found.loaded, &stored).await)?;
+        }
+        if found.is_complete() {
+            self.state.libraries = names;
+        }
+        self.save_state()
     }
 
     pub fn confirm_claim(&mut self) -> Result<(), CliError> {
         let began = Instant::now();
-        if let Some(lost) = (&self.databases - &self.claimed_by(&self.id)?).first() {
-            let bucket = bucket_of(*lost);
+        let importers = self.importers()?;
+        if let Some(lost) = self.databases.iter().find(|database| importers.get(database) != Some(&self.id)) {
+            let bucket = self.mapping.bucket_of(*lost);
             return Err(CliError::Usage(format!("stopped, because the importer of bucket {bucket} was changed")));
         }
         self.confirmed = began.max(Instant::now() - CLAIM_CHECK_INTERVAL / 2);
@@ -119,16 +221,21 @@ impl Target {
     pub fn release(&mut self) -> Result<(), CliError> {
         self.confirm_claim()?;
         if self.runtime.block_on(self.scheduler.evictions.finish()).is_some() {
-            return Err(CliError::Usage("the cluster lacks the keys that it has evicted".into()));
+            return Err(CliError::Usage("the cluster may lack keys because of eviction".into()));
         }
-        self.set_importer(&self.databases, "none")
+        self.set_importer(&self.databases, "none")?;
+        for path in self.databases.iter().map(|database| self.state_path(*database)) {
+            // A state without a claim is never read.
+            _ = self.runtime.block_on(self.scheduler.client.tree(TreeRequest::Delete { path, expected: None }));
+        }
+        Ok(())
     }
 
     fn set_importer(&self, databases: &BTreeSet<u32>, id: &str) -> Result<(), CliError> {
         let mut last = None;
         for database in databases {
             let properties = vec![("importer".into(), id.into())];
-            let set = TreeRequest::SetBucket { bucket: bucket_of(*database), properties };
+            let set = TreeRequest::SetBucket { bucket: self.mapping.bucket_of(*database), properties };
             last = Some(self.request(async |client| client.tree(set.clone()).await)?);
         }
         if let Some(TreeAnswer::BucketSet { epoch, .. }) = last {

@@ -20,6 +20,7 @@ pub fn read(server: &mut Server, info: &Info, libraries: &mut Libraries) -> Resu
         if info.libraries().is_some() {
             libraries.fail(&Error::Reply(reason).fatal(&server.address));
         } else if !reason.contains("unknown command") {
+            libraries.is_unknown = true;
             note(format_args!("warning: if the server has function libraries, they are not copied: {reason}"));
         }
         vec![]

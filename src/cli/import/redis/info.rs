@@ -99,6 +99,31 @@ impl Info {
         self.has_keyspace && self.numbered("db").all(|(_, counts)| count(counts) == Some("0"))
     }
 
+    /// Changes with every restart. Some managed services report only the replication ID, which changes more often.
+    pub fn run_id(&self) -> Option<String> {
+        self.id("run_id").or_else(|| self.id("master_replid"))
+    }
+
+    /// The replication ID and offset. Without a backlog, the offset does not count writes.
+    pub fn replication(&self) -> Option<(String, u64)> {
+        let has_backlog = self.get("repl_backlog_active") == Some("1");
+        self.id("master_replid").zip(self.number("master_repl_offset")).filter(|_| has_backlog)
+    }
+
+    /// The replication ID before a promotion or restart, and the first offset of that history that the server lacks.
+    pub fn predecessor(&self) -> Option<(String, u64)> {
+        self.id("master_replid2").zip(self.number("second_repl_offset"))
+    }
+
+    fn id(&self, name: &str) -> Option<String> {
+        self.get(name).filter(|id| id.bytes().any(|digit| digit != b'0')).map(String::from)
+    }
+
+    /// The keys that other nodes of a cluster have migrated here.
+    pub fn received_keys(&self) -> u64 {
+        self.calls(&["restore-asking"])
+    }
+
     pub fn libraries(&self) -> Option<u64> {
         self.number("number_of_libraries")
     }
@@ -150,11 +175,13 @@ impl Info {
     /// Fails if a scan that began at `earlier` may have missed keys.
     pub fn check_since(&self, earlier: &Info) -> Result<(), Error> {
         let differs = |name| self.get(name).zip(earlier.get(name)).is_some_and(|(now, before)| now != before);
+        let was_promoted = self.predecessor().is_some() && differs("master_replid2");
         let flushes = |info: &Info| info.calls(&["flushall", "flushdb", "swapdb"]);
         let evicted = self.evicted_keys().zip(earlier.evicted_keys()).map(|(now, before)| now.saturating_sub(before));
         let (reason, advice) = if let Some(evicted @ 1..) = evicted {
             (format!("it evicted {evicted} of its keys during the import"), make_room())
-        } else if differs("run_id") || differs("role") || self.is_replica() && differs("master_replid") {
+        } else if differs("run_id") || differs("role") || was_promoted || self.is_replica() && differs("master_replid")
+        {
             ("it restarted or failed over during the import".into(), format!("Find the current primary, {AGAIN}"))
         } else if flushes(self) != flushes(earlier) {
             ("a database was flushed or swapped during the import".into(), format!("Stop its writers, {AGAIN}"))

@@ -5,79 +5,96 @@
 
 mod budget;
 mod field_ttls;
-pub mod functions;
+mod functions;
 pub mod info;
+pub mod primaries;
 pub mod reader;
+mod sentinels;
 pub mod server;
+pub mod slots;
 mod stream;
 pub mod topology;
 mod types;
 
+use self::primaries::Primaries;
 use self::reader::{Reader, Scan};
 use self::server::Error;
 use self::topology::Topology;
-use super::dataset::{Emit, Overview, ReadKeys};
+use super::dataset::{Emit, Found, Overview, ReadKeys};
 use crate::exit::CliError;
 
+const UNSERVED: &str =
+    "its node does not serve its slot; see `redis-cli --cluster fix --cluster-search-multiple-owners`";
+
 pub fn open(mut topology: Topology) -> Result<(Overview, ReadKeys), CliError> {
-    let (only, mut readers) = (topology.endpoint.database, topology.connect()?);
-    let mut overview = Overview { is_one_database: only.is_some(), ..Overview::default() };
-    for reader in &mut readers {
-        survey(reader, only, &mut overview).map_err(|error| error.fatal(&reader.server.address))?;
+    let mut primaries = topology.connect()?;
+    primaries.other_databases().try_for_each(|database| topology.mapping.check_unambiguous(database))?;
+    let mut overview = Overview::new(topology.mapping.clone());
+    for primary in &mut primaries.all {
+        primary.run(|reader| survey(reader, &mut overview))?;
     }
+    overview.libraries = primaries.libraries()?;
     let databases = overview.databases.clone();
     let read = move |emit: Emit| {
-        for reader in &mut readers {
+        for index in 0..primaries.all.len() {
             for database in &databases {
-                if !read_database(reader, *database, emit).map_err(|error| error.fatal(&reader.server.address))? {
+                if !read_database(&mut primaries, index, *database, emit)? {
                     return Ok(());
                 }
             }
         }
-        topology.check_unchanged()
+        primaries.check()?;
+        // Within an open slot, a key can move to a node that has already been scanned.
+        for primary in primaries.all.iter().filter(|primary| primary.view.is_some()) {
+            if primary.reader.latest.received_keys() != primary.reader.initial.received_keys() {
+                return Err(primary.fatal(Error::moved()));
+            }
+        }
+        topology.check_unchanged(&mut primaries, true)
     };
     Ok((overview, Box::new(read)))
 }
 
-fn survey(reader: &mut Reader, only: Option<u32>, overview: &mut Overview) -> Result<(), Error> {
+fn survey(reader: &mut Reader, overview: &mut Overview) -> Result<(), Error> {
     let Reader { server, latest: info, .. } = reader;
-    server.select(only.unwrap_or(0))?;
-    overview.databases.extend(info.databases(only).map(|(database, _)| database).chain(only));
+    let only = overview.mapping.only();
+    overview.databases.extend(info.databases(only).map(|(database, _)| database));
     // `INFO` is not in the ACL category `@read`.
     overview.keys += match info.refusal.as_deref().unwrap_or("INFO lists no databases") {
         _ if info.has_keyspace => info.databases(only).map(|(_, keys)| keys).sum(),
-        _ if only.is_some() => server.query::<u64>(redis::cmd("DBSIZE"))?,
-        reason if reason.starts_with("NOAUTH") => return Err(Error::Reply(reason.into())),
+        _ if overview.mapping.database.is_some() => server.query::<u64>(redis::cmd("DBSIZE"))?,
         reason => {
             return Err(Error::Reply(format!("{reason}; without INFO, the URL must name a database, such as /0")));
         }
     };
     overview.servers.push(info.clone());
-    functions::read(server, info, &mut overview.libraries)
+    Ok(())
 }
 
 /// Returns whether `emit` took all keys.
-fn read_database(reader: &mut Reader, database: u32, emit: Emit) -> Result<bool, Error> {
-    reader.server.select(database)?;
+fn read_database(primaries: &mut Primaries, index: usize, database: u32, emit: Emit) -> Result<bool, CliError> {
     // If the server does not report evictions, only a decrease in its keys can show them.
     let count_keys = |reader: &mut Reader| match reader.latest.evicted_keys() {
         Some(_) => Ok(0),
-        None => reader.server.query::<u64>(redis::cmd("DBSIZE")),
+        None => reader.server.select(database).and_then(|()| reader.server.query::<u64>(redis::cmd("DBSIZE"))),
     };
-    let (keys_before, mut scan) = (count_keys(reader)?, Scan::default());
-    while let Some(keys) = reader.scan(&mut scan)? {
-        if !reader.read_keys(keys, emit)? {
+    let keys_before = primaries.all[index].run(count_keys)?;
+    let mut scan = Scan::default();
+    while let Some(names) = primaries.all[index].run(|reader| reader.scan(database, &mut scan))? {
+        let keys = names.into_iter().map(|name| primaries.mapping.key_of(database, name));
+        let (served, unserved): (Vec<_>, Vec<_>) = keys.partition(|key| primaries.all[index].serves(&key.name));
+        if !unserved.into_iter().all(|key| emit(key, Found::Skipped(UNSERVED.into())))
+            || !primaries.read(&served, emit)?
+        {
             return Ok(false);
         }
     }
-    reader.check()?;
-    match keys_before.saturating_sub(count_keys(reader)?) {
+    primaries.all[index].run(Reader::check)?;
+    primaries.all[index].run(|reader| match keys_before.saturating_sub(count_keys(reader)?) {
         0 => Ok(true),
-        lost => Err(Error::Unusable {
-            reason: format!("it lost {lost} of its keys during the import, and may have evicted them"),
-            advice: "Only INFO can tell eviction from expiry: allow it (the ACL rule +info), and run the same \
-                         command again."
-                .into(),
-        }),
-    }
+        lost => Err(Error::unusable(
+            format!("it lost {lost} of its keys during the import, and may have evicted them"),
+            "Only INFO can tell eviction from expiry: allow it (the ACL rule +info), and run the same command again.",
+        )),
+    })
 }

@@ -10,11 +10,11 @@ use redis::cmd;
 use super::budget::{Budget, PAGE_ELEMENTS_MAX, Pager, Size};
 use super::field_ttls;
 use super::info::Info;
-use super::server::{Error, Server, reply};
+use super::server::{Endpoint, Error, Server, reply};
 use super::stream::StreamReader;
 use super::types::{NO_TTL, Page, Type, add_part, command, memory_usage, size};
-use crate::databases::key_of;
-use crate::import::dataset::{Emit, Found};
+use crate::exit::CliError;
+use crate::import::dataset::Found;
 use crate::import::writer::MESSAGE_BYTES_MAX;
 use crate::page_file::{CollectionBuilder, LARGE_BYTES};
 
@@ -26,6 +26,9 @@ const SAMPLES: usize = 10_000;
 const FRAMING_BYTES: usize = 48;
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 const WOULD_EVICT: &str = "reading its elements would make Redis evict keys; raise its maxmemory and import again";
+
+/// Takes the name of a key, and returns whether to continue.
+type Emit<'a> = &'a mut dyn FnMut(Vec<u8>, Found) -> bool;
 
 /// A position in a database.
 #[derive(Default)]
@@ -39,20 +42,37 @@ pub struct Reader {
     /// `None` until the server has been asked.
     pub may_have_field_ttls: Option<bool>,
     /// The server's state before the import.
-    initial: Info,
+    pub initial: Info,
+    /// Its last state that passed [`Reader::check`].
     pub latest: Info,
+    /// Whether to check the server between reading and emitting keys. `latest` is then never older than an emitted key.
+    pub confirms_reads: bool,
     checked: Instant,
     budget: Budget,
 }
 
 impl Reader {
-    pub fn new(server: Server, initial: Info) -> Reader {
-        let (budget, latest) = (Budget::of(&initial), initial.clone());
-        Reader { server, may_have_field_ttls: None, budget, initial, latest, checked: Instant::now() }
+    pub fn open(endpoint: &Endpoint, address: &str) -> Result<Reader, CliError> {
+        let mut server = endpoint.connect(address)?;
+        let info = Info::read(&mut server).map_err(|error| error.fatal(address))?;
+        if let Some(refusal) = info.refusal.as_ref().filter(|refusal| refusal.starts_with("NOAUTH")) {
+            return Err(Error::Reply(refusal.clone()).fatal(address));
+        }
+        server.run_id = info.run_id();
+        Ok(Reader {
+            server,
+            may_have_field_ttls: None,
+            budget: Budget::of(&info),
+            initial: info.clone(),
+            latest: info,
+            confirms_reads: false,
+            checked: Instant::now(),
+        })
     }
 
-    /// The next keys of the selected database. `None` at its end.
-    pub fn scan(&mut self, scan: &mut Scan) -> Result<Option<Vec<Vec<u8>>>, Error> {
+    /// The next keys of a database. `None` at its end.
+    pub fn scan(&mut self, database: u32, scan: &mut Scan) -> Result<Option<Vec<Vec<u8>>>, Error> {
+        self.server.select(database)?;
         if scan.cursor == Some(0) {
             return Ok(None);
         }
@@ -71,9 +91,10 @@ impl Reader {
             let advice = "Fix the cause and run the same command again.".into();
             return Err(Error::Unusable { reason: format!("it no longer answers INFO: {refusal}"), advice });
         }
+        info.check_since(&self.initial)?;
         (self.budget, self.checked) = (Budget::of(&info), Instant::now());
         self.latest = info;
-        self.latest.check_since(&self.initial)
+        Ok(())
     }
 
     /// The budget of the next request. No reply may be outstanding.
@@ -138,7 +159,10 @@ impl Reader {
 
     fn finish(&mut self, mut found: Vec<(Vec<u8>, Found)>, emit: Emit) -> Result<bool, Error> {
         field_ttls::add(self, &mut found)?;
-        Ok(found.into_iter().all(|(key, found)| emit(key_of(self.server.database, key), found)))
+        if self.confirms_reads && !found.is_empty() {
+            self.check()?;
+        }
+        Ok(found.into_iter().all(|(key, found)| emit(key, found)))
     }
 
     fn read_alone(&mut self, key: &[u8]) -> Result<Found, Error> {

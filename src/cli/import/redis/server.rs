@@ -1,5 +1,6 @@
 //! The connection to the Redis server. Nothing here prints the URL, because it may contain a password.
 
+use std::collections::VecDeque;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -10,6 +11,7 @@ use redis::{
     ProtocolVersion, RedisConnectionInfo, RedisError, TlsCertificates, Value,
 };
 
+use super::info::Info;
 use crate::exit::{CliError, Exit};
 use crate::options::path;
 
@@ -19,6 +21,8 @@ const PASSWORD: &str = "REDISCLI_AUTH";
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// The longest silence while a reply is due.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(60);
+/// Replaces both timeouts if another server can answer the same question.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Args, Debug)]
 pub struct TlsOptions {
@@ -34,11 +38,19 @@ pub struct TlsOptions {
 }
 
 pub struct Server {
+    client: redis::Client,
+    timeout: Duration,
     connection: Connection,
+    /// If set, a dropped connection is replaced as long as the same process answers, whose cursors are still valid.
+    pub run_id: Option<String>,
+    /// The requests that a new connection must repeat.
+    unanswered: VecDeque<Vec<u8>>,
+    /// Whether `ASKING` precedes each command. Change it only while no reply is outstanding.
+    pub is_asking: bool,
     /// `host:port`.
     pub address: String,
     /// The selected one.
-    pub database: u32,
+    database: u32,
 }
 
 /// A parsed URL. The primaries behind a Sentinel or in a cluster share its credentials and certificates.
@@ -46,6 +58,7 @@ pub struct Server {
 pub struct Endpoint {
     info: ConnectionInfo,
     certificates: Option<TlsCertificates>,
+    timeout: Duration,
     pub database: Option<u32>,
 }
 
@@ -54,6 +67,8 @@ pub enum Error {
     /// The reply is an error or has an unexpected form. The connection is still usable.
     Reply(String),
     Connection(RedisError),
+    /// The key's slot is migrating, and this node does not have the key.
+    Ask,
     /// The server answers, but importing from it would miss keys or harm it.
     Unusable {
         reason: String,
@@ -112,16 +127,38 @@ impl Endpoint {
             return Err(CliError::Usage("--redis-ca and --redis-cert need a rediss:// URL".into()));
         }
         let certificates = is_tls.then(|| tls.certificates()).transpose()?;
-        Ok(Endpoint { info: info.set_redis_settings(settings.set_db(0)), certificates, database })
+        Ok(Endpoint {
+            info: info.set_redis_settings(settings.set_db(0)),
+            certificates,
+            timeout: REPLY_TIMEOUT,
+            database,
+        })
     }
 
     pub fn address(&self) -> String {
         self.info.addr().to_string()
     }
 
-    pub fn without_credentials(&self) -> Endpoint {
-        let settings = RedisConnectionInfo::default().set_skip_set_lib_name();
-        Endpoint { info: self.info.clone().set_redis_settings(settings), ..self.clone() }
+    pub fn for_probes(&self) -> Endpoint {
+        Endpoint { timeout: PROBE_TIMEOUT, ..self.clone() }
+    }
+
+    /// The password of the environment, for the URL's user and for the default user, and lastly no credentials.
+    pub fn with_other_credentials(&self) -> Vec<Endpoint> {
+        let anonymous = RedisConnectionInfo::default().set_skip_set_lib_name();
+        let given = self.info.redis_settings();
+        let mut all = vec![];
+        if let Some(password) = std::env::var(PASSWORD).ok().filter(|password| !password.is_empty()) {
+            if given.password() != Some(&password) {
+                all.push(given.clone().set_password(&password));
+            }
+            if given.username().is_some() {
+                all.push(anonymous.clone().set_password(&password));
+            }
+        }
+        all.push(anonymous);
+        let endpoint = |settings| Endpoint { info: self.info.clone().set_redis_settings(settings), ..self.clone() };
+        all.into_iter().map(endpoint).collect()
     }
 
     /// An address without a host has that of the URL.
@@ -141,18 +178,27 @@ impl Endpoint {
             None => redis::Client::open(info),
         };
         let client = client.map_err(|error| CliError::Usage(format!("cannot use the certificates: {error}")))?;
-        let connect = || {
-            let connection = client.get_connection_with_timeout(CONNECT_TIMEOUT)?;
-            connection.set_read_timeout(Some(REPLY_TIMEOUT))?;
-            connection.set_write_timeout(Some(REPLY_TIMEOUT))?;
-            Ok(connection)
-        };
-        let connection = connect().map_err(|error| Error::Connection(error).fatal(&address))?;
-        Ok(Server { connection, address, database: 0 })
+        Server::connect(client, self.timeout, &address).map_err(|error| Error::Connection(error).fatal(&address))
     }
 }
 
 impl Server {
+    fn connect(client: redis::Client, timeout: Duration, address: &str) -> Result<Server, RedisError> {
+        let connection = client.get_connection_with_timeout(timeout.min(CONNECT_TIMEOUT))?;
+        connection.set_read_timeout(Some(timeout))?;
+        connection.set_write_timeout(Some(timeout))?;
+        Ok(Server {
+            client,
+            timeout,
+            connection,
+            run_id: None,
+            unanswered: VecDeque::new(),
+            is_asking: false,
+            address: address.into(),
+            database: 0,
+        })
+    }
+
     /// Sends nothing unless the database changes. A proxy may lack `SELECT`, and a user the permission for it.
     pub fn select(&mut self, database: u32) -> Result<(), Error> {
         if database != self.database {
@@ -164,20 +210,53 @@ impl Server {
 
     /// Pipelines commands. Call [`Server::receive`] once for each.
     pub fn send(&mut self, commands: impl IntoIterator<Item = Cmd>) -> Result<(), Error> {
-        let packed: Vec<u8> = commands.into_iter().flat_map(|command| command.get_packed_command()).collect();
+        let mut packed = vec![];
+        for command in commands {
+            let mut request = command.get_packed_command();
+            if self.is_asking {
+                request.splice(..0, redis::cmd("ASKING").get_packed_command());
+            }
+            packed.extend_from_slice(&request);
+            self.unanswered.push_back(request);
+        }
         if packed.is_empty() {
             return Ok(());
         }
-        self.connection.send_packed_command(&packed).map_err(Error::Connection)
+        self.connection.send_packed_command(&packed).or_else(|error| self.reconnect(error))
     }
 
     pub fn receive<T: FromRedisValue>(&mut self) -> Result<T, Error> {
-        match self.connection.recv_response().map_err(Error::Connection)? {
-            Value::ServerError(error) => {
-                Err(Error::Reply(format!("{} {}", error.code(), error.details().unwrap_or(""))))
-            }
+        let reply = match self.next_reply() {
+            Err(Error::Connection(error)) => self.reconnect(error).and_then(|()| self.next_reply()),
+            reply => reply,
+        };
+        self.unanswered.pop_front();
+        match reply? {
+            Value::ServerError(error) => Err(Error::from_reply(error.code(), error.details().unwrap_or(""))),
             reply => T::from_redis_value(reply).map_err(|_| Error::Reply("unexpected reply".into())),
         }
+    }
+
+    fn next_reply(&mut self) -> Result<Value, Error> {
+        if self.is_asking && self.connection.recv_response().map_err(Error::Connection)? != Value::Okay {
+            let advice = "Add the ACL rule +asking, or finish the migration with `redis-cli --cluster fix`.";
+            return Err(Error::unusable("it has keys of a migrating slot, and refuses ASKING", advice));
+        }
+        self.connection.recv_response().map_err(Error::Connection)
+    }
+
+    /// Servers and proxies close idle connections. All requests only read, so repeating them is safe.
+    fn reconnect(&mut self, cause: RedisError) -> Result<(), Error> {
+        if self.run_id.is_none() || cause.is_timeout() {
+            return Err(Error::Connection(cause));
+        }
+        let mut new = Server::connect(self.client.clone(), self.timeout, &self.address).map_err(Error::Connection)?;
+        if Info::read(&mut new)?.run_id() != self.run_id {
+            return Err(Error::Connection(cause));
+        }
+        new.select(self.database).map_err(|_| Error::Connection(cause))?;
+        self.connection = new.connection;
+        self.connection.send_packed_command(&self.unanswered.make_contiguous().concat()).map_err(Error::Connection)
     }
 
     pub fn query<T: FromRedisValue>(&mut self, command: Cmd) -> Result<T, Error> {
@@ -191,6 +270,25 @@ impl Error {
         Error::Unusable { reason: reason.into(), advice: advice.into() }
     }
 
+    pub fn moved() -> Error {
+        Error::unusable(
+            "it failed over or moved slots during the import",
+            "Run the same command again. If this repeats, look for open slots with `redis-cli --cluster check`.",
+        )
+    }
+
+    /// An error about the state of the server says nothing about the key or the command.
+    fn from_reply(code: &str, details: &str) -> Error {
+        match code {
+            "ASK" => Error::Ask,
+            "MOVED" => Error::moved(),
+            "BUSY" | "CLUSTERDOWN" | "LOADING" | "MASTERDOWN" | "TRYAGAIN" => {
+                Error::unusable(format!("{code} {details}"), "Wait until it is ready, and run the same command again.")
+            }
+            _ => Error::Reply(format!("{code} {details}")),
+        }
+    }
+
     /// The error that ends the import.
     pub fn fatal(self, address: &str) -> CliError {
         let (is_denied, is_unreachable, reason) = match self {
@@ -198,6 +296,7 @@ impl Error {
                 let message = format!("Redis at {address}: {reason}\n{advice}");
                 return CliError::Redis { message, exit: Exit::Usage };
             }
+            Error::Ask => return Error::moved().fatal(address),
             Error::Reply(reply) => (reply.starts_with("NOAUTH") || reply.starts_with("NOPERM"), false, reply),
             Error::Connection(error) => {
                 let is_denied = error.kind() == ErrorKind::AuthenticationFailed;

@@ -94,7 +94,9 @@ impl StreamReader<'_> {
             for (text, owner, idle_ms, deliveries) in page {
                 let id = id(text)?;
                 self.bytes += ENTRY_BYTES + owner.len();
-                consumers.entry(owner).or_default().pending.push((id, time_before(idle_ms), deliveries));
+                // An entry that `XNACK` has released has no owner and no idle time, and can be claimed at once.
+                let delivered_ms = if idle_ms < 0 { 0 } else { time_before(idle_ms) };
+                consumers.entry(owner).or_default().pending.push((id, delivered_ms, deliveries));
                 next = id.checked_add(1).filter(|_| length == count);
             }
             pager.record(length, self.bytes - before);

@@ -1,131 +1,167 @@
 //! Finds the servers that have the keys: the one in the URL, a Sentinel's primary, or all primaries of a cluster.
 
-use redis::cmd;
+use std::collections::BTreeMap;
+use std::time::Instant;
 
-use super::info::{Info, item};
+use super::primaries::{FIX_CLUSTER, Primaries, Primary};
 use super::reader::Reader;
-use super::server::{Endpoint, Error, Server, reply};
+use super::sentinels::Sentinels;
+use super::server::{Endpoint, Error};
+use super::slots::View;
 use crate::exit::{CliError, Exit};
+use crate::import::mapping::Mapping;
 
-/// The address and the slots of each primary.
-type Primaries = Vec<(String, String)>;
+const SENTINEL_PASSWORDS: &str =
+    "If a Sentinel and its primary have different passwords, put one in the URL and the other in REDISCLI_AUTH.";
 
 pub struct Topology {
+    /// Has the credentials that the primaries accept.
     pub endpoint: Endpoint,
     /// The name under which a Sentinel monitors the primary.
     pub master: Option<String>,
+    pub mapping: Mapping,
     is_one_shard: bool,
-    /// As of the last [`Topology::connect`]. Empty if the URL names the only server.
-    primaries: Primaries,
+    discovery: Discovery,
+}
+
+/// Whom to ask for the primaries.
+enum Discovery {
+    Url,
+    Sentinels(Box<Sentinels>),
+    /// The addresses of all nodes.
+    Cluster(Vec<String>),
 }
 
 impl Topology {
-    pub fn new(endpoint: Endpoint, master: Option<String>, is_one_shard: bool) -> Topology {
-        Topology { endpoint, master, is_one_shard, primaries: vec![] }
+    pub fn new(endpoint: Endpoint, master: Option<String>, mapping: Mapping, is_one_shard: bool) -> Topology {
+        Topology { endpoint, master, mapping, is_one_shard, discovery: Discovery::Url }
     }
 
-    pub fn connect(&mut self) -> Result<Vec<Reader>, CliError> {
-        let seed;
-        (seed, self.primaries) = self.discover()?;
-        let readers = match &self.primaries[..] {
-            [] => vec![seed],
-            primaries => {
-                primaries.iter().map(|(address, _)| open(&self.endpoint, address)).collect::<Result<_, _>>()?
+    pub fn connect(&mut self) -> Result<Primaries, CliError> {
+        let confirmed = Instant::now();
+        let mut all = match &mut self.discovery {
+            Discovery::Url => self.connect_to_url()?,
+            Discovery::Sentinels(sentinels) => {
+                // While no Sentinel answers, the last known primary is used.
+                _ = sentinels.refresh();
+                vec![Primary { reader: Reader::open(&self.endpoint, &sentinels.primary.address)?, view: None }]
+            }
+            Discovery::Cluster(nodes) => {
+                let nodes = nodes.clone();
+                let probe = self.endpoint.for_probes();
+                let ask = |address: &String| read_assignment(&mut Reader::open(&probe, address)?);
+                let view = nodes.iter().find_map(|node| ask(node).ok()).map_or_else(|| ask(&probe.address()), Ok)?;
+                self.connect_to_cluster(&view)?
             }
         };
-        readers.iter().try_for_each(|it| it.latest.check().map_err(|error| error.fatal(&it.server.address)))?;
-        Ok(readers)
-    }
-
-    pub fn check_unchanged(&self) -> Result<(), CliError> {
-        if self.primaries.is_empty() || self.discover()?.1 == self.primaries {
-            return Ok(());
+        for primary in &mut all {
+            primary.run(|reader| reader.latest.check())?;
+            primary.run(|reader| reader.server.select(self.mapping.only().unwrap_or(0)))?;
         }
-        let changed = Error::unusable("it failed over or moved slots during the import", "Run the same command again.");
-        Err(changed.fatal(&self.endpoint.address()))
+        Ok(Primaries { all, mapping: self.mapping.clone(), confirmed })
     }
 
-    fn discover(&self) -> Result<(Reader, Primaries), CliError> {
-        let address = self.endpoint.address();
-        let mut seed = open(&self.endpoint, &address).or_else(|error| {
-            let mut shards = self.primaries.iter().filter(|(_, slots)| !slots.is_empty());
-            match error.exit() {
-                // A Sentinel often has no password, although its primary has one.
-                Exit::Denied => {
-                    open(&self.endpoint.without_credentials(), &address).ok().filter(|it| it.latest.is_sentinel())
+    /// Fails if other servers have the keys by now. A check that `is_final` also fails if that is unknown.
+    pub fn check_unchanged(&mut self, primaries: &mut Primaries, is_final: bool) -> Result<(), CliError> {
+        let began = Instant::now();
+        if let Discovery::Sentinels(sentinels) = &mut self.discovery {
+            let primary = &primaries.all[0];
+            let before = sentinels.primary.address.clone();
+            match sentinels.refresh() {
+                Ok(()) if sentinels.primary.address != before => return Err(primary.fatal(Error::moved())),
+                Err(error) if is_final && !sentinels.primary.has_all_replicas(&primary.reader.latest) => {
+                    return Err(with_advice(&error, "No Sentinel confirms which server is the primary; start one."));
                 }
-                _ => shards.find_map(|(other, _)| open(&self.endpoint, other).ok()),
-            }
-            .ok_or(error)
-        })?;
-        let primaries = match &seed.latest {
-            info if info.is_sentinel() => self.monitored_primary(info),
-            _ if self.master.is_some() => Err(Error::unusable("it is not a Sentinel", "Omit --redis-master.")),
-            info if info.is_cluster_node() && !self.is_one_shard => cluster_primaries(&mut seed.server),
-            _ => Ok(vec![]),
-        };
-        Ok((seed, primaries.map_err(|error| error.fatal(&address))?))
-    }
-
-    fn monitored_primary(&self, info: &Info) -> Result<Primaries, Error> {
-        let all =
-            Vec::from_iter(info.numbered("master").filter_map(|(_, it)| item(it, "name").zip(item(it, "address"))));
-        match Vec::from_iter(all.iter().filter(|(name, _)| self.master.as_ref().is_none_or(|it| it == name)))[..] {
-            [(_, address)] => Ok(vec![(address.to_string(), String::new())]),
-            _ if all.is_empty() => {
-                Err(Error::unusable("it is a Sentinel that reports no primary", "Allow INFO, or name the primary."))
-            }
-            _ => {
-                let names = Vec::from_iter(all.iter().map(|(name, _)| *name)).join(", ");
-                Err(Error::unusable(format!("it is a Sentinel that monitors {names}"), "Choose with --redis-master."))
+                _ => {}
             }
         }
+        for primary in &mut primaries.all {
+            let Some(before) = &primary.view else { continue };
+            let now = View::read(&mut primary.reader.server).map_err(|error| primary.fatal(error))?;
+            if now.own != before.own || !now.own.owned.is_empty() && now.owners != before.owners {
+                return Err(primary.fatal(Error::moved()));
+            }
+        }
+        primaries.confirmed = began;
+        Ok(())
+    }
+
+    fn connect_to_url(&mut self) -> Result<Vec<Primary>, CliError> {
+        let address = self.endpoint.address();
+        let (endpoint, mut reader) = self.log_in(&address, |reader| reader.latest.is_sentinel())?;
+        if reader.latest.is_sentinel() {
+            let sentinels = Sentinels::new(endpoint, &mut reader, self.master.as_deref())?;
+            (self.endpoint, reader) = self.log_in(&sentinels.primary.address, |_| true)?;
+            self.discovery = Discovery::Sentinels(sentinels.into());
+        } else if self.master.is_some() {
+            return Err(Error::unusable("it is not a Sentinel", "Omit --redis-master.").fatal(&address));
+        } else if reader.latest.is_cluster_node() && !self.is_one_shard {
+            return self.connect_to_cluster(&read_assignment(&mut reader)?);
+        }
+        Ok(vec![Primary { reader, view: None }])
+    }
+
+    /// Uses the credentials of the URL, or the others if the server is one whose credentials `may_differ`.
+    fn log_in(&self, address: &str, may_differ: fn(&Reader) -> bool) -> Result<(Endpoint, Reader), CliError> {
+        let open = |endpoint| Reader::open(&endpoint, address).map(|reader| (endpoint, reader));
+        match open(self.endpoint.clone()) {
+            Err(error) if error.exit() == Exit::Denied => {
+                let mut accepted = self.endpoint.with_other_credentials().into_iter().flat_map(open);
+                accepted.find(|(_, reader)| may_differ(reader)).ok_or_else(|| with_advice(&error, SENTINEL_PASSWORDS))
+            }
+            result => result,
+        }
+    }
+
+    /// Includes the primaries without slots, because a new one has keys before it owns their slot.
+    fn connect_to_cluster(&mut self, first: &View) -> Result<Vec<Primary>, CliError> {
+        if let Discovery::Cluster(nodes) = &mut self.discovery {
+            // If this view is outdated, the next attempt starts with another node.
+            nodes.rotate_left(1);
+        }
+        let mut primaries = BTreeMap::new();
+        for (id, address) in &first.primaries {
+            let has_slots = first.owners.contains_key(id);
+            let mut reader = match Reader::open(&self.endpoint, address) {
+                Err(_) if !has_slots => continue,
+                reader => reader?,
+            };
+            let view = View::read(&mut reader.server).map_err(|error| error.fatal(address))?;
+            let expected = first.owners.get(id).map_or(&[][..], Vec::as_slice);
+            if view.own.owned != expected || has_slots && view.owners != first.owners {
+                let advice = "Wait until `redis-cli --cluster check` passes, and run the same command again.";
+                return Err(Error::unusable("it disagrees with another node about the slots", advice).fatal(address));
+            }
+            if !reader.latest.is_replica() {
+                primaries.insert(id, Primary { reader, view: Some(view) });
+            } else if has_slots {
+                return Err(Error::moved().fatal(address));
+            }
+        }
+        for primary in primaries.values() {
+            let mut migrations = primary.view.iter().flat_map(|view| &view.own.migrating);
+            if let Some((slot, id)) = migrations.find(|(_, id)| !primaries.contains_key(id)) {
+                let reason = format!("it is moving slot {slot} to node {id}, which is down or refuses this user");
+                return Err(primary.fatal(Error::unusable(reason, FIX_CLUSTER)));
+            }
+        }
+        self.discovery = Discovery::Cluster(first.primaries.values().chain(&first.replicas).cloned().collect());
+        let mut primaries = Vec::from_iter(primaries.into_values());
+        primaries.sort_by_key(|primary| primary.reader.server.address.clone());
+        Ok(primaries)
     }
 }
 
-fn open(endpoint: &Endpoint, address: &str) -> Result<Reader, CliError> {
-    let mut server = endpoint.connect(address)?;
-    let info = Info::read(&mut server).map_err(|error| error.fatal(address))?;
-    Ok(Reader::new(server, info))
-}
-
-fn cluster_primaries(server: &mut Server) -> Result<Primaries, Error> {
-    let mut primaries = parse_nodes(
-        &reply(server.query::<String>(cmd("CLUSTER").arg("NODES").take()))?.unwrap_or_default(),
-        &server.address,
-    );
-    primaries.sort();
-    if primaries.is_empty() {
-        return Err(Error::unusable(
-            "it is a node of a Redis Cluster, and CLUSTER NODES lists no primary with slots",
-            "Allow that command, or import each primary with --redis-shard.",
-        ));
+fn read_assignment(Reader { server, .. }: &mut Reader) -> Result<View, CliError> {
+    let view = View::read(server).map_err(|error| error.fatal(&server.address))?;
+    if view.owners.is_empty() {
+        let reason = "it is a node of a Redis Cluster, and CLUSTER NODES lists no primary with slots";
+        let advice = "Name another node, or import only this one with --redis-shard.";
+        return Err(Error::unusable(reason, advice).fatal(&server.address));
     }
-    Ok(primaries)
+    Ok(view)
 }
 
-/// The node that replied keeps the address at which it was reached. A certificate names a host rather than its IP.
-fn parse_nodes(nodes: &str, own_address: &str) -> Primaries {
-    const FIRST_SLOT: usize = 8;
-    let primary = |line: &str| {
-        let fields = Vec::from_iter(line.split(' '));
-        let slots = fields.get(FIRST_SLOT..).filter(|slots| !slots.is_empty())?.join(" ");
-        let (ip, port) = fields[1].split(['@', ',']).next()?.rsplit_once(':')?;
-        let host = fields[1].split(',').nth(1).filter(|name| !name.is_empty()).unwrap_or(ip);
-        Some((if fields[2].contains("myself") { own_address.into() } else { format!("{host}:{port}") }, slots))
-    };
-    nodes.lines().filter_map(primary).collect()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_primaries_of_a_cluster_are_the_nodes_with_slots() {
-        let nodes = "a :1@2 myself,master - 0 0 1 connected 0-9\nb 10.0.0.2:1@2 slave a 0 0 1 connected\n\
-                     c 10.0.0.3:1@2,db3 master - 0 0 2 connected 10 12\nd ::4:1@2,,a=b master - 0 0 3 connected 11\n";
-        let expected = [("db1:1", "0-9"), ("db3:1", "10 12"), ("::4:1", "11")];
-        assert_eq!(parse_nodes(nodes, "db1:1"), expected.map(|(address, slots)| (address.into(), slots.into())));
-    }
+fn with_advice(error: &CliError, advice: &str) -> CliError {
+    CliError::Redis { message: format!("{error}\n{advice}"), exit: error.exit() }
 }
