@@ -345,7 +345,8 @@ async fn write(
             }
             // An older node would store a hash that it cannot verify.
             if version < VERSION_7
-                && matches!(&call.ask, LinkRequest::Access(AccessRequest::Change { change, .. }) if sets_password(change))
+                && let LinkRequest::Access(AccessRequest::Change { change, .. }) = &call.ask
+                && sets_password(change)
             {
                 call.refuse(PASSWORDS_NEED_UPGRADE);
                 continue;
