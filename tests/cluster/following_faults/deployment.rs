@@ -1,5 +1,6 @@
 //! A Redis Cluster of two primaries, or one primary behind a Sentinel. Each has a spare server for failovers.
 
+use std::cell::{RefCell, RefMut};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -31,6 +32,7 @@ pub struct Migration {
 
 struct Server {
     process: Option<Source>,
+    connection: Option<RefCell<Connection>>,
     address: String,
     directory: PathBuf,
     arguments: String,
@@ -69,7 +71,13 @@ impl Server {
         let directory = parent.join(&address);
         fs::create_dir(&directory).unwrap();
         fs::write(directory.join("redis.conf"), "").unwrap();
-        let mut server = Server { process: None, address, directory, arguments: format!("redis.conf {arguments}") };
+        let mut server = Server {
+            process: None,
+            connection: None,
+            address,
+            directory,
+            arguments: format!("redis.conf {arguments}"),
+        };
         server.restart(true).await.map(|()| server)
     }
 
@@ -80,16 +88,17 @@ impl Server {
         }
         let arguments = Vec::from_iter(self.arguments.split_whitespace());
         self.process = Some(Source::start(&self.directory, self.address.clone(), &arguments).await?);
-        until_ok("the server has loaded its file", async || words("PING").exec(&mut self.connect())).await;
+        self.connection = self.process.as_ref().map(|process| connect(&process.url(), 0).into());
+        until_ok("the server has loaded its file", async || words("PING").exec(&mut *self.connection())).await;
         Some(())
     }
 
-    fn connect(&self) -> Connection {
-        connect(&self.process.as_ref().unwrap().url(), 0)
+    fn connection(&self) -> RefMut<'_, Connection> {
+        self.connection.as_ref().unwrap().borrow_mut()
     }
 
     fn query<T: FromRedisValue>(&self, line: &str) -> T {
-        words(line).query(&mut self.connect()).expect(line)
+        words(line).query(&mut *self.connection()).expect(line)
     }
 
     fn run(&self, line: &str) {
@@ -174,13 +183,14 @@ impl Deployment {
 
     /// Uses `ASKING` only if no primary accepts the command without it.
     pub fn write(&self, line: &str) {
-        let is_accepted =
-            |is_asking| self.primaries.iter().any(|server| ask::<()>(&mut server.connect(), is_asking, line).is_ok());
+        let is_accepted = |is_asking| {
+            self.primaries.iter().any(|server| ask::<()>(&mut server.connection(), is_asking, line).is_ok())
+        };
         assert!(is_accepted(false) || is_accepted(true), "{line}");
     }
 
     pub fn contents(&self) -> Contents {
-        self.primaries.iter().flat_map(|server| contents(&mut server.connect(), self.is_cluster())).collect()
+        self.primaries.iter().flat_map(|server| contents(&mut server.connection(), self.is_cluster())).collect()
     }
 
     pub async fn restart(&mut self, shard: usize, keeps_file: bool) {
