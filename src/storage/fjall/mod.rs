@@ -19,6 +19,7 @@
 //! - Writes run at full speed until they stop, and that stall may never end. `throttle.rs` slows them earlier, and
 //!   `compactors.rs` keeps compacting.
 //! - A keyspace's limits are fixed at its creation. `layout.rs` turns them off, and `memtables.rs` has the real ones.
+//! - Recovery replays flushed values again once a compaction has dropped them. `watermark.rs` prevents that.
 //! - An idle keyspace can keep every journal from being deleted: `stragglers.rs`.
 //! - After a power loss a journal may be torn, and after a failed fsync it may show data that is not on the disk.
 //!   `journal.rs` repairs both before fjall reads it.
@@ -70,6 +71,7 @@ mod table_scan;
 mod throttle;
 mod tree_view;
 mod view;
+mod watermark;
 mod workers;
 mod writeback;
 mod zeroing;

@@ -24,7 +24,7 @@ use super::stepwise::compact_in_steps;
 use super::store::Store;
 use super::tree_view::TreeView;
 use super::view::View;
-use super::{major, stragglers};
+use super::{major, stragglers, watermark};
 
 pub(super) const LOG_TARGET: &str = "kv::storage::fjall::squeezing";
 
@@ -132,8 +132,14 @@ impl SpaceReclaimer {
             // The engine reports the failure to the next write.
             drop(stragglers::release_journals(&store));
         }
-        if self.is_pending {
-            return self.compact(written_per_s);
+        let was_pending = self.is_pending;
+        if was_pending {
+            self.compact(written_per_s);
+        }
+        // The engine reports a failure to the next write.
+        drop(watermark::restore(&store));
+        if was_pending {
+            return;
         }
         self.measure();
         let is_short = store.budget.is_short();

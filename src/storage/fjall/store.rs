@@ -17,6 +17,7 @@ use super::space_budget::SpaceBudget;
 use super::throttle::Throttle;
 use super::tree_view::TreeView;
 use super::view::View;
+use super::watermark::{self, Watermarks};
 use crate::{Batch, StorageError};
 
 pub(super) type Keyspaces = [Keyspace; Tree::ALL.len()];
@@ -30,6 +31,7 @@ pub(super) struct Store {
     pub spaces: Arc<Keyspaces>,
     pub memtables: MemtableLimits,
     pub flushers: IdleFlushers,
+    pub watermarks: Watermarks,
     pub throttle: Throttle,
     pub read_stats: ReadStats,
     pub budget: Arc<SpaceBudget>,
@@ -59,6 +61,7 @@ impl Store {
             spaces: Arc::new(spaces),
             memtables: MemtableLimits::new(memory),
             flushers: IdleFlushers::default(),
+            watermarks: Watermarks::default(),
             throttle: Throttle::default(),
             read_stats: ReadStats::new(),
             budget,
@@ -132,7 +135,9 @@ impl Writer<'_> {
     pub fn commit(&self, changes: impl Iterator<Item = (Tree, Bytes, Option<Bytes>)>) -> Result<(), StorageError> {
         let (store, mut is_changed) = (self.store, [false; Tree::ALL.len()]);
         let (mut batch, view) = (store.database.batch(), store.view.load());
+        let mut ends_with_removal = [false; Tree::ALL.len()];
         changes.for_each(|(tree, key, value)| {
+            ends_with_removal[tree as usize] = value.is_none();
             is_changed[tree as usize] = true;
             view.tree(tree).note_write(&key, store.memtables.typical_bytes);
             match value {
@@ -140,6 +145,11 @@ impl Writer<'_> {
                 None => batch.remove(store.space(tree), key),
             }
         });
+        for tree in Tree::ALL {
+            if ends_with_removal[tree as usize] && watermark::follows_removals(view.tree(tree)) {
+                batch.insert(store.space(tree), Bytes::from_static(watermark::KEY), Bytes::new());
+            }
+        }
         batch.commit().map_err(|error| store.write_failed(error))?;
         let is_rotated = |tree: Tree| is_changed[tree as usize] && view.tree(tree).lacks_memtable(store.space(tree));
         let rotated = Tree::ALL.map(is_rotated);
@@ -156,6 +166,7 @@ impl Writer<'_> {
         let (store, space) = (self.store, self.store.space(tree));
         let rotate = || space.rotate_memtable().map_err(|error| store.write_failed(error));
         store.flushers.seal(space, tree, rotate)?;
+        store.watermarks.on_flush(tree, store.view.load().tree(tree).memtables[0].get_highest_seqno());
         store.memtables.on_flush(&store.view.load(), tree);
         self.publish(Tree::ALL.map(|other| other == tree), None);
         Ok(())

@@ -16,6 +16,7 @@ use lsm_tree::{InternalValue, Memtable, Result, Table};
 use super::key_filter::KeyFilter;
 use super::table_reader::{ReadMode, TableReader, would_block};
 use super::table_scan::{SliceRange, TableScan};
+use super::watermark;
 use crate::{KeyRange, ScanPage};
 
 /// A page ends after this many tombstones and replaced versions.
@@ -181,7 +182,7 @@ impl TreeView {
         for entry in self.entries(range, seqno) {
             let InternalValue { key, value } = entry?;
             let is_replaced = last.as_ref() == Some(&key.user_key);
-            match is_replaced || key.is_tombstone() {
+            match is_replaced || key.is_tombstone() || *key.user_key == *watermark::KEY {
                 true => skipped += 1,
                 false => {
                     bytes += key.user_key.len() + value.len();

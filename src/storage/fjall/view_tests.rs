@@ -93,7 +93,10 @@ fn steps_reclaim_garbage_and_leave_other_tables_alone() {
     let lsm = &engine.store.space(Tree::Objects).tree;
     lsm.major_compact(table_bytes, SeqNo::MAX).unwrap();
     let (bytes, first_new_table) = (lsm.disk_space(), lsm.next_table_id());
-    write(&engine, Space::Objects, 0..2000, None);
+    // Only a large keyspace is compacted in steps, and no watermark follows its removals.
+    for key in 0..2000u32 {
+        engine.store.space(Tree::Objects).remove(key.to_be_bytes()).unwrap();
+    }
     flush(&engine, Tree::Objects);
     until("the steps end", || stepwise::compact_in_steps(&engine.store, &pacer, Tree::Objects, table_bytes));
     assert!(lsm.disk_space() < bytes * 6 / 10, "{} of {bytes} bytes are left", lsm.disk_space());
