@@ -102,6 +102,14 @@ pub struct ScanPage {
     pub next: Option<Bytes>,
 }
 
+/// The result of [`Engine::prefetch`].
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Prefetched {
+    Value(Option<Bytes>),
+    /// The value, or one that is stored next to it, is too large to be read ahead of its use.
+    TooLarge,
+}
+
 /// What an engine holds in memory, and how far its background work is behind.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct EngineUsage {
@@ -128,7 +136,7 @@ pub struct EngineUsage {
 /// Range scans over an engine or a snapshot. They may block on the disk.
 pub trait Ranges: Send + Sync {
     /// Returns up to `limit` entries whose keys start with `prefix` and are greater than `after`, in order and from one
-    /// snapshot. The size of values is not limited, so the caller must bound memory with `limit`.
+    /// snapshot. The size of values is not limited, so use `scan_page` wherever they may be large.
     fn scan(
         &self,
         space: Space,
@@ -137,8 +145,8 @@ pub trait Ranges: Send + Sync {
         limit: usize,
     ) -> Result<Vec<(Bytes, Bytes)>, StorageError>;
 
-    /// Like [`Ranges::scan`], but also limits the removed entries that it passes, which cost as much as others until a
-    /// compaction drops them. A page may therefore be short or empty before the end of the range.
+    /// Like [`Ranges::scan`], but an engine that reads from a disk also limits the bytes, and the removed entries that
+    /// it passes. A page may therefore be short or empty before the end of the range.
     #[doc(hidden)]
     fn scan_page(
         &self,
@@ -226,6 +234,14 @@ pub trait Engine: Ranges + 'static {
     #[doc(hidden)]
     fn try_get(&self, space: Space, key: &[u8]) -> Option<Option<Bytes>> {
         if self.has_slow_reads() { None } else { self.get(space, key).ok() }
+    }
+
+    /// Like [`Engine::get`] or, unless it `may_wait`, [`Engine::try_get`]. It needs little memory whatever the size of
+    /// the value, so many calls can run at once.
+    #[doc(hidden)]
+    fn prefetch(&self, space: Space, key: &[u8], may_wait: bool) -> Option<Prefetched> {
+        let found = if may_wait { self.get(space, key).ok() } else { self.try_get(space, key) };
+        found.map(Prefetched::Value)
     }
 
     /// Whether recent reads have needed the disk. An event loop should then leave scans to other threads.

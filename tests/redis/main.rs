@@ -90,6 +90,7 @@ mod histories;
 mod isolation;
 mod job_queues;
 mod large;
+mod large_values;
 mod leader_zone;
 mod limits;
 mod max_bytes;

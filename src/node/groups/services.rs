@@ -116,12 +116,13 @@ impl Services {
             let prefix = Key::new(bucket.clone(), "").stored(Partition(partition as u16));
             let mut after = Some(prefix.clone());
             while let Some(from) = after.take() {
-                let records = self.engine.scan(Space::Objects, &prefix, Some(&from), SCAN_STEP);
-                for (stored, record) in records.map_err(|error| error.to_string())? {
+                let page = self.engine.scan_page(Space::Objects, &prefix, Some(&from), SCAN_STEP);
+                let page = page.map_err(|error| error.to_string())?;
+                after = page.next;
+                for (stored, record) in page.entries {
                     if !Record::decode(&record).is_ok_and(|record| record.object.is_deleted(now_ms)) {
                         return Ok(Some(Key::new(bucket.clone(), stored.slice(prefix.len()..))));
                     }
-                    after = Some(stored);
                 }
             }
         }

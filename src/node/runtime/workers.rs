@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kv_core::allowance;
-use kv_storage::{Engine, Space};
+use kv_storage::{Engine, Prefetched, Space};
 use tokio::sync::Semaphore;
 use tokio::task::{JoinError, JoinHandle};
 
@@ -106,6 +106,23 @@ impl Workers {
         async move {
             match workers.poll(|| engine.upgrade()?.try_get(space, &key)).await {
                 None => workers.read(move || engine.upgrade()?.get(space, &key).ok()).await,
+                found => found,
+            }
+        }
+    }
+
+    /// Like [`Workers::get`], for [`Engine::prefetch`].
+    pub fn prefetch(
+        &self,
+        engine: &Arc<dyn Engine>,
+        space: Space,
+        key: Bytes,
+    ) -> impl Future<Output = Option<Prefetched>> + use<> {
+        let workers = self.clone();
+        let engine = Arc::downgrade(engine);
+        async move {
+            match workers.poll(|| engine.upgrade()?.prefetch(space, &key, false)).await {
+                None => workers.read(move || engine.upgrade()?.prefetch(space, &key, true)).await,
                 found => found,
             }
         }

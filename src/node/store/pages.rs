@@ -132,12 +132,12 @@ impl PageStore {
         let slot = |stored: &Bytes| Some(u64::from_be_bytes(*stored.strip_prefix(&prefix[..])?.first_chunk()?));
         let StagedWrites(staged) = self.staged(&prefix);
         let mut slots = Vec::from_iter(staged.iter().flat_map(|(_, pages)| pages.iter().map(|(slot, _)| *slot)));
-        let mut after: Option<Bytes> = None;
-        while let Ok(pages) = self.engine.scan(Space::Meta, &prefix, after.as_deref(), SCAN_STEP)
-            && let Some((last, _)) = pages.last()
+        let mut next = Some(Bytes::new());
+        while let Some(after) = next
+            && let Ok(page) = self.engine.scan_page(Space::Meta, &prefix, Some(&after), SCAN_STEP)
         {
-            slots.extend(pages.iter().filter_map(|(stored, _)| slot(stored)));
-            after = Some(last.clone());
+            slots.extend(page.entries.iter().filter_map(|(stored, _)| slot(stored)));
+            next = page.next;
         }
         slots
     }

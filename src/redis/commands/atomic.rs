@@ -23,6 +23,8 @@ use crate::store::{ScanCursor, bucket_of};
 
 /// Makes one `SCAN` of a sparse database return promptly.
 const SCAN_PAGES_MAX: usize = 1024;
+/// A listing reads the values too, so `SCAN` and `RANDOMKEY` look for no more keys after this much.
+const SCANNED_BYTES_MAX: usize = 16 << 20;
 
 pub type AtomicFunction = fn(&mut Arguments, &mut Database) -> CommandResult;
 
@@ -101,23 +103,23 @@ impl Database<'_> {
         result
     }
 
-    /// Calls `visit` with some readable keys that match. Returns how many it tried, and where to continue.
+    /// Calls `visit` with some readable keys that match. Returns what it has read, and where to continue.
     fn list(
         &mut self,
         from: &Cursor,
         prefix: &[u8],
         pattern: &Pattern,
         mut visit: impl FnMut(Bytes, StoredRecord),
-    ) -> CommandResult<(usize, Option<Cursor>)> {
+    ) -> CommandResult<(Scanned, Option<Cursor>)> {
         let (found, next) = self.access(|transaction| transaction.list(from, prefix))?;
-        let tried = found.len();
+        let scanned = Scanned { keys: found.len(), bytes: found.iter().map(|(_, record)| record.value.len()).sum() };
         for (name, record) in found {
             allowance::spend(pattern.cost(&name) / BYTES_PER_WORK_UNIT)?;
             if self.could(Need::Key(Right::Read, &self.settings.bucket, &name)) && pattern.matches(&name) {
                 visit(name, record);
             }
         }
-        Ok((tried, next))
+        Ok((scanned, next))
     }
 
     /// The prefixes of all matching keys that the user may read. They are disjoint.
@@ -134,6 +136,12 @@ impl Database<'_> {
         self.settings.limits.check_prefix(&self.settings.bucket, pattern.prefix())?;
         self.require(Need::Listing(&self.settings.bucket, pattern.prefix())).map(|()| pattern)
     }
+}
+
+/// What one step of a listing has read, including the keys that do not match.
+struct Scanned {
+    keys: usize,
+    bytes: usize,
 }
 
 /// Whether LRU eviction does not count the command as a use of its keys.
@@ -219,15 +227,18 @@ pub fn scan(arguments: &mut Arguments, database: &mut Database) -> CommandResult
     let (pattern, mut names, mut tried) = (database.pattern(&pattern)?, vec![], 0);
     let after = database.transaction.cursors.get(&start.to_number().to_be_bytes());
     let mut next = Some(Cursor { partition: start.partition, after });
+    let mut bytes = 0;
     for _ in 0..SCAN_PAGES_MAX {
-        let Some(cursor) = next.take_if(|_| tried < count as usize) else { break };
-        let page = database.list(&cursor, pattern.prefix(), &pattern, |name, record| {
+        let Some(cursor) = next.take_if(|_| tried < count as usize && bytes < SCANNED_BYTES_MAX) else { break };
+        let scanned;
+        (scanned, next) = database.list(&cursor, pattern.prefix(), &pattern, |name, record| {
             let found = record.root().and_then(|root| collection::kind_of(root)).map_or("string", Kind::name);
             if type_name.as_ref().is_none_or(|wanted| wanted.eq_ignore_ascii_case(found.as_bytes())) {
                 names.push(Reply::Bulk(name));
             }
         })?;
-        (tried, next) = (tried + page.0, page.1);
+        tried += scanned.keys;
+        bytes += scanned.bytes;
     }
     let number = next.as_ref().map_or(0, |next| ScanCursor::of(next).to_number());
     if let Some(name) = next.and_then(|next| next.after) {
@@ -257,12 +268,15 @@ pub fn randomkey(_: &mut Arguments, database: &mut Database) -> CommandResult {
     let partition = Partition((database.transaction.random() % u64::from(database.settings.partitions)) as u16);
     for prefix in database.prefixes(&pattern) {
         let mut found = vec![];
+        let mut bytes = 0;
         // The second pass wraps around.
         for mut next in [Some(Cursor { partition, after: None }), Some(Cursor::START)] {
-            while let Some(cursor) =
-                next.filter(|next| found.is_empty() || next.after.is_some() && found.len() < CANDIDATES)
-            {
-                (_, next) = database.list(&cursor, &prefix, &pattern, |name, _| found.push(name))?;
+            while let Some(cursor) = next.filter(|next| {
+                found.is_empty() || next.after.is_some() && found.len() < CANDIDATES && bytes < SCANNED_BYTES_MAX
+            }) {
+                let scanned;
+                (scanned, next) = database.list(&cursor, &prefix, &pattern, |name, _| found.push(name))?;
+                bytes += scanned.bytes;
             }
         }
         names.append(&mut found);

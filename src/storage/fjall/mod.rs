@@ -54,7 +54,9 @@ mod manifest;
 mod memtables;
 mod migration;
 mod numbered;
+mod outline;
 mod pacing;
+mod prefetch;
 mod preload;
 mod read_stats;
 mod reclaim;
@@ -99,7 +101,7 @@ use self::syncs::Syncs;
 use self::table_reader::ReadMode;
 use self::view::{Reader, View};
 use self::workers::{WORKERS, with_low_priority};
-use super::{Batch, Engine, EngineUsage, Ranges, ScanPage, Space, StorageError, disk};
+use super::{Batch, Engine, EngineUsage, Prefetched, Ranges, ScanPage, Space, StorageError, disk};
 use crate::file_lock::LockedFile;
 
 /// The engine's name in configuration and in the data directory.
@@ -227,6 +229,10 @@ impl Engine for FjallEngine {
             None => self.store.read_stats.on_disk_read(),
         }
         found
+    }
+
+    fn prefetch(&self, space: Space, key: &[u8], may_wait: bool) -> Option<Prefetched> {
+        prefetch::read(&self.store, space, key, may_wait)
     }
 
     fn apply(&self, mut batch: Batch) -> Result<(), StorageError> {

@@ -7,25 +7,43 @@ use std::borrow::Cow;
 use std::fs::File;
 use std::io;
 use std::ops::Deref;
+use std::os::unix::fs::FileExt;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU32};
 use std::sync::{Arc, OnceLock};
 
-use ::fjall::{AbstractTree, Keyspace, SeqNo};
-use lsm_tree::table::block::BlockType;
+use ::fjall::{AbstractTree, Keyspace, SeqNo, Slice};
+use lsm_tree::coding::Decode;
+use lsm_tree::table::block::{BlockType, Header};
 use lsm_tree::table::filter::block::FilterBlock;
 use lsm_tree::table::{Block, BlockHandle, DataBlock, IndexBlock};
 use lsm_tree::{CompressionType, DescriptorTable, Error, GlobalTableId, InternalValue, Result, Table};
 
+use super::outline;
+
 const ADMISSION_INTERVAL: u32 = 8;
 /// A larger block has little besides one large record, which the caller caches itself.
 const ADMITTED_BYTES_MAX: usize = 8 << 10;
+/// Only a data block that ends with a large value exceeds this size.
+pub(super) const LARGE_BLOCK_BYTES: usize = 256 << 10;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum ReadMode {
     Blocking,
+    /// Blocks, and keeps the data out of the block cache.
+    Scan,
     /// Fails with [`would_block`] unless the blocks are in memory.
     NonBlocking,
+    /// Fails with [`io::ErrorKind::FileTooLarge`] instead of decoding a large data block.
+    Prefetch {
+        may_wait: bool,
+    },
+}
+
+impl ReadMode {
+    pub fn may_wait(self) -> bool {
+        matches!(self, ReadMode::Blocking | ReadMode::Scan | ReadMode::Prefetch { may_wait: true })
+    }
 }
 
 /// Whether a block that is read enters the block cache.
@@ -103,11 +121,13 @@ impl TableReader {
         }
         let index = self.index_after(key, SeqNo::MAX, mode)?;
         let Some(handle) = index.and_then(|index| search(&index, key, SeqNo::MAX)) else { return Ok(None) };
-        let admission = match mode {
-            ReadMode::Blocking => Admission::Always,
-            ReadMode::NonBlocking => Admission::Sampled { bytes_max: ADMITTED_BYTES_MAX },
+        let admission = match mode.may_wait() {
+            true if mode == ReadMode::Scan => Admission::Never,
+            true => Admission::Always,
+            false => Admission::Sampled { bytes_max: ADMITTED_BYTES_MAX },
         };
-        Ok(self.data_block(handle, mode, admission)?.point_read(key, SeqNo::MAX))
+        let block = self.data_block(handle, mode, admission)?;
+        Ok(block.point_read(key, SeqNo::MAX).map(|entry| detach(entry, &block)))
     }
 
     /// The part of the index that lists the first block to end after this version of the key.
@@ -120,7 +140,20 @@ impl TableReader {
         if self.regions.index.is_some() { search(&top, key, seqno).map(load).transpose() } else { Ok(Some(top)) }
     }
 
-    pub fn data_block(&self, handle: BlockHandle, mode: ReadMode, admission: Admission) -> Result<DataBlock> {
+    pub fn block_or_outline(&self, handle: BlockHandle, admission: Admission) -> Result<DataBlock> {
+        if let Some(outline) = self.cache.get_block(self.id, outline::offset(handle)) {
+            return Ok(DataBlock::new(outline));
+        }
+        let block = self.data_block(handle, ReadMode::Scan, admission)?;
+        if block.inner.size() <= LARGE_BLOCK_BYTES {
+            return Ok(block);
+        }
+        let outline = outline::of(&block)?;
+        self.cache.insert_block(self.id, outline::offset(handle), outline.clone());
+        Ok(DataBlock::new(outline))
+    }
+
+    fn data_block(&self, handle: BlockHandle, mode: ReadMode, admission: Admission) -> Result<DataBlock> {
         self.load_with(handle, BlockType::Data, mode, admission).map(DataBlock::new)
     }
 
@@ -174,8 +207,11 @@ impl TableReader {
         };
         let file = self.file(mode)?;
         let block = match mode {
-            ReadMode::Blocking => Block::from_file(&file, handle, compression)?,
-            ReadMode::NonBlocking => {
+            ReadMode::Prefetch { may_wait } if kind == BlockType::Data => {
+                Block::from_reader(&mut &read_small_block(&file, handle, may_wait)?[..], compression)?
+            }
+            _ if mode.may_wait() => Block::from_file(&file, handle, compression)?,
+            _ => {
                 Block::from_reader(&mut &read_from_page_cache(&file, handle).ok_or_else(would_block)?[..], compression)?
             }
         };
@@ -185,21 +221,21 @@ impl TableReader {
     /// Scans and blocking reads share fjall's descriptor. Event loops get one without readahead, which the kernel would
     /// start whenever a missing page follows a cached one. Fjall caches it as that of a blob file: KV has none.
     fn file(&self, mode: ReadMode) -> io::Result<Arc<File>> {
-        let cached = self.files.as_ref().and_then(|files| match mode {
-            ReadMode::Blocking => files.access_for_table(&self.id),
-            ReadMode::NonBlocking => files.access_for_blob_file(&self.id),
+        let cached = self.files.as_ref().and_then(|files| match mode.may_wait() {
+            true => files.access_for_table(&self.id),
+            false => files.access_for_blob_file(&self.id),
         });
         if let Some(file) = cached {
             return Ok(file);
         }
         let file = Arc::new(File::open(&*self.path)?);
         #[cfg(target_os = "linux")]
-        if mode == ReadMode::NonBlocking {
+        if !mode.may_wait() {
             let _ = rustix::fs::fadvise(&*file, 0, None, rustix::fs::Advice::Random);
         }
-        self.files.iter().for_each(|files| match mode {
-            ReadMode::Blocking => files.insert_for_table(self.id, file.clone()),
-            ReadMode::NonBlocking => files.insert_for_blob_file(self.id, file.clone()),
+        self.files.iter().for_each(|files| match mode.may_wait() {
+            true => files.insert_for_table(self.id, file.clone()),
+            false => files.insert_for_blob_file(self.id, file.clone()),
         });
         Ok(file)
     }
@@ -209,6 +245,34 @@ impl Drop for TableReader {
     fn drop(&mut self) {
         self.files.iter().for_each(|files| files.remove_for_blob_file(&self.id));
     }
+}
+
+/// Copies a small value out of a large block. As a slice, it would keep all of that in memory.
+fn detach(mut entry: InternalValue, block: &DataBlock) -> InternalValue {
+    if block.inner.size() > LARGE_BLOCK_BYTES.max(2 * entry.value.len()) {
+        entry.value = Slice::new(&entry.value);
+    }
+    entry
+}
+
+/// Returns the stored form of a block, unless it is large. If it `may_wait`, a large one still enters the page cache.
+fn read_small_block(file: &File, handle: BlockHandle, may_wait: bool) -> Result<Vec<u8>> {
+    let size = handle.size() as usize;
+    let mut bytes = vec![];
+    if may_wait {
+        for start in (0..size).step_by(LARGE_BLOCK_BYTES) {
+            bytes.resize(LARGE_BLOCK_BYTES.min(size - start), 0);
+            file.read_exact_at(&mut bytes, *handle.offset() + start as u64)?;
+        }
+    } else if size <= LARGE_BLOCK_BYTES {
+        bytes = read_from_page_cache(file, handle).ok_or_else(would_block)?;
+    }
+    if size > LARGE_BLOCK_BYTES
+        || Header::decode_from(&mut &bytes[..])?.uncompressed_length as usize > LARGE_BLOCK_BYTES
+    {
+        return Err(Error::Io(io::ErrorKind::FileTooLarge.into()));
+    }
+    Ok(bytes)
 }
 
 /// The first block that ends after this version of the key. With `SeqNo::MAX`, it has the key's newest version, if any.

@@ -12,7 +12,7 @@ use lsm_tree::table::data_block::Iter as BlockIter;
 use lsm_tree::table::{BlockHandle, DataBlock, IndexBlock, KeyedBlockHandle};
 use lsm_tree::{InternalValue, Result};
 
-use super::table_reader::{Admission, ReadMode, TableReader};
+use super::table_reader::{Admission, LARGE_BLOCK_BYTES, ReadMode, TableReader};
 
 pub(super) type SliceRange = (Bound<Slice>, Bound<Slice>);
 
@@ -24,7 +24,7 @@ self_cell::self_cell!(
     }
 );
 
-/// Yields keys in order, and the versions of a key from the newest.
+/// Yields keys in order, and the versions of a key from the newest. Large values are [omitted](super::outline).
 pub(super) struct TableScan<'a> {
     table: &'a TableReader,
     range: SliceRange,
@@ -60,9 +60,10 @@ impl TableScan<'_> {
             }
             let Some(handle) = self.next_handle()? else { return Ok(None) };
             let is_first = self.block.is_none();
-            let admission = if is_first { Admission::Sampled { bytes_max: usize::MAX } } else { Admission::Never };
+            let admission =
+                if is_first { Admission::Sampled { bytes_max: LARGE_BLOCK_BYTES } } else { Admission::Never };
             let at = BlockHandle::new(handle.offset(), handle.size());
-            self.block = Some(BlockCursor::new(self.table.data_block(at, ReadMode::Blocking, admission)?, |block| {
+            self.block = Some(BlockCursor::new(self.table.block_or_outline(at, admission)?, |block| {
                 let mut entries = block.iter();
                 match &self.range.0 {
                     Bound::Included(start) if is_first => _ = entries.seek(start),

@@ -11,12 +11,12 @@ use ::fjall::{AbstractTree, Keyspace, SeqNo, Slice};
 use bytes::Bytes;
 use lsm_tree::merge::Merger;
 use lsm_tree::table::filter::standard_bloom::Builder as BloomFilter;
-use lsm_tree::{InternalValue, Memtable, Result, Table};
+use lsm_tree::{Error, InternalValue, Memtable, Result, Table};
 
 use super::key_filter::KeyFilter;
 use super::table_reader::{ReadMode, TableReader, would_block};
 use super::table_scan::{SliceRange, TableScan};
-use super::watermark;
+use super::{outline, watermark};
 use crate::{KeyRange, ScanPage};
 
 /// A page ends after this many tombstones and replaced versions.
@@ -147,7 +147,7 @@ impl TreeView {
     /// Ignores the batches from `seqno` on.
     pub fn get(&self, key: &[u8], seqno: SeqNo, mode: ReadMode) -> Result<Option<Bytes>> {
         let newest = match &self.fallback {
-            Some(_) if mode == ReadMode::NonBlocking => return Err(would_block()),
+            Some(_) if !mode.may_wait() => return Err(would_block()),
             Some(read) => {
                 read(&(Bound::Included(key.into()), Bound::Included(key.into())), seqno).next().transpose()?
             }
@@ -180,12 +180,19 @@ impl TreeView {
     pub fn page(&self, range: &KeyRange, seqno: SeqNo, limit: usize, bytes_max: usize) -> Result<ScanPage> {
         let (mut entries, mut bytes, mut skipped, mut last) = (vec![], 0, 0, None::<Slice>);
         for entry in self.entries(range, seqno) {
-            let InternalValue { key, value } = entry?;
+            let entry = entry?;
+            let omitted_bytes = outline::omitted_bytes(&entry);
+            let InternalValue { key, mut value } = entry;
             let is_replaced = last.as_ref() == Some(&key.user_key);
+            // A replaced value takes as long to read as a current one.
+            bytes += omitted_bytes.unwrap_or(value.len());
             match is_replaced || key.is_tombstone() || *key.user_key == *watermark::KEY {
                 true => skipped += 1,
                 false => {
-                    bytes += key.user_key.len() + value.len();
+                    if omitted_bytes.is_some() {
+                        value = self.find(&key.user_key, seqno, ReadMode::Scan)?.ok_or(Error::Unrecoverable)?.value;
+                    }
+                    bytes += key.user_key.len();
                     entries.push((key.user_key.clone().into(), value.into()));
                 }
             }

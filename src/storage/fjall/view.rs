@@ -16,6 +16,9 @@ use super::table_reader::ReadMode;
 use super::tree_view::TreeView;
 use crate::{ScanPage, Space, key_range};
 
+/// The default of [`Reader::bytes_max`].
+const PAGE_BYTES_DEFAULT: usize = 1 << 20;
+
 pub(super) struct View {
     /// In the order of [`Tree::ALL`].
     pub trees: [Arc<TreeView>; Tree::ALL.len()],
@@ -30,7 +33,7 @@ impl View {
     }
 
     pub fn newest(&self) -> Reader<'_> {
-        Reader { view: self, seqno: self.seqno.load(Ordering::Acquire), bytes_max: usize::MAX }
+        Reader { view: self, seqno: self.seqno.load(Ordering::Acquire), bytes_max: PAGE_BYTES_DEFAULT }
     }
 
     /// A copy for reading only, in which `tree` is empty.

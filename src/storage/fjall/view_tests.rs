@@ -159,3 +159,32 @@ fn the_first_block_of_a_repeated_scan_is_cached() {
     (0..20).for_each(|_| assert_eq!(engine.scan(Space::Objects, b"", None, 5).unwrap().len(), 5));
     assert_eq!(engine.usage().block_cache_bytes / 100_000, 1);
 }
+
+#[test]
+fn large_values_end_a_page_and_are_not_prefetched() {
+    let dir = tempfile::tempdir().unwrap();
+    let engine = open_separated(dir.path(), 64 * MIB);
+    let mut incompressible = vec![0; MIB as usize];
+    StdRng::seed_from_u64(1).fill(&mut incompressible[..]);
+    write(&engine, Space::Objects, [0, 3], Some(b"small"));
+    write(&engine, Space::Objects, [1], Some(&vec![0; MIB as usize]));
+    write(&engine, Space::Objects, [2], Some(&incompressible));
+    flush(&engine, Tree::Objects);
+
+    let prefetched = [1u32, 2, 3].map(|key| engine.prefetch(Space::Objects, &key.to_be_bytes(), true).unwrap());
+    assert_eq!(prefetched, [Prefetched::TooLarge, Prefetched::TooLarge, Prefetched::Value(Some("small".into()))]);
+    let page = engine.scan_page(Space::Objects, b"", None, 100).unwrap();
+    assert_eq!(page.entries.len(), 2);
+    let small = engine.get(Space::Objects, &0u32.to_be_bytes()).unwrap().unwrap();
+    assert!(small.is_unique(), "a small value keeps the block of the large one");
+
+    let snapshot = engine.snapshot().unwrap();
+    write(&engine, Space::Objects, [1], Some(&incompressible));
+    write(&engine, Space::Objects, [2], None);
+    flush(&engine, Tree::Objects);
+    let values = |source: &dyn Ranges| {
+        Vec::from_iter(source.scan(Space::Objects, b"", None, 100).unwrap().into_iter().map(|(_, value)| value))
+    };
+    assert!(values(&*snapshot) == [&small[..], &vec![0; MIB as usize], &incompressible, &small]);
+    assert!(values(&engine) == [&small[..], &incompressible, &small]);
+}

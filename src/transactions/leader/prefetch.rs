@@ -1,14 +1,13 @@
 //! Reads the declared keys of waiting requests in parallel while reads need the disk.
 //!
 //! The executor runs one request at a time, so its own reads cannot overlap. These reads only fill the cache, and the
-//! requests keep their order.
+//! requests keep their order. Large values are left to the executor.
 
-use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::future::{FutureExt, LocalBoxFuture, join_all};
 use futures_util::stream::FuturesOrdered;
 use kv_node::runtime::workers::READERS;
-use kv_storage::Space;
+use kv_storage::{Prefetched, Space};
 
 use super::Requester;
 use crate::raft::Replica;
@@ -39,14 +38,14 @@ impl Prefetcher {
                 let (term, layers, stored) = (self.term, replica.machine.layers.clone(), area.key(&key));
                 let checkpoints = layers.lock().checkpoints();
                 // The executor repeats a read that has failed, and handles the error.
-                let cache = move |value: Option<Option<Bytes>>| {
-                    if let Some(value) = value {
+                let cache = move |value: Option<Prefetched>| {
+                    if let Some(Prefetched::Value(value)) = value {
                         layers.lock().cache_prefetched(term, checkpoints, &key, &value.unwrap_or_default());
                     }
                 };
                 let has_room = self.reads + reads.len() < READERS;
-                match has_room.then(|| engine.try_get(Space::Meta, &stored)).flatten() {
-                    None => reads.push(workers.get(engine, Space::Meta, stored.into()).map(cache)),
+                match has_room.then(|| engine.prefetch(Space::Meta, &stored, false)).flatten() {
+                    None => reads.push(workers.prefetch(engine, Space::Meta, stored.into()).map(cache)),
                     found => cache(found),
                 }
             }

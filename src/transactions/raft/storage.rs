@@ -17,7 +17,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use crate::host::{Host, lock};
 use crate::message::decode;
-use crate::state::{Checkpointed, Pairs};
+use crate::state::{Checkpointed, Pairs, SCAN_BYTES_MAX};
 
 const PREFIX: &[u8] = b"groups/";
 /// Followed by a group's ID. It is apart from the rest, so that the groups on a disk can be listed.
@@ -180,13 +180,15 @@ impl Storage {
             let collect = move || {
                 let (mut batch, mut bytes) = (Batch::default(), 0);
                 while let Some(after) = next.take_if(|_| batch.changes.len() < REMOVALS_MAX) {
-                    let Ok(pairs) = engine.scan(Space::Meta, &prefix, Some(&after), SCAN_STEP) else {
+                    let Ok(page) = engine.scan_page(Space::Meta, &prefix, Some(&after), SCAN_STEP) else {
                         next = skip_unreadable(&*engine, &prefix, &after);
                         continue;
                     };
-                    for (key, value) in pairs.iter().filter(|(key, _)| end.as_ref().is_none_or(|end| key < end)) {
+                    let is_in_range = |key: &Bytes| end.as_ref().is_none_or(|end| key < end);
+                    next = page.next.filter(is_in_range);
+                    for (key, value) in page.entries.iter().filter(|(key, _)| is_in_range(key)) {
                         bytes += key.len() + value.len();
-                        batch.remove(Space::Meta, next.insert(Bytes::copy_from_slice(key)).clone());
+                        batch.remove(Space::Meta, Bytes::copy_from_slice(key));
                     }
                 }
                 (batch, bytes, next)
@@ -236,25 +238,30 @@ impl<R: std::ops::Deref<Target: Ranges>> Area<R> {
     }
 
     /// The entries that follow `after`, up to the one that reaches `bytes_max`.
-    pub fn chunk(&self, after: &[u8], mut bytes_max: usize) -> PageResult<Pairs> {
-        let (mut pairs, mut next) = (vec![], Some(Bytes::from(self.key(after))));
-        while next.is_some() && bytes_max > 0 {
-            let page = self.ranges.scan_bytes(Space::Meta, &self.prefix, next.as_deref(), (usize::MAX, bytes_max));
+    pub fn chunk(&self, after: &[u8], bytes_max: usize) -> PageResult<Pairs> {
+        self.read(b"", after, usize::MAX, bytes_max)
+    }
+
+    /// See [`Checkpointed::scan`].
+    pub fn pairs(&self, prefix: &[u8], after: &[u8], limit: usize) -> PageResult<Pairs> {
+        self.read(prefix, after, limit, SCAN_BYTES_MAX)
+    }
+
+    fn read(&self, prefix: &[u8], after: &[u8], limit: usize, mut bytes_max: usize) -> PageResult<Pairs> {
+        let prefix = self.key(prefix);
+        let mut pairs = vec![];
+        let mut next = Some(Bytes::from(self.key(after)));
+        while next.is_some() && pairs.len() < limit && bytes_max > 0 {
+            let page = self.ranges.scan_bytes(Space::Meta, &prefix, next.as_deref(), (limit - pairs.len(), bytes_max));
             let page = page.map_err(|error| PageError::Unreadable(error.to_string()))?;
             next = page.next;
             pairs.extend(page.entries.into_iter().map(|(mut key, value)| {
-                bytes_max = bytes_max.saturating_sub(key.len() + value.len());
                 key.advance(self.prefix.len());
+                bytes_max = bytes_max.saturating_sub(key.len() + value.len());
                 (key, value)
             }));
         }
         Ok(pairs)
-    }
-
-    pub fn pairs(&self, prefix: &[u8], after: &[u8], limit: usize) -> PageResult<Pairs> {
-        let pairs = self.ranges.scan(Space::Meta, &self.key(prefix), Some(&self.key(after)), limit);
-        let pairs = pairs.map_err(|error| PageError::Unreadable(error.to_string()))?;
-        Ok(pairs.into_iter().map(|(key, value)| (key.slice(self.prefix.len()..), value)).collect())
     }
 }
 

@@ -26,8 +26,10 @@ use super::strings;
 
 /// An entry's share of a hash table.
 const ENTRY_OVERHEAD_BYTES: usize = 96;
-/// Entries per scan. Each may have a value of the maximum size.
+/// Entries per scan.
 const SCAN_STEP: usize = 32;
+/// A scan ends with the entry at which its keys and values reach this size.
+pub const SCAN_BYTES_MAX: usize = 4 << 20;
 /// The work units of a lookup in the storage engine, and of adding a key to an index.
 const ENGINE_COST: usize = 256;
 const INDEX_COST: usize = 16;
@@ -42,7 +44,8 @@ pub trait Checkpointed: Send + Sync {
     /// A wait for the disk exceeds any [`allowance`].
     fn get(&self, key: &[u8]) -> PageResult<Option<Bytes>>;
 
-    /// Up to `limit` entries whose keys start with `prefix` and are greater than `after`, in order.
+    /// Up to `limit` entries whose keys start with `prefix` and are greater than `after`, in order. There are fewer
+    /// only at the end of the range, or if they reach [`SCAN_BYTES_MAX`].
     fn scan(&self, prefix: &[u8], after: &[u8], limit: usize) -> PageResult<Pairs>;
 
     /// Whether scans may wait for the disk, and so must not run on an event loop.
@@ -88,6 +91,16 @@ impl Layer {
         let keys = keys.take_while(|key| key.starts_with(prefix));
         Ok(keys.filter_map(|key| Some((key.clone(), self.values.get(key)?.clone()))).take(SCAN_STEP).collect())
     }
+}
+
+/// The key at which a scan has reached one of its limits. `None` if it has reached the end of its range instead.
+fn end_of(page: &Pairs) -> Option<&Bytes> {
+    let mut bytes = 0;
+    let full = page.iter().find(|(key, value)| {
+        bytes += key.len() + value.len();
+        bytes >= SCAN_BYTES_MAX
+    });
+    full.or(page.get(SCAN_STEP - 1)).map(|(key, _)| key)
 }
 
 /// What only the leader has.
@@ -240,7 +253,7 @@ impl Layers {
             pages.push(layer.scan(prefix, after)?);
         }
         allowance::spend(pages.iter().flatten().map(|(_, value)| value.len() / BYTES_PER_WORK_UNIT).sum())?;
-        let end = pages.iter().filter_map(|page| page.get(SCAN_STEP - 1)).map(|(key, _)| key).min().cloned();
+        let end = pages.iter().filter_map(end_of).min().cloned();
         let mut merged = BTreeMap::new();
         merged.extend(pages.into_iter().flatten().filter(|(key, _)| end.as_ref().is_none_or(|end| key <= end)));
         Ok((merged.into_iter().filter(|(_, value)| !value.is_empty()).collect(), end))

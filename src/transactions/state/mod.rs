@@ -28,7 +28,7 @@ mod waiters;
 pub use batch::{Batch, Header};
 pub use events::EventFilter;
 pub use executor::{Executor, Finished, Job, Requester, read_committed};
-pub use layers::{Checkpointed, Layers, Pairs, SharedLayers, describe_damage};
+pub use layers::{Checkpointed, Layers, Pairs, SCAN_BYTES_MAX, SharedLayers, describe_damage};
 pub use record::{Record, StoredRecord, Value};
 pub use request::{Attempt, Language, Mode, Outcome, Request};
 pub use time::{SKEW_MS_MAX, Stopwatch};

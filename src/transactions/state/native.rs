@@ -16,6 +16,7 @@ use kv_wire::list::{ListPage, ListRequest, Listed};
 use serde::{Deserialize, Serialize};
 
 use super::keys;
+use super::layers::SCAN_BYTES_MAX;
 use super::record::{Record, StoredRecord, Value};
 use super::request::{Attempt, Language, Request};
 use super::strings::{self, Strings};
@@ -239,15 +240,17 @@ fn list(request: &ListRequest, transaction: &mut Transaction) -> Result<ListPage
     let start = request.cursor.as_ref().map_or(Ok(Cursor::START), |cursor| Cursor::decode(cursor, partitions));
     let start = start.map_err(|bad| Failure::Invalid(bad.to_string()))?;
     let (partition, mut next, mut keys, mut bytes) = (start.partition, Some(start), vec![], 0);
+    let mut read_bytes = 0;
     'page: while let Some(cursor) = next.take_if(|next| next.partition == partition) {
         let found;
         (found, next) = transaction.list(&cursor, &request.prefix)?;
         for (name, record) in found {
+            read_bytes += record.value.len();
             bytes += size_of::<Listed>() + name.len() + if request.values { record.value.len() } else { 0 };
             let context = request.values.then(|| context_of(group, record.version).encode(&transaction.key(&name)));
             let values = Vec::from_iter(request.values.then(|| record.into_value()));
             keys.push(Listed { name: name.clone(), values, context });
-            if keys.len() >= request.keys_max as usize || bytes >= PAGE_BYTES_MAX {
+            if keys.len() >= request.keys_max as usize || bytes >= PAGE_BYTES_MAX || read_bytes >= SCAN_BYTES_MAX {
                 next = Some(Cursor { partition, after: Some(name) });
                 break 'page;
             }

@@ -1,13 +1,13 @@
 //! Reads one page of a key listing.
 //!
-//! The engine limits a scan by entry count, not by size, so a page is read in steps that are sized from the average
-//! record so far. The steps form a consistent snapshot: only this replica writes these keys, and the cache supplies the
-//! durable record of any key with a write in flight.
+//! A page is read in steps that are sized from the average record so far, so that little is read in vain. The steps
+//! form a consistent snapshot: only this replica writes these keys, and the cache supplies the durable record of any
+//! key with a write in flight.
 
 use bytes::Bytes;
 use kv_core::listing::{PAGE_BYTES_MAX, PAGE_KEYS_MAX, outline};
 use kv_core::version::{Object, Record};
-use kv_storage::Space;
+use kv_storage::{ScanPage, Space};
 use kv_wire::list::{Scan, Scanned, ScannedKey};
 use kv_wire::message::{self, ReplicaError};
 
@@ -24,8 +24,8 @@ pub(super) fn read_page(records: &RecordStore, scan: &Scan) -> Result<Scanned, R
     let mut after = scan.after.as_ref().map(|after| scan.stored(after));
     loop {
         let step = page.step();
-        let found = records.engine().scan(Space::Objects, &prefix, after.as_deref(), step).map_err(unreadable)?;
-        let until = found.last().filter(|_| found.len() == step).map(|(key, _)| key.clone());
+        let ScanPage { entries: found, next: until } =
+            records.engine().scan_page(Space::Objects, &prefix, after.as_deref(), step).map_err(unreadable)?;
         let durable = records.cache().durable_among(found, &prefix, after.as_deref(), until.as_deref());
         for (key, record) in durable {
             if page.is_full() {

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use kv_core::listing::PAGE_KEYS_MAX;
 use kv_core::version::Record;
-use kv_storage::Space;
+use kv_storage::{ScanPage, Space};
 use kv_wire::list::{Scan, Scanned};
 use kv_wire::message::ReplicaError;
 
@@ -53,9 +53,8 @@ pub(super) fn read_page(records: &mut RecordStore, scan: &Scan) -> Result<Scanne
             None => {
                 let limit = page.fitting(step);
                 step = (2 * step).min(STEP_MAX);
-                let found =
-                    records.engine().scan(Space::Objects, &prefix, after.as_deref(), limit).map_err(unreadable)?;
-                let until = found.last().filter(|_| found.len() == limit).map(|(key, _)| key.clone());
+                let ScanPage { entries: found, next: until } =
+                    records.engine().scan_page(Space::Objects, &prefix, after.as_deref(), limit).map_err(unreadable)?;
                 (records.cache().durable_among(found, &prefix, after.as_deref(), until.as_deref()), until)
             }
         };

@@ -11,7 +11,7 @@ use kv_core::hint;
 use kv_core::id::{Partition, StoreId};
 use kv_core::listing::{PAGE_BYTES_MAX, PAGE_KEYS_MAX};
 use kv_core::reap::ReapQuestion;
-use kv_storage::{Engine, Space, StorageError};
+use kv_storage::{Engine, Prefetched, Space, StorageError};
 use kv_wire::message::ToReplica;
 use kv_wire::peer::{PeerMessage, PeerRequest, RepairRequest};
 
@@ -24,7 +24,7 @@ use crate::runtime::workers::Workers;
 
 /// The threads that share a list of keys.
 const THREADS: usize = 8;
-/// A thread reads no further key after this much.
+/// A thread reads no further key after this much, or after a large record.
 const LOOKUP_BYTES_MAX: usize = 4 << 20;
 
 pub(super) enum Prefetch {
@@ -126,7 +126,8 @@ impl Prefetch {
         match self {
             Prefetch::Keys(keys) => {
                 for key in keys {
-                    bytes += engine.get(Space::Objects, &key)?.map_or(0, |record| record.len());
+                    let Some(Prefetched::Value(record)) = engine.prefetch(Space::Objects, &key, true) else { break };
+                    bytes += record.map_or(0, |record| record.len());
                     if bytes >= LOOKUP_BYTES_MAX {
                         break;
                     }

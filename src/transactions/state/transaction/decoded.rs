@@ -42,6 +42,12 @@ impl DecodedKeys {
         self.keys.clear();
         self.bytes = 0;
     }
+
+    /// Whether the oldest key must make room for another. A script can alternate between two keys of any size.
+    fn is_full(&self, bytes_max: usize) -> bool {
+        let sizes = self.keys.iter().filter_map(|key| key.stored.as_ref()).map(|stored| stored.value.len());
+        self.keys.len() == KEYS_MAX || self.keys.len() > 1 && sizes.sum::<usize>() > bytes_max
+    }
 }
 
 impl Transaction {
@@ -76,7 +82,7 @@ impl Transaction {
             self.decoded.keys[index..].rotate_left(1);
             return Ok(self.decoded.keys.last_mut().expect("the key was found"));
         }
-        if self.decoded.keys.len() == KEYS_MAX {
+        while self.decoded.is_full(self.settings.bytes_max / 2) {
             let oldest = self.decoded.keys.remove(0);
             self.encode(oldest)?;
         }

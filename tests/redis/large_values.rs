@@ -1,0 +1,50 @@
+//! Commands that pass many large values hold only a few of them at a time.
+#![cfg(target_os = "linux")]
+
+use std::fs;
+use std::time::Duration;
+
+use crate::servers::Nodes;
+use crate::wait::until;
+
+#[tokio::test]
+async fn scans_of_a_transactional_bucket_need_less_memory_than_its_values() {
+    const KEYS: u64 = 32;
+    const VALUE_MIB: u64 = 6;
+    let mut nodes = Nodes::prepare(1, "");
+    for (path, old, new) in [
+        (nodes.cluster.config(1), "[storage]", "[storage]\nmemory_bytes = 134217728"),
+        (nodes.cluster.path("cluster.toml"), "partitions = 16", "partitions = 1\nbuckets.default.transactions = true"),
+    ] {
+        fs::write(&path, fs::read_to_string(&path).unwrap().replace(old, new)).unwrap();
+    }
+    nodes.run_all().await;
+    let mut redis = nodes.connect(1).await;
+    let names = Vec::from_iter((0..KEYS).map(|key| format!("key{key:02}")));
+    let value_bytes = VALUE_MIB << 20;
+    for name in &names {
+        redis.expect(&format!("SETRANGE {name} {} x", value_bytes - 1), &value_bytes.to_string()).await;
+    }
+    // The allocator of a new process has no freed memory to reuse.
+    nodes.cluster.stop(1).await;
+    nodes.run_all().await;
+    let mut redis = nodes.connect(1).await;
+    redis.expect("DBSIZE", &KEYS.to_string()).await;
+
+    // A compaction would add its own memory.
+    until("the node is idle", async || {
+        let ticks = nodes.cpu_ticks(1);
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        (nodes.cpu_ticks(1) - ticks < 10).then_some(())
+    })
+    .await;
+    fs::write(format!("/proc/{}/clear_refs", nodes.cluster.pid(1)), "5").expect("the peak can be reset");
+    let before = nodes.peak_memory_mib(1);
+    redis.expect("KEYS *", &format!("[{}]", names.join(", "))).await;
+    assert!(redis.ask("RANDOMKEY").await.contains("key"));
+    let page = redis.ask("SCAN 0 COUNT 1000").await;
+    redis.expect(&format!("EXISTS {}", names.join(" ")), &KEYS.to_string()).await;
+    let added = nodes.peak_memory_mib(1) - before;
+    assert!(added < KEYS * VALUE_MIB * 2 / 3, "{added} MiB more than {before} MiB");
+    assert!(page.contains("key00") && !page.contains("key31"), "{page}");
+}
