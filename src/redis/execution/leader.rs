@@ -129,10 +129,8 @@ impl StepRun<'_> {
             let mut calls = steps.filter_map(|(kind, _, strings)| Forwarded::decode(kind, strings).ok());
             calls.try_for_each(|one| check_in_full_bucket(&one)).map_err(|error| aborted(&error))?;
         }
-        for (name, token) in watched {
-            if !self.database.access(|transaction| transaction.is_unchanged(&name, token))? {
-                return Err(Reply::NullArray);
-            }
+        if !self.database.access(|transaction| transaction.are_unchanged(&watched))? {
+            return Err(Reply::NullArray);
         }
         let limit = out.len() + self.database.settings.bytes_max;
         strings::put(out, b"");

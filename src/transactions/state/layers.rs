@@ -33,6 +33,8 @@ pub const SCAN_BYTES_MAX: usize = 4 << 20;
 /// The work units of a lookup in the storage engine, and of adding a key to an index.
 const ENGINE_COST: usize = 256;
 const INDEX_COST: usize = 16;
+/// For lookups of a number in a hash table.
+const LOOKUPS_PER_WORK_UNIT: usize = 4;
 
 /// A `WATCH` of an absent key fails once more keys than this have been created.
 const CREATED_MAX: usize = 1 << 18;
@@ -259,13 +261,16 @@ impl Layers {
         Ok((merged.into_iter().filter(|(_, value)| !value.is_empty()).collect(), end))
     }
 
-    /// Whether a name with this hash may be among the last `count` that were created.
-    pub(super) fn may_have_created(&self, hash: u64, count: u64) -> PageResult<bool> {
+    /// Whether any of the names may have been created lately. `counts` maps the hash of each to the number of the
+    /// latest creations that concern it.
+    pub(super) fn may_have_created(&self, counts: &HashMap<u64, u64>) -> PageResult<bool> {
+        let count = counts.values().copied().max().unwrap_or(0);
         if count > (self.created.len() + self.speculation.created.len()) as u64 {
             return Ok(true);
         }
-        allowance::spend(count as usize / BYTES_PER_WORK_UNIT)?;
-        Ok(self.created.iter().chain(&self.speculation.created).rev().take(count as usize).any(|other| *other == hash))
+        allowance::spend(count as usize / LOOKUPS_PER_WORK_UNIT)?;
+        let newest_first = self.created.iter().chain(&self.speculation.created).rev();
+        Ok((0..count).zip(newest_first).any(|(age, hash)| counts.get(hash).is_some_and(|count| age < *count)))
     }
 
     /// Writes to the open layer, and returns what [`Layers::undo`] needs.

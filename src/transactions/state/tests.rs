@@ -269,3 +269,31 @@ fn a_batch_applies_only_in_its_term_and_on_its_predecessor() {
     let attempts = [(1, &second), (2, &first), (1, &first), (1, &first), (1, &second)];
     assert_eq!(attempts.map(|(term, batch)| follower.lock().apply(term, batch)), [false, false, true, false, true]);
 }
+
+#[test]
+fn watched_missing_keys_share_one_pass_over_the_created_keys() {
+    const KEYS: usize = 2000;
+    let mut transaction = Transaction::new(settings(), layers(&Disk::default()), 0);
+    let write = |transaction: &mut Transaction, name: &str, exists: bool| {
+        transaction.begin();
+        transaction.set(&name.to_owned().into(), exists.then(|| Record::string("v".into(), None, None))).unwrap();
+        transaction.commit().unwrap();
+    };
+    let watch = |transaction: &mut Transaction, name: String| {
+        let name = Bytes::from(name);
+        (name.clone(), transaction.watch(&name).unwrap())
+    };
+    let mut watched = Vec::from_iter((0..KEYS).map(|key| watch(&mut transaction, format!("missing{key}"))));
+    for key in 0..10 * KEYS {
+        write(&mut transaction, &key.to_string(), true);
+    }
+    let before_creation = watch(&mut transaction, "brief".into());
+    write(&mut transaction, "brief", true);
+    write(&mut transaction, "brief", false);
+    watched.push(watch(&mut transaction, "brief".into()));
+    write(&mut transaction, "later", true);
+
+    assert_eq!(allowance::within(400 * KEYS, || transaction.are_unchanged(&watched)), Some(Ok(true)));
+    watched[KEYS] = before_creation;
+    assert_eq!(transaction.are_unchanged(&watched), Ok(false));
+}

@@ -382,13 +382,20 @@ impl Transaction {
     }
 
     /// Call it before the transaction writes.
-    pub fn is_unchanged(&mut self, name: &Bytes, since: WatchToken) -> Result<bool, Abort> {
-        Ok(match (since, self.watch(name)?) {
-            (WatchToken::Absent { creations: then }, WatchToken::Absent { creations: now }) => {
-                !self.layers.lock().may_have_created(xxh3_64(name), now.wrapping_sub(then))?
+    pub fn are_unchanged(&mut self, watched: &[(Bytes, WatchToken)]) -> Result<bool, Abort> {
+        // A key that is still absent may have existed meanwhile. One pass over the creations checks all such keys.
+        let mut absent = HashMap::default();
+        for (name, since) in watched {
+            match (*since, self.watch(name)?) {
+                (then, now) if then == now => {}
+                (WatchToken::Absent { creations: then }, WatchToken::Absent { creations: now }) => {
+                    let count = absent.entry(xxh3_64(name)).or_default();
+                    *count = now.wrapping_sub(then).max(*count);
+                }
+                _ => return Ok(false),
             }
-            (then, now) => then == now,
-        })
+        }
+        Ok(absent.is_empty() || !self.layers.lock().may_have_created(&absent)?)
     }
 
     /// Queues a message for the commit, and returns its position among the request's messages.
