@@ -18,14 +18,14 @@ async fn add(nodes: &mut Nodes, count: usize) {
     cli(nodes, "cluster commit --yes");
 }
 
-async fn until_voting(nodes: &Nodes, voters: [u32; 3]) {
+async fn until_voting<const COUNT: usize>(nodes: &Nodes, voters: [u32; COUNT]) {
     let client = nodes.cluster.patient_client().await;
     cli(nodes, "cluster watch");
-    until("three nodes vote", async || (roles(&cluster(&client, 1).await?).0 == voters).then_some(())).await;
+    until("these nodes vote", async || (roles(&cluster(&client, 1).await?).0 == voters).then_some(())).await;
 }
 
 #[tokio::test]
-async fn a_cluster_gets_three_voters_whenever_it_grows_to_three_nodes() {
+async fn a_cluster_has_three_voters_with_three_nodes_and_one_with_fewer() {
     let mut nodes = Nodes::start(1, "").await;
     add(&mut nodes, 2).await;
     until_voting(&nodes, [1, 2, 3]).await;
@@ -34,6 +34,9 @@ async fn a_cluster_gets_three_voters_whenever_it_grows_to_three_nodes() {
         cli(&nodes, &format!("cluster {command}"));
     }
     nodes.cluster.ends(3).await;
+    until_voting(&nodes, [1]).await;
+    cli(&nodes, "cluster voters 2");
+    until_voting(&nodes, [2]).await;
     add(&mut nodes, 1).await;
     until_voting(&nodes, [1, 2, 4]).await;
 

@@ -34,7 +34,7 @@ Examples:
 #[derive(Args, Debug)]
 #[command(after_help = AFTER_HELP)]
 pub struct Voters {
-    /// IDs of 3 or 5 nodes that are up
+    /// IDs of 3 or 5 nodes that are up, or of one if fewer than three nodes have partitions
     #[arg(required = true, value_name = "NODE")]
     nodes: Vec<u32>,
 }
@@ -55,6 +55,8 @@ impl Voters {
         client.tree(TreeRequest::Set { path: CLUSTER.into(), data, expected: Some(stored.stat.version) }).await?;
         if output.is_json() {
             output.json(&json!({ "voters": voters }));
+        } else if let [voter] = voters[..] {
+            output.line(format_args!("node {voter} becomes the only voter"));
         } else {
             output.line(format_args!("the voters become nodes {}", list(&voters)));
         }
@@ -62,13 +64,16 @@ impl Voters {
     }
 }
 
-/// Waits for the promotions that follow a rebalance, and warns if the coordination service still tolerates no failure.
+/// Waits for the change of voters after a rebalance, and warns if the coordination service still tolerates no failure.
 pub async fn await_promotions(client: &Client) {
     let began = Instant::now();
     while let Ok(Inspection::Cluster(report)) = client.inspect_any(Inspect::Cluster).await {
         let up = report.members.iter().filter(|member| member.up);
         let point = of_coordination(report.service.as_ref(), &up.clone().map(|member| member.node).collect());
-        let is_changing = matches!(&report.service, Some(ServiceReport::Nookeeper(service)) if service.changing);
+        let is_changing = match &report.service {
+            Some(ServiceReport::Nookeeper(service)) => service.changing || service.voters.len().is_multiple_of(2),
+            _ => false,
+        };
         let may_promote = up.filter(|member| member.standing == Standing::Owner).count() >= VOTERS_MIN;
         if !(is_changing || point.is_some() && may_promote) || began.elapsed() >= PROMOTION_TIMEOUT {
             return point.into_iter().for_each(|point| note(format_args!("warning: {}", point.advise("").summary)));
@@ -81,8 +86,13 @@ fn check(voters: &[NodeId], report: &ClusterReport) -> Result<(), String> {
     if !matches!(report.service, Some(ServiceReport::Nookeeper(_))) {
         return Err("this cluster uses an external coordination service".into());
     }
-    if ![3, 5].contains(&voters.len()) {
-        return Err("name 3 or 5 different nodes".into());
+    // A larger cluster would promote two more voters at once.
+    let is_small = report.members.iter().filter(|member| member.standing == Standing::Owner).count() < VOTERS_MIN;
+    match voters.len() {
+        3 | 5 => {}
+        1 if is_small => {}
+        _ if is_small => return Err("name 1, 3 or 5 different nodes".into()),
+        _ => return Err("name 3 or 5 different nodes".into()),
     }
     voters.iter().try_for_each(|node| match report.members.iter().find(|member| member.node == *node) {
         None => Err(format!("node {node} is not a cluster member")),

@@ -95,4 +95,4 @@ pub use records::{
 pub use register::{Admitted, Joiner, acknowledge, register};
 pub use stored::{StoredError, decode_membership, encode_membership};
 pub use view::{Staged, View};
-pub use voters::{VOTERS_MIN, promote_voters, promoted_voters};
+pub use voters::{VOTERS_MIN, adjust_voters, adjusted_voters};

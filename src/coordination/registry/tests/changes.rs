@@ -418,6 +418,22 @@ async fn removed_store_is_lost_once_its_node_has_a_new_one() {
 }
 
 #[tokio::test]
+async fn an_even_number_of_voters_becomes_odd() {
+    let mut nodes = Nodes::new(4).await;
+    let adjusted = async |nodes: &Nodes, voters: &[u32]| {
+        let mut view = nodes.view().await;
+        view.cluster.voters = voters.iter().copied().map(n).collect();
+        adjusted_voters(&view, false).map(|voters| Vec::from_iter(voters.iter().map(|node| node.0)))
+    };
+    assert_eq!(adjusted(&nodes, &[1, 2, 3]).await, None);
+    assert_eq!(adjusted(&nodes, &[1, 3, 5]).await, Some(vec![1, 2, 3]), "node 5 has left");
+    assert_eq!(adjusted(&nodes, &[1, 2, 3, 4, 5]).await, Some(vec![1, 2, 3]));
+    nodes.kill(2).await;
+    assert_eq!(adjusted(&nodes, &[1, 2, 3, 4, 5]).await, Some(vec![1, 3, 4]));
+    assert_eq!(adjusted(&nodes, &[1, 3, 5]).await, None, "node 2 may return");
+}
+
+#[tokio::test]
 async fn leaving_voter_is_replaced() {
     let nodes = Nodes::new(4).await;
     nodes.commit(&[Action::Replace { node: n(2), by: n(4) }]).await.unwrap();

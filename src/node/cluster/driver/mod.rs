@@ -8,7 +8,7 @@
 //! A delay before each write batches the acknowledgements and reports of many nodes into one new ring. The delay is
 //! short if transfers are waiting for that ring, and longer while nodes have other partitions to copy.
 //!
-//! Between rebalances, the driver of a voter adds voters until there are three. Other nodes leave that to it, because a
+//! Between rebalances, the driver of a voter adjusts the number of voters. Other nodes leave that to it, because a
 //! node that has joined lacks the cluster file, in which an operator may have chosen a single voter.
 
 #[cfg(test)]
@@ -22,7 +22,7 @@ use kv_config::{CoordinationConfig, CoordinationKind};
 use kv_coordination::SharedSession;
 use kv_coordination::api::Session;
 use kv_coordination::registry::change::{self, Driven, Settings};
-use kv_coordination::registry::{View, promote_voters, promoted_voters};
+use kv_coordination::registry::{View, adjust_voters, adjusted_voters};
 use kv_core::id::StoreId;
 use kv_core::ring::change::WINDOW_DEFAULT;
 use tokio::sync::watch;
@@ -46,9 +46,8 @@ pub struct Driver(watch::Sender<Option<Arc<View>>>);
 impl Driver {
     /// Starts the driver, which uses whichever session is current.
     pub fn start(store: StoreId, session: SharedSession, config: &CoordinationConfig, env: Env) -> Driver {
-        let adds_voters = config.kind == CoordinationKind::Embedded && config.voters.len() != 1;
         let (views, seen) = watch::channel(None);
-        actix_rt::spawn(drive(store, session, adds_voters, env, seen));
+        actix_rt::spawn(drive(store, session, config.clone(), env, seen));
         Driver(views)
     }
 
@@ -61,10 +60,11 @@ impl Driver {
 async fn drive(
     store: StoreId,
     session: SharedSession,
-    adds_voters: bool,
+    config: CoordinationConfig,
     env: Env,
     mut views: watch::Receiver<Option<Arc<View>>>,
 ) {
+    let wants_one_voter = config.voters.len() == 1;
     let mut turn = Turn::default();
     let mut pause = IDLE;
     loop {
@@ -74,12 +74,12 @@ async fn drive(
         let view = views.borrow_and_update().clone();
         let (Some(mut view), Some(session)) = (view, session.load_full()) else { continue };
         let Some(node) = view.stores.get(&store).map(|record| record.node) else { continue };
-        if adds_voters
+        if config.kind == CoordinationKind::Embedded
             && view.cluster.voters.contains(&node)
-            && promoted_voters(&view).is_some()
-            && let Ok(Err(error)) = timeout(session.timeout(), promote_voters(&**session)).await
+            && adjusted_voters(&view, wants_one_voter).is_some()
+            && let Ok(Err(error)) = timeout(session.timeout(), adjust_voters(&**session, wants_one_voter)).await
         {
-            log::info!("cannot add voters yet: {error}");
+            log::info!("cannot change the voters yet: {error}");
         }
         if !delay(&view, node).is_zero() {
             // Another node acts first. Check later whether anything is left to do.
