@@ -10,8 +10,8 @@ use std::mem;
 use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
 
-/// Limits the open descriptors. Further files are freed at once.
-const HELD_MAX: usize = 64;
+use super::descriptors;
+
 /// A file is truncated to multiples of this. Each truncation has a fixed cost, and one within a block rewrites that.
 const STEP_BYTES: u64 = 512 << 10;
 /// What a poll evicts from the page cache, besides what it may free.
@@ -38,9 +38,9 @@ pub(super) struct Disposal {
 }
 
 impl Disposal {
-    /// Opens a file before fjall deletes it. One that cannot be opened is freed at once.
+    /// Opens a file before fjall deletes it. One that cannot be opened, or exceeds the limit, is freed at once.
     pub fn hold(&mut self, path: PathBuf) {
-        if self.held.len() + self.deleted.len() < HELD_MAX
+        if self.held.len() + self.deleted.len() < descriptors::for_disposal()
             && let Ok(file) = OpenOptions::new().write(true).open(&path)
         {
             self.held.push(HeldFile { path, file, bytes: 0, cached_bytes: None });
@@ -58,7 +58,7 @@ impl Disposal {
     /// Frees about `bytes`, or more if space or descriptors are running out. Call it every few milliseconds.
     pub fn poll(&mut self, bytes: u64, is_space_short: bool) {
         self.find_deleted();
-        let is_urgent = is_space_short || self.deleted.len() >= HELD_MAX / 2;
+        let is_urgent = is_space_short || self.deleted.len() >= descriptors::for_disposal() / 2;
         let bytes = bytes + if is_urgent { STEP_BYTES + self.backlog_bytes() / URGENT_DIVISOR } else { 0 };
         self.evict(EVICTION_BYTES + bytes);
         self.credit_bytes += bytes;

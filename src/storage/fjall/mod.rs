@@ -40,6 +40,7 @@
 
 mod batches;
 mod compactors;
+mod descriptors;
 mod disposal;
 mod flushers;
 mod garbage;
@@ -173,6 +174,7 @@ impl FjallEngine {
         let builder = Database::builder(path)
             .with_compaction_filter_factories(Arc::new(move |_| Some(paced.clone())))
             .cache_size(settings.cache_bytes)
+            .max_cached_files(Some(descriptors::for_tables()))
             .max_journaling_size(JOURNALS_BYTES_MAX)
             .worker_threads(WORKERS);
         let database = with_low_priority(|| builder.open()).map_err(failed)?;

@@ -10,6 +10,7 @@ use std::io;
 use std::num::NonZeroU64;
 use std::path::PathBuf;
 
+use super::descriptors;
 use super::numbered::Numbered;
 
 /// The smallest range that is worth a system call.
@@ -40,7 +41,8 @@ impl Writeback {
     /// Starts the writeback of new data. Call it every few milliseconds.
     pub fn poll(&mut self) {
         let opened = self.files.begun().into_iter().filter_map(|path| File::open(path).ok());
-        self.growing.extend(opened.map(|table| Growing { table, sent_bytes: 0, ticks: 0 }));
+        let room = descriptors::for_writeback().saturating_sub(self.growing.len());
+        self.growing.extend(opened.take(room).map(|table| Growing { table, sent_bytes: 0, ticks: 0 }));
         self.growing.retain_mut(Growing::send);
     }
 
