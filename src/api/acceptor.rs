@@ -13,7 +13,7 @@ use kv_core::id::{NodeId, StoreId};
 use kv_frontend::{Frontend, SEE_LOG, wrong_port};
 use kv_node::NodeHandle;
 use kv_node::clients::access::Caller;
-use kv_node::clients::admission::{Admission, Permit};
+use kv_node::clients::admission::Permit;
 use kv_node::cluster::bootstrap::{Present, Reception};
 use kv_node::peers::inbound;
 use kv_node::stats::Counter;
@@ -38,11 +38,10 @@ const NAME: &str = "native";
 /// Accepts connections until `stop` changes. Each client connection holds a clone of `stop` until it has answered its
 /// requests.
 pub fn open(frontend: &Frontend, listener: Listener, stop: watch::Receiver<bool>) {
-    let (permits, mut next) = (Admission::new(frontend.config.limits.connections_max), 0usize);
+    let mut next = 0usize;
     let outdated = Arc::new(OutdatedNodes::new());
     frontend.open(NAME, listener, stop.clone(), move |frontend, stream, from| {
-        let (permits, outdated, stop) = (permits.clone(), outdated.clone(), stop.clone());
-        let handshake = Handshake { frontend, from, permits, outdated, arbiter: next, stop };
+        let handshake = Handshake { frontend, from, outdated: outdated.clone(), arbiter: next, stop: stop.clone() };
         next = next.wrapping_add(1);
         handshake.run(stream)
     });
@@ -51,7 +50,6 @@ pub fn open(frontend: &Frontend, listener: Listener, stop: watch::Receiver<bool>
 struct Handshake {
     frontend: Frontend,
     from: SocketAddr,
-    permits: Arc<Admission>,
     outdated: Arc<OutdatedNodes>,
     arbiter: usize,
     stop: watch::Receiver<bool>,
@@ -259,7 +257,7 @@ impl Handshake {
             verified.map_err(|failure| Refusal::Starting { reason: failure.to_string() })?;
         }
         let caller = node.log_in(anonymous, program, login)?;
-        let permit = self.frontend.admit(&self.permits, Api::Native, self.from);
+        let permit = self.frontend.admit(Api::Native, self.from);
         let permit = permit.ok_or(Refusal::TooManyConnections { limit: config.limits.connections_max })?;
         Ok((accepted(version, &node), Admitted { kind: Kind::Client(node, version), caller, permit: Some(permit) }))
     }
@@ -297,7 +295,9 @@ async fn serve(
         }
         Kind::Relay(node, target) => {
             drop(stop);
-            relay::serve(node, target, stream.attach()?).await
+            // The connection to the target takes another descriptor.
+            let permit = frontend.admit(Api::Native, caller.from());
+            relay::serve(node, target, permit, stream.attach()?).await
         }
         Kind::Peer { node, store, version, _present, .. } => {
             drop(stop);

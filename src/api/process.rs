@@ -51,7 +51,7 @@ pub fn run(config: Config) -> Result<(), RunError> {
 
 /// Like [`run`], with every configuration key.
 pub fn run_with(settings: Settings) -> Result<(), RunError> {
-    // Pending handshakes alone can exceed the usual 1024 descriptors, which would leave none for storage.
+    // The usual 1024 descriptors allow only a few hundred clients.
     let allowed = getrlimit(Resource::Nofile);
     if let Err(error) = setrlimit(Resource::Nofile, Rlimit { current: allowed.maximum, ..allowed }) {
         log::debug!("cannot raise the limit on open files: {error}");

@@ -6,6 +6,7 @@ use std::time::Duration;
 use bytes::BytesMut;
 use kv_core::id::NodeId;
 use kv_node::NodeHandle;
+use kv_node::clients::admission::Permit;
 use kv_wire::frame::{self, GREETING};
 use kv_wire::net::{Destination, Stream};
 use kv_wire::relay::RelayAnswer;
@@ -17,9 +18,17 @@ use tokio::time::timeout;
 const BUFFER_BYTES: usize = 64 << 10;
 
 /// Copies bytes between an authenticated client and `target` until both have closed, or one is idle for too long.
-pub(super) async fn serve(node: NodeHandle, target: NodeId, mut client: Stream) -> io::Result<()> {
+pub(super) async fn serve(
+    node: NodeHandle,
+    target: NodeId,
+    permit: Option<Permit>,
+    mut client: Stream,
+) -> io::Result<()> {
     let idle = Duration::from_millis(node.config.node.limits.idle_timeout_ms);
-    let connected = connect(node, target).await;
+    let connected = match permit {
+        Some(_) => connect(node, target).await,
+        None => Err(format!("node {} has too many connections (limits.connections_max)", node.config.node.id)),
+    };
     let answer: RelayAnswer = connected.as_ref().map(|_| ()).map_err(String::clone);
     let mut encoded = BytesMut::new();
     frame::encode(&answer, GREETING.frame_bytes_max, &mut encoded);

@@ -1,8 +1,8 @@
 //! What all listeners share: the accept loop, TLS handshakes and access to the node.
 //!
 //! With TLS, connections are accepted and authenticated on a dedicated thread, so that a flood of handshakes cannot
-//! delay requests. Connections in their handshake are limited in number and time, and do not count towards
-//! `limits.connections_max`.
+//! delay requests. A connection counts as [`pending`] until it is admitted, and only then towards
+//! `limits.connections_max`. Both kinds together stay within the limit on open [`files`].
 
 pub mod files;
 pub mod pending;
@@ -28,7 +28,7 @@ use kv_wire::workload::Api;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
-use self::pending::{HANDSHAKES_MAX, PendingHandshakes};
+use self::pending::{Eviction, HANDSHAKES_MAX, PendingConnections, Slot};
 
 /// The target that operators' log filters use for this module.
 const LOG: &str = "kv::api::door";
@@ -53,12 +53,22 @@ pub struct Frontend {
     pub env: Env,
     /// The handshake thread; `None` uses the current event loop. It stops with the other threads of `env`.
     thread: Option<ArbiterHandle>,
-    pending: Arc<PendingHandshakes>,
+    pending: Arc<PendingConnections>,
+    /// The admitted clients of each API.
+    clients: [Arc<Admission>; Api::ALL.len()],
     /// Held by the connection whose handshake starts next.
     turn: Arc<tokio::sync::Mutex<()>>,
     /// Why clients would reject the certificates in use, as of the last check.
     #[doc(hidden)]
     pub certificate_problems: Arc<ArcSwap<Vec<String>>>,
+}
+
+/// A [`pending`] connection.
+pub struct Accepted<S = Stream> {
+    pub stream: S,
+    pub from: SocketAddr,
+    pub slot: Slot,
+    pub eviction: Eviction,
 }
 
 impl Frontend {
@@ -72,6 +82,7 @@ impl Frontend {
         let (transport, guard) = (config.transport(), Guard::new(&config, stats.clone()));
         let thread = (transport.has_tls() && env.has_threads()).then(|| env.keep(Arbiter::new()));
         Frontend {
+            clients: Api::ALL.map(|_| Admission::new(config.limits.connections_max)),
             reception,
             guard,
             node,
@@ -101,8 +112,34 @@ impl Frontend {
         &self,
         name: &'static str,
         listener: Listener,
-        mut stop: watch::Receiver<bool>,
+        stop: watch::Receiver<bool>,
         mut receive: impl FnMut(Frontend, Stream, SocketAddr) -> T + Send + 'static,
+    ) {
+        self.accept(
+            name,
+            listener,
+            HANDSHAKES_MAX,
+            stop,
+            move |frontend, Accepted { stream, from, slot, mut eviction }| {
+                frontend.stats.count(Counter::Connections);
+                let handshake = Box::pin(receive(frontend.clone(), stream, from));
+                async move {
+                    frontend.unless_evicted(name, from, &mut eviction, handshake).await;
+                    drop(slot);
+                }
+            },
+        );
+    }
+
+    /// Like [`Frontend::open`], for a port whose connections stay pending after `receive`, up to `pending_max`.
+    #[doc(hidden)]
+    pub fn accept<T: Future<Output = ()> + 'static>(
+        &self,
+        name: &'static str,
+        listener: Listener,
+        pending_max: usize,
+        mut stop: watch::Receiver<bool>,
+        mut receive: impl FnMut(Frontend, Accepted) -> T + Send + 'static,
     ) {
         let attach = listener.detach();
         self.spawn(move |frontend| async move {
@@ -118,13 +155,10 @@ impl Frontend {
                 };
                 match accepted {
                     Ok((stream, from)) => {
-                        frontend.stats.count(Counter::Connections);
                         frontend.take_turn().await;
-                        actix_rt::spawn(frontend.clone().begin(
-                            name,
-                            from,
-                            Box::pin(receive(frontend.clone(), stream, from)),
-                        ));
+                        let (slot, eviction) =
+                            frontend.pending.enter(name, pending_max, || frontend.pending_max()).await;
+                        actix_rt::spawn(receive(frontend.clone(), Accepted { stream, from, slot, eviction }));
                     }
                     Err(error) => {
                         log::error!(target: LOG, "cannot accept a connection on the {name} port: {error}");
@@ -148,26 +182,55 @@ impl Frontend {
 
     /// Runs a handshake, unless newer ones evict it.
     pub async fn begin(self, name: &'static str, from: SocketAddr, handshake: impl Future<Output = ()>) {
-        let (number, evicted) = self.pending.enter();
+        let (_slot, mut eviction) = self.pending.enter(name, HANDSHAKES_MAX, || self.pending_max()).await;
+        self.unless_evicted(name, from, &mut eviction, handshake).await;
+    }
+
+    /// Runs `work` for a pending connection. Drops it and returns `None` if the connection is evicted first.
+    #[doc(hidden)]
+    pub async fn unless_evicted<T>(
+        &self,
+        name: &str,
+        from: SocketAddr,
+        eviction: &mut Eviction,
+        work: impl Future<Output = T>,
+    ) -> Option<T> {
         tokio::select! {
             biased;
-            () = handshake => self.pending.leave(number),
-            _ = evicted => {
-                let reason = format!("handshake evicted by {HANDSHAKES_MAX} newer pending handshakes");
-                self.lost(name, from, &io::Error::other(reason));
+            result = work => Some(result),
+            Ok(()) = eviction => {
+                self.lost(name, from, &io::Error::other("too many newer connections are waiting for their handshake"));
+                None
             }
         }
     }
 
+    /// The limit on open files, less those of the links to peers and of the event loops.
+    fn file_limit(&self) -> u64 {
+        let members = self.node.borrow().as_ref().map_or(0, |node| node.ring.load().ring.members().len());
+        let arbiters = self.env.arbiters();
+        let event_loops = arbiters + arbiters.max(self.config.http.workers.into());
+        files::limit().saturating_sub(files::for_peers(members, arbiters) + files::for_event_loops(event_loops))
+    }
+
+    fn client_count(&self) -> u64 {
+        self.clients.iter().map(|port| u64::from(port.taken())).sum()
+    }
+
+    fn pending_max(&self) -> usize {
+        files::pending_max(self.file_limit(), self.client_count()).try_into().unwrap_or(usize::MAX)
+    }
+
     /// Admits a client's connection to a port, or counts and logs its refusal.
     #[doc(hidden)]
-    pub fn admit(&self, port: &Arc<Admission>, api: Api, from: SocketAddr) -> Option<Permit> {
+    pub fn admit(&self, api: Api, from: SocketAddr) -> Option<Permit> {
         let connections = &self.stats.workload.connections;
-        let members = self.node.borrow().as_ref().map_or(0, |node| node.ring.load().ring.members().len());
-        let file_limit = files::limit().saturating_sub(files::for_peers(members, self.env.arbiters()));
-        let has_files = u64::from(port.taken()) < files::port_connections_max(file_limit)
-            && connections.total() <= files::connections_max(file_limit);
-        match port.admit() {
+        let port = &self.clients[api as usize];
+        let permit = port.admit();
+        let file_limit = self.file_limit();
+        let has_files = u64::from(port.taken()) <= files::port_connections_max(file_limit)
+            && self.client_count() <= files::connections_max(file_limit);
+        match permit {
             Some(permit) if has_files => return Some(permit),
             Some(_) => connections.refuse(api, from, "the open file limit"),
             None => connections.refuse(api, from, "limits.connections_max"),

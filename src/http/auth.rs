@@ -18,10 +18,9 @@ use futures_util::future::{Either, LocalBoxFuture};
 use kv_core::access::Need;
 use kv_node::NodeHandle;
 use kv_node::clients::access::Caller;
-use kv_node::clients::admission::Permit;
 use kv_wire::access::Login;
 
-use super::backend::Backend;
+use super::backend::{Backend, ConnectionPermit};
 use super::error::HttpError;
 
 /// The authentication state of one connection.
@@ -31,13 +30,12 @@ struct State {
     caller: Caller,
     /// The `Authorization` header that authenticated `caller`.
     header: Option<HeaderValue>,
-    /// Held from the first successful login until the connection closes.
-    permit: Option<Permit>,
+    permit: ConnectionPermit,
 }
 
 impl ConnectionAuth {
-    pub fn new(anonymous: Caller) -> ConnectionAuth {
-        ConnectionAuth(RefCell::new(State { caller: anonymous, header: None, permit: None }))
+    pub fn new(anonymous: Caller, permit: ConnectionPermit) -> ConnectionAuth {
+        ConnectionAuth(RefCell::new(State { caller: anonymous, header: None, permit }))
     }
 }
 

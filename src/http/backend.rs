@@ -1,7 +1,6 @@
 //! An HTTP worker's access to the node.
 
 use std::cell::RefCell;
-use std::sync::Arc;
 use std::time::Duration;
 
 use actix_web::http::StatusCode;
@@ -10,11 +9,12 @@ use actix_web::web;
 use bytes::Bytes;
 use kv_core::key::Key;
 use kv_core::request::{Answer, Failure, Operation, Options, Request};
+use kv_frontend::pending::Slot;
 use kv_frontend::{Frontend, SEE_LOG};
 use kv_node::NodeHandle;
 use kv_node::actors::coordinator::messages::Call;
 use kv_node::clients::access::Caller;
-use kv_node::clients::admission::{Admission, Permit, overloaded};
+use kv_node::clients::admission::{Permit, overloaded};
 use kv_node::runtime::env::{Moment, now};
 use kv_redis::browse::KeyClient;
 use kv_redis::collections::{AnyRead, Render, ReplySender};
@@ -28,12 +28,16 @@ use super::error::HttpError;
 /// One per worker thread. Batches the worker's requests for a Coordinator.
 pub struct Backend {
     frontend: Frontend,
-    /// Enforces `limits.connections_max` on authenticated connections.
-    permits: Arc<Admission>,
     /// Selects the Coordinator.
     worker: usize,
     /// Requests collected in the current turn of the event loop.
     batch: RefCell<Vec<Call>>,
+}
+
+/// The limit that a connection counts towards. It is pending until its first successful login.
+pub enum ConnectionPermit {
+    Pending { _slot: Slot },
+    Admitted { _permit: Permit },
 }
 
 /// Sends the batch on drop, so that it also goes out if its first request is cancelled.
@@ -48,8 +52,8 @@ impl Drop for FlushOnDrop<'_> {
 }
 
 impl Backend {
-    pub fn new(frontend: Frontend, permits: Arc<Admission>, worker: usize) -> Backend {
-        Backend { frontend, permits, worker, batch: RefCell::default() }
+    pub fn new(frontend: Frontend, worker: usize) -> Backend {
+        Backend { frontend, worker, batch: RefCell::default() }
     }
 
     /// Whether authentication is required.
@@ -62,11 +66,12 @@ impl Backend {
         self.frontend.certificate_problems.load().to_vec()
     }
 
-    /// Counts a connection towards `limits.connections_max`, unless it already has a permit.
-    pub fn admit_connection(&self, caller: &Caller, permit: &mut Option<Permit>) -> Result<(), HttpError> {
-        if permit.is_none() {
-            let admitted = self.frontend.admit(&self.permits, Api::Http, caller.from());
-            *permit = Some(admitted.ok_or_else(|| overloaded("limits.connections_max"))?);
+    /// Counts a connection towards `limits.connections_max`, unless it has been admitted already.
+    pub fn admit_connection(&self, caller: &Caller, permit: &mut ConnectionPermit) -> Result<(), HttpError> {
+        if let ConnectionPermit::Pending { .. } = permit {
+            let admitted = self.frontend.admit(Api::Http, caller.from());
+            *permit =
+                ConnectionPermit::Admitted { _permit: admitted.ok_or_else(|| overloaded("limits.connections_max"))? };
         }
         Ok(())
     }

@@ -40,3 +40,4 @@ mod routes;
 pub mod server;
 mod stats;
 mod target;
+mod worker;

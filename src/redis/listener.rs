@@ -9,7 +9,7 @@ use futures_util::future::BoxFuture;
 use kv_config::{ListenError, Port};
 use kv_frontend::Frontend;
 use kv_node::clients::access::Caller;
-use kv_node::clients::admission::{Admission, EXTRA_TIME_MAX};
+use kv_node::clients::admission::EXTRA_TIME_MAX;
 use kv_node::redis::ClientDirectory;
 use kv_node::stats::Counter;
 use kv_wire::net::{self, Listener, Socket, Stream};
@@ -45,21 +45,13 @@ pub async fn listen(address: Option<&String>) -> Result<Option<Listener>, Listen
 /// Accepts connections and spreads them over the arbiters, until `stop` changes. Each connection holds a clone of
 /// `stop` until it has answered its commands.
 pub fn open(frontend: &Frontend, listener: Listener, stop: watch::Receiver<bool>) {
-    let permits = Admission::new(frontend.config.limits.connections_max);
     let statistics = Statistics::new(table::indexed().map(|command| command.name));
     let (shared, mut id) = (Arc::new(Shared::new(&frontend.config.limits, statistics)), 0);
     let timeout = frontend.config.timing.request_timeout() + EXTRA_TIME_MAX;
     frontend.env.watchdog().watch("Redis commands", &shared.progress, timeout);
     frontend.open(NAME, listener, stop.clone(), move |frontend, stream, from| {
         id += 1;
-        let incoming = Incoming {
-            frontend: frontend.clone(),
-            shared: shared.clone(),
-            permits: permits.clone(),
-            id,
-            from,
-            stop: stop.clone(),
-        };
+        let incoming = Incoming { frontend: frontend.clone(), shared: shared.clone(), id, from, stop: stop.clone() };
         async move { incoming.receive(stream).await.unwrap_or_else(|error| frontend.lost(NAME, from, &error)) }
     });
 }
@@ -94,7 +86,6 @@ impl ClientDirectory for Directory {
 struct Incoming {
     frontend: Frontend,
     shared: Arc<Shared>,
-    permits: Arc<Admission>,
     id: u64,
     from: SocketAddr,
     stop: watch::Receiver<bool>,
@@ -111,7 +102,7 @@ impl Incoming {
             received = self.handshake(stream) => received?,
         };
         let Some((stream, dispatcher, input)) = received else { return Ok(()) };
-        let Some(permit) = self.frontend.admit(&self.permits, Api::Redis, self.from) else {
+        let Some(permit) = self.frontend.admit(Api::Redis, self.from) else {
             drop(dispatcher);
             return refuse(stream, "-ERR max number of clients reached\r\n").await;
         };

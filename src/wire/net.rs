@@ -126,6 +126,12 @@ pub fn roomy<L: std::os::fd::AsFd>(listener: L) -> io::Result<L> {
     Ok(listener)
 }
 
+impl From<TcpListener> for Listener {
+    fn from(listener: TcpListener) -> Listener {
+        Listener(Either::Left(listener))
+    }
+}
+
 impl Listener {
     pub async fn bind(address: &str) -> io::Result<Listener> {
         Ok(Listener(match simulated() {

@@ -81,6 +81,7 @@ mod assertions;
 mod blocking;
 mod checker;
 mod collections;
+mod connection_bursts;
 mod differential;
 mod eviction;
 mod failover;

@@ -11,7 +11,7 @@ use log::{LevelFilter, Record};
 use serde::Serialize;
 
 /// The filter if `RUST_LOG` is unset. It hides routine messages from the storage, HTTP and Raft libraries.
-const FILTER_DEFAULT: &str = "info,actix_server=warn,fjall=warn,lsm_tree=warn,tracing=warn,openraft=error";
+const FILTER_DEFAULT: &str = "info,fjall=warn,lsm_tree=warn,tracing=warn,openraft=error";
 
 /// Targets that are off unless `RUST_LOG` names their library. openraft logs an unreachable or not yet started member
 /// several times a second, while [`kv_node::actors::connection_pool`] logs it once and [`kv_coordination::nookeeper`]

@@ -1,0 +1,97 @@
+//! A thread that serves HTTP connections.
+
+use std::cell::Cell;
+use std::net::SocketAddr;
+use std::rc::Rc;
+use std::time::Duration;
+
+use actix_http::{HttpService, Protocol};
+use actix_rt::Arbiter;
+use actix_service::{Service, ServiceFactory, map_config};
+use actix_web::App;
+use actix_web::dev::AppConfig;
+use actix_web::middleware::{Condition, from_fn};
+use actix_web::web::Data;
+use kv_frontend::{Accepted, Frontend};
+use kv_node::clients::access::Caller;
+use kv_wire::net::{Detached, Stream};
+use tokio::sync::{mpsc, watch};
+
+use super::auth::{self, ConnectionAuth};
+use super::backend::{Backend, ConnectionPermit};
+use super::console::History;
+use super::cors::{self, Origins};
+use super::header_case;
+use super::readiness::Readiness;
+use super::routes::routes;
+
+/// The listener's name in logs and reports.
+pub const NAME: &str = "http";
+/// How long a client has to close its side.
+const DISCONNECT_TIMEOUT: Duration = Duration::from_secs(1);
+
+#[derive(Clone)]
+pub struct Worker {
+    pub frontend: Frontend,
+    pub address: SocketAddr,
+    pub idle_timeout: Duration,
+    pub origins: Data<Origins>,
+    pub readiness: Data<Readiness>,
+    pub history: Data<History>,
+    pub stop: watch::Receiver<bool>,
+}
+
+impl Worker {
+    /// Returns the thread and its queue, which the limit on pending connections bounds.
+    pub fn start(self, index: usize) -> (Arbiter, mpsc::UnboundedSender<Accepted<Detached>>) {
+        let thread = Arbiter::new();
+        let (queue, connections) = mpsc::unbounded_channel();
+        thread.spawn(self.frontend.env.watchdog().heartbeat(format!("HTTP worker {index}")));
+        thread.spawn_fn(move || drop(actix_rt::spawn(self.run(index, connections))));
+        (thread, queue)
+    }
+
+    async fn run(self, index: usize, mut connections: mpsc::UnboundedReceiver<Accepted<Detached>>) {
+        let Worker { frontend, address, idle_timeout, origins, readiness, history, stop } = self;
+        if index == 0 {
+            actix_rt::spawn(history.clone().into_inner().record(frontend.clone()));
+        }
+        let app = App::new()
+            .app_data(Data::new(Backend::new(frontend.clone(), index)))
+            .app_data(readiness)
+            .app_data(history)
+            .app_data(origins)
+            .wrap(from_fn(cors::guard))
+            .wrap(Condition::new(frontend.config.is_locked(), from_fn(auth::close_unauthenticated)))
+            .wrap(from_fn(header_case::capitalize))
+            .configure(routes);
+        // The service has no parameter for a connection's state. It asks for that within `call`.
+        let next_auth = Rc::new(Cell::new(None::<ConnectionAuth>));
+        let passed_auth = next_auth.clone();
+        let factory = HttpService::build()
+            .graceful_shutdown_signal(move || {
+                let mut stop = stop.clone();
+                async move { drop(stop.wait_for(|is_stopping| *is_stopping).await) }
+            })
+            .keep_alive(idle_timeout)
+            .client_request_timeout(frontend.patience())
+            .client_disconnect_timeout(DISCONNECT_TIMEOUT)
+            .local_addr(address)
+            .on_connect_ext(move |_: &Stream, extensions| {
+                if let Some(auth) = passed_auth.take() {
+                    extensions.insert(auth);
+                }
+            })
+            .finish(map_config(app, |()| AppConfig::default()));
+        let service = factory.new_service(()).await.expect("no part of the application can fail to start");
+
+        while let Some(Accepted { stream, from, slot, mut eviction }) = connections.recv().await {
+            let Ok(stream) = stream.attach().inspect_err(|error| frontend.lost(NAME, from, error)) else { continue };
+            let caller = Caller::new(&frontend.guard, NAME, from, &stream);
+            next_auth.set(Some(ConnectionAuth::new(caller, ConnectionPermit::Pending { _slot: slot })));
+            let connection = Box::pin(service.call((stream, Protocol::Http1, Some(from))));
+            let frontend = frontend.clone();
+            actix_rt::spawn(async move { frontend.unless_evicted(NAME, from, &mut eviction, connection).await });
+        }
+    }
+}
