@@ -20,7 +20,7 @@ use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
 use tokio::sync::watch;
 
-use super::connection::{Connection, Input, until_logged_in, until_served};
+use super::connection::{Connection, Input, LoadingSession, until_logged_in, until_served};
 use super::execution::Dispatcher;
 use super::session::Session;
 use super::store::statistics::Statistics;
@@ -132,10 +132,12 @@ impl Incoming {
             refuse(stream, "-ERR This port requires TLS. Use a rediss:// address or redis-cli --tls.\r\n").await?;
             return Ok(None);
         }
-        let Some((node, mut input)) = until_served(frontend, &mut stream).await? else { return Ok(None) };
+        let mut loading = LoadingSession::new(frontend, self.id);
+        let Some((node, mut input)) = until_served(frontend, &mut stream, &mut loading).await? else { return Ok(None) };
         node.redis.clients.get_or_init(|| Box::new(Directory(Arc::downgrade(&self.shared))));
         let channel = Channel::new(node, self.shared.clone(), self.id as usize % frontend.env.arbiters());
-        let mut dispatcher = Dispatcher::new(Session::new(self.id, Arc::new(channel), caller));
+        let mut dispatcher =
+            loading.into_dispatcher(Session::new(self.id, Arc::new(channel), caller)).map_err(io::Error::other)?;
         let is_admitted =
             !frontend.config.is_locked() || until_logged_in(frontend, &mut stream, &mut dispatcher, &mut input).await?;
         Ok(is_admitted.then_some((stream, dispatcher, input)))

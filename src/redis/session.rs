@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use kv_core::access::Denied;
+use kv_core::id::NodeId;
 use kv_core::request::Options;
 use kv_node::NodeHandle;
 use kv_node::clients::access::Caller;
@@ -39,6 +40,12 @@ pub struct Session {
     caching_exceptions: u8,
     /// Why the client's certificate did not authenticate it.
     certificate_error: Option<Denied>,
+}
+
+/// Includes the node, so that an ID which reaches another node does not name one of its connections.
+pub fn client_id(session: u64, node: NodeId) -> u64 {
+    const NODES: u64 = 10_000;
+    session * NODES + u64::from(node.0) % NODES
 }
 
 impl Session {
@@ -85,10 +92,8 @@ impl Session {
         *self = Session { rng: self.rng.clone(), library: self.library.clone(), ..fresh };
     }
 
-    /// Includes the node, so that an ID which reaches another node does not name one of its connections.
     pub fn client_id(&self) -> u64 {
-        const NODES: u64 = 10_000;
-        self.id * NODES + u64::from(self.node().config.node.id.0) % NODES
+        client_id(self.id, self.node().config.node.id)
     }
 
     /// The number is the ID of the feeds.

@@ -94,6 +94,7 @@ mod large;
 mod large_values;
 mod leader_zone;
 mod limits;
+mod loading;
 mod max_bytes;
 mod merging;
 mod monitoring;

@@ -193,7 +193,7 @@ impl Nodes {
 pub struct RedisServer {
     pub address: String,
     process: Child,
-    _directory: TempDir,
+    directory: TempDir,
 }
 
 impl RedisServer {
@@ -216,8 +216,23 @@ impl RedisServer {
         RedisServer::run(&program).await
     }
 
+    /// Likewise for a server that needs over a minute to load its data.
+    pub async fn start_loading() -> Option<RedisServer> {
+        let source = RedisServer::start().await?;
+        let fill = r#"EVAL "for i = 1, 10000 do redis.call('setrange', i, 1024, 'x') end" 0"#;
+        Redis::connect(&source.address).await.pipeline(&[fill, "CONFIG SET rdbcompression no", "SAVE"]).await;
+        let directory = TempDir::new().unwrap();
+        fs::rename(source.directory.path().join("dump.rdb"), directory.path().join("dump.rdb")).unwrap();
+        let slowly = ["--key-load-delay", "10000", "--loading-process-events-interval-bytes", "1024"];
+        RedisServer::run_in(directory, "redis-server".as_ref(), &slowly).await
+    }
+
     async fn run(program: &OsStr) -> Option<RedisServer> {
-        let (address, directory) = (free_addresses(1).unwrap().remove(0), TempDir::new().unwrap());
+        RedisServer::run_in(TempDir::new().unwrap(), program, &[]).await
+    }
+
+    async fn run_in(directory: TempDir, program: &OsStr, options: &[&str]) -> Option<RedisServer> {
+        let address = free_addresses(1).unwrap().remove(0);
         let (host, port) = address.rsplit_once(':').unwrap();
         let mut command = Command::new(program);
         // `SORT ALPHA` follows the locale.
@@ -226,7 +241,7 @@ impl RedisServer {
         // KV's default `limits.value_bytes_max`.
         command.args(["--proto-max-bulk-len", "1048576"]);
         // Redis checks the timeouts of blocking commands this many times a second.
-        command.args(["--hz", "500"]);
+        command.args(["--hz", "500"]).args(options);
         let process = match command.spawn() {
             Ok(process) => process,
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
@@ -235,7 +250,7 @@ impl RedisServer {
             }
             Err(error) => panic!("cannot start redis-server: {error}"),
         };
-        let server = RedisServer { address, process, _directory: directory };
+        let server = RedisServer { address, process, directory };
         until_ok("redis-server listens", async || Redis::dial(&server.address).await).await;
         Some(server)
     }

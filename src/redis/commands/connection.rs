@@ -30,13 +30,13 @@ pub fn echo(arguments: &mut Arguments, _now_ms: u64) -> CommandResult {
 }
 
 #[derive(Default)]
-struct HelloOptions {
-    credentials: Option<(Bytes, Bytes)>,
-    name: Option<Bytes>,
+pub struct HelloOptions {
+    pub credentials: Option<(Bytes, Bytes)>,
+    pub name: Option<Bytes>,
 }
 
 impl HelloOptions {
-    fn parse(arguments: &mut Arguments) -> CommandResult<HelloOptions> {
+    pub fn parse(arguments: &mut Arguments) -> CommandResult<HelloOptions> {
         let mut options = HelloOptions::default();
         while let Some(option) = arguments.optional() {
             match (&*Keyword::new(option), arguments.rest().len()) {
@@ -67,14 +67,18 @@ pub fn login_of(call: &Call) -> Option<Login> {
     }
 }
 
+pub fn parse_protocol(arguments: &mut Arguments) -> CommandResult<Option<Protocol>> {
+    match arguments.optional().map(|version| parse_integer(version)) {
+        None => Ok(None),
+        Some(Ok(2)) => Ok(Some(Protocol::Resp2)),
+        Some(Ok(3)) => Ok(Some(Protocol::Resp3)),
+        Some(Ok(_)) => Err(CommandError::Coded("NOPROTO unsupported protocol version".into())),
+        Some(Err(_)) => Err(CommandError::other("Protocol version is not an integer or out of range")),
+    }
+}
+
 pub fn hello(arguments: &mut Arguments, session: &mut Session) -> CommandResult {
-    let protocol = match arguments.optional().map(|version| parse_integer(version)) {
-        None => session.protocol,
-        Some(Ok(2)) => Protocol::Resp2,
-        Some(Ok(3)) => Protocol::Resp3,
-        Some(Ok(_)) => return Err(CommandError::Coded("NOPROTO unsupported protocol version".into())),
-        Some(Err(_)) => return Err(CommandError::other("Protocol version is not an integer or out of range")),
-    };
+    let protocol = parse_protocol(arguments)?.unwrap_or(session.protocol);
     let HelloOptions { credentials, name } = HelloOptions::parse(arguments)?;
     let name = name.unwrap_or_else(|| session.name.clone());
     if let Some((user, password)) = credentials {
@@ -86,16 +90,20 @@ pub fn hello(arguments: &mut Arguments, session: &mut Session) -> CommandResult 
         session.caller().may(Need::Login)?;
     }
     (session.protocol, session.name) = (protocol, name);
-    Ok(Reply::map([
+    Ok(hello_reply(protocol, session.client_id(), session.node().redis.discovery.is_cluster_mode()))
+}
+
+pub fn hello_reply(protocol: Protocol, client_id: u64, is_cluster_mode: bool) -> Reply {
+    Reply::map([
         // redis-py enables its cache only for this name.
         ("server", Reply::text("redis")),
         ("version", Reply::text(super::server::REDIS_VERSION)),
         ("proto", Reply::Integer(protocol as i64)),
-        ("id", client_id(arguments, session)?),
-        ("mode", Reply::text(super::server::mode(session.node()))),
+        ("id", Reply::Integer(client_id.cast_signed())),
+        ("mode", Reply::text(super::server::mode(is_cluster_mode))),
         ("role", Reply::text("master")),
         ("modules", Reply::Array(vec![])),
-    ]))
+    ])
 }
 
 pub fn auth(arguments: &mut Arguments, session: &mut Session) -> CommandResult {
@@ -110,14 +118,9 @@ pub fn auth(arguments: &mut Arguments, session: &mut Session) -> CommandResult {
 fn log_in(user: Option<&[u8]>, password: &[u8], session: &mut Session) -> CommandResult<()> {
     let login = Login::of(user.unwrap_or(DEFAULT_USER.as_bytes()), password);
     let config = &session.node().config.node;
-    // Compares every byte, so that timing does not reveal how much of the password is right.
-    let matches = |expected: &str| {
-        let difference = expected.bytes().zip(password).fold(0, |difference, (a, b)| difference | (a ^ b));
-        difference == 0 && expected.len() == password.len()
-    };
     match &config.resp.password {
         _ if config.is_locked() || login.user != DEFAULT_USER => Ok(session.log_in(Some(&login))?),
-        Some(expected) if matches(expected) => Ok(session.log_in(None)?),
+        Some(expected) if is_password(expected, password) => Ok(session.log_in(None)?),
         _ if session.node().guard.knows(DEFAULT_USER) => Ok(session.log_in(Some(&login))?),
         Some(_) => Err(session.caller().refuse(Some(DEFAULT_USER), Denied::WrongSecret).into()),
         None if user.is_some() => Ok(()),
@@ -126,6 +129,12 @@ fn log_in(user: Option<&[u8]>, password: &[u8], session: &mut Session) -> Comman
              configuration is correct?",
         )),
     }
+}
+
+/// Compares every byte, so that timing does not reveal how much of the password is right.
+pub fn is_password(expected: &str, given: &[u8]) -> bool {
+    let difference = expected.bytes().zip(given).fold(0, |difference, (a, b)| difference | (a ^ b));
+    difference == 0 && expected.len() == given.len()
 }
 
 pub fn whoami(_: &mut Arguments, session: &mut Session) -> CommandResult {
@@ -146,10 +155,13 @@ pub fn select(arguments: &mut Arguments, session: &mut Session) -> CommandResult
 }
 
 pub(super) fn parse_database(arguments: &mut Arguments, session: &Session) -> CommandResult<u32> {
+    parse_database_below(arguments, session.node().config.node.resp.databases)
+}
+
+pub fn parse_database_below(arguments: &mut Arguments, count: u32) -> CommandResult<u32> {
     let index = i32::try_from(arguments.integer()?).map_err(|_| {
         CommandError::other(format!("value is out of range, value must between {} and {}", i32::MIN, i32::MAX))
     })?;
-    let count = session.node().config.node.resp.databases;
     let index = u32::try_from(index).ok().filter(|index| *index < count);
     index.ok_or_else(|| CommandError::other(format!("DB index is out of range: there are {count} (resp.databases)")))
 }
@@ -167,14 +179,18 @@ pub fn client_setname(arguments: &mut Arguments, session: &mut Session) -> Comma
     Ok(Reply::OK)
 }
 
-/// Ignores unknown attributes and invalid values, so that no library fails to connect.
 pub fn client_setinfo(arguments: &mut Arguments, session: &mut Session) -> CommandResult {
+    set_library(arguments, &mut session.library);
+    Ok(Reply::OK)
+}
+
+/// Ignores unknown attributes and invalid values, so that no library fails to connect.
+pub fn set_library(arguments: &mut Arguments, library: &mut [Bytes; 2]) {
     match (arguments.keyword().as_deref(), parse_name(arguments)) {
-        (Some("LIB-NAME"), Ok(name)) => session.library[0] = name,
-        (Some("LIB-VER"), Ok(version)) => session.library[1] = version,
+        (Some("LIB-NAME"), Ok(name)) => library[0] = name,
+        (Some("LIB-VER"), Ok(version)) => library[1] = version,
         _ => {}
     }
-    Ok(Reply::OK)
 }
 
 pub fn monitor(_: &mut Arguments, session: &mut Session) -> CommandResult {
@@ -182,8 +198,7 @@ pub fn monitor(_: &mut Arguments, session: &mut Session) -> CommandResult {
     Ok(Reply::OK)
 }
 
-/// `CLIENT NO-EVICT` and `NO-TOUCH`, which have no effect.
-fn parse_switch(arguments: &mut Arguments) -> CommandResult<bool> {
+pub fn parse_switch(arguments: &mut Arguments) -> CommandResult<bool> {
     match arguments.keyword().as_deref() {
         Some(mode @ ("ON" | "OFF")) => Ok(mode == "ON"),
         _ => Err(CommandError::Syntax),
@@ -200,13 +215,18 @@ pub fn client_no_touch(arguments: &mut Arguments, session: &mut Session) -> Comm
 }
 
 pub fn client_reply(arguments: &mut Arguments, session: &mut Session) -> CommandResult {
-    session.muted_replies = match arguments.keyword().as_deref() {
-        Some("ON") => 0,
-        Some("SKIP") => session.muted_replies.max(2),
-        Some("OFF") => u64::MAX,
-        _ => return Err(CommandError::Syntax),
-    };
+    session.muted_replies = parse_muted_replies(arguments, session.muted_replies)?;
     Ok(Reply::OK)
+}
+
+/// The new value of [`Session::muted_replies`].
+pub fn parse_muted_replies(arguments: &mut Arguments, current: u64) -> CommandResult<u64> {
+    match arguments.keyword().as_deref() {
+        Some("ON") => Ok(0),
+        Some("SKIP") => Ok(current.max(2)),
+        Some("OFF") => Ok(u64::MAX),
+        _ => Err(CommandError::Syntax),
+    }
 }
 
 pub fn client_unblock(arguments: &mut Arguments, session: &Session) -> CommandResult<Task> {
@@ -234,7 +254,7 @@ pub(super) fn find_connection(id: u64, session: &Session) -> CommandResult<Optio
     Ok(found)
 }
 
-fn parse_name(arguments: &mut Arguments) -> CommandResult<Bytes> {
+pub fn parse_name(arguments: &mut Arguments) -> CommandResult<Bytes> {
     let name = Some(arguments.bytes()?.clone()).filter(|name| name.iter().all(u8::is_ascii_graphic));
     name.ok_or(CommandError::other("Client names cannot contain spaces, newlines or special characters."))
 }

@@ -29,8 +29,8 @@ pub fn time(_: &mut Arguments, now_ms: u64) -> CommandResult {
 }
 
 /// The kind of server that `INFO` and `HELLO` report.
-pub fn mode(node: &NodeHandle) -> &'static str {
-    if node.redis.discovery.is_cluster_mode() { "cluster" } else { "standalone" }
+pub fn mode(is_cluster_mode: bool) -> &'static str {
+    if is_cluster_mode { "cluster" } else { "standalone" }
 }
 
 pub fn info(arguments: &mut Arguments, session: &Session) -> CommandResult<Task> {
@@ -144,7 +144,7 @@ fn info_sections(session: &Session) -> [(&'static str, String); 7] {
                  process_id:{}\r\nrun_id:{:016x}{:016x}{:08x}\r\nserver_time_usec:{}\r\n\
                  tcp_port:{port}\r\nuptime_in_seconds:{uptime_s}\r\nuptime_in_days:{}\r\n",
                 env!("CARGO_PKG_VERSION"),
-                mode(node),
+                mode(node.redis.discovery.is_cluster_mode()),
                 usize::BITS,
                 std::process::id(),
                 node.start.nonce,

@@ -4,31 +4,33 @@ use std::io;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use kv_config::NodeLimits;
-use kv_frontend::{Frontend, SEE_LOG, wrong_port};
+use kv_frontend::{Frontend, wrong_port};
 use kv_node::NodeHandle;
 use kv_node::runtime::env::now;
-use kv_resp::{self as protocol, Reply};
+use kv_resp::Reply;
 use kv_wire::net::{self, Stream};
 use kv_wire::stranger::Protocol;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::task::yield_now;
 use tokio::time::{timeout, timeout_at};
 
+use super::loading::{LoadingSession, Next};
 use super::socket::Input;
-use crate::execution::{Dispatch, Dispatcher, Plan, is_http};
+use crate::execution::{Dispatch, Dispatcher, Plan};
 
 /// A client that has sent a command gets this long to authenticate, because a person may be typing.
 const INTERACTIVE_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Replies `LOADING` until the node is ready, as Redis does while it loads its data. Returns `None` if the connection
-/// ends first. A node that requires authentication does not reveal what it is waiting for.
+/// Lets `session` answer commands until the node is ready. Returns `None` if the connection ends first.
 ///
 /// # Errors
-/// If the connection breaks or is idle for too long.
-pub async fn until_served(frontend: &Frontend, stream: &mut Stream) -> io::Result<Option<(NodeHandle, Input)>> {
+/// If the connection breaks, is idle for too long, or has a command that waits for the node in vain.
+pub async fn until_served(
+    frontend: &Frontend,
+    stream: &mut Stream,
+    session: &mut LoadingSession<'_>,
+) -> io::Result<Option<(NodeHandle, Input)>> {
     let (mut node, mut input, limits) = (frontend.node.clone(), Input::default(), &frontend.config.limits);
-    let is_trusted = frontend.config.resp.password.is_none() && !frontend.config.is_locked();
     let idle = Duration::from_millis(limits.idle_timeout_ms);
     let mut is_new = true;
     loop {
@@ -40,12 +42,22 @@ pub async fn until_served(frontend: &Frontend, stream: &mut Stream) -> io::Resul
             return Ok(None);
         }
         is_new &= input.buffer.is_empty();
-        let reason = is_trusted.then(|| frontend.reception.waits_for());
-        let (replies, is_last) = reply_loading(&mut input, is_trusted, limits, reason.as_deref().unwrap_or(SEE_LOG));
+        let (replies, next) = session.answer(&mut input);
         stream.write_all(&replies).await?;
         stream.flush().await?;
-        if is_last {
-            return Ok(None);
+        match next {
+            Next::Read => {}
+            Next::Close => return Ok(None),
+            Next::AwaitNode(command) => {
+                if let Ok(Ok(())) = timeout(frontend.patience(), node.changed()).await {
+                    continue;
+                }
+                let mut error = BytesMut::new();
+                Reply::from(session.loading_error()).encode(kv_resp::Protocol::Resp2, &mut error);
+                stream.write_all(&error).await?;
+                net::hang_up(stream).await;
+                return Err(io::Error::other(format!("its command '{command}' needs a node that is ready")));
+            }
         }
         tokio::select! {
             biased;
@@ -119,46 +131,5 @@ async fn run_unauthenticated(dispatcher: &mut Dispatcher, words: Vec<Bytes>) -> 
     match plan {
         Some(Plan::Reply(reply)) => Ok(reply),
         _ => Err(io::Error::other("an unauthenticated command needs the store")),
-    }
-}
-
-/// Returns the replies to all complete commands, and whether the connection ends after them.
-fn reply_loading(input: &mut Input, is_trusted: bool, limits: &NodeLimits, reason: &str) -> (BytesMut, bool) {
-    let mut replies = BytesMut::new();
-    loop {
-        let (message, is_last) = match input.next(is_trusted, limits) {
-            Ok(None) => return (replies, false),
-            Ok(Some(words)) => (
-                format!("LOADING the node does not serve yet: {reason}. Try another one, or again in a moment"),
-                words[0].eq_ignore_ascii_case(b"quit") || is_http(&words[0]),
-            ),
-            Err(error) => (format!("ERR Protocol error: {error}"), true),
-        };
-        Reply::Error(message.into()).encode(protocol::Protocol::Resp2, &mut replies);
-        if is_last {
-            return (replies, true);
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// The error codes, whether the connection ends, and the bytes that remain.
-    fn refused(sent: &str) -> (Vec<String>, bool, usize) {
-        let mut input = Input::default();
-        input.buffer.extend_from_slice(sent.as_bytes());
-        let (replies, is_last) = reply_loading(&mut input, false, &NodeLimits::default(), "starting");
-        let codes = str::from_utf8(&replies).unwrap().lines().map(|line| line.split(' ').next().unwrap().to_string());
-        (codes.collect(), is_last, input.buffer.len())
-    }
-
-    #[test]
-    fn complete_commands_are_answered_and_the_rest_is_kept() {
-        let loading = || "-LOADING".to_string();
-        assert_eq!(refused("PING\r\n*2\r\n$3\r\nGET\r\n$1\r\na\r\nSET a"), (vec![loading(), loading()], false, 5));
-        assert_eq!(refused("POST / HTTP/1.1\r\nSET a b\r\n"), (vec![loading()], true, 9));
-        assert_eq!(refused("*1\r\nPING\r\n"), (vec!["-ERR".into()], true, 6));
     }
 }

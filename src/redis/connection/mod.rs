@@ -10,6 +10,7 @@ mod background;
 mod batch;
 mod driver;
 mod handshake;
+mod loading;
 mod pipeline;
 mod queues;
 mod recorder;
@@ -18,4 +19,5 @@ mod socket;
 
 pub use driver::Connection;
 pub use handshake::{until_logged_in, until_served};
+pub use loading::LoadingSession;
 pub use socket::Input;

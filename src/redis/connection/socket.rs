@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use kv_config::NodeLimits;
-use kv_resp::{Output, Parser, ParserLimits, ProtocolError};
+use kv_resp::{Output, Parser, ParserLimits, Protocol, ProtocolError, Reply};
 use kv_wire::net::{self, Stream};
 use tokio::io::{AsyncReadExt, AsyncWrite};
 use tokio::time::{Sleep, sleep};
@@ -33,6 +33,13 @@ impl Input {
     pub(super) fn next(&mut self, is_trusted: bool, limits: &NodeLimits) -> Result<Option<Vec<Bytes>>, ProtocolError> {
         let trusted = ParserLimits { arguments_max: ARGUMENTS_MAX, bytes_max: limits.message_bytes_max as usize };
         self.parser.next(&mut self.buffer, if is_trusted { trusted } else { UNAUTHENTICATED })
+    }
+
+    /// Puts back the command that [`Input::next`] has just returned.
+    pub(super) fn put_back(&mut self, words: Vec<Bytes>) {
+        let rest = std::mem::take(&mut self.buffer);
+        Reply::Array(words.into_iter().map(Reply::Bulk).collect()).encode(Protocol::Resp2, &mut self.buffer);
+        self.buffer.extend_from_slice(&rest);
     }
 }
 

@@ -87,6 +87,14 @@ impl Dispatcher {
         self.transaction.as_ref().map(Transaction::queued)
     }
 
+    /// Continues a transaction that began before the node was ready.
+    pub fn resume_transaction(&mut self, is_poisoned: bool) {
+        let transaction = self.transaction.insert(Transaction::new(&self.session));
+        if is_poisoned {
+            transaction.poison();
+        }
+    }
+
     /// `on_call` sees a well-formed command, and the session in which it would run.
     ///
     /// # Errors

@@ -40,3 +40,4 @@ pub use plan::Plan;
 pub use runner::run;
 pub use step::{Split, Step};
 pub use subscriptions::push_reply;
+pub use transaction::POISONED;

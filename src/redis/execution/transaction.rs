@@ -22,6 +22,7 @@ use crate::table::{Access, Call, Flag, Handler};
 const CALL_OVERHEAD_BYTES: usize = 128;
 
 pub const NOT_IN_TRANSACTIONS: &str = "Command not allowed inside a transaction";
+pub const POISONED: &str = "EXECABORT Transaction discarded because of previous errors.";
 const TOO_LARGE: &str = "the transaction is too large (limits.message_bytes_max)";
 
 pub struct Transaction {
@@ -74,9 +75,7 @@ impl Transaction {
     }
 
     pub async fn execute(self, session: &mut Session, watched: WatchedKeys) -> CommandResult {
-        let calls = self
-            .calls
-            .ok_or(CommandError::Coded("EXECABORT Transaction discarded because of previous errors.".into()))?;
+        let calls = self.calls.ok_or(CommandError::Coded(POISONED.into()))?;
         let (mut draft, mut scripts, mut pacer) = (session.clone(), StagedScripts::default(), Pacer::default());
         let (mut planned, mut bytes) = (vec![], 0);
         for call in calls {
