@@ -107,7 +107,7 @@ impl Poller {
             load: Load::new(),
             compactions,
             tables: Tree::ALL.map(|tree| (TableFiles::new(tree), Writeback::new(tables_folder(store.space(tree))))),
-            journals: Numbered::new(store.path.clone()),
+            journals: Numbered::journals(store.path.clone()),
             disposal: Disposal::default(),
             polled: Instant::now(),
             batches: 0,
@@ -138,7 +138,10 @@ impl Poller {
         let share = self.load.compaction_share(store, &view);
         self.pacer.set_backlog(view.young_runs(), share);
         drop(view);
-        self.journals.begun().into_iter().for_each(|journal| self.disposal.hold_journal(journal));
+        // The next poll repeats a listing that has failed.
+        for journal in self.journals.begun().into_iter().flatten() {
+            self.disposal.hold_journal(journal);
+        }
         views.poll(store, share);
         let (backlog, budget) = (self.disposal.backlog_bytes(), &store.budget);
         let is_short =

@@ -21,7 +21,7 @@ pub(super) struct Syncs {
 
 impl Syncs {
     pub fn new(folder: PathBuf) -> io::Result<Syncs> {
-        let mut syncs = Syncs { files: Numbered::new(folder), unsynced: vec![], zeroing: None };
+        let mut syncs = Syncs { files: Numbered::journals(folder), unsynced: vec![], zeroing: None };
         syncs.open_new()?;
         Ok(syncs)
     }
@@ -42,8 +42,7 @@ impl Syncs {
     }
 
     fn open_new(&mut self) -> io::Result<()> {
-        let mut begun = self.files.begun();
-        begun.retain(|path| path.extension().is_some_and(|extension| extension == "jnl"));
+        let mut begun = self.files.begun()?;
         begun.sort_by_key(|path| number(path));
         for path in begun {
             self.zeroing = Zeroing::open(&path);

@@ -33,14 +33,14 @@ struct Growing {
 impl Writeback {
     /// Watches a directory. The tables that are already in it are complete.
     pub fn new(folder: PathBuf) -> Writeback {
-        let mut files = Numbered::new(folder);
-        files.begun();
+        let mut files = Numbered::tables(folder);
+        drop(files.begun());
         Writeback { files, growing: vec![] }
     }
 
     /// Starts the writeback of new data. Call it every few milliseconds.
     pub fn poll(&mut self) {
-        let opened = self.files.begun().into_iter().filter_map(|path| File::open(path).ok());
+        let opened = self.files.begun().into_iter().flatten().filter_map(|path| File::open(path).ok());
         let room = descriptors::for_writeback().saturating_sub(self.growing.len());
         self.growing.extend(opened.take(room).map(|table| Growing { table, sent_bytes: 0, ticks: 0 }));
         self.growing.retain_mut(Growing::send);
