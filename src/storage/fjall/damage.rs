@@ -137,10 +137,13 @@ fn is_manifest(file: &str) -> bool {
 const FLIP: Damage = |content, at| content[at] ^= 0x81;
 const CUT: Damage = Vec::truncate;
 
-/// Recovery keeps the batches before the cut and reports how many bytes it dropped.
+/// Without a ledger, recovery keeps the batches before the cut and reports how many bytes it dropped.
 #[test]
-fn a_cut_journal_keeps_a_prefix() {
+fn a_cut_journal_is_refused_and_keeps_a_prefix_without_a_ledger() {
     damage_each(is_journal, 97, CUT, |outcome, journal, at| {
+        assert!(matches!(outcome, Outcome::Refused), "cut at {at}: {outcome:?}");
+        fs::remove_file(journal.with_file_name(ledger::FILE)).unwrap();
+        let outcome = attempt(journal.parent().unwrap(), true);
         let Outcome::Opened { batches, read_failed: false, discarded_bytes } = outcome else {
             panic!("cut at {at}: {outcome:?}");
         };
@@ -152,12 +155,12 @@ fn a_cut_journal_keeps_a_prefix() {
 }
 
 #[test]
-fn a_flipped_bit_in_a_journal_is_refused_or_counted() {
+fn a_flipped_bit_in_a_journal_is_refused_or_harmless() {
     damage_each(is_journal, 61, FLIP, |outcome, _, at| match outcome {
         Outcome::Refused => {}
-        Outcome::Opened { batches, read_failed, discarded_bytes } => {
+        Outcome::Opened { batches, read_failed, .. } => {
             assert!(!read_failed);
-            assert!(batches == BATCHES || discarded_bytes > 0, "flip at {at}: {batches} batches are left");
+            assert_eq!(batches, BATCHES, "flip at {at}");
         }
     });
 }

@@ -113,7 +113,7 @@ impl Drop for Flushers {
 
 fn flush(store: &Store, pacer: &CompactionPacer, tree: Tree, memtable: &Memtable) -> Result<(), Error> {
     // Otherwise a power loss could keep the part of a batch that is in this table, and lose the rest.
-    store.database.persist(PersistMode::SyncData)?;
+    store.ledger.sync(|| store.database.persist(PersistMode::SyncData))?;
     let (mut step_bytes, mut last, count) = (0, None::<Slice>, memtable.len() as f64);
     let mut schedule = Schedule::default();
     let paced = memtable.iter().enumerate().filter_map(|(index, entry)| {

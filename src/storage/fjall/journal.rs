@@ -8,6 +8,7 @@
 //! - So is data that contains a zero page. Fjall never writes one, since it compresses such values, so that page never
 //!   reached the disk and nothing after it was synced.
 //! - Earlier journals were synced when the next one was started, so they have no torn tail.
+//! - No batch that the [ledger](super::ledger) records as synced may be missing.
 //!
 //! The remainder is rewritten, because it may exist only in the page cache ([`disk::write_again`]).
 //!
@@ -23,6 +24,7 @@ use super::super::{StorageError, disk};
 use super::batches::{Batches, TRAILER};
 use super::numbered::number;
 use super::sequence::Sequence;
+use super::ledger::JournalCheck;
 
 /// The unit in which the kernel writes back.
 const PAGE_BYTES: usize = 4096;
@@ -36,6 +38,22 @@ struct Journal {
     file: File,
     /// The offset after the last nonzero byte.
     end: u64,
+}
+
+/// The complete batches of a journal that has some.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct JournalExtent {
+    /// Sequence numbers.
+    pub first: u64,
+    pub last: u64,
+    pub batches: u64,
+}
+
+/// What a pass over the journals has found so far.
+struct Scan {
+    sequence: Sequence,
+    check: JournalCheck,
+    extents: Vec<JournalExtent>,
 }
 
 impl Journals {
@@ -62,19 +80,20 @@ impl Journals {
     }
 
     /// Truncates a torn tail and makes the rest durable. Fails if the journals are missing or corrupt, or have a
-    /// corrupt sequence number. The database must not be open. Returns the last batch's sequence number.
-    pub fn repair(&self, directory: &Path) -> Result<Option<u64>, StorageError> {
+    /// corrupt sequence number. The database must not be open.
+    pub fn repair(&self, directory: &Path) -> Result<Vec<JournalExtent>, StorageError> {
         let Some((last, sealed)) = self.0.split_last() else {
             return Err(StorageError::corrupt(directory, "its journal is missing"));
         };
-        let mut sequence = Sequence::default();
+        let mut scan = Scan { sequence: Sequence::default(), check: JournalCheck::load(directory)?, extents: vec![] };
         for journal in sealed {
-            let whole = journal.whole_bytes(&mut sequence)?;
+            let whole = journal.whole_bytes(&mut scan)?;
             if whole < journal.end {
                 return Err(journal.damaged(whole));
             }
         }
-        let whole = last.whole_bytes(&mut sequence)?;
+        let whole = last.whole_bytes(&mut scan)?;
+        scan.check.finish(directory)?;
         let at_path = |error| StorageError::io(&last.path, error);
         if whole < last.end {
             if !last.is_torn_from(whole).map_err(at_path)? {
@@ -82,7 +101,7 @@ impl Journals {
             }
             last.file.set_len(whole).map_err(at_path)?;
         }
-        disk::write_again(&last.file, whole).map(|()| sequence.last).map_err(at_path)
+        disk::write_again(&last.file, whole).map(|()| scan.extents).map_err(at_path)
     }
 
     /// Bytes of data truncated since [`Journals::open`].
@@ -105,11 +124,17 @@ impl Journals {
 
 impl Journal {
     /// The length of the prefix that consists of complete batches.
-    fn whole_bytes(&self, sequence: &mut Sequence) -> Result<u64, StorageError> {
+    fn whole_bytes(&self, scan: &mut Scan) -> Result<u64, StorageError> {
         let mut batches = Batches::new(BufReader::with_capacity(1 << 16, &self.file));
+        let mut extent = None;
         while let Some(number) = batches.next_number().map_err(|error| StorageError::io(&self.path, error))? {
-            sequence.take(number).map_err(|damage| StorageError::corrupt(&self.path, damage))?;
+            scan.sequence.take(number).map_err(|damage| StorageError::corrupt(&self.path, damage))?;
+            scan.check.on_batch(number);
+            let extent = extent.get_or_insert(JournalExtent { first: number, last: number, batches: 0 });
+            extent.last = number;
+            extent.batches += 1;
         }
+        scan.extents.extend(extent);
         Ok(batches.end())
     }
 

@@ -129,6 +129,7 @@ impl Poller {
         for (files, writeback) in &mut self.tables {
             writeback.poll();
             if files.poll(store, view.tree(files.tree), &mut self.disposal) {
+                store.ledger.on_tables_changed(store.space(files.tree));
                 self.compactions.add(files.tree);
             }
             is_busy |= files.is_busy() || view.tree(files.tree).sealed > 0;

@@ -33,11 +33,15 @@ pub(super) fn verify(database: &Path, may_add: bool) -> Result<(), StorageError>
 }
 
 fn is_unfinished(tree: &Path) -> bool {
-    let has_tables = fs::read_dir(tree.join("tables")).is_ok_and(|mut tables| tables.next().is_some());
-    number(tree) >= Some(ORIGINAL_TREES) && !has_tables && matches!(tree.join(CURRENT).try_exists(), Ok(false))
+    let is_empty = match fs::read_dir(tree.join("tables")) {
+        Ok(mut tables) => tables.next().is_none(),
+        Err(error) => error.kind() == std::io::ErrorKind::NotFound,
+    };
+    number(tree) >= Some(ORIGINAL_TREES) && is_empty && matches!(tree.join(CURRENT).try_exists(), Ok(false))
 }
 
-fn verify_tree(tree: &Path) -> Result<(), StorageError> {
+/// Returns the number of the tree's manifest.
+pub(super) fn verify_tree(tree: &Path) -> Result<u64, StorageError> {
     let current_path = tree.join(CURRENT);
     let current = fs::read(&current_path).map_err(|error| StorageError::missing_or_io(&current_path, error))?;
     let Some((number, checksum)) = decode_current(&current) else {
@@ -48,7 +52,7 @@ fn verify_tree(tree: &Path) -> Result<(), StorageError> {
     if xxh3_128(&manifest) != checksum {
         return Err(StorageError::corrupt(&manifest_path, "its checksum does not match"));
     }
-    Ok(())
+    Ok(number)
 }
 
 /// The manifest's number and checksum, both little-endian, then one byte for the checksum type.

@@ -23,6 +23,7 @@
 //! - An idle keyspace can keep every journal from being deleted: `stragglers.rs`.
 //! - After a power loss a journal may be torn, and after a failed fsync it may show data that is not on the disk.
 //!   `journal.rs` repairs both before fjall reads it.
+//! - A lost or truncated journal goes unnoticed. `ledger.rs` detects that.
 //! - An fsync that waits behind a failing background fsync reports success. `syncs.rs` uses its own file handle.
 //! - Journal checksums do not cover sequence numbers, and a corrupt one causes a panic: `sequence.rs`.
 //! - A journal is sparse, so its fsyncs also write metadata. `zeroing.rs` allocates its blocks earlier.
@@ -75,6 +76,7 @@ mod throttle;
 mod tree_view;
 mod view;
 mod watermark;
+mod ledger;
 mod workers;
 mod writeback;
 mod zeroing;
@@ -101,6 +103,7 @@ use self::store::{Keyspaces, Store, lock};
 use self::syncs::Syncs;
 use self::table_reader::ReadMode;
 use self::view::{Reader, View};
+use self::ledger::Ledger;
 use self::workers::{WORKERS, with_low_priority};
 use super::{Batch, Engine, EngineUsage, Prefetched, Ranges, ScanPage, Space, StorageError, disk};
 use crate::file_lock::LockedFile;
@@ -160,10 +163,10 @@ impl FjallEngine {
         strays::refuse(path)?;
         let held = if exists { Some(hold(path)?) } else { None };
         let journals = Journals::open(path)?;
-        let mut last_batch = None;
+        let mut extents = vec![];
         if exists {
             manifest::verify(path, !is_separated)?;
-            last_batch = journals.repair(path)?;
+            extents = journals.repair(path)?;
         }
         // Fjall takes the lock itself.
         drop(held);
@@ -192,7 +195,9 @@ impl FjallEngine {
         // Fjall does not fsync the directory entry of a new keyspace.
         disk::sync_directory(&path.join(manifest::TREES)).map_err(at_path)?;
         let syncs = Syncs::new(path.into()).map_err(at_path)?;
-        let store = Arc::new(Store::new(path.into(), database, spaces, budget, memtable_bytes));
+        let ledger = Ledger::open(path, &spaces, &extents).map_err(at_path)?;
+        let last_batch = extents.last().map(|extent| extent.last);
+        let store = Arc::new(Store::new(path.into(), database, spaces, ledger, budget, memtable_bytes));
         if is_separated || Tree::ADDED.iter().any(|tree| !store.view.load().tree(*tree).is_empty()) {
             migration::begin(&store);
         }
@@ -207,7 +212,7 @@ impl FjallEngine {
     }
 
     /// A lower bound on the unreadable journal bytes that recovery dropped. After a power loss these are unsynced
-    /// batches, but corruption of the last synced ones looks the same. Zero after a clean shutdown on a healthy disk.
+    /// batches, but corruption of those synced just before it looks the same. Zero after a clean shutdown.
     pub fn discarded_bytes(&self) -> u64 {
         self.discarded_bytes
     }
@@ -248,7 +253,8 @@ impl Engine for FjallEngine {
 
     fn sync(&self) -> Result<(), StorageError> {
         self.check()?;
-        lock(&self.syncs).sync(|| self.store.writer()).map_err(|error| self.store.write_failed(Error::Io(error)))
+        let fsync = || lock(&self.syncs).sync(|| self.store.writer());
+        self.store.ledger.sync(fsync).map_err(|error| self.store.write_failed(Error::Io(error)))
     }
 
     fn snapshot(&self) -> Result<Box<dyn Ranges>, StorageError> {

@@ -12,7 +12,7 @@ const SEQUENCE_NUMBER_MAX: u64 = 1 << 56;
 
 #[derive(Default)]
 pub(super) struct Sequence {
-    pub last: Option<u64>,
+    last: Option<u64>,
 }
 
 impl Sequence {

@@ -18,6 +18,7 @@ use super::throttle::Throttle;
 use super::tree_view::TreeView;
 use super::view::View;
 use super::watermark::{self, Watermarks};
+use super::ledger::Ledger;
 use crate::{Batch, StorageError};
 
 pub(super) type Keyspaces = [Keyspace; Tree::ALL.len()];
@@ -36,6 +37,7 @@ pub(super) struct Store {
     pub read_stats: ReadStats,
     pub budget: Arc<SpaceBudget>,
     pub meter: GarbageMeter,
+    pub ledger: Ledger,
     /// The compactions that the engine's own threads are running.
     pub compactions: AtomicUsize,
     writing: Mutex<()>,
@@ -49,7 +51,14 @@ pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 impl Store {
-    pub fn new(path: PathBuf, database: Database, spaces: Keyspaces, budget: Arc<SpaceBudget>, memory: u64) -> Store {
+    pub fn new(
+        path: PathBuf,
+        database: Database,
+        spaces: Keyspaces,
+        ledger: Ledger,
+        budget: Arc<SpaceBudget>,
+        memory: u64,
+    ) -> Store {
         let trees = spaces.each_ref().map(|space| Arc::new(TreeView::capture(space, None)));
         let view = View { trees, layout: Layout::Shared, seqno: database.seqno().into() };
         // A lost estimate only delays a compaction.
@@ -66,6 +75,7 @@ impl Store {
             read_stats: ReadStats::new(),
             budget,
             meter: GarbageMeter::new(garbage.as_deref()),
+            ledger,
             compactions: AtomicUsize::new(0),
             writing: Mutex::default(),
             poison: OnceLock::new(),
@@ -150,7 +160,11 @@ impl Writer<'_> {
                 batch.insert(store.space(tree), Bytes::from_static(watermark::KEY), Bytes::new());
             }
         }
+        let start = store.database.seqno();
         batch.commit().map_err(|error| store.write_failed(error))?;
+        let changed = Tree::ALL.into_iter().filter(|tree| is_changed[*tree as usize]);
+        let changed = changed.map(|tree| (store.space(tree), view.tree(tree)));
+        store.ledger.on_commit(changed, start..store.database.seqno());
         let is_rotated = |tree: Tree| is_changed[tree as usize] && view.tree(tree).lacks_memtable(store.space(tree));
         let rotated = Tree::ALL.map(is_rotated);
         match rotated.contains(&true) {

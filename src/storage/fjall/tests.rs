@@ -54,6 +54,7 @@ fn a_table_that_is_ahead_of_the_journal_is_reported() {
     flush(&open(dir.path()), Tree::Meta);
     assert!(!open(dir.path()).has_partial_batches());
     fs::write(dir.path().join("0.jnl"), &journal[..batches::examples::heads(&journal)[2]]).unwrap();
+    fs::remove_file(dir.path().join(ledger::FILE)).unwrap();
     assert!(open(dir.path()).has_partial_batches());
 }
 

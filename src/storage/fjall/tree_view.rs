@@ -85,15 +85,21 @@ pub(super) fn memory_bytes(memtable: &Memtable) -> u64 {
     memtable.size() + ENTRY_OVERHEAD_BYTES * memtable.len() as u64
 }
 
+/// The active memtable, and the number of sealed ones at the same moment. Their IDs precede its own.
+pub(super) fn memtables_of(space: &Keyspace) -> (Arc<Memtable>, usize) {
+    loop {
+        let active = space.tree.active_memtable();
+        let sealed = space.tree.sealed_memtable_count();
+        if active.id() == space.tree.active_memtable().id() {
+            return (active, sealed);
+        }
+    }
+}
+
 impl TreeView {
     /// No batch may be applied meanwhile.
     pub fn capture(space: &Keyspace, previous: Option<&TreeView>) -> TreeView {
-        let (active, sealed) = loop {
-            let (active, sealed) = (space.tree.active_memtable(), space.tree.sealed_memtable_count());
-            if active.id() == space.tree.active_memtable().id() {
-                break (active, sealed);
-            }
-        };
+        let (active, sealed) = memtables_of(space);
         // The tables are captured last, so they have everything that the memtables lack.
         let tables = Tables::capture(space, previous.map(|previous| &previous.tables));
         let unflushed = active.id().saturating_sub(sealed as u64)..active.id();

@@ -19,6 +19,7 @@ pub struct DiskHome {
     settings: Settings,
     memtable_bytes: u64,
     engine: Option<Arc<FjallEngine>>,
+    has_open_failed: bool,
 }
 
 impl DiskHome {
@@ -39,7 +40,13 @@ impl DiskHome {
         if !directory.was_clean() && directory.identity().start > 1 {
             log::info!("the last shutdown was not clean; recovering from the journal");
         }
-        Ok(DiskHome { directory, settings, memtable_bytes: fjall::MEMTABLE_BYTES_DEFAULT, engine: None })
+        Ok(DiskHome {
+            directory,
+            settings,
+            memtable_bytes: fjall::MEMTABLE_BYTES_DEFAULT,
+            engine: None,
+            has_open_failed: false,
+        })
     }
 
     /// Sets the memory for the engine's memtables, which the released [`Settings`] has no field for.
@@ -128,7 +135,9 @@ impl Home for DiskHome {
         }
         let (memtable_bytes, is_separated) = (self.memtable_bytes, self.directory.has_newest_format());
         let open = |path: &Path| FjallEngine::open_with(path, &self.settings, memtable_bytes, is_separated);
-        let engine = self.directory.open_engine(open)?;
+        let engine = self.directory.open_engine(open);
+        self.has_open_failed = engine.is_err();
+        let engine = engine?;
         if engine.discarded_bytes() > 0 {
             log::warn!(
                 "recovery dropped {} bytes of journal that were never fsynced or are damaged",
@@ -174,6 +183,10 @@ impl Home for DiskHome {
     /// Fsyncs, closes the engine and writes the clean-shutdown marker. The marker is skipped if the disk is full, or if
     /// another engine handle could still invalidate it; the next start then recovers as after a crash.
     fn close(mut self: Box<Self>) -> Result<(), StorageError> {
+        if self.has_open_failed {
+            // The marker would list the damaged files, and the next start would refuse the restored ones.
+            return Ok(());
+        }
         if let Some(engine) = &self.engine {
             engine.sync()?;
         }
