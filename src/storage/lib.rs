@@ -131,6 +131,8 @@ pub struct EngineUsage {
     pub throttled_batches: u64,
     /// Whether the data of an older release is being rewritten.
     pub is_migrating: bool,
+    /// See [`Engine::damage`].
+    pub is_damaged: bool,
 }
 
 /// Range scans over an engine or a snapshot. They may block on the disk.
@@ -253,6 +255,17 @@ pub trait Engine: Ranges + 'static {
     /// Whether the disk had lost synced batches when the engine was opened, and may have kept a part of them.
     #[doc(hidden)]
     fn has_partial_batches(&self) -> bool {
+        false
+    }
+
+    /// Names a file that is permanently damaged, once one is known. Such an engine eventually rejects all writes.
+    #[doc(hidden)]
+    fn damage(&self) -> Option<String> {
+        None
+    }
+
+    #[doc(hidden)]
+    fn has_snapshots(&self) -> bool {
         false
     }
 

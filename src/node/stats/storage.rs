@@ -38,6 +38,7 @@ impl StorageStats {
             pressure_percent,
             throttled_batches,
             is_migrating,
+            is_damaged,
         } = usage.unwrap_or_default();
         let gauge = |name, value, help| StorageMetric { name, help, is_counter: false, value };
         let counter = |name, value, help| StorageMetric { name, help, is_counter: true, value };
@@ -51,6 +52,7 @@ impl StorageStats {
             gauge("compaction_backlog_bytes", backlog_bytes, "Flushed tables that have not been compacted yet."),
             gauge("write_throttle_percent", pressure_percent, "Above 0 writes are rate-limited, and at 100 they stop."),
             gauge("storage_migrating", is_migrating.into(), "Whether the data of an older release is being rewritten."),
+            gauge("store_damaged", is_damaged.into(), "Whether a table is damaged, so that the store needs a rebuild."),
             counter("cache_misses", reads, "Reads of a record or page from the storage engine."),
             counter("slow_disk_reads", slow_reads, "Cache misses that were seen to wait for the disk."),
             counter("throttled_writes", throttled_batches, "Batches of writes that waited for the rate limit."),

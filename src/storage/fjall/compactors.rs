@@ -12,6 +12,7 @@ use std::thread::{self, JoinHandle};
 use ::fjall::compaction::Leveled;
 use ::fjall::{AbstractTree, Error};
 
+use super::integrity;
 use super::layout::Tree;
 use super::pacing::{self, CompactionPacer};
 use super::store::{Store, lock};
@@ -27,15 +28,18 @@ pub(super) fn merge_width(tree: Tree, bytes: u64) -> u8 {
 }
 
 /// Runs the compaction that `strategy` selects, if any. Returns whether it succeeded. A failure leaves its output on
-/// the disk until the next start, so it stops all writes.
+/// the disk until the next start, so it stops all writes or, if a table is damaged, the keyspace's compactions.
 pub(super) fn compact(store: &Store, pacer: &CompactionPacer, tree: Tree, strategy: Leveled) -> bool {
+    if store.integrity.is_compaction_blocked(tree) {
+        return false;
+    }
     store.compactions.fetch_add(1, Relaxed);
     // Readers never use fjall's history of versions, so every replaced entry can be dropped.
     let watermark = store.database.visible_seqno();
     let result = pacing::abortable(|| store.space(tree).tree.compact(Arc::new(strategy), watermark));
     store.compactions.fetch_sub(1, Relaxed);
     let Err(error) = result else { return true };
-    if !pacer.is_closing() {
+    if !pacer.is_closing() && !integrity::on_compaction_failed(store, tree, &error) {
         store.write_failed(Error::Storage(error));
     }
     false

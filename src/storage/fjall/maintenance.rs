@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 use super::compactors::{Compactors, Requests};
 use super::disposal::Disposal;
 use super::flushers::Flushers;
+use super::integrity;
 use super::layout::Tree;
 use super::leftovers::{TableFiles, ViewCollector};
 use super::load::Load;
@@ -63,6 +64,7 @@ impl Maintenance {
         let (preloaded, preload_pacer) = (store.clone(), pacer.clone());
         let preload = move || {
             preload_new_tables(&preloaded, &preload_pacer);
+            integrity::poll(&preloaded, &preload_pacer);
             PRELOAD_CHECK
         };
         let preloading = Repeating::start("kv-preload", || preload)?;

@@ -32,6 +32,7 @@
 //! - Obsolete data is freed only when the next memtable fills, while writes wait. `leftovers.rs` frees it instead.
 //! - Deleting a large file delays fsyncs. `disposal.rs` truncates it in steps first.
 //! - A compaction would occupy a core and the disk for seconds, and could fill the disk. `pacing.rs` paces it.
+//! - A compaction that meets a damaged block fails for ever. `integrity.rs` reports that, and keeps writes going.
 //! - Worker threads compete with request threads. `workers.rs` lowers their priority.
 //! - Corrupt manifests and missing files go undetected, or are taken for an interrupted creation and deleted:
 //!   `manifest.rs`.
@@ -45,6 +46,7 @@ mod descriptors;
 mod disposal;
 mod flushers;
 mod garbage;
+mod integrity;
 mod journal;
 mod key_filter;
 mod layout;
@@ -289,6 +291,14 @@ impl Engine for FjallEngine {
         self.has_partial_batches
     }
 
+    fn damage(&self) -> Option<String> {
+        self.store.integrity.damage().cloned()
+    }
+
+    fn has_snapshots(&self) -> bool {
+        self.store.has_snapshots()
+    }
+
     fn has_slow_reads(&self) -> bool {
         self.store.read_stats.has_recent_disk_read()
     }
@@ -307,6 +317,7 @@ impl Engine for FjallEngine {
             pressure_percent: (throttle::pressure(&view, &store.memtables) * 100.0).ceil() as u64,
             throttled_batches: store.throttle.batches(),
             is_migrating: view.layout == Layout::Moving,
+            is_damaged: store.integrity.damage().is_some(),
         }
     }
 }
@@ -424,14 +435,21 @@ fn reading_failed(path: &Path, error: Error) -> StorageError {
     let (Error::Io(error) | Error::Storage(LsmError::Io(error))) = error else {
         return StorageError::corrupt(path, error.to_string());
     };
-    match error.kind() {
-        // A file is missing or truncated, or contains an offset outside itself.
-        io::ErrorKind::NotFound
-        | io::ErrorKind::UnexpectedEof
-        | io::ErrorKind::InvalidData
-        | io::ErrorKind::InvalidInput => StorageError::corrupt(path, error.to_string()),
-        _ => StorageError::io(path, error),
+    if is_malformed_file(&error) {
+        StorageError::corrupt(path, error.to_string())
+    } else {
+        StorageError::io(path, error)
     }
+}
+
+fn is_corruption(error: &LsmError) -> bool {
+    if let LsmError::Io(error) = error { is_malformed_file(error) } else { true }
+}
+
+/// Whether a file is missing or truncated, or contains an offset outside itself.
+fn is_malformed_file(error: &io::Error) -> bool {
+    use io::ErrorKind::{InvalidData, InvalidInput, NotFound, UnexpectedEof};
+    matches!(error.kind(), NotFound | UnexpectedEof | InvalidData | InvalidInput)
 }
 
 /// Distinguishes a newer fjall format from a corrupt version file, which holds three magic bytes and a version.

@@ -10,6 +10,7 @@ use bytes::Bytes;
 
 use super::flushers::IdleFlushers;
 use super::garbage::GarbageMeter;
+use super::integrity::Integrity;
 use super::layout::{Layout, Tree};
 use super::memtables::MemtableLimits;
 use super::read_stats::ReadStats;
@@ -38,6 +39,7 @@ pub(super) struct Store {
     pub budget: Arc<SpaceBudget>,
     pub meter: GarbageMeter,
     pub ledger: Ledger,
+    pub integrity: Integrity,
     /// The compactions that the engine's own threads are running.
     pub compactions: AtomicUsize,
     writing: Mutex<()>,
@@ -76,6 +78,7 @@ impl Store {
             budget,
             meter: GarbageMeter::new(garbage.as_deref()),
             ledger,
+            integrity: Integrity::default(),
             compactions: AtomicUsize::new(0),
             writing: Mutex::default(),
             poison: OnceLock::new(),
@@ -111,6 +114,10 @@ impl Store {
         }
         // This writes nothing, since each batch is flushed when applied. It only detects whether fjall is poisoned.
         self.database.persist(PersistMode::Buffer).map_err(|error| self.write_failed(error))
+    }
+
+    pub fn is_poisoned(&self) -> bool {
+        self.poison.get().is_some()
     }
 
     /// Makes this and all later writes fail.

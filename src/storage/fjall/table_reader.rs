@@ -10,7 +10,8 @@ use std::ops::Deref;
 use std::os::unix::fs::FileExt;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU32};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock};
+use std::time::{Duration, Instant};
 
 use ::fjall::{AbstractTree, Keyspace, SeqNo, Slice};
 use lsm_tree::coding::Decode;
@@ -20,6 +21,7 @@ use lsm_tree::table::{Block, BlockHandle, DataBlock, IndexBlock};
 use lsm_tree::{CompressionType, DescriptorTable, Error, GlobalTableId, InternalValue, Result, Table};
 
 use super::outline;
+use super::store::lock;
 
 const ADMISSION_INTERVAL: u32 = 8;
 /// A larger block has little besides one large record, which the caller caches itself.
@@ -70,6 +72,8 @@ pub(super) struct TableReader {
     data_index: OnceLock<IndexBlock>,
     loads: AtomicU32,
     pub is_preloaded: AtomicBool,
+    /// A block that could not be read, and since when.
+    failed_read: Mutex<Option<(BlockHandle, BlockType, Instant)>>,
 }
 
 impl Deref for TableReader {
@@ -84,7 +88,7 @@ impl TableReader {
     pub fn new(space: &Keyspace, table: Table) -> TableReader {
         let (id, files) = ((space.tree.id(), table.id()).into(), space.tree.tree_config().descriptor_table.clone());
         let (filter_index, data_index, loads, is_preloaded) = Default::default();
-        TableReader { table, id, files, filter_index, data_index, loads, is_preloaded }
+        TableReader { table, id, files, filter_index, data_index, loads, is_preloaded, failed_read: Mutex::default() }
     }
 
     /// The memory of the filters and indexes that are not in the block cache.
@@ -199,7 +203,25 @@ impl TableReader {
         Ok(block)
     }
 
+    /// Returns the error of a block that is still unreadable, and the time since its first failure.
+    pub fn repeat_failed_read(&self) -> Option<(Error, Duration)> {
+        let (handle, kind, since) = (*lock(&self.failed_read))?;
+        let error = self.read_file(handle, kind, ReadMode::Blocking).err();
+        if error.is_none() {
+            *lock(&self.failed_read) = None;
+        }
+        Some((error?, since.elapsed()))
+    }
+
     fn read(&self, handle: BlockHandle, kind: BlockType, mode: ReadMode) -> Result<Block> {
+        let block = self.read_file(handle, kind, mode);
+        if block.is_err() && mode == ReadMode::Blocking {
+            lock(&self.failed_read).get_or_insert((handle, kind, Instant::now()));
+        }
+        block
+    }
+
+    fn read_file(&self, handle: BlockHandle, kind: BlockType, mode: ReadMode) -> Result<Block> {
         let compression = match kind {
             BlockType::Data => self.metadata.data_block_compression,
             BlockType::Index => self.metadata.index_block_compression,

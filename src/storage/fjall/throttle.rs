@@ -51,6 +51,9 @@ impl Throttle {
                 *debt = None;
                 return Ok(());
             }
+            if store.integrity.blocked_runs(&store.view.load()) >= YOUNG_RUNS_HIGH {
+                return Err(store.write_failed(std::io::Error::other("a damaged table prevents compactions").into()));
+            }
             if (pressure >= 1.0 || backlog.runs >= YOUNG_RUNS_HIGH as f64) && store.budget.bytes_for_merges() == 0 {
                 return Err(StorageError::DiskFull { path: store.path.clone(), bytes_free: store.budget.bytes_free() });
             }

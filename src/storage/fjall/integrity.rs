@@ -1,0 +1,154 @@
+//! Decides whether a table is permanently damaged.
+//!
+//! One failed read proves nothing, so a maintenance thread reads the block again. A second checksum failure is damage,
+//! and so is an `EIO` that persists, which is how a disk reports a bad sector.
+//!
+//! A compaction cannot pass a damaged block, and dropping the block would bring back the older versions of its keys. So
+//! the keyspace is no longer compacted, and the engine takes writes only until its backlog is too large. The node uses
+//! that time to replace the store.
+
+use std::path::Path;
+use std::sync::OnceLock;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use ::fjall::LsmError;
+use rustix::io::Errno;
+
+use super::layout::Tree;
+use super::pacing::CompactionPacer;
+use super::store::Store;
+use super::table_scan::TableScan;
+use super::view::View;
+use super::{is_corruption, tables_folder};
+
+/// A block that returns `EIO` for this long is damaged.
+const UNREADABLE_TIME: Duration = Duration::from_secs(60);
+/// A search for damage pauses after this much.
+const STEP_BYTES: usize = 256 << 10;
+
+#[derive(Default)]
+pub(super) struct Integrity {
+    damage: OnceLock<String>,
+    is_compaction_blocked: [AtomicBool; Tree::ALL.len()],
+    has_searched: AtomicBool,
+}
+
+impl Integrity {
+    /// Describes the first damage that was confirmed.
+    pub fn damage(&self) -> Option<&String> {
+        self.damage.get()
+    }
+
+    pub fn is_compaction_blocked(&self, tree: Tree) -> bool {
+        self.is_compaction_blocked[tree as usize].load(Relaxed)
+    }
+
+    /// The most level-0 runs in a keyspace that cannot be compacted.
+    pub fn blocked_runs(&self, view: &View) -> usize {
+        let blocked = Tree::ALL.into_iter().filter(|tree| self.is_compaction_blocked(*tree));
+        blocked.map(|tree| view.tree(tree).tables.young_runs).max().unwrap_or(0)
+    }
+
+    fn report(&self, path: &Path, error: &LsmError) {
+        if self.damage.set(format!("{} is damaged", path.display())).is_ok() {
+            log::error!("{} is damaged: {error}", path.display());
+        }
+    }
+}
+
+/// Returns whether damage was the cause. No further compaction of the keyspace may start then.
+pub(super) fn on_compaction_failed(store: &Store, tree: Tree, error: &LsmError) -> bool {
+    if is_corruption(error) {
+        store.integrity.report(&tables_folder(store.space(tree)), error);
+        store.integrity.is_compaction_blocked[tree as usize].store(true, Relaxed);
+    }
+    is_corruption(error)
+}
+
+/// Repeats the reads that have failed. Call it about once a second.
+pub(super) fn poll(store: &Store, pacer: &CompactionPacer) {
+    if store.integrity.damage().is_some() {
+        return;
+    }
+    let view = store.view.load_full();
+    // Fjall does not say why one of its workers has failed, nor whether a compaction's `EIO` was from a read.
+    if store.is_poisoned() && !store.integrity.has_searched.swap(true, Relaxed) {
+        read_until_error(&view, pacer);
+    }
+    for table in view.trees.iter().flat_map(|tree| tree.tables.iter()) {
+        let Some((error, failing_for)) = table.repeat_failed_read() else { continue };
+        let is_bad_sector = matches!(&error, LsmError::Io(error) if Errno::from_io_error(error) == Some(Errno::IO));
+        if is_corruption(&error) || is_bad_sector && failing_for >= UNREADABLE_TIME {
+            store.integrity.report(&table.path, &error);
+        }
+    }
+}
+
+fn read_until_error(view: &View, pacer: &CompactionPacer) {
+    use std::ops::Bound::Unbounded;
+    let tables = view.trees.iter().flat_map(|tree| tree.tables.iter());
+    let entries = tables.flat_map(|table| TableScan::new(table, (Unbounded, Unbounded)));
+    let mut bytes = 0;
+    for entry in entries.map_while(Result::ok).take_while(|_| !pacer.is_closing()) {
+        bytes += entry.key.user_key.len() + entry.value.len();
+        if bytes >= STEP_BYTES {
+            bytes = 0;
+            pacer.pause();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs::File;
+    use std::os::unix::fs::FileExt;
+
+    use super::super::FjallEngine;
+    use super::super::tests::{flush, open, until};
+    use super::super::throttle::YOUNG_RUNS_HIGH;
+    use super::*;
+    use crate::{Batch, Engine, Space, StorageError};
+
+    fn add_table(engine: &FjallEngine) -> Result<(), StorageError> {
+        let mut batch = Batch::default();
+        batch.put(Space::Objects, "key", vec![1; 100]);
+        engine.apply(batch).map(|()| flush(engine, Tree::Objects))
+    }
+
+    fn damaged_engine(path: &Path) -> FjallEngine {
+        let engine = open(path);
+        add_table(&engine).unwrap();
+        let table = engine.store.view.load().tree(Tree::Objects).tables.iter().next().unwrap().path.clone();
+        File::options().write(true).open(&*table).unwrap().write_all_at(b"damage", 40).unwrap();
+        engine
+    }
+
+    #[test]
+    fn a_failed_read_names_the_damaged_table() {
+        let dir = tempfile::tempdir().unwrap();
+        let engine = damaged_engine(dir.path());
+        assert_eq!(engine.damage(), None);
+        engine.get(Space::Objects, b"key").unwrap_err();
+        until("the damage is confirmed", || engine.damage().is_some_and(|damage| damage.contains("1/tables/")));
+    }
+
+    #[test]
+    fn writes_continue_after_a_failed_compaction_and_then_fail_instead_of_hanging() {
+        let dir = tempfile::tempdir().unwrap();
+        let engine = damaged_engine(dir.path());
+        (1..YOUNG_RUNS_HIGH).for_each(|_| add_table(&engine).unwrap());
+        until("a compaction has failed", || engine.store.integrity.is_compaction_blocked(Tree::Objects));
+        let error = (0..2).find_map(|_| add_table(&engine).err()).unwrap();
+        assert!(error.needs_reopen() && engine.damage().is_some(), "{error}");
+    }
+
+    #[test]
+    fn an_unexplained_failure_starts_a_search_for_damage() {
+        let dir = tempfile::tempdir().unwrap();
+        let engine = damaged_engine(dir.path());
+        engine.store.write_failed(::fjall::Error::Poisoned);
+        until("the damage is found", || engine.damage().is_some());
+    }
+}
