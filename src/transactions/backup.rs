@@ -134,8 +134,12 @@ impl BackupSource for Backup {
             None => self.page(after),
         };
         page.map_err(|error| {
-            self.storage.report_damage(describe_damage(&error));
-            format!("its replica of bucket {} is damaged; start the backup again", self.storage.host.name())
+            self.storage.report_read_error(&error);
+            let bucket = self.storage.host.name();
+            format!(
+                "its replica of bucket {bucket} cannot be read ({}); start the backup again",
+                describe_damage(&error)
+            )
         })
     }
 }

@@ -152,7 +152,9 @@ impl Leader {
                 (executor, turn) = host.blocking(run).await;
                 (needs_thread, was_slow) = (false, began.elapsed() > SLOW_RUN);
             }
-            executor.damage.take().into_iter().for_each(|reason| replica.storage.report_damage(reason));
+            if let Some(error) = executor.read_error.take() {
+                replica.storage.report_read_error(&error);
+            }
             if in_flight.is_none() {
                 let (batch, mut finished) = executor.seal();
                 if batch.is_none() && !finished.is_empty() {

@@ -149,7 +149,9 @@ impl Leadership {
         }
 
         let can_lead = |id: &ReplicaId| {
-            self.status(*id).is_some_and(|status| status.is_healthy() && !(others_suffice && status.is_full))
+            let has_read_errors = *id == replica.id && replica.storage.has_transient_error();
+            !has_read_errors
+                && self.status(*id).is_some_and(|status| status.is_healthy() && !(others_suffice && status.is_full))
         };
         let successors = Voters::from_iter(situation.voters.last().into_iter().flatten().copied().filter(can_lead));
         let is_unfit = !can_lead(&replica.id) && !successors.is_empty();

@@ -1,7 +1,8 @@
 //! Creates, runs and discards a node's replica of one group.
 //!
 //! A replica is discarded only after the leader has committed a membership without it. Until then, one with damaged
-//! records still votes, and one with a damaged log stays on the disk untouched.
+//! records still votes, and one with a damaged log stays on the disk untouched. A read error that shows no damage
+//! only stops the replica until it can be opened again.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -27,6 +28,7 @@ use crate::{election, lifecycle};
 const TICK_MS: u64 = 100;
 /// How often a replica that should go asks whether it may.
 const DISCARD_INTERVAL: Duration = Duration::from_millis(300);
+const REOPEN_DELAY: Duration = Duration::from_secs(1);
 
 struct Supervisor {
     group: Arc<Group>,
@@ -36,6 +38,8 @@ struct Supervisor {
     /// Of the last replica. A founder that has discarded its replica must not start again with an empty log.
     last_generation: Option<u32>,
     discard_at: Moment,
+    /// Set while a transient read error keeps the replica from running.
+    reopen_at: Option<Moment>,
     leadership: Option<Leadership>,
     election: Task,
     maintenance: Vec<Task>,
@@ -56,6 +60,7 @@ pub async fn run(group: Arc<Group>, mut is_stopping: watch::Receiver<bool>) {
         storage,
         last_generation: None,
         discard_at: now(),
+        reopen_at: None,
         leadership,
         election,
         maintenance,
@@ -125,7 +130,13 @@ impl Supervisor {
     }
 
     async fn load(&mut self) -> Result<(), String> {
-        let identity = self.storage.read::<Identity>(&self.storage.identity_key());
+        let identity = loop {
+            match self.storage.read::<Identity>(&self.storage.identity_key()) {
+                Err(reason) if self.storage.has_transient_error() => self.log_read_error(&reason),
+                identity => break identity,
+            }
+            sleep(REOPEN_DELAY).await;
+        };
         self.last_generation = identity.clone().ok().flatten().map(|identity| identity.generation);
         match identity {
             Ok(None) => {}
@@ -175,13 +186,14 @@ impl Supervisor {
         id: ReplicaId,
         voters: Option<BTreeSet<ReplicaId>>,
     ) -> Result<(), String> {
-        let log = || Log::open(Storage::new(self.host.clone(), Some(id.incarnation)), id);
+        let storage = Storage::new(self.host.clone(), Some(id.incarnation));
+        let log = || Log::open(storage.clone(), id);
         match voters.map(|voters| log().map(|log| log.force_voters(voters))).transpose() {
             Ok(batch) => {
                 self.write_identity(batch.unwrap_or_default(), (spec.generation, id), false).await?;
                 self.open(spec.generation, id).await;
             }
-            Err(reason) => self.on_damage(&reason),
+            Err(reason) => self.on_failure(&storage, &reason),
         }
         Ok(())
     }
@@ -200,13 +212,15 @@ impl Supervisor {
     }
 
     async fn open(&mut self, generation: u32, id: ReplicaId) {
-        match Replica::open(&self.host, id, generation).await.map(Arc::new) {
+        let storage = Storage::new(self.host.clone(), Some(id.incarnation));
+        self.reopen_at = None;
+        match Replica::open(storage.clone(), id, generation).await.map(Arc::new) {
             Ok(replica) => {
                 self.maintenance =
                     vec![Task::spawn(replica.machine.clone().maintain()), Task::spawn(verify(replica.clone()))];
                 lock(&self.group.local).replica = Some(replica);
             }
-            Err(reason) => self.on_damage(&reason),
+            Err(reason) => self.on_failure(&storage, &reason),
         }
         lock(&self.group.local).stored = Some((generation, id));
     }
@@ -220,10 +234,17 @@ impl Supervisor {
     }
 
     async fn check_health(&mut self) {
+        let stored = self.reopen_at.take_if(|at| *at <= now()).and_then(|_| lock(&self.group.local).stored);
+        if let Some((generation, id)) = stored {
+            self.open(generation, id).await;
+        }
         let Some(replica) = lock(&self.group.local).replica.clone() else { return };
         let fatal = replica.raft.metrics().borrow().running_state.as_ref().err().map(ToString::to_string);
-        replica.storage.damage().iter().chain(&fatal).for_each(|reason| self.on_damage(reason));
-        if fatal.is_some() {
+        if let Some(reason) = replica.storage.damage() {
+            self.on_damage(&reason);
+        }
+        if let Some(reason) = fatal {
+            self.on_failure(&replica.storage, &reason);
             self.stop_replica().await;
         } else if self
             .leadership
@@ -234,6 +255,20 @@ impl Supervisor {
             self.stop_replica().await;
             self.open(replica.generation, replica.id).await;
         }
+    }
+
+    /// The replica that uses `storage` cannot run.
+    fn on_failure(&mut self, storage: &Storage, reason: &str) {
+        if storage.has_transient_error() {
+            self.log_read_error(reason);
+            self.reopen_at = Some(now() + REOPEN_DELAY);
+        } else {
+            self.on_damage(reason);
+        }
+    }
+
+    fn log_read_error(&self, reason: &str) {
+        log::warn!("bucket {}: cannot read this node's replica, will retry: {reason}", self.host.name());
     }
 
     fn on_damage(&self, reason: &str) {

@@ -74,7 +74,8 @@ pub(crate) fn stored_key(key: &Key, slot: u64) -> Vec<u8> {
     stored
 }
 
-fn page_error(error: StorageError) -> PageError {
+/// Keeps corruption apart from errors that may pass.
+pub fn page_error(error: StorageError) -> PageError {
     match error {
         StorageError::Corrupt { .. } => PageError::Corrupt,
         error => PageError::Unreadable(error.to_string()),

@@ -25,7 +25,7 @@ pub use self::machine::Machine;
 pub use self::network::Network;
 use self::storage::Storage;
 use self::types::{Membership, ReplicaId, Types};
-use crate::host::{Host, lock};
+use crate::host::lock;
 use crate::message::{RaftMessage, Response};
 
 /// openraft refuses to vote for this long after it has heard from a leader. `election` does that instead.
@@ -46,14 +46,13 @@ pub struct Replica {
 }
 
 impl Replica {
-    /// Fails if the stored state is damaged.
-    pub async fn open(host: &Arc<Host>, id: ReplicaId, generation: u32) -> Result<Replica, String> {
-        let storage = Storage::new(host.clone(), Some(id.incarnation));
+    /// Fails if the stored state is damaged or cannot be read.
+    pub async fn open(storage: Arc<Storage>, id: ReplicaId, generation: u32) -> Result<Replica, String> {
         let log = Log::open(storage.clone(), id)?;
         let machine = Machine::open(storage.clone(), log.clone())?;
         let network = Network::new(generation, machine.clone());
         let config = openraft::Config {
-            cluster_name: host.name(),
+            cluster_name: storage.host.name(),
             enable_tick: false,
             heartbeat_interval: types::NEVER.as_millis() as u64,
             election_timeout_min: LEASE_MS - 1,

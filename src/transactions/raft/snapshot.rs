@@ -76,10 +76,10 @@ impl Reader {
         Ok(Reader { machine: machine.clone(), snapshot, chunk_bytes, after, digest: 0, rate, pace, began })
     }
 
-    /// An error also marks the replica as damaged.
+    /// Corruption also marks the replica as damaged.
     pub async fn next(&mut self) -> Result<Option<Pairs>, String> {
-        let result = self.read().await.map_err(|error| describe_damage(&error));
-        result.inspect_err(|reason| self.machine.storage.report_damage(reason.clone()))
+        let result = self.read().await.inspect_err(|error| self.machine.storage.report_read_error(error));
+        result.map_err(|error| describe_damage(&error))
     }
 
     /// Waits for the rate limit, which an operator may change meanwhile.
@@ -102,7 +102,7 @@ impl Reader {
         match chunk.last() {
             Some((last, _)) => self.after = last.clone(),
             None if self.digest == self.snapshot.checkpoint.header.totals.digest => return Ok(None),
-            None => return Err(PageError::Unreadable("its records differ from the digest in the log".into())),
+            None => return Err(PageError::Corrupt),
         }
         self.pace.spend(size_of_pairs(&chunk));
         Ok(Some(chunk))

@@ -9,15 +9,15 @@ use bytes::{Buf, BufMut, Bytes};
 use kv_core::collection::{PageError, PageResult};
 use kv_core::id::Epoch;
 use kv_node::runtime::env::{Moment, now};
-use kv_node::store::pages::get_within_allowance;
-use kv_storage::{Batch, Engine, Ranges, Space};
+use kv_node::store::pages::{get_within_allowance, page_error};
+use kv_storage::{Batch, Engine, Ranges, Space, StorageError};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::host::{Host, lock};
 use crate::message::decode;
-use crate::state::{Checkpointed, Pairs, SCAN_BYTES_MAX};
+use crate::state::{Checkpointed, Pairs, SCAN_BYTES_MAX, describe_damage};
 
 const PREFIX: &[u8] = b"groups/";
 /// Followed by a group's ID. It is apart from the rest, so that the groups on a disk can be listed.
@@ -40,6 +40,8 @@ pub const DATA: u8 = b'd';
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 /// A disk that completes no write for this long counts as failed.
 const STALL_TIMEOUT: Duration = Duration::from_secs(5);
+/// After a transient read error, a replica leaves the leadership to others for this long.
+const READ_ERROR_TIME: Duration = Duration::from_secs(5);
 /// Entries per scan. Each may be large.
 pub const SCAN_STEP: usize = 16;
 const REMOVALS_MAX: usize = 1024;
@@ -91,6 +93,7 @@ pub struct Storage {
     /// When each write in progress began.
     writes: Mutex<Vec<Moment>>,
     damage: Mutex<Option<String>>,
+    read_failed_at: Mutex<Option<Moment>>,
 }
 
 impl Storage {
@@ -99,7 +102,7 @@ impl Storage {
         let numbers = [host.group].into_iter().chain(incarnation).flat_map(u64::to_be_bytes);
         let (prefix, (is_closed, writes, damage)) =
             (PREFIX.iter().copied().chain(numbers).collect(), Default::default());
-        Arc::new(Storage { host, prefix, is_closed, writes, damage })
+        Arc::new(Storage { host, prefix, is_closed, writes, damage, read_failed_at: Mutex::default() })
     }
 
     pub fn engine(&self) -> &Arc<dyn Engine> {
@@ -115,7 +118,13 @@ impl Storage {
     }
 
     pub fn read<T: DeserializeOwned>(&self, key: &[u8]) -> Result<Option<T>, String> {
-        self.engine().get(Space::Meta, key).map_err(|error| error.to_string())?.as_ref().map(unseal).transpose()
+        let stored = self.engine().get(Space::Meta, key).map_err(|error| {
+            if !matches!(error, StorageError::Corrupt { .. }) {
+                self.note_read_error();
+            }
+            error.to_string()
+        });
+        stored?.as_ref().map(unseal).transpose()
     }
 
     pub fn put(&self, batch: &mut Batch, key: &[u8], value: &impl Serialize) {
@@ -158,6 +167,26 @@ impl Storage {
 
     pub fn report_damage(&self, reason: String) {
         lock(&self.damage).get_or_insert(reason);
+    }
+
+    /// Marks the replica as damaged, unless the read may succeed later.
+    pub fn report_read_error(&self, error: &PageError) {
+        let is_transient = matches!(error, PageError::Unreadable(_)) && self.note_read_error();
+        if !is_transient {
+            self.report_damage(describe_damage(error));
+        }
+    }
+
+    /// Returns whether an I/O error counts as transient. The engine reports one that persists as damage.
+    fn note_read_error(&self) -> bool {
+        let is_transient = self.engine().damage().is_none();
+        *lock(&self.read_failed_at) = is_transient.then(now);
+        is_transient
+    }
+
+    /// Whether a read has just failed without showing damage, for example for lack of file descriptors.
+    pub fn has_transient_error(&self) -> bool {
+        lock(&self.read_failed_at).is_some_and(|at| at.elapsed() < READ_ERROR_TIME)
     }
 
     pub fn damage(&self) -> Option<String> {
@@ -253,7 +282,7 @@ impl<R: std::ops::Deref<Target: Ranges>> Area<R> {
         let mut next = Some(Bytes::from(self.key(after)));
         while next.is_some() && pairs.len() < limit && bytes_max > 0 {
             let page = self.ranges.scan_bytes(Space::Meta, &prefix, next.as_deref(), (limit - pairs.len(), bytes_max));
-            let page = page.map_err(|error| PageError::Unreadable(error.to_string()))?;
+            let page = page.map_err(page_error)?;
             next = page.next;
             pairs.extend(page.entries.into_iter().map(|(mut key, value)| {
                 key.advance(self.prefix.len());
@@ -267,7 +296,7 @@ impl<R: std::ops::Deref<Target: Ranges>> Area<R> {
 
 impl Checkpointed for Area<Arc<dyn Engine>> {
     fn get(&self, key: &[u8]) -> PageResult<Option<Bytes>> {
-        get_within_allowance(&*self.ranges, &self.key(key))?.map_err(|error| PageError::Unreadable(error.to_string()))
+        get_within_allowance(&*self.ranges, &self.key(key))?.map_err(page_error)
     }
 
     fn scan(&self, prefix: &[u8], after: &[u8], limit: usize) -> PageResult<Pairs> {

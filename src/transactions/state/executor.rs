@@ -11,6 +11,7 @@ use bytes::{Bytes, BytesMut};
 use foldhash::HashMap;
 use kv_core::bucket::Eviction;
 use kv_core::collection::Kind;
+use kv_core::collection::PageError;
 use kv_core::id::StoreId;
 use kv_core::request::Failure;
 use kv_core::{allowance, msgpack, mutant};
@@ -66,7 +67,7 @@ pub struct Executor<R> {
     /// After a slow request, cleanup may run until then, so that its share of the time does not vanish.
     cleanup_until: Duration,
     /// Set when stored data was unreadable.
-    pub damage: Option<String>,
+    pub read_error: Option<PageError>,
 }
 
 /// The result of running a request's steps.
@@ -94,7 +95,7 @@ impl<R: Requester> Executor<R> {
             replies: BytesMut::new(),
             turn_end: Duration::ZERO,
             cleanup_until: Duration::ZERO,
-            damage: None,
+            read_error: None,
         }
     }
 
@@ -381,7 +382,7 @@ impl<R: Requester> Executor<R> {
             transaction.roll_back();
             self.replies.truncate(earlier_replies);
             if let (Abort::Read(error), false) = (abort, is_spent()) {
-                self.damage = Some(describe_damage(error));
+                self.read_error = Some(error.clone());
             }
         }
         if transaction.header.namespace != namespace {
@@ -433,6 +434,9 @@ impl<R: Requester> Executor<R> {
             Err(Abort::DiskFull) => "the disks of the bucket's replicas are nearly full, so it accepts only removals \
                                      and TTL changes until space is freed (storage.disk_free_bytes_min)"
                 .into(),
+            Err(Abort::Read(PageError::Unreadable(reason))) => {
+                format!("its replica of the bucket cannot be read ({reason}); nothing was written, so try again")
+            }
             Err(Abort::Read(error)) => format!(
                 "its replica of the bucket is damaged ({}); try again, because a healthy replica takes over",
                 describe_damage(&error)

@@ -204,7 +204,7 @@ fn all_layers_together_behave_like_one_map() {
             assert_eq!(list(&leader), list(&follower));
         }
     }
-    assert_eq!(executor.damage, None);
+    assert_eq!(executor.read_error, None);
 }
 
 #[test]

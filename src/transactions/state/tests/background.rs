@@ -58,7 +58,7 @@ impl Bucket {
             assert!(batch.iter().all(|batch| layers.apply(self.term, batch)));
             self.engine.0.0.lock().unwrap().extend(Arc::unwrap_or_clone(layers.freeze()));
             layers.end_checkpoint();
-            assert_eq!(self.executor.damage, None);
+            assert_eq!(self.executor.read_error, None);
             if let Some(reply) = replies(finished).pop() {
                 return String::from_utf8(reply.into()).unwrap();
             }
