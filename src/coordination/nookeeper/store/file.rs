@@ -138,6 +138,8 @@ impl File {
     ) -> Result<(), FileError> {
         let mut transaction = self.0.begin_write()?;
         transaction.set_durability(durability)?;
+        // Otherwise redb takes corruption of the last commit for a torn write, and silently returns to the one before.
+        transaction.set_two_phase_commit(true);
         change(&mut Changes { log: transaction.open_table(LOG)?, slots: transaction.open_table(SLOTS)? })?;
         Ok(transaction.commit()?)
     }
@@ -222,4 +224,28 @@ fn entry(index: u64, record: &[u8]) -> Result<Entry<Types>, FileError> {
 
 fn entry_name(index: u64) -> String {
     format!("entry {index}")
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use super::*;
+
+    #[test]
+    fn corruption_of_the_last_commit_before_a_crash_is_refused() {
+        const SLOT: Slot<String> = Slot::new("test");
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("open");
+        let file = File::open(Database::create(&path).unwrap()).unwrap();
+        for value in ["earlier", "acknowledged"] {
+            file.change(Durability::Immediate, |changes| changes.put(SLOT, &value.to_owned())).unwrap();
+        }
+        let mut content = fs::read(&path).unwrap();
+        let at = content.windows(12).position(|bytes| bytes == b"acknowledged").unwrap();
+        content[at] ^= 1;
+        let crashed = directory.path().join("crashed");
+        fs::write(&crashed, content).unwrap();
+        assert!(Database::open(crashed).is_err());
+    }
 }
