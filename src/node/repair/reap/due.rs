@@ -122,7 +122,11 @@ impl Search {
             let partition = Partition(self.partition as u16);
             let (mut page, limits) = (ScanPage::default(), (keys - seen, BYTES_MAX - bytes));
             if owned(partition) {
-                page = engine.scan_bytes(Space::Objects, &partition.0.to_be_bytes(), self.after.as_deref(), limits)?;
+                match engine.scan_bytes(Space::Objects, &partition.0.to_be_bytes(), self.after.as_deref(), limits) {
+                    // The engine reports the damage. Another attempt would never reach the later partitions.
+                    Err(StorageError::Corrupt { .. }) => {}
+                    scanned => page = scanned?,
+                }
                 seen += page.entries.len().max(SCAN_KEYS_MIN);
             }
             for (stored, record) in &page.entries {
