@@ -45,6 +45,8 @@ pub struct Exchange {
     place: usize,
     /// Limits the exchange to this bucket.
     bucket: Option<Bytes>,
+    /// Whether objects are only sent, and none are fetched.
+    is_push: bool,
     /// The number of local keys at the start.
     keys: u64,
     exchanged: Exchanged,
@@ -79,7 +81,22 @@ impl Exchange {
     /// `place` is the later of the two stores' positions in the preference list. An exchange limited to a `bucket` does
     /// not prove that the partition is in sync.
     pub fn new(peer: StoreId, place: usize, bucket: Option<Bytes>) -> Exchange {
-        Exchange { peer, place, bucket, keys: 0, exchanged: Exchanged::default(), stage: Stage::Look, attempts: 0 }
+        Exchange {
+            peer,
+            place,
+            bucket,
+            is_push: false,
+            keys: 0,
+            exchanged: Exchanged::default(),
+            stage: Stage::Look,
+            attempts: 0,
+        }
+    }
+
+    /// An exchange that only sends. Unless it skips an object, the peer then has all that is readable here.
+    #[doc(hidden)]
+    pub fn push(peer: StoreId, place: usize) -> Exchange {
+        Exchange { is_push: true, ..Exchange::new(peer, place, None) }
     }
 
     pub fn exchanged(&self) -> Exchanged {
@@ -88,7 +105,7 @@ impl Exchange {
 
     /// Whether completion proves that each side has, or supersedes, everything that the other had at the start.
     pub fn is_whole(&self) -> bool {
-        self.bucket.is_none() && self.exchanged.skipped == 0
+        self.bucket.is_none() && !self.is_push && self.exchanged.skipped == 0
     }
 
     /// Whether the next step stores objects that were already read.
@@ -133,7 +150,7 @@ impl Exchange {
                 (Some(None), _) | (_, Some(None)) => self.exchanged.mended += 1,
                 _ => {}
             }
-            if let Some(Some(_)) = theirs {
+            if matches!(theirs, Some(Some(_))) && !self.is_push {
                 compare.wanted.push(stored.clone());
             }
             if let Some(Some(_)) = ours {

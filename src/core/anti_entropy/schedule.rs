@@ -223,6 +223,12 @@ impl Schedule {
         asked.map(wants).collect()
     }
 
+    /// Every pair, for exchanges outside the schedule.
+    #[doc(hidden)]
+    pub fn all_pairs(&self) -> impl Iterator<Item = Due> {
+        self.pairs.iter().map(|(id, entry)| Due { id: *id, cause: Cause::Asked, pair: entry.pair, mark: None })
+    }
+
     /// The most urgent ready pair that is not in `busy` and whose cause is at least as urgent as `at_least`. Ties go to
     /// the least busy peer.
     pub fn next(&self, now: Duration, at_least: Cause, busy: &BTreeSet<PairId>) -> Option<Due> {

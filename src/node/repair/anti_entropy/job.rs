@@ -43,15 +43,22 @@ impl Id for ExchangeId {
 pub(super) struct Job {
     pub exchange: Box<Exchange>,
     pub due: Due,
-    /// Whether the exchange is limited to one bucket.
-    pub is_in_part: bool,
+    pub scope: Scope,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Scope {
+    Partition,
+    Bucket,
+    /// See [`super::push`].
+    Push,
 }
 
 impl Job {
     /// The result of a completed exchange.
     pub fn ended(&self) -> Ended {
         match self.exchange.is_whole() {
-            _ if self.is_in_part => Ended::InPart,
+            _ if self.scope == Scope::Bucket => Ended::InPart,
             true => Ended::Whole,
             false => Ended::Skipping,
         }

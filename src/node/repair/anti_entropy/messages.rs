@@ -14,6 +14,11 @@ pub struct StartRepair {
     pub all: bool,
 }
 
+/// Returns whether the other primaries durably have every object that was readable here.
+#[derive(Message, Clone, Copy)]
+#[rtype(result = "bool")]
+pub(crate) struct PushAll;
+
 #[derive(Message, Clone, Copy)]
 #[rtype(result = "AntiEntropyReport")]
 pub struct ReportAntiEntropy;

@@ -11,6 +11,7 @@
 
 mod job;
 pub mod messages;
+mod push;
 mod report;
 mod run;
 mod steps;
@@ -29,6 +30,7 @@ use kv_storage::{Batch, Engine};
 
 use self::job::{ExchangeId, Job};
 use self::messages::{LookAgain, ReportAntiEntropy, StartRepair};
+use self::push::Push;
 use self::run::Run;
 use crate::actors::replica::messages::{Flushed, OwnQuestion};
 use crate::actors::replica::needs_sync::NeedsSync;
@@ -75,6 +77,7 @@ pub struct AntiEntropy {
     verifying: Rounds,
     run: Option<Run>,
     runs: u64,
+    push: Option<Push>,
     ticket: Ticket,
     /// The marks last reported to the coordination service, and when.
     reported: (BTreeSet<Partition>, Duration),
@@ -97,6 +100,7 @@ impl AntiEntropy {
             verifying: Rounds::new(ms(config.verify_interval_ms), offset),
             run: None,
             runs: 0,
+            push: None,
             ticket: 0,
             reported: (BTreeSet::new(), Duration::ZERO),
             looks_soon: false,
@@ -146,6 +150,7 @@ impl AntiEntropy {
         if let Some(run) = &mut self.run {
             run.look(&self.schedule, clock);
         }
+        self.check_push();
         self.report_marks(clock);
         self.advance(ctx);
     }

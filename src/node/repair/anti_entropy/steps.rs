@@ -8,7 +8,7 @@ use kv_core::anti_entropy::{Cause, Due, Exchange, Exchanged, PairId};
 use kv_core::transfer::Whom;
 
 use super::AntiEntropy;
-use super::job::{ExchangeId, Job};
+use super::job::{ExchangeId, Job, Scope};
 use crate::repair::work::{AsWork, Landed, Outcome, Stepped, StoreLookup, Task, Terms, weight};
 use crate::stats::Counter;
 
@@ -31,16 +31,19 @@ impl AntiEntropy {
 
     fn begin(&mut self, at_once_max: usize) {
         while self.works.tasks.len() < at_once_max {
-            let (clock, at_least) = (self.clock(), self.at_least());
             let busy: BTreeSet<PairId> = self.works.tasks.keys().map(|id| (id.partition, id.peer)).collect();
-            let Some(due) = self.schedule.next(clock, at_least, &busy) else { return };
-            let asked = self.run.as_ref().filter(|_| due.cause == Cause::Asked);
-            let bucket = asked.and_then(|run| run.bucket.clone());
-            let is_in_part = bucket.is_some();
-            let exchange = Box::new(Exchange::new(due.id.1, due.pair.place, bucket));
-            let id = ExchangeId::of(&due);
-            self.works.tasks.insert(id, Task::new(id, Job { exchange, due, is_in_part }, clock));
+            let Some(job) = self.next_push(&busy).or_else(|| self.next_scheduled(&busy)) else { return };
+            let id = ExchangeId::of(&job.due);
+            self.works.tasks.insert(id, Task::new(id, job, self.clock()));
         }
+    }
+
+    fn next_scheduled(&self, busy: &BTreeSet<PairId>) -> Option<Job> {
+        let due = self.schedule.next(self.clock(), self.at_least(), busy)?;
+        let asked = self.run.as_ref().filter(|_| due.cause == Cause::Asked);
+        let bucket = asked.and_then(|run| run.bucket.clone());
+        let scope = if bucket.is_some() { Scope::Bucket } else { Scope::Partition };
+        Some(Job { exchange: Box::new(Exchange::new(due.id.1, due.pair.place, bucket)), due, scope })
     }
 
     fn set_alarm(&mut self, throttle: Duration, ctx: &mut Context<Self>) {
@@ -129,6 +132,9 @@ impl AntiEntropy {
 
     fn put_off(&mut self, id: ExchangeId, due: &Due) {
         self.parts.stats.count(Counter::ExchangesFailed);
+        if self.works.tasks.get(&id).is_some_and(|task| task.job.scope == Scope::Push) {
+            self.on_pushed(due.id, false);
+        }
         self.works.retain(|other, _| *other != id);
         self.schedule.failed(self.clock(), due.id);
     }
@@ -162,6 +168,10 @@ impl AntiEntropy {
             );
         }
         self.parts.stats.count(Counter::Exchanges);
+        if task.job.scope == Scope::Push {
+            self.on_pushed(due.id, skipped == 0);
+            return self.look_soon(ctx);
+        }
         self.schedule.done(clock, due, task.job.ended());
         if let Some(run) = &mut self.run
             && !self.schedule.is_asked(&due.id)

@@ -1,0 +1,58 @@
+//! Sends the other primaries everything that they lack, before this store is [rebuilt](crate::repair::rebuild).
+//!
+//! These exchanges store nothing locally, so they also work on a read-only store. They are no repair of this store, and
+//! the schedule does not count them.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use actix::prelude::*;
+use kv_core::anti_entropy::{Due, Exchange, PairId};
+use tokio::sync::oneshot;
+
+use super::AntiEntropy;
+use super::job::{Job, Scope};
+use super::messages::PushAll;
+
+/// Dropping it reports a failure.
+pub(super) struct Push {
+    left: BTreeMap<PairId, Due>,
+    done: oneshot::Sender<()>,
+}
+
+impl Handler<PushAll> for AntiEntropy {
+    type Result = ResponseFuture<bool>;
+
+    fn handle(&mut self, _: PushAll, ctx: &mut Context<Self>) -> Self::Result {
+        // An exchange of an earlier push may have missed later writes.
+        self.push = None;
+        self.works.retain(|_, task| task.job.scope != Scope::Push);
+        self.look(ctx);
+        let (done, result) = oneshot::channel();
+        self.push = Some(Push { left: self.schedule.all_pairs().map(|due| (due.id, due)).collect(), done });
+        self.look_soon(ctx);
+        Box::pin(async { result.await.is_ok() })
+    }
+}
+
+impl AntiEntropy {
+    pub(super) fn next_push(&self, busy: &BTreeSet<PairId>) -> Option<Job> {
+        let due = *self.push.as_ref()?.left.values().find(|due| !busy.contains(&due.id))?;
+        Some(Job { exchange: Box::new(Exchange::push(due.id.1, due.pair.place)), due, scope: Scope::Push })
+    }
+
+    pub(super) fn on_pushed(&mut self, pair: PairId, is_complete: bool) {
+        match &mut self.push {
+            Some(push) if is_complete => _ = push.left.remove(&pair),
+            _ => self.push = None,
+        }
+    }
+
+    /// Ends the push if it is complete, or if a peer is down or a partition has moved.
+    pub(super) fn check_push(&mut self) {
+        self.push.take_if(|push| !push.left.values().all(|due| self.schedule.stands(due)));
+        if let Some(push) = self.push.take_if(|push| push.left.is_empty()) {
+            // An error means that the node is stopping.
+            let _ = push.done.send(());
+        }
+    }
+}
