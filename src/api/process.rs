@@ -1,14 +1,16 @@
 //! Runs a node as a process, with its data directory, threads and signals.
 //!
-//! Some conditions need a restart: the data directory was rolled back, the coordination service was force-recovered, or
-//! a full disk has space again. The node then stops cleanly, prepares its directory and starts again in the same
-//! process. A node that has left the cluster exits successfully, so that its supervisor does not restart it.
+//! Some conditions need a restart: the store is damaged or was rolled back, the coordination service was
+//! force-recovered, or a full disk has space again. The node then stops cleanly, prepares its directory and starts
+//! again in the same process.
+//!
+//! A node that has left the cluster exits successfully, so that its supervisor does not restart it.
 
 use std::io;
 use std::path::PathBuf;
 use std::pin::Pin;
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use actix_rt::System;
 use futures_util::stream::{FuturesUnordered, StreamExt};
@@ -109,6 +111,13 @@ fn run_with_restarts<'a>(
             log::warn!("the data directory is still in use; the next start will recover it as after a crash");
             return result.map(|_| ());
         };
+        if home.is_quarantine_requested() {
+            log::error!(
+                "the store is damaged; this node restarts with an empty one and copies the data from the others"
+            );
+            quarantine(&mut *home)?;
+            continue;
+        }
         match result {
             Ok(Some(ending)) => {
                 ending.tell();
@@ -123,6 +132,19 @@ fn run_with_restarts<'a>(
             Ok(None) => return Ok(home.close()?),
             Err(error @ RunError::Covered(_)) => return Err(error),
             Err(error) => return home.close().map_err(RunError::Storage).and(Err(error)),
+        }
+    }
+}
+
+fn quarantine(home: &mut dyn Home) -> Result<(), StorageError> {
+    // Threads that use the engine may end slightly after the actors.
+    let deadline = Instant::now() + Duration::from_secs(10);
+    loop {
+        match home.set_aside(random_store_id()) {
+            Err(StorageError::StillOpen { .. }) if Instant::now() < deadline => {
+                std::thread::sleep(Duration::from_millis(20));
+            }
+            result => return result,
         }
     }
 }
@@ -165,12 +187,14 @@ async fn serve(
                     log::info!("ready: `kv-cli --servers {address} write foo bar`, or `kv-cli --servers {address} status`");
                 }
                 started(&server);
+                let rebuild = async { server.node.prepare_rebuild(home, server.node.damaged().await).await };
                 let result = tokio::select! {
                     biased;
                     stopped = &mut stop => stopped.map(|()| None).map_err(RunError::Signals),
                     // Skip the clean shutdown, which would write to the newly mounted disk.
                     () = mounted_over(home) => Err(RunError::Covered(config.node.data_dir.clone())),
                     ending = server.ended() => Ok(Some(ending)),
+                    () = rebuild => Ok(None),
                 };
                 if !matches!(result, Err(RunError::Covered(_))) {
                     server.stop().await;

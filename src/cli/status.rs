@@ -18,9 +18,8 @@ use crate::exit::{CliError, Exit};
 use crate::import::now_ms;
 use crate::listeners::Listeners;
 use crate::output::Output;
-use crate::storage::{self, StorageStatus};
 use crate::table::{Table, bytes, list, uptime};
-use crate::{groups, zones};
+use crate::{groups, storage, zones};
 
 const AFTER_HELP: &str = "\
 STATE is as seen from this client, which reaches a node at its ADDRESS or else through the node that answered first. \
@@ -63,7 +62,7 @@ impl Status {
         let (reports, groups, stats) =
             tokio::try_join!(ask_all(&client, Inspect::Status), groups::reports(&client), stats(&client))?;
         let zones = if has_zones(&ring.ring) { pairs(&ring.ring, &stats) } else { vec![] };
-        let storage = Vec::from_iter(stats.iter().filter_map(StorageStatus::of));
+        let storage = storage::statuses(&client, &stats).await;
         let up = reports.iter().filter(|(_, response)| response.is_ok()).map(|(member, _)| member.node);
         let up = BTreeSet::from_iter(up);
         let (listeners, service, backup) =
@@ -109,6 +108,7 @@ impl Status {
         storage::print(&storage, output);
         zones::print(&zones, output);
         groups::print(&groups, output);
+        storage::print_damage(&storage, output);
         for (node, trouble) in troubles(&reports) {
             output.line("");
             output.line(format_args!("* Node {node}: {trouble}"));

@@ -1,9 +1,12 @@
 //! The memory and the storage engine of each node in `kv-cli status`.
 
+use kv_client::Client;
+use kv_coordination::registry::rebuild::DamageReport;
 use kv_core::id::NodeId;
 use kv_wire::report::StatsReport;
 use serde::Serialize;
 
+use crate::backup::tree::Tree;
 use crate::output::Output;
 use crate::table::{Table, bytes};
 
@@ -15,11 +18,14 @@ pub struct StorageStatus {
     cache_misses: u64,
     compaction_backlog_bytes: u64,
     write_throttle_percent: u64,
+    damaged: bool,
+    /// Why a damaged store has not been rebuilt yet.
+    rebuild_obstacle: Option<String>,
 }
 
 impl StorageStatus {
     /// `None` for a node without a memory budget, such as one of release 0.1.3.
-    pub fn of(report: &StatsReport) -> Option<StorageStatus> {
+    fn of(report: &StatsReport) -> Option<StorageStatus> {
         let value = |wanted: &str| report.counters.iter().find(|(name, _)| name == wanted).map(|(_, value)| *value);
         Some(StorageStatus {
             node: report.node?,
@@ -28,7 +34,28 @@ impl StorageStatus {
             cache_misses: value("cache_misses")?,
             compaction_backlog_bytes: value("compaction_backlog_bytes")?,
             write_throttle_percent: value("write_throttle_percent")?,
+            damaged: value("store_damaged") == Some(1),
+            rebuild_obstacle: None,
         })
+    }
+}
+
+pub async fn statuses(client: &Client, stats: &[StatsReport]) -> Vec<StorageStatus> {
+    let mut nodes = Vec::from_iter(stats.iter().filter_map(StorageStatus::of));
+    for status in nodes.iter_mut().filter(|status| status.damaged) {
+        let report = Tree { client, sync: false }.read::<DamageReport>(&DamageReport::path(status.node)).await;
+        status.rebuild_obstacle = report.ok().flatten().map(|report| report.value.obstacle);
+    }
+    nodes
+}
+
+pub fn print_damage(nodes: &[StorageStatus], output: &mut Output) {
+    for status in nodes.iter().filter(|status| status.damaged) {
+        let advice = match &status.rebuild_obstacle {
+            Some(obstacle) => format!("It cannot rebuild its store yet: {obstacle}."),
+            None => "It rebuilds its store from the other replicas if they have the data; see its log.".into(),
+        };
+        output.lines(format_args!("\n* Node {} has a damaged table. Check its disk.\n  {advice}", status.node));
     }
 }
 

@@ -185,6 +185,9 @@ pub enum Mutant {
     /// A backup takes two snapshots for equal although one has a write that is not in its Merkle tree yet.
     #[cfg(feature = "mutants")]
     BackupIgnoresWritesInFlight,
+    /// A damaged store is replaced before the other primaries have the writes that only it has.
+    #[cfg(feature = "mutants")]
+    RebuildWithoutPush,
 }
 
 #[cfg(feature = "mutants")]

@@ -4,6 +4,7 @@ use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
 use actix::prelude::*;
+use futures_util::future::LocalBoxFuture;
 use kv_coordination::nookeeper::Nookeeper;
 use kv_core::mutant;
 use kv_core::request::Interpret;
@@ -14,8 +15,8 @@ use crate::actors::connection_pool::ConnectionPool;
 use crate::actors::coordinator::Coordinator;
 use crate::actors::coordinator::messages::Drain;
 use crate::actors::membership_watcher::MembershipWatcher;
-use crate::actors::replica::ReplicaParts;
 use crate::actors::replica::messages::Halt;
+use crate::actors::replica::{HintGauge, ReplicaParts};
 use crate::actors::ring_manager::RingManager;
 use crate::admin::inspector::{Inspector, ShowThrough};
 use crate::backup::archivist::Archivist;
@@ -33,10 +34,13 @@ use crate::repair::Repair;
 use crate::repair::anti_entropy::AntiEntropy;
 use crate::repair::handoff::Handoff;
 use crate::repair::reap::Reaper;
+use crate::repair::rebuild::Rebuild;
 use crate::repair::transfer::Mover;
 use crate::runtime::env::{Env, now};
 use crate::stats::Stats;
 use crate::{NodeHandle, actors, admin, backup, clients};
+
+const DAMAGE_POLL: Duration = Duration::from_secs(1);
 
 /// Why a node failed to start.
 #[derive(Debug, thiserror::Error)]
@@ -53,6 +57,8 @@ pub enum StartError {
 pub struct Node {
     pub handle: NodeHandle,
     repair: Repair,
+    rebuild: Rebuild,
+    hints: Arc<HintGauge>,
     archivist: Addr<Archivist>,
     connection: ClusterConnection,
     services: Arc<Services>,
@@ -105,8 +111,19 @@ impl Node {
         env: Env,
     ) -> Result<Node, StartError> {
         let connection = ClusterConnection::begin(&member, home.clone(), reception, guard.users.clone(), &env).await?;
-        let (context, counting) = NodeContext::open(member, &connection, home.clone(), stats, env).await?;
-        let repair = Repair::start(&context, &connection)?;
+        let rebuild = Rebuild::new(&member, &connection);
+        let opened = NodeContext::open(member, &connection, home.clone(), stats, env).await;
+        let started = opened.and_then(|opened| Ok((Repair::start(&opened.0, &connection)?, opened)));
+        let (repair, (context, counting)) = match started {
+            Ok(started) => started,
+            Err(error) => {
+                if rebuild.may_replace_unopened(&home, &error).await {
+                    lock(&home).request_quarantine();
+                    connection.end().await;
+                }
+                return Err(error.into());
+            }
+        };
         let archivist = backup::start(&context);
         let (gateway, inspector) = admin::start(&context, &connection, archivist.clone());
         let lister = clients::start_lister(&context);
@@ -135,7 +152,7 @@ impl Node {
         });
 
         let NodeContext { config, cluster, start, shared, replicas, health, admission, redis, .. } = context;
-        let ReplicaParts { engine, disk, gate, ring, lease, stats, env, .. } = shared;
+        let ReplicaParts { engine, disk, gate, ring, lease, hints, stats, env, .. } = shared;
         let (sizes, drained) = Default::default();
         let inner = Internals { health: health[0].clone(), inspector, lister, drained, sizes, interpret, peer_calls };
         let handle = NodeHandle {
@@ -168,7 +185,7 @@ impl Node {
             let all_upgraded = handle.redis.gate.until(Feature::Version6);
             tasks.push(actix_rt::spawn(upgrade_format(all_upgraded, Arc::downgrade(&home))));
         }
-        Ok(Node { handle, repair, archivist, connection, services, tasks })
+        Ok(Node { handle, repair, rebuild, hints, archivist, connection, services, tasks })
     }
 
     #[doc(hidden)]
@@ -190,6 +207,27 @@ impl Node {
                 () = gate.can_be_reopened() => Ending::RoomAgain,
             }
         }
+    }
+
+    /// Resolves with a description once the store is known to be permanently damaged.
+    #[doc(hidden)]
+    pub async fn damaged(&self) -> String {
+        loop {
+            if let Some(damage) = self.services.engine.damage() {
+                return damage;
+            }
+            tokio::time::sleep(DAMAGE_POLL).await;
+        }
+    }
+
+    /// Resolves once other nodes have all readable data of the store, and requests its quarantine from `home`. The
+    /// caller must then stop the node.
+    #[doc(hidden)]
+    pub fn prepare_rebuild<'a>(&'a self, home: &'a SharedHome, damage: String) -> LocalBoxFuture<'a, ()> {
+        Box::pin(async move {
+            self.rebuild.prepare(&self.services, &self.hints, home, damage).await;
+            lock(home).request_quarantine();
+        })
     }
 
     /// Shuts down gracefully: finishes operations in flight, or abandons them after `drain_timeout_ms`, then flushes

@@ -40,7 +40,7 @@ use super::identity::{self, Identity, Joined};
 use super::{StorageError, disk};
 use crate::file_lock::LockedFile;
 
-const ENGINE: &str = "engine";
+pub(crate) const ENGINE: &str = "engine";
 const COORDINATION: &str = "coordination.redb";
 
 /// What an existing data directory must match.

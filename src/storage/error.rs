@@ -136,7 +136,8 @@ impl StorageError {
         let stake = format!(
             ". Do not delete {}: it holds {holds}, {mib} MiB. If you have a copy of the damaged file, restore it. \
              Otherwise, if other nodes replicate the same partitions, they have the acknowledged writes: run \
-             mv {quoted} {}, then restart this node to copy the data from them",
+             mv {quoted} {}, then restart this node with --new-disk to copy the data from them. If it has the only \
+             copy, see \"A damaged store\" in docs/operations/recovery.md",
             directory.display(),
             access::quote(&kept)
         );

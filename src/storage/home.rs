@@ -82,6 +82,21 @@ pub trait Home: Send {
     /// [`StorageError::StillOpen`] while another handle on the engine exists.
     fn set_aside(&mut self, fresh: StoreId) -> Result<(), StorageError>;
 
+    /// Asks the owner of this home to call [`Home::set_aside`] once the node has stopped, because the store is damaged.
+    #[doc(hidden)]
+    fn request_quarantine(&mut self) {}
+
+    #[doc(hidden)]
+    fn is_quarantine_requested(&self) -> bool {
+        false
+    }
+
+    /// The disk space of the engine's files, whether or not they can be opened.
+    #[doc(hidden)]
+    fn engine_bytes(&self) -> u64 {
+        0
+    }
+
     /// Opens the engine. Later calls return the same one.
     fn open_engine(&mut self) -> Result<Arc<dyn Engine>, StorageError>;
 

@@ -15,6 +15,7 @@
 //! | `/kv/backup-places` | [`BackupPlaces`]: the age of each series, and whether pruning failed | `kv-cli backup` |
 //! | `/kv/suspended-limits` | the `max_bytes` of the buckets that are being restored | `kv-cli restore` |
 //! | `/kv/rate-limits` | [`RateLimits`] of transfers and anti-entropy | `kv-cli cluster rate` |
+//! | `/kv/rebuild-lock`, `/kv/damage-NODE` | ephemeral: nodes with a damaged store | [`rebuild`] |
 //! | `/kv/alarms/STORE` | [`Alarm`]: a rejected copy of a store | [`register`], [`dismiss`] |
 //!
 //! Records are JSON, so that any tool can read them. `STORE` is the hexadecimal ID of a store (one data directory),
@@ -65,6 +66,7 @@ mod plan;
 mod predecessor;
 mod rate_limits;
 mod reading;
+pub mod rebuild;
 mod records;
 mod register;
 mod stored;

@@ -41,6 +41,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 #[derive(Debug, Default)]
 pub struct Gate {
     failed: OnceLock<String>,
+    is_rebuilding: AtomicBool,
     full: AtomicBool,
     /// Whether so little is free that the engine rejects deletes too.
     exhausted: AtomicBool,
@@ -65,7 +66,17 @@ impl Gate {
 
     /// The reason why all writes are rejected, if they are.
     pub fn failure(&self) -> Option<String> {
-        self.failed.get().cloned()
+        let rebuilding = || "its store is damaged, and is about to be rebuilt from the other replicas".into();
+        self.failed.get().cloned().or_else(|| self.is_rebuilding().then(rebuilding))
+    }
+
+    /// Makes the replicas reject all new writes, or accept them again.
+    pub(crate) fn set_rebuilding(&self, is_rebuilding: bool) {
+        self.is_rebuilding.store(is_rebuilding, Ordering::Relaxed);
+    }
+
+    fn is_rebuilding(&self) -> bool {
+        self.is_rebuilding.load(Ordering::Relaxed)
     }
 
     /// Resolves when the store has failed because its disk was full, and the disk has space again.
@@ -75,7 +86,7 @@ impl Gate {
 
     /// Whether all writes are accepted.
     pub fn is_open(&self) -> bool {
-        !self.has_failed() && !self.is_full()
+        !self.has_failed() && !self.is_full() && !self.is_rebuilding()
     }
 
     fn is_full(&self) -> bool {
@@ -88,11 +99,7 @@ impl Gate {
     }
 
     fn fail(&self, reason: String, was_full: bool) {
-        let advice = match was_full {
-            true => "the disk is full; the node restarts itself once space is freed",
-            false => "check the disk, then restart the node",
-        };
-        if self.failed.set(format!("{reason}: {advice}")).is_ok() {
+        if self.failed.set(reason).is_ok() {
             self.was_full.store(was_full, Ordering::Relaxed);
             log::error!("this replica rejects all writes: {}", self.failed.get().map_or("", String::as_str));
         }
@@ -482,7 +489,12 @@ impl Writer {
         self.stats.count(Counter::StorageErrors);
         // A background failure is noticed late, possibly when there is space again.
         let was_full = self.gate.is_full() || (self.space.0)().is_some_and(|free| free < self.bytes_wanted());
-        self.gate.fail(error.to_string(), was_full);
+        let reason = match self.engine.damage() {
+            _ if was_full => format!("{error}: the disk is full; the node restarts itself once space is freed"),
+            Some(damage) => format!("{damage}, and the store must be rebuilt"),
+            None => format!("{error}: check the disk, then restart the node"),
+        };
+        self.gate.fail(reason, was_full);
     }
 
     fn check_health(&self) {

@@ -1,7 +1,7 @@
 //! Quarantines a store and starts a new one in the same data directory.
 //!
-//! A store that was rolled back, or of which a copy is running, must not keep its ID, and its data must not be merged
-//! without an operator. So all of it moves into a subdirectory:
+//! A store that is damaged, was rolled back, or of which a copy is running must not keep its ID, and its data must not
+//! be merged without an operator. So all of it moves into a subdirectory:
 //!
 //! ```text
 //! set-aside-<start>-<store>/   store.toml, engine/, coordination.redb, ring, clean: unchanged

@@ -7,7 +7,7 @@ use std::time::Duration;
 use kv_core::id::{NodeId, StoreId};
 
 use super::{FreeSpace, Home, Identity, Joined, holdings, release};
-use crate::directory::{DataDir, Expected, Note};
+use crate::directory::{DataDir, ENGINE, Expected, Note};
 use crate::fjall::{self, FjallEngine, Settings};
 use crate::{Engine, StorageError, disk};
 
@@ -20,6 +20,7 @@ pub struct DiskHome {
     memtable_bytes: u64,
     engine: Option<Arc<FjallEngine>>,
     has_open_failed: bool,
+    is_quarantine_requested: bool,
 }
 
 impl DiskHome {
@@ -46,6 +47,7 @@ impl DiskHome {
             memtable_bytes: fjall::MEMTABLE_BYTES_DEFAULT,
             engine: None,
             has_open_failed: false,
+            is_quarantine_requested: false,
         })
     }
 
@@ -127,6 +129,18 @@ impl Home for DiskHome {
         release(&mut self.engine)
             .map_err(|handles| StorageError::StillOpen { path: self.directory.path().into(), handles })?;
         self.directory.set_aside(fresh)
+    }
+
+    fn request_quarantine(&mut self) {
+        self.is_quarantine_requested = true;
+    }
+
+    fn is_quarantine_requested(&self) -> bool {
+        self.is_quarantine_requested
+    }
+
+    fn engine_bytes(&self) -> u64 {
+        disk::used_bytes(&self.directory.path().join(ENGINE))
     }
 
     fn open_engine(&mut self) -> Result<Arc<dyn Engine>, StorageError> {
