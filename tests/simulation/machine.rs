@@ -19,7 +19,7 @@ use kv_core::bucket::{BucketSettings, Locality};
 use kv_core::mutant;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
-use tokio::sync::oneshot;
+use tokio::sync::{oneshot, watch};
 
 use crate::cluster::MERGE;
 use crate::collection_workload::pages;
@@ -41,6 +41,8 @@ pub struct Machine {
     /// Seeds each start differently. Otherwise a restarted process would repeat the same random choices.
     rng: Mutex<StdRng>,
     life: Mutex<Life>,
+    /// The store that has a damaged table. No read fails, so a rebuild has no excuse for losing a write.
+    damaged: watch::Sender<Option<StoreId>>,
 }
 
 /// The externally visible state of the machine's process.
@@ -55,6 +57,8 @@ struct Life {
     /// The downtime and the data directory, once a graceful stop has completed.
     shutdown: Option<(Duration, SharedHome)>,
     is_restarting: bool,
+    /// Whether that stop is for a rebuild.
+    needs_quarantine: bool,
     /// Whether the node has left the ring.
     is_away: bool,
     /// An unexpected failure.
@@ -79,6 +83,7 @@ impl Machine {
             recorder,
             rng: Mutex::new(StdRng::seed_from_u64(seed)),
             life: Mutex::default(),
+            damaged: watch::Sender::default(),
         });
         let host = machine.clone();
         sim.host(machine.name.clone(), move || host.clone().run());
@@ -93,6 +98,11 @@ impl Machine {
     /// Multiplies the disk's healthy sync latency by `factor`.
     pub fn slow_disk(&self, factor: u64) {
         self.sync_us_max.store(SYNC_US_MAX * factor, Ordering::Relaxed);
+    }
+
+    /// Makes the node rebuild its store. Clearing the damage takes effect at its next start.
+    pub fn set_damaged(&self, is_damaged: bool) {
+        self.damaged.send_replace(self.store().filter(|_| is_damaged));
     }
 
     /// Sets the wall clock's offset.
@@ -114,6 +124,7 @@ impl Machine {
         let mut life = lock(&self.life);
         (life.nookeeper, life.ending) = (None, None);
         (life.restart, life.shutdown) = (None, None);
+        life.needs_quarantine = false;
     }
 
     /// True from the request for a graceful restart until the node serves again.
@@ -133,6 +144,11 @@ impl Machine {
     pub fn finish_shutdown(&self, sim: &mut turmoil::Sim) -> Option<Duration> {
         let (downtime, home) = lock(&self.life).shutdown.take()?;
         sim.crash(self.name.as_str());
+        if std::mem::take(&mut lock(&self.life).needs_quarantine) {
+            let store = lock(&home).identity().store;
+            lock(&home).set_aside(self.draw()).expect("the node has stopped");
+            self.recorder.record(What::SetAside { store });
+        }
         match Arc::into_inner(home).and_then(|home| home.into_inner().ok()).map(|home| home.close()) {
             Some(Ok(())) => {}
             Some(Err(_)) => self.drive.crash(),
@@ -254,6 +270,11 @@ impl Machine {
         lock(&self.life).restart = Some(restart);
         lock(&self.life).is_restarting = false;
         lock(&self.life).nookeeper = server.node.nookeeper().cloned();
+        let rebuild = async {
+            let store = Some(server.node.handle.start.store);
+            drop(self.damaged.subscribe().wait_for(|damaged| *damaged == store).await);
+            server.node.prepare_rebuild(&home, "a table is damaged".into()).await;
+        };
         tokio::select! {
             biased;
             ending = server.ended() => {
@@ -261,6 +282,13 @@ impl Machine {
                 lock(&self.life).nookeeper = None;
                 server.stop().await;
                 lock(&self.life).ending = Some((ending, home));
+            }
+            () = rebuild => {
+                lock(&self.life).nookeeper = None;
+                server.stop().await;
+                let mut life = lock(&self.life);
+                life.needs_quarantine = true;
+                life.shutdown = Some((Duration::ZERO, home));
             }
             Ok(downtime) = requested => {
                 lock(&self.life).nookeeper = None;

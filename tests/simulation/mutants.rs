@@ -80,6 +80,7 @@ const RECORDED: &[(Mutant, &[u64])] = &[
     (Mutant::IngestOverNewerWrite, &[0]),
     (Mutant::IngestActorMark, &[0]),
     (Mutant::BackupIgnoresWritesInFlight, &[0]),
+    (Mutant::RebuildWithoutPush, &[0]),
     (Mutant::JudgeAtLoginOnly, &[0]),
     (Mutant::AwaitOnlyLiveNodes, &[0, 7, 9]),
     (Mutant::SetBypassesQueue, &[0, 1, 2]),
@@ -136,6 +137,9 @@ fn plan(mutant: Mutant, seed: u64) -> Plan {
     }
     if mutant == Mutant::WriteOvertakesRead {
         return Plan { has_slow_reads: true, ..Plan::of(seed) };
+    }
+    if mutant == Mutant::RebuildWithoutPush {
+        return Plan::rebuilding(seed);
     }
     if mutant == Mutant::CheckpointAheadOfData {
         return Plan::of(seed);

@@ -258,6 +258,20 @@ impl Plan {
         Plan { has_slow_reads: true, ..plans[seed as usize % plans.len()](seed) }
     }
 
+    /// Any number of stores are damaged and rebuilt, while partitions leave writes with W=1 on a single one. Without
+    /// anti-entropy, only a rebuild passes those on.
+    pub fn rebuilding(seed: u64) -> Plan {
+        let mut plan = Plan::of(seed);
+        plan.temper.faults = vec![Kind::DamageTable, Kind::Lonely, Kind::Lonely, Kind::Kill, Kind::PowerLoss];
+        plan.temper.forget = None;
+        plan.temper.pause_max = Duration::from_secs(3);
+        plan.habits.forgetful = false;
+        plan.habits.apart = true;
+        plan.habits.keys = 30;
+        plan.repair_ms = None;
+        plan
+    }
+
     /// Requires TLS and authentication. Rollbacks are disabled, because a rolled-back disk restores its old users along
     /// with its old ring.
     pub fn locked(seed: u64) -> Plan {
@@ -571,6 +585,8 @@ fn play(
         Links::FAST.apply(sim, cluster);
     }
     let restarts_all = plan.nodes < 10 && plan.transactions.is_none_or(|settings| settings.ends_with_restart);
+    // The final reads need a ring that no longer changes.
+    cluster.nodes.iter().for_each(|node| node.machine.set_damaged(false));
     nemesis.relent(sim, cluster, restarts_all);
     stage.phase.send_replace(Phase::Settling);
     while stage.verdict.borrow().is_none() {

@@ -145,6 +145,12 @@ fn seeds_pass_with_slow_reads() {
     pass(Plan::slow_reads, "seeds_pass_with_slow_reads");
 }
 
+/// A rebuild of a damaged store loses no write, however few replicas have it.
+#[test]
+fn seeds_pass_with_rebuilds() {
+    pass(Plan::rebuilding, "seeds_pass_with_rebuilds");
+}
+
 /// Tombstones are reaped while faults outlast the grace period.
 #[test]
 #[cfg_attr(debug_assertions, ignore = "slow without optimization: `make sim`")]

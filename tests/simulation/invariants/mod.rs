@@ -6,7 +6,7 @@
 //!
 //! | invariant | guarantee | what it checks | mutants |
 //! |---|---|---|---|
-//! | [`lost_writes`] | P1 | every final read returns each acknowledged put, or may have covered it | CountWithoutStoring, DropDot, SendOnlyNewSibling, DropBeforeDrained |
+//! | [`lost_writes`] | P1 | every final read returns each acknowledged put, or may have covered it | CountWithoutStoring, DropDot, SendOnlyNewSibling, DropBeforeDrained, RebuildWithoutPush |
 //! | [`left_empty`] | P1 | a node that has left stores nothing, so its disk can be discarded | LeaveBeforeEmpty |
 //! | [`false_supersession`] | P2 | an unacknowledged put is not lost once it is durable on a disk that stays intact | WriteOvertakesRead |
 //! | [`phantoms`] | P2 | a returned value comes from an earlier put to that key that did not fail, and appears once | RetryPut |

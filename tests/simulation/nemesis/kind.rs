@@ -32,6 +32,8 @@ pub enum Kind {
     FailSync,
     /// A disk is full.
     FullDisk,
+    /// A node finds a damaged table, and rebuilds its store once it may.
+    DamageTable,
     /// A wall clock jumps to a random offset.
     SetClock,
     /// The first node's clock jumps far ahead.

@@ -37,6 +37,10 @@ impl Nemesis {
                 cluster.nodes[node].machine.request_restart(self.lasting());
                 None
             }
+            Kind::DamageTable => {
+                cluster.nodes[self.running(cluster)?].machine.set_damaged(true);
+                None
+            }
             Kind::RollingRestart => {
                 cluster.nodes.get(self.strikes as usize - 1)?.machine.request_restart(self.lasting());
                 None
