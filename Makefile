@@ -83,9 +83,9 @@ chaos: build ## inject faults into five real nodes for MINUTES and check the gua
 redis-check: server test-clients ## check 10,000 histories, 1,000,000 replies against redis-server, and 10,000 jobs
 	@test -x "$(KV_NEWER_REDIS)" || { echo "set KV_NEWER_REDIS to the path of redis-server 7.4" >&2; exit 1; }
 	KV_REQUIRE_REDIS=1 KV_HISTORIES=10000 KV_COMMANDS=1000000 KV_ELEMENTS=250000 KV_COMPARED_ELEMENTS=200000 \
-		KV_JOBS=10000 KV_CACHE_MIB=128 KV_STREAM_ENTRIES=1000000 $(if $(SEED),KV_SEED=$(SEED)) \
+		KV_JOBS=10000 KV_CACHE_MIB=128 KV_STREAM_ENTRIES=1000000 KV_DAMAGE_CASES=1000 $(if $(SEED),KV_SEED=$(SEED)) \
 		$(TEST_RELEASE) --test redis -- --nocapture --test-threads 1 histories:: differential:: large:: only_the_pages \
-		job_queues:: a_wiped_replica_catches_up the_cost_of_an_entry
+		job_queues:: a_wiped_replica_catches_up the_cost_of_an_entry damaged_files::
 
 fuzz: ## fuzz the parsers of untrusted input for MINUTES; needs cargo-fuzz
 	tests/fuzz/run.sh $(MINUTES) $(abspath $(TARGET))/fuzz

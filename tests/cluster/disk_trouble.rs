@@ -80,7 +80,7 @@ async fn after_a_failed_write_or_sync_a_node_only_reads_until_it_is_restarted() 
     ] {
         let load = Load::start_named(&format!("{failing:?}"), &client, 4);
         disk.fail(failing);
-        let (Failing::Write(error) | Failing::Sync(error)) = failing;
+        let (Failing::Write(error) | Failing::Sync(error) | Failing::Read(error)) = failing;
         others_stand_in(&cluster, &client, &std::io::Error::from_raw_os_error(error).to_string()).await;
         assert!(counter(&client, ILL, "storage_errors").await > 0);
         disk.heal();

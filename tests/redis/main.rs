@@ -6,6 +6,7 @@
 //! - [`merging`] covers buckets with `collections = merge`, through every interface.
 //! - [`regions`] covers local quorums in distant zones.
 //! - [`transactional`] and [`transactional_faults`] cover transactional buckets.
+//! - [`damaged_files`] covers lost, truncated, corrupt and unreadable files.
 //! - [`isolation`] covers what one client can cost the others.
 //! - [`streams`] and [`notifications`] cover blocked readers, keyspace events, tracking and `WAIT` across nodes.
 //! - [`failover`] covers Sentinel and Cluster clients, and [`feature_gate`] streams during an upgrade.
@@ -30,6 +31,7 @@
 //! | `KV_CACHE_MIB` | cache size in [`transactional_faults`], which writes ten times as much |
 //! | `KV_LIMIT_MIB` | `max_bytes` in [`eviction`], which writes 20 times as much; from 100, disk use must level off |
 //! | `KV_STREAM_ENTRIES` | entries of the long stream in [`streams`]; from 1,000,000, its cost is limited |
+//! | `KV_DAMAGE_CASES` | faults that [`damaged_files`] tries in a cluster; a single node gets all of them |
 //! | `KV_NEWER_REDIS` | a `redis-server` 7.4; enables the comparison of data commands |
 //! | `KV_REDIS_8` | a `redis-server` 8.8; enables the comparison of `HGETEX`, `HSETEX` and `HGETDEL` |
 //! | `KV_SEED` | seed of all generators |
@@ -37,6 +39,9 @@
 //!
 //! Pass `--nocapture` to see the counts.
 
+#[allow(dead_code, reason = "shared with other test targets")]
+#[path = "../support/failing.rs"]
+mod failing;
 #[allow(dead_code, reason = "shared with other test targets")]
 #[path = "../support/http.rs"]
 mod http;
@@ -58,6 +63,9 @@ mod lock;
 mod moving;
 #[path = "../support/numbers.rs"]
 mod numbers;
+#[allow(dead_code, reason = "shared with other test targets")]
+#[path = "../support/powerloss.rs"]
+mod powerloss;
 #[allow(dead_code, reason = "shared with other test targets")]
 #[path = "../support/process.rs"]
 mod process;
@@ -82,6 +90,7 @@ mod blocking;
 mod checker;
 mod collections;
 mod connection_bursts;
+mod damaged_files;
 mod differential;
 mod eviction;
 mod failover;

@@ -13,6 +13,9 @@ use crate::powerloss::{Skip, compile};
 pub enum Failing {
     Write(i32),
     Sync(i32),
+    /// Positional reads, which is how the engine reads its tables.
+    #[allow(dead_code, reason = "only some test targets use it")]
+    Read(i32),
 }
 
 /// The compiled preload library and its control file.
@@ -39,6 +42,7 @@ impl FailingDisk {
         let (call, error) = match what {
             Failing::Write(error) => ("write", error),
             Failing::Sync(error) => ("sync", error),
+            Failing::Read(error) => ("read", error),
         };
         let written = self.directory.path().join("written");
         fs::write(&written, format!("{call} {error}")).unwrap();

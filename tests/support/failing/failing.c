@@ -1,5 +1,5 @@
 /*
- * A disk that fails: preloaded into a process, it lets writes to files below FAILING_ROOT, or syncs of them, end with an error. The file that
+ * A disk that fails: preloaded into a process, it lets writes to files below FAILING_ROOT, or reads or syncs of them, end with an error. The file that
  * FAILING_ORDER names says which, as a word and an error number: "write 28", "sync 5". As long as there is no such file all is well.
  */
 
@@ -57,6 +57,11 @@ EXPORT ssize_t pwrite64(int fd, const void *bytes, size_t count, off_t at) {
     return syscall(SYS_pwrite64, fd, bytes, count, at);
 }
 ALIAS(pwrite64) ssize_t pwrite(int fd, const void *bytes, size_t count, off_t at);
+
+EXPORT ssize_t pread64(int fd, void *bytes, size_t count, off_t at) {
+    FAIL("read", fd);
+    return syscall(SYS_pread64, fd, bytes, count, at);
+}
 
 EXPORT int fsync(int fd) {
     FAIL("sync", fd);

@@ -1,0 +1,293 @@
+//! A node whose files are lost, truncated or corrupt refuses to start or is rebuilt, and never gives a wrong answer.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use kv::core::id::NodeId;
+use rand::rngs::StdRng;
+use rand::seq::SliceRandom;
+use rand::{Rng, SeedableRng};
+
+use crate::failing::{Failing, FailingDisk};
+use crate::numbers::number;
+use crate::redis::{Redis, Reply};
+use crate::servers::Nodes;
+use crate::wait::{until, until_ok};
+
+/// Database 1 is transactional.
+const DATABASES: [u32; 2] = [0, 1];
+const KEYS: u32 = 60;
+const OBJECTS: &str = "engine/keyspaces/1/tables";
+
+#[derive(Clone, Copy, Debug)]
+enum Fault {
+    Remove,
+    Truncate,
+    Corrupt,
+}
+
+impl Fault {
+    fn inject(self, path: &Path, rng: &mut StdRng) {
+        let mut content = fs::read(path).unwrap();
+        // Preallocated zeros may be most of a file.
+        let used = Vec::from_iter((0..content.len()).filter(|at| content[*at] != 0));
+        let at = if used.is_empty() { 0 } else { used[rng.random_range(0..used.len())] };
+        match self {
+            Fault::Remove => return fs::remove_file(path).unwrap(),
+            Fault::Truncate => content.truncate(at),
+            Fault::Corrupt if content.is_empty() => content.push(1),
+            Fault::Corrupt => content[at] ^= rng.random_range(1..=u8::MAX),
+        }
+        fs::write(path, content).unwrap();
+    }
+}
+
+fn files(directory: &Path) -> Vec<PathBuf> {
+    let entries = fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().path());
+    let mut found = Vec::from_iter(entries.flat_map(|path| if path.is_dir() { files(&path) } else { vec![path] }));
+    found.sort();
+    found
+}
+
+fn copy(from: &Path, to: &Path) {
+    assert!(Command::new("cp").arg("-a").args([from, to]).status().unwrap().success());
+}
+
+fn value(key: u32, round: u32) -> String {
+    format!("{round}{key:0400}")
+}
+
+/// Round 0 writes all keys, and round 1 replaces every other one.
+async fn write(nodes: &Nodes, round: u32) {
+    let mut redis = nodes.connect(1).await;
+    for database in DATABASES {
+        let probe = format!("SELECT {database}; SET ready 1");
+        until("the bucket takes writes", async || (redis.last_reply(&probe).await == "OK").then_some(())).await;
+        let keys = (0..KEYS).step_by(round as usize + 1);
+        let sets = keys.flat_map(|key| ["SET", "HSET hash"].map(|set| format!("{set} {key} {}", value(key, round))));
+        let replies = redis.pipeline(&Vec::from_iter(sets)).await;
+        assert!(!replies.iter().any(|reply| matches!(reply, Reply::Error(_))), "{replies:?}");
+    }
+}
+
+/// Panics on a wrong answer. Returns the errors, or `None` if the node does not serve.
+async fn read(nodes: &Nodes, id: u32, rounds: u32) -> Option<Vec<String>> {
+    let mut redis = Redis::dial(nodes.address(id)).await.ok()?;
+    let mut errors = vec![];
+    for database in DATABASES {
+        let selected = redis.ask_all(&[format!("SELECT {database}")]).await?;
+        matches!(selected[0], Reply::Status(_)).then_some(())?;
+        for get in ["GET", "HGET hash"] {
+            let commands = Vec::from_iter((0..KEYS).map(|key| format!("{get} {key}")));
+            for (key, reply) in (0..).zip(redis.ask_all(&commands).await?) {
+                let expected = Reply::Bulk(value(key, if key % 2 == 0 { rounds - 1 } else { 0 }).into());
+                match reply {
+                    Reply::Error(error) if error.starts_with("LOADING") => return None,
+                    Reply::Error(error) => errors.push(error),
+                    reply => assert!(reply == expected, "{get} {key} in database {database}: {reply}"),
+                }
+            }
+        }
+    }
+    Some(errors)
+}
+
+async fn until_readable(nodes: &Nodes, id: u32, rounds: u32) {
+    until_ok("every key is readable", async || match read(nodes, id, rounds).await {
+        Some(errors) => errors.into_iter().next().map_or(Ok(()), Err),
+        None => Err("the node does not serve".into()),
+    })
+    .await;
+}
+
+/// Killed nodes that have the first round of writes in their tables.
+async fn flushed_nodes(count: u32, tables: &str) -> Nodes {
+    let mut nodes = Nodes::prepare_exactly(count, &format!("[timing]\npeer_timeout_ms = 10000\n{tables}"));
+    let shared = nodes.cluster.path("cluster.toml");
+    fs::write(&shared, fs::read_to_string(&shared).unwrap() + "[buckets.db1]\ntransactions = true\n").unwrap();
+    for path in (1..=count).map(|id| nodes.cluster.config(id)) {
+        fs::write(&path, fs::read_to_string(&path).unwrap().replace("\"never\"", "\"always\"")).unwrap();
+    }
+    nodes.run_all().await;
+    write(&nodes, 0).await;
+    // A backup forces a checkpoint of the transactional bucket.
+    nodes.cluster.patient_client().await.backup(&[NodeId(count)]).await.unwrap().release().await;
+    kill_all(&mut nodes);
+    for id in 1..=count {
+        let database = fjall::Database::builder(nodes.cluster.data(id).join("engine")).open().unwrap();
+        for name in database.list_keyspace_names() {
+            database.keyspace(&name, Default::default).unwrap().rotate_memtable_and_wait().unwrap();
+        }
+    }
+    nodes
+}
+
+fn kill_all(nodes: &mut Nodes) {
+    for mut process in std::mem::take(&mut nodes.cluster.running).into_values() {
+        process.kill().unwrap();
+        process.wait().unwrap();
+    }
+}
+
+fn is_quarantined(nodes: &Nodes, id: u32) -> bool {
+    let mut entries = fs::read_dir(nodes.cluster.data(id)).unwrap();
+    entries.any(|entry| entry.unwrap().file_name().to_string_lossy().starts_with("set-aside-"))
+}
+
+/// Damages the last node. In a cluster it first runs only with node 2, which lacks the second round of writes.
+async fn damage_each_file(count: u32, cases_max: usize) {
+    let mut nodes = flushed_nodes(count, "").await;
+    for id in (1..=count).filter(|id| *id != 2) {
+        nodes.cluster.run(id);
+    }
+    nodes.cluster.wait_until_ready().await;
+    write(&nodes, 1).await;
+    kill_all(&mut nodes);
+    let intact = nodes.cluster.path("intact");
+    copy(&nodes.cluster.root(), &intact);
+
+    let mut rng = StdRng::seed_from_u64(crate::seed());
+    let paths = files(&nodes.cluster.data(count));
+    let faults = [Fault::Remove, Fault::Truncate, Fault::Corrupt];
+    let mut cases = Vec::from_iter(paths.iter().flat_map(|path| faults.map(|fault| (path, fault))));
+    cases.shuffle(&mut rng);
+    cases.sort_by_key(|(path, _)| path.extension().is_none_or(|extension| extension != "jnl"));
+    for (path, fault) in cases.into_iter().take(cases_max) {
+        print!("{fault:?} {}: ", path.display());
+        fault.inject(path, &mut rng);
+        println!("{}", start_damaged(&mut nodes, count).await);
+        kill_all(&mut nodes);
+        fs::remove_dir_all(nodes.cluster.root()).unwrap();
+        copy(&intact, &nodes.cluster.root());
+    }
+}
+
+async fn start_damaged(nodes: &mut Nodes, damaged: u32) -> &'static str {
+    let is_alone = damaged == 1;
+    fs::write(nodes.cluster.log_path(damaged), "").unwrap();
+    for id in damaged.min(2)..=damaged {
+        nodes.cluster.run(id);
+    }
+    let has_found_damage = |nodes: &Nodes| nodes.cluster.log(damaged).contains("is damaged: ");
+    until("the node exits, serves or reports damage", async || {
+        let errors = read(nodes, damaged, 2).await;
+        let is_reported = has_found_damage(nodes) && (errors.is_some() || !is_alone);
+        (is_reported || errors == Some(vec![]) || nodes.cluster.ended().is_some()).then_some(())
+    })
+    .await;
+    assert!(!is_quarantined(nodes, damaged), "no running node has the second round of writes");
+    if !is_alone {
+        nodes.cluster.run(1);
+        until("the node exits or is healthy", async || {
+            let is_readable = read(nodes, damaged, 2).await == Some(vec![]);
+            let is_healthy = is_readable && (is_quarantined(nodes, damaged) || !has_found_damage(nodes));
+            (is_healthy || nodes.cluster.ended().is_some()).then_some(())
+        })
+        .await;
+        until_readable(nodes, 2, 2).await;
+    }
+    match nodes.cluster.ended() {
+        Some((id, status)) => {
+            assert!(id == damaged && !status.success(), "node {id}: {status}");
+            assert!(!nodes.cluster.log(id).contains("panicked"));
+            "refused"
+        }
+        None if is_quarantined(nodes, damaged) => "rebuilt",
+        None if has_found_damage(nodes) => "reported",
+        None => "served",
+    }
+}
+
+#[tokio::test]
+async fn no_damaged_file_of_a_single_node_causes_a_wrong_answer() {
+    damage_each_file(1, usize::MAX).await;
+}
+
+#[tokio::test]
+async fn a_replica_with_a_damaged_file_is_refused_or_rebuilt() {
+    damage_each_file(3, number("KV_DAMAGE_CASES").unwrap_or(4) as usize).await;
+}
+
+/// Damages a data block, which no start reads. Each node gets a different one.
+fn damage_table(nodes: &Nodes, id: u32) {
+    let table = &files(&nodes.cluster.data(id).join(OBJECTS))[0];
+    let mut content = fs::read(table).unwrap();
+    content[700 * id as usize] ^= 1;
+    fs::write(table, content).unwrap();
+}
+
+async fn until_obstacle(nodes: &Nodes, id: u32, expected: &str) {
+    until_ok("the status names the obstacle", async || {
+        read(nodes, id, 1).await;
+        let storage = nodes.cluster.cli("status")?["storage"].to_string();
+        if storage.contains(expected) { Ok(()) } else { Err(storage) }
+    })
+    .await;
+}
+
+async fn until_rebuilt(nodes: &Nodes, id: u32) {
+    until("the store is quarantined", async || {
+        read(nodes, id, 1).await;
+        is_quarantined(nodes, id).then_some(())
+    })
+    .await;
+    until_readable(nodes, id, 1).await;
+}
+
+#[tokio::test]
+async fn a_store_with_the_only_copy_of_a_bucket_is_kept() {
+    let mut nodes = flushed_nodes(3, "").await;
+    (1..=2).for_each(|id| nodes.cluster.run(id));
+    nodes.cluster.wait_until_ready().await;
+    nodes.cluster.cli("bucket set db2 n=1").unwrap();
+    damage_table(&nodes, 3);
+    nodes.run_all().await;
+    until_obstacle(&nodes, 3, "only copy of some keys of bucket db2").await;
+    nodes.cluster.cli("write still writable 3").unwrap();
+    assert!(!is_quarantined(&nodes, 3));
+}
+
+#[tokio::test]
+async fn a_rebuild_waits_for_the_other_replicas_and_passes_on_what_they_lack() {
+    let mut nodes = flushed_nodes(3, "[anti_entropy]\nenabled = false\n").await;
+    damage_table(&nodes, 3);
+    nodes.cluster.run(3);
+    nodes.cluster.wait_until_linked().await;
+    nodes.cluster.cli("write --bucket db2 lone value 1").unwrap();
+    nodes.cluster.run(1);
+    until_obstacle(&nodes, 3, "Start or replace node 2").await;
+    assert!(!is_quarantined(&nodes, 3));
+    nodes.cluster.run(2);
+    until_rebuilt(&nodes, 3).await;
+    nodes.cluster.cli("cluster watch").unwrap();
+    nodes.connect(1).await.expect("SELECT 2; GET lone", "value").await;
+    nodes.cluster.cli("write after rebuild 3").unwrap();
+}
+
+#[tokio::test]
+async fn two_damaged_stores_are_rebuilt_in_turn() {
+    let mut nodes = flushed_nodes(3, "").await;
+    damage_table(&nodes, 2);
+    damage_table(&nodes, 3);
+    (1..=3).for_each(|id| nodes.cluster.run(id));
+    until_rebuilt(&nodes, 2).await;
+    until_rebuilt(&nodes, 3).await;
+    assert!((1..=3).all(|id| !nodes.cluster.log(id).contains("lost a majority")));
+}
+
+#[tokio::test]
+async fn a_transient_read_error_does_not_damage_a_replica() {
+    let Ok(disk) = FailingDisk::build() else { return crate::skip::skip("the preload library cannot be built") };
+    let mut nodes = flushed_nodes(1, "").await;
+    nodes.cluster.environment = disk.environment(&nodes.cluster.data(1).join("engine")).into();
+    nodes.run_all().await;
+    let mut redis = nodes.connect(1).await;
+    redis.expect("SELECT 1; SET other 1", "OK").await;
+    disk.fail(Failing::Read(libc::EIO));
+    redis.expect("KEYS *", "-NOREPLICAS").await;
+    disk.heal();
+    until_readable(&nodes, 1, 1).await;
+    nodes.cluster.cli(&format!("backup {}", nodes.cluster.path("backup").display())).unwrap();
+    assert!(!nodes.cluster.log(1).contains("damaged"));
+}
