@@ -209,6 +209,25 @@ groups:
             Keep your existing backups. Run `kv-cli anti-entropy status`, start any replica that is down, and run
             `kv-cli repair`. If no replica has the keys, restore a backup (docs/operations/recovery.md).
 
+      - alert: KvStoreDamaged
+        expr: kv_store_damaged == 1
+        for: 15m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} has a damaged table and has not rebuilt its store"
+          description: >-
+            It will become read-only. `kv-cli status` says what prevents the rebuild, and names the next step.
+
+      - alert: KvStoreQuarantined
+        expr: kv_store_quarantined == 1
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has replaced a store that was damaged or rolled back"
+          description: >-
+            Its log has the cause; check its disk. Once `kv-cli cluster watch` has ended, delete the subdirectory
+            set-aside-* of its data directory, or move it away.
+
       - alert: KvWritesThrottled
         expr: avg_over_time(kv_write_throttle_percent[5m]) > 10
         for: 15m

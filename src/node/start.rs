@@ -184,6 +184,7 @@ impl Node {
         if handle.env.has_threads() {
             let all_upgraded = handle.redis.gate.until(Feature::Version6);
             tasks.push(actix_rt::spawn(upgrade_format(all_upgraded, Arc::downgrade(&home))));
+            tasks.push(actix_rt::spawn(report_quarantine(handle.stats.clone(), Arc::downgrade(&home))));
         }
         Ok(Node { handle, repair, rebuild, hints, archivist, connection, services, tasks })
     }
@@ -275,4 +276,14 @@ async fn upgrade_format(all_upgraded: impl Future<Output = ()>, home: Weak<Mutex
     if let Ok(Err(error)) = tokio::task::spawn_blocking(upgrade).await {
         log::warn!("cannot upgrade the data directory's format; the next start will try again: {error}");
     }
+}
+
+/// A rebuild resets all other metrics of the damage. This one stays until an operator removes the old store.
+async fn report_quarantine(stats: Arc<Stats>, home: Weak<Mutex<Box<dyn Home>>>) {
+    let exists = move || home.upgrade().is_some_and(|home| lock(&home).has_set_aside());
+    while tokio::task::spawn_blocking(exists.clone()).await.unwrap_or(false) {
+        stats.storage.set_quarantined(true);
+        tokio::time::sleep(DAMAGE_POLL).await;
+    }
+    stats.storage.set_quarantined(false);
 }

@@ -94,6 +94,24 @@ tests:
         exp_samples: [{labels: '{alertname="KvStorageErrors", job="kv-bad"}', value: 1}]
   - interval: 1m
     input_series:
+      - {series: 'kv_store_damaged{job="kv"}', values: 0+0x60}
+      - {series: 'kv_store_damaged{job="kv-bad"}', values: 1+0x60}
+    promql_expr_test:
+      - *delayed
+      - expr: *firing
+        eval_time: 15m
+        exp_samples: [{labels: '{alertname="KvStoreDamaged", job="kv-bad"}', value: 1}]
+  - interval: 1m
+    input_series:
+      - {series: 'kv_store_quarantined{job="kv"}', values: 0+0x60}
+      - {series: 'kv_store_quarantined{job="kv-bad"}', values: 1+0x60}
+    promql_expr_test:
+      - *delayed
+      - expr: *firing
+        eval_time: 15m
+        exp_samples: [{labels: '{alertname="KvStoreQuarantined", job="kv-bad"}', value: 1}]
+  - interval: 1m
+    input_series:
       - {series: 'kv_hints_refused_total{job="kv"}', values: 1+0x60}
       - {series: 'kv_hints_refused_total{job="kv-bad"}', values: 0 1+0x60}
     promql_expr_test:

@@ -263,6 +263,7 @@ async fn a_rebuild_waits_for_the_other_replicas_and_passes_on_what_they_lack() {
     nodes.cluster.cli("cluster watch").unwrap();
     nodes.connect(1).await.expect("SELECT 2; GET lone", "value").await;
     nodes.cluster.cli("write after rebuild 3").unwrap();
+    assert!(nodes.http(3).get("/metrics").await.text().contains("kv_store_quarantined 1"));
 }
 
 #[tokio::test]

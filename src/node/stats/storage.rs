@@ -1,6 +1,8 @@
 //! The metrics of the storage engine and the memory budget. The released [`Gauge`](super::Gauge) and
 //! [`Counter`](super::Counter) cannot gain variants.
 
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, OnceLock, Weak};
 
 use kv_storage::{Engine, EngineUsage};
@@ -17,11 +19,16 @@ pub struct StorageMetric {
 pub struct StorageStats {
     /// The engine and the memory budget.
     source: OnceLock<(Weak<dyn Engine>, u64)>,
+    has_quarantined: AtomicBool,
 }
 
 impl StorageStats {
     pub(crate) fn attach(&self, engine: &Arc<dyn Engine>, memory_bytes: u64) {
         self.source.get_or_init(|| (Arc::downgrade(engine), memory_bytes));
+    }
+
+    pub(crate) fn set_quarantined(&self, has_quarantined: bool) {
+        self.has_quarantined.store(has_quarantined, Relaxed);
     }
 
     pub fn metrics(&self) -> Vec<StorageMetric> {
@@ -40,6 +47,7 @@ impl StorageStats {
             is_migrating,
             is_damaged,
         } = usage.unwrap_or_default();
+        let has_quarantined = self.has_quarantined.load(Relaxed);
         let gauge = |name, value, help| StorageMetric { name, help, is_counter: false, value };
         let counter = |name, value, help| StorageMetric { name, help, is_counter: true, value };
         vec![
@@ -53,6 +61,7 @@ impl StorageStats {
             gauge("write_throttle_percent", pressure_percent, "Above 0 writes are rate-limited, and at 100 they stop."),
             gauge("storage_migrating", is_migrating.into(), "Whether the data of an older release is being rewritten."),
             gauge("store_damaged", is_damaged.into(), "Whether a table is damaged, so that the store needs a rebuild."),
+            gauge("store_quarantined", has_quarantined.into(), "Whether the data directory has a quarantined store."),
             counter("cache_misses", reads, "Reads of a record or page from the storage engine."),
             counter("slow_disk_reads", slow_reads, "Cache misses that were seen to wait for the disk."),
             counter("throttled_writes", throttled_batches, "Batches of writes that waited for the rate limit."),
