@@ -71,7 +71,7 @@ impl DataDir {
     /// empty directory gets a new store with the ID `fresh`, which must be random.
     pub fn open(path: &Path, expected: &Expected, fresh: StoreId) -> Result<DataDir, StorageError> {
         let at_path = |source| StorageError::io(path, source);
-        if !path.is_dir() {
+        if fs::symlink_metadata(path).is_err_and(|error| error.kind() == io::ErrorKind::NotFound) {
             // An unmounted disk would leave its mount point, so the directory was removed on purpose.
             beside::forget(path);
         }
@@ -260,6 +260,15 @@ impl DataDir {
         self.change(|identity, _| {
             identity.coordination_made = false;
             Ok(())
+        })?;
+        remove_file(&self.coordination_file())
+    }
+
+    /// See [`Home::rejoin_coordination`](super::home::Home::rejoin_coordination).
+    pub(crate) fn rejoin_coordination(&mut self, generation: u32) -> Result<(), StorageError> {
+        self.change(|identity, path| {
+            identity.coordination_made = false;
+            identity.raise(path, generation)
         })?;
         remove_file(&self.coordination_file())
     }

@@ -120,6 +120,14 @@ pub trait Home: Send {
     /// [`Home::set_generation`] must first have given the store a new Raft identity.
     fn drop_coordination(&mut self) -> Result<(), StorageError>;
 
+    /// Does [`Home::set_generation`] and [`Home::drop_coordination`], so that no crash leaves the old database in the
+    /// new generation.
+    #[doc(hidden)]
+    fn rejoin_coordination(&mut self, generation: u32) -> Result<(), StorageError> {
+        self.set_generation(generation)?;
+        self.drop_coordination()
+    }
+
     /// Durably replaces the last known ring.
     fn save_ring(&self, ring: &[u8]) -> Result<(), StorageError>;
 

@@ -186,6 +186,10 @@ impl Home for DiskHome {
         self.directory.drop_coordination()
     }
 
+    fn rejoin_coordination(&mut self, generation: u32) -> Result<(), StorageError> {
+        self.directory.rejoin_coordination(generation)
+    }
+
     fn save_ring(&self, ring: &[u8]) -> Result<(), StorageError> {
         self.directory.save_ring(ring)
     }

@@ -60,10 +60,7 @@ impl Ending {
     pub fn make_ready(&self, home: &mut dyn Home, fresh: StoreId) -> Result<bool, StorageError> {
         match self {
             Ending::RolledBack { .. } => home.set_aside(fresh)?,
-            Ending::Recovered { generation } => {
-                home.set_generation(*generation)?;
-                home.drop_coordination()?;
-            }
+            Ending::Recovered { generation } => home.rejoin_coordination(*generation)?,
             Ending::RoomAgain | Ending::Covered => {}
             Ending::Left { .. } | Ending::GiveUp(_) => return Ok(false),
         }
