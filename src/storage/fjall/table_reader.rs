@@ -215,7 +215,7 @@ impl TableReader {
 
     fn read(&self, handle: BlockHandle, kind: BlockType, mode: ReadMode) -> Result<Block> {
         let block = self.read_file(handle, kind, mode);
-        if block.is_err() && mode == ReadMode::Blocking {
+        if block.is_err() && matches!(mode, ReadMode::Blocking | ReadMode::Scan) {
             lock(&self.failed_read).get_or_insert((handle, kind, Instant::now()));
         }
         block
