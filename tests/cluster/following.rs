@@ -265,7 +265,9 @@ async fn nothing_of_a_rehearsal_remains() {
         query(&mut redis, line);
     }
     assert_eq!(Follower::spawn(&nodes, &url).exit_code().await, Some(2));
-    Follower::start(&nodes, &format!("{url} --overwrite")).await.cut_over(&nodes, &url).await;
+    assert_reports(&nodes, &format!("import {url} --follow --overwrite"), false, "bucket db1, function library old");
+    assert_eq!(query(&mut kv(&nodes, 1), "DBSIZE"), Value::Int(1));
+    Follower::start(&nodes, &format!("{url} --overwrite --accept-loss")).await.cut_over(&nodes, &url).await;
     assert_eq!(query(&mut kv(&nodes, 1), "DBSIZE"), Value::Int(0));
 }
 

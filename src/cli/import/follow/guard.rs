@@ -46,6 +46,7 @@ impl Guard<'_> {
         covered.extend(filled.iter().chain(importers.keys()));
         let mut databases = &filled | &[mapping.only().unwrap_or(0)].into();
         let mut occupied = vec![];
+        let mut only_in_kv = vec![];
         for database in covered {
             let bucket = mapping.bucket_of(database);
             let importer = importers.get(&database);
@@ -63,6 +64,9 @@ impl Guard<'_> {
             if !is_resumed && !consent.overwrite {
                 occupied.push(bucket);
                 continue;
+            }
+            if !is_resumed && !databases.contains(&database) {
+                only_in_kv.push(format!("bucket {bucket}"));
             }
             // Repeating a command is no decision about what has happened since its first run.
             let is_overwrite_added = consent.overwrite && !earlier.overwrite;
@@ -82,7 +86,17 @@ impl Guard<'_> {
         }
         if consent.overwrite && mapping.only().is_none() {
             let (stored, _) = self.target.request(libraries::read)?;
-            self.target.state.libraries.extend(stored.into_iter().map(|library| library.name));
+            let found = self.primaries.libraries()?;
+            for name in stored.into_iter().map(|library| library.name) {
+                let is_absent = found.is_complete() && found.loaded.iter().all(|library| library.name != name);
+                if is_absent && !self.target.state.libraries.contains(&name) {
+                    only_in_kv.push(format!("function library {name}"));
+                }
+                self.target.state.libraries.insert(name);
+            }
+        }
+        if !only_in_kv.is_empty() && !consent.accept_loss {
+            return Err(only_in_kv_error(&only_in_kv).into());
         }
         self.target.state.overwrite |= consent.overwrite;
         self.target.state.source = now;
@@ -140,6 +154,15 @@ impl Guard<'_> {
             None => Ok(()),
         }
     }
+}
+
+/// The source cannot show whether such data is left from a rehearsal or belongs to another application.
+fn only_in_kv_error(names: &[String]) -> CliError {
+    CliError::Usage(format!(
+        "nothing was changed, because KV has data that the source lacks entirely: {}. If that is left from a \
+         rehearsal, add --accept-loss to delete it. If it is another application's, follow one database with --database",
+        names.join(", ")
+    ))
 }
 
 fn replaced(finding: &str) -> SessionError {
