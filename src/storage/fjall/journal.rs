@@ -22,9 +22,9 @@ use std::path::{Path, PathBuf};
 
 use super::super::{StorageError, disk};
 use super::batches::{Batches, TRAILER};
+use super::ledger::JournalCheck;
 use super::numbered::number;
 use super::sequence::Sequence;
-use super::ledger::JournalCheck;
 
 /// The unit in which the kernel writes back.
 const PAGE_BYTES: usize = 4096;

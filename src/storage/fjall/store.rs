@@ -12,6 +12,7 @@ use super::flushers::IdleFlushers;
 use super::garbage::GarbageMeter;
 use super::integrity::Integrity;
 use super::layout::{Layout, Tree};
+use super::ledger::Ledger;
 use super::memtables::MemtableLimits;
 use super::read_stats::ReadStats;
 use super::space_budget::SpaceBudget;
@@ -19,7 +20,6 @@ use super::throttle::Throttle;
 use super::tree_view::TreeView;
 use super::view::View;
 use super::watermark::{self, Watermarks};
-use super::ledger::Ledger;
 use crate::{Batch, StorageError};
 
 pub(super) type Keyspaces = [Keyspace; Tree::ALL.len()];
