@@ -169,9 +169,12 @@ fn count(engine: &dyn Engine) -> Result<usize, StorageError> {
     const PAGE: usize = 1000;
     let (mut keys, mut after) = (0, None::<Bytes>);
     while keys < COUNTED_MAX {
-        let page = engine.scan(Space::Objects, &[], after.as_deref(), PAGE)?;
-        let Some((last, _)) = page.last() else { break };
-        (keys, after) = (keys + page.len(), Some(last.clone()));
+        let page = engine.scan_page(Space::Objects, &[], after.as_deref(), PAGE)?;
+        keys += page.entries.len();
+        after = page.next;
+        if after.is_none() {
+            break;
+        }
     }
     Ok(keys)
 }
