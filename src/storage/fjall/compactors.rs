@@ -12,10 +12,10 @@ use std::thread::{self, JoinHandle};
 use ::fjall::compaction::Leveled;
 use ::fjall::{AbstractTree, Error};
 
-use super::integrity;
 use super::layout::Tree;
 use super::pacing::{self, CompactionPacer};
 use super::store::{Store, lock};
+use super::{integrity, table_size};
 
 const THREADS: usize = 3;
 pub(super) const TABLE_BYTES: u64 = 64 << 20;
@@ -43,6 +43,23 @@ pub(super) fn compact(store: &Store, pacer: &CompactionPacer, tree: Tree, strate
         store.write_failed(Error::Storage(error));
     }
     false
+}
+
+fn compact_if_due(store: &Store, pacer: &CompactionPacer, tree: Tree) {
+    let tables = store.view.load().tree(tree).tables.clone();
+    let width = merge_width(tree, tables.bytes());
+    let table_bytes = table_size::target_bytes(&tables);
+    // The reference would keep the input on the disk.
+    drop(tables);
+    let lsm = &store.space(tree).tree;
+    let version = lsm.current_version().id();
+    let strategy = Leveled::default().with_l0_threshold(width);
+    let has_succeeded = compact(store, pacer, tree, strategy.clone().with_table_target_size(table_bytes));
+    // Fjall selects nothing if its preferred step has far larger tables than the target, however full level 0 is.
+    let is_stuck = lsm.current_version().id() == version && lsm.l0_run_count() >= 2 * usize::from(width);
+    if has_succeeded && is_stuck && table_bytes < TABLE_BYTES {
+        compact(store, pacer, tree, strategy.with_table_target_size(TABLE_BYTES));
+    }
 }
 
 /// The keyspaces to examine. `None` once the threads must exit.
@@ -77,9 +94,7 @@ impl Compactors {
             let (store, pacer, requests) = (store.clone(), pacer.clone(), compactors.requests.clone());
             compactors.threads.push(thread::Builder::new().name("kv-compaction".into()).spawn(move || {
                 while let Some(tree) = requests.next().filter(|_| store.check().is_ok()) {
-                    let width = merge_width(tree, store.view.load().tree(tree).tables.bytes());
-                    let strategy = Leveled::default().with_l0_threshold(width).with_table_target_size(TABLE_BYTES);
-                    compact(&store, &pacer, tree, strategy);
+                    compact_if_due(&store, &pacer, tree);
                 }
             })?);
         }

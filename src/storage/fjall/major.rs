@@ -9,7 +9,6 @@ use std::fs;
 
 use ::fjall::{AbstractTree, Keyspace, LsmError, SeqNo};
 
-use super::compactors::TABLE_BYTES;
 use super::numbered::number;
 use super::reclaim::LOG_TARGET;
 use super::tables_folder;
@@ -20,9 +19,9 @@ thread_local! {
 
 /// Rewrites all tables of a space without the versions that were replaced before `watermark`. Other compactions of the
 /// space wait meanwhile.
-pub(super) fn compact(space: &Keyspace, watermark: SeqNo) -> Result<(), LsmError> {
+pub(super) fn compact(space: &Keyspace, table_bytes: u64, watermark: SeqNo) -> Result<(), LsmError> {
     COMPACTING.set(Some(space.clone()));
-    let result = space.tree.major_compact(TABLE_BYTES, watermark);
+    let result = space.tree.major_compact(table_bytes, watermark);
     COMPACTING.set(None);
     result
 }

@@ -32,6 +32,7 @@
 //! - Obsolete data is freed only when the next memtable fills, while writes wait. `leftovers.rs` frees it instead.
 //! - Deleting a large file delays fsyncs. `disposal.rs` truncates it in steps first.
 //! - A compaction would occupy a core and the disk for seconds, and could fill the disk. `pacing.rs` paces it.
+//! - A compaction keeps the input of a whole table in memory if its values are large. `table_size.rs` limits that.
 //! - A compaction that meets a damaged block fails for ever. `integrity.rs` reports that, and keeps writes going.
 //! - Worker threads compete with request threads. `workers.rs` lowers their priority.
 //! - Corrupt manifests and missing files go undetected, or are taken for an interrupted creation and deleted:
@@ -75,6 +76,7 @@ mod strays;
 mod syncs;
 mod table_reader;
 mod table_scan;
+mod table_size;
 mod throttle;
 mod tree_view;
 mod view;

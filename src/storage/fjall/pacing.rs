@@ -222,7 +222,7 @@ mod tests {
         let pacer = CompactionPacer::new(Arc::new(SpaceBudget::of(|| u64::MAX, 0)));
         let (_database, space) = written(dir.path(), pacer.clone());
         pacer.young_runs.store(YOUNG_RUNS_ABORT, Ordering::Relaxed);
-        assert!(super::super::major::compact(&space, 0).is_err());
+        assert!(super::super::major::compact(&space, u64::MAX, 0).is_err());
         let files = std::fs::read_dir(super::super::tables_folder(&space)).unwrap().count();
         assert_eq!((files, space.len().unwrap()), (space.table_count(), 20_000));
     }

@@ -24,7 +24,7 @@ use super::stepwise::compact_in_steps;
 use super::store::Store;
 use super::tree_view::TreeView;
 use super::view::View;
-use super::{integrity, major, stragglers, watermark};
+use super::{integrity, major, stragglers, table_size, watermark};
 
 pub(super) const LOG_TARGET: &str = "kv::storage::fjall::squeezing";
 
@@ -199,16 +199,17 @@ impl SpaceReclaimer {
         if tables.level_bytes.last() == Some(&bytes) && tables.iter().all(|table| table.tombstone_count() == 0) {
             return true;
         }
+        let table_bytes = table_size::target_bytes(&tables);
         // The reference would keep the input of each step on the disk.
         drop(tables);
         if bytes / LEFT_MIN > store.budget.bytes_for_merges() || store.integrity.is_compaction_blocked(tree) {
             return false;
         }
-        if bytes >= STEPWISE_BYTES_MIN && !is_short && compact_in_steps(store, &self.pacer, tree, TABLE_BYTES) {
+        if bytes >= STEPWISE_BYTES_MIN && !is_short && compact_in_steps(store, &self.pacer, tree, table_bytes) {
             return true;
         }
         (is_short || ends_in_time(bytes, written_per_s))
-            && major::compact(store.space(tree), store.database.visible_seqno())
+            && major::compact(store.space(tree), table_bytes, store.database.visible_seqno())
                 .inspect_err(|error| {
                     integrity::on_compaction_failed(store, tree, error);
                     log::info!(target: LOG_TARGET, "a compaction to reclaim disk space was abandoned: {error}");

@@ -70,6 +70,7 @@ pub(super) struct TableReader {
     /// The top-level indexes of the filter and of the data. Fjall does not share its own copies.
     filter_index: OnceLock<IndexBlock>,
     data_index: OnceLock<IndexBlock>,
+    uncompressed_bytes: OnceLock<Option<u64>>,
     loads: AtomicU32,
     pub is_preloaded: AtomicBool,
     /// A block that could not be read, and since when.
@@ -88,13 +89,32 @@ impl TableReader {
     pub fn new(space: &Keyspace, table: Table) -> TableReader {
         let (id, files) = ((space.tree.id(), table.id()).into(), space.tree.tree_config().descriptor_table.clone());
         let (filter_index, data_index, loads, is_preloaded) = Default::default();
-        TableReader { table, id, files, filter_index, data_index, loads, is_preloaded, failed_read: Mutex::default() }
+        TableReader {
+            table,
+            id,
+            files,
+            filter_index,
+            data_index,
+            loads,
+            is_preloaded,
+            uncompressed_bytes: OnceLock::new(),
+            failed_read: Mutex::default(),
+        }
     }
 
     /// The memory of the filters and indexes that are not in the block cache.
     pub fn pinned_bytes(&self) -> u64 {
         let own = [&self.filter_index, &self.data_index].map(|index| index.get().map_or(0, |index| index.inner.size()));
         (self.pinned_filter_size() + self.pinned_block_index_size() + own.iter().sum::<usize>()) as u64
+    }
+
+    /// The size of the data blocks, which fjall stores but does not load. `None` if it cannot be read.
+    pub fn uncompressed_bytes(&self) -> Option<u64> {
+        *self.uncompressed_bytes.get_or_init(|| {
+            let block = self.read(self.regions.metadata, BlockType::Meta, ReadMode::Blocking).ok()?;
+            let entry = DataBlock::new(block).point_read(b"user_data_size", SeqNo::MAX)?;
+            entry.value.first_chunk().copied().map(u64::from_le_bytes)
+        })
     }
 
     /// The size of the filter and of the index, where they are partitioned.
