@@ -116,6 +116,7 @@ fn run_with_restarts<'a>(
                 "the store is damaged; this node restarts with an empty one and copies the data from the others"
             );
             quarantine(&mut *home)?;
+            home.close()?;
             continue;
         }
         match result {

@@ -21,7 +21,8 @@ use super::worker::{NAME, Worker};
 /// A running HTTP server.
 pub struct Http {
     address: SocketAddr,
-    threads: Vec<Arbiter>,
+    workers: Vec<Arbiter>,
+    acceptor: Option<Arbiter>,
     /// A worker holds a receiver until its connections have closed.
     stop: watch::Sender<bool>,
     drain_timeout: Duration,
@@ -49,7 +50,7 @@ impl Http {
             0 => frontend.env.arbiters(),
             workers => workers.into(),
         };
-        let (mut threads, queues): (Vec<_>, Vec<_>) = (0..count).map(|index| worker.clone().start(index)).unzip();
+        let (workers, queues): (Vec<_>, Vec<_>) = (0..count).map(|index| worker.clone().start(index)).unzip();
 
         // A pool may open all its connections before it sends the first request.
         let pending_max = config.node.limits.connections_max as usize + HANDSHAKES_MAX;
@@ -61,11 +62,10 @@ impl Http {
         };
         // No event loop of the node accepts, so that a health probe can report a stuck one.
         let frontend = frontend.clone();
-        threads
-            .push_mut(Arbiter::new())
-            .spawn_fn(move || frontend.accept(NAME, listener, pending_max, stopped, receive));
+        let acceptor = Arbiter::new();
+        acceptor.spawn_fn(move || frontend.accept(NAME, listener, pending_max, stopped, receive));
         let drain_timeout = Duration::from_millis(config.node.timing.drain_timeout_ms);
-        Ok(Some(Http { address, threads, stop, drain_timeout }))
+        Ok(Some(Http { address, workers, acceptor: Some(acceptor), stop, drain_timeout }))
     }
 
     pub fn address(&self) -> SocketAddr {
@@ -78,8 +78,18 @@ impl Http {
         if timeout(self.drain_timeout, self.stop.closed()).await.is_err() {
             log::warn!("dropping HTTP requests that are still in flight after {} ms", self.drain_timeout.as_millis());
         }
-        for thread in self.threads {
+    }
+}
+
+/// A node whose start is interrupted may start again in the same process, so the port must be free at once.
+impl Drop for Http {
+    fn drop(&mut self) {
+        self.stop.send_replace(true);
+        for thread in self.workers.iter().chain(&self.acceptor) {
             thread.stop();
+        }
+        if self.acceptor.take().is_some_and(|acceptor| acceptor.join().is_err()) {
+            log::error!("the thread that accepts HTTP connections panicked");
         }
     }
 }

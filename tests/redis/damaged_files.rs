@@ -191,6 +191,7 @@ async fn start_damaged(nodes: &mut Nodes, damaged: u32) -> &'static str {
         Some((id, status)) => {
             assert!(id == damaged && !status.success(), "node {id}: {status}");
             assert!(!nodes.cluster.log(id).contains("panicked"));
+            assert!(!is_quarantined(nodes, id), "a node must continue with its new store");
             "refused"
         }
         None if is_quarantined(nodes, damaged) => "rebuilt",
