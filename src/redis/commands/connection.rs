@@ -15,7 +15,6 @@ use crate::session::Session;
 use crate::store::bucket_of;
 use crate::store::connections::Inbox;
 use crate::store::profile::DEFAULT_USER;
-use crate::table::Call;
 
 pub fn ping(arguments: &mut Arguments, _now_ms: u64) -> CommandResult {
     match arguments.rest() {
@@ -53,9 +52,8 @@ impl HelloOptions {
 }
 
 /// The credentials of a well-formed `AUTH` or `HELLO`.
-pub fn login_of(call: &Call) -> Option<Login> {
-    let mut arguments = call.arguments();
-    match (call.command.name, arguments.rest()) {
+pub fn login_of(command: &str, mut arguments: Arguments) -> Option<Login> {
+    match (command, arguments.rest()) {
         ("auth", [password]) => Some(Login::of(DEFAULT_USER.as_bytes(), password)),
         ("auth", [user, password]) => Some(Login::of(user, password)),
         ("hello", _) => {

@@ -18,7 +18,8 @@ pub fn must_wait(call: &Call, client: &Client) -> bool {
 
 #[cold]
 fn has_unverified_password(call: &Call, client: &Client) -> bool {
-    login_of(call).is_some_and(|login| client.node().needs_verification(&client.caller, &login))
+    login_of(call.command.name, call.arguments())
+        .is_some_and(|login| client.node().needs_verification(&client.caller, &login))
 }
 
 /// Fetches the scripts or the function that a call names, if they exist, or verifies its password.
@@ -27,7 +28,7 @@ pub async fn prefetch(call: &Call, client: &Client) -> CommandResult<()> {
         Handler::Scripting(Scripting::EvalSha) => &call.words[1..2],
         Handler::Scripting(Scripting::Exists) => call.arguments().rest(),
         Handler::Scripting(Scripting::Function) => return Box::pin(client.functions()).await.map(drop),
-        Handler::Session(_) if let Some(login) = login_of(call) => {
+        Handler::Session(_) if let Some(login) = login_of(call.command.name, call.arguments()) => {
             return Ok(Box::pin(client.node().verify_password(&client.caller, &login)).await?);
         }
         _ => return Ok(()),
