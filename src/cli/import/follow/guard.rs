@@ -160,7 +160,7 @@ impl Guard<'_> {
 fn only_in_kv_error(names: &[String]) -> CliError {
     CliError::Usage(format!(
         "nothing was changed, because KV has data that the source lacks entirely: {}. If that is left from a \
-         rehearsal, add --accept-loss to delete it. If it is another application's, follow one database with --database",
+         rehearsal, add --accept-loss to delete it. If it is another application's, choose a --database",
         names.join(", ")
     ))
 }
