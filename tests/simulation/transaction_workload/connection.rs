@@ -85,7 +85,8 @@ impl Connection {
 
     async fn connect(&self) -> Option<Redis> {
         let mut redis = Redis::dial(&format!("n{}:{RESP_PORT}", self.node)).await.ok()?;
-        let mut lines = vec![format!("SELECT {TRANSACTIONAL_DATABASE}")];
+        // A starting node accepts `SELECT`, but answers `PING` with `LOADING`.
+        let mut lines = vec![format!("SELECT {TRANSACTIONAL_DATABASE}"), "PING".into()];
         lines.extend(self.may_be_stale.then(|| "KV.QUORUM R 1".into()));
         let replies = redis.ask_all(&lines).await?;
         replies.iter().all(|reply| matches!(reply, Reply::Status(_))).then_some(redis)
