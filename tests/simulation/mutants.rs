@@ -80,7 +80,7 @@ const RECORDED: &[(Mutant, &[u64])] = &[
     (Mutant::IngestOverNewerWrite, &[0]),
     (Mutant::IngestActorMark, &[0]),
     (Mutant::BackupIgnoresWritesInFlight, &[0]),
-    (Mutant::RebuildWithoutPush, &[0]),
+    (Mutant::RebuildWithoutPush, &[2]),
     (Mutant::JudgeAtLoginOnly, &[0]),
     (Mutant::AwaitOnlyLiveNodes, &[0, 7, 9]),
     (Mutant::SetBypassesQueue, &[0, 1, 2]),
