@@ -4,6 +4,9 @@
 //! replaces the corrupt record. The record also named this store's actor for the key, so the next write here starts a
 //! new actor ([`kv_core::version::mint`]).
 //!
+//! The replacement may come from a primary that has missed writes. It is therefore not served to readers until the
+//! partition has been compared with all primaries.
+//!
 //! A record that no primary can replace is found again and again, but marks its partition only once per start.
 
 use std::collections::BTreeSet;
@@ -26,17 +29,31 @@ pub(super) struct DamageTracker {
     stats: Arc<Stats>,
     keys: BTreeSet<Bytes>,
     gaps: BTreeSet<Partition>,
+    /// The keys whose corrupt record has been replaced.
+    replaced: BTreeSet<Bytes>,
+    /// The partitions that may have more such keys, from before this start or beyond [`KEYS_MAX`].
+    untracked: BTreeSet<Partition>,
     unwritten_marks: Vec<Change>,
 }
 
 impl DamageTracker {
     pub fn new(needs_sync: Arc<NeedsSync>, stats: Arc<Stats>) -> DamageTracker {
-        DamageTracker { needs_sync, stats, keys: BTreeSet::new(), gaps: BTreeSet::new(), unwritten_marks: vec![] }
+        let marks = needs_sync.list();
+        let untracked = marks.iter().filter(|(_, mark)| mark.why == Why::Damage).map(|(at, _)| *at).collect();
+        DamageTracker {
+            needs_sync,
+            stats,
+            replaced: BTreeSet::new(),
+            untracked,
+            keys: BTreeSet::new(),
+            gaps: BTreeSet::new(),
+            unwritten_marks: vec![],
+        }
     }
 
     /// Reports a corrupt record. Returns its partition, unless the record was already reported or is being replaced.
     pub fn report_record(&mut self, cache: &mut KeyCache, stored: &[u8]) -> Option<Partition> {
-        let partition = stored.first_chunk().map(|bytes| Partition(u16::from_be_bytes(*bytes)))?;
+        let partition = partition_of(stored)?;
         cache.evict(stored);
         // Reads keep finding the corrupt record until its replacement is durable.
         if self.keys.contains(stored) || cache.in_flight(stored).is_some() {
@@ -78,9 +95,24 @@ impl DamageTracker {
     pub fn on_repaired(&mut self, stored: &[u8]) {
         self.keys.remove(stored);
         self.stats.count(Counter::DamagedMended);
+        if self.replaced.len() < KEYS_MAX {
+            self.replaced.insert(Bytes::copy_from_slice(stored));
+        } else {
+            self.untracked.extend(partition_of(stored));
+        }
+    }
+
+    /// Whether a key of a marked partition may be older than a version that this store has acknowledged.
+    pub fn may_be_outdated(&self, partition: Partition, stored: &[u8]) -> bool {
+        let is_damaged = || self.needs_sync.list().get(&partition).is_some_and(|mark| mark.why == Why::Damage);
+        self.replaced.contains(stored) || self.untracked.contains(&partition) && is_damaged()
     }
 
     fn mark(&mut self, partition: Partition) {
+        if !self.needs_sync.contains(partition) {
+            self.replaced.retain(|stored| partition_of(stored) != Some(partition));
+            self.untracked.remove(&partition);
+        }
         self.unwritten_marks.push(self.needs_sync.mark(partition, Why::Damage));
     }
 
@@ -88,6 +120,10 @@ impl DamageTracker {
     pub fn take_marks(&mut self) -> Batch {
         Batch { changes: std::mem::take(&mut self.unwritten_marks) }
     }
+}
+
+fn partition_of(stored: &[u8]) -> Option<Partition> {
+    stored.first_chunk().map(|bytes| Partition(u16::from_be_bytes(*bytes)))
 }
 
 const REPAIRING: &str = "anti-entropy will repair it from the other primaries. Check this node's disk";

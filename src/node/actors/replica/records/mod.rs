@@ -394,6 +394,16 @@ impl RecordStore {
         self.damage.has_gap(partition)
     }
 
+    /// Call it only for a partition that needs repair.
+    #[cold]
+    pub fn check_not_outdated(&self, partition: Partition, key: &Key) -> Result<(), ReplicaError> {
+        if self.damage.may_be_outdated(partition, &key.stored(partition)) {
+            let reason = "its copy may be outdated after corruption, until it has been compared with all primaries";
+            return Err(ReplicaError::Unreadable(reason.into()));
+        }
+        Ok(())
+    }
+
     pub fn on_repaired(&mut self, slot: Slot) {
         self.damage.on_repaired(self.cache.key(slot));
     }

@@ -294,7 +294,7 @@ impl Replica {
         self.admission.check_deadline(turn, header.expires)?;
         self.parts.stats.count(Counter::ReplicaFetches);
         let slot = self.records.load(header.partition, key)?;
-        self.fetched(header, self.records.cache().durable(slot))
+        self.fetched(header, key, self.records.cache().durable(slot))
     }
 
     /// A write acknowledgement. It counts towards PW only if `counts` is set and the partition needs no repair.
@@ -305,9 +305,12 @@ impl Replica {
 
     /// A read reply. It counts towards PR only if the partition needs no repair.
     #[inline(always)]
-    fn fetched(&self, header: Header, cached: &CachedRecord) -> Result<ToCoordinator, ReplicaError> {
+    fn fetched(&self, header: Header, key: &Key, cached: &CachedRecord) -> Result<ToCoordinator, ReplicaError> {
         let object = object_of(cached)?.map(message::Object);
         let leased = !self.parts.needs_sync.contains(header.partition);
+        if !leased {
+            self.records.check_not_outdated(header.partition, key)?;
+        }
         Ok(ToCoordinator::Fetched { id: header.id, leased, result: Ok(object) })
     }
 }

@@ -24,7 +24,9 @@ impl Replica {
         let written = if merges { held.context.newest_command() } else { held.context.time };
         let cache = self.records.cache();
         Ok(match self.acceptor.grant(turn, cache.key(slot), ballot, written) {
-            Ok(ceiling) => Reply::after(ceiling.max(cache.ticket(slot)), self.fetched(header, cache.newest(slot))?),
+            Ok(ceiling) => {
+                Reply::after(ceiling.max(cache.ticket(slot)), self.fetched(header, key, cache.newest(slot))?)
+            }
             Err(ballot) => Reply::Now(ToCoordinator::ClaimRefused { id: header.id, ballot }),
         })
     }
