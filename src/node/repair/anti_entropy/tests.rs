@@ -173,7 +173,8 @@ fn a_mark_waits_for_every_other_owner() {
         let shown = report(&anti_entropy).await.needs_sync.remove(0);
         assert_eq!((shown.partition, shown.why.as_str()), (PARTITION, "damage"));
         assert_eq!(shown.waits_for.iter().map(|node| node.0).collect::<Vec<_>>(), [3]);
-        assert_eq!(world.object(OLD, &keys[0]).await, Some(object(1)), "only the third has the newest");
+        assert!(world.fetch(OLD, &keys[0]).await.is_err(), "only the third has the newest");
+        assert_eq!(world.object(OLD, &keys[1]).await, Some(object(1)));
         world.reach(&[second, third]);
         world.until(|| !world.is_marked(OLD)).await;
         assert_eq!(world.object(OLD, &keys[0]).await, Some(object(2)));

@@ -505,10 +505,15 @@ impl World {
     }
 
     pub async fn object(&self, store: StoreId, key: &Key) -> Option<Bytes> {
+        self.fetch(store, key).await.unwrap()
+    }
+
+    pub async fn fetch(&self, store: StoreId, key: &Key) -> Result<Option<Bytes>, ReplicaError> {
         let (key, deadline_ms, reading) = (key.clone(), millis(PATIENCE), Reading::Sloppy);
         let question = ToReplica::Fetch { id: 1, epoch: SINCE, deadline_ms, key, reading };
         match self.ask(store, vec![question]).await.pop() {
-            Some(ToCoordinator::Fetched { result: Ok(object), .. }) => object.map(|object| object.0),
+            Some(ToCoordinator::Fetched { result, .. }) => Ok(result?.map(|object| object.0)),
+            Some(ToCoordinator::Failed { error, .. }) => Err(error),
             other => panic!("{other:?}"),
         }
     }
