@@ -166,10 +166,12 @@ impl Target {
         format!("/kv/import-{database}-{:016x}", xxh3_64(self.mapping.bucket_of(database).as_bytes()))
     }
 
-    /// A missing or unreadable state names no servers, so every key is compared.
+    /// A missing or unreadable state names no servers, so every key is compared. Its run may have had `--overwrite`, so
+    /// that flag does not accept a loss.
     pub fn load_state(&self, database: u32) -> Result<ImportState, CliError> {
         let znode = self.request(async |client| Tree { client, sync: true }.get(&self.state_path(database)).await)?;
-        Ok(znode.and_then(|znode| serde_json::from_slice(&znode.data).ok()).unwrap_or_default())
+        let state = znode.and_then(|znode| serde_json::from_slice(&znode.data).ok());
+        Ok(state.unwrap_or_else(|| ImportState { overwrite: true, ..ImportState::default() }))
     }
 
     pub fn save_state(&mut self) -> Result<(), CliError> {
