@@ -10,13 +10,14 @@
 //! | placement and rebalancing | [`ring`], [`transfer`] |
 //! | replication | [`path`], [`quorum`], [`version`], [`hint`] |
 //! | repair and tombstone purging | [`anti_entropy`], [`merkle`], [`reap`] |
-//! | overload and clock skew | [`shedding`], [`yielding`], `allowance`, [`skew`] |
+//! | overload and clock skew | [`shedding`], [`backoff`], [`yielding`], `allowance`, [`skew`] |
 //! | encoding | [`msgpack`], [`form`], [`blob`], [`hash`] |
 //! | released types and encodings | [`compat`] |
 
 pub mod access;
 pub mod allowance;
 pub mod anti_entropy;
+pub mod backoff;
 pub mod blob;
 pub mod bucket;
 #[doc(hidden)]
