@@ -204,7 +204,7 @@ const ALL_KEYS: &[Command] = &[
     Command::new("randomkey", 1, Read, "", Task(keyspace::randomkey)).atomic(atomic::randomkey),
     Command::new("dbsize", 1, Read, "", Task(keyspace::dbsize))
         .atomic(atomic::dbsize)
-        .note("Asks one primary per key, so it may lag behind writes."),
+        .note("Asks one primary per partition, so it may lag behind writes."),
     Command::new("flushdb", -1, Write, "[ASYNC | SYNC]", Task(keyspace::flushdb))
         .atomic(atomic::flushdb)
         .note("Deletes key by key; concurrent writes may survive."),
