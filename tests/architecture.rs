@@ -1,6 +1,5 @@
 //! Enforces the import rules that the manifests of the crates cannot express. The rules also apply to tests in `src`.
 
-#[path = "architecture/paths.rs"]
 mod paths;
 
 use std::collections::{BTreeMap, BTreeSet};

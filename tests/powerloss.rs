@@ -3,12 +3,6 @@
 //! Each step of a test runs in a child process, which is this program with the harness library preloaded. The process
 //! is killed when its step is done. The test then simulates a power loss and checks what remains.
 
-#[path = "support/powerloss.rs"]
-mod powerloss;
-#[allow(dead_code, reason = "shared with other test targets")]
-#[path = "support/skip.rs"]
-mod skip;
-#[path = "powerloss/store.rs"]
 mod store;
 
 use std::fs::{self, File, OpenOptions};
@@ -19,7 +13,8 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
 use fjall::{Database, Keyspace, KeyspaceCreateOptions, PersistMode};
-use powerloss::{PowerLoss, Skip};
+use kv_test_support::powerloss::{self, PowerLoss, Skip};
+use kv_test_support::skip::skip;
 use rustix::fs::OFlags;
 use tempfile::{NamedTempFile, TempDir};
 
@@ -31,23 +26,23 @@ const DONE: &str = "step done";
 
 type Step = fn(&Path);
 
-/// Runs each step of `test` in a process and kills it, then cuts the power. Returns `None` if the test is skipped.
-fn lose_power_after(test: &str, steps: &[Step]) -> Option<Scene> {
+/// Runs each step in a process and kills it, then cuts the power. Returns `None` if the test is skipped.
+fn lose_power_after(steps: &[Step]) -> Option<Scene> {
     let powerloss = prepare(steps)?;
     let scene = Scene::new();
     for step in 0..steps.len() {
-        scene.run(&powerloss, test, step);
+        scene.run(&powerloss, step);
     }
     scene.cut().expect("nothing that the library cannot follow");
     Some(scene)
 }
 
 /// Like [`lose_power_after`], but cuts the power after each step.
-fn lose_power_after_each(test: &str, steps: &[Step]) -> Option<Scene> {
+fn lose_power_after_each(steps: &[Step]) -> Option<Scene> {
     let powerloss = prepare(steps)?;
     let scene = Scene::new();
     for step in 0..steps.len() {
-        scene.run(&powerloss, test, step);
+        scene.run(&powerloss, step);
         scene.cut().expect("nothing that the library cannot follow");
     }
     Some(scene)
@@ -67,7 +62,7 @@ fn prepare(steps: &[Step]) -> Option<PowerLoss> {
     match PowerLoss::build() {
         Ok(powerloss) => Some(powerloss),
         Err(Skip(why)) => {
-            skip::skip(&why);
+            skip(&why);
             None
         }
     }
@@ -98,7 +93,10 @@ impl Scene {
         self.directory.path().join("shadow")
     }
 
-    fn run(&self, powerloss: &PowerLoss, test: &str, step: usize) {
+    fn run(&self, powerloss: &PowerLoss, step: usize) {
+        // The harness names each thread after its test.
+        let thread = std::thread::current();
+        let test = thread.name().unwrap();
         let child = Command::new(std::env::current_exe().unwrap())
             .args(["--exact", test, "--nocapture", "--include-ignored"])
             .envs(powerloss.environment(&self.root(), &self.shadow()).unwrap())
@@ -149,7 +147,7 @@ fn what_was_never_synced_is_gone() {
         fs::write(root.join("new"), "new").unwrap();
         fs::write(root.join("before"), "after").unwrap();
     }];
-    let Some(scene) = lose_power_after("what_was_never_synced_is_gone", &steps) else { return };
+    let Some(scene) = lose_power_after(&steps) else { return };
     assert_eq!((scene.read("new"), scene.read("before")), (None, Some("before".into())));
 }
 
@@ -171,7 +169,7 @@ fn what_was_synced_stays() {
             .unwrap();
         through.write_all(b" and after").unwrap();
     }];
-    let Some(scene) = lose_power_after("what_was_synced_stays", &steps) else { return };
+    let Some(scene) = lose_power_after(&steps) else { return };
     assert_eq!(scene.read("a/b/whole").as_deref(), Some("whole"));
     assert_eq!(scene.read("data").as_deref(), Some("01ab456789xy"));
     assert_eq!(scene.read("before").as_deref(), Some("before and after"));
@@ -191,7 +189,7 @@ fn what_came_after_the_sync_reverts() {
         write_synced(&root.join("copied"), "synced");
         fs::copy(root.join("before"), root.join("copied")).unwrap();
     }];
-    let Some(scene) = lose_power_after("what_came_after_the_sync_reverts", &steps) else { return };
+    let Some(scene) = lose_power_after(&steps) else { return };
     for name in ["over", "longer", "cut", "emptied", "copied"] {
         assert_eq!(scene.read(name).as_deref(), Some("synced"), "{name}");
     }
@@ -210,7 +208,7 @@ fn sizes_are_part_of_the_content() {
         file.write_all(b"ab").unwrap();
         file.sync_data().unwrap();
     }];
-    let Some(scene) = lose_power_after("sizes_are_part_of_the_content", &steps) else { return };
+    let Some(scene) = lose_power_after(&steps) else { return };
     assert_eq!(scene.read("shrunk and grown").as_deref(), Some("01\0\0"));
     assert_eq!(scene.read("replaced").as_deref(), Some("ab"));
 }
@@ -227,7 +225,7 @@ fn many_scattered_writes_stay() {
         file.sync_all().unwrap();
         file.write_all_at(&[0xff], 0).unwrap();
     }];
-    let Some(scene) = lose_power_after("many_scattered_writes_stay", &steps) else { return };
+    let Some(scene) = lose_power_after(&steps) else { return };
     let content = fs::read(scene.path("pages")).unwrap();
     assert_eq!(content.len(), 64 << 20);
     for page in 0..100 {
@@ -249,7 +247,7 @@ fn names_are_durable_with_their_directory() {
         fs::rename(root.join("old 2"), root.join("new 2")).unwrap();
         fs::remove_file(root.join("gone 2")).unwrap();
     }];
-    let Some(scene) = lose_power_after("names_are_durable_with_their_directory", &steps) else { return };
+    let Some(scene) = lose_power_after(&steps) else { return };
     assert_eq!((scene.read("old 1"), scene.read("new 1").as_deref()), (None, Some("old 1")));
     assert_eq!((scene.read("old 2").as_deref(), scene.read("new 2")), (Some("old 2"), None));
     assert_eq!((scene.read("gone 1"), scene.read("gone 2").as_deref()), (None, Some("gone 2")));
@@ -275,7 +273,7 @@ fn a_file_replaced_by_rename_is_old_or_new() {
         }
         sync_directory(&root.join("synced"));
     }];
-    let Some(scene) = lose_power_after("a_file_replaced_by_rename_is_old_or_new", &steps) else { return };
+    let Some(scene) = lose_power_after(&steps) else { return };
     assert_eq!(scene.read("synced/manifest").as_deref(), Some("new"));
     assert_eq!(scene.read("not/manifest").as_deref(), Some("old"));
 }
@@ -292,7 +290,7 @@ fn a_directory_is_renamed_and_removed_with_its_files() {
         sync_directory(root);
         fs::remove_dir_all(root.join("kept")).unwrap();
     }];
-    let Some(scene) = lose_power_after("a_directory_is_renamed_and_removed_with_its_files", &steps) else { return };
+    let Some(scene) = lose_power_after(&steps) else { return };
     assert_eq!((scene.read("moved/file"), scene.read("here/file").as_deref()), (None, Some("synced")));
     assert_eq!((scene.read("removed/file"), scene.read("kept/file").as_deref()), (None, Some("synced")));
 }
@@ -307,7 +305,7 @@ fn the_page_cache_survives_a_process() {
         },
         |root| OpenOptions::new().append(true).open(root.join("later")).unwrap().sync_all().unwrap(),
     ];
-    let Some(scene) = lose_power_after("the_page_cache_survives_a_process", &steps) else { return };
+    let Some(scene) = lose_power_after(&steps) else { return };
     assert_eq!((scene.read("later").as_deref(), scene.read("never")), (Some("written"), None));
 }
 
@@ -320,13 +318,12 @@ fn the_power_can_be_cut_again() {
             write_synced(&root.join("second"), "second");
         },
     ];
-    let Some(scene) = lose_power_after_each("the_power_can_be_cut_again", &steps) else { return };
+    let Some(scene) = lose_power_after_each(&steps) else { return };
     assert_eq!((scene.read("first").as_deref(), scene.read("second").as_deref()), (Some("first"), Some("second")));
 }
 
 #[test]
 fn what_cannot_be_followed_is_said() {
-    const TEST: &str = "what_cannot_be_followed_is_said";
     let steps: [Step; 1] = [|root| {
         const PROT_WRITE: i32 = 2;
         const MAP_SHARED: i32 = 1;
@@ -339,7 +336,7 @@ fn what_cannot_be_followed_is_said() {
     }];
     let Some(powerloss) = prepare(&steps) else { return };
     let scene = Scene::new();
-    scene.run(&powerloss, TEST, 0);
+    scene.run(&powerloss, 0);
     let error = scene.cut().unwrap_err().to_string();
     assert!(error.contains("writable shared mapping"), "{error}");
 }
@@ -385,7 +382,7 @@ fn fjall_keeps_what_it_persisted() {
             std::mem::forget((database, keyspace));
         },
     ];
-    let Some(scene) = lose_power_after_each("fjall_keeps_what_it_persisted", &steps) else { return };
+    let Some(scene) = lose_power_after_each(&steps) else { return };
     let (_database, keyspace) = open_database(&scene.root());
     let parts = |number: u32| {
         [0u8, 1].map(|part| keyspace.contains_key([&number.to_be_bytes()[..], &[part]].concat()).unwrap())
@@ -421,7 +418,7 @@ fn fjall_may_be_killed_at_any_moment() {
         });
         assert!(receiver.into_iter().any(|number| number == ACKNOWLEDGED_MIN));
     }];
-    let Some(scene) = lose_power_after("fjall_may_be_killed_at_any_moment", &steps) else { return };
+    let Some(scene) = lose_power_after(&steps) else { return };
     let acknowledged = fs::read(scene.root().with_file_name("acknowledged")).unwrap();
     let acknowledged = u32::from_be_bytes(acknowledged.try_into().unwrap());
     assert!(acknowledged >= ACKNOWLEDGED_MIN);

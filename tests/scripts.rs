@@ -2,14 +2,11 @@
 //!
 //! A script is a text file in a subdirectory of `tests/scripts`. It consists of blocks of commands, each followed by a
 //! `---` line and the expected output, up to an empty line. Lines that start with `#` are comments. Each directory has
-//! an [`Interpreter`] for its commands, and each script gets a new instance. `UPDATE=1 cargo test --test scripts`
-//! rewrites the expected output; review the diff before committing it.
+//! an [`Interpreter`] for its commands, and each script gets a new instance.
+//! `UPDATE=1 cargo test --test component scripts` rewrites the expected output; review the diff before committing it.
 
-#[path = "scripts/placement.rs"]
 mod placement;
-#[path = "scripts/quorum.rs"]
 mod quorum;
-#[path = "scripts/version.rs"]
 mod version;
 
 use std::fmt::Write;
@@ -82,7 +79,10 @@ fn run_folder<I: Interpreter>(folder: &str, new_interpreter: impl Fn() -> I) {
             describe_difference(&path, &script, &answered, &mut differences);
         }
     }
-    assert!(differences.is_empty(), "{differences}\n`UPDATE=1 cargo test --test scripts` accepts these answers");
+    assert!(
+        differences.is_empty(),
+        "{differences}\n`UPDATE=1 cargo test --test component scripts` accepts these answers"
+    );
 }
 
 /// Returns the script with each block's expected output replaced by the actual output.

@@ -14,6 +14,7 @@ use std::time::Duration;
 use kv::client::Client;
 use kv::core::id::NodeId;
 use kv::testing::{free_addresses, wait_until_ready};
+use kv_test_support::process::{Cluster, Setup, Site};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -21,11 +22,10 @@ use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::nemesis::Nemesis;
-use crate::network::Network;
-use crate::process::{Cluster, Setup, Site};
-use crate::run::{READY_WITHIN, keep_logs};
-use crate::schedule::{Round, in_turn};
+use crate::chaos::nemesis::Nemesis;
+use crate::chaos::network::Network;
+use crate::chaos::run::{READY_WITHIN, keep_logs};
+use crate::chaos::schedule::{Round, in_turn};
 
 const NODES: u32 = 5;
 /// Callers per protocol and kind of request.

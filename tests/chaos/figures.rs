@@ -3,8 +3,8 @@
 use std::fmt;
 use std::time::Duration;
 
-use crate::nemesis::Nemesis;
-use crate::recorder::Tally;
+use crate::chaos::nemesis::Nemesis;
+use crate::chaos::recorder::Tally;
 
 pub struct Figures<'n> {
     pub nemesis: &'n Nemesis,

@@ -11,17 +11,16 @@ use kv::core::id::NodeId;
 use kv::testing::{free_addresses, wait_until_ready};
 use kv::wire::message::{ToClient, ToNode};
 use kv::wire::report::{Inspect, Inspection, RingReport};
+use kv_test_support::native::{framed, greet, hello};
+use kv_test_support::process::{Cluster, Setup};
+use kv_test_support::resp::{Redis, Reply, leaves};
 use tokio::io::AsyncWriteExt;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
-use crate::native::{framed, greet, hello};
-use crate::network::Network;
-use crate::process::{Cluster, Setup};
-use crate::redis::{Redis, Reply};
-use crate::redis_model::leaves;
-use crate::run::READY_WITHIN;
-use crate::schedule::Fault;
+use crate::chaos::network::Network;
+use crate::chaos::run::READY_WITHIN;
+use crate::chaos::schedule::Fault;
 
 const NODES: u32 = 5;
 const SMALL_SIDE: [u32; 2] = [1, 4];

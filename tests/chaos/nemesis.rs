@@ -5,12 +5,12 @@ use std::convert::Infallible;
 use std::fs;
 use std::time::Duration;
 
+use kv_test_support::process::Cluster;
+use kv_test_support::small_disk::SmallDisk;
 use tokio::time::{Instant, sleep, timeout_at};
 
-use crate::disk::SmallDisk;
-use crate::network::Network;
-use crate::process::Cluster;
-use crate::schedule::{Fault, Round};
+use crate::chaos::network::Network;
+use crate::chaos::schedule::{Fault, Round};
 
 /// How often the processes are polled.
 const LOOK_EVERY: Duration = Duration::from_millis(100);

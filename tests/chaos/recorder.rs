@@ -9,8 +9,7 @@ use std::time::{Duration, Instant};
 
 use kv::client::{ClientError, Failure};
 use kv::core::key::Key;
-
-use crate::history::{Call, ClientId, History, Micros, OperationId, Outcome, Quorums, What, WriteId};
+use kv_checkers::history::{Call, ClientId, History, Micros, OperationId, Outcome, Quorums, What, WriteId};
 
 /// Request statistics.
 #[derive(Clone, Default, Debug)]
@@ -158,10 +157,10 @@ fn kind(error: &ClientError, is_sloppy: bool) -> &'static str {
 #[cfg(test)]
 mod tests {
     use kv::core::id::StoreId;
+    use kv_checkers::history::Covering;
+    use kv_checkers::invariants;
 
     use super::*;
-    use crate::history::Covering;
-    use crate::invariants;
 
     const STRICT: Quorums = Quorums { n: 3, r: 2, w: 2, pr: 2, pw: 2, sloppy: false, local: false };
     const CLIENT: ClientId = ClientId(1);

@@ -10,20 +10,20 @@ use kv::client::{Client, ClientError};
 use kv::core::id::NodeId;
 use kv::core::key::Key;
 use kv::testing::wait_until_ready;
+use kv_checkers::history::{Call, ClientId, Quorums, What, WriteId};
+use kv_checkers::invariants;
+use kv_test_support::process::{Cluster, Setup};
+use kv_test_support::small_disk::SmallDisk;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
-use crate::disk::SmallDisk;
-use crate::figures::Figures;
-use crate::history::{Call, ClientId, Quorums, What, WriteId};
-use crate::invariants;
-use crate::nemesis::Nemesis;
-use crate::network::Network;
-use crate::peace::{converge, holdings};
-use crate::process::{Cluster, Setup};
-use crate::recorder::Recorder;
-use crate::schedule::{Targets, schedule};
-use crate::workload::Worker;
+use crate::chaos::figures::Figures;
+use crate::chaos::nemesis::Nemesis;
+use crate::chaos::network::Network;
+use crate::chaos::peace::{converge, holdings};
+use crate::chaos::recorder::Recorder;
+use crate::chaos::schedule::{Targets, schedule};
+use crate::chaos::workload::Worker;
 
 const NODES: u32 = 5;
 /// Concurrent clients.

@@ -13,13 +13,13 @@ use std::time::Duration;
 
 use kv::client::{BlindWrite, Client, ClientError, Context, QuorumSize};
 use kv::core::key::Key;
+use kv_checkers::history::{Call, ClientId, Covering, OperationId, Quorums, WriteId};
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{Rng, SeedableRng};
 use tokio::time::{Instant, sleep};
 
-use crate::history::{Call, ClientId, Covering, OperationId, Quorums, WriteId};
-use crate::recorder::Recorder;
+use crate::chaos::recorder::Recorder;
 
 /// Primary replicas per key.
 const N: u8 = 3;

@@ -5,10 +5,10 @@ use std::time::Duration;
 use kv::client::{BlindWrite, ClientError, Failure, Get, Put, QuorumSize};
 use kv::core::key::Key;
 use kv::core::request::Operation;
+use kv_test_support::wait::until;
 
-use crate::client;
-use crate::fake_node::{FakeCluster, Reaction};
-use crate::wait::until;
+use crate::client::client;
+use crate::client::fake_node::{FakeCluster, Reaction};
 
 #[tokio::test]
 async fn options_and_values_travel_whole() {

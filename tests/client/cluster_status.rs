@@ -9,8 +9,8 @@ use kv::wire::report::{
 };
 use serde_json::json;
 
-use crate::fake_node::FakeCluster;
-use crate::kv_cli::{cli, code, document, stdout};
+use crate::client::fake_node::FakeCluster;
+use crate::client::kv_cli::{cli, code, document, stdout};
 
 fn member(node: u32, up: bool, liveness: Liveness) -> MemberReport {
     MemberReport {

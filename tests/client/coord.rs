@@ -4,8 +4,8 @@ use kv::core::id::{NodeId, StoreId};
 use kv::wire::report::{KeeperRole, NookeeperReport, ParticipantReport, ServiceReport, SessionReport};
 use serde_json::json;
 
-use crate::fake_node::FakeCluster;
-use crate::kv_cli::{cli, cli_with_input, code, document, stderr, stdout};
+use crate::client::fake_node::FakeCluster;
+use crate::client::kv_cli::{cli, cli_with_input, code, document, stderr, stdout};
 
 async fn connected(nodes: u32) -> FakeCluster {
     let cluster = FakeCluster::start(nodes, nodes as u8).await;

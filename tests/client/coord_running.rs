@@ -6,13 +6,13 @@ use std::process::{Child, ExitStatus, Stdio};
 use kv::client::Client;
 use kv::coordination::local::Local;
 use kv::wire::tree::TreeRequest;
+use kv_test_support::wait::{SOON, until, within};
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
 
-use crate::client;
-use crate::fake_node::FakeCluster;
-use crate::kv_cli::command;
-use crate::wait::{SOON, until, within};
+use crate::client::client;
+use crate::client::fake_node::FakeCluster;
+use crate::client::kv_cli::command;
 
 /// A command that runs.
 struct Running {

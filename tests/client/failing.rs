@@ -3,10 +3,10 @@
 use std::time::{Duration, Instant};
 
 use kv::client::{Client, ClientError, Failure};
+use kv_test_support::wait::{SOON, patient, within};
 
-use crate::fake_node::{FakeCluster, Reaction};
-use crate::wait::{SOON, patient, within};
-use crate::{client, favourite};
+use crate::client::fake_node::{FakeCluster, Reaction};
+use crate::client::{client, favourite};
 
 #[tokio::test]
 async fn a_node_that_is_gone_is_passed_by() {

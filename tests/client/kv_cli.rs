@@ -10,8 +10,8 @@ use kv::core::id::NodeId;
 use kv::core::request::{Kind, Operation};
 use serde_json::{Value, json};
 
-use crate::fake_node::{FakeCluster, Reaction};
-use crate::quorum_not_met;
+use crate::client::fake_node::{FakeCluster, Reaction};
+use crate::client::quorum_not_met;
 
 /// Runs `kv-cli` with the cluster's servers in the environment.
 pub async fn cli(cluster: &FakeCluster, arguments: &[&str]) -> Output {

@@ -3,8 +3,8 @@
 use bytes::Bytes;
 use kv::client::{BlindWrite, ClientError, Context, Put};
 
-use crate::client;
-use crate::fake_node::FakeCluster;
+use crate::client::client;
+use crate::client::fake_node::FakeCluster;
 
 #[tokio::test]
 async fn a_listing_goes_on_with_another_node() {

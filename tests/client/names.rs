@@ -10,8 +10,8 @@ use kv::client::Client;
 use kv::core::bucket::Bucket;
 use serde_json::json;
 
-use crate::fake_node::FakeCluster;
-use crate::kv_cli::{cli, cli_with_input, code, command, document, run, stderr, stdout};
+use crate::client::fake_node::FakeCluster;
+use crate::client::kv_cli::{cli, cli_with_input, code, command, document, run, stderr, stdout};
 
 const BUCKET: &[u8] = b"b\xffin";
 

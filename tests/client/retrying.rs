@@ -4,10 +4,10 @@ use std::time::{Duration, Instant};
 
 use kv::client::{ClientError, Failure};
 use kv::core::request::Kind;
+use kv_test_support::wait::within;
 
-use crate::fake_node::{FakeCluster, Reaction};
-use crate::wait::within;
-use crate::{client, favourite, quorum_not_met};
+use crate::client::fake_node::{FakeCluster, Reaction};
+use crate::client::{client, favourite, quorum_not_met};
 
 #[tokio::test]
 async fn a_write_is_sent_once_if_the_connection_breaks() {

@@ -5,10 +5,10 @@ use kv::core::bucket::Bucket;
 use kv::core::id::NodeId;
 use kv::core::key::Key;
 use kv::wire::report::{Inspect, Inspection};
+use kv_test_support::wait::until;
 
-use crate::fake_node::{CLUSTER, FakeCluster, Reaction, spread};
-use crate::wait::until;
-use crate::{client, favourite};
+use crate::client::fake_node::{CLUSTER, FakeCluster, Reaction, spread};
+use crate::client::{client, favourite};
 
 #[tokio::test]
 async fn learns_the_ring_from_one_node_and_asks_the_owner() {

@@ -9,12 +9,11 @@ use kv::core::id::NodeId;
 use kv::wire::net::Listener;
 use tokio::time::{Instant, sleep};
 
-use crate::fake_node::{FakeNode, Shared};
-use crate::simulated_net;
+use crate::client::fake_node::{FakeNode, Shared};
 
 /// A partition loses the bytes of a connection for good: it looks alive on both sides and carries nothing any more.
 fn zombie_connection(seed: u64) -> Vec<(NodeId, Duration)> {
-    let mut sim = simulated_net::builder()
+    let mut sim = kv_simulated_net::builder()
         .rng_seed(seed)
         .simulation_duration(Duration::from_secs(60))
         .max_message_latency(Duration::from_millis(10))

@@ -5,7 +5,7 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
-use crate::collections::{Nodes, run};
+use crate::cluster::collections::{Nodes, run};
 
 const REFERENCE: &str = include_str!("../../config/reference.toml");
 const PROGRAMS: [(&str, &str); 2] =

@@ -5,15 +5,15 @@ use std::fs;
 use std::process::{Command, Stdio};
 
 use kv::testing::free_addresses;
+use kv_test_support::http::Http;
+use kv_test_support::load::Load;
+use kv_test_support::skip::skip_unless_required;
+use kv_test_support::wait::{until, until_ok};
 use serde_json::{Value, json};
 
-use crate::collections::{Nodes, run};
-use crate::http_client::Http;
-use crate::load::Load;
-use crate::s3::Process;
-use crate::skip::skip_unless_required;
-use crate::transactional::{cli, cli_json};
-use crate::wait::{until, until_ok};
+use crate::cluster::collections::{Nodes, run};
+use crate::cluster::s3::Process;
+use crate::cluster::transactional::{cli, cli_json};
 
 const RULES: &str = include_str!("../../config/alerts.yaml");
 const TESTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/cluster/alerts.yaml");
@@ -25,7 +25,7 @@ fn is_installed(program: &str) -> bool {
 
 #[test]
 fn every_rule_uses_real_metrics_and_passes_its_test() {
-    for metric in crate::metrics::names(RULES) {
+    for metric in crate::cluster::metrics::names(RULES) {
         assert!(include_str!("../../docs/reference/metrics.md").contains(&format!("`{metric}`")), "{metric}");
     }
     for alert in RULES.lines().filter_map(|line| line.trim().strip_prefix("- alert: ")) {

@@ -3,9 +3,8 @@
 use std::collections::BTreeMap;
 
 use kv::client::{Client, Put};
-
-use crate::load::lost;
-use crate::process::Cluster;
+use kv_test_support::load::lost;
+use kv_test_support::process::Cluster;
 
 /// Concurrent writes, well below the limit for one connection.
 const AT_ONCE: usize = 500;

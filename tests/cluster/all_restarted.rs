@@ -6,11 +6,10 @@ use std::time::Instant;
 use kv::client::{Client, ClientError, Failure};
 use kv::core::request::Kind;
 use kv::wire::tree::{TreeAnswer, TreeRequest};
-
-use crate::inspection::{leader, service, status};
-use crate::load::{Load, lost};
-use crate::process::{Cluster, Setup};
-use crate::wait::until;
+use kv_test_support::inspection::{leader, service, status};
+use kv_test_support::load::{Load, lost};
+use kv_test_support::process::{Cluster, Setup};
+use kv_test_support::wait::until;
 
 const NODES: [u32; 3] = [1, 2, 3];
 /// Short enough for the sessions of the killed processes to expire during the test.

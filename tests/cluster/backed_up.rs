@@ -7,13 +7,13 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 
 use kv::client::{BlindWrite, Client, Get};
+use kv_test_support::load::{Load, lost};
+use kv_test_support::process::{Cluster, Setup};
+use kv_test_support::wait::until;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::json;
 
-use crate::command_line::Cli;
-use crate::load::{Load, lost};
-use crate::process::{Cluster, Setup};
-use crate::wait::until;
+use crate::cluster::command_line::Cli;
 
 /// The key's values, sorted.
 async fn siblings(client: &Client, key: &str) -> Vec<String> {

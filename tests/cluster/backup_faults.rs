@@ -6,14 +6,14 @@ use std::path::Path;
 
 use kv::storage::fjall::{FjallEngine, Settings};
 use kv::storage::{Batch, Engine, Ranges, Space};
+use kv_test_support::skip::{skip, skip_part};
+use kv_test_support::wait::until;
 use serde_json::Value;
 
-use crate::backup_series::{back_up, column, fill};
-use crate::collections::{Nodes, run};
-use crate::s3::S3;
-use crate::skip::{skip, skip_part};
-use crate::transactional::{assert_reports, cli, cli_json};
-use crate::wait::until;
+use crate::cluster::backup_series::{back_up, column, fill};
+use crate::cluster::collections::{Nodes, run};
+use crate::cluster::s3::S3;
+use crate::cluster::transactional::{assert_reports, cli, cli_json};
 
 const KEYS: u64 = 100;
 

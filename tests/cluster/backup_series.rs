@@ -12,15 +12,15 @@ use std::time::{Duration, SystemTime};
 
 use ::redis::{Commands, cmd, pipe};
 use age::secrecy::ExposeSecret;
+use kv_test_support::skip::skip;
+use kv_test_support::wait::until;
 use serde_json::Value;
 
-use crate::collections::{Nodes, run};
-use crate::from_redis::query;
-use crate::rdb::kv;
-use crate::s3::{Process, S3};
-use crate::skip::skip;
-use crate::transactional::{assert_reports, cli, cli_json};
-use crate::wait::until;
+use crate::cluster::collections::{Nodes, run};
+use crate::cluster::from_redis::query;
+use crate::cluster::rdb::kv;
+use crate::cluster::s3::{Process, S3};
+use crate::cluster::transactional::{assert_reports, cli, cli_json};
 
 const PLACE: &str = "s3://backups/a/shop";
 

@@ -11,15 +11,14 @@ use kv::wire::frame::{FrameLimits, FrameReader};
 use kv::wire::handshake::{Hello, Refusal, VERSIONS, Welcome};
 use kv::wire::message::{ToClient, ToNode};
 use kv::wire::tls::Transport;
+use kv_test_support::native::{Native, framed, greet, hello};
+use kv_test_support::process::{Cluster, Setup};
+use kv_test_support::wait::until;
 use rand::rngs::SmallRng;
 use rand::{RngCore, SeedableRng};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::sleep;
-
-use crate::native::{Native, framed, greet, hello};
-use crate::process::{Cluster, Setup};
-use crate::wait::until;
 
 /// Short, to keep the tests fast.
 const HANDSHAKE_TIMEOUT_MS: u64 = 1000;
@@ -242,7 +241,7 @@ async fn half_open_and_slow_connections_are_closed_in_time() {
 #[tokio::test]
 async fn unread_large_values_do_not_pile_up() {
     const READS: usize = 60;
-    let nodes = crate::collections::Nodes::start(1, "[limits]\nmessage_bytes_max = 67108864").await;
+    let nodes = crate::cluster::collections::Nodes::start(1, "[limits]\nmessage_bytes_max = 67108864").await;
     nodes.prints(&["bucket", "set", "default", "transactions=true"]);
     let client = nodes.cluster.patient_client().await;
     client.put("large", vec![0; 4 << 20]).await.unwrap();

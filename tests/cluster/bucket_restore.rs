@@ -6,11 +6,11 @@ use std::process::Stdio;
 use ::redis::{Commands, pipe};
 use serde_json::Value;
 
-use crate::backup_series::{back_up, fill};
-use crate::collections::Nodes;
-use crate::from_redis::query;
-use crate::rdb::kv;
-use crate::transactional::{assert_reports, cli, cli_json};
+use crate::cluster::backup_series::{back_up, fill};
+use crate::cluster::collections::Nodes;
+use crate::cluster::from_redis::query;
+use crate::cluster::rdb::kv;
+use crate::cluster::transactional::{assert_reports, cli, cli_json};
 
 const WRITES: &str = "SET string a; SET expiring b PXAT 4000000000000; INCRBY counter 7; HSET hash a 1 b 2; \
     HINCRBY hash n 3; SADD set a b c; SREM set b; ZADD zset 1.5 a 2 b; RPUSH list b a b; PEXPIREAT list 4000000000000; \

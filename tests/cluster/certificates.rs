@@ -8,14 +8,14 @@ use std::time::{Duration, SystemTime};
 
 use kv::testing::free_addresses;
 use kv::wire::tls::{Authority, Holder, Tls, Transport};
+use kv_test_support::http::Http;
+use kv_test_support::process::{Cluster, Setup};
+use kv_test_support::resp::Redis;
+use kv_test_support::skip::skip;
+use kv_test_support::wait::{patient, until, until_ok};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-use crate::encrypted::{ADMIN, CERTS, add, read, says, typed};
-use crate::http_client::Http;
-use crate::process::{Cluster, Setup};
-use crate::redis::Redis;
-use crate::skip::skip;
-use crate::wait::{patient, until, until_ok};
+use crate::cluster::encrypted::{ADMIN, CERTS, add, read, says, typed};
 
 const HOUR: Duration = Duration::from_secs(3600);
 

@@ -1,15 +1,11 @@
 //! Unmodified Redis and Riak client libraries against a cluster. `tests/redis/queues.rs` has the job queues.
 
-#[path = "../support/libraries.rs"]
-mod support;
-
 use std::path::Path;
 
 use kv::config::SyncPolicy;
 use kv::testing::{Cluster, free_addresses};
-
-use self::support::has;
-pub use self::support::{SCRIPTS, command, installed, libraries};
+use kv_test_support::libraries::has;
+pub use kv_test_support::libraries::{SCRIPTS, command, installed, libraries};
 
 /// Runs a script and asserts that all its checks pass.
 fn run(program: &str, script: &str, libraries: &Path, address: &str) {

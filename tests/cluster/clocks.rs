@@ -11,10 +11,10 @@ use kv::core::key::Key;
 use kv::core::version::{Dot, Object};
 use kv::node::env::{Env, Observer, Simulated};
 use kv::wire::report::{Inspect, Inspection};
+use kv_test_support::inspection::cluster;
+use kv_test_support::wait::{until, until_ok};
 
-use crate::inspection::cluster;
-use crate::leases::{Nodes, run};
-use crate::wait::{until, until_ok};
+use crate::cluster::leases::{Nodes, run};
 
 const DAY_MS: i64 = 86_400_000;
 const MINUTE: Duration = Duration::from_secs(60);

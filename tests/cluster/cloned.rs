@@ -2,12 +2,12 @@
 
 use kv::core::id::{NodeId, StoreId};
 use kv::wire::report::StoreFate;
+use kv_test_support::inspection::{cluster, fates, status};
+use kv_test_support::process::Cluster;
+use kv_test_support::strict::StrictLoad;
+use kv_test_support::wait::until;
 
-use crate::command_line::Cli;
-use crate::inspection::{cluster, fates, status};
-use crate::process::Cluster;
-use crate::strict::StrictLoad;
-use crate::wait::until;
+use crate::cluster::command_line::Cli;
 
 const ORIGINAL: u32 = 3;
 

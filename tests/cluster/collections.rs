@@ -8,15 +8,15 @@ use std::process::{Command, Output, Stdio};
 use bytes::Bytes;
 use kv::client::{AnyValue, Client, Contents};
 use kv::testing::free_addresses;
+use kv_test_support::http::Http;
+use kv_test_support::process::{Cluster, Setup};
+use kv_test_support::resp::Redis;
+use kv_test_support::skip::{skip, skip_part};
+use kv_test_support::wait::until_ok;
 use serde_json::json;
 
-use crate::command_line::Outcome;
-use crate::http_client::Http;
-use crate::process::{Cluster, Setup};
-use crate::redis::Redis;
-use crate::skip::{skip, skip_part};
-use crate::upgrade::oldest;
-use crate::wait::until_ok;
+use crate::cluster::command_line::Outcome;
+use crate::cluster::upgrade::oldest;
 
 /// The collections of these tests are built in unoptimized programs, on a busy machine.
 const TIMING: &str = "[timing]\npeer_timeout_ms = 10000\nrequest_timeout_ms = 30000\n";

@@ -5,11 +5,10 @@ use std::net::TcpListener;
 use std::process::{Child, Command, Output, Stdio};
 
 use kv::testing::free_addresses;
+use kv_test_support::process::{Cluster, Setup};
+use kv_test_support::wait::until;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
-
-use crate::process::{Cluster, Setup};
-use crate::wait::until;
 
 /// Runs `kv-cli` with a fixed server list.
 pub struct Cli {

@@ -56,7 +56,7 @@ async fn a_bucket_is_set_filled_streamed_and_emptied() {
     let is_set = async || {
         (client.ring().buckets.iter().any(|(name, bucket)| name == "many" && bucket.w == QuorumSize::All)).then_some(())
     };
-    crate::wait::until("the client knows the bucket", async || {
+    kv_test_support::wait::until("the client knows the bucket", async || {
         client.get("any").bucket("many").await.unwrap();
         is_set().await
     })

@@ -15,10 +15,9 @@ use kv::core::id::{NodeId, StoreId};
 use kv::node::env::Env;
 use kv::storage::home::memory::MemoryDirectory;
 use kv::wire::tree::{Seen, TreeAnswer, TreeFailure, TreeRequest};
+use kv_test_support::wait::{patient, until, within};
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
-
-use crate::wait::{patient, until, within};
 
 /// The shutdown deadline, well below the 30 seconds that a watch waits.
 const STOPPED_WITHIN: Duration = Duration::from_secs(5);

@@ -8,11 +8,11 @@ mod haproxy;
 mod kubernetes;
 mod network;
 
+use kv_test_support::http::Http;
 use serde_json::Value;
 use tokio::net::TcpStream;
 
 use self::network::Network;
-use crate::http_client::Http;
 
 fn text(value: &Value) -> &str {
     value.as_str().unwrap_or_else(|| panic!("{value} is not a string"))

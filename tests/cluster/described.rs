@@ -1,15 +1,15 @@
 //! Checks the HTTP API against its OpenAPI description. Schemathesis generates valid and invalid requests from
 //! `/openapi.json`. No response may be undocumented, a server error, or late.
 //!
-//! For more requests, run `KV_API_CASES=2000 cargo test --release --test cluster described -- --nocapture`.
+//! For more requests, run `KV_API_CASES=2000 cargo test --release --test end_to_end described -- --nocapture`.
 
 use std::collections::BTreeMap;
 
 use kv::testing::free_addresses;
+use kv_test_support::process::{Cluster, Setup};
 use serde_json::Value;
 
-use crate::clients::{SCRIPTS, command, libraries};
-use crate::process::{Cluster, Setup};
+use crate::cluster::clients::{SCRIPTS, command, libraries};
 
 /// The default for `KV_API_CASES`.
 const CASES: usize = 300;

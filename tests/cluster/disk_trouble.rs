@@ -6,19 +6,19 @@ use kv::client::Client;
 use kv::storage::disk::free_bytes;
 use kv::storage::fjall::{FjallEngine, Settings};
 use kv::storage::{Batch, Engine, Space};
+use kv_test_support::failing::{Failing, FailingDisk};
+use kv_test_support::inspection::{counter, hints, locate, status};
+use kv_test_support::load::{Load, lost};
+use kv_test_support::powerloss::Skip;
+use kv_test_support::process::{Cluster, Setup};
+use kv_test_support::skip::skip;
+use kv_test_support::small_disk::SmallDisk;
+use kv_test_support::wait::until;
 use rand::rngs::StdRng;
 use rand::{RngCore, SeedableRng};
 use rustix::io::Errno;
 
-use crate::command_line::Cli;
-use crate::failing::{Failing, FailingDisk};
-use crate::inspection::{counter, hints, locate, status};
-use crate::load::{Load, lost};
-use crate::powerloss::Skip;
-use crate::process::{Cluster, Setup};
-use crate::skip::skip;
-use crate::small_disk::SmallDisk;
-use crate::wait::until;
+use crate::cluster::command_line::Cli;
 
 /// The node with the faulty disk.
 const ILL: u32 = 4;

@@ -12,12 +12,12 @@ use kv::wire::dial::dial;
 use kv::wire::handshake::{Hello, Keeper, Role};
 use kv::wire::report::{Inspect, Inspection};
 use kv::wire::tls::{Authority, Holder, Tls, Transport};
+use kv_test_support::load::{Load, lost};
+use kv_test_support::process::{Cluster, Setup};
+use kv_test_support::skip::skip_part;
+use kv_test_support::wait::{SOON, until, until_ok};
 
-use crate::clients::{installed, run_with};
-use crate::load::{Load, lost};
-use crate::process::{Cluster, Setup};
-use crate::skip::skip_part;
-use crate::wait::{SOON, until, until_ok};
+use crate::cluster::clients::{installed, run_with};
 
 pub const CERTS: &str = "kv-cli certs --config cluster.toml";
 pub const ADMIN: &str = "KV_TLS=certs/admin.pem kv-cli";

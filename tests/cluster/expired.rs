@@ -9,14 +9,13 @@ use kv::client::{BlindWrite, Client};
 use kv::config::SyncPolicy;
 use kv::core::id::NodeId;
 use kv::testing::{Cluster, free_addresses};
+use kv_test_support::http::Http;
+use kv_test_support::inspection::{counter, locate};
+use kv_test_support::process::{self, Setup};
+use kv_test_support::resp::{Redis, Reply};
+use kv_test_support::skip::skip_part;
+use kv_test_support::wait::{until, until_ok};
 use rand::RngCore;
-
-use crate::http_client::Http;
-use crate::inspection::{counter, locate};
-use crate::process::{self, Setup};
-use crate::redis::{Redis, Reply};
-use crate::skip::skip_part;
-use crate::wait::{until, until_ok};
 
 const PARTITIONS: u32 = 4;
 const HOUR: Duration = Duration::from_secs(3600);

@@ -3,10 +3,9 @@
 use kv::core::id::NodeId;
 use kv::core::key::Key;
 use kv::wire::report::ReplicaReport;
-
-use crate::inspection::{hints, locate, versions};
-use crate::process::{Cluster, Setup};
-use crate::wait::until;
+use kv_test_support::inspection::{hints, locate, versions};
+use kv_test_support::process::{Cluster, Setup};
+use kv_test_support::wait::until;
 
 const KEYS: usize = 100;
 

@@ -5,15 +5,15 @@ use std::process::{Child, Command, Stdio};
 
 use ::redis::{Connection, Value};
 use kv::testing::free_addresses;
+use kv_test_support::wait::{until, until_ok};
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{Rng, SeedableRng};
 
-use crate::collections::{Nodes, run};
-use crate::from_redis::{Source, connect, query};
-use crate::rdb::{kv, reply, start_source, words};
-use crate::transactional::{assert_reports, cli};
-use crate::wait::{until, until_ok};
+use crate::cluster::collections::{Nodes, run};
+use crate::cluster::from_redis::{Source, connect, query};
+use crate::cluster::rdb::{kv, reply, start_source, words};
+use crate::cluster::transactional::{assert_reports, cli};
 
 /// The rules that the manual gives.
 pub const READER: &str = "ACL SETUSER reader on >p ~* &__redis__:* +@read +select +info +ping +subscribe +client|id \

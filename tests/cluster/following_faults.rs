@@ -4,17 +4,17 @@
 
 mod deployment;
 
+use kv_test_support::numbers::number;
+use kv_test_support::wait::until_ok;
 use rand::rngs::StdRng;
 use rand::seq::{IndexedRandom, SliceRandom};
 use rand::{Rng, SeedableRng};
 
 use self::deployment::{Contents, Deployment, contents};
-use crate::collections::{Nodes, run};
-use crate::following::{Follower, log, until_logged};
-use crate::numbers::number;
-use crate::rdb::kv;
-use crate::transactional::cli;
-use crate::wait::until_ok;
+use crate::cluster::collections::{Nodes, run};
+use crate::cluster::following::{Follower, log, until_logged};
+use crate::cluster::rdb::kv;
+use crate::cluster::transactional::cli;
 
 /// The first letter of a key is its type. `@` is a random name, and `#` a random number.
 const WRITES: &str =

@@ -11,12 +11,12 @@ use std::{fs, io, thread};
 
 use ::redis::{Connection, Pipeline, Value, cmd, pipe};
 use kv::testing::free_addresses;
+use kv_test_support::skip::{skip, skip_unless_required};
+use kv_test_support::wait::{until, until_ok};
 use serde_json::json;
 
-use crate::collections::{Nodes, run};
-use crate::skip::{skip, skip_unless_required};
-use crate::transactional::{assert_reports, cli, cli_json};
-use crate::wait::{until, until_ok};
+use crate::cluster::collections::{Nodes, run};
+use crate::cluster::transactional::{assert_reports, cli, cli_json};
 
 pub const PASSWORD: &str = "s3/cret";
 const DATABASES: [u32; 3] = [0, 1, 5];

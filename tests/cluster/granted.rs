@@ -26,14 +26,13 @@ use kv::wire::message::{ToClient, ToNode};
 use kv::wire::net::Stream;
 use kv::wire::tls::{Authority, Holder, Tls, Transport};
 use kv::wire::tree::TreeRequest;
+use kv_test_support::http::{Http, Response};
+use kv_test_support::native::framed;
+use kv_test_support::resp::{Redis, encode};
+use kv_test_support::wait::{SOON, until, within};
 use tempfile::TempDir;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
-
-use crate::http_client::{Http, Response};
-use crate::native::framed;
-use crate::redis::{Redis, encode};
-use crate::wait::{SOON, until, within};
 
 const PARTITIONS: u32 = 4;
 const CONNECTIONS_MAX: u32 = 40;

@@ -1,16 +1,16 @@
 //! A cluster grows from three nodes to five and shrinks to four under load.
 
-use crate::load::{Done, Load};
-use crate::moving::{
+use kv_test_support::load::{Done, Load};
+use kv_test_support::moving::{
     are_where_they_belong, commit, ended, fill, is_known, join, leave, loads, nothing_is_lost, setting,
 };
-use crate::process::{Cluster, Setup};
-use crate::strict::StrictLoad;
+use kv_test_support::process::{Cluster, Setup};
+use kv_test_support::strict::StrictLoad;
 
 /// Keys written before the first rebalance. Set `KV_MOVED_KEYS=200000` for a long run.
 const KEYS: usize = 2_000;
 
-fn check(load: &Done, strict: &crate::strict::Done) {
+fn check(load: &Done, strict: &kv_test_support::strict::Done) {
     println!(
         "{} requests, {} strict writes, {} strict reads, {} and {} failed",
         load.requests,

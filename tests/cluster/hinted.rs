@@ -5,11 +5,10 @@ use std::time::Instant;
 use kv::client::Client;
 use kv::core::id::NodeId;
 use kv::wire::report::{HintsReport, Inspect, Inspection};
-
-use crate::inspection::{counter, hints};
-use crate::moving::{are_where_they_belong, fill, setting};
-use crate::process::{Cluster, Setup};
-use crate::wait::until;
+use kv_test_support::inspection::{counter, hints};
+use kv_test_support::moving::{are_where_they_belong, fill, setting};
+use kv_test_support::process::{Cluster, Setup};
+use kv_test_support::wait::until;
 
 const DOWN: u32 = 3;
 const OTHERS: [u32; 3] = [1, 2, 4];

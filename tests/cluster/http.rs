@@ -6,11 +6,10 @@ use kv::client::Put;
 use kv::config::SyncPolicy;
 use kv::core::id::NodeId;
 use kv::testing::{Cluster, free_addresses};
+use kv_test_support::http::{Http, Response};
 use serde_json::json;
 use tokio::io::AsyncReadExt;
 use tokio::task::JoinSet;
-
-use crate::http_client::{Http, Response};
 
 /// Starts three nodes and returns an HTTP client for the first.
 async fn cluster() -> (Cluster, Http) {

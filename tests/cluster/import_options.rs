@@ -4,13 +4,13 @@ use std::fs;
 use std::process::Stdio;
 
 use ::redis::{Value, cmd};
+use kv_test_support::skip::skip;
+use kv_test_support::wait::until;
 
-use crate::collections::{Nodes, run};
-use crate::from_redis::{connect, query};
-use crate::rdb::{kv, start_source};
-use crate::skip::skip;
-use crate::transactional::{assert_reports, cli};
-use crate::wait::until;
+use crate::cluster::collections::{Nodes, run};
+use crate::cluster::from_redis::{connect, query};
+use crate::cluster::rdb::{kv, start_source};
+use crate::cluster::transactional::{assert_reports, cli};
 
 #[tokio::test]
 async fn an_import_succeeds_after_a_clean_check() {

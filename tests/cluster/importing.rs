@@ -7,11 +7,11 @@ use std::process::{Command, Stdio};
 
 use bytes::Bytes;
 use kv::client::{Client, Get};
+use kv_test_support::process::{Cluster, Setup};
+use kv_test_support::wait::until;
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::command_line::Cli;
-use crate::process::{Cluster, Setup};
-use crate::wait::until;
+use crate::cluster::command_line::Cli;
 
 /// One node is enough to test file handling.
 async fn one_node() -> Cluster {

@@ -3,9 +3,8 @@
 use kv::client::{ClientError, Failure};
 use kv::core::id::NodeId;
 use kv::testing::{Cluster, ClusterError, free_addresses};
-
-use crate::http_client::Http;
-use crate::redis::Redis;
+use kv_test_support::http::Http;
+use kv_test_support::resp::Redis;
 
 #[tokio::test]
 async fn a_node_stops_and_comes_back_with_its_data() {

@@ -3,13 +3,13 @@
 use kv::core::id::NodeId;
 use kv::core::key::Key;
 use kv::wire::report::{ClusterReport, KeeperRole, Liveness, MemberReport};
+use kv_test_support::inspection::{cluster, locate, nookeeper, roles, status};
+use kv_test_support::native::Native;
+use kv_test_support::process::{Cluster, Setup};
+use kv_test_support::wait::until;
 use serde_json::json;
 
-use crate::command_line::Cli;
-use crate::inspection::{cluster, locate, nookeeper, roles, status};
-use crate::native::Native;
-use crate::process::{Cluster, Setup};
-use crate::wait::until;
+use crate::cluster::command_line::Cli;
 
 fn member(report: &ClusterReport, id: u32) -> Option<&MemberReport> {
     report.members.iter().find(|member| member.node == NodeId(id))

@@ -1,7 +1,7 @@
 //! Repeatedly kills or pauses the leader of the coordination service during a stream of versioned writes. No
 //! acknowledged write may be lost or applied twice, revisions must only increase, and each znode must be linearizable.
 //!
-//! `tests/nookeeper` simulates the same faults with the same checkers. Here real processes fail with work in flight,
+//! The simulation injects the same faults with the same checkers. Here real processes fail with work in flight,
 //! and return either with their on-disk state or still acting as the leader.
 //!
 //! `KV_LEADER_KILLS` sets the number of faults. The test prints the time without a leader, measured from each fault to
@@ -14,16 +14,15 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use tokio::task::JoinSet;
-
-use crate::history::{History, Micros, Operation};
-use crate::inspection::leader;
-use crate::invariants;
-use crate::loss::Loss;
-use crate::numbers::number;
-use crate::process::Cluster;
-use crate::wait::until;
+use kv_checkers::nookeeper::history::{History, Micros, Operation};
+use kv_checkers::nookeeper::invariants;
+use kv_test_support::inspection::leader;
+use kv_test_support::loss::Loss;
+use kv_test_support::numbers::number;
+use kv_test_support::process::Cluster;
+use kv_test_support::wait::until;
 use record::Record;
+use tokio::task::JoinSet;
 use writing::Writer;
 
 /// The default for `KV_LEADER_KILLS`.

@@ -17,8 +17,7 @@ use kv::node::env::{Env, Observer, Simulated};
 use kv::node::lease::Lease;
 use kv::storage::home::memory::MemoryDirectory;
 use kv::testing::{free_addresses, wait_until_linked};
-
-use crate::wait::until;
+use kv_test_support::wait::until;
 
 /// Enough keys that each node is the last one tried for some of them.
 const KEYS: usize = 60;

@@ -5,14 +5,16 @@ use kv::client::Client;
 use kv::core::id::NodeId;
 use kv::core::key::Key;
 use kv::core::ring::change::Origin;
+use kv_test_support::inspection::cluster;
+use kv_test_support::load::Load;
+use kv_test_support::moving::{
+    are_where_they_belong, change_that, commit, ended, fill, is_known, join, loads, nothing_is_lost,
+};
+use kv_test_support::native::Native;
+use kv_test_support::process::{Cluster, Setup};
+use kv_test_support::wait::until;
 
-use crate::command_line::Cli;
-use crate::inspection::cluster;
-use crate::load::Load;
-use crate::moving::{are_where_they_belong, change_that, commit, ended, fill, is_known, join, loads, nothing_is_lost};
-use crate::native::Native;
-use crate::process::{Cluster, Setup};
-use crate::wait::until;
+use crate::cluster::command_line::Cli;
 
 const KEYS: usize = 1_000;
 const GONE: u32 = 5;

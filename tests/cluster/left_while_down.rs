@@ -5,13 +5,12 @@ use kv::client::Client;
 use kv::core::id::NodeId;
 use kv::core::key::Key;
 use kv::core::ring::change::Action;
-
-use crate::inspection::hints;
-use crate::load::Load;
-use crate::moving::{are_where_they_belong, commit, ended, fill, is_known, nothing_is_lost};
-use crate::native::Native;
-use crate::process::{Cluster, Setup};
-use crate::wait::until;
+use kv_test_support::inspection::hints;
+use kv_test_support::load::Load;
+use kv_test_support::moving::{are_where_they_belong, commit, ended, fill, is_known, nothing_is_lost};
+use kv_test_support::native::Native;
+use kv_test_support::process::{Cluster, Setup};
+use kv_test_support::wait::until;
 
 const KEYS: usize = 500;
 const DOWN: u32 = 2;

@@ -8,12 +8,11 @@ use std::time::Instant;
 
 use kv::client::Client;
 use kv::testing::free_addresses;
+use kv_test_support::http::{Http, Response};
+use kv_test_support::moving::{fill, setting};
+use kv_test_support::process::{Cluster, Setup};
 use serde_json::{Deserializer, Value};
 use tokio::io::AsyncReadExt;
-
-use crate::http_client::{Http, Response};
-use crate::moving::{fill, setting};
-use crate::process::{Cluster, Setup};
 
 const KEYS: usize = 20_000;
 /// Allowed memory growth per node, for pages in flight and allocator overhead.

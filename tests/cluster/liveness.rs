@@ -11,10 +11,9 @@ use kv::core::id::{NodeId, StoreId};
 use kv::node::env::Env;
 use kv::storage::home::memory::MemoryDirectory;
 use kv::testing::free_addresses;
+use kv_test_support::http::Http;
+use kv_test_support::wait::until;
 use tokio::sync::oneshot;
-
-use crate::http_client::Http;
-use crate::wait::until;
 
 #[tokio::test]
 async fn a_node_is_not_live_while_an_event_loop_is_stuck() {

@@ -2,11 +2,10 @@
 
 use kv::core::id::ClusterId;
 use kv::wire::handshake::{Hello, Keeper, Refusal, Role, Welcome};
-
-use crate::inspection::{cluster, roles, status};
-use crate::native::greet;
-use crate::process::Cluster;
-use crate::wait::until;
+use kv_test_support::inspection::{cluster, roles, status};
+use kv_test_support::native::greet;
+use kv_test_support::process::Cluster;
+use kv_test_support::wait::until;
 
 /// Two of three nodes lose their data and bootstrap a new cluster with the same name and addresses. The third node
 /// still belongs to the original cluster.

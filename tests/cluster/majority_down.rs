@@ -11,12 +11,12 @@ mod strict;
 use std::ops::Range;
 use std::time::{Duration, Instant};
 
-use crate::inspection::{hints, leader};
-use crate::load::{Done, Load, lost};
-use crate::loss::Loss;
-use crate::numbers::number;
-use crate::process::{Cluster, Setup};
-use crate::wait::until;
+use kv_test_support::inspection::{hints, leader};
+use kv_test_support::load::{Done, Load, lost};
+use kv_test_support::loss::Loss;
+use kv_test_support::numbers::number;
+use kv_test_support::process::{Cluster, Setup};
+use kv_test_support::wait::until;
 use strict::Strict;
 
 /// The voters that go down. Nodes 1 to 3 are the voters.

@@ -11,12 +11,12 @@ use std::process::{Child, Command, Stdio};
 
 use kv::client::Client;
 use kv::testing::free_addresses;
+use kv_test_support::skip::skip;
+use kv_test_support::wait::until;
 use rustix::process::{Pid, Signal, kill_process, kill_process_group};
 use tempfile::TempDir;
 
-use crate::manual_links::files_below;
-use crate::skip::skip;
-use crate::wait::until;
+use crate::cluster::manual_links::files_below;
 
 /// Separates the output of consecutive commands.
 const MARK: char = '\u{1e}';
@@ -139,7 +139,7 @@ impl Demo {
         let client = Client::connect(demo.servers.split(',')).await.unwrap();
         for id in 1..=3 {
             until("each node has its lease", async || {
-                let report = crate::inspection::cluster(&client, id).await?;
+                let report = kv_test_support::inspection::cluster(&client, id).await?;
                 (report.lease.left_ms > 0).then_some(())
             })
             .await;

@@ -1,6 +1,6 @@
 //! Checks the Prometheus metrics, and that the documentation and the dashboard match them.
 //!
-//! `UPDATE=1 cargo test --test cluster metrics` regenerates `docs/reference/metrics.md`.
+//! `UPDATE=1 cargo test --test end_to_end cluster::metrics` regenerates `docs/reference/metrics.md`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
@@ -11,12 +11,12 @@ use kv::config::SyncPolicy;
 use kv::node::stats::{Latency, Size};
 use kv::testing::{Cluster, free_addresses};
 use kv::wire::tls::Tls;
+use kv_test_support::http::Http;
+use kv_test_support::wait::until_ok;
 
-use crate::collections::Nodes;
-use crate::granted::certificates;
-use crate::http_client::Http;
-use crate::transactional::cli;
-use crate::wait::until_ok;
+use crate::cluster::collections::Nodes;
+use crate::cluster::granted::certificates;
+use crate::cluster::transactional::cli;
 
 const TABLE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/docs/reference/metrics.md");
 const DASHBOARD: &str = include_str!("../../config/grafana.json");
@@ -91,7 +91,7 @@ async fn they_are_listed_drawn_and_well_formed() {
             promtool.stdin.take().unwrap().write_all(&plain.body).unwrap();
             assert!(promtool.wait().unwrap().success(), "promtool says why");
         }
-        Err(error) => crate::skip::skip_part(&format!("promtool does not start: {error}")),
+        Err(error) => kv_test_support::skip::skip_part(&format!("promtool does not start: {error}")),
     }
 }
 

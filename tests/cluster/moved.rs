@@ -19,15 +19,14 @@ use kv::testing::free_addresses;
 use kv::wire::frame::{FrameLimits, FrameReader, GREETING};
 use kv::wire::handshake::{Hello, Role, VERSIONS, Welcome};
 use kv::wire::message::{ReplicaError, ToCoordinator, ToReplica};
+use kv_test_support::inspection::{counter, status};
+use kv_test_support::native::{Native, framed};
+use kv_test_support::ring::change;
+use kv_test_support::wait::{SOON, until, within};
 use tokio::io::AsyncWriteExt;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinHandle;
-
-use crate::inspection::{counter, status};
-use crate::native::{Native, framed};
-use crate::ring::change;
-use crate::wait::{SOON, until, within};
 
 /// A mock node.
 struct Peer {

@@ -6,12 +6,13 @@ use std::time::Duration;
 use kv::client::Client;
 use kv::core::id::NodeId;
 use kv::wire::report::{Inspect, Inspection, TransfersReport};
-
-use crate::inspection::leader;
-use crate::load::Load;
-use crate::moving::{are_where_they_belong, change_that, commit, ended, fill, is_known, join, nothing_is_lost};
-use crate::process::{Cluster, Setup};
-use crate::wait::until;
+use kv_test_support::inspection::leader;
+use kv_test_support::load::Load;
+use kv_test_support::moving::{
+    are_where_they_belong, change_that, commit, ended, fill, is_known, join, nothing_is_lost,
+};
+use kv_test_support::process::{Cluster, Setup};
+use kv_test_support::wait::until;
 
 /// Almost 300 KiB per node in two partitions. At the `SLOW` rate, a partition takes several seconds.
 const KEYS: usize = 4_000;

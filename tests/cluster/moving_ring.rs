@@ -9,10 +9,9 @@ use kv::config::SyncPolicy;
 use kv::core::ring::{Motion, Slice};
 use kv::testing::Cluster;
 use kv::wire::tree::TreeRequest;
-
-use crate::inspection::counter;
-use crate::load::{Done, Load, lost};
-use crate::ring::change;
+use kv_test_support::inspection::counter;
+use kv_test_support::load::{Done, Load, lost};
+use kv_test_support::ring::change;
 
 pub const NODES: u32 = 4;
 const TASKS: usize = 8;

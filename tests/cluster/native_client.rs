@@ -3,7 +3,7 @@
 use kv::config::SyncPolicy;
 use kv::testing::Cluster;
 
-use crate::clients::{libraries, run_with};
+use crate::cluster::clients::{libraries, run_with};
 
 #[tokio::test]
 async fn python_example_speaks_the_documented_protocol() {

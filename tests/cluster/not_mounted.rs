@@ -5,10 +5,11 @@ use std::fs;
 use std::path::PathBuf;
 use std::process::Child;
 
-use crate::command_line::Cli;
-use crate::inspection::{cluster, status};
-use crate::process::{Cluster, Setup};
-use crate::wait::until;
+use kv_test_support::inspection::{cluster, status};
+use kv_test_support::process::{Cluster, Setup};
+use kv_test_support::wait::until;
+
+use crate::cluster::command_line::Cli;
 
 /// Longer than any test runs, so no store is replaced automatically.
 const PATIENT: &str = "replace_after = \"1h\"\n";

@@ -5,13 +5,12 @@ use std::io::Write;
 
 use kv::testing::free_addresses;
 use kv::wire::handshake::{Refusal, Welcome};
+use kv_test_support::http::Http;
+use kv_test_support::native::{greet, hello};
+use kv_test_support::process::{Cluster, Setup};
+use kv_test_support::resp::Redis;
+use kv_test_support::wait::until;
 use tokio::net::TcpStream;
-
-use crate::http_client::Http;
-use crate::native::{greet, hello};
-use crate::process::{Cluster, Setup};
-use crate::redis::Redis;
-use crate::wait::until;
 
 #[tokio::test]
 async fn who_calls_is_told_to_try_another_and_is_served_later() {

@@ -4,10 +4,9 @@ use std::time::{Duration, Instant};
 
 use kv::client::{ClientError, Failure};
 use kv::core::id::NodeId;
-
-use crate::load::{Load, lost};
-use crate::process::Cluster;
-use crate::wait::patient;
+use kv_test_support::load::{Load, lost};
+use kv_test_support::process::Cluster;
+use kv_test_support::wait::patient;
 
 /// After this time, no request may fail because of the dead node.
 const FAILOVER: Duration = Duration::from_secs(2);

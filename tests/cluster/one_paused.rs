@@ -4,12 +4,11 @@ use std::time::{Duration, Instant};
 
 use kv::client::Client;
 use kv::config::Timing;
+use kv_test_support::inspection::{counter, status, versions};
+use kv_test_support::native::Native;
+use kv_test_support::process::Cluster;
+use kv_test_support::wait::{patient, until};
 use tokio::task::JoinSet;
-
-use crate::inspection::{counter, status, versions};
-use crate::native::Native;
-use crate::process::Cluster;
-use crate::wait::{patient, until};
 
 const KEYS: usize = 50;
 /// Concurrent readers on each of the two running nodes.

@@ -6,11 +6,10 @@ use std::os::unix::process::CommandExt;
 use std::process::{Child, Command, Stdio};
 
 use kv::core::id::NodeId;
+use kv_test_support::load::{Load, lost};
+use kv_test_support::process::{Cluster, Setup};
+use kv_test_support::wait::until;
 use rustix::process::{Pid, Signal, kill_process_group};
-
-use crate::load::{Load, lost};
-use crate::process::{Cluster, Setup};
-use crate::wait::until;
 
 /// Logged at startup after an unclean shutdown.
 const NOT_ORDERLY: &str = "the last shutdown was not clean";

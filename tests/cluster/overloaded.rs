@@ -4,12 +4,11 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use kv::client::{Client, ClientError, Failure};
+use kv_test_support::inspection::counter;
+use kv_test_support::load::lost;
+use kv_test_support::process::{Cluster, Setup};
+use kv_test_support::wait::until;
 use tokio::task::JoinSet;
-
-use crate::inspection::counter;
-use crate::load::lost;
-use crate::process::{Cluster, Setup};
-use crate::wait::until;
 
 /// A low limit on calls in flight, so that even a busy machine can exceed it.
 const CALLS_MAX: u64 = 10;

@@ -5,11 +5,10 @@ use kv::core::bucket::QuorumSize;
 use kv::core::id::NodeId;
 use kv::core::key::Key;
 use kv::core::request::{Answer, Failure, Kind, Operation, Options};
-
-use crate::inspection::service;
-use crate::native::Native;
-use crate::process::{Cluster, Setup};
-use crate::wait::until;
+use kv_test_support::inspection::service;
+use kv_test_support::native::Native;
+use kv_test_support::process::{Cluster, Setup};
+use kv_test_support::wait::until;
 
 const ASLEEP: u32 = 3;
 const OTHERS: [u32; 2] = [1, 2];

@@ -2,9 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use crate::all_killed::{lost_by_each, write_everywhere};
-use crate::powerloss::{self, PowerLoss, Skip};
-use crate::process::{Cluster, Setup};
+use kv_test_support::powerloss::{self, PowerLoss, Skip};
+use kv_test_support::process::{Cluster, Setup};
+
+use crate::cluster::all_killed::{lost_by_each, write_everywhere};
 
 const WRITES: usize = 2000;
 
@@ -13,7 +14,7 @@ async fn lost_with(sync: &'static str) -> Option<BTreeMap<u32, usize>> {
     let library = match PowerLoss::build() {
         Ok(library) => library,
         Err(Skip(why)) => {
-            crate::skip::skip(&why);
+            kv_test_support::skip::skip(&why);
             return None;
         }
     };

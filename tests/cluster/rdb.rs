@@ -8,14 +8,14 @@ use std::process::Command;
 
 use ::redis::{Cmd, Connection, Value, cmd, from_redis_value};
 use kv::testing::free_addresses;
+use kv_test_support::skip::skip;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{Rng, SeedableRng};
 
-use crate::collections::{Nodes, run};
-use crate::from_redis::{Source, connect, query};
-use crate::skip::skip;
-use crate::transactional::{assert_reports, cli, cli_json};
+use crate::cluster::collections::{Nodes, run};
+use crate::cluster::from_redis::{Source, connect, query};
+use crate::cluster::transactional::{assert_reports, cli, cli_json};
 
 const FAR_MS: u64 = 4_000_000_000_000;
 const KEYS: u64 = 120;

@@ -4,10 +4,9 @@ use std::collections::BTreeMap;
 use std::fs;
 
 use kv::testing::free_addresses;
-
-use crate::inspection::{cluster, status};
-use crate::process::Cluster;
-use crate::wait::until;
+use kv_test_support::inspection::{cluster, status};
+use kv_test_support::process::Cluster;
+use kv_test_support::wait::until;
 
 /// Changes addresses in the shared cluster file. All nodes must be stopped.
 fn readdress(nodes: &mut Cluster, new: BTreeMap<u32, String>) {

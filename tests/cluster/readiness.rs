@@ -6,13 +6,13 @@ use std::time::{Duration, SystemTime};
 use kv::config::SyncPolicy;
 use kv::testing::{Cluster, free_addresses};
 use kv::wire::tls::{Authority, Holder, Tls};
+use kv_test_support::http::Http;
+use kv_test_support::inspection::{cluster, roles};
+use kv_test_support::moving::is_known;
+use kv_test_support::wait::{patient, until, until_ok};
 
-use crate::collections::{Nodes, run};
-use crate::http_client::Http;
-use crate::inspection::{cluster, roles};
-use crate::moving::is_known;
-use crate::transactional::cli;
-use crate::wait::{patient, until, until_ok};
+use crate::cluster::collections::{Nodes, run};
+use crate::cluster::transactional::cli;
 
 const READY: &str = "/health/ready";
 const CLUSTER: &str = "/health/cluster";

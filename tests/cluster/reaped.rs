@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use kv::client::Client;
 use kv::wire::report::{Inspect, Inspection};
+use kv_test_support::process::{Cluster, Setup};
+use kv_test_support::wait::until;
 use serde_json::Value;
 
-use crate::command_line::Cli;
-use crate::process::{Cluster, Setup};
-use crate::wait::until;
+use crate::cluster::command_line::Cli;
 
 const KEYS: usize = 200;
 

@@ -1,12 +1,12 @@
 //! A growing cluster gets three voters, and reports name the nodes that a service cannot do without.
 
+use kv_test_support::inspection::{cluster, roles};
+use kv_test_support::moving::is_known;
+use kv_test_support::wait::{until, until_ok};
 use serde_json::json;
 
-use crate::collections::Nodes;
-use crate::inspection::{cluster, roles};
-use crate::moving::is_known;
-use crate::transactional::{assert_reports, cli, cli_json};
-use crate::wait::{until, until_ok};
+use crate::cluster::collections::Nodes;
+use crate::cluster::transactional::{assert_reports, cli, cli_json};
 
 async fn add(nodes: &mut Nodes, count: usize) {
     for _ in 0..count {

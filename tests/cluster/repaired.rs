@@ -6,10 +6,9 @@ use kv::client::{Client, Put, QuorumSize};
 use kv::core::id::NodeId;
 use kv::testing::Cluster;
 use kv::wire::report::{AntiEntropyReport, Inspect, Inspection, RepairReport};
+use kv_test_support::inspection::{hints, versions};
+use kv_test_support::wait::until;
 use tokio::task::JoinSet;
-
-use crate::inspection::{hints, versions};
-use crate::wait::until;
 
 const KEYS: usize = 1000;
 

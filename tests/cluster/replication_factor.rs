@@ -6,16 +6,16 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use kv::client::Client;
+use kv_test_support::inspection::{cluster, roles};
+use kv_test_support::moving::{are_where_they_belong, ended, fill, is_known, loads};
+use kv_test_support::resp::{Redis, Reply};
+use kv_test_support::skip::skip;
+use kv_test_support::wait::until;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
-use crate::collections::{Nodes, run};
-use crate::inspection::{cluster, roles};
-use crate::moving::{are_where_they_belong, ended, fill, is_known, loads};
-use crate::redis::{Redis, Reply};
-use crate::skip::skip;
-use crate::transactional::{assert_reports, cli, cli_json};
-use crate::wait::until;
+use crate::cluster::collections::{Nodes, run};
+use crate::cluster::transactional::{assert_reports, cli, cli_json};
 
 const KEYS: usize = 200;
 const PAUSE: Duration = Duration::from_millis(20);

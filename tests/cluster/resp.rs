@@ -7,11 +7,10 @@ use kv::client::BlindWrite;
 use kv::config::SyncPolicy;
 use kv::testing::{Cluster, free_addresses};
 use kv::wire::tree::TreeRequest;
+use kv_test_support::resp::{Redis, Reply, encode};
 use rand::rngs::SmallRng;
 use rand::{RngCore, SeedableRng};
 use tokio::task::JoinSet;
-
-use crate::redis::{Redis, Reply, encode};
 
 /// Starts three nodes and returns their Redis addresses.
 async fn cluster(password: Option<&str>) -> (Cluster, Vec<String>) {
@@ -221,7 +220,8 @@ async fn batching_does_not_change_which_commands_need_a_majority() {
         cluster.stop(kv::core::id::NodeId(node)).await.unwrap();
     }
     let mut redis = Redis::connect(&addresses[0]).await;
-    crate::wait::until("a write on one replica", async || (redis.ask("SET a 0").await == "OK").then_some(())).await;
+    kv_test_support::wait::until("a write on one replica", async || (redis.ask("SET a 0").await == "OK").then_some(()))
+        .await;
     let replies =
         answers(&mut redis, &["GET a", "SET a 1", "GET a", "DEL a", "SET b 1", "INCR b", "RENAME b c", "EXISTS a b c"])
             .await;
@@ -260,7 +260,7 @@ async fn siblings_are_shown_and_resolved() {
     client.put("cart", "later").blind(BlindWrite::Sibling).w(3).await.unwrap();
     let properties = vec![("resp_siblings".into(), "newest".into())];
     client.tree(TreeRequest::SetBucket { bucket: "default".into(), properties }).await.unwrap();
-    crate::wait::until("the bucket's new property", async || {
+    kv_test_support::wait::until("the bucket's new property", async || {
         (redis.ask("GET cart").await == "\"later\"").then_some(())
     })
     .await;
@@ -336,10 +336,10 @@ async fn a_scan_gives_each_key_once() {
         assert_eq!(names.len(), expected, "{options}");
     }
     let client = cluster.client().await.unwrap();
-    crate::wait::until("the keys are counted without listing them", async || {
-        let before = crate::inspection::counter(&client, 1, "list_pages").await;
+    kv_test_support::wait::until("the keys are counted without listing them", async || {
+        let before = kv_test_support::inspection::counter(&client, 1, "list_pages").await;
         assert_eq!(redis.ask("DBSIZE").await, KEYS.to_string());
-        (crate::inspection::counter(&client, 1, "list_pages").await == before).then_some(())
+        (kv_test_support::inspection::counter(&client, 1, "list_pages").await == before).then_some(())
     })
     .await;
     assert_eq!(
@@ -526,7 +526,7 @@ async fn a_pipeline_does_not_wait_for_the_disk_at_each_turn() {
     let cluster = builder.start().await.unwrap();
     let mut redis = Redis::connect(&address).await;
     let client = cluster.client().await.unwrap();
-    let syncs = async || crate::inspection::counter(&client, 1, "syncs").await;
+    let syncs = async || kv_test_support::inspection::counter(&client, 1, "syncs").await;
     for keys in [1, PAIRS] {
         let before = syncs().await;
         let mut sent = vec![];
@@ -631,7 +631,9 @@ fn run(program: &str, address: &str, arguments: &[&str]) -> Option<String> {
     let port = address.rsplit(':').next().unwrap();
     let ran = Command::new(program).args(["-p", port]).args(arguments).output();
     let ran = ran
-        .inspect_err(|error| crate::skip::skip(&format!("{program} (package redis-tools) does not start: {error}")))
+        .inspect_err(|error| {
+            kv_test_support::skip::skip(&format!("{program} (package redis-tools) does not start: {error}"))
+        })
         .ok()?;
     let said = String::from_utf8_lossy(&ran.stdout).into_owned() + &String::from_utf8_lossy(&ran.stderr);
     assert!(ran.status.success(), "{program} {arguments:?}: {said}");

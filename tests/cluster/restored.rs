@@ -8,12 +8,11 @@ use kv::client::{Builder, Client, Value};
 use kv::core::id::NodeId;
 use kv::wire::report::{Inspect, Inspection};
 use kv::wire::tree::TreeRequest;
+use kv_test_support::process::{Cluster, Setup};
+use kv_test_support::wait::{SOON, until, until_ok};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::json;
 use tempfile::TempDir;
-
-use crate::process::{Cluster, Setup};
-use crate::wait::{SOON, until, until_ok};
 
 /// A directory that outlives the clusters, for certificates and backups.
 struct Workstation {

@@ -4,13 +4,12 @@ use std::fs;
 
 use kv::core::id::NodeId;
 use kv::wire::report::StoreFate;
-
-use crate::inspection::{cluster, fates, roles, status, versions};
-use crate::load::{Load, lost};
-use crate::moving::ended;
-use crate::process::Cluster;
-use crate::strict::StrictLoad;
-use crate::wait::until;
+use kv_test_support::inspection::{cluster, fates, roles, status, versions};
+use kv_test_support::load::{Load, lost};
+use kv_test_support::moving::ended;
+use kv_test_support::process::Cluster;
+use kv_test_support::strict::StrictLoad;
+use kv_test_support::wait::until;
 
 #[tokio::test]
 async fn it_is_recognised_and_its_bytes_are_set_aside() {

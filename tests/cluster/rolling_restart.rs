@@ -1,7 +1,7 @@
 //! A rolling restart under load.
 
-use crate::load::{Load, lost};
-use crate::process::Cluster;
+use kv_test_support::load::{Load, lost};
+use kv_test_support::process::Cluster;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn no_request_fails() {

@@ -7,12 +7,12 @@ use std::sync::{Arc, Mutex};
 use std::{env, fs, thread};
 
 use kv::testing::free_addresses;
+use kv_test_support::http::Http;
+use kv_test_support::skip::skip;
+use kv_test_support::wait::{until, until_ok};
 use tempfile::TempDir;
 
-use crate::collections::Nodes;
-use crate::http_client::Http;
-use crate::skip::skip;
-use crate::wait::{until, until_ok};
+use crate::cluster::collections::Nodes;
 
 const CREDENTIAL: &str = "kv-tests";
 

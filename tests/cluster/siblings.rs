@@ -1,9 +1,8 @@
 //! Two clients write the same key concurrently.
 
 use kv::core::request::Failure;
-
-use crate::native::Native;
-use crate::process::{Cluster, Setup};
+use kv_test_support::native::Native;
+use kv_test_support::process::{Cluster, Setup};
 
 /// The total number of read-modify-writes by both clients.
 const TURNS: usize = 1000;

@@ -8,15 +8,14 @@ use std::fs;
 use std::time::{Duration, Instant};
 
 use kv::core::id::NodeId;
+use kv_test_support::inspection::{locate, service};
+use kv_test_support::load::lost;
+use kv_test_support::numbers::number;
+use kv_test_support::process::{Cluster, Setup};
+use kv_test_support::wait::until;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use tokio::time::sleep;
-
-use crate::inspection::{locate, service};
-use crate::load::lost;
-use crate::numbers::number;
-use crate::process::{Cluster, Setup};
-use crate::wait::until;
 
 const KEYS: usize = 50;
 /// The default for `KV_INTERRUPTED_STARTS`.

@@ -1,10 +1,10 @@
 //! The `kv-cli cluster` commands that precede a commit: staging, planning and refusals.
 
+use kv_test_support::process::{Cluster, Setup};
+use kv_test_support::wait::until;
 use serde_json::{Value, json};
 
-use crate::command_line::Cli;
-use crate::process::{Cluster, Setup};
-use crate::wait::until;
+use crate::cluster::command_line::Cli;
 
 /// Starts three nodes that have all partitions, and node 4, which has joined but has none.
 async fn with_a_guest() -> (Cluster, Cli) {

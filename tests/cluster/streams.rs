@@ -4,13 +4,13 @@ use std::fs;
 use std::path::Path;
 
 use kv::client::{AnyContents, AnyValue, Client, Contents, StreamContents, TypedValue};
+use kv_test_support::skip::{skip, skip_part};
+use kv_test_support::wait::until;
 use serde_json::{Value, json};
 
-use crate::collections::{Nodes, run};
-use crate::skip::{skip, skip_part};
-use crate::transactional::{assert_reports, cli, cli_json};
-use crate::upgrade::older;
-use crate::wait::until;
+use crate::cluster::collections::{Nodes, run};
+use crate::cluster::transactional::{assert_reports, cli, cli_json};
+use crate::cluster::upgrade::older;
 
 const AT_MS: u64 = 4_000_000_000_000;
 const TRANSACTIONAL: &str = "bucket set default transactions=true";
@@ -18,7 +18,7 @@ const TRANSACTIONAL: &str = "bucket set default transactions=true";
 /// Fails on an error reply.
 async fn ask(nodes: &Nodes, commands: &[impl AsRef<str>]) -> Vec<String> {
     let replies = nodes.redis(1).await.ask_all(commands).await.unwrap();
-    replies.iter().for_each(|reply| assert!(!matches!(reply, crate::redis::Reply::Error(_)), "{reply}"));
+    replies.iter().for_each(|reply| assert!(!matches!(reply, kv_test_support::resp::Reply::Error(_)), "{reply}"));
     replies.iter().map(ToString::to_string).collect()
 }
 
@@ -242,7 +242,7 @@ async fn a_collection_of_many_messages_is_restored_atomically() {
     // The segments that have arrived survive a crash.
     target.cluster.kill(&[1, 2, 3]);
     target.run_all().await;
-    crate::wait::until_ok("the bucket has a leader", async || to.get("small0").await).await;
+    kv_test_support::wait::until_ok("the bucket has a leader", async || to.get("small0").await).await;
     merge(segments.len() / 4).await.unwrap();
     cli(&target, &restore);
     assert!(observe(&target).await == observe(&source).await);

@@ -4,12 +4,12 @@ use bytes::Bytes;
 use kv::client::{AnyValue, Client, ClientError, Contents, Failure};
 use kv::core::id::NodeId;
 use kv::core::ring::change::Action;
+use kv_test_support::moving::{commit, ended, fill, is_known, join, leave};
+use kv_test_support::wait::{until, until_ok};
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
 
-use crate::collections::{Nodes, run};
-use crate::moving::{commit, ended, fill, is_known, join, leave};
-use crate::wait::{until, until_ok};
+use crate::cluster::collections::{Nodes, run};
 
 const JSON: &[&str] = &["Content-Type: application/json"];
 const EXPIRES_MS: u64 = 4_000_000_000_000;
@@ -206,7 +206,7 @@ async fn recovery_from_a_lost_majority_keeps_the_data_of_the_survivor() {
     nodes.cluster.run(3);
     let client = until_ok("the survivor serves", async || Client::connect([nodes.cluster.address(3)]).await).await;
     until("the survivor has a lease", async || {
-        crate::inspection::cluster(&client, 3).await.filter(|report| report.lease.left_ms > 0)
+        kv_test_support::inspection::cluster(&client, 3).await.filter(|report| report.lease.left_ms > 0)
     })
     .await;
     for id in [1, 2] {
@@ -235,7 +235,7 @@ async fn a_replica_is_deleted_when_its_group_is_closed_but_not_when_the_ring_los
             record["epoch"] = read("/kv/ring")["epoch"].take();
             nodes.prints(&["coord", "set", path, &record.to_string(), "--force"]);
         }
-        crate::ring::change(&client, &[1], |_| {}).await;
+        kv_test_support::ring::change(&client, &[1], |_| {}).await;
         // Closing another group gives the node the time that a deletion takes.
         let removals = || nodes.cluster.log(1).matches(REMOVED).count();
         let before = removals();

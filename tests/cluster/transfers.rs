@@ -4,10 +4,10 @@
 use kv::client::Client;
 use kv::config::SyncPolicy;
 use kv::testing::Cluster;
+use kv_test_support::ring::change;
+use kv_test_support::wait::until;
 
-use crate::moving_ring::{ALL, NODES, counted, pending, retired, switched};
-use crate::ring::change;
-use crate::wait::until;
+use crate::cluster::moving_ring::{ALL, NODES, counted, pending, retired, switched};
 
 const KEYS: u64 = 600;
 /// A new cluster has 256 partitions, and each gets two new primaries.

@@ -2,10 +2,11 @@
 
 use kv::client::{Client, ClientError};
 use kv::wire::change::{ChangeAnswer, ChangeRequest};
-
-use crate::load::Load;
-use crate::moving::{are_where_they_belong, change_that, ended, fill, is_known, join, loads, nothing_is_lost, plan};
-use crate::process::{Cluster, Setup};
+use kv_test_support::load::Load;
+use kv_test_support::moving::{
+    are_where_they_belong, change_that, ended, fill, is_known, join, loads, nothing_is_lost, plan,
+};
+use kv_test_support::process::{Cluster, Setup};
 
 const KEYS: usize = 1_000;
 const SLOW: &str = "[transfer]\nsweep_interval_ms = 1000\nbytes_per_s_max = 131072\npage_bytes_max = 1024\n";

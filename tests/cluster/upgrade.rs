@@ -9,15 +9,15 @@ use kv::wire::frame::{FrameReader, GREETING};
 use kv::wire::handshake::{Hello, Keeper, Refusal, Role, Welcome};
 use kv::wire::report::Inspect;
 use kv::wire::tls::Transport;
+use kv_test_support::inspection::status;
+use kv_test_support::native::{framed, greet, hello};
+use kv_test_support::process::{Cluster, Setup};
+use kv_test_support::skip::skip;
+use kv_test_support::wait::{SOON, until};
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpListener;
 
-use crate::collections::run;
-use crate::inspection::status;
-use crate::native::{framed, greet, hello};
-use crate::process::{Cluster, Setup};
-use crate::skip::skip;
-use crate::wait::{SOON, until};
+use crate::cluster::collections::run;
 
 const REMEDY: &str = "upgrade every older node to release 0.1.4, commit 21b2148, first";
 const START: Start = Start { store: StoreId(7), number: 1, nonce: 1 };

@@ -3,14 +3,14 @@
 use kv::core::id::{NodeId, StoreId};
 use kv::core::ring::change::{Action, Origin};
 use kv::wire::report::ClusterReport;
+use kv_test_support::inspection::{cluster, counter, fates, nookeeper, roles};
+use kv_test_support::load::lost;
+use kv_test_support::moving::{are_where_they_belong, ended, fill};
+use kv_test_support::process::{Cluster, Setup};
+use kv_test_support::strict::StrictLoad;
+use kv_test_support::wait::until;
 
-use crate::command_line::Cli;
-use crate::inspection::{cluster, counter, fates, nookeeper, roles};
-use crate::load::lost;
-use crate::moving::{are_where_they_belong, ended, fill};
-use crate::process::{Cluster, Setup};
-use crate::strict::StrictLoad;
-use crate::wait::until;
+use crate::cluster::command_line::Cli;
 
 fn store(report: &ClusterReport, id: u32) -> StoreId {
     report.members.iter().find(|member| member.node == NodeId(id)).unwrap().store

@@ -80,7 +80,7 @@ fn what_a_failed_sync_leaves_is_durable_once_it_is_shown() {
             std::mem::forget(engine);
         },
     ];
-    let Some(scene) = lose_power_after("store::what_a_failed_sync_leaves_is_durable_once_it_is_shown", &steps) else {
+    let Some(scene) = lose_power_after(&steps) else {
         return;
     };
     let engine = open(&scene.root());
@@ -111,7 +111,7 @@ fn a_sync_behind_a_failed_one_fails() {
         assert!(engine.sync().is_err(), "what was never written is acknowledged");
         std::mem::forget(engine);
     }];
-    lose_power_after("store::a_sync_behind_a_failed_one_fails", &steps);
+    lose_power_after(&steps);
 }
 
 /// Pages reach the disk in any order.
@@ -124,10 +124,9 @@ fn a_batch_that_lacks_a_page_is_cut_off() {
         apply(&engine, 2);
         std::mem::forget(engine);
     }];
-    const TEST: &str = "store::a_batch_that_lacks_a_page_is_cut_off";
     let Some(powerloss) = prepare(&steps) else { return };
     let scene = Scene::new();
-    scene.run(&powerloss, TEST, 0);
+    scene.run(&powerloss, 0);
     let written = fs::read(scene.path("engine/0.jnl")).unwrap();
     scene.cut().unwrap();
     let journal = scene.path("engine/0.jnl");
@@ -153,7 +152,6 @@ fn open_home(root: &Path) -> DiskHome {
 
 #[test]
 fn every_folder_of_a_new_store_has_a_durable_name() {
-    const TEST: &str = "store::every_folder_of_a_new_store_has_a_durable_name";
     let steps: [fn(&Path); 1] = [|root| {
         let mut home = open_home(root);
         let opened = (home.open_engine().unwrap(), home.open_coordination().unwrap());
@@ -161,7 +159,7 @@ fn every_folder_of_a_new_store_has_a_durable_name() {
     }];
     let Some(powerloss) = prepare(&steps) else { return };
     let scene = Scene::new();
-    scene.run(&powerloss, TEST, 0);
+    scene.run(&powerloss, 0);
     assert_eq!(nameless_directories(&scene), Vec::<PathBuf>::new());
 }
 
@@ -192,8 +190,7 @@ fn what_the_coordination_service_reads_after_a_failed_sync_is_durable() {
         },
         |root| fs::write(root.with_file_name("shown"), [read(&mut open_home(root))]).unwrap(),
     ];
-    const TEST: &str = "store::what_the_coordination_service_reads_after_a_failed_sync_is_durable";
-    let Some(scene) = lose_power_after(TEST, &steps) else { return };
+    let Some(scene) = lose_power_after(&steps) else { return };
     let shown = fs::read(scene.root().with_file_name("shown")).unwrap();
     assert_eq!(shown, [read(&mut open_home(&scene.root()))]);
 }

@@ -2,35 +2,13 @@
 
 use std::time::{Duration, Instant};
 
+use kv_test_support::nodes::{GATEWAY, Nodes};
+use kv_test_support::resp::{Redis, Reply, encode, leaves};
+use kv_test_support::wait::until;
 use tokio::task::JoinSet;
-
-use crate::redis::{Redis, Reply, encode};
-use crate::redis_model::leaves;
-use crate::servers::{GATEWAY, Nodes};
-use crate::wait::until;
 
 /// Half of the interval at which a waiter checks its keys without having been woken.
 const PROMPTLY: Duration = Duration::from_millis(2500);
-
-impl Nodes {
-    /// Sends a command that blocks, and returns its connection once node `id` counts it as waiting.
-    pub async fn block(&self, id: u32, command: &str) -> Redis {
-        let (before, mut waiter) = (self.blocked_clients(id).await, self.connect(id).await);
-        waiter.send(&encode(command)).await;
-        self.wait_for_blocked_clients(id, before + 1).await;
-        waiter
-    }
-
-    async fn blocked_clients(&self, id: u32) -> u32 {
-        let info = leaves(&self.connect(id).await.pipeline(&["INFO clients"]).await[0]).concat();
-        info.lines().find_map(|line| line.strip_prefix("blocked_clients:")).expect(&info).parse().unwrap()
-    }
-
-    async fn wait_for_blocked_clients(&self, id: u32, count: u32) {
-        let what = format!("node {id} has {count} blocked clients");
-        until(&what, async || (self.blocked_clients(id).await == count).then_some(())).await;
-    }
-}
 
 async fn expect_promptly(waiter: &mut Redis, expected: &str) {
     let start = Instant::now();

@@ -2,9 +2,9 @@
 
 use std::ops::Range;
 
-use crate::linearizability::{CheckError, Outcome, Record, check};
-use crate::redis::Reply;
-use crate::redis_model::Operation;
+use kv_checkers::linearizability::{CheckError, Outcome, Record, check};
+use kv_checkers::redis_model::Operation;
+use kv_test_support::resp::Reply;
 
 fn record(client: usize, span: Range<usize>, command: &str, reply: &str) -> Record {
     let reply = match reply.split_at(1) {

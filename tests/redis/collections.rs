@@ -4,12 +4,11 @@ use std::cell::Cell;
 use std::ops::Range;
 use std::time::Duration;
 
-use crate::inspection::versions;
-use crate::moving::{commit, ended, is_known, join};
-use crate::redis::{Redis, Reply};
-use crate::redis_model::leaves;
-use crate::servers::{Nodes, TIMING};
-use crate::wait::until;
+use kv_test_support::inspection::versions;
+use kv_test_support::moving::{commit, ended, is_known, join};
+use kv_test_support::nodes::{Nodes, TIMING};
+use kv_test_support::resp::{Redis, Reply, leaves};
+use kv_test_support::wait::until;
 
 /// Two keys of each type, so that they have different primaries.
 const KEYS: [&str; 8] = ["hash1", "hash2", "set1", "set2", "zset1", "zset2", "list1", "list2"];

@@ -1,11 +1,10 @@
 //! Connections beyond the open file limit leave the node its own descriptors.
 #![cfg(target_os = "linux")]
 
+use kv_test_support::nodes::Nodes;
+use kv_test_support::wait::{SOON, until_ok, within};
 use rustix::process::{Pid, Resource, Rlimit, getrlimit, prlimit, setrlimit};
 use tokio::net::TcpStream;
-
-use crate::servers::Nodes;
-use crate::wait::{SOON, until_ok, within};
 
 const FILE_LIMIT: u64 = 256;
 

@@ -5,15 +5,14 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use kv::core::id::NodeId;
+use kv_test_support::failing::{Failing, FailingDisk};
+use kv_test_support::nodes::Nodes;
+use kv_test_support::numbers::number;
+use kv_test_support::resp::{Redis, Reply};
+use kv_test_support::wait::{until, until_ok};
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom;
 use rand::{Rng, SeedableRng};
-
-use crate::failing::{Failing, FailingDisk};
-use crate::numbers::number;
-use crate::redis::{Redis, Reply};
-use crate::servers::Nodes;
-use crate::wait::{until, until_ok};
 
 /// Database 1 is transactional.
 const DATABASES: [u32; 2] = [0, 1];
@@ -147,7 +146,7 @@ async fn damage_each_file(count: u32, cases_max: usize) {
     let intact = nodes.cluster.path("intact");
     copy(&nodes.cluster.root(), &intact);
 
-    let mut rng = StdRng::seed_from_u64(crate::seed());
+    let mut rng = StdRng::seed_from_u64(crate::redis::seed());
     let paths = files(&nodes.cluster.data(count));
     let faults = [Fault::Remove, Fault::Truncate, Fault::Corrupt];
     let mut cases = Vec::from_iter(paths.iter().flat_map(|path| faults.map(|fault| (path, fault))));
@@ -280,7 +279,9 @@ async fn two_damaged_stores_are_rebuilt_in_turn() {
 
 #[tokio::test]
 async fn a_transient_read_error_does_not_damage_a_replica() {
-    let Ok(disk) = FailingDisk::build() else { return crate::skip::skip("the preload library cannot be built") };
+    let Ok(disk) = FailingDisk::build() else {
+        return kv_test_support::skip::skip("the preload library cannot be built");
+    };
     let mut nodes = flushed_nodes(1, "").await;
     nodes.cluster.environment = disk.environment(&nodes.cluster.data(1).join("engine")).into();
     nodes.run_all().await;

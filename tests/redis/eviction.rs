@@ -4,13 +4,13 @@ use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
+use kv_test_support::nodes::{GATEWAY, Nodes};
+use kv_test_support::numbers::number;
+use kv_test_support::redis_server::RedisServer;
+use kv_test_support::resp::{Redis, Reply};
+use kv_test_support::wait::until;
 use rand::rngs::StdRng;
 use rand::{Rng, RngCore, SeedableRng};
-
-use crate::numbers::number;
-use crate::redis::{Redis, Reply};
-use crate::servers::{GATEWAY, Nodes, RedisServer};
-use crate::wait::until;
 
 /// The size of a key with its value.
 const ENTRY_BYTES: u64 = 1024;
@@ -56,7 +56,7 @@ async fn a_cache_takes_twenty_times_its_size_and_hits_as_often_as_redis() {
     nodes.set_bucket("default", "max_bytes", &limit.to_string()).await;
     nodes.set_bucket("default", "eviction", "lru").await;
     let (kv, reference) = (&mut nodes.connect(GATEWAY).await, &mut Redis::connect(&server.address).await);
-    let (capacity, rng) = (limit / ENTRY_BYTES, &mut StdRng::seed_from_u64(crate::seed()));
+    let (capacity, rng) = (limit / ENTRY_BYTES, &mut StdRng::seed_from_u64(crate::redis::seed()));
     reference.expect("CONFIG SET maxmemory-policy allkeys-lru", "OK").await;
 
     // With a limit of 100 MiB, the quarters add up to 2 GiB.
@@ -94,7 +94,7 @@ async fn a_cache_takes_twenty_times_its_size_and_hits_as_often_as_redis() {
 
 #[tokio::test]
 async fn eviction_follows_the_policy_and_is_announced() {
-    let (mut nodes, rng) = (Nodes::start_transactional(&[0]).await, &mut StdRng::seed_from_u64(crate::seed()));
+    let (mut nodes, rng) = (Nodes::start_transactional(&[0]).await, &mut StdRng::seed_from_u64(crate::redis::seed()));
     nodes.set_bucket("default", "max_bytes", "3KiB").await;
     nodes.set_bucket("default", "eviction", "ttl").await;
     let redis = &mut nodes.connect(GATEWAY).await;
@@ -135,7 +135,7 @@ async fn inspecting_a_key_does_not_count_as_using_it() {
     let nodes = Nodes::start_single_transactional().await;
     nodes.set_bucket("default", "max_bytes", &(1000 * ENTRY_BYTES).to_string()).await;
     nodes.set_bucket("default", "eviction", "lru").await;
-    let (redis, rng) = (&mut nodes.connect(1).await, &mut StdRng::seed_from_u64(crate::seed()));
+    let (redis, rng) = (&mut nodes.connect(1).await, &mut StdRng::seed_from_u64(crate::redis::seed()));
     write(redis, (0..100).map(|index| set(&format!("hot{index}"), rng))).await;
     write(redis, (0..800).map(|index| set(&format!("cold{index}"), rng))).await;
     redis.expect("CLIENT NO-TOUCH ON", "OK").await;

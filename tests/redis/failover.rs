@@ -6,12 +6,11 @@ use std::process::{Child, Stdio};
 use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
+use kv_test_support::libraries::{SCRIPTS, command, libraries};
+use kv_test_support::nodes::{GATEWAY, Nodes};
+use kv_test_support::wait::{SOON, patient, until, until_ok, within};
 use rustix::process::Signal;
 use tempfile::NamedTempFile;
-
-use crate::libraries::{SCRIPTS, command, libraries};
-use crate::servers::{GATEWAY, Nodes};
-use crate::wait::{SOON, patient, until, until_ok, within};
 
 const PAUSE_MAX: Duration = Duration::from_secs(5);
 

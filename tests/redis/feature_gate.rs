@@ -6,10 +6,9 @@ use kv::client::{Client, ClientError};
 use kv_core::collection::{Collection, Kind, MARKER};
 use kv_core::key::Key;
 use kv_core::version::{Actor, Dot, Object, Payload, Sibling, next_edit};
-
-use crate::servers::Nodes;
-use crate::skip::skip;
-use crate::wait::until;
+use kv_test_support::nodes::Nodes;
+use kv_test_support::skip::skip;
+use kv_test_support::wait::until;
 
 const ENABLED: &str = "enabled the features of protocol version 7";
 const UPGRADED: &str = "upgraded the data directory to format 4";

@@ -1,10 +1,10 @@
 //! `FUNCTION` and `FCALL`.
 
 use futures_util::future::join_all;
-
-use crate::redis::Redis;
-use crate::servers::{GATEWAY, Nodes, RedisServer};
-use crate::wait::until;
+use kv_test_support::nodes::{GATEWAY, Nodes};
+use kv_test_support::redis_server::RedisServer;
+use kv_test_support::resp::Redis;
+use kv_test_support::wait::until;
 
 /// The top levels of libraries. Each is followed by the [`CALLS`], which use the last one that was valid.
 const LIBRARIES: &[&str] = &[

@@ -3,16 +3,16 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
+use kv_checkers::linearizability::{Outcome, Record, check};
+use kv_checkers::redis_model::{Kind, Mix, Operation};
+use kv_test_support::nodes::Nodes;
+use kv_test_support::numbers::number;
+use kv_test_support::redis_server::RedisServer;
+use kv_test_support::resp::{Redis, encode};
+use kv_test_support::wait::{SOON, until, within};
 use rand::SeedableRng;
 use rand::rngs::SmallRng;
 use tokio::task::JoinSet;
-
-use crate::linearizability::{Outcome, Record, check};
-use crate::numbers::number;
-use crate::redis::{Redis, encode};
-use crate::redis_model::{Kind, Mix, Operation};
-use crate::servers::{Nodes, RedisServer};
-use crate::wait::{SOON, until, within};
 
 const CLIENTS: usize = 3;
 const PARALLEL_KEYS: usize = 4;
@@ -181,13 +181,14 @@ impl Run {
         }
         // Long elements are padded with underscores.
         let examples = examples.join("\n").replace("__", "");
-        assert!(examples.is_empty(), "KV_SEED={}\n{examples}", crate::seed());
+        assert!(examples.is_empty(), "KV_SEED={}\n{examples}", crate::redis::seed());
     }
 
     /// Records and checks one history after another, each on a new key.
     async fn work(self: Arc<Run>, workload: Workload, worker: usize) -> Tally {
         let goal = (number("KV_HISTORIES").unwrap_or(100) as usize).div_ceil(workload.divisor * PARALLEL_KEYS).max(1);
-        let mut rng = SmallRng::seed_from_u64(crate::seed() << 16 | (workload.divisor * PARALLEL_KEYS + worker) as u64);
+        let mut rng =
+            SmallRng::seed_from_u64(crate::redis::seed() << 16 | (workload.divisor * PARALLEL_KEYS + worker) as u64);
         let mut clients = vec![];
         for id in 0..CLIENTS {
             let mut connection = Redis::connect(&self.addresses[(worker + id) % self.addresses.len()]).await;

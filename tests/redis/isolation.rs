@@ -3,10 +3,11 @@
 use std::fs::OpenOptions;
 use std::io::Write;
 
-use crate::redis::{Redis, encode};
-use crate::servers::Nodes;
-use crate::transactional::until_blocked;
-use crate::wait::until;
+use kv_test_support::nodes::Nodes;
+use kv_test_support::resp::{Redis, encode};
+use kv_test_support::wait::until;
+
+use crate::redis::transactional::until_blocked;
 
 const TOO_LARGE: &str = "-ERR the transaction's reads, changes or replies exceed";
 

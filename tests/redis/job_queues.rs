@@ -7,13 +7,12 @@ use std::path::Path;
 use std::process::{Child, Stdio};
 use std::time::{Duration, Instant};
 
+use kv_test_support::libraries::{SCRIPTS, command, libraries};
+use kv_test_support::nodes::{GATEWAY, Nodes};
+use kv_test_support::numbers::number;
+use kv_test_support::wait::until;
 use rustix::process::{Pid, Signal, kill_process_group};
 use tempfile::TempDir;
-
-use crate::libraries::{SCRIPTS, command, libraries};
-use crate::numbers::number;
-use crate::servers::{GATEWAY, Nodes};
-use crate::wait::until;
 
 const LIBRARIES: [&str; 6] =
     ["redis_celery.py", "redis_arq.py", "redis_dramatiq.py", "redis_rq.py", "redis_bull.cjs", "redis_bullmq.cjs"];

@@ -8,11 +8,11 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 use std::{fs, thread};
 
-use crate::inspection::versions;
-use crate::numbers::number;
-use crate::redis::Reply;
-use crate::servers::{Nodes, TIMING};
-use crate::wait::until;
+use kv_test_support::inspection::versions;
+use kv_test_support::nodes::{Nodes, TIMING};
+use kv_test_support::numbers::number;
+use kv_test_support::resp::Reply;
+use kv_test_support::wait::until;
 
 /// The documented capacity under the default limits, for elements of 50 bytes.
 const ELEMENTS_MAX: usize = 250_000;

@@ -4,8 +4,8 @@
 use std::fs;
 use std::time::Duration;
 
-use crate::servers::Nodes;
-use crate::wait::until;
+use kv_test_support::nodes::Nodes;
+use kv_test_support::wait::until;
 
 #[tokio::test]
 async fn scans_of_a_transactional_bucket_need_less_memory_than_its_values() {

@@ -7,12 +7,12 @@ use std::time::{Duration, Instant};
 
 use kv::client::Client;
 use kv::testing::free_addresses;
+use kv_test_support::nodes::TIMING;
+use kv_test_support::process::{Cluster, Setup, Site};
+use kv_test_support::resp::Redis;
+use kv_test_support::wait::until_ok;
 
-use crate::process::{Cluster, Setup, Site};
-use crate::redis::Redis;
-use crate::servers::TIMING;
-use crate::slow_links::Link;
-use crate::wait::until_ok;
+use crate::redis::slow_links::Link;
 
 /// The zone of each node, and the round trip to it in milliseconds. The last one always lags behind a majority.
 const NODES: [(&str, u64); 6] = [("A", 80), ("A", 80), ("B", 80), ("B", 80), ("C", 80), ("C", 300)];

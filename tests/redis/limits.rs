@@ -3,14 +3,13 @@
 use std::collections::BTreeSet;
 use std::fs;
 
+use kv_test_support::nodes::Nodes;
+use kv_test_support::resp::{Redis, Reply, encode};
+use kv_test_support::wait::{SOON, until, until_ok, within};
 use kv_wire::dial::{DialError, dial};
 use kv_wire::handshake::{Hello, Refusal, Role};
 use kv_wire::tls::Transport;
 use tokio::task::JoinSet;
-
-use crate::redis::{Redis, Reply, encode};
-use crate::servers::Nodes;
-use crate::wait::{SOON, until, until_ok, within};
 
 const SMALL_BYTE_LIMITS: &str = "[limits]
 value_bytes_max = 262144

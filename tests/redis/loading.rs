@@ -2,9 +2,10 @@
 
 use std::fs;
 
-use crate::redis::{Redis, Reply, encode};
-use crate::servers::{Nodes, RedisServer};
-use crate::wait::until_ok;
+use kv_test_support::nodes::Nodes;
+use kv_test_support::redis_server::RedisServer;
+use kv_test_support::resp::{Redis, Reply, encode};
+use kv_test_support::wait::until_ok;
 
 /// Starts one of three nodes, which then waits for a second. `resp` has keys for that table.
 async fn start_one(tables: &str, resp: &str) -> Nodes {

@@ -5,11 +5,11 @@ use std::fs;
 use kv::client::ClientError;
 use kv::core::id::NodeId;
 use kv::wire::report::{Inspect, Inspection};
+use kv_test_support::nodes::{GATEWAY, Nodes};
+use kv_test_support::redis_server::RedisServer;
+use kv_test_support::resp::{Redis, Reply};
+use kv_test_support::wait::until;
 use serde_json::{Value, json};
-
-use crate::redis::{Redis, Reply};
-use crate::servers::{GATEWAY, Nodes, RedisServer};
-use crate::wait::until;
 
 const JSON: &[&str] = &["Content-Type: application/json"];
 const FILL: &str = "MSET a 1 b 2 c 3 d 4 e 5; RPUSH list x y z; SADD set x y z; HSET hash f 1 g 2; DBSIZE";

@@ -5,11 +5,10 @@ use std::collections::BTreeSet;
 use std::process::Command;
 
 use bytes::Bytes;
+use kv_test_support::nodes::Nodes;
+use kv_test_support::resp::Redis;
+use kv_test_support::wait::until;
 use serde_json::json;
-
-use crate::redis::Redis;
-use crate::servers::Nodes;
-use crate::wait::until;
 
 const JSON: &[&str] = &["Content-Type: application/json"];
 
@@ -242,7 +241,7 @@ async fn riak_data_types_are_the_same_keys() {
 #[tokio::test]
 async fn a_client_of_release_0_1_1_works_but_takes_no_backup() {
     let Some(older) = std::env::var_os("KV_OLDEST_BIN") else {
-        return crate::skip::skip("KV_OLDEST_BIN is not set");
+        return kv_test_support::skip::skip("KV_OLDEST_BIN is not set");
     };
     let nodes = Nodes::start(1).await;
     nodes.enable_merging("default").await;

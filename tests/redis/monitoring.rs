@@ -4,15 +4,15 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
+use kv_test_support::nodes::{Nodes, TIMING};
+use kv_test_support::redis_server::RedisServer;
+use kv_test_support::resp::{Redis, Reply, encode};
+use kv_test_support::skip::skip;
+use kv_test_support::wait::{SOON, until, within};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
-
-use crate::redis::{Redis, Reply, encode};
-use crate::servers::{Nodes, RedisServer, TIMING};
-use crate::skip::skip;
-use crate::wait::{SOON, until, within};
 
 const SLOW_SCRIPT: &str = "EVAL \"for i = 1, 300000 do end\" 1 report";
 

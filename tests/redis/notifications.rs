@@ -1,10 +1,11 @@
 //! Keyspace notifications, client-side caching and `WAIT`, across nodes and failures.
 
-use crate::differential::connection::{Connection, Value};
-use crate::libraries::{SCRIPTS, command, libraries};
-use crate::redis::{Redis, encode};
-use crate::servers::{GATEWAY, Nodes};
-use crate::wait::{SOON, until, within};
+use kv_test_support::libraries::{SCRIPTS, command, libraries};
+use kv_test_support::nodes::{GATEWAY, Nodes};
+use kv_test_support::resp::{Redis, encode};
+use kv_test_support::wait::{SOON, until, within};
+
+use crate::redis::differential::connection::{Connection, Value};
 
 /// A RESP3 connection that collects its invalidations.
 struct Cache {

@@ -5,11 +5,10 @@ use std::cell::Cell;
 use futures_util::future::join_all;
 use kv::core::id::NodeId;
 use kv::wire::report::Inspect;
-
-use crate::inspection::{locate, versions};
-use crate::redis::Redis;
-use crate::servers::Nodes;
-use crate::wait::until;
+use kv_test_support::inspection::{locate, versions};
+use kv_test_support::nodes::Nodes;
+use kv_test_support::resp::Redis;
+use kv_test_support::wait::until;
 
 /// Rounds per case. In the commands, `#` stands for a suffix that gives each round new keys, and so other primaries.
 const ROUNDS: usize = 12;

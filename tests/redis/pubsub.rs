@@ -1,9 +1,8 @@
 //! Publishers and subscribers on different nodes. The differential test covers the replies on one node.
 
-use crate::redis::{Reply, encode};
-use crate::redis_model::leaves;
-use crate::servers::Nodes;
-use crate::wait::{SOON, until, within};
+use kv_test_support::nodes::Nodes;
+use kv_test_support::resp::{Reply, encode, leaves};
+use kv_test_support::wait::{SOON, until, within};
 
 #[tokio::test]
 async fn messages_reach_every_node_in_the_order_of_their_publisher() {

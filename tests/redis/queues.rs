@@ -5,11 +5,10 @@ use std::fs::{self, File};
 use std::path::Path;
 use std::time::Duration;
 
-use crate::libraries::{SCRIPTS, command, has, libraries};
-use crate::numbers::number;
-use crate::redis::{Redis, Reply};
-use crate::redis_model::leaves;
-use crate::servers::Nodes;
+use kv_test_support::libraries::{SCRIPTS, command, has, libraries};
+use kv_test_support::nodes::Nodes;
+use kv_test_support::numbers::number;
+use kv_test_support::resp::{Redis, Reply, leaves};
 
 /// The time that node 3 stays up, and down, so that jobs also run between its restarts.
 const PAUSE: Duration = Duration::from_millis(300);

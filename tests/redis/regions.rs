@@ -13,13 +13,12 @@ use kv::core::id::NodeId;
 use kv::testing::free_addresses;
 use kv::wire::report::{Inspect, Inspection};
 use kv::wire::tree::{TreeAnswer, TreeRequest};
+use kv_test_support::http::Http;
+use kv_test_support::process::{Cluster, Setup, Site};
+use kv_test_support::resp::Redis;
+use kv_test_support::wait::{until, until_ok};
 use kv_testing::wan::{self, Conditions, Wan};
 use kv_wire::zones::ZoneLink;
-
-use crate::http::Http;
-use crate::process::{Cluster, Setup, Site};
-use crate::redis::Redis;
-use crate::wait::{until, until_ok};
 
 const ZONES: [&str; 3] = ["east", "west", "south"];
 const ROUND_TRIP: Duration = Duration::from_millis(40);

@@ -11,12 +11,11 @@ use kv::storage::fjall::{FjallEngine, Settings};
 use kv::storage::{Batch, Engine, Ranges, Space};
 use kv::wire::change::{ChangeAnswer, ChangeReport, ChangeRequest};
 use kv::wire::report::{Inspect, Inspection};
+use kv_test_support::inspection::{cluster, counter, locate, roles, status};
+use kv_test_support::nodes::{GATEWAY, Nodes};
+use kv_test_support::skip::skip;
+use kv_test_support::wait::until;
 use kv_wire::copying::CopyProgress;
-
-use crate::inspection::{cluster, counter, locate, roles, status};
-use crate::servers::{GATEWAY, Nodes};
-use crate::skip::skip;
-use crate::wait::until;
 
 async fn write(nodes: &Nodes, w: u32, keys: Range<u64>, value_bytes: usize) {
     let (mut redis, value) = (nodes.connect(1).await, "v".repeat(value_bytes));

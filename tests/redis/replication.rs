@@ -1,7 +1,7 @@
 //! Redis commands next to the other APIs, and without a majority of primaries.
 
-use crate::servers::Nodes;
-use crate::wait::until;
+use kv_test_support::nodes::Nodes;
+use kv_test_support::wait::until;
 
 /// A primary that caches the value of a key must notice the writes that do not pass through its queue.
 #[tokio::test]

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::servers::{GATEWAY, Nodes};
+use kv_test_support::nodes::{GATEWAY, Nodes};
 
 fn eval(script: &str) -> String {
     format!("EVAL \"{script}\" 1 key")

@@ -15,17 +15,16 @@ use kv::core::id::NodeId;
 use kv::testing::free_addresses;
 use kv::wire::report::{Inspect, Inspection};
 use kv::wire::tree::TreeRequest;
+use kv_test_support::inspection::{locate, versions};
+use kv_test_support::numbers::number;
+use kv_test_support::process::{Cluster, Setup, Site};
+use kv_test_support::resp::Redis;
+use kv_test_support::wait::{until, until_ok};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, sleep_until};
-
-use crate::inspection::{locate, versions};
-use crate::numbers::number;
-use crate::process::{Cluster, Setup, Site};
-use crate::redis::Redis;
-use crate::wait::{until, until_ok};
 
 /// One direction of a relayed connection.
 #[derive(Clone, Copy)]
@@ -128,7 +127,7 @@ impl RelayedNodes {
 #[tokio::test]
 async fn voters_at_a_round_trip_of_400_ms_form_a_cluster_and_hold_leases() {
     let link = Link { delay: Duration::from_millis(200), bytes_per_s: 1e9 };
-    let nodes = RelayedNodes::start(3, link, crate::servers::TIMING).await;
+    let nodes = RelayedNodes::start(3, link, kv_test_support::nodes::TIMING).await;
     nodes.connect(1).await.expect("KV.QUORUM STRICT; INCR visits", "1").await;
     nodes.connect(2).await.expect("KV.QUORUM STRICT; GET visits", "1").await;
 }
@@ -173,7 +172,8 @@ async fn a_client_does_not_give_up_on_a_node_that_is_receiving_its_request() {
 /// The log entry takes longer to transmit than the election timeout.
 #[tokio::test]
 async fn a_large_metadata_write_crosses_a_slow_link() {
-    let nodes = RelayedNodes::start(3, Link { delay: Duration::ZERO, bytes_per_s: 2e5 }, crate::servers::TIMING).await;
+    let nodes =
+        RelayedNodes::start(3, Link { delay: Duration::ZERO, bytes_per_s: 2e5 }, kv_test_support::nodes::TIMING).await;
     let client = nodes.client(1).await.unwrap();
     let (path, data) = ("/large".into(), vec![7; 450_000].into());
     client.tree(TreeRequest::Create { path, data, sequential: false, held: false }).await.unwrap();
@@ -184,7 +184,7 @@ async fn a_large_metadata_write_crosses_a_slow_link() {
 async fn a_replica_fetches_only_the_pages_of_the_write_that_it_missed() {
     let count = number("KV_ELEMENTS").unwrap_or(10_000) as usize;
     let link = Link { delay: Duration::ZERO, bytes_per_s: 12.5e6 };
-    let mut nodes = RelayedNodes::start(3, link, crate::servers::TIMING).await;
+    let mut nodes = RelayedNodes::start(3, link, kv_test_support::nodes::TIMING).await;
     let (mut redis, client) = (nodes.connect(1).await, nodes.client(1).await.unwrap());
     let converge = async || {
         let agree = async || {
@@ -221,7 +221,7 @@ async fn a_replica_fetches_only_the_pages_of_the_write_that_it_missed() {
 #[tokio::test]
 async fn a_replica_catches_up_on_a_collection_that_is_written_continuously() {
     let link = Link { delay: Duration::from_millis(5), bytes_per_s: 12.5e6 };
-    let mut nodes = RelayedNodes::start(3, link, crate::servers::TIMING).await;
+    let mut nodes = RelayedNodes::start(3, link, kv_test_support::nodes::TIMING).await;
     let mut redis = nodes.connect(1).await;
     let add =
         |indices: Range<usize>| format!("SADD hot{}", String::from_iter(indices.map(|index| format!(" {index:050}"))));

@@ -1,10 +1,11 @@
 //! What the differential test cannot compare about streams: readers on other nodes, failures, limits and cost.
 
-use crate::numbers::number;
-use crate::redis::{Redis, Reply};
-use crate::servers::{GATEWAY, Nodes};
-use crate::transactional::{block, until_blocked};
-use crate::wait::until;
+use kv_test_support::nodes::{GATEWAY, Nodes};
+use kv_test_support::numbers::number;
+use kv_test_support::resp::{Redis, Reply};
+use kv_test_support::wait::until;
+
+use crate::redis::transactional::{block, until_blocked};
 
 /// Database 0 is ordinary, 1 is transactional and 2 merges.
 #[tokio::test]
@@ -74,7 +75,7 @@ async fn readers_wait_on_any_node(nodes: &Nodes, database: u32) {
     writer.expect("XREADGROUP GROUP kept c STREAMS s >", "[[s, [[1-0, [f, old]]]]]").await;
 
     block(nodes, 2, &mut first, "XREAD BLOCK 0 STREAMS other s $ $").await;
-    second.send(&crate::redis::encode("XREAD BLOCK 0 STREAMS s 1")).await;
+    second.send(&kv_test_support::resp::encode("XREAD BLOCK 0 STREAMS s 1")).await;
     until_blocked(nodes, 2, 2).await;
     block(nodes, GATEWAY, &mut consumer, "XREADGROUP GROUP g c BLOCK 0 STREAMS s >").await;
     writer.expect("XADD s 2 f new", "2-0").await;

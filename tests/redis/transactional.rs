@@ -3,9 +3,9 @@
 
 use std::process::Command;
 
-use crate::redis::{Redis, encode};
-use crate::servers::{GATEWAY, Nodes};
-use crate::wait::{SOON, until, within};
+use kv_test_support::nodes::{GATEWAY, Nodes};
+use kv_test_support::resp::{Redis, encode};
+use kv_test_support::wait::{SOON, until, within};
 
 #[tokio::test]
 async fn a_transactional_bucket_keeps_its_promises() {

@@ -5,14 +5,13 @@ use std::time::Instant;
 
 use kv::storage::fjall::{FjallEngine, Settings};
 use kv::storage::{Batch, Engine, Ranges, Space};
-
-use crate::inspection::{counter, status};
-use crate::numbers::number;
-use crate::redis::{Redis, Reply};
-use crate::servers::{GATEWAY, Nodes};
-use crate::skip::skip;
-use crate::small_disk::SmallDisk;
-use crate::wait::until;
+use kv_test_support::inspection::{counter, status};
+use kv_test_support::nodes::{GATEWAY, Nodes};
+use kv_test_support::numbers::number;
+use kv_test_support::resp::{Redis, Reply};
+use kv_test_support::skip::skip;
+use kv_test_support::small_disk::SmallDisk;
+use kv_test_support::wait::until;
 
 const VALUE_BYTES: u64 = 10_000;
 /// The position of a record's kind in its engine key: after `groups/`, the group and the incarnation.

@@ -21,7 +21,7 @@ use kv::core::key::Key;
 use kv::core::ring::assign::{Forced, assign, explain};
 use kv::core::ring::{Member, Ring, RingError};
 
-use crate::{Command, Interpreter};
+use super::{Command, Interpreter};
 
 /// The state of one script.
 pub struct Placement {

@@ -34,7 +34,7 @@ use kv::core::request::Options;
 use kv::core::ring::Route;
 use kv::core::version::{Actor, Context, Dot, Object, Payload, Sibling, VersionVector};
 
-use crate::{Command, Interpreter};
+use super::{Command, Interpreter};
 
 /// At most one operation in flight, and the objects that reads find.
 #[derive(Default)]

@@ -24,7 +24,7 @@ use kv::core::limits::Limits;
 use kv::core::version::mint::{Doubt, Life, Time, Write};
 use kv::core::version::{Context, Merged, Object, Payload, Record, Sibling, Timestamp};
 
-use crate::{Command, Interpreter};
+use super::{Command, Interpreter};
 
 /// One key's replicas, saved contexts and bucket settings.
 #[derive(Default)]

@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::history::{Call, History, Micros, Outcome, Quorums, What};
+use kv_checkers::history::{Call, History, Micros, Outcome, Quorums, What};
+
 use crate::nemesis::Kind;
 use crate::run::{Plan, run};
 use crate::workload::Character;

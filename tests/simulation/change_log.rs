@@ -4,11 +4,11 @@ use kv::core::id::StoreId;
 use kv::core::merkle::{Leaves, UNREADABLE};
 use kv::core::version::Record;
 use kv::storage::{Batch, Engine, Space};
+use kv_checkers::history::What;
 use kv_node::actors::replica::Recovered;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
-use crate::history::What;
 use crate::recorder::Recorder;
 
 /// The length of `changes/`, a start number and an event loop's index.

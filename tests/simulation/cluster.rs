@@ -11,9 +11,9 @@ use kv::core::bucket::{Bucket, CollectionMode, Conflict};
 use kv::core::id::{NodeId, StoreId};
 use kv::node::bootstrap::Ending;
 use kv::wire::tls::Tls;
+use kv_checkers::history::{Fault, What};
 use rand::rngs::StdRng;
 
-use crate::history::{Fault, What};
 use crate::home::{Copy, Drive};
 use crate::machine::Machine;
 use crate::recorder::Recorder;

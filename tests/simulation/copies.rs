@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use crate::history::What;
+use kv_checkers::history::What;
+
 use crate::run::{Plan, run};
 use crate::workload::Character;
 

@@ -7,11 +7,11 @@ use std::time::Duration;
 
 use kv::client::{Client, ClientError};
 use kv::core::key::Key;
+use kv_checkers::history::{What, WriteId};
 use rand::Rng;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 
-use crate::history::{What, WriteId};
 use crate::recorder::Recorder;
 
 pub const KEY_PREFIX: &str = "expiring";

@@ -11,11 +11,11 @@ use kv::core::key::Key;
 use kv::core::ring::{Ring, Slice};
 use kv::wire::change::ChangeReport;
 use kv::wire::report::{Inspect, Inspection, LocateReport};
+use kv_checkers::history::{Call, ClientId, Outcome, Quorums, What, WriteId};
 use tokio::time::{Instant, sleep};
 
 use crate::cluster::MERGE;
 use crate::expiring;
-use crate::history::{Call, ClientId, Outcome, Quorums, What, WriteId};
 use crate::operator::progress;
 use crate::recorder::Recorder;
 use crate::workload::counted;

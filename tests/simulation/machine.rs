@@ -15,17 +15,17 @@ use kv::node::bootstrap::{Ending, SharedHome};
 use kv::node::env::{Env, Simulated};
 use kv::storage::home::Home;
 use kv::storage::{Ranges, Space};
+use kv_checkers::history::What;
 use kv_core::bucket::{BucketSettings, Locality};
 use kv_core::mutant;
+use kv_test_support::lock::lock;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use tokio::sync::{oneshot, watch};
 
 use crate::cluster::MERGE;
 use crate::collection_workload::pages;
-use crate::history::What;
 use crate::home::Drive;
-use crate::lock::lock;
 use crate::recorder::Recorder;
 
 /// The maximum sync latency of a healthy disk.

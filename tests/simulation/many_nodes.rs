@@ -9,11 +9,11 @@ use futures_util::future::join_all;
 use kv::client::Client;
 use kv::core::id::NodeId;
 use kv::wire::report::{Inspect, Inspection};
+use kv_checkers::history::What;
+use kv_test_support::numbers::number;
 use tokio::time::{Instant, sleep, sleep_until};
 
-use crate::history::What;
 use crate::nemesis::{Bursts, Kind};
-use crate::numbers::number;
 use crate::redis_workload::KEY_PREFIX;
 use crate::routing::connect;
 use crate::run::{Plan, Report, run};

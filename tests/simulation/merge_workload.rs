@@ -1,6 +1,6 @@
 //! Redis clients that keep writing hashes, sets, sorted sets and counters in a bucket with `collections = merge`.
 //!
-//! [`crate::history::merging`] describes their operations. Clients reach every node, so they write on all sides of a
+//! [`kv_checkers::history::merging`] describes their operations. Clients reach every node, so they write on all sides of a
 //! partition.
 
 use std::cell::Cell;
@@ -10,19 +10,19 @@ use std::time::Duration;
 
 use kv::core::id::NodeId;
 use kv::core::key::Key;
+use kv_checkers::history::What;
+use kv_checkers::history::merging::{COUNTED, Change, Element, Event, HealthyZone, Id, Outcome, State};
+use kv_checkers::linearizability;
 use kv_core::mutants::Mutant;
+use kv_test_support::resp::{Redis, Reply};
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{Rng, SeedableRng};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::cluster::{MERGE, RESP_PORT};
-use crate::history::What;
-use crate::history::merging::{COUNTED, Change, Element, Event, HealthyZone, Id, Outcome, State};
-use crate::linearizability;
 use crate::nemesis::Kind;
 use crate::recorder::Recorder;
-use crate::redis::{Redis, Reply};
 use crate::redis_workload::KEY_PREFIX;
 use crate::run::Plan;
 use crate::shrink::Part;

@@ -6,11 +6,11 @@
 use std::process::Command;
 use std::time::{Duration, Instant};
 
+use kv_checkers::history::{Fault, Quorums};
 use kv_core::mutants::{Mutant, activate};
+use kv_test_support::numbers::number;
 
-use crate::history::{Fault, Quorums};
 use crate::nemesis::Kind;
-use crate::numbers::number;
 use crate::operator::{Deed, OperatorHabits};
 use crate::redis_workload::scenarios;
 use crate::run::{Plan, Report, run};
@@ -521,7 +521,7 @@ fn check(mutant: Mutant, recorded: &[u64]) -> Result<(), String> {
 
 #[test]
 fn every_mutant_is_in_the_table_of_invariants() {
-    let table = include_str!("invariants/mod.rs").lines().filter(|line| line.starts_with("//!"));
+    let table = include_str!("../checkers/invariants/mod.rs").lines().filter(|line| line.starts_with("//!"));
     let table: Vec<&str> = table.collect();
     let missing = RECORDED.iter().filter(|(mutant, _)| !table.join("\n").contains(&format!("{mutant:?}")));
     assert_eq!(missing.map(|(mutant, _)| mutant).collect::<Vec<_>>(), [] as [&Mutant; 0]);

@@ -16,12 +16,12 @@ use kv::core::id::NodeId;
 use kv::core::ring::change::{Action, Standing};
 use kv::wire::change::{ChangeAnswer, ChangeReport, ChangeRequest, NodePlanReport, PlanReport};
 use kv::wire::tree::{TreeAnswer, TreeFailure, TreeRequest};
+use kv_checkers::history::What;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{Rng, SeedableRng};
 use tokio::time::sleep;
 
-use crate::history::What;
 use crate::recorder::Recorder;
 
 /// The delay between attempts.

@@ -3,14 +3,14 @@
 use std::time::Duration;
 
 use kv::core::key::Key;
+use kv_checkers::history::{Call, ClientId, Outcome, Quorums};
+use kv_test_support::resp::{Redis, Reply};
 use rand::Rng;
 use rand::rngs::StdRng;
 use tokio::time::{sleep, timeout};
 
 use crate::cluster::RESP_PORT;
-use crate::history::{Call, ClientId, Outcome, Quorums};
 use crate::recorder::Recorder;
-use crate::redis::{Redis, Reply};
 use crate::workload::N;
 
 /// The reply timeout.

@@ -8,10 +8,12 @@ use kv::core::key::Key;
 use kv::core::ring::Ring;
 use kv::core::version::{Dot, Object, Payload};
 use kv::node::env::Observer;
+use kv_checkers::history::collections::{Command, Event};
+use kv_checkers::history::{
+    Call, ClientId, Fault, History, Micros, OperationId, Outcome, Quorums, What, WriteId, merging,
+};
 
 use crate::expiring;
-use crate::history::collections::{Command, Event};
-use crate::history::{Call, ClientId, Fault, History, Micros, OperationId, Outcome, Quorums, What, WriteId, merging};
 use crate::redis_workload::KEY_PREFIX;
 use crate::run::EPOCH;
 

@@ -10,11 +10,11 @@ use bytes::Bytes;
 use kv::client::{Client, ClientError};
 use kv::core::key::Key;
 use kv::core::request::Failure;
+use kv_checkers::history::What;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use tokio::time::sleep;
 
-use crate::history::What;
 use crate::operator::Desk;
 use crate::recorder::Recorder;
 

@@ -6,12 +6,12 @@
 use std::time::Duration;
 
 use kv_core::mutants::{Mutant, activate};
+use kv_test_support::resp::Redis;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use tokio::time::{sleep, timeout};
 
 use crate::cluster::RESP_PORT;
-use crate::redis::Redis;
 use crate::redis_workload::KEY_PREFIX;
 use crate::run::{Plan, Script, run};
 use crate::seeds::seeds;

@@ -11,6 +11,8 @@ use kv::client::{Builder, Client};
 use kv::config::Config;
 use kv::core::id::NodeId;
 use kv::core::ring::Ring;
+use kv_checkers::history::{ClientId, Fault, History};
+use kv_checkers::invariants::{self, Violation};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use tokio::sync::watch;
@@ -18,8 +20,6 @@ use tokio::time::{Instant, sleep};
 
 use crate::alone::alone;
 use crate::cluster::{COPY, LWW, Shape, SimCluster};
-use crate::history::{ClientId, Fault, History};
-use crate::invariants::{self, Violation};
 use crate::judge::{judge, wait_until_whole};
 use crate::machine::Machine;
 use crate::nemesis::{CLOCK_JUMP_MS, Kind, LATENCY_MAX, LATENCY_MIN, Nemesis, Temper};
@@ -32,7 +32,7 @@ use crate::slow_links::Links;
 use crate::warden::{self, Papers};
 use crate::workload::{Character, Habits, Worker};
 use crate::zones::Zones;
-use crate::{collection_workload, merge_workload, simulated_net, transaction_workload};
+use crate::{collection_workload, merge_workload, transaction_workload};
 
 /// The wall time at which a run starts: 2026, so that clocks can be skewed in both directions.
 pub const EPOCH: Duration = Duration::from_secs(1_767_225_600);
@@ -410,7 +410,7 @@ pub fn run(mut plan: Plan) -> Report {
     let jump_ms = if plan.temper.faults.contains(&Kind::ClockJump) { CLOCK_JUMP_MS } else { 0 };
     let skew_max_ms = (2 * plan.skew_max_ms + jump_ms) as u64;
     let recorder = Recorder::new(LWW, skew_max_ms * 1000, plan.grace_ms.unwrap_or_default() * 1000);
-    let mut sim = simulated_net::builder()
+    let mut sim = kv_simulated_net::builder()
         .rng_seed(plan.seed)
         .epoch(UNIX_EPOCH + EPOCH)
         .simulation_duration(Duration::from_secs(600))

@@ -11,7 +11,8 @@
 use std::panic::catch_unwind;
 use std::time::Duration;
 
-use crate::numbers::number;
+use kv_test_support::numbers::number;
+
 use crate::run::{Plan, Report, run};
 use crate::shrink::{Part, smallest};
 

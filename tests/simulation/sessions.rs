@@ -8,8 +8,8 @@ use kv::coordination::registry::{self, Live};
 use kv::coordination::state::State;
 use kv::coordination::tree::{Path, Revision, SessionId};
 use kv::core::id::StoreId;
+use kv_checkers::history::What;
 
-use crate::history::What;
 use crate::recorder::Recorder;
 
 pub struct Sessions {

@@ -9,15 +9,15 @@ use kv::client::{BlindWrite, Builder, ClientError};
 use kv::core::id::NodeId;
 use kv::core::key::Key;
 use kv::wire::report::{Inspect, Inspection};
+use kv_checkers::history::{Call, ClientId, Covering, History, Micros, Outcome, Quorums, What, WriteId};
 use kv_core::mutants::{Mutant, activate};
+use kv_simulated_net::limit_bandwidth;
 
 use crate::cluster::SimCluster;
-use crate::history::{Call, ClientId, Covering, History, Micros, Outcome, Quorums, What, WriteId};
 use crate::nemesis::Kind;
 use crate::recorder::Recorder;
 use crate::run::{CLIENTS, Plan, run};
 use crate::seeds::seeds;
-use crate::simulated_net::limit_bandwidth;
 use crate::workload::Character;
 
 /// The properties of each link between two nodes.

@@ -24,6 +24,8 @@ use kv::wire::handshake::{Hello, Role};
 use kv::wire::message::{ToClient, ToNode};
 use kv::wire::net::{self, Stream};
 use kv::wire::tls::{Authority, Holder, Tls, Transport};
+use kv_checkers::history::{Micros, What};
+use kv_test_support::resp::{Redis, Reply};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use tempfile::TempDir;
@@ -32,9 +34,7 @@ use tokio::task::{JoinSet, spawn_local};
 use tokio::time::{sleep, timeout};
 
 use crate::cluster::{NAME, PORT, RESP_PORT};
-use crate::history::{Micros, What};
 use crate::recorder::Recorder;
-use crate::redis::{Redis, Reply};
 use crate::run::{EPOCH, Plan, run};
 
 /// The validity of the nodes' first certificate, which is shorter than a run.

@@ -12,10 +12,10 @@ use kv::core::id::StoreId;
 use kv::core::key::Key;
 use kv::core::version::Record;
 use kv::storage::{Batch, Engine, Ranges, Space, StorageError};
+use kv_checkers::history::What;
 
 use crate::change_log;
 use crate::collection_workload::pages;
-use crate::history::What;
 use crate::recorder::Recorder;
 
 const PHASE_CHECKS: u64 = 16;

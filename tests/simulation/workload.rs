@@ -10,13 +10,13 @@ use std::time::Duration;
 
 use kv::client::{BlindWrite, Client, ClientError, Context, Locality, QuorumSize};
 use kv::core::key::Key;
+use kv_checkers::history::{Call, ClientId, Covering, OperationId, Outcome, Quorums, WriteId};
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{Rng, SeedableRng};
 
 use crate::cluster::LWW;
 use crate::expiring;
-use crate::history::{Call, ClientId, Covering, OperationId, Outcome, Quorums, WriteId};
 use crate::programs::Programmer;
 use crate::recorder::Recorder;
 use crate::shrink::Part;

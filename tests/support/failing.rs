@@ -14,7 +14,6 @@ pub enum Failing {
     Write(i32),
     Sync(i32),
     /// Positional reads, which is how the engine reads its tables.
-    #[allow(dead_code, reason = "only some test targets use it")]
     Read(i32),
 }
 

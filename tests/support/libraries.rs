@@ -5,9 +5,10 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use crate::programs::target_tmpdir;
 use crate::skip::{skip_part, skip_unless_required};
 
-pub const SCRIPTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/clients");
+pub const SCRIPTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../clients");
 
 /// Returns the directory of the libraries, or reports the test as skipped.
 pub fn libraries() -> Option<PathBuf> {
@@ -16,7 +17,7 @@ pub fn libraries() -> Option<PathBuf> {
 
 /// Returns the directory of the libraries, or the reason why they cannot be used.
 pub fn installed() -> Result<PathBuf, &'static str> {
-    let folder = Path::new(env!("CARGO_TARGET_TMPDIR")).join("clients");
+    let folder = target_tmpdir().join("clients");
     folder.join("installed").exists().then_some(folder).ok_or("the client libraries are missing: `make test-clients`")
 }
 

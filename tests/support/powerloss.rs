@@ -16,7 +16,7 @@ use std::time::UNIX_EPOCH;
 
 use tempfile::TempDir;
 
-const SOURCES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/support");
+const SOURCES: &str = env!("CARGO_MANIFEST_DIR");
 
 /// The reason why a test cannot run on this machine.
 #[derive(Debug)]

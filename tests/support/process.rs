@@ -184,9 +184,9 @@ impl Cluster {
     /// A `kv-server` command without arguments that writes to `log`. Uses the binary in `KV_BIN` if set, otherwise this
     /// build's.
     pub fn server(&self, log: &File) -> Command {
-        let built = Path::new(env!("CARGO_BIN_EXE_kv-server"));
+        let built = crate::programs::built("kv-server");
         let other = std::env::var_os("KV_BIN").map(|folder| Path::new(&folder).join("kv-server"));
-        let mut command = Command::new(other.as_deref().unwrap_or(built));
+        let mut command = Command::new(other.unwrap_or(built));
         for variable in ["KV_CONFIG", "KV_ID", "KV_LISTEN", "KV_HTTP", "KV_RESP", "KV_DATA_DIR", "KV_JOIN", "RUST_LOG"]
         {
             command.env_remove(variable);

@@ -3,6 +3,8 @@
 //! They need `java` and ZooKeeper's jars: Debian's package `zookeeper`, or a release unpacked at `KV_ZOOKEEPER_HOME`.
 //! If either is missing, the tests are skipped, or fail if `KV_REQUIRE_ZOOKEEPER` is set.
 
+mod sessions;
+
 use std::fs::{self, File};
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
@@ -15,6 +17,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
 use tokio::sync::OnceCell;
 
+pub use self::sessions::{service, until_reconnected};
 use crate::skip::skip_unless_required;
 use crate::wait::until;
 

@@ -5,8 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use kv::coordination::api::{Service, Session};
 use kv::coordination::conformance::{Harness, Killed};
 use kv::coordination::zookeeper::ZooKeeper;
-
-use crate::server::Server;
+use kv_test_support::zookeeper::Server;
 
 static ROOTS: AtomicU64 = AtomicU64::new(0);
 

@@ -6,11 +6,10 @@ use bytes::Bytes;
 use kv::coordination::api::{Error, Service, Session, SessionState};
 use kv::coordination::tree::{CreateMode, Path};
 use kv::coordination::watch::Watched;
+use kv_test_support::wait::{SOON, within};
+use kv_test_support::zookeeper::{Server, service};
 
-use crate::relay::Relay;
-use crate::server::Server;
-use crate::servers::service;
-use crate::wait::{SOON, within};
+use crate::zookeeper::relay::Relay;
 
 const TIMEOUT: Duration = Duration::from_secs(2);
 

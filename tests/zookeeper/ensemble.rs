@@ -6,10 +6,8 @@ use bytes::Bytes;
 use kv::coordination::api::{Service, SessionState};
 use kv::coordination::tree::{CreateMode, Path};
 use kv::coordination::watch::Watched;
-
-use crate::server::Server;
-use crate::servers::service;
-use crate::wait::{SOON, until, within};
+use kv_test_support::wait::{SOON, until, within};
+use kv_test_support::zookeeper::{Server, service};
 
 fn path(text: &str) -> Path {
     text.parse().expect("a path")

@@ -5,9 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use kv::coordination::api::{Error, Service, Session};
 use kv::coordination::tree::{CreateMode, Path};
-
-use crate::server::Server;
-use crate::servers::until_reconnected;
+use kv_test_support::zookeeper::{Server, until_reconnected};
 
 const TIMEOUT: Duration = Duration::from_secs(6);
 

@@ -6,11 +6,10 @@ use bytes::Bytes;
 use kv::coordination::api::{Error, Service, SessionState, Watch};
 use kv::coordination::tree::{CreateMode, Path};
 use kv::coordination::watch::Watched;
+use kv_test_support::wait::{SOON, until, within};
+use kv_test_support::zookeeper::{Server, service, until_reconnected};
 
-use crate::relay::Relay;
-use crate::server::Server;
-use crate::servers::{service, until_reconnected};
-use crate::wait::{SOON, until, within};
+use crate::zookeeper::relay::Relay;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 

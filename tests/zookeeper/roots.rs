@@ -6,9 +6,8 @@ use bytes::Bytes;
 use kv::coordination::api::{Error, Service};
 use kv::coordination::tree::{Change, CreateMode, Outcome, Path, Refusal};
 use kv::coordination::watch::Watched;
-
-use crate::server::Server;
-use crate::wait::{SOON, within};
+use kv_test_support::wait::{SOON, within};
+use kv_test_support::zookeeper::Server;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 

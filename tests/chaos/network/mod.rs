@@ -11,10 +11,11 @@ use std::collections::BTreeMap;
 use std::io;
 use std::time::Duration;
 
+use kv_test_support::process::Site;
+
 use self::namespaces::Namespaces;
 use self::relays::Relays;
-use crate::process::Site;
-use crate::schedule::Fault;
+use crate::chaos::schedule::Fault;
 
 /// A transport for all traffic between nodes and clients.
 pub trait Carrier {

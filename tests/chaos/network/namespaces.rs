@@ -10,9 +10,10 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicU32, Ordering};
 
+use kv_test_support::process::{Site, enter};
+
 use super::{Carrier, Party, Way, way};
-use crate::process::{Site, enter};
-use crate::schedule::Fault;
+use crate::chaos::schedule::Fault;
 
 /// The directory of named network namespaces.
 const NAMED: &str = "/run/netns";

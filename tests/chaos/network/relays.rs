@@ -13,6 +13,7 @@ use bytes::{Bytes, BytesMut};
 use kv::testing::free_addresses;
 use kv::wire::frame::{GREETING, Splitter, decode};
 use kv::wire::handshake::{Hello, Role};
+use kv_test_support::process::Site;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::net::{TcpListener, TcpStream};
@@ -21,8 +22,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until};
 
 use super::{Carrier, Party, Way, way};
-use crate::process::Site;
-use crate::schedule::Fault;
+use crate::chaos::schedule::Fault;
 
 /// The size of the read buffer.
 const CHUNK: usize = 16 << 10;

@@ -2,11 +2,11 @@
 
 use std::fs;
 
+use kv_test_support::wait::until_ok;
 use serde_json::Value;
 
 use super::network::{Container, Network};
 use super::{linked, text, texts};
-use crate::wait::until_ok;
 
 const NODES: [&str; 3] = ["kv1", "kv2", "kv3"];
 

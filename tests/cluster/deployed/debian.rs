@@ -7,7 +7,7 @@ use std::process::Command;
 
 use tempfile::TempDir;
 
-use crate::collections::run;
+use crate::cluster::collections::run;
 
 /// The variables `passwd`, `group` and `groups` describe the existing accounts.
 const MOCKS: &str = r#"

@@ -7,16 +7,16 @@ use std::process::Command;
 use kv::wire::dial::dial;
 use kv::wire::handshake::Welcome;
 use kv::wire::tls::Transport;
+use kv_test_support::http::Http;
+use kv_test_support::native::hello;
+use kv_test_support::resp::Redis;
+use kv_test_support::wait::{SOON, until, until_ok};
 use tokio::io::copy_bidirectional;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 
 use super::network::{Container, Network, skip};
 use super::probe;
-use crate::http_client::Http;
-use crate::native::hello;
-use crate::redis::Redis;
-use crate::wait::{SOON, until, until_ok};
 
 /// Forwards each node's native port from host 11, 12 or 13, until the result is dropped.
 async fn forward(network: &Network) -> JoinSet<()> {

@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 use std::fs::{self, Permissions};
 use std::os::unix::fs::{PermissionsExt, symlink};
 
+use kv_test_support::wait::until;
 use serde_json::Value;
 
 use super::network::{Container, Network};
 use super::{linked, list, probe, text, texts};
-use crate::wait::until;
 
 const NAMESPACE: &str = "shop";
 const ISSUE: [&str; 6] = ["kv-cli", "certs", "--cluster-name", "kv", "--node", "kv"];
@@ -88,7 +88,7 @@ async fn run_backup(network: &Network, cron_job: &Value, node: &Container) {
     pod.environment =
         list(&spec["env"]).iter().map(|it| (text(&it["name"]).into(), text(&it["value"]).into())).collect();
     pod.mounts.push(network.mount("certs", text(&spec["volumeMounts"][0]["mountPath"])));
-    crate::backup_series::write_key(&network.path("certs/backup.key"));
+    crate::cluster::backup_series::write_key(&network.path("certs/backup.key"));
     let arguments = texts(&spec["command"])[1..].join(" ").replace("$(BACKUP_PLACE)", "series");
     network.cli(&pod, &arguments, |out| out.contains("backed up 1 key") && out.contains("encrypted")).await;
 }

@@ -7,13 +7,12 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
 use kv::testing::free_addresses;
+use kv_test_support::powerloss::{Skip, compile};
+use kv_test_support::skip::skip_unless_required;
+use kv_test_support::wait::{until, until_ok};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use tempfile::TempDir;
-
-use crate::powerloss::{Skip, compile};
-use crate::skip::skip_unless_required;
-use crate::wait::{until, until_ok};
 
 /// The native, HTTP and Redis ports in the shipped files.
 const PORTS: [&str; 3] = ["8000", "8098", "6380"];

@@ -7,11 +7,11 @@ use std::path::{Path, PathBuf};
 
 use ::redis::{Connection, FromRedisValue, InfoDict, RedisResult};
 use kv::testing::free_addresses;
+use kv_test_support::wait::{until, until_ok};
 
-use crate::following::READER;
-use crate::from_redis::{PASSWORD, Source, connect};
-use crate::rdb::words;
-use crate::wait::{until, until_ok};
+use crate::cluster::following::READER;
+use crate::cluster::from_redis::{PASSWORD, Source, connect};
+use crate::cluster::rdb::words;
 
 /// The elements of each key, and whether it has a TTL.
 pub type Contents = BTreeMap<String, (Vec<String>, bool)>;

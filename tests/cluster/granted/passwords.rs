@@ -6,18 +6,18 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use kv::client::Client;
 use kv::core::access::{Right, UserChange};
+use kv_test_support::resp::Redis;
+use kv_test_support::skip::skip;
+use kv_test_support::wait::until;
 use kv_wire::password::Password;
 use tokio::io::copy_bidirectional;
 use tokio::net::{TcpListener, TcpStream};
 
 use super::{Locked, grants, login};
-use crate::collections::{Nodes, run};
-use crate::command_line::Outcome;
-use crate::redis::Redis;
-use crate::skip::skip;
-use crate::transactional::cli;
-use crate::upgrade::released;
-use crate::wait::until;
+use crate::cluster::collections::{Nodes, run};
+use crate::cluster::command_line::Outcome;
+use crate::cluster::transactional::cli;
+use crate::cluster::upgrade::released;
 
 fn with_password(nodes: &Nodes, command: &str, input: &str) -> Outcome {
     let path = nodes.cluster.path("password");

@@ -4,9 +4,8 @@ use std::sync::Mutex;
 use std::time::Instant;
 
 use bytes::Bytes;
-
-use crate::history::{Answer, Call, ClientId, History, Micros};
-use crate::lock::lock;
+use kv_checkers::nookeeper::history::{Answer, Call, ClientId, History, Micros};
+use kv_test_support::lock::lock;
 
 pub struct Record {
     began: Instant,

@@ -10,13 +10,13 @@ use kv::client::{Client, ClientError};
 use kv::coordination::api::{Error, Read};
 use kv::coordination::tree::{Content, CreateMode, Path, Refusal, Revision, SessionId, Stat};
 use kv::wire::tree::{NodeStat, TreeAnswer, TreeFailure, TreeRequest};
+use kv_checkers::nookeeper::history::{Answer, Call, ClientId};
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{Rng, SeedableRng};
 use tokio::time::sleep;
 
 use super::record::Record;
-use crate::history::{Answer, Call, ClientId};
 
 /// Few znodes, so that writers conflict.
 const PATHS: [&str; 5] = ["/a", "/b", "/c", "/d", "/e"];

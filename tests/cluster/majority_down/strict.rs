@@ -6,11 +6,11 @@ use std::time::{Duration, Instant};
 
 use kv::client::{Client, ClientError, Failure};
 use kv::core::key::Key;
+use kv_test_support::wait::patient;
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
 
 use super::{Gone, SESSION};
-use crate::wait::patient;
 
 /// The lease renewal interval plus some slack. A lease may be this much shorter when the majority is lost.
 const RENEWED_WITHIN: Duration = Duration::from_millis(1500);

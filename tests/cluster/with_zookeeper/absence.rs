@@ -2,12 +2,12 @@
 //! requests once their leases expire.
 
 use kv::client::{Client, ClientError, Failure};
+use kv_test_support::process::Cluster;
+use kv_test_support::wait::until;
+use kv_test_support::zookeeper::Server;
 
 use super::on;
-use crate::command_line::Cli;
-use crate::process::Cluster;
-use crate::wait::until;
-use crate::zookeeper::Server;
+use crate::cluster::command_line::Cli;
 
 /// Short enough for a test to wait until a lease expires.
 const SESSION_TIMEOUT: &str = "session_timeout_ms = 3000\n";

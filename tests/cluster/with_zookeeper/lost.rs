@@ -2,9 +2,10 @@
 
 use std::net::TcpListener;
 
+use kv_test_support::process::Cluster;
+use kv_test_support::wait::until;
+
 use super::on;
-use crate::process::Cluster;
-use crate::wait::until;
 
 /// This test does not need ZooKeeper to be installed.
 #[tokio::test]

@@ -9,9 +9,10 @@ mod operators;
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use crate::process::{Cluster, Setup};
-use crate::zookeeper::Server;
-use crate::{all_killed, fallback, one_killed, siblings};
+use kv_test_support::process::{Cluster, Setup};
+use kv_test_support::zookeeper::Server;
+
+use crate::cluster::{all_killed, fallback, one_killed, siblings};
 
 static ROOTS: AtomicU64 = AtomicU64::new(0);
 

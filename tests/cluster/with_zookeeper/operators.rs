@@ -4,10 +4,11 @@ use std::io::{BufRead, BufReader};
 use std::process::{Child, Command, Stdio};
 use std::sync::mpsc::{Receiver, channel};
 
+use kv_test_support::process::Cluster;
+use kv_test_support::wait::{SOON, patient, until};
+
 use super::three_nodes;
-use crate::command_line::Cli;
-use crate::process::Cluster;
-use crate::wait::{SOON, patient, until};
+use crate::cluster::command_line::Cli;
 
 #[tokio::test]
 async fn the_tree_is_read_changed_and_watched() {

@@ -4,7 +4,7 @@ use std::fmt;
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
 
-use crate::wait::{SOON, patient};
+use kv_test_support::wait::{SOON, patient};
 
 /// A reply, with the type marker that it had on the wire.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]

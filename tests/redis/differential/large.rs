@@ -3,10 +3,12 @@
 use std::collections::BTreeSet;
 use std::time::Instant;
 
+use kv_test_support::nodes::Nodes;
+use kv_test_support::numbers::number;
+use kv_test_support::redis_server::RedisServer;
+
 use super::generator::{Command, Pipeline};
 use super::{CONNECTIONS, Runner, themed_commands};
-use crate::numbers::number;
-use crate::servers::{Nodes, RedisServer};
 
 const ELEMENTS_MIN: usize = 10_000;
 const ELEMENTS_MAX: usize = 200_000;

@@ -16,10 +16,16 @@ mod specialized;
 mod subscriptions;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs::{self};
+use std::fs;
 use std::ops::ControlFlow;
 use std::path::Path;
 use std::time::Instant;
+
+use kv_test_support::nodes::{GATEWAY, Nodes};
+use kv_test_support::numbers::number;
+use kv_test_support::redis_server::RedisServer;
+use kv_test_support::resp::Reply;
+use kv_test_support::skip::skip;
 
 use self::collections::Theme;
 use self::comparison::{Allowance, Comparison};
@@ -27,10 +33,6 @@ use self::connection::{Connection, Value};
 use self::generator::{Command, Generator, Pipeline};
 use self::grammar::{Class, Definition};
 use self::notifications::Subscriber;
-use crate::numbers::number;
-use crate::redis::Reply;
-use crate::servers::{GATEWAY, Nodes, RedisServer};
-use crate::skip::skip;
 
 const CONNECTIONS: usize = 3;
 /// Earlier commands printed with a difference.
@@ -86,7 +88,7 @@ async fn random_commands_on_mergeable_values_match_redis() {
 #[tokio::test]
 async fn random_transactions_on_transactional_buckets_match_redis() {
     let Some(redis) = RedisServer::start_newer().await else { return };
-    let nodes = Nodes::prepare(crate::servers::GATEWAY, VALUE_LIMIT).run_transactional(&[0, 1]).await;
+    let nodes = Nodes::prepare(kv_test_support::nodes::GATEWAY, VALUE_LIMIT).run_transactional(&[0, 1]).await;
     let leader = nodes.healthy_leader(0).await;
     let follower = leader % 3 + 1;
     let addresses = [leader, follower, GATEWAY].map(|id| nodes.address(id).to_owned());
@@ -106,7 +108,7 @@ async fn specialized_commands_match_redis() {
 #[tokio::test]
 async fn specialized_commands_on_transactional_buckets_match_redis() {
     let Some(redis) = RedisServer::start_newer().await else { return };
-    let nodes = Nodes::prepare(crate::servers::GATEWAY, VALUE_LIMIT).run_transactional(&[0, 1]).await;
+    let nodes = Nodes::prepare(kv_test_support::nodes::GATEWAY, VALUE_LIMIT).run_transactional(&[0, 1]).await;
     Runner::new(&redis, &nodes.addresses).run_themes(specialized::THEMES, Generator::transactional_episode, 6000);
 }
 
@@ -226,7 +228,7 @@ impl Runner {
     }
 
     fn run_themes(mut self, themes: &'static [Theme], episode: fn(&mut Generator) -> Vec<Pipeline>, commands: u64) {
-        let mut generator = Generator::new(crate::seed(), themes);
+        let mut generator = Generator::new(crate::redis::seed(), themes);
         let goal = number("KV_COMMANDS").unwrap_or(commands);
         let start = Instant::now();
         if let Some(only) = number("KV_EPISODE") {
@@ -333,7 +335,7 @@ impl Runner {
         }
         let distinct = self.differences.len();
         println!("{} commands, {distinct} distinct differences, allowed: {:?}", self.compared, self.allowed);
-        assert!(self.compared > 0 && distinct == 0, "KV differs from Redis with KV_SEED={}", crate::seed());
+        assert!(self.compared > 0 && distinct == 0, "KV differs from Redis with KV_SEED={}", crate::redis::seed());
     }
 }
 

@@ -1,13 +1,14 @@
 //! Compares everything that a subscriber and a publisher on one node receive.
 
+use kv_test_support::nodes::Nodes;
+use kv_test_support::numbers::number;
+use kv_test_support::redis_server::RedisServer;
 use rand::rngs::SmallRng;
 use rand::seq::IndexedRandom;
 use rand::{Rng, SeedableRng};
 
 use super::connection::{Connection, Value};
 use super::generator::Command;
-use crate::numbers::number;
-use crate::servers::{Nodes, RedisServer};
 
 pub const COMMANDS: [&str; 8] =
     ["SUBSCRIBE", "UNSUBSCRIBE", "PSUBSCRIBE", "PUNSUBSCRIBE", "SSUBSCRIBE", "SUNSUBSCRIBE", "SPUBLISH", "PUBSUB"];
@@ -25,7 +26,7 @@ async fn subscriptions_match_redis() {
     let Some(redis) = RedisServer::start().await else { return };
     let nodes = Nodes::start(1).await;
     let mut clients = [(); 3].map(|()| (Connection::open(&redis.address), Connection::open(nodes.address(1))));
-    let mut rng = SmallRng::seed_from_u64(crate::seed());
+    let mut rng = SmallRng::seed_from_u64(crate::redis::seed());
     let mut transcript = vec![];
     for _ in 0..number("KV_COMMANDS").unwrap_or(4000) / 4 {
         let sender = rng.random_range(0..clients.len());
@@ -46,7 +47,12 @@ async fn subscriptions_match_redis() {
             let mut read = |_| kv.read().unwrap_or_else(|error| panic!("{error}: no {expected:?} after\n{context}"));
             let received = Vec::from_iter(expected.iter().map(&mut read));
             let [expected, received] = [expected, received].map(|replies| normalize(&words, replies));
-            assert_eq!(received, expected, "on connection {receiver} with KV_SEED={} after\n{context}", crate::seed());
+            assert_eq!(
+                received,
+                expected,
+                "on connection {receiver} with KV_SEED={} after\n{context}",
+                crate::redis::seed()
+            );
         }
     }
     clients.iter_mut().for_each(|(_, kv)| assert_eq!(pending(kv), []));

@@ -3,14 +3,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use kv_checkers::history::collections::{Element, Event, Outcome};
+use kv_checkers::history::{ClientId, What};
+use kv_test_support::resp::{Redis, Reply};
 use tokio::time::timeout;
 
 use super::requests::{Request, parse};
 use crate::cluster::RESP_PORT;
-use crate::history::collections::{Element, Event, Outcome};
-use crate::history::{ClientId, What};
 use crate::recorder::Recorder;
-use crate::redis::{Redis, Reply};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
 /// Longer than the nodes' request timeout, so that the errors that they report at that timeout are checked too.

@@ -9,9 +9,9 @@ use kv::core::id::StoreId;
 use kv::core::key::Key;
 use kv::core::version::Record;
 use kv::storage::{Ranges, Space};
+use kv_checkers::history::What;
+use kv_checkers::history::collections::Event;
 
-use crate::history::What;
-use crate::history::collections::Event;
 use crate::recorder::Recorder;
 
 const PREFIX: &[u8] = b"pages/";

@@ -4,10 +4,9 @@ use std::time::Duration;
 
 use kv::core::collection::Kind::{self, Hash, List, Set, SortedSet};
 use kv::core::key::Key;
-
-use crate::history::collections::{Command, Element, Outcome};
-use crate::linearizability;
-use crate::redis::Reply;
+use kv_checkers::history::collections::{Command, Element, Outcome};
+use kv_checkers::linearizability;
+use kv_test_support::resp::Reply;
 
 /// Long enough for a few elements to fill a leaf. The common prefix also makes the separators of a sorted set long, so
 /// that its tree has several levels.

@@ -8,16 +8,15 @@ mod strike;
 
 use std::time::Duration;
 
+use jitter::Jitter;
+use kv_checkers::history::{Fault, What};
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{Rng, SeedableRng};
 
 use crate::cluster::SimCluster;
-use crate::history::{Fault, What};
 use crate::operator::Desk;
 use crate::shrink::Part;
-
-use jitter::Jitter;
 pub use kind::{CLOCK_JUMP_MS, Kind, LeaderFault};
 
 /// The shortest pause between two faults.

@@ -1,13 +1,13 @@
 //! Chooses the targets of each kind of fault and injects it.
 
 use kv::core::id::StoreId;
+use kv_checkers::history::{Fault, What};
 use rand::Rng;
 use rand::seq::{IndexedRandom, SliceRandom};
 
 use super::kind::CLOCK_JUMP_MS;
 use super::{Ending, Kind, LATE_MAX, LATENCY_MAX, LeaderFault, Nemesis, VOTERS, pairs};
 use crate::cluster::SimCluster;
-use crate::history::{Fault, What};
 
 impl Nemesis {
     /// Injects a fault. Returns the action that ends it, if it needs one.

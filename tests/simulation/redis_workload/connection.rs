@@ -4,14 +4,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kv::core::key::Key;
+use kv_checkers::history::{ClientId, What};
+use kv_checkers::linearizability::Outcome;
+use kv_checkers::redis_model::Operation;
+use kv_test_support::resp::{Redis, Reply};
 use tokio::time::timeout;
 
 use crate::cluster::RESP_PORT;
-use crate::history::{ClientId, What};
-use crate::linearizability::Outcome;
 use crate::recorder::Recorder;
-use crate::redis::{Redis, Reply};
-use crate::redis_model::Operation;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
 /// Longer than the nodes' request timeout, so that the errors that they report at that timeout are checked too.

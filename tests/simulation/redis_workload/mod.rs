@@ -14,6 +14,9 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
+use kv_checkers::history::ClientId;
+use kv_checkers::linearizability::Outcome;
+use kv_checkers::redis_model::{Mix, Operation};
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{Rng, SeedableRng};
@@ -22,10 +25,7 @@ use tokio::time::{Instant, sleep};
 use self::connection::{Connection, Request};
 use self::keys::Keys;
 use self::scenarios::{Action, Scenario};
-use crate::history::ClientId;
-use crate::linearizability::Outcome;
 use crate::recorder::Recorder;
-use crate::redis_model::{Mix, Operation};
 use crate::run::{CLIENTS, Plan};
 use crate::shrink::Part;
 

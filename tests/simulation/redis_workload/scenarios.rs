@@ -6,13 +6,13 @@
 use std::time::Duration;
 
 use kv::core::key::Key;
+use kv_checkers::history::Fault;
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 
 use self::Action::{Cut, Heal, Latency, Reboot, Send, SetClock, SlowDisk};
 use super::KEY_PREFIX;
 use crate::cluster::SimCluster;
-use crate::history::Fault;
 use crate::recorder::Recorder;
 
 /// A position in the key's preference list.

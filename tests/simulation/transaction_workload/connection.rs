@@ -3,14 +3,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use kv_checkers::history::transactions::{Event, Outcome};
+use kv_checkers::history::{ClientId, What};
+use kv_test_support::resp::{Redis, Reply};
 use tokio::time::timeout;
 
 use super::request::Request;
 use crate::cluster::{RESP_PORT, TRANSACTIONAL_DATABASE};
-use crate::history::transactions::{Event, Outcome};
-use crate::history::{ClientId, What};
 use crate::recorder::Recorder;
-use crate::redis::{Redis, Reply};
 
 /// The timeout of commands that a node answers without its peers.
 const LOCAL_TIMEOUT: Duration = Duration::from_millis(500);

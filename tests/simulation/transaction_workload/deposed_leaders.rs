@@ -4,6 +4,8 @@
 
 use std::time::Duration;
 
+use kv_checkers::history::ClientId;
+use kv_checkers::history::transactions::Form;
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 use tokio::time::{Instant, sleep};
@@ -11,8 +13,6 @@ use tokio::time::{Instant, sleep};
 use super::connection::Connection;
 use super::request::Request;
 use super::{COMMITTED_WRITES_MIN, SHORT_TIMEOUT, Workload};
-use crate::history::ClientId;
-use crate::history::transactions::Form;
 
 const POLL: Duration = Duration::from_millis(20);
 

@@ -5,11 +5,11 @@
 
 use std::cell::Cell;
 
+use kv_checkers::history::transactions::{Element, Form, ListId, Operation};
 use rand::Rng;
 use rand::rngs::StdRng;
 
 use super::request::{Request, is_string};
-use crate::history::transactions::{Element, Form, ListId, Operation};
 
 const WINDOW: u32 = 6;
 /// The window advances by one list after this many elements.

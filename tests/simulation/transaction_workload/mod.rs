@@ -16,6 +16,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kv::core::id::NodeId;
+use kv_checkers::history::transactions::{Event, Form, Operation, Outcome, Value};
+use kv_checkers::history::{ClientId, What};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use tokio::time::{Instant, sleep, timeout};
@@ -23,8 +25,6 @@ use tokio::time::{Instant, sleep, timeout};
 use self::connection::Connection;
 use self::generator::Generator;
 use self::request::Request;
-use crate::history::transactions::{Event, Form, Operation, Outcome, Value};
-use crate::history::{ClientId, What};
 use crate::recorder::Recorder;
 use crate::run::{CLIENTS, Plan};
 use crate::shrink::Part;

@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
+use kv_checkers::history::Fault;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
 use super::{Clients, Settings};
-use crate::history::Fault;
 use crate::nemesis::{Bursts, Kind, LeaderFault};
 use crate::operator::Deed;
 use crate::run::Plan;

@@ -1,10 +1,9 @@
 //! Translates transactions to Redis commands, and replies to outcomes.
 
+use kv_checkers::history::transactions::{Element, Form, ListId, Operation, Outcome, Value};
+use kv_test_support::resp::Reply;
 use rand::Rng;
 use rand::rngs::StdRng;
-
-use crate::history::transactions::{Element, Form, ListId, Operation, Outcome, Value};
-use crate::redis::Reply;
 
 const QUEUES: u32 = 3;
 const ELEMENT_BYTES: usize = 6;

@@ -11,7 +11,6 @@ use std::time::Duration;
 use kv_wire::net::Listener;
 use kv_wire::tls::Transport;
 
-use super::simulated_net;
 use super::support::{InTurns, accept, id, keeper, timing, until, welcome};
 use crate::conformance::Harness;
 use crate::nookeeper::types::Endpoint;
@@ -39,7 +38,7 @@ fn on_three_hosts(case: impl for<'a> FnOnce(&'a dyn Harness) -> RunningReplica<'
 /// Initializes a cluster on three hosts and runs `body` alongside it.
 pub fn simulate<T: 'static>(seed: u64, timing: Timing, body: impl AsyncFnOnce(Vec<Nookeeper>) -> T + 'static) -> T {
     runtime::seed(Some(seed));
-    let mut sim = simulated_net::builder()
+    let mut sim = kv_simulated_net::builder()
         .rng_seed(seed)
         .simulation_duration(Duration::from_secs(300))
         .min_message_latency(Duration::from_millis(1))

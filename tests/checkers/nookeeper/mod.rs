@@ -1,0 +1,4 @@
+//! The history of the coordination service, and its invariants.
+
+pub mod history;
+pub mod invariants;

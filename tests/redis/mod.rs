@@ -1,0 +1,78 @@
+//! Tests of the Redis API against real `kv-server` processes.
+//!
+//! - [`histories`] checks concurrent commands for linearizability.
+//! - [`differential`] compares replies with those of `redis-server`.
+//! - [`collections`], [`blocking`] and [`pubsub`] cover what involves several nodes, and their limits.
+//! - [`merging`] covers buckets with `collections = merge`, through every interface.
+//! - [`regions`] covers local quorums in distant zones.
+//! - [`transactional`] and [`transactional_faults`] cover transactional buckets.
+//! - [`damaged_files`] covers lost, truncated, corrupt and unreadable files.
+//! - [`isolation`] covers what one client can cost the others.
+//! - [`streams`] and [`notifications`] cover blocked readers, keyspace events, tracking and `WAIT` across nodes.
+//! - [`failover`] covers Sentinel and Cluster clients, and [`feature_gate`] streams during an upgrade.
+//! - [`max_bytes`], [`eviction`] and [`leader_zone`] cover those bucket properties.
+//! - [`monitoring`] covers `kv-cli top`, the commands for operators and the connection limit.
+//! - [`functions`] covers `FUNCTION` and `FCALL`.
+//! - [`queues`] runs job queue libraries during restarts.
+//! - [`job_queues`] runs those that need a transactional bucket while its leader is killed.
+//! - [`ordering`], [`replication`], [`scripting`] and [`limits`] hold regression tests.
+//!
+//! | variable | meaning |
+//! |---|---|
+//! | `KV_BIN` | directory of the `kv-server` to test instead of this build's |
+//! | `KV_RELEASED_BIN` | directory of the previous release's programs; enables the mixed-cluster test |
+//! | `KV_OLDER_BIN` | directory of the programs of release 0.1.2; enables the test of an upgrade from it |
+//! | `KV_OLDEST_BIN` | directory of the programs of release 0.1.1; enables the test of its client |
+//! | `KV_HISTORIES` | short histories per linearizability workload |
+//! | `KV_COMMANDS` | commands per differential test |
+//! | `KV_ELEMENTS` | elements per collection in [`large`] and [`slow_links`] |
+//! | `KV_COMPARED_ELEMENTS` | a second size, besides 10,000, at which every collection command is compared |
+//! | `KV_JOBS` | jobs per queue test; from 10,000, [`job_queues`] kills five leaders and limits failover times |
+//! | `KV_CACHE_MIB` | cache size in [`transactional_faults`], which writes ten times as much |
+//! | `KV_LIMIT_MIB` | `max_bytes` in [`eviction`], which writes 20 times as much; from 100, disk use must level off |
+//! | `KV_STREAM_ENTRIES` | entries of the long stream in [`streams`]; from 1,000,000, its cost is limited |
+//! | `KV_DAMAGE_CASES` | faults that [`damaged_files`] tries in a cluster; a single node gets all of them |
+//! | `KV_NEWER_REDIS` | a `redis-server` 7.4; enables the comparison of data commands |
+//! | `KV_REDIS_8` | a `redis-server` 8.8; enables the comparison of `HGETEX`, `HSETEX` and `HGETDEL` |
+//! | `KV_SEED` | seed of all generators |
+//! | `KV_REQUIRE_REDIS` | fail instead of skipping when `redis-server` is not installed |
+//!
+//! Pass `--nocapture` to see the counts.
+
+mod blocking;
+mod checker;
+mod collections;
+mod connection_bursts;
+mod damaged_files;
+mod differential;
+mod eviction;
+mod failover;
+mod feature_gate;
+mod functions;
+mod histories;
+mod isolation;
+mod job_queues;
+mod large;
+mod large_values;
+mod leader_zone;
+mod limits;
+mod loading;
+mod max_bytes;
+mod merging;
+mod monitoring;
+mod notifications;
+mod ordering;
+mod pubsub;
+mod queues;
+mod regions;
+mod repair;
+mod replication;
+mod scripting;
+mod slow_links;
+mod streams;
+mod transactional;
+mod transactional_faults;
+
+fn seed() -> u64 {
+    kv_test_support::numbers::number("KV_SEED").unwrap_or(1)
+}

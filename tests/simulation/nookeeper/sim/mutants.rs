@@ -1,0 +1,110 @@
+//! Mutation tests for the checker of the replicated service: each mutant must violate an invariant on some seed.
+//!
+//! `KV_SIM_SEED` tries only that seed, and `KV_SIM_TRACE=1` prints the histories.
+
+use std::time::Duration;
+
+use kv_core::mutants::{Mutant, activate};
+use kv_test_support::numbers::number;
+
+use super::nemesis::Kind;
+use super::run::{Plan, Report, run};
+
+/// Seeds that a search tries.
+const SEARCH: u64 = 100;
+
+/// Seeds that have exposed each mutant. A search tries them first, so an outdated seed costs only time.
+const RECORDED: [(Mutant, &[u64]); 4] = [
+    (Mutant::SessionExpiryByLocalClock, &[0]),
+    (Mutant::LearnerReadAsCurrent, &[0]),
+    (Mutant::WipedVoterVotesAgain, &[0]),
+    (Mutant::RolledBackVoterTakesPart, &[5, 4]),
+];
+
+/// A plan that gives the mutant something to do: the rest is up to the seed.
+fn plan(mutant: Mutant, seed: u64) -> Plan {
+    let mut plan = Plan::of(seed);
+    match mutant {
+        // One follower misses what the leader and the other follower acknowledge. That one loses its disk, and while the leader
+        // is cut off the two followers, none of whom knows of it, would be a majority.
+        Mutant::WipedVoterVotesAgain => {
+            plan.shape.voters = 3;
+            plan.shape.learners = 0;
+            plan.temper.faults = vec![Kind::WipeApart];
+            plan.temper.wipe = false;
+            plan.temper.fault_max = Duration::from_secs(5);
+        }
+        // The same, but the follower that forgets finds an old copy of its disk, from before its last start.
+        Mutant::RolledBackVoterTakesPart => {
+            plan.shape.voters = 3;
+            plan.shape.learners = 0;
+            plan.temper.faults = vec![Kind::Copy, Kind::RollBackApart];
+            plan.temper.wipe = false;
+            plan.temper.fault_max = Duration::from_secs(5);
+        }
+        // Replicas that are behind the leader, and whose clients read after `sync`.
+        Mutant::LearnerReadAsCurrent => {
+            plan.shape.learners = 2;
+            plan.temper.faults = vec![Kind::Split, Kind::Hold, Kind::Deaf];
+        }
+        _ => {}
+    }
+    plan
+}
+
+fn run_mutant(mutant: Mutant, seed: u64) -> Report {
+    activate(Some(mutant));
+    let report = run(plan(mutant, seed));
+    activate(None);
+    report
+}
+
+/// A mutant counts as caught by an invariant, not by a replica that fails or panics.
+fn is_caught(report: &Report) -> bool {
+    !report.violations.is_empty()
+}
+
+/// Asserts that a mutant is caught on a seed that passes without it.
+fn assert_caught(mutant: Mutant) {
+    let given = number("KV_SIM_SEED").map(|seed| vec![seed]);
+    let seeds = given.unwrap_or_else(|| seeds(mutant).iter().copied().chain(0..SEARCH).collect());
+    for seed in &seeds {
+        let report = run_mutant(mutant, *seed);
+        if std::env::var_os("KV_SIM_TRACE").is_some() {
+            println!("{}", report.history);
+        }
+        if is_caught(&report) {
+            let unmutated = run(plan(mutant, *seed));
+            assert!(unmutated.passes(), "seed {seed} fails without {mutant:?}: {}", unmutated.failure());
+            return println!("{mutant:?} on seed {seed}: {}", report.violations[0].invariant);
+        }
+    }
+    panic!("no seed exposes {mutant:?}");
+}
+
+fn seeds(mutant: Mutant) -> &'static [u64] {
+    RECORDED.iter().find(|(recorded, _)| *recorded == mutant).map_or(&[], |(_, seeds)| seeds)
+}
+
+#[test]
+#[cfg_attr(debug_assertions, ignore = "slow without optimization: `make sim`")]
+fn session_expiry_by_local_clock_is_caught() {
+    assert_caught(Mutant::SessionExpiryByLocalClock);
+}
+
+#[test]
+fn learner_read_as_current_is_caught() {
+    assert_caught(Mutant::LearnerReadAsCurrent);
+}
+
+#[test]
+#[cfg_attr(debug_assertions, ignore = "slow without optimization: `make sim`")]
+fn wiped_voter_votes_again_is_caught() {
+    assert_caught(Mutant::WipedVoterVotesAgain);
+}
+
+#[test]
+#[cfg_attr(debug_assertions, ignore = "slow without optimization: `make sim`")]
+fn rolled_back_voter_takes_part_is_caught() {
+    assert_caught(Mutant::RolledBackVoterTakesPart);
+}

@@ -1,0 +1,218 @@
+//! A cluster whose nodes have Redis and HTTP listeners.
+
+use std::fs::{self, OpenOptions};
+use std::io::Write;
+use std::process::Command;
+
+use kv::core::id::NodeId;
+use kv::testing::free_addresses;
+use kv::wire::report::{Inspect, Inspection};
+
+use crate::http::Http;
+use crate::process::{Cluster, Setup};
+use crate::programs;
+use crate::resp::{Redis, Reply, encode, leaves};
+use crate::wait::{until, until_ok};
+
+/// The tests allow no errors, so a busy test machine must not look like a failed node.
+pub const TIMING: &str = "[timing]\npeer_timeout_ms = 10000\nrequest_timeout_ms = 20000\n";
+
+/// The node of [`Nodes::start_transactional`] that has weight 0, so it holds no replica and never leads.
+pub const GATEWAY: u32 = 4;
+
+/// A database's line in `INFO transactions`.
+#[derive(Clone, Copy, Debug)]
+pub struct GroupStatus {
+    /// A node id, or 0.
+    pub leader: u32,
+    pub voters: u32,
+    pub lag: u32,
+}
+
+impl GroupStatus {
+    fn parse(info: &Reply, database: u32) -> Option<GroupStatus> {
+        let Reply::Bulk(info) = info else { return None };
+        let line = str::from_utf8(info).ok()?.lines().find_map(|line| line.strip_prefix(&format!("db{database}:")))?;
+        let field = |name: &str| line.split(',').find_map(|field| field.strip_prefix(name)?.parse().ok());
+        Some(GroupStatus { leader: field("leader=")?, voters: field("voters=")?, lag: field("lag=")? })
+    }
+}
+
+pub struct Nodes {
+    pub cluster: Cluster,
+    /// Redis addresses, in the order of the node ids.
+    pub addresses: Vec<String>,
+    http_addresses: Vec<String>,
+}
+
+impl Nodes {
+    pub async fn start(count: u32) -> Nodes {
+        Nodes::start_with(count, "").await
+    }
+
+    /// Adds the TOML `tables` to the configuration of each node.
+    pub async fn start_with(count: u32, tables: &str) -> Nodes {
+        let mut nodes = Nodes::prepare(count, tables);
+        nodes.run_all().await;
+        nodes
+    }
+
+    /// Starts three replicas and the [`GATEWAY`], and waits until the transactional `databases` are healthy.
+    pub async fn start_transactional(databases: &[u32]) -> Nodes {
+        Nodes::prepare(GATEWAY, "").run_transactional(databases).await
+    }
+
+    /// One node whose database 0 is transactional.
+    pub async fn start_single_transactional() -> Nodes {
+        let mut nodes = Nodes::prepare(1, "");
+        let mut config = OpenOptions::new().append(true).open(nodes.cluster.path("cluster.toml")).unwrap();
+        writeln!(config, "[buckets.default]\ntransactions = true").unwrap();
+        nodes.run_all().await;
+        nodes
+    }
+
+    /// Like [`Nodes::start_transactional`], for four prepared nodes.
+    pub async fn run_transactional(self, databases: &[u32]) -> Nodes {
+        let mut nodes = self;
+        let (path, entry) = (nodes.cluster.path("cluster.toml"), format!("id = {GATEWAY}\n"));
+        let mut config = fs::read_to_string(&path).unwrap().replace(&entry, &format!("{entry}weight = 0\n"));
+        for database in databases {
+            let bucket = if *database == 0 { "default".into() } else { format!("db{database}") };
+            config += &format!("[buckets.{bucket}]\ntransactions = true\n");
+        }
+        fs::write(path, config).unwrap();
+        nodes.run_all().await;
+        for database in databases {
+            nodes.healthy_leader(*database).await;
+        }
+        nodes
+    }
+
+    /// Waits until the [`GATEWAY`] reports a status of `database` that satisfies `condition`.
+    pub async fn wait_for_group(&self, database: u32, condition: impl Fn(GroupStatus) -> bool) -> GroupStatus {
+        let mut redis = self.connect(GATEWAY).await;
+        until_ok("the Raft group has the expected status", async || {
+            let reply = redis.pipeline(&["INFO transactions"]).await.remove(0);
+            GroupStatus::parse(&reply, database).filter(|status| condition(*status)).ok_or(reply)
+        })
+        .await
+    }
+
+    /// Waits until `database` has a leader and three voters that keep up with it. Returns the leader.
+    pub async fn healthy_leader(&self, database: u32) -> u32 {
+        // Under load, some entries are always in flight.
+        const LAG_MAX: u32 = 8;
+        let is_healthy = |group: GroupStatus| group.leader != 0 && group.voters == 3 && group.lag <= LAG_MAX;
+        self.wait_for_group(database, is_healthy).await.leader
+    }
+
+    /// Writes the configuration files and starts nothing.
+    pub fn prepare(count: u32, tables: &str) -> Nodes {
+        Nodes::prepare_exactly(count, &format!("{TIMING}{tables}"))
+    }
+
+    /// Like [`Nodes::prepare`], without [`TIMING`].
+    pub fn prepare_exactly(count: u32, tables: &str) -> Nodes {
+        let cluster = Cluster::prepare(Setup {
+            nodes: count,
+            own: format!("{tables}\n"),
+            sync: "never",
+            coordination: "session_timeout_ms = 10000\n".into(),
+            partitions: 16,
+            ..Setup::default()
+        });
+        // The native ports are not bound yet, so they count as free.
+        let mut free = free_addresses(3 * count as usize).unwrap();
+        free.retain(|address| !cluster.addresses.values().any(|native| native == address));
+        let mut nodes = Nodes { cluster, addresses: vec![], http_addresses: vec![] };
+        for id in 1..=count {
+            let (resp, http) = (free.pop().unwrap(), free.pop().unwrap());
+            let mut config = OpenOptions::new().append(true).open(nodes.cluster.config(id)).unwrap();
+            writeln!(config, "[resp]\nlisten = \"{resp}\"\n[http]\nlisten = \"{http}\"").unwrap();
+            nodes.addresses.push(resp);
+            nodes.http_addresses.push(http);
+        }
+        nodes
+    }
+
+    /// Starts the nodes that are not running and waits until all are ready.
+    pub async fn run_all(&mut self) {
+        self.cluster.run_all().await;
+        for address in self.addresses.iter().chain(&self.http_addresses) {
+            until_ok("the node listens", async || tokio::net::TcpStream::connect(address).await).await;
+        }
+    }
+
+    pub async fn enable_merging(&self, bucket: &str) {
+        self.set_bucket(bucket, "collections", "merge").await;
+    }
+
+    /// Returns once every node has the new property.
+    pub async fn set_bucket(&self, bucket: &str, property: &str, value: &str) {
+        let client = self.cluster.patient_client().await;
+        let epoch = async |id| match client.inspect(NodeId(id), Inspect::Ring).await {
+            Ok(Inspection::Ring(report)) => Some(report.ring.epoch),
+            _ => None,
+        };
+        let before = epoch(1).await;
+        client.set_bucket(bucket, [(property, value)]).await.unwrap();
+        for id in self.cluster.ids() {
+            until("the node has the new ring", async || (epoch(id).await > before).then_some(())).await;
+        }
+    }
+
+    pub fn address(&self, id: u32) -> &str {
+        &self.addresses[id as usize - 1]
+    }
+
+    pub async fn connect(&self, id: u32) -> Redis {
+        Redis::connect(self.address(id)).await
+    }
+
+    pub fn http(&self, id: u32) -> Http {
+        Http(self.http_addresses[id as usize - 1].clone())
+    }
+
+    /// Sends a command that blocks, and returns its connection once node `id` counts it as waiting.
+    pub async fn block(&self, id: u32, command: &str) -> Redis {
+        let (before, mut waiter) = (self.blocked_clients(id).await, self.connect(id).await);
+        waiter.send(&encode(command)).await;
+        self.wait_for_blocked_clients(id, before + 1).await;
+        waiter
+    }
+
+    pub async fn blocked_clients(&self, id: u32) -> u32 {
+        let info = leaves(&self.connect(id).await.pipeline(&["INFO clients"]).await[0]).concat();
+        info.lines().find_map(|line| line.strip_prefix("blocked_clients:")).expect(&info).parse().unwrap()
+    }
+
+    pub async fn wait_for_blocked_clients(&self, id: u32, count: u32) {
+        let what = format!("node {id} has {count} blocked clients");
+        until(&what, async || (self.blocked_clients(id).await == count).then_some(())).await;
+    }
+
+    /// User and system time of the node. Unlike elapsed time, it hardly depends on other load.
+    pub fn cpu_ticks(&self, id: u32) -> u64 {
+        let stat = fs::read_to_string(format!("/proc/{}/stat", self.cluster.pid(id))).unwrap();
+        stat.split(' ').skip(13).take(2).map(|ticks| ticks.parse::<u64>().unwrap()).sum()
+    }
+
+    /// The largest resident set that the node has had.
+    pub fn peak_memory_mib(&self, id: u32) -> u64 {
+        let status = fs::read_to_string(format!("/proc/{}/status", self.cluster.pid(id))).unwrap();
+        let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:")).expect("the node is running");
+        line.trim().trim_end_matches(" kB").parse::<u64>().unwrap() / 1024
+    }
+}
+
+impl Cluster {
+    /// Runs `kv-cli --json` through node 1, and returns its last document.
+    pub fn cli(&self, arguments: &str) -> Result<serde_json::Value, String> {
+        let mut command = Command::new(programs::built("kv-cli"));
+        let servers = Vec::from_iter(self.addresses.values().cloned()).join(",");
+        command.env("KV_SERVERS", servers).args(arguments.split(' ')).args(["--json", "--timeout", "30s"]);
+        let output = command.output().unwrap();
+        let last = serde_json::Deserializer::from_slice(&output.stdout).into_iter().last();
+        last.filter(|_| output.status.success()).map(Result::unwrap).ok_or_else(|| format!("{output:?}"))
+    }
+}

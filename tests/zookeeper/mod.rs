@@ -1,0 +1,12 @@
+//! Tests the coordination service against a real ZooKeeper.
+//!
+//! The conformance suite shares one server, with a separate root per case. Tests that make the server fail start their
+//! own. See `support/zookeeper.rs` for the requirements.
+
+mod conformance;
+mod ending;
+mod ensemble;
+mod outcomes;
+mod relay;
+mod restarting;
+mod roots;
