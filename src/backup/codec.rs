@@ -2,29 +2,17 @@
 
 use std::fs::File;
 use std::io::{self, Read, Write};
-use std::path::PathBuf;
+use std::path::Path;
 
 use age::{DecryptError, Decryptor, Encryptor, IdentityFile, NoCallbacks};
 use bytes::Bytes;
-use clap::Args;
 use encoding_rs::UTF_8;
 use flate2::Compression;
 use flate2::read::GzDecoder;
 use flate2::write::GzEncoder;
-use tokio::task::spawn_blocking;
-
-use crate::exit::CliError;
-use crate::options::path;
-use crate::text::quoted;
+use kv_tooling::{CliError, run_blocking};
 
 const KEY_FILE_BYTES_MAX: u64 = 1 << 20;
-
-#[derive(Args, Debug)]
-pub struct KeyOption {
-    /// Encrypt or decrypt the backup with the secret keys in this file from age-keygen
-    #[arg(long, value_name = "FILE", value_parser = path())]
-    key_file: Option<PathBuf>,
-}
 
 #[derive(Clone, Default)]
 pub struct Codec {
@@ -32,20 +20,8 @@ pub struct Codec {
     keys: Option<String>,
 }
 
-impl KeyOption {
-    pub fn is_set(&self) -> bool {
-        self.key_file.is_some()
-    }
-
-    /// The option, for use in suggested commands.
-    pub fn as_argument(&self) -> String {
-        self.key_file
-            .as_ref()
-            .map_or(String::new(), |file| format!(" --key-file {}", quoted(file.display().to_string())))
-    }
-
-    pub fn codec(&self) -> Result<Codec, CliError> {
-        let Some(path) = &self.key_file else { return Ok(Codec::default()) };
+impl Codec {
+    pub fn with_key_file(path: &Path) -> Result<Codec, CliError> {
         let mut content = vec![];
         let read = File::open(path).and_then(|file| file.take(KEY_FILE_BYTES_MAX).read_to_end(&mut content));
         read.map_err(|error| CliError::file(path, error))?;
@@ -55,9 +31,7 @@ impl KeyOption {
         codec.encrypt(vec![]).map_err(|_| CliError::file(path, expected))?;
         Ok(codec)
     }
-}
 
-impl Codec {
     pub fn encrypts(&self) -> bool {
         self.keys.is_some()
     }
@@ -70,7 +44,7 @@ impl Codec {
             drop(content);
             Ok(codec.encrypt(gzip.finish()?)?.into())
         };
-        spawn_blocking(encode).await?
+        run_blocking(encode).await?
     }
 
     pub async fn decode(&self, stored: Bytes) -> io::Result<Bytes> {
@@ -80,7 +54,7 @@ impl Codec {
             GzDecoder::new(codec.decrypt(&stored)?).read_to_end(&mut content)?;
             Ok(content.into())
         };
-        spawn_blocking(decode).await?
+        run_blocking(decode).await?
     }
 
     fn identities(&self) -> io::Result<Option<IdentityFile<NoCallbacks>>> {

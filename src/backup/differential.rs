@@ -6,10 +6,10 @@
 use std::cmp::Ordering;
 
 use kv_core::key::Key;
+use kv_tooling::CliError;
 
-use super::objects::{Chunk, Entry, entry_bytes};
-use super::parts::{PartReader, PartWriter};
-use crate::exit::CliError;
+use crate::objects::{Chunk, Entry, entry_bytes};
+use crate::parts::{PartReader, PartWriter};
 
 /// The order of [`Key::stored`].
 fn compare(a: &Key, b: &Key, partitions: u32) -> Ordering {
@@ -115,8 +115,8 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::backup::memory::MemoryStore;
-    use crate::backup::parts::Files;
+    use crate::memory::MemoryStore;
+    use crate::parts::Files;
 
     const PARTITIONS: u32 = 4;
 

@@ -13,11 +13,11 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use kv_core::key::Key;
+use kv_tooling::CliError;
 
-use super::manifest::{MANIFEST, Manifest, format_of, to_json};
-use super::metadata::{METADATA, Metadata};
-use super::objects::{OBJECTS, Writer};
-use crate::exit::CliError;
+use crate::manifest::{MANIFEST, Manifest, format_of, to_json};
+use crate::metadata::{METADATA, Metadata};
+use crate::objects::{OBJECTS, Writer};
 use crate::staging::{Staging, create_private};
 
 /// A backup being written. Dropping it before `finish` deletes it.

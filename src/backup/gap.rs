@@ -3,13 +3,10 @@
 use std::fmt;
 
 use kv_client::{IncompleteBucket, ReplicaFault};
-use kv_core::bucket::{BucketMap, BucketSettings};
+use kv_core::bucket::BucketMap;
 use kv_core::id::NodeId;
-use kv_core::key::DEFAULT_BUCKET;
+use kv_tooling::count;
 use serde::{Deserialize, Serialize};
-
-use super::Manifest;
-use crate::text::count;
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Gap {
@@ -44,25 +41,6 @@ impl Gap {
             Scope::OtherBuckets => configured.keys().all(|other| other.as_bytes() != name),
             Scope::Metadata => false,
         }
-    }
-
-    /// The gaps of a backup from release 0.1.4 or earlier, which recorded only their causes.
-    pub fn infer(manifest: &Manifest) -> Vec<Gap> {
-        let members = manifest.nodes.len() + manifest.missing.len();
-        let faulty = manifest.missing.len() + usize::from(manifest.unreadable > 0);
-        let inherited = manifest.buckets.get(DEFAULT_BUCKET).map(BucketSettings::inherited).unwrap_or_default();
-        let named = manifest.buckets.iter().map(|(name, settings)| (Scope::Bucket { bucket: name.clone() }, settings));
-        let mut gaps = vec![];
-        for (scope, settings) in named.chain([(Scope::OtherBuckets, &inherited)]) {
-            let replicas = settings.n.map_or(members, usize::from).min(members);
-            if !settings.transactions && faulty >= replicas.max(1) {
-                gaps.push(Gap { scope, reason: "their replicas were skipped or unreadable".into() });
-            }
-        }
-        if manifest.layout.is_some() && manifest.metadata.is_none() {
-            gaps.push(Gap::in_metadata("they could not be read"));
-        }
-        gaps
     }
 }
 

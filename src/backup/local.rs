@@ -10,11 +10,12 @@ use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, fchown};
 use std::path::{self, Path, PathBuf};
 
 use bytes::Bytes;
+use kv_tooling::run_blocking;
 use rustix::fs::{Mode, OFlags, mkdirat, openat};
 use rustix::process::geteuid;
 
-use super::place::{FileInfo, Listing, Store, StoreFuture};
 use crate::staging::{create_private, parent, sync_parent};
+use crate::store::{FileInfo, Listing, Store, StoreFuture};
 
 /// The extension of a file that is being written.
 pub const PARTIAL: &str = "kv-partial";
@@ -113,5 +114,5 @@ fn open_for_owner(parent: &File, path: &Path, flags: OFlags) -> io::Result<File>
 }
 
 fn blocking<T: Send + 'static>(work: impl FnOnce() -> io::Result<T> + Send + 'static) -> StoreFuture<'static, T> {
-    Box::pin(async { tokio::task::spawn_blocking(work).await? })
+    Box::pin(async { run_blocking(work).await? })
 }

@@ -2,20 +2,21 @@
 
 use bytes::Bytes;
 use kv_client::Backup;
-use kv_core::bucket::BucketMap;
+use kv_core::bucket::{BucketMap, BucketSettings};
 use kv_core::collection::patch::Segment;
 use kv_core::collection::{Collection, value_of};
 use kv_core::id::{ClusterId, NodeId, StoreId};
+use kv_core::key::DEFAULT_BUCKET;
 use kv_core::version::Object;
+use kv_tooling::count;
 use kv_wire::report::SnapshotReport;
 use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::gap::Gap;
-use super::objects::Entry;
 use crate::compat::ManifestBuckets;
-use crate::text::count;
+use crate::gap::{Gap, Scope};
+use crate::objects::Entry;
 
 pub const MANIFEST: &str = "manifest.json";
 
@@ -215,9 +216,28 @@ impl Manifest {
             None => manifest.format <= FORMAT_WITHOUT_PARTS || !manifest.is_complete(),
         };
         if gaps.is_none() {
-            manifest.gaps = Gap::infer(&manifest);
+            manifest.gaps = manifest.infer_gaps();
         }
         if is_consistent && manifest.partitions > 0 { Ok(manifest) } else { Err(format!("{MANIFEST} is corrupt")) }
+    }
+
+    /// The gaps of a backup from release 0.1.4 or earlier, which recorded only their causes.
+    fn infer_gaps(&self) -> Vec<Gap> {
+        let members = self.nodes.len() + self.missing.len();
+        let faulty = self.missing.len() + usize::from(self.unreadable > 0);
+        let inherited = self.buckets.get(DEFAULT_BUCKET).map(BucketSettings::inherited).unwrap_or_default();
+        let named = self.buckets.iter().map(|(name, settings)| (Scope::Bucket { bucket: name.clone() }, settings));
+        let mut gaps = vec![];
+        for (scope, settings) in named.chain([(Scope::OtherBuckets, &inherited)]) {
+            let replicas = settings.n.map_or(members, usize::from).min(members);
+            if !settings.transactions && faulty >= replicas.max(1) {
+                gaps.push(Gap { scope, reason: "their replicas were skipped or unreadable".into() });
+            }
+        }
+        if self.layout.is_some() && self.metadata.is_none() {
+            gaps.push(Gap::in_metadata("they could not be read"));
+        }
+        gaps
     }
 
     /// Also raises the format, because an earlier release would take the backup for complete.

@@ -8,7 +8,8 @@ use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 
-use super::place::{FileInfo, Listing, Place, Store, StoreFuture};
+use crate::place::Place;
+use crate::store::{FileInfo, Listing, Store, StoreFuture};
 
 type Files = BTreeMap<PathBuf, Bytes>;
 

@@ -10,13 +10,12 @@ use kv_coordination::registry::{ROOT, USERS};
 use kv_coordination::tree::SEQUENCE_DIGITS;
 use kv_core::access::Users;
 use kv_core::id::ClusterId;
+use kv_tooling::tree::{BATCH, child};
+use kv_tooling::{CliError, Tree, note};
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
-use super::history::{HISTORY, History};
-use super::manifest::{MetadataSummary, checksum};
-use super::tree::{BATCH, Tree, child};
-use crate::exit::CliError;
-use crate::output::note;
+use crate::history::{HISTORY, History};
+use crate::manifest::{MetadataSummary, checksum};
 
 pub const METADATA: &str = "metadata.json";
 

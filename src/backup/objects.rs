@@ -11,15 +11,14 @@ use std::ops::Range;
 use std::path::Path;
 
 use bytes::{Buf, Bytes};
-use kv_core::blob;
 use kv_core::collection::patch::Segment;
 use kv_core::key::Key;
-use kv_core::msgpack;
+use kv_core::{blob, msgpack};
+use kv_tooling::CliError;
 use kv_wire::message::Object;
 use xxhash_rust::xxh3::{Xxh3, xxh3_64};
 
-use super::place::Place;
-use crate::exit::CliError;
+use crate::place::Place;
 use crate::staging::create_private;
 
 pub const OBJECTS: &str = "objects";

@@ -6,13 +6,13 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use kv_core::key::Key;
+use kv_tooling::CliError;
 use tokio::task::JoinHandle;
 
-use super::codec::Codec;
-use super::manifest::{Layout, Part, checksum};
-use super::objects::{Chunk, Entry, decode_chunk, encode_chunk, entry_bytes};
-use super::place::Place;
-use crate::exit::CliError;
+use crate::codec::Codec;
+use crate::manifest::{Layout, Part, checksum};
+use crate::objects::{Chunk, Entry, decode_chunk, encode_chunk, entry_bytes};
+use crate::place::Place;
 
 const CHUNK_BYTES: u64 = if cfg!(test) { 20 } else { 1 << 20 };
 const CHUNK_ENTRIES: usize = 4096;
@@ -120,9 +120,9 @@ impl PartWriter {
 
     async fn wait_for_uploads(&mut self, bytes_left: usize) -> Result<(), CliError> {
         while self.uploads.iter().map(|(_, bytes)| bytes).sum::<usize>() > bytes_left {
-            let part = join(&mut self.uploads[0].0).await;
+            let part = (&mut self.uploads[0].0).await;
             self.uploads.pop_front();
-            self.layout.parts.push(part?);
+            self.layout.parts.push(part??);
         }
         Ok(())
     }
@@ -150,9 +150,9 @@ impl PartReader {
         while self.entries.is_empty() {
             if self.part.is_empty() {
                 let (number, Some(download)) = (self.next.0, &mut self.next.1) else { break };
-                let part = join(download).await;
+                let part = download.await;
                 self.download(number + 1);
-                self.part = part?.unwrap_or_default();
+                self.part = part??.unwrap_or_default();
             }
             match decode_chunk(&mut self.part) {
                 Chunk::Intact(entries, _) => self.entries = entries.into(),
@@ -180,8 +180,4 @@ impl PartReader {
         let download = |part: Part| tokio::spawn(async move { files.read(&name, &part.checksum).await });
         self.next = (number, self.layout.parts.get(number).cloned().map(download));
     }
-}
-
-async fn join<T>(task: &mut Task<T>) -> Result<T, CliError> {
-    task.await.map_err(|error| CliError::Runtime(error.into()))?
 }

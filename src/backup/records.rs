@@ -2,13 +2,10 @@
 
 use kv_client::Client;
 use kv_coordination::registry::{BackupPlace, BackupPlaces, LastBackup};
+use kv_tooling::{CliError, Tree, note, now_ms};
 
-use super::manifest::to_json;
-use super::place::Place;
-use super::tree::Tree;
-use crate::exit::CliError;
-use crate::import::now_ms;
-use crate::output::note;
+use crate::manifest::to_json;
+use crate::place::Place;
 
 pub async fn record_backup(client: &Client, taken_ms: u64) -> Result<(), CliError> {
     let tree = Tree { client, sync: true };

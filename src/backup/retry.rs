@@ -4,14 +4,13 @@ use std::fmt::Display;
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
+use kv_core::backoff::Backoff;
+use kv_tooling::note;
 use tokio::time::sleep;
-
-use crate::output::note;
 
 /// This counts from a request's first failure.
 pub const RETRY_PERIOD: Duration = Duration::from_secs(if cfg!(test) { 1 } else { 180 });
-const PAUSE_MIN: Duration = Duration::from_millis(100);
-const PAUSE_MAX: Duration = Duration::from_secs(10);
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(10));
 /// A shorter outage gets no note.
 const NOTE_AFTER: Duration = Duration::from_secs(2);
 const NOTE_INTERVAL: Duration = Duration::from_secs(30);
@@ -22,6 +21,7 @@ pub async fn with_retries<T, E: Display, F: Future<Output = Result<T, E>>>(
     mut request: impl FnMut() -> F,
 ) -> Result<T, E> {
     let mut first_failure = None;
+    let mut backoff = BACKOFF;
     loop {
         let error = match request().await {
             Err(error) if is_transient(&error) => error,
@@ -34,12 +34,12 @@ pub async fn with_retries<T, E: Display, F: Future<Output = Result<T, E>>>(
         if outage >= NOTE_AFTER {
             note_retry(&error, RETRY_PERIOD - outage);
         }
-        sleep(outage.clamp(PAUSE_MIN, PAUSE_MAX)).await;
+        sleep(backoff.next_delay()).await;
     }
 }
 
 /// Concurrent requests share one note.
-fn note_retry(error: &impl Display, left: Duration) {
+fn note_retry(error: &dyn Display, left: Duration) {
     static LAST_NOTE: Mutex<Option<Instant>> = Mutex::new(None);
     if let Ok(mut last) = LAST_NOTE.lock()
         && last.is_none_or(|last| last.elapsed() >= NOTE_INTERVAL)

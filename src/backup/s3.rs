@@ -21,8 +21,8 @@ use object_store::{
 };
 use reqwest::Url;
 
-use super::place::{FileInfo, Listing, Store, StoreFuture};
-use super::retry::with_retries;
+use crate::retry::with_retries;
+use crate::store::{FileInfo, Listing, Store, StoreFuture};
 
 #[cfg(test)]
 mod tests;

@@ -14,13 +14,14 @@ use std::time::{Duration, UNIX_EPOCH};
 use bytes::Bytes;
 use futures_util::future::try_join_all;
 use kv_core::id::ClusterId;
+use kv_tooling::CliError;
 use ring::rand::{SystemRandom, generate};
 
-use super::local::PARTIAL;
-use super::manifest::{Base, MANIFEST, Manifest, to_json};
-use super::metadata::METADATA;
-use super::place::{FileInfo, Place};
-use crate::exit::CliError;
+use crate::local::PARTIAL;
+use crate::manifest::{Base, MANIFEST, Manifest, to_json};
+use crate::metadata::METADATA;
+use crate::place::Place;
+use crate::store::FileInfo;
 
 pub mod pruning;
 #[cfg(test)]

@@ -1,17 +1,16 @@
 //! Adds one backup to a series.
 
-use super::codec::Codec;
-use super::differential::Differ;
-use super::manifest::{FORMAT_WITHOUT_GAPS, Layout, MANIFEST, Manifest, to_json};
-use super::metadata::{METADATA, Metadata};
-use super::objects::{Entry, count_keys, entry_bytes};
-use super::parts::{Files, PartWriter};
-use super::place::Place;
-use super::series::{PendingBackup, Series};
-use super::stored::StoredBackup;
-use crate::exit::CliError;
-use crate::import::now_ms;
-use crate::output::note;
+use kv_tooling::{CliError, note, now_ms};
+
+use crate::codec::Codec;
+use crate::differential::Differ;
+use crate::manifest::{FORMAT_WITHOUT_GAPS, Layout, MANIFEST, Manifest, to_json};
+use crate::metadata::{METADATA, Metadata};
+use crate::objects::{Entry, count_keys, entry_bytes};
+use crate::parts::{Files, PartWriter};
+use crate::place::Place;
+use crate::series::{PendingBackup, Series};
+use crate::stored::StoredBackup;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Mode {

@@ -9,15 +9,14 @@ use kv_core::collection::patch::{PageCursor, Segment};
 use kv_core::collection::{Collection, PageError, PageResult, PagedCollection, is_marker};
 use kv_core::key::Key;
 use kv_core::version::Object;
+use kv_tooling::buckets::transactional;
+use kv_tooling::page_file::PageFile;
+use kv_tooling::{CliError, CliFuture, now_ms, run_blocking};
 
-use crate::backup::gap::{Gap, describe_gaps};
-use crate::backup::objects::Chunk;
-use crate::backup::source::keep_during;
-use crate::backup::stored::{Reader, StoredBackup};
-use crate::exit::CliError;
-use crate::groups::transactional;
-use crate::import::now_ms;
-use crate::page_file::PageFile;
+use crate::gap::{Gap, describe_gaps};
+use crate::objects::Chunk;
+use crate::source::keep_during;
+use crate::stored::{Reader, StoredBackup};
 
 pub struct Snapshot {
     source: Source,
@@ -44,36 +43,32 @@ pub enum Stored {
 
 impl Snapshot {
     /// Needs the admin permission.
-    pub async fn take(client: &Client) -> Result<Snapshot, CliError> {
-        let backup = client.backup(&[]).await?;
-        Ok(Snapshot {
-            partitions: backup.partitions(),
-            source: Source::Cluster(backup),
-            now_ms: now_ms(),
-            partial: None,
+    pub fn take(client: &Client) -> CliFuture<'_, Snapshot> {
+        Box::pin(async move {
+            let backup = client.backup(&[]).await?;
+            let partitions = backup.partitions();
+            Ok(Snapshot { source: Source::Cluster(backup), partitions, now_ms: now_ms(), partial: None })
         })
     }
 
-    pub async fn open(backup: &StoredBackup) -> Result<Snapshot, CliError> {
-        Snapshot::open_with(backup, Gap::affects_keys).await
-    }
-
     /// Reading fails after the last page if the backup has a gap that `matters`.
-    pub async fn open_with(backup: &StoredBackup, matters: impl Fn(&Gap) -> bool) -> Result<Snapshot, CliError> {
+    pub async fn open(backup: &StoredBackup, matters: fn(&Gap) -> bool) -> Result<Snapshot, CliError> {
         let gaps = backup.manifest.gaps.iter().filter(|gap| matters(gap)).cloned().collect();
         let source = Source::Folder { path: backup.directory().path.clone(), objects: backup.objects().await?, gaps };
         Ok(Snapshot { source, partitions: backup.manifest.partitions, now_ms: now_ms(), partial: None })
     }
 
-    pub async fn next_page(&mut self, wants: impl Fn(&Key) -> bool) -> Result<Option<Page<(Key, Stored)>>, CliError> {
-        let Some(objects) = self.source.next_objects().await? else { return Ok(None) };
-        let partitions_done = objects.last().map_or(0, |(key, _)| key.token().partition(self.partitions).0.into());
-        let mut items = vec![];
-        for (key, entry) in objects.into_iter().filter(|(key, _)| wants(key)) {
-            let stored = self.decode(&entry).map_err(|error| CliError::Usage(format!("{key}: {error}")))?;
-            items.extend(stored.map(|stored| (key, stored)));
-        }
-        Ok(Some(Page { items, partitions_done, partitions: self.partitions }))
+    pub fn next_page<'a>(&'a mut self, wants: &'a dyn Fn(&Key) -> bool) -> CliFuture<'a, Option<Page<(Key, Stored)>>> {
+        Box::pin(async move {
+            let Some(objects) = self.source.next_objects().await? else { return Ok(None) };
+            let partitions_done = objects.last().map_or(0, |(key, _)| key.token().partition(self.partitions).0.into());
+            let mut items = vec![];
+            for (key, entry) in objects.into_iter().filter(|(key, _)| wants(key)) {
+                let stored = self.decode(&entry).map_err(|error| CliError::Usage(format!("{key}: {error}")))?;
+                items.extend(stored.map(|stored| (key, stored)));
+            }
+            Ok(Some(Page { items, partitions_done, partitions: self.partitions }))
+        })
     }
 
     /// Runs work that may take longer than the nodes keep an idle snapshot.
@@ -81,12 +76,12 @@ impl Snapshot {
         &mut self,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, CliError> {
-        let work = tokio::task::spawn_blocking(work);
+        let work = run_blocking(work);
         let result = match &mut self.source {
             Source::Cluster(backup) => keep_during(backup, work).await?,
             Source::Folder { .. } => work.await,
         };
-        result.map_err(|error| CliError::Runtime(error.into()))
+        result.map_err(CliError::Runtime)
     }
 
     /// `None` if the key is deleted or expired, or has further segments.

@@ -8,19 +8,15 @@ use kv_core::bucket::{BucketMap, Property};
 use kv_core::compat::{decode_buckets, is_extension};
 use kv_core::id::NodeId;
 use kv_core::transfer::Pace;
+use kv_tooling::compat::read_extensions;
+use kv_tooling::{CliError, Exit, Interrupt, Progress, Tree, note};
 use kv_wire::tree::{TreeAnswer, TreeRequest};
 use tokio::time::{sleep, timeout};
 
-use super::gap::Gap;
-use super::manifest::Manifest;
-use super::metadata::Metadata;
-use super::objects::{Entry, count_keys};
-use super::tree::Tree;
-use crate::compat::read_extensions;
-use crate::exit::{CliError, Exit};
-use crate::interrupt::Interrupt;
-use crate::output::note;
-use crate::progress::Progress;
+use crate::gap::Gap;
+use crate::manifest::Manifest;
+use crate::metadata::Metadata;
+use crate::objects::{Entry, count_keys};
 
 pub struct Source {
     pub snapshots: Backup,

@@ -2,17 +2,17 @@
 
 use std::path::Path;
 
-use super::codec::Codec;
-use super::differential::Overlay;
-use super::gap::{Gap, describe_gaps};
-use super::manifest::{Layout, MANIFEST, Manifest, checksum};
-use super::metadata::{METADATA, Metadata};
-use super::objects::{Chunk, FileReader};
-use super::parts::{Files, PartReader};
-use super::place::Place;
-use super::series::member_names;
-use crate::exit::CliError;
-use crate::output::note;
+use kv_tooling::{CliError, note};
+
+use crate::codec::Codec;
+use crate::differential::Overlay;
+use crate::gap::{Gap, describe_gaps};
+use crate::manifest::{Layout, MANIFEST, Manifest, checksum};
+use crate::metadata::{METADATA, Metadata};
+use crate::objects::{Chunk, FileReader};
+use crate::parts::{Files, PartReader};
+use crate::place::Place;
+use crate::series::member_names;
 
 pub struct StoredBackup {
     pub manifest: Manifest,

@@ -1,13 +1,13 @@
 //! `kv-cli anti-entropy status`: progress of background replica synchronization on each node.
 
 use clap::{Args, Subcommand};
+use kv_tooling::members::{ask_all, failure_reason};
+use kv_tooling::{CliError, Exit, note};
 use kv_wire::report::{AntiEntropyReport, Inspect, Inspection};
 use serde_json::json;
 
 use crate::connection::ConnectOptions;
-use crate::exit::{CliError, Exit};
-use crate::output::{Output, note};
-use crate::status::{ask_all, failure_reason};
+use crate::output::Output;
 use crate::table::{Table, bytes, uptime};
 
 const AFTER_HELP: &str = "\

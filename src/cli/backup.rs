@@ -1,63 +1,27 @@
 //! `kv-cli backup`: takes an online backup of a cluster.
-//!
-//! All nodes take a snapshot at the same time and keep serving. The snapshots are read together and merged, so the
-//! backup stores each key once rather than once per replica. See [`kv_client::Backup`].
-//!
-//! [`source`] reads the cluster. [`folder`] writes a plain directory, and [`series_writer`] adds compressed [`parts`]
-//! to a [`series`] in a [`place`]. [`stored`] reads both.
-
-pub mod codec;
-mod differential;
-mod folder;
-pub mod gap;
-pub mod history;
-pub mod list;
-mod local;
-mod manifest;
-#[cfg(test)]
-mod memory;
-pub mod metadata;
-pub mod objects;
-mod parts;
-mod place;
-mod records;
-pub mod retry;
-mod s3;
-mod series;
-mod series_writer;
-pub mod source;
-pub mod stored;
-pub mod tree;
 
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 use clap::Args;
 use futures_util::FutureExt;
+use kv_backup::folder::BackupWriter;
+use kv_backup::gap::describe_gaps;
+use kv_backup::job::BackupJob;
+use kv_backup::manifest::Manifest;
+use kv_backup::place::Place;
+use kv_backup::records::{newest, record_backup, record_place};
+use kv_backup::series::Series;
+use kv_backup::series::pruning::Retention;
+use kv_backup::series_writer::Mode;
+use kv_backup::source::Source;
 use kv_client::Client;
+use kv_tooling::{CliError, Exit, Interrupt, count, note};
 use serde_json::json;
-use tokio::time::timeout;
 
-use self::codec::{Codec, KeyOption};
-use self::folder::BackupWriter;
-use self::gap::describe_gaps;
-pub use self::manifest::{Manifest, NameLengths};
-use self::place::Place;
-use self::records::{newest, record_backup, record_place};
-use self::series::Series;
-use self::series::pruning::Retention;
-use self::series_writer::{Mode, SeriesWriter};
-use self::source::{Source, keep_during};
 use crate::connection::ConnectOptions;
-use crate::exit::{CliError, Exit};
-use crate::interrupt::Interrupt;
-use crate::options::path;
-use crate::output::{Output, note};
+use crate::options::{KeyOption, path};
+use crate::output::Output;
 use crate::table::bytes;
-use crate::text::count;
-
-/// How long a failed backup tries to delete its files.
-const CLEANUP_TIMEOUT: Duration = Duration::from_secs(8);
 
 const AFTER_HELP: &str = "\
 All nodes take a snapshot at the same time and keep serving requests. The backup contains every write acknowledged \
@@ -121,9 +85,15 @@ impl Backup {
         if self.keep.is_some() {
             interrupt.cancels(record_place(&client, &place, |_| {}).map(Ok)).await?;
         }
+        let mode = match (self.series, self.full) {
+            (false, _) => Mode::First,
+            (true, true) => Mode::Full,
+            (true, false) => Mode::Cheapest,
+        };
+        let job = BackupJob { client: &client, place: &place, nodes: &self.node, mib_per_s: self.mib_per_s };
         let (source, name) = match plain {
-            Some(writer) => (self.write_plain(&client, writer, interrupt).await?, None),
-            None => self.write_series(&client, &place, &codec, interrupt).await.map(|(it, name)| (it, Some(name)))?,
+            Some(writer) => (job.write_plain(writer, interrupt).await?, None),
+            None => job.write_series(&codec, mode, interrupt).await.map(|(it, name)| (it, Some(name)))?,
         };
         let folder = name.as_ref().map_or(self.place.clone(), |name| self.place.join(name));
         if let Some(gaps) = describe_gaps(&source.manifest.gaps) {
@@ -149,74 +119,6 @@ impl Backup {
         print(&source, &folder, pruned.as_deref().unwrap_or_default(), output);
         pruned.inspect_err(|_| note("note: the backup is complete, but pruning did not finish"))?;
         Ok(Exit::Done)
-    }
-
-    async fn write_plain(
-        &self,
-        client: &Client,
-        mut writer: BackupWriter,
-        interrupt: &mut Interrupt,
-    ) -> Result<Source, CliError> {
-        let mut source = Source::open(client, &self.node, interrupt).await?;
-        let copied = interrupt.cancels(source.copy(self.mib_per_s, async |page| writer.add(page).map(Some))).await;
-        source.close().await;
-        copied.inspect_err(|_| note(format_args!("note: {} was not written", self.place.display())))?;
-        source.manifest = writer.finish(source.manifest, source.metadata.as_ref())?;
-        Ok(source)
-    }
-
-    /// Also returns the new backup's name.
-    async fn write_series(
-        &self,
-        client: &Client,
-        place: &Place,
-        codec: &Codec,
-        interrupt: &mut Interrupt,
-    ) -> Result<(Source, String), CliError> {
-        let mut mode = match (self.series, self.full) {
-            (false, _) => Mode::First,
-            (true, true) => Mode::Full,
-            (true, false) => Mode::Cheapest,
-        };
-        loop {
-            let mut source = Source::open(client, &self.node, interrupt).await?;
-            let begin = keep_during(&mut source.snapshots, SeriesWriter::begin(place, codec, mode, &source.manifest));
-            let mut writer = match interrupt.cancels(begin).await.flatten() {
-                Ok(writer) => writer,
-                Err(error) => {
-                    source.close().await;
-                    return Err(error);
-                }
-            };
-            let needs_full = interrupt.cancels(self.copy(&mut source, &mut writer)).await;
-            source.close().await;
-            match needs_full {
-                Ok(None) => {
-                    interrupt.cancels(writer.pending.commit(&source.manifest)).await?;
-                    return Ok((source, writer.pending.name));
-                }
-                Ok(Some(reason)) => {
-                    note(format_args!("note: taking a full backup, because {reason}"));
-                    mode = Mode::Full;
-                    interrupt.cancels(writer.discard().map(Ok)).await?;
-                }
-                Err(error) => {
-                    note(format_args!("note: no backup was added to {}", self.place.display()));
-                    _ = timeout(CLEANUP_TIMEOUT, writer.discard()).await;
-                    return Err(error);
-                }
-            }
-        }
-    }
-
-    /// Returns the result of [`SeriesWriter::needs_full`].
-    async fn copy(&self, source: &mut Source, writer: &mut SeriesWriter) -> Result<Option<String>, CliError> {
-        let write = async |page| Ok(Some(writer.add(page).await?).filter(|_| writer.needs_full(false).is_none()));
-        let has_all_keys = source.copy(self.mib_per_s, write).await?;
-        if has_all_keys {
-            writer.finish(&mut source.manifest, source.metadata.as_ref()).await?;
-        }
-        Ok(writer.needs_full(has_all_keys))
     }
 }
 

@@ -3,18 +3,17 @@
 use std::path::PathBuf;
 
 use clap::Args;
+use kv_backup::gap::describe_gaps;
+use kv_backup::manifest::{MANIFEST, Manifest};
+use kv_backup::place::Place;
+use kv_backup::series::{Series, State, rfc3339};
 use kv_coordination::registry::BackupPlaces;
+use kv_tooling::{CliError, Exit, Tree, note};
 use serde_json::json;
 
-use super::gap::describe_gaps;
-use super::manifest::{MANIFEST, Manifest};
-use super::place::Place;
-use super::series::{Series, State, rfc3339};
-use super::tree::Tree;
 use crate::connection::ConnectOptions;
-use crate::exit::{CliError, Exit};
 use crate::options::path;
-use crate::output::{Output, note};
+use crate::output::Output;
 use crate::table::{Table, bytes};
 
 const AFTER_HELP: &str = "\

@@ -1,26 +1,19 @@
 //! `kv-cli bucket`: shows and changes bucket properties.
 
-use std::time::Duration;
-
 use clap::{Args, Subcommand};
-use kv_client::Client;
 use kv_core::bucket::{BucketSettings, Buckets, PROPERTIES, Property};
 use kv_core::compat::is_extension;
 use kv_core::id::Epoch;
-use kv_wire::report::{Inspect, Inspection};
-use kv_wire::tree::{BucketsReport, TreeAnswer, TreeRequest};
+use kv_tooling::buckets::{await_applied, read};
+use kv_tooling::compat::read_extensions;
+use kv_tooling::{CliError, Exit, Name, Tree, note};
+use kv_wire::tree::{TreeAnswer, TreeRequest};
 use serde_json::json;
 
-use crate::backup::tree::Tree;
-use crate::compat::read_extensions;
 use crate::connection::ConnectOptions;
-use crate::exit::{CliError, Exit};
-use crate::name::Name;
-use crate::output::{Output, note};
-use crate::status::ask_all;
+use crate::options::name;
+use crate::output::Output;
 use crate::table::Table;
-
-const APPLIED_WITHIN: Duration = Duration::from_secs(2);
 
 #[derive(Subcommand, Debug)]
 pub enum Bucket {
@@ -89,7 +82,7 @@ impl List {
                 value if property.is_set(bucket) => value,
                 value => format!("({value})"),
             });
-            table.row([Name::from(name.as_str()).to_string()].into_iter().chain(cells));
+            table.row([Name::new(name.as_str()).to_string()].into_iter().chain(cells));
         }
         output.table(&table);
         Ok(Exit::Done)
@@ -106,6 +99,7 @@ Examples:
 #[command(after_help = GET_HELP)]
 pub struct Get {
     /// Bucket name
+    #[arg(value_parser = name())]
     name: Name,
 }
 
@@ -147,6 +141,7 @@ Examples:
 #[command(after_help = set_help())]
 pub struct Set {
     /// Bucket name
+    #[arg(value_parser = name())]
     name: Name,
     /// Properties to set
     #[arg(value_name = "PROPERTY=VALUE", required = true, value_parser = assignment)]
@@ -179,19 +174,6 @@ impl Set {
     }
 }
 
-/// Waits for the nodes that answer. A key keeps the mode that it is created with, so the caller's next write must not
-/// reach a node before the change does.
-pub async fn await_applied(client: &Client, epoch: Epoch) {
-    _ = tokio::time::timeout(APPLIED_WITHIN, until_applied(client, epoch)).await;
-}
-
-async fn until_applied(client: &Client, epoch: Epoch) {
-    let is_behind = |answer: &_| matches!(answer, Ok(Inspection::Ring(report)) if report.ring.epoch < epoch);
-    while ask_all(client, Inspect::Ring).await.is_ok_and(|answers| answers.iter().any(|(_, a)| is_behind(a))) {
-        tokio::time::sleep(Duration::from_millis(10)).await;
-    }
-}
-
 /// Parses `property=value`. The node reports unknown names and values, because it may have a later release.
 fn assignment(text: &str) -> Result<(String, String), String> {
     let parts = text.split_once('=').filter(|(name, value)| !name.is_empty() && !value.is_empty());
@@ -199,14 +181,6 @@ fn assignment(text: &str) -> Result<(String, String), String> {
     let name = name.to_ascii_lowercase();
     let normalized = Property::named(&name).and_then(|property| property.normalize(value));
     Ok((name, normalized.unwrap_or_else(|_| value.into())))
-}
-
-pub async fn read(client: &Client) -> Result<(BucketsReport, Buckets), CliError> {
-    let TreeAnswer::Buckets(report) = client.tree(TreeRequest::Buckets).await? else {
-        return Err(CliError::unexpected_response());
-    };
-    let configured = read_extensions(Tree { client, sync: true }).await?.join_report(&report.buckets);
-    Ok((report, Buckets::resolve(configured)))
 }
 
 fn shown(property: &Property, bucket: &BucketSettings, replication: u8) -> String {

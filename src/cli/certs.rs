@@ -12,6 +12,8 @@ use std::time::{Duration, SystemTime};
 
 use clap::Args;
 use kv_core::access::{BadChange, is_name};
+use kv_tooling::members::{ask_all, failure_reason};
+use kv_tooling::{CliError, Exit, quoted};
 use kv_wire::report::Inspect;
 use kv_wire::servers::split_address;
 use kv_wire::tls::{self, Authority, Holder, Tls, node_name};
@@ -19,11 +21,8 @@ use rustls::pki_types::ServerName;
 use serde_json::json;
 
 use crate::connection::{ClusterFile, ConnectOptions};
-use crate::exit::{CliError, Exit};
 use crate::options;
 use crate::output::Output;
-use crate::status::{ask_all, failure_reason};
-use crate::text::quoted;
 
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 /// Certificates are backdated by this much, because the clock of a verifying machine may be behind.

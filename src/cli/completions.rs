@@ -2,12 +2,12 @@
 
 use std::path::PathBuf;
 
-use clap::{Args, CommandFactory};
+use clap::{Args, Command};
 use clap_complete::Shell;
+use kv_tooling::{CliError, Exit};
 
-use crate::exit::{CliError, Exit};
+use crate::options;
 use crate::output::Output;
-use crate::{Cli, options};
 
 const COMPLETIONS_HELP: &str = "\
 Examples:
@@ -24,9 +24,9 @@ pub struct Completions {
 }
 
 impl Completions {
-    pub fn run(self, output: &mut Output) -> Result<Exit, CliError> {
+    pub fn run(self, mut command: Command, output: &mut Output) -> Result<Exit, CliError> {
         let mut script = vec![];
-        clap_complete::generate(self.shell, &mut Cli::command(), "kv-cli", &mut script);
+        clap_complete::generate(self.shell, &mut command, "kv-cli", &mut script);
         output.bytes(&script);
         Ok(Exit::Done)
     }
@@ -42,9 +42,8 @@ pub struct Man {
 }
 
 impl Man {
-    pub fn run(self) -> Result<Exit, CliError> {
-        clap_mangen::generate_to(Cli::command(), &self.folder)
-            .map_err(|error| CliError::File { path: self.folder.display().to_string(), reason: error.to_string() })?;
+    pub fn run(self, command: Command) -> Result<Exit, CliError> {
+        clap_mangen::generate_to(command, &self.folder).map_err(|error| CliError::file(&self.folder, error))?;
         Ok(Exit::Done)
     }
 }

@@ -2,7 +2,8 @@
 
 use std::io::{self, BufRead, IsTerminal, Read, Write};
 
-use crate::exit::CliError;
+use kv_tooling::CliError;
+
 use crate::output::Output;
 
 const ANSWER_BYTES_MAX: u64 = 1024;

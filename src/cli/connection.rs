@@ -9,10 +9,10 @@ use clap::Args;
 use clap::builder::{OsStringValueParser, TypedValueParser};
 use kv_client::{Builder, Client, servers};
 use kv_config::resolve;
+use kv_tooling::duration::duration;
+use kv_tooling::{CliError, quoted};
 
-use crate::exit::CliError;
-use crate::options::{duration, path};
-use crate::text::quoted;
+use crate::options::path;
 
 const KV_SERVERS: &str = "KV_SERVERS";
 /// The secret has no command-line option, because process arguments are visible to every local user.

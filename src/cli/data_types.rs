@@ -7,13 +7,12 @@ use kv_client::{AnyContents, Client, ClientError, Contents, Failure, QuorumSize}
 use kv_common::json::{Binary, CollectionJson};
 use kv_core::bucket::Locality;
 use kv_core::request::Kind;
+use kv_tooling::{CliError, Exit, Name};
 use serde_json::json;
 
 use crate::connection::ConnectOptions;
-use crate::exit::{CliError, Exit};
 use crate::json;
-use crate::name::Name;
-use crate::options::KeyOptions;
+use crate::options::{KeyOptions, name};
 use crate::output::Output;
 use crate::quorum::QuorumRequest;
 
@@ -62,6 +61,7 @@ pub enum Map {
         #[command(flatten)]
         target: Target,
         /// Field
+        #[arg(value_parser = name())]
         field: Name,
         /// Value; put -- before a value that starts with a dash
         #[arg(allow_negative_numbers = true)]
@@ -72,6 +72,7 @@ pub enum Map {
         #[command(flatten)]
         target: Target,
         /// Field
+        #[arg(value_parser = name())]
         field: Name,
         /// Number to add; may be negative
         #[arg(allow_negative_numbers = true)]
@@ -86,7 +87,7 @@ pub struct Names {
     #[command(flatten)]
     target: Target,
     /// Members or fields
-    #[arg(required = true, allow_negative_numbers = true)]
+    #[arg(required = true, allow_negative_numbers = true, value_parser = name())]
     names: Vec<Name>,
 }
 
@@ -94,9 +95,10 @@ pub struct Names {
 #[derive(Args, Debug)]
 pub struct Target {
     /// Key
+    #[arg(value_parser = name())]
     key: Name,
     /// Bucket name
-    #[arg(long, default_value = "default")]
+    #[arg(long, default_value = "default", value_parser = name())]
     bucket: Name,
     /// Read quorum: replicas that must respond (a number, one, quorum or all)
     #[arg(long, value_name = "R")]
@@ -214,12 +216,12 @@ impl Target {
             Printed::Number(number) => output.line(number),
             Printed::Contents(Contents::Hash(fields)) => {
                 for (name, value) in fields {
-                    output.name_then(&Name::from(&name[..]), b"\t");
+                    output.name_then(&Name::new(&name[..]), b"\t");
                     output.value(&value);
                     output.bytes(b"\n");
                 }
             }
-            Printed::Contents(Contents::Set(members)) => members.iter().for_each(|m| output.name(&Name::from(&m[..]))),
+            Printed::Contents(Contents::Set(members)) => members.iter().for_each(|m| output.name(&Name::new(&m[..]))),
             Printed::Contents(_) => return Err(CliError::unexpected_response()),
         }
         Ok(Exit::Done)

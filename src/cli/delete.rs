@@ -1,24 +1,23 @@
 //! `kv-cli delete`: deletes one key, all keys with a prefix, or a list of keys.
 
-mod bulk;
-
 use std::ffi::OsString;
 use std::time::Instant;
 
 use clap::Args;
 use clap::builder::{OsStringValueParser, TypedValueParser};
-use kv_client::{AnyRead, Client, ClientError, Context, QuorumSize, Written};
+use indicatif::{ProgressBar, ProgressStyle};
+use kv_client::{AnyRead, Client, Context, QuorumSize};
+use kv_tooling::buckets::{next_keys, transactional};
+use kv_tooling::bulk_delete::{Keys, Request, Tally, listed};
+use kv_tooling::{CliError, Exit, Interrupt, Name, count, note};
 use serde_json::json;
 
 use crate::connection::ConnectOptions;
-use crate::exit::{CliError, Exit};
-use crate::groups::transactional;
-use crate::name::Name;
-use crate::options::{KeyOptions, WriteQuorum, keyed};
+use crate::options::{KeyOptions, WriteQuorum, keyed, name};
 use crate::output::Output;
 use crate::quorum::QuorumRequest;
 use crate::write::holders;
-use crate::{json, read_first};
+use crate::{confirm, json, read_first};
 
 const AFTER_HELP: &str = "\
 Without --context, the key is read first with the bucket's R and only the values read are deleted; a concurrent write \
@@ -58,7 +57,7 @@ pub struct Delete {
     #[arg(long, value_name = "HEX", conflicts_with = "prefix")]
     context: Option<Context>,
     /// Delete all keys with this prefix
-    #[arg(long, conflicts_with = "key")]
+    #[arg(long, conflicts_with = "key", value_parser = name())]
     prefix: Option<Name>,
     /// Do not ask for confirmation
     #[arg(long, requires = "prefix")]
@@ -83,7 +82,7 @@ impl Delete {
         let cluster = connection.as_arguments(self.servers.as_deref());
         let keys = match (&self.key, &self.prefix) {
             (Some(Target::Key(key)), _) => return self.one(&client, key, &cluster, output).await,
-            (_, Some(prefix)) => match bulk::with_prefix(&client, prefix, &self, &cluster, output).await? {
+            (_, Some(prefix)) => match with_prefix(&client, prefix, &self, &cluster, output).await? {
                 Some(keys) => keys,
                 None => return Ok(Exit::Usage),
             },
@@ -92,9 +91,9 @@ impl Delete {
                     "--context applies to one key and cannot be used with a list of keys".into(),
                 ));
             }
-            (_, None) => bulk::listed()?,
+            (_, None) => listed()?,
         };
-        bulk::delete(client, keys, self, output).await
+        delete_many(client, keys, self, output).await
     }
 
     async fn one(&self, client: &Client, key: &Name, cluster: &str, output: &mut Output) -> Result<Exit, CliError> {
@@ -114,7 +113,7 @@ impl Delete {
             primaries: self.quorum.pw,
         };
         let written =
-            self.write(client, key, context).await.map_err(|error| request.advise(error, &client.ring(), cluster))?;
+            self.request(client, key, context).await.map_err(|error| request.advise(error, &client.ring(), cluster))?;
         read_first::note_siblings(written.siblings, key, &self.keyed, cluster);
         if output.is_json() {
             output.json(&json!({
@@ -136,7 +135,7 @@ impl Delete {
         Ok(Exit::Done)
     }
 
-    async fn write(&self, client: &Client, key: &Name, context: Option<&Context>) -> Result<Written, ClientError> {
+    fn request<'a>(&self, client: &'a Client, key: &Name, context: Option<&Context>) -> kv_client::Delete<&'a Client> {
         // A transactional bucket would refuse the context of the read after a concurrent write.
         let context = context.filter(|_| self.context.is_some() || transactional(client, &self.keyed.bucket).is_none());
         let mut delete = keyed!(client.delete(key), self.keyed).context(context);
@@ -146,7 +145,7 @@ impl Delete {
         if let Some(pw) = self.quorum.pw {
             delete = delete.pw(pw);
         }
-        delete.await
+        delete
     }
 }
 
@@ -164,4 +163,63 @@ fn report_not_found(read: &AnyRead, start: Instant, output: &mut Output) -> Exit
         output.line(NOT_FOUND);
     }
     Exit::Done
+}
+
+/// Lists the keys with `prefix` after counting them and asking for confirmation. Returns `None` if the user declines.
+async fn with_prefix(
+    client: &Client,
+    prefix: &Name,
+    command: &Delete,
+    cluster: &str,
+    output: &mut Output,
+) -> Result<Option<Keys>, CliError> {
+    let bucket = &command.keyed.bucket;
+    if prefix.as_ref().is_empty() {
+        // An unset shell variable is more likely than an intent to delete the whole bucket.
+        let at = format!(" --bucket {}{cluster}", bucket.argument());
+        return Err(CliError::Usage(format!(
+            "an empty prefix matches every key. To delete all keys in bucket {bucket}:\n  \
+             kv-cli keys --json{at} | kv-cli delete -{at}"
+        )));
+    }
+    let keys = client.keys(bucket).prefix(prefix);
+    if !command.yes {
+        let (mut counting, mut found) = (keys.clone(), 0);
+        while let Some(page) = next_keys(&mut counting).await? {
+            found += page.len();
+        }
+        let question =
+            format!("Delete {} with prefix {} from bucket {bucket}?", count(found, "key"), prefix.argument());
+        if found > 0 && !confirm::confirmed(&question, false, output)? {
+            note("nothing was deleted");
+            return Ok(None);
+        }
+    }
+    Ok(Some(Keys::Stored(keys)))
+}
+
+async fn delete_many(client: Client, keys: Keys, command: Delete, output: &mut Output) -> Result<Exit, CliError> {
+    let style = ProgressStyle::with_template("{spinner} {human_pos} keys deleted").expect("a fixed template is valid");
+    let mut tally = Tally { deleted: 0, absent: 0, bar: ProgressBar::new_spinner().with_style(style) };
+    let bucket = command.keyed.bucket.clone();
+    let request: Request = Box::new(move |client, key, context| command.request(client, key, context));
+    let mut interrupt = Interrupt::listen()?;
+    let ended = match interrupt.cancels(tally.delete(keys, client, bucket, request)).await {
+        Err(CliError::Interrupted(exit)) => Ok(exit),
+        ended => ended.map(|()| Exit::Done),
+    };
+    tally.bar.finish_and_clear();
+    let Tally { deleted, absent, .. } = tally;
+    let keys = count(deleted, "key");
+    if !matches!(ended, Ok(Exit::Done)) {
+        note(format_args!("note: stopped after deleting {keys}; run the same command to continue"));
+        return ended;
+    }
+    match (deleted, absent) {
+        _ if output.is_json() => output.json(&json!({ "deleted": deleted, "absent": absent })),
+        (0, _) => output.line(NOT_FOUND),
+        (_, 0) => output.line(format_args!("deleted {keys}")),
+        _ => output.line(format_args!("deleted {keys}; {absent} not found")),
+    }
+    ended
 }

@@ -6,24 +6,18 @@ use std::path::{Path, PathBuf};
 
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use clap::{Args, ValueEnum};
-use kv_client::{Page, TypedEntry};
+use kv_backup::staging::{Staging, create_private};
+use kv_backup::stored::StoredBackup;
 use kv_core::key::DEFAULT_BUCKET;
+use kv_import::export::Origin;
+use kv_import::export::json::write_lines;
+use kv_import::export::rdb::RdbExport;
+use kv_import::export::source::Source;
 use kv_rdb::Version;
+use kv_tooling::{CliError, Exit, Interrupt, Name, Progress, note};
 
-use crate::backup::codec::KeyOption;
-use crate::backup::stored::StoredBackup;
 use crate::connection::ConnectOptions;
-use crate::exit::{CliError, Exit};
-use crate::export_format::ExportedKey;
-use crate::export_rdb::RdbExport;
-use crate::export_source::Source;
-use crate::interrupt::Interrupt;
-use crate::keys::Range;
-use crate::name::Name;
-use crate::options::path;
-use crate::output::note;
-use crate::progress::Progress;
-use crate::staging::{Staging, create_private};
+use crate::options::{KeyOption, name, path};
 
 const RDB_VERSIONS: [&str; 6] = ["9", "10", "11", "12", "14", "80"];
 
@@ -55,10 +49,10 @@ Examples:
 #[command(after_help = AFTER_HELP)]
 pub struct Export {
     /// Bucket name [default: default]
-    #[arg(long)]
+    #[arg(long, value_parser = name())]
     bucket: Option<Name>,
     /// Include only keys with this prefix
-    #[arg(long, value_name = "PREFIX", default_value = "", hide_default_value = true)]
+    #[arg(long, value_name = "PREFIX", default_value = "", hide_default_value = true, value_parser = name())]
     prefix: Name,
     /// Output format [default: rdb if FILE ends in .rdb, otherwise json]
     #[arg(long)]
@@ -116,37 +110,34 @@ impl Export {
         };
         let mut interrupt = if is_standard(&self.output) { Interrupt::ctrl_c()? } else { Interrupt::listen()? };
         let mut target = Target::open(&self.output).map_err(|error| self.write_error(error))?;
-        if format == Format::Rdb {
-            return self.write_rdb(&connection, backup.as_ref(), target, interrupt).await;
-        }
-        let range = Range { bucket: self.bucket.clone().unwrap_or(DEFAULT_BUCKET.into()), prefix: self.prefix.clone() };
-        let mut source = match &backup {
-            Some(backup) => Source::backup(backup, &range).await?,
-            None => Source::cluster(connection.connect(None).await?, &range),
+        let origin = async {
+            match &backup {
+                Some(backup) => Ok(Origin::Backup(backup)),
+                None => connection.connect(None).await.map(Origin::Cluster),
+            }
         };
+        if format == Format::Rdb {
+            return self.write_rdb(origin, target, interrupt).await;
+        }
+        let bucket = self.bucket.clone().unwrap_or(Name::new(DEFAULT_BUCKET));
+        let mut source = Source::open(origin.await?, bucket.clone().into(), self.prefix.clone().into()).await?;
         let mut progress = Progress::of_partitions();
         loop {
-            let page = tokio::select! {
-                biased;
-                exit = interrupt.recv() => {
-                    progress.end();
+            let page = match interrupt.cancels(source.next_page()).await.inspect_err(|_| progress.end()) {
+                Ok(Some(page)) => page,
+                Ok(None) => break,
+                Err(CliError::Interrupted(exit)) => {
                     note(format_args!("interrupted; {}", self.describe_incomplete(&progress)));
                     return Ok(exit);
                 }
-                page = source.next_page() => page,
-            };
-            let page = match page {
-                Ok(Some(page)) => page,
-                Ok(None) => break,
                 Err(error) => {
-                    progress.end();
                     note(format_args!("note: {}", self.describe_incomplete(&progress)));
                     return Err(error);
                 }
             };
-            let (done, all) = (page.partitions_done, page.partitions);
-            match Export::write(&range.bucket, page, &mut target) {
-                Ok((keys, bytes)) => progress.advance(done.into(), all.into(), keys, bytes),
+            let keys = page.items.len() as u64;
+            match write_lines(&bucket, page.items, &mut target.writer) {
+                Ok(bytes) => progress.advance(page.partitions_done.into(), page.partitions.into(), keys, bytes),
                 Err(error) if error.kind() == io::ErrorKind::BrokenPipe => return Ok(Exit::Done),
                 Err(error) => return Err(self.write_error(error)),
             }
@@ -157,21 +148,23 @@ impl Export {
         Ok(Exit::Done)
     }
 
-    async fn write_rdb(
+    async fn write_rdb<'a>(
         &self,
-        connection: &ConnectOptions,
-        backup: Option<&StoredBackup>,
+        origin: impl Future<Output = Result<Origin<'a>, CliError>>,
         mut target: Target,
         mut interrupt: Interrupt,
     ) -> Result<Exit, CliError> {
-        let (bucket, version) = (self.bucket.as_ref(), self.rdb_version.map(Version));
-        let export = RdbExport { backup, bucket, prefix: self.prefix.as_ref(), version };
         let mut progress = Progress::of_partitions();
-        let body = interrupt.cancels(export.encode(connection, &mut progress)).await;
+        let encode = async {
+            let origin = origin.await?;
+            let version = self.rdb_version.map(Version);
+            let export = RdbExport { origin, bucket: self.bucket.as_ref(), prefix: self.prefix.as_ref(), version };
+            export.encode(&mut progress).await
+        };
+        let body = interrupt.cancels(encode).await;
         progress.end();
-        let body = body.inspect_err(|_| note("note: nothing was written"))?;
-        let written = kv_rdb::write_file(body.version, body.content, &mut target.writer).map_err(io::Error::other);
-        written.and_then(|()| target.finish()).map_err(|error| self.write_error(error))?;
+        let mut body = body.inspect_err(|_| note("note: nothing was written"))?;
+        body.write_file(&mut target.writer).and_then(|()| target.finish()).map_err(|error| self.write_error(error))?;
         let readers = match body.version {
             Version::REDIS_5 => "Redis 5 or newer, and Valkey",
             Version::REDIS_7 => "Redis 7.0 or newer, and Valkey",
@@ -184,19 +177,6 @@ impl Export {
         Ok(if body.lacks_siblings { Exit::Usage } else { Exit::Done })
     }
 
-    /// Returns the number of keys and bytes written.
-    fn write(bucket: &Name, page: Page<TypedEntry>, target: &mut Target) -> io::Result<(u64, u64)> {
-        let (keys, mut bytes) = (page.items.len() as u64, 0);
-        for entry in page.items {
-            let mut line = serde_json::to_vec(&ExportedKey::new(bucket.as_ref(), entry))?;
-            line.push(b'\n');
-            bytes += line.len() as u64;
-            target.writer.write_all(&line)?;
-        }
-        target.writer.flush()?;
-        Ok((keys, bytes))
-    }
-
     fn describe_incomplete(&self, progress: &Progress) -> String {
         match is_standard(&self.output) {
             true => format!("the output is incomplete: {progress}"),
@@ -205,10 +185,7 @@ impl Export {
     }
 
     fn write_error(&self, error: io::Error) -> CliError {
-        if is_standard(&self.output) {
-            return CliError::Output(error);
-        }
-        CliError::File { path: self.output.display().to_string(), reason: error.to_string() }
+        if is_standard(&self.output) { CliError::Output(error) } else { CliError::file(&self.output, error) }
     }
 }
 

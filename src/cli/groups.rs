@@ -4,21 +4,12 @@ use std::collections::BTreeMap;
 
 use kv_client::{Client, ClientError};
 use kv_common::groups::advise;
-use kv_core::bucket::BucketSettings;
+use kv_tooling::Name;
+use kv_tooling::members::from_leaders;
 use kv_wire::group::GroupReport;
-use kv_wire::report::{Inspect, Inspection};
 
-use crate::name::Name;
 use crate::output::Output;
-use crate::status::ask_all;
 use crate::table::{Table, bytes};
-
-/// The properties of a bucket, if it is transactional.
-pub fn transactional(client: &Client, name: impl AsRef<[u8]>) -> Option<BucketSettings> {
-    let ring = client.ring();
-    let (_, bucket) = ring.buckets.iter().find(|(other, _)| other.as_bytes() == name.as_ref())?;
-    Some(bucket.decode()).filter(|bucket| bucket.transactions)
-}
 
 /// One report for each transactional bucket.
 pub async fn reports(client: &Client) -> Result<Vec<GroupReport>, ClientError> {
@@ -29,28 +20,13 @@ pub async fn reports(client: &Client) -> Result<Vec<GroupReport>, ClientError> {
     Ok(buckets.map(|(name, _)| led.remove(name).unwrap_or_else(|| leaderless(name))).collect())
 }
 
-/// The reports of the buckets whose leader answers, by name.
-pub async fn from_leaders(client: &Client) -> Result<BTreeMap<String, GroupReport>, ClientError> {
-    let mut groups = BTreeMap::<String, GroupReport>::new();
-    for (member, response) in ask_all(client, Inspect::Stats).await? {
-        let Ok(Inspection::Stats(stats)) = response else { continue };
-        for report in GroupReport::from_counters(member.node, &stats.counters) {
-            // A deposed leader may still report an earlier term.
-            if groups.get(&report.bucket).is_none_or(|known| known.term <= report.term) {
-                groups.insert(report.bucket.clone(), report);
-            }
-        }
-    }
-    Ok(groups)
-}
-
 pub fn print(groups: &[GroupReport], output: &mut Output) {
     if groups.is_empty() {
         return;
     }
     let mut table = Table::new(["TRANSACTIONAL BUCKET", "LEADER", "VOTERS", "LAG", "KEYS"]).optional([("DATA", 1)]);
     for group in groups {
-        let name = Name::from(group.bucket.as_str()).to_string();
+        let name = Name::new(group.bucket.as_str()).to_string();
         let GroupReport { voters, replicas, lag, keys, .. } = group;
         match group.leader {
             Some(leader) => {

@@ -2,13 +2,13 @@
 
 use clap::Args;
 use kv_core::id::NodeId;
+use kv_tooling::members::{ask_all, failure_reason};
+use kv_tooling::{CliError, Exit, note};
 use kv_wire::report::{HintReport, HintsReport, Inspect, Inspection};
 use serde_json::json;
 
 use crate::connection::ConnectOptions;
-use crate::exit::{CliError, Exit};
-use crate::output::{Output, note};
-use crate::status::{ask_all, failure_reason};
+use crate::output::Output;
 use crate::table::{Table, bytes, store, uptime};
 
 const AFTER_HELP: &str = "\

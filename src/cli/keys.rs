@@ -1,14 +1,13 @@
 //! `kv-cli keys`: lists or counts the keys of a bucket.
 
-use bytes::Bytes;
 use clap::Args;
-use kv_client::Listing;
+use kv_tooling::buckets::next_keys;
+use kv_tooling::{CliError, Exit, Name, count, note};
 use serde_json::json;
 
 use crate::connection::ConnectOptions;
-use crate::exit::{CliError, Exit};
-use crate::name::Name;
-use crate::output::{Output, note};
+use crate::options::name;
+use crate::output::Output;
 
 const AFTER_HELP: &str = "\
 Prints each live key once, one per line, in partition order. Keys written or deleted during the listing may or may not \
@@ -29,34 +28,30 @@ Examples:
 #[derive(Args, Debug)]
 #[command(after_help = AFTER_HELP)]
 pub struct Keys {
-    #[command(flatten)]
-    range: Range,
+    /// Bucket name
+    #[arg(long, default_value = "default", value_parser = name())]
+    bucket: Name,
+    /// Include only keys with this prefix
+    #[arg(long, value_name = "PREFIX", default_value = "", hide_default_value = true, value_parser = name())]
+    prefix: Name,
     /// Print only the number of keys
     #[arg(long)]
     count: bool,
 }
 
-#[derive(Args, Debug)]
-pub struct Range {
-    /// Bucket name
-    #[arg(long, default_value = "default")]
-    pub bucket: Name,
-    /// Include only keys with this prefix
-    #[arg(long, value_name = "PREFIX", default_value = "", hide_default_value = true)]
-    pub prefix: Name,
-}
-
 impl Keys {
     pub async fn run(self, connection: ConnectOptions, output: &mut Output) -> Result<Exit, CliError> {
         let client = connection.connect(None).await?;
-        let mut listing = client.keys(&self.range.bucket).prefix(&self.range.prefix);
-        let mut count = 0;
-        while let Some(keys) = next(&mut listing, count).await? {
-            count += keys.len() as u64;
+        let mut listing = client.keys(&self.bucket).prefix(&self.prefix);
+        let mut listed = 0;
+        let note_incomplete =
+            |listed| note(format_args!("note: the list is incomplete; it stopped after {}", count(listed, "key")));
+        while let Some(keys) = next_keys(&mut listing).await.inspect_err(|_| note_incomplete(listed))? {
+            listed += keys.len() as u64;
             if self.count {
                 continue;
             }
-            for key in keys.into_iter().map(Name::from) {
+            for key in keys {
                 match output.is_json() {
                     true => output.json_line(&key.as_json()),
                     false => output.name(&key),
@@ -68,19 +63,9 @@ impl Keys {
         }
         match (self.count, output.is_json()) {
             (false, _) => {}
-            (true, true) => output.json(&json!({ "bucket": self.range.bucket.as_json(), "keys": count })),
-            (true, false) => output.line(count),
+            (true, true) => output.json(&json!({ "bucket": self.bucket.as_json(), "keys": listed })),
+            (true, false) => output.line(listed),
         }
         Ok(Exit::Done)
-    }
-}
-
-async fn next(listing: &mut Listing<Bytes>, count: u64) -> Result<Option<Vec<Bytes>>, CliError> {
-    match listing.next_page().await {
-        Ok(page) => Ok(page.map(|page| page.items)),
-        Err(error) => {
-            note(format_args!("note: the list is incomplete; it stopped after {}", crate::text::count(count, "key")));
-            Err(error.into())
-        }
     }
 }

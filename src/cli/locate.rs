@@ -5,13 +5,13 @@ use std::collections::BTreeSet;
 use clap::Args;
 use kv_common::groups::relocate;
 use kv_core::key::Key;
+use kv_tooling::buckets::transactional;
+use kv_tooling::{CliError, Exit, Name};
 use kv_wire::report::{HeldReport, Inspect, Inspection, LocateReport, Phase, ReplicaReport, Role};
 use serde_json::json;
 
 use crate::connection::ConnectOptions;
-use crate::exit::{CliError, Exit};
-use crate::groups::transactional;
-use crate::name::Name;
+use crate::options::name;
 use crate::output::Output;
 use crate::table::{Table, bytes, list};
 
@@ -35,9 +35,10 @@ Examples:
 #[command(after_help = AFTER_HELP)]
 pub struct Locate {
     /// Key
+    #[arg(value_parser = name())]
     key: Name,
     /// Bucket name
-    #[arg(long, default_value = "default")]
+    #[arg(long, default_value = "default", value_parser = name())]
     bucket: Name,
 }
 
@@ -184,7 +185,7 @@ mod tests {
         let (token, partition) = ("00ff".into(), Partition(3));
         let report = LocateReport { token, partition, epoch: epoch(9), since: epoch(7), phase, replicas };
         let mut output = Output::new(false);
-        Locate { key: Name::from("foo"), bucket: Name::from("default") }.print(&report, "", &mut output);
+        Locate { key: Name::new("foo"), bucket: Name::new("default") }.print(&report, "", &mut output);
         output.text()
     }
 

@@ -1,22 +1,20 @@
 //! Options and value parsers shared by several commands.
 
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 use clap::Args;
-use clap::builder::{PathBufValueParser, TypedValueParser};
-use humantime::DurationError;
+use clap::builder::{OsStringValueParser, PathBufValueParser, TypedValueParser};
+use kv_backup::codec::Codec;
 use kv_client::QuorumSize;
-use kv_config::{parse_duration, resolve};
+use kv_config::resolve;
 use kv_core::bucket::Locality;
-
-use crate::name::Name;
+use kv_tooling::{CliError, Name, quoted};
 
 /// The bucket and replica selection of a single-key request.
 #[derive(Args, Clone, Debug)]
 pub struct KeyOptions {
     /// Bucket name
-    #[arg(long, default_value = "default")]
+    #[arg(long, default_value = "default", value_parser = name())]
     pub bucket: Name,
     /// Use only the first N primary replicas; at most the bucket's n
     #[arg(long, value_name = "N")]
@@ -85,59 +83,35 @@ pub struct WriteQuorum {
     pub pw: Option<QuorumSize>,
 }
 
+#[derive(Args, Debug)]
+pub struct KeyOption {
+    /// Encrypt or decrypt the backup with the secret keys in this file from age-keygen
+    #[arg(long, value_name = "FILE", value_parser = path())]
+    key_file: Option<PathBuf>,
+}
+
+impl KeyOption {
+    pub fn is_set(&self) -> bool {
+        self.key_file.is_some()
+    }
+
+    /// The option, for use in suggested commands.
+    pub fn as_argument(&self) -> String {
+        self.key_file
+            .as_ref()
+            .map_or(String::new(), |file| format!(" --key-file {}", quoted(file.display().to_string())))
+    }
+
+    pub fn codec(&self) -> Result<Codec, CliError> {
+        self.key_file.as_deref().map_or(Ok(Codec::default()), Codec::with_key_file)
+    }
+}
+
+pub fn name() -> impl TypedValueParser<Value = Name> {
+    OsStringValueParser::new().try_map(Name::parse)
+}
+
 /// Parses a path and expands a leading `~`, which a shell leaves alone in `--config=~/x` and in quoted variables.
 pub fn path() -> impl TypedValueParser<Value = PathBuf> {
     PathBufValueParser::new().map(|path| resolve(Path::new(""), &path))
-}
-
-/// Parses a duration such as `500ms` or `1h 30m`. Units are case-insensitive, so `10M` is ten minutes, not months.
-pub fn duration(text: &str) -> Result<Duration, String> {
-    let text = text.to_ascii_lowercase();
-    let duration = match parse_duration(&text) {
-        Ok(duration) => duration,
-        // humantime converts milliseconds to 64-bit nanoseconds, which overflow at 584 years.
-        Err(DurationError::NumberOverflow) => {
-            Duration::from_millis(text.strip_suffix("ms").and_then(|ms| ms.parse().ok()).ok_or("is too long")?)
-        }
-        Err(_) => return Err("expected a number and a unit, such as 500ms, 2s, 10m, 3h or 7d".into()),
-    };
-    match u64::try_from(duration.as_millis()) {
-        Ok(0) if duration.is_zero() => Err("must be greater than zero".into()),
-        Ok(0) => Err("must be at least 1ms".into()),
-        Ok(_) => Ok(duration),
-        Err(_) => Err("is too long".into()),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn durations_have_units() {
-        let ms = |text| duration(text).map(|d| d.as_millis());
-        for (unit, unit_ms) in [("ms", 1), ("s", 1_000), ("m", 60_000), ("h", 3_600_000), ("d", 86_400_000)] {
-            for number in [1, 500, u64::MAX / unit_ms] {
-                for text in [format!("{number}{unit}"), format!("00{number}{}", unit.to_uppercase())] {
-                    assert_eq!(duration(&text), Ok(Duration::from_millis(number * unit_ms)), "{text}");
-                }
-            }
-        }
-        assert_eq!([ms("1h 30m"), ms("1.5s")], [Ok(5_400_000), Ok(1_500)]);
-        for wrong in [
-            "",
-            "0",
-            "5",
-            "s",
-            "-1s",
-            "0s",
-            "1us",
-            "99999999999999999999s",
-            "18446744073709551615s",
-            "18446744073709551615d",
-            "18446744073709551615s 1000ms",
-        ] {
-            assert!(duration(wrong).is_err(), "{wrong}");
-        }
-    }
 }

@@ -1,17 +1,15 @@
-//! Buffered standard output, and notes on standard error.
+//! Buffered standard output.
 //!
 //! A closed pipe (`| head`) ends the program quietly instead of causing a panic. Human-readable output has its control
-//! characters escaped by [`crate::text`].
+//! characters escaped by [`text`].
 
 use std::fmt;
 use std::io::{self, IsTerminal, Write};
 
+use kv_tooling::{CliError, Name, text};
 use serde::Serialize;
 
-use crate::exit::CliError;
-use crate::name::Name;
 use crate::table::Table;
-use crate::text;
 
 pub struct Output {
     json: bool,
@@ -136,11 +134,6 @@ fn has_colour() -> bool {
     set("NO_COLOR").is_none() && set("TERM").is_none_or(|term| term != "dumb")
 }
 
-/// Prints to standard error, ignoring write errors.
-pub fn note(line: impl fmt::Display) {
-    let _ = writeln!(io::stderr(), "{}", text::lines(&line.to_string()));
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -164,7 +157,7 @@ mod tests {
         assert!(pipe.value(value) && !terminal.value(value) && at(true).value("grün\n".as_bytes()));
         assert_eq!((&pipe.bytes[..], terminal.text().as_str()), (&value[..], "a\n\\u{1b}[31m\\xff"));
 
-        let names = [&b"gr\xfcn"[..], b"a\nb", b"\xff\n"].map(Name::from);
+        let names = [&b"gr\xfcn"[..], b"a\nb", b"\xff\n"].map(Name::new);
         let (mut pipe, mut terminal) = (at(false), at(true));
         names.iter().for_each(|name| pipe.name(name));
         names.iter().for_each(|name| terminal.name(name));

@@ -4,9 +4,8 @@ use std::io::{self, IsTerminal, Read};
 
 use console::Term;
 use encoding_rs::UTF_8;
+use kv_tooling::CliError;
 use kv_wire::password::{InvalidPassword, PASSWORD_BYTES_MAX, Password};
-
-use crate::exit::CliError;
 
 /// Enough for the longest password in UTF-16, with a byte order mark and line endings.
 const INPUT_BYTES_MAX: usize = 4 * PASSWORD_BYTES_MAX;

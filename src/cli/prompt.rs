@@ -7,6 +7,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::{CommandFactory, Parser};
+use kv_tooling::{Exit, interrupt, note};
 use rustyline::completion::Completer;
 use rustyline::error::ReadlineError;
 use rustyline::highlight::Highlighter;
@@ -15,10 +16,9 @@ use rustyline::history::DefaultHistory;
 use rustyline::validate::Validator;
 use rustyline::{Context, Editor, Helper};
 
-use crate::exit::Exit;
+use crate::command::{Cli, execute};
 use crate::import::has_credentials;
-use crate::output::{Output, note};
-use crate::{Cli, execute, interrupt};
+use crate::output::Output;
 
 pub fn is_possible() -> bool {
     io::stdin().is_terminal() && io::stdout().is_terminal()

@@ -8,10 +8,9 @@ use kv_core::bucket::Buckets;
 use kv_core::id::NodeId;
 use kv_core::key::Key;
 use kv_core::request::Kind;
+use kv_tooling::{CliError, Name};
 use kv_wire::report::RingReport;
 
-use crate::exit::CliError;
-use crate::name::Name;
 use crate::options::KeyOptions;
 use crate::table::list;
 

@@ -6,14 +6,13 @@ use bytes::Bytes;
 use clap::Args;
 use kv_client::{QuorumSize, TypedRead as Found, TypedValue};
 use kv_common::json::{Binary, CollectionJson};
+use kv_tooling::{CliError, Exit, Name, note};
 use serde_json::json;
 
 use crate::connection::ConnectOptions;
-use crate::exit::{CliError, Exit};
 use crate::json;
-use crate::name::Name;
-use crate::options::{KeyOptions, keyed};
-use crate::output::{Output, note};
+use crate::options::{KeyOptions, keyed, name};
+use crate::output::Output;
 use crate::quorum::QuorumRequest;
 
 const AFTER_HELP: &str = "\
@@ -37,6 +36,7 @@ Examples:
 #[command(after_help = AFTER_HELP)]
 pub struct Read {
     /// Key
+    #[arg(value_parser = name())]
     key: Name,
     /// Read quorum: replicas that must respond (a number, one, quorum or all)
     #[arg(id = "r_position", value_name = "R")]

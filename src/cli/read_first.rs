@@ -4,11 +4,9 @@
 //! write survives as a sibling.
 
 use kv_client::{AnyRead, Client, ClientError, Failure};
+use kv_tooling::{CliError, Name, note};
 
-use crate::exit::CliError;
-use crate::name::Name;
 use crate::options::KeyOptions;
-use crate::output::note;
 
 /// Reads the key with the bucket's R. Returns `None` if the read fails but a write without a context may succeed.
 pub async fn read_current(client: &Client, key: &Name, bucket: &Name) -> Result<Option<AnyRead>, CliError> {

@@ -1,46 +1,29 @@
-//! `kv-cli restore`: merges a backup into a cluster.
-//!
-//! All checks come first. Then [`buckets`] applies the bucket properties, which decide how objects merge; [`metadata`]
-//! restores znodes and users; and [`objects`] merges the keys. Every step is idempotent.
+//! `kv-cli restore`: merges a backup into a cluster, or copies one of its buckets.
 
-mod buckets;
-mod bulk;
 mod checks;
-mod limits;
-mod metadata;
-mod objects;
-mod propagation;
-mod single_bucket;
-mod size_limit;
-mod znodes;
 
 use std::path::PathBuf;
 
 use clap::Args;
+use kv_backup::manifest::Manifest;
+use kv_backup::metadata::Metadata;
+use kv_backup::restore::buckets::{self, read_target};
+use kv_backup::restore::{Names, Policy, Report, limits, metadata, objects};
+use kv_backup::stored::StoredBackup;
 use kv_client::{Client, ClientError, Failure};
 use kv_coordination::registry::{CLUSTER, ClusterRecord};
-use kv_core::bucket::{BucketMap, Buckets};
 use kv_core::compat::decode_buckets;
-use serde::Serialize;
-use serde_json::json;
+use kv_import::bucket_restore::{BucketRestore, Totals};
+use kv_import::scheduler::Scheduler;
+use kv_import::tally::Tally;
+use kv_import::writer::WriteOptions;
+use kv_tooling::{CliError, EvictionCheck, Exit, Interrupt, MAX_IN_FLIGHT, Name, Progress, Tree, count, note, quoted};
+use serde_json::{json};
 
-use self::buckets::CurrentBuckets;
-use self::single_bucket::BucketRestore;
-use crate::backup::Manifest;
-use crate::backup::codec::KeyOption;
-use crate::backup::metadata::Metadata;
-use crate::backup::stored::StoredBackup;
-use crate::backup::tree::Tree;
+use self::checks::check_buckets;
 use crate::connection::ConnectOptions;
-use crate::evictions::EvictionCheck;
-use crate::exit::{CliError, Exit};
-use crate::in_flight::MAX_IN_FLIGHT;
-use crate::interrupt::Interrupt;
-use crate::name::Name;
-use crate::options::path;
-use crate::output::{Output, note};
-use crate::progress::Progress;
-use crate::text::{count, quoted};
+use crate::options::{KeyOption, name, path};
+use crate::output::Output;
 
 const WHOLE_BACKUP_OPTIONS: [&str; 4] = ["check", "data_only", "overwrite_metadata", "force"];
 
@@ -80,10 +63,11 @@ pub struct Restore {
     #[command(flatten)]
     key: KeyOption,
     /// Copy only this bucket, as new writes into an empty bucket
-    #[arg(long, conflicts_with_all = WHOLE_BACKUP_OPTIONS)]
+    #[arg(long, conflicts_with_all = WHOLE_BACKUP_OPTIONS, value_parser = name())]
     bucket: Option<Name>,
     /// The bucket that receives the keys [default: the same as --bucket]
     #[arg(long, value_name = "BUCKET", requires = "bucket", conflicts_with_all = WHOLE_BACKUP_OPTIONS)]
+    #[arg(value_parser = name())]
     into: Option<Name>,
     /// Allow that bucket to have keys, and leave them unchanged
     #[arg(long, requires = "bucket", conflicts_with_all = WHOLE_BACKUP_OPTIONS)]
@@ -109,39 +93,11 @@ pub struct Restore {
     concurrency: u16,
 }
 
-/// What to do with metadata that differs from the backup's.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Policy {
-    /// Only report it. The cluster already had the backup's metadata, so every difference is a later change.
-    Keep,
-    /// Add what is missing.
-    Fill,
-    Overwrite,
-}
-
-/// Names of buckets and users, and paths of znodes.
-#[derive(Default, Serialize)]
-struct Names {
-    buckets: Vec<String>,
-    users: Vec<String>,
-    znodes: Vec<String>,
-}
-
-#[derive(Default)]
-struct Report {
-    restored: Names,
-    /// Left different from the backup.
-    kept: Names,
-}
-
 impl Restore {
     pub async fn run(self, connection: ConnectOptions, output: &mut Output) -> Result<Exit, CliError> {
         let backup = StoredBackup::open(&self.folder, &self.key.codec()?).await?;
         if let Some(source) = &self.bucket {
-            let Restore { skip_existing, drop_siblings, concurrency, .. } = self;
-            let target = self.into.as_ref().unwrap_or(source);
-            let restore = BucketRestore { backup: &backup, source, target, skip_existing, drop_siblings, concurrency };
-            return restore.run(&connection, output).await;
+            return self.restore_bucket(&backup, source, &connection, output).await;
         }
         let (manifest, mut reader) = (&backup.manifest, backup.objects().await?);
         let metadata = if self.data_only { None } else { backup.metadata().await? };
@@ -154,7 +110,7 @@ impl Restore {
             let held_ms = if self.force { None } else { Some(held_ms(&client, manifest).await) };
             let restored = self.restore_metadata(&client, &backup, metadata.as_ref(), held_ms, &mut interrupt).await;
             report = restored.map_err(advised)?;
-            report.note_kept();
+            note_kept(&report.kept);
             let evictions = EvictionCheck::start(&client).await;
             target = Some(objects::Target { client, held_ms, concurrency: self.concurrency, evictions });
         }
@@ -187,6 +143,40 @@ impl Restore {
         Err(CliError::file(&self.folder, format!("the backup is corrupt or truncated: {what}; {damage}")))
     }
 
+    async fn restore_bucket(
+        &self,
+        backup: &StoredBackup,
+        source: &Name,
+        connection: &ConnectOptions,
+        output: &mut Output,
+    ) -> Result<Exit, CliError> {
+        let Restore { skip_existing, drop_siblings, .. } = *self;
+        let target = self.into.as_ref().unwrap_or(source);
+        let restore = BucketRestore { backup, source, target, skip_existing, drop_siblings };
+        let (client, mut interrupt) = (connection.connect(None).await?, Interrupt::listen()?);
+        let (settings, keys) = restore.prepare(&client, &mut interrupt).await?;
+        // A new client knows the new bucket properties.
+        let client = crate::import::connect(connection).await?;
+        let options = WriteOptions { skip_existing: true, uses_commands: true, ..WriteOptions::default() };
+        let mut scheduler = Scheduler::new(client, options, self.concurrency).await;
+        let Totals { tally, refused } = restore.run(&settings, keys, &mut scheduler, &mut interrupt).await?;
+        let Tally { keys: restored, existing, expired, .. } = tally;
+        let buckets = &backup.manifest.buckets;
+        let complete = refused.finish().and(backup.check_complete(|gap| gap.affects_bucket(source.as_ref(), buckets)));
+        if output.is_json() {
+            output.json(&json!({
+                "folder": backup.directory().path.to_string_lossy(), "bucket": source.as_json(),
+                "into": target.as_json(), "keys": restored, "skipped": existing, "expired": expired,
+                "complete": complete.is_ok(),
+            }));
+        } else {
+            let skipped = if existing > 0 { format!(", {existing} already present") } else { String::new() };
+            output.line(format_args!("restored {} into bucket {target}{skipped}", count(restored, "key")));
+        }
+        let evicted = scheduler.evictions.finish().await;
+        complete.map(|()| evicted.unwrap_or(Exit::Done))
+    }
+
     /// Runs the checks, then restores everything but the keys.
     async fn restore_metadata(
         &self,
@@ -208,7 +198,7 @@ impl Restore {
                 if error.exit() == Exit::QuorumNotMet && (self.data_only || has_source_store(client, manifest)) =>
             {
                 note(format_args!("note: restoring only keys: {error}"));
-                self.check_buckets(backup, decode_buckets(&client.ring().buckets), interrupt).await?;
+                check_buckets(backup, decode_buckets(&client.ring().buckets), self.drop_siblings, interrupt).await?;
                 return Ok(report);
             }
             Err(error) => return Err(error),
@@ -222,7 +212,7 @@ impl Restore {
             true => buckets::Plan::default(),
             false => current.plan(client, manifest, policy, interrupt).await?,
         };
-        self.check_buckets(backup, current.after(&plan), interrupt).await?;
+        check_buckets(backup, current.after(&plan), self.drop_siblings, interrupt).await?;
         plan.apply(client, &current, &mut report, interrupt).await?;
         match metadata {
             Some(metadata) => {
@@ -232,29 +222,6 @@ impl Restore {
             None => note("warning: this backup does not include users or znodes; recreate any that the cluster had"),
         }
         Ok(report)
-    }
-
-    async fn check_buckets(
-        &self,
-        backup: &StoredBackup,
-        buckets: BucketMap,
-        interrupt: &mut Interrupt,
-    ) -> Result<(), CliError> {
-        let buckets = &Buckets::resolve(buckets);
-        checks::check_sizes(backup, buckets, interrupt).await?;
-        checks::check_transactional(backup, buckets, interrupt).await?;
-        if !self.drop_siblings {
-            checks::check_siblings(backup, buckets, interrupt).await?;
-        }
-        for (name, before) in &backup.manifest.buckets {
-            if before.transactions && !buckets.is_transactional(name.as_bytes()) {
-                note(format_args!(
-                    "warning: bucket {name} was transactional, but stays ordinary because it is not empty or keeps \
-                     its current properties; see docs/concepts/transactions.md to move it"
-                ));
-            }
-        }
-        checks::warn_of_undone_deletes(backup, buckets, interrupt).await
     }
 
     /// `cluster` holds the connection options to repeat in suggested commands.
@@ -294,38 +261,20 @@ impl Restore {
     }
 }
 
-impl Report {
-    fn note_kept(&self) {
-        const NAMED_MAX: usize = 20;
-        let Names { buckets, users, znodes } = &self.kept;
-        let kinds = [("buckets", buckets), ("users", users), ("znodes", znodes)];
-        for (kind, names) in kinds.iter().filter(|(_, names)| !names.is_empty()) {
-            let (named, others) = names.split_at(names.len().min(NAMED_MAX));
-            let more = if others.is_empty() { String::new() } else { format!(" and {} more", others.len()) };
-            note(format_args!(
-                "note: {kind} that differ from the backup and were not restored: {}{more}",
-                named.join(", ")
-            ));
-        }
-        if kinds.iter().any(|(_, names)| !names.is_empty()) {
-            note("To undo these changes, including any revocations, restore with --overwrite-metadata.");
-        }
+fn note_kept(Names { buckets, users, znodes }: &Names) {
+    const NAMED_MAX: usize = 20;
+    let kinds = [("buckets", buckets), ("users", users), ("znodes", znodes)];
+    for (kind, names) in kinds.iter().filter(|(_, names)| !names.is_empty()) {
+        let (named, others) = names.split_at(names.len().min(NAMED_MAX));
+        let more = if others.is_empty() { String::new() } else { format!(" and {} more", others.len()) };
+        note(format_args!(
+            "note: {kind} that differ from the backup and were not restored: {}{more}",
+            named.join(", ")
+        ));
     }
-}
-
-/// Every write of a restore is safe to repeat.
-fn is_transient(error: &ClientError) -> bool {
-    error.retryable() || error.outcome_unknown()
-}
-
-fn refusal(reason: String) -> CliError {
-    CliError::Usage(format!("nothing was restored: {reason}"))
-}
-
-async fn read_target(tree: Tree<'_>) -> Result<(ClusterRecord, CurrentBuckets), CliError> {
-    let cluster = tree.read::<ClusterRecord>(CLUSTER).await?.ok_or_else(CliError::unexpected_response)?.value;
-    let buckets = CurrentBuckets::read(tree, cluster.replication).await?;
-    Ok((cluster, buckets))
+    if kinds.iter().any(|(_, names)| !names.is_empty()) {
+        note("To undo these changes, including any revocations, restore with --overwrite-metadata.");
+    }
 }
 
 /// Recognizes the backup's own cluster without the coordination service.

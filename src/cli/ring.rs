@@ -10,11 +10,10 @@ use kv_core::bucket::BucketMap;
 use kv_core::compat::decode_buckets;
 use kv_core::id::{NodeId, Partition};
 use kv_core::ring::Ring as Owners;
+use kv_tooling::{CliError, Exit, Name};
 use serde_json::json;
 
 use crate::connection::ConnectOptions;
-use crate::exit::{CliError, Exit};
-use crate::name::Name;
 use crate::output::Output;
 use crate::rebalance::placement::shares;
 use crate::table::Table;
@@ -158,7 +157,7 @@ fn buckets(buckets: &BucketMap, replication: u8) -> Table {
         let sizes = [bucket.r, bucket.w, bucket.pr, bucket.pw].map(|size| size.to_string());
         let words = [format!("{:?}", bucket.conflict), format!("{:?}", bucket.blind_write)].map(|w| w.to_lowercase());
         table.row(
-            [Name::from(name.as_str()).to_string(), n]
+            [Name::new(name.as_str()).to_string(), n]
                 .into_iter()
                 .chain(sizes)
                 .chain([bucket.sloppy.to_string()])

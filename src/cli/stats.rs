@@ -1,13 +1,13 @@
 //! `kv-cli stats`: counters and latencies of every node.
 
 use clap::Args;
+use kv_tooling::members::{ask_all, failure_reason};
+use kv_tooling::{CliError, Exit, note};
 use kv_wire::report::{Inspect, Inspection, StatsReport};
 use serde_json::json;
 
 use crate::connection::ConnectOptions;
-use crate::exit::{CliError, Exit};
-use crate::output::{Output, note};
-use crate::status::{ask_all, failure_reason};
+use crate::output::Output;
 use crate::table::{Table, micros};
 
 const AFTER_HELP: &str = "\

@@ -1,4 +1,4 @@
-//! `kv-cli status`: the health of every node. Also has [`ask_all`], which other commands use to query all members.
+//! `kv-cli status`: the health of every node.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,13 +9,12 @@ use kv_common::zones::{has_zones, pairs};
 use kv_coordination::registry::LastBackup;
 use kv_core::id::NodeId;
 use kv_core::ring::{Member, Ring};
+use kv_tooling::members::{ask_all, failure_reason};
+use kv_tooling::{CliError, Exit, Tree, now_ms};
 use kv_wire::report::{Inspect, Inspection, PeerReport, ServiceReport, StatsReport, StatusReport};
 use serde_json::json;
 
-use crate::backup::tree::Tree;
 use crate::connection::ConnectOptions;
-use crate::exit::{CliError, Exit};
-use crate::import::now_ms;
 use crate::listeners::Listeners;
 use crate::output::Output;
 use crate::table::{Table, bytes, list, uptime};
@@ -148,43 +147,6 @@ async fn service(client: &Client, up: &BTreeSet<NodeId>) -> Option<ServiceReport
     match client.inspect(*up.first()?, Inspect::Service).await {
         Ok(Inspection::Service { service, .. }) => service.map(|service| *service),
         _ => None,
-    }
-}
-
-/// Queries all members concurrently and returns the results in node order. Access denial fails the whole call, because
-/// it is not a fault of any one node.
-pub async fn ask_all(
-    client: &Client,
-    what: Inspect,
-) -> Result<Vec<(Member, Result<Inspection, ClientError>)>, ClientError> {
-    let mut members: Vec<Member> = client.ring().ring.members().to_vec();
-    members.sort_by_key(|member| member.node);
-    let asking: Vec<_> = members
-        .into_iter()
-        .map(|member| {
-            let (client, what) = (client.clone(), what.clone());
-            let node = member.node;
-            (member, tokio::spawn(async move { client.inspect(node, what).await }))
-        })
-        .collect();
-    let mut answers = Vec::new();
-    for (member, answer) in asking {
-        // Joining cannot fail: the task does not panic and is never aborted.
-        match answer.await {
-            Ok(Err(ClientError::Failure(failure))) if failure.is_denied() => return Err(failure.into()),
-            Ok(response) => answers.push((member, response)),
-            Err(_) => {}
-        }
-    }
-    Ok(answers)
-}
-
-/// Describes why a node returned no usable report.
-pub fn failure_reason(response: &Result<Inspection, ClientError>) -> String {
-    match response {
-        Err(ClientError::Connect { tried }) if !tried.is_empty() => tried[0].1.clone(),
-        Err(error) => error.to_string(),
-        Ok(_) => "the response does not match the request".into(),
     }
 }
 

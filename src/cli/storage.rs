@@ -3,10 +3,10 @@
 use kv_client::Client;
 use kv_coordination::registry::rebuild::DamageReport;
 use kv_core::id::NodeId;
+use kv_tooling::Tree;
 use kv_wire::report::StatsReport;
 use serde::Serialize;
 
-use crate::backup::tree::Tree;
 use crate::output::Output;
 use crate::table::{Table, bytes};
 

@@ -3,10 +3,11 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
-pub use kv_common::advice::format::{micros, millis, uptime};
 use kv_core::id::StoreId;
+use kv_tooling::text;
 
-use crate::text;
+pub use kv_common::advice::format::{micros, millis, uptime};
+pub use kv_tooling::text::bytes;
 
 /// Spaces between columns.
 const GAP: usize = 2;
@@ -91,16 +92,6 @@ impl fmt::Display for Table {
     fn fmt(&self, f: &mut fmt::Formatter) -> fmt::Result {
         let lines: Vec<String> = self.fitted(usize::MAX - GAP).0.into_iter().map(|(line, _)| line).collect();
         f.write_str(&lines.join("\n"))
-    }
-}
-
-pub fn bytes(bytes: u64) -> String {
-    let units = ["B", "KiB", "MiB", "GiB", "TiB"];
-    let power = (0..units.len() - 1).find(|&p| bytes >> (10 * p) < 1024).unwrap_or(units.len() - 1);
-    if power == 0 {
-        format!("{bytes} B")
-    } else {
-        format!("{:.1} {}", bytes as f64 / (1u64 << (10 * power)) as f64, units[power])
     }
 }
 

@@ -7,14 +7,14 @@ use clap::Args;
 use kv_client::ClientError;
 use kv_core::id::NodeId;
 use kv_core::ring::Member;
+use kv_tooling::members::{ask_all, failure_reason};
+use kv_tooling::{CliError, Exit, Name, note};
 use kv_wire::report::{Inspect, Inspection, TombstonesReport};
 use serde_json::json;
 
 use crate::connection::ConnectOptions;
-use crate::exit::{CliError, Exit};
-use crate::name::Name;
-use crate::output::{Output, note};
-use crate::status::{ask_all, failure_reason};
+use crate::options::name;
+use crate::output::Output;
 use crate::table::{Table, millis};
 
 const AFTER_HELP: &str = "\
@@ -36,7 +36,7 @@ Examples:
 #[command(after_help = AFTER_HELP)]
 pub struct Tombstones {
     /// Count only this bucket's keys
-    #[arg(long)]
+    #[arg(long, value_parser = name())]
     bucket: Option<Name>,
     /// Show only this node
     #[arg(long, value_name = "NODE")]

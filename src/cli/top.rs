@@ -6,12 +6,11 @@ use std::time::Duration;
 use clap::Args;
 use kv_client::Client;
 use kv_common::workload::{KeyName, Workload, combine};
+use kv_tooling::{CliError, Exit, Interrupt};
 use kv_wire::compat::{ReportAnswer, ReportRequest};
 use kv_wire::workload::{ClientIdentity, WorkloadReports};
 
 use crate::connection::ConnectOptions;
-use crate::exit::{CliError, Exit};
-use crate::interrupt::Interrupt;
 use crate::output::Output;
 use crate::table::{Table, list, micros};
 

@@ -5,13 +5,13 @@
 use clap::{Args, Subcommand};
 use kv_client::ClientError;
 use kv_core::access::{Grant, Right, Scope, UserChange};
+use kv_tooling::{CliError, Exit, Name, note};
 use kv_wire::access::{Secret, UserReport, UsersReport};
 use serde_json::json;
 
 use crate::connection::ConnectOptions;
-use crate::exit::{CliError, Exit};
-use crate::name::Name;
-use crate::output::{Output, note};
+use crate::options::name;
+use crate::output::Output;
 use crate::password;
 use crate::table::Table;
 
@@ -84,10 +84,10 @@ pub struct Rights {
     #[arg(value_name = "PERMISSIONS", value_parser = rights, value_delimiter = ',', required = true)]
     rights: Vec<&'static [Right]>,
     /// Limit to this bucket; Redis databases are the buckets default, db1, db2 and so on
-    #[arg(long)]
+    #[arg(long, value_parser = name())]
     bucket: Option<Name>,
     /// Limit to keys with this literal prefix
-    #[arg(long)]
+    #[arg(long, value_parser = name())]
     prefix: Option<Name>,
 }
 
@@ -212,7 +212,7 @@ fn table(users: &[UserReport]) -> Table {
 }
 
 fn names(scope: &Scope) -> [Option<Name>; 2] {
-    [&scope.bucket, &scope.prefix].map(|name| name.as_deref().map(Name::from))
+    [&scope.bucket, &scope.prefix].map(|name| name.as_deref().map(Name::new))
 }
 
 fn as_json(report: &UsersReport, secret: Option<&Secret>) -> serde_json::Value {

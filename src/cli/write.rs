@@ -8,18 +8,17 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 use kv_client::{BlindWrite, Context, QuorumSize, Written};
+use kv_tooling::buckets::transactional;
+use kv_tooling::duration::duration;
+use kv_tooling::{CliError, Exit, Name};
 use serde_json::json;
 
 use crate::connection::ConnectOptions;
-use crate::exit::{CliError, Exit};
-use crate::groups::transactional;
-use crate::json;
-use crate::name::Name;
-use crate::options::{KeyOptions, WriteQuorum, duration, keyed, path};
+use crate::options::{KeyOptions, WriteQuorum, keyed, name, path};
 use crate::output::Output;
 use crate::quorum::QuorumRequest;
-use crate::read_first;
 use crate::table::list;
+use crate::{json, read_first};
 
 const AFTER_HELP: &str = "\
 Without --context or --sibling, the key is read first with the bucket's R, and the write replaces the values read. If \
@@ -39,6 +38,7 @@ Examples:
 #[command(after_help = AFTER_HELP)]
 pub struct Write {
     /// Key
+    #[arg(value_parser = name())]
     key: Name,
     /// Value, unless --file is given; put -- before a value that starts with a dash
     #[arg(required_unless_present = "file", conflicts_with = "file", allow_negative_numbers = true)]

@@ -1,33 +1,27 @@
-//! `kv-cli restore --bucket`: copies one bucket of a backup as new writes.
+//! Copies one bucket of a backup as new writes.
 //!
 //! A merge cannot do this, because the tombstones of a `FLUSHDB` are newer than the backup's versions. Each write
 //! requires its key to be absent, so it never replaces what an application has written meanwhile.
 
 use bytes::Bytes;
+use kv_backup::restore::buckets::read_target;
+use kv_backup::restore::limits::{RefusedKeys, read_limits, require};
+use kv_backup::restore::size_limit::SizeLimit;
+use kv_backup::restore::{Report, refusal};
+use kv_backup::retry::with_retries;
+use kv_backup::snapshot::{Snapshot, Stored};
+use kv_backup::stored::StoredBackup;
 use kv_client::{Client, TypedValue};
 use kv_core::bucket::{BucketSettings, Buckets, Conflict};
 use kv_core::key::Key;
 use kv_core::limits::Limits;
-use serde_json::json;
+use kv_tooling::buckets::is_empty;
+use kv_tooling::{CliError, CliFuture, Interrupt, Name, Progress, Tree, is_transient, note};
 
-use super::limits::{RefusedKeys, check_write, read_limits};
-use super::size_limit::SizeLimit;
-use super::{Report, is_transient, read_target, refusal};
-use crate::backup::retry::with_retries;
-use crate::backup::stored::StoredBackup;
-use crate::backup::tree::Tree;
-use crate::connection::ConnectOptions;
-use crate::databases::is_empty;
-use crate::exit::{CliError, Exit};
-use crate::import::entry::{Data, Entry, Value};
-use crate::import::scheduler::Scheduler;
-use crate::import::writer::{self, Outcome, WriteOptions};
-use crate::interrupt::Interrupt;
-use crate::name::Name;
-use crate::output::{Output, note};
-use crate::progress::Progress;
-use crate::snapshot::{Snapshot, Stored};
-use crate::text::count;
+use crate::entry::{Data, Entry, Value, from_stored};
+use crate::scheduler::Scheduler;
+use crate::tally::Tally;
+use crate::writer;
 
 pub struct BucketRestore<'a> {
     pub backup: &'a StoredBackup,
@@ -35,64 +29,48 @@ pub struct BucketRestore<'a> {
     pub target: &'a Name,
     pub skip_existing: bool,
     pub drop_siblings: bool,
-    pub concurrency: u16,
 }
 
 #[derive(Default)]
-struct Totals {
-    restored: u64,
-    existing: u64,
-    expired: u64,
-    refused: RefusedKeys,
+pub struct Totals {
+    pub tally: Tally,
+    pub refused: RefusedKeys,
 }
 
 impl BucketRestore<'_> {
-    pub async fn run(self, connection: &ConnectOptions, output: &mut Output) -> Result<Exit, CliError> {
-        let (client, mut interrupt) = (connection.connect(None).await?, Interrupt::listen()?);
-        let (settings, keys) = self.prepare(&client, &mut interrupt).await?;
-        // A new client knows the new bucket properties.
-        let client = crate::import::connect(connection).await?;
-        let options = WriteOptions { skip_existing: true, uses_commands: true, ..WriteOptions::default() };
-        let mut scheduler = Scheduler::new(client.clone(), options, self.concurrency).await;
+    /// Takes the results of [`BucketRestore::prepare`].
+    pub async fn run(
+        &self,
+        settings: &BucketSettings,
+        keys: u64,
+        scheduler: &mut Scheduler,
+        interrupt: &mut Interrupt,
+    ) -> Result<Totals, CliError> {
+        let client = scheduler.client.clone();
         let limit = match self.target.as_text() {
-            Some(bucket) => SizeLimit::save(&client, bucket, &settings).await?,
+            Some(bucket) => SizeLimit::save(&client, bucket, settings).await?,
             None => None,
         };
         let copy = async {
             if let Some(limit) = &limit {
-                limit.suspend(&mut interrupt).await?;
+                limit.suspend(interrupt).await?;
             }
-            self.copy_until_interrupted(&settings, keys, &mut scheduler, &mut interrupt).await
+            self.copy_until_interrupted(settings, keys, scheduler, interrupt).await
         };
         let copied = copy.await;
         if let Some(limit) = &limit {
-            let reinstated = limit.reinstate(&mut interrupt).await;
+            let reinstated = limit.reinstate(interrupt).await;
             if copied.is_ok() {
                 reinstated?;
             }
         }
-        let Totals { restored, existing, expired, refused } = copied?;
-        let buckets = &self.backup.manifest.buckets;
-        let complete =
-            refused.finish().and(self.backup.check_complete(|gap| gap.affects_bucket(self.source.as_ref(), buckets)));
-        if output.is_json() {
-            output.json(&json!({
-                "folder": self.backup.directory().path.to_string_lossy(), "bucket": self.source.as_json(),
-                "into": self.target.as_json(), "keys": restored, "skipped": existing, "expired": expired,
-                "complete": complete.is_ok(),
-            }));
-        } else {
-            let skipped = if existing > 0 { format!(", {existing} already present") } else { String::new() };
-            output.line(format_args!("restored {} into bucket {}{skipped}", count(restored, "key"), self.target));
-        }
-        let evicted = scheduler.evictions.finish().await;
-        complete.map(|()| evicted.unwrap_or(Exit::Done))
+        copied
     }
 
     /// Changes nothing until all checks pass. Returns the target's properties and the number of keys.
-    async fn prepare(&self, client: &Client, interrupt: &mut Interrupt) -> Result<(BucketSettings, u64), CliError> {
+    pub async fn prepare(&self, client: &Client, interrupt: &mut Interrupt) -> Result<(BucketSettings, u64), CliError> {
         let BucketRestore { backup, source, target, .. } = self;
-        let is_empty = interrupt.cancels(async { Ok(is_empty(client, target).await?) }).await?;
+        let is_empty = interrupt.cancels(is_empty(client, target.as_ref())).await?;
         if !is_empty && !self.skip_existing {
             return Err(refusal(format!(
                 "bucket {target} is not empty. Choose another with --into, or add --skip-existing to keep its keys."
@@ -114,22 +92,24 @@ impl BucketRestore<'_> {
     }
 
     /// Reads the whole backup.
-    async fn check(&self, client: &Client, settings: &BucketSettings) -> Result<u64, CliError> {
-        let limits = read_limits(client, settings.transactions).await?;
-        let mut snapshot = self.open().await?;
-        let mut keys = 0;
-        while let Some(page) = snapshot.next_page(|key| key.bucket == self.source.as_ref()).await? {
-            keys += page.items.len() as u64;
-            for (key, stored) in page.items {
-                let Err(reason) = self.check_key(&key, stored, settings, limits.as_ref()) else { continue };
-                // A key that exists is not written.
-                let read = client.get(&key.name).bucket(self.target).without_elements().await;
-                if !read.is_ok_and(|read| !read.values.is_empty()) {
-                    return Err(refusal(format!("{key} {reason}")));
+    fn check<'a>(&'a self, client: &'a Client, settings: &'a BucketSettings) -> CliFuture<'a, u64> {
+        Box::pin(async move {
+            let limits = read_limits(client, settings.transactions).await?;
+            let mut snapshot = self.open().await?;
+            let mut keys = 0;
+            while let Some(page) = snapshot.next_page(&|key| key.bucket == self.source.as_ref()).await? {
+                keys += page.items.len() as u64;
+                for (key, stored) in page.items {
+                    let Err(reason) = self.check_key(&key, stored, settings, limits.as_ref()) else { continue };
+                    // A key that exists is not written.
+                    let read = client.get(&key.name).bucket(self.target).without_elements().await;
+                    if !read.is_ok_and(|read| !read.values.is_empty()) {
+                        return Err(refusal(format!("{key} {reason}")));
+                    }
                 }
             }
-        }
-        if keys > 0 { Ok(keys) } else { Err(refusal(format!("the backup has no keys in bucket {}", self.source))) }
+            if keys > 0 { Ok(keys) } else { Err(refusal(format!("the backup has no keys in bucket {}", self.source))) }
+        })
     }
 
     fn check_key(
@@ -161,7 +141,7 @@ impl BucketRestore<'_> {
 
     /// An incomplete backup is reported after its keys have been restored.
     async fn open(&self) -> Result<Snapshot, CliError> {
-        Snapshot::open_with(self.backup, |_| false).await
+        Snapshot::open(self.backup, |_| false).await
     }
 
     async fn copy_until_interrupted(
@@ -182,28 +162,30 @@ impl BucketRestore<'_> {
         copied
     }
 
-    async fn copy(
-        &self,
-        settings: &BucketSettings,
-        scheduler: &mut Scheduler,
-        progress: &mut Progress,
-    ) -> Result<Totals, CliError> {
-        let (mut snapshot, mut totals) = (self.open().await?, Totals::default());
-        let bucket = Bytes::copy_from_slice(self.target.as_ref());
-        while let Some(page) = snapshot.next_page(|key| key.bucket == self.source.as_ref()).await? {
-            for (key, stored) in page.items {
-                while !scheduler.has_room() {
-                    totals.finish_one(scheduler, progress).await?;
+    fn copy<'a>(
+        &'a self,
+        settings: &'a BucketSettings,
+        scheduler: &'a mut Scheduler,
+        progress: &'a mut Progress,
+    ) -> CliFuture<'a, Totals> {
+        Box::pin(async move {
+            let (mut snapshot, mut totals) = (self.open().await?, Totals::default());
+            let bucket = Bytes::copy_from_slice(self.target.as_ref());
+            while let Some(page) = snapshot.next_page(&|key| key.bucket == self.source.as_ref()).await? {
+                for (key, stored) in page.items {
+                    while !scheduler.has_room() {
+                        totals.finish_one(scheduler, progress).await?;
+                    }
+                    let values = values_of(stored, settings);
+                    let bytes = values.iter().map(|value| value.data.memory()).sum();
+                    scheduler.begin(Entry { line: 0, key: Key::new(bucket.clone(), key.name.to_vec()), values }, bytes);
                 }
-                let values = values_of(stored, settings);
-                let bytes = values.iter().map(|value| value.data.memory()).sum();
-                scheduler.begin(Entry { line: 0, key: Key::new(bucket.clone(), key.name.to_vec()), values }, bytes);
             }
-        }
-        while !scheduler.is_done() {
-            totals.finish_one(scheduler, progress).await?;
-        }
-        Ok(totals)
+            while !scheduler.is_done() {
+                totals.finish_one(scheduler, progress).await?;
+            }
+            Ok(totals)
+        })
     }
 }
 
@@ -215,9 +197,7 @@ impl Totals {
             result = with_retries(is_transient, || writer::write(&scheduler.client, &entry, scheduler.options)).await;
         }
         match result {
-            Ok(Outcome::Written(_)) => self.restored += 1,
-            Ok(Outcome::Skipped) => self.existing += 1,
-            Ok(Outcome::Expired) => self.expired += 1,
+            Ok(outcome) => self.tally.record(outcome),
             Err(error) => {
                 let added = self.refused.add(&entry.key, error);
                 added.inspect_err(|_| progress.note(format_args!("note: cannot write {}", entry.key)))?;
@@ -236,22 +216,42 @@ fn storable(values: &[TypedValue], bucket: &BucketSettings) -> usize {
 }
 
 /// Strings are copied, so that a pending write does not keep a whole part of the backup in memory.
-fn values_of(stored: Stored, bucket: &BucketSettings) -> Vec<Value> {
-    let convert = |value| match value {
-        TypedValue::String(value) => {
-            let (bytes, metadata) =
-                (value.bytes.to_vec().into(), value.metadata.as_deref().map(Bytes::copy_from_slice));
-            Value { data: Data::String { bytes, metadata }, expires_ms: value.expires_ms }
-        }
-        TypedValue::Collection { contents, expires_ms, .. } => {
-            Value { data: Data::Collection(contents.expect("a snapshot has the elements")), expires_ms }
-        }
-    };
-    match stored {
-        Stored::Large { collection, expires_ms, .. } => vec![Value { data: Data::Large(collection), expires_ms }],
-        Stored::Values(mut values) => {
-            values.truncate(storable(&values, bucket));
-            values.into_iter().map(convert).collect()
+fn values_of(mut stored: Stored, bucket: &BucketSettings) -> Vec<Value> {
+    if let Stored::Values(values) = &mut stored {
+        values.truncate(storable(values, bucket));
+        for value in values {
+            if let TypedValue::String(value) = value {
+                value.bytes = Bytes::copy_from_slice(&value.bytes);
+                value.metadata = value.metadata.as_deref().map(Bytes::copy_from_slice);
+            }
         }
     }
+    from_stored(stored)
+}
+
+/// Checks an entry that becomes a new write. The error continues a sentence that starts with its key.
+fn check_write(entry: &Entry, limits: &Limits, is_transactional: bool) -> Result<(), String> {
+    require("key_bytes_max", entry.key.name.len(), limits.key_bytes_max)?;
+    require("siblings_max", entry.values.len(), limits.siblings_max)?;
+    let mut object_bytes = 0;
+    for value in &entry.values {
+        match &value.data {
+            Data::String { bytes, metadata } => {
+                let metadata_bytes = metadata.as_ref().map_or(0, |metadata| metadata.len());
+                require("value_bytes_max", bytes.len(), limits.value_bytes_max)?;
+                require("metadata_bytes_max", metadata_bytes, limits.metadata_bytes_max)?;
+                object_bytes += bytes.len() + metadata_bytes;
+            }
+            Data::Collection(contents) => {
+                let longest = contents.strings().map(|element| element.len()).max().unwrap_or(0);
+                require("value_bytes_max", longest, limits.value_bytes_max)?;
+                if !is_transactional {
+                    object_bytes += contents.to_collection().map_err(|error| format!("is malformed: {error}"))?.bytes();
+                }
+            }
+            // Its segments are merged.
+            Data::Large(_) => {}
+        }
+    }
+    require("object_bytes_max", object_bytes, limits.object_bytes_max)
 }

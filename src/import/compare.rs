@@ -2,11 +2,11 @@
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 
-use kv_client::{AnyContents, Contents, TypedValue};
+use kv_client::{AnyContents, Contents};
 use kv_core::collection::{Kind, PageResult};
+use kv_tooling::now_ms;
 
-use super::entry::{Data, Value, now_ms};
-use crate::snapshot::Stored;
+use crate::entry::{Data, Value};
 
 /// A server's TTLs are read as durations, so the time in transit shifts each expiry time.
 const TOLERANCE_MS: u64 = 2000;
@@ -16,21 +16,6 @@ type Element = (u64, Option<u64>);
 
 pub fn expires_soon(expires_ms: Option<u64>) -> bool {
     expires_ms.is_some_and(|at_ms| at_ms <= now_ms() + TOLERANCE_MS)
-}
-
-pub fn from_stored(stored: Stored) -> Vec<Value> {
-    let convert = |value| match value {
-        TypedValue::String(it) => {
-            Some(Value { data: Data::String { bytes: it.bytes, metadata: None }, expires_ms: it.expires_ms })
-        }
-        TypedValue::Collection { contents, expires_ms, .. } => {
-            Some(Value { data: Data::Collection(contents?), expires_ms })
-        }
-    };
-    match stored {
-        Stored::Values(values) => values.into_iter().filter_map(convert).collect(),
-        Stored::Large { collection, expires_ms, .. } => vec![Value { data: Data::Large(collection), expires_ms }],
-    }
 }
 
 pub fn difference(source: &Value, siblings: &[Value]) -> Option<String> {

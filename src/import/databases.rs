@@ -1,9 +1,7 @@
 //! The buckets that the Redis API uses for its databases.
 
-use kv_client::{Client, ClientError};
 use kv_core::key::{DEFAULT_BUCKET, Key};
-
-use crate::name::Name;
+use kv_tooling::Name;
 
 /// The default of `resp.databases`.
 pub const DATABASES: u32 = 16;
@@ -20,19 +18,9 @@ pub fn database_of(bucket: &[u8]) -> Option<u32> {
 }
 
 pub fn describe(key: &Key) -> String {
-    let name = Name::from(&key.name[..]).argument();
+    let name = Name::new(&key.name[..]).argument();
     match database_of(&key.bucket) {
         Some(database) => format!("{name} in database {database}"),
-        None => format!("{name} in bucket {}", Name::from(&key.bucket[..]).argument()),
+        None => format!("{name} in bucket {}", Name::new(&key.bucket[..]).argument()),
     }
-}
-
-pub async fn is_empty(client: &Client, bucket: impl AsRef<[u8]>) -> Result<bool, ClientError> {
-    let mut listing = client.keys(bucket);
-    while let Some(page) = listing.next_page().await? {
-        if !page.items.is_empty() {
-            return Ok(false);
-        }
-    }
-    Ok(true)
 }

@@ -8,13 +8,13 @@ use bytes::Bytes;
 use kv_core::key::Key;
 use kv_lua::Library;
 use kv_resp::Reply;
+use kv_tooling::{CliError, Exit};
 use tokio::runtime::Handle;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 
-use super::entry::Value;
-use super::mapping::Mapping;
-use super::redis::info::Info;
-use crate::exit::{CliError, Exit};
+use crate::entry::Value;
+use crate::mapping::Mapping;
+use crate::redis::info::Info;
 
 /// How far the reader may be ahead. One batch is always allowed.
 const AHEAD_BYTES: usize = 8 << 20;

@@ -6,10 +6,8 @@ use bytes::Bytes;
 use kv_client::Client;
 use kv_core::msgpack;
 use kv_lua::Library;
+use kv_tooling::{CliError, Tree};
 use kv_wire::tree::{FUNCTIONS, FUNCTIONS_BYTES_MAX};
-
-use crate::backup::tree::Tree;
-use crate::exit::CliError;
 
 const WRITE_ATTEMPTS: usize = 10;
 

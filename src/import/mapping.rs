@@ -5,11 +5,11 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use kv_client::{Client, ClientError};
 use kv_core::key::Key;
+use kv_tooling::CliError;
 use kv_wire::capabilities::Capabilities;
 use kv_wire::compat::ReportAnswer;
 
 use crate::databases::{DATABASES, bucket_of, database_of};
-use crate::exit::CliError;
 
 #[derive(Clone)]
 pub struct Mapping {

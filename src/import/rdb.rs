@@ -5,15 +5,13 @@ use std::io::{self, BufRead, BufReader, Seek};
 use std::path::{Path, PathBuf};
 
 use kv_rdb::{Error, Item, Reader, Value as Decoded};
+use kv_tooling::page_file::{CollectionBuilder, LARGE_BYTES, describe_temporary_error};
+use kv_tooling::{CliError, Progress, note, now_ms};
 
-use super::dataset::{Emit, Found, Overview, ReadKeys};
-use super::entry::{Data, Value, now_ms};
-use super::mapping::Mapping;
-use super::source::{AOF_ADVICE, Source};
-use crate::exit::CliError;
-use crate::output::note;
-use crate::page_file::{CollectionBuilder, LARGE_BYTES, describe_temporary_error};
-use crate::progress::Progress;
+use crate::dataset::{Emit, Found, Overview, ReadKeys};
+use crate::entry::{Data, Value};
+use crate::mapping::Mapping;
+use crate::source::{AOF_ADVICE, Source};
 
 /// The decoder counts more for each element than other readers do.
 const PART_BYTES: usize = 2 * LARGE_BYTES;

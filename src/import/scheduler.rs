@@ -6,13 +6,11 @@ use std::time::Instant;
 use bytes::Bytes;
 use kv_client::{Client, ClientError};
 use kv_core::key::Token;
+use kv_tooling::{CliError, EvictionCheck, InFlight};
 use tokio::task::JoinSet;
 
-use super::entry::Entry;
-use super::writer::{self, Outcome, WriteOptions};
-use crate::evictions::EvictionCheck;
-use crate::exit::CliError;
-use crate::in_flight::InFlight;
+use crate::entry::Entry;
+use crate::writer::{self, Outcome, WriteOptions};
 
 pub struct Scheduler {
     pub client: Client,
@@ -84,7 +82,7 @@ impl Scheduler {
     pub async fn next(&mut self) -> Option<Result<(Entry, Result<Outcome, ClientError>), CliError>> {
         let (job, result) = match self.running.join_next().await? {
             Ok(done) => done,
-            Err(error) => return Some(Err(CliError::Runtime(error.into()))),
+            Err(error) => return Some(Err(error.into())),
         };
         self.in_flight.end(job.bytes, job.sent, Instant::now());
         if let Ok(Outcome::Written(_)) = result {

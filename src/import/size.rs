@@ -5,7 +5,7 @@ use kv_core::collection::patch::{root_of, whole_bytes};
 use kv_core::collection::{AnyContents, PageResult};
 use kv_core::key::Key;
 
-use super::entry::Data;
+use crate::entry::Data;
 
 /// A generous size of a record's version, checksum and index entries.
 pub const RECORD_BYTES: u64 = 200;

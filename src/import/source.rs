@@ -9,9 +9,7 @@ use std::path::Path;
 
 use encoding_rs::{Decoder, DecoderResult, Encoding, UTF_16BE, UTF_16LE};
 use flate2::bufread::MultiGzDecoder;
-
-use crate::exit::CliError;
-use crate::text::quoted;
+use kv_tooling::{CliError, quoted};
 
 /// The most bytes used to detect the format.
 const HEAD_BYTES: usize = 4096;

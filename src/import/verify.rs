@@ -1,25 +1,21 @@
-//! `kv-cli import --verify`: compares the source with the cluster, in both directions.
+//! Compares a dataset with the cluster, in both directions.
 
 use std::collections::BTreeMap;
 use std::hash::{BuildHasher, RandomState};
 
 use futures_util::{TryStreamExt, stream};
+use kv_backup::snapshot::{Snapshot, Stored, read_whole};
 use kv_client::{Client, TypedValue};
 use kv_core::key::Key;
-use serde_json::json;
+use kv_tooling::page_file::LARGE_BYTES;
+use kv_tooling::{CliError, CliFuture, Exit, Progress};
 
-use super::compare::{difference, expires_soon, from_stored};
-use super::copy::{LISTED_MAX, failure_json};
-use super::dataset::{Found, Keys, Overview};
-use super::entry::Value;
+use crate::compare::{difference, expires_soon};
+use crate::copy::{LISTED_MAX, failure_json};
 use crate::databases::describe;
-use crate::exit::{CliError, Exit};
+use crate::dataset::{Found, Keys, Overview};
+use crate::entry::{Value, from_stored};
 use crate::libraries;
-use crate::output::{Output, note};
-use crate::page_file::LARGE_BYTES;
-use crate::progress::Progress;
-use crate::snapshot::{Snapshot, Stored, read_whole};
-use crate::text::count;
 
 const CONCURRENCY: usize = 32;
 
@@ -31,40 +27,40 @@ struct Verifier<'a> {
     seen: Vec<u64>,
     /// The keys that only a snapshot can read.
     oversized: BTreeMap<Key, Value>,
-    differing: u64,
-    listed: Vec<serde_json::Value>,
+    result: Comparison,
 }
 
-pub async fn verify(overview: Overview, keys: Keys, client: &Client, output: &mut Output) -> Result<Exit, CliError> {
-    let (progress, (hasher, seen, oversized, differing, listed)) =
-        (Progress::of_keys(overview.keys), Default::default());
-    let mut verifier = Verifier { client, progress, hasher, seen, oversized, differing, listed };
-    verifier.compare_keys(keys).await?;
-    verifier.compare_oversized().await?;
-    verifier.seen.sort_unstable();
-    verifier.seen.dedup();
-    for database in &overview.databases | &overview.mapping.covered_databases(client).await? {
-        verifier.find_extra_keys(overview.mapping.bucket_of(database)).await?;
-    }
-    let Verifier { progress, seen, differing, listed, .. } = verifier;
-    progress.end();
-    let libraries = compare_libraries(&overview, client).await?;
-    libraries.iter().for_each(note);
-    let (is_equal, keys) = (differing == 0 && libraries.is_empty(), seen.len());
-    if output.is_json() {
-        output.json(&json!({
-            "equal": is_equal, "keys": keys, "differing": differing, "differences": listed, "libraries": libraries,
-        }));
-    } else if is_equal {
-        output.line(format_args!("both sides are equal: {}", count(keys, "key")));
-    } else {
-        let differences = count(differing + libraries.len() as u64, "difference");
-        output.line(format_args!("found {differences}; the source has {}", count(keys, "key")));
-    }
-    Ok(if is_equal { Exit::Done } else { Exit::NotFound })
+#[derive(Default)]
+pub struct Comparison {
+    /// The number of keys in the source.
+    pub keys: usize,
+    pub differing: u64,
+    pub listed: Vec<serde_json::Value>,
 }
 
-async fn compare_libraries(overview: &Overview, client: &Client) -> Result<Vec<String>, CliError> {
+pub fn verify<'a>(overview: &'a Overview, keys: Keys, client: &'a Client) -> CliFuture<'a, Comparison> {
+    Box::pin(async move {
+        let mut verifier = Verifier {
+            client,
+            progress: Progress::of_keys(overview.keys),
+            hasher: RandomState::new(),
+            seen: vec![],
+            oversized: BTreeMap::new(),
+            result: Comparison::default(),
+        };
+        verifier.compare_keys(keys).await?;
+        verifier.compare_oversized().await?;
+        verifier.seen.sort_unstable();
+        verifier.seen.dedup();
+        for database in &overview.databases | &overview.mapping.covered_databases(client).await? {
+            verifier.find_extra_keys(overview.mapping.bucket_of(database)).await?;
+        }
+        verifier.progress.end();
+        Ok(Comparison { keys: verifier.seen.len(), ..verifier.result })
+    })
+}
+
+pub async fn compare_libraries(overview: &Overview, client: &Client) -> Result<Vec<String>, CliError> {
     let source = &overview.libraries;
     let stored = match libraries::read(client).await {
         Err(error) if error.exit() == Exit::Denied && source.loaded.is_empty() => vec![],
@@ -112,7 +108,7 @@ impl Verifier<'_> {
             return Ok(());
         }
         let mut snapshot = Snapshot::take(self.client).await?;
-        while let Some(page) = snapshot.next_page(|key| self.oversized.contains_key(key)).await? {
+        while let Some(page) = snapshot.next_page(&|key| self.oversized.contains_key(key)).await? {
             for (key, stored) in page.items {
                 let Some(value) = self.oversized.remove(&key) else { continue };
                 self.report(&key, snapshot.run_slow(move || difference(&value, &from_stored(stored))).await?);
@@ -141,9 +137,9 @@ impl Verifier<'_> {
     fn report(&mut self, key: &Key, difference: Option<String>) {
         let Some(reason) = difference else { return };
         self.progress.note(format_args!("{}: {reason}", describe(key)));
-        self.differing += 1;
-        if self.listed.len() < LISTED_MAX {
-            self.listed.push(failure_json(key, &reason));
+        self.result.differing += 1;
+        if self.result.listed.len() < LISTED_MAX {
+            self.result.listed.push(failure_json(key, &reason));
         }
     }
 }

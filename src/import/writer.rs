@@ -7,23 +7,22 @@
 use std::time::{Duration, Instant};
 
 use kv_client::{BlindWrite, Client, ClientError, Failure};
+use kv_core::backoff::Backoff;
 use kv_core::bucket::Conflict;
 use kv_core::collection::patch::whole_bytes;
 use kv_core::collection::{AnyContents, PagedCollection};
 use kv_core::key::Key;
-use tokio::task::spawn_blocking;
+use kv_tooling::buckets::transactional;
+use kv_tooling::page_file::{CollectionBuilder, LARGE_BYTES};
+use kv_tooling::{is_transient, now_ms, run_blocking};
 use tokio::time::sleep;
 
-use super::entry::{Data, Entry, Value, now_ms};
-use crate::groups::transactional;
-use crate::page_file::{CollectionBuilder, LARGE_BYTES};
+use crate::entry::{Data, Entry, Value};
 
 /// A larger value is not sent whole. A node closes the connection on a request above `limits.message_bytes_max`.
 pub const MESSAGE_BYTES_MAX: usize = 128 << 20;
 const ATTEMPTS: u32 = 6;
-/// Delay before the first retry. It doubles with each attempt.
-const RETRY_DELAY: Duration = Duration::from_millis(100);
-const RETRY_DELAY_MAX: Duration = Duration::from_secs(3);
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(3));
 /// Overload errors are retried for this long, regardless of `ATTEMPTS`.
 const OVERLOADED_MAX: Duration = Duration::from_secs(60);
 
@@ -47,7 +46,7 @@ pub struct WriteOptions {
 }
 
 pub async fn write(client: &Client, entry: &Entry, mut options: WriteOptions) -> Result<Outcome, ClientError> {
-    let (began, mut attempts, mut pause) = (Instant::now(), 0, RETRY_DELAY);
+    let (began, mut attempts) = (Instant::now(), 0);
     loop {
         let error = match replace(client, entry, &mut options).await {
             Ok(done) => return Ok(done),
@@ -57,13 +56,12 @@ pub async fn write(client: &Client, entry: &Entry, mut options: WriteOptions) ->
         let may_help = match error {
             ClientError::Failure(Failure::Overloaded { .. }) => began.elapsed() < OVERLOADED_MAX,
             // An unknown outcome is safe to retry, because the next attempt replaces it.
-            _ => (error.retryable() || error.outcome_unknown()) && attempts < ATTEMPTS,
+            _ => is_transient(&error) && attempts < ATTEMPTS,
         };
         if !may_help || options.is_single_attempt {
             return Err(with_size_advice(error, entry));
         }
-        sleep(pause).await;
-        pause = (2 * pause).min(RETRY_DELAY_MAX);
+        sleep(BACKOFF.delay(attempts - 1)).await;
     }
 }
 
@@ -113,7 +111,7 @@ async fn replace(client: &Client, entry: &Entry, options: &mut WriteOptions) -> 
         Data::Collection(contents) if data.bytes() <= LARGE_BYTES || !is_transactional() => write.whole(contents).await,
         Data::Collection(contents) => {
             let contents = contents.clone();
-            let built = spawn_blocking(|| CollectionBuilder::default().add(contents)).await.map_err(invalid)?;
+            let built = run_blocking(|| CollectionBuilder::default().add(contents)).await.map_err(invalid)?;
             Box::pin(write.large(&built.map_err(invalid)?)).await
         }
         Data::Large(collection) => Box::pin(write.large(collection)).await,

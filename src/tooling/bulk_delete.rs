@@ -9,20 +9,17 @@ use std::thread;
 use std::time::Duration;
 
 use bytes::Bytes;
-use indicatif::{ProgressBar, ProgressStyle};
-use kv_client::{Client, ClientError, Listing};
-use serde_json::json;
+use indicatif::ProgressBar;
+use kv_client::{Client, ClientError, Context, Delete, Listing};
+use kv_core::backoff::Backoff;
 use tokio::sync::{Semaphore, mpsc};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
-use super::{Delete, NOT_FOUND};
-use crate::confirm;
-use crate::exit::{CliError, Exit};
-use crate::interrupt::Interrupt;
+use crate::buckets::next_keys;
+use crate::exit::{CliError, is_transient};
 use crate::name::Name;
-use crate::output::{Output, note};
-use crate::text;
+use crate::runtime::CliFuture;
 
 /// Concurrent reads are limited because each one returns the key's values.
 const READS_MAX: usize = 32;
@@ -30,46 +27,15 @@ const READS_MAX: usize = 32;
 const PAGE_KEYS_MAX: usize = 1000;
 /// Longer than the largest allowed key, even if every byte is escaped.
 const LINE_BYTES_MAX: u64 = 1 << 20;
-const ATTEMPTS: u32 = 6;
-/// Delay before the first retry. It doubles with each attempt.
-const RETRY_DELAY: Duration = Duration::from_millis(100);
+const RETRIES: u32 = 5;
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::MAX);
+
+/// Builds the delete of the values that a read has returned.
+pub type Request = Box<dyn for<'a> Fn(&'a Client, &Name, Option<&Context>) -> Delete<&'a Client> + Send + Sync>;
 
 pub enum Keys {
     Stored(Listing<Bytes>),
     Listed(mpsc::Receiver<Result<Name, String>>),
-}
-
-/// Lists the keys with `prefix` after counting them and asking for confirmation. Returns `None` if the user declines.
-pub async fn with_prefix(
-    client: &Client,
-    prefix: &Name,
-    command: &Delete,
-    cluster: &str,
-    output: &mut Output,
-) -> Result<Option<Keys>, CliError> {
-    let bucket = &command.keyed.bucket;
-    if prefix.as_ref().is_empty() {
-        // An unset shell variable is more likely than an intent to delete the whole bucket.
-        let at = format!(" --bucket {}{cluster}", bucket.argument());
-        return Err(CliError::Usage(format!(
-            "an empty prefix matches every key. To delete all keys in bucket {bucket}:\n  \
-             kv-cli keys --json{at} | kv-cli delete -{at}"
-        )));
-    }
-    let keys = client.keys(bucket).prefix(prefix);
-    if !command.yes {
-        let (mut counting, mut count) = (keys.clone(), 0);
-        while let Some(page) = counting.next_page().await? {
-            count += page.items.len();
-        }
-        let question =
-            format!("Delete {} with prefix {} from bucket {bucket}?", text::count(count, "key"), prefix.argument());
-        if count > 0 && !confirm::confirmed(&question, false, output)? {
-            note("nothing was deleted");
-            return Ok(None);
-        }
-    }
-    Ok(Some(Keys::Stored(keys)))
 }
 
 /// Reads keys from standard input on a separate thread, so that a slow pipe does not block the connections.
@@ -103,10 +69,7 @@ impl Keys {
     /// If any line of a page is invalid, none of that page's keys are returned.
     async fn next_page(&mut self) -> Result<Option<Vec<Name>>, CliError> {
         match self {
-            Keys::Stored(listing) => {
-                let page = listing.next_page().await?;
-                Ok(page.map(|page| page.items.into_iter().map(Name::from).collect()))
-            }
+            Keys::Stored(listing) => next_keys(listing).await,
             Keys::Listed(lines) => {
                 let mut page = Vec::new();
                 lines.recv_many(&mut page, PAGE_KEYS_MAX).await;
@@ -118,88 +81,64 @@ impl Keys {
     }
 }
 
-pub async fn delete(client: Client, keys: Keys, command: Delete, output: &mut Output) -> Result<Exit, CliError> {
-    let style = ProgressStyle::with_template("{spinner} {human_pos} keys deleted").expect("a fixed template is valid");
-    let mut tally = Tally { deleted: 0, absent: 0, bar: ProgressBar::new_spinner().with_style(style) };
-    let deleter = Arc::new(Deleter { client, command, reading: Semaphore::new(READS_MAX) });
-    let mut interrupt = Interrupt::listen()?;
-    let ended = tokio::select! {
-        biased;
-        exit = interrupt.recv() => Ok(exit),
-        ended = tally.delete(keys, deleter) => ended.map(|()| Exit::Done),
-    };
-    tally.bar.finish_and_clear();
-    let Tally { deleted, absent, .. } = tally;
-    let keys = text::count(deleted, "key");
-    if !matches!(ended, Ok(Exit::Done)) {
-        note(format_args!("note: stopped after deleting {keys}; run the same command to continue"));
-        return ended;
-    }
-    match (deleted, absent) {
-        _ if output.is_json() => output.json(&json!({ "deleted": deleted, "absent": absent })),
-        (0, _) => output.line(NOT_FOUND),
-        (_, 0) => output.line(format_args!("deleted {keys}")),
-        _ => output.line(format_args!("deleted {keys}; {absent} not found")),
-    }
-    ended
-}
-
-struct Tally {
-    deleted: u64,
-    absent: u64,
-    bar: ProgressBar,
+pub struct Tally {
+    pub deleted: u64,
+    pub absent: u64,
+    pub bar: ProgressBar,
 }
 
 impl Tally {
-    async fn delete(&mut self, mut keys: Keys, deleter: Arc<Deleter>) -> Result<(), CliError> {
-        while let Some(page) = keys.next_page().await? {
-            let mut running: JoinSet<_> = page.into_iter().map(|key| deleter.clone().delete(key)).collect();
-            while let Some(done) = running.join_next().await {
-                match done.map_err(|error| CliError::Runtime(error.into()))?? {
-                    true => self.deleted += 1,
-                    false => self.absent += 1,
+    pub fn delete(&mut self, mut keys: Keys, client: Client, bucket: Name, request: Request) -> CliFuture<'_, ()> {
+        Box::pin(async move {
+            let deleter = Arc::new(Deleter { client, bucket, request, reading: Semaphore::new(READS_MAX) });
+            while let Some(page) = keys.next_page().await? {
+                let mut running: JoinSet<_> = page.into_iter().map(|key| deleter.clone().delete(key)).collect();
+                while let Some(done) = running.join_next().await {
+                    match done?? {
+                        true => self.deleted += 1,
+                        false => self.absent += 1,
+                    }
+                    self.bar.set_position(self.deleted);
                 }
-                self.bar.set_position(self.deleted);
             }
-        }
-        Ok(())
+            Ok(())
+        })
     }
 }
 
 struct Deleter {
     client: Client,
-    command: Delete,
+    bucket: Name,
+    request: Request,
     reading: Semaphore,
 }
 
 impl Deleter {
     /// Deletes a key with retries. Returns whether it existed.
     async fn delete(self: Arc<Self>, key: Name) -> Result<bool, ClientError> {
-        let (mut attempts, mut pause, mut may_be_done) = (1, RETRY_DELAY, false);
-        loop {
+        let mut may_be_done = false;
+        for retries in 0..RETRIES {
             match self.attempt(&key).await {
-                Err(error) if (error.retryable() || error.outcome_unknown()) && attempts < ATTEMPTS => {
-                    may_be_done |= error.outcome_unknown();
-                }
-                done => return done.map(|was_there| was_there || may_be_done),
+                Err(error) if is_transient(&error) => may_be_done |= error.outcome_unknown(),
+                existed => return Ok(existed? || may_be_done),
             }
-            sleep(pause).await;
-            (attempts, pause) = (attempts + 1, pause * 2);
+            sleep(BACKOFF.delay(retries)).await;
         }
+        Ok(self.attempt(&key).await? || may_be_done)
     }
 
     /// Deletes only the values that a read returns, so that a concurrent write survives. Returns whether there were
     /// any.
     async fn attempt(&self, key: &Name) -> Result<bool, ClientError> {
         let permit = self.reading.acquire().await;
-        let read = self.client.get(key).bucket(&self.command.keyed.bucket).without_elements().await?;
+        let read = self.client.get(key).bucket(&self.bucket).without_elements().await?;
         drop(permit);
         if read.values.is_empty() {
             return Ok(false);
         }
         let context = read.context;
         drop(read.values);
-        self.command.write(&self.client, key, context.as_ref()).await.map(|_| true)
+        (self.request)(&self.client, key, context.as_ref()).await.map(|_| true)
     }
 }
 
@@ -211,7 +150,7 @@ mod tests {
     fn a_list_has_the_format_of_keys_json() {
         let mut lines = &b"\"user 1\"\r\n\n{\"base64\":\"//4=\"}\n\"last\""[..];
         let keys: Vec<_> = std::iter::from_fn(|| next_key(&mut lines)).collect();
-        assert_eq!(keys, [&b"user 1"[..], b"\xff\xfe", b"last"].map(|key| Ok(Name::from(key))));
+        assert_eq!(keys, [&b"user 1"[..], b"\xff\xfe", b"last"].map(|key| Ok(Name::new(key))));
         for invalid in ["user 1", "5", "{}", r#"{"base64":"//4"}"#, r#""a" "b""#, r#""cut of"#, r#"{"base64":"//4=""#] {
             assert!(next_key(&mut invalid.as_bytes()).unwrap().is_err(), "{invalid}");
         }

@@ -9,13 +9,12 @@ use kv_wire::group::GroupReport;
 use kv_wire::report::{Inspect, Inspection};
 use tokio::time::sleep;
 
-use crate::backup::tree::Tree;
 use crate::compat::read_extensions;
 use crate::exit::{CliError, Exit};
-use crate::groups;
+use crate::members::from_leaders;
 use crate::name::Name;
-use crate::output::note;
-use crate::text::count;
+use crate::text::{count, note};
+use crate::tree::Tree;
 
 /// How long a bucket may need to elect a leader, or to start an eviction that is due.
 const TIMEOUT: Duration = Duration::from_secs(5);
@@ -60,7 +59,7 @@ impl EvictionCheck {
         let (reports, mut exit) = (self.reports(|bucket, report| bucket.evicted(report).is_some()).await, None);
         for (name, bucket) in &self.buckets {
             let evicted = reports.get(name).and_then(|report| bucket.evicted(report));
-            let name = Name::from(name.as_str()).argument();
+            let name = Name::new(name.as_str()).argument();
             match evicted {
                 Some(0) => {}
                 Some(keys) => {
@@ -91,7 +90,7 @@ impl EvictionCheck {
     async fn reports(&self, is_final: fn(&EvictingBucket, &GroupReport) -> bool) -> BTreeMap<String, GroupReport> {
         let began = Instant::now();
         while !self.buckets.is_empty()
-            && let Ok(reports) = groups::from_leaders(&self.client).await
+            && let Ok(reports) = from_leaders(&self.client).await
         {
             let is_done = |(name, bucket)| reports.get::<String>(name).is_some_and(|report| is_final(bucket, report));
             if self.buckets.iter().all(is_done) || began.elapsed() >= TIMEOUT {

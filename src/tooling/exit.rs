@@ -1,4 +1,4 @@
-//! Exit codes, the error type of all commands, and the advice printed after an error.
+//! Exit codes, and the error type that determines them.
 
 use std::io;
 use std::path::Path;
@@ -7,8 +7,7 @@ use std::process::ExitCode;
 use kv_client::servers::BadServers;
 use kv_client::{ClientError, Failure};
 use kv_wire::tree::TreeFailure;
-
-use crate::text::quoted;
+use tokio::task::JoinError;
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Exit {
@@ -110,81 +109,17 @@ impl CliError {
             _ => Exit::CannotConnect,
         }
     }
+}
 
-    /// Suggests a next step, unless the error message already has one. `cluster` holds the connection options to repeat
-    /// in suggested commands.
-    pub fn advice(&self, cluster: &str) -> Option<String> {
-        let error = match self {
-            CliError::Advised { advice, .. } => return Some(advice.clone()),
-            CliError::Client(error) => error,
-            _ => return None,
-        };
-        let status = format!("`kv-cli{cluster} status`");
-        let advice = match (error, self.exit()) {
-            (ClientError::Connect { .. }, _) if error.is_denied() || error.is_tls_failure() => {
-                "Set KV_TLS to a file from `kv-cli certs`: your own .pem, or ca.crt together with KV_USER and \
-                 KV_SECRET."
-                    .into()
-            }
-            (_, Exit::Denied) => "An administrator can list permissions with `kv-cli user list` and add them with \
-                `kv-cli user grant`."
-                .into(),
-            (ClientError::Tree(failure), _) => return tree_advice(failure, &format!("kv-cli{cluster} coord")),
-            (_, Exit::CannotConnect) => {
-                "Check that the cluster is running, or list its nodes with --servers host:port,... or KV_SERVERS."
-                    .into()
-            }
-            (_, Exit::OutcomeUnknown) => {
-                "The write may have been applied, or may still be: read the key before writing it again.".into()
-            }
-            (ClientError::Failure(Failure::NotCovered { .. } | Failure::QuorumNotMet { .. }), _) => {
-                format!("{status} shows which nodes are down. Start them, then retry.")
-            }
-            (ClientError::Failure(Failure::RingMayBeStale { .. }), _) => format!(
-                "Only requests without --strict and with PR and PW of 0 work while the coordination service is \
-                 unreachable. `kv-cli{cluster} coord status --all` shows its state."
-            ),
-            (_, Exit::QuorumNotMet) => {
-                format!("Retry, or raise --timeout. {status} shows which nodes are slow or down.")
-            }
-            (ClientError::Failure(Failure::Invalid(_)), _) => {
-                format!("`kv-cli{cluster} ring` shows the buckets and their replica counts.")
-            }
-            _ => return None,
-        };
-        Some(advice)
+impl From<JoinError> for CliError {
+    fn from(error: JoinError) -> CliError {
+        CliError::Runtime(error.into())
     }
 }
 
-/// Advice for coordination service errors. `coord` is the `kv-cli coord` command with its connection options.
-fn tree_advice(failure: &TreeFailure, coord: &str) -> Option<String> {
-    let advice = match failure {
-        TreeFailure::NotConnected { .. } | TreeFailure::Unavailable { .. } => {
-            format!("`{coord} status --all` shows the leader and which nodes are connected.")
-        }
-        TreeFailure::OutcomeUnknown { .. } => {
-            format!("The change may have been applied, or may still be: run `{coord} get PATH --sync` before retrying.")
-        }
-        TreeFailure::NoNode { .. } => format!(
-            "`{coord} ls` lists existing znodes; add --sync to see recent writes. A parent must be created before its \
-             children."
-        ),
-        TreeFailure::NodeExists { path } => {
-            format!("Change it with `{coord} set {} DATA`, or create it with --sequential.", quoted(path))
-        }
-        TreeFailure::BadVersion { path, .. } => format!(
-            "Another client changed it. Run `{coord} get --stat {}` to get the current data and version.",
-            quoted(path)
-        ),
-        TreeFailure::NotEmpty { path } => {
-            format!("`{coord} ls -R {}` lists its children; delete them first.", quoted(path))
-        }
-        TreeFailure::TooMany { .. } | TreeFailure::ShuttingDown => {
-            "Retry, or select another node with --servers.".into()
-        }
-        TreeFailure::Invalid { .. } | TreeFailure::Refused { .. } | TreeFailure::Change(_) => return None,
-    };
-    Some(advice)
+/// Whether to retry a request that is safe to repeat.
+pub fn is_transient(error: &ClientError) -> bool {
+    error.retryable() || error.outcome_unknown()
 }
 
 #[cfg(test)]
@@ -220,16 +155,5 @@ mod tests {
         assert_eq!(exit(Failure::ShuttingDown), Exit::QuorumNotMet);
         assert_eq!(exit(Failure::OutcomeUnknown("broken".into())), Exit::OutcomeUnknown);
         assert_eq!(CliError::from(ClientError::Connect { tried: vec![] }).exit(), Exit::CannotConnect);
-    }
-
-    #[test]
-    fn suggested_commands_are_quoted_for_a_shell() {
-        let advice =
-            |failure: TreeFailure| CliError::from(ClientError::from(failure)).advice(" --servers a:1").unwrap();
-        let path = || "/it's here".to_string();
-        let shown = advice(TreeFailure::NotEmpty { path: path() });
-        assert!(shown.starts_with(r"`kv-cli --servers a:1 coord ls -R '/it'\''s here'`"), "{shown}");
-        let shown = advice(TreeFailure::NodeExists { path: path() });
-        assert!(shown.contains(r"`kv-cli --servers a:1 coord set '/it'\''s here' DATA`"), "{shown}");
     }
 }

@@ -1,9 +1,10 @@
 //! Lets a command clean up and report its progress after SIGINT, SIGTERM or SIGHUP.
 
 use std::future::poll_fn;
+use std::pin::pin;
 use std::sync::Once;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::task::Poll;
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 use std::{io, process, thread};
 
@@ -12,6 +13,7 @@ use kv_common::signals::is_ignored;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use crate::exit::{CliError, Exit};
+use crate::runtime::block_on;
 
 /// How long a command may take to clean up after SIGTERM or SIGHUP.
 const GRACE: Duration = Duration::from_secs(10);
@@ -49,18 +51,23 @@ impl Interrupt {
 
     /// Waits for the next signal. Cancel-safe.
     pub async fn recv(&mut self) -> Exit {
-        let exit = next(&mut self.0).await;
+        poll_fn(|context| self.poll_recv(context)).await
+    }
+
+    fn poll_recv(&mut self, context: &mut Context) -> Poll<Exit> {
+        let exit = ready!(poll_signals(&mut self.0, context));
         TERMINATING.fetch_or(exit != Exit::Interrupted, Ordering::SeqCst);
-        exit
+        Poll::Ready(exit)
     }
 
     /// Runs `work` until a signal arrives.
     pub async fn cancels<T>(&mut self, work: impl Future<Output = Result<T, CliError>>) -> Result<T, CliError> {
-        tokio::select! {
-            biased;
-            exit = self.recv() => Err(CliError::Interrupted(exit)),
-            result = work => result,
-        }
+        let mut work = pin!(work);
+        poll_fn(|context| match self.poll_recv(context) {
+            Poll::Ready(exit) => Poll::Ready(Err(CliError::Interrupted(exit))),
+            Poll::Pending => work.as_mut().poll(context),
+        })
+        .await
     }
 
     /// Fails if a signal has arrived. Call it between steps that must not be cancelled.
@@ -89,20 +96,19 @@ fn termination_signals() -> io::Result<Vec<(Signal, Exit)>> {
     kinds.into_iter().filter(|(kind, _)| !is_ignored(*kind)).map(|(kind, exit)| Ok((signal(kind)?, exit))).collect()
 }
 
-async fn next(signals: &mut [(Signal, Exit)]) -> Exit {
-    poll_fn(|context| {
-        let received =
-            signals.iter_mut().find_map(|(signal, exit)| signal.poll_recv(context).is_ready().then_some(*exit));
-        received.map_or(Poll::Pending, Poll::Ready)
-    })
-    .await
+fn poll_signals(signals: &mut [(Signal, Exit)], context: &mut Context) -> Poll<Exit> {
+    let received = signals.iter_mut().find_map(|(signal, exit)| signal.poll_recv(context).is_ready().then_some(*exit));
+    received.map_or(Poll::Pending, Poll::Ready)
 }
 
 /// Handlers cannot be uninstalled. Without this thread, a command that is blocked on I/O, or the prompt after a
 /// command, would ignore SIGTERM.
 fn exit_after_grace() {
-    let Ok(runtime) = tokio::runtime::Builder::new_current_thread().enable_io().build() else { return };
-    let Some(exit) = runtime.block_on(async { Some(next(&mut termination_signals().ok()?).await) }) else { return };
+    let received = block_on(Box::pin(async {
+        let mut signals = termination_signals().map_err(CliError::Runtime)?;
+        Ok(poll_fn(|context| poll_signals(&mut signals, context)).await)
+    }));
+    let Ok(exit) = received else { return };
     while UNLIMITED.load(Ordering::SeqCst) {
         thread::sleep(GRACE);
     }

@@ -12,11 +12,10 @@ use std::os::unix::ffi::OsStringExt;
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
-use clap::builder::{OsStringValueParser, TypedValueParser, ValueParserFactory};
 use kv_core::key::DEFAULT_BUCKET;
 use serde::Deserialize;
+use serde_json::json;
 
-use crate::export_format::text_or_base64;
 use crate::text::{self, quoted};
 
 /// A key, a bucket name or a key prefix.
@@ -30,6 +29,11 @@ struct Base64 {
 }
 
 impl Name {
+    /// With an implementation of `From<String>`, clap would accept an argument that bypasses [`Name::parse`].
+    pub fn new(bytes: impl Into<Vec<u8>>) -> Name {
+        Name(bytes.into())
+    }
+
     /// Parses a command-line argument. Fails only on invalid base64.
     pub fn parse(argument: OsString) -> Result<Name, String> {
         let argument = argument.into_vec();
@@ -51,7 +55,7 @@ impl Name {
     }
 
     pub fn as_json(&self) -> serde_json::Value {
-        text_or_base64(&self.0)
+        self.as_text().map_or_else(|| json!({ "base64": BASE64_STANDARD.encode(&self.0) }), Into::into)
     }
 
     pub fn as_text(&self) -> Option<&str> {
@@ -96,20 +100,6 @@ impl From<Name> for Bytes {
     }
 }
 
-impl<B: Into<Vec<u8>>> From<B> for Name {
-    fn from(bytes: B) -> Name {
-        Name(bytes.into())
-    }
-}
-
-impl ValueParserFactory for Name {
-    type Parser = clap::builder::ValueParser;
-
-    fn value_parser() -> Self::Parser {
-        OsStringValueParser::new().try_map(Name::parse).into()
-    }
-}
-
 /// Whether `text` needs no escaping. `-` does, because `kv-cli delete -` reads standard input.
 fn is_plain(text: &str) -> bool {
     text != "-" && !text.contains(text::is_control) && unescape(text).is_none()
@@ -149,21 +139,21 @@ mod tests {
 
     #[test]
     fn unprintable_names_are_escaped_as_json() {
-        let escaped = |bytes: &[u8]| Name::from(bytes).to_string();
+        let escaped = |bytes: &[u8]| Name::new(bytes).to_string();
         assert_eq!(escaped(b"user 1\n\x1b"), r#""user 1\n\u001b""#);
         assert_eq!(escaped(b"\xff\xfe"), r#"{"base64":"//4="}"#);
         assert_eq!(escaped(br#"{"base64":"//4="}"#), r#""{\"base64\":\"//4=\"}""#, "a key that looks escaped");
-        assert_eq!(parse(r#"{ "base64": "Zm9v" }"#), Name::from("foo"), "non-canonical JSON is accepted");
+        assert_eq!(parse(r#"{ "base64": "Zm9v" }"#), Name::new("foo"), "non-canonical JSON is accepted");
         assert!(Name::parse(r#"{"base64":"//4"}"#.into()).unwrap_err().contains("base64"));
     }
 
     #[test]
     fn arguments_never_look_like_options() {
-        assert_eq!(Name::from("--yes").argument(), r#"'"--yes"'"#);
-        assert_eq!(Name::from("-").to_string(), r#""-""#);
-        assert_eq!(Name::from("it's").argument(), r"'it'\''s'");
-        assert_eq!(parse(r#""--yes""#), Name::from("--yes"));
-        assert_eq!(Name::from(r#""--yes""#).to_string(), r#""\"--yes\"""#);
+        assert_eq!(Name::new("--yes").argument(), r#"'"--yes"'"#);
+        assert_eq!(Name::new("-").to_string(), r#""-""#);
+        assert_eq!(Name::new("it's").argument(), r"'it'\''s'");
+        assert_eq!(parse(r#""--yes""#), Name::new("--yes"));
+        assert_eq!(Name::new(r#""--yes""#).to_string(), r#""\"--yes\"""#);
     }
 
     proptest! {
@@ -172,12 +162,12 @@ mod tests {
             proptest::collection::vec(any::<u8>(), 0..20),
             r#"["{}a-z:\\n\n\t -]{0,12}"#.prop_map(String::into_bytes),
         ]) {
-            let name = Name::from(name);
+            let name = Name::new(name);
             let shown = name.to_string();
             prop_assert!(!shown.contains(text::is_control), "{shown:?}");
             prop_assert_eq!(&parse(&shown), &name);
             // The escaped form, used as a name itself, must also round-trip.
-            let escaped = Name::from(shown);
+            let escaped = Name::new(shown);
             prop_assert_eq!(parse(&escaped.to_string()), escaped);
             prop_assert_eq!(Name::from_json(name.as_json().to_string().as_bytes()).unwrap(), name);
         }

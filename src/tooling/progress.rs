@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use indicatif::{HumanBytes, HumanCount, ProgressBar, ProgressStyle};
 
-use crate::text::count;
+use crate::text::{count, note};
 
 const UPDATE_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -67,7 +67,7 @@ impl Progress {
 
     /// Prints a line to standard error without corrupting the bar.
     pub fn note(&self, line: fmt::Arguments) {
-        self.bar.suspend(|| crate::output::note(line));
+        self.bar.suspend(|| note(line));
     }
 
     pub fn end(&self) {

@@ -1,10 +1,11 @@
-//! Escaping for terminals and shells, and plurals.
+//! Escaping for terminals and shells, plurals, and notes on standard error.
 //!
 //! Names, zones, addresses, error reasons and values are untrusted. All human-readable output passes through this
 //! module, which prints control characters as `\n` or `\u{1b}` so that they cannot manipulate the terminal.
 
 use std::borrow::Cow;
-use std::fmt::Write;
+use std::fmt::{self, Write};
+use std::io::{self, Write as _};
 
 pub use kv_common::advice::format::{count, is_control, quoted};
 
@@ -53,6 +54,21 @@ fn escaped(text: &str, is_escaped: fn(char) -> bool, escape: impl Fn(char, &mut 
         }
     }
     Cow::Owned(shown)
+}
+
+/// Prints to standard error, ignoring write errors.
+pub fn note(line: impl fmt::Display) {
+    let _ = writeln!(io::stderr(), "{}", lines(&line.to_string()));
+}
+
+pub fn bytes(bytes: u64) -> String {
+    let units = ["B", "KiB", "MiB", "GiB", "TiB"];
+    let power = (0..units.len() - 1).find(|&p| bytes >> (10 * p) < 1024).unwrap_or(units.len() - 1);
+    if power == 0 {
+        format!("{bytes} B")
+    } else {
+        format!("{:.1} {}", bytes as f64 / (1u64 << (10 * power)) as f64, units[power])
+    }
 }
 
 #[cfg(test)]

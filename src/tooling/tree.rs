@@ -1,4 +1,4 @@
-//! Reads and conditional writes of znodes, for backup and restore.
+//! Reads and conditional writes of znodes.
 
 use bytes::Bytes;
 use kv_client::{Client, ClientError};

@@ -8,22 +8,20 @@ use std::collections::BTreeMap;
 
 use futures_util::future::try_join_all;
 use kv_client::{Backup, Client};
-use kv_coordination::registry::{BUCKETS, BucketRecord};
+use kv_coordination::registry::{BUCKETS, BucketRecord, CLUSTER, ClusterRecord};
 use kv_core::bucket::{BucketMap, BucketSettings, Conflict, PROPERTIES, Property, QuorumSize};
 use kv_core::id::Epoch;
 use kv_core::key::DEFAULT_BUCKET;
+use kv_tooling::buckets::is_empty;
+use kv_tooling::compat::read_extensions;
+use kv_tooling::tree::{BATCH, child};
+use kv_tooling::{CliError, CliFuture, Interrupt, Tree, note};
 use kv_wire::tree::{TreeAnswer, TreeRequest};
 use percent_encoding::percent_decode_str;
 
-use super::checks::has_siblings;
+use super::scan::has_siblings;
 use super::{Policy, Report, propagation};
-use crate::backup::Manifest;
-use crate::backup::tree::{BATCH, Tree, child};
-use crate::compat::read_extensions;
-use crate::databases::is_empty;
-use crate::exit::CliError;
-use crate::interrupt::Interrupt;
-use crate::output::note;
+use crate::manifest::Manifest;
 
 /// The epoch of the properties that come from the configuration file.
 const BOOTSTRAP: Epoch = Epoch { generation: 0, counter: 1 };
@@ -70,7 +68,7 @@ impl CurrentBuckets {
     }
 
     /// Reads the cluster's keys only if a change could lose some of them.
-    pub(super) async fn plan(
+    pub async fn plan(
         &self,
         client: &Client,
         manifest: &Manifest,
@@ -78,8 +76,8 @@ impl CurrentBuckets {
         interrupt: &mut Interrupt,
     ) -> Result<Plan, CliError> {
         let backup = &self.with_possible_modes(client, manifest).await?;
-        let plan = self.plan_for(backup, policy, |_| Contents::Nothing);
-        if plan.changes == self.plan_for(backup, policy, |_| Contents::Siblings).changes {
+        let plan = self.plan_for(backup, policy, &|_| Contents::Nothing);
+        if plan.changes == self.plan_for(backup, policy, &|_| Contents::Siblings).changes {
             return Ok(plan);
         }
         let mut snapshot = client.backup(&[]).await?;
@@ -88,9 +86,9 @@ impl CurrentBuckets {
         let contents = contents?;
         // The keys that could not be read may have siblings.
         if !snapshot.is_complete() {
-            return Ok(self.plan_for(backup, policy, |_| Contents::Siblings));
+            return Ok(self.plan_for(backup, policy, &|_| Contents::Siblings));
         }
-        Ok(self.plan_for(backup, policy, |name| contents.get(name).copied().unwrap_or_default()))
+        Ok(self.plan_for(backup, policy, &|name| contents.get(name).copied().unwrap_or_default()))
     }
 
     /// Gives an empty bucket the properties of another, unless it has its own.
@@ -98,14 +96,14 @@ impl CurrentBuckets {
         if self.settings.contains_key(name) || name == DEFAULT_BUCKET || self.get(name) == *original {
             return Plan::default();
         }
-        self.plan_for(&[(name.into(), original.clone())].into(), Policy::Fill, |_| Contents::Nothing)
+        self.plan_for(&[(name.into(), original.clone())].into(), Policy::Fill, &|_| Contents::Nothing)
     }
 
     /// The backup's buckets, which are transactional only where no existing key prevents it.
     async fn with_possible_modes(&self, client: &Client, manifest: &Manifest) -> Result<BucketMap, CliError> {
         let mut buckets = manifest.buckets.clone();
         for (name, bucket) in buckets.iter_mut().filter(|(_, bucket)| bucket.transactions) {
-            bucket.transactions = self.get(name).transactions || is_empty(client, name).await?;
+            bucket.transactions = self.get(name).transactions || is_empty(client, name.as_bytes()).await?;
         }
         Ok(buckets)
     }
@@ -120,7 +118,7 @@ impl CurrentBuckets {
         self.settings.get(name).cloned().or_else(inherited).unwrap_or_default()
     }
 
-    fn plan_for(&self, backup: &BucketMap, policy: Policy, contents: impl Fn(&str) -> Contents) -> Plan {
+    fn plan_for(&self, backup: &BucketMap, policy: Policy, contents: &dyn Fn(&str) -> Contents) -> Plan {
         let mut plan = Plan::default();
         for (name, wanted) in backup {
             let is_later = match policy {
@@ -154,35 +152,38 @@ impl CurrentBuckets {
             }
         }
         // A new bucket starts with the `n` of `default` and cannot raise it, so `default` changes last.
-        plan.changes.sort_by_key(|(name, _)| name == DEFAULT_BUCKET);
+        let default = plan.changes.extract_if(.., |(name, _)| name == DEFAULT_BUCKET).next();
+        plan.changes.extend(default);
         plan
     }
 
     /// Buckets without properties of their own count as `default`.
-    async fn contents(
-        &self,
-        snapshot: &mut Backup,
-        backup: &BucketMap,
-        interrupt: &mut Interrupt,
-    ) -> Result<BTreeMap<String, Contents>, CliError> {
-        let mut contents = BTreeMap::<String, Contents>::new();
-        while let Some(page) = snapshot.next_page().await? {
-            interrupt.check().await?;
-            for (key, object) in page.objects {
-                let has_properties = |name: &&str| backup.contains_key(*name) || self.settings.contains_key(*name);
-                let name = str::from_utf8(&key.bucket).ok().filter(has_properties).unwrap_or(DEFAULT_BUCKET);
-                let found = if has_siblings(&object) { Contents::Siblings } else { Contents::Keys };
-                let known = contents.entry(name.into()).or_default();
-                *known = found.max(*known);
+    fn contents<'a>(
+        &'a self,
+        snapshot: &'a mut Backup,
+        backup: &'a BucketMap,
+        interrupt: &'a mut Interrupt,
+    ) -> CliFuture<'a, BTreeMap<String, Contents>> {
+        Box::pin(async move {
+            let mut contents = BTreeMap::<String, Contents>::new();
+            while let Some(page) = snapshot.next_page().await? {
+                interrupt.check().await?;
+                for (key, object) in page.objects {
+                    let has_properties = |name: &&str| backup.contains_key(*name) || self.settings.contains_key(*name);
+                    let name = str::from_utf8(&key.bucket).ok().filter(has_properties).unwrap_or(DEFAULT_BUCKET);
+                    let found = if has_siblings(&object) { Contents::Siblings } else { Contents::Keys };
+                    let known = contents.entry(name.into()).or_default();
+                    *known = found.max(*known);
+                }
             }
-        }
-        Ok(contents)
+            Ok(contents)
+        })
     }
 }
 
 impl Plan {
     /// Returns once the nodes use the new properties, and any that an earlier attempt or the operator has just set.
-    pub(super) async fn apply(
+    pub async fn apply(
         self,
         client: &Client,
         current: &CurrentBuckets,
@@ -242,6 +243,12 @@ fn fit(wanted: &BucketSettings, current: &BucketSettings, replication: u8, conte
     BucketSettings { n, r, pr, w, pw, conflict, ..wanted.clone() }.with_transactions(is_transactional)
 }
 
+pub async fn read_target(tree: Tree<'_>) -> Result<(ClusterRecord, CurrentBuckets), CliError> {
+    let cluster = tree.read::<ClusterRecord>(CLUSTER).await?.ok_or_else(CliError::unexpected_response)?.value;
+    let buckets = CurrentBuckets::read(tree, cluster.replication).await?;
+    Ok((cluster, buckets))
+}
+
 #[cfg(test)]
 mod tests {
     use kv_core::bucket::CollectionMode;
@@ -280,7 +287,7 @@ mod tests {
         let current = CurrentBuckets { replication: 3, settings, epochs: epochs.into(), zones: vec![] };
         let backup: BucketMap = ["default", "later", "new"].map(|name| (name.to_string(), lww(None))).into();
         let planned = |policy| {
-            let plan = current.plan_for(&backup, policy, |_| Contents::Nothing);
+            let plan = current.plan_for(&backup, policy, &|_| Contents::Nothing);
             (Vec::from_iter(plan.changes.into_iter().map(|(name, _)| name)).join(" "), plan.kept.join(" "))
         };
         assert_eq!(planned(Policy::Fill), ("new default".into(), "later".into()));

@@ -5,7 +5,7 @@ use kv_wire::compat::{ReportAnswer, ReportRequest};
 use kv_wire::restore::{PAGE_OBJECTS_MAX, RestorePage, Restored};
 use tokio::task::JoinSet;
 
-use crate::backup::objects::Entry;
+use crate::objects::Entry;
 
 /// A larger object gains little from sharing a request.
 const OBJECT_BYTES_MAX: usize = 16 << 10;

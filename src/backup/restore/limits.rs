@@ -3,17 +3,14 @@
 use kv_client::{Client, ClientError, Failure};
 use kv_core::key::Key;
 use kv_core::limits::Limits;
+use kv_tooling::{CliError, CliFuture, count, note};
 use kv_wire::capabilities::Capabilities;
 use kv_wire::compat::ReportAnswer;
 
 use super::refusal;
-use crate::backup::NameLengths;
-use crate::backup::objects::Chunk;
-use crate::backup::stored::StoredBackup;
-use crate::exit::CliError;
-use crate::import::entry::{Data, Entry};
-use crate::output::note;
-use crate::text::count;
+use crate::manifest::NameLengths;
+use crate::objects::Chunk;
+use crate::stored::StoredBackup;
 
 /// A restore stops after this many refusals, whose cause is then unlikely to be the keys.
 const REFUSED_KEYS_MAX: u64 = 100;
@@ -36,45 +33,20 @@ pub async fn check_names(client: &Client, backup: &StoredBackup) -> Result<(), C
         .map_err(|reason| refusal(format!("the backup {reason}. Raise it on every node.")))
 }
 
-async fn measure_names(backup: &StoredBackup) -> Result<NameLengths, CliError> {
-    let mut reader = backup.objects().await?;
-    let mut longest = NameLengths::default();
-    while let Some(chunk) = reader.next().await? {
-        if let Chunk::Intact(entries, _) = chunk {
-            longest.include(&entries);
+fn measure_names(backup: &StoredBackup) -> CliFuture<'_, NameLengths> {
+    Box::pin(async move {
+        let mut reader = backup.objects().await?;
+        let mut longest = NameLengths::default();
+        while let Some(chunk) = reader.next().await? {
+            if let Chunk::Intact(entries, _) = chunk {
+                longest.include(&entries);
+            }
         }
-    }
-    Ok(longest)
+        Ok(longest)
+    })
 }
 
-/// Checks an entry that becomes a new write. The error continues a sentence that starts with its key.
-pub fn check_write(entry: &Entry, limits: &Limits, is_transactional: bool) -> Result<(), String> {
-    require("key_bytes_max", entry.key.name.len(), limits.key_bytes_max)?;
-    require("siblings_max", entry.values.len(), limits.siblings_max)?;
-    let mut object_bytes = 0;
-    for value in &entry.values {
-        match &value.data {
-            Data::String { bytes, metadata } => {
-                let metadata_bytes = metadata.as_ref().map_or(0, |metadata| metadata.len());
-                require("value_bytes_max", bytes.len(), limits.value_bytes_max)?;
-                require("metadata_bytes_max", metadata_bytes, limits.metadata_bytes_max)?;
-                object_bytes += bytes.len() + metadata_bytes;
-            }
-            Data::Collection(contents) => {
-                let longest = contents.strings().map(|element| element.len()).max().unwrap_or(0);
-                require("value_bytes_max", longest, limits.value_bytes_max)?;
-                if !is_transactional {
-                    object_bytes += contents.to_collection().map_err(|error| format!("is malformed: {error}"))?.bytes();
-                }
-            }
-            // Its segments are merged.
-            Data::Large(_) => {}
-        }
-    }
-    require("object_bytes_max", object_bytes, limits.object_bytes_max)
-}
-
-fn require(setting: &str, needed: usize, limit: u32) -> Result<(), String> {
+pub fn require(setting: &str, needed: usize, limit: u32) -> Result<(), String> {
     if needed <= limit as usize { Ok(()) } else { Err(format!("needs limits.{setting} = {needed}, but it is {limit}")) }
 }
 

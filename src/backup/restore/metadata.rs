@@ -5,17 +5,15 @@ use std::collections::BTreeSet;
 use kv_coordination::registry::USERS;
 use kv_core::access::{Denied, Users};
 use kv_core::id::ClusterId;
+use kv_tooling::tree::Record;
+use kv_tooling::{CliError, Interrupt, Tree, note};
 
 use super::{Policy, Report, znodes};
-use crate::backup::Manifest;
-use crate::backup::history::{HISTORY, History, VERSION_STEP};
-use crate::backup::metadata::Metadata;
-use crate::backup::tree::{Record, Tree};
-use crate::exit::CliError;
-use crate::interrupt::Interrupt;
-use crate::output::note;
+use crate::history::{HISTORY, History, VERSION_STEP};
+use crate::manifest::Manifest;
+use crate::metadata::Metadata;
 
-pub(super) async fn restore(
+pub async fn restore(
     tree: Tree<'_>,
     cluster: ClusterId,
     manifest: &Manifest,

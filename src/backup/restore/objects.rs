@@ -10,19 +10,14 @@ use bytes::Bytes;
 use kv_client::{Client, ClientError, Failure};
 use kv_core::collection::patch::Segment;
 use kv_core::key::Key;
-use tokio::task::{JoinError, JoinSet};
+use kv_tooling::{CliError, CliFuture, EvictionCheck, InFlight, Interrupt, MAX_IN_FLIGHT, Progress, is_transient};
+use tokio::task::JoinSet;
 
 use super::bulk::BulkRestore;
-use super::is_transient;
 use super::limits::RefusedKeys;
-use crate::backup::objects::Chunk;
-use crate::backup::retry::with_retries;
-use crate::backup::stored::Reader;
-use crate::evictions::EvictionCheck;
-use crate::exit::CliError;
-use crate::in_flight::{InFlight, MAX_IN_FLIGHT};
-use crate::interrupt::Interrupt;
-use crate::progress::Progress;
+use crate::objects::Chunk;
+use crate::retry::with_retries;
+use crate::stored::Reader;
 
 pub struct Target {
     pub client: Client,
@@ -49,75 +44,71 @@ pub async fn check_age(client: &Client, held_ms: Option<u64>) -> Result<(), CliE
 }
 
 /// Returns the number and the size of the readable objects. Without a target, only reads them.
-pub async fn merge(
-    reader: &mut Reader,
-    target: &mut Option<Target>,
-    progress: &mut Progress,
-    interrupt: &mut Interrupt,
-) -> Result<(u64, u64), CliError> {
-    let (mut keys, mut bytes) = (0, 0);
-    let (mut next_segment, mut bulk) = (None, BulkRestore::default());
-    let mut running = JoinSet::<MergeResult>::new();
-    let mut refused = RefusedKeys::default();
-    let mut in_flight = InFlight::new(target.as_ref().map_or(1, |target| target.concurrency));
-    while let Some(chunk) = interrupt.cancels(reader.next()).await? {
-        interrupt.check().await?;
-        let Chunk::Intact(objects, chunk_bytes) = chunk else { continue };
-        let mut chunk_keys = 0;
-        // A lower concurrency limits the load, which pages would exceed.
-        let is_restored = match target.as_ref().filter(|target| target.concurrency >= MAX_IN_FLIGHT) {
-            Some(target) => bulk.restore(&target.client, target.held_ms, &objects).await,
-            None => vec![false; objects.len()],
-        };
-        for ((key, object), is_restored) in objects.into_iter().zip(is_restored) {
-            let mut follows_segment = false;
-            if let Some(Segment { offset, pages, .. }) = Segment::decode(&object) {
-                follows_segment = offset > 0;
-                // An earlier segment was in a corrupt chunk, so the key is lost.
-                if follows_segment && next_segment != Some((key.clone(), offset)) {
+pub fn merge<'a>(
+    reader: &'a mut Reader,
+    target: &'a mut Option<Target>,
+    progress: &'a mut Progress,
+    interrupt: &'a mut Interrupt,
+) -> CliFuture<'a, (u64, u64)> {
+    Box::pin(async move {
+        let (mut keys, mut bytes) = (0, 0);
+        let (mut next_segment, mut bulk) = (None, BulkRestore::default());
+        let mut running = JoinSet::<MergeResult>::new();
+        let mut refused = RefusedKeys::default();
+        let mut in_flight = InFlight::new(target.as_ref().map_or(1, |target| target.concurrency));
+        while let Some(chunk) = interrupt.cancels(reader.next()).await? {
+            interrupt.check().await?;
+            let Chunk::Intact(objects, chunk_bytes) = chunk else { continue };
+            let mut chunk_keys = 0;
+            // A lower concurrency limits the load, which pages would exceed.
+            let is_restored = match target.as_ref().filter(|target| target.concurrency >= MAX_IN_FLIGHT) {
+                Some(target) => bulk.restore(&target.client, target.held_ms, &objects).await,
+                None => vec![false; objects.len()],
+            };
+            for ((key, object), is_restored) in objects.into_iter().zip(is_restored) {
+                let mut follows_segment = false;
+                if let Some(Segment { offset, pages, .. }) = Segment::decode(&object) {
+                    follows_segment = offset > 0;
+                    // An earlier segment was in a corrupt chunk, so the key is lost.
+                    if follows_segment && next_segment != Some((key.clone(), offset)) {
+                        continue;
+                    }
+                    next_segment = Some((key.clone(), offset + pages.len() as u64));
+                }
+                chunk_keys += u64::from(Segment::ends_key(&object));
+                let Some(Target { client, held_ms, evictions, .. }) = target else { continue };
+                evictions.on_write(&key.bucket);
+                if is_restored {
                     continue;
                 }
-                next_segment = Some((key.clone(), offset + pages.len() as u64));
+                while !in_flight.has_room() || follows_segment && !running.is_empty() {
+                    interrupt.cancels(finish_one(&mut running, &mut in_flight, &mut refused)).await?;
+                }
+                let (client, held_ms, size, sent) = (client.clone(), *held_ms, object.len(), Instant::now());
+                in_flight.begin(size);
+                running.spawn(async move {
+                    let merged =
+                        with_retries(is_transient, || client.merge(key.clone(), object.clone(), held_ms)).await;
+                    MergeResult { key, size, sent, error: merged.err() }
+                });
             }
-            chunk_keys += u64::from(Segment::ends_key(&object));
-            let Some(Target { client, held_ms, evictions, .. }) = target else { continue };
-            evictions.on_write(&key.bucket);
-            if is_restored {
-                continue;
-            }
-            while !in_flight.has_room() || follows_segment && !running.is_empty() {
-                finish_one(&mut running, &mut in_flight, &mut refused, interrupt).await?;
-            }
-            let (client, held_ms, size, sent) = (client.clone(), *held_ms, object.len(), Instant::now());
-            in_flight.begin(size);
-            running.spawn(async move {
-                let merged = with_retries(is_transient, || client.merge(key.clone(), object.clone(), held_ms)).await;
-                MergeResult { key, size, sent, error: merged.err() }
-            });
+            (keys, bytes) = (keys + chunk_keys, bytes + chunk_bytes);
+            progress.advance_by(chunk_bytes, chunk_keys);
         }
-        (keys, bytes) = (keys + chunk_keys, bytes + chunk_bytes);
-        progress.advance_by(chunk_bytes, chunk_keys);
-    }
-    while !running.is_empty() {
-        finish_one(&mut running, &mut in_flight, &mut refused, interrupt).await?;
-    }
-    refused.finish()?;
-    Ok((keys, bytes))
+        while !running.is_empty() {
+            interrupt.cancels(finish_one(&mut running, &mut in_flight, &mut refused)).await?;
+        }
+        refused.finish()?;
+        Ok((keys, bytes))
+    })
 }
 
 async fn finish_one(
     running: &mut JoinSet<MergeResult>,
     in_flight: &mut InFlight,
     refused: &mut RefusedKeys,
-    interrupt: &mut Interrupt,
 ) -> Result<(), CliError> {
-    tokio::select! {
-        biased;
-        exit = interrupt.recv() => Err(CliError::Interrupted(exit)),
-        Some(done) = running.join_next() => {
-            let merged = done.map_err(|error: JoinError| CliError::Runtime(error.into()))?;
-            in_flight.end(merged.size, merged.sent, Instant::now());
-            merged.error.map_or(Ok(()), |error| refused.add(&merged.key, error))
-        }
-    }
+    let Some(merged) = running.join_next().await.transpose()? else { return Ok(()) };
+    in_flight.end(merged.size, merged.sent, Instant::now());
+    merged.error.map_or(Ok(()), |error| refused.add(&merged.key, error))
 }

@@ -4,11 +4,9 @@ use std::time::{Duration, Instant};
 
 use kv_client::{Client, ClientError};
 use kv_core::id::{Epoch, NodeId};
+use kv_tooling::{CliError, Interrupt};
 use kv_wire::report::{Inspect, Inspection, Liveness};
 use tokio::time::sleep;
-
-use crate::exit::CliError;
-use crate::interrupt::Interrupt;
 
 /// Long enough for the session of a node that has just failed to expire.
 const WAIT_MAX: Duration = Duration::from_secs(30);

@@ -8,15 +8,12 @@ use std::collections::BTreeMap;
 use kv_client::Client;
 use kv_core::bucket::{BucketSettings, Eviction};
 use kv_core::id::Epoch;
+use kv_tooling::{CliError, Interrupt, Tree, is_transient, note, quoted};
 use kv_wire::tree::{TreeAnswer, TreeRequest};
 
-use super::{is_transient, propagation, read_target};
-use crate::backup::retry::with_retries;
-use crate::backup::tree::Tree;
-use crate::exit::CliError;
-use crate::interrupt::Interrupt;
-use crate::output::note;
-use crate::text::quoted;
+use super::buckets::read_target;
+use super::propagation;
+use crate::retry::with_retries;
 
 const PATH: &str = "/kv/suspended-limits";
 

@@ -3,14 +3,12 @@
 use bytes::Bytes;
 use futures_util::future::{join_all, try_join_all};
 use kv_client::ClientError;
+use kv_tooling::tree::{BATCH, child};
+use kv_tooling::{CliError, Interrupt, Tree, note};
 use kv_wire::tree::{TreeAnswer, TreeFailure, TreeRequest};
 
 use super::{Policy, Report};
-use crate::backup::metadata::{Znode, sequence_number};
-use crate::backup::tree::{BATCH, Tree, child};
-use crate::exit::CliError;
-use crate::interrupt::Interrupt;
-use crate::output::note;
+use crate::metadata::{Znode, sequence_number};
 
 /// The name prefix of the znodes that use up sequence numbers.
 const PLACEHOLDER: &str = "kv-restore-";
@@ -23,12 +21,7 @@ pub fn batches(znodes: &[Znode]) -> impl Iterator<Item = &[Znode]> {
     znodes.chunk_by(move |one, next| depth(one) == depth(next)).flat_map(|level| level.chunks(BATCH))
 }
 
-pub(super) async fn restore(
-    tree: Tree<'_>,
-    batch: &[Znode],
-    policy: Policy,
-    report: &mut Report,
-) -> Result<(), CliError> {
+pub async fn restore(tree: Tree<'_>, batch: &[Znode], policy: Policy, report: &mut Report) -> Result<(), CliError> {
     let outcomes = try_join_all(batch.iter().map(|znode| restore_one(tree, znode, policy))).await?;
     for (znode, outcome) in batch.iter().zip(outcomes) {
         match outcome {

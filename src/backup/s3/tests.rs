@@ -6,10 +6,11 @@ use std::sync::Arc;
 use std::thread;
 use std::time::Instant;
 
+use kv_tooling::Exit;
+
 use super::*;
-use crate::backup::place::Place;
-use crate::backup::retry::RETRY_PERIOD;
-use crate::exit::Exit;
+use crate::place::Place;
+use crate::retry::RETRY_PERIOD;
 
 const LISTING: &str = "<ListBucketResult><CommonPrefixes><Prefix>a/b/</Prefix></CommonPrefixes></ListBucketResult>";
 

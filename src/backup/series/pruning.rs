@@ -5,12 +5,11 @@
 use std::collections::BTreeSet;
 
 use kv_core::id::ClusterId;
+use kv_tooling::{CliError, note};
 
 use super::{CLUSTER_PREFIX, Member, PIN_PREFIX, Series, State, cluster_marker, delete, parse_name, timestamp};
-use crate::backup::manifest::Manifest;
-use crate::backup::metadata::METADATA;
-use crate::exit::CliError;
-use crate::output::note;
+use crate::manifest::Manifest;
+use crate::metadata::METADATA;
 
 /// An unfinished backup without a new file for this long has been killed.
 pub(super) const ABANDONED_AFTER_MS: u64 = 3_600_000;

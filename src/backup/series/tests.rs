@@ -8,8 +8,8 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::pruning::{ABANDONED_AFTER_MS, Retention};
 use super::*;
-use crate::backup::manifest::{FORMAT, Layout, Part};
-use crate::backup::memory::MemoryStore;
+use crate::manifest::{FORMAT, Layout, Part};
+use crate::memory::MemoryStore;
 
 const CLUSTER: ClusterId = ClusterId(0);
 

@@ -4,12 +4,12 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use clap::Args;
+use kv_tooling::duration::duration;
+use kv_tooling::{CliError, Exit};
 use kv_wire::change::{ChangeAnswer, ChangeRequest};
 use serde_json::json;
 
 use crate::connection::ConnectOptions;
-use crate::exit::{CliError, Exit};
-use crate::options::duration;
 use crate::output::Output;
 use crate::rebalance::client::RebalanceClient;
 use crate::table::uptime;

@@ -3,6 +3,7 @@
 use clap::Args;
 use kv_client::ClientError;
 use kv_core::ring::change::Action;
+use kv_tooling::{CliError, Exit, count, note};
 use kv_wire::change::{ChangeAnswer, ChangeFailure, ChangeRequest, PlanReport};
 use kv_wire::tree::TreeFailure;
 use serde_json::json;
@@ -10,13 +11,11 @@ use serde_json::json;
 use super::plan;
 use crate::confirm;
 use crate::connection::ConnectOptions;
-use crate::exit::{CliError, Exit};
-use crate::output::{Output, note};
+use crate::output::Output;
 use crate::rebalance::client::RebalanceClient;
 use crate::rebalance::preview::preview;
 use crate::rebalance::summary;
 use crate::table::list;
-use crate::text::count;
 
 const AFTER_HELP: &str = "\
 Shows the plan, asks for confirmation and commits exactly that plan. If another operator has staged or committed \

@@ -7,6 +7,7 @@ use kv_client::ClientError;
 use kv_coordination::registry::StoreState;
 use kv_core::id::NodeId;
 use kv_core::ring::change::{Action, Direction};
+use kv_tooling::{CliError, Exit, note};
 use kv_wire::change::{ChangeAnswer, ChangeRequest};
 use kv_wire::tree::TreeFailure;
 use serde_json::json;
@@ -15,8 +16,7 @@ use tokio::time::sleep;
 use super::stores::{StoreInfo, StoreSelector, list_stores, pick};
 use crate::confirm;
 use crate::connection::ConnectOptions;
-use crate::exit::{CliError, Exit};
-use crate::output::{Output, note};
+use crate::output::Output;
 use crate::rebalance::client::RebalanceClient;
 
 /// How long to wait for a committed removal to reach the ring.

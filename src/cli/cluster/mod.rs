@@ -21,9 +21,9 @@ mod watch;
 use clap::Subcommand;
 use kv_core::id::NodeId;
 use kv_core::ring::change::Action;
+use kv_tooling::{CliError, Exit};
 
 use crate::connection::ConnectOptions;
-use crate::exit::{CliError, Exit};
 use crate::output::Output;
 
 #[derive(Subcommand, Debug)]

@@ -3,17 +3,16 @@
 use clap::Args;
 use kv_common::advice::remedies;
 use kv_core::ring::change::{Action, Refusal, Standing};
+use kv_tooling::{CliError, Exit, count};
 use kv_wire::change::{NodePlanReport, PlanReport};
 use serde_json::{Value, json};
 
 use crate::connection::ConnectOptions;
-use crate::exit::{CliError, Exit};
 use crate::output::Output;
 use crate::rebalance::client::RebalanceClient;
 use crate::rebalance::preview::{Preview, preview};
 use crate::rebalance::summary;
 use crate::table::{Table, bytes};
-use crate::text::count;
 
 const AFTER_HELP: &str = "\
 Shows each node's role, zone, weight and partition count before and after the staged changes, the partitions it gains \

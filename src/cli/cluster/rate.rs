@@ -6,11 +6,10 @@ use std::str::FromStr;
 use clap::Args;
 use kv_coordination::registry::RateLimits;
 use kv_core::bucket::parse_size;
+use kv_tooling::{CliError, Exit, Tree};
 use serde_json::json;
 
-use crate::backup::tree::Tree;
 use crate::connection::ConnectOptions;
-use crate::exit::{CliError, Exit};
 use crate::output::Output;
 use crate::rebalance::client::RebalanceClient;
 use crate::table::bytes;

@@ -5,11 +5,11 @@ use std::num::NonZeroU8;
 use clap::Args;
 use clap::builder::TypedValueParser;
 use kv_core::ring::change::Action;
+use kv_tooling::{CliError, Exit};
 use kv_wire::change::{ChangeRequest, StagedReport};
 use serde_json::json;
 
 use crate::connection::ConnectOptions;
-use crate::exit::{CliError, Exit};
 use crate::output::Output;
 use crate::rebalance::client::RebalanceClient;
 

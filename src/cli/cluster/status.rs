@@ -3,12 +3,12 @@
 use clap::Args;
 use kv_common::advice::{advise, has_leader, primaries_per_partition};
 use kv_core::id::NodeId;
+use kv_tooling::{CliError, Exit};
 use kv_wire::report::{ClusterReport, Inspect, Inspection, Liveness, MemberReport, ServiceReport};
 use serde_json::json;
 
 use crate::connection::ConnectOptions;
-use crate::coord::session;
-use crate::exit::{CliError, Exit};
+use crate::coord::znode::session;
 use crate::listeners::Listeners;
 use crate::output::Output;
 use crate::rebalance::summary;

@@ -5,10 +5,9 @@ use std::str::FromStr;
 use kv_client::Client;
 use kv_coordination::registry::{LIVE, Live, STORES, StoreRecord, StoreState};
 use kv_core::id::{NodeId, StoreId};
+use kv_tooling::{CliError, Tree};
 use kv_wire::tree::{TreeAnswer, TreeRequest};
 use serde::de::DeserializeOwned;
-
-use crate::exit::CliError;
 
 /// The shortest accepted prefix of a store ID, which is also the length that tables show.
 const STORE_DIGITS: usize = 8;
@@ -84,12 +83,8 @@ async fn names(client: &Client, path: &str) -> Result<Vec<String>, CliError> {
 
 /// Returns `None` if the record was deleted or cannot be parsed.
 async fn read<T: DeserializeOwned>(client: &Client, folder: &str, name: &str) -> Result<Option<T>, CliError> {
-    match client.tree(TreeRequest::Get { path: format!("{folder}/{name}"), sync: false }).await {
-        Ok(TreeAnswer::Node(node)) => Ok(serde_json::from_slice(&node.data).ok()),
-        Ok(_) => Err(CliError::unexpected_response()),
-        Err(kv_client::ClientError::Tree(kv_wire::tree::TreeFailure::NoNode { .. })) => Ok(None),
-        Err(error) => Err(error.into()),
-    }
+    let znode = Tree { client, sync: false }.get(&format!("{folder}/{name}")).await?;
+    Ok(znode.and_then(|znode| serde_json::from_slice(&znode.data).ok()))
 }
 
 /// Fails unless exactly one store matches.

@@ -2,13 +2,13 @@
 
 use clap::Args;
 use kv_core::ring::change::Direction;
+use kv_tooling::{CliError, Exit, note};
 use kv_wire::change::{ChangeAnswer, ChangeReport, ChangeRequest};
 use serde_json::json;
 
 use crate::confirm;
 use crate::connection::ConnectOptions;
-use crate::exit::{CliError, Exit};
-use crate::output::{Output, note};
+use crate::output::Output;
 use crate::rebalance::client::RebalanceClient;
 use crate::rebalance::summary;
 

@@ -9,14 +9,14 @@ use kv_common::redundancy::of_coordination;
 use kv_coordination::registry::{CLUSTER, ClusterRecord, VOTERS_MIN};
 use kv_core::id::NodeId;
 use kv_core::ring::change::Standing;
+use kv_tooling::{CliError, Exit, note};
 use kv_wire::report::{ClusterReport, Inspect, Inspection, ServiceReport};
 use kv_wire::tree::{TreeAnswer, TreeRequest};
 use serde_json::json;
 use tokio::time::sleep;
 
 use crate::connection::ConnectOptions;
-use crate::exit::{CliError, Exit};
-use crate::output::{Output, note};
+use crate::output::Output;
 use crate::table::list;
 
 const PROMOTION_TIMEOUT: Duration = Duration::from_secs(5);

@@ -2,14 +2,15 @@
 
 use clap::Args;
 use kv_client::Client;
+use kv_tooling::{CliError, Exit, note};
 use kv_wire::tree::TreeRequest;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
+use super::data;
 use super::watch::Watcher;
-use super::{data, guard, print_written};
+use super::znode::{guard, print_written};
 use crate::connection::ConnectOptions;
-use crate::exit::{CliError, Exit};
-use crate::output::{Output, note};
+use crate::output::Output;
 
 const AFTER_HELP: &str = "\
 The parent must exist. An ephemeral znode requires --hold, which keeps this command running until Ctrl-C. The znode is \

@@ -2,8 +2,7 @@
 
 use std::io::Read;
 
-use crate::exit::CliError;
-use crate::text;
+use kv_tooling::{CliError, text};
 
 /// One byte over the largest size that any coordination service accepts, so that the service rejects oversized input.
 const BYTES_MAX: u64 = (1 << 20) + 1;

@@ -1,15 +1,14 @@
 //! `kv-cli coord ls` and `kv-cli coord get`.
 
 use clap::Args;
+use kv_tooling::{CliError, Exit, note, text};
 use kv_wire::tree::{TreeAnswer, TreeNode, TreeRequest};
 use serde_json::json;
 
-use super::print_stat;
+use super::znode::print_stat;
 use crate::connection::ConnectOptions;
-use crate::exit::{CliError, Exit};
 use crate::json;
-use crate::output::{Output, note};
-use crate::text;
+use crate::output::Output;
 
 const LS_HELP: &str = "\
 The exit code is 1 if the znode does not exist.

@@ -4,16 +4,16 @@ use clap::Args;
 use kv_client::ClientError;
 use kv_core::id::NodeId;
 use kv_core::ring::Member;
+use kv_tooling::members::{ask_all, failure_reason};
+use kv_tooling::{CliError, Exit, note};
 use kv_wire::report::{
     Inspect, Inspection, KeeperRole, NookeeperReport, ParticipantReport, ServiceReport, SessionReport, ZooKeeperReport,
 };
 use serde_json::json;
 
-use super::session;
+use super::znode::session;
 use crate::connection::ConnectOptions;
-use crate::exit::{CliError, Exit};
-use crate::output::{Output, note};
-use crate::status::{ask_all, failure_reason};
+use crate::output::Output;
 use crate::table::{Table, list, millis};
 
 const AFTER_HELP: &str = "\

@@ -5,13 +5,13 @@ use std::time::Duration;
 
 use clap::Args;
 use kv_client::Client;
+use kv_tooling::{CliError, Exit, note};
 use kv_wire::tree::{Seen, TreeAnswer, TreeRequest, Watched};
 use tokio::time::sleep;
 
 use super::events::events;
 use crate::connection::ConnectOptions;
-use crate::exit::{CliError, Exit};
-use crate::output::{Output, note};
+use crate::output::Output;
 
 /// The long-poll timeout, which bounds the time to detect an unresponsive node.
 const WAIT_MS: u32 = 10_000;

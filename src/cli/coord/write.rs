@@ -1,12 +1,13 @@
 //! `kv-cli coord set` and `kv-cli coord delete`.
 
 use clap::Args;
+use kv_tooling::{CliError, Exit};
 use kv_wire::tree::{TreeAnswer, TreeRequest};
 use serde_json::json;
 
-use super::{data, guard, print_written};
+use super::data;
+use super::znode::{guard, print_written};
 use crate::connection::ConnectOptions;
-use crate::exit::{CliError, Exit};
 use crate::output::Output;
 
 const SET_HELP: &str = "\

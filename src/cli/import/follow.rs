@@ -1,73 +1,29 @@
-//! `kv-cli import --follow`: copies a Redis server, and then copies each key again whenever it changes.
-//!
-//! A key is always copied whole, with its current TTL. No command is replayed, so the order of changes does not matter,
-//! and a key that expires here before its renewal arrives is written again. If a change may have been missed, a new
-//! [`session`] copies everything, unless the [`guard`] finds that the source may have lost data ([`history`]).
-//!
-//! The work runs on a thread of its own, because the Redis connections block.
-
-mod changes;
-mod differences;
-mod follower;
-mod guard;
-mod history;
-mod queue;
-mod session;
-mod shard;
-mod target;
+//! `kv-cli import --follow`: shows the follower's state, and starts the cut-over on a signal.
 
 use std::io::{self, IsTerminal};
 use std::mem::discriminant;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::process;
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, PoisonError};
 use std::time::{Duration, Instant};
-use std::{fmt, process, thread};
 
 use indicatif::{ProgressBar, ProgressStyle};
+use kv_import::follow::guard::Consent;
+use kv_import::follow::start;
+use kv_import::follow::status::{Shared, Status};
+use kv_import::mapping::capabilities;
+use kv_import::redis::topology::Topology;
+use kv_import::scheduler::Scheduler;
+use kv_tooling::{CliError, Exit, Interrupt, count, note};
 use serde_json::json;
-use tokio::sync::oneshot;
 
-use self::follower::Follower;
-pub use self::guard::Consent;
-use self::target::Target;
-use super::mapping::capabilities;
-use super::redis::topology::Topology;
-use super::scheduler::Scheduler;
-use crate::databases::bucket_of;
-use crate::exit::{CliError, Exit};
-use crate::interrupt::Interrupt;
-use crate::output::{Output, note};
-use crate::text::count;
+use crate::output::Output;
 
 const STATUS_INTERVAL: Duration = Duration::from_millis(500);
 /// How often an unchanged state is printed if there is no terminal.
 const LOG_INTERVAL: Duration = Duration::from_secs(5);
 const NO_CUT_OVER: &str = "note: the cut-over has not happened. Run the same command to continue. To let Redis clients \
     write to a bucket as it is: kv-cli bucket set BUCKET importer=none";
-
-#[derive(Default)]
-struct Shared {
-    status: Mutex<Status>,
-    is_draining: AtomicBool,
-    has_claim: AtomicBool,
-}
-
-#[derive(Clone, Copy, Default)]
-enum Status {
-    #[default]
-    Connecting,
-    /// The source may have lost data.
-    Paused,
-    Copying {
-        copied: usize,
-        keys: u64,
-    },
-    /// The cluster has every change from before `as_of`.
-    Following {
-        as_of: Instant,
-        skipped: usize,
-    },
-}
 
 pub async fn follow(
     topology: Topology,
@@ -76,16 +32,8 @@ pub async fn follow(
     output: &mut Output,
 ) -> Result<Exit, CliError> {
     let (mut interrupt, shared) = (Interrupt::without_deadline()?, Arc::new(Shared::default()));
-    let mapping = topology.mapping.clone();
-    let mut source = format!("{} {}", topology.endpoint.address(), topology.master.as_deref().unwrap_or_default());
-    if let Some(database) = mapping.only().filter(|database| mapping.bucket_of(*database) != bucket_of(*database)) {
-        source += &format!(" {database}");
-    }
     let limits = capabilities(&scheduler.client).await?.map(|node| node.transactional);
-    let target = Target::new(scheduler, &source, mapping, limits);
-    let state = shared.clone();
-    let (sender, mut ended) = oneshot::channel();
-    thread::spawn(move || _ = sender.send(Follower { topology, target, consent, shared: &state }.run()));
+    let mut ended = start(topology, scheduler, limits, consent, shared.clone());
     let (mut ticks, mut logged) = (tokio::time::interval(STATUS_INTERVAL), (Status::Connecting, Instant::now()));
     let line = ProgressBar::no_length().with_style(ProgressStyle::default_spinner());
     let result = loop {
@@ -103,12 +51,12 @@ pub async fn follow(
             _ = ticks.tick() => {
                 let status = *shared.status.lock().unwrap_or_else(PoisonError::into_inner);
                 if output.is_json() {
-                    output.json_line(&status.to_json());
+                    output.json_line(&to_json(status));
                     _ = output.flush();
                 } else if io::stderr().is_terminal() {
-                    line.set_message(status.to_string());
+                    line.set_message(describe(status));
                 } else if discriminant(&status) != discriminant(&logged.0) || logged.1.elapsed() >= LOG_INTERVAL {
-                    note(status);
+                    note(describe(status));
                     logged = (status, Instant::now());
                 }
             }
@@ -124,37 +72,26 @@ pub async fn follow(
     result.map(|()| Exit::Done)
 }
 
-impl Shared {
-    /// Returns the previous status.
-    fn set_status(&self, status: Status) -> Status {
-        std::mem::replace(&mut self.status.lock().unwrap_or_else(PoisonError::into_inner), status)
-    }
-}
-
-impl Status {
-    fn to_json(self) -> serde_json::Value {
-        match self {
-            Status::Connecting => json!({ "state": "connecting" }),
-            Status::Paused => json!({ "state": "connecting", "possible_loss": true }),
-            Status::Copying { copied, keys } => json!({ "state": "copying", "copied": copied, "keys": keys }),
-            Status::Following { as_of, skipped } => {
-                json!({ "state": "following", "lag_ms": as_of.elapsed().as_millis() as u64, "skipped": skipped })
-            }
+fn to_json(status: Status) -> serde_json::Value {
+    match status {
+        Status::Connecting => json!({ "state": "connecting" }),
+        Status::Paused => json!({ "state": "connecting", "possible_loss": true }),
+        Status::Copying { copied, keys } => json!({ "state": "copying", "copied": copied, "keys": keys }),
+        Status::Following { as_of, skipped } => {
+            json!({ "state": "following", "lag_ms": as_of.elapsed().as_millis() as u64, "skipped": skipped })
         }
     }
 }
 
-impl fmt::Display for Status {
-    fn fmt(&self, f: &mut fmt::Formatter) -> fmt::Result {
-        match self {
-            Status::Connecting => f.write_str("connecting to the source"),
-            Status::Paused => f.write_str("paused: the source may have lost data"),
-            Status::Copying { copied, keys } => {
-                write!(f, "copying {}: {} so far", count(keys, "key"), count(copied, "write"))
-            }
-            Status::Following { as_of, skipped } => {
-                write!(f, "following: lag {:.1} s, {} skipped", as_of.elapsed().as_secs_f64(), count(skipped, "key"))
-            }
+fn describe(status: Status) -> String {
+    match status {
+        Status::Connecting => "connecting to the source".into(),
+        Status::Paused => "paused: the source may have lost data".into(),
+        Status::Copying { copied, keys } => {
+            format!("copying {}: {} so far", count(keys, "key"), count(copied, "write"))
+        }
+        Status::Following { as_of, skipped } => {
+            format!("following: lag {:.1} s, {} skipped", as_of.elapsed().as_secs_f64(), count(skipped, "key"))
         }
     }
 }

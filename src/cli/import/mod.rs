@@ -1,57 +1,29 @@
-//! `kv-cli import`: writes keys and values from a JSON file, an RDB file ([`rdb`]) or a Redis server ([`redis`]).
-//!
-//! [`source`] decodes a JSON file, [`splitter`] splits it into objects and [`entry`] parses them. [`scheduler`] runs
-//! the writes ([`writer`]) concurrently but keeps entries for the same key in order, so the last one wins. Entries are
-//! independent, so an interrupted import can resume at any line or start again.
+//! `kv-cli import`: writes keys and values from a JSON file, an RDB file or a Redis server.
 
 mod check;
-mod collection;
-mod compare;
-mod copy;
-mod dataset;
-pub mod entry;
 mod follow;
-mod mapping;
-mod rdb;
-mod reader;
-mod redis;
 mod report;
-pub mod scheduler;
-mod size;
-mod source;
-mod splitter;
-mod stream;
-mod verify;
-pub mod writer;
 
-use std::collections::VecDeque;
 use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
 use kv_client::Client;
+use kv_import::dataset::{Keys, Overview};
+use kv_import::follow::guard::Consent;
+use kv_import::mapping::Mapping;
+use kv_import::redis::server::{Endpoint, TlsFiles, is_url};
+use kv_import::redis::topology::Topology;
+use kv_import::scheduler::Scheduler;
+use kv_import::source::Source;
+use kv_import::writer::WriteOptions;
+use kv_import::{copy, json, rdb, redis, verify};
+use kv_tooling::{CliError, Exit, Interrupt, MAX_IN_FLIGHT, Progress, quoted};
 
-use self::dataset::Keys;
-pub use self::entry::now_ms;
-use self::entry::{Entry, ParseError};
-use self::follow::Consent;
-use self::mapping::Mapping;
-use self::redis::server::{Endpoint, TlsOptions, is_url};
-use self::redis::topology::Topology;
-use self::report::Report;
-use self::scheduler::Scheduler;
-use self::source::Source;
-use self::writer::WriteOptions;
 use crate::connection::ConnectOptions;
-use crate::exit::{CliError, Exit};
-use crate::in_flight::MAX_IN_FLIGHT;
-use crate::interrupt::Interrupt;
+use crate::options::path;
 use crate::output::Output;
-use crate::progress::Progress;
-use crate::text::quoted;
 
-/// The import stops after the cluster fails this many lines in a row.
-const REFUSED_MAX: u64 = 100;
 /// A node may not answer pings while it builds a large collection.
 const DEAD_AFTER: Duration = Duration::from_secs(10);
 
@@ -106,10 +78,10 @@ Examples:
 #[command(after_help = AFTER_HELP)]
 pub struct Import {
     /// JSON or RDB file, - for standard input, or a redis:// or rediss:// URL
-    #[arg(value_parser = crate::options::path())]
+    #[arg(value_parser = path())]
     file: PathBuf,
     /// Further RDB files, such as those of the other primaries of a Redis Cluster
-    #[arg(value_name = "RDB", value_parser = crate::options::path())]
+    #[arg(value_name = "RDB", value_parser = path())]
     more_files: Vec<PathBuf>,
     /// Copy only this database of a server or an RDB file
     #[arg(long, value_name = "N")]
@@ -149,8 +121,15 @@ pub struct Import {
     /// The primary to copy, if a Sentinel monitors several
     #[arg(long, value_name = "NAME")]
     redis_master: Option<String>,
-    #[command(flatten)]
-    redis_tls: TlsOptions,
+    /// CA certificates that a rediss:// server is verified with [default: those of the system]
+    #[arg(long, value_name = "FILE", value_parser = path())]
+    redis_ca: Option<PathBuf>,
+    /// Client certificate for a rediss:// server
+    #[arg(long, value_name = "FILE", value_parser = path())]
+    redis_cert: Option<PathBuf>,
+    /// Private key of the client certificate [default: the --redis-cert file]
+    #[arg(long, value_name = "FILE", value_parser = path(), requires = "redis_cert")]
+    redis_key: Option<PathBuf>,
 }
 
 /// Whether a command-line argument is a Redis URL with a user or password.
@@ -194,14 +173,19 @@ impl Import {
         if self.check {
             check::check(overview, keys, &client, &connection.as_arguments(None), output).await
         } else if self.verify {
-            verify::verify(overview, keys, &client, output).await
+            let comparison = verify::verify(&overview, keys, &client).await?;
+            Ok(report::print_comparison(comparison, &verify::compare_libraries(&overview, &client).await?, output))
         } else {
-            copy::copy(overview, keys, self.scheduler(client, true).await, output).await
+            import_dataset(overview, keys, self.scheduler(client, true).await, output).await
         }
     }
 
+    fn redis_tls(&self) -> TlsFiles<'_> {
+        TlsFiles { ca: self.redis_ca.as_deref(), cert: self.redis_cert.as_deref(), key: self.redis_key.as_deref() }
+    }
+
     fn topology(&self) -> Result<Topology, CliError> {
-        let endpoint = Endpoint::parse(&self.file.to_string_lossy(), &self.redis_tls)?;
+        let endpoint = Endpoint::parse(&self.file.to_string_lossy(), &self.redis_tls())?;
         let mapping = self.mapping(endpoint.database)?;
         Ok(Topology::new(endpoint, self.redis_master.clone(), mapping, self.redis_shard))
     }
@@ -238,7 +222,7 @@ impl Import {
         if let Some((flag, _)) = flags.iter().find(|(_, is_set)| *is_set) {
             return Err(CliError::Usage(format!("{flag} needs a redis:// or rediss:// URL")));
         }
-        if self.redis_tls.is_set() {
+        if self.redis_tls().is_set() {
             return Err(CliError::Usage("--redis-ca and --redis-cert need a rediss:// URL".into()));
         }
         Source::open(&self.file)
@@ -252,63 +236,15 @@ impl Import {
     ) -> Result<Exit, CliError> {
         let client = connect(&connection).await?;
         let mut interrupt = Interrupt::listen()?;
-        let (mut progress, mut report) = (Progress::of_bytes(source.bytes), Report::default());
-        let mut pages = reader::entries(source.text, self.from_line).map_err(CliError::Runtime)?;
+        let mut progress = Progress::of_bytes(source.bytes);
         let mut scheduler = self.scheduler(client, false).await;
-        let mut ahead: VecDeque<(Result<Entry, ParseError>, usize)> = VecDeque::new();
-        let mut last = self.from_line;
-        let (mut reading, mut interrupted, mut stopped) = (true, None, false);
-        loop {
-            while !stopped && scheduler.has_room() {
-                match ahead.pop_front() {
-                    Some((Ok(entry), bytes)) => {
-                        last = entry.line;
-                        scheduler.begin(entry, bytes);
-                    }
-                    Some((Err(invalid), _)) => report.parse_error(invalid, &progress),
-                    None => break,
-                }
-            }
-            if scheduler.is_done() && (stopped || !reading && ahead.is_empty()) {
-                break;
-            }
-            tokio::select! {
-                biased;
-                exit = interrupt.recv() => {
-                    if interrupted.replace(exit).is_some() {
-                        break;
-                    }
-                    stopped = true;
-                }
-                Some(done) = scheduler.next() => {
-                    let (entry, result) = done?;
-                    progress.advance_by(0, u64::from(result.is_ok()));
-                    report.done(&entry, result, &progress);
-                    stopped |= report.exit() == Some(Exit::CannotConnect) || report.refused_in_a_row() >= REFUSED_MAX;
-                }
-                page = pages.recv(), if reading && !stopped && ahead.is_empty() => match page {
-                    Some(page) => {
-                        progress.advance_by(page.bytes, 0);
-                        ahead.extend(page.entries);
-                    }
-                    None => reading = false,
-                },
-            }
-        }
-        progress.end();
-        report.print(&progress, output);
-        let is_left = stopped && (reading || !ahead.is_empty() || !scheduler.is_done());
-        let left = is_left.then(|| match scheduler.first_line() {
-            None => (format!("all after line {last}"), last),
-            Some(first) => (format!("some or all from line {first} onward"), first),
-        });
-        report.print_failures(left, &self.file(), |line| self.command(line, &connection));
-        let evicted = if is_left { None } else { scheduler.evictions.finish().await };
-        Ok(report.exit().max(evicted).unwrap_or(if is_left {
-            interrupted.unwrap_or(Exit::Interrupted)
-        } else {
-            Exit::Done
-        }))
+        let report = json::import(source, self.from_line, &mut scheduler, &mut progress, &mut interrupt).await?;
+        report::print_lines(&report, &progress, output);
+        report::print_failures(&report, &self.file(), |line| self.command(line, &connection));
+        Ok(match report.left {
+            Some(_) => report.tally.exit.or(report.interrupted).unwrap_or(Exit::Interrupted),
+            None => report.tally.exit.max(scheduler.evictions.finish().await).unwrap_or(Exit::Done),
+        })
     }
 
     fn file(&self) -> String {
@@ -320,5 +256,24 @@ impl Import {
         let (file, cluster) = (self.file(), connection.as_arguments(None));
         let skip = if self.skip_existing { " --skip-existing" } else { "" };
         format!("kv-cli import {file} --from-line {line}{skip}{cluster}")
+    }
+}
+
+async fn import_dataset(
+    mut overview: Overview,
+    keys: Keys,
+    mut scheduler: Scheduler,
+    output: &mut Output,
+) -> Result<Exit, CliError> {
+    let libraries = copy::prepare(&mut overview, &mut scheduler).await;
+    let mut interrupt = Interrupt::listen()?;
+    let mut progress = Progress::of_keys(overview.keys);
+    let report = copy::copy(keys, overview.keys, &mut scheduler, &mut progress, &mut interrupt).await?;
+    report::print_copy(&report, libraries, &progress, output);
+    let evicted = if report.is_complete { scheduler.evictions.finish().await } else { None };
+    let exit = report.tally.exit.max(overview.libraries.errors.iter().map(|(_, exit)| *exit).max()).max(evicted);
+    match report.source_error {
+        Some(error) => Err(error),
+        None => Ok(report.interrupted.filter(|_| !report.is_complete).or(exit).unwrap_or(Exit::Done)),
     }
 }

@@ -2,12 +2,12 @@
 
 use kv_client::{Client, ClientError};
 use kv_common::advice::remedies;
+use kv_tooling::CliError;
 use kv_wire::change::{ChangeAnswer, ChangeFailure, ChangeReport, ChangeRequest, PlanReport, StagedReport};
 use kv_wire::tree::TreeFailure;
 
 use crate::compat::is_factor_unsupported;
 use crate::connection::ConnectOptions;
-use crate::exit::CliError;
 
 pub struct RebalanceClient {
     pub client: Client,

@@ -4,6 +4,8 @@ use std::time::Duration;
 
 use kv_client::Client;
 use kv_core::ring::assign::Explanation;
+use kv_tooling::CliError;
+use kv_tooling::members::ask_all;
 use kv_wire::change::PlanReport;
 use kv_wire::report::{Inspect, Inspection, RingReport};
 use tokio::time::sleep;
@@ -11,8 +13,6 @@ use tokio::time::sleep;
 use super::client::RebalanceClient;
 use super::estimate::partition_bytes;
 use super::placement;
-use crate::exit::CliError;
-use crate::status::ask_all;
 
 /// Attempts to fetch the plan and the ring at the same epoch. A node may learn of a new ring slightly late.
 const ATTEMPTS: u32 = 10;

@@ -11,16 +11,16 @@ use bytes::Bytes;
 use clap::Args;
 use kv_client::Client;
 use kv_core::id::NodeId;
+use kv_tooling::members::{ask_all, failure_reason};
+use kv_tooling::{CliError, Exit, Name, note};
 use kv_wire::report::{Inspect, Inspection};
 use tokio::time::sleep;
 
 use self::bars::Bars;
 use self::progress::RepairProgress;
 use crate::connection::ConnectOptions;
-use crate::exit::{CliError, Exit};
-use crate::name::Name;
-use crate::output::{Output, note};
-use crate::status::{ask_all, failure_reason};
+use crate::options::name;
+use crate::output::Output;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -42,7 +42,7 @@ Examples:
 #[command(after_help = AFTER_HELP)]
 pub struct Repair {
     /// Repair only this bucket
-    #[arg(long)]
+    #[arg(long, value_parser = name())]
     bucket: Option<Name>,
     /// Repair only this node's partitions, against all their other primaries
     #[arg(long, value_name = "ID")]

@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 
 use kv_client::Client;
 use kv_core::id::NodeId;
+use kv_tooling::members::failure_reason;
 use kv_wire::report::{Inspect, Inspection, RepairReport};
 use serde_json::{Value, json};
 
-use crate::status::failure_reason;
 use crate::table::{bytes, uptime};
 
 #[derive(Clone, PartialEq, Debug)]

@@ -3,96 +3,69 @@
 //! A last-write-wins bucket keeps only the newest sibling but remembers the versions of the others, so a later restore
 //! cannot bring them back.
 
-use std::collections::BTreeSet;
-use std::time::{SystemTime, UNIX_EPOCH};
-
 use bytes::Bytes;
-use kv_core::bucket::{Buckets, Conflict};
+use kv_backup::manifest::Manifest;
+use kv_backup::restore::refusal;
+use kv_backup::restore::scan::{find, has_siblings};
+use kv_backup::stored::StoredBackup;
+use kv_core::bucket::{BucketMap, Buckets, Conflict};
 use kv_core::collection::patch::Segment;
 use kv_core::key::Key;
-use kv_core::version::Object;
+use kv_tooling::{CliError, Interrupt, Name, note};
 
-use crate::backup::Manifest;
-use crate::backup::objects::Chunk;
-use crate::backup::stored::StoredBackup;
-use crate::exit::CliError;
-use crate::interrupt::Interrupt;
-use crate::name::Name;
-use crate::output::note;
-
-/// The most buckets or keys to name in the error.
-const NAMED_MAX: usize = 10;
-
-/// Fails if the backup has siblings that a cluster with the buckets `target` would discard.
-pub async fn check_siblings(
+/// `target` has the properties that the buckets will have during the merge.
+pub async fn check_buckets(
     backup: &StoredBackup,
-    target: &Buckets,
+    target: BucketMap,
+    drop_siblings: bool,
     interrupt: &mut Interrupt,
 ) -> Result<(), CliError> {
+    let target = &Buckets::resolve(target);
+    let becomes_ordinary = |name: &[u8]| was_transactional(&backup.manifest, name) && !target.is_transactional(name);
+    let large_key = |key: &Key, object: &Bytes| Segment::is_segment(object).then(|| key.to_string());
+    if let Some(keys) = find(backup, target, &becomes_ordinary, large_key, interrupt).await? {
+        return Err(refusal(format!(
+            "these collections are too large for an ordinary bucket (limits.object_bytes_max): {keys}\nRun `kv-cli \
+             bucket set BUCKET transactions=true` while the bucket is empty and restore again, or use `kv-cli export \
+             --backup`."
+        )));
+    }
+
+    let refuses = |name: &[u8]| target.is_transactional(name) && !was_transactional(&backup.manifest, name);
+    if let Some(buckets) = find(backup, target, &refuses, bucket_with_siblings, interrupt).await? {
+        return Err(refusal(format!(
+            "the backup has siblings, which these transactional buckets cannot store: {buckets}\nRun `kv-cli bucket \
+             set BUCKET transactions=false` and restore again, or use `kv-cli export --backup`."
+        )));
+    }
+
     let before = Buckets::resolve(backup.manifest.buckets.clone());
     let discards = |name: &[u8]| {
         before.settings(name).conflict != Conflict::Lww && target.settings(name).conflict == Conflict::Lww
     };
-    let affected = find(backup, target, discards, bucket_with_siblings, interrupt).await?;
-    if affected.is_empty() {
-        return Ok(());
+    if !drop_siblings && let Some(buckets) = find(backup, target, &discards, bucket_with_siblings, interrupt).await? {
+        return Err(refusal(format!(
+            "the backup has siblings that these buckets would discard, because they now have conflict=lww: {buckets}\n\
+             To keep the siblings, run `kv-cli bucket set BUCKET conflict=siblings` and restore again. To keep only \
+             the newest value of each key, add --drop-siblings."
+        )));
     }
-    Err(CliError::Usage(format!(
-        "nothing was restored: the backup has siblings that these buckets would discard, because they now have \
-         conflict=lww: {}\nTo keep the siblings, run `kv-cli bucket set BUCKET conflict=siblings` and restore again. \
-         To keep only the newest value of each key, add --drop-siblings.",
-        Vec::from_iter(affected).join(", ")
-    )))
-}
 
-/// Fails if the backup has siblings for a bucket that is transactional in `target`.
-pub async fn check_transactional(
-    backup: &StoredBackup,
-    target: &Buckets,
-    interrupt: &mut Interrupt,
-) -> Result<(), CliError> {
-    let refuses = |name: &[u8]| target.is_transactional(name) && !was_transactional(&backup.manifest, name);
-    let affected = find(backup, target, refuses, bucket_with_siblings, interrupt).await?;
-    if affected.is_empty() {
-        return Ok(());
+    for (name, before) in &backup.manifest.buckets {
+        if before.transactions && !target.is_transactional(name.as_bytes()) {
+            note(format_args!(
+                "warning: bucket {name} was transactional, but stays ordinary because it is not empty or keeps \
+                 its current properties; see docs/concepts/transactions.md to move it"
+            ));
+        }
     }
-    Err(CliError::Usage(format!(
-        "nothing was restored: the backup has siblings, which these transactional buckets cannot store: {}\nRun \
-         `kv-cli bucket set BUCKET transactions=false` and restore again, or use `kv-cli export --backup`.",
-        Vec::from_iter(affected).join(", ")
-    )))
-}
 
-/// Fails if the backup has a collection in segments for a bucket that is ordinary in `target`.
-pub async fn check_sizes(backup: &StoredBackup, target: &Buckets, interrupt: &mut Interrupt) -> Result<(), CliError> {
-    let refuses = |name: &[u8]| was_transactional(&backup.manifest, name) && !target.is_transactional(name);
-    let large_key = |key: &Key, object: &Bytes| Segment::is_segment(object).then(|| key.to_string());
-    let affected = find(backup, target, refuses, large_key, interrupt).await?;
-    if affected.is_empty() {
-        return Ok(());
-    }
-    Err(CliError::Usage(format!(
-        "nothing was restored: these collections are too large for an ordinary bucket (limits.object_bytes_max): {}\n\
-         Run `kv-cli bucket set BUCKET transactions=true` while the bucket is empty and restore again, or use `kv-cli \
-         export --backup`.",
-        Vec::from_iter(affected).join(", ")
-    )))
-}
-
-/// Warns if the backup has keys of a bucket that is or was transactional, because its deletes leave no tombstones.
-pub async fn warn_of_undone_deletes(
-    backup: &StoredBackup,
-    target: &Buckets,
-    interrupt: &mut Interrupt,
-) -> Result<(), CliError> {
     let lacks_tombstones = |name: &[u8]| was_transactional(&backup.manifest, name) || target.is_transactional(name);
-    let bucket = |key: &Key, _: &Bytes| Some(Name::from(&key.bucket[..]).argument());
-    let affected = find(backup, target, lacks_tombstones, bucket, interrupt).await?;
-    if !affected.is_empty() {
+    let bucket = |key: &Key, _: &Bytes| Some(Name::new(&key.bucket[..]).argument());
+    if let Some(buckets) = find(backup, target, &lacks_tombstones, bucket, interrupt).await? {
         note(format_args!(
             "warning: transactional buckets keep no record of deletes, so keys deleted since the backup return, such \
-             as finished jobs and released locks. Check these buckets before their applications resume: {}",
-            Vec::from_iter(affected).join(", ")
+             as finished jobs and released locks. Check these buckets before their applications resume: {buckets}"
         ));
     }
     Ok(())
@@ -103,39 +76,5 @@ fn was_transactional(manifest: &Manifest, bucket: &[u8]) -> bool {
 }
 
 fn bucket_with_siblings(key: &Key, object: &Bytes) -> Option<String> {
-    has_siblings(object).then(|| Name::from(&key.bucket[..]).argument())
-}
-
-/// What `report` returns for the objects of the selected buckets. Stops reading once it has named them all.
-async fn find(
-    backup: &StoredBackup,
-    target: &Buckets,
-    is_selected: impl Fn(&[u8]) -> bool,
-    report: fn(&Key, &Bytes) -> Option<String>,
-    interrupt: &mut Interrupt,
-) -> Result<BTreeSet<String>, CliError> {
-    let configured = backup.manifest.buckets.keys().chain(target.configured().keys()).map(String::as_bytes);
-    let selected = BTreeSet::from_iter(configured.filter(|name| is_selected(name)).map(|it| Name::from(it).argument()));
-    if selected.is_empty() {
-        return Ok(BTreeSet::new());
-    }
-    let (mut reader, mut affected) = (backup.objects().await?, BTreeSet::new());
-    while !selected.is_subset(&affected)
-        && let Some(chunk) = interrupt.cancels(reader.next()).await?
-    {
-        interrupt.check().await?;
-        let Chunk::Intact(objects, _) = chunk else { continue };
-        for (key, object) in objects {
-            if affected.len() < NAMED_MAX && is_selected(&key.bucket) {
-                affected.extend(report(&key, &object));
-            }
-        }
-    }
-    Ok(affected)
-}
-
-/// Whether an encoded object has several values that have not expired.
-pub fn has_siblings(object: &Bytes) -> bool {
-    let now_ms = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_millis() as u64);
-    Object::decode(object).is_ok_and(|object| object.values_count(now_ms) > 1)
+    has_siblings(object).then(|| Name::new(&key.bucket[..]).argument())
 }

@@ -2,11 +2,11 @@
 
 use kv_core::id::NodeId;
 use kv_core::ring::assign::{Explanation, Forced, NodeShare, ZoneShare};
+use kv_tooling::{CliError, Exit};
 use kv_wire::change::PlanReport;
 
 use super::moves;
 use crate::connection::ConnectOptions;
-use crate::exit::{CliError, Exit};
 use crate::output::Output;
 use crate::rebalance::client::RebalanceClient;
 use crate::rebalance::placement;

@@ -3,10 +3,13 @@
 //! It contains no causal context or dots, so it can be imported into any cluster as a new write. Siblings are imported
 //! as siblings.
 
+use std::io::{self, Write};
+
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use kv_client::{AnyContents, TypedEntry, TypedValue};
 use kv_common::json::{Binary, CollectionJson};
+use kv_tooling::Name;
 use serde::{Serialize, Serializer};
 
 #[derive(Serialize)]
@@ -75,8 +78,17 @@ impl ExportedKey {
     }
 }
 
-pub fn text_or_base64(bytes: &[u8]) -> serde_json::Value {
-    serde_json::to_value(Blob(bytes.into())).expect("text serializes into memory")
+/// Returns the number of bytes written.
+pub fn write_lines(bucket: &Name, entries: Vec<TypedEntry>, output: &mut dyn Write) -> io::Result<u64> {
+    let mut bytes = 0;
+    for entry in entries {
+        let mut line = serde_json::to_vec(&ExportedKey::new(bucket.as_ref(), entry))?;
+        line.push(b'\n');
+        bytes += line.len() as u64;
+        output.write_all(&line)?;
+    }
+    output.flush()?;
+    Ok(bytes)
 }
 
 #[cfg(test)]

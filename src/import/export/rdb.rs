@@ -1,28 +1,26 @@
-//! `kv-cli export --format rdb`.
+//! Writes an RDB file.
 //!
 //! The header has the version, which depends on the data, so the keys first go to a temporary file.
 
 use std::fs::File;
-use std::io::{BufReader, BufWriter, Seek};
+use std::io::{self, BufReader, BufWriter, Seek};
 
+use kv_backup::gap::Gap;
+use kv_backup::snapshot::{Snapshot, Stored};
 use kv_client::TypedValue;
 use kv_core::key::Key;
 use kv_lua::Library;
 use kv_rdb::{Encoder, Error, Version};
+use kv_tooling::page_file::describe_temporary_error;
+use kv_tooling::{CliError, CliFuture, Name, Progress};
 use kv_wire::tree::FUNCTIONS;
 
-use crate::backup::stored::StoredBackup;
-use crate::connection::ConnectOptions;
+use super::Origin;
 use crate::databases::database_of;
-use crate::exit::CliError;
 use crate::libraries;
-use crate::name::Name;
-use crate::page_file::describe_temporary_error;
-use crate::progress::Progress;
-use crate::snapshot::{Snapshot, Stored};
 
 pub struct RdbExport<'a> {
-    pub backup: Option<&'a StoredBackup>,
+    pub origin: Origin<'a>,
     /// `None` for all databases.
     pub bucket: Option<&'a Name>,
     pub prefix: &'a [u8],
@@ -32,53 +30,64 @@ pub struct RdbExport<'a> {
 /// The input of [`kv_rdb::write_file`].
 pub struct RdbBody {
     pub version: Version,
-    pub content: BufReader<File>,
+    content: BufReader<File>,
     /// Whether a key had values besides the exported one.
     pub lacks_siblings: bool,
 }
 
 impl RdbExport<'_> {
-    pub async fn encode(&self, connection: &ConnectOptions, progress: &mut Progress) -> Result<RdbBody, CliError> {
-        let file_error = |error| CliError::Usage(describe_temporary_error(error));
-        let mut encoder = Encoder::new(BufWriter::new(tempfile::tempfile().map_err(file_error)?), self.version);
-        let ((libraries, mut snapshot), mut lacks_siblings) = (self.open(connection).await?, false);
-        for library in libraries {
-            encoder.library(&library.source).map_err(|error| encoding_error(&library.name, error))?;
-        }
-        while let Some(page) = snapshot.next_page(|key| self.includes(key)).await? {
-            for (key, _) in page.items.iter().filter(|(_, it)| matches!(it, Stored::Values(all) if all.len() > 1)) {
-                progress.note(format_args!("error: {key} has siblings; only its newest value is exported"));
-                lacks_siblings = true;
+    pub fn encode<'a>(&'a self, progress: &'a mut Progress) -> CliFuture<'a, RdbBody> {
+        Box::pin(async move {
+            let file_error = |error| CliError::Usage(describe_temporary_error(error));
+            let mut encoder = Encoder::new(BufWriter::new(tempfile::tempfile().map_err(file_error)?), self.version);
+            let ((libraries, mut snapshot), mut lacks_siblings) = (self.open().await?, false);
+            for library in libraries {
+                encoder.library(&library.source).map_err(|error| encoding_error(&library.name, error))?;
             }
-            progress.advance(page.partitions_done.into(), page.partitions.into(), page.items.len() as u64, 0);
-            let now_ms = snapshot.now_ms;
-            let encode_page = move || {
-                for (key, stored) in page.items {
-                    encode_key(&mut encoder, &key, &stored, now_ms).map_err(|error| encoding_error(&key, error))?;
+            while let Some(page) = snapshot.next_page(&|key| self.includes(key)).await? {
+                for (key, _) in page.items.iter().filter(|(_, it)| matches!(it, Stored::Values(all) if all.len() > 1)) {
+                    progress.note(format_args!("error: {key} has siblings; only its newest value is exported"));
+                    lacks_siblings = true;
                 }
-                Ok::<_, CliError>(encoder)
-            };
-            encoder = snapshot.run_slow(encode_page).await??;
-        }
-        let (mut content, version) = encoder.finish();
-        progress.count_bytes(content.stream_position().map_err(file_error)?);
-        content.rewind().map_err(file_error)?;
-        Ok(RdbBody { version, content: BufReader::new(content.into_parts().0), lacks_siblings })
+                progress.advance(page.partitions_done.into(), page.partitions.into(), page.items.len() as u64, 0);
+                let now_ms = snapshot.now_ms;
+                let encode_page = move || {
+                    for (key, stored) in page.items {
+                        encode_key(&mut encoder, &key, &stored, now_ms).map_err(|error| encoding_error(&key, error))?;
+                    }
+                    Ok::<_, CliError>(encoder)
+                };
+                encoder = snapshot.run_slow(encode_page).await??;
+            }
+            let (mut content, version) = encoder.finish();
+            progress.count_bytes(content.stream_position().map_err(file_error)?);
+            content.rewind().map_err(file_error)?;
+            Ok(RdbBody { version, content: BufReader::new(content.into_parts().0), lacks_siblings })
+        })
     }
 
-    async fn open(&self, connection: &ConnectOptions) -> Result<(Vec<Library>, Snapshot), CliError> {
-        let Some(backup) = self.backup else {
-            let client = connection.connect(None).await?;
-            return Ok((libraries::read(&client).await?.0, Snapshot::take(&client).await?));
+    async fn open(&self) -> Result<(Vec<Library>, Snapshot), CliError> {
+        let backup = match &self.origin {
+            Origin::Cluster(client) => return Ok((libraries::read(client).await?.0, Snapshot::take(client).await?)),
+            Origin::Backup(backup) => backup,
         };
         let metadata = backup.metadata().await?;
         let stored = metadata.iter().flat_map(|metadata| &metadata.znodes).find(|znode| znode.path == FUNCTIONS);
-        Ok((libraries::decode(stored.map_or(&[], |znode| &znode.data))?, Snapshot::open(backup).await?))
+        Ok((
+            libraries::decode(stored.map_or(&[], |znode| &znode.data))?,
+            Snapshot::open(backup, Gap::affects_keys).await?,
+        ))
     }
 
     fn includes(&self, key: &Key) -> bool {
         key.name.starts_with(self.prefix)
             && self.bucket.map_or(database_of(&key.bucket).is_some(), |bucket| key.bucket == bucket.as_ref())
+    }
+}
+
+impl RdbBody {
+    pub fn write_file(&mut self, output: &mut BufWriter<File>) -> io::Result<()> {
+        kv_rdb::write_file(self.version, &mut self.content, output).map_err(io::Error::other)
     }
 }
 

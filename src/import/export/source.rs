@@ -2,14 +2,15 @@
 
 use std::collections::{BTreeSet, VecDeque};
 
+use bytes::Bytes;
 use futures_util::future::try_join_all;
+use kv_backup::gap::Gap;
+use kv_backup::snapshot::{Snapshot, Stored, read_whole};
 use kv_client::{Client, ClientError, Listing, Page, TypedEntry, TypedValue};
 use kv_core::key::Key;
+use kv_tooling::{CliError, CliFuture};
 
-use crate::backup::stored::StoredBackup;
-use crate::exit::CliError;
-use crate::keys::Range;
-use crate::snapshot::{Snapshot, Stored, read_whole};
+use super::Origin;
 
 /// How many large collections are read, and held in memory, at a time.
 const COLLECTIONS_MAX: usize = 8;
@@ -22,7 +23,7 @@ pub enum Source {
 
 pub struct ClusterSource {
     client: Client,
-    bucket: Vec<u8>,
+    bucket: Bytes,
     listing: Listing<TypedEntry>,
     /// The rest of the listing's last page, and its progress.
     listed: VecDeque<TypedEntry>,
@@ -32,44 +33,50 @@ pub struct ClusterSource {
 }
 
 impl Source {
-    pub fn cluster(client: Client, range: &Range) -> Source {
-        let listing = client.typed_entries(&range.bucket).prefix(&range.prefix);
-        let (bucket, (listed, partitions, oversized)) = (range.bucket.as_ref().to_vec(), Default::default());
-        Source::Cluster(Box::new(ClusterSource { client, bucket, listing, listed, partitions, oversized }))
+    /// Of a backup, it lists the keys that were live then and have not expired since.
+    pub fn open(origin: Origin<'_>, bucket: Bytes, prefix: Bytes) -> CliFuture<'_, Source> {
+        Box::pin(async move {
+            Ok(match origin {
+                Origin::Cluster(client) => Source::Cluster(Box::new(ClusterSource {
+                    listing: client.typed_entries(&bucket).prefix(prefix),
+                    client,
+                    bucket,
+                    listed: VecDeque::new(),
+                    partitions: (0, 0),
+                    oversized: BTreeSet::new(),
+                })),
+                Origin::Backup(backup) => {
+                    let filter = move |key: &Key| key.bucket == bucket && key.name.starts_with(&prefix);
+                    Source::Snapshot(Snapshot::open(backup, Gap::affects_keys).await?.into(), Box::new(filter))
+                }
+            })
+        })
     }
 
-    /// Lists the keys that were live in the backup and have not expired since.
-    pub async fn backup(backup: &StoredBackup, range: &Range) -> Result<Source, CliError> {
-        let (bucket, prefix) = (range.bucket.as_ref().to_vec(), range.prefix.as_ref().to_vec());
-        let filter = move |key: &Key| key.bucket == bucket && key.name.starts_with(&prefix);
-        Ok(Source::Snapshot(Snapshot::open(backup).await?.into(), Box::new(filter)))
-    }
-
-    pub async fn next_page(&mut self) -> Result<Option<Page<TypedEntry>>, CliError> {
-        loop {
-            match self {
-                Source::Cluster(source) => match source.next_page().await? {
-                    None if !source.oversized.is_empty() => {
-                        let (snapshot, keys) = (Snapshot::take(&source.client).await?, source.oversized.clone());
-                        *self = Source::Snapshot(snapshot.into(), Box::new(move |key| keys.contains(key)));
+    pub fn next_page(&mut self) -> CliFuture<'_, Option<Page<TypedEntry>>> {
+        Box::pin(async move {
+            loop {
+                match self {
+                    Source::Cluster(source) => match source.next_page().await? {
+                        None if !source.oversized.is_empty() => {
+                            let (snapshot, keys) = (Snapshot::take(&source.client).await?, source.oversized.clone());
+                            *self = Source::Snapshot(snapshot.into(), Box::new(move |key| keys.contains(key)));
+                        }
+                        page => return Ok(page),
+                    },
+                    Source::Snapshot(snapshot, filter) => {
+                        let Some(page) = snapshot.next_page(&*filter).await? else { return Ok(None) };
+                        let entry = |(key, stored): (Key, Stored)| match stored.into_values(snapshot.now_ms) {
+                            Ok(values) => Ok(TypedEntry::new(key.name, values)),
+                            Err(error) => Err(CliError::Usage(format!("{key}: {error}"))),
+                        };
+                        let Page { items, partitions_done, partitions } = page;
+                        let items = items.into_iter().map(entry).collect::<Result<_, _>>()?;
+                        return Ok(Some(Page { items, partitions_done, partitions }));
                     }
-                    page => return Ok(page),
-                },
-                Source::Snapshot(snapshot, filter) => {
-                    let Some(page) = snapshot.next_page(&*filter).await? else { return Ok(None) };
-                    let entry = |(key, stored): (Key, Stored)| match stored.into_values(snapshot.now_ms) {
-                        Ok(values) => Ok(TypedEntry::new(key.name, values)),
-                        Err(error) => Err(CliError::Usage(format!("{key}: {error}"))),
-                    };
-                    let items = page.items.into_iter().map(entry).collect::<Result<_, _>>()?;
-                    return Ok(Some(Page {
-                        items,
-                        partitions_done: page.partitions_done,
-                        partitions: page.partitions,
-                    }));
                 }
             }
-        }
+        })
     }
 }
 

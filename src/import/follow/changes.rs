@@ -10,7 +10,8 @@ use std::time::Duration;
 
 use redis::{Value, cmd};
 
-use crate::import::redis::server::{Error, Server, reply};
+use crate::redis::error::{Error, reply};
+use crate::redis::server::Server;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 const BYTES_MAX: usize = 128 << 20;

@@ -1,16 +1,16 @@
 //! Compares some keys of the source with their copies.
 
 use futures_util::{StreamExt, TryStreamExt, stream};
+use kv_backup::snapshot::{Snapshot, Stored, read_whole};
 use kv_client::Client;
 use kv_core::key::Key;
+use kv_tooling::CliError;
 
 use super::target::Target;
-use crate::exit::CliError;
-use crate::import::compare::{difference, from_stored};
-use crate::import::dataset::Found;
-use crate::import::entry::Value;
-use crate::import::redis::primaries::Primaries;
-use crate::snapshot::{Snapshot, Stored, read_whole};
+use crate::compare::difference;
+use crate::dataset::Found;
+use crate::entry::{Value, from_stored};
+use crate::redis::primaries::Primaries;
 
 const BATCH_BYTES: usize = 8 << 20;
 const CONCURRENCY: usize = 32;
@@ -63,7 +63,7 @@ async fn compare(client: &Client, batch: &[(Key, Found)]) -> Result<Vec<(Key, Di
 async fn read_oversized(client: &Client, key: &Key) -> Result<Vec<Value>, CliError> {
     let mut snapshot = Snapshot::take(client).await?;
     let mut values = vec![];
-    while let Some(page) = snapshot.next_page(|other| other == key).await? {
+    while let Some(page) = snapshot.next_page(&|other| other == key).await? {
         values.extend(page.items.into_iter().flat_map(|(_, stored)| from_stored(stored)));
     }
     Ok(values)

@@ -4,14 +4,14 @@ use std::sync::atomic::Ordering;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
+use kv_tooling::{CliError, Exit, note};
+
 use super::guard::{Consent, Guard, SessionError};
 use super::history::Checkpoint;
 use super::session::Session;
+use super::status::{Shared, Status};
 use super::target::Target;
-use super::{Shared, Status};
-use crate::exit::{CliError, Exit};
-use crate::import::redis::topology::Topology;
-use crate::output::note;
+use crate::redis::topology::Topology;
 
 /// A key that changes several times in a round is copied once.
 const ROUND_TIME_MIN: Duration = Duration::from_millis(100);

@@ -2,17 +2,17 @@
 
 use std::collections::BTreeSet;
 
+use kv_tooling::{CliError, Exit, note};
+
 use super::differences::{self, Difference};
 use super::history::{Checkpoint, Evidence};
 use super::target::{Target, occupied_error};
 use crate::databases::describe;
-use crate::exit::{CliError, Exit};
-use crate::import::redis::primaries::Primaries;
-use crate::import::redis::reader::Reader;
-use crate::import::redis::server::Endpoint;
-use crate::import::redis::slots::slot_of;
 use crate::libraries;
-use crate::output::note;
+use crate::redis::primaries::Primaries;
+use crate::redis::reader::Reader;
+use crate::redis::server::Endpoint;
+use crate::redis::slots::slot_of;
 
 /// What the user allows at the start. Neither flag covers a later loss.
 #[derive(Clone, Copy)]

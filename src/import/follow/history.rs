@@ -7,9 +7,9 @@ use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
 
-use crate::import::redis::info::Info;
-use crate::import::redis::primaries::{Primaries, Primary};
-use crate::import::redis::slots::{SLOTS, Slots};
+use crate::redis::info::Info;
+use crate::redis::primaries::{Primaries, Primary};
+use crate::redis::slots::{SLOTS, Slots};
 
 /// What is known about the keys of one slot.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]

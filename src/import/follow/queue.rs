@@ -6,16 +6,15 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use kv_core::collection::Kind;
 use kv_core::key::Key;
+use kv_tooling::{CliError, note};
 
-use super::target::{Target, WriteResult, is_temporary};
+use super::target::{Rechecks, Target, WriteResult, is_temporary};
+use crate::compare::kind;
 use crate::databases::describe;
-use crate::exit::CliError;
-use crate::import::compare::kind;
-use crate::import::dataset::Found;
-use crate::import::entry::{Data, Value};
-use crate::import::redis::primaries::Primaries;
-use crate::import::writer::Outcome;
-use crate::output::note;
+use crate::dataset::Found;
+use crate::entry::{Data, Value};
+use crate::redis::primaries::Primaries;
+use crate::writer::Outcome;
 
 const GROUP_INTERVAL: Duration = Duration::from_secs(1);
 /// A key that keeps changing is copied at no more than this rate, so that it leaves time for the others.
@@ -27,9 +26,6 @@ const RECHECK_DELAY: Duration = Duration::from_secs(10);
 /// Bounds the duration of one round.
 const ROUND_KEYS_MAX: usize = 100_000;
 const FAILED_KEYS_MAX: usize = 10_000;
-
-/// The keys whose last writes had unknown outcomes, and when to copy them again. They outlive a connection.
-pub type Rechecks = HashMap<Key, Instant>;
 
 pub struct Queue {
     /// All earlier changes are copied or in `due`.

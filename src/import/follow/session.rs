@@ -6,17 +6,16 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use kv_client::Listing;
 use kv_core::key::Key;
+use kv_tooling::{CliError, count, note};
 
+use super::differences;
 use super::queue::Queue;
 use super::shard::Shard;
+use super::status::Status;
 use super::target::Target;
-use super::{Status, differences};
 use crate::databases::describe;
-use crate::exit::CliError;
-use crate::import::redis::primaries::Primaries;
-use crate::import::redis::server::Endpoint;
-use crate::output::note;
-use crate::text::count;
+use crate::redis::primaries::Primaries;
+use crate::redis::server::Endpoint;
 
 const PRUNE_TIME_MAX: Duration = Duration::from_millis(500);
 const SCANNED_KEYS_MIN: usize = 10_000;

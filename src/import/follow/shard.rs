@@ -3,13 +3,14 @@
 use std::collections::VecDeque;
 
 use kv_core::key::Key;
+use kv_tooling::CliError;
 
 use super::changes::Changes;
-use crate::exit::CliError;
-use crate::import::mapping::Mapping;
-use crate::import::redis::primaries::{FIX_CLUSTER, Primary};
-use crate::import::redis::reader::Scan;
-use crate::import::redis::server::{Endpoint, Error};
+use crate::mapping::Mapping;
+use crate::redis::error::Error;
+use crate::redis::primaries::{FIX_CLUSTER, Primary};
+use crate::redis::reader::Scan;
+use crate::redis::server::Endpoint;
 
 pub struct Shard {
     pub changes: Changes,

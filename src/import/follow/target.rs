@@ -3,8 +3,9 @@
 //! The claim is the bucket property `importer`. Redis clients can write only without it, and the follower only with it.
 //! A znode for each claimed bucket tells the next run which servers the copy came from.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::hash::{BuildHasher, RandomState};
+use std::pin::{Pin, pin};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
@@ -12,30 +13,29 @@ use bytes::Bytes;
 use kv_client::{Client, ClientError, Listing};
 use kv_core::key::Key;
 use kv_core::limits::Limits;
+use kv_tooling::buckets::{await_applied, is_empty, read};
+use kv_tooling::{CliError, Exit, Tree, note};
 use kv_wire::tree::{TreeAnswer, TreeRequest};
 use serde::{Deserialize, Serialize};
 use tokio::runtime::Handle;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::history::Checkpoint;
-use super::queue::Rechecks;
-use crate::backup::tree::Tree;
-use crate::bucket::{await_applied, read};
-use crate::databases::is_empty;
-use crate::exit::{CliError, Exit};
-use crate::import::dataset::Libraries;
-use crate::import::entry::{Entry, Value};
-use crate::import::mapping::Mapping;
-use crate::import::scheduler::Scheduler;
-use crate::import::writer::Outcome;
+use crate::dataset::Libraries;
+use crate::entry::{Entry, Value};
 use crate::libraries;
-use crate::output::note;
+use crate::mapping::Mapping;
+use crate::scheduler::Scheduler;
+use crate::writer::Outcome;
 
 /// No write starts later than this after the claim was confirmed.
 const CLAIM_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 
 pub type WriteResult = (Key, Result<Outcome, ClientError>);
+
+/// The keys whose last writes had unknown outcomes, and when to copy them again. They outlive a connection.
+pub type Rechecks = HashMap<Key, Instant>;
 
 /// What a later run needs to continue an import.
 #[derive(Clone, Default, Serialize, Deserialize)]
@@ -106,7 +106,7 @@ impl Target {
     ) -> Result<T, CliError> {
         let mut is_first = true;
         loop {
-            match self.runtime.block_on(send(&self.scheduler.client)).map_err(E::into) {
+            match wait(&self.runtime, send(&self.scheduler.client)).map_err(E::into) {
                 Err(error) if is_temporary(error.exit()) => {
                     if std::mem::take(&mut is_first) {
                         note(format_args!("warning: waiting for the cluster: {error}"));
@@ -140,7 +140,7 @@ impl Target {
     }
 
     pub fn is_empty(&self, database: u32) -> Result<bool, CliError> {
-        self.request(async |client| is_empty(client, self.mapping.bucket_of(database)).await)
+        self.request(async |client| is_empty(client, self.mapping.bucket_of(database).as_bytes()).await)
     }
 
     /// Claims the buckets that are not claimed yet, unless one is in use.
@@ -222,13 +222,13 @@ impl Target {
     /// Lets Redis clients write, unless a bucket has evicted keys.
     pub fn release(&mut self) -> Result<(), CliError> {
         self.confirm_claim()?;
-        if self.runtime.block_on(self.scheduler.evictions.finish()).is_some() {
+        if wait(&self.runtime, self.scheduler.evictions.finish()).is_some() {
             return Err(CliError::Usage("the cluster may lack keys because of eviction".into()));
         }
         self.set_importer(&self.databases, "none")?;
         for path in self.databases.iter().map(|database| self.state_path(*database)) {
             // A state without a claim is never read.
-            _ = self.runtime.block_on(self.scheduler.client.tree(TreeRequest::Delete { path, expected: None }));
+            _ = wait(&self.runtime, self.scheduler.client.tree(TreeRequest::Delete { path, expected: None }));
         }
         Ok(())
     }
@@ -241,7 +241,7 @@ impl Target {
             last = Some(self.request(async |client| client.tree(set.clone()).await)?);
         }
         if let Some(TreeAnswer::BucketSet { epoch, .. }) = last {
-            self.runtime.block_on(await_applied(&self.scheduler.client, epoch));
+            wait(&self.runtime, await_applied(&self.scheduler.client, epoch));
         }
         Ok(())
     }
@@ -264,10 +264,17 @@ impl Target {
 
     fn wait_until(&mut self, condition: fn(&Scheduler) -> bool) -> Result<(), CliError> {
         while !condition(&self.scheduler)
-            && let Some((entry, result)) = self.runtime.block_on(self.scheduler.next()).transpose()?
+            && let Some((entry, result)) = wait(&self.runtime, self.scheduler.next()).transpose()?
         {
             self.results.push((entry.key, result));
         }
         Ok(())
     }
+}
+
+/// Erases the future's type, because tokio compiles much code for each type that it blocks on.
+fn wait<T>(runtime: &Handle, future: impl Future<Output = T>) -> T {
+    let mut output = None;
+    runtime.block_on::<Pin<&mut dyn Future<Output = ()>>>(pin!(async { output = Some(future.await) }));
+    output.expect("the future has finished")
 }

@@ -9,8 +9,9 @@ use serde::de::{MapAccess, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer};
 use serde_json::value::RawValue;
 
-use super::entry::{bytes, shortened};
+use super::scalar::{element, shortened};
 use super::stream;
+use crate::entry::sorted_set;
 
 /// As in Redis.
 const FIELD_EXPIRY_MS_MAX: u64 = (1 << 48) - 1;
@@ -28,11 +29,7 @@ pub fn parse(kind: &str, value: &RawValue, field_expiries: Option<&RawValue>) ->
     let contents = match kind {
         "hash" => Contents::Hash(pairs(kind, value, element)?),
         "set" => Contents::Set(elements()?),
-        "zset" => {
-            let mut members = pairs(kind, value, score)?;
-            members.sort_by(|a, b| a.1.total_cmp(&b.1));
-            Contents::SortedSet(members)
-        }
+        "zset" => sorted_set(pairs(kind, value, score)?),
         "list" => Contents::List(elements()?),
         "stream" => return stream::parse(value).map(AnyContents::Stream),
         _ => return Err(format!("unknown type {}; use string, hash, set, zset, list or stream", shortened(kind))),
@@ -69,10 +66,6 @@ fn pairs<T>(
     let invalid = |_| format!("the value of a {kind} must be an object or an array of pairs");
     let Pairs(pairs) = serde_json::from_str(value.get()).map_err(invalid)?;
     pairs.into_iter().map(|(name, value)| Ok((element(name)?, parse(value)?))).collect()
-}
-
-pub fn element(written: &RawValue) -> Result<Bytes, String> {
-    bytes(written).map(Bytes::from)
 }
 
 /// Unlike `serde_json`, the standard library parses every number exactly.

@@ -1,71 +1,18 @@
 //! Parses one JSON object of an import, in either the export format or the shorter hand-written form.
 
-use std::time::{SystemTime, UNIX_EPOCH};
-
-use base64::Engine;
-use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
-use kv_client::AnyContents;
-use kv_core::collection::PagedCollection;
-use kv_core::collection::patch::whole_bytes;
 use kv_core::key::{DEFAULT_BUCKET, Key};
+use kv_tooling::duration::duration;
+use kv_tooling::now_ms;
 use serde::Deserialize;
 use serde_json::value::RawValue;
 
 use super::collection;
+use super::scalar::{bytes, name};
 use super::splitter::{OBJECT_BYTES_MAX, Object};
-use crate::options;
-use crate::page_file::LARGE_BYTES;
+use crate::entry::{Data, Entry, Value};
 
 pub const NOT_UTF8: &str = "invalid UTF-8";
-
-#[derive(Clone, PartialEq, Debug)]
-pub struct Entry {
-    /// The line on which the object starts.
-    pub line: u64,
-    pub key: Key,
-    /// Siblings, newest first. A collection has none. No value at all deletes the key.
-    pub values: Vec<Value>,
-}
-
-#[derive(Clone, PartialEq, Debug)]
-pub struct Value {
-    pub data: Data,
-    /// Unix time in milliseconds.
-    pub expires_ms: Option<u64>,
-}
-
-#[derive(Clone, PartialEq, Debug)]
-pub enum Data {
-    String {
-        bytes: Bytes,
-        /// Opaque metadata, such as HTTP headers.
-        metadata: Option<Bytes>,
-    },
-    Collection(AnyContents),
-    Large(PagedCollection),
-}
-
-impl Data {
-    /// Roughly what the limits on sizes count.
-    pub fn bytes(&self) -> usize {
-        match self {
-            Data::String { bytes, .. } => bytes.len(),
-            Data::Collection(contents) => contents.strings().map(|string| string.len() + size_of::<u64>()).sum(),
-            Data::Large(collection) => whole_bytes(&collection.root),
-        }
-    }
-
-    /// Roughly the memory that it takes until it is written.
-    pub fn memory(&self) -> usize {
-        match self {
-            Data::String { bytes, .. } => bytes.len(),
-            Data::Collection(contents) => contents.strings().map(|string| string.len() + 2 * size_of::<Bytes>()).sum(),
-            // An ordinary bucket gets it whole.
-            Data::Large(_) => 4 * LARGE_BYTES,
-        }
-    }
-}
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ParseError {
@@ -117,14 +64,6 @@ struct JsonValue<'a> {
     _written_ms: Option<u64>,
 }
 
-/// The encodings that `kv-cli` uses for non-UTF-8 bytes.
-#[derive(Deserialize)]
-#[serde(rename_all = "lowercase")]
-enum Binary {
-    Base64(String),
-    Hex(String),
-}
-
 impl Entry {
     pub fn read(object: &Object) -> Result<Entry, ParseError> {
         let invalid = |column, reason| ParseError { line: object.line, column, reason };
@@ -168,7 +107,7 @@ impl JsonEntry<'_> {
             return Err("a collection cannot be imported with siblings; keep one of the \"values\"".into());
         }
         if let Some(ttl) = self.ttl {
-            let ttl = options::duration(ttl.get().trim_matches('"')).map_err(|reason| format!("\"ttl\": {reason}"))?;
+            let ttl = duration(ttl.get().trim_matches('"')).map_err(|reason| format!("\"ttl\": {reason}"))?;
             values
                 .iter_mut()
                 .for_each(|value| value.expires_ms = Some(now_ms().saturating_add(ttl.as_millis() as u64)));
@@ -193,61 +132,12 @@ impl JsonValue<'_> {
     }
 }
 
-/// Parses a key or bucket name, which can be a string, a number or encoded bytes.
-fn name(written: &RawValue) -> Result<Vec<u8>, String> {
-    let is_name = match written.get().as_bytes()[0] {
-        b'"' | b'-' | b'0'..=b'9' => true,
-        _ => binary(written).is_some(),
-    };
-    if is_name {
-        bytes(written)
-    } else {
-        Err(format!("a key or bucket must be a string, not {}", shortened(written.get())))
-    }
-}
-
-/// A string gives its contents, a `base64` or `hex` object gives the decoded bytes, and other JSON is kept as text
-/// without whitespace.
-pub fn bytes(written: &RawValue) -> Result<Vec<u8>, String> {
-    let text = written.get();
-    match (text.as_bytes()[0], binary(written)) {
-        (b'"', _) => serde_json::from_str(text).map(String::into_bytes).map_err(|error| error.to_string()),
-        (b'n', _) => Err("null is not a value; use \"\" for an empty value".into()),
-        (_, Some(Binary::Base64(text))) => BASE64_STANDARD.decode(text).map_err(|error| format!("bad base64: {error}")),
-        (_, Some(Binary::Hex(text))) => hex::decode(&text).map_err(|_| format!("bad hex: {}", shortened(&text))),
-        (_, None) => Ok(without_spaces(text)),
-    }
-}
-
-fn binary(written: &RawValue) -> Option<Binary> {
-    written.get().starts_with('{').then(|| serde_json::from_str(written.get()).ok()).flatten()
-}
-
-fn without_spaces(json: &str) -> Vec<u8> {
-    let (mut in_text, mut escaped) = (false, false);
-    let stays = |byte: &u8| {
-        in_text ^= *byte == b'"' && !escaped;
-        escaped = *byte == b'\\' && !escaped;
-        in_text || !byte.is_ascii_whitespace()
-    };
-    json.bytes().filter(stays).collect()
-}
-
-pub fn shortened(text: &str) -> String {
-    text.chars().take(40).collect()
-}
-
-/// Unix time in milliseconds.
-pub fn now_ms() -> u64 {
-    SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_millis() as u64)
-}
-
 #[cfg(test)]
 mod tests {
     use kv_client::{TypedEntry, TypedValue};
 
     use super::*;
-    use crate::export_format::ExportedKey;
+    use crate::export::json::ExportedKey;
 
     fn read(text: &str) -> Result<Entry, ParseError> {
         Entry::read(&Object { line: 7, column: 0, text: text.into() })

@@ -5,8 +5,9 @@ use std::thread;
 
 use tokio::sync::mpsc;
 
-use super::entry::{Entry, ParseError};
+use super::parser::ParseError;
 use super::splitter::{Object, Splitter};
+use crate::entry::Entry;
 
 /// The result of one read from the file.
 pub struct Page {
@@ -60,8 +61,8 @@ mod tests {
     use flate2::Compression;
     use flate2::write::GzEncoder;
 
-    use super::super::source::Source;
     use super::*;
+    use crate::source::Source;
 
     const LINES: &str = "{\"key\": \"a\", \"value\": [1]}\n{\"key\": \"b\", \"value\": \"grün\"}";
     const ARRAY: &str = "[\n{\"key\": \"a\", \"value\": [1]},\n{\"key\": \"b\", \"value\": \"grün\"}\n]";

@@ -1,7 +1,7 @@
 //! Splits a stream of text into JSON objects.
 //!
 //! Objects can be one per line, span several lines or form an array, so whitespace, commas and balanced brackets
-//! between them are skipped. Only brackets and strings are tracked; [`Entry`](super::entry::Entry) does the parsing. A
+//! between them are skipped. Only brackets and strings are tracked; [`super::parser`] does the parsing. A
 //! truncated object or other invalid text loses only its own line.
 
 /// Fits the largest object that a cluster accepts, even if every byte is escaped. Longer objects are cut off.

@@ -4,8 +4,7 @@ use kv_client::{ConsumerContents, GroupContents, StreamContents, StreamId};
 use serde::Deserialize;
 use serde_json::value::RawValue;
 
-use super::collection::element;
-use super::entry::shortened;
+use super::scalar::{element, shortened};
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields, expecting = "{\"entries\": [[\"1-0\", [\"field\", \"value\"]]]}")]

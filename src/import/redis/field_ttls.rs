@@ -4,11 +4,11 @@ use bytes::Bytes;
 use kv_client::{AnyContents, Contents};
 
 use super::budget::PAGE_ELEMENTS_MAX;
+use super::error::{Error, reply};
 use super::reader::Reader;
-use super::server::{Error, reply};
 use super::types::{MISSING, command, expiry};
-use crate::import::dataset::Found;
-use crate::import::entry::{Data, Value};
+use crate::dataset::Found;
+use crate::entry::{Data, Value};
 
 /// What the server needs for a field in a request and in its reply, besides the name.
 const FIELD_BYTES: usize = 64;

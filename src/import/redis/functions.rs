@@ -2,12 +2,13 @@
 
 use std::collections::HashMap;
 
+use kv_tooling::note;
 use redis::{Value, cmd, from_redis_value_ref};
 
+use super::error::{Error, reply};
 use super::info::Info;
-use super::server::{Error, Server, reply};
-use crate::import::dataset::Libraries;
-use crate::output::note;
+use super::server::Server;
+use crate::dataset::Libraries;
 
 /// Fails only if the connection breaks, so that the keys are copied in any other case.
 pub fn read(server: &mut Server, info: &Info, libraries: &mut Libraries) -> Result<(), Error> {

@@ -2,9 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use redis::{Value, cmd};
-
-use super::server::{Error, Server, reply};
+use super::error::Error;
 
 /// Reading needs buffers, and Redis allocates statistics for each command that it runs for the first time.
 const HEADROOM_BYTES_MIN: u64 = 512 << 10;
@@ -13,7 +11,7 @@ const AGAIN: &str = "and run the same command again.";
 /// The fields of `INFO`. Managed services and proxies omit some, and ACL rules may deny all of them.
 #[derive(Clone, Default)]
 pub struct Info {
-    fields: BTreeMap<String, String>,
+    pub(super) fields: BTreeMap<String, String>,
     /// Whether it lists the databases.
     pub has_keyspace: bool,
     /// The reply, if the server refused `INFO`.
@@ -21,19 +19,6 @@ pub struct Info {
 }
 
 impl Info {
-    pub fn read(server: &mut Server) -> Result<Info, Error> {
-        server.send([cmd("INFO"), cmd("INFO").arg("commandstats").take()])?;
-        let refusal = match (reply(server.receive::<String>())?, reply(server.receive::<String>())?) {
-            (Ok(text), commands) => return Ok(Info::parse(&format!("{text}\n{}", commands.unwrap_or_default()))),
-            (Err(refusal), _) => refusal,
-        };
-        // Every user may send `HELLO`, whose reply has the mode and the role.
-        let hello = reply(server.query::<Vec<Value>>(cmd("HELLO").arg(2).take()))?.unwrap_or_default();
-        let text = |value| redis::from_redis_value_ref::<String>(value).ok();
-        let fields = hello.chunks_exact(2).filter_map(|pair| Some((text(&pair[0])?, text(&pair[1])?)));
-        Ok(Info { fields: fields.collect(), has_keyspace: false, refusal: Some(refusal) })
-    }
-
     pub fn parse(text: &str) -> Info {
         let fields = text.lines().filter_map(|line| line.split_once(':'));
         // Every module has a line of the same name.

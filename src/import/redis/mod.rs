@@ -1,9 +1,10 @@
 //! Reads running Redis or Valkey servers, and never modifies them.
 //!
-//! Requests fit the memory that a server can spare ([`budget`]), and reading fails if its state shows that keys may be
+//! Requests fit the memory that a server can spare (`budget`), and reading fails if its state shows that keys may be
 //! missing ([`info`]).
 
 mod budget;
+pub mod error;
 mod field_ttls;
 mod functions;
 pub mod info;
@@ -15,13 +16,15 @@ pub mod slots;
 mod stream;
 pub mod topology;
 mod types;
+mod values;
 
+use kv_tooling::CliError;
+
+use self::error::Error;
 use self::primaries::Primaries;
 use self::reader::{Reader, Scan};
-use self::server::Error;
 use self::topology::Topology;
-use super::dataset::{Emit, Found, Overview, ReadKeys};
-use crate::exit::CliError;
+use crate::dataset::{Emit, Found, Overview, ReadKeys};
 
 const UNSERVED: &str =
     "its node does not serve its slot; see `redis-cli --cluster fix --cluster-search-multiple-owners`";

@@ -4,15 +4,15 @@ use std::collections::BTreeMap;
 use std::time::Instant;
 
 use kv_core::key::Key;
+use kv_tooling::CliError;
 
+use super::error::{Error, reply};
 use super::functions;
 use super::reader::Reader;
-use super::server::{Error, reply};
 use super::slots::{View, slot_of};
 use super::types::command;
-use crate::exit::CliError;
-use crate::import::dataset::{Emit, Libraries};
-use crate::import::mapping::Mapping;
+use crate::dataset::{Emit, Libraries};
+use crate::mapping::Mapping;
 
 pub const FIX_CLUSTER: &str = "Repair the cluster with `redis-cli --cluster fix HOST:PORT \
     --cluster-search-multiple-owners`, and run the same command again.";

@@ -2,12 +2,13 @@
 
 use std::collections::HashMap;
 
+use kv_tooling::CliError;
 use redis::cmd;
 
+use super::error::Error;
 use super::info::{Info, item};
 use super::reader::Reader;
-use super::server::{Endpoint, Error};
-use crate::exit::CliError;
+use super::server::Endpoint;
 
 pub struct Sentinels {
     endpoint: Endpoint,

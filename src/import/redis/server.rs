@@ -2,39 +2,29 @@
 
 use std::collections::VecDeque;
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::Duration;
 
-use clap::Args;
+use kv_tooling::CliError;
 use redis::{
-    ClientTlsConfig, Cmd, Connection, ConnectionAddr, ConnectionInfo, ErrorKind, FromRedisValue, IntoConnectionInfo,
-    ProtocolVersion, RedisConnectionInfo, RedisError, TlsCertificates, Value,
+    ClientTlsConfig, Cmd, Connection, ConnectionAddr, ConnectionInfo, FromRedisValue, IntoConnectionInfo,
+    ProtocolVersion, RedisConnectionInfo, RedisError, TlsCertificates, Value, cmd,
 };
 
+use super::error::{Error, PASSWORD, reply};
 use super::info::Info;
-use crate::exit::{CliError, Exit};
-use crate::options::path;
 
 const SCHEMES: [&str; 4] = ["redis:", "rediss:", "valkey:", "valkeys:"];
-/// The variable that `redis-cli` reads.
-const PASSWORD: &str = "REDISCLI_AUTH";
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// The longest silence while a reply is due.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(60);
 /// Replaces both timeouts if another server can answer the same question.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
-#[derive(Args, Debug)]
-pub struct TlsOptions {
-    /// CA certificates that a rediss:// server is verified with [default: those of the system]
-    #[arg(long, value_name = "FILE", value_parser = path())]
-    redis_ca: Option<PathBuf>,
-    /// Client certificate for a rediss:// server
-    #[arg(long, value_name = "FILE", value_parser = path())]
-    redis_cert: Option<PathBuf>,
-    /// Private key of the client certificate [default: the --redis-cert file]
-    #[arg(long, value_name = "FILE", value_parser = path(), requires = "redis_cert")]
-    redis_key: Option<PathBuf>,
+pub struct TlsFiles<'a> {
+    pub ca: Option<&'a Path>,
+    pub cert: Option<&'a Path>,
+    pub key: Option<&'a Path>,
 }
 
 pub struct Server {
@@ -62,45 +52,31 @@ pub struct Endpoint {
     pub database: Option<u32>,
 }
 
-/// Why a command has no result.
-pub enum Error {
-    /// The reply is an error or has an unexpected form. The connection is still usable.
-    Reply(String),
-    Connection(RedisError),
-    /// The key's slot is migrating, and this node does not have the key.
-    Ask,
-    /// The server answers, but importing from it would miss keys or harm it.
-    Unusable {
-        reason: String,
-        advice: String,
-    },
-}
-
 pub fn is_url(source: &str) -> bool {
     SCHEMES.iter().any(|scheme| source.get(..scheme.len()).is_some_and(|start| start.eq_ignore_ascii_case(scheme)))
         && source.contains(['/', '@'])
 }
 
-impl TlsOptions {
+impl TlsFiles<'_> {
     pub fn is_set(&self) -> bool {
-        self.redis_ca.is_some() || self.redis_cert.is_some()
+        self.ca.is_some() || self.cert.is_some()
     }
 
     fn certificates(&self) -> Result<TlsCertificates, CliError> {
         let read = |file: &Path| fs::read(file).map_err(|error| CliError::file(file, error));
         let client = |certificate: &Path| -> Result<_, CliError> {
-            let client_key = read(self.redis_key.as_deref().unwrap_or(certificate))?;
+            let client_key = read(self.key.unwrap_or(certificate))?;
             Ok(ClientTlsConfig { client_cert: read(certificate)?, client_key })
         };
         Ok(TlsCertificates {
-            client_tls: self.redis_cert.as_deref().map(client).transpose()?,
-            root_cert: self.redis_ca.as_deref().map(read).transpose()?,
+            client_tls: self.cert.map(client).transpose()?,
+            root_cert: self.ca.map(read).transpose()?,
         })
     }
 }
 
 impl Endpoint {
-    pub fn parse(url: &str, tls: &TlsOptions) -> Result<Endpoint, CliError> {
+    pub fn parse(url: &str, tls: &TlsFiles) -> Result<Endpoint, CliError> {
         let invalid = |reason: &str| {
             CliError::Usage(format!(
                 "invalid Redis URL: {reason}; the form is redis://[[USER]:PASSWORD@]HOST[:PORT][/DATABASE]"
@@ -202,10 +178,23 @@ impl Server {
     /// Sends nothing unless the database changes. A proxy may lack `SELECT`, and a user the permission for it.
     pub fn select(&mut self, database: u32) -> Result<(), Error> {
         if database != self.database {
-            self.query::<()>(redis::cmd("SELECT").arg(database).take())?;
+            self.query::<()>(cmd("SELECT").arg(database).take())?;
             self.database = database;
         }
         Ok(())
+    }
+
+    pub fn info(&mut self) -> Result<Info, Error> {
+        self.send([cmd("INFO"), cmd("INFO").arg("commandstats").take()])?;
+        let refusal = match (reply(self.receive::<String>())?, reply(self.receive::<String>())?) {
+            (Ok(text), commands) => return Ok(Info::parse(&format!("{text}\n{}", commands.unwrap_or_default()))),
+            (Err(refusal), _) => refusal,
+        };
+        // Every user may send `HELLO`, whose reply has the mode and the role.
+        let hello = reply(self.query::<Vec<Value>>(cmd("HELLO").arg(2).take()))?.unwrap_or_default();
+        let text = |value| redis::from_redis_value_ref::<String>(value).ok();
+        let fields = hello.chunks_exact(2).filter_map(|pair| Some((text(&pair[0])?, text(&pair[1])?)));
+        Ok(Info { fields: fields.collect(), has_keyspace: false, refusal: Some(refusal) })
     }
 
     /// Pipelines commands. Call [`Server::receive`] once for each.
@@ -214,7 +203,7 @@ impl Server {
         for command in commands {
             let mut request = command.get_packed_command();
             if self.is_asking {
-                request.splice(..0, redis::cmd("ASKING").get_packed_command());
+                request.splice(..0, cmd("ASKING").get_packed_command());
             }
             packed.extend_from_slice(&request);
             self.unanswered.push_back(request);
@@ -226,6 +215,10 @@ impl Server {
     }
 
     pub fn receive<T: FromRedisValue>(&mut self) -> Result<T, Error> {
+        convert(self.receive_value()?)
+    }
+
+    fn receive_value(&mut self) -> Result<Value, Error> {
         let reply = match self.next_reply() {
             Err(Error::Connection(error)) => self.reconnect(error).and_then(|()| self.next_reply()),
             reply => reply,
@@ -233,7 +226,7 @@ impl Server {
         self.unanswered.pop_front();
         match reply? {
             Value::ServerError(error) => Err(Error::from_reply(error.code(), error.details().unwrap_or(""))),
-            reply => T::from_redis_value(reply).map_err(|_| Error::Reply("unexpected reply".into())),
+            reply => Ok(reply),
         }
     }
 
@@ -251,7 +244,7 @@ impl Server {
             return Err(Error::Connection(cause));
         }
         let mut new = Server::connect(self.client.clone(), self.timeout, &self.address).map_err(Error::Connection)?;
-        if Info::read(&mut new)?.run_id() != self.run_id {
+        if new.info()?.run_id() != self.run_id {
             return Err(Error::Connection(cause));
         }
         new.select(self.database).map_err(|_| Error::Connection(cause))?;
@@ -265,65 +258,6 @@ impl Server {
     }
 }
 
-impl Error {
-    pub fn unusable(reason: impl Into<String>, advice: impl Into<String>) -> Error {
-        Error::Unusable { reason: reason.into(), advice: advice.into() }
-    }
-
-    pub fn moved() -> Error {
-        Error::unusable(
-            "it failed over or moved slots during the import",
-            "Run the same command again. If this repeats, look for open slots with `redis-cli --cluster check`.",
-        )
-    }
-
-    /// An error about the state of the server says nothing about the key or the command.
-    fn from_reply(code: &str, details: &str) -> Error {
-        match code {
-            "ASK" => Error::Ask,
-            "MOVED" => Error::moved(),
-            "BUSY" | "CLUSTERDOWN" | "LOADING" | "MASTERDOWN" | "TRYAGAIN" => {
-                Error::unusable(format!("{code} {details}"), "Wait until it is ready, and run the same command again.")
-            }
-            _ => Error::Reply(format!("{code} {details}")),
-        }
-    }
-
-    /// The error that ends the import.
-    pub fn fatal(self, address: &str) -> CliError {
-        let (is_denied, is_unreachable, reason) = match self {
-            Error::Unusable { reason, advice } => {
-                let message = format!("Redis at {address}: {reason}\n{advice}");
-                return CliError::Redis { message, exit: Exit::Usage };
-            }
-            Error::Ask => return Error::moved().fatal(address),
-            Error::Reply(reply) => (reply.starts_with("NOAUTH") || reply.starts_with("NOPERM"), false, reply),
-            Error::Connection(error) => {
-                let is_denied = error.kind() == ErrorKind::AuthenticationFailed;
-                (is_denied, error.is_unrecoverable_error() || error.is_io_error(), error.to_string())
-            }
-        };
-        let (exit, advice) = match (is_denied, is_unreachable) {
-            (true, _) => (
-                Exit::Denied,
-                format!("Give a user that may read, in the URL, and its password there or in {PASSWORD}."),
-            ),
-            (_, true) => (
-                Exit::CannotConnect,
-                "Check the address. A server with TLS needs rediss://, and may need --redis-ca and --redis-cert."
-                    .into(),
-            ),
-            _ => (Exit::Usage, "Fix the cause and run the same command again.".into()),
-        };
-        CliError::Redis { message: format!("Redis at {address}: {reason}\n{advice}"), exit }
-    }
-}
-
-/// Separates an error reply, which concerns one key, from a broken connection.
-pub fn reply<T>(result: Result<T, Error>) -> Result<Result<T, String>, Error> {
-    match result {
-        Ok(value) => Ok(Ok(value)),
-        Err(Error::Reply(reason)) => Ok(Err(reason)),
-        Err(broken) => Err(broken),
-    }
+pub fn convert<T: FromRedisValue>(value: Value) -> Result<T, Error> {
+    T::from_redis_value(value).map_err(|_| Error::Reply("unexpected reply".into()))
 }

@@ -7,7 +7,8 @@ use crc::{CRC_16_XMODEM, Crc};
 use redis::cmd;
 use serde::{Deserialize, Serialize};
 
-use super::server::{Error, Server, reply};
+use super::error::{Error, reply};
+use super::server::Server;
 
 pub const SLOTS: u16 = 16384;
 static CRC: Crc<u16> = Crc::<u16>::new(&CRC_16_XMODEM);

@@ -7,16 +7,18 @@ use std::collections::{BTreeMap, HashMap};
 
 use bytes::Bytes;
 use kv_client::{AnyContents, ConsumerContents, GroupContents, StreamContents, StreamId};
+use kv_tooling::now_ms;
+use kv_tooling::page_file::{CollectionBuilder, LARGE_BYTES};
 use redis::{Cmd, FromRedisValue, Value, cmd};
 
 use super::budget::{Pager, Size};
+use super::error::Error;
 use super::reader::Reader;
-use super::server::Error;
+use super::server::convert;
 use super::types::{NO_TTL, add_part, command, size};
-use crate::import::dataset::Found;
-use crate::import::entry::{Data, now_ms};
-use crate::import::stream::parse_id;
-use crate::page_file::{CollectionBuilder, LARGE_BYTES};
+use crate::dataset::Found;
+use crate::entry::Data;
+use crate::json::stream::parse_id;
 
 /// Roughly what an entry or a pending entry needs in a reply, besides its strings.
 const ENTRY_BYTES: usize = 48;
@@ -134,10 +136,6 @@ impl Fields {
 
 fn found(stream: StreamContents, ttl_ms: i64) -> Found {
     Found::new(Data::Collection(AnyContents::Stream(stream)), ttl_ms)
-}
-
-fn convert<T: FromRedisValue>(value: Value) -> Result<T, Error> {
-    T::from_redis_value(value).map_err(|_| Error::Reply("unexpected reply".into()))
 }
 
 fn id(text: String) -> Result<StreamId, Error> {

@@ -3,13 +3,15 @@
 use std::collections::BTreeMap;
 use std::time::Instant;
 
+use kv_tooling::{CliError, Exit};
+
+use super::error::Error;
 use super::primaries::{FIX_CLUSTER, Primaries, Primary};
 use super::reader::Reader;
 use super::sentinels::Sentinels;
-use super::server::{Endpoint, Error};
+use super::server::Endpoint;
 use super::slots::View;
-use crate::exit::{CliError, Exit};
-use crate::import::mapping::Mapping;
+use crate::mapping::Mapping;
 
 const SENTINEL_PASSWORDS: &str =
     "If a Sentinel and its primary have different passwords, put one in the URL and the other in REDISCLI_AUTH.";

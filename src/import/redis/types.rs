@@ -2,13 +2,15 @@
 
 use bytes::Bytes;
 use kv_client::{AnyContents, Contents};
+use kv_tooling::now_ms;
+use kv_tooling::page_file::CollectionBuilder;
 use redis::{Cmd, cmd};
 
 use super::budget::Size;
-use super::server::{Error, Server, reply};
-use crate::import::dataset::Found;
-use crate::import::entry::{Data, Value, now_ms};
-use crate::page_file::CollectionBuilder;
+use super::error::{Error, reply};
+use super::server::Server;
+use crate::dataset::Found;
+use crate::entry::{Data, Value, sorted_set};
 
 /// Roughly what an element costs in a request, besides its bytes.
 const ELEMENT_BYTES: usize = 16;
@@ -127,11 +129,10 @@ impl Type {
             Type::SortedSet => {
                 let scored =
                     |(member, score): (Bytes, Bytes)| Some((member, str::from_utf8(&score).ok()?.parse().ok()?));
-                let Some(mut members) = pairs(items).map(scored).collect::<Option<Vec<(Bytes, f64)>>>() else {
+                let Some(members) = pairs(items).map(scored).collect::<Option<Vec<(Bytes, f64)>>>() else {
                     return Found::Skipped("Redis sent a score that is not a number".into());
                 };
-                members.sort_by(|a, b| a.1.total_cmp(&b.1));
-                collection(Contents::SortedSet(members))
+                collection(sorted_set(members))
             }
         };
         Found::new(data, ttl_ms)

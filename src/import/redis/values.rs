@@ -3,20 +3,16 @@
 //! Each page of `SCAN` costs one round trip for the types and one for the sizes. Small values are then read together,
 //! as many as fit the [`Budget`]. A value that is large, of unknown size or changing is read on its own, in parts.
 
-use std::time::{Duration, Instant};
-
-use redis::cmd;
+use kv_tooling::page_file::{CollectionBuilder, LARGE_BYTES};
 
 use super::budget::{Budget, PAGE_ELEMENTS_MAX, Pager, Size};
+use super::error::{Error, reply};
 use super::field_ttls;
-use super::info::Info;
-use super::server::{Endpoint, Error, Server, reply};
+use super::reader::Reader;
 use super::stream::StreamReader;
 use super::types::{NO_TTL, Page, Type, add_part, command, memory_usage, size};
-use crate::exit::CliError;
-use crate::import::dataset::Found;
-use crate::import::writer::MESSAGE_BYTES_MAX;
-use crate::page_file::{CollectionBuilder, LARGE_BYTES};
+use crate::dataset::Found;
+use crate::writer::MESSAGE_BYTES_MAX;
 
 /// Attempts to read a key that keeps changing.
 const ATTEMPTS_MAX: usize = 3;
@@ -24,87 +20,12 @@ const ATTEMPTS_MAX: usize = 3;
 const SAMPLES: usize = 10_000;
 /// The most that a reply needs for an element beyond its memory, and for a key's TTL.
 const FRAMING_BYTES: usize = 48;
-const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 const WOULD_EVICT: &str = "reading its elements would make Redis evict keys; raise its maxmemory and import again";
 
 /// Takes the name of a key, and returns whether to continue.
 type Emit<'a> = &'a mut dyn FnMut(Vec<u8>, Found) -> bool;
 
-/// A position in a database.
-#[derive(Default)]
-pub struct Scan {
-    cursor: Option<u64>,
-    pager: Pager,
-}
-
-pub struct Reader {
-    pub server: Server,
-    /// `None` until the server has been asked.
-    pub may_have_field_ttls: Option<bool>,
-    /// The server's state before the import.
-    pub initial: Info,
-    /// Its last state that passed [`Reader::check`].
-    pub latest: Info,
-    /// Whether to check the server between reading and emitting keys. `latest` is then never older than an emitted key.
-    pub confirms_reads: bool,
-    checked: Instant,
-    budget: Budget,
-}
-
 impl Reader {
-    pub fn open(endpoint: &Endpoint, address: &str) -> Result<Reader, CliError> {
-        let mut server = endpoint.connect(address)?;
-        let info = Info::read(&mut server).map_err(|error| error.fatal(address))?;
-        if let Some(refusal) = info.refusal.as_ref().filter(|refusal| refusal.starts_with("NOAUTH")) {
-            return Err(Error::Reply(refusal.clone()).fatal(address));
-        }
-        server.run_id = info.run_id();
-        Ok(Reader {
-            server,
-            may_have_field_ttls: None,
-            budget: Budget::of(&info),
-            initial: info.clone(),
-            latest: info,
-            confirms_reads: false,
-            checked: Instant::now(),
-        })
-    }
-
-    /// The next keys of a database. `None` at its end.
-    pub fn scan(&mut self, database: u32, scan: &mut Scan) -> Result<Option<Vec<Vec<u8>>>, Error> {
-        self.server.select(database)?;
-        if scan.cursor == Some(0) {
-            return Ok(None);
-        }
-        let (cursor, count) = (scan.cursor.unwrap_or(0), scan.pager.next_count(self.budget()?));
-        let (next, keys): (u64, Vec<Vec<u8>>) =
-            self.server.query(cmd("SCAN").arg(cursor).arg("COUNT").arg(count).take())?;
-        scan.cursor = Some(next);
-        scan.pager.record(keys.len(), size(&keys));
-        Ok(Some(keys))
-    }
-
-    /// Fails if the server has lost keys or is no longer usable.
-    pub fn check(&mut self) -> Result<(), Error> {
-        let info = Info::read(&mut self.server)?;
-        if let (Some(refusal), None) = (&info.refusal, &self.initial.refusal) {
-            let advice = "Fix the cause and run the same command again.".into();
-            return Err(Error::Unusable { reason: format!("it no longer answers INFO: {refusal}"), advice });
-        }
-        info.check_since(&self.initial)?;
-        (self.budget, self.checked) = (Budget::of(&info), Instant::now());
-        self.latest = info;
-        Ok(())
-    }
-
-    /// The budget of the next request. No reply may be outstanding.
-    pub fn budget(&mut self) -> Result<Budget, Error> {
-        if self.initial.refusal.is_none() && self.checked.elapsed() >= CHECK_INTERVAL {
-            self.check()?;
-        }
-        Ok(self.budget)
-    }
-
     /// Reads a page of keys from the selected database. Returns whether `emit` took all of them.
     pub fn read_keys(&mut self, keys: Vec<Vec<u8>>, emit: Emit) -> Result<bool, Error> {
         let (mut typed, mut small, mut alone, mut unread) = (vec![], vec![], vec![], vec![]);

@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 
 use indicatif::{MultiProgress, ProgressBar, ProgressDrawTarget, ProgressStyle};
 use kv_core::id::StoreId;
+use kv_tooling::text;
 use kv_wire::change::StoreProgress;
 
 use super::snapshot::Snapshot;
 use super::transfers::speed;
 use crate::rebalance::summary;
-use crate::text;
 
 const WAITS_SHOWN: usize = 4;
 

@@ -13,6 +13,7 @@ use std::pin::pin;
 use std::time::{Duration, Instant};
 
 use clap::Args;
+use kv_tooling::{CliError, Exit, note};
 use tokio::time::sleep;
 
 use self::bars::Bars;
@@ -21,8 +22,7 @@ use self::outcome::{Outcome, outcome};
 use self::snapshot::Snapshot;
 use super::voters::await_promotions;
 use crate::connection::ConnectOptions;
-use crate::exit::{CliError, Exit};
-use crate::output::{Output, note};
+use crate::output::Output;
 use crate::rebalance::client::RebalanceClient;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);

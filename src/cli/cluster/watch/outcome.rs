@@ -1,9 +1,9 @@
 //! The final message and exit code of a watched rebalance.
 
 use kv_core::ring::change::Direction;
+use kv_tooling::Exit;
 use kv_wire::change::ChangeReport;
 
-use crate::exit::Exit;
 use crate::rebalance::summary;
 use crate::table::{list, millis};
 

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use kv_common::rebalance::remaining;
+use kv_tooling::CliError;
 use kv_wire::change::{ChangeReport, StoreProgress};
 use serde_json::{Value, json};
 
@@ -12,7 +13,6 @@ use super::leaving;
 use super::transfers::{self, Transfers};
 use crate::cluster::names::Names;
 use crate::cluster::waits;
-use crate::exit::CliError;
 use crate::rebalance::client::RebalanceClient;
 use crate::table::{bytes, uptime};
 

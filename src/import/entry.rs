@@ -1,0 +1,78 @@
+//! A key with the values to write.
+
+use bytes::Bytes;
+use kv_backup::snapshot::Stored;
+use kv_client::{AnyContents, Contents, TypedValue};
+use kv_core::collection::PagedCollection;
+use kv_core::collection::patch::whole_bytes;
+use kv_core::key::Key;
+use kv_tooling::page_file::LARGE_BYTES;
+
+#[derive(Clone, PartialEq, Debug)]
+pub struct Entry {
+    /// The line on which the object starts.
+    pub line: u64,
+    pub key: Key,
+    /// Siblings, newest first. A collection has none. No value at all deletes the key.
+    pub values: Vec<Value>,
+}
+
+#[derive(Clone, PartialEq, Debug)]
+pub struct Value {
+    pub data: Data,
+    /// Unix time in milliseconds.
+    pub expires_ms: Option<u64>,
+}
+
+#[derive(Clone, PartialEq, Debug)]
+pub enum Data {
+    String {
+        bytes: Bytes,
+        /// Opaque metadata, such as HTTP headers.
+        metadata: Option<Bytes>,
+    },
+    Collection(AnyContents),
+    Large(PagedCollection),
+}
+
+impl Data {
+    /// Roughly what the limits on sizes count.
+    pub fn bytes(&self) -> usize {
+        match self {
+            Data::String { bytes, .. } => bytes.len(),
+            Data::Collection(contents) => contents.strings().map(|string| string.len() + size_of::<u64>()).sum(),
+            Data::Large(collection) => whole_bytes(&collection.root),
+        }
+    }
+
+    /// Roughly the memory that it takes until it is written.
+    pub fn memory(&self) -> usize {
+        match self {
+            Data::String { bytes, .. } => bytes.len(),
+            Data::Collection(contents) => contents.strings().map(|string| string.len() + 2 * size_of::<Bytes>()).sum(),
+            // An ordinary bucket gets it whole.
+            Data::Large(_) => 4 * LARGE_BYTES,
+        }
+    }
+}
+
+pub fn from_stored(stored: Stored) -> Vec<Value> {
+    let convert = |value| match value {
+        TypedValue::String(it) => {
+            Some(Value { data: Data::String { bytes: it.bytes, metadata: it.metadata }, expires_ms: it.expires_ms })
+        }
+        TypedValue::Collection { contents, expires_ms, .. } => {
+            Some(Value { data: Data::Collection(contents?), expires_ms })
+        }
+    };
+    match stored {
+        Stored::Values(values) => values.into_iter().filter_map(convert).collect(),
+        Stored::Large { collection, expires_ms, .. } => vec![Value { data: Data::Large(collection), expires_ms }],
+    }
+}
+
+/// Sorts the members by score.
+pub fn sorted_set(mut members: Vec<(Bytes, f64)>) -> Contents {
+    members.sort_by(|a, b| a.1.total_cmp(&b.1));
+    Contents::SortedSet(members)
+}

@@ -1,0 +1,90 @@
+//! A connection to a Redis server that keeps checking whether the server is still usable.
+
+use std::time::{Duration, Instant};
+
+use kv_tooling::CliError;
+use redis::cmd;
+
+use super::budget::{Budget, Pager};
+use super::error::Error;
+use super::info::Info;
+use super::server::{Endpoint, Server};
+use super::types::size;
+
+const CHECK_INTERVAL: Duration = Duration::from_millis(100);
+
+/// A position in a database.
+#[derive(Default)]
+pub struct Scan {
+    cursor: Option<u64>,
+    pager: Pager,
+}
+
+pub struct Reader {
+    pub server: Server,
+    /// `None` until the server has been asked.
+    pub may_have_field_ttls: Option<bool>,
+    /// The server's state before the import.
+    pub initial: Info,
+    /// Its last state that passed [`Reader::check`].
+    pub latest: Info,
+    /// Whether to check the server between reading and emitting keys. `latest` is then never older than an emitted key.
+    pub confirms_reads: bool,
+    checked: Instant,
+    pub(super) budget: Budget,
+}
+
+impl Reader {
+    pub fn open(endpoint: &Endpoint, address: &str) -> Result<Reader, CliError> {
+        let mut server = endpoint.connect(address)?;
+        let info = server.info().map_err(|error| error.fatal(address))?;
+        if let Some(refusal) = info.refusal.as_ref().filter(|refusal| refusal.starts_with("NOAUTH")) {
+            return Err(Error::Reply(refusal.clone()).fatal(address));
+        }
+        server.run_id = info.run_id();
+        Ok(Reader {
+            server,
+            may_have_field_ttls: None,
+            budget: Budget::of(&info),
+            initial: info.clone(),
+            latest: info,
+            confirms_reads: false,
+            checked: Instant::now(),
+        })
+    }
+
+    /// The next keys of a database. `None` at its end.
+    pub fn scan(&mut self, database: u32, scan: &mut Scan) -> Result<Option<Vec<Vec<u8>>>, Error> {
+        self.server.select(database)?;
+        if scan.cursor == Some(0) {
+            return Ok(None);
+        }
+        let (cursor, count) = (scan.cursor.unwrap_or(0), scan.pager.next_count(self.budget()?));
+        let (next, keys): (u64, Vec<Vec<u8>>) =
+            self.server.query(cmd("SCAN").arg(cursor).arg("COUNT").arg(count).take())?;
+        scan.cursor = Some(next);
+        scan.pager.record(keys.len(), size(&keys));
+        Ok(Some(keys))
+    }
+
+    /// Fails if the server has lost keys or is no longer usable.
+    pub fn check(&mut self) -> Result<(), Error> {
+        let info = self.server.info()?;
+        if let (Some(refusal), None) = (&info.refusal, &self.initial.refusal) {
+            let advice = "Fix the cause and run the same command again.".into();
+            return Err(Error::Unusable { reason: format!("it no longer answers INFO: {refusal}"), advice });
+        }
+        info.check_since(&self.initial)?;
+        (self.budget, self.checked) = (Budget::of(&info), Instant::now());
+        self.latest = info;
+        Ok(())
+    }
+
+    /// The budget of the next request. No reply may be outstanding.
+    pub fn budget(&mut self) -> Result<Budget, Error> {
+        if self.initial.refusal.is_none() && self.checked.elapsed() >= CHECK_INTERVAL {
+            self.check()?;
+        }
+        Ok(self.budget)
+    }
+}

@@ -1,0 +1,48 @@
+//! Requests reports from the members of a cluster.
+
+use std::collections::BTreeMap;
+
+use futures_util::future::try_join_all;
+use kv_client::{Client, ClientError};
+use kv_core::ring::Member;
+use kv_wire::group::GroupReport;
+use kv_wire::report::{Inspect, Inspection};
+
+/// Queries all members concurrently and returns the results in node order. Access denial fails the whole call, because
+/// it is not a fault of any one node.
+pub async fn ask_all(
+    client: &Client,
+    what: Inspect,
+) -> Result<Vec<(Member, Result<Inspection, ClientError>)>, ClientError> {
+    let mut members: Vec<Member> = client.ring().ring.members().to_vec();
+    members.sort_by_key(|member| member.node);
+    let ask = async |member: Member| match client.inspect(member.node, what.clone()).await {
+        Err(ClientError::Failure(failure)) if failure.is_denied() => Err(failure.into()),
+        response => Ok((member, response)),
+    };
+    try_join_all(members.into_iter().map(ask)).await
+}
+
+/// Describes why a node returned no usable report.
+pub fn failure_reason(response: &Result<Inspection, ClientError>) -> String {
+    match response {
+        Err(ClientError::Connect { tried }) if !tried.is_empty() => tried[0].1.clone(),
+        Err(error) => error.to_string(),
+        Ok(_) => "the response does not match the request".into(),
+    }
+}
+
+/// The reports of the buckets whose leader answers, by name.
+pub async fn from_leaders(client: &Client) -> Result<BTreeMap<String, GroupReport>, ClientError> {
+    let mut groups = BTreeMap::<String, GroupReport>::new();
+    for (member, response) in ask_all(client, Inspect::Stats).await? {
+        let Ok(Inspection::Stats(stats)) = response else { continue };
+        for report in GroupReport::from_counters(member.node, &stats.counters) {
+            // A deposed leader may still report an earlier term.
+            if groups.get(&report.bucket).is_none_or(|known| known.term <= report.term) {
+                groups.insert(report.bucket.clone(), report);
+            }
+        }
+    }
+    Ok(groups)
+}
