@@ -79,13 +79,16 @@ impl Overlay {
     }
 
     pub async fn next(&mut self) -> Result<Option<Chunk>, CliError> {
-        let (in_changes, in_base) = (self.changes.fill().await?, self.base.fill().await?);
+        let in_changes = self.changes.fill().await?;
+        let in_base = self.base.fill().await?;
         self.is_in_gap |= in_changes.is_some();
         if let Some(damage) = in_changes.or(in_base) {
             self.damage.get_or_insert(damage);
             return Ok(Some(Chunk::Corrupt));
         }
-        let (base, changes, mut entries) = (&mut self.base.entries, &mut self.changes.entries, vec![]);
+        let base = &mut self.base.entries;
+        let changes = &mut self.changes.entries;
+        let mut entries = vec![];
         let has_ended = (base.is_empty(), changes.is_empty());
         // The chunk ends when either side must be refilled.
         while (base.is_empty(), changes.is_empty()) == has_ended {
@@ -163,9 +166,11 @@ mod tests {
         let changed = new.clone().into_iter().filter(|(name, version)| old.get(name) != Some(version)).collect();
         assert_eq!(read(Overlay::new(nothing, reader(1), PARTITIONS)).await.0, entries(&changed));
 
-        let (side, part) = (lost % 2, lost / 2);
+        let side = lost % 2;
+        let part = lost / 2;
         files[side].directory.delete(&layouts[side].part_name(part % layouts[side].parts.len())).await.unwrap();
-        let ((rest, is_intact), all) = (read(Overlay::new(reader(0), reader(1), PARTITIONS)).await, entries(&new));
+        let (rest, is_intact) = read(Overlay::new(reader(0), reader(1), PARTITIONS)).await;
+        let all = entries(&new);
         assert!(!is_intact && rest.iter().all(|entry| all.contains(entry)), "damage revealed an old value");
     }
 

@@ -54,7 +54,9 @@ impl BackupWriter {
         manifest.format = manifest.format.max(format);
         let finish = || {
             let written = objects.finish()?;
-            (manifest.keys, manifest.bytes, manifest.checksum) = (written.keys, written.bytes, written.checksum);
+            manifest.keys = written.keys;
+            manifest.bytes = written.bytes;
+            manifest.checksum = written.checksum;
             if let Some(metadata) = metadata {
                 let text = to_json(metadata);
                 write(&staging.content().join(METADATA), &text)?;

@@ -50,7 +50,8 @@ mod tests {
 
     #[test]
     fn only_the_restores_own_write_completes_it() {
-        let (mut history, sources) = (History::default(), BTreeSet::from([ClusterId(7)]));
+        let mut history = History::default();
+        let sources = BTreeSet::from([ClusterId(7)]);
         history.complete_at(&sources, &users(3), 3 + VERSION_STEP);
         let mut history: History = serde_json::from_slice(&serde_json::to_vec(&history).unwrap()).unwrap();
         assert!(history.completed(&users(50)).is_empty(), "other changes followed an interruption");

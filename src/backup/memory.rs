@@ -44,7 +44,8 @@ impl Store for MemoryStore {
 
     fn list(&self, directory: PathBuf) -> StoreFuture<'_, Listing> {
         self.run(move |files| {
-            let (mut listing, prefix) = (Listing::default(), format!("{}/", directory.display()));
+            let mut listing = Listing::default();
+            let prefix = format!("{}/", directory.display());
             for (path, content) in files {
                 let Some(name) = path.to_str()?.strip_prefix(&prefix) else { continue };
                 match name.split_once('/') {

@@ -134,7 +134,8 @@ impl FileReader {
             if lacking as u64 > end - start {
                 // The next chunk boundary is unknown.
                 let is_at_end = self.buffer.is_empty() && self.rest.is_empty();
-                (self.rest.start, self.buffer) = (end, Bytes::new());
+                self.rest.start = end;
+                self.buffer = Bytes::new();
                 return Ok((!is_at_end).then_some(Chunk::Corrupt));
             }
             self.rest.start = end.min(start + lacking.max(READ_BYTES) as u64);
@@ -152,7 +153,9 @@ mod tests {
 
     async fn all(path: &Path) -> (Vec<Entry>, u64) {
         let directory = Place::open(path.parent().unwrap()).unwrap();
-        let (mut reader, mut objects, mut damaged) = (FileReader::open(directory).await.unwrap(), vec![], 0);
+        let mut reader = FileReader::open(directory).await.unwrap();
+        let mut objects = vec![];
+        let mut damaged = 0;
         while let Some(chunk) = reader.next().await.unwrap() {
             match chunk {
                 Chunk::Intact(some, _) => objects.extend(some),

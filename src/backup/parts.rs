@@ -108,7 +108,8 @@ impl PartWriter {
         let bytes = self.part.len();
         self.wait_for_uploads(UPLOAD_BYTES_MAX.saturating_sub(bytes)).await?;
         let name = self.layout.part_name(self.layout.parts.len() + self.uploads.len());
-        let (files, content) = (self.files.clone(), mem::take(&mut self.part));
+        let files = self.files.clone();
+        let content = mem::take(&mut self.part);
         let upload = async move {
             let stored = files.write(&name, content).await?;
             Ok(Part { bytes: stored.len() as u64, checksum: checksum(&stored) })
@@ -149,7 +150,7 @@ impl PartReader {
     pub async fn fill(&mut self) -> Result<Option<String>, CliError> {
         while self.entries.is_empty() {
             if self.part.is_empty() {
-                let (number, Some(download)) = (self.next.0, &mut self.next.1) else { break };
+                let (number, Some(ref mut download)) = self.next else { break };
                 let part = download.await;
                 self.download(number + 1);
                 self.part = part??.unwrap_or_default();
@@ -176,7 +177,8 @@ impl PartReader {
     }
 
     fn download(&mut self, number: usize) {
-        let (files, name) = (self.files.clone(), self.layout.part_name(number));
+        let files = self.files.clone();
+        let name = self.layout.part_name(number);
         let download = |part: Part| tokio::spawn(async move { files.read(&name, &part.checksum).await });
         self.next = (number, self.layout.parts.get(number).cloned().map(download));
     }

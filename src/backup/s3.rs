@@ -55,7 +55,8 @@ impl S3Store {
         }
         let mut builder = AmazonS3Builder::new().with_client_options(options);
         for (name, value) in env::vars_os() {
-            let (name, value) = (name.to_string_lossy(), value.to_string_lossy());
+            let name = name.to_string_lossy();
+            let value = value.to_string_lossy();
             if let (true, Ok(key), value) = (name.starts_with("AWS_"), name.to_lowercase().parse(), value.trim())
                 && !value.is_empty()
             {

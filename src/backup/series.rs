@@ -114,7 +114,8 @@ impl Series {
         let number = self.members.last().and_then(|last| parse_name(&last.name)).map_or(1, |(last, _)| last + 1);
         let random = generate::<[u8; 4]>(&SystemRandom::new()).map_err(|_| self.place.error("no random source"))?;
         let name = format!("{number:06}-{}-{}", timestamp(now_ms), hex::encode(random.expose()));
-        let (directory, mut base) = (self.place.child(&name), self.next_base().filter(|_| !is_full));
+        let directory = self.place.child(&name);
+        let mut base = self.next_base().filter(|_| !is_full);
         directory.write(&cluster_marker(cluster), Bytes::new()).await?;
         if let Some(pin) = base.as_ref().map(|base| format!("{PIN_PREFIX}{}", base.name)) {
             directory.write(&pin, Bytes::new()).await?;

@@ -54,7 +54,8 @@ impl SeriesWriter {
         if let Err(error) = series.delete_abandoned(new.cluster_id, now_ms()).await {
             note(format_args!("warning: cannot delete an unfinished backup: {error}"));
         }
-        let (pending, mut differ) = (series.begin(new.cluster_id, is_full, now_ms()).await?, None);
+        let pending = series.begin(new.cluster_id, is_full, now_ms()).await?;
+        let mut differ = None;
         if let Some(directory) = pending.base.as_ref().map(|base| place.child(&base.name)) {
             let base = StoredBackup::without_base(directory.clone(), codec).await?;
             let base = base.ok_or_else(|| directory.error("it was deleted during the backup; run it again"))?;
@@ -67,7 +68,8 @@ impl SeriesWriter {
     /// Returns the size of the entries.
     pub async fn add(&mut self, entries: Vec<Entry>) -> Result<u64, CliError> {
         let bytes = entries.iter().map(entry_bytes).sum();
-        (self.keys, self.bytes) = (self.keys + count_keys(&entries), self.bytes + bytes);
+        self.keys += count_keys(&entries);
+        self.bytes += bytes;
         for entry in entries {
             match &mut self.differ {
                 Some((differ, _)) => differ.add(entry, &mut self.parts).await?,
@@ -98,7 +100,8 @@ impl SeriesWriter {
         manifest.format = manifest.format.max(FORMAT_WITHOUT_GAPS);
         manifest.keys = self.keys;
         manifest.bytes = self.bytes;
-        (manifest.checksum, manifest.layout) = (layout.checksum(), Some(layout));
+        manifest.checksum = layout.checksum();
+        manifest.layout = Some(layout);
         Ok(())
     }
 

@@ -114,7 +114,8 @@ impl Snapshot {
         }
         // Without the copy, the elements would keep a whole part of the backup in memory.
         let collection = Collection::from_whole(&Bytes::copy_from_slice(&value.bytes))?;
-        let (written_ms, expires_ms) = (value.written_ms, collection.own_expiry(value.expires_ms));
+        let written_ms = value.written_ms;
+        let expires_ms = collection.own_expiry(value.expires_ms);
         let contents = Some(AnyContents::of(&collection, self.now_ms)?);
         Ok(TypedValue::Collection { contents, written_ms, expires_ms })
     }

@@ -94,7 +94,8 @@ mod tests {
     fn only_abandoned_directories_are_deleted() {
         let root = tempfile::tempdir().unwrap();
         let begin = || Staging::begin(&root.path().join("out"), ".staging-").unwrap();
-        let (running, killed) = (begin(), begin());
+        let running = begin();
+        let killed = begin();
         let Staging { _lock: lock, directory, .. } = killed;
         let abandoned = directory.keep();
         drop(lock);

@@ -77,7 +77,9 @@ pub struct Backup {
 
 impl Backup {
     pub async fn run(self, connection: ConnectOptions, output: &mut Output) -> Result<Exit, CliError> {
-        let (place, codec, interrupt) = (Place::open(&self.place)?, self.key.codec()?, &mut Interrupt::listen()?);
+        let place = Place::open(&self.place)?;
+        let codec = self.key.codec()?;
+        let interrupt = &mut Interrupt::listen()?;
         let is_plain = place.is_local() && !self.series && !codec.encrypts();
         let plain = is_plain.then(|| BackupWriter::begin(&self.place)).transpose()?;
         let client = interrupt.cancels(connection.connect(None)).await?;

@@ -67,7 +67,8 @@ impl Backups {
     async fn list(&self, output: &mut Output) -> Result<Exit, CliError> {
         let place = Place::open(&self.place)?;
         let single = place.read(MANIFEST, None).await?.map(|text| Manifest::parse(&text)).transpose();
-        let (single, series) = (single.map_err(|reason| place.error(reason))?, Series::list(&place).await?);
+        let single = single.map_err(|reason| place.error(reason))?;
+        let series = Series::list(&place).await?;
         let intact = single.iter().map(|manifest| (".", manifest)).chain(series.intact());
         let (backups, incomplete): (Vec<_>, Vec<_>) = intact.partition(|(_, manifest)| manifest.is_complete());
         for (name, manifest) in &incomplete {
@@ -97,7 +98,8 @@ impl Backups {
         } else {
             let mut table = Table::new(["NAME", "KIND", "KEYS", "STORED"]).optional([("ENCRYPTED", 2), ("TAKEN", 1)]);
             for (name, backup) in &backups {
-                let (keys, stored) = (backup.keys.to_string(), bytes(backup.stored_bytes()));
+                let keys = backup.keys.to_string();
+                let stored = bytes(backup.stored_bytes());
                 let encrypted = if backup.is_encrypted() { "yes" } else { "no" };
                 table
                     .row([name, backup.kind(), &keys, &stored, encrypted, &rfc3339(backup.taken_ms)].map(String::from));

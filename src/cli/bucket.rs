@@ -191,7 +191,8 @@ fn print(name: &Name, own: bool, all: &Buckets, replication: u8, epoch: Epoch, o
     let bucket = all.settings(name.as_ref());
     if output.is_json() {
         let set = PROPERTIES.iter().filter(|property| own && property.is_set(bucket)).map(|property| property.name);
-        let (epoch, set) = (epoch.to_string(), Vec::from_iter(set));
+        let epoch = epoch.to_string();
+        let set = Vec::from_iter(set);
         output.json(&json!({ "bucket": name.as_json(), "own": own, "epoch": epoch, "properties": bucket, "set": set }));
         return;
     }

@@ -103,7 +103,8 @@ impl Certs {
     pub async fn run(self, connection: &ConnectOptions, output: &mut Output) -> Result<Exit, CliError> {
         let cluster = self.cluster(connection)?;
         fs::create_dir_all(&self.dir).map_err(|error| CliError::file(&self.dir, error))?;
-        let (is_first, existing) = (!self.dir.join(CA_CERT).exists(), self.existing()?);
+        let is_first = !self.dir.join(CA_CERT).exists();
+        let existing = self.existing()?;
         let changes_authority = is_first || self.new_authority || self.retire_authority;
         let mut wanted = self.wanted(&cluster, existing.clone())?;
         let shared = shared_hosts(&cluster.name, &wanted);

@@ -23,7 +23,8 @@ pub fn confirmed(question: &str, yes: bool, output: &mut Output) -> Result<bool,
     // The answer can still be read if standard error is closed.
     let mut stderr = io::stderr().lock();
     let _ = write!(stderr, "{question} [y/N] ").and_then(|()| stderr.flush());
-    let (stdin, mut answer) = (io::stdin(), vec![]);
+    let stdin = io::stdin();
+    let mut answer = vec![];
     stdin.lock().take(ANSWER_BYTES_MAX).read_until(b'\n', &mut answer).map_err(unreadable)?;
     if !stdin.is_terminal() || answer.is_empty() {
         let _ = writeln!(stderr);

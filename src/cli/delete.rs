@@ -184,7 +184,8 @@ async fn with_prefix(
     }
     let keys = client.keys(bucket).prefix(prefix);
     if !command.yes {
-        let (mut counting, mut found) = (keys.clone(), 0);
+        let mut counting = keys.clone();
+        let mut found = 0;
         while let Some(page) = next_keys(&mut counting).await? {
             found += page.len();
         }

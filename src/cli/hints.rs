@@ -146,7 +146,8 @@ mod tests {
     fn usage_is_shown_only_when_high() {
         let mut report = HintsReport { bytes_max: 4096, target_bytes_max: 4096, bytes: 1, ..HintsReport::default() };
         assert_eq!(usage(&report), None);
-        (report.bytes, report.refused) = (3072, 5);
+        report.bytes = 3072;
+        report.refused = 5;
         let shown = usage(&report).unwrap();
         let expected =
             "stores 3.0 KiB of hints (limit 4.0 KiB, or 4.0 KiB per target) and has rejected 5 hints since it started";

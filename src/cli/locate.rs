@@ -78,7 +78,8 @@ impl Locate {
     }
 
     fn print_transactional(&self, report: &LocateReport, is_held: bool, cluster: &str, output: &mut Output) {
-        let (Locate { key, bucket }, LocateReport { partition, epoch, .. }) = (self, report);
+        let Locate { key, bucket } = self;
+        let LocateReport { partition, epoch, .. } = report;
         let state = if is_held { "exists" } else { "not found" };
         let nodes = list(&Vec::from_iter(report.replicas.iter().map(|replica| replica.node)));
         output.line(format_args!("{bucket}/{key}: {state}, partition {partition}, ring epoch {epoch}"));
@@ -113,7 +114,8 @@ impl Locate {
         let of = |is: fn(Role) -> bool| -> BTreeSet<Option<&str>> {
             replicas.iter().filter(|replica| is(replica.role)).filter_map(version).collect()
         };
-        let (read, arriving) = (of(is_read), of(|role| role == Role::Arriving));
+        let read = of(is_read);
+        let arriving = of(|role| role == Role::Arriving);
         if read.len() > 1 {
             output.line("");
             output.line(
@@ -182,7 +184,8 @@ mod tests {
 
     fn shown(phase: Phase, replicas: Vec<ReplicaReport>) -> String {
         let epoch = |counter| Epoch { generation: 0, counter };
-        let (token, partition) = ("00ff".into(), Partition(3));
+        let token = "00ff".into();
+        let partition = Partition(3);
         let report = LocateReport { token, partition, epoch: epoch(9), since: epoch(7), phase, replicas };
         let mut output = Output::new(false);
         Locate { key: Name::new("foo"), bucket: Name::new("default") }.print(&report, "", &mut output);

@@ -55,7 +55,8 @@ impl KeyOptions {
 /// Applies [`KeyOptions`] to a client operation.
 macro_rules! keyed {
     ($operation:expr, $keyed:expr) => {{
-        let (mut operation, keyed) = ($operation.bucket(&$keyed.bucket), &$keyed);
+        let mut operation = $operation.bucket(&$keyed.bucket);
+        let keyed = &$keyed;
         if let Some(n) = keyed.n {
             operation = operation.n(n);
         }

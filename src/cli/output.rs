@@ -153,12 +153,14 @@ mod tests {
     #[test]
     fn pipes_get_raw_bytes_and_terminals_get_escaped_text() {
         let value = b"a\n\x1b[31m\xff";
-        let (mut pipe, mut terminal) = (at(false), at(true));
+        let mut pipe = at(false);
+        let mut terminal = at(true);
         assert!(pipe.value(value) && !terminal.value(value) && at(true).value("grün\n".as_bytes()));
         assert_eq!((&pipe.bytes[..], terminal.text().as_str()), (&value[..], "a\n\\u{1b}[31m\\xff"));
 
         let names = [&b"gr\xfcn"[..], b"a\nb", b"\xff\n"].map(Name::new);
-        let (mut pipe, mut terminal) = (at(false), at(true));
+        let mut pipe = at(false);
+        let mut terminal = at(true);
         names.iter().for_each(|name| pipe.name(name));
         names.iter().for_each(|name| terminal.name(name));
         assert_eq!(pipe.bytes, b"gr\xfcn\n\"a\\nb\"\n{\"base64\":\"/wo=\"}\n");

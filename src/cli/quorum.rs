@@ -53,7 +53,8 @@ impl QuorumRequest<'_> {
         missing: &[NodeId],
         unleased: &[NodeId],
     ) -> Vec<String> {
-        let (ring, options) = (&report.ring, self.options);
+        let ring = &report.ring;
+        let options = self.options;
         let buckets = Buckets::resolve(kv_core::compat::decode_buckets(&report.buckets));
         let bucket = buckets.settings(options.bucket.as_ref());
         let n = options.n.or(bucket.n).map_or(ring.replication, |n| n.min(ring.replication));

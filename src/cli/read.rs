@@ -118,7 +118,8 @@ impl Read {
             found.values.len()
         ));
         let context = found.context.as_ref().map(|context| format!(" --context {context}")).unwrap_or_default();
-        let (key, bucket) = (self.key.argument(), self.keyed.as_arguments());
+        let key = self.key.argument();
+        let bucket = self.keyed.as_arguments();
         note(format_args!("  kv-cli write {key} VALUE{bucket}{context}{cluster}"));
     }
 }

@@ -33,7 +33,8 @@ pub async fn read_current(client: &Client, key: &Name, bucket: &Name) -> Result<
 /// Prints a note if a write left the key with siblings.
 pub fn note_siblings(siblings: u32, key: &Name, keyed: &KeyOptions, cluster: &str) {
     if siblings > 1 {
-        let (key, bucket) = (key.argument(), keyed.as_arguments());
+        let key = key.argument();
+        let bucket = keyed.as_arguments();
         note(format_args!(
             "note: the key now has {siblings} siblings; `kv-cli read {key}{bucket}{cluster}` shows them and how to \
              resolve them"

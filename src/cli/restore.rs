@@ -18,7 +18,7 @@ use kv_import::scheduler::Scheduler;
 use kv_import::tally::Tally;
 use kv_import::writer::WriteOptions;
 use kv_tooling::{CliError, EvictionCheck, Exit, Interrupt, MAX_IN_FLIGHT, Name, Progress, Tree, count, note, quoted};
-use serde_json::{json};
+use serde_json::json;
 
 use self::checks::check_buckets;
 use crate::connection::ConnectOptions;
@@ -99,13 +99,15 @@ impl Restore {
         if let Some(source) = &self.bucket {
             return self.restore_bucket(&backup, source, &connection, output).await;
         }
-        let (manifest, mut reader) = (&backup.manifest, backup.objects().await?);
+        let manifest = &backup.manifest;
+        let mut reader = backup.objects().await?;
         let metadata = if self.data_only { None } else { backup.metadata().await? };
         metadata.iter().for_each(Metadata::warn_if_incomplete);
         let client = if self.check { None } else { Some(connection.connect(None).await?) };
         let mut interrupt = Interrupt::listen()?;
         let advised = |error| self.advised(error, &connection.as_arguments(None));
-        let (mut report, mut target) = (Report::default(), None);
+        let mut report = Report::default();
+        let mut target = None;
         if let Some(client) = client {
             let held_ms = if self.force { None } else { Some(held_ms(&client, manifest).await) };
             let restored = self.restore_metadata(&client, &backup, metadata.as_ref(), held_ms, &mut interrupt).await;
@@ -153,7 +155,8 @@ impl Restore {
         let Restore { skip_existing, drop_siblings, .. } = *self;
         let target = self.into.as_ref().unwrap_or(source);
         let restore = BucketRestore { backup, source, target, skip_existing, drop_siblings };
-        let (client, mut interrupt) = (connection.connect(None).await?, Interrupt::listen()?);
+        let client = connection.connect(None).await?;
+        let mut interrupt = Interrupt::listen()?;
         let (settings, keys) = restore.prepare(&client, &mut interrupt).await?;
         // A new client knows the new bucket properties.
         let client = crate::import::connect(connection).await?;
@@ -186,7 +189,9 @@ impl Restore {
         held_ms: Option<u64>,
         interrupt: &mut Interrupt,
     ) -> Result<Report, CliError> {
-        let (manifest, tree, mut report) = (&backup.manifest, Tree { client, sync: true }, Report::default());
+        let manifest = &backup.manifest;
+        let tree = Tree { client, sync: true };
+        let mut report = Report::default();
         if manifest.keys > 0 {
             objects::check_age(client, held_ms).await?;
             interrupt.cancels(limits::check_names(client, backup)).await?;
@@ -255,7 +260,9 @@ impl Restore {
         if self.check && !self.data_only {
             output.line(format_args!("metadata: {}", manifest.describe_metadata()));
         } else if buckets + users + znodes > 0 {
-            let (buckets, users, znodes) = (count(buckets, "bucket"), count(users, "user"), count(znodes, "znode"));
+            let buckets = count(buckets, "bucket");
+            let users = count(users, "user");
+            let znodes = count(znodes, "znode");
             output.line(format_args!("restored: {buckets}, {users}, {znodes}"));
         }
     }

@@ -56,7 +56,8 @@ impl Ring {
         if self.explain {
             return explain::run(connection, self.plan, output).await;
         }
-        let (report, cluster) = (connection.connect(None).await?.ring(), connection.as_arguments(None));
+        let report = connection.connect(None).await?.ring();
+        let cluster = connection.as_arguments(None);
         let ring = &report.ring;
         if output.is_json() {
             let buckets: BTreeMap<_, _> =

@@ -103,7 +103,8 @@ fn table(reports: &[&TombstonesReport]) -> Table {
 
 /// Lists each distinct reason why reaping is blocked, most frequent first.
 fn reasons(reports: &[&TombstonesReport]) -> Vec<String> {
-    let (mut blocked, mut differing) = (BTreeMap::<&str, u64>::new(), BTreeMap::<NodeId, u64>::new());
+    let mut blocked = BTreeMap::<&str, u64>::new();
+    let mut differing = BTreeMap::<NodeId, u64>::new();
     for report in reports {
         for (reason, partitions) in &report.reaping.blocked {
             *blocked.entry(reason).or_default() += partitions;
@@ -141,7 +142,8 @@ mod tests {
             },
             ..TombstonesReport::default()
         };
-        let (one, two) = (report(&[("a", 1), ("b", 1)], &[(2, 3)]), report(&[("b", 1)], &[(2, 1), (3, 1)]));
+        let one = report(&[("a", 1), ("b", 1)], &[(2, 3)]);
+        let two = report(&[("b", 1)], &[(2, 1), (3, 1)]);
         assert_eq!(
             reasons(&[&one, &two]),
             [

@@ -44,7 +44,8 @@ pub struct Top {
 
 impl Top {
     pub async fn run(self, connection: ConnectOptions, output: &mut Output) -> Result<Exit, CliError> {
-        let (client, mut interrupt) = (connection.connect(None).await?, Interrupt::ctrl_c()?);
+        let client = connection.connect(None).await?;
+        let mut interrupt = Interrupt::ctrl_c()?;
         tokio::select! {
             exit = interrupt.recv() => Ok(exit),
             result = self.watch(&client, output) => result.map(|()| Exit::Done),
@@ -78,7 +79,8 @@ impl Top {
 
 /// Any node gathers the reports of all, unless it runs an older release.
 async fn fetch(client: &Client) -> Result<WorkloadReports, CliError> {
-    let (ring, mut error) = (client.ring(), None);
+    let ring = client.ring();
+    let mut error = None;
     for node in [None].into_iter().chain(ring.ring.members().iter().map(|member| Some(member.node))) {
         let answer = match node {
             None => client.inspect_any(ReportRequest::Workload.encode()).await,
@@ -114,7 +116,8 @@ fn print(workload: &Workload, output: &mut Output) {
     }
     let mut slow = Table::new(["SLOW REQUEST", "KEY", "TOOK", "AGO", "NODE", "CLIENT"]);
     for row in &workload.slow_requests {
-        let (took, ago) = (micros(row.duration_us), format!("{} s", row.age_ms / 1000));
+        let took = micros(row.duration_us);
+        let ago = format!("{} s", row.age_ms / 1000);
         let client = if row.client.name.is_empty() { row.address.to_string() } else { row.client.name.clone() };
         slow.row([command(&row.command), key(&row.name, "-"), took, ago, row.node.to_string(), client]);
     }

@@ -118,7 +118,8 @@ impl User {
             _ => None,
         };
         let client = connection.connect(None).await?;
-        let (cli, mut secret) = (format!("kv-cli{} user", connection.as_arguments(None)), None);
+        let cli = format!("kv-cli{} user", connection.as_arguments(None));
+        let mut secret = None;
         let new_hash = || password.unwrap_or_else(|| secret.insert(Secret::draw()).digest());
         let (name, change) = match &self {
             User::List | User::Wait => {
@@ -224,6 +225,7 @@ fn as_json(report: &UsersReport, secret: Option<&Secret>) -> serde_json::Value {
         json!({ "name": name, "secrets": secrets, "grants": Vec::from_iter(grants.0.iter().map(grant)) })
     });
     let missing = report.missing.iter().map(|(node, why)| json!({ "node": node, "why": why }));
-    let (users, missing) = (Vec::from_iter(users), Vec::from_iter(missing));
+    let users = Vec::from_iter(users);
+    let missing = Vec::from_iter(missing);
     json!({ "version": report.version, "users": users, "missing": missing, "secret": secret })
 }

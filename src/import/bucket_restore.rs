@@ -169,7 +169,8 @@ impl BucketRestore<'_> {
         progress: &'a mut Progress,
     ) -> CliFuture<'a, Totals> {
         Box::pin(async move {
-            let (mut snapshot, mut totals) = (self.open().await?, Totals::default());
+            let mut snapshot = self.open().await?;
+            let mut totals = Totals::default();
             let bucket = Bytes::copy_from_slice(self.target.as_ref());
             while let Some(page) = snapshot.next_page(&|key| key.bucket == self.source.as_ref()).await? {
                 for (key, stored) in page.items {

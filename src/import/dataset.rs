@@ -102,7 +102,8 @@ impl Libraries {
 impl Keys {
     pub fn spawn(read: ReadKeys) -> Result<Keys, CliError> {
         let (sender, batches) = mpsc::channel(AHEAD_BATCHES);
-        let (room, runtime) = (Arc::new(Semaphore::new(AHEAD_BYTES)), Handle::current());
+        let room = Arc::new(Semaphore::new(AHEAD_BYTES));
+        let runtime = Handle::current();
         let run = move || {
             let send = |(keys, bytes): (Vec<_>, usize)| {
                 let acquired = runtime.block_on(room.clone().acquire_many_owned(bytes.min(AHEAD_BYTES) as u32));

@@ -26,7 +26,8 @@ pub async fn store(client: &Client, new: &[Library], replaced: &[Library]) -> Re
         let (mut kept, version) = read(client).await?;
         kept.retain(|library| !has(replaced, library));
         let added = Vec::from_iter(new.iter().filter(|library| !has(&kept, library)).cloned());
-        let (tree, count) = (Tree { client, sync: true }, added.len());
+        let tree = Tree { client, sync: true };
+        let count = added.len();
         if tree.put(FUNCTIONS, encode(&[kept, added].concat())?, version).await?.is_some() {
             return Ok(count);
         }
@@ -48,7 +49,8 @@ pub fn decode(data: &[u8]) -> Result<Vec<Library>, CliError> {
 }
 
 fn encode(libraries: &[Library]) -> Result<Bytes, CliError> {
-    let (mut functions, mut names) = (libraries.iter().flat_map(|library| &library.functions), BTreeSet::new());
+    let mut functions = libraries.iter().flat_map(|library| &library.functions);
+    let mut names = BTreeSet::new();
     if let Some(function) = functions.find(|function| !names.insert(function.name.to_ascii_lowercase())) {
         return Err(CliError::Usage(format!(
             "function {} already exists in another library; remove that with FUNCTION DELETE",

@@ -71,7 +71,8 @@ fn check(input: impl BufRead, bytes: Option<u64>, path: &Path, overview: &mut Ov
     let mut reader = Reader::new(input, PART_BYTES).map_err(|error| refuse(0, error))?;
     let mut modules = BTreeSet::new();
     let mut codes = vec![];
-    let (mut progress, mut shown) = (Progress::of_bytes(bytes), 0);
+    let mut progress = Progress::of_bytes(bytes);
+    let mut shown = 0;
     while let Some(item) = reader.next_item(&mut |_| Ok(())).map_err(|error| refuse(reader.offset(), error))? {
         match item {
             Item::Key { database, .. } => {

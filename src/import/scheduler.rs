@@ -100,7 +100,8 @@ impl Scheduler {
     fn send(&mut self, mut job: Job) {
         job.sent = Instant::now();
         let is_new = self.empty_buckets.contains(&job.entry.key.bucket);
-        let (client, options) = (self.client.clone(), WriteOptions { is_new, ..self.options });
+        let client = self.client.clone();
+        let options = WriteOptions { is_new, ..self.options };
         self.running.spawn(async move {
             let result = writer::write(&client, &job.entry, options).await;
             (job, result)

@@ -100,7 +100,8 @@ impl Source {
 
 /// Reads the start of the input without waiting for a pipe to fill the whole buffer.
 fn head(source: &mut dyn Read) -> io::Result<Vec<u8>> {
-    let (mut head, mut length) = (vec![0; HEAD_BYTES], 0);
+    let mut head = vec![0; HEAD_BYTES];
+    let mut length = 0;
     while length < HEAD_BYTES_MIN {
         match source.read(&mut head[length..])? {
             0 => break,

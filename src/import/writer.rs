@@ -46,7 +46,8 @@ pub struct WriteOptions {
 }
 
 pub async fn write(client: &Client, entry: &Entry, mut options: WriteOptions) -> Result<Outcome, ClientError> {
-    let (began, mut attempts) = (Instant::now(), 0);
+    let began = Instant::now();
+    let mut attempts = 0;
     loop {
         let error = match replace(client, entry, &mut options).await {
             Ok(done) => return Ok(done),
@@ -77,7 +78,8 @@ fn with_size_advice(mut error: ClientError, entry: &Entry) -> ClientError {
 
 /// The rare cases are boxed, because each write copies this future several times.
 async fn replace(client: &Client, entry: &Entry, options: &mut WriteOptions) -> Result<Outcome, ClientError> {
-    let (Entry { key, values, .. }, skip_existing) = (entry, options.skip_existing);
+    let Entry { key, values, .. } = entry;
+    let skip_existing = options.skip_existing;
     let (data, expires_ms) = match &values[..] {
         [] => return Box::pin(client.write_string(key.clone(), None, None)).await.map(|()| Outcome::Written(0)),
         [Value { data, expires_ms }] => (data, *expires_ms),

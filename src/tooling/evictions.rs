@@ -56,7 +56,8 @@ impl EvictionCheck {
     /// Reports each written bucket that has evicted keys. Returns the exit code if there is one.
     pub async fn finish(&mut self) -> Option<Exit> {
         self.buckets.retain(|_, bucket| bucket.is_written);
-        let (reports, mut exit) = (self.reports(|bucket, report| bucket.evicted(report).is_some()).await, None);
+        let reports = self.reports(|bucket, report| bucket.evicted(report).is_some()).await;
+        let mut exit = None;
         for (name, bucket) in &self.buckets {
             let evicted = reports.get(name).and_then(|report| bucket.evicted(report));
             let name = Name::new(name.as_str()).argument();

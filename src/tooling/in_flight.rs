@@ -70,7 +70,8 @@ mod tests {
 
         /// Starts as many requests as the limit allows, completes them after `took`, and returns their number.
         fn next(&mut self, bytes: usize, took: Duration) -> usize {
-            let (mut count, sent) = (0, self.now);
+            let mut count = 0;
+            let sent = self.now;
             while self.in_flight.has_room() {
                 self.in_flight.begin(bytes);
                 count += 1;

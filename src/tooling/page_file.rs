@@ -47,7 +47,8 @@ impl PageFile {
         let extent = extents.entry(slot).or_default();
         extent.length = page.len() as u32;
         if extent.length > extent.capacity {
-            (extent.offset, extent.capacity) = (*end, page.len().max(CAPACITY_MIN) as u32);
+            extent.offset = *end;
+            extent.capacity = page.len().max(CAPACITY_MIN) as u32;
             *end += u64::from(extent.capacity);
         }
         self.file.write_all_at(page, extent.offset).map_err(file_error)
@@ -74,7 +75,8 @@ impl CollectionBuilder {
         let (collection, file) = match &mut self.0 {
             Some(started) => started,
             None => {
-                let (root, file) = (Collection::new(part.kind()).encode(), PageFile::create()?);
+                let root = Collection::new(part.kind()).encode();
+                let file = PageFile::create()?;
                 self.0.insert((PagedCollection { root, pages: file.clone() }, file))
             }
         };
@@ -107,7 +109,8 @@ mod tests {
             &|range| AnyContents::hash(range.map(|i| (word(i), word(i + 1), (i > 2900).then_some(i))).collect()),
         ];
         for contents in kinds {
-            let (mut builder, whole) = (CollectionBuilder::default(), contents(0..3000).to_collection().unwrap());
+            let mut builder = CollectionBuilder::default();
+            let whole = contents(0..3000).to_collection().unwrap();
             let [_, built] = [0..2200, 2200..3000].map(|range| builder.add(contents(range)).unwrap());
             let expected = AnyContents::of(&whole, 0).unwrap();
             assert_eq!(AnyContents::of(&built.open().unwrap(), 0).unwrap(), expected);

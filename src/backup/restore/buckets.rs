@@ -54,11 +54,14 @@ pub struct Plan {
 
 impl CurrentBuckets {
     pub async fn read(tree: Tree<'_>, replication: u8) -> Result<CurrentBuckets, CliError> {
-        let (mut settings, mut epochs, extensions) = (BucketMap::new(), BTreeMap::new(), read_extensions(tree).await?);
+        let mut settings = BucketMap::new();
+        let mut epochs = BTreeMap::new();
+        let extensions = read_extensions(tree).await?;
         for names in tree.children(BUCKETS).await?.0.chunks(BATCH) {
             let read = names.iter().map(|name| async move { tree.read::<BucketRecord>(&child(BUCKETS, name)).await });
             for (name, record) in names.iter().zip(try_join_all(read).await?) {
-                let (Some(record), name) = (record, percent_decode_str(name).decode_utf8_lossy()) else { continue };
+                let Some(record) = record else { continue };
+                let name = percent_decode_str(name).decode_utf8_lossy();
                 settings.insert(name.to_string(), extensions.join(&name, &record.value.properties));
                 epochs.insert(name.into(), record.value.epoch);
             }
@@ -227,17 +230,20 @@ impl Plan {
 fn fit(wanted: &BucketSettings, current: &BucketSettings, replication: u8, contents: Contents) -> BucketSettings {
     let is_transactional = wanted.transactions || current.transactions;
     let mut n = wanted.n.filter(|n| *n <= replication);
-    let (from, to) = (current.n.unwrap_or(replication), n.unwrap_or(replication));
+    let from = current.n.unwrap_or(replication);
+    let to = n.unwrap_or(replication);
     if to > from || (to < from && contents > Contents::Nothing) {
         n = current.n;
     }
     let replicas = n.unwrap_or(replication);
     let quorums = |total: QuorumSize, primaries: QuorumSize| {
         let cap = |size: QuorumSize| if size.of(replicas) > replicas { QuorumSize::Count(replicas) } else { size };
-        let (total, primaries) = (cap(total), cap(primaries));
+        let total = cap(total);
+        let primaries = cap(primaries);
         (if primaries.of(replicas) > total.of(replicas) { primaries } else { total }, primaries)
     };
-    let ((r, pr), (w, pw)) = (quorums(wanted.r, wanted.pr), quorums(wanted.w, wanted.pw));
+    let (r, pr) = quorums(wanted.r, wanted.pr);
+    let (w, pw) = quorums(wanted.w, wanted.pw);
     let keeps_siblings = contents == Contents::Siblings && current.conflict == Conflict::Siblings;
     let conflict = if keeps_siblings { Conflict::Siblings } else { wanted.conflict };
     BucketSettings { n, r, pr, w, pw, conflict, ..wanted.clone() }.with_transactions(is_transactional)

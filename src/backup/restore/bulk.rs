@@ -26,11 +26,13 @@ impl BulkRestore {
             return is_restored;
         }
         let small = Vec::from_iter((0..objects.len()).filter(|at| objects[*at].1.len() <= OBJECT_BYTES_MAX));
-        let (mut pages, report) = (JoinSet::new(), client.ring());
+        let mut pages = JoinSet::new();
+        let report = client.ring();
         for positions in small.chunks(PAGE_OBJECTS_MAX).map(<[usize]>::to_vec) {
             let objects = Vec::from_iter(positions.iter().map(|at| objects[*at].clone()));
             let Some(primary) = report.ring.owners(report.ring.partition_of(&objects[0].0)).next() else { continue };
-            let (client, node) = (client.clone(), primary.node);
+            let client = client.clone();
+            let node = primary.node;
             let request = ReportRequest::Restore(RestorePage { held_ms, objects }).encode();
             pages.spawn(async move {
                 let Restored(restored) = Restored::from_inspection(&client.inspect(node, request).await.ok()?)?;

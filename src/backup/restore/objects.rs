@@ -51,8 +51,10 @@ pub fn merge<'a>(
     interrupt: &'a mut Interrupt,
 ) -> CliFuture<'a, (u64, u64)> {
     Box::pin(async move {
-        let (mut keys, mut bytes) = (0, 0);
-        let (mut next_segment, mut bulk) = (None, BulkRestore::default());
+        let mut keys = 0;
+        let mut bytes = 0;
+        let mut next_segment = None;
+        let mut bulk = BulkRestore::default();
         let mut running = JoinSet::<MergeResult>::new();
         let mut refused = RefusedKeys::default();
         let mut in_flight = InFlight::new(target.as_ref().map_or(1, |target| target.concurrency));
@@ -84,7 +86,10 @@ pub fn merge<'a>(
                 while !in_flight.has_room() || follows_segment && !running.is_empty() {
                     interrupt.cancels(finish_one(&mut running, &mut in_flight, &mut refused)).await?;
                 }
-                let (client, held_ms, size, sent) = (client.clone(), *held_ms, object.len(), Instant::now());
+                let client = client.clone();
+                let held_ms = *held_ms;
+                let size = object.len();
+                let sent = Instant::now();
                 in_flight.begin(size);
                 running.spawn(async move {
                     let merged =
@@ -92,7 +97,8 @@ pub fn merge<'a>(
                     MergeResult { key, size, sent, error: merged.err() }
                 });
             }
-            (keys, bytes) = (keys + chunk_keys, bytes + chunk_bytes);
+            keys += chunk_keys;
+            bytes += chunk_bytes;
             progress.advance_by(chunk_bytes, chunk_keys);
         }
         while !running.is_empty() {

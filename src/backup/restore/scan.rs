@@ -29,7 +29,8 @@ pub fn find<'a>(
         if selected.is_empty() {
             return Ok(None);
         }
-        let (mut reader, mut affected) = (backup.objects().await?, BTreeSet::new());
+        let mut reader = backup.objects().await?;
+        let mut affected = BTreeSet::new();
         while !selected.is_subset(&affected)
             && let Some(chunk) = interrupt.cancels(reader.next()).await?
         {

@@ -51,7 +51,8 @@ impl Model {
         let bytes = if pending.base.is_some() { changed_bytes } else { 100 };
         let layout =
             Layout { encrypted: false, base: pending.base.clone(), parts: vec![Part { bytes, checksum: "".into() }] };
-        let (part, checksum) = (layout.part_name(0), layout.checksum());
+        let part = layout.part_name(0);
+        let checksum = layout.checksum();
         let manifest = Manifest { format: FORMAT, partitions: 1, checksum, layout: Some(layout), ..Default::default() };
         if self.mutant == Some(Mutant::ManifestFirst) {
             pending.directory.write(MANIFEST, to_json(&manifest).into()).await?;

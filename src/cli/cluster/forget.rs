@@ -71,7 +71,8 @@ impl Forget {
 /// A removal reaches the ring shortly after its commit. Until then the nodes refuse to forget the store.
 async fn forget(changes: &RebalanceClient, selected: &StoreInfo) -> Result<ChangeAnswer, CliError> {
     let is_lost_member = selected.state == StoreState::Member && !selected.is_live;
-    let (began, node) = (Instant::now(), selected.node);
+    let began = Instant::now();
+    let node = selected.node;
     loop {
         let may_wait = is_lost_member && is_being_removed(changes, node).await?;
         match changes.ask(ChangeRequest::Forget { store: selected.store }).await {

@@ -117,7 +117,8 @@ fn inheritance(action: &Action, nodes: &[NodePlanReport]) -> Option<String> {
     let Action::Replace { node, by } = action else { return None };
     let old = nodes.iter().find(|plan| plan.node == *node && plan.standing.0 == Standing::Owner)?;
     let new = nodes.iter().find(|plan| plan.node == *by && plan.standing == (Standing::Guest, Standing::Owner))?;
-    let ((old_zone, old_weight), (zone, weight)) = ((&old.zone.0, old.weight.0), (&new.zone.1, new.weight.1));
+    let (old_zone, old_weight) = (&old.zone.0, old.weight.0);
+    let (zone, weight) = (&new.zone.1, new.weight.1);
     Some(match (old_zone, old_weight) == (zone, weight) {
         true => format!("Node {by} takes over zone '{zone}' and weight {weight} from node {node}."),
         false => format!(
@@ -143,7 +144,8 @@ fn totals(planned: &Preview) -> String {
     }
     let copied = planned.bytes(replicas as usize).map_or(String::new(), |copied| format!(", about {}", bytes(copied)));
     let few = planned.explanation.as_ref().map_or(String::new(), |explanation| {
-        let (fewest, off) = (explanation.fewest, explanation.unfairness);
+        let fewest = explanation.fewest;
+        let off = explanation.unfairness;
         let even = match format!("{off:.1}").as_str() {
             "0.0" => "Every node will have its fair share.".to_string(),
             off => format!("Every node will be within {off} replicas of its fair share."),
@@ -231,7 +233,8 @@ mod tests {
     #[test]
     fn a_running_rebalance_is_mentioned() {
         let mut planned = planned(&[Action::Join { node: NodeId(4) }]);
-        (planned.plan.running, planned.explanation) = (Some(7), None);
+        planned.plan.running = Some(7);
+        planned.explanation = None;
         let text = shown(&planned);
         assert!(text.contains("Rebalance 7 is in progress") && !text.contains("starts the rebalance"), "{text}");
         assert!(!text.contains("minimum"), "{text}");

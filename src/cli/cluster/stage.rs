@@ -187,7 +187,8 @@ mod tests {
 
     #[test]
     fn superseded_actions_are_listed() {
-        let (join, leave) = (Action::Join { node: NodeId(4) }, Action::Leave { node: NodeId(4) });
+        let join = Action::Join { node: NodeId(4) };
+        let leave = Action::Leave { node: NodeId(4) };
         let mut output = Output::new(false);
         print(&StagedReport { version: 2, actions: vec![leave], superseded: vec![join.clone()] }, " -x", &mut output);
         let expected = "staged:\n  node 4 leaves\ninstead of:\n  node 4 joins\nNothing moves yet: preview with `kv-cli \

@@ -65,9 +65,8 @@ pub async fn list_stores(client: &Client) -> Result<Vec<StoreInfo>, CliError> {
     }
     let mut known = vec![];
     for name in names(client, STORES).await? {
-        let (Ok(store), Some(record)) = (name.parse(), read::<StoreRecord>(client, STORES, &name).await?) else {
-            continue;
-        };
+        let Some(record) = read(client, STORES, &name).await? else { continue };
+        let Ok(store) = name.parse() else { continue };
         let StoreRecord { node, state, since_ms, .. } = record;
         known.push(StoreInfo { store, node, state, since_ms, is_live: live.contains(&store) });
     }

@@ -87,10 +87,13 @@ impl Watcher {
     /// indefinitely. Cancel-safe.
     pub async fn next(&mut self, client: &Client) -> Result<Watched, CliError> {
         loop {
-            let (path, subtree, seen) = (self.path.clone(), self.subtree, self.seen);
+            let path = self.path.clone();
+            let subtree = self.subtree;
+            let seen = self.seen;
             match client.tree(TreeRequest::Watch { path, subtree, seen, wait_ms: WAIT_MS }).await {
                 Ok(TreeAnswer::Watched(watched)) => {
-                    (self.seen, self.warned) = (Some(watched.seen), false);
+                    self.seen = Some(watched.seen);
+                    self.warned = false;
                     return Ok(watched);
                 }
                 Ok(TreeAnswer::Unchanged) => self.warned = false,

@@ -158,7 +158,9 @@ fn print(report: &Report, output: &mut Output) {
     if output.is_json() {
         return output.json(report);
     }
-    let (keys, size, disk) = (count(report.keys, "key"), bytes(report.bytes), bytes(report.disk_bytes));
+    let keys = count(report.keys, "key");
+    let size = bytes(report.bytes);
+    let disk = bytes(report.disk_bytes);
     output.line(format_args!("The source has {keys} with {size}. Allow {disk} of disk for each replica."));
     let settings = Vec::from_iter(report.settings.iter().map(|(key, value)| format!("--set {key}={value}")));
     for (heading, lines) in [

@@ -31,10 +31,12 @@ pub async fn follow(
     consent: Consent,
     output: &mut Output,
 ) -> Result<Exit, CliError> {
-    let (mut interrupt, shared) = (Interrupt::without_deadline()?, Arc::new(Shared::default()));
+    let mut interrupt = Interrupt::without_deadline()?;
+    let shared = Arc::new(Shared::default());
     let limits = capabilities(&scheduler.client).await?.map(|node| node.transactional);
     let mut ended = start(topology, scheduler, limits, consent, shared.clone());
-    let (mut ticks, mut logged) = (tokio::time::interval(STATUS_INTERVAL), (Status::Connecting, Instant::now()));
+    let mut ticks = tokio::time::interval(STATUS_INTERVAL);
+    let mut logged = (Status::Connecting, Instant::now());
     let line = ProgressBar::no_length().with_style(ProgressStyle::default_spinner());
     let result = loop {
         tokio::select! {

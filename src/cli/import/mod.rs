@@ -163,13 +163,15 @@ impl Import {
             _ if self.from_line > 1 => return Err(CliError::Usage("--from-line applies only to a JSON file".into())),
             Some(source) => rdb::open(self.rdb_files(source)?, self.mapping(None)?)?,
             None if self.follow => {
-                let (topology, client) = (self.topology()?, connect(&connection).await?);
+                let topology = self.topology()?;
+                let client = connect(&connection).await?;
                 let consent = Consent { overwrite: self.overwrite, accept_loss: self.accept_loss };
                 return follow::follow(topology, self.scheduler(client, true).await, consent, output).await;
             }
             None => redis::open(self.topology()?)?,
         };
-        let (client, keys) = (connect(&connection).await?, Keys::spawn(read)?);
+        let client = connect(&connection).await?;
+        let keys = Keys::spawn(read)?;
         if self.check {
             check::check(overview, keys, &client, &connection.as_arguments(None), output).await
         } else if self.verify {
@@ -253,7 +255,8 @@ impl Import {
 
     /// Returns the command that resumes the import at `line`.
     fn command(&self, line: u64, connection: &ConnectOptions) -> String {
-        let (file, cluster) = (self.file(), connection.as_arguments(None));
+        let file = self.file();
+        let cluster = connection.as_arguments(None);
         let skip = if self.skip_existing { " --skip-existing" } else { "" };
         format!("kv-cli import {file} --from-line {line}{skip}{cluster}")
     }

@@ -55,7 +55,8 @@ impl Repair {
         let (nodes, missing) = self.start(&client).await?;
         let mut interrupt = pin!(tokio::signal::ctrl_c());
         let mut bars = (!output.is_json() && std::io::stdout().is_terminal()).then(Bars::new);
-        let (mut progress, mut shown) = (RepairProgress::begin(nodes), None);
+        let mut progress = RepairProgress::begin(nodes);
+        let mut shown = None;
         loop {
             tokio::select! {
                 biased;
@@ -96,7 +97,8 @@ impl Repair {
             client.inspect(NodeId(node), what).await?;
             return Ok((vec![NodeId(node)], vec![]));
         }
-        let (mut begun, mut missing) = (vec![], vec![]);
+        let mut begun = vec![];
+        let mut missing = vec![];
         for (member, response) in ask_all(client, what).await? {
             match response {
                 Ok(Inspection::Repairing { .. }) => begun.push(member.node),

@@ -86,8 +86,10 @@ impl RepairProgress {
     }
 
     pub fn line(&self) -> String {
-        let (done, pairs) = (self.sum(|report| report.done), self.sum(|report| report.pairs));
-        let (keys, moved) = (self.sum(|report| report.keys), self.sum(|r| r.received + r.sent));
+        let done = self.sum(|report| report.done);
+        let pairs = self.sum(|report| report.pairs);
+        let keys = self.sum(|report| report.keys);
+        let moved = self.sum(|r| r.received + r.sent);
         format!("{done} of {pairs} comparisons, {keys} keys compared, {moved} objects moved")
     }
 

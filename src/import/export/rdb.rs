@@ -40,7 +40,8 @@ impl RdbExport<'_> {
         Box::pin(async move {
             let file_error = |error| CliError::Usage(describe_temporary_error(error));
             let mut encoder = Encoder::new(BufWriter::new(tempfile::tempfile().map_err(file_error)?), self.version);
-            let ((libraries, mut snapshot), mut lacks_siblings) = (self.open().await?, false);
+            let (libraries, mut snapshot) = self.open().await?;
+            let mut lacks_siblings = false;
             for library in libraries {
                 encoder.library(&library.source).map_err(|error| encoding_error(&library.name, error))?;
             }
@@ -92,7 +93,8 @@ impl RdbBody {
 }
 
 fn encode_key(encoder: &mut Encoder<BufWriter<File>>, key: &Key, stored: &Stored, now_ms: u64) -> kv_rdb::Result<()> {
-    let (database, name) = (database_of(&key.bucket).unwrap_or(0), key.name.clone());
+    let database = database_of(&key.bucket).unwrap_or(0);
+    let name = key.name.clone();
     match stored {
         Stored::Large { collection, expires_ms, .. } => encoder
             .key(database, name, *expires_ms)

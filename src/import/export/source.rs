@@ -59,7 +59,8 @@ impl Source {
                 match self {
                     Source::Cluster(source) => match source.next_page().await? {
                         None if !source.oversized.is_empty() => {
-                            let (snapshot, keys) = (Snapshot::take(&source.client).await?, source.oversized.clone());
+                            let snapshot = Snapshot::take(&source.client).await?;
+                            let keys = source.oversized.clone();
                             *self = Source::Snapshot(snapshot.into(), Box::new(move |key| keys.contains(key)));
                         }
                         page => return Ok(page),
@@ -84,7 +85,8 @@ impl ClusterSource {
     async fn next_page(&mut self) -> Result<Option<Page<TypedEntry>>, ClientError> {
         if self.listed.is_empty() {
             let Some(page) = self.listing.next_page().await? else { return Ok(None) };
-            (self.listed, self.partitions) = (page.items.into(), (page.partitions_done, page.partitions));
+            self.listed = page.items.into();
+            self.partitions = (page.partitions_done, page.partitions);
         }
         let mut incomplete = self.listed.iter().enumerate().filter(|(_, entry)| lacks_elements(entry));
         let end = incomplete.nth(COLLECTIONS_MAX).map_or(self.listed.len(), |(index, _)| index);

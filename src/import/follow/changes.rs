@@ -34,7 +34,8 @@ impl Changes {
             check_notifications(&mut server, &format!("it refuses CLIENT TRACKING ({refusal})"))?;
             server.query::<Value>(cmd("PSUBSCRIBE").arg("__keyevent@*").take())?;
         }
-        let ((requests, requested), (replier, replies)) = (mpsc::channel(), mpsc::channel());
+        let (requests, requested) = mpsc::channel();
+        let (replier, replies) = mpsc::channel();
         thread::spawn(move || {
             if let Err(error) = collect(server, &requested, &replier) {
                 _ = replier.send(Err(error));
@@ -70,7 +71,8 @@ fn check_notifications(server: &mut Server, context: &str) -> Result<(), Error> 
 }
 
 fn collect(mut server: Server, requests: &Receiver<()>, replies: &Sender<Result<Names, Error>>) -> Result<(), Error> {
-    let (mut names, mut bytes) = (Names::new(), 0);
+    let mut names = Names::new();
+    let mut bytes = 0;
     loop {
         let is_requested = match requests.recv_timeout(POLL_INTERVAL) {
             Err(RecvTimeoutError::Disconnected) => return Ok(()),

@@ -252,7 +252,8 @@ impl Target {
         if self.confirmed.elapsed() >= CLAIM_CHECK_INTERVAL {
             self.confirm_claim()?;
         }
-        let (bytes, _context) = (value.as_ref().map_or(0, |value| value.data.memory()), self.runtime.enter());
+        let bytes = value.as_ref().map_or(0, |value| value.data.memory());
+        let _context = self.runtime.enter();
         self.scheduler.begin(Entry { line: 0, key, values: Vec::from_iter(value) }, bytes);
         Ok(())
     }

@@ -33,7 +33,8 @@ pub fn import<'a>(
         let mut pages = reader::entries(source.text, from_line).map_err(CliError::Runtime)?;
         let mut ahead: VecDeque<(Result<Entry, ParseError>, usize)> = VecDeque::new();
         let mut last = from_line;
-        let (mut reading, mut stopped) = (true, false);
+        let mut reading = true;
+        let mut stopped = false;
         loop {
             while !stopped && scheduler.has_room() {
                 match ahead.pop_front() {

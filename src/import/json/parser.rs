@@ -71,7 +71,8 @@ impl Entry {
             return Err(invalid(None, r#"expected an object such as {"key": "a", "value": "b"}"#.into()));
         }
         if object.text.len() > OBJECT_BYTES_MAX {
-            let (start, mib) = (String::from_utf8_lossy(&object.text[..80]), OBJECT_BYTES_MAX >> 20);
+            let start = String::from_utf8_lossy(&object.text[..80]);
+            let mib = OBJECT_BYTES_MAX >> 20;
             let advice = "use `kv-cli export --format rdb` for a key of that size";
             return Err(invalid(None, format!("the entry {start}... does not end within {mib} MiB; {advice}")));
         }

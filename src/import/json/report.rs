@@ -47,7 +47,8 @@ impl JsonReport {
         match result {
             Ok(outcome) => self.tally.record(outcome),
             Err(error) => {
-                let (reason, shown) = (error.to_string(), format!("{}: {error}", entry.key));
+                let reason = error.to_string();
+                let shown = format!("{}: {error}", entry.key);
                 self.fail(entry.line, reason, shown, CliError::from(error).exit(), progress);
             }
         }

@@ -49,7 +49,8 @@ fn binary(written: &RawValue) -> Option<Binary> {
 }
 
 fn without_spaces(json: &str) -> Vec<u8> {
-    let (mut in_text, mut escaped) = (false, false);
+    let mut in_text = false;
+    let mut escaped = false;
     let stays = |byte: &u8| {
         in_text ^= *byte == b'"' && !escaped;
         escaped = *byte == b'\\' && !escaped;

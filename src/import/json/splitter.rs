@@ -75,7 +75,8 @@ impl Splitter {
             self.take(byte);
             self.column += 1;
             if byte == b'\n' {
-                (self.line, self.column) = (self.line + 1, 0);
+                self.line += 1;
+                self.column = 0;
             }
         }
         std::mem::take(&mut self.found)
@@ -134,7 +135,8 @@ impl Splitter {
     }
 
     fn begin(&mut self, byte: u8) {
-        (self.object.line, self.object.column) = (self.line, self.column);
+        self.object.line = self.line;
+        self.object.column = self.column;
         self.state = if byte == b'{' { State::Object } else { State::Other };
         self.open.clear();
         self.open.extend((byte == b'{').then_some(byte));
@@ -171,7 +173,8 @@ mod tests {
 
     #[test]
     fn all_layouts_give_the_same_objects() {
-        let (a, b) = (r#"{"a":"} \" ]"}"#, r#"{"b":[{"c":1},{"d":[]}]}"#);
+        let a = r#"{"a":"} \" ]"}"#;
+        let b = r#"{"b":[{"c":1},{"d":[]}]}"#;
         for text in [
             format!("{a}\n{b}\n"),
             format!("{a}\r\n\r\n{b}"),

@@ -83,10 +83,13 @@ impl Stream<'_> {
 impl Group<'_> {
     fn read(self) -> Result<GroupContents, String> {
         let mut group = GroupContents::default();
-        (group.name, group.last_id, group.entries_read) = (element(self.name)?, self.last_id.0, self.entries_read);
+        group.name = element(self.name)?;
+        group.last_id = self.last_id.0;
+        group.entries_read = self.entries_read;
         for Consumer { name, seen_ms, pending } in self.consumers {
             let consumer = group.consumers.push_mut(ConsumerContents::default());
-            (consumer.name, consumer.seen_ms) = (element(name)?, seen_ms);
+            consumer.name = element(name)?;
+            consumer.seen_ms = seen_ms;
             consumer.pending = pending.into_iter().map(|(Id(id), at_ms, deliveries)| (id, at_ms, deliveries)).collect();
         }
         Ok(group)

@@ -63,7 +63,8 @@ impl Pager {
     }
 
     pub fn record(&mut self, elements: usize, bytes: usize) {
-        (self.elements, self.bytes) = (self.elements + elements, self.bytes + bytes);
+        self.elements += elements;
+        self.bytes += bytes;
         self.last_average = bytes.checked_div(elements).unwrap_or(self.last_average);
     }
 
@@ -89,7 +90,8 @@ mod tests {
     /// The bytes of each page of a collection with elements of these sizes.
     fn pages(mut sizes: &[usize], is_measured: bool) -> Vec<usize> {
         let size = Size { elements: Some(sizes.len()), bytes: is_measured.then(|| sizes.iter().sum()) };
-        let (mut pager, mut pages) = (Pager::new(size, 0), vec![]);
+        let mut pager = Pager::new(size, 0);
+        let mut pages = vec![];
         while !sizes.is_empty() {
             let page = sizes.split_off(..pager.next_count(BUDGET).min(sizes.len())).unwrap();
             pages.push(page.iter().sum());

@@ -55,7 +55,8 @@ fn read(reader: &mut Reader, found: &[(Vec<u8>, Found)]) -> Result<Vec<Expiries>
     let names = |index: usize| fields_of(&found[index].1).iter().map(move |(field, _)| (index, &field[..]));
     let mut fields = (0..found.len()).flat_map(names).peekable();
     while fields.peek().is_some() {
-        let (mut room, mut batch) = (reader.budget()?.reply_bytes, vec![]);
+        let mut room = reader.budget()?.reply_bytes;
+        let mut batch = vec![];
         while let Some((index, field)) = fields.next_if(|_| room > 0) {
             room = room.saturating_sub(FIELD_BYTES + field.len());
             batch.push((index, field));

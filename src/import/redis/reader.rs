@@ -59,7 +59,8 @@ impl Reader {
         if scan.cursor == Some(0) {
             return Ok(None);
         }
-        let (cursor, count) = (scan.cursor.unwrap_or(0), scan.pager.next_count(self.budget()?));
+        let cursor = scan.cursor.unwrap_or(0);
+        let count = scan.pager.next_count(self.budget()?);
         let (next, keys): (u64, Vec<Vec<u8>>) =
             self.server.query(cmd("SCAN").arg(cursor).arg("COUNT").arg(count).take())?;
         scan.cursor = Some(next);
@@ -75,7 +76,8 @@ impl Reader {
             return Err(Error::Unusable { reason: format!("it no longer answers INFO: {refusal}"), advice });
         }
         info.check_since(&self.initial)?;
-        (self.budget, self.checked) = (Budget::of(&info), Instant::now());
+        self.budget = Budget::of(&info);
+        self.checked = Instant::now();
         self.latest = info;
         Ok(())
     }

@@ -148,7 +148,8 @@ impl Endpoint {
                 *host = name.trim_matches(['[', ']']).into();
             }
         }
-        let (address, info) = (target.to_string(), self.info.clone().set_addr(target));
+        let address = target.to_string();
+        let info = self.info.clone().set_addr(target);
         let client = match self.certificates.clone() {
             Some(certificates) => redis::Client::build_with_tls(info, certificates),
             None => redis::Client::open(info),

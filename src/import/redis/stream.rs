@@ -43,15 +43,19 @@ impl StreamReader<'_> {
     }
 
     fn stream(&mut self, measured: Size) -> Result<Found, Error> {
-        let (mut stream, mut builder, mut entries) = (StreamContents::default(), CollectionBuilder::default(), 0);
+        let mut stream = StreamContents::default();
+        let mut builder = CollectionBuilder::default();
+        let mut entries = 0;
         for fields in self.list(self.xinfo("GROUPS"))? {
             stream.groups.push(self.group(&Fields(fields))?);
         }
         let fields = Fields(self.reader.server.query(self.xinfo("STREAM"))?);
         stream.header.last_id = id(fields.get("last-generated-id")?)?;
-        let (mut pager, mut next) = (Pager::new(measured, 0), Some(StreamId::MIN));
+        let mut pager = Pager::new(measured, 0);
+        let mut next = Some(StreamId::MIN);
         while let Some(start) = next {
-            let (count, before) = (pager.next_count(self.reader.budget()?), self.bytes);
+            let count = pager.next_count(self.reader.budget()?);
+            let before = self.bytes;
             let ids = [start.to_string(), stream.header.last_id.to_string()];
             let page: Vec<(String, Vec<Vec<u8>>)> =
                 self.list(command("XRANGE", self.key).arg(&ids).arg("COUNT").arg(count).take())?;
@@ -67,7 +71,8 @@ impl StreamReader<'_> {
             entries += length as u64;
             if self.bytes > LARGE_BYTES {
                 let mut part = StreamContents::default();
-                (part.entries, self.bytes) = (std::mem::take(&mut stream.entries), 0);
+                part.entries = std::mem::take(&mut stream.entries);
+                self.bytes = 0;
                 if let skipped @ Found::Skipped(_) = add_part(&mut builder, found(part, NO_TTL)) {
                     return Ok(skipped);
                 }
@@ -82,13 +87,16 @@ impl StreamReader<'_> {
     }
 
     fn group(&mut self, fields: &Fields) -> Result<GroupContents, Error> {
-        let (name, mut consumers) = (fields.get::<Vec<u8>>("name")?, BTreeMap::<Vec<u8>, ConsumerContents>::new());
+        let name = fields.get::<Vec<u8>>("name")?;
+        let mut consumers = BTreeMap::<Vec<u8>, ConsumerContents>::new();
         for fields in self.list(self.xinfo("CONSUMERS").arg(&name).take())?.into_iter().map(Fields) {
             consumers.entry(fields.get("name")?).or_default().seen_ms = time_before(fields.get("idle")?);
         }
-        let (mut pager, mut next) = (Pager::default(), Some(StreamId::MIN));
+        let mut pager = Pager::default();
+        let mut next = Some(StreamId::MIN);
         while let Some(start) = next {
-            let (count, before) = (pager.next_count(self.reader.budget()?), self.bytes);
+            let count = pager.next_count(self.reader.budget()?);
+            let before = self.bytes;
             let page: Vec<(String, Vec<u8>, i64, u64)> =
                 self.list(command("XPENDING", self.key).arg(&name).arg(start.to_string()).arg("+").arg(count).take())?;
             let length = page.len();
@@ -104,7 +112,8 @@ impl StreamReader<'_> {
             pager.record(length, self.bytes - before);
         }
         let mut group = GroupContents::default();
-        (group.name, group.last_id) = (name.into(), id(fields.get("last-delivered-id")?)?);
+        group.name = name.into();
+        group.last_id = id(fields.get("last-delivered-id")?)?;
         group.entries_read = fields.count("entries-read")?;
         for (name, consumer) in consumers {
             self.bytes += ENTRY_BYTES + name.len();

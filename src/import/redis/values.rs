@@ -28,7 +28,10 @@ type Emit<'a> = &'a mut dyn FnMut(Vec<u8>, Found) -> bool;
 impl Reader {
     /// Reads a page of keys from the selected database. Returns whether `emit` took all of them.
     pub fn read_keys(&mut self, keys: Vec<Vec<u8>>, emit: Emit) -> Result<bool, Error> {
-        let (mut typed, mut small, mut alone, mut unread) = (vec![], vec![], vec![], vec![]);
+        let mut typed = vec![];
+        let mut small = vec![];
+        let mut alone = vec![];
+        let mut unread = vec![];
         self.server.send(keys.iter().map(|key| command("TYPE", key)))?;
         for key in keys {
             match reply(self.server.receive::<String>())?.map(|name| Type::parse(&name)) {
@@ -112,7 +115,8 @@ impl Reader {
         };
         self.server.send(kind.measure(key, SAMPLES))?;
         let measured = kind.receive_size(&mut self.server)?;
-        let (elements, bytes) = (measured.elements.unwrap_or(usize::MAX).max(1), measured.bytes.unwrap_or(0));
+        let elements = measured.elements.unwrap_or(usize::MAX).max(1);
+        let bytes = measured.bytes.unwrap_or(0);
         let is_whole = is_retry
             && measured.bytes.is_some()
             && bytes.saturating_add(elements.saturating_mul(FRAMING_BYTES)) <= budget.burst_bytes;
@@ -143,7 +147,8 @@ impl Reader {
         let mut read = || -> Result<Vec<u8>, Error> {
             let mut value = Vec::with_capacity(length);
             loop {
-                let (start, count) = (value.len(), self.budget()?.reply_bytes);
+                let start = value.len();
+                let count = self.budget()?.reply_bytes;
                 let part: Vec<u8> =
                     self.server.query(command("GETRANGE", key).arg(start).arg(start + count - 1).take())?;
                 value.extend(&part);
@@ -159,7 +164,9 @@ impl Reader {
     fn read_pages(&mut self, key: &[u8], kind: Type, measured: Size) -> Result<Option<Found>, Error> {
         let mut builder = CollectionBuilder::default();
         let mut pager = Pager::new(measured, kind.overhead_bytes());
-        let (mut items, mut bytes, mut next) = (Vec::<Vec<u8>>::new(), 0, Some(0));
+        let mut items = Vec::<Vec<u8>>::new();
+        let mut bytes = 0;
+        let mut next = Some(0);
         while let Some(position) = next {
             let count = pager.next_count(self.budget()?);
             self.server.send([kind.page(key, position, count)])?;

@@ -112,7 +112,8 @@ impl Poller {
             }
             match snapshot::poll(&self.changes, &mut self.eta).await {
                 Ok(snapshot) => {
-                    (self.answered, self.warned) = (Instant::now(), false);
+                    self.answered = Instant::now();
+                    self.warned = false;
                     return Ok(snapshot);
                 }
                 Err(error) if self.number.is_some() && is_retryable(&error) && self.answered.elapsed() < RETRY_FOR => {

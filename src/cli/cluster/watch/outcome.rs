@@ -25,7 +25,8 @@ pub fn outcome(watched: Option<u64>, change: &ChangeReport) -> Option<Outcome> {
         Direction::Forward => ("is done", Exit::Done),
         Direction::TurningBack => ("was rolled back", Exit::QuorumNotMet),
     };
-    let (number, actions) = (change.number, list(&change.actions));
+    let number = change.number;
+    let actions = list(&change.actions);
     let partitions = summary::total(&change.phases);
     let message = format!(
         "rebalance {number} ({actions}) {what}: {partitions} partitions in {took}, at ring epoch {}",
