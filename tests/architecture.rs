@@ -102,15 +102,15 @@ fn no_file_uses_a_forbidden_path() {
 /// The modules of the Redis front end. Each may import only those before it.
 const RESP_LAYERS: &str = "pacer error arguments semantics store collections session commands table execution browse connection listener fuzz";
 
-/// Each file of the Redis front end with the files that it imports, as module paths.
-fn resp_imports() -> BTreeMap<String, BTreeSet<String>> {
+/// Each file of a crate with the files that it imports, as module paths.
+fn imports_of(directory: &str) -> BTreeMap<String, BTreeSet<String>> {
     let mut files = vec![];
-    sources(Path::new("src/redis"), &mut files);
-    files.retain(|file| !file.ends_with("lib.rs"));
+    sources(Path::new(directory), &mut files);
     let modules: BTreeSet<_> = files.iter().map(|file| module_of(file)).collect();
     let file_of = |path: &str| modules.iter().rfind(|module| format!("{path}::").starts_with(&format!("{module}::")));
     let imports = |file: &String| {
-        let (module, source) = (module_of(file), std::fs::read_to_string(file).unwrap());
+        let module = module_of(file);
+        let source = std::fs::read_to_string(file).unwrap();
         let paths = named(&module, &source).into_iter().map(|named| named.path);
         // A path that is still relative names a child module, another crate or a local item.
         let paths = paths.map(|path| if path.starts_with("crate::") { path } else { format!("{module}::{path}") });
@@ -126,7 +126,7 @@ fn the_redis_layers_import_in_one_direction() {
         let name = module.split("::").nth(1).expect("a module below the crate's root");
         RESP_LAYERS.split(' ').position(|layer| layer == name).unwrap_or_else(|| panic!("add {name} to RESP_LAYERS"))
     };
-    for (module, imports) in resp_imports() {
+    for (module, imports) in imports_of("src/redis").into_iter().filter(|(module, _)| module != "crate") {
         for import in imports {
             assert!(layer(&import) <= layer(&module), "{module} imports {import}, which is a higher layer");
         }
@@ -134,13 +134,15 @@ fn the_redis_layers_import_in_one_direction() {
 }
 
 #[test]
-fn the_redis_files_have_no_import_cycle() {
-    let mut remaining = resp_imports();
-    assert!(remaining["crate::listener"].contains("crate::session"), "imports were not found");
-    while !remaining.is_empty() {
-        let modules: BTreeSet<_> = remaining.keys().cloned().collect();
-        remaining.retain(|_, imports| !imports.is_disjoint(&modules));
-        assert!(remaining.len() < modules.len(), "these files are in a cycle or depend on one: {modules:#?}");
+fn the_files_of_these_crates_have_no_import_cycle() {
+    assert!(imports_of("src/redis")["crate::listener"].contains("crate::session"), "imports were not found");
+    for directory in ["src/backup", "src/cli", "src/import", "src/redis", "src/tooling"] {
+        let mut remaining = imports_of(directory);
+        while !remaining.is_empty() {
+            let modules: BTreeSet<_> = remaining.keys().cloned().collect();
+            remaining.retain(|_, imports| !imports.is_disjoint(&modules));
+            assert!(remaining.len() < modules.len(), "{directory}: in a cycle, or importing one: {modules:#?}");
+        }
     }
 }
 
