@@ -1,9 +1,6 @@
 //! Checks the Prometheus metrics, and that the documentation and the dashboard match them.
-//!
-//! `UPDATE=1 cargo test --test end_to_end cluster::metrics` regenerates `docs/reference/metrics.md`.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt::Write as _;
 use std::io::Write as _;
 use std::process::{Command, Stdio};
 
@@ -18,7 +15,7 @@ use crate::cluster::collections::Nodes;
 use crate::cluster::granted::certificates;
 use crate::cluster::transactional::cli;
 
-const TABLE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/docs/reference/metrics.md");
+const MANUAL: &str = include_str!("../../docs/reference/metrics.md");
 const DASHBOARD: &str = include_str!("../../config/grafana.json");
 
 /// With `tls`, the nodes export additional metrics but still accept unauthenticated plaintext connections.
@@ -32,23 +29,28 @@ async fn cluster(tls: Option<Tls>) -> (Cluster, Http) {
     (builder.start().await.unwrap(), Http(first))
 }
 
-/// Generates `docs/reference/metrics.md` from the served metrics.
-fn table(served: &str) -> String {
-    let mut table = String::from(
-        "# Metrics\n\nEach node serves these Prometheus metrics at `/metrics` on its HTTP port. Counters reset when the node restarts.\n\n| Name | Type | Description |\n|---|---|---|\n",
-    );
-    let mut lines = served.lines().peekable();
-    while let Some(line) = lines.next() {
-        let Some((name, help)) = line.strip_prefix("# HELP ").and_then(|told| told.split_once(' ')) else { continue };
-        let kind = lines.peek().and_then(|line| line.rsplit(' ').next()).unwrap();
-        let suffix = match kind {
-            "counter" => "_total",
-            "info" => "_info",
-            _ => "",
+/// Checks that the manual has one row for each served metric, with its type, its help and the labels of its samples.
+fn check_manual(served: &str) {
+    let rows = Vec::from_iter(MANUAL.lines().filter(|line| line.starts_with("| `")));
+    let families = Vec::from_iter(served.split("# HELP ").skip(1));
+    for family in &families {
+        let mut lines = family.lines();
+        let (name, help) = lines.next().unwrap().split_once(' ').unwrap();
+        let (suffix, mark) = match lines.next().unwrap().rsplit(' ').next().unwrap() {
+            "counter" => ("_total", ""),
+            "info" => ("_info", ""),
+            "histogram" => ("", "Histogram: "),
+            _ => ("", ""),
         };
-        writeln!(table, "| `{name}{suffix}` | {kind} | {help} |").unwrap();
+        let start = format!("| `{name}{suffix}` ");
+        let end = format!("| {mark}{help} |");
+        let labels = rows.iter().find_map(|row| row.strip_prefix(&start)?.strip_suffix(&end));
+        let labels = labels.unwrap_or_else(|| panic!("docs/reference/metrics.md needs this row:\n{start}{end}"));
+        for (label, _) in lines.flat_map(|sample| sample.split(['{', ','])).filter_map(|part| part.split_once('=')) {
+            assert!(label == "le" || labels.contains(&format!("`{label}`")), "the row of {name} lacks `{label}`");
+        }
     }
-    table
+    assert_eq!(rows.len(), families.len(), "docs/reference/metrics.md lists a metric that is not served");
 }
 
 /// The metric names that occur in `text`.
@@ -69,11 +71,7 @@ async fn they_are_listed_drawn_and_well_formed() {
     assert!(served.header("content-type").unwrap().starts_with("application/openmetrics-text"));
     let served = served.text().to_string();
     assert!(served.ends_with("# EOF\n"));
-    let table = table(&served);
-    if std::env::var_os("UPDATE").is_some() {
-        std::fs::write(TABLE, &table).unwrap();
-    }
-    assert_eq!(std::fs::read_to_string(TABLE).unwrap(), table, "docs/reference/metrics.md is out of date");
+    check_manual(&served);
     let strangers: Vec<&str> = names(DASHBOARD).difference(&names(&served)).copied().collect();
     assert!(strangers.is_empty(), "the dashboard draws what there is not: {strangers:?}");
 
