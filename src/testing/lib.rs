@@ -1,10 +1,17 @@
 //! An in-process cluster for tests. Its manual is in `src/facade/testing.rs`.
+//!
+//! The public modules run clusters of real processes and inject faults. They are not part of the stable API.
 
 #![warn(missing_docs)]
 
 mod links;
 mod node;
 mod ports;
+#[allow(missing_docs)]
+pub mod process;
+#[allow(missing_docs)]
+pub mod relay;
+#[allow(missing_docs)]
 pub mod wan;
 
 use std::collections::BTreeMap;

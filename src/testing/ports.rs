@@ -34,3 +34,7 @@ pub fn free_addresses(count: usize) -> io::Result<Vec<String>> {
     }
     held.iter().map(|listener| listener.local_addr().map(|address| address.to_string())).collect()
 }
+
+pub(crate) fn free_address() -> io::Result<String> {
+    Ok(free_addresses(1)?.remove(0))
+}
