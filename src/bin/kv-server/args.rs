@@ -92,6 +92,9 @@ pub struct Arguments {
 pub enum Command {
     /// Run a local three-node cluster and print commands to try
     Demo(Demo),
+    /// Run node1.toml to node3.toml of a directory, for `make cluster`
+    #[command(hide = true)]
+    LocalCluster { folder: PathBuf },
     /// Validate the configuration and print a summary
     Check,
     /// Query /health/ready of the running node; exit with 0 if it is ready, otherwise with 1

@@ -5,15 +5,18 @@ use std::io::{self, Write};
 use std::net::TcpListener;
 use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, ExitCode, ExitStatus, Stdio};
+use std::process::Command;
 use std::time::Duration;
 
 use clap::Args;
 use kv_common::signals;
 use kv_config::Config;
 use kv_testing::free_addresses;
-use kv_testing::wan::{Conditions, Site, Wan};
-use rustix::process::{Pid, Signal, kill_process};
+use kv_testing::process::{ProcessCluster, server_command};
+use kv_testing::relay::{Relays, Site};
+use kv_testing::wan::{Conditions, Wan};
+use rustix::process::Signal;
+use tempfile::TempDir;
 
 use crate::health;
 
@@ -51,15 +54,11 @@ pub struct Demo {
 
 impl Demo {
     /// Runs the nodes until this process is signalled to stop.
-    pub fn run(self) -> ExitCode {
-        let result = match &self.folder {
+    pub fn run(self) -> io::Result<()> {
+        match &self.folder {
             Some(folder) => run_in(folder, &self, "is kept; run the same command to resume"),
-            None => tempfile::Builder::new()
-                .prefix("kv-demo-")
-                .tempdir()
-                .and_then(|folder| run_in(folder.path(), &self, "is deleted on exit")),
-        };
-        result.inspect_err(|error| eprintln!("error: {error}")).map_or(ExitCode::FAILURE, |()| ExitCode::SUCCESS)
+            None => run_in(TempDir::with_prefix("kv-demo-")?.path(), &self, "is deleted on exit"),
+        }
     }
 }
 
@@ -91,106 +90,81 @@ fn run_in(folder: &Path, demo: &Demo, retention: &str) -> io::Result<()> {
         }
         None => write_files(folder, choose_addresses(requested, count)?, demo.zones)?,
     };
-    let (sites, round_trip) = (demo.zones.map(|_| read_sites(folder)), demo.delay.unwrap_or_default());
-    let _wan =
-        sites.clone().map(|sites| Wan::start(sites, Conditions { round_trip, ..Conditions::default() })).transpose()?;
-    let mut nodes = Nodes { folder: folder.into(), running: Vec::new() };
-    for id in 1..=addresses.len() {
-        nodes.start(id)?;
+    let round_trip = demo.delay.unwrap_or_default();
+    let sites = demo.zones.map(|_| read_sites(folder));
+    let relays = sites.clone().map(|sites| Relays::start((1..).zip(sites).collect())).transpose()?;
+    let _wan = relays.map(|relays| Wan::new(relays, Conditions { round_trip, ..Conditions::default() }));
+    let mut nodes = ProcessCluster::open(folder);
+    for id in 1..=u32::from(count) {
+        let mut command = node_command()?;
+        // A separate process group keeps the terminal's Ctrl-C from reaching the children.
+        command.process_group(0);
+        nodes.spawn_with_output(id, command, File::create(nodes.log_path(id))?.into())?;
     }
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    runtime.block_on(async {
-        let mut stop = std::pin::pin!(signals::told_to_stop());
-        let mut announced = false;
-        loop {
-            tokio::select! {
-                biased;
-                stopped = &mut stop => return stopped,
-                () = tokio::time::sleep(POLL_INTERVAL) => {}
-            }
-            nodes.check_exits(announced)?;
-            if !announced
-                && addresses
-                    .iter()
-                    .all(|node| health::ask(&node[1], health::CLUSTER).is_ok_and(|(is_ready, _)| is_ready))
-            {
-                let zones = sites.as_ref().map(|sites| describe_zones(sites, &addresses, round_trip));
-                print!("{}", welcome(folder, &addresses, zones, retention));
-                io::stdout().flush()?;
-                announced = true;
-            }
+    let is_ready = |node: &Vec<String>| matches!(health::ask(&node[1], health::CLUSTER), Ok((true, _)));
+    let mut announced = false;
+    supervise(nodes, &mut |nodes| {
+        report_exits(nodes, announced)?;
+        if !announced && addresses.iter().all(is_ready) {
+            let zones = sites.as_ref().map(|sites| describe_zones(sites, &addresses, round_trip));
+            print!("{}", welcome(folder, &addresses, zones, retention));
+            io::stdout().flush()?;
+            announced = true;
         }
+        Ok(true)
     })
 }
 
-/// The child processes. Dropping this shuts them down gracefully.
-struct Nodes {
-    folder: PathBuf,
-    running: Vec<(usize, Child)>,
+/// A command that runs this program as a node.
+pub fn node_command() -> io::Result<Command> {
+    #[cfg_attr(not(target_os = "linux"), allow(unused_mut))]
+    let mut command = server_command(&std::env::current_exe()?);
+    // The nodes of a parent that was killed would keep their ports.
+    #[cfg(target_os = "linux")]
+    // SAFETY: the closure only makes a system call.
+    unsafe {
+        command.pre_exec(|| Ok(rustix::process::set_parent_process_death_signal(Some(Signal::KILL))?));
+    }
+    Ok(command)
 }
 
-impl Nodes {
-    fn start(&mut self, id: usize) -> io::Result<()> {
-        let log = File::create(self.log(id))?;
-        let mut command = Command::new(std::env::current_exe()?);
-        command.arg("--config").arg(self.folder.join(format!("node{id}.toml")));
-        // These would give all nodes the same settings.
-        for (variable, _) in std::env::vars_os().filter(|(name, _)| name.as_encoded_bytes().starts_with(b"KV_")) {
-            command.env_remove(variable);
-        }
-        // A separate process group keeps the terminal's Ctrl-C from reaching the children.
-        command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log).process_group(0);
-        // The nodes of a demo that was killed would keep its ports.
-        #[cfg(target_os = "linux")]
-        // SAFETY: the closure only makes a system call.
-        unsafe {
-            command.pre_exec(|| Ok(rustix::process::set_parent_process_death_signal(Some(Signal::KILL))?));
-        }
-        self.running.push((id, command.spawn()?));
-        Ok(())
-    }
-
-    fn log(&self, id: usize) -> PathBuf {
-        self.folder.join(format!("node{id}.log"))
-    }
-
-    /// Reports nodes that have exited. That is an error only during startup; afterwards the other nodes keep serving.
-    fn check_exits(&mut self, is_ready: bool) -> io::Result<()> {
-        let mut ended: Vec<(usize, ExitStatus)> = vec![];
-        for (id, child) in &mut self.running {
-            ended.extend(child.try_wait()?.map(|status| (*id, status)));
-        }
-        self.running.retain(|(id, _)| ended.iter().all(|(gone, _)| gone != id));
-        for (id, status) in ended {
-            if !is_ready {
-                let log = fs::read_to_string(self.log(id)).unwrap_or_default();
-                let lines: Vec<&str> = log.lines().collect();
-                let last = lines[lines.len().saturating_sub(LOG_TAIL_LINES)..].join("\n");
-                return Err(io::Error::other(format!("node {id} failed to start:\n{last}")));
-            }
-            let how = status
-                .signal()
-                .map_or(format!("exited with {status}"), |signal| format!("was killed (signal {signal})"));
-            let file = self.folder.join(format!("node{id}.toml"));
-            println!(
-                "node {id} {how}; the other nodes keep running. To restart it: kv-server --config {}",
-                file.display()
-            );
+/// Calls `poll` regularly, while it returns true and this process is not signalled. Then stops the nodes gracefully.
+pub fn supervise(
+    mut nodes: ProcessCluster,
+    poll: &mut dyn FnMut(&mut ProcessCluster) -> io::Result<bool>,
+) -> io::Result<()> {
+    let polling = async {
+        while poll(&mut nodes)? {
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
         Ok(())
-    }
+    };
+    let result = tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
+        tokio::select! {
+            biased;
+            result = signals::told_to_stop() => result,
+            result = polling => result,
+        }
+    });
+    nodes.stop_all(Signal::TERM);
+    result
 }
 
-impl Drop for Nodes {
-    fn drop(&mut self) {
-        for (_, child) in &self.running {
-            // The child may have just exited.
-            let _ = kill_process(Pid::from_child(child), Signal::TERM);
+/// An exit is an error only during startup; afterwards the other nodes keep serving.
+fn report_exits(nodes: &mut ProcessCluster, is_ready: bool) -> io::Result<()> {
+    while let Some((id, status)) = nodes.take_exited() {
+        if !is_ready {
+            return Err(io::Error::other(format!(
+                "node {id} failed to start:\n{}",
+                nodes.log_tail(id, LOG_TAIL_LINES)
+            )));
         }
-        for (_, child) in &mut self.running {
-            let _ = child.wait();
-        }
+        let how =
+            status.signal().map_or(format!("exited with {status}"), |signal| format!("was killed (signal {signal})"));
+        let file = nodes.config(id);
+        println!("node {id} {how}; the other nodes keep running. To restart it: kv-server --config {}", file.display());
     }
+    Ok(())
 }
 
 fn read_configs(folder: &Path) -> impl Iterator<Item = Config> {
@@ -206,7 +180,8 @@ fn read_addresses(folder: &Path) -> Option<Addresses> {
 
 fn read_sites(folder: &Path) -> Vec<Site> {
     let site = |Config { node, cluster, .. }| {
-        Some(Site { zone: cluster.node(node.id)?.zone.clone(), advertise: node.advertise, listen: node.listen })
+        let zone = Some(cluster.node(node.id)?.zone.clone());
+        Some(Site { zone, address: node.advertise, listen: node.listen, namespace: None })
     };
     read_configs(folder).map_while(site).collect()
 }
@@ -262,10 +237,20 @@ fn write_files(folder: &Path, addresses: Addresses, zones: Option<u8>) -> io::Re
 fn describe_zones(sites: &[Site], addresses: &Addresses, round_trip: Duration) -> String {
     let mut text =
         format!("\nThe zones are {} ms apart. Each reads and writes database 0 locally:\n", round_trip.as_millis());
-    for (Site { zone, .. }, node) in sites.iter().zip(addresses).take(sites.len() / NODES_PER_ZONE) {
+    for (zone, node) in sites.iter().flat_map(|site| &site.zone).zip(addresses).take(sites.len() / NODES_PER_ZONE) {
         text += &format!("  redis-cli -u redis://{} incr visits   # zone {zone}\n", node[2]);
     }
     text
+}
+
+/// A line with the URL of Redis database 1 if it is transactional, which depends on the stored data.
+pub fn describe_transactional(http: &str, redis: &str) -> String {
+    match health::ask(http, "/buckets/db1/props") {
+        Ok((true, properties)) if properties.contains("\"transactions\":true") => {
+            format!("Transactional Redis database, for job queues: redis://{redis}/1\n")
+        }
+        _ => String::new(),
+    }
 }
 
 fn welcome(folder: &Path, addresses: &Addresses, zones: Option<String>, retention: &str) -> String {
@@ -273,13 +258,7 @@ fn welcome(folder: &Path, addresses: &Addresses, zones: Option<String>, retentio
     let is_usual = own[0].ends_with(&format!(":{}", PORTS[0]));
     let servers = if is_usual { String::new() } else { format!("  export KV_SERVERS={}\n", own.join(",")) };
     let (http, redis) = (&addresses[0][1], addresses[0][2].rsplit(':').next().unwrap_or_default());
-    // A resumed demo may not have this bucket.
-    let transactional = match health::ask(http, "/buckets/db1/props") {
-        Ok((true, properties)) if properties.contains("\"transactions\":true") => {
-            format!("Transactional Redis database, for job queues: redis://{}/1\n", addresses[0][2])
-        }
-        _ => String::new(),
-    };
+    let transactional = describe_transactional(http, &addresses[0][2]);
     let (count, zones) = zones.map_or(("Three".into(), String::new()), |zones| (own.len().to_string(), zones));
     format!(
         "{count} nodes are ready at {}. In another terminal:\n\n{servers}  kv-cli set foo bar\n  kv-cli get foo\n  \

@@ -5,6 +5,7 @@ mod args;
 mod demo;
 mod files;
 mod health;
+mod local_cluster;
 mod logging;
 mod memory;
 mod recover;
@@ -26,7 +27,8 @@ fn main() -> ExitCode {
     let mut arguments = Arguments::from_process();
     let command = arguments.command.take();
     match command {
-        Some(Command::Demo(demo)) => return demo.run(),
+        Some(Command::Demo(demo)) => return demo.run().map_or_else(fail, |()| ExitCode::SUCCESS),
+        Some(Command::LocalCluster { folder }) => return local_cluster::run(&folder).unwrap_or_else(fail),
         Some(Command::Health { cluster }) => {
             return health::run(arguments.http_listen(), if cluster { health::CLUSTER } else { health::READY });
         }
@@ -41,7 +43,7 @@ fn main() -> ExitCode {
     };
     let config = settings.config();
     match command {
-        None | Some(Command::Demo(_) | Command::Health { .. }) => {}
+        None | Some(Command::Demo(_) | Command::LocalCluster { .. } | Command::Health { .. }) => {}
         Some(Command::Check) => {
             // The reader may close the pipe after the first line.
             _ = writeln!(io::stdout(), "ok\n{}", config.summary());
@@ -66,4 +68,9 @@ fn main() -> ExitCode {
             ExitCode::FAILURE
         }
     }
+}
+
+fn fail(error: io::Error) -> ExitCode {
+    eprintln!("error: {error}");
+    ExitCode::FAILURE
 }
