@@ -7,14 +7,13 @@
 
 use std::collections::BTreeMap;
 use std::fmt::{self, Write};
-use std::fs::OpenOptions;
-use std::io::{self, Write as _};
+use std::io;
 use std::time::Duration;
 
 use kv::client::Client;
 use kv::core::id::NodeId;
-use kv::testing::{free_addresses, wait_until_ready};
-use kv_test_support::process::{Cluster, Setup, Site};
+use kv::testing::wait_until_ready;
+use kv_test_support::process::{Cluster, Setup};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -87,11 +86,17 @@ struct Caller {
 /// Runs for `length` with the faults of `seed`. If a caller waited too long, saves the logs and panics.
 pub async fn run(seed: u64, length: Duration) {
     println!("chaos: callers, seed {seed}");
-    let network = Network::of(NODES).await;
+    let network = Network::of(NODES);
     let sites = network.carrier.sites().clone();
     let coordination = "auto_remove_after = \"never\"\n".into();
-    let mut cluster = Cluster::prepare(Setup { nodes: NODES, coordination, sites: sites.clone(), ..Setup::default() });
-    let doors = open_doors(&cluster, &sites).unwrap();
+    let mut cluster =
+        Cluster::prepare(Setup { nodes: NODES, coordination, sites, all_protocols: true, ..Setup::default() });
+    let doors = [
+        (Door::Native, &cluster.addresses),
+        (Door::Redis, &cluster.redis_addresses),
+        (Door::Http, &cluster.http_addresses),
+    ];
+    let doors = BTreeMap::from(doors.map(|(door, addresses)| (door, Vec::from_iter(addresses.values().cloned()))));
     cluster.ids().into_iter().for_each(|node| cluster.run(node));
     let reached = cluster.addresses.iter().map(|(node, address)| (NodeId(*node), address.clone())).collect();
     wait_until_ready(&reached, READY_WITHIN).await.unwrap();
@@ -138,24 +143,6 @@ pub async fn run(seed: u64, length: Duration) {
             kept.display()
         );
     }
-}
-
-/// Adds Redis and HTTP listeners to the nodes' configuration files. Returns the nodes' addresses per protocol.
-fn open_doors(cluster: &Cluster, sites: &BTreeMap<u32, Site>) -> io::Result<BTreeMap<Door, Vec<String>>> {
-    let mut doors = BTreeMap::from([(Door::Native, vec![]), (Door::Redis, vec![]), (Door::Http, vec![])]);
-    let mut free = free_addresses(2 * sites.len())?.into_iter();
-    for (node, site) in sites {
-        let mut file = OpenOptions::new().append(true).open(cluster.config(*node))?;
-        doors.entry(Door::Native).or_default().push(site.address.clone());
-        for (door, table) in [(Door::Redis, "resp"), (Door::Http, "http")] {
-            let free = free.next().expect("two for each node");
-            let host = site.address.rsplit_once(':').expect("host:port").0;
-            let address = format!("{host}:{}", free.rsplit_once(':').expect("host:port").1);
-            write!(file, "[{table}]\nlisten = \"{address}\"\n")?;
-            doors.entry(door).or_default().push(address);
-        }
-    }
-    Ok(doors)
 }
 
 /// Describes the faults that overlapped a wait.

@@ -1,14 +1,12 @@
 //! Splits five nodes 2 | 3 while Redis clients on both sides write the same mergeable keys.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs::OpenOptions;
-use std::io::Write;
 use std::time::Duration;
 
 use kv::client::Client;
 use kv::core::bucket::CollectionMode;
 use kv::core::id::NodeId;
-use kv::testing::{free_addresses, wait_until_ready};
+use kv::testing::wait_until_ready;
 use kv::wire::message::{ToClient, ToNode};
 use kv::wire::report::{Inspect, Inspection, RingReport};
 use kv_test_support::native::{framed, greet, hello};
@@ -57,19 +55,14 @@ struct Session {
 
 /// Keeps the cluster split for `length`. Panics if a command fails or the merged values are not exact.
 pub async fn run(length: Duration) {
-    let mut network = Network::of_relays(NODES).await;
+    let mut network = Network::of_relays(NODES);
     let (own, coordination) = (TIMING.into(), COORDINATION.into());
     let sites = network.carrier.sites().clone();
-    let setup = Setup { nodes: NODES, sites: sites.clone(), own, coordination, ..Setup::default() };
+    let setup =
+        Setup { nodes: NODES, sites: sites.clone(), own, coordination, all_protocols: true, ..Setup::default() };
     let mut cluster = Cluster::prepare(setup);
-    let mut addresses = free_addresses(2 * NODES as usize).unwrap();
-    addresses.retain(|free| sites.values().all(|site| site.listen != *free));
-    addresses.truncate(NODES as usize);
-    for (id, address) in (1..).zip(&addresses) {
-        let mut config = OpenOptions::new().append(true).open(cluster.config(id)).unwrap();
-        writeln!(config, "[resp]\nlisten = \"{address}\"").unwrap();
-        cluster.run(id);
-    }
+    let addresses = Vec::from_iter(cluster.redis_addresses.values().cloned());
+    (1..=NODES).for_each(|id| cluster.run(id));
     let servers = cluster.addresses.iter().map(|(id, address)| (NodeId(*id), address.clone())).collect();
     wait_until_ready(&servers, READY_WITHIN).await.unwrap();
     let client = Client::connect(cluster.addresses.values()).await.unwrap();

@@ -52,7 +52,7 @@ const COORDINATION: &str = "session_timeout_ms = 3000\nauto_remove_after = \"nev
 /// Runs for `length` with the faults of `seed`. If a guarantee was violated, saves the logs and panics.
 pub async fn run(seed: u64, length: Duration) {
     let recorder = Arc::new(Recorder::new());
-    let mut nemesis = set_up(seed).await;
+    let mut nemesis = set_up(seed);
     let ended = tokio::select! {
         ended = play(&mut nemesis, &recorder, seed, length) => ended,
         interrupted = tokio::signal::ctrl_c() => Err(format!("interrupted: {interrupted:?}")),
@@ -73,9 +73,9 @@ pub async fn run(seed: u64, length: Duration) {
 }
 
 /// Prepares the network and five nodes, one of them on a small disk if that can be mounted.
-async fn set_up(seed: u64) -> Nemesis {
+fn set_up(seed: u64) -> Nemesis {
     println!("chaos: seed {seed}");
-    let network = Network::of(NODES).await;
+    let network = Network::of(NODES);
     let node = 1 + (seed % u64::from(NODES)) as u32;
     let small_disk = match SmallDisk::mount() {
         Ok(disk) => Some((node, disk)),

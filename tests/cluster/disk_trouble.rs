@@ -6,14 +6,13 @@ use kv::client::Client;
 use kv::storage::disk::free_bytes;
 use kv::storage::fjall::{FjallEngine, Settings};
 use kv::storage::{Batch, Engine, Space};
-use kv_test_support::failing::{Failing, FailingDisk};
 use kv_test_support::inspection::{counter, hints, locate, status};
 use kv_test_support::load::{Load, lost};
-use kv_test_support::powerloss::Skip;
 use kv_test_support::process::{Cluster, Setup};
 use kv_test_support::skip::skip;
 use kv_test_support::small_disk::SmallDisk;
 use kv_test_support::wait::until;
+use kv_testing::process::Failing;
 use rand::rngs::StdRng;
 use rand::{RngCore, SeedableRng};
 use rustix::io::Errno;
@@ -63,12 +62,10 @@ async fn is_well_again(client: &Client, load: Load) {
 
 #[tokio::test]
 async fn after_a_failed_write_or_sync_a_node_only_reads_until_it_is_restarted() {
-    let disk = match FailingDisk::build() {
-        Ok(disk) => disk,
-        Err(Skip(why)) => return skip(&why),
-    };
     let mut cluster = Cluster::prepare(Setup { nodes: 4, ..Setup::default() });
-    cluster.environment = disk.environment(&cluster.data(ILL).join("engine")).into();
+    if !cluster.enable_disk_faults_or_skip() {
+        return;
+    }
     cluster.run_all().await;
     let client = cluster.patient_client().await;
     client.put(BEFORE, "x").w(3).await.unwrap();
@@ -79,11 +76,11 @@ async fn after_a_failed_write_or_sync_a_node_only_reads_until_it_is_restarted() 
         Failing::Write(Errno::ROFS.raw_os_error()),
     ] {
         let load = Load::start_named(&format!("{failing:?}"), &client, 4);
-        disk.fail(failing);
+        cluster.fail_disk(ILL, failing).unwrap();
         let (Failing::Write(error) | Failing::Sync(error) | Failing::Read(error)) = failing;
         others_stand_in(&cluster, &client, &std::io::Error::from_raw_os_error(error).to_string()).await;
         assert!(counter(&client, ILL, "storage_errors").await > 0);
-        disk.heal();
+        cluster.heal_disk(ILL).unwrap();
         assert!(read_only(&client, ILL).await.is_some(), "nobody knows what it holds until it is read again");
         cluster.kill(&[ILL]);
         cluster.restart(ILL).await;

@@ -2,12 +2,9 @@
 //! and memory use on the other nodes must stay bounded. Set `KV_LISTED_KEYS=1000000` for a long run.
 
 use std::collections::BTreeSet;
-use std::fmt::Write;
-use std::fs;
 use std::time::Instant;
 
 use kv::client::Client;
-use kv::testing::free_addresses;
 use kv_test_support::http::{Http, Response};
 use kv_test_support::moving::{fill, setting};
 use kv_test_support::process::{Cluster, Setup};
@@ -22,12 +19,8 @@ const DIES: u32 = 3;
 
 /// Starts three nodes, with HTTP enabled on the first.
 async fn cluster() -> (Cluster, Http) {
-    let mut cluster = Cluster::prepare(Setup { sync: "never", ..Setup::default() });
-    let [address] = free_addresses(1).unwrap().try_into().unwrap();
-    let mut own = fs::read_to_string(cluster.config(1)).unwrap();
-    write!(own, "[http]\nlisten = \"{address}\"\n").unwrap();
-    fs::write(cluster.config(1), own).unwrap();
-    cluster.run_all().await;
+    let cluster = Cluster::start_with(Setup { sync: "never", all_protocols: true, ..Setup::default() }).await;
+    let address = cluster.http_addresses[&1].clone();
     (cluster, Http(address))
 }
 

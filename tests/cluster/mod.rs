@@ -17,6 +17,7 @@ mod collections;
 mod command_line;
 mod conditional;
 mod coordination;
+mod delays;
 mod deployed;
 mod described;
 mod disk_trouble;

@@ -3,7 +3,6 @@
 
 use std::fs;
 use std::path::PathBuf;
-use std::process::Child;
 
 use kv_test_support::inspection::{cluster, status};
 use kv_test_support::process::{Cluster, Setup};
@@ -76,9 +75,9 @@ async fn one_that_is_lost_is_replaced_at_a_word() {
     nodes.run(LOST);
     says(&nodes, LOST, "start the node with --new-disk to replace it now").await;
     nodes.kill(&[LOST]);
-    let log = fs::OpenOptions::new().append(true).open(nodes.log_path(LOST)).unwrap();
-    let new: Child = nodes.server(&log).arg("--config").arg(nodes.config(LOST)).arg("--new-disk").spawn().unwrap();
-    nodes.running.insert(LOST, new);
+    let mut server = Cluster::server();
+    server.arg("--new-disk");
+    nodes.spawn(LOST, server).unwrap();
     until("another store has its places", async || {
         let report = cluster(&client, 1).await?;
         let heir = report.members.iter().find(|member| member.node.0 == LOST && member.store != old)?;

@@ -1,9 +1,5 @@
 //! A node that has not joined its cluster yet responds on every port with what it is waiting for.
 
-use std::fs::OpenOptions;
-use std::io::Write;
-
-use kv::testing::free_addresses;
 use kv::wire::handshake::{Refusal, Welcome};
 use kv_test_support::http::Http;
 use kv_test_support::native::{greet, hello};
@@ -14,10 +10,9 @@ use tokio::net::TcpStream;
 
 #[tokio::test]
 async fn who_calls_is_told_to_try_another_and_is_served_later() {
-    let mut cluster = Cluster::prepare(Setup::default());
-    let [http, resp] = free_addresses(2).unwrap().try_into().unwrap();
-    let mut file = OpenOptions::new().append(true).open(cluster.config(1)).unwrap();
-    writeln!(file, "[http]\nlisten = \"{http}\"\n[resp]\nlisten = \"{resp}\"").unwrap();
+    let mut cluster = Cluster::prepare(Setup { all_protocols: true, ..Setup::default() });
+    let http = cluster.http_addresses[&1].clone();
+    let resp = cluster.redis_addresses[&1].clone();
     cluster.run(1);
     until("its ports are open", async || TcpStream::connect(&http).await.ok()).await;
 

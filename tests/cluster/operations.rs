@@ -96,7 +96,6 @@ impl Script {
         let child = Command::new("sh")
             .arg(cluster.path("cluster.sh"))
             .arg(env!("CARGO_BIN_EXE_kv-server"))
-            .env("TMPDIR", cluster.path(""))
             .stdin(Stdio::null())
             .stdout(log.try_clone().unwrap())
             .stderr(log)
@@ -121,11 +120,14 @@ impl Drop for Script {
 
 #[tokio::test]
 async fn the_script_of_make_cluster_stops_all_with_one_ctrl_c() {
-    let cluster = Cluster::prepare(Setup::default());
+    let buckets = "[buckets.db1]\ntransactions = true\n";
+    let cluster = Cluster::prepare(Setup { buckets, all_protocols: true, ..Setup::default() });
     let mut script = Script::start(&cluster);
     let servers = cluster.ids().into_iter().map(|id| (NodeId(id), cluster.address(id).to_string())).collect();
     kv::testing::wait_until_linked(&servers, std::time::Duration::from_secs(30)).await.unwrap();
     cluster.client().await.put("foo", "bar").w(3).await.unwrap();
+    let url = format!("for job queues: redis://{}/1", cluster.redis_addresses[&1]);
+    until("the announcement", async || fs::read_to_string(cluster.path("script.log")).unwrap().find(&url)).await;
 
     script.signal(Signal::INT);
     let status = until("the script's end", async || script.0.try_wait().unwrap()).await;
@@ -137,4 +139,18 @@ async fn the_script_of_make_cluster_stops_all_with_one_ctrl_c() {
         assert!(cluster.data(id).join("clean").exists(), "node {id} left no clean marker");
         TcpListener::bind(cluster.address(id)).expect("nobody listens there any more");
     }
+}
+
+#[tokio::test]
+async fn make_cluster_stops_all_nodes_if_one_fails() {
+    let cluster = Cluster::prepare(Setup::default());
+    let _taken = TcpListener::bind(cluster.address(2)).unwrap();
+    let mut script = Script::start(&cluster);
+    let status = until("the script's end", async || script.0.try_wait().unwrap()).await;
+    let log = fs::read_to_string(cluster.path("script.log")).unwrap();
+    assert_eq!(status.code(), Some(1), "{log}");
+    assert!(
+        log.contains("node2 exited with status 1; stopping the others") && log.contains("node3 has stopped"),
+        "{log}"
+    );
 }

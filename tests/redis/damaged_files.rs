@@ -5,14 +5,15 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use kv::core::id::NodeId;
-use kv_test_support::failing::{Failing, FailingDisk};
 use kv_test_support::nodes::Nodes;
 use kv_test_support::numbers::number;
 use kv_test_support::resp::{Redis, Reply};
 use kv_test_support::wait::{until, until_ok};
+use kv_testing::process::Failing;
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom;
 use rand::{Rng, SeedableRng};
+use rustix::process::Signal;
 
 /// Database 1 is transactional.
 const DATABASES: [u32; 2] = [0, 1];
@@ -112,7 +113,7 @@ async fn flushed_nodes(count: u32, tables: &str) -> Nodes {
     write(&nodes, 0).await;
     // A backup forces a checkpoint of the transactional bucket.
     nodes.cluster.patient_client().await.backup(&[NodeId(count)]).await.unwrap().release().await;
-    kill_all(&mut nodes);
+    nodes.cluster.stop_all(Signal::KILL);
     for id in 1..=count {
         let database = fjall::Database::builder(nodes.cluster.data(id).join("engine")).open().unwrap();
         for name in database.list_keyspace_names() {
@@ -120,13 +121,6 @@ async fn flushed_nodes(count: u32, tables: &str) -> Nodes {
         }
     }
     nodes
-}
-
-fn kill_all(nodes: &mut Nodes) {
-    for mut process in std::mem::take(&mut nodes.cluster.running).into_values() {
-        process.kill().unwrap();
-        process.wait().unwrap();
-    }
 }
 
 fn is_quarantined(nodes: &Nodes, id: u32) -> bool {
@@ -142,7 +136,7 @@ async fn damage_each_file(count: u32, cases_max: usize) {
     }
     nodes.cluster.wait_until_ready().await;
     write(&nodes, 1).await;
-    kill_all(&mut nodes);
+    nodes.cluster.stop_all(Signal::KILL);
     let intact = nodes.cluster.path("intact");
     copy(&nodes.cluster.root(), &intact);
 
@@ -156,7 +150,7 @@ async fn damage_each_file(count: u32, cases_max: usize) {
         print!("{fault:?} {}: ", path.display());
         fault.inject(path, &mut rng);
         println!("{}", start_damaged(&mut nodes, count).await);
-        kill_all(&mut nodes);
+        nodes.cluster.stop_all(Signal::KILL);
         fs::remove_dir_all(nodes.cluster.root()).unwrap();
         copy(&intact, &nodes.cluster.root());
     }
@@ -279,17 +273,16 @@ async fn two_damaged_stores_are_rebuilt_in_turn() {
 
 #[tokio::test]
 async fn a_transient_read_error_does_not_damage_a_replica() {
-    let Ok(disk) = FailingDisk::build() else {
-        return kv_test_support::skip::skip("the preload library cannot be built");
-    };
     let mut nodes = flushed_nodes(1, "").await;
-    nodes.cluster.environment = disk.environment(&nodes.cluster.data(1).join("engine")).into();
+    if !nodes.cluster.enable_disk_faults_or_skip() {
+        return;
+    }
     nodes.run_all().await;
     let mut redis = nodes.connect(1).await;
     redis.expect("SELECT 1; SET other 1", "OK").await;
-    disk.fail(Failing::Read(libc::EIO));
+    nodes.cluster.fail_disk(1, Failing::Read(libc::EIO)).unwrap();
     redis.expect("KEYS *", "-NOREPLICAS").await;
-    disk.heal();
+    nodes.cluster.heal_disk(1).unwrap();
     until_readable(&nodes, 1, 1).await;
     nodes.cluster.cli(&format!("backup {}", nodes.cluster.path("backup").display())).unwrap();
     assert!(!nodes.cluster.log(1).contains("damaged"));

@@ -1,49 +1,26 @@
 //! A transactional bucket with six replicas in three distant zones.
 
 use std::cell::Cell;
-use std::collections::BTreeMap;
-use std::fs;
 use std::time::{Duration, Instant};
 
 use kv::client::Client;
-use kv::testing::free_addresses;
-use kv_test_support::nodes::TIMING;
-use kv_test_support::process::{Cluster, Setup, Site};
+use kv_test_support::nodes::{Nodes, TIMING};
+use kv_test_support::process::{Cluster, Setup};
 use kv_test_support::resp::Redis;
 use kv_test_support::wait::until_ok;
+use kv_testing::relay::{Link, Party};
 
-use crate::redis::slow_links::Link;
-
-/// The zone of each node, and the round trip to it in milliseconds. The last one always lags behind a majority.
-const NODES: [(&str, u64); 6] = [("A", 80), ("A", 80), ("B", 80), ("B", 80), ("C", 80), ("C", 300)];
+/// The zone of each node.
+const ZONES: [&str; 6] = ["A", "A", "B", "B", "C", "C"];
 
 /// Returns the cluster and the Redis address of node 5.
 async fn start() -> (Cluster, String) {
-    let (mut free, mut sites) = (free_addresses(NODES.len() + 1).unwrap(), BTreeMap::new());
-    for (id, (_, round_trip_ms)) in (1..).zip(NODES) {
-        let (link, listen) =
-            (Link { delay: Duration::from_millis(round_trip_ms / 2), bytes_per_s: 1e9 }, free.remove(0));
-        let address = link.relay_to(listen.clone(), Default::default()).await;
-        sites.insert(id, Site { listen, address, namespace: None });
-    }
-    let (own, coordination) = (TIMING.into(), "session_timeout_ms = 10000\n".into());
-    let mut cluster = Cluster::prepare(Setup {
-        nodes: 6,
-        own,
-        sync: "never",
-        coordination,
-        partitions: 4,
-        sites,
-        ..Setup::default()
-    });
-    let path = cluster.path("cluster.toml");
-    let mut shared = fs::read_to_string(&path).unwrap().replace("replication = 3", "replication = 6");
-    for (id, (zone, _)) in (1..).zip(NODES) {
-        shared = shared.replace(&format!("id = {id}\n"), &format!("id = {id}\nzone = '{zone}'\n"));
-    }
-    fs::write(path, shared + "[buckets.default]\ntransactions = true\nleader_zone = 'A'\n").unwrap();
-    let (path, address) = (cluster.config(5), free.remove(0));
-    fs::write(&path, fs::read_to_string(&path).unwrap() + &format!("[resp]\nlisten = '{address}'\n")).unwrap();
+    let buckets = "[buckets.default]\ntransactions = true\nleader_zone = 'A'\n";
+    let setup = Setup { partitions: 4, zones: &ZONES, buckets, relayed: true, ..Nodes::setup(6, TIMING) };
+    let mut cluster = Cluster::prepare(setup);
+    // A round trip takes 80 ms, but 300 ms to node 6, which therefore always lags behind a majority.
+    cluster.relays().set_all(|_, to| Link::delayed(Duration::from_millis(if to == Party::Node(6) { 260 } else { 40 })));
+    let address = cluster.redis_addresses[&5].clone();
     cluster.ids().into_iter().for_each(|id| cluster.run(id));
     (cluster, address)
 }
@@ -54,7 +31,7 @@ async fn until_led_from(zone: &str, voters: u32, address: &str) -> (u32, u32) {
         let mut redis = Redis::dial(address).await.map_err(|error| error.to_string())?;
         let info = redis.ask_all(&["INFO transactions"]).await.ok_or("disconnected")?[0].to_string();
         let field = |name| info.split([':', ',']).find_map(|field| field.strip_prefix(name)?.parse::<u32>().ok());
-        let leader = field("leader=").filter(|id| *id > 0 && NODES[*id as usize - 1].0 == zone);
+        let leader = field("leader=").filter(|id| *id > 0 && ZONES[*id as usize - 1] == zone);
         leader.zip(field("term=")).filter(|_| field("voters=") == Some(voters)).ok_or(info)
     })
     .await

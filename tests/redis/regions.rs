@@ -1,23 +1,20 @@
 //! Local quorums, on two nodes in each of three zones. Nodes 1 and 4 are in the zone `east`.
 
 use std::cell::Cell;
-use std::collections::BTreeMap;
-use std::fs::{self, OpenOptions};
-use std::io::Write;
 use std::process::Command;
 use std::time::Duration;
 
 use futures_util::future::join_all;
 use kv::client::{Client, Locality};
 use kv::core::id::NodeId;
-use kv::testing::free_addresses;
 use kv::wire::report::{Inspect, Inspection};
 use kv::wire::tree::{TreeAnswer, TreeRequest};
 use kv_test_support::http::Http;
-use kv_test_support::process::{Cluster, Setup, Site};
+use kv_test_support::nodes::Nodes;
+use kv_test_support::process::{Cluster, Setup};
 use kv_test_support::resp::Redis;
 use kv_test_support::wait::{until, until_ok};
-use kv_testing::wan::{self, Conditions, Wan};
+use kv_testing::wan::{Conditions, Wan};
 use kv_wire::zones::ZoneLink;
 
 const ZONES: [&str; 3] = ["east", "west", "south"];
@@ -29,43 +26,19 @@ const BUCKETS: &str =
 struct Regions {
     cluster: Cluster,
     wan: Wan,
-    /// For each node: the advertised, native, Redis and HTTP addresses.
-    addresses: Vec<Vec<String>>,
 }
 
 impl Regions {
     async fn start() -> Regions {
-        let addresses = Vec::from_iter(free_addresses(24).unwrap().chunks(4).map(<[_]>::to_vec));
-        let relayed = Vec::from_iter(addresses.iter().zip(ZONES.repeat(2)).map(|(own, zone)| wan::Site {
-            zone: zone.into(),
-            advertise: own[0].clone(),
-            listen: own[1].clone(),
-        }));
-        let site = |own: &Vec<String>| Site { listen: own[1].clone(), address: own[0].clone(), namespace: None };
-        let mut cluster = Cluster::prepare(Setup {
-            nodes: 6,
-            own: "[timing]\npeer_timeout_ms = 3000\nrequest_timeout_ms = 20000\n".into(),
-            sync: "never",
-            coordination: "session_timeout_ms = 10000\n".into(),
-            partitions: 16,
-            sites: BTreeMap::from_iter((1..).zip(addresses.iter().map(site))),
-            ..Setup::default()
-        });
-        let shared = fs::read_to_string(cluster.path("cluster.toml")).unwrap();
-        let mut shared = format!("replication = 6\n{}{BUCKETS}", shared.replace("replication = 3\n", ""));
-        for ((id, own), site) in (1..).zip(&addresses).zip(&relayed) {
-            shared = shared.replace(&format!("id = {id}\n"), &format!("id = {id}\nzone = \"{}\"\n", site.zone));
-            let mut config = OpenOptions::new().append(true).open(cluster.config(id)).unwrap();
-            writeln!(config, "[resp]\nlisten = \"{}\"\n[http]\nlisten = \"{}\"", own[2], own[3]).unwrap();
-        }
-        fs::write(cluster.path("cluster.toml"), shared).unwrap();
-        let wan = Wan::start(relayed, Conditions { round_trip: ROUND_TRIP, ..Conditions::default() }).unwrap();
+        let setup = Nodes::setup(6, "[timing]\npeer_timeout_ms = 3000\nrequest_timeout_ms = 20000\n");
+        let mut cluster = Cluster::prepare(Setup { zones: &ZONES, buckets: BUCKETS, relayed: true, ..setup });
+        let wan = Wan::new(cluster.relays().clone(), Conditions { round_trip: ROUND_TRIP, ..Conditions::default() });
         cluster.run_all().await;
-        Regions { cluster, wan, addresses }
+        Regions { cluster, wan }
     }
 
-    async fn connect(&self, id: usize) -> Redis {
-        until_ok("the node listens", async || Redis::dial(&self.addresses[id - 1][2]).await).await
+    async fn connect(&self, id: u32) -> Redis {
+        until_ok("the node listens", async || Redis::dial(&self.cluster.redis_addresses[&id]).await).await
     }
 
     async fn until_links(&self, ids: &[u32], holds: impl Fn(&ZoneLink) -> bool) {
@@ -103,8 +76,8 @@ async fn an_isolated_zone_serves_every_interface_and_converges() {
     east.expect(&format!("SADD deleted {}; WAIT 5 0", words("m#", 3000)), "5").await;
     east.expect("RPUSH list a", "1").await;
     let slots = west.last_reply("CLUSTER NODES").await;
-    let is_listed = |own: &Vec<String>| slots.contains(&format!("{}@", own[2]));
-    assert!(regions.addresses.iter().map(is_listed).eq([false, true, false].repeat(2)), "{slots:?}");
+    let is_listed = |address| slots.contains(&format!("{address}@"));
+    assert!(regions.cluster.redis_addresses.values().map(is_listed).eq([false, true, false].repeat(2)), "{slots:?}");
 
     regions.wan.change(|conditions| conditions.isolated = Some("east".into()));
     east.expect("SET s 1; GET s; DEL s; SET s 2 EX 100; INCR s; DEL s; SET s 3; GET s", "3").await;
@@ -117,17 +90,17 @@ async fn an_isolated_zone_serves_every_interface_and_converges() {
 
     neighbor.expect("SELECT 1; KV.QUORUM LOCALITY ZONE; SADD override a; SCARD override", "1").await;
     neighbor.expect("KV.QUORUM LOCALITY NEAR", "-ERR 'near' is not a locality").await;
-    let servers = regions.addresses.iter().map(|own| &own[0]);
+    let servers = regions.cluster.addresses.values();
     let client =
         Client::builder().servers(servers).zone("east").timeout(Duration::from_secs(20)).connect().await.unwrap();
     for key in ["a", "b", "c", "d"] {
         client.put(key, "native").bucket("db1").locality(Locality::Zone).await.unwrap();
         neighbor.expect(&format!("GET {key}"), "native").await;
     }
-    let http = Http(regions.addresses[0][3].clone());
+    let http = Http(regions.cluster.http_addresses[&1].clone());
     assert_eq!(http.get("/buckets/db1/keys/a?locality=zone").await.status, 200);
     assert_eq!(http.get("/buckets/db1/keys/a?locality=zone&n_val=2").await.status, 400);
-    let arguments = ["--servers", &regions.addresses[3][0], "read", "a", "--bucket", "db1", "--locality", "zone"];
+    let arguments = ["--servers", regions.cluster.address(4), "read", "a", "--bucket", "db1", "--locality", "zone"];
     let read = Command::new(env!("CARGO_BIN_EXE_kv-cli")).args(arguments).output().unwrap();
     assert_eq!(read.stdout.trim_ascii(), b"native", "{read:?}");
 

@@ -1,105 +1,33 @@
 //! Nodes that reach each other through relays with a long delay or little bandwidth.
 
 use std::cell::Cell;
-use std::collections::BTreeMap;
-use std::fs::OpenOptions;
-use std::io::{self, Write};
 use std::ops::Range;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use futures_util::future::join_all;
 use kv::client::Client;
 use kv::core::id::NodeId;
-use kv::testing::free_addresses;
 use kv::wire::report::{Inspect, Inspection};
 use kv::wire::tree::TreeRequest;
 use kv_test_support::inspection::{locate, versions};
+use kv_test_support::nodes::{Nodes, TIMING};
 use kv_test_support::numbers::number;
-use kv_test_support::process::{Cluster, Setup, Site};
+use kv_test_support::process::{Cluster, Setup};
 use kv_test_support::resp::Redis;
 use kv_test_support::wait::{until, until_ok};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
-use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::mpsc;
-use tokio::time::{Instant, sleep, sleep_until};
-
-/// One direction of a relayed connection.
-#[derive(Clone, Copy)]
-pub struct Link {
-    pub delay: Duration,
-    pub bytes_per_s: f64,
-}
-
-impl Link {
-    /// Returns the address of a relay to `target`, which runs until the test ends and adds its traffic to `relayed`.
-    pub async fn relay_to(self, target: String, relayed: Arc<AtomicUsize>) -> String {
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let address = listener.local_addr().unwrap().to_string();
-        tokio::spawn(async move {
-            while let Ok((near, _)) = listener.accept().await {
-                let Ok(far) = TcpStream::connect(&target).await else { continue };
-                let _ = (near.set_nodelay(true), far.set_nodelay(true));
-                let ((from_near, to_near), (from_far, to_far)) = (near.into_split(), far.into_split());
-                tokio::spawn(self.forward(from_near, to_far, relayed.clone()));
-                tokio::spawn(self.forward(from_far, to_near, relayed.clone()));
-            }
-        });
-        address
-    }
-
-    /// Accepts data much faster than it delivers it, like a router with a large buffer.
-    async fn forward(
-        self,
-        mut from: OwnedReadHalf,
-        mut to: OwnedWriteHalf,
-        relayed: Arc<AtomicUsize>,
-    ) -> io::Result<()> {
-        let (packets, mut in_transit) = mpsc::channel(1024);
-        tokio::spawn(async move {
-            let (mut buffer, mut busy_until) = (vec![0; 16 << 10], Instant::now());
-            while let Ok(bytes @ 1..) = from.read(&mut buffer).await {
-                busy_until = busy_until.max(Instant::now()) + Duration::from_secs_f64(bytes as f64 / self.bytes_per_s);
-                let _ = packets.send((busy_until + self.delay, buffer[..bytes].to_vec())).await;
-            }
-        });
-        while let Some((due, packet)) = in_transit.recv().await {
-            sleep_until(due).await;
-            to.write_all(&packet).await?;
-            relayed.fetch_add(packet.len(), Ordering::Relaxed);
-        }
-        Ok(())
-    }
-}
+use kv_testing::relay::Link;
+use tokio::time::{Instant, sleep};
 
 struct RelayedNodes {
     cluster: Cluster,
-    /// The native and Redis addresses of each node, without a relay.
-    direct: BTreeMap<u32, (String, String)>,
-    /// The bytes of all connections between the nodes, in both directions.
-    relayed: Arc<AtomicUsize>,
 }
 
 impl RelayedNodes {
     async fn start(nodes: u32, link: Link, tables: &str) -> RelayedNodes {
-        let (mut free, mut sites) = (free_addresses(2 * nodes as usize).unwrap(), BTreeMap::new());
-        let direct = BTreeMap::from_iter((1..=nodes).map(|id| (id, (free.pop().unwrap(), free.pop().unwrap()))));
-        let relayed = Arc::<AtomicUsize>::default();
-        for (id, (listen, _)) in &direct {
-            let address = link.relay_to(listen.clone(), relayed.clone()).await;
-            sites.insert(*id, Site { listen: listen.clone(), address, namespace: None });
-        }
-        let (own, coordination) = (tables.into(), "session_timeout_ms = 10000\n".into());
-        let setup = Setup { nodes, own, sync: "never", coordination, partitions: 16, sites, ..Setup::default() };
-        let mut cluster = Cluster::prepare(setup);
-        for (id, (_, resp)) in &direct {
-            let mut config = OpenOptions::new().append(true).open(cluster.config(*id)).unwrap();
-            writeln!(config, "[resp]\nlisten = \"{resp}\"").unwrap();
-            cluster.run(*id);
-        }
-        let nodes = RelayedNodes { cluster, direct, relayed };
+        let mut cluster = Cluster::prepare(Setup { relayed: true, ..Nodes::setup(nodes, tables) });
+        cluster.relays().set_all(|_, _| link);
+        (1..=nodes).for_each(|id| cluster.run(id));
+        let nodes = RelayedNodes { cluster };
         for id in nodes.cluster.ids() {
             until("the node has a lease and its links", async || nodes.is_healthy(id).await.filter(|is| *is)).await;
         }
@@ -108,7 +36,8 @@ impl RelayedNodes {
 
     async fn client(&self, id: u32) -> Option<Client> {
         let patience = Duration::from_secs(20);
-        let builder = Client::builder().servers([&self.direct[&id].0]).timeout(patience).dead_after(patience);
+        let builder =
+            Client::builder().servers([&self.cluster.sites()[&id].listen]).timeout(patience).dead_after(patience);
         builder.connect_timeout(patience).connect().await.ok()
     }
 
@@ -120,14 +49,14 @@ impl RelayedNodes {
     }
 
     async fn connect(&self, id: u32) -> Redis {
-        until_ok("the node listens", async || Redis::dial(&self.direct[&id].1).await).await
+        until_ok("the node listens", async || Redis::dial(&self.cluster.redis_addresses[&id]).await).await
     }
 }
 
 #[tokio::test]
 async fn voters_at_a_round_trip_of_400_ms_form_a_cluster_and_hold_leases() {
-    let link = Link { delay: Duration::from_millis(200), bytes_per_s: 1e9 };
-    let nodes = RelayedNodes::start(3, link, kv_test_support::nodes::TIMING).await;
+    let link = Link::delayed(Duration::from_millis(200));
+    let nodes = RelayedNodes::start(3, link, TIMING).await;
     nodes.connect(1).await.expect("KV.QUORUM STRICT; INCR visits", "1").await;
     nodes.connect(2).await.expect("KV.QUORUM STRICT; GET visits", "1").await;
 }
@@ -136,7 +65,7 @@ async fn voters_at_a_round_trip_of_400_ms_form_a_cluster_and_hold_leases() {
 #[tokio::test]
 async fn a_large_write_neither_breaks_a_slow_link_nor_delays_small_writes() {
     let tables = "[timing]\npeer_timeout_ms = 4000\nrequest_timeout_ms = 60000\n[limits]\nvalue_bytes_max = 6000000\n";
-    let nodes = RelayedNodes::start(2, Link { delay: Duration::ZERO, bytes_per_s: 1e6 }, tables).await;
+    let nodes = RelayedNodes::start(2, Link::throttled(1_000_000), tables).await;
     let (mut large, command) = (nodes.connect(1).await, format!("SET large {}", "x".repeat(6_000_000)));
     let (began, is_written) = (Instant::now(), Cell::new(false));
     let write_large = async {
@@ -163,7 +92,7 @@ async fn a_large_write_neither_breaks_a_slow_link_nor_delays_small_writes() {
 /// The request takes longer to transmit than the client waits for a silent node.
 #[tokio::test]
 async fn a_client_does_not_give_up_on_a_node_that_is_receiving_its_request() {
-    let nodes = RelayedNodes::start(1, Link { delay: Duration::ZERO, bytes_per_s: 2e5 }, "").await;
+    let nodes = RelayedNodes::start(1, Link::throttled(200_000), "").await;
     let builder = Client::builder().servers([nodes.cluster.address(1)]).connect_timeout(Duration::from_secs(20));
     let client = builder.timeout(Duration::from_secs(60)).dead_after(Duration::from_secs(3)).connect().await.unwrap();
     client.put("large", vec![7; 1_000_000]).await.unwrap();
@@ -172,8 +101,7 @@ async fn a_client_does_not_give_up_on_a_node_that_is_receiving_its_request() {
 /// The log entry takes longer to transmit than the election timeout.
 #[tokio::test]
 async fn a_large_metadata_write_crosses_a_slow_link() {
-    let nodes =
-        RelayedNodes::start(3, Link { delay: Duration::ZERO, bytes_per_s: 2e5 }, kv_test_support::nodes::TIMING).await;
+    let nodes = RelayedNodes::start(3, Link::throttled(200_000), TIMING).await;
     let client = nodes.client(1).await.unwrap();
     let (path, data) = ("/large".into(), vec![7; 450_000].into());
     client.tree(TreeRequest::Create { path, data, sequential: false, held: false }).await.unwrap();
@@ -183,8 +111,8 @@ async fn a_large_metadata_write_crosses_a_slow_link() {
 #[tokio::test]
 async fn a_replica_fetches_only_the_pages_of_the_write_that_it_missed() {
     let count = number("KV_ELEMENTS").unwrap_or(10_000) as usize;
-    let link = Link { delay: Duration::ZERO, bytes_per_s: 12.5e6 };
-    let mut nodes = RelayedNodes::start(3, link, kv_test_support::nodes::TIMING).await;
+    let link = Link::throttled(12_500_000);
+    let mut nodes = RelayedNodes::start(3, link, TIMING).await;
     let (mut redis, client) = (nodes.connect(1).await, nodes.client(1).await.unwrap());
     let converge = async || {
         let agree = async || {
@@ -206,22 +134,22 @@ async fn a_replica_fetches_only_the_pages_of_the_write_that_it_missed() {
     for (round, trigger) in ["PING", "ZINCRBY jobs 1 later", "KV.QUORUM R 3; ZCARD jobs"].into_iter().enumerate() {
         assert!(nodes.cluster.stop(3).await.success());
         redis.expect(&format!("ZADD jobs {} missed{round}", count / 2), "1").await;
-        let before = nodes.relayed.load(Ordering::Relaxed);
+        let before = nodes.cluster.relays().bytes(|_, _| true);
         nodes.cluster.run(3);
         let mut returned = nodes.connect(3).await;
         until("the node serves", async || (!returned.last_reply(trigger).await.starts_with('-')).then_some(())).await;
         converge().await;
-        let bytes = nodes.relayed.load(Ordering::Relaxed) - before;
+        let bytes = nodes.cluster.relays().bytes(|_, _| true) - before;
         println!("{count} elements, {trigger}: {bytes} bytes between all nodes, from the restart until they agree");
-        assert!(bytes < if count == 250_000 { 100_000 } else { 40 * count }, "{trigger}: {bytes} bytes");
+        assert!(bytes < if count == 250_000 { 100_000 } else { 40 * count as u64 }, "{trigger}: {bytes} bytes");
     }
     nodes.connect(3).await.expect("KV.QUORUM R 3; ZCARD jobs", &(count + 4).to_string()).await;
 }
 
 #[tokio::test]
 async fn a_replica_catches_up_on_a_collection_that_is_written_continuously() {
-    let link = Link { delay: Duration::from_millis(5), bytes_per_s: 12.5e6 };
-    let mut nodes = RelayedNodes::start(3, link, kv_test_support::nodes::TIMING).await;
+    let link = Link { delay: Duration::from_millis(5), ..Link::throttled(12_500_000) };
+    let mut nodes = RelayedNodes::start(3, link, TIMING).await;
     let mut redis = nodes.connect(1).await;
     let add =
         |indices: Range<usize>| format!("SADD hot{}", String::from_iter(indices.map(|index| format!(" {index:050}"))));

@@ -2,7 +2,6 @@
 
 mod assertions;
 mod backup;
-pub mod failing;
 pub mod http;
 pub mod inspection;
 pub mod libraries;

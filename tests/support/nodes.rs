@@ -5,7 +5,6 @@ use std::io::Write;
 use std::process::Command;
 
 use kv::core::id::NodeId;
-use kv::testing::free_addresses;
 use kv::wire::report::{Inspect, Inspection};
 
 use crate::http::Http;
@@ -42,7 +41,6 @@ pub struct Nodes {
     pub cluster: Cluster,
     /// Redis addresses, in the order of the node ids.
     pub addresses: Vec<String>,
-    http_addresses: Vec<String>,
 }
 
 impl Nodes {
@@ -113,32 +111,26 @@ impl Nodes {
 
     /// Like [`Nodes::prepare`], without [`TIMING`].
     pub fn prepare_exactly(count: u32, tables: &str) -> Nodes {
-        let cluster = Cluster::prepare(Setup {
+        let cluster = Cluster::prepare(Nodes::setup(count, tables));
+        Nodes { addresses: cluster.redis_addresses.values().cloned().collect(), cluster }
+    }
+
+    pub fn setup(count: u32, tables: &str) -> Setup {
+        Setup {
             nodes: count,
             own: format!("{tables}\n"),
             sync: "never",
             coordination: "session_timeout_ms = 10000\n".into(),
             partitions: 16,
+            all_protocols: true,
             ..Setup::default()
-        });
-        // The native ports are not bound yet, so they count as free.
-        let mut free = free_addresses(3 * count as usize).unwrap();
-        free.retain(|address| !cluster.addresses.values().any(|native| native == address));
-        let mut nodes = Nodes { cluster, addresses: vec![], http_addresses: vec![] };
-        for id in 1..=count {
-            let (resp, http) = (free.pop().unwrap(), free.pop().unwrap());
-            let mut config = OpenOptions::new().append(true).open(nodes.cluster.config(id)).unwrap();
-            writeln!(config, "[resp]\nlisten = \"{resp}\"\n[http]\nlisten = \"{http}\"").unwrap();
-            nodes.addresses.push(resp);
-            nodes.http_addresses.push(http);
         }
-        nodes
     }
 
     /// Starts the nodes that are not running and waits until all are ready.
     pub async fn run_all(&mut self) {
         self.cluster.run_all().await;
-        for address in self.addresses.iter().chain(&self.http_addresses) {
+        for address in self.addresses.iter().chain(self.cluster.http_addresses.values()) {
             until_ok("the node listens", async || tokio::net::TcpStream::connect(address).await).await;
         }
     }
@@ -170,7 +162,7 @@ impl Nodes {
     }
 
     pub fn http(&self, id: u32) -> Http {
-        Http(self.http_addresses[id as usize - 1].clone())
+        Http(self.cluster.http_addresses[&id].clone())
     }
 
     /// Sends a command that blocks, and returns its connection once node `id` counts it as waiting.

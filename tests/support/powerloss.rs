@@ -11,9 +11,9 @@ use std::fs::{self, File};
 use std::io::{self, Read, Seek, Write};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 use std::time::UNIX_EPOCH;
 
+use kv_testing::process::compile_preload;
 use tempfile::TempDir;
 
 const SOURCES: &str = env!("CARGO_MANIFEST_DIR");
@@ -21,6 +21,14 @@ const SOURCES: &str = env!("CARGO_MANIFEST_DIR");
 /// The reason why a test cannot run on this machine.
 #[derive(Debug)]
 pub struct Skip(pub String);
+
+impl Skip {
+    /// Any other error fails the test.
+    pub fn if_unsupported(error: io::Error) -> Skip {
+        assert_eq!(error.kind(), io::ErrorKind::Unsupported, "{error}");
+        Skip(error.to_string())
+    }
+}
 
 /// The compiled preload library.
 pub struct PowerLoss {
@@ -51,21 +59,8 @@ impl PowerLoss {
 
 /// Compiles a preload library with `cc`. A missing compiler skips the test; a compile error fails it.
 pub fn compile(sources: &[&str], library: &Path) -> Result<(), Skip> {
-    if !cfg!(all(target_os = "linux", target_pointer_width = "64")) {
-        return Err(Skip("the preload library is for 64-bit Linux".into()));
-    }
-    let compiled = Command::new("cc")
-        .args(["-std=c11", "-D_GNU_SOURCE", "-O2", "-Wall", "-fPIC", "-shared", "-fvisibility=hidden", "-pthread"])
-        .arg("-o")
-        .arg(library)
-        .args(sources.iter().map(|name| Path::new(SOURCES).join(name)))
-        .output();
-    match compiled {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Err(Skip("there is no C compiler 'cc'".into())),
-        Err(error) => panic!("cc: {error}"),
-        Ok(output) if !output.status.success() => panic!("cc: {}", String::from_utf8_lossy(&output.stderr)),
-        Ok(_) => Ok(()),
-    }
+    let sources = Vec::from_iter(sources.iter().map(|name| Path::new(SOURCES).join(name)));
+    compile_preload(&sources, library).map_err(Skip::if_unsupported)
 }
 
 /// Replaces the files under `root` with their durable versions, keeping directories. Every process that used the root

@@ -9,6 +9,7 @@ use std::time::Duration;
 use kv::client::Client;
 use kv::core::id::NodeId;
 use kv::testing::{ClusterError, free_addresses, wait_until_linked, wait_until_ready};
+use kv_testing::process::ProcessCluster;
 use rustix::process::Signal;
 
 use crate::process::{Cluster, Setup};
@@ -43,7 +44,8 @@ impl Cluster {
     /// other node; it gets the same arguments each time.
     pub fn add(&mut self, seed: u32) -> u32 {
         let id = self.ids().last().unwrap() + 1;
-        self.joined.insert(id, self.addresses[&seed].clone());
+        let seed = self.addresses[&seed].clone();
+        self.joined.insert(id, seed);
         self.addresses.insert(id, free_addresses(1).unwrap().remove(0));
         id
     }
@@ -71,9 +73,10 @@ impl Cluster {
 
     /// Starts a node with the `kv-server` of a release, without waiting until it serves.
     pub fn run_program(&mut self, id: u32, server: &Path) {
-        let (log, mut command) = (File::create(self.log_path(id)).unwrap(), Command::new(server));
-        command.env_clear().arg("--config").arg(self.config(id)).stdout(log.try_clone().unwrap()).stderr(log);
-        self.running.insert(id, command.spawn().unwrap());
+        let log = File::create(self.log_path(id)).unwrap();
+        let mut command = Command::new(server);
+        command.env_clear();
+        self.spawn_with_output(id, command, log.into()).unwrap();
     }
 
     /// Starts a node and waits until the running nodes are connected.
@@ -86,9 +89,11 @@ impl Cluster {
     /// and the output.
     pub async fn run_to_its_end(&self, id: u32, arguments: &[&str]) -> (Option<i32>, String) {
         let path = self.path("refused.log");
-        let log = File::create(&path).unwrap();
-        let mut child = self.server(&log).arg("--config").arg(self.config(id)).args(arguments).spawn().unwrap();
-        let status = ended(&mut child, "it was to refuse to start").await;
+        let mut command = Cluster::server();
+        command.args(arguments);
+        let mut other = ProcessCluster::open(&self.path(""));
+        other.spawn_with_output(id, command, File::create(&path).unwrap().into()).unwrap();
+        let (_, status) = until("the node refuses to start", async || other.ended()).await;
         (status.code(), fs::read_to_string(path).unwrap())
     }
 

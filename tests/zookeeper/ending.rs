@@ -8,8 +8,7 @@ use kv::coordination::tree::{CreateMode, Path};
 use kv::coordination::watch::Watched;
 use kv_test_support::wait::{SOON, within};
 use kv_test_support::zookeeper::{Server, service};
-
-use crate::zookeeper::relay::Relay;
+use kv_testing::relay::{Cut, Link, Relays};
 
 const TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -27,21 +26,21 @@ async fn until_state(session: &dyn Session, wanted: SessionState) {
 #[tokio::test]
 async fn a_session_that_expired_behind_a_cut_is_seen_as_expired() {
     let Some(server) = Server::start().await else { return };
-    let relay = Relay::to(server.address()).await;
-    let session = service(relay.address(), "/expiry").open(TIMEOUT).await.expect("a session");
+    let (relay, address) = Relays::to_server(server.address()).expect("a free port");
+    let session = service(&address, "/expiry").open(TIMEOUT).await.expect("a session");
     session.create(&path("/mine"), Bytes::new(), CreateMode::Ephemeral).await.expect("a new node");
     let mut watch = session.watch(&path("/mine"), Watched::Node).await.expect("a watch");
 
-    relay.cut();
+    relay.set_all(|_, _| Link::cut(Cut::Close));
     until_state(&*session, SessionState::Suspended).await;
     server.until_ended(session.id()).await;
     // The client library assumes expiry after 7/5 of the timeout, without confirmation from a server.
     tokio::time::sleep(TIMEOUT * 2).await;
     assert_eq!(*session.state().borrow(), SessionState::Suspended);
     let lost = session.get(&path("/mine")).await.expect_err("no server is reached");
-    assert!(lost.retryable() && lost.to_string().contains(relay.address()), "{lost}");
+    assert!(lost.retryable() && lost.to_string().contains(&address), "{lost}");
 
-    relay.mend();
+    relay.set_all(|_, _| Link::default());
     until_state(&*session, SessionState::Expired).await;
     assert_eq!(session.renew().await, Err(Error::SessionExpired));
     let ended = async { while watch.changed().await.is_ok() {} };

@@ -7,6 +7,5 @@ mod conformance;
 mod ending;
 mod ensemble;
 mod outcomes;
-mod relay;
 mod restarting;
 mod roots;

@@ -8,8 +8,7 @@ use kv::coordination::tree::{CreateMode, Path};
 use kv::coordination::watch::Watched;
 use kv_test_support::wait::{SOON, until, within};
 use kv_test_support::zookeeper::{Server, service, until_reconnected};
-
-use crate::zookeeper::relay::Relay;
+use kv_testing::relay::{Cut, Link, Relays};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -69,16 +68,16 @@ async fn sessions_and_watches_outlive_a_restart() {
 async fn reads_wait_for_the_next_connection() {
     let Some(server) = Server::start().await else { return };
     // A restart could take longer than a read waits, so a relay breaks the connection instead.
-    let relay = Relay::to(server.address()).await;
-    let session = service(relay.address(), "/reads").open(TIMEOUT).await.expect("a session");
+    let (relay, address) = Relays::to_server(server.address()).expect("a free port");
+    let session = service(&address, "/reads").open(TIMEOUT).await.expect("a session");
     let node = path("/node");
     session.create(&node, "data".into(), CreateMode::Persistent).await.expect("a new node");
-    relay.cut();
+    relay.set_all(|_, _| Link::cut(Cut::Close));
     let mut state = session.state();
     let mend = async {
         let suspended = state.wait_for(|state| *state == SessionState::Suspended);
         within(SOON, "the session is suspended", suspended).await.expect("a living keeper");
-        relay.mend();
+        relay.set_all(|_, _| Link::default());
     };
     let (read, ()) = tokio::join!(session.get(&node), mend);
     assert_eq!(&read.expect("an answer").value.data[..], b"data");

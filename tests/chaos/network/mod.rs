@@ -9,12 +9,10 @@ mod relays;
 
 use std::collections::BTreeMap;
 use std::io;
-use std::time::Duration;
 
-use kv_test_support::process::Site;
+use kv_testing::relay::{Cut, Link, Party, Site};
 
 use self::namespaces::Namespaces;
-use self::relays::Relays;
 use crate::chaos::schedule::Fault;
 
 /// A transport for all traffic between nodes and clients.
@@ -37,7 +35,7 @@ pub struct Network {
 
 impl Network {
     /// Builds a network for `nodes` nodes and for this thread's later connections. Prints the chosen carrier and why.
-    pub async fn of(nodes: u32) -> Network {
+    pub fn of(nodes: u32) -> Network {
         let wanted = std::env::var("KV_CHAOS_NETWORK").ok();
         let namespaces = match wanted.as_deref() {
             None | Some("namespaces") => Namespaces::of(nodes),
@@ -52,15 +50,15 @@ impl Network {
             Err(why) if wanted.as_deref() == Some("namespaces") => panic!("no network namespaces: {why}"),
             Err(why) => {
                 println!("chaos: {nodes} nodes behind relays, which cut, hold and delay; no network namespaces: {why}");
-                Box::new(Relays::before(nodes).await.expect("this machine has free ports"))
+                Box::new(relays::start(nodes))
             }
         };
         Network { carrier, faults: BTreeMap::new() }
     }
 
     /// A network that affects only the native protocol, so that other clients reach every node.
-    pub async fn of_relays(nodes: u32) -> Network {
-        let carrier = Box::new(Relays::before(nodes).await.expect("this machine has free ports"));
+    pub fn of_relays(nodes: u32) -> Network {
+        let carrier = Box::new(relays::start(nodes));
         Network { carrier, faults: BTreeMap::new() }
     }
 
@@ -76,33 +74,16 @@ impl Network {
     }
 }
 
-/// An endpoint of a link.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Party {
-    Node(u32),
-    Client,
-}
-
-/// The state of a link in one direction, ordered from best to worst.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-enum Way {
-    Open,
-    Late(Duration),
-    Held,
-    Broken,
-}
-
-fn way(faults: &[Fault], from: Party, to: Party) -> Way {
-    let is = |party: Party, node: u32| party == Party::Node(node);
-    let worsens = |fault: &Fault| match fault {
-        Fault::Split(nodes) => {
-            let inside = |party: Party| nodes.iter().any(|node| is(party, *node));
-            if inside(from) != inside(to) { Way::Held } else { Way::Open }
-        }
-        Fault::Cut(a, b) if is(from, *a) && is(to, *b) || is(from, *b) && is(to, *a) => Way::Broken,
-        Fault::Deaf(a, b) if is(from, *a) && is(to, *b) => Way::Held,
-        Fault::Slow(a, b, delay) if is(from, *a) && is(to, *b) => Way::Late(*delay),
-        _ => Way::Open,
+/// The worst effect of the `faults` on one direction.
+fn link(faults: &[Fault], from: Party, to: Party) -> Link {
+    let is = |a: &u32, b: &u32| [from, to] == [Party::Node(*a), Party::Node(*b)];
+    let has = |nodes: &[u32], party| nodes.iter().any(|node| Party::Node(*node) == party);
+    let effect = |fault: &Fault| match fault {
+        Fault::Split(nodes) if has(nodes, from) != has(nodes, to) => Link::cut(Cut::Hold),
+        Fault::Cut(a, b) if is(a, b) || is(b, a) => Link::cut(Cut::Close),
+        Fault::Deaf(a, b) if is(a, b) => Link::cut(Cut::Hold),
+        Fault::Slow(a, b, delay) if is(a, b) => Link::delayed(*delay),
+        _ => Link::default(),
     };
-    faults.iter().map(worsens).max().unwrap_or(Way::Open)
+    faults.iter().map(effect).max_by_key(|link| (link.cut, link.delay)).unwrap_or_default()
 }

@@ -10,9 +10,10 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicU32, Ordering};
 
-use kv_test_support::process::{Site, enter};
+use kv_test_support::process::enter;
+use kv_testing::relay::{Party, Site};
 
-use super::{Carrier, Party, Way, way};
+use super::{Carrier, link};
 use crate::chaos::schedule::Fault;
 
 /// The directory of named network namespaces.
@@ -50,7 +51,7 @@ impl Namespaces {
             if let Party::Node(node) = party {
                 let address = format!("{ip}:{PORT}");
                 let namespace = Some(Path::new(NAMED).join(name));
-                sites.insert(node, Site { listen: address.clone(), address, namespace });
+                sites.insert(node, Site { listen: address.clone(), address, zone: None, namespace });
             }
         }
         let namespaces = Namespaces { sites, bridge, _members: members };
@@ -77,7 +78,7 @@ impl Carrier for Namespaces {
                          chain forward {\ntype filter hook forward priority 0;\n"
             .to_string();
         for (from, to) in parties.iter().flat_map(|from| parties.iter().map(move |to| (*from, *to))) {
-            if way(&faults, from, to) >= Way::Held {
+            if link(&faults, from, to).cut.is_some() {
                 rules += &format!("ip saddr {} ip daddr {} drop\n", ip(from), ip(to));
             }
         }

@@ -11,29 +11,16 @@ use kv_test_support::http::Http;
 use kv_test_support::native::hello;
 use kv_test_support::resp::Redis;
 use kv_test_support::wait::{SOON, until, until_ok};
-use tokio::io::copy_bidirectional;
-use tokio::net::{TcpListener, TcpStream};
-use tokio::task::JoinSet;
+use kv_testing::relay::{Relays, Site};
 
 use super::network::{Container, Network, skip};
 use super::probe;
 
 /// Forwards each node's native port from host 11, 12 or 13, until the result is dropped.
-async fn forward(network: &Network) -> JoinSet<()> {
-    let mut forwarders = JoinSet::new();
-    for id in 1..=3 {
-        let listener = TcpListener::bind((network.ip(10 + id), network.ports[0])).await.unwrap();
-        let node = (network.ip(id), network.ports[0]);
-        forwarders.spawn(async move {
-            let mut connections = JoinSet::new();
-            while let Ok((mut from, _)) = listener.accept().await {
-                let node = node.clone();
-                connections
-                    .spawn(async move { copy_bidirectional(&mut from, &mut TcpStream::connect(node).await?).await });
-            }
-        });
-    }
-    forwarders
+fn forward(network: &Network) -> Relays {
+    let at = |host| format!("{}:{}", network.ip(host), network.ports[0]);
+    let site = |id| Site { listen: at(id), address: at(10 + id), ..Site::default() };
+    Relays::start((1..).zip([1, 2, 3].map(site)).collect()).unwrap()
 }
 
 /// Waits until new connections to the proxy reach exactly these nodes.
@@ -63,7 +50,7 @@ async fn requests_avoid_a_node_that_is_cut_off() {
     let Some(mut network) = Network::new() else { return };
     let [native, http, resp] = network.ports;
     let mut config = network.shipped("haproxy.cfg").replace("0.0.0.0", &network.ip(9));
-    let links = forward(&network).await;
+    let links = forward(&network);
     for id in 1..=3 {
         config = config.replace(&format!("10.0.0.{id}"), &network.ip(id));
         // All links to and from node 3 pass through the forwarders.
@@ -91,6 +78,6 @@ async fn requests_avoid_a_node_that_is_cut_off() {
         assert_eq!(Redis::connect(&at(9, resp)).await.ask(&format!("SET {i} v")).await, "OK");
     }
 
-    let _links = forward(&network).await;
+    let _links = forward(&network);
     routes_to(&at(9, native), &[1, 2, 3]).await;
 }

@@ -9,9 +9,8 @@ use kv::core::access::{Right, UserChange};
 use kv_test_support::resp::Redis;
 use kv_test_support::skip::skip;
 use kv_test_support::wait::until;
+use kv_testing::relay::{Cut, Link, Relays};
 use kv_wire::password::Password;
-use tokio::io::copy_bidirectional;
-use tokio::net::{TcpListener, TcpStream};
 
 use super::{Locked, grants, login};
 use crate::cluster::collections::{Nodes, run};
@@ -119,13 +118,13 @@ async fn a_login_may_take_longer_than_the_connect_timeout() {
     const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
     let nodes = Nodes::start(1, "").await;
     let secret = cli(&nodes, "user add web");
-    let proxy = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let builder = Client::builder().servers([proxy.local_addr().unwrap().to_string()]).connect_timeout(CONNECT_TIMEOUT);
-    let mut node = TcpStream::connect(nodes.cluster.address(1)).await.unwrap();
+    let (relay, address) = Relays::to_server(nodes.cluster.address(1)).unwrap();
+    let builder = Client::builder().servers([address]).connect_timeout(CONNECT_TIMEOUT);
+    relay.set_all(|_, _| Link::cut(Cut::Hold));
+    let held = relay.clone();
     tokio::spawn(async move {
-        let (mut client, _) = proxy.accept().await?;
         tokio::time::sleep(2 * CONNECT_TIMEOUT).await;
-        copy_bidirectional(&mut client, &mut node).await
+        held.set_all(|_, _| Link::default());
     });
     builder.timeout(Duration::from_secs(30)).user("web", secret.trim()).connect().await.unwrap();
 }
