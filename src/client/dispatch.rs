@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use kv_core::backoff::Backoff;
 use kv_core::id::Partition;
 use kv_core::request::{Answer, Request};
 use kv_wire::collection::ReadMode;
@@ -255,7 +256,7 @@ impl<'t> Attempts<'t> {
 
     /// Waits for an overloaded node's retry delay, with exponential backoff and jitter.
     async fn overloaded(&mut self, pause: Duration, error: ClientError) -> Result<(), ClientError> {
-        let pause = pause.max(WAIT_MIN) * (1 << self.refusals.min(GROWTH_MAX));
+        let pause = Backoff::new(pause.max(WAIT_MIN), Duration::MAX).delay(self.refusals.min(GROWTH_MAX));
         let pause = pause + self.topology.jittered(pause / 2);
         self.refusals += 1;
         // A retry in the second half of the timeout would probably be too late and only add load.

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::StreamExt;
+use kv_core::backoff::Backoff;
 use kv_node::runtime::env::now;
 use tokio::time::sleep;
 
@@ -18,7 +19,7 @@ use crate::raft::Replica;
 const STAGGER: Duration = Duration::from_millis(60);
 /// The time between pre-votes. An election gets twice as much, and again after each failure, for slow disks and links.
 const ELECTION_TIME: Duration = Duration::from_millis(150);
-const DOUBLINGS_MAX: u64 = 4;
+const BACKOFF: Backoff = Backoff::new(ELECTION_TIME, Duration::from_millis(2400));
 
 /// Runs until the group has a leader, or this replica cannot become one.
 pub async fn campaign(group: Arc<Group>, replica: Arc<Replica>) {
@@ -31,7 +32,7 @@ pub async fn campaign(group: Arc<Group>, replica: Arc<Replica>) {
     loop {
         // An election has begun, on this voter or another.
         while std::mem::replace(&mut term, replica.term()) != term {
-            let time = 2 * round_trip + ELECTION_TIME * (1 << (term - first_term).min(DOUBLINGS_MAX));
+            let time = 2 * round_trip + BACKOFF.delay((term - first_term) as u32);
             sleep(time + time * (host.random() % 100) as u32 / 100).await;
         }
         let mut targets = host.targets();

@@ -12,6 +12,7 @@ mod merger;
 use std::time::Duration;
 
 use bytes::Bytes;
+use kv_core::backoff::Backoff;
 use kv_core::bucket::Conflict;
 use kv_core::group::home_partition;
 use kv_core::id::{NodeId, Partition};
@@ -30,8 +31,7 @@ use super::{Client, ClientError, Written, dispatch};
 
 /// Attempts per request. A snapshot survives a broken connection.
 const ATTEMPTS: u32 = 6;
-/// Initial backoff, which doubles.
-const PAUSE: Duration = Duration::from_millis(100);
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::MAX);
 /// Keepalive interval for snapshots that are not being read.
 const KEEP_EVERY: Duration = Duration::from_secs(15);
 
@@ -141,13 +141,12 @@ impl Client {
     /// skips this check.
     pub async fn merge(&self, key: Key, object: Bytes, held_ms: Option<u64>) -> Result<Written, ClientError> {
         let request = Request { operation: Operation::Merge { key, object, held_ms }, options: Options::default() };
-        let (mut attempts, mut pause) = (0, PAUSE);
+        let mut attempts = 0;
         loop {
             attempts += 1;
             match dispatch::perform(&self.topology, request.clone(), None).await {
                 Err(error) if (error.retryable() || error.outcome_unknown()) && attempts < ATTEMPTS => {
-                    sleep(pause).await;
-                    pause *= 2;
+                    sleep(BACKOFF.delay(attempts - 1)).await;
                 }
                 other => return other.and_then(|(answer, address)| Written::from_answer(answer, &address)),
             }
@@ -171,7 +170,7 @@ impl Client {
     }
 
     async fn ask_for_backup(&self, node: NodeId, request: BackupRequest) -> Result<BackupAnswer, ClientError> {
-        let (mut attempts, mut pause) = (0, PAUSE);
+        let mut attempts = 0;
         loop {
             attempts += 1;
             let error = match self.inspect(node, Inspect::Backup(request.clone())).await {
@@ -184,8 +183,7 @@ impl Client {
             if !error.retryable() || attempts >= ATTEMPTS || takes_snapshot(&request) {
                 return Err(error);
             }
-            sleep(pause).await;
-            pause *= 2;
+            sleep(BACKOFF.delay(attempts - 1)).await;
         }
     }
 }

@@ -7,6 +7,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
+use kv_core::backoff::Backoff;
 use kv_core::collection::value_of;
 use kv_core::id::{NodeId, StoreId};
 use kv_core::request::Operation;
@@ -39,9 +40,7 @@ const BATCH_BYTES: usize = 256 << 10;
 const LONG_BATCH_BYTES: usize = 32 << 10;
 /// A write buffer that has grown beyond this is freed.
 const BUFFER_KEPT: usize = 1 << 20;
-/// The reconnect backoff doubles from here.
-const BACKOFF_FIRST: Duration = Duration::from_millis(100);
-const BACKOFF_LONGEST: Duration = Duration::from_secs(2);
+const RECONNECT_BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(2));
 /// Liveness checks per `dead_after`.
 const CHECKS_PER_TIMEOUT: u32 = 5;
 /// Idle connections are pinged, so that the node does not close them.
@@ -77,6 +76,7 @@ pub(super) async fn run(
     health: Arc<Health>,
 ) {
     let mut rng = SmallRng::seed_from_u64(options.seed);
+    let mut backoff = RECONNECT_BACKOFF;
     let mut pause: Option<Duration> = None;
     loop {
         let first = tokio::select! {
@@ -95,7 +95,7 @@ pub(super) async fn run(
         match dialled {
             Ok(connection) => {
                 health.up(connection.node);
-                pause = Some(BACKOFF_FIRST);
+                backoff.reset();
                 let Some(reason) = connection.carry(first, &mut queue, &health, options.dead_after).await else {
                     return;
                 };
@@ -106,11 +106,11 @@ pub(super) async fn run(
             Err(reason) => {
                 health.down();
                 log::debug!("cannot connect to {address}: {reason}");
-                pause = Some(pause.map_or(BACKOFF_FIRST, |p| (p * 2).min(BACKOFF_LONGEST)));
                 first.into_iter().for_each(|call| call.refuse(&reason));
                 refuse_queued(&mut queue, &reason);
             }
         }
+        pause = Some(backoff.next_delay());
     }
 }
 

@@ -5,12 +5,11 @@ use std::time::Duration;
 
 use xxhash_rust::xxh3::xxh3_64;
 
+use crate::backoff::Backoff;
 use crate::id::{Epoch, Partition, StoreId};
 use crate::ring::Ring;
 
-/// The delay after a first failure. It doubles with each consecutive failure, up to `PAUSE_MAX`.
-const PAUSE_MIN: Duration = Duration::from_millis(500);
-const PAUSE_MAX: Duration = Duration::from_secs(60);
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(60));
 
 /// A partition and one of its other primaries.
 pub type PairId = (Partition, StoreId);
@@ -340,7 +339,7 @@ impl Entry {
     }
 
     fn fails(&mut self, now: Duration) {
-        self.not_before = now + PAUSE_MIN.saturating_mul(1 << self.failures.min(16)).min(PAUSE_MAX);
+        self.not_before = now + BACKOFF.delay(self.failures);
         self.failures += 1;
     }
 }

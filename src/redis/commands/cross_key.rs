@@ -16,7 +16,7 @@ use crate::error::{CommandError, CommandResult};
 use crate::semantics::transfer::{Dump, restore_arguments};
 use crate::session::Session;
 use crate::store::program::Program;
-use crate::store::{Backoff, Client, Route, bucket_of};
+use crate::store::{Client, Retries, Route, bucket_of};
 
 /// What to do if the destination exists.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -146,7 +146,7 @@ pub fn copy(arguments: &mut Arguments, session: &Session) -> CommandResult<Task>
 
 /// The value, and a context that is at most as new.
 async fn read_whole(client: &Client, key: &Key) -> CommandResult<Option<(Stored, Option<Bytes>)>> {
-    let mut backoff = Backoff::default();
+    let mut retries = Retries::default();
     loop {
         let snapshot = client.get(key).await?;
         let Some(value) = snapshot.single(client.on_siblings())? else { return Ok(None) };
@@ -157,7 +157,7 @@ async fn read_whole(client: &Client, key: &Key) -> CommandResult<Option<(Stored,
         if let Some(dump) = client.dump(key, snapshot).await? {
             return Ok(Some((Stored::Collection(dump), context)));
         }
-        if !backoff.wait().await {
+        if !retries.wait().await {
             return Err(CommandError::Coded("TRYAGAIN other clients keep replacing the key".into()));
         }
     }

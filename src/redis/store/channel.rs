@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use kv_config::NodeLimits;
 use kv_core::access::Right;
+use kv_core::backoff::Backoff;
 use kv_core::id::Epoch;
 use kv_core::request::{Answer, Failure, Operation, Request};
 use kv_node::NodeHandle;
@@ -34,7 +35,7 @@ const WINDOW_SLOTS_MAX: u32 = 2048;
 /// A request takes one slot, and another for each such amount of data. A full window thus fits a peer link's queue.
 const SLOT_BYTES: u64 = 16 << 10;
 
-const BACKOFF_MAX: Duration = Duration::from_millis(100);
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(2), Duration::from_millis(100));
 /// A request that is still refused after this much waiting fails, so that a stuck node does not hang its clients.
 const BACKOFF_TOTAL_MAX: Duration = Duration::from_secs(30);
 
@@ -146,7 +147,7 @@ impl Channel {
         hold: Option<Hold>,
         request: impl Fn() -> Request,
     ) -> Result<Answer, Failure> {
-        let mut backoff = Backoff::default();
+        let mut retries = Retries::default();
         loop {
             let request = request();
             let permit = self.shared.enter_window(self.node.admission.expected_bytes(&request)).await?;
@@ -157,7 +158,7 @@ impl Channel {
             };
             // One overloaded primary must not occupy the window that requests for other primaries need.
             drop((permit, tracked));
-            if !matches!(result, Err(Failure::Overloaded { .. })) || !backoff.wait().await {
+            if !matches!(result, Err(Failure::Overloaded { .. })) || !retries.wait().await {
                 return result;
             }
         }
@@ -208,19 +209,21 @@ impl Channel {
     }
 }
 
-/// Exponential delays between attempts.
+/// The retries of one request. The first two have the shortest delay.
 #[derive(Default)]
-pub struct Backoff {
+pub struct Retries {
+    count: u32,
     waited: Duration,
 }
 
-impl Backoff {
+impl Retries {
     /// Returns `false`, without waiting, when it is time to give up.
     pub async fn wait(&mut self) -> bool {
         if self.waited >= BACKOFF_TOTAL_MAX {
             return false;
         }
-        let delay = self.waited.clamp(Duration::from_millis(2), BACKOFF_MAX);
+        let delay = BACKOFF.delay(self.count.saturating_sub(1));
+        self.count += 1;
         self.waited += delay;
         Box::pin(sleep(delay)).await;
         true

@@ -19,7 +19,7 @@ use kv_transactions::state::tracking::Tracker;
 use kv_wire::list::ListRequest;
 use kv_wire::peer::Hold;
 
-use super::channel::{Backoff, Channel, Route};
+use super::channel::{Channel, Retries, Route};
 use super::functions::Catalog;
 use crate::error::CommandResult;
 
@@ -256,10 +256,10 @@ impl Client {
     ) -> Result<(Vec<Bytes>, Option<Cursor>), Failure> {
         let (bucket, prefix, cursor) = (self.bucket.clone(), prefix.clone(), Some(cursor.encode()));
         let request = ListRequest { bucket, prefix, cursor, keys_max, values: false };
-        let mut backoff = Backoff::default();
+        let mut retries = Retries::default();
         let page = loop {
             let result = self.node().list(&self.caller, request.clone(), with_deleted, self.deadline()).await;
-            if !matches!(result, Err(Failure::Overloaded { .. })) || !backoff.wait().await {
+            if !matches!(result, Err(Failure::Overloaded { .. })) || !retries.wait().await {
                 break result?;
             }
         };

@@ -17,7 +17,7 @@ pub mod script_inputs;
 pub mod statistics;
 mod writes;
 
-pub use channel::{Backoff, Channel, Route, Shared};
+pub use channel::{Channel, Retries, Route, Shared};
 pub use client::{Client, Snapshot, bucket_of, unexpected_answer};
 pub use collections::only_reply;
 pub(crate) use collections::read_collection;

@@ -16,6 +16,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
+use kv_core::backoff::Backoff;
+
 use super::compactors::TABLE_BYTES;
 use super::garbage::{self, Reading};
 use super::layout::Tree;
@@ -30,7 +32,7 @@ pub(super) const LOG_TARGET: &str = "kv::storage::fjall::squeezing";
 
 /// The minimum interval between two attempts. It doubles with each failure, unless the disk is nearly full.
 const PAUSE: Duration = Duration::from_secs(10);
-const DOUBLINGS_MAX: u32 = 9;
+const BACKOFF: Backoff = Backoff::new(PAUSE, Duration::from_secs(5120));
 /// An attempt needs at least the space's size divided by this to be free.
 const LEFT_MIN: u64 = 4;
 /// At least the data's size divided by this must be garbage.
@@ -143,7 +145,7 @@ impl SpaceReclaimer {
         }
         self.measure();
         let is_short = store.budget.is_short();
-        let pause = PAUSE * (1 << if is_short { 0 } else { self.failures.min(DOUBLINGS_MAX) });
+        let pause = BACKOFF.delay(if is_short { 0 } else { self.failures });
         // A second sealed memtable would stop all writes until the running flush has ended.
         let would_stall = !is_short && store.view.load().is_flushing();
         if would_stall || self.last.is_some_and(|last| last.elapsed() < pause) {

@@ -4,6 +4,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use kv_core::backoff::Backoff;
 use kv_wire::dial::{DialError, dial};
 use kv_wire::frame::FrameReader;
 use kv_wire::handshake::{Hello, Keeper, Refusal, Role, Welcome};
@@ -17,10 +18,8 @@ use tokio::time::{Instant, sleep_until, timeout};
 use super::{CallError, IDLE, LIMITS, LinkContext, QueuedCall, carry};
 use crate::nookeeper::types::RaftId;
 
-/// The initial backoff, which doubles after each failure.
-const PAUSE_MIN: Duration = Duration::from_millis(25);
-/// The maximum backoff, short enough to reach a restarted peer before the next election.
-const PAUSE_MAX: Duration = Duration::from_millis(400);
+/// The maximum is short enough to reach a restarted peer before the next election.
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(25), Duration::from_millis(400));
 
 pub(super) type Connection = (FrameReader<ReadHalf<Stream>>, WriteHalf<Stream>);
 
@@ -49,13 +48,13 @@ impl Dialer {
     }
 
     async fn keep(&mut self, calls: &mut mpsc::Receiver<QueuedCall>) {
-        let mut pause = PAUSE_MIN;
+        let mut backoff = BACKOFF;
         // Connect only on demand.
         while let Ok(Some(first)) = timeout(IDLE, calls.recv()).await {
             let reason = match self.dial().await {
                 Ok(wire) => {
                     log::debug!("link to {} is up", self.to);
-                    pause = PAUSE_MIN;
+                    backoff.reset();
                     match carry::carry(wire, first, calls, &self.heard, &self.common.timing).await {
                         Ok(()) => continue,
                         Err(error) => error.to_string(),
@@ -69,8 +68,7 @@ impl Dialer {
             };
             log::debug!("link to {} is down: {reason}", self.to);
             refuse_all(calls, &reason);
-            self.pause(calls, pause, &reason).await;
-            pause = (pause * 2).min(PAUSE_MAX);
+            self.pause(calls, backoff.next_delay(), &reason).await;
         }
     }
 

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use actix::Recipient;
 use bytes::{Bytes, BytesMut};
+use kv_core::backoff::Backoff;
 use kv_core::key::Key;
 use kv_core::reap::ReapQuestion;
 use kv_core::ring::Member;
@@ -57,22 +58,27 @@ struct Wire {
 
 impl Dialer {
     pub(super) async fn run(mut self) {
-        let timing = self.parts.config.node.timing.clone();
-        let mut pause_ms = timing.reconnect_min_ms;
+        let timing = &self.parts.config.node.timing;
+        let mut backoff = Backoff::new(
+            Duration::from_millis(timing.reconnect_min_ms),
+            Duration::from_millis(timing.reconnect_max_ms),
+        );
         loop {
             let error = match self.dial().await {
                 Ok(wire) => {
-                    pause_ms = timing.reconnect_min_ms;
+                    backoff.reset();
                     self.exchange(wire).await
                 }
                 Err(error) => error,
             };
             self.parts.stats.zones.set_round_trip(self.callee.store, None);
             self.pool.do_send(LinkEvent::Down { store: self.callee.store, reason: error.to_string() });
+            let pause_ms = backoff.next_delay().as_millis() as u64;
             let jittered = self.rng.random_range(pause_ms / 2..=pause_ms);
-            let is_called = timeout(Duration::from_millis(jittered), self.called.notified()).await.is_ok();
-            // The peer's listener may open slightly after its outgoing connections.
-            pause_ms = if is_called { timing.reconnect_min_ms } else { (pause_ms * 2).min(timing.reconnect_max_ms) };
+            if timeout(Duration::from_millis(jittered), self.called.notified()).await.is_ok() {
+                // The peer's listener may open slightly after its outgoing connections.
+                backoff.reset();
+            }
         }
     }
 

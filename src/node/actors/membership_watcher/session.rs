@@ -7,6 +7,7 @@ use std::time::Duration;
 use kv_coordination::api::{self, Session, SessionState, Watch};
 use kv_coordination::registry::{self, Admitted, Error, RateLimits, View};
 use kv_coordination::watch::Watched;
+use kv_core::backoff::Backoff;
 use kv_core::id::{Epoch, Start};
 use kv_core::mutant;
 use rand::Rng;
@@ -59,9 +60,9 @@ impl From<api::Error> for SessionEnd {
 
 /// Opens one session after another until the registry rejects this store or the node stops.
 pub(super) async fn hold_sessions(parts: WatcherParts) {
-    let rng = parts.env.rng(PLACE, Purpose::Reconnect);
     let mut watcher = Watcher {
-        backoff: Backoff { rng, next: PAUSE_MIN },
+        backoff: Backoff::new(PAUSE_MIN, PAUSE_MAX),
+        rng: parts.env.rng(PLACE, Purpose::Reconnect),
         published: None,
         adopted: None,
         are_users_kept: true,
@@ -91,13 +92,14 @@ pub(super) async fn hold_sessions(parts: WatcherParts) {
         if is_behind && watcher.parts.ring_manager.send(Adopt).await.is_err() {
             return;
         }
-        watcher.backoff.pause().await;
+        watcher.back_off().await;
     }
 }
 
 struct Watcher {
     parts: WatcherParts,
     backoff: Backoff,
+    rng: StdRng,
     /// The newest epoch passed to the `RingManager`.
     published: Option<Epoch>,
     /// The newest epoch for which no work under an older ring remains.
@@ -110,6 +112,11 @@ struct Watcher {
 }
 
 impl Watcher {
+    /// The jitter keeps nodes that failed together from retrying together.
+    async fn back_off(&mut self) {
+        sleep(self.backoff.next_delay().mul_f64(self.rng.random_range(0.5..=1.0))).await;
+    }
+
     /// Opens a session and uses it until it ends. It is published immediately, so that `Leave` can close it.
     async fn hold_session(&mut self) -> Result<Infallible, SessionEnd> {
         let patience = self.parts.timeout;
@@ -173,7 +180,7 @@ impl Watcher {
                     }
                     ended => return Err(ended),
                 }
-                self.backoff.pause().await;
+                self.back_off().await;
             }
             self.backoff.reset();
         }
@@ -293,22 +300,4 @@ async fn renew(parts: &WatcherParts, session: &dyn Session, granted: Duration) -
 fn time_to_next_renewal(period: Duration, wall_ms: u64) -> Duration {
     let late = Duration::from_millis(wall_ms % (period.as_millis() as u64).max(1));
     if late > period * 31 / 32 { period } else { period - late }
-}
-
-/// Exponential backoff with jitter, so that nodes that failed together do not retry together.
-struct Backoff {
-    rng: StdRng,
-    next: Duration,
-}
-
-impl Backoff {
-    async fn pause(&mut self) {
-        let pause = self.next.mul_f64(self.rng.random_range(0.5..=1.0));
-        self.next = (self.next * 2).min(PAUSE_MAX);
-        sleep(pause).await;
-    }
-
-    fn reset(&mut self) {
-        self.next = PAUSE_MIN;
-    }
 }

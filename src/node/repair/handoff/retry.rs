@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use kv_core::backoff::Backoff;
+
 use crate::runtime::env::Moment;
 
 /// The delay after the first failure.
@@ -10,7 +12,7 @@ const FIRST: Duration = Duration::from_secs(1);
 /// A target that failed and has not accepted a hint since.
 #[derive(Clone, Debug)]
 pub(super) struct Retry {
-    failures: u32,
+    backoff: Backoff,
     /// The earliest time of the next attempt.
     pub at: Moment,
     pub reason: String,
@@ -19,9 +21,8 @@ pub(super) struct Retry {
 impl Retry {
     /// The state after another failure. The delay doubles, up to `longest`.
     pub fn after(before: Option<&Retry>, reason: String, now: Moment, longest: Duration) -> Retry {
-        let failures = before.map_or(0, |retry| retry.failures.saturating_add(1));
-        let pause = FIRST.saturating_mul(1 << failures.min(20)).min(longest);
-        Retry { failures, at: now + pause, reason }
+        let mut backoff = before.map_or(Backoff::new(FIRST, longest), |retry| retry.backoff.clone());
+        Retry { at: now + backoff.next_delay(), backoff, reason }
     }
 }
 

@@ -3,12 +3,11 @@
 use std::fmt::Debug;
 use std::time::Duration;
 
+use kv_core::backoff::Backoff;
 use kv_core::id::{Epoch, Partition};
 use kv_core::transfer::{Candidate, Whom, Work};
 
-/// The delay after a first failure. It doubles with each consecutive failure, up to `PAUSE_MAX`.
-const PAUSE_MIN: Duration = Duration::from_millis(100);
-const PAUSE_MAX: Duration = Duration::from_secs(5);
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(5));
 
 /// Identifies a task.
 pub trait Id: Copy + Ord + Debug {
@@ -98,7 +97,7 @@ impl<I: Id, J> Task<I, J> {
 
     /// Records a failed step, to be retried with backoff.
     pub fn repeats_step(&mut self, now: Duration, reason: String) {
-        let pause = PAUSE_MIN.saturating_mul(1 << self.failures.min(16)).min(PAUSE_MAX);
+        let pause = BACKOFF.delay(self.failures);
         self.failures += 1;
         (self.is_under_way, self.idle_since, self.not_before) = (false, now, now + pause);
         self.waiting = Some(reason);
@@ -106,7 +105,7 @@ impl<I: Id, J> Task<I, J> {
 
     /// Schedules the step to be repeated shortly, without counting a failure.
     pub fn asks_again(&mut self, now: Duration, reason: String) {
-        (self.is_under_way, self.idle_since, self.not_before) = (false, now, now + PAUSE_MIN);
+        (self.is_under_way, self.idle_since, self.not_before) = (false, now, now + BACKOFF.delay(0));
         self.waiting = Some(reason);
     }
 
