@@ -30,7 +30,7 @@ use kv_wire::capabilities::Capabilities;
 use kv_wire::collection::{ReadMode, unexpected_stream};
 use kv_wire::compat::ReportAnswer;
 use kv_wire::frame::{self, FrameReader};
-use kv_wire::handshake::{VERSION_OF_CHUNKS, VERSION_OF_COLLECTIONS, VERSIONS};
+use kv_wire::handshake::{VERSION_OF_COLLECTIONS, VERSION_OF_KEEPALIVES, VERSIONS};
 use kv_wire::message::{ToClient, ToNode};
 use kv_wire::net::Stream;
 use kv_wire::progress::Keepalive;
@@ -242,7 +242,7 @@ impl Session {
             if !reader.read_some(frames).await? {
                 return Ok(false);
             }
-            if keepalive.is_due(!frames.is_empty()) && self.version >= VERSION_OF_CHUNKS && self.has_pinged.get() {
+            if keepalive.is_due(!frames.is_empty()) && self.version >= VERSION_OF_KEEPALIVES && self.has_pinged.get() {
                 let _ = self.answers.outbox.push(ToClient::Pong(0));
             }
         }

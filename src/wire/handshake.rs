@@ -6,11 +6,7 @@ use serde::{Deserialize, Serialize};
 use super::access::Login;
 
 /// The oldest and newest protocol versions supported for clients. Nodes need [`super::release::PEER_VERSION_MIN`].
-///
-/// Version 2 adds programs ([`kv_core::request::Change::Run`]) and key counts. Version 3 adds users. Version 4 adds
-/// ordered requests, claims and proposals, collections, pub/sub, requests to the script cache, and relayed connections.
-/// Version 5 adds chunks between nodes, and heartbeat replies to a client whose message is still arriving. Version 6
-/// changes only the messages between nodes. Version 7 adds passwords.
+/// `docs/reference/protocol.md` lists what each adds.
 pub const VERSIONS: (u16, u16) = (1, VERSION_7);
 
 /// The first version that has [`super::access`] and [`Refusal::Unproven`].
@@ -19,26 +15,11 @@ pub const VERSION_OF_USERS: u16 = 3;
 /// The first version whose nodes can store collections.
 pub const VERSION_OF_COLLECTIONS: u16 = 4;
 
-/// The first version whose forwarded commands carry [`super::peer::Constraints`].
-pub const VERSION_OF_CONSTRAINTS: u16 = 5;
-
-/// The first version that has [`super::peer::PageRequest`].
-pub const VERSION_OF_PAGE_COPIES: u16 = 5;
-
-/// The first version whose links between nodes carry chunks, and whose clients accept more `Pong`s than they asked for.
-pub const VERSION_OF_CHUNKS: u16 = 5;
-
-/// The first version with transactional buckets.
-pub const VERSION_OF_GROUPS: u16 = 5;
+/// The first version whose clients accept more `Pong`s than they asked for.
+pub const VERSION_OF_KEEPALIVES: u16 = 5;
 
 /// The first version whose nodes can store streams and field TTLs.
 pub const VERSION_OF_STREAMS: u16 = 5;
-
-/// The first version whose nodes report their Redis address.
-pub const VERSION_OF_ENDPOINTS: u16 = 5;
-/// The first version in which nodes report their workload and their Redis clients.
-#[doc(hidden)]
-pub const VERSION_OF_WORKLOADS: u16 = 5;
 
 /// The version of release 0.1.4.
 pub const VERSION_6: u16 = 6;

@@ -1,4 +1,4 @@
-//! Requests between nodes, for everything but the replication of single keys. Since version 4.
+//! Requests between nodes, for everything but the replication of single keys.
 //!
 //! Unlike the released [messages](crate::message) that carry them, these enums may gain variants.
 
@@ -15,10 +15,7 @@ use kv_core::transfer::log_search::{LogPage, LogQuery};
 use kv_core::version::{Context, Timestamp};
 use serde::{Deserialize, Serialize};
 
-use super::handshake::{
-    VERSION_6, VERSION_7, VERSION_OF_COLLECTIONS, VERSION_OF_CONSTRAINTS, VERSION_OF_ENDPOINTS, VERSION_OF_GROUPS,
-    VERSION_OF_PAGE_COPIES, VERSION_OF_STREAMS, VERSION_OF_WORKLOADS,
-};
+use super::handshake::{VERSION_6, VERSION_7};
 pub use crate::compat::{PeerMessage, PeerReply};
 use crate::publication::{MessageBatch, Publication};
 use crate::report::StatsReport;
@@ -46,50 +43,49 @@ pub enum PeerRequest {
         #[serde(with = "kv_core::blob")]
         program: Bytes,
     },
-    /// Delivers a message to the receiver's subscribers. Answered by `Receivers`. Never resent.
+    /// One message, from a node of release 0.1.4 that has not enabled version 6. Answered by `Receivers`.
     Publish { kind: TopicKind, channel: Bytes, payload: Bytes },
     /// Counts the receiver's subscribers of these topics, or of all topics of the kind. Answered by `Topics`.
     Topics { kind: TopicKind, names: Option<Vec<Bytes>> },
     /// Like `ToReplica::ForwardOrdered`, with constraints. Answered by `ToCoordinator::Forwarded`, or by
-    /// `ToCoordinator::ClaimRefused` if the receiver could not meet [`Constraints::until`] and did nothing. Since
-    /// version 5.
+    /// `ToCoordinator::ClaimRefused` if the receiver could not meet [`Constraints::until`] and did nothing.
     Forward(Box<ForwardedCommand>),
-    /// A request to the key's replica. Since version 5.
+    /// A request to the key's replica.
     Pages { key: Key, request: PageRequest },
-    /// A message between the Raft groups of transactional buckets. Answered by `Group`. Since version 5.
+    /// A message between the Raft groups of transactional buckets. Answered by `Group`.
     Group(#[serde(with = "kv_core::blob")] Bytes),
-    /// Asks for the sizes of the buckets in some of the receiver's partitions. Answered by `Sizes`. Since version 5.
+    /// Asks for the sizes of the buckets in some of the receiver's partitions. Answered by `Sizes`.
     Sizes(SizeRequest),
-    /// Replaces `EnableCollections` once every member also supports streams and field TTLs. Since version 5.
+    /// Replaces `EnableCollections` once every member also supports streams and field TTLs.
     EnableStreams,
     /// Replaces `EnableStreams` once every member supports version 6.
     EnableVersion6,
     /// Replaces `EnableVersion6` once every member supports version 7.
     EnableVersion7,
     /// Asks for the receiver's Redis address, and tells it the name that a Sentinel client uses. Answered by
-    /// `Endpoint`. Without an answer, clients are not sent to the receiver. Since version 5.
+    /// `Endpoint`. Without an answer, clients are not sent to the receiver.
     Endpoint { master_name: Option<String> },
-    /// Lists or closes the receiver's Redis connections. Answered by `Clients`. Never resent. Since version 5.
+    /// Lists or closes the receiver's Redis connections. Answered by `Clients`. Never resent.
     Clients(ClientQuery),
-    /// Answered by `Workload`. The receiver samples its requests for a while afterwards. Since version 5.
+    /// Answered by `Workload`. The receiver samples its requests for a while afterwards.
     Workload,
-    /// Answered by `Stats`. Since version 5.
+    /// Answered by `Stats`.
     Stats,
-    /// The function libraries have changed. Answered by `Receivers`. Since version 5.
+    /// The function libraries have changed. Answered by `Receivers`.
     InvalidateFunctions,
-    /// Replaces `Publish`. Answered by `Delivered`, and sent again until it is. Since version 6.
+    /// Delivers messages to the receiver's subscribers. Answered by `Delivered`, and sent again until it is.
     Messages(Box<MessageBatch>),
     /// The sender is about to run a `FUNCTION` command that its client may also send to the receiver. Answered by
-    /// `Receivers`. If it is lost, that repetition fails. Since version 6.
+    /// `Receivers`. If it is lost, that repetition fails.
     ExpectRepeat { digest: u64 },
-    /// A request to the partition's replica. Since version 6.
+    /// A request to the partition's replica.
     Repair { partition: Partition, request: RepairRequest },
     /// Asks for a `Wake` for the keys with these tokens. Answered by `Receivers`. If it is lost, waiters notice an
-    /// element later. Since version 6.
+    /// element later.
     AwaitKeys { tokens: Vec<u64> },
     /// Answered by `Filter`: at once if `is_first`, and otherwise when the receiver's subscriptions change. It also
     /// acknowledges the previous answer. The sender uses the filter until `lease_ms` after each ping on this link, so
-    /// zero ends that, and is not answered. Since version 6.
+    /// zero ends that, and is not answered.
     FollowFilter { is_first: bool, lease_ms: u32 },
 }
 
@@ -232,7 +228,7 @@ pub struct Hold {
     pub action: HoldAction,
 }
 
-/// Only `Use` executes the request. A node of version 4 executes all, so the others come with an empty program.
+/// Only `Use` executes the request. The others come with an empty program.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum HoldAction {
     Acquire,
@@ -288,28 +284,33 @@ fn weight_of(objects: &[(Key, Bytes)]) -> usize {
 }
 
 impl PeerRequest {
-    /// The first protocol version that has this request.
+    /// The oldest protocol version between nodes that has this request.
     pub fn version(&self) -> u16 {
         match self {
-            PeerRequest::Forward(_) => VERSION_OF_CONSTRAINTS,
-            PeerRequest::Pages { .. } => VERSION_OF_PAGE_COPIES,
-            PeerRequest::Group(_) | PeerRequest::Sizes(_) => VERSION_OF_GROUPS,
-            PeerRequest::EnableStreams | PeerRequest::InvalidateFunctions => VERSION_OF_STREAMS,
-            PeerRequest::Clients(_) | PeerRequest::Workload | PeerRequest::Stats => VERSION_OF_WORKLOADS,
-            PeerRequest::Endpoint { .. } => VERSION_OF_ENDPOINTS,
-            PeerRequest::Repair { request: RepairRequest::CheckReadable, .. } => VERSION_7,
-            PeerRequest::EnableVersion6
-            | PeerRequest::Messages(_)
-            | PeerRequest::ExpectRepeat { .. }
-            | PeerRequest::AwaitKeys { .. }
-            | PeerRequest::FollowFilter { .. }
-            | PeerRequest::Repair { .. } => VERSION_6,
-            PeerRequest::EnableVersion7 => VERSION_7,
+            PeerRequest::EnableVersion7 | PeerRequest::Repair { request: RepairRequest::CheckReadable, .. } => {
+                VERSION_7
+            }
             PeerRequest::EnableCollections
+            | PeerRequest::EnableStreams
+            | PeerRequest::EnableVersion6
             | PeerRequest::Wake { .. }
             | PeerRequest::Query { .. }
             | PeerRequest::Publish { .. }
-            | PeerRequest::Topics { .. } => VERSION_OF_COLLECTIONS,
+            | PeerRequest::Topics { .. }
+            | PeerRequest::Forward(_)
+            | PeerRequest::Pages { .. }
+            | PeerRequest::Group(_)
+            | PeerRequest::Sizes(_)
+            | PeerRequest::Endpoint { .. }
+            | PeerRequest::Clients(_)
+            | PeerRequest::Workload
+            | PeerRequest::Stats
+            | PeerRequest::InvalidateFunctions
+            | PeerRequest::Messages(_)
+            | PeerRequest::ExpectRepeat { .. }
+            | PeerRequest::Repair { .. }
+            | PeerRequest::AwaitKeys { .. }
+            | PeerRequest::FollowFilter { .. } => VERSION_6,
         }
     }
 

@@ -12,8 +12,7 @@ pub const LATENCY_BOUNDS_US: [u64; 28] = [
 
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct Sample {
-    /// Its peers are the unreachable ones, or else one reachable peer; older releases list none. Its disk usage may be
-    /// some seconds old.
+    /// Its peers include all unreachable ones. Its disk usage may be some seconds old.
     pub status: StatusReport,
     pub traffic: TrafficReport,
     /// Negative also if the node's public certificate is invalid.

@@ -50,7 +50,7 @@ pub async fn serve_peer(
 ) -> io::Result<()> {
     let (read, mut write) = split(stream);
     let limits = &node.config.node.limits;
-    let outbox = Arc::new(Outbox::for_peer(OutboxLimits::UNBOUNDED, version, reply_order));
+    let outbox = Arc::new(Outbox::for_peer(OutboxLimits::UNBOUNDED, reply_order));
     let reader = LinkReader::new(read, limits.frames());
     // A live peer sends heartbeats. After this much silence it has long since dropped the link.
     let silence = node.config.node.timing.link_silence();
@@ -65,7 +65,6 @@ pub async fn serve_peer(
         drain_confirmed: Notify::new(),
         requests: PeerServer::new(node.clone(), from, outbox.clone()),
     };
-    node.redis.older_peers.on_connected(from, version);
     node.redis.waiters.wake_all();
     let result = tokio::select! {
         biased;

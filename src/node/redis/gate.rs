@@ -3,6 +3,9 @@
 //! A node enables a [`Feature`] once each of its peers has completed a handshake with a release that supports it, or
 //! once a peer reports that. The decision is stored and final. From then on the node has no data link with an older
 //! release, and does not let one join.
+//!
+//! Every connected peer decodes the messages of [`PEER_VERSION_MIN`](kv_wire::release::PEER_VERSION_MIN), so those need
+//! no gate. Stored formats still do: an older release may reopen the store until every member has been upgraded.
 
 use std::io;
 use std::sync::atomic::{AtomicBool, AtomicU16, Ordering};
@@ -27,7 +30,7 @@ pub enum Feature {
     Collections = VERSION_OF_COLLECTIONS,
     /// Also field TTLs.
     Streams = VERSION_OF_STREAMS,
-    /// The messages and stored encodings that release 0.1.4 adds.
+    /// The stored encodings that release 0.1.4 adds.
     Version6 = VERSION_6,
     /// The messages and stored encodings that release 0.1.5 adds.
     Version7 = VERSION_7,

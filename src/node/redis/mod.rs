@@ -2,8 +2,7 @@
 //!
 //! | module | job |
 //! |---|---|
-//! | `gate` | whether every member supports collections, and streams |
-//! | `older_peers` | the members that need large collections whole |
+//! | `gate` | which formats every member supports |
 //! | `waiters`, `wake_routes` | the clients that are blocked on a key, and the nodes that have them |
 //! | `publisher`, `peer_queue`, `receiver` | both ends of the numbered pub/sub messages between nodes |
 //! | `own_filter`, `peer_filters` | which nodes may have subscribers of a channel |
@@ -18,7 +17,6 @@
 pub mod broker;
 mod gate;
 pub mod mailbox;
-mod older_peers;
 mod own_filter;
 mod peer_filters;
 mod peer_queue;
@@ -44,7 +42,6 @@ use kv_wire::peer::{ClientFilter, ClientQuery, MatchedClients};
 
 use self::broker::Broker;
 pub use self::gate::{Feature, FeatureGate};
-use self::older_peers::OlderPeers;
 pub use self::own_filter::FilterVersion;
 pub(crate) use self::own_filter::LinkId;
 use self::peer_filters::PeerFilters;
@@ -70,7 +67,6 @@ pub trait ClientDirectory: Send + Sync {
 pub struct RedisState {
     pub pages: Arc<PageStore>,
     pub gate: Arc<FeatureGate>,
-    pub older_peers: OlderPeers,
     pub waiters: Waiters,
     pub scripts: script_cache::ScriptCache,
     pub broker: Broker,
@@ -92,11 +88,10 @@ impl RedisState {
     pub fn open(engine: Arc<dyn Engine>) -> Result<RedisState, StorageError> {
         let gate = Arc::new(FeatureGate::load(&*engine)?);
         let pages = Arc::new(PageStore::new(engine).with_gate(gate.clone()));
-        let (older_peers, waiters, broker, discovery, unresolved, clients, groups, non_atomic) = Default::default();
+        let (waiters, broker, discovery, unresolved, clients, groups, non_atomic) = Default::default();
         Ok(RedisState {
             pages,
             gate,
-            older_peers,
             waiters,
             scripts: Default::default(),
             broker,

@@ -11,7 +11,6 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::future::join_all;
 use kv_core::id::{Epoch, NodeId, StoreId};
 use kv_wire::peer::{PeerRequest, PeerResponse, TopicKind};
 use kv_wire::publication::{MessageBatch, Position, Publication, Source};
@@ -19,8 +18,8 @@ use tokio::sync::mpsc::unbounded_channel;
 use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout_at};
 
+use super::lock;
 use super::peer_queue::{Chunk, Counts, PeerQueue};
-use super::{Feature, lock};
 use crate::NodeHandle;
 use crate::runtime::env::now;
 
@@ -30,8 +29,6 @@ const COUNT_TIMEOUT: Duration = Duration::from_secs(1);
 const SEND_TIMEOUT: Duration = Duration::from_secs(60);
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 const BATCH_BYTES_MAX: usize = 1 << 20;
-/// Release 0.1.3 needs a request for each message. This many are in flight.
-const SINGLE_REQUESTS_MAX: usize = 256;
 
 /// After it is dropped, queued messages are still sent, but no longer retried.
 pub struct Publisher {
@@ -44,8 +41,8 @@ pub struct Publisher {
 
 struct State {
     next: Position,
-    /// The ring that `queues` is for, and whether all its members have filters.
-    members: Option<(Epoch, bool)>,
+    /// The ring that `queues` is for.
+    epoch: Option<Epoch>,
     queues: BTreeMap<StoreId, Arc<Mutex<PeerQueue>>>,
 }
 
@@ -55,7 +52,7 @@ impl Publisher {
             source,
             arbiter,
             previous_ms,
-            state: Mutex::new(State { next, members: None, queues: BTreeMap::new() }),
+            state: Mutex::new(State { next, epoch: None, queues: BTreeMap::new() }),
         }
     }
 
@@ -93,14 +90,14 @@ impl Publisher {
 
     /// Returns the position of the first message.
     fn enqueue(&self, node: &NodeHandle, messages: &[Publication], counts: &Counts) -> Position {
-        let State { next, members, queues } = &mut *lock(&self.state);
+        let State { next, epoch, queues } = &mut *lock(&self.state);
         let (first, chunks) = (*next, Chunk::split(messages, self.source, next.number, batch_bytes_max(node)));
         next.number += messages.len() as u64;
-        let current @ (_, has_filters) = (node.ring.load().ring.epoch, node.redis.gate.allows(Feature::Version6));
-        if members.replace(current) != Some(current) {
+        let current = node.ring.load().ring.epoch;
+        if epoch.replace(current) != Some(current) {
             let (peers, new) = (peers(node), || Arc::new(PeerQueue::new(first, self.previous_ms).into()));
             *queues = peers.iter().map(|peer| (*peer, queues.remove(peer).unwrap_or_else(new))).collect();
-            node.follow_filters(if has_filters { &peers } else { &[] });
+            node.follow_filters(&peers);
         }
         let (filters, boot_time) = (node.redis.peer_filters.read(), node.env.boot_time());
         for (&peer, shared) in &*queues {
@@ -170,30 +167,11 @@ impl Sender {
     }
 
     async fn send(&self, batch: MessageBatch) -> Option<Vec<u64>> {
-        if !self.node.redis.gate.allows(Feature::Version6) {
-            return Some(self.send_singly(&batch.messages).await);
-        }
-        match self.ask(PeerRequest::Messages(Box::new(batch))).await? {
+        let request = PeerRequest::Messages(Box::new(batch));
+        match self.node.request_peers(self.arbiter, Some(vec![self.peer]), request, SEND_TIMEOUT).await.pop()? {
             PeerResponse::Delivered(counts) => Some(counts),
             _ => None,
         }
-    }
-
-    /// These requests have no numbers, so they cannot be retried.
-    async fn send_singly(&self, messages: &[Publication]) -> Vec<u64> {
-        let mut counts = vec![];
-        for some in messages.chunks(SINGLE_REQUESTS_MAX) {
-            let ask =
-                |Publication { kind, channel, payload }| self.ask(PeerRequest::Publish { kind, channel, payload });
-            let count = |response| if let Some(PeerResponse::Receivers(count)) = response { count } else { 0 };
-            counts.extend(join_all(some.iter().cloned().map(ask)).await.into_iter().map(count));
-        }
-        counts
-    }
-
-    fn ask(&self, request: PeerRequest) -> impl Future<Output = Option<PeerResponse>> + use<> {
-        let responses = self.node.request_peers(self.arbiter, Some(vec![self.peer]), request, SEND_TIMEOUT);
-        async move { responses.await.pop() }
     }
 }
 

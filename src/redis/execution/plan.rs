@@ -159,12 +159,12 @@ fn plan_forward(mut call: Call, session: &Session, scripts: &mut StagedScripts) 
     if let Handler::Scripting(kind) = call.command.handler {
         let ParsedEval { script, inputs, .. } = scripts.parse_eval(&call, kind, &session.client)?;
         let [writing, reading] = match kind {
-            Scripting::EvalSha if inputs.is_some() => ["evalsha", "evalsha_ro"],
-            Scripting::Function if inputs.is_some() => ["fcall", "fcall_ro"],
+            Scripting::EvalSha => ["evalsha", "evalsha_ro"],
+            Scripting::Function => ["fcall", "fcall_ro"],
             _ => ["eval", "eval_ro"],
         };
-        (call.words[0], call.words[1]) = (if script.is_read_only { reading } else { writing }.into(), script.source);
-        return Ok(Plan::Forward(Forwarded { call: table::resolve(call.words)?, inputs }));
+        call.words[0] = if script.is_read_only { reading } else { writing }.into();
+        return Ok(Plan::Forward(Forwarded { call: table::resolve(call.words)?, inputs: Some(inputs) }));
     }
     if call.command.name == "flushdb" {
         session.caller().began(&format!("flushdb in database {}", session.database));
@@ -175,7 +175,7 @@ fn plan_forward(mut call: Call, session: &Session, scripts: &mut StagedScripts) 
 fn plan_script(ParsedEval { script, inputs, .. }: ParsedEval, session: &mut Session) -> Plan {
     let is_bucket_full = session.node().is_full(&session.client.bucket);
     let call = ScriptCall { script, protocol: session.protocol, seed: session.rng.random(), is_bucket_full };
-    let (key, step) = (call.script.key.clone(), Step::Script(Box::new(call), inputs));
+    let (key, step) = (call.script.key.clone(), Step::Script(Box::new(call), Some(inputs)));
     if let Some(key) = key {
         return Plan::Step(key, step);
     }

@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use kv_lua as lua;
 use kv_node::NodeHandle;
-use kv_node::redis::Feature;
 use kv_node::redis::script_cache::sha1_hex;
 use kv_resp::Reply;
 
@@ -33,8 +32,7 @@ pub struct ParsedEval {
     /// It has only the first key.
     pub script: Script,
     pub key_count: usize,
-    /// `None` while the cluster has nodes of release 0.1.3. The script then has the whole source.
-    pub inputs: Option<Box<ScriptInputs>>,
+    pub inputs: Box<ScriptInputs>,
 }
 
 impl StagedScripts {
@@ -61,12 +59,9 @@ impl StagedScripts {
             return Err(CommandError::other("Can not execute a script with write flag using *_ro command."));
         }
         let is_read_only = is_read_command || flags.no_writes;
-        let (source, inputs) = match node.redis.gate.allows(Feature::Version6) {
-            true => (script.clone(), Some(Box::new(inputs))),
-            false => (source.join(), None),
-        };
-        let script = Script { source, key: keys.first().cloned(), arguments: arguments.to_vec(), is_read_only };
-        Ok(ParsedEval { script, key_count: keys.len(), inputs })
+        let script =
+            Script { source: script.clone(), key: keys.first().cloned(), arguments: arguments.to_vec(), is_read_only };
+        Ok(ParsedEval { script, key_count: keys.len(), inputs: Box::new(inputs) })
     }
 
     /// Checks a new script's syntax. Returns the digest.
@@ -128,10 +123,6 @@ pub fn split_keys<'a>(arguments: &mut Arguments<'a>) -> CommandResult<(&'a [Byte
 }
 
 fn function_inputs(name: &[u8], client: &Client) -> CommandResult<ScriptInputs> {
-    // A restore can bring libraries into a cluster with older nodes, so the check belongs to the call.
-    if !client.node().redis.gate.allows(Feature::Streams) {
-        return Err(CommandError::other("functions need release 0.1.3 or newer on every node; nothing was written"));
-    }
     client.channel.shared.functions.latest().inputs(name).ok_or(CommandError::other("Function not found"))
 }
 

@@ -57,13 +57,7 @@ impl KeyCall {
     }
 
     pub fn to_wire(&self) -> Vec<Bytes> {
-        // Release 0.1.3 would ignore `WITHSCORE`, but it refuses an unknown name.
-        let name = match (self.arguments.len(), self.command.name) {
-            (2, "zrank") => "kv.zrank",
-            (2, "zrevrank") => "kv.zrevrank",
-            (_, name) => name,
-        };
-        std::iter::once(name.into()).chain(self.arguments.iter().cloned()).collect()
+        std::iter::once(self.command.name.into()).chain(self.arguments.iter().cloned()).collect()
     }
 }
 

@@ -5,7 +5,6 @@ use bytes::Bytes;
 use kv_core::allowance;
 use kv_core::collection::{AnyContents, Contents, End, Kind, Reservation};
 use kv_resp::Reply;
-use xxhash_rust::xxh3::xxh3_128;
 
 use super::entry::Entry;
 use super::lists::parse_end;
@@ -62,15 +61,12 @@ pub fn dump(arguments: &mut Arguments, entry: &mut Entry) -> CommandResult {
     })
 }
 
-/// `kv.restore contents expires-ms REPLACE [checksum]|NX` replies whether it replaced the key. Empty contents delete
-/// it. With a checksum, which only nodes of protocol version 4 send, the key must hold exactly that collection.
+/// `kv.restore contents expires-ms REPLACE|NX` replies whether it replaced the key. Empty contents delete it.
 pub fn restore(arguments: &mut Arguments, entry: &mut Entry) -> CommandResult {
     let contents = arguments.bytes()?;
     let expires_ms = u64::try_from(arguments.integer()?).map_err(|_| CommandError::ExpireTime(arguments.command()))?;
     let replaces = match (arguments.keyword().as_deref(), arguments.rest()) {
         (Some("REPLACE"), []) => true,
-        (Some("REPLACE"), [checksum]) if has_checksum(entry, checksum)? => true,
-        (Some("REPLACE"), [_]) => return Ok(Reply::Integer(0)),
         (Some("NX"), []) => false,
         _ => return Err(CommandError::Syntax),
     };
@@ -81,18 +77,6 @@ pub fn restore(arguments: &mut Arguments, entry: &mut Entry) -> CommandResult {
     let contents = AnyContents::decode(contents).map_err(|_| CommandError::other("the contents are malformed"))?;
     entry.set_contents(&contents, Some(expires_ms).filter(|at| *at > 0))?;
     Ok(Reply::Integer(1))
-}
-
-fn has_checksum(entry: &mut Entry, checksum: &Bytes) -> CommandResult<bool> {
-    let contents = match entry.any_collection() {
-        Ok(None) | Err(CommandError::WrongType) => return Ok(false),
-        Ok(Some(stored)) if stored.is_extended() => return Ok(false),
-        Ok(Some(stored)) => Contents::of(stored)?,
-        Err(error) => return Err(error),
-    };
-    entry.charge(DUMP_WORK_BYTES * contents.len());
-    let expires_ms = entry.record()?.and_then(|record| record.expires_ms);
-    Ok(format!("{:x} {}", xxh3_128(&contents.encode()), expires_ms.unwrap_or(0)).as_bytes() == checksum)
 }
 
 /// `kv.rotate from to` is `LMOVE` within one list.

@@ -96,7 +96,6 @@ impl FunctionCache {
 
     /// Reads the libraries, unless the cache is current.
     pub async fn load(self: &Arc<Self>, node: &NodeHandle) -> CommandResult<Arc<Catalog>> {
-        node.redis.gate.settled().await;
         self.watch.get_or_init(|| {
             let (stop, stopped) = oneshot::channel();
             spawn_local(select(stopped, Box::pin(watch(node.clone(), Arc::downgrade(self)))));

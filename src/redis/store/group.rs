@@ -6,7 +6,6 @@
 use bytes::{BufMut, Bytes, BytesMut};
 use kv_core::bucket::Eviction;
 use kv_core::request::{Answer, Edited, Failure, Kind};
-use kv_node::redis::Feature;
 use kv_node::runtime::env::now;
 use kv_resp::Protocol;
 use kv_transactions::state::strings::{self, Strings};
@@ -85,8 +84,7 @@ impl Client {
         let (slot, began, may_block) = (self.channel.slot(&self.bucket)?, now(), interrupt.is_some());
         let grants = self.caller.grants().map(|grants| rmp_serde::to_vec(&grants)).transpose().map_err(malformed)?;
         let request = Request::new(Language::Redis, grants.unwrap_or_default().into(), steps.freeze());
-        let no_touch = self.no_touch && self.node().redis.gate.allows(Feature::Version6);
-        let request = Request { tracker: self.tracker, no_touch, ..request };
+        let request = Request { tracker: self.tracker, no_touch: self.no_touch, ..request };
         let result = slot.submit(Submission { request, kind, options: &self.options, deadline: None, interrupt }).await;
         let took = (!may_block).then(|| began.elapsed());
         match &result {

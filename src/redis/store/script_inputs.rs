@@ -52,12 +52,6 @@ impl<'a> Source<'a> {
     pub fn head(&self) -> &[u8] {
         self.shebang.unwrap_or(&self.text)
     }
-
-    /// The script as one text, for nodes of release 0.1.3.
-    pub fn join(self) -> Bytes {
-        // The body of a library starts with the newline of its own shebang.
-        self.shebang.map(|shebang| [shebang.trim_ascii_end(), &self.text].concat().into()).unwrap_or(self.text)
-    }
 }
 
 #[derive(Debug, Serialize, Deserialize)]

@@ -9,7 +9,6 @@ use std::time::Duration;
 
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
-use kv_node::redis::Feature;
 use kv_node::runtime::env::now;
 use openraft::raft::AppendEntriesRequest;
 use tokio::time::sleep;
@@ -42,7 +41,7 @@ impl Confirmer {
 
     /// The followers that each form a majority with the leader. Empty unless the leader is still in this term.
     pub fn sufficient_followers(&self, replica: &Replica) -> Vec<ReplicaId> {
-        if !replica.is_in_term(self.term) || !replica.storage.host.node().redis.gate.allows(Feature::Version6) {
+        if !replica.is_in_term(self.term) {
             return vec![];
         }
         match &replica.machine.membership().membership().get_joint_config()[..] {

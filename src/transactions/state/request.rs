@@ -69,7 +69,7 @@ pub struct Request {
     /// As [`super::strings`]. Each step is a transaction of its own.
     #[serde(with = "kv_core::blob")]
     pub steps: Bytes,
-    /// Whether LRU eviction ignores the request's reads. Sent only if it is set, which release 0.1.3 cannot decode.
+    /// Whether LRU eviction ignores the request's reads. Sent only if it is set.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub no_touch: bool,
 }

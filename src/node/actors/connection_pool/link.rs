@@ -18,7 +18,6 @@ use kv_wire::handshake::{Hello, Role, Welcome};
 use kv_wire::message::{ReplicaError, ToCoordinator, ToReplica};
 use kv_wire::net::Stream;
 use kv_wire::peer::{PeerMessage, PeerRequest, RepairRequest};
-use kv_wire::progress::ProgressWriter;
 use rand::Rng;
 use rand::rngs::StdRng;
 use tokio::io::{ReadHalf, WriteHalf, split};
@@ -126,7 +125,7 @@ impl Dialer {
 
     /// Sends requests and receives replies until the link fails.
     async fn exchange(&self, wire: Wire) -> io::Error {
-        let Wire { mut reader, write, version, frame_bytes_max } = wire;
+        let Wire { mut reader, mut write, version, frame_bytes_max } = wire;
         let (attach, attached) = oneshot::channel();
         self.redis.iter().for_each(|redis| redis.peer_filters.drop_filter(self.callee.store));
         self.last_seen.touch(self.started);
@@ -134,8 +133,6 @@ impl Dialer {
         let Ok(outbox) = attached.await else { return io::ErrorKind::ConnectionAborted.into() };
         // A peer that neither reads nor answers fails the heartbeat sooner.
         let stall = Duration::from_millis(self.parts.config.node.limits.idle_timeout_ms);
-        // A peer of an older release sends nothing while it receives a long message.
-        let mut write = ProgressWriter::new(write, || self.last_seen.touch(self.started));
         let discard = |message: &ToReplica| self.refuse_if_expired(message);
         let result = tokio::select! {
             biased;

@@ -39,5 +39,4 @@ pub struct PeersReported(pub Vec<PeerReport>);
 #[rtype(result = "()")]
 pub(crate) struct PeerConnected {
     pub store: StoreId,
-    pub version: u16,
 }

@@ -274,12 +274,12 @@ impl Handler<LinkEvent> for ConnectionPool {
         match event {
             LinkEvent::Up { store, version, attach } => {
                 let Some(peer) = self.peers.get_mut(&store) else { return };
-                let outbox = Arc::new(Outbox::for_peer(limits, version, link::request_order));
+                let outbox = Arc::new(Outbox::for_peer(limits, link::request_order));
                 log::info!("connected to peer {}", peer.address);
                 (peer.outbox, peer.is_silent, peer.last_error) = (Some(outbox.clone()), false, None);
                 (peer.was_connected, peer.version) = (true, version);
                 if let Some(subscriber) = &self.subscriber {
-                    subscriber.do_send(PeerConnected { store, version });
+                    subscriber.do_send(PeerConnected { store });
                 }
                 self.publish_health();
                 // If the link's task has already ended, the outbox is dropped.

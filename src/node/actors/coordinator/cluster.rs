@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kv_config::{Config, NodeConfig};
-use kv_core::collection::diff;
 use kv_core::id::{Epoch, NodeId, Partition, StoreId};
 use kv_core::key::Key;
 use kv_core::path::Scope;
@@ -14,7 +13,6 @@ use kv_core::quorum::size::QuorumSizes;
 use kv_core::request::{Failure, Interpret, Kind};
 use kv_core::ring::Route;
 use kv_core::version::{Timestamp, wall_ms};
-use kv_wire::handshake::VERSION_OF_PAGE_COPIES;
 use kv_wire::message::ReplicaError;
 
 use super::latency::Latencies;
@@ -23,7 +21,7 @@ use super::request::Header;
 use crate::clients::admission::{Admission, overloaded};
 use crate::cluster::lease::{Lease, Term};
 use crate::cluster::view::{RingView, SharedHealth, SharedRing};
-use crate::redis::{Feature, RedisState};
+use crate::redis::RedisState;
 use crate::runtime::env::Env;
 use crate::stats::Stats;
 use crate::store::disk::Gate;
@@ -129,16 +127,9 @@ impl ClusterView {
         whole_object(&*self.redis.as_ref()?.pages, key, object).ok()
     }
 
-    /// Whether `store` fetches the pages of this object that it lacks, and so must not be sent all of them.
-    pub fn fetches_pages(&self, store: StoreId, object: &Bytes) -> bool {
-        !self.peers.predates(store, VERSION_OF_PAGE_COPIES) && diff::has_large_collection(object)
-    }
-
     /// The scope and route of an operation, within this node's zone if it asks for that and the ring allows it.
     #[inline]
     pub fn route(&self, view: &RingView, key: &Key, partition: Partition, is_zonal: bool) -> (Scope, Arc<Route>) {
-        // Older nodes cannot join deltas.
-        let is_zonal = is_zonal && self.redis.as_ref().is_some_and(|redis| redis.gate.allows(Feature::Streams));
         match is_zonal.then(|| view.zone_route(partition, &key.bucket, self.store())).flatten() {
             Some(local) => (Scope::Zone, local),
             None if view.is_zoned(&key.bucket) => (Scope::AllZones, view.route(partition).clone()),

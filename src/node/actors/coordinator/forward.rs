@@ -6,7 +6,6 @@ use kv_core::bucket::Locality;
 use kv_core::id::StoreId;
 use kv_core::path::Scope;
 use kv_core::version::{Timestamp, from_wall_us};
-use kv_wire::handshake::VERSION_OF_CONSTRAINTS;
 use kv_wire::message::ToReplica;
 use kv_wire::peer::{Constraints, ForwardedCommand, PeerMessage, PeerRequest};
 
@@ -67,13 +66,11 @@ impl ForwardOp {
         }
         let Job { source, expires_ms, .. } = *self.job;
         let is_ordered = source.is_ordered();
-        let message = if source.is_local_command() && !cluster.peers.predates(self.target, VERSION_OF_CONSTRAINTS) {
+        let message = if source.is_local_command() {
             let until = self.job.may_be_outranked().then(|| self.extend_limit(cluster));
             let constraints = Constraints { until, ..self.job.constraints };
             let command = ForwardedCommand { epoch, deadline_ms, request, expires_ms, is_ordered, constraints };
             PeerMessage { id, request: PeerRequest::Forward(Box::new(command)) }
-        } else if is_ordered {
-            ToReplica::ForwardOrdered { id, epoch, deadline_ms, request, expires_ms }
         } else {
             ToReplica::Forward { id, epoch, deadline_ms, request }
         };

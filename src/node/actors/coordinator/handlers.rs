@@ -42,8 +42,7 @@ impl Handler<PeerConnected> for Coordinator {
     type Result = ();
 
     fn handle(&mut self, peer: PeerConnected, _: &mut Context<Self>) {
-        self.ops.cluster.peers.on_connected(peer.store, peer.version);
-        self.ops.cluster.redis.iter().for_each(|redis| redis.older_peers.on_connected(peer.store, peer.version));
+        self.ops.cluster.peers.on_link_changed(peer.store);
     }
 }
 
@@ -69,8 +68,6 @@ impl Handler<RingChanged> for Coordinator {
     type Result = ();
 
     fn handle(&mut self, _: RingChanged, ctx: &mut Context<Self>) {
-        let cluster = &self.ops.cluster;
-        cluster.redis.iter().for_each(|redis| redis.older_peers.on_ring_changed(&cluster.ring().load().ring));
         self.turn(ctx, |this| this.router().on_ring_changed());
     }
 }

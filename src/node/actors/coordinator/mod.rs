@@ -472,7 +472,7 @@ impl Coordinator {
 
     /// The link to `peer` broke, so none of its outstanding replies will arrive.
     fn on_lost(&mut self, peer: StoreId) {
-        self.ops.cluster.peers.on_lost(peer);
+        self.ops.cluster.peers.on_link_changed(peer);
         self.ops.remote.on_lost(peer, &mut self.ops.stores);
         for id in self.ops.table.ids() {
             if !self.router().give_up_forward(id, peer, "disconnected before it replied") {

@@ -34,7 +34,6 @@ use crate::clients::admission::Room;
 use crate::cluster::lease::Term;
 use crate::cluster::view::RingView;
 use crate::peers::stores::{Stores, millis, millis_left, store_from};
-use crate::redis::Feature;
 use crate::runtime::env::{Moment, now};
 use crate::stats::Counter;
 
@@ -290,7 +289,7 @@ impl Operations {
                 }
                 messages => messages,
             },
-            OperationKind::WriteBack(write_back) => write_back.catch_up_messages(id, header, to, &self.cluster),
+            OperationKind::WriteBack(write_back) => write_back.catch_up_messages(id, header, &self.cluster),
             _ => None,
         };
         let Some(messages) = messages else { return false };
@@ -335,9 +334,8 @@ impl Operations {
         let Some(redis) = &self.cluster.redis else { return };
         redis.waiters.wake(key.clone(), kind);
         let view = self.cluster.ring().load();
-        // Nodes register only with primaries, and those of release 0.1.3 do not register.
-        let has_registrations = redis.gate.allows(Feature::Version6)
-            && view.ring.owns(self.cluster.store(), view.ring.partition_of(key), u8::MAX);
+        // Nodes register only with primaries.
+        let has_registrations = view.ring.owns(self.cluster.store(), view.ring.partition_of(key), u8::MAX);
         let waiting = has_registrations.then(|| redis.waiters.routes.waiting_for(key.token())).flatten();
         let peers = waiting.unwrap_or_else(|| self.cluster.reachable().iter().copied().collect());
         for peer in peers.iter().filter(|_| !mutant!(LoseWakeUp)) {

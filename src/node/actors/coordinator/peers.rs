@@ -1,6 +1,6 @@
 //! What the Coordinator needs to know about its peers, beyond which are reachable.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use kv_core::id::StoreId;
@@ -15,24 +15,17 @@ const STARTUP_TIME: Duration = Duration::from_millis(500);
 pub struct Peers {
     started: Moment,
     disturbed: Moment,
-    /// The protocol version of each connected peer.
-    versions: BTreeMap<StoreId, u16>,
     /// Peers that are stopping. They still serve as replicas but coordinate nothing.
     drained: BTreeSet<StoreId>,
 }
 
 impl Peers {
     pub fn new() -> Peers {
-        Peers { started: now(), disturbed: now(), versions: BTreeMap::new(), drained: BTreeSet::new() }
+        Peers { started: now(), disturbed: now(), drained: BTreeSet::new() }
     }
 
-    pub fn on_connected(&mut self, store: StoreId, version: u16) {
-        self.on_lost(store);
-        self.versions.insert(store, version);
-    }
-
-    pub fn on_lost(&mut self, store: StoreId) {
-        self.versions.remove(&store);
+    /// The link to a peer has come up or was lost.
+    pub fn on_link_changed(&mut self, store: StoreId) {
         self.drained.remove(&store);
         self.disturb();
     }
@@ -54,10 +47,6 @@ impl Peers {
 
     pub fn is_starting(&self) -> bool {
         self.started.elapsed() < STARTUP_TIME
-    }
-
-    pub fn predates(&self, store: StoreId, version: u16) -> bool {
-        self.versions.get(&store).is_some_and(|theirs| *theirs < version)
     }
 
     pub fn is_drained(&self, store: StoreId) -> bool {

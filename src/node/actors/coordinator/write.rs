@@ -239,7 +239,7 @@ impl WriteOp {
     ) -> Option<Vec<ToReplica>> {
         let object = &self.minted.as_ref()?.object;
         let message = |object| self.message_with(object, id, header, to);
-        Some(match cluster.fetches_pages(to, object) {
+        Some(match diff::has_large_collection(object) {
             true => vec![header.copy_message(cluster.store(), self.hint_for(to)), message(object.clone())],
             false => vec![message(cluster.whole(&header.key, object)?)],
         })

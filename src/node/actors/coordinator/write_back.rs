@@ -1,6 +1,6 @@
 //! Holds back the result of a linearizable read until a majority stores the version that it read.
 
-use kv_core::collection::{PageError, is_marker, merge};
+use kv_core::collection::{PageError, diff, is_marker, merge};
 use kv_core::id::StoreId;
 use kv_core::quorum::tally::Verdict;
 use kv_core::quorum::write_back::WriteBack;
@@ -36,16 +36,10 @@ impl WriteBackOp {
     }
 
     /// The messages for a replica that lacks pages of the collection, as for a write.
-    pub fn catch_up_messages(
-        &self,
-        id: u64,
-        header: &Header,
-        to: StoreId,
-        cluster: &ClusterView,
-    ) -> Option<Vec<ToReplica>> {
+    pub fn catch_up_messages(&self, id: u64, header: &Header, cluster: &ClusterView) -> Option<Vec<ToReplica>> {
         let object = self.may_catch_up.then(|| self.machine.object())?;
         let message = |object| header.store_message(id, object, None);
-        Some(match cluster.fetches_pages(to, object) {
+        Some(match diff::has_large_collection(object) {
             true => vec![header.copy_message(cluster.store(), None), message(object.clone())],
             false => vec![message(cluster.whole(&header.key, object)?)],
         })

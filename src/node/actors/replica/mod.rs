@@ -195,7 +195,7 @@ impl Replica {
     }
 
     pub(crate) fn sharing(mut self, redis: Arc<RedisState>) -> Replica {
-        self.records.share_pages(redis.clone());
+        self.records.share_pages(&redis);
         self.redis = Some(redis);
         self
     }

@@ -40,9 +40,7 @@ impl Handler<TakeSample> for Inspector {
         let peers = self.peers();
         Box::pin(async { (usage.await, peers.await) }.into_actor(self).map(|(usage, mut peers), this, _| {
             this.disk_usage = Some(usage);
-            // A sample lists the unreachable peers, or else one reachable peer: release 0.1.3 ignores one without any.
-            peers.sort_by_key(|peer| peer.up);
-            peers.truncate(peers.partition_point(|peer| !peer.up).max(1));
+            peers.retain(|peer| !peer.up);
             Sample {
                 status: this.parts.status(peers, usage.1),
                 traffic: this.parts.stats.traffic.report(),

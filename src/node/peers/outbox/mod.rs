@@ -20,7 +20,6 @@ use std::time::Duration;
 
 use bytes::BytesMut;
 use kv_core::mutant;
-use kv_wire::handshake::VERSION_OF_CHUNKS;
 use serde::Serialize;
 use tokio::io::AsyncWrite;
 use tokio::sync::Notify;
@@ -100,9 +99,9 @@ impl<M: Weigh> Outbox<M> {
         Outbox::with_queue(Queue::new(limits, None))
     }
 
-    /// The outbox of a link between nodes, which is interleaved if the link's protocol `version` allows it.
-    pub(crate) fn for_peer(limits: OutboxLimits, version: u16, order_of: fn(&M) -> Order) -> Outbox<M> {
-        let is_interleaved = version >= VERSION_OF_CHUNKS && !mutant!(SendLargeMessagesWhole);
+    /// The interleaved outbox of a link between nodes.
+    pub(crate) fn for_peer(limits: OutboxLimits, order_of: fn(&M) -> Order) -> Outbox<M> {
+        let is_interleaved = !mutant!(SendLargeMessagesWhole);
         Outbox::with_queue(Queue::new(limits, is_interleaved.then_some(order_of)))
     }
 

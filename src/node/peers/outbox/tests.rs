@@ -42,8 +42,8 @@ fn message(number: usize, group: u64, bytes: usize) -> Message {
     Message { number, group, waited_ms: 0, data: vec![number as u8; bytes].into() }
 }
 
-fn outbox(version: u16, messages: &[(u64, usize)]) -> Outbox<Message> {
-    let outbox = Outbox::for_peer(OutboxLimits::UNBOUNDED, version, |message: &Message| match message.group {
+fn outbox(messages: &[(u64, usize)]) -> Outbox<Message> {
+    let outbox = Outbox::for_peer(OutboxLimits::UNBOUNDED, |message: &Message| match message.group {
         0 => Order::Any,
         1 => Order::Last,
         group => Order::Group(group),
@@ -70,7 +70,7 @@ async fn receive(io: impl AsyncRead + Unpin, outbox: &Outbox<Message>, pause: Du
 async fn transmit(sender: &Outbox<Message>, pause: Duration) -> Vec<(Moment, Message)> {
     let (near, far) = duplex(50_000);
     let ((near_read, mut near_write), (far_read, mut far_write)) = (split(near), split(far));
-    let receiver = outbox(VERSION_OF_CHUNKS, &[]);
+    let receiver = outbox(&[]);
     sender.close();
     let sending = async {
         sender.write_to(&mut near_write, LIMITS.frame_bytes_max, STALL).await.unwrap();
@@ -84,8 +84,8 @@ async fn transmit(sender: &Outbox<Message>, pause: Duration) -> Vec<(Moment, Mes
     }
 }
 
-async fn arrival_order(version: u16, messages: &[(u64, usize)]) -> Vec<usize> {
-    let received = transmit(&outbox(version, messages), Duration::ZERO).await;
+async fn arrival_order(messages: &[(u64, usize)]) -> Vec<usize> {
+    let received = transmit(&outbox(messages), Duration::ZERO).await;
     let is_intact = |message: &Message| message.data == vec![message.number as u8; messages[message.number].1];
     assert!(received.iter().all(|(_, message)| is_intact(message)));
     received.iter().map(|(_, message)| message.number).collect()
@@ -106,7 +106,7 @@ fn limits_apply_to_each_size_class_except_to_its_first_message() {
 
 #[tokio::test]
 async fn queued_messages_share_a_frame() {
-    let (outbox, mut written) = (outbox(VERSION_OF_CHUNKS, &[(0, SMALL), (1, SMALL), (2, SMALL)]), vec![]);
+    let (outbox, mut written) = (outbox(&[(0, SMALL), (1, SMALL), (2, SMALL)]), vec![]);
     outbox.close();
     outbox.write_to(&mut written, 1 << 20, STALL).await.unwrap();
     let batch = frame::Splitter::new(LIMITS).next(&mut written.as_slice().into()).unwrap();
@@ -114,10 +114,9 @@ async fn queued_messages_share_a_frame() {
 }
 
 #[tokio::test]
-async fn smaller_messages_overtake_unless_the_peer_is_older() {
+async fn smaller_messages_overtake_larger_ones() {
     let messages = [(2, LARGE), (2, SMALL), (3, MEDIUM), (0, SMALL), (4, SMALL)];
-    assert_eq!(arrival_order(VERSION_OF_CHUNKS, &messages).await, [3, 4, 2, 0, 1]);
-    assert_eq!(arrival_order(VERSION_OF_CHUNKS - 1, &messages).await, [0, 1, 2, 3, 4]);
+    assert_eq!(arrival_order(&messages).await, [3, 4, 2, 0, 1]);
 }
 
 proptest! {
@@ -131,7 +130,7 @@ proptest! {
         ),
     ) {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap();
-        let order = runtime.block_on(arrival_order(VERSION_OF_CHUNKS, &messages));
+        let order = runtime.block_on(arrival_order(&messages));
         let positions: BTreeMap<usize, usize> = order.iter().copied().zip(0..).collect();
         prop_assert_eq!((order.len(), positions.len()), (messages.len(), messages.len()));
         for (later, (group, _)) in messages.iter().enumerate().filter(|(_, (group, _))| *group > 0) {
@@ -146,16 +145,14 @@ proptest! {
 /// pauses in the queue, and its own in transit.
 #[tokio::test]
 async fn time_in_the_queue_and_in_transit_counts_against_a_deadline() {
-    for version in [VERSION_OF_CHUNKS - 1, VERSION_OF_CHUNKS] {
-        let received = transmit(&outbox(version, &[(0, LARGE), (0, LARGE)]), Duration::from_millis(1)).await;
-        let (began, second) = &received[1];
-        assert!(second.waited_ms >= 50 && began.elapsed() >= Duration::from_millis(50), "version {version}");
-    }
+    let received = transmit(&outbox(&[(0, LARGE), (0, LARGE)]), Duration::from_millis(1)).await;
+    let (began, second) = &received[1];
+    assert!(second.waited_ms >= 50 && began.elapsed() >= Duration::from_millis(50));
 }
 
 #[tokio::test]
 async fn chunks_wait_for_acknowledgements_unless_the_reader_waits_for_the_queue() {
-    let (outbox, mut sink) = (outbox(VERSION_OF_CHUNKS, &[(0, LARGE), (0, LARGE)]), tokio::io::sink());
+    let (outbox, mut sink) = (outbox(&[(0, LARGE), (0, LARGE)]), tokio::io::sink());
     let mut writing = std::pin::pin!(outbox.write_to(&mut sink, LIMITS.frame_bytes_max, STALL));
     for _ in 0..100 {
         assert!(writing.as_mut().now_or_never().is_none());

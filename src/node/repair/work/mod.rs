@@ -310,11 +310,6 @@ impl<I: Id, J: AsWork> Works<I, J> {
                 Response::Done { met: false }
             }
             PeerReply { response: PeerResponse::Readable, .. } => Response::Done { met: false },
-            // A peer of release 0.1.3 has no log.
-            ToCoordinator::Failed { error: ReplicaError::Older, .. } => {
-                self.on_log_page(whom, id, LogPage::default());
-                Response::Failed(ReplicaError::Older)
-            }
             answer => flight::came(answer)?,
         };
         self.came(whom, id, response)

@@ -38,7 +38,8 @@ pub(super) struct RecordStore {
     merkle: MerkleIndex,
     damage: DamageTracker,
     pages: PageWriter,
-    redis: Option<Arc<RedisState>>,
+    /// False for a Replica outside a node, whose pages no other store can fetch.
+    shares_pages: bool,
     /// The size of replaced pages and reap queue entries, not yet reported to the engine.
     replaced_bytes: usize,
     pub expiry: ExpiryCursors,
@@ -74,7 +75,7 @@ impl RecordStore {
             merkle,
             damage,
             pages,
-            redis: None,
+            shares_pages: false,
             replaced_bytes: 0,
             expiry,
             gaps,
@@ -86,8 +87,9 @@ impl RecordStore {
     }
 
     /// Lets other actors see the pages that are in flight.
-    pub fn share_pages(&mut self, redis: Arc<RedisState>) {
-        (self.pages, self.redis) = (PageWriter::new(redis.pages.clone()), Some(redis));
+    pub fn share_pages(&mut self, redis: &RedisState) {
+        self.pages = PageWriter::new(redis.pages.clone());
+        self.shares_pages = true;
     }
 
     pub fn pages(&self) -> &Arc<PageStore> {

@@ -80,8 +80,7 @@ impl RecordStore {
 
     /// The newest object for another store: whole, unless it has a large collection whose pages that store can fetch.
     pub fn export_newest(&mut self, turn: &mut Turn, slot: Slot, key: &Key) -> Result<Option<Bytes>, ReplicaError> {
-        let root = self.newest_root(slot)?.filter(diff::has_large_collection);
-        match root.filter(|_| self.redis.as_ref().is_some_and(|redis| redis.older_peers.is_empty())) {
+        match self.newest_root(slot)?.filter(|root| self.shares_pages && diff::has_large_collection(root)) {
             Some(root) => Ok(Some(root)),
             None => self.whole_newest(turn, slot, key),
         }
