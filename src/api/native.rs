@@ -25,16 +25,17 @@ use kv_node::admin::gateway::GatewayConnection;
 use kv_node::clients::access::Caller;
 use kv_node::peers::outbox::{Outbox, OutboxLimits};
 use kv_node::runtime::env::{Moment, now};
+use kv_redis::capabilities;
 use kv_redis::collections::{AnyRead, convert_listing, is_collection, native_encoding, transactional_read_bytes_max};
-use kv_wire::capabilities::Capabilities;
+use kv_wire::client::{ClientRequest, EncodedRequest};
 use kv_wire::collection::{ReadMode, unexpected_stream};
-use kv_wire::compat::ReportAnswer;
+use kv_wire::envelope::{Envelope, RequestEnvelope, ResponseEnvelope};
 use kv_wire::frame::{self, FrameReader};
 use kv_wire::handshake::{VERSION_OF_COLLECTIONS, VERSION_OF_KEEPALIVES, VERSIONS};
 use kv_wire::message::{ToClient, ToNode};
 use kv_wire::net::Stream;
 use kv_wire::progress::Keepalive;
-use kv_wire::report::{BackupRequest, Inspect};
+use kv_wire::report::{BackupRequest, Inspect, Inspection};
 use tokio::io::{AsyncRead, split};
 use tokio::sync::{Notify, watch};
 use tokio::time::timeout_at;
@@ -105,13 +106,13 @@ pub(super) async fn serve_version(
 /// The response queue of one connection.
 struct SessionAnswers {
     caller: Caller,
-    outbox: Outbox<ToClient>,
+    outbox: Outbox<ResponseEnvelope>,
     in_flight: AtomicU32,
     answered: Notify,
 }
 
 impl SessionAnswers {
-    fn push(&self, message: ToClient) {
+    fn push(&self, message: ResponseEnvelope) {
         // Fails only if the connection has closed.
         let _ = self.outbox.push(message);
         self.in_flight.fetch_sub(1, Ordering::Relaxed);
@@ -132,7 +133,7 @@ impl Answers for SessionAnswers {
     }
 
     fn answer(&self, id: u64, epoch: Epoch, result: Result<Answer, Failure>) {
-        self.push(ToClient::Answer { id, epoch, result });
+        self.push(ToClient::Answer { id, epoch, result }.into());
     }
 }
 
@@ -209,7 +210,14 @@ impl Session {
             }
             let mut calls = vec![];
             for frame in frames.drain(..) {
-                for message in frame::decode::<Vec<ToNode>>(&frame)? {
+                for message in frame::decode::<Vec<RequestEnvelope>>(&frame)? {
+                    let message = match message {
+                        Envelope::Released(message) => message,
+                        Envelope::Extension { id, body } => {
+                            self.serve_extension(id, body);
+                            continue;
+                        }
+                    };
                     if let ToNode::Call { request, .. } = &message
                         && may_return_value(request)
                     {
@@ -243,7 +251,7 @@ impl Session {
                 return Ok(false);
             }
             if keepalive.is_due(!frames.is_empty()) && self.version >= VERSION_OF_KEEPALIVES && self.has_pinged.get() {
-                let _ = self.answers.outbox.push(ToClient::Pong(0));
+                let _ = self.answers.outbox.push(ToClient::Pong(0).into());
             }
         }
         Ok(true)
@@ -263,7 +271,7 @@ impl Session {
 
     /// Returns the deadline for further requests.
     fn say_goodbye(&self, why: &str) -> Moment {
-        let _ = self.answers.outbox.push(ToClient::Goodbye(why.into()));
+        let _ = self.answers.outbox.push(ToClient::Goodbye(why.into()).into());
         self.gateway.hurry();
         now() + GOODBYE_GRACE
     }
@@ -295,9 +303,12 @@ impl Session {
                 let reason = "this client cannot back up buckets with collections=merge; upgrade kv-cli";
                 self.answer_later(async move |_| ToClient::Shown { id, result: Err(Failure::Invalid(reason.into())) })
             }
-            ToNode::Inspect { id, what } if what == Capabilities::REQUEST && self.caller.could(Need::Login) => {
-                let result = Ok(Box::new(kv_redis::capabilities(&self.node).to_inspection()));
-                self.answer_later(async move |_| ToClient::Shown { id, result })
+            ToNode::Inspect { id, what: Inspect::Backup(request) } => {
+                self.answer_later(async move |Session { node, caller, .. }| {
+                    let result = node.serve_request(caller, ClientRequest::from_released(request), capabilities).await;
+                    let result = result.map(|response| Box::new(Inspection::Backup(response.into_released())));
+                    ToClient::Shown { id, result }
+                })
             }
             ToNode::Inspect { id, what } => self.answer_later(async move |Session { node, caller, .. }| {
                 ToClient::Shown { id, result: node.show(caller, what).await.map(Box::new) }
@@ -323,9 +334,16 @@ impl Session {
             }
             ToNode::Ping(ping) => {
                 self.has_pinged.set(true);
-                let _ = self.answers.outbox.push(ToClient::Pong(ping));
+                let _ = self.answers.outbox.push(ToClient::Pong(ping).into());
             }
         }
+    }
+
+    fn serve_extension(self: &Rc<Self>, id: u64, request: EncodedRequest) {
+        self.answer_later(async move |Session { node, caller, .. }| {
+            let result = async { node.serve_request(caller, request.decode()?, capabilities).await };
+            ResponseEnvelope::Extension { id, body: result.await.map(Box::new) }
+        });
     }
 
     fn read_any(self: &Rc<Self>, id: u64, Request { operation, options }: Request, mode: ReadMode) {
@@ -347,10 +365,10 @@ impl Session {
         });
     }
 
-    fn answer_later(self: &Rc<Self>, answer: impl AsyncFnOnce(&Session) -> ToClient + 'static) {
+    fn answer_later<M: Into<ResponseEnvelope>>(self: &Rc<Self>, answer: impl AsyncFnOnce(&Session) -> M + 'static) {
         self.answers.in_flight.fetch_add(1, Ordering::Relaxed);
         let session = self.clone();
-        actix_rt::spawn(async move { session.answers.push(answer(&session).await) });
+        actix_rt::spawn(async move { session.answers.push(answer(&session).await.into()) });
     }
 }
 

@@ -7,7 +7,7 @@ use clap::Args;
 use kv_client::Client;
 use kv_common::workload::{KeyName, Workload, combine};
 use kv_tooling::{CliError, Exit, Interrupt};
-use kv_wire::compat::{ReportAnswer, ReportRequest};
+use kv_wire::client::{ClientRequest, ClientResponse};
 use kv_wire::workload::{ClientIdentity, WorkloadReports};
 
 use crate::connection::ConnectOptions;
@@ -82,12 +82,8 @@ async fn fetch(client: &Client) -> Result<WorkloadReports, CliError> {
     let ring = client.ring();
     let mut error = None;
     for node in [None].into_iter().chain(ring.ring.members().iter().map(|member| Some(member.node))) {
-        let answer = match node {
-            None => client.inspect_any(ReportRequest::Workload.encode()).await,
-            Some(node) => client.inspect(node, ReportRequest::Workload.encode()).await,
-        };
-        match answer.map(|answer| WorkloadReports::from_inspection(&answer)) {
-            Ok(Some(reports)) => return Ok(reports),
+        match client.request(node, ClientRequest::Workload).await {
+            Ok(ClientResponse::Workload(reports)) => return Ok(reports),
             other => error = error.or(other.err()),
         }
     }

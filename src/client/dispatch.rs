@@ -1,14 +1,14 @@
 //! The attempt loop of a request: failover, hedging and backoff.
 
+use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use kv_core::backoff::Backoff;
-use kv_core::id::Partition;
+use kv_core::id::{NodeId, Partition};
 use kv_core::request::{Answer, Request};
 use kv_wire::collection::ReadMode;
 use kv_wire::list::{ListPage, ListRequest};
-use kv_wire::report::{Inspect, Inspection};
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::ClientError;
@@ -86,7 +86,22 @@ pub(crate) async fn list(topology: &Arc<Topology>, request: &ListRequest, done: 
     }
 }
 
-pub(crate) async fn inspect_any(topology: &Arc<Topology>, what: Inspect) -> Result<Inspection, ClientError> {
+/// A response and the link that it arrived on.
+type LinkResult = Result<(LinkResponse, Arc<Link>), ClientError>;
+
+/// Sends a request to `node`. Without one it tries each node in turn, so the request must be idempotent.
+pub(crate) fn ask(
+    topology: &Arc<Topology>,
+    node: Option<NodeId>,
+    request: LinkRequest,
+) -> Pin<Box<dyn Future<Output = LinkResult> + Send + Sync + '_>> {
+    match node {
+        Some(node) => Box::pin(ask_node(topology, node, request)),
+        None => Box::pin(ask_any(topology, request)),
+    }
+}
+
+async fn ask_any(topology: &Arc<Topology>, request: LinkRequest) -> LinkResult {
     let timeout = topology.settings().timeout;
     let mut attempts = Attempts::new(topology, timeout);
     loop {
@@ -94,30 +109,40 @@ pub(crate) async fn inspect_any(topology: &Arc<Topology>, what: Inspect) -> Resu
             attempts.next_round().await?;
             continue;
         };
-        match link.ask(LinkRequest::Inspect(what.clone()), attempts.deadline, None).await {
+        match link.ask(request.clone(), attempts.deadline, None).await {
             Err(LinkError::NotSent(reason) | LinkError::Lost(reason)) => attempts.unreached(link, reason),
-            response => return into_report(response, link.address(), timeout),
+            response => return with_link(response, link, timeout),
         }
     }
 }
 
-pub(crate) async fn inspect(link: &Link, what: Inspect, timeout: Duration) -> Result<Inspection, ClientError> {
-    into_report(link.ask(LinkRequest::Inspect(what), Instant::now() + timeout, None).await, link.address(), timeout)
+async fn ask_node(topology: &Arc<Topology>, node: NodeId, request: LinkRequest) -> LinkResult {
+    const REFRESH_PAUSE: Duration = Duration::from_millis(50);
+    let timeout = topology.settings().timeout;
+    let deadline = Instant::now() + timeout;
+    loop {
+        let link = topology.node(node, deadline).await?;
+        let response = link.ask(request.clone(), Instant::now() + timeout, None).await;
+        let Some(other) = link.node().filter(|answers| *answers != node) else {
+            return with_link(response, link, timeout);
+        };
+        // Another node has taken this address, so the cached ring is stale.
+        if Instant::now() >= deadline {
+            let reason = format!("this address belongs to node {other}, not node {node}");
+            return Err(ClientError::Connect { tried: vec![(link.address().into(), reason)] });
+        }
+        sleep(REFRESH_PAUSE).await;
+        topology.refresh(None, None, deadline).await?;
+    }
 }
 
-fn into_report(
-    response: Result<LinkResponse, LinkError>,
-    address: &str,
-    after: Duration,
-) -> Result<Inspection, ClientError> {
-    let address = address.to_string();
+fn with_link(response: Result<LinkResponse, LinkError>, link: Arc<Link>, after: Duration) -> LinkResult {
     match response {
-        Ok(LinkResponse::Report(result)) => Ok(*result?),
-        Ok(_) => Err(ClientError::Protocol { address, reason: "unexpected response to a report request".into() }),
+        Ok(response) => Ok((response, link)),
         Err(LinkError::NotSent(reason) | LinkError::Lost(reason)) => {
-            Err(ClientError::Connect { tried: vec![(address, reason)] })
+            Err(ClientError::Connect { tried: vec![(link.address().into(), reason)] })
         }
-        Err(LinkError::Late { .. }) => Err(ClientError::Timeout { address, after }),
+        Err(LinkError::Late { .. }) => Err(ClientError::Timeout { address: link.address().into(), after }),
     }
 }
 

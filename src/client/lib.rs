@@ -25,7 +25,6 @@ mod tree;
 mod typed;
 
 use std::sync::Arc;
-use std::time::Duration;
 
 pub use answer::{Read, Written};
 pub use backup::{Backup, Copied};
@@ -42,10 +41,12 @@ pub use kv_core::collection::stream::{StreamEntry, StreamHeader, StreamId};
 pub use kv_core::collection::{AnyContents, ConsumerContents, Contents, GroupContents, StreamContents};
 use kv_core::id::NodeId;
 pub use kv_core::request::{Failure, Value};
+use kv_wire::capabilities::Capabilities;
+use kv_wire::client::{ClientRequest, ClientResponse};
 use kv_wire::report::{Inspect, Inspection, RingReport};
+use link::{Link, LinkRequest, LinkResponse};
 pub use list::{Entry, Items, Listing, Page};
 pub use operation::{Add, Answering, Delete, Get, Put};
-use tokio::time::Instant;
 pub use typed::{TypedEntry, TypedRead, TypedValue};
 
 /// A handle to a cluster. Clones are cheap and share the connections, which close when the last clone is dropped.
@@ -81,27 +82,48 @@ impl Client {
     /// [`ClientError::UnknownNode`] if the node is not in the ring even after a refresh, and [`ClientError::Connect`]
     /// if it cannot be reached.
     pub async fn inspect(&self, node: NodeId, what: Inspect) -> Result<Inspection, ClientError> {
-        const REFRESH_PAUSE: Duration = Duration::from_millis(50);
-        let timeout = self.topology.settings().timeout;
-        let deadline = Instant::now() + timeout;
-        loop {
-            let link = self.topology.node(node, deadline).await?;
-            let report = dispatch::inspect(&link, what.clone(), timeout).await;
-            let Some(other) = link.node().filter(|answers| *answers != node) else { return report };
-            // Another node has taken this address, so the cached ring is stale.
-            if Instant::now() >= deadline {
-                let reason = format!("this address belongs to node {other}, not node {node}");
-                return Err(ClientError::Connect { tried: vec![(link.address().into(), reason)] });
-            }
-            tokio::time::sleep(REFRESH_PAUSE).await;
-            self.topology.refresh(None, None, deadline).await?;
-        }
+        self.report(Some(node), what).await
     }
 
     /// Requests a diagnostic report from any reachable node.
     pub async fn inspect_any(&self, what: Inspect) -> Result<Inspection, ClientError> {
-        dispatch::inspect_any(&self.topology, what).await
+        self.report(None, what).await
     }
+
+    async fn report(&self, node: Option<NodeId>, what: Inspect) -> Result<Inspection, ClientError> {
+        match dispatch::ask(&self.topology, node, LinkRequest::Inspect(what)).await? {
+            (LinkResponse::Report(result), _) => Ok(*result?),
+            (_, link) => Err(unexpected_response(&link)),
+        }
+    }
+
+    /// Sends a request to `node`, or an idempotent one to any reachable node.
+    #[doc(hidden)]
+    pub async fn request(&self, node: Option<NodeId>, request: ClientRequest) -> Result<ClientResponse, ClientError> {
+        let request = Arc::new(request);
+        let (response, link) = dispatch::ask(&self.topology, node, LinkRequest::Extension(request.clone())).await?;
+        match response {
+            LinkResponse::Extension(result) => Ok(*result?),
+            LinkResponse::Report(result) => match *result? {
+                Inspection::Backup(answer) => Ok(ClientResponse::from_released(&request, answer)),
+                _ => Err(unexpected_response(&link)),
+            },
+            _ => Err(unexpected_response(&link)),
+        }
+    }
+
+    /// `None` if the node is older than release 0.1.4.
+    #[doc(hidden)]
+    pub async fn capabilities(&self) -> Result<Option<Capabilities>, ClientError> {
+        match self.request(None, ClientRequest::Capabilities).await? {
+            ClientResponse::Capabilities(capabilities) => Ok(Some(capabilities)),
+            _ => Ok(None),
+        }
+    }
+}
+
+fn unexpected_response(link: &Link) -> ClientError {
+    ClientError::Protocol { address: link.address().into(), reason: "unexpected response to a report request".into() }
 }
 
 /// Compiles the examples in the manual.

@@ -7,7 +7,6 @@ use kv_client::{Client, ClientError};
 use kv_core::key::Key;
 use kv_tooling::CliError;
 use kv_wire::capabilities::Capabilities;
-use kv_wire::compat::ReportAnswer;
 
 use crate::databases::{DATABASES, bucket_of, database_of};
 
@@ -67,8 +66,8 @@ impl Mapping {
 
 /// `None` if the user lacks the watch permission, or the node is older than the request.
 pub async fn capabilities(client: &Client) -> Result<Option<Capabilities>, ClientError> {
-    match client.inspect_any(Capabilities::REQUEST).await {
+    match client.capabilities().await {
         Err(error) if error.is_denied() => Ok(None),
-        report => Ok(Capabilities::from_inspection(&report?)),
+        result => result,
     }
 }

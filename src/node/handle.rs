@@ -13,6 +13,7 @@ use crate::actors::coordinator::messages::{Call, Calls, OrderedCall, OrderedCall
 use crate::actors::replica::Replica;
 use crate::admin::gateway::Gateway;
 use crate::admin::inspector::Inspector;
+use crate::backup::archivist::Archivist;
 use crate::clients::access::Guard;
 use crate::clients::admission::Admission;
 use crate::clients::lister::Lister;
@@ -62,6 +63,7 @@ pub(crate) struct Internals {
     /// The peers that the first arbiter reaches.
     pub health: SharedHealth,
     pub inspector: Addr<Inspector>,
+    pub archivist: Addr<Archivist>,
     pub lister: Addr<Lister>,
     /// Set when a stopping node has answered its last request. Each inbound link holds a receiver until its peer knows.
     pub drained: tokio::sync::watch::Sender<bool>,

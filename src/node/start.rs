@@ -59,7 +59,6 @@ pub struct Node {
     repair: Repair,
     rebuild: Rebuild,
     hints: Arc<HintGauge>,
-    archivist: Addr<Archivist>,
     connection: ClusterConnection,
     services: Arc<Services>,
     tasks: Vec<actix_rt::task::JoinHandle<()>>,
@@ -154,7 +153,16 @@ impl Node {
         let NodeContext { config, cluster, start, shared, replicas, health, admission, redis, .. } = context;
         let ReplicaParts { engine, disk, gate, ring, lease, hints, stats, env, .. } = shared;
         let (sizes, drained) = Default::default();
-        let inner = Internals { health: health[0].clone(), inspector, lister, drained, sizes, interpret, peer_calls };
+        let inner = Internals {
+            health: health[0].clone(),
+            inspector,
+            archivist,
+            lister,
+            drained,
+            sizes,
+            interpret,
+            peer_calls,
+        };
         let handle = NodeHandle {
             config,
             cluster,
@@ -186,7 +194,7 @@ impl Node {
             tasks.push(actix_rt::spawn(upgrade_format(all_upgraded, Arc::downgrade(&home))));
             tasks.push(actix_rt::spawn(report_quarantine(handle.stats.clone(), Arc::downgrade(&home))));
         }
-        Ok(Node { handle, repair, rebuild, hints, archivist, connection, services, tasks })
+        Ok(Node { handle, repair, rebuild, hints, connection, services, tasks })
     }
 
     #[doc(hidden)]
@@ -256,7 +264,7 @@ impl Node {
         self.connection.end().await;
         self.repair.stop();
         self.handle.inner.inspector.do_send(Stop);
-        self.archivist.do_send(Stop);
+        self.handle.inner.archivist.do_send(Stop);
         self.handle.inner.lister.do_send(Stop);
         self.handle.inner.peer_calls.iter().for_each(|calls| calls.do_send(Stop));
         self.handle.pools.iter().for_each(|pool| pool.do_send(Stop));

@@ -61,6 +61,12 @@ pub(crate) fn serialize<T: Serialize + ?Sized>(value: &T, out: &mut BytesMut) {
     rmp_serde::encode::write(&mut Appender(out), value).expect("messages serialize into memory");
 }
 
+pub(crate) fn to_bytes(value: &impl Serialize) -> Bytes {
+    let mut encoded = BytesMut::new();
+    serialize(value, &mut encoded);
+    encoded.freeze()
+}
+
 /// Like [`encode`], for the message that `write` appends.
 pub(crate) fn encode_with(frame_bytes_max: u32, out: &mut BytesMut, write: impl FnOnce(&mut BytesMut)) {
     let start = out.len();

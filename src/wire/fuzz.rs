@@ -11,6 +11,8 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::access::{AccessRequest, Login};
+use super::client::ClientRequest;
+use super::envelope::{RequestEnvelope, ResponseEnvelope};
 use super::frame::{self, FrameError, FrameLimits, Splitter};
 use super::handshake::{Hello, Role, Welcome};
 use super::join::{Join, Joined};
@@ -22,15 +24,16 @@ use super::tree::TreeRequest;
 /// Small enough for the fuzzer to find multi-frame messages.
 const LIMITS: FrameLimits = FrameLimits { frame_bytes_max: 1 << 10, message_bytes_max: 1 << 14 };
 
-const EXPECTED: [fn(&Bytes); 8] = [
+const EXPECTED: [fn(&Bytes); 9] = [
     read::<Hello>,
     read::<Welcome>,
     read::<Join>,
     read::<Joined>,
-    read::<Vec<ToNode>>,
-    read::<Vec<ToClient>>,
+    read::<Vec<RequestEnvelope>>,
+    read::<Vec<ResponseEnvelope>>,
     read::<Vec<ToReplica>>,
     read::<Vec<ToCoordinator>>,
+    read::<ClientRequest>,
 ];
 
 /// Splits the stream into messages and decodes each. A stream without a whole frame is decoded as one message.
@@ -132,6 +135,7 @@ pub fn seeds() -> Vec<Vec<u8>> {
         seed(5, &answered),
         seed(6, &replica),
         seed(7, &coordinator),
+        seed(8, &ClientRequest::Workload),
     ]
 }
 

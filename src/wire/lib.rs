@@ -12,10 +12,12 @@ pub mod batch;
 pub mod capabilities;
 pub mod change;
 pub mod chunk;
+pub mod client;
 pub mod collection;
 pub mod compat;
 pub mod copying;
 pub mod dial;
+pub mod envelope;
 pub mod exchange;
 pub mod frame;
 #[cfg(feature = "fuzzing")]

@@ -279,7 +279,7 @@ pub enum PeerResponse {
     },
 }
 
-fn weight_of(objects: &[(Key, Bytes)]) -> usize {
+pub(crate) fn weight_of(objects: &[(Key, Bytes)]) -> usize {
     objects.iter().map(|(key, object)| key.name.len() + object.len()).sum()
 }
 

@@ -1,7 +1,7 @@
 //! Restores the new keys of a chunk in pages, which cost the cluster much less than a merge for each key.
 
 use kv_client::Client;
-use kv_wire::compat::{ReportAnswer, ReportRequest};
+use kv_wire::client::{ClientRequest, ClientResponse};
 use kv_wire::restore::{PAGE_OBJECTS_MAX, RestorePage, Restored};
 use tokio::task::JoinSet;
 
@@ -33,9 +33,11 @@ impl BulkRestore {
             let Some(primary) = report.ring.owners(report.ring.partition_of(&objects[0].0)).next() else { continue };
             let client = client.clone();
             let node = primary.node;
-            let request = ReportRequest::Restore(RestorePage { held_ms, objects }).encode();
+            let request = ClientRequest::Restore(RestorePage { held_ms, objects });
             pages.spawn(async move {
-                let Restored(restored) = Restored::from_inspection(&client.inspect(node, request).await.ok()?)?;
+                let Ok(ClientResponse::Restored(Restored(restored))) = client.request(Some(node), request).await else {
+                    return None;
+                };
                 Some(Vec::from_iter(restored.into_iter().filter_map(|at| positions.get(at).copied())))
             });
         }

@@ -4,8 +4,6 @@ use kv_client::{Client, ClientError, Failure};
 use kv_core::key::Key;
 use kv_core::limits::Limits;
 use kv_tooling::{CliError, CliFuture, count, note};
-use kv_wire::capabilities::Capabilities;
-use kv_wire::compat::ReportAnswer;
 
 use super::refusal;
 use crate::manifest::NameLengths;
@@ -17,7 +15,7 @@ const REFUSED_KEYS_MAX: u64 = 100;
 
 /// `None` if the node is older than release 0.1.4.
 pub async fn read_limits(client: &Client, is_transactional: bool) -> Result<Option<Limits>, CliError> {
-    let node = Capabilities::from_inspection(&client.inspect_any(Capabilities::REQUEST).await?);
+    let node = client.capabilities().await?;
     Ok(node.map(|node| if is_transactional { node.transactional } else { node.ordinary }))
 }
 

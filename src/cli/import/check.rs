@@ -13,7 +13,6 @@ use kv_import::size::StoredSize;
 use kv_tooling::buckets::{self, is_empty};
 use kv_tooling::{CliError, Exit, Name, Progress, count};
 use kv_wire::capabilities::Capabilities;
-use kv_wire::compat::ReportAnswer;
 
 use crate::output::Output;
 use crate::table::bytes;
@@ -37,7 +36,7 @@ pub async fn check(
     arguments: &str,
     output: &mut Output,
 ) -> Result<Exit, CliError> {
-    let node = Capabilities::from_inspection(&client.inspect_any(Capabilities::REQUEST).await?);
+    let node = client.capabilities().await?;
     let node = node.ok_or_else(|| CliError::Usage("--check needs nodes of release 0.1.4 or newer".into()))?;
     let mut report = Report::default();
     check_servers(&mut report, &overview.servers, &node);

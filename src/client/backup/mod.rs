@@ -19,8 +19,8 @@ use kv_core::id::{NodeId, Partition};
 use kv_core::key::Key;
 use kv_core::request::{Failure, Operation, Options, Request};
 use kv_core::ring::{Member, Ring};
-use kv_wire::compat::{BackupCommand, ReportAnswer};
-use kv_wire::report::{BackupAnswer, BackupRequest, Inspect, Inspection, SnapshotReport, SnapshotRoots};
+use kv_wire::client::{BackupCommand, ClientRequest, ClientResponse};
+use kv_wire::report::{BackupAnswer, Inspect, Inspection, SnapshotReport, SnapshotRoots};
 use tokio::time::{Instant, sleep};
 
 use self::completeness::{Completeness, SnapshotHealth};
@@ -45,6 +45,8 @@ pub struct Backup {
     missing_buckets: Vec<(String, String)>,
     /// Whether to include the copies that nodes hold for other nodes.
     strays: bool,
+    /// Whether the cluster has transactional buckets.
+    has_buckets: bool,
     kept: Instant,
 }
 
@@ -85,9 +87,9 @@ impl Client {
             return Err(ClientError::UnknownNode(*unknown));
         }
         let (mut snapshots, mut missing, mut failure) = (vec![], vec![], None);
-        for (node, answer) in self.ask_all(members.into_iter().map(|node| (node, BackupRequest::Take))).await {
+        for (node, answer) in self.ask_all(members.into_iter().map(|node| (node, BackupCommand::Take))).await {
             match answer {
-                Ok(BackupAnswer::Taken(snapshot)) => snapshots.push(snapshot),
+                Ok(ClientResponse::Backup(BackupAnswer::Taken(snapshot))) => snapshots.push(snapshot),
                 Ok(_) => missing.push((node, "unexpected response to a backup request".into())),
                 Err(error) if !nodes.is_empty() || error.is_denied() => failure = failure.or(Some(error)),
                 Err(error) => missing.push((node, error.to_string())),
@@ -98,9 +100,7 @@ impl Client {
         if let (Some((partition, needed, owners)), true, None) = (uncovered, nodes.is_empty(), &failure) {
             failure = Some(Failure::NotCovered { partition, needed, owners, missing: missing.clone() }.into());
         }
-        let source = |taken: &SnapshotReport| {
-            Source::new(taken.node, taken.snapshot, BackupCommand::first_cursor(!transactional.is_empty()))
-        };
+        let source = |taken: &SnapshotReport| Source::new(taken.node, taken.snapshot, None);
         let mut backup = Backup {
             client: self.clone(),
             merger: Merger::new(snapshots.iter().map(source).collect(), ring.partitions()),
@@ -113,6 +113,7 @@ impl Client {
             missing,
             missing_buckets: vec![],
             strays: uncovered.is_none(),
+            has_buckets: !transactional.is_empty(),
             kept: Instant::now(),
         };
         if failure.is_none() {
@@ -156,8 +157,8 @@ impl Client {
     /// Sends the requests concurrently and returns the responses in order.
     async fn ask_all(
         &self,
-        requests: impl Iterator<Item = (NodeId, BackupRequest)>,
-    ) -> Vec<(NodeId, Result<BackupAnswer, ClientError>)> {
+        requests: impl Iterator<Item = (NodeId, BackupCommand)>,
+    ) -> Vec<(NodeId, Result<ClientResponse, ClientError>)> {
         let ask = |(node, request)| {
             let client = self.clone();
             (node, tokio::spawn(async move { client.ask_for_backup(node, request).await }))
@@ -169,18 +170,20 @@ impl Client {
         answers
     }
 
-    async fn ask_for_backup(&self, node: NodeId, request: BackupRequest) -> Result<BackupAnswer, ClientError> {
+    async fn ask_for_backup(&self, node: NodeId, request: BackupCommand) -> Result<ClientResponse, ClientError> {
         let mut attempts = 0;
         loop {
             attempts += 1;
-            let error = match self.inspect(node, Inspect::Backup(request.clone())).await {
-                Ok(Inspection::Backup(BackupAnswer::Refused(reason))) => Failure::Unavailable { node, reason }.into(),
-                Ok(Inspection::Backup(answer)) => return Ok(answer),
-                Ok(_) => return Err(unexpected_response(node)),
+            let error = match self.request(Some(node), ClientRequest::Backup(request.clone())).await {
+                Ok(ClientResponse::Backup(BackupAnswer::Refused(reason))) => {
+                    Failure::Unavailable { node, reason }.into()
+                }
+                Ok(response) => return Ok(response),
                 Err(error) => error,
             };
             // A retry could create a second snapshot, and would only delay skipping a node that is down.
-            if !error.retryable() || attempts >= ATTEMPTS || takes_snapshot(&request) {
+            let takes_snapshot = matches!(request, BackupCommand::Take | BackupCommand::TakeBucket { .. });
+            if !error.retryable() || attempts >= ATTEMPTS || takes_snapshot {
                 return Err(error);
             }
             sleep(BACKOFF.delay(attempts - 1)).await;
@@ -190,10 +193,6 @@ impl Client {
 
 fn unexpected_response(node: NodeId) -> ClientError {
     ClientError::Protocol { address: format!("node {node}"), reason: "unexpected response to a backup request".into() }
-}
-
-fn takes_snapshot(request: &BackupRequest) -> bool {
-    matches!(BackupCommand::decode(request.clone()), BackupCommand::Take | BackupCommand::TakeBucket { .. })
 }
 
 /// The first partition without a majority of available primaries, with the numbers of needed and of all primaries.
@@ -279,7 +278,7 @@ impl Backup {
 
     /// Releases the snapshots of an unfinished backup. Otherwise the nodes drop them after a minute.
     pub async fn release(&mut self) {
-        let release = |source: Source| (source.node, BackupRequest::Release { snapshot: source.snapshot });
+        let release = |source: Source| (source.node, BackupCommand::Release { snapshot: source.snapshot });
         self.client.ask_all(std::mem::take(&mut self.merger.sources).into_iter().map(release)).await;
     }
 
@@ -294,10 +293,10 @@ impl Backup {
     }
 
     async fn compare_roots(&mut self) -> Result<(), ClientError> {
-        let request = |source: &Source| (source.node, BackupCommand::Roots { snapshot: source.snapshot }.encode());
+        let request = |source: &Source| (source.node, BackupCommand::Roots { snapshot: source.snapshot });
         let mut roots = vec![];
         for (_, answer) in self.client.ask_all(self.merger.sources.iter().map(request)).await {
-            roots.push(SnapshotRoots::from_inspection(&Inspection::Backup(answer?)).unwrap_or_default());
+            roots.push(if let ClientResponse::Roots(known) = answer? { known } else { SnapshotRoots::default() });
         }
         self.merger.skip_duplicates(&roots);
         // Both are sorted by node.
@@ -309,7 +308,7 @@ impl Backup {
 
     /// Makes the nodes verify their Merkle trees, so that the next backup reads the replicas that differ.
     async fn start_repair(&self, MissedVersion { node }: MissedVersion) -> ClientError {
-        let request = |source: &Source| (source.node, BackupCommand::Verify { snapshot: source.snapshot }.encode());
+        let request = |source: &Source| (source.node, BackupCommand::Verify { snapshot: source.snapshot });
         self.client.ask_all(self.merger.sources.iter().filter(|source| source.has_roots()).map(request)).await;
         let reason = "its records differ from those of a replica with the same Merkle root, and both are being \
                       repaired; start the backup again, and check the nodes' disks";
@@ -325,14 +324,10 @@ impl Backup {
         let mut refusals = vec![];
         for SnapshotReport { node, snapshot, .. } in candidates {
             self.keep().await?;
-            let take = BackupCommand::TakeBucket { snapshot, bucket: bucket.to_owned().into() }.encode();
+            let take = BackupCommand::TakeBucket { snapshot, bucket: bucket.to_owned().into() };
             let reason = match self.client.ask_for_backup(node, take).await {
-                Ok(BackupAnswer::Taken(taken)) => {
-                    self.merger.sources.push(Source::new(
-                        taken.node,
-                        taken.snapshot,
-                        BackupCommand::first_cursor(true),
-                    ));
+                Ok(ClientResponse::Backup(BackupAnswer::Taken(taken))) => {
+                    self.merger.sources.push(Source::new(taken.node, taken.snapshot, None));
                     return Ok(());
                 }
                 Ok(_) => "unexpected response to a backup request".into(),
@@ -358,7 +353,7 @@ impl Backup {
         }
         self.kept = Instant::now();
         let waiting = self.merger.sources.iter().filter(|source| source.may_be_read());
-        let keep = |source: &Source| (source.node, BackupRequest::Keep { snapshot: source.snapshot });
+        let keep = |source: &Source| (source.node, BackupCommand::Keep { snapshot: source.snapshot });
         let answers = self.client.ask_all(waiting.map(keep)).await;
         answers.into_iter().try_for_each(|(_, answer)| answer.map(drop))
     }
@@ -367,11 +362,18 @@ impl Backup {
     async fn refill(&mut self) -> Result<(), ClientError> {
         let strays = self.strays;
         let request = |source: &Source| {
-            Some((source.node, BackupRequest::Read { snapshot: source.snapshot, after: source.next_read()?, strays }))
+            let snapshot = source.snapshot;
+            let command = match source.next_read()? {
+                None => BackupCommand::Start { snapshot, strays, has_buckets: self.has_buckets },
+                Some(after) => BackupCommand::Continue { snapshot, strays, after },
+            };
+            Some((source.node, command))
         };
         let mut pages = vec![];
         for (node, answer) in self.client.ask_all(self.merger.sources.iter().filter_map(request)).await {
-            let BackupAnswer::Page(page) = answer? else { return Err(unexpected_response(node)) };
+            let ClientResponse::Backup(BackupAnswer::Page(page)) = answer? else {
+                return Err(unexpected_response(node));
+            };
             for stored in &page.unreadable {
                 self.completeness.on_unreadable(node, stored);
             }

@@ -13,6 +13,7 @@ use kv_core::id::{NodeId, StoreId};
 use kv_core::request::Operation;
 use kv_core::version::Object;
 use kv_wire::access::{AccessRequest, Login, PASSWORDS_NEED_UPGRADE, sets_password};
+use kv_wire::envelope::{Envelope, RequestEnvelope, ResponseEnvelope};
 use kv_wire::frame::{self, FrameError, FrameLimits, FrameReader, GREETING};
 use kv_wire::handshake::{Hello, Refusal, Role, VERSION_7, VERSION_OF_COLLECTIONS, VERSION_OF_USERS, Welcome};
 use kv_wire::message::{ToClient, ToNode};
@@ -20,7 +21,7 @@ use kv_wire::net::{Destination, Stream};
 use kv_wire::progress::ProgressWriter;
 use kv_wire::relay::{RelayAnswer, RelayHello};
 use kv_wire::release::correct_version;
-use kv_wire::report::Inspection;
+use kv_wire::report::{Inspect, Inspection};
 use kv_wire::tls::Transport;
 use kv_wire::{collection, stranger};
 use rand::rngs::SmallRng;
@@ -48,6 +49,7 @@ const IDLE_PING: Duration = Duration::from_secs(5);
 /// Added to the connect timeout once a secret is sent, because the node may have to compute the hash of a password.
 const VERIFICATION_TIME: Duration = Duration::from_secs(4);
 const NO_USERS: &str = "the node runs a release without authentication; upgrade it";
+const UNKNOWN_REQUEST: &str = "the node runs a release without this request; upgrade it";
 const NO_RELAY: &str = "the node runs a release that cannot relay connections; upgrade it";
 
 /// Settings of a link's connections.
@@ -263,11 +265,18 @@ async fn read(mut reader: FrameReader<ActivityReader>, version: u16, flight: &In
             Err(error) => return error.to_string(),
         }
         for frame in frames.drain(..) {
-            let messages: Vec<ToClient> = match frame::decode(&frame) {
+            let messages: Vec<ResponseEnvelope> = match frame::decode(&frame) {
                 Ok(messages) => messages,
                 Err(error) => return error.to_string(),
             };
             for message in messages {
+                let message = match message {
+                    Envelope::Released(message) => message,
+                    Envelope::Extension { id, body } => {
+                        flight.complete(id, LinkResponse::Extension(body));
+                        continue;
+                    }
+                };
                 match message {
                     ToClient::Answer { id, epoch, result } => {
                         flight.complete(id, LinkResponse::Answer { epoch, result })
@@ -328,10 +337,10 @@ async fn write(
             }
             return None;
         }
-        let mut batch: Vec<ToNode> = flight.take_ping().into_iter().collect();
+        let mut batch: Vec<RequestEnvelope> = flight.take_ping().into_iter().collect();
         let mut bytes = 0;
         while bytes < BATCH_BYTES && flight.has_room() {
-            let Some(call) = next.take().or_else(|| queue.try_recv().ok()) else { break };
+            let Some(mut call) = next.take().or_else(|| queue.try_recv().ok()) else { break };
             // An older node would close the connection and fail everything in flight.
             if version < VERSION_OF_USERS && matches!(call.ask, LinkRequest::Access(_)) {
                 call.refuse(NO_USERS);
@@ -352,6 +361,15 @@ async fn write(
                 continue;
             }
             bytes += call.ask.weight();
+            if version < VERSION_7
+                && let LinkRequest::Extension(request) = &call.ask
+            {
+                let Some(released) = request.to_released() else {
+                    call.refuse(UNKNOWN_REQUEST);
+                    continue;
+                };
+                call.ask = LinkRequest::Inspect(Inspect::Backup(released));
+            }
             batch.extend(flight.admit(call));
         }
         if bytes >= LONG_BATCH_BYTES && !batch.is_empty() && !std::mem::replace(&mut has_keepalive, true) {

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use kv_wire::envelope::RequestEnvelope;
 use kv_wire::message::ToNode;
 use tokio::sync::Notify;
 use tokio::time::Instant;
@@ -63,7 +64,7 @@ impl InFlight {
     }
 
     /// Marks a request as sent and returns its message; `None` if it has expired or was cancelled.
-    pub fn admit(&self, queued: Queued) -> Option<ToNode> {
+    pub fn admit(&self, queued: Queued) -> Option<RequestEnvelope> {
         let left = queued.deadline.saturating_duration_since(Instant::now());
         if left.is_zero() || queued.reply.is_closed() || !queued.claim.take() {
             return None;
@@ -122,7 +123,7 @@ impl InFlight {
         }
     }
 
-    pub fn take_ping(&self) -> Option<ToNode> {
+    pub fn take_ping(&self) -> Option<RequestEnvelope> {
         let mut state = self.lock();
         if state.ping != Ping::Wanted {
             return None;
@@ -131,7 +132,7 @@ impl InFlight {
             state.silent_since = Instant::now();
         }
         state.ping = Ping::Sent;
-        Some(ToNode::Ping(state.next_id()))
+        Some(ToNode::Ping(state.next_id()).into())
     }
 
     /// Fails every request in flight as [`LinkError::Lost`].

@@ -22,6 +22,8 @@ pub(crate) use health::Rank;
 use kv_core::id::{Epoch, NodeId};
 use kv_core::request::{Answer, Failure, Operation, Request};
 use kv_wire::access::{AccessAnswer, AccessRequest};
+use kv_wire::client::{ClientRequest, ClientResponse};
+use kv_wire::envelope::RequestEnvelope;
 use kv_wire::list::{ListPage, ListRequest};
 use kv_wire::message::ToNode;
 use kv_wire::report::{Inspect, Inspection};
@@ -46,6 +48,7 @@ pub(crate) enum LinkRequest {
     Tree(TreeRequest),
     List(ListRequest),
     Access(AccessRequest),
+    Extension(Arc<ClientRequest>),
 }
 
 #[derive(Debug)]
@@ -55,6 +58,7 @@ pub(crate) enum LinkResponse {
     Tree(Result<Box<TreeAnswer>, TreeFailure>),
     Listed { epoch: Epoch, result: Result<ListPage, Failure> },
     Access(Result<Box<AccessAnswer>, TreeFailure>),
+    Extension(Result<Box<ClientResponse>, Failure>),
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -171,9 +175,10 @@ impl Queued {
 }
 
 impl LinkRequest {
-    fn message(self, id: u64, left: Duration) -> ToNode {
+    fn message(self, id: u64, left: Duration) -> RequestEnvelope {
         let left_ms = left.as_millis().clamp(1, u32::MAX as u128) as u32;
-        match self {
+        RequestEnvelope::Released(match self {
+            LinkRequest::Extension(request) => return RequestEnvelope::Extension { id, body: request.encode() },
             LinkRequest::Inspect(what) => ToNode::Inspect { id, what },
             LinkRequest::Tree(request) => ToNode::Tree { id, timeout_ms: left_ms, request },
             LinkRequest::List(request) => ToNode::List { id, timeout_ms: left_ms, request },
@@ -182,7 +187,7 @@ impl LinkRequest {
                 request.options.timeout_ms = Some(left_ms);
                 ToNode::Call { id, epoch: Some(epoch), request }
             }
-        }
+        })
     }
 
     /// The approximate encoded size, for batching.
@@ -190,6 +195,7 @@ impl LinkRequest {
         const FIXED: usize = 64;
         match self {
             LinkRequest::Inspect(_) | LinkRequest::Access(_) => FIXED,
+            LinkRequest::Extension(request) => FIXED + request.weight(),
             LinkRequest::Tree(request) => FIXED + request.data_bytes(),
             LinkRequest::List(request) => {
                 FIXED + request.bucket.len() + request.prefix.len() + request.cursor.as_ref().map_or(0, |c| c.len())

@@ -23,7 +23,7 @@ use kv_core::id::{ClusterId, NodeId, Partition, Start, StoreId};
 use kv_core::transfer::Objects;
 use kv_core::version::Record;
 use kv_storage::{Engine, Ranges, StorageError};
-use kv_wire::compat::{BackupCommand, ReportAnswer};
+use kv_wire::client::{BackupCommand, ClientResponse};
 use kv_wire::report::{BackupAnswer, BackupRequest, SnapshotReport, SnapshotRoots};
 
 use super::roots::{RootCheck, verify_trees};
@@ -78,6 +78,10 @@ struct Snapshot {
 #[rtype(result = "BackupAnswer")]
 pub struct Archive(pub BackupRequest);
 
+#[derive(Message)]
+#[rtype(result = "ClientResponse")]
+pub(crate) struct RunCommand(pub BackupCommand);
+
 impl Archivist {
     pub fn new(parts: ArchivistParts) -> Archivist {
         Archivist {
@@ -93,7 +97,7 @@ impl Archivist {
         Archivist { replicas, groups, ..self }
     }
 
-    fn take(&self) -> ResponseActFuture<Self, BackupAnswer> {
+    fn take(&self) -> ResponseActFuture<Self, ClientResponse> {
         let engine = self.parts.engine.clone();
         let take = RootCheck::around(self.replicas.clone(), move || engine.snapshot_without_queues());
         // A restore relies on the snapshot being no older than this.
@@ -103,17 +107,17 @@ impl Archivist {
             let (taken, roots) = (objects.map_err(|error| error.to_string()), check.roots.clone());
             let open = |objects| this.open(Arc::new(Snapshot { own, objects, view, check }), None, roots);
             let opened = taken.and_then(open).map(|report| SnapshotReport { taken_ms, ..report });
-            opened.map_or_else(BackupAnswer::Refused, BackupAnswer::Taken)
+            respond(opened.map(BackupAnswer::Taken))
         }))
     }
 
-    fn take_transactional(&self, bucket: Bytes) -> ResponseActFuture<Self, BackupAnswer> {
+    fn take_transactional(&self, bucket: Bytes) -> ResponseActFuture<Self, ClientResponse> {
         let snapshot = self.groups.get().map(|groups| groups.snapshot(bucket.clone()));
         let snapshot = async move { snapshot?.await };
         Box::pin(snapshot.into_actor(self).map(|snapshot, this, _| {
             let open = |snapshot| this.open(snapshot, Some(bucket), SnapshotRoots::default());
             let opened = snapshot.map_err(|failure| failure.to_string()).and_then(open);
-            opened.map_or_else(BackupAnswer::Refused, BackupAnswer::Taken)
+            respond(opened.map(BackupAnswer::Taken))
         }))
     }
 
@@ -139,7 +143,7 @@ impl Archivist {
         Ok(SnapshotReport { snapshot: number, node, cluster, store: own, start: start.number, epoch, taken_ms })
     }
 
-    fn read(&mut self, number: u64, after: Option<Bytes>, strays: bool) -> ResponseActFuture<Self, BackupAnswer> {
+    fn read(&mut self, number: u64, after: Option<Bytes>, strays: bool) -> ResponseActFuture<Self, ClientResponse> {
         let reason = match self.find(number).map(|open| open.snapshot.clone()) {
             // Two references are the map's and this one. A third belongs to a read in progress.
             Ok(snapshot) if Arc::strong_count(&snapshot) > 2 => "another read of this snapshot is in progress".into(),
@@ -148,7 +152,7 @@ impl Archivist {
             }
             Err(reason) => reason,
         };
-        Box::pin(fut::ready(BackupAnswer::Refused(reason)))
+        Box::pin(fut::ready(respond(Err(reason))))
     }
 
     /// Looks up a snapshot and resets its idle timer.
@@ -241,10 +245,22 @@ impl Actor for Archivist {
 impl Handler<Archive> for Archivist {
     type Result = ResponseActFuture<Self, BackupAnswer>;
 
-    fn handle(&mut self, archive: Archive, _: &mut Context<Self>) -> Self::Result {
-        let answer = match BackupCommand::decode(archive.0) {
+    fn handle(&mut self, archive: Archive, ctx: &mut Context<Self>) -> Self::Result {
+        let response = self.handle(RunCommand(BackupCommand::from_released(archive.0)), ctx);
+        Box::pin(response.map(|response, _, _| response.into_released()))
+    }
+}
+
+impl Handler<RunCommand> for Archivist {
+    type Result = ResponseActFuture<Self, ClientResponse>;
+
+    fn handle(&mut self, RunCommand(command): RunCommand, _: &mut Context<Self>) -> Self::Result {
+        let answer = match command {
             BackupCommand::Take => return self.take(),
-            BackupCommand::Roots { snapshot } => self.find(snapshot).map(|open| open.roots.to_backup_answer()),
+            BackupCommand::Roots { snapshot } => match self.find(snapshot) {
+                Ok(open) => return Box::pin(fut::ready(ClientResponse::Roots(open.roots.clone()))),
+                Err(reason) => Err(reason),
+            },
             BackupCommand::Verify { snapshot } => {
                 self.find(snapshot).map(|_| BackupAnswer::Done).inspect(|_| verify_trees(&self.replicas))
             }
@@ -260,16 +276,25 @@ impl Handler<Archive> for Archivist {
             BackupCommand::Start { snapshot, strays, .. } => return self.read(snapshot, None, strays),
             BackupCommand::Continue { snapshot, strays, after } => return self.read(snapshot, Some(after), strays),
         };
-        Box::pin(fut::ready(answer.unwrap_or_else(BackupAnswer::Refused)))
+        Box::pin(fut::ready(respond(answer)))
     }
 }
 
 /// Reads a page off the event loop, so that requests are not delayed.
-async fn page(has_threads: bool, snapshot: Arc<dyn BackupSource>, after: Option<Bytes>, strays: bool) -> BackupAnswer {
+async fn page(
+    has_threads: bool,
+    snapshot: Arc<dyn BackupSource>,
+    after: Option<Bytes>,
+    strays: bool,
+) -> ClientResponse {
     let read = move || snapshot.read(after, strays);
     let page = match has_threads {
         true => tokio::task::spawn_blocking(read).await.unwrap_or(Err(StorageError::Closed.to_string())),
         false => read(),
     };
-    page.map_or_else(BackupAnswer::Refused, BackupAnswer::Page)
+    respond(page.map(BackupAnswer::Page))
+}
+
+fn respond(result: Result<BackupAnswer, String>) -> ClientResponse {
+    ClientResponse::Backup(result.unwrap_or_else(BackupAnswer::Refused))
 }

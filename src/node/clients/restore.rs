@@ -14,7 +14,7 @@ use kv_core::key::Key;
 use kv_core::version::Object;
 use kv_wire::message::ToCoordinator;
 use kv_wire::peer::{PeerMessage, PeerReply, PeerRequest, PeerResponse, RepairRequest};
-use kv_wire::restore::{PAGE_OBJECTS_MAX, RestorePage, Restored};
+use kv_wire::restore::{RestorePage, Restored};
 use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
 
 use crate::NodeHandle;
@@ -42,10 +42,11 @@ impl NodeHandle {
     pub(crate) async fn restore_page(&self, RestorePage { held_ms, objects }: RestorePage) -> Restored {
         let (config, view) = (&self.config.node, self.ring.load_full());
         let age_ms = held_ms.map_or(0, |held_ms| self.env.wall_ms().saturating_sub(held_ms));
-        let is_recent = u128::from(age_ms) <= config.reap.grace().backup_age_max().as_millis();
-        let Some(_permit) = self.admission.admit().filter(|_| is_recent) else { return Restored::default() };
+        if u128::from(age_ms) > config.reap.grace().backup_age_max().as_millis() {
+            return Restored::default();
+        }
         let mut groups = BTreeMap::<_, Vec<usize>>::new();
-        for (position, (key, object)) in objects.iter().enumerate().take(PAGE_OBJECTS_MAX) {
+        for (position, (key, object)) in objects.iter().enumerate() {
             let (partition, bucket) = (view.ring.partition_of(key), view.buckets.settings(&key.bucket));
             let is_valid = config.limits.object.check_key(key).is_ok() && has_only_strings(object);
             if is_valid && !bucket.transactions && view.ring.others(partition).len() == 0 {

@@ -1,15 +1,12 @@
-//! The operator requests that travel as the messages of backups.
+//! Before version 7, a [`ClientRequest`] travels as a [`BackupRequest`] with a reserved snapshot ID or cursor, and its
+//! response as the cursor of an empty page.
 
 use bytes::Bytes;
 use kv_core::transfer::Objects;
-use serde::Serialize;
-use serde::de::DeserializeOwned;
 
-use crate::capabilities::Capabilities;
+use crate::client::{BackupCommand, ClientRequest, ClientResponse};
 use crate::frame;
-use crate::report::{BackupAnswer, BackupRequest, Inspect, Inspection, SnapshotRoots};
-use crate::restore::{RestorePage, Restored};
-use crate::workload::WorkloadReports;
+use crate::report::{BackupAnswer, BackupRequest};
 
 /// No snapshot has this ID, so an older node refuses the request or does nothing.
 const NO_SNAPSHOT: u64 = u64::MAX;
@@ -21,112 +18,64 @@ const BUCKET_PREFIX: &[u8] = b"\xff\xff\0\0";
 const ROOTS_CURSOR: &[u8] = b"\xff\xff\xff\xff";
 const VERIFY_CURSOR: &[u8] = b"\xff\xff\xff\xfe";
 
-/// What an [`Inspect`] asks for.
-#[derive(Clone, PartialEq, Debug)]
-pub enum ReportRequest {
-    /// The [`WorkloadReports`] of all nodes.
-    Workload,
-    /// Answered by [`Restored`].
-    Restore(RestorePage),
-    Other(Inspect),
-}
-
-impl ReportRequest {
-    pub fn decode(inspect: Inspect) -> ReportRequest {
-        match &inspect {
-            Inspect::Backup(BackupRequest::Keep { snapshot: NO_SNAPSHOT }) => ReportRequest::Workload,
-            Inspect::Backup(BackupRequest::Read { snapshot: NO_SNAPSHOT, after: Some(page), .. }) => {
-                frame::decode(page).map_or(ReportRequest::Other(inspect), ReportRequest::Restore)
+impl ClientRequest {
+    pub fn from_released(request: BackupRequest) -> ClientRequest {
+        match request {
+            BackupRequest::Release { snapshot: NO_SNAPSHOT } => ClientRequest::Capabilities,
+            BackupRequest::Keep { snapshot: NO_SNAPSHOT } => ClientRequest::Workload,
+            BackupRequest::Read { snapshot: NO_SNAPSHOT, after: Some(page), .. }
+                if let Ok(page) = frame::decode(&page) =>
+            {
+                ClientRequest::Restore(page)
             }
-            _ => ReportRequest::Other(inspect),
+            other => ClientRequest::Backup(BackupCommand::from_released(other)),
         }
     }
 
-    pub fn encode(self) -> Inspect {
+    /// `None` if the request needs version 7.
+    pub fn to_released(&self) -> Option<BackupRequest> {
+        let snapshot = NO_SNAPSHOT;
         match self {
-            ReportRequest::Workload => Inspect::Backup(BackupRequest::Keep { snapshot: NO_SNAPSHOT }),
-            ReportRequest::Restore(page) => Inspect::Backup(BackupRequest::Read {
-                snapshot: NO_SNAPSHOT,
-                after: Some(serialize(&page)),
-                strays: false,
-            }),
-            ReportRequest::Other(inspect) => inspect,
+            ClientRequest::Capabilities => Some(BackupRequest::Release { snapshot }),
+            ClientRequest::Workload => Some(BackupRequest::Keep { snapshot }),
+            ClientRequest::Backup(command) => Some(command.clone().into_released()),
+            ClientRequest::Restore(page) => {
+                Some(BackupRequest::Read { snapshot, after: Some(frame::to_bytes(page)), strays: false })
+            }
         }
     }
 }
 
-fn serialize(value: &impl Serialize) -> Bytes {
-    let mut encoded = bytes::BytesMut::new();
-    frame::serialize(value, &mut encoded);
-    encoded.freeze()
-}
-
-/// The answer to a [`ReportRequest`] that has no variant in [`Inspection`].
-pub trait ReportAnswer: Serialize + DeserializeOwned {
-    fn to_inspection(&self) -> Inspection {
-        Inspection::Backup(self.to_backup_answer())
+impl ClientResponse {
+    /// The result is `Backup` if the node is older than the request.
+    pub fn from_released(request: &ClientRequest, answer: BackupAnswer) -> ClientResponse {
+        let BackupAnswer::Page(Objects { next: Some(cursor), .. }) = &answer else {
+            return ClientResponse::Backup(answer);
+        };
+        let decoded = match request {
+            ClientRequest::Capabilities => frame::decode(cursor).map(ClientResponse::Capabilities),
+            ClientRequest::Workload => frame::decode(cursor).map(ClientResponse::Workload),
+            ClientRequest::Restore(_) => frame::decode(cursor).map(ClientResponse::Restored),
+            ClientRequest::Backup(BackupCommand::Roots { .. }) => frame::decode(cursor).map(ClientResponse::Roots),
+            _ => return ClientResponse::Backup(answer),
+        };
+        decoded.unwrap_or(ClientResponse::Backup(answer))
     }
 
-    fn to_backup_answer(&self) -> BackupAnswer {
-        BackupAnswer::Page(Objects { next: Some(serialize(self)), ..Objects::default() })
+    pub fn into_released(self) -> BackupAnswer {
+        let cursor = match self {
+            ClientResponse::Backup(answer) => return answer,
+            ClientResponse::Capabilities(capabilities) => frame::to_bytes(&capabilities),
+            ClientResponse::Workload(reports) => frame::to_bytes(&reports),
+            ClientResponse::Roots(roots) => frame::to_bytes(&roots),
+            ClientResponse::Restored(positions) => frame::to_bytes(&positions),
+        };
+        BackupAnswer::Page(Objects { next: Some(cursor), ..Objects::default() })
     }
-
-    /// `None` for the answer of an older node.
-    fn from_inspection(inspection: &Inspection) -> Option<Self> {
-        let Inspection::Backup(BackupAnswer::Page(page)) = inspection else { return None };
-        frame::decode(page.next.as_ref()?).ok()
-    }
-}
-
-impl ReportAnswer for WorkloadReports {}
-impl ReportAnswer for Restored {}
-impl ReportAnswer for Capabilities {}
-impl ReportAnswer for SnapshotRoots {}
-
-impl Capabilities {
-    /// The listener answers this, because the node does not know the Redis commands.
-    pub const REQUEST: Inspect = Inspect::Backup(BackupRequest::Release { snapshot: NO_SNAPSHOT });
-}
-
-/// What a [`BackupRequest`] asks for.
-#[derive(Clone, PartialEq, Debug)]
-pub enum BackupCommand {
-    /// Takes a snapshot of the buckets that are not transactional.
-    Take,
-    /// Takes a snapshot of a transactional bucket, for the backup that has `snapshot` on this node.
-    TakeBucket {
-        snapshot: u64,
-        bucket: Bytes,
-    },
-    /// Answered by [`SnapshotRoots`].
-    Roots {
-        snapshot: u64,
-    },
-    /// Starts checking the node's Merkle trees against its records.
-    Verify {
-        snapshot: u64,
-    },
-    /// Reads the first page. `has_buckets` says that the client also reads the transactional buckets.
-    Start {
-        snapshot: u64,
-        strays: bool,
-        has_buckets: bool,
-    },
-    Continue {
-        snapshot: u64,
-        strays: bool,
-        after: Bytes,
-    },
-    Keep {
-        snapshot: u64,
-    },
-    Release {
-        snapshot: u64,
-    },
 }
 
 impl BackupCommand {
-    pub fn decode(request: BackupRequest) -> BackupCommand {
+    pub fn from_released(request: BackupRequest) -> BackupCommand {
         match request {
             BackupRequest::Take => BackupCommand::Take,
             BackupRequest::Keep { snapshot } => BackupCommand::Keep { snapshot },
@@ -143,7 +92,7 @@ impl BackupCommand {
         }
     }
 
-    pub fn encode(self) -> BackupRequest {
+    fn into_released(self) -> BackupRequest {
         let (snapshot, after, strays) = match self {
             BackupCommand::Take => return BackupRequest::Take,
             BackupCommand::Keep { snapshot } => return BackupRequest::Keep { snapshot },
@@ -153,17 +102,10 @@ impl BackupCommand {
             }
             BackupCommand::Roots { snapshot } => (snapshot, Some(Bytes::from_static(ROOTS_CURSOR)), false),
             BackupCommand::Verify { snapshot } => (snapshot, Some(Bytes::from_static(VERIFY_CURSOR)), false),
-            BackupCommand::Start { snapshot, strays, has_buckets } => {
-                (snapshot, Self::first_cursor(has_buckets), strays)
-            }
+            BackupCommand::Start { snapshot, strays, has_buckets } => (snapshot, has_buckets.then(Bytes::new), strays),
             BackupCommand::Continue { snapshot, strays, after } => (snapshot, Some(after), strays),
         };
         BackupRequest::Read { snapshot, after, strays }
-    }
-
-    /// The cursor of [`BackupCommand::Start`].
-    pub fn first_cursor(has_buckets: bool) -> Option<Bytes> {
-        has_buckets.then(Bytes::new)
     }
 }
 
@@ -180,16 +122,15 @@ mod tests {
             let take = BackupRequest::Read { snapshot, after: of_bucket, strays: false };
             let bucket = Bytes::from(name);
             let reads = [None, Some(bucket.clone())].map(|after| BackupRequest::Read { snapshot, after, strays });
-            prop_assert_eq!(BackupCommand::decode(take.clone()), BackupCommand::TakeBucket { snapshot, bucket });
+            prop_assert_eq!(BackupCommand::from_released(take.clone()), BackupCommand::TakeBucket { snapshot, bucket });
             for command in [BackupCommand::Roots { snapshot }, BackupCommand::Verify { snapshot }] {
-                prop_assert_eq!(BackupCommand::decode(command.clone().encode()), command);
+                prop_assert_eq!(BackupCommand::from_released(command.clone().into_released()), command);
             }
             let (keep, release) = (BackupRequest::Keep { snapshot }, BackupRequest::Release { snapshot });
             for request in reads.into_iter().chain([take, BackupRequest::Take, keep.clone(), release]) {
-                prop_assert_eq!(&BackupCommand::decode(request.clone()).encode(), &request);
-                let report = ReportRequest::decode(Inspect::Backup(request.clone()));
-                prop_assert_eq!(report == ReportRequest::Workload, request == keep && snapshot == u64::MAX);
-                prop_assert_eq!(report.encode(), Inspect::Backup(request));
+                let decoded = ClientRequest::from_released(request.clone());
+                prop_assert_eq!(decoded == ClientRequest::Workload, request == keep && snapshot == u64::MAX);
+                prop_assert_eq!(decoded.to_released(), Some(request));
             }
         }
     }

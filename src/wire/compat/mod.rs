@@ -5,7 +5,6 @@ mod counters;
 mod inspect;
 mod program;
 
-pub use inspect::{BackupCommand, ReportAnswer, ReportRequest};
 pub use program::{ReplyError, program_kind};
 
 /// Carries a [`PeerResponse`](crate::peer::PeerResponse). Its name on the wire is `Redis`.

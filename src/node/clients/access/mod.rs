@@ -16,6 +16,7 @@
 mod activity;
 mod audit;
 mod caller;
+mod client_requests;
 mod passwords;
 mod requests;
 mod stragglers;

@@ -16,7 +16,6 @@ use kv_core::id::{NodeId, Partition};
 use kv_core::listing::Cursor;
 use kv_core::request::{Failure, Operation, Request};
 use kv_wire::access::{AccessAnswer, AccessRequest, Login, PASSWORDS_NEED_UPGRADE, UsersReport, sets_password};
-use kv_wire::compat::{ReportAnswer, ReportRequest};
 use kv_wire::group::GroupReport;
 use kv_wire::list::{ListPage, ListRequest};
 use kv_wire::report::{BackupRequest, Inspect, Inspection};
@@ -32,14 +31,14 @@ use crate::NodeHandle;
 use crate::actors::coordinator::messages::{Answers, Call};
 use crate::admin::gateway::GatewayConnection;
 use crate::admin::inspector::Show;
-use crate::clients::admission::{extra_time, overloaded};
+use crate::clients::admission::{Permit, extra_time, overloaded};
 use crate::clients::lister::messages::{Count, Counted, List};
 use crate::redis::Feature;
 use crate::runtime::env::{Moment, now};
 use crate::stats::Counter;
 
-const ADMIN: Need = Need::All(Right::Admin);
-const WATCH: Need = Need::All(Right::Watch);
+pub(super) const ADMIN: Need = Need::All(Right::Admin);
+pub(super) const WATCH: Need = Need::All(Right::Watch);
 
 impl NodeHandle {
     /// Authenticates a caller by `login` if given, otherwise by its certificate. `program` is the client's
@@ -171,11 +170,15 @@ impl NodeHandle {
         self.page(request, false, deadline).await
     }
 
-    async fn page(&self, request: ListRequest, deleted: bool, deadline: Moment) -> Result<ListPage, Failure> {
-        let Some(permit) = self.admission.admit() else {
+    pub(super) fn permit(&self) -> Result<Permit, Failure> {
+        self.admission.admit().ok_or_else(|| {
             self.stats.count(Counter::Overloaded);
-            return Err(overloaded("limits.calls_in_flight_max"));
-        };
+            overloaded("limits.calls_in_flight_max")
+        })
+    }
+
+    async fn page(&self, request: ListRequest, deleted: bool, deadline: Moment) -> Result<ListPage, Failure> {
+        let permit = self.permit()?;
         if self.ring.load().buckets.is_transactional(&request.bucket) {
             return self.redis.groups.get()?.list(request, deadline).await;
         }
@@ -194,15 +197,6 @@ impl NodeHandle {
 
     /// Produces a report, or starts a repair or backup, if the caller has the permission.
     pub async fn show(&self, caller: &Caller, what: Inspect) -> Result<Inspection, Failure> {
-        let what = match ReportRequest::decode(what) {
-            ReportRequest::Workload => return Ok(self.workload(caller).await?.to_inspection()),
-            ReportRequest::Restore(page) => {
-                caller.may(ADMIN)?;
-                caller.restores();
-                return Ok(self.restore_page(page).await.to_inspection());
-            }
-            ReportRequest::Other(what) => what,
-        };
         caller.may(match &what {
             // Every client needs the ring to route requests.
             Inspect::Ring => Need::Login,

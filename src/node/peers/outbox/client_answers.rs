@@ -1,14 +1,26 @@
 //! The weight of the answers in a client connection's outbox.
 
 use kv_core::request::Answer;
+use kv_wire::envelope::{Envelope, ResponseEnvelope};
 use kv_wire::message::ToClient;
 use kv_wire::report::{BackupAnswer, Inspection};
 
 use super::Weigh;
 
+const OVERHEAD: usize = 64;
+
+impl Weigh for ResponseEnvelope {
+    #[inline]
+    fn weight(&self) -> usize {
+        match self {
+            Envelope::Released(message) => message.weight(),
+            Envelope::Extension { body, .. } => OVERHEAD + body.as_ref().map_or(0, |response| response.weight()),
+        }
+    }
+}
+
 impl Weigh for ToClient {
     fn weight(&self) -> usize {
-        const OVERHEAD: usize = 64;
         OVERHEAD
             + match self {
                 ToClient::Answer { result: Ok(Answer::Read { values, .. }), .. } => {

@@ -1,0 +1,66 @@
+//! Checks and serves each [`ClientRequest`], in whichever encoding it has arrived.
+
+use futures_util::future::LocalBoxFuture;
+use kv_core::access::Need;
+use kv_core::request::Failure;
+use kv_wire::capabilities::Capabilities;
+use kv_wire::client::{BackupCommand, ClientRequest, ClientResponse};
+
+use super::Caller;
+use super::requests::{ADMIN, WATCH};
+use crate::NodeHandle;
+use crate::backup::archivist::RunCommand;
+
+/// The checks that precede a request.
+struct Policy {
+    need: Need<'static>,
+    /// Whether the request counts against `limits.calls_in_flight_max`.
+    needs_permit: bool,
+    /// The result of any size limit below `limits.message_bytes_max`.
+    size: Result<(), Failure>,
+}
+
+impl Policy {
+    fn of(request: &ClientRequest) -> Policy {
+        match request {
+            ClientRequest::Capabilities => Policy { need: Need::Login, needs_permit: false, size: Ok(()) },
+            // An operator needs this report most when the node is overloaded.
+            ClientRequest::Workload => Policy { need: WATCH, needs_permit: false, size: Ok(()) },
+            // The Archivist limits its snapshots, and reads one page of each at a time.
+            ClientRequest::Backup(_) => Policy { need: ADMIN, needs_permit: false, size: Ok(()) },
+            ClientRequest::Restore(page) => Policy { need: ADMIN, needs_permit: true, size: page.check_size() },
+        }
+    }
+}
+
+impl NodeHandle {
+    /// The listener supplies `capabilities`, because the node does not know the Redis commands.
+    #[doc(hidden)]
+    pub fn serve_request<'a>(
+        &'a self,
+        caller: &'a Caller,
+        request: ClientRequest,
+        capabilities: fn(&NodeHandle) -> Capabilities,
+    ) -> LocalBoxFuture<'a, Result<ClientResponse, Failure>> {
+        Box::pin(async move {
+            let Policy { need, needs_permit, size } = Policy::of(&request);
+            caller.may(need)?;
+            size?;
+            let _permit = needs_permit.then(|| self.permit()).transpose()?;
+            match request {
+                ClientRequest::Capabilities => Ok(ClientResponse::Capabilities(capabilities(self))),
+                ClientRequest::Workload => Ok(ClientResponse::Workload(self.workload(caller).await?)),
+                ClientRequest::Backup(command) => {
+                    if command == BackupCommand::Take {
+                        caller.began("backup");
+                    }
+                    self.inner.archivist.send(RunCommand(command)).await.map_err(|_| Failure::ShuttingDown)
+                }
+                ClientRequest::Restore(page) => {
+                    caller.restores();
+                    Ok(ClientResponse::Restored(self.restore_page(page).await))
+                }
+            }
+        })
+    }
+}

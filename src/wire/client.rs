@@ -1,0 +1,101 @@
+//! The client requests that the released [messages](crate::message) lack. These enums may gain variants.
+//!
+//! From version 7 they travel in an [envelope](crate::envelope). [`crate::compat`] has their earlier encodings.
+
+use bytes::Bytes;
+use kv_core::request::Failure;
+use serde::{Deserialize, Serialize};
+
+use crate::capabilities::Capabilities;
+use crate::frame;
+use crate::report::{BackupAnswer, SnapshotRoots};
+use crate::restore::{RestorePage, Restored};
+use crate::workload::{WorkloadReport, WorkloadReports};
+
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub enum ClientRequest {
+    /// Answered by `Capabilities`.
+    Capabilities,
+    /// Answered by `Workload`, for all nodes.
+    Workload,
+    /// Answered by `Backup`, unless the command says otherwise.
+    Backup(BackupCommand),
+    /// Answered by `Restored`. Safe to retry.
+    Restore(RestorePage),
+}
+
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub enum BackupCommand {
+    /// Takes a snapshot of the buckets that are not transactional.
+    Take,
+    /// Takes a snapshot of a transactional bucket, for the backup that has `snapshot` on this node.
+    TakeBucket { snapshot: u64, bucket: Bytes },
+    /// Answered by [`ClientResponse::Roots`].
+    Roots { snapshot: u64 },
+    /// Starts checking the node's Merkle trees against its records.
+    Verify { snapshot: u64 },
+    /// Reads the first page. `has_buckets` says that the client also reads the transactional buckets.
+    Start { snapshot: u64, strays: bool, has_buckets: bool },
+    /// Reads the page after the previous page's `next`.
+    Continue { snapshot: u64, strays: bool, after: Bytes },
+    /// Keeps the snapshot from expiring.
+    Keep { snapshot: u64 },
+    /// Frees the snapshot.
+    Release { snapshot: u64 },
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub enum ClientResponse {
+    Capabilities(Capabilities),
+    Workload(WorkloadReports),
+    Backup(BackupAnswer),
+    Roots(SnapshotRoots),
+    Restored(Restored),
+}
+
+impl ClientRequest {
+    /// The approximate size of the payload in bytes.
+    pub fn weight(&self) -> usize {
+        match self {
+            ClientRequest::Capabilities | ClientRequest::Workload | ClientRequest::Backup(_) => 0,
+            ClientRequest::Restore(page) => crate::peer::weight_of(&page.objects),
+        }
+    }
+
+    pub fn encode(&self) -> EncodedRequest {
+        EncodedRequest(frame::to_bytes(self))
+    }
+}
+
+impl ClientResponse {
+    /// The approximate size of the payload in bytes, which counts against the connection's limit.
+    pub fn weight(&self) -> usize {
+        match self {
+            ClientResponse::Capabilities(node) => node.commands.iter().map(String::len).sum(),
+            ClientResponse::Workload(reports) => reports.nodes.iter().map(WorkloadReport::weight).sum(),
+            ClientResponse::Backup(BackupAnswer::Page(page)) => page.weight(),
+            ClientResponse::Backup(_) => 0,
+            ClientResponse::Roots(roots) => roots.0.len() * size_of::<(u16, u128)>(),
+            ClientResponse::Restored(positions) => size_of_val(&positions.0[..]),
+        }
+    }
+}
+
+/// A request is encoded apart from its batch, so that an unknown one does not end the connection.
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(transparent)]
+pub struct EncodedRequest(#[serde(with = "kv_core::blob")] pub Bytes);
+
+impl EncodedRequest {
+    pub fn decode(&self) -> Result<ClientRequest, Failure> {
+        // The decoder's error quotes the input, which may be long.
+        frame::decode(&self.0).map_err(|error| {
+            Failure::Invalid(format!(
+                "this node of release {} does not know the request, and did nothing; upgrade the node if the client \
+                 is newer ({:.200})",
+                env!("CARGO_PKG_VERSION"),
+                error.to_string()
+            ))
+        })
+    }
+}
