@@ -3,11 +3,11 @@
 //! Each node has its own in-memory LRU cache and asks its peers on a miss, so a script loaded through one node runs
 //! through any. Nothing is persisted: Redis clients send the source again when they get `NOSCRIPT`.
 
-use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
+use hashlink::LinkedHashMap;
 use kv_wire::message::{ScriptRequest, ToCoordinator, ToReplica};
 use sha1::{Digest as _, Sha1};
 
@@ -15,7 +15,7 @@ use crate::NodeHandle;
 
 /// Beyond this size, the least recently used scripts are evicted.
 const BYTES_MAX: usize = 16 << 20;
-/// An entry's share of both maps, whose nodes may be half empty, and of the allocator's bookkeeping.
+/// An entry's share of the map and of the allocator's bookkeeping.
 const ENTRY_OVERHEAD_BYTES: usize = 256;
 /// A peer that takes longer counts as a miss.
 const PEER_TIMEOUT: Duration = Duration::from_secs(1);
@@ -51,23 +51,14 @@ pub struct ScriptCache(Mutex<Lru>);
 
 #[derive(Default)]
 struct Lru {
-    /// Each source with its key in `by_last_use`.
-    sources: BTreeMap<Digest, (Bytes, u64)>,
-    by_last_use: BTreeMap<u64, Digest>,
-    uses: u64,
+    /// The least recently used comes first.
+    sources: LinkedHashMap<Digest, Bytes>,
     bytes: usize,
 }
 
 impl Lru {
     fn get(&mut self, digest: &Digest) -> Option<Bytes> {
-        let (source, last_use) = self.sources.get_mut(digest)?;
-        if *last_use != self.uses {
-            self.by_last_use.remove(last_use);
-            self.uses += 1;
-            *last_use = self.uses;
-            self.by_last_use.insert(self.uses, *digest);
-        }
-        Some(source.clone())
+        self.sources.to_back(digest).cloned()
     }
 
     fn insert(&mut self, digest: Digest, source: &[u8]) {
@@ -76,16 +67,13 @@ impl Lru {
             return;
         }
         while self.bytes + weight > BYTES_MAX
-            && let Some((_, oldest)) = self.by_last_use.pop_first()
-            && let Some((evicted, _)) = self.sources.remove(&oldest)
+            && let Some((_, evicted)) = self.sources.pop_front()
         {
             self.bytes -= evicted.len() + ENTRY_OVERHEAD_BYTES;
         }
-        self.uses += 1;
         self.bytes += weight;
         // A slice would keep the connection's whole read buffer alive.
-        self.sources.insert(digest, (Bytes::copy_from_slice(source), self.uses));
-        self.by_last_use.insert(self.uses, digest);
+        self.sources.insert(digest, Bytes::copy_from_slice(source));
     }
 }
 

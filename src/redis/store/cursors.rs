@@ -4,10 +4,10 @@
 //! the partition and a hash of that name, so any node can resume a scan by searching the partition for the name. Each
 //! node caches recent names to make that search rare.
 
-use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
+use hashlink::LinkedHashMap;
 use kv_core::id::Partition;
 use kv_core::listing::Cursor;
 use xxhash_rust::xxh3::xxh3_64;
@@ -19,7 +19,7 @@ const CURSOR_BITS: u32 = f64::MANTISSA_DIGITS;
 const LEGACY_CURSOR_BITS: u32 = 63;
 const PARTITION_BITS: u32 = u16::BITS;
 
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub struct ScanCursor {
     pub partition: Partition,
     /// 0 at the start of the partition.
@@ -53,11 +53,8 @@ fn hash(name: &[u8]) -> u64 {
 #[derive(Debug, Default)]
 pub struct CursorCache(Mutex<Names>);
 
-#[derive(Debug, Default)]
-struct Names {
-    by_cursor: BTreeMap<ScanCursor, Bytes>,
-    oldest_first: VecDeque<ScanCursor>,
-}
+/// The oldest comes first.
+type Names = LinkedHashMap<ScanCursor, Bytes>;
 
 impl CursorCache {
     pub fn insert(&self, position: &Cursor) -> ScanCursor {
@@ -65,25 +62,21 @@ impl CursorCache {
         if let Some(name) = &position.after {
             let mut names = self.lock();
             // The name may be a slice of a whole page.
-            if names.by_cursor.insert(cursor, Bytes::copy_from_slice(name)).is_none() {
-                names.oldest_first.push_back(cursor);
-            }
-            if names.oldest_first.len() > CACHED_NAMES_MAX
-                && let Some(oldest) = names.oldest_first.pop_front()
-            {
-                names.by_cursor.remove(&oldest);
+            names.insert(cursor, Bytes::copy_from_slice(name));
+            if names.len() > CACHED_NAMES_MAX {
+                names.pop_front();
             }
         }
         cursor
     }
 
     pub fn get(&self, cursor: ScanCursor) -> Option<Cursor> {
-        let after = if cursor.name_hash == 0 { None } else { Some(self.lock().by_cursor.get(&cursor)?.clone()) };
+        let after = if cursor.name_hash == 0 { None } else { Some(self.lock().get(&cursor)?.clone()) };
         Some(Cursor { partition: cursor.partition, after })
     }
 
     pub fn latest_in(&self, partition: Partition) -> Option<Cursor> {
-        let latest = *self.lock().oldest_first.iter().rfind(|cursor| cursor.partition == partition)?;
+        let latest = *self.lock().keys().rfind(|cursor| cursor.partition == partition)?;
         self.get(latest)
     }
 
