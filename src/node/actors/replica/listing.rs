@@ -1,8 +1,7 @@
 //! Reads one page of a key listing.
 //!
-//! A page is read in steps that are sized from the average record so far, so that little is read in vain. The steps
-//! form a consistent snapshot: only this replica writes these keys, and the cache supplies the durable record of any
-//! key with a write in flight.
+//! The scans of one page form a consistent snapshot: only this replica writes these keys, and the cache supplies the
+//! durable record of any key with a write in flight. Unlike a [`Walk`](super::Walk), a listing fails on corrupt data.
 
 use bytes::Bytes;
 use kv_core::listing::{PAGE_BYTES_MAX, PAGE_KEYS_MAX, outline};
@@ -14,18 +13,14 @@ use kv_wire::message::{self, ReplicaError};
 use super::records::RecordStore;
 use super::turn::{malformed, unreadable};
 
-/// Entries in the first step: few, since they may be large.
-pub(super) const FIRST_STEP: usize = 8;
-
 pub(super) fn read_page(records: &RecordStore, scan: &Scan) -> Result<Scanned, ReplicaError> {
     let prefix = scan.stored(&scan.prefix);
     let name_at = prefix.len() - scan.prefix.len();
     let mut page = Page::new(scan);
     let mut after = scan.after.as_ref().map(|after| scan.stored(after));
     loop {
-        let step = page.step();
         let ScanPage { entries: found, next: until } =
-            records.engine().scan_page(Space::Objects, &prefix, after.as_deref(), step).map_err(unreadable)?;
+            records.engine().scan_bytes(Space::Objects, &prefix, after.as_deref(), page.room()).map_err(unreadable)?;
         let durable = records.cache().durable_among(found, &prefix, after.as_deref(), until.as_deref());
         for (key, record) in durable {
             if page.is_full() {
@@ -60,20 +55,9 @@ impl Page {
         self.keys >= self.keys_max || self.bytes >= PAGE_BYTES_MAX
     }
 
-    /// How many entries to read next.
-    fn step(&self) -> usize {
-        let keys_left = (self.keys_max - self.keys).max(1);
-        if self.keys == 0 {
-            return FIRST_STEP.min(keys_left);
-        }
-        let average = (self.bytes / self.keys).max(1);
-        (PAGE_BYTES_MAX.saturating_sub(self.bytes) / average).clamp(1, keys_left)
-    }
-
-    /// Reduces a step to what will probably fit the page's bytes.
-    pub fn fitting(&self, step: usize) -> usize {
-        let average = self.bytes.checked_div(self.keys).unwrap_or(0).max(1);
-        (PAGE_BYTES_MAX.saturating_sub(self.bytes) / average).clamp(1, step)
+    /// The keys and bytes that still fit, and at least one of each.
+    pub fn room(&self) -> (usize, usize) {
+        ((self.keys_max - self.keys).max(1), PAGE_BYTES_MAX.saturating_sub(self.bytes).max(1))
     }
 
     pub fn add(&mut self, name: Bytes, record: Bytes) -> Result<(), ReplicaError> {
@@ -110,18 +94,6 @@ mod tests {
 
     fn record(bytes: usize) -> Bytes {
         vec![0; bytes].into()
-    }
-
-    #[test]
-    fn steps_follow_the_average_record_size() {
-        let mut small = page(1000);
-        assert_eq!(small.step(), FIRST_STEP);
-        (0..8).for_each(|_| small.add(Bytes::from_static(b"k"), record(99)).unwrap());
-        assert_eq!(small.step(), 992);
-        let mut large = page(1000);
-        large.add(Bytes::from_static(b"k"), record(PAGE_BYTES_MAX / 4)).unwrap();
-        assert_eq!(large.step(), 2, "a fourth would pass the limit");
-        assert_eq!(page(3).step(), 3);
     }
 
     #[test]

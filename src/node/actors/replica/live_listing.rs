@@ -8,7 +8,7 @@ use kv_wire::list::{Scan, Scanned};
 use kv_wire::message::ReplicaError;
 
 use super::gaps::Gaps;
-use super::listing::{FIRST_STEP, Page};
+use super::listing::Page;
 use super::records::RecordStore;
 use super::turn::{malformed, unreadable};
 
@@ -16,7 +16,8 @@ use super::turn::{malformed, unreadable};
 const SKIPPED_MAX: usize = 4096;
 /// A shorter run of tombstones is cheaper to read again than to remember.
 const GAP_MIN: usize = 16;
-/// Entries per engine scan. Tombstones say nothing about the size of the values that follow.
+/// Entries per engine scan: few at first, because a known gap may follow.
+pub(super) const FIRST_STEP: usize = 8;
 const STEP_MAX: usize = 128;
 
 /// Consecutive keys without a value.
@@ -51,10 +52,13 @@ pub(super) fn read_page(records: &mut RecordStore, scan: &Scan) -> Result<Scanne
                 (Vec::from_iter(read_key(records, &end)?.map(|record| (end.clone(), record))), Some(end))
             }
             None => {
-                let limit = page.fitting(step);
+                let (_, bytes_left) = page.room();
+                let limit = (step, bytes_left);
                 step = (2 * step).min(STEP_MAX);
-                let ScanPage { entries: found, next: until } =
-                    records.engine().scan_page(Space::Objects, &prefix, after.as_deref(), limit).map_err(unreadable)?;
+                let ScanPage { entries: found, next: until } = records
+                    .engine()
+                    .scan_bytes(Space::Objects, &prefix, after.as_deref(), limit)
+                    .map_err(unreadable)?;
                 (records.cache().durable_among(found, &prefix, after.as_deref(), until.as_deref()), until)
             }
         };

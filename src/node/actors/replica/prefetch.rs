@@ -17,7 +17,7 @@ use kv_wire::peer::{PeerMessage, PeerRequest, RepairRequest};
 
 use super::exchange::{BUDGET, LOOKUPS_MAX};
 use super::expiry::Cursor;
-use super::listing::FIRST_STEP;
+use super::live_listing::FIRST_STEP;
 use super::messages::{Envelope, OwnQuestion, Question};
 use super::records::RecordStore;
 use crate::runtime::workers::Workers;
