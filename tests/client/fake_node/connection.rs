@@ -36,7 +36,8 @@ async fn serve(stream: Stream, state: Arc<State>) {
     let welcome = match hello.agree(CLUSTER) {
         Err(refusal) => Welcome::Refused(refusal),
         Ok(version) => Welcome::Accepted {
-            version,
+            // It decodes only the released messages.
+            version: version.min(6),
             cluster: CLUSTER.into(),
             node: state.id,
             store: StoreId(state.id.0.into()),

@@ -19,6 +19,8 @@ use kv::wire::list::ListRequest;
 use kv::wire::message::ToNode;
 use kv::wire::report::{BackupRequest, Inspect};
 use kv::wire::tree::TreeRequest;
+use kv_wire::client::{BackupCommand, ClientRequest};
+use kv_wire::restore::RestorePage;
 use serde::de::DeserializeOwned;
 
 use super::{Locked, grants};
@@ -226,6 +228,15 @@ fn native() -> Vec<(Takes, ToNode)> {
     ]
 }
 
+fn extensions() -> [(Takes, ClientRequest); 4] {
+    [
+        (LOGIN, ClientRequest::Capabilities),
+        (WATCH, ClientRequest::Workload),
+        (ADMIN, ClientRequest::Backup(BackupCommand::Roots { snapshot: 0 })),
+        (ADMIN, ClientRequest::Restore(RestorePage { held_ms: None, objects: vec![] })),
+    ]
+}
+
 fn rows(table: &[(Takes, &'static str)]) -> Vec<(Takes, String)> {
     table.iter().flat_map(|(takes, all)| all.split(';').map(|one| (*takes, one.trim().into()))).collect()
 }
@@ -247,9 +258,11 @@ fn variants<T: DeserializeOwned>(before: &str) -> Vec<String> {
 #[tokio::test]
 async fn every_operation_is_in_the_tables() {
     let listed: String = native().iter().map(|(_, message)| format!("\n{message:?}")).collect();
+    let listed = format!("{listed} {:?}", extensions());
     let asked = |kind| format!("\n{kind} {{ id: 0, timeout_ms: 30000, request: ");
     let all = [
         variants::<ToNode>("\n"),
+        variants::<ClientRequest>("), "),
         variants::<Operation>("operation: "),
         variants::<Inspect>("what: "),
         variants::<BackupRequest>("Backup("),
@@ -297,7 +310,14 @@ async fn try_all(locked: &Locked, user: &str, has: Option<&[Right]>) {
     match locked.native(user).await {
         Err(error) => judge(LOGIN, "a greeting", error.to_string(), true),
         Ok(mut connection) => {
-            for (takes, message) in native() {
+            let mut messages = native();
+            for (takes, request) in extensions() {
+                let answer = format!("{:?}", connection.request([request.encode()]).await);
+                judge(takes, &format!("{request:?}"), answer.clone(), answer.contains("access denied"));
+                let released = request.to_released().map(Inspect::Backup);
+                messages.extend(released.map(|what| (takes, ToNode::Inspect { id: 0, what })));
+            }
+            for (takes, message) in messages {
                 let answer = format!("{:?}", connection.ask(&message).await);
                 judge(takes, &format!("{message:?}"), answer.clone(), answer.contains("access denied"));
             }

@@ -1,0 +1,63 @@
+//! The limits of a `ClientRequest`. `table` covers its permissions.
+
+use bytes::Bytes;
+use kv::core::key::Key;
+use kv::core::request::Failure;
+use kv::core::version::Object;
+use kv::testing::Cluster;
+use kv::wire::dial::dial;
+use kv::wire::frame::{FrameLimits, FrameReader};
+use kv::wire::tls::Transport;
+use kv_test_support::native::{framed, hello};
+use kv_test_support::wait::SOON;
+use kv_wire::client::{ClientRequest, ClientResponse, EncodedRequest};
+use kv_wire::envelope::{RequestEnvelope, ResponseEnvelope};
+use kv_wire::restore::{PAGE_OBJECTS_MAX, RestorePage};
+use tokio::io::AsyncWriteExt;
+
+use super::Native;
+
+impl Native {
+    /// Sends the requests in one batch.
+    pub async fn request<const N: usize>(
+        &mut self,
+        requests: [EncodedRequest; N],
+    ) -> [Result<ClientResponse, Failure>; N] {
+        let batch = Vec::from_iter((0..).zip(requests).map(|(id, body)| RequestEnvelope::Extension { id, body }));
+        self.0.get_mut().write_all(&framed(&batch)).await.unwrap();
+        let mut results = [const { None }; N];
+        while results.iter().any(Option::is_none) {
+            for message in self.0.read_one::<Vec<ResponseEnvelope>>().await.unwrap().expect("an answer") {
+                let ResponseEnvelope::Extension { id, body } = message else { panic!("{message:?}") };
+                results[id as usize] = Some(body.map(|response| *response));
+            }
+        }
+        results.map(Option::unwrap)
+    }
+}
+
+fn restore(count: usize) -> EncodedRequest {
+    let objects = vec![(Key::bare("key"), Object::default().encode()); count];
+    ClientRequest::Restore(RestorePage { held_ms: None, objects }).encode()
+}
+
+#[tokio::test]
+async fn an_unknown_oversized_or_excess_request_fails_alone() {
+    let builder = Cluster::builder().nodes(1).configure(|config| {
+        config.node.limits.calls_in_flight_max = 1;
+        config.node.limits.connection_calls_max = 1;
+    });
+    let cluster = builder.start().await.unwrap();
+    let (_, stream) = dial(&cluster.servers()[0], &hello(), SOON, &Transport::new(None, false)).await.unwrap();
+    let mut connection = Native(FrameReader::new(stream, FrameLimits::default()));
+
+    let future = EncodedRequest(Bytes::from_static(b"\x81\xa6Future\x91\x01"));
+    let batch = [future, restore(PAGE_OBJECTS_MAX + 1), restore(1), restore(1), ClientRequest::Workload.encode()];
+    let [unknown, oversized, admitted, excess, exempt] = connection.request(batch).await;
+    let unknown = unknown.unwrap_err().to_string();
+    assert!(unknown.contains("does not know the request") && unknown.contains("Future"), "{unknown}");
+    assert!(matches!(oversized, Err(Failure::Invalid(_))), "{oversized:?}");
+    assert!(matches!(admitted, Ok(ClientResponse::Restored(_))), "{admitted:?}");
+    assert!(matches!(excess, Err(Failure::Overloaded { .. })), "{excess:?}");
+    assert!(matches!(exempt, Ok(ClientResponse::Workload(_))), "{exempt:?}");
+}
