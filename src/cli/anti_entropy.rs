@@ -96,8 +96,7 @@ fn details(report: &AntiEntropyReport) -> Vec<String> {
         format!("node {node}: partition {} needs repair ({}), to be compared with {others}", mark.partition, mark.why)
     });
     let damage = (report.damaged > report.mended).then(|| {
-        let damaged = report.damaged;
-        let mended = report.mended;
+        let AntiEntropyReport { damaged, mended, .. } = report;
         format!("node {node}: {damaged} corrupt records found, {mended} repaired from other replicas")
     });
     urgent.chain(under_way).chain(marked).chain(damage).collect()

@@ -25,15 +25,11 @@ pub fn confirmed(question: &str, yes: bool, output: &mut Output) -> Result<bool,
     let _ = write!(stderr, "{question} [y/N] ").and_then(|()| stderr.flush());
     let stdin = io::stdin();
     let mut answer = vec![];
-    stdin.lock().take(ANSWER_BYTES_MAX).read_until(b'\n', &mut answer).map_err(unreadable)?;
+    stdin.lock().take(ANSWER_BYTES_MAX).read_until(b'\n', &mut answer).map_err(CliError::standard_input)?;
     if !stdin.is_terminal() || answer.is_empty() {
         let _ = writeln!(stderr);
     }
     if answer.is_empty() { Err(unanswered()) } else { Ok(is_yes(&answer)) }
-}
-
-fn unreadable(error: io::Error) -> CliError {
-    CliError::File { path: "standard input".into(), reason: error.to_string() }
 }
 
 fn is_yes(answer: &[u8]) -> bool {

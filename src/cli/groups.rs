@@ -37,8 +37,7 @@ pub fn print(groups: &[GroupReport], output: &mut Output) {
             None => table.row_with_alert(true, [name, "none".into()]),
         }
     }
-    output.line("");
-    output.table(&table);
+    output.paragraph().table(&table);
     for advice in groups.iter().filter_map(|group| advise(group, "")) {
         output.lines(format_args!("\n* {}\n  {}", advice.summary, advice.details.join(" ")));
     }

@@ -2,12 +2,12 @@
 
 use std::collections::BTreeMap;
 
+use futures_util::future::join_all;
 use kv_client::Client;
 use kv_common::advice::format::expiry;
 use kv_core::id::NodeId;
 use kv_wire::access::{DoorsReport, StragglerReport};
 use kv_wire::tls::Tls;
-use tokio::task::JoinSet;
 
 use crate::connection::ConnectOptions;
 use crate::output::Output;
@@ -19,11 +19,8 @@ pub struct Listeners(pub BTreeMap<NodeId, Option<DoorsReport>>);
 impl Listeners {
     /// Queries `nodes` concurrently.
     pub async fn ask(client: &Client, nodes: impl Iterator<Item = NodeId>) -> Listeners {
-        let ask = |node| {
-            let client = client.clone();
-            async move { (node, client.doors(node).await.ok()) }
-        };
-        Listeners(JoinSet::from_iter(nodes.map(ask)).join_all().await.into_iter().collect())
+        let ask = async |node| (node, client.doors(node).await.ok());
+        Listeners(join_all(nodes.map(ask)).await.into_iter().collect())
     }
 
     /// Prints what remains to be done in a cluster that is migrating to mandatory TLS and authentication.

@@ -83,8 +83,7 @@ impl Locate {
         let state = if is_held { "exists" } else { "not found" };
         let nodes = list(&Vec::from_iter(report.replicas.iter().map(|replica| replica.node)));
         output.line(format_args!("{bucket}/{key}: {state}, partition {partition}, ring epoch {epoch}"));
-        output.line("");
-        output.line(format_args!("The bucket is transactional: all its keys are on node {nodes}."));
+        output.paragraph().line(format_args!("The bucket is transactional: all its keys are on node {nodes}."));
         output.line(format_args!("`kv-cli{cluster} status` shows its leader and lag."));
     }
 
@@ -117,20 +116,19 @@ impl Locate {
         let read = of(is_read);
         let arriving = of(|role| role == Role::Arriving);
         if read.len() > 1 {
-            output.line("");
-            output.line(
+            output.paragraph().line(
                 "The primaries have different versions. Reading the key repairs the replicas that the read contacts.",
             );
         } else if !arriving.is_subset(&read) {
-            output.line("");
-            output.line(format_args!(
+            output.paragraph().line(format_args!(
                 "An arriving node does not have the current version yet. `kv-cli{cluster} cluster watch` shows its \
                  progress."
             ));
         }
         if of(|role| role == Role::Draining).iter().any(Option::is_some) {
-            output.line("");
-            output.line("A draining node still has a copy, which it deletes once all primaries have the key.");
+            output
+                .paragraph()
+                .line("A draining node still has a copy, which it deletes once all primaries have the key.");
         }
     }
 }

@@ -69,6 +69,12 @@ impl Output {
         self.bytes(b"\n");
     }
 
+    /// Appends an empty line.
+    pub fn paragraph(&mut self) -> &mut Output {
+        self.bytes(b"\n");
+        self
+    }
+
     pub fn lines(&mut self, lines: impl fmt::Display) {
         lines.to_string().split('\n').for_each(|line| self.line(line));
     }

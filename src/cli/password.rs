@@ -11,8 +11,7 @@ use kv_wire::password::{InvalidPassword, PASSWORD_BYTES_MAX, Password};
 const INPUT_BYTES_MAX: usize = 4 * PASSWORD_BYTES_MAX;
 
 pub fn read() -> Result<Password, CliError> {
-    let input =
-        read_input().map_err(|error| CliError::File { path: "standard input".into(), reason: error.to_string() })?;
+    let input = read_input().map_err(CliError::standard_input)?;
     parse(&input).map_err(|invalid| {
         CliError::Usage(format!("{invalid}; the user was not changed. Pass one line of text on standard input"))
     })

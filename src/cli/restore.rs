@@ -17,7 +17,9 @@ use kv_import::bucket_restore::{BucketRestore, Totals};
 use kv_import::scheduler::Scheduler;
 use kv_import::tally::Tally;
 use kv_import::writer::WriteOptions;
-use kv_tooling::{CliError, EvictionCheck, Exit, Interrupt, MAX_IN_FLIGHT, Name, Progress, Tree, count, note, quoted};
+use kv_tooling::{
+    CliError, EvictionCheck, Exit, Interrupt, MAX_IN_FLIGHT, Name, Progress, Tree, count, is_transient, note, quoted,
+};
 use serde_json::json;
 
 use self::checks::check_buckets;
@@ -241,7 +243,7 @@ impl Restore {
                 "To restore anyway: kv-cli restore {folder} --force{cluster}\nTo import values as new writes: kv-cli \
                  export --backup {folder} | kv-cli import -{cluster}"
             ),
-            error if error.retryable() || error.outcome_unknown() => {
+            error if is_transient(error) => {
                 format!("The restore is incomplete. Check `kv-cli{cluster} cluster status`, then run it again.")
             }
             _ => "The restore is incomplete. Fix the error, then run it again.".into(),
@@ -260,10 +262,8 @@ impl Restore {
         if self.check && !self.data_only {
             output.line(format_args!("metadata: {}", manifest.describe_metadata()));
         } else if buckets + users + znodes > 0 {
-            let buckets = count(buckets, "bucket");
-            let users = count(users, "user");
-            let znodes = count(znodes, "znode");
-            output.line(format_args!("restored: {buckets}, {users}, {znodes}"));
+            let counts = [count(buckets, "bucket"), count(users, "user"), count(znodes, "znode")];
+            output.line(format_args!("restored: {}", counts.join(", ")));
         }
     }
 }

@@ -80,21 +80,17 @@ impl Ring {
             ring.partitions(),
             ring.replication
         ));
-        output.line("");
-        output.table(&members(ring));
+        output.paragraph().table(&members(ring));
         if let Some(moving) = moves::in_brief(ring) {
-            output.line("");
-            output.line(format_args!("{moving}; `kv-cli{cluster} cluster watch` shows progress"));
+            output.paragraph().line(format_args!("{moving}; `kv-cli{cluster} cluster watch` shows progress"));
         }
         if !report.buckets.is_empty() {
-            output.line("");
-            output.table(&buckets(&decode_buckets(&report.buckets), ring.replication));
+            output.paragraph().table(&buckets(&decode_buckets(&report.buckets), ring.replication));
         }
         if self.partitions {
             let mut table = Table::new(["PARTITION", "PRIMARIES"]);
             all_partitions(ring).for_each(|p| table.row([p.to_string(), moves::owners(ring, p)]));
-            output.line("");
-            output.table(&table);
+            output.paragraph().table(&table);
         }
         Ok(Exit::Done)
     }

@@ -37,8 +37,7 @@ impl Stats {
             return Ok(Exit::Done);
         }
         output.table(&side_by_side("COUNTER", &columns, |stats| &stats.counters, u64::to_string));
-        output.line("");
-        output.table(&side_by_side(
+        output.paragraph().table(&side_by_side(
             "LATENCY",
             &columns,
             |stats| &stats.latencies,

@@ -109,8 +109,7 @@ impl Status {
         groups::print(&groups, output);
         storage::print_damage(&storage, output);
         for (node, trouble) in troubles(&reports) {
-            output.line("");
-            output.line(format_args!("* Node {node}: {trouble}"));
+            output.paragraph().line(format_args!("* Node {node}: {trouble}"));
         }
         if without_majority > 0 {
             output.lines(format_args!(

@@ -61,8 +61,7 @@ pub fn print_damage(nodes: &[StorageStatus], output: &mut Output) {
 
 pub fn print(nodes: &[StorageStatus], output: &mut Output) {
     if !nodes.is_empty() {
-        output.line("");
-        output.table(&table(nodes));
+        output.paragraph().table(&table(nodes));
     }
 }
 

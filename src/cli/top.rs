@@ -133,8 +133,7 @@ fn print(workload: &Workload, output: &mut Output) {
         ));
     }
     for table in [commands, keys, slow, clients] {
-        output.line("");
-        output.table(&table);
+        output.paragraph().table(&table);
     }
 }
 

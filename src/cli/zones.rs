@@ -7,8 +7,7 @@ use crate::table::Table;
 
 pub fn print(pairs: &[ZonePair], output: &mut Output) {
     if !pairs.is_empty() {
-        output.line("");
-        output.table(&table(pairs));
+        output.paragraph().table(&table(pairs));
     }
 }
 

@@ -74,8 +74,7 @@ impl Keys {
                 let mut page = Vec::new();
                 lines.recv_many(&mut page, PAGE_KEYS_MAX).await;
                 let page: Result<Vec<Name>, String> = page.into_iter().collect();
-                let invalid = |reason| CliError::File { path: "standard input".into(), reason };
-                page.map(|page| Some(page).filter(|page| !page.is_empty())).map_err(invalid)
+                page.map(|page| Some(page).filter(|page| !page.is_empty())).map_err(CliError::standard_input)
             }
         }
     }

@@ -76,6 +76,10 @@ impl CliError {
         CliError::File { path: path.display().to_string(), reason: reason.to_string() }
     }
 
+    pub fn standard_input(reason: impl ToString) -> CliError {
+        CliError::file(Path::new("standard input"), reason)
+    }
+
     pub fn unexpected_response() -> CliError {
         let reason = "the response does not match the request".into();
         ClientError::Protocol { address: "the node".into(), reason }.into()

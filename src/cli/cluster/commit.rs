@@ -54,12 +54,11 @@ impl Commit {
             return Ok(Exit::Usage);
         }
         let version = planned.plan.version;
-        let committed = match changes.ask(ChangeRequest::Commit { version, force: self.force }).await {
+        let (number, replicas) = match changes.ask(ChangeRequest::Commit { version, force: self.force }).await {
             Ok(ChangeAnswer::Committed { number, replicas }) => (number, replicas),
             Ok(_) => return Err(CliError::unexpected_response()),
             Err(error) => return Err(explain_conflict(error, &changes).await),
         };
-        let (number, replicas) = committed;
         if output.is_json() {
             output.json(&json!({ "committed": number, "replicas": replicas, "plan": plan::as_json(&planned) }));
         } else {

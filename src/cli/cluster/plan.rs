@@ -47,8 +47,7 @@ pub fn print(planned: &Preview, cluster: &str, output: &mut Output) {
     if !actions.is_empty() {
         output.line(format_args!("staged (version {version}), on ring epoch {epoch}:"));
         actions.iter().for_each(|action| output.line(format_args!("  {action}")));
-        output.line("");
-        output.table(&table(nodes, planned));
+        output.paragraph().table(&table(nodes, planned));
         output.line("");
         actions.iter().filter_map(|action| inheritance(action, nodes)).for_each(|text| output.line(text));
         output.lines(totals(planned));
@@ -57,16 +56,14 @@ pub fn print(planned: &Preview, cluster: &str, output: &mut Output) {
         }
     }
     if let Some(number) = running {
-        output.line("");
-        output.line(format_args!(
+        output.paragraph().line(format_args!(
             "Rebalance {number} is in progress, and this plan starts from its result. Until it finishes, only removals \
              of nodes that are down can be committed."
         ));
     }
     for refusal in refusals {
         let kind = if refusal.can_be_forced { "Rejected" } else { "Impossible" };
-        output.line("");
-        output.line(format_args!("* {kind}: {}.", refusal.refusal));
+        output.paragraph().line(format_args!("* {kind}: {}.", refusal.refusal));
         let remedy = match &refusal.refusal {
             Refusal::FewerOwners { after, .. } if !refusal.can_be_forced => format!(
                 "Add nodes in the same plan (`kv-cli{cluster} cluster join`), or stage `kv-cli{cluster} cluster \
@@ -117,8 +114,10 @@ fn inheritance(action: &Action, nodes: &[NodePlanReport]) -> Option<String> {
     let Action::Replace { node, by } = action else { return None };
     let old = nodes.iter().find(|plan| plan.node == *node && plan.standing.0 == Standing::Owner)?;
     let new = nodes.iter().find(|plan| plan.node == *by && plan.standing == (Standing::Guest, Standing::Owner))?;
-    let (old_zone, old_weight) = (&old.zone.0, old.weight.0);
-    let (zone, weight) = (&new.zone.1, new.weight.1);
+    let old_zone = &old.zone.0;
+    let old_weight = old.weight.0;
+    let zone = &new.zone.1;
+    let weight = new.weight.1;
     Some(match (old_zone, old_weight) == (zone, weight) {
         true => format!("Node {by} takes over zone '{zone}' and weight {weight} from node {node}."),
         false => format!(
@@ -145,8 +144,7 @@ fn totals(planned: &Preview) -> String {
     let copied = planned.bytes(replicas as usize).map_or(String::new(), |copied| format!(", about {}", bytes(copied)));
     let few = planned.explanation.as_ref().map_or(String::new(), |explanation| {
         let fewest = explanation.fewest;
-        let off = explanation.unfairness;
-        let even = match format!("{off:.1}").as_str() {
+        let even = match format!("{:.1}", explanation.unfairness).as_str() {
             "0.0" => "Every node will have its fair share.".to_string(),
             off => format!("Every node will be within {off} replicas of its fair share."),
         };

@@ -69,20 +69,16 @@ fn print(report: &ClusterReport, cluster: &str, output: &mut Output) {
     if let Some(change) = &report.change {
         output.line(format_args!("{}; `kv-cli{cluster} cluster watch`", summary::describe(change)));
     }
-    output.line("");
-    output.table(&members(report));
-    output.line("");
-    output.line(under_replicated(report));
+    output.paragraph().table(&members(report));
+    output.paragraph().line(under_replicated(report));
     for member in report.members.iter().filter(|member| member.up) {
         if let Some(trouble) = &member.trouble {
-            output.line("");
-            output.line(format_args!("* Node {}: {trouble}", member.node));
+            output.paragraph().line(format_args!("* Node {}: {trouble}", member.node));
         }
     }
     for finding in &report.findings {
         let advice = advise(finding, report, cluster);
-        output.line("");
-        output.line(format_args!("* {}", advice.summary));
+        output.paragraph().line(format_args!("* {}", advice.summary));
         advice.details.iter().for_each(|detail| output.line(format_args!("  {detail}")));
         advice.commands.iter().for_each(|command| output.line(format_args!("      {command}")));
     }

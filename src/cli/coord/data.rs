@@ -14,7 +14,7 @@ pub fn from_argument(argument: &str) -> Result<Vec<u8>, CliError> {
     }
     let mut data = vec![];
     let read = std::io::stdin().lock().take(BYTES_MAX).read_to_end(&mut data);
-    read.map(|_| data).map_err(|error| CliError::File { path: "standard input".into(), reason: error.to_string() })
+    read.map(|_| data).map_err(CliError::standard_input)
 }
 
 /// Returns a one-line preview of `data`.

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use kv_tooling::tree::child;
 use kv_wire::tree::{Watched, WatchedNode};
 use serde_json::json;
 
@@ -28,11 +29,12 @@ pub fn events<'a>(path: &'a str, before: Option<&'a Watched>, now: &'a Watched) 
         if now.nodes.is_empty() {
             return vec![Event::NotFound(path)];
         }
-        let children = now.children.iter().map(|name| Event::ChildAdded(below(path, name)));
+        let children = now.children.iter().map(|name| Event::ChildAdded(child(path, name)));
         return now.nodes.iter().map(Event::Found).chain(children).collect();
     };
     let by_path = |watched: &'a Watched| watched.nodes.iter().map(|node| (node.path.as_str(), node)).collect();
-    let (old, new): (BTreeMap<&str, &WatchedNode>, BTreeMap<&str, &WatchedNode>) = (by_path(before), by_path(now));
+    let old: BTreeMap<&str, &WatchedNode> = by_path(before);
+    let new = by_path(now);
     let mut events = vec![];
     // Report deleted children before their parents.
     events.extend(old.keys().rev().filter(|path| !new.contains_key(*path)).map(|path| Event::Deleted(path)));
@@ -49,14 +51,10 @@ pub fn events<'a>(path: &'a str, before: Option<&'a Watched>, now: &'a Watched) 
         }
     }
     let went = before.children.iter().filter(|name| !now.children.contains(name));
-    events.extend(went.map(|name| Event::ChildRemoved(below(path, name))));
+    events.extend(went.map(|name| Event::ChildRemoved(child(path, name))));
     let came = now.children.iter().filter(|name| !before.children.contains(name));
-    events.extend(came.map(|name| Event::ChildAdded(below(path, name))));
+    events.extend(came.map(|name| Event::ChildAdded(child(path, name))));
     events
-}
-
-fn below(path: &str, name: &str) -> String {
-    format!("{}/{name}", path.trim_end_matches('/'))
 }
 
 impl Event<'_> {

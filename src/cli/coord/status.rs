@@ -91,8 +91,7 @@ fn print_nookeeper(node: NodeId, report: &NookeeperReport, output: &mut Output) 
     }
     print_sessions(&report.sessions, report.sessions_open, output);
     if let Some(trouble) = &report.trouble {
-        output.line("");
-        output.line(format_args!("problem: {trouble}"));
+        output.paragraph().line(format_args!("problem: {trouble}"));
     }
 }
 
@@ -116,8 +115,7 @@ fn print_sessions(sessions: &[SessionReport], open: u64, output: &mut Output) {
         let heard = report.silent_ms.map_or("?".into(), |silent_ms| format!("{} ago", millis(silent_ms)));
         table.row([session(report.session), millis(report.timeout_ms), heard, ms(report.left_ms())]);
     }
-    output.line("");
-    output.table(&table);
+    output.paragraph().table(&table);
     if open > sessions.len() as u64 {
         note(format_args!("note: {open} sessions are open; {} are shown", sessions.len()));
     }

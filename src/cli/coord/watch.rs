@@ -88,8 +88,7 @@ impl Watcher {
     pub async fn next(&mut self, client: &Client) -> Result<Watched, CliError> {
         loop {
             let path = self.path.clone();
-            let subtree = self.subtree;
-            let seen = self.seen;
+            let Watcher { subtree, seen, .. } = *self;
             match client.tree(TreeRequest::Watch { path, subtree, seen, wait_ms: WAIT_MS }).await {
                 Ok(TreeAnswer::Watched(watched)) => {
                     self.seen = Some(watched.seen);

@@ -80,9 +80,10 @@ fn advised(error: ClientError, cluster: &str) -> CliError {
 mod tests {
     use kv_core::id::NodeId;
     use kv_core::ring::change::{Origin, Refusal};
+    use kv_tooling::Exit;
 
     use super::*;
-    use crate::exit::Exit;
+    use crate::advice::advice;
 
     #[test]
     fn each_failure_suggests_a_command() {
@@ -95,7 +96,7 @@ mod tests {
         for failure in failures {
             let error = advised(ClientError::Tree(failure.into()), " --servers a:1");
             assert_eq!(error.exit(), Exit::Usage, "{error}");
-            assert!(error.advice("").unwrap().contains("kv-cli --servers a:1 cluster "), "{error}");
+            assert!(advice(&error, "").unwrap().contains("kv-cli --servers a:1 cluster "), "{error}");
         }
     }
 
@@ -104,6 +105,6 @@ mod tests {
         let lost = ClientError::OutcomeUnknown { address: "a:1".into(), reason: "it closed".into() };
         let error = advised(lost, "");
         assert_eq!(error.exit(), Exit::OutcomeUnknown);
-        assert!(error.advice("").unwrap().contains("before retrying"), "{error}");
+        assert!(advice(&error, "").unwrap().contains("before retrying"), "{error}");
     }
 }

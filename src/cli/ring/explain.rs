@@ -35,8 +35,7 @@ pub async fn run(connection: ConnectOptions, is_plan: bool, output: &mut Output)
     }
     print(&explanation, output);
     if let Some(moving) = moves::in_brief(&ring).filter(|_| !is_plan) {
-        output.line("");
-        output.line(format_args!(
+        output.paragraph().line(format_args!(
             "{moving}; the figures show the primaries that serve reads now. `kv-cli{cluster} cluster watch` shows \
              progress."
         ));
@@ -60,12 +59,9 @@ fn print(explanation: &Explanation, output: &mut Output) {
     output.line(format_args!(
         "{partitions} partitions with {replicas} replicas each{short}; minimum zones per partition: {zones_least}"
     ));
-    output.line("");
-    output.table(&by_node(nodes, *moved > 0));
-    output.line("");
-    output.table(&by_zone(zones));
-    output.line("");
-    output.line(farthest(nodes));
+    output.paragraph().table(&by_node(nodes, *moved > 0));
+    output.paragraph().table(&by_zone(zones));
+    output.paragraph().line(farthest(nodes));
     zones.iter().filter(|zone| zone.forced != Forced::No).for_each(|zone| output.line(forced(zone)));
     if *moved > 0 {
         output.line(format_args!("{moved} replicas move; the minimum is {}: {}.", fewest.replicas, fewest.because));

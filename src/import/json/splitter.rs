@@ -8,7 +8,7 @@
 pub const OBJECT_BYTES_MAX: usize = 128 << 20;
 
 /// The text of one candidate object, which may be invalid.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Object {
     /// The 1-based line on which it starts.
     pub line: u64,
@@ -17,8 +17,9 @@ pub struct Object {
     pub text: Vec<u8>,
 }
 
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 enum State {
+    #[default]
     Between,
     Object,
     /// Inside a string. `escaped` is set directly after a backslash.
@@ -30,6 +31,7 @@ enum State {
 }
 
 /// Accepts input in pieces of any size.
+#[derive(Default)]
 pub struct Splitter {
     state: State,
     line: u64,
@@ -47,17 +49,7 @@ pub struct Splitter {
 
 impl Splitter {
     pub fn new() -> Splitter {
-        let object = Object { line: 1, column: 0, text: Vec::new() };
-        Splitter {
-            state: State::Between,
-            line: 1,
-            column: 0,
-            object,
-            open: Vec::new(),
-            arrays: 0,
-            last: 0,
-            found: Vec::new(),
-        }
+        Splitter { line: 1, ..Splitter::default() }
     }
 
     pub fn line(&self) -> u64 {

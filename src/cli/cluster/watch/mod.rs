@@ -62,16 +62,9 @@ impl Watch {
                 }
                 snapshot = poller.next() => snapshot,
             };
-            let snapshot = match snapshot {
-                Ok(Some(snapshot)) => snapshot,
-                Ok(None) => {
-                    note("no rebalance was ever committed");
-                    return Ok(Exit::NotFound);
-                }
-                Err(error) => {
-                    view.end();
-                    return Err(error);
-                }
+            let Some(snapshot) = snapshot.inspect_err(|_| view.end())? else {
+                note("no rebalance was ever committed");
+                return Ok(Exit::NotFound);
             };
             let outcome = outcome(poller.number, &snapshot.change);
             poller.number = Some(snapshot.change.number);
