@@ -6,10 +6,10 @@
 //! Connections are assigned to nodes round robin. Each key always goes to the same node, so that writes without a
 //! context never become siblings.
 
+mod caller;
 mod connection;
 #[cfg(test)]
 mod fake_node;
-mod keep_going;
 mod line;
 mod mix;
 mod resp;
@@ -20,10 +20,10 @@ use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use caller::{Loop, Source};
 use connection::Connection;
 pub use connection::Credentials;
 use indicatif::{ProgressBar, ProgressStyle};
-use keep_going::{Loop, Source};
 use kv_core::key::Key;
 use kv_core::request::Options;
 use kv_core::ring::Ring;

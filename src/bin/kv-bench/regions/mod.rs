@@ -3,8 +3,8 @@
 //! Each node has one Redis connection with one command in flight. Any error or wrong result ends the benchmark.
 
 mod latency;
-mod load;
 mod outcome;
+mod writers;
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -15,8 +15,8 @@ use kv_wire::report::{Inspect, Inspection};
 use kv_wire::zones::ZoneLink;
 use tokio::time::{Instant, sleep};
 
-use self::load::Load;
 use self::outcome::{Contention, Outcome, Partition};
+use self::writers::Load;
 use crate::BenchError;
 use crate::driver::{Interface, RespConnection};
 use crate::nodes::{Nodes, Sync, ZONES};

@@ -1,0 +1,3 @@
+mod library;
+
+pub use library::{Load, Pace, Shape, Window};
