@@ -1,6 +1,5 @@
 //! `kv-bench cluster`: runs the standard read and write workloads on a temporary three-node cluster.
 
-use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
@@ -11,10 +10,11 @@ use crate::BenchError;
 use crate::driver::{Data, Driver};
 use crate::measure::Load;
 use crate::nodes::{Nodes, Sync};
+use crate::setup::CommonArgs;
 use crate::{report, run};
 
 const CLIENTS: usize = 50;
-const VALUE_BYTES: u32 = 100;
+const VALUE_BYTES: usize = 100;
 const KEYS: usize = 10_000;
 
 #[derive(Args)]
@@ -22,24 +22,20 @@ pub struct Cluster {
     /// Fsync policy of the nodes (`storage.sync`)
     #[arg(long, value_enum, default_value_t = Sync::Always)]
     sync: Sync,
-    /// Data directory, on the disk to measure [default: the system's temporary directory]
-    #[arg(long)]
-    dir: Option<PathBuf>,
     /// Seconds to measure each workload
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..))]
     seconds: u32,
-    /// Print JSON instead of a table
-    #[arg(long)]
-    json: bool,
+    #[command(flatten)]
+    common: CommonArgs,
 }
 
 impl Cluster {
     pub async fn execute(self) -> Result<(), BenchError> {
-        let mut nodes = Nodes::start(self.sync, toml::Table::new(), self.dir.as_deref())?;
+        let mut nodes = Nodes::start(self.sync, toml::Table::new(), self.common.dir())?;
         nodes.wait_until_ready().await?;
         let quorum = Some(QuorumSize::Count(2));
         let options = Options { n: Some(3), r: quorum, w: quorum, ..Options::default() };
-        let data = Data { keys: KEYS, value_bytes: VALUE_BYTES as usize, options };
+        let data = Data { keys: KEYS, value_bytes: VALUE_BYTES, options };
         let driver = Driver::new(nodes.addresses(), nodes.credentials(), CLIENTS, data).await?;
         driver.load(CLIENTS).await?;
         let mut rows = Vec::new();
@@ -47,12 +43,12 @@ impl Cluster {
             for read_percent in [0, 100] {
                 let measured = Duration::from_secs(self.seconds.into());
                 let load = Load { clients: CLIENTS, in_flight, warmup: Duration::from_secs(1), measured };
-                let mut row = run::step(&driver, &load, read_percent, VALUE_BYTES, true).await?;
+                let mut row = run::step(&driver, &load, read_percent, true).await?;
                 row.what += &format!(", sync {}", self.sync);
                 rows.push(row);
             }
         }
-        report::print(&rows, self.json);
+        report::print(&rows, self.common.json);
         Ok(())
     }
 }

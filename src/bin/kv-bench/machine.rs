@@ -1,12 +1,25 @@
-//! Process statistics and CPU affinity. The statistics come from `/proc`, and are `None` where that is unavailable.
+//! Process statistics, CPU affinity and timers. The statistics come from `/proc`, and are `None` without it.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use rustix::time::{ClockId, clock_gettime};
 use serde::Serialize;
 
+use crate::BenchError;
+
 /// Clock ticks per second in `/proc` (`USER_HZ`).
 const TICKS: u64 = 100;
+
+/// A child process that is killed when this is dropped.
+pub struct Process(pub std::process::Child);
+
+impl Drop for Process {
+    fn drop(&mut self) {
+        // The process may have exited already.
+        let _ = self.0.kill();
+        let _ = self.0.wait();
+    }
+}
 
 /// Resident memory of a process, in MiB.
 #[derive(Clone, Copy, PartialEq, Debug, Serialize)]
@@ -29,8 +42,11 @@ pub fn memory_mib(process: Option<u32>) -> Option<MemoryMib> {
 
 /// CPU time of this process.
 pub fn processor_time() -> Duration {
-    let time = clock_gettime(ClockId::ProcessCPUTime);
-    Duration::new(time.tv_sec as u64, time.tv_nsec as u32)
+    clock_gettime(ClockId::ProcessCPUTime).try_into().unwrap_or_default()
+}
+
+pub fn processor_time_of_other_threads() -> Duration {
+    processor_time().saturating_sub(clock_gettime(ClockId::ThreadCPUTime).try_into().unwrap_or_default())
 }
 
 /// CPU time of another process, with a resolution of 10 ms.
@@ -40,6 +56,16 @@ pub fn processor_time_of(process: u32) -> Option<Duration> {
     let mut fields = stat.rsplit_once(')')?.1.split_whitespace().skip(11);
     let mut ticks = || fields.next()?.parse::<u64>().ok();
     Some(Duration::from_millis((ticks()? + ticks()?) * 1000 / TICKS))
+}
+
+/// Total CPU time of other processes in microseconds.
+pub fn processor_us(processes: &[u32]) -> Result<f64, BenchError> {
+    total(processes, |process| Some(processor_time_of(process)?.as_micros() as u64))
+}
+
+pub fn total(processes: &[u32], statistic: fn(u32) -> Option<u64>) -> Result<f64, BenchError> {
+    let total: Option<f64> = processes.iter().map(|&process| Some(statistic(process)? as f64)).sum();
+    total.ok_or_else(|| BenchError::Cluster("cannot read the servers' statistics from /proc".into()))
 }
 
 /// The bytes that another process has caused to be written to disks.
@@ -84,4 +110,27 @@ pub fn wake_ups(process: u32) -> Option<u64> {
     let statuses = threads.filter_map(|thread| std::fs::read_to_string(thread.path().join("status")).ok());
     let count = |line: &str| line.strip_prefix("voluntary_ctxt_switches:")?.trim().parse::<u64>().ok();
     statuses.map(|status| status.lines().find_map(count)).sum()
+}
+
+/// Tokio's timers are up to a millisecond late, so this uses a timer of the kernel where it can.
+pub async fn sleep_precisely_until(due: Instant) {
+    #[cfg(target_os = "linux")]
+    match wait_for_timerfd(due).await {
+        Ok(()) => return,
+        Err(error) => log::error!("cannot set a precise timer, so a latency is too high: {error}"),
+    }
+    tokio::time::sleep_until(due.into()).await;
+}
+
+#[cfg(target_os = "linux")]
+async fn wait_for_timerfd(due: Instant) -> std::io::Result<()> {
+    use rustix::time::{Itimerspec, TimerfdClockId, TimerfdFlags, TimerfdTimerFlags, timerfd_create, timerfd_settime};
+
+    let timer = timerfd_create(TimerfdClockId::Monotonic, TimerfdFlags::CLOEXEC)?;
+    // SAFETY: an `OwnedFd` keeps its descriptor open and unchanged.
+    let timer = unsafe { tokio::io::unix::AsyncFd::register(timer) }?;
+    // Zero would disarm the timer.
+    let it_value = (due - Instant::now()).max(Duration::from_nanos(1)).try_into().map_err(std::io::Error::other)?;
+    timerfd_settime(&timer, TimerfdTimerFlags::empty(), &Itimerspec { it_value, it_interval: Default::default() })?;
+    timer.readable().await.map(drop)
 }

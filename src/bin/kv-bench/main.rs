@@ -1,11 +1,7 @@
 //! Benchmarks for a KV cluster.
 //!
 //! Absolute figures depend mostly on the machine, so results can be compared with a network-only baseline, the
-//! [`floor`].
-//!
-//! There are two load generators. [`driver`] is a closed loop: it keeps a fixed number of requests in flight, which
-//! finds the maximum throughput but hides queueing delay. [`load`] can also send at a fixed arrival rate, which
-//! measures the latency that users would see.
+//! [`floor`]. The benchmarks share the two generators in [`load`].
 
 mod cluster;
 mod collections;
@@ -26,12 +22,16 @@ mod regions;
 mod report;
 mod run;
 mod scale;
+mod setup;
 mod size;
+mod turns;
 mod unauthenticated;
 
 use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
+use futures_util::future::LocalBoxFuture;
+use tokio::task::LocalSet;
 
 const EXAMPLES: &str = "\
 Examples:
@@ -107,8 +107,13 @@ enum BenchError {
     Io { what: String, source: std::io::Error },
     #[error("{0}")]
     Cluster(String),
+    /// The reason for leaving another system out of a comparison.
+    #[error("{0}")]
+    Unavailable(String),
     #[error(transparent)]
     Client(#[from] kv_client::ClientError),
+    #[error(transparent)]
+    InProcessCluster(#[from] kv_testing::ClusterError),
 }
 
 impl BenchError {
@@ -118,30 +123,34 @@ impl BenchError {
     }
 }
 
+fn require(holds: bool, problem: impl FnOnce() -> String) -> Result<(), BenchError> {
+    if holds { Ok(()) } else { Err(BenchError::Cluster(problem())) }
+}
+
 /// Single-threaded, because more threads would take CPU from the nodes under test.
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> ExitCode {
     // In-process nodes are stopped while their peers still call them, which openraft logs as errors.
     env_logger::Builder::from_env(env_logger::Env::default().default_filter_or("error,openraft=off")).init();
-    let done = match Arguments::parse().command {
-        Command::Floor(floor) => floor.execute().await,
-        Command::Run(run) => run.execute().await,
-        Command::Cluster(cluster) => cluster.execute().await,
-        Command::Join(join) => join.execute().await,
-        Command::Overload(overload) => overload.execute().await,
-        Command::Protocols(protocols) => protocols.execute().await,
-        Command::Collections(collections) => collections.execute().await,
-        Command::Unauthenticated(flood) => flood.execute().await,
-        Command::Instructions(instructions) => instructions.execute().await,
-        Command::Peers(peers) => peers.execute().await,
-        Command::Size(size) => size.execute().await,
-        Command::Nodes(scale) => scale.execute().await,
-        Command::Regions(regions) => regions.execute().await,
-        Command::Exchange(exchange) => exchange.execute().await,
-        Command::Plan(plan) => plan.execute(),
-        Command::FloorNode(node) => node.execute().await,
+    let benchmark: LocalBoxFuture<_> = match Arguments::parse().command {
+        Command::Floor(floor) => Box::pin(floor.execute()),
+        Command::Run(run) => Box::pin(run.execute()),
+        Command::Cluster(cluster) => Box::pin(cluster.execute()),
+        Command::Join(join) => Box::pin(join.execute()),
+        Command::Overload(overload) => Box::pin(overload.execute()),
+        Command::Protocols(protocols) => Box::pin(protocols.execute()),
+        Command::Collections(collections) => Box::pin(collections.execute()),
+        Command::Unauthenticated(flood) => Box::pin(flood.execute()),
+        Command::Instructions(instructions) => Box::pin(instructions.execute()),
+        Command::Peers(peers) => Box::pin(peers.execute()),
+        Command::Size(size) => Box::pin(size.execute()),
+        Command::Nodes(scale) => Box::pin(scale.execute()),
+        Command::Regions(regions) => Box::pin(regions.execute()),
+        Command::Exchange(exchange) => Box::pin(exchange.execute()),
+        Command::Plan(plan) => Box::pin(async { plan.execute() }),
+        Command::FloorNode(node) => Box::pin(node.execute()),
     };
-    match done {
+    match LocalSet::new().run_until(benchmark).await {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             eprintln!("kv-bench: {error}");

@@ -11,7 +11,7 @@ use kv_core::ring::assign::{Fewest, assign, explain};
 use kv_core::ring::{Member, PARTITIONS_MAX, REPLICATION_DEFAULT};
 use serde::Serialize;
 
-use crate::{BenchError, machine};
+use crate::{BenchError, machine, report};
 
 #[derive(Args)]
 pub struct Plan {
@@ -50,28 +50,23 @@ impl Plan {
     pub fn execute(self) -> Result<(), BenchError> {
         let mut members: Vec<Member> = (1..=self.nodes).map(|n| self.member(n)).collect();
         let mut owners = None;
-        let mut planned = Vec::new();
-        self.plan("from nothing", &members, &mut owners, &mut planned)?;
+        let mut planned = vec![self.plan("from nothing", &members, &mut owners)?];
 
         members.push(self.member(self.nodes + 1));
-        self.plan("one node joins", &members, &mut owners, &mut planned)?;
+        planned.push(self.plan("one node joins", &members, &mut owners)?);
 
         members.remove(usize::from(self.nodes / 2));
-        self.plan("one node is lost", &members, &mut owners, &mut planned)?;
+        planned.push(self.plan("one node is lost", &members, &mut owners)?);
 
         members.iter_mut().step_by(10).for_each(|m| m.weight += 1);
-        self.plan("a tenth gains weight", &members, &mut owners, &mut planned)?;
+        planned.push(self.plan("a tenth gains weight", &members, &mut owners)?);
 
         if self.zones > 1 && self.nodes > self.zones {
             let gone = members[0].zone.clone();
             members.retain(|m| m.zone != gone);
-            self.plan("a zone is lost", &members, &mut owners, &mut planned)?;
+            planned.push(self.plan("a zone is lost", &members, &mut owners)?);
         }
-        if self.json {
-            println!("{}", serde_json::to_string_pretty(&planned).expect("plain numbers and strings"));
-        } else {
-            self.print(&planned);
-        }
+        report::show(&planned, self.json, |planned| self.table(planned));
         Ok(())
     }
 
@@ -93,41 +88,37 @@ impl Plan {
         what: &str,
         members: &[Member],
         owners: &mut Option<Vec<Vec<StoreId>>>,
-        planned: &mut Vec<Planned>,
-    ) -> Result<(), BenchError> {
+    ) -> Result<Planned, BenchError> {
         let refused = |e: kv_core::ring::AssignError| BenchError::Cluster(e.to_string());
         let started = Instant::now();
         let next = assign(self.partitions, self.replication, members, owners.as_deref()).map_err(refused)?;
         let seconds = started.elapsed().as_secs_f64();
         let peak_memory_mib = machine::memory_mib(None).map(|memory| memory.peak);
         let explained = explain(self.replication, members, owners.as_deref(), &next).map_err(refused)?;
-        planned.push(Planned {
-            what: what.to_string(),
+        *owners = Some(next);
+        Ok(Planned {
+            what: what.into(),
             seconds,
             peak_memory_mib,
             unfairness: explained.unfairness,
             moved: explained.moved,
             fewest: explained.fewest,
-        });
-        *owners = Some(next);
-        Ok(())
+        })
     }
 
-    fn print(&self, planned: &[Planned]) {
-        println!(
-            "{} nodes of weight 1 to 4 in {} zones, {} partitions, replication {}",
+    fn table(&self, planned: &[Planned]) -> String {
+        let mut text = format!(
+            "{} nodes of weight 1 to 4 in {} zones, {} partitions, replication {}\n",
             self.nodes, self.zones, self.partitions, self.replication
         );
-        println!(
-            "{:<22}{:>9}{:>12}{:>13}{:>9}{:>9}  reason for the minimum",
-            "", "seconds", "peak MiB", "imbalance", "moved", "minimum"
-        );
+        text += "                        seconds    peak MiB    imbalance    moved  minimum  reason for the minimum\n";
         for row in planned {
             let memory = row.peak_memory_mib.map_or("-".to_string(), |mib| format!("{mib:.0}"));
-            println!(
-                "{:<22}{:>9.2}{memory:>12}{:>13.3}{:>9}{:>9}  {}",
+            text += &format!(
+                "{:<22}{:>9.2}{memory:>12}{:>13.3}{:>9}{:>9}  {}\n",
                 row.what, row.seconds, row.unfairness, row.moved, row.fewest.replicas, row.fewest.because
             );
         }
+        text
     }
 }

@@ -1,5 +1,6 @@
 //! Prints results as a table or as JSON.
 
+use indicatif::{ProgressBar, ProgressStyle};
 use serde::Serialize;
 
 use crate::measure::Measured;
@@ -30,78 +31,62 @@ impl Row {
     }
 }
 
+/// A progress bar on standard error, which disappears when it is dropped.
+pub fn loading_progress(keys: u64) -> ProgressBar {
+    let style = ProgressStyle::with_template("loading {wide_bar} {human_pos}/{human_len} keys, {eta} left");
+    ProgressBar::new(keys).with_style(style.expect("a constant template is valid"))
+}
+
 /// The median, or the upper of the two middle values.
 pub fn median(figures: impl Iterator<Item = f64>) -> f64 {
     let mut figures: Vec<f64> = figures.collect();
-    figures.sort_by(f64::total_cmp);
+    figures.sort_unstable_by(f64::total_cmp);
     figures[figures.len() / 2]
 }
 
 /// Prints `outcome` as JSON, or else the result of `text`.
-pub fn show(outcome: &(impl Serialize + ?Sized), json: bool, text: impl FnOnce() -> String) {
+pub fn show<T: Serialize + ?Sized>(outcome: &T, json: bool, text: impl FnOnce(&T) -> String) {
     match json {
         true => println!("{}", serde_json::to_string_pretty(outcome).expect("plain numbers and strings")),
-        false => print!("{}", text()),
+        false => print!("{}", text(outcome)),
     }
 }
 
 /// Prints `rows` to standard output, and a warning about any failed requests to standard error.
 pub fn print(rows: &[Row], json: bool) {
-    show(rows, json, || table(rows));
-    for row in rows {
-        let errors: u64 = row.measured.errors.values().sum();
-        if errors > 0 {
-            let kinds: Vec<String> =
-                row.measured.errors.iter().map(|(kind, count)| format!("{count} × {kind}")).collect();
-            eprintln!(
-                "{} {}×{}: {errors} requests FAILED, so these figures are unreliable: {}",
-                row.what,
-                row.clients,
-                row.in_flight,
-                kinds.join(", ")
-            );
+    show(rows, json, table);
+    for Row { what, clients, in_flight, measured, .. } in rows {
+        for (kind, count) in &measured.errors {
+            eprintln!("{what} {clients}×{in_flight}: {count} requests FAILED, so these figures are unreliable: {kind}");
         }
     }
 }
 
+/// The headings of [`columns`].
+const HEADINGS: &str = "     ops/s    p50 µs    p95 µs    p99 µs    max µs  errors";
+
+fn columns(Measured { ops_per_s, p50_us, p95_us, p99_us, max_us, errors, .. }: &Measured) -> String {
+    format!("{ops_per_s:>10.0} {p50_us:>9} {p95_us:>9} {p99_us:>9} {max_us:>9} {:>7}", errors.values().sum::<u64>())
+}
+
 /// Formats one row per period of a load, each followed by its errors.
 pub fn stretches(stretches: &[(&str, &Measured)]) -> String {
-    let mut text = format!(
-        "{:<15} {:>10} {:>9} {:>9} {:>9} {:>9} {:>7}\n",
-        "", "ops/s", "p50 µs", "p95 µs", "p99 µs", "max µs", "errors"
-    );
-    for (what, m) in stretches {
-        let errors: u64 = m.errors.values().sum();
-        text += &format!(
-            "{what:<15} {:>10.0} {:>9} {:>9} {:>9} {:>9} {errors:>7}\n",
-            m.ops_per_s, m.p50_us, m.p95_us, m.p99_us, m.max_us
-        );
-        m.errors.iter().for_each(|(kind, count)| text += &format!("  {count} × {kind}\n"));
+    let mut text = format!("{:<15} {HEADINGS}\n", "");
+    for (what, measured) in stretches {
+        text += &format!("{what:<15} {}\n", columns(measured));
+        text.extend(measured.errors.iter().map(|(kind, count)| format!("  {count} × {kind}\n")));
     }
     text
 }
 
 fn table(rows: &[Row]) -> String {
     let width = rows.iter().map(|r| r.what.chars().count()).max().unwrap_or(0).max(8);
-    let mut text = format!(
-        "{:<width$} {:>8} {:>10} {:>9} {:>9} {:>9} {:>9} {:>7} {:>10} {:>6}\n",
-        "", "clients", "ops/s", "p50 µs", "p95 µs", "p99 µs", "max µs", "errors", "baseline", "ratio"
-    );
+    let mut text = format!("{:<width$}  clients {HEADINGS}   baseline  ratio\n", "");
     for row in rows {
-        let m = &row.measured;
-        text += &format!(
-            "{:<width$} {:>8} {:>10.0} {:>9} {:>9} {:>9} {:>9} {:>7} {:>10} {:>6}\n",
-            row.what,
-            format!("{}×{}", row.clients, row.in_flight),
-            m.ops_per_s,
-            m.p50_us,
-            m.p95_us,
-            m.p99_us,
-            m.max_us,
-            m.errors.values().sum::<u64>(),
-            row.floor_ops_per_s.map_or("-".into(), |f| format!("{f:.0}")),
-            row.floor_share.map_or("-".into(), |s| format!("{s:.2}")),
-        );
+        let clients = format!("{}×{}", row.clients, row.in_flight);
+        let baseline = row.floor_ops_per_s.map_or("-".into(), |rate| format!("{rate:.0}"));
+        let ratio = row.floor_share.map_or("-".into(), |ratio| format!("{ratio:.2}"));
+        text += &format!("{:<width$} {clients:>8} {} {baseline:>10} {ratio:>6}\n", row.what, columns(&row.measured));
     }
     text
 }

@@ -9,7 +9,7 @@ use kv_core::bucket::QuorumSize;
 use kv_core::request::Options;
 
 use crate::BenchError;
-use crate::driver::{Credentials, Data, Driver};
+use crate::driver::{Commands, Credentials, Data, Driver, Mix};
 use crate::floor::{self, Direction};
 use crate::measure::Load;
 use crate::report::{self, Row};
@@ -84,7 +84,7 @@ impl Run {
         driver.load(load.clients).await?;
         let mut rows = Vec::new();
         for read_percent in self.read_percent.map_or(vec![0, 100], |mix| vec![mix]) {
-            rows.push(step(&driver, &load, read_percent, self.value_bytes, self.floor).await?);
+            rows.push(step(&driver, &load, read_percent, self.floor).await?);
         }
         report::print(&rows, self.json);
         Ok(())
@@ -92,20 +92,16 @@ impl Run {
 }
 
 /// Runs one workload. With `floor`, also measures the baseline before and after it.
-pub async fn step(
-    driver: &Driver,
-    load: &Load,
-    read_percent: u8,
-    value_bytes: u32,
-    floor: bool,
-) -> Result<Row, BenchError> {
+pub async fn step(driver: &Driver, load: &Load, read_percent: u8, floor: bool) -> Result<Row, BenchError> {
+    let value_bytes = driver.data.value_bytes as u32;
     let what = match read_percent {
         0 => "writes".to_string(),
         100 => "reads".to_string(),
         mix => format!("{mix} % reads"),
     };
     let before = if floor { Some(mixed_floor(load, read_percent, value_bytes).await?) } else { None };
-    let row = Row::new(what, load.clients, load.in_flight, driver.run(load, read_percent).await?);
+    let measured = driver.run(load, Mix::uniform(read_percent, Commands::Strings)).await?;
+    let row = Row::new(what, load.clients, load.in_flight, measured);
     let Some(before) = before else { return Ok(row) };
     let after = mixed_floor(load, read_percent, value_bytes).await?;
     Ok(row.against((before + after) / 2.0))

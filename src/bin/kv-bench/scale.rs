@@ -5,18 +5,17 @@
 
 use std::array::from_fn;
 use std::fmt::Write;
-use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use clap::Args;
+use futures_util::future::{FutureExt, LocalBoxFuture};
 use kv_client::Client;
-use kv_wire::report::{Inspect, Inspection};
 use serde::Serialize;
-use tokio::task::JoinSet;
 use tokio::time::sleep;
 
-use crate::driver::{Interface, RespConnection};
+use crate::driver::{run_scripts, words};
 use crate::nodes::{Nodes, Shape};
+use crate::setup::{CommonArgs, counter};
 use crate::{BenchError, machine, report};
 
 const CONNECTIONS: usize = 50;
@@ -38,12 +37,8 @@ pub struct Scale {
     /// The clusters to compare
     #[arg(value_name = "NODESxLOOPS", value_parser = parse_shape, default_values = ["5x1", "30x1", "5x8"])]
     shapes: Vec<Shape>,
-    /// Data directory [default: the system's temporary directory]
-    #[arg(long)]
-    dir: Option<PathBuf>,
-    /// Print JSON instead of a table
-    #[arg(long)]
-    json: bool,
+    #[command(flatten)]
+    common: CommonArgs,
 }
 
 fn parse_shape(text: &str) -> Result<Shape, &'static str> {
@@ -68,18 +63,18 @@ impl Scale {
     pub async fn execute(self) -> Result<(), BenchError> {
         let mut rows = vec![];
         for shape in self.shapes {
-            let mut nodes = Nodes::start_shaped(shape, self.dir.as_deref())?;
+            let mut nodes = Nodes::start_shaped(shape, self.common.dir())?;
             nodes.wait_until_ready().await?;
             rows.extend(measure(shape, &nodes).await?);
         }
-        report::show(&rows, self.json, || table(&rows));
+        report::show(&rows[..], self.common.json, table);
         Ok(())
     }
 }
 
 async fn measure(shape: Shape, nodes: &Nodes) -> Result<Vec<Row>, BenchError> {
     let client = nodes.client().connect().await?;
-    let address = nodes.address_for(Interface::Resp, &nodes.addresses()[shape.nodes as usize - 1]);
+    let last_node = &nodes.resp_addresses()[shape.nodes as usize - 1..];
     let row = |load, [processor_us, peer_requests, wake_ups]: [f64; 3]| Row {
         shape,
         load,
@@ -88,15 +83,15 @@ async fn measure(shape: Shape, nodes: &Nodes) -> Result<Vec<Row>, BenchError> {
         wake_ups,
     };
     sleep(SETTLING_TIME).await;
-    let wait = async {
-        sleep(IDLE_TIME).await;
-        Ok(())
-    };
-    let (used, seconds) = usage_during(nodes, &client, wait).await?;
+    let (used, seconds) = usage_during(nodes, &client, sleep(IDLE_TIME).map(|()| Ok(0)).boxed_local()).await?;
     let idle = used.map(|used| used / seconds);
     let mut rows = vec![row("idle second", idle.map(|used| used / f64::from(shape.nodes)))];
-    for (name, command, count, depth) in LOADS {
-        let (used, seconds) = usage_during(nodes, &client, send(&address, command, count, depth)).await?;
+    for (name, template, count, depth) in LOADS {
+        let command = |number: usize| words(&template.replace('#', &(number % KEYS).to_string()));
+        let pipeline = |first: usize| Vec::from_iter((first..first + depth).map(command));
+        let firsts = |connection: usize| (connection * depth..count).step_by(CONNECTIONS * depth);
+        let send = async { run_scripts(last_node, CONNECTIONS, &|index| Box::new(firsts(index).map(pipeline))).await };
+        let (used, seconds) = usage_during(nodes, &client, send.boxed_local()).await?;
         rows.push(row(name, from_fn(|at| (used[at] - idle[at] * seconds).max(0.0) / count as f64)));
     }
     Ok(rows)
@@ -106,44 +101,26 @@ async fn measure(shape: Shape, nodes: &Nodes) -> Result<Vec<Row>, BenchError> {
 async fn usage_during(
     nodes: &Nodes,
     client: &Client,
-    work: impl Future<Output = Result<(), BenchError>>,
+    work: LocalBoxFuture<'_, Result<u64, BenchError>>,
 ) -> Result<([f64; 3], f64), BenchError> {
-    let processes = || {
-        let wake_ups: Option<u64> = nodes.process_ids().into_iter().map(machine::wake_ups).sum();
-        let usage = nodes.processor_time().zip(wake_ups).map(|(time, count)| (time.as_micros() as f64, count as f64));
-        usage.ok_or_else(|| BenchError::Cluster("cannot read the nodes' statistics from /proc".into()))
-    };
-    let (requests, before, began) = (peer_requests(client).await?, processes()?, Instant::now());
+    let processes = nodes.process_ids();
+    let requests = peer_requests(client).await?;
+    let processor_us = machine::processor_us(&processes)?;
+    let wake_ups = machine::total(&processes, machine::wake_ups)?;
+    let began = Instant::now();
     work.await?;
-    let (seconds, after) = (began.elapsed().as_secs_f64(), processes()?);
-    Ok(([after.0 - before.0, peer_requests(client).await? - requests, after.1 - before.1], seconds))
+    let seconds = began.elapsed().as_secs_f64();
+    let processor_us = machine::processor_us(&processes)? - processor_us;
+    let wake_ups = machine::total(&processes, machine::wake_ups)? - wake_ups;
+    Ok(([processor_us, peer_requests(client).await? - requests, wake_ups], seconds))
 }
 
 async fn peer_requests(client: &Client) -> Result<f64, BenchError> {
     let mut total = 0;
     for member in client.ring().ring.members() {
-        if let Inspection::Stats(report) = client.inspect(member.node, Inspect::Stats).await? {
-            total += report.counters.iter().find(|(name, _)| name == "peer_requests").map_or(0, |(_, count)| *count);
-        }
+        total += counter(client, member.node, "peer_requests").await?;
     }
     Ok(total as f64)
-}
-
-async fn send(address: &str, command: &'static str, count: usize, depth: usize) -> Result<(), BenchError> {
-    let words = move |number: usize| {
-        Vec::from_iter(command.replace('#', &(number % KEYS).to_string()).split(' ').map(Vec::from))
-    };
-    let mut connections = JoinSet::new();
-    for index in 0..CONNECTIONS {
-        let mut connection = RespConnection::open(address).await?;
-        connections.spawn(async move {
-            for first in (index * depth..count).step_by(CONNECTIONS * depth) {
-                connection.pipeline(&Vec::from_iter((first..first + depth).map(words)), |_| {}).await?;
-            }
-            Ok(())
-        });
-    }
-    connections.join_all().await.into_iter().collect()
 }
 
 fn table(rows: &[Row]) -> String {

@@ -5,13 +5,12 @@
 //! present a wrong secret. The reported rates count only the attempts that the node answered.
 
 use std::cell::Cell;
-use std::collections::BTreeMap;
 use std::io;
-use std::path::PathBuf;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use clap::Args;
+use futures_util::future::join;
 use kv_core::key::Key;
 use kv_core::request::Options;
 use kv_wire::access::{Login, Secret};
@@ -19,16 +18,20 @@ use rustix::process::{Resource, Rlimit, getrlimit, setpriority_process, setrlimi
 use serde::Serialize;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::task::{LocalSet, spawn_blocking, spawn_local};
-use tokio::time::{interval, sleep};
+use tokio::task::{LocalSet, spawn_blocking};
+use tokio::time::{sleep, timeout};
 
 use crate::driver::{Credentials, Interface, Line};
-use crate::load::{Load, Pace, Shape, Window};
-use crate::measure::{Measured, latencies_us};
+use crate::load::library::Requests;
+use crate::load::open::{self, Schedule, Window};
+use crate::load::{PendingReply, Reply};
+use crate::measure::{Measured, Samples};
 use crate::nodes::{Nodes, Sync};
+use crate::setup::CommonArgs;
 use crate::{BenchError, report};
 
-const SHAPE: Shape = Shape { keys: 10_000, value_bytes: 100 };
+const KEYS: u32 = 10_000;
+const VALUE_BYTES: u32 = 100;
 /// Pause between the authenticated user's new connections during a flood.
 const RECONNECT_PAUSE: Duration = Duration::from_millis(100);
 /// Limit on concurrent flood connections of each kind.
@@ -54,12 +57,8 @@ pub struct Unauthenticated {
     /// Fsync policy of the nodes; with `never`, disk latency does not hide the flood's cost
     #[arg(long, value_enum, default_value_t = Sync::Never)]
     sync: Sync,
-    /// Data directory [default: the system's temporary directory]
-    #[arg(long)]
-    dir: Option<PathBuf>,
-    /// Print JSON instead of a table
-    #[arg(long)]
-    json: bool,
+    #[command(flatten)]
+    common: CommonArgs,
 }
 
 #[derive(Serialize)]
@@ -80,20 +79,13 @@ struct Outcome {
 
 impl Unauthenticated {
     pub async fn execute(self) -> Result<(), BenchError> {
-        let outcome = LocalSet::new().run_until(self.run()).await?;
-        report::show(&outcome, self.json, || outcome.text());
-        Ok(())
-    }
-
-    async fn run(&self) -> Result<Outcome, BenchError> {
         let allowed = getrlimit(Resource::Nofile);
         // If this fails, the flood is smaller, which the reported rates show.
         _ = setrlimit(Resource::Nofile, Rlimit { current: allowed.maximum, ..allowed });
-        let mut nodes = Nodes::start_with_tls(self.sync, self.dir.as_deref())?;
+        let mut nodes = Nodes::start_with_tls(self.sync, self.common.dir())?;
         nodes.wait_until_ready().await?;
         nodes.add_user().await?;
-        let client = nodes.client().connect().await?;
-        SHAPE.fill(&client).await?;
+        let requests = Requests::prepare(vec![nodes.client().connect().await?], KEYS, VALUE_BYTES).await?;
         let credentials = nodes.credentials();
         let flood = Flood {
             listeners: Interface::ALL.map(|interface| (interface, nodes.address_for(interface, &nodes.addresses()[0]))),
@@ -105,9 +97,10 @@ impl Unauthenticated {
             rates: [self.handshakes, self.logins],
             stretch: Duration::from_secs(self.seconds),
         };
-        let load = Load::start(&[client], SHAPE, Pace::Arrivals(self.rate));
+        let mut load = requests.at_rate(self.rate);
         let (mut quiet, mut beset, mut answered, mut memory) = (vec![], vec![], [0; 2], vec![nodes.memory_mib()]);
-        let (mut newcomers_us, mut login_errors) = (latencies_us(), BTreeMap::new());
+        let mut newcomers = Samples::default();
+        newcomers.length = flood.stretch * self.rounds;
         for _ in 0..self.rounds {
             // Let the node close the previous flood's connections.
             sleep(Duration::from_millis(500)).await;
@@ -118,10 +111,7 @@ impl Unauthenticated {
             let running = spawn_blocking(|| runner.run());
             for listener in flood.listeners.iter().cycle().take_while(|_| !running.is_finished()) {
                 let began = Instant::now();
-                match connect_and_read(listener, &credentials).await {
-                    Ok(()) => newcomers_us.saturating_record(began.elapsed().as_micros() as u64),
-                    Err(why) => *login_errors.entry(why).or_default() += 1,
-                }
+                newcomers.record(began, began, connect_and_read(listener, &credentials).await);
                 sleep(RECONNECT_PAUSE).await;
             }
             let counts = running.await.map_err(io::Error::other).flatten();
@@ -130,19 +120,22 @@ impl Unauthenticated {
             beset.push(load.take());
             memory.push(nodes.memory_mib());
         }
-        let (quiet, beset) = (Window::joined(&quiet), Window::joined(&beset));
+        let quiet = Samples::joined(&quiet);
+        let beset = Samples::joined(&beset);
         let per_s = answered.map(|count| f64::from(count) / (flood.stretch * self.rounds).as_secs_f64());
         let memory_of = |node: usize| memory.iter().filter_map(|all| Some(all.get(node)?.now)).collect();
-        Ok(Outcome {
+        let outcome = Outcome {
             quiet: quiet.measured(),
             beset: beset.measured(),
-            newcomers: Measured::of(&newcomers_us, flood.stretch * self.rounds, login_errors),
-            p99_since_sent_us: [quiet.p99_since_sent_us(), beset.p99_since_sent_us()],
+            newcomers: newcomers.measured(),
+            p99_since_sent_us: [quiet, beset].map(|samples| samples.since_sent_us.value_at_quantile(0.99)),
             half_handshakes_per_s: per_s[0],
             wrong_logins_per_s: per_s[1],
             memory_mib: memory_of(0),
             spared_memory_mib: memory_of(1),
-        })
+        };
+        report::show(&outcome, self.common.json, Outcome::text);
+        Ok(())
     }
 }
 
@@ -192,37 +185,31 @@ impl Flood {
         setpriority_process(None, 19)?;
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let flood = Rc::new(self);
-        let both = async {
-            let half = flood.attempt_at_rate(flood.rates[0], async |flood, listener, answered| {
-                drop(flood.abandon_handshake(listener, answered).await)
-            });
-            let wrong = flood.attempt_at_rate(flood.rates[1], async |flood, listener, answered| {
-                let error =
-                    connect_and_read(&flood.listeners[listener], &flood.credentials).await.err().unwrap_or_default();
-                let is_refused = ["access denied", "WRONGPASS", "status 401"].iter().any(|word| error.contains(word));
-                answered.update(|count| count + u32::from(is_refused));
-            });
-            tokio::join!(half, wrong).into()
-        };
-        Ok(LocalSet::new().block_on(&runtime, both))
+        let both = join(flood.attempt_at_rate(flood.rates[0], false), flood.attempt_at_rate(flood.rates[1], true));
+        Ok(LocalSet::new().block_on(&runtime, both).into())
     }
 
     /// Starts up to `rate` attempts per second, cycling through the ports, and returns how many were answered.
-    async fn attempt_at_rate(
-        self: &Rc<Self>,
-        rate: u32,
-        attempt: impl AsyncFn(&Flood, usize, &Cell<u32>) + Copy + 'static,
-    ) -> u32 {
-        let (began, mut ticks, answered) = (Instant::now(), interval(Duration::from_secs(1) / rate), Rc::default());
-        for listener in (0..self.listeners.len()).cycle().take_while(|_| began.elapsed() < self.stretch) {
-            ticks.tick().await;
-            if Rc::strong_count(&answered) < WAITING_MAX {
-                let (flood, answered) = (self.clone(), Rc::clone(&answered));
-                spawn_local(async move { attempt(&flood, listener, &answered).await });
-            }
-            tokio::task::yield_now().await;
-        }
+    async fn attempt_at_rate(self: &Rc<Self>, rate: u32, logs_in: bool) -> u32 {
+        let answered = Rc::new(Cell::new(0));
+        let window = Window::default();
+        let mut next = |number| (window.clone(), self.clone().attempt(number, logs_in, answered.clone()));
+        let schedule = Schedule { rate, requests: u64::MAX, in_flight_max: WAITING_MAX, is_precise: false };
+        _ = timeout(self.stretch, open::run(schedule, &mut next)).await;
         answered.get()
+    }
+
+    fn attempt(self: Rc<Self>, number: u64, logs_in: bool, answered: Rc<Cell<u32>>) -> PendingReply<'static> {
+        let listener = number as usize % self.listeners.len();
+        Box::pin(async move {
+            if !logs_in {
+                _ = self.abandon_handshake(listener, &answered).await;
+            } else if let Err(error) = connect_and_read(&self.listeners[listener], &self.credentials).await {
+                let is_refused = ["access denied", "WRONGPASS", "status 401"].iter().any(|word| error.contains(word));
+                answered.update(|count| count + u32::from(is_refused));
+            }
+            Ok(())
+        })
     }
 
     /// Sends a ClientHello, then stays silent until the node closes the connection.
@@ -236,12 +223,9 @@ impl Flood {
 }
 
 /// Connects, logs in and reads a key.
-async fn connect_and_read((interface, address): &(Interface, String), credentials: &Credentials) -> Result<(), String> {
+async fn connect_and_read((interface, address): &(Interface, String), credentials: &Credentials) -> Reply {
     let mut line =
         Line::open(*interface, address, credentials, Options::default()).await.map_err(|error| error.to_string())?;
     line.ask(0, &Key::bare("bench-0000000000"), None);
-    line.send().await.map_err(|error| error.to_string())?;
-    let mut replies = vec![];
-    while replies.is_empty() && line.receive(&mut replies).await.map_err(|error| error.to_string())? {}
-    Ok(replies.pop().ok_or("no answer")?.1?)
+    Ok(line.complete(1).await.map_err(|error| error.to_string())?)
 }

@@ -9,20 +9,18 @@ mod outcome;
 mod workload;
 
 use std::iter::once;
-use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use clap::Args;
 use outcome::{MemorySample, Outcome};
 use rand::rngs::SmallRng;
 use rand::{RngCore, SeedableRng};
-use tokio::task::JoinSet;
-use workload::{Command, MERGE_DATABASE, Operation, Workload};
+use workload::{MERGE_DATABASE, Operation, Workload};
 
-use crate::BenchError;
-use crate::driver::{Interface, RespConnection};
-use crate::machine;
+use crate::driver::{Command, run_scripts, words};
 use crate::nodes::{Nodes, Sync};
+use crate::setup::CommonArgs;
+use crate::{BenchError, machine, report};
 
 const SMALL_ELEMENTS: u32 = 10;
 /// Elements per command while collections are filled.
@@ -50,12 +48,8 @@ pub struct Collections {
     /// `storage.cache_bytes` of the memory phase in MiB; it stores ten times as much. 0 skips the phase
     #[arg(long, default_value_t = 32)]
     cache_mib: u16,
-    /// Data directory [default: the system's temporary directory]
-    #[arg(long)]
-    dir: Option<PathBuf>,
-    /// Print JSON instead of a table
-    #[arg(long)]
-    json: bool,
+    #[command(flatten)]
+    common: CommonArgs,
 }
 
 impl Collections {
@@ -63,9 +57,10 @@ impl Collections {
         // The memory phase comes first, because its nodes would inherit the single core of the load generator.
         let memory = if self.cache_mib == 0 { vec![] } else { self.measure_memory().await? };
         let (nodes, has_own_core) =
-            machine::isolate_cores(|| Nodes::start(Sync::Never, toml::Table::new(), self.dir.as_deref()));
+            machine::isolate_cores(|| Nodes::start(Sync::Never, toml::Table::new(), self.common.dir()));
         let rounds = self.measure_cpu(nodes?).await?;
-        Outcome::new(self.elements, &rounds, self.cache_mib, memory, has_own_core).print(self.json);
+        let outcome = Outcome::new(self.elements, &rounds, self.cache_mib, memory, has_own_core);
+        report::show(&outcome, self.common.json, Outcome::text);
         Ok(())
     }
 
@@ -82,32 +77,30 @@ impl Collections {
             [Operation::Set, Operation::Get].map(|operation| Workload { operation, elements: 1, merges: false });
         let workloads =
             Vec::from_iter(strings.into_iter().chain(Operation::ON_COLLECTIONS.into_iter().flat_map(sized)));
+        let addresses = nodes.resp_addresses();
         for &workload in workloads.iter().filter(|workload| workload.operation.is_write()) {
             // One client at a time: each of these commands rewrites hundreds of pages, and several at once delay the
             // heartbeats of nodes that share a core.
-            for only in 0..self.clients.into() {
-                let fill = move |client| {
-                    once(workload.select()).chain(workload.fill(client, FILL_BATCH)).take_while(move |_| client == only)
-                };
-                self.drive(&nodes, fill).await?;
+            for (client, address) in (0..self.clients.into()).zip(addresses.chunks(1).cycle()) {
+                let fill = || once(workload.select()).chain(workload.fill(client, FILL_BATCH));
+                run_scripts(address, 1, &|_| unpipelined(fill())).await?;
             }
         }
-        let cpu_time = || {
-            let time = nodes.processor_time();
-            time.ok_or_else(|| BenchError::Cluster("cannot read the nodes' CPU time from /proc".into()))
-        };
+        let cpu_us = || machine::processor_us(&nodes.process_ids());
         let mut rounds = vec![];
         for _ in 0..self.rounds {
             let mut round = vec![];
             for &workload in &workloads {
-                let (before, end) = (cpu_time()?, Instant::now() + Duration::from_millis(self.turn_ms.into()));
-                let commands = move |client| {
+                let before = cpu_us()?;
+                let end = Instant::now() + Duration::from_millis(self.turn_ms.into());
+                let script = move |client| {
                     let mut rng = SmallRng::from_os_rng();
                     let operations = std::iter::repeat_with(move || workload.commands(client, &mut rng));
-                    once(workload.select()).chain(operations.take_while(move |_| Instant::now() < end).flatten())
+                    let commands = operations.take_while(move |_| Instant::now() < end).flatten();
+                    unpipelined(once(workload.select()).chain(commands))
                 };
-                let commands = self.drive(&nodes, commands).await? - u64::from(self.clients);
-                round.push((workload, (cpu_time()? - before).as_secs_f64() * 1e6 / commands.max(1) as f64));
+                let commands = run_scripts(&addresses, self.clients.into(), &script).await? - u64::from(self.clients);
+                round.push((workload, (cpu_us()? - before) / commands.max(1) as f64));
             }
             rounds.push(round);
         }
@@ -116,45 +109,29 @@ impl Collections {
 
     /// Stores hashes of incompressible values, then reads all of them twice.
     async fn measure_memory(&self) -> Result<Vec<MemorySample>, BenchError> {
-        let mut nodes = Nodes::start_with_cache(u64::from(self.cache_mib) << 20, self.dir.as_deref())?;
+        let mut nodes = Nodes::start_with_cache(u64::from(self.cache_mib) << 20, self.common.dir())?;
         nodes.wait_until_ready().await?;
         let (cache_mib, clients) = (u64::from(self.cache_mib), usize::from(self.clients));
         let sample = |after, data_mib| MemorySample::new(after, data_mib, &nodes.memory_mib());
+        let addresses = nodes.resp_addresses();
         let mut samples = vec![sample("start", 0)];
         for step in 0..CACHE_MULTIPLE {
             let hashes = move |client| (step * cache_mib..(step + 1) * cache_mib).skip(client).step_by(clients);
-            self.drive(&nodes, move |client| hashes(client).flat_map(write_hash)).await?;
+            run_scripts(&addresses, clients, &|client| unpipelined(hashes(client).flat_map(write_hash))).await?;
             samples.push(sample("writing", (step + 1) * cache_mib));
         }
         for _ in 0..2 {
             let hashes = move |client| (0..CACHE_MULTIPLE * cache_mib).skip(client).step_by(clients);
-            let read = |hash| vec!["HGETALL".into(), format!("bench-{hash}").into()];
-            self.drive(&nodes, move |client| hashes(client).map(read)).await?;
+            let read = |hash| words(&format!("HGETALL bench-{hash}"));
+            run_scripts(&addresses, clients, &|client| unpipelined(hashes(client).map(read))).await?;
             samples.push(sample("reading", CACHE_MULTIPLE * cache_mib));
         }
         Ok(samples)
     }
+}
 
-    /// Sends each client's commands one at a time, and returns their total number. Fails on an error or null reply.
-    async fn drive<I>(&self, nodes: &Nodes, commands: impl Fn(usize) -> I) -> Result<u64, BenchError>
-    where
-        I: Iterator<Item = Command> + Send + 'static,
-    {
-        let mut clients = JoinSet::new();
-        for (client, node) in (0..self.clients.into()).zip(nodes.addresses().iter().cycle()) {
-            let mut connection = RespConnection::open(&nodes.address_for(Interface::Resp, node)).await?;
-            let commands = commands(client);
-            clients.spawn(async move {
-                let mut count = 0;
-                for command in commands {
-                    connection.execute(&command).await?;
-                    count += 1;
-                }
-                Ok(count)
-            });
-        }
-        clients.join_all().await.into_iter().sum::<Result<u64, BenchError>>()
-    }
+fn unpipelined(commands: impl Iterator<Item = Command> + 'static) -> Box<dyn Iterator<Item = Vec<Command>>> {
+    Box::new(commands.map(|command| vec![command]))
 }
 
 fn write_hash(hash: u64) -> impl Iterator<Item = Command> {

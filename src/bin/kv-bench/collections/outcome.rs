@@ -5,7 +5,7 @@ use serde::Serialize;
 use super::SMALL_ELEMENTS;
 use super::workload::{Operation, Workload};
 use crate::machine::MemoryMib;
-use crate::report::{self, median};
+use crate::report::median;
 
 #[derive(Clone, PartialEq, Debug, Serialize)]
 pub struct Outcome {
@@ -59,42 +59,32 @@ impl Outcome {
         memory: Vec<MemorySample>,
         has_own_core: bool,
     ) -> Outcome {
-        let times_in = |merges, operation, elements| {
-            let wanted = Workload { operation, elements, merges };
-            rounds.iter().filter_map(move |round| round.iter().find(|cost| cost.0 == wanted)).map(|cost| cost.1)
-        };
-        let times = |operation, elements| times_in(false, operation, elements);
-        let merge_to_atomic = |operation, elements| {
-            median(
-                times_in(true, operation, elements)
-                    .zip(times(operation, elements))
-                    .map(|(merge, atomic)| merge / atomic),
-            )
-        };
+        let time =
+            |round: &[(Workload, f64)], wanted: Workload| round.iter().find(|cost| cost.0 == wanted).map(|cost| cost.1);
+        let median_us = |workload| median(rounds.iter().filter_map(|round| time(round, workload)));
+        let ratio =
+            |one, other| median(rounds.iter().filter_map(|round| Some(time(round, one)? / time(round, other)?)));
         let row = |operation: Operation| {
-            let baseline = times(operation.baseline(), 1);
-            let (small, large) = (times(operation, SMALL_ELEMENTS), times(operation, large_elements));
+            let baseline = Workload { operation: operation.baseline(), elements: 1, merges: false };
+            let small = Workload { operation, elements: SMALL_ELEMENTS, merges: false };
+            let large = Workload { elements: large_elements, ..small };
             Row {
                 operation: operation.name(),
-                baseline: operation.baseline().name(),
-                baseline_us: median(baseline.clone()),
-                small_us: median(small.clone()),
-                large_us: median(large.clone()),
-                small_to_baseline: median(small.clone().zip(baseline).map(|(small, baseline)| small / baseline)),
-                large_to_small: median(large.zip(small).map(|(large, small)| large / small)),
-                small_merge_to_atomic: merge_to_atomic(operation, SMALL_ELEMENTS),
-                large_merge_to_atomic: merge_to_atomic(operation, large_elements),
+                baseline: baseline.operation.name(),
+                baseline_us: median_us(baseline),
+                small_us: median_us(small),
+                large_us: median_us(large),
+                small_to_baseline: ratio(small, baseline),
+                large_to_small: ratio(large, small),
+                small_merge_to_atomic: ratio(Workload { merges: true, ..small }, small),
+                large_merge_to_atomic: ratio(Workload { merges: true, ..large }, large),
             }
         };
         let rows = Operation::ON_COLLECTIONS.map(row).into();
         Outcome { has_own_core, small_elements: SMALL_ELEMENTS, large_elements, rows, cache_mib, memory }
     }
 
-    pub fn print(&self, json: bool) {
-        report::show(self, json, || self.text());
-    }
-
-    fn text(&self) -> String {
+    pub fn text(&self) -> String {
         let mut text = format!(
             "CPU time of all nodes per command; small is {} elements and large is {}\n",
             self.small_elements, self.large_elements

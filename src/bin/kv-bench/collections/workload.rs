@@ -3,8 +3,7 @@
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 
-/// The words of a command.
-pub type Command = Vec<Vec<u8>>;
+use crate::driver::Command;
 
 /// Its bucket has `collections = merge`.
 pub const MERGE_DATABASE: &str = "1";

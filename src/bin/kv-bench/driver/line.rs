@@ -1,7 +1,6 @@
 //! A benchmark connection that sends the same reads and writes over any supported protocol.
 
-use std::borrow::Cow;
-use std::{fmt, io};
+use std::io;
 
 use bytes::Bytes;
 use kv_core::bucket::BlindWrite;
@@ -13,6 +12,7 @@ use serde::Serialize;
 use super::connection::{Connection, Credentials};
 use super::text::{self, TextLine};
 use crate::BenchError;
+use crate::load::Reply;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize)]
 #[serde(rename_all = "lowercase")]
@@ -29,35 +29,22 @@ pub enum Interface {
 impl Interface {
     /// KV's protocols. The native one comes first because the others are compared with it.
     pub const ALL: [Interface; 3] = [Interface::Native, Interface::Resp, Interface::Http];
-}
 
-impl fmt::Display for Interface {
-    fn fmt(&self, f: &mut fmt::Formatter) -> fmt::Result {
-        f.write_str(match self {
+    pub fn name(self) -> &'static str {
+        match self {
             Interface::Native => "native",
             Interface::Resp => "RESP",
             Interface::Http => "HTTP",
             Interface::RedisWait => "RESP and WAIT",
             Interface::Etcd => "JSON",
-        })
+        }
     }
 }
 
-/// Success, or a short error kind.
-pub type Reply = Result<(), Cow<'static, str>>;
-
 #[derive(Debug)]
 pub enum Line {
-    Native(Box<NativeLine>),
+    Native(Box<Connection>, Options),
     Text(Box<TextLine>),
-}
-
-#[derive(Debug)]
-pub struct NativeLine {
-    connection: Connection,
-    options: Options,
-    calls: Vec<ToNode>,
-    answers: Vec<ToClient>,
 }
 
 impl Line {
@@ -68,55 +55,50 @@ impl Line {
         credentials: &Credentials,
         options: Options,
     ) -> Result<Line, BenchError> {
+        let failed = BenchError::io(format!("connect to {address}"));
         let dialect = match interface {
             Interface::Native => {
-                let connection = Connection::open(address, credentials).await?;
-                let native = NativeLine { connection, options, calls: vec![], answers: vec![] };
-                return Ok(Line::Native(Box::new(native)));
+                let connection = Connection::open(address, credentials).await.map_err(failed)?;
+                return Ok(Line::Native(Box::new(connection), options));
             }
             Interface::Resp => text::RESP,
             Interface::Http => text::HTTP,
             Interface::RedisWait => text::REDIS_WAIT,
             Interface::Etcd => text::ETCD,
         };
-        TextLine::open(dialect, address, credentials).await.map(|line| Line::Text(Box::new(line)))
+        TextLine::open(dialect, address, credentials).await.map(|line| Line::Text(Box::new(line))).map_err(failed)
     }
 
     /// Queues a write of `value`, or a read if there is none. `id` must not be in flight.
     pub fn ask(&mut self, id: u64, key: &Key, value: Option<&Bytes>) {
         match self {
-            Line::Native(native) => native.calls.push(call(id, key.clone(), value, &native.options)),
+            Line::Native(connection, options) => connection.queued.push(call(id, key.clone(), value, options)),
             Line::Text(text) => text.ask(id, key, value),
         }
     }
 
-    /// Sends the queued requests in one batch.
-    pub async fn send(&mut self) -> io::Result<()> {
-        match self {
-            Line::Native(native) if native.calls.is_empty() => Ok(()),
-            Line::Native(native) => {
-                native.connection.send(&native.calls).await?;
-                native.calls.clear();
-                Ok(())
-            }
-            Line::Text(text) => text.send().await,
-        }
-    }
-
-    /// Waits for responses and appends all that have arrived. Returns false at end of stream.
-    pub async fn receive(&mut self, replies: &mut Vec<(u64, Reply)>) -> io::Result<bool> {
-        let native = match self {
-            Line::Native(native) => native,
-            Line::Text(text) => return text.receive(replies).await,
+    /// Sends the queued requests in one batch, waits for responses and appends all that have arrived.
+    pub async fn exchange(&mut self, replies: &mut Vec<(u64, Reply)>) -> io::Result<()> {
+        let answers = match self {
+            Line::Native(connection, _) => connection.exchange().await?,
+            Line::Text(text) => return text.exchange(replies).await,
         };
-        let is_open = native.connection.receive(&mut native.answers).await?;
-        for answer in native.answers.drain(..) {
+        for answer in answers {
             let ToClient::Answer { id, result, .. } = answer else {
-                return Err(io::Error::other(format!("unexpected response {answer:?}")));
+                return Err(io::Error::other("unexpected response"));
             };
             replies.push((id, classify(result)));
         }
-        Ok(is_open)
+        Ok(())
+    }
+
+    /// Sends the `count` queued requests in one batch, and fails unless all succeed.
+    pub async fn complete(&mut self, count: usize) -> io::Result<()> {
+        let mut replies = vec![];
+        while replies.len() < count {
+            self.exchange(&mut replies).await?;
+        }
+        replies.into_iter().try_for_each(|(_, reply)| reply).map_err(io::Error::other)
     }
 }
 

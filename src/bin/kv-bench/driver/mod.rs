@@ -1,4 +1,4 @@
-//! A closed-loop load generator that speaks the native, Redis and HTTP protocols directly.
+//! A client for the closed loop that speaks the native, Redis and HTTP protocols directly.
 //!
 //! It bypasses the client library, whose CPU cost would be taken from the nodes that share its cores. It routes each
 //! key to a primary, as the library does, but never retries, so every error is reported.
@@ -15,15 +15,13 @@ mod mix;
 mod resp;
 mod text;
 
-use std::cell::{Cell, RefCell};
+use std::cell::Cell;
 use std::rc::Rc;
-use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use caller::{Loop, Source};
-use connection::Connection;
+use caller::{KeyCaller, Source};
 pub use connection::Credentials;
-use indicatif::{ProgressBar, ProgressStyle};
+use connection::inspect;
 use kv_core::key::Key;
 use kv_core::request::Options;
 use kv_core::ring::Ring;
@@ -32,12 +30,12 @@ pub use line::{Interface, Line, kind};
 pub use mix::{Commands, Mix};
 use rand::SeedableRng;
 use rand::rngs::SmallRng;
-pub use resp::RespConnection;
+pub use resp::{Command, RespConnection, run_scripts, words};
 pub use text::ELEMENTS;
-use tokio::task::LocalSet;
 
-use crate::BenchError;
-use crate::measure::{Load, Measured, Recorder};
+use crate::load::closed;
+use crate::measure::{Load, Measured};
+use crate::{BenchError, report};
 
 /// Requests in flight per connection during the initial load.
 const LOAD_IN_FLIGHT: usize = 16;
@@ -56,7 +54,7 @@ pub struct Driver {
     nodes: Vec<Node>,
     interface: Interface,
     credentials: Credentials,
-    data: Data,
+    pub data: Data,
 }
 
 #[derive(Debug)]
@@ -97,52 +95,35 @@ impl Driver {
 
     /// Writes every key once, with a progress bar on standard error.
     pub async fn load(&self, clients: usize) -> Result<(), BenchError> {
-        let style = ProgressStyle::with_template("loading {wide_bar} {human_pos}/{human_len} keys, {eta} left");
-        let progress = ProgressBar::new(self.data.keys as u64).with_style(style.expect("a constant template is valid"));
-        let none = Load { clients, in_flight: LOAD_IN_FLIGHT, warmup: Duration::ZERO, measured: Duration::ZERO };
-        let cursors: Vec<_> = self.nodes.iter().map(|_| Rc::new(Cell::new(0))).collect();
-        let source = |node: usize, _| Source::Each(cursors[node].clone());
-        let writes = Mix::uniform(0, Commands::Strings);
-        let errors =
-            self.run_loops(&none, writes, Recorder::new(&none), Some(progress.clone()), source).await?.into_errors();
-        progress.finish_and_clear();
-        match errors.iter().next() {
-            None => Ok(()),
-            Some((kind, count)) => Err(BenchError::Cluster(format!("{count} keys could not be loaded: {kind}"))),
-        }
+        let progress = report::loading_progress(self.data.keys as u64);
+        let cursors = vec![Cell::new(0); self.nodes.len()];
+        let source = |connection: usize| Source::Each(&cursors[connection % cursors.len()], &progress);
+        let load = Load::untimed(clients, LOAD_IN_FLIGHT);
+        let measured = self.run_sources(&load, Mix::uniform(0, Commands::Strings), &source).await?;
+        measured.require_success("initial writes").map(drop)
     }
 
-    /// Runs a closed loop over random keys, with `read_percent` reads and the rest writes.
-    pub async fn run(&self, load: &Load, read_percent: u8) -> Result<Measured, BenchError> {
-        self.run_mix(load, Mix::uniform(read_percent, Commands::Strings)).await
+    pub fn supports(&self, mix: Mix) -> bool {
+        mix.commands == Commands::Strings || matches!(self.interface, Interface::Resp | Interface::RedisWait)
     }
 
-    pub async fn run_mix(&self, load: &Load, mix: Mix) -> Result<Measured, BenchError> {
-        let recorder = Recorder::new(load);
-        let until = recorder.closes_at();
-        let source = |_, connection: usize| {
-            let random = SmallRng::seed_from_u64(connection as u64);
-            Source::Random { random, mix, until }
-        };
-        Ok(self.run_loops(load, mix, recorder, None, source).await?.measured())
+    /// Runs a closed loop over random keys.
+    pub async fn run(&self, load: &Load, mix: Mix) -> Result<Measured, BenchError> {
+        // Fixed seeds make runs repeatable.
+        self.run_sources(load, mix, &|connection| Source::Random(mix, SmallRng::seed_from_u64(connection as u64))).await
     }
 
-    async fn run_loops(
+    async fn run_sources<'a>(
         &self,
         load: &Load,
         mix: Mix,
-        recorder: Recorder,
-        progress: Option<ProgressBar>,
-        source: impl Fn(usize, usize) -> Source,
-    ) -> Result<Recorder, BenchError> {
+        source: &dyn Fn(usize) -> Source<'a>,
+    ) -> Result<Measured, BenchError> {
         let value = Bytes::from(vec![b'v'; self.data.value_bytes]);
-        let recorder = Rc::new(RefCell::new(recorder));
-        let tasks = LocalSet::new();
-        let mut loops = Vec::new();
-        let shared_keys = mix.is_skewed.then(|| (0..self.data.keys).map(name).collect::<Rc<[Key]>>());
-        for i in 0..load.clients {
-            let node = i % self.nodes.len();
-            let Node { address, keys } = &self.nodes[node];
+        let shared_keys = mix.is_skewed.then(|| Vec::from_iter((0..self.data.keys).map(name)));
+        let mut callers = vec![];
+        for connection in 0..load.clients {
+            let Node { address, keys } = &self.nodes[connection % self.nodes.len()];
             let mut line = Line::open(self.interface, address, &self.credentials, self.data.options.clone()).await?;
             if let Line::Text(text) = &mut line {
                 text.commands = mix.commands;
@@ -150,26 +131,19 @@ impl Driver {
                     text.prepare("KV.QUORUM R 1").await.map_err(BenchError::io("set the read quorum"))?;
                 }
             }
-            loops.push(Loop {
-                source: source(node, i),
-                keys: shared_keys.as_ref().unwrap_or(keys).clone(),
-                value: value.clone(),
-                recorder: recorder.clone(),
-                progress: progress.clone(),
-                sent: vec![Instant::now(); load.in_flight],
-                line,
-            });
+            let keys = shared_keys.as_deref().unwrap_or(keys);
+            callers.push(KeyCaller { line, source: source(connection), keys, value: &value });
         }
-        for one in loops {
-            tasks.spawn_local(one.run());
-        }
-        tasks.await;
-        Ok(Rc::into_inner(recorder).expect("all loops have ended").into_inner())
+        Ok(closed::run(&mut callers, load).await)
     }
 }
 
+pub fn key_name(number: usize) -> String {
+    format!("bench-{number:010}")
+}
+
 fn name(number: usize) -> Key {
-    Key::bare(format!("bench-{number:010}"))
+    Key::bare(key_name(number))
 }
 
 /// `per_node` keys for each node that is their first primary, with the nodes in rotation.
@@ -182,33 +156,23 @@ pub async fn balanced_keys(servers: &[String], per_node: usize) -> Result<Vec<Ke
 
 /// Checks that every server sees all the others as up.
 pub async fn check_ready(servers: &[String], credentials: &Credentials) -> Result<(), BenchError> {
+    let is_connected = |own: &StatusReport| own.peers.len() + 1 >= servers.len() && own.peers.iter().all(|p| p.up);
     for server in servers {
-        let peers = status(server, credentials).await?.peers;
-        if peers.len() + 1 < servers.len() || peers.iter().any(|p| !p.up) {
-            return Err(BenchError::Cluster(format!("{server} is not connected to all its peers")));
+        match inspect(server, credentials, Inspect::Status).await.map_err(BenchError::io(server))? {
+            Inspection::Status(status) if is_connected(&status) => {}
+            _ => return Err(BenchError::Cluster(format!("{server} is not connected to all its peers"))),
         }
     }
     Ok(())
 }
 
-async fn status(server: &str, credentials: &Credentials) -> Result<StatusReport, BenchError> {
-    match Connection::open(server, credentials).await?.inspect(Inspect::Status).await? {
-        Inspection::Status(report) => Ok(report),
-        _ => Err(BenchError::Cluster(format!("unexpected response from {server} to a status request"))),
-    }
-}
-
 async fn fetch_ring(servers: &[String], credentials: &Credentials) -> Result<RingReport, BenchError> {
     let mut failed = Vec::new();
     for server in servers {
-        let shown = match Connection::open(server, credentials).await {
-            Ok(mut connection) => connection.inspect(Inspect::Ring).await,
-            Err(error) => Err(error),
-        };
-        match shown {
+        match inspect(server, credentials, Inspect::Ring).await {
             Ok(Inspection::Ring(report)) => return Ok(report),
             Ok(_) => failed.push(format!("unexpected response from {server} to a ring request")),
-            Err(error) => failed.push(error.to_string()),
+            Err(error) => failed.push(format!("ask {server} for the ring: {error}")),
         }
     }
     Err(BenchError::Cluster(failed.join("; ")))
@@ -232,6 +196,8 @@ fn route(ring: &Ring, n: u8, clients: usize, keys: impl Iterator<Item = Key>) ->
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use super::fake_node::FakeNode;
     use super::*;
 
@@ -248,7 +214,7 @@ mod tests {
         if loaded {
             driver.load(LOAD.clients).await.unwrap();
         }
-        driver.run(&LOAD, read_percent).await.unwrap()
+        driver.run(&LOAD, Mix::uniform(read_percent, Commands::Strings)).await.unwrap()
     }
 
     #[tokio::test]

@@ -10,6 +10,18 @@ use tokio::time::timeout;
 use super::connection::RESPONSE_TIMEOUT;
 use super::text::put_command;
 use crate::BenchError;
+use crate::load::closed::{self, Caller};
+use crate::load::{PendingReply, Reply};
+use crate::measure::Load;
+
+/// The words of a command.
+pub type Command = Vec<Vec<u8>>;
+/// The pipelines of one connection.
+type Script<'a> = Box<dyn Iterator<Item = Vec<Command>> + 'a>;
+
+pub fn words(command: &str) -> Command {
+    command.split(' ').map(Vec::from).collect()
+}
 
 pub struct RespConnection(BufReader<TcpStream>);
 
@@ -19,31 +31,24 @@ impl RespConnection {
         Ok(RespConnection(BufReader::new(stream.map_err(BenchError::io(format!("connect to {address}")))?)))
     }
 
-    /// Sends a command and discards its reply. Fails if the reply is an error, null or empty.
-    pub async fn execute(&mut self, command: &[Vec<u8>]) -> Result<(), BenchError> {
-        self.pipeline(&[command], |_| {}).await
-    }
-
-    /// Likewise for a command of words, but returns the strings and numbers of the reply.
+    /// Sends a command of words, and returns the strings and numbers of the reply.
     pub async fn query(&mut self, command: &str) -> Result<Vec<String>, BenchError> {
-        let (words, mut reply) = (Vec::from_iter(command.split(' ').map(Vec::from)), vec![]);
-        self.pipeline(&[words], |part| reply.push(String::from_utf8_lossy(part).into())).await.map(|()| reply)
+        let mut reply = vec![];
+        self.pipeline(&[words(command)], &mut |part| reply.push(String::from_utf8_lossy(part).into())).await?;
+        Ok(reply)
     }
 
-    /// Sends commands together, and calls `visit` with the strings and numbers of their replies.
-    pub async fn pipeline(
-        &mut self,
-        commands: &[impl AsRef<[Vec<u8>]>],
-        visit: impl FnMut(&[u8]),
-    ) -> Result<(), BenchError> {
+    /// Sends commands together, and calls `visit` with the strings and numbers of their replies. Fails if a reply is an
+    /// error, null or empty.
+    pub async fn pipeline(&mut self, commands: &[Command], visit: &mut dyn FnMut(&[u8])) -> Result<(), BenchError> {
         let mut request = BytesMut::new();
-        commands.iter().for_each(|command| put_command(&mut request, command.as_ref()));
+        commands.iter().for_each(|command| put_command(&mut request, command));
         let result = timeout(RESPONSE_TIMEOUT, self.exchange(&request, commands.len(), visit)).await;
         let result = result.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));
-        result.map_err(|source| BenchError::Io { what: commands[0].as_ref()[0].escape_ascii().to_string(), source })
+        result.map_err(|source| BenchError::Io { what: commands[0][0].escape_ascii().to_string(), source })
     }
 
-    async fn exchange(&mut self, request: &[u8], mut unread: usize, mut visit: impl FnMut(&[u8])) -> io::Result<()> {
+    async fn exchange(&mut self, request: &[u8], mut unread: usize, visit: &mut dyn FnMut(&[u8])) -> io::Result<()> {
         self.0.get_mut().write_all(request).await?;
         let (mut line, mut bulk) = (String::new(), vec![]);
         while unread > 0 {
@@ -63,5 +68,40 @@ impl RespConnection {
             unread -= 1;
         }
         Ok(())
+    }
+}
+
+/// Spreads `clients` connections over `addresses`, each with one pipeline in flight. Returns the number of pipelines.
+pub async fn run_scripts<'a>(
+    addresses: &[String],
+    clients: usize,
+    script: &dyn Fn(usize) -> Script<'a>,
+) -> Result<u64, BenchError> {
+    let mut callers = vec![];
+    for client in 0..clients {
+        let connection = RespConnection::open(&addresses[client % addresses.len()]).await?;
+        callers.push(ScriptCaller { connection, script: script(client), queued: vec![] });
+    }
+    Ok(closed::run(&mut callers, &Load::untimed(clients, 1)).await.require_success("commands")?.ops)
+}
+
+struct ScriptCaller<'a> {
+    connection: RespConnection,
+    script: Script<'a>,
+    queued: Vec<Command>,
+}
+
+impl Caller for ScriptCaller<'_> {
+    fn queue(&mut self, _: u64) -> bool {
+        self.queued = self.script.next().unwrap_or_default();
+        !self.queued.is_empty()
+    }
+
+    fn exchange<'a>(&'a mut self, replies: &'a mut Vec<(u64, Reply)>) -> PendingReply<'a> {
+        Box::pin(async move {
+            self.connection.pipeline(&self.queued, &mut |_| {}).await.map_err(|error| error.to_string())?;
+            replies.push((0, Ok(())));
+            Ok(())
+        })
     }
 }

@@ -13,9 +13,8 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::timeout;
 
 use super::connection::{Credentials, RESPONSE_TIMEOUT};
-use super::line::Reply;
 use super::mix::Commands;
-use crate::BenchError;
+use crate::load::Reply;
 
 const READ_CHUNK: usize = 64 << 10;
 const LINE_END: &[u8] = b"\r\n";
@@ -68,11 +67,8 @@ pub struct TextLine {
 }
 
 impl TextLine {
-    pub async fn open(dialect: Dialect, address: &str, credentials: &Credentials) -> Result<TextLine, BenchError> {
-        let connect = credentials.transport.connect(address, None);
-        let connected =
-            timeout(RESPONSE_TIMEOUT, connect).await.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));
-        let stream = connected.map_err(BenchError::io(format!("connect to {address}")))?;
+    pub async fn open(dialect: Dialect, address: &str, credentials: &Credentials) -> io::Result<TextLine> {
+        let stream = timeout(RESPONSE_TIMEOUT, credentials.transport.connect(address, None)).await??;
         let mut line = TextLine {
             commands: Commands::Strings,
             requests: 0,
@@ -85,28 +81,25 @@ impl TextLine {
             input: BytesMut::new(),
             output: BytesMut::new(),
         };
-        if let Some(login) = &credentials.login {
-            line.log_in(login).await.map_err(BenchError::io(format!("log in at {address}")))?;
+        if let Some(Login { user, secret }) = &credentials.login {
+            if dialect.has_auth {
+                line.prepare(&format!("AUTH {user} {}", secret.0)).await?;
+            } else {
+                line.headers = format!("Authorization: Basic {}\r\n", STANDARD.encode(format!("{user}:{}", secret.0)));
+            }
         }
         Ok(line)
-    }
-
-    async fn log_in(&mut self, Login { user, secret }: &Login) -> io::Result<()> {
-        if !self.dialect.has_auth {
-            self.headers = format!("Authorization: Basic {}\r\n", STANDARD.encode(format!("{user}:{}", secret.0)));
-            return Ok(());
-        }
-        self.prepare(&format!("AUTH {user} {}", secret.0)).await
     }
 
     /// Runs a RESP command before the measurement.
     pub async fn prepare(&mut self, command: &str) -> io::Result<()> {
         self.output.put_slice(format!("{command}\r\n").as_bytes());
         self.asked.push_back((0, false));
-        self.send().await?;
         let mut parsed = vec![];
-        while parsed.is_empty() && self.receive(&mut parsed).await? {}
-        parsed.pop().ok_or(io::ErrorKind::UnexpectedEof)?.1.map_err(io::Error::other)
+        while parsed.is_empty() {
+            self.exchange(&mut parsed).await?;
+        }
+        parsed.remove(0).1.map_err(io::Error::other)
     }
 
     pub fn ask(&mut self, id: u64, key: &Key, value: Option<&Bytes>) {
@@ -126,20 +119,16 @@ impl TextLine {
         }
     }
 
-    pub async fn send(&mut self) -> io::Result<()> {
+    /// Sends the queued requests, waits for responses and appends all complete ones.
+    pub async fn exchange(&mut self, parsed: &mut Vec<(u64, Reply)>) -> io::Result<()> {
         if let Some(confirm) = self.dialect.confirm.filter(|_| std::mem::take(&mut self.has_written)) {
             self.asked.push_back((CONFIRMATION, false));
             self.output.put_slice(confirm);
         }
         self.stream.write_all_buf(&mut self.output).await?;
-        self.stream.flush().await
-    }
-
-    /// Waits for responses and appends all complete ones. Returns false at end of stream.
-    pub async fn receive(&mut self, parsed: &mut Vec<(u64, Reply)>) -> io::Result<bool> {
+        self.stream.flush().await?;
         self.input.reserve(READ_CHUNK);
-        let reading = timeout(RESPONSE_TIMEOUT, self.stream.read_buf(&mut self.input)).await;
-        let read = reading.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))?;
+        let read = timeout(RESPONSE_TIMEOUT, self.stream.read_buf(&mut self.input)).await??;
         while let Some(answer) = (self.dialect.answer)(&mut self.input)? {
             match self.asked.pop_front() {
                 Some((CONFIRMATION, _)) => parsed.append(&mut self.unconfirmed),
@@ -150,7 +139,7 @@ impl TextLine {
                 None => return Err(io::Error::other("response without a request")),
             }
         }
-        Ok(read > 0)
+        if read > 0 { Ok(()) } else { Err(io::ErrorKind::UnexpectedEof.into()) }
     }
 }
 
@@ -277,11 +266,13 @@ mod tests {
         let mut line = TextLine::open(REDIS_WAIT, &address, &Credentials::default()).await.unwrap();
         let (mut server, _) = listener.accept().await.unwrap();
         line.ask(7, &Key::bare("k"), Some(&"v".into()));
-        line.send().await.unwrap();
         server.write_all(b"+OK\r\n:1\r\n:1\r\n").await.unwrap();
         server.shutdown().await.unwrap();
         let mut parsed = vec![];
-        while line.receive(&mut parsed).await.unwrap() {}
+        while parsed.is_empty() {
+            line.exchange(&mut parsed).await.unwrap();
+        }
+        assert_eq!(line.exchange(&mut parsed).await.unwrap_err().kind(), io::ErrorKind::UnexpectedEof);
         assert_eq!(parsed, [(7, Ok(()))]);
     }
 

@@ -1,6 +1,5 @@
 //! The cost of a Merkle tree update.
 
-use std::fs;
 use std::hint::black_box;
 use std::time::{Duration, Instant};
 
@@ -12,8 +11,6 @@ use kv_core::ring::PARTITIONS_DEFAULT;
 use kv_core::version::{Actor, Dot, Object, Payload, Record, Sibling};
 
 const WRITES: u32 = 200_000;
-/// The unit of CPU time in `/proc`.
-const TICK: Duration = Duration::from_millis(10);
 
 /// Time to replace a key's version in the tree, which a replica does for every durable write.
 pub fn update_time(value_bytes: usize) -> Duration {
@@ -38,21 +35,4 @@ fn record(events: u64, value_bytes: usize) -> Bytes {
     let payload = Payload::Value(Bytes::from(vec![b'v'; value_bytes]));
     object.siblings.push(Sibling { dot: dot(events), time: events, payload, metadata: None, expires_ms: None });
     Record { mark: Some(dot(1).actor), since_ms: 0, object }.encode().0
-}
-
-/// CPU time of all threads except this one, which runs the client.
-pub fn nodes_cpu() -> Duration {
-    cpu("/proc/self/stat").saturating_sub(cpu("/proc/thread-self/stat"))
-}
-
-/// User plus system time, or zero without `/proc`.
-fn cpu(path: &str) -> Duration {
-    let ticks = || {
-        let stat = fs::read_to_string(path).ok()?;
-        // Fields 14 and 15. The program name before them may contain spaces, and ends at the last parenthesis.
-        let mut fields = stat.rsplit_once(')')?.1.split_whitespace().skip(11);
-        let mut number = || fields.next()?.parse::<u32>().ok();
-        Some(number()? + number()?)
-    };
-    TICK * ticks().unwrap_or(0)
 }

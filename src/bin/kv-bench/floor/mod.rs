@@ -12,7 +12,6 @@ pub mod node;
 use std::time::Duration;
 
 use clap::Args;
-use node::Processes;
 
 use crate::BenchError;
 use crate::measure::{Load, Measured};
@@ -66,7 +65,11 @@ impl Floor {
 
 /// Starts the server processes, runs the load and stops them.
 pub async fn measure(direction: Direction, load: &Load, value_bytes: u32) -> Result<Measured, BenchError> {
-    let processes = Processes::start(direction, value_bytes)?;
-    let request_bytes = if direction == Direction::Writes { value_bytes } else { 0 };
-    client::run(processes.coordinator(), request_bytes as usize, load).await
+    let spawn = |peers: &[_], bytes| node::spawn(peers, bytes).map_err(BenchError::io("start a baseline server"));
+    let (replicas, request_bytes) = match direction {
+        Direction::Reads => (vec![spawn(&[], value_bytes)?], 0),
+        Direction::Writes => (vec![spawn(&[], 0)?, spawn(&[], 0)?], value_bytes),
+    };
+    let (_coordinator, address) = spawn(&replicas, 0)?;
+    client::run(address, request_bytes as usize, load).await
 }

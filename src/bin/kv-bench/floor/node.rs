@@ -6,16 +6,16 @@
 use std::cell::RefCell;
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::SocketAddr;
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::rc::Rc;
 
 use clap::Args;
 use tokio::net::{TcpListener, TcpStream};
-use tokio::task::{LocalSet, spawn_local};
+use tokio::task::spawn_local;
 
-use super::Direction;
 use super::link::{self, Flusher, Inbox, Outbox};
 use crate::BenchError;
+use crate::machine::Process;
 
 #[derive(Args)]
 pub struct FloorNode {
@@ -38,7 +38,7 @@ impl FloorNode {
         let address = listener.local_addr().map_err(BenchError::io("listen"))?;
         println!("{address}");
         io::stdout().flush().map_err(BenchError::io("print the address"))?;
-        LocalSet::new().run_until(self.serve(listener)).await.map_err(BenchError::io("serve the baseline"))
+        self.serve(listener).await.map_err(BenchError::io("serve the baseline"))
     }
 
     async fn serve(self, listener: TcpListener) -> io::Result<()> {
@@ -142,56 +142,13 @@ impl Pending {
     }
 }
 
-/// The running server processes, killed on drop.
-pub struct Processes {
-    children: Vec<Child>,
-    coordinator: SocketAddr,
-}
-
-impl Processes {
-    /// Starts the replicas (one for reads, two for writes), then the coordinator.
-    pub fn start(direction: Direction, value_bytes: u32) -> Result<Processes, BenchError> {
-        let (copies, answer_bytes) = match direction {
-            Direction::Reads => (1, value_bytes),
-            Direction::Writes => (2, 0),
-        };
-        let mut processes = Processes { children: Vec::new(), coordinator: SocketAddr::from(([127, 0, 0, 1], 0)) };
-        let mut peers = Vec::new();
-        for _ in 0..copies {
-            let address = processes.spawn(&["--answer-bytes".into(), answer_bytes.to_string()])?;
-            peers.extend(["--peer".into(), address.to_string()]);
-        }
-        processes.coordinator = processes.spawn(&peers)?;
-        Ok(processes)
-    }
-
-    pub fn coordinator(&self) -> SocketAddr {
-        self.coordinator
-    }
-
-    fn spawn(&mut self, arguments: &[String]) -> Result<SocketAddr, BenchError> {
-        let itself = std::env::current_exe().map_err(BenchError::io("locate kv-bench"))?;
-        let mut child = Command::new(itself)
-            .arg("floor-node")
-            .args(arguments)
-            .stdin(Stdio::piped())
-            .stdout(Stdio::piped())
-            .spawn()
-            .map_err(BenchError::io("start a baseline server"))?;
-        let stdout = child.stdout.take().expect("it is piped");
-        self.children.push(child);
-        let mut line = String::new();
-        BufReader::new(stdout).read_line(&mut line).map_err(BenchError::io("read a baseline server's address"))?;
-        line.trim().parse().map_err(|_| BenchError::Cluster("a baseline server did not start".into()))
-    }
-}
-
-impl Drop for Processes {
-    fn drop(&mut self) {
-        for child in &mut self.children {
-            // The process may have exited already.
-            let _ = child.kill();
-            let _ = child.wait();
-        }
-    }
+/// Starts a server process, and returns it with its address.
+pub fn spawn(peers: &[(Process, SocketAddr)], answer_bytes: u32) -> io::Result<(Process, SocketAddr)> {
+    let mut command = Command::new(std::env::current_exe()?);
+    command.args(["floor-node", "--answer-bytes", &answer_bytes.to_string()]);
+    command.args(peers.iter().map(|(_, address)| format!("--peer={address}")));
+    let mut process = Process(command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?);
+    let mut line = String::new();
+    BufReader::new(process.0.stdout.take().expect("it is piped")).read_line(&mut line)?;
+    Ok((process, line.trim().parse().map_err(|_| io::Error::other("it did not print its address"))?))
 }

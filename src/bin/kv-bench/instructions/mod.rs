@@ -10,7 +10,6 @@
 
 pub mod callgrind;
 
-use std::io;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
@@ -118,7 +117,7 @@ impl Instructions {
             rows.push(Row { request, instructions: count(&nodes, request, &keys).await? });
         }
         let line = |row: &Row| format!("{:<10} {:>12}\n", row.request.name(), row.instructions);
-        report::show(&rows, self.json, || {
+        report::show(&rows, self.json, |rows| {
             format!("request    instructions\n{}", rows.iter().map(line).collect::<String>())
         });
         check_budget(&rows, &self.budget)
@@ -186,26 +185,15 @@ impl<'a> Load<'a> {
     }
 
     async fn send(&mut self, batches: usize) -> Result<(), BenchError> {
+        let value = self.request.value_bytes().map(|bytes| Bytes::from(vec![b'v'; bytes]));
         for _ in 0..batches {
-            self.send_batch().await.map_err(BenchError::io(self.request.name()))?;
+            for number in self.sent..self.sent + BATCH {
+                self.line.ask(number as u64, &self.keys[number % self.keys.len()], value.as_ref());
+            }
+            self.sent += BATCH;
+            self.line.complete(BATCH).await.map_err(BenchError::io(self.request.name()))?;
         }
         Ok(())
-    }
-
-    async fn send_batch(&mut self) -> io::Result<()> {
-        let value = self.request.value_bytes().map(|bytes| Bytes::from(vec![b'v'; bytes]));
-        for number in self.sent..self.sent + BATCH {
-            self.line.ask(number as u64, &self.keys[number % self.keys.len()], value.as_ref());
-        }
-        self.sent += BATCH;
-        self.line.send().await?;
-        let mut replies = vec![];
-        while replies.len() < BATCH {
-            if !self.line.receive(&mut replies).await? {
-                return Err(io::ErrorKind::UnexpectedEof.into());
-            }
-        }
-        replies.into_iter().try_for_each(|(_, reply)| reply).map_err(io::Error::other)
     }
 }
 

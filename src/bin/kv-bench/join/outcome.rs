@@ -52,11 +52,7 @@ impl Outcome {
         Outcome { quiet, joining, copied, p99_ratio, stolen_percent }
     }
 
-    pub fn print(&self, json: bool) {
-        report::show(self, json, || self.text());
-    }
-
-    fn text(&self) -> String {
+    pub fn text(&self) -> String {
         let mut text = report::stretches(&[("quiet", &self.quiet), ("joining", &self.joining)]);
         let Copied { partitions, replicas, keys, bytes, seconds, keys_per_s, mb_per_s } = &self.copied;
         let mb = *bytes as f64 / MB;

@@ -5,36 +5,33 @@
 use std::num::NonZero;
 use std::pin::pin;
 use std::thread::available_parallelism;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use crate::load::{Load, Window};
+use crate::load::library::Arrivals;
+use crate::load::open::Window;
 use crate::machine::stolen_time;
-use crate::measure::Measured;
+use crate::measure::{Measured, Samples};
 
 const SECOND: Duration = Duration::from_secs(1);
 
-struct Second {
-    window: Window,
-    /// Less than a second at the end of a period.
-    length: Duration,
-    /// Summed over all CPUs.
-    stolen: Duration,
-}
-
 /// The measurements of one or more periods of the same kind.
 #[derive(Default)]
-pub struct Stretch(Vec<Second>);
+pub struct Stretch {
+    seconds: Vec<Window>,
+    /// For each second, summed over all CPUs.
+    stolen: Vec<Duration>,
+}
 
 impl Stretch {
     /// Records the load until `what` completes.
-    pub async fn observe<T>(&mut self, load: &Load, what: impl Future<Output = T>) -> T {
+    pub async fn observe<T>(&mut self, load: &mut Arrivals, what: impl Future<Output = T>) -> T {
         let mut what = pin!(what);
         load.take();
         loop {
-            let (began, before) = (Instant::now(), stolen_time().unwrap_or_default());
+            let before = stolen_time().unwrap_or_default();
             let ended = tokio::time::timeout(SECOND, &mut what).await;
-            let stolen = stolen_time().unwrap_or_default().saturating_sub(before);
-            self.0.push(Second { window: load.take(), length: began.elapsed(), stolen });
+            self.stolen.push(stolen_time().unwrap_or_default().saturating_sub(before));
+            self.seconds.push(load.take());
             if let Ok(result) = ended {
                 return result;
             }
@@ -42,20 +39,20 @@ impl Stretch {
     }
 
     pub fn measured(&self) -> Measured {
-        Window::joined(self.0.iter().map(|second| &second.window)).measured()
+        Samples::joined(&self.seconds).measured()
     }
 
     pub fn stolen_percent(&self) -> f64 {
         let processors = available_parallelism().map_or(1, NonZero::get) as f64;
-        let length: Duration = self.0.iter().map(|second| second.length).sum();
-        let stolen: Duration = self.0.iter().map(|second| second.stolen).sum();
+        let length: Duration = self.seconds.iter().map(|second| second.borrow().length).sum();
+        let stolen: Duration = self.stolen.iter().sum();
         100.0 * stolen.as_secs_f64() / length.as_secs_f64().max(f64::EPSILON) / processors
     }
 
     /// Logs each second at debug level.
     pub fn log(&self, what: &str) {
-        for (number, Second { window, stolen, .. }) in self.0.iter().enumerate() {
-            let Measured { p50_us, p99_us, max_us, .. } = window.measured();
+        for (number, (window, stolen)) in self.seconds.iter().zip(&self.stolen).enumerate() {
+            let Measured { p50_us, p99_us, max_us, .. } = window.borrow().measured();
             log::debug!("{what}, second {number}: p50 {p50_us} p99 {p99_us} max {max_us} µs, {stolen:?} CPU steal");
         }
     }

@@ -7,22 +7,21 @@
 
 mod outcome;
 
-use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use clap::Args;
-use kv_client::Client;
 use outcome::{Offered, Outcome};
-use tokio::task::LocalSet;
 use tokio::time::sleep;
 
-use crate::BenchError;
-use crate::load::{Load, Pace, Shape, Window};
-use crate::machine;
+use crate::load::closed;
+use crate::load::library::Requests;
+use crate::measure::Load;
 use crate::nodes::{Nodes, Sync};
+use crate::setup::CommonArgs;
+use crate::{BenchError, machine, report};
 
 /// Concurrency levels tried to find the peak throughput.
-const CALLERS: [u32; 3] = [64, 256, 1024];
+const CALLERS: [usize; 3] = [64, 256, 1024];
 /// Measurement time per concurrency level.
 const PROBE_TIME: Duration = Duration::from_secs(2);
 const WARM_UP: Duration = Duration::from_millis(500);
@@ -56,85 +55,70 @@ pub struct Overload {
     /// Fsync policy of the nodes (`storage.sync`)
     #[arg(long, value_enum, default_value_t = Sync::Always)]
     sync: Sync,
-    /// Data directory, on the disk to measure [default: the system's temporary directory]
-    #[arg(long)]
-    dir: Option<PathBuf>,
-    /// Print JSON instead of a table
-    #[arg(long)]
-    json: bool,
+    #[command(flatten)]
+    common: CommonArgs,
 }
 
 impl Overload {
     pub async fn execute(self) -> Result<(), BenchError> {
-        LocalSet::new().run_until(self.run()).await
-    }
-
-    async fn run(self) -> Result<(), BenchError> {
-        let start = || Nodes::start(self.sync, toml::Table::new(), self.dir.as_deref());
+        let start = || Nodes::start(self.sync, toml::Table::new(), self.common.dir());
         let (nodes, has_own_core) = machine::isolate_cores(start);
         let mut nodes = nodes?;
         nodes.wait_until_ready().await?;
-        let clients = self.connect(&nodes).await?;
-        let shape = Shape { keys: self.keys, value_bytes: self.value_bytes as usize };
-        shape.fill(&clients[0]).await?;
+        let timeout = Duration::from_millis(self.timeout_ms.into());
+        let mut clients = vec![];
+        for _ in 0..self.clients {
+            clients.push(nodes.client().timeout(timeout).connect().await?);
+        }
+        let requests = Requests::prepare(clients, self.keys, self.value_bytes).await?;
 
         let best = match self.best {
             Some(rate) => f64::from(rate),
-            None => best(&clients, shape).await,
+            None => best(&requests).await,
         };
-        let (half, many) = (Pace::Arrivals((best / 2.0).max(1.0) as u32), (best * self.times).max(1.0) as u32);
-        let quiet = during(&Load::start(&clients, shape, half), QUIET).await;
+        let half = (best / 2.0).max(1.0) as u32;
+        let many = (best * self.times).max(1.0) as u32;
+        let mut load = requests.at_rate(half);
+        sleep(WARM_UP).await;
+        load.take();
+        sleep(QUIET).await;
+        let quiet = load.take();
         let memory_before = nodes.memory_mib();
 
         let (began, processor) = (Instant::now(), machine::processor_time());
-        let overload = Load::start(&clients, shape, Pace::Arrivals(many));
+        load = requests.at_rate(many);
         sleep(Duration::from_secs(self.seconds.into())).await;
-        let overloaded = overload.take();
-        drop(overload);
+        let overloaded = load.take();
         let load_busy = (machine::processor_time() - processor).as_secs_f64() / began.elapsed().as_secs_f64();
 
-        let load = Load::start(&clients, shape, half);
-        let mut slices: Vec<Window> = vec![];
+        load = requests.at_rate(half);
+        let mut slices = vec![];
         for _ in 0..(2 * QUIET).as_millis() / SLICE.as_millis() {
             sleep(SLICE).await;
             slices.push(load.take());
         }
         drop(load);
         // Let the requests still in flight reach their deadline.
-        sleep(Duration::from_millis(self.timeout_ms.into()) + SLICE).await;
-        let (behind_s, p99_since_sent_us) = (overloaded.behind().as_secs_f64(), overloaded.p99_since_sent_us());
+        sleep(timeout + SLICE).await;
+        let overloaded = overloaded.borrow();
+        let behind_s = overloaded.behind.as_secs_f64();
+        let p99_since_sent_us = overloaded.since_sent_us.value_at_quantile(0.99);
         let offered = Offered { best_per_s: best, per_s: many, behind_s, p99_since_sent_us, load_busy, has_own_core };
         let memory = memory_before.into_iter().zip(nodes.memory_mib()).collect();
-        Outcome::new(offered, quiet.measured(), overloaded.measured(), &slices, SLICE, memory).print(self.json);
+        let outcome = Outcome::new(offered, quiet.borrow().measured(), overloaded.measured(), &slices, SLICE, memory);
+        report::show(&outcome, self.common.json, Outcome::text);
         Ok(())
     }
-
-    async fn connect(&self, nodes: &Nodes) -> Result<Vec<Client>, BenchError> {
-        let mut clients = vec![];
-        for _ in 0..self.clients {
-            let timeout = Duration::from_millis(self.timeout_ms.into());
-            let connecting = nodes.client().timeout(timeout).connect();
-            clients
-                .push(connecting.await.map_err(|error| BenchError::Cluster(format!("connect to the nodes: {error}")))?);
-        }
-        Ok(clients)
-    }
-}
-
-/// Measures `load` for `time` after a warm-up.
-async fn during(load: &Load, time: Duration) -> Window {
-    sleep(WARM_UP).await;
-    load.take();
-    sleep(time).await;
-    load.take()
 }
 
 /// Finds the peak throughput over all concurrency levels.
-async fn best(clients: &[Client], shape: Shape) -> f64 {
+async fn best(requests: &Requests) -> f64 {
     let mut best = 0.0f64;
-    for callers in CALLERS {
-        let measured = during(&Load::start(clients, shape, Pace::Callers(callers)), PROBE_TIME).await.measured();
-        log::info!("{callers} callers: {measured:?}");
+    for clients in CALLERS {
+        let mut callers = Vec::from_iter((0..clients as u64).map(|seed| requests.with_seed(seed)));
+        let load = Load { clients, in_flight: 1, warmup: WARM_UP, measured: PROBE_TIME };
+        let measured = closed::run(&mut callers, &load).await;
+        log::info!("{clients} callers: {measured:?}");
         best = best.max(measured.ops_per_s);
     }
     best

@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use serde::Serialize;
 
-use crate::load::Window;
+use crate::load::open::Window;
 use crate::machine::MemoryMib;
-use crate::measure::Measured;
+use crate::measure::{Measured, Samples};
 use crate::report;
 
 /// The cluster has recovered when a slice has no errors and its p95 is within this factor of the p95 before.
@@ -60,11 +60,11 @@ impl Outcome {
         memory: Vec<(MemoryMib, MemoryMib)>,
     ) -> Outcome {
         let is_normal = |m: &Measured| m.errors.is_empty() && m.p95_us <= NORMAL * quiet.p95_us;
-        let first = slices.iter().position(|slice| is_normal(&slice.measured()));
+        let first = slices.iter().position(|slice| is_normal(&slice.borrow().measured()));
         Outcome {
             answered_share: overload.ops_per_s / offered.best_per_s,
             recovered_after_s: first.map(|first| first as f64 * slice.as_secs_f64()),
-            after: Window::joined(slices).measured(),
+            after: Samples::joined(slices).measured(),
             memory: memory
                 .into_iter()
                 .map(|(before, end)| NodeMemory { before_mib: before.now, peak_mib: end.peak })
@@ -75,11 +75,7 @@ impl Outcome {
         }
     }
 
-    pub fn print(&self, json: bool) {
-        report::show(self, json, || self.text());
-    }
-
-    fn text(&self) -> String {
+    pub fn text(&self) -> String {
         let Offered { best_per_s, per_s, behind_s, p99_since_sent_us, load_busy, has_own_core } = &self.offered;
         let stretches = [("quiet", &self.quiet), ("overloaded", &self.overload), ("afterwards", &self.after)];
         let mut text = format!("peak: {best_per_s:.0} requests/s; offered during overload: {per_s} requests/s\n");

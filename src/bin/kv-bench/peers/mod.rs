@@ -8,28 +8,25 @@ mod outcome;
 mod servers;
 mod transactions;
 
-use std::path::PathBuf;
-use std::rc::Rc;
 use std::time::Duration;
 
 use clap::Args;
 use kv_core::request::Options;
-use outcome::{Outcome, Turn};
+use outcome::Outcome;
 pub use servers::Servers;
 
-use crate::BenchError;
 use crate::driver::{Commands, Data, Driver, Interface, Mix};
 use crate::measure::Load;
 use crate::nodes::{Nodes, Sync};
+use crate::setup::CommonArgs;
+use crate::turns::{self, Target};
+use crate::{BenchError, report};
 
 const CLIENTS: usize = 50;
 const KEYS: usize = 10_000;
 
 /// A workload's name, its requests, and how many of them a connection has in flight.
 type Workload = (&'static str, Mix, usize);
-
-/// A name in the report, the system, and the driver that sends to it.
-type Target = (&'static str, Peer, Driver);
 
 const WORKLOADS: [Workload; 9] = [
     ("writes", Mix::uniform(0, Commands::Strings), 1),
@@ -54,33 +51,14 @@ pub struct Peers {
     /// Duration of one measurement in milliseconds
     #[arg(long, default_value_t = 2000, value_parser = clap::value_parser!(u32).range(100..))]
     turn_ms: u32,
-    /// Data directory, on the disk to measure [default: the system's temporary directory]
-    #[arg(long)]
-    dir: Option<PathBuf>,
-    /// Print JSON instead of a table
-    #[arg(long)]
-    json: bool,
+    #[command(flatten)]
+    common: CommonArgs,
     /// Compare a transactional bucket with an ordinary bucket and Redis, all with fsync
     #[arg(long)]
     transactions: bool,
     /// With --transactions, a program to run on each system instead of the workloads; the argument URL is replaced
     #[arg(last = true, requires = "transactions", conflicts_with = "json")]
     program: Vec<String>,
-}
-
-/// A system under test.
-enum Peer {
-    Kv(Rc<Nodes>),
-    Other(Servers),
-}
-
-impl Peer {
-    fn processor_time(&self) -> Option<Duration> {
-        match self {
-            Peer::Kv(nodes) => nodes.processor_time(),
-            Peer::Other(servers) => servers.processor_time(),
-        }
-    }
 }
 
 impl Peers {
@@ -90,10 +68,27 @@ impl Peers {
         }
         let mut outcome = Outcome::default();
         for sync in [Sync::Never, Sync::Always] {
-            let peers = self.start(sync, &mut outcome).await?;
+            let (_nodes, kv) = self.start_kv("KV", sync).await?;
+            let mut peers = vec![kv];
+            let others = [
+                ("Redis", Interface::RedisWait, Servers::redis(sync, self.common.dir()).await),
+                ("Kvrocks", Interface::RedisWait, Servers::kvrocks(sync, self.common.dir()).await),
+                ("etcd", Interface::Etcd, Servers::etcd(sync, self.common.dir()).await),
+            ];
+            let mut running = vec![];
+            for (name, interface, started) in others {
+                match started {
+                    Ok(servers) => {
+                        peers.push(self.target(name, interface, &servers.addresses, servers.process_ids()));
+                        running.push(servers);
+                    }
+                    Err(BenchError::Unavailable(reason)) => outcome.missing(name, sync, reason),
+                    Err(error) => return Err(error),
+                }
+            }
             self.measure(sync, &peers, &WORKLOADS, &mut outcome).await?;
         }
-        outcome.print(self.json);
+        report::show(&outcome, self.common.json, Outcome::text);
         Ok(())
     }
 
@@ -105,23 +100,13 @@ impl Peers {
         workloads: &[Workload],
         outcome: &mut Outcome,
     ) -> Result<(), BenchError> {
-        for (_, _, driver) in peers {
-            driver.load(CLIENTS).await?;
+        for peer in peers {
+            peer.driver.load(CLIENTS).await?;
         }
         for &(operation, mix, in_flight) in workloads {
             let measured = Duration::from_millis(self.turn_ms.into());
             let load = Load { clients: CLIENTS, in_flight, warmup: Duration::ZERO, measured };
-            let mut rounds = vec![];
-            for _ in 0..self.rounds {
-                let mut round = vec![];
-                for (name, peer, driver) in peers {
-                    if *name != "etcd" || mix.commands == Commands::Strings {
-                        round.push(turn(name, peer, driver, &load, mix).await?);
-                    }
-                }
-                rounds.push(round);
-            }
-            outcome.add(sync, operation, &load, &rounds);
+            outcome.add(sync, operation, &load, &turns::run(peers, &load, mix, self.rounds).await?);
         }
         Ok(())
     }
@@ -131,51 +116,16 @@ impl Peers {
     }
 
     /// Starts KV with an ordinary bucket.
-    async fn start_kv(&self, name: &'static str, sync: Sync) -> Result<Target, BenchError> {
-        let mut nodes = Nodes::start(sync, toml::Table::new(), self.dir.as_deref())?;
+    async fn start_kv(&self, name: &'static str, sync: Sync) -> Result<(Nodes, Target), BenchError> {
+        let mut nodes = Nodes::start(sync, toml::Table::new(), self.common.dir())?;
         nodes.wait_until_ready().await?;
         let native = Driver::new(nodes.addresses(), nodes.credentials(), CLIENTS, self.data()).await?;
         let driver = native.through(Interface::Resp, |node| nodes.address_for(Interface::Resp, node));
-        Ok((name, Peer::Kv(Rc::new(nodes)), driver))
+        let target = Target { name, processes: nodes.process_ids(), driver };
+        Ok((nodes, target))
     }
 
-    /// Starts every installed system, KV first.
-    async fn start(&self, sync: Sync, outcome: &mut Outcome) -> Result<Vec<Target>, BenchError> {
-        let mut peers = vec![self.start_kv("KV", sync).await?];
-        let others = [
-            ("Redis", Interface::RedisWait, Servers::redis(sync, self.dir.as_deref()).await?),
-            ("Kvrocks", Interface::RedisWait, Servers::kvrocks(sync, self.dir.as_deref()).await?),
-            ("etcd", Interface::Etcd, Servers::etcd(sync, self.dir.as_deref()).await?),
-        ];
-        for (name, interface, servers) in others {
-            match servers {
-                Ok(servers) => {
-                    let driver = Driver::to(interface, servers.addresses(), self.data());
-                    peers.push((name, Peer::Other(servers), driver));
-                }
-                Err(reason) => outcome.missing(name, sync, reason),
-            }
-        }
-        Ok(peers)
+    fn target(&self, name: &'static str, interface: Interface, addresses: &[String], processes: Vec<u32>) -> Target {
+        Target { name, processes, driver: Driver::to(interface, addresses, self.data()) }
     }
-}
-
-async fn turn(name: &'static str, peer: &Peer, driver: &Driver, load: &Load, mix: Mix) -> Result<Turn, BenchError> {
-    let processor = || {
-        let time = peer.processor_time();
-        time.ok_or_else(|| BenchError::Cluster("cannot read the servers' CPU time from /proc".into()))
-    };
-    let before = processor()?;
-    let measured = driver.run_mix(load, mix).await?;
-    let taken = processor()? - before;
-    if let Some((kind, count)) = measured.errors.iter().next() {
-        return Err(BenchError::Cluster(format!("{count} requests to {name} failed: {kind}")));
-    }
-    Ok(Turn {
-        name,
-        ops_per_s: measured.ops_per_s,
-        p50_us: measured.p50_us as f64,
-        p99_us: measured.p99_us as f64,
-        processor_us: taken.as_secs_f64() * 1e6 / measured.ops.max(1) as f64,
-    })
 }

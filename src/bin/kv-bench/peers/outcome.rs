@@ -4,21 +4,11 @@ use serde::Serialize;
 
 use crate::measure::Load;
 use crate::nodes::Sync;
-use crate::report::{self, median};
+use crate::report::median;
+use crate::turns::Turn;
 
 /// The name of an ordinary bucket beside a transactional one.
 pub const ORDINARY: &str = "ordinary";
-
-/// One measurement of one system.
-#[derive(Clone, Copy, PartialEq, Debug, Serialize)]
-pub struct Turn {
-    pub name: &'static str,
-    pub ops_per_s: f64,
-    pub p50_us: f64,
-    pub p99_us: f64,
-    /// CPU time of all servers per operation.
-    pub processor_us: f64,
-}
 
 #[derive(Clone, PartialEq, Debug, Serialize)]
 struct Row {
@@ -78,11 +68,7 @@ impl Outcome {
         }
     }
 
-    pub fn print(&self, json: bool) {
-        report::show(self, json, || self.text());
-    }
-
-    fn text(&self) -> String {
+    pub fn text(&self) -> String {
         let has_ordinary = self.rows.iter().any(|row| row.to_ordinary.is_some());
         let last = if has_ordinary { "ops ÷ ordinary" } else { "ops ÷ Kvrocks" };
         let mut text = format!(

@@ -2,18 +2,18 @@
 
 use std::fs::File;
 use std::io;
-use std::net::TcpListener;
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use tempfile::TempDir;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-use crate::BenchError;
-use crate::machine;
+use crate::machine::Process;
 use crate::nodes::Sync;
+use crate::setup::temporary_directory;
+use crate::{BenchError, require};
 
 const SERVERS: usize = 3;
 const READY_TIMEOUT: Duration = Duration::from_secs(30);
@@ -21,158 +21,111 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The server processes and their directory. Dropping this kills them and deletes the directory.
 pub struct Servers {
-    processes: Vec<Child>,
-    addresses: Vec<String>,
+    processes: Vec<Process>,
+    /// The addresses that accept requests.
+    pub addresses: Vec<String>,
     directory: TempDir,
 }
 
-/// The inner error is the reason for skipping the system.
-type Started = Result<Result<Servers, String>, BenchError>;
-
 impl Servers {
-    /// Starts a Redis primary, which takes all requests, and two replicas.
-    pub async fn redis(sync: Sync, below: Option<&Path>) -> Started {
-        let (mut servers, ports) = Servers::empty(below)?;
-        for (i, port) in ports.iter().enumerate() {
-            let folder = servers.folder(i)?;
-            let append = if sync == Sync::Always {
-                ["--appendonly", "yes", "--appendfsync", "always"]
-            } else {
-                ["--appendonly", "no", "--appendfsync", "no"]
-            };
-            let mut server = Command::new("redis-server");
-            server.args(["--port", port, "--bind", "127.0.0.1", "--save", "", "--dir"]).arg(folder).args(append);
-            if i > 0 {
-                server.args(["--replicaof", "127.0.0.1", &ports[0]]);
-            }
-            if let Err(missing) = servers.spawn(server, i)? {
-                return Ok(Err(missing));
-            }
-        }
-        servers.addresses = vec![format!("127.0.0.1:{}", ports[0])];
-        let ask = "INFO replication\r\n";
-        servers.wait_until_ready(ask, |answer| answer.matches("state=online").count() == SERVERS - 1).await?;
-        Ok(Ok(servers))
+    pub async fn redis(sync: Sync, below: Option<&Path>) -> Result<Servers, BenchError> {
+        let options = match sync {
+            Sync::Always => ["--save", "", "--appendonly", "yes", "--appendfsync", "always"],
+            Sync::Never => ["--save", "", "--appendonly", "no", "--appendfsync", "no"],
+        };
+        let follow = |port: &str| vec!["--replicaof".into(), "127.0.0.1".into(), port.into()];
+        let servers = Servers::replicated("redis-server", &options, follow, below)?;
+        servers.when_ready("INFO replication\r\n", &|info| info.matches("state=online").count() == SERVERS - 1).await
     }
 
-    /// Starts a Kvrocks primary, which takes all requests, and two replicas.
-    pub async fn kvrocks(sync: Sync, below: Option<&Path>) -> Started {
-        let (mut servers, ports) = Servers::empty(below)?;
-        for (i, port) in ports.iter().enumerate() {
-            let mut server = Command::new("kvrocks");
-            server.args(["--port", port, "--bind", "127.0.0.1", "--dir"]).arg(servers.folder(i)?);
-            server.args(["--rocksdb.write_options.sync", if sync == Sync::Always { "yes" } else { "no" }]);
-            if i > 0 {
-                server.args(["--slaveof", &format!("127.0.0.1 {}", ports[0])]);
-            }
-            if let Err(missing) = servers.spawn(server, i)? {
-                return Ok(Err(missing));
-            }
-        }
-        servers.addresses = vec![format!("127.0.0.1:{}", ports[0])];
+    pub async fn kvrocks(sync: Sync, below: Option<&Path>) -> Result<Servers, BenchError> {
+        let options = ["--rocksdb.write_options.sync", if sync == Sync::Always { "yes" } else { "no" }];
+        let follow = |port: &str| vec!["--slaveof".into(), format!("127.0.0.1 {port}")];
+        let servers = Servers::replicated("kvrocks", &options, follow, below)?;
         let connected = format!("connected_slaves:{}", SERVERS - 1);
-        servers.wait_until_ready("INFO replication\r\n", |answer| answer.contains(&connected)).await?;
-        Ok(Ok(servers))
+        servers.when_ready("INFO replication\r\n", &|info| info.contains(&connected)).await
     }
 
-    /// Starts three etcd members. Skipped for `Sync::Never`, because etcd always fsyncs.
-    pub async fn etcd(sync: Sync, below: Option<&Path>) -> Started {
-        if sync == Sync::Never {
-            return Ok(Err("it always fsyncs".into()));
+    /// Starts a primary, which takes all requests, and two replicas. `follow` maps its port to their arguments.
+    fn replicated(
+        program: &str,
+        options: &[&str],
+        follow: fn(&str) -> Vec<String>,
+        below: Option<&Path>,
+    ) -> Result<Servers, BenchError> {
+        let addresses = free_addresses()?;
+        let ports = Vec::from_iter(addresses.iter().filter_map(|address| address.rsplit(':').next()));
+        let mut servers = Servers::empty(&addresses[..1], below)?;
+        for (i, port) in ports.iter().enumerate() {
+            let mut server = Command::new(program);
+            server.args(["--port", port, "--bind", "127.0.0.1"]).args(options);
+            if i > 0 {
+                server.args(follow(ports[0]));
+            }
+            servers.spawn(server, "--dir")?;
         }
-        let (mut servers, clients) = Servers::empty(below)?;
-        let peers = free_ports().map_err(BenchError::io("find free ports"))?;
-        let url = |port: &String| format!("http://127.0.0.1:{port}");
-        let all: Vec<String> = peers.iter().enumerate().map(|(i, port)| format!("m{i}={}", url(port))).collect();
+        Ok(servers)
+    }
+
+    pub async fn etcd(sync: Sync, below: Option<&Path>) -> Result<Servers, BenchError> {
+        if sync == Sync::Never {
+            return Err(BenchError::Unavailable("it always fsyncs".into()));
+        }
+        let clients = free_addresses()?;
+        let peers = free_addresses()?;
+        let mut servers = Servers::empty(&clients, below)?;
+        let url = |address: &String| format!("http://{address}");
+        let all: Vec<String> = peers.iter().enumerate().map(|(i, peer)| format!("m{i}={}", url(peer))).collect();
         for (i, (client, peer)) in clients.iter().zip(&peers).enumerate() {
             let mut server = Command::new("etcd");
-            server.args(["--name", &format!("m{i}"), "--data-dir"]).arg(servers.folder(i)?);
+            server.args(["--name", &format!("m{i}"), "--initial-cluster", &all.join(","), "--log-level", "error"]);
             server.args(["--listen-client-urls", &url(client), "--advertise-client-urls", &url(client)]);
             server.args(["--listen-peer-urls", &url(peer), "--initial-advertise-peer-urls", &url(peer)]);
-            server.args(["--initial-cluster", &all.join(","), "--log-level", "error"]);
-            if let Err(missing) = servers.spawn(server, i)? {
-                return Ok(Err(missing));
-            }
+            servers.spawn(server, "--data-dir")?;
         }
-        servers.addresses = clients.iter().map(|port| format!("127.0.0.1:{port}")).collect();
         let ask = "GET /health HTTP/1.1\r\nHost: etcd\r\nConnection: close\r\n\r\n";
-        servers.wait_until_ready(ask, |answer| answer.contains("\"true\"")).await?;
-        Ok(Ok(servers))
+        servers.when_ready(ask, &|answer| answer.contains("\"true\"")).await
     }
 
-    fn empty(below: Option<&Path>) -> Result<(Servers, Vec<String>), BenchError> {
-        let made = match below {
-            Some(below) => TempDir::with_prefix_in("kv-bench-", below),
-            None => TempDir::with_prefix("kv-bench-"),
-        };
-        let directory = made.map_err(BenchError::io("create a directory for the servers"))?;
-        let ports = free_ports().map_err(BenchError::io("find free ports"))?;
-        Ok((Servers { processes: vec![], addresses: vec![], directory }, ports))
+    fn empty(addresses: &[String], below: Option<&Path>) -> Result<Servers, BenchError> {
+        Ok(Servers { processes: vec![], addresses: addresses.to_vec(), directory: temporary_directory(below)? })
     }
 
-    fn folder(&self, server: usize) -> Result<std::path::PathBuf, BenchError> {
-        let folder = self.directory.path().join(server.to_string());
-        std::fs::create_dir_all(&folder).map_err(BenchError::io("create a directory for a server"))?;
-        Ok(folder)
-    }
-
-    fn spawn(&mut self, mut server: Command, i: usize) -> Result<Result<(), String>, BenchError> {
+    fn spawn(&mut self, mut server: Command, directory_flag: &str) -> Result<(), BenchError> {
         let name = server.get_program().display().to_string();
-        let log = File::create(self.directory.path().join(format!("{i}.log")))
-            .map_err(BenchError::io("create a log file"))?;
+        let folder = self.directory.path().join(self.processes.len().to_string());
+        std::fs::create_dir(&folder).map_err(BenchError::io("create a directory for a server"))?;
+        let log = File::create(folder.with_extension("log")).map_err(BenchError::io("create a log file"))?;
         let errors = log.try_clone().map_err(BenchError::io("create a log file"))?;
-        match server.stdin(Stdio::null()).stdout(log).stderr(errors).spawn() {
-            Ok(process) => {
-                self.processes.push(process);
-                Ok(Ok(()))
-            }
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Err(format!("{name} is not installed"))),
-            Err(error) => Err(BenchError::io(format!("start {name}"))(error)),
-        }
-    }
-
-    async fn wait_until_ready(&self, ask: &str, is_ready: impl Fn(&str) -> bool) -> Result<(), BenchError> {
-        for address in &self.addresses {
-            poll(address, ask, |answer| is_ready(answer).then_some(())).await?;
-        }
+        server.arg(directory_flag).arg(folder).stdin(Stdio::null()).stdout(log).stderr(errors);
+        let child = server.spawn().map_err(|source| match source.kind() {
+            io::ErrorKind::NotFound => BenchError::Unavailable(format!("{name} is not installed")),
+            _ => BenchError::Io { what: format!("start {name}"), source },
+        })?;
+        self.processes.push(Process(child));
         Ok(())
     }
 
-    /// Total CPU time of the servers; `None` without `/proc`.
-    pub fn processor_time(&self) -> Option<Duration> {
-        self.processes.iter().map(|process| machine::processor_time_of(process.id())).sum()
+    async fn when_ready(self, ask: &str, is_ready: &dyn Fn(&str) -> bool) -> Result<Servers, BenchError> {
+        for address in &self.addresses {
+            poll(address, ask, is_ready).await?;
+        }
+        Ok(self)
     }
 
     pub fn process_ids(&self) -> Vec<u32> {
-        self.processes.iter().map(Child::id).collect()
-    }
-
-    /// The addresses that accept requests.
-    pub fn addresses(&self) -> &[String] {
-        &self.addresses
+        self.processes.iter().map(|process| process.0.id()).collect()
     }
 }
 
-impl Drop for Servers {
-    fn drop(&mut self) {
-        for process in &mut self.processes {
-            // The process may have exited already.
-            let _ = process.kill();
-            let _ = process.wait();
-        }
-    }
-}
-
-/// Sends `ask` until `parse` accepts the response.
-pub async fn poll<T>(address: &str, ask: &str, parse: impl Fn(&str) -> Option<T>) -> Result<T, BenchError> {
+/// Sends `ask` until `is_ready` accepts the response, and returns that response.
+pub async fn poll(address: &str, ask: &str, is_ready: &dyn Fn(&str) -> bool) -> Result<String, BenchError> {
     let deadline = Instant::now() + READY_TIMEOUT;
     loop {
-        if let Some(parsed) = answer(address, ask).await.ok().and_then(|answer| parse(&answer)) {
-            return Ok(parsed);
+        if let Some(answer) = answer(address, ask).await.ok().filter(|answer| is_ready(answer)) {
+            return Ok(answer);
         }
-        if Instant::now() >= deadline {
-            return Err(BenchError::Cluster(format!("the server at {address} is not ready")));
-        }
+        require(Instant::now() < deadline, || format!("the server at {address} is not ready"))?;
         tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
@@ -186,9 +139,6 @@ async fn answer(address: &str, ask: &str) -> io::Result<String> {
     Ok(String::from_utf8_lossy(&bytes[..read]).into_owned())
 }
 
-/// Returns recently free ports.
-fn free_ports() -> io::Result<Vec<String>> {
-    let listeners: Vec<TcpListener> =
-        (0..SERVERS).map(|_| TcpListener::bind("127.0.0.1:0")).collect::<io::Result<_>>()?;
-    listeners.iter().map(|listener| listener.local_addr().map(|address| address.port().to_string())).collect()
+fn free_addresses() -> Result<Vec<String>, BenchError> {
+    kv_testing::free_addresses(SERVERS).map_err(BenchError::io("find free ports"))
 }

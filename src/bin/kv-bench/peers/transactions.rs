@@ -2,14 +2,13 @@
 //! ordinary bucket and Redis. Each bucket has a cluster of its own.
 
 use std::process::Command;
-use std::rc::Rc;
 
 use super::outcome::{ORDINARY, Outcome};
 use super::servers::{self, Servers};
-use super::{Peer, Peers, Workload};
-use crate::BenchError;
-use crate::driver::{Commands, Driver, Interface, Mix};
+use super::{Peers, Workload};
+use crate::driver::{Commands, Interface, Mix};
 use crate::nodes::{Nodes, Sync};
+use crate::{BenchError, report, require};
 
 const SYNC: Sync = Sync::Always;
 
@@ -21,32 +20,32 @@ const WORKLOADS: [Workload; 4] = [
 ];
 
 pub async fn execute(options: &Peers) -> Result<(), BenchError> {
-    let mut nodes = Nodes::start_transactional(SYNC, options.dir.as_deref())?;
-    let redis = Servers::redis(SYNC, options.dir.as_deref()).await?.map_err(BenchError::Cluster)?;
+    let mut nodes = Nodes::start_transactional(SYNC, options.common.dir())?;
+    let redis = Servers::redis(SYNC, options.common.dir()).await?;
     nodes.wait_until_ready().await?;
-    let addresses = Vec::from_iter(nodes.addresses().iter().map(|node| nodes.address_for(Interface::Resp, node)));
+    let addresses = nodes.resp_addresses();
     let leadership = Leadership::wait(&addresses[0]).await?;
     let (leader, follower) = (leadership.leader - 1, leadership.leader % addresses.len());
     let routes = [("leader", &addresses[leader]), ("follower", &addresses[follower])];
 
     if let [program, arguments @ ..] = &options.program[..] {
-        for (name, address) in routes.into_iter().chain([("Redis", &redis.addresses()[0])]) {
+        for (name, address) in routes.into_iter().chain([("Redis", &redis.addresses[0])]) {
             println!("{name}:");
             run(program, arguments, address)?;
         }
         return leadership.check_unchanged(&addresses[0]).await;
     }
 
-    let nodes = Rc::new(nodes);
-    let mut targets = Vec::from(routes.map(|(name, address)| {
-        (name, Peer::Kv(nodes.clone()), Driver::to(Interface::Resp, std::slice::from_ref(address), options.data()))
-    }));
-    targets.push(options.start_kv(ORDINARY, SYNC).await?);
-    let driver = Driver::to(Interface::RedisWait, redis.addresses(), options.data());
-    targets.push(("Redis", Peer::Other(redis), driver));
+    let (_ordinary_nodes, ordinary) = options.start_kv(ORDINARY, SYNC).await?;
+    let targets = [
+        options.target("leader", Interface::Resp, &addresses[leader..=leader], nodes.process_ids()),
+        options.target("follower", Interface::Resp, &addresses[follower..=follower], nodes.process_ids()),
+        ordinary,
+        options.target("Redis", Interface::RedisWait, &redis.addresses, redis.process_ids()),
+    ];
     let mut outcome = Outcome::default();
     options.measure(SYNC, &targets, &WORKLOADS, &mut outcome).await?;
-    outcome.print(options.json);
+    report::show(&outcome, options.common.json, Outcome::text);
     leadership.check_unchanged(&addresses[0]).await
 }
 
@@ -54,7 +53,7 @@ fn run(program: &str, arguments: &[String], address: &str) -> Result<(), BenchEr
     let url = format!("redis://{address}/0");
     let arguments = arguments.iter().map(|argument| if argument == "URL" { &url } else { argument });
     let status = Command::new(program).args(arguments).status().map_err(BenchError::io(format!("run {program}")))?;
-    if status.success() { Ok(()) } else { Err(BenchError::Cluster(format!("{program} failed: {status}"))) }
+    require(status.success(), || format!("{program} failed: {status}"))
 }
 
 #[derive(PartialEq, Eq)]
@@ -67,7 +66,8 @@ struct Leadership {
 impl Leadership {
     /// Waits until database 0 has a leader and three voters.
     async fn wait(address: &str) -> Result<Leadership, BenchError> {
-        servers::poll(address, "INFO transactions\r\n", Leadership::parse).await
+        let info = servers::poll(address, "INFO transactions\r\n", &|info| Leadership::parse(info).is_some()).await?;
+        Ok(Leadership::parse(&info).expect("polling ends when it parses"))
     }
 
     fn parse(info: &str) -> Option<Leadership> {
@@ -78,9 +78,7 @@ impl Leadership {
     }
 
     async fn check_unchanged(self, address: &str) -> Result<(), BenchError> {
-        if Leadership::wait(address).await? != self {
-            return Err(BenchError::Cluster("the results are invalid: an election took place during the run".into()));
-        }
-        Ok(())
+        let is_unchanged = Leadership::wait(address).await? == self;
+        require(is_unchanged, || "the results are invalid: an election took place during the run".into())
     }
 }

@@ -9,18 +9,18 @@
 
 mod outcome;
 
-use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
 use kv_core::request::Options;
 use outcome::{Cost, Outcome};
 
-use crate::BenchError;
-use crate::driver::{Data, Driver, Interface};
-use crate::machine;
+use crate::driver::{Commands, Data, Driver, Interface, Mix};
 use crate::measure::Load;
 use crate::nodes::{Nodes, Sync};
+use crate::setup::CommonArgs;
+use crate::turns::{self, Target, Turn};
+use crate::{BenchError, machine, report};
 
 const KEYS: usize = 10_000;
 const IN_FLIGHT: [usize; 2] = [1, 16];
@@ -42,22 +42,18 @@ pub struct Protocols {
     /// Fsync policy of the nodes; `never` shows the protocols' cost most clearly
     #[arg(long, value_enum, default_value_t = Sync::Never)]
     sync: Sync,
-    /// Data directory [default: the system's temporary directory]
-    #[arg(long)]
-    dir: Option<PathBuf>,
     /// Also measure each protocol with TLS and authentication, relative to the same without
     #[arg(long)]
     tls: bool,
-    /// Print JSON instead of a table
-    #[arg(long)]
-    json: bool,
+    #[command(flatten)]
+    common: CommonArgs,
 }
 
 impl Protocols {
     pub async fn execute(self) -> Result<(), BenchError> {
         let (clusters, has_own_core) = machine::isolate_cores(|| {
-            let secured = self.tls.then(|| Nodes::start_with_tls(self.sync, self.dir.as_deref()));
-            [Nodes::start(self.sync, toml::Table::new(), self.dir.as_deref())]
+            let secured = self.tls.then(|| Nodes::start_with_tls(self.sync, self.common.dir()));
+            [Nodes::start(self.sync, toml::Table::new(), self.common.dir())]
                 .into_iter()
                 .chain(secured)
                 .collect::<Result<Vec<_>, _>>()
@@ -71,52 +67,32 @@ impl Protocols {
             native.load(clients).await?;
             natives.push(native);
         }
-        let mut drivers = vec![];
+        let mut targets = vec![];
+        let mut columns = vec![];
         for interface in Interface::ALL {
             for (nodes, native) in clusters.iter().zip(&natives) {
-                drivers.push((nodes, interface, native.through(interface, |node| nodes.address_for(interface, node))));
+                let driver = native.through(interface, |node| nodes.address_for(interface, node));
+                targets.push(Target { name: interface.name(), processes: nodes.process_ids(), driver });
+                columns.push((interface, nodes.credentials().transport.has_tls()));
             }
         }
 
         let mut outcome = Outcome::new(has_own_core);
         for in_flight in IN_FLIGHT {
-            for read_percent in [100, 0] {
+            for (operation, read_percent) in [("reads", 100), ("writes", 0)] {
                 let measured = Duration::from_millis(self.turn_ms.into());
                 let load = Load { clients, in_flight, warmup: Duration::ZERO, measured };
-                let mut rounds = vec![];
-                for _ in 0..self.rounds {
-                    let mut round = vec![];
-                    for (nodes, interface, driver) in &drivers {
-                        round.push(turn(nodes, *interface, driver, &load, read_percent).await?);
-                    }
-                    rounds.push(round);
-                }
-                let operation = if read_percent == 0 { "writes" } else { "reads" };
-                outcome.add(operation, &load, &rounds);
+                let mix = Mix::uniform(read_percent, Commands::Strings);
+                let rounds = turns::run(&targets, &load, mix, self.rounds).await?;
+                let costs = rounds.iter().map(|round| round.iter().zip(&columns).map(cost).collect());
+                outcome.add(operation, &load, &Vec::from_iter(costs));
             }
         }
-        outcome.print(self.json);
+        report::show(&outcome, self.common.json, Outcome::text);
         Ok(())
     }
 }
 
-async fn turn(
-    nodes: &Nodes,
-    interface: Interface,
-    driver: &Driver,
-    load: &Load,
-    read_percent: u8,
-) -> Result<Cost, BenchError> {
-    let processor = || {
-        let time = nodes.processor_time();
-        time.ok_or_else(|| BenchError::Cluster("cannot read the nodes' CPU time from /proc".into()))
-    };
-    let before = processor()?;
-    let measured = driver.run(load, read_percent).await?;
-    let taken = processor()? - before;
-    if let Some((kind, count)) = measured.errors.iter().next() {
-        return Err(BenchError::Cluster(format!("{count} {interface} requests failed: {kind}")));
-    }
-    let processor_us = taken.as_secs_f64() * 1e6 / measured.ops.max(1) as f64;
-    Ok(Cost { interface, tls: nodes.credentials().transport.has_tls(), processor_us, ops_per_s: measured.ops_per_s })
+fn cost((turn, &(interface, tls)): (&Turn, &(Interface, bool))) -> Cost {
+    Cost { interface, tls, processor_us: turn.processor_us, ops_per_s: turn.ops_per_s }
 }

@@ -4,7 +4,7 @@ use serde::Serialize;
 
 use crate::driver::Interface;
 use crate::measure::Load;
-use crate::report::{self, median};
+use crate::report::median;
 
 /// One measurement of one protocol.
 #[derive(Clone, Copy, PartialEq, Debug, Serialize)]
@@ -67,11 +67,7 @@ impl Outcome {
         self.rows.push(Row { operation, clients: load.clients, in_flight: load.in_flight, interfaces });
     }
 
-    pub fn print(&self, json: bool) {
-        report::show(self, json, || self.text());
-    }
-
-    fn text(&self) -> String {
+    pub fn text(&self) -> String {
         let mut text =
             "CPU time of all nodes per operation; the ratio is relative to the native protocol\n".to_string();
         let Some(first) = self.rows.first() else { return text };
@@ -80,17 +76,14 @@ impl Outcome {
         }
         text += &format!("{:<8} {:>8}", "", "clients");
         for median in &first.interfaces {
-            let name = if median.cost.tls { "TLS".into() } else { median.cost.interface.to_string() };
+            let name = if median.cost.tls { "TLS" } else { median.cost.interface.name() };
             text += &format!("  {:>10} {:>5}", format!("{name} µs"), "ratio");
         }
         for row in &self.rows {
             text += &format!("\n{:<8} {:>8}", row.operation, format!("{}×{}", row.clients, row.in_flight));
             for median in &row.interfaces {
-                text += &format!(
-                    "  {:>10.1} {:>5.2}",
-                    median.cost.processor_us,
-                    median.to_plain.unwrap_or(median.to_native)
-                );
+                let ratio = median.to_plain.unwrap_or(median.to_native);
+                text += &format!("  {:>10.1} {ratio:>5.2}", median.cost.processor_us);
             }
         }
         text += "\n";

@@ -6,9 +6,9 @@ use kv_testing::wan::Wan;
 use tokio::time::{Instant, sleep};
 
 use super::outcome::Latency;
-use super::{check_timeout, connect, require, until_converged};
-use crate::BenchError;
+use super::{check_timeout, connect, until_converged};
 use crate::nodes::{Nodes, ZONES};
+use crate::{BenchError, require};
 
 /// The two conditions alternate this many times, so that background noise affects both.
 const TURNS: u32 = 3;

@@ -6,7 +6,6 @@ mod latency;
 mod outcome;
 mod writers;
 
-use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
@@ -16,10 +15,12 @@ use kv_wire::zones::ZoneLink;
 use tokio::time::{Instant, sleep};
 
 use self::outcome::{Contention, Outcome, Partition};
-use self::writers::Load;
-use crate::BenchError;
-use crate::driver::{Interface, RespConnection};
+use self::writers::Writers;
+use crate::driver::RespConnection;
+use crate::measure::Measured;
 use crate::nodes::{Nodes, Sync, ZONES};
+use crate::setup::CommonArgs;
+use crate::{BenchError, require};
 
 const SMALL_MEMBERS: u32 = 10;
 const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(600);
@@ -50,19 +51,15 @@ pub struct Regions {
     /// Fsync policy of the nodes
     #[arg(long, value_enum, default_value_t = Sync::Always)]
     sync: Sync,
-    /// Data directory [default: the system's temporary directory]
-    #[arg(long)]
-    dir: Option<PathBuf>,
-    /// Print JSON instead of tables
-    #[arg(long)]
-    json: bool,
+    #[command(flatten)]
+    common: CommonArgs,
 }
 
 impl Regions {
     pub async fn execute(self) -> Result<(), BenchError> {
         let round_trip = Duration::from_millis(self.delay_ms.into());
         let conditions = Conditions { round_trip, bits_per_s: Some(u64::from(self.mbit) * 1_000_000), isolated: None };
-        let (mut nodes, wan) = Nodes::start_in_zones(self.sync, self.dir.as_deref(), conditions)?;
+        let (mut nodes, wan) = Nodes::start_in_zones(self.sync, self.common.dir(), conditions)?;
         nodes.wait_until_ready().await?;
         let latency = latency::measure(&nodes, &wan, round_trip, self.samples).await?;
         let visible_ms = latency::visibility_ms(&nodes, self.samples.min(60)).await?;
@@ -70,24 +67,26 @@ impl Regions {
         let (large, load) = self.contend(&nodes, &wan, self.members).await?;
         let partition = self.partition(&nodes, &wan, load).await?;
         Outcome { delay_ms: self.delay_ms, latency, visible_ms, contention: [small, large], partition }
-            .print(self.json);
+            .print(self.common.json);
         Ok(())
     }
 
-    async fn contend(&self, nodes: &Nodes, wan: &Wan, members: u32) -> Result<(Contention, Load), BenchError> {
-        let mut load = Load::fill(nodes, members, self.rate).await?;
+    async fn contend(&self, nodes: &Nodes, wan: &Wan, members: u32) -> Result<(Contention, Writers), BenchError> {
+        let mut load = Writers::fill(nodes, members, self.rate).await?;
         until_converged(nodes).await?;
-        let cost = || (nodes.processor_time().unwrap_or_default().as_secs_f64() * 1e6, wan.bytes() as f64);
-        let before = cost();
-        let (writes, slowest) = load.run(Duration::from_secs(self.seconds.into()), false).await?;
+        let total_cpu_us = || nodes.processor_time().unwrap_or_default().as_secs_f64() * 1e6;
+        let cpu_before = total_cpu_us();
+        let bytes_before = wan.bytes();
+        let Measured { ops: writes, max_us, .. } = load.run(Duration::from_secs(self.seconds.into()), false).await?;
         until_converged(nodes).await?;
-        let (cpu_us, bytes) = ((cost().0 - before.0) / writes as f64, (cost().1 - before.1) / writes as f64);
+        let cpu_us = (total_cpu_us() - cpu_before) / writes as f64;
+        let bytes = (wan.bytes() - bytes_before) as f64 / writes as f64;
         load.verify(nodes).await?;
-        Ok((Contention { members, writes, cpu_us, bytes, slowest_ms: slowest.as_secs_f64() * 1e3 }, load))
+        Ok((Contention { members, writes, cpu_us, bytes, slowest_ms: max_us as f64 / 1e3 }, load))
     }
 
     /// The load continues until the zones have converged.
-    async fn partition(&self, nodes: &Nodes, wan: &Wan, mut load: Load) -> Result<Partition, BenchError> {
+    async fn partition(&self, nodes: &Nodes, wan: &Wan, mut load: Writers) -> Result<Partition, BenchError> {
         let memory = || nodes.memory_mib().iter().map(|memory| memory.now).fold(0.0, f64::max);
         let mut result = Partition { seconds: self.cut_seconds, memory_mib: vec![memory()], ..Partition::default() };
         wan.change(|conditions| conditions.isolated = Some(ZONES[0].into()));
@@ -115,8 +114,8 @@ impl Regions {
 /// One connection for each node, in the order of their IDs.
 async fn connect(nodes: &Nodes) -> Result<Vec<RespConnection>, BenchError> {
     let mut connections = vec![];
-    for address in nodes.addresses() {
-        connections.push(RespConnection::open(&nodes.address_for(Interface::Resp, address)).await?);
+    for address in nodes.resp_addresses() {
+        connections.push(RespConnection::open(&address).await?);
     }
     Ok(connections)
 }
@@ -143,8 +142,4 @@ async fn until_converged(nodes: &Nodes) -> Result<(), BenchError> {
 
 fn check_timeout(began: Instant) -> Result<(), BenchError> {
     require(began.elapsed() < CONVERGENCE_TIMEOUT, || "the zones do not converge".into())
-}
-
-fn require(holds: bool, problem: impl FnOnce() -> String) -> Result<(), BenchError> {
-    if holds { Ok(()) } else { Err(BenchError::Cluster(problem())) }
 }

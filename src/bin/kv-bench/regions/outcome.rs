@@ -1,8 +1,8 @@
 //! The results of `kv-bench regions`.
 
-use std::time::Duration;
-
 use serde::Serialize;
+
+use crate::measure::Measured;
 
 #[derive(Serialize)]
 pub struct Outcome {
@@ -48,16 +48,16 @@ pub struct Partition {
 impl Partition {
     pub const MEMORY_SAMPLES: u32 = 5;
 
-    pub fn count(&mut self, (commands, slowest): (u64, Duration)) {
-        self.commands += commands;
-        self.slowest_ms = self.slowest_ms.max(slowest.as_secs_f64() * 1e3);
+    pub fn count(&mut self, measured: Measured) {
+        self.commands += measured.ops;
+        self.slowest_ms = self.slowest_ms.max(measured.max_us as f64 / 1e3);
     }
 }
 
 impl Outcome {
     pub fn print(&self, as_json: bool) {
         if as_json {
-            return println!("{}", serde_json::json!(self));
+            return println!("{}", serde_json::to_string(self).expect("plain numbers and strings"));
         }
         println!("Latency in ms, with {} ms between zones", self.delay_ms);
         println!("{:8} {:>14} {:>8} {:>8} {:>8}", "command", "without delay", "median", "p99", "slowest");

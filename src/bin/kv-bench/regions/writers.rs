@@ -5,18 +5,20 @@ use std::time::Duration;
 
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
-use tokio::task::JoinSet;
-use tokio::time::{Instant, MissedTickBehavior, interval_at};
+use tokio::time::{Instant, Interval, MissedTickBehavior, interval};
 
-use super::{connect, require};
-use crate::BenchError;
+use super::connect;
 use crate::driver::RespConnection;
+use crate::load::closed::{self, Caller};
+use crate::load::{PendingReply, Reply};
+use crate::measure::{Load, Measured};
 use crate::nodes::{Nodes, ZONES};
+use crate::{BenchError, require};
 
 /// Members or keys per command, while filling and verifying.
 const BATCH: usize = 500;
 
-pub struct Load {
+pub struct Writers {
     writers: Vec<Writer>,
     /// The end of the keys' names.
     members: u32,
@@ -36,8 +38,8 @@ struct Writer {
     commands: u64,
 }
 
-impl Load {
-    pub async fn fill(nodes: &Nodes, members: u32, rate: u32) -> Result<Load, BenchError> {
+impl Writers {
+    pub async fn fill(nodes: &Nodes, members: u32, rate: u32) -> Result<Writers, BenchError> {
         let (mut writers, count) = (vec![], nodes.addresses().len());
         for (id, mut connection) in connect(nodes).await?.into_iter().enumerate() {
             let present = Vec::from_iter((id..members as usize).step_by(count).map(|number| format!("m{number:09}")));
@@ -47,37 +49,27 @@ impl Load {
             let rng = SmallRng::seed_from_u64(id as u64);
             writers.push(Writer { id, connection, rng, present, added: 0, increments: 0, strings: 0, commands: 0 });
         }
-        Ok(Load { writers, members, pause: Duration::from_secs(count as u64) / rate })
+        Ok(Writers { writers, members, pause: Duration::from_secs(count as u64) / rate })
     }
 
-    /// Returns the number of commands and the longest latency. A mixed load also reads, and creates strings.
-    pub async fn run(&mut self, duration: Duration, is_mixed: bool) -> Result<(u64, Duration), BenchError> {
-        let (end, members, mut tasks) = (Instant::now() + duration, self.members, JoinSet::new());
-        for mut writer in self.writers.drain(..) {
-            let mut ticks = interval_at(Instant::now() + self.pause.mul_f64(writer.rng.random()), self.pause);
+    /// A mixed load also reads, and creates strings.
+    pub async fn run(&mut self, duration: Duration, is_mixed: bool) -> Result<Measured, BenchError> {
+        // The callers stop by themselves, so that a command also counts if it completes after the end.
+        let load = Load::untimed(self.writers.len(), 1);
+        let end = Instant::now() + duration;
+        let mut callers = vec![];
+        for writer in &mut self.writers {
+            let mut ticks = interval(self.pause);
+            ticks.reset_after(self.pause.mul_f64(writer.rng.random()));
             ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
-            tasks.spawn(async move {
-                let (before, mut slowest) = (writer.commands, Duration::ZERO);
-                while ticks.tick().await < end {
-                    let began = Instant::now();
-                    writer.step(members, is_mixed).await?;
-                    slowest = slowest.max(began.elapsed());
-                }
-                Ok::<_, BenchError>((writer.commands - before, slowest, writer))
-            });
+            callers.push(PacedWriter { writer, ticks, end, members: self.members, is_mixed });
         }
-        let mut total = (0, Duration::ZERO);
-        for result in tasks.join_all().await {
-            let (commands, slowest, writer) = result?;
-            total = (total.0 + commands, total.1.max(slowest));
-            self.writers.push(writer);
-        }
-        Ok(total)
+        closed::run(&mut callers, &load).await.require_success("commands")
     }
 
     /// Compares what each zone has with what was written.
     pub async fn verify(&self, nodes: &Nodes) -> Result<(), BenchError> {
-        let Load { writers, members, .. } = self;
+        let Writers { writers, members, .. } = self;
         let expected = BTreeSet::from_iter(writers.iter().flat_map(|writer| &writer.present));
         let sum = writers.iter().map(|writer| writer.increments).sum::<u64>();
         let strings = Vec::from_iter(writers.iter().flat_map(|w| (0..w.strings).map(|number| w.string(number))));
@@ -125,5 +117,31 @@ impl Writer {
         self.commands += 1;
         let reply = self.connection.query(&command).await?;
         require(expected.is_none_or(|expected| reply == [expected]), || format!("{command} replies {reply:?}"))
+    }
+}
+
+struct PacedWriter<'a> {
+    writer: &'a mut Writer,
+    ticks: Interval,
+    end: Instant,
+    members: u32,
+    is_mixed: bool,
+}
+
+impl Caller for PacedWriter<'_> {
+    fn queue(&mut self, _: u64) -> bool {
+        Instant::now() < self.end
+    }
+
+    fn exchange<'a>(&'a mut self, replies: &'a mut Vec<(u64, Reply)>) -> PendingReply<'a> {
+        Box::pin(async move {
+            self.writer.step(self.members, self.is_mixed).await.map_err(|error| error.to_string())?;
+            replies.push((0, Ok(())));
+            Ok(())
+        })
+    }
+
+    fn pace(&mut self) -> Option<&mut Interval> {
+        Some(&mut self.ticks)
     }
 }

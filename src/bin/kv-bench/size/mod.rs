@@ -5,17 +5,16 @@
 mod outcome;
 mod workload;
 
-use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use clap::{Args, ValueEnum};
 use serde::Serialize;
 
-use self::outcome::{Measurements, render};
-use self::workload::Workload;
-use crate::driver::Interface;
+use self::outcome::{Latency, Measurements, render};
+pub use self::workload::Workload;
 use crate::nodes::{Nodes, Sync};
 use crate::peers::Servers;
+use crate::setup::CommonArgs;
 use crate::{BenchError, machine};
 
 /// Servers have settled when they use less CPU time than this in [`SETTLE_STEP`].
@@ -40,12 +39,8 @@ pub struct Size {
     /// The systems to measure
     #[arg(long, value_enum, value_delimiter = ',', default_value = "ordinary,transactional,kvrocks")]
     systems: Vec<System>,
-    /// Data directory, on the disk to measure [default: the system's temporary directory]
-    #[arg(long)]
-    dir: Option<PathBuf>,
-    /// Print JSON instead of a table and a plot
-    #[arg(long)]
-    json: bool,
+    #[command(flatten)]
+    common: CommonArgs,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, ValueEnum)]
@@ -58,26 +53,24 @@ enum System {
 
 impl Size {
     pub async fn execute(self) -> Result<(), BenchError> {
-        let (mut all, below) = (vec![], self.dir.as_deref());
+        let (mut all, below) = (vec![], self.common.dir());
         for &system in &self.systems {
             let mut nodes = match system {
                 System::Ordinary => Nodes::start(Sync::Always, toml::Table::new(), below)?,
                 System::Transactional => Nodes::start_transactional(Sync::Always, below)?,
                 System::Kvrocks => {
-                    match Servers::kvrocks(Sync::Always, below).await? {
-                        Ok(servers) => {
-                            all.push(self.measure(system, servers.addresses(), &servers.process_ids()).await?)
-                        }
-                        Err(reason) => eprintln!("skipping Kvrocks: {reason}"),
+                    match Servers::kvrocks(Sync::Always, below).await {
+                        Ok(other) => all.push(self.measure(system, &other.addresses, &other.process_ids()).await?),
+                        Err(BenchError::Unavailable(reason)) => eprintln!("skipping Kvrocks: {reason}"),
+                        Err(error) => return Err(error),
                     }
                     continue;
                 }
             };
             nodes.wait_until_ready().await?;
-            let addresses = Vec::from_iter(nodes.addresses().iter().map(|own| nodes.address_for(Interface::Resp, own)));
-            all.push(self.measure(system, &addresses, &nodes.process_ids()).await?);
+            all.push(self.measure(system, &nodes.resp_addresses(), &nodes.process_ids()).await?);
         }
-        match self.json {
+        match self.common.json {
             true => println!("{}", serde_json::to_string(&all).expect("measurements are plain data")),
             false => print!("{}", render(&all)),
         }
@@ -86,32 +79,20 @@ impl Size {
 
     async fn measure(&self, system: System, addresses: &[String], servers: &[u32]) -> Result<Measurements, BenchError> {
         let (keys, value_bytes) = (self.keys, self.value_bytes as usize);
-        let workload = Workload { addresses, value_bytes, needs_wait: system == System::Kvrocks };
-        let total = |read: fn(u32) -> Option<u64>| {
-            let total: Option<u64> = servers.iter().map(|server| read(*server)).sum();
-            total.ok_or_else(|| BenchError::Cluster("cannot read the servers' statistics from /proc".into()))
+        let workload = Workload { keys, value_bytes, needs_wait: system == System::Kvrocks };
+        let load = async |from: u64, to: u64| {
+            let before = machine::processor_us(servers)?;
+            workload.load(addresses, from..to).await?;
+            Ok::<_, BenchError>((machine::processor_us(servers)? - before) / (to - from) as f64)
         };
-        let processor_us = || total(|server| Some(machine::processor_time_of(server)?.as_micros() as u64));
-        let load = |from, to| {
-            let before = processor_us()?;
-            workload.load(from..to)?;
-            Ok::<_, BenchError>((processor_us()? - before) as f64 / (to - from) as f64)
-        };
-        workload.await_writable().await?;
+        workload.await_writable(addresses).await?;
         let began = Instant::now();
-        let first_write_us = load(0, keys / 100)?;
-        load(keys / 100, keys - keys / 10)?;
-        let last_write_us = load(keys - keys / 10, keys)?;
+        let first_write_us = load(0, keys / 100).await?;
+        load(keys / 100, keys - keys / 10).await?;
+        let last_write_us = load(keys - keys / 10, keys).await?;
         let loaded_per_s = keys as f64 / began.elapsed().as_secs_f64();
-        let after_loading = workload.at_rate(keys, self.rate, self.seconds, true)?;
-        let began = Instant::now();
-        while began.elapsed() < SETTLE_TIMEOUT {
-            let before = processor_us()?;
-            tokio::time::sleep(SETTLE_STEP).await;
-            if Duration::from_micros(processor_us()? - before) < IDLE_TIME {
-                break;
-            }
-        }
+        let after_loading = Latency::of(&workload.at_rate(addresses, self.rate, self.seconds, true).await?);
+        wait_until_settled(servers).await?;
         let stored_bytes = servers.len() as u64 * keys * (workload::KEY_BYTES + value_bytes) as u64;
         let peaks = servers.iter().filter_map(|server| machine::memory_mib(Some(*server))).map(|memory| memory.peak);
         Ok(Measurements {
@@ -119,10 +100,22 @@ impl Size {
             loaded_per_s,
             first_write_us,
             last_write_us,
-            written_per_byte: total(machine::written_bytes)? as f64 / stored_bytes as f64,
+            written_per_byte: machine::total(servers, machine::written_bytes)? / stored_bytes as f64,
             after_loading,
-            settled: workload.at_rate(keys, self.rate, self.seconds, false)?,
+            settled: Latency::of(&workload.at_rate(addresses, self.rate, self.seconds, false).await?),
             peak_memory_mib: peaks.fold(0.0, f64::max),
         })
     }
+}
+
+/// Waits for the flushes and compactions that follow a load.
+pub async fn wait_until_settled(servers: &[u32]) -> Result<(), BenchError> {
+    for _ in 0..SETTLE_TIMEOUT.as_secs() / SETTLE_STEP.as_secs() {
+        let before = machine::processor_us(servers)?;
+        tokio::time::sleep(SETTLE_STEP).await;
+        if machine::processor_us(servers)? - before < IDLE_TIME.as_micros() as f64 {
+            break;
+        }
+    }
+    Ok(())
 }

@@ -2,11 +2,11 @@
 
 use std::fmt::Write;
 
-use hdrhistogram::Histogram;
 use serde::Serialize;
 
 use super::System;
-use crate::measure::latencies_us;
+use crate::load::open::Window;
+use crate::measure::Samples;
 
 /// The upper ends of the plot's rows, in milliseconds.
 const ROWS_MS: [f64; 7] = [1000.0, 300.0, 100.0, 30.0, 10.0, 3.0, 1.0];
@@ -37,11 +37,10 @@ pub struct Latency {
 }
 
 impl Latency {
-    pub fn of(by_second: &[Histogram<u64>]) -> Latency {
-        let mut all = latencies_us();
-        by_second.iter().for_each(|second| all += second);
-        let ms = |histogram: &Histogram<u64>, quantile| histogram.value_at_quantile(quantile) as f64 / 1e3;
-        let p99_ms_by_second = by_second.iter().map(|second| ms(second, 0.99)).collect();
+    pub fn of(by_second: &[Window]) -> Latency {
+        let all = Samples::joined(by_second);
+        let ms = |samples: &Samples, quantile| samples.latencies_us.value_at_quantile(quantile) as f64 / 1e3;
+        let p99_ms_by_second = by_second.iter().map(|second| ms(&second.borrow(), 0.99)).collect();
         Latency { p50_ms: ms(&all, 0.5), p99_ms: ms(&all, 0.99), p999_ms: ms(&all, 0.999), p99_ms_by_second }
     }
 }
@@ -91,8 +90,10 @@ mod tests {
 
     #[test]
     fn a_slow_second_stands_out_in_the_plot() {
-        let mut seconds = vec![latencies_us(); 3];
-        [2000, 50_000, 2000].into_iter().zip(&mut seconds).for_each(|(us, second)| second.record(us).unwrap());
+        let seconds: [Window; 3] = Default::default();
+        for (us, second) in [2000, 50_000, 2000].into_iter().zip(&seconds) {
+            second.borrow_mut().latencies_us.record(us).unwrap();
+        }
         let text = render(&[Measurements {
             system: System::Ordinary,
             loaded_per_s: 1.0,
