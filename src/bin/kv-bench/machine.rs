@@ -51,9 +51,18 @@ pub fn processor_time_of_other_threads() -> Duration {
 
 /// CPU time of another process, with a resolution of 10 ms.
 pub fn processor_time_of(process: u32) -> Option<Duration> {
+    user_and_system_time(process, 14)
+}
+
+pub fn processor_us_of_exited_children(process: u32) -> Option<u64> {
+    Some(user_and_system_time(process, 16)?.as_micros() as u64)
+}
+
+/// Adds two consecutive fields of `/proc/PID/stat`, numbered as in proc(5).
+fn user_and_system_time(process: u32, first_field: usize) -> Option<Duration> {
     let stat = std::fs::read_to_string(format!("/proc/{process}/stat")).ok()?;
     // The second field is the program name in parentheses, which may contain any character.
-    let mut fields = stat.rsplit_once(')')?.1.split_whitespace().skip(11);
+    let mut fields = stat.rsplit_once(')')?.1.split_whitespace().skip(first_field - 3);
     let mut ticks = || fields.next()?.parse::<u64>().ok();
     Some(Duration::from_millis((ticks()? + ticks()?) * 1000 / TICKS))
 }

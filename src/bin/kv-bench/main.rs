@@ -3,6 +3,7 @@
 //! Absolute figures depend mostly on the machine, so results can be compared with a network-only baseline, the
 //! [`floor`]. The benchmarks share the two generators in [`load`].
 
+mod backup;
 mod cluster;
 mod collections;
 mod driver;
@@ -49,6 +50,7 @@ Examples:
   kv-bench peers --dir .                       Comparison with Redis, Kvrocks and etcd, if they are installed
   kv-bench peers --transactions --dir .        A transactional bucket beside an ordinary one and Redis
   kv-bench size --dir .                        Latency, CPU time and memory with data far beyond the cache
+  kv-bench backup --dir .                      Time of a backup, a restore, an RDB export and an RDB import
   kv-bench nodes 5x1 30x1 5x8                  Cost of a command by the number of nodes and event loops
   kv-bench regions --dir .                     Local quorums in three zones that are 80 ms apart
   kv-bench exchange --different 0,1,100,10000  Cost of anti-entropy by the number of differing keys
@@ -88,6 +90,8 @@ enum Command {
     Peers(peers::Peers),
     /// Measure latency, CPU time, memory and written bytes with far more data than the cache, beside Kvrocks
     Size(size::Size),
+    /// Measure the time of kv-cli's backup, restore, RDB export and RDB import
+    Backup(backup::Backup),
     /// Compare the cost of commands, and of idling, in clusters with more nodes or event loops
     Nodes(scale::Scale),
     /// Measure local quorums in three distant zones: latency, concurrent writes, and recovery from a partition
@@ -144,6 +148,7 @@ async fn main() -> ExitCode {
         Command::Instructions(instructions) => Box::pin(instructions.execute()),
         Command::Peers(peers) => Box::pin(peers.execute()),
         Command::Size(size) => Box::pin(size.execute()),
+        Command::Backup(backup) => Box::pin(backup.execute()),
         Command::Nodes(scale) => Box::pin(scale.execute()),
         Command::Regions(regions) => Box::pin(regions.execute()),
         Command::Exchange(exchange) => Box::pin(exchange.execute()),

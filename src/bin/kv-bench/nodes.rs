@@ -137,6 +137,10 @@ impl Nodes {
         Nodes { server: server.unwrap_or(nodes.server), uses_callgrind: true, ..nodes }.spawn_all()
     }
 
+    pub fn start_program(server: PathBuf, below: &Path) -> Result<Nodes, BenchError> {
+        Nodes { server, ..Nodes::prepare(setup(Sync::Always), Some(below))? }.spawn_all()
+    }
+
     fn prepare(setup: Setup, below: Option<&Path>) -> Result<Nodes, BenchError> {
         let directory = TempDir::with_prefix_in("kv-bench-", below.unwrap_or(&std::env::temp_dir()))
             .map_err(BenchError::io("create a directory for the nodes"))?;
