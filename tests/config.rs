@@ -4,9 +4,10 @@ use std::fs;
 use std::io::{BufRead, BufReader};
 use std::net::TcpListener;
 use std::path::Path;
-use std::process::{Command, Output, Stdio};
+use std::process::{Command, Stdio};
 
 use kv::config::{ClusterConfig, Config, CoordinationConfig, Overrides};
+use kv_test_support::programs::run;
 
 const ROOT: &str = env!("CARGO_MANIFEST_DIR");
 
@@ -15,13 +16,6 @@ fn server() -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_kv-server"));
     command.env_clear().current_dir(ROOT);
     command
-}
-
-/// Exit code, standard output, standard error.
-fn outcome(command: &mut Command) -> (i32, String, String) {
-    let Output { status, stdout, stderr } = command.output().expect("kv-server runs");
-    let text = |bytes: Vec<u8>| String::from_utf8(bytes).expect("text");
-    (status.code().expect("not killed"), text(stdout), text(stderr))
 }
 
 fn load(file: &str) -> Config {
@@ -47,7 +41,7 @@ fn the_local_cluster_is_the_default_one() {
 
 #[test]
 fn check_prints_ok_and_a_summary() {
-    let (code, out, err) = outcome(server().args(["check", "--config", "config/node2.toml"]));
+    let (code, out, err) = run(server().args(["check", "--config", "config/node2.toml"]));
     assert_eq!((code, err.as_str()), (0, ""));
     assert_eq!(
         out,
@@ -67,7 +61,7 @@ fn check_reports_errors_with_file_line_and_key() {
     fs::copy(Path::new(ROOT).join("config/cluster.toml"), folder.path().join("cluster.toml")).unwrap();
     fs::write(folder.path().join("n.toml"), "cluster = \"cluster.toml\"\nid = 4\nlsiten = \"x\"\ndata_dir = \"d\"\n")
         .unwrap();
-    let (code, out, err) = outcome(server().current_dir(folder.path()).args(["check", "--config", "n.toml"]));
+    let (code, out, err) = run(server().current_dir(folder.path()).args(["check", "--config", "n.toml"]));
     assert_eq!((code, out.as_str()), (2, ""));
     assert_eq!(
         err,
@@ -81,18 +75,18 @@ fn environment_overrides_the_file_and_flags_override_both() {
     let mut command = server();
     command.args(["check", "--config", "config/node1.toml", "--data-dir", "flag"]);
     command.env("KV_DATA_DIR", "variable").env("KV_LISTEN", "localhost:9");
-    let (code, out, _) = outcome(&mut command);
+    let (code, out, _) = run(&mut command);
     assert_eq!(code, 0);
     assert!(out.contains("Node 1 of cluster 'kv' listens on localhost:9 and keeps its data in flag "), "{out}");
 
-    let (code, out, _) = outcome(server().arg("check").env("KV_CONFIG", "config/node3.toml"));
+    let (code, out, _) = run(server().arg("check").env("KV_CONFIG", "config/node3.toml"));
     assert!(code == 0 && out.contains("Node 3 of"), "{out}");
 }
 
 #[test]
 fn a_node_joins_without_a_file() {
     let join = ["check", "--listen", "127.0.0.1:9", "--data-dir", "d"];
-    let (code, out, err) = outcome(server().args(join).args(["--join", "10.0.0.1:8000"]));
+    let (code, out, err) = run(server().args(join).args(["--join", "10.0.0.1:8000"]));
     assert_eq!((code, err.as_str()), (0, ""));
     assert_eq!(
         out,
@@ -100,7 +94,7 @@ fn a_node_joins_without_a_file() {
          always). \
          It joins the cluster through 10.0.0.1:8000 as 127.0.0.1:9 in zone 'default' with weight 100.\n"
     );
-    let (code, out, err) = outcome(server().args(join).env("KV_JOIN", "a:1,b"));
+    let (code, out, err) = run(server().args(join).env("KV_JOIN", "a:1,b"));
     assert_eq!((code, out.as_str()), (2, ""));
     assert_eq!(err, "--join (KV_JOIN): 'b' has no port; give host:port, for example 127.0.0.1:8000\n");
 }
@@ -121,7 +115,7 @@ fn a_node_is_configured_by_its_environment_alone() {
             ("KV_TLS", "admin.pem"),
             ("KV_PORT", "tcp://10.0.0.1:8000"),
         ]);
-        let (code, out, err) = outcome(command.envs(variables.iter().copied()));
+        let (code, out, err) = run(command.envs(variables.iter().copied()));
         format!("{code} {out}{err}")
     };
     let first = ("HOSTNAME", "kv-0");
@@ -141,13 +135,13 @@ fn a_node_is_configured_by_its_environment_alone() {
         assert!(said.starts_with(expected), "{variables:?}: {said}");
     }
     assert!(check(&[first]).contains("each of its 16 partitions"));
-    let (code, _, err) = outcome(server().args(["check", "--dev"]).env("KV_NODES", "1|a:1"));
+    let (code, _, err) = run(server().args(["check", "--dev"]).env("KV_NODES", "1|a:1"));
     assert!(code == 2 && err.contains("--dev runs a single node, but KV_NODES is set"), "{err}");
 }
 
 #[test]
 fn every_start_flag_has_a_variable() {
-    let help = outcome(server().arg("--help")).1;
+    let help = run(server().arg("--help")).1;
     let options = help.split_once("Options:").unwrap().1.split_once("  -h, --help").unwrap().0;
     let flags: Vec<&str> = options.split("\n      --").skip(1).collect();
     assert!(flags.len() > 10, "{options}");
@@ -223,7 +217,7 @@ fn usage_errors_exit_with_2() {
         (vec!["1", "a:1", "1|a:1", "--id", "2"], "--id cannot be used with ID LISTEN SERVERS"),
         (vec!["--dev", "--id", "0"], "invalid value '0' for '--id <ID>'"),
     ] {
-        let (code, _, err) = outcome(server().args(&arguments));
+        let (code, _, err) = run(server().args(&arguments));
         assert_eq!(code, 2, "{arguments:?}");
         assert!(err.contains(message), "{arguments:?}: {err}");
     }
@@ -231,7 +225,7 @@ fn usage_errors_exit_with_2() {
 
 #[test]
 fn help_shows_each_way_to_start() {
-    let (code, out, _) = outcome(server().arg("--help"));
+    let (code, out, _) = run(server().arg("--help"));
     assert_eq!(code, 0);
     for line in [
         "kv-server --config config/node1.toml",

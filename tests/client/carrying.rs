@@ -5,7 +5,7 @@ use std::time::Duration;
 use kv::client::{BlindWrite, ClientError, Failure, Get, Put, QuorumSize};
 use kv::core::key::Key;
 use kv::core::request::Operation;
-use kv_test_support::wait::until;
+use kv_test_support::wait::until_true;
 
 use crate::client::client;
 use crate::client::fake_node::{FakeCluster, Reaction};
@@ -92,7 +92,7 @@ async fn a_request_that_is_dropped_before_it_was_written_is_not_sent() {
         let client = client.clone();
         async move { client.get("k").await }
     });
-    until("the connection is full", async || (node.requests().len() == 1).then_some(())).await;
+    until_true("the connection is full", async || node.requests().len() == 1).await;
     let dropped = tokio::time::timeout(Duration::from_millis(50), client.put("k", "v").into_future()).await;
     assert!(dropped.is_err());
     blocking.await.unwrap().unwrap();

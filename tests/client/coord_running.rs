@@ -6,7 +6,7 @@ use std::process::{Child, ExitStatus, Stdio};
 use kv::client::Client;
 use kv::coordination::local::Local;
 use kv::wire::tree::TreeRequest;
-use kv_test_support::wait::{SOON, until, within};
+use kv_test_support::wait::{SOON, until, until_true, within};
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
 
@@ -127,7 +127,7 @@ async fn a_held_node_lasts_as_long_as_the_command() {
     assert_eq!(holding.line().await, "created /lock, version 0");
     assert!(is_there(&service, "/lock"));
     assert_eq!(holding.interrupt().await.code(), Some(0));
-    until("the end of the node", async || (!is_there(&service, "/lock")).then_some(())).await;
+    until_true("the end of the node", async || !is_there(&service, "/lock")).await;
 }
 
 #[tokio::test]

@@ -5,7 +5,7 @@ use kv::core::bucket::Bucket;
 use kv::core::id::NodeId;
 use kv::core::key::Key;
 use kv::wire::report::{Inspect, Inspection};
-use kv_test_support::wait::until;
+use kv_test_support::wait::until_true;
 
 use crate::client::fake_node::{CLUSTER, FakeCluster, Reaction, spread};
 use crate::client::{client, favourite};
@@ -78,7 +78,7 @@ async fn a_newer_epoch_in_an_answer_is_learnt() {
     let client = client(&cluster).await;
     let epoch = cluster.change_ring(2, &[1, 2]);
     client.get("k").await.unwrap();
-    until("the ring is learnt", async || (client.ring().ring.epoch == epoch).then_some(())).await;
+    until_true("the ring is learnt", async || client.ring().ring.epoch == epoch).await;
 }
 
 #[tokio::test]

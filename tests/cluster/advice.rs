@@ -5,7 +5,8 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
-use crate::cluster::collections::{Nodes, run};
+use kv_test_support::nodes::Nodes;
+use kv_test_support::programs::run;
 
 const REFERENCE: &str = include_str!("../../config/reference.toml");
 const PROGRAMS: [(&str, &str); 2] =
@@ -94,8 +95,8 @@ fn commands_in_messages_exist() {
 
 #[tokio::test]
 async fn redis_errors_recommend_nothing_that_is_missing() {
-    let nodes = Nodes::start(1, "").await;
-    let mut redis = nodes.redis(1).await;
+    let nodes = Nodes::start(1).await;
+    let mut redis = nodes.connect(1).await;
     for (setting, lacking) in [("maxmemory 100mb", "eviction"), ("notify-keyspace-events Ex", "transactions=true")] {
         let reply = redis.ask(&format!("CONFIG SET {setting}")).await;
         assert!(reply.contains(lacking) && !reply.contains("configuration file"), "{reply}");

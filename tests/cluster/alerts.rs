@@ -5,15 +5,14 @@ use std::fs;
 use std::process::{Command, Stdio};
 
 use kv::testing::free_addresses;
+use kv_test_support::cli::{cli, cli_json};
 use kv_test_support::http::Http;
 use kv_test_support::load::Load;
+use kv_test_support::nodes::Nodes;
+use kv_test_support::programs::{Process, run};
 use kv_test_support::skip::skip_unless_required;
-use kv_test_support::wait::{until, until_ok};
+use kv_test_support::wait::{until_listening, until_ok, until_true};
 use serde_json::{Value, json};
-
-use crate::cluster::collections::{Nodes, run};
-use crate::cluster::s3::Process;
-use crate::cluster::transactional::{cli, cli_json};
 
 const RULES: &str = include_str!("../../config/alerts.yaml");
 const TESTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/cluster/alerts.yaml");
@@ -56,17 +55,14 @@ async fn only_an_old_backup_and_a_stopped_node_fire_alerts() {
     if !is_installed("prometheus") {
         return;
     }
-    let mut nodes = Nodes::start(3, "").await;
+    let mut nodes = Nodes::start(3).await;
     cli(&nodes, "bucket set db1 transactions=true");
     cli(&nodes, "backup partial --node 1");
     assert!(cli(&nodes, "status").contains(", no backup\n"));
     let taken_ms = cli_json(&nodes, "backup first")["manifest"]["taken_ms"].as_u64().unwrap();
-    until("status shows it", async || {
-        (cli_json(&nodes, "status")["last_backup"]["taken_ms"] == taken_ms).then_some(())
-    })
-    .await;
+    until_true("status shows it", async || cli_json(&nodes, "status")["last_backup"]["taken_ms"] == taken_ms).await;
     for http in (1..=3).map(|id| nodes.http(id)) {
-        until("the cluster is healthy", async || (http.get("/health/cluster").await.status == 200).then_some(())).await;
+        until_true("the cluster is healthy", async || http.get("/health/cluster").await.status == 200).await;
     }
 
     // The test of promtool covers the delays.
@@ -82,11 +78,11 @@ async fn only_an_old_backup_and_a_stopped_node_fire_alerts() {
     let (prometheus, mut command) = (Http(free_addresses(1).unwrap().remove(0)), Command::new("prometheus"));
     command.args(["--config.file=prometheus.yaml", "--storage.tsdb.path=tsdb", "--web.listen-address", &prometheus.0]);
     let _server = Process(command.current_dir(nodes.cluster.path("")).stderr(Stdio::null()).spawn().unwrap());
-    until_ok("Prometheus listens", async || tokio::net::TcpStream::connect(&prometheus.0).await).await;
+    until_listening(&prometheus.0).await;
 
     let load = Load::start(&nodes.cluster.patient_client().await, 4);
     let busy = "changes(kv_writes_total%5B5m%5D)%3E2";
-    until("all nodes report writes", async || (evaluate(&prometheus, busy).await.len() == 3).then_some(())).await;
+    until_true("all nodes report writes", async || evaluate(&prometheus, busy).await.len() == 3).await;
     until_firing(&prometheus, &[]).await;
     cli(&nodes, &format!("coord set --force /kv/last-backup {}", json!({ "taken_ms": taken_ms - 14 * 3_600_000 })));
     until_firing(&prometheus, &["KvBackupOld"]).await;

@@ -9,7 +9,7 @@ use kv::wire::tree::{TreeAnswer, TreeRequest};
 use kv_test_support::inspection::{leader, service, status};
 use kv_test_support::load::{Load, lost};
 use kv_test_support::process::{Cluster, Setup};
-use kv_test_support::wait::until;
+use kv_test_support::wait::{until, until_true};
 
 const NODES: [u32; 3] = [1, 2, 3];
 /// Short enough for the sessions of the killed processes to expire during the test.
@@ -45,9 +45,9 @@ async fn the_service_and_the_cluster_come_back_by_themselves() {
     );
 
     until("a leader that all agree on", async || leader(&client, &NODES).await).await;
-    until("the old sessions have ended and each node has a new one", async || {
+    until_true("the old sessions have ended and each node has a new one", async || {
         let now = sessions(&client, 1).await;
-        (now.len() == NODES.len() && now.is_disjoint(&sessions_before)).then_some(())
+        now.len() == NODES.len() && now.is_disjoint(&sessions_before)
     })
     .await;
     println!("the sessions of the dead had ended after {:?}", started.elapsed());

@@ -7,13 +7,12 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 
 use kv::client::{BlindWrite, Client, Get};
+use kv_test_support::cli::Cli;
 use kv_test_support::load::{Load, lost};
 use kv_test_support::process::{Cluster, Setup};
-use kv_test_support::wait::until;
+use kv_test_support::wait::{until, until_true};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::json;
-
-use crate::cluster::command_line::Cli;
 
 /// The key's values, sorted.
 async fn siblings(client: &Client, key: &str) -> Vec<String> {
@@ -156,10 +155,7 @@ async fn an_interrupted_backup_leaves_nothing() {
             })
         };
         let mut backup = backup.stdin(Stdio::null()).stderr(Stdio::null()).spawn().unwrap();
-        until("the first page", async || {
-            fs::read_dir(cluster.path("")).unwrap().flatten().any(is_copying).then_some(())
-        })
-        .await;
+        until_true("the first page", async || fs::read_dir(cluster.path("")).unwrap().flatten().any(is_copying)).await;
         kill_process(Pid::from_child(&backup), signal).unwrap();
         assert_eq!(until("its end", async || backup.try_wait().unwrap()).await.code(), code);
         assert!(!folder.exists() && unfinished(&cluster) == usize::from(signal == Signal::KILL), "{signal:?}");

@@ -6,14 +6,15 @@ use std::path::Path;
 
 use kv::storage::fjall::{FjallEngine, Settings};
 use kv::storage::{Batch, Engine, Ranges, Space};
+use kv_test_support::cli::{assert_reports, cli, cli_json};
+use kv_test_support::nodes::Nodes;
+use kv_test_support::programs::{Release, run};
 use kv_test_support::skip::{skip, skip_part};
-use kv_test_support::wait::until;
+use kv_test_support::wait::until_true;
 use serde_json::Value;
 
 use crate::cluster::backup_series::{back_up, column, fill};
-use crate::cluster::collections::{Nodes, run};
 use crate::cluster::s3::S3;
-use crate::cluster::transactional::{assert_reports, cli, cli_json};
 
 const KEYS: u64 = 100;
 
@@ -26,7 +27,7 @@ fn incomplete(nodes: &Nodes, command: &str) -> Value {
 
 #[tokio::test]
 async fn a_backup_without_the_only_replica_is_marked_and_replaces_nothing() {
-    let mut nodes = Nodes::start(3, "").await;
+    let mut nodes = Nodes::start(3).await;
     cli(&nodes, "bucket set db1 n=1");
     cli(&nodes, "bucket set db2 transactions=true");
     for database in 0..3 {
@@ -53,9 +54,9 @@ async fn a_backup_without_the_only_replica_is_marked_and_replaces_nothing() {
         cli(&nodes, &format!("restore {folder} --bucket db2 --skip-existing"));
     }
     assert!(incomplete(&nodes, "restore plain --bucket db1 --into copy")["keys"].as_u64() > Some(0));
-    match std::env::var_os("KV_RELEASED_BIN") {
+    match Release::PREVIOUS.find("kv-cli") {
         Some(released) => {
-            let mut restore = nodes.command(&Path::new(&released).join("kv-cli"), &["restore", partial, "--check"]);
+            let mut restore = nodes.command(&released, &["restore", partial, "--check"]);
             assert_eq!(run(&mut restore).0, 2);
         }
         None => skip_part("KV_RELEASED_BIN is not set"),
@@ -74,7 +75,7 @@ async fn a_backup_without_the_only_replica_is_marked_and_replaces_nothing() {
 
 #[tokio::test]
 async fn the_last_backup_before_the_loss_of_the_only_replica_stays() {
-    let mut nodes = Nodes::start(3, "").await;
+    let mut nodes = Nodes::start(3).await;
     cli(&nodes, "bucket set default n=1");
     let older = back_up(&nodes, "");
     fill(&nodes, 0, KEYS);
@@ -84,14 +85,14 @@ async fn the_last_backup_before_the_loss_of_the_only_replica_stays() {
     nodes.cluster.environment.push(("KV_NEW_DISK", "true".into()));
     nodes.cluster.restart(3).await;
     let mut backup = nodes.cli(&["backup", "series", "--series", "--full", "--keep", "1"]);
-    until("the new store is a primary", async || (run(&mut backup).0 == 0).then_some(())).await;
+    until_true("the new store is a primary", async || run(&mut backup).0 == 0).await;
     assert_reports(&nodes, "backup series --series --full --keep 1", true, "have since left the cluster");
     assert!(last.exists() && !older.exists());
 }
 
 #[tokio::test]
 async fn an_unreadable_only_copy_makes_a_backup_incomplete() {
-    let mut nodes = Nodes::start(1, "").await;
+    let mut nodes = Nodes::start(1).await;
     fill(&nodes, 0, KEYS);
     back_up(&nodes, "");
     nodes.cluster.stop(1).await;
@@ -110,8 +111,8 @@ async fn an_unreadable_only_copy_makes_a_backup_incomplete() {
 
 #[tokio::test]
 async fn a_new_cluster_deletes_no_file_of_a_damaged_series() {
-    let lost = Nodes::start(1, "").await;
-    let new = Nodes::start(1, "").await;
+    let lost = Nodes::start(1).await;
+    let new = Nodes::start(1).await;
     fill(&lost, 0, KEYS);
     let series = lost.cluster.path("series");
     for file in ["metadata.json.gz", "objects-000000.gz", "manifest.json"] {
@@ -130,7 +131,7 @@ async fn a_backup_by_root_belongs_to_the_owner_of_the_series() {
     if chown(&directory, Some(OWNER), None).is_err() {
         return skip("the test does not run as root");
     }
-    let nodes = Nodes::start(1, "").await;
+    let nodes = Nodes::start(1).await;
     let taken = cli_json(&nodes, &format!("backup {}/series --series", directory.path().display()));
     for path in Path::new(taken["folder"].as_str().unwrap()).join("manifest.json").ancestors().take(3) {
         assert_eq!(path.metadata().unwrap().uid(), OWNER, "{}", path.display());
@@ -139,7 +140,7 @@ async fn a_backup_by_root_belongs_to_the_owner_of_the_series() {
 
 #[tokio::test]
 async fn a_pruned_backup_whose_directory_remains_is_not_listed() {
-    let nodes = Nodes::start(1, "").await;
+    let nodes = Nodes::start(1).await;
     let [pruned, _] = [(); 2].map(|()| back_up(&nodes, " --full --keep 1"));
     fs::create_dir(pruned).unwrap();
     assert_eq!(run(&mut nodes.cli(&["backups", "series"])).2, "");
@@ -148,7 +149,7 @@ async fn a_pruned_backup_whose_directory_remains_is_not_listed() {
 #[tokio::test]
 async fn a_schedule_survives_refusals_of_s3_and_the_metrics_show_each_place() {
     let Some(s3) = S3::start().await else { return };
-    let nodes = Nodes::start(1, "").await;
+    let nodes = Nodes::start(1).await;
     fill(&nodes, 0, KEYS);
     let scheduled = |options: &str| {
         let mut command = s3.cli(&nodes, &format!("backup s3://backups/shop/ --series --keep 1{options}"));

@@ -12,15 +12,16 @@ use std::time::{Duration, SystemTime};
 
 use ::redis::{Commands, cmd, pipe};
 use age::secrecy::ExposeSecret;
+use kv_test_support::cli::{assert_reports, cli, cli_json};
+use kv_test_support::nodes::Nodes;
+use kv_test_support::programs::{Process, run};
 use kv_test_support::skip::skip;
-use kv_test_support::wait::until;
+use kv_test_support::wait::{until, until_true};
 use serde_json::Value;
 
-use crate::cluster::collections::{Nodes, run};
 use crate::cluster::from_redis::query;
 use crate::cluster::rdb::kv;
-use crate::cluster::s3::{Process, S3};
-use crate::cluster::transactional::{assert_reports, cli, cli_json};
+use crate::cluster::s3::S3;
 
 const PLACE: &str = "s3://backups/a/shop";
 
@@ -57,7 +58,7 @@ async fn each_backup_under_writes_restores_into_a_new_cluster() {
     const KEYS: u64 = 1000;
     const DELETED_MAX: u64 = 200;
     let Some(s3) = S3::start().await else { return };
-    let nodes = Nodes::start(3, "").await;
+    let nodes = Nodes::start(3).await;
     cli(&nodes, "bucket set db1 transactions=true");
     (0..2).for_each(|database| fill(&nodes, database, KEYS));
     write_key(&nodes.cluster.path("key"));
@@ -92,7 +93,7 @@ async fn each_backup_under_writes_restores_into_a_new_cluster() {
     assert_eq!(column(&listed, "kind"), ["full", "differential", "differential"]);
 
     for (before, folder, after) in backups {
-        let target = Nodes::start(1, "").await;
+        let target = Nodes::start(1).await;
         json(s3.cli(&target, &format!("restore {} {key}", folder.as_str().unwrap())));
         for database in 0..2 {
             let read = |nodes, keys| kv(nodes, database).mget::<Vec<u64>, Vec<Option<Vec<u8>>>>(keys).unwrap();
@@ -111,7 +112,7 @@ async fn each_backup_under_writes_restores_into_a_new_cluster() {
 #[tokio::test]
 async fn a_kill_or_a_full_destination_at_any_step_damages_no_backup() {
     let Some(s3) = S3::start().await else { return };
-    let nodes = Nodes::start(1, "").await;
+    let nodes = Nodes::start(1).await;
     fill(&nodes, 0, 20);
     for (options, kills) in [("", true), ("", false), (" --full", true)] {
         for step in 0.. {
@@ -129,10 +130,7 @@ async fn a_kill_or_a_full_destination_at_any_step_damages_no_backup() {
                 (s3.cli(&nodes, &format!("{backup}{options}")), || changes.load(SeqCst) > step);
             if kills {
                 let mut process = Process(command.stdout(Stdio::null()).spawn().unwrap());
-                until("the backup stops", async || {
-                    (is_refused() || process.0.try_wait().unwrap().is_some()).then_some(())
-                })
-                .await;
+                until_true("the backup stops", async || is_refused() || process.0.try_wait().unwrap().is_some()).await;
             } else {
                 let (code, _, stderr) = run(&mut command);
                 assert_eq!((code != 0, stderr.contains("QuotaExceeded")), (is_refused(), is_refused()), "{stderr}");
@@ -164,7 +162,7 @@ async fn a_kill_or_a_full_destination_at_any_step_damages_no_backup() {
 
 #[tokio::test]
 async fn pruning_keeps_bases_running_backups_and_other_files() {
-    let nodes = Nodes::start(1, "").await;
+    let nodes = Nodes::start(1).await;
     fill(&nodes, 0, 50);
     let [full, abandoned, running] = [(); 3].map(|()| back_up(&nodes, ""));
     let others =
@@ -201,12 +199,12 @@ async fn pruning_keeps_bases_running_backups_and_other_files() {
     assert!(others.iter().all(|path| path.exists()) && fs::read_dir(&full).unwrap().count() == 2);
 
     let backup = format!("backup {} --series --keep 1", nodes.cluster.path("series").display());
-    assert_reports(&Nodes::start(1, "").await, &backup, false, "another cluster");
+    assert_reports(&Nodes::start(1).await, &backup, false, "another cluster");
 }
 
 #[tokio::test]
 async fn a_wrong_key_a_missing_base_and_damage_give_clear_errors() {
-    let nodes = Nodes::start(1, "").await;
+    let nodes = Nodes::start(1).await;
     fill(&nodes, 0, 50);
     ["key", "other"].iter().for_each(|name| write_key(&nodes.cluster.path(name)));
     let [full, _] = [(); 2].map(|()| back_up(&nodes, " --key-file key"));
@@ -243,7 +241,7 @@ async fn a_wrong_key_a_missing_base_and_damage_give_clear_errors() {
 
 #[tokio::test]
 async fn the_age_program_makes_keys_and_decrypts_files() {
-    let nodes = Nodes::start(1, "").await;
+    let nodes = Nodes::start(1).await;
     if Command::new("age-keygen").arg("-o").arg(nodes.cluster.path("key")).output().is_err() {
         return skip("age is not installed");
     }
@@ -256,7 +254,7 @@ async fn the_age_program_makes_keys_and_decrypts_files() {
 #[tokio::test]
 async fn a_difference_has_only_the_large_collections_that_changed() {
     let limits = "[limits]\nmessage_bytes_max = 16777216\n";
-    let nodes = Nodes::start(1, limits).await;
+    let nodes = Nodes::start_with(1, limits).await;
     cli(&nodes, "bucket set default transactions=true");
     let mut redis = kv(&nodes, 0);
     for (key, batches) in [("same", 10), ("changed", 5), ("deleted", 5)] {
@@ -269,7 +267,7 @@ async fn a_difference_has_only_the_large_collections_that_changed() {
     let backup = back_up(&nodes, "");
     assert_eq!(column(&cli_json(&nodes, "backups series"), "kind"), ["full", "differential"]);
 
-    let (target, restore) = (Nodes::start(1, limits).await, format!("restore {}", backup.display()));
+    let (target, restore) = (Nodes::start_with(1, limits).await, format!("restore {}", backup.display()));
     assert_reports(&target, &format!("{restore} --bucket default"), false, "too large for the ordinary bucket");
     cli(&target, &restore);
     cli(&target, &format!("{restore} --bucket default --into db1"));

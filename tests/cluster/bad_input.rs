@@ -13,7 +13,7 @@ use kv::wire::message::{ToClient, ToNode};
 use kv::wire::tls::Transport;
 use kv_test_support::native::{Native, framed, greet, hello};
 use kv_test_support::process::{Cluster, Setup};
-use kv_test_support::wait::until;
+use kv_test_support::wait::{until, until_true};
 use rand::rngs::SmallRng;
 use rand::{RngCore, SeedableRng};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -58,10 +58,10 @@ async fn serves(cluster: &Cluster) {
 }
 
 async fn logged(cluster: &Cluster, count: usize, reason: &str) {
-    until(&format!("{count} times in the log: {reason}"), async || {
+    until_true(&format!("{count} times in the log: {reason}"), async || {
         let log = cluster.log(1);
         let lines = log.lines().filter(|line| line.contains("connection from") && line.contains(reason));
-        (lines.count() >= count).then_some(())
+        lines.count() >= count
     })
     .await;
 }
@@ -241,7 +241,7 @@ async fn half_open_and_slow_connections_are_closed_in_time() {
 #[tokio::test]
 async fn unread_large_values_do_not_pile_up() {
     const READS: usize = 60;
-    let nodes = crate::cluster::collections::Nodes::start(1, "[limits]\nmessage_bytes_max = 67108864").await;
+    let nodes = kv_test_support::nodes::Nodes::start_with(1, "[limits]\nmessage_bytes_max = 67108864").await;
     nodes.prints(&["bucket", "set", "default", "transactions=true"]);
     let client = nodes.cluster.patient_client().await;
     client.put("large", vec![0; 4 << 20]).await.unwrap();

@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 use std::process::Stdio;
 
 use ::redis::{Commands, pipe};
+use kv_test_support::cli::{assert_reports, cli, cli_json};
+use kv_test_support::nodes::Nodes;
 use serde_json::Value;
 
 use crate::cluster::backup_series::{back_up, fill};
-use crate::cluster::collections::Nodes;
 use crate::cluster::from_redis::query;
 use crate::cluster::rdb::kv;
-use crate::cluster::transactional::{assert_reports, cli, cli_json};
 
 const WRITES: &str = "SET string a; SET expiring b PXAT 4000000000000; INCRBY counter 7; HSET hash a 1 b 2; \
     HINCRBY hash n 3; SADD set a b c; SREM set b; ZADD zset 1.5 a 2 b; RPUSH list b a b; PEXPIREAT list 4000000000000; \
@@ -34,7 +34,7 @@ fn contents(nodes: &Nodes, bucket: &str) -> BTreeMap<String, Value> {
 
 #[tokio::test]
 async fn every_kind_of_bucket_is_copied_and_a_flush_is_undone() {
-    let nodes = Nodes::start(3, "").await;
+    let nodes = Nodes::start(3).await;
     for (database, kind) in [(1, "conflict=lww"), (2, "collections=merge"), (3, "transactions=true")] {
         let (bucket, copy, mut redis) = (format!("db{database}"), format!("db1{database}"), kv(&nodes, database));
         cli(&nodes, &format!("bucket set {bucket} {kind}"));
@@ -69,7 +69,7 @@ async fn every_kind_of_bucket_is_copied_and_a_flush_is_undone() {
 
 #[tokio::test]
 async fn siblings_and_metadata_are_kept_or_nothing_is_written() {
-    let nodes = Nodes::start(1, "").await;
+    let nodes = Nodes::start(1).await;
     for command in ["set cart a", "set cart b --sibling", "bucket set newest conflict=lww"] {
         cli(&nodes, command);
     }
@@ -88,7 +88,7 @@ async fn siblings_and_metadata_are_kept_or_nothing_is_written() {
 
 #[tokio::test]
 async fn concurrent_writes_are_never_replaced() {
-    let (nodes, keys) = (Nodes::start(3, "").await, Vec::from_iter(0..1000));
+    let (nodes, keys) = (Nodes::start(3).await, Vec::from_iter(0..1000));
     cli(&nodes, "bucket set db1 transactions=true");
     for (database, bucket) in [(0, "default"), (1, "db1")] {
         let mut redis = kv(&nodes, database);
@@ -108,7 +108,7 @@ async fn concurrent_writes_are_never_replaced() {
 
 #[tokio::test]
 async fn a_full_bucket_is_restored_and_keeps_its_limit() {
-    let nodes = Nodes::start(1, "").await;
+    let nodes = Nodes::start(1).await;
     let max_bytes = |bucket: &str| cli_json(&nodes, &format!("bucket get {bucket}"))["properties"]["max_bytes"].take();
     for (database, kind) in [(1, "transactions=true"), (2, "conflict=siblings")] {
         let bucket = format!("db{database}");
@@ -131,9 +131,9 @@ async fn a_full_bucket_is_restored_and_keeps_its_limit() {
 
 #[tokio::test]
 async fn nothing_is_written_if_a_key_exceeds_a_limit_of_the_target() {
-    let source = Nodes::start(1, "").await;
+    let source = Nodes::start(1).await;
     let target =
-        Nodes::start(1, "[limits]\nkey_bytes_max = 50\nvalue_bytes_max = 2000\nobject_bytes_max = 9000\n").await;
+        Nodes::start_with(1, "[limits]\nkey_bytes_max = 50\nvalue_bytes_max = 2000\nobject_bytes_max = 9000\n").await;
     let restore = format!("restore {}", source.cluster.path("series").display());
     for (database, write, limit) in [
         (1, format!("SET large {}", "x".repeat(2001)), "value_bytes_max"),

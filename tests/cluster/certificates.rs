@@ -12,7 +12,7 @@ use kv_test_support::http::Http;
 use kv_test_support::process::{Cluster, Setup};
 use kv_test_support::resp::Redis;
 use kv_test_support::skip::skip;
-use kv_test_support::wait::{patient, until, until_ok};
+use kv_test_support::wait::{patient, until_ok};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use crate::cluster::encrypted::{ADMIN, CERTS, add, read, says, typed};
@@ -60,7 +60,7 @@ async fn check_startup_and_reload_refuse_the_same_files() {
             let (code, said) = cluster.run_to_its_end(1, command).await;
             assert!(code == Some(2) && said.contains(reason), "{command:?}: {said}");
         }
-        until(reason, async || cluster.log(1).contains(reason).then_some(())).await;
+        cluster.until_logged(1, reason).await;
         says(&cluster, &format!("{ADMIN} get foo"), 0, "bar");
     }
 

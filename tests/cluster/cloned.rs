@@ -2,12 +2,11 @@
 
 use kv::core::id::{NodeId, StoreId};
 use kv::wire::report::StoreFate;
+use kv_test_support::cli::Cli;
 use kv_test_support::inspection::{cluster, fates, status};
 use kv_test_support::process::Cluster;
 use kv_test_support::strict::StrictLoad;
 use kv_test_support::wait::until;
-
-use crate::cluster::command_line::Cli;
 
 const ORIGINAL: u32 = 3;
 

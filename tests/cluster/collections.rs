@@ -1,102 +1,15 @@
 //! Redis collections outside the Redis API: `kv-cli`, HTTP, the Rust client, backups, exports and released programs.
 
-use std::fs::{self, OpenOptions};
-use std::io::Write;
-use std::path::Path;
-use std::process::{Command, Output, Stdio};
+use std::fs;
 
 use bytes::Bytes;
 use kv::client::{AnyValue, Client, Contents};
-use kv::testing::free_addresses;
-use kv_test_support::http::Http;
-use kv_test_support::process::{Cluster, Setup};
-use kv_test_support::resp::Redis;
-use kv_test_support::skip::{skip, skip_part};
-use kv_test_support::wait::until_ok;
+use kv_test_support::nodes::Nodes;
+use kv_test_support::programs::{Release, run};
+use kv_test_support::skip::skip_part;
 use serde_json::json;
 
-use crate::cluster::command_line::Outcome;
-use crate::cluster::upgrade::oldest;
-
-/// The collections of these tests are built in unoptimized programs, on a busy machine.
-const TIMING: &str = "[timing]\npeer_timeout_ms = 10000\nrequest_timeout_ms = 30000\n";
 const EXPIRES_MS: u64 = 4_000_000_000_000;
-
-/// A cluster whose nodes have Redis and HTTP listeners.
-pub struct Nodes {
-    pub cluster: Cluster,
-    /// The Redis and HTTP addresses of each node.
-    listeners: Vec<(String, String)>,
-}
-
-impl Nodes {
-    pub async fn start(count: u32, tables: &str) -> Nodes {
-        let mut nodes = Nodes::prepare(count, tables);
-        nodes.run_all().await;
-        nodes
-    }
-
-    pub fn prepare(nodes: u32, tables: &str) -> Nodes {
-        let (own, coordination) = (format!("{TIMING}{tables}\n"), "session_timeout_ms = 10000\n".into());
-        let setup = Setup { nodes, own, sync: "never", coordination, partitions: 16, ..Setup::default() };
-        let cluster = Cluster::prepare(setup);
-        // The native ports are not bound yet, so they count as free.
-        let mut free = free_addresses(3 * nodes as usize).unwrap();
-        free.retain(|address| !cluster.addresses.values().any(|native| native == address));
-        let listen = |id| {
-            let (resp, http) = (free.pop().unwrap(), free.pop().unwrap());
-            let mut config = OpenOptions::new().append(true).open(cluster.config(id)).unwrap();
-            writeln!(config, "[resp]\nlisten = \"{resp}\"\n[http]\nlisten = \"{http}\"").unwrap();
-            (resp, http)
-        };
-        let listeners = (1..=nodes).map(listen).collect();
-        Nodes { cluster, listeners }
-    }
-
-    pub async fn run_all(&mut self) {
-        self.cluster.run_all().await;
-        for address in self.listeners.iter().flat_map(|(resp, http)| [resp, http]) {
-            until_ok("the node listens", async || tokio::net::TcpStream::connect(address).await).await;
-        }
-    }
-
-    pub fn redis_address(&self, id: u32) -> &str {
-        &self.listeners[id as usize - 1].0
-    }
-
-    pub async fn redis(&self, id: u32) -> Redis {
-        Redis::connect(self.redis_address(id)).await
-    }
-
-    pub fn http(&self, id: u32) -> Http {
-        Http(self.listeners[id as usize - 1].1.clone())
-    }
-
-    /// The `kv-cli` in `KV_BIN` if that is set, otherwise this build's.
-    pub fn cli(&self, arguments: &[&str]) -> Command {
-        let other = std::env::var_os("KV_BIN").map(|folder| Path::new(&folder).join("kv-cli"));
-        self.command(&other.unwrap_or(env!("CARGO_BIN_EXE_kv-cli").into()), arguments)
-    }
-
-    pub fn command(&self, program: &Path, arguments: &[&str]) -> Command {
-        let mut command = Command::new(program);
-        command.args(arguments).args(["--timeout", "30s"]).current_dir(self.cluster.path("")).stdin(Stdio::null());
-        command.env("KV_SERVERS", self.cluster.server_list()).env_remove("REDISCLI_AUTH");
-        command
-    }
-
-    /// Asserts that `kv-cli` succeeds, and returns its standard output.
-    pub fn prints(&self, arguments: &[&str]) -> String {
-        let (code, stdout, stderr) = run(&mut self.cli(arguments));
-        assert_eq!(code, 0, "{arguments:?}: {stdout}{stderr}");
-        stdout
-    }
-}
-
-pub fn run(command: &mut Command) -> Outcome {
-    let Output { status, stdout, stderr } = command.output().unwrap();
-    (status.code().unwrap(), String::from_utf8_lossy(&stdout).into(), String::from_utf8_lossy(&stderr).into())
-}
 
 fn elements(count: usize) -> impl Iterator<Item = Bytes> {
     (0..count).map(|i| format!("{i:0100}").into())
@@ -122,8 +35,8 @@ async fn read(client: &Client, key: &str) -> (Contents, Option<u64>) {
 #[tokio::test]
 async fn every_interface_shows_replaces_or_refuses_a_collection() {
     // One node is not a replica of each key.
-    let nodes = Nodes::start(4, "").await;
-    let (client, mut redis, http) = (nodes.cluster.patient_client().await, nodes.redis(1).await, nodes.http(2));
+    let nodes = Nodes::start(4).await;
+    let (client, mut redis, http) = (nodes.cluster.patient_client().await, nodes.connect(1).await, nodes.http(2));
     let path = |key: &str| format!("/buckets/default/keys/{key}");
     for (command, key, shown) in [
         ("HSET h b 1 a 2", "h", r#"{"type":"hash","value":{"b":"1","a":"2"}}"#),
@@ -170,7 +83,7 @@ async fn every_interface_shows_replaces_or_refuses_a_collection() {
         Ok::<_, kv::client::ClientError>(())
     };
     assert!(listed.await.unwrap_err().is_wrong_type());
-    match oldest("kv-cli") {
+    match Release::V0_1_1.find("kv-cli") {
         Some(cli) => {
             for arguments in [&["get", "h"][..], &["get", "large"], &["export"]] {
                 let (code, stdout, stderr) = run(&mut nodes.command(&cli, arguments));
@@ -200,7 +113,7 @@ async fn backups_and_exports_preserve_collections() {
     // The queues are as small as the configuration allows, and the large sorted set is stored in nearly twice as much.
     const LIMITS: &str = "[limits]\nvalue_bytes_max = 65536\nobject_bytes_max = 262144\nlink_queue_bytes_max = 262144\n\
         disk_queue_bytes_max = 262144\n";
-    let (source, target) = tokio::join!(Nodes::start(1, LIMITS), Nodes::start(3, LIMITS));
+    let (source, target) = tokio::join!(Nodes::start_with(1, LIMITS), Nodes::start_with(3, LIMITS));
     let (from, to) = (source.cluster.patient_client().await, target.cluster.patient_client().await);
     let binary = || Bytes::from_static(b"\xff\x00\"");
     let scores = [f64::NEG_INFINITY, -5e-324, 0.1 + 0.2, 2.225_073_858_507_201e-308 * 1e308, f64::MAX, f64::INFINITY];
@@ -236,7 +149,7 @@ async fn backups_and_exports_preserve_collections() {
     target.prints(&["export", "--prefix", "large-hash", "-o", "siblings.jsonl"]);
     let (code, _, stderr) = run(&mut target.cli(&["import", "siblings.jsonl"]));
     assert!(code == 2 && stderr.contains("keep one of"), "{stderr}");
-    let mut redis = target.redis(2).await;
+    let mut redis = target.connect(2).await;
     assert_eq!(redis.ask("ZADD large-zset -1 first").await, "1");
     target.prints(&["restore", &file("backup")]);
     assert_eq!(redis.ask("ZCARD large-zset").await, "2101");
@@ -263,19 +176,19 @@ async fn backups_and_exports_preserve_collections() {
     assert!(code == 2 && invalid.iter().all(|(_, reason)| stderr.contains(reason)), "{stderr}");
     assert_eq!(redis.ask("LLEN list").await, "3");
 
-    let Some(cli) = oldest("kv-cli") else { return skip_part("KV_OLDEST_BIN is not set") };
+    let Some(cli) = Release::V0_1_1.find("kv-cli") else { return skip_part("KV_OLDEST_BIN is not set") };
     let (code, stdout, stderr) = run(&mut source.command(&cli, &["export", "--backup", "backup"]));
     assert!(code == 2 && stdout.is_empty() && stderr.contains("format 2"), "{stdout}{stderr}");
 }
 
 #[tokio::test]
 async fn a_node_of_the_previous_release_shares_collections_and_shows_its_version() {
-    let Some(released) = std::env::var_os("KV_RELEASED_BIN") else { return skip("KV_RELEASED_BIN is not set") };
+    let Some(released) = Release::PREVIOUS.require("kv-server") else { return };
     let mut nodes = Nodes::prepare(3, "");
-    nodes.cluster.run_program(3, &Path::new(&released).join("kv-server"));
+    nodes.cluster.run_program(3, &released);
     nodes.run_all().await;
     for id in 1..=3 {
-        let mut redis = nodes.redis(id).await;
+        let mut redis = nodes.connect(id).await;
         // Each node is the first primary of some of these keys.
         for key in 0..12 {
             assert_eq!(redis.ask(&format!("RPUSH list{key} element")).await, id.to_string());
@@ -288,7 +201,7 @@ async fn a_node_of_the_previous_release_shares_collections_and_shows_its_version
 
 #[tokio::test]
 async fn a_riak_removal_of_one_name_fits_maps_and_sets() {
-    let nodes = Nodes::start(1, "").await;
+    let nodes = Nodes::start(1).await;
     let (http, json) = (nodes.http(1), &["Content-Type: application/json"]);
     for (name, fill, left) in [
         ("map", json!({ "update": { "a_flag": "enable", "b_counter": 1 } }), json!({ "b_counter": 1 })),

@@ -5,43 +5,12 @@ use std::net::TcpListener;
 use std::process::{Child, Command, Output, Stdio};
 
 use kv::testing::free_addresses;
+use kv_test_support::cli::Cli;
 use kv_test_support::process::{Cluster, Setup};
+use kv_test_support::programs::Outcome;
 use kv_test_support::wait::until;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
-
-/// Runs `kv-cli` with a fixed server list.
-pub struct Cli {
-    servers: String,
-}
-
-/// Exit code, standard output, standard error.
-pub type Outcome = (i32, String, String);
-
-impl Cli {
-    pub fn of(cluster: &Cluster) -> Cli {
-        Cli { servers: cluster.server_list() }
-    }
-
-    pub fn run(&self, arguments: &[&str]) -> Outcome {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_kv-cli"));
-        command.args(arguments).env("KV_SERVERS", &self.servers).stdin(Stdio::null());
-        let Output { status, stdout, stderr } = command.output().unwrap();
-        (status.code().unwrap(), String::from_utf8(stdout).unwrap(), String::from_utf8(stderr).unwrap())
-    }
-
-    /// Asserts that the command succeeds with empty standard error, and returns its standard output.
-    pub fn prints(&self, arguments: &[&str]) -> String {
-        let (code, stdout, stderr) = self.run(arguments);
-        assert_eq!((code, stderr.as_str()), (0, ""), "{arguments:?} printed {stdout}");
-        stdout
-    }
-
-    /// Runs the command with `--json` and parses its output.
-    pub fn json(&self, arguments: &[&str]) -> Value {
-        serde_json::from_str(&self.prints(&[arguments, &["--json"]].concat())).unwrap()
-    }
-}
 
 fn code(outcome: &Outcome) -> i32 {
     outcome.0
@@ -187,7 +156,7 @@ async fn signals_that_mean_nothing_to_a_node_do_not_end_it_as_a_crash() {
     let mut cluster = Cluster::start_with(Setup { nodes: 1, ..Setup::default() }).await;
     for (signal, name) in [(Signal::USR1, "SIGUSR1: "), (Signal::USR2, "SIGUSR2: "), (Signal::HUP, "SIGHUP: ")] {
         cluster.signal(1, signal);
-        until(name, async || cluster.log(1).contains(name).then_some(())).await;
+        cluster.until_logged(1, name).await;
     }
     // If the test runs in a terminal, SIGHUP has already stopped the node.
     assert_eq!(cluster.stop(1).await.code(), Some(0));

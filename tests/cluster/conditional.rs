@@ -2,6 +2,7 @@
 
 use kv::client::{ClientError, QuorumSize, blocking};
 use kv::testing::Cluster;
+use kv_test_support::wait::until;
 use tokio::task::JoinSet;
 
 const PROGRAMS: usize = 8;
@@ -56,7 +57,7 @@ async fn a_bucket_is_set_filled_streamed_and_emptied() {
     let is_set = async || {
         (client.ring().buckets.iter().any(|(name, bucket)| name == "many" && bucket.w == QuorumSize::All)).then_some(())
     };
-    kv_test_support::wait::until("the client knows the bucket", async || {
+    until("the client knows the bucket", async || {
         client.get("any").bucket("many").await.unwrap();
         is_set().await
     })

@@ -15,7 +15,7 @@ use kv::core::id::{NodeId, StoreId};
 use kv::node::env::Env;
 use kv::storage::home::memory::MemoryDirectory;
 use kv::wire::tree::{Seen, TreeAnswer, TreeFailure, TreeRequest};
-use kv_test_support::wait::{patient, until, within};
+use kv_test_support::wait::{patient, until_true, within};
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 
@@ -100,7 +100,7 @@ async fn what_a_connection_holds_goes_with_it() {
     let began = Instant::now();
     waiting.abort();
     drop(holder);
-    until("the end of the held node", async || (!is_there(service, "/held")).then_some(())).await;
+    until_true("the end of the held node", async || !is_there(service, "/held")).await;
     assert!(began.elapsed() < patient(Duration::from_secs(10)), "it waited for the watch");
     assert!(is_there(service, "/kept"));
 }

@@ -6,10 +6,9 @@
 use std::collections::BTreeMap;
 
 use kv::testing::free_addresses;
+use kv_test_support::libraries::{SCRIPTS, command, libraries};
 use kv_test_support::process::{Cluster, Setup};
 use serde_json::Value;
-
-use crate::cluster::clients::{SCRIPTS, command, libraries};
 
 /// The default for `KV_API_CASES`.
 const CASES: usize = 300;

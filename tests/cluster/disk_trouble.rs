@@ -6,18 +6,17 @@ use kv::client::Client;
 use kv::storage::disk::free_bytes;
 use kv::storage::fjall::{FjallEngine, Settings};
 use kv::storage::{Batch, Engine, Space};
+use kv_test_support::cli::Cli;
 use kv_test_support::inspection::{counter, hints, locate, status};
 use kv_test_support::load::{Load, lost};
 use kv_test_support::process::{Cluster, Setup};
 use kv_test_support::skip::skip;
 use kv_test_support::small_disk::SmallDisk;
-use kv_test_support::wait::until;
+use kv_test_support::wait::{until, until_true};
 use kv_testing::process::Failing;
 use rand::rngs::StdRng;
 use rand::{RngCore, SeedableRng};
 use rustix::io::Errno;
-
-use crate::cluster::command_line::Cli;
 
 /// The node with the faulty disk.
 const ILL: u32 = 4;
@@ -53,7 +52,7 @@ async fn is_well_again(client: &Client, load: Load) {
     let done = load.stop().await;
     let unexplained: Vec<_> = done.failures.iter().filter(|(_, _, error)| !error.outcome_unknown()).collect();
     assert!(unexplained.is_empty(), "{unexplained:?}");
-    until("the hints to be delivered", async || (hints(client, &[1, 2, 3]).await == 0).then_some(())).await;
+    until_true("the hints to be delivered", async || hints(client, &[1, 2, 3]).await == 0).await;
     assert_eq!(lost(client, &done.acknowledged, 2).await, [""; 0]);
     // Stale reads are allowed: the read-only node answers sloppy reads without the writes that only a fallback has.
     let (behind, unknown) = (done.behind.len(), done.failures.len());
@@ -165,7 +164,7 @@ async fn deletes_make_room_on_a_full_disk() {
     for key in &written {
         client.delete(key).await.unwrap();
     }
-    until("room", async || read_only(&client, 1).await.is_none().then_some(())).await;
+    until_true("room", async || read_only(&client, 1).await.is_none()).await;
     client.put("one more", value(0)).await.unwrap();
 }
 

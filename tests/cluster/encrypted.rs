@@ -12,12 +12,13 @@ use kv::wire::dial::dial;
 use kv::wire::handshake::{Hello, Keeper, Role};
 use kv::wire::report::{Inspect, Inspection};
 use kv::wire::tls::{Authority, Holder, Tls, Transport};
+use kv_test_support::libraries::installed;
 use kv_test_support::load::{Load, lost};
 use kv_test_support::process::{Cluster, Setup};
 use kv_test_support::skip::skip_part;
-use kv_test_support::wait::{SOON, until, until_ok};
+use kv_test_support::wait::{SOON, until, until_ok, until_true};
 
-use crate::cluster::clients::{installed, run_with};
+use crate::cluster::clients::run_with;
 
 pub const CERTS: &str = "kv-cli certs --config cluster.toml";
 pub const ADMIN: &str = "KV_TLS=certs/admin.pem kv-cli";
@@ -210,7 +211,7 @@ async fn a_node_that_misses_a_change_is_named_and_one_alone_goes_by_what_it_knew
     says(&cluster, &format!("{ADMIN} --timeout 30s user retire web"), 0, "web");
 
     assert!(cluster.stop(3).await.success());
-    until("there is a leader", async || (typed(&cluster, &format!("{ADMIN} user list")).0 == 0).then_some(())).await;
+    until_true("there is a leader", async || typed(&cluster, &format!("{ADMIN} user list")).0 == 0).await;
     says(&cluster, &format!("{ADMIN} user remove gone"), 7, "Node 3 has not confirmed");
     cluster.run(3);
     says(&cluster, &format!("{ADMIN} --timeout 60s user wait"), 0, "");
@@ -258,16 +259,13 @@ async fn an_open_cluster_is_locked_and_gets_other_certificates_while_it_runs() {
         restart(&mut cluster, id).await;
     }
     fs::write(cluster.path("tls2.pem"), read(&cluster, "old.pem")).unwrap();
-    until("a bad file is logged", async || cluster.log(2).contains("keeping the previous certificates").then_some(()))
-        .await;
+    cluster.until_logged(2, "keeping the previous certificates").await;
     for (taken, step) in ["--renew", "--new-authority", "--retire-authority"].into_iter().enumerate() {
         says(&cluster, &format!("{CERTS} {step}"), 0, "created certs/node1.pem");
         for id in cluster.ids() {
             give(&cluster, id);
-            until("it is read", async || {
-                (cluster.log(id).matches("reloaded TLS certificates").count() > taken).then_some(())
-            })
-            .await;
+            until_true("it is read", async || cluster.log(id).matches("reloaded TLS certificates").count() > taken)
+                .await;
             // Force new connections while the other nodes still have the previous step's files.
             if id == 1 {
                 restart(&mut cluster, id).await;

@@ -2,19 +2,19 @@
 
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use kv::client::{BlindWrite, Client};
-use kv::config::SyncPolicy;
-use kv::core::id::NodeId;
 use kv::testing::{Cluster, free_addresses};
 use kv_test_support::http::Http;
+use kv_test_support::in_process;
 use kv_test_support::inspection::{counter, locate};
 use kv_test_support::process::{self, Setup};
+use kv_test_support::programs::Process;
 use kv_test_support::resp::{Redis, Reply};
 use kv_test_support::skip::skip_part;
-use kv_test_support::wait::{until, until_ok};
+use kv_test_support::wait::{until_listening, until_ok, until_true};
 use rand::RngCore;
 
 const PARTITIONS: u32 = 4;
@@ -22,15 +22,13 @@ const HOUR: Duration = Duration::from_secs(3600);
 
 /// Three nodes without background repair, with the Redis and HTTP addresses of the first.
 async fn cluster() -> (Cluster, String, Http) {
-    let addresses = free_addresses(2).unwrap();
-    let listen = addresses.clone();
-    let builder = Cluster::builder().sync(SyncPolicy::Never).configure(move |config| {
-        (config.cluster.partitions, config.node.arbiters, config.node.anti_entropy.enabled) = (PARTITIONS, 2, false);
-        if config.node.id == NodeId(1) {
-            (config.node.resp.listen, config.node.http.listen) = (Some(listen[0].clone()), Some(listen[1].clone()));
-        }
-    });
-    (builder.start().await.unwrap(), addresses[0].clone(), Http(addresses[1].clone()))
+    let (cluster, mut resp, [http, ..]) = in_process::start(|config| {
+        config.cluster.partitions = PARTITIONS;
+        config.node.arbiters = 2;
+        config.node.anti_entropy.enabled = false;
+    })
+    .await;
+    (cluster, resp.remove(0), http)
 }
 
 async fn set_all(redis: &mut Redis, prefix: &str, count: usize, options: &str) {
@@ -68,22 +66,13 @@ async fn stored_sizes(client: &Client, key: &str) -> Vec<Vec<u64>> {
     held.map(|held| held.siblings.iter().filter_map(|sibling| sibling.bytes).collect()).collect()
 }
 
-struct Exporter(Child);
-
-impl Drop for Exporter {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
-}
-
 /// Scrapes a node through redis_exporter; `None` if that is not installed.
 async fn exported(redis: &str) -> Option<String> {
     let address = free_addresses(1).unwrap().remove(0);
     let mut command = Command::new("prometheus-redis-exporter");
     command.args(["-redis.addr", &format!("redis://{redis}"), "-web.listen-address", &address]);
-    let _exporter = Exporter(command.stdin(Stdio::null()).stderr(Stdio::null()).spawn().ok()?);
-    until("the exporter listens", async || std::net::TcpStream::connect(&address).ok()).await;
+    let _exporter = Process(command.stdin(Stdio::null()).stderr(Stdio::null()).spawn().ok()?);
+    until_listening(&address).await;
     Some(Http(address).get("/metrics").await.text().into())
 }
 
@@ -123,7 +112,7 @@ async fn counts_include_only_live_keys() {
     wait_for_reply(&mut redis, "KEYS cache*", "[]").await;
     assert_eq!(redis.ask("DBSIZE").await, "42");
     assert_eq!(redis.ask("FLUSHDB").await, "OK");
-    until("no key is counted", async || (redis.ask("DBSIZE").await == "0").then_some(())).await;
+    until_true("no key is counted", async || redis.ask("DBSIZE").await == "0").await;
     wait_for_metric(&http, "kv_expiring_values", 0.0).await;
     assert_eq!(redis.ask("DBSIZE").await, "0");
     assert!(!redis.ask("INFO keyspace").await.contains("db0"));
@@ -154,7 +143,7 @@ async fn only_expired_values_are_dropped_and_listings_skip_them() {
 
     wait_for_metric(&http, "kv_expiring_values", 2.0).await;
     for key in ["beside-permanent", "beside-longer"] {
-        until(key, async || (stored_sizes(&client, key).await == [[5], [5], [5]]).then_some(())).await;
+        until_true(key, async || stored_sizes(&client, key).await == [[5], [5], [5]]).await;
         assert_eq!(client.get(key).r(3).await.unwrap().values.len(), 1);
     }
     assert_eq!(redis.ask("MGET persisted renewed cache0").await, r#"["v", "v", nil]"#);

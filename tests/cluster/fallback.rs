@@ -5,7 +5,7 @@ use kv::core::key::Key;
 use kv::wire::report::ReplicaReport;
 use kv_test_support::inspection::{hints, locate, versions};
 use kv_test_support::process::{Cluster, Setup};
-use kv_test_support::wait::until;
+use kv_test_support::wait::until_true;
 
 const KEYS: usize = 100;
 
@@ -46,15 +46,15 @@ async fn its_copy_counts_is_readable_and_goes_home() {
     assert!(read.replicas.contains(&keepers[0].node), "{read:?}");
 
     cluster.restart(DOWN.0).await;
-    until("the hints are delivered", async || (hints(&client, &[1, 3, 4, 5]).await == 0).then_some(())).await;
+    until_true("the hints are delivered", async || hints(&client, &[1, 3, 4, 5]).await == 0).await;
     for key in &hinted {
         let versions = versions(&client, key).await;
         assert!(versions.len() == 1 && !versions.contains(&None), "{key}: {versions:?}");
         // The hint count drops when delivery is acknowledged, but the copy is deleted only in the next storage batch.
-        until("the copy is dropped", async || {
+        until_true("the copy is dropped", async || {
             let replicas = locate(&client, key).await.replicas;
             let is_home = |replica: &ReplicaReport| replica.owner || matches!(replica.holds, Ok(None));
-            replicas.iter().all(|replica| replica.hints.is_empty() && is_home(replica)).then_some(())
+            replicas.iter().all(|replica| replica.hints.is_empty() && is_home(replica))
         })
         .await;
     }
@@ -77,7 +77,7 @@ pub async fn a_further_owner_stands_in(mut cluster: Cluster) {
     }
     assert!(hints(&client, &[1, 3]).await > 0, "some key has node 2 among its first two owners");
     cluster.run_all().await;
-    until("the hints are delivered", async || (hints(&client, &[1, 3]).await == 0).then_some(())).await;
+    until_true("the hints are delivered", async || hints(&client, &[1, 3]).await == 0).await;
     for i in 0..KEYS {
         let read = client.get(key(i)).n(2).r(2).pr(2).await.unwrap();
         assert_eq!(read.value().map(|v| &v[..]), Some(&b"v"[..]));

@@ -1,19 +1,20 @@
 //! `kv-cli import --follow` and `--verify`, from real servers.
 
 use std::fs::{self, File};
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 
 use ::redis::{Connection, Value};
 use kv::testing::free_addresses;
-use kv_test_support::wait::{until, until_ok};
+use kv_test_support::cli::{assert_reports, cli};
+use kv_test_support::nodes::Nodes;
+use kv_test_support::programs::{Process, run};
+use kv_test_support::wait::{until, until_ok, until_true};
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{Rng, SeedableRng};
 
-use crate::cluster::collections::{Nodes, run};
 use crate::cluster::from_redis::{Source, connect, query};
 use crate::cluster::rdb::{kv, reply, start_source, words};
-use crate::cluster::transactional::{assert_reports, cli};
 
 /// The rules that the manual gives.
 pub const READER: &str = "ACL SETUSER reader on >p ~* &__redis__:* +@read +select +info +ping +subscribe +client|id \
@@ -24,15 +25,14 @@ const WRITES: &str = "SET k# #; INCR k#; DEL k#; EXPIRE k# 1000#; PERSIST k#; RE
                       XREADGROUP GROUP g # COUNT 1 STREAMS stream >; SET k# # PX 1; SELECT 0; SELECT 0; SELECT 1";
 
 /// Killed on drop.
-pub struct Follower(Child);
+pub struct Follower(Process);
 
 impl Follower {
     pub fn spawn(nodes: &Nodes, arguments: &str) -> Follower {
         let mut command = nodes.cli(&["import", "--follow"]);
         command.args(arguments.split_whitespace());
-        Follower(
-            command.stdout(Stdio::null()).stderr(File::create(nodes.cluster.path("log")).unwrap()).spawn().unwrap(),
-        )
+        command.stdout(Stdio::null()).stderr(File::create(nodes.cluster.path("log")).unwrap());
+        Follower(Process(command.spawn().unwrap()))
     }
 
     pub async fn start(nodes: &Nodes, arguments: &str) -> Follower {
@@ -42,23 +42,17 @@ impl Follower {
     }
 
     pub fn terminate(&self) {
-        assert!(Command::new("sh").args(["-c", &format!("kill {}", self.0.id())]).status().unwrap().success());
+        assert!(Command::new("sh").args(["-c", &format!("kill {}", self.0.0.id())]).status().unwrap().success());
     }
 
     pub async fn exit_code(mut self) -> Option<i32> {
-        until("the follower exits", async || self.0.try_wait().unwrap()).await.code()
+        until("the follower exits", async || self.0.0.try_wait().unwrap()).await.code()
     }
 
     async fn cut_over(self, nodes: &Nodes, url: &str) {
         self.terminate();
         assert_eq!(self.exit_code().await, Some(0), "{}", log(nodes));
         cli(nodes, &format!("import {url} --verify"));
-    }
-}
-
-impl Drop for Follower {
-    fn drop(&mut self) {
-        _ = (self.0.kill(), self.0.wait());
     }
 }
 
@@ -89,7 +83,7 @@ fn write_randomly(redis: &mut Connection, rng: &mut StdRng) {
 
 #[tokio::test]
 async fn both_sides_are_equal_after_every_kind_of_failure() {
-    let mut nodes = Nodes::start(3, "").await;
+    let mut nodes = Nodes::start(3).await;
     let Some(source) = start_source(&nodes, "redis-server", 10).await else { return };
     cli(&nodes, "bucket set db1 transactions=true");
     let (mut redis, rng) = (connect(&source.url(), 0), &mut StdRng::seed_from_u64(0));
@@ -129,13 +123,13 @@ async fn both_sides_are_equal_after_every_kind_of_failure() {
 
 #[tokio::test]
 async fn a_follower_cannot_delete_live_data() {
-    let nodes = Nodes::start(1, "").await;
+    let nodes = Nodes::start(1).await;
     let Some(source) = start_source(&nodes, "redis-server", 10).await else { return };
     let (mut redis, mut kv, url) = (connect(&source.url(), 0), kv(&nodes, 0), source.url());
     let mut follower = Follower::start(&nodes, &url).await;
     catch_up(&nodes, &mut redis).await;
     follower.terminate();
-    let mut write = || (query(&mut redis, "INCR marker"), follower.0.try_wait().unwrap()).1;
+    let mut write = || (query(&mut redis, "INCR marker"), follower.0.0.try_wait().unwrap()).1;
     assert_eq!(until("the cut-over fails", async || write()).await.code(), Some(2), "{}", log(&nodes));
     assert!(reply(&mut kv, &words("SET live 1")).is_err_and(|error| error.contains("--follow")));
 
@@ -154,7 +148,7 @@ async fn a_follower_cannot_delete_live_data() {
 
 #[tokio::test]
 async fn notifications_replace_tracking_and_a_late_renewal_restores_its_key() {
-    let nodes = Nodes::start(1, "").await;
+    let nodes = Nodes::start(1).await;
     let Some(source) = start_source(&nodes, "redis-server", 10).await else { return };
     let (mut redis, url) = (connect(&source.url(), 0), source.url());
     query(&mut redis, "ACL SETUSER default -client");
@@ -171,7 +165,7 @@ async fn notifications_replace_tracking_and_a_late_renewal_restores_its_key() {
 
 #[tokio::test]
 async fn verify_names_each_difference() {
-    let nodes = Nodes::start(1, "").await;
+    let nodes = Nodes::start(1).await;
     let Some(source) = start_source(&nodes, "redis-server", 10).await else { return };
     let cases = [
         ("SET 0 a", "SET 0 b", "its value differs"),
@@ -196,7 +190,7 @@ async fn verify_names_each_difference() {
 
 #[tokio::test]
 async fn one_address_finds_all_primaries_of_a_cluster() {
-    let (nodes, mut shards, mut meet) = (Nodes::start(1, "").await, vec![], None);
+    let (nodes, mut shards, mut meet) = (Nodes::start(1).await, vec![], None);
     for slots in ["0 8000", "8001 16383"] {
         let [address, bus] = free_addresses(2).unwrap().try_into().unwrap();
         let (host, bus) = bus.rsplit_once(':').unwrap();
@@ -226,7 +220,7 @@ async fn one_address_finds_all_primaries_of_a_cluster() {
 
 #[tokio::test]
 async fn a_follower_outlives_a_sentinel_that_has_its_own_password() {
-    let nodes = Nodes::start(1, "").await;
+    let nodes = Nodes::start(1).await;
     let Some(primary) = start_source(&nodes, "redis-server", 10).await else { return };
     let mut redis = connect(&primary.url(), 0);
     query(&mut redis, "CONFIG SET requirepass data");
@@ -241,10 +235,10 @@ async fn a_follower_outlives_a_sentinel_that_has_its_own_password() {
         sentinels.push(Source::start(&nodes.cluster.path(""), address, &[file, "--sentinel"]).await.unwrap());
     }
     let others = || query(&mut connect(&sentinels[0].url(), 0), "SENTINEL SENTINELS main");
-    until("the Sentinels meet", async || (others() != Value::Array(vec![])).then_some(())).await;
+    until_true("the Sentinels meet", async || others() != Value::Array(vec![])).await;
     let mut command = nodes.cli(&["import", &sentinels[0].url(), "--follow"]);
     command.env("REDISCLI_AUTH", "data").stdout(Stdio::null()).stderr(File::create(nodes.cluster.path("log")).unwrap());
-    let follower = Follower(command.spawn().unwrap());
+    let follower = Follower(Process(command.spawn().unwrap()));
     catch_up(&nodes, &mut redis).await;
     sentinels.remove(0);
     query(&mut redis, "INCR marker");
@@ -253,7 +247,7 @@ async fn a_follower_outlives_a_sentinel_that_has_its_own_password() {
 
 #[tokio::test]
 async fn nothing_of_a_rehearsal_remains() {
-    let nodes = Nodes::start(1, "").await;
+    let nodes = Nodes::start(1).await;
     let Some(source) = start_source(&nodes, "redis-server", 10).await else { return };
     let url = source.url();
     let mut redis = connect(&url, 1);
@@ -273,7 +267,7 @@ async fn nothing_of_a_rehearsal_remains() {
 
 #[tokio::test]
 async fn only_writes_to_the_followed_database_prevent_a_cut_over() {
-    let nodes = Nodes::start(1, "").await;
+    let nodes = Nodes::start(1).await;
     let Some(source) = start_source(&nodes, "redis-server", 10).await else { return };
     query(&mut connect(&source.url(), 0), "SET counter 1000000");
     for (written, expected) in [(2, 2), (0, 0)] {
@@ -282,7 +276,7 @@ async fn only_writes_to_the_followed_database_prevent_a_cut_over() {
         follower.terminate();
         let write = async || {
             query(&mut redis, "INCR counter");
-            follower.0.try_wait().unwrap()
+            follower.0.0.try_wait().unwrap()
         };
         assert_eq!(until("the follower exits", write).await.code(), Some(expected), "{}", log(&nodes));
     }
@@ -291,7 +285,7 @@ async fn only_writes_to_the_followed_database_prevent_a_cut_over() {
 
 #[tokio::test]
 async fn values_may_change_across_a_restart_with_an_append_only_file() {
-    let nodes = Nodes::start(1, "").await;
+    let nodes = Nodes::start(1).await;
     let addresses = free_addresses(2).unwrap();
     let directory = nodes.cluster.path("");
     let arguments = ["--appendonly", "yes", "--appendfsync", "no"];

@@ -4,17 +4,18 @@
 
 mod deployment;
 
+use kv_test_support::cli::cli;
+use kv_test_support::nodes::Nodes;
 use kv_test_support::numbers::number;
+use kv_test_support::programs::run;
 use kv_test_support::wait::until_ok;
 use rand::rngs::StdRng;
 use rand::seq::{IndexedRandom, SliceRandom};
 use rand::{Rng, SeedableRng};
 
 use self::deployment::{Contents, Deployment, contents};
-use crate::cluster::collections::{Nodes, run};
 use crate::cluster::following::{Follower, log, until_logged};
 use crate::cluster::rdb::kv;
-use crate::cluster::transactional::cli;
 
 /// The first letter of a key is its type. `@` is a random name, and `#` a random number.
 const WRITES: &str =
@@ -55,7 +56,7 @@ async fn a_cluster_is_followed_through_random_faults() {
 async fn follow_through_faults(is_cluster: bool) {
     use Fault::*;
     let seed = number("KV_SEED").unwrap_or(1);
-    let nodes = Nodes::start(1, "").await;
+    let nodes = Nodes::start(1).await;
     let Some(source) = Deployment::start(&nodes.cluster.path(""), is_cluster).await else { return };
     let mut run =
         Run { follower: None, arguments: source.url.clone(), source, nodes, rng: StdRng::seed_from_u64(seed) };

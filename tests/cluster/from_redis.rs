@@ -6,17 +6,17 @@
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
+use std::process::Command;
 use std::{fs, io, thread};
 
 use ::redis::{Connection, Pipeline, Value, cmd, pipe};
 use kv::testing::free_addresses;
-use kv_test_support::skip::{skip, skip_unless_required};
-use kv_test_support::wait::{until, until_ok};
+use kv_test_support::cli::{assert_reports, cli, cli_json};
+use kv_test_support::nodes::Nodes;
+use kv_test_support::programs::{Process, named_by, run};
+use kv_test_support::redis_server;
+use kv_test_support::wait::until_true;
 use serde_json::json;
-
-use crate::cluster::collections::{Nodes, run};
-use crate::cluster::transactional::{assert_reports, cli, cli_json};
 
 pub const PASSWORD: &str = "s3/cret";
 const DATABASES: [u32; 3] = [0, 1, 5];
@@ -25,39 +25,27 @@ const BATCH: usize = 1000;
 /// A `redis-server` with a password, killed on drop.
 pub struct Source {
     pub address: String,
-    process: Child,
+    _process: Process,
 }
 
 impl Source {
+    /// Starts a server on a free port, in the working directory of `kv-cli`.
+    async fn start_beside(nodes: &Nodes, arguments: &[&str]) -> Option<Source> {
+        Source::start(&nodes.cluster.path(""), free_addresses(1).unwrap().remove(0), arguments).await
+    }
+
     pub async fn start(directory: &Path, address: String, arguments: &[&str]) -> Option<Source> {
         Source::start_program("redis-server", directory, address, arguments).await
     }
 
     pub async fn start_program(program: &str, directory: &Path, address: String, arguments: &[&str]) -> Option<Source> {
-        let (host, port) = address.rsplit_once(':').unwrap();
         let mut command = Command::new(program);
-        command.args(arguments).args(["--bind", host, "--port", port, "--save", "", "--requirepass", PASSWORD]);
-        let source = match command.current_dir(directory).stdout(Stdio::null()).spawn() {
-            Ok(process) => Source { address, process },
-            Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                skip_unless_required("KV_REQUIRE_REDIS", "redis-server is not installed");
-                return None;
-            }
-            Err(error) => panic!("cannot start redis-server: {error}"),
-        };
-        until_ok("redis-server listens", async || tokio::net::TcpStream::connect(&source.address).await).await;
-        Some(source)
+        command.args(arguments).args(["--requirepass", PASSWORD]).current_dir(directory);
+        Some(Source { _process: redis_server::spawn(&mut command, &address).await?, address })
     }
 
     pub fn url(&self) -> String {
         format!("redis://:s3%2Fcret@{}", self.address)
-    }
-}
-
-impl Drop for Source {
-    fn drop(&mut self) {
-        let _ = self.process.kill();
-        let _ = self.process.wait();
     }
 }
 
@@ -126,9 +114,8 @@ fn dump(connection: &mut Connection, numbers: &[usize]) -> Vec<(Vec<Vec<Vec<u8>>
 #[tokio::test]
 async fn mixed_keys_compare_equal_after_an_import() {
     let keys = std::env::var("KV_IMPORT_KEYS").map_or(1000, |keys| keys.parse::<usize>().unwrap());
-    let nodes = Nodes::start(3, "").await;
-    let address = free_addresses(1).unwrap().remove(0);
-    let Some(source) = Source::start(&nodes.cluster.path(""), address, &[]).await else { return };
+    let nodes = Nodes::start(3).await;
+    let Some(source) = Source::start_beside(&nodes, &[]).await else { return };
     let numbers = |index: usize| Vec::from_iter((index..keys).step_by(DATABASES.len()));
     for (index, database) in DATABASES.into_iter().enumerate() {
         let mut redis = connect(&source.url(), database);
@@ -147,7 +134,7 @@ async fn mixed_keys_compare_equal_after_an_import() {
     }
     for (index, database) in DATABASES.into_iter().enumerate() {
         let mut redis = connect(&source.url(), database);
-        let mut kv = connect(&format!("redis://{}", nodes.redis_address(index as u32 + 1)), database);
+        let mut kv = connect(&format!("redis://{}", nodes.address(index as u32 + 1)), database);
         assert_eq!(cmd("DBSIZE").query::<usize>(&mut kv).unwrap(), numbers(index).len());
         for batch in numbers(index).chunks(BATCH) {
             for ((number, original), copy) in batch.iter().zip(dump(&mut redis, batch)).zip(dump(&mut kv, batch)) {
@@ -161,7 +148,7 @@ async fn mixed_keys_compare_equal_after_an_import() {
 
 #[tokio::test]
 async fn an_import_lists_what_it_skips_and_never_prints_the_password() {
-    let nodes = Nodes::start(1, "[limits]\nvalue_bytes_max = 1000\nobject_bytes_max = 100000\n").await;
+    let nodes = Nodes::start_with(1, "[limits]\nvalue_bytes_max = 1000\nobject_bytes_max = 100000\n").await;
     let [address, secure, unused] = free_addresses(3).unwrap().try_into().unwrap();
     let (host, port) = secure.rsplit_once(':').unwrap();
     let certified = rcgen::generate_simple_self_signed([host.to_string()]).unwrap();
@@ -196,7 +183,7 @@ async fn an_import_lists_what_it_skips_and_never_prints_the_password() {
     }
     assert_eq!(nodes.prints(&["keys", "--bucket", "db3"]), "other\n");
 
-    let mut kv = nodes.redis(1).await;
+    let mut kv = nodes.connect(1).await;
     assert_eq!((kv.ask("SADD set later").await, kv.ask("DEL string").await), ("1".into(), "1".into()));
     let secure_url = format!("rediss://reader@{secure}/0");
     let certificates = ["--redis-ca", "redis.crt", "--redis-cert", "redis.crt", "--redis-key", "redis.key"];
@@ -245,9 +232,9 @@ fn assert_similar(original: &Value, copy: &Value) {
 
 /// Runs `writes` on the server, imports it as a user who may only read, and compares the replies to `reads`.
 async fn compare_after_import(program: &str, writes: &[String], reads: &[&str]) {
-    let (nodes, address) = (Nodes::start(1, "").await, free_addresses(1).unwrap().remove(0));
+    let (nodes, address) = (Nodes::start(1).await, free_addresses(1).unwrap().remove(0));
     let Some(source) = Source::start_program(program, &nodes.cluster.path(""), address, &[]).await else { return };
-    let (mut redis, mut kv) = (connect(&source.url(), 0), connect(&format!("redis://{}", nodes.redis_address(1)), 0));
+    let (mut redis, mut kv) = (connect(&source.url(), 0), connect(&format!("redis://{}", nodes.address(1)), 0));
     writes.iter().for_each(|write| drop(query(&mut redis, write)));
     query(&mut redis, "ACL SETUSER reader on >p ~* +@read +info");
     nodes.prints(&["import", &format!("redis://reader:p@{}", source.address)]);
@@ -286,7 +273,7 @@ async fn streams_hyperloglogs_and_geo_indexes_are_imported() {
 
 #[tokio::test]
 async fn field_ttls_are_imported() {
-    let Ok(program) = std::env::var("KV_NEWER_REDIS") else { return skip("KV_NEWER_REDIS is not set") };
+    let Some(program) = named_by("KV_NEWER_REDIS") else { return };
     let mut writes = Vec::from_iter((0..1300).map(|i| format!("HSET large {i} v")));
     writes.extend((0..1300).step_by(2).map(|i| format!("HEXPIRE large {} FIELDS 1 {i}", 100_000 + 100 * i)));
     writes.extend(["some", "all", "none"].map(|key| format!("HSET {key} a 1 b 2")));
@@ -314,7 +301,7 @@ fn limit_memory(redis: &mut Connection, headroom: u64) {
 
 #[tokio::test]
 async fn a_nearly_full_cache_keeps_its_keys() {
-    let nodes = Nodes::start(1, "[limits]\nvalue_bytes_max = 4000000\n").await;
+    let nodes = Nodes::start_with(1, "[limits]\nvalue_bytes_max = 4000000\n").await;
     let (address, policy) = (free_addresses(1).unwrap().remove(0), ["--maxmemory-policy", "allkeys-lru"]);
     let Some(source) = Source::start(&nodes.cluster.path(""), address, &policy).await else { return };
     let mut redis = connect(&source.url(), 0);
@@ -331,7 +318,7 @@ async fn a_nearly_full_cache_keeps_its_keys() {
     limit_memory(&mut redis, 2 << 20);
     assert!(nodes.prints(&["import", &source.url()]).starts_with("imported 63 keys;"));
     assert_eq!(evicted_keys(&mut redis), 0);
-    let mut kv = connect(&format!("redis://{}", nodes.redis_address(1)), 0);
+    let mut kv = connect(&format!("redis://{}", nodes.address(1)), 0);
     assert!(cmd("GET").arg("long").query::<String>(&mut kv).unwrap() == String::from_iter((0..30).map(large)));
     assert_eq!(pipe().cmd("LLEN").arg("skewed").cmd("HLEN").arg("wide").query(&mut kv), Ok((630, 30)));
 
@@ -349,7 +336,7 @@ async fn a_nearly_full_cache_keeps_its_keys() {
 
 #[tokio::test]
 async fn a_server_without_all_the_data_is_refused() {
-    let nodes = Nodes::start(1, "").await;
+    let nodes = Nodes::start(1).await;
     let [sentinel, replica, shard, bus, absent] = free_addresses(5).unwrap().try_into().unwrap();
     let (host, port) = absent.rsplit_once(':').unwrap();
     fs::write(nodes.cluster.path("sentinel.conf"), format!("sentinel monitor main {host} {port} 1\n")).unwrap();
@@ -375,7 +362,7 @@ async fn a_server_without_all_the_data_is_refused() {
 
 #[tokio::test]
 async fn keys_that_vanish_during_an_import_make_it_fail() {
-    let nodes = Nodes::start(1, "").await;
+    let nodes = Nodes::start(1).await;
     let (address, policy) = (free_addresses(1).unwrap().remove(0), ["--maxmemory-policy", "allkeys-random"]);
     let Some(source) = Source::start(&nodes.cluster.path(""), address, &policy).await else { return };
     let mut redis = connect(&source.url(), 0);
@@ -411,10 +398,9 @@ async fn keys_that_vanish_during_an_import_make_it_fail() {
 
 #[tokio::test]
 async fn function_libraries_are_copied_or_reported() {
-    let nodes = Nodes::start(1, "").await;
-    let address = free_addresses(1).unwrap().remove(0);
-    let Some(source) = Source::start(&nodes.cluster.path(""), address, &[]).await else { return };
-    let (target, import) = (format!("redis://{}", nodes.redis_address(1)), format!("import {}", source.url()));
+    let nodes = Nodes::start(1).await;
+    let Some(source) = Source::start_beside(&nodes, &[]).await else { return };
+    let (target, import) = (format!("redis://{}", nodes.address(1)), format!("import {}", source.url()));
     let load = |url: &str, library: &str, function: &str, result: u32| {
         let code =
             format!("#!lua name={library}\nredis.register_function('{function}', function() return {result} end)");
@@ -425,8 +411,8 @@ async fn function_libraries_are_copied_or_reported() {
     load(&source.url(), "shop", "price", 3);
     assert_eq!(cli_json(&nodes, &format!("{import} --skip-existing"))["libraries"], 0);
     assert_eq!(cli_json(&nodes, &import)["libraries"], 1);
-    let mut redis = nodes.redis(1).await;
-    until("the node has the library", async || (redis.ask("FCALL price 0").await == "3").then_some(())).await;
+    let mut redis = nodes.connect(1).await;
+    until_true("the node has the library", async || redis.ask("FCALL price 0").await == "3").await;
 
     load(&source.url(), "other", "kept", 4);
     assert_reports(&nodes, &import, false, "function kept already exists");
@@ -437,9 +423,8 @@ async fn function_libraries_are_copied_or_reported() {
 
 #[tokio::test]
 async fn an_import_fails_if_its_target_evicts() {
-    let nodes = Nodes::start(1, "").await;
-    let address = free_addresses(1).unwrap().remove(0);
-    let Some(source) = Source::start(&nodes.cluster.path(""), address, &[]).await else { return };
+    let nodes = Nodes::start(1).await;
+    let Some(source) = Source::start_beside(&nodes, &[]).await else { return };
     cli(&nodes, "bucket set db1 transactions=true max_bytes=1MiB eviction=ttl");
     for key in 0..4 {
         cmd("SETEX").arg(key).arg(1000).arg("x".repeat(400_000)).exec(&mut connect(&source.url(), 1)).unwrap();

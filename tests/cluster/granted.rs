@@ -30,7 +30,7 @@ use kv::wire::tree::TreeRequest;
 use kv_test_support::http::{Http, Response};
 use kv_test_support::native::framed;
 use kv_test_support::resp::{Redis, encode};
-use kv_test_support::wait::{SOON, until, within};
+use kv_test_support::wait::{SOON, until, until_true, within};
 use tempfile::TempDir;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -345,9 +345,9 @@ async fn strangers_take_no_places_of_users_and_do_not_stay() {
     for mut stranger in strangers {
         _ = within(SOON, "a stranger is seen off", stranger.read_to_end(&mut vec![])).await;
     }
-    until("they are counted", async || {
+    until_true("they are counted", async || {
         let failed = locked.http("web", "GET", "/stats").await.json()["handshakes_failed"].as_u64();
-        (failed > Some(3 * u64::from(CONNECTIONS_MAX))).then_some(())
+        failed > Some(3 * u64::from(CONNECTIONS_MAX))
     })
     .await;
 }

@@ -2,8 +2,9 @@
 
 use kv_test_support::load::{Done, Load};
 use kv_test_support::moving::{
-    are_where_they_belong, commit, ended, fill, is_known, join, leave, loads, nothing_is_lost, setting,
+    are_where_they_belong, commit, ended, fill, is_known, join, leave, loads, nothing_is_lost,
 };
+use kv_test_support::numbers::number;
 use kv_test_support::process::{Cluster, Setup};
 use kv_test_support::strict::StrictLoad;
 
@@ -29,7 +30,7 @@ fn check(load: &Done, strict: &kv_test_support::strict::Done) {
 async fn nodes_come_and_go_under_load() {
     let mut nodes = Cluster::start_with(Setup { sync: "never", ..Setup::default() }).await;
     let client = nodes.client().await;
-    let keys = fill(&client, "before", setting("KV_MOVED_KEYS", KEYS)).await;
+    let keys = fill(&client, "before", number("KV_MOVED_KEYS").map_or(KEYS, |count| count as usize)).await;
     let (load, strict) = (Load::start(&client, 4), StrictLoad::start(&client, 4));
 
     for expected in [4, 5] {
@@ -62,7 +63,7 @@ async fn nodes_come_and_go_under_load() {
     check(&done, &strict.stop().await);
     let left = loads(&client, 1).await;
     assert_eq!(left.iter().map(|(id, count)| (*id, *count)).collect::<Vec<_>>(), [(1, 48), (3, 48), (4, 48), (5, 48)]);
-    assert!(nodes.ends(2).await.success());
+    assert!(nodes.wait_for_end(2).await.success());
     nothing_is_lost(&client, &keys, &done).await;
     are_where_they_belong(&client, &keys).await;
 }

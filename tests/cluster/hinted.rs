@@ -5,10 +5,11 @@ use std::time::Instant;
 use kv::client::Client;
 use kv::core::id::NodeId;
 use kv::wire::report::{HintsReport, Inspect, Inspection};
-use kv_test_support::inspection::{counter, hints};
-use kv_test_support::moving::{are_where_they_belong, fill, setting};
+use kv_test_support::inspection::{counter_sum, hints};
+use kv_test_support::moving::{are_where_they_belong, fill};
+use kv_test_support::numbers::number;
 use kv_test_support::process::{Cluster, Setup};
-use kv_test_support::wait::until;
+use kv_test_support::wait::until_true;
 
 const DOWN: u32 = 3;
 const OTHERS: [u32; 3] = [1, 2, 4];
@@ -24,15 +25,6 @@ async fn kept(client: &Client, id: u32) -> HintsReport {
     }
 }
 
-/// Sums a counter over the nodes that are up.
-async fn counted(client: &Client, name: &str) -> u64 {
-    let mut sum = 0;
-    for id in OTHERS {
-        sum += counter(client, id, name).await;
-    }
-    sum
-}
-
 async fn delete(client: &Client, keys: &[String]) {
     for key in keys.iter().step_by(DELETED_EVERY) {
         let context = client.get(key).r(2).await.unwrap().context;
@@ -46,7 +38,7 @@ async fn a_node_that_was_down_gets_everything() {
     nodes.kill(&[DOWN]);
     nodes.wait_until_linked().await;
     let client = nodes.client().await;
-    let keys = fill(&client, "hinted", setting("KV_HINTED_KEYS", KEYS)).await;
+    let keys = fill(&client, "hinted", number("KV_HINTED_KEYS").map_or(KEYS, |count| count as usize)).await;
     delete(&client, &keys).await;
 
     let (mut waiting, mut bytes) = (0, 0);
@@ -65,9 +57,9 @@ async fn a_node_that_was_down_gets_everything() {
 
     let returned = Instant::now();
     nodes.restart(DOWN).await;
-    until("all hints are delivered", async || (hints(&client, &OTHERS).await == 0).then_some(())).await;
+    until_true("all hints are delivered", async || hints(&client, &OTHERS).await == 0).await;
     println!("{waiting} hints, {bytes} bytes, delivered in {:?}", returned.elapsed());
-    assert_eq!(counted(&client, "hints_delivered").await, waiting);
+    assert_eq!(counter_sum(&client, &OTHERS, "hints_delivered").await, waiting);
     are_where_they_belong(&client, &keys).await;
     for key in keys.iter().step_by(DELETED_EVERY) {
         assert!(client.get(key).r(3).await.unwrap().value().is_none(), "{key} is back");
@@ -83,7 +75,7 @@ async fn a_full_budget_refuses_what_is_new_and_keeps_what_is_there() {
     let client = nodes.client().await;
     // Two primaries are up, which satisfies w = 2 whether or not a hint is stored for the third.
     fill(&client, "refused", 500).await;
-    let refused = counted(&client, "hints_refused").await;
+    let refused = counter_sum(&client, &OTHERS, "hints_refused").await;
     assert!(refused > 0);
     for id in OTHERS {
         let report = kept(&client, id).await;
@@ -97,14 +89,14 @@ async fn a_full_budget_refuses_what_is_new_and_keeps_what_is_there() {
     println!("{waiting} hints kept, {refused} refused; w = 3: {}", refusal.expect("some have node 3 as an owner"));
 
     nodes.restart(DOWN).await;
-    until("what was kept is delivered, and what was not is told", async || {
+    until_true("what was kept is delivered, and what was not is told", async || {
         let mut is_done = hints(&client, &OTHERS).await == 0;
         for id in OTHERS {
             is_done &= kept(&client, id).await.targets.is_empty();
         }
-        is_done.then_some(())
+        is_done
     })
     .await;
     // No acknowledged hint was evicted for a newer one.
-    assert!(counted(&client, "hints_delivered").await >= waiting);
+    assert!(counter_sum(&client, &OTHERS, "hints_delivered").await >= waiting);
 }

@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 
 use kv::client::Put;
-use kv::config::SyncPolicy;
 use kv::core::id::NodeId;
-use kv::testing::{Cluster, free_addresses};
+use kv::testing::Cluster;
 use kv_test_support::http::{Http, Response};
+use kv_test_support::in_process;
 use serde_json::json;
 use tokio::io::AsyncReadExt;
 use tokio::task::JoinSet;
@@ -19,14 +19,8 @@ async fn cluster() -> (Cluster, Http) {
 
 /// Starts three nodes and returns an HTTP client for each.
 async fn cluster_and_ports() -> (Cluster, [Http; 3]) {
-    let addresses = free_addresses(3).unwrap();
-    let ports = [0, 1, 2].map(|node| Http(addresses[node].clone()));
-    let cluster = Cluster::builder().sync(SyncPolicy::Never).configure(move |config| {
-        config.node.http.listen = Some(addresses[config.node.id.0 as usize - 1].clone());
-        config.node.limits.object.value_bytes_max = 10_000;
-        config.cluster.partitions = 16;
-    });
-    (cluster.start().await.unwrap(), ports)
+    let (cluster, _, http) = in_process::start(|config| config.node.limits.object.value_bytes_max = 10_000).await;
+    (cluster, http)
 }
 
 fn check(response: &Response, status: u16, text: &str) {

@@ -4,17 +4,17 @@ use std::fs;
 use std::process::Stdio;
 
 use ::redis::{Value, cmd};
-use kv_test_support::skip::skip;
-use kv_test_support::wait::until;
+use kv_test_support::cli::{assert_reports, cli};
+use kv_test_support::nodes::Nodes;
+use kv_test_support::programs::{named_by, run};
+use kv_test_support::wait::until_true;
 
-use crate::cluster::collections::{Nodes, run};
 use crate::cluster::from_redis::{connect, query};
 use crate::cluster::rdb::{kv, start_source};
-use crate::cluster::transactional::{assert_reports, cli};
 
 #[tokio::test]
 async fn an_import_succeeds_after_a_clean_check() {
-    let nodes = Nodes::start(1, "").await;
+    let nodes = Nodes::start(1).await;
     let Some(source) = start_source(&nodes, "redis-server", 10).await else { return };
     let mut redis = connect(&source.url(), 0);
     let script = "for i = 1, 5000 do redis.call('SADD', i % 10, 1e9 + i) redis.call('ZADD', 'z' .. i % 50, i, i) end";
@@ -39,7 +39,7 @@ async fn an_import_succeeds_after_a_clean_check() {
 
 #[tokio::test]
 async fn several_files_are_one_source_and_a_database_can_change_its_bucket() {
-    let nodes = Nodes::start(1, "").await;
+    let nodes = Nodes::start(1).await;
     let Some(source) = start_source(&nodes, "redis-server", 10).await else { return };
     let mut redis = connect(&source.url(), 0);
     for name in ["a", "b"] {
@@ -66,13 +66,13 @@ async fn several_files_are_one_source_and_a_database_can_change_its_bucket() {
 
 #[tokio::test]
 async fn an_import_replaces_a_dropped_connection() {
-    let nodes = Nodes::start(1, "").await;
+    let nodes = Nodes::start(1).await;
     let Some(source) = start_source(&nodes, "redis-server", 10).await else { return };
     let mut redis = connect(&source.url(), 3);
     query(&mut redis, "DEBUG POPULATE 4000");
     let mut import = nodes.cli(&["import", &source.url()]).stdout(Stdio::null()).spawn().unwrap();
     let mut commands = || cmd("INFO").arg("commandstats").query::<String>(&mut redis).unwrap();
-    until("the scan starts", async || commands().contains("cmdstat_scan").then_some(())).await;
+    until_true("the scan starts", async || commands().contains("cmdstat_scan")).await;
     query(&mut redis, "CLIENT KILL TYPE normal");
     assert!(import.wait().unwrap().success());
     assert_eq!(query(&mut kv(&nodes, 3), "DBSIZE"), Value::Int(4000));
@@ -80,8 +80,8 @@ async fn an_import_replaces_a_dropped_connection() {
 
 #[tokio::test]
 async fn a_released_stream_entry_can_be_claimed_at_once() {
-    let Ok(program) = std::env::var("KV_REDIS_8") else { return skip("KV_REDIS_8 is not set") };
-    let nodes = Nodes::start(1, "").await;
+    let Some(program) = named_by("KV_REDIS_8") else { return };
+    let nodes = Nodes::start(1).await;
     let Some(source) = start_source(&nodes, &program, 12).await else { return };
     let mut redis = connect(&source.url(), 0);
     let writes = "XADD s 1 f v; XADD s 2 f v; XGROUP CREATE s g 0; XREADGROUP GROUP g c STREAMS s >; \

@@ -3,15 +3,14 @@
 use std::fmt::Write as _;
 use std::fs;
 use std::io::Write as _;
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 
 use bytes::Bytes;
 use kv::client::{Client, Get};
+use kv_test_support::cli::Cli;
 use kv_test_support::process::{Cluster, Setup};
 use kv_test_support::wait::until;
 use rustix::process::{Pid, Signal, kill_process};
-
-use crate::cluster::command_line::Cli;
 
 /// One node is enough to test file handling.
 async fn one_node() -> Cluster {
@@ -96,8 +95,7 @@ async fn what_people_write_and_save_is_imported_or_named_once() {
 async fn an_interrupted_import_says_where_to_go_on() {
     let cluster = one_node().await;
     let client = cluster.client().await;
-    let mut import = Command::new(env!("CARGO_BIN_EXE_kv-cli"));
-    import.args(["import", "-", "--servers", &cluster.server_list()]);
+    let mut import = Cli::of(&cluster).command(&["import", "-"]);
     let mut import = import.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
     let mut lines = import.stdin.take().unwrap();
     (1..=500).for_each(|i| writeln!(lines, r#"{{"key":"{i}","value":""}}"#).unwrap());

@@ -3,13 +3,12 @@
 use kv::core::id::NodeId;
 use kv::core::key::Key;
 use kv::wire::report::{ClusterReport, KeeperRole, Liveness, MemberReport};
+use kv_test_support::cli::Cli;
 use kv_test_support::inspection::{cluster, locate, nookeeper, roles, status};
 use kv_test_support::native::Native;
 use kv_test_support::process::{Cluster, Setup};
-use kv_test_support::wait::until;
+use kv_test_support::wait::{until, until_true};
 use serde_json::json;
-
-use crate::cluster::command_line::Cli;
 
 fn member(report: &ClusterReport, id: u32) -> Option<&MemberReport> {
     report.members.iter().find(|member| member.node == NodeId(id))
@@ -84,7 +83,7 @@ async fn it_stands_in(nodes: &mut Cluster, id: u32) {
     let mut owners = ring.owners(ring.partition_of(&Key::bare("hinted")));
     assert!(owners.all(|owner| owner.node != NodeId(id)));
     nodes.restart(DOWN.0).await;
-    until("its copy goes home", async || status(&client, id).await.hints.is_empty().then_some(())).await;
+    until_true("its copy goes home", async || status(&client, id).await.hints.is_empty()).await;
 }
 
 #[tokio::test]

@@ -17,7 +17,7 @@ use kv::node::env::{Env, Observer, Simulated};
 use kv::node::lease::Lease;
 use kv::storage::home::memory::MemoryDirectory;
 use kv::testing::{free_addresses, wait_until_linked};
-use kv_test_support::wait::until;
+use kv_test_support::wait::until_true;
 
 /// Enough keys that each node is the last one tried for some of them.
 const KEYS: usize = 60;
@@ -51,7 +51,7 @@ impl Nodes {
             let server = Server::start(config, home, Some(Arc::new(service.clone())), env).await.unwrap();
             let lease = server.node.handle.lease.clone();
             let _ = slot.set(lease.clone());
-            until("a lease", async || lease.is_held(server.node.handle.env.boot_time()).then_some(())).await;
+            until_true("a lease", async || lease.is_held(server.node.handle.env.boot_time())).await;
             servers.push(server);
             leases.push(lease);
         }

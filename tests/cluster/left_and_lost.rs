@@ -5,6 +5,7 @@ use kv::client::Client;
 use kv::core::id::NodeId;
 use kv::core::key::Key;
 use kv::core::ring::change::Origin;
+use kv_test_support::cli::Cli;
 use kv_test_support::inspection::cluster;
 use kv_test_support::load::Load;
 use kv_test_support::moving::{
@@ -12,9 +13,7 @@ use kv_test_support::moving::{
 };
 use kv_test_support::native::Native;
 use kv_test_support::process::{Cluster, Setup};
-use kv_test_support::wait::until;
-
-use crate::cluster::command_line::Cli;
+use kv_test_support::wait::{until, until_true};
 
 const KEYS: usize = 1_000;
 const GONE: u32 = 5;
@@ -57,9 +56,9 @@ async fn a_lost_node_is_replaced_by_the_others_and_delivers_when_it_returns() {
         nodes.restart(id).await;
     }
     let cli = Cli::of(&nodes);
-    until("status says why nobody is removed", async || {
+    until_true("status says why nobody is removed", async || {
         let (code, shown, _) = cli.run(&["cluster", "status", "--node", "1"]);
-        (code == 0 && shown.contains("is not removed")).then_some(())
+        code == 0 && shown.contains("is not removed")
     })
     .await;
     nodes.restart(DOWN).await;

@@ -8,12 +8,11 @@ use bytes::Bytes;
 use kv::client::{BlindWrite, Client, ClientError, Failure, Get, Put};
 use kv::core::id::NodeId;
 use kv::core::listing::PAGE_BYTES_MAX;
+use kv_test_support::cli::Cli;
 use kv_test_support::load::Load;
 use kv_test_support::process::{Cluster, Setup};
 use serde_json::json;
 use tokio::task::JoinSet;
-
-use crate::cluster::command_line::Cli;
 
 /// The batch size for writes of small keys.
 const AT_ONCE: usize = 500;

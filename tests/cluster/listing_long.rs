@@ -6,7 +6,8 @@ use std::time::Instant;
 
 use kv::client::Client;
 use kv_test_support::http::{Http, Response};
-use kv_test_support::moving::{fill, setting};
+use kv_test_support::moving::fill;
+use kv_test_support::numbers::number;
 use kv_test_support::process::{Cluster, Setup};
 use serde_json::{Deserializer, Value};
 use tokio::io::AsyncReadExt;
@@ -60,7 +61,10 @@ async fn over_http(http: &Http, bytes: usize, midway: impl FnOnce()) -> BTreeSet
 async fn each_key_comes_once_in_level_memory_while_a_node_dies() {
     let (mut cluster, http) = cluster().await;
     let client = cluster.client().await;
-    let keys: BTreeSet<String> = fill(&client, "listed", setting("KV_LISTED_KEYS", KEYS)).await.into_iter().collect();
+    let keys: BTreeSet<String> = fill(&client, "listed", number("KV_LISTED_KEYS").map_or(KEYS, |count| count as usize))
+        .await
+        .into_iter()
+        .collect();
     // Warm up the caches before measuring.
     assert_eq!(by_the_library(client.clone()).await.len(), keys.len());
 

@@ -12,7 +12,7 @@ use kv::node::env::Env;
 use kv::storage::home::memory::MemoryDirectory;
 use kv::testing::free_addresses;
 use kv_test_support::http::Http;
-use kv_test_support::wait::until;
+use kv_test_support::wait::until_true;
 use tokio::sync::oneshot;
 
 #[tokio::test]
@@ -47,14 +47,14 @@ async fn a_node_is_not_live_while_an_event_loop_is_stuck() {
         env.spawn(arbiter, async move || _ = released.recv());
         blocker
     });
-    until("exactly the two blocked loops are reported", async || {
+    until_true("exactly the two blocked loops are reported", async || {
         let response = http.get("/health/live").await;
-        (response.status == 503 && response.text().contains(r#"["arbiter 0","arbiter 2"]"#)).then_some(())
+        response.status == 503 && response.text().contains(r#"["arbiter 0","arbiter 2"]"#)
     })
     .await;
 
     drop(blockers);
-    until("the node is live again", async || (http.get("/health/live").await.status == 200).then_some(())).await;
+    until_true("the node is live again", async || http.get("/health/live").await.status == 200).await;
     drop(stop);
     node.join().unwrap();
 }

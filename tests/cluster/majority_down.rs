@@ -16,7 +16,7 @@ use kv_test_support::load::{Done, Load, lost};
 use kv_test_support::loss::Loss;
 use kv_test_support::numbers::number;
 use kv_test_support::process::{Cluster, Setup};
-use kv_test_support::wait::until;
+use kv_test_support::wait::{until, until_true};
 use strict::Strict;
 
 /// The voters that go down. Nodes 1 to 3 are the voters.
@@ -79,7 +79,7 @@ async fn go_on(nodes: u32, quorum: u8, loss: Loss) {
     load.goes_on_after(lost_at + number("KV_MAJORITY_DOWN_S").map_or(DOWN, Duration::from_secs)).await;
     let back_at = Instant::now();
     loss.give_back(&mut cluster, &GOING);
-    until("strict requests are served again", async || strict.is_served_since(back_at).then_some(())).await;
+    until_true("strict requests are served again", async || strict.is_served_since(back_at)).await;
     let strict_again = back_at.elapsed();
     cluster.wait_until_ready().await;
     let ready = back_at.elapsed();
@@ -94,7 +94,7 @@ async fn go_on(nodes: u32, quorum: u8, loss: Loss) {
 
     let ids = cluster.ids();
     until("a leader that all agree on", async || leader(&client, &ids).await).await;
-    until("the hints are delivered", async || (hints(&client, &ids).await == 0).then_some(())).await;
+    until_true("the hints are delivered", async || hints(&client, &ids).await == 0).await;
     println!("hints are delivered after {:?}", back_at.elapsed());
     assert_eq!(lost(&client, &done.acknowledged, OWNERS).await, [""; 0], "lost");
 }

@@ -12,7 +12,7 @@ use std::process::{Child, Command, Stdio};
 use kv::client::Client;
 use kv::testing::free_addresses;
 use kv_test_support::skip::skip;
-use kv_test_support::wait::until;
+use kv_test_support::wait::{until, until_true};
 use rustix::process::{Pid, Signal, kill_process, kill_process_group};
 use tempfile::TempDir;
 
@@ -131,10 +131,8 @@ impl Demo {
         demo.args(["demo", "try"]).current_dir(&folder).stdin(Stdio::null()).stdout(File::create(&stdout).unwrap());
         let servers = nodes.iter().map(|node| node[0].as_str()).collect::<Vec<_>>().join(",");
         let demo = Demo { process: demo.spawn().unwrap(), folder, ports, servers };
-        until("the demo is ready", async || {
-            fs::read_to_string(&stdout).unwrap().contains("Ctrl-C stops them").then_some(())
-        })
-        .await;
+        until_true("the demo is ready", async || fs::read_to_string(&stdout).unwrap().contains("Ctrl-C stops them"))
+            .await;
         assert!(fs::read_to_string(&stdout).unwrap().contains(&format!("redis://{}/1", nodes[0][2])));
         let client = Client::connect(demo.servers.split(',')).await.unwrap();
         for id in 1..=3 {

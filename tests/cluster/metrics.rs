@@ -4,29 +4,29 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write as _;
 use std::process::{Command, Stdio};
 
-use kv::config::SyncPolicy;
 use kv::node::stats::{Latency, Size};
-use kv::testing::{Cluster, free_addresses};
+use kv::testing::Cluster;
 use kv::wire::tls::Tls;
+use kv_test_support::cli::cli;
 use kv_test_support::http::Http;
+use kv_test_support::in_process;
+use kv_test_support::nodes::Nodes;
+use kv_test_support::skip::skip_part;
 use kv_test_support::wait::until_ok;
 
-use crate::cluster::collections::Nodes;
 use crate::cluster::granted::certificates;
-use crate::cluster::transactional::cli;
 
 const MANUAL: &str = include_str!("../../docs/reference/metrics.md");
 const DASHBOARD: &str = include_str!("../../config/grafana.json");
 
 /// With `tls`, the nodes export additional metrics but still accept unauthenticated plaintext connections.
 async fn cluster(tls: Option<Tls>) -> (Cluster, Http) {
-    let addresses = free_addresses(3).unwrap();
-    let first = addresses[0].clone();
-    let builder = Cluster::builder().sync(SyncPolicy::Never).configure(move |config| {
-        (config.node.tls, config.node.insecure) = (tls.clone(), tls.is_some());
-        config.node.http.listen = Some(addresses[config.node.id.0 as usize - 1].clone());
-    });
-    (builder.start().await.unwrap(), Http(first))
+    let (cluster, _, [http, ..]) = in_process::start(move |config| {
+        config.node.tls.clone_from(&tls);
+        config.node.insecure = tls.is_some();
+    })
+    .await;
+    (cluster, http)
 }
 
 /// Checks that the manual has one row for each served metric, with its type, its help and the labels of its samples.
@@ -89,13 +89,13 @@ async fn they_are_listed_drawn_and_well_formed() {
             promtool.stdin.take().unwrap().write_all(&plain.body).unwrap();
             assert!(promtool.wait().unwrap().success(), "promtool says why");
         }
-        Err(error) => kv_test_support::skip::skip_part(&format!("promtool does not start: {error}")),
+        Err(error) => skip_part(&format!("promtool does not start: {error}")),
     }
 }
 
 #[tokio::test]
 async fn only_buckets_that_refuse_writes_have_a_fill_ratio_above_one() {
-    let nodes = Nodes::start(1, "").await;
+    let nodes = Nodes::start(1).await;
     let client = nodes.cluster.patient_client().await;
     for (bucket, properties) in [
         ("cache", "max_bytes=1MiB transactions=true eviction=lru"),

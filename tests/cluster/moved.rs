@@ -22,7 +22,7 @@ use kv::wire::message::{ReplicaError, ToCoordinator, ToReplica};
 use kv_test_support::inspection::{counter, status};
 use kv_test_support::native::{Native, framed};
 use kv_test_support::ring::change;
-use kv_test_support::wait::{SOON, until, within};
+use kv_test_support::wait::{SOON, until, until_true, within};
 use tokio::io::AsyncWriteExt;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{mpsc, oneshot};
@@ -193,9 +193,9 @@ impl Stage {
         let client = Client::connect([addresses[0].clone()]).await.unwrap();
         let (address, epoch) = (addresses[0].clone(), Epoch::default());
         let mut stage = Stage { client, address, epoch, peers, stop, thread };
-        until("there is a link to everybody, and a lease", async || {
+        until_true("there is a link to everybody, and a lease", async || {
             let status = status(&stage.client, 1).await;
-            (status.leased && status.peers.iter().filter(|peer| peer.up).count() == 3).then_some(())
+            status.leased && status.peers.iter().filter(|peer| peer.up).count() == 3
         })
         .await;
         stage.epoch = stage.publish(&owners, None).await;
@@ -239,8 +239,7 @@ async fn a_write_goes_on_with_its_dot() {
     let newer = after(stage.epoch);
     two.moved(first.id, newer);
     three.stored(held.id);
-    until("the ring is waited for", async || (counter(&stage.client, 1, "ring_awaited").await == 1).then_some(()))
-        .await;
+    until_true("the ring is waited for", async || counter(&stage.client, 1, "ring_awaited").await == 1).await;
 
     let pending = Some(Motion::Pending(vec![0, 1, 3]));
     let slice = |slice: &mut Slice<u16>| slice.motion.clone_from(&pending);
@@ -288,8 +287,7 @@ async fn a_forwarded_write_that_was_surely_not_minted_begins_anew() {
     let ToReplica::Forward { id, .. } = two.next().await else { panic!("node 1 is no owner") };
     let newer = after(stage.epoch);
     two.answer(ToCoordinator::Forwarded { id, result: Err(Failure::Moved { epoch: newer }) });
-    until("the ring is waited for", async || (counter(&stage.client, 1, "ring_awaited").await == 1).then_some(()))
-        .await;
+    until_true("the ring is waited for", async || counter(&stage.client, 1, "ring_awaited").await == 1).await;
     let slice = |slice: &mut Slice<u16>| slice.owners = vec![0, 2, 3];
     assert_eq!(change(&stage.client, &[1], slice).await, newer);
     // Node 1 is a primary in the new ring, so it mints the dot.

@@ -9,7 +9,7 @@ use kv::config::SyncPolicy;
 use kv::core::ring::{Motion, Slice};
 use kv::testing::Cluster;
 use kv::wire::tree::TreeRequest;
-use kv_test_support::inspection::counter;
+use kv_test_support::inspection::counter_sum;
 use kv_test_support::load::{Done, Load, lost};
 use kv_test_support::ring::change;
 
@@ -42,11 +42,7 @@ async fn copy(client: &Client, done: &Done) {
 }
 
 pub async fn counted(client: &Client, name: &str) -> u64 {
-    let mut sum = 0;
-    for id in ALL {
-        sum += counter(client, id, name).await;
-    }
-    sum
+    counter_sum(client, &ALL, name).await
 }
 
 fn check(done: &Done) {

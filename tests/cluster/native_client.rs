@@ -2,8 +2,9 @@
 
 use kv::config::SyncPolicy;
 use kv::testing::Cluster;
+use kv_test_support::libraries::libraries;
 
-use crate::cluster::clients::{libraries, run_with};
+use crate::cluster::clients::run_with;
 
 #[tokio::test]
 async fn python_example_speaks_the_documented_protocol() {

@@ -4,11 +4,10 @@
 use std::fs;
 use std::path::PathBuf;
 
+use kv_test_support::cli::Cli;
 use kv_test_support::inspection::{cluster, status};
 use kv_test_support::process::{Cluster, Setup};
-use kv_test_support::wait::until;
-
-use crate::cluster::command_line::Cli;
+use kv_test_support::wait::{until, until_true};
 
 /// Longer than any test runs, so no store is replaced automatically.
 const PATIENT: &str = "replace_after = \"1h\"\n";
@@ -31,10 +30,6 @@ fn mount(nodes: &Cluster, id: u32) {
     fs::rename(nodes.path(&format!("disk{id}")), nodes.data(id)).unwrap();
 }
 
-async fn says(nodes: &Cluster, id: u32, what: &str) {
-    until(&format!("node {id} says: {what}"), async || nodes.log(id).contains(what).then_some(())).await;
-}
-
 #[tokio::test]
 async fn one_that_comes_late_is_taken_back() {
     const LATE: u32 = 3;
@@ -45,11 +40,11 @@ async fn one_that_comes_late_is_taken_back() {
     nodes.stop(LATE).await;
     unmount(&nodes, LATE);
     nodes.run(LATE);
-    says(&nodes, LATE, &format!("node {LATE} had store {old} but started with an empty data directory")).await;
-    says(&nodes, LATE, "start the node with --new-disk to replace it now").await;
+    nodes.until_logged(LATE, &format!("node {LATE} had store {old} but started with an empty data directory")).await;
+    nodes.until_logged(LATE, "start the node with --new-disk to replace it now").await;
     // `kv-cli status` reports it too.
-    until("the others say what is missing", async || {
-        Cli::of(&nodes).run(&["status"]).1.contains("started with an empty data directory").then_some(())
+    until_true("the others say what is missing", async || {
+        Cli::of(&nodes).run(&["status"]).1.contains("started with an empty data directory")
     })
     .await;
     client.put("meanwhile", "1").w(2).await.unwrap();
@@ -73,7 +68,7 @@ async fn one_that_is_lost_is_replaced_at_a_word() {
     nodes.kill(&[LOST]);
     nodes.wipe(LOST);
     nodes.run(LOST);
-    says(&nodes, LOST, "start the node with --new-disk to replace it now").await;
+    nodes.until_logged(LOST, "start the node with --new-disk to replace it now").await;
     nodes.kill(&[LOST]);
     let mut server = Cluster::server();
     server.arg("--new-disk");
@@ -98,7 +93,7 @@ async fn all_that_come_late_are_waited_for() {
     }
     nodes.ids().into_iter().for_each(|id| nodes.run(id));
     for id in nodes.ids() {
-        says(&nodes, id, &format!(" of node {id} in cluster 'test' belongs there (")).await;
+        nodes.until_logged(id, &format!(" of node {id} in cluster 'test' belongs there (")).await;
     }
     nodes.ids().into_iter().for_each(|id| mount(&nodes, id));
     nodes.wait_until_ready().await;

@@ -5,8 +5,7 @@ use kv_test_support::http::Http;
 use kv_test_support::native::{greet, hello};
 use kv_test_support::process::{Cluster, Setup};
 use kv_test_support::resp::Redis;
-use kv_test_support::wait::until;
-use tokio::net::TcpStream;
+use kv_test_support::wait::{until_listening, until_true};
 
 #[tokio::test]
 async fn who_calls_is_told_to_try_another_and_is_served_later() {
@@ -14,7 +13,7 @@ async fn who_calls_is_told_to_try_another_and_is_served_later() {
     let http = cluster.http_addresses[&1].clone();
     let resp = cluster.redis_addresses[&1].clone();
     cluster.run(1);
-    until("its ports are open", async || TcpStream::connect(&http).await.ok()).await;
+    until_listening(&http).await;
 
     // One node out of three has to wait for a second.
     let http = Http(http);
@@ -39,6 +38,6 @@ async fn who_calls_is_told_to_try_another_and_is_served_later() {
 
     // The same connection works once the node is ready.
     cluster.run(2);
-    until("it serves", async || (redis.ask("SET a b").await == "OK").then_some(())).await;
+    until_true("it serves", async || redis.ask("SET a b").await == "OK").await;
     assert_eq!(http.get("/riak/default/a").await.text(), "b");
 }

@@ -7,7 +7,7 @@ use kv::config::Timing;
 use kv_test_support::inspection::{counter, status, versions};
 use kv_test_support::native::Native;
 use kv_test_support::process::Cluster;
-use kv_test_support::wait::{patient, until};
+use kv_test_support::wait::{patient, until_true};
 use tokio::task::JoinSet;
 
 const KEYS: usize = 50;
@@ -70,12 +70,12 @@ async fn reads_wait_no_longer_than_the_hedge_and_repair_it_afterwards() {
     assert!(took[took.len() - 1] <= bound, "longer than {bound:?}: {}", figures(&took));
     assert!(hedges > 0, "the paused node was never asked, so nothing was shown");
 
-    until("the others know that node 3 is down", async || {
+    until_true("the others know that node 3 is down", async || {
         let mut down = 0;
         for id in [1, 2] {
             down += status(&client, id).await.peers.iter().filter(|peer| peer.node.0 == 3 && !peer.up).count();
         }
-        (down == 2).then_some(())
+        down == 2
     })
     .await;
     // Bypass the client, which would send the first write to the paused node.
@@ -94,7 +94,7 @@ async fn reads_wait_no_longer_than_the_hedge_and_repair_it_afterwards() {
     for i in 0..KEYS {
         assert_eq!(resumed.get(&key(i), 2).await.unwrap().0, ["meanwhile"]);
     }
-    until("the owners of each key hold one version", async || (self::behind(&client).await == 0).then_some(())).await;
+    until_true("the owners of each key hold one version", async || self::behind(&client).await == 0).await;
     println!("{behind} of {KEYS} keys were behind and are repaired");
 }
 

@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use kv::client::{Client, ClientError, Failure};
-use kv_test_support::inspection::counter;
+use kv_test_support::inspection::{counter, counter_sum};
 use kv_test_support::load::lost;
 use kv_test_support::process::{Cluster, Setup};
-use kv_test_support::wait::until;
+use kv_test_support::wait::until_true;
 use tokio::task::JoinSet;
 
 /// A low limit on calls in flight, so that even a busy machine can exceed it.
@@ -64,15 +64,6 @@ async fn storm(cluster: &Cluster, name: &str, length: usize) -> Done {
     all
 }
 
-/// The total number of overload refusals. The clients retry most of them.
-async fn refusals(cluster: &Cluster, client: &Client) -> u64 {
-    let mut refusals = 0;
-    for id in cluster.ids() {
-        refusals += counter(client, id, "overloaded").await;
-    }
-    refusals
-}
-
 #[tokio::test]
 async fn it_is_refused_and_what_is_acknowledged_stays() {
     let limits = format!(
@@ -82,21 +73,24 @@ async fn it_is_refused_and_what_is_acknowledged_stays() {
     let client = cluster.client().await;
     // The first round hits the limit on calls, the second the limit on bytes.
     for (name, length) in [("small", 10), ("large", 40_000)] {
-        let before = refusals(&cluster, &client).await;
+        let before = counter_sum(&client, &cluster.ids(), "overloaded").await;
         let done = storm(&cluster, name, length).await;
-        assert!(refusals(&cluster, &client).await > before, "nobody was refused, so nothing was shown");
+        assert!(
+            counter_sum(&client, &cluster.ids(), "overloaded").await > before,
+            "nobody was refused, so nothing was shown"
+        );
         for error in &done.refused {
             let is_refusal = matches!(error, ClientError::Failure(Failure::Overloaded { retry_after_ms: 1.., .. }));
             assert!(is_refusal, "{error}");
         }
 
         // All capacity is released, and the next request succeeds.
-        until("nothing is in flight", async || {
+        until_true("nothing is in flight", async || {
             let mut taken = 0;
             for id in cluster.ids() {
                 taken += counter(&client, id, "calls_in_flight").await + counter(&client, id, "calls_bytes").await;
             }
-            (taken == 0).then_some(())
+            taken == 0
         })
         .await;
         client.put("afterwards", name).w(3).await.unwrap();

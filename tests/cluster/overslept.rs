@@ -8,7 +8,7 @@ use kv::core::request::{Answer, Failure, Kind, Operation, Options};
 use kv_test_support::inspection::service;
 use kv_test_support::native::Native;
 use kv_test_support::process::{Cluster, Setup};
-use kv_test_support::wait::until;
+use kv_test_support::wait::{until, until_true};
 
 const ASLEEP: u32 = 3;
 const OTHERS: [u32; 2] = [1, 2];
@@ -29,8 +29,8 @@ async fn it_serves_no_strict_read_by_the_lease_that_it_had() {
         (Native::connect(cluster.address(ASLEEP)).await, Native::connect(cluster.address(ASLEEP)).await);
 
     cluster.pause(ASLEEP);
-    until("the end of its session", async || {
-        service(&client, 1).await.is_some_and(|report| report.sessions.len() == 2).then_some(())
+    until_true("the end of its session", async || {
+        service(&client, 1).await.is_some_and(|report| report.sessions.len() == 2)
     })
     .await;
     // The first attempt may go to the paused node and have an unknown outcome.

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use kv_test_support::powerloss::{self, PowerLoss, Skip};
 use kv_test_support::process::{Cluster, Setup};
+use kv_test_support::skip::skip;
 
 use crate::cluster::all_killed::{lost_by_each, write_everywhere};
 
@@ -14,7 +15,7 @@ async fn lost_with(sync: &'static str) -> Option<BTreeMap<u32, usize>> {
     let library = match PowerLoss::build() {
         Ok(library) => library,
         Err(Skip(why)) => {
-            kv_test_support::skip::skip(&why);
+            skip(&why);
             return None;
         }
     };

@@ -8,20 +8,21 @@ use std::process::Command;
 
 use ::redis::{Cmd, Connection, Value, cmd, from_redis_value};
 use kv::testing::free_addresses;
+use kv_test_support::cli::{assert_reports, cli, cli_json};
+use kv_test_support::nodes::Nodes;
+use kv_test_support::programs::{named_by, run};
 use kv_test_support::skip::skip;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{Rng, SeedableRng};
 
-use crate::cluster::collections::{Nodes, run};
 use crate::cluster::from_redis::{Source, connect, query};
-use crate::cluster::transactional::{assert_reports, cli, cli_json};
 
 const FAR_MS: u64 = 4_000_000_000_000;
 const KEYS: u64 = 120;
 
 pub fn kv(nodes: &Nodes, database: u32) -> Connection {
-    connect(&format!("redis://{}", nodes.redis_address(1)), database)
+    connect(&format!("redis://{}", nodes.address(1)), database)
 }
 
 /// The reply or the error, for comparisons.
@@ -101,7 +102,7 @@ fn state(redis: &mut Connection) -> Vec<(String, Result<Value, String>)> {
 
 async fn round_trip(program: Option<String>, rdb_version: u16, is_transactional: bool) {
     let Some(program) = program else { return skip("the path of this server is not set") };
-    let nodes = Nodes::start(1, "").await;
+    let nodes = Nodes::start(1).await;
     let Some(source) = start_source(&nodes, &program, rdb_version).await else { return };
     cli(&nodes, &format!("bucket set default transactions={is_transactional}"));
     let (mut redis, mut kv) = (connect(&source.url(), 0), kv(&nodes, 0));
@@ -173,7 +174,7 @@ async fn the_data_of_valkey_9_returns_unchanged() {
 
 #[tokio::test]
 async fn restore_replies_like_redis_and_serves_migrate() {
-    let nodes = Nodes::start(1, "").await;
+    let nodes = Nodes::start(1).await;
     let Some(source) = start_source(&nodes, "redis-server", 10).await else { return };
     let (mut redis, mut kv) = (connect(&source.url(), 0), kv(&nodes, 0));
     query(&mut redis, "RPUSH list a b");
@@ -188,13 +189,13 @@ async fn restore_replies_like_redis_and_serves_migrate() {
             }
         }
     }
-    query(&mut redis, &format!("MIGRATE {} list 0 30000", nodes.redis_address(1).replace(':', " ")));
+    query(&mut redis, &format!("MIGRATE {} list 0 30000", nodes.address(1).replace(':', " ")));
     assert_eq!(query(&mut kv, "LLEN list"), Value::Int(2));
 }
 
 #[tokio::test]
 async fn a_damaged_file_writes_nothing() {
-    let nodes = Nodes::start(1, "").await;
+    let nodes = Nodes::start(1).await;
     let Some(source) = start_source(&nodes, "redis-server", 10).await else { return };
     for line in ["SET a 1", "HSET b c d", "SAVE"] {
         query(&mut connect(&source.url(), 0), line);
@@ -218,8 +219,8 @@ async fn a_damaged_file_writes_nothing() {
 
 #[tokio::test]
 async fn what_kv_lacks_is_named() {
-    let Ok(program) = std::env::var("KV_REDIS_8") else { return skip("KV_REDIS_8 is not set") };
-    let nodes = Nodes::start(1, "").await;
+    let Some(program) = named_by("KV_REDIS_8") else { return };
+    let nodes = Nodes::start(1).await;
     let Some(source) = start_source(&nodes, &program, 12).await else { return };
     let writes = "ARSET array 5 1 2.5 a a-longer-string; VADD vectors VALUES 2 1 2 a; XADD s IDMP p m * f v; \
                   XADD t 1-1 f v; XGROUP CREATE t g 0; XREADGROUP GROUP g c STREAMS t >; XNACK t g FAIL IDS 1 1-1; \
@@ -240,7 +241,7 @@ async fn what_kv_lacks_is_named() {
 #[tokio::test]
 async fn large_keys_pass_in_segments() {
     // No message holds one of the collections.
-    let nodes = Nodes::start(1, "[limits]\nmessage_bytes_max = 16777216\n").await;
+    let nodes = Nodes::start_with(1, "[limits]\nmessage_bytes_max = 16777216\n").await;
     let Some(source) = start_source(&nodes, "redis-server", 10).await else { return };
     cli(&nodes, "bucket set default transactions=true");
     let mut redis = connect(&source.url(), 0);
@@ -271,7 +272,7 @@ async fn large_keys_pass_in_segments() {
 
 #[tokio::test]
 async fn a_transactional_bucket_takes_values_of_16_mib() {
-    let nodes = Nodes::start(3, "").await;
+    let nodes = Nodes::start(3).await;
     cli(&nodes, "bucket set db1 transactions=true");
     let set =
         |database, bytes| reply(&mut kv(&nodes, database), cmd("SET").arg("page").arg(&*"x".repeat(bytes))).is_ok();

@@ -6,13 +6,14 @@ use std::time::{Duration, SystemTime};
 use kv::config::SyncPolicy;
 use kv::testing::{Cluster, free_addresses};
 use kv::wire::tls::{Authority, Holder, Tls};
+use kv_test_support::cli::cli;
+use kv_test_support::files;
 use kv_test_support::http::Http;
 use kv_test_support::inspection::{cluster, roles};
 use kv_test_support::moving::is_known;
+use kv_test_support::nodes::Nodes;
+use kv_test_support::programs::run;
 use kv_test_support::wait::{patient, until, until_ok};
-
-use crate::cluster::collections::{Nodes, run};
-use crate::cluster::transactional::cli;
 
 const READY: &str = "/health/ready";
 const CLUSTER: &str = "/health/cluster";
@@ -27,7 +28,7 @@ async fn answers(http: &Http, path: &str, status: u16, text: &str) {
 
 #[tokio::test]
 async fn nodes_stay_ready_while_they_reach_a_quorum() {
-    let mut nodes = Nodes::start(5, "").await;
+    let mut nodes = Nodes::start(5).await;
     let check = |nodes: &Nodes, flags: &[&str]| {
         let mut command = std::process::Command::new(env!("CARGO_BIN_EXE_kv-server"));
         run(command.arg("health").args(flags).arg("--config").arg(nodes.cluster.config(1))).0
@@ -42,7 +43,7 @@ async fn nodes_stay_ready_while_they_reach_a_quorum() {
         for id in running {
             answers(&nodes.http(id), READY, 200, "lack a majority").await;
             answers(&nodes.http(id), CLUSTER, 503, "cannot reach node 5").await;
-            assert_eq!(nodes.redis(id).await.ask("SET k v").await, "OK");
+            assert_eq!(nodes.connect(id).await.ask("SET k v").await, "OK");
         }
     }
     assert_eq!((check(&nodes, &[]), check(&nodes, &["--cluster"])), (0, 1));
@@ -58,7 +59,7 @@ async fn nodes_stay_ready_while_they_reach_a_quorum() {
 
 #[tokio::test]
 async fn the_cluster_is_unhealthy_while_a_transactional_replica_catches_up() {
-    let mut nodes = Nodes::start(3, "[transfer]\nbytes_per_s_max = 262144\n").await;
+    let mut nodes = Nodes::start_with(3, "[transfer]\nbytes_per_s_max = 262144\n").await;
     cli(&nodes, "bucket set default transactions=true");
     answers(&nodes.http(1), CLUSTER, 200, "true").await;
     nodes.cluster.stop(3).await;
@@ -75,7 +76,7 @@ async fn the_cluster_is_unhealthy_while_a_transactional_replica_catches_up() {
 
 #[tokio::test]
 async fn the_cluster_is_unhealthy_while_a_voter_without_partitions_is_down() {
-    let mut nodes = Nodes::start(2, "").await;
+    let mut nodes = Nodes::start(2).await;
     let id = nodes.cluster.add(1);
     nodes.cluster.restart(id).await;
     is_known(&nodes.cluster, id).await;
@@ -89,10 +90,10 @@ async fn the_cluster_is_unhealthy_while_a_voter_without_partitions_is_down() {
 
 #[tokio::test]
 async fn a_full_disk_makes_a_node_unready_only_if_the_others_accept_writes() {
-    let mut nodes = Nodes::start(3, "").await;
+    let mut nodes = Nodes::start(3).await;
     for id in 1..=3 {
         let (path, reserve) = (nodes.cluster.config(id), "[storage]\ndisk_free_bytes_min = 1000000000000000\n");
-        fs::write(&path, fs::read_to_string(&path).unwrap().replace("[storage]\n", reserve)).unwrap();
+        files::replace(&path, "[storage]\n", reserve);
         assert!(nodes.cluster.stop(id).await.success());
         nodes.cluster.restart(id).await;
         answers(&nodes.http(1), READY, if id == 1 { 503 } else { 200 }, "nearly full").await;

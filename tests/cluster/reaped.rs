@@ -4,11 +4,10 @@ use std::time::Duration;
 
 use kv::client::Client;
 use kv::wire::report::{Inspect, Inspection};
+use kv_test_support::cli::Cli;
 use kv_test_support::process::{Cluster, Setup};
-use kv_test_support::wait::until;
+use kv_test_support::wait::until_true;
 use serde_json::Value;
-
-use crate::cluster::command_line::Cli;
 
 const KEYS: usize = 200;
 
@@ -35,7 +34,7 @@ fn deleted(cli: &Cli) -> (u64, String) {
 }
 
 async fn reaped(cli: &Cli) {
-    until("nothing deleted is left", async || (deleted(cli).0 == 0).then_some(())).await;
+    until_true("nothing deleted is left", async || deleted(cli).0 == 0).await;
 }
 
 async fn reaped_by(client: &Client, node: u32) -> u64 {
@@ -105,8 +104,7 @@ async fn a_fallback_that_was_away_with_the_old_value_keeps_the_tombstone() {
         client.delete(key).context(&read.context.unwrap()).w(3).sloppy(false).await.unwrap();
     }
     let cli = Cli::of(&cluster);
-    until("it is said who cannot be asked", async || deleted(&cli).1.contains("node 4 is unreachable").then_some(()))
-        .await;
+    until_true("it is said who cannot be asked", async || deleted(&cli).1.contains("node 4 is unreachable")).await;
     tokio::time::sleep(LONGER_THAN_GRACE).await;
     assert_eq!(deleted(&cli).0, 3 * kept.len() as u64, "nothing is forgotten while node 4 has the old values");
     cluster.restart(4).await;

@@ -5,14 +5,13 @@ use std::collections::BTreeMap;
 use kv::client::Client;
 use kv::core::id::NodeId;
 use kv::wire::report::ClusterReport;
+use kv_test_support::cli::Cli;
 use kv_test_support::inspection::{cluster, nookeeper, roles, versions};
 use kv_test_support::load::{Load, lost};
 use kv_test_support::moving::ended;
 use kv_test_support::process::Cluster;
 use kv_test_support::strict::StrictLoad;
 use kv_test_support::wait::until;
-
-use crate::cluster::command_line::Cli;
 
 /// The node whose copy of the coordination state is kept.
 const KEPT: u32 = 3;

@@ -1,12 +1,12 @@
 //! A growing cluster gets three voters, and reports name the nodes that a service cannot do without.
 
+use kv_test_support::cli::{assert_reports, cli, cli_json};
+use kv_test_support::files;
 use kv_test_support::inspection::{cluster, roles};
 use kv_test_support::moving::is_known;
+use kv_test_support::nodes::Nodes;
 use kv_test_support::wait::{until, until_ok};
 use serde_json::json;
-
-use crate::cluster::collections::Nodes;
-use crate::cluster::transactional::{assert_reports, cli, cli_json};
 
 async fn add(nodes: &mut Nodes, count: usize) {
     for _ in 0..count {
@@ -26,14 +26,14 @@ async fn until_voting<const COUNT: usize>(nodes: &Nodes, voters: [u32; COUNT]) {
 
 #[tokio::test]
 async fn a_cluster_has_three_voters_with_three_nodes_and_one_with_fewer() {
-    let mut nodes = Nodes::start(1, "").await;
+    let mut nodes = Nodes::start(1).await;
     add(&mut nodes, 2).await;
     until_voting(&nodes, [1, 2, 3]).await;
 
     for command in ["leave 3", "commit --yes", "watch"] {
         cli(&nodes, &format!("cluster {command}"));
     }
-    nodes.cluster.ends(3).await;
+    nodes.cluster.wait_for_end(3).await;
     until_voting(&nodes, [1]).await;
     cli(&nodes, "cluster voters 2");
     until_voting(&nodes, [2]).await;
@@ -49,9 +49,7 @@ async fn a_cluster_has_three_voters_with_three_nodes_and_one_with_fewer() {
 async fn a_single_voter_that_the_operator_chose_stays_and_is_reported() {
     const WARNING: &str = "The loss of node 1 can stop the coordination service.";
     let mut nodes = Nodes::prepare(2, "");
-    let path = nodes.cluster.path("cluster.toml");
-    let config = std::fs::read_to_string(&path).unwrap().replace("[coordination]", "[coordination]\nvoters = [1]");
-    std::fs::write(path, config).unwrap();
+    files::replace(&nodes.cluster.path("cluster.toml"), "[coordination]", "[coordination]\nvoters = [1]");
     nodes.run_all().await;
     add(&mut nodes, 1).await;
     assert_reports(&nodes, "cluster watch", true, WARNING);
@@ -62,7 +60,7 @@ async fn a_single_voter_that_the_operator_chose_stays_and_is_reported() {
 
 #[tokio::test]
 async fn status_names_the_single_points_of_failure_of_each_service() {
-    let mut nodes = Nodes::start(3, "").await;
+    let mut nodes = Nodes::start(3).await;
     let until_reported = async |nodes: &Nodes, expected| {
         until_ok("the status matches", async || {
             let points = cli_json(nodes, "status")["single_points_of_failure"].take();

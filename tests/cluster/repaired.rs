@@ -7,7 +7,7 @@ use kv::core::id::NodeId;
 use kv::testing::Cluster;
 use kv::wire::report::{AntiEntropyReport, Inspect, Inspection, RepairReport};
 use kv_test_support::inspection::{hints, versions};
-use kv_test_support::wait::until;
+use kv_test_support::wait::{until, until_true};
 use tokio::task::JoinSet;
 
 const KEYS: usize = 1000;
@@ -100,9 +100,9 @@ async fn trees_outlive_a_clean_stop() {
     cluster.restart(NodeId(2)).await.unwrap();
     let shown = until("node 2 shows its trees", async || report(&client, 2).await).await;
     assert_eq!((shown.trees, shown.trees_building), (256, 0));
-    until("node 2 has what it missed", async || {
+    until_true("node 2 has what it missed", async || {
         let same = versions(&client, "foo").await.len() == 1;
-        same.then_some(())
+        same
     })
     .await;
     repair(&client, 2).await;

@@ -1,21 +1,19 @@
 //! Changes of the replication factor.
 
-use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use kv::client::Client;
+use kv_test_support::cli::{assert_reports, cli, cli_json};
 use kv_test_support::inspection::{cluster, roles};
 use kv_test_support::moving::{are_where_they_belong, ended, fill, is_known, loads};
+use kv_test_support::nodes::Nodes;
+use kv_test_support::programs::{Release, run};
 use kv_test_support::resp::{Redis, Reply};
-use kv_test_support::skip::skip;
-use kv_test_support::wait::until;
+use kv_test_support::wait::{until, until_true};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
-
-use crate::cluster::collections::{Nodes, run};
-use crate::cluster::transactional::{assert_reports, cli, cli_json};
 
 const KEYS: usize = 200;
 const PAUSE: Duration = Duration::from_millis(20);
@@ -54,7 +52,7 @@ async fn until_reported(client: &Client, replication: u8, voters: [u32; 3]) {
 /// Three nodes become six in two zones, with three replicas in each, and then three again.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_zone_is_added_and_removed_under_load() {
-    let mut nodes = Nodes::start(3, "").await;
+    let mut nodes = Nodes::start(3).await;
     for properties in ["db1 transactions=true", "db2 n=3", "db3 collections=merge"] {
         cli(&nodes, &format!("bucket set {properties}"));
     }
@@ -73,7 +71,7 @@ async fn a_zone_is_added_and_removed_under_load() {
     let (stop, mut load) = (Arc::new(AtomicBool::new(false)), JoinSet::new());
     load.spawn(overwrite(client.clone(), busy, stop.clone()));
     for database in 0..4 {
-        let mut connections = vec![nodes.redis(1).await, nodes.redis(2).await, nodes.redis(3).await];
+        let mut connections = vec![nodes.connect(1).await, nodes.connect(2).await, nodes.connect(3).await];
         for connection in &mut connections {
             connection.ask(&format!("SELECT {database}")).await;
         }
@@ -101,12 +99,12 @@ async fn a_zone_is_added_and_removed_under_load() {
 
 #[tokio::test]
 async fn a_new_factor_works_with_the_previous_release_and_overrides_the_cluster_file() {
-    let Some(released) = std::env::var_os("KV_RELEASED_BIN") else { return skip("KV_RELEASED_BIN is not set") };
+    let Some(released) = Release::PREVIOUS.require("kv-server") else { return };
     let mut nodes = Nodes::prepare(3, "");
-    nodes.cluster.run_program(3, &Path::new(&released).join("kv-server"));
+    nodes.cluster.run_program(3, &released);
     nodes.run_all().await;
     let stage = || run(&mut nodes.cli(&["cluster", "replication", "2"])).0;
-    until("the nodes know each other's release", async || (stage() == 0).then_some(())).await;
+    until_true("the nodes know each other's release", async || stage() == 0).await;
     cli(&nodes, "cluster commit --yes");
     let client = nodes.cluster.patient_client().await;
     ended(&client, 1).await;

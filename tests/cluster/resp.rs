@@ -7,7 +7,11 @@ use kv::client::BlindWrite;
 use kv::config::SyncPolicy;
 use kv::testing::{Cluster, free_addresses};
 use kv::wire::tree::TreeRequest;
+use kv_test_support::in_process;
+use kv_test_support::inspection::counter;
 use kv_test_support::resp::{Redis, Reply, encode};
+use kv_test_support::skip::skip;
+use kv_test_support::wait::until_true;
 use rand::rngs::SmallRng;
 use rand::{RngCore, SeedableRng};
 use tokio::task::JoinSet;
@@ -18,15 +22,14 @@ async fn cluster(password: Option<&str>) -> (Cluster, Vec<String>) {
 }
 
 async fn cluster_of(partitions: u32, password: Option<&str>) -> (Cluster, Vec<String>) {
-    let addresses = free_addresses(3).unwrap();
-    let (listen, password) = (addresses.clone(), password.map(String::from));
-    let builder = Cluster::builder().sync(SyncPolicy::Never).configure(move |config| {
+    let password = password.map(String::from);
+    let (cluster, addresses, _) = in_process::start(move |config| {
         config.node.arbiters = 2;
         config.cluster.partitions = partitions;
-        config.node.resp.listen = Some(listen[config.node.id.0 as usize - 1].clone());
         config.node.resp.password.clone_from(&password);
-    });
-    (builder.start().await.unwrap(), addresses)
+    })
+    .await;
+    (cluster, addresses)
 }
 
 #[tokio::test]
@@ -220,8 +223,7 @@ async fn batching_does_not_change_which_commands_need_a_majority() {
         cluster.stop(kv::core::id::NodeId(node)).await.unwrap();
     }
     let mut redis = Redis::connect(&addresses[0]).await;
-    kv_test_support::wait::until("a write on one replica", async || (redis.ask("SET a 0").await == "OK").then_some(()))
-        .await;
+    until_true("a write on one replica", async || redis.ask("SET a 0").await == "OK").await;
     let replies =
         answers(&mut redis, &["GET a", "SET a 1", "GET a", "DEL a", "SET b 1", "INCR b", "RENAME b c", "EXISTS a b c"])
             .await;
@@ -260,10 +262,7 @@ async fn siblings_are_shown_and_resolved() {
     client.put("cart", "later").blind(BlindWrite::Sibling).w(3).await.unwrap();
     let properties = vec![("resp_siblings".into(), "newest".into())];
     client.tree(TreeRequest::SetBucket { bucket: "default".into(), properties }).await.unwrap();
-    kv_test_support::wait::until("the bucket's new property", async || {
-        (redis.ask("GET cart").await == "\"later\"").then_some(())
-    })
-    .await;
+    until_true("the bucket's new property", async || redis.ask("GET cart").await == "\"later\"").await;
     assert_eq!(redis.ask("APPEND cart !").await, "6");
     assert!(redis.ask("KV.DEL cart").await.ends_with(", 0]"));
     assert_eq!(redis.ask("GET cart").await, "nil");
@@ -336,10 +335,10 @@ async fn a_scan_gives_each_key_once() {
         assert_eq!(names.len(), expected, "{options}");
     }
     let client = cluster.client().await.unwrap();
-    kv_test_support::wait::until("the keys are counted without listing them", async || {
-        let before = kv_test_support::inspection::counter(&client, 1, "list_pages").await;
+    until_true("the keys are counted without listing them", async || {
+        let before = counter(&client, 1, "list_pages").await;
         assert_eq!(redis.ask("DBSIZE").await, KEYS.to_string());
-        (kv_test_support::inspection::counter(&client, 1, "list_pages").await == before).then_some(())
+        counter(&client, 1, "list_pages").await == before
     })
     .await;
     assert_eq!(
@@ -526,7 +525,7 @@ async fn a_pipeline_does_not_wait_for_the_disk_at_each_turn() {
     let cluster = builder.start().await.unwrap();
     let mut redis = Redis::connect(&address).await;
     let client = cluster.client().await.unwrap();
-    let syncs = async || kv_test_support::inspection::counter(&client, 1, "syncs").await;
+    let syncs = async || counter(&client, 1, "syncs").await;
     for keys in [1, PAIRS] {
         let before = syncs().await;
         let mut sent = vec![];
@@ -630,11 +629,8 @@ async fn a_stopping_node_answers_what_it_has_read() {
 fn run(program: &str, address: &str, arguments: &[&str]) -> Option<String> {
     let port = address.rsplit(':').next().unwrap();
     let ran = Command::new(program).args(["-p", port]).args(arguments).output();
-    let ran = ran
-        .inspect_err(|error| {
-            kv_test_support::skip::skip(&format!("{program} (package redis-tools) does not start: {error}"))
-        })
-        .ok()?;
+    let ran =
+        ran.inspect_err(|error| skip(&format!("{program} (package redis-tools) does not start: {error}"))).ok()?;
     let said = String::from_utf8_lossy(&ran.stdout).into_owned() + &String::from_utf8_lossy(&ran.stderr);
     assert!(ran.status.success(), "{program} {arguments:?}: {said}");
     Some(said)

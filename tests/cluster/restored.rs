@@ -8,8 +8,10 @@ use kv::client::{Builder, Client, Value};
 use kv::core::id::NodeId;
 use kv::wire::report::{Inspect, Inspection};
 use kv::wire::tree::TreeRequest;
+use kv_test_support::files;
 use kv_test_support::process::{Cluster, Setup};
-use kv_test_support::wait::{SOON, until, until_ok};
+use kv_test_support::programs::run;
+use kv_test_support::wait::{SOON, until, until_ok, until_true};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::json;
 use tempfile::TempDir;
@@ -29,7 +31,7 @@ impl Workstation {
     async fn deploy(&mut self, nodes: u32, buckets: &str) -> Cluster {
         let mut cluster = Cluster::prepare(Setup { nodes, partitions: 8, sync: "never", ..Setup::default() });
         let shared = cluster.path("cluster.toml");
-        fs::write(&shared, fs::read_to_string(&shared).unwrap() + buckets).unwrap();
+        files::append(&shared, buckets);
         self.ok(&format!("certs --config {}", shared.display()));
         for id in cluster.ids() {
             let certificate = self.directory.path().join(format!("certs/node{id}.pem"));
@@ -65,9 +67,7 @@ impl Workstation {
     }
 
     fn run_with(&self, line: &str, environment: &[(&str, &str)]) -> (i32, String, String) {
-        let output = self.command(line).envs(environment.iter().copied()).output().unwrap();
-        let text = |bytes| String::from_utf8(bytes).unwrap();
-        (output.status.code().unwrap(), text(output.stdout), text(output.stderr))
+        run(self.command(line).envs(environment.iter().copied()))
     }
 
     fn run(&self, line: &str) -> (i32, String, String) {
@@ -101,9 +101,9 @@ impl Workstation {
 
     /// Gives the key `ann` of the bucket `carts` two siblings.
     async fn write_siblings(&self) {
-        until("the bucket keeps siblings", async || {
+        until_true("the bucket keeps siblings", async || {
             self.all(&["set --bucket carts ann apples", "set --bucket carts ann pears --blind"]);
-            (self.ok("get --bucket carts ann").lines().count() == 2).then_some(())
+            self.ok("get --bucket carts ann").lines().count() == 2
         })
         .await;
     }

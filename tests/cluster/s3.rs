@@ -2,32 +2,21 @@
 
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::{TcpListener, TcpStream};
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::sync::{Arc, Mutex};
-use std::{env, fs, thread};
+use std::{fs, thread};
 
 use kv::testing::free_addresses;
 use kv_test_support::http::Http;
-use kv_test_support::skip::skip;
-use kv_test_support::wait::{until, until_ok};
+use kv_test_support::nodes::Nodes;
+use kv_test_support::programs::{Process, named_by};
+use kv_test_support::wait::{until_listening, until_true};
 use tempfile::TempDir;
-
-use crate::cluster::collections::Nodes;
 
 const CREDENTIAL: &str = "kv-tests";
 
 /// Gets a request line, and returns the status and the error code with which to refuse the request.
 type Fault = Box<dyn FnMut(&str) -> Option<(u16, &'static str)> + Send>;
-
-/// Kills the process on drop.
-pub struct Process(pub Child);
-
-impl Drop for Process {
-    fn drop(&mut self) {
-        _ = self.0.kill();
-        _ = self.0.wait();
-    }
-}
 
 /// Has the bucket `backups`.
 pub struct S3 {
@@ -38,10 +27,7 @@ pub struct S3 {
 
 impl S3 {
     pub async fn start() -> Option<S3> {
-        let Some(program) = env::var_os("KV_MINIO") else {
-            skip("KV_MINIO is not set");
-            return None;
-        };
+        let program = named_by("KV_MINIO")?;
         let (directory, address) = (TempDir::new().unwrap(), free_addresses(1).unwrap().remove(0));
         fs::create_dir_all(directory.path().join("data/backups")).unwrap();
         let mut command = Command::new(program);
@@ -49,9 +35,9 @@ impl S3 {
         command.env_clear().env("HOME", directory.path()).envs([("MINIO_UPDATE", "off"), ("MINIO_BROWSER", "off")]);
         command.envs([("MINIO_ROOT_USER", CREDENTIAL), ("MINIO_ROOT_PASSWORD", CREDENTIAL)]);
         let server = Process(command.stdout(Stdio::null()).spawn().unwrap());
-        until_ok("MinIO listens", async || TcpStream::connect(&address)).await;
+        until_listening(&address).await;
         let http = Http(address.clone());
-        until("MinIO is ready", async || (http.get("/minio/health/cluster").await.status == 200).then_some(())).await;
+        until_true("MinIO is ready", async || http.get("/minio/health/cluster").await.status == 200).await;
 
         let proxy = TcpListener::bind("127.0.0.1:0").unwrap();
         let endpoint = format!("http://{}", proxy.local_addr().unwrap());

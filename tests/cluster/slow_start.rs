@@ -72,10 +72,6 @@ fn list(cluster: &Cluster, own: u32, nodes: &[u32]) {
     fs::write(cluster.config(own), file.replace("\"cluster.toml\"", &format!("{name:?}"))).unwrap();
 }
 
-async fn says(cluster: &Cluster, id: u32, what: &str) {
-    until(&format!("node {id} says: {what}"), async || cluster.log(id).contains(what).then_some(())).await;
-}
-
 #[tokio::test]
 async fn files_that_list_their_own_node_first_make_one_cluster() {
     let mut cluster = Cluster::prepare(Setup { nodes: 4, ..Setup::default() });
@@ -87,7 +83,7 @@ async fn files_that_list_their_own_node_first_make_one_cluster() {
     // The node that creates the cluster starts last. Until then, the others log that they are waiting for it.
     for id in [4, 3, 2] {
         cluster.run(id);
-        says(&cluster, id, &format!("waiting for node 1 at {}", cluster.address(1))).await;
+        cluster.until_logged(id, &format!("waiting for node 1 at {}", cluster.address(1))).await;
     }
     cluster.run(1);
     cluster.wait_until_ready().await;
@@ -103,13 +99,13 @@ async fn files_that_list_different_nodes_make_one_cluster() {
     list(&cluster, 3, &[4, 3, 2]);
     cluster.run(1);
     cluster.run(2);
-    says(
-        &cluster,
-        1,
-        "node 2 is configured to have node 2 create the cluster; use the same [[nodes]] list on all nodes",
-    )
-    .await;
-    says(&cluster, 2, &format!("missing: node 3 at {}", cluster.address(3))).await;
+    cluster
+        .until_logged(
+            1,
+            "node 2 is configured to have node 2 create the cluster; use the same [[nodes]] list on all nodes",
+        )
+        .await;
+    cluster.until_logged(2, &format!("missing: node 3 at {}", cluster.address(3))).await;
     cluster.run(3);
     cluster.wait_until_ready().await;
     let made: usize = [1, 2, 3].iter().map(|id| cluster.log(*id).matches("creating cluster 'test'").count()).sum();

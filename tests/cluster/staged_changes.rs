@@ -1,10 +1,9 @@
 //! The `kv-cli cluster` commands that precede a commit: staging, planning and refusals.
 
+use kv_test_support::cli::Cli;
 use kv_test_support::process::{Cluster, Setup};
-use kv_test_support::wait::until;
+use kv_test_support::wait::{until, until_true};
 use serde_json::{Value, json};
-
-use crate::cluster::command_line::Cli;
 
 /// Starts three nodes that have all partitions, and node 4, which has joined but has none.
 async fn with_a_guest() -> (Cluster, Cli) {
@@ -107,9 +106,8 @@ async fn a_store_can_be_forgotten_as_soon_as_its_removal_is_committed() {
     let mut nodes = Cluster::start_with(Setup { partitions: 8, sync: "never", ..Setup::default() }).await;
     let cli = Cli::of(&nodes);
     nodes.stop(3).await;
-    let status = async |words: &str| {
-        until(words, async || cli.run(&["cluster", "status"]).1.contains(words).then_some(())).await
-    };
+    let status =
+        async |words: &str| until_true(words, async || cli.run(&["cluster", "status"]).1.contains(words)).await;
     status("It is not removed automatically: each partition would have 2 replicas").await;
     cli.prints(&["cluster", "remove", "3"]);
     assert!(refused(&cli, &["cluster", "forget", "3", "--yes"]).contains("commit that first"));

@@ -1,23 +1,21 @@
 //! Streams, field TTLs and very large collections outside the Redis API.
 
 use std::fs;
-use std::path::Path;
 
 use kv::client::{AnyContents, AnyValue, Client, Contents, StreamContents, TypedValue};
-use kv_test_support::skip::{skip, skip_part};
-use kv_test_support::wait::until;
+use kv_test_support::cli::{assert_reports, cli, cli_json};
+use kv_test_support::nodes::Nodes;
+use kv_test_support::programs::{Release, run};
+use kv_test_support::skip::skip_part;
+use kv_test_support::wait::{until_ok, until_true};
 use serde_json::{Value, json};
-
-use crate::cluster::collections::{Nodes, run};
-use crate::cluster::transactional::{assert_reports, cli, cli_json};
-use crate::cluster::upgrade::older;
 
 const AT_MS: u64 = 4_000_000_000_000;
 const TRANSACTIONAL: &str = "bucket set default transactions=true";
 
 /// Fails on an error reply.
 async fn ask(nodes: &Nodes, commands: &[impl AsRef<str>]) -> Vec<String> {
-    let replies = nodes.redis(1).await.ask_all(commands).await.unwrap();
+    let replies = nodes.connect(1).await.ask_all(commands).await.unwrap();
     replies.iter().for_each(|reply| assert!(!matches!(reply, kv_test_support::resp::Reply::Error(_)), "{reply}"));
     replies.iter().map(ToString::to_string).collect()
 }
@@ -48,7 +46,7 @@ async fn fill(nodes: &Nodes) {
     }
     ask(nodes, &commands).await;
     ask(nodes, &["XGROUP CREATE empty g $ MKSTREAM", "PFADD visitors a b c", "GEOADD places 10.75 59.91 Oslo"]).await;
-    until("the fields expire", async || (ask(nodes, &["HEXISTS paged-some f2"]).await == ["0"]).then_some(())).await;
+    until_true("the fields expire", async || ask(nodes, &["HEXISTS paged-some f2"]).await == ["0"]).await;
 }
 
 /// What Redis clients see of the keys of [`fill`].
@@ -71,7 +69,7 @@ async fn observe(nodes: &Nodes) -> Vec<String> {
 }
 
 fn older_cli(nodes: &Nodes, command: &str) -> Option<(i32, String, String)> {
-    let program = older("kv-cli")?;
+    let program = Release::V0_1_2.find("kv-cli")?;
     Some(run(&mut nodes.command(&program, &Vec::from_iter(command.split(' ')))))
 }
 
@@ -109,7 +107,7 @@ async fn check_reads(nodes: &Nodes) {
 
 #[tokio::test]
 async fn streams_and_field_ttls_survive_every_copy() {
-    let (ordinary, transactional, third) = tokio::join!(Nodes::start(1, ""), Nodes::start(1, ""), Nodes::start(1, ""));
+    let (ordinary, transactional, third) = tokio::join!(Nodes::start(1), Nodes::start(1), Nodes::start(1));
     cli(&transactional, TRANSACTIONAL);
     fill(&ordinary).await;
     let expected = observe(&ordinary).await;
@@ -156,10 +154,10 @@ async fn check_hand_written_entries(nodes: &Nodes) {
 
 #[tokio::test]
 async fn a_cluster_with_a_released_node_accepts_restored_streams() {
-    let Some(released) = std::env::var_os("KV_RELEASED_BIN") else { return skip("KV_RELEASED_BIN is not set") };
-    let source = Nodes::start(1, "").await;
+    let Some(released) = Release::PREVIOUS.require("kv-server") else { return };
+    let source = Nodes::start(1).await;
     let mut mixed = Nodes::prepare(3, "");
-    mixed.cluster.run_program(3, &Path::new(&released).join("kv-server"));
+    mixed.cluster.run_program(3, &released);
     mixed.run_all().await;
     let (from, to) = (source.cluster.patient_client().await, mixed.cluster.patient_client().await);
     let stream = AnyContents::Stream(StreamContents::default());
@@ -190,7 +188,7 @@ async fn a_collection_of_many_messages_is_restored_atomically() {
         "[limits]\nvalue_bytes_max = 8192\nobject_bytes_max = 65536\nframe_bytes_max = 65536\n\
          message_bytes_max = {MESSAGE_BYTES}\n"
     );
-    let (source, mut target) = tokio::join!(Nodes::start(1, &limits), Nodes::start(3, &limits));
+    let (source, mut target) = tokio::join!(Nodes::start_with(1, &limits), Nodes::start_with(3, &limits));
     cli(&source, TRANSACTIONAL);
     for batch in Vec::from_iter((1..=ENTRIES).map(|i| format!("XADD large {i}-0 f {i:02000}"))).chunks(20) {
         ask(&source, batch).await;
@@ -242,7 +240,7 @@ async fn a_collection_of_many_messages_is_restored_atomically() {
     // The segments that have arrived survive a crash.
     target.cluster.kill(&[1, 2, 3]);
     target.run_all().await;
-    kv_test_support::wait::until_ok("the bucket has a leader", async || to.get("small0").await).await;
+    until_ok("the bucket has a leader", async || to.get("small0").await).await;
     merge(segments.len() / 4).await.unwrap();
     cli(&target, &restore);
     assert!(observe(&target).await == observe(&source).await);

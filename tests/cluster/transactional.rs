@@ -4,29 +4,17 @@ use bytes::Bytes;
 use kv::client::{AnyValue, Client, ClientError, Contents, Failure};
 use kv::core::id::NodeId;
 use kv::core::ring::change::Action;
+use kv_test_support::cli::{assert_reports, cli, cli_json};
 use kv_test_support::moving::{commit, ended, fill, is_known, join, leave};
-use kv_test_support::wait::{until, until_ok};
+use kv_test_support::nodes::Nodes;
+use kv_test_support::programs::run;
+use kv_test_support::wait::{until, until_ok, until_true};
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
-
-use crate::cluster::collections::{Nodes, run};
 
 const JSON: &[&str] = &["Content-Type: application/json"];
 const EXPIRES_MS: u64 = 4_000_000_000_000;
 const KEYS: usize = 20;
-
-pub fn cli(nodes: &Nodes, command: &str) -> String {
-    nodes.prints(&Vec::from_iter(command.split(' ')))
-}
-
-pub fn cli_json(nodes: &Nodes, command: &str) -> Value {
-    serde_json::from_str(&cli(nodes, &format!("{command} --json"))).unwrap()
-}
-
-pub fn assert_reports(nodes: &Nodes, command: &str, succeeds: bool, message: &str) {
-    let (code, _, stderr) = run(&mut nodes.cli(&Vec::from_iter(command.split(' '))));
-    assert!((code == 0) == succeeds && stderr.contains(message), "{command}: {code}: {stderr}");
-}
 
 fn is_transactional(nodes: &Nodes, bucket: &str) -> bool {
     let properties = &cli_json(nodes, &format!("bucket get {bucket}"))["properties"];
@@ -36,7 +24,7 @@ fn is_transactional(nodes: &Nodes, bucket: &str) -> bool {
 
 /// Three nodes whose default bucket is transactional and has the returned keys on all replicas.
 async fn filled() -> (Nodes, Client, Vec<String>) {
-    let nodes = Nodes::start(3, "").await;
+    let nodes = Nodes::start(3).await;
     cli(&nodes, "bucket set default transactions=true");
     let client = nodes.cluster.patient_client().await;
     let keys = fill(&client, "key", KEYS).await;
@@ -76,7 +64,7 @@ async fn check_reports(nodes: &Nodes, keys: &[String]) {
     assert!(cli(nodes, &format!("locate {}", keys[0])).contains("The bucket is transactional"));
     assert_eq!(cli(nodes, "keys").lines().count(), KEYS);
 
-    let (http, mut redis) = (nodes.http(1), nodes.redis(1).await);
+    let (http, mut redis) = (nodes.http(1), nodes.connect(1).await);
     assert_eq!(http.get("/buckets?buckets=true").await.json()["buckets"], json!(["default"]));
     assert_eq!(http.get("/buckets/default/keys?keys=true").await.json()["keys"].as_array().unwrap().len(), KEYS);
     let info = redis.ask("INFO transactions").await;
@@ -160,7 +148,7 @@ async fn check_backup(nodes: &Nodes, client: &Client, keys: &[String]) {
     let list = Contents::List((0..3_000).map(|i| Bytes::from(format!("{i:0100}"))).collect());
     client.put_collection("large", &list).expires_ms(Some(EXPIRES_MS)).await.unwrap();
     cli(nodes, "backup monday");
-    let target = Nodes::start(1, "").await;
+    let target = Nodes::start(1).await;
     std::fs::rename(nodes.cluster.path("monday"), target.cluster.path("monday")).unwrap();
     cli(&target, "write earlier 1 --bucket jobs");
     assert_reports(&target, "restore monday", true, "bucket jobs was transactional, but stays ordinary");
@@ -198,8 +186,7 @@ async fn recovery_from_a_lost_majority_keeps_the_data_of_the_survivor() {
     let (mut nodes, client, keys) = filled().await;
     client.put(&keys[0], "last").w(3).await.unwrap();
     nodes.cluster.kill(&[1, 2]);
-    until("status reports the outage", async || cli(&nodes, "status").contains("default has no leader").then_some(()))
-        .await;
+    until_true("status reports the outage", async || cli(&nodes, "status").contains("default has no leader")).await;
     nodes.cluster.stop(3).await;
     let (code, output) = nodes.cluster.run_to_its_end(3, &["recover", "--yes"]).await;
     assert_eq!(code, Some(0), "{output}");
@@ -221,7 +208,7 @@ async fn recovery_from_a_lost_majority_keeps_the_data_of_the_survivor() {
 #[tokio::test]
 async fn a_replica_is_deleted_when_its_group_is_closed_but_not_when_the_ring_loses_it() {
     const REMOVED: &str = "removed the records of a former transactional bucket";
-    let nodes = Nodes::start(1, "").await;
+    let nodes = Nodes::start(1).await;
     let paths = ["/kv/buckets/default", "/kv/ring"];
     let read = |path: &str| serde_json::from_str::<Value>(&cli(&nodes, &format!("coord get {path}"))).unwrap();
     let ordinary = paths.map(read);
@@ -241,16 +228,16 @@ async fn a_replica_is_deleted_when_its_group_is_closed_but_not_when_the_ring_los
         let before = removals();
         cli(&nodes, "bucket set jobs transactions=true");
         cli(&nodes, "bucket set jobs transactions=false");
-        until("the closed group is removed", async || (removals() > before).then_some(())).await;
+        until_true("the closed group is removed", async || removals() > before).await;
     }
     assert_readable(&client, &["key".into()]).await;
 }
 
 #[tokio::test]
 async fn restores_and_imports_report_undone_deletes_and_evictions() {
-    let nodes = Nodes::start(1, "").await;
+    let nodes = Nodes::start(1).await;
     cli(&nodes, "bucket set default transactions=true max_bytes=8MiB eviction=lru");
-    let (client, mut redis) = (nodes.cluster.patient_client().await, nodes.redis(1).await);
+    let (client, mut redis) = (nodes.cluster.patient_client().await, nodes.connect(1).await);
     // Only the last key exceeds the lower limit.
     for key in ["a", "b", "c"] {
         client.put(key, "x".repeat(400_000)).await.unwrap();

@@ -1,6 +1,5 @@
 //! Nodes of releases before the previous one are refused, and their clients are served.
 
-use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use kv::core::id::{ClusterId, NodeId, Start, StoreId};
@@ -12,30 +11,13 @@ use kv::wire::tls::Transport;
 use kv_test_support::inspection::status;
 use kv_test_support::native::{framed, greet, hello};
 use kv_test_support::process::{Cluster, Setup};
-use kv_test_support::skip::skip;
-use kv_test_support::wait::{SOON, until};
+use kv_test_support::programs::{Release, run};
+use kv_test_support::wait::{SOON, until, until_true};
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpListener;
 
-use crate::cluster::collections::run;
-
 const REMEDY: &str = "upgrade every older node to release 0.1.4, commit 21b2148, first";
 const START: Start = Start { store: StoreId(7), number: 1, nonce: 1 };
-
-/// A program of release 0.1.1.
-pub fn oldest(program: &str) -> Option<PathBuf> {
-    std::env::var_os("KV_OLDEST_BIN").map(|folder| Path::new(&folder).join(program))
-}
-
-/// A program of release 0.1.2.
-pub fn older(program: &str) -> Option<PathBuf> {
-    std::env::var_os("KV_OLDER_BIN").map(|folder| Path::new(&folder).join(program))
-}
-
-/// A program of the previous release.
-pub fn released(program: &str) -> Option<PathBuf> {
-    std::env::var_os("KV_RELEASED_BIN").map(|folder| Path::new(&folder).join(program))
-}
 
 fn keeper(cluster: Option<ClusterId>, node: Option<NodeId>) -> Keeper {
     Keeper { cluster, generation: 0, node, start: START, address: String::new() }
@@ -53,7 +35,7 @@ fn node_roles() -> [Role; 3] {
 
 async fn until_logged(cluster: &Cluster, id: u32, text: &str) {
     let is_refusal = |line: &str| line.contains(text) && line.contains(REMEDY);
-    until("the refusal is logged", async || cluster.log(id).lines().any(is_refusal).then_some(())).await;
+    until_true("the refusal is logged", async || cluster.log(id).lines().any(is_refusal)).await;
 }
 
 #[tokio::test]
@@ -118,9 +100,8 @@ async fn an_old_callee_is_refused_by_a_node_and_accepted_by_a_client() {
 
 #[tokio::test]
 async fn an_upgrade_that_skips_a_release_is_explained_by_both_nodes() {
-    let (Some(server), Some(cli)) = (older("kv-server"), older("kv-cli")) else {
-        return skip("KV_OLDER_BIN is not set");
-    };
+    let Some(server) = Release::V0_1_2.require("kv-server") else { return };
+    let Some(cli) = Release::V0_1_2.require("kv-cli") else { return };
     let mut cluster = Cluster::prepare(Setup { nodes: 2, ..Setup::default() });
     cluster.run_program(1, &server);
     cluster.run_program(2, &server);

@@ -3,14 +3,13 @@
 use kv::core::id::{NodeId, StoreId};
 use kv::core::ring::change::{Action, Origin};
 use kv::wire::report::ClusterReport;
+use kv_test_support::cli::Cli;
 use kv_test_support::inspection::{cluster, counter, fates, nookeeper, roles};
 use kv_test_support::load::lost;
 use kv_test_support::moving::{are_where_they_belong, ended, fill};
 use kv_test_support::process::{Cluster, Setup};
 use kv_test_support::strict::StrictLoad;
-use kv_test_support::wait::until;
-
-use crate::cluster::command_line::Cli;
+use kv_test_support::wait::{until, until_true};
 
 fn store(report: &ClusterReport, id: u32) -> StoreId {
     report.members.iter().find(|member| member.node == NodeId(id)).unwrap().store
@@ -67,7 +66,7 @@ async fn a_voter_is_recognised_and_replaced_without_a_hand() {
     nodes.kill(&[2]);
     nodes.wait_until_linked().await;
     let cli = Cli::of(&nodes);
-    until("a change of the tree", async || (cli.run(&["coord", "create", "/after", "1"]).0 == 0).then_some(())).await;
+    until_true("a change of the tree", async || cli.run(&["coord", "create", "/after", "1"]).0 == 0).await;
     // Later restarts also distinguish the new store from the old one.
     nodes.kill(&[WIPED]);
     nodes.restart(2).await;

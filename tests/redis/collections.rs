@@ -8,7 +8,7 @@ use kv_test_support::inspection::versions;
 use kv_test_support::moving::{commit, ended, is_known, join};
 use kv_test_support::nodes::{Nodes, TIMING};
 use kv_test_support::resp::{Redis, Reply, leaves};
-use kv_test_support::wait::until;
+use kv_test_support::wait::until_true;
 
 /// Two keys of each type, so that they have different primaries.
 const KEYS: [&str; 8] = ["hash1", "hash2", "set1", "set2", "zset1", "zset2", "list1", "list2"];
@@ -157,7 +157,7 @@ async fn a_replica_that_missed_writes_gets_all_pages() {
     advance(&mut nodes.connect(2).await, &mut held, 1, 1).await;
     let client = nodes.cluster.patient_client().await;
     for key in KEYS {
-        until("the replicas agree", async || (versions(&client, key).await.len() == 1).then_some(())).await;
+        until_true("the replicas agree", async || versions(&client, key).await.len() == 1).await;
     }
     nodes.cluster.kill(&[1, 2, 3]);
     nodes.run_all().await;

@@ -5,10 +5,11 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use kv::core::id::NodeId;
+use kv_test_support::files;
 use kv_test_support::nodes::Nodes;
 use kv_test_support::numbers::number;
 use kv_test_support::resp::{Redis, Reply};
-use kv_test_support::wait::{until, until_ok};
+use kv_test_support::wait::{until_ok, until_true};
 use kv_testing::process::Failing;
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom;
@@ -63,7 +64,7 @@ async fn write(nodes: &Nodes, round: u32) {
     let mut redis = nodes.connect(1).await;
     for database in DATABASES {
         let probe = format!("SELECT {database}; SET ready 1");
-        until("the bucket takes writes", async || (redis.last_reply(&probe).await == "OK").then_some(())).await;
+        until_true("the bucket takes writes", async || redis.last_reply(&probe).await == "OK").await;
         let keys = (0..KEYS).step_by(round as usize + 1);
         let sets = keys.flat_map(|key| ["SET", "HSET hash"].map(|set| format!("{set} {key} {}", value(key, round))));
         let replies = redis.pipeline(&Vec::from_iter(sets)).await;
@@ -104,10 +105,9 @@ async fn until_readable(nodes: &Nodes, id: u32, rounds: u32) {
 /// Killed nodes that have the first round of writes in their tables.
 async fn flushed_nodes(count: u32, tables: &str) -> Nodes {
     let mut nodes = Nodes::prepare_exactly(count, &format!("[timing]\npeer_timeout_ms = 10000\n{tables}"));
-    let shared = nodes.cluster.path("cluster.toml");
-    fs::write(&shared, fs::read_to_string(&shared).unwrap() + "[buckets.db1]\ntransactions = true\n").unwrap();
+    files::append(&nodes.cluster.path("cluster.toml"), "[buckets.db1]\ntransactions = true\n");
     for path in (1..=count).map(|id| nodes.cluster.config(id)) {
-        fs::write(&path, fs::read_to_string(&path).unwrap().replace("\"never\"", "\"always\"")).unwrap();
+        files::replace(&path, "\"never\"", "\"always\"");
     }
     nodes.run_all().await;
     write(&nodes, 0).await;
@@ -163,19 +163,19 @@ async fn start_damaged(nodes: &mut Nodes, damaged: u32) -> &'static str {
         nodes.cluster.run(id);
     }
     let has_found_damage = |nodes: &Nodes| nodes.cluster.log(damaged).contains("is damaged: ");
-    until("the node exits, serves or reports damage", async || {
+    until_true("the node exits, serves or reports damage", async || {
         let errors = read(nodes, damaged, 2).await;
         let is_reported = has_found_damage(nodes) && (errors.is_some() || !is_alone);
-        (is_reported || errors == Some(vec![]) || nodes.cluster.ended().is_some()).then_some(())
+        is_reported || errors == Some(vec![]) || nodes.cluster.ended().is_some()
     })
     .await;
     assert!(!is_quarantined(nodes, damaged), "no running node has the second round of writes");
     if !is_alone {
         nodes.cluster.run(1);
-        until("the node exits or is healthy", async || {
+        until_true("the node exits or is healthy", async || {
             let is_readable = read(nodes, damaged, 2).await == Some(vec![]);
             let is_healthy = is_readable && (is_quarantined(nodes, damaged) || !has_found_damage(nodes));
-            (is_healthy || nodes.cluster.ended().is_some()).then_some(())
+            is_healthy || nodes.cluster.ended().is_some()
         })
         .await;
         until_readable(nodes, 2, 2).await;
@@ -221,9 +221,9 @@ async fn until_obstacle(nodes: &Nodes, id: u32, expected: &str) {
 }
 
 async fn until_rebuilt(nodes: &Nodes, id: u32) {
-    until("the store is quarantined", async || {
+    until_true("the store is quarantined", async || {
         read(nodes, id, 1).await;
-        is_quarantined(nodes, id).then_some(())
+        is_quarantined(nodes, id)
     })
     .await;
     until_readable(nodes, id, 1).await;

@@ -6,9 +6,10 @@ use std::process::{Child, Stdio};
 use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
+use kv_test_support::files;
 use kv_test_support::libraries::{SCRIPTS, command, libraries};
 use kv_test_support::nodes::{GATEWAY, Nodes};
-use kv_test_support::wait::{SOON, patient, until, until_ok, within};
+use kv_test_support::wait::{SOON, patient, until, until_ok, until_true, within};
 use rustix::process::Signal;
 use tempfile::NamedTempFile;
 
@@ -68,8 +69,8 @@ async fn nodes_agree_on_the_topology_and_announce_a_new_master() {
     until_slots(&nodes, &[1, 2], &["0, 8191", "8192, 16383"]).await;
     nodes.cluster.kill(&[2, 3]);
     let mut redis = nodes.connect(1).await;
-    until("a node without a quorum sends clients elsewhere", async || {
-        redis.last_reply("SENTINEL MASTERS").await.starts_with("-CLUSTERDOWN").then_some(())
+    until_true("a node without a quorum sends clients elsewhere", async || {
+        redis.last_reply("SENTINEL MASTERS").await.starts_with("-CLUSTERDOWN")
     })
     .await;
 }
@@ -131,8 +132,7 @@ async fn a_node_that_is_cut_off_sends_its_clients_elsewhere() {
 #[tokio::test]
 async fn cluster_commands_can_be_refused() {
     let mut nodes = Nodes::prepare(1, "");
-    let path = nodes.cluster.config(1);
-    fs::write(&path, fs::read_to_string(&path).unwrap().replace("[resp]", "[resp]\ncluster_commands = false")).unwrap();
+    files::replace(&nodes.cluster.config(1), "[resp]", "[resp]\ncluster_commands = false");
     nodes.run_all().await;
     let mut redis = nodes.connect(1).await;
     for command in ["CLUSTER INFO", "CLUSTER KEYSLOT a", "CLUSTER MYID", "READONLY", "READWRITE", "ASKING"] {
@@ -149,8 +149,7 @@ async fn settings_change_what_a_node_reports() {
         assert!(code == Some(2) && output.contains(bad.split_once('=').unwrap().0), "{output}");
     }
     let settings = "[resp]\nadvertise = '[::1]:7000'\ncluster_mode = true\nmaster_names = ['shop']\npassword = 'pw'";
-    let path = nodes.cluster.config(1);
-    fs::write(&path, fs::read_to_string(&path).unwrap().replace("[resp]", settings)).unwrap();
+    files::replace(&nodes.cluster.config(1), "[resp]", settings);
     nodes.run_all().await;
     let mut redis = nodes.connect(1).await;
     redis.expect("SENTINEL MASTERS", "-NOAUTH").await;
@@ -201,7 +200,7 @@ async fn kill_master(mut nodes: Nodes, libraries: &Path, bucket: &str) {
     }
     nodes.cluster.signal(victim, Signal::KILL);
     let killed = Instant::now();
-    nodes.cluster.ends(victim).await;
+    nodes.cluster.wait_for_end(victim).await;
     let recoveries = clients.iter_mut().map(async |client| {
         // The first of them may have begun before the kill.
         client.until_rounds(client.rounds() + 2).await;
@@ -238,9 +237,9 @@ impl Workload {
     }
 
     async fn until_rounds(&mut self, rounds: usize) {
-        until(&format!("{} completes {rounds} rounds", self.name), async || {
+        until_true(&format!("{} completes {rounds} rounds", self.name), async || {
             assert!(self.process.try_wait().unwrap().is_none(), "{} has exited", self.name);
-            (self.rounds() >= rounds).then_some(())
+            self.rounds() >= rounds
         })
         .await;
     }

@@ -1,24 +1,17 @@
 //! New formats need every member to be upgraded, and then exclude older releases.
 
-use std::path::Path;
-
 use kv::client::{Client, ClientError};
 use kv_core::collection::{Collection, Kind, MARKER};
 use kv_core::key::Key;
 use kv_core::version::{Actor, Dot, Object, Payload, Sibling, next_edit};
 use kv_test_support::nodes::Nodes;
-use kv_test_support::skip::skip;
-use kv_test_support::wait::until;
+use kv_test_support::programs::Release;
 
 const ENABLED: &str = "enabled the features of protocol version 7";
 const UPGRADED: &str = "upgraded the data directory to format 4";
 const REFUSED: &str = "upgrade that node to release 0.1.5";
 /// Each node coordinates some of this many keys.
 const KEYS: u32 = 12;
-
-async fn until_logged(nodes: &Nodes, id: u32, text: &str) {
-    until(&format!("node {id} logs '{text}'"), async || nodes.cluster.log(id).contains(text).then_some(())).await;
-}
 
 /// Restores an empty stream, as from a backup.
 async fn restore(client: &Client, number: u32) -> Result<(), ClientError> {
@@ -50,9 +43,9 @@ async fn restart_without_node_3(nodes: &mut Nodes) {
 
 #[tokio::test]
 async fn new_formats_wait_for_the_last_member_after_an_upgrade_with_downtime() {
-    let Some(older) = std::env::var_os("KV_OLDER_BIN") else { return skip("KV_OLDER_BIN is not set") };
+    let Some(older) = Release::V0_1_2.require("kv-server") else { return };
     let mut nodes = Nodes::prepare(3, "");
-    (1..=3).for_each(|id| nodes.cluster.run_program(id, &Path::new(&older).join("kv-server")));
+    (1..=3).for_each(|id| nodes.cluster.run_program(id, &older));
     nodes.run_all().await;
     nodes.connect(1).await.expect("RPUSH list element", "1").await;
     restart_without_node_3(&mut nodes).await;
@@ -63,18 +56,18 @@ async fn new_formats_wait_for_the_last_member_after_an_upgrade_with_downtime() {
     assert!(!nodes.cluster.log(1).contains(UPGRADED));
 
     nodes.run_all().await;
-    until_logged(&nodes, 3, UPGRADED).await;
+    nodes.cluster.until_logged(3, UPGRADED).await;
     nodes.connect(3).await.expect("LLEN list", "1").await;
     nodes.cluster.stop(3).await;
-    nodes.cluster.run_program(3, &Path::new(&older).join("kv-server"));
-    assert!(!nodes.cluster.ends(3).await.success());
-    until_logged(&nodes, 3, "has format 4").await;
+    nodes.cluster.run_program(3, &older);
+    assert!(!nodes.cluster.wait_for_end(3).await.success());
+    nodes.cluster.until_logged(3, "has format 4").await;
 }
 
 #[tokio::test]
 async fn version_7_waits_for_the_last_upgrade_and_then_excludes_the_previous_release() {
-    let Some(released) = std::env::var_os("KV_RELEASED_BIN") else { return skip("KV_RELEASED_BIN is not set") };
-    let (released, mut nodes) = (Path::new(&released).join("kv-server"), Nodes::prepare(3, ""));
+    let Some(released) = Release::PREVIOUS.require("kv-server") else { return };
+    let mut nodes = Nodes::prepare(3, "");
     nodes.cluster.run_program(3, &released);
     nodes.run_all().await;
     nodes.connect(1).await.expect("XADD earlier 1-1 a b", "1-1").await;
@@ -83,12 +76,12 @@ async fn version_7_waits_for_the_last_upgrade_and_then_excludes_the_previous_rel
 
     nodes.run_all().await;
     for id in 1..=3 {
-        until_logged(&nodes, id, ENABLED).await;
+        nodes.cluster.until_logged(id, ENABLED).await;
     }
     let joiner = nodes.cluster.add_with(1, "");
     nodes.cluster.run_program(joiner, &released);
-    assert!(!nodes.cluster.ends(joiner).await.success());
-    until_logged(&nodes, joiner, REFUSED).await;
+    assert!(!nodes.cluster.wait_for_end(joiner).await.success());
+    nodes.cluster.until_logged(joiner, REFUSED).await;
     nodes.cluster.addresses.remove(&joiner);
 
     // The decision survives a restart of all nodes.
@@ -99,7 +92,7 @@ async fn version_7_waits_for_the_last_upgrade_and_then_excludes_the_previous_rel
     }
 
     nodes.cluster.run_program(3, &released);
-    until_logged(&nodes, 3, REFUSED).await;
+    nodes.cluster.until_logged(3, REFUSED).await;
     nodes.connect(1).await.expect("XADD events 1-1 a b", "1-1").await;
 
     nodes.cluster.kill(&[3]);
@@ -111,8 +104,8 @@ async fn version_7_waits_for_the_last_upgrade_and_then_excludes_the_previous_rel
 
 #[tokio::test]
 async fn a_node_can_be_downgraded_until_the_last_member_is_upgraded() {
-    let Some(released) = std::env::var_os("KV_RELEASED_BIN") else { return skip("KV_RELEASED_BIN is not set") };
-    let (released, mut nodes) = (Path::new(&released).join("kv-server"), Nodes::prepare(3, ""));
+    let Some(released) = Release::PREVIOUS.require("kv-server") else { return };
+    let mut nodes = Nodes::prepare(3, "");
     (1..=3).for_each(|id| nodes.cluster.run_program(id, &released));
     nodes.run_all().await;
     nodes.cluster.stop(1).await;

@@ -4,7 +4,7 @@ use futures_util::future::join_all;
 use kv_test_support::nodes::{GATEWAY, Nodes};
 use kv_test_support::redis_server::RedisServer;
 use kv_test_support::resp::Redis;
-use kv_test_support::wait::until;
+use kv_test_support::wait::until_true;
 
 /// The top levels of libraries. Each is followed by the [`CALLS`], which use the last one that was valid.
 const LIBRARIES: &[&str] = &[
@@ -118,7 +118,7 @@ async fn every_node_runs_the_latest_library_also_after_a_restart_or_a_restore() 
 
     // Only the watch tells a node of these changes.
     let until_reply = async |redis: &mut Redis, expected: &str| {
-        until(expected, async || redis.last_reply("FCALL version 0").await.starts_with(expected).then_some(())).await;
+        until_true(expected, async || redis.last_reply("FCALL version 0").await.starts_with(expected)).await;
     };
     let backup = nodes.cluster.path("backup");
     nodes.cluster.cli(&format!("backup {}", backup.display())).unwrap();

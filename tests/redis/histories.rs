@@ -9,7 +9,7 @@ use kv_test_support::nodes::Nodes;
 use kv_test_support::numbers::number;
 use kv_test_support::redis_server::RedisServer;
 use kv_test_support::resp::{Redis, encode};
-use kv_test_support::wait::{SOON, until, within};
+use kv_test_support::wait::{SOON, until_true, within};
 use rand::SeedableRng;
 use rand::rngs::SmallRng;
 use tokio::task::JoinSet;
@@ -156,7 +156,7 @@ impl Run {
 
     async fn wait_for_progress(&self) {
         let goal = self.histories.load(Ordering::Relaxed) + 20;
-        until("more histories complete", async || (self.histories.load(Ordering::Relaxed) >= goal).then_some(())).await;
+        until_true("more histories complete", async || self.histories.load(Ordering::Relaxed) >= goal).await;
     }
 
     async fn check(self: &Arc<Run>) {

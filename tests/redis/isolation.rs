@@ -1,11 +1,9 @@
 //! No request exhausts a node's memory, holds a transactional bucket, or pays for other clients.
 
-use std::fs::OpenOptions;
-use std::io::Write;
-
+use kv_test_support::files;
 use kv_test_support::nodes::Nodes;
 use kv_test_support::resp::{Redis, encode};
-use kv_test_support::wait::until;
+use kv_test_support::wait::until_true;
 
 use crate::redis::transactional::until_blocked;
 
@@ -14,11 +12,10 @@ const TOO_LARGE: &str = "-ERR the transaction's reads, changes or replies exceed
 /// One node whose database 0 is transactional.
 async fn start(tables: &str) -> (Nodes, Redis) {
     let mut nodes = Nodes::prepare_exactly(1, tables);
-    let mut config = OpenOptions::new().append(true).open(nodes.cluster.path("cluster.toml")).unwrap();
-    writeln!(config, "[buckets.default]\ntransactions = true").unwrap();
+    files::append(&nodes.cluster.path("cluster.toml"), "[buckets.default]\ntransactions = true\n");
     nodes.run_all().await;
     let mut redis = nodes.connect(1).await;
-    until("the bucket has a leader", async || (redis.last_reply("SET ready 1").await == "OK").then_some(())).await;
+    until_true("the bucket has a leader", async || redis.last_reply("SET ready 1").await == "OK").await;
     (nodes, redis)
 }
 

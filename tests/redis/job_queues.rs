@@ -33,7 +33,7 @@ fn failovers() -> usize {
 async fn fail_over(nodes: &mut Nodes, signal: Signal) {
     let leader = nodes.healthy_leader(0).await;
     nodes.cluster.signal(leader, signal);
-    assert_eq!(nodes.cluster.ends(leader).await.success(), signal == Signal::TERM);
+    assert_eq!(nodes.cluster.wait_for_end(leader).await.success(), signal == Signal::TERM);
     nodes.wait_for_group(0, |group| ![0, leader].contains(&group.leader)).await;
     nodes.run_all().await;
     nodes.healthy_leader(0).await;

@@ -12,7 +12,7 @@ use kv_test_support::inspection::versions;
 use kv_test_support::nodes::{Nodes, TIMING};
 use kv_test_support::numbers::number;
 use kv_test_support::resp::Reply;
-use kv_test_support::wait::until;
+use kv_test_support::wait::until_true;
 
 /// The documented capacity under the default limits, for elements of 50 bytes.
 const ELEMENTS_MAX: usize = 250_000;
@@ -308,7 +308,7 @@ async fn commands_at_the_size_limit_do_not_disturb_other_clients() {
         println!("{template:50} took {took:>8.0?}, longest PING {ping:>6.0?}, longest stall {stall:>6.0?}");
         longest = [longest[0].max(ping), longest[1].max(stall)];
     }
-    until("the replicas agree", async || (versions(&client, "set").await.len() == 1).then_some(())).await;
+    until_true("the replicas agree", async || versions(&client, "set").await.len() == 1).await;
     bystanders.stop();
     let [ping, stall] = longest;
     println!("{count} elements: longest PING {ping:.0?}, longest stall {stall:.0?}, target {STALL_TARGET:?}");

@@ -4,8 +4,9 @@
 use std::fs;
 use std::time::Duration;
 
+use kv_test_support::files;
 use kv_test_support::nodes::Nodes;
-use kv_test_support::wait::until;
+use kv_test_support::wait::until_true;
 
 #[tokio::test]
 async fn scans_of_a_transactional_bucket_need_less_memory_than_its_values() {
@@ -16,7 +17,7 @@ async fn scans_of_a_transactional_bucket_need_less_memory_than_its_values() {
         (nodes.cluster.config(1), "[storage]", "[storage]\nmemory_bytes = 134217728"),
         (nodes.cluster.path("cluster.toml"), "partitions = 16", "partitions = 1\nbuckets.default.transactions = true"),
     ] {
-        fs::write(&path, fs::read_to_string(&path).unwrap().replace(old, new)).unwrap();
+        files::replace(&path, old, new);
     }
     nodes.run_all().await;
     let mut redis = nodes.connect(1).await;
@@ -32,10 +33,10 @@ async fn scans_of_a_transactional_bucket_need_less_memory_than_its_values() {
     redis.expect("DBSIZE", &KEYS.to_string()).await;
 
     // A compaction would add its own memory.
-    until("the node is idle", async || {
+    until_true("the node is idle", async || {
         let ticks = nodes.cpu_ticks(1);
         tokio::time::sleep(Duration::from_secs(1)).await;
-        (nodes.cpu_ticks(1) - ticks < 10).then_some(())
+        nodes.cpu_ticks(1) - ticks < 10
     })
     .await;
     fs::write(format!("/proc/{}/clear_refs", nodes.cluster.pid(1)), "5").expect("the peak can be reset");

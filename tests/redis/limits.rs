@@ -1,11 +1,11 @@
 //! Backpressure, bounded memory, and commands with many arguments.
 
 use std::collections::BTreeSet;
-use std::fs;
 
+use kv_test_support::files;
 use kv_test_support::nodes::Nodes;
 use kv_test_support::resp::{Redis, Reply, encode};
-use kv_test_support::wait::{SOON, until, until_ok, within};
+use kv_test_support::wait::{SOON, until, until_ok, until_true, within};
 use kv_wire::dial::{DialError, dial};
 use kv_wire::handshake::{Hello, Refusal, Role};
 use kv_wire::tls::Transport;
@@ -56,11 +56,11 @@ async fn large_replies_take_bounded_memory() {
         unread.send(&request).await;
         // Another client is served meanwhile. Its round trips also measure how long memory has been stable.
         let (mut peak, mut stable_rounds) = (0, 0);
-        until("memory stops growing", async || {
+        until_true("memory stops growing", async || {
             other.expect("STRLEN big", "262144").await;
             let previous = std::mem::replace(&mut peak, nodes.peak_memory_mib(1));
             stable_rounds = if peak == previous { stable_rounds + 1 } else { 0 };
-            (stable_rounds == 15).then_some(())
+            stable_rounds == 15
         })
         .await;
         assert!(peak - before < 128, "unread replies to {case} took {} MiB", peak - before);
@@ -144,19 +144,16 @@ async fn commands_that_only_remove_data_work_on_a_nearly_full_disk() {
     nodes.connect(1).await.expect(&fill, "OK").await;
     for id in nodes.cluster.ids() {
         assert!(nodes.cluster.stop(id).await.success());
-        let config = fs::read_to_string(nodes.cluster.config(id)).unwrap();
         let reserve = format!("[storage]\ndisk_free_bytes_min = {}\n", 1u64 << 50);
-        fs::write(nodes.cluster.config(id), config.replace("[storage]\n", &reserve)).unwrap();
+        files::replace(&nodes.cluster.config(id), "[storage]\n", &reserve);
     }
     nodes.cluster.ids().into_iter().for_each(|id| nodes.cluster.run(id));
     for id in nodes.cluster.ids() {
         let mut redis = until_ok("the node listens", async || Redis::dial(nodes.address(id)).await).await;
         let is_full = |reply: String| if reply.contains("full") { Ok(()) } else { Err(reply) };
         until_ok("writes are refused", async || is_full(redis.last_reply("KV.QUORUM W 3; SET probe 1").await)).await;
-        until("all nodes have leases", async || {
-            (redis.last_reply("KV.QUORUM R 3 PR 3; LLEN jobs").await == "7").then_some(())
-        })
-        .await;
+        until_true("all nodes have leases", async || redis.last_reply("KV.QUORUM R 3 PR 3; LLEN jobs").await == "7")
+            .await;
     }
     let mut redis = nodes.connect(1).await;
     for (command, reply) in [

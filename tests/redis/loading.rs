@@ -1,7 +1,6 @@
 //! A connection keeps the state that its client has set while the node was starting.
 
-use std::fs;
-
+use kv_test_support::files;
 use kv_test_support::nodes::Nodes;
 use kv_test_support::redis_server::RedisServer;
 use kv_test_support::resp::{Redis, Reply, encode};
@@ -10,8 +9,7 @@ use kv_test_support::wait::until_ok;
 /// Starts one of three nodes, which then waits for a second. `resp` has keys for that table.
 async fn start_one(tables: &str, resp: &str) -> Nodes {
     let mut nodes = Nodes::prepare(3, tables);
-    let path = nodes.cluster.config(1);
-    fs::write(&path, fs::read_to_string(&path).unwrap().replace("[resp]", &format!("[resp]\n{resp}"))).unwrap();
+    files::replace(&nodes.cluster.config(1), "[resp]", &format!("[resp]\n{resp}"));
     nodes.cluster.run(1);
     until_ok("the node listens", async || Redis::dial(nodes.address(1)).await).await;
     nodes

@@ -1,10 +1,9 @@
 //! Buckets that refuse data past `max_bytes`, and the ways to set that property.
 
-use std::fs;
-
 use kv::client::ClientError;
 use kv::core::id::NodeId;
 use kv::wire::report::{Inspect, Inspection};
+use kv_test_support::files;
 use kv_test_support::nodes::{GATEWAY, Nodes};
 use kv_test_support::redis_server::RedisServer;
 use kv_test_support::resp::{Redis, Reply};
@@ -109,8 +108,7 @@ async fn a_full_bucket_refuses_what_redis_refuses() {
 #[tokio::test]
 async fn a_limit_holds_among_more_buckets_than_a_partition_counts() {
     let mut nodes = Nodes::prepare(1, "");
-    let path = nodes.cluster.path("cluster.toml");
-    fs::write(&path, fs::read_to_string(&path).unwrap().replace("partitions = 16", "partitions = 1")).unwrap();
+    files::replace(&nodes.cluster.path("cluster.toml"), "partitions = 16", "partitions = 1");
     nodes.run_all().await;
     let (client, redis) = (nodes.cluster.patient_client().await, &mut nodes.connect(1).await);
     for number in 0..1030 {
@@ -128,7 +126,7 @@ async fn policies_are_configured_set_inherited_and_restored() {
     let (mut nodes, target) = (Nodes::prepare(1, ""), Nodes::start(1).await);
     let path = nodes.cluster.path("cluster.toml");
     let tables = "zone = 'East'\n[buckets.default]\nlocality = 'zone'\nmax_bytes = '1GiB'\n[buckets.listed]\n";
-    fs::write(&path, fs::read_to_string(&path).unwrap() + tables).unwrap();
+    files::append(&path, tables);
     nodes.run_all().await;
     let policy = |all: &Value| json!(["locality", "leader_zone", "max_bytes", "eviction"].map(|name| &all[name]));
     let shown = |nodes: &Nodes, arguments: &str| {

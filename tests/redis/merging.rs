@@ -5,7 +5,9 @@ use std::collections::BTreeSet;
 use std::process::Command;
 
 use bytes::Bytes;
+use kv_test_support::cli::Cli;
 use kv_test_support::nodes::Nodes;
+use kv_test_support::programs::Release;
 use kv_test_support::resp::Redis;
 use kv_test_support::wait::until;
 use serde_json::json;
@@ -39,10 +41,8 @@ async fn only(nodes: &mut Nodes, id: u32) -> Redis {
 }
 
 fn cli(nodes: &Nodes, arguments: &str) -> String {
-    let servers = Vec::from_iter(nodes.cluster.addresses.values().cloned()).join(",");
-    let mut cli = Command::new(env!("CARGO_BIN_EXE_kv-cli"));
-    let output = cli.args(arguments.split(' ')).args(["--servers", &servers]).output().unwrap();
-    String::from_utf8([output.stdout, output.stderr].concat()).unwrap().trim_end().into()
+    let (_, stdout, stderr) = Cli::of(&nodes.cluster).run(&Vec::from_iter(arguments.split(' ')));
+    (stdout + &stderr).trim_end().into()
 }
 
 fn members(prefix: &str, count: u32) -> String {
@@ -240,14 +240,12 @@ async fn riak_data_types_are_the_same_keys() {
 
 #[tokio::test]
 async fn a_client_of_release_0_1_1_works_but_takes_no_backup() {
-    let Some(older) = std::env::var_os("KV_OLDEST_BIN") else {
-        return kv_test_support::skip::skip("KV_OLDEST_BIN is not set");
-    };
+    let Some(older) = Release::V0_1_1.require("kv-cli") else { return };
     let nodes = Nodes::start(1).await;
     nodes.enable_merging("default").await;
     nodes.connect(1).await.expect("INCRBY visits 7", "7").await;
     let run = |arguments: &[&str]| {
-        let mut cli = Command::new(std::path::Path::new(&older).join("kv-cli"));
+        let mut cli = Command::new(&older);
         let output = cli.args(arguments).args(["--servers", &nodes.cluster.addresses[&1]]).output().unwrap();
         String::from_utf8([output.stdout, output.stderr].concat()).unwrap()
     };

@@ -1,14 +1,14 @@
 //! What operators learn about the workload: `kv-cli top`, `CLIENT LIST`, `SLOWLOG`, `MONITOR` and `INFO`.
 
-use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
 use kv_test_support::nodes::{Nodes, TIMING};
+use kv_test_support::programs::Release;
 use kv_test_support::redis_server::RedisServer;
 use kv_test_support::resp::{Redis, Reply, encode};
 use kv_test_support::skip::skip;
-use kv_test_support::wait::{SOON, until, within};
+use kv_test_support::wait::{SOON, until_true, within};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -45,7 +45,7 @@ async fn expect_closed(redis: &mut Redis) {
 
 async fn expect_logged(nodes: &Nodes, parts: &[&str]) {
     let is_logged = || nodes.cluster.log(1).lines().any(|line| parts.iter().all(|part| line.contains(part)));
-    until(&format!("the log has {parts:?}"), async || is_logged().then_some(())).await;
+    until_true(&format!("the log has {parts:?}"), async || is_logged()).await;
 }
 
 /// Without the time and the address.
@@ -99,8 +99,8 @@ async fn problems_on_different_nodes_are_found_through_any_node() {
         blocked.send(&encode("BLPOP jobs 0")).await;
     }
     let is_blocked = |line: &&String| line.contains(" flags=b ") && line.contains(" cmd=blpop ");
-    until("both clients block", async || {
-        (lines(operator, "CLIENT LIST").await.iter().filter(is_blocked).count() == 2).then_some(())
+    until_true("both clients block", async || {
+        lines(operator, "CLIENT LIST").await.iter().filter(is_blocked).count() == 2
     })
     .await;
     for (filter, count) in [("NAME leaky", 40), ("TYPE pubsub", 1), ("NODE 2", 1), ("MAXAGE 9999", 0)] {
@@ -120,9 +120,9 @@ async fn problems_on_different_nodes_are_found_through_any_node() {
 
 #[tokio::test]
 async fn top_includes_a_released_node() {
-    let Some(released) = std::env::var_os("KV_RELEASED_BIN") else { return skip("KV_RELEASED_BIN is not set") };
+    let Some(released) = Release::PREVIOUS.require("kv-server") else { return };
     let mut nodes = Nodes::prepare(3, "");
-    nodes.cluster.run_program(1, &Path::new(&released).join("kv-server"));
+    nodes.cluster.run_program(1, &released);
     nodes.run_all().await;
     assert_eq!(top(&nodes).await["missing_nodes"], json!([]));
     assert_eq!(lines(&mut nodes.connect(2).await, "CLIENT LIST").await.len(), 1);
@@ -243,13 +243,13 @@ async fn limits_are_enforced_and_logged() {
     drop(kept_alive);
     let is_counted =
         |line: &str| line.starts_with("kv_refused_connections_total{api=\"http\"}") && !line.ends_with(" 0");
-    until("the port has room", async || http.get("/metrics").await.text().lines().any(is_counted).then_some(())).await;
+    until_true("the port has room", async || http.get("/metrics").await.text().lines().any(is_counted)).await;
 
     monitor.expect("MONITOR", "OK").await;
     let command = format!("COMMAND INFO{}", format!(" {}", "\x01".repeat(1000)).repeat(100));
-    until("the monitor is disconnected", async || {
+    until_true("the monitor is disconnected", async || {
         redis.pipeline(&[&command]).await;
-        lines(&mut redis, "CLIENT LIST NAME stalled").await.is_empty().then_some(())
+        lines(&mut redis, "CLIENT LIST NAME stalled").await.is_empty()
     })
     .await;
     expect_logged(&nodes, &["unread MONITOR output exceeds limits.link_queue_bytes_max"]).await;

@@ -1,5 +1,6 @@
 //! Keyspace notifications, client-side caching and `WAIT`, across nodes and failures.
 
+use kv_test_support::files;
 use kv_test_support::libraries::{SCRIPTS, command, libraries};
 use kv_test_support::nodes::{GATEWAY, Nodes};
 use kv_test_support::resp::{Redis, encode};
@@ -197,7 +198,7 @@ async fn waitaof_counts_only_copies_that_are_fsynced() {
 
     let mut nodes = Nodes::prepare(3, "");
     for path in [1, 2, 3].map(|id| nodes.cluster.config(id)) {
-        std::fs::write(&path, std::fs::read_to_string(&path).unwrap().replace("never", "always")).unwrap();
+        files::replace(&path, "never", "always");
     }
     nodes.run_all().await;
     let mut redis = nodes.connect(1).await;

@@ -8,7 +8,7 @@ use kv::wire::report::Inspect;
 use kv_test_support::inspection::{locate, versions};
 use kv_test_support::nodes::Nodes;
 use kv_test_support::resp::Redis;
-use kv_test_support::wait::until;
+use kv_test_support::wait::{until, until_true};
 
 /// Rounds per case. In the commands, `#` stands for a suffix that gives each round new keys, and so other primaries.
 const ROUNDS: usize = 12;
@@ -215,7 +215,7 @@ async fn a_command_of_unknown_outcome_does_not_follow_the_next_one() {
     })
     .await;
     for ((_, key), (.., read, expected)) in sessions.iter().zip(cases) {
-        until("the replicas agree", async || (versions(&client, key).await.len() == 1).then_some(())).await;
+        until_true("the replicas agree", async || versions(&client, key).await.len() == 1).await;
         reader.expect(&format!("KV.QUORUM STRICT; {}", read.replace('#', key)), expected).await;
     }
 }

@@ -13,7 +13,7 @@ use kv_test_support::http::Http;
 use kv_test_support::nodes::Nodes;
 use kv_test_support::process::{Cluster, Setup};
 use kv_test_support::resp::Redis;
-use kv_test_support::wait::{until, until_ok};
+use kv_test_support::wait::{until, until_ok, until_true};
 use kv_testing::wan::{Conditions, Wan};
 use kv_wire::zones::ZoneLink;
 
@@ -106,7 +106,7 @@ async fn an_isolated_zone_serves_every_interface_and_converges() {
 
     east.expect(&format!("MSET {}", words("k# #", 200)), "OK").await;
     regions.until_links(&[1, 4], |link| link.round_trip_us.is_none() && link.lag_ms > 0).await;
-    until("the isolated node is ready", async || (http.get("/health/ready").await.status == 200).then_some(())).await;
+    until_true("the isolated node is ready", async || http.get("/health/ready").await.status == 200).await;
     let metrics = http.get("/metrics").await;
     let gauges = |name| {
         metrics
@@ -202,9 +202,9 @@ async fn the_cluster_continues_without_a_destroyed_region() {
     south.expect(&format!("SADD set {}; SET string 1; WAIT 5 0", words("m#", 3000)), "5").await;
     regions.cluster.kill(&[3, 6]);
     let client = regions.cluster.patient_client().await;
-    until("their sessions have expired", async || {
+    until_true("their sessions have expired", async || {
         let live = client.tree(TreeRequest::List { path: "/kv/live".into(), recursive: false, sync: true }).await;
-        matches!(live, Ok(TreeAnswer::Listing { names, .. }) if names.len() == 4).then_some(())
+        matches!(live, Ok(TreeAnswer::Listing { names, .. }) if names.len() == 4)
     })
     .await;
     for step in

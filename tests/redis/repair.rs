@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 use std::ops::Range;
-use std::path::Path;
 use std::process::{Command, Stdio};
 
 use kv::client::Client;
@@ -13,8 +12,8 @@ use kv::wire::change::{ChangeAnswer, ChangeReport, ChangeRequest};
 use kv::wire::report::{Inspect, Inspection};
 use kv_test_support::inspection::{cluster, counter, locate, roles, status};
 use kv_test_support::nodes::{GATEWAY, Nodes};
-use kv_test_support::skip::skip;
-use kv_test_support::wait::until;
+use kv_test_support::programs::Release;
+use kv_test_support::wait::{until, until_true};
 use kv_wire::copying::CopyProgress;
 
 async fn write(nodes: &Nodes, w: u32, keys: Range<u64>, value_bytes: usize) {
@@ -73,9 +72,9 @@ async fn a_killed_node_recovers_its_trees() {
     nodes.run_all().await;
     write(&nodes, 3, 0..5000, 2).await;
     nodes.cluster.kill(&[3]);
-    until("the others notice", async || {
+    until_true("the others notice", async || {
         let is_down = async |id| status(&client, id).await.peers.iter().any(|peer| !peer.up);
-        (is_down(1).await && is_down(2).await).then_some(())
+        is_down(1).await && is_down(2).await
     })
     .await;
     write(&nodes, 2, 0..200, 3).await;
@@ -174,7 +173,7 @@ async fn a_snapshot_continues_after_its_receiver_is_killed() {
     write(&nodes, 3, 0..KEYS, 10_000).await;
     let leader = nodes.healthy_leader(0).await;
     let log_bytes = async || counter(&client, leader, "transactions.default.log_bytes").await;
-    until("the log is truncated", async || (log_bytes().await < 4 << 20).then_some(())).await;
+    until_true("the log is truncated", async || log_bytes().await < 4 << 20).await;
     nodes.cluster.cli("cluster rate --transfer 1MiB").unwrap();
     let wiped = leader % 3 + 1;
     nodes.cluster.kill(&[wiped]);
@@ -199,8 +198,8 @@ async fn a_snapshot_continues_after_its_receiver_is_killed() {
 
 #[tokio::test]
 async fn repairs_and_rebuilds_work_with_the_previous_release() {
-    let Some(released) = std::env::var_os("KV_RELEASED_BIN") else { return skip("KV_RELEASED_BIN is not set") };
-    let (released, mut nodes) = (Path::new(&released).join("kv-server"), Nodes::prepare(3, ""));
+    let Some(released) = Release::PREVIOUS.require("kv-server") else { return };
+    let mut nodes = Nodes::prepare(3, "");
     (1..=2).for_each(|id| nodes.cluster.run_program(id, &released));
     nodes.run_all().await;
     let client = nodes.cluster.patient_client().await;

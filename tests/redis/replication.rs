@@ -1,7 +1,7 @@
 //! Redis commands next to the other APIs, and without a majority of primaries.
 
 use kv_test_support::nodes::Nodes;
-use kv_test_support::wait::until;
+use kv_test_support::wait::until_true;
 
 /// A primary that caches the value of a key must notice the writes that do not pass through its queue.
 #[tokio::test]
@@ -59,7 +59,7 @@ async fn plain_commands_use_a_sloppy_quorum_without_a_majority_of_primaries() {
     nodes.run_all().await;
     for key in &without_majority {
         let read = format!("GET {key}");
-        until("the primaries receive the write", async || (writer.last_reply(&read).await == "3").then_some(())).await;
+        until_true("the primaries receive the write", async || writer.last_reply(&read).await == "3").await;
         reader.expect(&format!("INCR {key}"), "4").await;
     }
 }

@@ -3,7 +3,7 @@
 use kv_test_support::nodes::{GATEWAY, Nodes};
 use kv_test_support::numbers::number;
 use kv_test_support::resp::{Redis, Reply};
-use kv_test_support::wait::until;
+use kv_test_support::wait::until_true;
 
 use crate::redis::transactional::{block, until_blocked};
 
@@ -55,8 +55,8 @@ async fn a_consumer_is_deleted_in_the_background(redis: &mut Redis) {
     redis.pipeline(&[add, &format!("XREADGROUP GROUP g {name} STREAMS jobs >")].repeat(6)).await;
     let delete = format!("XCLAIM jobs g d 0 0-2000; MULTI; XGROUP DELCONSUMER jobs g {name}; XPENDING jobs g; EXEC");
     redis.expect(&delete, "[2999, [1, 0-2000, 0-2000, [[d, 1]]]]").await;
-    until("the pending entries are removed", async || {
-        (redis.last_reply("MEMORY USAGE jobs").await.parse::<u64>().unwrap() < 100_000).then_some(())
+    until_true("the pending entries are removed", async || {
+        redis.last_reply("MEMORY USAGE jobs").await.parse::<u64>().unwrap() < 100_000
     })
     .await;
 }
@@ -125,8 +125,8 @@ async fn fields_expire(nodes: &Nodes) {
     for database in 0..2 {
         let set = "HSET part a 1; HPEXPIRE part 50 FIELDS 1 a; HSET part b 2; HSET all a 1; HPEXPIRE all 50 FIELDS 1 a";
         redis.expect(&format!("SELECT {database}; {set}"), "[1]").await;
-        until("the last field expires", async || (redis.last_reply("KEYS all").await == "[]").then_some(())).await;
-        until("the field expires", async || (redis.last_reply("HGETALL part").await == "[b, 2]").then_some(())).await;
+        until_true("the last field expires", async || redis.last_reply("KEYS all").await == "[]").await;
+        until_true("the field expires", async || redis.last_reply("HGETALL part").await == "[b, 2]").await;
         redis.expect("HEXPIRE part 999 FIELDS 1 b; RENAME part moved; TTL moved", "-1").await;
     }
 }

@@ -1,11 +1,10 @@
 //! What the differential test cannot compare in a transactional bucket: limits, permissions, other databases, expiry
 //! and changes of leader.
 
-use std::process::Command;
-
+use kv_test_support::cli::cli;
 use kv_test_support::nodes::{GATEWAY, Nodes};
 use kv_test_support::resp::{Redis, encode};
-use kv_test_support::wait::{SOON, until, within};
+use kv_test_support::wait::{SOON, until_true, within};
 
 #[tokio::test]
 async fn a_transactional_bucket_keeps_its_promises() {
@@ -51,7 +50,7 @@ async fn a_limit_rolls_the_transaction_back(redis: &mut Redis) {
 
 async fn keys_expire_and_scans_end(redis: &mut Redis) {
     redis.expect("EVAL \"for i = 1, 2000 do redis.call('set', i, i, 'px', i % 2 * 1e6 + 1) end\" 0", "nil").await;
-    until("the leader removes expired keys", async || (redis.last_reply("DBSIZE").await == "1001").then_some(())).await;
+    until_true("the leader removes expired keys", async || redis.last_reply("DBSIZE").await == "1001").await;
     let scan = "local cursor, count = 0, 0 repeat local page = redis.call('scan', cursor) cursor = page[1] \
                 for _, key in ipairs(page[2]) do count = count + redis.call('del', key) end until cursor == '0' \
                 return {count, redis.call('dbsize')}";
@@ -59,14 +58,8 @@ async fn keys_expire_and_scans_end(redis: &mut Redis) {
 }
 
 async fn grants_are_checked_on_each_access(nodes: &Nodes, admin: &mut Redis) {
-    let cli = |arguments: &str| {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_kv-cli"));
-        let output = command.env("KV_SERVERS", nodes.cluster.address(1)).args(arguments.split(' ')).output().unwrap();
-        assert!(output.status.success(), "{output:?}");
-        String::from_utf8(output.stdout).unwrap()
-    };
-    let (secret, mut user) = (cli("user add app --timeout 30s"), nodes.connect(2).await);
-    cli("user grant app read,write --bucket default --prefix app: --timeout 30s");
+    let (secret, mut user) = (cli(nodes, "user add app"), nodes.connect(2).await);
+    cli(nodes, "user grant app read,write --bucket default --prefix app:");
     admin.expect("MSET app:1 own secret other", "OK").await;
     user.expect(&format!("AUTH app {}", secret.trim()), "OK").await;
     for call in
@@ -77,7 +70,7 @@ async fn grants_are_checked_on_each_access(nodes: &Nodes, admin: &mut Redis) {
     let listings = "return {redis.call('keys', '*'), redis.call('dbsize'), redis.call('randomkey')}";
     user.expect(&format!("EVAL \"{listings}\" 0"), "[[app:1], 1, app:1]").await;
     block(nodes, 2, &mut user, "BLPOP app:queue 0").await;
-    cli("user revoke app read,write --timeout 30s");
+    cli(nodes, "user revoke app read,write");
     assert!(user.next().await.to_string().starts_with("-NOPERM"));
     admin.expect("RPUSH app:queue x; LLEN app:queue", "1").await;
 }
@@ -89,7 +82,7 @@ pub async fn block(nodes: &Nodes, node: u32, redis: &mut Redis, command: &str) {
 
 pub async fn until_blocked(nodes: &Nodes, node: u32, count: u32) {
     let (mut redis, line) = (nodes.connect(node).await, format!("blocked_clients:{count}"));
-    until(&line, async || redis.last_reply("INFO clients").await.contains(&line).then_some(())).await;
+    until_true(&line, async || redis.last_reply("INFO clients").await.contains(&line)).await;
 }
 
 async fn watches_and_blocked_clients_survive_a_failover(nodes: &mut Nodes, redis: &mut Redis) {

@@ -5,13 +5,14 @@ use std::time::Instant;
 
 use kv::storage::fjall::{FjallEngine, Settings};
 use kv::storage::{Batch, Engine, Ranges, Space};
+use kv_test_support::files;
 use kv_test_support::inspection::{counter, status};
 use kv_test_support::nodes::{GATEWAY, Nodes};
 use kv_test_support::numbers::number;
 use kv_test_support::resp::{Redis, Reply};
 use kv_test_support::skip::skip;
 use kv_test_support::small_disk::SmallDisk;
-use kv_test_support::wait::until;
+use kv_test_support::wait::{until, until_true};
 
 const VALUE_BYTES: u64 = 10_000;
 /// The position of a record's kind in its engine key: after `groups/`, the group and the incarnation.
@@ -33,7 +34,7 @@ async fn a_wiped_replica_catches_up_under_load_in_bounded_memory() {
     for config in (1..=3).map(|id| nodes.cluster.config(id)) {
         let memory_bytes = (256 << 20) + 2 * cache_bytes;
         let storage = format!("[storage]\nmemory_bytes = {memory_bytes}\ncache_bytes = {cache_bytes}\n");
-        fs::write(&config, fs::read_to_string(&config).unwrap().replace("[storage]\n", &storage)).unwrap();
+        files::replace(&config, "[storage]\n", &storage);
     }
     let mut nodes = nodes.run_transactional(&[0]).await;
     let (mut redis, client) = (nodes.connect(GATEWAY).await, nodes.cluster.patient_client().await);
@@ -44,7 +45,7 @@ async fn a_wiped_replica_catches_up_under_load_in_bounded_memory() {
     }
     let leader = nodes.healthy_leader(0).await;
     let log_bytes = async || counter(&client, leader, "transactions.default.log_bytes").await;
-    until("the log is truncated", async || (log_bytes().await < cache_bytes).then_some(())).await;
+    until_true("the log is truncated", async || log_bytes().await < cache_bytes).await;
 
     let (wiped, other, began) = (leader % 3 + 1, (leader + 1) % 3 + 1, Instant::now());
     nodes.cluster.kill(&[wiped]);
@@ -90,7 +91,7 @@ fn damage(nodes: &Nodes, id: u32, kind: u8) {
 }
 
 async fn until_rebuilt(nodes: &Nodes, id: u32) {
-    until("the replica is discarded", async || nodes.cluster.log(id).contains("discarding").then_some(())).await;
+    nodes.cluster.until_logged(id, "discarding").await;
     assert!(nodes.cluster.log(id).contains("replica is damaged"));
     nodes.healthy_leader(0).await;
 }
@@ -121,7 +122,7 @@ async fn a_replica_with_a_damaged_log_or_record_is_rebuilt() {
     nodes.wait_for_group(0, |group| group.leader == second).await;
     let error = redis.last_reply("GET key").await;
     assert!(error.starts_with("-NOREPLICAS") && error.contains("damaged"), "{error}");
-    until("a healthy replica leads", async || (redis.last_reply("GET key").await == "value").then_some(())).await;
+    until_true("a healthy replica leads", async || redis.last_reply("GET key").await == "value").await;
     nodes.run_all().await;
     until_rebuilt(&nodes, second).await;
     redis.expect("KV.QUORUM W 3; SET last 1", "OK").await;
@@ -152,12 +153,11 @@ async fn full_disks_refuse_only_writes_that_add_data() {
     redis.expect("RPUSH list a b", "2").await;
 
     fill(leader % 3 + 1).await;
-    until("writes are refused", async || redis.last_reply("INCR count").await.contains("nearly full").then_some(()))
-        .await;
+    until_true("writes are refused", async || redis.last_reply("INCR count").await.contains("nearly full")).await;
     redis.expect("MULTI; LPOP list; SET key value; EXEC", "-NOREPLICAS").await;
     redis.expect("LPOP list", "a").await;
 
     [leader, leader % 3 + 1].into_iter().for_each(|id| disks[id as usize - 1].empty().unwrap());
-    until("writes resume", async || (redis.last_reply("RPUSH list c").await == "2").then_some(())).await;
+    until_true("writes resume", async || redis.last_reply("RPUSH list c").await == "2").await;
     nodes.wait_for_group(0, |group| group.voters == 3 && group.lag == 0).await;
 }

@@ -60,6 +60,15 @@ pub async fn counter(client: &Client, id: u32, name: &str) -> u64 {
     }
 }
 
+/// The sum of a counter on these nodes.
+pub async fn counter_sum(client: &Client, nodes: &[u32], name: &str) -> u64 {
+    let mut sum = 0;
+    for id in nodes {
+        sum += counter(client, *id, name).await;
+    }
+    sum
+}
+
 /// What each replica holds for a key in the default bucket.
 pub async fn locate(client: &Client, key: &str) -> LocateReport {
     match client.inspect_any(Inspect::Locate(Key::bare(key.to_string()))).await.unwrap() {

@@ -2,7 +2,10 @@
 
 mod assertions;
 mod backup;
+pub mod cli;
+pub mod files;
 pub mod http;
+pub mod in_process;
 pub mod inspection;
 pub mod libraries;
 pub mod load;

@@ -25,11 +25,6 @@ pub fn leave(node: u32) -> Action {
     Action::Leave { node: NodeId(node) }
 }
 
-/// Reads a number from the environment, which allows longer runs than the default.
-pub fn setting(name: &str, otherwise: usize) -> usize {
-    std::env::var(name).map_or(otherwise, |text| text.parse().unwrap_or_else(|_| panic!("{name} is no number: {text}")))
-}
-
 /// Waits until a new node is a live member, so that it can be assigned partitions.
 pub async fn is_known(nodes: &Cluster, id: u32) {
     let client = nodes.client().await;

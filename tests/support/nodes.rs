@@ -1,17 +1,15 @@
 //! A cluster whose nodes have Redis and HTTP listeners.
 
-use std::fs::{self, OpenOptions};
-use std::io::Write;
-use std::process::Command;
+use std::fs;
 
 use kv::core::id::NodeId;
 use kv::wire::report::{Inspect, Inspection};
 
+use crate::files;
 use crate::http::Http;
 use crate::process::{Cluster, Setup};
-use crate::programs;
 use crate::resp::{Redis, Reply, encode, leaves};
-use crate::wait::{until, until_ok};
+use crate::wait::{until_listening, until_ok, until_true};
 
 /// The tests allow no errors, so a busy test machine must not look like a failed node.
 pub const TIMING: &str = "[timing]\npeer_timeout_ms = 10000\nrequest_timeout_ms = 20000\n";
@@ -63,8 +61,7 @@ impl Nodes {
     /// One node whose database 0 is transactional.
     pub async fn start_single_transactional() -> Nodes {
         let mut nodes = Nodes::prepare(1, "");
-        let mut config = OpenOptions::new().append(true).open(nodes.cluster.path("cluster.toml")).unwrap();
-        writeln!(config, "[buckets.default]\ntransactions = true").unwrap();
+        files::append(&nodes.cluster.path("cluster.toml"), "[buckets.default]\ntransactions = true\n");
         nodes.run_all().await;
         nodes
     }
@@ -131,7 +128,7 @@ impl Nodes {
     pub async fn run_all(&mut self) {
         self.cluster.run_all().await;
         for address in self.addresses.iter().chain(self.cluster.http_addresses.values()) {
-            until_ok("the node listens", async || tokio::net::TcpStream::connect(address).await).await;
+            until_listening(address).await;
         }
     }
 
@@ -149,7 +146,7 @@ impl Nodes {
         let before = epoch(1).await;
         client.set_bucket(bucket, [(property, value)]).await.unwrap();
         for id in self.cluster.ids() {
-            until("the node has the new ring", async || (epoch(id).await > before).then_some(())).await;
+            until_true("the node has the new ring", async || epoch(id).await > before).await;
         }
     }
 
@@ -180,7 +177,7 @@ impl Nodes {
 
     pub async fn wait_for_blocked_clients(&self, id: u32, count: u32) {
         let what = format!("node {id} has {count} blocked clients");
-        until(&what, async || (self.blocked_clients(id).await == count).then_some(())).await;
+        until_true(&what, async || self.blocked_clients(id).await == count).await;
     }
 
     /// User and system time of the node. Unlike elapsed time, it hardly depends on other load.
@@ -194,17 +191,5 @@ impl Nodes {
         let status = fs::read_to_string(format!("/proc/{}/status", self.cluster.pid(id))).unwrap();
         let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:")).expect("the node is running");
         line.trim().trim_end_matches(" kB").parse::<u64>().unwrap() / 1024
-    }
-}
-
-impl Cluster {
-    /// Runs `kv-cli --json` through node 1, and returns its last document.
-    pub fn cli(&self, arguments: &str) -> Result<serde_json::Value, String> {
-        let mut command = Command::new(programs::built("kv-cli"));
-        let servers = Vec::from_iter(self.addresses.values().cloned()).join(",");
-        command.env("KV_SERVERS", servers).args(arguments.split(' ')).args(["--json", "--timeout", "30s"]);
-        let output = command.output().unwrap();
-        let last = serde_json::Deserializer::from_slice(&output.stdout).into_iter().last();
-        last.filter(|_| output.status.success()).map(Result::unwrap).ok_or_else(|| format!("{output:?}"))
     }
 }

@@ -1,7 +1,10 @@
-//! Locates the programs under test.
+//! Locates and runs programs.
 
 use std::env;
 use std::path::PathBuf;
+use std::process::{Child, Command, Output};
+
+use crate::skip::skip;
 
 /// The path of this build's `kv-server`, `kv-cli` or `kv-bench`.
 pub fn built(name: &str) -> PathBuf {
@@ -17,4 +20,46 @@ pub fn built(name: &str) -> PathBuf {
 /// `target/tmp`. Cargo does not give `CARGO_TARGET_TMPDIR` to a library.
 pub fn target_tmpdir() -> PathBuf {
     built("kv-server").parent().unwrap().with_file_name("tmp")
+}
+
+/// A release whose programs are in the directory that an environment variable names.
+#[derive(Clone, Copy)]
+pub struct Release(&'static str);
+
+impl Release {
+    pub const PREVIOUS: Release = Release("KV_RELEASED_BIN");
+    pub const V0_1_2: Release = Release("KV_OLDER_BIN");
+    pub const V0_1_1: Release = Release("KV_OLDEST_BIN");
+
+    pub fn find(self, name: &str) -> Option<PathBuf> {
+        Some(PathBuf::from(env::var_os(self.0)?).join(name))
+    }
+
+    /// Like [`Release::find`], but reports the test as skipped if the variable is not set.
+    pub fn require(self, name: &str) -> Option<PathBuf> {
+        Some(PathBuf::from(named_by(self.0)?).join(name))
+    }
+}
+
+/// Returns the path in an environment variable, or reports the test as skipped.
+pub fn named_by(variable: &str) -> Option<String> {
+    env::var(variable).inspect_err(|_| skip(&format!("{variable} is not set"))).ok()
+}
+
+/// Exit code, standard output, standard error.
+pub type Outcome = (i32, String, String);
+
+pub fn run(command: &mut Command) -> Outcome {
+    let Output { status, stdout, stderr } = command.output().unwrap();
+    (status.code().unwrap(), String::from_utf8_lossy(&stdout).into(), String::from_utf8_lossy(&stderr).into())
+}
+
+/// Kills the process on drop.
+pub struct Process(pub Child);
+
+impl Drop for Process {
+    fn drop(&mut self) {
+        _ = self.0.kill();
+        _ = self.0.wait();
+    }
 }

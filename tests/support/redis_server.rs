@@ -1,27 +1,27 @@
 //! Real `redis-server` processes.
 
-use std::ffi::OsStr;
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::{fs, io};
 
 use kv::testing::free_addresses;
 use tempfile::TempDir;
 
+use crate::programs::{Process, named_by};
 use crate::resp::Redis;
-use crate::skip::{skip, skip_unless_required};
-use crate::wait::until_ok;
+use crate::skip::skip_unless_required;
+use crate::wait::until_listening;
 
 /// An empty `redis-server` on a loopback port, killed on drop.
 pub struct RedisServer {
     pub address: String,
-    process: Child,
+    _process: Process,
     directory: TempDir,
 }
 
 impl RedisServer {
     /// Returns `None`, and reports the test as skipped, if Redis is not installed.
     pub async fn start() -> Option<RedisServer> {
-        RedisServer::run("redis-server".as_ref()).await
+        RedisServer::run("redis-server").await
     }
 
     /// Likewise for Redis 7.4.
@@ -31,11 +31,7 @@ impl RedisServer {
 
     /// Likewise for the program that an environment variable names.
     pub async fn start_named(variable: &str) -> Option<RedisServer> {
-        let Some(program) = std::env::var_os(variable) else {
-            skip(&format!("{variable} is not set"));
-            return None;
-        };
-        RedisServer::run(&program).await
+        RedisServer::run(&named_by(variable)?).await
     }
 
     /// Likewise for a server that needs over a minute to load its data.
@@ -46,41 +42,38 @@ impl RedisServer {
         let directory = TempDir::new().unwrap();
         fs::rename(source.directory.path().join("dump.rdb"), directory.path().join("dump.rdb")).unwrap();
         let slowly = ["--key-load-delay", "10000", "--loading-process-events-interval-bytes", "1024"];
-        RedisServer::run_in(directory, "redis-server".as_ref(), &slowly).await
+        RedisServer::run_in(directory, "redis-server", &slowly).await
     }
 
-    async fn run(program: &OsStr) -> Option<RedisServer> {
+    async fn run(program: &str) -> Option<RedisServer> {
         RedisServer::run_in(TempDir::new().unwrap(), program, &[]).await
     }
 
-    async fn run_in(directory: TempDir, program: &OsStr, options: &[&str]) -> Option<RedisServer> {
+    async fn run_in(directory: TempDir, program: &str, options: &[&str]) -> Option<RedisServer> {
         let address = free_addresses(1).unwrap().remove(0);
-        let (host, port) = address.rsplit_once(':').unwrap();
         let mut command = Command::new(program);
         // `SORT ALPHA` follows the locale.
-        command.env("LC_ALL", "C");
-        command.args(["--bind", host, "--port", port, "--save", ""]).current_dir(&directory).stdout(Stdio::null());
+        command.env("LC_ALL", "C").current_dir(&directory);
         // KV's default `limits.value_bytes_max`.
         command.args(["--proto-max-bulk-len", "1048576"]);
         // Redis checks the timeouts of blocking commands this many times a second.
         command.args(["--hz", "500"]).args(options);
-        let process = match command.spawn() {
-            Ok(process) => process,
-            Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                skip_unless_required("KV_REQUIRE_REDIS", "redis-server is not installed");
-                return None;
-            }
-            Err(error) => panic!("cannot start redis-server: {error}"),
-        };
-        let server = RedisServer { address, process, directory };
-        until_ok("redis-server listens", async || Redis::dial(&server.address).await).await;
-        Some(server)
+        Some(RedisServer { _process: spawn(&mut command, &address).await?, address, directory })
     }
 }
 
-impl Drop for RedisServer {
-    fn drop(&mut self) {
-        let _ = self.process.kill();
-        let _ = self.process.wait();
-    }
+/// Runs a `redis-server` command and waits until it listens. Reports the test as skipped if the program is missing.
+pub async fn spawn(command: &mut Command, address: &str) -> Option<Process> {
+    let (host, port) = address.rsplit_once(':').unwrap();
+    command.args(["--bind", host, "--port", port, "--save", ""]).stdout(Stdio::null());
+    let process = match command.spawn() {
+        Ok(process) => Process(process),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => {
+            skip_unless_required("KV_REQUIRE_REDIS", "redis-server is not installed");
+            return None;
+        }
+        Err(error) => panic!("cannot start redis-server: {error}"),
+    };
+    until_listening(address).await;
+    Some(process)
 }

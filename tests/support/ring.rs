@@ -6,7 +6,7 @@ use kv::core::id::{Epoch, NodeId};
 use kv::core::ring::Slice;
 use kv::wire::tree::{TreeAnswer, TreeRequest};
 
-use crate::wait::until;
+use crate::wait::until_true;
 
 async fn read<T: serde::de::DeserializeOwned>(client: &Client, through: u32, path: &str) -> (T, u64) {
     let request = TreeRequest::Get { path: path.into(), sync: true };
@@ -32,9 +32,9 @@ pub async fn change(client: &Client, nodes: &[u32], each: impl Fn(&mut Slice<u16
     let request = TreeRequest::Set { path: "/kv/ring".into(), data, expected: Some(version) };
     client.tree_through(NodeId(nodes[0]), request).await.unwrap();
     for id in nodes {
-        until("the node has acknowledged the ring", async || {
+        until_true("the node has acknowledged the ring", async || {
             let (live, _) = read::<Live>(client, nodes[0], &format!("/kv/live/{id}")).await;
-            (live.epoch == Some(ring.epoch)).then_some(())
+            live.epoch == Some(ring.epoch)
         })
         .await;
     }

@@ -13,10 +13,7 @@ use kv_testing::process::ProcessCluster;
 use rustix::process::Signal;
 
 use crate::process::{Cluster, Setup};
-use crate::wait::{until, until_ok};
-
-/// How often a wait checks for an exited node and for its timeout.
-const LOOK_EVERY: Duration = Duration::from_millis(500);
+use crate::wait::{until, until_ok, until_true};
 
 impl Cluster {
     /// Starts three nodes with the default setup and waits until they are ready.
@@ -97,16 +94,10 @@ impl Cluster {
         (status.code(), fs::read_to_string(path).unwrap())
     }
 
-    /// Waits for a node that is expected to fail to exit.
+    /// Waits for a node to exit on its own.
     pub async fn wait_for_end(&mut self, id: u32) -> ExitStatus {
-        let mut child = self.running.remove(&id).unwrap();
-        ended(&mut child, "it cannot go on").await
-    }
-
-    /// Waits for a node that has finished its work to exit.
-    pub async fn ends(&mut self, id: u32) -> ExitStatus {
         self.paused.remove(&id);
-        ended(&mut self.running.remove(&id).unwrap(), "it has nothing left to do").await
+        ended(&mut self.running.remove(&id).unwrap(), "the node exits on its own").await
     }
 
     /// A client configured with all nodes.
@@ -124,13 +115,17 @@ impl Cluster {
     /// Waits until the running nodes are connected to each other and see the rest as down.
     pub async fn wait_until_linked(&mut self) {
         let servers = self.awake();
-        self.wait("nodes are linked", async || wait_until_linked(&servers, LOOK_EVERY).await).await;
+        self.wait("nodes are linked", async || wait_until_linked(&servers, Duration::ZERO).await).await;
     }
 
     /// Waits until the running nodes also serve strict requests. Enough nodes must be running.
     pub async fn wait_until_ready(&mut self) {
         let servers = self.awake();
-        self.wait("nodes are ready", async || wait_until_ready(&servers, LOOK_EVERY).await).await;
+        self.wait("nodes are ready", async || wait_until_ready(&servers, Duration::ZERO).await).await;
+    }
+
+    pub async fn until_logged(&self, id: u32, text: &str) {
+        until_true(&format!("node {id} logs '{text}'"), async || self.log(id).contains(text)).await;
     }
 
     fn awake(&self) -> BTreeMap<NodeId, String> {

@@ -1,38 +1,60 @@
 //! Waits for conditions, with timeouts that scale with the load on the machine.
 
+use std::fmt::Display;
 use std::pin::pin;
 use std::sync::Once;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
+use tokio::net::TcpStream;
+use tokio::time::{Sleep, sleep};
+
 /// The timeout, on an idle machine, for anything that should happen promptly.
 pub const SOON: Duration = Duration::from_secs(45);
 /// The most that a slow machine adds to a timeout, so that a stuck test still fails within minutes.
 const EXTENSION_MAX: Duration = Duration::from_secs(135);
-const ASK_EVERY: Duration = Duration::from_millis(20);
+const PAUSE_MIN: Duration = Duration::from_millis(20);
+const PAUSE_MAX: Duration = Duration::from_millis(100);
 
 /// Polls `ask` until it returns a value. Panics with `what` after [`SOON`], or later on a slow machine.
 pub async fn until<T>(what: &str, mut ask: impl AsyncFnMut() -> Option<T>) -> T {
-    until_ok(what, async || ask().await.ok_or("not yet")).await
+    let start = Instant::now();
+    loop {
+        match ask().await {
+            Some(answer) => return answer,
+            None => pause(start, what, &"not yet").await,
+        }
+    }
+}
+
+/// Like [`until`], for a condition.
+pub async fn until_true(what: &str, mut holds: impl AsyncFnMut() -> bool) {
+    let start = Instant::now();
+    while !holds().await {
+        pause(start, what, &"not yet").await;
+    }
 }
 
 /// Like [`until`], but the panic message includes the last error.
-pub async fn until_ok<T, E: std::fmt::Display>(what: &str, mut ask: impl AsyncFnMut() -> Result<T, E>) -> T {
+pub async fn until_ok<T, E: Display>(what: &str, mut ask: impl AsyncFnMut() -> Result<T, E>) -> T {
     let start = Instant::now();
     loop {
         match ask().await {
             Ok(answer) => return answer,
-            Err(wrong) => {
-                let (waited, limit) = (start.elapsed(), patient(SOON));
-                assert!(
-                    waited < limit,
-                    "waited {waited:?} in vain, {:.1} times slower than usual: {what}: {wrong}",
-                    slowness()
-                );
-            }
+            Err(error) => pause(start, what, &error).await,
         }
-        tokio::time::sleep(ASK_EVERY).await;
     }
+}
+
+pub async fn until_listening(address: &str) {
+    until_ok(&format!("a server listens on {address}"), async || TcpStream::connect(address).await).await;
+}
+
+/// The part of a wait that is not compiled again for each caller. Long waits poll less often, to save CPU time.
+fn pause(start: Instant, what: &str, error: &dyn Display) -> Sleep {
+    let waited = start.elapsed();
+    assert!(waited < patient(SOON), "waited {waited:?}, {:.1} times slower than usual: {what}: {error}", slowness());
+    sleep((waited / 10).clamp(PAUSE_MIN, PAUSE_MAX))
 }
 
 /// Awaits `future`. Panics after `usual`, or later on a slow machine.

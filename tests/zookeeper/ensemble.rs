@@ -6,7 +6,7 @@ use bytes::Bytes;
 use kv::coordination::api::{Service, SessionState};
 use kv::coordination::tree::{CreateMode, Path};
 use kv::coordination::watch::Watched;
-use kv_test_support::wait::{SOON, until, within};
+use kv_test_support::wait::{SOON, until, until_true, within};
 use kv_test_support::zookeeper::{Server, service};
 
 fn path(text: &str) -> Path {
@@ -54,7 +54,7 @@ async fn sessions_outlive_the_leader() {
     let mut watch = session.watch(&path("/mine"), Watched::Node).await.expect("a watch");
 
     servers.remove(0).kill();
-    until("a new leader", async || servers.iter().any(Server::is_leader).then_some(())).await;
+    until_true("a new leader", async || servers.iter().any(Server::is_leader)).await;
     let mut state = session.state();
     let connected = state.wait_for(|state| *state == SessionState::Connected);
     within(SOON, "a server in time", connected).await.expect("a living keeper");

@@ -5,9 +5,8 @@ use std::os::unix::fs::symlink;
 use std::path::Path;
 use std::process::Command;
 
+use kv_test_support::programs::run;
 use tempfile::TempDir;
-
-use crate::cluster::collections::run;
 
 /// The variables `passwd`, `group` and `groups` describe the existing accounts.
 const MOCKS: &str = r#"

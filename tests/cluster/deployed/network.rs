@@ -9,7 +9,7 @@ use std::process::{Child, Command, Stdio};
 use kv::testing::free_addresses;
 use kv_test_support::powerloss::{Skip, compile};
 use kv_test_support::skip::skip_unless_required;
-use kv_test_support::wait::{until, until_ok};
+use kv_test_support::wait::{until, until_ok, until_true};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use tempfile::TempDir;
@@ -158,7 +158,7 @@ impl Network {
 
     /// Waits until the output of the process's latest start contains `text`.
     pub async fn logs(&self, name: &str, text: &str) {
-        until(&format!("{name} logs '{text}'"), async || self.log(name).contains(text).then_some(())).await;
+        until_true(&format!("{name} logs '{text}'"), async || self.log(name).contains(text)).await;
     }
 
     fn log(&self, name: &str) -> String {

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use ::redis::{Connection, FromRedisValue, InfoDict, RedisResult};
 use kv::testing::free_addresses;
-use kv_test_support::wait::{until, until_ok};
+use kv_test_support::wait::{until, until_ok, until_true};
 
 use crate::cluster::following::READER;
 use crate::cluster::from_redis::{PASSWORD, Source, connect};
@@ -173,7 +173,7 @@ impl Deployment {
             server.field("CLUSTER INFO", "cluster_state") == "ok" && state(server) == state(&self.spare)
         };
         if self.is_cluster() {
-            until("the nodes agree", async || self.primaries.iter().all(agrees).then_some(())).await;
+            until_true("the nodes agree", async || self.primaries.iter().all(agrees)).await;
         }
     }
 

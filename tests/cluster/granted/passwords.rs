@@ -6,17 +6,15 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use kv::client::Client;
 use kv::core::access::{Right, UserChange};
+use kv_test_support::cli::cli;
+use kv_test_support::nodes::Nodes;
+use kv_test_support::programs::{Outcome, Release, run};
 use kv_test_support::resp::Redis;
-use kv_test_support::skip::skip;
-use kv_test_support::wait::until;
+use kv_test_support::wait::until_true;
 use kv_testing::relay::{Cut, Link, Relays};
 use kv_wire::password::Password;
 
 use super::{Locked, grants, login};
-use crate::cluster::collections::{Nodes, run};
-use crate::cluster::command_line::Outcome;
-use crate::cluster::transactional::cli;
-use crate::cluster::upgrade::released;
 
 fn with_password(nodes: &Nodes, command: &str, input: &str) -> Outcome {
     let path = nodes.cluster.path("password");
@@ -25,7 +23,7 @@ fn with_password(nodes: &Nodes, command: &str, input: &str) -> Outcome {
 }
 
 async fn accepts(nodes: &Nodes, id: u32, password: &str) -> bool {
-    let reply = nodes.redis(id).await.ask(&format!("AUTH web {password}")).await;
+    let reply = nodes.connect(id).await.ask(&format!("AUTH web {password}")).await;
     assert!(reply.contains("OK") || reply.contains("WRONGPASS"), "{reply}");
     reply.contains("OK")
 }
@@ -58,7 +56,7 @@ async fn every_protocol_verifies_a_password() {
 
 #[tokio::test]
 async fn a_password_survives_a_restart_and_a_restore_but_not_its_revocation() {
-    let mut nodes = Nodes::start(1, "").await;
+    let mut nodes = Nodes::start(1).await;
     assert_eq!(with_password(&nodes, "user add web", "\n").0, 2);
     let (code, stdout, stderr) = with_password(&nodes, "user add web", "\u{feff}first-password\r\n");
     assert!(code == 0 && !format!("{stdout}{stderr}").contains("first-password"), "{stdout}{stderr}");
@@ -68,7 +66,7 @@ async fn a_password_survives_a_restart_and_a_restore_but_not_its_revocation() {
     nodes.run_all().await;
     assert!(accepts(&nodes, 1, "first-password").await && accepts(&nodes, 1, "second-password").await);
 
-    let mut open = nodes.redis(1).await;
+    let mut open = nodes.connect(1).await;
     open.ask("AUTH first-password web").await;
     open.ask("AUTH web first-password").await;
     cli(&nodes, "user retire web");
@@ -80,16 +78,15 @@ async fn a_password_survives_a_restart_and_a_restore_but_not_its_revocation() {
     assert!(!accepts(&nodes, 1, "second-password").await);
     assert!(!nodes.cluster.log(1).contains("first-password"));
 
-    let other = Nodes::start(1, "").await;
+    let other = Nodes::start(1).await;
     other.prints(&["restore", nodes.cluster.path("saved").to_str().unwrap()]);
     assert!(accepts(&other, 1, "first-password").await);
 }
 
 #[tokio::test]
 async fn passwords_wait_for_the_last_upgrade_and_survive_the_previous_cli() {
-    let (Some(server), Some(old_cli)) = (released("kv-server"), released("kv-cli")) else {
-        return skip("KV_RELEASED_BIN is not set");
-    };
+    let Some(server) = Release::PREVIOUS.require("kv-server") else { return };
+    let Some(old_cli) = Release::PREVIOUS.require("kv-cli") else { return };
     let mut nodes = Nodes::prepare(2, "");
     nodes.cluster.run_program(1, &server);
     nodes.cluster.run_program(2, &server);
@@ -101,7 +98,7 @@ async fn passwords_wait_for_the_last_upgrade_and_survive_the_previous_cli() {
         nodes.run_all().await;
     }
     let is_upgraded = |id| nodes.cluster.log(id).contains("enabled the features of protocol version 7");
-    until("both nodes enable passwords", async || (is_upgraded(1) && is_upgraded(2)).then_some(())).await;
+    until_true("both nodes enable passwords", async || is_upgraded(1) && is_upgraded(2)).await;
     assert_eq!(with_password(&nodes, "user add web", "password").0, 0);
     for command in
         ["user grant web all", "backup saved --user web", "user remove web", "restore saved --overwrite-metadata"]
@@ -116,7 +113,7 @@ async fn passwords_wait_for_the_last_upgrade_and_survive_the_previous_cli() {
 #[tokio::test]
 async fn a_login_may_take_longer_than_the_connect_timeout() {
     const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
-    let nodes = Nodes::start(1, "").await;
+    let nodes = Nodes::start(1).await;
     let secret = cli(&nodes, "user add web");
     let (relay, address) = Relays::to_server(nodes.cluster.address(1)).unwrap();
     let builder = Client::builder().servers([address]).connect_timeout(CONNECT_TIMEOUT);

@@ -2,12 +2,12 @@
 //! requests once their leases expire.
 
 use kv::client::{Client, ClientError, Failure};
+use kv_test_support::cli::Cli;
 use kv_test_support::process::Cluster;
-use kv_test_support::wait::until;
+use kv_test_support::wait::{until, until_true};
 use kv_test_support::zookeeper::Server;
 
 use super::on;
-use crate::cluster::command_line::Cli;
 
 /// Short enough for a test to wait until a lease expires.
 const SESSION_TIMEOUT: &str = "session_timeout_ms = 3000\n";
@@ -76,7 +76,7 @@ async fn goes_on_without(absence: Absence) {
     let tells = |state: &str| told.lines().filter(|line| line.contains(&format!("ZooKeeper: {state}"))).count();
     assert_eq!((tells("no server answers"), tells("no session")), (2, 1), "{told}");
     let server_is_named = |line: &str| line.contains("no session") && line.contains(server.address());
-    until("node 3 says whom it cannot reach", async || cluster.log(3).lines().any(server_is_named).then_some(())).await;
+    until_true("node 3 says whom it cannot reach", async || cluster.log(3).lines().any(server_is_named)).await;
 
     absence.end(&mut server).await;
     cluster.wait_until_ready().await;

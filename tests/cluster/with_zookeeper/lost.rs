@@ -3,7 +3,6 @@
 use std::net::TcpListener;
 
 use kv_test_support::process::Cluster;
-use kv_test_support::wait::until;
 
 use super::on;
 
@@ -17,7 +16,7 @@ async fn a_start_says_which_servers_it_waits_for() {
     let mut cluster = Cluster::prepare(on(&servers, "/lost"));
     cluster.run(1);
     let says = async |what: &str| {
-        until(what, async || cluster.log(1).contains(what).then_some(())).await;
+        cluster.until_logged(1, what).await;
     };
     says(&format!("waiting for ZooKeeper at {servers}")).await;
     says(&format!("waiting to join a cluster (ZooKeeper at {servers}: no available hosts)")).await;

@@ -1,14 +1,15 @@
 //! Operator commands through any node when ZooKeeper is the coordination service.
 
 use std::io::{BufRead, BufReader};
-use std::process::{Child, Command, Stdio};
+use std::process::Stdio;
 use std::sync::mpsc::{Receiver, channel};
 
+use kv_test_support::cli::Cli;
 use kv_test_support::process::Cluster;
-use kv_test_support::wait::{SOON, patient, until};
+use kv_test_support::programs::Process;
+use kv_test_support::wait::{SOON, patient, until_true};
 
 use super::three_nodes;
-use crate::cluster::command_line::Cli;
 
 #[tokio::test]
 async fn the_tree_is_read_changed_and_watched() {
@@ -49,9 +50,9 @@ async fn status_and_buckets_are_shown_and_set() {
 
     cli.prints(&["bucket", "set", "cache", "n=1", "conflict=lww"]);
     let client = cluster.client().await;
-    until("a node serves the bucket as it was set", async || {
+    until_true("a node serves the bucket as it was set", async || {
         let written = client.put("key", "value").bucket("cache").w(1).await.unwrap();
-        (written.replicas.len() == 1).then_some(())
+        written.replicas.len() == 1
     })
     .await;
     assert!(cli.prints(&["bucket", "get", "cache"]).contains("lww"));
@@ -59,30 +60,21 @@ async fn status_and_buckets_are_shown_and_set() {
 
 /// A `kv-cli coord watch` process that is killed on drop.
 struct Watch {
-    process: Child,
+    _process: Process,
     lines: Receiver<String>,
 }
 
 impl Watch {
     fn of(cluster: &Cluster, path: &str) -> Watch {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_kv-cli"));
-        command.args(["coord", "watch", path, "--json"]).env("KV_SERVERS", cluster.server_list());
-        let mut process = command.stdin(Stdio::null()).stdout(Stdio::piped()).spawn().unwrap();
+        let mut command = Cli::of(cluster).command(&["coord", "watch", path, "--json"]);
+        let mut process = command.stdout(Stdio::piped()).spawn().unwrap();
         let stdout = BufReader::new(process.stdout.take().unwrap());
         let (tell, lines) = channel();
         std::thread::spawn(move || stdout.lines().map_while(Result::ok).try_for_each(|line| tell.send(line)));
-        Watch { process, lines }
+        Watch { _process: Process(process), lines }
     }
 
     fn tells(&self) -> String {
         self.lines.recv_timeout(patient(SOON)).expect("a change is told")
-    }
-}
-
-impl Drop for Watch {
-    fn drop(&mut self) {
-        // The process may have exited already.
-        let _ = self.process.kill();
-        let _ = self.process.wait();
     }
 }

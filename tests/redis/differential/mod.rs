@@ -18,14 +18,13 @@ mod subscriptions;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::ops::ControlFlow;
-use std::path::Path;
 use std::time::Instant;
 
 use kv_test_support::nodes::{GATEWAY, Nodes};
 use kv_test_support::numbers::number;
+use kv_test_support::programs::Release;
 use kv_test_support::redis_server::RedisServer;
 use kv_test_support::resp::Reply;
-use kv_test_support::skip::skip;
 
 use self::collections::Theme;
 use self::comparison::{Allowance, Comparison};
@@ -169,12 +168,10 @@ async fn connection_commands_match_redis() {
 
 #[tokio::test]
 async fn a_cluster_with_a_released_node_matches_redis() {
-    let Some(released) = std::env::var_os("KV_RELEASED_BIN") else {
-        return skip("KV_RELEASED_BIN is not set");
-    };
+    let Some(released) = Release::PREVIOUS.require("kv-server") else { return };
     let Some(redis) = RedisServer::start_newer().await else { return };
     let mut nodes = Nodes::prepare(3, "");
-    nodes.cluster.run_program(3, &Path::new(&released).join("kv-server"));
+    nodes.cluster.run_program(3, &released);
     nodes.run_all().await;
     // The released node is a primary of every key, and has a client.
     Runner::new(&redis, &nodes.addresses).run_random(Generator::episode);
