@@ -1,7 +1,8 @@
 //! Conditional writes, concurrent updates and other helpers of the client library.
 
 use kv::client::{ClientError, QuorumSize, blocking};
-use kv::testing::Cluster;
+use kv_test_support::in_process;
+use kv_test_support::nodes::Nodes;
 use kv_test_support::wait::until;
 use tokio::task::JoinSet;
 
@@ -10,8 +11,8 @@ const TURNS: usize = 10;
 
 #[tokio::test]
 async fn parallel_updates_lose_nothing() {
-    let cluster = Cluster::start(3).await.unwrap();
-    let client = cluster.client().await.unwrap();
+    let nodes = Nodes::shared().await;
+    let client = nodes.cluster.client().await;
     let mut programs = JoinSet::new();
     for program in 0..PROGRAMS {
         let client = client.clone();
@@ -35,8 +36,8 @@ async fn parallel_updates_lose_nothing() {
 
 #[tokio::test]
 async fn of_parallel_conditions_one_holds() {
-    let cluster = Cluster::start(3).await.unwrap();
-    let client = cluster.client().await.unwrap();
+    let nodes = Nodes::shared().await;
+    let client = nodes.cluster.client().await;
     let (one, other) = tokio::join!(client.put_if_absent("lock", "1"), client.put_if_absent("lock", "2"));
     assert_eq!([one.unwrap(), other.unwrap()].iter().filter(|won| **won).count(), 1);
 
@@ -51,7 +52,7 @@ async fn of_parallel_conditions_one_holds() {
 
 #[tokio::test]
 async fn a_bucket_is_set_filled_streamed_and_emptied() {
-    let cluster = Cluster::start(3).await.unwrap();
+    let (cluster, ..) = in_process::start(|_| {}).await;
     let client = cluster.client().await.unwrap();
     client.set_bucket("many", [("w", "all")]).await.unwrap();
     let is_set = async || {
@@ -83,8 +84,8 @@ async fn a_bucket_is_set_filled_streamed_and_emptied() {
 
 #[tokio::test]
 async fn a_program_without_an_event_loop_waits() {
-    let cluster = Cluster::start(3).await.unwrap();
-    let servers: Vec<String> = cluster.servers().into_iter().map(|server| server.to_string()).collect();
+    let nodes = Nodes::shared().await;
+    let servers = Vec::from_iter(nodes.cluster.addresses.values().cloned());
     let program = std::thread::spawn(move || {
         let client = blocking::Client::connect(servers)?;
         client.wait(client.put("foo", "bar").w(3))?;

@@ -9,6 +9,7 @@ use kv::testing::{Cluster, free_addresses};
 use kv::wire::tree::TreeRequest;
 use kv_test_support::in_process;
 use kv_test_support::inspection::counter;
+use kv_test_support::nodes::Nodes;
 use kv_test_support::resp::{Redis, Reply, encode};
 use kv_test_support::skip::skip;
 use kv_test_support::wait::until_true;
@@ -18,7 +19,7 @@ use tokio::task::JoinSet;
 
 /// Starts three nodes and returns their Redis addresses.
 async fn cluster(password: Option<&str>) -> (Cluster, Vec<String>) {
-    cluster_of(256, password).await
+    cluster_of(16, password).await
 }
 
 async fn cluster_of(partitions: u32, password: Option<&str>) -> (Cluster, Vec<String>) {
@@ -183,8 +184,8 @@ async fn commands_answer_as_a_redis_does() {
 #[tokio::test]
 async fn a_pipeline_happens_in_its_order() {
     const ROUNDS: i64 = 200;
-    let (_cluster, addresses) = cluster(None).await;
-    let mut redis = Redis::connect(&addresses[1]).await;
+    let nodes = Nodes::shared().await;
+    let mut redis = nodes.connect(2).await;
     let (mut sent, mut expected) = (vec![], vec![]);
     for i in 0..ROUNDS {
         // One key that all rounds share, and one key per round.
@@ -210,7 +211,7 @@ async fn a_pipeline_happens_in_its_order() {
 
 #[tokio::test]
 async fn batching_does_not_change_which_commands_need_a_majority() {
-    let (mut cluster, addresses) = cluster_of(16, None).await;
+    let (mut cluster, addresses) = cluster(None).await;
     let properties = ["r", "w"].map(|name| (name.into(), "1".into())).into();
     cluster
         .client()
@@ -270,12 +271,15 @@ async fn siblings_are_shown_and_resolved() {
 
 /// Sends `commands`, one per line, `times` times on each of many concurrent connections to all nodes. Returns all
 /// replies.
-async fn all_at_once(addresses: &[String], connections: usize, commands: &'static str, times: usize) -> Vec<Reply> {
-    let mut clients = JoinSet::new();
+async fn all_at_once(nodes: &Nodes, connections: u32, commands: &'static str, times: usize) -> Vec<Reply> {
+    let mut connected = vec![];
     for i in 0..connections {
-        let address = addresses[i % addresses.len()].clone();
+        connected.push(nodes.connect(i % 3 + 1).await);
+    }
+    let mut clients = JoinSet::new();
+    for mut redis in connected {
         clients.spawn(async move {
-            let (mut redis, mut replies) = (Redis::connect(&address).await, vec![]);
+            let mut replies = vec![];
             let sent: Vec<_> = commands.lines().map(encode).collect();
             redis.send(&sent.concat().repeat(times)).await;
             for _ in 0..times * sent.len() {
@@ -289,8 +293,8 @@ async fn all_at_once(addresses: &[String], connections: usize, commands: &'stati
 
 #[tokio::test]
 async fn parallel_increments_lose_none_in_silence() {
-    let (_cluster, addresses) = cluster(None).await;
-    let replies = all_at_once(&addresses, 10, "INCR visits", 10).await;
+    let nodes = Nodes::shared().await;
+    let replies = all_at_once(&nodes, 10, "INCR visits", 10).await;
     let mut sums = BTreeSet::new();
     for reply in &replies {
         match reply {
@@ -301,11 +305,11 @@ async fn parallel_increments_lose_none_in_silence() {
         }
     }
     println!("{} of {} increments are sure", sums.len(), replies.len());
-    let visits = Redis::connect(&addresses[0]).await.ask("GET visits").await;
+    let visits = nodes.connect(1).await.ask("GET visits").await;
     let visits: usize = visits.trim_matches('"').parse().unwrap();
     assert!((sums.len()..=replies.len()).contains(&visits), "{visits}");
 
-    let replies = all_at_once(&addresses, 9, "SET lock mine NX", 1).await;
+    let replies = all_at_once(&nodes, 9, "SET lock mine NX", 1).await;
     let count = |answer| replies.iter().filter(|reply| reply.to_string().starts_with(answer)).count();
     assert!(count("OK") == 1 || count("OK") == 0 && count("-UNKNOWN") > 0, "{replies:?}");
 }
@@ -313,7 +317,7 @@ async fn parallel_increments_lose_none_in_silence() {
 #[tokio::test]
 async fn a_scan_gives_each_key_once() {
     const KEYS: usize = 2000;
-    let (cluster, addresses) = cluster(None).await;
+    let (cluster, addresses) = cluster_of(256, None).await;
     let mut redis = Redis::connect(&addresses[0]).await;
     for start in (0..KEYS).step_by(500) {
         let pairs: Vec<String> = (start..start + 500).map(|i| format!("key:{i} v")).collect();
@@ -450,8 +454,8 @@ async fn a_transaction_keeps_its_database_and_its_watch() {
 
 #[tokio::test]
 async fn a_watched_key_is_changed_only_as_it_was_seen() {
-    let (_cluster, addresses) = cluster(None).await;
-    let (mut one, mut other) = (Redis::connect(&addresses[0]).await, Redis::connect(&addresses[1]).await);
+    let nodes = Nodes::shared().await;
+    let (mut one, mut other) = (nodes.connect(1).await, nodes.connect(2).await);
     let told = answers(&mut one, &["SET a 1", "WATCH a", "MULTI", "INCR a", "GET a", "EXEC"]).await;
     assert_eq!(told[5], "[2, \"2\"]");
     for write in ["SET a 2", "DEL a", "SET a 5"] {
@@ -476,8 +480,8 @@ async fn a_watched_key_is_changed_only_as_it_was_seen() {
 
 #[tokio::test]
 async fn scripts_change_one_key_wherever_they_are_sent() {
-    let (_cluster, addresses) = cluster(None).await;
-    let mut redis = Redis::connect(&addresses[0]).await;
+    let nodes = Nodes::shared().await;
+    let mut redis = nodes.connect(1).await;
     for (command, answer) in [
         ("EVAL \"return redis.call('incrby', KEYS[1], ARGV[1])\" 1 n 5", "5"),
         (
@@ -507,7 +511,7 @@ async fn scripts_change_one_key_wherever_they_are_sent() {
     }
     // A rate limiter with five tokens: each reply of 1 means that one token was taken.
     const TAKE: &str = "EVAL \"local n = tonumber(redis.call('get', KEYS[1]) or 5) if n == 0 then return 0 end redis.call('set', KEYS[1], n - 1, 'EX', 100) return 1\" 1 left";
-    let replies = all_at_once(&addresses, 12, TAKE, 5).await;
+    let replies = all_at_once(&nodes, 12, TAKE, 5).await;
     let taken = replies.iter().filter(|reply| **reply == Reply::Integer(1)).count();
     let is_unsure = replies.iter().any(|reply| matches!(reply, Reply::Error(_)));
     assert!(taken == 5 || taken < 5 && is_unsure, "{taken} were taken: {replies:?}");
@@ -546,8 +550,8 @@ async fn a_pipeline_does_not_wait_for_the_disk_at_each_turn() {
 /// A rate limiter pattern: only the first client to increment sets the TTL.
 #[tokio::test]
 async fn of_parallel_expires_with_a_condition_one_is_done() {
-    let (_cluster, addresses) = cluster(None).await;
-    let replies = all_at_once(&addresses, 12, "INCR throttle\nEXPIRE throttle 1000 NX", 5).await;
+    let nodes = Nodes::shared().await;
+    let replies = all_at_once(&nodes, 12, "INCR throttle\nEXPIRE throttle 1000 NX", 5).await;
     let expired: Vec<String> = replies.iter().skip(1).step_by(2).map(Reply::to_string).collect();
     assert_eq!(expired.iter().filter(|reply| *reply == "1").count(), 1, "{expired:?}");
     assert_eq!(expired.iter().filter(|reply| *reply == "0").count(), expired.len() - 1, "{expired:?}");

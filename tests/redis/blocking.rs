@@ -18,7 +18,7 @@ async fn expect_promptly(waiter: &mut Redis, expected: &str) {
 
 #[tokio::test]
 async fn a_write_through_another_node_wakes_a_waiter() {
-    let nodes = Nodes::start(3).await;
+    let nodes = Nodes::shared().await;
     let cases = [
         ("BLPOP other # 0", "RPUSH # a b", "[#, a]"),
         ("BRPOP # other 0", "RPUSH # a b", "[#, b]"),
@@ -63,7 +63,7 @@ async fn a_write_through_another_node_wakes_a_waiter() {
 /// The reply to a push can arrive before the wake-up, so the pusher's own pop would find the element first.
 #[tokio::test]
 async fn a_later_client_does_not_overtake_a_blocked_one() {
-    let nodes = Nodes::start(3).await;
+    let nodes = Nodes::shared().await;
     let cases = [
         ("BLPOP # 0", "RPUSH # a; BLPOP # 0.01", "[#, a]", "nil"),
         ("BRPOP other # 0", "RPUSH # a; BLMOVE # #:to LEFT LEFT 0.01", "[#, a]", "nil"),
@@ -85,7 +85,7 @@ async fn a_later_client_does_not_overtake_a_blocked_one() {
 
 #[tokio::test]
 async fn waiters_with_overlapping_keys_are_served_in_order() {
-    let nodes = Nodes::start(3).await;
+    let nodes = Nodes::shared().await;
     let mut pusher = nodes.connect(2).await;
     for round in 0..10 {
         let [a, b] = ["a", "b"].map(|name| format!("{name}{round}"));
@@ -103,7 +103,7 @@ async fn waiters_with_overlapping_keys_are_served_in_order() {
 
 #[tokio::test]
 async fn a_waiter_that_timed_out_or_disconnected_consumes_nothing() {
-    let nodes = Nodes::start(3).await;
+    let nodes = Nodes::shared().await;
     let (mut waiter, mut pusher) = (nodes.connect(1).await, nodes.connect(2).await);
     for pop in ["BLPOP list 0.2", "BLMOVE list to LEFT LEFT 0.2", "BZMPOP 0.2 1 zset MIN"] {
         let start = Instant::now();
@@ -172,7 +172,7 @@ async fn a_waiter_outlasts_a_primary_that_fails_during_a_check() {
 #[tokio::test]
 async fn competing_consumers_move_each_element_once() {
     const ELEMENTS: usize = 60;
-    let nodes = Nodes::start(3).await;
+    let nodes = Nodes::shared().await;
     let mut redis = nodes.connect(1).await;
     // Long enough that the sources have pages.
     let elements = Vec::from_iter((0..ELEMENTS).map(|index| format!("{index:0100}")));

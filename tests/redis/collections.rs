@@ -88,7 +88,7 @@ async fn a_full_collection_refuses_growth_and_allows_removal() {
 
 #[tokio::test]
 async fn a_rename_succeeds_while_only_the_source_changes() {
-    let nodes = Nodes::start(3).await;
+    let nodes = Nodes::shared().await;
     let (mut renamer, mut producer) = (nodes.connect(1).await, nodes.connect(2).await);
     let types = [("HSET", " # v", "HLEN"), ("SADD", " #", "SCARD"), ("ZADD", " 1 #", "ZCARD"), ("RPUSH", " #", "LLEN")];
     for ((add, template, count), len) in types.into_iter().flat_map(|commands| [(commands, 5), (commands, 600)]) {
@@ -112,7 +112,7 @@ async fn a_rename_succeeds_while_only_the_source_changes() {
 
 #[tokio::test]
 async fn a_rename_keeps_later_writes_to_both_keys() {
-    let nodes = Nodes::start(3).await;
+    let nodes = Nodes::shared().await;
     let (mut renamer, mut producer) = (nodes.connect(1).await, nodes.connect(2).await);
     let mut writer = nodes.connect(3).await;
     for (round, command) in ["RENAME", "RENAMENX"].repeat(5).into_iter().enumerate() {

@@ -113,7 +113,7 @@ async fn commands_are_not_quadratic_in_their_arguments() {
 /// JavaScript clients keep the cursor in a double.
 #[tokio::test]
 async fn scan_cursors_fit_in_53_bits_and_work_on_every_node() {
-    let nodes = Nodes::start(3).await;
+    let nodes = Nodes::shared().await;
     let mut connections = [nodes.connect(1).await, nodes.connect(2).await, nodes.connect(3).await];
     // Enough keys that pages end inside partitions.
     let keys = Vec::from_iter((0..2000).map(|index| format!("user:session:{index}")));

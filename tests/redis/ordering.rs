@@ -127,7 +127,7 @@ async fn watched_increments_are_not_lost(first: &mut Redis, second: &mut Redis) 
 
 #[tokio::test]
 async fn no_write_falls_between_the_steps_of_a_rename_or_an_accumulating_store() {
-    let nodes = Nodes::start(3).await;
+    let nodes = Nodes::shared().await;
     let (mut first, mut second) = (nodes.connect(1).await, nodes.connect(2).await);
     a_renamed_counter_is_collected_exactly_once(&mut first, &mut second).await;
     for round in 0..ROUNDS {

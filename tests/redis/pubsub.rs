@@ -95,7 +95,7 @@ async fn assert_published_in_order(nodes: &Nodes, templates: &[&str], in_transac
 
 #[tokio::test]
 async fn the_messages_of_pipelined_scripts_keep_their_order() {
-    let nodes = Nodes::start(3).await;
+    let nodes = Nodes::shared().await;
     let same_key = KEYED_SCRIPT.replace("key#", "same");
     let read_only = "EVAL_RO \"redis.call('spublish', 'news', ARGV[1])\" 1 key# #";
     assert_published_in_order(&nodes, &[KEYED_SCRIPT], false).await;
@@ -104,7 +104,7 @@ async fn the_messages_of_pipelined_scripts_keep_their_order() {
 
 #[tokio::test]
 async fn the_messages_of_transactions_and_of_scripts_without_a_key_keep_their_order() {
-    let nodes = Nodes::start(3).await;
+    let nodes = Nodes::shared().await;
     let same_key = KEYED_SCRIPT.replace("key#", "same");
     let keyless = "EVAL \"redis.call('publish', 'news', ARGV[1])\" 0 #";
     let templates = ["SPUBLISH news #", KEYED_SCRIPT, &same_key, keyless, "PUBLISH news #", &same_key];

@@ -39,6 +39,8 @@ pub struct Nodes {
     pub cluster: Cluster,
     /// Redis addresses, in the order of the node ids.
     pub addresses: Vec<String>,
+    /// The database that connections select.
+    pub(crate) database: u32,
 }
 
 impl Nodes {
@@ -109,7 +111,7 @@ impl Nodes {
     /// Like [`Nodes::prepare`], without [`TIMING`].
     pub fn prepare_exactly(count: u32, tables: &str) -> Nodes {
         let cluster = Cluster::prepare(Nodes::setup(count, tables));
-        Nodes { addresses: cluster.redis_addresses.values().cloned().collect(), cluster }
+        Nodes { addresses: cluster.redis_addresses.values().cloned().collect(), cluster, database: 0 }
     }
 
     pub fn setup(count: u32, tables: &str) -> Setup {
@@ -155,7 +157,11 @@ impl Nodes {
     }
 
     pub async fn connect(&self, id: u32) -> Redis {
-        Redis::connect(self.address(id)).await
+        let mut redis = Redis::connect(self.address(id)).await;
+        if self.database != 0 {
+            redis.expect(&format!("SELECT {}", self.database), "OK").await;
+        }
+        redis
     }
 
     pub fn http(&self, id: u32) -> Http {

@@ -6,15 +6,19 @@
 //!
 //! Processes may share a root as long as no two write the same file.
 
+use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::fs::{self, File};
 use std::io::{self, Read, Seek, Write};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
+use std::sync::Mutex;
 use std::time::UNIX_EPOCH;
 
 use kv_testing::process::compile_preload;
 use tempfile::TempDir;
+
+use crate::lock::lock;
 
 const SOURCES: &str = env!("CARGO_MANIFEST_DIR");
 
@@ -59,8 +63,17 @@ impl PowerLoss {
 
 /// Compiles a preload library with `cc`. A missing compiler skips the test; a compile error fails it.
 pub fn compile(sources: &[&str], library: &Path) -> Result<(), Skip> {
+    // Each library is compiled once for all tests.
+    static COMPILED: Mutex<BTreeMap<Vec<PathBuf>, Vec<u8>>> = Mutex::new(BTreeMap::new());
     let sources = Vec::from_iter(sources.iter().map(|name| Path::new(SOURCES).join(name)));
-    compile_preload(&sources, library).map_err(Skip::if_unsupported)
+    let mut compiled = lock(&COMPILED);
+    if let Some(bytes) = compiled.get(&sources) {
+        fs::write(library, bytes).unwrap();
+    } else {
+        compile_preload(&sources, library).map_err(Skip::if_unsupported)?;
+        compiled.insert(sources, fs::read(library).unwrap());
+    }
+    Ok(())
 }
 
 /// Replaces the files under `root` with their durable versions, keeping directories. Every process that used the root
