@@ -1,7 +1,8 @@
 //! Runs the examples in the README and in `docs/`.
 //!
 //! A `console` block has commands and their expected output. An `sh` block has commands that must succeed. An
-//! `sh ignore` block is not run. Each page gets its own `kv-server demo try` cluster.
+//! `sh ignore` block is not run. A `python` block that starts with `# PATH` is saved there. Each page gets its own
+//! `kv-server demo try` cluster.
 
 use std::fs::{self, File};
 use std::os::unix::fs::symlink;
@@ -11,6 +12,7 @@ use std::process::{Child, Command, Stdio};
 
 use kv::client::Client;
 use kv::testing::free_addresses;
+use kv_test_support::libraries;
 use kv_test_support::skip::skip;
 use kv_test_support::wait::{until, until_true};
 use rustix::process::{Pid, Signal, kill_process, kill_process_group};
@@ -49,6 +51,11 @@ fn steps(page: &str) -> Vec<Step> {
         }
     }
     steps
+}
+
+/// The path and the code of each Python file on a page.
+fn python_files(page: &str) -> Vec<(&str, &str)> {
+    page.split("```").filter_map(|block| block.strip_prefix("python\n# ")?.split_once('\n')).collect()
 }
 
 /// Replaces each alphanumeric run in `text` with the result of `word`.
@@ -111,7 +118,8 @@ impl Demo {
         let usual = [8000, 8098, 6380, 8001, 8099, 6381, 8002, 8100, 6382, 8003];
         let ports = usual.iter().map(usize::to_string).zip(free.iter().map(port)).collect();
         fs::create_dir(folder.path().join("try")).unwrap();
-        // The README uses `make cluster`, which keeps its data in `data`.
+        // Some pages use the directories of `make cluster`.
+        symlink("try", folder.path().join("config")).unwrap();
         symlink("try", folder.path().join("data")).unwrap();
         let nodes: Vec<&[String]> = free[..9].chunks(3).collect();
         let file = |name: &str, text: String| fs::write(folder.path().join("try").join(name), text).unwrap();
@@ -150,7 +158,7 @@ impl Demo {
     }
 
     /// Runs the steps in one shell and returns the output of each.
-    fn run(&self, steps: &[Step]) -> Vec<String> {
+    fn run(&self, mut bash: Command, steps: &[Step]) -> Vec<String> {
         let mut script = String::from("exec 2>&1\n");
         for (command, expected) in steps {
             let command = self.with_ports(command);
@@ -163,7 +171,6 @@ impl Demo {
         let programs = Path::new(env!("CARGO_BIN_EXE_kv-cli")).parent().unwrap().display();
         let path = format!("{programs}:{}", std::env::var("PATH").unwrap());
         let printed = self.folder.path().join("printed");
-        let mut bash = Command::new("bash");
         bash.args(["-c", &script]).current_dir(&self.folder).env("PATH", path).env("KV_SERVERS", &self.servers);
         bash.env("RUST_LOG", "off").stdin(Stdio::null()).stdout(File::create(&printed).unwrap()).process_group(0);
         let mut bash = bash.spawn().unwrap();
@@ -192,7 +199,18 @@ async fn check_page(name: &str) {
             return skip(&format!("{program} is not installed"));
         }
     }
-    let printed = Demo::start().await.run(&steps);
+    let files = python_files(&page);
+    let bash = if files.is_empty() {
+        Command::new("bash")
+    } else {
+        let Some(installed) = libraries::libraries() else { return };
+        libraries::command("bash", &installed)
+    };
+    let demo = Demo::start().await;
+    for (path, code) in files {
+        fs::write(demo.folder.path().join(path), demo.with_ports(code)).unwrap();
+    }
+    let printed = demo.run(bash, &steps);
     let mut wrong = vec![];
     for (i, (command, expected)) in steps.iter().enumerate() {
         let Some(found) = printed.get(i) else {
@@ -225,6 +243,7 @@ macro_rules! pages {
 
 pages! {
     readme_examples "README.md"
+    tutorial_examples "docs/getting-started/tutorial.md"
     backup_examples "docs/operations/backup.md"
     collections_examples "docs/reference/collections.md"
     consistency_examples "docs/concepts/consistency.md"
