@@ -59,6 +59,7 @@ mod operations;
 mod overloaded;
 mod overslept;
 mod power_loss;
+mod previous_release;
 mod rdb;
 mod readdressed;
 mod readiness;
