@@ -9,7 +9,7 @@ RUSTDOC := RUSTDOCFLAGS="-D warnings --cfg tokio_unstable" cargo doc --locked --
 
 .DEFAULT_GOAL := help
 .PHONY: help build server install debian cluster run1 run2 run3 test test-clients test-console check lint lint-all \
-	verify fix sim chaos redis-check fuzz bench bench-protocols bench-tls bench-doors bench-locked bench-join \
+	compat verify fix sim chaos redis-check fuzz bench bench-protocols bench-tls bench-doors bench-locked bench-join \
 	bench-overload bench-peers bench-size bench-regions bench-instructions bench-plan clean-data
 
 help: ## list the targets
@@ -47,6 +47,9 @@ test-clients: ## install the Python and Node.js client libraries that some tests
 
 test-console: server ## lint and type-check the web console, and test it in Chromium; needs npm
 	tests/console/run.sh $(BIN)
+
+compat: ## build the previous release from git history, and test its Rust API, its data and an upgrade from it
+	tests/compat.sh
 
 check: lint ## check formatting, lints and the released Rust API, and run the unit tests
 	cargo test --locked --workspace --exclude released-api --all-features --lib

@@ -26,7 +26,7 @@ fn incomplete(nodes: &Nodes, command: &str) -> Value {
 }
 
 #[tokio::test]
-async fn a_backup_without_the_only_replica_is_marked_and_replaces_nothing() {
+async fn a_backup_without_the_only_replica_is_marked_replaces_nothing_and_is_refused_by_the_previous_release() {
     let mut nodes = Nodes::start(3).await;
     cli(&nodes, "bucket set db1 n=1");
     cli(&nodes, "bucket set db2 transactions=true");

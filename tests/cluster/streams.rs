@@ -153,7 +153,7 @@ async fn check_hand_written_entries(nodes: &Nodes) {
 }
 
 #[tokio::test]
-async fn a_cluster_with_a_released_node_accepts_restored_streams() {
+async fn a_cluster_with_a_node_of_the_previous_release_accepts_restored_streams() {
     let Some(released) = Release::PREVIOUS.require("kv-server") else { return };
     let source = Nodes::start(1).await;
     let mut mixed = Nodes::prepare(3, "");

@@ -103,7 +103,7 @@ async fn version_7_waits_for_the_last_upgrade_and_then_excludes_the_previous_rel
 }
 
 #[tokio::test]
-async fn a_node_can_be_downgraded_until_the_last_member_is_upgraded() {
+async fn a_node_can_return_to_the_previous_release_until_the_last_member_is_upgraded() {
     let Some(released) = Release::PREVIOUS.require("kv-server") else { return };
     let mut nodes = Nodes::prepare(3, "");
     (1..=3).for_each(|id| nodes.cluster.run_program(id, &released));

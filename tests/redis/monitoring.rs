@@ -119,7 +119,7 @@ async fn problems_on_different_nodes_are_found_through_any_node() {
 }
 
 #[tokio::test]
-async fn top_includes_a_released_node() {
+async fn top_includes_a_node_of_the_previous_release() {
     let Some(released) = Release::PREVIOUS.require("kv-server") else { return };
     let mut nodes = Nodes::prepare(3, "");
     nodes.cluster.run_program(1, &released);

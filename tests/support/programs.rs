@@ -32,12 +32,21 @@ impl Release {
     pub const V0_1_1: Release = Release("KV_OLDEST_BIN");
 
     pub fn find(self, name: &str) -> Option<PathBuf> {
-        Some(PathBuf::from(env::var_os(self.0)?).join(name))
+        Some(PathBuf::from(env::var_os(self.variable())?).join(name))
     }
 
     /// Like [`Release::find`], but reports the test as skipped if the variable is not set.
     pub fn require(self, name: &str) -> Option<PathBuf> {
-        Some(PathBuf::from(named_by(self.0)?).join(name))
+        Some(PathBuf::from(named_by(self.variable())?).join(name))
+    }
+
+    /// Panics if a test that `make compat` would not select asks for the previous release.
+    fn variable(self) -> &'static str {
+        if self.0 == Release::PREVIOUS.0 {
+            let is_selected = std::thread::current().name().is_some_and(|test| test.contains("previous_release"));
+            assert!(is_selected, "add `previous_release` to the name of this test, so that `make compat` runs it");
+        }
+        self.0
     }
 }
 

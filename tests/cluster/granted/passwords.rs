@@ -84,7 +84,7 @@ async fn a_password_survives_a_restart_and_a_restore_but_not_its_revocation() {
 }
 
 #[tokio::test]
-async fn passwords_wait_for_the_last_upgrade_and_survive_the_previous_cli() {
+async fn passwords_wait_for_the_last_upgrade_and_survive_the_cli_of_the_previous_release() {
     let Some(server) = Release::PREVIOUS.require("kv-server") else { return };
     let Some(old_cli) = Release::PREVIOUS.require("kv-cli") else { return };
     let mut nodes = Nodes::prepare(2, "");

@@ -167,14 +167,19 @@ async fn connection_commands_match_redis() {
 }
 
 #[tokio::test]
-async fn a_cluster_with_a_released_node_matches_redis() {
+async fn a_cluster_with_a_node_of_the_previous_release_matches_a_single_server() {
     let Some(released) = Release::PREVIOUS.require("kv-server") else { return };
-    let Some(redis) = RedisServer::start_newer().await else { return };
     let mut nodes = Nodes::prepare(3, "");
     nodes.cluster.run_program(3, &released);
     nodes.run_all().await;
     // The released node is a primary of every key, and has a client.
-    Runner::new(&redis, &nodes.addresses).run_random(Generator::episode);
+    let compare_with = |address: &str| Runner::with_reference(address, &nodes.addresses).run_random(Generator::episode);
+    if std::env::var_os("KV_NEWER_REDIS").is_none() {
+        // `make compat` must not need Redis. The other tests compare this build with it.
+        compare_with(Nodes::start(1).await.address(1));
+    } else if let Some(redis) = RedisServer::start_newer().await {
+        compare_with(&redis.address);
+    }
 }
 
 #[tokio::test]
@@ -210,7 +215,11 @@ struct Runner {
 
 impl Runner {
     fn new(redis: &RedisServer, nodes: &[String]) -> Runner {
-        let pair = |node: &String| (Connection::open(&redis.address), Connection::open(node));
+        Runner::with_reference(&redis.address, nodes)
+    }
+
+    fn with_reference(address: &str, nodes: &[String]) -> Runner {
+        let pair = |node: &String| (Connection::open(address), Connection::open(node));
         let connections = nodes.iter().cycle().take(CONNECTIONS).map(pair).collect();
         let (allowed, differences) = Default::default();
         Runner { connections, subscribers: None, is_merging: false, episode: 0, compared: 0, allowed, differences }
