@@ -100,11 +100,7 @@ async fn trees_outlive_a_clean_stop() {
     cluster.restart(NodeId(2)).await.unwrap();
     let shown = until("node 2 shows its trees", async || report(&client, 2).await).await;
     assert_eq!((shown.trees, shown.trees_building), (256, 0));
-    until_true("node 2 has what it missed", async || {
-        let same = versions(&client, "foo").await.len() == 1;
-        same
-    })
-    .await;
+    until_true("node 2 has what it missed", async || versions(&client, "foo").await.len() == 1).await;
     repair(&client, 2).await;
     let run = repair(&client, 2).await;
     assert_eq!((run.received, run.sent), (0, 0), "the trees were right");
