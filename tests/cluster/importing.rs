@@ -95,7 +95,7 @@ async fn what_people_write_and_save_is_imported_or_named_once() {
 async fn an_interrupted_import_says_where_to_go_on() {
     let cluster = one_node().await;
     let client = cluster.client().await;
-    let mut import = Cli::of(&cluster).command(&["import", "-"]);
+    let mut import = Cli::of(&cluster).command(&["import", "-", "--servers", &cluster.server_list()]);
     let mut import = import.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
     let mut lines = import.stdin.take().unwrap();
     (1..=500).for_each(|i| writeln!(lines, r#"{{"key":"{i}","value":""}}"#).unwrap());
