@@ -16,6 +16,7 @@ use kv_node::stats::Stats;
 use kv_node::{Node, NodeHandle, StartError};
 use kv_redis as resp;
 use kv_transactions::Transactions;
+use kv_wire::boxed;
 use kv_wire::net::Listener;
 use tokio::sync::watch;
 
@@ -68,6 +69,7 @@ impl Server {
     ///
     /// `given` replaces the configured coordination service. The keys that `config` cannot hold come from
     /// [`Env::with_settings`].
+    #[boxed]
     pub async fn start(
         config: Config,
         home: SharedHome,

@@ -1,12 +1,12 @@
 //! The attempt loop of a request: failover, hedging and backoff.
 
-use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use kv_core::backoff::Backoff;
 use kv_core::id::{NodeId, Partition};
 use kv_core::request::{Answer, Request};
+use kv_wire::boxed;
 use kv_wire::collection::ReadMode;
 use kv_wire::list::{ListPage, ListRequest};
 use tokio::time::{Instant, sleep, sleep_until};
@@ -59,6 +59,7 @@ pub(crate) async fn perform(
 }
 
 /// Fetches the page after `done` complete partitions, preferably from a primary of the next one.
+#[boxed(Sync)]
 pub(crate) async fn list(topology: &Arc<Topology>, request: &ListRequest, done: u32) -> Result<ListPage, ClientError> {
     let timeout = topology.settings().timeout;
     let mut attempts = Attempts::new(topology, timeout);
@@ -90,14 +91,11 @@ pub(crate) async fn list(topology: &Arc<Topology>, request: &ListRequest, done: 
 type LinkResult = Result<(LinkResponse, Arc<Link>), ClientError>;
 
 /// Sends a request to `node`. Without one it tries each node in turn, so the request must be idempotent.
-pub(crate) fn ask(
-    topology: &Arc<Topology>,
-    node: Option<NodeId>,
-    request: LinkRequest,
-) -> Pin<Box<dyn Future<Output = LinkResult> + Send + Sync + '_>> {
+#[boxed(Sync)]
+pub(crate) async fn ask(topology: &Arc<Topology>, node: Option<NodeId>, request: LinkRequest) -> LinkResult {
     match node {
-        Some(node) => Box::pin(ask_node(topology, node, request)),
-        None => Box::pin(ask_any(topology, request)),
+        Some(node) => ask_node(topology, node, request).await,
+        None => ask_any(topology, request).await,
     }
 }
 

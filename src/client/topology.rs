@@ -16,6 +16,7 @@ use kv_core::compat::Bucket;
 use kv_core::id::{Epoch, NodeId, Partition, StoreId};
 use kv_core::key::Key;
 use kv_core::ring::{Member, Ring};
+use kv_wire::boxed;
 use kv_wire::report::{Inspect, Inspection, RingReport};
 use kv_wire::resolver;
 use kv_wire::servers::is_same_place;
@@ -72,6 +73,7 @@ pub(crate) struct View {
 
 impl Topology {
     /// Fetches the ring from any of the configured servers.
+    #[boxed(Sync)]
     pub async fn discover(settings: Settings) -> Result<Topology, ClientError> {
         let cluster = Arc::new(OnceLock::new());
         if let Some(name) = &settings.cluster {
@@ -123,6 +125,7 @@ impl Topology {
     }
 
     /// Fetches a ring with at least the epoch `wanted`, trying `first` before the other nodes.
+    #[boxed(Sync)]
     pub async fn refresh(
         &self,
         wanted: Option<Epoch>,

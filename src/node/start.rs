@@ -10,6 +10,7 @@ use kv_core::mutant;
 use kv_core::request::Interpret;
 use kv_storage::StorageError;
 use kv_storage::home::Home;
+use kv_wire::boxed;
 
 use crate::actors::connection_pool::ConnectionPool;
 use crate::actors::coordinator::Coordinator;
@@ -100,6 +101,7 @@ stops!(
 
 impl Node {
     /// Waits for the first ring, then starts all actors.
+    #[boxed]
     pub async fn start(
         member: ClusterMember,
         home: SharedHome,

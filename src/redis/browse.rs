@@ -13,6 +13,7 @@ use kv_core::request::{Failure, Options};
 use kv_node::NodeHandle;
 use kv_node::clients::access::Caller;
 use kv_resp::{Protocol, Reply};
+use kv_wire::boxed;
 
 use crate::execution::{Step, adds_data, forward, run};
 pub use crate::semantics::glob::Pattern;
@@ -90,6 +91,7 @@ impl KeyClient {
     }
 
     /// `arguments` follow the key. A subcommand is named like `xinfo|groups`.
+    #[boxed(?Send)]
     pub async fn call(&mut self, command: &'static str, arguments: &[Bytes]) -> Result<Response, Failure> {
         if adds_data(command.as_bytes()) && self.client.node().is_full(&self.key.bucket) {
             return Err(bucket_full(&self.key.bucket));
@@ -98,6 +100,7 @@ impl KeyClient {
         self.send(step, command.split('|'), arguments).await
     }
 
+    #[boxed(?Send)]
     pub async fn eval(&mut self, source: &'static str, arguments: &[Bytes]) -> Result<Response, Failure> {
         let key = Some(self.key.name.clone());
         let script = Script { source: source.into(), key, arguments: arguments.to_vec(), is_read_only: false };

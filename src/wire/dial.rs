@@ -12,6 +12,7 @@ use super::handshake::{Hello, Refusal, Role, Welcome};
 use super::net::{Destination, Stream};
 use super::tls::Transport;
 use super::{release, stranger};
+use crate::boxed;
 
 #[derive(Debug, thiserror::Error)]
 pub enum DialError {
@@ -38,6 +39,7 @@ impl From<DialError> for io::Error {
 /// welcome. `limit` applies separately to TCP, TLS and the handshake, because each takes a round trip.
 ///
 /// A connection between nodes fails if the callee's release is [too old](release::PeerTooOld).
+#[boxed]
 pub async fn dial(
     address: &str,
     hello: &Hello,

@@ -50,3 +50,7 @@ pub mod tree;
 #[doc(hidden)]
 pub mod workload;
 pub mod zones;
+
+/// Makes an `async fn` return a boxed future, so that only its own crate compiles its body. Every crate that polls an
+/// unboxed future compiles it again. The body becomes an `async move` block, so it does not keep unused arguments.
+pub use async_recursion::async_recursion as boxed;

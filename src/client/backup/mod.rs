@@ -19,6 +19,7 @@ use kv_core::id::{NodeId, Partition};
 use kv_core::key::Key;
 use kv_core::request::{Failure, Operation, Options, Request};
 use kv_core::ring::{Member, Ring};
+use kv_wire::boxed;
 use kv_wire::client::{BackupCommand, ClientRequest, ClientResponse};
 use kv_wire::report::{BackupAnswer, Inspect, Inspection, SnapshotReport, SnapshotRoots};
 use tokio::time::{Instant, sleep};
@@ -170,6 +171,7 @@ impl Client {
         answers
     }
 
+    #[boxed(Sync)]
     async fn ask_for_backup(&self, node: NodeId, request: BackupCommand) -> Result<ClientResponse, ClientError> {
         let mut attempts = 0;
         loop {
@@ -292,6 +294,7 @@ impl Backup {
         Ok(())
     }
 
+    #[boxed(Sync)]
     async fn compare_roots(&mut self) -> Result<(), ClientError> {
         let request = |source: &Source| (source.node, BackupCommand::Roots { snapshot: source.snapshot });
         let mut roots = vec![];
@@ -316,6 +319,7 @@ impl Backup {
     }
 
     /// Takes a snapshot of a transactional bucket on the first node that can provide one.
+    #[boxed(Sync)]
     async fn add_transactional(&mut self, ring: &Ring, bucket: &str, is_required: bool) -> Result<(), ClientError> {
         let home = home_partition(bucket.as_bytes(), ring.partitions());
         let mut candidates = self.snapshots.clone();
@@ -359,6 +363,7 @@ impl Backup {
     }
 
     /// Fetches a page for every source whose buffer is empty.
+    #[boxed(Sync)]
     async fn refill(&mut self) -> Result<(), ClientError> {
         let strays = self.strays;
         let request = |source: &Source| {

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use kv_wire::boxed;
 use kv_wire::handshake::{Keeper, Refusal};
 use kv_wire::net::Detached;
 use kv_wire::tls::Transport;
@@ -154,6 +155,7 @@ impl Nookeeper {
 
     /// Initializes the Raft cluster with these voters. Any or all of them may call this; repeating it with the same
     /// voters is harmless.
+    #[boxed]
     pub async fn found(&self, voters: BTreeMap<RaftId, Endpoint>) -> Result<(), FoundError> {
         match self.0.raft.initialize(voters.clone()).await {
             Ok(()) => Ok(()),
@@ -218,6 +220,7 @@ impl Nookeeper {
     }
 
     /// Stops the replica. Its sessions remain on the other replicas until they time out, but their calls fail.
+    #[boxed]
     pub async fn stop(&self) {
         self.0.stop.send_replace(true);
         self.0.contact.tell(false);

@@ -1,6 +1,7 @@
 //! Alarms, which report rejected copies of a store to operators.
 
 use kv_core::id::StoreId;
+use kv_wire::boxed;
 
 use super::access::{self, Attempts, WriteOutcome};
 use super::error::Error;
@@ -10,6 +11,7 @@ use crate::api::{self, Session};
 use crate::tree::{CreateMode, Refusal};
 
 /// Raises an alarm about a store, replacing any earlier one. Repeating the same alarm writes nothing.
+#[boxed]
 pub async fn raise(session: &dyn Session, store: StoreId, alarm: Alarm) -> Result<(), Error> {
     let path = paths::alarm(store)?;
     let mut attempts = Attempts::at(paths::ALARMS);
@@ -28,6 +30,7 @@ pub async fn raise(session: &dyn Session, store: StoreId, alarm: Alarm) -> Resul
 }
 
 /// Clears a store's alarm, if there is one.
+#[boxed]
 pub async fn dismiss(session: &dyn Session, store: StoreId) -> Result<(), Error> {
     match session.delete(&paths::alarm(store)?, None).await {
         Ok(()) | Err(api::Error::Refused(Refusal::NoNode { .. })) => Ok(()),

@@ -4,6 +4,7 @@
 
 use std::collections::BTreeMap;
 
+use kv_wire::boxed;
 use serde::{Deserialize, Serialize};
 
 use super::{Error, access, paths};
@@ -29,6 +30,7 @@ impl BackupPlaces {
     /// Bounds the znode and the number of time series.
     pub const PLACES_MAX: usize = 100;
 
+    #[boxed]
     pub async fn read(session: &dyn Session) -> Result<BackupPlaces, Error> {
         let record = access::read(session, &paths::path(BackupPlaces::PATH)?).await?;
         Ok(record.map(|record| record.value).unwrap_or_default())

@@ -9,6 +9,7 @@ use kv_core::bucket::{BucketSettings, PropertyChanges};
 use kv_core::group::{GroupSpec, Phase};
 use kv_core::key::DEFAULT_BUCKET;
 use kv_core::limits::Limits;
+use kv_wire::boxed;
 
 use super::access::{self, Attempts, WriteOutcome};
 use super::error::Error;
@@ -47,6 +48,7 @@ fn check_change(
     Ok(())
 }
 
+#[boxed]
 pub(super) async fn read_all(session: &dyn Session) -> Result<BTreeMap<String, BucketRecord>, Error> {
     let mut records = BTreeMap::new();
     for escaped in access::names(session, &paths::path(paths::BUCKETS)?).await? {
@@ -63,6 +65,7 @@ pub(super) async fn read_all(session: &dyn Session) -> Result<BTreeMap<String, B
 ///
 /// # Errors
 /// [`Error::Invalid`] for unsatisfiable quorums, and for raising `n`, since the added replicas would have no data.
+#[boxed]
 pub async fn update_bucket(
     session: &dyn Session,
     name: &str,

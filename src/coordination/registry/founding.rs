@@ -10,6 +10,7 @@ use kv_core::group::{GroupSpec, Phase, home_partition, target_voters};
 use kv_core::id::{ClusterId, Epoch, NodeId, StoreId};
 use kv_core::key::DEFAULT_BUCKET;
 use kv_core::ring::{Ring, Slice};
+use kv_wire::boxed;
 
 use super::access::{self, Attempts, WriteOutcome};
 use super::error::Error;
@@ -61,6 +62,7 @@ pub fn check_partitions(partitions: u32, replication: u8, nodes: usize) -> Resul
 }
 
 /// Like [`found`](super::found), with `buckets` in place of those of `founding`.
+#[boxed]
 pub async fn found_with(
     session: &dyn Session,
     founding: &Founding,
@@ -99,6 +101,7 @@ pub async fn found_with(
 ///
 /// # Errors
 /// [`Error::NotFounded`] before bootstrap.
+#[boxed]
 pub async fn recovered(session: &dyn Session, generation: u32) -> Result<(), Error> {
     let (cluster_path, ring_path) = (paths::path(paths::CLUSTER)?, paths::path(paths::RING)?);
     let mut attempts = Attempts::at(paths::CLUSTER);

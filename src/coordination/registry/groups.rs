@@ -1,6 +1,7 @@
 //! The Raft groups of transactional buckets. They are part of the ring record, so each change has an epoch.
 
 use kv_core::group::{GroupSpec, GroupSpecs, Phase};
+use kv_wire::boxed;
 use serde_json::{Value, json};
 
 use super::access::{self, Attempts, WriteOutcome};
@@ -44,6 +45,7 @@ impl RingRecord {
 }
 
 /// Replaces a bucket's group, unless it differs from `expected`. `None` makes the bucket ordinary.
+#[boxed]
 pub async fn replace_group(
     session: &dyn Session,
     bucket: &str,

@@ -1,5 +1,6 @@
 //! The cluster's record of its newest complete backup.
 
+use kv_wire::boxed;
 use serde::{Deserialize, Serialize};
 
 use super::{CLUSTER, ClusterRecord, Error, access, paths};
@@ -23,6 +24,7 @@ impl LastBackup {
 }
 
 impl BackupAge {
+    #[boxed]
     pub async fn read(session: &dyn Session, now_ms: u64) -> Result<Option<BackupAge>, Error> {
         let since = |exists, then_ms| BackupAge { exists, age_s: now_ms.saturating_sub(then_ms) / 1000 };
         match access::read::<LastBackup>(session, &paths::path(LastBackup::PATH)?).await {

@@ -1,6 +1,7 @@
 //! Finds the store that a node would replace by registering an empty data directory.
 
 use kv_core::id::{NodeId, StoreId};
+use kv_wire::boxed;
 
 use super::access;
 use super::error::Error;
@@ -21,6 +22,7 @@ pub struct Predecessor {
 
 /// Returns the store that registering `joiner` would permanently replace. Returns `None` if there is none, if it held
 /// no data, or if it is live (registration then fails anyway).
+#[boxed]
 pub async fn predecessor(session: &dyn Session, joiner: &Joiner) -> Result<Option<Predecessor>, Error> {
     let registered = read(session, joiner).await?;
     let place = place(&registered, joiner)?;

@@ -2,6 +2,7 @@
 
 use std::num::NonZeroU64;
 
+use kv_wire::boxed;
 use serde::{Deserialize, Serialize};
 
 use super::{Error, access, paths};
@@ -18,6 +19,7 @@ impl RateLimits {
     pub const PATH: &str = "/kv/rate-limits";
 
     /// A malformed record sets no limit.
+    #[boxed]
     pub async fn read(session: &dyn Session) -> Result<RateLimits, Error> {
         match access::read(session, &paths::path(RateLimits::PATH)?).await {
             Err(error @ Error::Malformed { .. }) => {

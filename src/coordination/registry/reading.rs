@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use kv_core::access::Users;
 use kv_core::id::{NodeId, StoreId};
+use kv_wire::boxed;
 
 use super::access::{self, Attempts, Record};
 use super::change::{self, ChangeRecord, PlanRecord, TransferRecord};
@@ -56,6 +57,7 @@ impl Reader {
 
     /// Reads the users. They are separate from the view, so that a user update does not change the ring and a damaged
     /// users record does not block it.
+    #[boxed]
     pub async fn users(&mut self, session: &dyn Session) -> Result<Arc<Users>, Error> {
         let record = read_if_changed(session, &paths::path(paths::USERS)?, &mut self.users).await?;
         Ok(record.map(|record| record.value).unwrap_or_default())
@@ -84,6 +86,7 @@ impl Reader {
     ///
     /// Live entries and progress reports are read after the ring. Reads are monotonic, so the view includes every node
     /// that had a session before that ring was written. A node that registers later loads that ring or a newer one.
+    #[boxed]
     async fn read_once(&mut self, session: &dyn Session) -> Result<Option<(View, Versions)>, Error> {
         let (cluster_path, ring_path) = (paths::path(paths::CLUSTER)?, paths::path(paths::RING)?);
         let ring = read_if_changed(session, &ring_path, &mut self.ring).await?.ok_or(Error::NotFounded)?;

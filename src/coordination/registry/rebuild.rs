@@ -4,6 +4,7 @@
 use std::collections::BTreeSet;
 
 use kv_core::id::{NodeId, StoreId};
+use kv_wire::boxed;
 use serde::{Deserialize, Serialize};
 
 use super::error::Error;
@@ -59,6 +60,7 @@ pub fn sources(view: &View, store: StoreId, voters: &[StoreId]) -> Result<Vec<Ri
 }
 
 /// Takes the lock unless another session has it. Later reads see everything that the previous holder did.
+#[boxed]
 pub async fn try_lock(session: &dyn Session, node: NodeId) -> Result<bool, Error> {
     let path = paths::path(LOCK)?;
     session.sync().await?;
@@ -96,6 +98,7 @@ impl DamageReport {
         format!("{}{node}", DamageReport::PATH_PREFIX)
     }
 
+    #[boxed]
     pub async fn publish(&self, session: &dyn Session, node: NodeId) -> Result<(), Error> {
         let path = paths::path(&DamageReport::path(node))?;
         let change = match access::read::<DamageReport>(session, &path).await? {

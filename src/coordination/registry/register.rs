@@ -4,6 +4,7 @@
 //! them: read, decide, write conditionally, and repeat until nothing is left to write.
 
 use kv_core::id::{ClusterId, Epoch, NodeId, Start, StoreId};
+use kv_wire::boxed;
 
 use super::access::{self, Attempts};
 use super::alarms;
@@ -49,6 +50,7 @@ pub struct Admitted {
 /// # Errors
 /// [`Error::Verdict`] if the store is permanently rejected; a rejected copy also raises an [`Alarm`](super::Alarm).
 /// [`Error::NodeAlive`] while another process is registered as this node.
+#[boxed]
 pub async fn register(session: &dyn Session, joiner: &Joiner, now_ms: u64) -> Result<Admitted, Error> {
     let mut attempts = Attempts::at(paths::RING);
     loop {
@@ -73,6 +75,7 @@ pub async fn register(session: &dyn Session, joiner: &Joiner, now_ms: u64) -> Re
 
 /// Publishes the ring epoch that `node` routes by. Returns `false` if the live entry does not belong to this session;
 /// the node must then [`register`] again.
+#[boxed]
 pub async fn acknowledge(session: &dyn Session, node: NodeId, epoch: Epoch) -> Result<bool, Error> {
     amend(session, node, |live| live.epoch = Some(epoch)).await
 }

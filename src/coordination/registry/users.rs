@@ -6,6 +6,7 @@
 use kv_core::access::{UserChange, Users};
 use kv_core::id::NodeId;
 use kv_core::mutant;
+use kv_wire::boxed;
 
 use super::access::{self, Attempts, WriteOutcome};
 use super::error::Error;
@@ -19,6 +20,7 @@ use crate::tree::{Change, CreateMode};
 const RECORD_BYTES_MAX: usize = 512 << 10;
 
 /// Applies `change` to a user and returns all users. An invalid change fails with [`Error::Invalid`].
+#[boxed]
 pub async fn change(session: &dyn Session, name: &str, change: &UserChange) -> Result<Users, Error> {
     let path = paths::path(paths::USERS)?;
     let invalid = |reason: String| Error::Invalid { reason: format!("user '{}': {reason}", name.escape_debug()) };
@@ -51,6 +53,7 @@ pub async fn change(session: &dyn Session, name: &str, change: &UserChange) -> R
 }
 
 /// Publishes the version of the users that `node` enforces.
+#[boxed]
 pub async fn acknowledge(session: &dyn Session, node: NodeId, version: u64) -> Result<(), Error> {
     register::amend(session, node, |live| live.users = (version > 0).then_some(version)).await.map(drop)
 }

@@ -2,6 +2,7 @@
 
 use kv_core::id::NodeId;
 use kv_core::ring::change::Standing;
+use kv_wire::boxed;
 
 use super::access::{self, WriteOutcome};
 use super::error::Error;
@@ -57,6 +58,7 @@ fn surplus_voter(view: &View, voters: &[NodeId]) -> Option<NodeId> {
 }
 
 /// Stores [`adjusted_voters`], unless the voters or the members change meanwhile.
+#[boxed]
 pub async fn adjust_voters(session: &dyn Session, wants_one: bool) -> Result<(), Error> {
     session.sync().await?;
     let (view, versions) = read_with_versions(session).await?;

@@ -12,6 +12,7 @@ use kv_core::collection;
 use kv_core::id::{Epoch, Partition, StoreId};
 use kv_core::key::Key;
 use kv_core::version::Object;
+use kv_wire::boxed;
 use kv_wire::message::ToCoordinator;
 use kv_wire::peer::{PeerMessage, PeerReply, PeerRequest, PeerResponse, RepairRequest};
 use kv_wire::restore::{RestorePage, Restored};
@@ -39,6 +40,7 @@ fn has_only_strings(object: &Bytes) -> bool {
 }
 
 impl NodeHandle {
+    #[boxed]
     pub(crate) async fn restore_page(&self, RestorePage { held_ms, objects }: RestorePage) -> Restored {
         let (config, view) = (&self.config.node, self.ring.load_full());
         let age_ms = held_ms.map_or(0, |held_ms| self.env.wall_ms().saturating_sub(held_ms));

@@ -13,6 +13,7 @@ use kv_core::request::{Answer, Failure, Request, Value};
 use kv_core::transfer::Versions;
 use kv_core::version::{Clock, Timestamp};
 use kv_wire::batch::{self, Batch};
+use kv_wire::boxed;
 use kv_wire::exchange::{LeavesAnswer, SumsAnswer};
 use kv_wire::heartbeat;
 use kv_wire::message::{ToCoordinator, ToReplica};
@@ -41,6 +42,7 @@ pub async fn serve(node: NodeHandle, arbiter: usize, from: StoreId, stream: Stre
 }
 
 /// Serves the link of a peer with this protocol `version` until it breaks.
+#[boxed(?Send)]
 pub async fn serve_peer(
     node: NodeHandle,
     arbiter: usize,

@@ -9,6 +9,7 @@ use kv_core::collection::{Environment, PageError};
 use kv_core::id::{NodeId, StoreId};
 use kv_core::key::Key;
 use kv_core::request::{Failure, KeyState, Setting, Value};
+use kv_wire::boxed;
 use kv_wire::peer::{ClientQuery, MatchedClients, PeerRequest, PeerResponse, TopicKind};
 use kv_wire::workload::WorkloadReports;
 use tokio::time::timeout;
@@ -40,6 +41,7 @@ impl NodeHandle {
     /// # Errors
     /// Those of the program, or [`PageError::Missing`] if the replica lacks the version or does not answer.
     #[doc(hidden)]
+    #[boxed]
     pub async fn query(
         &self,
         arbiter: usize,
@@ -69,6 +71,7 @@ impl NodeHandle {
 
     /// The subscriber counts in the cluster of the named topics, which must be distinct, or of all.
     #[doc(hidden)]
+    #[boxed]
     pub async fn topics(&self, arbiter: usize, kind: TopicKind, names: Option<Vec<Bytes>>) -> BTreeMap<Bytes, u64> {
         let mut counts = BTreeMap::from_iter(self.redis.broker.topics(kind, names.as_deref()));
         for response in self.request_peers(arbiter, None, PeerRequest::Topics { kind, names }, PUBSUB_TIMEOUT).await {
@@ -80,6 +83,7 @@ impl NodeHandle {
 
     /// Lists or closes Redis connections on this node and on the peers that answer.
     #[doc(hidden)]
+    #[boxed]
     pub async fn query_clients(&self, arbiter: usize, query: ClientQuery) -> MatchedClients {
         // A peer may itself wait for one request timeout.
         let patience = self.config.node.timing.request_timeout() * (1 + u32::from(query.kills));

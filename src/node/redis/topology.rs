@@ -12,6 +12,7 @@ use std::time::Duration;
 use kv_config::FailoverConfig;
 use kv_core::id::StoreId;
 use kv_core::key::DEFAULT_BUCKET;
+use kv_wire::boxed;
 use kv_wire::peer::{Endpoint, PeerRequest, PeerResponse, TopicKind, is_master_name};
 use kv_wire::publication::Publication;
 use tokio::sync::watch;
@@ -121,6 +122,7 @@ impl NodeHandle {
 
     /// `None` if no reachable node can serve clients. All nodes announce later changes under `master_name` too.
     #[doc(hidden)]
+    #[boxed]
     pub async fn topology(&self, arbiter: usize, master_name: Option<String>) -> Option<Topology> {
         let (discovery, peers) = (&self.redis.discovery, self.inner.health.load_full());
         let is_new_name = master_name.as_ref().is_some_and(|name| !discovery.lock().names.contains(name));

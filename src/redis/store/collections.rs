@@ -12,6 +12,7 @@ use kv_core::request::{Change, Condition, Failure, KeyState, Options, Value};
 use kv_node::NodeHandle;
 use kv_node::clients::access::Caller;
 use kv_resp::Reply;
+use kv_wire::boxed;
 use kv_wire::compat::ReplyError;
 
 use super::channel::{Channel, Route, Shared};
@@ -27,6 +28,7 @@ const QUERY_ATTEMPTS: usize = 3;
 ///
 /// # Errors
 /// Those of a read.
+#[boxed(?Send)]
 pub(crate) async fn read_collection(
     node: &NodeHandle,
     caller: &Caller,

@@ -45,6 +45,7 @@ pub use transport::Transport;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::net::{self, Socket, Stream};
+use crate::boxed;
 
 /// The maximum length of a DNS label.
 const LABEL_BYTES_MAX: usize = 63;
@@ -134,6 +135,7 @@ impl Tls {
     }
 
     /// Runs the client handshake, verifying that the peer is a node of `cluster`, or of any cluster for `None`.
+    #[boxed]
     async fn connect(&self, socket: Socket, cluster: Option<&str>) -> io::Result<Stream> {
         let (name, tls) = (ServerName::try_from(node_name(cluster)).map_err(io::Error::other)?, self.clone());
         let handshake = async move {
@@ -161,6 +163,7 @@ impl Tls {
 }
 
 /// Runs the server handshake, verifying the client's certificate if it presents one.
+#[boxed]
 async fn accept(server: Arc<ServerConfig>, socket: Socket) -> io::Result<Stream> {
     match TlsAcceptor::from(server).accept(socket).into_fallible().await {
         Ok(stream) => Ok(Stream::Encrypted(Box::new(stream.into()))),

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use kv_core::id::{NodeId, Partition};
 use kv_core::ring::change::{self, Action, Direction, Moves, Origin, Plan, Refusal, Situation, Standing};
+use kv_wire::boxed;
 use kv_wire::change::ChangeFailure;
 
 use super::super::access::{self, Attempts, Record, WriteOutcome};
@@ -24,6 +25,7 @@ use crate::tree::{Change, CreateMode};
 ///
 /// # Errors
 /// [`Error::Change`] if another rebalance is running, the staged actions have changed, or the plan is refused.
+#[boxed]
 pub async fn commit(
     session: &dyn Session,
     version: u64,
@@ -145,6 +147,7 @@ fn amended(view: &View, running: &ChangeRecord, plan: Plan) -> ChangeRecord {
 ///
 /// # Errors
 /// [`ChangeFailure::NoChange`] if rebalance `number` is not running.
+#[boxed]
 pub async fn turn_back(session: &dyn Session, number: u64) -> Result<ChangeRecord, Error> {
     let path = paths::path(paths::CHANGE)?;
     let mut attempts = Attempts::at(paths::CHANGE);

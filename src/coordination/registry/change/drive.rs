@@ -2,6 +2,7 @@
 
 use kv_core::id::Partition;
 use kv_core::ring::change::ChangeStep;
+use kv_wire::boxed;
 
 use super::super::access::{self, WriteOutcome};
 use super::super::error::Error;
@@ -23,6 +24,7 @@ pub enum Driven {
 
 /// Makes the one write that is due, conditional on the versions that it was computed from. Any live node may call this
 /// at any time.
+#[boxed]
 pub async fn advance_once(session: &dyn Session, settings: &Settings, now_ms: u64) -> Result<Driven, Error> {
     session.sync().await?;
     let (view, versions) = read_with_versions(session).await?;

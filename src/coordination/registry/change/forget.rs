@@ -1,6 +1,7 @@
 //! Declares a store permanently lost.
 
 use kv_core::id::{NodeId, StoreId};
+use kv_wire::boxed;
 
 use super::super::access::{self, Attempts};
 use super::super::error::Error;
@@ -14,6 +15,7 @@ use crate::tree::Change;
 ///
 /// # Errors
 /// [`Error::Invalid`] if the store is unknown, live or still an owner.
+#[boxed]
 pub async fn forget(session: &dyn Session, store: StoreId, now_ms: u64) -> Result<NodeId, Error> {
     let (path, ring_path) = (paths::store(store)?, paths::path(paths::RING)?);
     let mut attempts = Attempts::at(paths::STORES);

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use kv_core::id::{Partition, StoreId};
 use kv_core::ring::change::Marks;
+use kv_wire::boxed;
 
 use super::super::access::{self, Attempts, WriteOutcome};
 use super::super::error::Error;
@@ -14,23 +15,27 @@ use crate::tree::CreateMode;
 
 /// Reports that a store has durably copied these partitions, each as of the given
 /// [`Slice::since`](kv_core::ring::Slice::since). Adds to earlier reports.
+#[boxed]
 pub async fn report_arrived(session: &dyn Session, store: StoreId, partitions: &Marks) -> Result<(), Error> {
     edit(session, store, |record| record.arrived.extend(partitions)).await
 }
 
 /// Reports that a draining store has emptied these partitions. If a slice's `since` changes, the store must check and
 /// report again.
+#[boxed]
 pub async fn report_drained(session: &dyn Session, store: StoreId, partitions: &Marks) -> Result<(), Error> {
     edit(session, store, |record| record.drained.extend(partitions)).await
 }
 
 /// Reports that a store leaving in rebalance `change` is empty and accepts no more data. This must remain true despite
 /// late messages and restarts.
+#[boxed]
 pub async fn report_emptied(session: &dyn Session, store: StoreId, change: u64) -> Result<(), Error> {
     edit(session, store, |record| record.emptied = Some(change)).await
 }
 
 /// Replaces the set of the store's partitions that need repair.
+#[boxed]
 pub async fn report_unsynced(
     session: &dyn Session,
     store: StoreId,

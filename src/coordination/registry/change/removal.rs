@@ -1,5 +1,7 @@
 //! The setting for automatic removal of nodes that are down.
 
+use kv_wire::boxed;
+
 use super::super::access::{self, Attempts, WriteOutcome};
 use super::super::error::Error;
 use super::super::paths;
@@ -7,6 +9,7 @@ use super::super::records::ClusterRecord;
 use crate::api::Session;
 
 /// Sets how long a node must be down to be removed. `None` disables automatic removal.
+#[boxed]
 pub async fn set_auto_remove_after(session: &dyn Session, after_ms: Option<u64>) -> Result<(), Error> {
     let path = paths::path(paths::CLUSTER)?;
     let mut attempts = Attempts::at(paths::CLUSTER);

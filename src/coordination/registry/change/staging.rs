@@ -1,6 +1,7 @@
 //! Staging of actions for the next rebalance.
 
 use kv_core::ring::change::{self, Action, Direction};
+use kv_wire::boxed;
 use kv_wire::change::{ChangeFailure, StagedReport};
 
 use super::super::access::{self, Attempts, Record, WriteOutcome};
@@ -22,6 +23,7 @@ const ACTIONS_MAX: usize = 4096;
 /// # Errors
 /// [`ChangeFailure::Refused`] if a node is not a member or has the wrong standing for the action.
 /// [`Error::Invalid`] if a bucket's properties rule out a replication factor.
+#[boxed]
 pub async fn stage(session: &dyn Session, action: Action) -> Result<StagedReport, Error> {
     session.sync().await?;
     let view = read(session).await?;
@@ -36,6 +38,7 @@ pub async fn stage(session: &dyn Session, action: Action) -> Result<StagedReport
 }
 
 /// Discards all staged actions.
+#[boxed]
 pub async fn clear(session: &dyn Session) -> Result<StagedReport, Error> {
     session.sync().await?;
     edit(session, std::mem::take).await

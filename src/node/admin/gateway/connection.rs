@@ -6,6 +6,7 @@ use std::time::Duration;
 use kv_coordination::api::Session;
 use kv_coordination::registry::compat::EXTENSIONS_PATH;
 use kv_coordination::tree::{CreateMode, Path, Stat};
+use kv_wire::boxed;
 use kv_wire::tree::{Seen, TreeAnswer, TreeFailure, TreeRequest};
 use tokio::sync::watch;
 use tokio::time::timeout;
@@ -65,6 +66,7 @@ impl GatewayConnection {
     }
 
     /// Cancels the watches and deletes the connection's ephemeral znodes.
+    #[boxed]
     pub async fn leave(&self) {
         self.hurry();
         let held = self.held.close();
@@ -82,6 +84,7 @@ impl GatewayConnection {
         }
     }
 
+    #[boxed]
     async fn carry_out(&self, request: TreeRequest) -> Result<TreeAnswer, TreeFailure> {
         let session = self.gateway.session()?;
         let session = &**session;

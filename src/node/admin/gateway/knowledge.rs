@@ -7,6 +7,7 @@ use kv_coordination::api::{self, Session};
 use kv_coordination::registry::{self, View};
 use kv_coordination::tree::Path;
 use kv_core::id::NodeId;
+use kv_wire::boxed;
 use kv_wire::report::{ServiceReport, SessionState};
 use tokio::time::timeout;
 
@@ -35,6 +36,7 @@ pub struct Registry {
 
 impl Gateway {
     /// Collects the state without syncing first, so it may be stale.
+    #[boxed]
     pub async fn knowledge(&self) -> Knowledge {
         let service = self.service();
         let Some(session) = self.shared_session().load_full() else {

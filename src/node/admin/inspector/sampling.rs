@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use actix::prelude::*;
 use kv_core::id::NodeId;
+use kv_wire::boxed;
 use kv_wire::message::{ToCoordinator, ToReplica};
 use kv_wire::peer::{PeerRequest, PeerResponse};
 use kv_wire::report::{Inspect, Inspection, RingReport, StatsReport};
@@ -75,6 +76,7 @@ impl InspectorParts {
 impl NodeHandle {
     /// `None` if the node is stopping.
     #[doc(hidden)]
+    #[boxed]
     pub async fn own_sample(&self) -> Option<Sample> {
         self.inner.inspector.send(TakeSample).await.ok()
     }
@@ -89,6 +91,7 @@ impl NodeHandle {
 
     /// The samples of the peers that answer.
     #[doc(hidden)]
+    #[boxed]
     pub async fn peer_samples(&self) -> Vec<Sample> {
         let mut answers = self.ask_peers(0, None, PEER_TIMEOUT, |id| ToReplica::Sample { id });
         let mut samples = vec![];
@@ -102,6 +105,7 @@ impl NodeHandle {
 
     /// With all buckets, whatever the caller's permissions. `None` if the node is stopping.
     #[doc(hidden)]
+    #[boxed]
     pub async fn ring_report(&self) -> Option<RingReport> {
         match self.inner.inspector.send(Show(Inspect::Ring)).await {
             Ok(Inspection::Ring(report)) => Some(report),
@@ -110,6 +114,7 @@ impl NodeHandle {
     }
 
     #[doc(hidden)]
+    #[boxed]
     pub async fn group_faults(&self) -> BTreeSet<GroupFault> {
         match self.redis.groups.get() {
             Ok(groups) => groups.faults().await,
@@ -124,6 +129,7 @@ impl NodeHandle {
 
     /// The counters of this node and of the peers that answer. The caller must have checked the `watch` permission.
     #[doc(hidden)]
+    #[boxed]
     pub async fn cluster_stats(&self) -> Vec<StatsReport> {
         let responses = self.request_peers(0, None, PeerRequest::Stats, PEER_TIMEOUT).await;
         let report = |response| if let PeerResponse::Stats(report) = response { Some(*report) } else { None };

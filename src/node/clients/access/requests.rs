@@ -16,6 +16,7 @@ use kv_core::id::{NodeId, Partition};
 use kv_core::listing::Cursor;
 use kv_core::request::{Failure, Operation, Request};
 use kv_wire::access::{AccessAnswer, AccessRequest, Login, PASSWORDS_NEED_UPGRADE, UsersReport, sets_password};
+use kv_wire::boxed;
 use kv_wire::group::GroupReport;
 use kv_wire::list::{ListPage, ListRequest};
 use kv_wire::report::{BackupRequest, Inspect, Inspection};
@@ -134,6 +135,7 @@ impl NodeHandle {
     ///
     /// # Errors
     /// A denial if the caller may read none of the keys, and the errors of [`List`].
+    #[boxed]
     pub async fn list(
         &self,
         caller: &Caller,
@@ -165,6 +167,7 @@ impl NodeHandle {
 
     /// Lists one page across all buckets, to discover bucket names. The result is unfiltered: show the caller only the
     /// buckets that [`Caller::could`] allows.
+    #[boxed]
     pub async fn survey(&self, caller: &Caller, request: ListRequest, deadline: Moment) -> Result<ListPage, Failure> {
         caller.may(Need::Buckets)?;
         self.page(request, false, deadline).await
@@ -187,6 +190,7 @@ impl NodeHandle {
 
     /// Counts a bucket's keys. Replicas keep counts only for whole buckets, so for a caller with narrower read access
     /// every partition is reported as unknown and has to be listed.
+    #[boxed]
     pub async fn count(&self, caller: &Caller, bucket: Bytes, deadline: Moment) -> Result<Counted, Failure> {
         if !caller.could(Need::Bucket(Right::Read, &bucket)) || self.ring.load().buckets.is_transactional(&bucket) {
             let unknown = (0..self.ring.load().ring.partitions()).map(|partition| Partition(partition as u16));
@@ -196,6 +200,7 @@ impl NodeHandle {
     }
 
     /// Produces a report, or starts a repair or backup, if the caller has the permission.
+    #[boxed]
     pub async fn show(&self, caller: &Caller, what: Inspect) -> Result<Inspection, Failure> {
         caller.may(match &what {
             // Every client needs the ring to route requests.
@@ -232,6 +237,7 @@ impl NodeHandle {
 
     /// The workload of every node that answers, without the keys that the caller may not read.
     #[doc(hidden)]
+    #[boxed]
     pub async fn workload(&self, caller: &Caller) -> Result<WorkloadReports, Denied> {
         caller.may(WATCH)?;
         let mut reports = self.collect_workloads().await;
@@ -305,6 +311,7 @@ impl NodeHandle {
     }
 
     /// Shows or changes users and permissions, or reports on the listeners.
+    #[boxed]
     pub async fn access(
         &self,
         caller: &Caller,

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use actix::prelude::*;
 use bytes::Bytes;
+use kv_wire::boxed;
 use kv_wire::group::GroupReport;
 use kv_wire::list::KeyCount;
 use tokio::sync::Mutex;
@@ -40,6 +41,7 @@ struct CountKeyspace {
 impl NodeHandle {
     /// The caller must have checked the `watch` permission.
     #[doc(hidden)]
+    #[boxed]
     pub async fn keyspace(&self, age_max: Duration) -> Keyspace {
         let mut keyspace = self.inner.lister.send(CountKeyspace { age_max }).await.ok()??;
         for GroupReport { bucket, keys, expiring, .. } in self.group_reports().await {

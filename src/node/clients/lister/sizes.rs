@@ -13,6 +13,7 @@ use arc_swap::ArcSwap;
 use bytes::Bytes;
 use kv_core::bucket::Eviction;
 use kv_core::id::{Partition, StoreId};
+use kv_wire::boxed;
 use kv_wire::group::GroupReport;
 use kv_wire::peer::{PeerRequest, PeerResponse};
 use kv_wire::sizes::{BucketSizes, SizeRequest};
@@ -139,6 +140,7 @@ impl NodeHandle {
         counters.collect()
     }
 
+    #[boxed]
     async fn count_sizes(&self, only_limited: bool, within: Duration) -> BucketSizes {
         let (view, reached, own) = (self.ring.load_full(), self.inner.health.load_full(), self.start.store);
         let mut shares = BTreeMap::<StoreId, Vec<Partition>>::new();

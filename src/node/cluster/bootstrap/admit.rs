@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use bytes::BytesMut;
 use kv_coordination::nookeeper::types::RaftId;
+use kv_wire::boxed;
 use kv_wire::frame::{self, FrameReader, GREETING};
 use kv_wire::handshake::Keeper;
 use kv_wire::join::{Admission, Join, Joined};
@@ -21,6 +22,7 @@ const SESSION_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Reception {
     /// Answers a join request, or hands a member's coordination link to the embedded service.
+    #[boxed]
     pub async fn serve(&self, from: Keeper, stream: Detached, wall_ms: u64) -> io::Result<()> {
         match self.nookeeper.get() {
             // A node without a cluster can only ask to join.

@@ -39,6 +39,7 @@ use kv_coordination::{SharedSession, nookeeper};
 use kv_core::id::{ClusterId, NodeId, Start, StoreId};
 use kv_storage::StorageError;
 use kv_storage::home::{Home, Joined};
+use kv_wire::boxed;
 use kv_wire::handshake::Keeper;
 use kv_wire::join::{Admission, Join};
 use rand::Rng;
@@ -135,6 +136,7 @@ impl Bootstrap {
 
     /// Makes the node a member, waiting indefinitely if necessary. Uses the `given` coordination service, or starts the
     /// configured one.
+    #[boxed]
     pub async fn run(mut self, given: Option<Arc<dyn Service>>) -> Result<ClusterMember, BootstrapError> {
         self.remember();
         if self.is_member() {
