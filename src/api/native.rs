@@ -25,6 +25,7 @@ use kv_node::admin::gateway::GatewayConnection;
 use kv_node::clients::access::Caller;
 use kv_node::peers::outbox::{Outbox, OutboxLimits};
 use kv_node::runtime::env::{Moment, now};
+use kv_node::runtime::tasks;
 use kv_redis::capabilities;
 use kv_redis::collections::{AnyRead, convert_listing, is_collection, native_encoding, transactional_read_bytes_max};
 use kv_wire::client::{ClientRequest, EncodedRequest};
@@ -368,7 +369,7 @@ impl Session {
     fn answer_later<M: Into<ResponseEnvelope>>(self: &Rc<Self>, answer: impl AsyncFnOnce(&Session) -> M + 'static) {
         self.answers.in_flight.fetch_add(1, Ordering::Relaxed);
         let session = self.clone();
-        actix_rt::spawn(async move { session.answers.push(answer(&session).await.into()) });
+        tasks::spawn(async move { session.answers.push(answer(&session).await.into()) });
     }
 }
 

@@ -12,6 +12,7 @@ use kv_frontend::Frontend;
 use kv_http::server::Http;
 use kv_node::cluster::bootstrap::{Bootstrap, BootstrapError, Ending, SharedHome};
 use kv_node::runtime::env::Env;
+use kv_node::runtime::tasks;
 use kv_node::stats::Stats;
 use kv_node::{Node, NodeHandle, StartError};
 use kv_redis as resp;
@@ -104,7 +105,7 @@ impl Server {
             resp::listener::open(&frontend, listener, stopped.clone());
         }
         acceptor::open(&frontend, listener, stopped.clone());
-        actix_rt::spawn(frontend.clone().tick_workload(stopped.clone()));
+        tasks::spawn(frontend.clone().tick_workload(stopped.clone()));
         frontend.spawn(|frontend| frontend.tend(stopped));
         let member = bootstrap.run(given).await?;
         let node = Node::start(member, home, reception, frontend.guard, resp::interpret, stats, env).await?;

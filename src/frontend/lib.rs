@@ -21,6 +21,7 @@ use kv_node::clients::access::Guard;
 use kv_node::clients::admission::{Admission, Permit};
 use kv_node::cluster::bootstrap::Reception;
 use kv_node::runtime::env::Env;
+use kv_node::runtime::tasks;
 use kv_node::stats::{Counter, Stats};
 use kv_wire::net::{Listener, Stream};
 use kv_wire::tls::Transport;
@@ -100,7 +101,7 @@ impl Frontend {
     /// Runs a task on the handshake thread.
     pub fn spawn<T: Future<Output = ()> + 'static>(&self, task: impl FnOnce(Frontend) -> T + Send + 'static) {
         let frontend = self.clone();
-        let spawn = move || drop(actix_rt::spawn(task(frontend)));
+        let spawn = move || drop(tasks::spawn(task(frontend)));
         match &self.thread {
             Some(thread) => _ = thread.spawn_fn(spawn),
             None => spawn(),
@@ -158,7 +159,7 @@ impl Frontend {
                         frontend.take_turn().await;
                         let (slot, eviction) =
                             frontend.pending.enter(name, pending_max, || frontend.pending_max()).await;
-                        actix_rt::spawn(receive(frontend.clone(), Accepted { stream, from, slot, eviction }));
+                        tasks::spawn(receive(frontend.clone(), Accepted { stream, from, slot, eviction }));
                     }
                     Err(error) => {
                         log::error!(target: LOG, "cannot accept a connection on the {name} port: {error}");

@@ -10,6 +10,7 @@ use std::task::{Context, Poll};
 use actix_web::HttpResponse;
 use actix_web::body::{BodySize, MessageBody};
 use bytes::Bytes;
+use kv_node::runtime::tasks;
 use serde_json::{Map, Value};
 use tokio::sync::mpsc;
 
@@ -106,7 +107,7 @@ pub async fn send(
         page = Ok(page?);
     }
     let (chunks, body) = mpsc::channel(1);
-    actix_rt::spawn(async move {
+    tasks::spawn(async move {
         let extra = extra.iter().map(|(name, value)| format!("{}:{value},", json(name))).collect();
         let mut writer = Writer { style, extra, field, begun: false };
         loop {

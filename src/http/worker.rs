@@ -14,6 +14,7 @@ use actix_web::middleware::{Condition, from_fn};
 use actix_web::web::Data;
 use kv_frontend::{Accepted, Frontend};
 use kv_node::clients::access::Caller;
+use kv_node::runtime::tasks;
 use kv_wire::net::{Detached, Stream};
 use tokio::sync::{mpsc, watch};
 
@@ -47,14 +48,14 @@ impl Worker {
         let thread = Arbiter::new();
         let (queue, connections) = mpsc::unbounded_channel();
         thread.spawn(self.frontend.env.watchdog().heartbeat(format!("HTTP worker {index}")));
-        thread.spawn_fn(move || drop(actix_rt::spawn(self.run(index, connections))));
+        thread.spawn_fn(move || drop(tasks::spawn(self.run(index, connections))));
         (thread, queue)
     }
 
     async fn run(self, index: usize, mut connections: mpsc::UnboundedReceiver<Accepted<Detached>>) {
         let Worker { frontend, address, idle_timeout, origins, readiness, history, stop } = self;
         if index == 0 {
-            actix_rt::spawn(history.clone().into_inner().record(frontend.clone()));
+            tasks::spawn(history.clone().into_inner().record(frontend.clone()));
         }
         let app = App::new()
             .app_data(Data::new(Backend::new(frontend.clone(), index)))
@@ -91,7 +92,9 @@ impl Worker {
             next_auth.set(Some(ConnectionAuth::new(caller, ConnectionPermit::Pending { _slot: slot })));
             let connection = Box::pin(service.call((stream, Protocol::Http1, Some(from))));
             let frontend = frontend.clone();
-            actix_rt::spawn(async move { frontend.unless_evicted(NAME, from, &mut eviction, connection).await });
+            tasks::spawn(async move {
+                frontend.unless_evicted(NAME, from, &mut eviction, connection).await;
+            });
         }
     }
 }

@@ -18,6 +18,7 @@ use crate::cluster::cluster_connection::ClusterConnection;
 use crate::cluster::view::{SharedHealth, no_health};
 use crate::redis::RedisState;
 use crate::runtime::env::Env;
+use crate::runtime::tasks;
 use crate::stats::Stats;
 use crate::store::disk::{Disk, FreeSpace};
 
@@ -58,7 +59,7 @@ impl NodeContext {
         let (disk, gate) = Disk::start(&env, engine.clone(), &config.node.storage, free_space, stats.clone());
         // A simulated node saves it with its next write, because another disk operation would change the recorded runs.
         if env.has_threads() {
-            actix_rt::spawn(redis.gate.save_eagerly(disk.clone()));
+            tasks::spawn(redis.gate.save_eagerly(disk.clone()));
         }
 
         let parts = ReplicaParts {
@@ -130,5 +131,5 @@ async fn open(env: &Env, home: SharedHome, hint_budget: Budget) -> Result<OpenSt
     if !env.has_threads() {
         return open();
     }
-    tokio::task::spawn_blocking(open).await.expect("opening an engine does not panic")
+    tasks::spawn_blocking(open).await.expect("opening an engine does not panic")
 }

@@ -38,6 +38,7 @@ use crate::repair::reap::Reaper;
 use crate::repair::rebuild::Rebuild;
 use crate::repair::transfer::Mover;
 use crate::runtime::env::{Env, now};
+use crate::runtime::tasks;
 use crate::stats::Stats;
 use crate::{NodeHandle, actors, admin, backup, clients};
 
@@ -190,11 +191,11 @@ impl Node {
         }
         let (node, presence) = (handle.clone(), connection.presence.clone());
         let services = Arc::new(Services { node, engine, disk, gate, presence, health });
-        let mut tasks = vec![actix_rt::spawn(handle.clone().watch_size_limits()), actix_rt::spawn(counting)];
+        let mut tasks = vec![tasks::spawn(handle.clone().watch_size_limits()), tasks::spawn(counting)];
         if handle.env.has_threads() {
             let all_upgraded = handle.redis.gate.until(Feature::Version6);
-            tasks.push(actix_rt::spawn(upgrade_format(all_upgraded, Arc::downgrade(&home))));
-            tasks.push(actix_rt::spawn(report_quarantine(handle.stats.clone(), Arc::downgrade(&home))));
+            tasks.push(tasks::spawn(upgrade_format(all_upgraded, Arc::downgrade(&home))));
+            tasks.push(tasks::spawn(report_quarantine(handle.stats.clone(), Arc::downgrade(&home))));
         }
         Ok(Node { handle, repair, rebuild, hints, connection, services, tasks })
     }
@@ -283,7 +284,7 @@ impl Node {
 async fn upgrade_format(all_upgraded: impl Future<Output = ()>, home: Weak<Mutex<Box<dyn Home>>>) {
     all_upgraded.await;
     let upgrade = move || home.upgrade().map_or(Ok(()), |home| lock(&home).upgrade_format());
-    if let Ok(Err(error)) = tokio::task::spawn_blocking(upgrade).await {
+    if let Ok(Err(error)) = tasks::spawn_blocking(upgrade).await {
         log::warn!("cannot upgrade the data directory's format; the next start will try again: {error}");
     }
 }
@@ -291,7 +292,7 @@ async fn upgrade_format(all_upgraded: impl Future<Output = ()>, home: Weak<Mutex
 /// A rebuild resets all other metrics of the damage. This one stays until an operator removes the old store.
 async fn report_quarantine(stats: Arc<Stats>, home: Weak<Mutex<Box<dyn Home>>>) {
     let exists = move || home.upgrade().is_some_and(|home| lock(&home).has_set_aside());
-    while tokio::task::spawn_blocking(exists.clone()).await.unwrap_or(false) {
+    while tasks::spawn_blocking(exists.clone()).await.unwrap_or(false) {
         stats.storage.set_quarantined(true);
         tokio::time::sleep(DAMAGE_POLL).await;
     }

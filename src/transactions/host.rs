@@ -14,6 +14,7 @@ use kv_core::id::{NodeId, Partition, StoreId};
 use kv_node::NodeHandle;
 use kv_node::groups::Services;
 use kv_node::runtime::env::Purpose;
+use kv_node::runtime::tasks;
 use rand::RngCore;
 
 use crate::message::{Envelope, Message, Response, Status, decode, encode_bulk};
@@ -169,7 +170,7 @@ pub async fn blocking<T: Send + 'static>(services: &Services, work: impl FnOnce(
     if !services.node.env.has_threads() {
         return work();
     }
-    match tokio::task::spawn_blocking(work).await.map_err(tokio::task::JoinError::try_into_panic) {
+    match tasks::spawn_blocking(work).await.map_err(tokio::task::JoinError::try_into_panic) {
         Ok(result) => result,
         Err(Ok(panic)) => std::panic::resume_unwind(panic),
         // The runtime is shutting down, and will drop this future.
@@ -210,7 +211,7 @@ pub struct Task(Option<tokio::task::JoinHandle<()>>);
 
 impl Task {
     pub fn spawn(task: impl Future<Output = ()> + 'static) -> Task {
-        Task(Some(tokio::task::spawn_local(task)))
+        Task(Some(tasks::spawn(task)))
     }
 
     pub fn is_running(&self) -> bool {

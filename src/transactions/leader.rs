@@ -19,6 +19,7 @@ use kv_core::mutant;
 use kv_node::groups::Responder;
 use kv_node::redis::Feature;
 use kv_node::runtime::env::now;
+use kv_node::runtime::tasks;
 use openraft::LogIdOptionExt;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::{JoinHandle, spawn_local};
@@ -268,7 +269,7 @@ fn release(replica: &Arc<Replica>, publisher: &GroupPublisher, index: u64, finis
         });
     }
     if !waiting.is_empty() {
-        spawn_local(await_replicas(replica.clone(), index, waiting));
+        tasks::spawn(await_replicas(replica.clone(), index, waiting));
     }
 }
 

@@ -13,6 +13,7 @@ use kv_node::NodeHandle;
 use kv_node::actors::coordinator::messages::OrderedCall;
 use kv_node::groups::{BackupSource, GroupFault, Groups, Pending, Responder, Services};
 use kv_node::runtime::env::Moment;
+use kv_node::runtime::tasks;
 use kv_wire::group::GroupReport;
 use kv_wire::list::{ListPage, ListRequest};
 use tokio::time::timeout;
@@ -43,7 +44,7 @@ impl Transactions {
             Arc::new(Transactions { services, shared: Arc::default(), redis, groups: Some(BTreeMap::new()).into() });
         let weak = Arc::downgrade(&all);
         all.services.node.redis.groups.set(weak.clone());
-        tokio::task::spawn_local(follow_ring(weak));
+        tasks::spawn(async { _ = follow_ring(weak).await });
         all
     }
 
@@ -112,7 +113,7 @@ async fn follow_ring(all: Weak<Transactions>) -> Option<()> {
             }
             for (id, is_stopping) in inactive.extract_if(.., |id, _| current.is_group_closed(*id)) {
                 let host = all.host(Bytes::new(), id);
-                tokio::task::spawn_local(async move {
+                tasks::spawn(async move {
                     if let Some(is_stopping) = is_stopping {
                         is_stopping.closed().await;
                     }
@@ -129,7 +130,7 @@ async fn follow_ring(all: Weak<Transactions>) -> Option<()> {
 impl Groups for Transactions {
     fn submit(&self, ordered: OrderedCall) {
         match self.group(&ordered.call.request.operation.key().bucket) {
-            Ok(group) => drop(tokio::task::spawn_local(group.answer(ordered))),
+            Ok(group) => drop(tasks::spawn(group.answer(ordered))),
             Err(failure) => {
                 ordered.call.caller.answer(ordered.call.id, self.services.node.ring.load().ring.epoch, Err(failure))
             }
@@ -145,7 +146,7 @@ impl Groups for Transactions {
             }
             Ok(Envelope::CheckEmpty(bucket)) => {
                 let obstacle = lifecycle::find_obstacle(self.services.clone(), bucket);
-                tokio::task::spawn_local(async move { responder.send(encode(&obstacle.await)) });
+                tasks::spawn(async move { responder.send(encode(&obstacle.await)) });
             }
             Err(error) => log::warn!("ignoring a malformed message from store {from}: {error}"),
         }

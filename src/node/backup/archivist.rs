@@ -31,6 +31,7 @@ use crate::actors::replica::{Budget, KeyCache, Replica, Visited, Walk, page_byte
 use crate::cluster::view::{RingView, SharedRing};
 use crate::groups::{BackupSource, GroupsHandle};
 use crate::runtime::env::{Env, Moment, now};
+use crate::runtime::tasks;
 use crate::store::pages::{SnapshotPages, whole_object};
 
 const SNAPSHOTS_MAX: usize = 4;
@@ -289,7 +290,7 @@ async fn page(
 ) -> ClientResponse {
     let read = move || snapshot.read(after, strays);
     let page = match has_threads {
-        true => tokio::task::spawn_blocking(read).await.unwrap_or(Err(StorageError::Closed.to_string())),
+        true => tasks::spawn_blocking(read).await.unwrap_or(Err(StorageError::Closed.to_string())),
         false => read(),
     };
     respond(page.map(BackupAnswer::Page))

@@ -26,6 +26,7 @@ use crate::cluster::lease::Lease;
 use crate::cluster::view::{SharedRing, SharedUsers};
 use crate::repair::transfer::{Presence, Watched};
 use crate::runtime::env::Env;
+use crate::runtime::tasks;
 use crate::start::{StartError, Stop};
 
 const ALARM_RETRY_DELAY: Duration = Duration::from_secs(1);
@@ -102,9 +103,9 @@ impl ClusterConnection {
         let watcher = env.start(0, move |_| MembershipWatcher::new(parts));
         if let Some(nookeeper) = &nookeeper {
             let refused = nookeeper.refused();
-            actix_rt::spawn(async move { end_with(&end, refused_for_good(refused).await) });
+            tasks::spawn(async move { end_with(&end, refused_for_good(refused).await) });
         }
-        actix_rt::spawn(raise_copy_alarms(reception.clone(), session.clone()));
+        tasks::spawn(raise_copy_alarms(reception.clone(), session.clone()));
         reception.wait_for("waiting for the ring from the coordination service".into());
         let ring = tokio::select! {
             biased;
@@ -254,7 +255,7 @@ impl Listener for ViewListeners {
             return end_with(&end, ending);
         };
         // If a majority of the voters left together and stopped at once, their successors could never be promoted.
-        actix_rt::spawn(async move {
+        tasks::spawn(async move {
             let demoted = async {
                 while let status = nookeeper.status()
                     && (status.changing || status.voters.contains_key(&status.own))

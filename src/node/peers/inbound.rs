@@ -34,6 +34,7 @@ use crate::peers::outbox::{Order, Outbox, OutboxLimits, Weigh};
 use crate::peers::peer_server::PeerServer;
 use crate::peers::stores::arbiter_of;
 use crate::runtime::env::{Moment, now};
+use crate::runtime::tasks;
 
 #[doc(hidden)]
 pub async fn serve(node: NodeHandle, arbiter: usize, from: StoreId, stream: Stream) -> io::Result<()> {
@@ -194,7 +195,7 @@ impl Inbound {
 
     fn serve_sample(&self, id: u64) {
         let (node, outbox) = (self.node.clone(), self.outbox.clone());
-        actix_rt::spawn(async move {
+        tasks::spawn(async move {
             if let Some(sample) = node.own_sample().await {
                 let _ = outbox.push(ToCoordinator::Sample { id, sample: Box::new(sample) });
             }

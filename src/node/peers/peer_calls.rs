@@ -12,6 +12,7 @@ use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use crate::NodeHandle;
 use crate::cluster::view::SharedHealth;
 use crate::peers::stores::{Origin, PeerSend, StoreEvent};
+use crate::runtime::tasks;
 
 impl NodeHandle {
     /// Sends a request to `peers`, or to all reachable ones, and returns their answers as they arrive. The channel
@@ -146,7 +147,7 @@ impl Handler<PeerCall> for PeerCalls {
         }
         // An actor polls all its own timers on every message, so each call has a task instead.
         let actor = ctx.address();
-        let timeout = actix_rt::spawn(async move {
+        let timeout = tasks::spawn(async move {
             tokio::time::sleep(timeout).await;
             actor.do_send(Expire(id));
         });

@@ -15,6 +15,7 @@ use crate::NodeHandle;
 use crate::groups::Responder;
 use crate::peers::outbox::Outbox;
 use crate::redis::{Feature, LinkId};
+use crate::runtime::tasks;
 
 #[derive(Clone)]
 pub(crate) struct PeerServer {
@@ -106,7 +107,7 @@ impl PeerServer {
     }
 
     fn spawn<F: Future<Output = ()> + 'static>(&self, task: impl FnOnce(NodeHandle) -> F) {
-        actix_rt::spawn(task(self.node.clone()));
+        tasks::spawn(task(self.node.clone()));
     }
 
     /// A long computation may have a large reply, so the link runs one at a time.
@@ -121,7 +122,7 @@ impl PeerServer {
             return respond(response);
         }
         let server = self.clone();
-        actix_rt::spawn(async move {
+        tasks::spawn(async move {
             let _turn = server.long_turn.lock().await;
             respond(match server.has_room() {
                 true => server.node.env.workers().clone().run(move || work(&server.node)).await,

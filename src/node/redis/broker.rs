@@ -18,6 +18,7 @@ use super::lock;
 use super::mailbox::{Event, Mailbox};
 use super::own_filter::{FilterVersion, OwnFilter};
 use crate::clients::access::Caller;
+use crate::runtime::tasks;
 
 /// Each node publishes on this channel for its own Sentinel clients.
 pub(super) const SWITCH_CHANNEL: Bytes = Bytes::from_static(b"+switch-master");
@@ -185,7 +186,7 @@ impl Broker {
         }
         let mut backlog = lock(&self.backlog);
         if !std::mem::replace(&mut backlog.has_task, true) {
-            actix_rt::spawn(self.clone().drain(delivery));
+            tasks::spawn(self.clone().drain(delivery));
         } else if backlog.bytes <= backlog_bytes_max {
             backlog.bytes += delivery.weight();
             backlog.deliveries.push_back(delivery);

@@ -22,6 +22,7 @@ use super::lock;
 use super::peer_queue::{Chunk, Counts, PeerQueue};
 use crate::NodeHandle;
 use crate::runtime::env::now;
+use crate::runtime::tasks;
 
 /// The subscribers of a peer that takes longer are not counted. They still receive the message.
 const COUNT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -115,7 +116,7 @@ impl Publisher {
             }
             if !queue.is_idle() && !std::mem::replace(&mut queue.has_sender, true) {
                 let (node, queue) = (node.clone(), shared.clone());
-                actix_rt::spawn(Sender { node, source: self.source, arbiter: self.arbiter, peer, queue }.run());
+                tasks::spawn(Sender { node, source: self.source, arbiter: self.arbiter, peer, queue }.run());
             }
         }
         first

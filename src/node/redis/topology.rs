@@ -22,6 +22,7 @@ use super::broker::SWITCH_CHANNEL;
 use super::peer_queue::RETENTION;
 use crate::NodeHandle;
 use crate::runtime::env::{Moment, now};
+use crate::runtime::tasks;
 
 /// A slower peer is left out. ioredis waits one second for the slots.
 const LOOKUP_TIMEOUT: Duration = Duration::from_millis(700);
@@ -99,7 +100,7 @@ impl NodeHandle {
         self.redis.discovery.lock().own =
             address.map(|(host, port)| Endpoint { node, store, host, port, started_ms, leader_term: None });
         let handle = self.clone();
-        actix_rt::spawn(async move {
+        tasks::spawn(async move {
             let mut cut_off_for = Duration::ZERO;
             while timeout(POLL_INTERVAL, stop.changed()).await.is_err() {
                 if handle.is_cut_off() {

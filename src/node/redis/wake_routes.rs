@@ -18,6 +18,7 @@ use kv_wire::peer::PeerRequest;
 use super::lock;
 use crate::NodeHandle;
 use crate::runtime::env::{Moment, now};
+use crate::runtime::tasks;
 
 /// A registration lasts at least this long.
 const LEASE: Duration = Duration::from_secs(30);
@@ -104,7 +105,7 @@ impl NodeHandle {
             self.request_peers(arbiter, Some(vec![store]), PeerRequest::AwaitKeys { tokens }, timeout)
         };
         let answers = join_all(tokens.into_iter().map(register));
-        actix_rt::spawn(async move {
+        tasks::spawn(async move {
             answers.await;
             if !mutant!(SkipCheckAfterRegistration) {
                 keys.into_iter().for_each(|key| redis.waiters.check_again(key, kind));

@@ -24,6 +24,7 @@ use rand::{RngCore, SeedableRng, TryRngCore};
 
 use crate::runtime::clocks::Clocks;
 use crate::runtime::hybrid::HybridClock;
+use crate::runtime::tasks;
 use crate::runtime::watchdog::Watchdog;
 use crate::runtime::workers::Workers;
 
@@ -300,15 +301,13 @@ impl Env {
         F: FnOnce() -> T + Send + 'static,
         T: Future<Output = ()> + 'static,
     {
+        self.run_on(arbiter, Box::new(|| drop(tasks::spawn(make()))));
+    }
+
+    fn run_on(&self, arbiter: usize, run: Box<dyn FnOnce() + Send>) {
         match &self.placement {
-            Placement::Here => {
-                actix_rt::spawn(make());
-            }
-            Placement::Arbiters(handles, _) => {
-                handles[arbiter % handles.len()].spawn_fn(move || {
-                    actix_rt::spawn(make());
-                });
-            }
+            Placement::Here => run(),
+            Placement::Arbiters(handles, _) => _ = handles[arbiter % handles.len()].spawn_fn(run),
         }
     }
 

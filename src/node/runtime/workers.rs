@@ -19,6 +19,7 @@ use tokio::sync::Semaphore;
 use tokio::task::{JoinError, JoinHandle};
 
 use crate::runtime::env::{Moment, now};
+use crate::runtime::tasks::{Job, JobOutput, downcast, job, spawn_job};
 use crate::runtime::watchdog::ProgressMonitor;
 
 /// The work units of one attempt on an event loop.
@@ -83,16 +84,21 @@ impl Workers {
         T: Send + 'static,
         F: FnOnce() -> T + Send + 'static,
     {
-        let (threads, running) = (self.threads.clone(), self.running.clone());
-        result_of(tokio::spawn(async move {
+        result_of(self.start_job(job(work)))
+    }
+
+    fn start_job(&self, work: Job) -> JobHandle {
+        let threads = self.threads.clone();
+        let running = self.running.clone();
+        tokio::spawn(async move {
             let Some(threads) = threads else {
                 tokio::time::sleep(SIMULATED_DURATION).await;
                 return Ok(work());
             };
             let _thread = threads.acquire().await;
             let _running = running.track();
-            tokio::task::spawn_blocking(work).await
-        }))
+            spawn_job(work).await
+        })
     }
 
     /// Reads a key for which [`Engine::try_get`] has failed. The result is `None` if this fails too.
@@ -164,17 +170,21 @@ impl Workers {
         T: Send + 'static,
         F: FnOnce() -> T + Send + 'static,
     {
+        result_of(self.start_read(job(read)))
+    }
+
+    fn start_read(&self, read: Job) -> JobHandle {
         let readers = self.readers.clone();
         let turn = self.threads.is_none().then(|| self.simulated_reads.fetch_add(1, Ordering::Relaxed));
-        result_of(tokio::spawn(async move {
+        tokio::spawn(async move {
             if let Some(turn) = turn {
                 let result = read();
                 tokio::time::sleep(Duration::from_millis(SIMULATED_READS_MS[turn % SIMULATED_READS_MS.len()])).await;
                 return Ok(result);
             }
             let _reader = readers.acquire().await;
-            tokio::task::spawn_blocking(read).await
-        }))
+            spawn_job(read).await
+        })
     }
 
     /// Runs `work`, which takes about `cost` work units and spends none, on this event loop if it is short.
@@ -191,9 +201,11 @@ impl Workers {
     }
 }
 
-async fn result_of<T>(task: JoinHandle<Result<T, JoinError>>) -> T {
+type JobHandle = JoinHandle<Result<JobOutput, JoinError>>;
+
+async fn result_of<T: 'static>(task: JobHandle) -> T {
     match task.await.flatten().map_err(JoinError::try_into_panic) {
-        Ok(result) => result,
+        Ok(output) => downcast(output),
         Err(Ok(panic)) => std::panic::resume_unwind(panic),
         // The runtime is shutting down, and will drop this future.
         Err(Err(_)) => std::future::pending().await,

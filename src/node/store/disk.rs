@@ -29,6 +29,7 @@ use tokio::sync::{Notify, oneshot};
 use self::bulk::BulkQueue;
 use crate::actors::replica::messages::{Flushed, Unwritten};
 use crate::runtime::env::{Env, Moment, Purpose, now};
+use crate::runtime::tasks;
 use crate::stats::{Counter, Latency, Stats};
 
 /// The sequence number of a batch, counted per replica.
@@ -258,7 +259,7 @@ impl Disk {
             return (Disk { queue: Queue::Thread(sender), backlog, thread }, gate);
         }
         let queue = Arc::new((Mutex::new(vec![]), Notify::new()));
-        actix_rt::spawn(writer.run_simulated(queue.clone(), env.clone()));
+        tasks::spawn(writer.run_simulated(queue.clone(), env.clone()));
         (Disk { queue: Queue::Task(queue), backlog, thread: Arc::default() }, gate)
     }
 

@@ -10,10 +10,11 @@ use kv_core::access::{Grants, Need, Right};
 use kv_core::msgpack;
 use kv_core::request::{Failure, Kind};
 use kv_node::runtime::env::now;
+use kv_node::runtime::tasks;
 use kv_transactions::state::tracking::{FeedPage, FeedPoll, FeedPosition};
 use kv_transactions::state::{Language, Mode, Request};
 use kv_transactions::{Slot, Submission, Transactions};
-use tokio::task::{AbortHandle, spawn_local};
+use tokio::task::AbortHandle;
 use tokio::time::{sleep, sleep_until};
 
 use super::client::{Client, unexpected_answer};
@@ -43,7 +44,7 @@ impl Feed {
         let grants = client.caller.grants();
         let mut poller = Poller { client: client.with_majority_reads(), slot, poll, receiver, grants };
         (_, poller.poll.position) = poller.next_page().await?;
-        Ok(Feed { bucket: client.bucket, task: spawn_local(poller.run()).abort_handle() })
+        Ok(Feed { bucket: client.bucket, task: tasks::spawn(poller.run()).abort_handle() })
     }
 }
 

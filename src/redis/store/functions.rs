@@ -15,9 +15,9 @@ use kv_lua::{Function, Library};
 use kv_node::NodeHandle;
 use kv_node::admin::gateway::GatewayConnection;
 use kv_node::redis::script_cache::sha1_hex;
+use kv_node::runtime::tasks;
 use kv_wire::tree::{FUNCTIONS, FUNCTIONS_BYTES_MAX, TreeAnswer, TreeFailure, TreeRequest};
 use tokio::sync::{Mutex, oneshot};
-use tokio::task::spawn_local;
 use tokio::time::{sleep, timeout};
 
 use super::script_inputs::ScriptInputs;
@@ -98,7 +98,8 @@ impl FunctionCache {
     pub async fn load(self: &Arc<Self>, node: &NodeHandle) -> CommandResult<Arc<Catalog>> {
         self.watch.get_or_init(|| {
             let (stop, stopped) = oneshot::channel();
-            spawn_local(select(stopped, Box::pin(watch(node.clone(), Arc::downgrade(self)))));
+            let watching = select(stopped, Box::pin(watch(node.clone(), Arc::downgrade(self))));
+            tasks::spawn(async { drop(watching.await) });
             stop
         });
         self.refresh(node).await.map(|()| self.latest())

@@ -37,6 +37,7 @@ use crate::peers::outbox::{NotTaken, Outbox, OutboxLimits};
 use crate::peers::stores::{Origin, PeerSend, StoreEvent};
 use crate::redis::{Feature, RedisState};
 use crate::runtime::env::{Env, Moment, Purpose, now};
+use crate::runtime::tasks;
 use crate::stats::{Counter, Stats};
 
 /// The recipient of replies for each request origin.
@@ -150,7 +151,7 @@ impl ConnectionPool {
                 started: self.started,
                 rng: self.parts.env.rng(member.store.0 as u64 ^ self.parts.arbiter as u64, Purpose::Reconnect),
             };
-            let link = actix_rt::spawn(dialer.run());
+            let link = tasks::spawn(dialer.run());
             let (address, outbox, last_error) = (member.address.clone(), None, None);
             let peer = Peer {
                 outbox,

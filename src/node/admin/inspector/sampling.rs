@@ -17,6 +17,7 @@ use crate::NodeHandle;
 use crate::actors::connection_pool::messages::ReportPeers;
 use crate::groups::GroupFault;
 use crate::runtime::env::now;
+use crate::runtime::tasks;
 
 /// Measuring the disk usage visits every file of the store, so the result is reused for this long.
 const DISK_USAGE_LIFETIME: Duration = Duration::from_secs(10);
@@ -35,7 +36,7 @@ impl Handler<TakeSample> for Inspector {
         let usage = async move {
             match cached {
                 Some(usage) => usage,
-                None => (now(), tokio::task::spawn_blocking(move || engine.disk_bytes()).await.unwrap_or_default()),
+                None => (now(), tasks::spawn_blocking(move || engine.disk_bytes()).await.unwrap_or_default()),
             }
         };
         let peers = self.peers();

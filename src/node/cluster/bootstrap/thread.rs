@@ -60,6 +60,7 @@ impl Thread {
 
     /// Runs a future on the thread in the background.
     pub fn spawn(&self, future: impl Future<Output = ()> + Send + 'static) {
+        let future = futures_util::FutureExt::boxed(future);
         match &self.0 {
             None => drop(tokio::spawn(future)),
             Some(own) => drop(own.runtime.spawn(future)),

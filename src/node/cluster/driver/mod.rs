@@ -30,6 +30,7 @@ use tokio::time::{sleep, timeout};
 use turn::{Turn, delay};
 
 use crate::runtime::env::{Env, now};
+use crate::runtime::tasks;
 
 /// The batching delay. Each new ring costs every node a few milliseconds.
 const GATHER: Duration = Duration::from_millis(250);
@@ -47,7 +48,7 @@ impl Driver {
     /// Starts the driver, which uses whichever session is current.
     pub fn start(store: StoreId, session: SharedSession, config: &CoordinationConfig, env: Env) -> Driver {
         let (views, seen) = watch::channel(None);
-        actix_rt::spawn(drive(store, session, config.clone(), env, seen));
+        tasks::spawn(drive(store, session, config.clone(), env, seen));
         Driver(views)
     }
 

@@ -14,6 +14,7 @@ use kv_core::request::{Answer, Change, Condition, Edit, Failure, Interpret, KeyS
 use super::base::{Base, Confirmation};
 use crate::actors::coordinator::request::{Job, Outcome};
 use crate::runtime::env::now;
+use crate::runtime::tasks;
 use crate::runtime::workers::Workers;
 
 /// After this long, a worker leaves the rest of a batch to the next round.
@@ -90,7 +91,7 @@ impl Executor {
             }
             execution.finish(key, results)
         });
-        actix_rt::spawn(async move { coordinator.do_send(executed.await) });
+        tasks::spawn(async move { coordinator.do_send(executed.await) });
         None
     }
 }

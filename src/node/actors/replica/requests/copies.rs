@@ -17,6 +17,7 @@ use crate::actors::replica::records::object_of;
 use crate::actors::replica::turn::{Outcome, Reply};
 use crate::peers::peer_calls::PeerCaller;
 use crate::runtime::env::now;
+use crate::runtime::tasks;
 
 impl Replica {
     pub(super) fn copy_task(&mut self, partition: Partition, key: &Key) -> Result<CopyTask, ReplicaError> {
@@ -35,7 +36,7 @@ impl Replica {
         let bytes = if let CopyKind::Join(theirs) = &kind { theirs.value_bytes() } else { 0 };
         self.copies.begin(key, bytes, &self.parts.limits)?;
         let replica = ctx.address();
-        actix_rt::spawn(async move {
+        tasks::spawn(async move {
             let result = match (kind, peers) {
                 (CopyKind::Fetch(source), Some(peers)) => task.fetch(peers, source, memory).await,
                 (CopyKind::Fetch(_), None) => Err(ReplicaError::Late.into()),

@@ -22,6 +22,7 @@ use crate::actors::replica::held::HeldRequest;
 use crate::actors::replica::messages::{Envelope, OwnQuestion, Question, ReplicaBatch, ReplicaSink};
 use crate::actors::replica::parking::{batches, payload_bytes};
 use crate::actors::replica::prefetch::Prefetch;
+use crate::runtime::tasks;
 use crate::runtime::workers::READERS;
 
 /// Per replica.
@@ -166,7 +167,7 @@ impl Replica {
             return then(self, ctx);
         }
         let replica = ctx.address();
-        actix_rt::spawn(async move {
+        tasks::spawn(async move {
             join_all(reads).await;
             replica.do_send(PrefetchEnded(then));
         });
@@ -176,7 +177,7 @@ impl Replica {
         self.records.begin_read(stored.clone());
         let read = self.parts.env.workers().get(&self.parts.engine, Space::Objects, stored.clone());
         let replica = ctx.address();
-        actix_rt::spawn(async move { replica.do_send(ReadEnded { stored, record: read.await }) });
+        tasks::spawn(async move { replica.do_send(ReadEnded { stored, record: read.await }) });
     }
 }
 

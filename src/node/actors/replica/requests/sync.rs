@@ -25,6 +25,7 @@ use crate::actors::replica::messages::{Envelope, Question, ReplicaBatch};
 use crate::actors::replica::turn::{Check, Outcome, Reply, Turn, malformed, unreadable};
 use crate::peers::stores::ChannelSink;
 use crate::runtime::env::now;
+use crate::runtime::tasks;
 
 /// Released requests per turn of the event loop.
 const RELEASED_AT_ONCE: usize = 128;
@@ -94,7 +95,7 @@ impl Replica {
         let (own, ring, replica) = (self.parts.store, self.parts.ring.clone(), ctx.address());
         // The source reads its object after this moment, which bounds the object's age.
         let expires = now() + self.parts.reap.grace.version_age_max();
-        actix_rt::spawn(async move {
+        tasks::spawn(async move {
             let sync = async {
                 let fetched = task?.sync(peers.ok_or(ReplicaError::Late)?, source, memory, mode).await;
                 let Prepared { object, fetched_bytes, .. } = fetched.map_err(|error| match error {
