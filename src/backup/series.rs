@@ -14,6 +14,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use bytes::Bytes;
 use futures_util::future::try_join_all;
 use kv_core::id::ClusterId;
+use kv_core::sort::ColdSort;
 use kv_tooling::CliError;
 use ring::rand::{SystemRandom, generate};
 
@@ -201,7 +202,7 @@ impl PendingBackup {
 /// Oldest first.
 pub async fn member_names(place: &Place) -> Result<Vec<String>, CliError> {
     let mut names = Vec::from_iter(place.list().await?.directories.into_iter().filter(|it| parse_name(it).is_some()));
-    names.sort_by_key(|name| parse_name(name).map(|(number, _)| number));
+    names.cold_sort_by_key(|name| parse_name(name).map(|(number, _)| number));
     Ok(names)
 }
 

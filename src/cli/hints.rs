@@ -2,6 +2,7 @@
 
 use clap::Args;
 use kv_core::id::NodeId;
+use kv_core::sort::ColdSort;
 use kv_tooling::members::{ask_all, failure_reason};
 use kv_tooling::{CliError, Exit, note};
 use kv_wire::report::{HintReport, HintsReport, Inspect, Inspection};
@@ -63,7 +64,7 @@ fn table(reports: &[(NodeId, HintsReport)]) -> Table {
     for (node, report) in reports {
         rows.extend(report.targets.iter().map(|target| (target.node, *node, target)));
     }
-    rows.sort_by_key(|(target, node, _)| (*target, *node));
+    rows.cold_sort_by_key(|(target, node, _)| (*target, *node));
     for (target, node, report) in rows {
         // A former member has no node ID.
         let target =

@@ -7,6 +7,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::{CommandFactory, Parser};
+use kv_core::sort::ColdSort;
 use kv_tooling::{Exit, interrupt, note};
 use rustyline::completion::Completer;
 use rustyline::error::ReadlineError;
@@ -116,7 +117,7 @@ fn candidates(before: &str, prefix: &str) -> Vec<String> {
     let commands =
         command.get_subcommands().filter(|inner| !inner.is_hide_set()).map(|inner| inner.get_name().to_string());
     let mut found: Vec<String> = commands.chain(options).filter(|word| word.starts_with(prefix)).collect();
-    found.sort();
+    found.cold_sort();
     found.iter_mut().for_each(|word| word.push(' '));
     found
 }

@@ -10,6 +10,7 @@ use kv_core::bucket::BucketMap;
 use kv_core::compat::decode_buckets;
 use kv_core::id::{NodeId, Partition};
 use kv_core::ring::Ring as Owners;
+use kv_core::sort::ColdSort;
 use kv_tooling::{CliError, Exit, Name};
 use serde_json::json;
 
@@ -111,7 +112,7 @@ fn members(ring: &Owners) -> Table {
         .required(["PARTITIONS"])
         .optional([("FIRST", 2), ("STORE", 1)]);
     let mut members: Vec<_> = ring.members().iter().collect();
-    members.sort_by_key(|member| member.node);
+    members.cold_sort_by_key(|member| member.node);
     for member in members {
         let (owned, first) = shares.get(&member.node).copied().unwrap_or_default();
         let zone = if member.zone.is_empty() { "-".into() } else { member.zone.clone() };

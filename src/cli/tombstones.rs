@@ -7,6 +7,7 @@ use clap::Args;
 use kv_client::ClientError;
 use kv_core::id::NodeId;
 use kv_core::ring::Member;
+use kv_core::sort::ColdSort;
 use kv_tooling::members::{ask_all, failure_reason};
 use kv_tooling::{CliError, Exit, Name, note};
 use kv_wire::report::{Inspect, Inspection, TombstonesReport};
@@ -114,7 +115,7 @@ fn reasons(reports: &[&TombstonesReport]) -> Vec<String> {
         }
     }
     let mut blocked: Vec<_> = blocked.into_iter().collect();
-    blocked.sort_by_key(|(reason, partitions)| (std::cmp::Reverse(*partitions), *reason));
+    blocked.cold_sort_by_key(|(reason, partitions)| (std::cmp::Reverse(*partitions), *reason));
     let blocks = blocked.into_iter().map(|(reason, partitions)| {
         let ending = if partitions == 1 { "" } else { "s" };
         format!("reaping is blocked in {partitions} partition{ending}: {reason}")

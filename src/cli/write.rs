@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 use kv_client::{BlindWrite, Context, QuorumSize, Written};
+use kv_core::sort::ColdSort;
 use kv_tooling::buckets::transactional;
 use kv_tooling::duration::duration;
 use kv_tooling::{CliError, Exit, Name};
@@ -142,6 +143,6 @@ fn print(written: &Written, start: Instant, output: &mut Output) {
 /// Lists the nodes that acknowledged a write, sorted by ID rather than by response order.
 pub fn holders(written: &Written) -> String {
     let mut holders = written.replicas.clone();
-    holders.sort();
+    holders.cold_sort();
     list(&holders)
 }

@@ -7,6 +7,7 @@ use std::net::SocketAddr;
 
 use kv_core::id::NodeId;
 use kv_core::key::Key;
+use kv_core::sort::ColdSort;
 use kv_wire::workload::{Api, ClientIdentity, WorkloadReports};
 use serde::Serialize;
 
@@ -131,7 +132,7 @@ pub fn combine(reports: &WorkloadReports, rows: usize) -> Workload {
 
 fn largest<T>(rows: impl IntoIterator<Item = T>, count: usize, size: impl Fn(&T) -> u64) -> Vec<T> {
     let mut rows = Vec::from_iter(rows);
-    rows.sort_by_key(|row| Reverse(size(row)));
+    rows.cold_sort_by_key(|row| Reverse(size(row)));
     rows.truncate(count);
     rows
 }

@@ -4,6 +4,7 @@ use std::fmt;
 use std::ops::RangeInclusive;
 
 use kv_core::id::NodeId;
+use kv_core::sort::ColdSort;
 use kv_wire::servers::{entries, split_address};
 
 use super::cluster::ClusterConfig;
@@ -163,7 +164,7 @@ impl ClusterConfig {
         }
         let voters = if self.nodes.len() < 3 { 1 } else { 3 };
         let mut ids: Vec<NodeId> = self.nodes.iter().map(|node| node.id).collect();
-        ids.sort_unstable();
+        ids.cold_sort();
         ids.truncate(voters);
         ids
     }

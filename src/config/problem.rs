@@ -2,6 +2,8 @@
 
 use std::fmt;
 
+use kv_core::sort::ColdSort;
+
 use super::complaint::Complaint;
 
 /// An invalid configuration. Displays one problem per line.
@@ -96,7 +98,7 @@ impl Problems {
         if self.0.is_empty() {
             return Ok(value);
         }
-        self.0.sort_by(|one, other| (&one.place, &one.key).cmp(&(&other.place, &other.key)));
+        self.0.cold_sort_by(|one, other| (&one.place, &one.key).cmp(&(&other.place, &other.key)));
         Err(ConfigError { problems: self.0 })
     }
 }

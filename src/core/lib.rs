@@ -41,6 +41,7 @@ pub mod request;
 pub mod ring;
 pub mod shedding;
 pub mod skew;
+pub mod sort;
 pub mod topic_filter;
 pub mod transfer;
 pub mod version;

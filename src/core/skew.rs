@@ -1,5 +1,7 @@
 //! Clock skew detection by majority.
 
+use crate::sort::ColdSort;
+
 /// The largest difference between clocks that still agree. NTP keeps clocks within a few milliseconds.
 pub const APART_MS_MAX: u64 = 1000;
 
@@ -7,7 +9,7 @@ pub const APART_MS_MAX: u64 = 1000;
 /// majority.
 pub fn agreed(clocks: impl IntoIterator<Item = i64>) -> Option<i64> {
     let mut clocks = Vec::from_iter(clocks);
-    clocks.sort_unstable();
+    clocks.cold_sort();
     // The median lies within the range of any majority.
     let median = *clocks.get(clocks.len().saturating_sub(1) / 2)?;
     let agreeing = clocks.iter().filter(|clock| clock.abs_diff(median) <= APART_MS_MAX).count();

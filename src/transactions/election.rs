@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use futures_util::StreamExt;
 use kv_core::backoff::Backoff;
+use kv_core::sort::ColdSort;
 use kv_node::runtime::env::now;
 use tokio::time::sleep;
 
@@ -36,7 +37,7 @@ pub async fn campaign(group: Arc<Group>, replica: Arc<Replica>) {
             sleep(time + time * (host.random() % 100) as u32 / 100).await;
         }
         let mut targets = host.targets();
-        targets.sort_by_key(|store| !host.is_in_leader_zone(*store));
+        targets.cold_sort_by_key(|store| !host.is_in_leader_zone(*store));
         let earlier =
             targets.iter().take_while(|store| **store != host.store()).filter(|store| host.is_reachable(**store));
         let rank = if group.is_damaged() { targets.len() } else { earlier.count() };

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use kv_core::id::{NodeId, StoreId};
 use kv_core::ring::Ring;
+use kv_core::sort::ColdSort;
 use kv_wire::change::ChangeReport;
 
 use crate::table;
@@ -26,7 +27,7 @@ impl Names {
     /// For example, `node 1, node 2 and node 3`.
     pub fn names(&self, stores: impl IntoIterator<Item = StoreId>) -> String {
         let mut stores: Vec<StoreId> = stores.into_iter().collect();
-        stores.sort_by_key(|store| (self.0.get(store).copied(), *store));
+        stores.cold_sort_by_key(|store| (self.0.get(store).copied(), *store));
         and(&stores.into_iter().map(|store| self.name(store)).collect::<Vec<_>>())
     }
 }

@@ -3,6 +3,7 @@
 use clap::Args;
 use kv_common::advice::{advise, has_leader, primaries_per_partition};
 use kv_core::id::NodeId;
+use kv_core::sort::ColdSort;
 use kv_tooling::{CliError, Exit};
 use kv_wire::report::{ClusterReport, Inspect, Inspection, Liveness, MemberReport, ServiceReport};
 use serde_json::json;
@@ -90,7 +91,7 @@ fn service(report: &ClusterReport) -> String {
         Some(ServiceReport::Nookeeper(service)) => {
             let leader = service.leader.map_or("no leader".into(), |leader| format!("leader node {leader}"));
             let mut voters: Vec<_> = service.voters.iter().map(|voter| voter.node).collect();
-            voters.sort();
+            voters.cold_sort();
             format!(
                 "coordination: {leader}, term {}, voters {}, revision {}",
                 service.term,

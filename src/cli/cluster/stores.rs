@@ -5,6 +5,7 @@ use std::str::FromStr;
 use kv_client::Client;
 use kv_coordination::registry::{LIVE, Live, STORES, StoreRecord, StoreState};
 use kv_core::id::{NodeId, StoreId};
+use kv_core::sort::ColdSort;
 use kv_tooling::{CliError, Tree};
 use kv_wire::tree::{TreeAnswer, TreeRequest};
 use serde::de::DeserializeOwned;
@@ -99,7 +100,7 @@ pub fn pick<'a>(known: &'a [StoreInfo], selector: &StoreSelector) -> Result<&'a 
             (known.iter().filter(lost).collect(), format!("offline store of node {node}"))
         }
     };
-    selected.sort_by_key(|known| known.store);
+    selected.cold_sort_by_key(|known| known.store);
     match &selected[..] {
         [] => Err(format!("there is no {what}")),
         [one] => Ok(one),

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use kv_core::id::{Partition, StoreId};
 use kv_core::ring::change::Waits;
+use kv_core::sort::ColdSort;
 use kv_wire::change::WaitingReport;
 
 use super::names::Names;
@@ -18,7 +19,7 @@ pub fn lines(waiting: &[WaitingReport], left_off: u32, names: &Names) -> Vec<Str
         reasons.entry(describe(waits, names)).or_default().push(*partition);
     }
     let mut reasons: Vec<(String, Vec<Partition>)> = reasons.into_iter().collect();
-    reasons.sort_by_key(|(_, partitions)| std::cmp::Reverse(partitions.len()));
+    reasons.cold_sort_by_key(|(_, partitions)| std::cmp::Reverse(partitions.len()));
     let mut lines: Vec<String> =
         reasons.iter().map(|(reason, partitions)| format!("{} {reason}", subject(partitions))).collect();
     if left_off > 0 {

@@ -2,6 +2,7 @@
 
 use kv_core::id::NodeId;
 use kv_core::ring::assign::{Explanation, Forced, NodeShare, ZoneShare};
+use kv_core::sort::ColdSort;
 use kv_tooling::{CliError, Exit};
 use kv_wire::change::PlanReport;
 
@@ -75,7 +76,7 @@ fn by_node(nodes: &[NodeShare], moves: bool) -> Table {
         .required(["FAIR", "ASSIGNED", "OFF BY"])
         .required(moving.iter().copied());
     let mut nodes: Vec<&NodeShare> = nodes.iter().collect();
-    nodes.sort_by_key(|node| (node.node.is_none(), node.node, node.store));
+    nodes.cold_sort_by_key(|node| (node.node.is_none(), node.node, node.store));
     for share in nodes {
         let node = share.node.map_or_else(|| format!("store {}", table::store(share.store)), |node| node.to_string());
         let zone = share.zone.clone().filter(|zone| !zone.is_empty()).unwrap_or("-".into());

@@ -19,6 +19,7 @@ use kv_core::id::{NodeId, Partition};
 use kv_core::key::Key;
 use kv_core::request::{Failure, Operation, Options, Request};
 use kv_core::ring::{Member, Ring};
+use kv_core::sort::ColdSort;
 use kv_wire::boxed;
 use kv_wire::client::{BackupCommand, ClientRequest, ClientResponse};
 use kv_wire::report::{BackupAnswer, Inspect, Inspection, SnapshotReport, SnapshotRoots};
@@ -96,7 +97,7 @@ impl Client {
                 Err(error) => missing.push((node, error.to_string())),
             }
         }
-        snapshots.sort_by_key(|snapshot| snapshot.node);
+        snapshots.cold_sort_by_key(|snapshot| snapshot.node);
         let uncovered = uncovered(ring, |node| snapshots.iter().any(|snapshot| snapshot.node == node));
         if let (Some((partition, needed, owners)), true, None) = (uncovered, nodes.is_empty(), &failure) {
             failure = Some(Failure::NotCovered { partition, needed, owners, missing: missing.clone() }.into());
@@ -324,7 +325,8 @@ impl Backup {
         let home = home_partition(bucket.as_bytes(), ring.partitions());
         let mut candidates = self.snapshots.clone();
         // During a rebalance, the replicas may differ from the primaries.
-        candidates.sort_by_key(|taken| ring.owners(home).position(|it| it.node == taken.node).unwrap_or(usize::MAX));
+        candidates
+            .cold_sort_by_key(|taken| ring.owners(home).position(|it| it.node == taken.node).unwrap_or(usize::MAX));
         let mut refusals = vec![];
         for SnapshotReport { node, snapshot, .. } in candidates {
             self.keep().await?;

@@ -6,6 +6,7 @@
 use kv_core::access::{UserChange, Users};
 use kv_core::id::NodeId;
 use kv_core::mutant;
+use kv_core::sort::ColdSort;
 use kv_wire::boxed;
 
 use super::access::{self, Attempts, WriteOutcome};
@@ -78,6 +79,6 @@ pub fn missing(view: &View, version: u64) -> Vec<(NodeId, String)> {
         };
         missing.push((record.node, why.into()));
     }
-    missing.sort();
+    missing.cold_sort();
     missing
 }

@@ -2,6 +2,7 @@
 
 use kv_core::id::NodeId;
 use kv_core::ring::change::Standing;
+use kv_core::sort::ColdSort;
 use kv_wire::boxed;
 
 use super::access::{self, WriteOutcome};
@@ -45,7 +46,7 @@ pub fn adjusted_voters(view: &View, wants_one: bool) -> Option<Vec<NodeId>> {
             voters.push(next_voter(view, &voters)?);
         }
     }
-    voters.sort_unstable();
+    voters.cold_sort();
     Some(voters)
 }
 

@@ -3,6 +3,7 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use kv_core::sort::ColdSort;
 use tokio::sync::{oneshot, watch};
 
 use super::link::Link;
@@ -135,7 +136,7 @@ impl Session for ZooKeeperSession {
             let read = self.read(&path, |client| Box::pin(client.get_children(path.as_str()))).await?;
             present(read, &path, |mut names: Vec<String>, stat| {
                 // ZooKeeper returns children in no particular order.
-                names.sort_unstable();
+                names.cold_sort();
                 Listing { names, stat }
             })
         })

@@ -6,6 +6,7 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 use super::{Denied, Grant, Grants, Right};
+use crate::sort::ColdSort;
 
 /// Shorter than a secret, so that a secret sent as a user name is invalid and never logged.
 const NAME_BYTES_MAX: usize = 63;
@@ -160,7 +161,7 @@ impl User {
         }
         let grants = &mut self.grants.0;
         grants.extend_from_slice(more);
-        grants.sort();
+        grants.cold_sort();
         grants.dedup();
         if grants.len() > GRANTS_MAX { Err(BadChange::TooMany) } else { Ok(()) }
     }

@@ -6,6 +6,7 @@
 //! A clock is given as its *offset*: the wall time minus this machine's time since boot, which cannot be set.
 
 use crate::skew::APART_MS_MAX;
+use crate::sort::ColdSort;
 
 /// Covers a coordinator whose clock is slow but not yet corrected, and the error of a clock sample.
 const MARGIN_MS: u64 = 2 * APART_MS_MAX;
@@ -14,7 +15,7 @@ const WINDOW_MS: i64 = 300_000;
 
 /// The highest offset that a majority of `members` has reached. Members without a sample have reached none.
 pub fn majority_offset(mut offsets: Vec<i64>, members: usize) -> Option<i64> {
-    offsets.sort_unstable_by(|a, b| b.cmp(a));
+    offsets.cold_sort_by(|a, b| b.cmp(a));
     offsets.get(members / 2).copied()
 }
 

@@ -29,6 +29,7 @@ pub use slice::{Motion, Slice};
 
 use super::id::{Epoch, NodeId, Partition, StoreId};
 use super::key::Key;
+use crate::sort::ColdSort;
 
 pub const PARTITIONS_DEFAULT: u32 = 256;
 pub const PARTITIONS_MAX: u32 = 1 << 16;
@@ -220,7 +221,7 @@ fn sorted(replication: u8, mut members: Vec<Member>) -> Result<Vec<Member>, Ring
     if members.len() > u16::MAX as usize {
         return Err(RingError::TooManyMembers(members.len()));
     }
-    members.sort_by_key(|m| m.store);
+    members.cold_sort_by_key(|m| m.store);
     match members.windows(2).find(|pair| pair[0].store == pair[1].store) {
         Some(pair) => Err(RingError::DuplicateStore(pair[0].store)),
         None => Ok(members),

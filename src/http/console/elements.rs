@@ -6,6 +6,7 @@ use bytes::Bytes;
 use kv_core::access::{Need, Right};
 use kv_core::collection::Kind;
 use kv_core::request::Options;
+use kv_core::sort::ColdSort;
 use kv_redis::browse::{KeyClient, Response};
 use rand::{Rng, TryRngCore};
 use serde::Serialize;
@@ -136,7 +137,7 @@ async fn scan(mut client: KeyClient, kind: Kind, cursor: Bytes) -> Result<Page, 
     let response = client.call(command, &[cursor, "COUNT".into(), word(PAGE_LEN)]).await?;
     let [next, found] = response.items() else { return Err(unexpected_answer()) };
     let mut rows = Vec::from_iter(texts(found).chunks(width).map(<[Bytes]>::to_vec));
-    rows.sort();
+    rows.cold_sort();
     if kind == Kind::Hash && !rows.is_empty() {
         let fields = ["FIELDS".into(), word(rows.len())].into_iter().chain(rows.iter().map(|row| row[0].clone()));
         let times = texts(&client.call("hpexpiretime", &Vec::from_iter(fields)).await?);

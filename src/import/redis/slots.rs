@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 
 use crc::{CRC_16_XMODEM, Crc};
+use kv_core::sort::ColdSort;
 use redis::cmd;
 use serde::{Deserialize, Serialize};
 
@@ -64,7 +65,7 @@ impl Slots {
                 slots.owned.push(first.parse().ok()?..=last.parse().ok()?);
             }
         }
-        slots.owned.sort_by_key(|range| *range.start());
+        slots.owned.cold_sort_by_key(|range| *range.start());
         Some(slots)
     }
 }

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Instant;
 
+use kv_core::sort::ColdSort;
 use kv_tooling::{CliError, Exit};
 
 use super::error::Error;
@@ -149,7 +150,7 @@ impl Topology {
         }
         self.discovery = Discovery::Cluster(first.primaries.values().chain(&first.replicas).cloned().collect());
         let mut primaries = Vec::from_iter(primaries.into_values());
-        primaries.sort_by_key(|primary| primary.reader.server.address.clone());
+        primaries.cold_sort_by_key(|primary| primary.reader.server.address.clone());
         Ok(primaries)
     }
 }

@@ -9,6 +9,7 @@ use kv_core::collection::{Environment, PageError};
 use kv_core::id::{NodeId, StoreId};
 use kv_core::key::Key;
 use kv_core::request::{Failure, KeyState, Setting, Value};
+use kv_core::sort::ColdSort;
 use kv_wire::boxed;
 use kv_wire::peer::{ClientQuery, MatchedClients, PeerRequest, PeerResponse, TopicKind};
 use kv_wire::workload::WorkloadReports;
@@ -123,7 +124,7 @@ impl NodeHandle {
         let responses = self.request_peers(0, None, PeerRequest::Workload, WORKLOAD_TIMEOUT).await;
         let report = |response| if let PeerResponse::Workload(report) = response { Some(*report) } else { None };
         let mut nodes = Vec::from_iter(responses.into_iter().filter_map(report).chain([own]));
-        nodes.sort_by_key(|report| report.node);
+        nodes.cold_sort_by_key(|report| report.node);
         let mut missing = BTreeSet::from_iter(self.ring.load().ring.members().iter().map(|member| member.node));
         missing.retain(|node| nodes.iter().all(|report| report.node != *node));
         WorkloadReports { nodes, missing: missing.into_iter().collect() }

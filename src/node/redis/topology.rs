@@ -12,6 +12,7 @@ use std::time::Duration;
 use kv_config::FailoverConfig;
 use kv_core::id::StoreId;
 use kv_core::key::DEFAULT_BUCKET;
+use kv_core::sort::ColdSort;
 use kv_wire::boxed;
 use kv_wire::peer::{Endpoint, PeerRequest, PeerResponse, TopicKind, is_master_name};
 use kv_wire::publication::Publication;
@@ -150,7 +151,7 @@ impl NodeHandle {
         let endpoint = |response| if let PeerResponse::Endpoint(found) = response { found } else { None };
         let found = responses.into_iter().filter_map(endpoint).map(|found| *found);
         let mut nodes = Vec::from_iter(found.chain(self.serve_endpoint(master_name)));
-        nodes.sort_by_key(|endpoint| endpoint.node);
+        nodes.cold_sort_by_key(|endpoint| endpoint.node);
         let view = self.ring.load();
         let zone = |store| view.ring.member(store).map(|member| &member.zone);
         let is_near = |endpoint: &Endpoint| zone(endpoint.store) == zone(self.start.store);

@@ -4,6 +4,7 @@
 //! replicas, so that clients know whom to ask when it fails. Otherwise each node is the primary of a shard.
 
 use kv_core::id::StoreId;
+use kv_core::sort::ColdSort;
 use kv_node::NodeHandle;
 use kv_node::redis::Topology;
 use kv_resp::Reply;
@@ -142,7 +143,7 @@ fn describe_shards(
     describe(session, None, |topology, own| {
         let (mut nodes, master) = (Vec::from_iter(topology.nodes()), topology.master());
         if own.has_single_shard() {
-            nodes.sort_by_key(|node| node.store != master.store);
+            nodes.cold_sort_by_key(|node| node.store != master.store);
             return reply(&[Shard { slots: [0, SLOTS - 1], nodes }], own);
         }
         let start = |index: usize| index * SLOTS / topology.nodes().len();

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::future::try_join_all;
+use kv_core::sort::ColdSort;
 use kv_resp::Reply;
 use kv_transactions::state::tracking::FeedPoll;
 use rand::Rng;
@@ -108,7 +109,7 @@ fn check_prefixes(prefixes: &mut Vec<Bytes>) -> CommandResult<()> {
     if prefixes.len() > PREFIXES_MAX {
         return Err(CommandError::other(format!("a connection can track at most {PREFIXES_MAX} prefixes")));
     }
-    prefixes.sort_unstable();
+    prefixes.cold_sort();
     prefixes.dedup();
     let Some(pair) = prefixes.windows(2).find(|pair| pair[1].starts_with(&pair[0])) else { return Ok(()) };
     let [short, long] = [&pair[0], &pair[1]].map(|prefix| quote(prefix, QUOTE_BYTES_MAX));

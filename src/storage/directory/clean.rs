@@ -5,6 +5,7 @@ use std::ffi::OsStr;
 use std::fs;
 use std::path::Path;
 
+use kv_core::sort::ColdSort;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::{ENGINE, StorageError, disk};
@@ -56,7 +57,7 @@ fn list_files(engine: &Path, start: u64) -> Result<String, StorageError> {
             files.push(format!("{name} {}\n", file.len()));
         })?;
     }
-    files.sort();
+    files.cold_sort();
     Ok(format!("start {start}\n{}", files.concat()))
 }
 

@@ -20,6 +20,8 @@ use std::io::{self, BufReader};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
+use kv_core::sort::ColdSort;
+
 use super::super::{StorageError, disk};
 use super::batches::{Batches, TRAILER};
 use super::ledger::JournalCheck;
@@ -75,7 +77,7 @@ impl Journals {
             let end = data_end(&file).map_err(at_path)?;
             journals.push(Journal { path, file, end });
         }
-        journals.sort_by_key(|journal| number(&journal.path));
+        journals.cold_sort_by_key(|journal| number(&journal.path));
         Ok(Journals(journals))
     }
 

@@ -8,6 +8,8 @@ use std::fs::File;
 use std::io;
 use std::path::PathBuf;
 
+use kv_core::sort::ColdSort;
+
 use super::numbered::{Numbered, number};
 use super::zeroing::Zeroing;
 
@@ -43,7 +45,7 @@ impl Syncs {
 
     fn open_new(&mut self) -> io::Result<()> {
         let mut begun = self.files.begun()?;
-        begun.sort_by_key(|path| number(path));
+        begun.cold_sort_by_key(|path| number(path));
         for path in begun {
             self.zeroing = Zeroing::open(&path);
             match File::open(path) {

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use kv_core::sort::ColdSort;
 use rustls::client::danger::ServerCertVerifier;
 use rustls::client::{Resumption, WebPkiServerVerifier};
 use rustls::crypto::{CryptoProvider, ring};
@@ -114,6 +115,6 @@ pub(super) fn provider() -> Arc<CryptoProvider> {
     let kx_groups = vec![ring::kx_group::X25519, ring::kx_group::SECP256R1];
     let mut provider = CryptoProvider { kx_groups, ..ring::default_provider() };
     // Prefer AES-128 with SHA-256: it is as strong as those groups, and CPUs accelerate its hash.
-    provider.cipher_suites.sort_by_key(|suite| suite.suite() != CipherSuite::TLS13_AES_128_GCM_SHA256);
+    provider.cipher_suites.cold_sort_by_key(|suite| suite.suite() != CipherSuite::TLS13_AES_128_GCM_SHA256);
     Arc::new(provider)
 }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kv_core::backoff::Backoff;
+use kv_core::sort::ColdSort;
 use kv_wire::dial::{DialError, dial};
 use kv_wire::frame::FrameReader;
 use kv_wire::handshake::{Hello, Keeper, Refusal, Role, Welcome};
@@ -91,7 +92,7 @@ impl Dialer {
     /// Tries each candidate address, starting with the one that last worked.
     async fn dial(&mut self) -> Result<Connection, String> {
         let mut places = self.places.borrow_and_update().clone();
-        places.sort_by_key(|place| Some(place) != self.last.as_ref());
+        places.cold_sort_by_key(|place| Some(place) != self.last.as_ref());
         let mut failures = vec![];
         for place in places {
             match self.dial_at(&place).await {

@@ -7,6 +7,7 @@ use kv_core::ring::change::{
     self, Action, Advance, ChangeStep, Direction, Hold, Origin, Plan, Situation, Standing, Suspect, advance, arrivals,
     copying_goes_on, may_remove,
 };
+use kv_core::sort::ColdSort;
 
 use super::super::records::{ClusterRecord, Rest, RingMember, RingRecord, StoreRecord, StoreState, Was};
 use super::super::view::View;
@@ -124,7 +125,7 @@ fn step(view: &View, change: &ChangeRecord, settings: &Settings) -> Option<Next>
         ChangeStep::Pending | ChangeStep::TurnedBack | ChangeStep::Retired => vec![],
     });
     let mut said: Vec<StoreId> = said.collect();
-    said.sort_unstable();
+    said.cold_sort();
     said.dedup();
     let ring = RingRecord { epoch, members, ..view.ring.clone() }.with_slices(&slices);
     Some(Next::Ring { ring, steps, said })
@@ -241,7 +242,7 @@ pub(super) fn suspects(view: &View, now_ms: u64) -> Vec<(StoreId, Suspect)> {
             Some((member.store, Suspect { node: member.node, down_ms: now_ms.saturating_sub(since_ms) }))
         })
         .collect();
-    suspects.sort_by_key(|(_, suspect)| suspect.node);
+    suspects.cold_sort_by_key(|(_, suspect)| suspect.node);
     suspects
 }
 

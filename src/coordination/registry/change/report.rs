@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use kv_core::id::{NodeId, Partition, StoreId};
 use kv_core::ring::change::{Direction, Moves, NodePlan, Party, Plan, Suspect, why};
 use kv_core::ring::{Motion, Slice};
+use kv_core::sort::ColdSort;
 use kv_wire::change::{
     ChangeReport, DownReport, NodePlanReport, Phases, PlanReport, RefusalReport, StoreProgress, WAITING_SHOWN_MAX,
     WaitingReport,
@@ -179,7 +180,7 @@ fn stores(view: &View, change: &ChangeRecord, moves: &Moves, slices: &[Slice]) -
         drained,
     });
     let mut progress: Vec<StoreProgress> = progress.collect();
-    progress.sort_by_key(|progress| (progress.node, progress.store));
+    progress.cold_sort_by_key(|progress| (progress.node, progress.store));
     progress
 }
 

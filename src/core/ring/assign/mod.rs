@@ -38,6 +38,7 @@ use super::super::id::{Partition, StoreId};
 use super::placement::place;
 use super::share::fair;
 use super::{Member, PARTITIONS_MAX, RingError};
+use crate::sort::ColdSort;
 
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum AssignError {
@@ -96,7 +97,7 @@ fn checked(partitions: u32, replication: u8, members: &[Member]) -> Result<Vec<M
         return Err(RingError::TooManyMembers(members.len()));
     }
     let mut members = members.to_vec();
-    members.sort_by_key(|m| m.store);
+    members.cold_sort_by_key(|m| m.store);
     if let Some(twice) = members.windows(2).find(|pair| pair[0].store == pair[1].store) {
         return Err(RingError::DuplicateStore(twice[0].store));
     }

@@ -7,6 +7,7 @@
 use super::super::super::id::{Partition, StoreId};
 use super::super::Member;
 use super::super::rendezvous::rank;
+use crate::sort::ColdSort;
 
 /// Orders `owners` (distinct indices into `members`), given the `previous` primaries.
 pub(super) fn seat(partition: Partition, owners: &[u16], previous: &[StoreId], members: &[Member]) -> Vec<StoreId> {
@@ -21,7 +22,7 @@ pub(super) fn seat(partition: Partition, owners: &[u16], previous: &[StoreId], m
         }
     }
 
-    newcomers.sort_by_key(|m| rank(partition, m));
+    newcomers.cold_sort_by_key(|m| rank(partition, m));
     for place in 0..places.len() {
         if places[place].is_some() {
             continue;

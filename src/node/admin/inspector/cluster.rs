@@ -15,6 +15,7 @@ use kv_coordination::registry::{AlarmKind, Standing, View};
 use kv_core::id::{NodeId, Partition, StoreId};
 use kv_core::ring::Member;
 use kv_core::ring::change::Action;
+use kv_core::sort::ColdSort;
 use kv_wire::report::{
     ClusterReport, Finding, Gap, LeaseReport, Liveness, MemberReport, NookeeperReport, PeerReport, ServiceReport,
     StoreFate, UnderReplicated,
@@ -42,7 +43,7 @@ impl Facts<'_> {
     pub fn report(self) -> ClusterReport {
         let ring = &self.view.ring;
         let mut members: Vec<MemberReport> = ring.members().iter().map(|member| self.member(member)).collect();
-        members.sort_by_key(|member| (member.node, member.store));
+        members.cold_sort_by_key(|member| (member.node, member.store));
         let (shares, under_replicated) = self.shares(&members);
         for member in &mut members {
             member.partitions = shares.get(&member.store).copied().unwrap_or_default();

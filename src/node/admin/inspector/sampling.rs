@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use actix::prelude::*;
 use kv_core::id::NodeId;
+use kv_core::sort::ColdSort;
 use kv_wire::boxed;
 use kv_wire::message::{ToCoordinator, ToReplica};
 use kv_wire::peer::{PeerRequest, PeerResponse};
@@ -86,7 +87,7 @@ impl NodeHandle {
     pub(crate) async fn collect_samples(&self) -> Vec<Sample> {
         let (mut samples, own) = tokio::join!(self.peer_samples(), self.own_sample());
         samples.extend(own);
-        samples.sort_by_key(|sample| sample.status.node);
+        samples.cold_sort_by_key(|sample| sample.status.node);
         samples
     }
 

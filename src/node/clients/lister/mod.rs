@@ -28,6 +28,7 @@ use kv_core::id::{Partition, StoreId};
 use kv_core::listing::{Coverage, CoverageStep};
 use kv_core::quorum::size::read_sizes;
 use kv_core::request::{Failure, Options};
+use kv_core::sort::ColdSort;
 use kv_wire::list::{ListPage, ListRequest, Scanned};
 use kv_wire::message::ReplicaError;
 use tokio::sync::oneshot;
@@ -147,7 +148,7 @@ impl Lister {
         {
             (owners, sizes) = (near.clone(), local);
         }
-        owners.sort_by_key(|store| (*store != own, is_down(store), !near.contains(store)));
+        owners.cold_sort_by_key(|store| (*store != own, is_down(store), !near.contains(store)));
         let (coverage, step) = Coverage::start(sizes.needed, owners);
         let id = self.stores.number();
         let patience = Duration::from_millis(self.parts.config.node.timing.hedge_max_ms);

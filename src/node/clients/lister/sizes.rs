@@ -13,6 +13,7 @@ use arc_swap::ArcSwap;
 use bytes::Bytes;
 use kv_core::bucket::Eviction;
 use kv_core::id::{Partition, StoreId};
+use kv_core::sort::ColdSort;
 use kv_wire::boxed;
 use kv_wire::group::GroupReport;
 use kv_wire::peer::{PeerRequest, PeerResponse};
@@ -131,7 +132,7 @@ impl NodeHandle {
             }
         };
         let (mut largest, partitions) = (Vec::from_iter(&sizes.buckets), self.ring.load().ring.partitions());
-        largest.sort_by_key(|(_, size)| Reverse(size.bytes));
+        largest.cold_sort_by_key(|(_, size)| Reverse(size.bytes));
         let counters = largest.into_iter().take(REPORTED_BUCKETS_MAX).flat_map(|(bucket, size)| {
             let bucket = String::from_utf8_lossy(bucket);
             [("keys", size.keys), ("bytes", size.bytes)]

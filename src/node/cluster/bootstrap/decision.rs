@@ -8,6 +8,7 @@
 use std::collections::BTreeMap;
 
 use kv_core::id::{ClusterId, NodeId, StoreId};
+use kv_core::sort::ColdSort;
 
 /// The result of probing a configured node.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -48,7 +49,7 @@ pub fn decide(own: NodeId, voters: &[NodeId], seen: &BTreeMap<NodeId, Probe>) ->
     }
     let is_silent = |node: &NodeId| !matches!(seen.get(node), Some(Probe::Fresh(_) | Probe::Member(_)));
     let mut silent: Vec<NodeId> = voters.iter().copied().filter(is_silent).collect();
-    silent.sort_unstable();
+    silent.cold_sort();
     if 2 * (voters.len() - silent.len()) <= voters.len() {
         return Decision::Wait { silent };
     }

@@ -18,6 +18,7 @@ use bytes::Bytes;
 pub use flight::{Outcome, Response};
 use kv_core::id::StoreId;
 use kv_core::key::Key;
+use kv_core::sort::ColdSort;
 use kv_core::transfer::log_search::{LogPage, SearchStep};
 use kv_core::transfer::{Candidate, Whom, WorkAnswer, WorkStep, turn};
 use kv_wire::message::{ReplicaError, ToCoordinator, ToReplica};
@@ -351,7 +352,7 @@ impl<I: Id, J: AsWork> Works<I, J> {
 /// would take turns: none would finish early, and each flushed table would overlap all others.
 fn first_of_each_peer<I: Ord + Copy>(clock: Duration, all: impl Iterator<Item = Candidate<I>>) -> Vec<Candidate<I>> {
     let mut ready = Vec::from_iter(all.filter(|candidate| candidate.not_before <= clock));
-    ready.sort_by_key(|candidate| (!candidate.is_begun, candidate.id));
+    ready.cold_sort_by_key(|candidate| (!candidate.is_begun, candidate.id));
     let mut peers = BTreeSet::new();
     ready.retain(|candidate| candidate.burdens == Whom::Own || peers.insert(candidate.burdens));
     ready

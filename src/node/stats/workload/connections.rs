@@ -7,6 +7,7 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use kv_core::sort::ColdSort;
 use kv_wire::workload::{Api, ClientIdentity, ClientLoad};
 
 use super::{ROWS_MAX, lock};
@@ -90,7 +91,7 @@ impl ClientConnections {
         let state = lock(&self.0);
         busiest.iter_mut().for_each(|load| load.connections = state.by_client.get(&load.client).copied().unwrap_or(0));
         let mut all = Vec::from_iter(&state.by_client);
-        all.sort_by_key(|(_, connections)| Reverse(**connections));
+        all.cold_sort_by_key(|(_, connections)| Reverse(**connections));
         for (client, &connections) in all.into_iter().take(ROWS_MAX) {
             if busiest.iter().all(|load| load.client != **client) {
                 busiest.push(ClientLoad { client: ClientIdentity::clone(client), connections, requests: 0 });

@@ -3,6 +3,8 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
+use kv_core::sort::ColdSort;
+
 /// An item with more than `2 / CAPACITY` of the total weight is always kept.
 const CAPACITY: usize = 1024;
 
@@ -41,7 +43,7 @@ impl<T: Ord> Sketch<T> {
     /// The heaviest item comes first.
     pub fn into_sorted(self) -> impl Iterator<Item = (T, u64)> {
         let mut items = Vec::from_iter(self.0.into_iter().map(|(item, counter)| (item, counter.weight)));
-        items.sort_by_key(|(_, weight)| Reverse(*weight));
+        items.cold_sort_by_key(|(_, weight)| Reverse(*weight));
         items.into_iter()
     }
 }

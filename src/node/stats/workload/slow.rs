@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kv_core::key::Key;
+use kv_core::sort::ColdSort;
 use kv_wire::workload::{ClientIdentity, SlowRequest};
 
 use super::{ROWS_MAX, lock};
@@ -129,7 +130,7 @@ impl SlowLog {
 
     pub(super) fn slowest(&self) -> Vec<SlowRequest> {
         let peaks = &mut lock(&self.state).peaks;
-        peaks.sort_by_key(|(_, entry)| Reverse(entry.duration_us));
+        peaks.cold_sort_by_key(|(_, entry)| Reverse(entry.duration_us));
         Vec::from_iter(peaks.iter().take(ROWS_MAX).map(|(_, entry)| SlowRequest {
             command: entry.command.into(),
             key: entry.key.clone(),

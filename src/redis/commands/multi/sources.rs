@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use kv_core::collection::{AnyContents, Contents, Kind, WRONG_TYPE};
+use kv_core::sort::ColdSort;
 use kv_resp::Reply;
 
 use super::keyspace::{CONCURRENT_READS, Keyspace, compute};
@@ -41,7 +42,7 @@ impl<'a> Source<'a> {
             CommandResult::Ok(Source { key, accepted, kind, len, positions })
         });
         let mut sources: Vec<_> = sources.buffered(CONCURRENT_READS).try_collect().await?;
-        sources.sort_unstable_by_key(|source| source.positions[0]);
+        sources.cold_sort_by_key(|source| source.positions[0]);
         Ok(sources)
     }
 
