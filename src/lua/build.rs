@@ -11,6 +11,6 @@ fn main() {
     unsafe { std::env::set_var("CFLAGS", flags) };
     let lua = lua_src::Build::new().build(lua_src::Lua51);
     println!("cargo:rustc-link-search=native={}", lua.lib_dir().display());
-    // `mlua` comes later on the linker's command line, and needs parts of the archive that this crate does not.
+    // `mlua-sys` comes later on the linker's command line, and needs parts of the archive that this crate does not.
     println!("cargo:rustc-link-lib=static:+whole-archive=lua5.1");
 }

@@ -24,7 +24,7 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 use kv_resp::Reply;
-use mlua::ffi;
+use mlua_sys as ffi;
 
 pub(super) use self::calls::{Function, Guard, upvalue};
 use self::heap::Heap;

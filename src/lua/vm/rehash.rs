@@ -8,7 +8,7 @@
 use std::cell::RefCell;
 use std::ffi::{c_int, c_void};
 
-use mlua::ffi;
+use mlua_sys as ffi;
 
 /// A smaller table is resized within milliseconds even if all its keys collide.
 const NODES_MIN: usize = 4096;

@@ -8,7 +8,7 @@
 
 use std::ptr::null_mut;
 
-use mlua::ffi;
+use mlua_sys as ffi;
 
 use super::{Lua, Result};
 use crate::budget::{Limit, MEMORY_BYTES_MAX};
