@@ -46,7 +46,7 @@ pub fn entry_bytes((key, object): &Entry) -> u64 {
 
 pub fn encode_chunk(objects: Vec<Entry>) -> io::Result<Vec<u8>> {
     let objects: Vec<(Key, Object)> = objects.into_iter().map(|(key, object)| (key, Object(object))).collect();
-    let body = rmp_serde::to_vec(&objects).map_err(io::Error::other)?;
+    let body = msgpack::encode(&objects);
     let length = u32::try_from(body.len()).map_err(io::Error::other)?;
     Ok([&length.to_be_bytes()[..], &xxh3_64(&body).to_be_bytes(), &body].concat())
 }

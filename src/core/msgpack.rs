@@ -9,6 +9,7 @@ use std::fmt::Display;
 use std::ops::RangeInclusive;
 
 use rmp::Marker;
+use serde::Serialize;
 use serde::de::value::BorrowedBytesDeserializer;
 use serde::de::{self, Deserialize, DeserializeSeed, Unexpected, Visitor};
 
@@ -29,6 +30,20 @@ impl de::Error for DecodeError {
 }
 
 type Result<T> = std::result::Result<T, DecodeError>;
+
+pub fn encode<T: Serialize + ?Sized>(value: &T) -> Vec<u8> {
+    let mut out = Vec::new();
+    append(value, &mut out);
+    out
+}
+
+/// `rmp_serde` compiles each element type for a serializer that owns a vector in any case, so any other writer doubles
+/// the code.
+pub fn append<T: Serialize + ?Sized>(value: &T, out: &mut Vec<u8>) {
+    let mut serializer = rmp_serde::Serializer::new(std::mem::take(out));
+    value.serialize(&mut serializer).expect("encoding to memory succeeds");
+    *out = serializer.into_inner();
+}
 
 /// Decodes the value at the start of `bytes` and ignores whatever follows it.
 pub fn decode<'de, T: Deserialize<'de>>(mut bytes: &'de [u8]) -> Result<T> {

@@ -57,7 +57,7 @@ fn encode(libraries: &[Library]) -> Result<Bytes, CliError> {
             function.name
         )));
     }
-    let data = rmp_serde::to_vec(libraries).expect("libraries serialize into memory");
+    let data = msgpack::encode(libraries);
     if data.len() > FUNCTIONS_BYTES_MAX {
         return Err(CliError::Usage(format!("all libraries together are limited to {FUNCTIONS_BYTES_MAX} bytes")));
     }

@@ -92,7 +92,7 @@ impl Backup {
         let record = StoredRecord::decode(&key.name, stored.ok_or(PageError::Missing)?)?;
         let load = self.loader(record.tree.ok_or(PageError::Missing)?);
         let segment = Segment::read(record.into_value(), false, &mut cursor, self.page_bytes(), &load)?;
-        let position = rmp_serde::to_vec(&(&key.name, &cursor)).expect("encoding to memory succeeds");
+        let position = msgpack::encode(&(&key.name, &cursor));
         page.next =
             Some(if cursor.is_done() { key.stored(partition) } else { [SEGMENT_CURSOR, &position].concat().into() });
         page.objects.push((key, segment));

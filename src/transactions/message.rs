@@ -182,7 +182,7 @@ pub fn encode(value: &impl Serialize) -> Bytes {
 pub fn encode_bulk(value: &impl Serialize, bulk_bytes: usize) -> Bytes {
     const USUAL_BYTES: usize = 256;
     let mut out = Vec::with_capacity(USUAL_BYTES + bulk_bytes);
-    rmp_serde::encode::write(&mut out, value).expect("encoding to memory succeeds");
+    msgpack::append(value, &mut out);
     out.into()
 }
 

@@ -110,7 +110,7 @@ pub fn update(key: Key, commands: Vec<Vec<Bytes>>) -> Operation {
 
 impl Program {
     fn encode(&self) -> Bytes {
-        rmp_serde::to_vec(self).expect("writing to a vector cannot fail").into()
+        msgpack::encode(self).into()
     }
 }
 

@@ -140,7 +140,7 @@ impl AnyContents {
     pub fn encode(&self) -> Bytes {
         match self {
             AnyContents::Plain(contents) => contents.encode(),
-            other => rmp_serde::to_vec(other).expect("writing to a vector cannot fail").into(),
+            other => msgpack::encode(other).into(),
         }
     }
 

@@ -89,7 +89,7 @@ impl Contents {
     }
 
     pub fn encode(&self) -> Bytes {
-        rmp_serde::to_vec(self).expect("writing to a vector cannot fail").into()
+        msgpack::encode(self).into()
     }
 
     pub fn decode(bytes: &[u8]) -> PageResult<Contents> {

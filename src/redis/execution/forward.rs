@@ -8,6 +8,7 @@ use std::task::Poll;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
+use kv_core::msgpack;
 use kv_core::request::{Failure, Kind};
 use kv_node::runtime::env::now;
 use kv_resp::{Protocol, Reply};
@@ -27,7 +28,6 @@ use crate::commands::Scope;
 use crate::error::{CommandError, CommandResult};
 use crate::session::Session;
 use crate::store::group::{RECEIVERS, StepKind, put_step, put_words};
-use crate::store::program::malformed;
 use crate::store::{Client, unexpected_answer};
 use crate::table::{Access, Call};
 
@@ -169,8 +169,7 @@ pub async fn run_transaction(
     } else {
         Kind::Write
     };
-    let (tokens, mut step) =
-        (rmp_serde::to_vec(&tokens).map_err(|error| CommandError::from(malformed(error)))?, BytesMut::new());
+    let (tokens, mut step) = (msgpack::encode(&tokens), BytesMut::new());
     let (mut calls, mut plans) = (vec![], Vec::with_capacity(planned.len()));
     for Planned { plan, protocol, .. } in planned {
         plans.push(match plan {

@@ -18,7 +18,6 @@ use tokio::task::AbortHandle;
 use tokio::time::{sleep, sleep_until};
 
 use super::client::{Client, unexpected_answer};
-use super::program::malformed;
 
 /// The leader must confirm at this interval that nothing has changed.
 const HEARTBEAT: Duration = Duration::from_secs(1);
@@ -102,8 +101,7 @@ impl Poller {
     }
 
     async fn next_page(&self) -> Result<FeedPage, Failure> {
-        let request =
-            Request::new(Language::Poll, rmp_serde::to_vec(&self.poll).map_err(malformed)?.into(), Bytes::new());
+        let request = Request::new(Language::Poll, msgpack::encode(&self.poll).into(), Bytes::new());
         let (options, deadline) = (&self.client.options, Some(now() + POLL_TIMEOUT));
         let heartbeat = pin!(sleep(HEARTBEAT).map(|()| Mode::Run));
         let submission = Submission { request, kind: Kind::Read, options, deadline, interrupt: Some(heartbeat) };

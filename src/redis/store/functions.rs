@@ -170,7 +170,7 @@ fn encode(libraries: &[Library]) -> CommandResult<Bytes> {
     if libraries.is_empty() {
         return Ok(Bytes::new());
     }
-    let data = rmp_serde::to_vec(libraries).expect("libraries serialize into memory");
+    let data = msgpack::encode(libraries);
     if data.len() <= FUNCTIONS_BYTES_MAX { Ok(data.into()) } else { Err(too_large()) }
 }
 

@@ -5,6 +5,7 @@
 
 use bytes::{BufMut, Bytes, BytesMut};
 use kv_core::bucket::Eviction;
+use kv_core::msgpack;
 use kv_core::request::{Answer, Edited, Failure, Kind};
 use kv_node::runtime::env::now;
 use kv_resp::Protocol;
@@ -13,7 +14,6 @@ use kv_transactions::state::{Language, Request};
 use kv_transactions::{Interrupt, Replies, Submission};
 
 use super::client::Client;
-use super::program::malformed;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum StepKind {
@@ -82,7 +82,7 @@ impl Client {
         interrupt: Option<Interrupt<'_>>,
     ) -> Result<Replies, Failure> {
         let (slot, began, may_block) = (self.channel.slot(&self.bucket)?, now(), interrupt.is_some());
-        let grants = self.caller.grants().map(|grants| rmp_serde::to_vec(&grants)).transpose().map_err(malformed)?;
+        let grants = self.caller.grants().map(|grants| msgpack::encode(&grants));
         let request = Request::new(Language::Redis, grants.unwrap_or_default().into(), steps.freeze());
         let request = Request { tracker: self.tracker, no_touch: self.no_touch, ..request };
         let result = slot.submit(Submission { request, kind, options: &self.options, deadline: None, interrupt }).await;

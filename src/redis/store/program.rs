@@ -86,7 +86,7 @@ impl Program {
     }
 
     pub fn encode(&self) -> Result<Bytes, Failure> {
-        Ok(rmp_serde::to_vec(self).map_err(malformed)?.into())
+        Ok(msgpack::encode(self).into())
     }
 
     pub fn decode(bytes: &[u8]) -> Result<Program, Failure> {
@@ -95,7 +95,7 @@ impl Program {
 }
 
 pub fn encode_replies(replies: &[Reply]) -> Result<Bytes, Failure> {
-    Ok(rmp_serde::to_vec(replies).map_err(malformed)?.into())
+    Ok(msgpack::encode(replies).into())
 }
 
 pub fn decode_replies(bytes: &[u8]) -> Result<Vec<Reply>, Failure> {

@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::LazyLock;
 
 use bytes::Bytes;
+use kv_core::msgpack;
 use kv_node::redis::script_cache::ScriptCache;
 use kv_resp::Reply;
 use serde::{Deserialize, Serialize};
@@ -63,6 +64,6 @@ pub enum Missing {
 impl Missing {
     /// `position` counts the earlier scripts of the request.
     pub fn encode(&self, position: usize) -> Bytes {
-        rmp_serde::to_vec(&(position, self)).expect("encoding to memory succeeds").into()
+        msgpack::encode(&(position, self)).into()
     }
 }

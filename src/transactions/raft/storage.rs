@@ -8,6 +8,7 @@ use std::time::Duration;
 use bytes::{Buf, BufMut, Bytes};
 use kv_core::collection::{PageError, PageResult};
 use kv_core::id::Epoch;
+use kv_core::msgpack;
 use kv_node::runtime::env::{Moment, now};
 use kv_node::store::pages::{get_within_allowance, page_error};
 use kv_storage::{Batch, Engine, Ranges, Space, StorageError};
@@ -65,7 +66,7 @@ pub fn numbered(kind: u8, number: u64) -> [u8; 9] {
 /// Encodes a value with a checksum.
 pub fn seal(value: &impl Serialize) -> Bytes {
     let mut out = vec![0; size_of::<u64>()];
-    rmp_serde::encode::write(&mut out, value).expect("encoding to memory succeeds");
+    msgpack::append(value, &mut out);
     let (mut checksum, body) = out.split_at_mut(size_of::<u64>());
     checksum.put_u64(xxh3_64(body));
     // The engine keeps the allocation until it flushes.

@@ -198,7 +198,7 @@ impl<R: Requester> Executor<R> {
         (self.reply_bytes, self.replies) = (0, BytesMut::new());
         // Invalidations go first, so that they tend to reach a client with the reply to its own write.
         let polls = self.tracking.take_ready().map(|(job, page)| {
-            let outcome = Outcome::Replies(rmp_serde::to_vec(&page).expect("encoding to memory succeeds").into());
+            let outcome = Outcome::Replies(msgpack::encode(&page).into());
             Finished { requester: Some(job.requester), outcome, messages: vec![], replicas: 0 }
         });
         self.finished.splice(..0, polls);

@@ -1,6 +1,7 @@
 //! The messages between Nookeeper replicas. Variant names and field order are part of the wire format.
 
 use bytes::Bytes;
+use kv_core::msgpack;
 use kv_wire::frame::{self, FrameError};
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, InstallSnapshotResponse, VoteRequest, VoteResponse};
 use openraft::{SnapshotMeta, Vote};
@@ -74,7 +75,7 @@ pub(in crate::nookeeper) enum LeaderReply {
 }
 
 pub(in crate::nookeeper) fn encode<T: Serialize>(message: &T) -> Bytes {
-    rmp_serde::to_vec(message).expect("messages serialize into memory").into()
+    msgpack::encode(message).into()
 }
 
 pub(in crate::nookeeper) fn decode<T: DeserializeOwned>(bytes: &Bytes) -> Result<T, FrameError> {

@@ -74,7 +74,7 @@ impl Segment {
             segment.pages.push(page);
         }
         let mut entry = vec![if cursor.is_done() { LAST } else { MORE }];
-        rmp_serde::encode::write(&mut entry, &segment).expect("writing to a vector cannot fail");
+        msgpack::append(&segment, &mut entry);
         Ok(entry.into())
     }
 }

@@ -42,7 +42,7 @@ impl Checkpoint {
 impl Checkpoint<&TreeContents> {
     pub fn encode(&self) -> Bytes {
         // The engine keeps the allocation until it flushes.
-        rmp_serde::to_vec(self).expect("a tree serializes into memory").into_boxed_slice().into()
+        msgpack::encode(self).into_boxed_slice().into()
     }
 }
 
