@@ -6,7 +6,7 @@ use std::time::Duration;
 use kv_checkers::history::{Call, History, Micros, Outcome, Quorums, What};
 
 use crate::nemesis::Kind;
-use crate::run::{Plan, run};
+use crate::run::{Plan, run_checked};
 use crate::workload::Character;
 
 /// Until the nodes detect a failure, requests may fail and leases may still be valid.
@@ -51,8 +51,7 @@ fn without_majority(history: &History) -> Vec<(Quorums, Call, Outcome)> {
 fn sloppy_requests_need_no_majority() {
     let (mut sloppy, mut refused) = (0, 0);
     for seed in 0..2 {
-        let report = run(plan(seed));
-        assert!(report.passes(), "seed {seed}: {}", report.failure());
+        let report = run_checked(plan(seed));
         for (quorums, call, outcome) in without_majority(&report.history) {
             let served = matches!(outcome, Outcome::Read(_) | Outcome::Written);
             if quorums.pr > 0 || quorums.pw > 0 {
@@ -108,8 +107,7 @@ fn longest_wait(history: &History) -> (Micros, String) {
 #[cfg_attr(debug_assertions, ignore = "slow without optimization: `make sim`")]
 fn one_failure_at_a_time_is_soon_over_for_callers() {
     for seed in 0..3 {
-        let report = run(in_turn(seed));
-        assert!(report.passes(), "seed {seed}: {}", report.failure());
+        let report = run_checked(in_turn(seed));
         let (wait, key) = longest_wait(&report.history);
         assert!(wait <= WAIT_MAX, "seed {seed}: {key} failed for {wait} us");
     }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use kv_checkers::history::What;
 
-use crate::run::{Plan, run};
+use crate::run::{Plan, run_checked};
 use crate::workload::Character;
 
 #[test]
@@ -17,8 +17,7 @@ fn a_copy_vouches_for_nothing_and_gives_up() {
     plan.habits.duration = Duration::from_secs(30);
     plan.habits.pause_max = Duration::from_millis(300);
     plan.copy = true;
-    let report = run(plan);
-    assert!(report.passes(), "{}", report.failure());
+    let report = run_checked(plan);
     let (history, ended) = report.copy.expect("there was a copy");
     let vouched = history.events().iter().find(|event| matches!(event.what, What::StrictCounted { .. }));
     assert_eq!(vouched.map(ToString::to_string), None);

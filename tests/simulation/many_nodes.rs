@@ -16,7 +16,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 use crate::nemesis::{Bursts, Kind};
 use crate::redis_workload::KEY_PREFIX;
 use crate::routing::connect;
-use crate::run::{Plan, Report, run};
+use crate::run::{Plan, Report, run_checked};
 use crate::zones::{Health, Zones};
 
 const COMMANDS: [&str; 4] = ["SET", "GET", "RPUSH", "PUBLISH"];
@@ -29,15 +29,13 @@ fn node_count() -> u32 {
 
 /// Runs the plan with the default settings of the coordination service.
 fn pass(plan: Plan) -> Report {
-    let report = run(Plan {
+    run_checked(Plan {
         session_ms: 10_000,
         election_ms: 1000,
         repair_ms: plan.repair_ms.map(|_| 15_000),
         configure: |config| (config.cluster.partitions, config.cluster.coordination.snapshot_every) = (256, 5000),
         ..plan
-    });
-    assert!(report.passes(), "{}", report.failure());
-    report
+    })
 }
 
 /// Without pings, which follow the clock and would outnumber the rest.

@@ -13,7 +13,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::cluster::RESP_PORT;
 use crate::redis_workload::KEY_PREFIX;
-use crate::run::{Plan, Script, run};
+use crate::run::{Plan, Script, run, run_checked};
 use crate::seeds::seeds;
 
 const NODES: u32 = 6;
@@ -96,8 +96,7 @@ fn waiters(seed: u64) -> Plan {
 #[test]
 fn seeds_pass_when_subscribers_and_waiters_race() {
     for plan in seeds(2).flat_map(|seed| [subscriptions(seed), waiters(seed)]) {
-        let (seed, report) = (plan.seed, run(plan));
-        assert!(report.passes(), "seed {seed}: {}", report.failure());
+        run_checked(plan);
     }
 }
 

@@ -378,6 +378,14 @@ impl Stage {
     }
 }
 
+/// Like [`run`], but panics unless the run passes.
+pub fn run_checked(plan: Plan) -> Report {
+    let seed = plan.seed;
+    let report = run(plan);
+    assert!(report.passes(), "seed {seed}: {}", report.failure());
+    report
+}
+
 pub fn run(mut plan: Plan) -> Report {
     let _alone = alone();
     let mut rng = StdRng::seed_from_u64(plan.seed);

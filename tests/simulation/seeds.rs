@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use kv_test_support::numbers::number;
 
-use crate::run::{Plan, Report, run};
+use crate::run::{Plan, Report, run, run_checked};
 use crate::shrink::{Part, smallest};
 
 pub fn seeds(default_count: u64) -> std::ops::Range<u64> {
@@ -21,27 +21,78 @@ pub fn seeds(default_count: u64) -> std::ops::Range<u64> {
     first..first + number("KV_SIM_SEEDS").unwrap_or(default_count)
 }
 
-fn replay(seed: u64, test: &str) -> String {
+pub fn replay(seed: u64, test: &str) -> String {
     format!(
-        "KV_SIM_SEED={seed} KV_SIM_TRACE=1 cargo test --profile simulation --features mutants --test simulation -- seeds::{test} --exact --nocapture"
+        "KV_SIM_SEED={seed} KV_SIM_TRACE=1 cargo test --profile simulation --features mutants --test simulation -- {test} --exact --nocapture"
     )
 }
 
-#[test]
-fn seeds_pass() {
-    pass(Plan::of, "seeds_pass");
+/// Defines one test for each plan.
+macro_rules! plans {
+    ($($(#[$attribute:meta])* $test:ident: $plan:expr,)*) => {
+        $($(#[$attribute])*
+        #[test]
+        fn $test() {
+            pass($plan, concat!("seeds::", stringify!($test)));
+        })*
+    };
 }
 
-/// Nodes join and leave under load and faults.
-#[test]
-fn seeds_pass_while_the_ring_changes() {
-    pass(Plan::moving, "seeds_pass_while_the_ring_changes");
+plans! {
+    seeds_pass: Plan::of,
+    /// Nodes join and leave under load and faults.
+    seeds_pass_while_the_ring_changes: Plan::moving,
+    /// The replication factor rises and falls. The seed selects the workload.
+    #[cfg_attr(debug_assertions, ignore = "slow without optimization: `make sim`")]
+    seeds_pass_while_the_replication_factor_changes: changing_replication,
+    /// Every mechanism against every fault.
+    #[cfg_attr(debug_assertions, ignore = "slow without optimization: `make sim`")]
+    seeds_pass_with_everything_at_once: Plan::all,
+    /// No two increments return the same value, even if several nodes act as the first primary.
+    seeds_pass_while_clients_count: Plan::counting,
+    /// Transactions and scripts are atomic and run at most once, and no two clients hold a lock.
+    seeds_pass_while_clients_send_programs: Plan::programs,
+    /// Strict Redis commands are linearizable under every fault.
+    seeds_pass_with_redis_strict: Plan::redis_strict,
+    /// With default quorums, Redis commands are linearizable and never fail while nodes restart gracefully.
+    seeds_pass_with_redis_healthy: Plan::redis_healthy,
+    /// Collections keep their elements and pages under every fault, waiters are woken, and messages stay in order.
+    seeds_pass_with_collections: Plan::collections,
+    /// Mergeable values follow their model under every fault, ring changes and reaping.
+    seeds_pass_with_merging: Plan::merging,
+    /// Local quorums keep their promise, and all other guarantees hold across zones.
+    seeds_pass_in_zones: Plan::zones,
+    /// One node is enough to read and write mergeable values.
+    seeds_pass_with_merging_in_partitions: Plan::merging_in_partitions,
+    /// A transactional bucket is strictly serializable under every fault and ring changes.
+    seeds_pass_with_transactions: Plan::transactions,
+    /// A transactional bucket is strictly serializable while its leader keeps changing.
+    seeds_pass_with_transaction_failovers: Plan::transaction_failovers,
+    /// A follower returns no stale read from a leader that has been replaced.
+    seeds_pass_with_deposed_leaders: Plan::deposed_leaders,
+    /// A subscriber gets every message of a transactional bucket or is disconnected.
+    seeds_pass_with_transaction_messages: Plan::transaction_messages,
+    /// The last write without a context wins, whichever nodes coordinated the writes.
+    seeds_pass_while_clients_write_plainly: Plan::plain,
+    /// Requests that wait for a disk read keep their order, and no read brings back a replaced record.
+    seeds_pass_with_slow_reads: Plan::slow_reads,
+    /// A rebuild of a damaged store loses no write, however few replicas have it.
+    seeds_pass_with_rebuilds: Plan::rebuilding,
+    /// Tombstones are reaped while faults outlast the grace period.
+    #[cfg_attr(debug_assertions, ignore = "slow without optimization: `make sim`")]
+    seeds_pass_while_deletes_are_reaped: Plan::reaping,
+    /// Values neither expire early nor return, although clocks are skewed and jump.
+    #[cfg_attr(debug_assertions, ignore = "slow without optimization: `make sim`")]
+    seeds_pass_while_values_expire: Plan::expiring,
+    /// Backups are restored repeatedly within the grace period.
+    #[cfg_attr(debug_assertions, ignore = "slow without optimization: `make sim`")]
+    seeds_pass_while_backups_are_restored: Plan::restoring,
+    /// All links use TLS, certificates expire, and active users are removed.
+    #[cfg_attr(debug_assertions, ignore = "slow without optimization: `make sim`")]
+    seeds_pass_with_tls_and_users: Plan::locked,
 }
 
-/// The replication factor rises and falls. The seed selects the workload.
-#[test]
-#[cfg_attr(debug_assertions, ignore = "slow without optimization: `make sim`")]
-fn seeds_pass_while_the_replication_factor_changes() {
+fn changing_replication(seed: u64) -> Plan {
     const PLANS: [fn(u64) -> Plan; 7] = [
         Plan::moving,
         Plan::all,
@@ -51,165 +102,35 @@ fn seeds_pass_while_the_replication_factor_changes() {
         Plan::merging,
         Plan::transactions,
     ];
-    let plan = |seed| PLANS[seed as usize % PLANS.len()](seed).with_replication_changes();
-    pass(plan, "seeds_pass_while_the_replication_factor_changes");
-}
-
-/// Every mechanism against every fault.
-#[test]
-#[cfg_attr(debug_assertions, ignore = "slow without optimization: `make sim`")]
-fn seeds_pass_with_everything_at_once() {
-    pass(Plan::all, "seeds_pass_with_everything_at_once");
-}
-
-/// No two increments return the same value, even if several nodes act as the first primary.
-#[test]
-fn seeds_pass_while_clients_count() {
-    pass(Plan::counting, "seeds_pass_while_clients_count");
-}
-
-/// Transactions and scripts are atomic and run at most once, and no two clients hold a lock.
-#[test]
-fn seeds_pass_while_clients_send_programs() {
-    pass(Plan::programs, "seeds_pass_while_clients_send_programs");
-}
-
-/// Strict Redis commands are linearizable under every fault.
-#[test]
-fn seeds_pass_with_redis_strict() {
-    pass(Plan::redis_strict, "seeds_pass_with_redis_strict");
-}
-
-/// With default quorums, Redis commands are linearizable and never fail while nodes restart gracefully.
-#[test]
-fn seeds_pass_with_redis_healthy() {
-    pass(Plan::redis_healthy, "seeds_pass_with_redis_healthy");
-}
-
-/// Collections keep their elements and pages under every fault, waiters are woken, and messages stay in order.
-#[test]
-fn seeds_pass_with_collections() {
-    pass(Plan::collections, "seeds_pass_with_collections");
-}
-
-/// Mergeable values follow their model under every fault, ring changes and reaping.
-#[test]
-fn seeds_pass_with_merging() {
-    pass(Plan::merging, "seeds_pass_with_merging");
-}
-
-/// Local quorums keep their promise, and all other guarantees hold across zones.
-#[test]
-fn seeds_pass_in_zones() {
-    pass(Plan::zones, "seeds_pass_in_zones");
-}
-
-/// One node is enough to read and write mergeable values.
-#[test]
-fn seeds_pass_with_merging_in_partitions() {
-    pass(Plan::merging_in_partitions, "seeds_pass_with_merging_in_partitions");
-}
-
-/// A transactional bucket is strictly serializable under every fault and ring changes.
-#[test]
-fn seeds_pass_with_transactions() {
-    pass(Plan::transactions, "seeds_pass_with_transactions");
-}
-
-/// A transactional bucket is strictly serializable while its leader keeps changing.
-#[test]
-fn seeds_pass_with_transaction_failovers() {
-    pass(Plan::transaction_failovers, "seeds_pass_with_transaction_failovers");
-}
-
-/// A follower returns no stale read from a leader that has been replaced.
-#[test]
-fn seeds_pass_with_deposed_leaders() {
-    pass(Plan::deposed_leaders, "seeds_pass_with_deposed_leaders");
-}
-
-/// A subscriber gets every message of a transactional bucket or is disconnected.
-#[test]
-fn seeds_pass_with_transaction_messages() {
-    pass(Plan::transaction_messages, "seeds_pass_with_transaction_messages");
-}
-
-/// The last write without a context wins, whichever nodes coordinated the writes.
-#[test]
-fn seeds_pass_while_clients_write_plainly() {
-    pass(Plan::plain, "seeds_pass_while_clients_write_plainly");
-}
-
-/// Requests that wait for a disk read keep their order, and no read brings back a replaced record.
-#[test]
-fn seeds_pass_with_slow_reads() {
-    pass(Plan::slow_reads, "seeds_pass_with_slow_reads");
-}
-
-/// A rebuild of a damaged store loses no write, however few replicas have it.
-#[test]
-fn seeds_pass_with_rebuilds() {
-    pass(Plan::rebuilding, "seeds_pass_with_rebuilds");
-}
-
-/// Tombstones are reaped while faults outlast the grace period.
-#[test]
-#[cfg_attr(debug_assertions, ignore = "slow without optimization: `make sim`")]
-fn seeds_pass_while_deletes_are_reaped() {
-    pass(Plan::reaping, "seeds_pass_while_deletes_are_reaped");
-}
-
-/// Values neither expire early nor return, although clocks are skewed and jump.
-#[test]
-#[cfg_attr(debug_assertions, ignore = "slow without optimization: `make sim`")]
-fn seeds_pass_while_values_expire() {
-    pass(Plan::expiring, "seeds_pass_while_values_expire");
-}
-
-/// Backups are restored repeatedly within the grace period.
-#[test]
-#[cfg_attr(debug_assertions, ignore = "slow without optimization: `make sim`")]
-fn seeds_pass_while_backups_are_restored() {
-    pass(Plan::restoring, "seeds_pass_while_backups_are_restored");
-}
-
-/// All links use TLS, certificates expire, and active users are removed.
-#[test]
-#[cfg_attr(debug_assertions, ignore = "slow without optimization: `make sim`")]
-fn seeds_pass_with_tls_and_users() {
-    pass(Plan::locked, "seeds_pass_with_tls_and_users");
+    PLANS[seed as usize % PLANS.len()](seed).with_replication_changes()
 }
 
 /// On this seed a learner restarts on an old copy of its disk. The leader no longer contacts it, so it must ask a voter.
 #[test]
 #[cfg_attr(debug_assertions, ignore = "slow without optimization: `make sim`")]
 fn a_learner_detects_that_its_disk_was_rolled_back() {
-    let report = run(Plan::all(154));
-    assert!(report.passes(), "{}", report.failure());
+    run_checked(Plan::all(154));
 }
 
 /// On this seed a disk fails between a plain write and its repetition.
 #[test]
 #[cfg_attr(debug_assertions, ignore = "slow without optimization: `make sim`")]
 fn a_write_that_cannot_be_repeated_has_an_unknown_outcome() {
-    let report = run(Plan::plain(132));
-    assert!(report.passes(), "{}", report.failure());
+    run_checked(Plan::plain(132));
 }
 
 /// On this seed a value whose fsync failed is on the disk after a restart, long after it was replaced.
 #[test]
 #[cfg_attr(debug_assertions, ignore = "slow without optimization: `make sim`")]
 fn a_failed_disk_blocks_reaping() {
-    let report = run(Plan::expiring(158));
-    assert!(report.passes(), "{}", report.failure());
+    run_checked(Plan::expiring(158));
 }
 
 /// On this seed a node begins to stop while it proposes under a retained claim.
 #[test]
 #[cfg_attr(debug_assertions, ignore = "slow without optimization: `make sim`")]
 fn a_handover_does_not_fence_a_running_round() {
-    let report = run(Plan::redis_healthy(40));
-    assert!(report.passes(), "{}", report.failure());
+    run_checked(Plan::redis_healthy(40));
 }
 
 fn pass(plan: fn(u64) -> Plan, test: &str) {

@@ -16,7 +16,7 @@ use kv_simulated_net::limit_bandwidth;
 use crate::cluster::SimCluster;
 use crate::nemesis::Kind;
 use crate::recorder::Recorder;
-use crate::run::{CLIENTS, Plan, run};
+use crate::run::{CLIENTS, Plan, run, run_checked};
 use crate::seeds::seeds;
 use crate::workload::Character;
 
@@ -99,8 +99,7 @@ fn is_failure(outcome: &Outcome) -> bool {
 #[test]
 fn seeds_pass_on_slow_links() {
     for seed in seeds(2) {
-        let report = run(plan(seed));
-        assert!(report.passes(), "seed {seed}: {}", report.failure());
+        let report = run_checked(plan(seed));
         let (failed, served): (Vec<_>, Vec<_>) = outcomes(&report.history).partition(|(_, it)| is_failure(it));
         assert!(failed.is_empty() && served.len() > 40, "seed {seed}: {} served, but {failed:?}", served.len());
     }
@@ -124,8 +123,7 @@ fn seeds_pass_when_distant_voters_lose_their_leader() {
         (plan.temper.faults, plan.temper.rest) = (vec![Kind::KillLeader], Some(Duration::from_secs(60)));
         (plan.temper.fault_min, plan.temper.fault_max) = (Duration::from_secs(30), Duration::from_secs(31));
         (plan.habits.characters, plan.habits.duration) = (&[Character::Strict], Duration::from_secs(18));
-        let report = run(plan);
-        assert!(report.passes(), "seed {seed}: {}", report.failure());
+        let report = run_checked(plan);
         let killed = report.history.events().iter().find(|event| matches!(event.what, What::Struck(_))).unwrap().at;
         let late = killed + 12_000_000..killed + 17_000_000;
         let is_served = outcomes(&report.history).any(|(at, outcome)| late.contains(&at) && !is_failure(outcome));

@@ -35,7 +35,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::cluster::{NAME, PORT, RESP_PORT};
 use crate::recorder::Recorder;
-use crate::run::{EPOCH, Plan, run};
+use crate::run::{EPOCH, Plan, run_checked};
 
 /// The validity of the nodes' first certificate, which is shorter than a run.
 const BRIEFLY: Duration = Duration::from_secs(15);
@@ -207,8 +207,7 @@ fn users_are_served_until_they_are_shut_out() {
     let events = || {
         let mut plan = Plan::locked(1);
         (plan.nodes, plan.temper.faults, plan.habits.duration) = (3, vec![], BRIEFLY);
-        let report = run(plan);
-        assert!(report.passes(), "{}", report.failure());
+        let report = run_checked(plan);
         Vec::from_iter(report.history.events().iter().map(ToString::to_string))
     };
     let once = events();

@@ -6,15 +6,10 @@ use kv_test_support::numbers::number;
 
 use super::run::{Plan, Report, run};
 use super::tally::Tally;
+use crate::seeds::replay;
 
 /// Seeds in the short form: without optimisation one takes ten seconds. `make sim` runs many.
 const FEW: u64 = 1;
-
-fn replay(seed: u64) -> String {
-    format!(
-        "KV_SIM_SEED={seed} KV_SIM_TRACE=1 cargo test --profile simulation --features mutants --test simulation -- nookeeper::sim::seeds::seeds_pass --exact --nocapture"
-    )
-}
 
 #[test]
 fn seeds_pass() {
@@ -34,7 +29,8 @@ fn seeds_pass() {
             println!("{}", report.history);
         }
         if !report.passes() {
-            println!("seed {seed} FAILS\n{}\nagain: {}", report.failure(), replay(seed));
+            let command = replay(seed, "nookeeper::sim::seeds::seeds_pass");
+            println!("seed {seed} FAILS\n{}\nagain: {command}", report.failure());
             failed.push(seed);
         }
     }
