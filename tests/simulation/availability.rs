@@ -16,12 +16,10 @@ const NOTICED: Micros = 4_000_000;
 fn plan(seed: u64) -> Plan {
     let mut plan = Plan::of(seed);
     plan.nodes = 5;
-    plan.temper.faults = vec![Kind::LoseMajority];
-    plan.temper.forget = None;
+    plan.set_faults(&[Kind::LoseMajority]);
     plan.temper.pause_max = Duration::from_millis(500);
     plan.temper.fault_min = Duration::from_secs(8);
     plan.temper.fault_max = Duration::from_secs(10);
-    plan.habits.forgetful = false;
     plan
 }
 

@@ -10,9 +10,7 @@ use crate::workload::Character;
 #[test]
 fn a_copy_vouches_for_nothing_and_gives_up() {
     let mut plan = Plan::of(0);
-    plan.temper.faults = vec![];
-    plan.temper.forget = None;
-    plan.habits.forgetful = false;
+    plan.set_faults(&[]);
     plan.habits.characters = &[Character::Strict];
     plan.habits.duration = Duration::from_secs(30);
     plan.habits.pause_max = Duration::from_millis(300);

@@ -111,115 +111,85 @@ const RECORDED: &[(Mutant, &[u64])] = &[
     (Mutant::ConfirmUsersUnsaved, &[1]),
 ];
 
-const TRANSACTIONS: [Mutant; 5] = [
-    Mutant::ReplyBeforeCommit,
-    Mutant::ApplyOnWrongBase,
-    Mutant::RunForwardedTwice,
-    Mutant::ReadByDeposedLeader,
-    Mutant::CheckpointAheadOfLog,
-];
-
 /// A plan that exercises the mutated code. The seed determines the rest.
 fn plan(mutant: Mutant, seed: u64) -> Plan {
-    if Mutant::MOVING.contains(&mutant)
-        || matches!(mutant, Mutant::ReadAddedReplicaEarly | Mutant::IngestOverNewerWrite | Mutant::IngestActorMark)
-    {
-        return moving_plan(mutant, seed);
-    }
     if let Some(plan) = ordering_plan(mutant, seed) {
         return plan;
     }
-    if Mutant::COLLECTIONS.contains(&mutant) {
-        return Plan::collections_for(mutant, seed);
+    match mutant {
+        _ if Mutant::MOVING.contains(&mutant) => moving_plan(mutant, seed),
+        Mutant::ReadAddedReplicaEarly | Mutant::IngestOverNewerWrite | Mutant::IngestActorMark => {
+            moving_plan(mutant, seed)
+        }
+        _ if Mutant::COLLECTIONS.contains(&mutant) => Plan::collections_for(mutant, seed),
+        _ if Mutant::MERGING.contains(&mutant) => Plan::merging_for(mutant, seed),
+        Mutant::WriteOvertakesRead => Plan { has_slow_reads: true, ..Plan::of(seed) },
+        Mutant::RebuildWithoutPush => Plan::rebuilding(seed),
+        Mutant::CheckpointAheadOfData => Plan::of(seed),
+        Mutant::TrustChangeLog => {
+            // Without a cache, a replica remembers only its last few keys.
+            let mut plan = Plan { has_slow_reads: true, ..plan(Mutant::SkipLastLeaf, seed) };
+            plan.habits.keys = 24;
+            plan
+        }
+        Mutant::IgnoreMessageGap => Plan::transaction_messages(seed),
+        Mutant::ConfirmDeposedLeader => Plan::deposed_leaders(seed),
+        Mutant::ReplyBeforeCommit
+        | Mutant::ApplyOnWrongBase
+        | Mutant::RunForwardedTwice
+        | Mutant::ReadByDeposedLeader
+        | Mutant::CheckpointAheadOfLog => Plan::transaction_failovers(seed),
+        _ if Mutant::ACCESS.contains(&mutant) => locked_plan(mutant, seed),
+        Mutant::BackupIgnoresWritesInFlight => {
+            Plan { restore_after: Some(Duration::from_millis(50)), repair_ms: Some(1000), ..restoring_plan(seed) }
+        }
+        Mutant::MergeOutdated => restoring_plan(seed),
+        _ if Mutant::REAPING.contains(&mutant) => reaping_plan(mutant, seed),
+        _ if Mutant::EXPIRY.contains(&mutant) => Plan::expiring(seed),
+        _ if Mutant::COUNTING.contains(&mutant) => counting_plan(seed),
+        _ if Mutant::PROGRAMS.contains(&mutant) => {
+            let mut plan = Plan::programs(seed);
+            plan.habits.characters = &[Character::Program];
+            plan
+        }
+        _ if Mutant::PLAIN.contains(&mutant) => {
+            // When a node starts, its peers have not yet corrected a clock that is far behind.
+            let mut plan = Plan::plain(seed);
+            plan.skew_max_ms = 20_000;
+            plan.set_faults(&[Kind::Kill]);
+            (plan.temper.pause_max, plan.habits.pause_max) = (Duration::from_secs(1), Duration::from_millis(20));
+            plan
+        }
+        _ => base_plan(mutant, seed),
     }
-    if Mutant::MERGING.contains(&mutant) {
-        return Plan::merging_for(mutant, seed);
-    }
-    if mutant == Mutant::WriteOvertakesRead {
-        return Plan { has_slow_reads: true, ..Plan::of(seed) };
-    }
-    if mutant == Mutant::RebuildWithoutPush {
-        return Plan::rebuilding(seed);
-    }
-    if mutant == Mutant::CheckpointAheadOfData {
-        return Plan::of(seed);
-    }
-    if mutant == Mutant::TrustChangeLog {
-        // Without a cache, a replica remembers only its last few keys.
-        let mut plan = Plan { has_slow_reads: true, ..plan(Mutant::SkipLastLeaf, seed) };
-        plan.habits.keys = 24;
-        return plan;
-    }
-    if mutant == Mutant::IgnoreMessageGap {
-        return Plan::transaction_messages(seed);
-    }
-    if mutant == Mutant::ConfirmDeposedLeader {
-        return Plan::deposed_leaders(seed);
-    }
-    if TRANSACTIONS.contains(&mutant) {
-        return Plan::transaction_failovers(seed);
-    }
-    if Mutant::ACCESS.contains(&mutant) {
-        return locked_plan(mutant, seed);
-    }
-    if mutant == Mutant::BackupIgnoresWritesInFlight {
-        return Plan { restore_after: Some(Duration::from_millis(50)), repair_ms: Some(1000), ..restoring_plan(seed) };
-    }
-    if mutant == Mutant::MergeOutdated {
-        return restoring_plan(seed);
-    }
-    if Mutant::REAPING.contains(&mutant) {
-        return reaping_plan(mutant, seed);
-    }
-    if Mutant::EXPIRY.contains(&mutant) {
-        return Plan::expiring(seed);
-    }
-    if Mutant::COUNTING.contains(&mutant) {
-        return counting_plan(seed);
-    }
-    if Mutant::PROGRAMS.contains(&mutant) {
-        let mut plan = Plan::programs(seed);
-        plan.habits.characters = &[Character::Program];
-        return plan;
-    }
-    if Mutant::PLAIN.contains(&mutant) {
-        // When a node starts, its peers have not yet corrected a clock that is far behind.
-        let mut plan = Plan::plain(seed);
-        plan.skew_max_ms = 20_000;
-        (plan.temper.faults, plan.temper.forget, plan.habits.forgetful) = (vec![Kind::Kill], None, false);
-        (plan.temper.pause_max, plan.habits.pause_max) = (Duration::from_secs(1), Duration::from_millis(20));
-        return plan;
-    }
+}
+
+fn base_plan(mutant: Mutant, seed: u64) -> Plan {
     let mut plan = Plan::of(seed);
     // Anti-entropy would mask the injected bug.
     plan.repair_ms = plan.repair_ms.filter(|_| Mutant::REPAIR.contains(&mutant));
-    let faults = |plan: &mut Plan, faults: &[Kind]| {
-        plan.temper.faults = faults.to_vec();
-        plan.temper.forget = None;
-        plan.habits.forgetful = false;
-    };
     // Without contexts, a reused dot cannot be masked by a context that already covers it.
     let blindly = |plan: &mut Plan| plan.habits.characters = &[Character::Blind];
     match mutant {
         Mutant::ContinueAfterWipe => {
             blindly(&mut plan);
-            faults(&mut plan, &[Kind::Kill, Kind::Split]);
+            plan.set_faults(&[Kind::Kill, Kind::Split]);
             plan.temper.forget = Some(Fault::Wipe);
             plan.habits.forgetful = true;
         }
         // The lost write must have reached other replicas first, so power fails but the network does not.
         Mutant::ContinueForeignMark => {
             blindly(&mut plan);
-            faults(&mut plan, &[Kind::PowerLoss, Kind::SlowDisk]);
+            plan.set_faults(&[Kind::PowerLoss, Kind::SlowDisk]);
         }
         Mutant::ContinueAfterHandoff => {
             blindly(&mut plan);
-            faults(&mut plan, &[Kind::IsolateOwners]);
+            plan.set_faults(&[Kind::IsolateOwners]);
             plan.nodes = 5;
         }
         // The bug shows after a session ends and before a lease measured from a late reply expires.
         Mutant::LeaseFromReply => {
-            faults(&mut plan, &[Kind::LateLeader]);
+            plan.set_faults(&[Kind::LateLeader]);
             // Leases need no clients.
             plan.habits.pause_max = Duration::from_secs(2);
             // Long enough for the last heartbeat to get a late reply.
@@ -231,10 +201,10 @@ fn plan(mutant: Mutant, seed: u64) -> Plan {
             plan.temper.pause_max = Duration::from_secs(8);
             return plan;
         }
-        Mutant::RetryPut => faults(&mut plan, &[Kind::Kill, Kind::Split]),
+        Mutant::RetryPut => plan.set_faults(&[Kind::Kill, Kind::Split]),
         // Strict writes leave no hint for a primary that is down.
         Mutant::SkipLastLeaf => {
-            faults(&mut plan, &[Kind::Kill, Kind::Split]);
+            plan.set_faults(&[Kind::Kill, Kind::Split]);
             plan.habits.characters = &[Character::Strict];
         }
         // The remaining mutants are detected quickly.
@@ -315,13 +285,8 @@ fn moving_plan(mutant: Mutant, seed: u64) -> Plan {
         // The replaced primary learns late that reads have switched, and alone serves a key whose writes it no longer
         // receives.
         Mutant::RetireBeforeAcknowledged => {
-            faults(&mut plan, Kind::LateNews, 2000, 5000);
-            (plan.session_ms, plan.election_ms) = (4000, 1500);
-            plan.operator.pause_max = Duration::from_millis(100);
-            plan.deeds = vec![Deed::Replace; 8];
+            plan = moving_plan(Mutant::SwitchBeforeAcknowledged, seed);
             plan.habits.quorums = Some(READ_ONE);
-            plan.habits.keys = 2;
-            plan.habits.duration = Duration::from_secs(10);
         }
         // A last-moment write to the outgoing primary reaches its disk only after the partition was copied. All
         // disks stay slow, and the operator pauses, or the replacement would end before the first fault.
@@ -428,7 +393,7 @@ fn reaping_plan(mutant: Mutant, seed: u64) -> Plan {
 /// There are no faults, so only a restored backup can resurrect a value.
 fn restoring_plan(seed: u64) -> Plan {
     let mut plan = Plan::restoring(seed);
-    (plan.temper.faults, plan.temper.forget, plan.habits.forgetful) = (vec![], None, false);
+    plan.set_faults(&[]);
     plan.grace_ms = Some(1000);
     plan.restore_after = Some(Duration::from_secs(6));
     plan.repair_ms = None;
@@ -454,9 +419,9 @@ fn locked_plan(mutant: Mutant, seed: u64) -> Plan {
     plan
 }
 
-fn run_mutant(mutant: Mutant, seed: u64) -> Report {
+pub fn run_mutant(mutant: Mutant, plan: Plan) -> Report {
     activate(Some(mutant));
-    let report = run(plan(mutant, seed));
+    let report = run(plan);
     activate(None);
     report
 }
@@ -467,7 +432,7 @@ fn search(mutant: Mutant, recorded: &[u64], limit: u64) -> impl Iterator<Item = 
     let all = recorded.iter().copied().chain((0..limit).filter(|seed| !recorded.contains(seed)));
     let seeds = number("KV_SIM_SEED").map_or_else(|| all.collect(), |seed| vec![seed]);
     seeds.into_iter().filter(move |seed| {
-        let report = run_mutant(mutant, *seed);
+        let report = run_mutant(mutant, plan(mutant, *seed));
         trace(&report);
         let found = report.violations.first();
         found.inspect(|found| println!("{mutant:?} is caught on seed {seed}: {}", found.invariant)).is_some()

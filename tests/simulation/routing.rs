@@ -5,15 +5,16 @@
 
 use std::time::Duration;
 
-use kv_core::mutants::{Mutant, activate};
+use kv_core::mutants::Mutant;
 use kv_test_support::resp::Redis;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use tokio::time::{sleep, timeout};
 
 use crate::cluster::RESP_PORT;
+use crate::mutants::run_mutant;
 use crate::redis_workload::KEY_PREFIX;
-use crate::run::{Plan, Script, run, run_checked};
+use crate::run::{Plan, Script, run_checked};
 use crate::seeds::seeds;
 
 const NODES: u32 = 6;
@@ -107,9 +108,8 @@ fn lost_subscriptions_and_wake_ups_are_caught() {
         (Mutant::UseLapsedFilter, subscriptions),
         (Mutant::SkipCheckAfterRegistration, waiters),
     ] {
-        activate(Some(mutant));
-        let is_caught = (0..40).any(|seed| run(plan(seed)).trouble.is_some_and(|trouble| trouble.starts_with("lost")));
-        activate(None);
+        let is_caught = (0..40)
+            .any(|seed| run_mutant(mutant, plan(seed)).trouble.is_some_and(|trouble| trouble.starts_with("lost")));
         assert!(is_caught, "no seed exposes {mutant:?}");
     }
 }

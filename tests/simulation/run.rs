@@ -169,6 +169,13 @@ impl Plan {
         }
     }
 
+    /// Injects only these faults, so no store is wiped or rolled back.
+    pub fn set_faults(&mut self, faults: &[Kind]) {
+        self.temper.faults = faults.to_vec();
+        self.temper.forget = None;
+        self.habits.forgetful = false;
+    }
+
     fn has_redis_workload(&self) -> bool {
         self.redis.is_some() || self.collections.is_some() || self.merging.is_some() || self.transactions.is_some()
     }
@@ -262,10 +269,8 @@ impl Plan {
     /// anti-entropy, only a rebuild passes those on.
     pub fn rebuilding(seed: u64) -> Plan {
         let mut plan = Plan::of(seed);
-        plan.temper.faults = vec![Kind::DamageTable, Kind::Lonely, Kind::Lonely, Kind::Kill, Kind::PowerLoss];
-        plan.temper.forget = None;
+        plan.set_faults(&[Kind::DamageTable, Kind::Lonely, Kind::Lonely, Kind::Kill, Kind::PowerLoss]);
         plan.temper.pause_max = Duration::from_secs(3);
-        plan.habits.forgetful = false;
         plan.habits.apart = true;
         plan.habits.keys = 30;
         plan.repair_ms = None;

@@ -10,13 +10,14 @@ use kv::core::id::NodeId;
 use kv::core::key::Key;
 use kv::wire::report::{Inspect, Inspection};
 use kv_checkers::history::{Call, ClientId, Covering, History, Micros, Outcome, Quorums, What, WriteId};
-use kv_core::mutants::{Mutant, activate};
+use kv_core::mutants::Mutant;
 use kv_simulated_net::limit_bandwidth;
 
 use crate::cluster::SimCluster;
+use crate::mutants::run_mutant;
 use crate::nemesis::Kind;
 use crate::recorder::Recorder;
-use crate::run::{CLIENTS, Plan, run, run_checked};
+use crate::run::{CLIENTS, Plan, run_checked};
 use crate::seeds::seeds;
 use crate::workload::Character;
 
@@ -78,7 +79,7 @@ fn plan(seed: u64) -> Plan {
     let round_trip = Duration::from_millis(round_trip_ms);
     plan.links = Some(Links { round_trip, bits_per_s: mbit_per_s * 1_000_000, large_values: 2 });
     (plan.nodes, plan.guests) = (3, u32::from(seed.is_multiple_of(2)));
-    (plan.temper.faults, plan.temper.forget, plan.habits.forgetful) = (vec![], None, false);
+    plan.set_faults(&[]);
     plan.habits.characters = &[Character::Context, Character::Strict];
     plan.habits.duration = Duration::from_secs(15);
     plan.habits.pause_max = Duration::from_millis(300);
@@ -107,10 +108,8 @@ fn seeds_pass_on_slow_links() {
 
 #[test]
 fn small_requests_fail_if_large_messages_are_sent_whole() {
-    activate(Some(Mutant::SendLargeMessagesWhole));
-    let is_caught = (1..9).any(|seed| outcomes(&run(plan(seed)).history).any(|(_, outcome)| is_failure(outcome)));
-    activate(None);
-    assert!(is_caught);
+    let mut reports = (1..9).map(|seed| run_mutant(Mutant::SendLargeMessagesWhole, plan(seed)));
+    assert!(reports.any(|report| outcomes(&report.history).any(|(_, outcome)| is_failure(outcome))));
 }
 
 /// The leader stays down for longer than a lease lasts, so strict requests continue only if the others elect a new one.

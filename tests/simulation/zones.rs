@@ -2,11 +2,12 @@
 
 use std::time::Duration;
 
-use kv_core::mutants::{Mutant, activate};
+use kv_core::mutants::Mutant;
 
+use crate::mutants::run_mutant;
 use crate::nemesis::Kind;
 use crate::operator::Deed;
-use crate::run::{Plan, run};
+use crate::run::Plan;
 use crate::workload::Habits;
 
 /// Node 1 is in the first zone, node 2 in the second, and so on in turn.
@@ -110,10 +111,8 @@ impl Plan {
 }
 
 fn assert_caught(mutant: Mutant, invariant: &str) {
-    activate(Some(mutant));
-    let mut reports = (0..20).map(|number| run(Plan::healthy_zone(5 * number)));
+    let mut reports = (0..20).map(|number| run_mutant(mutant, Plan::healthy_zone(5 * number)));
     let is_caught = reports.any(|report| report.violations.iter().any(|found| found.invariant == invariant));
-    activate(None);
     assert!(is_caught, "no seed exposes {mutant:?}");
 }
 

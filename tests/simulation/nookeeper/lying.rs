@@ -100,7 +100,7 @@ fn a_seed_fixes_everything() {
 #[test]
 #[ignore = "searches for new seeds: `make sim`"]
 fn every_lie_is_found() {
-    for lie in Lie::ALL {
+    for (lie, _) in RECORDED {
         let seeds = (0..SEARCH).map(|seed| (seed, caught(lie, seed))).filter(|(_, violations)| !violations.is_empty());
         let seeds: Vec<_> = seeds.map(|(seed, violations)| (seed, violations[0].invariant)).collect();
         println!("{lie:?}: {} of {SEARCH}, {:?}", seeds.len(), &seeds[..seeds.len().min(5)]);

@@ -48,19 +48,6 @@ pub enum Lie {
     SkipWatch,
 }
 
-impl Lie {
-    pub const ALL: [Lie; 8] = [
-        Lie::LoseWrite,
-        Lie::ApplyTwice,
-        Lie::ApplyLate,
-        Lie::IgnoreVersion,
-        Lie::ReadOldAfterSync,
-        Lie::ReadBack,
-        Lie::ExpireEarly,
-        Lie::SkipWatch,
-    ];
-}
-
 /// A handle to the service. Clones share its state.
 #[derive(Clone)]
 pub struct Distant(Arc<Shared>);

@@ -8,18 +8,10 @@ use kv_core::mutants::{Mutant, activate};
 use kv_test_support::numbers::number;
 
 use super::nemesis::Kind;
-use super::run::{Plan, Report, run};
+use super::run::{Plan, run};
 
 /// Seeds that a search tries.
 const SEARCH: u64 = 100;
-
-/// Seeds that have exposed each mutant. A search tries them first, so an outdated seed costs only time.
-const RECORDED: [(Mutant, &[u64]); 4] = [
-    (Mutant::SessionExpiryByLocalClock, &[0]),
-    (Mutant::LearnerReadAsCurrent, &[0]),
-    (Mutant::WipedVoterVotesAgain, &[0]),
-    (Mutant::RolledBackVoterTakesPart, &[5, 4]),
-];
 
 /// A plan that gives the mutant something to do: the rest is up to the seed.
 fn plan(mutant: Mutant, seed: u64) -> Plan {
@@ -36,11 +28,8 @@ fn plan(mutant: Mutant, seed: u64) -> Plan {
         }
         // The same, but the follower that forgets finds an old copy of its disk, from before its last start.
         Mutant::RolledBackVoterTakesPart => {
-            plan.shape.voters = 3;
-            plan.shape.learners = 0;
+            plan = self::plan(Mutant::WipedVoterVotesAgain, seed);
             plan.temper.faults = vec![Kind::Copy, Kind::RollBackApart];
-            plan.temper.wipe = false;
-            plan.temper.fault_max = Duration::from_secs(5);
         }
         // Replicas that are behind the leader, and whose clients read after `sync`.
         Mutant::LearnerReadAsCurrent => {
@@ -52,28 +41,21 @@ fn plan(mutant: Mutant, seed: u64) -> Plan {
     plan
 }
 
-fn run_mutant(mutant: Mutant, seed: u64) -> Report {
-    activate(Some(mutant));
-    let report = run(plan(mutant, seed));
-    activate(None);
-    report
-}
-
-/// A mutant counts as caught by an invariant, not by a replica that fails or panics.
-fn is_caught(report: &Report) -> bool {
-    !report.violations.is_empty()
-}
-
 /// Asserts that a mutant is caught on a seed that passes without it.
-fn assert_caught(mutant: Mutant) {
+///
+/// The `recorded` seeds have exposed it before. The search tries them first, so an outdated seed costs only time.
+fn assert_caught(mutant: Mutant, recorded: &[u64]) {
     let given = number("KV_SIM_SEED").map(|seed| vec![seed]);
-    let seeds = given.unwrap_or_else(|| seeds(mutant).iter().copied().chain(0..SEARCH).collect());
+    let seeds = given.unwrap_or_else(|| recorded.iter().copied().chain(0..SEARCH).collect());
     for seed in &seeds {
-        let report = run_mutant(mutant, *seed);
+        activate(Some(mutant));
+        let report = run(plan(mutant, *seed));
+        activate(None);
         if std::env::var_os("KV_SIM_TRACE").is_some() {
             println!("{}", report.history);
         }
-        if is_caught(&report) {
+        // A mutant counts as caught by an invariant, not by a replica that fails or panics.
+        if !report.violations.is_empty() {
             let unmutated = run(plan(mutant, *seed));
             assert!(unmutated.passes(), "seed {seed} fails without {mutant:?}: {}", unmutated.failure());
             return println!("{mutant:?} on seed {seed}: {}", report.violations[0].invariant);
@@ -82,29 +64,25 @@ fn assert_caught(mutant: Mutant) {
     panic!("no seed exposes {mutant:?}");
 }
 
-fn seeds(mutant: Mutant) -> &'static [u64] {
-    RECORDED.iter().find(|(recorded, _)| *recorded == mutant).map_or(&[], |(_, seeds)| seeds)
-}
-
 #[test]
 #[cfg_attr(debug_assertions, ignore = "slow without optimization: `make sim`")]
 fn session_expiry_by_local_clock_is_caught() {
-    assert_caught(Mutant::SessionExpiryByLocalClock);
+    assert_caught(Mutant::SessionExpiryByLocalClock, &[0]);
 }
 
 #[test]
 fn learner_read_as_current_is_caught() {
-    assert_caught(Mutant::LearnerReadAsCurrent);
+    assert_caught(Mutant::LearnerReadAsCurrent, &[0]);
 }
 
 #[test]
 #[cfg_attr(debug_assertions, ignore = "slow without optimization: `make sim`")]
 fn wiped_voter_votes_again_is_caught() {
-    assert_caught(Mutant::WipedVoterVotesAgain);
+    assert_caught(Mutant::WipedVoterVotesAgain, &[0]);
 }
 
 #[test]
 #[cfg_attr(debug_assertions, ignore = "slow without optimization: `make sim`")]
 fn rolled_back_voter_takes_part_is_caught() {
-    assert_caught(Mutant::RolledBackVoterTakesPart);
+    assert_caught(Mutant::RolledBackVoterTakesPart, &[5, 4]);
 }
