@@ -2,6 +2,7 @@
 //! service as a real process, on top of an instrumented drive.
 
 use std::path::PathBuf;
+use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,12 +14,13 @@ use kv::node::bootstrap::Ending;
 use kv::wire::tls::Tls;
 use kv_checkers::history::{Fault, What};
 use rand::rngs::StdRng;
+use rand::{Rng, SeedableRng};
 
 use crate::home::{Copy, Drive};
 use crate::machine::Machine;
 use crate::recorder::Recorder;
+use crate::run::Plan;
 use crate::sessions::Sessions;
-use crate::zones::Zones;
 
 /// The last-write-wins bucket.
 pub const LWW: &str = "lww";
@@ -37,50 +39,13 @@ const AWAY: Duration = Duration::from_secs(1);
 /// The address of the machine that runs on a copied drive.
 pub const COPY: &str = "copy:8000";
 
-/// The parameters of a simulated cluster.
-#[derive(Clone)]
-pub struct Shape {
-    pub seed: u64,
-    /// The number of nodes that initially own partitions.
-    pub nodes: u32,
-    /// The number of nodes that initially own none. They have the highest IDs.
-    pub guests: u32,
-    /// The maximum clock offset.
-    pub skew_max_ms: i64,
-    /// Each node's initial clock offset.
-    pub skews_ms: Vec<i64>,
-    /// The session timeout.
-    pub session_ms: u64,
-    /// The Raft election timeout.
-    pub election_ms: u64,
-    /// Whether the heartbeat, election, session and request timeouts are the defaults instead.
-    pub has_default_timeouts: bool,
-    /// If set, a node is removed automatically after being down for this long.
-    pub auto_remove_ms: Option<u64>,
-    /// Overrides the tombstone grace period.
-    pub grace_ms: Option<u64>,
-    /// The anti-entropy interval. `None` disables anti-entropy.
-    pub repair_ms: Option<u64>,
-    /// Whether nodes serve the Redis protocol.
-    pub resp: bool,
-    /// Whether the bucket [`MERGE`] exists.
-    pub merges: bool,
-    pub zones: Option<Zones>,
-    /// Whether the bucket of [`TRANSACTIONAL_DATABASE`] exists.
-    pub has_transactions: bool,
-    /// Whether nodes cache only their last record. Such a node's disk has slow reads.
-    pub is_uncached: bool,
-    /// The nodes' certificate file, if TLS and authentication are required.
-    pub tls: Option<PathBuf>,
-    pub configure: fn(&mut Config),
-}
-
-impl Shape {
-    fn config(&self, id: u32) -> Config {
+impl Plan {
+    /// `tls` is the nodes' certificate file, if TLS and authentication are required.
+    fn config(&self, id: u32, tls: Option<PathBuf>) -> Config {
         let mut config = Config::default();
         config.cluster.name = NAME.into();
         config.cluster.partitions = 16;
-        if self.is_uncached {
+        if self.has_slow_reads {
             config.node.storage.cache_bytes = 0;
         }
         let entry = |id: u32| {
@@ -88,15 +53,15 @@ impl Shape {
             owner.zone = self.zones.map_or(owner.zone, |zones| format!("z{}", zones.of(id)));
             if id > self.nodes { NodeEntry { weight: 0, ..owner } } else { owner }
         };
-        config.cluster.nodes = (1..=self.nodes + self.guests).map(entry).collect();
+        config.cluster.nodes = (1..=self.node_count()).map(entry).collect();
         if let Some(zones) = self.zones {
             (config.cluster.replication, config.cluster.partitions) = (zones.replication, 4);
         }
         let lww = Bucket { conflict: Conflict::Lww, ..Bucket::default() };
         config.cluster.buckets.insert(LWW.into(), lww);
         let merge = Bucket { collections: CollectionMode::Merge, ..Bucket::default() };
-        config.cluster.buckets.extend(self.merges.then(|| (MERGE.into(), merge)));
-        if self.has_transactions {
+        config.cluster.buckets.extend(self.merging.is_some().then(|| (MERGE.into(), merge)));
+        if self.transactions.is_some() {
             // The bucket uses one partition, and the others only slow down a run.
             config.cluster.partitions = 8;
             let bucket = Bucket::default().with_transactions(true);
@@ -104,7 +69,7 @@ impl Shape {
         }
         let coordination = &mut config.cluster.coordination;
         coordination.bootstrap = true;
-        if !self.has_default_timeouts {
+        if self.links.is_none() {
             // Short timeouts, so that sessions expire and leaders are elected within a run.
             coordination.heartbeat_ms = 150;
             coordination.election_timeout_ms = self.election_ms;
@@ -128,8 +93,12 @@ impl Shape {
             (config.node.reap.grace_ms, config.node.reap.interval_ms) = (grace_ms, 300);
             config.node.reap.context_entries_min = 1;
         }
-        config.node.resp.listen = self.resp.then(|| format!("0.0.0.0:{RESP_PORT}"));
-        config.node.tls = self.tls.clone().map(Tls::new);
+        let has_redis_clients = self.is_locked
+            || self.script.is_some()
+            || self.has_redis_workload()
+            || self.habits.characters.iter().any(|character| character.is_of_redis());
+        config.node.resp.listen = has_redis_clients.then(|| format!("0.0.0.0:{RESP_PORT}"));
+        config.node.tls = tls.map(Tls::new);
         let repair = &mut config.node.anti_entropy;
         repair.enabled = self.repair_ms.is_some();
         repair.interval_ms = self.repair_ms.unwrap_or(repair.interval_ms);
@@ -161,19 +130,20 @@ pub struct SimCluster {
     pub recorder: Arc<Recorder>,
     sessions: Sessions,
     rolled_back: Vec<StoreId>,
-    shape: Shape,
+    pub plan: Rc<Plan>,
     /// A machine that runs on a copy of another machine's drive.
     copy: Option<Arc<Machine>>,
 }
 
 impl SimCluster {
     /// Adds the nodes to a simulation. They start with it and form the cluster.
-    pub fn start(sim: &mut turmoil::Sim, shape: &Shape, recorder: Arc<Recorder>) -> SimCluster {
+    pub fn start(sim: &mut turmoil::Sim, plan: Rc<Plan>, tls: Option<PathBuf>, recorder: Arc<Recorder>) -> SimCluster {
+        let mut rng = StdRng::seed_from_u64(plan.seed);
         let machine = |id: u32| {
-            let (seed, skew_ms) = (shape.seed ^ (u64::from(id) << 48), shape.skews_ms[id as usize - 1]);
-            Machine::start(sim, shape.config(id), Drive::new(), seed, skew_ms, recorder.clone())
+            let seed = plan.seed ^ (u64::from(id) << 48);
+            let skew_ms = rng.random_range(-plan.skew_max_ms..=plan.skew_max_ms);
+            Machine::start(sim, plan.config(id, tls.clone()), Drive::new(), seed, skew_ms, recorder.clone())
         };
-        let machines: Vec<_> = (1..=shape.nodes + shape.guests).map(machine).collect();
         let node = |machine| SimNode {
             machine,
             running: true,
@@ -182,12 +152,11 @@ impl SimCluster {
             returns: None,
             copy: None,
         };
-        let nodes = machines.into_iter().map(node);
         let cluster = SimCluster {
-            nodes: nodes.collect(),
+            nodes: (1..=plan.node_count()).map(machine).map(node).collect(),
             sessions: Sessions::new(recorder.clone()),
             rolled_back: vec![],
-            shape: shape.clone(),
+            plan,
             copy: None,
             recorder,
         };
@@ -199,22 +168,14 @@ impl SimCluster {
     /// Sets the latency of a link if it connects two zones.
     pub fn delay_between_zones(&self, sim: &turmoil::Sim, one: &str, other: &str) {
         let id = |host: &str| host.strip_prefix('n')?.parse().ok();
-        if let Some(latency) = self.shape.zones.and_then(|zones| zones.latency(id(one)?, id(other)?)) {
+        if let Some(latency) = self.plan.zones.and_then(|zones| zones.latency(id(one)?, id(other)?)) {
             sim.set_link_latency(one, other, latency);
         }
     }
 
-    pub fn zones(&self) -> Option<Zones> {
-        self.shape.zones
-    }
-
     /// The session timeout.
     pub fn session(&self) -> Duration {
-        Duration::from_millis(self.shape.config(1).cluster.coordination.session_timeout_ms)
-    }
-
-    pub fn skew_max_ms(&self) -> i64 {
-        self.shape.skew_max_ms
+        Duration::from_millis(self.nodes[0].machine.config.cluster.coordination.session_timeout_ms)
     }
 
     pub fn servers(&self) -> Vec<String> {
@@ -254,9 +215,9 @@ impl SimCluster {
     pub fn start_copy(&mut self, sim: &mut turmoil::Sim, node: usize, recorder: Arc<Recorder>) {
         let drive = Drive::new();
         drive.restore(&self.nodes[node].machine.drive.copy());
-        let mut config = self.shape.config(node as u32 + 1);
+        let mut config = self.nodes[node].machine.config.clone();
         config.node.advertise = COPY.into();
-        self.copy = Some(Machine::start(sim, config, drive, !self.shape.seed, 0, recorder));
+        self.copy = Some(Machine::start(sim, config, drive, !self.plan.seed, 0, recorder));
     }
 
     pub fn copy(&self) -> Option<&Machine> {
@@ -309,7 +270,7 @@ impl SimCluster {
     /// The nodes that the nemesis may stop.
     pub fn may_stop(&self) -> Vec<usize> {
         let may_stop = |node: &usize| self.nodes[*node].running && !self.nodes[*node].is_rolled_back;
-        let is_exposed = |node: &usize| self.shape.zones.is_none_or(|zones| !zones.spares(*node as u32 + 1));
+        let is_exposed = |node: &usize| self.plan.zones.is_none_or(|zones| !zones.spares(*node as u32 + 1));
         (0..self.nodes.len()).filter(may_stop).filter(is_exposed).collect()
     }
 

@@ -2,7 +2,6 @@
 //! key and increments each counter once more.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
 use std::time::Duration;
 
 use kv::client::{Client, ClientError};
@@ -18,6 +17,7 @@ use crate::cluster::MERGE;
 use crate::expiring;
 use crate::operator::progress;
 use crate::recorder::Recorder;
+use crate::run::{CLIENTS, Plan};
 use crate::workload::counted;
 
 /// How long healing may take.
@@ -30,29 +30,26 @@ const ROUNDS: Duration = Duration::from_secs(40);
 const STRAGGLERS: u32 = 20;
 
 /// Waits until the cluster is healthy and has converged, then records a final read of each key and each store's
-/// contents. With `repair` (anti-entropy), nothing is read before convergence. Without it, convergence relies on read
-/// repair.
+/// contents. With anti-entropy, nothing is read before convergence. Without it, convergence relies on read repair.
 pub async fn judge(
     client: Client,
     nodes: impl Fn() -> Vec<NodeId>,
-    recorder: Arc<Recorder>,
-    id: ClientId,
-    reaps: bool,
-    repair: bool,
+    recorder: &Recorder,
+    plan: &Plan,
 ) -> Result<(), String> {
     let ring = wait_until_whole(&client, &nodes).await?;
     let written = recorder.written_keys();
     let keys = &written | &recorder.redis_keys();
-    let mut held = heal(&client, &ring, &keys, !repair).await?;
-    if reaps {
-        wait_until_reaped(&client, &nodes(), &recorder).await?;
+    let mut held = heal(&client, &ring, &keys, plan.repair_ms.is_none()).await?;
+    if plan.grace_ms.is_some() {
+        wait_until_reaped(&client, &nodes(), recorder).await?;
         // Primaries differ temporarily while contexts are pruned.
-        held = heal(&client, &ring, &keys, !repair).await?;
+        held = heal(&client, &ring, &keys, plan.repair_ms.is_none()).await?;
     }
     // Commands whose clients gave up may still be in flight, which makes a concurrent increment's outcome unknown.
     for key in &recorder.counted_keys() {
         for _ in 0..STRAGGLERS {
-            let operation = recorder.invoke(id, key, everybody(&ring), Call::Count);
+            let operation = recorder.invoke(ClientId(CLIENTS), key, everybody(&ring), Call::Count);
             let outcome = counted(client.add(&key.name, 1).await);
             let is_sure = matches!(outcome, Outcome::Sum(_));
             recorder.answer(operation, outcome);
@@ -64,19 +61,19 @@ pub async fn judge(
     }
     recorder.record(What::Settled);
     for (key, located) in keys.iter().zip(held) {
-        tell(&ring, &recorder, key, located)?;
+        tell(&ring, recorder, key, located)?;
     }
     for key in &written {
         let everybody = everybody(&ring);
-        let operation = recorder.invoke(id, key, everybody, Call::Get);
+        let operation = recorder.invoke(ClientId(CLIENTS), key, everybody, Call::Get);
         let read = read(&client, key, everybody).await.map_err(|error| format!("final read of {key}: {error}"))?;
         recorder.answer(operation, Outcome::Read(read));
     }
     for key in recorder.expiring_keys() {
-        expiring::read(&client, &recorder, &key).await.map_err(|error| format!("final read of {key}: {error}"))?;
+        expiring::read(&client, recorder, &key).await.map_err(|error| format!("final read of {key}: {error}"))?;
     }
     for key in &recorder.counted_keys() {
-        let operation = recorder.invoke(id, key, everybody(&ring), Call::Count);
+        let operation = recorder.invoke(ClientId(CLIENTS), key, everybody(&ring), Call::Count);
         recorder.answer(operation, counted(client.add(&key.name, 1).await));
     }
     Ok(())

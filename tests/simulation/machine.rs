@@ -34,7 +34,7 @@ const SYNC_US_MAX: u64 = 5_000;
 pub struct Machine {
     pub name: String,
     pub drive: Drive,
-    config: Config,
+    pub config: Config,
     skew_ms: Arc<AtomicI64>,
     sync_us_max: Arc<AtomicU64>,
     recorder: Arc<Recorder>,

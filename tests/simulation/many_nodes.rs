@@ -5,7 +5,7 @@ use std::cell::Cell;
 use std::rc::Rc;
 use std::time::Duration;
 
-use futures_util::future::join_all;
+use futures_util::future::{FutureExt, join_all};
 use kv::client::Client;
 use kv::core::id::NodeId;
 use kv::wire::report::{Inspect, Inspection};
@@ -16,7 +16,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 use crate::nemesis::{Bursts, Kind};
 use crate::redis_workload::KEY_PREFIX;
 use crate::routing::connect;
-use crate::run::{Plan, Report, run_checked};
+use crate::run::{Plan, Report, Script, run_checked};
 use crate::zones::{Health, Zones};
 
 const COMMANDS: [&str; 4] = ["SET", "GET", "RPUSH", "PUBLISH"];
@@ -110,11 +110,11 @@ fn a_command_takes_as_many_messages_as_among_ten_nodes() {
     let [few, many] = [10, node_count()].map(|nodes| {
         let costs = Rc::new(Cell::default());
         let measured = costs.clone();
-        let script = async move |client| {
-            measured.set(measure(client, nodes).await);
-            Ok(())
-        };
-        pass(Plan::scripted(0, nodes, Box::new(|client| Box::pin(async move { script(client).await }))));
+        let script: Script = Rc::new(move |client| {
+            let measured = measured.clone();
+            Box::pin(measure(client, nodes).map(move |costs| measured.set(costs)).map(Ok))
+        });
+        pass(Plan::scripted(0, nodes, script));
         costs.get()
     });
     assert!(

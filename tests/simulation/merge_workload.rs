@@ -25,8 +25,7 @@ use crate::nemesis::Kind;
 use crate::recorder::Recorder;
 use crate::redis_workload::KEY_PREFIX;
 use crate::run::Plan;
-use crate::shrink::Part;
-use crate::zones::{Health, Zones};
+use crate::zones::Health;
 
 const CLIENTS_PER_HOST: u32 = 2;
 /// Makes a collection paged after a few markers.
@@ -112,12 +111,7 @@ impl Plan {
 /// The state that all clients of one run share.
 pub struct Workload {
     settings: Settings,
-    seed: u64,
-    nodes: u32,
-    zones: Option<Zones>,
-    part: Part,
-    duration: Duration,
-    pause_max: Duration,
+    plan: Rc<Plan>,
     recorder: Arc<Recorder>,
     operations: Cell<Id>,
     increments: Cell<u32>,
@@ -130,15 +124,10 @@ struct Connection {
 
 impl Workload {
     /// `None` if the plan has no such workload.
-    pub fn new(plan: &Plan, recorder: Arc<Recorder>) -> Option<Rc<Workload>> {
+    pub fn new(plan: &Rc<Plan>, recorder: Arc<Recorder>) -> Option<Rc<Workload>> {
         Some(Rc::new(Workload {
             settings: plan.merging?,
-            seed: plan.seed,
-            nodes: plan.nodes + plan.guests,
-            zones: plan.zones,
-            part: plan.part.clone(),
-            duration: plan.part.lasts(plan.habits.duration),
-            pause_max: plan.habits.pause_max,
+            plan: plan.clone(),
             recorder,
             operations: Cell::default(),
             increments: Cell::default(),
@@ -147,7 +136,7 @@ impl Workload {
 
     /// Runs the clients of one host to the end of the workload.
     pub async fn run_host(self: Rc<Self>, host: u32) {
-        let own = (0..CLIENTS_PER_HOST).filter(|_| self.part.has(&format!("client{host}")));
+        let own = (0..CLIENTS_PER_HOST).filter(|_| self.plan.part.has(&format!("client{host}")));
         let spawn = |client| tokio::task::spawn_local(self.clone().run_client(host * CLIENTS_PER_HOST + client));
         for task in own.map(spawn).collect::<Vec<_>>() {
             task.await.expect("the client does not panic");
@@ -180,21 +169,21 @@ impl Workload {
     }
 
     async fn run_client(self: Rc<Self>, client: u32) {
-        let mut rng = StdRng::seed_from_u64(self.seed ^ ((u64::from(client) + 1) << 40));
+        let mut rng = StdRng::seed_from_u64(self.plan.seed ^ ((u64::from(client) + 1) << 40));
         let (start, mut kept) = (Instant::now(), None);
-        while start.elapsed() < self.duration {
-            sleep(rng.random_range(Duration::from_millis(1)..=self.pause_max)).await;
-            if !self.part.has(&format!("second{}", start.elapsed().as_secs())) {
+        while start.elapsed() < self.plan.duration() {
+            sleep(rng.random_range(Duration::from_millis(1)..=self.plan.habits.pause_max)).await;
+            if !self.plan.part.has(&format!("second{}", start.elapsed().as_secs())) {
                 continue;
             }
             if kept.is_none() || rng.random_ratio(1, 5) {
                 let quorums = if rng.random_bool(self.settings.single_copy_share) { "R 1 W 1" } else { "SLOPPY" };
-                kept = connect(rng.random_range(1..=self.nodes), quorums).await;
+                kept = connect(rng.random_range(1..=self.plan.node_count()), quorums).await;
             }
             let Some(connection) = kept.take() else { continue };
             let (target, change) = self.next_operation(&mut rng);
             let is_exclusive =
-                rng.random_ratio(1, 8) && self.zones.is_none_or(|zones| zones.health != Health::FirstZone);
+                rng.random_ratio(1, 8) && self.plan.zones.is_none_or(|zones| zones.health != Health::FirstZone);
             kept = self.execute(connection, target, change, is_exclusive).await;
         }
     }
@@ -228,10 +217,10 @@ impl Workload {
         let id = self.operations.get() + 1;
         self.operations.set(id);
         // The seed in the name makes the key's primaries differ between runs.
-        let name = format!("{KEY_PREFIX}{}-{target:?}", self.seed);
+        let name = format!("{KEY_PREFIX}{}-{target:?}", self.plan.seed);
         let (lines, key) = (lines(&name, target, change, id, is_exclusive), Key::new(MERGE, name));
         let must_succeed = !self.settings.may_refuse && !is_exclusive && change != Change::Delete { reads: false };
-        let healthy_zone = self.zones.filter(|zones| zones.spares(to.node) || zones.health == Health::AllZones);
+        let healthy_zone = self.plan.zones.filter(|zones| zones.spares(to.node) || zones.health == Health::AllZones);
         let healthy_zone = healthy_zone.map(|zones| HealthyZone {
             number: zones.of(to.node),
             time_limit: zones.spares(to.node).then_some(zones.round_trip),

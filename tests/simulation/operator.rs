@@ -117,25 +117,19 @@ pub struct Operator {
     recorder: Arc<Recorder>,
     desk: Rc<Desk>,
     rng: StdRng,
-    /// The longest pause between two actions.
-    pause_max: Duration,
-    /// Whether killed nodes are revived.
-    returns: bool,
-    /// Whether the cluster removes killed nodes automatically.
-    is_automatic: bool,
+    habits: OperatorHabits,
 }
 
 impl Operator {
     pub fn new(client: Client, recorder: Arc<Recorder>, desk: Rc<Desk>, seed: u64, habits: OperatorHabits) -> Operator {
-        let OperatorHabits { pause_max, returns, is_automatic } = habits;
         let rng = StdRng::seed_from_u64(seed ^ 0x6f70_6572_6174_6f72);
-        Operator { client, recorder, desk, rng, pause_max, returns, is_automatic }
+        Operator { client, recorder, desk, rng, habits }
     }
 
     /// Performs the actions in order until the clients finish.
     pub async fn run(mut self, deeds: Vec<Deed>) {
         for deed in deeds {
-            let pause = self.rng.random_range(Duration::ZERO..=self.pause_max);
+            let pause = self.rng.random_range(Duration::ZERO..=self.habits.pause_max);
             sleep(pause).await;
             if self.desk.closing.get() {
                 break;
@@ -265,7 +259,7 @@ impl Operator {
         loop {
             sleep(AGAIN).await;
             let closing = self.desk.closing.get();
-            if closing && self.returns {
+            if closing && self.habits.returns {
                 break;
             }
             match self.remove(&victim, closing).await {
@@ -273,8 +267,8 @@ impl Operator {
                 Attempt::Later(why) => self.tell(format!("node {} is not removed: {why}", victim.node)),
             }
         }
-        if self.returns {
-            let pause = self.rng.random_range(Duration::ZERO..=self.pause_max);
+        if self.habits.returns {
+            let pause = self.rng.random_range(Duration::ZERO..=self.habits.pause_max);
             sleep(pause).await;
             self.desk.revived.borrow_mut().push(victim.node);
         } else {
@@ -316,7 +310,7 @@ impl Operator {
             self.tell(format!("node {} is not in the ring any more", victim.node));
             return Attempt::Impossible;
         }
-        if self.is_automatic && !closing {
+        if self.habits.is_automatic && !closing {
             return Attempt::Later("the cluster has not removed it yet".into());
         }
         let guests = report.nodes.iter().filter(|node| node.is_live && node.standing.0 == Standing::Guest);

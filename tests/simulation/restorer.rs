@@ -3,7 +3,6 @@
 //! A backup contains only earlier writes, so merging it must not change anything that an invariant can observe. The
 //! history records only a snapshot that differs from its Merkle roots.
 
-use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -22,13 +21,7 @@ use crate::recorder::Recorder;
 const AGAIN: Duration = Duration::from_millis(300);
 
 /// Runs until the clients finish. Each backup is restored up to `age_max` after it was taken.
-pub async fn restore_again_and_again(
-    client: Client,
-    recorder: &Recorder,
-    desk: Rc<Desk>,
-    seed: u64,
-    age_max: Duration,
-) {
+pub async fn restore_again_and_again(client: Client, recorder: &Recorder, desk: &Desk, seed: u64, age_max: Duration) {
     let mut rng = StdRng::seed_from_u64(seed ^ 0x6261_636b);
     while !desk.closing.get() {
         let Ok((held_ms, objects)) = copy(&client, recorder).await else {

@@ -3,6 +3,7 @@
 //! - A confirmed subscription receives every later message, also if its link to the publisher was down.
 //! - A blocked client receives an element within a second, whenever that was pushed.
 
+use std::rc::Rc;
 use std::time::Duration;
 
 use kv_core::mutants::Mutant;
@@ -82,8 +83,7 @@ async fn race_waiters(mut rng: StdRng) -> Result<(), String> {
 
 /// On even seeds, a filter's lease lapses long before its link is suspected.
 fn subscriptions(seed: u64) -> Plan {
-    let plan =
-        Plan::scripted(seed, NODES, Box::new(move |_| Box::pin(race_subscriptions(StdRng::seed_from_u64(seed)))));
+    let plan = Plan::scripted(seed, NODES, Rc::new(move |_| Box::pin(race_subscriptions(StdRng::seed_from_u64(seed)))));
     match seed % 2 {
         0 => Plan { configure: |config| config.node.timing.peer_timeout_ms = 8000, ..plan },
         _ => plan,
@@ -91,7 +91,7 @@ fn subscriptions(seed: u64) -> Plan {
 }
 
 fn waiters(seed: u64) -> Plan {
-    Plan::scripted(seed, NODES, Box::new(move |_| Box::pin(race_waiters(StdRng::seed_from_u64(seed)))))
+    Plan::scripted(seed, NODES, Rc::new(move |_| Box::pin(race_waiters(StdRng::seed_from_u64(seed)))))
 }
 
 #[test]

@@ -1,7 +1,6 @@
 //! Derives a plan from a seed and runs one simulation.
 
 use std::cell::RefCell;
-use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
@@ -19,7 +18,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
 use crate::alone::alone;
-use crate::cluster::{COPY, LWW, Shape, SimCluster};
+use crate::cluster::{COPY, LWW, SimCluster};
 use crate::judge::{judge, wait_until_whole};
 use crate::machine::Machine;
 use crate::nemesis::{CLOCK_JUMP_MS, Kind, LATENCY_MAX, LATENCY_MIN, Nemesis, Temper};
@@ -42,7 +41,7 @@ pub const CLIENTS: u32 = 4;
 const OPERATOR_PATIENCE: Duration = Duration::from_secs(120);
 
 /// A client with checks of its own.
-pub type Script = Box<dyn FnOnce(Client) -> LocalBoxFuture<'static, Result<(), String>>>;
+pub type Script = Rc<dyn Fn(Client) -> LocalBoxFuture<'static, Result<(), String>>>;
 
 /// The parameters of a run, derived from a seed.
 pub struct Plan {
@@ -176,7 +175,17 @@ impl Plan {
         self.habits.forgetful = false;
     }
 
-    fn has_redis_workload(&self) -> bool {
+    /// Includes the guests.
+    pub fn node_count(&self) -> u32 {
+        self.nodes + self.guests
+    }
+
+    /// How long the clients run.
+    pub fn duration(&self) -> Duration {
+        self.part.lasts(self.habits.duration)
+    }
+
+    pub fn has_redis_workload(&self) -> bool {
         self.redis.is_some() || self.collections.is_some() || self.merging.is_some() || self.transactions.is_some()
     }
 
@@ -361,6 +370,9 @@ enum Phase {
 
 /// State shared by the simulated hosts and the driver loop.
 struct Stage {
+    plan: Rc<Plan>,
+    servers: Builder,
+    recorder: Arc<Recorder>,
     phase: watch::Sender<Phase>,
     /// The number of clients that have finished.
     done: RefCell<u32>,
@@ -381,6 +393,16 @@ impl Stage {
         self.phase.subscribe().wait_for(|now| *now >= phase).await?;
         Ok(())
     }
+
+    /// Adds a host that starts its work once the cluster has formed.
+    fn add_host(self: &Rc<Self>, sim: &mut turmoil::Sim, name: &str, work: impl AsyncFnOnce(&Stage) + 'static) {
+        let stage = self.clone();
+        sim.client(name, async move {
+            stage.reached(Phase::Working).await?;
+            work(&stage).await;
+            Ok(())
+        });
+    }
 }
 
 /// Like [`run`], but panics unless the run passes.
@@ -391,35 +413,11 @@ pub fn run_checked(plan: Plan) -> Report {
     report
 }
 
-pub fn run(mut plan: Plan) -> Report {
+pub fn run(plan: Plan) -> Report {
     let _alone = alone();
-    let mut rng = StdRng::seed_from_u64(plan.seed);
-    let skews_ms =
-        (0..plan.nodes + plan.guests).map(|_| rng.random_range(-plan.skew_max_ms..=plan.skew_max_ms)).collect();
+    let plan = Rc::new(plan);
     let papers = plan.is_locked.then(|| Rc::new(Papers::new()));
-    let shape = Shape {
-        seed: plan.seed,
-        nodes: plan.nodes,
-        skew_max_ms: plan.skew_max_ms,
-        skews_ms,
-        session_ms: plan.session_ms,
-        election_ms: plan.election_ms,
-        has_default_timeouts: plan.links.is_some(),
-        guests: plan.guests,
-        auto_remove_ms: plan.auto_remove_ms,
-        grace_ms: plan.grace_ms,
-        repair_ms: plan.repair_ms,
-        tls: papers.as_deref().map(Papers::for_nodes),
-        merges: plan.merging.is_some(),
-        zones: plan.zones,
-        configure: plan.configure,
-        is_uncached: plan.has_slow_reads,
-        has_transactions: plan.transactions.is_some(),
-        resp: plan.is_locked
-            || plan.script.is_some()
-            || plan.has_redis_workload()
-            || plan.habits.characters.iter().any(|character| character.is_of_redis()),
-    };
+    let tls = papers.as_deref().map(Papers::for_nodes);
     let jump_ms = if plan.temper.faults.contains(&Kind::ClockJump) { CLOCK_JUMP_MS } else { 0 };
     let skew_max_ms = (2 * plan.skew_max_ms + jump_ms) as u64;
     let recorder = Recorder::new(LWW, skew_max_ms * 1000, plan.grace_ms.unwrap_or_default() * 1000);
@@ -434,12 +432,15 @@ pub fn run(mut plan: Plan) -> Report {
         .tcp_capacity(4096)
         .enable_random_order()
         .build();
-    let mut cluster = SimCluster::start(&mut sim, &shape, recorder.clone());
+    let mut cluster = SimCluster::start(&mut sim, plan.clone(), tls, recorder.clone());
     let mut servers = Client::builder().servers(cluster.servers());
     if let Some(papers) = &papers {
         servers = servers.tls(papers.for_admins());
     }
     let stage = Rc::new(Stage {
+        plan: plan.clone(),
+        servers,
+        recorder: recorder.clone(),
         phase: watch::channel(Phase::Forming).0,
         done: RefCell::default(),
         formed: RefCell::default(),
@@ -451,14 +452,9 @@ pub fn run(mut plan: Plan) -> Report {
         merging: merge_workload::Workload::new(&plan, recorder.clone()),
         transactions: transaction_workload::Workload::new(&plan, recorder.clone()),
     });
-    let mut clients = vec![];
-    for id in 0..CLIENTS {
-        let name = format!("client{id}");
-        let (servers, recorder, stage, seed, habits, part) =
-            (servers.clone(), recorder.clone(), stage.clone(), plan.seed, plan.habits, plan.part.clone());
-        clients.push(name.clone());
-        sim.client(name, async move {
-            stage.reached(Phase::Working).await?;
+    let clients = Vec::from_iter((0..CLIENTS).map(|id| format!("client{id}")));
+    for (id, name) in (0..CLIENTS).zip(&clients) {
+        stage.add_host(&mut sim, name, async move |stage| {
             if let Some(redis) = stage.redis.clone() {
                 redis.run_host(id).await;
             } else if let Some(collections) = stage.collections.clone() {
@@ -468,47 +464,38 @@ pub fn run(mut plan: Plan) -> Report {
             } else if let Some(transactions) = stage.transactions.clone() {
                 transactions.run_host(id).await;
             } else {
-                let client = connect(servers, seed ^ id as u64).await;
-                Worker::new(ClientId(id), client, recorder, seed, habits, part).run().await;
+                let Plan { seed, habits, part, .. } = &*stage.plan;
+                let client = connect(&stage.servers, seed ^ id as u64).await;
+                Worker::new(ClientId(id), client, stage.recorder.clone(), *seed, *habits, part.clone()).run().await;
             }
             *stage.done.borrow_mut() += 1;
-            Ok(())
         });
     }
-    sim.client("operator", operating(servers.clone(), &plan, recorder.clone(), stage.clone()));
+    stage.add_host(&mut sim, "operator", operating);
     if let Some(papers) = papers.clone() {
-        let (servers, recorder, stage, seed) = (servers.clone(), recorder.clone(), stage.clone(), plan.seed);
-        sim.client("warden", async move {
-            stage.reached(Phase::Working).await?;
-            let client = connect(servers, seed.rotate_left(24)).await;
-            warden::keep(client, papers, recorder, seed, &stage.desk.closing).await;
-            Ok(())
+        stage.add_host(&mut sim, "warden", async move |stage| {
+            let client = connect(&stage.servers, stage.plan.seed.rotate_left(24)).await;
+            warden::keep(client, papers, stage.recorder.clone(), stage.plan.seed, &stage.desk.closing).await;
         });
     }
     if let Some(links) = plan.links {
         links.apply(&sim, &cluster);
         // The first certificate would expire while distant nodes are still forming the cluster.
         papers.iter().for_each(|papers| papers.renew_for_nodes());
-        let (servers, stage, nodes) = (servers.clone().seed(plan.seed), stage.clone(), plan.nodes + plan.guests);
-        let recorder = recorder.clone();
-        sim.client("loader", async move {
-            stage.reached(Phase::Working).await?;
-            let written = links.write_large_values(servers, nodes, &recorder).await;
+        stage.add_host(&mut sim, "loader", async move |stage| {
+            let servers = stage.servers.clone().seed(stage.plan.seed);
+            let written = links.write_large_values(servers, stage.plan.node_count(), &stage.recorder).await;
             *stage.script.borrow_mut() = Some(written);
-            Ok(())
         });
     }
-    if let Some(script) = plan.script.take() {
-        let (servers, stage, seed) = (servers.clone(), stage.clone(), plan.seed);
-        sim.client("script", async move {
-            stage.reached(Phase::Working).await?;
-            let result = script(connect(servers, seed).await).await;
+    if let Some(script) = plan.script.clone() {
+        stage.add_host(&mut sim, "script", async move |stage| {
+            let result = script(connect(&stage.servers, stage.plan.seed).await).await;
             *stage.script.borrow_mut() = Some(result);
-            Ok(())
         });
         cluster.nodes.iter().for_each(|node| sim.set_link_latency("script", node.machine.name.as_str(), LATENCY_MIN));
     }
-    sim.client("judge", judging(servers, &plan, recorder.clone(), stage.clone()));
+    sim.client("judge", judging(stage.clone()));
 
     let copied = plan.copy.then(|| Recorder::new(LWW, 0, 0));
     let (seed, temper, part) = (plan.seed, plan.temper.clone(), plan.part.clone());
@@ -517,7 +504,7 @@ pub fn run(mut plan: Plan) -> Report {
     let mut nemesis = Nemesis::new(seed, temper, part, exposed.to_vec());
     let success_percent_min = plan.redis.as_ref().map(|redis| redis.success_percent_min);
     let success_percent_min = success_percent_min.or(plan.collections.as_ref().map(|own| own.success_percent_min));
-    let trouble = play(&mut sim, &mut cluster, &stage, plan, &clients, &mut nemesis, copied.clone());
+    let trouble = play(&mut sim, &mut cluster, &stage, &clients, &mut nemesis, copied.clone()).err();
     let copy = copied.map(|copied| (copied.history(), cluster.copy().and_then(Machine::trouble)));
     drop((sim, cluster));
     let mut history = recorder.history();
@@ -532,24 +519,20 @@ fn play(
     sim: &mut turmoil::Sim,
     cluster: &mut SimCluster,
     stage: &Stage,
-    plan: Plan,
     clients: &[String],
     nemesis: &mut Nemesis,
     copied: Option<Arc<Recorder>>,
-) -> Option<String> {
+) -> Result<(), String> {
+    let plan = &stage.plan;
     let step = |sim: &mut turmoil::Sim, cluster: &mut SimCluster| {
         sim.step().expect("no host fails");
         cluster.tend(sim);
-        cluster.trouble()
+        cluster.trouble().map_or(Ok(()), Err)
     };
     while stage.formed.borrow().is_none() {
-        if let Some(trouble) = step(sim, cluster) {
-            return Some(trouble);
-        }
+        step(sim, cluster)?;
     }
-    if let Err(trouble) = stage.formed.take()? {
-        return Some(trouble);
-    }
+    stage.formed.take().transpose()?;
     stage.phase.send_replace(Phase::Working);
     if let Some(copied) = copied {
         cluster.start_copy(sim, 0, copied.clone());
@@ -589,9 +572,7 @@ fn play(
             collections.set_healthy(nemesis.is_idle() && are_up);
         }
         nemesis.obey(sim, cluster, &stage.desk, death);
-        if let Some(trouble) = step(sim, cluster) {
-            return Some(trouble);
-        }
+        step(sim, cluster)?;
     }
     stage.desk.closing.set(true);
     if plan.links.is_some_and(|links| links.large_values > 0) {
@@ -604,96 +585,70 @@ fn play(
     stage.phase.send_replace(Phase::Settling);
     while stage.verdict.borrow().is_none() {
         nemesis.obey(sim, cluster, &stage.desk, death);
-        if let Some(trouble) = step(sim, cluster) {
-            return Some(trouble);
-        }
+        step(sim, cluster)?;
     }
     cluster.record_registry();
     cluster.nodes.iter().for_each(|node| node.machine.audit_pages());
-    stage.verdict.take().and_then(Result::err).or(stage.script.take().and_then(Result::err))
+    stage.verdict.take().into_iter().chain(stage.script.take()).collect()
 }
 
 /// The operator host's task: runs the planned restores and ring changes.
-fn operating(
-    servers: Builder,
-    plan: &Plan,
-    recorder: Arc<Recorder>,
-    stage: Rc<Stage>,
-) -> impl Future<Output = turmoil::Result> + use<> {
-    let (seed, habits, part, restore_after) = (plan.seed, plan.operator, plan.part.clone(), plan.restore_after);
-    let deeds = plan.deeds.iter().enumerate().filter(|(number, _)| part.has(&format!("deed{number}")));
+async fn operating(Stage { plan, servers, recorder, desk, .. }: &Stage) {
+    let deeds = plan.deeds.iter().enumerate().filter(|(number, _)| plan.part.has(&format!("deed{number}")));
     let deeds: Vec<Deed> = deeds.map(|(_, deed)| *deed).collect();
-    async move {
-        stage.reached(Phase::Working).await?;
-        if let Some(age_max) = restore_after {
-            let client = connect(servers.clone(), seed.rotate_left(16)).await;
-            restore_again_and_again(client, &recorder, stage.desk.clone(), seed, age_max).await;
-        }
-        if !deeds.is_empty() {
-            let client = connect(servers, seed.rotate_left(8)).await;
-            Operator::new(client, recorder, stage.desk.clone(), seed, habits).run(deeds).await;
-        }
-        stage.desk.closed.set(true);
-        Ok(())
+    if let Some(age_max) = plan.restore_after {
+        let client = connect(servers, plan.seed.rotate_left(16)).await;
+        restore_again_and_again(client, recorder, desk, plan.seed, age_max).await;
     }
+    if !deeds.is_empty() {
+        let client = connect(servers, plan.seed.rotate_left(8)).await;
+        Operator::new(client, recorder.clone(), desk.clone(), plan.seed, plan.operator).run(deeds).await;
+    }
+    desk.closed.set(true);
 }
 
-fn judging(
-    servers: Builder,
-    plan: &Plan,
-    recorder: Arc<Recorder>,
-    stage: Rc<Stage>,
-) -> impl Future<Output = turmoil::Result> + use<> {
-    let (seed, nodes) = (plan.seed, plan.nodes + plan.guests);
-    let (reaps, repairs) = (plan.grace_ms.is_some(), plan.repair_ms.is_some());
-    async move {
-        let client = connect(servers, seed).await;
-        let all =
-            |dead: &BTreeSet<NodeId>| (1..=nodes).map(NodeId).filter(|node| !dead.contains(node)).collect::<Vec<_>>();
-        let mut formed = wait_until_whole(&client, || all(&BTreeSet::new())).await;
-        if let Some(transactions) = stage.transactions.as_ref().filter(|_| formed.is_ok()) {
-            formed = transactions.wait_until_writable(&all(&BTreeSet::new())).await.and(formed);
-        }
-        *stage.formed.borrow_mut() = Some(formed);
-        stage.reached(Phase::Settling).await?;
-        let until = Instant::now() + OPERATOR_PATIENCE;
-        while !stage.desk.closed.get() && Instant::now() < until {
-            sleep(Duration::from_millis(100)).await;
-        }
-        let mut verdict =
-            judge(client, || all(&stage.desk.dead.borrow()), recorder, ClientId(CLIENTS), reaps, repairs).await;
-        if let Some(redis) = stage.redis.as_ref().filter(|_| verdict.is_ok()) {
-            let live = all(&stage.desk.dead.borrow());
-            for node in live {
-                verdict = verdict.and(redis.read_all(node.0).await);
-            }
-        }
-        if let Some(collections) = stage.collections.as_ref().filter(|_| verdict.is_ok()) {
-            let live = all(&stage.desk.dead.borrow());
-            verdict = collections.read_all(&live).await;
-        }
-        if let Some(merging) = stage.merging.as_ref().filter(|_| verdict.is_ok()) {
-            let live = all(&stage.desk.dead.borrow());
-            verdict = merging.read_all(&live).await;
-        }
-        if let Some(transactions) = stage.transactions.as_ref().filter(|_| verdict.is_ok()) {
-            let live = all(&stage.desk.dead.borrow());
-            verdict = transactions.finish(&live).await;
-        }
-        *stage.verdict.borrow_mut() = Some(verdict);
-        Ok(())
+async fn judging(stage: Rc<Stage>) -> turmoil::Result {
+    let Stage { plan, servers, recorder, desk, .. } = &*stage;
+    let client = connect(servers, plan.seed).await;
+    let live = || Vec::from_iter((1..=plan.node_count()).map(NodeId).filter(|node| !desk.dead.borrow().contains(node)));
+    let mut formed = wait_until_whole(&client, live).await;
+    if let Some(transactions) = stage.transactions.as_ref().filter(|_| formed.is_ok()) {
+        formed = transactions.wait_until_writable(&live()).await.and(formed);
     }
+    *stage.formed.borrow_mut() = Some(formed);
+    stage.reached(Phase::Settling).await?;
+    let until = Instant::now() + OPERATOR_PATIENCE;
+    while !stage.desk.closed.get() && Instant::now() < until {
+        sleep(Duration::from_millis(100)).await;
+    }
+    let mut verdict = judge(client, live, recorder, plan).await;
+    if let Some(redis) = stage.redis.as_ref().filter(|_| verdict.is_ok()) {
+        for node in live() {
+            verdict = verdict.and(redis.read_all(node.0).await);
+        }
+    }
+    if let Some(collections) = stage.collections.as_ref().filter(|_| verdict.is_ok()) {
+        verdict = collections.read_all(&live()).await;
+    }
+    if let Some(merging) = stage.merging.as_ref().filter(|_| verdict.is_ok()) {
+        verdict = merging.read_all(&live()).await;
+    }
+    if let Some(transactions) = stage.transactions.as_ref().filter(|_| verdict.is_ok()) {
+        verdict = transactions.finish(&live()).await;
+    }
+    *stage.verdict.borrow_mut() = Some(verdict);
+    Ok(())
 }
 
 /// A client that connects only to the machine on the copied drive.
 async fn stray(seed: u64, recorder: Arc<Recorder>, habits: Habits) -> turmoil::Result {
-    let client = connect(Client::builder().servers([COPY]), !seed).await;
+    let client = connect(&Client::builder().servers([COPY]), !seed).await;
     Worker::new(ClientId(0), client, recorder, !seed, habits, Part::default()).run().await;
     Ok(())
 }
 
 /// Retries until connected, because nodes may be down when a client starts.
-async fn connect(servers: Builder, seed: u64) -> Client {
+async fn connect(servers: &Builder, seed: u64) -> Client {
     loop {
         let builder = servers.clone().timeout(Duration::from_secs(2)).seed(seed);
         match builder.connect().await {

@@ -38,12 +38,12 @@ impl Part {
 
     /// Shortens the workload's `duration` to end with its last selected second.
     pub fn lasts(&self, duration: Duration) -> Duration {
-        let seconds = seconds(duration).filter(|second| self.has(&format!("second{second}")));
-        seconds.last().map_or(Duration::ZERO, |last| duration.min(Duration::from_secs(last + 1)))
+        let last = seconds(duration).rfind(|second| self.has(&format!("second{second}")));
+        last.map_or(Duration::ZERO, |last| duration.min(Duration::from_secs(last + 1)))
     }
 }
 
-fn seconds(duration: Duration) -> impl Iterator<Item = u64> {
+fn seconds(duration: Duration) -> std::ops::Range<u64> {
     0..duration.as_secs_f64().ceil() as u64
 }
 

@@ -31,7 +31,6 @@ use self::requests::Request;
 use crate::recorder::Recorder;
 use crate::redis_workload::KEY_PREFIX;
 use crate::run::{CLIENTS, Plan};
-use crate::shrink::Part;
 
 const WRITERS: usize = 6;
 const PUBLISHERS: usize = 2;
@@ -67,11 +66,7 @@ enum Role {
 /// The state that all clients of one run share.
 pub struct Workload {
     settings: Settings,
-    seed: u64,
-    nodes: u32,
-    part: Part,
-    duration: Duration,
-    pause_max: Duration,
+    plan: Rc<Plan>,
     recorder: Arc<Recorder>,
     connections: Cell<u32>,
     elements: Cell<u32>,
@@ -85,14 +80,10 @@ pub struct Workload {
 
 impl Workload {
     /// `None` if the plan has no such workload.
-    pub fn new(plan: &Plan, recorder: Arc<Recorder>) -> Option<Rc<Workload>> {
+    pub fn new(plan: &Rc<Plan>, recorder: Arc<Recorder>) -> Option<Rc<Workload>> {
         Some(Rc::new(Workload {
             settings: plan.collections.clone()?,
-            seed: plan.seed,
-            nodes: plan.nodes + plan.guests,
-            part: plan.part.clone(),
-            duration: plan.part.lasts(plan.habits.duration),
-            pause_max: plan.habits.pause_max,
+            plan: plan.clone(),
             recorder,
             connections: Cell::default(),
             elements: Cell::default(),
@@ -114,7 +105,7 @@ impl Workload {
         let host_of =
             |id: u32, role: &Role| if matches!(role, Role::Writer) { id % CLIENTS } else { 1 + id % (CLIENTS - 1) };
         let own = (0..).zip(roles).filter(|(id, role)| host_of(*id, role) == host);
-        let own = own.filter(|_| self.part.has(&format!("client{host}")));
+        let own = own.filter(|_| self.plan.part.has(&format!("client{host}")));
         let tasks: Vec<_> = own.map(|(id, role)| tokio::task::spawn_local(self.clone().run_client(id, role))).collect();
         for task in tasks {
             task.await.expect("the client does not panic");
@@ -155,7 +146,7 @@ impl Workload {
 
     /// The name contains the seed, so that the key's primaries differ between runs.
     fn key(&self, name: &str) -> Key {
-        Key::bare(format!("{KEY_PREFIX}{}-{name}", self.seed))
+        Key::bare(format!("{KEY_PREFIX}{}-{name}", self.plan.seed))
     }
 
     fn new_element(&self) -> Element {
@@ -168,17 +159,18 @@ impl Workload {
     }
 
     async fn run_client(self: Rc<Self>, id: u32, role: Role) {
-        let mut rng = StdRng::seed_from_u64(self.seed ^ ((u64::from(id) + 1) << 40));
+        let mut rng = StdRng::seed_from_u64(self.plan.seed ^ ((u64::from(id) + 1) << 40));
         let (start, mut kept) = (Instant::now(), None);
-        while let Some(left) = self.duration.checked_sub(start.elapsed()).filter(|left| !left.is_zero()) {
+        while let Some(left) = self.plan.duration().checked_sub(start.elapsed()).filter(|left| !left.is_zero()) {
             // Waiters drain their key without pausing, so that they block again soon.
-            let pause_max = if matches!(role, Role::Waiter(_)) { Duration::from_millis(1) } else { self.pause_max };
+            let pause_max =
+                if matches!(role, Role::Waiter(_)) { Duration::from_millis(1) } else { self.plan.habits.pause_max };
             sleep(rng.random_range(Duration::from_millis(1)..=pause_max)).await;
-            if !self.part.has(&format!("second{}", start.elapsed().as_secs())) {
+            if !self.plan.part.has(&format!("second{}", start.elapsed().as_secs())) {
                 continue;
             }
             if kept.is_none() || rng.random_ratio(1, 10) {
-                kept = self.connect(rng.random_range(1..=self.nodes), self.settings.strict).await;
+                kept = self.connect(rng.random_range(1..=self.plan.node_count()), self.settings.strict).await;
             }
             let Some(connection) = kept.take() else {
                 sleep(RETRY_PAUSE).await;

@@ -46,7 +46,7 @@ impl Nemesis {
                 None
             }
             Kind::PowerLossOfZone => {
-                let (zones, mut nodes) = (cluster.zones()?, cluster.may_stop());
+                let (zones, mut nodes) = (cluster.plan.zones?, cluster.may_stop());
                 let zone = self.rng.random_range(0..zones.count);
                 nodes.retain(|node| zones.of(*node as u32 + 1) == zone);
                 nodes.iter().for_each(|node| cluster.stop(sim, *node, Fault::PowerLoss, &mut self.rng));
@@ -72,7 +72,7 @@ impl Nemesis {
                 Some(self.cut(sim, owners, others))
             }
             Kind::IsolateZone => {
-                let zones = cluster.zones()?;
+                let zones = cluster.plan.zones?;
                 let (zone, mut ids) = (self.rng.random_range(0..zones.count), 1..);
                 let nodes = hosts.into_iter().take(cluster.nodes.len());
                 let (inside, outside) = nodes.partition(|_| ids.next().is_some_and(|id| zones.of(id) == zone));
@@ -107,7 +107,7 @@ impl Nemesis {
                 Some(Ending::HealthyDisk(node))
             }
             Kind::SetClock => {
-                let (node, most) = (self.running(cluster)?, cluster.skew_max_ms());
+                let (node, most) = (self.running(cluster)?, cluster.plan.skew_max_ms);
                 cluster.nodes[node].machine.set_clock(self.rng.random_range(-most..=most));
                 None
             }

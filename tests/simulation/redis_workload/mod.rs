@@ -27,7 +27,6 @@ use self::keys::Keys;
 use self::scenarios::{Action, Scenario};
 use crate::recorder::Recorder;
 use crate::run::{CLIENTS, Plan};
-use crate::shrink::Part;
 
 /// The prefix of every key of this workload.
 pub const KEY_PREFIX: &str = "redis-";
@@ -62,10 +61,7 @@ pub struct Settings {
 /// The state that all connections of one run share.
 pub struct Workload {
     settings: Settings,
-    seed: u64,
-    part: Part,
-    duration: Duration,
-    pause_max: Duration,
+    plan: Rc<Plan>,
     recorder: Arc<Recorder>,
     keys: RefCell<Keys>,
     last_written_slot: Cell<usize>,
@@ -75,15 +71,12 @@ pub struct Workload {
 
 impl Workload {
     /// `None` if the plan has no Redis workload.
-    pub fn new(plan: &Plan, recorder: Arc<Recorder>) -> Option<Rc<Workload>> {
+    pub fn new(plan: &Rc<Plan>, recorder: Arc<Recorder>) -> Option<Rc<Workload>> {
         let settings = plan.redis.clone()?;
         Some(Rc::new(Workload {
             keys: RefCell::new(Keys::new(plan.seed, settings.hot_keys + settings.cold_keys)),
             settings,
-            seed: plan.seed,
-            part: plan.part.clone(),
-            duration: plan.part.lasts(plan.habits.duration),
-            pause_max: plan.habits.pause_max,
+            plan: plan.clone(),
             recorder,
             last_written_slot: Cell::new(0),
             next_fault: Cell::new(Duration::MAX),
@@ -93,7 +86,7 @@ impl Workload {
     /// Runs the connections of one client host to the end of the workload.
     pub async fn run_host(self: Rc<Self>, host: u32) {
         let count = if self.settings.scenario.is_empty() { CONNECTIONS } else { self.settings.scenario.len() as u32 };
-        let ids = (0..count).filter(|id| id % CLIENTS == host && self.part.has(&format!("client{host}")));
+        let ids = (0..count).filter(|id| id % CLIENTS == host && self.plan.part.has(&format!("client{host}")));
         let tasks: Vec<_> = ids.map(|id| tokio::task::spawn_local(self.clone().run_connection(id))).collect();
         for task in tasks {
             task.await.expect("the connection does not panic");
@@ -137,13 +130,13 @@ impl Workload {
         if let Some(action) = self.settings.scenario.get(id as usize) {
             return self.run_action(id, *action).await;
         }
-        let mut rng = StdRng::seed_from_u64(self.seed ^ ((u64::from(id) + 1) << 40));
+        let mut rng = StdRng::seed_from_u64(self.plan.seed ^ ((u64::from(id) + 1) << 40));
         let mut connection = self.connection(id, self.settings.nodes[id as usize % self.settings.nodes.len()]);
         let start = Instant::now();
-        while start.elapsed() < self.duration {
-            sleep(rng.random_range(Duration::from_millis(1)..=self.pause_max)).await;
+        while start.elapsed() < self.plan.duration() {
+            sleep(rng.random_range(Duration::from_millis(1)..=self.plan.habits.pause_max)).await;
             let requests = self.next_requests(id < WRITERS, &mut rng);
-            if !self.part.has(&format!("second{}", start.elapsed().as_secs())) {
+            if !self.plan.part.has(&format!("second{}", start.elapsed().as_secs())) {
                 continue;
             }
             let outcomes = connection.execute(&requests).await;

@@ -19,9 +19,9 @@ const POLL: Duration = Duration::from_millis(20);
 impl Workload {
     pub(super) async fn read_from_deposed_leaders(&self) {
         let connect = |node| Connection::new(ClientId(node), node, false, self.recorder.clone());
-        let mut connections = Vec::from_iter((1..=self.nodes).map(connect));
-        let (mut rng, start) = (StdRng::seed_from_u64(self.seed), Instant::now());
-        for node in (1..=self.nodes).cycle().take_while(|_| start.elapsed() < self.duration) {
+        let mut connections = Vec::from_iter((1..=self.plan.node_count()).map(connect));
+        let (mut rng, start) = (StdRng::seed_from_u64(self.plan.seed), Instant::now());
+        for node in (1..=self.plan.node_count()).cycle().take_while(|_| start.elapsed() < self.plan.duration()) {
             sleep(POLL).await;
             let connection = &mut connections[node as usize - 1];
             let reported = connection.leader().await.filter(|(_, leader)| *leader == node);

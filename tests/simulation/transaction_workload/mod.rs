@@ -27,7 +27,6 @@ use self::generator::Generator;
 use self::request::Request;
 use crate::recorder::Recorder;
 use crate::run::{CLIENTS, Plan};
-use crate::shrink::Part;
 
 /// Longer than a node waits for a leader, so that the error that it then reports is checked too.
 const LONG_TIMEOUT: Duration = Duration::from_secs(12);
@@ -77,11 +76,7 @@ const ROLES: [Role; 5] = [Role::Writer, Role::Writer, Role::Reader, Role::Replic
 /// The state that all connections of one run share.
 pub struct Workload {
     settings: Settings,
-    seed: u64,
-    nodes: u32,
-    part: Part,
-    duration: Duration,
-    write_pause_max: Duration,
+    plan: Rc<Plan>,
     recorder: Arc<Recorder>,
     generator: Generator,
     /// The highest term reported, and its leader.
@@ -91,14 +86,10 @@ pub struct Workload {
 
 impl Workload {
     /// `None` if the plan has no transactional bucket.
-    pub fn new(plan: &Plan, recorder: Arc<Recorder>) -> Option<Rc<Workload>> {
+    pub fn new(plan: &Rc<Plan>, recorder: Arc<Recorder>) -> Option<Rc<Workload>> {
         Some(Rc::new(Workload {
             settings: plan.transactions?,
-            seed: plan.seed,
-            nodes: plan.nodes + plan.guests,
-            part: plan.part.clone(),
-            duration: plan.part.lasts(plan.habits.duration),
-            write_pause_max: plan.habits.pause_max,
+            plan: plan.clone(),
             recorder,
             generator: Generator::default(),
             leader: Cell::default(),
@@ -119,8 +110,8 @@ impl Workload {
             }
             return;
         }
-        let ids = 0..self.nodes * ROLES.len() as u32;
-        let ids = ids.filter(|id| id % CLIENTS == host && self.part.has(&format!("client{host}")));
+        let ids = 0..self.plan.node_count() * ROLES.len() as u32;
+        let ids = ids.filter(|id| id % CLIENTS == host && self.plan.part.has(&format!("client{host}")));
         let tasks: Vec<_> = ids.map(|id| tokio::task::spawn_local(self.clone().run_connection(id))).collect();
         for task in tasks {
             task.await.expect("the connection does not panic");
@@ -128,7 +119,7 @@ impl Workload {
     }
 
     async fn run_connection(self: Rc<Self>, id: u32) {
-        let mut rng = StdRng::seed_from_u64(self.seed ^ ((u64::from(id) + 1) << 40));
+        let mut rng = StdRng::seed_from_u64(self.plan.seed ^ ((u64::from(id) + 1) << 40));
         let role = match ROLES[id as usize % ROLES.len()] {
             Role::Reader if self.settings.clients == Clients::Channel => Role::Publisher,
             Role::ReplicaReader if self.settings.clients == Clients::Channel => Role::Subscriber,
@@ -137,24 +128,24 @@ impl Workload {
         let connect = |node| Connection::new(ClientId(id), node, role == Role::ReplicaReader, self.recorder.clone());
         let mut connection = connect(id / ROLES.len() as u32 + 1);
         let pause_max = match role {
-            Role::Writer | Role::Publisher => self.write_pause_max,
+            Role::Writer | Role::Publisher => self.plan.habits.pause_max,
             Role::Reader | Role::ReplicaReader => self.settings.read_pause_max,
             Role::Monitor | Role::Subscriber => 2 * RETRY_PAUSE,
         };
         let start = Instant::now();
         loop {
             sleep(rng.random_range(Duration::from_millis(1)..=pause_max)).await;
-            let Some(remaining) = self.duration.checked_sub(start.elapsed()) else { return };
+            let Some(remaining) = self.plan.duration().checked_sub(start.elapsed()) else { return };
             let limit = remaining.min(if rng.random_ratio(1, 3) { LONG_TIMEOUT } else { SHORT_TIMEOUT });
             match role {
                 Role::Monitor => self.monitor(&mut connection).await,
-                _ if !self.part.has(&format!("second{}", start.elapsed().as_secs())) => {}
+                _ if !self.plan.part.has(&format!("second{}", start.elapsed().as_secs())) => {}
                 Role::Publisher => _ = timeout(limit, connection.publish()).await,
                 Role::Subscriber => _ = timeout(remaining, connection.subscribe()).await,
                 Role::Writer => {
                     let must_move = self.settings.writers_avoid_leader && self.leader() == Some(connection.node);
                     if must_move || !self.write(&mut connection, limit, &mut rng).await {
-                        connection = connect(rng.random_range(1..=self.nodes));
+                        connection = connect(rng.random_range(1..=self.plan.node_count()));
                     }
                 }
                 Role::Reader | Role::ReplicaReader => {
@@ -196,7 +187,7 @@ impl Workload {
             self.compare_replica(*node).await?;
         }
         match self.committed_writes.get() {
-            count if count < COMMITTED_WRITES_MIN && self.part.is_all() => {
+            count if count < COMMITTED_WRITES_MIN && self.plan.part.is_all() => {
                 Err(format!("only {count} writes committed"))
             }
             _ => Ok(()),
@@ -230,7 +221,7 @@ impl Workload {
         may_be_stale: bool,
         requests: impl Fn(&mut StdRng) -> Vec<Request>,
     ) -> Result<Vec<Value>, String> {
-        let mut rng = StdRng::seed_from_u64(self.seed);
+        let mut rng = StdRng::seed_from_u64(self.plan.seed);
         let mut connection = Connection::new(PROBE, node.0, may_be_stale, self.recorder.clone());
         let deadline = Instant::now() + RECOVERY_TIMEOUT;
         loop {
