@@ -24,6 +24,7 @@ mod nookeeper;
 mod operator;
 mod programs;
 mod recorder;
+mod redis_clients;
 mod redis_workload;
 mod restorer;
 mod routing;

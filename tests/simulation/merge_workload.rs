@@ -20,9 +20,10 @@ use rand::seq::IndexedRandom;
 use rand::{Rng, SeedableRng};
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::cluster::{MERGE, RESP_PORT};
+use crate::cluster::MERGE;
 use crate::nemesis::Kind;
 use crate::recorder::Recorder;
+use crate::redis_clients::{self, FINAL_READ_ATTEMPTS, REPLY_TIMEOUT, RETRY_PAUSE, run_clients};
 use crate::redis_workload::KEY_PREFIX;
 use crate::run::Plan;
 use crate::zones::Health;
@@ -34,11 +35,6 @@ const NAMES: u32 = 3;
 /// Increments per counter: two bits for each in 63.
 const POWERS: u32 = 31;
 const TTL: Duration = Duration::from_millis(400);
-const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
-/// Longer than the nodes' request timeout, so that the errors that they report at that timeout are checked too.
-const REPLY_TIMEOUT: Duration = Duration::from_secs(3);
-const RETRY_PAUSE: Duration = Duration::from_millis(100);
-const FINAL_READ_ATTEMPTS: u32 = 20;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Target {
@@ -136,11 +132,8 @@ impl Workload {
 
     /// Runs the clients of one host to the end of the workload.
     pub async fn run_host(self: Rc<Self>, host: u32) {
-        let own = (0..CLIENTS_PER_HOST).filter(|_| self.plan.part.has(&format!("client{host}")));
-        let spawn = |client| tokio::task::spawn_local(self.clone().run_client(host * CLIENTS_PER_HOST + client));
-        for task in own.map(spawn).collect::<Vec<_>>() {
-            task.await.expect("the client does not panic");
-        }
+        let own = (0..CLIENTS_PER_HOST).map(|client| self.clone().run_client(host * CLIENTS_PER_HOST + client));
+        run_clients(&self.plan, host, own).await;
     }
 
     /// Reads every key through each of these nodes of the healed cluster, from one replica.
@@ -256,12 +249,8 @@ impl Workload {
 }
 
 async fn connect(node: u32, quorums: &str) -> Option<Connection> {
-    let connect = async {
-        let mut redis = Redis::dial(&format!("n{node}:{RESP_PORT}")).await.ok()?;
-        let replies = redis.ask_all(&["SELECT 1", &format!("KV.QUORUM {quorums}")]).await?;
-        replies.iter().all(|reply| matches!(reply, Reply::Status(_))).then_some(Connection { node, redis })
-    };
-    timeout(CONNECT_TIMEOUT, connect).await.ok()?
+    let redis = redis_clients::connect(node, &["SELECT 1", &format!("KV.QUORUM {quorums}")]).await?;
+    Some(Connection { node, redis })
 }
 
 fn text(element: Element) -> String {

@@ -9,16 +9,12 @@ use rand::Rng;
 use rand::rngs::StdRng;
 use tokio::time::{sleep, timeout};
 
-use crate::cluster::RESP_PORT;
 use crate::recorder::Recorder;
+use crate::redis_clients::{REPLY_TIMEOUT, connect};
 use crate::workload::N;
 
-/// The reply timeout.
-const PATIENCE: Duration = Duration::from_secs(3);
 /// How long a client holds a lock.
 const TURN: Duration = Duration::from_millis(20);
-/// The connect timeout. Most nodes are unreachable from any one client.
-const DIAL: Duration = Duration::from_millis(500);
 /// The maximum attempts to release a lock while the outcome is unknown.
 const ATTEMPTS: u32 = 5;
 
@@ -91,18 +87,17 @@ impl Programmer {
             Some(connection) => connection,
             None => dial().await.ok_or(())?,
         };
-        let replies = timeout(PATIENCE, connection.ask_all(commands)).await.ok().flatten();
+        let replies = timeout(REPLY_TIMEOUT, connection.ask_all(commands)).await.ok().flatten();
         let last = replies.and_then(|mut replies| replies.pop()).ok_or(())?;
         self.connection = Some(connection);
         Ok(last)
     }
 }
 
-/// Connects to the first reachable node.
+/// Connects to the first reachable node. Most nodes are unreachable from any one client.
 async fn dial() -> Option<Redis> {
     for node in 1..=N {
-        let address = format!("n{node}:{RESP_PORT}");
-        if let Ok(Ok(connection)) = timeout(DIAL, Redis::dial(&address)).await {
+        if let Some(connection) = connect(node.into(), &[]).await {
             return Some(connection);
         }
     }

@@ -9,12 +9,9 @@ use kv_test_support::resp::{Redis, Reply};
 use tokio::time::timeout;
 
 use super::requests::{Request, parse};
-use crate::cluster::RESP_PORT;
 use crate::recorder::Recorder;
+use crate::redis_clients::{REPLY_TIMEOUT, connect};
 
-const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
-/// Longer than the nodes' request timeout, so that the errors that they report at that timeout are checked too.
-const REPLY_TIMEOUT: Duration = Duration::from_secs(3);
 /// Stands for a message that no client has published.
 const CORRUPT: Element = Element(u32::MAX);
 
@@ -27,12 +24,7 @@ pub struct Connection {
 
 impl Connection {
     pub async fn open(client: ClientId, node: u32, is_strict: bool, recorder: Arc<Recorder>) -> Option<Connection> {
-        let connect = async {
-            let mut redis = Redis::dial(&format!("n{node}:{RESP_PORT}")).await.ok()?;
-            let replies = redis.ask_all(&[if is_strict { "KV.QUORUM STRICT" } else { "PING" }]).await?;
-            matches!(replies[0], Reply::Status(_)).then_some(redis)
-        };
-        let redis = timeout(CONNECT_TIMEOUT, connect).await.ok()??;
+        let redis = connect(node, &[if is_strict { "KV.QUORUM STRICT" } else { "PING" }]).await?;
         Some(Connection { client, node, recorder, redis })
     }
 

@@ -29,6 +29,7 @@ use self::connection::Connection;
 use self::keys::{KeyUse, Step};
 use self::requests::Request;
 use crate::recorder::Recorder;
+use crate::redis_clients::{FINAL_READ_ATTEMPTS, RETRY_PAUSE, run_clients};
 use crate::redis_workload::KEY_PREFIX;
 use crate::run::{CLIENTS, Plan};
 
@@ -39,8 +40,6 @@ const CHANNEL: &str = "news";
 /// A key's first addition has this many elements, so that the key is paged from the start.
 const FIRST_ELEMENTS: usize = 12;
 const WAITS_MS: [u64; 3] = [100, 3000, 8000];
-const RETRY_PAUSE: Duration = Duration::from_millis(100);
-const FINAL_READ_ATTEMPTS: u32 = 20;
 /// How long an interrupted move hides its element, with a margin for clock skew.
 const RESERVATION_MAX: Duration = Duration::from_secs(12);
 
@@ -105,11 +104,7 @@ impl Workload {
         let host_of =
             |id: u32, role: &Role| if matches!(role, Role::Writer) { id % CLIENTS } else { 1 + id % (CLIENTS - 1) };
         let own = (0..).zip(roles).filter(|(id, role)| host_of(*id, role) == host);
-        let own = own.filter(|_| self.plan.part.has(&format!("client{host}")));
-        let tasks: Vec<_> = own.map(|(id, role)| tokio::task::spawn_local(self.clone().run_client(id, role))).collect();
-        for task in tasks {
-            task.await.expect("the client does not panic");
-        }
+        run_clients(&self.plan, host, own.map(|(id, role)| self.clone().run_client(id, role))).await;
         self.finished.set(sim_elapsed());
     }
 

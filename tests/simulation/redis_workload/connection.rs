@@ -1,21 +1,16 @@
 //! A Redis connection that records its operations in the history and reconnects after a failure.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use kv::core::key::Key;
 use kv_checkers::history::{ClientId, What};
 use kv_checkers::linearizability::Outcome;
 use kv_checkers::redis_model::Operation;
-use kv_test_support::resp::{Redis, Reply};
+use kv_test_support::resp::Redis;
 use tokio::time::timeout;
 
-use crate::cluster::RESP_PORT;
 use crate::recorder::Recorder;
-
-const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
-/// Longer than the nodes' request timeout, so that the errors that they report at that timeout are checked too.
-const REPLY_TIMEOUT: Duration = Duration::from_secs(3);
+use crate::redis_clients::{REPLY_TIMEOUT, connect};
 
 pub struct Request {
     pub key: Key,
@@ -40,7 +35,7 @@ impl Connection {
     pub async fn execute(&mut self, requests: &[Request]) -> Option<Vec<Outcome>> {
         let mut redis = match self.redis.take() {
             Some(redis) => redis,
-            None => timeout(CONNECT_TIMEOUT, self.connect()).await.ok()??,
+            None => connect(self.node, &[&format!("KV.QUORUM {}", self.quorum)]).await?,
         };
         let (client, node) = (self.client, self.node);
         let (mut commands, mut result_indexes) = (vec![], vec![]);
@@ -57,11 +52,5 @@ impl Connection {
             outcome
         };
         Some(requests.iter().zip(result_indexes).map(complete).collect())
-    }
-
-    async fn connect(&self) -> Option<Redis> {
-        let mut redis = Redis::dial(&format!("n{}:{RESP_PORT}", self.node)).await.ok()?;
-        let replies = redis.ask_all(&[format!("KV.QUORUM {}", self.quorum).trim_end()]).await?;
-        matches!(replies[0], Reply::Status(_)).then_some(redis)
     }
 }

@@ -26,6 +26,7 @@ use self::connection::{Connection, Request};
 use self::keys::Keys;
 use self::scenarios::{Action, Scenario};
 use crate::recorder::Recorder;
+use crate::redis_clients::{FINAL_READ_ATTEMPTS, RETRY_PAUSE, run_clients};
 use crate::run::{CLIENTS, Plan};
 
 /// The prefix of every key of this workload.
@@ -36,13 +37,11 @@ const WRITERS: u32 = 5;
 const CONNECTIONS: u32 = 2 * WRITERS;
 /// Cold keys are written this long before a fault at most: about the duration of one write.
 const FAULT_LEAD: Duration = Duration::from_millis(30);
-const RETRY_PAUSE: Duration = Duration::from_millis(100);
-const FINAL_READ_ATTEMPTS: u32 = 20;
 /// The conditional write never applies, but takes the path of a read-modify-write.
 const READS: [&str; 6] = ["GET", "GET", "GET", "GET", "TTL", "SET 0 IFEQ never GET"];
 
 /// The Redis part of a plan. The duration and the pauses come from [`Plan::habits`].
-#[derive(Clone, Debug)]
+#[derive(Clone, Default, Debug)]
 pub struct Settings {
     /// Whether connections send `KV.QUORUM STRICT`.
     pub strict: bool,
@@ -86,11 +85,8 @@ impl Workload {
     /// Runs the connections of one client host to the end of the workload.
     pub async fn run_host(self: Rc<Self>, host: u32) {
         let count = if self.settings.scenario.is_empty() { CONNECTIONS } else { self.settings.scenario.len() as u32 };
-        let ids = (0..count).filter(|id| id % CLIENTS == host && self.plan.part.has(&format!("client{host}")));
-        let tasks: Vec<_> = ids.map(|id| tokio::task::spawn_local(self.clone().run_connection(id))).collect();
-        for task in tasks {
-            task.await.expect("the connection does not panic");
-        }
+        let ids = (0..count).filter(|id| id % CLIENTS == host);
+        run_clients(&self.plan, host, ids.map(|id| self.clone().run_connection(id))).await;
     }
 
     /// Reads the value and the expiry of every key through one node of the healed cluster.

@@ -53,16 +53,7 @@ impl Plan {
         let mut plan = Plan::of(seed);
         (plan.nodes, plan.skew_max_ms, plan.session_ms) = (3, 0, 16_000);
         (plan.temper.faults, plan.temper.forget, plan.habits.characters) = (vec![], None, &[]);
-        let (nodes, hot_keys, cold_keys, pipeline_percent) = (vec![], 0, 0, 0);
-        plan.redis = Some(Settings {
-            strict: true,
-            nodes,
-            hot_keys,
-            cold_keys,
-            pipeline_percent,
-            success_percent_min,
-            scenario,
-        });
+        plan.redis = Some(Settings { strict: true, success_percent_min, scenario, ..Settings::default() });
         plan
     }
 

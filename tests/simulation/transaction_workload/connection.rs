@@ -9,11 +9,9 @@ use kv_test_support::resp::{Redis, Reply};
 use tokio::time::timeout;
 
 use super::request::Request;
-use crate::cluster::{RESP_PORT, TRANSACTIONAL_DATABASE};
+use crate::cluster::TRANSACTIONAL_DATABASE;
 use crate::recorder::Recorder;
-
-/// The timeout of commands that a node answers without its peers.
-const LOCAL_TIMEOUT: Duration = Duration::from_millis(500);
+use crate::redis_clients::{LOCAL_TIMEOUT, connect};
 
 pub struct Connection {
     client: ClientId,
@@ -77,19 +75,14 @@ impl Connection {
     }
 
     async fn take_or_connect(&mut self) -> Option<Redis> {
-        match self.redis.take() {
-            Some(redis) => Some(redis),
-            None => timeout(LOCAL_TIMEOUT, self.connect()).await.ok()?,
+        if self.redis.is_some() {
+            return self.redis.take();
         }
-    }
-
-    async fn connect(&self) -> Option<Redis> {
-        let mut redis = Redis::dial(&format!("n{}:{RESP_PORT}", self.node)).await.ok()?;
+        let select = format!("SELECT {TRANSACTIONAL_DATABASE}");
         // A starting node accepts `SELECT`, but answers `PING` with `LOADING`.
-        let mut lines = vec![format!("SELECT {TRANSACTIONAL_DATABASE}"), "PING".into()];
-        lines.extend(self.may_be_stale.then(|| "KV.QUORUM R 1".into()));
-        let replies = redis.ask_all(&lines).await?;
-        replies.iter().all(|reply| matches!(reply, Reply::Status(_))).then_some(redis)
+        let mut setup = vec![select.as_str(), "PING"];
+        setup.extend(self.may_be_stale.then_some("KV.QUORUM R 1"));
+        connect(self.node, &setup).await
     }
 
     fn record(&self, event: Event) {

@@ -26,6 +26,7 @@ use self::connection::Connection;
 use self::generator::Generator;
 use self::request::Request;
 use crate::recorder::Recorder;
+use crate::redis_clients::run_clients;
 use crate::run::{CLIENTS, Plan};
 
 /// Longer than a node waits for a leader, so that the error that it then reports is checked too.
@@ -111,11 +112,8 @@ impl Workload {
             return;
         }
         let ids = 0..self.plan.node_count() * ROLES.len() as u32;
-        let ids = ids.filter(|id| id % CLIENTS == host && self.plan.part.has(&format!("client{host}")));
-        let tasks: Vec<_> = ids.map(|id| tokio::task::spawn_local(self.clone().run_connection(id))).collect();
-        for task in tasks {
-            task.await.expect("the connection does not panic");
-        }
+        let ids = ids.filter(|id| id % CLIENTS == host);
+        run_clients(&self.plan, host, ids.map(|id| self.clone().run_connection(id))).await;
     }
 
     async fn run_connection(self: Rc<Self>, id: u32) {
