@@ -18,8 +18,9 @@ use crate::watched::WatchedEngine;
 /// A disk that contains one data directory. Clones share their state.
 #[derive(Clone)]
 pub struct Drive {
-    directory: MemoryDirectory,
-    file: SimulatedFile,
+    pub directory: MemoryDirectory,
+    /// The coordination service's file.
+    pub file: SimulatedFile,
 }
 
 /// A snapshot of a whole drive.

@@ -14,6 +14,7 @@ mod collection_workload;
 mod copies;
 mod expiring;
 mod home;
+mod hosts;
 mod judge;
 mod machine;
 mod many_nodes;

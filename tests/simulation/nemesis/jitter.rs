@@ -6,8 +6,8 @@ use rand::SeedableRng;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 
-use super::pairs;
 use crate::cluster::SimCluster;
+use crate::hosts::pairs;
 
 /// Short enough that coordinators cannot learn to avoid the slow links.
 const INTERVAL: Duration = Duration::from_millis(250);

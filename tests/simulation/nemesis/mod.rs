@@ -15,6 +15,7 @@ use rand::seq::IndexedRandom;
 use rand::{Rng, SeedableRng};
 
 use crate::cluster::SimCluster;
+use crate::hosts::{Pair, pairs, repair};
 use crate::operator::Desk;
 use crate::shrink::Part;
 pub use kind::{CLOCK_JUMP_MS, Kind, LeaderFault};
@@ -62,10 +63,10 @@ pub struct Bursts {
 #[derive(Debug)]
 enum Ending {
     Restart(Vec<usize>),
-    Repair(Vec<(String, String)>),
+    Repair(Vec<Pair>),
     /// Repairs the links, except that to the transactional bucket's leader.
-    RepairFollowers(Vec<(String, String)>),
-    Release(Vec<(String, String)>),
+    RepairFollowers(Vec<Pair>),
+    Release(Vec<Pair>),
     /// Turns a slow link into a partition.
     Silence(String, String),
     /// Restores a link with normal latency.
@@ -235,7 +236,7 @@ impl Nemesis {
                 return self.end(sim, cluster, *ending);
             }
             Ending::Restart(nodes) => nodes.into_iter().for_each(|node| cluster.restart(sim, node)),
-            Ending::Repair(cut) => cut.iter().for_each(|(a, b)| sim.repair(a.as_str(), b.as_str())),
+            Ending::Repair(cut) => repair(sim, &cut),
             Ending::RepairFollowers(cut) => {
                 let leader = self.bucket_leader.map(|node| &cluster.nodes[node].machine.name);
                 let (later, now) = cut.into_iter().partition(|(_, peer)| Some(peer) == leader);
@@ -272,8 +273,4 @@ impl Nemesis {
 
 fn describe(ending: &Option<Ending>) -> String {
     ending.as_ref().map_or("at once".into(), |ending| format!("until {ending:?}"))
-}
-
-fn pairs(hosts: &[String]) -> impl Iterator<Item = (&String, &String)> {
-    hosts.iter().enumerate().flat_map(|(i, a)| hosts[i + 1..].iter().map(move |b| (a, b)))
 }

@@ -6,13 +6,15 @@ use rand::Rng;
 use rand::seq::{IndexedRandom, SliceRandom};
 
 use super::kind::CLOCK_JUMP_MS;
-use super::{Ending, Kind, LATE_MAX, LATENCY_MAX, LeaderFault, Nemesis, VOTERS, pairs};
+use super::{Ending, Kind, LATE_MAX, LATENCY_MAX, LeaderFault, Nemesis, VOTERS};
 use crate::cluster::SimCluster;
+use crate::hosts::{cut, pairs};
 
 impl Nemesis {
     /// Injects a fault. Returns the action that ends it, if it needs one.
     pub(super) fn strike(&mut self, sim: &mut turmoil::Sim, cluster: &mut SimCluster, kind: Kind) -> Option<Ending> {
         let hosts = self.hosts(cluster);
+        let name = |node: usize| hosts[node].clone();
         match kind {
             Kind::Kill | Kind::PowerLoss => {
                 let node = self.victim(cluster)?;
@@ -63,20 +65,21 @@ impl Nemesis {
             Kind::Split => {
                 let (left, right): (Vec<String>, Vec<String>) =
                     hosts.into_iter().partition(|_| self.rng.random_bool(0.5));
-                Some(self.cut(sim, left, right))
+                Some(Ending::Repair(cut(sim, &left, &right)))
             }
             Kind::IsolateOwners => {
                 let owners = self.owners(cluster);
                 let (owners, others): (Vec<String>, Vec<String>) =
                     hosts.into_iter().partition(|host| owners.contains(host));
-                Some(self.cut(sim, owners, others))
+                Some(Ending::Repair(cut(sim, &owners, &others)))
             }
             Kind::IsolateZone => {
                 let zones = cluster.plan.zones?;
                 let (zone, mut ids) = (self.rng.random_range(0..zones.count), 1..);
                 let nodes = hosts.into_iter().take(cluster.nodes.len());
-                let (inside, outside) = nodes.partition(|_| ids.next().is_some_and(|id| zones.of(id) == zone));
-                Some(self.cut(sim, inside, outside))
+                let (inside, outside): (Vec<String>, Vec<String>) =
+                    nodes.partition(|_| ids.next().is_some_and(|id| zones.of(id) == zone));
+                Some(Ending::Repair(cut(sim, &inside, &outside)))
             }
             Kind::Deaf => {
                 let (from, to) = self.two(&hosts)?;
@@ -119,18 +122,15 @@ impl Nemesis {
                 let leader = cluster.leader()?;
                 // A voter with a slow link to the leader would start an election, and a new leader renews all sessions.
                 let others: Vec<usize> = (VOTERS..cluster.nodes.len()).filter(|node| *node != leader).collect();
-                let name = |node: usize| cluster.nodes[node].machine.name.clone();
                 let (leader, other) = (name(leader), name(*others.choose(&mut self.rng)?));
                 // Heartbeat replies arrive just early enough to count.
                 let latency = cluster.session().mul_f64(self.rng.random_range(0.105..0.12));
                 sim.set_link_latency(leader.as_str(), other.as_str(), latency);
                 Some(Ending::Silence(leader, other))
             }
+            // If most nodes lag, no change commits for them to lag behind.
+            Kind::LateNews if !self.is_idle() => None,
             Kind::LateNews => {
-                // If most nodes lag, no change commits for them to lag behind.
-                if !self.endings.is_empty() {
-                    return None;
-                }
                 let leader = cluster.nodes[cluster.leader()?].machine.name.clone();
                 let mut others = self.owners(cluster);
                 others.retain(|other| *other != leader);
@@ -143,24 +143,18 @@ impl Nemesis {
             Kind::Unled => {
                 let leader = cluster.leader()?;
                 let others: Vec<usize> = cluster.may_stop().into_iter().filter(|node| *node != leader).collect();
-                let name = |node: usize| cluster.nodes[node].machine.name.clone();
                 let other = *others.choose(&mut self.rng)?;
-                Some(self.cut(sim, vec![name(leader)], vec![name(other)]))
+                Some(Ending::Repair(cut(sim, &[name(leader)], &[name(other)])))
             }
+            // Combined with another fault, these could leave no node able to respond.
+            Kind::Lonely | Kind::LoseMajority if !self.is_idle() => None,
             Kind::Lonely => {
-                if !self.endings.is_empty() {
-                    return None;
-                }
                 let node = self.running(cluster)?;
                 let mut nodes: Vec<String> = cluster.nodes.iter().map(|node| node.machine.name.clone()).collect();
                 let lonely = nodes.swap_remove(node);
-                Some(self.cut(sim, vec![lonely], nodes))
+                Some(Ending::Repair(cut(sim, &[lonely], &nodes)))
             }
             Kind::LoseMajority => {
-                // Combined with another fault, this could leave no node able to respond.
-                if !self.endings.is_empty() {
-                    return None;
-                }
                 cluster.recorder.record(What::MajorityLost);
                 let ending = if self.rng.random_bool(0.5) {
                     let mut voters = cluster.may_stop();
@@ -202,11 +196,8 @@ impl Nemesis {
         let mut peers: Vec<String> = cluster.nodes.iter().map(|node| node.machine.name.clone()).collect();
         let leader = peers.remove(node);
         let links: Vec<_> = match fault {
-            LeaderFault::Isolate => return Some(self.cut(sim, vec![leader], peers)),
-            LeaderFault::IsolateFromSuccessor => {
-                peers.iter().for_each(|peer| sim.partition(leader.as_str(), peer.as_str()));
-                return Some(Ending::RepairFollowers(peers.into_iter().map(|peer| (leader.clone(), peer)).collect()));
-            }
+            LeaderFault::Isolate => return Some(Ending::Repair(cut(sim, &[leader], &peers))),
+            LeaderFault::IsolateFromSuccessor => return Some(Ending::RepairFollowers(cut(sim, &[leader], &peers))),
             LeaderFault::DropOutgoing => peers.into_iter().map(|peer| (leader.clone(), peer)).collect(),
             LeaderFault::DropIncoming => peers.into_iter().map(|peer| (peer, leader.clone())).collect(),
             LeaderFault::PowerLoss => {
@@ -237,17 +228,6 @@ impl Nemesis {
         if is_due && self.rng.random_bool(0.5) {
             self.forgotten = cluster.forget(node, fault);
         }
-    }
-
-    fn cut(&self, sim: &mut turmoil::Sim, left: Vec<String>, right: Vec<String>) -> Ending {
-        let mut cut = vec![];
-        for a in &left {
-            for b in &right {
-                sim.partition(a.as_str(), b.as_str());
-                cut.push((a.clone(), b.clone()));
-            }
-        }
-        Ending::Repair(cut)
     }
 
     fn owners(&mut self, cluster: &SimCluster) -> Vec<String> {

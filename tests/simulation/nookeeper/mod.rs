@@ -5,7 +5,6 @@
 //! service with injected bugs ([`lying`]). The replicated service is then simulated under machine failures ([`sim`]).
 
 mod distant;
-mod hosts;
 mod lying;
 mod recorded;
 mod recorder;

@@ -1,7 +1,6 @@
 //! One simulated machine: its disk, replica and clients.
 
 use std::error::Error;
-use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
@@ -15,11 +14,8 @@ use kv::node::bootstrap::{Bootstrap, BootstrapError, Ending, SharedHome, refused
 use kv::node::env::{Env, Observer, Simulated};
 use kv::storage::StorageError;
 use kv::storage::home::Home;
-use kv::storage::home::memory::{DatabaseFile, MemoryDirectory, Snapshot};
-use kv::storage::memory::MemoryDisk;
 use kv::wire::net::Listener;
 use kv_checkers::nookeeper::history::Replica;
-use kv_coordination::nookeeper::store::{FileCopy, SimulatedFile};
 use kv_test_support::lock::lock;
 use tokio::sync::watch;
 use tokio::time::sleep;
@@ -27,6 +23,7 @@ use tokio::time::sleep;
 use super::data_link;
 use super::member::Member;
 use super::world::{LOOK, Oracle};
+use crate::home::{self, Drive};
 use crate::nookeeper::workload::{Client, Role as ClientRole};
 
 /// A replica's state is recorded for the checks once per this many polls.
@@ -44,18 +41,12 @@ pub struct Machine {
     running: AtomicBool,
     /// The number of starts.
     lives: AtomicU64,
-    disk: Disk,
+    pub drive: Drive,
     replica: Mutex<Option<Nookeeper>>,
     /// The term in which its replica considers itself the leader.
     leads_in: Mutex<Option<u64>>,
     /// Why its node had to stop.
     ended: Mutex<Option<Ending>>,
-}
-
-/// A data directory, including the coordination service's file.
-struct Disk {
-    directory: MemoryDirectory,
-    file: SimulatedFile,
 }
 
 /// A point-in-time copy of a disk.
@@ -64,20 +55,7 @@ pub struct DiskCopy {
     pub store: StoreId,
     /// The store's latest start number.
     pub start: u64,
-    directory: Snapshot,
-    file: FileCopy,
-}
-
-struct OnFile(SimulatedFile);
-
-impl DatabaseFile for OnFile {
-    fn open(&self) -> Result<redb::Database, StorageError> {
-        self.0.open().map_err(|error| StorageError::database(Path::new("simulated"), error))
-    }
-
-    fn remove(&self) {
-        self.0.wipe();
-    }
+    pub contents: home::Copy,
 }
 
 /// A no-op observer, because this simulation stores no key-value data.
@@ -105,62 +83,42 @@ impl Machine {
         oracle: Arc<Oracle>,
         copy: Option<&DiskCopy>,
     ) -> Arc<Machine> {
-        let file = SimulatedFile::new();
-        let directory = MemoryDirectory::new(MemoryDisk::new(), Arc::new(OnFile(file.clone())));
         let machine = Arc::new(Machine {
             name,
             node,
             oracle,
             running: AtomicBool::new(true),
             lives: AtomicU64::new(if copy.is_some() { LIVES_MAX } else { 0 }),
-            disk: Disk { directory, file },
+            drive: Drive::new(),
             replica: Mutex::default(),
             leads_in: Mutex::default(),
             ended: Mutex::default(),
         });
         if let Some(copy) = copy {
-            machine.restore(copy);
+            machine.drive.restore(&copy.contents);
         }
         let host = machine.clone();
         sim.host(machine.name.clone(), move || host.clone().run());
         machine
     }
 
-    /// The coordination service's file.
-    pub fn file(&self) -> &SimulatedFile {
-        &self.disk.file
-    }
-
     /// Copies the disk. Returns `None` if it is empty.
     pub fn copy(&self) -> Option<DiskCopy> {
-        let Disk { directory, file } = &self.disk;
-        let identity = directory.identity()?;
-        let (store, start) = (identity.store, identity.start);
-        Some(DiskCopy { store, start, directory: directory.snapshot(), file: file.snapshot() })
-    }
-
-    /// Restores the disk from a copy. The machine must be down.
-    pub fn restore(&self, copy: &DiskCopy) {
-        self.disk.directory.restore(&copy.directory);
-        self.disk.file.restore(&copy.file);
+        Some(DiskCopy { store: self.drive.store()?, start: self.drive.start(), contents: self.drive.copy() })
     }
 
     /// Replaces the disk with an empty one. The machine must be down.
     pub fn wipe(&self) {
         match kv_core::mutant!(WipedVoterVotesAgain) {
-            true => self.disk.file.wipe(),
-            false => self.disk.directory.wipe(),
+            true => self.drive.file.wipe(),
+            false => self.drive.directory.wipe(),
         }
     }
 
     /// Quarantines the store, as a node does on learning that it was rolled back. The machine must be down.
     pub fn set_aside(&self) -> Result<(), StorageError> {
         let fresh = self.fresh();
-        self.disk.directory.open(fresh).set_aside(fresh)
-    }
-
-    pub fn store(&self) -> Option<StoreId> {
-        self.disk.directory.identity().map(|identity| identity.store)
+        self.drive.directory.open(fresh).set_aside(fresh)
     }
 
     pub fn is_running(&self) -> bool {
@@ -208,7 +166,7 @@ impl Machine {
         match self.serve(closed).await {
             Ok(member) => self.look_after(member).await,
             // Errors are expected after a power loss.
-            Err(_) if self.file().is_without_power() => {}
+            Err(_) if self.drive.file.is_without_power() => {}
             Err(error) => match error.downcast_ref() {
                 // Peers rejected the node during bootstrap, before it had a replica.
                 Some(BootstrapError::Ended(ending)) => self.ends(ending.clone()),
@@ -222,7 +180,7 @@ impl Machine {
     async fn serve(&self, closed: watch::Receiver<bool>) -> Result<Member, Box<dyn Error>> {
         let Oracle { shape, recorder, .. } = &*self.oracle;
         let config = shape.config(self.node, &self.name);
-        let home: SharedHome = Arc::new(Mutex::new(Box::new(self.disk.directory.open(self.fresh()))));
+        let home: SharedHome = Arc::new(Mutex::new(Box::new(self.drive.directory.open(self.fresh()))));
         // Each start needs its own seed, or two starts would be indistinguishable.
         let seed = shape.seed ^ (u64::from(self.node.0) << 48) ^ (self.lives.load(Ordering::Relaxed) << 32);
         let observer = Arc::new(Unobserved);
@@ -278,7 +236,7 @@ impl Machine {
             let status = nookeeper.status();
             *lock(&self.leads_in) = (status.leader == Some(status.own)).then_some(status.term);
             match status.failed {
-                Some(_) if self.file().is_without_power() => return,
+                Some(_) if self.drive.file.is_without_power() => return,
                 Some(cause) => return self.oracle.complain(format!("{} has failed: {cause}", self.name)),
                 None => {}
             }

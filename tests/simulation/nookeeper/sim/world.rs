@@ -123,13 +123,13 @@ impl World {
 
     /// Kills a machine's processes.
     pub fn kill(&self, sim: &mut turmoil::Sim, machine: usize) {
-        self.machines[machine].file().crash();
+        self.machines[machine].drive.file.crash();
         self.stop(sim, machine, "is killed");
     }
 
     /// Cuts a machine's power, which loses a random part of its unsynced writes.
     pub fn lose_power(&self, sim: &mut turmoil::Sim, machine: usize, rng: &mut StdRng) {
-        self.machines[machine].file().power_loss(rng);
+        self.machines[machine].drive.file.power_loss(rng);
         self.stop(sim, machine, "loses power");
     }
 
@@ -160,7 +160,7 @@ impl World {
 
     /// Restores the disk of a machine that is down from a copy.
     pub fn roll_back(&self, machine: usize, copy: &DiskCopy) {
-        self.machines[machine].restore(copy);
+        self.machines[machine].drive.restore(&copy.contents);
         lock(&self.oracle.tally).rolled_back += 1;
         self.oracle
             .recorder
@@ -191,7 +191,7 @@ impl World {
         let voters = &self.machines[..self.oracle.shape.voters as usize];
         let others = voters.iter().filter(|other| other.node != self.machines[machine].node);
         let knowing = others.filter(|other| other.is_running() && latest_start(other, copy) > Some(copy.start));
-        self.machines[machine].store() == Some(copy.store) && knowing.count() > voters.len() / 2
+        self.machines[machine].drive.store() == Some(copy.store) && knowing.count() > voters.len() / 2
     }
 
     /// Of the machines that consider themselves the leader, the one with the highest term.
@@ -203,7 +203,7 @@ impl World {
     /// Whether the leader's voter set is exactly the stores currently on the voting machines.
     pub fn votes_are_in_place(&self) -> bool {
         let leader = self.leader().and_then(|leader| self.machines[leader].replica());
-        let voters = self.machines[..self.oracle.shape.voters as usize].iter().map(|machine| machine.store());
+        let voters = self.machines[..self.oracle.shape.voters as usize].iter().map(|machine| machine.drive.store());
         leader.is_some_and(|leader| {
             let voting: BTreeSet<_> = leader.status().voters.into_keys().map(|id| Some(id.store)).collect();
             voting == voters.collect()

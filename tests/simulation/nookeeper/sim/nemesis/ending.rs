@@ -2,7 +2,7 @@
 
 use super::super::machine::DiskCopy;
 use super::super::world::World;
-use crate::nookeeper::hosts::{Pair, apart_from, cut as cut_off, repair};
+use crate::hosts::{Pair, apart_from, cut as cut_off, repair};
 
 /// The action that ends a fault.
 pub enum Ending {

@@ -12,7 +12,7 @@ use rand::{Rng, SeedableRng};
 
 use super::machine::DiskCopy;
 use super::world::World;
-use crate::nookeeper::hosts::{apart_from, cut, pairs};
+use crate::hosts::{apart_from, cut, pairs};
 pub use kind::{Kind, Temper};
 
 /// All data links have reconnected this long after the last fault.
@@ -93,7 +93,7 @@ impl Nemesis {
 
     /// Stops the machines whose power has failed.
     fn darken(&mut self, sim: &mut turmoil::Sim, world: &World) {
-        let is_dark = |(machine, _): &(usize, Duration)| world.machines[*machine].file().is_without_power();
+        let is_dark = |(machine, _): &(usize, Duration)| world.machines[*machine].drive.file.is_without_power();
         let (dark, failing) = self.failing.drain(..).partition(is_dark);
         self.failing = failing;
         for (machine, lasts) in dark {
@@ -115,7 +115,7 @@ impl Nemesis {
             Kind::PowerLoss => {
                 let machine = self.any(world)?;
                 if self.rng.random_bool(0.5) && !self.failing.iter().any(|(failing, _)| *failing == machine) {
-                    world.machines[machine].file().cut_power_after(self.rng.random_range(0..30));
+                    world.machines[machine].drive.file.cut_power_after(self.rng.random_range(0..30));
                     let lasts = self.up_to(self.temper.fault_max);
                     self.failing.push((machine, lasts));
                     return None;
