@@ -7,21 +7,20 @@
 //! `KV_LEADER_KILLS` sets the number of faults. The test prints the time without a leader, measured from each fault to
 //! the first acknowledgement of a write sent after it.
 
-mod record;
 mod writing;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use kv_checkers::nookeeper::history::{History, Micros, Operation};
+use kv_checkers::nookeeper::history::Micros;
 use kv_checkers::nookeeper::invariants;
 use kv_test_support::inspection::leader;
 use kv_test_support::loss::Loss;
+use kv_test_support::nookeeper_recorder::Recorder;
 use kv_test_support::numbers::number;
 use kv_test_support::process::Cluster;
 use kv_test_support::wait::until;
-use record::Record;
 use tokio::task::JoinSet;
 use writing::Writer;
 
@@ -44,7 +43,8 @@ async fn lose_leaders(loss: Loss) {
     let losses = number("KV_LEADER_KILLS").unwrap_or(FEW);
     let mut cluster = Cluster::start().await;
     let (ids, client) = (cluster.ids(), cluster.client().await);
-    let record = Arc::new(Record::new());
+    let began = Instant::now();
+    let record = Recorder::new(Box::new(move || began.elapsed().as_micros() as Micros));
     let stop = Arc::new(AtomicBool::new(false));
     let mut writers = JoinSet::new();
     for number in 0..WRITERS {
@@ -70,8 +70,8 @@ async fn lose_leaders(loss: Loss) {
     cluster.wait_until_ready().await;
     Writer::new(cluster.client().await, record.clone(), WRITERS).look_at_all().await;
 
-    let history = record.look(History::clone);
-    let mut without: Vec<Micros> = lost_at.iter().filter_map(|at| Some(next_write(&history, *at)? - at)).collect();
+    let history = record.history();
+    let mut without: Vec<Micros> = lost_at.iter().filter_map(|at| Some(record.next_write(*at)? - at)).collect();
     assert_eq!(without.len() as u64, losses, "a write after each loss");
     without.sort_unstable();
     let millis = |micros: Option<&Micros>| micros.map_or(0, |micros| micros / 1000);
@@ -86,14 +86,7 @@ async fn lose_leaders(loss: Loss) {
 }
 
 /// Waits until a write sent after this call is acknowledged.
-async fn writes_go_on(record: &Record) {
+async fn writes_go_on(record: &Recorder) {
     let now = record.now();
-    until("a further write", async || record.look(|history| next_write(history, now))).await;
-}
-
-/// The time of the first acknowledgement of a write sent at or after `after`.
-fn next_write(history: &History, after: Micros) -> Option<Micros> {
-    let late = |operation: &&Operation| history.time(operation.invoked) >= after && operation.call.is_write();
-    let answered = history.operations().iter().filter(late).filter_map(Operation::succeeded);
-    answered.min().map(|place| history.time(place))
+    until("a further write", async || record.next_write(now)).await;
 }

@@ -18,11 +18,13 @@ use crate::redis_workload::KEY_PREFIX;
 use crate::run::EPOCH;
 
 impl State {
+    fn record(&mut self, what: What) {
+        self.history.record(now(&self.history), what);
+    }
+
     fn tell(&mut self, store: StoreId, key: &Key, dot: Dot) {
         if self.told.insert((store, key.clone(), dot)) {
-            let what = What::Durable { store, key: key.clone(), dot: dot.to_string() };
-            let at = now(&self.history);
-            self.history.record(at, what);
+            self.record(What::Durable { store, key: key.clone(), dot: dot.to_string() });
         }
     }
 }
@@ -101,14 +103,11 @@ impl Recorder {
         if fault.loses_durable() {
             state.told.retain(|(of, ..)| *of != store);
         }
-        let at = now(&state.history);
-        state.history.record(at, What::Faulted { store, fault });
+        state.record(What::Faulted { store, fault });
     }
 
     pub fn record(&self, what: What) {
-        let mut state = self.state();
-        let at = now(&state.history);
-        state.history.record(at, what);
+        self.state().record(what);
     }
 
     /// Records that this object is durable on a store.
@@ -129,45 +128,41 @@ impl Recorder {
 
     /// All keys that any client has put or deleted.
     pub fn written_keys(&self) -> BTreeSet<Key> {
-        let state = self.state();
-        let keys = state.history.events().iter().filter_map(|event| match &event.what {
+        self.keys(|what| match what {
             What::Invoked { key, call, .. } if call.write().is_some() => Some(key.clone()),
             _ => None,
-        });
-        keys.collect()
+        })
     }
 
     /// All keys that any client has incremented.
     pub fn counted_keys(&self) -> BTreeSet<Key> {
-        let state = self.state();
-        let keys = state.history.events().iter().filter_map(|event| match &event.what {
+        self.keys(|what| match what {
             What::Invoked { key, call: Call::Count, .. } => Some(key.clone()),
             _ => None,
-        });
-        keys.collect()
+        })
     }
 
     /// All keys that the Redis workloads have used.
     pub fn redis_keys(&self) -> BTreeSet<Key> {
-        let state = self.state();
-        let keys = state.history.events().iter().filter_map(|event| match &event.what {
+        self.keys(|what| match what {
             What::RedisInvoked { key, .. } => Some(key.clone()),
             What::Collections(Event::Invoked { command: Command::Publish(_), .. }) => None,
             What::Merging(merging::Event::Invoked { key, .. }) => Some(key.clone()),
             What::Collections(Event::Invoked { key, .. }) => Some(key.clone()),
             _ => None,
-        });
-        keys.collect()
+        })
     }
 
     /// The keys whose write with a TTL was acknowledged, in that order.
     pub fn expiring_keys(&self) -> Vec<Key> {
-        let state = self.state();
-        let keys = state.history.events().iter().filter_map(|event| match &event.what {
+        self.keys(|what| match what {
             What::ExpiringWritten { key, .. } => Some(key.clone()),
             _ => None,
-        });
-        keys.collect()
+        })
+    }
+
+    fn keys<Keys: FromIterator<Key>>(&self, key_of: fn(&What) -> Option<Key>) -> Keys {
+        self.state().history.events().iter().filter_map(|event| key_of(&event.what)).collect()
     }
 
     pub fn now(&self) -> Micros {
@@ -195,8 +190,7 @@ impl Observer for Recorder {
             // A tombstone beside a live sibling is dropped at once.
             Some(Payload::Tombstone) | None => state.deletes.get(key).copied().unwrap_or(WriteId::GARBAGE),
         };
-        let at = now(&state.history);
-        state.history.record(at, What::Minted { store, key: key.clone(), dot: dot.to_string(), write });
+        state.record(What::Minted { store, key: key.clone(), dot: dot.to_string(), write });
     }
 
     fn strict_counted(&self, store: StoreId) {
@@ -223,8 +217,7 @@ impl Observer for Recorder {
         if is_newer {
             state.ring = Some(ring.clone());
         }
-        let at = now(&state.history);
-        state.history.record(at, What::Published { store, ring });
+        state.record(What::Published { store, ring });
     }
 }
 

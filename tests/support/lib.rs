@@ -14,6 +14,7 @@ pub mod loss;
 pub mod moving;
 pub mod native;
 pub mod nodes;
+pub mod nookeeper_recorder;
 pub mod numbers;
 pub mod powerloss;
 pub mod process;

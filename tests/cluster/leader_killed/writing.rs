@@ -11,12 +11,11 @@ use kv::coordination::api::{Error, Read};
 use kv::coordination::tree::{Content, CreateMode, Path, Refusal, Revision, SessionId, Stat};
 use kv::wire::tree::{NodeStat, TreeAnswer, TreeFailure, TreeRequest};
 use kv_checkers::nookeeper::history::{Answer, Call, ClientId};
+use kv_test_support::nookeeper_recorder::Recorder;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{Rng, SeedableRng};
 use tokio::time::sleep;
-
-use super::record::Record;
 
 /// Few znodes, so that writers conflict.
 const PATHS: [&str; 5] = ["/a", "/b", "/c", "/d", "/e"];
@@ -28,7 +27,7 @@ const DELETING: f64 = 0.1;
 /// per-session guarantees.
 pub struct Writer {
     client: Client,
-    record: Arc<Record>,
+    record: Arc<Recorder>,
     id: ClientId,
     rng: StdRng,
     done: Done,
@@ -48,7 +47,7 @@ pub struct Done {
 
 impl Writer {
     /// `number` must be unique among the writers.
-    pub fn new(client: Client, record: Arc<Record>, number: u32) -> Writer {
+    pub fn new(client: Client, record: Arc<Recorder>, number: u32) -> Writer {
         let (id, rng) = (ClientId(number), StdRng::seed_from_u64(number.into()));
         Writer { client, record, id, rng, done: Done::default() }
     }
@@ -100,14 +99,15 @@ impl Writer {
     async fn get(&mut self, path: Path) -> Answer {
         self.done.reads += 1;
         // The single request is recorded as a sync followed by a get.
-        self.record.call(self.id, Call::Sync, async { Answer::Done }).await;
+        self.record.invoke(self.id, None, Call::Sync).answered(Answer::Done);
         let request = TreeRequest::Get { path: path.to_string(), sync: true };
         self.ask(Call::Get { path }, request).await
     }
 
     async fn ask(&mut self, call: Call, request: TreeRequest) -> Answer {
-        let answer = async { self.client.tree(request).await.map_or_else(|error| Answer::Failed(failed(error)), told) };
-        let answer = self.record.call(self.id, call, answer).await;
+        let asked = self.record.invoke(self.id, None, call);
+        let answer = self.client.tree(request).await.map_or_else(|error| Answer::Failed(failed(error)), told);
+        asked.answered(answer.clone());
         self.done.unavailable += usize::from(matches!(answer, Answer::Failed(Error::ConnectionLoss { .. })));
         answer
     }

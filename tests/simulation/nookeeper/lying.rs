@@ -7,13 +7,13 @@ use std::time::Duration;
 
 use kv_checkers::nookeeper::history::History;
 use kv_checkers::nookeeper::invariants::{self, Violation};
+use kv_test_support::nookeeper_recorder::Recorder;
 use kv_test_support::numbers::number;
 use tokio::runtime::{Builder, RngSeed};
 use tokio::time::{Instant, sleep};
 
 use crate::alone::alone;
 use crate::nookeeper::distant::{Distant, Lie};
-use crate::nookeeper::recorder::Recorder;
 use crate::nookeeper::workload::{Client, Habits, Role};
 
 /// What the clients are.

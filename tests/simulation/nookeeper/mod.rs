@@ -7,6 +7,5 @@
 mod distant;
 mod lying;
 mod recorded;
-mod recorder;
 mod sim;
 mod workload;

@@ -8,9 +8,8 @@ use kv::coordination::api::{self, Error, Read, Service, Session, SessionState, W
 use kv::coordination::tree::{Change, Content, CreateMode, Listing, Outcome, Path, SessionId, Stat};
 use kv::coordination::watch::Watched;
 use kv_checkers::nookeeper::history::{Answer, Call, ClientId, WatchNumber};
+use kv_test_support::nookeeper_recorder::Recorder;
 use tokio::sync::watch;
-
-use crate::nookeeper::recorder::Recorder;
 
 /// One client's handle to the service.
 pub struct Recorded {

@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use kv_checkers::nookeeper::history::{History, Micros, Operation};
+use kv_checkers::nookeeper::history::Micros;
 use kv_checkers::nookeeper::invariants;
 use kv_test_support::lock::lock;
 use kv_test_support::numbers::number;
@@ -44,7 +44,7 @@ fn acknowledged_writes_survive_the_leaders() {
         // Wait for a successor, because a leader that restarts immediately keeps its leadership.
         lead(&mut sim, &world);
         world.restart(&mut sim, leader);
-        without.extend(next_write(&recorder.history(), now).map(|written| written - now));
+        without.extend(recorder.next_write(now).map(|written| written - now));
     }
     let history = recorder.history();
     assert_eq!(*lock(&world.oracle.trouble), Vec::<String>::new());
@@ -67,11 +67,4 @@ fn lead(sim: &mut turmoil::Sim, world: &World) -> Option<usize> {
     run_until(sim, world, sim.elapsed() + PATIENCE, |world| world.leader().is_some());
     run_until(sim, world, sim.elapsed() + LEADS, |_| false);
     world.leader()
-}
-
-/// The earliest acknowledgement of a write invoked at or after `after`.
-fn next_write(history: &History, after: Micros) -> Option<Micros> {
-    let late = |operation: &&Operation| history.time(operation.invoked) >= after && operation.call.is_write();
-    let answered = history.operations().iter().filter(late).filter_map(Operation::succeeded);
-    answered.min().map(|place| history.time(place))
 }

@@ -8,6 +8,7 @@ use kv::coordination::nookeeper::runtime;
 use kv_checkers::nookeeper::history::{History, Micros};
 use kv_checkers::nookeeper::invariants::{self, Violation};
 use kv_test_support::lock::lock;
+use kv_test_support::nookeeper_recorder::Recorder;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
@@ -15,7 +16,6 @@ use super::nemesis::{Kind, Nemesis, Temper};
 use super::tally::Tally;
 use super::world::{Shape, World};
 use crate::alone::alone;
-use crate::nookeeper::recorder::Recorder;
 use crate::nookeeper::workload::Habits;
 
 /// When the faults end. Many short runs find more bugs than a few long ones.

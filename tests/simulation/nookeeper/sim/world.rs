@@ -10,12 +10,12 @@ use kv::coordination::tree::Path;
 use kv::core::id::NodeId;
 use kv::node::bootstrap::Ending;
 use kv_test_support::lock::lock;
+use kv_test_support::nookeeper_recorder::Recorder;
 use rand::rngs::StdRng;
 use tokio::sync::watch;
 
 use super::machine::{DiskCopy, Machine};
 use super::tally::Tally;
-use crate::nookeeper::recorder::Recorder;
 use crate::nookeeper::workload::Habits;
 
 const PORT: u16 = 9000;

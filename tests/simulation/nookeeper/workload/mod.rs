@@ -15,12 +15,12 @@ use bytes::Bytes;
 use kv::coordination::api::{Answer, Error, Service, Session};
 use kv::coordination::tree::{CreateMode, Path, Refusal};
 use kv_checkers::nookeeper::history::Micros;
+use kv_test_support::nookeeper_recorder::Recorder;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::nookeeper::recorded::Recorded;
-use crate::nookeeper::recorder::Recorder;
 
 /// The parent of the nodes that clients write.
 const WRITTEN: &str = "/written";

@@ -1,12 +1,15 @@
-//! Records one history for all clients.
+//! Records one history for all clients of the coordination service.
 
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use bytes::Bytes;
 use kv::coordination::tree::SessionId;
-use kv_checkers::nookeeper::history::{Answer, Call, ClientId, History, Micros, OperationId, Replica, WatchNumber};
-use kv_test_support::lock::lock;
+use kv_checkers::nookeeper::history::{
+    Answer, Call, ClientId, History, Micros, Operation, OperationId, Replica, WatchNumber,
+};
+
+use crate::lock::lock;
 
 /// Returns the microseconds since the run began. Must be monotonic.
 pub type Clock = Box<dyn Fn() -> Micros + Send + Sync>;
@@ -65,13 +68,20 @@ impl Recorder {
 
     /// Records an event in the service.
     pub fn note(&self, what: String) {
-        let now = self.now();
-        self.state().history.note(now, what);
+        self.state().history.note(self.now(), what);
     }
 
     /// The history so far.
     pub fn history(&self) -> History {
         self.state().history.clone()
+    }
+
+    /// The time of the first acknowledgement of a write sent at or after `after`.
+    pub fn next_write(&self, after: Micros) -> Option<Micros> {
+        let history = &self.state().history;
+        let late = |operation: &&Operation| history.time(operation.invoked) >= after && operation.call.is_write();
+        let answered = history.operations().iter().filter(late).filter_map(Operation::succeeded);
+        answered.min().map(|place| history.time(place))
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -87,20 +97,17 @@ pub struct Asked {
 
 impl Asked {
     pub fn answered(self, answer: Answer) {
-        let now = self.recorder.now();
-        self.recorder.state().history.answer(now, self.operation, answer);
+        self.recorder.state().history.answer(self.recorder.now(), self.operation, answer);
     }
 
     /// Records the response that opened a session.
     pub fn opened(self, session: SessionId, timeout: Duration) {
-        let now = self.recorder.now();
-        self.recorder.state().history.opened(now, self.operation, session, timeout);
+        self.recorder.state().history.opened(self.recorder.now(), self.operation, session, timeout);
     }
 }
 
 impl Drop for Asked {
     fn drop(&mut self) {
-        let now = self.recorder.now();
-        self.recorder.state().history.abandon(now, self.operation);
+        self.recorder.state().history.abandon(self.recorder.now(), self.operation);
     }
 }
