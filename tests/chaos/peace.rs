@@ -5,11 +5,10 @@
 use std::time::{Duration, Instant};
 
 use kv::client::Client;
-use kv::core::id::{NodeId, Partition, StoreId};
+use kv::core::id::{NodeId, StoreId};
 use kv::core::key::Key;
-use kv::core::ring::{Ring, Slice};
-use kv::wire::change::{ChangeAnswer, ChangeRequest};
 use kv::wire::report::{Inspect, Inspection, StatusReport};
+use kv_test_support::inspection::healthy_ring;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
@@ -34,8 +33,10 @@ pub struct Holding {
 /// On a timeout, the condition that is still unmet.
 pub async fn converge(client: &Client, nodes: &[u32], keys: &[Key]) -> Result<Duration, String> {
     let began = Instant::now();
+    let nodes = Vec::from_iter(nodes.iter().copied().map(NodeId));
+    let is_writable = |status: &StatusReport| status.read_only.is_none();
     loop {
-        let trouble = match whole(client, nodes).await {
+        let trouble = match healthy_ring(client, &nodes, is_writable).await {
             Ok(_) => match unlike(client, keys).await {
                 unlike if unlike.is_empty() => return Ok(began.elapsed()),
                 unlike => format!("the replicas of {} keys differ, such as {}", unlike.len(), unlike[0]),
@@ -47,52 +48,6 @@ pub async fn converge(client: &Client, nodes: &[u32], keys: &[Key]) -> Result<Du
         }
         sleep(ASK_EVERY).await;
     }
-}
-
-/// Returns the ring that all nodes use, or why the cluster is unhealthy: a node is unreachable, has no lease, is
-/// read-only or holds hints, or the ring is changing.
-pub async fn whole(client: &Client, nodes: &[u32]) -> Result<Ring, String> {
-    match client.change(ChangeRequest::Progress).await {
-        Ok(ChangeAnswer::Change(Some(change))) if change.ended_ms.is_none() => {
-            return Err(format!("change {} waits: {:?} {:?}", change.number, change.phases, change.waiting));
-        }
-        Ok(ChangeAnswer::Change(_)) => {}
-        other => return Err(format!("how far changes are: {other:?}")),
-    }
-    let mut rings: Vec<Ring> = vec![];
-    for node in nodes.iter().copied().map(NodeId) {
-        match client.inspect(node, Inspect::Status).await {
-            Ok(Inspection::Status(status)) => healthy(node, &status)?,
-            other => return Err(format!("the status of node {node}: {other:?}")),
-        }
-        match client.inspect(node, Inspect::Ring).await {
-            Ok(Inspection::Ring(report)) => rings.push(report.ring),
-            other => return Err(format!("the ring of node {node}: {other:?}")),
-        }
-    }
-    let ring = rings.swap_remove(0);
-    if rings.iter().any(|other| other.epoch != ring.epoch) {
-        return Err("the nodes work with different rings".into());
-    }
-    let is_at_rest = |slice: &Slice| slice.motion.is_none() && slice.draining.is_empty();
-    let partitions = (0..ring.partitions()).map(|partition| Partition(partition as u16));
-    match partitions.into_iter().find(|partition| !is_at_rest(&ring.slice(*partition))) {
-        Some(partition) => Err(format!("partition {partition} is not at rest: {:?}", ring.slice(partition))),
-        None => Ok(ring),
-    }
-}
-
-fn healthy(node: NodeId, status: &StatusReport) -> Result<(), String> {
-    if let Some(peer) = status.peers.iter().find(|peer| !peer.up) {
-        return Err(format!("node {node} does not reach node {}: {:?}", peer.node, peer.trouble));
-    }
-    if let Some(why) = &status.read_only {
-        return Err(format!("node {node} takes no writes: {why}"));
-    }
-    if !status.hints.is_empty() {
-        return Err(format!("node {node} keeps hints: {:?}", status.hints));
-    }
-    if status.leased { Ok(()) } else { Err(format!("node {node} has no lease")) }
 }
 
 /// The keys whose primaries disagree, that a non-primary holds, or that cannot be inspected.

@@ -5,17 +5,16 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use kv::client::{Client, ClientError};
-use kv::core::id::{NodeId, Partition};
+use kv::core::id::NodeId;
 use kv::core::key::Key;
-use kv::core::ring::{Ring, Slice};
-use kv::wire::change::ChangeReport;
+use kv::core::ring::Ring;
 use kv::wire::report::{Inspect, Inspection, LocateReport};
 use kv_checkers::history::{Call, ClientId, Outcome, Quorums, What, WriteId};
+use kv_test_support::inspection::healthy_ring;
 use tokio::time::{Instant, sleep};
 
 use crate::cluster::MERGE;
 use crate::expiring;
-use crate::operator::progress;
 use crate::recorder::Recorder;
 use crate::run::{CLIENTS, Plan};
 use crate::workload::counted;
@@ -100,41 +99,7 @@ pub async fn wait_until_whole(client: &Client, nodes: impl Fn() -> Vec<NodeId>) 
 
 /// The ring that all nodes use, or the reason that the cluster is not healthy.
 async fn whole(client: &Client, nodes: &[NodeId]) -> Result<Ring, String> {
-    let change = progress(client).await.map_err(|error| format!("how far changes are: {error}"))?;
-    if let Some(running) = change.filter(|change| change.ended_ms.is_none()) {
-        let ChangeReport { number, phases, waiting, leaving, .. } = *running;
-        return Err(format!("change {number} waits: {phases:?} {waiting:?} {leaving:?}"));
-    }
-    let mut rings = vec![];
-    for &node in nodes {
-        let failed = |error| format!("node {node}: {error}");
-        let status = match client.inspect(node, Inspect::Status).await.map_err(failed)? {
-            Inspection::Status(status) => status,
-            other => return Err(format!("{other:?}")),
-        };
-        if let Some(peer) = status.peers.iter().find(|peer| !peer.up) {
-            return Err(format!("node {node} does not reach node {}: {:?}", peer.node, peer.trouble));
-        }
-        if !status.hints.is_empty() {
-            return Err(format!("node {node} holds hints: {:?}", status.hints));
-        }
-        if !status.leased {
-            return Err(format!("node {node} has no lease"));
-        }
-        match client.inspect(node, Inspect::Ring).await.map_err(failed)? {
-            Inspection::Ring(report) => rings.push(report.ring),
-            other => return Err(format!("{other:?}")),
-        }
-    }
-    let ring = rings.swap_remove(0);
-    if rings.iter().any(|other| other.epoch != ring.epoch) {
-        return Err("the nodes work with different rings".into());
-    }
-    let partitions = (0..ring.partitions()).map(|p| Partition(p as u16));
-    let is_at_rest = |slice: &Slice| slice.motion.is_none() && slice.draining.is_empty();
-    if let Some(partition) = partitions.into_iter().find(|partition| !is_at_rest(&ring.slice(*partition))) {
-        return Err(format!("partition {partition} is not at rest: {:?}", ring.slice(partition)));
-    }
+    let ring = healthy_ring(client, nodes, |_| true).await?;
     if let Some(gone) = ring.members().iter().find(|member| !nodes.contains(&member.node)) {
         return Err(format!("the ring has store {}, which is gone", gone.store));
     }

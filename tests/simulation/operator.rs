@@ -14,8 +14,8 @@ use std::time::Duration;
 use kv::client::{Client, ClientError};
 use kv::core::id::NodeId;
 use kv::core::ring::change::{Action, Standing};
-use kv::wire::change::{ChangeAnswer, ChangeReport, ChangeRequest, NodePlanReport, PlanReport};
-use kv::wire::tree::{TreeAnswer, TreeFailure, TreeRequest};
+use kv::wire::change::{ChangeAnswer, ChangeRequest, NodePlanReport, PlanReport};
+use kv::wire::tree::TreeFailure;
 use kv_checkers::history::What;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
@@ -74,24 +74,8 @@ pub struct Desk {
     pub closed: Cell<bool>,
 }
 
-/// Sends a ring change request to any node.
-pub async fn ask(client: &Client, request: ChangeRequest) -> Result<ChangeAnswer, ClientError> {
-    match client.tree(TreeRequest::Change(request)).await? {
-        TreeAnswer::Change(answer) => Ok(*answer),
-        other => panic!("{other:?} is no answer to a question about changes"),
-    }
-}
-
-/// The status of the running change, or else of the latest one.
-pub async fn progress(client: &Client) -> Result<Option<Box<ChangeReport>>, ClientError> {
-    match ask(client, ChangeRequest::Progress).await? {
-        ChangeAnswer::Change(report) => Ok(report),
-        other => panic!("{other:?} is no progress"),
-    }
-}
-
 async fn plan(client: &Client) -> Result<PlanReport, ClientError> {
-    match ask(client, ChangeRequest::Plan).await? {
+    match client.change(ChangeRequest::Plan).await? {
         ChangeAnswer::Plan(report) => Ok(report),
         other => panic!("{other:?} is no plan"),
     }
@@ -152,7 +136,7 @@ impl Operator {
     /// Retries until the change is committed, is impossible, or the clients finish.
     async fn commit(&mut self, deed: Deed) -> Option<u64> {
         while !self.desk.closing.get() {
-            match self.attempt(deed).await {
+            match self.attempt(deed).await.unwrap_or_else(Attempt::from) {
                 Attempt::Committed(number) => return Some(number),
                 Attempt::Impossible => return None,
                 Attempt::Later(why) => self.tell(format!("{deed:?} has to wait: {why}")),
@@ -162,21 +146,18 @@ impl Operator {
         None
     }
 
-    async fn attempt(&mut self, deed: Deed) -> Attempt {
-        let report = match plan(&self.client).await {
-            Ok(report) => report,
-            Err(error) => return error.into(),
-        };
+    async fn attempt(&mut self, deed: Deed) -> Result<Attempt, ClientError> {
+        let report = plan(&self.client).await?;
         match self.actions(deed, &report) {
-            Some(actions) => self.stage_and_commit(actions).await.unwrap_or_else(Attempt::from),
-            None => Attempt::Impossible,
+            Some(actions) => self.stage_and_commit(actions).await,
+            None => Ok(Attempt::Impossible),
         }
     }
 
     async fn stage_and_commit(&self, actions: Vec<Action>) -> Result<Attempt, ClientError> {
-        ask(&self.client, ChangeRequest::Clear).await?;
+        self.client.change(ChangeRequest::Clear).await?;
         for action in actions {
-            ask(&self.client, ChangeRequest::Stage(action)).await?;
+            self.client.change(ChangeRequest::Stage(action)).await?;
         }
         let PlanReport { version, refusals, running, actions, .. } = plan(&self.client).await?;
         if let Some(number) = running {
@@ -185,7 +166,7 @@ impl Operator {
         if let Some(refused) = refusals.first() {
             return Ok(Attempt::Later(refused.refusal.to_string()));
         }
-        match ask(&self.client, ChangeRequest::Commit { version, force: false }).await? {
+        match self.client.change(ChangeRequest::Commit { version, force: false }).await? {
             ChangeAnswer::Committed { number, replicas } => {
                 let actions: Vec<String> = actions.iter().map(Action::to_string).collect();
                 self.tell(format!("change {number} moves {replicas} replicas: {}", actions.join(", ")));
@@ -240,7 +221,7 @@ impl Operator {
         let pause = self.rng.random_range(0..1500);
         sleep(Duration::from_millis(pause)).await;
         loop {
-            match ask(&self.client, ChangeRequest::TurnBack { number }).await {
+            match self.client.change(ChangeRequest::TurnBack { number }).await {
                 Ok(_) => return self.tell(format!("change {number} is turned back")),
                 // The change has already finished.
                 Err(ClientError::Tree(TreeFailure::Change(failure))) => {
@@ -262,7 +243,7 @@ impl Operator {
             if closing && self.habits.returns {
                 break;
             }
-            match self.remove(&victim, closing).await {
+            match self.remove(&victim, closing).await.unwrap_or_else(Attempt::from) {
                 Attempt::Committed(_) | Attempt::Impossible => break,
                 Attempt::Later(why) => self.tell(format!("node {} is not removed: {why}", victim.node)),
             }
@@ -278,7 +259,7 @@ impl Operator {
 
     /// Declares a removed node's data permanently lost. Tombstones are kept for as long as it might return.
     async fn forget(&self, victim: &NodePlanReport) {
-        while let Err(error) = ask(&self.client, ChangeRequest::Forget { store: victim.store }).await {
+        while let Err(error) = self.client.change(ChangeRequest::Forget { store: victim.store }).await {
             self.tell(format!("node {} is not forgotten: {error}", victim.node));
             sleep(AGAIN).await;
         }
@@ -301,21 +282,18 @@ impl Operator {
         None
     }
 
-    async fn remove(&self, victim: &NodePlanReport, closing: bool) -> Attempt {
-        let report = match plan(&self.client).await {
-            Ok(report) => report,
-            Err(error) => return error.into(),
-        };
+    async fn remove(&self, victim: &NodePlanReport, closing: bool) -> Result<Attempt, ClientError> {
+        let report = plan(&self.client).await?;
         if report.nodes.iter().all(|node| node.store != victim.store) {
             self.tell(format!("node {} is not in the ring any more", victim.node));
-            return Attempt::Impossible;
+            return Ok(Attempt::Impossible);
         }
         if self.habits.is_automatic && !closing {
-            return Attempt::Later("the cluster has not removed it yet".into());
+            return Ok(Attempt::Later("the cluster has not removed it yet".into()));
         }
         let guests = report.nodes.iter().filter(|node| node.is_live && node.standing.0 == Standing::Guest);
         let actions = [Action::Remove { node: victim.node }].into_iter().chain(guests.flat_map(joins));
-        self.stage_and_commit(actions.collect()).await.unwrap_or_else(Attempt::from)
+        self.stage_and_commit(actions.collect()).await
     }
 }
 

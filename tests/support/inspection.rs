@@ -3,8 +3,10 @@
 use std::collections::BTreeSet;
 
 use kv::client::Client;
-use kv::core::id::{NodeId, StoreId};
+use kv::core::id::{NodeId, Partition, StoreId};
 use kv::core::key::Key;
+use kv::core::ring::{Ring, Slice};
+use kv::wire::change::{ChangeAnswer, ChangeRequest};
 use kv::wire::report::{
     ClusterReport, Finding, Inspect, Inspection, LocateReport, NookeeperReport, ParticipantReport, ServiceReport,
     StatusReport, StoreFate,
@@ -110,4 +112,39 @@ pub async fn leader(client: &Client, nodes: &[u32]) -> Option<u32> {
         leaders.insert(service(client, *id).await?.leader?.0);
     }
     leaders.pop_first().filter(|_| leaders.is_empty())
+}
+
+/// Returns the ring that all nodes use, or why the cluster is unhealthy: a node is unreachable, has no lease, holds
+/// hints or fails the further `check`, or the ring is changing.
+pub async fn healthy_ring(client: &Client, nodes: &[NodeId], check: fn(&StatusReport) -> bool) -> Result<Ring, String> {
+    let is_healthy =
+        |node: &StatusReport| node.leased && node.hints.is_empty() && node.peers.iter().all(|peer| peer.up);
+    match client.change(ChangeRequest::Progress).await {
+        Ok(ChangeAnswer::Change(Some(change))) if change.ended_ms.is_none() => {
+            return Err(format!("a change waits: {change:?}"));
+        }
+        Ok(ChangeAnswer::Change(_)) => {}
+        other => return Err(format!("how far changes are: {other:?}")),
+    }
+    let mut rings: Vec<Ring> = vec![];
+    for &node in nodes {
+        match client.inspect(node, Inspect::Status).await {
+            Ok(Inspection::Status(status)) if is_healthy(&status) && check(&status) => {}
+            other => return Err(format!("node {node} is not healthy: {other:?}")),
+        }
+        match client.inspect(node, Inspect::Ring).await {
+            Ok(Inspection::Ring(report)) => rings.push(report.ring),
+            other => return Err(format!("the ring of node {node}: {other:?}")),
+        }
+    }
+    let ring = rings.swap_remove(0);
+    if rings.iter().any(|other| other.epoch != ring.epoch) {
+        return Err("the nodes work with different rings".into());
+    }
+    let is_at_rest = |slice: &Slice| slice.motion.is_none() && slice.draining.is_empty();
+    let partitions = (0..ring.partitions()).map(|partition| Partition(partition as u16));
+    match partitions.into_iter().find(|partition| !is_at_rest(&ring.slice(*partition))) {
+        Some(partition) => Err(format!("partition {partition} is not at rest: {:?}", ring.slice(partition))),
+        None => Ok(ring),
+    }
 }
