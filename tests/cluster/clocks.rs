@@ -6,11 +6,11 @@ use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use kv::client::Client;
-use kv::core::id::{NodeId, StoreId};
+use kv::core::id::NodeId;
 use kv::core::key::Key;
-use kv::core::version::{Dot, Object};
-use kv::node::env::{Env, Observer, Simulated};
+use kv::node::env::{Env, Simulated};
 use kv::wire::report::{Inspect, Inspection};
+use kv_test_support::in_process::Unobserved;
 use kv_test_support::inspection::cluster;
 use kv_test_support::wait::{until, until_ok};
 
@@ -21,18 +21,12 @@ const MINUTE: Duration = Duration::from_secs(60);
 /// The node with the skewed clock.
 const OFF: u32 = 2;
 
-struct Nobody;
-
-impl Observer for Nobody {
-    fn minted(&self, _: StoreId, _: &Key, _: Dot, _: &Object) {}
-}
-
 async fn start(skews_ms: &[Arc<AtomicI64>]) -> Nodes {
     let started = Cell::new(0);
     let surroundings = |_| {
         let index = started.replace(started.get() + 1);
         let (skew_ms, sync_us_max) = (skews_ms[index].clone(), Arc::new(1.into()));
-        Env::simulated(1, Simulated { seed: index as u64 + 1, skew_ms, sync_us_max, observer: Arc::new(Nobody) })
+        Env::simulated(1, Simulated { seed: index as u64 + 1, skew_ms, sync_us_max, observer: Arc::new(Unobserved) })
     };
     Nodes::start(skews_ms.len() as u32, surroundings).await
 }
@@ -91,16 +85,7 @@ fn who_is_off_is_named_and_goes_by_the_time_of_the_others() {
         }
 
         // Connect to the skewed node only.
-        let address = nodes
-            .client
-            .ring()
-            .ring
-            .members()
-            .iter()
-            .find(|member| member.node == NodeId(OFF))
-            .unwrap()
-            .address
-            .clone();
+        let address = nodes.client.ring().ring.node(NodeId(OFF)).unwrap().address.clone();
         let by_it = Client::connect([address]).await.unwrap();
         by_it.put("k", "v").w(3).ttl(MINUTE).await.unwrap();
         assert!(nodes.client.get("k").r(3).await.unwrap().value().is_some());

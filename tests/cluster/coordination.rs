@@ -2,64 +2,24 @@
 //!
 //! The service runs in this process, so that the tests can inspect its state.
 
-use std::sync::{Arc, Mutex};
-use std::thread;
 use std::time::{Duration, Instant};
 
-use actix_rt::System;
-use kv::api::server::Server;
 use kv::client::{Client, ClientError};
-use kv::config::{Config, NodeEntry};
 use kv::coordination::local::Local;
-use kv::core::id::{NodeId, StoreId};
-use kv::node::env::Env;
-use kv::storage::home::memory::MemoryDirectory;
+use kv::testing::free_addresses;
 use kv::wire::tree::{Seen, TreeAnswer, TreeFailure, TreeRequest};
 use kv_test_support::wait::{patient, until_true, within};
-use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
+
+use crate::cluster::embedded::{Node, config};
 
 /// The shutdown deadline, well below the 30 seconds that a watch waits.
 const STOPPED_WITHIN: Duration = Duration::from_secs(5);
 
-/// A node with an in-process coordination service.
-struct Node {
-    address: String,
-    service: Local,
-    stop: oneshot::Sender<()>,
-    thread: thread::JoinHandle<()>,
-}
-
-impl Node {
-    async fn start() -> Node {
-        let (tell, told) = oneshot::channel();
-        let (stop, stopped) = oneshot::channel::<()>();
-        let address = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().to_string();
-        let entry = NodeEntry::new(NodeId(1), address.clone());
-        let mut config = Config::default();
-        (config.cluster.replication, config.cluster.nodes) = (1, vec![entry]);
-        config.cluster.coordination.bootstrap = true;
-        (config.node.listen, config.node.advertise) = (address.clone(), address.clone());
-        let service = Local::new();
-        let given = Arc::new(service.clone());
-        let thread = thread::spawn(move || {
-            System::new().block_on(async {
-                let home = Box::new(MemoryDirectory::default().open(StoreId(1)));
-                let server =
-                    Server::start(config, Arc::new(Mutex::new(home)), Some(given), Env::real(1)).await.unwrap();
-                tell.send(()).unwrap();
-                // A dropped sender also stops the node.
-                let _ = stopped.await;
-                server.stop().await;
-            });
-        });
-        told.await.unwrap();
-        Node { address, service, stop, thread }
-    }
-
-    async fn client(&self) -> Client {
-        Client::connect([self.address.clone()]).await.unwrap()
-    }
+/// Returns a node and its address.
+async fn start(service: &Local) -> (Node, Vec<String>) {
+    let addresses = free_addresses(1).unwrap();
+    (Node::start(config(1, &addresses), service.clone(), 1).await, addresses)
 }
 
 fn create(path: &str, held: bool) -> TreeRequest {
@@ -89,9 +49,10 @@ fn is_there(service: &Local, path: &str) -> bool {
 
 #[tokio::test]
 async fn what_a_connection_holds_goes_with_it() {
-    let node = Node::start().await;
-    let service = &node.service;
-    let (holder, other) = (node.client().await, node.client().await);
+    let service = &Local::new();
+    let (_node, addresses) = start(service).await;
+    let holder = Client::connect(&addresses).await.unwrap();
+    let other = Client::connect(&addresses).await.unwrap();
     holder.tree(create("/held", true)).await.unwrap();
     other.tree(create("/kept", false)).await.unwrap();
     // A pending watch does not keep the connection open.
@@ -107,11 +68,11 @@ async fn what_a_connection_holds_goes_with_it() {
 
 #[tokio::test]
 async fn a_watch_that_waits_does_not_keep_the_node_from_stopping() {
-    let node = Node::start().await;
-    let client = node.client().await;
+    let (node, addresses) = start(&Local::new()).await;
+    let client = Client::connect(addresses).await.unwrap();
     let waiting = watch_in_vain(&client, "/a").await;
-    node.stop.send(()).unwrap();
+    let stopped = tokio::task::spawn_blocking(|| node.stop());
     let refused = within(STOPPED_WITHIN, "an answer", waiting).await.unwrap().unwrap_err();
     assert!(matches!(refused, ClientError::Tree(TreeFailure::ShuttingDown)), "{refused}");
-    within(STOPPED_WITHIN, "its end", tokio::task::spawn_blocking(move || node.thread.join().unwrap())).await.unwrap();
+    within(STOPPED_WITHIN, "its end", stopped).await.unwrap();
 }

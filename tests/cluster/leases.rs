@@ -2,12 +2,11 @@
 //! leases.
 
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use kv::api::server::Server;
 use kv::client::{Client, ClientError, Failure};
-use kv::config::{Config, NodeEntry};
 use kv::coordination::local::Local;
 use kv::core::id::{NodeId, StoreId};
 use kv::core::key::Key;
@@ -15,9 +14,10 @@ use kv::core::request::Kind;
 use kv::core::version::{Dot, Object};
 use kv::node::env::{Env, Observer, Simulated};
 use kv::node::lease::Lease;
-use kv::storage::home::memory::MemoryDirectory;
 use kv::testing::{free_addresses, wait_until_linked};
 use kv_test_support::wait::until_true;
+
+use crate::cluster::embedded;
 
 /// Enough keys that each node is the last one tried for some of them.
 const KEYS: usize = 60;
@@ -34,21 +34,13 @@ impl Nodes {
     /// leases. `surroundings` receives the slot that will hold the node's lease.
     pub async fn start(count: u32, surroundings: impl Fn(LeaseSlot) -> Env) -> Nodes {
         let addresses = free_addresses(count as usize).unwrap();
-        let entries: Vec<_> =
-            (1..).zip(&addresses).map(|(id, address)| NodeEntry::new(NodeId(id), address.as_str())).collect();
         let (mut servers, mut leases) = (vec![], vec![]);
         let service = Local::new();
-        for NodeEntry { id, address, .. } in entries.clone() {
-            let mut config = Config::default();
-            config.cluster.nodes = entries.clone();
-            config.cluster.replication = count as u8;
-            (config.cluster.coordination.bootstrap, config.cluster.coordination.session_timeout_ms) = (true, 600_000);
-            config.node.id = id;
-            (config.node.listen, config.node.advertise) = (address.clone(), address);
-            let home = Arc::new(Mutex::new(Box::new(MemoryDirectory::default().open(StoreId(id.0.into()))) as _));
+        for id in 1..=count {
+            let mut config = embedded::config(id, &addresses);
+            config.cluster.coordination.session_timeout_ms = 600_000;
             let slot = LeaseSlot::default();
-            let env = surroundings(slot.clone());
-            let server = Server::start(config, home, Some(Arc::new(service.clone())), env).await.unwrap();
+            let server = embedded::start(config, service.clone(), surroundings(slot.clone())).await;
             let lease = server.node.handle.lease.clone();
             let _ = slot.set(lease.clone());
             until_true("a lease", async || lease.is_held(server.node.handle.env.boot_time())).await;

@@ -21,6 +21,7 @@ mod delays;
 mod deployed;
 mod described;
 mod disk_trouble;
+mod embedded;
 mod encrypted;
 mod expired;
 mod fallback;

@@ -1,20 +1,12 @@
 //! Step-by-step tests of a coordinator whose ring changes or whose connections break during an operation. One node is
 //! real; the test controls what the other three reply, and when.
 
-use std::sync::{Arc, Mutex};
-use std::thread;
-
-use actix_rt::System;
 use bytes::Bytes;
-use kv::api::server::Server;
 use kv::client::Client;
-use kv::config::{Config, NodeEntry};
 use kv::coordination::local::Local;
-use kv::core::id::{Epoch, NodeId, StoreId};
+use kv::core::id::{Epoch, NodeId};
 use kv::core::request::{Answer, Failure};
 use kv::core::ring::{Motion, Slice};
-use kv::node::env::Env;
-use kv::storage::home::memory::MemoryDirectory;
 use kv::testing::free_addresses;
 use kv::wire::frame::{FrameLimits, FrameReader, GREETING};
 use kv::wire::handshake::{Hello, Role, VERSIONS, Welcome};
@@ -25,8 +17,10 @@ use kv_test_support::ring::change;
 use kv_test_support::wait::{SOON, until, until_true, within};
 use tokio::io::AsyncWriteExt;
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
+
+use crate::cluster::embedded::{Node, config};
 
 /// A mock node.
 struct Peer {
@@ -157,8 +151,7 @@ struct Stage {
     /// The epoch of the ring that `Stage::set` published.
     epoch: Epoch,
     peers: [Peer; 3],
-    stop: oneshot::Sender<()>,
-    thread: thread::JoinHandle<()>,
+    node: Node,
 }
 
 impl Stage {
@@ -170,29 +163,12 @@ impl Stage {
             Peer::start(3, &addresses[2]).await,
             Peer::start(4, &addresses[3]).await,
         ];
-        let mut config = Config::default();
-        config.cluster.nodes = (1..).zip(&addresses).map(|(id, address)| NodeEntry::new(NodeId(id), address)).collect();
-        config.cluster.coordination.bootstrap = true;
-        config.node.id = NodeId(1);
+        let mut config = config(1, &addresses);
         config.node.timing.reconnect_min_ms = 10;
-        (config.node.listen, config.node.advertise) = (addresses[0].clone(), addresses[0].clone());
-        let (tell, told) = oneshot::channel();
-        let (stop, stopped) = oneshot::channel::<()>();
-        let thread = thread::spawn(move || {
-            System::new().block_on(async {
-                let home = Arc::new(Mutex::new(Box::new(MemoryDirectory::default().open(StoreId(1))) as _));
-                let service = Arc::new(Local::new());
-                let server = Server::start(config, home, Some(service), Env::real(1)).await.unwrap();
-                tell.send(()).unwrap();
-                // A dropped sender also stops the node.
-                let _ = stopped.await;
-                server.stop().await;
-            });
-        });
-        told.await.unwrap();
+        let node = Node::start(config, Local::new(), 1).await;
         let client = Client::connect([addresses[0].clone()]).await.unwrap();
         let (address, epoch) = (addresses[0].clone(), Epoch::default());
-        let mut stage = Stage { client, address, epoch, peers, stop, thread };
+        let mut stage = Stage { client, address, epoch, peers, node };
         until_true("there is a link to everybody, and a lease", async || {
             let status = status(&stage.client, 1).await;
             status.leased && status.peers.iter().filter(|peer| peer.up).count() == 3
@@ -216,11 +192,6 @@ impl Stage {
 
     async fn rebased(&self) -> u64 {
         counter(&self.client, 1, "rebased").await
-    }
-
-    fn end(self) {
-        self.stop.send(()).unwrap();
-        self.thread.join().unwrap();
     }
 }
 
@@ -254,7 +225,7 @@ async fn a_write_goes_on_with_its_dot() {
     }
     assert_eq!(put.await.unwrap(), Ok(1));
     assert!(three.asked.try_recv().is_err(), "node 3 held it");
-    stage.end();
+    stage.node.stop();
 }
 
 #[tokio::test]
@@ -276,7 +247,7 @@ async fn a_read_asks_the_new_owners() {
     }
     assert_eq!(get.await.unwrap().unwrap().0, Vec::<Bytes>::new());
     assert!(three.asked.try_recv().is_err());
-    stage.end();
+    stage.node.stop();
 }
 
 #[tokio::test]
@@ -297,7 +268,7 @@ async fn a_forwarded_write_that_was_surely_not_minted_begins_anew() {
         peer.stored(asked.id);
     }
     assert_eq!(put.await.unwrap(), Ok(1));
-    stage.end();
+    stage.node.stop();
 }
 
 #[tokio::test]
@@ -311,7 +282,7 @@ async fn a_forwarded_write_that_may_have_been_minted_stays() {
     stage.peers[0].answer(ToCoordinator::Forwarded { id, result: Ok(written) });
     assert_eq!(put.await.unwrap(), Ok(7));
     assert!(stage.peers.iter_mut().all(|peer| peer.asked.try_recv().is_err()));
-    stage.end();
+    stage.node.stop();
 }
 
 #[tokio::test]
@@ -334,7 +305,7 @@ async fn a_write_whose_links_all_broke_is_sent_once_more() {
             result = &mut put => result.unwrap(),
         };
         assert_eq!(counter(&stage.client, 1, "sent_again").await, 1);
-        stage.end();
+        stage.node.stop();
         result.ok().map(|siblings| assert_eq!(siblings, 1))
     })
     .await;

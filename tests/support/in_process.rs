@@ -1,6 +1,10 @@
 //! A cluster in the test's own process.
 
 use kv::config::{Config, SyncPolicy};
+use kv::core::id::StoreId;
+use kv::core::key::Key;
+use kv::core::version::{Dot, Object};
+use kv::node::env::Observer;
 use kv::testing::{Cluster, free_addresses};
 
 use crate::http::Http;
@@ -19,4 +23,11 @@ pub async fn start(configure: impl Fn(&mut Config) + 'static) -> (Cluster, Vec<S
         configure(config);
     });
     (builder.start().await.unwrap(), resp, http)
+}
+
+/// An observer that ignores a simulated node's events.
+pub struct Unobserved;
+
+impl Observer for Unobserved {
+    fn minted(&self, _: StoreId, _: &Key, _: Dot, _: &Object) {}
 }

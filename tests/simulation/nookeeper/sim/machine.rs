@@ -8,14 +8,13 @@ use kv::api::acceptor;
 use kv::api::frontend::Frontend;
 use kv::coordination::nookeeper::Nookeeper;
 use kv::core::id::{NodeId, StoreId};
-use kv::core::key::Key;
-use kv::core::version::{Dot, Object};
 use kv::node::bootstrap::{Bootstrap, BootstrapError, Ending, SharedHome, refused_for_good};
-use kv::node::env::{Env, Observer, Simulated};
+use kv::node::env::{Env, Simulated};
 use kv::storage::StorageError;
 use kv::storage::home::Home;
 use kv::wire::net::Listener;
 use kv_checkers::nookeeper::history::Replica;
+use kv_test_support::in_process::Unobserved;
 use kv_test_support::lock::lock;
 use tokio::sync::watch;
 use tokio::time::sleep;
@@ -56,13 +55,6 @@ pub struct DiskCopy {
     /// The store's latest start number.
     pub start: u64,
     pub contents: home::Copy,
-}
-
-/// A no-op observer, because this simulation stores no key-value data.
-struct Unobserved;
-
-impl Observer for Unobserved {
-    fn minted(&self, _: StoreId, _: &Key, _: Dot, _: &Object) {}
 }
 
 impl Machine {
