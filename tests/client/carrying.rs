@@ -7,13 +7,12 @@ use kv::core::key::Key;
 use kv::core::request::Operation;
 use kv_test_support::wait::until_true;
 
-use crate::client::client;
 use crate::client::fake_node::{FakeCluster, Reaction};
+use crate::client::{client, cluster_and_client};
 
 #[tokio::test]
 async fn options_and_values_travel_whole() {
-    let cluster = FakeCluster::start(1, 1).await;
-    let client = client(&cluster).await;
+    let (cluster, client) = cluster_and_client(1, 1).await;
     let written = client.put("k", "one").w(1).pw(QuorumSize::All).await.unwrap();
     let put = client.put("k", vec![0u8, 255]).bucket("default").context(&written.context);
     let put = put.strict().sloppy(false).n(1).ttl(Duration::from_secs(60)).timeout(Duration::from_secs(2));
@@ -38,8 +37,7 @@ async fn options_and_values_travel_whole() {
 
 #[tokio::test]
 async fn what_is_asked_at_once_travels_in_few_frames_on_one_connection() {
-    let cluster = FakeCluster::start(1, 1).await;
-    let client = client(&cluster).await;
+    let (cluster, client) = cluster_and_client(1, 1).await;
     let pairs: Vec<_> = (0..200).map(|i| (format!("k{i}"), format!("v{i}"))).collect();
     assert!(client.multi_put(pairs.clone()).await.iter().all(Result::is_ok));
     let reads = client.multi_get(pairs.iter().map(|(key, _)| key)).await;

@@ -6,12 +6,11 @@ use kv::client::{Client, ClientError, Failure};
 use kv_test_support::wait::{SOON, patient, within};
 
 use crate::client::fake_node::{FakeCluster, Reaction};
-use crate::client::{client, favourite};
+use crate::client::{client, cluster_and_client, favourite};
 
 #[tokio::test]
 async fn a_node_that_is_gone_is_passed_by() {
-    let cluster = FakeCluster::start(3, 3).await;
-    let client = client(&cluster).await;
+    let (cluster, client) = cluster_and_client(3, 3).await;
     let first = favourite(&cluster, &client, "k").await;
     cluster.node(first).stop();
     // The write that was on its way when the node went may be unknown; none after it is.
@@ -25,8 +24,7 @@ async fn a_node_that_is_gone_is_passed_by() {
 
 #[tokio::test]
 async fn everybody_gone_is_said_so() {
-    let cluster = FakeCluster::start(2, 2).await;
-    let client = client(&cluster).await;
+    let (cluster, client) = cluster_and_client(2, 2).await;
     client.put("k", "v").await.unwrap();
     cluster.nodes.iter().for_each(|node| node.stop());
     let error = loop {
@@ -46,8 +44,7 @@ async fn everybody_gone_is_said_so() {
 
 #[tokio::test]
 async fn a_stopping_node_is_left_for_another() {
-    let cluster = FakeCluster::start(3, 3).await;
-    let client = client(&cluster).await;
+    let (cluster, client) = cluster_and_client(3, 3).await;
     let first = favourite(&cluster, &client, "k").await;
     cluster.node(first).react(|_| Reaction::Answer(Err(Failure::ShuttingDown)));
     client.put("k", "v").await.unwrap();
@@ -56,8 +53,7 @@ async fn a_stopping_node_is_left_for_another() {
 
 #[tokio::test]
 async fn a_node_that_said_goodbye_is_asked_no_more() {
-    let cluster = FakeCluster::start(3, 3).await;
-    let client = client(&cluster).await;
+    let (cluster, client) = cluster_and_client(3, 3).await;
     let first = cluster.node(favourite(&cluster, &client, "k").await);
     first.say_goodbye("maintenance");
     let asks_first = async || {
@@ -73,8 +69,7 @@ async fn a_node_that_said_goodbye_is_asked_no_more() {
 
 #[tokio::test]
 async fn a_read_that_hangs_on_a_slow_node_asks_another() {
-    let cluster = FakeCluster::start(3, 3).await;
-    let client = client(&cluster).await;
+    let (cluster, client) = cluster_and_client(3, 3).await;
     client.put("k", "v").await.unwrap();
     let first = favourite(&cluster, &client, "k").await;
     cluster.node(first).react(|_| Reaction::Hang);
@@ -87,8 +82,7 @@ async fn a_read_that_hangs_on_a_slow_node_asks_another() {
 
 #[tokio::test]
 async fn a_silent_node_is_found_out_and_left() {
-    let cluster = FakeCluster::start(3, 3).await;
-    let client = client(&cluster).await;
+    let (cluster, client) = cluster_and_client(3, 3).await;
     client.put("k", "v").await.unwrap();
     let first = favourite(&cluster, &client, "k").await;
     cluster.node(first).fall_silent();

@@ -3,13 +3,11 @@
 use bytes::Bytes;
 use kv::client::{BlindWrite, ClientError, Context, Put};
 
-use crate::client::client;
-use crate::client::fake_node::FakeCluster;
+use crate::client::cluster_and_client;
 
 #[tokio::test]
 async fn a_listing_goes_on_with_another_node() {
-    let cluster = FakeCluster::start(3, 3).await;
-    let client = client(&cluster).await;
+    let (cluster, client) = cluster_and_client(3, 3).await;
     client.multi_put((0..9).map(|i| Put::new(format!("k{i}"), "v"))).await;
     client.put("elsewhere", "v").bucket("other").await.unwrap();
     let mut listing = client.keys("default").page_size(3);
@@ -26,8 +24,7 @@ async fn a_listing_goes_on_with_another_node() {
 
 #[tokio::test]
 async fn an_error_is_not_taken_for_the_end() {
-    let cluster = FakeCluster::start(1, 1).await;
-    let client = client(&cluster).await;
+    let (cluster, client) = cluster_and_client(1, 1).await;
     client.multi_put([("a", "1"), ("b", "2")]).await;
     let mut listing = client.keys("default").page_size(1);
     assert_eq!(listing.next_page().await.unwrap().unwrap().items, ["a"]);
@@ -40,8 +37,7 @@ async fn an_error_is_not_taken_for_the_end() {
 
 #[tokio::test]
 async fn entries_have_all_siblings_and_the_context_that_covers_them() {
-    let cluster = FakeCluster::start(1, 1).await;
-    let client = client(&cluster).await;
+    let (_cluster, client) = cluster_and_client(1, 1).await;
     for value in ["apples", "pears"] {
         client.put("cart", value).bucket("carts").blind(BlindWrite::Sibling).await.unwrap();
     }

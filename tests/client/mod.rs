@@ -23,6 +23,12 @@ async fn client(cluster: &FakeCluster) -> Client {
     Client::builder().servers(cluster.addresses()).seed(1).connect().await.unwrap()
 }
 
+async fn cluster_and_client(count: u32, replication: u8) -> (FakeCluster, Client) {
+    let cluster = FakeCluster::start(count, replication).await;
+    let client = client(&cluster).await;
+    (cluster, client)
+}
+
 /// The node that clients ask first for a key: found by asking.
 async fn favourite(cluster: &FakeCluster, client: &Client, key: &str) -> NodeId {
     let before = spread(cluster);

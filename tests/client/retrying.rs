@@ -7,7 +7,7 @@ use kv::core::request::Kind;
 use kv_test_support::wait::within;
 
 use crate::client::fake_node::{FakeCluster, Reaction};
-use crate::client::{client, favourite, quorum_not_met};
+use crate::client::{client, cluster_and_client, favourite, quorum_not_met};
 
 #[tokio::test]
 async fn a_write_is_sent_once_if_the_connection_breaks() {
@@ -21,8 +21,7 @@ async fn a_write_is_sent_once_if_the_connection_breaks() {
 
 #[tokio::test]
 async fn a_read_goes_elsewhere_if_the_connection_breaks() {
-    let cluster = FakeCluster::start(3, 3).await;
-    let client = client(&cluster).await;
+    let (cluster, client) = cluster_and_client(3, 3).await;
     client.put("k", "v").await.unwrap();
     let first = favourite(&cluster, &client, "k").await;
     cluster.node(first).react(|_| Reaction::Close);
@@ -61,8 +60,7 @@ async fn overloaded_for_longer_than_the_timeout_is_told_at_once() {
 
 #[tokio::test]
 async fn a_quorum_not_met_is_asked_of_others_and_told_at_once() {
-    let cluster = FakeCluster::start(3, 3).await;
-    let client = client(&cluster).await;
+    let (cluster, client) = cluster_and_client(3, 3).await;
     let first = favourite(&cluster, &client, "k").await;
     cluster.node(first).react(|_| Reaction::Answer(Err(quorum_not_met(Kind::Write, false))));
     client.put("k", "v").w(3).await.unwrap();

@@ -8,7 +8,7 @@ use kv::wire::report::{Inspect, Inspection};
 use kv_test_support::wait::until_true;
 
 use crate::client::fake_node::{CLUSTER, FakeCluster, Reaction, spread};
-use crate::client::{client, favourite};
+use crate::client::{client, cluster_and_client, favourite};
 
 #[tokio::test]
 async fn learns_the_ring_from_one_node_and_asks_the_owner() {
@@ -61,8 +61,7 @@ async fn only_the_first_n_owners_are_asked() {
 
 #[tokio::test]
 async fn moved_teaches_the_new_ring_and_the_new_owner_answers() {
-    let cluster = FakeCluster::start(2, 1).await;
-    let client = client(&cluster).await;
+    let (cluster, client) = cluster_and_client(2, 1).await;
     let epoch = cluster.change_ring(1, &[2]);
     cluster.nodes[0].react(move |_| Reaction::Answer(Err(Failure::Moved { epoch })));
     for i in 0..10 {
@@ -74,8 +73,7 @@ async fn moved_teaches_the_new_ring_and_the_new_owner_answers() {
 
 #[tokio::test]
 async fn a_newer_epoch_in_an_answer_is_learnt() {
-    let cluster = FakeCluster::start(3, 3).await;
-    let client = client(&cluster).await;
+    let (cluster, client) = cluster_and_client(3, 3).await;
     let epoch = cluster.change_ring(2, &[1, 2]);
     client.get("k").await.unwrap();
     until_true("the ring is learnt", async || client.ring().ring.epoch == epoch).await;
@@ -103,8 +101,7 @@ async fn a_node_of_another_cluster_is_refused() {
 
 #[tokio::test]
 async fn nodes_show_their_reports() {
-    let cluster = FakeCluster::start(2, 2).await;
-    let client = client(&cluster).await;
+    let (cluster, client) = cluster_and_client(2, 2).await;
     let Inspection::Status(status) = client.inspect(NodeId(2), Inspect::Status).await.unwrap() else { panic!() };
     assert_eq!(status.node, NodeId(2));
     assert_eq!(client.inspect(NodeId(9), Inspect::Status).await, Err(ClientError::UnknownNode(NodeId(9))));

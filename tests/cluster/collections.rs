@@ -184,9 +184,7 @@ async fn backups_and_exports_preserve_collections() {
 #[tokio::test]
 async fn a_node_of_the_previous_release_shares_collections_and_shows_its_version() {
     let Some(released) = Release::PREVIOUS.require("kv-server") else { return };
-    let mut nodes = Nodes::prepare(3, "");
-    nodes.cluster.run_program(3, &released);
-    nodes.run_all().await;
+    let nodes = Nodes::start_mixed(&[3], &released).await;
     for id in 1..=3 {
         let mut redis = nodes.connect(id).await;
         // Each node is the first primary of some of these keys.

@@ -10,7 +10,6 @@ use kv_test_support::cli::Cli;
 use kv_test_support::inspection::{counter, hints, locate, status};
 use kv_test_support::load::{Load, lost};
 use kv_test_support::process::{Cluster, Setup};
-use kv_test_support::skip::skip;
 use kv_test_support::small_disk::SmallDisk;
 use kv_test_support::wait::{until, until_true};
 use kv_testing::process::Failing;
@@ -89,10 +88,7 @@ async fn after_a_failed_write_or_sync_a_node_only_reads_until_it_is_restarted() 
 
 #[tokio::test]
 async fn on_a_full_disk_a_node_only_reads_until_there_is_room() {
-    let disk = match SmallDisk::mount() {
-        Ok(disk) => disk,
-        Err(why) => return skip(&format!("no small disk can be mounted: {why}")),
-    };
+    let Some(disk) = SmallDisk::mount_or_skip() else { return };
     let disks = [(ILL, disk.path().to_path_buf())].into();
     let cluster = Cluster::start_with(Setup { nodes: 4, disks, ..Setup::default() }).await;
     let client = cluster.patient_client().await;
@@ -135,10 +131,7 @@ async fn fill(client: &Client) -> Vec<String> {
 #[tokio::test]
 async fn merges_leave_room_on_a_small_disk() {
     const RESERVE: u64 = 64 << 20;
-    let disk = match SmallDisk::mount() {
-        Ok(disk) => disk,
-        Err(why) => return skip(&format!("no small disk can be mounted: {why}")),
-    };
+    let Some(disk) = SmallDisk::mount_or_skip() else { return };
     let settings = Settings { reserve_bytes: RESERVE, ..Settings::default() };
     let engine = FjallEngine::open(&disk.path().join("engine"), &settings).unwrap();
     for number in 0..1000u32 {
@@ -154,10 +147,7 @@ async fn merges_leave_room_on_a_small_disk() {
 /// The disk holds only the node's data, so only deleting keys can free space.
 #[tokio::test]
 async fn deletes_make_room_on_a_full_disk() {
-    let disk = match SmallDisk::mount() {
-        Ok(disk) => disk,
-        Err(why) => return skip(&format!("no small disk can be mounted: {why}")),
-    };
+    let Some(disk) = SmallDisk::mount_or_skip() else { return };
     let (_cluster, client) = alone_on(&disk).await;
     let written = fill(&client).await;
     client.put("one more", value(0)).await.unwrap_err();
@@ -172,10 +162,7 @@ async fn deletes_make_room_on_a_full_disk() {
 /// and recovers on its own.
 #[tokio::test]
 async fn a_node_outlives_a_disk_without_a_byte_left() {
-    let disk = match SmallDisk::mount() {
-        Ok(disk) => disk,
-        Err(why) => return skip(&format!("no small disk can be mounted: {why}")),
-    };
+    let Some(disk) = SmallDisk::mount_or_skip() else { return };
     let (mut cluster, client) = alone_on(&disk).await;
     client.put(BEFORE, "x").await.unwrap();
     for restart in [false, true] {
@@ -196,10 +183,7 @@ async fn a_node_outlives_a_disk_without_a_byte_left() {
 /// A new node has no data to serve in read-only mode.
 #[tokio::test]
 async fn a_first_start_waits_for_room() {
-    let disk = match SmallDisk::mount() {
-        Ok(disk) => disk,
-        Err(why) => return skip(&format!("no small disk can be mounted: {why}")),
-    };
+    let Some(disk) = SmallDisk::mount_or_skip() else { return };
     disk.fill(0).unwrap();
     let setup = Setup { nodes: 1, disks: [(1, disk.path().into())].into(), ..Setup::default() };
     let mut cluster = Cluster::prepare(setup);

@@ -11,14 +11,8 @@ use serde_json::json;
 use tokio::io::AsyncReadExt;
 use tokio::task::JoinSet;
 
-/// Starts three nodes and returns an HTTP client for the first.
-async fn cluster() -> (Cluster, Http) {
-    let (cluster, [first, ..]) = cluster_and_ports().await;
-    (cluster, first)
-}
-
 /// Starts three nodes and returns an HTTP client for each.
-async fn cluster_and_ports() -> (Cluster, [Http; 3]) {
+async fn cluster() -> (Cluster, [Http; 3]) {
     let (cluster, _, http) = in_process::start(|config| config.node.limits.object.value_bytes_max = 10_000).await;
     (cluster, http)
 }
@@ -29,7 +23,7 @@ fn check(response: &Response, status: u16, text: &str) {
 
 #[tokio::test]
 async fn an_object_is_written_read_and_deleted() {
-    let (cluster, http) = cluster().await;
+    let (cluster, [http, ..]) = cluster().await;
     let client = cluster.client().await.unwrap();
     check(&http.get("/ping").await, 200, "OK");
     let key = "/buckets/b/keys/a%2Fb+c";
@@ -103,7 +97,7 @@ async fn an_object_is_written_read_and_deleted() {
 #[tokio::test]
 async fn of_parallel_writes_on_one_condition_one_succeeds() {
     const WRITERS: usize = 30;
-    let (cluster, ports) = cluster_and_ports().await;
+    let (cluster, ports) = cluster().await;
     let key = "/buckets/default/keys/lock";
     // Sends concurrent writes through all nodes and returns the sorted status codes.
     let race = async |condition: String| {
@@ -149,7 +143,7 @@ async fn of_parallel_writes_on_one_condition_one_succeeds() {
 
 #[tokio::test]
 async fn siblings_are_shown_and_resolved() {
-    let (_cluster, http) = cluster().await;
+    let (_cluster, [http, ..]) = cluster().await;
     let (props, key) = ("/buckets/carts/props", "/buckets/carts/keys/k");
     let json_type = ["Content-Type: application/json"];
     let set = http.ask("PUT", props, &json_type, r#"{"props":{"allow_mult":true,"r":"one","young_vclock":7}}"#).await;
@@ -183,7 +177,7 @@ async fn siblings_are_shown_and_resolved() {
 /// Covers siblings that predate the setting, and those created by writes with a stale context.
 #[tokio::test]
 async fn a_bucket_that_promises_no_siblings_shows_none() {
-    let (_cluster, http) = cluster().await;
+    let (_cluster, [http, ..]) = cluster().await;
     let (props, key) = ("/buckets/single/props", "/buckets/single/keys/k?w=3");
     let set = async |props_are: &str| {
         let body = format!("{{\"props\":{props_are}}}");
@@ -209,7 +203,7 @@ async fn a_bucket_that_promises_no_siblings_shows_none() {
 
 #[tokio::test]
 async fn keys_may_have_slashes_wherever_they_are() {
-    let (cluster, http) = cluster().await;
+    let (cluster, [http, ..]) = cluster().await;
     let names = ["dir", "dir/", "/dir", "//", "http://x/../y?z", "."];
     for name in names {
         let path = name.replace('?', "%3F");
@@ -231,7 +225,7 @@ async fn keys_may_have_slashes_wherever_they_are() {
 /// Some clients match header names case-sensitively.
 #[tokio::test]
 async fn headers_are_spelled_as_riak_spells_them() {
-    let (_cluster, http) = cluster().await;
+    let (_cluster, [http, ..]) = cluster().await;
     let key = "/buckets/b/keys/k";
     http.put(key, &["x-riak-meta-color: red"], "x").await;
     let heard = async |path: &str, headers: &[&str]| {
@@ -249,7 +243,7 @@ async fn headers_are_spelled_as_riak_spells_them() {
 
 #[tokio::test]
 async fn keys_and_buckets_are_listed() {
-    let (cluster, http) = cluster().await;
+    let (cluster, [http, ..]) = cluster().await;
     let client = cluster.client().await.unwrap();
     let names: BTreeSet<String> = (0..300).map(|i| format!("key {i}")).collect();
     let puts = names.iter().map(|name| Put::new(name, "x").bucket("many").w(3));
@@ -293,7 +287,7 @@ async fn keys_and_buckets_are_listed() {
 
 #[tokio::test]
 async fn what_too_few_nodes_can_answer_is_unavailable() {
-    let (mut cluster, http) = cluster().await;
+    let (mut cluster, [http, ..]) = cluster().await;
     let key = "/buckets/b/keys/k";
     http.put(key, &[], "x").await;
     cluster.stop(NodeId(3)).await.unwrap();

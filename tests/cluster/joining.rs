@@ -1,12 +1,12 @@
 //! A node joins the cluster knowing only the address of one member.
 
 use kv::core::id::NodeId;
-use kv::core::key::Key;
 use kv::wire::report::{ClusterReport, KeeperRole, Liveness, MemberReport};
 use kv_test_support::cli::Cli;
 use kv_test_support::inspection::{cluster, locate, nookeeper, roles, status};
 use kv_test_support::native::Native;
 use kv_test_support::process::{Cluster, Setup};
+use kv_test_support::ring::primaries;
 use kv_test_support::wait::{until, until_true};
 use serde_json::json;
 
@@ -79,9 +79,7 @@ async fn it_stands_in(nodes: &mut Cluster, id: u32) {
     let located = locate(&client, "hinted").await;
     let kept = located.replicas.iter().find(|replica| replica.node == NodeId(id)).unwrap();
     assert!(!kept.owner && kept.hints == [DOWN], "{located:#?}");
-    let ring = client.ring().ring.clone();
-    let mut owners = ring.owners(ring.partition_of(&Key::bare("hinted")));
-    assert!(owners.all(|owner| owner.node != NodeId(id)));
+    assert!(!primaries(&client, "hinted").contains(&id));
     nodes.restart(DOWN.0).await;
     until_true("its copy goes home", async || status(&client, id).await.hints.is_empty()).await;
 }

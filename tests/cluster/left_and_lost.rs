@@ -2,8 +2,6 @@
 //! only it has are preserved.
 
 use kv::client::Client;
-use kv::core::id::NodeId;
-use kv::core::key::Key;
 use kv::core::ring::change::Origin;
 use kv_test_support::cli::Cli;
 use kv_test_support::inspection::cluster;
@@ -13,6 +11,7 @@ use kv_test_support::moving::{
 };
 use kv_test_support::native::Native;
 use kv_test_support::process::{Cluster, Setup};
+use kv_test_support::ring::primaries;
 use kv_test_support::wait::{until, until_true};
 
 const KEYS: usize = 1_000;
@@ -41,9 +40,7 @@ async fn five() -> (Cluster, Client, Vec<String>) {
 async fn a_lost_node_is_replaced_by_the_others_and_delivers_when_it_returns() {
     let (mut nodes, client, keys) = five().await;
     // Store a write on the node to be lost only. Killing the paused nodes discards the copies in flight to them.
-    let ring = &client.ring().ring;
-    let is_of_it =
-        |key: &String| ring.owners(ring.partition_of(&Key::bare(key.clone()))).any(|o| o.node == NodeId(GONE));
+    let is_of_it = |key: &String| primaries(&client, key).contains(&GONE);
     let only = (0..).map(|number| format!("only-{number}")).find(is_of_it).expect("it owns something");
     let others: Vec<u32> = (1..GONE).collect();
     others.iter().for_each(|id| nodes.pause(*id));
@@ -69,11 +66,7 @@ async fn a_lost_node_is_replaced_by_the_others_and_delivers_when_it_returns() {
     })
     .await;
     let done = load.stop().await;
-    let owners = loads(&client, 1).await;
-    assert_eq!(
-        owners.iter().map(|(id, count)| (*id, *count)).collect::<Vec<_>>(),
-        [(1, 48), (2, 48), (3, 48), (4, 48)]
-    );
+    assert_eq!(loads(&client, 1).await, [(1, 48), (2, 48), (3, 48), (4, 48)]);
     let report = cluster(&client, 1).await.unwrap();
     assert_eq!(report.under_replicated.partitions, 0, "{:?}", report.under_replicated);
     nothing_is_lost(&client, &keys, &done).await;

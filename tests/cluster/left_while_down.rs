@@ -3,13 +3,13 @@
 
 use kv::client::Client;
 use kv::core::id::NodeId;
-use kv::core::key::Key;
 use kv::core::ring::change::Action;
 use kv_test_support::inspection::hints;
 use kv_test_support::load::Load;
 use kv_test_support::moving::{are_where_they_belong, commit, ended, fill, is_known, nothing_is_lost};
 use kv_test_support::native::Native;
 use kv_test_support::process::{Cluster, Setup};
+use kv_test_support::ring::primaries;
 use kv_test_support::wait::until;
 
 const KEYS: usize = 500;
@@ -20,10 +20,8 @@ const ONLY: &str = "by the one that leaves alone";
 
 /// A key whose first primary is `DOWN` and whose primaries do not include `LEAVES`.
 fn strange_key(client: &Client) -> String {
-    let ring = &client.ring().ring;
     let fits = |key: &String| {
-        let owners: Vec<u32> =
-            ring.owners(ring.partition_of(&Key::bare(key.clone()))).map(|owner| owner.node.0).collect();
+        let owners = primaries(client, key);
         owners[0] == DOWN && !owners.contains(&LEAVES)
     };
     (0..).map(|number| format!("only-{number}")).find(fits).expect("there are four nodes and three owners")

@@ -18,13 +18,6 @@ const GROWTH_KB_MAX: u64 = 32 << 10;
 const LIVE: [u32; 2] = [1, 2];
 const DIES: u32 = 3;
 
-/// Starts three nodes, with HTTP enabled on the first.
-async fn cluster() -> (Cluster, Http) {
-    let cluster = Cluster::start_with(Setup { sync: "never", all_protocols: true, ..Setup::default() }).await;
-    let address = cluster.http_addresses[&1].clone();
-    (cluster, Http(address))
-}
-
 fn add(listed: &mut BTreeSet<String>, key: &str) {
     assert!(listed.insert(key.into()), "{key} came twice");
 }
@@ -59,7 +52,8 @@ async fn over_http(http: &Http, bytes: usize, midway: impl FnOnce()) -> BTreeSet
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn each_key_comes_once_in_level_memory_while_a_node_dies() {
-    let (mut cluster, http) = cluster().await;
+    let mut cluster = Cluster::start_with(Setup { sync: "never", all_protocols: true, ..Setup::default() }).await;
+    let http = Http(cluster.http_addresses[&1].clone());
     let client = cluster.client().await;
     let keys: BTreeSet<String> = fill(&client, "listed", number("KV_LISTED_KEYS").map_or(KEYS, |count| count as usize))
         .await

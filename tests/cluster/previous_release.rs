@@ -7,7 +7,6 @@ use kv_test_support::inspection::{hints, versions};
 use kv_test_support::load::{Load, lost};
 use kv_test_support::nodes::Nodes;
 use kv_test_support::programs::{Release, run};
-use kv_test_support::resp::Redis;
 use kv_test_support::wait::until_true;
 use rustix::process::Signal;
 
@@ -28,12 +27,6 @@ fn old_cli(nodes: &Nodes, command: &str) -> String {
     let (code, stdout, stderr) = run(&mut nodes.command(&program, &Vec::from_iter(command.split(' '))));
     assert_eq!(code, 0, "{command}: {stderr}");
     stdout
-}
-
-async fn connect(nodes: &Nodes, id: u32, database: u32) -> Redis {
-    let mut redis = nodes.connect(id).await;
-    redis.expect(&format!("SELECT {database}"), "OK").await;
-    redis
 }
 
 async fn start_old_nodes(count: u32) -> Option<Nodes> {
@@ -92,7 +85,7 @@ fn samples(database: u32) -> Vec<[String; 3]> {
 async fn store(nodes: &Nodes) -> String {
     let old = |arguments| old_cli(nodes, arguments);
     for database in DATABASES {
-        let mut redis = connect(nodes, 1, database).await;
+        let mut redis = nodes.connect_to(1, database).await;
         for [write, read, expected] in samples(database) {
             redis.expect(&format!("{write}; {read}"), &expected).await;
         }
@@ -114,7 +107,7 @@ async fn store(nodes: &Nodes) -> String {
 
 async fn assert_stored(nodes: &Nodes, secret: &str) {
     for database in DATABASES {
-        let mut redis = connect(nodes, 1, database).await;
+        let mut redis = nodes.connect_to(1, database).await;
         for [_, read, expected] in samples(database) {
             redis.expect(&read, &expected).await;
         }
@@ -218,7 +211,7 @@ async fn a_rolling_upgrade_under_load_loses_no_write() {
         for &id in nodes.cluster.running.keys() {
             count += 1;
             for database in DATABASES {
-                connect(nodes, id, database).await.expect("INCR counter", &count.to_string()).await;
+                nodes.connect_to(id, database).await.expect("INCR counter", &count.to_string()).await;
             }
         }
     };

@@ -100,9 +100,7 @@ async fn a_zone_is_added_and_removed_under_load() {
 #[tokio::test]
 async fn a_new_factor_works_with_the_previous_release_and_overrides_the_cluster_file() {
     let Some(released) = Release::PREVIOUS.require("kv-server") else { return };
-    let mut nodes = Nodes::prepare(3, "");
-    nodes.cluster.run_program(3, &released);
-    nodes.run_all().await;
+    let mut nodes = Nodes::start_mixed(&[3], &released).await;
     let stage = || run(&mut nodes.cli(&["cluster", "replication", "2"])).0;
     until_true("the nodes know each other's release", async || stage() == 0).await;
     cli(&nodes, "cluster commit --yes");

@@ -156,9 +156,7 @@ async fn check_hand_written_entries(nodes: &Nodes) {
 async fn a_cluster_with_a_node_of_the_previous_release_accepts_restored_streams() {
     let Some(released) = Release::PREVIOUS.require("kv-server") else { return };
     let source = Nodes::start(1).await;
-    let mut mixed = Nodes::prepare(3, "");
-    mixed.cluster.run_program(3, &released);
-    mixed.run_all().await;
+    let mixed = Nodes::start_mixed(&[3], &released).await;
     let (from, to) = (source.cluster.patient_client().await, mixed.cluster.patient_client().await);
     let stream = AnyContents::Stream(StreamContents::default());
     for key in (0..12).map(|i| i.to_string()) {

@@ -44,9 +44,7 @@ async fn restart_without_node_3(nodes: &mut Nodes) {
 #[tokio::test]
 async fn new_formats_wait_for_the_last_member_after_an_upgrade_with_downtime() {
     let Some(older) = Release::V0_1_2.require("kv-server") else { return };
-    let mut nodes = Nodes::prepare(3, "");
-    (1..=3).for_each(|id| nodes.cluster.run_program(id, &older));
-    nodes.run_all().await;
+    let mut nodes = Nodes::start_mixed(&[1, 2, 3], &older).await;
     nodes.connect(1).await.expect("RPUSH list element", "1").await;
     restart_without_node_3(&mut nodes).await;
     assert_refused(&nodes).await;
@@ -67,9 +65,7 @@ async fn new_formats_wait_for_the_last_member_after_an_upgrade_with_downtime() {
 #[tokio::test]
 async fn version_7_waits_for_the_last_upgrade_and_then_excludes_the_previous_release() {
     let Some(released) = Release::PREVIOUS.require("kv-server") else { return };
-    let mut nodes = Nodes::prepare(3, "");
-    nodes.cluster.run_program(3, &released);
-    nodes.run_all().await;
+    let mut nodes = Nodes::start_mixed(&[3], &released).await;
     nodes.connect(1).await.expect("XADD earlier 1-1 a b", "1-1").await;
     restart_without_node_3(&mut nodes).await;
     assert!(!nodes.cluster.log(1).contains(ENABLED));
@@ -105,9 +101,7 @@ async fn version_7_waits_for_the_last_upgrade_and_then_excludes_the_previous_rel
 #[tokio::test]
 async fn a_node_can_return_to_the_previous_release_until_the_last_member_is_upgraded() {
     let Some(released) = Release::PREVIOUS.require("kv-server") else { return };
-    let mut nodes = Nodes::prepare(3, "");
-    (1..=3).for_each(|id| nodes.cluster.run_program(id, &released));
-    nodes.run_all().await;
+    let mut nodes = Nodes::start_mixed(&[1, 2, 3], &released).await;
     nodes.cluster.stop(1).await;
     nodes.run_all().await;
     let fields = String::from_iter((0..1000).map(|field| format!(" field{field} value")));

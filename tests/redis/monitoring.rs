@@ -121,9 +121,7 @@ async fn problems_on_different_nodes_are_found_through_any_node() {
 #[tokio::test]
 async fn top_includes_a_node_of_the_previous_release() {
     let Some(released) = Release::PREVIOUS.require("kv-server") else { return };
-    let mut nodes = Nodes::prepare(3, "");
-    nodes.cluster.run_program(1, &released);
-    nodes.run_all().await;
+    let mut nodes = Nodes::start_mixed(&[1], &released).await;
     assert_eq!(top(&nodes).await["missing_nodes"], json!([]));
     assert_eq!(lines(&mut nodes.connect(2).await, "CLIENT LIST").await.len(), 1);
 }

@@ -199,9 +199,7 @@ async fn a_snapshot_continues_after_its_receiver_is_killed() {
 #[tokio::test]
 async fn repairs_and_rebuilds_work_with_the_previous_release() {
     let Some(released) = Release::PREVIOUS.require("kv-server") else { return };
-    let mut nodes = Nodes::prepare(3, "");
-    (1..=2).for_each(|id| nodes.cluster.run_program(id, &released));
-    nodes.run_all().await;
+    let mut nodes = Nodes::start_mixed(&[1, 2], &released).await;
     let client = nodes.cluster.patient_client().await;
     write(&nodes, 3, 0..3000, 100).await;
     nodes.cluster.stop(3).await;

@@ -16,12 +16,12 @@ async fn streams_work_across_nodes_in_every_kind_of_bucket() {
     for database in 0..3 {
         readers_wait_on_any_node(&nodes, database).await;
     }
-    a_full_stream_can_be_consumed(&mut connect(&nodes, GATEWAY, 0).await).await;
-    a_transactional_stream_may_exceed_a_message(&mut connect(&nodes, GATEWAY, 1).await).await;
-    a_consumer_is_deleted_in_the_background(&mut connect(&nodes, GATEWAY, 1).await).await;
+    a_full_stream_can_be_consumed(&mut nodes.connect_to(GATEWAY, 0).await).await;
+    a_transactional_stream_may_exceed_a_message(&mut nodes.connect_to(GATEWAY, 1).await).await;
+    a_consumer_is_deleted_in_the_background(&mut nodes.connect_to(GATEWAY, 1).await).await;
     fields_expire(&nodes).await;
 
-    let (mut reader, mut writer) = (connect(&nodes, GATEWAY, 1).await, connect(&nodes, GATEWAY, 1).await);
+    let (mut reader, mut writer) = (nodes.connect_to(GATEWAY, 1).await, nodes.connect_to(GATEWAY, 1).await);
     block(&nodes, GATEWAY, &mut reader, "XREAD BLOCK 0 STREAMS log $").await;
     let leader = nodes.healthy_leader(1).await;
     nodes.cluster.kill(&[leader]);
@@ -61,16 +61,10 @@ async fn a_consumer_is_deleted_in_the_background(redis: &mut Redis) {
     .await;
 }
 
-async fn connect(nodes: &Nodes, node: u32, database: u32) -> Redis {
-    let mut redis = nodes.connect(node).await;
-    redis.expect(&format!("SELECT {database}"), "OK").await;
-    redis
-}
-
 async fn readers_wait_on_any_node(nodes: &Nodes, database: u32) {
-    let mut writer = connect(nodes, 1, database).await;
-    let (mut first, mut second) = (connect(nodes, 2, database).await, connect(nodes, 2, database).await);
-    let mut consumer = connect(nodes, GATEWAY, database).await;
+    let mut writer = nodes.connect_to(1, database).await;
+    let (mut first, mut second) = (nodes.connect_to(2, database).await, nodes.connect_to(2, database).await);
+    let mut consumer = nodes.connect_to(GATEWAY, database).await;
     writer.expect("XADD s 1 f old; XGROUP CREATE s g $; XGROUP CREATE s kept 0", "OK").await;
     writer.expect("XREADGROUP GROUP kept c STREAMS s >", "[[s, [[1-0, [f, old]]]]]").await;
 
@@ -120,7 +114,7 @@ async fn a_transactional_stream_may_exceed_a_message(redis: &mut Redis) {
 }
 
 async fn fields_expire(nodes: &Nodes) {
-    let mut redis = connect(nodes, GATEWAY, 2).await;
+    let mut redis = nodes.connect_to(GATEWAY, 2).await;
     redis.expect("HSET h a 1; HEXPIRE h 9 FIELDS 1 a", "-ERR the fields of a hash that merges").await;
     for database in 0..2 {
         let set = "HSET part a 1; HPEXPIRE part 50 FIELDS 1 a; HSET part b 2; HSET all a 1; HPEXPIRE all 50 FIELDS 1 a";
@@ -139,7 +133,7 @@ async fn the_cost_of_an_entry_hardly_depends_on_the_length() {
     let nodes = Nodes::prepare(GATEWAY, "[limits]\nobject_bytes_max = 60000000").run_transactional(&[1]).await;
     let ticks = || (1..=GATEWAY).map(|id| nodes.cpu_ticks(id)).sum::<u64>();
     for (database, bucket) in [(0, "ordinary"), (1, "transactional")] {
-        let mut redis = connect(&nodes, 1, database).await;
+        let mut redis = nodes.connect_to(1, database).await;
         for length in [100, long] {
             for _ in 0..length / 100 {
                 redis.pipeline(&vec![format!("XADD {length} 1-* field 0123456789"); 100]).await;

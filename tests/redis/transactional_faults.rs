@@ -10,7 +10,6 @@ use kv_test_support::inspection::{counter, status};
 use kv_test_support::nodes::{GATEWAY, Nodes};
 use kv_test_support::numbers::number;
 use kv_test_support::resp::{Redis, Reply};
-use kv_test_support::skip::skip;
 use kv_test_support::small_disk::SmallDisk;
 use kv_test_support::wait::{until, until_true};
 
@@ -131,10 +130,7 @@ async fn a_replica_with_a_damaged_log_or_record_is_rebuilt() {
 
 #[tokio::test]
 async fn full_disks_refuse_only_writes_that_add_data() {
-    let disks = match (1..=3).map(|_| SmallDisk::mount()).collect::<Result<Vec<_>, _>>() {
-        Ok(disks) => disks,
-        Err(why) => return skip(&format!("no small disk can be mounted: {why}")),
-    };
+    let Some(disks) = (1..=3).map(|_| SmallDisk::mount_or_skip()).collect::<Option<Vec<_>>>() else { return };
     let nodes = Nodes::prepare(GATEWAY, "");
     for (id, disk) in (1..).zip(&disks) {
         fs::create_dir_all(nodes.cluster.data(id).parent().unwrap()).unwrap();

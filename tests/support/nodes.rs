@@ -1,6 +1,7 @@
 //! A cluster whose nodes have Redis and HTTP listeners.
 
 use std::fs;
+use std::path::Path;
 
 use kv::core::id::NodeId;
 use kv::wire::report::{Inspect, Inspection};
@@ -51,6 +52,14 @@ impl Nodes {
     /// Adds the TOML `tables` to the configuration of each node.
     pub async fn start_with(count: u32, tables: &str) -> Nodes {
         let mut nodes = Nodes::prepare(count, tables);
+        nodes.run_all().await;
+        nodes
+    }
+
+    /// Starts three nodes, of which those in `old` run the `server` of a release.
+    pub async fn start_mixed(old: &[u32], server: &Path) -> Nodes {
+        let mut nodes = Nodes::prepare(3, "");
+        old.iter().for_each(|id| nodes.cluster.run_program(*id, server));
         nodes.run_all().await;
         nodes
     }
@@ -161,6 +170,12 @@ impl Nodes {
         if self.database != 0 {
             redis.expect(&format!("SELECT {}", self.database), "OK").await;
         }
+        redis
+    }
+
+    pub async fn connect_to(&self, id: u32, database: u32) -> Redis {
+        let mut redis = self.connect(id).await;
+        redis.expect(&format!("SELECT {database}"), "OK").await;
         redis
     }
 

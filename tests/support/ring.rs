@@ -1,8 +1,9 @@
-//! Publishes rings directly, in place of the rebalance driver.
+//! Publishes rings directly, in place of the rebalance driver, and looks up primaries.
 
 use kv::client::Client;
 use kv::coordination::registry::{Live, RingRecord};
 use kv::core::id::{Epoch, NodeId};
+use kv::core::key::Key;
 use kv::core::ring::Slice;
 use kv::wire::tree::{TreeAnswer, TreeRequest};
 
@@ -39,4 +40,10 @@ pub async fn change(client: &Client, nodes: &[u32], each: impl Fn(&mut Slice<u16
         .await;
     }
     ring.epoch
+}
+
+/// The node IDs of the primaries of a key in the default bucket.
+pub fn primaries(client: &Client, key: &str) -> Vec<u32> {
+    let ring = &client.ring().ring;
+    ring.owners(ring.partition_of(&Key::bare(key.to_string()))).map(|owner| owner.node.0).collect()
 }

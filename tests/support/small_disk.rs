@@ -9,6 +9,8 @@ use rustix::fs::{FallocateFlags, fallocate, statvfs};
 use rustix::io::Errno;
 use tempfile::TempDir;
 
+use crate::skip::skip;
+
 /// Enough for a node's data, its journals and its coordination log.
 const BYTES: u64 = 512 << 20;
 /// Allocation sizes: large steps while they fit, then single pages.
@@ -34,6 +36,11 @@ impl SmallDisk {
             return Err(String::from_utf8_lossy(&output.stderr).trim().to_string());
         }
         Ok(SmallDisk { directory })
+    }
+
+    /// Like [`SmallDisk::mount`], but reports the test as skipped.
+    pub fn mount_or_skip() -> Option<SmallDisk> {
+        SmallDisk::mount().inspect_err(|why| skip(&format!("no small disk can be mounted: {why}"))).ok()
     }
 
     pub fn path(&self) -> &Path {

@@ -4,17 +4,15 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kv::coordination::api::{Error, Service, Session, SessionState};
-use kv::coordination::tree::{CreateMode, Path};
+use kv::coordination::tree::CreateMode;
 use kv::coordination::watch::Watched;
 use kv_test_support::wait::{SOON, within};
 use kv_test_support::zookeeper::{Server, service};
 use kv_testing::relay::{Cut, Link, Relays};
 
-const TIMEOUT: Duration = Duration::from_secs(2);
+use super::path;
 
-fn path(text: &str) -> Path {
-    text.parse().expect("a path")
-}
+const TIMEOUT: Duration = Duration::from_secs(2);
 
 async fn until_state(session: &dyn Session, wanted: SessionState) {
     let mut state = session.state();

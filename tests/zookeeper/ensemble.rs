@@ -4,14 +4,12 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use kv::coordination::api::{Service, SessionState};
-use kv::coordination::tree::{CreateMode, Path};
+use kv::coordination::tree::CreateMode;
 use kv::coordination::watch::Watched;
 use kv_test_support::wait::{SOON, until, until_true, within};
 use kv_test_support::zookeeper::{Server, service};
 
-fn path(text: &str) -> Path {
-    text.parse().expect("a path")
-}
+use super::path;
 
 /// After a sync, a read sees writes acknowledged through another server. A renewed session lasts for its timeout,
 /// counted from the call.

@@ -9,3 +9,7 @@ mod ensemble;
 mod outcomes;
 mod restarting;
 mod roots;
+
+fn path(text: &str) -> kv::coordination::tree::Path {
+    text.parse().expect("a path")
+}

@@ -7,11 +7,9 @@ use kv::coordination::api::{Error, Service, Session};
 use kv::coordination::tree::{CreateMode, Path};
 use kv_test_support::zookeeper::{Server, until_reconnected};
 
-const TIMEOUT: Duration = Duration::from_secs(6);
+use super::path;
 
-fn path(text: &str) -> Path {
-    text.parse().expect("a path")
-}
+const TIMEOUT: Duration = Duration::from_secs(6);
 
 async fn node(session: &dyn Session) -> Path {
     let node = path("/node");

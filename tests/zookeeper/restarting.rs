@@ -10,11 +10,9 @@ use kv_test_support::wait::{SOON, until, within};
 use kv_test_support::zookeeper::{Server, service, until_reconnected};
 use kv_testing::relay::{Cut, Link, Relays};
 
-const TIMEOUT: Duration = Duration::from_secs(60);
+use super::path;
 
-fn path(text: &str) -> Path {
-    text.parse().expect("a path")
-}
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 async fn told(watch: &mut dyn Watch) {
     within(SOON, "word in time", watch.changed()).await.expect("the session lives");

@@ -9,11 +9,9 @@ use kv::coordination::watch::Watched;
 use kv_test_support::wait::{SOON, within};
 use kv_test_support::zookeeper::Server;
 
-const TIMEOUT: Duration = Duration::from_secs(60);
+use super::path;
 
-fn path(text: &str) -> Path {
-    text.parse().expect("a path")
-}
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Each service sees only its own subtree, with paths relative to its root.
 #[tokio::test]

@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use kv::client::{Client, ClientError, Failure};
-use kv::core::key::Key;
+use kv_test_support::ring::primaries;
 use kv_test_support::wait::patient;
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
@@ -63,13 +63,8 @@ impl Strict {
 }
 
 fn keys(client: &Client, quorum: u8, going: &[u32]) -> Vec<String> {
-    let ring = client.ring().ring.clone();
-    let names = (0..).map(|i| format!("strict-{i}"));
-    let enough_live = names.filter(|name| {
-        let owners = ring.owners(ring.partition_of(&Key::bare(name.clone())));
-        owners.filter(|owner| !going.contains(&owner.node.0)).count() >= usize::from(quorum)
-    });
-    enough_live.take(KEYS).collect()
+    let live = |name: &str| primaries(client, name).iter().filter(|id| !going.contains(id)).count();
+    (0..).map(|i| format!("strict-{i}")).filter(|name| live(name) >= usize::from(quorum)).take(KEYS).collect()
 }
 
 async fn work(client: Client, quorum: u8, keys: Vec<String>, stop: Arc<AtomicBool>, told: Arc<Mutex<Vec<Told>>>) {

@@ -169,9 +169,7 @@ async fn connection_commands_match_redis() {
 #[tokio::test]
 async fn a_cluster_with_a_node_of_the_previous_release_matches_a_single_server() {
     let Some(released) = Release::PREVIOUS.require("kv-server") else { return };
-    let mut nodes = Nodes::prepare(3, "");
-    nodes.cluster.run_program(3, &released);
-    nodes.run_all().await;
+    let nodes = Nodes::start_mixed(&[3], &released).await;
     // The released node is a primary of every key, and has a client.
     let compare_with = |address: &str| Runner::with_reference(address, &nodes.addresses).run_random(Generator::episode);
     if std::env::var_os("KV_NEWER_REDIS").is_none() {
