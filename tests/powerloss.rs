@@ -10,10 +10,11 @@ use std::io::{BufRead, BufReader, IoSlice, Read, Seek, SeekFrom, Write};
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 
 use fjall::{Database, Keyspace, KeyspaceCreateOptions, PersistMode};
 use kv_test_support::powerloss::{self, PowerLoss, Skip};
+use kv_test_support::programs::Process;
 use kv_test_support::skip::skip;
 use rustix::fs::OFlags;
 use tempfile::{NamedTempFile, TempDir};
@@ -59,13 +60,7 @@ fn prepare(steps: &[Step]) -> Option<PowerLoss> {
         std::io::stdin().read_to_end(&mut Vec::new()).unwrap();
         std::process::exit(0);
     }
-    match PowerLoss::build() {
-        Ok(powerloss) => Some(powerloss),
-        Err(Skip(why)) => {
-            skip(&why);
-            None
-        }
-    }
+    PowerLoss::build().inspect_err(|Skip(why)| skip(why)).ok()
 }
 
 /// A root directory and the shadow directory that holds its durable state.
@@ -106,7 +101,7 @@ impl Scene {
             .stdout(Stdio::piped())
             .spawn()
             .unwrap();
-        let mut child = KilledOnDrop(child);
+        let mut child = Process(child);
         let lines = BufReader::new(child.0.stdout.take().unwrap()).lines();
         let done = lines.map_while(Result::ok).any(|line| line == DONE);
         assert!(done, "{test}: step {step} failed");
@@ -118,15 +113,6 @@ impl Scene {
 
     fn read(&self, name: &str) -> Option<String> {
         fs::read_to_string(self.path(name)).ok()
-    }
-}
-
-struct KilledOnDrop(Child);
-
-impl Drop for KilledOnDrop {
-    fn drop(&mut self) {
-        self.0.kill().unwrap();
-        self.0.wait().unwrap();
     }
 }
 

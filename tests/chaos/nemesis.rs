@@ -75,7 +75,7 @@ impl Nemesis {
         if let Some((node, status)) = self.cluster.ended() {
             return Err(format!("node {node} has ended by itself: {status}"));
         }
-        let resident = self.cluster.running.values().filter_map(|process| resident_kb(process.id())).max();
+        let resident = self.cluster.running.keys().filter_map(|id| self.cluster.status_kb(*id, "VmHWM:")).max();
         self.resident_kb_max = self.resident_kb_max.max(resident.unwrap_or(0));
         Ok(())
     }
@@ -124,11 +124,4 @@ impl Nemesis {
         let sizes = self.cluster.ids().into_iter().filter_map(|node| fs::metadata(self.cluster.log_path(node)).ok());
         sizes.map(|file| file.len()).sum()
     }
-}
-
-/// The peak resident memory of a process, if it is running.
-fn resident_kb(process: u32) -> Option<u64> {
-    let status = fs::read_to_string(format!("/proc/{process}/status")).ok()?;
-    let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:"))?;
-    line.trim().trim_end_matches(" kB").parse().ok()
 }

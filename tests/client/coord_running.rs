@@ -1,11 +1,12 @@
 //! The commands of `kv-cli coord` that stay: `watch`, and `create --hold`.
 
 use std::io::{BufRead, BufReader};
-use std::process::{Child, ExitStatus, Stdio};
+use std::process::{ExitStatus, Stdio};
 
 use kv::client::Client;
 use kv::coordination::local::Local;
 use kv::wire::tree::TreeRequest;
+use kv_test_support::programs::Process;
 use kv_test_support::wait::{SOON, until, until_true, within};
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
@@ -16,7 +17,7 @@ use crate::client::kv_cli::command;
 
 /// A command that runs.
 struct Running {
-    child: Child,
+    process: Process,
     lines: UnboundedReceiver<String>,
 }
 
@@ -27,14 +28,8 @@ impl Running {
         let mut child = command.stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap();
         let output = BufReader::new(child.stdout.take().unwrap());
         let (sender, lines) = unbounded_channel();
-        std::thread::spawn(move || {
-            for line in output.lines().map_while(Result::ok) {
-                if sender.send(line).is_err() {
-                    return;
-                }
-            }
-        });
-        Running { child, lines }
+        std::thread::spawn(move || output.lines().map_while(Result::ok).try_for_each(|line| sender.send(line)));
+        Running { process: Process(child), lines }
     }
 
     /// The next line that it prints.
@@ -44,20 +39,12 @@ impl Running {
 
     /// Presses Ctrl-C and waits for the end.
     async fn interrupt(mut self) -> ExitStatus {
-        let id = Pid::from_raw(self.child.id() as i32).unwrap();
-        kill_process(id, Signal::INT).unwrap();
+        kill_process(Pid::from_child(&self.process.0), Signal::INT).unwrap();
         self.end().await
     }
 
     async fn end(&mut self) -> ExitStatus {
-        until("its end", async || self.child.try_wait().unwrap()).await
-    }
-}
-
-impl Drop for Running {
-    fn drop(&mut self) {
-        // It has ended already unless the test failed.
-        let _ = self.child.kill();
+        until("its end", async || self.process.0.try_wait().unwrap()).await
     }
 }
 

@@ -170,7 +170,7 @@ fn demo(arguments: &[&str]) -> Command {
 }
 
 /// Stops the demo, and with it its nodes, even if the test fails.
-struct RunningDemo(Child);
+pub struct RunningDemo(pub Child);
 
 impl Drop for RunningDemo {
     fn drop(&mut self) {

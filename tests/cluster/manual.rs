@@ -8,16 +8,17 @@ use std::fs::{self, File};
 use std::os::unix::fs::symlink;
 use std::os::unix::process::CommandExt;
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 
 use kv::client::Client;
 use kv::testing::free_addresses;
 use kv_test_support::libraries;
 use kv_test_support::skip::skip;
 use kv_test_support::wait::{until, until_true};
-use rustix::process::{Pid, Signal, kill_process, kill_process_group};
+use rustix::process::{Pid, Signal, kill_process_group};
 use tempfile::TempDir;
 
+use crate::cluster::command_line::RunningDemo;
 use crate::cluster::manual_links::files_below;
 
 /// Separates the output of consecutive commands.
@@ -103,8 +104,9 @@ fn matches_output(expected: &[String], found: &[String]) -> bool {
 
 /// A demo cluster in its own temporary directory.
 struct Demo {
+    /// Declared first, so that the demo stops before its directory is removed.
+    _process: RunningDemo,
     folder: TempDir,
-    process: Child,
     /// Each port as the pages write it, and the free port that replaces it.
     ports: Vec<(String, String)>,
     servers: String,
@@ -138,7 +140,7 @@ impl Demo {
         let mut demo = Command::new(env!("CARGO_BIN_EXE_kv-server"));
         demo.args(["demo", "try"]).current_dir(&folder).stdin(Stdio::null()).stdout(File::create(&stdout).unwrap());
         let servers = nodes.iter().map(|node| node[0].as_str()).collect::<Vec<_>>().join(",");
-        let demo = Demo { process: demo.spawn().unwrap(), folder, ports, servers };
+        let demo = Demo { _process: RunningDemo(demo.spawn().unwrap()), folder, ports, servers };
         until_true("the demo is ready", async || fs::read_to_string(&stdout).unwrap().contains("Ctrl-C stops them"))
             .await;
         assert!(fs::read_to_string(&stdout).unwrap().contains(&format!("redis://{}/1", nodes[0][2])));
@@ -180,13 +182,6 @@ impl Demo {
         _ = kill_process_group(group, Signal::KILL);
         let printed = fs::read(printed).unwrap();
         String::from_utf8_lossy(&printed).split(MARK).skip(1).map(String::from).collect()
-    }
-}
-
-impl Drop for Demo {
-    fn drop(&mut self) {
-        kill_process(Pid::from_child(&self.process), Signal::TERM).unwrap();
-        self.process.wait().unwrap();
     }
 }
 

@@ -209,8 +209,6 @@ impl Nodes {
 
     /// The largest resident set that the node has had.
     pub fn peak_memory_mib(&self, id: u32) -> u64 {
-        let status = fs::read_to_string(format!("/proc/{}/status", self.cluster.pid(id))).unwrap();
-        let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:")).expect("the node is running");
-        line.trim().trim_end_matches(" kB").parse::<u64>().unwrap() / 1024
+        self.cluster.status_kb(id, "VmHWM:").expect("the node is running") / 1024
     }
 }

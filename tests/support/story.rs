@@ -153,12 +153,14 @@ impl Cluster {
 
     /// The node's resident memory and peak virtual memory, in kilobytes.
     pub fn memory_kb(&self, id: u32) -> (u64, u64) {
-        let status = fs::read_to_string(format!("/proc/{}/status", self.running[&id].id())).unwrap();
-        let kilobytes = |name: &str| {
-            let line = status.lines().find_map(|line| line.strip_prefix(name)).unwrap();
-            line.trim().trim_end_matches(" kB").parse().unwrap()
-        };
+        let kilobytes = |field| self.status_kb(id, field).expect("the node is running");
         (kilobytes("VmRSS:"), kilobytes("VmPeak:"))
+    }
+
+    /// A size in the status of the node's process. `None` if the process has exited.
+    pub fn status_kb(&self, id: u32, field: &str) -> Option<u64> {
+        let status = fs::read_to_string(format!("/proc/{}/status", self.pid(id))).ok()?;
+        status.lines().find_map(|line| line.strip_prefix(field))?.trim().trim_end_matches(" kB").parse().ok()
     }
 
     pub fn pid(&self, id: u32) -> u32 {
