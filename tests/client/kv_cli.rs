@@ -8,6 +8,7 @@ use kv::client::{BlindWrite, Client, Failure, QuorumSize};
 use kv::core::bucket::Bucket;
 use kv::core::id::NodeId;
 use kv::core::request::{Kind, Operation};
+use kv_test_support::assertions::assert_contains;
 use serde_json::{Value, json};
 
 use crate::client::fake_node::{FakeCluster, Reaction};
@@ -320,9 +321,7 @@ async fn status_shows_nodes_that_are_up_and_down() {
     let lines: Vec<_> = stdout(&status).lines().collect();
     assert_eq!(lines[0], "cluster fake, ring epoch 0.1");
     assert!(lines[2].starts_with("NODE  ADDRESS"), "{lines:?}");
-    for text in ["up", "1h 2m", "memory", "always", "3.0 MiB", "5.0 GiB", "4 for 3"] {
-        assert!(lines[3].contains(text), "{text} is missing: {}", lines[3]);
-    }
+    assert_contains(lines[3], &["up", "1h 2m", "memory", "always", "3.0 MiB", "5.0 GiB", "4 for 3"]);
     assert!(lines[5].contains("down: "), "{lines:?}");
     let nodes = document(&cli(&cluster, &["status", "--json"]).await)["nodes"].clone();
     let up: Vec<_> = nodes.as_array().unwrap().iter().map(|node| node["up"].as_bool().unwrap()).collect();
@@ -396,9 +395,7 @@ async fn a_reader_that_has_gone_is_no_panic() {
 async fn help_has_examples_and_exit_codes() {
     let help = run(command(&["--help"]), b"").await;
     assert_eq!(code(&help), 0);
-    for text in ["Examples:", "Exit codes:", "KV_SERVERS", "cannot connect"] {
-        assert!(stdout(&help).contains(text), "{text}");
-    }
+    assert_contains(stdout(&help), &["Examples:", "Exit codes:", "KV_SERVERS", "cannot connect"]);
     let plain = ["write", "read", "delete", "status", "ring", "stats", "locate", "cluster status"];
     let coord = ["ls", "get", "set", "create", "delete", "watch", "status"].map(|name| format!("coord {name}"));
     let bucket = ["list", "get", "set"].map(|name| format!("bucket {name}"));

@@ -108,14 +108,7 @@ async fn a_public_certificate_serves_clients_but_no_logins_and_expiry_is_reporte
     assert!(get("admin.pem").await.unwrap().ends_with("bar"));
     assert!(get("impostor.pem").await.unwrap_err().to_string().contains("does not trust the CA of our certificate"));
 
-    let ready = async |status: u16, text: &str| {
-        until_ok(text, async || {
-            let response = Http(http.clone()).get("/health/ready").await;
-            let is_expected = response.status == status && response.text().contains(text);
-            if is_expected { Ok(()) } else { Err(response.text().to_string()) }
-        })
-        .await;
-    };
+    let ready = async |status: u16, text: &str| Http(http.clone()).until_answers("/health/ready", status, text).await;
     let issue = |time| {
         for (file, issuer, name) in [("tls.pem", &authority, "test"), ("public.pem", &public, "web")] {
             fs::write(cluster.path(file), issuer.issue(&Holder::node(name, &[]), valid_for(time)).unwrap()).unwrap();

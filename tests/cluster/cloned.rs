@@ -2,6 +2,7 @@
 
 use kv::core::id::{NodeId, StoreId};
 use kv::wire::report::StoreFate;
+use kv_test_support::assertions::assert_contains;
 use kv_test_support::cli::Cli;
 use kv_test_support::inspection::{cluster, fates, status};
 use kv_test_support::process::Cluster;
@@ -29,10 +30,7 @@ async fn refused(nodes: &mut Cluster, copy: u32, store: StoreId) {
     })
     .await;
     let shown = Cli::of(nodes).prints(&["cluster", "status", "--node", "2"]);
-    assert!(
-        shown.contains(&format!("A copy of store {store:?} of node {ORIGINAL} is running at {address}.")),
-        "{shown}"
-    );
+    assert_contains(&shown, &[&format!("A copy of store {store:?} of node {ORIGINAL} is running at {address}.")]);
 
     let done = load.stop().await;
     let after = status(&client, ORIGINAL).await;

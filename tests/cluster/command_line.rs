@@ -5,6 +5,7 @@ use std::net::TcpListener;
 use std::process::{Child, Command, Output, Stdio};
 
 use kv::testing::free_addresses;
+use kv_test_support::assertions::assert_contains;
 use kv_test_support::cli::Cli;
 use kv_test_support::process::{Cluster, Setup};
 use kv_test_support::programs::Outcome;
@@ -82,10 +83,7 @@ async fn each_way_to_end_has_its_exit_code() {
     cluster.pause(3);
     let (code, stdout, stderr) = cli.run(&["write", "k", "v", "2", "--blind", "--timeout", "2s"]);
     assert_eq!((code, stdout.as_str()), (4, ""), "{stderr}");
-    assert!(
-        stderr.contains("outcome is unknown") && stderr.contains("read the key before writing it again"),
-        "{stderr}"
-    );
+    assert_contains(&stderr, &["outcome is unknown", "read the key before writing it again"]);
 
     cluster.kill(&[1, 2, 3]);
     let (code, _, stderr) = cli.run(&["read", "k"]);

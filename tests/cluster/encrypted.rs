@@ -10,13 +10,13 @@ use kv::core::id::{ClusterId, NodeId, Start, StoreId};
 use kv::testing::free_addresses;
 use kv::wire::dial::dial;
 use kv::wire::handshake::{Hello, Keeper, Role};
-use kv::wire::report::{Inspect, Inspection};
 use kv::wire::tls::{Authority, Holder, Tls, Transport};
+use kv_test_support::inspection::until_leased_and_linked;
 use kv_test_support::libraries::installed;
 use kv_test_support::load::{Load, lost};
 use kv_test_support::process::{Cluster, Setup};
 use kv_test_support::skip::skip_part;
-use kv_test_support::wait::{SOON, until, until_ok, until_true};
+use kv_test_support::wait::{SOON, until_ok, until_true};
 
 use crate::cluster::clients::run_with;
 
@@ -73,12 +73,7 @@ fn with(cluster: &Cluster, file: &str) -> Builder {
 async fn wait_until_whole(cluster: &Cluster) -> Client {
     let admin = until_ok("a node lets the client in", async || with(cluster, "certs/admin.pem").connect().await).await;
     for id in cluster.ids() {
-        until("nodes are linked", async || {
-            let Ok(Inspection::Status(status)) = admin.inspect(NodeId(id), Inspect::Status).await else { return None };
-            (status.leased && status.peers.iter().filter(|peer| peer.up).count() + 1 == cluster.ids().len())
-                .then_some(())
-        })
-        .await;
+        until_leased_and_linked(&admin, id, cluster.ids().len() - 1).await;
     }
     admin
 }

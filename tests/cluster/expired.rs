@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use kv::client::{BlindWrite, Client};
 use kv::testing::{Cluster, free_addresses};
+use kv_test_support::assertions::assert_contains;
 use kv_test_support::http::Http;
 use kv_test_support::in_process;
 use kv_test_support::inspection::{counter, locate};
@@ -91,9 +92,7 @@ async fn counts_include_only_live_keys() {
         redis.ask(command).await;
     }
     let info = redis.ask("INFO").await;
-    for line in [keyspace, r"keyspace_hits:2\r", r"keyspace_misses:1\r", "uptime_in_seconds:"] {
-        assert!(info.contains(line), "{line} is not in {info}");
-    }
+    assert_contains(&info, &[keyspace, r"keyspace_hits:2\r", r"keyspace_misses:1\r", "uptime_in_seconds:"]);
     let served = http.get("/metrics").await;
     let names = ["kv_keys", "kv_keys_expiring", "kv_keyspace_hits_total", "kv_keyspace_misses_total"];
     assert_eq!(names.map(|name| metric(served.text(), name)), [47.0, 12.0, 2.0, 1.0].map(Some));

@@ -5,7 +5,6 @@ use std::sync::mpsc;
 use kv::coordination::local::Local;
 use kv::testing::free_addresses;
 use kv_test_support::http::Http;
-use kv_test_support::wait::until_true;
 
 use crate::cluster::embedded::{Node, config};
 
@@ -24,13 +23,9 @@ async fn a_node_is_not_live_while_an_event_loop_is_stuck() {
         node.env.spawn(arbiter, async move || _ = released.recv());
         blocker
     });
-    until_true("exactly the two blocked loops are reported", async || {
-        let response = http.get("/health/live").await;
-        response.status == 503 && response.text().contains(r#"["arbiter 0","arbiter 2"]"#)
-    })
-    .await;
+    http.until_answers("/health/live", 503, r#"["arbiter 0","arbiter 2"]"#).await;
 
     drop(blockers);
-    until_true("the node is live again", async || http.get("/health/live").await.status == 200).await;
+    http.until_answers("/health/live", 200, "").await;
     node.stop();
 }

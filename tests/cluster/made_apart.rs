@@ -2,6 +2,7 @@
 
 use kv::core::id::ClusterId;
 use kv::wire::handshake::{Hello, Keeper, Refusal, Role, Welcome};
+use kv_test_support::assertions::assert_contains;
 use kv_test_support::inspection::{cluster, roles, status};
 use kv_test_support::native::greet;
 use kv_test_support::process::Cluster;
@@ -28,10 +29,7 @@ async fn the_rest_of_the_first_is_refused() {
     let said = nodes.log(LEFT);
     assert_eq!(end.code(), Some(1), "{said}");
     // The error describes the directory's contents, so that the operator knows what deleting it would lose.
-    assert!(
-        said.contains("which has the same name but was bootstrapped separately. Nothing here was changed"),
-        "{said}"
-    );
+    assert_contains(&said, &["which has the same name but was bootstrapped separately. Nothing here was changed"]);
     assert!(said.contains(&format!("holds store {store} of node {LEFT} in cluster 'test'")), "{said}");
     assert!(said.contains("with 1 key, last written to "), "{said}");
 

@@ -11,7 +11,7 @@ use kv::testing::free_addresses;
 use kv::wire::frame::{FrameLimits, FrameReader, GREETING};
 use kv::wire::handshake::{Hello, Role, VERSIONS, Welcome};
 use kv::wire::message::{ReplicaError, ToCoordinator, ToReplica};
-use kv_test_support::inspection::{counter, status};
+use kv_test_support::inspection::{counter, until_leased_and_linked};
 use kv_test_support::native::{Native, framed};
 use kv_test_support::ring::change;
 use kv_test_support::wait::{SOON, until, until_true, within};
@@ -169,11 +169,7 @@ impl Stage {
         let client = Client::connect([addresses[0].clone()]).await.unwrap();
         let (address, epoch) = (addresses[0].clone(), Epoch::default());
         let mut stage = Stage { client, address, epoch, peers, node };
-        until_true("there is a link to everybody, and a lease", async || {
-            let status = status(&stage.client, 1).await;
-            status.leased && status.peers.iter().filter(|peer| peer.up).count() == 3
-        })
-        .await;
+        until_leased_and_linked(&stage.client, 1, 3).await;
         stage.epoch = stage.publish(&owners, None).await;
         stage
     }

@@ -6,6 +6,7 @@ use std::os::unix::process::CommandExt;
 use std::process::{Child, Command, Stdio};
 
 use kv::core::id::NodeId;
+use kv_test_support::assertions::assert_contains;
 use kv_test_support::load::{Load, lost};
 use kv_test_support::process::{Cluster, Setup};
 use kv_test_support::wait::until;
@@ -149,8 +150,5 @@ async fn make_cluster_stops_all_nodes_if_one_fails() {
     let status = until("the script's end", async || script.0.try_wait().unwrap()).await;
     let log = fs::read_to_string(cluster.path("script.log")).unwrap();
     assert_eq!(status.code(), Some(1), "{log}");
-    assert!(
-        log.contains("node2 exited with status 1; stopping the others") && log.contains("node3 has stopped"),
-        "{log}"
-    );
+    assert_contains(&log, &["node2 exited with status 1; stopping the others", "node3 has stopped"]);
 }

@@ -13,18 +13,10 @@ use kv_test_support::inspection::{cluster, roles};
 use kv_test_support::moving::is_known;
 use kv_test_support::nodes::Nodes;
 use kv_test_support::programs::run;
-use kv_test_support::wait::{patient, until, until_ok};
+use kv_test_support::wait::{patient, until};
 
 const READY: &str = "/health/ready";
 const CLUSTER: &str = "/health/cluster";
-
-async fn answers(http: &Http, path: &str, status: u16, text: &str) {
-    until_ok(&format!("{path} of {} gives {status} with '{text}'", http.0), async || {
-        let response = http.get(path).await;
-        if response.status == status && response.text().contains(text) { Ok(()) } else { Err(format!("{response:?}")) }
-    })
-    .await;
-}
 
 #[tokio::test]
 async fn nodes_stay_ready_while_they_reach_a_quorum() {
@@ -34,15 +26,15 @@ async fn nodes_stay_ready_while_they_reach_a_quorum() {
         run(command.arg("health").args(flags).arg("--config").arg(nodes.cluster.config(1))).0
     };
     for id in 1..=5 {
-        answers(&nodes.http(id), CLUSTER, 200, "true").await;
+        nodes.http(id).until_answers(CLUSTER, 200, "true").await;
     }
     // The second step also stops the coordination service.
     for (killed, running) in [(&[4, 5][..], 1..=3), (&[3], 1..=2)] {
         nodes.cluster.kill(killed);
         nodes.cluster.wait_until_linked().await;
         for id in running {
-            answers(&nodes.http(id), READY, 200, "lack a majority").await;
-            answers(&nodes.http(id), CLUSTER, 503, "cannot reach node 5").await;
+            nodes.http(id).until_answers(READY, 200, "lack a majority").await;
+            nodes.http(id).until_answers(CLUSTER, 503, "cannot reach node 5").await;
             assert_eq!(nodes.connect(id).await.ask("SET k v").await, "OK");
         }
     }
@@ -53,7 +45,7 @@ async fn nodes_stay_ready_while_they_reach_a_quorum() {
     assert!(lacking.unwrap().parse::<f64>().unwrap() > 0.0);
 
     nodes.cluster.kill(&[2]);
-    answers(&nodes.http(1), READY, 503, "too few nodes").await;
+    nodes.http(1).until_answers(READY, 503, "too few nodes").await;
     assert_eq!(nodes.http(1).get("/health/live").await.status, 200);
 }
 
@@ -61,7 +53,7 @@ async fn nodes_stay_ready_while_they_reach_a_quorum() {
 async fn the_cluster_is_unhealthy_while_a_transactional_replica_catches_up() {
     let mut nodes = Nodes::start_with(3, "[transfer]\nbytes_per_s_max = 262144\n").await;
     cli(&nodes, "bucket set default transactions=true");
-    answers(&nodes.http(1), CLUSTER, 200, "true").await;
+    nodes.http(1).until_answers(CLUSTER, 200, "true").await;
     nodes.cluster.stop(3).await;
     // More than the leader keeps in its log, so node 3 needs a snapshot, which is rate limited.
     let client = nodes.cluster.patient_client().await;
@@ -70,7 +62,7 @@ async fn the_cluster_is_unhealthy_while_a_transactional_replica_catches_up() {
     }
     nodes.run_all().await;
     for id in 1..=3 {
-        answers(&nodes.http(id), CLUSTER, 503, r#"["node 3 has not caught up on a transactional bucket"]"#).await;
+        nodes.http(id).until_answers(CLUSTER, 503, r#"["node 3 has not caught up on a transactional bucket"]"#).await;
     }
 }
 
@@ -85,7 +77,7 @@ async fn the_cluster_is_unhealthy_while_a_voter_without_partitions_is_down() {
     let client = nodes.cluster.patient_client().await;
     until("node 3 votes", async || roles(&cluster(&client, 1).await?).0.contains(&id).then_some(())).await;
     nodes.cluster.kill(&[id]);
-    answers(&nodes.http(1), CLUSTER, 503, "cannot reach node 3").await;
+    nodes.http(1).until_answers(CLUSTER, 503, "cannot reach node 3").await;
 }
 
 #[tokio::test]
@@ -96,11 +88,11 @@ async fn a_full_disk_makes_a_node_unready_only_if_the_others_accept_writes() {
         files::replace(&path, "[storage]\n", reserve);
         assert!(nodes.cluster.stop(id).await.success());
         nodes.cluster.restart(id).await;
-        answers(&nodes.http(1), READY, if id == 1 { 503 } else { 200 }, "nearly full").await;
+        nodes.http(1).until_answers(READY, if id == 1 { 503 } else { 200 }, "nearly full").await;
     }
     for id in 1..=3 {
-        answers(&nodes.http(id), READY, 200, "nearly full").await;
-        answers(&nodes.http(id), CLUSTER, 503, "node 3 refuses some writes").await;
+        nodes.http(id).until_answers(READY, 200, "nearly full").await;
+        nodes.http(id).until_answers(CLUSTER, 503, "node 3 refuses some writes").await;
     }
 }
 
@@ -127,10 +119,10 @@ async fn an_expired_certificate_makes_a_node_unready_only_if_another_has_a_valid
 
     files.iter().for_each(|file| issue(file, patient(Duration::from_secs(3))));
     for http in &listeners {
-        answers(http, READY, 200, "has expired").await;
+        http.until_answers(READY, 200, "has expired").await;
     }
     assert!(listeners[0].get("/metrics").await.text().contains("\nkv_certificates_valid 0"));
     issue(&files[0], HOUR);
-    answers(&listeners[0], READY, 200, r#""warnings":[]"#).await;
-    answers(&listeners[1], READY, 503, "has expired").await;
+    listeners[0].until_answers(READY, 200, r#""warnings":[]"#).await;
+    listeners[1].until_answers(READY, 503, "has expired").await;
 }

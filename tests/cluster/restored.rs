@@ -5,13 +5,12 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use kv::client::{Builder, Client, Value};
-use kv::core::id::NodeId;
-use kv::wire::report::{Inspect, Inspection};
 use kv::wire::tree::TreeRequest;
 use kv_test_support::files;
+use kv_test_support::inspection::until_leased_and_linked;
 use kv_test_support::process::{Cluster, Setup};
 use kv_test_support::programs::run;
-use kv_test_support::wait::{SOON, until, until_ok, until_true};
+use kv_test_support::wait::{SOON, until_ok, until_true};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::json;
 use tempfile::TempDir;
@@ -42,13 +41,7 @@ impl Workstation {
         self.servers = cluster.server_list();
         let admin = until_ok("a connection", async || self.client(&cluster, "admin.pem").connect().await).await;
         for id in cluster.ids() {
-            until("each node is ready", async || {
-                let Ok(Inspection::Status(status)) = admin.inspect(NodeId(id), Inspect::Status).await else {
-                    return None;
-                };
-                (status.leased && status.peers.iter().filter(|peer| peer.up).count() as u32 + 1 == nodes).then_some(())
-            })
-            .await;
+            until_leased_and_linked(&admin, id, nodes as usize - 1).await;
         }
         cluster
     }

@@ -5,8 +5,6 @@ use kv_test_support::nodes::Nodes;
 use kv_test_support::resp::{Redis, encode};
 use kv_test_support::wait::until_true;
 
-use crate::redis::transactional::until_blocked;
-
 const TOO_LARGE: &str = "-ERR the transaction's reads, changes or replies exceed";
 
 /// One node whose database 0 is transactional.
@@ -87,18 +85,18 @@ async fn an_entry_costs_the_same_however_many_consumers_are_blocked() {
                 let read = format!("XREADGROUP GROUP g c{index} COUNT 1 BLOCK 0 STREAMS s >");
                 consumer.send(&[encode(&format!("SELECT {database}")), encode(&read)].concat()).await;
             }
-            until_blocked(&nodes, 1, blocked).await;
+            nodes.wait_for_blocked_clients(1, blocked).await;
             // The leader runs this after the blocked commands.
             redis.expect("TYPE s", "stream").await;
             let before = nodes.cpu_ticks(1);
             for index in 1..=ENTRIES {
                 redis.last_reply(&format!("XADD s {blocked}-{index} a b; XACK s g {blocked}-{index}")).await;
             }
-            until_blocked(&nodes, 1, blocked - ENTRIES).await;
+            nodes.wait_for_blocked_clients(1, blocked - ENTRIES).await;
             ticks.push(nodes.cpu_ticks(1) - before);
         }
         assert!(ticks[1] < 3 * ticks[0] + 15, "database {database}: {ticks:?}");
         redis.expect("XGROUP DESTROY s g", "1").await;
-        until_blocked(&nodes, 1, 0).await;
+        nodes.wait_for_blocked_clients(1, 0).await;
     }
 }

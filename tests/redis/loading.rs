@@ -1,5 +1,6 @@
 //! A connection keeps the state that its client has set while the node was starting.
 
+use kv_test_support::assertions::assert_contains;
 use kv_test_support::files;
 use kv_test_support::nodes::Nodes;
 use kv_test_support::redis_server::RedisServer;
@@ -58,9 +59,7 @@ async fn settings_transactions_and_subscriptions_outlast_the_start() {
     writer.send(&encode("SET owner one")).await;
     writer.expect("GET owner", "one").await;
     let info = writer.ask("CLIENT INFO").await;
-    for field in [&format!("id={id} "), "name=early", "db=1", "resp=3", "lib-name=test"] {
-        assert!(info.contains(field), "{field}: {info}");
-    }
+    assert_contains(&info, &[&format!("id={id} "), "name=early", "db=1", "resp=3", "lib-name=test"]);
     let replies = aborted.pipeline(&["SET second 2", "EXEC", "EXISTS first second owner"]).await;
     assert_eq!(Vec::from_iter(replies.iter().map(outline)), ["QUEUED", "EXECABORT", "0"]);
     subscriber.expect_next("[subscribe, news, 1]").await;

@@ -3,6 +3,7 @@
 use std::process::Command;
 use std::time::Duration;
 
+use kv_test_support::assertions::assert_contains;
 use kv_test_support::nodes::{Nodes, TIMING};
 use kv_test_support::programs::Release;
 use kv_test_support::redis_server::RedisServer;
@@ -121,7 +122,7 @@ async fn problems_on_different_nodes_are_found_through_any_node() {
 #[tokio::test]
 async fn top_includes_a_node_of_the_previous_release() {
     let Some(released) = Release::PREVIOUS.require("kv-server") else { return };
-    let mut nodes = Nodes::start_mixed(&[1], &released).await;
+    let nodes = Nodes::start_mixed(&[1], &released).await;
     assert_eq!(top(&nodes).await["missing_nodes"], json!([]));
     assert_eq!(lines(&mut nodes.connect(2).await, "CLIENT LIST").await.len(), 1);
 }
@@ -169,9 +170,7 @@ async fn slow_requests_of_every_api_are_recorded() {
     nodes.http(1).put("/buckets/web/keys/page", &[], "v").await;
     nodes.http(1).get("/buckets/web/keys/page").await;
     let log = redis.last_reply("SLOWLOG GET -1").await;
-    for words in ["[write, default, native]", "[write, web, page]", "[read, web, page]"] {
-        assert!(log.contains(words), "{words} is not in {log}");
-    }
+    assert_contains(&log, &["[write, default, native]", "[write, web, page]", "[read, web, page]"]);
     redis.expect("CONFIG SET slowlog-log-slower-than 50000; BLPOP empty 0.06", "nil").await;
     assert!(!redis.last_reply("SLOWLOG GET").await.contains("BLPOP"));
 }

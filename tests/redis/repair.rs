@@ -8,9 +8,9 @@ use kv::client::Client;
 use kv::core::id::NodeId;
 use kv::storage::fjall::{FjallEngine, Settings};
 use kv::storage::{Batch, Engine, Ranges, Space};
-use kv::wire::change::{ChangeAnswer, ChangeReport, ChangeRequest};
 use kv::wire::report::{Inspect, Inspection};
 use kv_test_support::inspection::{cluster, counter, locate, roles, status};
+use kv_test_support::moving::{change_that, ended};
 use kv_test_support::nodes::{GATEWAY, Nodes};
 use kv_test_support::programs::Release;
 use kv_test_support::wait::{until, until_true};
@@ -40,15 +40,6 @@ async fn until_replicas_agree(client: &Client, keys: impl Iterator<Item = u64>) 
 async fn progress(client: &Client, id: u32) -> Option<CopyProgress> {
     let Inspection::Stats(report) = client.inspect(NodeId(id), Inspect::Stats).await.ok()? else { return None };
     Some(CopyProgress::of(&report))
-}
-
-async fn rebalance(client: &Client, number: u64) -> Option<Box<ChangeReport>> {
-    let ChangeAnswer::Change(report) = client.change(ChangeRequest::Progress).await.ok()? else { return None };
-    report.filter(|report| report.number == number)
-}
-
-async fn until_rebalanced(client: &Client, number: u64) {
-    until("the rebalance ends", async || rebalance(client, number).await?.ended_ms).await;
 }
 
 /// The first estimate that `kv-cli cluster watch` prints.
@@ -98,11 +89,11 @@ async fn a_wiped_node_copies_each_key_once_at_the_rate_that_is_set() {
     nodes.cluster.kill(&[3]);
     nodes.cluster.wipe(3);
     nodes.cluster.run(3);
-    until("the rebuild begins", async || rebalance(&client, 1).await).await;
+    change_that(&client, "the rebuild begins", |report| report.number == 1).await;
     let left = bytes_left(&nodes).unwrap();
     assert!((KEYS * 500..KEYS * 5000).contains(&left), "{left}");
     assert!(nodes.cluster.cli("cluster rate --transfer default").unwrap()["transfer_bytes_per_s"].is_null());
-    until_rebalanced(&client, 1).await;
+    ended(&client, 1).await;
     assert_eq!(counter(&nodes.cluster.patient_client().await, 3, "transfer_keys").await, KEYS);
     until_replicas_agree(&client, (0..KEYS).step_by(50)).await;
 }
@@ -215,7 +206,7 @@ async fn repairs_and_rebuilds_work_with_the_previous_release() {
         } else {
             nodes.cluster.run_program(id, &released)
         }
-        until_rebalanced(&client, number).await;
+        ended(&client, number).await;
         until_replicas_agree(&nodes.cluster.patient_client().await, (0..3000).step_by(50)).await;
         until("the node is a voter again", async || (roles(&cluster(&client, 1).await?).0.len() == 3).then_some(()))
             .await;

@@ -5,7 +5,7 @@ use kv_test_support::numbers::number;
 use kv_test_support::resp::{Redis, Reply};
 use kv_test_support::wait::until_true;
 
-use crate::redis::transactional::{block, until_blocked};
+use crate::redis::transactional::block;
 
 /// Database 0 is ordinary, 1 is transactional and 2 merges.
 #[tokio::test]
@@ -70,7 +70,7 @@ async fn readers_wait_on_any_node(nodes: &Nodes, database: u32) {
 
     block(nodes, 2, &mut first, "XREAD BLOCK 0 STREAMS other s $ $").await;
     second.send(&kv_test_support::resp::encode("XREAD BLOCK 0 STREAMS s 1")).await;
-    until_blocked(nodes, 2, 2).await;
+    nodes.wait_for_blocked_clients(2, 2).await;
     block(nodes, GATEWAY, &mut consumer, "XREADGROUP GROUP g c BLOCK 0 STREAMS s >").await;
     writer.expect("XADD s 2 f new", "2-0").await;
     for reader in [&mut first, &mut second, &mut consumer] {

@@ -77,17 +77,12 @@ async fn grants_are_checked_on_each_access(nodes: &Nodes, admin: &mut Redis) {
 
 pub async fn block(nodes: &Nodes, node: u32, redis: &mut Redis, command: &str) {
     redis.send(&encode(command)).await;
-    until_blocked(nodes, node, 1).await;
-}
-
-pub async fn until_blocked(nodes: &Nodes, node: u32, count: u32) {
-    let (mut redis, line) = (nodes.connect(node).await, format!("blocked_clients:{count}"));
-    until_true(&line, async || redis.last_reply("INFO clients").await.contains(&line)).await;
+    nodes.wait_for_blocked_clients(node, 1).await;
 }
 
 async fn watches_and_blocked_clients_survive_a_failover(nodes: &mut Nodes, redis: &mut Redis) {
     block(nodes, GATEWAY, &mut nodes.connect(GATEWAY).await, "BLPOP queue 0").await;
-    until_blocked(nodes, GATEWAY, 0).await;
+    nodes.wait_for_blocked_clients(GATEWAY, 0).await;
     redis.expect("RPUSH queue unclaimed; WATCH queue; LTRIM queue 0 -1; MULTI; EXEC", "nil").await;
     redis.expect("LPOP queue", "unclaimed").await;
 

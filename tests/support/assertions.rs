@@ -1,7 +1,14 @@
-//! Requests with a deadline, for tests that state the expected replies.
+//! Assertions on text, and requests with a deadline for tests that state the expected replies.
 
 use crate::resp::{Redis, Reply, leaves};
 use crate::wait::{SOON, within};
+
+#[track_caller]
+pub fn assert_contains(text: &str, parts: &[&str]) {
+    for part in parts {
+        assert!(text.contains(part), "{part:?} is not in:\n{text}");
+    }
+}
 
 impl Redis {
     /// Sends the commands as one pipeline. Panics if the node hangs or closes the connection.

@@ -4,6 +4,8 @@ use kv::wire::net::Stream;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
+use crate::wait::until_ok;
+
 /// A node's HTTP address.
 pub struct Http(pub String);
 
@@ -47,6 +49,16 @@ impl Http {
 
     pub async fn get(&self, path: &str) -> Response {
         self.ask("GET", path, &[], "").await
+    }
+
+    /// Waits until a `GET` returns `status` and a body that contains `text`.
+    pub async fn until_answers(&self, path: &str, status: u16, text: &str) {
+        until_ok(&format!("{path} of {} gives {status} with '{text}'", self.0), async || {
+            let response = self.get(path).await;
+            let is_expected = response.status == status && response.text().contains(text);
+            if is_expected { Ok(()) } else { Err(format!("{}: {}", response.status, response.text())) }
+        })
+        .await;
     }
 
     /// Sends a `PUT` with `Content-Type: text/plain`.

@@ -12,6 +12,8 @@ use kv::wire::report::{
     StatusReport, StoreFate,
 };
 
+use crate::wait::until_true;
+
 pub async fn status(client: &Client, id: u32) -> StatusReport {
     match client.inspect(NodeId(id), Inspect::Status).await.unwrap() {
         Inspection::Status(status) => status,
@@ -147,4 +149,12 @@ pub async fn healthy_ring(client: &Client, nodes: &[NodeId], check: fn(&StatusRe
         Some(partition) => Err(format!("partition {partition} is not at rest: {:?}", ring.slice(partition))),
         None => Ok(ring),
     }
+}
+
+pub async fn until_leased_and_linked(client: &Client, id: u32, peers: usize) {
+    until_true(&format!("node {id} has a lease and {peers} links"), async || {
+        let Ok(Inspection::Status(status)) = client.inspect(NodeId(id), Inspect::Status).await else { return false };
+        status.leased && status.peers.iter().filter(|peer| peer.up).count() == peers
+    })
+    .await;
 }

@@ -1,6 +1,6 @@
 //! What the test suites share: clusters of real processes, faults, minimal clients, loads and waits.
 
-mod assertions;
+pub mod assertions;
 mod backup;
 pub mod cli;
 pub mod files;

@@ -4,6 +4,7 @@ use std::io::{BufRead, BufReader};
 use std::process::Stdio;
 use std::sync::mpsc::{Receiver, channel};
 
+use kv_test_support::assertions::assert_contains;
 use kv_test_support::cli::Cli;
 use kv_test_support::process::Cluster;
 use kv_test_support::programs::Process;
@@ -42,9 +43,7 @@ async fn status_and_buckets_are_shown_and_set() {
     let status = cli.prints(&["coord", "status"]);
     assert!(status.contains("uses ZooKeeper at ") && status.contains("state     connected"), "{status}");
     let of_cluster = cli.prints(&["cluster", "status"]);
-    for told in ["coordination: ZooKeeper at ", "lease expires in "] {
-        assert!(of_cluster.contains(told), "{of_cluster}");
-    }
+    assert_contains(&of_cluster, &["coordination: ZooKeeper at ", "lease expires in "]);
     let live = cli.prints(&["coord", "ls", "/kv/live", "--sync"]);
     assert_eq!(live.lines().collect::<Vec<_>>(), ["1", "2", "3"]);
 
