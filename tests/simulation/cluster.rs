@@ -154,7 +154,7 @@ impl SimCluster {
         };
         let cluster = SimCluster {
             nodes: (1..=plan.node_count()).map(machine).map(node).collect(),
-            sessions: Sessions::new(recorder.clone()),
+            sessions: Sessions::default(),
             rolled_back: vec![],
             plan,
             copy: None,
@@ -191,7 +191,9 @@ impl SimCluster {
             sim.crash(machine.name.as_str());
             if matches!(ending, Ending::Left { .. }) {
                 machine.put_away(home);
-            } else if machine.make_ready(ending, home) {
+            } else if let Err(trouble) = machine.make_ready(ending, home) {
+                machine.complain(trouble);
+            } else {
                 sim.bounce(machine.name.as_str());
             }
         }
@@ -207,7 +209,8 @@ impl SimCluster {
             }
         }
         for node in &self.nodes {
-            node.machine.with_nookeeper(|nookeeper| self.sessions.look(&node.machine.name, nookeeper));
+            let Some(nookeeper) = node.machine.nookeeper() else { continue };
+            self.sessions.look(&node.machine.name, &nookeeper, &self.recorder);
         }
     }
 
@@ -235,29 +238,16 @@ impl SimCluster {
     /// A store's registry record, from the most up-to-date replica of the coordination service.
     fn record_of(&self, store: StoreId) -> Option<StoreRecord> {
         let path = format!("{STORES}/{store}").parse().expect("a path");
-        let mut latest = None;
-        for node in &self.nodes {
-            node.machine.with_nookeeper(|nookeeper| {
-                nookeeper.with_state(|state| {
-                    let revision = state.tree().revision();
-                    if latest.as_ref().is_none_or(|(known, _)| *known < revision) {
-                        latest = Some((revision, state.tree().get(&path).ok()));
-                    }
-                });
-            });
-        }
-        serde_json::from_slice(&latest?.1?.data).ok()
+        let replicas = self.nodes.iter().filter_map(|node| node.machine.nookeeper());
+        let latest = replicas.max_by_key(|replica| replica.with_state(|state| state.tree().revision()))?;
+        serde_json::from_slice(&latest.with_state(|state| state.tree().get(&path).ok())?.data).ok()
     }
 
     /// The node that considers itself the Raft leader in the highest term.
     pub fn leader(&self) -> Option<usize> {
         let leads = |index: usize| {
-            let mut term = None;
-            self.nodes[index].machine.with_nookeeper(|nookeeper| {
-                let status = nookeeper.status();
-                term = (status.leader == Some(status.own)).then_some(status.term);
-            });
-            term.map(|term| (term, index))
+            let status = self.nodes[index].machine.nookeeper()?.status();
+            (status.leader == Some(status.own)).then_some((status.term, index))
         };
         (0..self.nodes.len()).filter_map(leads).max().map(|(_, index)| index)
     }

@@ -140,31 +140,21 @@ async fn heal(
     let until = Instant::now() + if by_reading { PATIENCE } else { ROUNDS };
     let mut held = vec![];
     for key in keys {
-        held.push(heal_one(client, ring, key, by_reading, until).await?);
+        held.push(loop {
+            if by_reading {
+                let _ = read(client, key, everybody(ring)).await;
+            }
+            sleep(Duration::from_millis(50)).await;
+            let located = locate(client, key).await?;
+            let (owners, others): (Vec<_>, Vec<_>) = located.replicas.iter().partition(|replica| replica.owner);
+            let agree = owners.windows(2).all(|pair| pair[0].holds == pair[1].holds);
+            let is_healed = agree && others.iter().all(|replica| replica.holds == Ok(None));
+            if is_healed || Instant::now() > until {
+                break located;
+            }
+        });
     }
     Ok(held)
-}
-
-async fn heal_one(
-    client: &Client,
-    ring: &Ring,
-    key: &Key,
-    by_reading: bool,
-    until: Instant,
-) -> Result<LocateReport, String> {
-    loop {
-        if by_reading {
-            let _ = read(client, key, everybody(ring)).await;
-        }
-        sleep(Duration::from_millis(50)).await;
-        let located = locate(client, key).await?;
-        let (owners, others): (Vec<_>, Vec<_>) = located.replicas.iter().partition(|replica| replica.owner);
-        let agree = owners.windows(2).all(|pair| pair[0].holds == pair[1].holds);
-        let is_healed = agree && others.iter().all(|replica| replica.holds == Ok(None));
-        if is_healed || Instant::now() > until {
-            return Ok(located);
-        }
-    }
 }
 
 async fn read(client: &Client, key: &Key, quorums: Quorums) -> Result<Vec<WriteId>, ClientError> {

@@ -163,31 +163,20 @@ impl Machine {
         lock(&self.life).ending.take()
     }
 
-    /// Prepares the data directory for a restart, as `kv-server` does. Returns whether to restart.
-    pub fn make_ready(&self, ending: Ending, home: SharedHome) -> bool {
+    /// Prepares the data directory for a restart, as `kv-server` does. Fails if the node must not restart.
+    pub fn make_ready(&self, ending: Ending, home: SharedHome) -> Result<(), String> {
         let fresh = self.draw();
         let home = Arc::into_inner(home).and_then(|home| home.into_inner().ok());
-        let Some(mut home) = home else {
-            self.complain("its home is still in use after its end".into());
-            return false;
-        };
+        let mut home = home.ok_or("its home is still in use after its end")?;
         let store = home.identity().store;
-        match ending.make_ready(&mut *home, fresh).and_then(|again| home.close().map(|()| again)) {
-            Ok(true) => {
-                if let Ending::RolledBack { .. } = ending {
-                    self.recorder.record(What::SetAside { store });
-                }
-                true
-            }
-            Ok(false) => {
-                self.complain(ending.to_string());
-                false
-            }
-            Err(error) => {
-                self.complain(format!("its home cannot be made ready: {error}"));
-                false
-            }
+        let restarts = ending.make_ready(&mut *home, fresh).and_then(|again| home.close().map(|()| again));
+        if !restarts.map_err(|error| format!("its home cannot be made ready: {error}"))? {
+            return Err(ending.to_string());
         }
+        if let Ending::RolledBack { .. } = ending {
+            self.recorder.record(What::SetAside { store });
+        }
+        Ok(())
     }
 
     /// Closes the data directory, unchanged, after the node has left the ring and exited normally.
@@ -227,9 +216,9 @@ impl Machine {
         std::mem::take(&mut lock(&self.life).is_away)
     }
 
-    /// Calls `look` with the node's replica of the coordination service, if it has one.
-    pub fn with_nookeeper(&self, look: impl FnOnce(&Nookeeper)) {
-        lock(&self.life).nookeeper.as_ref().map(look).unwrap_or_default();
+    /// The node's replica of the coordination service, if it has one.
+    pub fn nookeeper(&self) -> Option<Nookeeper> {
+        lock(&self.life).nookeeper.clone()
     }
 
     /// The first unexpected failure on this machine.
@@ -302,7 +291,7 @@ impl Machine {
         StoreId(lock(&self.rng).random())
     }
 
-    fn complain(&self, what: String) {
+    pub fn complain(&self, what: String) {
         let what = format!("{}: {what}", self.name);
         lock(&self.life).trouble.get_or_insert(what);
     }

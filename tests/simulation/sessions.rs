@@ -1,7 +1,6 @@
 //! Observes the coordination service's replicas and records when each store's sessions begin and end.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 
 use kv::coordination::nookeeper::Nookeeper;
 use kv::coordination::registry::{self, Live};
@@ -12,9 +11,8 @@ use kv_checkers::history::What;
 
 use crate::recorder::Recorder;
 
+#[derive(Default)]
 pub struct Sessions {
-    recorder: Arc<Recorder>,
-    live: Path,
     /// For each running replica, the last revision inspected and the sessions open at it. A restarted replica shows old
     /// sessions again.
     seen: BTreeMap<String, (Revision, BTreeSet<SessionId>)>,
@@ -26,18 +24,6 @@ pub struct Sessions {
 }
 
 impl Sessions {
-    pub fn new(recorder: Arc<Recorder>) -> Sessions {
-        let live = registry::LIVE.parse().expect("a path");
-        Sessions {
-            recorder,
-            live,
-            seen: BTreeMap::new(),
-            holders: BTreeMap::new(),
-            ended: BTreeSet::new(),
-            starts: BTreeMap::new(),
-        }
-    }
-
     /// Discards the last observation of a replica whose process has stopped.
     pub fn stopped(&mut self, replica: &str) {
         self.seen.remove(replica);
@@ -51,7 +37,7 @@ impl Sessions {
 
     /// Inspects a replica's applied state. Ending a session deletes its liveness entry, so an unchanged tree revision
     /// means that there is nothing to record.
-    pub fn look(&mut self, replica: &str, nookeeper: &Nookeeper) {
+    pub fn look(&mut self, replica: &str, nookeeper: &Nookeeper, recorder: &Recorder) {
         nookeeper.with_state(|state| {
             let revision = state.tree().revision();
             let before = match self.seen.get_mut(replica) {
@@ -59,23 +45,23 @@ impl Sessions {
                 Some((_, open)) => std::mem::take(open),
                 None => BTreeSet::new(),
             };
-            self.look_at_holders(replica, state);
+            self.look_at_holders(replica, state, recorder);
             let open: BTreeSet<SessionId> = state.sessions().collect();
             for session in before.difference(&open) {
                 if self.ended.insert(*session)
                     && let Some(store) = self.holders.get(session)
                 {
-                    self.recorder.record(What::SessionEnded { store: *store, session: session.0 });
+                    recorder.record(What::SessionEnded { store: *store, session: session.0 });
                 }
             }
             self.seen.insert(replica.into(), (revision, open));
         });
     }
 
-    fn look_at_holders(&mut self, replica: &str, state: &State) {
-        let Ok(listing) = state.tree().children(&self.live) else { return };
+    fn look_at_holders(&mut self, replica: &str, state: &State, recorder: &Recorder) {
+        let Ok(listing) = state.tree().children(&registry::LIVE.parse().expect("a path")) else { return };
         for name in listing.names {
-            let path: Path = format!("{}/{name}", self.live).parse().expect("a path");
+            let path: Path = format!("{}/{name}", registry::LIVE).parse().expect("a path");
             let Ok(content) = state.tree().get(&path) else { continue };
             let Some(session) = content.stat.owner else { continue };
             let live: Live = serde_json::from_slice(&content.data).expect("a live entry");
@@ -85,7 +71,7 @@ impl Sessions {
                 continue;
             }
             self.holders.insert(session, live.store);
-            self.recorder.record(What::SessionBegan { store: live.store, session: session.0 });
+            recorder.record(What::SessionBegan { store: live.store, session: session.0 });
         }
     }
 }

@@ -216,13 +216,10 @@ impl Worker {
         let write = self.recorder.next_write();
         let (covering, context, blind) = self.covering(key, character);
         let operation = self.recorder.invoke(self.id, key, quorums, Call::Put { write, covering });
-        let mut put = self.client.put(&key.name, write.to_value()).bucket(&key.bucket);
+        let mut put = self.client.put(&key.name, write.to_value()).bucket(&key.bucket).context(&context);
         put = put.w(self.size(quorums.w)).pw(self.size(quorums.pw)).sloppy(quorums.sloppy);
         if let Some(locality) = self.locality(key, quorums) {
             put = put.locality(locality);
-        }
-        if let Some(context) = &context {
-            put = put.context(context);
         }
         if let Some(blind) = blind {
             put = put.blind(blind);
@@ -242,13 +239,11 @@ impl Worker {
         }
         let covering = seen.as_ref().map_or(Covering::WhatIsHeld, |(answer, _)| Covering::Answer(*answer));
         let operation = self.recorder.invoke(self.id, key, quorums, Call::Delete { write, covering });
-        let mut delete = self.client.delete(&key.name).bucket(&key.bucket);
+        let mut delete =
+            self.client.delete(&key.name).bucket(&key.bucket).context(seen.as_ref().map(|(_, context)| context));
         delete = delete.w(self.size(quorums.w)).pw(self.size(quorums.pw)).sloppy(quorums.sloppy);
         if let Some(locality) = self.locality(key, quorums) {
             delete = delete.locality(locality);
-        }
-        if let Some((_, context)) = &seen {
-            delete = delete.context(context);
         }
         let result = delete.await.map(|written| written.context);
         if !matches!(&result, Err(error) if error.outcome_unknown()) {

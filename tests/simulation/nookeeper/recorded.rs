@@ -13,15 +13,9 @@ use tokio::sync::watch;
 
 /// One client's handle to the service.
 pub struct Recorded {
-    service: Arc<dyn Service>,
-    recorder: Arc<Recorder>,
-    client: ClientId,
-}
-
-impl Recorded {
-    pub fn new(service: Arc<dyn Service>, recorder: Arc<Recorder>, client: ClientId) -> Recorded {
-        Recorded { service, recorder, client }
-    }
+    pub service: Arc<dyn Service>,
+    pub recorder: Arc<Recorder>,
+    pub client: ClientId,
 }
 
 impl Service for Recorded {
@@ -60,10 +54,7 @@ impl RecordedSession {
         Box::pin(async move {
             let asked = self.recorder.invoke(self.client, Some(self.session.id()), call);
             let result = answer.await;
-            asked.answered(match &result {
-                Ok(value) => tell(value),
-                Err(error) => Answer::Failed(error.clone()),
-            });
+            asked.answered(result.as_ref().map_or_else(|error| Answer::Failed(error.clone()), tell));
             result
         })
     }

@@ -60,7 +60,7 @@ impl Client {
     pub fn new(service: Arc<dyn Service>, recorder: Arc<Recorder>, habits: Habits, seed: u64) -> Client {
         let id = recorder.next_client();
         let rng = StdRng::seed_from_u64(seed ^ (u64::from(id.0) << 32));
-        Client { service: Recorded::new(service, recorder.clone(), id), recorder, rng, habits }
+        Client { service: Recorded { service, recorder: recorder.clone(), client: id }, recorder, rng, habits }
     }
 
     /// Runs until `Habits::until`. A watcher runs indefinitely, so that it is notified of the last change.

@@ -45,20 +45,11 @@ impl Client {
             5 | 6 => has_expired(&patiently(patience, session.set(&path, data, None)).await),
             7 => has_expired(&patiently(patience, session.get(&path)).await),
             8 => has_expired(&patiently(patience, session.exists(&path)).await),
-            9 | 10 => {
-                let synced = patiently(patience, session.sync()).await;
-                match synced {
-                    Some(Ok(())) => has_expired(&patiently(patience, session.get(&path)).await),
-                    _ => has_expired(&synced),
-                }
-            }
-            _ => {
-                let synced = patiently(patience, session.sync()).await;
-                match synced {
-                    Some(Ok(())) => has_expired(&patiently(patience, session.exists(&path)).await),
-                    _ => has_expired(&synced),
-                }
-            }
+            choice => match patiently(patience, session.sync()).await {
+                Some(Ok(())) if matches!(choice, 9 | 10) => has_expired(&patiently(patience, session.get(&path)).await),
+                Some(Ok(())) => has_expired(&patiently(patience, session.exists(&path)).await),
+                failed => has_expired(&failed),
+            },
         };
         !expired
     }
