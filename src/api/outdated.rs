@@ -2,9 +2,10 @@
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 use std::time::Duration;
 
+use kv_core::sync::lock;
 use kv_node::runtime::env::{Moment, now};
 
 /// Each node is logged once in this period.
@@ -25,7 +26,7 @@ impl OutdatedNodes {
     }
 
     pub fn log(&self, node: &str, from: IpAddr, reason: &str) {
-        let mut period = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut period = lock(&self.0);
         if period.began.elapsed() >= PERIOD {
             *period = Period { began: now(), logged: BTreeSet::new() };
         }

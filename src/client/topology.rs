@@ -9,13 +9,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use kv_core::compat::Bucket;
 use kv_core::id::{Epoch, NodeId, Partition, StoreId};
 use kv_core::key::Key;
 use kv_core::ring::{Member, Ring};
+use kv_core::sync::lock;
 use kv_wire::boxed;
 use kv_wire::report::{Inspect, Inspection, RingReport};
 use kv_wire::resolver;
@@ -107,7 +108,7 @@ impl Topology {
     }
 
     pub fn view(&self) -> Arc<View> {
-        self.lock().view.clone()
+        lock(&self.state).view.clone()
     }
 
     /// The link to a node. Refreshes the ring first if the node is unknown, because it may have just joined.
@@ -121,7 +122,7 @@ impl Topology {
     }
 
     pub fn jittered(&self, pause: Duration) -> Duration {
-        pause.mul_f64(self.lock().rng.random_range(0.5..1.5))
+        pause.mul_f64(lock(&self.state).rng.random_range(0.5..1.5))
     }
 
     /// Fetches a ring with at least the epoch `wanted`, trying `first` before the other nodes.
@@ -140,7 +141,7 @@ impl Topology {
         let mut candidates: Vec<Arc<Link>> = view.members.values().chain(&view.seeds).cloned().collect();
         candidates.sort_by_key(|link| link.rank());
         let (report, _) = ask_for_ring(first.into_iter().chain(candidates).collect(), wanted, deadline).await?;
-        let mut state = self.lock();
+        let mut state = lock(&self.state);
         state.refreshed_at = Instant::now();
         if report.ring.epoch > view.report.ring.epoch {
             log::info!("the ring is at epoch {}", report.ring.epoch);
@@ -159,7 +160,7 @@ impl Topology {
 
     /// Refreshes in the background, because a failed node may have left the ring.
     pub fn saw_failure(self: &Arc<Self>) {
-        let recent = self.lock().refreshed_at.elapsed() < REFRESH_PAUSE;
+        let recent = lock(&self.state).refreshed_at.elapsed() < REFRESH_PAUSE;
         if !recent {
             self.refresh_in_background(None);
         }
@@ -177,10 +178,6 @@ impl Topology {
             }
             topology.is_refreshing.store(false, Ordering::Release);
         });
-    }
-
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

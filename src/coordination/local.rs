@@ -3,9 +3,10 @@
 //! It has no clock: sessions expire only when the owner calls [`Local::tick`]. A call completes on its first poll,
 //! except for waiting on a [`Watch`].
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use kv_core::sync::lock;
 use tokio::sync::watch;
 
 use super::api::{self, Error, Read, Service, Session, SessionState, Watch};
@@ -36,7 +37,7 @@ impl Local {
 
     /// Advances the clock to `now_ms` (from any origin; never backwards) and expires the sessions that have timed out.
     pub fn tick(&self, now_ms: u64) {
-        let mut shared = self.shared();
+        let mut shared = lock(&self.0);
         shared.now_ms = shared.now_ms.max(now_ms);
         // `Expire` is never refused.
         let _ = shared.apply(Action::Expire);
@@ -44,12 +45,7 @@ impl Local {
 
     /// A copy of the state.
     pub fn state(&self) -> State {
-        self.shared().state.clone()
-    }
-
-    /// Ignores poisoning: no call can panic with the state half updated.
-    fn shared(&self) -> MutexGuard<'_, Shared> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.0).state.clone()
     }
 }
 
@@ -64,7 +60,7 @@ impl Shared {
 impl Service for Local {
     fn open(&self, timeout: Duration) -> api::Answer<'_, Box<dyn Session>> {
         Box::pin(async move {
-            let mut shared = self.shared();
+            let mut shared = lock(&self.0);
             let timeout_ms = u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX);
             let Answer::Opened { session: id, timeout_ms } = shared.apply(Action::Open { timeout_ms })? else {
                 return Err(Error::strange());
@@ -87,10 +83,10 @@ struct LocalSession {
 
 impl LocalSession {
     fn write(&self, changes: Vec<Change>) -> Result<Vec<Outcome>, Error> {
-        let mut sequences = self.sequences.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut sequences = lock(&self.sequences);
         let Numbered { sequence, settled_below } = sequences.begin()?;
         let write = Action::Write { session: self.id, sequence, settled_below, changes };
-        let answer = self.service.shared().apply(write);
+        let answer = lock(&self.service.0).apply(write);
         sequences.settle(sequence);
         match answer? {
             Answer::Written(outcomes) => Ok(outcomes),
@@ -99,7 +95,7 @@ impl LocalSession {
     }
 
     fn read<T>(&self, read: impl FnOnce(&Tree) -> Result<T, Error>) -> Result<Read<T>, Error> {
-        let shared = self.service.shared();
+        let shared = lock(&self.service.0);
         if !shared.state.is_open(self.id) {
             return Err(Error::SessionExpired);
         }
@@ -122,11 +118,11 @@ impl Session for LocalSession {
     }
 
     fn renew(&self) -> api::Answer<'_, ()> {
-        Box::pin(async { self.service.shared().apply(Action::Renew { session: self.id }).map(drop) })
+        Box::pin(async { lock(&self.service.0).apply(Action::Renew { session: self.id }).map(drop) })
     }
 
     fn close(&self) -> api::Answer<'_, ()> {
-        Box::pin(async { self.service.shared().apply(Action::Close { session: self.id }).map(drop) })
+        Box::pin(async { lock(&self.service.0).apply(Action::Close { session: self.id }).map(drop) })
     }
 
     fn multi(&self, changes: Vec<Change>) -> api::Answer<'_, Vec<Outcome>> {
@@ -155,7 +151,7 @@ impl Session for LocalSession {
     fn watch(&self, path: &Path, watched: Watched) -> api::Answer<'_, Box<dyn Watch>> {
         let path = path.clone();
         Box::pin(async move {
-            let mut shared = self.service.shared();
+            let mut shared = lock(&self.service.0);
             if !shared.state.is_open(self.id) {
                 return Err(Error::SessionExpired);
             }
@@ -179,7 +175,7 @@ impl Watch for LocalWatch {
 
 impl Drop for LocalWatch {
     fn drop(&mut self) {
-        self.service.shared().watchers.remove(self.id);
+        lock(&self.service.0).watchers.remove(self.id);
     }
 }
 

@@ -42,6 +42,7 @@ pub mod ring;
 pub mod shedding;
 pub mod skew;
 pub mod sort;
+pub mod sync;
 pub mod topic_filter;
 pub mod transfer;
 pub mod version;

@@ -1,6 +1,6 @@
 //! Collections in the native and HTTP APIs, whose clients must never see the stored form.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -8,6 +8,7 @@ use kv_core::collection::{self, AnyContents, Collection, Environment, PageError,
 use kv_core::id::Epoch;
 use kv_core::key::Key;
 use kv_core::request::{self, Answer, Failure, Operation, Options, Request, Value};
+use kv_core::sync::lock;
 use kv_node::NodeHandle;
 use kv_node::actors::coordinator::messages::{Answers, OrderedCall};
 use kv_node::clients::access::Caller;
@@ -40,7 +41,7 @@ impl Answers for ReplySender {
     }
 
     fn answer(&self, _: u64, _: Epoch, result: Result<Answer, Failure>) {
-        if let Some(sender) = self.0.lock().unwrap_or_else(PoisonError::into_inner).take() {
+        if let Some(sender) = lock(&self.0).take() {
             // The client may have disconnected.
             let _ = sender.send(result);
         }

@@ -9,10 +9,11 @@
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use bytes::Bytes;
+use kv_core::sync::lock;
 use rand::Rng;
 
 use super::{Batch, Engine, Ranges, Space, StorageError, key_range};
@@ -52,7 +53,7 @@ impl MemoryDisk {
 
     /// Opens an engine. Closes the previous one and makes its writes durable, as [`Engine`] requires.
     pub fn open(&self) -> MemoryEngine {
-        let mut state = self.state();
+        let mut state = lock(&self.state);
         state.close();
         state.unsynced.clear();
         state.poisoned = false;
@@ -61,12 +62,12 @@ impl MemoryDisk {
 
     /// Simulates a process crash: applied batches survive. Open engines fail with [`StorageError::Closed`].
     pub fn crash(&self) {
-        self.state().close();
+        lock(&self.state).close();
     }
 
     /// Simulates a power loss: a random suffix of the unsynced batches is lost. Closes open engines.
     pub fn power_loss(&self, random: &mut impl Rng) {
-        let mut state = self.state();
+        let mut state = lock(&self.state);
         state.close();
         let kept = random.random_range(0..=state.unsynced.len());
         for undo in state.unsynced.split_off(kept).into_iter().rev() {
@@ -82,7 +83,7 @@ impl MemoryDisk {
 
     /// A copy of what is durable now.
     pub fn snapshot(&self) -> Snapshot {
-        let state = self.state();
+        let state = lock(&self.state);
         let mut durable = state.live.clone();
         for undo in state.unsynced.iter().rev() {
             undo_batch(&mut durable, undo.clone());
@@ -92,7 +93,7 @@ impl MemoryDisk {
 
     /// Rolls the disk back to a snapshot. Closes open engines.
     pub fn restore(&self, snapshot: &Snapshot) {
-        let mut state = self.state();
+        let mut state = lock(&self.state);
         state.close();
         state.live = snapshot.0.clone();
         state.unsynced.clear();
@@ -100,37 +101,32 @@ impl MemoryDisk {
 
     /// The next sync fails and poisons its engine.
     pub fn fail_next_sync(&self) {
-        self.state().next_sync_fails = true;
+        lock(&self.state).next_sync_fails = true;
     }
 
     /// Removes all injected faults.
     pub fn heal(&self) {
-        let mut state = self.state();
+        let mut state = lock(&self.state);
         (state.next_sync_fails, state.full, state.sync_latency) = (false, false, Duration::ZERO);
     }
 
     /// Makes every batch fail with [`StorageError::DiskFull`].
     pub fn set_full(&self, full: bool) {
-        self.state().full = full;
+        lock(&self.state).full = full;
     }
 
     /// Sets the simulated sync latency. The engine never waits; its caller does, in virtual time.
     pub fn set_sync_latency(&self, latency: Duration) {
-        self.state().sync_latency = latency;
+        lock(&self.state).sync_latency = latency;
     }
 
     pub fn sync_latency(&self) -> Duration {
-        self.state().sync_latency
+        lock(&self.state).sync_latency
     }
 
     /// How many batches a power loss could undo.
     pub fn unsynced_batches(&self) -> usize {
-        self.state().unsynced.len()
-    }
-
-    /// Ignores lock poisoning: no method panics between two changes, so the state is always consistent.
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.state).unsynced.len()
     }
 }
 
@@ -162,7 +158,7 @@ pub struct MemoryEngine {
 
 impl MemoryEngine {
     fn state(&self) -> Result<MutexGuard<'_, State>, StorageError> {
-        let state = self.disk.state();
+        let state = lock(&self.disk.state);
         if state.opened == self.opened { Ok(state) } else { Err(StorageError::Closed) }
     }
 
@@ -211,7 +207,7 @@ impl Engine for MemoryEngine {
     }
 
     fn disk_bytes(&self) -> u64 {
-        let state = self.disk.state();
+        let state = lock(&self.disk.state);
         state.live.iter().flatten().map(|(key, value)| (key.len() + value.len()) as u64).sum()
     }
 }

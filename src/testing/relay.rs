@@ -6,10 +6,11 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::BytesMut;
+use kv_core::sync::lock;
 use kv_wire::frame::{GREETING, Splitter, decode};
 use kv_wire::handshake::{Hello, Role};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -151,7 +152,7 @@ impl Relays {
 
     /// The bytes that were delivered between the sources and destinations that `counts` selects.
     pub fn bytes(&self, counts: impl Fn(Party, Party) -> bool) -> u64 {
-        let bytes = self.network.bytes.lock().unwrap_or_else(PoisonError::into_inner);
+        let bytes = lock(&self.network.bytes);
         bytes.iter().filter(|([from, to], _)| counts(*from, *to)).map(|(_, bytes)| bytes).sum()
     }
 }
@@ -249,7 +250,7 @@ impl Network {
             while let Some((sent, packet, _room)) = in_transit.recv().await {
                 self.until_arrival(direction, sent, packet.len()).await;
                 to.write_all(&packet).await?;
-                let mut bytes = self.bytes.lock().unwrap_or_else(PoisonError::into_inner);
+                let mut bytes = lock(&self.bytes);
                 *bytes.entry(direction).or_default() += packet.len() as u64;
             }
             to.shutdown().await
@@ -282,7 +283,7 @@ impl Network {
     fn reserve(&self, direction: Direction, earliest: Instant, duration: Duration) -> Instant {
         let first_in = |zone| self.parties().find(|party| self.zone(*party) == Some(zone));
         let shared = direction.map(|party| self.zone(party).and_then(first_in).unwrap_or(party));
-        let mut links = self.busy_until.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut links = lock(&self.busy_until);
         let busy_until = links.entry(shared).or_insert(earliest);
         *busy_until = earliest.max(*busy_until) + duration;
         *busy_until

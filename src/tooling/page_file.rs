@@ -3,12 +3,13 @@
 use std::collections::HashMap;
 use std::fs::File;
 use std::os::unix::fs::FileExt;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::{env, io};
 
 use bytes::Bytes;
 use kv_core::collection::{AnyContents, Collection, PageError, PageResult, PageSource, PagedCollection};
 use kv_core::key::Key;
+use kv_core::sync::lock;
 
 /// A collection that takes more memory than this goes to a file.
 pub const LARGE_BYTES: usize = 8 << 20;
@@ -43,7 +44,7 @@ impl PageFile {
     }
 
     pub fn store(&self, slot: u64, page: &[u8]) -> PageResult<()> {
-        let Index { extents, end } = &mut *self.index.lock().unwrap_or_else(PoisonError::into_inner);
+        let Index { extents, end } = &mut *lock(&self.index);
         let extent = extents.entry(slot).or_default();
         extent.length = page.len() as u32;
         if extent.length > extent.capacity {
@@ -57,7 +58,7 @@ impl PageFile {
 
 impl PageSource for PageFile {
     fn page(&self, _: &Key, slot: u64) -> PageResult<Option<Bytes>> {
-        let index = self.index.lock().unwrap_or_else(PoisonError::into_inner);
+        let index = lock(&self.index);
         let Some(extent) = index.extents.get(&slot) else { return Ok(None) };
         let mut page = vec![0; extent.length as usize];
         self.file.read_exact_at(&mut page, extent.offset).map_err(file_error)?;

@@ -8,11 +8,11 @@ use std::time::Duration;
 use futures_util::StreamExt;
 use kv_core::backoff::Backoff;
 use kv_core::sort::ColdSort;
+use kv_core::sync::lock;
 use kv_node::runtime::env::now;
 use tokio::time::sleep;
 
 use crate::group::Group;
-use crate::host::lock;
 use crate::membership::is_majority;
 use crate::raft::Replica;
 

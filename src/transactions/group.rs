@@ -6,11 +6,12 @@ use std::time::Duration;
 
 use futures_util::StreamExt;
 use kv_core::id::StoreId;
+use kv_core::sync::lock;
 use kv_node::groups::Responder;
 use kv_node::runtime::env::{Moment, now};
 use tokio::sync::watch;
 
-use crate::host::{Host, lock};
+use crate::host::Host;
 use crate::leader::{Channel, Leader, Requester};
 use crate::leader_zone::ZoneHandover;
 use crate::leadership::HEARTBEAT_INTERVAL;

@@ -9,13 +9,14 @@ use std::time::Duration;
 
 use kv_core::id::StoreId;
 use kv_core::mutant;
+use kv_core::sync::lock;
 use kv_node::runtime::env::{Moment, now};
 use kv_wire::group::GroupReport;
 use openraft::{ChangeMembers, EmptyNode, LogIdOptionExt};
 use tokio::time::{sleep, timeout};
 
 use crate::group::Group;
-use crate::host::{STATUS_TIMEOUT, Share, Task, lock};
+use crate::host::{STATUS_TIMEOUT, Share, Task};
 use crate::leader::Leader;
 use crate::membership::{Change, Observed, Situation, Voters, is_majority};
 use crate::message::{Heartbeat, Leading, Message, RaftMessage, ReplicaStatus, Response, Route};

@@ -11,13 +11,13 @@ use kv_core::id::{NodeId, StoreId};
 use kv_core::mutant;
 use kv_core::quorum::size::{read_sizes, write_sizes};
 use kv_core::request::{Failure, Kind, Options};
+use kv_core::sync::lock;
 use kv_node::runtime::env::{Moment, now};
 use openraft::LogIdOptionExt;
 use tokio::sync::{Notify, Semaphore, oneshot, watch};
 use tokio::time::{sleep, sleep_until, timeout};
 
 use crate::group::Group;
-use crate::host::lock;
 use crate::leader::Channel;
 use crate::message::{Executed, Message, Response, Route};
 use crate::raft::types::ReplicaId;

@@ -9,6 +9,7 @@ use bytes::Bytes;
 use futures_util::future::{BoxFuture, join_all};
 use kv_core::id::{Partition, StoreId};
 use kv_core::request::Failure;
+use kv_core::sync::lock;
 use kv_node::NodeHandle;
 use kv_node::actors::coordinator::messages::OrderedCall;
 use kv_node::groups::{BackupSource, GroupFault, Groups, Pending, Responder, Services};
@@ -19,7 +20,7 @@ use kv_wire::list::{ListPage, ListRequest};
 use tokio::time::timeout;
 
 use crate::group::Group;
-use crate::host::{Host, Shared, lock};
+use crate::host::{Host, Shared};
 use crate::message::{Envelope, decode, encode};
 use crate::raft::storage::stored_groups;
 use crate::state::RedisSteps;

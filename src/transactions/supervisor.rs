@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kv_core::group::{GroupSpec, Phase};
+use kv_core::sync::lock;
 use kv_node::repair::transfer::anti_entropy_rate;
 use kv_node::runtime::env::{Moment, now};
 use kv_storage::{Batch, Space};
@@ -16,7 +17,7 @@ use tokio::sync::watch;
 use tokio::time::sleep;
 
 use crate::group::Group;
-use crate::host::{Host, Task, lock};
+use crate::host::{Host, Task};
 use crate::leadership::Leadership;
 use crate::message::Route;
 use crate::raft::snapshot::Reader;

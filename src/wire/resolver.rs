@@ -6,10 +6,11 @@
 
 use std::collections::BTreeMap;
 use std::net::{SocketAddr, ToSocketAddrs};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::Mutex;
 use std::time::{Duration, Instant};
 use std::{io, thread};
 
+use kv_core::sync::lock;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
@@ -60,14 +61,14 @@ impl Resolver {
 
     /// Whether connections to `host:port` are waiting for a lookup.
     pub fn is_waiting(&self, address: &str) -> bool {
-        let names = self.names();
+        let names = lock(&self.names);
         let name = split(address).and_then(|(host, _)| names.get(host));
         name.is_some_and(|name| name.running.is_some() && name.previous.is_none())
     }
 
     async fn answer(&'static self, host: &str) -> Answer {
         let (mut running, previous) = {
-            let mut names = self.names();
+            let mut names = lock(&self.names);
             if names.len() > NAMES_MAX {
                 names.retain(|_, name| name.running.is_some());
             }
@@ -94,14 +95,10 @@ impl Resolver {
                 error.to_string().trim_start_matches("failed to lookup address information: ").to_lowercase()
             });
             let previous = answer.clone().ok().map(|found| (Instant::now(), found));
-            self.names().insert(host, Name { previous, running: None });
+            lock(&self.names).insert(host, Name { previous, running: None });
             sender.send_replace(Some(answer));
         })?;
         Ok(receiver)
-    }
-
-    fn names(&self) -> MutexGuard<'_, BTreeMap<String, Name>> {
-        self.names.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -126,11 +123,11 @@ mod tests {
 
     /// Completes the running lookup, and makes its answer old.
     async fn answer(last: u8) {
-        let mut running = RESOLVER.names()["db"].running.clone().unwrap();
+        let mut running = lock(&RESOLVER.names)["db"].running.clone().unwrap();
         *NEXT.0.lock().unwrap() = Some(last);
         NEXT.1.notify_all();
         running.wait_for(Option::is_some).await.unwrap();
-        RESOLVER.names().get_mut("db").unwrap().previous.iter_mut().for_each(|(at, _)| *at -= FRESH_FOR);
+        lock(&RESOLVER.names).get_mut("db").unwrap().previous.iter_mut().for_each(|(at, _)| *at -= FRESH_FOR);
     }
 
     #[tokio::test]

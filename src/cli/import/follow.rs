@@ -3,11 +3,12 @@
 use std::io::{self, IsTerminal};
 use std::mem::discriminant;
 use std::process;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, PoisonError};
 use std::time::{Duration, Instant};
 
 use indicatif::{ProgressBar, ProgressStyle};
+use kv_core::sync::lock;
 use kv_import::follow::guard::Consent;
 use kv_import::follow::start;
 use kv_import::follow::status::{Shared, Status};
@@ -51,7 +52,7 @@ pub async fn follow(
                 line.suspend(|| note("copying the last changes; a second signal exits without a cut-over"));
             }
             _ = ticks.tick() => {
-                let status = *shared.status.lock().unwrap_or_else(PoisonError::into_inner);
+                let status = *lock(&shared.status);
                 if output.is_json() {
                     output.json_line(&to_json(status));
                     _ = output.flush();

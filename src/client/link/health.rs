@@ -1,9 +1,10 @@
 //! A node's health as this client has observed it.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::Mutex;
 use std::time::Duration;
 
 use kv_core::id::NodeId;
+use kv_core::sync::lock;
 use tokio::time::Instant;
 
 /// How long a node ranks as slow after a timeout.
@@ -42,7 +43,7 @@ enum Connection {
 
 impl Health {
     pub fn rank(&self) -> Rank {
-        let state = self.lock();
+        let state = lock(&self.0);
         match state.slow_until {
             _ if state.connection == Connection::Down => Rank::Down,
             Some(until) if Instant::now() < until => Rank::Slow,
@@ -51,27 +52,23 @@ impl Health {
     }
 
     pub fn is_up(&self) -> bool {
-        self.lock().connection == Connection::Up
+        lock(&self.0).connection == Connection::Up
     }
 
     pub fn node(&self) -> Option<NodeId> {
-        self.lock().node
+        lock(&self.0).node
     }
 
     pub fn up(&self, node: NodeId) {
-        let mut state = self.lock();
+        let mut state = lock(&self.0);
         (state.connection, state.node) = (Connection::Up, Some(node));
     }
 
     pub fn down(&self) {
-        self.lock().connection = Connection::Down;
+        lock(&self.0).connection = Connection::Down;
     }
 
     pub fn slow(&self) {
-        self.lock().slow_until = Some(Instant::now() + SLOW_FOR);
-    }
-
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.0).slow_until = Some(Instant::now() + SLOW_FOR);
     }
 }

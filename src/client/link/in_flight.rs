@@ -4,9 +4,10 @@
 //! network drops packets.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::Mutex;
 use std::time::Duration;
 
+use kv_core::sync::lock;
 use kv_wire::envelope::RequestEnvelope;
 use kv_wire::message::ToNode;
 use tokio::sync::Notify;
@@ -55,11 +56,11 @@ impl InFlight {
 
     /// Sets the node's limit on concurrent requests.
     pub fn open(&self, in_flight_max: u32) {
-        self.lock().room_for = in_flight_max.max(1) as usize;
+        lock(&self.state).room_for = in_flight_max.max(1) as usize;
     }
 
     pub fn has_room(&self) -> bool {
-        let state = self.lock();
+        let state = lock(&self.state);
         state.calls.len() < state.room_for && state.goodbye.is_none()
     }
 
@@ -69,7 +70,7 @@ impl InFlight {
         if left.is_zero() || queued.reply.is_closed() || !queued.claim.take() {
             return None;
         }
-        let mut state = self.lock();
+        let mut state = lock(&self.state);
         let id = state.next_id();
         if state.calls.is_empty() && state.ping != Ping::Sent {
             state.silent_since = Instant::now();
@@ -79,7 +80,7 @@ impl InFlight {
     }
 
     pub fn complete(&self, id: u64, response: LinkResponse) {
-        let mut state = self.lock();
+        let mut state = lock(&self.state);
         let was_full = state.calls.len() >= state.room_for;
         if let Some(reply) = state.calls.remove(&id) {
             // The caller may have given up.
@@ -92,31 +93,31 @@ impl InFlight {
 
     /// The node will close the connection after the pending responses, so nothing more may be sent.
     pub fn say_goodbye(&self, reason: String) {
-        self.lock().goodbye = Some(reason);
+        lock(&self.state).goodbye = Some(reason);
         self.changed.notify_one();
     }
 
     pub fn goodbye(&self) -> Option<String> {
-        self.lock().goodbye.clone()
+        lock(&self.state).goodbye.clone()
     }
 
     pub fn heard(&self) {
-        self.lock().silent_since = Instant::now();
+        lock(&self.state).silent_since = Instant::now();
     }
 
     pub fn pong(&self) {
-        self.lock().ping = Ping::None;
+        lock(&self.state).ping = Ping::None;
     }
 
     /// Time since the last bytes arrived; zero if no response is due.
     pub fn silence(&self) -> Duration {
-        let state = self.lock();
+        let state = lock(&self.state);
         if state.calls.is_empty() && state.ping != Ping::Sent { Duration::ZERO } else { state.silent_since.elapsed() }
     }
 
     /// Schedules a ping if requests are in flight or the connection has been silent for `idle`.
     pub fn want_ping(&self, idle: Duration) {
-        let mut state = self.lock();
+        let mut state = lock(&self.state);
         if state.ping == Ping::None && (!state.calls.is_empty() || state.silent_since.elapsed() >= idle) {
             state.ping = Ping::Wanted;
             self.changed.notify_one();
@@ -124,7 +125,7 @@ impl InFlight {
     }
 
     pub fn take_ping(&self) -> Option<RequestEnvelope> {
-        let mut state = self.lock();
+        let mut state = lock(&self.state);
         if state.ping != Ping::Wanted {
             return None;
         }
@@ -137,13 +138,9 @@ impl InFlight {
 
     /// Fails every request in flight as [`LinkError::Lost`].
     pub fn lose_all(&self, reason: &str) {
-        for (_, reply) in std::mem::take(&mut self.lock().calls) {
+        for (_, reply) in std::mem::take(&mut lock(&self.state).calls) {
             let _ = reply.send(Err(LinkError::Lost(reason.into())));
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

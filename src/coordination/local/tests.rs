@@ -79,7 +79,7 @@ async fn watches_leave_nothing_behind() {
     let session = service.open(Duration::from_secs(10)).await.unwrap();
     let kept = session.watch(&path("/a"), Watched::Node).await.unwrap();
     drop(session.watch(&path("/b"), Watched::Node).await.unwrap());
-    let left = || service.shared().watchers.watches();
+    let left = || lock(&service.0).watchers.watches();
     assert_eq!(left(), 1);
     session.close().await.unwrap();
     assert_eq!(left(), 0);

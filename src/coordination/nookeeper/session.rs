@@ -1,9 +1,10 @@
 //! The [`Session`] implementation for Nookeeper.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use kv_core::mutant;
+use kv_core::sync::lock;
 use tokio::sync::watch;
 
 use super::ask::{CallFailure, Completion, LeaderClient};
@@ -86,14 +87,14 @@ struct InFlight<'a> {
 
 impl InFlight<'_> {
     fn begin(sequences: &Mutex<Sequences>) -> Result<InFlight<'_>, Refusal> {
-        let numbered = sequences.lock().unwrap_or_else(PoisonError::into_inner).begin()?;
+        let numbered = lock(sequences).begin()?;
         Ok(InFlight { sequences, numbered })
     }
 }
 
 impl Drop for InFlight<'_> {
     fn drop(&mut self) {
-        self.sequences.lock().unwrap_or_else(PoisonError::into_inner).settle(self.numbered.sequence);
+        lock(self.sequences).settle(self.numbered.sequence);
     }
 }
 

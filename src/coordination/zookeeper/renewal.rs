@@ -32,8 +32,10 @@
 //!
 //! All times come from a clock that includes suspend ([`clock`](super::super::clock)).
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::Mutex;
 use std::time::Duration;
+
+use kv_core::sync::lock;
 
 /// Time since boot, including suspend.
 pub(super) type Moment = Duration;
@@ -72,7 +74,7 @@ impl Liveness {
     /// Returns `None` if `touch` is known to count. Otherwise returns the touch to prove next, by a write sent after
     /// its [delivery time](Touch::delivered_by).
     pub(super) fn to_prove(&self, touch: Touch) -> Option<Touch> {
-        let mut known = self.known();
+        let mut known = lock(&self.known);
         if touch.delivered_by(self.timeout) < known.since + self.timeout {
             known.lives_from(touch.called);
         }
@@ -81,12 +83,7 @@ impl Liveness {
 
     /// Records that a write sent after the delivery time of `touch` succeeded.
     pub(super) fn proven(&self, touch: Touch) {
-        self.known().lives_from(touch.called);
-    }
-
-    /// Ignores poisoning: the state is always consistent.
-    fn known(&self) -> MutexGuard<'_, LivenessState> {
-        self.known.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.known).lives_from(touch.called);
     }
 }
 

@@ -3,12 +3,13 @@
 //! A node records all nodes, so that the history of a failed node remains.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use actix_web::{HttpResponse, web};
 use kv_core::access::{Need, Right};
 use kv_core::id::{NodeId, StoreId};
+use kv_core::sync::lock;
 use kv_frontend::Frontend;
 use kv_node::NodeHandle;
 use kv_node::runtime::env::{Moment, now};
@@ -61,15 +62,11 @@ impl History {
     }
 
     fn add(&self, time: Moment, nodes: Arc<[Counters]>) {
-        let mut frames = self.frames();
+        let mut frames = lock(&self.0);
         if frames.len() == FRAMES_MAX {
             frames.pop_front();
         }
         frames.push_back((time, nodes));
-    }
-
-    fn frames(&self) -> MutexGuard<'_, Frames> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -86,7 +83,7 @@ pub async fn frames(
     Authenticated(caller): Authenticated,
 ) -> Result<HttpResponse, HttpError> {
     caller.may(Need::All(Right::Watch))?;
-    let (node, frames, asked) = (backend.with_node(NodeHandle::clone)?, history.frames().clone(), now());
+    let (node, frames, asked) = (backend.with_node(NodeHandle::clone)?, lock(&history.0).clone(), now());
     let encode = move || {
         let frames = frames.iter().map(|(time, nodes)| Frame { age_ms: (asked - *time).as_millis(), nodes });
         serde_json::to_vec(&Vec::from_iter(frames)).expect("JSON serializes into memory")

@@ -1,8 +1,10 @@
 //! The state that the follower's thread shares with its caller.
 
+use std::sync::Mutex;
 use std::sync::atomic::AtomicBool;
-use std::sync::{Mutex, PoisonError};
 use std::time::Instant;
+
+use kv_core::sync::lock;
 
 #[derive(Default)]
 pub struct Shared {
@@ -31,6 +33,6 @@ pub enum Status {
 impl Shared {
     /// Returns the previous status.
     pub fn set_status(&self, status: Status) -> Status {
-        std::mem::replace(&mut self.status.lock().unwrap_or_else(PoisonError::into_inner), status)
+        std::mem::replace(&mut lock(&self.status), status)
     }
 }

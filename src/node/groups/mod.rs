@@ -7,12 +7,13 @@ mod services;
 
 use std::any::Any;
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
+use std::sync::{Arc, Mutex, OnceLock, Weak};
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use kv_core::id::{Epoch, NodeId, Partition, StoreId};
 use kv_core::request::Failure;
+use kv_core::sync::lock;
 use kv_core::transfer::Objects;
 use kv_wire::group::GroupReport;
 use kv_wire::list::{ListPage, ListRequest};
@@ -128,7 +129,7 @@ pub struct NonAtomicTransactions(Mutex<BTreeMap<Bytes, u64>>);
 impl NonAtomicTransactions {
     /// `bucket` must be a Redis database, of which there is a limited number.
     pub fn record(&self, bucket: &Bytes) {
-        let mut counts = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut counts = lock(&self.0);
         let count = counts.entry(bucket.clone()).or_default();
         *count += 1;
         if *count == 1 {
@@ -142,6 +143,6 @@ impl NonAtomicTransactions {
 
     /// By bucket, since this node started.
     pub fn counts(&self) -> BTreeMap<Bytes, u64> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        lock(&self.0).clone()
     }
 }

@@ -10,11 +10,11 @@ use std::sync::{Arc, Mutex};
 use bytes::Bytes;
 use kv_core::access::{Need, Right};
 use kv_core::key::DEFAULT_BUCKET;
+use kv_core::sync::lock;
 use kv_core::topic_filter::{Slot, channel_slot};
 use kv_wire::peer::TopicKind;
 use kv_wire::publication::Publication;
 
-use super::lock;
 use super::mailbox::{Event, Mailbox};
 use super::own_filter::{FilterVersion, OwnFilter};
 use crate::clients::access::Caller;

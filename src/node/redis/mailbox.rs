@@ -5,9 +5,10 @@ use std::sync::Mutex;
 use std::task::Waker;
 
 use bytes::Bytes;
+use kv_core::sync::lock;
 use kv_wire::peer::TopicKind;
 
-use super::{FilterVersion, lock};
+use super::FilterVersion;
 use crate::clients::access::Caller;
 
 /// A queued message's share of the queue, and the bookkeeping of its two allocations.

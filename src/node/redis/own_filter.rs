@@ -10,11 +10,11 @@ use std::time::Duration;
 
 use kv_core::id::StoreId;
 use kv_core::mutant;
+use kv_core::sync::lock;
 use kv_core::topic_filter::{FilterUpdate, Slot};
 use tokio::sync::Notify;
 use tokio::time::timeout;
 
-use super::lock;
 use super::peer_filters::LEASE_MAX;
 use super::publisher::peers;
 use crate::NodeHandle;

@@ -12,13 +12,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kv_core::id::{Epoch, NodeId, StoreId};
+use kv_core::sync::lock;
 use kv_wire::peer::{PeerRequest, PeerResponse, TopicKind};
 use kv_wire::publication::{MessageBatch, Position, Publication, Source};
 use tokio::sync::mpsc::unbounded_channel;
 use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout_at};
 
-use super::lock;
 use super::peer_queue::{Chunk, Counts, PeerQueue};
 use crate::NodeHandle;
 use crate::runtime::env::now;

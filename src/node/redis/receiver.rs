@@ -6,9 +6,10 @@
 use std::collections::BTreeMap;
 
 use kv_core::mutant;
+use kv_core::sync::lock;
 use kv_wire::publication::{MessageBatch, Position, Publication, Source};
 
-use super::{FilterVersion, lock};
+use super::FilterVersion;
 use crate::NodeHandle;
 
 /// The position of each source's next message.

@@ -8,9 +8,9 @@ use std::collections::VecDeque;
 use std::sync::Mutex;
 use std::time::Duration;
 
+use kv_core::sync::lock;
 use kv_wire::peer::PeerRequest;
 
-use super::lock;
 use crate::NodeHandle;
 use crate::runtime::env::{Moment, now};
 

@@ -3,11 +3,12 @@
 //! Each node has its own in-memory LRU cache and asks its peers on a miss, so a script loaded through one node runs
 //! through any. Nothing is persisted: Redis clients send the source again when they get `NOSCRIPT`.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::Mutex;
 use std::time::Duration;
 
 use bytes::Bytes;
 use hashlink::LinkedHashMap;
+use kv_core::sync::lock;
 use kv_wire::message::{ScriptRequest, ToCoordinator, ToReplica};
 use sha1::{Digest as _, Sha1};
 
@@ -81,28 +82,24 @@ impl ScriptCache {
     /// Stores a copy of `source` and returns its digest in hexadecimal.
     pub fn insert(&self, source: &[u8]) -> String {
         let digest = digest_of(source);
-        self.lock().insert(digest, source);
+        lock(&self.0).insert(digest, source);
         format_digest(&digest)
     }
 
     /// Looks up a hexadecimal digest, in either case, on this node only.
     pub fn get(&self, digest: &[u8]) -> Option<Bytes> {
-        self.lock().get(&parse_digest(digest)?)
+        lock(&self.0).get(&parse_digest(digest)?)
     }
 
     /// Applies a request to this node's cache only.
     pub(crate) fn serve(&self, request: ScriptRequest) -> Option<Bytes> {
         match request {
-            ScriptRequest::Find(digest) => self.lock().get(&digest),
+            ScriptRequest::Find(digest) => lock(&self.0).get(&digest),
             ScriptRequest::Flush => {
-                *self.lock() = Lru::default();
+                *lock(&self.0) = Lru::default();
                 None
             }
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Lru> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -115,7 +112,7 @@ impl NodeHandle {
         }
         let digest = parse_digest(digest)?;
         let source = self.broadcast(ScriptRequest::Find(digest)).await?;
-        self.redis.scripts.lock().insert(digest, &source);
+        lock(&self.redis.scripts.0).insert(digest, &source);
         Some(source)
     }
 

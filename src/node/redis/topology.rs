@@ -6,13 +6,14 @@
 
 use std::cmp::Reverse;
 use std::collections::{BTreeSet, VecDeque};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use kv_config::FailoverConfig;
 use kv_core::id::StoreId;
 use kv_core::key::DEFAULT_BUCKET;
 use kv_core::sort::ColdSort;
+use kv_core::sync::lock;
 use kv_wire::boxed;
 use kv_wire::peer::{Endpoint, PeerRequest, PeerResponse, TopicKind, is_master_name};
 use kv_wire::publication::Publication;
@@ -86,10 +87,6 @@ impl Discovery {
     pub fn master_names(&self) -> &[String] {
         self.config.get().map_or(&[], |config| &config.master_names)
     }
-
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
 }
 
 impl NodeHandle {
@@ -98,7 +95,7 @@ impl NodeHandle {
     pub fn advertise_redis(&self, config: FailoverConfig, bound_port: u16, mut stop: watch::Receiver<bool>) {
         let (node, store, started_ms) = (self.config.node.id, self.start.store, self.env.wall_ms());
         let address = self.redis.discovery.config.get_or_init(|| config).address(&self.config.node, bound_port);
-        self.redis.discovery.lock().own =
+        lock(&self.redis.discovery.state).own =
             address.map(|(host, port)| Endpoint { node, store, host, port, started_ms, leader_term: None });
         let handle = self.clone();
         tasks::spawn(async move {
@@ -118,7 +115,7 @@ impl NodeHandle {
                     }
                 }
             }
-            handle.redis.discovery.lock().own = None;
+            lock(&handle.redis.discovery.state).own = None;
         });
     }
 
@@ -127,13 +124,13 @@ impl NodeHandle {
     #[boxed]
     pub async fn topology(&self, arbiter: usize, master_name: Option<String>) -> Option<Topology> {
         let (discovery, peers) = (&self.redis.discovery, self.inner.health.load_full());
-        let is_new_name = master_name.as_ref().is_some_and(|name| !discovery.lock().names.contains(name));
+        let is_new_name = master_name.as_ref().is_some_and(|name| !lock(&discovery.state).names.contains(name));
         if peers.len() < SHARING_PEERS_MIN || is_new_name {
             return self.look_up_topology(arbiter, master_name).await;
         }
         let (mut shared, age_max) = (discovery.shared.lock().await, SHARING_TIME_PER_PEER * peers.len() as u32);
         if shared.as_ref().is_some_and(|(ended, asked)| ended.elapsed() < age_max && *asked == peers) {
-            return discovery.lock().latest.clone().map(|(_, topology)| topology);
+            return lock(&discovery.state).latest.clone().map(|(_, topology)| topology);
         }
         let topology = self.look_up_topology(arbiter, master_name).await;
         *shared = topology.is_some().then(|| (now(), peers));
@@ -142,7 +139,7 @@ impl NodeHandle {
 
     async fn look_up_topology(&self, arbiter: usize, master_name: Option<String>) -> Option<Topology> {
         let number = {
-            let mut state = self.redis.discovery.lock();
+            let mut state = lock(&self.redis.discovery.state);
             state.lookups += 1;
             state.lookups
         };
@@ -163,7 +160,7 @@ impl NodeHandle {
 
     pub(crate) fn serve_endpoint(&self, master_name: Option<String>) -> Option<Endpoint> {
         let own = {
-            let mut state = self.redis.discovery.lock();
+            let mut state = lock(&self.redis.discovery.state);
             if let Some(name) = master_name.filter(|name| is_master_name(name)) {
                 state.names.retain(|known| *known != name);
                 state.names.push_front(name);
@@ -188,7 +185,7 @@ impl NodeHandle {
     #[doc(hidden)]
     pub fn redirects_clients(&self) -> bool {
         let discovery = &self.redis.discovery;
-        (discovery.is_cluster_mode() || discovery.lock().is_used) && self.is_cut_off()
+        (discovery.is_cluster_mode() || lock(&discovery.state).is_used) && self.is_cut_off()
     }
 
     fn is_cut_off(&self) -> bool {
@@ -208,7 +205,7 @@ impl NodeHandle {
     /// Jedis relies on the announcements alone, so a lookup that a later one has overtaken must not be returned.
     fn adopt_topology(&self, number: u64, topology: Topology) -> Topology {
         let (discovery, is_watched) = (&self.redis.discovery, self.is_master_watched());
-        let mut state = discovery.lock();
+        let mut state = lock(&discovery.state);
         if let Some((_, newer)) = state.latest.as_ref().filter(|(latest, _)| *latest > number) {
             return newer.clone();
         }
@@ -227,7 +224,7 @@ impl NodeHandle {
     /// Lettuce subscribes to `*`. Applications do too, so that counts only once a client has asked for a master.
     fn is_master_watched(&self) -> bool {
         let is_subscribed = |kind, topic| !self.redis.broker.topics(kind, Some(&[topic])).is_empty();
-        let has_names = !self.redis.discovery.lock().names.is_empty();
+        let has_names = !lock(&self.redis.discovery.state).names.is_empty();
         is_subscribed(TopicKind::Channel, SWITCH_CHANNEL) || has_names && is_subscribed(TopicKind::Pattern, "*".into())
     }
 }

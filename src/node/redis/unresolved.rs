@@ -12,10 +12,11 @@
 //! The record belongs to the node, so it also covers a client that reconnects.
 
 use std::collections::BTreeMap;
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, PoisonError};
 
 use kv_core::key::Token;
+use kv_core::sync::lock;
 use kv_core::version::Timestamp;
 
 /// About 8 MiB. At this limit the older half is forgotten.
@@ -56,7 +57,7 @@ impl UnresolvedWrites {
     }
 
     fn update<T>(&self, change: impl FnOnce(&mut BTreeMap<Token, Timestamp>) -> T) -> T {
-        let mut limits = self.limits.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut limits = lock(&self.limits);
         let result = change(&mut limits);
         self.is_in_use.store(!limits.is_empty(), Ordering::Release);
         result

@@ -14,11 +14,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 use kv_core::collection::Kind;
 use kv_core::key::Key;
+use kv_core::sync::lock;
 use tokio::sync::Notify;
 
 use super::wake_routes::WakeRoutes;
@@ -97,7 +98,7 @@ impl Waiters {
     pub fn register(&self, keys: impl Iterator<Item = Key>, kind: Kind, group: Option<&Bytes>) -> Waiter<'_> {
         let keys = Vec::from_iter(keys.map(|key| QueueId { key, kind, group: group.cloned() }));
         let signal = Arc::<Signal>::default();
-        let mut queues = self.lock();
+        let mut queues = lock(&self.queues);
         queues.last_id += 1;
         let id = queues.last_id;
         for key in &keys {
@@ -116,7 +117,7 @@ impl Waiters {
     }
 
     fn notify(&self, key: Key, kind: Kind, expects_element: bool) {
-        let (queues, first) = (self.lock(), QueueId { key, kind, group: None });
+        let (queues, first) = (lock(&self.queues), QueueId { key, kind, group: None });
         let of_key = queues.by_key.range(&first..).take_while(|(id, _)| id.key == first.key && id.kind == kind);
         of_key.for_each(|(id, queue)| queue.notify(id, expects_element));
     }
@@ -124,16 +125,12 @@ impl Waiters {
     /// For when a wake-up may have been lost.
     pub fn wake_all(&self) {
         self.routes.forget_sent();
-        self.lock().by_key.iter().for_each(|(id, queue)| queue.notify(id, false));
+        lock(&self.queues).by_key.iter().for_each(|(id, queue)| queue.notify(id, false));
     }
 
     /// The waiters that have found their keys empty.
     pub fn count(&self) -> usize {
-        self.lock().count
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Queues> {
-        self.queues.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.queues).count
     }
 }
 
@@ -157,13 +154,13 @@ impl Waiter<'_> {
 
     /// Whether older waiters have a claim on the key. If so, read its length and ask [`Waiter::must_defer`].
     pub fn is_behind(&self, index: usize) -> bool {
-        self.waiters.lock().by_key.get(&self.keys[index]).is_some_and(|queue| queue.has_claims_before(self.id))
+        lock(&self.waiters.queues).by_key.get(&self.keys[index]).is_some_and(|queue| queue.has_claims_before(self.id))
     }
 
     /// Whether all `length` elements of the key must be left to older waiters. If so, this waiter is woken when they
     /// have left or have found the key empty.
     pub fn must_defer(&self, index: usize, length: usize) -> bool {
-        let mut queues = self.waiters.lock();
+        let mut queues = lock(&self.waiters.queues);
         let Some(queue) = queues.by_key.get_mut(&self.keys[index]) else { return false };
         let blocked = queue.first_blocked_before(self.id);
         if blocked.is_none() && queue.deferred.range(..self.id).count() < length {
@@ -180,7 +177,7 @@ impl Waiter<'_> {
         self.found_nothing = true;
         self.block();
         if !std::mem::replace(&mut self.is_counted, true) {
-            self.waiters.lock().count += 1;
+            lock(&self.waiters.queues).count += 1;
         }
     }
 
@@ -190,7 +187,7 @@ impl Waiter<'_> {
     }
 
     fn block(&self) {
-        let mut queues = self.waiters.lock();
+        let mut queues = lock(&self.waiters.queues);
         for key in &self.keys {
             let Some(queue) = queues.by_key.get_mut(key) else { continue };
             queue.deferred.remove(&self.id);
@@ -210,7 +207,7 @@ impl Waiter<'_> {
 
     /// Whether it would be woken for any of its keys.
     pub fn is_next(&self) -> bool {
-        let queues = self.waiters.lock();
+        let queues = lock(&self.waiters.queues);
         let oldest = |key| queues.by_key.get(key)?.all.keys().next();
         self.keys.iter().any(|key| !key.is_exclusive() || oldest(key) == Some(&self.id))
     }
@@ -218,7 +215,7 @@ impl Waiter<'_> {
 
 impl Drop for Waiter<'_> {
     fn drop(&mut self) {
-        let mut queues = self.waiters.lock();
+        let mut queues = lock(&self.waiters.queues);
         let passes_on = !self.found_nothing || self.signal.is_raised.load(Ordering::SeqCst);
         queues.count -= usize::from(self.is_counted);
         for key in &self.keys {

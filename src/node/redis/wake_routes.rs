@@ -13,9 +13,9 @@ use kv_core::collection::Kind;
 use kv_core::id::StoreId;
 use kv_core::key::{Key, Token};
 use kv_core::mutant;
+use kv_core::sync::lock;
 use kv_wire::peer::PeerRequest;
 
-use super::lock;
 use crate::NodeHandle;
 use crate::runtime::env::{Moment, now};
 use crate::runtime::tasks;

@@ -8,13 +8,14 @@
 //! boot clock, so samples taken at different times stay comparable.
 
 use std::collections::BTreeMap;
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicI64, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use kv_core::id::{NodeId, StoreId};
 use kv_core::reap::horizon::{Horizon, majority_offset};
 use kv_core::ring::Member;
 use kv_core::skew::{APART_MS_MAX, agreed};
+use kv_core::sync::lock;
 use kv_wire::heartbeat::Told;
 
 use crate::runtime::env::BootTime;
@@ -82,7 +83,7 @@ impl Clocks {
         if self.agreed.load(Ordering::Relaxed) != UNKNOWN {
             return vec![];
         }
-        let state = self.lock();
+        let state = lock(&self.state);
         let far = state.others.values().filter(|clock| clock.began.abs_diff(state.own.began) > APART_MS_MAX);
         far.map(|clock| clock.began.saturating_add(millis(at())).max(0) as u64).collect()
     }
@@ -90,7 +91,7 @@ impl Clocks {
     /// Whether the majority contradicts the clock of a peer, or with `None` that of this node.
     #[doc(hidden)]
     pub fn is_skewed(&self, peer: Option<StoreId>) -> bool {
-        let state = self.lock();
+        let state = lock(&self.state);
         let clock = peer.map_or(Some(&state.own), |peer| state.others.get(&peer));
         state.by_majority && clock.is_some_and(|clock| clock.is_off)
     }
@@ -101,7 +102,7 @@ impl Clocks {
             return;
         }
         let began = |ms: u64| (ms as i64).saturating_sub(millis(at));
-        let mut state = self.lock();
+        let mut state = lock(&self.state);
         let clock = state.others.entry(by.store).or_default();
         (clock.node, clock.began) = (by.node, began(told.wall_ms + told.round_trip_ms / 2));
         (clock.answers, clock.sampled_ms) = (clock.answers.saturating_add(1), millis(at));
@@ -112,7 +113,7 @@ impl Clocks {
     /// The latest expiry whose value may be stripped; `None` without recent samples from a majority of `members`.
     /// `own_ms` is this node's corrected time.
     pub(crate) fn horizon_ms(&self, horizon: &mut Horizon, members: usize, own_ms: u64, at: BootTime) -> Option<u64> {
-        let (at_ms, state) = (millis(at), self.lock());
+        let (at_ms, state) = (millis(at), lock(&self.state));
         let own = (own_ms as i64).saturating_sub(at_ms);
         let recent = state.others.values().filter(|clock| at_ms - clock.sampled_ms <= SAMPLE_AGE_MS_MAX);
         let offset = majority_offset(recent.map(|clock| clock.began).chain([own]).collect(), members)?;
@@ -121,30 +122,26 @@ impl Clocks {
 
     /// Drops the samples of a store that is no longer a member.
     pub fn forget(&self, store: StoreId) {
-        self.lock().others.remove(&store);
+        lock(&self.state).others.remove(&store);
     }
 
     /// Describes a peer's clock skew, if it is excessive.
     pub fn trouble(&self, store: StoreId) -> Option<String> {
-        let state = self.lock();
+        let state = lock(&self.state);
         state.others.get(&store)?.trouble(state.by_majority)
     }
 
     /// Describes this node's clock skew, if it is excessive.
     pub fn own_trouble(&self) -> Option<String> {
-        let state = self.lock();
+        let state = lock(&self.state);
         state.own.trouble(state.by_majority)
     }
 
     /// Each known clock's offset from the reference time. `own` is this node's ID.
     pub fn ahead_ms(&self, own: NodeId) -> Vec<(NodeId, i64)> {
-        let state = self.lock();
+        let state = lock(&self.state);
         let others = state.others.values().map(|clock| (clock.node, clock.ahead_ms));
         others.chain([(own, state.own.ahead_ms)]).collect()
-    }
-
-    fn lock(&self) -> MutexGuard<'_, ClockState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -6,9 +6,10 @@
 
 use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
+use kv_core::sync::lock;
 use tokio::time::{Instant, sleep};
 
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(2);
@@ -134,10 +135,6 @@ impl Watchdog {
         let is_late = |heartbeat: &Arc<Heartbeat>| lock(&heartbeat.last).elapsed() > STUCK_AFTER;
         lock(&self.loops).iter().filter_map(Weak::upgrade).filter(is_late).map(|late| late.name.clone()).collect()
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]

@@ -1,9 +1,10 @@
 //! Measures the progress of a node's transfers and of the Raft snapshots that it sends.
 
 use std::collections::VecDeque;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::Mutex;
 use std::time::Duration;
 
+use kv_core::sync::lock;
 use kv_wire::copying::CopyProgress;
 
 /// The period over which the rate is measured.
@@ -27,21 +28,17 @@ pub struct SnapshotProgress<'a> {
 }
 
 impl CopyMeter {
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(crate) fn progress(&self) -> CopyProgress {
-        self.state().progress
+        lock(&self.0).progress
     }
 
     pub fn snapshot_bytes_sent(&self) -> u64 {
-        self.state().snapshot_bytes_sent
+        lock(&self.0).snapshot_bytes_sent
     }
 
     /// `received_bytes` counts from the node's start. For the other sizes, see [`CopyProgress`].
     pub(crate) fn sample(&self, now: Duration, received_bytes: u64, partition_bytes: u64, partial_bytes: u64) {
-        let State { progress, snapshot_bytes_sent, samples } = &mut *self.state();
+        let State { progress, snapshot_bytes_sent, samples } = &mut *lock(&self.0);
         let total = received_bytes + *snapshot_bytes_sent;
         // The time before the copying began does not count.
         while samples.pop_front_if(|(at, bytes)| *at + WINDOW < now || *bytes == total).is_some() {}
@@ -52,14 +49,14 @@ impl CopyMeter {
     }
 
     pub fn begin_snapshot(&self, bytes: u64) -> SnapshotProgress<'_> {
-        self.state().progress.snapshot_bytes_left += bytes;
+        lock(&self.0).progress.snapshot_bytes_left += bytes;
         SnapshotProgress { meter: self, bytes_left: bytes }
     }
 }
 
 impl SnapshotProgress<'_> {
     pub fn advance(&mut self, bytes: u64) {
-        let (mut state, counted) = (self.meter.state(), bytes.min(self.bytes_left));
+        let (mut state, counted) = (lock(&self.meter.0), bytes.min(self.bytes_left));
         self.bytes_left -= counted;
         state.progress.snapshot_bytes_left -= counted;
         state.snapshot_bytes_sent += bytes;
@@ -68,7 +65,7 @@ impl SnapshotProgress<'_> {
 
 impl Drop for SnapshotProgress<'_> {
     fn drop(&mut self) {
-        self.meter.state().progress.snapshot_bytes_left -= self.bytes_left;
+        lock(&self.meter.0).progress.snapshot_bytes_left -= self.bytes_left;
     }
 }
 

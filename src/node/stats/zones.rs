@@ -2,12 +2,13 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
 use kv_core::hint::Backlogs;
 use kv_core::id::StoreId;
 use kv_core::ring::Ring;
+use kv_core::sync::lock;
 use kv_wire::zones::ZoneLink;
 
 #[derive(Debug, Default)]
@@ -22,12 +23,12 @@ struct Peer {
 impl ZoneGauges {
     /// `None` if the link is down.
     pub fn set_round_trip(&self, peer: StoreId, round_trip: Option<Duration>) {
-        self.lock().entry(peer).or_default().round_trip = round_trip;
+        lock(&self.0).entry(peer).or_default().round_trip = round_trip;
     }
 
     /// A gauge for the time of the oldest write that `peer` has not acknowledged, in Unix milliseconds or zero.
     pub fn track(&self, peer: StoreId) -> Arc<AtomicU64> {
-        let (gauge, mut peers) = (Arc::default(), self.lock());
+        let (gauge, mut peers) = (Arc::default(), lock(&self.0));
         let gauges = &mut peers.entry(peer).or_default().oldest_writes;
         gauges.retain(|gauge| gauge.strong_count() > 0);
         gauges.push(Arc::downgrade(&gauge));
@@ -36,7 +37,7 @@ impl ZoneGauges {
 
     /// For each other zone: its nearest node's round trip, and the lag of the node that is furthest behind.
     pub fn links(&self, ring: &Ring, own: StoreId, hints: &Backlogs, now_ms: u64) -> Vec<ZoneLink> {
-        let (mut peers, mut links) = (self.lock(), BTreeMap::new());
+        let (mut peers, mut links) = (lock(&self.0), BTreeMap::new());
         peers.retain(|store, _| ring.member(*store).is_some());
         let hinted = BTreeMap::from_iter(hints.targets().map(|(target, backlog)| (target, backlog.since_ms())));
         for member in ring.members().iter().filter(|m| ring.member(own).is_some_and(|own| own.zone != m.zone)) {
@@ -49,9 +50,5 @@ impl ZoneGauges {
             link.lag_ms = link.lag_ms.max(oldest_ms.map_or(0, |at| now_ms.saturating_sub(at).max(1)));
         }
         links.into_values().collect()
-    }
-
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<StoreId, Peer>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

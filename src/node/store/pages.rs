@@ -4,12 +4,13 @@
 //! verifies each page against the hash in its parent, so it can miss a version but never mix two.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use bytes::{BufMut, Bytes};
 use kv_core::allowance;
 use kv_core::collection::{self, PageError, PageResult, PageSource, patch};
 use kv_core::key::Key;
+use kv_core::sync::lock;
 use kv_core::version::Object;
 use kv_storage::{Engine, Ranges, Space, StorageError};
 
@@ -103,12 +104,12 @@ impl PageStore {
 
     /// Makes a write of the key with this prefix visible before the engine has it.
     pub fn stage(&self, ticket: Ticket, prefix: Bytes, pages: PageWrites) {
-        self.lock().entry(prefix).or_default().0.push((ticket, Arc::new(pages)));
+        lock(&self.in_flight).entry(prefix).or_default().0.push((ticket, Arc::new(pages)));
     }
 
     /// The writes up to `ticket` have succeeded or failed.
     pub fn unstage(&self, ticket: Ticket, prefix: &[u8]) {
-        let mut in_flight = self.lock();
+        let mut in_flight = lock(&self.in_flight);
         let Some(StagedWrites(writes)) = in_flight.get_mut(prefix) else { return };
         let settled = Vec::from_iter(writes.extract_if(.., |(staged, _)| *staged <= ticket));
         if writes.is_empty() {
@@ -124,7 +125,7 @@ impl PageStore {
     }
 
     fn staged(&self, prefix: &[u8]) -> StagedWrites {
-        self.lock().get(prefix).cloned().unwrap_or_default()
+        lock(&self.in_flight).get(prefix).cloned().unwrap_or_default()
     }
 
     /// The slots in use for a key, as far as they can be read. For when its root does not tell.
@@ -142,16 +143,13 @@ impl PageStore {
         }
         slots
     }
-
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<Bytes, StagedWrites>> {
-        self.in_flight.lock().unwrap_or_else(PoisonError::into_inner)
-    }
 }
 
 impl PageSource for PageStore {
     fn page(&self, key: &Key, slot: u64) -> PageResult<Option<Bytes>> {
         let stored = stored_key(key, slot);
-        let staged = self.lock().get(&stored[..stored.len() - size_of::<u64>()]).and_then(|writes| writes.get(slot));
+        let staged =
+            lock(&self.in_flight).get(&stored[..stored.len() - size_of::<u64>()]).and_then(|writes| writes.get(slot));
         let page = staged.map_or_else(|| get_within_allowance(&*self.engine, &stored)?.map_err(page_error), Ok)?;
         allowance::spend(READ_COST + page.as_ref().map_or(0, Bytes::len)).map(|()| page)
     }

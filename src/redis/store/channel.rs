@@ -5,7 +5,7 @@
 
 use std::future::poll_fn;
 use std::sync::atomic::AtomicU64;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::task::{Poll, Waker};
 use std::time::Duration;
 
@@ -14,6 +14,7 @@ use kv_core::access::Right;
 use kv_core::backoff::Backoff;
 use kv_core::id::Epoch;
 use kv_core::request::{Answer, Failure, Operation, Request};
+use kv_core::sync::lock;
 use kv_node::NodeHandle;
 use kv_node::actors::coordinator::messages::{Answers, Call, OrderedCall};
 use kv_node::clients::access::Caller;
@@ -258,8 +259,4 @@ impl Answers for AnswerSlot {
             waker.wake();
         }
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

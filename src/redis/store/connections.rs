@@ -2,13 +2,14 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::task::Waker;
 
 use bytes::Bytes;
 use futures_util::task::AtomicWaker;
 use kv_core::access::Grants;
 use kv_core::allowance;
+use kv_core::sync::lock;
 use kv_resp::Reply;
 use kv_wire::peer::{ClientFilter, ClientQuery, MatchedClients};
 use tokio::sync::{oneshot, watch};
@@ -31,16 +32,16 @@ pub struct Registration(Connections, u64);
 
 impl Connections {
     pub fn register(&self, id: u64, inbox: Arc<Inbox>) -> Registration {
-        self.lock().insert(id, inbox);
+        lock(&self.0).insert(id, inbox);
         Registration(self.clone(), id)
     }
 
     pub fn get(&self, id: u64) -> Option<Arc<Inbox>> {
-        self.lock().get(&id).cloned()
+        lock(&self.0).get(&id).cloned()
     }
 
     pub fn count(&self) -> usize {
-        self.lock().len()
+        lock(&self.0).len()
     }
 
     /// Does nothing if that would exceed the thread's [`allowance`].
@@ -49,7 +50,7 @@ impl Connections {
         if allowance::spend(self.count() * LINE_COST).is_err() {
             return found;
         }
-        let all = Vec::from_iter(self.lock().values().cloned());
+        let all = Vec::from_iter(lock(&self.0).values().cloned());
         for inbox in all.iter().filter(|inbox| !inbox.is_killed() && inbox.matches(&query.filters)) {
             found.count += usize::from(!query.kills || inbox.kill());
             found.lines.extend((!query.kills).then(|| inbox.describe(statistics)));
@@ -60,7 +61,7 @@ impl Connections {
     /// Resolves once the killed connections that match have no command in progress.
     pub fn await_killed(&self, filters: &[ClientFilter]) -> impl Future<Output = ()> + use<> {
         let killed =
-            Vec::from_iter(self.lock().values().filter(|inbox| inbox.is_killed() && inbox.matches(filters)).cloned());
+            Vec::from_iter(lock(&self.0).values().filter(|inbox| inbox.is_killed() && inbox.matches(filters)).cloned());
         async move {
             for inbox in killed {
                 // `inbox` owns the sender, so this cannot fail.
@@ -68,15 +69,11 @@ impl Connections {
             }
         }
     }
-
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<u64, Arc<Inbox>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
 }
 
 impl Drop for Registration {
     fn drop(&mut self) {
-        if let Some(inbox) = self.0.lock().remove(&self.1) {
+        if let Some(inbox) = lock(&self.0.0).remove(&self.1) {
             inbox.is_settled.send_replace(true);
         }
     }
@@ -130,7 +127,7 @@ impl Invalidations {
 
 impl Inbox {
     pub fn lock(&self) -> MutexGuard<'_, InboxState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.state)
     }
 
     #[inline]

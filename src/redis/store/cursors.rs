@@ -4,12 +4,13 @@
 //! the partition and a hash of that name, so any node can resume a scan by searching the partition for the name. Each
 //! node caches recent names to make that search rare.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::Mutex;
 
 use bytes::Bytes;
 use hashlink::LinkedHashMap;
 use kv_core::id::Partition;
 use kv_core::listing::Cursor;
+use kv_core::sync::lock;
 use xxhash_rust::xxh3::xxh3_64;
 
 const CACHED_NAMES_MAX: usize = 10_000;
@@ -60,7 +61,7 @@ impl CursorCache {
     pub fn insert(&self, position: &Cursor) -> ScanCursor {
         let cursor = ScanCursor::of(position);
         if let Some(name) = &position.after {
-            let mut names = self.lock();
+            let mut names = lock(&self.0);
             // The name may be a slice of a whole page.
             names.insert(cursor, Bytes::copy_from_slice(name));
             if names.len() > CACHED_NAMES_MAX {
@@ -71,17 +72,13 @@ impl CursorCache {
     }
 
     pub fn get(&self, cursor: ScanCursor) -> Option<Cursor> {
-        let after = if cursor.name_hash == 0 { None } else { Some(self.lock().get(&cursor)?.clone()) };
+        let after = if cursor.name_hash == 0 { None } else { Some(lock(&self.0).get(&cursor)?.clone()) };
         Some(Cursor { partition: cursor.partition, after })
     }
 
     pub fn latest_in(&self, partition: Partition) -> Option<Cursor> {
-        let latest = *self.lock().keys().rfind(|cursor| cursor.partition == partition)?;
+        let latest = *lock(&self.0).keys().rfind(|cursor| cursor.partition == partition)?;
         self.get(latest)
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Names> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

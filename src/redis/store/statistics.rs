@@ -1,10 +1,11 @@
 //! The counters of `INFO` that `CONFIG RESETSTAT` resets.
 
 use std::collections::BTreeMap;
+use std::sync::Mutex;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use kv_core::sync::lock;
 use kv_node::stats::workload::Peak;
 
 /// Scripts can invent error codes. Further codes, and unusual ones, count as `ERR`.
@@ -43,7 +44,7 @@ impl Statistics {
     #[cold]
     pub fn count_error(&self, message: &[u8]) {
         let word = message.iter().take(CODE_BYTES_MAX).take_while(|byte| !byte.is_ascii_whitespace());
-        let (code, errors) = (String::from_iter(word.copied().map(char::from)), &mut self.lock().errors);
+        let (code, errors) = (String::from_iter(word.copied().map(char::from)), &mut lock(&self.state).errors);
         let is_usual = !code.is_empty() && code.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_');
         let fits = errors.len() < CODES_MAX || errors.contains_key(&code);
         *errors.entry(if is_usual && fits { code } else { "ERR".into() }).or_default() += 1;
@@ -51,12 +52,12 @@ impl Statistics {
 
     /// `totals` are the node's counters.
     pub fn reset(&self, totals: &[(&'static str, u64)]) {
-        *self.lock() = State { errors: BTreeMap::new(), baselines: totals.iter().copied().collect() };
+        *lock(&self.state) = State { errors: BTreeMap::new(), baselines: totals.iter().copied().collect() };
         self.commands.iter().flat_map(CommandCounters::all).for_each(|counter| counter.store(0, Relaxed));
     }
 
     pub fn total_lines(&self, totals: &[(&'static str, u64)]) -> String {
-        let State { errors, baselines } = &*self.lock();
+        let State { errors, baselines } = &*lock(&self.state);
         let since =
             totals.iter().map(|(name, total)| (*name, total.saturating_sub(*baselines.get(name).unwrap_or(&0))));
         let own = [("total_error_replies", errors.values().sum())];
@@ -78,11 +79,7 @@ impl Statistics {
     }
 
     pub fn error_lines(&self) -> String {
-        self.lock().errors.iter().map(|(code, count)| format!("errorstat_{code}:count={count}\r\n")).collect()
-    }
-
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.state).errors.iter().map(|(code, count)| format!("errorstat_{code}:count={count}\r\n")).collect()
     }
 }
 

@@ -11,10 +11,11 @@ use std::thread::{self, JoinHandle};
 
 use ::fjall::compaction::Leveled;
 use ::fjall::{AbstractTree, Error};
+use kv_core::sync::lock;
 
 use super::layout::Tree;
 use super::pacing::{self, CompactionPacer};
-use super::store::{Store, lock};
+use super::store::Store;
 use super::{integrity, table_size};
 
 const THREADS: usize = 3;

@@ -11,11 +11,12 @@ use std::sync::{Arc, Mutex};
 use std::thread::{self, JoinHandle};
 
 use ::fjall::{AbstractTree, Error, Keyspace, PersistMode, Slice};
+use kv_core::sync::lock;
 use lsm_tree::Memtable;
 
 use super::layout::Tree;
 use super::pacing::CompactionPacer;
-use super::store::{Store, lock};
+use super::store::Store;
 use super::throttle;
 use super::tree_view::memory_bytes;
 

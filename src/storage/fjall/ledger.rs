@@ -18,11 +18,12 @@ use std::sync::Mutex;
 
 use ::fjall::{AbstractTree, Keyspace, SeqNo};
 use bytes::{Buf, BufMut};
+use kv_core::sync::lock;
 use lsm_tree::SequenceNumberCounter;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::journal::JournalExtent;
-use super::store::{Keyspaces, lock};
+use super::store::Keyspaces;
 use super::tree_view::{TreeView, memtables_of};
 use super::{manifest, reading_failed};
 use crate::{StorageError, disk};

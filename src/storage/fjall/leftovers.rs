@@ -10,13 +10,14 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use ::fjall::AbstractTree;
+use kv_core::sync::lock;
 
 use super::compactors::{TABLE_BYTES, merge_width};
 use super::disposal::Disposal;
 use super::layout::Tree;
 use super::numbered::number;
 use super::space_budget::Needs;
-use super::store::{Store, lock};
+use super::store::Store;
 use super::tables_folder;
 use super::tree_view::{TreeView, memory_bytes};
 

@@ -96,6 +96,7 @@ use std::time::Duration;
 use ::fjall::compaction::filter::Factory;
 use ::fjall::{AbstractTree, Database, Error, Keyspace, LsmError, SeqNo};
 use bytes::Bytes;
+use kv_core::sync::lock;
 
 use self::journal::Journals;
 use self::layout::{Layout, Tree};
@@ -104,7 +105,7 @@ use self::maintenance::Maintenance;
 use self::pacing::CompactionPacer;
 use self::reserve::Reserve;
 use self::space_budget::SpaceBudget;
-use self::store::{Keyspaces, Store, lock};
+use self::store::{Keyspaces, Store};
 use self::syncs::Syncs;
 use self::table_reader::ReadMode;
 use self::view::{Reader, View};

@@ -10,8 +10,10 @@
 //! Below the reserve every batch checks, so that writes resume as soon as there is space.
 
 use std::path::Path;
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 use std::time::{Duration, Instant};
+
+use kv_core::sync::lock;
 
 use super::super::{StorageError, disk};
 
@@ -53,7 +55,7 @@ impl Reserve {
         query: impl FnOnce() -> Result<u64, StorageError>,
     ) -> Result<Option<u64>, StorageError> {
         // Hold the lock during the query, so that concurrent callers share its result.
-        let mut last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut last = lock(&self.last);
         if let Some(last) = last.as_mut()
             && now.saturating_duration_since(last.at) < UNCHECKED_TIME
             && last.bytes_since.saturating_add(bytes) <= self.bytes / UNCHECKED_DIVISOR

@@ -12,7 +12,9 @@
 use std::iter::Sum;
 use std::panic::RefUnwindSafe;
 use std::path::PathBuf;
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
+
+use kv_core::sync::lock;
 
 use super::super::disk;
 
@@ -61,11 +63,11 @@ impl SpaceBudget {
 
     /// Updates the pending usage. Call it regularly.
     pub fn note(&self, needs: Needs) {
-        *self.needs.lock().unwrap_or_else(PoisonError::into_inner) = needs;
+        *lock(&self.needs) = needs;
     }
 
     fn needs(&self) -> Needs {
-        *self.needs.lock().unwrap_or_else(PoisonError::into_inner)
+        *lock(&self.needs)
     }
 
     /// Only flushes may take the free space below this.

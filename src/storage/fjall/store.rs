@@ -2,11 +2,12 @@
 
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 
 use ::fjall::{Database, Error, Keyspace, PersistMode};
 use arc_swap::ArcSwap;
 use bytes::Bytes;
+use kv_core::sync::lock;
 
 use super::flushers::IdleFlushers;
 use super::garbage::GarbageMeter;
@@ -46,10 +47,6 @@ pub(super) struct Store {
     /// The first write failure, which all later writes repeat.
     poison: OnceLock<String>,
     pub database: Database,
-}
-
-pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl Store {

@@ -14,6 +14,7 @@ use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, Instant};
 
 use ::fjall::{AbstractTree, Keyspace, SeqNo, Slice};
+use kv_core::sync::lock;
 use lsm_tree::coding::Decode;
 use lsm_tree::table::block::{BlockType, Header};
 use lsm_tree::table::filter::block::FilterBlock;
@@ -21,7 +22,6 @@ use lsm_tree::table::{Block, BlockHandle, DataBlock, IndexBlock};
 use lsm_tree::{CompressionType, DescriptorTable, Error, GlobalTableId, InternalValue, Result, Table};
 
 use super::outline;
-use super::store::lock;
 
 const ADMISSION_INTERVAL: u32 = 8;
 /// A larger block has little besides one large record, which the caller caches itself.

@@ -10,8 +10,10 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::thread;
 use std::time::{Duration, Instant};
 
+use kv_core::sync::lock;
+
 use super::memtables::MemtableLimits;
-use super::store::{Store, lock};
+use super::store::Store;
 use super::tree_view::memory_bytes;
 use super::view::View;
 use crate::StorageError;

@@ -6,9 +6,10 @@
 
 use std::fmt;
 use std::path::Path;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use kv_core::id::StoreId;
+use kv_core::sync::lock;
 use redb::backends::InMemoryBackend;
 
 use super::{FreeSpace, Home, Identity, Joined, holdings, release};
@@ -82,7 +83,7 @@ impl Default for MemoryDirectory {
 
 impl fmt::Debug for MemoryDirectory {
     fn fmt(&self, f: &mut fmt::Formatter) -> fmt::Result {
-        f.debug_struct("MemoryDirectory").field("identity", &self.metadata().identity).finish_non_exhaustive()
+        f.debug_struct("MemoryDirectory").field("identity", &lock(&self.metadata).identity).finish_non_exhaustive()
     }
 }
 
@@ -94,7 +95,7 @@ impl MemoryDirectory {
 
     /// Opens the directory and increments its start number. An empty one gets a store with the ID `fresh`.
     pub fn open(&self, fresh: StoreId) -> MemoryHome {
-        let mut metadata = self.metadata();
+        let mut metadata = lock(&self.metadata);
         let identity = match metadata.identity.take() {
             Some(identity) => Identity { start: identity.start + 1, ..identity },
             None => Identity::fresh(NAME, fresh),
@@ -111,36 +112,31 @@ impl MemoryDirectory {
 
     /// `None` if the directory is empty.
     pub fn identity(&self) -> Option<Identity> {
-        self.metadata().identity.clone()
+        lock(&self.metadata).identity.clone()
     }
 
     /// The quarantined stores, oldest first.
     pub fn aside(&self) -> Vec<SetAside> {
-        self.metadata().aside.clone()
+        lock(&self.metadata).aside.clone()
     }
 
     /// A copy of what is durable now.
     pub fn snapshot(&self) -> Snapshot {
-        Snapshot { metadata: self.metadata().clone(), bytes: self.disk.snapshot() }
+        Snapshot { metadata: lock(&self.metadata).clone(), bytes: self.disk.snapshot() }
     }
 
     /// Restores a snapshot of this or another directory. No home may be open on it. The caller must restore the
     /// coordination database separately.
     pub fn restore(&self, snapshot: &Snapshot) {
         self.disk.restore(&snapshot.bytes);
-        *self.metadata() = snapshot.metadata.clone();
+        *lock(&self.metadata) = snapshot.metadata.clone();
     }
 
     /// Empties it. No home may be open on it.
     pub fn wipe(&self) {
         self.disk.wipe();
         self.database.remove();
-        *self.metadata() = Metadata::default();
-    }
-
-    /// Ignores lock poisoning: no method panics between two changes, so the state is always consistent.
-    fn metadata(&self) -> MutexGuard<'_, Metadata> {
-        self.metadata.lock().unwrap_or_else(PoisonError::into_inner)
+        *lock(&self.metadata) = Metadata::default();
     }
 }
 
@@ -154,7 +150,7 @@ pub struct MemoryHome {
 
 impl MemoryHome {
     fn keep_identity(&self) {
-        self.directory.metadata().identity = Some(self.identity.clone());
+        lock(&self.directory.metadata).identity = Some(self.identity.clone());
     }
 }
 
@@ -168,7 +164,7 @@ impl Home for MemoryHome {
     }
 
     fn has_set_aside(&self) -> bool {
-        !self.directory.metadata().aside.is_empty()
+        !lock(&self.directory.metadata).aside.is_empty()
     }
 
     fn holdings(&mut self) -> String {
@@ -199,7 +195,7 @@ impl Home for MemoryHome {
         let identity = std::mem::replace(&mut self.identity, Identity::fresh(NAME, fresh));
         self.was_clean = false;
         let directory = &self.directory;
-        let mut metadata = directory.metadata();
+        let mut metadata = lock(&directory.metadata);
         metadata.aside.push(SetAside { identity, bytes: directory.disk.snapshot() });
         (metadata.identity, metadata.ring) = (Some(self.identity.clone()), None);
         directory.disk.wipe();
@@ -239,19 +235,19 @@ impl Home for MemoryHome {
     }
 
     fn save_ring(&self, ring: &[u8]) -> Result<(), StorageError> {
-        self.directory.metadata().ring = Some(ring.into());
+        lock(&self.directory.metadata).ring = Some(ring.into());
         Ok(())
     }
 
     fn load_ring(&self) -> Option<Vec<u8>> {
-        self.directory.metadata().ring.clone()
+        lock(&self.directory.metadata).ring.clone()
     }
 
     fn close(mut self: Box<Self>) -> Result<(), StorageError> {
         if let Some(engine) = &self.engine {
             engine.sync()?;
         }
-        self.directory.metadata().was_clean = release(&mut self.engine).is_ok();
+        lock(&self.directory.metadata).was_clean = release(&mut self.engine).is_ok();
         Ok(())
     }
 }

@@ -8,6 +8,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
+use kv_core::sync::lock;
 use kv_storage::{Batch, Space};
 use tokio::time::timeout;
 
@@ -15,7 +16,7 @@ use super::machine::Machine;
 use super::snapshot::abandon_stalled;
 use super::storage::{CHECKPOINT, CHECKPOINT_TARGET, DATA, numbered};
 use super::types::Checkpoint;
-use crate::host::{Share, lock};
+use crate::host::Share;
 use crate::state::keys;
 
 /// The longest time between a change and the checkpoint that has it.

@@ -15,6 +15,7 @@ use std::ops::{Bound, Range, RangeBounds};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use kv_core::sync::lock;
 use kv_storage::{Batch, Space};
 use openraft::storage::{LogFlushed, RaftLogStorage};
 use openraft::{CommittedLeaderId, EntryPayload, LogIdOptionExt, LogState, RaftLogReader};
@@ -23,7 +24,6 @@ use tokio::sync::watch;
 
 use super::storage::{BOUNDS, CHECKPOINT, CHECKPOINT_TARGET, LOG, Storage, VOTE, numbered};
 use super::types::{Checkpoint, Entry, LogId, RaftResult, ReplicaId, Types, Vote, fatal};
-use crate::host::lock;
 
 /// The durable entries that stay in memory for slower followers.
 const TAIL_BYTES_MAX: usize = 1 << 20;

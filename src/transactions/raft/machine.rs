@@ -4,6 +4,7 @@ use std::io::Cursor;
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex};
 
+use kv_core::sync::lock;
 use kv_storage::Batch;
 use openraft::storage::RaftStateMachine;
 use openraft::{EmptyNode, EntryPayload, RaftSnapshotBuilder, Snapshot, SnapshotMeta};
@@ -12,7 +13,6 @@ use tokio::sync::{Notify, watch};
 use super::log::Log;
 use super::storage::{CHECKPOINT, INCOMING, Storage};
 use super::types::{Checkpoint, Entry, LogId, Membership, RaftResult, ReplicaId, Types, fatal};
-use crate::host::lock;
 use crate::message::{decode, encode};
 use crate::state::{Header, Layers, SharedLayers};
 

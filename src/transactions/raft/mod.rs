@@ -16,6 +16,7 @@ use std::collections::{BTreeSet, VecDeque};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use kv_core::sync::lock;
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
 use openraft::{Raft, ServerState, SnapshotPolicy};
 use tokio::time::{sleep, timeout};
@@ -25,7 +26,6 @@ pub use self::machine::Machine;
 pub use self::network::Network;
 use self::storage::Storage;
 use self::types::{Membership, ReplicaId, Types};
-use crate::host::lock;
 use crate::message::{RaftMessage, Response};
 
 /// openraft refuses to vote for this long after it has heard from a leader. `election` does that instead.

@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use kv_core::sync::lock;
 use kv_node::repair::transfer::transfer_rate;
 use kv_node::runtime::env::now;
 use kv_node::stats::Counter;
@@ -23,7 +24,6 @@ use super::machine::Machine;
 use super::snapshot::{RESUME_WINDOW, Reader, size_of_pairs};
 use super::types::{Checkpoint, LogId, ReplicaId, Types, Vote};
 use super::yielding::{Load, SnapshotThrottle};
-use crate::host::lock;
 use crate::message::{Message, RaftMessage, Response};
 use crate::state::Pairs;
 

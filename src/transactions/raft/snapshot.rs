@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kv_core::collection::{PageError, PageResult};
+use kv_core::sync::lock;
 use kv_core::transfer::Pace;
 use kv_node::repair::transfer::RateLimit;
 use kv_node::runtime::env::now;
@@ -15,7 +16,6 @@ use super::Replica;
 use super::machine::Machine;
 use super::storage::{Area, DATA, INCOMING, numbered};
 use super::types::{Checkpoint, Vote};
-use crate::host::lock;
 use crate::message::Response;
 use crate::state::{Pairs, StoredRecord, describe_damage, keys};
 

@@ -9,6 +9,7 @@ use bytes::{Buf, BufMut, Bytes};
 use kv_core::collection::{PageError, PageResult};
 use kv_core::id::Epoch;
 use kv_core::msgpack;
+use kv_core::sync::lock;
 use kv_node::runtime::env::{Moment, now};
 use kv_node::store::pages::{get_within_allowance, page_error};
 use kv_storage::{Batch, Engine, Ranges, Space, StorageError};
@@ -16,7 +17,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::host::{Host, lock};
+use crate::host::Host;
 use crate::message::decode;
 use crate::state::{Checkpointed, Pairs, SCAN_BYTES_MAX, describe_damage};
 

@@ -10,7 +10,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Bound;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 use bytes::{Bytes, BytesMut};
 use foldhash::HashMap;
@@ -18,6 +18,7 @@ use kv_core::allowance::{self, BYTES_PER_WORK_UNIT};
 use kv_core::collection::{PageError, PageResult, PageSource};
 use kv_core::key::Key;
 use kv_core::mutant;
+use kv_core::sync::lock;
 
 use super::batch::{Batch, BatchId, Header};
 use super::cache::Cache;
@@ -323,7 +324,7 @@ impl SharedLayers {
     }
 
     pub fn lock(&self) -> MutexGuard<'_, Layers> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.0)
     }
 }
 

@@ -25,7 +25,7 @@ mod transport;
 use std::fmt;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
 #[cfg(feature = "server")]
 pub use authority::Authority;
@@ -34,6 +34,7 @@ pub use certificate::Holder;
 use endpoints::Endpoints;
 pub(super) use errors::explain;
 pub use files::{BadFile, read};
+use kv_core::sync::lock;
 #[cfg(feature = "server")]
 use public::PublicCertificate;
 use reload::Reloading;
@@ -113,13 +114,13 @@ impl Tls {
     /// Checks that a node of this cluster, or of any for `None`, can use the file. Later reloads must pass the same
     /// check.
     pub fn check_node(&self, cluster: Option<&str>) -> Result<(), BadFile> {
-        *self.owner() = Owner::Node { cluster: cluster.map(String::from) };
+        *lock(&self.0.owner) = Owner::Node { cluster: cluster.map(String::from) };
         self.endpoints()?.verify_node(cluster)
     }
 
     fn endpoints(&self) -> Result<Arc<Endpoints>, BadFile> {
         self.0.file.get(|text, before| {
-            let (next, owner) = (Endpoints::new(text)?, self.owner().clone());
+            let (next, owner) = (Endpoints::new(text)?, lock(&self.0.owner).clone());
             match (before, owner) {
                 (Some(before), Owner::Node { cluster }) => before.verify_successor(&next, cluster.as_deref())?,
                 // A partly copied file looks like one that has only CA certificates.
@@ -128,10 +129,6 @@ impl Tls {
             }
             Ok(next)
         })
-    }
-
-    fn owner(&self) -> MutexGuard<'_, Owner> {
-        self.0.owner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Runs the client handshake, verifying that the peer is a node of `cluster`, or of any cluster for `None`.
@@ -143,7 +140,7 @@ impl Tls {
             let stream = TlsConnector::from(endpoints.client.clone()).connect(name, socket).await?;
             Ok(Stream::Encrypted(Box::new(stream.into())))
         };
-        let is_on_an_arbiter = *self.owner() != Owner::Client && net::simulated().is_none();
+        let is_on_an_arbiter = *lock(&self.0.owner) != Owner::Client && net::simulated().is_none();
         if is_on_an_arbiter { off_event_loop(handshake).await } else { handshake.await }
     }
 

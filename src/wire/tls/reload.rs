@@ -1,8 +1,10 @@
 //! Follows changes to a certificate file. An invalid version leaves the previous one in use.
 
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
+
+use kv_core::sync::lock;
 
 use super::BadFile;
 use crate::net;
@@ -71,6 +73,6 @@ impl<T> Reloading<T> {
     }
 
     pub fn state(&self) -> MutexGuard<'_, State<T>> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.state)
     }
 }

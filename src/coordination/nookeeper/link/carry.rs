@@ -2,9 +2,10 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::Mutex;
 
 use bytes::{Bytes, BytesMut};
+use kv_core::sync::lock;
 use kv_wire::frame::{self, FrameReader};
 use kv_wire::net::Stream;
 use tokio::io::{AsyncWriteExt, ReadHalf, WriteHalf};
@@ -25,13 +26,6 @@ const BEATS: u32 = 4;
 #[derive(Default)]
 struct InFlightCalls(Mutex<BTreeMap<u64, oneshot::Sender<Result<Bytes, CallError>>>>);
 
-impl InFlightCalls {
-    /// Ignores poisoning: nothing under this lock can panic mid-update.
-    fn calls(&self) -> MutexGuard<'_, BTreeMap<u64, oneshot::Sender<Result<Bytes, CallError>>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
 /// Serves `calls` until the link is idle. Returns an error if the connection fails.
 pub(super) async fn carry(
     (mut reader, mut write): Connection,
@@ -49,7 +43,7 @@ pub(super) async fn carry(
         error = watch_over(&sent, heard, timing) => Err(error),
     };
     let reason = ended.as_ref().err().map_or_else(|| "the link was idle".into(), io::Error::to_string);
-    for answer in std::mem::take(&mut *sent.calls()).into_values() {
+    for answer in std::mem::take(&mut *lock(&sent.0)).into_values() {
         let _ = answer.send(Err(CallError::Lost(reason.clone())));
     }
     ended
@@ -65,7 +59,7 @@ async fn receive(
         heard.send_replace(Some(Instant::now()));
         for message in messages.drain(..) {
             let Envelope { call, body } = frame::decode(&message)?;
-            if let Some(answer) = sent.calls().remove(&call) {
+            if let Some(answer) = lock(&sent.0).remove(&call) {
                 let _ = answer.send(Ok(body));
             }
         }
@@ -82,13 +76,13 @@ async fn send(
     let (mut number, mut out, mut batch) = (0, BytesMut::new(), vec![first]);
     loop {
         for call in batch.drain(..).filter(|call| !call.answer.is_closed()) {
-            if sent.calls().len() >= SENT_MAX {
+            if lock(&sent.0).len() >= SENT_MAX {
                 call.refuse("too many requests in flight");
                 continue;
             }
             let QueuedCall { body, answer } = call;
             number += 1;
-            sent.calls().insert(number, answer);
+            lock(&sent.0).insert(number, answer);
             frame::encode(&Envelope { call: number, body }, LIMITS.frame_bytes_max, &mut out);
         }
         write.write_all_buf(&mut out).await?;
@@ -97,7 +91,7 @@ async fn send(
             Ok(1..) => (),
             // All senders are gone.
             Ok(0) => return Ok(()),
-            Err(_) if sent.calls().is_empty() => return Ok(()),
+            Err(_) if lock(&sent.0).is_empty() => return Ok(()),
             Err(_) => (),
         }
     }
@@ -111,7 +105,7 @@ async fn watch_over(sent: &InFlightCalls, heard: &watch::Sender<Option<Instant>>
     let (mut silent, mut oldest, mut last_heard) = (0, None, None);
     loop {
         beats.tick().await;
-        let (waits, heard) = (sent.calls().keys().next().copied(), *heard.borrow());
+        let (waits, heard) = (lock(&sent.0).keys().next().copied(), *heard.borrow());
         silent = if waits.is_some() && waits == oldest && heard == last_heard { silent + 1 } else { 0 };
         (oldest, last_heard) = (waits, heard);
         if silent >= BEATS {

@@ -20,11 +20,12 @@ pub(super) mod serve;
 mod tests;
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
 use kv_core::id::StoreId;
+use kv_core::sync::lock;
 use kv_wire::frame::FrameLimits;
 use kv_wire::handshake::{Keeper, Refusal};
 use kv_wire::tls::Transport;
@@ -125,7 +126,7 @@ impl Links {
 
     /// Updates the peers' addresses.
     pub fn set_roster(&self, roster: &Roster) {
-        let mut peers = self.peers();
+        let mut peers = lock(&self.peers);
         peers.known = roster.members.clone();
         for (id, link) in &peers.links {
             if let Some(endpoint) = peers.known.get(&id.store) {
@@ -136,7 +137,7 @@ impl Links {
 
     /// Records the address that an incoming caller advertised.
     pub fn meet(&self, caller: &Keeper) {
-        let mut peers = self.peers();
+        let mut peers = lock(&self.peers);
         if !caller.address.is_empty() && peers.met.len() < MET_MAX {
             peers.met.insert(caller.start.store, caller.address.clone());
         }
@@ -163,7 +164,7 @@ impl Links {
 
     /// The time of the last response on the link to a peer.
     pub fn heard(&self, from: RaftId) -> Option<Instant> {
-        self.peers().links.get(&from).and_then(|link| *link.heard.borrow())
+        lock(&self.peers).links.get(&from).and_then(|link| *link.heard.borrow())
     }
 
     /// Whether the peer has responded within the silence timeout.
@@ -172,7 +173,7 @@ impl Links {
     }
 
     fn link(&self, to: RaftId, endpoint: &Endpoint) -> Link {
-        let mut peers = self.peers();
+        let mut peers = lock(&self.peers);
         let places = peers.places(to.store, endpoint, &self.common.listed);
         if let Some(link) = peers.links.get(&to).filter(|link| !link.queue.is_closed()) {
             link.go_to(places);
@@ -193,11 +194,6 @@ impl Links {
         let far = dial::Dialer { to, places: dialled, last: None, common: self.common.clone(), heard: heard_at, rng };
         self.common.runtime.spawn(far.run(calls));
         Link { queue, places, heard }
-    }
-
-    /// Ignores poisoning: nothing under this lock can panic mid-update.
-    fn peers(&self) -> MutexGuard<'_, Peers> {
-        self.peers.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -1,7 +1,8 @@
 //! The applied state, shared between the Raft state machine and readers.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::Mutex;
 
+use kv_core::sync::lock;
 use openraft::{Entry, EntryPayload, LogId, StoredMembership};
 use tokio::sync::watch;
 
@@ -60,7 +61,7 @@ impl Replica {
 
     /// Reads the state. `read` blocks the state machine, so it must be short.
     pub fn read<T>(&self, read: impl FnOnce(&State) -> T) -> T {
-        read(&self.shared().point.state)
+        read(&lock(&self.shared).point.state)
     }
 
     /// The last applied entry.
@@ -70,7 +71,7 @@ impl Replica {
 
     /// The last applied membership. The log may contain a newer one.
     pub fn membership(&self) -> StoredMembership<RaftId, Endpoint> {
-        self.shared().point.membership.clone()
+        lock(&self.shared).point.membership.clone()
     }
 
     /// Waits until `index` is applied. The caller supplies the timeout.
@@ -84,7 +85,7 @@ impl Replica {
     /// Subscribes to a session's state. A session that is not open here is reported as expired, so first wait for the
     /// entry that opened it.
     pub fn session_state(&self, session: SessionId) -> watch::Receiver<SessionState> {
-        let mut shared = self.shared();
+        let mut shared = lock(&self.shared);
         if shared.point.state.is_open(session) {
             shared.watchers.attend(session)
         } else {
@@ -94,7 +95,7 @@ impl Replica {
 
     /// Marks a session as connected or suspended, unless it has ended.
     pub fn set_connected(&self, session: SessionId, connected: bool) {
-        self.shared().watchers.set_connected(session, connected);
+        lock(&self.shared).watchers.set_connected(session, connected);
     }
 
     /// Adds a watch, or returns `None` if the session is not open here. The receiver fails when the session ends. The
@@ -105,18 +106,18 @@ impl Replica {
         path: Path,
         watched: Watched,
     ) -> Option<(WatchId, watch::Receiver<()>)> {
-        let mut shared = self.shared();
+        let mut shared = lock(&self.shared);
         shared.point.state.is_open(session).then(|| shared.watchers.add(session, path, watched))
     }
 
     /// Removes a watch, if it exists.
     pub fn remove_watch(&self, id: WatchId) {
-        self.shared().watchers.remove(id);
+        lock(&self.shared).watchers.remove(id);
     }
 
     /// Applies entries, notifies watches, and returns one reply per entry.
     pub(super) fn apply(&self, entries: impl IntoIterator<Item = Entry<Types>>) -> Vec<Reply> {
-        let mut shared = self.shared();
+        let mut shared = lock(&self.shared);
         let Shared { point, watchers } = &mut *shared;
         let apply = |entry| match point.apply(entry) {
             Some(applied) => {
@@ -133,7 +134,7 @@ impl Replica {
     /// The injected bug [`Mutant::SessionExpiryByLocalClock`](kv_core::mutants::Mutant::SessionExpiryByLocalClock):
     /// expires sessions locally, bypassing the log.
     pub(in crate::nookeeper) fn expire_by_own_clock(&self, now_ms: u64) {
-        let mut shared = self.shared();
+        let mut shared = lock(&self.shared);
         let Shared { point, watchers } = &mut *shared;
         let term = point.applied.map_or(0, |id| id.leader_id.term);
         watchers.tell(&point.state.apply(term, Command { now_ms, action: Action::Expire }));
@@ -141,7 +142,7 @@ impl Replica {
 
     /// Replaces the state with a snapshot's.
     pub(super) fn jump(&self, to: AppliedState) {
-        let mut shared = self.shared();
+        let mut shared = lock(&self.shared);
         shared.point = to;
         let Shared { point, watchers } = &mut *shared;
         watchers.tell_all(&point.state);
@@ -150,11 +151,6 @@ impl Replica {
 
     /// Clones the state. Znode data is shared, so the cost is proportional to the number of znodes.
     pub(super) fn point(&self) -> AppliedState {
-        self.shared().point.clone()
-    }
-
-    /// Ignores poisoning: a panic under this lock is either in a reader or fatal to the process.
-    fn shared(&self) -> MutexGuard<'_, Shared> {
-        self.shared.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.shared).point.clone()
     }
 }

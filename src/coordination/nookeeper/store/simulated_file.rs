@@ -9,8 +9,9 @@
 
 use std::io;
 use std::ops::Range;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 
+use kv_core::sync::lock;
 use rand::Rng;
 use redb::{Database, DatabaseError, StorageBackend};
 
@@ -60,7 +61,7 @@ impl SimulatedFile {
     /// redb's errors, including for a power cut during the call.
     pub fn open(&self) -> Result<Database, DatabaseError> {
         let (boot, is_new) = {
-            let mut contents = self.contents();
+            let mut contents = lock(&self.0);
             let is_new = !contents.is_made;
             if is_new {
                 contents.set(vec![]);
@@ -69,13 +70,13 @@ impl SimulatedFile {
         };
         let handle = Handle { file: self.clone(), boot };
         let database = Database::builder().set_cache_size(CACHE_BYTES).create_with_backend(handle)?;
-        self.contents().is_made |= is_new;
+        lock(&self.0).is_made |= is_new;
         Ok(database)
     }
 
     /// Simulates a process crash: all writes survive, fsynced or not.
     pub fn crash(&self) {
-        let mut contents = self.contents();
+        let mut contents = lock(&self.0);
         (contents.boot, contents.power) = (contents.boot + 1, None);
     }
 
@@ -83,7 +84,7 @@ impl SimulatedFile {
     /// writes that survive keep their order; every other reordering by a disk is covered.
     pub fn power_loss(&self, rng: &mut impl Rng) {
         self.crash();
-        let mut contents = self.contents();
+        let mut contents = lock(&self.0);
         let mut disk = contents.synced.clone();
         for change in std::mem::take(&mut contents.unsynced) {
             let luck = rng.random_range(0..3);
@@ -104,12 +105,12 @@ impl SimulatedFile {
     /// Allows `changes` more writes, fsyncs and resizes. Later ones fail until [`SimulatedFile::power_loss`] or
     /// [`SimulatedFile::crash`].
     pub fn cut_power_after(&self, changes: u64) {
-        self.contents().power = Some(changes);
+        lock(&self.0).power = Some(changes);
     }
 
     /// Whether the budget from [`SimulatedFile::cut_power_after`] is used up.
     pub fn is_without_power(&self) -> bool {
-        self.contents().power == Some(0)
+        lock(&self.0).power == Some(0)
     }
 
     /// Simulates replacing the disk with an empty one.
@@ -119,20 +120,15 @@ impl SimulatedFile {
 
     /// Copies the written bytes, as a backup would.
     pub fn snapshot(&self) -> FileCopy {
-        FileCopy(self.contents().written.clone())
+        FileCopy(lock(&self.0).written.clone())
     }
 
     /// Simulates a crash followed by restoring `copy`.
     pub fn restore(&self, copy: &FileCopy) {
         self.crash();
-        let mut contents = self.contents();
+        let mut contents = lock(&self.0);
         contents.set(copy.0.clone());
         contents.is_made = !copy.0.is_empty();
-    }
-
-    /// Ignores poisoning: only an oversized write can panic under this lock.
-    fn contents(&self) -> MutexGuard<'_, Contents> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -168,7 +164,7 @@ struct Handle {
 
 impl Handle {
     fn contents(&self) -> io::Result<MutexGuard<'_, Contents>> {
-        let contents = self.file.contents();
+        let contents = lock(&self.file.0);
         if contents.boot == self.boot {
             Ok(contents)
         } else {
@@ -243,7 +239,7 @@ mod tests {
     use super::*;
 
     fn handle(file: &SimulatedFile) -> Handle {
-        Handle { file: file.clone(), boot: file.contents().boot }
+        Handle { file: file.clone(), boot: lock(&file.0).boot }
     }
 
     /// A file with an fsynced write of `a`, overwritten by unsynced writes of `b` and `c`.
@@ -270,7 +266,7 @@ mod tests {
         for seed in 0..1_000 {
             let file = half_synced();
             file.power_loss(&mut SmallRng::seed_from_u64(seed));
-            let contents = file.contents();
+            let contents = lock(&file.0);
             assert!(contents.written == contents.synced && contents.unsynced.is_empty());
             drop(contents);
             seen.insert(letters(&file));

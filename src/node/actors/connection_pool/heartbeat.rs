@@ -6,11 +6,12 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use kv_config::Timing;
 use kv_core::id::StoreId;
+use kv_core::sync::lock;
 use kv_wire::heartbeat;
 use kv_wire::message::ToReplica;
 use tokio::sync::Notify;
@@ -44,7 +45,7 @@ pub(crate) struct Probes(Mutex<BTreeMap<StoreId, Arc<Notify>>>);
 
 impl Probes {
     pub(super) fn of(&self, peer: StoreId) -> Arc<Notify> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).entry(peer).or_default().clone()
+        lock(&self.0).entry(peer).or_default().clone()
     }
 }
 

@@ -3,10 +3,11 @@
 //! They belong to the node's session, which outlives the connection, so the connection deletes them when it closes. If
 //! the node stops or loses its session, the coordination service deletes them.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::Mutex;
 
 use kv_coordination::api::Session;
 use kv_coordination::tree::{Path, Revision, SessionId};
+use kv_core::sync::lock;
 
 /// `created` distinguishes this znode from a later one at the same path.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -27,12 +28,12 @@ struct Inner {
 
 impl EphemeralNodes {
     pub fn count(&self) -> usize {
-        self.lock().nodes.len()
+        lock(&self.0).nodes.len()
     }
 
     /// Returns the znode as an error if the connection has already closed. The caller must then delete it.
     pub fn add(&self, node: EphemeralNode) -> Result<(), EphemeralNode> {
-        let mut inner = self.lock();
+        let mut inner = lock(&self.0);
         if inner.is_closed {
             return Err(node);
         }
@@ -42,14 +43,9 @@ impl EphemeralNodes {
 
     /// Takes all znodes and rejects further ones.
     pub fn close(&self) -> Vec<EphemeralNode> {
-        let mut inner = self.lock();
+        let mut inner = lock(&self.0);
         inner.is_closed = true;
         std::mem::take(&mut inner.nodes)
-    }
-
-    /// No panic can occur under this lock.
-    fn lock(&self) -> MutexGuard<'_, Inner> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -1,11 +1,12 @@
 //! Attributes a connection and its requests to a client in the node's workload.
 
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use kv_core::key::Key;
 use kv_core::request::{Kind, Operation};
+use kv_core::sync::lock;
 use kv_wire::workload::{Api, ClientIdentity};
 
 use crate::runtime::env::now;
@@ -35,13 +36,13 @@ impl Activity {
     pub fn identify(&self, user: Option<&str>, name: &str) {
         let (user, name) = (user.map(str::to_owned), name.chars().take(NAME_CHARS_MAX).collect());
         let client = ClientIdentity { api: self.api, host: self.address.ip(), user, name };
-        if self.lock().as_deref() != Some(&client) {
+        if lock(&self.client).as_deref() != Some(&client) {
             self.replace(Some(Arc::new(client)));
         }
     }
 
     pub fn client(&self) -> Option<Arc<ClientIdentity>> {
-        self.lock().clone()
+        lock(&self.client).clone()
     }
 
     /// A Redis connection samples its commands instead, because one may need any number of requests.
@@ -81,14 +82,10 @@ impl Activity {
     }
 
     fn replace(&self, client: Option<Arc<ClientIdentity>>) {
-        let (connections, mut current) = (&self.stats.workload.connections, self.lock());
+        let (connections, mut current) = (&self.stats.workload.connections, lock(&self.client));
         current.take().into_iter().for_each(|old| connections.remove(old));
         client.iter().for_each(|new| connections.add(new.clone()));
         *current = client;
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Option<Arc<ClientIdentity>>> {
-        self.client.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -5,9 +5,10 @@
 //! event is counted in the metrics.
 
 use std::fmt;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use kv_core::sync::lock;
 use log::Level;
 
 use crate::runtime::env::{Moment, now};
@@ -66,7 +67,7 @@ impl Audit {
     /// Adds events and returns the current window's total. An expired window is summarized and reset first.
     fn add(&self, event: Event, more: u64) -> u64 {
         let (word, level, _, lines_max) = event.kind();
-        let mut window = self.windows[event as usize].lock().unwrap_or_else(PoisonError::into_inner);
+        let mut window = lock(&self.windows[event as usize]);
         let (began, events) = &mut *window;
         if began.elapsed() >= WINDOW {
             if *events > lines_max {

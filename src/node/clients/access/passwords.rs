@@ -10,9 +10,10 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Mutex, Weak};
 
 use kv_core::access::{Digest, Users};
+use kv_core::sync::lock;
 use kv_wire::access::{Login, is_password_hash};
 use kv_wire::password::{Fingerprint, Password};
 use tokio::task::spawn_blocking;
@@ -46,10 +47,6 @@ type Cache = BTreeMap<(String, String), Results>;
 struct Results {
     right: Option<Fingerprint>,
     wrong: VecDeque<Fingerprint>,
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 fn hashes_of<'a>(users: &'a Users, name: &str) -> &'a [Digest] {

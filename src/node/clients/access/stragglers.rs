@@ -2,9 +2,10 @@
 //! them out.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::Mutex;
 use std::time::Duration;
 
+use kv_core::sync::lock;
 use kv_wire::access::{Straggler, StragglerReport};
 
 use crate::runtime::env::{Moment, now};
@@ -22,11 +23,11 @@ pub(super) struct Stragglers(Mutex<Clients>);
 
 impl Stragglers {
     pub fn connected(&self, who: Straggler) {
-        self.lock().entry(who).or_insert((0, now())).0 += 1;
+        lock(&self.0).entry(who).or_insert((0, now())).0 += 1;
     }
 
     pub fn disconnected(&self, who: &Straggler) {
-        let mut seen = self.lock();
+        let mut seen = lock(&self.0);
         if let Some((open, last)) = seen.get_mut(who) {
             (*open, *last) = (*open - 1, now());
         }
@@ -43,10 +44,6 @@ impl Stragglers {
             let ago = if open > 0 { Duration::ZERO } else { last.elapsed() };
             (ago < REMEMBERED).then(|| StragglerReport { who: who.clone(), open, ago_s: ago.as_secs() })
         };
-        self.lock().iter().filter_map(report).collect()
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Clients> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.0).iter().filter_map(report).collect()
     }
 }

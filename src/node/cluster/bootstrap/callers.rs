@@ -3,9 +3,10 @@
 //! Only data links count. They carry heartbeats, so a dead one is noticed within seconds.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use kv_core::id::{Start, StoreId};
+use kv_core::sync::lock;
 use kv_wire::handshake::Refusal;
 
 /// The stores with open links, each with the start that opened them.
@@ -28,7 +29,7 @@ impl Callers {
     /// Fails with [`Refusal::Cloned`] while another start of the same store has an open link. After a crash this can
     /// last until the old link times out, so a refused node retries for a while.
     pub fn check(&self, start: Start) -> Result<(), Refusal> {
-        match self.lock().get(&start.store) {
+        match lock(&self.0).get(&start.store) {
             Some(caller) if caller.start != start => {
                 Err(Refusal::Cloned { store: start.store, address: caller.from.clone() })
             }
@@ -39,20 +40,16 @@ impl Callers {
     /// Registers a link from `start` at address `from`. Fails like [`Callers::check`].
     pub fn enter(&self, start: Start, from: &str) -> Result<Present, Refusal> {
         self.check(start)?;
-        let mut callers = self.lock();
+        let mut callers = lock(&self.0);
         let caller = callers.entry(start.store).or_insert_with(|| Caller { start, from: from.to_owned(), links: 0 });
         caller.links += 1;
         Ok(Present { callers: self.clone(), store: start.store })
-    }
-
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<StoreId, Caller>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 impl Drop for Present {
     fn drop(&mut self) {
-        let mut callers = self.callers.lock();
+        let mut callers = lock(&self.callers.0);
         if let Some(caller) = callers.get_mut(&self.store) {
             caller.links -= 1;
             if caller.links == 0 {

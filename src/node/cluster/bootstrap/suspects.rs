@@ -4,11 +4,12 @@
 //! alarm in its own session instead.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::Mutex;
 use std::time::Duration;
 
 use kv_coordination::registry::{Alarm, AlarmKind, Rest};
 use kv_core::id::{NodeId, StoreId};
+use kv_core::sync::lock;
 use kv_wire::handshake::{Keeper, Refusal};
 use tokio::sync::Notify;
 use tokio::time::Instant;
@@ -55,7 +56,7 @@ impl Suspects {
             since_ms: now_ms,
             rest: Rest::new(),
         };
-        let mut refused = self.lock();
+        let mut refused = lock(&self.refused);
         let (store, now) = (caller.start.store, Instant::now());
         refused.retain(|_, suspect| now - suspect.last < REFUSAL_GAP_MAX);
         if refused.len() >= SUSPECTS_MAX && !refused.contains_key(&store) {
@@ -82,24 +83,19 @@ impl Suspects {
 
     /// Requeues an alarm that could not be raised.
     pub fn put_back(&self, store: StoreId) {
-        if let Some(suspect) = self.lock().get_mut(&store) {
+        if let Some(suspect) = lock(&self.refused).get_mut(&store) {
             suspect.raised = false;
         }
     }
 
     fn take(&self) -> Option<(StoreId, Alarm)> {
-        let mut refused = self.lock();
+        let mut refused = lock(&self.refused);
         let is_sure = |suspect: &Suspect| {
             suspect.alarm.kind != AlarmKind::Cloned || suspect.last - suspect.first >= CLONE_ALARM_AFTER
         };
         let (store, suspect) = refused.iter_mut().find(|(_, suspect)| !suspect.raised && is_sure(suspect))?;
         suspect.raised = true;
         Some((*store, suspect.alarm.clone()))
-    }
-
-    /// No panic can leave the map inconsistent, so poisoning is ignored.
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<StoreId, Suspect>> {
-        self.refused.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

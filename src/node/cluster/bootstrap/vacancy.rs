@@ -6,11 +6,12 @@
 //! old store's data. Each member measures that time itself, from the first join request that it received.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 use std::time::Duration;
 
 use kv_coordination::registry::Predecessor;
 use kv_core::id::StoreId;
+use kv_core::sync::lock;
 use tokio::time::Instant;
 
 /// A longer gap between join requests restarts the wait.
@@ -51,7 +52,7 @@ impl Vacancies {
     fn waited(&self, newcomer: StoreId) -> Duration {
         let now = Instant::now();
         // No panic can leave the map inconsistent, so poisoning is ignored.
-        let mut waiting = self.waiting.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut waiting = lock(&self.waiting);
         waiting.retain(|_, (_, last)| now - *last < REQUEST_GAP_MAX);
         if waiting.len() >= WAITING_MAX && !waiting.contains_key(&newcomer) {
             return Duration::ZERO;

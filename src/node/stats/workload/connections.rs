@@ -8,9 +8,10 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use kv_core::sort::ColdSort;
+use kv_core::sync::lock;
 use kv_wire::workload::{Api, ClientIdentity, ClientLoad};
 
-use super::{ROWS_MAX, lock};
+use super::ROWS_MAX;
 use crate::runtime::env::{Moment, now};
 
 const LOG_INTERVAL: Duration = Duration::from_secs(10);

@@ -7,8 +7,6 @@ mod sampler;
 mod sketch;
 mod slow;
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
-
 use bytes::Bytes;
 use kv_config::NodeConfig;
 use kv_core::key::Key;
@@ -62,8 +60,4 @@ pub fn short_key(bucket: &[u8], name: &[u8]) -> Key {
         _ => [&bytes[..KEY_BYTES_MAX], format!("...{:016x}", xxh3_64(bytes)).as_bytes()].concat().into(),
     };
     Key { bucket: shorten(bucket), name: shorten(name) }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -6,11 +6,12 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use kv_core::key::Key;
+use kv_core::sync::lock;
 use kv_wire::workload::{Api, ClientIdentity, ClientLoad, WorkloadReport};
 use xxhash_rust::xxh3::xxh3_64;
 
+use super::ROWS_MAX;
 use super::sketch::Sketch;
-use super::{ROWS_MAX, lock};
 use crate::runtime::env::{Moment, now};
 
 /// A report ends the window if that is at least this old. Otherwise it repeats the last one.

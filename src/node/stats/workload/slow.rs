@@ -12,9 +12,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use kv_core::key::Key;
 use kv_core::sort::ColdSort;
+use kv_core::sync::lock;
 use kv_wire::workload::{ClientIdentity, SlowRequest};
 
-use super::{ROWS_MAX, lock};
+use super::ROWS_MAX;
 use crate::runtime::env::Moment;
 
 /// The limit of `slowlog-max-len`. An entry has at most about 7 kB.

@@ -4,12 +4,13 @@
 //! checkpoints and logs before it serves, and ignores those of earlier starts: an older release may have run since.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 
 use bytes::Bytes;
 use kv_core::form::Reader;
 use kv_core::id::Partition;
 use kv_core::msgpack;
+use kv_core::sync::lock;
 use kv_storage::{Batch, Engine, Space, StorageError};
 use serde::{Deserialize, Serialize};
 
@@ -88,7 +89,7 @@ impl SavedTrees {
 
     /// Takes what belongs to the partitions that `wants` selects.
     pub(super) fn split_off(&self, wants: impl Fn(Partition) -> bool) -> Recovered {
-        let mut found = self.found.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut found = lock(&self.found);
         let trees = found.trees.extract_if(.., |partition, _| wants(*partition)).collect();
         let keys;
         (keys, found.keys) = found.keys.drain(..).partition(|key| partition_of(key).is_some_and(&wants));
