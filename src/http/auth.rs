@@ -21,7 +21,7 @@ use kv_node::clients::access::Caller;
 use kv_wire::access::Login;
 
 use super::backend::{Backend, ConnectionPermit};
-use super::error::HttpError;
+use super::error::{HttpError, HttpResult};
 
 /// The authentication state of one connection.
 pub struct ConnectionAuth(RefCell<State>);
@@ -44,7 +44,7 @@ pub struct Authenticated(pub Caller);
 
 impl FromRequest for Authenticated {
     type Error = HttpError;
-    type Future = Either<Ready<Result<Self, HttpError>>, LocalBoxFuture<'static, Result<Self, HttpError>>>;
+    type Future = Either<Ready<HttpResult<Self>>, LocalBoxFuture<'static, HttpResult<Self>>>;
 
     fn from_request(request: &HttpRequest, _: &mut Payload) -> Self::Future {
         match cached_caller(request) {
@@ -55,7 +55,7 @@ impl FromRequest for Authenticated {
 }
 
 impl Authenticated {
-    fn check(caller: Caller) -> Result<Authenticated, HttpError> {
+    fn check(caller: Caller) -> HttpResult<Authenticated> {
         caller.may(Need::Login)?;
         Ok(Authenticated(caller))
     }
@@ -67,7 +67,7 @@ fn cached_caller(request: &HttpRequest) -> Option<Caller> {
     is_current.then(|| state.caller.clone())
 }
 
-async fn log_in(request: HttpRequest) -> Result<Authenticated, HttpError> {
+async fn log_in(request: HttpRequest) -> HttpResult<Authenticated> {
     let (Some(auth), Some(backend)) = (request.conn_data::<ConnectionAuth>(), request.app_data::<web::Data<Backend>>())
     else {
         return Err(HttpError::stopping());
@@ -91,7 +91,7 @@ async fn log_in(request: HttpRequest) -> Result<Authenticated, HttpError> {
 }
 
 /// Authenticates only if that is required, so that an open node can serve static pages before it is ready.
-pub async fn authenticate_if_required(request: &HttpRequest, backend: &Backend) -> Result<(), HttpError> {
+pub async fn authenticate_if_required(request: &HttpRequest, backend: &Backend) -> HttpResult<()> {
     if backend.is_locked() { Authenticated::extract(request).await.map(drop) } else { Ok(()) }
 }
 

@@ -23,7 +23,7 @@ use kv_wire::workload::Api;
 use tokio::task::yield_now;
 use tokio::time::{sleep, timeout};
 
-use super::error::HttpError;
+use super::error::{HttpError, HttpResult};
 
 /// One per worker thread. Batches the worker's requests for a Coordinator.
 pub struct Backend {
@@ -67,7 +67,7 @@ impl Backend {
     }
 
     /// Counts a connection towards `limits.connections_max`, unless it has been admitted already.
-    pub fn admit_connection(&self, caller: &Caller, permit: &mut ConnectionPermit) -> Result<(), HttpError> {
+    pub fn admit_connection(&self, caller: &Caller, permit: &mut ConnectionPermit) -> HttpResult<()> {
         if let ConnectionPermit::Pending { .. } = permit {
             let admitted = self.frontend.admit(Api::Http, caller.from());
             *permit =
@@ -77,12 +77,12 @@ impl Backend {
     }
 
     /// Calls `f` with the node, or fails with 503 if the node is not ready.
-    pub fn with_node<T>(&self, f: impl FnOnce(&NodeHandle) -> T) -> Result<T, HttpError> {
+    pub fn with_node<T>(&self, f: impl FnOnce(&NodeHandle) -> T) -> HttpResult<T> {
         let reason = || if self.is_locked() { SEE_LOG.into() } else { self.frontend.reception.waits_for() };
         self.frontend.node.borrow().as_ref().map(f).ok_or_else(|| HttpError::not_ready(&reason()))
     }
 
-    pub async fn execute(&self, caller: &Caller, operation: Operation, options: Options) -> Result<Answer, HttpError> {
+    pub async fn execute(&self, caller: &Caller, operation: Operation, options: Options) -> HttpResult<Answer> {
         let is_write = operation.is_write();
         let (sender, answered) = ReplySender::channel(caller);
         let call = self.with_node(|node| node.admit(caller, 0, Request { operation, options }, sender))??;
@@ -111,23 +111,23 @@ impl Backend {
         key: Key,
         options: Options,
         render: Option<Render>,
-    ) -> Result<Answer, HttpError> {
+    ) -> HttpResult<Answer> {
         let node = &self.with_node(NodeHandle::clone)?;
         let arbiter = self.worker % node.coordinators.len();
         Ok(AnyRead { node, caller, arbiter, key, options }.run(render).await?)
     }
 
-    pub fn key_client(&self, caller: &Caller, key: Key, options: Options) -> Result<KeyClient, HttpError> {
+    pub fn key_client(&self, caller: &Caller, key: Key, options: Options) -> HttpResult<KeyClient> {
         self.with_node(|node| KeyClient::new(node, caller, self.worker % node.coordinators.len(), key, options))
     }
 
     /// Reads a request body of at most `limits.value_bytes_max`.
-    pub async fn read_body(&self, headers: &HeaderMap, body: web::Payload) -> Result<Bytes, HttpError> {
+    pub async fn read_body(&self, headers: &HeaderMap, body: web::Payload) -> HttpResult<Bytes> {
         self.read_value(b"", headers, body).await
     }
 
     /// Like [`Backend::read_body`], with the limit of a bucket.
-    pub async fn read_value(&self, bucket: &[u8], headers: &HeaderMap, body: web::Payload) -> Result<Bytes, HttpError> {
+    pub async fn read_value(&self, bucket: &[u8], headers: &HeaderMap, body: web::Payload) -> HttpResult<Bytes> {
         let (limit, time_limit) = self.with_node(|node| {
             let limits = node.env.settings().limits(node.ring.load().buckets.is_transactional(bucket));
             (limits.value_bytes_max, Duration::from_millis(node.config.node.limits.idle_timeout_ms))
@@ -153,12 +153,7 @@ impl Backend {
     }
 
     /// Fetches one page of a listing, retrying while the node is overloaded. An empty bucket name lists all buckets.
-    pub async fn list(
-        &self,
-        caller: &Caller,
-        request: &ListRequest,
-        until: Option<Moment>,
-    ) -> Result<ListPage, HttpError> {
+    pub async fn list(&self, caller: &Caller, request: &ListRequest, until: Option<Moment>) -> HttpResult<ListPage> {
         let time_limit = self.with_node(|node| node.config.node.timing.request_timeout())?;
         let deadline = until.map_or(now() + time_limit, |until| until.min(now() + time_limit));
         loop {

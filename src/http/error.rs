@@ -10,6 +10,8 @@ use kv_core::access::Denied;
 use kv_core::request::{Failure, FailureKind, Kind};
 use kv_wire::tree::TreeFailure;
 
+pub type HttpResult<T = HttpResponse> = Result<T, HttpError>;
+
 /// An error status with a plain-text body.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct HttpError {

@@ -7,7 +7,7 @@ use serde_json::json;
 
 use super::backend::Backend;
 use super::cluster_health::Verdict;
-use super::error::HttpError;
+use super::error::{HttpError, HttpResult};
 use super::readiness::{Condition, Readiness};
 
 /// 503 if an event loop or a request is stuck, otherwise 200. HTTP workers have their own threads to answer on.
@@ -56,7 +56,7 @@ pub async fn cluster(backend: web::Data<Backend>, readiness: web::Data<Readiness
     }
 }
 
-async fn own_condition(backend: &Backend) -> Result<(NodeHandle, Condition), HttpError> {
+async fn own_condition(backend: &Backend) -> HttpResult<(NodeHandle, Condition)> {
     let node = backend.with_node(NodeHandle::clone)?;
     let sample = node.own_sample().await.ok_or_else(HttpError::stopping)?;
     let condition = Condition::of(&sample, &node.ring.load());

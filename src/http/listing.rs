@@ -14,11 +14,11 @@ use kv_node::runtime::tasks;
 use serde_json::{Map, Value};
 use tokio::sync::mpsc;
 
-use super::error::HttpError;
+use super::error::{HttpError, HttpResult};
 use super::name_source::NameSource;
 use super::target::{escape, unescape};
 
-struct ChunkedBody(mpsc::Receiver<Result<Bytes, HttpError>>);
+struct ChunkedBody(mpsc::Receiver<HttpResult<Bytes>>);
 
 impl MessageBody for ChunkedBody {
     type Error = HttpError;
@@ -27,7 +27,7 @@ impl MessageBody for ChunkedBody {
         BodySize::Stream
     }
 
-    fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Bytes, HttpError>>> {
+    fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<HttpResult<Bytes>>> {
         self.0.poll_recv(cx)
     }
 }
@@ -101,7 +101,7 @@ pub async fn send(
     extra: Map<String, Value>,
     field: &'static str,
     mut names: impl NameSource + 'static,
-) -> Result<HttpResponse, HttpError> {
+) -> HttpResult {
     let mut page = names.next_page().await;
     if style == Style::Whole || page.as_ref().is_err_and(|error| !error.is_temporary()) {
         page = Ok(page?);
@@ -126,7 +126,7 @@ pub async fn send(
     Ok(HttpResponse::Ok().content_type("application/json").body(ChunkedBody(body)))
 }
 
-async fn abort(chunks: &mpsc::Sender<Result<Bytes, HttpError>>, style: Style, error: HttpError) {
+async fn abort(chunks: &mpsc::Sender<HttpResult<Bytes>>, style: Style, error: HttpError) {
     log::info!("listing aborted: {error}");
     let last = match style {
         // Riak clients match on `timeout`.

@@ -10,7 +10,7 @@ use kv_core::key::Key;
 use kv_core::msgpack;
 use serde::{Deserialize, Serialize, Serializer};
 
-use super::error::HttpError;
+use super::error::{HttpError, HttpResult};
 use super::target::{Form, Target, bucket_path, escape, key_path, unescape};
 
 /// The version byte that starts the stored form.
@@ -54,7 +54,7 @@ struct Link {
 }
 
 impl Metadata {
-    pub fn of(headers: &HeaderMap) -> Result<Metadata, HttpError> {
+    pub fn of(headers: &HeaderMap) -> HttpResult<Metadata> {
         let value = |name| headers.get(name).map(|value| Bytes::copy_from_slice(value.as_bytes()));
         let content_type =
             value(CONTENT_TYPE).ok_or_else(|| HttpError::bad_request("Missing Content-Type request header"))?;
@@ -113,7 +113,7 @@ impl Metadata {
 }
 
 /// Requires the form `type/subtype`, with optional parameters.
-fn check_type(content_type: &[u8]) -> Result<(), HttpError> {
+fn check_type(content_type: &[u8]) -> HttpResult<()> {
     let text = String::from_utf8_lossy(content_type);
     let media = text.split(';').next().unwrap_or_default().trim();
     match media.split('/').collect::<Vec<_>>()[..] {
@@ -126,7 +126,7 @@ fn check_type(content_type: &[u8]) -> Result<(), HttpError> {
 }
 
 /// Parses links to keys. Skips `rel=` links, such as the bucket link that clients copy from responses.
-fn links(headers: &HeaderMap) -> Result<Vec<Link>, HttpError> {
+fn links(headers: &HeaderMap) -> HttpResult<Vec<Link>> {
     let form = "Invalid Link header. Links must be of the form\n</buckets/BUCKET/keys/KEY>; riaktag=\"TAG\"";
     let invalid = || HttpError::bad_request(form);
     let mut links = vec![];
@@ -149,7 +149,7 @@ fn links(headers: &HeaderMap) -> Result<Vec<Link>, HttpError> {
 }
 
 /// Parses index headers: `_bin` fields take any bytes and `_int` fields take integers, separated by commas.
-fn indexes(headers: &HeaderMap) -> Result<Vec<(String, IndexValues)>, HttpError> {
+fn indexes(headers: &HeaderMap) -> HttpResult<Vec<(String, IndexValues)>> {
     let mut indexes = vec![];
     for name in headers.keys() {
         let Some(field) = name.as_str().strip_prefix(INDEX_PREFIX) else { continue };

@@ -13,7 +13,7 @@ use kv_node::runtime::env::Moment;
 use kv_wire::list::ListRequest;
 
 use super::backend::Backend;
-use super::error::HttpError;
+use super::error::HttpResult;
 use super::target::type_and_name;
 
 /// Keys fetched per page before the listing skips the rest of their bucket.
@@ -23,7 +23,7 @@ const BUCKETS_MAX: usize = 1_000_000;
 
 pub trait NameSource {
     /// The next page, which may be empty; `None` at the end.
-    async fn next_page(&mut self) -> Result<Option<Vec<Bytes>>, HttpError>;
+    async fn next_page(&mut self) -> HttpResult<Option<Vec<Bytes>>>;
 }
 
 /// The live keys of a bucket.
@@ -42,7 +42,7 @@ impl Keys {
 }
 
 impl NameSource for Keys {
-    async fn next_page(&mut self) -> Result<Option<Vec<Bytes>>, HttpError> {
+    async fn next_page(&mut self) -> HttpResult<Option<Vec<Bytes>>> {
         if self.ended {
             return Ok(None);
         }
@@ -83,7 +83,7 @@ impl BucketNames {
 }
 
 impl NameSource for BucketNames {
-    async fn next_page(&mut self) -> Result<Option<Vec<Bytes>>, HttpError> {
+    async fn next_page(&mut self) -> HttpResult<Option<Vec<Bytes>>> {
         if self.ended {
             return Ok(None);
         }

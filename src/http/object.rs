@@ -19,7 +19,7 @@ use rand::{Rng, TryRngCore};
 
 use super::backend::Backend;
 use super::conditions::{Conditions, Verdict};
-use super::error::HttpError;
+use super::error::{HttpError, HttpResult};
 use super::metadata::Metadata;
 use super::parameters::Parameters;
 use super::read_result::{ReadResult, ResponseFormat, VCLOCK, encode};
@@ -59,7 +59,7 @@ impl<'r> ObjectRequest<'r> {
         form: Form,
         parameters: Parameters,
         bucket: &[u8],
-    ) -> Result<Self, HttpError> {
+    ) -> HttpResult<Self> {
         let (bucket, n) = backend.with_node(|node| {
             let view = node.ring.load();
             let (bucket, replication) = (view.buckets.settings(bucket).clone(), view.ring.replication);
@@ -69,7 +69,7 @@ impl<'r> ObjectRequest<'r> {
         Ok(ObjectRequest { backend, caller, headers, form, parameters, bucket, n })
     }
 
-    pub async fn get(self, key: Key) -> Result<HttpResponse, HttpError> {
+    pub async fn get(self, key: Key) -> HttpResult {
         let found = self.fetch_any(key, Some(to_json)).await?;
         match Conditions::of(self.headers).evaluate(found.validators().as_ref(), true) {
             Verdict::Met => found.respond(StatusCode::OK, &self.format()),
@@ -78,7 +78,7 @@ impl<'r> ObjectRequest<'r> {
         }
     }
 
-    pub async fn put(self, key: Key, body: web::Payload) -> Result<HttpResponse, HttpError> {
+    pub async fn put(self, key: Key, body: web::Payload) -> HttpResult {
         let context = self.store(&key, body).await?;
         if self.parameters.returnbody {
             return self.respond_with_body(key, context, StatusCode::OK).await;
@@ -87,7 +87,7 @@ impl<'r> ObjectRequest<'r> {
     }
 
     /// Stores the value under a random key, which `Location` returns.
-    pub async fn create(self, bucket: Bytes, body: web::Payload) -> Result<HttpResponse, HttpError> {
+    pub async fn create(self, bucket: Bytes, body: web::Payload) -> HttpResult {
         let key = random_key(self.caller, bucket)?;
         let location = key_path(self.form, &key);
         let context = self.store(&key, body).await?;
@@ -101,7 +101,7 @@ impl<'r> ObjectRequest<'r> {
     }
 
     /// Deletes the values that the request's context covers, or else those that a read finds now.
-    pub async fn delete(mut self, key: Key) -> Result<HttpResponse, HttpError> {
+    pub async fn delete(mut self, key: Key) -> HttpResult {
         self.caller.may(Need::key(Right::Write, &key))?;
         self.parameters = self.parameters.delete();
         let options = self.parameters.write(&self.bucket, self.n)?;
@@ -125,7 +125,7 @@ impl<'r> ObjectRequest<'r> {
     }
 
     /// Writes the body. Returns the new context, unless it would cover values that the client has not seen.
-    async fn store(&self, key: &Key, body: web::Payload) -> Result<Option<Bytes>, HttpError> {
+    async fn store(&self, key: &Key, body: web::Payload) -> HttpResult<Option<Bytes>> {
         // Check both permissions first, so that a denied request neither reads a body nor writes.
         self.caller.may(Need::key(Right::Write, key))?;
         if self.parameters.returnbody {
@@ -151,7 +151,7 @@ impl<'r> ObjectRequest<'r> {
     }
 
     /// Reads the key, evaluates the preconditions and applies `change` with a compare-and-set. Retries on contention.
-    async fn change_if(&self, key: &Key, change: Change, options: Options) -> Result<Option<Bytes>, HttpError> {
+    async fn change_if(&self, key: &Key, change: Change, options: Options) -> HttpResult<Option<Bytes>> {
         // Use the quorums of an ordinary write. An edit needs a majority in any case.
         let (w, pw) = (options.w.or(Some(self.bucket.w)), options.pw.or(Some(self.bucket.pw)));
         let options = Options { w, pw, ..options };
@@ -181,12 +181,7 @@ impl<'r> ObjectRequest<'r> {
     }
 
     /// The response for `returnbody=true`.
-    async fn respond_with_body(
-        &self,
-        key: Key,
-        context: Option<Bytes>,
-        status: StatusCode,
-    ) -> Result<HttpResponse, HttpError> {
+    async fn respond_with_body(&self, key: Key, context: Option<Bytes>, status: StatusCode) -> HttpResult {
         let found = self.fetch_any(key, Some(to_json)).await?;
         if found.values.is_empty() {
             // The key was deleted meanwhile, or the replicas that answered do not have the write yet.
@@ -196,13 +191,13 @@ impl<'r> ObjectRequest<'r> {
     }
 
     /// Fails on a collection.
-    async fn fetch(&self, key: Key, options: Options) -> Result<ReadResult, HttpError> {
+    async fn fetch(&self, key: Key, options: Options) -> HttpResult<ReadResult> {
         let answer = self.backend.execute(self.caller, Operation::Get { key: key.clone() }, options).await?;
         read_result(key, answer)
     }
 
     /// Reads with the request's quorums. The value of a collection is the output of `render`, or else empty.
-    pub(super) async fn fetch_any(&self, key: Key, render: Option<Render>) -> Result<ReadResult, HttpError> {
+    pub(super) async fn fetch_any(&self, key: Key, render: Option<Render>) -> HttpResult<ReadResult> {
         let options = self.parameters.read(self.n)?;
         match self.fetch(key.clone(), options.clone()).await {
             Err(error) if error.is_wrong_type() => {
@@ -214,7 +209,7 @@ impl<'r> ObjectRequest<'r> {
     }
 
     /// Evaluates the preconditions of a write.
-    fn check(&self, found: &ReadResult) -> Result<(), HttpError> {
+    fn check(&self, found: &ReadResult) -> HttpResult<()> {
         if let Verdict::Failed(header) = Conditions::of(self.headers).evaluate(found.validators().as_ref(), false) {
             return Err(precondition_failed(header));
         }
@@ -230,7 +225,7 @@ impl<'r> ObjectRequest<'r> {
     }
 
     /// Whether the key has changed since the context in header `name`. False if the header is absent.
-    fn changed_since(&self, name: &HeaderName, found: &ReadResult) -> Result<bool, HttpError> {
+    fn changed_since(&self, name: &HeaderName, found: &ReadResult) -> HttpResult<bool> {
         let Some(seen) = context(self.headers, name)? else { return Ok(false) };
         let bad = |_| HttpError::bad_request(format!("{name}: not a valid X-Riak-Vclock for this key"));
         let seen = Context::decode(&seen, &found.key).map_err(bad)?;
@@ -244,20 +239,20 @@ impl<'r> ObjectRequest<'r> {
 }
 
 /// Needs the permission to write the whole bucket.
-pub fn random_key(caller: &Caller, bucket: Bytes) -> Result<Key, HttpError> {
+pub fn random_key(caller: &Caller, bucket: Bytes) -> HttpResult<Key> {
     caller.may(Need::Bucket(Right::Write, &bucket))?;
     let name: u128 = rand::rngs::OsRng.unwrap_err().random();
     Ok(Key::new(bucket, format!("{name:032x}")))
 }
 
 /// Decodes the base64 context in a header.
-pub fn context(headers: &HeaderMap, name: &HeaderName) -> Result<Option<Bytes>, HttpError> {
+pub fn context(headers: &HeaderMap, name: &HeaderName) -> HttpResult<Option<Bytes>> {
     let Some(value) = headers.get(name) else { return Ok(None) };
     let decoded = BASE64_STANDARD.decode(value.as_bytes().trim_ascii());
     decoded.map(|context| Some(context.into())).map_err(|error| HttpError::bad_request(format!("{name}: {error}")))
 }
 
-fn read_result(key: Key, answer: Answer) -> Result<ReadResult, HttpError> {
+fn read_result(key: Key, answer: Answer) -> HttpResult<ReadResult> {
     match answer {
         Answer::Read { values, context, .. } => Ok(ReadResult { key, values, context }),
         Answer::Written { .. } | Answer::Edited(_) => Err(unexpected_answer()),

@@ -6,7 +6,7 @@ use actix_web::web::Query;
 use kv_core::bucket::{BucketSettings, Locality, QuorumSize};
 use kv_core::request::Options;
 
-use super::error::HttpError;
+use super::error::{HttpError, HttpResult};
 
 /// Unknown parameters are ignored, as in Riak.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -41,7 +41,7 @@ pub struct Parameters {
 
 impl Parameters {
     /// Reports all invalid parameters, one per line.
-    pub fn parse(query: &str) -> Result<Parameters, HttpError> {
+    pub fn parse(query: &str) -> HttpResult<Parameters> {
         let mut parameters = Parameters::default();
         let mut errors = vec![];
         let pairs = Query::<Vec<(String, String)>>::from_query(query)
@@ -94,14 +94,14 @@ impl Parameters {
     }
 
     /// The read options for a bucket with `n` replicas.
-    pub fn read(&self, n: u8) -> Result<Options, HttpError> {
+    pub fn read(&self, n: u8) -> HttpResult<Options> {
         self.check(n, [self.r, self.pr])?;
         let (r, pr) = (self.r.map(at_least_one), self.pr);
         Ok(Options { r, pr, notfound_ok: self.notfound_ok, basic_quorum: self.basic_quorum, ..self.common(n) })
     }
 
     /// The write options. Acknowledged writes are durable, so W is the largest of `w`, `dw` and `node_confirms`.
-    pub fn write(&self, bucket: &BucketSettings, n: u8) -> Result<Options, HttpError> {
+    pub fn write(&self, bucket: &BucketSettings, n: u8) -> HttpResult<Options> {
         self.check(n, [self.w, self.pw, self.dw, self.node_confirms])?;
         // A size keeps its name, because the key has more than `n` replicas during some changes of the factor.
         let rank = |size: &QuorumSize| (size.of(n), size.of(u8::MAX));
@@ -127,7 +127,7 @@ impl Parameters {
         options
     }
 
-    fn check<const N: usize>(&self, n: u8, sizes: [Option<QuorumSize>; N]) -> Result<(), HttpError> {
+    fn check<const N: usize>(&self, n: u8, sizes: [Option<QuorumSize>; N]) -> HttpResult<()> {
         let n = self.n_val.map_or(n, |asked| asked.of(n).min(n));
         if sizes.into_iter().flatten().any(|size| size.of(n) > n) {
             return Err(HttpError::bad_request(format!("Specified w/dw/pw values invalid for bucket n value of {n}")));

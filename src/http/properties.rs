@@ -23,7 +23,7 @@ use tokio::time::sleep;
 
 use super::backend::Backend;
 use super::datatypes::is_data_type;
-use super::error::HttpError;
+use super::error::{HttpError, HttpResult};
 use super::target::{escape, type_and_name};
 
 /// Parent of the znodes that hold each bucket's Riak-only properties.
@@ -42,7 +42,7 @@ const ATTEMPTS: u32 = 5;
 const APPLY_TIMEOUT: Duration = Duration::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
-pub async fn get(backend: &Backend, caller: &Caller, bucket: &[u8]) -> Result<Value, HttpError> {
+pub async fn get(backend: &Backend, caller: &Caller, bucket: &[u8]) -> HttpResult<Value> {
     caller.may(Need::Properties(bucket))?;
     let gateway = gateway(backend)?;
     let (all, replication) = load_buckets(backend, &gateway).await?;
@@ -54,7 +54,7 @@ pub async fn get(backend: &Backend, caller: &Caller, bucket: &[u8]) -> Result<Va
 }
 
 /// All buckets and the replication factor. Without the coordination service, returns this node's copy.
-async fn load_buckets(backend: &Backend, gateway: &GatewayConnection) -> Result<(Buckets, u8), HttpError> {
+async fn load_buckets(backend: &Backend, gateway: &GatewayConnection) -> HttpResult<(Buckets, u8)> {
     let get_extensions = TreeRequest::Get { path: EXTENSIONS_PATH.into(), sync: false };
     if let Ok(TreeAnswer::Buckets(report)) = gateway.perform(TreeRequest::Buckets, TIMEOUT).await
         && let Ok(TreeAnswer::Node(node)) = gateway.perform(get_extensions, TIMEOUT).await
@@ -69,7 +69,7 @@ async fn load_buckets(backend: &Backend, gateway: &GatewayConnection) -> Result<
 }
 
 /// The properties of the bucket type whose own are stored under `name`.
-pub async fn get_type(backend: &Backend, caller: &Caller, name: &[u8]) -> Result<Value, HttpError> {
+pub async fn get_type(backend: &Backend, caller: &Caller, name: &[u8]) -> HttpResult<Value> {
     let mut properties = get(backend, caller, DEFAULT_BUCKET.as_bytes()).await?;
     let any_bucket = [name, b"/"].concat();
     let mut own = backend.with_node(|node| json!(node.ring.load().buckets.settings(&any_bucket)))?;
@@ -84,7 +84,7 @@ pub async fn get_type(backend: &Backend, caller: &Caller, name: &[u8]) -> Result
     Ok(properties)
 }
 
-pub async fn change_type(backend: &Backend, caller: &Caller, name: &[u8], body: &[u8]) -> Result<(), HttpError> {
+pub async fn change_type(backend: &Backend, caller: &Caller, name: &[u8], body: &[u8]) -> HttpResult<()> {
     caller.may(Need::to_configure(name))?;
     let given = serde_json::from_slice::<Value>(body).unwrap_or_default();
     let is_valid =
@@ -99,7 +99,7 @@ pub async fn change_type(backend: &Backend, caller: &Caller, name: &[u8], body: 
 }
 
 /// The `datatype` of a bucket or of its type, if this node can read it.
-pub async fn data_type(backend: &Backend, bucket: &[u8]) -> Result<Option<Value>, HttpError> {
+pub async fn data_type(backend: &Backend, bucket: &[u8]) -> HttpResult<Option<Value>> {
     let gateway = gateway(backend)?;
     for name in type_of(bucket).into_iter().chain([bucket]) {
         if let Some(found) = load_riak_only(&gateway, name).await.ok().and_then(|(mut all, _)| all.remove(DATATYPE)) {
@@ -110,7 +110,7 @@ pub async fn data_type(backend: &Backend, bucket: &[u8]) -> Result<Option<Value>
 }
 
 /// Sets the properties in `body`, or resets all of them if there is none.
-pub async fn change(backend: &Backend, caller: &Caller, bucket: &[u8], body: Option<&[u8]>) -> Result<(), HttpError> {
+pub async fn change(backend: &Backend, caller: &Caller, bucket: &[u8], body: Option<&[u8]>) -> HttpResult<()> {
     caller.may(Need::to_configure(bucket))?;
     let (verb, changed) = match body {
         Some(body) => ("set", set(backend, bucket, body).await),
@@ -120,7 +120,7 @@ pub async fn change(backend: &Backend, caller: &Caller, bucket: &[u8], body: Opt
     changed
 }
 
-async fn set(backend: &Backend, bucket: &[u8], body: &[u8]) -> Result<(), HttpError> {
+async fn set(backend: &Backend, bucket: &[u8], body: &[u8]) -> HttpResult<()> {
     let form = || {
         HttpError::bad_request("bucket PUT must be a JSON object of the form:\n{\"props\":{...bucket properties...}}")
     };
@@ -147,7 +147,7 @@ async fn set(backend: &Backend, bucket: &[u8], body: &[u8]) -> Result<(), HttpEr
 }
 
 /// Restores the properties of the `default` bucket. The kind of the bucket stays as it is.
-async fn reset(backend: &Backend, bucket: &[u8]) -> Result<(), HttpError> {
+async fn reset(backend: &Backend, bucket: &[u8]) -> HttpResult<()> {
     let (bucket_name, gateway) = (text(bucket)?, gateway(backend)?);
     let view = backend.with_node(|node| node.ring.load_full())?;
     let default = match bucket == DEFAULT_BUCKET.as_bytes() {
@@ -172,11 +172,11 @@ async fn reset(backend: &Backend, bucket: &[u8]) -> Result<(), HttpError> {
     }
 }
 
-fn gateway(backend: &Backend) -> Result<GatewayConnection, HttpError> {
+fn gateway(backend: &Backend) -> HttpResult<GatewayConnection> {
     backend.with_node(|node| GatewayConnection::new(node.gateway.clone()))
 }
 
-fn text(bucket: &[u8]) -> Result<String, HttpError> {
+fn text(bucket: &[u8]) -> HttpResult<String> {
     let text = std::str::from_utf8(bucket);
     text.map(String::from).map_err(|_| HttpError::bad_request("setting properties requires a UTF-8 bucket name"))
 }
@@ -186,7 +186,7 @@ async fn apply(
     gateway: &GatewayConnection,
     bucket: String,
     properties: Vec<(String, String)>,
-) -> Result<(), HttpError> {
+) -> HttpResult<()> {
     let set = gateway.perform(TreeRequest::SetBucket { bucket, properties }, TIMEOUT).await?;
     if let TreeAnswer::BucketSet { epoch, .. } = set {
         wait_for_epoch(backend, epoch).await?;
@@ -195,7 +195,7 @@ async fn apply(
 }
 
 /// Waits briefly until this node uses the ring of `epoch`, so that the client's next request sees the change.
-async fn wait_for_epoch(backend: &Backend, epoch: Epoch) -> Result<(), HttpError> {
+async fn wait_for_epoch(backend: &Backend, epoch: Epoch) -> HttpResult<()> {
     let waiting = async {
         while backend.with_node(|node| node.ring.load().ring.epoch < epoch)? {
             sleep(POLL_INTERVAL).await;
@@ -248,7 +248,7 @@ fn ignored_defaults() -> Map<String, Value> {
 type Changes = (Vec<(String, String)>, Map<String, Value>);
 
 /// Translates Riak's properties for a bucket with `n` replicas. `is_single` means that `allow_mult = false` is stored.
-fn changes(given: &Map<String, Value>, present: &BucketSettings, n: u8, is_single: bool) -> Result<Changes, HttpError> {
+fn changes(given: &Map<String, Value>, present: &BucketSettings, n: u8, is_single: bool) -> HttpResult<Changes> {
     let (mut changes, mut riak_only) = (vec![], Map::new());
     let mut set = |name: &str, value: String| changes.push((name.to_string(), value));
     let mut w = None;
@@ -333,11 +333,7 @@ async fn load_riak_only(
 }
 
 /// Merges `given` into the stored Riak-only properties.
-async fn store_riak_only(
-    gateway: &GatewayConnection,
-    bucket: &[u8],
-    given: Map<String, Value>,
-) -> Result<(), HttpError> {
+async fn store_riak_only(gateway: &GatewayConnection, bucket: &[u8], given: Map<String, Value>) -> HttpResult<()> {
     let create = |path: String, data| TreeRequest::Create { path, data, sequential: false, held: false };
     let mut attempts = 0;
     loop {

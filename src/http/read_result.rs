@@ -20,7 +20,7 @@ use xxhash_rust::xxh3::{Xxh3, xxh3_64};
 
 use super::accept::Accept;
 use super::conditions::Validators;
-use super::error::HttpError;
+use super::error::{HttpError, HttpResult};
 use super::header_case::capitalized;
 use super::metadata::Metadata;
 use super::target::Form;
@@ -73,7 +73,7 @@ impl ReadResult {
     }
 
     /// `status` applies to a single value.
-    pub fn respond(&self, status: StatusCode, format: &ResponseFormat) -> Result<HttpResponse, HttpError> {
+    pub fn respond(&self, status: StatusCode, format: &ResponseFormat) -> HttpResult {
         let chosen = match (format.vtag, &self.values[..]) {
             (_, []) => return Err(self.not_found()),
             (Some(tag), values) => values.iter().find(|value| vtag(value) == tag).ok_or_else(HttpError::not_found)?,

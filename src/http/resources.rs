@@ -6,7 +6,7 @@ use serde_json::{Map, Value};
 
 use super::auth;
 use super::backend::Backend;
-use super::error::HttpError;
+use super::error::HttpResult;
 
 /// Riak's name and the path prefix of each resource.
 const RESOURCES: [(&str, &str); 9] = [
@@ -22,7 +22,7 @@ const RESOURCES: [(&str, &str); 9] = [
 ];
 
 /// Returns JSON, or HTML for a browser.
-pub async fn resources(backend: web::Data<Backend>, request: HttpRequest) -> Result<HttpResponse, HttpError> {
+pub async fn resources(backend: web::Data<Backend>, request: HttpRequest) -> HttpResult {
     auth::authenticate_if_required(&request, &backend).await?;
     let links: Vec<String> = RESOURCES.iter().map(|(name, path)| format!("<{path}>; rel=\"{name}\"")).collect();
     let mut response = HttpResponse::Ok();

@@ -9,7 +9,7 @@ use kv_node::runtime::env::now;
 use serde_json::{Map, json};
 
 use super::backend::Backend;
-use super::error::HttpError;
+use super::error::{HttpError, HttpResult};
 use super::listing::{self, Style};
 use super::metrics::metrics;
 use super::name_source::{BucketNames, Keys};
@@ -41,7 +41,7 @@ async fn ping() -> HttpResponse {
     HttpResponse::Ok().content_type("text/html").body("OK")
 }
 
-async fn openapi(backend: web::Data<Backend>, request: HttpRequest) -> Result<HttpResponse, HttpError> {
+async fn openapi(backend: web::Data<Backend>, request: HttpRequest) -> HttpResult {
     auth::authenticate_if_required(&request, &backend).await?;
     Ok(HttpResponse::Ok().json(openapi::document()))
 }
@@ -63,7 +63,7 @@ async fn serve_target(
     Authenticated(caller): Authenticated,
     request: HttpRequest,
     body: web::Payload,
-) -> Result<HttpResponse, HttpError> {
+) -> HttpResult {
     let path = request.uri().path();
     let (form, target) = Target::parse(path).ok_or_else(|| unknown_path(path))?;
     let (method, allowed) = (request.method(), methods(&target));
@@ -150,7 +150,7 @@ fn unknown_path(path: &str) -> HttpError {
     )
 }
 
-fn check_json(headers: &HeaderMap) -> Result<(), HttpError> {
+fn check_json(headers: &HeaderMap) -> HttpResult<()> {
     let kind = headers.get(CONTENT_TYPE).and_then(|kind| kind.to_str().ok()).unwrap_or_default();
     match kind.split(';').next().map(str::trim) {
         Some(kind) if kind.eq_ignore_ascii_case("application/json") => Ok(()),

@@ -8,7 +8,7 @@ use kv_wire::report::{Inspect, Inspection, StatsReport, StatusReport};
 use serde_json::{Map, Value, json};
 
 use super::backend::Backend;
-use super::error::HttpError;
+use super::error::{HttpError, HttpResult};
 use crate::auth::Authenticated;
 
 /// The Riak KV version to report. Clients use it for feature detection.
@@ -28,7 +28,7 @@ pub async fn stats(
     backend: web::Data<Backend>,
     Authenticated(caller): Authenticated,
     request: HttpRequest,
-) -> Result<HttpResponse, HttpError> {
+) -> HttpResult {
     let accepts = request.headers().get(ACCEPT).and_then(|accept| accept.to_str().ok()).unwrap_or_default();
     // Riak clients probe this on each connection. On an error they disable bucket types and streaming.
     if accepts == "application/json" && !caller.could(Need::All(Right::Watch)) {

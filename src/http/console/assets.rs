@@ -6,7 +6,7 @@ use rand::{Rng, TryRngCore};
 
 use crate::auth::authenticate_if_required;
 use crate::backend::Backend;
-use crate::error::HttpError;
+use crate::error::{HttpError, HttpResult};
 
 macro_rules! embed {
     ($($name:literal),* $(,)?) => {
@@ -45,7 +45,7 @@ const FILES: &[(&str, &str)] = embed![
 ];
 
 /// Scripts and styles need a nonce, because `'self'` would also allow every stored value.
-pub async fn page(backend: web::Data<Backend>, request: HttpRequest) -> Result<HttpResponse, HttpError> {
+pub async fn page(backend: web::Data<Backend>, request: HttpRequest) -> HttpResult {
     authenticate_if_required(&request, &backend).await?;
     let nonce = format!("{:032x}", rand::rngs::OsRng.unwrap_err().random::<u128>());
     let policy = format!(
@@ -58,11 +58,7 @@ pub async fn page(backend: web::Data<Backend>, request: HttpRequest) -> Result<H
     Ok(response.body(PAGE.replace("{nonce}", &nonce)))
 }
 
-pub async fn file(
-    backend: web::Data<Backend>,
-    request: HttpRequest,
-    name: web::Path<String>,
-) -> Result<HttpResponse, HttpError> {
+pub async fn file(backend: web::Data<Backend>, request: HttpRequest, name: web::Path<String>) -> HttpResult {
     authenticate_if_required(&request, &backend).await?;
     let (name, text) = FILES.iter().find(|(known, _)| *known == name.as_str()).ok_or_else(HttpError::not_found)?;
     let content_type = match name.rsplit('.').next() {

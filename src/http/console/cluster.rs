@@ -16,14 +16,11 @@ use super::problems::{self, Problem};
 use super::query::Query;
 use crate::auth::Authenticated;
 use crate::backend::Backend;
-use crate::error::HttpError;
+use crate::error::HttpResult;
 use crate::object::unexpected_answer;
 
 /// The page polls this to learn whether its node is alive, and whether the costlier reports have changed.
-pub async fn session(
-    backend: web::Data<Backend>,
-    Authenticated(caller): Authenticated,
-) -> Result<HttpResponse, HttpError> {
+pub async fn session(backend: web::Data<Backend>, Authenticated(caller): Authenticated) -> HttpResult {
     let node = backend.with_node(NodeHandle::clone)?;
     let unreachable = node.unreachable_nodes(&caller).await;
     Ok(HttpResponse::Ok().json(json!({
@@ -37,10 +34,7 @@ pub async fn session(
     })))
 }
 
-pub async fn cluster(
-    backend: web::Data<Backend>,
-    Authenticated(caller): Authenticated,
-) -> Result<HttpResponse, HttpError> {
+pub async fn cluster(backend: web::Data<Backend>, Authenticated(caller): Authenticated) -> HttpResult {
     let node = backend.with_node(NodeHandle::clone)?;
     let Inspection::Cluster(report) = node.show(&caller, Inspect::Cluster).await? else {
         return Err(unexpected_answer());
@@ -66,10 +60,7 @@ struct Nodes {
     problems: Vec<Problem>,
 }
 
-pub async fn nodes(
-    backend: web::Data<Backend>,
-    Authenticated(caller): Authenticated,
-) -> Result<HttpResponse, HttpError> {
+pub async fn nodes(backend: web::Data<Backend>, Authenticated(caller): Authenticated) -> HttpResult {
     let node = backend.with_node(NodeHandle::clone)?;
     caller.may(Need::All(Right::Watch))?;
     let (nodes, transactional_buckets) = tokio::join!(node.samples(&caller), node.group_reports());
@@ -84,20 +75,14 @@ pub async fn nodes(
     Ok(HttpResponse::Ok().json(Nodes { latency_bounds_us: &LATENCY_BOUNDS_US, nodes, transactional_buckets, problems }))
 }
 
-pub async fn zones(
-    backend: web::Data<Backend>,
-    Authenticated(caller): Authenticated,
-) -> Result<HttpResponse, HttpError> {
+pub async fn zones(backend: web::Data<Backend>, Authenticated(caller): Authenticated) -> HttpResult {
     let node = backend.with_node(NodeHandle::clone)?;
     caller.may(Need::All(Right::Watch))?;
     let reports = node.cluster_stats().await;
     Ok(HttpResponse::Ok().json(pairs(&node.ring.load().ring, &reports)))
 }
 
-pub async fn ring(
-    backend: web::Data<Backend>,
-    Authenticated(caller): Authenticated,
-) -> Result<HttpResponse, HttpError> {
+pub async fn ring(backend: web::Data<Backend>, Authenticated(caller): Authenticated) -> HttpResult {
     let node = backend.with_node(NodeHandle::clone)?;
     let Inspection::Ring(report) = node.show(&caller, Inspect::Ring).await? else { return Err(unexpected_answer()) };
     let mut document = json!(report.ring);
@@ -105,11 +90,7 @@ pub async fn ring(
     Ok(HttpResponse::Ok().json(document))
 }
 
-pub async fn locate(
-    backend: web::Data<Backend>,
-    Authenticated(caller): Authenticated,
-    query: Query,
-) -> Result<HttpResponse, HttpError> {
+pub async fn locate(backend: web::Data<Backend>, Authenticated(caller): Authenticated, query: Query) -> HttpResult {
     let (node, key) = (backend.with_node(NodeHandle::clone)?, query.key()?);
     node.config.node.limits.object.check_key(&key)?;
     let Inspection::Located(mut report) = node.show(&caller, Inspect::Locate(key.clone())).await? else {

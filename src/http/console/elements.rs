@@ -16,7 +16,7 @@ use super::query::Query;
 use super::values::open;
 use crate::auth::Authenticated;
 use crate::backend::Backend;
-use crate::error::HttpError;
+use crate::error::{HttpError, HttpResult};
 use crate::object::{no_content, unexpected_answer};
 use crate::target::escape;
 
@@ -73,7 +73,7 @@ fn kind_named(name: &[u8]) -> Option<Kind> {
     kinds.into_iter().find(|kind| kind.name().as_bytes() == name)
 }
 
-fn requested_kind(query: &Query) -> Result<Kind, HttpError> {
+fn requested_kind(query: &Query) -> HttpResult<Kind> {
     kind_named(&query.require("type")?)
         .ok_or_else(|| HttpError::bad_request("type must be hash, set, zset, list or stream"))
 }
@@ -87,7 +87,7 @@ fn texts(response: &Response) -> Vec<Bytes> {
 }
 
 /// A collection's type, size and consumer groups, without elements. `None` if the key no longer has one.
-pub async fn summary(mut client: KeyClient) -> Result<Option<serde_json::Value>, HttpError> {
+pub async fn summary(mut client: KeyClient) -> HttpResult<Option<serde_json::Value>> {
     let Some(kind) = kind_named(&client.call("type", &[]).await?.text()) else { return Ok(None) };
     let command = match kind {
         Kind::Hash => "hlen",
@@ -117,7 +117,7 @@ pub async fn page(
     Authenticated(caller): Authenticated,
     query: Query,
     request: HttpRequest,
-) -> Result<HttpResponse, HttpError> {
+) -> HttpResult {
     let (object, key) = open(&backend, &caller, &request, &query)?;
     caller.may(Need::key(Right::Read, &key))?;
     let client = backend.key_client(&caller, key, object.parameters.read(object.n)?)?;
@@ -132,7 +132,7 @@ pub async fn page(
     Ok(HttpResponse::Ok().json(json!({ "rows": rows, "cursor": cursor.map(|cursor| escape(&cursor)) })))
 }
 
-async fn scan(mut client: KeyClient, kind: Kind, cursor: Bytes) -> Result<Page, HttpError> {
+async fn scan(mut client: KeyClient, kind: Kind, cursor: Bytes) -> HttpResult<Page> {
     let (command, width) = if kind == Kind::Hash { ("hscan", 2) } else { ("sscan", 1) };
     let response = client.call(command, &[cursor, "COUNT".into(), word(PAGE_LEN)]).await?;
     let [next, found] = response.items() else { return Err(unexpected_answer()) };
@@ -150,7 +150,7 @@ async fn scan(mut client: KeyClient, kind: Kind, cursor: Bytes) -> Result<Page, 
 }
 
 /// Reads one element more than a page, to learn whether another page follows.
-async fn range(mut client: KeyClient, kind: Kind, start: usize) -> Result<Page, HttpError> {
+async fn range(mut client: KeyClient, kind: Kind, start: usize) -> HttpResult<Page> {
     let end = word(start.saturating_add(PAGE_LEN));
     let mut rows = if kind == Kind::List {
         let elements = texts(&client.call("lrange", &[word(start), end.clone()]).await?);
@@ -164,7 +164,7 @@ async fn range(mut client: KeyClient, kind: Kind, start: usize) -> Result<Page, 
     Ok((rows, next))
 }
 
-async fn entries(mut client: KeyClient, start: Bytes) -> Result<Page, HttpError> {
+async fn entries(mut client: KeyClient, start: Bytes) -> HttpResult<Page> {
     let mut rows = vec![];
     for entry in client.call("xrange", &[start, "+".into(), "COUNT".into(), word(PAGE_LEN + 1)]).await?.items() {
         let [id, fields] = entry.items() else { return Err(unexpected_answer()) };
@@ -183,7 +183,7 @@ pub async fn change(
     query: Query,
     request: HttpRequest,
     body: web::Payload,
-) -> Result<HttpResponse, HttpError> {
+) -> HttpResult {
     let (object, key) = open(&backend, &caller, &request, &query)?;
     caller.may(Need::key(Right::Write, &key))?;
     caller.may(Need::key(Right::Read, &key))?;

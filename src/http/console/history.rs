@@ -19,7 +19,7 @@ use tokio::time::sleep;
 
 use crate::auth::Authenticated;
 use crate::backend::Backend;
-use crate::error::HttpError;
+use crate::error::HttpResult;
 
 const INTERVAL: Duration = Duration::from_secs(10);
 /// A frame takes about 600 bytes for each node.
@@ -81,7 +81,7 @@ pub async fn frames(
     backend: web::Data<Backend>,
     history: web::Data<History>,
     Authenticated(caller): Authenticated,
-) -> Result<HttpResponse, HttpError> {
+) -> HttpResult {
     caller.may(Need::All(Right::Watch))?;
     let (node, frames, asked) = (backend.with_node(NodeHandle::clone)?, lock(&history.0).clone(), now());
     let encode = move || {

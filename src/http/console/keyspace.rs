@@ -14,16 +14,13 @@ use serde_json::json;
 
 use crate::auth::Authenticated;
 use crate::backend::Backend;
-use crate::error::HttpError;
+use crate::error::HttpResult;
 use crate::object::unexpected_answer;
 use crate::target::escape;
 
 const BUCKETS_MAX: usize = 1000;
 
-pub async fn buckets(
-    backend: web::Data<Backend>,
-    Authenticated(caller): Authenticated,
-) -> Result<HttpResponse, HttpError> {
+pub async fn buckets(backend: web::Data<Backend>, Authenticated(caller): Authenticated) -> HttpResult {
     let node = backend.with_node(NodeHandle::clone)?;
     // This also checks the `watch` permission.
     let Inspection::Stats(stats) = node.show(&caller, Inspect::Stats).await? else { return Err(unexpected_answer()) };

@@ -16,7 +16,7 @@ use serde_json::json;
 use super::query::Query;
 use crate::auth::Authenticated;
 use crate::backend::Backend;
-use crate::error::HttpError;
+use crate::error::{HttpError, HttpResult};
 use crate::name_source::{BucketNames, NameSource};
 use crate::target::escape;
 
@@ -27,10 +27,7 @@ const BUCKETS_MAX: usize = 1000;
 /// Large buckets have keys in every partition, so they are found first.
 const BUCKETS_TIME: Duration = Duration::from_secs(1);
 
-pub async fn buckets(
-    backend: web::Data<Backend>,
-    Authenticated(caller): Authenticated,
-) -> Result<HttpResponse, HttpError> {
+pub async fn buckets(backend: web::Data<Backend>, Authenticated(caller): Authenticated) -> HttpResult {
     let (mut source, until) = (BucketNames::new(backend, caller, None, None), now() + BUCKETS_TIME);
     let mut names = BTreeSet::new();
     let is_complete = loop {
@@ -43,11 +40,7 @@ pub async fn buckets(
     Ok(HttpResponse::Ok().json(json!({ "buckets": names, "complete": is_complete })))
 }
 
-pub async fn keys(
-    backend: web::Data<Backend>,
-    Authenticated(caller): Authenticated,
-    query: Query,
-) -> Result<HttpResponse, HttpError> {
+pub async fn keys(backend: web::Data<Backend>, Authenticated(caller): Authenticated, query: Query) -> HttpResult {
     let (node, with_details) = (backend.with_node(NodeHandle::clone)?, query.is_true("details"));
     let (bucket, pattern) = (query.require("bucket")?, pattern(&query)?);
     let prefix = query.get("prefix").or(pattern.as_ref().map(|pattern| pattern.prefix().clone())).unwrap_or_default();
@@ -86,7 +79,7 @@ pub async fn keys(
     }
 }
 
-fn pattern(query: &Query) -> Result<Option<Arc<Pattern>>, HttpError> {
+fn pattern(query: &Query) -> HttpResult<Option<Arc<Pattern>>> {
     match query.get("pattern") {
         Some(source) if source.len() > PATTERN_BYTES_MAX => {
             Err(HttpError::bad_request(format!("patterns are limited to {PATTERN_BYTES_MAX} bytes")))

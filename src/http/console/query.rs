@@ -9,14 +9,14 @@ use actix_web::{FromRequest, HttpRequest};
 use bytes::Bytes;
 use kv_core::key::Key;
 
-use crate::error::HttpError;
+use crate::error::{HttpError, HttpResult};
 use crate::target::unescape;
 
 /// Values are arbitrary bytes.
 pub struct Query(Vec<(String, Bytes)>);
 
 impl Query {
-    pub fn parse(query: &str) -> Result<Query, HttpError> {
+    pub fn parse(query: &str) -> HttpResult<Query> {
         let pair = |(name, value): (&str, &str)| match unescape(value) {
             Some(value) => Ok((name.to_string(), value.into())),
             None => Err(HttpError::bad_request(format!("{name}: a % must be followed by two hexadecimal digits"))),
@@ -29,11 +29,11 @@ impl Query {
         self.0.iter().find(|(known, value)| known == name && !value.is_empty()).map(|(_, value)| value.clone())
     }
 
-    pub fn require(&self, name: &str) -> Result<Bytes, HttpError> {
+    pub fn require(&self, name: &str) -> HttpResult<Bytes> {
         self.get(name).ok_or_else(|| HttpError::bad_request(format!("the query parameter {name} is required")))
     }
 
-    pub fn number(&self, name: &str) -> Result<Option<u64>, HttpError> {
+    pub fn number(&self, name: &str) -> HttpResult<Option<u64>> {
         let parse = |value: Bytes| str::from_utf8(&value).ok()?.parse().ok();
         let invalid = || HttpError::bad_request(format!("{name} must be a non-negative integer"));
         self.get(name).map(|value| parse(value).ok_or_else(invalid)).transpose()
@@ -43,14 +43,14 @@ impl Query {
         self.get(name).is_some_and(|value| value == "true")
     }
 
-    pub fn key(&self) -> Result<Key, HttpError> {
+    pub fn key(&self) -> HttpResult<Key> {
         Ok(Key::new(self.require("bucket")?, self.require("key")?))
     }
 }
 
 impl FromRequest for Query {
     type Error = HttpError;
-    type Future = Ready<Result<Query, HttpError>>;
+    type Future = Ready<HttpResult<Query>>;
 
     fn from_request(request: &HttpRequest, _: &mut Payload) -> Self::Future {
         ready(Query::parse(request.query_string()))

@@ -16,7 +16,7 @@ use super::elements;
 use super::query::Query;
 use crate::auth::Authenticated;
 use crate::backend::Backend;
-use crate::error::HttpError;
+use crate::error::{HttpError, HttpResult};
 use crate::metadata::Metadata;
 use crate::object::{ObjectRequest, context, no_content, to_json, unexpected_answer};
 use crate::parameters::Parameters;
@@ -33,7 +33,7 @@ pub fn open<'r>(
     caller: &'r Caller,
     request: &'r HttpRequest,
     query: &Query,
-) -> Result<(ObjectRequest<'r>, Key), HttpError> {
+) -> HttpResult<(ObjectRequest<'r>, Key)> {
     let (key, parameters) = (query.key()?, Parameters::parse(request.query_string())?);
     Ok((ObjectRequest::new(backend, caller, request.headers(), Form::New, parameters, &key.bucket)?, key))
 }
@@ -44,7 +44,7 @@ pub async fn describe(
     Authenticated(caller): Authenticated,
     query: Query,
     request: HttpRequest,
-) -> Result<HttpResponse, HttpError> {
+) -> HttpResult {
     let (object, key) = open(&backend, &caller, &request, &query)?;
     let found = match query.is_true("paged") {
         true => fetch_paged(&object, key).await?,
@@ -69,7 +69,7 @@ pub async fn describe(
 }
 
 /// Redis commands cannot address a sibling, so a collection that has siblings is read whole.
-async fn fetch_paged(object: &ObjectRequest<'_>, key: Key) -> Result<ReadResult, HttpError> {
+async fn fetch_paged(object: &ObjectRequest<'_>, key: Key) -> HttpResult<ReadResult> {
     let mut found = object.fetch_any(key.clone(), None).await?;
     if !found.values.iter().any(is_collection) {
         return Ok(found);
@@ -141,7 +141,7 @@ pub async fn download(
     Authenticated(caller): Authenticated,
     query: Query,
     request: HttpRequest,
-) -> Result<HttpResponse, HttpError> {
+) -> HttpResult {
     let (object, key) = open(&backend, &caller, &request, &query)?;
     let (found, tag) = (object.fetch_any(key, Some(to_json)).await?, object.parameters.vtag.as_ref());
     let is_wanted = |value: &Value| tag.map_or(is_collection(value), |tag| vtag(value) == *tag);
@@ -160,7 +160,7 @@ pub async fn write(
     query: Query,
     request: HttpRequest,
     body: web::Payload,
-) -> Result<HttpResponse, HttpError> {
+) -> HttpResult {
     let (object, key) = open(&backend, &caller, &request, &query)?;
     caller.may(Need::key(Right::Write, &key))?;
     let (sent, ttl_ms) = (Metadata::of(request.headers())?, query.number("ttl_ms")?);
@@ -187,7 +187,7 @@ pub async fn resolve(
     Authenticated(caller): Authenticated,
     query: Query,
     request: HttpRequest,
-) -> Result<HttpResponse, HttpError> {
+) -> HttpResult {
     let (object, key) = open(&backend, &caller, &request, &query)?;
     caller.may(Need::key(Right::Write, &key))?;
     caller.may(Need::key(Right::Read, &key))?;
@@ -202,19 +202,19 @@ pub async fn delete(
     Authenticated(caller): Authenticated,
     query: Query,
     request: HttpRequest,
-) -> Result<HttpResponse, HttpError> {
+) -> HttpResult {
     let (object, key) = open(&backend, &caller, &request, &query)?;
     object.delete(key).await
 }
 
-async fn find_sibling(object: &ObjectRequest<'_>, key: &Key, tag: &str) -> Result<Value, HttpError> {
+async fn find_sibling(object: &ObjectRequest<'_>, key: &Key, tag: &str) -> HttpResult<Value> {
     let values = object.fetch_any(key.clone(), None).await?.values;
     let changed = "the value has changed or expired since it was read; nothing was written, read the key again";
     let found = values.into_iter().find(|value| !is_collection(value) && vtag(value) == tag);
     found.ok_or_else(|| HttpError::new(StatusCode::CONFLICT, changed))
 }
 
-fn time_left(backend: &Backend, expires_ms: Option<u64>) -> Result<Option<u64>, HttpError> {
+fn time_left(backend: &Backend, expires_ms: Option<u64>) -> HttpResult<Option<u64>> {
     backend.with_node(|node| expires_ms.map(|expires_ms| expires_ms.saturating_sub(node.env.wall_ms()).max(1)))
 }
 
@@ -224,7 +224,7 @@ async fn put(
     value: Bytes,
     metadata: Option<Bytes>,
     ttl_ms: Option<u64>,
-) -> Result<HttpResponse, HttpError> {
+) -> HttpResult {
     let (options, context) = (object.parameters.write(&object.bucket, object.n)?, context(object.headers, &VCLOCK)?);
     let put = Operation::Put { key, value, metadata, context, ttl_ms, blind: None };
     object.backend.execute(object.caller, put, options).await?;

@@ -8,16 +8,12 @@ use kv_node::NodeHandle;
 use super::query::Query;
 use crate::auth::Authenticated;
 use crate::backend::Backend;
-use crate::error::HttpError;
+use crate::error::HttpResult;
 use crate::target::escape;
 
 const ROWS: usize = 10;
 
-pub async fn report(
-    backend: web::Data<Backend>,
-    Authenticated(caller): Authenticated,
-    query: Query,
-) -> Result<HttpResponse, HttpError> {
+pub async fn report(backend: web::Data<Backend>, Authenticated(caller): Authenticated, query: Query) -> HttpResult {
     let mut reports = backend.with_node(NodeHandle::clone)?.workload(&caller).await?;
     if let Some(node) = query.number("node")? {
         reports.nodes.retain(|report| u64::from(report.node.0) == node);

@@ -17,7 +17,7 @@ pub use operation::is_data_type;
 use serde_json::json;
 
 use self::operation::{DataType, Update, parse, to_json_members};
-use super::error::HttpError;
+use super::error::{HttpError, HttpResult};
 use super::object::{ObjectRequest, no_content, random_key};
 use super::read_result::encode;
 use super::target::{Form, bucket_path, escape};
@@ -26,7 +26,7 @@ use super::{object, properties};
 const JSON: &str = "application/json";
 
 impl ObjectRequest<'_> {
-    pub async fn get_data_type(&self, key: Key) -> Result<HttpResponse, HttpError> {
+    pub async fn get_data_type(&self, key: Key) -> HttpResult {
         let Some(body) = self.render(&key).await? else {
             let name = properties::data_type(self.backend, &key.bucket).await?;
             return Ok(HttpResponse::NotFound().json(json!({ "type": name, "error": "notfound" })));
@@ -35,12 +35,7 @@ impl ObjectRequest<'_> {
     }
 
     /// Without a key name, creates a random one.
-    pub async fn update_data_type(
-        &self,
-        bucket: Bytes,
-        name: Option<Bytes>,
-        body: web::Payload,
-    ) -> Result<HttpResponse, HttpError> {
+    pub async fn update_data_type(&self, bucket: Bytes, name: Option<Bytes>, body: web::Payload) -> HttpResult {
         let is_new = name.is_none();
         let key = match name {
             Some(name) => Key::new(bucket, name),
@@ -74,7 +69,7 @@ impl ObjectRequest<'_> {
     }
 
     /// Riak 1.4's counters, whose bodies are plain numbers.
-    pub async fn get_counter(&self, key: Key) -> Result<HttpResponse, HttpError> {
+    pub async fn get_counter(&self, key: Key) -> HttpResult {
         let found = self.fetch_any(key, None).await?;
         match &found.values[..] {
             [] => Err(HttpError::not_found()),
@@ -83,7 +78,7 @@ impl ObjectRequest<'_> {
         }
     }
 
-    pub async fn update_counter(&self, key: Key, body: web::Payload) -> Result<HttpResponse, HttpError> {
+    pub async fn update_counter(&self, key: Key, body: web::Payload) -> HttpResult {
         self.authorize_update(&key)?;
         let amount = parse_counter(self.backend.read_body(self.headers, body).await?.trim_ascii());
         let amount = amount.ok_or_else(|| HttpError::bad_request("the body must be a 64-bit integer"))?;
@@ -92,18 +87,18 @@ impl ObjectRequest<'_> {
     }
 
     /// A denied request must not make the node read its body.
-    fn authorize_update(&self, key: &Key) -> Result<(), HttpError> {
+    fn authorize_update(&self, key: &Key) -> HttpResult<()> {
         Ok([Right::Write, Right::Read].into_iter().try_for_each(|right| self.caller.may(Need::key(right, key)))?)
     }
 
-    async fn apply(&self, key: &Key, Update { data_type, commands }: Update) -> Result<DataType, HttpError> {
+    async fn apply(&self, key: &Key, Update { data_type, commands }: Update) -> HttpResult<DataType> {
         if !commands.is_empty() {
             self.run(key, data_type, commands).await?;
         }
         Ok(data_type)
     }
 
-    async fn run(&self, key: &Key, data_type: DataType, commands: Vec<Vec<Bytes>>) -> Result<i64, HttpError> {
+    async fn run(&self, key: &Key, data_type: DataType, commands: Vec<Vec<Bytes>>) -> HttpResult<i64> {
         let Options { r, pr, .. } = self.parameters.read(self.n)?;
         let options = Options { r, pr, ..self.parameters.write(&self.bucket, self.n)? };
         if data_type != DataType::Counter {
@@ -117,7 +112,7 @@ impl ObjectRequest<'_> {
     }
 
     /// The JSON of a key's value, if it has one.
-    async fn render(&self, key: &Key) -> Result<Option<Bytes>, HttpError> {
+    async fn render(&self, key: &Key) -> HttpResult<Option<Bytes>> {
         let found = self.fetch_any(key.clone(), Some(to_json_members)).await?;
         let value = match &found.values[..] {
             [] => return Ok(None),

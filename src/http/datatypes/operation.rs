@@ -13,7 +13,7 @@ use kv_core::version::Context;
 use serde_json::{Map, Value, json};
 
 use super::parse_counter;
-use crate::error::HttpError;
+use crate::error::{HttpError, HttpResult};
 
 const REGISTER: &str = "_register";
 const COUNTER: &str = "_counter";
@@ -63,7 +63,7 @@ pub struct Update {
 }
 
 /// Returns the meaning of a body, and a second one if its form fits both a map and a set.
-pub fn parse(key: &Key, body: &[u8]) -> Result<(Update, Option<Update>), HttpError> {
+pub fn parse(key: &Key, body: &[u8]) -> HttpResult<(Update, Option<Update>)> {
     let counter = |operation| {
         Ok((Update { data_type: DataType::Counter, commands: vec![vec!["incrby".into(), amount(&operation)?]] }, None))
     };
@@ -84,16 +84,16 @@ pub fn parse(key: &Key, body: &[u8]) -> Result<(Update, Option<Update>), HttpErr
         return Ok((as_map(members)?, None));
     }
     let may_be_map = members.keys().all(|name| name == "remove" || name == "update");
-    let map: Option<Result<_, HttpError>> = may_be_map.then(|| as_map(members.clone()));
-    let set: Result<_, HttpError> = as_set(members);
+    let map: Option<HttpResult<_>> = may_be_map.then(|| as_map(members.clone()));
+    let set: HttpResult<_> = as_set(members);
     Ok(match map {
         Some(Ok(map)) => (map, set.ok()),
         _ => (set?, None),
     })
 }
 
-fn set_commands(mut members: Map<String, Value>, context: Option<&Bytes>) -> Result<Vec<Command>, HttpError> {
-    let mut names = |one, all| -> Result<Vec<Bytes>, HttpError> {
+fn set_commands(mut members: Map<String, Value>, context: Option<&Bytes>) -> HttpResult<Vec<Command>> {
+    let mut names = |one, all| -> HttpResult<Vec<Bytes>> {
         let names = [strings(members.remove(one))?, strings(members.remove(all))?].concat();
         Ok(names.into_iter().map(Bytes::from).collect())
     };
@@ -111,7 +111,7 @@ fn set_commands(mut members: Map<String, Value>, context: Option<&Bytes>) -> Res
     refuse_others(&members).map(|()| commands)
 }
 
-fn map_commands(mut members: Map<String, Value>, context: Option<&Bytes>) -> Result<Vec<Command>, HttpError> {
+fn map_commands(mut members: Map<String, Value>, context: Option<&Bytes>) -> HttpResult<Vec<Command>> {
     let removed = strings(members.remove("remove"))?;
     let mut removed = removed.iter().map(|name| hash_field(name)).collect::<Result<Vec<_>, _>>()?;
     let updates = map_updates(members.remove("update").unwrap_or_else(|| json!({})), &mut removed)?;
@@ -127,7 +127,7 @@ fn removal(kind: &'static str, plain: &'static str, names: Vec<Bytes>, context: 
     }
 }
 
-fn refuse_others(members: &Map<String, Value>) -> Result<(), HttpError> {
+fn refuse_others(members: &Map<String, Value>) -> HttpResult<()> {
     match members.keys().next() {
         Some(other) => Err(invalid(format!("\"{other}\" is unknown, or belongs to another data type"))),
         None => Ok(()),
@@ -135,7 +135,7 @@ fn refuse_others(members: &Map<String, Value>) -> Result<(), HttpError> {
 }
 
 /// Adds the flags that are disabled to `removed`.
-fn map_updates(updates: Value, removed: &mut Vec<Bytes>) -> Result<Vec<Command>, HttpError> {
+fn map_updates(updates: Value, removed: &mut Vec<Bytes>) -> HttpResult<Vec<Command>> {
     let Value::Object(updates) = updates else { return Err(invalid("\"update\" must be an object")) };
     let mut commands = vec![];
     for (name, update) in updates {
@@ -152,7 +152,7 @@ fn map_updates(updates: Value, removed: &mut Vec<Bytes>) -> Result<Vec<Command>,
     Ok(commands)
 }
 
-fn hash_field(name: &str) -> Result<Bytes, HttpError> {
+fn hash_field(name: &str) -> HttpResult<Bytes> {
     let field = match name.strip_suffix(REGISTER) {
         Some(register) if !keeps_suffix(register) => register,
         Some(_) => name,
@@ -170,7 +170,7 @@ fn keeps_suffix(name: &str) -> bool {
 }
 
 /// A counter's operation, as the decimal number to add.
-fn amount(operation: &Value) -> Result<Bytes, HttpError> {
+fn amount(operation: &Value) -> HttpResult<Bytes> {
     let amount = match operation {
         Value::String(word) if word == "increment" => Some(1),
         Value::String(word) if word == "decrement" => Some(-1),
@@ -186,7 +186,7 @@ fn amount(operation: &Value) -> Result<Bytes, HttpError> {
 }
 
 /// One string, or an array of them.
-fn strings(value: Option<Value>) -> Result<Vec<String>, HttpError> {
+fn strings(value: Option<Value>) -> HttpResult<Vec<String>> {
     match value {
         None => Ok(vec![]),
         Some(Value::String(one)) => Ok(vec![one]),
@@ -195,7 +195,7 @@ fn strings(value: Option<Value>) -> Result<Vec<String>, HttpError> {
 }
 
 /// The client's causal context, encoded as `kv.remove` expects it.
-fn observed(key: &Key, context: &Value) -> Result<Bytes, HttpError> {
+fn observed(key: &Key, context: &Value) -> HttpResult<Bytes> {
     let bytes = context.as_str().and_then(|text| BASE64_STANDARD.decode(text).ok());
     let context = Context::decode(&bytes.ok_or_else(|| invalid("\"context\" must be base64"))?, key);
     Ok(context.map_err(|bad| Failure::BadContext(bad.to_string()))?.encode(&Key::bare("")))

@@ -17,7 +17,7 @@ use prometheus_client::registry::Registry;
 use self::snapshot::Snapshot;
 use super::accept::Accept;
 use super::backend::Backend;
-use super::error::HttpError;
+use super::error::HttpResult;
 use crate::auth::Authenticated;
 
 const OPEN_METRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
@@ -27,7 +27,7 @@ pub async fn metrics(
     backend: web::Data<Backend>,
     Authenticated(caller): Authenticated,
     request: HttpRequest,
-) -> Result<HttpResponse, HttpError> {
+) -> HttpResult {
     let snapshot = Snapshot::gather(&backend, &caller).await?;
     let mut registry = Registry::default();
     registry.register_collector(Box::new(snapshot));

@@ -16,7 +16,7 @@ use kv_wire::zones::ZoneLink;
 
 use super::backups::PlaceMetrics;
 use crate::backend::Backend;
-use crate::error::HttpError;
+use crate::error::{HttpError, HttpResult};
 
 /// The node's state at the time of one scrape.
 #[derive(Debug)]
@@ -45,7 +45,7 @@ pub struct Snapshot {
 
 impl Snapshot {
     /// Fails if the node is not ready or the caller lacks the `watch` permission.
-    pub async fn gather(backend: &Backend, caller: &Caller) -> Result<Snapshot, HttpError> {
+    pub async fn gather(backend: &Backend, caller: &Caller) -> HttpResult<Snapshot> {
         let node = backend.with_node(NodeHandle::clone)?;
         let (stats, in_flight) = (node.stats.clone(), node.admission.taken());
         let clocks = node.env.clocks().ahead_ms(node.config.node.id);
