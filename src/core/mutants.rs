@@ -201,26 +201,6 @@ mod active {
     }
 
     impl Mutant {
-        /// Mutants that lose or resurrect data, found by the full-node simulation.
-        pub const DATA: [Mutant; 8] = [
-            Mutant::AnswerBeforeDurable,
-            Mutant::CountWithoutStoring,
-            Mutant::DropDot,
-            Mutant::ContinueAfterWipe,
-            Mutant::ContinueForeignMark,
-            Mutant::ContinueAfterHandoff,
-            Mutant::SendOnlyNewSibling,
-            Mutant::RetryPut,
-        ];
-
-        /// Mutants of the coordination service, found by simulating it alone.
-        pub const COORDINATION: [Mutant; 4] = [
-            Mutant::SessionExpiryByLocalClock,
-            Mutant::LearnerReadAsCurrent,
-            Mutant::WipedVoterVotesAgain,
-            Mutant::RolledBackVoterTakesPart,
-        ];
-
         /// Rebalancing mutants, found by the full-node simulation with ring changes.
         pub const MOVING: [Mutant; 10] = [
             Mutant::SwitchBeforeProof,
@@ -255,25 +235,6 @@ mod active {
         /// Access control mutants, found by a simulation that removes users.
         pub const ACCESS: [Mutant; 3] =
             [Mutant::JudgeAtLoginOnly, Mutant::AwaitOnlyLiveNodes, Mutant::ConfirmUsersUnsaved];
-
-        /// Mutants that break the order of Redis commands in a healthy cluster.
-        pub const ORDERING: [Mutant; 5] = [
-            Mutant::SetBypassesQueue,
-            Mutant::SkipWriteBack,
-            Mutant::StandInSkipsClaim,
-            Mutant::StopWithoutHandover,
-            Mutant::HedgeToFallback,
-        ];
-
-        /// Mutants that break the order of strict Redis commands under faults.
-        pub const STRICT_ORDERING: [Mutant; 6] = [
-            Mutant::ContinueFencedClaim,
-            Mutant::AnswerFromCache,
-            Mutant::SkipStrictRewrite,
-            Mutant::ForgetBallotCeiling,
-            Mutant::IgnoreTimeLimits,
-            Mutant::ForgetUnknownWrites,
-        ];
 
         /// Mutants of collections, found by a simulation of Redis clients that use them.
         pub const COLLECTIONS: [Mutant; 3] = [Mutant::PatchWrongBase, Mutant::LoseWakeUp, Mutant::DropMovedElement];
