@@ -64,6 +64,12 @@ impl Key {
     }
 }
 
+/// The partition of a key in the form of [`Key::stored`].
+#[inline]
+pub fn partition_of(stored: &[u8]) -> Option<Partition> {
+    stored.first_chunk().map(|bytes| Partition(u16::from_be_bytes(*bytes)))
+}
+
 impl fmt::Display for Key {
     fn fmt(&self, f: &mut fmt::Formatter) -> fmt::Result {
         write!(f, "{}/{}", self.bucket.escape_ascii(), self.name.escape_ascii())

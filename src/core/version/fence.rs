@@ -18,6 +18,7 @@ use serde::{Deserialize, Serialize};
 use super::Timestamp;
 use crate::hash::HashMap;
 use crate::id::{Partition, StoreId};
+use crate::key::partition_of;
 use crate::mutant;
 
 /// Memory for the claims of one replica. Older claims are folded into [`Fence::floor`].
@@ -235,10 +236,6 @@ impl Fence {
             claim => now >= self.unsure_until && claim.is_none_or(|claim| claim.ballot < time),
         }
     }
-}
-
-fn partition_of(stored: &Bytes) -> Option<Partition> {
-    stored.first_chunk().map(|bytes| Partition(u16::from_be_bytes(*bytes)))
 }
 
 #[cfg(test)]

@@ -14,6 +14,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use kv_core::id::Partition;
+use kv_core::key::partition_of;
 use kv_storage::Batch;
 
 use super::cache::KeyCache;
@@ -120,10 +121,6 @@ impl DamageTracker {
     pub fn take_marks(&mut self) -> Batch {
         Batch { changes: std::mem::take(&mut self.unwritten_marks) }
     }
-}
-
-fn partition_of(stored: &[u8]) -> Option<Partition> {
-    stored.first_chunk().map(|bytes| Partition(u16::from_be_bytes(*bytes)))
 }
 
 const REPAIRING: &str = "anti-entropy will repair it from the other primaries. Check this node's disk";

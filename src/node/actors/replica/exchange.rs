@@ -82,7 +82,7 @@ pub(super) fn search_log(
 }
 
 /// Bypasses the cache, so that these reads do not evict the keys that clients use.
-fn durable_record(records: &RecordStore, stored: &[u8]) -> Result<Option<Bytes>, ReplicaError> {
+pub(super) fn durable_record(records: &RecordStore, stored: &[u8]) -> Result<Option<Bytes>, ReplicaError> {
     match records.cache().unsettled(stored) {
         Some(durable) => Ok(durable.record.clone()),
         None => records.engine().get(Space::Objects, stored).map_err(unreadable),

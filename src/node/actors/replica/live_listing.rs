@@ -7,6 +7,7 @@ use kv_storage::{ScanPage, Space};
 use kv_wire::list::{Scan, Scanned};
 use kv_wire::message::ReplicaError;
 
+use super::exchange::durable_record;
 use super::gaps::Gaps;
 use super::listing::Page;
 use super::records::RecordStore;
@@ -49,7 +50,7 @@ pub(super) fn read_page(records: &mut RecordStore, scan: &Scan) -> Result<Scanne
             Some(end) if !end.starts_with(&prefix) => (vec![], None),
             Some(end) => {
                 (run.length, step) = (run.length + GAP_MIN, FIRST_STEP);
-                (Vec::from_iter(read_key(records, &end)?.map(|record| (end.clone(), record))), Some(end))
+                (Vec::from_iter(durable_record(records, &end)?.map(|record| (end.clone(), record))), Some(end))
             }
             None => {
                 let (_, bytes_left) = page.room();
@@ -96,19 +97,11 @@ pub(super) fn read_names(records: &RecordStore, scan: &Scan, names: Vec<Bytes>) 
         if page.is_full() {
             return Ok(page.end());
         }
-        if let Some(record) = read_key(records, &scan.stored(&name))? {
+        if let Some(record) = durable_record(records, &scan.stored(&name))? {
             page.add(name, record)?;
         }
     }
     Ok(page.until(None))
-}
-
-/// The durable record. A listing must not evict the cached records of other keys.
-fn read_key(records: &RecordStore, stored: &[u8]) -> Result<Option<Bytes>, ReplicaError> {
-    match records.cache().unsettled(stored) {
-        Some(durable) => Ok(durable.record.clone()),
-        None => records.engine().get(Space::Objects, stored).map_err(unreadable),
-    }
 }
 
 fn has_value(record: &Bytes) -> Result<bool, ReplicaError> {

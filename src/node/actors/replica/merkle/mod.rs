@@ -47,10 +47,6 @@ pub(super) fn recent_keys_bytes(parts: &ReplicaParts) -> usize {
     parts.recent_bytes_max / 8
 }
 
-pub(super) fn partition_of(stored: &[u8]) -> Option<Partition> {
-    stored.first_chunk().map(|bytes| Partition(u16::from_be_bytes(*bytes)))
-}
-
 impl MerkleIndex {
     pub fn open(parts: &ReplicaParts, placement: &Placement, arbiter: usize) -> MerkleIndex {
         let id = LogId { start: parts.kept_trees.start, arbiter: arbiter as u16 };

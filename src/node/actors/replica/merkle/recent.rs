@@ -7,9 +7,8 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use kv_core::id::Partition;
+use kv_core::key::partition_of;
 use kv_core::merkle::LeafDelta;
-
-use super::partition_of;
 
 /// The position of the previous entry, the leaf and the key's length precede each key.
 const HEADER_BYTES: usize = 16;

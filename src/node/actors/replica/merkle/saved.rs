@@ -9,6 +9,7 @@ use std::sync::Mutex;
 use bytes::Bytes;
 use kv_core::form::Reader;
 use kv_core::id::Partition;
+use kv_core::key::partition_of;
 use kv_core::msgpack;
 use kv_core::sync::lock;
 use kv_storage::{Batch, Engine, Space, StorageError};
@@ -16,7 +17,6 @@ use serde::{Deserialize, Serialize};
 
 use super::change::TreeChange;
 use super::log::{self as change_log, HEAD, LogId, REJECTED, SEGMENT};
-use super::partition_of;
 use super::trees::TreeContents;
 
 const LOG_TARGET: &str = "kv::node::replica::tree_kept";

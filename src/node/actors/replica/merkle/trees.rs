@@ -15,6 +15,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
 use kv_core::id::Partition;
+use kv_core::key::partition_of;
 use kv_core::merkle::{Leaves, UNREADABLE};
 use kv_core::transfer::Holding;
 use kv_core::version::Clock;
@@ -25,7 +26,6 @@ use serde::{Deserialize, Serialize};
 
 use super::change::TreeChange;
 use super::key_counts::KeyCounts;
-use super::partition_of;
 use crate::actors::replica::cache::{CachedRecord, KeyCache};
 use crate::actors::replica::walk::{Budget, Visited, Walk};
 
