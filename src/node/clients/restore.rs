@@ -4,7 +4,6 @@
 //! client merges every other object with a request of its own, which also reports any error.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
@@ -13,27 +12,13 @@ use kv_core::id::{Epoch, Partition, StoreId};
 use kv_core::key::Key;
 use kv_core::version::Object;
 use kv_wire::boxed;
-use kv_wire::message::ToCoordinator;
 use kv_wire::peer::{PeerMessage, PeerReply, PeerRequest, PeerResponse, RepairRequest};
 use kv_wire::restore::{RestorePage, Restored};
-use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
 
 use crate::NodeHandle;
-use crate::actors::replica::messages::{Envelope, ReplicaBatch, ReplicaSink};
-use crate::peers::stores::{Origin, arbiter_of, millis};
+use crate::actors::replica::messages::{Envelope, ReplicaBatch};
+use crate::peers::stores::{ChannelSink, Origin, arbiter_of, millis};
 use crate::runtime::env::now;
-
-struct ChannelSink(StoreId, UnboundedSender<ToCoordinator>);
-
-impl ReplicaSink for ChannelSink {
-    fn answer(&self, answers: Vec<ToCoordinator>) {
-        answers.into_iter().for_each(|answer| _ = self.1.send(answer));
-    }
-
-    fn asker(&self) -> StoreId {
-        self.0
-    }
-}
 
 fn has_only_strings(object: &Bytes) -> bool {
     Object::decode(object).is_ok_and(|object| object.siblings.iter().all(|it| collection::value_of(it).is_none()))
@@ -79,9 +64,9 @@ impl NodeHandle {
         let request = RepairRequest::Ingest { epoch, deadline_ms: millis(timeout), objects };
         let message = move |id| PeerMessage { id, request: PeerRequest::Repair { partition, request } };
         let mut answers = if store == self.start.store {
-            let (sender, answers) = unbounded_channel();
+            let (sink, answers) = ChannelSink::open(store);
             let questions = vec![Envelope::new(partition, now(), message(Origin::Scripts.number(0)))];
-            self.replicas[arbiter].do_send(ReplicaBatch { questions, sink: Arc::new(ChannelSink(store, sender)) });
+            self.replicas[arbiter].do_send(ReplicaBatch { questions, sink });
             answers
         } else {
             self.ask_peers(arbiter, Some(vec![store]), timeout, message)

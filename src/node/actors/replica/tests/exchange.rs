@@ -19,14 +19,14 @@ use kv_storage::memory::MemoryDisk;
 use kv_storage::{Batch, Engine, Space};
 use kv_wire::exchange::LeavesAnswer;
 use kv_wire::message::{ReplicaError, ToCoordinator, ToReplica};
-use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
 
 use crate::actors::replica::exchange::BUDGET;
-use crate::actors::replica::messages::{Envelope, OwnQuestion, ReplicaBatch, ReplicaSink};
+use crate::actors::replica::messages::{Envelope, OwnQuestion, ReplicaBatch};
 use crate::actors::replica::needs_sync::NeedsSync;
 use crate::actors::replica::{HintGauge, ReapTimes, Replica, ReplicaParts};
 use crate::cluster::lease::Lease;
 use crate::cluster::view::{RingView, SharedRing};
+use crate::peers::stores::ChannelSink;
 use crate::runtime::env::{Env, now};
 use crate::stats::Stats;
 use crate::store::disk::Disk;
@@ -34,19 +34,6 @@ use crate::store::disk::Disk;
 pub(super) const PARTITION: Partition = Partition(3);
 /// A store that is not a primary; stores 1 and 2 own all partitions.
 const STRANGER: u128 = 9;
-
-struct Sink(UnboundedSender<ToCoordinator>);
-
-impl ReplicaSink for Sink {
-    fn answer(&self, answers: Vec<ToCoordinator>) {
-        // The test may have dropped its receiver.
-        answers.into_iter().for_each(|answer| drop(self.0.send(answer)));
-    }
-
-    fn asker(&self) -> StoreId {
-        StoreId(1)
-    }
-}
 
 fn ring() -> SharedRing {
     let member = |store: u128| Member {
@@ -89,9 +76,9 @@ pub(super) fn replica(store: u128, disk: &MemoryDisk) -> Addr<Replica> {
 
 /// Sends requests as one batch and returns the replies in ID order.
 async fn ask_all(replica: &Addr<Replica>, questions: Vec<Envelope>) -> Vec<ToCoordinator> {
-    let (sink, mut heard) = unbounded_channel();
+    let (sink, mut heard) = ChannelSink::open(StoreId(1));
     let count = questions.len();
-    replica.do_send(ReplicaBatch { questions, sink: Arc::new(Sink(sink)) });
+    replica.do_send(ReplicaBatch { questions, sink });
     let mut answers = vec![];
     while answers.len() < count {
         answers.push(heard.recv().await.expect("every question is answered"));

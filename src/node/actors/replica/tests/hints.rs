@@ -15,14 +15,15 @@ use kv_core::key::Key;
 use kv_core::ring::{Member, Ring, Slice};
 use kv_core::version::{Dot, Object};
 use kv_storage::memory::MemoryDisk;
-use kv_wire::message::{ToCoordinator, ToReplica};
+use kv_wire::message::ToReplica;
 use tokio::task::LocalSet;
 use tokio::time::sleep;
 
-use crate::actors::replica::messages::{Envelope, OwnQuestion, ReplicaBatch, ReplicaSink};
+use crate::actors::replica::messages::{Envelope, OwnQuestion, ReplicaBatch};
 use crate::actors::replica::{HintGauge, ReapTimes, Replica, ReplicaParts};
 use crate::cluster::lease::Lease;
 use crate::cluster::view::RingView;
+use crate::peers::stores::ChannelSink;
 use crate::runtime::env::{Env, Observer, Simulated, now};
 use crate::stats::Stats;
 use crate::store::disk::Disk;
@@ -35,17 +36,6 @@ struct Nobody;
 
 impl Observer for Nobody {
     fn minted(&self, _: StoreId, _: &Key, _: Dot, _: &Object) {}
-}
-
-/// A sink that discards replies.
-struct Unheard;
-
-impl ReplicaSink for Unheard {
-    fn answer(&self, _: Vec<ToCoordinator>) {}
-
-    fn asker(&self) -> StoreId {
-        OWN
-    }
 }
 
 pub(super) struct Stage {
@@ -97,7 +87,8 @@ impl Stage {
     }
 
     pub fn send(&self, question: Envelope) {
-        self.replica.do_send(ReplicaBatch { questions: vec![question], sink: Arc::new(Unheard) });
+        let (sink, _) = ChannelSink::open(OWN);
+        self.replica.do_send(ReplicaBatch { questions: vec![question], sink });
     }
 
     /// Sends a request and returns the hint count once its write has finished.

@@ -16,13 +16,14 @@ use kv_core::version::{Actor, Clock, Dot, Object, Payload, Sibling};
 use kv_storage::memory::MemoryDisk;
 use kv_storage::{Engine, Space};
 use kv_wire::message::{ReplicaError, ToCoordinator, ToReplica};
-use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
+use tokio::sync::mpsc::unbounded_channel;
 
-use crate::actors::replica::messages::{Envelope, OwnQuestion, ReplicaBatch, ReplicaSink};
+use crate::actors::replica::messages::{Envelope, OwnQuestion, ReplicaBatch};
 use crate::actors::replica::needs_sync::NeedsSync;
 use crate::actors::replica::{HintGauge, ReapTimes, Replica, ReplicaParts};
 use crate::cluster::lease::Lease;
 use crate::cluster::view::{RingView, SharedRing};
+use crate::peers::stores::ChannelSink;
 use crate::runtime::env::{Env, now};
 use crate::stats::{Gauge, Stats};
 use crate::store::disk::Disk;
@@ -30,19 +31,6 @@ use crate::store::disk::Disk;
 const OWNER: u128 = 1;
 const STRANGER: u128 = 2;
 pub(super) const EPOCH: Epoch = Epoch { generation: 0, counter: 0 };
-
-struct Sink(UnboundedSender<ToCoordinator>);
-
-impl ReplicaSink for Sink {
-    fn answer(&self, answers: Vec<ToCoordinator>) {
-        // The test may have dropped its receiver.
-        answers.into_iter().for_each(|answer| drop(self.0.send(answer)));
-    }
-
-    fn asker(&self) -> StoreId {
-        StoreId(OWNER)
-    }
-}
 
 /// The stranger has zero weight, so it owns no partition.
 fn ring(stores: &[u128]) -> SharedRing {
@@ -101,9 +89,9 @@ impl Machine {
     }
 
     pub async fn call(&self, question: ToReplica) -> ToCoordinator {
-        let (sink, mut answers) = unbounded_channel();
+        let (sink, mut answers) = ChannelSink::open(StoreId(OWNER));
         let questions = vec![Envelope::new(Partition(0), now(), question)];
-        self.replica.do_send(ReplicaBatch { questions, sink: Arc::new(Sink(sink)) });
+        self.replica.do_send(ReplicaBatch { questions, sink });
         answers.recv().await.expect("every call is answered")
     }
 

@@ -24,7 +24,7 @@ use kv_wire::message::{ReplicaError, ToCoordinator, ToReplica};
 use kv_wire::report::TransfersReport;
 use rand::SeedableRng;
 use rand::rngs::SmallRng;
-use tokio::sync::{mpsc, watch};
+use tokio::sync::watch;
 
 use super::super::agenda::Aged;
 use super::super::messages::ReportTransfers;
@@ -36,7 +36,7 @@ use crate::actors::replica::{HintGauge, Missed, ReapTimes, Replica, ReplicaParts
 use crate::clients::admission::Admission;
 use crate::cluster::lease::Lease;
 use crate::cluster::view::{RingView, SharedHealth, SharedRing, no_health};
-use crate::peers::stores::{AskThrough, PeerSend, StoreEvent, millis};
+use crate::peers::stores::{AskThrough, ChannelSink, PeerSend, StoreEvent, millis};
 use crate::repair::anti_entropy::{AntiEntropy, AntiEntropyParts};
 use crate::runtime::env::{Env, now};
 use crate::stats::{Counter, Stats};
@@ -226,19 +226,6 @@ pub struct MoverHandle {
 impl MoverHandle {
     pub async fn report(&self) -> TransfersReport {
         self.mover.send(ReportTransfers).await.expect("it runs")
-    }
-}
-
-struct ReplyCollector(mpsc::UnboundedSender<ToCoordinator>);
-
-impl ReplicaSink for ReplyCollector {
-    fn answer(&self, answers: Vec<ToCoordinator>) {
-        // The test may have dropped the receiver.
-        answers.into_iter().for_each(|answer| drop(self.0.send(answer)));
-    }
-
-    fn asker(&self) -> StoreId {
-        OLD
     }
 }
 
@@ -455,10 +442,10 @@ impl World {
     }
 
     async fn ask(&self, store: StoreId, questions: Vec<ToReplica>) -> Vec<ToCoordinator> {
-        let (sink, mut heard) = mpsc::unbounded_channel();
+        let (sink, mut heard) = ChannelSink::open(OLD);
         let (count, mut answers) = (questions.len(), vec![]);
         let questions = questions.into_iter().map(envelope).collect();
-        self.machines[&store].replica.do_send(ReplicaBatch { questions, sink: Arc::new(ReplyCollector(sink)) });
+        self.machines[&store].replica.do_send(ReplicaBatch { questions, sink });
         while answers.len() < count {
             answers.push(heard.recv().await.expect("every question is answered"));
         }
