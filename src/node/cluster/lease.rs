@@ -169,12 +169,10 @@ mod tests {
         assert!(left >= Duration::from_secs(9), "{left:?} are left");
     }
 
-    #[test]
-    fn without_a_confirmation_nothing_is_extended() {
-        actix_rt::System::new().block_on(async {
-            let (lease, env) = (Lease::none(), Env::real(1));
-            assert_eq!(lease.renew(&env, TIMEOUT, async { Err::<(), _>("lost") }).await, Err("lost"));
-            assert!(!lease.is_held(env.boot_time()));
-        });
+    #[actix_rt::test]
+    async fn without_a_confirmation_nothing_is_extended() {
+        let (lease, env) = (Lease::none(), Env::real(1));
+        assert_eq!(lease.renew(&env, TIMEOUT, async { Err::<(), _>("lost") }).await, Err("lost"));
+        assert!(!lease.is_held(env.boot_time()));
     }
 }

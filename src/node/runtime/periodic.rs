@@ -41,20 +41,18 @@ mod tests {
         type Context = Context<Self>;
     }
 
-    #[test]
-    fn work_that_overruns_its_interval_rests_between_runs() {
+    #[actix_rt::test]
+    async fn work_that_overruns_its_interval_rests_between_runs() {
         const WORK: Duration = Duration::from_millis(10);
-        actix::System::new().block_on(async {
-            let (sender, mut starts) = mpsc::unbounded_channel();
-            let _worker = Worker::create(|ctx| {
-                repeat(ctx, WORK / 10, 25, move |_, _| {
-                    let _ = sender.send(now());
-                    std::thread::sleep(WORK);
-                });
-                Worker
+        let (sender, mut starts) = mpsc::unbounded_channel();
+        let _worker = Worker::create(|ctx| {
+            repeat(ctx, WORK / 10, 25, move |_, _| {
+                let _ = sender.send(now());
+                std::thread::sleep(WORK);
             });
-            let (first, second) = (starts.recv().await.unwrap(), starts.recv().await.unwrap());
-            assert!(second - first >= 4 * WORK, "{:?}", second - first);
+            Worker
         });
+        let (first, second) = (starts.recv().await.unwrap(), starts.recv().await.unwrap());
+        assert!(second - first >= 4 * WORK, "{:?}", second - first);
     }
 }

@@ -135,36 +135,32 @@ fn requests_read_the_disk_on_other_threads() {
     }
 }
 
-#[test]
-fn a_transfer_scans_each_record_once() {
-    System::new().block_on(async {
-        let engine = ColdEngine::new(None);
-        let (machine, mut found, mut next) = (Machine::alone(engine.clone()), vec![], Some(None));
-        while let Some(after) = next {
-            let pull = ToReplica::Pull { id: 1, epoch: EPOCH, partition: PARTITION, after, bytes_max: 1 << 20 };
-            let ToCoordinator::Page { result: Ok(page), .. } = machine.call(pull).await else { panic!("no page") };
-            found.extend(page.objects.into_iter().map(|(key, _)| key));
-            next = page.next.map(Some);
-        }
-        assert_eq!(found, Vec::from_iter(keys()));
-        assert_eq!(engine.scanned_records.load(Ordering::Relaxed), found.len());
-    });
+#[actix_rt::test]
+async fn a_transfer_scans_each_record_once() {
+    let engine = ColdEngine::new(None);
+    let (machine, mut found, mut next) = (Machine::alone(engine.clone()), vec![], Some(None));
+    while let Some(after) = next {
+        let pull = ToReplica::Pull { id: 1, epoch: EPOCH, partition: PARTITION, after, bytes_max: 1 << 20 };
+        let ToCoordinator::Page { result: Ok(page), .. } = machine.call(pull).await else { panic!("no page") };
+        found.extend(page.objects.into_iter().map(|(key, _)| key));
+        next = page.next.map(Some);
+    }
+    assert_eq!(found, Vec::from_iter(keys()));
+    assert_eq!(engine.scanned_records.load(Ordering::Relaxed), found.len());
 }
 
-#[test]
-fn expiry_reads_the_disk_on_other_threads() {
-    System::new().block_on(async {
-        let engine = ColdEngine::new(Some(1000));
-        let _machine = Machine::alone(engine.clone());
-        let has_value = |stored: Bytes| {
-            Record::decode(&engine.engine.get(Space::Objects, &stored).unwrap().unwrap()).unwrap().object.has_value()
-        };
-        let stripped = async {
-            while stored_keys().any(has_value) {
-                tokio::time::sleep(Duration::from_millis(5)).await;
-            }
-        };
-        tokio::time::timeout(Duration::from_secs(60), stripped).await.expect("every value is stripped");
-        assert!(engine.was_read_only_by_other_threads());
-    });
+#[actix_rt::test]
+async fn expiry_reads_the_disk_on_other_threads() {
+    let engine = ColdEngine::new(Some(1000));
+    let _machine = Machine::alone(engine.clone());
+    let has_value = |stored: Bytes| {
+        Record::decode(&engine.engine.get(Space::Objects, &stored).unwrap().unwrap()).unwrap().object.has_value()
+    };
+    let stripped = async {
+        while stored_keys().any(has_value) {
+            tokio::time::sleep(Duration::from_millis(5)).await;
+        }
+    };
+    tokio::time::timeout(Duration::from_secs(60), stripped).await.expect("every value is stripped");
+    assert!(engine.was_read_only_by_other_threads());
 }

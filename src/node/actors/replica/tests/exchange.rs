@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use actix::{Addr, System};
+use actix::Addr;
 use arc_swap::ArcSwap;
 use bytes::Bytes;
 use kv_config::{NodeConfig, NodeLimits, StorageConfig};
@@ -163,138 +163,120 @@ fn with(keys: &[Key], events: u64) -> Vec<(Key, Bytes)> {
     keys.iter().map(|key| (key.clone(), object(events, 100).encode())).collect()
 }
 
-pub(super) fn run(test: impl Future<Output = ()>) {
-    System::new().block_on(test);
+#[actix_rt::test]
+async fn two_stores_find_their_differences_and_converge() {
+    let (a, b) = (replica(1, &MemoryDisk::new()), replica(2, &MemoryDisk::new()));
+    let keys = keys(400);
+    store(&a, with(&keys[..398], 1)).await;
+    store(&b, with(&keys[2..], 1)).await;
+    store(&a, with(&keys[200..203], 2)).await;
+    let (of_a, of_b) = (leaves(&a).await.0, leaves(&b).await.0);
+    let differing = of_a.differing(&of_b);
+    assert!(!differing.is_empty() && differing.len() <= 7, "{differing:?}");
+
+    let (of_a, of_b) = (clocks(&a, &differing, 2).await, clocks(&b, &differing, 100).await);
+    // 4,096 leaves for 400 keys: hardly any other key is in these.
+    assert!(of_a.len() <= 10 && of_b.len() <= 10, "{of_a:?} {of_b:?}");
+    let only = |ours: &[(Bytes, Option<Clock>)], theirs: &[(Bytes, Option<Clock>)]| {
+        ours.iter().filter(|clock| !theirs.contains(clock)).map(|(key, _)| key.clone()).collect::<Vec<_>>()
+    };
+    let (to_b, to_a) = (only(&of_a, &of_b), only(&of_b, &of_a));
+    assert_eq!((to_b.len(), to_a.len()), (5, 5), "two were only here, two only there, three older there");
+    for (from, to, keys) in [(&a, &b, to_b), (&b, &a, to_a)] {
+        let page = objects(from, keys).await;
+        assert!(page.left_over.is_empty() && page.unreadable.is_empty());
+        let sent = rmp_serde::to_vec(&page).expect("a page serializes").len();
+        assert!(sent < 5 * 250, "{sent} bytes for five objects of a hundred");
+        store(to, page.objects).await;
+    }
+    let (of_a, of_b) = (leaves(&a).await, leaves(&b).await);
+    assert_eq!((of_a.0, of_a.1), (of_b.0, of_b.1));
+    assert_eq!(of_a.1, 400);
 }
 
-#[test]
-fn two_stores_find_their_differences_and_converge() {
-    run(async {
-        let (a, b) = (replica(1, &MemoryDisk::new()), replica(2, &MemoryDisk::new()));
-        let keys = keys(400);
-        store(&a, with(&keys[..398], 1)).await;
-        store(&b, with(&keys[2..], 1)).await;
-        store(&a, with(&keys[200..203], 2)).await;
-        let (of_a, of_b) = (leaves(&a).await.0, leaves(&b).await.0);
-        let differing = of_a.differing(&of_b);
-        assert!(!differing.is_empty() && differing.len() <= 7, "{differing:?}");
+#[actix_rt::test]
+async fn a_tree_includes_writes_made_during_its_build() {
+    let (slow, at_once) = (replica(1, &MemoryDisk::new()), replica(2, &MemoryDisk::new()));
+    let keys = keys(3 * BUDGET.keys);
+    store(&slow, with(&keys, 1)).await;
+    assert_eq!(leaves(&at_once).await.2, 1, "of nothing they are there at once");
+    let call = ToReplica::Leaves { id: 1, epoch: Epoch::default(), partition: PARTITION };
+    let begun = ask(&slow, call).await;
+    // Fewer if the machine is slow.
+    let first = 1..=BUDGET.keys as u64;
+    assert!(
+        matches!(begun, ToCoordinator::Leaves { result: Ok(LeavesAnswer::Building { done_keys }), .. } if first.contains(&done_keys)),
+        "{begun:?}"
+    );
+    store(&slow, with(&keys, 2)).await;
+    store(&at_once, with(&keys, 2)).await;
+    assert_eq!(leaves(&slow).await.0, leaves(&at_once).await.0);
+}
 
-        let (of_a, of_b) = (clocks(&a, &differing, 2).await, clocks(&b, &differing, 100).await);
-        // 4,096 leaves for 400 keys: hardly any other key is in these.
-        assert!(of_a.len() <= 10 && of_b.len() <= 10, "{of_a:?} {of_b:?}");
-        let only = |ours: &[(Bytes, Option<Clock>)], theirs: &[(Bytes, Option<Clock>)]| {
-            ours.iter().filter(|clock| !theirs.contains(clock)).map(|(key, _)| key.clone()).collect::<Vec<_>>()
-        };
-        let (to_b, to_a) = (only(&of_a, &of_b), only(&of_b, &of_a));
-        assert_eq!((to_b.len(), to_a.len()), (5, 5), "two were only here, two only there, three older there");
-        for (from, to, keys) in [(&a, &b, to_b), (&b, &a, to_a)] {
-            let page = objects(from, keys).await;
-            assert!(page.left_over.is_empty() && page.unreadable.is_empty());
-            let sent = rmp_serde::to_vec(&page).expect("a page serializes").len();
-            assert!(sent < 5 * 250, "{sent} bytes for five objects of a hundred");
-            store(to, page.objects).await;
+#[actix_rt::test]
+async fn a_pull_continues_past_corrupt_records() {
+    let (disk, keys) = (MemoryDisk::new(), keys(40));
+    let damaged = keys[20].stored(PARTITION);
+    let mut batch = Batch::default();
+    batch.put(Space::Objects, damaged.clone(), "damaged");
+    disk.open().apply(batch).expect("the engine applies");
+    let a = replica(1, &disk);
+    store(&a, with(&keys[..20], 1)).await;
+    store(&a, with(&keys[21..], 1)).await;
+    store(&a, [(keys[5].clone(), object(2, 50_000).encode())]).await;
+
+    let (mut pulled, mut unreadable, mut after) = (vec![], vec![], None);
+    loop {
+        let (epoch, bytes_max) = (Epoch::default(), 1000);
+        let call = ToReplica::Pull { id: 1, epoch, partition: PARTITION, after, bytes_max };
+        let ToCoordinator::Page { result: Ok(page), .. } = ask(&a, call).await else { panic!("no page") };
+        let bytes: usize = page.objects.iter().map(|(_, object)| object.len()).sum();
+        assert!(page.objects.len() == 1 || bytes <= 1000, "{bytes} bytes");
+        pulled.extend(page.objects.into_iter().map(|(key, _)| key.stored(PARTITION)));
+        unreadable.extend(page.unreadable);
+        after = page.next;
+        if after.is_none() {
+            break;
         }
-        let (of_a, of_b) = (leaves(&a).await, leaves(&b).await);
-        assert_eq!((of_a.0, of_a.1), (of_b.0, of_b.1));
-        assert_eq!(of_a.1, 400);
-    });
+    }
+    let mut expected: Vec<Bytes> = keys.iter().map(|key| key.stored(PARTITION)).filter(|key| *key != damaged).collect();
+    expected.sort();
+    assert_eq!(pulled, expected);
+    assert_eq!(unreadable, std::slice::from_ref(&damaged));
+
+    let leaf = leaves(&a).await.0.leaf_of(&damaged);
+    assert!(clocks(&a, &[leaf], 10).await.contains(&(damaged.clone(), None)));
+    assert_eq!(objects(&a, vec![damaged.clone()]).await.unreadable, [damaged]);
 }
 
-#[test]
-fn a_tree_includes_writes_made_during_its_build() {
-    run(async {
-        let (slow, at_once) = (replica(1, &MemoryDisk::new()), replica(2, &MemoryDisk::new()));
-        let keys = keys(3 * BUDGET.keys);
-        store(&slow, with(&keys, 1)).await;
-        assert_eq!(leaves(&at_once).await.2, 1, "of nothing they are there at once");
-        let call = ToReplica::Leaves { id: 1, epoch: Epoch::default(), partition: PARTITION };
-        let begun = ask(&slow, call).await;
-        // Fewer if the machine is slow.
-        let first = 1..=BUDGET.keys as u64;
-        assert!(
-            matches!(begun, ToCoordinator::Leaves { result: Ok(LeavesAnswer::Building { done_keys }), .. } if first.contains(&done_keys)),
-            "{begun:?}"
-        );
-        store(&slow, with(&keys, 2)).await;
-        store(&at_once, with(&keys, 2)).await;
-        assert_eq!(leaves(&slow).await.0, leaves(&at_once).await.0);
-    });
+#[actix_rt::test]
+async fn objects_that_do_not_fit_are_left_over() {
+    let (a, keys) = (replica(1, &MemoryDisk::new()), keys(4));
+    let large = object(1, 600 << 10).encode();
+    store(&a, keys[1..].iter().map(|key| (key.clone(), large.clone()))).await;
+    let mut wanted: Vec<Bytes> = keys.iter().map(|key| key.stored(PARTITION)).collect();
+    let mut got = vec![];
+    while !wanted.is_empty() {
+        let page = objects(&a, wanted).await;
+        assert_eq!(page.objects.len(), 1);
+        got.extend(page.objects.into_iter().map(|(key, _)| key));
+        wanted = page.left_over;
+    }
+    assert_eq!(got, keys[1..], "the first is not there");
 }
 
-#[test]
-fn a_pull_continues_past_corrupt_records() {
-    run(async {
-        let (disk, keys) = (MemoryDisk::new(), keys(40));
-        let damaged = keys[20].stored(PARTITION);
-        let mut batch = Batch::default();
-        batch.put(Space::Objects, damaged.clone(), "damaged");
-        disk.open().apply(batch).expect("the engine applies");
-        let a = replica(1, &disk);
-        store(&a, with(&keys[..20], 1)).await;
-        store(&a, with(&keys[21..], 1)).await;
-        store(&a, [(keys[5].clone(), object(2, 50_000).encode())]).await;
-
-        let (mut pulled, mut unreadable, mut after) = (vec![], vec![], None);
-        loop {
-            let (epoch, bytes_max) = (Epoch::default(), 1000);
-            let call = ToReplica::Pull { id: 1, epoch, partition: PARTITION, after, bytes_max };
-            let ToCoordinator::Page { result: Ok(page), .. } = ask(&a, call).await else { panic!("no page") };
-            let bytes: usize = page.objects.iter().map(|(_, object)| object.len()).sum();
-            assert!(page.objects.len() == 1 || bytes <= 1000, "{bytes} bytes");
-            pulled.extend(page.objects.into_iter().map(|(key, _)| key.stored(PARTITION)));
-            unreadable.extend(page.unreadable);
-            after = page.next;
-            if after.is_none() {
-                break;
-            }
-        }
-        let mut expected: Vec<Bytes> =
-            keys.iter().map(|key| key.stored(PARTITION)).filter(|key| *key != damaged).collect();
-        expected.sort();
-        assert_eq!(pulled, expected);
-        assert_eq!(unreadable, std::slice::from_ref(&damaged));
-
-        let leaf = leaves(&a).await.0.leaf_of(&damaged);
-        assert!(clocks(&a, &[leaf], 10).await.contains(&(damaged.clone(), None)));
-        assert_eq!(objects(&a, vec![damaged.clone()]).await.unreadable, [damaged]);
-    });
-}
-
-#[test]
-fn objects_that_do_not_fit_are_left_over() {
-    run(async {
-        let (a, keys) = (replica(1, &MemoryDisk::new()), keys(4));
-        let large = object(1, 600 << 10).encode();
-        store(&a, keys[1..].iter().map(|key| (key.clone(), large.clone()))).await;
-        let mut wanted: Vec<Bytes> = keys.iter().map(|key| key.stored(PARTITION)).collect();
-        let mut got = vec![];
-        while !wanted.is_empty() {
-            let page = objects(&a, wanted).await;
-            assert_eq!(page.objects.len(), 1);
-            got.extend(page.objects.into_iter().map(|(key, _)| key));
-            wanted = page.left_over;
-        }
-        assert_eq!(got, keys[1..], "the first is not there");
-    });
-}
-
-#[test]
-fn requests_for_other_partitions_are_rejected() {
-    run(async {
-        let a = replica(1, &MemoryDisk::new());
-        let (epoch, foreign) = (Epoch::default(), keys(1)[0].stored(Partition(4)));
-        let calls = vec![
-            about(Partition(16), ToReplica::Leaves { id: 1, epoch, partition: Partition(16) }),
-            about(
-                Partition(999),
-                ToReplica::Pull { id: 2, epoch, partition: Partition(999), after: None, bytes_max: 100 },
-            ),
-            about(PARTITION, ToReplica::Objects { id: 3, epoch, partition: PARTITION, keys: vec![foreign] }),
-        ];
-        for reply in ask_all(&a, calls).await {
-            assert!(matches!(reply, ToCoordinator::Failed { error: ReplicaError::Malformed(_), .. }), "{reply:?}");
-        }
-    });
+#[actix_rt::test]
+async fn requests_for_other_partitions_are_rejected() {
+    let a = replica(1, &MemoryDisk::new());
+    let (epoch, foreign) = (Epoch::default(), keys(1)[0].stored(Partition(4)));
+    let calls = vec![
+        about(Partition(16), ToReplica::Leaves { id: 1, epoch, partition: Partition(16) }),
+        about(Partition(999), ToReplica::Pull { id: 2, epoch, partition: Partition(999), after: None, bytes_max: 100 }),
+        about(PARTITION, ToReplica::Objects { id: 3, epoch, partition: PARTITION, keys: vec![foreign] }),
+    ];
+    for reply in ask_all(&a, calls).await {
+        assert!(matches!(reply, ToCoordinator::Failed { error: ReplicaError::Malformed(_), .. }), "{reply:?}");
+    }
 }
 
 fn drop_of(id: u64, key: &Key, clock: Clock) -> Envelope {
@@ -308,40 +290,38 @@ async fn drop_key(replica: &Addr<Replica>, key: &Key, clock: Clock) -> bool {
     }
 }
 
-#[test]
-fn a_copy_is_dropped_only_if_unchanged_and_unneeded() {
-    run(async {
-        // The store is a primary when it stores the copy, and no longer after the restart.
-        let disk = MemoryDisk::new();
-        let owner = replica(1, &disk);
-        let (key, clock) = (keys(1).remove(0), object(1, 100).clock());
-        let copy = || with(std::slice::from_ref(&key), 1);
-        store(&owner, copy()).await;
-        assert!(!drop_key(&owner, &key, clock).await, "it owns a place");
+#[actix_rt::test]
+async fn a_copy_is_dropped_only_if_unchanged_and_unneeded() {
+    // The store is a primary when it stores the copy, and no longer after the restart.
+    let disk = MemoryDisk::new();
+    let owner = replica(1, &disk);
+    let (key, clock) = (keys(1).remove(0), object(1, 100).clock());
+    let copy = || with(std::slice::from_ref(&key), 1);
+    store(&owner, copy()).await;
+    assert!(!drop_key(&owner, &key, clock).await, "it owns a place");
 
-        let stranger = replica(STRANGER, &disk);
-        assert!(!drop_key(&stranger, &key, object(2, 100).clock()).await, "another version");
-        let (object, hint) = (object(1, 100).encode(), Some(StoreId(1)));
-        let hinted = || {
-            let (key, object) = (key.clone(), object.clone());
-            let (epoch, deadline_ms) = (Epoch::default(), 60_000);
-            about(PARTITION, ToReplica::Store { id: 1, epoch, deadline_ms, key, object, hint })
-        };
-        ask_all(&stranger, vec![hinted()]).await;
-        assert!(!drop_key(&stranger, &key, clock).await, "a hint is kept for it");
+    let stranger = replica(STRANGER, &disk);
+    assert!(!drop_key(&stranger, &key, object(2, 100).clock()).await, "another version");
+    let (object, hint) = (object(1, 100).encode(), Some(StoreId(1)));
+    let hinted = || {
+        let (key, object) = (key.clone(), object.clone());
+        let (epoch, deadline_ms) = (Epoch::default(), 60_000);
+        about(PARTITION, ToReplica::Store { id: 1, epoch, deadline_ms, key, object, hint })
+    };
+    ask_all(&stranger, vec![hinted()]).await;
+    assert!(!drop_key(&stranger, &key, clock).await, "a hint is kept for it");
 
-        let stranger = replica(STRANGER, &MemoryDisk::new());
-        let in_flight = vec![hinted(), drop_of(2, &key, clock)];
-        let replies = ask_all(&stranger, in_flight).await;
-        assert!(matches!(replies[1], ToCoordinator::Stored { met: true, .. }), "a write is in flight: {replies:?}");
-        assert_eq!(leaves(&stranger).await.1, 1);
+    let stranger = replica(STRANGER, &MemoryDisk::new());
+    let in_flight = vec![hinted(), drop_of(2, &key, clock)];
+    let replies = ask_all(&stranger, in_flight).await;
+    assert!(matches!(replies[1], ToCoordinator::Stored { met: true, .. }), "a write is in flight: {replies:?}");
+    assert_eq!(leaves(&stranger).await.1, 1);
 
-        let disk = MemoryDisk::new();
-        store(&replica(1, &disk), copy()).await;
-        let stranger = replica(STRANGER, &disk);
-        assert_eq!(leaves(&stranger).await.1, 1);
-        assert!(drop_key(&stranger, &key, clock).await);
-        assert_eq!(leaves(&stranger).await.0, Leaves::new(leaf_count(16)));
-        assert!(drop_key(&stranger, &key, clock).await, "it is gone already");
-    });
+    let disk = MemoryDisk::new();
+    store(&replica(1, &disk), copy()).await;
+    let stranger = replica(STRANGER, &disk);
+    assert_eq!(leaves(&stranger).await.1, 1);
+    assert!(drop_key(&stranger, &key, clock).await);
+    assert_eq!(leaves(&stranger).await.0, Leaves::new(leaf_count(16)));
+    assert!(drop_key(&stranger, &key, clock).await, "it is gone already");
 }

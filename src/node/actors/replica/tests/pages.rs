@@ -14,7 +14,7 @@ use kv_storage::{Batch, Engine, Space};
 use tokio::task::{LocalSet, yield_now};
 use tokio::time::sleep;
 
-use super::exchange::{PARTITION, keys, object, objects, replica, run, store};
+use super::exchange::{PARTITION, keys, object, objects, replica, store};
 use super::hints::{Stage, keep_object};
 use crate::store::pages::{PageStore, stored_key, whole_object};
 
@@ -41,25 +41,23 @@ fn pushed(value: &Bytes, whole: &Bytes, end: End) -> Bytes {
     list.encode()
 }
 
-#[test]
-fn a_collection_with_a_corrupt_page_is_withheld_until_a_whole_copy_repairs_it() {
-    run(async {
-        let (disk, key, whole) = (MemoryDisk::new(), keys(1).remove(0), version(1, &list()));
-        let (before, stored) = (replica(1, &disk), key.stored(PARTITION));
-        store(&before, [(key.clone(), whole.clone())]).await;
-        let healthy = objects(&before, vec![stored.clone()]).await.objects;
-        assert!(healthy[0].1.len() > ELEMENTS * ELEMENT_BYTES);
+#[actix_rt::test]
+async fn a_collection_with_a_corrupt_page_is_withheld_until_a_whole_copy_repairs_it() {
+    let (disk, key, whole) = (MemoryDisk::new(), keys(1).remove(0), version(1, &list()));
+    let (before, stored) = (replica(1, &disk), key.stored(PARTITION));
+    store(&before, [(key.clone(), whole.clone())]).await;
+    let healthy = objects(&before, vec![stored.clone()]).await.objects;
+    assert!(healthy[0].1.len() > ELEMENTS * ELEMENT_BYTES);
 
-        let mut batch = Batch::default();
-        batch.put(Space::Meta, stored_key(&key, 2), "damaged");
-        disk.open().apply(batch).unwrap();
-        let replica = replica(1, &disk);
-        let damaged = objects(&replica, vec![stored.clone()]).await;
-        assert_eq!((damaged.objects, damaged.unreadable), (vec![], vec![stored.clone()]));
+    let mut batch = Batch::default();
+    batch.put(Space::Meta, stored_key(&key, 2), "damaged");
+    disk.open().apply(batch).unwrap();
+    let replica = replica(1, &disk);
+    let damaged = objects(&replica, vec![stored.clone()]).await;
+    assert_eq!((damaged.objects, damaged.unreadable), (vec![], vec![stored.clone()]));
 
-        store(&replica, [(key, whole)]).await;
-        assert_eq!(objects(&replica, vec![stored]).await.objects, healthy);
-    });
+    store(&replica, [(key, whole)]).await;
+    assert_eq!(objects(&replica, vec![stored]).await.objects, healthy);
 }
 
 #[tokio::test(start_paused = true)]

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use actix::{Addr, System};
+use actix::Addr;
 use arc_swap::ArcSwap;
 use bytes::Bytes;
 use kv_config::{NodeLimits, StorageConfig};
@@ -151,77 +151,69 @@ pub(super) fn value() -> Payload {
     Payload::Value(Bytes::from_static(b"value"))
 }
 
-#[test]
-fn a_tombstone_is_queued_and_purged_only_at_its_version() {
-    System::new().block_on(async {
-        let machine = Machine::start(OWNER);
-        machine.store(&object(1, value()), None).await;
-        assert_eq!(machine.held(), (1, 0, 0));
-        let deleted = object(2, Payload::Tombstone);
-        machine.store(&deleted, None).await;
-        assert_eq!(machine.held(), (1, 1, 1));
+#[actix_rt::test]
+async fn a_tombstone_is_queued_and_purged_only_at_its_version() {
+    let machine = Machine::start(OWNER);
+    machine.store(&object(1, value()), None).await;
+    assert_eq!(machine.held(), (1, 0, 0));
+    let deleted = object(2, Payload::Tombstone);
+    machine.store(&deleted, None).await;
+    assert_eq!(machine.held(), (1, 1, 1));
 
-        let held = vec![(key().stored(Partition(0)), deleted.clock()), (key().stored(Partition(0)), Clock(1))];
-        let standings = machine.ask(EPOCH, ReapQuestion::Held(held)).await;
-        assert!(
-            matches!(&standings, Ok(ReapAnswer::Held(held)) if matches!(held[..], [Standing::Held(_), Standing::Other])),
-            "{standings:?}"
-        );
-        assert!(!machine.remove(object(1, value()).clock()).await, "it is of another version");
-        assert_eq!(machine.held(), (1, 1, 1));
-        assert!(machine.remove(deleted.clock()).await);
-        assert_eq!(machine.held(), (0, 0, 0));
-        assert!(machine.remove(deleted.clock()).await, "once more changes nothing");
-    });
+    let held = vec![(key().stored(Partition(0)), deleted.clock()), (key().stored(Partition(0)), Clock(1))];
+    let standings = machine.ask(EPOCH, ReapQuestion::Held(held)).await;
+    assert!(
+        matches!(&standings, Ok(ReapAnswer::Held(held)) if matches!(held[..], [Standing::Held(_), Standing::Other])),
+        "{standings:?}"
+    );
+    assert!(!machine.remove(object(1, value()).clock()).await, "it is of another version");
+    assert_eq!(machine.held(), (1, 1, 1));
+    assert!(machine.remove(deleted.clock()).await);
+    assert_eq!(machine.held(), (0, 0, 0));
+    assert!(machine.remove(deleted.clock()).await, "once more changes nothing");
 }
 
-#[test]
-fn a_value_is_not_dropped_and_takes_the_tombstone_out_of_the_queue() {
-    System::new().block_on(async {
-        let machine = Machine::start(OWNER);
-        machine.store(&object(1, Payload::Tombstone), None).await;
-        let again = object(2, value());
-        machine.store(&again, None).await;
-        assert_eq!(machine.held(), (1, 0, 0));
-        assert!(!machine.remove(again.clock()).await);
-        assert_eq!(machine.held(), (1, 0, 0));
-    });
+#[actix_rt::test]
+async fn a_value_is_not_dropped_and_takes_the_tombstone_out_of_the_queue() {
+    let machine = Machine::start(OWNER);
+    machine.store(&object(1, Payload::Tombstone), None).await;
+    let again = object(2, value());
+    machine.store(&again, None).await;
+    assert_eq!(machine.held(), (1, 0, 0));
+    assert!(!machine.remove(again.clock()).await);
+    assert_eq!(machine.held(), (1, 0, 0));
 }
 
-#[test]
-fn a_fallback_reports_its_copies_and_hinted_writes() {
-    System::new().block_on(async {
-        let machine = Machine::start(STRANGER);
-        let before = machine.vouched().await;
-        assert_eq!((before.stray, before.taken), (None, 0));
-        let copy = object(1, value());
-        machine.store(&copy, Some(OWNER)).await;
-        assert_eq!(machine.vouched().await.stray, Some(Stray::Hint(StoreId(OWNER))));
-        let (target, clock) = (StoreId(OWNER), copy.clock());
-        machine.replica.do_send(ReplicaBatch {
-            questions: vec![Envelope::own(Partition(0), OwnQuestion::HandedOff { key: key(), target, clock })],
-            sink: Arc::new(Sink(unbounded_channel().0)),
-        });
-        let after = loop {
-            let vouched = machine.vouched().await;
-            if vouched.stray.is_none() {
-                break vouched;
-            }
-            tokio::time::sleep(Duration::from_millis(1)).await;
-        };
-        assert_eq!((after.life, after.taken), (before.life, 1));
-        assert_eq!(machine.held().0, 0);
+#[actix_rt::test]
+async fn a_fallback_reports_its_copies_and_hinted_writes() {
+    let machine = Machine::start(STRANGER);
+    let before = machine.vouched().await;
+    assert_eq!((before.stray, before.taken), (None, 0));
+    let copy = object(1, value());
+    machine.store(&copy, Some(OWNER)).await;
+    assert_eq!(machine.vouched().await.stray, Some(Stray::Hint(StoreId(OWNER))));
+    let (target, clock) = (StoreId(OWNER), copy.clock());
+    machine.replica.do_send(ReplicaBatch {
+        questions: vec![Envelope::own(Partition(0), OwnQuestion::HandedOff { key: key(), target, clock })],
+        sink: Arc::new(Sink(unbounded_channel().0)),
     });
+    let after = loop {
+        let vouched = machine.vouched().await;
+        if vouched.stray.is_none() {
+            break vouched;
+        }
+        tokio::time::sleep(Duration::from_millis(1)).await;
+    };
+    assert_eq!((after.life, after.taken), (before.life, 1));
+    assert_eq!(machine.held().0, 0);
 }
 
-#[test]
-fn reaping_is_rejected_on_another_ring_or_by_a_non_primary() {
-    System::new().block_on(async {
-        let owner = Machine::start(OWNER);
-        let newer = Epoch { counter: 1, ..EPOCH };
-        assert_eq!(owner.ask(newer, ReapQuestion::Look).await, Err(ReplicaError::Moved(EPOCH)));
-        let stranger = Machine::start(STRANGER);
-        assert_eq!(stranger.ask(EPOCH, ReapQuestion::Held(vec![])).await, Err(ReplicaError::Moved(EPOCH)));
-        assert_eq!(stranger.ask(EPOCH, ReapQuestion::Remove(vec![])).await, Err(ReplicaError::Moved(EPOCH)));
-    });
+#[actix_rt::test]
+async fn reaping_is_rejected_on_another_ring_or_by_a_non_primary() {
+    let owner = Machine::start(OWNER);
+    let newer = Epoch { counter: 1, ..EPOCH };
+    assert_eq!(owner.ask(newer, ReapQuestion::Look).await, Err(ReplicaError::Moved(EPOCH)));
+    let stranger = Machine::start(STRANGER);
+    assert_eq!(stranger.ask(EPOCH, ReapQuestion::Held(vec![])).await, Err(ReplicaError::Moved(EPOCH)));
+    assert_eq!(stranger.ask(EPOCH, ReapQuestion::Remove(vec![])).await, Err(ReplicaError::Moved(EPOCH)));
 }
