@@ -34,6 +34,8 @@ pub mod backup;
 pub mod clients;
 pub mod cluster;
 mod context;
+#[cfg(test)]
+mod fixture;
 pub mod groups;
 mod handle;
 pub mod peers;

@@ -210,22 +210,14 @@ fn millis(at: BootTime) -> i64 {
 mod tests {
     use std::time::Duration;
 
-    use kv_core::ring::StandIn;
-
     use super::*;
+    use crate::fixture;
 
     const HOUR: u64 = 3_600_000;
     const NOON: u64 = 1_800_000_000_000;
 
     fn member(node: u32) -> Member {
-        Member {
-            store: StoreId(node.into()),
-            node: NodeId(node),
-            address: String::new(),
-            zone: String::new(),
-            weight: 100,
-            stands_in: StandIn::default(),
-        }
+        Member { weight: 100, ..fixture::member(node.into()) }
     }
 
     fn quick(wall_ms: u64) -> Told {

@@ -175,20 +175,14 @@ impl Handler<Adopt> for RingManager {
 #[cfg(test)]
 mod tests {
     use kv_core::bucket::Buckets;
-    use kv_core::id::{NodeId, StoreId};
+    use kv_core::id::NodeId;
     use kv_core::ring::Member;
 
     use super::*;
+    use crate::fixture::member;
 
     fn membership(generation: u32, counter: u64, weights: &[u32]) -> Membership {
-        let member = |(i, weight): (usize, &u32)| Member {
-            store: StoreId(i as u128),
-            node: NodeId(i as u32 + 1),
-            address: format!("node{i}:8000"),
-            zone: "default".into(),
-            weight: *weight,
-            stands_in: Default::default(),
-        };
+        let member = |(i, &weight): (usize, &u32)| Member { node: NodeId(i as u32 + 1), weight, ..member(i as u128) };
         let members = weights.iter().enumerate().map(member).collect();
         let epoch = Epoch { generation, counter };
         Membership { epoch, partitions: 8, replication: 2, members, slices: vec![], buckets: Buckets::default() }

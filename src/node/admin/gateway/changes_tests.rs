@@ -2,30 +2,23 @@
 
 use kv_coordination::api::{Service, Session};
 use kv_coordination::local::Local;
-use kv_coordination::registry::{self, Joiner};
-use kv_core::id::{NodeId, Start, StoreId};
+use kv_coordination::registry;
+use kv_core::id::{NodeId, StoreId};
 use kv_core::ring::change::{Action, Direction, Origin, Refusal};
 use kv_wire::change::{ChangeAnswer, ChangeFailure, ChangeReport, ChangeRequest, PlanReport, StagedReport};
 use kv_wire::tree::{TreeAnswer, TreeFailure, TreeRequest};
 
 use super::connection::GatewayConnection;
 use super::tests::{SECOND, connection, done, found, refused};
+use crate::fixture::joiner;
 
 /// Three nodes and a member without partitions, all live while the returned sessions exist.
 async fn cluster(service: &Local) -> Vec<Box<dyn Session>> {
     found(service).await;
     let mut sessions = vec![];
     for node in 1..=4 {
-        let joiner = Joiner {
-            cluster: None,
-            node: Some(NodeId(node)),
-            start: Start { store: StoreId(node.into()), number: 1, nonce: 1 },
-            address: format!("localhost:{node}"),
-            zone: None,
-            weight: None,
-        };
         let session = service.open(SECOND).await.unwrap();
-        registry::register(&*session, &joiner, 0).await.unwrap();
+        registry::register(&*session, &joiner(node), 0).await.unwrap();
         sessions.push(session);
     }
     sessions

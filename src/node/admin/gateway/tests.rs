@@ -1,11 +1,9 @@
 //! Tests of the gateway with an in-process coordination service.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use kv_config::NodeEntry;
 use kv_coordination::SharedSession;
 use kv_coordination::api::Service;
 use kv_coordination::local::Local;
@@ -16,6 +14,7 @@ use kv_core::id::{ClusterId, Epoch, NodeId, StoreId};
 use kv_wire::tree::{Seen, TreeAnswer, TreeFailure, TreeRequest, Watched};
 
 use super::{Gateway, GatewayConnection};
+use crate::fixture::founding;
 
 pub(super) const SECOND: Duration = Duration::from_secs(1);
 /// Longer than any test should take.
@@ -264,17 +263,7 @@ async fn buckets_are_set_with_a_new_epoch() {
 
 /// Creates a cluster of three nodes.
 pub(super) async fn found(service: &Local) {
-    let node = |id: u32| (NodeEntry::new(NodeId(id), format!("localhost:{id}")), Some(StoreId(id.into())));
-    let founding = Founding {
-        id: ClusterId(1),
-        name: "test".into(),
-        partitions: 16,
-        replication: 3,
-        nodes: (1..=3).map(node).collect(),
-        voters: (1..=3).map(NodeId).collect(),
-        auto_remove_after_ms: None,
-        buckets: BTreeMap::new(),
-    };
+    let founding = Founding { voters: (1..=3).map(NodeId).collect(), ..founding(ClusterId(1), 3) };
     let session = service.open(SECOND).await.unwrap();
     registry::found(&*session, &founding, 0, &mut StoreId::default).await.unwrap();
 }

@@ -1,39 +1,18 @@
 //! Tests of the rebalance driver with an in-process coordination service, simulated nodes and virtual time.
 
-use std::sync::atomic::AtomicU64;
-
-use kv_config::NodeEntry;
 use kv_coordination::api::Service;
 use kv_coordination::local::Local;
-use kv_coordination::registry::{self, Founding, Joiner, Standing};
-use kv_core::id::{ClusterId, NodeId, Partition, Start};
-use kv_core::key::Key;
+use kv_coordination::registry::{self, Standing};
+use kv_core::id::{ClusterId, NodeId, Partition};
 use kv_core::ring::change::{Action, Marks, arrivals};
-use kv_core::version::{Dot, Object};
 use tokio::task::{LocalSet, spawn_local};
 
 use super::*;
-use crate::runtime::env::{Moment, Observer, Simulated};
+use crate::fixture::{founding, joiner, simulated_env};
+use crate::runtime::env::Moment;
 
 /// How often a simulated node polls the registry.
 const LOOK: Duration = Duration::from_millis(50);
-
-struct NullObserver;
-
-impl Observer for NullObserver {
-    fn minted(&self, _: StoreId, _: &Key, _: Dot, _: &Object) {}
-}
-
-fn env(node: u32) -> Env {
-    let (sync_us_max, observer) = (Arc::new(AtomicU64::new(0)), Arc::new(NullObserver));
-    Env::simulated(1, Simulated { seed: node.into(), skew_ms: Arc::default(), sync_us_max, observer })
-}
-
-fn joiner(node: u32) -> Joiner {
-    let start = Start { store: StoreId(node.into()), number: 1, nonce: 1 };
-    let address = format!("node{node}:8000");
-    Joiner { cluster: None, node: Some(NodeId(node)), start, address, zone: None, weight: None }
-}
 
 async fn open(service: &Local) -> Arc<Box<dyn Session>> {
     Arc::new(service.open(Duration::from_secs(10)).await.unwrap())
@@ -47,7 +26,8 @@ async fn run(service: Local, node: u32, drives: bool, looks: usize) {
     registry::register(&**session, &joiner, 1).await.unwrap();
     let (store, shared) = (joiner.start.store, SharedSession::default());
     shared.store(Some(session.clone()));
-    let driver = Driver::start(store, shared, &CoordinationConfig::default(), env(node));
+    let driver =
+        Driver::start(store, shared, &CoordinationConfig::default(), simulated_env(node.into(), Duration::ZERO));
     let mut copied = Marks::new();
     for look in 1.. {
         let view = Arc::new(registry::read(&**session).await.unwrap());
@@ -75,17 +55,7 @@ async fn run(service: Local, node: u32, drives: bool, looks: usize) {
 async fn join(silent: &[u32], looks: usize) -> (Duration, u64) {
     let service = Local::new();
     let operator = open(&service).await;
-    let member = |node| (NodeEntry::new(NodeId(node), format!("node{node}:8000")), Some(StoreId(node.into())));
-    let founding = Founding {
-        id: ClusterId(7),
-        name: "test".into(),
-        partitions: 16,
-        replication: 3,
-        nodes: (1..=3).map(member).collect(),
-        voters: vec![NodeId(1)],
-        auto_remove_after_ms: None,
-        buckets: Default::default(),
-    };
+    let founding = founding(ClusterId(7), 3);
     registry::found(&**operator, &founding, 1, &mut || unreachable!("all stores are known")).await.unwrap();
     for node in 1..=4 {
         spawn_local(run(service.clone(), node, !silent.contains(&node), looks));

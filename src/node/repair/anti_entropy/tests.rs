@@ -10,11 +10,12 @@ use kv_wire::report::AntiEntropyReport;
 
 use super::AntiEntropy;
 use super::messages::{ReportAntiEntropy, StartRepair};
-use crate::repair::transfer::tests::world::{NEW, OLD, PARTITION, Place, SINCE, STAYS, World, keys, object};
+use crate::fixture::{PARTITION, keys};
+use crate::repair::transfer::tests::world::{NEW, OLD, SINCE, STAYS, THIRD, World, object};
 use crate::stats::Counter;
 
 fn at_rest() -> Slice {
-    Slice { since: SINCE, ..Slice::at_rest(vec![OLD, STAYS, Place::Third.store()]) }
+    Slice { since: SINCE, ..Slice::at_rest(vec![OLD, STAYS, THIRD]) }
 }
 
 fn world(slice: Slice) -> World {
@@ -22,7 +23,7 @@ fn world(slice: Slice) -> World {
 }
 
 fn owners() -> [kv_core::id::StoreId; 3] {
-    [OLD, STAYS, Place::Third.store()]
+    [OLD, STAYS, THIRD]
 }
 
 async fn are_equal(world: &World) -> bool {
@@ -213,7 +214,7 @@ async fn moving_partitions_are_skipped() {
     let motion = Some(Motion::Pending(vec![OLD, STAYS, NEW]));
     let world = world(Slice { motion, ..at_rest() });
     world.store(STAYS, &keys(10), 1).await;
-    world.reach(&[STAYS, Place::Third.store(), NEW]);
+    world.reach(&[STAYS, THIRD, NEW]);
     let _repairer = world.anti_entropy(OLD, true, |_| {});
     // All partitions except the moving one.
     world.until(|| world.counted(OLD, Counter::Exchanges) >= 15).await;

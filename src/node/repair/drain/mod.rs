@@ -121,27 +121,20 @@ pub(crate) fn is_hinted(engine: &dyn Engine, stored: &[u8], targets: &[StoreId])
 #[cfg(test)]
 mod tests {
     use kv_core::hint::Budget;
-    use kv_core::id::{Epoch, NodeId};
-    use kv_core::ring::{Member, Slice};
+    use kv_core::id::Epoch;
+    use kv_core::ring::Slice;
     use kv_storage::Batch;
     use kv_storage::memory::MemoryDisk;
 
     use super::*;
+    use crate::fixture::member;
 
     const OWN: StoreId = StoreId(9);
     const OTHER: StoreId = StoreId(1);
 
     fn ring() -> Ring {
-        let member = |store: StoreId| Member {
-            store,
-            node: NodeId(store.0 as u32),
-            address: format!("node{}:8000", store.0),
-            zone: "default".into(),
-            weight: 1,
-            stands_in: Default::default(),
-        };
         let slices: Vec<Slice<u16>> = (0..8).map(|i| Slice::at_rest(vec![if i == 3 { 1 } else { 0 }])).collect();
-        Ring::of(Epoch::default(), 1, vec![member(OTHER), member(OWN)], &slices).expect("a ring")
+        Ring::of(Epoch::default(), 1, vec![member(OTHER.0), member(OWN.0)], &slices).expect("a ring")
     }
 
     fn found(kept: &[(u16, &'static str)], hinted: &[(u16, &'static str)]) -> Vec<u16> {

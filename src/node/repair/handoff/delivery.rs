@@ -160,16 +160,10 @@ mod tests {
     use kv_core::ring::{Member, Motion, Ring, Slice};
 
     use super::*;
+    use crate::fixture::member;
 
     fn view(slice: Slice<u16>) -> RingView {
-        let member = |i: u128| Member {
-            store: StoreId(i),
-            node: NodeId(i as u32 + 1),
-            address: format!("node{i}:8000"),
-            zone: "default".into(),
-            weight: 1,
-            stands_in: Default::default(),
-        };
+        let member = |i: u128| Member { node: NodeId(i as u32 + 1), ..member(i) };
         let ring = Ring::of(Epoch::default(), 2, (0..5).map(member).collect(), &[slice]).expect("a ring");
         RingView::new(ring, Buckets::default())
     }

@@ -191,22 +191,14 @@ impl AgendaInputs<'_> {
 
 #[cfg(test)]
 mod tests {
-    use kv_core::id::NodeId;
-    use kv_core::ring::{Member, Motion};
+    use kv_core::ring::Motion;
 
     use super::*;
+    use crate::fixture::member;
 
     const SINCE: Epoch = Epoch { generation: 0, counter: 5 };
 
     fn ring(slices: &[Slice<u16>]) -> Ring {
-        let member = |i: u128| Member {
-            store: StoreId(i),
-            node: NodeId(i as u32),
-            address: format!("node{i}:8000"),
-            zone: "default".into(),
-            weight: 1,
-            stands_in: Default::default(),
-        };
         Ring::of(SINCE, 3, (0..5).map(member).collect(), slices).expect("a ring")
     }
 

@@ -11,7 +11,8 @@ use kv_core::transfer::TransferId;
 use kv_storage::Space;
 use kv_wire::report::{TransferPhase, TransferReport};
 
-use self::world::{NEW, OLD, PARTITION, Place, SINCE, STAYS, SWITCHED, World, keys, object};
+use self::world::{NEW, OLD, SINCE, STAYS, SWITCHED, THIRD, World, object};
+use crate::fixture::{PARTITION, keys};
 use crate::stats::Counter;
 
 fn arriving() -> Slice {
@@ -68,17 +69,17 @@ async fn a_blocked_transfer_reports_its_reason() {
 
 #[actix_rt::test]
 async fn without_its_predecessor_it_copies_from_all_others() {
-    let motion = Some(Motion::Pending(vec![NEW, STAYS, Place::Third.store()]));
-    let owners = vec![OLD, STAYS, Place::Third.store()];
+    let motion = Some(Motion::Pending(vec![NEW, STAYS, THIRD]));
+    let owners = vec![OLD, STAYS, THIRD];
     let world = World::new(Slice { motion, since: SINCE, ..Slice::at_rest(owners) }, |_| {});
     let keys = keys(40);
     world.store(STAYS, &keys[..25], 1).await;
-    world.store(Place::Third.store(), &keys[20..], 1).await;
+    world.store(THIRD, &keys[20..], 1).await;
     let _mover = world.mover(NEW);
     world.acknowledge(&[STAYS, NEW]);
     tokio::time::sleep(Duration::from_millis(50)).await;
     assert_eq!(world.holding(NEW).await.1, 0, "one of them is not enough");
-    world.acknowledge(&[STAYS, NEW, Place::Third.store()]);
+    world.acknowledge(&[STAYS, NEW, THIRD]);
     world.until(|| !world.arrived().is_empty()).await;
     assert_eq!(world.holding(NEW).await.1, 40);
 }

@@ -3,17 +3,13 @@
 mod interrupted;
 
 use std::sync::Mutex;
-use std::sync::atomic::AtomicU64;
 
 use interrupted::FlakyService;
-use kv_config::NodeEntry;
 use kv_coordination::api::Session;
 use kv_coordination::local::Local;
 use kv_coordination::registry::{self, Alarm, AlarmKind, BucketChanges, Founding, Live};
 use kv_coordination::tree::SessionId;
 use kv_core::id::{ClusterId, Epoch, NodeId, Start, StoreId};
-use kv_core::key::Key;
-use kv_core::version::{Dot, Object};
 use tokio::sync::{oneshot, watch};
 use tokio::task::{LocalSet, spawn_local};
 use tokio::time::sleep;
@@ -22,16 +18,11 @@ use super::*;
 use crate::actors::replica::messages::Settle;
 use crate::actors::ring_manager::{Follow, Follower, NewMembership, RingChanged};
 use crate::cluster::view::SharedRing;
-use crate::runtime::env::{Observer, Simulated, now};
+use crate::fixture::{epoch, founding, simulated_env};
+use crate::runtime::env::now;
 
 const TIMEOUT: Duration = Duration::from_secs(10);
 const NODE: NodeId = NodeId(1);
-
-struct NullObserver;
-
-impl Observer for NullObserver {
-    fn minted(&self, _: StoreId, _: &Key, _: Dot, _: &Object) {}
-}
 
 /// A replica with a pending write that becomes durable only when the test allows it.
 struct StalledReplica(watch::Receiver<bool>);
@@ -92,10 +83,6 @@ struct Fixture {
     watcher: Addr<MembershipWatcher>,
 }
 
-fn epoch(counter: u64) -> Epoch {
-    Epoch { generation: 0, counter }
-}
-
 fn start(number: u64) -> Start {
     Start { store: StoreId(1), number, nonce: number * 100 }
 }
@@ -132,24 +119,12 @@ impl Fixture {
         });
         let service = FlakyService::new(local);
         let operator = service.local.open(Duration::from_secs(600)).await.unwrap();
-        let founding = Founding {
-            id: ClusterId(7),
-            name: "test".into(),
-            partitions: 8,
-            replication: 1,
-            nodes: vec![(NodeEntry::new(NODE, "node1:8000"), Some(StoreId(1)))],
-            voters: vec![NODE],
-            auto_remove_after_ms: None,
-            buckets: Default::default(),
-        };
+        let founding = Founding { partitions: 8, replication: 1, ..founding(ClusterId(7), 1) };
         registry::found(&*operator, &founding, 0, &mut || StoreId(2)).await.unwrap();
         let mut membership = registry::read(&*operator).await.unwrap().membership();
         membership.epoch = known;
 
-        let observer = Arc::new(NullObserver);
-        let simulated =
-            Simulated { seed: 1, skew_ms: Arc::default(), sync_us_max: Arc::new(AtomicU64::new(0)), observer };
-        let env = Env::simulated(1, simulated);
+        let env = simulated_env(1, Duration::ZERO);
         let (first, published) = oneshot::channel();
         let ring_manager = env.start(0, move |_| RingManager::new(first, |_| {}));
         ring_manager.do_send(NewMembership(membership));

@@ -1,76 +1,35 @@
 //! Anti-entropy and transfer requests.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use actix::Addr;
-use arc_swap::ArcSwap;
 use bytes::Bytes;
-use kv_config::{NodeConfig, NodeLimits, StorageConfig};
-use kv_core::bucket::Buckets;
-use kv_core::hint::Budget;
-use kv_core::id::{Epoch, NodeId, Partition, StoreId};
+use kv_core::id::{Epoch, Partition, StoreId};
 use kv_core::key::Key;
 use kv_core::merkle::{Leaves, leaf_count};
-use kv_core::ring::{Member, Ring};
+use kv_core::ring::Ring;
 use kv_core::transfer::{Holding, Objects};
-use kv_core::version::{Actor, Clock, Dot, Object, Payload, Sibling};
+use kv_core::version::Clock;
 use kv_storage::memory::MemoryDisk;
 use kv_storage::{Batch, Engine, Space};
 use kv_wire::exchange::LeavesAnswer;
 use kv_wire::message::{ReplicaError, ToCoordinator, ToReplica};
 
+use crate::actors::replica::Replica;
 use crate::actors::replica::exchange::BUDGET;
 use crate::actors::replica::messages::{Envelope, OwnQuestion, ReplicaBatch};
-use crate::actors::replica::needs_sync::NeedsSync;
-use crate::actors::replica::{HintGauge, ReapTimes, Replica, ReplicaParts};
-use crate::cluster::lease::Lease;
-use crate::cluster::view::{RingView, SharedRing};
+use crate::fixture::{PARTITION, PARTITIONS, keys, member, object, replica_parts, shared};
 use crate::peers::stores::ChannelSink;
 use crate::runtime::env::{Env, now};
-use crate::stats::Stats;
-use crate::store::disk::Disk;
 
-pub(super) const PARTITION: Partition = Partition(3);
 /// A store that is not a primary; stores 1 and 2 own all partitions.
 const STRANGER: u128 = 9;
 
-fn ring() -> SharedRing {
-    let member = |store: u128| Member {
-        store: StoreId(store),
-        node: NodeId(store as u32),
-        address: format!("node{store}:8000"),
-        zone: String::new(),
-        weight: 1,
-        stands_in: Default::default(),
-    };
-    let ring = Ring::new(Epoch::default(), 16, 2, vec![member(1), member(2)]).expect("a valid ring");
-    Arc::new(ArcSwap::from_pointee(RingView::new(ring, Buckets::default())))
-}
-
 /// Starts a replica on the disk's current contents.
 pub(super) fn replica(store: u128, disk: &MemoryDisk) -> Addr<Replica> {
-    let (env, stats, engine) = (Env::real(1), Arc::new(Stats::default()), Arc::new(disk.open()));
-    let storage = StorageConfig::default();
-    let (disk, gate) = Disk::start(&env, engine.clone(), &storage, Box::new(|| None), stats.clone());
-    let parts = ReplicaParts {
-        store: StoreId(store),
-        hints: Arc::new(HintGauge::count(&*engine, Budget::UNBOUNDED).expect("the engine reads")),
-        missed: Arc::default(),
-        reap: ReapTimes::of(&NodeConfig::default()),
-        needs_sync: Arc::new(NeedsSync::open(&*engine).expect("the engine reads")),
-        kept_trees: Arc::default(),
-        engine,
-        disk,
-        gate,
-        ring: ring(),
-        limits: NodeLimits::default(),
-        request_timeout: Duration::from_secs(5),
-        recent_bytes_max: 1 << 20,
-        lease: Lease::none(),
-        stats,
-        env: env.clone(),
-    };
+    let ring = Ring::new(Epoch::default(), PARTITIONS, 2, vec![member(1), member(2)]).expect("a valid ring");
+    let env = Env::real(1);
+    let parts = replica_parts(&env, StoreId(store), Arc::new(disk.open()), shared(ring));
     env.start(0, move |_| Replica::new(parts, 0))
 }
 
@@ -141,22 +100,6 @@ pub(super) async fn store(replica: &Addr<Replica>, objects: impl IntoIterator<It
     for reply in ask_all(replica, calls).await {
         assert!(matches!(reply, ToCoordinator::Stored { result: Ok(()), .. }), "{reply:?}");
     }
-}
-
-/// The first keys of the partition.
-pub(super) fn keys(count: usize) -> Vec<Key> {
-    let partition = |key: &Key| key.token().partition(16);
-    (0..).map(|i: u32| Key::bare(i.to_string())).filter(|key| partition(key) == PARTITION).take(count).collect()
-}
-
-/// An object after the given number of writes, with a value of the given size.
-pub(super) fn object(events: u64, bytes: usize) -> Object {
-    let dot = |counter| Dot { actor: Actor { incarnation: 1, birth: 1 }, counter };
-    let mut object = Object::default();
-    (1..=events).for_each(|counter| object.context.add(dot(counter), 0));
-    let payload = Payload::Value(Bytes::from(vec![7; bytes]));
-    object.siblings.push(Sibling { dot: dot(events), time: 0, payload, metadata: None, expires_ms: None });
-    object
 }
 
 fn with(keys: &[Key], events: u64) -> Vec<(Key, Bytes)> {

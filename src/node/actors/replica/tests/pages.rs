@@ -14,8 +14,9 @@ use kv_storage::{Batch, Engine, Space};
 use tokio::task::{LocalSet, yield_now};
 use tokio::time::sleep;
 
-use super::exchange::{PARTITION, keys, object, objects, replica, store};
+use super::exchange::{objects, replica, store};
 use super::hints::{Stage, keep_object};
+use crate::fixture::{PARTITION, keys, object};
 use crate::store::pages::{PageStore, stored_key, whole_object};
 
 const ELEMENTS: usize = 200;

@@ -1,44 +1,33 @@
 //! Requests that were routed by an older or newer ring, in virtual time.
 
-use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use actix::prelude::*;
 use arc_swap::ArcSwap;
-use kv_config::{NodeConfig, NodeLimits, StorageConfig};
 use kv_core::bucket::Buckets;
-use kv_core::hint::Budget;
-use kv_core::id::{Epoch, NodeId, Partition, StoreId};
+use kv_core::id::{Partition, StoreId};
 use kv_core::key::Key;
 use kv_core::quorum::age::Reading;
-use kv_core::ring::{Member, Motion, Ring, Slice};
-use kv_core::version::{Dot, Object};
+use kv_core::ring::{Motion, Ring, Slice};
+use kv_core::version::Object;
 use kv_storage::memory::MemoryDisk;
 use kv_wire::message::{ToCoordinator, ToReplica};
 use tokio::task::LocalSet;
 use tokio::time::sleep;
 
+use crate::actors::replica::Replica;
 use crate::actors::replica::messages::{Envelope, ReplicaBatch, ReplicaSink, Settle};
 use crate::actors::replica::needs_sync::{NeedsSync, Why};
-use crate::actors::replica::{HintGauge, ReapTimes, Replica, ReplicaParts};
 use crate::actors::ring_manager::RingChanged;
-use crate::cluster::lease::Lease;
 use crate::cluster::view::{RingView, SharedRing};
+use crate::fixture::{epoch, member, replica_parts, simulated_env};
 use crate::peers::stores::millis;
-use crate::runtime::env::{Env, Observer, Simulated, now};
-use crate::stats::Stats;
-use crate::store::disk::Disk;
+use crate::runtime::env::now;
 
 const OWN: StoreId = StoreId(3);
 const SYNC: Duration = Duration::from_millis(5);
 const PATIENCE: Duration = Duration::from_secs(1);
-
-struct NoObserver;
-
-impl Observer for NoObserver {
-    fn minted(&self, _: StoreId, _: &Key, _: Dot, _: &Object) {}
-}
 
 #[derive(Default)]
 struct Answers(Mutex<Vec<ToCoordinator>>);
@@ -66,24 +55,12 @@ impl Answers {
     }
 }
 
-fn epoch(counter: u64) -> Epoch {
-    Epoch { generation: 0, counter }
-}
-
 fn key() -> Key {
     Key::bare("key")
 }
 
 /// Stores 1 to 4, and all partitions alike.
 fn view(counter: u64, owners: &[u16], motion: Option<Motion<u16>>) -> Arc<RingView> {
-    let member = |i: u128| Member {
-        store: StoreId(i),
-        node: NodeId(i as u32),
-        address: format!("node{i}:8000"),
-        zone: "z".into(),
-        weight: 1,
-        stands_in: Default::default(),
-    };
     let slice = Slice { owners: owners.to_vec(), motion, draining: vec![], since: epoch(counter) };
     let ring = Ring::of(epoch(counter), 2, (1..=4).map(member).collect(), &[slice.clone(), slice]);
     Arc::new(RingView::new(ring.unwrap(), Buckets::default()))
@@ -99,33 +76,12 @@ struct Stage {
 impl Stage {
     /// Store 3 holds a lease and is not a primary in the ring of epoch 5.
     fn set(calls_in_flight_max: u32) -> Stage {
-        let observer = Arc::new(NoObserver);
-        let sync_us_max = Arc::new(AtomicU64::new(SYNC.as_micros() as u64));
-        let env = Env::simulated(1, Simulated { seed: 1, skew_ms: Arc::default(), sync_us_max, observer });
-        let (engine, stats) = (Arc::new(MemoryDisk::new().open()), Arc::new(Stats::default()));
-        let no_disk = Box::new(|| None);
-        let (disk, gate) = Disk::start(&env, engine.clone(), &StorageConfig::default(), no_disk, stats.clone());
-        let (lease, needs_sync) = (Lease::none(), Arc::new(NeedsSync::default()));
-        lease.extend(env.boot_time(), Duration::from_secs(3600));
+        let env = simulated_env(1, SYNC);
         let ring: SharedRing = Arc::new(ArcSwap::new(view(5, &[0, 1], None)));
-        let parts = ReplicaParts {
-            store: OWN,
-            engine,
-            disk,
-            gate,
-            ring: ring.clone(),
-            limits: NodeLimits { calls_in_flight_max, ..NodeLimits::default() },
-            request_timeout: Duration::from_secs(5),
-            recent_bytes_max: 1 << 20,
-            hints: Arc::new(HintGauge::count(&MemoryDisk::new().open(), Budget::UNBOUNDED).expect("an empty engine")),
-            missed: Arc::default(),
-            reap: ReapTimes::of(&NodeConfig::default()),
-            needs_sync: needs_sync.clone(),
-            kept_trees: Arc::default(),
-            lease,
-            stats,
-            env: env.clone(),
-        };
+        let mut parts = replica_parts(&env, OWN, Arc::new(MemoryDisk::new().open()), ring.clone());
+        parts.limits.calls_in_flight_max = calls_in_flight_max;
+        parts.lease.extend(env.boot_time(), Duration::from_secs(3600));
+        let needs_sync = parts.needs_sync.clone();
         let replica = env.start(0, move |_| Replica::new(parts, 0));
         Stage { replica, ring, answers: Arc::default(), needs_sync }
     }

@@ -4,29 +4,22 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use actix::Addr;
-use arc_swap::ArcSwap;
 use bytes::Bytes;
-use kv_config::{NodeLimits, StorageConfig};
-use kv_core::bucket::Buckets;
-use kv_core::hint::Budget;
-use kv_core::id::{Epoch, NodeId, Partition, StoreId};
+use kv_core::id::{Epoch, Partition, StoreId};
 use kv_core::reap::{Grace, ReapAnswer, ReapQuestion, Removal, Standing, Stray, Vouched, queue};
 use kv_core::ring::{Member, Ring};
 use kv_core::version::{Actor, Clock, Dot, Object, Payload, Sibling};
 use kv_storage::memory::MemoryDisk;
 use kv_storage::{Engine, Space};
 use kv_wire::message::{ReplicaError, ToCoordinator, ToReplica};
-use tokio::sync::mpsc::unbounded_channel;
 
 use crate::actors::replica::messages::{Envelope, OwnQuestion, ReplicaBatch};
-use crate::actors::replica::needs_sync::NeedsSync;
-use crate::actors::replica::{HintGauge, ReapTimes, Replica, ReplicaParts};
-use crate::cluster::lease::Lease;
-use crate::cluster::view::{RingView, SharedRing};
+use crate::actors::replica::{ReapTimes, Replica};
+use crate::cluster::view::SharedRing;
+use crate::fixture::{member, replica_parts, shared};
 use crate::peers::stores::ChannelSink;
 use crate::runtime::env::{Env, now};
 use crate::stats::{Gauge, Stats};
-use crate::store::disk::Disk;
 
 const OWNER: u128 = 1;
 const STRANGER: u128 = 2;
@@ -34,16 +27,8 @@ pub(super) const EPOCH: Epoch = Epoch { generation: 0, counter: 0 };
 
 /// The stranger has zero weight, so it owns no partition.
 fn ring(stores: &[u128]) -> SharedRing {
-    let member = |store: u128| Member {
-        store: StoreId(store),
-        node: NodeId(store as u32),
-        address: format!("node{store}:8000"),
-        zone: String::new(),
-        weight: u32::from(store == OWNER),
-        stands_in: Default::default(),
-    };
-    let ring = Ring::new(EPOCH, 1, 1, stores.iter().copied().map(member).collect()).expect("a valid ring");
-    Arc::new(ArcSwap::from_pointee(RingView::new(ring, Buckets::default())))
+    let members = stores.iter().map(|&store| Member { weight: u32::from(store == OWNER), ..member(store) });
+    shared(Ring::new(EPOCH, 1, 1, members.collect()).expect("a valid ring"))
 }
 
 /// A store whose grace period is zero.
@@ -64,27 +49,10 @@ impl Machine {
     }
 
     fn new(store: u128, members: &[u128], engine: Arc<dyn Engine>) -> Machine {
-        let (env, stats) = (Env::real(1), Arc::new(Stats::default()));
-        let (disk, gate) =
-            Disk::start(&env, engine.clone(), &StorageConfig::default(), Box::new(|| None), stats.clone());
-        let parts = ReplicaParts {
-            store: StoreId(store),
-            hints: Arc::new(HintGauge::count(&*engine, Budget::UNBOUNDED).expect("the engine reads")),
-            missed: Arc::default(),
-            kept_trees: Arc::default(),
-            reap: ReapTimes { grace: Grace(Duration::ZERO), version_lasts: Duration::from_secs(1) },
-            needs_sync: Arc::new(NeedsSync::open(&*engine).expect("the engine reads")),
-            engine: engine.clone(),
-            disk,
-            gate,
-            ring: ring(members),
-            limits: NodeLimits::default(),
-            request_timeout: Duration::from_secs(5),
-            recent_bytes_max: 1 << 20,
-            lease: Lease::none(),
-            stats: stats.clone(),
-            env: env.clone(),
-        };
+        let env = Env::real(1);
+        let mut parts = replica_parts(&env, StoreId(store), engine.clone(), ring(members));
+        parts.reap = ReapTimes { grace: Grace(Duration::ZERO), version_lasts: Duration::from_secs(1) };
+        let stats = parts.stats.clone();
         Machine { replica: env.start(0, move |_| Replica::new(parts, 0)), engine, stats }
     }
 
@@ -195,7 +163,7 @@ async fn a_fallback_reports_its_copies_and_hinted_writes() {
     let (target, clock) = (StoreId(OWNER), copy.clock());
     machine.replica.do_send(ReplicaBatch {
         questions: vec![Envelope::own(Partition(0), OwnQuestion::HandedOff { key: key(), target, clock })],
-        sink: Arc::new(Sink(unbounded_channel().0)),
+        sink: ChannelSink::open(StoreId(OWNER)).0,
     });
     let after = loop {
         let vouched = machine.vouched().await;

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use kv_config::NodeEntry;
 use kv_coordination::Membership;
 use kv_coordination::api::{Service, Session};
 use kv_coordination::local::Local;
@@ -18,27 +17,17 @@ use kv_wire::report::{ParticipantReport, SessionReport, SessionState};
 
 use super::*;
 use crate::admin::gateway::Gateway;
+use crate::fixture::{self, address, founding, member};
 
 const NODES: u32 = 4;
 const ASKED: NodeId = NodeId(1);
-
-fn address(node: u32) -> String {
-    format!("host{node}:8000")
-}
 
 fn store(node: u32) -> StoreId {
     StoreId(node.into())
 }
 
 fn view(epoch: u64) -> RingView {
-    let members = (1..=NODES).map(|node| Member {
-        store: store(node),
-        node: NodeId(node),
-        address: address(node),
-        zone: String::new(),
-        weight: 1,
-        stands_in: Default::default(),
-    });
+    let members = (1..=NODES).map(|node| Member { zone: String::new(), ..member(node.into()) });
     let epoch = Epoch { generation: 0, counter: epoch };
     RingView::new(Ring::new(epoch, 64, 3, members.collect()).unwrap(), Buckets::default())
 }
@@ -81,18 +70,11 @@ fn report(down: &[u32], knowledge: Knowledge) -> ClusterReport {
 }
 
 fn report_with_lease(down: &[u32], knowledge: Knowledge, lease: Duration) -> ClusterReport {
-    let view = view(1);
-    Facts {
-        cluster: "test",
-        asked: ASKED,
-        view: &view,
-        peers: peers(down),
-        lease,
-        wall_ms: 60_000,
-        clock: None,
-        knowledge,
-    }
-    .report()
+    Facts { lease, ..facts(&view(1), peers(down), knowledge) }.report()
+}
+
+fn facts(view: &RingView, peers: Vec<PeerReport>, knowledge: Knowledge) -> Facts<'_> {
+    Facts { cluster: "test", asked: ASKED, view, peers, lease: LEASE, wall_ms: 60_000, clock: None, knowledge }
 }
 
 /// A coordination service with a cluster and some live sessions.
@@ -104,16 +86,7 @@ struct TestCluster {
 impl TestCluster {
     async fn with(live: &[u32]) -> TestCluster {
         let service = Local::new();
-        let founding = Founding {
-            id: ClusterId(1),
-            name: "test".into(),
-            partitions: 64,
-            replication: 3,
-            nodes: (1..=NODES).map(|n| (NodeEntry::new(NodeId(n), address(n)), Some(store(n)))).collect(),
-            voters: vec![NodeId(1)],
-            auto_remove_after_ms: None,
-            buckets: BTreeMap::new(),
-        };
+        let founding = Founding { partitions: 64, ..founding(ClusterId(1), NODES) };
         let gateway = Gateway::new(ASKED, Default::default(), SharedStatus::default(), || 0);
         let own = service.open(Duration::from_secs(10)).await.unwrap();
         registry::found(&*own, &founding, 0, &mut StoreId::default).await.unwrap();
@@ -133,14 +106,8 @@ impl TestCluster {
 }
 
 fn joiner(node: u32, number: u64, nonce: u64) -> Joiner {
-    Joiner {
-        cluster: Some(ClusterId(1)),
-        node: Some(NodeId(node)),
-        start: Start { store: store(node), number, nonce },
-        address: address(node),
-        zone: None,
-        weight: None,
-    }
+    let start = Start { store: store(node), number, nonce };
+    Joiner { cluster: Some(ClusterId(1)), start, ..fixture::joiner(node) }
 }
 
 #[test]
@@ -223,16 +190,7 @@ async fn a_member_with_an_older_ring_is_behind() {
     let view = view(2);
     let knowledge = founded.knowledge().await;
     let peers = peers(&[]);
-    let facts = Facts {
-        cluster: "test",
-        asked: ASKED,
-        view: &view,
-        peers,
-        lease: LEASE,
-        wall_ms: 60_000,
-        clock: None,
-        knowledge,
-    };
+    let facts = facts(&view, peers, knowledge);
     assert_eq!(facts.report().findings, [Finding::NodeBehind { node: NodeId(2), epoch: old }]);
 }
 
@@ -278,16 +236,7 @@ async fn a_member_without_partitions_is_reported_until_staged() {
         let view = RingView::new(Ring::of(epoch, replication, members, &slices).unwrap(), buckets);
         let mut peers = peers(&[]);
         peers.push(PeerReport { node: NodeId(5), ..peers[0].clone() });
-        let facts = Facts {
-            cluster: "test",
-            asked: ASKED,
-            view: &view,
-            peers,
-            lease: LEASE,
-            wall_ms: 60_000,
-            clock: None,
-            knowledge,
-        };
+        let facts = facts(&view, peers, knowledge);
         facts.report()
     };
     let found = report().await;

@@ -5,18 +5,15 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use actix::prelude::*;
-use arc_swap::ArcSwap;
 use bytes::Bytes;
-use kv_config::{Config, NodeConfig, StorageConfig, TransferConfig};
+use kv_config::{Config, TransferConfig};
 use kv_core::bucket::Buckets;
-use kv_core::hint::Budget;
-use kv_core::id::{Epoch, NodeId, Partition, StoreId};
+use kv_core::id::{Epoch, Partition, StoreId};
 use kv_core::key::Key;
 use kv_core::merkle::Leaves;
 use kv_core::quorum::age::Reading;
-use kv_core::ring::{Member, Ring, Slice, StandIn};
+use kv_core::ring::{Ring, Slice, StandIn};
 use kv_core::transfer::{Holding, Objects};
-use kv_core::version::{self, Dot, Object, Payload, Sibling};
 use kv_storage::memory::MemoryDisk;
 use kv_storage::{Batch, Engine, Space};
 use kv_wire::exchange::LeavesAnswer;
@@ -31,111 +28,53 @@ use super::super::messages::ReportTransfers;
 use super::super::{Mover, MoverParts, Presence, Reports};
 use super::damaged_engine::DamagedEngine;
 use crate::actors::replica::messages::{Envelope, Halt, ReplicaBatch, ReplicaSink};
-use crate::actors::replica::needs_sync::NeedsSync;
-use crate::actors::replica::{HintGauge, Missed, ReapTimes, Replica, ReplicaParts};
+use crate::actors::replica::{Replica, ReplicaParts};
 use crate::clients::admission::Admission;
-use crate::cluster::lease::Lease;
 use crate::cluster::view::{RingView, SharedHealth, SharedRing, no_health};
+use crate::fixture::{self, PARTITION, PARTITIONS, member, replica_parts, shared};
 use crate::peers::stores::{AskThrough, ChannelSink, PeerSend, StoreEvent, millis};
 use crate::repair::anti_entropy::{AntiEntropy, AntiEntropyParts};
 use crate::runtime::env::{Env, now};
-use crate::stats::{Counter, Stats};
-use crate::store::disk::{Disk, Gate};
+use crate::stats::Counter;
 
 pub const OLD: StoreId = StoreId(1);
 pub const STAYS: StoreId = StoreId(2);
+pub const THIRD: StoreId = StoreId(3);
 pub const NEW: StoreId = StoreId(9);
-pub const PARTITION: Partition = Partition(3);
 pub const SINCE: Epoch = Epoch { generation: 0, counter: 5 };
 pub const SWITCHED: Epoch = Epoch { generation: 0, counter: 6 };
-const PARTITIONS: u32 = 16;
 const PATIENCE: Duration = Duration::from_secs(60);
-
-/// A preference list position after those of [`OLD`] and [`STAYS`].
-pub enum Place {
-    Third,
-}
-
-impl Place {
-    pub fn store(self) -> StoreId {
-        StoreId(3)
-    }
-}
-
-/// The first keys of the partition.
-pub fn keys(count: usize) -> Vec<Key> {
-    let partition = |key: &Key| key.token().partition(PARTITIONS);
-    (0..).map(|i: u32| Key::bare(i.to_string())).filter(|key| partition(key) == PARTITION).take(count).collect()
-}
 
 /// A key's encoded object after `events` writes.
 pub fn object(events: u64) -> Bytes {
-    let dot = |counter| Dot { actor: version::Actor { incarnation: 1, birth: 1 }, counter };
-    let mut object = Object::default();
-    (1..=events).for_each(|counter| object.context.add(dot(counter), 0));
-    let payload = Payload::Value(Bytes::from(vec![7; 100]));
-    object.siblings.push(Sibling { dot: dot(events), time: 0, payload, metadata: None, expires_ms: None });
-    object.encode()
+    fixture::object(events, 100).encode()
 }
 
 /// A ring in which the test partition has this slice.
 fn ring(slice: &Slice) -> Ring {
-    let stores = [OLD, STAYS, Place::Third.store(), NEW];
-    let member = |store: StoreId| Member {
-        store,
-        node: NodeId(store.0 as u32),
-        address: format!("node{}:8000", store.0),
-        zone: String::new(),
-        weight: 1,
-        stands_in: Default::default(),
-    };
+    let stores = [OLD, STAYS, THIRD, NEW];
+    let members = stores.map(|store| member(store.0)).to_vec();
     let number = |store: &StoreId| stores.iter().position(|other| other == store).map(|i| i as u16);
     let of = |p: u16| if Partition(p) == PARTITION { slice.clone() } else { Slice::at_rest(vec![OLD, STAYS]) };
     let slices: Option<Vec<Slice<u16>>> = (0..PARTITIONS as u16).map(|p| of(p).rename(number)).collect();
-    Ring::of(slice.since, 3, stores.map(member).to_vec(), &slices.expect("known stores")).expect("a ring")
+    Ring::of(slice.since, 3, members, &slices.expect("known stores")).expect("a ring")
 }
 
 struct Machine {
     disk: MemoryDisk,
     engine: Arc<DamagedEngine>,
-    queue: Disk,
-    gate: Arc<Gate>,
-    hints: Arc<HintGauge>,
-    missed: Arc<Missed>,
-    needs_sync: Arc<NeedsSync>,
+    parts: ReplicaParts,
     replica: Addr<Replica>,
-    stats: Arc<Stats>,
 }
 
 impl Machine {
     fn start(store: StoreId, disk: MemoryDisk, ring: &SharedRing) -> Machine {
-        let (env, stats) = (Env::real(1), Arc::new(Stats::default()));
+        let env = Env::real(1);
         let engine = Arc::new(DamagedEngine { inner: disk.open(), damaged_key: Default::default() });
-        let storage = StorageConfig::default();
-        let (queue, gate) = Disk::start(&env, engine.clone(), &storage, Box::new(|| None), stats.clone());
-        let hints = Arc::new(HintGauge::count(&*engine, Budget::UNBOUNDED).expect("the engine reads"));
-        let needs_sync = Arc::new(NeedsSync::open(&*engine).expect("the engine reads"));
-        let missed = Arc::new(Missed::open(&*engine).expect("the engine reads"));
-        let parts = ReplicaParts {
-            store,
-            engine: engine.clone(),
-            disk: queue.clone(),
-            gate: gate.clone(),
-            ring: ring.clone(),
-            limits: Config::default().node.limits,
-            request_timeout: Duration::from_secs(5),
-            recent_bytes_max: 1 << 20,
-            hints: hints.clone(),
-            missed: missed.clone(),
-            reap: ReapTimes::of(&NodeConfig::default()),
-            needs_sync: needs_sync.clone(),
-            kept_trees: Arc::default(),
-            lease: Lease::none(),
-            stats: stats.clone(),
-            env: env.clone(),
-        };
-        let replica = env.start(0, move |_| Replica::new(parts, 0));
-        Machine { disk, engine, queue, gate, hints, missed, needs_sync, replica, stats }
+        let parts = replica_parts(&env, store, engine.clone(), ring.clone());
+        let own_parts = parts.clone();
+        let replica = env.start(0, move |_| Replica::new(own_parts, 0));
+        Machine { disk, engine, parts, replica }
     }
 }
 
@@ -244,9 +183,8 @@ pub struct World {
 
 impl World {
     pub fn new(slice: Slice, configure: impl FnOnce(&mut TransferConfig)) -> World {
-        let stores = [OLD, STAYS, Place::Third.store(), NEW];
-        let before = RingView::new(ring(&Slice::at_rest(stores.to_vec())), Buckets::default());
-        let ring: SharedRing = Arc::new(ArcSwap::from_pointee(before));
+        let stores = [OLD, STAYS, THIRD, NEW];
+        let ring = shared(ring(&Slice::at_rest(stores.to_vec())));
         let start = |store| (store, Machine::start(store, MemoryDisk::new(), &ring));
         let mut config = Config::default();
         configure(&mut config.node.transfer);
@@ -281,13 +219,13 @@ impl World {
             ring: self.ring.clone(),
             presence: self.presence.subscribe(),
             engine: machine.engine.clone(),
-            disk: machine.queue.clone(),
-            gate: machine.gate.clone(),
-            hints: machine.hints.clone(),
-            missed: machine.missed.clone(),
+            disk: machine.parts.disk.clone(),
+            gate: machine.parts.gate.clone(),
+            hints: machine.parts.hints.clone(),
+            missed: machine.parts.missed.clone(),
             replicas: Arc::new(vec![machine.replica.clone()]),
             reports: self.told.clone(),
-            stats: machine.stats.clone(),
+            stats: machine.parts.stats.clone(),
         };
         let mover = Mover::new(parts).expect("the store is read").start();
         mover.do_send(AskThrough(self.post(mover.clone().recipient())));
@@ -317,14 +255,14 @@ impl World {
             ring: self.ring.clone(),
             health: self.health.clone(),
             presence: self.presence.subscribe(),
-            needs_sync: machine.needs_sync.clone(),
+            needs_sync: machine.parts.needs_sync.clone(),
             engine: machine.engine.clone(),
-            disk: machine.queue.clone(),
-            hints: machine.hints.clone(),
+            disk: machine.parts.disk.clone(),
+            hints: machine.parts.hints.clone(),
             replicas: Arc::new(vec![machine.replica.clone()]),
             admission: Admission::new(100),
             reports: self.told.clone(),
-            stats: machine.stats.clone(),
+            stats: machine.parts.stats.clone(),
             env: Env::real(1),
         };
         let anti_entropy = AntiEntropy::new(parts).start();
@@ -357,7 +295,7 @@ impl World {
 
     /// Whether the store has marked the partition as needing repair.
     pub fn is_marked(&self, store: StoreId) -> bool {
-        self.machines[&store].needs_sync.contains(PARTITION)
+        self.machines[&store].parts.needs_sync.contains(PARTITION)
     }
 
     /// Corrupts a key's record on the store's disk.
@@ -433,7 +371,7 @@ impl World {
     }
 
     pub fn counted(&self, store: StoreId, counter: Counter) -> u64 {
-        let counters = self.machines[&store].stats.counters();
+        let counters = self.machines[&store].parts.stats.counters();
         counters.into_iter().find(|(name, _)| name == counter.name()).map_or(0, |(_, value)| value)
     }
 

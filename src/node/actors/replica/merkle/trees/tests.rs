@@ -2,13 +2,14 @@
 
 use std::time::Duration;
 
-use kv_core::version::{Actor, Context, Dot, Object, Payload, Record, Sibling};
+use kv_core::version::Record;
 use kv_storage::memory::{MemoryDisk, MemoryEngine};
 use kv_storage::{Batch, Space};
 use proptest::prelude::*;
 
 use super::*;
 use crate::actors::replica::cache::Stored;
+use crate::fixture::object;
 use crate::store::disk::Ticket;
 
 const LEAVES: usize = 64;
@@ -18,14 +19,7 @@ fn record(events: u64) -> Bytes {
     if events == 0 {
         return Bytes::from_static(b"damaged");
     }
-    let dot = Dot { actor: Actor { incarnation: 1, birth: 1 }, counter: events };
-    let mut object = Object::default();
-    let mut context = Context::default();
-    (1..=events).for_each(|counter| context.add(Dot { counter, ..dot }, 0));
-    object.context = context;
-    let payload = Payload::Value(Bytes::from(vec![7; events as usize]));
-    object.siblings.push(Sibling { dot, time: 0, payload, metadata: None, expires_ms: None });
-    Record { object, ..Record::default() }.encode().0
+    Record { object: object(events, events as usize), ..Record::default() }.encode().0
 }
 
 fn stored(partition: u8, key: u8) -> Bytes {
