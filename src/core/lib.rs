@@ -23,6 +23,8 @@ pub mod bucket;
 #[doc(hidden)]
 pub mod collection;
 pub mod compat;
+#[cfg(test)]
+mod fixture;
 pub mod form;
 pub mod group;
 pub mod hash;

@@ -12,8 +12,6 @@
 
 pub mod assign;
 pub mod change;
-#[cfg(test)]
-mod fixture;
 pub mod placement;
 pub mod preference;
 mod rendezvous;

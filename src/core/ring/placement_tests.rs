@@ -2,8 +2,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use proptest::prelude::*;
 
-use super::super::fixture::{member, ring};
 use super::*;
+use crate::fixture::{member, ring};
 use crate::id::StoreId;
 
 /// Members with the given (zone, weight), stores 1, 2, …

@@ -57,8 +57,8 @@ impl Ring {
 mod tests {
     use proptest::prelude::*;
 
-    use super::super::fixture::{member, ring};
     use super::*;
+    use crate::fixture::{member, ring};
 
     proptest! {
         #[test]

@@ -69,8 +69,8 @@ fn negative_log2(hash: u64) -> u64 {
 mod tests {
     use proptest::prelude::*;
 
-    use super::super::fixture::member;
     use super::*;
+    use crate::fixture::member;
 
     const ONE: u64 = 1 << FRACTION_BITS;
 

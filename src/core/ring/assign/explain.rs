@@ -222,9 +222,9 @@ fn zones_least(owners: &[Vec<StoreId>], members: &[Member]) -> u8 {
 
 #[cfg(test)]
 mod tests {
-    use super::super::super::fixture::member;
     use super::super::{Because, assign};
     use super::*;
+    use crate::fixture::member;
 
     fn members(zones: &[&str]) -> Vec<Member> {
         zones.iter().enumerate().map(|(i, zone)| member(i as u128 + 1, zone, 1)).collect()

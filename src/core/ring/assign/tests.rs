@@ -2,9 +2,9 @@ use std::collections::BTreeMap;
 
 use proptest::prelude::*;
 
-use super::super::fixture::member;
 use super::super::share::UNIT;
 use super::*;
+use crate::fixture::member;
 
 type Owners = Vec<Vec<StoreId>>;
 

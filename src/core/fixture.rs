@@ -1,7 +1,7 @@
 //! Test fixtures for members and rings.
 
-use super::{Member, Ring};
 use crate::id::{Epoch, NodeId, StoreId};
+use crate::ring::{Member, Ring};
 
 /// A member whose node ID equals its store ID.
 pub fn member(store: u128, zone: &str, weight: u32) -> Member {
