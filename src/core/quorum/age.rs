@@ -117,12 +117,9 @@ mod tests {
     use super::Judgement::*;
     use super::Reading::*;
     use super::*;
+    use crate::fixture::epoch;
 
     const ASKED: [Asked; 6] = [Mint, Store, Hint, Fetch(Strict), Fetch(Sloppy), Fetch(StandIn)];
-
-    fn epoch(counter: u64) -> Epoch {
-        Epoch { generation: 0, counter }
-    }
 
     /// One string each for an older, equal and newer request, with a letter per entry of [`ASKED`]: serve, moved, park.
     fn judgements(role: Role, in_motion: bool) -> [String; 3] {

@@ -3,27 +3,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use proptest::prelude::*;
 
 use super::*;
-use crate::fixture::{member, ring};
+use crate::fixture::{even, members, moves, ring};
 use crate::id::StoreId;
-
-/// Members with the given (zone, weight), stores 1, 2, …
-fn members(of: &[(u8, u32)]) -> Vec<Member> {
-    of.iter().enumerate().map(|(i, &(zone, weight))| member(i as u128 + 1, &format!("z{zone}"), weight)).collect()
-}
-
-fn even(nodes: usize, zones: u8) -> Vec<Member> {
-    members(&(0..nodes).map(|i| (i as u8 % zones, 1)).collect::<Vec<_>>())
-}
 
 fn loads(placed: &[Vec<u16>], members: usize) -> Vec<u32> {
     let mut loads = vec![0; members];
     placed.iter().flatten().for_each(|&i| loads[i as usize] += 1);
     loads
-}
-
-/// The number of replicas that are in `after` and not in `before`, by store.
-fn moves(before: &[Vec<StoreId>], after: &[Vec<StoreId>]) -> usize {
-    before.iter().zip(after).map(|(b, a)| a.iter().filter(|s| !b.contains(s)).count()).sum()
 }
 
 fn placed_stores(partitions: u32, replication: u8, members: &[Member]) -> Vec<Vec<StoreId>> {

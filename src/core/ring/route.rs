@@ -53,10 +53,7 @@ impl Route {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    fn stores(of: &[u128]) -> Vec<StoreId> {
-        of.iter().copied().map(StoreId).collect()
-    }
+    use crate::fixture::stores;
 
     #[test]
     fn a_fallback_is_in_neither_set() {

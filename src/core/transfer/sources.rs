@@ -113,12 +113,9 @@ fn remaining(
 mod tests {
     use super::Condition::{Down, Good, Lost, NeedsSync};
     use super::*;
+    use crate::fixture::stores;
 
     const NEW: StoreId = StoreId(9);
-
-    fn stores(of: &[u128]) -> Vec<StoreId> {
-        of.iter().copied().map(StoreId).collect()
-    }
 
     fn pending(owners: &[u128], arriving: &[u128]) -> Slice {
         Slice { motion: Some(Motion::Pending(stores(arriving))), ..Slice::at_rest(stores(owners)) }

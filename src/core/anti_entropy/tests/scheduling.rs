@@ -4,8 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use crate::anti_entropy::{Cause, Due, Ended, Look, Mark, PairId, Schedule};
-use crate::id::{Epoch, NodeId, Partition, StoreId};
-use crate::ring::{Member, Motion, Ring, Slice};
+use crate::fixture::{epoch, member};
+use crate::id::{Partition, StoreId};
+use crate::ring::{Motion, Ring, Slice};
 
 const OWN: StoreId = StoreId(1);
 const ROUND: Duration = Duration::from_secs(1000);
@@ -15,23 +16,12 @@ fn s(seconds: u64) -> Duration {
     Duration::from_secs(seconds)
 }
 
-fn epoch(counter: u64) -> Epoch {
-    Epoch { generation: 0, counter }
-}
-
 /// A ring of stores 1 to 4. The first three are the primaries of every partition not in `changed`.
 fn ring(counter: u64, changed: &[(u16, Slice<u16>)]) -> Ring {
-    let member = |i: u128| Member {
-        store: StoreId(i),
-        node: NodeId(i as u32),
-        address: format!("node{i}:8000"),
-        zone: "default".into(),
-        weight: 1,
-        stands_in: Default::default(),
-    };
+    let members = (1..=4).map(|store| member(store, "default", 1)).collect();
     let mut slices = vec![Slice::at_rest(vec![0, 1, 2]); PARTITIONS.into()];
     changed.iter().for_each(|(partition, slice)| slices[*partition as usize] = slice.clone());
-    Ring::of(epoch(counter), 3, (1..=4).map(member).collect(), &slices).expect("a ring")
+    Ring::of(epoch(counter), 3, members, &slices).expect("a ring")
 }
 
 struct Fixture {

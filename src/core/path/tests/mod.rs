@@ -12,11 +12,12 @@ use bytes::Bytes;
 
 use super::{NodeState, Requirements, Source};
 use crate::bucket::{BucketKind, BucketSettings, OnSiblings};
+use crate::fixture::{member, stores};
 use crate::id::{Epoch, NodeId, Partition, StoreId};
 use crate::key::Key;
 use crate::limits::Limits;
 use crate::request::{Change, Condition, Edit, Failure, Kind, Operation, Options, Request};
-use crate::ring::{Member, Ring, Route};
+use crate::ring::{Ring, Route};
 use crate::version::Timestamp;
 
 const OLDER: Epoch = Epoch { generation: 0, counter: 1 };
@@ -136,20 +137,8 @@ fn check<Case: Default, Outcome: PartialEq + std::fmt::Debug>(
     }
 }
 
-fn stores(numbers: &[u128]) -> Vec<StoreId> {
-    numbers.iter().copied().map(StoreId).collect()
-}
-
 fn ring() -> Ring {
-    let member = |number: u32| Member {
-        store: StoreId(number.into()),
-        node: NodeId(number),
-        address: format!("node{number}:8000"),
-        zone: String::new(),
-        weight: 1,
-        stands_in: Default::default(),
-    };
-    Ring::new(CURRENT, 1, 3, (1..=5).map(member).collect()).unwrap()
+    Ring::new(CURRENT, 1, 3, (1..=5).map(|store| member(store, "", 1)).collect()).unwrap()
 }
 
 fn no_primary(kind: Kind) -> Failure {

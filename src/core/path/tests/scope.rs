@@ -3,6 +3,7 @@
 use super::*;
 use crate::bucket::QuorumSize;
 use crate::path::{RoutedRequest, fits_zone, zone_route};
+use crate::ring::Member;
 
 fn local_route(scene: &Scene) -> Option<Route> {
     let in_zone = |member: &Member| Member { zone: (member.store.0 % 2).to_string(), ..member.clone() };

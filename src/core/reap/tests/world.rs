@@ -59,6 +59,7 @@ struct ActiveRound {
     is_filled: bool,
 }
 
+#[derive(Default)]
 pub struct World {
     stores: Vec<Store>,
     messages: Vec<Message>,
@@ -79,20 +80,7 @@ pub struct World {
 
 impl World {
     pub fn new() -> World {
-        let mut world = World {
-            stores: vec![],
-            messages: vec![],
-            contexts: vec![],
-            rounds: BTreeMap::new(),
-            late: vec![],
-            absent: BTreeSet::new(),
-            dots: BTreeSet::new(),
-            now_ms: 1_000_000,
-            lives: 0,
-            written: 0,
-            reaped: 0,
-            pruned: 0,
-        };
+        let mut world = World { now_ms: 1_000_000, ..World::default() };
         for _ in 0..STORES {
             let life = world.life();
             world.stores.push(Store {

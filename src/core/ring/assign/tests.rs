@@ -4,14 +4,9 @@ use proptest::prelude::*;
 
 use super::super::share::UNIT;
 use super::*;
-use crate::fixture::member;
+use crate::fixture::{even, member, members, moves, stores};
 
 type Owners = Vec<Vec<StoreId>>;
-
-/// Members with the given (zone, weight), stores 1, 2, …
-fn members(of: &[(u8, u32)]) -> Vec<Member> {
-    of.iter().enumerate().map(|(i, &(zone, weight))| member(i as u128 + 1, &format!("z{zone}"), weight)).collect()
-}
 
 fn some_members(most: usize) -> impl Strategy<Value = Vec<Member>> {
     let weight = prop_oneof![1 => Just(0u32), 4 => Just(1), 2 => 1u32..5, 1 => 1u32..1000, 1 => Just(u32::MAX)];
@@ -63,10 +58,6 @@ fn apply(change: &Change, members: &mut Vec<Member>, replication: &mut u8) {
     if able(members) == 0 {
         *members = before;
     }
-}
-
-fn moves(before: &[Vec<StoreId>], after: &[Vec<StoreId>]) -> usize {
-    before.iter().zip(after).map(|(b, a)| a.iter().filter(|s| !b.contains(s)).count()).sum()
 }
 
 fn able(members: &[Member]) -> Vec<&Member> {
@@ -225,14 +216,6 @@ proptest! {
         shuffled.sort_by_key(|m| xxhash_rust::xxh3::xxh3_64_with_seed(&m.store.0.to_be_bytes(), shuffled_by));
         prop_assert_eq!(assign(32, 3, &members, Some(&before)), assign(32, 3, &shuffled, Some(&before)));
     }
-}
-
-fn even(nodes: usize, zones: u8) -> Vec<Member> {
-    members(&(0..nodes).map(|i| (i as u8 % zones, 1)).collect::<Vec<_>>())
-}
-
-fn stores(ids: &[u128]) -> Vec<StoreId> {
-    ids.iter().copied().map(StoreId).collect()
 }
 
 #[test]
