@@ -83,13 +83,10 @@ impl Watches {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::conformance::path;
 
     const PATHS: [&str; 4] = ["/", "/a", "/a/b", "/a/b/c"];
     const ALL: [Watched; 3] = [Watched::Node, Watched::Children, Watched::Subtree];
-
-    fn path(text: &str) -> Path {
-        text.parse().unwrap()
-    }
 
     /// Adds every kind of watch on every path, and returns those that the event triggers as `path kind`.
     fn told(kind: EventKind, at: &str) -> Vec<String> {

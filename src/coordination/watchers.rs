@@ -91,6 +91,7 @@ impl Watchers {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::conformance::path;
     use crate::state::{Action, Answer, Command};
     use crate::tree::{Change, CreateMode};
 
@@ -105,10 +106,6 @@ mod tests {
             Answer::Opened { session, .. } => session,
             other => panic!("{other:?}"),
         }
-    }
-
-    fn path(text: &str) -> Path {
-        text.parse().unwrap()
     }
 
     #[test]

@@ -142,7 +142,7 @@ impl<'a> Stage<'a> {
     }
 }
 
-fn path(text: &str) -> Path {
+pub(crate) fn path(text: &str) -> Path {
     text.parse().expect("a path")
 }
 

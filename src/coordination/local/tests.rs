@@ -1,7 +1,7 @@
 use bytes::Bytes;
 
 use super::*;
-use crate::conformance::{Harness, Killed};
+use crate::conformance::{Harness, Killed, path};
 use crate::tree::{CreateMode, Refusal};
 
 /// Time advances only to expire a session.
@@ -25,10 +25,6 @@ impl Harness for OneProcess {
 }
 
 crate::coordination_suite!(OneProcess::default());
-
-fn path(text: &str) -> Path {
-    text.parse().unwrap()
-}
 
 #[tokio::test]
 async fn renewals_keep_a_session_alive() {

@@ -183,10 +183,7 @@ mod tests {
     use kv_core::id::StoreId;
 
     use super::*;
-
-    fn id(store: u128) -> RaftId {
-        RaftId { generation: 0, store: StoreId(store) }
-    }
+    use crate::nookeeper::tests::support::id;
 
     fn at(store: u128) -> Endpoint {
         Endpoint { node: store as u32, address: format!("h{store}:1") }

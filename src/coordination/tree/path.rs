@@ -154,10 +154,7 @@ impl fmt::Debug for Path {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    fn path(text: &str) -> Path {
-        text.parse().unwrap()
-    }
+    use crate::conformance::path;
 
     #[test]
     fn takes_paths_apart() {

@@ -1,12 +1,9 @@
 use kv_core::msgpack;
 
 use super::*;
+use crate::conformance::path;
 
 const ME: SessionId = SessionId(1);
-
-fn path(text: &str) -> Path {
-    text.parse().unwrap()
-}
 
 fn create(at: &str, data: &'static str, mode: CreateMode) -> Change {
     Change::Create { path: path(at), data: data.into(), mode }

@@ -122,10 +122,7 @@ pub(super) fn check_size(root: &Path, changes: &[Change]) -> Result<(), Refusal>
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    fn path(text: &str) -> Path {
-        text.parse().unwrap()
-    }
+    use crate::conformance::path;
 
     #[test]
     fn versions_that_no_node_has_are_not_taken_for_any() {

@@ -5,8 +5,9 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::simulated::{host, simulate};
-use super::support::{id, path, timing, until};
+use super::support::{id, timing, until};
 use crate::api::{Service, Session, SessionState};
+use crate::conformance::path;
 use crate::nookeeper::{Nookeeper, Timing};
 use crate::tree::CreateMode;
 

@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::support::{Cluster, path, timing, until};
+use super::support::{Cluster, timing, until};
 use crate::api::{Error, Service, Session, SessionState};
-use crate::conformance::PATIENCE;
+use crate::conformance::{PATIENCE, path};
 use crate::nookeeper::Timing;
 use crate::tree::CreateMode;
 

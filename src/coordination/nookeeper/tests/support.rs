@@ -16,12 +16,11 @@ use tokio::io::AsyncWriteExt;
 use tokio::task::{AbortHandle, JoinSet};
 
 use crate::api::{self, Service, Session};
-use crate::conformance::{Harness, Killed, PATIENCE};
+use crate::conformance::{Harness, Killed, PATIENCE, path};
 use crate::nookeeper::link::message::{self, Call};
 use crate::nookeeper::link::serve;
 use crate::nookeeper::types::{Endpoint, RaftId, Roster};
 use crate::nookeeper::{Nookeeper, Parts, Timing};
-use crate::tree::Path;
 
 /// A replica's handshake identity.
 pub fn keeper(id: RaftId) -> Keeper {
@@ -59,10 +58,6 @@ pub fn timing() -> Timing {
 
 pub fn id(store: u128) -> RaftId {
     RaftId { generation: 0, store: StoreId(store) }
-}
-
-pub fn path(text: &str) -> Path {
-    text.parse().unwrap()
 }
 
 /// Waits until a condition holds.

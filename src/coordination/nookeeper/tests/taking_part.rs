@@ -5,8 +5,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::support::{Cluster, id, path, timing, until};
+use super::support::{Cluster, id, timing, until};
 use crate::api::Service;
+use crate::conformance::path;
 use crate::nookeeper::{FoundError, Timing};
 use crate::state::State;
 use crate::tree::CreateMode;

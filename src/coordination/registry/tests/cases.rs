@@ -6,14 +6,10 @@ use kv_core::id::Epoch;
 use kv_wire::handshake;
 
 use super::*;
-use crate::tree::Path;
+use crate::conformance::path;
 
 fn epoch(counter: u64) -> Epoch {
     Epoch { generation: 0, counter }
-}
-
-fn path(text: &str) -> Path {
-    text.parse().unwrap()
 }
 
 #[tokio::test]

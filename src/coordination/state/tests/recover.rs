@@ -1,5 +1,6 @@
 //! A forced recovery never reuses a number that the lost majority issued.
 
+use crate::conformance::path;
 use crate::state::{Action, Answer, Command, GenerationError, State};
 use crate::tree::{Change, CreateMode, GENERATION_MAX, Outcome, Path, Refusal, SessionId};
 
@@ -20,10 +21,6 @@ fn write(state: &mut State, session: SessionId, sequence: u64, change: Change) -
         Answer::Written(mut outcomes) => Ok(outcomes.remove(0)),
         other => panic!("{other:?}"),
     }
-}
-
-fn path(text: &str) -> Path {
-    text.parse().unwrap()
 }
 
 fn create(at: &str, mode: CreateMode) -> Change {

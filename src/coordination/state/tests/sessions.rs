@@ -1,7 +1,8 @@
 //! Session expiry and write deduplication.
 
+use crate::conformance::path;
 use crate::state::{Action, Answer, Command, IN_FLIGHT_MAX, Reply, SnapshotError, State};
-use crate::tree::{Change, CreateMode, Limit, Limits, Path, Refusal, SessionId};
+use crate::tree::{Change, CreateMode, Limit, Limits, Refusal, SessionId};
 
 const TIMEOUT_MS: u64 = 1_000;
 
@@ -18,10 +19,6 @@ fn open(state: &mut State, term: u64, now_ms: u64) -> SessionId {
 
 fn expire(state: &mut State, term: u64, now_ms: u64) -> Vec<SessionId> {
     state.apply(term, Command { now_ms, action: Action::Expire }).ended
-}
-
-fn path(text: &str) -> Path {
-    text.parse().unwrap()
 }
 
 fn write(session: SessionId, sequence: u64, settled_below: u64) -> Action {
