@@ -5,7 +5,7 @@
 //! all its messages, so a confirmed subscription misses none.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Mutex, MutexGuard};
+use std::sync::Mutex;
 use std::time::Duration;
 
 use kv_core::id::StoreId;
@@ -99,7 +99,7 @@ impl State {
 impl OwnFilter {
     /// Adds a topic, and returns the version that includes it.
     pub(super) fn add(&self, slot: Slot) -> FilterVersion {
-        let state = &mut *self.lock();
+        let state = &mut *lock(&self.state);
         if let Some((topics, version)) = state.slots.get_mut(&slot) {
             *topics += 1;
             return *version;
@@ -111,7 +111,7 @@ impl OwnFilter {
     }
 
     pub(super) fn remove(&self, slot: Slot) {
-        let state = &mut *self.lock();
+        let state = &mut *lock(&self.state);
         if let Some((topics @ 2.., _)) = state.slots.get_mut(&slot) {
             *topics -= 1;
         } else {
@@ -121,14 +121,14 @@ impl OwnFilter {
     }
 
     pub(crate) fn on_link(&self, from: StoreId) -> LinkId {
-        let mut state = self.lock();
+        let mut state = lock(&self.state);
         state.links += 1;
         LinkId { from, number: state.links }
     }
 
     /// Call before answering the ping.
     pub(crate) fn on_ping(&self, link: LinkId) {
-        let mut state = self.lock();
+        let mut state = lock(&self.state);
         state.connected.insert(link.from);
         if let Some(follower) = state.follower(link.from).filter(|follower| follower.link == link.number) {
             follower.renewed = now();
@@ -143,7 +143,7 @@ impl OwnFilter {
         lease: Duration,
         respond: impl FnOnce(FilterUpdate) + Send + 'static,
     ) {
-        let State { slots, version, followers, .. } = &mut *self.lock();
+        let State { slots, version, followers, .. } = &mut *lock(&self.state);
         match followers.get_mut(&link.from).filter(|follower| follower.has_lease(now())) {
             Some(follower) if follower.link > link.number => {}
             _ if lease.is_zero() => drop(followers.remove(&link.from)),
@@ -165,18 +165,14 @@ impl OwnFilter {
 
     /// The newest version for whose topics this peer skips no message.
     pub(super) fn version_at(&self, peer: StoreId) -> FilterVersion {
-        self.lock().follower(peer).map_or(FilterVersion::MAX, |follower| follower.acknowledged)
-    }
-
-    fn lock(&self) -> MutexGuard<'_, State> {
-        lock(&self.state)
+        lock(&self.state).follower(peer).map_or(FilterVersion::MAX, |follower| follower.acknowledged)
     }
 }
 
 impl NodeHandle {
     /// The newest version for whose topics no node skips a message.
     pub(super) fn confirmed_filter_version(&self) -> FilterVersion {
-        let (state, now) = (self.redis.broker.filter.lock(), now());
+        let (state, now) = (lock(&self.redis.broker.filter.state), now());
         let may_have_old_leases = self.start.number > 1 && self.env.uptime() < with_margin(LEASE_MAX);
         if may_have_old_leases && !peers(self).iter().all(|peer| state.connected.contains(peer)) {
             return 0;
