@@ -53,6 +53,7 @@ enum Slot {
     Done(Output),
 }
 
+#[derive(Default)]
 pub struct Replies {
     /// Ready for the socket.
     pub output: Output,
@@ -66,14 +67,7 @@ pub struct Replies {
 
 impl Replies {
     pub fn new(reply_bytes_max: usize) -> Replies {
-        Replies {
-            output: Output::default(),
-            is_muted: false,
-            slots: VecDeque::new(),
-            first_command: 0,
-            slot_bytes: 0,
-            reply_bytes_max,
-        }
+        Replies { reply_bytes_max, ..Replies::default() }
     }
 
     /// The number of commands whose replies are not in `output` yet. Consecutive pushed replies count once.
