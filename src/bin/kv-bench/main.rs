@@ -117,7 +117,7 @@ enum BenchError {
     #[error(transparent)]
     Client(#[from] kv_client::ClientError),
     #[error(transparent)]
-    InProcessCluster(#[from] kv_testing::ClusterError),
+    InProcessCluster(#[from] Box<kv_testing::ClusterError>),
 }
 
 impl BenchError {

@@ -43,8 +43,8 @@ impl Exchange {
             let repair = &mut config.node.anti_entropy;
             (repair.enabled, repair.bytes_per_s_max, repair.keys_per_s_max) = (false, 1 << 40, 1 << 40);
         });
-        let mut cluster = builder.start().await?;
-        let client = cluster.client().await?;
+        let mut cluster = builder.start().await.map_err(Box::new)?;
+        let client = cluster.client().await.map_err(Box::new)?;
         self.write(&client, self.keys, 1, 2).await?;
         // The Merkle trees are not built yet, so this excludes their cost.
         let cpu = self.put_cpu(&client).await?;
@@ -67,10 +67,10 @@ impl Exchange {
 
     /// Writes keys while one node is stopped, then measures the repair and prints its row.
     async fn diverge(&self, cluster: &mut Cluster, client: &Client, different: u32) -> Result<(), BenchError> {
-        cluster.stop(STALE_NODE).await?;
+        cluster.stop(STALE_NODE).await.map_err(Box::new)?;
         let written = different.min(self.keys);
         self.write(client, written, self.keys / written.max(1), 1).await?;
-        cluster.restart(STALE_NODE).await?;
+        cluster.restart(STALE_NODE).await.map_err(Box::new)?;
         let before = counter(client, REPAIRING_NODE, "exchange_bytes").await?;
         let began = Instant::now();
         let run = compare(client).await?;
