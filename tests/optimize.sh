@@ -3,22 +3,22 @@
 #
 # Optimization triples the time to compile a crate. A Cargo profile cannot do this job, because it would apply to a
 # package's unit tests and to all integration tests as well.
-name= kind=library previous=
+name=''
+kind=library
+previous=''
 for argument; do
     [[ $previous != --crate-name ]] || name=$argument
-    [[ $argument != --test ]] || kind=test
+    [[ $argument != --test ]] || kind='test'
     previous=$argument
 done
 # These flags keep KV's assertions and overflow checks. They drop the checks within the standard library's unsafe code,
 # which are slow to compile and to run, and which only a crate with unsafe code of its own can fail.
 checks=(-C debug-assertions=off -C overflow-checks=on --cfg debug_assertions -A explicit_builtin_cfgs_in_flags)
 [[ $name != kv_lua && $name != kv_server ]] || checks=(-C debug-assertions=on)
-case $kind:$name in
-    library:kv_api | library:kv_client | library:kv_coordination | library:kv_core | library:kv_lua | library:kv_node | \
-        library:kv_redis | library:kv_resp | library:kv_storage | library:kv_transactions | library:kv_wire | \
-        test:nookeeper | test:simulation)
-        exec "$@" "${checks[@]}" -C codegen-units=1 -C opt-level=1
-        ;;
-    *:___ | *:) exec "$@" ;; # Cargo's queries
-esac
+optimized=" api checkers client coordination core lua node redis resp simulated_net storage transactions wire "
+if [[ $name == ___ || -z $name ]]; then
+    exec "$@" # Cargo's queries
+elif [[ $kind == library && $optimized == *" ${name#kv_} "* ]]; then
+    exec "$@" "${checks[@]}" -C codegen-units=1 -C opt-level=s
+fi
 exec "$@" "${checks[@]}" -C codegen-units=1
