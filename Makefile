@@ -2,15 +2,17 @@
 
 TARGET := $(or $(CARGO_TARGET_DIR),target)
 BIN := $(TARGET)/release
+SERVER_BIN := $(if $(QUICK),$(TARGET)/debug,$(BIN))
 SEEDS ?= 200
 MINUTES ?= 10
-TEST_RELEASE := KV_BIN=$(abspath $(BIN)) cargo test --locked --all-features
+TEST_BUILD := --locked --workspace --all-features
+TEST_RELEASE := KV_BIN=$(abspath $(BIN)) cargo test $(TEST_BUILD) --test end_to_end -- --nocapture --test-threads 1
 RUSTDOC := RUSTDOCFLAGS="-D warnings --cfg tokio_unstable" cargo doc --locked --no-deps
 
 .DEFAULT_GOAL := help
 .PHONY: help build server install debian cluster run1 run2 run3 test test-clients test-console check lint lint-all \
 	compat verify fix sim chaos redis-check fuzz bench bench-protocols bench-tls bench-doors bench-locked bench-join \
-	bench-overload bench-peers bench-size bench-regions bench-instructions bench-plan clean-data
+	bench-overload bench-peers bench-size bench-regions bench-instructions bench-plan bench-backup clean-data
 
 help: ## list the targets
 	@awk -F ':.*## ' '/^[a-z0-9-]+:.*## / { printf "  make %-18s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -18,8 +20,9 @@ help: ## list the targets
 build: ## build kv-server, kv-cli and kv-bench in release mode
 	cargo build --release --locked
 
-server: ## build only kv-server and kv-cli in release mode
-	cargo build --release --locked --bin kv-server --bin kv-cli
+# `--examples` enables the features that test dependencies ask for, so that `make test` can use the same libraries.
+server: ## build only kv-server and kv-cli, in release mode or with QUICK=1 unoptimized
+	cargo build $(if $(QUICK),$(TEST_BUILD) --examples,--release --locked) --bin kv-server --bin kv-cli
 
 install: ## install the programs with cargo
 	cargo install --locked --path .
@@ -27,17 +30,22 @@ install: ## install the programs with cargo
 debian: build ## build a Debian package with the programs, systemd units, completions and manual pages
 	config/debian.sh $(BIN) $(TARGET)/debian
 
-cluster: server ## run three nodes in the foreground; Ctrl-C stops them
-	@config/cluster.sh $(BIN)/kv-server
+cluster: server ## run three nodes in the foreground until Ctrl-C; QUICK=1 builds faster, without optimization
+ifdef QUICK
+	@echo "This build is not optimized. Use plain 'make cluster' for measurements."
+endif
+	@echo "To use kv-cli, run this in another terminal:"
+	@echo '    export PATH="$(abspath $(SERVER_BIN)):$$PATH"'
+	@config/cluster.sh $(SERVER_BIN)/kv-server
 
 run1: server ## run only node 1
-	@$(BIN)/kv-server --config config/node1.toml
+	@$(SERVER_BIN)/kv-server --config config/node1.toml
 
 run2: server ## run only node 2
-	@$(BIN)/kv-server --config config/node2.toml
+	@$(SERVER_BIN)/kv-server --config config/node2.toml
 
 run3: server ## run only node 3
-	@$(BIN)/kv-server --config config/node3.toml
+	@$(SERVER_BIN)/kv-server --config config/node3.toml
 
 test: ## run the quick tests, or with ALL=1 all tests, and name those that were skipped
 	tests/run.sh $(if $(ALL),all)
@@ -46,13 +54,13 @@ test-clients: ## install the Python and Node.js client libraries that some tests
 	tests/clients/install.sh $(TARGET)/tmp/clients
 
 test-console: server ## lint and type-check the web console, and test it in Chromium; needs npm
-	tests/console/run.sh $(BIN)
+	tests/console/run.sh $(SERVER_BIN)
 
 compat: ## build the previous release from git history, and test its Rust API, its data and an upgrade from it
 	tests/compat.sh
 
 check: lint ## check formatting, lints and the released Rust API, and run the unit tests
-	cargo test --locked --workspace --exclude released-api --all-features --lib
+	cargo test $(TEST_BUILD) --exclude released-api --lib
 
 lint:
 	cargo fmt --all --check
@@ -61,7 +69,7 @@ lint:
 # The programs must build without dead code and without the features that test dependencies enable, and the client
 # without the server.
 lint-all: lint
-	cargo clippy --locked --workspace --lib --bins -- -D warnings
+	cargo clippy --locked --lib --bins -- -D warnings
 	cargo clippy --locked --no-default-features --features client --lib -- -D warnings
 	tests/example.sh
 	tests/fuzz/run.sh check $(abspath $(TARGET))/fuzz
@@ -81,13 +89,13 @@ sim: ## check the invariants on SEEDS simulation seeds, and that they catch each
 
 chaos: build ## inject faults into five real nodes for MINUTES and check the guarantees; SEED=N repeats a run
 	KV_CHAOS_MINUTES=$(MINUTES) $(if $(SEED),KV_CHAOS_SEED=$(SEED)) \
-		$(TEST_RELEASE) --test chaos -- --nocapture --test-threads 1 promises_hold callers_find_another_node both_sides
+		$(TEST_RELEASE) chaos::promises_hold chaos::callers_find_another_node chaos::both_sides
 
 redis-check: server test-clients ## check 10,000 histories, 1,000,000 replies against redis-server, and 10,000 jobs
 	@test -x "$(KV_NEWER_REDIS)" || { echo "set KV_NEWER_REDIS to the path of redis-server 7.4" >&2; exit 1; }
 	KV_REQUIRE_REDIS=1 KV_HISTORIES=10000 KV_COMMANDS=1000000 KV_ELEMENTS=250000 KV_COMPARED_ELEMENTS=200000 \
 		KV_JOBS=10000 KV_CACHE_MIB=128 KV_STREAM_ENTRIES=1000000 KV_DAMAGE_CASES=1000 $(if $(SEED),KV_SEED=$(SEED)) \
-		$(TEST_RELEASE) --test redis -- --nocapture --test-threads 1 histories:: differential:: large:: only_the_pages \
+		$(TEST_RELEASE) histories:: differential:: large:: only_the_pages \
 		job_queues:: a_wiped_replica_catches_up the_cost_of_an_entry damaged_files::
 
 fuzz: ## fuzz the parsers of untrusted input for MINUTES; needs cargo-fuzz
@@ -121,6 +129,9 @@ bench-size: build ## measure 3,000,000 keys in both kinds of bucket, and in Kvro
 
 bench-regions: build ## measure local quorums in three zones, and recovery from a partition (9 minutes)
 	@$(BIN)/kv-bench regions --dir $(TARGET)
+
+bench-backup: build ## measure backups, restores, and the export and import of RDB files (2 minutes)
+	@$(BIN)/kv-bench backup --dir $(TARGET)
 
 bench-instructions: build ## count the instructions per request; needs valgrind (2 minutes)
 	@$(BIN)/kv-bench instructions

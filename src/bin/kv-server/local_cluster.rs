@@ -27,12 +27,14 @@ pub fn run(folder: &Path) -> io::Result<ExitCode> {
         let config = nodes.config(id);
         printers.insert(id, thread::spawn(move || print_log(id, color, log, &config)));
     }
+    // Make passes its variables on.
+    let quick = if std::env::var_os("QUICK").is_some_and(|value| !value.is_empty()) { " QUICK=1" } else { "" };
     let mut code = ExitCode::SUCCESS;
     supervise(nodes, &mut |nodes| {
         while let Some((id, status)) = nodes.take_exited() {
             _ = printers.remove(&id).map(|printer| printer.join());
             if let Some(signal) = status.signal() {
-                report(&format!("node{id} was killed (signal {signal}); restart it with 'make run{id}'"));
+                report(&format!("node{id} was killed (signal {signal}); restart it with 'make run{id}{quick}'"));
             } else if let Some(status @ 1..) = status.code() {
                 report(&format!("node{id} exited with status {status}; stopping the others"));
                 code = ExitCode::FAILURE;
