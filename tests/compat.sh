@@ -55,7 +55,7 @@ cargo build "${flags[@]}" --lib
 log=$(mktemp)
 trap 'rm -f "$log"' EXIT
 # support/programs.rs gives the programs only to tests that this filter selects.
-cargo test "${flags[@]}" --exclude released-api -- previous_release --test-threads 3 </dev/null 2>&1 | tee "$log"
+cargo test "${flags[@]}" -- previous_release --test-threads 3 </dev/null 2>&1 | tee "$log"
 if grep -E 'SKIPPED|\.\.\. ignored' "$log" >&2; then
     fail "the checks above were skipped"
 fi

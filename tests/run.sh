@@ -1,8 +1,11 @@
 #!/usr/bin/env bash
 # Builds and runs the quick tests, or with the argument `all` every test. Ends with one summary that names what failed
-# and what was skipped. `all build` only builds.
+# and what was skipped. `all build` only builds the programs and the end-to-end tests.
+#
+# The tests of slow.txt run last, in an order that the commit's hash selects. If KV_TEST_SECONDS is set, no further one
+# starts once that time has passed, except within their first minute.
 set -uo pipefail
-cd "$(dirname "$0")/.."
+cd "$(dirname "$0")/.." || exit
 
 # The result must not depend on the caller's terminal, proxy or KV settings.
 exec </dev/null
@@ -12,38 +15,29 @@ unset KV_SET KV_LOG_FORMAT
 unset RUST_LOG COLUMNS NO_COLOR
 export no_proxy=localhost,127.0.0.1${no_proxy:+,$no_proxy}
 
-cargo_test=(cargo test --locked --workspace --exclude released-api --all-features --no-fail-fast)
-# End-to-end tests mostly wait for other processes, so they run in parallel with the tests that only compute.
-end_to_end=(--test cluster --test redis)
-computing=(--lib --bins --test architecture --test client --test config --test scripts)
-end_to_end_filters=() computing_filters=() other_suites=()
-for file in tests/*.rs tests/*/main.rs; do
-    name=${file#tests/}
-    name=${name%%[/.]*}
-    [[ " ${end_to_end[*]} ${computing[*]} " == *" $name "* ]] || other_suites+=("$name")
-done
-
-if [[ ${1:-} == all ]]; then
-    # The long tests save more time with optimization than it adds to the build.
-    export RUSTC_WORKSPACE_WRAPPER=$PWD/tests/optimize.sh
-    for name in "${other_suites[@]}"; do
-        if [[ $name == chaos || $name == zookeeper ]]; then
-            end_to_end+=(--test "$name")
-        else
-            computing+=(--test "$name")
-        fi
-    done
-    other_suites=()
+flags=(--locked --workspace --all-features)
+mode=${1:-quick}
+if [[ $mode == all ]]; then
+    flags+=(--config tests/optimize.toml)
+    export RUSTC_WORKSPACE_WRAPPER=${RUSTC_WORKSPACE_WRAPPER:-$PWD/tests/optimize.sh}
+    other_targets=(--tests)
+    end_to_end_filters=()
 else
+    other_targets=(--exclude released-api --lib --bins --test component)
     end_to_end_filters=(
         bad_input:: blocking:: collections:: command_line:: fallback:: hinted:: http:: manual:: manual_links::
         merging:: native_client:: one_killed:: pubsub:: replication:: rolling_restart:: siblings::
     )
-    for slow in nookeeper::tests::cut_off:: registry::tests::history:: anti_entropy::tests::converging:: \
-        reap::tests::histories:: transfer::tests::copying:: transfer::tests::draining:: fjall::damage::; do
-        computing_filters+=(--skip "$slow")
-    done
 fi
+mapfile -t slow < <(grep -v '^#\|^$' tests/slow.txt)
+logs=$(mktemp -d)
+trap 'rm -rf "$logs"' EXIT
+
+# Builds the given test targets, and prints the directory and the executable of each, separated by a tab.
+build() {
+    nice -n 19 cargo test "${flags[@]}" "$@" --no-run --message-format json-render-diagnostics |
+        sed -n 's|.*"manifest_path":"\([^"]*\)/Cargo.toml".*"test":true},"features".*"executable":"\([^"]*\)".*|\1\t\2|p'
+}
 
 # Corrects the results of tests that reported themselves as skipped (support/skip.rs).
 mark_skipped() {
@@ -66,27 +60,57 @@ mark_skipped() {
     done
 }
 
-# run THREADS TARGETS... -- FILTERS...; with one thread the harness would split each result line.
+# run DIRECTORY EXECUTABLE ARGUMENT...; with one thread the harness would split each result line.
 run() {
-    "${cargo_test[@]}" "${@:2}" --test-threads "$1" 2>&1 | mark_skipped
+    (cd "$1" && "${@:2}" 2>&1 || echo "error: test failed: ${*:2:3}") | mark_skipped
 }
 
-# Prints the suites that were not built, and the modules with tests that none of the logs "$@" mentions.
+# Runs all but the slow tests of the executables on standard input.
+run_regular() {
+    local directory executable
+    while IFS=$'\t' read -r directory executable; do
+        echo "     Running $executable"
+        run "$directory" "$executable" "$@" "${slow[@]/#/--skip=}" </dev/null
+    done
+}
+
+# Prints the name, the directory and the executable of each test that matches the given filters.
+list() {
+    local directory executable name
+    cat "$logs"/*.built | while IFS=$'\t' read -r directory executable; do
+        for name in $("$executable" --list "$@" | sed -n 's/: test$//p'); do
+            printf '%s\t%s\t%s\n' "$name" "$directory" "$executable"
+        done
+    done
+}
+
+# Each slow test gets a process, because a process can run only one simulation at a time.
+run_slow() {
+    local name directory executable commit running=0 minimum=$((SECONDS + 60))
+    commit=$(git rev-parse HEAD 2>/dev/null)
+    while IFS=$'\t' read -r name directory executable; do
+        ((++running <= 3)) || wait -n
+        ((SECONDS < minimum || SECONDS < ${KV_TEST_SECONDS:-SECONDS + 1})) || break
+        printf '%s\n' "$(run "$directory" "$executable" "$name" --exact --test-threads 2 </dev/null)" &
+    done <<<"$(list "${slow[@]}" | sort --random-sort --key 1,1 --random-source <(yes "$commit"))"
+    wait
+}
+
+# Prints the tests that no log mentions.
 not_run() {
-    printf '%s\n' "${other_suites[@]/%/ (suite)}"
-    "${cargo_test[@]}" "${computing[@]}" "${end_to_end[@]}" -- --list 2>/dev/null | awk '
-        /^test / { has_run[$2] }
-        /: test$/ && !(substr($1, 1, length($1) - 1) in has_run) { sub(/::[^:]*:$/, "", $1); print $1 }
-    ' "$@" - | sort -u
+    list | awk '/^test / { has_run[$2] } FILENAME == "-" && !($1 in has_run) { print $1 }' "$logs"/*.log -
 }
 
 summarize() {
-    awk -v not_run="$(not_run "$@" | xargs | fold -sw 116 | sed 's/^/    /' | tr '\n' '|')" '
+    local modules
+    not_run >"$logs/not-run"
+    modules=$(sed 's/::[^:]*$//' "$logs/not-run" | sort -u | xargs | fold -sw 116 | sed 's/^/    /' | tr '\n' '|')
+    awk -v modules="$modules" -v not_run="$(wc -l <"$logs/not-run")" '
         function add(heading, name) {
             if (!(heading in names)) order[++headings] = heading
             names[heading] = names[heading] "\n    " name
         }
-        /^test result: / { passed += $4; failed += $6; skipped += $8 + $12; next }
+        /^test result: / { passed += $4; failed += $6; skipped += $8; next }
         /^test .* \.\.\. FAILED/ { failures = failures "\n    " $2 }
         /^error: (test|doctest) failed/ { failures = failures "\n  " $0 }
         /^test .* \.\.\. ignored/ { name = $2; sub(/.* \.\.\. ignored,? ?/, ""); add("Skipped (" $0 "):", name) }
@@ -94,25 +118,27 @@ summarize() {
         END {
             print "\nSummary"
             for (i = 1; i <= headings; i++) print order[i] names[order[i]]
-            gsub(/\|/, "\n", not_run)
-            if (not_run ~ /[a-z]/) printf "Skipped (slow; `make test ALL=1` runs them):\n%s", not_run
+            gsub(/\|/, "\n", modules)
+            if (not_run) printf "Skipped (slow; `make test ALL=1` runs them): %d tests in\n%s", not_run, modules
             if (failures) print "Failed:" failures
-            printf "%d passed, %d failed, %d skipped\n", passed, failed, skipped
-        }' "$@"
+            printf "%d passed, %d failed, %d skipped\n", passed, failed, skipped + not_run
+            exit failures != "" || !passed
+        }' "$logs"/*.log
 }
 
-"${cargo_test[@]}" "${computing[@]}" "${end_to_end[@]}" --no-run || exit 1
+build --test end_to_end | grep . >"$logs/end-to-end.built" || exit 1
 [[ ${2:-} != build ]] || exit 0
-logs=$(mktemp -d)
-trap 'rm -rf "$logs"' EXIT
+# End-to-end tests mostly wait for other processes, so the others are built and run meanwhile, at a low priority.
 {
-    run 2 "${computing[@]}" -- "${computing_filters[@]}"
-    status=$?
-    run 2 --doc -- && exit $status
-} >"$logs/computing" &
-run 3 "${end_to_end[@]}" -- "${end_to_end_filters[@]}" | tee "$logs/end-to-end"
-status=$?
-wait $! || status=1
-cat "$logs/computing"
-summarize "$logs"/*
-exit $((status != 0))
+    renice -n 19 -p $BASHPID >/dev/null
+    build "${other_targets[@]}" | grep -v /end_to_end- >"$logs/other.built" || exit 1
+    run_regular --test-threads 2 <"$logs/other.built"
+    cargo build "${flags[@]}" --lib --test end_to_end && # adds tests/released_api, which only has to compile
+        cargo test "${flags[@]}" --doc --no-fail-fast
+} >"$logs/other.log" 2>&1 &
+others=$!
+run_regular --test-threads 4 "${end_to_end_filters[@]}" <"$logs/end-to-end.built" | tee "$logs/end-to-end.log"
+wait $others || echo "error: test failed: the build or the doctests" >>"$logs/other.log"
+cat "$logs/other.log"
+[[ $mode != all ]] || run_slow | tee "$logs/slow.log"
+summarize

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Runs every simulation test with optimization, and ends with the names of those that failed. A process can run only one
-# simulation at a time (nookeeper/alone.rs), so each test gets its own. Arguments select tests as for `cargo test`, so
+# simulation at a time (simulation/alone.rs), so each test gets its own. Arguments select tests as for `cargo test`, so
 # `--skip NAME` resumes an interrupted run.
 set -euo pipefail
 cd "$(dirname "$0")/.."
@@ -13,15 +13,12 @@ run() {
 }
 export -f run
 
-programs=$(cargo test --locked --profile simulation --features mutants --test simulation --test nookeeper --no-run \
+program=$(cargo test --locked --profile simulation --features mutants --test simulation --no-run \
     --message-format json-render-diagnostics |
-    sed -n '/"kind":\["test"\]/s/.*"executable":"\([^"]*\)".*/\1/p' | sort -r)
+    sed -n '/"kind":\["test"\]/s/.*"executable":"\([^"]*\)".*/\1/p')
 log=$(mktemp)
 trap 'rm -f "$log"' EXIT
-while read -r program; do
-    for name in $("$program" --list "$@" | sed -n 's/: test$//p'); do
-        printf '%s\0' "$program" "$name"
-    done
-done <<<"$programs" | xargs -0 -n 2 -P "$(getconf _NPROCESSORS_ONLN)" bash -c 'run "$@"' run | tee "$log"
+"$program" --list "$@" | sed -n 's/: test$//p' |
+    xargs -n 1 -P "$(getconf _NPROCESSORS_ONLN)" bash -c 'run "$@"' run "$program" | tee "$log"
 printf '\nSummary: %d passed\n' "$(grep -c '^== ok' "$log")"
 ! grep '^== FAILED' "$log"
