@@ -10,14 +10,13 @@
 //! ```
 
 use std::collections::VecDeque;
-use std::io;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
-use kv_core::blob;
 use serde::Serialize;
 use tokio::time::Instant;
 
 use super::frame::FrameError;
+use super::writer::Writer;
 
 pub const LANES: usize = 2;
 /// The most data in one chunk.
@@ -27,24 +26,21 @@ const MARKER: u8 = 0xc1;
 /// Takes the place of the lane in an acknowledgement.
 const ACKNOWLEDGEMENT: u8 = 0xff;
 const HEADER: usize = 6;
-/// One growing buffer would be copied repeatedly, into memory that the kernel must first map.
-const PART_BYTES: usize = 8 << 10;
 
 /// An encoded batch that shares its large byte strings with the messages, so that they are copied only piece by piece.
 #[derive(Default)]
 pub struct Encoded {
     parts: VecDeque<Bytes>,
-    /// Follows `parts` during encoding.
-    tail: BytesMut,
     remaining: usize,
 }
 
 impl Encoded {
     pub fn new<T: Serialize + ?Sized>(batch: &T) -> Encoded {
-        let mut encoded = Encoded::default();
-        rmp_serde::encode::write(&mut encoded, batch).expect("messages serialize into memory");
-        encoded.parts.push_back(encoded.tail.split().freeze());
-        encoded
+        let mut parts = VecDeque::new();
+        let mut tail = BytesMut::new();
+        Writer { tail: &mut tail, parts: Some(&mut parts) }.serialize(batch);
+        parts.push_back(tail.freeze());
+        Encoded { remaining: parts.iter().map(Bytes::len).sum(), parts }
     }
 
     pub fn remaining(&self) -> usize {
@@ -72,25 +68,6 @@ impl Encoded {
         put_header(lane as u8, (self.remaining - length) as u32, length, out);
         self.move_to(length, out);
         length
-    }
-}
-
-impl io::Write for Encoded {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        if bytes.len() < blob::SHARED_BYTES_MIN {
-            if self.tail.len() + bytes.len() > PART_BYTES {
-                self.parts.push_back(std::mem::replace(&mut self.tail, BytesMut::with_capacity(PART_BYTES)).freeze());
-            }
-            self.tail.extend_from_slice(bytes);
-        } else {
-            self.parts.extend([self.tail.split().freeze(), blob::share(bytes)]);
-        }
-        self.remaining += bytes.len();
-        Ok(bytes.len())
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        Ok(())
     }
 }
 

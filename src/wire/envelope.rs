@@ -45,7 +45,7 @@ impl<'de, M: Deserialize<'de>, B: Deserialize<'de>> Visitor<'de> for EnvelopeVis
         f.write_str("a message")
     }
 
-    #[inline]
+    #[inline(always)]
     fn visit_enum<A: EnumAccess<'de>>(self, message: A) -> Result<Self::Value, A::Error> {
         let (name, content) = message.variant::<&[u8]>()?;
         if name == b"Extension" {

@@ -12,6 +12,8 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::io::{AsyncRead, AsyncReadExt};
 
+use crate::writer::Writer;
+
 const HEADER: usize = 4;
 /// Set in a header if the message continues in the next frame.
 const CONTINUES: u32 = 1 << 31;
@@ -58,7 +60,7 @@ pub fn encode<T: Serialize + ?Sized>(message: &T, frame_bytes_max: u32, out: &mu
 }
 
 pub(crate) fn serialize<T: Serialize + ?Sized>(value: &T, out: &mut BytesMut) {
-    rmp_serde::encode::write(&mut Appender(out), value).expect("messages serialize into memory");
+    Writer { tail: out, parts: None }.serialize(value);
 }
 
 pub(crate) fn to_bytes(value: &impl Serialize) -> Bytes {
@@ -83,25 +85,6 @@ pub(crate) fn encode_with(frame_bytes_max: u32, out: &mut BytesMut, write: impl 
     for (i, piece) in pieces.enumerate() {
         put_header(piece.len(), i < last, out);
         out.put_slice(piece);
-    }
-}
-
-/// Unlike `BufMut::writer`, this reduces each of the encoder's many short writes to a few instructions.
-struct Appender<'a>(&'a mut BytesMut);
-
-impl io::Write for Appender<'_> {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.write_all(bytes).map(|()| bytes.len())
-    }
-
-    #[inline(always)]
-    fn write_all(&mut self, bytes: &[u8]) -> io::Result<()> {
-        self.0.extend_from_slice(bytes);
-        Ok(())
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        Ok(())
     }
 }
 

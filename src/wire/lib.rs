@@ -49,6 +49,7 @@ pub mod tls;
 pub mod tree;
 #[doc(hidden)]
 pub mod workload;
+mod writer;
 pub mod zones;
 
 /// Makes an `async fn` return a boxed future, so that only its own crate compiles its body. Every crate that polls an
