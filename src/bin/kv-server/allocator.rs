@@ -20,6 +20,12 @@ fn is_natural(size: usize, align: usize) -> bool {
     align <= NATURAL_ALIGNMENT && align <= size
 }
 
+/// Inlined, this would make every small allocation set up a stack frame.
+#[inline(never)]
+unsafe fn alloc_large(layout: Layout) -> *mut u8 {
+    unsafe { System.alloc(layout) }
+}
+
 // SAFETY: both allocators return null or a block of at least the requested size, which is aligned by request or by
 // `is_natural`. A block's size tells which allocator has it, and any of mimalloc's blocks may be passed to `mi_free`
 // and to either function that reallocates.
@@ -27,7 +33,7 @@ unsafe impl GlobalAlloc for Allocator {
     #[inline]
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         match (layout.size(), layout.align()) {
-            (size, _) if size > SMALL_BYTES_MAX => unsafe { System.alloc(layout) },
+            (size, _) if size > SMALL_BYTES_MAX => unsafe { alloc_large(layout) },
             (size, align) if is_natural(size, align) => unsafe { sys::mi_malloc(size) }.cast(),
             (size, align) => unsafe { sys::mi_malloc_aligned(size, align) }.cast(),
         }
