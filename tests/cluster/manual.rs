@@ -134,7 +134,9 @@ impl Demo {
             let place =
                 format!("cluster = \"cluster.toml\"\nid = {id}\nlisten = \"{listen}\"\ndata_dir = \"node{id}\"\n");
             let listeners = format!("http = {{ listen = \"{http}\" }}\nresp = {{ listen = \"{resp}\" }}\n");
-            file(&format!("node{id}.toml"), place + "arbiters = 1\n" + &listeners);
+            // A busy machine can take seconds to hash a password.
+            let tuning = "arbiters = 1\nlimits = { handshake_timeout_ms = 60000 }\n";
+            file(&format!("node{id}.toml"), place + tuning + &listeners);
         }
         let stdout = folder.path().join("stdout");
         let mut demo = Command::new(env!("CARGO_BIN_EXE_kv-server"));
