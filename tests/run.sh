@@ -20,10 +20,10 @@ mode=${1:-quick}
 if [[ $mode == all ]]; then
     flags+=(--config tests/optimize.toml)
     export RUSTC_WORKSPACE_WRAPPER=${RUSTC_WORKSPACE_WRAPPER:-$PWD/tests/optimize.sh}
-    other_targets=(--tests)
+    skipped_suite='^$'
     end_to_end_filters=()
 else
-    other_targets=(--exclude released-api --lib --bins --test component)
+    skipped_suite=/simulation-
     end_to_end_filters=(
         bad_input:: blocking:: collections:: command_line:: fallback:: hinted:: http:: manual:: manual_links::
         merging:: native_client:: one_killed:: pubsub:: replication:: rolling_restart:: siblings::
@@ -131,8 +131,8 @@ build --test end_to_end | grep . >"$logs/end-to-end.built" || exit 1
 # End-to-end tests mostly wait for other processes, so the others are built and run meanwhile, at a low priority.
 {
     renice -n 19 -p $BASHPID >/dev/null
-    build "${other_targets[@]}" | grep -v /end_to_end- >"$logs/other.built" || exit 1
-    run_regular --test-threads 2 <"$logs/other.built"
+    build --tests | grep -v /end_to_end- >"$logs/other.built" || exit 1
+    grep -v "$skipped_suite" "$logs/other.built" | run_regular --test-threads 2
     cargo build "${flags[@]}" --lib --test end_to_end && # adds tests/released_api, which only has to compile
         cargo test "${flags[@]}" --doc --no-fail-fast
 } >"$logs/other.log" 2>&1 &
