@@ -128,10 +128,9 @@ summarize() {
 
 build --test end_to_end | grep . >"$logs/end-to-end.built" || exit 1
 [[ ${2:-} != build ]] || exit 0
-# End-to-end tests mostly wait for other processes, so the others are built and run meanwhile, at a low priority.
+# End-to-end tests mostly wait for other processes, so the others are built and run meanwhile.
 {
-    renice -n 19 -p $BASHPID >/dev/null
-    build --tests | grep -v /end_to_end- >"$logs/other.built" || exit 1
+    (renice -n 10 -p $BASHPID >/dev/null; build --tests) | grep -v /end_to_end- >"$logs/other.built" || exit 1
     grep -v "$skipped_suite" "$logs/other.built" | run_regular --test-threads 2
     cargo build "${flags[@]}" --lib --test end_to_end && # adds tests/released_api, which only has to compile
         cargo test "${flags[@]}" --doc --no-fail-fast
