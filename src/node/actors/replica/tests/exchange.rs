@@ -23,7 +23,7 @@ use crate::peers::stores::ChannelSink;
 use crate::runtime::env::{Env, now};
 
 /// A store that is not a primary; stores 1 and 2 own all partitions.
-const STRANGER: u128 = 9;
+const NON_OWNER: u128 = 9;
 
 /// Starts a replica on the disk's current contents.
 pub(super) fn replica(store: u128, disk: &MemoryDisk) -> Addr<Replica> {
@@ -243,28 +243,28 @@ async fn a_copy_is_dropped_only_if_unchanged_and_unneeded() {
     store(&owner, copy()).await;
     assert!(!drop_key(&owner, &key, clock).await, "it owns a place");
 
-    let stranger = replica(STRANGER, &disk);
-    assert!(!drop_key(&stranger, &key, object(2, 100).clock()).await, "another version");
+    let non_owner = replica(NON_OWNER, &disk);
+    assert!(!drop_key(&non_owner, &key, object(2, 100).clock()).await, "another version");
     let (object, hint) = (object(1, 100).encode(), Some(StoreId(1)));
     let hinted = || {
         let (key, object) = (key.clone(), object.clone());
         let (epoch, deadline_ms) = (Epoch::default(), 60_000);
         about(PARTITION, ToReplica::Store { id: 1, epoch, deadline_ms, key, object, hint })
     };
-    ask_all(&stranger, vec![hinted()]).await;
-    assert!(!drop_key(&stranger, &key, clock).await, "a hint is kept for it");
+    ask_all(&non_owner, vec![hinted()]).await;
+    assert!(!drop_key(&non_owner, &key, clock).await, "a hint is kept for it");
 
-    let stranger = replica(STRANGER, &MemoryDisk::new());
+    let non_owner = replica(NON_OWNER, &MemoryDisk::new());
     let in_flight = vec![hinted(), drop_of(2, &key, clock)];
-    let replies = ask_all(&stranger, in_flight).await;
+    let replies = ask_all(&non_owner, in_flight).await;
     assert!(matches!(replies[1], ToCoordinator::Stored { met: true, .. }), "a write is in flight: {replies:?}");
-    assert_eq!(leaves(&stranger).await.1, 1);
+    assert_eq!(leaves(&non_owner).await.1, 1);
 
     let disk = MemoryDisk::new();
     store(&replica(1, &disk), copy()).await;
-    let stranger = replica(STRANGER, &disk);
-    assert_eq!(leaves(&stranger).await.1, 1);
-    assert!(drop_key(&stranger, &key, clock).await);
-    assert_eq!(leaves(&stranger).await.0, Leaves::new(leaf_count(16)));
-    assert!(drop_key(&stranger, &key, clock).await, "it is gone already");
+    let non_owner = replica(NON_OWNER, &disk);
+    assert_eq!(leaves(&non_owner).await.1, 1);
+    assert!(drop_key(&non_owner, &key, clock).await);
+    assert_eq!(leaves(&non_owner).await.0, Leaves::new(leaf_count(16)));
+    assert!(drop_key(&non_owner, &key, clock).await, "it is gone already");
 }

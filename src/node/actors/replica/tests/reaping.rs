@@ -22,10 +22,10 @@ use crate::runtime::env::{Env, now};
 use crate::stats::{Gauge, Stats};
 
 const OWNER: u128 = 1;
-const STRANGER: u128 = 2;
+const NON_OWNER: u128 = 2;
 pub(super) const EPOCH: Epoch = Epoch { generation: 0, counter: 0 };
 
-/// The stranger has zero weight, so it owns no partition.
+/// The non-owner has zero weight, so it owns no partition.
 fn ring(stores: &[u128]) -> SharedRing {
     let members = stores.iter().map(|&store| Member { weight: u32::from(store == OWNER), ..member(store) });
     shared(Ring::new(EPOCH, 1, 1, members.collect()).expect("a valid ring"))
@@ -40,7 +40,7 @@ pub(super) struct Machine {
 
 impl Machine {
     fn start(store: u128) -> Machine {
-        Machine::new(store, &[OWNER, STRANGER], Arc::new(MemoryDisk::new().open()))
+        Machine::new(store, &[OWNER, NON_OWNER], Arc::new(MemoryDisk::new().open()))
     }
 
     /// The only member of its cluster.
@@ -154,7 +154,7 @@ async fn a_value_is_not_dropped_and_takes_the_tombstone_out_of_the_queue() {
 
 #[actix_rt::test]
 async fn a_fallback_reports_its_copies_and_hinted_writes() {
-    let machine = Machine::start(STRANGER);
+    let machine = Machine::start(NON_OWNER);
     let before = machine.vouched().await;
     assert_eq!((before.stray, before.taken), (None, 0));
     let copy = object(1, value());
@@ -181,7 +181,7 @@ async fn reaping_is_rejected_on_another_ring_or_by_a_non_primary() {
     let owner = Machine::start(OWNER);
     let newer = Epoch { counter: 1, ..EPOCH };
     assert_eq!(owner.ask(newer, ReapQuestion::Look).await, Err(ReplicaError::Moved(EPOCH)));
-    let stranger = Machine::start(STRANGER);
-    assert_eq!(stranger.ask(EPOCH, ReapQuestion::Held(vec![])).await, Err(ReplicaError::Moved(EPOCH)));
-    assert_eq!(stranger.ask(EPOCH, ReapQuestion::Remove(vec![])).await, Err(ReplicaError::Moved(EPOCH)));
+    let non_owner = Machine::start(NON_OWNER);
+    assert_eq!(non_owner.ask(EPOCH, ReapQuestion::Held(vec![])).await, Err(ReplicaError::Moved(EPOCH)));
+    assert_eq!(non_owner.ask(EPOCH, ReapQuestion::Remove(vec![])).await, Err(ReplicaError::Moved(EPOCH)));
 }
