@@ -10,13 +10,13 @@ use kv_core::form::{Decode, Encode, Out, Reader, write_array_header};
 use kv_core::id::Epoch;
 use kv_core::key::Key;
 use kv_core::quorum::age::Reading;
-use kv_core::request::{Answer, Change, Condition, Edit, Edited, Operation, Options, Request};
+use kv_core::request::{Answer, Change, Condition, Edit, Edited, Operation, Options, Request, Value};
 use kv_core::version::fence::Ballot;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::frame::{self, FrameError};
-use super::message::{Object, ToCoordinator, ToReplica};
+use super::message::{Object, ToClient, ToCoordinator, ToReplica};
 use super::peer::{Constraints, ForwardedCommand, PeerMessage, PeerRequest};
 
 /// The most messages that [`Batch::capacity`] asks room for, because the count comes from the peer.
@@ -47,6 +47,8 @@ const DEFAULT_OPTIONS: &[u8] = b"\x9b\xc0\xc0\xc0\xc0\xc0\xc0\xc2\xc0\xc0\xc2\xc
 const ORDERED_UNTIL: &[u8] = b"\xc3\x93\xc0";
 const FORWARDED: &[u8] = b"\x81\xa9Forwarded\x92";
 const OK_EDITED: &[u8] = b"\x81\xa2Ok\x81\xa6Edited\x94";
+const ANSWER: &[u8] = b"\x81\xa6Answer\x93";
+const OK_READ: &[u8] = b"\x81\xa2Ok\x81\xa4Read\x93";
 const OK: &[u8] = b"\x81\xa2Ok";
 const SLOPPY: &[u8] = b"\xa6Sloppy";
 const STRICT: &[u8] = b"\xa6Strict";
@@ -230,6 +232,31 @@ pub fn write_reply(reply: &ToCoordinator, to: &mut BytesMut) -> bool {
     true
 }
 
+/// Like [`write_request`], for the answer to a client.
+pub fn write_answer(answer: &ToClient, to: &mut BytesMut) -> bool {
+    let ToClient::Answer { id, epoch, result: Ok(Answer::Read { values, context, replicas }) } = answer else {
+        return false;
+    };
+    to.put(ANSWER);
+    id.write(to);
+    epoch.write(to);
+    to.put(OK_READ);
+    write_array_header(values.len(), to);
+    for Value { bytes, metadata, written_ms, expires_ms } in values {
+        write_array_header(4, to);
+        bytes.write(to);
+        metadata.write(to);
+        written_ms.write(to);
+        expires_ms.write(to);
+    }
+    context.write(to);
+    write_array_header(replicas.len(), to);
+    for replica in replicas {
+        u64::from(replica.0).write(to);
+    }
+    true
+}
+
 /// The messages of a frame. Their byte strings are slices of it.
 pub struct Batch<'a, T> {
     reader: Reader<'a>,
@@ -319,12 +346,27 @@ impl Decode for ToCoordinator {
 mod tests {
     use std::fmt::Debug;
 
-    use kv_core::id::StoreId;
+    use kv_core::id::{NodeId, StoreId};
 
     use super::*;
     use crate::message::ReplicaError;
 
     const NUMBERS: [u64; 5] = [0, 200, 60_000, 4_000_000_000, u64::MAX];
+
+    #[test]
+    fn the_answer_to_a_read_is_encoded_as_by_serde() {
+        for (count, number) in [0, 1, 2, 16, 17].into_iter().zip(NUMBERS) {
+            let bytes = Bytes::from(vec![7; 20 * count]);
+            let context = (count > 1).then(|| bytes.clone());
+            let expires_ms = (count > 2).then_some(number);
+            let values = vec![Value { bytes, metadata: context.clone(), written_ms: number, expires_ms }; count];
+            let read = Answer::Read { values, context, replicas: vec![NodeId(number as u32); count] };
+            let answer = ToClient::Answer { id: number, epoch: Epoch::default(), result: Ok(read) };
+            let mut written = BytesMut::new();
+            assert!(write_answer(&answer, &mut written));
+            assert_eq!(written, frame::to_bytes(&answer));
+        }
+    }
 
     /// Checks a batch, and each truncation and change of one byte, against serde. The first `fast` messages must not
     /// need it.

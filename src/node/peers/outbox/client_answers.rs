@@ -1,6 +1,8 @@
-//! The weight of the answers in a client connection's outbox.
+//! The weight and encoding of the answers in a client connection's outbox.
 
+use bytes::BytesMut;
 use kv_core::request::Answer;
+use kv_wire::batch::write_answer;
 use kv_wire::envelope::{Envelope, ResponseEnvelope};
 use kv_wire::message::ToClient;
 use kv_wire::report::{BackupAnswer, Inspection};
@@ -10,6 +12,10 @@ use super::Weigh;
 const OVERHEAD: usize = 64;
 
 impl Weigh for ResponseEnvelope {
+    fn write_directly(&self, out: &mut BytesMut) -> bool {
+        matches!(self, Envelope::Released(answer) if write_answer(answer, out))
+    }
+
     #[inline]
     fn weight(&self) -> usize {
         match self {
