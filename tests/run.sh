@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Builds and runs the quick tests, or with the argument `all` every test. Ends with one summary that names what failed
-# and what was skipped. `all build` only builds the programs and the end-to-end tests.
+# and what was skipped. `all build` only builds the programs and the integration tests.
 #
 # The tests of slow.txt run last, in an order that the commit's hash selects. If KV_TEST_SECONDS is set, no further one
 # starts once that time has passed, except within their first minute.
@@ -65,13 +65,25 @@ run() {
     (cd "$1" && "${@:2}" 2>&1 || echo "error: test failed: ${*:2:3}") | mark_skipped
 }
 
-# Runs all but the slow tests of the executables on standard input.
+# Like `run`, without the slow tests.
 run_regular() {
-    local directory executable
+    echo "     Running $2"
+    run "$@" "${slow[@]/#/--skip=}" </dev/null
+}
+
+# Runs the executables on standard input three at a time, because each leaves a core idle for much of its time.
+run_others() {
+    local directory executable running=0
     while IFS=$'\t' read -r directory executable; do
-        echo "     Running $executable"
-        run "$directory" "$executable" "$@" "${slow[@]/#/--skip=}" </dev/null
+        ((++running <= 3)) || wait -n
+        run_regular "$directory" "$executable" --test-threads 2 >"$logs/${executable##*/}.output" &
     done
+    cargo build "${flags[@]}" --lib --test end_to_end && # adds tests/released_api, which only has to compile
+        cargo test "${flags[@]}" --doc --no-fail-fast
+    local status=$?
+    wait
+    cat "$logs"/*.output
+    return $status
 }
 
 # Prints the name, the directory and the executable of each test that matches the given filters.
@@ -126,17 +138,17 @@ summarize() {
         }' "$logs"/*.log
 }
 
-build --test end_to_end | grep . >"$logs/end-to-end.built" || exit 1
+# The smaller executables use the other cores while the largest one compiles.
+build --test end_to_end --test component --test simulation | grep /end_to_end- >"$logs/end-to-end.built" || exit 1
 [[ ${2:-} != build ]] || exit 0
 # End-to-end tests mostly wait for other processes, so the others are built and run meanwhile.
 {
     (renice -n 10 -p $BASHPID >/dev/null; build --tests) | grep -v /end_to_end- >"$logs/other.built" || exit 1
-    grep -v "$skipped_suite" "$logs/other.built" | run_regular --test-threads 2
-    cargo build "${flags[@]}" --lib --test end_to_end && # adds tests/released_api, which only has to compile
-        cargo test "${flags[@]}" --doc --no-fail-fast
+    grep -v "$skipped_suite" "$logs/other.built" | run_others
 } >"$logs/other.log" 2>&1 &
 others=$!
-run_regular --test-threads 4 "${end_to_end_filters[@]}" <"$logs/end-to-end.built" | tee "$logs/end-to-end.log"
+run_regular . "$(cut -f 2 "$logs/end-to-end.built")" --test-threads 4 "${end_to_end_filters[@]}" |
+    tee "$logs/end-to-end.log"
 wait $others || echo "error: test failed: the build or the doctests" >>"$logs/other.log"
 cat "$logs/other.log"
 [[ $mode != all ]] || run_slow | tee "$logs/slow.log"
