@@ -20,7 +20,7 @@ use crate::clients::lister::Lister;
 use crate::clients::lister::sizes::KnownSizes;
 use crate::cluster::lease::Lease;
 use crate::cluster::view::{SharedHealth, SharedRing};
-use crate::peers::peer_calls::PeerCalls;
+use crate::peers::peer_calls::{PeerCaller, PeerCalls};
 use crate::peers::stores::arbiter_of;
 use crate::redis::RedisState;
 use crate::repair::anti_entropy::AntiEntropy;
@@ -71,6 +71,7 @@ pub(crate) struct Internals {
     pub interpret: Interpret,
     /// One per arbiter.
     pub peer_calls: Vec<Addr<PeerCalls>>,
+    pub peer_callers: Vec<PeerCaller>,
 }
 
 impl NodeHandle {
@@ -80,6 +81,7 @@ impl NodeHandle {
             Operation::Edit { key, .. } => Some(self.ring.load().ring.partition_of(key)),
             _ => None,
         };
+        let arbiter = if let [call] = &calls[..] { self.arbiter_for(call).unwrap_or(arbiter) } else { arbiter };
         self.distribute(arbiter, calls, queue_of, |coordinator, calls| coordinator.do_send(Calls(calls)));
     }
 
@@ -100,7 +102,17 @@ impl NodeHandle {
             let writes = request.operation.is_write() || constraints.after.is_some();
             (writes || options.strict || primaries() > 0).then(|| view.ring.partition_of(key))
         };
+        let arbiter = if let [one] = &calls[..] { self.arbiter_for(&one.call).unwrap_or(arbiter) } else { arbiter };
         self.distribute(arbiter, calls, queue_of, |coordinator, calls| coordinator.do_send(OrderedCalls(calls)));
+    }
+
+    /// The arbiter for a read that has no batch to share. Its partition's arbiter reaches the Replica on every node
+    /// without waking another thread.
+    fn arbiter_for(&self, call: &Call) -> Option<usize> {
+        let Operation::Get { key, .. } = &call.request.operation else { return None };
+        let view = (self.coordinators.len() > 1).then(|| self.ring.load())?;
+        let is_ordinary = !view.buckets.is_transactional(&key.bucket);
+        is_ordinary.then(|| arbiter_of(view.ring.partition_of(key), self.coordinators.len()))
     }
 
     /// A key has one queue per node, on its partition's arbiter. Calls that cannot queue stay on `arbiter`.

@@ -28,7 +28,7 @@ use crate::cluster::cluster_connection::ClusterConnection;
 use crate::context::NodeContext;
 use crate::groups::Services;
 use crate::handle::Internals;
-use crate::peers::peer_calls::PeerCalls;
+use crate::peers::peer_calls::{CallTable, PeerCaller, PeerCalls};
 use crate::peers::stores::{AskThrough, Origin};
 use crate::redis::Feature;
 use crate::repair::Repair;
@@ -131,14 +131,18 @@ impl Node {
         let lister = clients::start_lister(&context);
 
         let (mut pools, mut coordinators, mut peer_calls) = (vec![], vec![], vec![]);
+        let mut peer_callers = vec![];
         for (arbiter, health) in context.health.iter().cloned().enumerate() {
-            peer_calls.push(context.shared.env.start(arbiter, move |_| PeerCalls::new(health)));
+            let table = Arc::<CallTable>::default();
+            let answered = table.clone();
+            peer_calls.push(context.shared.env.start(arbiter, move |_| PeerCalls::new(answered)));
             let mut routes = repair.routes();
             routes.insert(Origin::Inspector, inspector.clone().recipient());
             routes.insert(Origin::Lister, lister.clone().recipient());
             routes.insert(Origin::Scripts, peer_calls[arbiter].clone().recipient());
             let (pool, coordinator) =
                 actors::start_pair(&context, &connection.ring_manager, arbiter, interpret, routes).await;
+            peer_callers.push(PeerCaller { table, health, pool: pool.clone().recipient() });
             pools.push(pool);
             coordinators.push(coordinator);
         }
@@ -165,6 +169,7 @@ impl Node {
             sizes,
             interpret,
             peer_calls,
+            peer_callers,
         };
         let handle = NodeHandle {
             config,
@@ -187,7 +192,7 @@ impl Node {
             inner: Arc::new(inner),
         };
         for (arbiter, replica) in handle.replicas.iter().enumerate() {
-            replica.do_send(handle.peer_caller(arbiter));
+            replica.do_send(handle.peer_caller(arbiter).clone());
         }
         let (node, presence) = (handle.clone(), connection.presence.clone());
         let services = Arc::new(Services { node, engine, disk, gate, presence, health });

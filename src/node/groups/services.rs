@@ -12,7 +12,7 @@ use kv_core::request::{Answer, Failure, Interpret, Kind};
 use kv_core::version::Record;
 use kv_storage::{Batch, Engine, Space};
 use kv_wire::message::ToCoordinator;
-use kv_wire::peer::{PeerMessage, PeerReply, PeerRequest, PeerResponse};
+use kv_wire::peer::{PeerReply, PeerRequest, PeerResponse};
 use tokio::sync::oneshot;
 
 use crate::NodeHandle;
@@ -79,10 +79,9 @@ impl Services {
         message: Bytes,
         timeout: Duration,
     ) -> impl Future<Output = Option<Bytes>> + use<> {
-        let request = move |id| PeerMessage { id, request: PeerRequest::Group(message) };
-        let mut answers = self.node.ask_peers(arbiter, Some(vec![to]), timeout, request);
+        let answer = self.node.peer_caller(arbiter).call(to, PeerRequest::Group(message), timeout);
         async move {
-            match answers.recv().await? {
+            match answer.await.ok()? {
                 PeerReply { response: PeerResponse::Group(response), .. } => response,
                 _ => None,
             }
