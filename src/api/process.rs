@@ -13,12 +13,12 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use actix_rt::System;
-use futures_util::stream::{FuturesUnordered, StreamExt};
 use kv_common::signals;
 use kv_config::{Config, EngineKind, MemoryBudget, Settings};
 use kv_core::id::{NodeId, StoreId};
 use kv_node::cluster::bootstrap::{Ending, SharedHome};
 use kv_node::runtime::env::Env;
+use kv_node::runtime::tasks::with_own_waker;
 use kv_storage::directory::has_room;
 use kv_storage::home::Home;
 use kv_storage::home::disk::DiskHome;
@@ -104,6 +104,7 @@ fn run_with_restarts<'a>(
             Err(error) => return Err(error.into()),
         };
         let home: SharedHome = Arc::new(Mutex::new(home));
+        // The runtime polls its main future whenever any task has run, which is several times for each request.
         let result = System::new().block_on(with_own_waker(serve(&settings, &home, started, stop())));
         // The actors ended with the system, so this should be the last reference.
         let home = Arc::into_inner(home).map(|home| home.into_inner().unwrap_or_else(|poisoned| poisoned.into_inner()));
@@ -148,11 +149,6 @@ fn quarantine(home: &mut dyn Home) -> Result<(), StorageError> {
             result => return result,
         }
     }
-}
-
-/// The runtime polls its main future whenever any task has run, which is several times for each request.
-async fn with_own_waker<T>(future: impl Future<Output = T>) -> T {
-    FuturesUnordered::from_iter([future]).select_next_some().await
 }
 
 /// Serves until `stop`. Returns the reason if the node ended by itself.

@@ -4,6 +4,7 @@
 //! actor. The peer's own admission control bounds how many requests it has in flight.
 
 use std::io;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -23,7 +24,7 @@ use kv_wire::release::PEER_VERSION_MIN;
 use kv_wire::sample::LATENCY_BOUNDS_US;
 use tokio::io::{AsyncRead, split};
 use tokio::sync::Notify;
-use tokio::time::timeout;
+use tokio::time::sleep;
 
 use crate::NodeHandle;
 use crate::actors::connection_pool::LinkReader;
@@ -73,7 +74,7 @@ pub async fn serve_peer(
         biased;
         result = link.receive(reader) => result,
         result = outbox.write_to(&mut write, limits.frame_bytes_max, silence) => result,
-        result = link.announce_drain() => result,
+        result = tasks::with_own_waker(link.announce_drain()) => result,
     };
     outbox.close();
     let peer = node.ring.load().ring.node_of(from);
@@ -108,11 +109,18 @@ impl Inbound {
         let sink: Arc<dyn ReplicaSink> = Arc::new(LinkSink { outbox: self.outbox.clone(), from: self.from });
         let answers: Arc<dyn Answers> = Arc::new(LinkAnswers(self.outbox.clone()));
         let mut frames = vec![];
+        // Postponing a timer is much cheaper than starting one.
+        let mut silence = pin!(sleep(self.silence));
         loop {
             // Backpressure: stop reading from a peer that does not read its replies.
             self.outbox.below(self.node.config.node.limits.link_queue_bytes_max as usize).await;
-            let silent = |_| io::Error::new(io::ErrorKind::TimedOut, "no heartbeat from the peer");
-            if !timeout(self.silence, reader.read(&self.outbox, &mut frames)).await.map_err(silent)?? {
+            silence.as_mut().reset(now() + self.silence);
+            let is_open = tokio::select! {
+                biased;
+                is_open = reader.read(&self.outbox, &mut frames) => is_open?,
+                () = &mut silence => return Err(io::Error::new(io::ErrorKind::TimedOut, "no heartbeat from the peer")),
+            };
+            if !is_open {
                 return Ok(());
             }
             self.node.redis.gate.check_peer(self.version)?;

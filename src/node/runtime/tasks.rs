@@ -6,6 +6,7 @@
 use std::any::Any;
 
 use futures_util::future::LocalBoxFuture;
+use futures_util::stream::{FuturesUnordered, StreamExt};
 use tokio::task::{JoinError, JoinHandle};
 
 /// Runs a task on this event loop.
@@ -15,6 +16,12 @@ pub fn spawn(task: impl Future<Output = ()> + 'static) -> JoinHandle<()> {
 
 fn spawn_boxed(task: LocalBoxFuture<'static, ()>) -> JoinHandle<()> {
     tokio::task::spawn_local(task)
+}
+
+/// Polls `future` only when it has been woken, however often the rest of its task is.
+pub async fn with_own_waker<T>(future: impl Future<Output = T>) -> T {
+    let future: LocalBoxFuture<T> = Box::pin(future);
+    FuturesUnordered::from_iter([future]).select_next_some().await
 }
 
 /// Starts `work` on a thread that may block, whether or not the result is awaited.

@@ -31,6 +31,7 @@ use crate::peers::outbox::{Order, Outbox, Weigh};
 use crate::peers::stores::{Origin, StoreEvent};
 use crate::redis::RedisState;
 use crate::runtime::env::Moment;
+use crate::runtime::tasks;
 
 /// Maintains the link to one peer.
 pub(super) struct Dialer {
@@ -138,7 +139,7 @@ impl Dialer {
             biased;
             result = self.receive(&mut reader, &outbox, version) => result,
             result = outbox.write_discarding(&mut write, frame_bytes_max, stall, discard) => result,
-            error = self.heartbeat(&outbox) => Err(error),
+            error = tasks::with_own_waker(self.heartbeat(&outbox)) => Err(error),
         };
         outbox.close();
         result.err().unwrap_or_else(|| io::Error::new(io::ErrorKind::UnexpectedEof, "closed by the peer"))
@@ -184,21 +185,23 @@ impl Dialer {
 
 /// Delivers items to the actors that sent the requests, in one message each.
 pub(super) fn route<T>(routes: &Routes, items: Vec<T>, id: impl Fn(&T) -> u64, event: impl Fn(Vec<T>) -> StoreEvent) {
-    let mut by_origin: BTreeMap<Origin, Vec<T>> = BTreeMap::new();
-    let first = items.first().and_then(|item| Origin::of(id(item)));
-    if let Some(only) = first.filter(|first| items.iter().all(|item| Origin::of(id(item)) == Some(*first))) {
-        by_origin.insert(only, items);
-    } else {
-        for item in items {
-            if let Some(origin) = Origin::of(id(&item)) {
-                by_origin.entry(origin).or_default().push(item);
-            }
-        }
-    }
-    for (origin, items) in by_origin {
+    let deliver = |origin, items| {
         if let Some(route) = routes.get(&origin) {
             route.do_send(event(items));
         }
+    };
+    let first = items.first().and_then(|item| Origin::of(id(item)));
+    if let Some(only) = first.filter(|first| items.iter().all(|item| Origin::of(id(item)) == Some(*first))) {
+        return deliver(only, items);
+    }
+    let mut by_origin: BTreeMap<Origin, Vec<T>> = BTreeMap::new();
+    for item in items {
+        if let Some(origin) = Origin::of(id(&item)) {
+            by_origin.entry(origin).or_default().push(item);
+        }
+    }
+    for (origin, items) in by_origin {
+        deliver(origin, items);
     }
 }
 

@@ -1,9 +1,11 @@
 //! Writes an outbox to its socket. Each turn encodes a bounded amount: small messages first, then chunks.
 
 use std::io;
+use std::pin::pin;
 use std::time::Duration;
 
 use bytes::BytesMut;
+use futures_util::future::poll_immediate;
 use kv_wire::chunk::{self, Encoded};
 use kv_wire::frame;
 use serde::Serialize;
@@ -105,14 +107,13 @@ impl<'a, M: Weigh + Serialize, W: AsyncWrite + Unpin> Writer<'a, M, W> {
     }
 
     async fn write(&mut self) -> io::Result<()> {
-        let stalled = |_| io::Error::new(io::ErrorKind::TimedOut, "write timed out: the peer is not reading");
         let length = self.buffer.len();
         while !self.buffer.is_empty() {
-            if timeout(self.stall, self.io.write_buf(&mut self.buffer)).await.map_err(stalled)?? == 0 {
+            if within(self.stall, self.io.write_buf(&mut self.buffer)).await? == 0 {
                 return Err(io::ErrorKind::WriteZero.into());
             }
         }
-        timeout(self.stall, self.io.flush()).await.map_err(stalled)??;
+        within(self.stall, self.io.flush()).await?;
         self.outbox.drained.notify_one();
         if length > 4 * FRAME_TARGET {
             self.buffer = BytesMut::new();
@@ -123,4 +124,14 @@ impl<'a, M: Weigh + Serialize, W: AsyncWrite + Unpin> Writer<'a, M, W> {
         }
         Ok(())
     }
+}
+
+/// Most writes complete at once, and need no timer.
+async fn within<T>(limit: Duration, write: impl Future<Output = io::Result<T>>) -> io::Result<T> {
+    let mut write = pin!(write);
+    if let Some(result) = poll_immediate(&mut write).await {
+        return result;
+    }
+    let stalled = |_| io::Error::new(io::ErrorKind::TimedOut, "write timed out: the peer is not reading");
+    timeout(limit, write).await.map_err(stalled)?
 }
