@@ -6,7 +6,7 @@
 
 #[doc(hidden)]
 pub use log::log as with_target;
-pub use log::{Level, LevelFilter, Record};
+pub use log::{Level, LevelFilter, Metadata, Record, logger, max_level};
 
 /// The targets of crates and of folders. The first match applies. The programs log under their own names.
 const TARGETS: &[(&str, &str)] = &[

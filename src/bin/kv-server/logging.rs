@@ -66,6 +66,7 @@ pub fn start(configured: NodeId, format: LogFormat) {
             writeln!(line, "{time} {style}{level:<5}{style:#} n{node} {}: {}", record.target(), record.args())
         })
         .init();
+    crate::tracing_events::forward_to_log();
     for part in unknown {
         log::error!(
             "RUST_LOG: ignoring '{part}': expected a level (off, error, warn, info, debug or trace) or a module filter \

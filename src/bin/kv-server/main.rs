@@ -9,6 +9,7 @@ mod local_cluster;
 mod logging;
 mod memory;
 mod recover;
+mod tracing_events;
 
 use std::io::{self, Write};
 use std::process::ExitCode;
