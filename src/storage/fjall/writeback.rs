@@ -40,9 +40,13 @@ impl Writeback {
 
     /// Starts the writeback of new data. Call it every few milliseconds.
     pub fn poll(&mut self) {
-        let opened = self.files.begun().into_iter().flatten().filter_map(|path| File::open(path).ok());
-        let room = descriptors::for_writeback().saturating_sub(self.growing.len());
-        self.growing.extend(opened.take(room).map(|table| Growing { table, sent_bytes: 0, ticks: 0 }));
+        for path in self.files.begun().into_iter().flatten() {
+            if self.growing.len() < descriptors::for_writeback()
+                && let Ok(table) = File::open(path)
+            {
+                self.growing.push(Growing { table, sent_bytes: 0, ticks: 0 });
+            }
+        }
         self.growing.retain_mut(Growing::send);
     }
 
