@@ -149,6 +149,21 @@ pub enum Mutant {
     /// A follower accepts an unconfirmed read from the leader of an earlier term.
     #[cfg(feature = "mutants")]
     ConfirmDeposedLeader,
+    /// A read does not wait for the commit of a value that it returns.
+    #[cfg(feature = "mutants")]
+    ReadUncommittedWrite,
+    /// A read does not wait for the commit of the delete that has removed its key.
+    #[cfg(feature = "mutants")]
+    ReadUncommittedDelete,
+    /// A leader counts its read lease from the followers' replies instead of from its request.
+    #[cfg(feature = "mutants")]
+    ReadLeaseFromReply,
+    /// A restarted voter does not honour the promise that it made for a read lease.
+    #[cfg(feature = "mutants")]
+    ForgetPromise,
+    /// A leader that hands over releases the followers from their promises, but keeps its read lease.
+    #[cfg(feature = "mutants")]
+    KeepLeaseInHandover,
     /// A checkpoint includes changes that are not committed.
     #[cfg(feature = "mutants")]
     CheckpointAheadOfLog,

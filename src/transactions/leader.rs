@@ -247,7 +247,7 @@ fn find_holders(replica: &Replica, index: u64) -> Vec<StoreId> {
 fn release(replica: &Arc<Replica>, publisher: &GroupPublisher, index: u64, finished: Vec<Finished<Requester>>) {
     let (receivers, mut published, mut waiting) = (publisher.publish(&finished), 0, vec![]);
     let holders = LazyCell::new(|| find_holders(replica, index));
-    for Finished { requester, outcome, messages, replicas } in finished {
+    for Finished { requester, outcome, messages, replicas, .. } in finished {
         let earlier = published;
         published += messages.len();
         let Some(requester) = requester else { continue };

@@ -1,7 +1,10 @@
 //! Runs the requests of one leader's term, in order.
 //!
-//! Execution is speculative: the caller must hold back the outcomes of a [sealed](Executor::seal) batch until it is
-//! committed or, if it has no changes, until a majority has confirmed the leadership.
+//! Execution is speculative: the caller must hold back each outcome until its [`Dependency`] is committed and a majority
+//! has confirmed the leadership. The commit of a batch does both for the outcomes that were [sealed](Executor::seal)
+//! with it.
+
+mod reads;
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -16,7 +19,9 @@ use kv_core::id::StoreId;
 use kv_core::request::Failure;
 use kv_core::{allowance, msgpack, mutant};
 
+pub use self::reads::read_committed;
 use super::batch::Batch;
+use super::dependency::Dependency;
 use super::layers::{SharedLayers, describe_damage};
 use super::record::{Record, Value};
 use super::request::{Attempt, Language, Mode, Outcome, Request};
@@ -48,6 +53,18 @@ pub struct Finished<R> {
     pub messages: Vec<Publication>,
     /// See [`Request::replicas`].
     pub replicas: u8,
+    pub dependency: Dependency,
+}
+
+impl<R> Finished<R> {
+    fn in_batch(requester: Option<R>, outcome: Outcome, messages: Vec<Publication>) -> Finished<R> {
+        Finished { requester, outcome, messages, replicas: 0, dependency: Dependency::Open }
+    }
+
+    /// Without the messages.
+    pub fn bytes(&self) -> usize {
+        size_of::<Self>() + if let Outcome::Replies(replies) = &self.outcome { replies.len() } else { 0 }
+    }
 }
 
 pub struct Executor<R> {
@@ -60,6 +77,8 @@ pub struct Executor<R> {
     waiters: Waiters<Job<R>>,
     tracking: Tracking<Job<R>>,
     finished: Vec<Finished<R>>,
+    /// The first position in `finished` that [`Executor::take_reads`] would take.
+    first_read: Option<usize>,
     reply_bytes: usize,
     replies: BytesMut,
     /// When the requests of the current run must stop.
@@ -91,6 +110,7 @@ impl<R: Requester> Executor<R> {
             waiters: Waiters::new(),
             tracking: Tracking::new(seed),
             finished: vec![],
+            first_read: None,
             reply_bytes: 0,
             replies: BytesMut::new(),
             turn_end: Duration::ZERO,
@@ -143,6 +163,10 @@ impl<R: Requester> Executor<R> {
         !self.finished.is_empty()
     }
 
+    pub fn has_changes(&self) -> bool {
+        self.transaction.layers.lock().open_bytes() > 0
+    }
+
     /// The time of the last run, or that of the last leader.
     pub fn time_ms(&self) -> u64 {
         self.transaction.now_ms()
@@ -151,19 +175,32 @@ impl<R: Requester> Executor<R> {
     /// Runs requests until the open batch is full, the [`allowance`] is spent or their turn is over. No entry may be
     /// applied meanwhile.
     pub fn run(&mut self, input: Input) {
-        let layers = self.transaction.layers.clone();
-        if !layers.lock().is_leading(self.term) {
+        if !self.begin_run(input) {
             return;
         }
-        self.transaction.header = layers.lock().speculation.header;
         self.tracking.sweep(input.now_ms);
-        self.transaction.set_input(input);
         self.clean_up();
         if self.transaction.follow_clock() {
             self.run_requests();
         }
         self.release_messages();
-        layers.lock().speculation.header = self.transaction.header;
+        self.end_run();
+    }
+
+    /// Returns `false` if the term has ended.
+    fn begin_run(&mut self, input: Input) -> bool {
+        let layers = self.transaction.layers.lock();
+        if !layers.is_leading(self.term) {
+            return false;
+        }
+        self.transaction.header = layers.speculation.header;
+        drop(layers);
+        self.transaction.set_input(input);
+        true
+    }
+
+    fn end_run(&mut self) {
+        self.transaction.layers.lock().speculation.header = self.transaction.header;
     }
 
     fn run_requests(&mut self) {
@@ -196,10 +233,11 @@ impl<R: Requester> Executor<R> {
     /// Closes the open batch. The previous one must have been applied.
     pub fn seal(&mut self) -> (Option<Batch>, Vec<Finished<R>>) {
         (self.reply_bytes, self.replies) = (0, BytesMut::new());
+        self.first_read = None;
         // Invalidations go first, so that they tend to reach a client with the reply to its own write.
         let polls = self.tracking.take_ready().map(|(job, page)| {
             let outcome = Outcome::Replies(msgpack::encode(&page).into());
-            Finished { requester: Some(job.requester), outcome, messages: vec![], replicas: 0 }
+            Finished::in_batch(Some(job.requester), outcome, vec![])
         });
         self.finished.splice(..0, polls);
         (self.transaction.layers.lock().seal(), std::mem::take(&mut self.finished))
@@ -263,6 +301,7 @@ impl<R: Requester> Executor<R> {
                 (msgpack::decode(&job.request.context).unwrap_or_default(), job.request.mode == Mode::Wait);
             return self.tracking.poll(job.origin, poll, job, may_wait, self.transaction.input.now_ms);
         }
+        self.transaction.take_dependency();
         let result = match self.recorded_replies(&job) {
             Ok(Some(replies)) => Ok(Executed::Replied(replies)),
             Ok(None) if job.request.mode == Mode::Cancel => Ok(Executed::Replied(Bytes::new())),
@@ -408,7 +447,7 @@ impl<R: Requester> Executor<R> {
     fn release_messages(&mut self) {
         if !self.transaction.messages.is_empty() {
             let (outcome, messages) = (Outcome::Replies(Bytes::new()), std::mem::take(&mut self.transaction.messages));
-            self.finished.push(Finished { requester: None, outcome, messages, replicas: 0 });
+            self.finished.push(Finished::in_batch(None, outcome, messages));
         }
     }
 
@@ -446,35 +485,18 @@ impl<R: Requester> Executor<R> {
     }
 
     fn finish(&mut self, Job { request, requester, .. }: Job<R>, outcome: Outcome) {
-        self.reply_bytes += size_of::<Finished<R>>() + if let Outcome::Replies(all) = &outcome { all.len() } else { 0 };
         let messages = std::mem::take(&mut self.transaction.messages);
-        self.finished.push(Finished { requester: Some(requester), outcome, messages, replicas: request.replicas });
-    }
-}
-
-/// Runs the first steps of a request that only reads on the committed state. No entry may be applied meanwhile.
-pub fn read_committed(
-    request: &Request,
-    settings: Arc<Settings>,
-    layers: &Arc<SharedLayers>,
-    now_ms: u64,
-) -> Result<Bytes, Abort> {
-    let speculation = std::mem::take(&mut layers.lock().speculation);
-    let mut transaction = Transaction::new(settings, layers.clone(), now_ms ^ request.attempt.sequence << 32);
-    transaction.header = layers.lock().header();
-    transaction.set_input(Input { now_ms, ..Input::default() });
-    transaction.follow_clock();
-    let (mut replies, mut result, turn_end) = (BytesMut::new(), Ok(()), transaction.turn_end());
-    for step in Strings(request.steps.clone()) {
-        transaction.begin();
-        result = run_step(request, step, &mut transaction, &mut replies).map(drop);
-        transaction.roll_back();
-        if result.is_err() || replies.len() >= transaction.settings.batch_bytes_max() || transaction.is_past(turn_end) {
-            break;
+        let mut finished =
+            Finished { replicas: request.replicas, ..Finished::in_batch(Some(requester), outcome, messages) };
+        if finished.messages.is_empty() && finished.replicas == 0 {
+            finished.dependency = self.transaction.take_dependency();
         }
+        if finished.dependency < Dependency::Open {
+            self.first_read.get_or_insert(self.finished.len());
+        }
+        self.reply_bytes += finished.bytes();
+        self.finished.push(finished);
     }
-    layers.lock().speculation = speculation;
-    result.map(|()| replies.freeze())
 }
 
 fn run_step(

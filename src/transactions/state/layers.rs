@@ -22,6 +22,7 @@ use kv_core::sync::lock;
 
 use super::batch::{Batch, BatchId, Header};
 use super::cache::Cache;
+use super::dependency::Dependency;
 use super::keys::{self, Section};
 use super::strings;
 
@@ -117,6 +118,25 @@ pub(super) struct Speculation {
     pub created: Vec<u64>,
     /// The header after the open layer.
     pub header: Header,
+    /// Of the running request.
+    pub dependency: Dependency,
+}
+
+impl Speculation {
+    fn get(&mut self, key: &[u8]) -> Option<&Bytes> {
+        let (value, dependency) = match self.open.values.get(key) {
+            Some(value) => (value, Dependency::Open),
+            None => (self.proposed.values.get(key)?, Dependency::Proposed),
+        };
+        let is_ignored = match value.is_empty() {
+            true => mutant!(ReadUncommittedDelete),
+            false => mutant!(ReadUncommittedWrite),
+        };
+        if !is_ignored {
+            self.dependency = self.dependency.max(dependency);
+        }
+        Some(value)
+    }
 }
 
 pub struct Layers {
@@ -232,9 +252,8 @@ impl Layers {
     }
 
     pub(super) fn get(&mut self, key: &[u8]) -> PageResult<Option<Bytes>> {
-        let layers = [&self.speculation.open, &self.speculation.proposed, &self.committed, &self.frozen];
-        let value = match layers.iter().find_map(|layer| layer.values.get(key)).cloned().or_else(|| self.cache.get(key))
-        {
+        let committed = || self.committed.values.get(key).or_else(|| self.frozen.values.get(key));
+        let value = match self.speculation.get(key).or_else(committed).cloned().or_else(|| self.cache.get(key)) {
             Some(value) => value,
             None => {
                 allowance::spend(ENGINE_COST)?;
@@ -250,6 +269,7 @@ impl Layers {
     /// Some entries whose keys start with `prefix` and follow `after`, and the key to continue after, if any.
     pub(super) fn scan(&mut self, prefix: &[u8], after: &[u8]) -> PageResult<(Pairs, Option<Bytes>)> {
         allowance::spend(if self.checkpointed.is_slow() { usize::MAX } else { ENGINE_COST + SCAN_STEP * INDEX_COST })?;
+        self.speculation.dependency = Dependency::Open;
         let mut pages = vec![self.checkpointed.scan(prefix, after, SCAN_STEP)?];
         for layer in [&mut self.frozen, &mut self.committed, &mut self.speculation.proposed, &mut self.speculation.open]
         {
@@ -276,6 +296,7 @@ impl Layers {
 
     /// Writes to the open layer, and returns what [`Layers::undo`] needs.
     pub(super) fn put(&mut self, key: Bytes, value: Bytes) -> Option<Bytes> {
+        self.speculation.dependency = Dependency::Open;
         let key_bytes = key.len();
         let replaced = self.speculation.open.insert(key, value);
         self.speculation.open.bytes -= replaced.as_ref().map_or(0, |replaced| key_bytes + replaced.len());
@@ -298,7 +319,7 @@ impl Layers {
 
     /// Makes the open layer the proposed one, if there is a change. The previous batch must have been applied.
     pub(super) fn seal(&mut self) -> Option<Batch> {
-        let Speculation { term, open, proposed, created, header } = &mut self.speculation;
+        let Speculation { term, open, proposed, created, header, .. } = &mut self.speculation;
         // Requests have skipped the expired entries, so the next leader must start from this time.
         let records_time = header.has_expired_entries() && header.time_ms > self.header.time_ms;
         let term = term.filter(|_| !open.values.is_empty() || records_time)?;

@@ -8,6 +8,7 @@
 mod batch;
 mod cache;
 mod cleanup;
+mod dependency;
 mod events;
 mod eviction;
 mod executor;
@@ -25,7 +26,8 @@ pub mod tracking;
 mod transaction;
 mod waiters;
 
-pub use batch::{Batch, Header};
+pub use batch::{Batch, BatchId, Header};
+pub use dependency::Dependency;
 pub use events::EventFilter;
 pub use executor::{Executor, Finished, Job, Requester, read_committed};
 pub use layers::{Checkpointed, Layers, Pairs, SCAN_BYTES_MAX, SharedLayers, describe_damage};

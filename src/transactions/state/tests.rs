@@ -1,6 +1,7 @@
 //! Runs a leader's executor and a follower's layers against a sequential model.
 
 mod background;
+mod reads;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -72,6 +73,9 @@ fn execute(_: &Bytes, step: Bytes, transaction: &mut Transaction, out: &mut Byte
                     out.extend_from_slice(stream.elements(0..stream.len(), End::Front)?.len().to_string().as_bytes());
                 }
             }
+            ["exists", key] => out.extend_from_slice(transaction.get(&name(key))?.is_some().to_string().as_bytes()),
+            ["count"] => out.extend_from_slice(transaction.count()?.to_string().as_bytes()),
+            ["watch", key] => out.extend_from_slice(format!("{:?}", transaction.watch(&name(key))?).as_bytes()),
             ["flush"] => transaction.flush()?,
             ["list"] => {
                 let mut next = Some(Cursor::START);

@@ -30,6 +30,7 @@ use self::decoded::DecodedKeys;
 use super::batch::Header;
 use super::cache::Cache;
 use super::cleanup::Cleanup;
+use super::dependency::Dependency;
 use super::eviction::Evictor;
 use super::keys;
 use super::layers::{Pairs, SharedLayers};
@@ -221,7 +222,17 @@ impl Transaction {
             self.layers.lock().speculation.created.append(&mut self.created);
         }
         self.undo.clear();
-        Ok(self.header != self.earlier_header || self.messages.len() > self.earlier_messages)
+        Ok(self.has_effect())
+    }
+
+    fn has_effect(&self) -> bool {
+        self.header != self.earlier_header || self.messages.len() > self.earlier_messages
+    }
+
+    /// Whether the step has so far only read the committed state.
+    pub(super) fn is_committed_read(&mut self) -> Result<bool, Abort> {
+        self.encode_all()?;
+        Ok(self.take_dependency() == Dependency::Committed && !self.has_effect())
     }
 
     /// Discards everything that the step has done so far.
@@ -355,6 +366,7 @@ impl Transaction {
     /// The number of keys. As in Redis, it can include expired ones for a moment if very many expire together.
     pub fn count(&mut self) -> Result<u64, Abort> {
         self.encode_all()?;
+        self.depend_on_open_batch();
         Ok(self.header.totals.keys)
     }
 
@@ -377,6 +389,23 @@ impl Transaction {
     }
 
     pub fn watch(&mut self, name: &Bytes) -> Result<WatchToken, Abort> {
+        let token = self.current_token(name)?;
+        let layers = self.layers.lock();
+        // A token may count uncommitted creations only if its reply waits for them, because the next leader reuses the
+        // numbers of those that are lost. Counting fewer is harmless if none of them concerns this key.
+        let is_untouched = layers.speculation.dependency == Dependency::Committed
+            && self.header.namespace == layers.header().namespace;
+        let creations = layers.header().creations;
+        drop(layers);
+        match token {
+            WatchToken::Absent { .. } if is_untouched => return Ok(WatchToken::Absent { creations }),
+            WatchToken::Absent { .. } => self.depend_on_open_batch(),
+            WatchToken::Version(_) => {}
+        }
+        Ok(token)
+    }
+
+    fn current_token(&mut self, name: &Bytes) -> Result<WatchToken, Abort> {
         let version = self.stored(name)?.map(|stored| stored.version);
         Ok(version.map_or(WatchToken::Absent { creations: self.header.creations }, WatchToken::Version))
     }
@@ -386,7 +415,7 @@ impl Transaction {
         // A key that is still absent may have existed meanwhile. One pass over the creations checks all such keys.
         let mut absent = HashMap::default();
         for (name, since) in watched {
-            match (*since, self.watch(name)?) {
+            match (*since, self.current_token(name)?) {
                 (then, now) if then == now => {}
                 (WatchToken::Absent { creations: then }, WatchToken::Absent { creations: now }) => {
                     let count = absent.entry(xxh3_64(name)).or_default();

@@ -91,6 +91,9 @@ impl Transaction {
         keys::write_record(&mut self.decoded.key_buffer, self.header.namespace, partition, name);
         let encoded = self.layers.lock().get(&self.decoded.key_buffer)?;
         let stored = encoded.map(|encoded| StoredRecord::decode(name, encoded)).transpose()?;
+        if stored.as_ref().and_then(StoredRecord::deadline_ms).is_some_and(|at_ms| at_ms <= self.now_ms()) {
+            self.depend_on_open_batch();
+        }
         let live = stored.as_ref().filter(|stored| !stored.is_expired(self.now_ms()));
         let current = live.map(|stored| self.decode(stored)).transpose()?;
         let is_changed = stored.is_some() && current.is_none();

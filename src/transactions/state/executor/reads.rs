@@ -1,0 +1,84 @@
+//! The reads that do not wait for the open batch.
+
+use std::sync::Arc;
+
+use bytes::{Bytes, BytesMut};
+use kv_core::id::StoreId;
+
+use super::{Executor, Finished, Requester, run_step};
+use crate::state::strings::Strings;
+use crate::state::{Abort, BatchId, Dependency, Input, Request, Settings, SharedLayers, Transaction};
+
+impl<R: Requester> Executor<R> {
+    /// Removes the outcomes that do not depend on the open batch.
+    pub fn take_reads(&mut self) -> Vec<Finished<R>> {
+        let Some(first) = self.first_read.take() else { return vec![] };
+        let mut reads = Vec::with_capacity(self.finished.len() - first);
+        reads.extend(self.finished.extract_if(first.., |finished| finished.dependency < Dependency::Open));
+        self.reply_bytes -= reads.iter().map(Finished::bytes).sum::<usize>();
+        reads
+    }
+
+    /// The batch that [`Dependency::Proposed`] stands for.
+    pub fn last_sealed(&self) -> BatchId {
+        self.transaction.layers.lock().speculation.header.batch
+    }
+
+    /// Runs the first steps of a request ahead of the queue, for as long as they only read the committed state. Returns
+    /// their replies, if any. The request's slot must have no other request whose outcome is unknown.
+    pub fn read_now(&mut self, origin: StoreId, request: &Request, input: Input) -> Option<Bytes> {
+        // No request may see an element that is due to a blocked one.
+        if !self.waiters.ready.is_empty() || !self.begin_run(input) {
+            return None;
+        }
+        if self.transaction.header.is_closed || !self.transaction.follow_clock() {
+            return None;
+        }
+        let client = request.tracker.map(|tracker| (origin, tracker));
+        self.transaction.take_dependency();
+        for step in Strings(request.steps.clone()) {
+            let result = self.transact_for(client, |transaction, replies| {
+                let start = replies.len();
+                run_step(request, step, transaction, replies)?;
+                let is_read = transaction.is_committed_read()?;
+                if !is_read {
+                    transaction.roll_back();
+                    replies.truncate(start);
+                }
+                Ok(is_read)
+            });
+            if !matches!(result, Ok((true, _))) || self.replies.len() >= self.transaction.settings.batch_bytes_max() {
+                break;
+            }
+        }
+        self.end_run();
+        let replies = (!self.replies.is_empty()).then(|| Bytes::copy_from_slice(&self.replies));
+        self.replies.clear();
+        replies
+    }
+}
+
+/// Runs the first steps of a request that only reads on the committed state. No entry may be applied meanwhile.
+pub fn read_committed(
+    request: &Request,
+    settings: Arc<Settings>,
+    layers: &Arc<SharedLayers>,
+    now_ms: u64,
+) -> Result<Bytes, Abort> {
+    let speculation = std::mem::take(&mut layers.lock().speculation);
+    let mut transaction = Transaction::new(settings, layers.clone(), now_ms ^ request.attempt.sequence << 32);
+    transaction.header = layers.lock().header();
+    transaction.set_input(Input { now_ms, ..Input::default() });
+    transaction.follow_clock();
+    let (mut replies, mut result, turn_end) = (BytesMut::new(), Ok(()), transaction.turn_end());
+    for step in Strings(request.steps.clone()) {
+        transaction.begin();
+        result = run_step(request, step, &mut transaction, &mut replies).map(drop);
+        transaction.roll_back();
+        if result.is_err() || replies.len() >= transaction.settings.batch_bytes_max() || transaction.is_past(turn_end) {
+            break;
+        }
+    }
+    layers.lock().speculation = speculation;
+    result.map(|()| replies.freeze())
+}
