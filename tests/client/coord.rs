@@ -185,6 +185,7 @@ async fn buckets_are_listed_set_and_shown() {
             ["transactions", "false", "default"],
             ["locality", "cluster", "default"],
             ["leader_zone", "none", "default"],
+            ["read_lease", "false", "default"],
             ["max_bytes", "none", "default"],
             ["eviction", "none", "default"],
             ["importer", "none", "default"],

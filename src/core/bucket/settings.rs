@@ -75,6 +75,9 @@ properties! {
     locality: Locality = Locality::Cluster, since: 5, applies: WithoutTransactions;
     /// The zone that the bucket's leader should be in.
     leader_zone: ZoneName = None, since: 5, applies: WithTransactions, is_inherited: false;
+    /// true lets the leader answer reads without a round trip. It assumes that the nodes' clocks advance at rates
+    /// within 10% of each other, and adds up to 500 ms to a failover.
+    read_lease: bool = false, since: 7, applies: WithTransactions, is_inherited: false;
     /// A size of one copy of the keys and values, such as "100MiB", past which writes that add data fail.
     max_bytes: ByteLimit = None, since: 5, is_inherited: false;
     /// The keys that a full bucket deletes instead: "lru" (least recently used) or "ttl" (soonest to expire).

@@ -50,6 +50,12 @@ impl BootTime {
     pub fn nanos(self) -> u64 {
         self.nanos
     }
+
+    /// Zero if `earlier` is later.
+    #[doc(hidden)]
+    pub fn since(self, earlier: BootTime) -> Duration {
+        Duration::from_nanos(self.nanos.saturating_sub(earlier.nanos))
+    }
 }
 
 impl Add<Duration> for BootTime {
@@ -77,6 +83,14 @@ pub trait Observer: Send + Sync {
 
     /// The node of `store` published a ring. Epochs increase within one start.
     fn published(&self, _store: StoreId, _ring: &Ring) {}
+
+    /// The leader of a transactional bucket relies on the promises of these followers for this long, by its own clock.
+    #[doc(hidden)]
+    fn read_lease(&self, _term: u64, _followers: &[StoreId], _duration: Duration) {}
+
+    /// `store` voted in an election of a transactional bucket.
+    #[doc(hidden)]
+    fn voted(&self, _store: StoreId, _term: u64) {}
 }
 
 /// Selects an independent random stream, so that one use of randomness does not affect the others.
@@ -114,6 +128,8 @@ pub struct Env {
     clocks: Arc<Clocks>,
     /// The origin of a simulated node's [`BootTime`].
     made: Moment,
+    /// The speed of a simulated node's [`BootTime`].
+    clock_rate: f64,
     hybrid: Arc<HybridClock>,
     watchdog: Arc<Watchdog>,
     workers: Workers,
@@ -153,6 +169,7 @@ impl Env {
             simulated: None,
             clocks: Arc::default(),
             made: now(),
+            clock_rate: 1.0,
             hybrid: Arc::default(),
             watchdog,
             workers: Workers::with_threads(arbiters, computations),
@@ -171,6 +188,7 @@ impl Env {
             simulated: Some(simulated),
             clocks: Arc::default(),
             made: now(),
+            clock_rate: 1.0,
             hybrid: Arc::default(),
             watchdog: Arc::default(),
             workers: Workers::simulated(),
@@ -182,6 +200,12 @@ impl Env {
     #[must_use]
     pub fn with_settings(self, settings: Settings) -> Env {
         Env { settings: Arc::new(settings), ..self }
+    }
+
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_clock_rate(self, clock_rate: f64) -> Env {
+        Env { clock_rate, ..self }
     }
 
     #[doc(hidden)]
@@ -270,8 +294,20 @@ impl Env {
         BootTime::after_boot(self.since_boot())
     }
 
+    /// When this start of the node began, or later if the machine was suspended since.
+    #[doc(hidden)]
+    pub fn started(&self) -> BootTime {
+        let uptime = self.drifted_uptime();
+        BootTime::after_boot(self.since_boot().saturating_sub(uptime))
+    }
+
     fn since_boot(&self) -> Duration {
-        if self.simulated.is_some() { self.made.elapsed() } else { clock::since_boot() }
+        if self.simulated.is_some() { self.drifted_uptime() } else { clock::since_boot() }
+    }
+
+    #[cold]
+    fn drifted_uptime(&self) -> Duration {
+        self.uptime().mul_f64(self.clock_rate)
     }
 
     pub fn observer(&self) -> Option<&dyn Observer> {
