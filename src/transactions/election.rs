@@ -42,6 +42,8 @@ pub async fn campaign(group: Arc<Group>, replica: Arc<Replica>) {
             targets.iter().take_while(|store| **store != host.store()).filter(|store| host.is_reachable(**store));
         let rank = if group.is_damaged() { targets.len() } else { earlier.count() };
 
+        // The other voters have promised about as long.
+        replica.log.promise.await_expiry().await;
         sleep(STAGGER * rank as u32).await;
         let is_needed = || group.live_leader(&replica).is_none() && replica.elected_term().is_none();
         if !is_needed() || replica.storage.is_stalled() || !replica.membership().voter_ids().any(|id| id == replica.id)

@@ -9,6 +9,7 @@ use kv_core::id::StoreId;
 use kv_core::sync::lock;
 use kv_node::groups::Responder;
 use kv_node::runtime::env::{Moment, now};
+use kv_node::runtime::tasks;
 use tokio::sync::watch;
 
 use crate::host::Host;
@@ -86,6 +87,10 @@ impl Group {
         let route = leader.as_ref().filter(|(_, leading)| leading.is_serving).map(|(leader, _)| leader.route);
         lock(&self.local).leader = leader;
         route.into_iter().for_each(|route| self.router.learn(route));
+    }
+
+    pub(crate) fn leader(&self) -> Option<Arc<Leader>> {
+        lock(&self.local).leader.as_ref().map(|(leader, _)| leader.clone())
     }
 
     pub(crate) fn leading(&self) -> Option<Leading> {
@@ -202,7 +207,11 @@ impl Group {
                         (Route { generation, term: append.vote.leader_id.term, leader: from }, lock(&self.local));
                     local.heard = local.heard.filter(|(heard, _)| *heard >= route).or_else(|| Some((route, now())));
                 }
-                self.host.node().env.spawn(self.host.arbiter, move || async move {
+                if let Some(response) = replica.try_handle(&message) {
+                    return responder.send(encode(&response));
+                }
+                // The leader uses a link of the group's event loop, unless the nodes have different numbers of them.
+                tasks::spawn(async move {
                     if let Some(response) = replica.handle(*message).await {
                         responder.send(encode(&response));
                     }

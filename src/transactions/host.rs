@@ -1,8 +1,8 @@
 //! One group's access to its node.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -13,7 +13,7 @@ use kv_core::group::{GroupSpec, Phase, home_partition, target_voters};
 use kv_core::id::{NodeId, Partition, StoreId};
 use kv_node::NodeHandle;
 use kv_node::groups::Services;
-use kv_node::runtime::env::Purpose;
+use kv_node::runtime::env::{BootTime, Purpose};
 use kv_node::runtime::tasks;
 use rand::RngCore;
 
@@ -29,6 +29,8 @@ pub struct Shared {
     /// The replicas that have changes in memory, and the leaders that cache data. They divide the memory evenly.
     pub writers: AtomicUsize,
     pub caches: AtomicUsize,
+    /// No replica has made a longer [promise](crate::raft::promise). One that is reopened keeps this one.
+    pub promised_until: Mutex<Option<BootTime>>,
     draws: AtomicU64,
 }
 
@@ -95,6 +97,10 @@ impl Host {
         let view = self.node().ring.load();
         let bucket = view.buckets.settings(&self.bucket);
         (bucket.max_bytes, bucket.eviction)
+    }
+
+    pub fn has_read_lease(&self) -> bool {
+        self.node().ring.load().buckets.settings(&self.bucket).read_lease
     }
 
     pub fn leader_zone(&self) -> Option<String> {

@@ -1,36 +1,30 @@
 //! The request loop of a leader. One batch is in flight at a time, while the next one executes.
 
 mod confirmation;
+mod lease;
 mod prefetch;
 mod publishing;
+mod replies;
 
-use std::cell::LazyCell;
-use std::pin::pin;
-use std::rc::Rc;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
-use futures_util::StreamExt;
 use futures_util::future::OptionFuture;
-use futures_util::stream::FuturesUnordered;
 use kv_core::id::StoreId;
-use kv_core::mutant;
 use kv_node::groups::Responder;
 use kv_node::redis::Feature;
 use kv_node::runtime::env::now;
-use kv_node::runtime::tasks;
-use openraft::LogIdOptionExt;
-use tokio::sync::{mpsc, oneshot, watch};
-use tokio::task::{JoinHandle, spawn_local};
+use tokio::sync::{Mutex, mpsc, oneshot, watch};
 use tokio::time::sleep;
 
-use self::confirmation::Confirmer;
+use self::lease::ReadLease;
 use self::prefetch::Prefetcher;
-use self::publishing::GroupPublisher;
-use crate::message::{Executed, RaftMessage, Response, Route, encode};
+use self::replies::{PendingReplies, applied_index};
+use crate::host::Task;
+use crate::message::{Executed, Response, Route, encode};
 use crate::raft::Replica;
-use crate::state::{self, Batch, Executor, Finished, Input, Job, Settings};
+use crate::state::{self, Executor, Input, Job, Outcome, Request, Settings};
 
 /// Without requests, expired keys are removed at most this often. The longer interval follows changes of the clock.
 const EXPIRY_INTERVAL_MS: (u64, u64) = (100, 10_000);
@@ -71,8 +65,12 @@ impl state::Requester for Requester {
 /// The handle of one term's loop.
 pub struct Leader {
     pub route: Route,
+    replica: Arc<Replica>,
     /// Each origin limits the bytes that it has in flight.
     jobs: mpsc::UnboundedSender<Job<Requester>>,
+    /// The loop owns it, so that its blocked requests end with the loop. Lock it only with the machine's `turn`.
+    executor: OnceLock<Weak<Mutex<Executor<Requester>>>>,
+    pub lease: Arc<ReadLease>,
     /// While it is false, the loop finishes what has been executed and refuses the rest.
     pub is_serving: watch::Sender<bool>,
     /// Whether the loop has finished that.
@@ -87,10 +85,18 @@ impl Leader {
         replica: Arc<Replica>,
         settings: Arc<Settings>,
     ) -> (Arc<Leader>, impl Future<Output = ()>) {
-        let ((jobs, receiver), (is_serving, is_drained, is_disk_full)) =
-            (mpsc::unbounded_channel(), Default::default());
-        let leader = Arc::new(Leader { route, jobs, is_serving, is_drained, is_disk_full });
-        (leader.clone(), leader.run(replica, settings, receiver))
+        let (jobs, receiver) = mpsc::unbounded_channel();
+        let leader = Arc::new(Leader {
+            route,
+            lease: Arc::new(ReadLease::new(replica.clone(), route.term)),
+            replica,
+            jobs,
+            executor: OnceLock::new(),
+            is_serving: watch::Sender::new(false),
+            is_drained: AtomicBool::new(false),
+            is_disk_full: AtomicBool::new(false),
+        });
+        (leader.clone(), leader.run(settings, receiver))
     }
 
     /// Makes an idle loop notice that the bucket's limit has changed.
@@ -104,190 +110,110 @@ impl Leader {
         }
     }
 
-    async fn run(
-        self: Arc<Leader>,
-        replica: Arc<Replica>,
-        settings: Arc<Settings>,
-        mut jobs: mpsc::UnboundedReceiver<Job<Requester>>,
-    ) {
-        let (term, host, machine) = (self.route.term, &replica.storage.host, &replica.machine);
-        let mut executor = {
+    /// Answers a short read on the caller's event loop, if the leader has a lease and its own loop is idle. See
+    /// [`Executor::read_now`].
+    pub fn read_now(&self, request: &Request) -> Option<Executed> {
+        if !self.lease.check_and_renew() {
+            return None;
+        }
+        let executor = self.executor.get()?.upgrade()?;
+        let _turn = self.replica.machine.turn.try_lock().ok()?;
+        let mut executor = executor.try_lock().ok()?;
+        let input = self.input(&executor);
+        let mut replies = None;
+        let workers = self.replica.storage.host.node().env.workers();
+        // The first steps count even if a later one exceeds the allowance.
+        workers.try_inline(|| replies = executor.read_now(self.route.leader, request, input));
+        let outcome = Outcome::Replies(replies?);
+        Some(Executed { outcome, index: applied_index(&self.replica), receivers: vec![], holders: vec![] })
+    }
+
+    fn input(&self, executor: &Executor<Requester>) -> Input {
+        let host = &self.replica.storage.host;
+        Input {
+            now_ms: host.now_ms(executor.time_ms()),
+            is_disk_full: self.is_disk_full.load(Ordering::Relaxed),
+            has_older_nodes: !host.node().redis.gate.allows(Feature::Version6),
+        }
+    }
+
+    async fn run(self: Arc<Leader>, settings: Arc<Settings>, mut jobs: mpsc::UnboundedReceiver<Job<Requester>>) {
+        let term = self.route.term;
+        let replica = &self.replica;
+        let host = &replica.storage.host;
+        let machine = &replica.machine;
+        let shared_executor = {
             let _turn = machine.turn.lock().await;
-            Box::new(Executor::new(term, settings, machine.layers.clone(), host.random()))
+            Arc::new(Mutex::new(Executor::new(term, settings, machine.layers.clone(), host.random())))
         };
-        let publisher = Rc::new(GroupPublisher::start(host.clone(), self.route, &machine.header()));
-        let confirmer = Rc::new(Confirmer::new(term));
-        let (mut is_serving, mut in_flight) = (self.is_serving.subscribe(), None::<JoinHandle<bool>>);
-        let (mut needs_thread, mut was_slow, mut prefetcher) = (false, false, Prefetcher::new(term));
+        self.executor.get_or_init(|| Arc::downgrade(&shared_executor));
+        let _renewals = Task::spawn(self.lease.clone().renew_on_demand(self.is_serving.subscribe()));
+        let mut pending = PendingReplies::new(self.route, replica.clone(), self.lease.clone());
+        let mut prefetcher = Prefetcher::new(term);
+        let mut is_serving = self.is_serving.subscribe();
+        let mut needs_thread = false;
+        let mut was_slow = false;
+        let mut prefetched = None;
+        let mut received = None;
         loop {
             let mut turn = machine.turn.clone().lock_owned().await;
-            while let Ok(job) = jobs.try_recv() {
-                prefetcher.push(job, &mut executor, &replica);
+            let mut executor = shared_executor.clone().lock_owned().await;
+            if let Some(job) = prefetched.take() {
+                executor.push(job);
+            }
+            while let Some(job) = received.take().or_else(|| jobs.try_recv().ok()) {
+                prefetcher.push(job, &mut executor, replica);
             }
             prefetcher.release(&mut executor);
-            let (serves, leads) = (*is_serving.borrow_and_update(), machine.layers.lock().is_leading(term));
+
+            let serves = *is_serving.borrow_and_update();
+            let leads = machine.layers.lock().is_leading(term);
             if !serves || !leads {
                 executor.drain().for_each(|job| job.requester.respond(Response::NotLeader));
             }
             if !leads {
                 return;
             }
+
             let (max_bytes, eviction) = host.limit();
             executor.set_limit(max_bytes.filter(|_| serves), eviction);
-            let input = Input {
-                now_ms: host.now_ms(executor.time_ms()),
-                is_disk_full: self.is_disk_full.load(Ordering::Relaxed),
-                has_older_nodes: !host.node().redis.gate.allows(Feature::Version6),
-            };
+            let input = self.input(&executor);
             let has_work = executor.has_work() || executor.cleanup_due_ms().is_some_and(|due| due <= input.now_ms);
             // A thread hop costs more than most batches.
             needs_thread = serves
                 && has_work
                 && (needs_thread || host.node().env.workers().try_inline(|| executor.run(input)).is_none());
-            if needs_thread && !(was_slow && (in_flight.is_some() || executor.has_outcomes())) {
+            if needs_thread && !(was_slow && (!pending.is_empty() || executor.has_outcomes())) {
                 let began = now();
                 let run = move || {
                     executor.run(input);
                     (executor, turn)
                 };
                 (executor, turn) = host.blocking(run).await;
-                (needs_thread, was_slow) = (false, began.elapsed() > SLOW_RUN);
+                needs_thread = false;
+                was_slow = began.elapsed() > SLOW_RUN;
             }
             if let Some(error) = executor.read_error.take() {
                 replica.storage.report_read_error(&error);
             }
-            if in_flight.is_none() {
-                let (batch, mut finished) = executor.seal();
-                if batch.is_none() && !finished.is_empty() {
-                    release_unconfirmed(&replica, &confirmer, &mut finished);
-                }
-                if batch.is_some() || !finished.is_empty() {
-                    let commit = commit(replica.clone(), publisher.clone(), confirmer.clone(), batch, finished);
-                    in_flight = Some(spawn_local(commit));
-                }
-            }
-            self.is_drained.store(!serves && in_flight.is_none(), Ordering::Relaxed);
-            let (has_work, due_ms) =
-                (executor.has_work(), executor.cleanup_due_ms().filter(|_| serves && in_flight.is_none()));
-            drop(turn);
+
+            pending.take_from(&mut executor);
+            self.is_drained.store(!serves && pending.is_empty(), Ordering::Relaxed);
+            let may_continue = executor.has_work() && (!needs_thread || pending.is_empty());
+            let due_ms = executor.cleanup_due_ms().filter(|_| serves && !pending.is_committing());
+            drop((executor, turn));
+
             let wait_ms =
                 due_ms.map(|due| due.saturating_sub(input.now_ms).clamp(EXPIRY_INTERVAL_MS.0, EXPIRY_INTERVAL_MS.1));
-            let awaits_commit = needs_thread && in_flight.is_some();
             tokio::select! {
                 biased;
-                Some(committed) = OptionFuture::from(in_flight.as_mut()) => match committed {
-                    Ok(true) => in_flight = None,
-                    _ => return,
-                },
-                Some(job) = prefetcher.next() => executor.push(job),
-                Some(job) = jobs.recv() => prefetcher.push(job, &mut executor, &replica),
+                Some(continues) = pending.next() => if !continues { return },
+                Some(job) = prefetcher.next() => prefetched = Some(job),
+                Some(job) = jobs.recv() => received = Some(job),
                 _ = is_serving.changed() => {}
-                () = tokio::task::yield_now(), if has_work && !awaits_commit => {}
+                () = tokio::task::yield_now(), if may_continue => {}
                 Some(()) = OptionFuture::from(wait_ms.map(|ms| sleep(Duration::from_millis(ms)))) => {}
             }
-        }
-    }
-}
-
-/// Commits a batch, or confirms the leadership, and then releases the outcomes. Returns whether the term continues.
-async fn commit(
-    replica: Arc<Replica>,
-    publisher: Rc<GroupPublisher>,
-    confirmer: Rc<Confirmer>,
-    batch: Option<Batch>,
-    mut finished: Vec<Finished<Requester>>,
-) -> bool {
-    let applied = replica.machine.applied().index().unwrap_or(0);
-    let index = match batch {
-        Some(mut batch) => {
-            publisher.record(&mut batch, &finished);
-            if mutant!(ReplyBeforeCommit) {
-                release(&replica, &publisher, applied, std::mem::take(&mut finished));
-            }
-            if replica.machine.make_room().await.is_err() {
-                return false;
-            }
-            match replica.raft.client_write(batch).await {
-                Ok(written) if written.data => written.log_id.index,
-                _ => return false,
-            }
-        }
-        None if mutant!(ReadByDeposedLeader) || confirmer.confirm(&replica).await => applied,
-        // The origins send the requests again.
-        None => return true,
-    };
-    release(&replica, &publisher, index, finished);
-    true
-}
-
-/// Of the outcomes of a batch without changes, releases those whose origins can confirm the leadership.
-fn release_unconfirmed(replica: &Replica, confirmer: &Confirmer, finished: &mut Vec<Finished<Requester>>) {
-    let index = replica.machine.applied().index().unwrap_or(0);
-    let holders = LazyCell::new(|| find_holders(replica, index));
-    let followers = LazyCell::new(|| confirmer.sufficient_followers(replica));
-    for next in std::mem::take(finished) {
-        let origin = next.requester.as_ref().and_then(|requester| requester.confirming_origin);
-        let origin = origin.filter(|_| next.messages.is_empty() && next.replicas == 0);
-        match (origin.and_then(|origin| followers.iter().find(|id| id.store == origin)), next) {
-            (Some(follower), Finished { requester: Some(requester), outcome, .. }) => {
-                let holders = if requester.wants_holders { holders.clone() } else { vec![] };
-                let executed = Executed { outcome, index, receivers: vec![], holders };
-                requester.respond(Response::Unconfirmed(*follower, executed));
-            }
-            (_, next) => finished.push(next),
-        }
-    }
-}
-
-/// The voters that are known to have the entry at `index`.
-fn find_holders(replica: &Replica, index: u64) -> Vec<StoreId> {
-    replica.membership().voter_ids().filter(|id| replica.matched(*id) >= Some(index)).map(|id| id.store).collect()
-}
-
-fn release(replica: &Arc<Replica>, publisher: &GroupPublisher, index: u64, finished: Vec<Finished<Requester>>) {
-    let (receivers, mut published, mut waiting) = (publisher.publish(&finished), 0, vec![]);
-    let holders = LazyCell::new(|| find_holders(replica, index));
-    for Finished { requester, outcome, messages, replicas, .. } in finished {
-        let earlier = published;
-        published += messages.len();
-        let Some(requester) = requester else { continue };
-        let holders = if requester.wants_holders { holders.clone() } else { vec![] };
-        let mut executed = Executed { outcome, index, receivers: vec![], holders };
-        if messages.is_empty() && replicas == 0 {
-            requester.respond(Response::Executed(executed));
-            continue;
-        }
-        let receivers = receivers.clone().filter(|_| !messages.is_empty());
-        let (replicated, holders) = oneshot::channel();
-        waiting.extend((replicas > 0).then_some((replicas.into(), replicated)));
-        spawn_local(async move {
-            if let Some(receivers) = receivers {
-                executed.receivers = receivers.await.get(earlier..published).unwrap_or_default().to_vec();
-            }
-            executed.holders = holders.await.unwrap_or(executed.holders);
-            requester.respond(Response::Executed(executed));
-        });
-    }
-    if !waiting.is_empty() {
-        tasks::spawn(await_replicas(replica.clone(), index, waiting));
-    }
-}
-
-/// Sends each of `waiting` the voters that have applied `index`, once there are as many as it wants or as will be.
-async fn await_replicas(replica: Arc<Replica>, index: u64, mut waiting: Vec<(usize, oneshot::Sender<Vec<StoreId>>)>) {
-    replica.network.announce_commit();
-    // An error means that Raft has stopped. The followers then do not answer.
-    let _ = replica.raft.trigger().heartbeat().await;
-    let (network, membership) = (&replica.network, replica.membership());
-    let ask = |id| async move { network.call(id, RaftMessage::AwaitApplied(index)).await.map(|_| id.store) };
-    let mut responses =
-        pin!(FuturesUnordered::from_iter(membership.voter_ids().filter(|id| *id != replica.id).map(ask)));
-    let mut holders = vec![replica.id.store];
-    while !waiting.is_empty() {
-        let response = responses.next().await;
-        holders.extend(response.flatten());
-        for (_, sender) in waiting.extract_if(.., |(wanted, _)| *wanted <= holders.len() || response.is_none()) {
-            drop(sender.send(holders.clone()));
         }
     }
 }

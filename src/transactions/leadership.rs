@@ -336,6 +336,7 @@ impl Leadership {
         }
         let Some((leader, _)) = self.leader.as_ref().filter(|_| !successors.is_empty()) else { return };
         leader.is_serving.send_replace(false);
+        leader.lease.give_up();
         self.group.set_leader(None);
         let hand_over = async {
             let mut has_asked = false;

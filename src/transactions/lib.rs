@@ -11,6 +11,9 @@
 //! 5. Every replica applies the entry in memory. Later it writes many entries to the storage engine as one checkpoint,
 //!    and truncates its log.
 //!
+//! A read waits only for the batches whose changes it has seen, and for a confirmation that the leader still leads. A
+//! bucket with `read_lease` saves that round trip.
+//!
 //! # Keeping a group alive
 //!
 //! Every node runs a `supervisor` for each [`Group`]. It creates and discards the node's replica as the ring requires,
@@ -18,7 +21,7 @@
 //! also finishes the changes that need the coordination service: creating, closing and recovering a group
 //! (`lifecycle`).
 //!
-//! Followers never run a command, and safety does not depend on clocks. A bucket is not sharded: it must fit on one
+//! Followers never run a command, and only the lease depends on clocks. A bucket is not sharded: it must fit on one
 //! node's disk, and one thread executes its requests.
 
 mod backup;

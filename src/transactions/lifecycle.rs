@@ -27,6 +27,7 @@ use crate::group::Group;
 use crate::host::{Host, blocking};
 use crate::membership::is_majority;
 use crate::message::{Envelope, ReplicaStatus, decode, encode};
+use crate::raft::promise::PROMISE_TIME;
 use crate::raft::storage::Storage;
 use crate::state::native::Step;
 
@@ -98,6 +99,8 @@ async fn decide(group: &Arc<Group>, spec: &GroupSpec, has_lost_store: bool) -> O
                 None if !replicas.is_empty() => return None,
                 None => *host.targets().first()?,
             };
+            // The founder needs no votes, so the promises of the stopped replicas would not delay it.
+            sleep(PROMISE_TIME).await;
             Some(Some(GroupSpec { generation, founders: vec![founder], ..with_phase(Phase::Active) }))
         }
         _ if has_lost_store

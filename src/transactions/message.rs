@@ -11,6 +11,7 @@ use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, VoteRequest, V
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+use crate::raft::promise::LeaseId;
 use crate::raft::types::{Checkpoint, Entry, LogId, ReplicaId, Types, Vote};
 use crate::state::{Outcome, Pairs, Request};
 
@@ -56,6 +57,10 @@ pub enum RaftMessage {
     TakeOver(u64),
     /// Answered by `Done` once the receiver has applied this index.
     AwaitApplied(u64),
+    /// Answered by `Done` if the receiver [promises](crate::raft::promise) not to vote. Since version 7.
+    RenewLease(LeaseId),
+    /// The leader no longer relies on that promise. Answered by `Done`. Since version 7.
+    EndLease(LeaseId),
 }
 
 #[derive(Serialize, Deserialize)]

@@ -130,10 +130,11 @@ impl Slot {
                 "the request exceeds {bytes_max} bytes (a quarter of limits.message_bytes_max); nothing was written"
             )));
         }
-        let sizes = {
+        let (sizes, has_read_lease) = {
             let view = host.node().ring.load();
             let sizes = if kind == Kind::Read { read_sizes } else { write_sizes };
-            sizes(options, view.buckets.settings(&host.bucket), view.ring.replication_of(host.home()))?
+            let bucket = view.buckets.settings(&host.bucket);
+            (sizes(options, bucket, view.ring.replication_of(host.home()))?, bucket.read_lease)
         };
         let was_pending = {
             let Slots { is_pending, sequence, .. } = &mut *lock(&router.slots);
@@ -144,16 +145,18 @@ impl Slot {
         request.slot = self.number;
         request.mode = if interrupt.is_some() { Mode::Wait } else { Mode::Run };
         request.replicas = if kind == Kind::Write && sizes.needed > sizes.n / 2 + 1 { sizes.needed } else { 0 };
-        let may_be_stale = kind == Kind::Read
-            && sizes.needed == 1
-            && sizes.n > 1
-            && !sizes.is_strict()
-            && !was_pending
-            && request.tracker.is_none();
+        // After a request with an unknown outcome, only the leader's queue keeps the slot's order.
+        let may_skip_queue = kind == Kind::Read && interrupt.is_none() && !was_pending;
+        let may_be_stale = sizes.needed == 1 && sizes.n > 1 && !sizes.is_strict() && request.tracker.is_none();
+        let read = match may_skip_queue {
+            true if may_be_stale => Box::pin(group.read_locally(&request)).await,
+            true if has_read_lease => group.read_under_lease(&request),
+            _ => None,
+        };
         let replicas = request.replicas;
-        let executed = match OptionFuture::from(may_be_stale.then(|| Box::pin(group.read_locally(&request)))).await {
-            Some(Some(executed)) => executed,
-            _ => {
+        let executed = match read {
+            Some(executed) => executed,
+            None => {
                 // Blocked requests could fill the window for good.
                 let _window = router.window.acquire_many(if interrupt.is_some() { 0 } else { bytes as u32 }).await;
                 group.deliver(request, kind, deadline, interrupt).await?
@@ -189,6 +192,12 @@ impl Group {
     /// The highest log index that a response to this node has named.
     pub(crate) fn seen_index(&self) -> u64 {
         self.router.index.load(Ordering::Relaxed)
+    }
+
+    fn read_under_lease(&self, request: &Request) -> Option<Executed> {
+        let executed = self.leader()?.read_now(request)?;
+        self.router.index.fetch_max(executed.index, Ordering::Relaxed);
+        Some(executed)
     }
 
     /// `None` unless this node has a replica that is at least as new as every response that it has received.

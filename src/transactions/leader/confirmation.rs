@@ -4,12 +4,12 @@
 //! others only if those are late. That halves the messages of a read in a group of three. In such a group, a follower
 //! that has forwarded a read confirms the term itself when the reply arrives, which saves the round trip.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::time::Duration;
 
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
-use kv_node::runtime::env::now;
+use kv_node::runtime::env::{Moment, now};
 use openraft::raft::AppendEntriesRequest;
 use tokio::time::sleep;
 
@@ -22,69 +22,84 @@ const PATIENCE: Duration = Duration::from_millis(1);
 /// One confirmation in this many asks all followers at once, in case another one has become the fastest.
 const PROBE_EVERY: u64 = 128;
 
+/// The most confirmations in flight.
+const OVERLAP_MAX: usize = 16;
+/// Below this round trip, another confirmation costs about as much CPU time as it saves in waiting.
+const SHORT_ROUND_TRIP: Duration = Duration::from_micros(300);
+/// How long one short round trip counts, because a busy leader lengthens most of them.
+const SHORT_ROUND_TRIP_MEMORY: Duration = Duration::from_secs(1);
+
 #[derive(Default)]
 struct LastConfirmation {
-    number: u64,
     fastest: Vec<ReplicaId>,
     round_trip: Duration,
 }
 
+impl LastConfirmation {
+    fn delay_for(&self, follower: ReplicaId) -> Option<Duration> {
+        (!self.fastest.contains(&follower)).then(|| PATIENCE + 2 * self.round_trip)
+    }
+}
+
 pub(super) struct Confirmer {
     term: u64,
+    count: Cell<u64>,
+    short_round_trip_at: Cell<Option<Moment>>,
     last: RefCell<LastConfirmation>,
 }
 
 impl Confirmer {
     pub fn new(term: u64) -> Confirmer {
-        Confirmer { term, last: RefCell::default() }
+        Confirmer { term, count: Cell::new(0), short_round_trip_at: Cell::new(None), last: RefCell::default() }
+    }
+
+    /// Whether another confirmation should start beside this many. Otherwise new reads wait and share the next one.
+    pub fn should_overlap(&self, in_flight: usize) -> bool {
+        let is_distant = || self.short_round_trip_at.get().is_none_or(|at| at.elapsed() > SHORT_ROUND_TRIP_MEMORY);
+        in_flight == 0 || in_flight < OVERLAP_MAX && is_distant()
     }
 
     /// The followers that each form a majority with the leader. Empty unless the leader is still in this term.
     pub fn sufficient_followers(&self, replica: &Replica) -> Vec<ReplicaId> {
-        if !replica.is_in_term(self.term) {
-            return vec![];
-        }
-        match &replica.machine.membership().membership().get_joint_config()[..] {
-            [voters] if voters.len() <= 3 && voters.contains(&replica.id) => {
-                voters.iter().copied().filter(|id| *id != replica.id).collect()
-            }
-            _ => vec![],
-        }
+        let quorum = replica.quorum().filter(|quorum| quorum.followers_needed() <= 1 && replica.is_in_term(self.term));
+        quorum.map_or(vec![], |quorum| quorum.followers)
     }
 
     /// Whether a majority was still in this term at some time after the call.
     pub async fn confirm(&self, replica: &Replica) -> bool {
         // Raft's own confirmation handles joint configurations, and ends the term if a follower has a later one.
         self.ask_fastest(replica).await
-            || matches!(replica.raft.get_read_log_id().await, Ok((Some(id), _)) if id.leader_id.term == self.term)
+            || matches!(Box::pin(replica.raft.get_read_log_id()).await, Ok((Some(id), _)) if id.leader_id.term == self.term)
     }
 
     async fn ask_fastest(&self, replica: &Replica) -> bool {
-        let membership = replica.machine.membership();
-        let [voters] = &membership.membership().get_joint_config()[..] else { return false };
-        let (vote, last) = (Vote::new_committed(self.term, replica.id), &self.last.take());
+        let Some(quorum) = replica.quorum() else { return false };
+        let vote = Vote::new_committed(self.term, replica.id);
+        let asks_all = self.count.replace(self.count.get() + 1).is_multiple_of(PROBE_EVERY);
         let ask = |id: ReplicaId| async move {
-            if !last.number.is_multiple_of(PROBE_EVERY) && !last.fastest.contains(&id) {
-                sleep(PATIENCE + 2 * last.round_trip).await;
+            let delay = self.last.borrow().delay_for(id).filter(|_| !asks_all);
+            if let Some(delay) = delay {
+                sleep(delay).await;
             }
             let request = AppendEntriesRequest { vote, prev_log_id: None, entries: vec![], leader_commit: None };
-            let (sent, response) = (now(), replica.network.call(id, RaftMessage::Append(request)).await);
+            let sent = now();
+            let response = replica.network.call(id, RaftMessage::Append(request)).await;
             matches!(response, Some(Response::Appended(response)) if response.is_success())
                 .then(|| (id, sent.elapsed()))
         };
-        let mut responses = FuturesUnordered::from_iter(voters.iter().copied().filter(|id| *id != replica.id).map(ask));
-        let mut next = LastConfirmation { number: last.number + 1, ..LastConfirmation::default() };
-        while next.fastest.len() < voters.len() / 2 {
+        let mut responses = FuturesUnordered::from_iter(quorum.followers.iter().copied().map(ask));
+        let mut next = LastConfirmation::default();
+        while next.fastest.len() < quorum.followers_needed() {
             let Some(response) = responses.next().await else { return false };
             if let Some((id, round_trip)) = response {
                 next.fastest.push(id);
                 next.round_trip = next.round_trip.max(round_trip);
             }
         }
+        if next.round_trip < SHORT_ROUND_TRIP {
+            self.short_round_trip_at.set(Some(now()));
+        }
         self.last.replace(next);
-        // The log may have a newer configuration. Its majorities overlap these until a joint one has been applied.
-        voters.contains(&replica.id)
-            && replica.log.vote() == vote
-            && replica.machine.membership().log_id() == membership.log_id()
+        replica.log.vote() == vote && replica.machine.membership_id() == quorum.membership
     }
 }

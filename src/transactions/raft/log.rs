@@ -16,12 +16,14 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use kv_core::sync::lock;
+use kv_node::runtime::tasks;
 use kv_storage::{Batch, Space};
 use openraft::storage::{LogFlushed, RaftLogStorage};
 use openraft::{CommittedLeaderId, EntryPayload, LogIdOptionExt, LogState, RaftLogReader};
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
+use super::promise::Promise;
 use super::storage::{BOUNDS, CHECKPOINT, CHECKPOINT_TARGET, LOG, Storage, VOTE, numbered};
 use super::types::{Checkpoint, Entry, LogId, RaftResult, ReplicaId, Types, Vote, fatal};
 
@@ -46,6 +48,7 @@ pub struct Log {
     storage: Arc<Storage>,
     own: ReplicaId,
     state: Mutex<State>,
+    pub promise: Promise,
     /// Held during each write, so that one that is retried keeps its place.
     writing: Arc<tokio::sync::Mutex<()>>,
     /// The first index that was reported as flushed and is not. Zero once the storage has been closed.
@@ -62,7 +65,15 @@ impl Log {
         let mut vote: Vote = storage.read(&storage.key(VOTE))?.unwrap_or_default();
         vote.committed &= vote.leader_id.voted_for() != Some(own);
         let state = Mutex::new(State { bounds, vote, tail: VecDeque::new(), tail_bytes: 0 });
-        Ok(Arc::new(Log { storage, own, state, writing: Arc::default(), unflushed: watch::Sender::new(u64::MAX) }))
+        let promise = Promise::new(storage.host.clone(), vote.committed.then_some(vote.leader_id.term));
+        Ok(Arc::new(Log {
+            storage,
+            own,
+            state,
+            promise,
+            writing: Arc::default(),
+            unflushed: watch::Sender::new(u64::MAX),
+        }))
     }
 
     /// The changes that make `voters` the only members, whatever the log says. Raft must not be running.
@@ -95,6 +106,9 @@ impl Log {
     }
 
     pub async fn await_durable(&self, index: u64) -> Result<(), String> {
+        if *self.unflushed.borrow() > index {
+            return Ok(());
+        }
         let mut unflushed = self.unflushed.subscribe();
         match unflushed.wait_for(|first| *first > index || *first == 0).await.as_deref() {
             Ok(1..) => Ok(()),
@@ -196,8 +210,20 @@ impl RaftLogStorage<Types> for Arc<Log> {
     async fn save_vote(&mut self, vote: &Vote) -> RaftResult<()> {
         let (_writing, mut batch) = (self.writing.lock().await, Batch::default());
         lock(&self.state).vote = *vote;
+        self.promise.refuse_renewals();
+        // A committed vote only acknowledges the result of an election.
+        if !vote.committed {
+            self.promise.await_expiry().await;
+            if let Some(observer) = self.storage.host.node().env.observer() {
+                observer.voted(self.own.store, vote.leader_id.term);
+            }
+        }
         self.storage.put(&mut batch, VOTE, vote);
-        self.storage.write(batch).await.map_err(fatal)
+        self.storage.write(batch).await.map_err(fatal)?;
+        if vote.committed {
+            self.promise.follow(vote.leader_id.term);
+        }
+        Ok(())
     }
 
     async fn read_vote(&mut self) -> RaftResult<Option<Vote>> {
@@ -234,7 +260,7 @@ impl RaftLogStorage<Types> for Arc<Log> {
         if is_own_batch && !self.storage.is_closed() {
             self.unflushed.send_replace(first);
             let log = self.clone();
-            tokio::spawn(async move {
+            tasks::spawn(async move {
                 log.unflushed.send_replace(log.storage.write(batch).await.map_or(0, |()| u64::MAX));
                 drop(writing);
             });

@@ -14,7 +14,7 @@ use super::log::Log;
 use super::storage::{CHECKPOINT, INCOMING, Storage};
 use super::types::{Checkpoint, Entry, LogId, Membership, RaftResult, ReplicaId, Types, fatal};
 use crate::message::{decode, encode};
-use crate::state::{Header, Layers, SharedLayers};
+use crate::state::{BatchId, Header, Layers, SharedLayers};
 
 pub struct Machine {
     pub storage: Arc<Storage>,
@@ -79,10 +79,21 @@ impl Machine {
         self.current.borrow().membership.clone()
     }
 
+    pub fn membership_id(&self) -> Option<LogId> {
+        *self.current.borrow().membership.log_id()
+    }
+
     /// The last entry of the durable checkpoint, and its [`Header::log_bytes`].
     pub fn checkpointed(&self) -> Option<(LogId, u64)> {
         let durable = lock(&self.durable);
         Some((durable.applied?, durable.header.log_bytes))
+    }
+
+    /// Waits for a proposed batch. Returns `false` if a later leader may have replaced it.
+    pub async fn await_batch(&self, batch: BatchId) -> bool {
+        let mut current = self.current.subscribe();
+        let reached = current.wait_for(|current| current.header.batch.number >= batch.number).await;
+        reached.is_ok_and(|current| current.header.batch.term == batch.term)
     }
 
     pub async fn await_applied(&self, index: u64) {

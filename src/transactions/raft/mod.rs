@@ -7,6 +7,7 @@ mod checkpoint;
 mod log;
 mod machine;
 mod network;
+pub mod promise;
 pub mod snapshot;
 pub mod storage;
 pub mod types;
@@ -25,7 +26,7 @@ pub use self::log::Log;
 pub use self::machine::Machine;
 pub use self::network::Network;
 use self::storage::Storage;
-use self::types::{Membership, ReplicaId, Types};
+use self::types::{LogId, Membership, ReplicaId, Types};
 use crate::message::{RaftMessage, Response};
 
 /// openraft refuses to vote for this long after it has heard from a leader. `election` does that instead.
@@ -43,6 +44,20 @@ pub struct Replica {
     pub network: Arc<Network>,
     /// The index and [`crate::state::Header::log_bytes`] of the last checkpoint before the log, and of those in it.
     checkpoints: Mutex<VecDeque<(u64, u64)>>,
+}
+
+/// The other voters of the applied membership. The log may have a newer one, whose majorities overlap these until a
+/// joint configuration has been applied.
+pub struct Quorum {
+    pub membership: Option<LogId>,
+    pub followers: Vec<ReplicaId>,
+}
+
+impl Quorum {
+    /// For a majority together with the leader.
+    pub fn followers_needed(&self) -> usize {
+        self.followers.len().div_ceil(2)
+    }
 }
 
 impl Replica {
@@ -109,6 +124,14 @@ impl Replica {
         self.membership().membership().get_joint_config().clone()
     }
 
+    /// `None` during a change of voters, or if this replica is not one.
+    pub fn quorum(&self) -> Option<Quorum> {
+        let applied = &self.machine.current.borrow().membership;
+        let [voters] = &applied.membership().get_joint_config()[..] else { return None };
+        let followers = voters.iter().copied().filter(|id| *id != self.id).collect();
+        voters.contains(&self.id).then(|| Quorum { membership: *applied.log_id(), followers })
+    }
+
     /// On the leader: the last entry that a member is known to have.
     pub fn matched(&self, member: ReplicaId) -> Option<u64> {
         self.raft.metrics().borrow().replication.as_ref()?.get(&member)?.map(|matched| matched.index)
@@ -144,17 +167,32 @@ impl Replica {
         }
     }
 
+    /// Answers the messages that reads depend on. They need neither the disk nor Raft's task.
+    pub fn try_handle(&self, message: &RaftMessage) -> Option<Response> {
+        match message {
+            RaftMessage::Append(AppendEntriesRequest { vote, prev_log_id: None, entries, leader_commit: None })
+                if entries.is_empty() && self.is_in_term(vote.leader_id.term) =>
+            {
+                Some(Response::Appended(AppendEntriesResponse::Success))
+            }
+            // In this order, so that a replica that replaces this one learns of the promise.
+            RaftMessage::RenewLease(lease) if self.log.promise.renew(*lease) && self.is_in_term(lease.term) => {
+                Some(Response::Done)
+            }
+            RaftMessage::EndLease(lease) => {
+                self.log.promise.end(*lease);
+                Some(Response::Done)
+            }
+            _ => None,
+        }
+    }
+
+    /// For the messages that [`Replica::try_handle`] has not answered.
     pub async fn handle(&self, message: RaftMessage) -> Option<Response> {
         let host = &self.storage.host;
         let response = match message {
             // Raft would queue these without a limit.
             _ if self.storage.is_stalled() => return None,
-            // A confirmation of the leader's term changes nothing, so it need not wait for Raft's task.
-            RaftMessage::Append(AppendEntriesRequest { vote, prev_log_id: None, entries, leader_commit: None })
-                if entries.is_empty() && self.is_in_term(vote.leader_id.term) =>
-            {
-                Response::Appended(AppendEntriesResponse::Success)
-            }
             RaftMessage::Append(request) => {
                 if !request.entries.is_empty() {
                     self.machine.make_room().await.ok()?;
@@ -167,12 +205,12 @@ impl Replica {
             }
             RaftMessage::Chunk { area, number, pairs } => snapshot::receive(&self.machine, area, number, pairs).await?,
             RaftMessage::Install { vote, chunks, checkpoint } => {
-                snapshot::install(self, vote, chunks, *checkpoint).await?
+                Box::pin(snapshot::install(self, vote, chunks, *checkpoint)).await?
             }
             RaftMessage::TakeOver(term) if term == self.term() => {
                 self.raft.trigger().elect().await.ok().map(|()| Response::Done)?
             }
-            RaftMessage::TakeOver(_) => return None,
+            RaftMessage::TakeOver(_) | RaftMessage::RenewLease(_) | RaftMessage::EndLease(_) => return None,
             RaftMessage::AwaitApplied(index) => {
                 timeout(host.node().config.node.timing.request_timeout(), self.machine.await_applied(index))
                     .await

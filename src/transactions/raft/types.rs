@@ -83,7 +83,8 @@ impl AsyncRuntime for Runtime {
         T: Future + OptionalSend + 'static,
         T::Output: OptionalSend + 'static,
     {
-        TokioRuntime::spawn(future)
+        // All other tasks of an event loop are local. The runtime polls the sockets whenever it switches between kinds.
+        tokio::task::spawn_local(future)
     }
 
     fn sleep(duration: Duration) -> Self::Sleep {
