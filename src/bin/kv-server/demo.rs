@@ -22,9 +22,9 @@ use crate::health;
 
 /// The default native, HTTP and Redis ports of node 1. The other nodes use the following ports.
 const PORTS: [u16; 3] = [8000, 8098, 6380];
-const BUCKETS: &str = "buckets.db1 = { transactions = true }\n";
+const BUCKETS: &str = "buckets.db1 = { transactions = true, read_lease = true }\n";
 const ZONED_BUCKETS: &str = "buckets.default = { collections = \"merge\", locality = \"zone\" }\n\
-    buckets.db1 = { transactions = true, collections = \"atomic\", locality = \"cluster\" }\n";
+    buckets.db1 = { transactions = true, read_lease = true, collections = \"atomic\", locality = \"cluster\" }\n";
 const NODES: usize = 3;
 const NODES_PER_ZONE: usize = 2;
 /// The nodes' default timeouts allow no more.

@@ -117,7 +117,7 @@ fn prepare_bucket(
 ) {
     let mut properties = String::new();
     if !bucket.transactions {
-        properties += " transactions=true";
+        properties += " transactions=true read_lease=true";
         if bucket.collections == CollectionMode::Merge {
             properties += " collections=atomic";
         }
