@@ -142,7 +142,15 @@ impl SimCluster {
         let machine = |id: u32| {
             let seed = plan.seed ^ (u64::from(id) << 48);
             let skew_ms = rng.random_range(-plan.skew_max_ms..=plan.skew_max_ms);
-            Machine::start(sim, plan.config(id, tls.clone()), Drive::new(), seed, skew_ms, recorder.clone())
+            Machine::start(
+                sim,
+                plan.config(id, tls.clone()),
+                plan.transactions,
+                Drive::new(),
+                seed,
+                skew_ms,
+                recorder.clone(),
+            )
         };
         let node = |machine| SimNode {
             machine,
@@ -220,7 +228,7 @@ impl SimCluster {
         drive.restore(&self.nodes[node].machine.drive.copy());
         let mut config = self.nodes[node].machine.config.clone();
         config.node.advertise = COPY.into();
-        self.copy = Some(Machine::start(sim, config, drive, !self.plan.seed, 0, recorder));
+        self.copy = Some(Machine::start(sim, config, None, drive, !self.plan.seed, 0, recorder));
     }
 
     pub fn copy(&self) -> Option<&Machine> {

@@ -16,17 +16,21 @@ use kv::node::env::{Env, Simulated};
 use kv::storage::home::Home;
 use kv::storage::{Ranges, Space};
 use kv_checkers::history::What;
+use kv_checkers::history::transactions::CLOCK_DRIFT_MAX;
 use kv_core::bucket::{BucketSettings, Locality};
 use kv_core::mutant;
 use kv_test_support::lock::lock;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
+use tokio::runtime::UnhandledPanic;
 use tokio::sync::{oneshot, watch};
+use tokio::task::LocalSet;
 
-use crate::cluster::MERGE;
+use crate::cluster::{MERGE, TRANSACTIONAL_DATABASE};
 use crate::collection_workload::pages;
 use crate::home::Drive;
 use crate::recorder::Recorder;
+use crate::transaction_workload;
 
 /// The maximum sync latency of a healthy disk.
 const SYNC_US_MAX: u64 = 5_000;
@@ -35,6 +39,7 @@ pub struct Machine {
     pub name: String,
     pub drive: Drive,
     pub config: Config,
+    transactions: Option<transaction_workload::Settings>,
     skew_ms: Arc<AtomicI64>,
     sync_us_max: Arc<AtomicU64>,
     recorder: Arc<Recorder>,
@@ -43,6 +48,7 @@ pub struct Machine {
     life: Mutex<Life>,
     /// The store that has a damaged table. No read fails, so a rebuild has no excuse for losing a write.
     damaged: watch::Sender<Option<StoreId>>,
+    is_paused: watch::Sender<bool>,
 }
 
 /// The externally visible state of the machine's process.
@@ -69,6 +75,7 @@ impl Machine {
     pub fn start(
         sim: &mut turmoil::Sim,
         config: Config,
+        transactions: Option<transaction_workload::Settings>,
         drive: Drive,
         seed: u64,
         skew_ms: i64,
@@ -78,15 +85,20 @@ impl Machine {
             name: config.node.advertise.split(':').next().unwrap_or_default().into(),
             drive,
             config,
+            transactions,
             skew_ms: Arc::new(AtomicI64::new(skew_ms)),
             sync_us_max: Arc::new(AtomicU64::new(SYNC_US_MAX)),
             recorder,
             rng: Mutex::new(StdRng::seed_from_u64(seed)),
             life: Mutex::default(),
             damaged: watch::Sender::default(),
+            is_paused: watch::Sender::default(),
         });
         let host = machine.clone();
-        sim.host(machine.name.clone(), move || host.clone().run());
+        match transactions {
+            Some(_) => sim.host(machine.name.clone(), move || host.clone().run_with_pauses()),
+            None => sim.host(machine.name.clone(), move || host.clone().run()),
+        }
         machine
     }
 
@@ -103,6 +115,11 @@ impl Machine {
     /// Makes the node rebuild its store. Clearing the damage takes effect at its next start.
     pub fn set_damaged(&self, is_damaged: bool) {
         self.damaged.send_replace(self.store().filter(|_| is_damaged));
+    }
+
+    /// Only for plans with a transactional bucket.
+    pub fn set_paused(&self, is_paused: bool) {
+        self.is_paused.send_replace(is_paused);
     }
 
     /// Sets the wall clock's offset.
@@ -226,6 +243,22 @@ impl Machine {
         lock(&self.life).trouble.clone()
     }
 
+    /// The node's actors and connections are local tasks, which run only while their set is polled.
+    async fn run_with_pauses(self: Arc<Self>) -> turmoil::Result {
+        let mut is_paused = self.is_paused.subscribe();
+        let mut tasks = LocalSet::new();
+        tasks.unhandled_panic(UnhandledPanic::ShutdownRuntime);
+        tasks.spawn_local(self.run());
+        loop {
+            let runs = !*is_paused.borrow_and_update();
+            tokio::select! {
+                biased;
+                changed = is_paused.changed() => changed?,
+                () = &mut tasks, if runs => return Ok(()),
+            }
+        }
+    }
+
     async fn run(self: Arc<Self>) -> turmoil::Result {
         let seed = lock(&self.rng).random();
         let mut home = self.drive.open(self.draw(), self.recorder.clone());
@@ -242,7 +275,14 @@ impl Machine {
         let local = BucketSettings { locality: Locality::Zone, ..BucketSettings::default() };
         let mut settings = kv::config::Settings::default();
         settings.buckets = zoned.map(|name| (name.into(), local.clone())).collect();
-        let env = Env::simulated(1, Simulated { seed, skew_ms, sync_us_max, observer }).with_settings(settings);
+        if self.transactions.is_some_and(|transactions| transactions.has_read_lease) {
+            let leased = BucketSettings { transactions: true, read_lease: true, ..BucketSettings::default() };
+            settings.buckets.insert(format!("db{TRANSACTIONAL_DATABASE}"), leased);
+        }
+        let mut env = Env::simulated(1, Simulated { seed, skew_ms, sync_us_max, observer }).with_settings(settings);
+        if self.transactions.is_some_and(|transactions| transactions.has_clock_drift) {
+            env = env.with_clock_rate(if seed % 2 == 0 { 1.0 - CLOCK_DRIFT_MAX } else { 1.0 + CLOCK_DRIFT_MAX });
+        }
         match Server::start(self.config.clone(), home.clone(), None, env).await {
             Ok(server) => self.serve(server, home).await,
             // A peer may give the node a reason to stop during the handshake, before it starts serving.

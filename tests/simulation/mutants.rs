@@ -10,7 +10,7 @@ use kv_checkers::history::{Fault, Quorums};
 use kv_core::mutants::{Mutant, activate};
 use kv_test_support::numbers::number;
 
-use crate::nemesis::Kind;
+use crate::nemesis::{Kind, LeaderFault};
 use crate::operator::{Deed, OperatorHabits};
 use crate::redis_workload::scenarios;
 use crate::run::{Plan, Report, run};
@@ -108,6 +108,11 @@ const RECORDED: &[(Mutant, &[u64])] = &[
     (Mutant::ReadByDeposedLeader, &[1, 3, 4, 5, 7]),
     (Mutant::ConfirmDeposedLeader, &[0]),
     (Mutant::CheckpointAheadOfLog, &[2, 4, 6, 9, 10]),
+    (Mutant::ReadUncommittedWrite, &[1]),
+    (Mutant::ReadUncommittedDelete, &[2]),
+    (Mutant::ReadLeaseFromReply, &[0]),
+    (Mutant::ForgetPromise, &[2]),
+    (Mutant::KeepLeaseInHandover, &[0]),
     (Mutant::ConfirmUsersUnsaved, &[1]),
 ];
 
@@ -134,6 +139,11 @@ fn plan(mutant: Mutant, seed: u64) -> Plan {
         }
         Mutant::IgnoreMessageGap => Plan::transaction_messages(seed),
         Mutant::ConfirmDeposedLeader => Plan::deposed_leaders(seed),
+        Mutant::ReadUncommittedWrite => lease_plan(2 * seed, LeaderFault::Isolate),
+        Mutant::ReadUncommittedDelete => lease_plan(4 * seed, LeaderFault::Isolate),
+        Mutant::ReadLeaseFromReply => lease_plan(seed, LeaderFault::SlowLinksThenPowerLoss),
+        Mutant::ForgetPromise => lease_plan(seed, LeaderFault::PowerLossAndRebootFollower),
+        Mutant::KeepLeaseInHandover => lease_plan(seed, LeaderFault::Handover),
         Mutant::ReplyBeforeCommit
         | Mutant::ApplyOnWrongBase
         | Mutant::RunForwardedTwice
@@ -162,6 +172,12 @@ fn plan(mutant: Mutant, seed: u64) -> Plan {
         }
         _ => base_plan(mutant, seed),
     }
+}
+
+fn lease_plan(seed: u64, fault: LeaderFault) -> Plan {
+    let mut plan = Plan::leader_changes(seed, true);
+    plan.set_faults(&[Kind::BucketLeader(fault)]);
+    plan
 }
 
 fn base_plan(mutant: Mutant, seed: u64) -> Plan {

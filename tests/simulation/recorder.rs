@@ -10,7 +10,7 @@ use kv::core::version::{Dot, Object, Payload};
 use kv::node::env::Observer;
 use kv_checkers::history::collections::{Command, Event};
 use kv_checkers::history::{
-    Call, ClientId, Fault, History, Micros, OperationId, Outcome, Quorums, What, WriteId, merging,
+    Call, ClientId, Fault, History, Micros, OperationId, Outcome, Quorums, What, WriteId, merging, transactions,
 };
 
 use crate::expiring;
@@ -195,6 +195,15 @@ impl Observer for Recorder {
 
     fn strict_counted(&self, store: StoreId) {
         self.record(What::StrictCounted { store });
+    }
+
+    fn read_lease(&self, term: u64, followers: &[StoreId], duration: std::time::Duration) {
+        let duration = duration.as_micros() as u64;
+        self.record(What::Transactions(transactions::Event::Leased { term, followers: followers.to_vec(), duration }));
+    }
+
+    fn voted(&self, store: StoreId, term: u64) {
+        self.record(What::Transactions(transactions::Event::Voted { store, term }));
     }
 
     fn reaped(&self, store: StoreId, key: &Key) {

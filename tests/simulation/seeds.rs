@@ -68,6 +68,10 @@ plans! {
     seeds_pass_with_transactions: Plan::transactions,
     /// A transactional bucket is strictly serializable while its leader keeps changing.
     seeds_pass_with_transaction_failovers: Plan::transaction_failovers,
+    /// Reads stay linearizable, and followers keep their promises, while leaders change under drifting clocks.
+    seeds_pass_with_read_leases: |seed| Plan::leader_changes(seed, true),
+    #[cfg_attr(debug_assertions, ignore = "slow without optimization: `make sim`")]
+    seeds_pass_without_read_leases: |seed| Plan::leader_changes(seed, false),
     /// A follower returns no stale read from a leader that has been replaced.
     seeds_pass_with_deposed_leaders: Plan::deposed_leaders,
     /// A subscriber gets every message of a transactional bucket or is disconnected.

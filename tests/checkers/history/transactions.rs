@@ -3,7 +3,12 @@
 //! The bucket holds append-only lists and a few queues. Elements move between the queues, so the history treats all
 //! queues as one set.
 
-use super::ClientId;
+use kv_core::id::StoreId;
+
+use super::{ClientId, Micros};
+
+/// The most that a node's monotonic clock runs fast or slow, as a share of the true time.
+pub const CLOCK_DRIFT_MAX: f64 = 0.04;
 
 pub type ListId = u32;
 /// Each element is appended or enqueued by exactly one operation.
@@ -78,6 +83,16 @@ pub enum Event {
     Received {
         client: ClientId,
         number: u64,
+    },
+    /// The leader's read lease has changed. `duration` is what is left of it, by the leader's clock.
+    Leased {
+        term: u64,
+        followers: Vec<StoreId>,
+        duration: Micros,
+    },
+    Voted {
+        store: StoreId,
+        term: u64,
     },
     /// A node is the first to report the leader of a new term.
     Elected {

@@ -21,7 +21,8 @@
 //! | [`locked_once`] | P8 | two clients never hold a lock at once | |
 //! | [`linearizable`] | P10 | the Redis operations on each key have a serial order that respects real time and pipeline order | SetBypassesQueue, SkipWriteBack, HedgeToFallback, StandInSkipsClaim, ContinueFencedClaim, AnswerFromCache, SkipStrictRewrite, ForgetBallotCeiling, IgnoreTimeLimits, ForgetUnknownWrites, IgnoreOtherWrites, EditAgain, JudgeByTheRead |
 //! | [`redis_availability`] | P10 | every Redis operation succeeds in a healthy cluster, and a share of them under faults | StopWithoutHandover |
-//! | [`strict_serializability`] | P11 | in a transactional bucket, transactions are atomic, run at most once and have a serial order that respects real time; replicas show committed states and converge | ReplyBeforeCommit, ApplyOnWrongBase, RunForwardedTwice, ReadByDeposedLeader, ConfirmDeposedLeader, CheckpointAheadOfLog |
+//! | [`strict_serializability`] | P11 | in a transactional bucket, transactions are atomic, run at most once and have a serial order that respects real time; replicas show committed states and converge | ReplyBeforeCommit, ApplyOnWrongBase, RunForwardedTwice, ReadByDeposedLeader, ConfirmDeposedLeader, CheckpointAheadOfLog, ReadUncommittedWrite, ReadUncommittedDelete |
+//! | [`read_leases`] | P11 | no follower votes while a leader's read lease relies on it | ReadLeaseFromReply, ForgetPromise, KeepLeaseInHandover |
 //! | [`complete_pages`] | P1 | a store has all pages of its collections and no others, after every restart and at the end | PatchWrongBase |
 //! | [`lost_elements`] | P1, P10 | a strict read of a collection returns each acknowledged element that no command may have removed; a move never loses its element | DropMovedElement |
 //! | [`extra_elements`] | P2, P10 | no element is a phantom, returns after its removal or reaches two consumers, except after a move of unknown outcome | |
@@ -78,6 +79,7 @@ mod newest_survives;
 mod ordered_messages;
 mod phantoms;
 mod quorum_honesty;
+mod read_leases;
 mod reaped;
 mod redis_availability;
 mod resurrection;
@@ -99,7 +101,7 @@ use crate::history::History;
 
 type Check = fn(&Timeline) -> Vec<Finding>;
 
-const INVARIANTS: [(&str, Check); 31] = [
+const INVARIANTS: [(&str, Check); 32] = [
     ("lost writes", lost_writes::check),
     ("left empty", left_empty::check),
     ("false supersession", false_supersession::check),
@@ -115,6 +117,7 @@ const INVARIANTS: [(&str, Check); 31] = [
     ("linearizable", linearizable::check),
     ("redis availability", redis_availability::check),
     ("strict serializability", strict_serializability::check),
+    ("read leases", read_leases::check),
     ("complete pages", complete_pages::check),
     ("lost elements", lost_elements::check),
     ("extra elements", extra_elements::check),

@@ -72,6 +72,14 @@ pub enum LeaderFault {
     DropIncoming,
     PowerLoss,
     SlowDisk,
+    /// Its event loop stands still while its clocks advance.
+    Pause,
+    /// Like `PowerLoss`, and a follower loses power too but starts again at once.
+    PowerLossAndRebootFollower,
+    /// Its links become slow, and it then loses power.
+    SlowLinksThenPowerLoss,
+    /// It stops gracefully and starts again.
+    Handover,
 }
 
 impl Kind {

@@ -71,7 +71,10 @@ enum Ending {
     Silence(String, String),
     /// Restores a link with normal latency.
     Quicken(String, String),
+    /// Stops a node, and restores the latency of its links to these hosts.
+    PowerLoss(usize, Vec<String>),
     Majority(Box<Ending>),
+    Resume(usize),
     HealthyDisk(usize),
     /// Restarts the node, because a replica whose disk has failed accepts no writes until then.
     RepairDisk(usize),
@@ -231,6 +234,13 @@ impl Nemesis {
                 cluster.delay_between_zones(sim, &a, &b);
                 sim.repair(a.as_str(), b.as_str());
             }
+            Ending::PowerLoss(node, peers) => {
+                cluster.stop(sim, node, Fault::PowerLoss, &mut self.rng);
+                for peer in peers {
+                    self.end(sim, cluster, Ending::Quicken(cluster.nodes[node].machine.name.clone(), peer));
+                }
+                return Some(Ending::Restart(vec![node]));
+            }
             Ending::Majority(ending) => {
                 cluster.recorder.record(What::MajorityBack);
                 return self.end(sim, cluster, *ending);
@@ -244,6 +254,7 @@ impl Nemesis {
                 return Some(Ending::Repair(later));
             }
             Ending::Release(held) => held.iter().for_each(|(a, b)| sim.release(a.as_str(), b.as_str())),
+            Ending::Resume(node) => cluster.nodes[node].machine.set_paused(false),
             Ending::HealthyDisk(node) => cluster.nodes[node].machine.slow_disk(1),
             Ending::RepairDisk(node) => self.reboot(sim, cluster, node, Fault::Crash),
         }

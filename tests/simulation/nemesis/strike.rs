@@ -204,6 +204,25 @@ impl Nemesis {
                 cluster.stop(sim, node, Fault::PowerLoss, &mut self.rng);
                 return Some(Ending::Restart(vec![node]));
             }
+            LeaderFault::Pause => {
+                cluster.nodes[node].machine.set_paused(true);
+                return Some(Ending::Resume(node));
+            }
+            LeaderFault::PowerLossAndRebootFollower => {
+                // A start takes longer than a lease unless the coordination service keeps its leader.
+                let mut followers = cluster.may_stop();
+                followers.retain(|other| *other != node && Some(*other) != cluster.leader());
+                let follower = *followers.choose(&mut self.rng)?;
+                self.reboot(sim, cluster, follower, Fault::PowerLoss);
+                return self.strike_bucket_leader(sim, cluster, LeaderFault::PowerLoss);
+            }
+            LeaderFault::SlowLinksThenPowerLoss => {
+                for peer in &peers {
+                    sim.set_link_latency(leader.as_str(), peer.as_str(), self.between(LATE_MAX / 8, LATE_MAX / 4));
+                }
+                return Some(Ending::PowerLoss(node, peers));
+            }
+            LeaderFault::Handover => return self.strike(sim, cluster, Kind::GracefulRestart(node)),
             LeaderFault::SlowDisk => {
                 cluster.nodes[node].machine.slow_disk(100);
                 return Some(Ending::HealthyDisk(node));

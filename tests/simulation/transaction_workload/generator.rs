@@ -15,14 +15,23 @@ const WINDOW: u32 = 6;
 /// The window advances by one list after this many elements.
 const ELEMENTS_PER_LIST: u32 = 12;
 
-#[derive(Default)]
 pub struct Generator {
     elements: Cell<Element>,
+    prefers_queues: bool,
 }
 
 impl Generator {
+    pub fn new(prefers_queues: bool) -> Generator {
+        Generator { elements: Cell::new(0), prefers_queues }
+    }
+
     /// One transaction or a pipeline.
     pub fn writes(&self, rng: &mut StdRng) -> Vec<Request> {
+        if self.prefers_queues && rng.random_ratio(3, 4) {
+            let operation =
+                if rng.random_ratio(1, 3) { Operation::Enqueue(self.element()) } else { Operation::Dequeue };
+            return vec![Request::new(Form::Multi, vec![operation, self.append(rng)], rng)];
+        }
         let (form, operations) = match rng.random_range(0..12) {
             0 => (Form::Command, vec![Operation::Dequeue]),
             1 => (Form::Command, vec![Operation::Move]),
@@ -34,6 +43,9 @@ impl Generator {
     }
 
     pub fn read(&self, rng: &mut StdRng) -> Request {
+        if self.prefers_queues {
+            return Request::new(atomic_form(rng), vec![Operation::ReadQueues], rng);
+        }
         let recent = self.first().saturating_sub(WINDOW / 2)..self.first() + WINDOW;
         let (form, operations) = match rng.random_range(0..6) {
             0 | 1 => (Form::Command, vec![Operation::Read(rng.random_range(recent))]),

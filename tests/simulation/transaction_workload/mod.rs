@@ -43,7 +43,7 @@ const COMMITTED_WRITES_MIN: usize = 20;
 const PROBE: ClientId = ClientId(100);
 
 /// The transactional part of a plan. The duration and the writers' pauses come from [`Plan::habits`].
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Default)]
 pub struct Settings {
     pub read_pause_max: Duration,
     /// Whether all writes are forwarded. An isolated leader then often has no pending write that delays its reads.
@@ -51,11 +51,17 @@ pub struct Settings {
     /// Whether all nodes restart when the faults end. That tests recovery, but hides a group that is stuck.
     pub ends_with_restart: bool,
     pub clients: Clients,
+    pub has_read_lease: bool,
+    /// Whether each start of a node has a monotonic clock that runs fast or slow.
+    pub has_clock_drift: bool,
 }
 
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum Clients {
+    #[default]
     Readers,
+    /// Most requests fill, empty or read the queues, so that keys are often deleted.
+    Queues,
     /// Each node has a publisher and a subscriber in place of its readers.
     Channel,
     /// The only client is that of [`deposed_leaders`].
@@ -92,7 +98,7 @@ impl Workload {
             settings: plan.transactions?,
             plan: plan.clone(),
             recorder,
-            generator: Generator::default(),
+            generator: Generator::new(plan.transactions?.clients == Clients::Queues),
             leader: Cell::default(),
             committed_writes: Cell::default(),
         }))

@@ -50,10 +50,37 @@ impl Plan {
         plan.habits.characters = &[];
         plan.transactions = Some(Settings {
             read_pause_max: Duration::from_millis(300),
-            writers_avoid_leader: false,
             ends_with_restart: rng.random_ratio(1, 4),
-            clients: Clients::Readers,
+            ..Settings::default()
         });
+        plan
+    }
+
+    /// Clocks drift while leaders pause, restart and hand over. One seed in ten has all faults and ring changes instead.
+    pub fn leader_changes(seed: u64, has_read_lease: bool) -> Plan {
+        let mut plan = if seed % 10 == 9 { Plan::transactions(seed / 10) } else { Plan::quick_elections(seed) };
+        plan.transactions =
+            plan.transactions.map(|settings| Settings { has_read_lease, has_clock_drift: true, ..settings });
+        plan
+    }
+
+    /// The nodes detect a failure, and start without a dead peer, well within a lease.
+    fn quick_elections(seed: u64) -> Plan {
+        use LeaderFault::{DropOutgoing, Handover, Isolate, Pause, PowerLossAndRebootFollower, SlowLinksThenPowerLoss};
+        let mut plan = Plan::transaction_failovers(seed);
+        plan.configure = |config| {
+            config.node.timing.ping_interval_ms = 100;
+            config.node.timing.peer_timeout_ms = 400;
+            config.node.timing.connect_timeout_ms = 50;
+        };
+        let faults = [DropOutgoing, Handover, Isolate, Pause, PowerLossAndRebootFollower, SlowLinksThenPowerLoss];
+        plan.temper.faults = faults.map(Kind::BucketLeader).to_vec();
+        plan.temper.fault_max = Duration::from_millis(1200);
+        plan.habits.duration = Duration::from_secs(8);
+        plan.habits.pause_max = Duration::from_millis(150);
+        if seed.is_multiple_of(4) {
+            plan.transactions = plan.transactions.map(|settings| Settings { clients: Clients::Queues, ..settings });
+        }
         plan
     }
 
@@ -90,12 +117,7 @@ impl Plan {
         plan.habits.pause_max = Duration::from_millis(if writers_avoid_leader { 400 } else { 100 });
         plan.habits.characters = &[];
         let read_pause_max = Duration::from_millis(100);
-        plan.transactions = Some(Settings {
-            read_pause_max,
-            writers_avoid_leader,
-            ends_with_restart: false,
-            clients: Clients::Readers,
-        });
+        plan.transactions = Some(Settings { read_pause_max, writers_avoid_leader, ..Settings::default() });
         plan
     }
 }

@@ -10,6 +10,8 @@ use crate::history::transactions::{Element, Operation};
 struct Queues<'a> {
     producers: BTreeMap<Element, &'a Transaction<'a>>,
     consumers: BTreeMap<Element, &'a Transaction<'a>>,
+    /// The last read of the queues that returned each element, other than those with `R 1`.
+    last_readers: BTreeMap<Element, &'a Transaction<'a>>,
     /// Each dequeue of unknown outcome accounts for one missing element.
     unknown_dequeues: Vec<&'a Transaction<'a>>,
 }
@@ -34,8 +36,11 @@ pub(super) fn check(transactions: &[Transaction], graph: &mut Graph) -> Result<(
             }
         }
     }
-    let mut snapshots = reads().filter(|(_, kind, _)| *kind == Operation::ReadQueues);
-    snapshots.try_for_each(|(reader, _, elements)| queues.check_read(reader, elements, graph))
+    let snapshots = || reads().filter(|(_, kind, _)| *kind == Operation::ReadQueues);
+    for (reader, _, elements) in snapshots().filter(|(reader, ..)| !reader.may_be_stale) {
+        queues.last_readers.extend(elements.iter().map(|element| (*element, reader)));
+    }
+    snapshots().try_for_each(|(reader, _, elements)| queues.check_read(reader, elements, graph))
 }
 
 impl<'a> Queues<'a> {
@@ -59,7 +64,12 @@ impl<'a> Queues<'a> {
         for (element, producer) in self.producers.iter().filter(|(element, _)| !elements.contains(element)) {
             match (producer.precedes(reader), self.consumers.get(element)) {
                 (true, Some(consumer)) => graph.add(consumer, reader, Edge::WriteRead),
-                (true, None) => lost.push(element),
+                (true, None) => {
+                    lost.push(element);
+                    if let Some(earlier) = self.last_readers.get(element) {
+                        graph.add(earlier, reader, Edge::ReadWrite);
+                    }
+                }
                 (false, None) if unknown == 0 => graph.add(reader, producer, Edge::ReadWrite),
                 (false, _) => {}
             }
