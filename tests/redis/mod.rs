@@ -5,7 +5,7 @@
 //! - [`collections`], [`blocking`] and [`pubsub`] cover what involves several nodes, and their limits.
 //! - [`merging`] covers buckets with `collections = merge`, through every interface.
 //! - [`regions`] covers local quorums in distant zones.
-//! - [`transactional`] and [`transactional_faults`] cover transactional buckets.
+//! - [`transactional`], [`transactional_reads`] and [`transactional_faults`] cover transactional buckets.
 //! - [`damaged_files`] covers lost, truncated, corrupt and unreadable files.
 //! - [`isolation`] covers what one client can cost the others.
 //! - [`streams`] and [`notifications`] cover blocked readers, keyspace events, tracking and `WAIT` across nodes.
@@ -72,6 +72,7 @@ mod slow_links;
 mod streams;
 mod transactional;
 mod transactional_faults;
+mod transactional_reads;
 
 fn seed() -> u64 {
     kv_test_support::numbers::number("KV_SEED").unwrap_or(1)

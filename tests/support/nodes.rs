@@ -94,9 +94,9 @@ impl Nodes {
         nodes
     }
 
-    /// Waits until the [`GATEWAY`] reports a status of `database` that satisfies `condition`.
+    /// Waits until the status of `database` satisfies `condition`. Asks the [`GATEWAY`], or else the last node.
     pub async fn wait_for_group(&self, database: u32, condition: impl Fn(GroupStatus) -> bool) -> GroupStatus {
-        let mut redis = self.connect(GATEWAY).await;
+        let mut redis = self.connect(GATEWAY.min(self.addresses.len() as u32)).await;
         until_ok("the Raft group has the expected status", async || {
             let reply = redis.pipeline(&["INFO transactions"]).await.remove(0);
             GroupStatus::parse(&reply, database).filter(|status| condition(*status)).ok_or(reply)
@@ -119,7 +119,11 @@ impl Nodes {
 
     /// Like [`Nodes::prepare`], without [`TIMING`].
     pub fn prepare_exactly(count: u32, tables: &str) -> Nodes {
-        let cluster = Cluster::prepare(Nodes::setup(count, tables));
+        Nodes::prepare_setup(Nodes::setup(count, tables))
+    }
+
+    pub fn prepare_setup(setup: Setup) -> Nodes {
+        let cluster = Cluster::prepare(setup);
         Nodes { addresses: cluster.redis_addresses.values().cloned().collect(), cluster, database: 0 }
     }
 
