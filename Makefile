@@ -12,7 +12,8 @@ RUSTDOC := RUSTDOCFLAGS="-D warnings --cfg tokio_unstable" cargo doc --locked --
 .DEFAULT_GOAL := help
 .PHONY: help build server install debian cluster run1 run2 run3 test test-clients test-console check lint lint-all \
 	compat verify fix sim chaos redis-check fuzz bench bench-protocols bench-tls bench-doors bench-locked bench-join \
-	bench-overload bench-peers bench-size bench-regions bench-instructions bench-plan bench-backup clean-data
+	bench-overload bench-peers bench-size bench-regions bench-instructions bench-plan bench-backup bench-latency \
+	clean-data
 
 help: ## list the targets
 	@awk -F ':.*## ' '/^[a-z0-9-]+:.*## / { printf "  make %-18s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -123,6 +124,10 @@ bench-overload: build ## measure throughput, latency, memory and recovery at twi
 
 bench-peers: build ## run the same workload on Redis, Kvrocks and etcd, if they are installed (7 minutes)
 	@$(BIN)/kv-bench peers --dir $(TARGET)
+
+bench-latency: build ## measure the latency and the cost of one request at a time (2 minutes)
+	@$(BIN)/kv-bench cost --dir $(TARGET)
+	@$(BIN)/kv-bench latency --dir $(TARGET)
 
 bench-size: build ## measure 3,000,000 keys in both kinds of bucket, and in Kvrocks if it is installed (15 minutes)
 	@$(BIN)/kv-bench size --dir $(TARGET)

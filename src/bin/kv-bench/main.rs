@@ -15,6 +15,7 @@ mod load;
 mod machine;
 mod measure;
 mod nodes;
+mod one_client;
 mod overload;
 mod peers;
 mod plan;
@@ -49,6 +50,8 @@ Examples:
   kv-bench instructions get set                Instructions per request, which repeat on a busy machine
   kv-bench peers --dir .                       Comparison with Redis, Kvrocks and etcd, if they are installed
   kv-bench peers --transactions --dir .        A transactional bucket beside an ordinary one and Redis
+  kv-bench cost --dir .                        Latency, CPU time and wake-ups of one request at a time
+  kv-bench latency                             The round trips and fsyncs that a request waits for
   kv-bench size --dir .                        Latency, CPU time and memory with data far beyond the cache
   kv-bench backup --dir .                      Time of a backup, a restore, an RDB export and an RDB import
   kv-bench nodes 5x1 30x1 5x8                  Cost of a command by the number of nodes and event loops
@@ -88,6 +91,10 @@ enum Command {
     Instructions(instructions::Instructions),
     /// Compare KV with Redis, Kvrocks and etcd, each on three servers
     Peers(peers::Peers),
+    /// Measure the latency, CPU time and thread wake-ups of one request at a time, beside Redis
+    Cost(one_client::Cost),
+    /// Count the round trips and fsyncs that a request waits for, by delaying both; needs a C compiler
+    Latency(one_client::Latency),
     /// Measure latency, CPU time, memory and written bytes with far more data than the cache, beside Kvrocks
     Size(size::Size),
     /// Measure the time of kv-cli's backup, restore, RDB export and RDB import
@@ -147,6 +154,8 @@ async fn main() -> ExitCode {
         Command::Unauthenticated(flood) => Box::pin(flood.execute()),
         Command::Instructions(instructions) => Box::pin(instructions.execute()),
         Command::Peers(peers) => Box::pin(peers.execute()),
+        Command::Cost(cost) => Box::pin(cost.execute()),
+        Command::Latency(latency) => Box::pin(latency.execute()),
         Command::Size(size) => Box::pin(size.execute()),
         Command::Backup(backup) => Box::pin(backup.execute()),
         Command::Nodes(scale) => Box::pin(scale.execute()),

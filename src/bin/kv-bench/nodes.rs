@@ -11,6 +11,7 @@ use kv_client::{Client, ClientError};
 use kv_core::access::{Grant, Right, Scope, UserChange};
 use kv_core::key::DEFAULT_BUCKET;
 use kv_testing::process::{CLUSTER_NAME, ProcessCluster, Setup};
+use kv_testing::relay::Link;
 use kv_testing::wan::{Conditions, Wan};
 use kv_wire::access::{Login, Secret};
 use kv_wire::tls::{Authority, Holder};
@@ -97,6 +98,26 @@ impl Nodes {
     /// Starts three nodes whose default bucket is transactional.
     pub fn start_transactional(sync: Sync, below: Option<&Path>) -> Result<Nodes, BenchError> {
         Nodes::prepare(Setup { buckets: "[buckets.default]\ntransactions = true\n", ..setup(sync) }, below)?.spawn_all()
+    }
+
+    /// Starts three nodes with fsync. With a `delay`, each round trip between them and each fsync takes that long.
+    pub fn start_with_buckets(
+        buckets: &'static str,
+        loops: u16,
+        delay: Option<Duration>,
+        below: Option<&Path>,
+    ) -> Result<Nodes, BenchError> {
+        let setup = Setup { buckets, arbiters: loops, relayed: delay.is_some(), ..setup(Sync::Always) };
+        let mut nodes = Nodes::prepare(setup, below)?;
+        if let Some(delay) = delay {
+            // The relays' timers add about a millisecond.
+            nodes.cluster.relays().set_all(|_, _| Link::delayed((delay / 2).saturating_sub(Duration::from_millis(1))));
+            nodes.cluster.enable_disk_faults().map_err(BenchError::io("build the library that delays fsyncs"))?;
+            for id in nodes.cluster.ids() {
+                nodes.cluster.delay_fsync(id, delay).map_err(BenchError::io("delay fsyncs"))?;
+            }
+        }
+        nodes.spawn_all()
     }
 
     /// Starts two nodes in each zone, with a replica on each. The default bucket merges and has local quorums.

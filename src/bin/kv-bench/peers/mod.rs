@@ -14,6 +14,7 @@ use clap::Args;
 use kv_core::request::Options;
 use outcome::Outcome;
 pub use servers::Servers;
+pub use transactions::Leadership;
 
 use crate::driver::{Commands, Data, Driver, Interface, Mix};
 use crate::measure::Load;

@@ -24,7 +24,7 @@ pub async fn execute(options: &Peers) -> Result<(), BenchError> {
     let redis = Servers::redis(SYNC, options.common.dir()).await?;
     nodes.wait_until_ready().await?;
     let addresses = nodes.resp_addresses();
-    let leadership = Leadership::wait(&addresses[0]).await?;
+    let leadership = Leadership::wait(&addresses[0], 0).await?;
     let (leader, follower) = (leadership.leader - 1, leadership.leader % addresses.len());
     let routes = [("leader", &addresses[leader]), ("follower", &addresses[follower])];
 
@@ -57,28 +57,30 @@ fn run(program: &str, arguments: &[String], address: &str) -> Result<(), BenchEr
 }
 
 #[derive(PartialEq, Eq)]
-struct Leadership {
+pub struct Leadership {
+    database: u32,
     /// A node ID.
-    leader: usize,
+    pub leader: usize,
     term: usize,
 }
 
 impl Leadership {
-    /// Waits until database 0 has a leader and three voters.
-    async fn wait(address: &str) -> Result<Leadership, BenchError> {
-        let info = servers::poll(address, "INFO transactions\r\n", &|info| Leadership::parse(info).is_some()).await?;
-        Ok(Leadership::parse(&info).expect("polling ends when it parses"))
+    /// Waits until the database has a leader and three voters.
+    pub async fn wait(address: &str, database: u32) -> Result<Leadership, BenchError> {
+        let info = servers::poll(address, "INFO transactions\r\n", &|info| Leadership::parse(info, database).is_some())
+            .await?;
+        Ok(Leadership::parse(&info, database).expect("polling ends when it parses"))
     }
 
-    fn parse(info: &str) -> Option<Leadership> {
-        let line = info.lines().find_map(|line| line.strip_prefix("db0:"))?;
+    fn parse(info: &str, database: u32) -> Option<Leadership> {
+        let line = info.lines().find_map(|line| line.strip_prefix(&format!("db{database}:")))?;
         let field = |name: &str| line.split(',').find_map(|field| field.strip_prefix(name)?.parse::<usize>().ok());
         let (leader, term) = (field("leader=")?, field("term=")?);
-        (leader != 0 && field("voters=")? == 3).then_some(Leadership { leader, term })
+        (leader != 0 && field("voters=")? == 3).then_some(Leadership { database, leader, term })
     }
 
-    async fn check_unchanged(self, address: &str) -> Result<(), BenchError> {
-        let is_unchanged = Leadership::wait(address).await? == self;
+    pub async fn check_unchanged(self, address: &str) -> Result<(), BenchError> {
+        let is_unchanged = Leadership::wait(address, self.database).await? == self;
         require(is_unchanged, || "the results are invalid: an election took place during the run".into())
     }
 }
