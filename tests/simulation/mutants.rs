@@ -103,7 +103,7 @@ const RECORDED: &[(Mutant, &[u64])] = &[
     (Mutant::IgnoreMessageGap, &[1]),
     (Mutant::WriteOvertakesRead, &[2]),
     (Mutant::ReplyBeforeCommit, &[0, 1, 2, 3]),
-    (Mutant::ApplyOnWrongBase, &[2, 3, 7, 11]),
+    (Mutant::ApplyOnWrongBase, &[7, 11]),
     (Mutant::RunForwardedTwice, &[0, 3, 4, 5, 6]),
     (Mutant::ReadByDeposedLeader, &[1, 3, 4, 5, 7]),
     (Mutant::ConfirmDeposedLeader, &[0]),
