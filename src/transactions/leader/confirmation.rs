@@ -69,7 +69,10 @@ impl Confirmer {
     pub async fn confirm(&self, replica: &Replica) -> bool {
         // Raft's own confirmation handles joint configurations, and ends the term if a follower has a later one.
         self.ask_fastest(replica).await
-            || matches!(Box::pin(replica.raft.get_read_log_id()).await, Ok((Some(id), _)) if id.leader_id.term == self.term)
+            || matches!(
+                Box::pin(replica.raft.get_read_log_id()).await,
+                Ok((Some(id), _)) if id.leader_id.term == self.term
+            )
     }
 
     async fn ask_fastest(&self, replica: &Replica) -> bool {

@@ -1,5 +1,5 @@
-//! The leader's half of `read_lease`: while a majority has [promised](crate::raft::promise) not to vote, no other leader
-//! can exist, and reads need no confirmation.
+//! The leader's half of `read_lease`: while a majority has [promised](crate::raft::promise) not to vote, no other
+//! leader can exist, and reads need no confirmation.
 //!
 //! The leader is part of that majority without a promise, because its own vote ends the lease. So does a change of the
 //! members: the old voters take part in every election until this leader has applied the joint configuration.

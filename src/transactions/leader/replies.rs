@@ -1,7 +1,7 @@
 //! Holds back the outcomes of requests until they are safe to release.
 //!
-//! Those of a batch wait for its commit. Reads wait for a confirmation of the leadership, unless the leader has a lease.
-//! Each wait is a task, so it continues while a long script runs.
+//! Those of a batch wait for its commit. Reads wait for a confirmation of the leadership, unless the leader has a
+//! lease. Each wait is a task, so it continues while a long script runs.
 
 use std::cell::LazyCell;
 use std::pin::pin;

@@ -1,8 +1,8 @@
 //! Runs the requests of one leader's term, in order.
 //!
-//! Execution is speculative: the caller must hold back each outcome until its [`Dependency`] is committed and a majority
-//! has confirmed the leadership. The commit of a batch does both for the outcomes that were [sealed](Executor::seal)
-//! with it.
+//! Execution is speculative: the caller must hold back each outcome until its [`Dependency`] is committed and a
+//! majority has confirmed the leadership. The commit of a batch does both for the outcomes that were
+//! [sealed](Executor::seal) with it.
 
 mod reads;
 

@@ -56,7 +56,7 @@ impl Plan {
         plan
     }
 
-    /// Clocks drift while leaders pause, restart and hand over. One seed in ten has all faults and ring changes instead.
+    /// Clocks drift while leaders pause, restart and hand over. One seed in ten has all faults and ring changes.
     pub fn leader_changes(seed: u64, has_read_lease: bool) -> Plan {
         let mut plan = if seed % 10 == 9 { Plan::transactions(seed / 10) } else { Plan::quick_elections(seed) };
         plan.transactions =
