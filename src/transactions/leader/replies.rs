@@ -192,7 +192,9 @@ fn find_holders(replica: &Replica, index: u64) -> Vec<StoreId> {
 }
 
 fn release(replica: &Arc<Replica>, publisher: &GroupPublisher, index: u64, finished: Vec<Finished<Requester>>) {
-    let (receivers, mut published, mut waiting) = (publisher.publish(&finished), 0, vec![]);
+    let receivers = publisher.publish(&finished);
+    let mut published = 0;
+    let mut waiting = vec![];
     let holders = LazyCell::new(|| find_holders(replica, index));
     for Finished { requester, outcome, messages, replicas, .. } in finished {
         let earlier = published;
@@ -225,7 +227,8 @@ async fn await_replicas(replica: Arc<Replica>, index: u64, mut waiting: Vec<(usi
     replica.network.announce_commit();
     // An error means that Raft has stopped. The followers then do not answer.
     let _ = replica.raft.trigger().heartbeat().await;
-    let (network, membership) = (&replica.network, replica.membership());
+    let network = &replica.network;
+    let membership = replica.membership();
     let ask = |id| async move { network.call(id, RaftMessage::AwaitApplied(index)).await.map(|_| id.store) };
     let mut responses =
         pin!(FuturesUnordered::from_iter(membership.voter_ids().filter(|id| *id != replica.id).map(ask)));

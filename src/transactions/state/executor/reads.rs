@@ -70,7 +70,9 @@ pub fn read_committed(
     transaction.header = layers.lock().header();
     transaction.set_input(Input { now_ms, ..Input::default() });
     transaction.follow_clock();
-    let (mut replies, mut result, turn_end) = (BytesMut::new(), Ok(()), transaction.turn_end());
+    let turn_end = transaction.turn_end();
+    let mut replies = BytesMut::new();
+    let mut result = Ok(());
     for step in Strings(request.steps.clone()) {
         transaction.begin();
         result = run_step(request, step, &mut transaction, &mut replies).map(drop);
