@@ -83,7 +83,7 @@ impl AsyncRuntime for Runtime {
         T: Future + OptionalSend + 'static,
         T::Output: OptionalSend + 'static,
     {
-        // All other tasks of an event loop are local. The runtime polls the sockets whenever it switches between kinds.
+        // Most tasks of an event loop are local. The runtime polls the sockets whenever it switches between kinds.
         tokio::task::spawn_local(future)
     }
 

@@ -27,7 +27,7 @@ impl<R: Requester> Executor<R> {
     /// Runs the first steps of a request ahead of the queue, for as long as they only read the committed state. Returns
     /// their replies, if any. The request's slot must have no other request whose outcome is unknown.
     pub fn read_now(&mut self, origin: StoreId, request: &Request, input: Input) -> Option<Bytes> {
-        // No request may see an element that is due to a blocked one.
+        // Blocked requests get new elements before any other request sees them.
         if !self.waiters.ready.is_empty() || !self.begin_run(input) {
             return None;
         }
