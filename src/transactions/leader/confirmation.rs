@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
-use kv_node::runtime::env::{Moment, now};
+use kv_node::runtime::env::now;
 use openraft::raft::AppendEntriesRequest;
 use tokio::time::sleep;
 
@@ -21,13 +21,6 @@ use crate::raft::types::{ReplicaId, Vote};
 const PATIENCE: Duration = Duration::from_millis(1);
 /// One confirmation in this many asks all followers at once, in case another one has become the fastest.
 const PROBE_EVERY: u64 = 128;
-
-/// The most confirmations in flight.
-const OVERLAP_MAX: usize = 16;
-/// Below this round trip, another confirmation costs about as much CPU time as it saves in waiting.
-const SHORT_ROUND_TRIP: Duration = Duration::from_micros(300);
-/// How long one short round trip counts, because a busy leader lengthens most of them.
-const SHORT_ROUND_TRIP_MEMORY: Duration = Duration::from_secs(1);
 
 #[derive(Default)]
 struct LastConfirmation {
@@ -44,19 +37,12 @@ impl LastConfirmation {
 pub(super) struct Confirmer {
     term: u64,
     count: Cell<u64>,
-    short_round_trip_at: Cell<Option<Moment>>,
     last: RefCell<LastConfirmation>,
 }
 
 impl Confirmer {
     pub fn new(term: u64) -> Confirmer {
-        Confirmer { term, count: Cell::new(0), short_round_trip_at: Cell::new(None), last: RefCell::default() }
-    }
-
-    /// Whether another confirmation should start beside this many. Otherwise new reads wait and share the next one.
-    pub fn should_overlap(&self, in_flight: usize) -> bool {
-        let is_distant = || self.short_round_trip_at.get().is_none_or(|at| at.elapsed() > SHORT_ROUND_TRIP_MEMORY);
-        in_flight == 0 || in_flight < OVERLAP_MAX && is_distant()
+        Confirmer { term, count: Cell::new(0), last: RefCell::default() }
     }
 
     /// The followers that each form a majority with the leader. Empty unless the leader is still in this term.
@@ -98,9 +84,6 @@ impl Confirmer {
                 next.fastest.push(id);
                 next.round_trip = next.round_trip.max(round_trip);
             }
-        }
-        if next.round_trip < SHORT_ROUND_TRIP {
-            self.short_round_trip_at.set(Some(now()));
         }
         self.last.replace(next);
         replica.log.vote() == vote && replica.machine.membership_id() == quorum.membership

@@ -28,6 +28,8 @@ use crate::state::{Batch, BatchId, Dependency, Executor, Finished};
 
 /// Beyond this, further reads stay in the executor, where they count towards its open batch.
 const READ_BYTES_MAX: usize = 4 << 20;
+/// With this many in flight, further reads wait and share the next confirmation.
+const CONFIRMATIONS_MAX: usize = 16;
 
 pub(super) struct PendingReplies {
     replica: Arc<Replica>,
@@ -69,7 +71,7 @@ impl PendingReplies {
         let proposes = self.commit.is_none() && executor.has_changes();
         // Reads that stayed in the executor would wait for the commit of its batch.
         let takes_reads =
-            self.read_bytes < READ_BYTES_MAX && (proposes || self.confirmer.should_overlap(self.confirmations.len()));
+            self.read_bytes < READ_BYTES_MAX && (proposes || self.confirmations.len() < CONFIRMATIONS_MAX);
         if takes_reads {
             let mut reads = executor.take_reads();
             let dependent = Vec::from_iter(reads.extract_if(.., |read| read.dependency == Dependency::Proposed));
