@@ -11,6 +11,7 @@
 //! | replication | [`path`], [`quorum`], [`version`], [`hint`] |
 //! | repair and tombstone purging | [`anti_entropy`], [`merkle`], [`reap`] |
 //! | overload and clock skew | [`shedding`], [`backoff`], [`yielding`], `allowance`, [`skew`] |
+//! | slow nodes and bad links | [`impairment`] |
 //! | encoding | [`msgpack`], [`form`], [`blob`], [`hash`] |
 //! | released types and encodings | [`compat`] |
 
@@ -30,6 +31,7 @@ pub mod group;
 pub mod hash;
 pub mod hint;
 pub mod id;
+pub mod impairment;
 pub mod key;
 pub mod limits;
 pub mod listing;

@@ -164,6 +164,15 @@ pub enum Mutant {
     /// A leader that hands over releases the followers from their promises, but keeps its read lease.
     #[cfg(feature = "mutants")]
     KeepLeaseInHandover,
+    /// No node announces that it is slow or has a bad link.
+    #[cfg(feature = "mutants")]
+    IgnoreSlowness,
+    /// A slow primary still skips claims, although the next one has begun to order its keys.
+    #[cfg(feature = "mutants")]
+    KeepClaimsWhileSlow,
+    /// A relay passes a repeated request on as a first attempt.
+    #[cfg(feature = "mutants")]
+    RunRelayedTwice,
     /// A checkpoint includes changes that are not committed.
     #[cfg(feature = "mutants")]
     CheckpointAheadOfLog,

@@ -1,0 +1,173 @@
+//! Finds nodes that are slow but not dead, and links that have failed between healthy nodes.
+//!
+//! Once per [`ROUND`], each node measures itself and its links, and sends a [`HealthReport`] to a few peers. Its
+//! [`Detector`] compares the node with the reports that it has received. Only the node itself announces the result, so
+//! it can first finish the work that depends on its role, and all nodes that reach it soon agree.
+//!
+//! The announcements form a [`Ranking`]. It changes which node leads, orders a key or is asked first. It never changes
+//! a quorum, so a wrong or outdated ranking costs only time. A node that cannot announce anything is left to the
+//! failure detector of the links.
+
+mod detector;
+mod hysteresis;
+mod round_trips;
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+pub use self::detector::{Detector, Measurements};
+use crate::id::{NodeId, StoreId};
+
+pub const ROUND: Duration = Duration::from_secs(1);
+
+/// How well a node is suited to lead. The best is the least.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
+pub enum Fitness {
+    #[default]
+    Healthy,
+    /// One of its links is cut or slow. A third node can serve the clients of both ends.
+    BadLink,
+    Cordoned,
+    Slow,
+}
+
+impl Fitness {
+    /// Whether clients and reads should prefer other nodes.
+    pub fn is_avoided(self) -> bool {
+        self >= Fitness::Cordoned
+    }
+
+    /// For local quorums, whose reads rely on the first primary for as long as their own zone is healthy.
+    pub fn within_zone(self) -> Fitness {
+        if self.is_avoided() { self } else { Fitness::Healthy }
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Cause {
+    Disk,
+    Network,
+    Process,
+}
+
+impl Cause {
+    pub const ALL: [Cause; 3] = [Cause::Disk, Cause::Network, Cause::Process];
+
+    pub fn name(self) -> &'static str {
+        match self {
+            Cause::Disk => "disk",
+            Cause::Network => "network",
+            Cause::Process => "process",
+        }
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Slowness {
+    pub cause: Cause,
+    /// From the last round in which the node was slow.
+    pub delay_ms: u64,
+    /// The node is fast again, and stays marked in case the fault returns.
+    pub recovering: bool,
+}
+
+impl fmt::Display for Slowness {
+    fn fmt(&self, f: &mut fmt::Formatter) -> fmt::Result {
+        let ms = self.delay_ms;
+        match self.cause {
+            Cause::Disk => write!(f, "its disk took {ms} ms for an fsync"),
+            Cause::Network => write!(f, "its network added {ms} ms to a round trip"),
+            Cause::Process => write!(f, "its process was paused for {ms} ms in one second"),
+        }
+    }
+}
+
+/// What a node announces about itself.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct Impairment {
+    pub slow: Option<Slowness>,
+    pub cordoned: bool,
+    /// The other ends of its links that are cut or slow.
+    pub bad_links: BTreeSet<NodeId>,
+}
+
+impl Impairment {
+    pub fn fitness(&self) -> Fitness {
+        if self.slow.is_some() {
+            Fitness::Slow
+        } else if self.cordoned {
+            Fitness::Cordoned
+        } else if self.bad_links.is_empty() {
+            Fitness::Healthy
+        } else {
+            Fitness::BadLink
+        }
+    }
+}
+
+/// The nodes that are not healthy.
+pub type ImpairedNodes = BTreeMap<NodeId, Impairment>;
+
+/// The stores that are not healthy.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Ranking(BTreeMap<StoreId, Impairment>);
+
+impl Ranking {
+    #[inline]
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    #[inline]
+    pub fn fitness(&self, store: StoreId) -> Fitness {
+        self.get(store).map_or(Fitness::Healthy, Impairment::fitness)
+    }
+
+    #[inline]
+    pub fn get(&self, store: StoreId) -> Option<&Impairment> {
+        self.0.get(&store)
+    }
+
+    pub fn set(&mut self, store: StoreId, impairment: &Impairment) {
+        match impairment.fitness() {
+            Fitness::Healthy => self.0.remove(&store),
+            _ => self.0.insert(store, impairment.clone()),
+        };
+    }
+}
+
+/// A node's recent measurements, with which its peers compare their own. Each is the highest of the last few rounds,
+/// because the rounds of different nodes do not begin together.
+#[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
+pub struct HealthReport {
+    fsync: Option<Duration>,
+    written_bytes: u64,
+    paused: Duration,
+    /// The delay of its replies that the sender's own work explains.
+    work_delay: Duration,
+    /// The peers whose round trips have grown far more than the others, and by how much. `None` if unreachable.
+    late: BTreeMap<StoreId, Option<Duration>>,
+    /// Asks idle receivers for an fsync to compare with.
+    suspects_disk: bool,
+    /// The sender's verdict on itself. It is not announced if too many other nodes are slow.
+    verdict: Option<Slowness>,
+    announced: Impairment,
+}
+
+impl HealthReport {
+    /// Whether all peers need the report, and not only those that compare themselves with the sender.
+    pub fn concerns_all(&self) -> bool {
+        self.verdict.is_some() || self.announced.fitness() != Fitness::Healthy
+    }
+
+    /// The approximate size in bytes.
+    pub fn weight(&self) -> usize {
+        size_of::<HealthReport>() + self.late.len() * size_of::<(StoreId, Duration)>()
+    }
+}

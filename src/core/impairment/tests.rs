@@ -1,0 +1,168 @@
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use super::{Cause, Detector, Measurements};
+use crate::fixture::{even, ring};
+use crate::id::StoreId;
+use crate::ring::Ring;
+
+const MS: Duration = Duration::from_millis(1);
+const NONE: [&str; 0] = [];
+
+/// Changes the measurements of the node with this number.
+type Fault = fn(u128, &mut Measurements);
+
+/// Nodes that all exchange reports, with fsyncs and round trips of 2 ms.
+struct Cluster {
+    ring: Ring,
+    nodes: BTreeMap<u128, Detector>,
+}
+
+impl Cluster {
+    fn new(count: usize) -> Cluster {
+        let nodes = (1..=count as u128).map(|node| (node, Detector::new(StoreId(node)))).collect();
+        Cluster { ring: ring(16, count as u8, &even(count, 1)), nodes }
+    }
+
+    fn warmed_up(count: usize) -> Cluster {
+        let mut cluster = Cluster::new(count);
+        cluster.run(5, healthy);
+        cluster
+    }
+
+    /// Returns the announcements after the last round.
+    fn run(&mut self, rounds: usize, fault: Fault) -> Vec<String> {
+        let all = 1..=self.nodes.len() as u128;
+        for node in (0..rounds).flat_map(|_| all.clone()) {
+            let peers = all.clone().filter(|peer| *peer != node);
+            let round_trips = peers.map(|peer| (StoreId(peer), Some(2 * MS))).collect();
+            let mut round = Measurements { fsync: Some(2 * MS), round_trips, ..Measurements::default() };
+            fault(node, &mut round);
+            let detector = self.nodes.get_mut(&node).unwrap();
+            detector.on_round(round.clone(), &self.ring);
+            let report = detector.report(detector.impairment().clone());
+            for (peer, _) in round.round_trips.iter().filter(|(_, round_trip)| round_trip.is_some()) {
+                self.nodes.get_mut(&peer.0).unwrap().on_report(StoreId(node), report.clone());
+            }
+        }
+        let mut found = vec![];
+        for (node, detector) in &self.nodes {
+            let impairment = detector.impairment();
+            found.extend(impairment.slow.map(|slowness| format!("{node} {}", Cause::name(slowness.cause))));
+            found.extend(impairment.bad_links.iter().map(|peer| format!("{node}-{peer}")));
+        }
+        found
+    }
+}
+
+fn healthy(_: u128, _: &mut Measurements) {}
+
+fn slow_disk(node: u128, round: &mut Measurements) {
+    if node == 1 {
+        round.fsync = Some(40 * MS);
+    }
+}
+
+/// Sets the round trip between node 1 and the nodes up to `last`.
+fn set_links(node: u128, round: &mut Measurements, last: u128, ms: Option<u32>) {
+    for (peer, round_trip) in &mut round.round_trips {
+        if node.min(peer.0) == 1 && node.max(peer.0) <= last {
+            *round_trip = ms.map(|ms| ms * MS);
+        }
+    }
+}
+
+fn slow_network(node: u128, round: &mut Measurements) {
+    set_links(node, round, 9, Some(80));
+}
+
+fn slow_disk_and_network(node: u128, round: &mut Measurements) {
+    slow_disk(node, round);
+    slow_network(node, round);
+}
+
+#[test]
+fn each_fault_is_named_within_seconds_and_cleared_later() {
+    let starved: Fault = |node, round| {
+        slow_disk_and_network(node, round);
+        round.paused = u32::from(node == 1) * 700 * MS;
+    };
+    let rows: [(Fault, &[&str]); 5] = [
+        (slow_disk, &["1 disk"]),
+        (slow_network, &["1 network"]),
+        (starved, &["1 process"]),
+        (|node, round| set_links(node, round, 2, None), &["1-2", "2-1"]),
+        (|node, round| set_links(node, round, 2, Some(80)), &["1-2", "2-1"]),
+    ];
+    for (fault, expected) in rows {
+        for count in [3, 5] {
+            let mut cluster = Cluster::warmed_up(count);
+            assert_eq!(cluster.run(4, fault), NONE);
+            assert_eq!(cluster.run(3, fault), expected);
+            assert_eq!(cluster.run(600, fault), expected);
+            assert_eq!(cluster.run(15, healthy), expected);
+            assert_eq!(cluster.run(10, healthy), NONE);
+        }
+    }
+}
+
+#[test]
+fn shared_delays_and_own_work_mark_no_node() {
+    let rows: [(&str, Fault); 7] = [
+        ("all disks are slow", |node, round| round.fsync = Some((200 + 50 * node as u32) * MS)),
+        ("all links are slow", |_, round| round.round_trips.values_mut().for_each(|time| *time = Some(90 * MS))),
+        ("the other disks are idle", |node, round| round.fsync = (node == 1).then(|| 300 * MS)),
+        ("a node is down", |node, round| set_links(node, round, 9, None)),
+        ("a leader is saturated", |node, round| {
+            slow_network(node, round);
+            round.loop_delay = u32::from(node == 1) * 20 * MS;
+        }),
+        ("a node serves a rebuild", |node, round| {
+            slow_disk_and_network(node, round);
+            round.copied_bytes = u64::from(node == 1) << 24;
+        }),
+        ("a node takes all writes", |node, round| {
+            slow_disk(node, round);
+            round.written_bytes = u64::from(node == 1) << 24;
+        }),
+    ];
+    for (name, fault) in rows {
+        assert_eq!(Cluster::warmed_up(3).run(15, fault), NONE, "{name}");
+    }
+    assert_eq!(Cluster::new(3).run(15, slow_network), NONE, "a node has always been distant");
+    assert_eq!(Cluster::warmed_up(2).run(15, slow_disk), NONE, "there is only one observer");
+}
+
+#[test]
+fn idle_disks_are_probed_only_until_they_prove_as_slow() {
+    let mut cluster = Cluster::warmed_up(3);
+    cluster.run(4, |node, round| round.fsync = (node == 1).then(|| 300 * MS));
+    assert!(cluster.nodes.values().all(Detector::needs_fsync));
+    cluster.run(3, |_, round| round.fsync = Some(300 * MS));
+    assert!(!cluster.nodes.values().any(Detector::needs_fsync));
+}
+
+#[test]
+fn an_intermittent_fault_sets_the_mark_at_most_twice() {
+    for (period, expected) in [(1, 1), (3, 1), (10, 1), (30, 2)] {
+        let mut cluster = Cluster::warmed_up(3);
+        let fault = |round: usize| if (round / period).is_multiple_of(2) { slow_disk } else { healthy };
+        let is_marked = Vec::from_iter((0..300).map(|round| !cluster.run(1, fault(round)).is_empty()));
+        assert_eq!(is_marked.windows(2).filter(|pair| *pair == [false, true]).count(), expected, "{period}");
+    }
+}
+
+#[test]
+fn only_a_minority_is_marked_and_a_recovered_node_makes_room() {
+    fn second_is_starved(node: u128, round: &mut Measurements) {
+        round.paused = u32::from(node == 2) * 700 * MS;
+    }
+    let both: Fault = |node, round| {
+        slow_disk(node, round);
+        second_is_starved(node, round);
+    };
+    assert_eq!(Cluster::warmed_up(5).run(10, both), ["1 disk", "2 process"]);
+    let mut cluster = Cluster::warmed_up(3);
+    assert_eq!(cluster.run(10, both), ["1 disk"]);
+    assert_eq!(cluster.run(8, second_is_starved), ["2 process"]);
+}
