@@ -79,27 +79,33 @@ pub(super) async fn stand(
     contact: &Contact,
     timing: &Timing,
     rejections: &Rejections,
+    is_unfit: &AtomicBool,
     mut rng: StdRng,
 ) {
     let mut within = |ms: RangeInclusive<u64>| Instant::now() + Duration::from_millis(rng.random_range(ms));
-    let (usual, soon) = (timing.election_min_ms..=timing.election_max_ms, 0..=2 * timing.heartbeat_ms);
+    // An unfit voter stands only after the timeouts of all others.
+    let usual = || {
+        let delay_ms = if is_unfit.load(Ordering::Relaxed) { timing.election_max_ms } else { 0 };
+        timing.election_min_ms + delay_ms..=timing.election_max_ms + delay_ms
+    };
+    let soon = 0..=2 * timing.heartbeat_ms;
     let (mut metrics, mut heard) = (raft.server_metrics(), contact.heard());
     let mut vote = metrics.borrow_and_update().vote;
-    let mut at = within(usual.clone());
+    let mut at = within(usual());
     loop {
         tokio::select! {
             biased;
-            Ok(()) = heard.changed() => at = within(usual.clone()),
+            Ok(()) = heard.changed() => at = within(usual()),
             Ok(()) = metrics.changed() => {
                 let present = metrics.borrow_and_update().vote;
                 if present != vote {
                     vote = present;
-                    at = within(usual.clone());
+                    at = within(usual());
                 }
             }
             () = rejections.split.notified() => at = within(soon.clone()),
             () = sleep_until(at) => {
-                at = within(usual.clone());
+                at = within(usual());
                 let (state, votes) = {
                     let metrics = metrics.borrow();
                     let mut voters = metrics.membership_config.membership().voter_ids();

@@ -1,6 +1,7 @@
 //! The leader's duties: heartbeats, timestamping and appending commands, serving read indexes, and expiring sessions.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use kv_core::mutant;
@@ -16,6 +17,8 @@ use crate::state::{Action, Answer, Command};
 
 /// The limit on pending commands. Further ones are refused.
 const COMMANDS_MAX: usize = 1024;
+/// The time between attempts to give up the leadership.
+const RESIGNATION_INTERVAL: Duration = Duration::from_secs(30);
 
 pub(super) struct Leader {
     own: RaftId,
@@ -25,11 +28,23 @@ pub(super) struct Leader {
     permits: Semaphore,
     /// The origin of this leader's clock, which is never compared with another leader's.
     began: Instant,
+    /// Whether another voter should lead.
+    pub is_unfit: AtomicBool,
+    is_resigning: AtomicBool,
 }
 
 impl Leader {
     pub fn new(own: RaftId, raft: openraft::Raft<Types>, replica: Arc<Replica>, timing: Timing) -> Leader {
-        Leader { own, raft, replica, timing, permits: Semaphore::new(COMMANDS_MAX), began: Instant::now() }
+        Leader {
+            own,
+            raft,
+            replica,
+            timing,
+            permits: Semaphore::new(COMMANDS_MAX),
+            began: Instant::now(),
+            is_unfit: AtomicBool::new(false),
+            is_resigning: AtomicBool::new(false),
+        }
     }
 
     /// The clock for session expiry while this replica is the leader.
@@ -43,6 +58,9 @@ impl Leader {
         if leader != Some(self.own) {
             let cause = leader.map_or_else(|| "no Raft leader".into(), |leader| format!("{leader} is the Raft leader"));
             return LeaderReply::Refused { cause };
+        }
+        if self.is_resigning.load(Ordering::Relaxed) {
+            return LeaderReply::Refused { cause: "the Raft leader is handing over".into() };
         }
         match timeout(self.timing.call_timeout(), self.lead(ask)).await {
             Ok(reply) => reply,
@@ -78,13 +96,31 @@ impl Leader {
     pub async fn send_heartbeats(&self) {
         let mut beats = tokio::time::interval(self.timing.heartbeat());
         beats.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut may_resign_at = Instant::now();
         loop {
             beats.tick().await;
-            if self.raft.server_metrics().borrow().current_leader == Some(self.own) {
+            if self.raft.server_metrics().borrow().current_leader != Some(self.own) {
+                continue;
+            }
+            if self.is_unfit.load(Ordering::Relaxed) && Instant::now() >= may_resign_at {
+                self.resign().await;
+                may_resign_at = Instant::now() + RESIGNATION_INTERVAL;
+            } else {
                 // An error means that Raft has shut down.
                 let _ = self.raft.trigger().heartbeat().await;
             }
         }
+    }
+
+    /// openraft's voters reject a candidate while they hear from a leader. This one therefore sends nothing until they
+    /// have elected another, which needs neither its disk nor its links.
+    async fn resign(&self) {
+        log::info!("giving up the leadership of the coordination service");
+        self.is_resigning.store(true, Ordering::Relaxed);
+        let mut metrics = self.raft.server_metrics();
+        let patience = Duration::from_millis(2 * self.timing.election_max_ms);
+        _ = timeout(patience, metrics.wait_for(|metrics| metrics.current_leader != Some(self.own))).await;
+        self.is_resigning.store(false, Ordering::Relaxed);
     }
 
     /// Expires timed-out sessions until cancelled.

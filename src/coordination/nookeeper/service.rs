@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::pin::Pin;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -177,6 +178,12 @@ impl Nookeeper {
         self.0.desired.send_replace(Some(roster));
     }
 
+    /// Sets whether this replica gives up the leadership, and lets the other voters stand first in elections.
+    #[doc(hidden)]
+    pub fn avoid_leadership(&self, avoids: bool) {
+        self.0.asker.leader.is_unfit.store(avoids, Ordering::Relaxed);
+    }
+
     /// Updates the identity for future handshakes, after the node has joined a cluster or received an ID.
     pub fn set_keeper(&self, keeper: Keeper) {
         self.0.asker.links.set_keeper(keeper);
@@ -283,11 +290,12 @@ async fn housekeeping(
     rng: StdRng,
     mut stop: watch::Receiver<bool>,
 ) {
+    let is_unfit = &asker.leader.is_unfit;
     tokio::select! {
         biased;
         _ = stop.wait_for(|stop| *stop) => (),
         () = contact.watch() => (),
-        () = elections::stand(asker.own, &asker.raft, &contact, &asker.timing, &rejections, rng) => (),
+        () = elections::stand(asker.own, &asker.raft, &contact, &asker.timing, &rejections, is_unfit, rng) => (),
         () = elections::connect_to_voters(asker.own, &asker.raft, &contact, &asker.links, &asker.timing) => (),
         () = asker.leader.send_heartbeats() => (),
         () = asker.leader.end_sessions() => (),

@@ -15,6 +15,7 @@
 //! | `/kv/backup-places` | [`BackupPlaces`]: the age of each series, and whether pruning failed | `kv-cli backup` |
 //! | `/kv/suspended-limits` | the `max_bytes` of the buckets that are being restored | `kv-cli restore` |
 //! | `/kv/rate-limits` | [`RateLimits`] of transfers and anti-entropy | `kv-cli cluster rate` |
+//! | `/kv/cordons` | [`Cordons`]: the nodes that should not lead | `kv-cli cluster cordon` |
 //! | `/kv/rebuild-lock`, `/kv/damage-NODE` | ephemeral: nodes with a damaged store | [`rebuild`] |
 //! | `/kv/alarms/STORE` | [`Alarm`]: a rejected copy of a store | [`register`], [`dismiss`] |
 //!
@@ -54,6 +55,7 @@ mod backup_places;
 mod buckets;
 pub mod change;
 pub mod compat;
+mod cordons;
 mod differences;
 mod error;
 mod founding;
@@ -80,6 +82,7 @@ pub use alarms::{dismiss, raise};
 pub use backup_places::{BackupPlace, BackupPlaces};
 pub use buckets::update_bucket;
 pub use compat::{BucketChanges, all_properties, buckets, differences, found, properties, set_bucket};
+pub use cordons::Cordons;
 pub use differences::differences_with;
 pub use error::{Error, Verdict};
 pub use founding::{Founding, check_partitions, found_with, recovered};
