@@ -32,6 +32,7 @@ pub use self::scope::{Scope, fits_zone, zone_route};
 pub use self::write::{MintRecovery, MintRefusal, OnConflict, WriteMode};
 use super::bucket::BucketSettings;
 use super::id::{Epoch, NodeId, StoreId};
+use super::impairment::Ranking;
 use super::limits::Limits;
 use super::ring::Ring;
 use super::version::Timestamp;
@@ -129,6 +130,8 @@ pub trait NodeState {
 
     /// The median round trip to a peer.
     fn latency_us(&self, store: StoreId) -> u32;
+
+    fn ranking(&self) -> &Ranking;
 
     /// Whether a peer is stopping, and so coordinates nothing.
     fn is_drained(&self, store: StoreId) -> bool;

@@ -42,12 +42,12 @@ impl Placement {
     }
 }
 
-/// The other live primaries, fastest first. If there are none and the write is sloppy, the live fallbacks.
+/// The other live primaries, the fittest and fastest first. If there are none and the write is sloppy, the live fallbacks.
 fn targets(node: &impl NodeState, route: &Route, sizes: QuorumSizes, is_primary: bool) -> Vec<StoreId> {
     let (own, live) = (node.store(), node.live());
     let is_target = |store: &StoreId| *store != own && live(*store) && !node.is_drained(*store);
     let mut targets: Vec<StoreId> = route.owners(sizes.n).iter().copied().filter(is_target).collect();
-    targets.sort_by_key(|&store| node.latency_us(store));
+    targets.sort_by_key(|&store| (node.ranking().fitness(store), node.latency_us(store)));
     // This node acts as the fallback itself, unless it takes no writes at all or none for this partition.
     let can_coordinate = (route.others.contains(&own) || route.strangers.contains(&own)) && node.accepts_writes();
     if targets.is_empty() && sizes.sloppy && !is_primary && !can_coordinate {

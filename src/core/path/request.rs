@@ -136,7 +136,15 @@ impl Path {
         let fallbacks =
             needs.merge.filter(|merge| merge.write.sloppy).into_iter().flat_map(|_| route.fallbacks(needs.n));
         let mut candidates = live().chain(fallbacks.filter(|store| is_live(*store)));
-        let primary = candidates.find(|store| refusal_by(*store).is_none() && !node.is_drained(*store));
+        let is_willing = |store: &StoreId| refusal_by(*store).is_none() && !node.is_drained(*store);
+        let mut primary = candidates.find(is_willing);
+        if !node.ranking().is_empty() {
+            let fitness = |store: &StoreId| match needs.is_zonal {
+                true => node.ranking().fitness(*store).within_zone(),
+                false => node.ranking().fitness(*store),
+            };
+            primary = live().filter(is_willing).min_by_key(fitness).or(primary);
+        }
         let must_queue = needs.is_strict || matches!(operation, Operation::Edit { .. });
         match primary {
             _ if !must_queue && (primary.is_none() || live_count < usize::from(needs.r)) => Ok(unordered),

@@ -6,6 +6,7 @@ use super::request::{kind_of, no_primary};
 use super::{NodeState, Requirements, Source};
 use crate::bucket::QuorumSize;
 use crate::id::{Epoch, StoreId};
+use crate::impairment::Fitness;
 use crate::mutant;
 use crate::request::{Condition, Failure, Kind, Operation, Options, Request};
 use crate::ring::{Ring, Route};
@@ -78,6 +79,10 @@ impl RoundPath {
     ) -> RoundPath {
         if let Some(obstacle) = batch.obstacle(node, has_lease || batch.needs.is_zonal, ring) {
             RoundPath::without_claim(batch.needs, obstacle)
+        } else if batch.is_retry && batch.should_give_way(node) {
+            // The ballots of a slow node are outdated when they arrive, so it could lose every attempt.
+            let reason = "it is slow, and another primary orders the key".into();
+            RoundPath::Decline(Failure::Unavailable { node: node.node(), reason })
         } else if batch.changes_hold {
             RoundPath::ChangeHold
         } else if batch.needs.merge.is_some_and(|merge| !merge.claims) {
@@ -128,6 +133,14 @@ impl<'a, I: Iterator<Item = BatchEntry<'a>> + Clone> Batch<'a, I> {
             node: node.node(),
             applied: false,
         })
+    }
+
+    #[cold]
+    fn should_give_way(&self, node: &impl NodeState) -> bool {
+        let is_live = node.live();
+        let own = node.ranking().fitness(node.store());
+        let is_fitter = |store| node.ranking().fitness(store) < own && is_live(store) && !node.is_drained(store);
+        own == Fitness::Slow && !self.needs.is_zonal && self.route.owners(self.needs.n).iter().copied().any(is_fitter)
     }
 
     fn is_plain_write(&self, node: &impl NodeState) -> bool {

@@ -197,6 +197,19 @@ impl ReadMachine {
         if self.answered { vec![] } else { self.ask_next().into_iter().collect() }
     }
 
+    /// The primary that a hedge would contact.
+    #[doc(hidden)]
+    #[inline]
+    pub fn next_primary(&self) -> Option<StoreId> {
+        self.next.front().copied()
+    }
+
+    /// The replicas that have yet to reply.
+    #[doc(hidden)]
+    pub fn awaited(&self) -> impl Iterator<Item = StoreId> {
+        self.contacts.iter().filter(|contact| contact.state == State::Waiting).map(|contact| contact.store)
+    }
+
     pub fn on_deadline(&mut self) -> Vec<ReadAction> {
         let mut actions = vec![];
         if !std::mem::replace(&mut self.answered, true) {

@@ -14,6 +14,7 @@ use super::{NodeState, Requirements, Source};
 use crate::bucket::{BucketKind, BucketSettings, OnSiblings};
 use crate::fixture::{member, stores};
 use crate::id::{Epoch, NodeId, Partition, StoreId};
+use crate::impairment::{Cause, Impairment, Ranking, Slowness};
 use crate::key::Key;
 use crate::limits::Limits;
 use crate::request::{Change, Condition, Edit, Failure, Kind, Operation, Options, Request};
@@ -36,6 +37,7 @@ struct Scene {
     limits: Limits,
     down: Vec<u128>,
     drained: Vec<u128>,
+    ranking: Ranking,
     has_lease: bool,
     accepts_writes: bool,
     is_starting: bool,
@@ -52,11 +54,19 @@ impl Default for Scene {
             limits: Limits::default(),
             down: vec![],
             drained: vec![],
+            ranking: Ranking::default(),
             has_lease: true,
             accepts_writes: true,
             is_starting: false,
             are_links_stable: true,
         }
+    }
+}
+
+impl Scene {
+    fn mark_slow(&mut self, store: u128) {
+        let slow = Some(Slowness { cause: Cause::Disk, delay_ms: 300, recovering: false });
+        self.ranking.set(StoreId(store), &Impairment { slow, ..Impairment::default() });
     }
 }
 
@@ -108,6 +118,10 @@ impl NodeState for Scene {
     /// Stores with higher numbers are faster.
     fn latency_us(&self, store: StoreId) -> u32 {
         100 - store.0 as u32
+    }
+
+    fn ranking(&self) -> &Ranking {
+        &self.ranking
     }
 
     fn is_drained(&self, store: StoreId) -> bool {

@@ -216,3 +216,12 @@ fn in_an_atomic_bucket_a_mergeable_program_keeps_its_read_quorum() {
     case.run(ProgramKind::Mergeable);
     assert_eq!(choose(&case), Ok(Path::Queue(Requirements { r: 3, ..MAJORITY })));
 }
+
+#[test]
+fn a_slow_primary_orders_its_keys_only_if_no_other_will() {
+    let mut case = Case::default();
+    case.scene.mark_slow(1);
+    assert_eq!(choose(&case), forward(2));
+    case.decline(incr(), &[2, 3]);
+    assert_eq!(choose(&case), QUEUE);
+}

@@ -153,3 +153,12 @@ fn a_batch_has_the_weakest_quorum_that_all_its_requests_accept() {
         assert_eq!(BatchQuorum::of(needs, requests.iter()), expected, "{requests:?}");
     }
 }
+
+#[test]
+fn a_slow_primary_declines_a_contended_round() {
+    let mut case = Case { requests: vec![incr()], ..Case::default() };
+    case.scene.mark_slow(1);
+    assert_eq!(choose(&case), RoundPath::Claim);
+    case.is_retry = true;
+    assert!(matches!(choose(&case), RoundPath::Decline(reason) if reason.may_succeed_elsewhere()));
+}

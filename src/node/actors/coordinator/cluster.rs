@@ -6,6 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use kv_config::{Config, NodeConfig};
 use kv_core::id::{Epoch, NodeId, Partition, StoreId};
+use kv_core::impairment::Ranking;
 use kv_core::key::Key;
 use kv_core::path::Scope;
 use kv_core::quorum::Shortfall;
@@ -54,6 +55,7 @@ pub struct ClusterView {
     pub epoch: Epoch,
     pub peers: Peers,
     pub latencies: Latencies,
+    pub ranking: Arc<Ranking>,
     /// Without it, the Coordinator serves no collections.
     pub(super) redis: Option<Arc<RedisState>>,
 }
@@ -61,11 +63,17 @@ pub struct ClusterView {
 impl ClusterView {
     pub fn new(parts: CoordinatorParts) -> ClusterView {
         let (health, epoch, latencies) = Default::default();
-        ClusterView { parts, health, epoch, peers: Peers::new(), latencies, redis: None }
+        ClusterView { parts, health, epoch, peers: Peers::new(), latencies, ranking: Arc::default(), redis: None }
     }
 
     pub fn begin_turn(&mut self) {
         (self.health, self.epoch) = (self.parts.health.load_full(), self.parts.ring.load().ring.epoch);
+    }
+
+    pub fn set_ranking(&mut self, ranking: Arc<Ranking>) {
+        // No read would correct the samples from the time of a fault.
+        self.latencies.forget(|store| ranking.fitness(store) < self.ranking.fitness(store));
+        self.ranking = ranking;
     }
 
     /// The local store.

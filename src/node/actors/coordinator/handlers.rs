@@ -3,7 +3,7 @@
 use actix::prelude::*;
 
 use super::Coordinator;
-use super::messages::{Calls, Drain, Flush, OrderedCall, OrderedCalls, ReportLatencies, UsesBucket};
+use super::messages::{Calls, Drain, Flush, OrderedCall, OrderedCalls, RankingChanged, ReportLatencies, UsesBucket};
 use super::ordering::executor::Executed;
 use crate::actors::connection_pool::messages::PeerConnected;
 use crate::actors::ring_manager::RingChanged;
@@ -69,6 +69,16 @@ impl Handler<RingChanged> for Coordinator {
 
     fn handle(&mut self, _: RingChanged, ctx: &mut Context<Self>) {
         self.turn(ctx, |this| this.router().on_ring_changed());
+    }
+}
+
+impl Handler<RankingChanged> for Coordinator {
+    type Result = bool;
+
+    fn handle(&mut self, change: RankingChanged, _: &mut Context<Self>) -> bool {
+        self.ops.cluster.set_ranking(change.ranking);
+        self.ops.cluster.peers.set_yielding(change.is_yielding);
+        self.sequencer.has_skipped_claims()
     }
 }
 

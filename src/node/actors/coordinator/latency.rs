@@ -54,6 +54,10 @@ impl Latencies {
         self.0[index].1.record(took.as_micros().min(u32::MAX as u128) as u32);
     }
 
+    pub fn forget(&mut self, is_outdated: impl Fn(StoreId) -> bool) {
+        self.0.retain(|(store, _)| !is_outdated(*store));
+    }
+
     fn position(&self, store: StoreId) -> Result<usize, usize> {
         self.0.binary_search_by_key(&store, |(store, _)| *store)
     }

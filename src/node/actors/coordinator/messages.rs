@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use actix::prelude::*;
 use kv_core::id::{Epoch, StoreId};
+use kv_core::impairment::Ranking;
 use kv_core::key::Key;
 use kv_core::request::{Answer, Failure, Kind, Request};
 use kv_core::version::Timestamp;
@@ -98,3 +99,12 @@ pub struct Drain;
 #[derive(Message)]
 #[rtype(result = "bool")]
 pub(crate) struct UsesBucket(pub bytes::Bytes);
+
+/// The result is whether a round that has skipped its claim is still running.
+#[derive(Message, Clone, PartialEq, Default)]
+#[rtype(result = "bool")]
+pub(crate) struct RankingChanged {
+    pub ranking: Arc<Ranking>,
+    /// Whether other primaries order this node's keys, or are about to.
+    pub is_yielding: bool,
+}

@@ -272,6 +272,7 @@ impl Coordinator {
                 self.ops.apply_read(id, actions);
             }
             (OperationKind::Read(machine), Alarm::Deadline) => {
+                read::sample_missing_replies(&mut self.ops.cluster, header, machine);
                 let actions = machine.on_deadline();
                 self.ops.apply_read(id, actions);
                 self.ops.table.remove(id);
@@ -369,7 +370,7 @@ impl Coordinator {
     fn on_fetched(&mut self, id: u64, from: StoreId, result: Result<Option<Object>, ReplicaError>, leased: bool) {
         let Some(took) = self.ops.record_reply(id, from) else { return };
         let result = result.map(|object| object.map(|object| object.0));
-        let Some(Operation { kind: OperationKind::Read(machine), .. }) = self.ops.table.get(id) else {
+        let Some(Operation { header, kind: OperationKind::Read(machine) }) = self.ops.table.get(id) else {
             return self.update_claim(id, |claim| {
                 if !result.is_ok_and(|object| claim.on_granted(from, object, leased).is_ok()) {
                     claim.on_failed(from);
@@ -382,7 +383,7 @@ impl Coordinator {
         match actions {
             Ok(actions) => {
                 if from != self.ops.cluster.store() && !std::mem::replace(&mut self.has_sampled_latency, true) {
-                    self.ops.cluster.latencies.record(from, took);
+                    self.ops.cluster.latencies.record(from, header.latency_of(from, took));
                 }
                 self.ops.apply_read(id, actions);
             }

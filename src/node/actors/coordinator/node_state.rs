@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use kv_core::bucket::{BucketKind, BucketSettings};
 use kv_core::id::{NodeId, StoreId};
+use kv_core::impairment::Ranking;
 use kv_core::limits::Limits;
 use kv_core::path::NodeState;
 use kv_core::ring::Ring;
@@ -59,6 +60,10 @@ impl NodeState for ClusterView {
 
     fn latency_us(&self, store: StoreId) -> u32 {
         self.latencies.p50_us(store)
+    }
+
+    fn ranking(&self) -> &Ranking {
+        &self.ranking
     }
 
     fn is_drained(&self, store: StoreId) -> bool {

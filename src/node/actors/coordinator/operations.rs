@@ -84,13 +84,14 @@ impl Operations {
 
     pub fn send_first_fetches(&mut self, id: u64, actions: Vec<ReadAction>) {
         let Some(Operation { header, kind: OperationKind::Read(machine) }) = self.table.get(id) else { return };
+        header.hedge = None;
         let deadline_ms = millis(header.deadline.saturating_duration_since(header.sent));
         for action in &actions {
             if let ReadAction::Fetch { from } = action {
                 read::fetch(id, header, deadline_ms, machine.sizes(), *from, &mut self.stores);
             }
         }
-        let hedge_at = header.sent + read::hedge_delay(&self.cluster, header, &actions);
+        let hedge_at = header.sent + read::hedge_delay(&self.cluster, header, &actions, machine.next_primary());
         self.table.set_alarm(hedge_at, id, Alarm::Hedge);
     }
 
@@ -99,6 +100,7 @@ impl Operations {
             let Some(Operation { header, kind: OperationKind::Read(machine) }) = self.table.get(id) else { return };
             match action {
                 ReadAction::Fetch { from } => {
+                    header.hedge = Some(Box::new((from, header.sent.elapsed())));
                     read::fetch(id, header, millis_left(header.deadline), machine.sizes(), from, &mut self.stores);
                 }
                 ReadAction::Repair { to } => {
@@ -108,6 +110,7 @@ impl Operations {
                 }
                 ReadAction::Answer(Ok(())) => match read::answer(&self.cluster, header, machine) {
                     Ok(answer) if let Some(plan) = read::plan_write_back(header, machine) => {
+                        read::sample_missing_replies(&mut self.cluster, header, machine);
                         let Some(read) = self.table.remove(id) else { return };
                         return self.start_write_back(read.header, WriteBackOp::new(plan, answer, None));
                     }

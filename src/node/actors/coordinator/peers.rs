@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use kv_core::id::StoreId;
+use kv_core::mutant;
 
 use crate::runtime::env::{Moment, now};
 
@@ -15,13 +16,14 @@ const STARTUP_TIME: Duration = Duration::from_millis(500);
 pub struct Peers {
     started: Moment,
     disturbed: Moment,
+    is_yielding: bool,
     /// Peers that are stopping. They still serve as replicas but coordinate nothing.
     drained: BTreeSet<StoreId>,
 }
 
 impl Peers {
     pub fn new() -> Peers {
-        Peers { started: now(), disturbed: now(), drained: BTreeSet::new() }
+        Peers { started: now(), disturbed: now(), is_yielding: false, drained: BTreeSet::new() }
     }
 
     /// The link to a peer has come up or was lost.
@@ -40,9 +42,17 @@ impl Peers {
         self.disturbed = now();
     }
 
+    /// Like [`Peers::disturb`], for as long as it is set.
+    pub fn set_yielding(&mut self, is_yielding: bool) {
+        if is_yielding != self.is_yielding && !mutant!(KeepClaimsWhileSlow) {
+            self.is_yielding = is_yielding;
+            self.disturb();
+        }
+    }
+
     /// Whether the links had settled at `moment` and nothing has changed since.
     pub fn is_stable_since(&self, moment: Moment) -> bool {
-        moment >= self.disturbed + SETTLING_TIME
+        !self.is_yielding && moment >= self.disturbed + SETTLING_TIME
     }
 
     pub fn is_starting(&self) -> bool {

@@ -5,6 +5,7 @@ use std::time::Duration;
 use kv_core::bucket::BucketSettings;
 use kv_core::collection::{self, merge};
 use kv_core::id::StoreId;
+use kv_core::impairment::Fitness;
 use kv_core::mutant;
 use kv_core::path::Scope;
 use kv_core::quorum::age::Reading;
@@ -52,7 +53,7 @@ pub fn plan(
     Ok((machine, actions))
 }
 
-/// Live primaries, the local one first and then by latency, and live fallbacks if the read is sloppy.
+/// Live primaries, the local one first and then by fitness and latency, and live fallbacks if the read is sloppy.
 pub fn candidates(
     cluster: &ClusterView,
     view: &RingView,
@@ -70,11 +71,17 @@ pub fn candidates(
     let own_position = live.iter().position(|store| *store == own);
     (0..own_position.unwrap_or(0)).rev().for_each(|index| live.swap(index, index + 1));
     live[usize::from(own_position.is_some())..].sort_by_key(|store| cluster.latencies.p50_us(*store));
+    if !cluster.ranking.is_empty() {
+        live.sort_by_key(|store| *store != own && cluster.ranking.fitness(*store).is_avoided());
+    }
     if header.has_preferred_replicas {
         // They have this zone's writes even if the quorums do not overlap. The first one orders those writes.
         let zone = |store| view.ring.member(store).map(|member| &member.zone);
         let near = |store| primaries.iter().position(|primary| *primary == store).filter(|_| zone(store) == zone(own));
-        live.sort_by_key(|store| near(*store).unwrap_or(usize::MAX));
+        live.sort_by_key(|store| match near(*store) {
+            Some(position) => (false, cluster.ranking.fitness(*store).within_zone(), position),
+            None => (true, Fitness::Healthy, 0),
+        });
     }
     let has_fallbacks = !route.strangers.is_empty() || route.owners.len().max(route.others.len()) > sizes.n.into();
     let fallbacks = if sizes.sloppy && has_fallbacks {
@@ -85,8 +92,14 @@ pub fn candidates(
     Candidates { live, down, fallbacks }
 }
 
-/// The 95th percentile latency of the slowest contacted peer, within the configured bounds.
-pub fn hedge_delay(cluster: &ClusterView, header: &Header, actions: &[ReadAction]) -> Duration {
+/// The 95th percentile latency of the slowest contacted peer, but at most twice that of the `alternative`, and within
+/// the configured bounds.
+pub fn hedge_delay(
+    cluster: &ClusterView,
+    header: &Header,
+    actions: &[ReadAction],
+    alternative: Option<StoreId>,
+) -> Duration {
     if header.has_preferred_replicas {
         return cluster.zone_wait();
     }
@@ -96,7 +109,22 @@ pub fn hedge_delay(cluster: &ClusterView, header: &Header, actions: &[ReadAction
         ReadAction::Fetch { from } if *from != cluster.store() => Some(cluster.latencies.p95(*from).unwrap_or(max)),
         _ => None,
     });
-    usual.max().unwrap_or(max).clamp(min, max)
+    let usual = usual.max().unwrap_or(max);
+    if usual <= min {
+        return min;
+    }
+    let alternative = alternative.and_then(|store| cluster.latencies.p95(store));
+    alternative.map_or(usual, |alternative| usual.min(2 * alternative)).clamp(min, max)
+}
+
+/// A read ends without some replies. Their latency is at least the time so far, which is news if it is unusually long.
+pub fn sample_missing_replies(cluster: &mut ClusterView, header: &Header, machine: &ReadMachine) {
+    for store in machine.awaited() {
+        let waited = header.latency_of(store, header.sent.elapsed());
+        if store != cluster.store() && waited.as_micros() > u128::from(cluster.latencies.p50_us(store)) {
+            cluster.latencies.record(store, waited);
+        }
+    }
 }
 
 pub fn fetch(id: u64, header: &Header, deadline_ms: u32, sizes: QuorumSizes, from: StoreId, stores: &mut Stores) {

@@ -146,6 +146,8 @@ pub struct Header {
     pub deadline: Moment,
     /// When the operation's first messages were queued.
     pub sent: Moment,
+    /// The replica that a read has asked as its hedge, and how long after `sent`.
+    pub hedge: Option<Box<(StoreId, Duration)>>,
     /// Replicas that were slow to reply and their latencies, for the slow request log.
     pub slow_replies: Vec<(StoreId, Duration)>,
     /// See [`Source::is_ordered`].
@@ -172,6 +174,7 @@ impl Header {
             arrived,
             deadline,
             sent: now(),
+            hedge: None,
             slow_replies,
             is_ordered: false,
             scope: Scope::Cluster,
@@ -187,6 +190,14 @@ impl Header {
             self.route.owners.len() as u8
         } else {
             ring.replication_of(self.route.partition)
+        }
+    }
+
+    /// The part of the time since `sent` that `store` is responsible for.
+    pub fn latency_of(&self, store: StoreId, since_sent: Duration) -> Duration {
+        match self.hedge.as_deref() {
+            Some((hedged, delay)) if *hedged == store => since_sent.saturating_sub(*delay),
+            _ => since_sent,
         }
     }
 

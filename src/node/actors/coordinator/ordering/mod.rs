@@ -12,6 +12,9 @@
 //! rival and skips step 1 in two cases: a batch of `SET`s is a plain write, and a read-modify-write continues from the
 //! claim and value in its `cache`. [`kv_core::path::RoundPath`] has the exact conditions.
 //!
+//! The fittest live primary counts as the first ([`kv_core::impairment`]). An impaired one stops skipping claims before
+//! it announces that, and resumes only after its peers have had time to learn of its recovery.
+//!
 //! A read does not queue. It reads a majority and does a `write_back` if the replicas disagree. That is linearizable as
 //! long as every proposal succeeds. A *strict* read must also rule out a failed proposal that survives on an
 //! unreachable primary, so it runs as part of a round.

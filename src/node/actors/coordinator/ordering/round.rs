@@ -7,6 +7,7 @@ use bytes::Bytes;
 use kv_core::collection::merge::{self, Counter, Stamp, Writer};
 use kv_core::collection::{self, PageError, patch};
 use kv_core::id::StoreId;
+use kv_core::impairment::Fitness;
 use kv_core::key::Key;
 use kv_core::mutant;
 use kv_core::path::{
@@ -296,7 +297,8 @@ impl Round {
             self.claim = ClaimState::Locked(Claim { ballot, epoch, made: header.arrived });
         }
         // The last primary's answer can save a strict round its rewrite.
-        machine.wait_for_all(self.needs.is_strict || self.scope == Scope::AllZones);
+        let is_slow = |store: &StoreId| cluster.ranking.fitness(*store) == Fitness::Slow;
+        machine.wait_for_all(self.needs.is_strict && !primaries.iter().any(is_slow) || self.scope == Scope::AllZones);
         machine
     }
 
@@ -462,6 +464,10 @@ impl Round {
 
     pub fn has_retained_claim(&self) -> bool {
         matches!(self.claim, ClaimState::Retained(_))
+    }
+
+    pub fn has_skipped_claim(&self) -> bool {
+        !self.needs.is_zonal && matches!(self.claim, ClaimState::None | ClaimState::Retained(_))
     }
 
     /// Each executed request, and whether it changed the key.

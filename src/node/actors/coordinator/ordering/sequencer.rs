@@ -62,6 +62,11 @@ impl Sequencer {
         self.queues.rounds().any(Round::has_retained_claim)
     }
 
+    /// Whether a running round assumes that no other node orders its key.
+    pub fn has_skipped_claims(&self) -> bool {
+        self.queues.rounds().any(Round::has_skipped_claim)
+    }
+
     /// Ends a pause of the key's queue.
     pub fn wake(&mut self, key: &Key) {
         self.queues.wake(key);
