@@ -16,6 +16,7 @@ use crate::clients::admission::{Admission, EXTRA_TIME_MAX};
 use crate::cluster::bootstrap::{ClusterMember, SharedHome, lock};
 use crate::cluster::cluster_connection::ClusterConnection;
 use crate::cluster::view::{SharedHealth, no_health};
+use crate::impairment::SharedImpairments;
 use crate::redis::RedisState;
 use crate::runtime::env::Env;
 use crate::runtime::tasks;
@@ -34,6 +35,7 @@ pub(crate) struct NodeContext {
     /// One per arbiter, like `health`.
     pub replicas: Arc<Vec<Addr<Replica>>>,
     pub health: Vec<SharedHealth>,
+    pub impairments: Arc<SharedImpairments>,
     pub probes: Arc<Probes>,
     pub admission: Arc<Admission>,
     pub redis: Arc<RedisState>,
@@ -102,6 +104,7 @@ impl NodeContext {
                 was_clean,
                 replicas,
                 health,
+                impairments: Arc::default(),
                 probes: Arc::default(),
                 admission,
                 redis,

@@ -20,6 +20,7 @@ use crate::clients::lister::Lister;
 use crate::clients::lister::sizes::KnownSizes;
 use crate::cluster::lease::Lease;
 use crate::cluster::view::{SharedHealth, SharedRing};
+use crate::impairment::SharedImpairments;
 use crate::peers::peer_calls::{PeerCaller, PeerCalls};
 use crate::peers::stores::arbiter_of;
 use crate::redis::RedisState;
@@ -62,6 +63,7 @@ pub struct NodeHandle {
 pub(crate) struct Internals {
     /// The peers that the first arbiter reaches.
     pub health: SharedHealth,
+    pub impairments: Arc<SharedImpairments>,
     pub inspector: Addr<Inspector>,
     pub archivist: Addr<Archivist>,
     pub lister: Addr<Lister>,

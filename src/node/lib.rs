@@ -17,6 +17,7 @@
 //! | [`actors`] | **Start here:** Coordinator, Replica, ConnectionPool, RingManager and MembershipWatcher |
 //! | [`clients`], [`peers`] | the requests that arrive from clients and from other nodes |
 //! | [`cluster`] | joining and following the cluster |
+//! | `impairment` | detecting that this node is slow, and learning which others are |
 //! | [`repair`] | hinted handoff, anti-entropy, rebalancing and tombstone purging |
 //! | [`backup`], [`admin`] | snapshots, reports and operators' requests |
 //! | [`groups`] | the interface to transactional buckets, whose requests bypass the Replicas |
@@ -38,6 +39,7 @@ mod context;
 mod fixture;
 pub mod groups;
 mod handle;
+mod impairment;
 pub mod peers;
 pub mod redis;
 pub mod repair;

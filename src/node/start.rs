@@ -28,6 +28,7 @@ use crate::cluster::cluster_connection::ClusterConnection;
 use crate::context::NodeContext;
 use crate::groups::Services;
 use crate::handle::Internals;
+use crate::impairment::{Monitor, measure_pauses};
 use crate::peers::peer_calls::{CallTable, PeerCaller, PeerCalls};
 use crate::peers::stores::{AskThrough, Origin};
 use crate::redis::Feature;
@@ -157,11 +158,13 @@ impl Node {
             anti_entropy: repair.anti_entropy.clone(),
         });
 
-        let NodeContext { config, cluster, start, shared, replicas, health, admission, redis, .. } = context;
+        let NodeContext { config, cluster, start, shared, replicas, health, impairments, admission, redis, .. } =
+            context;
         let ReplicaParts { engine, disk, gate, ring, lease, hints, stats, env, .. } = shared;
         let (sizes, drained) = Default::default();
         let inner = Internals {
             health: health[0].clone(),
+            impairments,
             inspector,
             archivist,
             lister,
@@ -196,7 +199,12 @@ impl Node {
         }
         let (node, presence) = (handle.clone(), connection.presence.clone());
         let services = Arc::new(Services { node, engine, disk, gate, presence, health });
-        let mut tasks = vec![tasks::spawn(handle.clone().watch_size_limits()), tasks::spawn(counting)];
+        let mut tasks = vec![
+            tasks::spawn(handle.clone().watch_size_limits()),
+            tasks::spawn(counting),
+            tasks::spawn(measure_pauses(handle.env.clone(), handle.stats.clone())),
+            tasks::spawn(Monitor::new(services.clone(), connection.nookeeper.clone()).run()),
+        ];
         if handle.env.has_threads() {
             let all_upgraded = handle.redis.gate.until(Feature::Version6);
             tasks.push(tasks::spawn(upgrade_format(all_upgraded, Arc::downgrade(&home))));

@@ -3,6 +3,7 @@
 //! From version 7 they travel in an [envelope](crate::envelope). [`crate::compat`] has their earlier encodings.
 
 use bytes::Bytes;
+use kv_core::impairment::{ImpairedNodes, Impairment};
 use kv_core::request::Failure;
 use serde::{Deserialize, Serialize};
 
@@ -22,6 +23,8 @@ pub enum ClientRequest {
     Backup(BackupCommand),
     /// Answered by `Restored`. Safe to retry.
     Restore(RestorePage),
+    /// Answered by `Impaired`, for the node and the peers that it reaches. Since version 7.
+    Impaired,
 }
 
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
@@ -51,13 +54,17 @@ pub enum ClientResponse {
     Backup(BackupAnswer),
     Roots(SnapshotRoots),
     Restored(Restored),
+    Impaired(ImpairedNodes),
 }
 
 impl ClientRequest {
     /// The approximate size of the payload in bytes.
     pub fn weight(&self) -> usize {
         match self {
-            ClientRequest::Capabilities | ClientRequest::Workload | ClientRequest::Backup(_) => 0,
+            ClientRequest::Capabilities
+            | ClientRequest::Workload
+            | ClientRequest::Backup(_)
+            | ClientRequest::Impaired => 0,
             ClientRequest::Restore(page) => crate::peer::weight_of(&page.objects),
         }
     }
@@ -75,6 +82,7 @@ impl ClientResponse {
             ClientResponse::Workload(reports) => reports.nodes.iter().map(WorkloadReport::weight).sum(),
             ClientResponse::Backup(BackupAnswer::Page(page)) => page.weight(),
             ClientResponse::Backup(_) => 0,
+            ClientResponse::Impaired(nodes) => nodes.len() * size_of::<Impairment>(),
             ClientResponse::Roots(roots) => roots.0.len() * size_of::<(u16, u128)>(),
             ClientResponse::Restored(positions) => size_of_val(&positions.0[..]),
         }

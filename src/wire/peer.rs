@@ -8,6 +8,7 @@ use std::net::SocketAddr;
 use bytes::Bytes;
 use kv_core::collection::Kind;
 use kv_core::id::{Epoch, NodeId, Partition, StoreId};
+use kv_core::impairment::HealthReport;
 use kv_core::key::Key;
 use kv_core::request::{Failure, Request, Value};
 use kv_core::topic_filter::FilterUpdate;
@@ -87,6 +88,8 @@ pub enum PeerRequest {
     /// acknowledges the previous answer. The sender uses the filter until `lease_ms` after each ping on this link, so
     /// zero ends that, and is not answered.
     FollowFilter { is_first: bool, lease_ms: u32 },
+    /// The sender's measurements and its verdict on itself. Not answered. A verdict expires unless it is repeated.
+    Health(Box<HealthReport>),
 }
 
 /// The requests of anti-entropy and transfers that [`crate::exchange`] lacks.
@@ -287,9 +290,9 @@ impl PeerRequest {
     /// The oldest protocol version between nodes that has this request.
     pub fn version(&self) -> u16 {
         match self {
-            PeerRequest::EnableVersion7 | PeerRequest::Repair { request: RepairRequest::CheckReadable, .. } => {
-                VERSION_7
-            }
+            PeerRequest::EnableVersion7
+            | PeerRequest::Health(_)
+            | PeerRequest::Repair { request: RepairRequest::CheckReadable, .. } => VERSION_7,
             PeerRequest::EnableCollections
             | PeerRequest::EnableStreams
             | PeerRequest::EnableVersion6
@@ -332,6 +335,7 @@ impl PeerRequest {
             PeerRequest::Endpoint { master_name } => master_name.as_ref().map_or(0, String::len),
             PeerRequest::Repair { request: RepairRequest::SearchLog(query), .. } => query.weight(),
             PeerRequest::Repair { request: RepairRequest::Ingest { objects, .. }, .. } => weight_of(objects),
+            PeerRequest::Health(report) => report.weight(),
             PeerRequest::Group(message) => message.len(),
             PeerRequest::Sizes(request) => size_of_val(&request.partitions[..]),
             PeerRequest::AwaitKeys { tokens } => size_of_val(&tokens[..]),

@@ -10,7 +10,7 @@ use std::time::Duration;
 use actix::prelude::*;
 use kv_config::Config;
 use kv_coordination::nookeeper::Nookeeper;
-use kv_coordination::registry::{self, Joiner, RateLimits, Verdict, View};
+use kv_coordination::registry::{self, Cordons, Joiner, RateLimits, Verdict, View};
 use kv_coordination::status::SharedStatus;
 use kv_coordination::{Membership, SharedSession};
 use kv_core::access::Users;
@@ -232,17 +232,17 @@ struct ViewListeners {
 
 impl Listener for ViewListeners {
     fn seen(&self, view: &Arc<View>) {
-        self.seen_with_limits(view, RateLimits::default());
+        self.seen_with_overrides(view, RateLimits::default(), Cordons::default());
     }
 
-    fn seen_with_limits(&self, view: &Arc<View>, limits: RateLimits) {
+    fn seen_with_overrides(&self, view: &Arc<View>, limits: RateLimits, cordons: Cordons) {
         self.reception.learn(view.stores.clone());
         if let Some(nookeeper) = &self.nookeeper {
             nookeeper.set_roster(view.roster());
         }
         self.driver.seen(view);
         // Notify even if liveness is unchanged, because the ring may have changed.
-        self.presence.send_replace(Some(Arc::new(Presence::of(view).with_limits(limits))));
+        self.presence.send_replace(Some(Arc::new(Presence::of(view).with_overrides(limits, cordons))));
     }
 
     fn left(&self, view: &View) {

@@ -177,6 +177,9 @@ impl Inbound {
                         ToReplica::Sample { id } => self.serve_sample(id),
                         ToReplica::DrainedAck => self.drain_confirmed.notify_one(),
                         question => {
+                            if let ToReplica::Pull { bytes_max, .. } = question {
+                                self.node.stats.delays.add_copied(bytes_max.into());
+                            }
                             let partition = partition_of(&question, partitions);
                             let batch = &mut batches[arbiter_of(partition, self.node.replicas.len())];
                             if batch.is_empty() {

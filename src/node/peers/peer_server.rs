@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use kv_core::collection::PageError;
 use kv_core::id::StoreId;
+use kv_core::sync::lock;
 use kv_wire::message::ToCoordinator;
 use kv_wire::peer::{PeerReply, PeerRequest, PeerResponse};
 use kv_wire::publication::Publication;
@@ -55,6 +56,7 @@ impl PeerServer {
                 redis.waiters.routes.register(self.link.from, tokens);
                 respond(PeerResponse::Receivers(0));
             }
+            PeerRequest::Health(report) => _ = lock(&node.inner.impairments.inbox).insert(self.link.from, *report),
             PeerRequest::Wake { key, kind } => redis.waiters.wake(key, kind),
             PeerRequest::Publish { kind, channel, payload } => {
                 let on_done = move |counts: Vec<u64>| respond(PeerResponse::Receivers(counts[0]));

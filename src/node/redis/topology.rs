@@ -144,17 +144,26 @@ impl NodeHandle {
             state.lookups
         };
         let request = PeerRequest::Endpoint { master_name: master_name.clone() };
-        let responses = self.request_peers(arbiter, None, request, LOOKUP_TIMEOUT).await;
-        let endpoint = |response| if let PeerResponse::Endpoint(found) = response { found } else { None };
-        let found = responses.into_iter().filter_map(endpoint).map(|found| *found);
-        let mut nodes = Vec::from_iter(found.chain(self.serve_endpoint(master_name)));
-        nodes.cold_sort_by_key(|endpoint| endpoint.node);
-        let view = self.ring.load();
+        let view = self.ring.load_full();
+        let ranking = self.ranking();
         let zone = |store| view.ring.member(store).map(|member| &member.zone);
-        let is_near = |endpoint: &Endpoint| zone(endpoint.store) == zone(self.start.store);
-        if view.is_zoned(DEFAULT_BUCKET.as_bytes()) && nodes.iter().any(is_near) {
-            nodes.retain(is_near);
+        let is_distant = |store| view.is_zoned(DEFAULT_BUCKET.as_bytes()) && zone(store) != zone(self.start.store);
+        // Clients get only the nodes of the best rank.
+        let rank = |store| (is_distant(store), ranking.fitness(store).is_avoided());
+        let is_preferred = |store: &StoreId| rank(*store) == (false, false);
+        let (preferred, others) = self.peer_caller(arbiter).health.load().iter().copied().partition(is_preferred);
+        let ask = |peers| self.request_peers(arbiter, Some(peers), request.clone(), LOOKUP_TIMEOUT);
+        let endpoint = |response| if let PeerResponse::Endpoint(Some(found)) = response { Some(*found) } else { None };
+        // The others learn the master name too, but their answers are awaited only if they are needed.
+        let other_responses = ask(others);
+        let mut nodes = Vec::from_iter(ask(preferred).await.into_iter().filter_map(endpoint));
+        nodes.extend(self.serve_endpoint(master_name));
+        if !nodes.iter().any(|endpoint| is_preferred(&endpoint.store)) {
+            nodes.extend(other_responses.await.into_iter().filter_map(endpoint));
         }
+        let best = nodes.iter().map(|endpoint| rank(endpoint.store)).min();
+        nodes.retain(|endpoint| Some(rank(endpoint.store)) == best);
+        nodes.cold_sort_by_key(|endpoint| endpoint.node);
         (!nodes.is_empty()).then(|| self.adopt_topology(number, Topology(nodes.into())))
     }
 

@@ -1,6 +1,7 @@
 //! The node's counters, gauges and histograms.
 
 mod copying;
+mod delays;
 mod histogram;
 mod names;
 #[doc(hidden)]
@@ -65,6 +66,7 @@ pub struct Stats {
     expiring_sibling_writes: AtomicU64,
     #[doc(hidden)]
     pub traffic: Traffic,
+    pub(crate) delays: delays::DelayMeter,
     pub(crate) zones: zones::ZoneGauges,
     #[doc(hidden)]
     pub workload: Workload,
@@ -83,6 +85,7 @@ impl Default for Stats {
             sizes: Size::ALL.iter().map(|_| AtomicHistogram::new(SIZE_MAX)).collect(),
             requests: (0..2 * Outcome::ALL.len()).map(|_| AtomicU64::new(0)).collect(),
             storage: Default::default(),
+            delays: Default::default(),
             copying: Default::default(),
             peer_requests: AtomicU64::new(0),
             peer_pings: AtomicU64::new(0),

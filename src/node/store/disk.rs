@@ -412,8 +412,10 @@ impl Writer {
                 self.sync_unawaited();
                 continue;
             }
+            self.stats.delays.begin_fsync();
             tokio::time::sleep(env.sync_latency(&mut rng)).await;
             self.report(jobs, result.and_then(|()| self.sync_if_always()));
+            self.stats.delays.end_fsync();
         }
     }
 
@@ -439,14 +441,20 @@ impl Writer {
         if self.policy != SyncPolicy::Always {
             return Ok(());
         }
+        self.sync()
+    }
+
+    fn sync(&self) -> Result<(), StorageError> {
         self.stats.count(Counter::Syncs);
-        self.engine.sync()
+        self.stats.delays.begin_fsync();
+        let result = self.engine.sync();
+        self.stats.delays.end_fsync();
+        result
     }
 
     /// An fsync that no batch waits for. If it fails, the store fails.
     fn sync_unawaited(&self) {
-        self.stats.count(Counter::Syncs);
-        if let Err(error) = self.engine.sync() {
+        if let Err(error) = self.sync() {
             self.failed(error);
         }
     }
@@ -472,6 +480,7 @@ impl Writer {
         let lasting = |reason: &String| Unwritten { reason: reason.clone(), engine_shows_it: true };
         let unwritten = self.gate.failed.get().map(lasting).or(unwritten);
         self.backlog.end(jobs.iter().map(|job| job.since.elapsed()).max().unwrap_or_default());
+        self.stats.delays.add_written(jobs.iter().map(|job| job.bytes).sum());
         for job in jobs {
             self.stats.measure(Latency::Disk, job.since.elapsed());
             self.backlog.bytes.fetch_sub(job.bytes, Ordering::Relaxed);

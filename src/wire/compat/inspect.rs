@@ -39,6 +39,7 @@ impl ClientRequest {
             ClientRequest::Capabilities => Some(BackupRequest::Release { snapshot }),
             ClientRequest::Workload => Some(BackupRequest::Keep { snapshot }),
             ClientRequest::Backup(command) => Some(command.clone().into_released()),
+            ClientRequest::Impaired => None,
             ClientRequest::Restore(page) => {
                 Some(BackupRequest::Read { snapshot, after: Some(frame::to_bytes(page)), strays: false })
             }
@@ -69,6 +70,7 @@ impl ClientResponse {
             ClientResponse::Workload(reports) => frame::to_bytes(&reports),
             ClientResponse::Roots(roots) => frame::to_bytes(&roots),
             ClientResponse::Restored(positions) => frame::to_bytes(&positions),
+            ClientResponse::Impaired(_) => unreachable!("no released request has this response"),
         };
         BackupAnswer::Page(Objects { next: Some(cursor), ..Objects::default() })
     }

@@ -138,6 +138,7 @@ impl Dialer {
         let (env, round_trip) = (&self.parts.env, Duration::from_millis(reading.round_trip_ms));
         if let Some(redis) = self.redis.as_ref().filter(|_| self.parts.arbiter == 0) {
             redis.peer_filters.on_pong(self.callee.store, round_trip, env.boot_time());
+            self.parts.stats.delays.add_round_trip(self.callee.store, round_trip);
         }
         env.tell_clock(&self.callee, reading);
         self.parts.stats.zones.set_round_trip(self.callee.store, Some(round_trip));

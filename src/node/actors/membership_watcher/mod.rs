@@ -30,7 +30,7 @@ use std::time::Duration;
 use actix::prelude::*;
 use kv_config::Config;
 use kv_coordination::api::Service;
-use kv_coordination::registry::{Joiner, RateLimits, Verdict, View};
+use kv_coordination::registry::{Cordons, Joiner, RateLimits, Verdict, View};
 use kv_coordination::{Membership, SharedSession};
 use kv_core::access::Users;
 use tokio::sync::oneshot;
@@ -57,7 +57,7 @@ pub trait Listener: Send + Sync {
 
     /// Called instead of `seen`.
     #[doc(hidden)]
-    fn seen_with_limits(&self, view: &Arc<View>, _limits: RateLimits) {
+    fn seen_with_overrides(&self, view: &Arc<View>, _limits: RateLimits, _cordons: Cordons) {
         self.seen(view);
     }
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kv_coordination::api::{self, Session, SessionState, Watch};
-use kv_coordination::registry::{self, Admitted, Error, RateLimits, View};
+use kv_coordination::registry::{self, Admitted, Cordons, Error, RateLimits, View};
 use kv_coordination::watch::Watched;
 use kv_core::backoff::Backoff;
 use kv_core::id::{Epoch, Start};
@@ -211,6 +211,7 @@ impl Watcher {
             }
             verdict.map_err(Error::from)?;
             let limits = RateLimits::read(session).await?;
+            let cordons = Cordons::read(session).await?;
             // Publish the users first, because a node starts serving with its first ring.
             self.publish_users(session).await?;
             let (parts, epoch) = (&self.parts, view.ring.epoch);
@@ -225,7 +226,7 @@ impl Watcher {
                 let differences = registry::differences_with(&view, cluster, &parts.env.settings().buckets_of(cluster));
                 differences.iter().for_each(|told| log::warn!("{told}"));
             }
-            parts.listener.seen_with_limits(&view, limits);
+            parts.listener.seen_with_overrides(&view, limits, cordons);
             if self.adopted != Some(epoch) && !mutant!(AcknowledgeWithWritesInFlight) {
                 let patience = session.timeout();
                 let adopted = timeout(patience, parts.ring_manager.send(Adopt)).await;

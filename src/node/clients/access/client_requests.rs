@@ -23,7 +23,9 @@ struct Policy {
 impl Policy {
     fn of(request: &ClientRequest) -> Policy {
         match request {
-            ClientRequest::Capabilities => Policy { need: Need::Login, needs_permit: false, size: Ok(()) },
+            ClientRequest::Capabilities | ClientRequest::Impaired => {
+                Policy { need: Need::Login, needs_permit: false, size: Ok(()) }
+            }
             // An operator needs this report most when the node is overloaded.
             ClientRequest::Workload => Policy { need: WATCH, needs_permit: false, size: Ok(()) },
             // The Archivist limits its snapshots, and reads one page of each at a time.
@@ -49,6 +51,7 @@ impl NodeHandle {
             let _permit = needs_permit.then(|| self.permit()).transpose()?;
             match request {
                 ClientRequest::Capabilities => Ok(ClientResponse::Capabilities(capabilities(self))),
+                ClientRequest::Impaired => Ok(ClientResponse::Impaired(self.impaired_nodes())),
                 ClientRequest::Workload => Ok(ClientResponse::Workload(self.workload(caller).await?)),
                 ClientRequest::Backup(command) => {
                     if command == BackupCommand::Take {

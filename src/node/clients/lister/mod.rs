@@ -38,6 +38,7 @@ use self::keyspace::LastCount;
 use self::page::{PageRequest, owner_page};
 use crate::actors::replica::Replica;
 use crate::cluster::view::{RingView, SharedHealth, SharedRing};
+use crate::impairment::SharedImpairments;
 use crate::peers::stores::{Origin, Stores, millis_left};
 use crate::runtime::env::{Env, Moment, now};
 use crate::stats::{Counter, Stats};
@@ -58,6 +59,7 @@ pub struct ListerParts {
 /// The actor that serves listings and key counts.
 pub struct Lister {
     parts: ListerParts,
+    impairments: Arc<SharedImpairments>,
     stores: Stores,
     gathering: BTreeMap<u64, PendingPage>,
     counting: BTreeMap<u64, PendingCount>,
@@ -95,11 +97,16 @@ impl Lister {
         let stores = Stores::new(Origin::Lister, parts.store, parts.replicas.clone());
         Lister {
             parts,
+            impairments: Arc::default(),
             stores,
             gathering: BTreeMap::new(),
             counting: BTreeMap::new(),
             last_count: LastCount::default(),
         }
+    }
+
+    pub(crate) fn sharing(self, impairments: Arc<SharedImpairments>) -> Lister {
+        Lister { impairments, ..self }
     }
 
     fn begin(
@@ -148,7 +155,9 @@ impl Lister {
         {
             (owners, sizes) = (near.clone(), local);
         }
-        owners.cold_sort_by_key(|store| (*store != own, is_down(store), !near.contains(store)));
+        owners.cold_sort_by_key(|store| {
+            (*store != own, is_down(store), !near.contains(store), self.impairments.is_avoided(*store))
+        });
         let (coverage, step) = Coverage::start(sizes.needed, owners);
         let id = self.stores.number();
         let patience = Duration::from_millis(self.parts.config.node.timing.hedge_max_ms);

@@ -146,8 +146,9 @@ impl NodeHandle {
         let (view, reached, own) = (self.ring.load_full(), self.inner.health.load_full(), self.start.store);
         let mut shares = BTreeMap::<StoreId, Vec<Partition>>::new();
         for partition in (0..view.ring.partitions()).map(|partition| Partition(partition as u16)) {
-            let mut owners = view.ring.owners(partition).map(|owner| owner.store);
-            if let Some(owner) = owners.find(|owner| *owner == own || reached.binary_search(owner).is_ok()) {
+            let owners = view.ring.owners(partition).map(|owner| owner.store);
+            let reachable = owners.filter(|owner| *owner == own || reached.binary_search(owner).is_ok());
+            if let Some(owner) = reachable.min_by_key(|owner| self.inner.impairments.is_avoided(*owner)) {
                 shares.entry(owner).or_default().push(partition);
             }
         }

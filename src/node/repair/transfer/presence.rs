@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use kv_config::Config;
-use kv_coordination::registry::{RateLimits, View, change};
+use kv_coordination::registry::{Cordons, RateLimits, View, change};
 use kv_core::id::{Epoch, NodeId, Partition, StoreId};
 use kv_core::transfer::Condition;
 
@@ -24,6 +24,7 @@ pub struct Presence {
     leaving: BTreeMap<StoreId, u64>,
     closed_groups: Vec<u64>,
     limits: RateLimits,
+    cordons: Cordons,
 }
 
 impl Presence {
@@ -40,11 +41,16 @@ impl Presence {
             leaving: change::leaving(view).into_iter().collect(),
             closed_groups: view.ring.closed_groups(),
             limits: RateLimits::default(),
+            cordons: Cordons::default(),
         }
     }
 
-    pub(crate) fn with_limits(self, limits: RateLimits) -> Presence {
-        Presence { limits, ..self }
+    pub(crate) fn with_overrides(self, limits: RateLimits, cordons: Cordons) -> Presence {
+        Presence { limits, cordons, ..self }
+    }
+
+    pub(crate) fn is_cordoned(&self, node: NodeId) -> bool {
+        self.cordons.nodes.contains(&node)
     }
 
     /// The live stores that have not acknowledged `since`. Their writes may still reach only the old primaries.
