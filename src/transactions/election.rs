@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use futures_util::StreamExt;
 use kv_core::backoff::Backoff;
-use kv_core::sort::ColdSort;
 use kv_core::sync::lock;
 use kv_node::runtime::env::now;
 use tokio::time::sleep;
@@ -16,7 +15,7 @@ use crate::group::Group;
 use crate::membership::is_majority;
 use crate::raft::Replica;
 
-/// The delay for each voter that comes earlier in the preference list. It makes split votes rare.
+/// The delay for each voter of a better rank, or earlier in the preference list. It makes split votes rare.
 const STAGGER: Duration = Duration::from_millis(60);
 /// The time between pre-votes. An election gets twice as much, and again after each failure, for slow disks and links.
 const ELECTION_TIME: Duration = Duration::from_millis(150);
@@ -37,7 +36,7 @@ pub async fn campaign(group: Arc<Group>, replica: Arc<Replica>) {
             sleep(time + time * (host.random() % 100) as u32 / 100).await;
         }
         let mut targets = host.targets();
-        targets.cold_sort_by_key(|store| !host.is_in_leader_zone(*store));
+        targets.sort_by_cached_key(|store| host.rank(*store));
         let earlier =
             targets.iter().take_while(|store| **store != host.store()).filter(|store| host.is_reachable(**store));
         let rank = if group.is_damaged() { targets.len() } else { earlier.count() };

@@ -14,13 +14,14 @@ use tokio::sync::watch;
 
 use crate::host::Host;
 use crate::leader::{Channel, Leader, Requester};
-use crate::leader_zone::ZoneHandover;
 use crate::leadership::HEARTBEAT_INTERVAL;
 use crate::message::{Heartbeat, Leading, Message, RaftMessage, ReplicaStatus, Response, Route, Status, encode};
 use crate::raft::Replica;
 use crate::raft::types::ReplicaId;
+use crate::relay;
 use crate::router::Router;
 use crate::state::{Header, Job, Language, Mode, RedisSteps, Request, Settings};
+use crate::succession::HandoverTimer;
 
 const LEADER_TIMEOUT: Duration = HEARTBEAT_INTERVAL.saturating_mul(3);
 
@@ -47,7 +48,11 @@ pub(crate) struct Local {
     pub heard: Option<(Route, Moment)>,
     /// See [`Heartbeat::purged`].
     pub purged: Option<u64>,
-    pub zone_handover: ZoneHandover,
+    pub handover_timer: HandoverTimer,
+    /// The sender of a [`RaftMessage::StandIn`], until this replica has won the election.
+    pub stands_in_for: Option<StoreId>,
+    /// The last replica that could reach the leader while this node could not.
+    pub relay: Option<StoreId>,
     leader: Option<(Arc<Leader>, Leading)>,
 }
 
@@ -153,12 +158,17 @@ impl Group {
         let mut asked = BTreeSet::from_iter(slice.named().copied().chain(heard).chain([known.leader]));
         let mut statuses = self.host.statuses(asked.clone());
         while let Some(status) = statuses.next().await {
-            let Some(Status { leading, replica, .. }) = status else { continue };
+            let Some(Status { store, leading, replica, .. }) = status else { continue };
             if let Some(leading) = leading.filter(is_recent) {
                 return Some(leading);
             }
-            let named = replica.and_then(|replica| replica.leader).filter(|leader| asked.insert(*leader));
-            statuses.extend(self.host.statuses(named.into_iter().collect()));
+            let Some(named) = replica.and_then(|replica| replica.leader) else { continue };
+            if self.host.needs_relay(named) && self.host.is_reachable(store) {
+                lock(&self.local).relay = Some(store);
+                statuses.push(self.host.ask_status(store, Message::StatusOf(named)));
+            } else if asked.insert(named) {
+                statuses.extend(self.host.statuses([named].into()));
+            }
         }
         None
     }
@@ -193,6 +203,20 @@ impl Group {
     pub(crate) fn serve(&self, from: StoreId, message: Message, responder: Responder) {
         match message {
             Message::Execute(route, request) => self.execute(route, from, request, Channel::Remote(responder)),
+            Message::ExecuteFor(origin, route, request) => {
+                self.execute(route, origin, request, Channel::Remote(responder))
+            }
+            Message::Relay(route, request) => {
+                tasks::spawn(relay::execute(self.host.clone(), from, route, request, responder));
+            }
+            Message::StatusOf(store) => {
+                let status = self.host.ask_status(store, Message::Status(None));
+                tasks::spawn(async move {
+                    if let Some(status) = status.await {
+                        responder.send(encode(&Response::Status(status.into())));
+                    }
+                });
+            }
             Message::Status(heartbeat) => {
                 heartbeat.into_iter().for_each(|heartbeat| self.on_heartbeat(heartbeat));
                 responder.send(encode(&Response::Status(self.status().into())));
@@ -206,6 +230,8 @@ impl Group {
                     let (route, mut local) =
                         (Route { generation, term: append.vote.leader_id.term, leader: from }, lock(&self.local));
                     local.heard = local.heard.filter(|(heard, _)| *heard >= route).or_else(|| Some((route, now())));
+                } else if let RaftMessage::StandIn(_) = *message {
+                    lock(&self.local).stands_in_for = Some(from);
                 }
                 if let Some(response) = replica.try_handle(&message) {
                     return responder.send(encode(&response));

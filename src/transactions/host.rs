@@ -11,6 +11,7 @@ use futures_util::stream::FuturesUnordered;
 use kv_core::bucket::Eviction;
 use kv_core::group::{GroupSpec, Phase, home_partition, target_voters};
 use kv_core::id::{NodeId, Partition, StoreId};
+use kv_core::impairment::Cause;
 use kv_node::NodeHandle;
 use kv_node::groups::Services;
 use kv_node::runtime::env::{BootTime, Purpose};
@@ -19,6 +20,7 @@ use rand::RngCore;
 
 use crate::message::{Envelope, Message, Response, Status, decode, encode_bulk};
 use crate::state::SKEW_MS_MAX;
+use crate::succession::Rank;
 
 /// For messages that the receiver answers at once. The links detect a dead peer sooner.
 pub const STATUS_TIMEOUT: Duration = Duration::from_secs(3);
@@ -107,11 +109,20 @@ impl Host {
         self.node().ring.load().buckets.settings(&self.bucket).leader_zone.clone()
     }
 
-    /// False if the bucket has no `leader_zone`.
-    pub fn is_in_leader_zone(&self, store: StoreId) -> bool {
+    pub fn rank(&self, store: StoreId) -> Rank {
         let view = self.node().ring.load();
         let zone = view.buckets.settings(&self.bucket).leader_zone.as_ref();
-        zone.is_some_and(|zone| view.ring.member(store).is_some_and(|member| member.zone == *zone))
+        Rank {
+            fitness: self.node().ranking().fitness(store),
+            is_clock_skewed: self.node().env.clocks().is_skewed((store != self.store()).then_some(store)),
+            is_outside_leader_zone: zone.is_some() && zone != view.ring.member(store).map(|member| &member.zone),
+            is_stand_in: false,
+        }
+    }
+
+    /// Why this node is slow, if it is.
+    pub fn slowness(&self) -> Option<Cause> {
+        Some(self.node().ranking().get(self.store())?.slow?.cause)
     }
 
     pub fn is_lost(&self, store: StoreId) -> bool {
@@ -135,11 +146,6 @@ impl Host {
         others.into_iter().chain([own_ms]).filter(|ms| ms + SKEW_MS_MAX >= time_ms).min().unwrap_or(own_ms)
     }
 
-    /// Whether the store's clock is far from the majority's.
-    pub fn is_clock_skewed(&self, store: StoreId) -> bool {
-        self.node().env.clocks().is_skewed((store != self.store()).then_some(store))
-    }
-
     pub fn random(&self) -> u64 {
         self.node().env.rng(!self.shared.draws.fetch_add(1, Ordering::Relaxed), Purpose::Pick).next_u64()
     }
@@ -159,11 +165,13 @@ impl Host {
 
     /// Asks those of `stores` that are reachable peers.
     pub fn statuses(&self, stores: BTreeSet<StoreId>) -> FuturesUnordered<BoxFuture<'static, Option<Status>>> {
-        let ask = |store| {
-            let response = self.call(store, Message::Status(None), STATUS_TIMEOUT);
-            async move { response.await?.into_status() }.boxed()
-        };
+        let ask = |store| self.ask_status(store, Message::Status(None));
         stores.into_iter().filter(|store| *store != self.store() && self.is_reachable(*store)).map(ask).collect()
+    }
+
+    pub fn ask_status(&self, store: StoreId, message: Message) -> BoxFuture<'static, Option<Status>> {
+        let response = self.call(store, message, STATUS_TIMEOUT);
+        async move { response.await?.into_status() }.boxed()
     }
 
     pub async fn blocking<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> T {

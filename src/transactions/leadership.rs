@@ -1,5 +1,7 @@
 //! What a leader does besides serving requests: heartbeats, membership changes, log truncation and handover.
 
+mod handover;
+
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
@@ -13,13 +15,12 @@ use kv_core::sync::lock;
 use kv_node::runtime::env::{Moment, now};
 use kv_wire::group::GroupReport;
 use openraft::{ChangeMembers, EmptyNode, LogIdOptionExt};
-use tokio::time::{sleep, timeout};
 
 use crate::group::Group;
 use crate::host::{STATUS_TIMEOUT, Share, Task};
 use crate::leader::Leader;
 use crate::membership::{Change, Observed, Situation, Voters, is_majority};
-use crate::message::{Heartbeat, Leading, Message, RaftMessage, ReplicaStatus, Response, Route};
+use crate::message::{Heartbeat, Leading, Message, ReplicaStatus, Response, Route};
 use crate::raft::Replica;
 use crate::raft::types::ReplicaId;
 
@@ -29,8 +30,6 @@ pub const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
 const SETTLING_TIME: Duration = Duration::from_secs(1);
 /// A replica has caught up if it has what was applied this long ago. Under load, a distant one never has everything.
 const CATCH_UP_TIME: Duration = Duration::from_secs(1);
-const HANDOVER_TIMEOUT: Duration = Duration::from_secs(2);
-const HANDOVER_POLL: Duration = Duration::from_millis(2);
 /// The log that is kept for a replica that is down. One that responds gets twice the size of the bucket on top.
 const RETAINED_BYTES_MAX: u64 = 64 << 20;
 const CATCHING_UP_BYTES_MIN: u64 = 256 << 20;
@@ -56,12 +55,14 @@ pub struct Leadership {
     /// The next such index, and when it was the applied one.
     next_caught_up: (Option<u64>, Moment),
     cache: Share,
+    stands_in_for: Option<StoreId>,
 }
 
 impl Leadership {
     pub fn new(group: Arc<Group>, replica: Arc<Replica>, term: u64) -> Leadership {
         log::info!("bucket {}: this node is the leader of term {term}", group.host.name());
         let route = Route { generation: replica.generation, term, leader: replica.id.store };
+        let stands_in_for = lock(&group.local).stands_in_for.take();
         let cache = Share::new(&group.host, |all| &all.caches);
         let (leader, statuses, has_news, heartbeats, change, earlier_applied) = Default::default();
         let (heartbeat_at, changed_at, applied) = (now(), now(), replica.machine.applied().index());
@@ -80,6 +81,7 @@ impl Leadership {
             caught_up_index: applied,
             next_caught_up: (applied, now()),
             cache,
+            stands_in_for,
         }
     }
 
@@ -157,8 +159,7 @@ impl Leadership {
         let successors = Voters::from_iter(situation.voters.last().into_iter().flatten().copied().filter(can_lead));
         let is_unfit = !can_lead(&replica.id) && !successors.is_empty();
         let change = if is_unfit { Some(Change::HandOver(successors)) } else { situation.next_change() };
-        let change = change.or_else(|| self.clock_successors(&situation).map(Change::HandOver));
-        let change = change.or_else(|| Some(Change::HandOver([self.zone_successor(&situation)?].into())));
+        let change = change.or_else(|| self.better_voters(&situation).map(Change::HandOver));
         self.has_news
             .set(change.is_some() || !is_serving || !members(&situation).all(|id| replica.matched(id) >= applied));
         self.resize_cache();
@@ -166,36 +167,6 @@ impl Leadership {
         if let Some(change) = change.filter(|_| !self.change.is_running()) {
             self.begin(change).await;
         }
-    }
-
-    /// The voters that could lead as well as this one, and have a correct clock.
-    fn candidates(&self, situation: &Situation) -> Voters {
-        let reachable = self.status(situation.own).map_or(0, |own| own.reachable_voters);
-        let is_fit = |id: &ReplicaId| {
-            !self.group.host.is_clock_skewed(id.store)
-                && situation.is_ready(id)
-                && situation.targets.contains(&id.store)
-                && self.status(*id).is_some_and(|status| !status.is_full && status.reachable_voters >= reachable)
-        };
-        situation.voters.last().into_iter().flatten().copied().filter(is_fit).collect()
-    }
-
-    /// The candidates in the bucket's `leader_zone`.
-    fn preferred(&self, situation: &Situation) -> Voters {
-        self.candidates(situation).into_iter().filter(|id| self.group.host.is_in_leader_zone(id.store)).collect()
-    }
-
-    /// A leader whose clock is skewed uses the majority's time only until another voter can lead.
-    fn clock_successors(&self, situation: &Situation) -> Option<Voters> {
-        let is_skewed = self.group.host.is_clock_skewed(self.route.leader);
-        is_skewed.then(|| self.candidates(situation)).filter(|candidates| !candidates.is_empty())
-    }
-
-    fn zone_successor(&self, situation: &Situation) -> Option<ReplicaId> {
-        let host = &self.group.host;
-        let zone = host.leader_zone().filter(|_| !host.is_in_leader_zone(host.store()) && !self.change.is_running())?;
-        let fit = self.preferred(situation);
-        lock(&self.group.local).zone_handover.successor(zone, &fit, self.route.term, now())
     }
 
     /// `None` unless the replica responds.
@@ -321,41 +292,6 @@ impl Leadership {
         self.changed_at = now();
         // After an error, the next tick or the next leader decides again.
         self.change = Task::spawn(async move { drop(raft.change_membership(change, false).await) });
-    }
-
-    /// Stops serving, and has the first acceptable voter with the whole log start an election.
-    pub async fn hand_over(&self, is_acceptable: impl Fn(&ReplicaId) -> bool) {
-        let (replica, situation) = (&self.replica, self.situation());
-        let voters = situation.voters.last().into_iter().flatten().copied();
-        let is_fit = |id: &ReplicaId| self.status(*id).is_some_and(|status| status.is_healthy());
-        let mut successors =
-            Voters::from_iter(voters.filter(|id| *id != replica.id && is_acceptable(id) && is_fit(id)));
-        let preferred = &successors & &self.preferred(&situation);
-        if !preferred.is_empty() {
-            successors = preferred;
-        }
-        let Some((leader, _)) = self.leader.as_ref().filter(|_| !successors.is_empty()) else { return };
-        leader.is_serving.send_replace(false);
-        leader.lease.give_up();
-        self.group.set_leader(None);
-        let hand_over = async {
-            let mut has_asked = false;
-            while replica.elected_term() == Some(self.route.term) && successors.iter().any(is_fit) {
-                let is_idle = leader.is_drained.load(Ordering::Relaxed) || replica.storage.is_stalled();
-                let successor = successors.iter().find(|id| replica.matched(**id) == replica.log.last().index());
-                if let Some(successor) = successor.filter(|_| is_idle && !has_asked) {
-                    let host = &self.group.host;
-                    log::info!("bucket {}: handing over to node {}", host.name(), host.node_of(successor.store));
-                    has_asked = true;
-                    if replica.network.call(*successor, RaftMessage::TakeOver(self.route.term)).await.is_none() {
-                        return;
-                    }
-                }
-                sleep(HANDOVER_POLL).await;
-            }
-        };
-        // The next tick resumes serving if this fails.
-        let _ = timeout(HANDOVER_TIMEOUT, hand_over).await;
     }
 }
 

@@ -3,7 +3,7 @@
 //! # The life of a write
 //!
 //! 1. The client's node sends a [`state::Request`] to the bucket's leader (`router`), and sends it again if the leader
-//!    changes.
+//!    changes. Without a link to the leader, it uses a `relay`.
 //! 2. The `leader` executes it once, on top of all earlier requests, and collects the changed records in a batch
 //!    ([`state`]).
 //! 3. Raft replicates the batch as one log entry (`raft`). Meanwhile the leader executes the next batch.
@@ -19,7 +19,7 @@
 //! Every node runs a `supervisor` for each [`Group`]. It creates and discards the node's replica as the ring requires,
 //! and runs `election`s. On the leader it sends heartbeats and moves the voters (`leadership`, `membership`). One node
 //! also finishes the changes that need the coordination service: creating, closing and recovering a group
-//! (`lifecycle`).
+//! (`lifecycle`). `succession` decides which voter should lead.
 //!
 //! Followers never run a command, and only the lease depends on clocks. A bucket is not sharded: it must fit on one
 //! node's disk, and one thread executes its requests.
@@ -31,15 +31,16 @@ mod group;
 mod health;
 mod host;
 mod leader;
-mod leader_zone;
 mod leadership;
 mod lifecycle;
 mod membership;
 mod message;
 mod raft;
+mod relay;
 mod router;
 mod service;
 pub mod state;
+mod succession;
 mod supervisor;
 
 pub use group::Group;

@@ -35,6 +35,12 @@ pub enum Message {
     Status(Option<Heartbeat>),
     /// Dropped unless the receiver runs this replica of this generation.
     Raft(u32, ReplicaId, Box<RaftMessage>),
+    /// Asks the receiver to [relay](crate::relay) an `Execute`. This and the following messages are from version 7.
+    Relay(Route, Request),
+    /// An `Execute` of this origin, from its relay.
+    ExecuteFor(StoreId, Route, Request),
+    /// Answered by the `Status` of this store, which the sender cannot reach.
+    StatusOf(StoreId),
 }
 
 #[derive(Serialize, Deserialize)]
@@ -61,6 +67,8 @@ pub enum RaftMessage {
     RenewLease(LeaseId),
     /// The leader no longer relies on that promise. Answered by `Done`. Since version 7.
     EndLease(LeaseId),
+    /// Like `TakeOver`, from an impaired leader, which gets the leadership back when it has recovered. Since version 7.
+    StandIn(u64),
 }
 
 #[derive(Serialize, Deserialize)]

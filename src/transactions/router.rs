@@ -31,7 +31,7 @@ const SEARCH_DELAY: (Duration, Duration) = (Duration::from_millis(5), Duration::
 /// With a live leader, a request may wait for this many scripts that each take the request timeout.
 const TIMEOUTS_MAX: u32 = 12;
 /// A blocked request is sent again at this interval, and keeps its place.
-const WAIT_MAX: Duration = Duration::from_secs(3600);
+pub(crate) const WAIT_MAX: Duration = Duration::from_secs(3600);
 const CONFIRM_INTERVAL: Duration = Duration::from_secs(10);
 
 pub(crate) struct Router {
@@ -296,7 +296,11 @@ impl Group {
     /// Sends the request at once.
     fn send(&self, route: Route, request: Request) -> impl Future<Output = Option<Response>> + use<> {
         if route.leader != self.host.store() {
-            return Either::Left(self.host.call(route.leader, Message::Execute(route, request), WAIT_MAX));
+            let relay = self.host.needs_relay(route.leader).then(|| lock(&self.local).relay).flatten();
+            return Either::Left(match relay {
+                Some(relay) => self.host.call(relay, Message::Relay(route, request), WAIT_MAX),
+                None => self.host.call(route.leader, Message::Execute(route, request), WAIT_MAX),
+            });
         }
         let (sender, response) = oneshot::channel();
         self.execute(route, route.leader, request, Channel::Local(sender));

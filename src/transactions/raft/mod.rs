@@ -207,10 +207,13 @@ impl Replica {
             RaftMessage::Install { vote, chunks, checkpoint } => {
                 Box::pin(snapshot::install(self, vote, chunks, *checkpoint)).await?
             }
-            RaftMessage::TakeOver(term) if term == self.term() => {
+            RaftMessage::TakeOver(term) | RaftMessage::StandIn(term) if term == self.term() => {
                 self.raft.trigger().elect().await.ok().map(|()| Response::Done)?
             }
-            RaftMessage::TakeOver(_) | RaftMessage::RenewLease(_) | RaftMessage::EndLease(_) => return None,
+            RaftMessage::TakeOver(_)
+            | RaftMessage::StandIn(_)
+            | RaftMessage::RenewLease(_)
+            | RaftMessage::EndLease(_) => return None,
             RaftMessage::AwaitApplied(index) => {
                 timeout(host.node().config.node.timing.request_timeout(), self.machine.await_applied(index))
                     .await

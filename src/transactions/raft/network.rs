@@ -51,6 +51,13 @@ pub struct PeerState {
     pub snapshot_index: Option<u64>,
 }
 
+impl PeerState {
+    /// Unlike Raft's own progress, this is current even while Raft waits for the disk.
+    pub fn has_acknowledged(&self, last: Option<LogId>) -> bool {
+        self.acknowledged.1 == last
+    }
+}
+
 pub struct Network {
     generation: u32,
     machine: Arc<Machine>,
