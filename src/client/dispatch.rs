@@ -175,6 +175,7 @@ impl<'t> Attempts<'t> {
     fn new(topology: &'t Arc<Topology>, timeout: Duration) -> Attempts<'t> {
         topology.budget().earn();
         let now = Instant::now();
+        topology.poll_impaired_if_due(now);
         Attempts {
             topology,
             deadline: now + timeout,
@@ -235,7 +236,7 @@ impl<'t> Attempts<'t> {
     fn alternative(&self, view: &View, link: &Arc<Link>, request: &Request) -> Option<Arc<Link>> {
         let tried: Vec<_> = self.tried.iter().chain([link]).cloned().collect();
         view.pick(request.operation.key(), request.options.replicas().limit(), &tried)
-            .filter(|other| other.rank() == Rank::Ready)
+            .filter(|other| other.rank() <= Rank::Avoided)
     }
 
     fn unreached(&mut self, link: Arc<Link>, reason: String) {
@@ -248,7 +249,7 @@ impl<'t> Attempts<'t> {
     fn elsewhere(&mut self, link: Arc<Link>, error: ClientError) -> Result<(), ClientError> {
         self.tried.push(link);
         self.topology.saw_failure();
-        if self.topology.view().pick_any(&self.tried).is_none_or(|other| other.rank() != Rank::Ready) {
+        if self.topology.view().pick_any(&self.tried).is_none_or(|other| other.rank() > Rank::Avoided) {
             return Err(error);
         }
         self.last = Some(error.clone());

@@ -5,7 +5,8 @@
 //! nodes of that zone.
 //!
 //! The ring is refreshed in the background when a response carries a newer epoch or a node fails. It is refreshed
-//! before the next attempt when a key has moved or a request names an unknown node.
+//! before the next attempt when a key has moved or a request names an unknown node. A client that is in use also asks
+//! every few seconds which nodes are slow or cordoned.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -14,6 +15,7 @@ use std::time::Duration;
 
 use kv_core::compat::Bucket;
 use kv_core::id::{Epoch, NodeId, Partition, StoreId};
+use kv_core::impairment::ImpairedNodes;
 use kv_core::key::Key;
 use kv_core::ring::{Member, Ring};
 use kv_core::sync::lock;
@@ -35,6 +37,7 @@ use super::link::{ConnectOptions, Link, LinkError, LinkRequest, LinkResponse, Ra
 const STAGGER: Duration = Duration::from_millis(150);
 /// Minimum time between refreshes that node failures trigger.
 const REFRESH_PAUSE: Duration = Duration::from_secs(1);
+const IMPAIRED_POLL: Duration = Duration::from_secs(2);
 /// How long a member's advertised address is tried alone if the client seems to be behind a forwarded port.
 const FORWARDED_HEAD_START: Duration = Duration::from_millis(100);
 
@@ -57,6 +60,7 @@ struct LinkFactory {
 struct State {
     view: Arc<View>,
     refreshed_at: Instant,
+    next_poll: Instant,
     rng: SmallRng,
 }
 
@@ -83,7 +87,8 @@ impl Topology {
         let mut rng = settings.seed.map_or_else(SmallRng::from_os_rng, SmallRng::seed_from_u64);
         let mut links = LinkFactory { settings, cluster, relay: None };
         let seeds: Vec<Arc<Link>> = links.settings.servers.iter().map(|s| links.open(s, None, &mut rng)).collect();
-        let (report, seed) = ask_for_ring(seeds.clone(), None, Instant::now() + links.settings.timeout).await?;
+        let deadline = Instant::now() + links.settings.timeout;
+        let (report, seed) = ask_for_ring(seeds.clone(), None, deadline).await?;
         links.cluster.get_or_init(|| report.cluster.clone());
         links.settings.zone = own_zone(&links.settings, &report.ring, &seeds, &seed);
         if links.settings.relay {
@@ -93,7 +98,14 @@ impl Topology {
             links.relay = Some((seed.address().into(), head_start));
         }
         let view = View::new(report, seeds, &BTreeMap::new(), &links, &mut rng);
-        let state = Mutex::new(State { view: Arc::new(view), refreshed_at: Instant::now(), rng });
+        // A short-lived client, such as `kv-cli`, needs this before its first request.
+        view.avoid(&seed.ask_impaired(deadline).await.unwrap_or_default());
+        let state = Mutex::new(State {
+            view: Arc::new(view),
+            refreshed_at: Instant::now(),
+            next_poll: Instant::now() + IMPAIRED_POLL,
+            rng,
+        });
         let refresh_lock = tokio::sync::Mutex::new(());
         let (budget, is_refreshing) = (Budget::default(), AtomicBool::new(false));
         Ok(Topology { links, budget, state, refresh_lock, is_refreshing })
@@ -166,6 +178,23 @@ impl Topology {
         }
     }
 
+    pub fn poll_impaired_if_due(&self, now: Instant) {
+        let mut state = lock(&self.state);
+        if now < state.next_poll {
+            return;
+        }
+        state.next_poll = now + IMPAIRED_POLL;
+        let view = state.view.clone();
+        tokio::spawn(async move {
+            let connected = view.members.values().chain(&view.seeds).filter(|link| link.is_connected());
+            if let Some(link) = connected.min_by_key(|link| link.rank())
+                && let Some(impaired) = link.ask_impaired(now + IMPAIRED_POLL).await
+            {
+                view.avoid(&impaired);
+            }
+        });
+    }
+
     fn refresh_in_background(self: &Arc<Self>, wanted: Option<Epoch>) {
         if self.is_refreshing.swap(true, Ordering::AcqRel) {
             return;
@@ -211,6 +240,16 @@ impl View {
             near.clear();
         }
         View { report: Arc::new(report), buckets, members, seeds, near }
+    }
+
+    fn avoid(&self, impaired: &ImpairedNodes) {
+        let is_avoided = |node| impaired.get(&node).is_some_and(|impairment| impairment.fitness().is_avoided());
+        for seed in &self.seeds {
+            seed.set_avoided(seed.node().is_some_and(is_avoided));
+        }
+        for (store, link) in &self.members {
+            link.set_avoided(is_avoided(self.report.ring.node_of(*store)));
+        }
     }
 
     /// The best untried node for a key.

@@ -15,6 +15,8 @@ const SLOW_FOR: Duration = Duration::from_secs(2);
 pub(crate) enum Rank {
     /// Connected, or never tried.
     Ready,
+    /// The cluster reports that the node is slow or cordoned.
+    Avoided,
     /// A request timed out recently.
     Slow,
     /// The last dial failed or the connection broke.
@@ -31,6 +33,7 @@ struct State {
     /// The node id from the last handshake.
     node: Option<NodeId>,
     slow_until: Option<Instant>,
+    is_avoided: bool,
 }
 
 #[derive(Default, PartialEq)]
@@ -47,6 +50,7 @@ impl Health {
         match state.slow_until {
             _ if state.connection == Connection::Down => Rank::Down,
             Some(until) if Instant::now() < until => Rank::Slow,
+            _ if state.is_avoided => Rank::Avoided,
             _ => Rank::Ready,
         }
     }
@@ -66,6 +70,10 @@ impl Health {
 
     pub fn down(&self) {
         lock(&self.0).connection = Connection::Down;
+    }
+
+    pub fn set_avoided(&self, is_avoided: bool) {
+        lock(&self.0).is_avoided = is_avoided;
     }
 
     pub fn slow(&self) {

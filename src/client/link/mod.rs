@@ -20,6 +20,7 @@ pub(crate) use connection::ConnectOptions;
 use health::Health;
 pub(crate) use health::Rank;
 use kv_core::id::{Epoch, NodeId};
+use kv_core::impairment::ImpairedNodes;
 use kv_core::request::{Answer, Failure, Operation, Request};
 use kv_wire::access::{AccessAnswer, AccessRequest};
 use kv_wire::client::{ClientRequest, ClientResponse};
@@ -118,6 +119,17 @@ impl Link {
 
     pub fn is_connected(&self) -> bool {
         self.health.is_up()
+    }
+
+    pub fn set_avoided(&self, is_avoided: bool) {
+        self.health.set_avoided(is_avoided);
+    }
+
+    /// `None` if the node does not answer, or runs a release without this request.
+    pub async fn ask_impaired(&self, deadline: Instant) -> Option<ImpairedNodes> {
+        let request = LinkRequest::Extension(Arc::new(ClientRequest::Impaired));
+        let LinkResponse::Extension(response) = self.ask(request, deadline, None).await.ok()? else { return None };
+        if let ClientResponse::Impaired(nodes) = *response.ok()? { Some(nodes) } else { None }
     }
 
     /// Deprioritizes this node for a while.
