@@ -311,6 +311,24 @@ groups:
             Run `kv-cli certs --renew` and install the new files. The node reloads them without a restart. If the CA
             expires, rotate it instead (docs/operations/security.md).
 
+      - alert: KvNodeSlow
+        expr: kv_slow == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The {{ $labels.cause }} of {{ $labels.instance }} is slow"
+          description: >-
+            Other nodes have taken over its work, but requests will wait for it if one of them fails. `kv-cli status`
+            shows the delay and what to check.
+
+      - alert: KvBadLink
+        expr: kv_bad_link == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The link from {{ $labels.instance }} to node {{ $labels.peer }} is cut or slow"
+          description: Other nodes reach both. Check the routes and firewalls between the two.
+
       - alert: KvClockSkew
         expr: max by (job, node) (abs(kv_clock_ahead_seconds)) > 1
         for: 10m

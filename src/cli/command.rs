@@ -48,7 +48,7 @@ Exit codes:
   4  write outcome unknown: read the key before writing it again
   5  cannot connect
   6  access denied: authentication failed or permission missing
-  7  a user change is stored, but the listed nodes have not applied it yet
+  7  a user change or a cordon is stored, but the listed nodes have not applied it yet
 130  interrupted by Ctrl-C (129: SIGHUP, 143: SIGTERM)";
 
 #[derive(Subcommand, Debug)]

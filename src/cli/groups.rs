@@ -20,7 +20,7 @@ pub async fn reports(client: &Client) -> Result<Vec<GroupReport>, ClientError> {
     Ok(buckets.map(|(name, _)| led.remove(name).unwrap_or_else(|| leaderless(name))).collect())
 }
 
-pub fn print(groups: &[GroupReport], output: &mut Output) {
+pub fn print(groups: &[GroupReport], are_all_up: bool, output: &mut Output) {
     if groups.is_empty() {
         return;
     }
@@ -38,7 +38,7 @@ pub fn print(groups: &[GroupReport], output: &mut Output) {
         }
     }
     output.paragraph().table(&table);
-    for advice in groups.iter().filter_map(|group| advise(group, "")) {
+    for advice in groups.iter().filter_map(|group| advise(group, are_all_up, "")) {
         output.lines(format_args!("\n* {}\n  {}", advice.summary, advice.details.join(" ")));
     }
 }

@@ -23,6 +23,7 @@ mod delete;
 mod export;
 mod groups;
 mod hints;
+mod impairments;
 mod import;
 mod json;
 mod keys;

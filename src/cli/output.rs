@@ -6,6 +6,7 @@
 use std::fmt;
 use std::io::{self, IsTerminal, Write};
 
+use kv_common::advice::Advice;
 use kv_tooling::{CliError, Name, text};
 use serde::Serialize;
 
@@ -26,6 +27,12 @@ impl Output {
 
     pub fn wide(self, wide: bool) -> Output {
         Output { wide, ..self }
+    }
+
+    pub(crate) fn advice(&mut self, advice: &Advice) {
+        self.paragraph().line(format_args!("* {}", advice.summary));
+        advice.details.iter().for_each(|detail| self.line(format_args!("  {detail}")));
+        advice.commands.iter().for_each(|command| self.line(format_args!("      {command}")));
     }
 
     pub fn is_json(&self) -> bool {

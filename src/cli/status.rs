@@ -8,6 +8,7 @@ use kv_common::redundancy::single_points;
 use kv_common::zones::{has_zones, pairs};
 use kv_coordination::registry::LastBackup;
 use kv_core::id::NodeId;
+use kv_core::impairment::{Fitness, Impairment};
 use kv_core::ring::{Member, Ring};
 use kv_tooling::members::{ask_all, failure_reason};
 use kv_tooling::{CliError, Exit, Tree, now_ms};
@@ -18,7 +19,7 @@ use crate::connection::ConnectOptions;
 use crate::listeners::Listeners;
 use crate::output::Output;
 use crate::table::{Table, bytes, list, uptime};
-use crate::{groups, storage, zones};
+use crate::{groups, impairments, storage, zones};
 
 const AFTER_HELP: &str = "\
 STATE is as seen from this client, which reaches a node at its ADDRESS or else through the node that answered first. \
@@ -32,7 +33,8 @@ writes is limited, and at 100% they stop.
 For a transactional bucket, VOTERS counts the healthy replicas, and LAG is the number of committed log entries that \
 the slowest one lacks.
 
-Notes name each node whose loss can stop the coordination service, a transactional bucket or quorum requests.
+Notes name each node whose loss can stop the coordination service, a transactional bucket or quorum requests. They \
+also say why a node is slow, and name both ends of a link that is cut or slow.
 
 With several named zones, ROUND TRIP is the longest that a node of one zone measures to the other, and REPLICATION LAG \
 is the age of the oldest write that the other zone has not acknowledged.
@@ -64,8 +66,12 @@ impl Status {
         let storage = storage::statuses(&client, &stats).await;
         let up = reports.iter().filter(|(_, response)| response.is_ok()).map(|(member, _)| member.node);
         let up = BTreeSet::from_iter(up);
-        let (listeners, service, backup) =
-            tokio::join!(Listeners::ask(&client, up.iter().copied()), service(&client, &up), last_backup(&client));
+        let (listeners, service, backup, impaired) = tokio::join!(
+            Listeners::ask(&client, up.iter().copied()),
+            service(&client, &up),
+            last_backup(&client),
+            impairments::ask(&client, up.clone())
+        );
         let age_s = |last: LastBackup| now_ms().saturating_sub(last.taken_ms) / 1000;
         let single_points = single_points(&ring, service.as_ref(), &groups, &up);
         let without_majority = without_majority(&ring.ring, &reports);
@@ -76,6 +82,7 @@ impl Status {
                 "cluster": ring.cluster, "epoch": ring.ring.epoch.to_string(), "nodes": nodes,
                 "partitions_without_majority": without_majority, "transactional_buckets": groups,
                 "zone_links": zones, "single_points_of_failure": single_points, "storage": storage,
+                "impaired_nodes": impaired,
                 "last_backup": backup.flatten().map(|last| json!({ "taken_ms": last.taken_ms, "age_s": age_s(last) })),
             }));
             return Ok(Exit::Done);
@@ -96,7 +103,9 @@ impl Status {
             let start = [member.node.to_string(), member.address.clone()];
             match response {
                 Ok(Inspection::Status(status)) => {
-                    table.row_with_alert(status.read_only.is_some(), start.into_iter().chain(cells(status)))
+                    let fitness = impaired.get(&member.node).map_or(Fitness::Healthy, Impairment::fitness);
+                    let has_fault = status.read_only.is_some() || fitness == Fitness::Slow;
+                    table.row_with_alert(has_fault, start.into_iter().chain(cells(status, fitness)))
                 }
                 other => {
                     table.row_with_alert(true, start.into_iter().chain([format!("down: {}", failure_reason(other))]))
@@ -106,7 +115,8 @@ impl Status {
         output.table(&table);
         storage::print(&storage, output);
         zones::print(&zones, output);
-        groups::print(&groups, output);
+        groups::print(&groups, up.len() == reports.len(), output);
+        impairments::print(&impaired, &connection.as_arguments(None), output);
         storage::print_damage(&storage, output);
         for (node, trouble) in troubles(&reports) {
             output.paragraph().line(format_args!("* Node {node}: {trouble}"));
@@ -149,11 +159,16 @@ async fn service(client: &Client, up: &BTreeSet<NodeId>) -> Option<ServiceReport
     }
 }
 
-fn cells(status: &StatusReport) -> [String; 10] {
+fn cells(status: &StatusReport, fitness: Fitness) -> [String; 10] {
+    let state = match fitness {
+        Fitness::Healthy | Fitness::BadLink => "up",
+        Fitness::Cordoned => "up, cordoned",
+        Fitness::Slow => "up, slow",
+    };
     let unreachable: Vec<_> = status.peers.iter().filter(|peer| !peer.up).map(described).collect();
     let hints: Vec<_> = status.hints.iter().map(|(node, count)| format!("{count} for {node}")).collect();
     [
-        status.read_only.as_ref().map_or("up".into(), |why| format!("read-only: {why}")),
+        status.read_only.as_ref().map_or(state.into(), |why| format!("read-only: {why}")),
         uptime(status.uptime_s),
         status.version.clone(),
         status.epoch.to_string(),

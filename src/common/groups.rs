@@ -9,7 +9,7 @@ use kv_wire::report::{LocateReport, Phase, ReplicaReport, Role};
 use crate::advice::Advice;
 
 /// `None` if the group is healthy. `cluster` holds the connection options to repeat in suggested commands.
-pub fn advise(group: &GroupReport, cluster: &str) -> Option<Advice> {
+pub fn advise(group: &GroupReport, are_all_up: bool, cluster: &str) -> Option<Advice> {
     let (bucket, GroupReport { voters, replicas, .. }) = (group.bucket.escape_debug(), group);
     let (summary, detail) = match group.leader {
         None => (
@@ -19,7 +19,10 @@ pub fn advise(group: &GroupReport, cluster: &str) -> Option<Advice> {
         ),
         Some(_) if voters < replicas => (
             format!("Transactional bucket {bucket} has only {voters} of {replicas} voters."),
-            "Start the nodes that are down. A new replica votes once it has caught up.",
+            match are_all_up {
+                true => "All nodes are up. A replica counts once the leader reaches it and it has caught up.",
+                false => "Start the nodes that are down. A new replica votes once it has caught up.",
+            },
         ),
         Some(_) => return None,
     };

@@ -2,6 +2,7 @@
 
 pub mod advice;
 pub mod groups;
+pub mod impairments;
 pub mod json;
 pub mod rebalance;
 pub mod redundancy;

@@ -60,7 +60,7 @@ async fn check(node: &NodeHandle) -> Verdict {
         }
     }
     let up = BTreeSet::from_iter(samples.iter().map(|sample| sample.status.node).chain([node.config.node.id]));
-    troubles.extend(samples.iter().flat_map(|sample| Condition::of(sample, &view).obstacles(&needed)));
+    troubles.extend(samples.iter().flat_map(|sample| Condition::of(sample, node).obstacles(&needed)));
     troubles.extend(needed.difference(&up).map(|node| format!("node {node} does not answer")));
     troubles.extend(faults.into_iter().map(|fault| match fault {
         GroupFault::NoLeader => "a transactional bucket has no leader".into(),

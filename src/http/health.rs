@@ -36,6 +36,7 @@ pub async fn ready(backend: web::Data<Backend>, readiness: web::Data<Readiness>)
         faults.push("invalid certificate".into());
     }
     faults.extend(why.map(|why| format!("some writes are refused: {why}")).into_iter().chain(own.link_faults()));
+    faults.extend(own.impairments());
     if readiness.is_starting(&own) {
         verdict(vec!["the node is connecting to its peers".into()], faults)
     } else if readiness.should_be_avoided(&node, &own).await {
@@ -59,7 +60,7 @@ pub async fn cluster(backend: web::Data<Backend>, readiness: web::Data<Readiness
 async fn own_condition(backend: &Backend) -> HttpResult<(NodeHandle, Condition)> {
     let node = backend.with_node(NodeHandle::clone)?;
     let sample = node.own_sample().await.ok_or_else(HttpError::stopping)?;
-    let condition = Condition::of(&sample, &node.ring.load());
+    let condition = Condition::of(&sample, &node);
     Ok((node, condition))
 }
 

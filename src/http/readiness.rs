@@ -12,8 +12,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use kv_core::id::NodeId;
+use kv_core::impairment::Impairment;
 use kv_node::NodeHandle;
-use kv_node::cluster::view::RingView;
 use kv_node::runtime::env::{Moment, now};
 use kv_wire::sample::Sample;
 use tokio::sync::Mutex;
@@ -43,6 +43,7 @@ pub struct Condition {
     /// The partitions for which it reaches no majority of the primaries.
     without_majority: usize,
     pub read_only: Option<String>,
+    impairment: Impairment,
     is_leased: bool,
     uptime_s: u64,
 }
@@ -68,13 +69,16 @@ impl Readiness {
         if let Some((_, peers)) = cached.as_ref().filter(|(asked, _)| asked.elapsed() < CACHE_LIFETIME) {
             return peers.clone();
         }
-        let (samples, view) = (node.peer_samples().await, node.ring.load_full());
-        cached.insert((now(), samples.iter().map(|sample| Condition::of(sample, &view)).collect())).1.clone()
+        let samples = node.peer_samples().await;
+        cached.insert((now(), samples.iter().map(|sample| Condition::of(sample, node)).collect())).1.clone()
     }
 }
 
 impl Condition {
-    pub fn of(sample: &Sample, view: &RingView) -> Condition {
+    pub fn of(sample: &Sample, node: &NodeHandle) -> Condition {
+        let view = node.ring.load();
+        let impairment =
+            view.ring.node(sample.status.node).and_then(|member| node.ranking().get(member.store).cloned());
         let status = &sample.status;
         let unreachable: BTreeSet<_> = status.peers.iter().filter(|peer| !peer.up).map(|peer| peer.node).collect();
         let is_reached = |node| node != NodeId::NONE && !unreachable.contains(&node);
@@ -85,15 +89,16 @@ impl Condition {
             has_invalid_certificate: sample.certificate_left_s.is_some_and(|left_s| left_s < 0),
             without_majority: view.ring.partitions_without_majority(is_reached),
             read_only: status.read_only.clone(),
+            impairment: impairment.unwrap_or_default(),
             is_leased: status.leased,
             uptime_s: status.uptime_s,
             unreachable,
         }
     }
 
-    /// The faults other than the disk's, most severe first.
-    fn rank(&self) -> (bool, bool, usize) {
-        (self.is_cut_off, self.has_invalid_certificate, self.without_majority)
+    /// The faults other than refused writes, most severe first.
+    fn rank(&self) -> (bool, bool, usize, bool) {
+        (self.is_cut_off, self.has_invalid_certificate, self.without_majority, self.impairment.fitness().is_avoided())
     }
 
     fn has_fault(&self) -> bool {
@@ -118,6 +123,11 @@ impl Condition {
         lost.chain(others).map(|text| format!("node {} {text}", self.node)).collect()
     }
 
+    pub fn impairments(&self) -> impl Iterator<Item = String> {
+        let slow = self.impairment.slow.map(|slowness| format!("the node is slow: {slowness}"));
+        slow.into_iter().chain(self.impairment.cordoned.then(|| "the node is cordoned".into()))
+    }
+
     /// Describes the missing links, if they matter to requests.
     pub fn link_faults(&self) -> impl Iterator<Item = String> {
         let cut_off = self.is_cut_off.then(|| "too few nodes are reachable for a quorum".into());
@@ -131,7 +141,7 @@ impl Condition {
 mod tests {
     use super::*;
 
-    /// The bits of `faults` select an invalid certificate, missing majorities and a full disk.
+    /// The bits of `faults` select an invalid certificate, missing majorities, a full disk and a cordon.
     fn condition(faults: usize) -> Condition {
         Condition {
             node: NodeId(1),
@@ -140,6 +150,7 @@ mod tests {
             has_invalid_certificate: faults & 1 != 0,
             without_majority: faults & 2,
             read_only: (faults & 4 != 0).then(String::new),
+            impairment: Impairment { cordoned: faults & 8 != 0, ..Impairment::default() },
             is_leased: true,
             uptime_s: 0,
         }
@@ -151,15 +162,15 @@ mod tests {
 
     #[test]
     fn no_combination_of_faults_makes_all_nodes_unready() {
-        for all in 0..8 * 8 * 8 {
-            let faults = [all % 8, all / 8 % 8, all / 64];
+        for all in 0..16 * 16 * 16 {
+            let faults = [all % 16, all / 16 % 16, all / 256];
             assert!(ready(faults).contains(&true), "{faults:?}");
         }
     }
 
     #[test]
     fn a_fault_makes_a_node_unready_only_if_others_can_do_better() {
-        for fault in 1..8 {
+        for fault in 1..16 {
             assert_eq!(ready([fault; 3]), [true; 3]);
             assert_eq!(ready([fault, 0, 0]), [false, true, true]);
         }

@@ -23,7 +23,7 @@ pub enum Exit {
     CannotConnect = 5,
     /// Authentication failed, or the user lacks a permission.
     Denied = 6,
-    /// A user change is stored, but some nodes have not applied it yet.
+    /// A user change or a cordon is stored, but some nodes have not applied it yet.
     Unconfirmed = 7,
     /// 128 + SIGHUP, as shells report it.
     HungUp = 129,

@@ -426,3 +426,21 @@ tests:
       - expr: *firing
         eval_time: 15m
         exp_samples: [{labels: '{alertname="KvBackupPruningFailed", job="kv-bad"}', value: 1}]
+  - interval: 1m
+    input_series:
+      - {series: 'kv_slow{job="kv", cause="disk"}', values: 1 1 0+0x58}
+      - {series: 'kv_slow{job="kv-bad", cause="disk"}', values: 1+0x60}
+    promql_expr_test:
+      - *delayed
+      - expr: *firing
+        eval_time: 5m
+        exp_samples: [{labels: '{alertname="KvNodeSlow", job="kv-bad"}', value: 1}]
+  - interval: 1m
+    input_series:
+      - {series: 'kv_bad_link{job="kv", peer="2"}', values: 1 1 0+0x58}
+      - {series: 'kv_bad_link{job="kv-bad", peer="2"}', values: 1+0x60}
+    promql_expr_test:
+      - *delayed
+      - expr: *firing
+        eval_time: 5m
+        exp_samples: [{labels: '{alertname="KvBadLink", job="kv-bad"}', value: 1}]

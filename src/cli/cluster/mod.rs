@@ -6,6 +6,7 @@
 
 mod auto_remove;
 mod commit;
+mod cordon;
 mod forget;
 mod names;
 mod plan;
@@ -40,6 +41,8 @@ pub enum Cluster {
     Clear(stage::Clear),
     Watch(watch::Watch),
     Rate(rate::Rate),
+    Cordon(cordon::Cordon),
+    Uncordon(cordon::Uncordon),
     TurnBack(turn_back::TurnBack),
     AutoRemove(auto_remove::AutoRemove),
     Forget(forget::Forget),
@@ -64,6 +67,8 @@ impl Cluster {
             Cluster::Clear(clear) => return clear.run(connection, output).await,
             Cluster::Watch(watch) => return watch.run(connection, output).await,
             Cluster::Rate(rate) => return rate.run(connection, output).await,
+            Cluster::Cordon(cordon) => return cordon.run(connection, output).await,
+            Cluster::Uncordon(uncordon) => return uncordon.run(connection, output).await,
             Cluster::TurnBack(turn_back) => return turn_back.run(connection, output).await,
             Cluster::AutoRemove(auto_remove) => return auto_remove.run(connection, output).await,
             Cluster::Forget(forget) => return forget.run(connection, output).await,

@@ -10,6 +10,7 @@ use serde_json::json;
 
 use crate::connection::ConnectOptions;
 use crate::coord::znode::session;
+use crate::impairments;
 use crate::listeners::Listeners;
 use crate::output::Output;
 use crate::rebalance::summary;
@@ -46,13 +47,16 @@ impl Status {
         };
         let doors =
             Listeners::ask(&client, report.members.iter().filter(|member| member.up).map(|member| member.node)).await;
+        let impaired = impairments::ask(&client, [report.asked]).await;
         if output.is_json() {
             let mut document = json!(report);
             document["epoch"] = json!(report.epoch.to_string());
             document["doors"] = json!(doors.0);
+            document["impaired_nodes"] = json!(impaired);
             output.json(&document);
         } else {
             print(&report, &connection.as_arguments(None), output);
+            impairments::print(&impaired, &connection.as_arguments(None), output);
             doors.print_expiring_certificates(&connection, output);
         }
         Ok(Exit::Done)
@@ -78,10 +82,7 @@ fn print(report: &ClusterReport, cluster: &str, output: &mut Output) {
         }
     }
     for finding in &report.findings {
-        let advice = advise(finding, report, cluster);
-        output.paragraph().line(format_args!("* {}", advice.summary));
-        advice.details.iter().for_each(|detail| output.line(format_args!("  {detail}")));
-        advice.commands.iter().for_each(|command| output.line(format_args!("      {command}")));
+        output.advice(&advise(finding, report, cluster));
     }
 }
 

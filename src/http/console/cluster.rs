@@ -65,10 +65,13 @@ pub async fn nodes(backend: web::Data<Backend>, Authenticated(caller): Authentic
     caller.may(Need::All(Right::Watch))?;
     let (nodes, transactional_buckets) = tokio::join!(node.samples(&caller), node.group_reports());
     let (nodes, options) = (nodes?, problems::cli_options(&node));
+    let behind_bad_links = node.ranking().get(node.start.store).map_or(0, |own| own.bad_links.len());
+    let are_all_up = nodes.len() + behind_bad_links >= node.ring.load().ring.members().len();
     let problems = nodes
         .iter()
         .flat_map(|sample| problems::of_node(sample, &options))
-        .chain(transactional_buckets.iter().filter_map(|group| problems::of_group(group, &options)))
+        .chain(problems::of_impairments(&node, &options))
+        .chain(transactional_buckets.iter().filter_map(|group| problems::of_group(group, are_all_up, &options)))
         .chain(problems::of_redundancy(&node, &nodes, &transactional_buckets, &options).await)
         .chain(problems::of_non_atomic_transactions(&node, &options))
         .collect();

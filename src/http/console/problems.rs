@@ -2,8 +2,8 @@
 
 use kv_common::advice::format::{count, expiry, quoted};
 use kv_common::advice::{Advice, advise, primaries_per_partition};
-use kv_common::groups;
 use kv_common::redundancy::single_points;
+use kv_common::{groups, impairments};
 use kv_node::NodeHandle;
 use kv_wire::group::GroupReport;
 use kv_wire::report::{ClusterReport, Finding};
@@ -76,8 +76,14 @@ pub fn of_node(sample: &Sample, options: &str) -> impl Iterator<Item = Problem> 
     read_only.into_iter().chain(certificate)
 }
 
-pub fn of_group(group: &GroupReport, options: &str) -> Option<Problem> {
-    let Advice { summary, details, commands } = groups::advise(group, options)?;
+pub fn of_impairments(node: &NodeHandle, options: &str) -> impl Iterator<Item = Problem> {
+    let warning =
+        |Advice { summary, details, commands }| Problem { severity: Severity::Warning, summary, details, commands };
+    impairments::advise(&node.impaired_nodes(), options).into_iter().map(warning)
+}
+
+pub fn of_group(group: &GroupReport, are_all_up: bool, options: &str) -> Option<Problem> {
+    let Advice { summary, details, commands } = groups::advise(group, are_all_up, options)?;
     let severity = if group.leader.is_some() { Severity::Warning } else { Severity::Critical };
     Some(Problem { severity, summary, details, commands })
 }

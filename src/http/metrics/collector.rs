@@ -249,6 +249,7 @@ impl Collector for Snapshot {
         }
         self.storage(&mut encoder)?;
         self.by_node(&mut encoder)?;
+        super::impairment::encode(&self.impairment, &mut encoder)?;
         self.connections(&mut encoder)?;
         self.by_zone(&mut encoder)?;
         self.by_bucket(&mut encoder)?;

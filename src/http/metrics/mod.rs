@@ -7,6 +7,7 @@
 mod backups;
 mod collector;
 mod gauges;
+mod impairment;
 mod snapshot;
 
 use actix_web::http::header::HeaderMap;

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use kv_common::zones::has_zones;
 use kv_core::id::NodeId;
+use kv_core::impairment::Impairment;
 use kv_node::NodeHandle;
 use kv_node::clients::access::Caller;
 use kv_node::clients::lister::keyspace::{self, Keyspace};
@@ -33,6 +34,7 @@ pub struct Snapshot {
     pub without_majority: usize,
     pub backup_age_s: Option<u64>,
     pub backup_places: PlaceMetrics,
+    pub impairment: Impairment,
     pub status: StatusReport,
     pub cluster: ClusterReport,
     pub hints: HintsReport,
@@ -78,6 +80,7 @@ impl Snapshot {
                     without_majority,
                     backup_age_s: backup.map(|backup| backup.age_s),
                     backup_places,
+                    impairment: node.ranking().get(node.start.store).cloned().unwrap_or_default(),
                     status,
                     cluster,
                     hints,
