@@ -95,10 +95,7 @@ impl Machine {
             is_paused: watch::Sender::default(),
         });
         let host = machine.clone();
-        match transactions {
-            Some(_) => sim.host(machine.name.clone(), move || host.clone().run_with_pauses()),
-            None => sim.host(machine.name.clone(), move || host.clone().run()),
-        }
+        sim.host(machine.name.clone(), move || host.clone().run_with_pauses());
         machine
     }
 
@@ -117,7 +114,6 @@ impl Machine {
         self.damaged.send_replace(self.store().filter(|_| is_damaged));
     }
 
-    /// Only for plans with a transactional bucket.
     pub fn set_paused(&self, is_paused: bool) {
         self.is_paused.send_replace(is_paused);
     }

@@ -15,6 +15,7 @@ mod copies;
 mod expiring;
 mod home;
 mod hosts;
+mod impaired;
 mod judge;
 mod machine;
 mod many_nodes;

@@ -113,6 +113,9 @@ const RECORDED: &[(Mutant, &[u64])] = &[
     (Mutant::ReadLeaseFromReply, &[0]),
     (Mutant::ForgetPromise, &[2]),
     (Mutant::KeepLeaseInHandover, &[0]),
+    (Mutant::IgnoreSlowness, &[0]),
+    (Mutant::KeepClaimsWhileSlow, &[0]),
+    (Mutant::RunRelayedTwice, &[0]),
     (Mutant::ConfirmUsersUnsaved, &[1]),
 ];
 
@@ -137,6 +140,9 @@ fn plan(mutant: Mutant, seed: u64) -> Plan {
             plan.habits.keys = 24;
             plan
         }
+        Mutant::IgnoreSlowness => Plan::impaired(seed),
+        Mutant::KeepClaimsWhileSlow => Plan::cordons(seed),
+        Mutant::RunRelayedTwice => Plan::relays(seed),
         Mutant::IgnoreMessageGap => Plan::transaction_messages(seed),
         Mutant::ConfirmDeposedLeader => Plan::deposed_leaders(seed),
         Mutant::ReadUncommittedWrite => lease_plan(2 * seed, LeaderFault::Isolate),

@@ -72,6 +72,14 @@ plans! {
     seeds_pass_with_read_leases: |seed| Plan::leader_changes(seed, true),
     #[cfg_attr(debug_assertions, ignore = "slow without optimization: `make sim`")]
     seeds_pass_without_read_leases: |seed| Plan::leader_changes(seed, false),
+    /// One slow node or bad link delays the other nodes' clients only for seconds.
+    #[cfg_attr(debug_assertions, ignore = "slow without optimization: `make sim`")]
+    seeds_pass_with_an_impaired_node: Plan::impaired,
+    /// Redis commands are linearizable and never fail while the nodes disagree about which should order a key.
+    seeds_pass_with_cordons: Plan::cordons,
+    /// A request that is sent again through a relay runs once.
+    #[cfg_attr(debug_assertions, ignore = "slow without optimization: `make sim`")]
+    seeds_pass_with_relays: Plan::relays,
     /// A follower returns no stale read from a leader that has been replaced.
     seeds_pass_with_deposed_leaders: Plan::deposed_leaders,
     /// A subscriber gets every message of a transactional bucket or is disconnected.

@@ -298,6 +298,11 @@ pub enum What {
     MajorityLost,
     /// The coordination service can form a majority again.
     MajorityBack,
+    /// This node, or else one link, is impaired for at least this long. There is no other fault.
+    Impaired {
+        node: Option<u32>,
+        duration: Micros,
+    },
     /// Faults and workload have ended, and anti-entropy and handoff have had time to run. Later reads are *final*.
     Settled,
     /// A node's final count of deleted or expired keys, and its reason. Recorded only with a short grace period.

@@ -63,6 +63,8 @@ impl fmt::Display for What {
             What::Replaced { store, by: None } => write!(f, "{store:?} was not replaced"),
             What::ShutOut { user, missing } => write!(f, "{user} is shut out of all nodes but {missing:?}"),
             What::Served { user, node, asked } => write!(f, "node {node} serves what {user} asked at {asked}"),
+            What::Impaired { node: Some(node), .. } => write!(f, "node {node} is impaired"),
+            What::Impaired { node: None, .. } => f.write_str("a link is impaired"),
             What::MajorityLost => f.write_str("the coordination service has no majority"),
             What::MajorityBack => f.write_str("the coordination service can have a majority again"),
             What::Left { store, holds } if holds.is_empty() => write!(f, "{store:?} has left and holds nothing"),

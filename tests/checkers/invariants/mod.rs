@@ -20,14 +20,15 @@
 //! | [`counted_once`] | P8 | a counter's sums are unique, increase and never exceed the possible increments; increments succeed at the end | IgnoreClaims, KeepWhatFailed |
 //! | [`locked_once`] | P8 | two clients never hold a lock at once | |
 //! | [`linearizable`] | P10 | the Redis operations on each key have a serial order that respects real time and pipeline order | SetBypassesQueue, SkipWriteBack, HedgeToFallback, StandInSkipsClaim, ContinueFencedClaim, AnswerFromCache, SkipStrictRewrite, ForgetBallotCeiling, IgnoreTimeLimits, ForgetUnknownWrites, IgnoreOtherWrites, EditAgain, JudgeByTheRead |
-//! | [`redis_availability`] | P10 | every Redis operation succeeds in a healthy cluster, and a share of them under faults | StopWithoutHandover |
-//! | [`strict_serializability`] | P11 | in a transactional bucket, transactions are atomic, run at most once and have a serial order that respects real time; replicas show committed states and converge | ReplyBeforeCommit, ApplyOnWrongBase, RunForwardedTwice, ReadByDeposedLeader, ConfirmDeposedLeader, CheckpointAheadOfLog, ReadUncommittedWrite, ReadUncommittedDelete |
+//! | [`redis_availability`] | P10 | every Redis operation succeeds in a healthy cluster, and a share of them under faults | StopWithoutHandover, KeepClaimsWhileSlow |
+//! | [`strict_serializability`] | P11 | in a transactional bucket, transactions are atomic, run at most once and have a serial order that respects real time; replicas show committed states and converge | ReplyBeforeCommit, ApplyOnWrongBase, RunForwardedTwice, RunRelayedTwice, ReadByDeposedLeader, ConfirmDeposedLeader, CheckpointAheadOfLog, ReadUncommittedWrite, ReadUncommittedDelete |
 //! | [`read_leases`] | P11 | no follower votes while a leader's read lease relies on it | ReadLeaseFromReply, ForgetPromise, KeepLeaseInHandover |
 //! | [`complete_pages`] | P1 | a store has all pages of its collections and no others, after every restart and at the end | PatchWrongBase |
 //! | [`lost_elements`] | P1, P10 | a strict read of a collection returns each acknowledged element that no command may have removed; a move never loses its element | DropMovedElement |
 //! | [`extra_elements`] | P2, P10 | no element is a phantom, returns after its removal or reaches two consumers, except after a move of unknown outcome | |
 //! | [`merged_values`] | P1, P2, P3 | in a bucket with `collections = merge`, every state equals a model's: adds win, and each increment counts once | RemoveUnseenAdds, RepeatIncrements, ReviveRemovedElements, JoinDeltaAcrossGap |
 //! | [`local_quorums`] | P12 | a healthy zone waits for no other zone, and reads its own writes | CountRemoteReplica |
+//! | [`impaired_latency`] | P14 | one slow node or bad link delays other clients only for seconds | IgnoreSlowness |
 //! | [`woken_waiters`] | docs/reference/collections.md | in a healthy cluster, a blocking pop waits at most one second while its key has an element | LoseWakeUp |
 //! | [`gapless_messages`] | docs/reference/pubsub.md | a subscriber receives every message of a transactional bucket once and in order, or is disconnected | IgnoreMessageGap |
 //! | [`ordered_messages`] | docs/reference/pubsub.md | a subscriber receives each publisher's messages in order and at most once, and all of them in a healthy cluster | |
@@ -66,6 +67,7 @@ mod extra_elements;
 mod false_supersession;
 mod forgetful_stores;
 mod gapless_messages;
+mod impaired_latency;
 mod left_empty;
 mod linearizable;
 mod local_quorums;
@@ -101,7 +103,7 @@ use crate::history::History;
 
 type Check = fn(&Timeline) -> Vec<Finding>;
 
-const INVARIANTS: [(&str, Check); 32] = [
+const INVARIANTS: [(&str, Check); 33] = [
     ("lost writes", lost_writes::check),
     ("left empty", left_empty::check),
     ("false supersession", false_supersession::check),
@@ -123,6 +125,7 @@ const INVARIANTS: [(&str, Check); 32] = [
     ("extra elements", extra_elements::check),
     ("merged values", merged_values::check),
     ("local quorums", local_quorums::check),
+    ("impaired latency", impaired_latency::check),
     ("woken waiters", woken_waiters::check),
     ("ordered messages", ordered_messages::check),
     ("gapless messages", gapless_messages::check),

@@ -151,6 +151,7 @@ impl<'h> Timeline<'h> {
                 | What::Served { .. }
                 | What::MajorityLost
                 | What::MajorityBack
+                | What::Impaired { .. }
                 | What::Left { .. }
                 | What::Inconsistent { .. }
                 | What::Deleted { .. } => {}

@@ -1,5 +1,7 @@
 //! The kinds of faults.
 
+use super::Impairment;
+
 /// The offset of a clock after [`Kind::ClockJump`], longer than any TTL.
 pub const CLOCK_JUMP_MS: i64 = 30_000;
 
@@ -60,6 +62,8 @@ pub enum Kind {
     RollingRestart,
     /// A fault of the transactional bucket's leader, or of a random node if no leader is known to run.
     BucketLeader(LeaderFault),
+    /// Must be the only fault of its run.
+    Impair(Impairment),
 }
 
 /// The network faults affect only the links to other nodes, so clients still reach the leader.
@@ -70,6 +74,8 @@ pub enum LeaderFault {
     IsolateFromSuccessor,
     DropOutgoing,
     DropIncoming,
+    /// Like `DropOutgoing`, on one link.
+    DropRepliesToFollower,
     PowerLoss,
     SlowDisk,
     /// Its event loop stands still while its clocks advance.

@@ -2,6 +2,7 @@
 //!
 //! Each fault has its own number and RNG, so omitting one ([`Part`]) does not change the others.
 
+mod impairment;
 mod jitter;
 mod kind;
 mod strike;
@@ -18,6 +19,7 @@ use crate::cluster::SimCluster;
 use crate::hosts::{Pair, pairs, repair};
 use crate::operator::Desk;
 use crate::shrink::Part;
+pub use impairment::Impairment;
 pub use kind::{CLOCK_JUMP_MS, Kind, LeaderFault};
 
 /// The shortest pause between two faults.
@@ -71,6 +73,7 @@ enum Ending {
     Silence(String, String),
     /// Restores a link with normal latency.
     Quicken(String, String),
+    QuickenAll(String, Vec<String>),
     /// Stops a node, and restores the latency of its links to these hosts.
     PowerLoss(usize, Vec<String>),
     Majority(Box<Ending>),
@@ -95,6 +98,7 @@ pub struct Nemesis {
     forgotten: bool,
     remembered: Option<usize>,
     jitter: Option<Jitter>,
+    starved: Option<usize>,
     /// The index of the transactional bucket's latest known leader.
     pub bucket_leader: Option<usize>,
 }
@@ -117,6 +121,7 @@ impl Nemesis {
             forgotten: false,
             remembered: None,
             jitter,
+            starved: None,
             bucket_leader: None,
         }
     }
@@ -142,6 +147,7 @@ impl Nemesis {
         if let Some(jitter) = &mut self.jitter {
             jitter.tick(sim, cluster);
         }
+        self.starve(cluster, now);
         let (due, later) = self.endings.drain(..).partition(|(at, _)| *at <= now);
         self.endings = later;
         for (_, ending) in due {
@@ -234,11 +240,14 @@ impl Nemesis {
                 cluster.delay_between_zones(sim, &a, &b);
                 sim.repair(a.as_str(), b.as_str());
             }
+            Ending::QuickenAll(host, peers) => {
+                for peer in peers {
+                    self.end(sim, cluster, Ending::Quicken(host.clone(), peer));
+                }
+            }
             Ending::PowerLoss(node, peers) => {
                 cluster.stop(sim, node, Fault::PowerLoss, &mut self.rng);
-                for peer in peers {
-                    self.end(sim, cluster, Ending::Quicken(cluster.nodes[node].machine.name.clone(), peer));
-                }
+                self.end(sim, cluster, Ending::QuickenAll(cluster.nodes[node].machine.name.clone(), peers));
                 return Some(Ending::Restart(vec![node]));
             }
             Ending::Majority(ending) => {
@@ -254,7 +263,10 @@ impl Nemesis {
                 return Some(Ending::Repair(later));
             }
             Ending::Release(held) => held.iter().for_each(|(a, b)| sim.release(a.as_str(), b.as_str())),
-            Ending::Resume(node) => cluster.nodes[node].machine.set_paused(false),
+            Ending::Resume(node) => {
+                self.starved = None;
+                cluster.nodes[node].machine.set_paused(false);
+            }
             Ending::HealthyDisk(node) => cluster.nodes[node].machine.slow_disk(1),
             Ending::RepairDisk(node) => self.reboot(sim, cluster, node, Fault::Crash),
         }

@@ -30,6 +30,7 @@ impl Nemesis {
                 Some(Ending::Restart(vec![leader]))
             }
             Kind::BucketLeader(fault) => self.strike_bucket_leader(sim, cluster, fault),
+            Kind::Impair(fault) => self.impair(sim, cluster, fault),
             Kind::Reboot => {
                 let node = self.running(cluster)?;
                 self.reboot(sim, cluster, node, Fault::PowerLoss);
@@ -199,6 +200,7 @@ impl Nemesis {
             LeaderFault::Isolate => return Some(Ending::Repair(cut(sim, &[leader], &peers))),
             LeaderFault::IsolateFromSuccessor => return Some(Ending::RepairFollowers(cut(sim, &[leader], &peers))),
             LeaderFault::DropOutgoing => peers.into_iter().map(|peer| (leader.clone(), peer)).collect(),
+            LeaderFault::DropRepliesToFollower => vec![(leader, peers.choose(&mut self.rng)?.clone())],
             LeaderFault::DropIncoming => peers.into_iter().map(|peer| (peer, leader.clone())).collect(),
             LeaderFault::PowerLoss => {
                 cluster.stop(sim, node, Fault::PowerLoss, &mut self.rng);
