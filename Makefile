@@ -90,7 +90,7 @@ sim: ## check the invariants on SEEDS simulation seeds, and that they catch each
 
 chaos: build ## inject faults into five real nodes for MINUTES and check the guarantees; SEED=N repeats a run
 	KV_CHAOS_MINUTES=$(MINUTES) $(if $(SEED),KV_CHAOS_SEED=$(SEED)) \
-		$(TEST_RELEASE) chaos::promises_hold chaos::callers_find_another_node chaos::both_sides
+		$(TEST_RELEASE) chaos::promises_hold chaos::callers_find_another_node chaos::both_sides chaos::one_impaired
 
 redis-check: server test-clients ## check 10,000 histories, 1,000,000 replies against redis-server, and 10,000 jobs
 	@test -x "$(KV_NEWER_REDIS)" || { echo "set KV_NEWER_REDIS to the path of redis-server 7.4" >&2; exit 1; }

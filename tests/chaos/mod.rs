@@ -11,13 +11,15 @@
 //! such as dots, are checked only in the simulation.
 //!
 //! A second test fails one node at a time and measures how long [`callers`] take to succeed on another node. A
-//! third splits the cluster while both sides write mergeable values ([`merging`]), for at most a minute.
+//! third splits the cluster while both sides write mergeable values ([`merging`]), for at most a minute. A fourth checks
+//! the latency while one node is [`impaired`], for at most four minutes.
 //!
 //! `KV_CHAOS_MINUTES` sets the duration (default: 20 seconds). `KV_CHAOS_SEED` sets the seed (default: fixed for the
 //! default duration, random otherwise). The seed determines the faults, but their effects on real processes vary.
 
 mod callers;
 mod figures;
+mod impaired;
 mod merging;
 mod nemesis;
 mod network;
@@ -62,4 +64,10 @@ async fn callers_find_another_node() {
 #[tokio::test]
 async fn both_sides_of_a_split_keep_writing() {
     merging::run(plan().1.min(Duration::from_secs(60))).await;
+}
+
+#[tokio::test]
+async fn one_impaired_node_does_not_set_the_latency() {
+    let (seed, length) = plan();
+    impaired::run(seed, length.min(Duration::from_secs(240))).await;
 }

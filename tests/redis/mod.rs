@@ -7,6 +7,7 @@
 //! - [`regions`] covers local quorums in distant zones.
 //! - [`transactional`], [`transactional_reads`] and [`transactional_faults`] cover transactional buckets.
 //! - [`damaged_files`] covers lost, truncated, corrupt and unreadable files.
+//! - [`impaired`] covers cordons and bad links.
 //! - [`isolation`] covers what one client can cost the others.
 //! - [`streams`] and [`notifications`] cover blocked readers, keyspace events, tracking and `WAIT` across nodes.
 //! - [`failover`] covers Sentinel and Cluster clients, and [`feature_gate`] streams during an upgrade.
@@ -50,6 +51,7 @@ mod failover;
 mod feature_gate;
 mod functions;
 mod histories;
+mod impaired;
 mod isolation;
 mod job_queues;
 mod large;
