@@ -38,7 +38,7 @@ pub struct Measurements {
     pub copied_bytes: u64,
     /// How long the process could not run.
     pub paused: Duration,
-    /// The longest delay of a timer on the event loop that answers pings.
+    /// The mean delay of a timer on the event loop that answers pings.
     pub loop_delay: Duration,
     /// The mean for each peer. `None` if it is unreachable.
     pub round_trips: BTreeMap<StoreId, Option<Duration>>,

@@ -20,7 +20,7 @@ use crate::redis::Feature;
 use crate::runtime::env::now;
 use crate::stats::Counter;
 
-const TICK: Duration = Duration::from_millis(250);
+const TICKS_PER_ROUND: u32 = 4;
 /// A timer on an idle event loop can be this late.
 const TIMER_RESOLUTION: Duration = Duration::from_millis(2);
 /// A healthy node reports to this many peers before and after it, in the order of their store IDs.
@@ -63,9 +63,9 @@ impl Monitor {
             let mut loop_delay = Duration::ZERO;
             while now() < round_end {
                 self.update().await;
-                let due = now() + TICK;
+                let due = now() + ROUND / TICKS_PER_ROUND;
                 sleep_until(due).await;
-                loop_delay = loop_delay.max(due.elapsed().saturating_sub(TIMER_RESOLUTION));
+                loop_delay += due.elapsed().saturating_sub(TIMER_RESOLUTION) / TICKS_PER_ROUND;
                 for (from, report) in std::mem::take(&mut *lock(&self.services.node.inner.impairments.inbox)) {
                     self.detector.on_report(from, report);
                 }
