@@ -11,8 +11,8 @@
 //! such as dots, are checked only in the simulation.
 //!
 //! A second test fails one node at a time and measures how long [`callers`] take to succeed on another node. A
-//! third splits the cluster while both sides write mergeable values ([`merging`]), for at most a minute. A fourth checks
-//! the latency while one node is [`impaired`], for at most four minutes.
+//! third splits the cluster while both sides write mergeable values ([`merging`]), for at most a minute. A fourth
+//! checks the latency while one node is [`impaired`], for at most four minutes.
 //!
 //! `KV_CHAOS_MINUTES` sets the duration (default: 20 seconds). `KV_CHAOS_SEED` sets the seed (default: fixed for the
 //! default duration, random otherwise). The seed determines the faults, but their effects on real processes vary.

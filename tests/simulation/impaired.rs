@@ -18,8 +18,8 @@ const FAULTS: [Impairment; 5] =
 const CORDONING_TIME: Duration = Duration::from_secs(15);
 
 impl Plan {
-    /// One lasting fault, in an ordinary bucket on even seeds and in a transactional one on odd seeds. One seed in three
-    /// continues until the mark has been cleared.
+    /// One lasting fault, in an ordinary bucket on even seeds and in a transactional one on odd seeds. One seed in
+    /// three continues until the mark has been cleared.
     pub fn impaired(seed: u64) -> Plan {
         let fault = FAULTS[seed as usize / 2 % FAULTS.len()];
         let mut plan = if seed.is_multiple_of(2) {

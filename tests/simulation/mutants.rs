@@ -38,6 +38,7 @@ const RARE: &[Mutant] = &[
     Mutant::ContinueFencedClaim,
     Mutant::AnswerFromCache,
     Mutant::ConfirmUsersUnsaved,
+    Mutant::KeepClaimsWhileSlow,
 ];
 
 /// Each mutant, and seeds that have exposed it. A search tries them first, so an outdated seed costs only time.
@@ -113,8 +114,8 @@ const RECORDED: &[(Mutant, &[u64])] = &[
     (Mutant::ReadLeaseFromReply, &[0]),
     (Mutant::ForgetPromise, &[2]),
     (Mutant::KeepLeaseInHandover, &[0]),
-    (Mutant::IgnoreSlowness, &[0]),
-    (Mutant::KeepClaimsWhileSlow, &[0]),
+    (Mutant::IgnoreSlowness, &[1]),
+    (Mutant::KeepClaimsWhileSlow, &[6]),
     (Mutant::RunRelayedTwice, &[0]),
     (Mutant::ConfirmUsersUnsaved, &[1]),
 ];

@@ -31,7 +31,7 @@ const ANNOUNCEMENT_ROUNDS: usize = 10;
 /// What a node has measured in one round.
 #[derive(Clone, Default)]
 pub struct Measurements {
-    /// The mean duration, or the age of an fsync that has not ended. `None` if the disk was idle.
+    /// How long a write had to expect to wait for an fsync. `None` if the disk was idle.
     pub fsync: Option<Duration>,
     pub written_bytes: u64,
     /// For rebalancing and repair, in either direction.
@@ -185,8 +185,10 @@ impl Detector {
             return false;
         }
         let explained = self.work_delay() + report.map_or(Duration::ZERO, |report| report.work_delay);
-        let mut others = self.witnesses().filter(|(store, _)| *store != peer);
-        self.late[&peer].is_none_or(|delay| delay > LINK_FLOOR + explained)
+        let mut others = self.witnesses().filter(|(store, _)| !self.late.contains_key(store));
+        // The others need a round to report that the peer has stopped.
+        let was_unreachable = self.recent.get(1).is_some_and(|round| round.round_trips.get(&peer) == Some(&None));
+        self.late[&peer].map_or(was_unreachable, |delay| delay > LINK_FLOOR + explained)
             && others.any(|(_, other)| !other.late.contains_key(&peer) && !other.late.contains_key(&self.own))
     }
 

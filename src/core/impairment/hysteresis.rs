@@ -2,7 +2,7 @@
 
 /// The mark is set after this many bad rounds among the last [`WINDOW`], which also catches intermittent faults.
 const BAD_ROUNDS_MIN: u32 = 5;
-const WINDOW: u32 = 12;
+const WINDOW: u32 = 20;
 /// The rounds for which the first mark outlasts its fault. They double with each further mark.
 const CLEAR_ROUNDS: u32 = 20;
 const DOUBLINGS_MAX: u32 = 5;

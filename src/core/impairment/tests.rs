@@ -153,6 +153,20 @@ fn an_intermittent_fault_sets_the_mark_at_most_twice() {
 }
 
 #[test]
+fn short_stalls_add_up_but_restarts_of_a_peer_do_not() {
+    let repeat = |rounds, fault| {
+        let mut cluster = Cluster::warmed_up(3);
+        for _ in 0..6 {
+            cluster.run(4 - rounds, healthy);
+            cluster.run(rounds, fault);
+        }
+        cluster.run(1, healthy)
+    };
+    assert_eq!(repeat(1, slow_disk), ["1 disk"]);
+    assert_eq!(repeat(2, |node, round| set_links(node, round, 9, None)), NONE);
+}
+
+#[test]
 fn only_a_minority_is_marked_and_a_recovered_node_makes_room() {
     fn second_is_starved(node: u128, round: &mut Measurements) {
         round.paused = u32::from(node == 2) * 700 * MS;

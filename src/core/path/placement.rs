@@ -42,7 +42,7 @@ impl Placement {
     }
 }
 
-/// The other live primaries, the fittest and fastest first. If there are none and the write is sloppy, the live fallbacks.
+/// The other live primaries, by fitness and latency. If there are none and the write is sloppy, the live fallbacks.
 fn targets(node: &impl NodeState, route: &Route, sizes: QuorumSizes, is_primary: bool) -> Vec<StoreId> {
     let (own, live) = (node.store(), node.live());
     let is_target = |store: &StoreId| *store != own && live(*store) && !node.is_drained(*store);

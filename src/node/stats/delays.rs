@@ -5,7 +5,7 @@ use std::sync::Mutex;
 use std::time::Duration;
 
 use kv_core::id::StoreId;
-use kv_core::impairment::Measurements;
+use kv_core::impairment::{Measurements, ROUND};
 use kv_core::sync::lock;
 
 use crate::runtime::env::{Moment, now};
@@ -16,6 +16,8 @@ pub(crate) struct DelayMeter(Mutex<State>);
 #[derive(Debug, Default)]
 struct State {
     fsyncs: Mean,
+    /// The mean wait of a write that arrives at a random time. Unlike `fsyncs`, it shows a stall among fast fsyncs.
+    fsync_wait: Duration,
     fsync_began: Option<Moment>,
     written_bytes: u64,
     copied_bytes: u64,
@@ -50,7 +52,9 @@ impl DelayMeter {
     pub fn end_fsync(&self) {
         let mut state = lock(&self.0);
         if let Some(began) = state.fsync_began.take() {
-            state.fsyncs.add(began.elapsed());
+            let took = began.elapsed();
+            state.fsyncs.add(took);
+            state.fsync_wait += took.mul_f64(took.div_duration_f64(ROUND).min(1.0) / 2.0);
         }
     }
 
@@ -77,8 +81,10 @@ impl DelayMeter {
             *last = mean.take().unwrap_or(*last);
             reachable.binary_search(peer).is_ok()
         });
+        let wait = std::mem::take(&mut state.fsync_wait);
+        let completed = state.fsyncs.take().map(|mean| mean.max(wait));
         Measurements {
-            fsync: state.fsyncs.take().max(state.fsync_began.map(|began| began.elapsed())),
+            fsync: completed.max(state.fsync_began.map(|began| began.elapsed())),
             written_bytes: std::mem::take(&mut state.written_bytes),
             copied_bytes: std::mem::take(&mut state.copied_bytes),
             paused: std::mem::take(&mut state.paused),

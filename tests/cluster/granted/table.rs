@@ -228,9 +228,10 @@ fn native() -> Vec<(Takes, ToNode)> {
     ]
 }
 
-fn extensions() -> [(Takes, ClientRequest); 4] {
+fn extensions() -> [(Takes, ClientRequest); 5] {
     [
         (LOGIN, ClientRequest::Capabilities),
+        (LOGIN, ClientRequest::Impaired),
         (WATCH, ClientRequest::Workload),
         (ADMIN, ClientRequest::Backup(BackupCommand::Roots { snapshot: 0 })),
         (ADMIN, ClientRequest::Restore(RestorePage { held_ms: None, objects: vec![] })),
