@@ -14,6 +14,7 @@ use tokio::time::sleep;
 use crate::group::Group;
 use crate::membership::is_majority;
 use crate::raft::Replica;
+use crate::raft::types::Vote;
 
 /// The delay for each voter of a better rank, or earlier in the preference list. It makes split votes rare.
 const STAGGER: Duration = Duration::from_millis(60);
@@ -29,10 +30,13 @@ pub async fn campaign(group: Arc<Group>, replica: Arc<Replica>) {
         .map_or(replica.term(), |(route, _)| route.term)
         .min(replica.term());
     let (mut term, mut round_trip) = (first_term, Duration::ZERO);
+    // Raft's metrics are out of date while it waits for the disk.
+    let voted_term = || replica.log.vote().leader_id.term;
+    let has_won = || replica.log.vote() == Vote::new_committed(voted_term(), replica.id);
     loop {
         // An election has begun, on this voter or another.
-        while std::mem::replace(&mut term, replica.term()) != term {
-            let time = 2 * round_trip + BACKOFF.delay((term - first_term) as u32);
+        while std::mem::replace(&mut term, voted_term()) != term {
+            let time = 2 * round_trip + BACKOFF.delay(term.saturating_sub(first_term) as u32);
             sleep(time + time * (host.random() % 100) as u32 / 100).await;
         }
         let mut targets = host.targets();
@@ -44,22 +48,26 @@ pub async fn campaign(group: Arc<Group>, replica: Arc<Replica>) {
         // The other voters have promised about as long.
         replica.log.promise.await_expiry().await;
         sleep(STAGGER * rank as u32).await;
-        let is_needed = || group.live_leader(&replica).is_none() && replica.elected_term().is_none();
+        let is_needed = || group.live_leader(&replica).is_none() && !has_won();
         if !is_needed() || replica.storage.is_stalled() || !replica.membership().voter_ids().any(|id| id == replica.id)
         {
             return;
         }
         let began = now();
-        if could_win(&group, &replica).await
-            && is_needed()
-            && replica.term() == term
-            && replica.raft.trigger().elect().await.is_err()
-        {
-            return;
+        if could_win(&group, &replica).await && catch_up(&replica).await && is_needed() && voted_term() == term {
+            // On a slow disk, each election would otherwise be replaced by the next before its votes arrive.
+            if replica.raft.trigger().elect().await.is_err() || !catch_up(&replica).await {
+                return;
+            }
         }
         round_trip = began.elapsed();
         sleep(ELECTION_TIME).await;
     }
+}
+
+/// Waits until Raft has handled and stored everything that it has received. Returns whether it is still running.
+async fn catch_up(replica: &Replica) -> bool {
+    replica.raft.is_initialized().await.is_ok()
 }
 
 async fn could_win(group: &Group, replica: &Replica) -> bool {

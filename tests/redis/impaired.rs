@@ -1,4 +1,4 @@
-//! Cordons, and requests across a cut link. `chaos::impaired` covers the detection of slow nodes.
+//! Cordons, bad links and elections on slow disks. `chaos::impaired` covers the detection of slow nodes.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -114,4 +114,21 @@ async fn reads_leave_a_replica_that_loses_to_their_hedges() {
         })
         .await;
     }
+}
+
+#[tokio::test]
+async fn voters_whose_fsync_outlasts_the_election_timer_elect_a_leader() {
+    let buckets = "[buckets.db1]\ntransactions = true\n";
+    let mut nodes = Nodes::prepare_setup(Setup { buckets, sync: "always", ..Nodes::setup(3, TIMING) });
+    if !nodes.cluster.enable_disk_faults_or_skip() {
+        return;
+    }
+    nodes.run_all().await;
+    let leader = nodes.healthy_leader(1).await;
+    for id in 1..=3 {
+        nodes.cluster.delay_fsync(id, Duration::from_millis(400)).unwrap();
+    }
+    nodes.cluster.kill(&[leader]);
+    let mut redis = nodes.connect_to(leader % 3 + 1, 1).await;
+    until_true("a write succeeds", async || redis.ask("SET key v").await == "OK").await;
 }
