@@ -138,7 +138,7 @@ impl Leadership {
         let is_full = |id: ReplicaId| self.status(id).is_some_and(|status| status.is_full);
         for id in members(&situation) {
             let is_paused = others_suffice && is_full(id);
-            replica.network.peer(id, |peer| peer.is_paused = is_paused);
+            replica.network.peer(id, |peer| peer.paused_in = is_paused.then_some(self.route.term));
         }
         // A new leader may hear from a full replica before it hears from the others.
         let is_awaited = |store| self.group.host.is_reachable(store) && !self.statuses.borrow().contains_key(&store);
@@ -226,7 +226,7 @@ impl Leadership {
     fn needed_by(&self, id: ReplicaId) -> Option<Option<u64>> {
         let (replica, peer) = (&self.replica, self.replica.network.peer(id, |peer| *peer));
         let needed = replica.matched(id).max(peer.snapshot_index);
-        let is_catching_up = !peer.is_paused && self.status(id).is_some_and(|status| status.is_healthy());
+        let is_catching_up = peer.paused_in.is_none() && self.status(id).is_some_and(|status| status.is_healthy());
         let extra = if is_catching_up { CATCHING_UP_BYTES_MIN + 2 * replica.machine.header().totals.bytes } else { 0 };
         let is_reachable_by_log = needed.is_none() || needed >= replica.log.purged();
         (is_reachable_by_log && replica.log_bytes_from(needed.unwrap_or(0)) <= RETAINED_BYTES_MAX + extra)

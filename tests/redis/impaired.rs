@@ -60,6 +60,7 @@ async fn a_cordoned_node_gives_up_its_work_until_it_is_uncordoned() {
     until_true("all work returns", async || users_of(&nodes, &client, node).await.len() == 3).await;
     nodes.http(node).until_answers("/health/ready", 200, "true").await;
     nodes.wait_for_group(1, |group| group.leader == node).await;
+    nodes.connect_to(node, 1).await.expect("INCR counter", "1").await;
 }
 
 #[tokio::test]

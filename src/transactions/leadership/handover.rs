@@ -10,7 +10,7 @@ use kv_node::redis::Feature;
 use kv_node::runtime::env::now;
 use tokio::time::{sleep, timeout};
 
-use super::Leadership;
+use super::{Leadership, members};
 use crate::membership::{Situation, Voters};
 use crate::message::RaftMessage;
 use crate::raft::types::ReplicaId;
@@ -98,6 +98,10 @@ impl Leadership {
                         host.node_of(successor.store)
                     );
                     has_asked = true;
+                    // A voter that received one more batch would reject the successor.
+                    for id in members(&situation) {
+                        replica.network.peer(id, |peer| peer.paused_in = Some(self.route.term));
+                    }
                     if replica.network.call(*successor, message(self.route.term)).await.is_none() {
                         return;
                     }
@@ -105,7 +109,7 @@ impl Leadership {
                 sleep(POLL).await;
             }
         };
-        // The next tick resumes serving if this fails.
+        // The next tick resumes serving and replicating if this fails.
         let _ = timeout(TIMEOUT, hand_over).await;
     }
 }

@@ -45,8 +45,8 @@ pub struct PeerState {
     acknowledged: (u64, Option<LogId>),
     /// It has lost entries that it had acknowledged, so it must be rebuilt.
     pub is_reverted: bool,
-    /// It gets no entries, because its disk is nearly full and the others suffice.
-    pub is_paused: bool,
+    /// The term in which it gets no entries: its disk is nearly full and the others suffice, or the leader hands over.
+    pub paused_in: Option<u64>,
     /// It needs the log from this index on, once it has the snapshot that was last sent to it.
     pub snapshot_index: Option<u64>,
 }
@@ -122,7 +122,7 @@ impl Connection {
             return Some(AppendEntriesResponse::Success);
         }
         let (peer, in_flight) = network.with_entry(self.to, |entry| entry.clone());
-        if peer.is_reverted || peer.is_paused && !is_empty {
+        if peer.is_reverted || peer.paused_in == Some(term) && !is_empty {
             return None;
         }
         let _permit = if is_empty { Some(in_flight.try_acquire().ok()?) } else { None };
