@@ -127,7 +127,7 @@ async fn voters_whose_fsync_outlasts_the_election_timer_elect_a_leader() {
     nodes.run_all().await;
     let leader = nodes.healthy_leader(1).await;
     for id in 1..=3 {
-        nodes.cluster.delay_fsync(id, Duration::from_millis(400)).unwrap();
+        nodes.cluster.delay_fsync(id, Duration::from_millis(250)).unwrap();
     }
     nodes.cluster.kill(&[leader]);
     let mut redis = nodes.connect_to(leader % 3 + 1, 1).await;

@@ -254,6 +254,10 @@ impl Nookeeper {
         if vote.leader_id().voted_for() != Some(caller) {
             return Answer::Failed { cause: format!("{caller} sent another replica's vote: {vote}") };
         }
+        // The time that this replica's disk takes must not count as the leader's silence.
+        if matches!(&call, RaftCall::Append(request) if !request.entries.is_empty()) {
+            self.0.contact.on_receiving(caller);
+        }
         let answer = network::answer(&self.0.raft, call).await;
         let follows = match &answer {
             Answer::Append(response) => !matches!(response, openraft::raft::AppendEntriesResponse::HigherVote(_)),

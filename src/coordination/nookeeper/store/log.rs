@@ -2,6 +2,7 @@
 
 use std::fmt::Debug;
 use std::ops::RangeBounds;
+use std::time::Duration;
 
 use openraft::storage::{LogFlushed, LogState, RaftLogStorage};
 use openraft::{
@@ -9,6 +10,7 @@ use openraft::{
     StorageIOError, Vote,
 };
 use redb::Durability;
+use tokio::time::{Instant, sleep};
 
 use super::file::{COMMITTED, File, FileError, PURGED, SNAPSHOT_META, VOTE};
 use super::incoming::Incoming;
@@ -16,6 +18,9 @@ use crate::nookeeper::types::{RaftId, Types};
 
 /// The target size of a replication batch. Its last entry can add up to 1 MiB, the largest write.
 const BATCH_BYTES: u64 = 1 << 20;
+/// After an append that took this long, the next one first lets the thread's other tasks run.
+const SLOW_APPEND: Duration = Duration::from_millis(100);
+const SLOW_APPEND_PAUSE: Duration = Duration::from_millis(2);
 
 /// A shared handle to one replica's Raft log.
 ///
@@ -26,6 +31,7 @@ pub struct LogStore {
     pub(super) incoming: Incoming,
     /// In a reader: the stored vote's leader ID when the reader was created.
     pub(super) reader_term: Option<LeaderId<RaftId>>,
+    pub(super) was_append_slow: bool,
 }
 
 /// The result of a storage call. openraft stops the replica at the first error.
@@ -97,10 +103,16 @@ impl RaftLogStorage<Types> for LogStore {
         I: IntoIterator<Item = Entry<Types>> + OptionalSend,
         I::IntoIter: OptionalSend,
     {
+        // The leader would otherwise send nothing until it has stored all queued commands, and lose its term.
+        if self.was_append_slow {
+            sleep(SLOW_APPEND_PAUSE).await;
+        }
+        let began = Instant::now();
         let append = self
             .file
             .change(Durability::Immediate, |changes| entries.into_iter().try_for_each(|entry| changes.append(&entry)));
         append.map_err(on(ErrorSubject::Logs, ErrorVerb::Write))?;
+        self.was_append_slow = began.elapsed() >= SLOW_APPEND;
         flushed.log_io_completed(Ok(()));
         Ok(())
     }

@@ -40,7 +40,7 @@ pub fn open(database: Database) -> Result<(LogStore, Machine), OpenError> {
     let file = File::open(database)?;
     let incoming = Incoming::default();
     let machine = Machine::open(file.clone(), incoming.clone())?;
-    Ok((LogStore { file, incoming, reader_term: None }, machine))
+    Ok((LogStore { file, incoming, reader_term: None, was_append_slow: false }, machine))
 }
 
 /// Opens an existing file with a full integrity check, so that corruption is found immediately.
