@@ -36,6 +36,7 @@ pub fn zone_route(ring: &Ring, route: &Route, n: u8, own: StoreId) -> Option<Rou
     if mutant!(CountRemoteReplica)
         && let Some(remote) = far_owners.first()
     {
+        local.owners.pop();
         local.owners.push(*remote);
         local.strangers.retain(|store| store != remote);
     }
