@@ -43,6 +43,7 @@ pub mod quorum;
 pub mod reap;
 pub mod request;
 pub mod ring;
+pub mod shard;
 pub mod shedding;
 pub mod skew;
 pub mod sort;

@@ -173,6 +173,18 @@ pub enum Mutant {
     /// A relay passes a repeated request on as a first attempt.
     #[cfg(feature = "mutants")]
     RunRelayedTwice,
+    /// A shard serves a key whose slot belongs to another.
+    #[cfg(feature = "mutants")]
+    ServeForeignSlot,
+    /// A listing leaves out the last shard.
+    #[cfg(feature = "mutants")]
+    ListingSkipsShard,
+    /// A backup leaves out the last shard.
+    #[cfg(feature = "mutants")]
+    BackupSkipsShard,
+    /// A connection sends each reply at once, before those of earlier commands in other shards.
+    #[cfg(feature = "mutants")]
+    ReplyOutOfOrder,
     /// A checkpoint includes changes that are not committed.
     #[cfg(feature = "mutants")]
     CheckpointAheadOfLog,

@@ -69,10 +69,15 @@ pub fn assign(
     if previous.len() != partitions as usize {
         return Err(AssignError::PreviousPartitions { previous: previous.len(), partitions });
     }
-    let mut network = Network::new(&fair(partitions, replication, &members), indices(previous, &members));
+    Ok(reassign(replication, &members, previous))
+}
+
+/// [`assign`] for any number of partitions or shards. `members` must be valid and sorted by store.
+pub(crate) fn reassign(replication: u8, members: &[Member], previous: &[Vec<StoreId>]) -> Vec<Vec<StoreId>> {
+    let mut network = Network::new(&fair(previous.len() as u32, replication, members), indices(previous, members));
     settle(&mut network);
     let seated = network.into_owners().into_iter().zip(previous).enumerate();
-    Ok(seated.map(|(p, (owners, previous))| seat(Partition(p as u16), &owners, previous, &members)).collect())
+    seated.map(|(p, (owners, previous))| seat(Partition(p as u16), &owners, previous, members)).collect()
 }
 
 /// Converts `owners` to distinct indices into `members` (sorted by store), dropping non-members.

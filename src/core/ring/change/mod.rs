@@ -49,7 +49,7 @@ pub use plan::{NodePlan, Plan, Situation, plan};
 pub use pressing::copying_goes_on;
 pub use refusal::Refusal;
 use serde::{Deserialize, Serialize};
-pub use target::{Moves, Target};
+pub use target::{Moves, Target, inherited};
 pub use why::{Waits, why};
 
 /// A store's role in the ring.

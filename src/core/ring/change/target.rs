@@ -37,7 +37,7 @@ impl Target {
 }
 
 /// Substitutes each lost store's replacement, unless the replacement is already a primary.
-pub(super) fn inherited(owners: &[StoreId], heirs: &BTreeMap<StoreId, StoreId>) -> Vec<StoreId> {
+pub fn inherited(owners: &[StoreId], heirs: &BTreeMap<StoreId, StoreId>) -> Vec<StoreId> {
     let heir = |store: &StoreId| heirs.get(store).filter(|heir| !owners.contains(heir)).copied();
     owners.iter().map(|store| heir(store).unwrap_or(*store)).collect()
 }
