@@ -10,12 +10,12 @@ use crate::id::{Epoch, Partition, StoreId};
 use crate::key::Token;
 use crate::ring::{Motion, Slice};
 
-/// By bucket name.
+/// The groups of the buckets with one shard, by name.
 pub type GroupSpecs = BTreeMap<String, GroupSpec>;
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct GroupSpec {
-    /// A bucket gets a new ID each time it becomes transactional.
+    /// A bucket gets a new ID each time it becomes transactional or changes its shards.
     pub id: u64,
     /// The number of recoveries from a lost majority.
     pub generation: u32,
@@ -32,7 +32,7 @@ pub enum Phase {
     /// Requests wait while the nodes verify that the ordinary bucket is empty.
     Creating,
     Active,
-    /// The bucket becomes ordinary if the group is empty, and otherwise active again.
+    /// If all its groups are empty, the bucket becomes ordinary or gets other shards. Otherwise it is active again.
     Closing,
     /// A majority of the voters is permanently lost. The replicas stop, so that their logs can be compared.
     Recovering,
@@ -46,12 +46,12 @@ impl GroupSpec {
     }
 }
 
-/// The partition whose primaries replicate the bucket.
+/// The partition whose primaries replicate a bucket with one shard.
 pub fn home_partition(bucket: &[u8], partitions: u32) -> Partition {
     Token(xxh3_64(bucket)).partition(partitions)
 }
 
-/// The stores that should be voters, given the slice of the home partition. The group moves while that is pending.
+/// The stores that should be voters, given the slice of their shard. The group moves while that is pending.
 /// It shrinks only after the switch, because a rollback would leave it with too few voters to serve.
 pub fn target_voters(slice: &Slice, bucket: &BucketSettings) -> Vec<StoreId> {
     let stores = match &slice.motion {

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use super::{BucketSettings, CollectionMode, Locality};
 use crate::compat::ReleasedBuckets;
-use crate::group::{GroupSpec, GroupSpecs};
 use crate::key::DEFAULT_BUCKET;
+use crate::shard::{Shard, ShardMap, ShardSpec};
 
 /// The buckets that have their own properties, by name.
 pub type BucketMap = BTreeMap<String, BucketSettings>;
@@ -31,7 +31,8 @@ pub struct Buckets {
     inherited: BucketSettings,
     has_transactions: bool,
     has_importer: bool,
-    groups: GroupSpecs,
+    has_shards: bool,
+    groups: ShardMap,
     pub(crate) released: ReleasedBuckets,
 }
 
@@ -50,13 +51,23 @@ impl Buckets {
         }
         let has_transactions = configured.values().any(|settings| settings.transactions);
         let has_importer = configured.values().any(|settings| settings.importer.is_some());
-        let (released, groups) = (ReleasedBuckets::new(&configured, &inherited), GroupSpecs::new());
-        Buckets { configured, effective, by_type, inherited, has_transactions, has_importer, groups, released }
+        let released = ReleasedBuckets::new(&configured, &inherited);
+        Buckets {
+            configured,
+            effective,
+            by_type,
+            inherited,
+            has_transactions,
+            has_importer,
+            has_shards: false,
+            groups: ShardMap::new(),
+            released,
+        }
     }
 
     #[must_use]
-    pub fn with_groups(self, groups: GroupSpecs) -> Buckets {
-        Buckets { groups, ..self }
+    pub fn with_groups(self, groups: ShardMap) -> Buckets {
+        Buckets { has_shards: groups.values().any(|shards| shards.len() > 1), groups, ..self }
     }
 
     #[inline]
@@ -75,14 +86,30 @@ impl Buckets {
     }
 
     #[inline]
-    pub fn groups(&self) -> &GroupSpecs {
+    pub fn groups(&self) -> &ShardMap {
         &self.groups
     }
 
-    /// The Raft group of a transactional bucket.
+    /// Empty unless the bucket is transactional. The property `shards` differs while a change is undecided.
     #[inline]
-    pub fn group(&self, name: &[u8]) -> Option<&GroupSpec> {
-        self.groups.get(str::from_utf8(name).ok()?)
+    pub fn shards(&self, name: &[u8]) -> &[ShardSpec] {
+        str::from_utf8(name).ok().and_then(|name| self.groups.get(name)).map_or(&[], Vec::as_slice)
+    }
+
+    #[inline]
+    pub fn shard(&self, name: &[u8], shard: Shard) -> Option<&ShardSpec> {
+        let specs = self.shards(name);
+        specs.get(usize::from(shard.index)).filter(|_| specs.len() == usize::from(shard.count))
+    }
+
+    /// Whether the bucket has several shards.
+    #[inline]
+    pub fn is_sharded(&self, name: &[u8]) -> bool {
+        self.has_shards && self.shards(name).len() > 1
+    }
+
+    pub fn any_is_sharded(&self) -> bool {
+        self.has_shards
     }
 
     /// The buckets that have `max_bytes` and are not transactional.

@@ -114,6 +114,11 @@ impl PropertyChanges {
         self.properties.iter().any(|property| property.name == "transactions").then_some(self.values.transactions)
     }
 
+    /// The new value of `shards`, if there is one.
+    pub fn shards(&self) -> Option<u16> {
+        self.properties.iter().any(|property| property.name == "shards").then_some(self.values.shards)
+    }
+
     /// The built-in defaults with these changes.
     pub fn values(&self) -> &BucketSettings {
         &self.values

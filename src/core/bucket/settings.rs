@@ -3,7 +3,7 @@
 use serde::Serialize;
 
 use super::property::Applies::{Always, IgnoredWithTransactions, WithTransactions, WithoutTransactions};
-use super::values::{ByteLimit, ImporterId, PropertyValue, Replicas, ZoneName};
+use super::values::{ByteLimit, ImporterId, PropertyValue, Replicas, ShardCount, ZoneName};
 use super::{BlindWrite, CollectionMode, Conflict, Eviction, Locality, OnSiblings, Property, QuorumSize};
 
 /// A row has the help text, name, type and default, and then the fields of [`Property`] that differ from the usual.
@@ -70,6 +70,9 @@ properties! {
     /// true orders all keys of the bucket in one Raft log, so that MULTI and Lua scripts are atomic over any keys.
     /// To change it, the bucket must be empty and all nodes must be up.
     transactions: bool = false, since: 5, is_inherited: false;
+    /// The number of Raft groups, each with a range of Redis Cluster's hash slots. With more than 1, the keys of a
+    /// transaction or script must share a hash tag. To change it, the bucket must be empty.
+    shards: ShardCount = 1, since: 7, applies: WithTransactions, is_inherited: false;
     /// "zone" counts r and w among the replicas in the zone of the node that receives a request, and replicates to
     /// the other zones asynchronously.
     locality: Locality = Locality::Cluster, since: 5, applies: WithoutTransactions;

@@ -6,6 +6,7 @@ use std::str::FromStr;
 use serde::{Deserialize, Serialize};
 
 use super::QuorumSize;
+use crate::shard::SHARDS_MAX;
 
 /// The value of a property that is not set.
 const NONE: &str = "none";
@@ -178,6 +179,20 @@ impl PropertyValue for Replicas {
 
     fn format(&self) -> String {
         self.map_or("default".into(), |n| n.to_string())
+    }
+}
+
+pub type ShardCount = u16;
+
+impl PropertyValue for ShardCount {
+    const EXPECTED: &str = "a number from 1 to 256";
+
+    fn parse(text: &str) -> Option<Self> {
+        text.parse().ok().filter(|count| (1..=SHARDS_MAX).contains(count))
+    }
+
+    fn format(&self) -> String {
+        self.to_string()
     }
 }
 
