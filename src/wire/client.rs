@@ -5,10 +5,12 @@
 use bytes::Bytes;
 use kv_core::impairment::{ImpairedNodes, Impairment};
 use kv_core::request::Failure;
+use kv_core::shard::SlotRange;
 use serde::{Deserialize, Serialize};
 
 use crate::capabilities::Capabilities;
 use crate::frame;
+use crate::group::{ShardMove, ShardReport, ShardRoute, ShardRoutes};
 use crate::report::{BackupAnswer, SnapshotRoots};
 use crate::restore::{RestorePage, Restored};
 use crate::workload::{WorkloadReport, WorkloadReports};
@@ -23,15 +25,21 @@ pub enum ClientRequest {
     Backup(BackupCommand),
     /// Answered by `Restored`. Safe to retry.
     Restore(RestorePage),
-    /// Answered by `Impaired`, for the node and the peers that it reaches. Since version 7.
+    /// Answered by `Impaired`, for the node and the peers that it reaches. This and the following are from version 7.
     Impaired,
+    /// Answered by `ShardRoutes`, from what the node knows already.
+    ShardRoutes,
+    /// Answered by `Shards`, from the leaders of all transactional buckets.
+    Shards,
+    /// Answered by `ShardMoves`, for the staged actions.
+    ShardPlan,
 }
 
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub enum BackupCommand {
     /// Takes a snapshot of the buckets that are not transactional.
     Take,
-    /// Takes a snapshot of a transactional bucket, for the backup that has `snapshot` on this node.
+    /// Takes a snapshot of a transactional bucket with one shard, for the backup that has `snapshot` on this node.
     TakeBucket { snapshot: u64, bucket: Bytes },
     /// Answered by [`ClientResponse::Roots`].
     Roots { snapshot: u64 },
@@ -45,6 +53,8 @@ pub enum BackupCommand {
     Keep { snapshot: u64 },
     /// Frees the snapshot.
     Release { snapshot: u64 },
+    /// Takes a snapshot of the shard that has exactly these slots. Since version 7.
+    TakeShard { bucket: Bytes, slots: SlotRange },
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -55,6 +65,9 @@ pub enum ClientResponse {
     Roots(SnapshotRoots),
     Restored(Restored),
     Impaired(ImpairedNodes),
+    ShardRoutes(ShardRoutes),
+    Shards(Vec<ShardReport>),
+    ShardMoves(Vec<ShardMove>),
 }
 
 impl ClientRequest {
@@ -64,7 +77,10 @@ impl ClientRequest {
             ClientRequest::Capabilities
             | ClientRequest::Workload
             | ClientRequest::Backup(_)
-            | ClientRequest::Impaired => 0,
+            | ClientRequest::Impaired
+            | ClientRequest::ShardRoutes
+            | ClientRequest::Shards
+            | ClientRequest::ShardPlan => 0,
             ClientRequest::Restore(page) => crate::peer::weight_of(&page.objects),
         }
     }
@@ -83,6 +99,9 @@ impl ClientResponse {
             ClientResponse::Backup(BackupAnswer::Page(page)) => page.weight(),
             ClientResponse::Backup(_) => 0,
             ClientResponse::Impaired(nodes) => nodes.len() * size_of::<Impairment>(),
+            ClientResponse::ShardRoutes(routes) => routes.values().flatten().count() * size_of::<ShardRoute>(),
+            ClientResponse::Shards(shards) => size_of_val(&shards[..]),
+            ClientResponse::ShardMoves(moves) => size_of_val(&moves[..]),
             ClientResponse::Roots(roots) => roots.0.len() * size_of::<(u16, u128)>(),
             ClientResponse::Restored(positions) => size_of_val(&positions.0[..]),
         }

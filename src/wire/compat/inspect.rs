@@ -38,8 +38,10 @@ impl ClientRequest {
         match self {
             ClientRequest::Capabilities => Some(BackupRequest::Release { snapshot }),
             ClientRequest::Workload => Some(BackupRequest::Keep { snapshot }),
-            ClientRequest::Backup(command) => Some(command.clone().into_released()),
-            ClientRequest::Impaired => None,
+            ClientRequest::Backup(command) => command.clone().into_released(),
+            ClientRequest::Impaired | ClientRequest::ShardRoutes | ClientRequest::Shards | ClientRequest::ShardPlan => {
+                None
+            }
             ClientRequest::Restore(page) => {
                 Some(BackupRequest::Read { snapshot, after: Some(frame::to_bytes(page)), strays: false })
             }
@@ -70,7 +72,10 @@ impl ClientResponse {
             ClientResponse::Workload(reports) => frame::to_bytes(&reports),
             ClientResponse::Roots(roots) => frame::to_bytes(&roots),
             ClientResponse::Restored(positions) => frame::to_bytes(&positions),
-            ClientResponse::Impaired(_) => unreachable!("no released request has this response"),
+            ClientResponse::Impaired(_)
+            | ClientResponse::ShardRoutes(_)
+            | ClientResponse::Shards(_)
+            | ClientResponse::ShardMoves(_) => unreachable!("no released request has this response"),
         };
         BackupAnswer::Page(Objects { next: Some(cursor), ..Objects::default() })
     }
@@ -94,11 +99,12 @@ impl BackupCommand {
         }
     }
 
-    fn into_released(self) -> BackupRequest {
+    fn into_released(self) -> Option<BackupRequest> {
         let (snapshot, after, strays) = match self {
-            BackupCommand::Take => return BackupRequest::Take,
-            BackupCommand::Keep { snapshot } => return BackupRequest::Keep { snapshot },
-            BackupCommand::Release { snapshot } => return BackupRequest::Release { snapshot },
+            BackupCommand::Take => return Some(BackupRequest::Take),
+            BackupCommand::TakeShard { .. } => return None,
+            BackupCommand::Keep { snapshot } => return Some(BackupRequest::Keep { snapshot }),
+            BackupCommand::Release { snapshot } => return Some(BackupRequest::Release { snapshot }),
             BackupCommand::TakeBucket { snapshot, bucket } => {
                 (snapshot, Some([BUCKET_PREFIX, &bucket].concat().into()), false)
             }
@@ -107,7 +113,7 @@ impl BackupCommand {
             BackupCommand::Start { snapshot, strays, has_buckets } => (snapshot, has_buckets.then(Bytes::new), strays),
             BackupCommand::Continue { snapshot, strays, after } => (snapshot, Some(after), strays),
         };
-        BackupRequest::Read { snapshot, after, strays }
+        Some(BackupRequest::Read { snapshot, after, strays })
     }
 }
 
@@ -126,7 +132,7 @@ mod tests {
             let reads = [None, Some(bucket.clone())].map(|after| BackupRequest::Read { snapshot, after, strays });
             prop_assert_eq!(BackupCommand::from_released(take.clone()), BackupCommand::TakeBucket { snapshot, bucket });
             for command in [BackupCommand::Roots { snapshot }, BackupCommand::Verify { snapshot }] {
-                prop_assert_eq!(BackupCommand::from_released(command.clone().into_released()), command);
+                prop_assert_eq!(BackupCommand::from_released(command.clone().into_released().unwrap()), command);
             }
             let (keep, release) = (BackupRequest::Keep { snapshot }, BackupRequest::Release { snapshot });
             for request in reads.into_iter().chain([take, BackupRequest::Take, keep.clone(), release]) {
