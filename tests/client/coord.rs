@@ -183,6 +183,7 @@ async fn buckets_are_listed_set_and_shown() {
             ["resp_siblings", "error", "default"],
             ["collections", "atomic", "default"],
             ["transactions", "false", "default"],
+            ["shards", "1", "default"],
             ["locality", "cluster", "default"],
             ["leader_zone", "none", "default"],
             ["read_lease", "false", "default"],

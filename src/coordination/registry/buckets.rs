@@ -6,9 +6,10 @@
 use std::collections::BTreeMap;
 
 use kv_core::bucket::{BucketSettings, PropertyChanges};
-use kv_core::group::{GroupSpec, Phase};
+use kv_core::group::Phase;
 use kv_core::key::DEFAULT_BUCKET;
 use kv_core::limits::Limits;
+use kv_core::shard::ShardSpec;
 use kv_wire::boxed;
 
 use super::access::{self, Attempts, WriteOutcome};
@@ -48,6 +49,17 @@ fn check_change(
     Ok(())
 }
 
+/// `None` unless all groups are active.
+fn closing(mut groups: Vec<ShardSpec>) -> Option<Vec<ShardSpec>> {
+    for spec in &mut groups {
+        if spec.group.phase != Phase::Active {
+            return None;
+        }
+        spec.group.phase = Phase::Closing;
+    }
+    Some(groups)
+}
+
 #[boxed]
 pub(super) async fn read_all(session: &dyn Session) -> Result<BTreeMap<String, BucketRecord>, Error> {
     let mut records = BTreeMap::new();
@@ -61,7 +73,7 @@ pub(super) async fn read_all(session: &dyn Session) -> Result<BTreeMap<String, B
 }
 
 /// Updates a bucket's properties and returns all of them. Increments the ring epoch unless nothing changes.
-/// A change of `transactions` only begins here. The nodes then finish or revert it.
+/// A change of `transactions` or `shards` only begins here. The nodes then finish or revert it.
 ///
 /// # Errors
 /// [`Error::Invalid`] for unsatisfiable quorums, and for raising `n`, since the added replicas would have no data.
@@ -80,34 +92,42 @@ pub async fn update_bucket(
         let ring = access::read::<RingRecord>(session, &ring_path).await?.ok_or(Error::NotFounded)?;
         let cluster = access::read::<ClusterRecord>(session, &cluster_path).await?.ok_or(Error::NotFounded)?.value;
         let own = access::read::<BucketRecord>(session, &path).await?;
-        let group = match (ring.value.groups().remove(name), changes.transactions()) {
-            (None, Some(true)) => Some(GroupSpec::new(name, ring.value.epoch)),
-            (Some(group @ GroupSpec { phase: Phase::Active, .. }), Some(false)) => {
-                Some(GroupSpec { phase: Phase::Closing, ..group })
-            }
-            _ => None,
-        };
+        let groups = ring.value.groups().remove(name).unwrap_or_default();
+        let is_new = groups.is_empty() && changes.transactions() == Some(true);
         let extensions = ring.value.extensions();
         let before = match &own {
             Some(record) => extensions.join(name, &record.value.properties),
             None => {
                 let default = access::read::<BucketRecord>(session, &paths::bucket(DEFAULT_BUCKET)?).await?;
                 let default = default.map(|record| extensions.join(DEFAULT_BUCKET, &record.value.properties));
-                default.unwrap_or_default().inherited().with_transactions(group.is_some())
+                default.unwrap_or_default().inherited().with_transactions(is_new)
             }
         };
-        let settings = changes.apply(before.clone(), before.transactions || group.is_some());
+        let mut settings = changes.apply(before.clone(), before.transactions || is_new);
+        let becomes_ordinary = before.transactions && changes.transactions() == Some(false);
+        if becomes_ordinary {
+            // Another number would ask for new groups once these have closed.
+            settings.shards = before.shards;
+        }
         check(name, &settings, cluster.replication)?;
         check_change(&before, &settings, &ring.value, cluster.replication)
             .map_err(|reason| Error::Invalid { reason: format!("bucket '{name}': {reason}") })?;
-        if group.is_none() && own.is_some() && settings == before {
+        let groups = if is_new {
+            Some(ring.value.new_groups(name, &settings, Phase::Creating))
+        } else if settings.shards != before.shards {
+            let reason = format!("bucket '{name}' is changing or recovering; set shards again when that has ended");
+            Some(closing(groups).ok_or(Error::Invalid { reason })?)
+        } else {
+            closing(groups).filter(|_| becomes_ordinary)
+        };
+        if groups.is_none() && own.is_some() && settings == before {
             return Ok(settings);
         }
         let mut new_ring = ring.value;
         let properties = new_ring.store_bucket(name, &settings)?;
         new_ring.epoch.counter += 1;
-        if group.is_some() {
-            new_ring.set_group(name, group);
+        if let Some(groups) = groups {
+            new_ring.set_groups(name, groups);
         }
         let epoch = new_ring.epoch;
         let change = match own {

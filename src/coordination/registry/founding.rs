@@ -6,7 +6,7 @@ use bytes::Bytes;
 use kv_config::NodeEntry;
 use kv_core::bucket::BucketMap;
 use kv_core::compat::Bucket;
-use kv_core::group::{GroupSpec, Phase, home_partition, target_voters};
+use kv_core::group::Phase;
 use kv_core::id::{ClusterId, Epoch, NodeId, StoreId};
 use kv_core::key::DEFAULT_BUCKET;
 use kv_core::ring::{Ring, Slice};
@@ -167,9 +167,7 @@ fn records(
         super::buckets::check(&name, &settings, founding.replication)?;
         let properties = ring.store_bucket(&name, &settings)?;
         if settings.transactions {
-            let home = home_partition(name.as_bytes(), founding.partitions);
-            let founders = target_voters(&ring.named_slices()[usize::from(home.0)], &settings);
-            ring.set_group(&name, Some(GroupSpec { founders, phase: Phase::Active, ..GroupSpec::new(&name, FIRST) }));
+            ring.set_groups(&name, ring.new_groups(&name, &settings, Phase::Active));
         }
         let record = BucketRecord { properties, epoch: FIRST, rest: Rest::new() };
         changes.push(access::create(paths::bucket(&name)?, &record, persistent)?);

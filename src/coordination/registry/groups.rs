@@ -1,22 +1,36 @@
 //! The Raft groups of transactional buckets. They are part of the ring record, so each change has an epoch.
 
-use kv_core::group::{GroupSpec, GroupSpecs, Phase};
+use kv_core::bucket::BucketSettings;
+use kv_core::group::{Phase, target_voters};
+use kv_core::id::StoreId;
+use kv_core::ring::Member;
+use kv_core::shard::{Placement, ShardMap, ShardSpec};
 use kv_wire::boxed;
 use serde_json::{Value, json};
 
 use super::access::{self, Attempts, WriteOutcome};
 use super::error::Error;
 use super::paths;
-use super::records::{BucketRecord, CLOSED_GROUPS, GROUPS, Rest, RingRecord};
+use super::records::{BucketRecord, CLOSED_GROUPS, GROUPS, Rest, RingRecord, SHARDS};
+use super::shards::{self, ShardList, ShardedBuckets};
 use crate::api::Session;
 
 /// Bounds the ring record. A node that is down while more groups are closed keeps its replicas of the earlier ones.
-const CLOSED_GROUPS_MAX: usize = 256;
+const CLOSED_GROUPS_MAX: usize = 1024;
 
 impl RingRecord {
     #[doc(hidden)]
-    pub fn groups(&self) -> GroupSpecs {
-        self.checked_field(GROUPS)
+    pub fn groups(&self) -> ShardMap {
+        shards::join(self.checked_field(GROUPS), self.sharded())
+    }
+
+    pub(super) fn sharded(&self) -> ShardedBuckets {
+        self.checked_field(SHARDS)
+    }
+
+    pub(super) fn shards_name(&self, store: StoreId) -> bool {
+        let mut places = self.sharded().into_values().flat_map(|list| list.0).filter_map(|spec| spec.place);
+        places.any(|place| place.named().any(|named| *named == store))
     }
 
     /// The IDs of the latest groups that were closed while empty, oldest first.
@@ -25,52 +39,93 @@ impl RingRecord {
         self.checked_field(CLOSED_GROUPS)
     }
 
-    /// The phase of `spec` begins at this ring's epoch. Keeps the fields that only a later release knows.
-    pub(super) fn set_group(&mut self, bucket: &str, spec: Option<GroupSpec>) {
-        let mut groups: Rest = self.checked_field(GROUPS);
-        let stored = groups.remove(bucket);
-        if let Some(spec) = spec {
-            let known = json!(GroupSpec { since: self.epoch, ..spec });
-            let fields = stored.iter().chain([&known]).filter_map(Value::as_object).flat_map(Rest::clone);
-            groups.insert(bucket.into(), fields.collect());
-        }
-        self.rest.insert(GROUPS.into(), groups.into());
+    /// `partitions` has the primaries of each one.
+    pub(super) fn placement(&self, partitions: Vec<Vec<StoreId>>) -> Placement {
+        Placement::new(
+            partitions,
+            self.members.iter().map(|member| Member { weight: member.weight, ..member.placed() }),
+        )
     }
 
-    fn add_closed_group(&mut self, id: u64) {
+    pub(super) fn new_groups(&self, name: &str, bucket: &BucketSettings, phase: Phase) -> Vec<ShardSpec> {
+        let partitions = self.named_slices().iter().map(|slice| target_voters(slice, &Default::default())).collect();
+        let mut specs = self.placement(partitions).create(name, bucket, self.epoch);
+        for spec in &mut specs {
+            spec.group.phase = phase;
+        }
+        specs
+    }
+
+    /// The phase of a group that changes begins at this ring's epoch.
+    pub(super) fn set_groups(&mut self, bucket: &str, mut specs: Vec<ShardSpec>) {
+        let before = self.groups().remove(bucket).unwrap_or_default();
+        for (index, spec) in specs.iter_mut().enumerate() {
+            if before.get(index).is_none_or(|old| old.group != spec.group) {
+                spec.group.since = self.epoch;
+            }
+        }
+        self.set_entry(GROUPS, bucket, (specs.len() == 1).then(|| json!(specs[0].group)));
+        self.set_entry(SHARDS, bucket, (specs.len() > 1).then(|| json!(ShardList(specs))));
+    }
+
+    /// Keeps the entry's fields that only a later release knows.
+    fn set_entry(&mut self, section: &str, bucket: &str, known: Option<Value>) {
+        let mut entries: Rest = self.checked_field(section);
+        let stored = entries.remove(bucket);
+        if let Some(known) = known {
+            let fields = stored.iter().chain([&known]).filter_map(Value::as_object).flat_map(Rest::clone);
+            entries.insert(bucket.into(), fields.collect());
+        } else if stored.is_none() {
+            return;
+        }
+        self.rest.insert(section.into(), entries.into());
+    }
+
+    fn add_closed_groups(&mut self, specs: &[ShardSpec]) {
         let mut closed = self.closed_groups();
-        closed.push(id);
+        closed.extend(specs.iter().map(|spec| spec.group.id));
         self.rest.insert(CLOSED_GROUPS.into(), json!(closed[closed.len().saturating_sub(CLOSED_GROUPS_MAX)..]));
     }
 }
 
-/// Replaces a bucket's group, unless it differs from `expected`. `None` makes the bucket ordinary.
+/// Replaces a bucket's groups, unless they differ from `expected`. If `next` is empty, the bucket gets the new number of
+/// shards that it has asked for, or else becomes ordinary.
 #[boxed]
-pub async fn replace_group(
+pub async fn replace_groups(
     session: &dyn Session,
     bucket: &str,
-    expected: &GroupSpec,
-    next: Option<GroupSpec>,
+    expected: &[ShardSpec],
+    next: &[ShardSpec],
 ) -> Result<(), Error> {
     let (ring_path, path) = (paths::path(paths::RING)?, paths::bucket(bucket)?);
     let mut attempts = Attempts::at(paths::RING);
     loop {
         attempts.another()?;
         let mut ring = access::read::<RingRecord>(session, &ring_path).await?.ok_or(Error::NotFounded)?;
-        if ring.value.groups().get(bucket) != Some(expected) {
+        if ring.value.groups().get(bucket).is_none_or(|specs| specs != expected) {
             return Ok(());
         }
-        ring.value.epoch.counter += 1;
-        ring.value.set_group(bucket, next.clone());
-        if next.is_none() && expected.phase == Phase::Closing {
-            ring.value.add_closed_group(expected.id);
+        let record = access::read::<BucketRecord>(session, &path).await?.ok_or(Error::NotFounded)?;
+        let before = ring.value.extensions().join(bucket, &record.value.properties);
+        let is_closing = |spec: &ShardSpec| spec.group.phase == Phase::Closing;
+        let mut next = next.to_vec();
+        if next.is_empty() && expected.iter().all(is_closing) {
+            ring.value.add_closed_groups(expected);
+            if usize::from(before.shards) != expected.len() {
+                next = ring.value.new_groups(bucket, &before, Phase::Active);
+            }
         }
+        let settings = match next.len() {
+            0 => before.with_transactions(false),
+            _ if next.iter().all(is_closing) => before.clone(),
+            count => BucketSettings { shards: count as u16, ..before.clone() },
+        };
+        ring.value.epoch.counter += 1;
+        ring.value.set_groups(bucket, next);
         let mut changes = vec![];
-        if next.is_none()
-            && let Some(record) = access::read::<BucketRecord>(session, &path).await?
-        {
-            let settings = ring.value.extensions().join(bucket, &record.value.properties).with_transactions(false);
-            let (properties, epoch) = (ring.value.store_bucket(bucket, &settings)?, ring.value.epoch);
+        if settings != before {
+            let properties = ring.value.store_bucket(bucket, &settings)?;
+            let epoch = ring.value.epoch;
             changes.push(access::set(path.clone(), &BucketRecord { properties, epoch, ..record.value }, &record.stat)?);
         }
         changes.insert(0, access::set(ring_path.clone(), &ring.value, &ring.stat)?);

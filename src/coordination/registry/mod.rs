@@ -71,6 +71,7 @@ mod reading;
 pub mod rebuild;
 mod records;
 mod register;
+mod shards;
 mod stored;
 #[cfg(test)]
 mod tests;
@@ -86,7 +87,7 @@ pub use cordons::Cordons;
 pub use differences::differences_with;
 pub use error::{Error, Verdict};
 pub use founding::{Founding, check_partitions, found_with, recovered};
-pub use groups::replace_group;
+pub use groups::replace_groups;
 pub use judge::{judge, judge_by};
 pub use last_backup::{BackupAge, LastBackup};
 pub use paths::{ALARMS, BUCKETS, CHANGE, CLUSTER, LIVE, PLAN, RING, ROOT, STORES, TRANSFERS, USERS};

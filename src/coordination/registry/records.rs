@@ -14,9 +14,11 @@ use serde::de::{DeserializeOwned, Error as _};
 use serde::{Deserialize, Deserializer, Serialize};
 
 use super::compat::Extensions;
+use super::shards::ShardedBuckets;
 
 // The released `RingRecord` cannot gain fields, so these are in its `rest`.
 pub(super) const GROUPS: &str = "groups";
+pub(super) const SHARDS: &str = "shards";
 pub(super) const CLOSED_GROUPS: &str = "closed_groups";
 pub(super) const POLICIES: &str = "policies";
 
@@ -62,6 +64,7 @@ pub struct RingRecord {
 fn checked_rest<'de, D: Deserializer<'de>>(from: D) -> Result<Rest, D::Error> {
     let rest = Rest::deserialize(from)?;
     decode_field::<GroupSpecs>(&rest, GROUPS).map_err(D::Error::custom)?;
+    decode_field::<ShardedBuckets>(&rest, SHARDS).map_err(D::Error::custom)?;
     decode_field::<Vec<u64>>(&rest, CLOSED_GROUPS).map_err(D::Error::custom)?;
     decode_field::<Extensions>(&rest, POLICIES).map_err(D::Error::custom)?;
     Ok(rest)
@@ -108,10 +111,11 @@ impl RingRecord {
         self.members.iter().map(|member| Member { stands_in: stands_in(member), ..member.placed() }).collect()
     }
 
-    /// Whether any slice mentions `store`.
+    /// Whether the slice of any partition or shard mentions `store`.
     pub fn names(&self, store: StoreId) -> bool {
         let number = self.members.iter().position(|member| member.store == store);
         number.is_some_and(|number| self.slices.iter().any(|slice| slice.named().any(|&i| i as usize == number)))
+            || self.shards_name(store)
     }
 
     /// Removes a member that no slice mentions, and renumbers the slices.

@@ -8,6 +8,7 @@ use kv_core::group::GroupSpecs;
 use serde::{Deserialize, Serialize};
 
 use super::compat::Extensions;
+use super::shards::{self, ShardedBuckets};
 use crate::Membership;
 
 /// The format that this release writes, and the newest that it reads.
@@ -34,13 +35,23 @@ struct StoredFile<M, U> {
     users: Option<U>,
     #[serde(default, skip_serializing_if = "GroupSpecs::is_empty")]
     groups: GroupSpecs,
+    #[serde(default, skip_serializing_if = "ShardedBuckets::is_empty")]
+    shards: ShardedBuckets,
     #[serde(default, skip_serializing_if = "Extensions::is_empty")]
     policies: Extensions,
 }
 
 pub fn encode_membership(membership: &Membership, users: &Users) -> Result<Vec<u8>, StoredError> {
-    let (groups, policies) = (membership.buckets.groups().clone(), Extensions::of(membership.buckets.configured()));
-    Ok(serde_json::to_vec_pretty(&StoredFile { format: FORMAT, membership, users: Some(users), groups, policies })?)
+    let (groups, shards) = shards::split(membership.buckets.groups());
+    let policies = Extensions::of(membership.buckets.configured());
+    Ok(serde_json::to_vec_pretty(&StoredFile {
+        format: FORMAT,
+        membership,
+        users: Some(users),
+        groups,
+        shards,
+        policies,
+    })?)
 }
 
 pub fn decode_membership(content: &[u8]) -> Result<(Membership, Users), StoredError> {
@@ -49,8 +60,8 @@ pub fn decode_membership(content: &[u8]) -> Result<(Membership, Users), StoredEr
         return Err(StoredError::Newer { found: format });
     }
     let stored: StoredFile<Membership, Users> = serde_json::from_slice(content)?;
-    let buckets =
-        Buckets::resolve(stored.policies.join_all(&stored.membership.buckets.into())).with_groups(stored.groups);
+    let buckets = Buckets::resolve(stored.policies.join_all(&stored.membership.buckets.into()))
+        .with_groups(shards::join(stored.groups, stored.shards));
     Ok((Membership { buckets, ..stored.membership }, stored.users.unwrap_or_default()))
 }
 

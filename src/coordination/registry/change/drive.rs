@@ -127,5 +127,5 @@ fn summary(steps: &[(Partition, ChangeStep)]) -> String {
         count(|step| matches!(step, ChangeStep::Drained(_)), "drained"),
     ];
     let parts: Vec<String> = counts.into_iter().flatten().collect();
-    if parts.is_empty() { "member settings updated".into() } else { format!("partitions {}", parts.join(", ")) }
+    if parts.is_empty() { "members or shards updated".into() } else { format!("partitions {}", parts.join(", ")) }
 }

@@ -32,6 +32,7 @@ mod records;
 mod removal;
 mod replication;
 mod report;
+mod shards;
 mod situation;
 mod staging;
 
@@ -43,6 +44,7 @@ pub use next::{Next, Settings, next};
 pub use records::{ChangeRecord, MemberChange, PlanRecord, Terms, TransferRecord};
 pub use removal::set_auto_remove_after;
 pub use report::{down_report, plan_report, progress};
+pub use shards::planned_shard_moves;
 pub use situation::{facts, leaving, plan, target};
 pub(super) use staging::version as staged_version;
 pub use staging::{clear, stage};

@@ -14,8 +14,8 @@ use super::super::view::View;
 use super::super::voters::next_voter;
 use super::commit::begun;
 use super::records::{ChangeRecord, Terms, TransferRecord};
-use super::replication;
 use super::situation::{facts, has_heirs_waiting, inheritances, leaving, situation, target};
+use super::{replication, shards};
 
 /// The most records that one write updates. The rest follow in the next write.
 const RECORDS_MAX: usize = 256;
@@ -116,7 +116,9 @@ fn step(view: &View, change: &ChangeRecord, settings: &Settings) -> Option<Next>
     let advanced = advance(&before, &target(view), &facts(view), epoch, settings.window);
     let Advance { slices, steps } = advanced.unwrap_or_else(|| Advance { slices: before.clone(), steps: vec![] });
     let members: Vec<RingMember> = view.ring.members.iter().map(|member| on_terms(member, change, &slices)).collect();
-    if steps.is_empty() && members == view.ring.members {
+    let mut ring = RingRecord { epoch, members, ..view.ring.clone() }.with_slices(&slices);
+    let moves_shards = shards::direct(view, &mut ring);
+    if steps.is_empty() && ring.members == view.ring.members && !moves_shards {
         return None;
     }
     let said = steps.iter().flat_map(|(partition, step)| match step {
@@ -127,7 +129,7 @@ fn step(view: &View, change: &ChangeRecord, settings: &Settings) -> Option<Next>
     let mut said: Vec<StoreId> = said.collect();
     said.cold_sort();
     said.dedup();
-    let ring = RingRecord { epoch, members, ..view.ring.clone() }.with_slices(&slices);
+
     Some(Next::Ring { ring, steps, said })
 }
 
@@ -153,7 +155,7 @@ fn end(view: &View, change: &ChangeRecord, now_ms: u64) -> Option<Next> {
     if !slices.iter().enumerate().all(|(p, slice)| target.is_reached(Partition(p as u16), slice)) {
         return None;
     }
-    if !leaving(view).is_empty() && !mutant!(LeaveBeforeEmpty) {
+    if shards::are_moving(&view.ring) || !leaving(view).is_empty() && !mutant!(LeaveBeforeEmpty) {
         return None;
     }
     let mut ring = view.ring.clone();

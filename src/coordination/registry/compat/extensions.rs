@@ -18,6 +18,8 @@ pub const EXTENSIONS_PATH: &str = "/kv/policies";
 
 /// The ring record must fit in one write, also while a rebalance enlarges it.
 const BYTES_MAX: usize = 128 << 10;
+/// Likewise, for all buckets with several shards together.
+const ALL_SHARDS_MAX: u64 = 1024;
 
 /// By bucket and property, the values that differ from the built-in default.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
@@ -93,6 +95,12 @@ impl RingRecord {
         if extensions.encode().len() > BYTES_MAX {
             let names = Property::names(is_extension);
             let reason = format!("bucket '{name}': too many buckets set one of {names}; reset those of unused buckets");
+            return Err(Error::Invalid { reason });
+        }
+        let shards: u64 = extensions.0.values().filter_map(|values| values.get("shards")?.as_u64()).sum();
+        // A refused change must be able to restore the earlier number.
+        if shards > ALL_SHARDS_MAX && usize::from(settings.shards) > self.groups().get(name).map_or(1, Vec::len) {
+            let reason = format!("bucket '{name}': all buckets together may have {ALL_SHARDS_MAX} shards; use fewer");
             return Err(Error::Invalid { reason });
         }
         if !extensions.is_empty() || self.rest.contains_key(POLICIES) {

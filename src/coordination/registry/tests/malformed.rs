@@ -59,7 +59,7 @@ async fn updates_keep_unknown_fields_of_groups_and_policies() {
     set(&*session, "other", "transactions", "true").await.unwrap();
     set(&*session, "jobs", "max_bytes", "none").await.unwrap();
     let group = &read(&*session).await.unwrap().ring.groups()["jobs"];
-    replace_group(&*session, "jobs", group, Some(group.clone())).await.unwrap();
+    replace_groups(&*session, "jobs", group, group).await.unwrap();
 
     let ring = stored_ring(&*session).await;
     assert_eq!(ring["policies"]["jobs"].get("max_bytes"), None);
