@@ -8,7 +8,7 @@
 //! A snapshot may include writes that are applied but not yet fsynced. That is safe: it contains every acknowledged
 //! write, and an unacknowledged write is allowed to take effect.
 //!
-//! A transactional bucket has a snapshot of its own, which the client takes on one of its replicas.
+//! Each shard of a transactional bucket has a snapshot of its own, which the client takes on one of its replicas.
 //!
 //! An open snapshot makes the engine retain overwritten data. Snapshots are therefore limited in number and expire when
 //! idle, in case the client has gone.
@@ -20,6 +20,7 @@ use std::time::Duration;
 use actix::prelude::*;
 use bytes::Bytes;
 use kv_core::id::{ClusterId, NodeId, Partition, Start, StoreId};
+use kv_core::shard::SlotRange;
 use kv_core::transfer::Objects;
 use kv_core::version::Record;
 use kv_storage::{Engine, Ranges, StorageError};
@@ -62,7 +63,7 @@ pub struct Archivist {
 struct OpenSnapshot {
     snapshot: Arc<dyn BackupSource>,
     /// `None` for a snapshot of the ordinary buckets.
-    bucket: Option<Bytes>,
+    shard: Option<(Bytes, SlotRange)>,
     roots: SnapshotRoots,
     last_used: Moment,
 }
@@ -112,11 +113,11 @@ impl Archivist {
         }))
     }
 
-    fn take_transactional(&self, bucket: Bytes) -> ResponseActFuture<Self, ClientResponse> {
-        let snapshot = self.groups.get().map(|groups| groups.snapshot(bucket.clone()));
+    fn take_transactional(&self, bucket: Bytes, slots: SlotRange) -> ResponseActFuture<Self, ClientResponse> {
+        let snapshot = self.groups.get().map(|groups| groups.snapshot(bucket.clone(), slots));
         let snapshot = async move { snapshot?.await };
-        Box::pin(snapshot.into_actor(self).map(|snapshot, this, _| {
-            let open = |snapshot| this.open(snapshot, Some(bucket), SnapshotRoots::default());
+        Box::pin(snapshot.into_actor(self).map(move |snapshot, this, _| {
+            let open = |snapshot| this.open(snapshot, Some((bucket, slots)), SnapshotRoots::default());
             let opened = snapshot.map_err(|failure| failure.to_string()).and_then(open);
             respond(opened.map(BackupAnswer::Taken))
         }))
@@ -125,10 +126,10 @@ impl Archivist {
     fn open(
         &mut self,
         snapshot: Arc<dyn BackupSource>,
-        bucket: Option<Bytes>,
+        shard: Option<(Bytes, SlotRange)>,
         roots: SnapshotRoots,
     ) -> Result<SnapshotReport, String> {
-        if self.snapshots.values().filter(|open| open.bucket == bucket).count() >= SNAPSHOTS_MAX {
+        if self.snapshots.values().filter(|open| open.shard == shard).count() >= SNAPSHOTS_MAX {
             return Err(format!(
                 "{SNAPSHOTS_MAX} backups are already running; retry later (an abandoned backup expires after a minute)"
             ));
@@ -139,7 +140,7 @@ impl Archivist {
         // Include the start number, so that a backup cannot continue on a different snapshot after a restart.
         let number = (start.number << 32) | self.last;
 
-        self.snapshots.insert(number, OpenSnapshot { snapshot, bucket, roots, last_used: now() });
+        self.snapshots.insert(number, OpenSnapshot { snapshot, shard, roots, last_used: now() });
         let (node, cluster, taken_ms) = (*node, *cluster, env.wall_ms());
         Ok(SnapshotReport { snapshot: number, node, cluster, store: own, start: start.number, epoch, taken_ms })
     }
@@ -270,7 +271,8 @@ impl Handler<RunCommand> for Archivist {
                 self.snapshots.remove(&snapshot);
                 Ok(BackupAnswer::Done)
             }
-            BackupCommand::TakeBucket { bucket, .. } => return self.take_transactional(bucket),
+            BackupCommand::TakeBucket { bucket, .. } => return self.take_transactional(bucket, SlotRange::ALL),
+            BackupCommand::TakeShard { bucket, slots } => return self.take_transactional(bucket, slots),
             BackupCommand::Start { has_buckets: false, .. } if self.groups.get().is_ok_and(|all| all.has_keys()) => {
                 Err("the backup would lack the transactional buckets; upgrade the client".into())
             }

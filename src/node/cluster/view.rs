@@ -4,17 +4,18 @@
 //! its links. Each snapshot is immutable and swapped atomically, so the request path reads it without a lock or a
 //! message.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};
 
 use arc_swap::ArcSwap;
 use kv_core::access::Users;
 use kv_core::bucket::{Buckets, Locality};
-use kv_core::group::{home_partition, target_voters};
+use kv_core::group::target_voters;
 use kv_core::id::{Partition, StoreId};
 use kv_core::key::DEFAULT_BUCKET;
 use kv_core::path::zone_route;
 use kv_core::ring::{Ring, Route};
+use kv_core::shard::{ShardSpec, preferred_leaders};
 
 #[derive(Debug)]
 pub struct RingView {
@@ -26,6 +27,8 @@ pub struct RingView {
     zone_routes: Vec<OnceLock<Option<Arc<Route>>>>,
     /// Whether any bucket uses local quorums.
     has_zoned_buckets: bool,
+    /// By group ID, for the buckets with several shards. Computed on first use.
+    leaders: OnceLock<BTreeMap<u64, StoreId>>,
 }
 
 impl RingView {
@@ -35,7 +38,7 @@ impl RingView {
         let zone_routes = vec![OnceLock::new(); if has_zones { ring.partitions() as usize } else { 0 }];
         let has_zoned_buckets =
             has_zones && buckets.configured().values().any(|bucket| bucket.locality == Locality::Zone);
-        RingView { ring, buckets, routes, zone_routes, has_zoned_buckets }
+        RingView { ring, buckets, routes, zone_routes, has_zoned_buckets, leaders: OnceLock::new() }
     }
 
     /// Whether the bucket uses local quorums by default.
@@ -76,20 +79,55 @@ impl RingView {
         bucket.r.of(n).max(bucket.w.of(n)).min(n / 2 + 1).into()
     }
 
+    /// The stores that should be a shard's voters, starting with its preferred leader.
+    #[doc(hidden)]
+    pub fn shard_voters(&self, bucket: &[u8], spec: &ShardSpec) -> Vec<StoreId> {
+        let mut voters = target_voters(&spec.slice(bucket, &self.ring), self.buckets.settings(bucket));
+        let leader = self.leaders.get_or_init(|| self.spread_leaders()).get(&spec.group.id);
+        if let Some(position) = voters.iter().position(|store| Some(store) == leader) {
+            voters.rotate_left(position);
+        }
+        voters
+    }
+
+    fn spread_leaders(&self) -> BTreeMap<u64, StoreId> {
+        let mut leaders = BTreeMap::new();
+        for (name, specs) in self.buckets.groups().iter().filter(|(_, specs)| specs.len() > 1) {
+            let bucket = self.buckets.settings(name.as_bytes());
+            let is_in_zone = |store: &StoreId| {
+                self.ring.member(*store).is_some_and(|member| bucket.leader_zone.as_ref() == Some(&member.zone))
+            };
+            let candidates = Vec::from_iter(specs.iter().map(|spec| {
+                let mut voters = target_voters(&spec.slice(name.as_bytes(), &self.ring), bucket);
+                if voters.iter().any(is_in_zone) {
+                    voters.retain(is_in_zone);
+                }
+                voters
+            }));
+            let weight = |store| self.ring.member(store).map_or(0, |member| member.weight);
+            leaders.extend(specs.iter().map(|spec| spec.group.id).zip(preferred_leaders(&candidates, &weight)));
+        }
+        leaders
+    }
+
     /// Whether a node that reaches only these stores, including its own, should serve the default bucket.
     pub(crate) fn can_serve_default(&self, reaches: impl Fn(&StoreId) -> bool) -> bool {
         let (name, members) = (DEFAULT_BUCKET.as_bytes(), self.ring.members());
-        if self.buckets.is_transactional(name) {
-            let slice = self.ring.slice(home_partition(name, self.ring.partitions()));
+        let has_majority = |spec: &&ShardSpec| {
+            let slice = spec.slice(name, &self.ring);
             let targets = target_voters(&slice, self.buckets.settings(name));
             // During a rebalance, the voters may still be the former ones.
             let former = &slice.owners[..targets.len().min(slice.owners.len())];
             let is_majority =
                 |voters: &[StoreId]| 2 * voters.iter().filter(|store| reaches(store)).count() > voters.len();
-            return is_majority(&targets) || is_majority(former);
-        }
+            is_majority(&targets) || is_majority(former)
+        };
         let holders = || members.iter().filter(|member| member.weight > 0);
         let is_minority = 2 * holders().filter(|member| reaches(&member.store)).count() < holders().count();
+        if let shards @ [_, ..] = self.buckets.shards(name) {
+            let served = shards.iter().filter(has_majority).count();
+            return 2 * served > shards.len() || served > 0 && !is_minority;
+        }
         let works_in_minority = self.has_zoned_buckets || self.buckets.merges(name) || self.default_quorum() == 1;
         members.iter().filter(|member| reaches(&member.store)).count() >= self.default_quorum()
             && (works_in_minority || !is_minority)

@@ -13,9 +13,10 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use kv_core::id::{Epoch, NodeId, Partition, StoreId};
 use kv_core::request::Failure;
+use kv_core::shard::SlotRange;
 use kv_core::sync::lock;
 use kv_core::transfer::Objects;
-use kv_wire::group::GroupReport;
+use kv_wire::group::{GroupReport, ShardReport, ShardRoute};
 use kv_wire::list::{ListPage, ListRequest};
 
 pub use self::services::{Responder, Services};
@@ -43,7 +44,16 @@ pub trait Groups: Any + Send + Sync {
     fn list(&self, request: ListRequest, deadline: Moment) -> Pending<ListPage>;
 
     /// Asks the leader of every group.
-    fn reports(&self) -> BoxFuture<'static, Vec<GroupReport>>;
+    fn reports(&self) -> BoxFuture<'static, Vec<ShardReport>>;
+
+    /// The totals of the buckets whose first shard this node leads, if all their shards have a leader.
+    fn own_totals(&self) -> BoxFuture<'static, Vec<GroupReport>>;
+
+    /// One for each shard, without asking another node.
+    fn routes(&self, bucket: &[u8]) -> Vec<ShardRoute>;
+
+    /// For each bucket with one shard, how many transactions on this node have used several hash slots.
+    fn cross_slot_counts(&self) -> BTreeMap<String, u64>;
 
     /// Asks the replicas of every group.
     fn faults(&self) -> BoxFuture<'static, BTreeSet<GroupFault>>;
@@ -54,8 +64,8 @@ pub trait Groups: Any + Send + Sync {
     /// Fails unless every member responds, supports transactional buckets and has no key of this ordinary bucket.
     fn check_empty(&self, bucket: Bytes) -> Pending<()>;
 
-    /// A snapshot of this node's replica that has every acknowledged write.
-    fn snapshot(&self, bucket: Bytes) -> Pending<Arc<dyn BackupSource>>;
+    /// A snapshot of this node's replica of the shard with these slots. It has every acknowledged write.
+    fn snapshot(&self, bucket: Bytes, slots: SlotRange) -> Pending<Arc<dyn BackupSource>>;
 
     /// Whether the replica of any group on this node has keys.
     fn has_keys(&self) -> bool;

@@ -48,7 +48,7 @@ impl Topology {
         &self.0
     }
 
-    /// The leader of database 0, or else the node that has run longest, so that a returning node moves no client.
+    /// The only leader of database 0, or else the node that has run longest, so that a returning node moves no client.
     pub fn master(&self) -> &Endpoint {
         self.0.iter().min_by_key(|node| (Reverse(node.leader_term), node.started_ms)).unwrap_or(&self.0[0])
     }
@@ -178,7 +178,8 @@ impl NodeHandle {
             state.is_used = true;
             state.own.clone()?
         };
-        let led = self.redis.groups.get().ok()?.own_reports();
+        let groups = self.redis.groups.get().ok()?;
+        let led = if self.has_single_shard() { groups.own_reports() } else { vec![] };
         let leader_term = led.iter().find(|group| group.bucket == DEFAULT_BUCKET).map(|group| group.term);
         (!self.is_cut_off()).then_some(Endpoint { leader_term, ..own })
     }
@@ -186,7 +187,7 @@ impl NodeHandle {
     /// Whether Cluster clients are given one primary, which is the leader of database 0.
     #[doc(hidden)]
     pub fn has_single_shard(&self) -> bool {
-        self.ring.load().buckets.is_transactional(DEFAULT_BUCKET.as_bytes())
+        self.ring.load().buckets.shards(DEFAULT_BUCKET.as_bytes()).len() == 1
     }
 
     /// Whether a client whose command has failed should look for another node. The connections of Sentinel and Cluster

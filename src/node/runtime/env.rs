@@ -86,11 +86,11 @@ pub trait Observer: Send + Sync {
 
     /// The leader of a transactional bucket relies on the promises of these followers for this long, by its own clock.
     #[doc(hidden)]
-    fn read_lease(&self, _term: u64, _followers: &[StoreId], _duration: Duration) {}
+    fn read_lease(&self, _group: u64, _term: u64, _followers: &[StoreId], _duration: Duration) {}
 
     /// `store` voted in an election of a transactional bucket.
     #[doc(hidden)]
-    fn voted(&self, _store: StoreId, _term: u64) {}
+    fn voted(&self, _group: u64, _store: StoreId, _term: u64) {}
 }
 
 /// Selects an independent random stream, so that one use of randomness does not affect the others.

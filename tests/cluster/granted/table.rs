@@ -228,10 +228,12 @@ fn native() -> Vec<(Takes, ToNode)> {
     ]
 }
 
-fn extensions() -> [(Takes, ClientRequest); 5] {
+fn extensions() -> [(Takes, ClientRequest); 7] {
     [
         (LOGIN, ClientRequest::Capabilities),
         (LOGIN, ClientRequest::Impaired),
+        (LOGIN, ClientRequest::ShardRoutes),
+        (WATCH, ClientRequest::Shards),
         (WATCH, ClientRequest::Workload),
         (ADMIN, ClientRequest::Backup(BackupCommand::Roots { snapshot: 0 })),
         (ADMIN, ClientRequest::Restore(RestorePage { held_ms: None, objects: vec![] })),

@@ -61,9 +61,10 @@ impl Gateway {
         }
         let set = registry::update_bucket(session, bucket, &changes).await;
         let set = set.map_err(|error| self.registry_failure(error))?;
-        let (view, settings) = match transactions {
+        let (view, settings) = match transactions.or(changes.shards().map(|_| set.transactions)) {
             Some(is_enabled) => {
-                (self.await_mode(session, bucket, is_enabled).await?, set.with_transactions(is_enabled))
+                let shards = if is_enabled { set.shards.into() } else { 0 };
+                (self.await_mode(session, bucket, shards).await?, set.with_transactions(is_enabled))
             }
             None => (self.view(session).await?, set),
         };
@@ -106,18 +107,30 @@ impl Gateway {
         })
     }
 
-    /// Waits until the nodes have finished or reverted a change of mode.
-    async fn await_mode(&self, session: &dyn Session, bucket: &str, is_enabled: bool) -> Result<View, TreeFailure> {
-        let cause = loop {
+    /// Waits until the nodes have finished or reverted a change to this many shards. An ordinary bucket has none.
+    async fn await_mode(&self, session: &dyn Session, bucket: &str, shards: usize) -> Result<View, TreeFailure> {
+        loop {
             let view = self.view(session).await?;
-            match view.ring.groups().get(bucket).map(|group| group.phase) {
-                Some(Phase::Creating | Phase::Closing) => tokio::time::sleep(POLL).await,
-                phase if phase.is_some() == is_enabled => return Ok(view),
-                Some(Phase::Active) => break "it is not empty",
-                Some(Phase::Recovering) => break "it is recovering from a lost majority",
-                None => break "a key was written or a node failed meanwhile; set pr and pw again if it had them",
+            let specs = view.ring.groups().remove(bucket).unwrap_or_default();
+            let has_phase = |phase| specs.iter().any(|spec| spec.group.phase == phase);
+            if has_phase(Phase::Creating) || has_phase(Phase::Closing) {
+                tokio::time::sleep(POLL).await;
+                continue;
             }
-        };
-        Err(TreeFailure::Invalid { reason: format!("bucket '{bucket}' keeps transactions={}: {cause}", !is_enabled) })
+            let cause = match specs.len() {
+                count if count == shards => return Ok(view),
+                0 => "a key was written or a node failed meanwhile; set pr and pw again if it had them",
+                _ if has_phase(Phase::Recovering) => "it is recovering from a lost majority",
+                1 => "it is not empty",
+                _ => "it is not empty, or a shard has no leader",
+            };
+            let reason = if specs.is_empty() || shards == 0 {
+                format!("bucket '{bucket}' keeps transactions={}: {cause}", !specs.is_empty())
+            } else {
+                let advice = "`kv-cli restore --bucket --into` copies a backup into a bucket with other shards";
+                format!("bucket '{bucket}' keeps shards={}: {cause}. {advice}", specs.len())
+            };
+            return Err(TreeFailure::Invalid { reason });
+        }
     }
 }

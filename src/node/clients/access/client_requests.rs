@@ -1,10 +1,13 @@
 //! Checks and serves each [`ClientRequest`], in whichever encoding it has arrived.
 
 use futures_util::future::LocalBoxFuture;
+use kv_coordination::registry;
 use kv_core::access::Need;
 use kv_core::request::Failure;
 use kv_wire::capabilities::Capabilities;
 use kv_wire::client::{BackupCommand, ClientRequest, ClientResponse};
+use kv_wire::group::ShardMove;
+use tokio::time::timeout;
 
 use super::Caller;
 use super::requests::{ADMIN, WATCH};
@@ -23,11 +26,14 @@ struct Policy {
 impl Policy {
     fn of(request: &ClientRequest) -> Policy {
         match request {
-            ClientRequest::Capabilities | ClientRequest::Impaired => {
+            ClientRequest::Capabilities | ClientRequest::Impaired | ClientRequest::ShardRoutes => {
                 Policy { need: Need::Login, needs_permit: false, size: Ok(()) }
             }
-            // An operator needs this report most when the node is overloaded.
-            ClientRequest::Workload => Policy { need: WATCH, needs_permit: false, size: Ok(()) },
+            // An operator needs these reports most when the node is overloaded.
+            ClientRequest::Workload | ClientRequest::Shards => {
+                Policy { need: WATCH, needs_permit: false, size: Ok(()) }
+            }
+            ClientRequest::ShardPlan => Policy { need: Need::Progress, needs_permit: true, size: Ok(()) },
             // The Archivist limits its snapshots, and reads one page of each at a time.
             ClientRequest::Backup(_) => Policy { need: ADMIN, needs_permit: false, size: Ok(()) },
             ClientRequest::Restore(page) => Policy { need: ADMIN, needs_permit: true, size: page.check_size() },
@@ -36,6 +42,21 @@ impl Policy {
 }
 
 impl NodeHandle {
+    async fn planned_shard_moves(&self) -> Result<Vec<ShardMove>, Failure> {
+        let read = async {
+            let session = self.gateway.shared_session().load_full()?;
+            session.sync().await.ok()?;
+            registry::read(&**session).await.ok()
+        };
+        match timeout(self.config.node.timing.request_timeout(), read).await {
+            Ok(Some(view)) => Ok(registry::change::planned_shard_moves(&view)),
+            _ => Err(Failure::Unavailable {
+                node: self.config.node.id,
+                reason: "it cannot read the plan from the coordination service; try again".into(),
+            }),
+        }
+    }
+
     /// The listener supplies `capabilities`, because the node does not know the Redis commands.
     #[doc(hidden)]
     pub fn serve_request<'a>(
@@ -52,6 +73,15 @@ impl NodeHandle {
             match request {
                 ClientRequest::Capabilities => Ok(ClientResponse::Capabilities(capabilities(self))),
                 ClientRequest::Impaired => Ok(ClientResponse::Impaired(self.impaired_nodes())),
+                ClientRequest::ShardRoutes => {
+                    let view = self.ring.load();
+                    let names =
+                        view.buckets.groups().keys().filter(|name| caller.could(Need::Properties(name.as_bytes())));
+                    let routes = names.map(|name| (name.clone(), self.shard_routes(name.as_bytes())));
+                    Ok(ClientResponse::ShardRoutes(routes.collect()))
+                }
+                ClientRequest::Shards => Ok(ClientResponse::Shards(self.shard_reports().await)),
+                ClientRequest::ShardPlan => self.planned_shard_moves().await.map(ClientResponse::ShardMoves),
                 ClientRequest::Workload => Ok(ClientResponse::Workload(self.workload(caller).await?)),
                 ClientRequest::Backup(command) => {
                     if command == BackupCommand::Take {

@@ -17,7 +17,7 @@ use kv_core::listing::Cursor;
 use kv_core::request::{Failure, Operation, Request};
 use kv_wire::access::{AccessAnswer, AccessRequest, Login, PASSWORDS_NEED_UPGRADE, UsersReport, sets_password};
 use kv_wire::boxed;
-use kv_wire::group::GroupReport;
+use kv_wire::group::{CROSS_SLOT_COUNTER, GroupReport, ShardReport, ShardRoute};
 use kv_wire::list::{ListPage, ListRequest};
 use kv_wire::report::{BackupRequest, Inspect, Inspection};
 use kv_wire::sample::Sample;
@@ -222,7 +222,9 @@ impl NodeHandle {
             hide_others(caller, &mut report.buckets);
         }
         if let (Inspection::Stats(report), Ok(groups)) = (&mut shown, self.redis.groups.get()) {
-            report.counters.extend(groups.own_reports().into_iter().flat_map(GroupReport::into_counters));
+            report.counters.extend(groups.own_totals().await.into_iter().flat_map(GroupReport::into_counters));
+            let cross_slot = groups.cross_slot_counts().into_iter();
+            report.counters.extend(cross_slot.map(|(bucket, count)| (format!("{CROSS_SLOT_COUNTER}{bucket}"), count)));
             report.counters.extend(self.size_counters().await);
         }
         Ok(shown)
@@ -259,6 +261,18 @@ impl NodeHandle {
     /// The state of every transactional bucket. The caller must have checked the `watch` permission.
     #[doc(hidden)]
     pub async fn group_reports(&self) -> Vec<GroupReport> {
+        GroupReport::totals(&self.shard_reports().await)
+    }
+
+    /// Empty unless the bucket is transactional.
+    #[doc(hidden)]
+    pub fn shard_routes(&self, bucket: &[u8]) -> Vec<ShardRoute> {
+        self.redis.groups.get().map_or(vec![], |groups| groups.routes(bucket))
+    }
+
+    /// Like [`NodeHandle::group_reports`], for each shard.
+    #[doc(hidden)]
+    pub async fn shard_reports(&self) -> Vec<ShardReport> {
         match self.redis.groups.get() {
             Ok(groups) => groups.reports().await,
             Err(_) => vec![],
