@@ -12,6 +12,7 @@ use bytes::Bytes;
 use foldhash::HashMap;
 use kv_core::bucket::Eviction;
 use kv_core::id::Partition;
+use kv_core::shard::Shard;
 use kv_core::version::Timestamp;
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -20,7 +21,7 @@ use super::keys;
 use super::record::StoredRecord;
 use super::transaction::{Abort, Transaction};
 
-/// Keys in each of the two generations of remembered reads, which then takes about 9 MB.
+/// Keys in each of the two generations of remembered reads, which then takes about 9 MB in all shards.
 const READS_MAX: usize = 400_000;
 const SAMPLE_KEYS: usize = 256;
 const CANDIDATES_MAX: usize = 1024;
@@ -119,8 +120,8 @@ impl Evictor {
         self.policy == Eviction::Lru
     }
 
-    pub fn on_read(&mut self, name: &[u8], at: Timestamp) {
-        if self.reads[0].len() == READS_MAX {
+    pub fn on_read(&mut self, name: &[u8], at: Timestamp, shard: Shard) {
+        if self.reads[0].len() == shard.share_of(READS_MAX) {
             self.reads.swap(0, 1);
             self.reads[0].clear();
         }

@@ -15,7 +15,7 @@ use foldhash::HashMap;
 use kv_core::bucket::Eviction;
 use kv_core::collection::Kind;
 use kv_core::collection::PageError;
-use kv_core::id::StoreId;
+use kv_core::id::{Epoch, StoreId};
 use kv_core::request::Failure;
 use kv_core::{allowance, msgpack, mutant};
 
@@ -99,6 +99,7 @@ impl<R: Requester> Executor<R> {
     /// The replica must have applied an entry of `term`. `seed` must be random.
     pub fn new(term: u64, settings: Arc<Settings>, layers: Arc<SharedLayers>, seed: u64) -> Executor<R> {
         layers.lock().begin_term(term);
+        let tracking = Tracking::new(seed, settings.shard);
         let mut transaction = Transaction::new(settings, layers.clone(), seed);
         transaction.header = layers.lock().header();
         Executor {
@@ -108,7 +109,7 @@ impl<R: Requester> Executor<R> {
             slots: HashMap::default(),
             last_ticket: 0,
             waiters: Waiters::new(),
-            tracking: Tracking::new(seed),
+            tracking,
             finished: vec![],
             first_read: None,
             reply_bytes: 0,
@@ -121,6 +122,13 @@ impl<R: Requester> Executor<R> {
 
     pub fn set_limit(&mut self, max_bytes: Option<u64>, eviction: Eviction) {
         self.transaction.evictor.set_limit(max_bytes, eviction);
+    }
+
+    /// Serves requests again if the shard has closed in an epoch whose attempt `has_failed`, as for another shard's keys.
+    pub fn reopen_if(&mut self, has_failed: impl FnOnce(Epoch) -> bool) {
+        if self.transaction.header.is_closed && has_failed(self.transaction.header.closing) {
+            self.transaction.layers.lock().speculation.header.is_closed = false;
+        }
     }
 
     pub fn push(&mut self, job: Job<R>) {
@@ -470,6 +478,11 @@ impl<R: Requester> Executor<R> {
                 ))));
             }
             Err(Abort::Incomplete(missing)) => return Outcome::Incomplete(missing),
+            Err(Abort::OtherShard(slot)) => return Outcome::OtherShard(slot),
+            Err(Abort::CrossSlot(_) | Abort::AllSlots) => {
+                let reason = "the transaction uses several hash slots; nothing was written";
+                return Outcome::Failed(Failure::Invalid(reason.into()).into());
+            }
             Err(Abort::DiskFull) => "the disks of the bucket's replicas are nearly full, so it accepts only removals \
                                      and TTL changes until space is freed (storage.disk_free_bytes_min)"
                 .into(),
@@ -508,7 +521,9 @@ fn run_step(
     (transaction.is_native, transaction.no_touch) = (request.language == Language::Native, request.no_touch);
     let execute = if transaction.is_native { native::execute } else { transaction.settings.redis.execute };
     let start = out.len();
-    let progress = strings::put_with(out, |out| execute(&request.context, step, transaction, out))?;
+    let progress = strings::put_with(out, |out| execute(&request.context, step, transaction, out));
+    transaction.end_step(progress.is_ok());
+    let progress = progress?;
     if out.len() - start > transaction.settings.bytes_max { Err(Abort::TooLarge) } else { Ok(progress) }
 }
 

@@ -18,6 +18,7 @@ use kv_core::allowance::{self, BYTES_PER_WORK_UNIT};
 use kv_core::collection::{PageError, PageResult, PageSource};
 use kv_core::key::Key;
 use kv_core::mutant;
+use kv_core::shard::Shard;
 use kv_core::sync::lock;
 
 use super::batch::{Batch, BatchId, Header};
@@ -38,7 +39,7 @@ const INDEX_COST: usize = 16;
 /// For lookups of a number in a hash table.
 const LOOKUPS_PER_WORK_UNIT: usize = 4;
 
-/// A `WATCH` of an absent key fails once more keys than this have been created.
+/// A `WATCH` of an absent key fails once more keys than this have been created, or its shard's part of them.
 const CREATED_MAX: usize = 1 << 18;
 
 pub type Pairs = Vec<(Bytes, Bytes)>;
@@ -144,6 +145,7 @@ pub struct Layers {
     header: Header,
     /// The latest of [`Batch::created`]. Every replica keeps them, so that `WATCH` survives a change of leader.
     created: VecDeque<u64>,
+    created_max: usize,
     committed: Layer,
     frozen: Layer,
     cache: Cache,
@@ -154,7 +156,22 @@ pub struct Layers {
 impl Layers {
     pub fn new(header: Header, checkpointed: Box<dyn Checkpointed>) -> Layers {
         let (speculation, created, committed, frozen) = Default::default();
-        Layers { speculation, header, created, committed, frozen, cache: Cache::new(0), checkpointed, checkpoints: 0 }
+        Layers {
+            speculation,
+            header,
+            created,
+            created_max: CREATED_MAX,
+            committed,
+            frozen,
+            cache: Cache::new(0),
+            checkpointed,
+            checkpoints: 0,
+        }
+    }
+
+    #[must_use]
+    pub fn of_shard(self, shard: Shard) -> Layers {
+        Layers { created_max: shard.share_of(CREATED_MAX), ..self }
     }
 
     /// The header of the committed state.
@@ -197,7 +214,7 @@ impl Layers {
             self.committed.bytes += Batch::OVERHEAD_BYTES;
             self.header = batch.header;
             for hash in &batch.created {
-                if self.created.len() == CREATED_MAX {
+                if self.created.len() == self.created_max {
                     self.created.pop_front();
                 }
                 self.created.push_back(*hash);

@@ -18,6 +18,7 @@ pub mod native;
 mod pages;
 mod record;
 mod request;
+mod slots;
 pub mod strings;
 #[cfg(test)]
 mod tests;
@@ -33,6 +34,7 @@ pub use executor::{Executor, Finished, Job, Requester, read_committed};
 pub use layers::{Checkpointed, Layers, Pairs, SCAN_BYTES_MAX, SharedLayers, describe_damage};
 pub use record::{Record, StoredRecord, Value};
 pub use request::{Attempt, Language, Mode, Outcome, Request};
+pub use slots::Counters;
 pub use time::{SKEW_MS_MAX, Stopwatch};
 pub use transaction::{Abort, Input, Progress, Publication, RedisSteps, Settings, Transaction, WatchToken};
 pub use waiters::Interest;

@@ -22,7 +22,7 @@ use super::request::{Attempt, Language, Request};
 use super::strings::{self, Strings};
 use super::transaction::{Abort, Progress, Transaction};
 
-const PAGE_BYTES_MAX: usize = 1 << 20;
+pub const PAGE_BYTES_MAX: usize = 1 << 20;
 
 #[derive(Serialize, Deserialize)]
 pub enum Step {
@@ -32,7 +32,7 @@ pub enum Step {
     List(ListRequest),
     /// Deletes the recorded replies to an origin's requests before `before`, except in the sorted `pending` slots.
     Confirm { origin: StoreId, before: Attempt, pending: Vec<u32> },
-    /// Refuses all later requests if the bucket is empty, and replies whether it was. Each epoch is decided once.
+    /// Refuses all later requests if the shard is empty, and replies whether it was. Each epoch is decided once.
     Close(Epoch),
     /// Does nothing, at a point in the log that follows every acknowledged write.
     Barrier,

@@ -99,4 +99,6 @@ pub enum Outcome {
     Failed(Box<Failure>),
     /// The first step had no effect, because it lacks an input that the origin has. The step's language describes that.
     Incomplete(#[serde(with = "kv_core::blob")] Bytes),
+    /// The first step had no effect, because its first key is in this hash slot of another shard. Since version 7.
+    OtherShard(u16),
 }

@@ -13,6 +13,7 @@ use kv_core::collection::stream::StreamId;
 use kv_core::collection::{Collection, End, Kind, PageResult};
 use kv_core::id::{NodeId, StoreId};
 use kv_core::listing::Cursor;
+use kv_core::shard::{Shard, SlotRange};
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 
@@ -97,6 +98,9 @@ fn settings() -> Arc<Settings> {
 
 fn settings_with(stopwatch: Stopwatch) -> Arc<Settings> {
     Arc::new(Settings {
+        shard: Shard::ONLY,
+        slots: SlotRange::ALL,
+        counters: Default::default(),
         bucket: "bucket".into(),
         group: 1,
         node: NodeId(1),
@@ -125,7 +129,7 @@ fn job(step: &str, sequence: u64, retry: u32) -> Job<()> {
 fn replies(finished: Vec<Finished<()>>) -> Vec<Bytes> {
     let reply = |finished: Finished<()>| match finished.outcome {
         Outcome::Replies(replies) => Strings(replies).next().unwrap(),
-        Outcome::Failed(_) | Outcome::Incomplete(_) => "failed".into(),
+        Outcome::Failed(_) | Outcome::Incomplete(_) | Outcome::OtherShard(_) => "failed".into(),
     };
     finished.into_iter().map(reply).collect()
 }

@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
 use kv_core::id::StoreId;
+use kv_core::shard::Shard;
 use serde::{Deserialize, Serialize};
 
 /// Beyond this, the oldest names of the feed that tracks the most are invalidated early.
@@ -79,11 +80,13 @@ pub(super) struct Tracking<J> {
     table_bytes: usize,
     last_generation: u64,
     swept_ms: u64,
+    /// The limits are for all shards of the bucket.
+    shard: Shard,
 }
 
 impl<J> Tracking<J> {
     /// `seed` keeps the generations of different leaders apart.
-    pub fn new(seed: u64) -> Tracking<J> {
+    pub fn new(seed: u64, shard: Shard) -> Tracking<J> {
         let (feeds, with_prefixes, ready, readers, reads, ended) = Default::default();
         Tracking {
             feeds,
@@ -96,6 +99,7 @@ impl<J> Tracking<J> {
             table_bytes: 0,
             last_generation: seed / 2,
             swept_ms: 0,
+            shard,
         }
     }
 
@@ -144,7 +148,7 @@ impl<J> Tracking<J> {
         }
         self.readers.insert((name.clone(), reader), self.last_read);
         self.reads.insert((reader, self.last_read), name);
-        while self.table_bytes > TABLE_BYTES_MAX {
+        while self.table_bytes > self.shard.share_of(TABLE_BYTES_MAX) {
             let largest = || self.feeds.iter().max_by_key(|(_, feed)| feed.read_bytes).map(|(id, _)| id);
             self.evict(*self.ended.first().or_else(largest).unwrap_or(&reader));
         }
@@ -216,7 +220,7 @@ impl<J> Tracking<J> {
     }
 
     fn send(&mut self, id: FeedId, name: Bytes, writer: Option<FeedId>) {
-        let bytes_max = FEED_BYTES_MAX.min(ALL_FEEDS_BYTES_MAX / self.feeds.len().max(1));
+        let bytes_max = FEED_BYTES_MAX.min(self.shard.share_of(ALL_FEEDS_BYTES_MAX) / self.feeds.len().max(1));
         let Some(feed) = self.feeds.get_mut(&id).filter(|feed| !feed.poll.skips_own_writes || writer != Some(id))
         else {
             return;
@@ -258,7 +262,7 @@ mod tests {
         #[test]
         fn a_cache_has_no_stale_name_after_a_poll(steps in prop::collection::vec((0..16, 0..4_u8), 0..200)) {
             let names = [1, 2, 3, FEED_BYTES_MAX - NAME_OVERHEAD_BYTES].map(|length| Bytes::from(vec![0; length]));
-            let (mut tracking, mut poll, mut now_ms) = (Tracking::new(0), FeedPoll::default(), 0);
+            let (mut tracking, mut poll, mut now_ms) = (Tracking::new(0, Shard::ONLY), FeedPoll::default(), 0);
             let mut is_stale = BTreeMap::new();
             for (number, (action, name)) in (1..).zip(steps) {
                 let name = &names[usize::from(name)];
@@ -271,7 +275,7 @@ mod tests {
                         tracking.on_write(None, name);
                         is_stale.entry(name.len()).and_modify(|is_stale| *is_stale = true);
                     }
-                    9 => tracking = Tracking::new(number << 32),
+                    9 => tracking = Tracking::new(number << 32, Shard::ONLY),
                     10 => {
                         now_ms += IDLE_MS_MAX;
                         tracking.sweep(now_ms);

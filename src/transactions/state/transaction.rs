@@ -1,4 +1,4 @@
-//! One step's view of the whole bucket.
+//! One step's view of all keys of a shard.
 //!
 //! A transaction keeps its most recent keys `decoded`. Other changes are in the open layer, with an undo log. The limit
 //! applies to what the layer holds for the transaction, however often that was overwritten.
@@ -21,6 +21,7 @@ use kv_core::key::Key;
 use kv_core::limits::Limits;
 use kv_core::listing::Cursor;
 use kv_core::request::{Interpret, Setting};
+use kv_core::shard::{Shard, SlotRange};
 use kv_core::version::from_wall_us;
 use kv_wire::peer::TopicKind;
 use serde::{Deserialize, Serialize};
@@ -35,6 +36,7 @@ use super::eviction::Evictor;
 use super::keys;
 use super::layers::{Pairs, SharedLayers};
 use super::record::{Record, StoredRecord};
+use super::slots::{Counters, SlotUse};
 use super::time::Stopwatch;
 use super::waiters::Interest;
 
@@ -87,6 +89,12 @@ pub enum Abort {
     DiskFull,
     /// See [`super::Outcome::Incomplete`].
     Incomplete(Bytes),
+    /// The transaction has used these keys of different hash slots.
+    CrossSlot(Box<[Bytes; 2]>),
+    /// It has tried to list, count or delete all keys.
+    AllSlots,
+    /// See [`super::Outcome::OtherShard`].
+    OtherShard(u16),
 }
 
 impl From<PageError> for Abort {
@@ -98,6 +106,9 @@ impl From<PageError> for Abort {
 pub struct Settings {
     pub bucket: Bytes,
     pub group: u64,
+    pub shard: Shard,
+    pub slots: SlotRange,
+    pub counters: Counters,
     pub node: NodeId,
     pub partitions: u32,
     pub limits: Limits,
@@ -142,6 +153,7 @@ pub struct Transaction {
     pub(super) header: Header,
     pub(super) evictor: Evictor,
     pub(super) cleanup: Cleanup,
+    pub(super) slot_use: SlotUse,
     /// The names that this transaction has written.
     pub(super) written: Vec<Bytes>,
     /// Whether any of those writes may concern a blocked request.
@@ -182,6 +194,7 @@ impl Transaction {
             header: Header::default(),
             evictor: Evictor::default(),
             cleanup: Cleanup::default(),
+            slot_use: SlotUse::Unrestricted,
             written: vec![],
             wakes_waiters: false,
             tracked: None,
@@ -285,7 +298,7 @@ impl Transaction {
     #[inline]
     pub fn touch(&mut self, name: &[u8]) {
         if self.evictor.records_reads() {
-            self.evictor.on_read(name, self.next_version());
+            self.evictor.on_read(name, self.next_version(), self.settings.shard);
         }
     }
 
@@ -352,6 +365,7 @@ impl Transaction {
 
     /// Deletes all keys in constant time.
     pub fn flush(&mut self) -> Result<(), Abort> {
+        self.use_all_slots()?;
         self.encode_all()?;
         self.header = Header {
             namespace: self.header.namespace + 1,
@@ -365,6 +379,7 @@ impl Transaction {
 
     /// The number of keys. As in Redis, it can include expired ones for a moment if very many expire together.
     pub fn count(&mut self) -> Result<u64, Abort> {
+        self.use_all_slots()?;
         self.encode_all()?;
         self.depend_on_open_batch();
         Ok(self.header.totals.keys)

@@ -82,6 +82,7 @@ impl Transaction {
             self.decoded.keys[index..].rotate_left(1);
             return Ok(self.decoded.keys.last_mut().expect("the key was found"));
         }
+        self.use_slot_of(name)?;
         while self.decoded.is_full(self.settings.bytes_max / 2) {
             let oldest = self.decoded.keys.remove(0);
             self.encode(oldest)?;
