@@ -21,6 +21,8 @@ use crate::state::native::{Step, actor_of, context_of};
 use crate::state::{Settings, StoredRecord, describe_damage, keys};
 
 const PAGE_BYTES_MAX: usize = 1 << 20;
+/// The client holds one page of each shard.
+const ALL_PAGES_BYTES_MAX: usize = 32 << 20;
 /// Starts a cursor within a collection. No stored key starts like this, because its bucket would be empty.
 const SEGMENT_CURSOR: &[u8] = b"\xff\xfe\0\0";
 
@@ -64,7 +66,8 @@ impl Backup {
                 }
                 let object = self.object(record)?;
                 bytes += stored.len() + object.len();
-                page.next = (bytes >= self.page_bytes()).then(|| key.stored(partition));
+                page.next = (bytes >= self.settings.shard.share_of(ALL_PAGES_BYTES_MAX).min(self.page_bytes()))
+                    .then(|| key.stored(partition));
                 page.objects.push((key, object));
                 if page.next.is_some() {
                     return Ok(page);

@@ -1,4 +1,4 @@
-//! One node's part in a bucket's Raft group, shared between its supervisor, its clients and its peers' messages.
+//! One node's part in a shard's Raft group, shared between its supervisor, its clients and its peers' messages.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use futures_util::StreamExt;
 use kv_core::id::StoreId;
+use kv_core::shard::{Shard, SlotRange};
 use kv_core::sync::lock;
 use kv_node::groups::Responder;
 use kv_node::runtime::env::{Moment, now};
@@ -20,12 +21,12 @@ use crate::raft::Replica;
 use crate::raft::types::ReplicaId;
 use crate::relay;
 use crate::router::Router;
-use crate::state::{Header, Job, Language, Mode, RedisSteps, Request, Settings};
+use crate::state::{Counters, Header, Job, Language, Mode, RedisSteps, Request, Settings};
 use crate::succession::HandoverTimer;
 
 const LEADER_TIMEOUT: Duration = HEARTBEAT_INTERVAL.saturating_mul(3);
 
-/// Every node has one for each transactional bucket, whether or not it holds a replica.
+/// Every node has one for each shard of each transactional bucket, whether or not it holds a replica.
 pub struct Group {
     pub(crate) host: Arc<Host>,
     pub(crate) settings: Arc<Settings>,
@@ -57,11 +58,14 @@ pub(crate) struct Local {
 }
 
 impl Group {
-    pub(crate) fn new(host: Host, redis: RedisSteps) -> Group {
+    pub(crate) fn new(host: Host, slots: SlotRange, redis: RedisSteps) -> Group {
         let (config, began) = (&host.node().config.node, now());
         let settings = Arc::new(Settings {
             bucket: host.bucket.clone(),
             group: host.group,
+            shard: host.shard,
+            slots,
+            counters: Counters::default(),
             node: config.id,
             partitions: host.node().ring.load().ring.partitions(),
             limits: host.node().env.settings().limits(true),
@@ -71,12 +75,27 @@ impl Group {
             redis,
             interpret: host.services.interpret(),
         });
-        let (router, (local, is_stopping)) = (Router::new(settings.bytes_max), Default::default());
-        Group { host: Arc::new(host), settings, router, local, is_stopping }
+        let router = Router::new(host.shard.share_of(settings.bytes_max));
+        Group {
+            host: Arc::new(host),
+            settings,
+            router,
+            local: Mutex::default(),
+            is_stopping: watch::Sender::new(false),
+        }
     }
 
     pub fn id(&self) -> u64 {
         self.host.group
+    }
+
+    pub fn shard(&self) -> Shard {
+        self.host.shard
+    }
+
+    /// Whether the bucket has become ordinary, or has other shards by now.
+    pub fn is_closed(&self) -> bool {
+        self.host.spec_in(&self.host.node().ring.load()).is_none()
     }
 
     /// The replica, if it may take part in Raft.
@@ -120,6 +139,11 @@ impl Group {
         local.leader.as_ref().map(|_| replica.id.store).or(heard.map(|(route, _)| route.leader))
     }
 
+    /// `None` on a node without a replica.
+    pub(crate) fn heard_leader(&self) -> Option<StoreId> {
+        self.live_leader(&*self.replica()?)
+    }
+
     pub(crate) fn replica_status(&self) -> Option<ReplicaStatus> {
         let (status, replica) = {
             let Local { stored, replica, is_damaged, .. } = &*lock(&self.local);
@@ -153,7 +177,7 @@ impl Group {
         if let Some(own) = self.leading().filter(is_recent) {
             return Some(own);
         }
-        let slice = self.host.node().ring.load().ring.slice(self.host.home());
+        let slice = self.host.slice();
         let heard = lock(&self.local).heard.map(|(route, _)| route.leader);
         let mut asked = BTreeSet::from_iter(slice.named().copied().chain(heard).chain([known.leader]));
         let mut statuses = self.host.statuses(asked.clone());

@@ -1,7 +1,7 @@
 //! One group's access to its node.
 
 use std::collections::BTreeSet;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -12,12 +12,17 @@ use kv_core::bucket::Eviction;
 use kv_core::group::{GroupSpec, Phase, home_partition, target_voters};
 use kv_core::id::{NodeId, Partition, StoreId};
 use kv_core::impairment::Cause;
+use kv_core::ring::Slice;
+use kv_core::shard::{Shard, ShardSpec};
+use kv_core::sync::lock;
 use kv_node::NodeHandle;
+use kv_node::cluster::view::RingView;
 use kv_node::groups::Services;
-use kv_node::runtime::env::{BootTime, Purpose};
+use kv_node::runtime::env::Purpose;
 use kv_node::runtime::tasks;
 use rand::RngCore;
 
+use crate::budgets::Shared;
 use crate::message::{Envelope, Message, Response, Status, decode, encode_bulk};
 use crate::state::SKEW_MS_MAX;
 use crate::succession::Rank;
@@ -25,22 +30,14 @@ use crate::succession::Rank;
 /// For messages that the receiver answers at once. The links detect a dead peer sooner.
 pub const STATUS_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// What the groups of a node share.
-#[derive(Default)]
-pub struct Shared {
-    /// The replicas that have changes in memory, and the leaders that cache data. They divide the memory evenly.
-    pub writers: AtomicUsize,
-    pub caches: AtomicUsize,
-    /// No replica has made a longer [promise](crate::raft::promise). One that is reopened keeps this one.
-    pub promised_until: Mutex<Option<BootTime>>,
-    draws: AtomicU64,
-}
-
 pub struct Host {
     pub services: Arc<Services>,
     pub shared: Arc<Shared>,
     pub bucket: Bytes,
     pub group: u64,
+    pub shard: Shard,
+    /// A `max_bytes` of the bucket, and the [part](crate::quota) of it that this shard may use.
+    pub quota: Mutex<(u64, u64)>,
     /// The event loop of all the group's tasks.
     pub arbiter: usize,
 }
@@ -58,31 +55,60 @@ impl Host {
         self.node().ring.load().ring.node_of(store)
     }
 
-    pub fn name(&self) -> String {
+    pub fn bucket_name(&self) -> String {
         String::from_utf8_lossy(&self.bucket).into_owned()
+    }
+
+    /// For messages.
+    pub fn name(&self) -> String {
+        match self.shard {
+            Shard::ONLY => self.bucket_name(),
+            shard => format!("{} (shard {})", self.bucket_name(), shard.index),
+        }
+    }
+
+    #[inline]
+    pub fn spec_in<'a>(&self, view: &'a RingView) -> Option<&'a ShardSpec> {
+        view.buckets.shard(&self.bucket, self.shard).filter(|spec| spec.group.id == self.group)
     }
 
     /// `None` once the group has been closed.
     pub fn spec(&self) -> Option<GroupSpec> {
-        self.node().ring.load().buckets.group(&self.bucket).filter(|spec| spec.id == self.group).cloned()
+        self.spec_in(&self.node().ring.load()).map(|spec| spec.group.clone())
     }
 
     /// Whether a replica of this generation may take part in Raft.
     pub fn is_current(&self, generation: u32) -> bool {
-        self.node().ring.load().buckets.group(&self.bucket).is_some_and(|spec| {
-            (spec.id, spec.generation) == (self.group, generation)
-                && matches!(spec.phase, Phase::Active | Phase::Closing)
+        self.spec_in(&self.node().ring.load()).is_some_and(|ShardSpec { group, .. }| {
+            group.generation == generation && matches!(group.phase, Phase::Active | Phase::Closing)
         })
     }
 
-    pub fn home(&self) -> Partition {
-        home_partition(&self.bucket, self.node().ring.load().ring.partitions())
+    /// The partition that the group moves with, if it is its bucket's only one.
+    pub fn home(&self) -> Option<Partition> {
+        (self.shard == Shard::ONLY).then(|| home_partition(&self.bucket, self.node().ring.load().ring.partitions()))
+    }
+
+    pub fn slice(&self) -> Slice {
+        let view = self.node().ring.load();
+        self.spec_in(&view).map(|spec| spec.slice(&self.bucket, &view.ring)).unwrap_or_default()
+    }
+
+    /// The replication factor that the quorums of requests refer to.
+    pub fn quorum_base(&self, view: &RingView) -> u8 {
+        match self.shard {
+            Shard::ONLY => view.ring.replication_of(home_partition(&self.bucket, view.ring.partitions())),
+            _ => {
+                let place = self.spec_in(view).and_then(|spec| spec.place.as_ref());
+                view.ring.replication.max(place.map_or(0, |place| place.owners.len() as u8))
+            }
+        }
     }
 
     /// The stores that should be voters, in order of preference.
     pub fn targets(&self) -> Vec<StoreId> {
         let view = self.node().ring.load();
-        let mut targets = target_voters(&view.ring.slice(self.home()), view.buckets.settings(&self.bucket));
+        let mut targets = self.spec_in(&view).map_or(vec![], |spec| view.shard_voters(&self.bucket, spec));
         targets.retain(|store| !self.is_lost(*store));
         targets
     }
@@ -90,15 +116,19 @@ impl Host {
     /// The number of replicas that the bucket should have.
     pub fn replication(&self) -> usize {
         let view = self.node().ring.load();
-        let slice = view.ring.slice(self.home());
+        let slice = self.slice();
         target_voters(&slice, view.buckets.settings(&self.bucket)).len().min(slice.owners.len())
     }
 
-    /// The bucket's `max_bytes` and `eviction`.
+    /// This shard's part of the bucket's `max_bytes`, and its `eviction`.
     pub fn limit(&self) -> (Option<u64>, Eviction) {
         let view = self.node().ring.load();
         let bucket = view.buckets.settings(&self.bucket);
-        (bucket.max_bytes, bucket.eviction)
+        let own_part = |max_bytes| match *lock(&self.quota) {
+            (whole, part) if whole == max_bytes => part,
+            _ => max_bytes,
+        };
+        (bucket.max_bytes.map(own_part), bucket.eviction)
     }
 
     pub fn has_read_lease(&self) -> bool {
@@ -116,6 +146,10 @@ impl Host {
             fitness: self.node().ranking().fitness(store),
             is_clock_skewed: self.node().env.clocks().is_skewed((store != self.store()).then_some(store)),
             is_outside_leader_zone: zone.is_some() && zone != view.ring.member(store).map(|member| &member.zone),
+            preference: match self.shard {
+                Shard::ONLY => 0,
+                _ => self.targets().iter().take_while(|target| **target != store).count(),
+            },
             is_stand_in: false,
         }
     }
@@ -174,6 +208,12 @@ impl Host {
         async move { response.await?.into_status() }.boxed()
     }
 
+    /// Like [`Host::blocking`], for work that all groups may have at the same time.
+    pub async fn background<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> T {
+        let _permit = self.shared.background_threads.acquire().await;
+        self.blocking(work).await
+    }
+
     pub async fn blocking<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> T {
         blocking(&self.services, work).await
     }
@@ -189,33 +229,6 @@ pub async fn blocking<T: Send + 'static>(services: &Services, work: impl FnOnce(
         Err(Ok(panic)) => std::panic::resume_unwind(panic),
         // The runtime is shutting down, and will drop this future.
         Err(Err(_)) => std::future::pending().await,
-    }
-}
-
-/// Counts its owner in one of the numbers of [`Shared`] while it is active.
-pub struct Share {
-    shared: Arc<Shared>,
-    count: fn(&Shared) -> &AtomicUsize,
-    is_active: bool,
-}
-
-impl Share {
-    pub fn new(host: &Host, count: fn(&Shared) -> &AtomicUsize) -> Share {
-        Share { shared: host.shared.clone(), count, is_active: false }
-    }
-
-    pub fn set_active(&mut self, is_active: bool) {
-        match (std::mem::replace(&mut self.is_active, is_active), is_active) {
-            (false, true) => _ = (self.count)(&self.shared).fetch_add(1, Ordering::Relaxed),
-            (true, false) => _ = (self.count)(&self.shared).fetch_sub(1, Ordering::Relaxed),
-            _ => {}
-        }
-    }
-}
-
-impl Drop for Share {
-    fn drop(&mut self) {
-        self.set_active(false);
     }
 }
 

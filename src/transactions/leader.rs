@@ -175,6 +175,7 @@ impl Leader {
                 return;
             }
 
+            executor.reopen_if(|closing| host.spec().is_some_and(|spec| spec.since > closing));
             let (max_bytes, eviction) = host.limit();
             executor.set_limit(max_bytes.filter(|_| serves), eviction);
             let input = self.input(&executor);

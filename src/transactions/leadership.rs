@@ -12,17 +12,20 @@ use std::time::Duration;
 use kv_core::id::StoreId;
 use kv_core::mutant;
 use kv_core::sync::lock;
+use kv_node::redis::Feature;
 use kv_node::runtime::env::{Moment, now};
 use kv_wire::group::GroupReport;
 use openraft::{ChangeMembers, EmptyNode, LogIdOptionExt};
 
+use crate::budgets::Share;
 use crate::group::Group;
-use crate::host::{STATUS_TIMEOUT, Share, Task};
+use crate::host::{STATUS_TIMEOUT, Task};
 use crate::leader::Leader;
 use crate::membership::{Change, Observed, Situation, Voters, is_majority};
 use crate::message::{Heartbeat, Leading, Message, ReplicaStatus, Response, Route};
 use crate::raft::Replica;
 use crate::raft::types::ReplicaId;
+use crate::reports::RateMeter;
 
 /// While all is well. A follower notices a dead leader sooner, because its link fails.
 pub const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
@@ -30,9 +33,9 @@ pub const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
 const SETTLING_TIME: Duration = Duration::from_secs(1);
 /// A replica has caught up if it has what was applied this long ago. Under load, a distant one never has everything.
 const CATCH_UP_TIME: Duration = Duration::from_secs(1);
-/// The log that is kept for a replica that is down. One that responds gets twice the size of the bucket on top.
-const RETAINED_BYTES_MAX: u64 = 64 << 20;
-const CATCHING_UP_BYTES_MIN: u64 = 256 << 20;
+/// The log that all shards of a bucket keep for a node that is down. One that responds gets twice their size on top.
+const RETAINED_BYTES_MAX: usize = 64 << 20;
+const CATCHING_UP_BYTES_MIN: usize = 256 << 20;
 
 pub struct Leadership {
     group: Arc<Group>,
@@ -55,6 +58,7 @@ pub struct Leadership {
     /// The next such index, and when it was the applied one.
     next_caught_up: (Option<u64>, Moment),
     cache: Share,
+    load: RateMeter,
     stands_in_for: Option<StoreId>,
 }
 
@@ -63,7 +67,8 @@ impl Leadership {
         log::info!("bucket {}: this node is the leader of term {term}", group.host.name());
         let route = Route { generation: replica.generation, term, leader: replica.id.store };
         let stands_in_for = lock(&group.local).stands_in_for.take();
-        let cache = Share::new(&group.host, |all| &all.caches);
+        let cache = Share::new(&group.host.shared, |all| &all.caches);
+        let load = RateMeter::new(&group.settings.counters.steps);
         let (leader, statuses, has_news, heartbeats, change, earlier_applied) = Default::default();
         let (heartbeat_at, changed_at, applied) = (now(), now(), replica.machine.applied().index());
         Leadership {
@@ -81,6 +86,7 @@ impl Leadership {
             caught_up_index: applied,
             next_caught_up: (applied, now()),
             cache,
+            load,
             stands_in_for,
         }
     }
@@ -104,6 +110,7 @@ impl Leadership {
     }
 
     async fn update(&mut self, applied: Option<u64>, is_due: bool) {
+        self.load.update(&self.group.settings.counters.steps);
         if self.next_caught_up.1.elapsed() >= CATCH_UP_TIME {
             (self.caught_up_index, self.next_caught_up) = (self.next_caught_up.0, (applied, now()));
         }
@@ -227,9 +234,11 @@ impl Leadership {
         let (replica, peer) = (&self.replica, self.replica.network.peer(id, |peer| *peer));
         let needed = replica.matched(id).max(peer.snapshot_index);
         let is_catching_up = peer.paused_in.is_none() && self.status(id).is_some_and(|status| status.is_healthy());
-        let extra = if is_catching_up { CATCHING_UP_BYTES_MIN + 2 * replica.machine.header().totals.bytes } else { 0 };
+        let share = |bytes| self.group.host.shard.share_of(bytes) as u64;
+        let extra =
+            if is_catching_up { share(CATCHING_UP_BYTES_MIN) + 2 * replica.machine.header().totals.bytes } else { 0 };
         let is_reachable_by_log = needed.is_none() || needed >= replica.log.purged();
-        (is_reachable_by_log && replica.log_bytes_from(needed.unwrap_or(0)) <= RETAINED_BYTES_MAX + extra)
+        (is_reachable_by_log && replica.log_bytes_from(needed.unwrap_or(0)) <= share(RETAINED_BYTES_MAX) + extra)
             .then_some(needed)
     }
 
@@ -258,7 +267,7 @@ impl Leadership {
         let lag = |id| applied.next_index().saturating_sub(replica.matched(id).map_or(0, |matched| matched + 1));
         let is_ready = |id: &&ReplicaId| situation.is_ready(id);
         let report = GroupReport {
-            bucket: host.name(),
+            bucket: host.bucket_name(),
             leader: Some(host.node().config.node.id),
             term: self.route.term,
             voters: situation.voters.iter().map(|set| set.iter().filter(is_ready).count() as u64).min().unwrap_or(0),
@@ -268,7 +277,8 @@ impl Leadership {
             ..GroupReport::default()
         };
         let members = members(situation).chain(replica.machine.membership().nodes().map(|(id, _)| *id)).collect();
-        Leading { route: self.route, is_serving, members, applied, report }
+        let commands_per_s = host.node().redis.gate.allows(Feature::Version7).then(|| self.load.per_second());
+        Leading { route: self.route, is_serving, members, applied, report, commands_per_s }
     }
 
     async fn begin(&mut self, change: Change) {

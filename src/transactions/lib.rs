@@ -1,8 +1,8 @@
-//! Transactional buckets: one order for all keys of a bucket, kept by a Raft group of its own.
+//! Transactional buckets: one order for all keys of a shard, kept by a Raft group of its own.
 //!
 //! # The life of a write
 //!
-//! 1. The client's node sends a [`state::Request`] to the bucket's leader (`router`), and sends it again if the leader
+//! 1. The client's node sends a [`state::Request`] to the shard's leader (`router`), and sends it again if the leader
 //!    changes. Without a link to the leader, it uses a `relay`.
 //! 2. The `leader` executes it once, on top of all earlier requests, and collects the changed records in a batch
 //!    ([`state`]).
@@ -21,10 +21,16 @@
 //! also finishes the changes that need the coordination service: creating, closing and recovering a group
 //! (`lifecycle`). `succession` decides which voter should lead.
 //!
-//! Followers never run a command, and only the lease depends on clocks. A bucket is not sharded: it must fit on one
-//! node's disk, and one thread executes its requests.
+//! Followers never run a command, and only the lease depends on clocks.
+//!
+//! # Shards
+//!
+//! A shard must fit on one node's disk, and one thread executes its requests. By default a bucket has one. Several
+//! shards do not know of each other, except that they divide `budgets` and a `quota`, and open and close together. The
+//! client's node combines them for a `listing` and for `reports`. No transaction spans two.
 
 mod backup;
+mod budgets;
 mod calls;
 mod election;
 mod group;
@@ -33,10 +39,13 @@ mod host;
 mod leader;
 mod leadership;
 mod lifecycle;
+mod listing;
 mod membership;
 mod message;
+mod quota;
 mod raft;
 mod relay;
+mod reports;
 mod router;
 mod service;
 pub mod state;
@@ -44,5 +53,5 @@ mod succession;
 mod supervisor;
 
 pub use group::Group;
-pub use router::{Interrupt, Replies, Slot, Submission};
+pub use router::{Interrupt, Replies, Resend, Slot, Submission};
 pub use service::Transactions;

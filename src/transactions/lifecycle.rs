@@ -3,11 +3,15 @@
 //!
 //! - **Creating.** Once every member has acknowledged the phase, no ordinary write to the bucket can start. If none is
 //!   in flight and no store has a key, the group becomes active.
-//! - **Closing.** The group's own log decides whether the bucket is empty, and then refuses all requests.
-//! - **Recovering.** If a majority of the voters is permanently lost, the other replicas stop. The one with the latest
-//!   log becomes the only voter of a new generation, so only writes that no survivor has are lost.
+//! - **Closing.** Each group's own log decides whether it is empty, and it then refuses all requests. Unless all groups
+//!   of the bucket are, a later epoch reopens them.
+//! - **Recovering.** See `recovery`.
+//!
+//! The driver also records that the shards which a rebalance moves have their new voters.
 
-use std::collections::{BTreeMap, BTreeSet};
+mod recovery;
+
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,48 +19,53 @@ use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::future::join_all;
 use kv_coordination::registry;
-use kv_core::group::{GroupSpec, Phase};
-use kv_core::id::{NodeId, StoreId};
+use kv_core::group::{Phase, target_voters};
+use kv_core::id::{Epoch, NodeId, StoreId};
 use kv_core::request::Failure;
+use kv_core::shard::ShardSpec;
 use kv_node::groups::Services;
 use kv_node::runtime::env::now;
 use kv_storage::{Batch, Space};
 use tokio::time::{sleep, timeout};
 
+use self::recovery::recover;
 use crate::group::Group;
 use crate::host::{Host, blocking};
-use crate::membership::is_majority;
-use crate::message::{Envelope, ReplicaStatus, decode, encode};
-use crate::raft::promise::PROMISE_TIME;
+use crate::message::{Envelope, decode, encode};
 use crate::raft::storage::Storage;
+use crate::service::siblings;
 use crate::state::native::Step;
 
 const RETRY_DELAY: Duration = Duration::from_millis(500);
-const WARNING_INTERVAL: Duration = Duration::from_secs(5);
 /// The bucket may have many tombstones.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long a check waits for links that are still connecting, and for requests in flight.
 const SETTLING_TIME: Duration = Duration::from_secs(2);
 const POLL: Duration = Duration::from_millis(20);
 
-pub async fn drive(group: Arc<Group>) {
-    let (host, mut presence) = (&group.host, group.host.services.presence.clone());
-    while let Some(spec) = host.spec() {
+/// Drives all groups of a bucket. `host` is that of the first.
+pub async fn drive(host: Arc<Host>) {
+    let Some(groups) = siblings(&host) else { return };
+    let mut presence = host.services.presence.clone();
+    loop {
         let is_driver = presence.borrow_and_update().as_ref().is_some_and(|presence| {
             members(&host.services).into_iter().find(|store| presence.is_live(*store)) == Some(host.store())
         });
-        let has_lost_store = host.node().ring.load().ring.members().iter().any(|member| host.is_lost(member.store));
-        if !is_driver || spec.phase == Phase::Active && !has_lost_store {
+        let view = host.node().ring.load_full();
+        let Some(specs) = host.spec_in(&view).map(|_| view.buckets.shards(&host.bucket)) else { return };
+        let has_lost_store = view.ring.members().iter().any(|member| host.is_lost(member.store));
+        let is_stable = specs.iter().all(|spec| spec.group.phase == Phase::Active && !spec.is_moving());
+        if !is_driver || is_stable && !has_lost_store {
             match presence.changed().await {
                 Ok(()) => continue,
                 Err(_) => return,
             }
         }
-        if let Some(next) = decide(&group, &spec, has_lost_store).await
+        if let Some(next) = decide(&groups, specs.to_vec(), has_lost_store).await
             && let Some(session) = host.node().gateway.shared_session().load_full()
-            && let Err(error) = registry::replace_group(&**session, &host.name(), &spec, next).await
+            && let Err(error) = registry::replace_groups(&**session, &host.bucket_name(), specs, &next).await
         {
-            log::info!("bucket {}: cannot update its group, will retry: {error}", host.name());
+            log::info!("bucket {}: cannot update its groups, will retry: {error}", host.bucket_name());
         }
         if let Ok(Err(_)) = timeout(RETRY_DELAY, presence.changed()).await {
             return;
@@ -64,60 +73,89 @@ pub async fn drive(group: Arc<Group>) {
     }
 }
 
-/// The group that replaces `spec`, if that is decided. The inner `None` makes the bucket ordinary.
-async fn decide(group: &Arc<Group>, spec: &GroupSpec, has_lost_store: bool) -> Option<Option<GroupSpec>> {
-    let (host, with_phase) = (&group.host, |phase| GroupSpec { phase, ..spec.clone() });
-    match spec.phase {
-        Phase::Creating => {
-            let presence = host.services.presence.borrow().clone()?;
-            if presence.lagging(spec.since).next().is_some() {
-                return None;
-            }
-            // A write may land on one node after its first check, and end on another before that one's.
-            let check = || check_empty(host.services.clone(), host.bucket.clone());
-            let are_live = members(&host.services).into_iter().all(|store| presence.is_live(store));
-            let is_empty = are_live && check().await.is_ok() && check().await.is_ok();
-            Some(is_empty.then(|| GroupSpec { founders: host.targets(), ..with_phase(Phase::Active) }))
-        }
-        Phase::Recovering => {
-            // Read before the survey, so that a node that returns meanwhile is in one of the two.
-            let presence = host.services.presence.borrow().clone()?;
-            let replicas = survey(group, spec).await?;
-            if let Some(node) = awaited_node(&replicas, presence.absent()) {
-                log::warn!(
-                    "bucket {}: no member has its data, but the removed node {node} may; start that node, or run \
-                     `kv-cli cluster forget {node}` to continue with an empty bucket",
-                    host.name()
-                );
-                sleep(WARNING_INTERVAL).await;
-                return None;
-            }
-            let generation = replicas.iter().map(|replica| replica.generation).fold(spec.generation, u32::max) + 1;
-            let founder = match latest(&replicas) {
-                Some(latest) => latest.id.store,
-                // The replicas that cannot run may still be repaired.
-                None if !replicas.is_empty() => return None,
-                None => *host.targets().first()?,
-            };
-            // The founder needs no votes, so the promises of the stopped replicas would not delay it.
-            sleep(PROMISE_TIME).await;
-            Some(Some(GroupSpec { generation, founders: vec![founder], ..with_phase(Phase::Active) }))
-        }
-        _ if has_lost_store
-            && survey(group, spec).await.is_some_and(|replicas| has_lost_majority(host, spec, &replicas)) =>
-        {
-            log::warn!(
-                "bucket {} has permanently lost a majority of its replicas; writes that only they had are gone",
-                host.name()
-            );
-            Some(Some(with_phase(Phase::Recovering)))
-        }
-        Phase::Closing => {
-            let is_closed: bool = group.run_step(&Step::Close(spec.since), None).await.ok()?;
-            Some((!is_closed).then(|| with_phase(Phase::Active)))
-        }
-        Phase::Active => None,
+/// The shards that replace `specs`, if that is decided. See [`registry::replace_groups`].
+async fn decide(groups: &[Arc<Group>], mut specs: Vec<ShardSpec>, has_lost_store: bool) -> Option<Vec<ShardSpec>> {
+    if specs[0].group.phase == Phase::Creating {
+        return create(groups, specs).await;
     }
+    let recoveries = groups.iter().zip(&specs).map(|(group, spec)| recover(group, &spec.group, has_lost_store));
+    let recoveries = join_all(recoveries).await;
+    if recoveries.iter().any(Option::is_some) {
+        for (spec, next) in specs.iter_mut().zip(recoveries) {
+            spec.group = next.unwrap_or(spec.group.clone());
+        }
+        return Some(reopened(specs));
+    }
+    if specs[0].group.phase == Phase::Closing {
+        let are_closed = close(groups, specs[0].group.since).await?;
+        return Some(if are_closed { vec![] } else { reopened(specs) });
+    }
+    end_moves(groups, specs).await
+}
+
+async fn create(groups: &[Arc<Group>], mut specs: Vec<ShardSpec>) -> Option<Vec<ShardSpec>> {
+    let host = &groups[0].host;
+    let presence = host.services.presence.borrow().clone()?;
+    if presence.lagging(specs[0].group.since).next().is_some() {
+        return None;
+    }
+    // A write may land on one node after its first check, and end on another before that one's.
+    let check = || check_empty(host.services.clone(), host.bucket.clone());
+    let are_live = members(&host.services).into_iter().all(|store| presence.is_live(store));
+    let is_empty = are_live && check().await.is_ok() && check().await.is_ok();
+    for (spec, group) in specs.iter_mut().zip(groups) {
+        spec.group.founders = group.host.targets();
+        spec.group.phase = Phase::Active;
+    }
+    Some(if is_empty { specs } else { vec![] })
+}
+
+/// Whether all groups have closed.
+async fn close(groups: &[Arc<Group>], epoch: Epoch) -> Option<bool> {
+    let step = Step::Close(epoch);
+    if let [only] = groups {
+        // A leader of release 0.1.4 does not reopen, so an unknown outcome decides nothing.
+        return only.run_step(&step, None).await.ok();
+    }
+    // An empty shard would refuse its requests until the attempt has failed.
+    let reports = join_all(groups.iter().cloned().map(Group::report)).await;
+    if reports.iter().any(|report| report.group.keys > 0) {
+        return Some(false);
+    }
+    Some(join_all(groups.iter().map(|group| group.run_step(&step, None))).await.iter().all(|reply| *reply == Ok(true)))
+}
+
+fn reopened(mut specs: Vec<ShardSpec>) -> Vec<ShardSpec> {
+    for spec in specs.iter_mut().filter(|spec| spec.group.phase == Phase::Closing) {
+        spec.group.phase = Phase::Active;
+    }
+    specs
+}
+
+async fn end_moves(groups: &[Arc<Group>], mut specs: Vec<ShardSpec>) -> Option<Vec<ShardSpec>> {
+    let view = groups[0].host.node().ring.load_full();
+    let moving = groups.iter().zip(&specs).filter(|(_, spec)| spec.is_moving());
+    let checks = moving.map(|(group, spec)| {
+        let slice = spec.slice(&group.host.bucket, &view.ring);
+        let targets = target_voters(&slice, view.buckets.settings(&group.host.bucket));
+        has_voters(group, targets.into_iter().filter(|store| !group.host.is_lost(*store)).collect(), slice.since)
+    });
+    let results = join_all(checks).await;
+    for spec in &mut specs {
+        spec.advance_move(Epoch { counter: view.ring.epoch.counter + 1, ..view.ring.epoch });
+    }
+    (!results.is_empty() && !results.contains(&false)).then_some(specs)
+}
+
+/// Whether a leader that has seen `epoch` has these voters and no other member.
+async fn has_voters(group: &Group, targets: BTreeSet<StoreId>, epoch: Epoch) -> bool {
+    let others: Vec<_> = group.host.statuses(targets.clone()).collect().await;
+    others.into_iter().flatten().chain([group.status()]).any(|status| {
+        let Some((leading, replica)) = status.leading.zip(status.replica) else { return false };
+        status.epoch >= Some(epoch)
+            && leading.members.iter().map(|id| &id.store).eq(&targets)
+            && replica.voters == [leading.members]
+    })
 }
 
 /// The ring's stores that are not permanently lost.
@@ -125,43 +163,6 @@ fn members(services: &Services) -> BTreeSet<StoreId> {
     let (view, presence) = (services.node.ring.load(), services.presence.borrow().clone());
     let served = view.ring.members().iter().filter(|member| member.node != NodeId::NONE).map(|member| member.store);
     served.filter(|store| !presence.as_ref().is_some_and(|presence| presence.is_lost(*store))).collect()
-}
-
-/// All replicas that exist. `None` unless every member responds and has seen the phase.
-async fn survey(group: &Group, spec: &GroupSpec) -> Option<Vec<ReplicaStatus>> {
-    let mut missing = members(&group.host.services);
-    let others: Vec<_> = group.host.statuses(missing.clone()).collect().await;
-    let statuses = others.into_iter().flatten().chain([group.status()]);
-    let statuses = statuses.filter(|status| status.epoch >= Some(spec.since) && missing.remove(&status.store));
-    let replicas = statuses.filter_map(|status| status.replica).collect();
-    missing.is_empty().then_some(replicas)
-}
-
-/// An empty learner of a later generation does not outrank a replica that has data.
-fn latest(replicas: &[ReplicaStatus]) -> Option<&ReplicaStatus> {
-    let has_unreadable_log = replicas.iter().any(|replica| !replica.is_running);
-    let usable =
-        replicas.iter().filter(|replica| replica.is_running && (replica.last_log.is_some() || !has_unreadable_log));
-    usable.max_by_key(|replica| (replica.last_log.map(|last| (replica.generation, last)), !replica.is_damaged))
-}
-
-/// A removed node that may have the last copy. It would discard that if it returned to a new, empty generation.
-fn awaited_node(replicas: &[ReplicaStatus], removed: &BTreeMap<StoreId, NodeId>) -> Option<NodeId> {
-    removed.values().next().copied().filter(|_| replicas.iter().all(|replica| replica.last_log.is_none()))
-}
-
-fn has_lost_majority(host: &Host, spec: &GroupSpec, replicas: &[ReplicaStatus]) -> bool {
-    match latest(replicas).filter(|latest| latest.generation == spec.generation && !latest.voters.is_empty()) {
-        Some(latest) => !is_majority(&latest.voters, |id| !host.is_lost(id.store)),
-        // The founders may still be about to write their first entry.
-        None => {
-            let may_start = |store: &&StoreId| {
-                !host.is_lost(**store)
-                    && (host.targets().contains(store) || replicas.iter().any(|replica| replica.id.store == **store))
-            };
-            2 * spec.founders.iter().filter(may_start).count() <= spec.founders.len()
-        }
-    }
 }
 
 /// See [`kv_node::groups::Groups::check_empty`].
@@ -206,23 +207,7 @@ pub async fn find_obstacle(services: Arc<Services>, bucket: Bytes) -> Option<Str
 pub async fn remove_closed(host: Host) -> Result<(), String> {
     let storage = Storage::new(Arc::new(host), None);
     storage.remove_range(storage.key(b""), None).await?;
-    storage.write(Batch { changes: vec![(Space::Meta, storage.identity_key().into(), None)] }).await?;
+    storage.write(Batch { changes: storage.identity_keys().map(|key| (Space::Meta, key.into(), None)).into() }).await?;
     log::info!("removed the records of a former transactional bucket");
     Ok(())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_group_restarts_empty_only_if_no_removed_node_may_have_its_data() {
-        let empty = ReplicaStatus { is_running: true, ..ReplicaStatus::default() };
-        let filled = ReplicaStatus { last_log: Some(Default::default()), ..empty.clone() };
-        let removed = BTreeMap::from([(StoreId(4), NodeId(4))]);
-        assert_eq!(awaited_node(&[], &BTreeMap::new()), None);
-        assert_eq!(awaited_node(&[], &removed), Some(NodeId(4)));
-        assert_eq!(awaited_node(std::slice::from_ref(&empty), &removed), Some(NodeId(4)));
-        assert_eq!(awaited_node(&[empty, filled], &removed), None);
-    }
 }

@@ -25,6 +25,8 @@ pub enum Envelope {
     },
     /// Asks why this ordinary bucket cannot become transactional. Answered by an `Option<String>`.
     CheckEmpty(Bytes),
+    /// Answered by the ID and the size of each shard of this bucket that the receiver leads. Since version 7.
+    ShardSizes(Bytes),
 }
 
 #[derive(Serialize, Deserialize)]
@@ -164,6 +166,9 @@ pub struct Leading {
     pub members: BTreeSet<ReplicaId>,
     pub applied: Option<LogId>,
     pub report: GroupReport,
+    /// Since version 7.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub commands_per_s: Option<u64>,
 }
 
 impl Message {

@@ -38,8 +38,9 @@ pub(crate) struct Router {
     /// The latest leader that is known, and whether it is believed to serve.
     route: watch::Sender<(Route, bool)>,
     route_needed: Notify,
-    /// The bytes of the requests in flight.
+    /// The bytes of the requests in flight. Each shard has its own, so that one without a leader delays no other.
     window: Semaphore,
+    window_bytes: usize,
     slots: Mutex<Slots>,
     responses: AtomicU64,
     /// The highest index in any response.
@@ -57,7 +58,15 @@ struct Slots {
 impl Router {
     pub fn new(bytes_max: usize) -> Router {
         let (route, route_needed, slots, responses, index) = Default::default();
-        Router { route, route_needed, window: Semaphore::new(bytes_max), slots, responses, index }
+        Router {
+            route,
+            route_needed,
+            window: Semaphore::new(bytes_max),
+            window_bytes: bytes_max,
+            slots,
+            responses,
+            index,
+        }
     }
 
     pub fn learn(&self, route: Route) {
@@ -96,8 +105,16 @@ pub struct Replies {
     /// The number of receivers of each published message, as far as that is known.
     pub receivers: Vec<u64>,
     pub holders: Vec<NodeId>,
-    /// See [`Outcome::Incomplete`]. If it is set, there are no replies.
-    pub missing: Option<Bytes>,
+    /// If it is set, there are no replies.
+    pub resend: Option<Resend>,
+}
+
+/// What must change before the first step can run.
+pub enum Resend {
+    /// See [`Outcome::Incomplete`].
+    With(Bytes),
+    /// See [`Outcome::OtherShard`].
+    ToSlot(u16),
 }
 
 /// Runs one request at a time. Each takes effect before the next or never, even if its outcome is unknown.
@@ -134,7 +151,7 @@ impl Slot {
             let view = host.node().ring.load();
             let sizes = if kind == Kind::Read { read_sizes } else { write_sizes };
             let bucket = view.buckets.settings(&host.bucket);
-            (sizes(options, bucket, view.ring.replication_of(host.home()))?, bucket.read_lease)
+            (sizes(options, bucket, host.quorum_base(&view))?, bucket.read_lease)
         };
         let was_pending = {
             let Slots { is_pending, sequence, .. } = &mut *lock(&router.slots);
@@ -158,22 +175,28 @@ impl Slot {
             Some(executed) => executed,
             None => {
                 // Blocked requests could fill the window for good.
-                let _window = router.window.acquire_many(if interrupt.is_some() { 0 } else { bytes as u32 }).await;
+                let counted = if interrupt.is_some() { 0 } else { bytes };
+                let _window = router.window.acquire_many(counted.min(router.window_bytes) as u32).await;
+                let _excess = match counted.saturating_sub(router.window_bytes) {
+                    0 => None,
+                    excess => host.shared.large_requests.acquire_many(excess as u32).await.ok(),
+                };
                 group.deliver(request, kind, deadline, interrupt).await?
             }
         };
         lock(&router.slots).is_pending[self.number as usize] = false;
         let Executed { outcome, receivers, holders, .. } = executed;
+        let resend =
+            |how| Replies { replies: Strings(Bytes::new()), receivers: vec![], holders: vec![], resend: Some(how) };
         match outcome {
             Outcome::Failed(failure) => Err(*failure),
-            Outcome::Incomplete(missing) => {
-                Ok(Replies { replies: Strings(Bytes::new()), receivers, holders: vec![], missing: Some(missing) })
-            }
+            Outcome::Incomplete(missing) => Ok(resend(Resend::With(missing))),
+            Outcome::OtherShard(slot) => Ok(resend(Resend::ToSlot(slot))),
             Outcome::Replies(_) if holders.len() < replicas.into() => Err(group.shortfall(replicas, &holders)),
             Outcome::Replies(replies) => {
                 let mut holders = Vec::from_iter(holders.into_iter().map(|store| host.node_of(store)));
                 holders.sort_unstable();
-                Ok(Replies { replies: Strings(replies), receivers, holders, missing: None })
+                Ok(Replies { replies: Strings(replies), receivers, holders, resend: None })
             }
         }
     }
@@ -246,6 +269,10 @@ impl Group {
             };
             let limit = deadline.unwrap_or(limit);
             if !is_usable {
+                // The supervisor of a closed group no longer looks for a leader.
+                if !may_have_run && self.is_closed() {
+                    return Err(Failure::Moved { epoch: self.host.node().ring.load().ring.epoch });
+                }
                 router.route_needed.notify_one();
             }
             let may_have_run_before = may_have_run;

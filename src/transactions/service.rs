@@ -2,6 +2,7 @@
 
 use std::any::Any;
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
@@ -9,26 +10,25 @@ use bytes::Bytes;
 use futures_util::future::{BoxFuture, join_all};
 use kv_core::id::{Partition, StoreId};
 use kv_core::request::Failure;
+use kv_core::shard::{Shard, ShardSpec, SlotRange};
 use kv_core::sync::lock;
 use kv_node::NodeHandle;
 use kv_node::actors::coordinator::messages::OrderedCall;
 use kv_node::groups::{BackupSource, GroupFault, Groups, Pending, Responder, Services};
+use kv_node::redis::Feature;
 use kv_node::runtime::env::Moment;
 use kv_node::runtime::tasks;
-use kv_wire::group::GroupReport;
+use kv_wire::group::{GroupReport, ShardReport, ShardRoute};
 use kv_wire::list::{ListPage, ListRequest};
 use tokio::time::timeout;
 
+use crate::budgets::Shared;
 use crate::group::Group;
-use crate::host::{Host, Shared};
+use crate::host::Host;
 use crate::message::{Envelope, decode, encode};
 use crate::raft::storage::stored_groups;
 use crate::state::RedisSteps;
-use crate::state::native::Step;
-use crate::{backup, health, lifecycle, supervisor};
-
-/// Monitoring must also work while the cluster is impaired.
-const REPORT_TIMEOUT: Duration = Duration::from_secs(1);
+use crate::{backup, health, lifecycle, listing, quota, supervisor};
 
 pub struct Transactions {
     services: Arc<Services>,
@@ -41,8 +41,8 @@ pub struct Transactions {
 impl Transactions {
     /// Starts the groups of the ring, and follows its changes. `redis` runs the steps of Redis clients.
     pub fn start(services: Arc<Services>, redis: RedisSteps) -> Arc<Transactions> {
-        let all =
-            Arc::new(Transactions { services, shared: Arc::default(), redis, groups: Some(BTreeMap::new()).into() });
+        let shared = Arc::new(Shared::new(&services));
+        let all = Arc::new(Transactions { services, shared, redis, groups: Some(BTreeMap::new()).into() });
         let weak = Arc::downgrade(&all);
         all.services.node.redis.groups.set(weak.clone());
         tasks::spawn(async { _ = follow_ring(weak).await });
@@ -66,32 +66,79 @@ impl Transactions {
         late.values().for_each(|group| _ = group.is_stopping.send_replace(true));
     }
 
-    pub fn group(&self, bucket: &[u8]) -> Result<Arc<Group>, Failure> {
+    pub fn group(&self, bucket: &[u8], shard: Shard) -> Result<Arc<Group>, Failure> {
+        self.find(bucket, |specs| (specs.len() == usize::from(shard.count)).then_some(shard.index.into()))
+    }
+
+    /// All groups of a bucket, in order. Never empty.
+    pub fn shards(&self, bucket: &[u8]) -> Result<Vec<Arc<Group>>, Failure> {
+        Shard::all(self.services.node.ring.load().buckets.shards(bucket))
+            .map(|shard| self.group(bucket, shard))
+            .collect()
+    }
+
+    /// For a request that any shard can run. Prefers one that is known to have a leader.
+    pub fn any_shard(&self, bucket: &[u8]) -> Shard {
+        let shards = || Shard::all(self.services.node.ring.load().buckets.shards(bucket));
+        let has_leader = |shard: &Shard| self.group(bucket, *shard).is_ok_and(|group| group.heard_leader().is_some());
+        shards().find(has_leader).or_else(|| shards().next()).unwrap_or(Shard::ONLY)
+    }
+
+    /// Starts the group at `position` among the bucket's shards, unless it runs.
+    fn find(&self, bucket: &[u8], position: impl FnOnce(&[ShardSpec]) -> Option<usize>) -> Result<Arc<Group>, Failure> {
         let view = self.services.node.ring.load();
-        let id = view.buckets.group(bucket).ok_or(Failure::Moved { epoch: view.ring.epoch })?.id;
-        let start = || {
-            let group = Arc::new(Group::new(self.host(Bytes::copy_from_slice(bucket), id), self.redis));
-            let (supervised, is_stopping) = (group.clone(), group.is_stopping.subscribe());
-            self.services.node.env.spawn(group.host.arbiter, move || supervisor::run(supervised, is_stopping));
-            group
+        let specs = view.buckets.shards(bucket);
+        let Some(index) = position(specs).filter(|index| *index < specs.len()) else {
+            return Err(Failure::Moved { epoch: view.ring.epoch });
         };
-        Ok(lock(&self.groups).as_mut().ok_or(Failure::ShuttingDown)?.entry(id).or_insert_with(start).clone())
+        let mut groups = lock(&self.groups);
+        let Some(groups) = groups.as_mut() else { return Err(Failure::ShuttingDown) };
+        let shard = Shard { index: index as u16, count: specs.len() as u16 };
+        let spec = &specs[index];
+        Ok(groups.entry(spec.group.id).or_insert_with(|| self.start_group(bucket, shard, spec)).clone())
     }
 
-    fn host(&self, bucket: Bytes, group: u64) -> Host {
+    fn start_group(&self, bucket: &[u8], shard: Shard, spec: &ShardSpec) -> Arc<Group> {
+        // A cluster that is bootstrapped with shards must refuse older nodes even before all its members have started.
+        if shard != Shard::ONLY {
+            self.services.node.redis.gate.enable(Feature::Version7);
+        }
+        let host = self.host(Bytes::copy_from_slice(bucket), spec.group.id, shard);
+        let group = Arc::new(Group::new(host, spec.slots, self.redis));
+        let supervised = group.clone();
+        let is_stopping = group.is_stopping.subscribe();
+        self.services.node.env.spawn(group.host.arbiter, move || supervisor::run(supervised, is_stopping));
+        group
+    }
+
+    fn host(&self, bucket: Bytes, group: u64, shard: Shard) -> Host {
         let arbiter = group as usize % self.services.node.env.arbiters();
-        Host { services: self.services.clone(), shared: self.shared.clone(), bucket, group, arbiter }
+        Host {
+            services: self.services.clone(),
+            shared: self.shared.clone(),
+            bucket,
+            group,
+            shard,
+            quota: Mutex::default(),
+            arbiter,
+        }
     }
 
-    /// The groups of the current ring.
-    fn all(&self) -> Vec<Arc<Group>> {
+    /// The groups of the current ring, by bucket.
+    fn buckets(&self) -> Vec<Vec<Arc<Group>>> {
         let view = self.services.node.ring.load();
-        view.buckets.groups().keys().filter_map(|bucket| self.group(bucket.as_bytes()).ok()).collect()
+        view.buckets.groups().keys().filter_map(|bucket| self.shards(bucket.as_bytes()).ok()).collect()
     }
 
-    fn is_in_ring(&self, id: u64) -> bool {
-        self.services.node.ring.load().buckets.groups().values().any(|spec| spec.id == id)
+    fn all(&self) -> Vec<Arc<Group>> {
+        self.buckets().concat()
     }
+}
+
+/// All groups of a group's bucket, including itself. `None` once it has been closed.
+pub fn siblings(host: &Host) -> Option<Vec<Arc<Group>>> {
+    let groups = Transactions::of(host.node()).ok()?.shards(&host.bucket).ok()?;
+    groups.iter().any(|group| group.id() == host.group).then_some(groups)
 }
 
 /// Starts new groups, and removes the records of closed ones. A group that the ring merely lacks keeps its records,
@@ -109,11 +156,11 @@ async fn follow_ring(all: Weak<Transactions>) -> Option<()> {
             for group in all.all() {
                 inactive.remove(&group.id());
             }
-            for (id, group) in lock(&all.groups).as_mut()?.extract_if(.., |id, _| !all.is_in_ring(*id)) {
+            for (id, group) in lock(&all.groups).as_mut()?.extract_if(.., |_, group| group.is_closed()) {
                 inactive.insert(id, Some(group.is_stopping.clone()));
             }
             for (id, is_stopping) in inactive.extract_if(.., |id, _| current.is_group_closed(*id)) {
-                let host = all.host(Bytes::new(), id);
+                let host = all.host(Bytes::new(), id, Shard::ONLY);
                 tasks::spawn(async move {
                     if let Some(is_stopping) = is_stopping {
                         is_stopping.closed().await;
@@ -130,7 +177,8 @@ async fn follow_ring(all: Weak<Transactions>) -> Option<()> {
 
 impl Groups for Transactions {
     fn submit(&self, ordered: OrderedCall) {
-        match self.group(&ordered.call.request.operation.key().bucket) {
+        let key = ordered.call.request.operation.key();
+        match self.find(&key.bucket, |specs| Some(Shard::of_key(specs, &key.name).index.into())) {
             Ok(group) => drop(tasks::spawn(group.answer(ordered))),
             Err(failure) => {
                 ordered.call.caller.answer(ordered.call.id, self.services.node.ring.load().ring.epoch, Err(failure))
@@ -141,7 +189,7 @@ impl Groups for Transactions {
     fn serve(&self, from: StoreId, message: Bytes, responder: Responder) {
         match decode(&message) {
             Ok(Envelope::Group { bucket, group, message }) => {
-                if let Some(group) = self.group(&bucket).ok().filter(|own| own.id() == group) {
+                if let Ok(group) = self.find(&bucket, |specs| specs.iter().position(|spec| spec.group.id == group)) {
                     group.serve(from, message, responder);
                 }
             }
@@ -149,22 +197,38 @@ impl Groups for Transactions {
                 let obstacle = lifecycle::find_obstacle(self.services.clone(), bucket);
                 tasks::spawn(async move { responder.send(encode(&obstacle.await)) });
             }
+            Ok(Envelope::ShardSizes(bucket)) => {
+                responder.send(encode(&quota::led_sizes(&self.shards(&bucket).unwrap_or_default())))
+            }
             Err(error) => log::warn!("ignoring a malformed message from store {from}: {error}"),
         }
     }
 
     fn list(&self, request: ListRequest, deadline: Moment) -> Pending<ListPage> {
-        let group = self.group(&request.bucket);
-        Box::pin(async move { group?.run_step(&Step::List(request), Some(deadline)).await })
+        let groups = self.shards(&request.bucket);
+        Box::pin(async move { listing::list(groups?, request, deadline).await })
     }
 
-    fn reports(&self) -> BoxFuture<'static, Vec<GroupReport>> {
-        Box::pin(join_all(self.all().into_iter().map(|group| async move {
-            match timeout(REPORT_TIMEOUT, group.find_leader(group.router.known())).await {
-                Ok(Some(leading)) => leading.report,
-                _ => GroupReport { bucket: group.host.name(), ..GroupReport::default() },
-            }
-        })))
+    fn reports(&self) -> BoxFuture<'static, Vec<ShardReport>> {
+        Box::pin(join_all(self.all().into_iter().map(Group::report)))
+    }
+
+    fn own_totals(&self) -> BoxFuture<'static, Vec<GroupReport>> {
+        let led = self.buckets().into_iter().filter(|groups| groups[0].leader().is_some());
+        let reports = join_all(led.flatten().map(Group::report));
+        Box::pin(async {
+            GroupReport::totals(&reports.await).into_iter().filter(|total| total.leader.is_some()).collect()
+        })
+    }
+
+    fn routes(&self, bucket: &[u8]) -> Vec<ShardRoute> {
+        self.shards(bucket).unwrap_or_default().iter().map(|group| group.route()).collect()
+    }
+
+    fn cross_slot_counts(&self) -> BTreeMap<String, u64> {
+        let count =
+            |group: Arc<Group>| (group.host.bucket_name(), group.settings.counters.cross_slot.load(Ordering::Relaxed));
+        self.all().into_iter().filter(|group| group.shard() == Shard::ONLY).map(count).collect()
     }
 
     fn faults(&self) -> BoxFuture<'static, BTreeSet<GroupFault>> {
@@ -180,8 +244,12 @@ impl Groups for Transactions {
         Box::pin(lifecycle::check_empty(self.services.clone(), bucket))
     }
 
-    fn snapshot(&self, bucket: Bytes) -> Pending<Arc<dyn BackupSource>> {
-        let group = self.group(&bucket);
+    fn snapshot(&self, bucket: Bytes, slots: SlotRange) -> Pending<Arc<dyn BackupSource>> {
+        let group = if slots == SlotRange::ALL && self.services.node.ring.load().buckets.is_sharded(&bucket) {
+            Err(Failure::Invalid("it has several shards; upgrade kv-cli, or start the backup again".into()))
+        } else {
+            self.find(&bucket, |specs| specs.iter().position(|spec| spec.slots == slots))
+        };
         Box::pin(async move { backup::open(group?).await })
     }
 
@@ -190,8 +258,7 @@ impl Groups for Transactions {
     }
 
     fn has_moved(&self, partition: Option<Partition>) -> bool {
-        let has_moved =
-            |group: &Arc<Group>| partition.is_some_and(|other| other != group.host.home()) || group.has_moved();
+        let has_moved = |group: &Arc<Group>| partition.is_some() && partition != group.host.home() || group.has_moved();
         lock(&self.groups).is_some() && self.all().iter().all(has_moved)
     }
 }

@@ -18,6 +18,8 @@ pub struct Rank {
     /// Such a leader uses the majority's time.
     pub is_clock_skewed: bool,
     pub is_outside_leader_zone: bool,
+    /// In a bucket with several shards, the position in an order that spreads their leaders evenly.
+    pub preference: usize,
     /// Another voter has given up the leadership only because it was impaired.
     pub is_stand_in: bool,
 }

@@ -10,7 +10,6 @@ use std::time::Duration;
 
 use kv_core::group::{GroupSpec, Phase};
 use kv_core::sync::lock;
-use kv_node::repair::transfer::anti_entropy_rate;
 use kv_node::runtime::env::{Moment, now};
 use kv_storage::{Batch, Space};
 use tokio::sync::watch;
@@ -24,7 +23,7 @@ use crate::raft::snapshot::Reader;
 use crate::raft::storage::{Identity, Storage, seal};
 use crate::raft::types::ReplicaId;
 use crate::raft::{Log, Replica};
-use crate::{election, lifecycle};
+use crate::{election, lifecycle, quota};
 
 const TICK_MS: u64 = 100;
 /// How often a replica that should go asks whether it may.
@@ -49,11 +48,9 @@ struct Supervisor {
 /// Runs until the group is closed or the node stops.
 pub async fn run(group: Arc<Group>, mut is_stopping: watch::Receiver<bool>) {
     let host = group.host.clone();
-    let _tasks = [
-        Task::spawn(group.clone().follow_leader()),
-        Task::spawn(group.clone().confirm_replies()),
-        Task::spawn(lifecycle::drive(group.clone())),
-    ];
+    let _tasks = [Task::spawn(group.clone().follow_leader()), Task::spawn(group.clone().confirm_replies())];
+    let _bucket_tasks = (host.shard.index == 0)
+        .then(|| [Task::spawn(lifecycle::drive(host.clone())), Task::spawn(quota::divide(host.clone()))]);
     let (storage, (leadership, election, maintenance)) = (Storage::new(host.clone(), None), Default::default());
     let mut supervisor = Supervisor {
         group,
@@ -313,7 +310,8 @@ async fn verify(replica: Arc<Replica>) {
     }
     loop {
         sleep(Duration::from_millis(std::mem::replace(&mut wait_ms, config.verify_interval_ms))).await;
-        let Ok(mut reader) = Reader::open(&replica.machine, anti_entropy_rate).await else { continue };
+        let _turn = host.shared.verifying.lock().await;
+        let Ok(mut reader) = Reader::open(&replica.machine, host.shared.verifications.clone()).await else { continue };
         while let Ok(Some(_)) = reader.next().await {}
     }
 }

@@ -124,9 +124,12 @@ impl ReadLease {
 
     fn observe(&self, State { id, grant, .. }: &State) {
         let Some(observer) = self.env().observer() else { return };
+        let group = self.replica.storage.host.group;
         match grant {
-            Some(grant) => observer.read_lease(id.term, &grant.followers, grant.until.since(self.env().boot_time())),
-            None => observer.read_lease(id.term, &[], Duration::ZERO),
+            Some(grant) => {
+                observer.read_lease(group, id.term, &grant.followers, grant.until.since(self.env().boot_time()))
+            }
+            None => observer.read_lease(group, id.term, &[], Duration::ZERO),
         }
     }
 

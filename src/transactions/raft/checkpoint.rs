@@ -16,11 +16,12 @@ use super::machine::Machine;
 use super::snapshot::abandon_stalled;
 use super::storage::{CHECKPOINT, CHECKPOINT_TARGET, DATA, numbered};
 use super::types::Checkpoint;
-use crate::host::Share;
+use crate::budgets::Share;
 use crate::state::keys;
 
 /// The longest time between a change and the checkpoint that has it.
 const INTERVAL: Duration = Duration::from_secs(3);
+/// For all shards of a bucket.
 const LAYER_BYTES_MIN: usize = 256 << 10;
 /// Writing a larger layer would delay requests for too long after a burst of writes.
 const LAYER_BYTES_MAX: usize = 16 << 20;
@@ -35,7 +36,8 @@ impl Machine {
     pub(super) fn layer_bytes_max(&self) -> usize {
         let host = &self.storage.host;
         let for_all = host.node().config.node.storage.records_bytes() as usize / 2;
-        (for_all / host.shared.writers.load(Ordering::Relaxed).max(1)).clamp(LAYER_BYTES_MIN, LAYER_BYTES_MAX)
+        let share = for_all / host.shared.writers.load(Ordering::Relaxed).max(1);
+        share.clamp(host.shard.share_of(LAYER_BYTES_MIN), LAYER_BYTES_MAX)
     }
 
     /// Waits while the checkpoints are behind. Call it before the log grows.
@@ -54,7 +56,7 @@ impl Machine {
     pub async fn maintain(self: Arc<Machine>) {
         let checkpoints = async {
             let (mut current, mut share) =
-                (self.current.subscribe(), Share::new(&self.storage.host, |all| &all.writers));
+                (self.current.subscribe(), Share::new(&self.storage.host.shared, |all| &all.writers));
             loop {
                 let durable = lock(&self.durable).applied;
                 share.set_active(self.applied() > durable);
@@ -113,7 +115,7 @@ impl Machine {
             (&self.storage.host, checkpoint.header.namespace, self.storage.area(checkpoint.area));
         let unsorted = frozen.clone();
         let changes =
-            host.blocking(move || sorted(unsorted.iter().filter(|(key, _)| !keys::is_flushed(key, namespace)))).await;
+            host.background(move || sorted(unsorted.iter().filter(|(key, _)| !keys::is_flushed(key, namespace)))).await;
         let (mut rest, mut batch, mut written) = (&changes[..], Batch::default(), 0);
         self.storage.put(&mut batch, CHECKPOINT_TARGET, &checkpoint.applied);
         while !rest.is_empty() {
@@ -140,7 +142,7 @@ impl Machine {
         self.storage.write_bulk(batch).await?;
         self.layers.lock().end_checkpoint();
         *lock(&self.durable) = checkpoint.clone();
-        host.blocking(move || drop((frozen, changes))).await;
+        host.background(move || drop((frozen, changes))).await;
         if namespace == previous.header.namespace {
             let bytes = previous.header.totals.bytes + written as u64;
             self.storage.note_garbage(bytes.saturating_sub(checkpoint.header.totals.bytes));
@@ -159,7 +161,7 @@ impl Machine {
                 let (key, _) = engine.scan(Space::Meta, &prefix, Some(&after), 1).ok()?.pop()?;
                 key[prefix.len()..].first_chunk().copied().map(u64::from_be_bytes)
             };
-            let Some(area) = storage.host.blocking(next_area).await else { return Ok(()) };
+            let Some(area) = storage.host.background(next_area).await else { return Ok(()) };
             let (durable, stored) = (lock(&self.durable).clone(), storage.area(area));
             if area == durable.area {
                 let end = stored.key(&durable.header.namespace.to_be_bytes());

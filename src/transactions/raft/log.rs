@@ -27,8 +27,9 @@ use super::promise::Promise;
 use super::storage::{BOUNDS, CHECKPOINT, CHECKPOINT_TARGET, LOG, Storage, VOTE, numbered};
 use super::types::{Checkpoint, Entry, LogId, RaftResult, ReplicaId, Types, Vote, fatal};
 
-/// The durable entries that stay in memory for slower followers.
+/// The durable entries that stay in memory for slower followers, in all shards of a bucket.
 const TAIL_BYTES_MAX: usize = 1 << 20;
+const SHARD_TAIL_BYTES_MIN: usize = 32 << 10;
 
 #[derive(Clone, Copy, Default, Serialize, Deserialize)]
 struct Bounds {
@@ -215,7 +216,7 @@ impl RaftLogStorage<Types> for Arc<Log> {
         if !vote.committed {
             self.promise.await_expiry().await;
             if let Some(observer) = self.storage.host.node().env.observer() {
-                observer.voted(self.own.store, vote.leader_id.term);
+                observer.voted(self.storage.host.group, self.own.store, vote.leader_id.term);
             }
         }
         self.storage.put(&mut batch, VOTE, vote);
@@ -244,7 +245,9 @@ impl RaftLogStorage<Types> for Arc<Log> {
         let (first, is_own_batch) = {
             let State { bounds, vote, tail, tail_bytes } = &mut *lock(&self.state);
             // A follower applies its last entry after it has appended the next.
-            while *tail_bytes > TAIL_BYTES_MAX && tail.len() > 1 {
+            while *tail_bytes > self.storage.host.shard.share_of(TAIL_BYTES_MAX).max(SHARD_TAIL_BYTES_MIN)
+                && tail.len() > 1
+            {
                 *tail_bytes -= tail.pop_front().as_ref().map_or(0, weight);
             }
             let (first, mut is_own_batch) = (bounds.last.next_index(), vote.leader_id.voted_for() == Some(self.own));

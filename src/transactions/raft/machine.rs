@@ -47,7 +47,9 @@ impl Machine {
         let incoming = storage.read(&storage.key(INCOMING)).ok().flatten().filter(is_intact);
         let (incoming_area, incoming_chunks) = incoming.unwrap_or((stored.area, 0));
         Ok(Arc::new(Machine {
-            layers: SharedLayers::new(Layers::new(stored.header, Box::new(storage.area(stored.area)))),
+            layers: SharedLayers::new(
+                Layers::new(stored.header, Box::new(storage.area(stored.area))).of_shard(storage.host.shard),
+            ),
             storage,
             log,
             turn: Arc::default(),
@@ -165,7 +167,8 @@ impl RaftStateMachine<Types> for Arc<Machine> {
         self.storage.put(&mut batch, CHECKPOINT, &checkpoint);
         self.storage.write(batch).await.map_err(fatal)?;
         let _turn = self.turn.lock().await;
-        *self.layers.lock() = Layers::new(checkpoint.header, Box::new(self.storage.area(checkpoint.area)));
+        *self.layers.lock() = Layers::new(checkpoint.header, Box::new(self.storage.area(checkpoint.area)))
+            .of_shard(self.storage.host.shard);
         *lock(&self.durable) = checkpoint.clone();
         self.current.send_replace(checkpoint);
         Ok(())

@@ -6,7 +6,6 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use kv_core::sync::lock;
-use kv_node::repair::transfer::transfer_rate;
 use kv_node::runtime::env::now;
 use kv_node::stats::Counter;
 use openraft::error::{
@@ -170,16 +169,22 @@ impl Connection {
     /// Sends a snapshot that is at least as new as `known`, which Raft believes it is sending.
     async fn send_snapshot(&self, vote: Vote, known: Option<LogId>) -> Option<Vote> {
         let (Connection { network, to, .. }, host) = (self, &self.network.machine.storage.host);
-        let (area, mut chunks, began) = (host.random(), 1, now());
+        let area = host.random();
+        let mut chunks = 1;
+        if !host.is_reachable(to.store) {
+            return None;
+        }
+        network.peer(*to, |peer| peer.snapshot_index = known.index());
+        let _permit = host.shared.snapshot_permit(to.store).await?;
+        let began = now();
         // No snapshot is taken for a replica that is down.
         network.call(*to, RaftMessage::Chunk { area, number: 0, pairs: vec![] }).await?;
         let limits = &host.node().config.node.transfer;
         let mut throttle = SnapshotThrottle::new(limits.busy_percent_max, self.load(), began.elapsed());
-        network.peer(*to, |peer| peer.snapshot_index = known.index());
         if network.machine.log.purged() > known.index() {
             return None;
         }
-        let mut reader = Reader::open(&network.machine, transfer_rate).await.ok()?;
+        let mut reader = Reader::open(&network.machine, host.shared.transfers.clone()).await.ok()?;
         let checkpoint = Box::new(Checkpoint { area, ..reader.snapshot.checkpoint.clone() });
         let (node, keys) = (host.node_of(to.store), checkpoint.header.totals.keys);
         log::info!("bucket {}: sending a snapshot of {keys} keys to node {node}", host.name());

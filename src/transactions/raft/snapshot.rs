@@ -7,15 +7,13 @@ use std::time::Duration;
 use bytes::Bytes;
 use kv_core::collection::{PageError, PageResult};
 use kv_core::sync::lock;
-use kv_core::transfer::Pace;
-use kv_node::repair::transfer::RateLimit;
-use kv_node::runtime::env::now;
 use kv_storage::{Batch, Ranges, Space};
 
 use super::Replica;
 use super::machine::Machine;
 use super::storage::{Area, DATA, INCOMING, numbered};
 use super::types::{Checkpoint, Vote};
+use crate::budgets::SharedRate;
 use crate::message::Response;
 use crate::state::{Pairs, StoredRecord, describe_damage, keys};
 
@@ -61,19 +59,15 @@ pub struct Reader {
     pub(super) chunk_bytes: usize,
     after: Bytes,
     digest: u64,
-    rate: RateLimit,
-    pace: Pace,
-    began: kv_node::runtime::env::Moment,
+    rate: Arc<SharedRate>,
 }
 
 impl Reader {
-    pub async fn open(machine: &Arc<Machine>, rate: RateLimit) -> Result<Reader, String> {
-        let (snapshot, began) = (Arc::new(Snapshot::take(machine).await?), now());
+    pub async fn open(machine: &Arc<Machine>, rate: Arc<SharedRate>) -> Result<Reader, String> {
+        let snapshot = Arc::new(Snapshot::take(machine).await?);
         let after = Bytes::copy_from_slice(&snapshot.checkpoint.header.namespace.to_be_bytes());
-        let services = &machine.storage.host.services;
-        let pace = Pace::new(rate(&services.presence, &services.node.config), began.elapsed());
         let chunk_bytes = machine.storage.host.chunk_bytes();
-        Ok(Reader { machine: machine.clone(), snapshot, chunk_bytes, after, digest: 0, rate, pace, began })
+        Ok(Reader { machine: machine.clone(), snapshot, chunk_bytes, after, digest: 0, rate })
     }
 
     /// Corruption also marks the replica as damaged.
@@ -82,20 +76,8 @@ impl Reader {
         result.map_err(|error| describe_damage(&error))
     }
 
-    /// Waits for the rate limit, which an operator may change meanwhile.
-    async fn pause(&mut self) {
-        let services = &self.machine.storage.host.services;
-        loop {
-            self.pace.set_rate((self.rate)(&services.presence, &services.node.config));
-            match self.pace.wait(self.began.elapsed()) {
-                Duration::ZERO => return,
-                wait => tokio::time::sleep(wait.min(Duration::from_secs(1))).await,
-            }
-        }
-    }
-
     async fn read(&mut self) -> PageResult<Option<Pairs>> {
-        self.pause().await;
+        self.rate.wait(&self.machine.storage.host.services).await;
         let (snapshot, after, bytes_max) = (self.snapshot.clone(), self.after.clone(), self.chunk_bytes);
         let (chunk, digest) = self.machine.storage.host.blocking(move || snapshot.chunk(after, bytes_max)).await?;
         self.digest ^= digest;
@@ -104,7 +86,7 @@ impl Reader {
             None if self.digest == self.snapshot.checkpoint.header.totals.digest => return Ok(None),
             None => return Err(PageError::Corrupt),
         }
-        self.pace.spend(size_of_pairs(&chunk));
+        self.rate.spend(size_of_pairs(&chunk));
         Ok(Some(chunk))
     }
 }

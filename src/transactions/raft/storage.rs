@@ -25,6 +25,8 @@ const PREFIX: &[u8] = b"groups/";
 /// Followed by a group's ID. It is apart from the rest, so that the groups on a disk can be listed.
 const IDENTITIES: &[u8] = b"group-identities/";
 
+/// Likewise in a bucket with several shards. Release 0.1.4 would delete a listed group that its ring lacks.
+const SHARD_IDENTITIES: &[u8] = b"shard-identities/";
 pub const VOTE: &[u8] = b"v";
 /// The first and last entry of the log.
 pub const BOUNDS: &[u8] = b"b";
@@ -84,7 +86,8 @@ pub fn unseal<T: DeserializeOwned>(sealed: &Bytes) -> Result<T, String> {
 
 /// The groups that have records on this disk.
 pub fn stored_groups(engine: &dyn Engine) -> Vec<u64> {
-    let identities = engine.scan(Space::Meta, IDENTITIES, None, usize::MAX).unwrap_or_default();
+    let list = |prefix| engine.scan(Space::Meta, prefix, None, usize::MAX).unwrap_or_default();
+    let identities = [IDENTITIES, SHARD_IDENTITIES].map(list).concat();
     identities.iter().filter_map(|(key, _)| key.last_chunk().copied().map(u64::from_be_bytes)).collect()
 }
 
@@ -116,7 +119,12 @@ impl Storage {
     }
 
     pub fn identity_key(&self) -> Vec<u8> {
-        [IDENTITIES, &self.host.group.to_be_bytes()].concat()
+        let [of_only_shard, of_shard] = self.identity_keys();
+        if self.host.shard.count == 1 { of_only_shard } else { of_shard }
+    }
+
+    pub fn identity_keys(&self) -> [Vec<u8>; 2] {
+        [IDENTITIES, SHARD_IDENTITIES].map(|prefix| [prefix, &self.host.group.to_be_bytes()].concat())
     }
 
     pub fn read<T: DeserializeOwned>(&self, key: &[u8]) -> Result<Option<T>, String> {
@@ -224,7 +232,7 @@ impl Storage {
                 }
                 (batch, bytes, next)
             };
-            let (batch, bytes, rest) = self.host.blocking(collect).await;
+            let (batch, bytes, rest) = self.host.background(collect).await;
             if !batch.changes.is_empty() {
                 self.write_bulk(batch).await?;
                 self.note_garbage(bytes as u64);
