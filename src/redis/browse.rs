@@ -5,7 +5,7 @@ use std::iter::once;
 use std::pin::pin;
 use std::sync::Arc;
 
-use bytes::{Buf, Bytes, BytesMut};
+use bytes::{Bytes, BytesMut};
 use kv_core::access::Right;
 use kv_core::compat::bucket_full;
 use kv_core::key::Key;
@@ -15,8 +15,9 @@ use kv_node::clients::access::Caller;
 use kv_resp::{Protocol, Reply};
 use kv_wire::boxed;
 
-use crate::execution::{Step, adds_data, forward, run};
+use crate::execution::{Forwarded, Step, adds_data, forward, run};
 pub use crate::semantics::glob::Pattern;
+use crate::store::group::decode_reply;
 use crate::store::program::{Mode, Script, ScriptCall, WireStep, malformed};
 use crate::store::{Channel, Client, Shared, unexpected_answer};
 use crate::table;
@@ -44,20 +45,18 @@ impl Response {
         reply.encode(Protocol::Resp2, &mut encoded);
         match encoded.strip_prefix(b"-ERR ").or(encoded.strip_prefix(b"-")) {
             Some(error) => Err(Failure::Invalid(String::from_utf8_lossy(error.trim_ascii_end()).into())),
-            None => Response::decode(&mut encoded.freeze()).ok_or_else(unexpected_answer),
+            None => decode_reply(&mut encoded.freeze()).map(Response::from_resp2).ok_or_else(unexpected_answer),
         }
     }
 
-    fn decode(input: &mut Bytes) -> Option<Response> {
-        let line = |input: &mut Bytes, len| (len + 2 <= input.len()).then(|| input.split_to(len + 2).slice(..len));
-        let (kind, len) = (input.try_get_u8().ok()?, input.iter().position(|byte| *byte == b'\r')?);
-        let header = line(input, len)?;
-        Some(match (kind, str::from_utf8(&header).ok()?.parse::<usize>()) {
-            (b'$', Ok(len)) => Response::Text(line(input, len)?),
-            (b'*', Ok(len)) => Response::Array((0..len).map(|_| Response::decode(input)).collect::<Option<_>>()?),
-            (b'$' | b'*', Err(_)) => Response::Array(vec![]),
-            _ => Response::Text(header),
-        })
+    fn from_resp2(reply: Reply) -> Response {
+        match reply {
+            Reply::Bulk(bytes) => Response::Text(bytes),
+            Reply::Integer(number) => Response::Text(number.to_string().into()),
+            Reply::Status(text) | Reply::Error(text) => Response::Text(text.into_owned().into()),
+            Reply::Array(items) => Response::Array(items.into_iter().map(Response::from_resp2).collect()),
+            _ => Response::Array(vec![]),
+        }
     }
 }
 
@@ -125,7 +124,8 @@ impl KeyClient {
             }
             let words = before.map(Bytes::from).chain([key.name.clone()]).chain(after.iter().cloned());
             let call = table::resolve(words.collect()).map_err(malformed)?;
-            forward::run_commands(client, once((&call.into(), Protocol::Resp2))).await
+            let forwarded = Forwarded { shard: client.shard_of_key(&key.name), ..call.into() };
+            forward::run_commands(client, once((&forwarded, Protocol::Resp2))).await
         });
         let replies = poll_fn(|cx| {
             let result = request.as_mut().poll(cx);

@@ -131,7 +131,7 @@ impl AnyRead<'_> {
 
 /// The largest collection that is read whole. `None` in an ordinary bucket, which limits what it stores instead.
 pub fn transactional_read_bytes_max(node: &NodeHandle, key: &Key) -> Option<u32> {
-    node.ring.load().buckets.group(&key.bucket).map(|_| node.config.node.limits.message_bytes_max / 4)
+    node.ring.load().buckets.is_transactional(&key.bucket).then(|| node.config.node.limits.message_bytes_max / 4)
 }
 
 /// The encoding for a native client of protocol `version`. It is empty for a type that the client does not know.

@@ -1,9 +1,11 @@
-//! The `CLUSTER` commands. Slots only spread clients over the nodes, and say nothing about where a key is stored.
+//! The `CLUSTER` commands. Any node serves any key, so a client with outdated slots only pays for one more hop.
 //!
-//! If database 0 is transactional, there is one shard whose primary is the leader. The other nodes are listed as its
-//! replicas, so that clients know whom to ask when it fails. Otherwise each node is the primary of a shard.
+//! If database 0 is transactional, each leader is the primary of its shards' slots. The nodes that lead none are listed
+//! as replicas, so that clients know them when a leader fails. Otherwise slots only spread the clients over the nodes.
 
-use kv_core::id::StoreId;
+use kv_core::id::{NodeId, StoreId};
+use kv_core::key::DEFAULT_BUCKET;
+use kv_core::shard::{SLOTS, SlotRange, hash_slot};
 use kv_core::sort::ColdSort;
 use kv_node::NodeHandle;
 use kv_node::redis::Topology;
@@ -15,11 +17,9 @@ use crate::arguments::Arguments;
 use crate::error::{CommandError, CommandResult};
 use crate::session::Session;
 
-const SLOTS: usize = 16384;
-
+/// A shard as Redis clients understand it: all slots of one node.
 struct Shard<'a> {
-    /// The first and the last.
-    slots: [usize; 2],
+    slots: Vec<SlotRange>,
     /// The primary, and then its replicas.
     nodes: Vec<&'a Endpoint>,
 }
@@ -40,12 +40,15 @@ pub fn check_enabled(command: &str, session: &Session) -> CommandResult<()> {
 
 pub fn slots(_: &mut Arguments, session: &Session) -> CommandResult<Task> {
     describe_shards(session, |shards, _| {
-        let ranges = shards.iter().map(|shard| {
+        let mut ranges =
+            Vec::from_iter(shards.iter().flat_map(|shard| shard.slots.iter().map(move |range| (range, shard))));
+        ranges.cold_sort_by_key(|(range, _)| range.first);
+        let ranges = ranges.into_iter().map(|(range, shard)| {
             let nodes = shard.nodes.iter().map(|node| {
                 let (host, port) = (Reply::text(&node.host), Reply::Integer(node.port.into()));
                 Reply::Array(vec![host, port, Reply::text(node_id(node.store)), Reply::map([])])
             });
-            Reply::Array(shard.slots.into_iter().map(Reply::count).chain(nodes).collect())
+            Reply::Array(bounds(range).into_iter().chain(nodes).collect())
         });
         Reply::Array(ranges.collect())
     })
@@ -68,7 +71,10 @@ pub fn shards(_: &mut Arguments, session: &Session) -> CommandResult<Task> {
         };
         let shards = shards.iter().map(|Shard { slots, nodes }| {
             let nodes = nodes.iter().enumerate().map(node).collect();
-            Reply::map([("slots", Reply::Array(slots.map(Reply::count).into())), ("nodes", Reply::Array(nodes))])
+            Reply::map([
+                ("slots", Reply::Array(slots.iter().flat_map(bounds).collect())),
+                ("nodes", Reply::Array(nodes)),
+            ])
         });
         Reply::Array(shards.collect())
     })
@@ -114,8 +120,7 @@ pub fn myid(_: &mut Arguments, session: &mut Session) -> CommandResult {
 }
 
 pub fn keyslot(arguments: &mut Arguments, _now_ms: u64) -> CommandResult {
-    let key = arguments.bytes()?;
-    Ok(Reply::count(usize::from(crc16(hash_tag(key).unwrap_or(key))) % SLOTS))
+    Ok(Reply::Integer(hash_slot(arguments.bytes()?).into()))
 }
 
 /// Replies with a description of the nodes that serve clients. An error makes a client ask its next address.
@@ -141,39 +146,48 @@ fn describe_shards(
     reply: impl FnOnce(&[Shard], &NodeHandle) -> Reply + 'static,
 ) -> CommandResult<Task> {
     describe(session, None, |topology, own| {
-        let (mut nodes, master) = (Vec::from_iter(topology.nodes()), topology.master());
-        if own.has_single_shard() {
-            nodes.cold_sort_by_key(|node| node.store != master.store);
-            return reply(&[Shard { slots: [0, SLOTS - 1], nodes }], own);
+        let mut shards = Vec::from_iter(topology.nodes().iter().map(|node| Shard { slots: vec![], nodes: vec![node] }));
+        for (slots, primary) in assign_slots(topology, own) {
+            shards[primary].slots.push(slots);
         }
-        let start = |index: usize| index * SLOTS / topology.nodes().len();
-        let shard = |(index, node)| Shard { slots: [start(index), start(index + 1) - 1], nodes: vec![node] };
-        reply(&Vec::from_iter(nodes.into_iter().enumerate().map(shard)), own)
+        let others = Vec::from_iter(shards.extract_if(.., |shard| shard.slots.is_empty()));
+        for (other, index) in others.into_iter().zip((0..shards.len()).cycle()) {
+            shards[index].nodes.extend(other.nodes);
+        }
+        reply(&shards, own)
     })
+}
+
+/// Each range of slots, with the position of its primary in the topology.
+fn assign_slots(topology: &Topology, own: &NodeHandle) -> Vec<(SlotRange, usize)> {
+    let nodes = topology.nodes();
+    let position = |id: &NodeId| nodes.iter().position(|endpoint| endpoint.node == *id);
+    match &own.shard_routes(DEFAULT_BUCKET.as_bytes())[..] {
+        [] => SlotRange::divide(nodes.len()).zip(0..).collect(),
+        [_] => vec![(SlotRange::ALL, position(&topology.master().node).unwrap_or(0))],
+        routes => {
+            let with_fallbacks = routes.iter().zip((0..nodes.len()).cycle());
+            with_fallbacks
+                .map(|(route, any)| (route.slots, route.nodes.iter().find_map(position).unwrap_or(any)))
+                .collect()
+        }
+    }
+}
+
+fn bounds(range: &SlotRange) -> [Reply; 2] {
+    [range.first, range.last].map(|slot| Reply::Integer(slot.into()))
 }
 
 /// As in `CLUSTER NODES`.
 fn node_lines(shard: &Shard, own: &NodeHandle) -> impl Iterator<Item = String> {
-    let (primary, epoch, [first, last]) = (shard.nodes[0].store, shard.epoch(), shard.slots);
+    let primary = shard.nodes[0].store;
+    let epoch = shard.epoch();
+    let slots = Vec::from_iter(shard.slots.iter().map(SlotRange::to_string)).join(" ");
     shard.nodes.iter().map(move |Endpoint { store, host, port, .. }| {
         let (id, myself) = (node_id(*store), if *store == own.start.store { "myself," } else { "" });
         match *store == primary {
-            true => format!("{id} {host}:{port}@0 {myself}master - 0 0 {epoch} connected {first}-{last}"),
+            true => format!("{id} {host}:{port}@0 {myself}master - 0 0 {epoch} connected {slots}"),
             false => format!("{id} {host}:{port}@0 {myself}slave {} 0 0 {epoch} connected", node_id(primary)),
         }
-    })
-}
-
-fn hash_tag(key: &[u8]) -> Option<&[u8]> {
-    let rest = &key[key.iter().position(|byte| *byte == b'{')? + 1..];
-    Some(&rest[..rest.iter().position(|byte| *byte == b'}')?]).filter(|tag| !tag.is_empty())
-}
-
-/// CRC-16/XMODEM, whose polynomial is x^16 + x^12 + x^5 + 1.
-fn crc16(bytes: &[u8]) -> u16 {
-    bytes.iter().fold(0, |crc, byte| {
-        let high = (crc >> 8) ^ u16::from(*byte);
-        let quotient = high ^ (high >> 4);
-        (crc << 8) ^ (quotient << 12) ^ (quotient << 5) ^ quotient
     })
 }

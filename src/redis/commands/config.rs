@@ -1,6 +1,7 @@
 //! `CONFIG`. It can change only this node's slow log, and the notifications of the selected database.
 
 use bytes::{Bytes, BytesMut};
+use futures_util::future::try_join_all;
 use kv_config::SyncPolicy;
 use kv_core::request::Kind;
 use kv_node::stats::workload::ENTRIES_MAX;
@@ -114,5 +115,10 @@ async fn event_filter(client: &Client, new: Option<Bytes>) -> CommandResult<Byte
     }
     let (mut step, kind) = (BytesMut::new(), if new.is_some() { Kind::Write } else { Kind::Read });
     put_words(&mut step, StepKind::EventFilter, Protocol::Resp2, new.as_slice());
-    Ok(client.submit(step, kind, None).await?.replies.next().unwrap_or_default())
+    // The first shard is set last, so that all have the value that it reports.
+    let shards = Vec::from_iter(client.shards());
+    if new.is_some() {
+        try_join_all(shards[1..].iter().map(|shard| client.submit(*shard, step.clone(), kind, None))).await?;
+    }
+    Ok(client.submit(shards[0], step, kind, None).await?.replies.next().unwrap_or_default())
 }

@@ -251,7 +251,9 @@ async fn delete_all(client: &Client) -> Result<(), Failure> {
     if client.is_transactional() {
         let mut step = BytesMut::new();
         put_words(&mut step, StepKind::Command, Protocol::Resp2, &["flushdb".into()]);
-        return client.submit(step, Kind::Write, None).await.map(drop);
+        let results =
+            join_all(client.shards().map(|shard| client.submit(shard, step.clone(), Kind::Write, None))).await;
+        return results.into_iter().try_for_each(|result| result.map(drop));
     }
     let (mut next, prefix) = (Some(Cursor::START), Bytes::new());
     while let Some(cursor) = next {

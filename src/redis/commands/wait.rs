@@ -4,14 +4,16 @@
 //! first copy stands for the local one of `WAITAOF`. With other settings, no copy is known to be fsynced.
 
 use std::cell::Cell;
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::future::{join_all, pending};
+use futures_util::future::{join_all, pending, try_join_all};
 use kv_config::{EngineKind, SyncPolicy};
 use kv_core::bucket::QuorumSize;
 use kv_core::key::Key;
 use kv_core::request::{Failure, Kind, Options};
+use kv_core::shard::Shard;
 use kv_resp::Reply;
 use kv_transactions::state::native::Step;
 use kv_transactions::{Submission, Transactions};
@@ -135,7 +137,22 @@ impl Progress {
 
     /// Returns how many replicas have applied every acknowledged write, which is at least `wanted`.
     async fn await_log(&self, wanted: usize, client: &Client) -> Result<usize, Failure> {
-        let slot = Transactions::of(client.node())?.group(&self.bucket)?.slot();
+        let mut shards = client.channel.used_shards(&self.bucket);
+        // Commands such as `KV.SET` record their keys instead.
+        let view = client.node().ring.load_full();
+        let specs = view.buckets.shards(&self.bucket);
+        match &self.keys {
+            Some(keys) if !keys.is_empty() || !shards.is_empty() => {
+                shards.extend(keys.iter().map(|key| Shard::of_key(specs, &key.name)))
+            }
+            _ => shards.extend(Shard::all(specs)),
+        }
+        let counts = BTreeSet::from_iter(shards).into_iter().map(|shard| self.await_shard(shard, wanted, client));
+        Ok(try_join_all(counts).await?.into_iter().min().unwrap_or(wanted))
+    }
+
+    async fn await_shard(&self, shard: Shard, wanted: usize, client: &Client) -> Result<usize, Failure> {
+        let slot = Transactions::of(client.node())?.group(&self.bucket, shard)?.slot();
         let options = &Options { w: Some(QuorumSize::Count(wanted as u8)), ..Options::default() };
         let submission = Submission {
             request: Step::Barrier.to_request(),

@@ -8,7 +8,9 @@ use kv_core::key::Key;
 use kv_core::request::Failure;
 use kv_node::runtime::env::now;
 use kv_resp::Reply;
+use xxhash_rust::xxh3::xxh3_64;
 
+use super::queues::QueueId;
 use super::recorder::{Trace, Words};
 use super::replies::{Ticket, encode_on_worker, is_slow_to_encode};
 use crate::arguments::weight;
@@ -44,6 +46,13 @@ pub struct Job {
 impl Job {
     pub fn new(ticket: Ticket, trace: Trace, client: Arc<Client>, key: Key, work: Work, word_bytes: usize) -> Job {
         Job { ticket, trace, key, client, work, word_bytes, runs_alone: false }
+    }
+
+    pub fn queue(&self) -> QueueId {
+        match &self.work {
+            Work::Forward(Forwarded { shard, .. }) => u64::from(shard.count) << u16::BITS | u64::from(shard.index),
+            _ => xxh3_64(&self.key.name),
+        }
     }
 
     /// The memory to set aside until the job is done. The size of a value is unknown until it arrives, so this assumes

@@ -372,6 +372,8 @@ impl Connection {
         if !task.scope.is_empty() {
             self.background.until(Pipeline::is_idle).await;
         }
+        // An invalidation must not overtake the value that one shard has returned already.
+        self.background.holds_invalidations |= matches!(task.scope, Scope::AllKeys);
         let reply = self.background.alongside(task.reply).await;
         self.recorder().expire_clock();
         self.reply_in_any_size(trace, reply).await;

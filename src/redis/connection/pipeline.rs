@@ -10,7 +10,6 @@ use futures_util::{FutureExt, StreamExt};
 use kv_config::NodeLimits;
 use kv_node::NodeHandle;
 use kv_resp::Reply;
-use xxhash_rust::xxh3::xxh3_64;
 
 use super::batch::{self, Job};
 use super::queues::{KeyQueues, QueueId};
@@ -79,7 +78,7 @@ impl Pipeline {
     pub fn push(&mut self, job: Job) {
         self.jobs += 1;
         self.reserved_bytes += job.reservation();
-        self.queues.push(xxh3_64(&job.key.name), job);
+        self.queues.push(job.queue(), job);
     }
 
     /// Starts the batches that are ready and collects those that have finished.

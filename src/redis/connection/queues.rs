@@ -5,7 +5,7 @@ use std::collections::hash_map::Entry;
 
 use kv_core::hash::HashMap;
 
-/// The hash of a key. A collision only makes two keys wait for each other.
+/// A shard, or the hash of a key. A collision only makes two keys wait for each other.
 pub type QueueId = u64;
 
 pub struct KeyQueues<T> {

@@ -3,6 +3,7 @@
 use std::collections::VecDeque;
 
 use bytes::BytesMut;
+use kv_core::mutant;
 use kv_node::runtime::workers::Workers;
 use kv_resp::{Output, Protocol, Reply};
 
@@ -143,7 +144,8 @@ impl Replies {
         let reply = if ticket.is_muted { Reply::Encoded(bytes::Bytes::new()) } else { reply };
         if index > 0 {
             let mut held_back = Output::default();
-            held_back.push(reply, ticket.protocol);
+            let output = if mutant!(ReplyOutOfOrder) { &mut self.output } else { &mut held_back };
+            output.push(reply, ticket.protocol);
             self.slot_bytes += held_back.len();
             self.slots[index] = Slot::Done(held_back);
             return;

@@ -12,6 +12,7 @@ use super::plan::{Plan, authorize, plan};
 use super::prefetch::{must_wait, prefetch};
 use super::schedule::aborted;
 use super::scripts::StagedScripts;
+use super::sharding::destination;
 use super::subscriptions::Subscriptions;
 use super::transaction::{NOT_IN_TRANSACTIONS, Transaction};
 use super::watch::WatchedKeys;
@@ -123,7 +124,10 @@ impl Dispatcher {
             _ => {
                 let mut scripts = StagedScripts::default();
                 let fetched = prefetch(&call, &self.session.client).await;
-                let plan = fetched.and_then(|()| plan(call, &mut self.session, &mut scripts));
+                let plan = fetched.and_then(|()| {
+                    let destination = destination(&call, &self.session.client)?;
+                    Ok(destination.apply(plan(call, &mut self.session, &mut scripts)?, &self.session))
+                });
                 scripts.commit(self.session.node()).await;
                 plan
             }
@@ -178,6 +182,7 @@ impl Dispatcher {
         if let Some(control) = control {
             return self.control(control, call);
         }
+        let destination = destination(&call, &self.session.client)?;
         check_room(&call, &self.session.client)?;
         if call.blocks() || call.command.has(Flag::Waits) {
             return Ok(Dispatch::Blocking(call));
@@ -188,7 +193,7 @@ impl Dispatcher {
         let mut scripts = StagedScripts::default();
         let plan = plan(call, &mut self.session, &mut scripts).unwrap_or_else(Plan::from);
         scripts.commit_locally(self.session.node());
-        Ok(Dispatch::Planned(plan))
+        Ok(Dispatch::Planned(destination.apply(plan, &self.session)))
     }
 
     fn reject(&mut self, error: CommandError) -> CommandError {

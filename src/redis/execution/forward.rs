@@ -10,11 +10,12 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use kv_core::msgpack;
 use kv_core::request::{Failure, Kind};
+use kv_core::shard::Shard;
 use kv_node::runtime::env::now;
 use kv_resp::{Protocol, Reply};
-use kv_transactions::Replies;
 use kv_transactions::state::Mode;
 use kv_transactions::state::strings::{self, Strings};
+use kv_transactions::{Replies, Resend};
 use tokio::sync::oneshot;
 use tokio::time::{sleep, sleep_until};
 
@@ -22,6 +23,7 @@ use super::forwarded::Forwarded;
 use super::plan::{Plan, authorize};
 use super::schedule::aborted;
 use super::script_inputs::Supplier;
+use super::sharding::common_shard;
 use super::watch::WatchedKeys;
 use crate::arguments::weight;
 use crate::commands::Scope;
@@ -34,6 +36,8 @@ use crate::table::{Access, Call};
 /// How often the permissions of a blocked client are checked.
 const AUTHORIZATION_INTERVAL: Duration = Duration::from_millis(500);
 
+/// A script that names no key may pick another one each time that it runs.
+const REDIRECTS_MAX: usize = 8;
 pub const CLOSING: &str = "TRYAGAIN the connection is closing; nothing was popped";
 
 /// Whether a replica other than the leader could run the command. Only the leader remembers the cursors of `SCAN`.
@@ -41,7 +45,7 @@ pub fn is_plain_read(call: &Call) -> bool {
     call.command.access == Access::Read && call.command.name != "scan"
 }
 
-/// Returns the replies of the first calls. The others had no effect.
+/// Returns the replies of the first calls. The others had no effect. All must be for the same shard.
 pub async fn run_commands(
     client: &Client,
     mut calls: impl Iterator<Item = (&Forwarded, Protocol)> + Clone,
@@ -49,29 +53,45 @@ pub async fn run_commands(
     let mut steps = BytesMut::with_capacity(calls.clone().map(|(one, _)| weight(&one.call.words)).sum());
     let kind = if calls.clone().all(|(one, _)| is_plain_read(&one.call)) { Kind::Read } else { Kind::Write };
     calls.clone().for_each(|(one, protocol)| one.encode(protocol, &mut steps));
-    let mut replies = client.submit(steps, kind, None).await?;
-    if let Some((first, protocol)) = calls.next().filter(|_| replies.missing.is_some()) {
+    let Some((first, protocol)) = calls.next() else { return Ok(vec![]) };
+    let mut replies = client.submit(first.shard, steps, kind, None).await?;
+    if replies.resend.is_some() {
         let encode = |calls: &[(Forwarded, Protocol)], out: &mut BytesMut| calls[0].0.encode(protocol, out);
-        replies = Box::pin(resubmit(client, kind, replies, &mut [(first.clone(), protocol)], encode)).await?;
+        replies =
+            Box::pin(resubmit(client, first.shard, kind, replies, &mut [(first.clone(), protocol)], encode)).await?;
     }
     Ok(replies.replies.map(Reply::Encoded).collect())
 }
 
-/// Sends the step that `encode` makes of `calls` again, for as long as its scripts lack inputs.
+/// Sends the step that `encode` makes of `calls` again, for as long as its scripts lack inputs or need another shard.
 async fn resubmit(
     client: &Client,
+    mut shard: Shard,
     kind: Kind,
     mut replies: Replies,
     calls: &mut [(Forwarded, Protocol)],
     encode: impl Fn(&[(Forwarded, Protocol)], &mut BytesMut),
 ) -> Result<Replies, Failure> {
     let mut supplier = Supplier::default();
-    while let Some(missing) = &replies.missing {
-        let scripts = calls.iter_mut().filter(|(one, _)| one.call.command.handler.runs_script());
-        supplier.supply(client, missing, scripts.map(|(script, _)| &mut script.inputs)).await?;
+    let mut redirects = 0;
+    while let Some(resend) = &replies.resend {
+        match resend {
+            Resend::With(missing) => {
+                let scripts = calls.iter_mut().filter(|(one, _)| one.call.command.handler.runs_script());
+                supplier.supply(client, missing, scripts.map(|(script, _)| &mut script.inputs)).await?;
+            }
+            Resend::ToSlot(slot) if redirects < REDIRECTS_MAX => {
+                shard = client.shard_of_slot(*slot);
+                redirects += 1;
+            }
+            Resend::ToSlot(_) => {
+                let reason = "the script uses another hash slot in each run; nothing was written. Declare its keys";
+                return Err(Failure::Invalid(reason.into()));
+            }
+        }
         let mut step = BytesMut::new();
         encode(calls, &mut step);
-        replies = client.submit(step, kind, None).await?;
+        replies = client.submit(shard, step, kind, None).await?;
     }
     Ok(replies)
 }
@@ -89,6 +109,7 @@ pub async fn block(
     is_cancelled: &Cell<bool>,
 ) -> CommandResult {
     let (client, mut step, (interrupt, interrupted)) = (session.client.clone(), BytesMut::new(), oneshot::channel());
+    let shard = common_shard(call.keys(), &client)?;
     put_words(&mut step, StepKind::Command, session.protocol, &call.words);
     let (deadline, mut cause) =
         (timeout.and_then(|timeout| now().checked_add(timeout)), CommandError::Coded(CLOSING.into()));
@@ -111,7 +132,7 @@ pub async fn block(
     let interrupted = pin!(async { interrupted.await.unwrap_or(Mode::Cancel) });
     let result = tokio::select! {
         biased;
-        result = client.submit(step, Kind::Write, Some(interrupted)) => result,
+        result = client.submit(shard, step, Kind::Write, Some(interrupted)) => result,
         never = watch => never,
     };
     result?.replies.next().map(Reply::Encoded).ok_or(cause)
@@ -161,6 +182,8 @@ pub async fn run_transaction(
         plan => matches!(plan, Plan::Reply(_)),
     };
     let tokens = watched.tokens_in(&client.bucket).filter(|_| planned.iter().all(is_allowed)).ok_or_else(refusal)?;
+    let declared = forwarded().flat_map(|(_, one)| one.call.declared_keys());
+    let shard = common_shard(tokens.iter().map(|(name, _)| *name).chain(declared), &client)?;
     if watched.is_invalidated(client.now_ms()) {
         return Err(Reply::NullArray);
     }
@@ -187,9 +210,9 @@ pub async fn run_transaction(
         });
     };
     encode(&calls, &mut step);
-    let first = client.submit(step, kind, None).await.map_err(CommandError::from)?;
+    let first = client.submit(shard, step, kind, None).await.map_err(CommandError::from)?;
     let Replies { mut replies, receivers, .. } =
-        resubmit(&client, kind, first, &mut calls, encode).await.map_err(CommandError::from)?;
+        resubmit(&client, shard, kind, first, &mut calls, encode).await.map_err(CommandError::from)?;
     let mut parts = Strings(replies.next().unwrap_or_default());
     let mut next = || parts.next().ok_or_else(|| CommandError::from(unexpected_answer()));
     if let Some(reply) = Some(next()?).filter(|reply| !reply.is_empty()) {

@@ -2,6 +2,7 @@
 
 use bytes::{BufMut, BytesMut};
 use kv_core::msgpack;
+use kv_core::shard::Shard;
 use kv_resp::Protocol;
 use kv_transactions::state::strings::{self, Strings};
 
@@ -16,11 +17,13 @@ use crate::table::{self, Call};
 pub struct Forwarded {
     pub call: Call,
     pub inputs: Option<Box<ScriptInputs>>,
+    /// Only the client's node uses this.
+    pub shard: Shard,
 }
 
 impl From<Call> for Forwarded {
     fn from(call: Call) -> Forwarded {
-        Forwarded { call, inputs: None }
+        Forwarded { call, inputs: None, shard: Shard::ONLY }
     }
 }
 
@@ -36,6 +39,10 @@ impl Forwarded {
 
     pub fn decode(kind: StepKind, mut strings: Strings) -> CommandResult<Forwarded> {
         let inputs = (kind == StepKind::Script).then(|| msgpack::decode(&strings.next().unwrap_or_default()));
-        Ok(Forwarded { inputs: inputs.transpose().map_err(malformed)?, call: table::resolve(strings.collect())? })
+        Ok(Forwarded {
+            inputs: inputs.transpose().map_err(malformed)?,
+            call: table::resolve(strings.collect())?,
+            shard: Shard::ONLY,
+        })
     }
 }

@@ -25,6 +25,7 @@ use super::plan::check_keys;
 use super::schedule::aborted;
 use super::script_inputs::{ServerCommands, is_server_command};
 use super::scripts::{NOT_IN_SCRIPTS, READ_ONLY_SCRIPT, resolve_in_script, split_keys};
+use super::sharding::{ALL_SLOTS, cross_slot};
 use super::step::{Decomposed, KeyCall, check_pairs, decompose};
 use crate::commands::atomic::Database;
 use crate::commands::multi::Keyspace;
@@ -47,16 +48,20 @@ fn execute(context: &Bytes, step: Bytes, transaction: &mut Transaction, out: &mu
     match parse_step(step) {
         Some((kind @ (StepKind::Command | StepKind::Script), protocol, strings)) => {
             let reply = Forwarded::decode(kind, strings).and_then(|one| step_run.alone(one, protocol, &mut progress));
+            let reply = if step_run.database.abort.is_some() { step_run.check_slots().and(reply) } else { reply };
             reply.unwrap_or_else(Reply::from).encode(protocol, out);
         }
         Some((StepKind::Watch, _, names)) => {
+            step_run.database.transaction.restrict_to_one_slot();
             let tokens: Vec<_> =
                 names.map(|name| step_run.database.transaction.watch(&name)).collect::<Result<_, _>>()?;
             rmp_serde::encode::write(&mut out.writer(), &tokens).expect("encoding to memory succeeds");
         }
         Some((StepKind::Exec, protocol, parts)) => {
             let start = out.len();
-            if let Err(reply) = step_run.exec(parts, out) {
+            step_run.database.transaction.restrict_to_one_slot();
+            let result = step_run.exec(parts, out);
+            if let Err(reply) = step_run.check_slots().map_err(Reply::from).and(result) {
                 out.truncate(start);
                 strings::put_with(out, |out| reply.encode(protocol, out));
             }
@@ -97,9 +102,25 @@ struct StepRun<'a> {
 }
 
 impl StepRun<'_> {
+    /// Rolls back a step that has left its hash slot, and returns its reply.
+    fn check_slots(&mut self) -> CommandResult<()> {
+        let error = match &self.database.abort {
+            Some(Abort::CrossSlot(names)) => cross_slot(&names[0], &names[1]),
+            Some(Abort::AllSlots) => CommandError::Coded(ALL_SLOTS.into()),
+            _ => return Ok(()),
+        };
+        self.database.abort = None;
+        self.database.transaction.roll_back();
+        Err(error)
+    }
+
     /// Only a command outside of a transaction or script can block.
     fn alone(&mut self, forwarded: Forwarded, protocol: Protocol, progress: &mut Progress) -> CommandResult {
         let call = &forwarded.call;
+        // The client's node divides these among the shards.
+        if !matches!(call.command.handler, Handler::Key(_) | Handler::PerKey(..)) && !call.command.uses_all_keys() {
+            self.database.transaction.restrict_to_one_slot();
+        }
         check_call(call, self.database.transaction.is_full() && self.database.transaction.ready_key.is_none())?;
         let Some((keys, _)) = call.blocking()? else { return self.command(forwarded, protocol) };
         let call = forwarded.call;
@@ -151,7 +172,7 @@ impl StepRun<'_> {
         Ok(())
     }
 
-    fn command(&mut self, Forwarded { call, inputs }: Forwarded, protocol: Protocol) -> CommandResult {
+    fn command(&mut self, Forwarded { call, inputs, .. }: Forwarded, protocol: Protocol) -> CommandResult {
         match call.command.handler {
             Handler::Scripting(_) => self.script(&call, inputs.as_deref(), protocol),
             _ => run(&mut self.database, call),
@@ -164,6 +185,7 @@ impl StepRun<'_> {
         let position = std::mem::replace(scripts, *scripts + 1);
         let incomplete = |missing: Missing| Abort::Incomplete(missing.encode(position));
         let (first, (keys, arguments)) = (arguments.bytes()?, split_keys(&mut arguments)?);
+        database.access(|transaction| keys.iter().try_for_each(|name| transaction.use_slot_of(name)))?;
         let source = database.access(|_| Source::find(first, inputs).map_err(incomplete))?;
         let seed = database.transaction.random();
         let invocation = Invocation { source: &source.text, shebang: source.shebang, keys, arguments, protocol, seed };
@@ -191,7 +213,7 @@ impl StepRun<'_> {
     }
 }
 
-fn check_in_full_bucket(Forwarded { call, inputs }: &Forwarded) -> CommandResult<()> {
+fn check_in_full_bucket(Forwarded { call, inputs, .. }: &Forwarded) -> CommandResult<()> {
     match inputs.as_deref().map(|inputs| Source::find(&call.words[1], Some(inputs))) {
         Some(Ok(source)) => ScriptCheck::new(source.head(), true).map(drop),
         _ => check_call(call, true),
@@ -257,6 +279,10 @@ fn run_unchecked(database: &mut Database, call: Call) -> CommandResult {
         values.try_for_each(|value| database.settings.limits.check_value(value, None))?;
     }
     let whole = call.command;
+    if matches!(whole.handler, Handler::Multi(_) | Handler::Task(_)) {
+        // Such a command may end before it has loaded all its keys.
+        database.access(|transaction| call.keys().try_for_each(|name| transaction.use_slot_of(name)))?;
+    }
     if let Some(function) = whole.atomic {
         check_pairs(&call)?;
         return function(&mut call.arguments(), database);

@@ -3,7 +3,7 @@
 //! The `dispatcher` authorizes a command and either queues it in a `transaction` or turns it into a `plan`. Most plans
 //! consist of `step`s. The `runner` picks the cheapest request that carries a key's steps, and the `interpreter`
 //! evaluates them, on this node or on the key's primary. In a transactional bucket, `forward` sends whole commands to
-//! the `leader` instead.
+//! the `leader` instead, of the shard that `sharding` picks. `scatter` runs those that need several shards.
 
 mod blocking;
 #[cfg(test)]
@@ -21,9 +21,11 @@ mod one_key;
 mod plan;
 mod prefetch;
 mod runner;
+mod scatter;
 mod schedule;
 mod script_inputs;
 mod scripts;
+mod sharding;
 mod step;
 mod subscriptions;
 mod transaction;

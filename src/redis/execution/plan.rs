@@ -164,7 +164,7 @@ fn plan_forward(mut call: Call, session: &Session, scripts: &mut StagedScripts) 
             _ => ["eval", "eval_ro"],
         };
         call.words[0] = if script.is_read_only { reading } else { writing }.into();
-        return Ok(Plan::Forward(Forwarded { call: table::resolve(call.words)?, inputs: Some(inputs) }));
+        return Ok(Plan::Forward(Forwarded { inputs: Some(inputs), ..table::resolve(call.words)?.into() }));
     }
     if call.command.name == "flushdb" {
         session.caller().began(&format!("flushdb in database {}", session.database));

@@ -11,6 +11,7 @@ use super::plan::{Plan, authorize, plan};
 use super::prefetch::prefetch;
 use super::schedule::{Schedule, aborted};
 use super::scripts::StagedScripts;
+use super::sharding::check_queued;
 use super::watch::WatchedKeys;
 use crate::arguments::{memory, weight};
 use crate::error::{CommandError, CommandResult};
@@ -49,6 +50,7 @@ impl Transaction {
 
     pub fn queue(&mut self, call: Call) -> CommandResult {
         authorize(&call, &mut self.preview)?;
+        check_queued(&call, &self.preview.client)?;
         check_room(&call, &self.preview.client)?;
         if call.command.has(Flag::NotInTransaction) {
             return Err(CommandError::other(NOT_IN_TRANSACTIONS));

@@ -13,6 +13,7 @@ use kv_resp::{Protocol, Reply};
 use kv_transactions::state::WatchToken;
 
 use super::runner::run_program;
+use super::sharding::common_shard;
 use crate::error::{CommandError, CommandResult};
 use crate::store::group::{StepKind, put_words};
 use crate::store::program::Mode;
@@ -63,7 +64,8 @@ impl WatchedKeys {
         let (keys, mut step) = (names.iter().map(|name| client.key(name.clone())), BytesMut::new());
         keys.clone().try_for_each(|key| client.limits().object.check_key(&key))?;
         put_words(&mut step, StepKind::Watch, Protocol::Resp2, names);
-        let reply = client.submit(step, Kind::Read, None).await?.replies.next().unwrap_or_default();
+        let shard = common_shard(names.iter(), client)?;
+        let reply = client.submit(shard, step, Kind::Read, None).await?.replies.next().unwrap_or_default();
         let tokens: Vec<WatchToken> = msgpack::decode(&reply).map_err(|_| unexpected_answer())?;
         for (key, token) in keys.zip(tokens) {
             let Entry::Vacant(entry) = self.tokens.entry(key) else { continue };

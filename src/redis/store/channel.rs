@@ -3,6 +3,7 @@
 //! Redis clients do not retry, so a busy node must delay their requests rather than refuse them. All connections share
 //! a FIFO window of requests in flight. A request's timeout starts only when it enters that window.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::future::poll_fn;
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex};
@@ -14,6 +15,7 @@ use kv_core::access::Right;
 use kv_core::backoff::Backoff;
 use kv_core::id::Epoch;
 use kv_core::request::{Answer, Failure, Operation, Request};
+use kv_core::shard::Shard;
 use kv_core::sync::lock;
 use kv_node::NodeHandle;
 use kv_node::actors::coordinator::messages::{Answers, Call, OrderedCall};
@@ -105,8 +107,8 @@ pub struct Channel {
     pub arbiter: usize,
     pub inbox: Arc<Inbox>,
     unsent: Mutex<Unsent>,
-    /// One for each transactional bucket that the connection has used.
-    slots: Mutex<Vec<Arc<Slot>>>,
+    /// By ID, for each group that the connection has used.
+    slots: Mutex<BTreeMap<u64, Arc<Slot>>>,
 }
 
 #[derive(Default)]
@@ -123,20 +125,29 @@ impl Channel {
         Channel { node, shared, arbiter, inbox: Arc::default(), unsent: Mutex::default(), slots: Mutex::default() }
     }
 
-    pub(super) fn slot(&self, bucket: &[u8]) -> Result<Arc<Slot>, Failure> {
-        let (id, mut slots) = (self.node.ring.load().buckets.group(bucket).map(|spec| spec.id), lock(&self.slots));
-        match slots.iter().find(|slot| Some(slot.group().id()) == id) {
-            Some(slot) => Ok(slot.clone()),
-            None => Ok(slots.push_mut(Transactions::of(&self.node)?.group(bucket)?.slot().into()).clone()),
+    pub(super) fn slot(&self, bucket: &[u8], shard: Shard) -> Result<Arc<Slot>, Failure> {
+        let id = self.node.ring.load().buckets.shard(bucket, shard).map(|spec| spec.group.id);
+        let mut slots = lock(&self.slots);
+        if let Some(slot) = id.and_then(|id| slots.get(&id)) {
+            return Ok(slot.clone());
         }
+        let group = Transactions::of(&self.node)?.group(bucket, shard)?;
+        Ok(slots.entry(group.id()).or_insert_with(|| group.slot().into()).clone())
+    }
+
+    /// The shards of a bucket that the connection has used.
+    pub fn used_shards(&self, bucket: &[u8]) -> Vec<Shard> {
+        let slots = lock(&self.slots);
+        let used = slots.values().filter(|slot| slot.bucket() == bucket && !slot.group().is_closed());
+        used.map(|slot| slot.group().shard()).collect()
     }
 
     /// The writes that a `WAIT` covers. Every transactional bucket that the connection has used counts as written.
     pub fn recent_writes(&self) -> RecentWrites {
         let (mut writes, view) = (lock(&self.unsent).writes.close(), self.node.ring.load());
         let slots = lock(&self.slots);
-        let buckets = slots.iter().map(|slot| slot.bucket()).filter(|bucket| view.buckets.is_transactional(bucket));
-        writes.quorums.extend(buckets.map(|bucket| (bucket.clone(), None)));
+        let buckets = slots.values().map(|slot| slot.bucket()).filter(|bucket| view.buckets.is_transactional(bucket));
+        writes.quorums.extend(BTreeSet::from_iter(buckets).into_iter().map(|bucket| (bucket.clone(), None)));
         writes
     }
 

@@ -1,4 +1,4 @@
-//! Polls the [feeds](kv_transactions::state::tracking) of a tracking connection, one for each transactional database.
+//! Polls the [feeds](kv_transactions::state::tracking) of a tracking connection, one for each shard of each database.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::FutureExt;
+use futures_util::future::join_all;
 use kv_core::access::{Grants, Need, Right};
 use kv_core::msgpack;
 use kv_core::request::{Failure, Kind};
@@ -37,13 +38,25 @@ impl Drop for Feed {
 }
 
 impl Feed {
-    /// Returns once the leader of the client's bucket tracks for it. `receiver` is a client ID.
+    /// Returns once the leaders of the client's bucket track for it. `receiver` is a client ID.
     pub async fn open(client: Client, poll: FeedPoll, receiver: u64) -> Result<Feed, Failure> {
-        let slot = Transactions::of(client.node())?.group(&client.bucket)?.slot();
-        let grants = client.caller.grants();
-        let mut poller = Poller { client: client.with_majority_reads(), slot, poll, receiver, grants };
-        (_, poller.poll.position) = poller.next_page().await?;
-        Ok(Feed { bucket: client.bucket, task: tasks::spawn(poller.run()).abort_handle() })
+        let bucket = client.bucket.clone();
+        let client = Arc::new(client.with_majority_reads());
+        let mut pollers = Poller::for_each_shard(&client, &poll, receiver)?;
+        let results = join_all(pollers.iter_mut().map(Poller::start)).await;
+        // A shard that answers only later then invalidates the whole cache.
+        results.into_iter().reduce(Result::or).transpose()?;
+        let task = tasks::spawn(async move {
+            loop {
+                join_all(pollers.drain(..).map(Poller::run)).await;
+                deliver(&client, receiver, None);
+                match Poller::for_each_shard(&client, &poll, receiver) {
+                    Ok(of_new_shards) => pollers = of_new_shards,
+                    Err(_) => sleep(HEARTBEAT).await,
+                }
+            }
+        });
+        Ok(Feed { bucket, task: task.abort_handle() })
     }
 }
 
@@ -60,7 +73,7 @@ pub struct Tracking {
 }
 
 struct Poller {
-    client: Client,
+    client: Arc<Client>,
     slot: Slot,
     poll: FeedPoll,
     receiver: u64,
@@ -69,11 +82,28 @@ struct Poller {
 }
 
 impl Poller {
+    fn for_each_shard(client: &Arc<Client>, poll: &FeedPoll, receiver: u64) -> Result<Vec<Poller>, Failure> {
+        let groups = Transactions::of(client.node())?.shards(&client.bucket)?;
+        let poller = |slot| Poller {
+            client: client.clone(),
+            slot,
+            poll: poll.clone(),
+            receiver,
+            grants: client.caller.grants(),
+        };
+        Ok(groups.iter().map(|group| poller(group.slot())).collect())
+    }
+
+    async fn start(&mut self) -> Result<(), Failure> {
+        (_, self.poll.position) = self.next_page().await?;
+        Ok(())
+    }
+
     async fn run(mut self) {
-        loop {
+        while !self.slot.group().is_closed() {
             let began = now();
             let Ok((names, position)) = self.next_page().await else {
-                self.deliver(None);
+                deliver(&self.client, self.receiver, None);
                 self.poll.position = FeedPosition::default();
                 sleep_until(began + HEARTBEAT).await;
                 continue;
@@ -81,14 +111,14 @@ impl Poller {
             let is_continued = std::mem::replace(&mut self.poll.position, position).generation == position.generation;
             let names = self.visible(names).filter(|_| is_continued);
             if names.as_ref().is_none_or(|names| !names.is_empty()) {
-                self.deliver(names);
+                deliver(&self.client, self.receiver, names);
             }
         }
     }
 
     /// The names that the receiver may be told. `None` if its cache may hold a key that cannot be named.
     fn visible(&mut self, mut names: Vec<Bytes>) -> Option<Vec<Bytes>> {
-        let Client { channel, bucket, .. } = &self.client;
+        let Client { channel, bucket, .. } = &*self.client;
         let may_read = |grants: &Option<Grants>, name: &Bytes| {
             grants.as_ref().is_none_or(|grants| grants.meet(Need::Key(Right::Read, bucket, name)))
         };
@@ -107,11 +137,11 @@ impl Poller {
         let submission = Submission { request, kind: Kind::Read, options, deadline, interrupt: Some(heartbeat) };
         msgpack::decode(&self.slot.submit(submission).await?.replies.0).map_err(|_| unexpected_answer())
     }
+}
 
-    fn deliver(&self, names: Option<Vec<Bytes>>) {
-        match self.client.channel.shared.connections.get(self.receiver) {
-            Some(inbox) => inbox.invalidate(|pending| pending.add(names)),
-            None => self.client.channel.inbox.invalidate(|pending| pending.broken_redirect = Some(self.receiver)),
-        }
+fn deliver(client: &Client, receiver: u64, names: Option<Vec<Bytes>>) {
+    match client.channel.shared.connections.get(receiver) {
+        Some(inbox) => inbox.invalidate(|pending| pending.add(names)),
+        None => client.channel.inbox.invalidate(|pending| pending.broken_redirect = Some(receiver)),
     }
 }

@@ -3,15 +3,16 @@
 //! A step is two bytes, its [`StepKind`] and the client's protocol, followed by [`strings`]. The leader replies in that
 //! protocol, so the client's node only copies the reply.
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::{Buf, BufMut, Bytes, BytesMut};
 use kv_core::bucket::Eviction;
 use kv_core::msgpack;
 use kv_core::request::{Answer, Edited, Failure, Kind};
+use kv_core::shard::Shard;
 use kv_node::runtime::env::now;
-use kv_resp::Protocol;
+use kv_resp::{Protocol, Reply};
 use kv_transactions::state::strings::{self, Strings};
 use kv_transactions::state::{Language, Request};
-use kv_transactions::{Interrupt, Replies, Submission};
+use kv_transactions::{Interrupt, Replies, Submission, Transactions};
 
 use super::client::Client;
 
@@ -45,16 +46,54 @@ pub fn put_words(out: &mut BytesMut, kind: StepKind, protocol: Protocol, words: 
 }
 
 pub fn parse_step(mut step: Bytes) -> Option<(StepKind, Protocol, Strings)> {
-    let [kind, protocol] = bytes::Buf::try_get_u16(&mut step).ok()?.to_be_bytes();
+    let [kind, protocol] = step.try_get_u16().ok()?.to_be_bytes();
     let kinds = [StepKind::Command, StepKind::Watch, StepKind::Exec, StepKind::EventFilter, StepKind::Script];
     let kind = *kinds.get(usize::from(kind))?;
     Some((kind, if protocol == Protocol::Resp3 as u8 { Protocol::Resp3 } else { Protocol::Resp2 }, Strings(step)))
+}
+
+/// Decodes a leader's reply in RESP2.
+pub fn decode_reply(input: &mut Bytes) -> Option<Reply> {
+    let line = |input: &mut Bytes, len| (len + 2 <= input.len()).then(|| input.split_to(len + 2).slice(..len));
+    let kind = input.try_get_u8().ok()?;
+    let header_len = input.iter().position(|byte| *byte == b'\r')?;
+    let header = line(input, header_len)?;
+    let text = String::from_utf8_lossy(&header);
+    Some(match (kind, text.parse::<usize>()) {
+        (b'$', Ok(len)) => Reply::Bulk(line(input, len)?),
+        (b'*', Ok(len)) => Reply::Array((0..len).map(|_| decode_reply(input)).collect::<Option<_>>()?),
+        (b'$' | b'*', Err(_)) => Reply::Null,
+        (b':', _) => Reply::Integer(text.parse().ok()?),
+        (b'-', _) => Reply::Error(text.into_owned().into()),
+        _ => Reply::Status(text.into_owned().into()),
+    })
 }
 
 impl Client {
     #[inline]
     pub fn is_transactional(&self) -> bool {
         self.node().ring.load().buckets.is_transactional(&self.bucket)
+    }
+
+    #[inline]
+    pub fn is_sharded(&self) -> bool {
+        self.node().ring.load().buckets.is_sharded(&self.bucket)
+    }
+
+    pub fn shards(&self) -> impl DoubleEndedIterator<Item = Shard> + use<> {
+        Shard::all(self.node().ring.load().buckets.shards(&self.bucket))
+    }
+
+    pub fn shard_of_key(&self, name: &[u8]) -> Shard {
+        Shard::of_key(self.node().ring.load().buckets.shards(&self.bucket), name)
+    }
+
+    pub fn shard_of_slot(&self, slot: u16) -> Shard {
+        Shard::of_slot(self.node().ring.load().buckets.shards(&self.bucket), slot)
+    }
+
+    pub fn any_shard(&self) -> Result<Shard, Failure> {
+        Ok(Transactions::of(self.node())?.any_shard(&self.bucket))
     }
 
     /// The database's limit as Redis's `maxmemory` and `maxmemory-policy`.
@@ -69,19 +108,22 @@ impl Client {
         (bucket.max_bytes.unwrap_or(0), name)
     }
 
-    /// Of the buckets that this node leads, so that the sum over all nodes is the cluster's count.
+    /// Of the shards that this node leads, so that the sum over all nodes is the cluster's count.
     pub fn evicted_keys(&self) -> u64 {
         self.node().redis.groups.get().map_or(0, |groups| groups.own_reports().iter().map(|own| own.evicted).sum())
     }
 
-    /// Runs the first of `steps`, or more. A connection must have only one such request at a time.
+    /// Runs the first of `steps`, or more. A connection must have only one such request for each shard at a time.
     pub async fn submit(
         &self,
+        shard: Shard,
         steps: BytesMut,
         kind: Kind,
         interrupt: Option<Interrupt<'_>>,
     ) -> Result<Replies, Failure> {
-        let (slot, began, may_block) = (self.channel.slot(&self.bucket)?, now(), interrupt.is_some());
+        let slot = self.channel.slot(&self.bucket, shard)?;
+        let began = now();
+        let may_block = interrupt.is_some();
         let grants = self.caller.grants().map(|grants| msgpack::encode(&grants));
         let request = Request::new(Language::Redis, grants.unwrap_or_default().into(), steps.freeze());
         let request = Request { tracker: self.tracker, no_touch: self.no_touch, ..request };

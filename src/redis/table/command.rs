@@ -193,6 +193,11 @@ impl Command {
         self.flags.contains(&flag)
     }
 
+    /// Whether it lists, counts or deletes all keys of the selected database.
+    pub fn uses_all_keys(&self) -> bool {
+        self.atomic.is_some() && self.key_positions[0] == 0
+    }
+
     pub(super) fn accepts(&self, words: usize) -> bool {
         if self.arity < 0 { words as i64 >= -self.arity } else { words as i64 == self.arity }
     }

@@ -33,7 +33,7 @@ const SENTINEL: &[Command] = &[
 
 const CLUSTER: &[Command] = &[
     Command::new("cluster|slots", 2, Login, "", Task(cluster::slots))
-        .note("One shard if database 0 is transactional, or else one for each live node."),
+        .note("Names the leaders if database 0 is transactional, or else all live nodes."),
     Command::new("cluster|shards", 2, Login, "", Task(cluster::shards)),
     Command::new("cluster|nodes", 2, Login, "", Task(cluster::nodes)),
     Command::new("cluster|info", 2, Login, "", Task(cluster::info)),

@@ -15,6 +15,7 @@ use kv_core::id::{NodeId, StoreId};
 use kv_core::key::Key;
 use kv_core::limits::Limits;
 use kv_core::request::{KeyState, Operation, Setting, Value};
+use kv_core::shard::{Shard, SlotRange};
 use kv_core::version::{Actor, Dot};
 use kv_node::runtime::workers::Workers;
 use kv_resp::{Protocol, Reply};
@@ -102,6 +103,9 @@ impl Requester for Connected {
 impl Bucket for Transactional {
     fn run(&mut self, call: Call, now_ms: u64, commits: bool) -> Option<(Bytes, Cost)> {
         let settings = Settings {
+            shard: Shard::ONLY,
+            slots: SlotRange::ALL,
+            counters: Default::default(),
             bucket: "bucket".into(),
             group: 1,
             node: NodeId(1),

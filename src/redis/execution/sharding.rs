@@ -1,0 +1,118 @@
+//! Decides which shards of a transactional bucket run a command.
+
+use std::iter::once;
+
+use bytes::Bytes;
+use kv_core::shard::{Shard, hash_slot};
+
+use super::forward::run_commands;
+use super::forwarded::Forwarded;
+use super::plan::Plan;
+use super::scatter;
+use crate::commands::{Scope, Task, keyspace};
+use crate::error::{CommandError, CommandResult, QUOTE_BYTES_MAX, quote};
+use crate::session::Session;
+use crate::store::{Client, unexpected_answer};
+use crate::table::{Call, Handler};
+
+pub const ALL_SLOTS: &str = "CROSSSLOT a command on all keys cannot be part of a transaction or script in a bucket \
+                             with several shards; nothing was written. Send it by itself";
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Destination {
+    One(Shard),
+    /// The command names no key. If it uses one, the shard that it reaches sends it on.
+    Any,
+    /// The shards of its keys.
+    Several,
+    All,
+}
+
+pub fn cross_slot(one: &[u8], other: &[u8]) -> CommandError {
+    let one = quote(one, QUOTE_BYTES_MAX);
+    let other = quote(other, QUOTE_BYTES_MAX);
+    let message = format!(
+        "CROSSSLOT Keys in request don't hash to the same slot: '{one}' and '{other}'; nothing was written. Give them \
+         the same hash tag in braces, as in {{user1}}:name and {{user1}}:cart"
+    );
+    CommandError::Coded(message.into())
+}
+
+/// For a command outside of a transaction.
+#[inline]
+pub fn destination(call: &Call, client: &Client) -> CommandResult<Destination> {
+    if client.is_sharded() { among_shards(call, client) } else { Ok(Destination::One(Shard::ONLY)) }
+}
+
+fn among_shards(call: &Call, client: &Client) -> CommandResult<Destination> {
+    if call.command.uses_all_keys() {
+        return Ok(Destination::All);
+    }
+    if matches!(call.command.handler, Handler::PerKey(..)) {
+        let first = client.shard_of_key(&call.words[1]);
+        let is_one = call.keys().skip(1).all(|name| client.shard_of_key(name) == first);
+        return Ok(if is_one { Destination::One(first) } else { Destination::Several });
+    }
+    let slot = common_slot(&mut call.declared_keys())?;
+    Ok(slot.map_or(Destination::Any, |slot| Destination::One(client.shard_of_slot(slot))))
+}
+
+/// The shard of keys that are used atomically.
+pub fn common_shard<'a>(mut names: impl Iterator<Item = &'a Bytes>, client: &Client) -> CommandResult<Shard> {
+    if !client.is_sharded() {
+        return Ok(Shard::ONLY);
+    }
+    match common_slot(&mut names)? {
+        Some(slot) => Ok(client.shard_of_slot(slot)),
+        None => Ok(client.any_shard()?),
+    }
+}
+
+/// Checks a command that joins a transaction.
+pub fn check_queued(call: &Call, client: &Client) -> CommandResult<()> {
+    match client.is_sharded() {
+        true if call.command.uses_all_keys() => Err(CommandError::Coded(ALL_SLOTS.into())),
+        true => common_slot(&mut call.declared_keys()).map(drop),
+        false => Ok(()),
+    }
+}
+
+fn common_slot(mut names: &mut dyn Iterator<Item = &Bytes>) -> CommandResult<Option<u16>> {
+    let Some(first) = names.next() else { return Ok(None) };
+    let slot = hash_slot(first);
+    match Iterator::find(&mut names, |name| hash_slot(name) != slot) {
+        Some(other) => Err(cross_slot(first, other)),
+        None => Ok(Some(slot)),
+    }
+}
+
+impl Destination {
+    /// Adapts a plan for a bucket with one shard.
+    #[inline]
+    pub fn apply(self, plan: Plan, session: &Session) -> Plan {
+        match plan {
+            Plan::Forward(forwarded) if self != Destination::One(Shard::ONLY) => {
+                self.route(forwarded, session).unwrap_or_else(Plan::from)
+            }
+            plan => plan,
+        }
+    }
+
+    /// Only a command for one known shard joins a queue. The others run alone, which keeps the order of each key.
+    fn route(self, forwarded: Forwarded, session: &Session) -> CommandResult<Plan> {
+        let client = session.client.clone();
+        let protocol = session.protocol;
+        Ok(Plan::Task(match self {
+            Destination::One(shard) => return Ok(Plan::Forward(Forwarded { shard, ..forwarded })),
+            Destination::Any => Task::new(Scope::AllKeys, async move {
+                let forwarded = Forwarded { shard: client.any_shard()?, ..forwarded };
+                Ok(run_commands(&client, once((&forwarded, protocol))).await?.pop().ok_or_else(unexpected_answer)?)
+            }),
+            Destination::Several => Task::new(Scope::AllKeys, scatter::split(client, forwarded.call)),
+            Destination::All if forwarded.call.command.name == "scan" => {
+                keyspace::scan(&mut forwarded.call.arguments(), session)?
+            }
+            Destination::All => Task::new(Scope::AllKeys, scatter::broadcast(client, forwarded.call)),
+        }))
+    }
+}
