@@ -175,7 +175,7 @@ impl<'t> Attempts<'t> {
     fn new(topology: &'t Arc<Topology>, timeout: Duration) -> Attempts<'t> {
         topology.budget().earn();
         let now = Instant::now();
-        topology.poll_impaired_if_due(now);
+        topology.poll_hints_if_due(now);
         Attempts {
             topology,
             deadline: now + timeout,

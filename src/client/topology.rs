@@ -6,7 +6,7 @@
 //!
 //! The ring is refreshed in the background when a response carries a newer epoch or a node fails. It is refreshed
 //! before the next attempt when a key has moved or a request names an unknown node. A client that is in use also asks
-//! every few seconds which nodes are slow or cordoned.
+//! every few seconds which nodes are slow or cordoned, and which lead the shards of transactional buckets.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -20,6 +20,8 @@ use kv_core::key::Key;
 use kv_core::ring::{Member, Ring};
 use kv_core::sync::lock;
 use kv_wire::boxed;
+use kv_wire::client::{ClientRequest, ClientResponse};
+use kv_wire::group::{ShardRoute, ShardRoutes};
 use kv_wire::report::{Inspect, Inspection, RingReport};
 use kv_wire::resolver;
 use kv_wire::servers::is_same_place;
@@ -37,7 +39,7 @@ use super::link::{ConnectOptions, Link, LinkError, LinkRequest, LinkResponse, Ra
 const STAGGER: Duration = Duration::from_millis(150);
 /// Minimum time between refreshes that node failures trigger.
 const REFRESH_PAUSE: Duration = Duration::from_secs(1);
-const IMPAIRED_POLL: Duration = Duration::from_secs(2);
+const HINTS_POLL: Duration = Duration::from_secs(2);
 /// How long a member's advertised address is tried alone if the client seems to be behind a forwarded port.
 const FORWARDED_HEAD_START: Duration = Duration::from_millis(100);
 
@@ -74,6 +76,8 @@ pub(crate) struct View {
     seeds: Vec<Arc<Link>>,
     /// The members in the client's zone, unless those are all.
     near: BTreeSet<StoreId>,
+    /// Any node forwards a request to its leader, so these may be outdated or missing.
+    routes: Mutex<ShardRoutes>,
 }
 
 impl Topology {
@@ -99,11 +103,11 @@ impl Topology {
         }
         let view = View::new(report, seeds, &BTreeMap::new(), &links, &mut rng);
         // A short-lived client, such as `kv-cli`, needs this before its first request.
-        view.avoid(&seed.ask_impaired(deadline).await.unwrap_or_default());
+        view.update_hints(&seed, deadline).await;
         let state = Mutex::new(State {
             view: Arc::new(view),
             refreshed_at: Instant::now(),
-            next_poll: Instant::now() + IMPAIRED_POLL,
+            next_poll: Instant::now() + HINTS_POLL,
             rng,
         });
         let refresh_lock = tokio::sync::Mutex::new(());
@@ -158,6 +162,7 @@ impl Topology {
         if report.ring.epoch > view.report.ring.epoch {
             log::info!("the ring is at epoch {}", report.ring.epoch);
             let fresh = View::new(report, view.seeds.clone(), &view.members, &self.links, &mut state.rng);
+            *lock(&fresh.routes) = lock(&view.routes).clone();
             state.view = Arc::new(fresh);
         }
         Ok(())
@@ -178,19 +183,17 @@ impl Topology {
         }
     }
 
-    pub fn poll_impaired_if_due(&self, now: Instant) {
+    pub fn poll_hints_if_due(&self, now: Instant) {
         let mut state = lock(&self.state);
         if now < state.next_poll {
             return;
         }
-        state.next_poll = now + IMPAIRED_POLL;
+        state.next_poll = now + HINTS_POLL;
         let view = state.view.clone();
         tokio::spawn(async move {
             let connected = view.members.values().chain(&view.seeds).filter(|link| link.is_connected());
-            if let Some(link) = connected.min_by_key(|link| link.rank())
-                && let Some(impaired) = link.ask_impaired(now + IMPAIRED_POLL).await
-            {
-                view.avoid(&impaired);
+            if let Some(link) = connected.min_by_key(|link| link.rank()) {
+                view.update_hints(link, now + HINTS_POLL).await;
             }
         });
     }
@@ -239,7 +242,19 @@ impl View {
         if near.len() == report.ring.members().len() {
             near.clear();
         }
-        View { report: Arc::new(report), buckets, members, seeds, near }
+        View { report: Arc::new(report), buckets, members, seeds, near, routes: Mutex::default() }
+    }
+
+    async fn update_hints(&self, link: &Link, deadline: Instant) {
+        if let Some(ClientResponse::Impaired(nodes)) = link.ask_optional(ClientRequest::Impaired, deadline).await {
+            self.avoid(&nodes);
+        }
+        if self.buckets.values().any(Bucket::is_transactional)
+            && let Some(ClientResponse::ShardRoutes(routes)) =
+                link.ask_optional(ClientRequest::ShardRoutes, deadline).await
+        {
+            *lock(&self.routes) = routes;
+        }
     }
 
     fn avoid(&self, impaired: &ImpairedNodes) {
@@ -256,7 +271,18 @@ impl View {
     pub fn pick(&self, key: &Key, n: Option<u8>, tried: &[Arc<Link>]) -> Option<Arc<Link>> {
         let partition = self.report.ring.partition_of(key);
         let (n, preferred) = (self.replicas(key, n), key.token().0 as usize);
-        self.pick_near(partition, n, tried).or_else(|| self.pick_owner(partition, n, preferred, tried))
+        self.pick_leader(key, tried)
+            .or_else(|| self.pick_near(partition, n, tried))
+            .or_else(|| self.pick_owner(partition, n, preferred, tried))
+    }
+
+    /// The leader of the key's shard for a first attempt, unless it is in another zone than the client.
+    fn pick_leader(&self, key: &Key, tried: &[Arc<Link>]) -> Option<Arc<Link>> {
+        let routes = lock(&self.routes);
+        let shards = routes.get(str::from_utf8(&key.bucket).ok()?).filter(|shards| shards.len() > 1)?;
+        let store = self.report.ring.node(*ShardRoute::of_key(shards, &key.name)?.nodes.first()?)?.store;
+        let is_near = self.near.is_empty() || self.near.contains(&store);
+        self.members.get(&store).filter(|link| tried.is_empty() && is_near && link.rank() == Rank::Ready).cloned()
     }
 
     /// An untried node of the client's zone that is not down, best a primary. Another zone may lack its latest writes.

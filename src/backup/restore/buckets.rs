@@ -2,7 +2,7 @@
 //!
 //! The backup's properties replace those that a new cluster got from its configuration file, but not those set later.
 //! They are adjusted where the cluster cannot provide them, or where they would lose data that it already has.
-//! A transactional bucket never becomes ordinary.
+//! A transactional bucket never becomes ordinary, and keeps its shards if it has several or is not empty.
 
 use std::collections::BTreeMap;
 
@@ -102,11 +102,16 @@ impl CurrentBuckets {
         self.plan_for(&[(name.into(), original.clone())].into(), Policy::Fill, &|_| Contents::Nothing)
     }
 
-    /// The backup's buckets, which are transactional only where no existing key prevents it.
+    /// The backup's buckets, which are transactional or sharded only where no existing key prevents it.
     async fn with_possible_modes(&self, client: &Client, manifest: &Manifest) -> Result<BucketMap, CliError> {
         let mut buckets = manifest.buckets.clone();
         for (name, bucket) in buckets.iter_mut().filter(|(_, bucket)| bucket.transactions) {
-            bucket.transactions = self.get(name).transactions || is_empty(client, name.as_bytes()).await?;
+            let current = self.get(name);
+            let would_change = !current.transactions || current.shards == 1 && bucket.shards > 1;
+            if would_change && !is_empty(client, name.as_bytes()).await? {
+                bucket.transactions = current.transactions;
+                bucket.shards = current.shards;
+            }
         }
         Ok(buckets)
     }
@@ -142,6 +147,7 @@ impl CurrentBuckets {
                     "transactions" => continue,
                     _ if !property.applies_to(&fitted) && fitted.transactions => "it is transactional",
                     _ if !property.applies_to(&fitted) => "it is not transactional",
+                    "shards" => "the cluster has set that number",
                     "conflict" => "it already has siblings",
                     "n" => "n cannot exceed the replication factor, be raised, or be lowered on existing keys",
                     "importer" => "a restore does not continue an import",
@@ -246,7 +252,8 @@ fn fit(wanted: &BucketSettings, current: &BucketSettings, replication: u8, conte
     let (w, pw) = quorums(wanted.w, wanted.pw);
     let keeps_siblings = contents == Contents::Siblings && current.conflict == Conflict::Siblings;
     let conflict = if keeps_siblings { Conflict::Siblings } else { wanted.conflict };
-    BucketSettings { n, r, pr, w, pw, conflict, ..wanted.clone() }.with_transactions(is_transactional)
+    let shards = if current.shards > 1 { current.shards } else { wanted.shards };
+    BucketSettings { n, r, pr, w, pw, conflict, shards, ..wanted.clone() }.with_transactions(is_transactional)
 }
 
 pub async fn read_target(tree: Tree<'_>) -> Result<(ClusterRecord, CurrentBuckets), CliError> {

@@ -28,7 +28,7 @@ pub(super) struct Merger {
     missed: Option<MissedVersion>,
 }
 
-/// A snapshot of one node's ordinary buckets, or of one transactional bucket.
+/// A snapshot of one node's ordinary buckets, or of one shard.
 pub(super) struct Source {
     pub node: NodeId,
     pub snapshot: u64,

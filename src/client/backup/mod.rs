@@ -4,11 +4,12 @@
 //! are all sorted in the same order. Each key appears once, with its context, siblings and tombstones. The client
 //! buffers one page per snapshot. [`Client::merge`] restores an object.
 //!
-//! Each transactional bucket adds a snapshot of its own, from one of its replicas.
+//! Each shard of a transactional bucket adds a snapshot of its own, from one of its replicas.
 
 mod completeness;
 mod merger;
 
+use std::collections::VecDeque;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -17,11 +18,14 @@ use kv_core::bucket::Conflict;
 use kv_core::group::home_partition;
 use kv_core::id::{NodeId, Partition};
 use kv_core::key::Key;
+use kv_core::mutant;
 use kv_core::request::{Failure, Operation, Options, Request};
 use kv_core::ring::{Member, Ring};
+use kv_core::shard::SlotRange;
 use kv_core::sort::ColdSort;
 use kv_wire::boxed;
 use kv_wire::client::{BackupCommand, ClientRequest, ClientResponse};
+use kv_wire::group::{ShardRoute, ShardRoutes};
 use kv_wire::report::{BackupAnswer, Inspect, Inspection, SnapshotReport, SnapshotRoots};
 use tokio::time::{Instant, sleep};
 
@@ -34,6 +38,8 @@ use super::{Client, ClientError, Written, dispatch};
 /// Attempts per request. A snapshot survives a broken connection.
 const ATTEMPTS: u32 = 6;
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::MAX);
+/// The requests in flight, besides one for each node.
+const REQUESTS_MAX: usize = 16;
 /// Keepalive interval for snapshots that are not being read.
 const KEEP_EVERY: Duration = Duration::from_secs(15);
 
@@ -125,9 +131,11 @@ impl Client {
         if failure.is_none() && backup.strays {
             failure = backup.compare_roots().await.err();
         }
+        let mut routes = if transactional.is_empty() { ShardRoutes::new() } else { self.shard_routes().await };
         for (name, _) in transactional {
             if failure.is_none() {
-                failure = backup.add_transactional(ring, name, nodes.is_empty()).await.err();
+                let shards = routes.remove(name).unwrap_or_else(|| vec![only_shard(ring, name)]);
+                failure = backup.add_transactional(name, shards, nodes.is_empty()).await.err();
             }
         }
         let Some(failure) = failure else { return Ok(backup) };
@@ -156,6 +164,15 @@ impl Client {
         }
     }
 
+    /// Empty if the node does not answer, or runs a release without shards.
+    #[doc(hidden)]
+    pub async fn shard_routes(&self) -> ShardRoutes {
+        match self.request(None, ClientRequest::ShardRoutes).await {
+            Ok(ClientResponse::ShardRoutes(routes)) => routes,
+            _ => ShardRoutes::new(),
+        }
+    }
+
     /// Sends the requests concurrently and returns the responses in order.
     async fn ask_all(
         &self,
@@ -165,9 +182,13 @@ impl Client {
             let client = self.clone();
             (node, tokio::spawn(async move { client.ask_for_backup(node, request).await }))
         };
-        let (asked, mut answers): (Vec<_>, _) = (requests.map(ask).collect(), vec![]);
-        for (node, answer) in asked {
+        let mut requests = Vec::from_iter(requests).into_iter();
+        let mut asked =
+            VecDeque::from_iter(requests.by_ref().take(self.ring().ring.members().len() + REQUESTS_MAX).map(ask));
+        let mut answers = vec![];
+        while let Some((node, answer)) = asked.pop_front() {
             answers.push((node, answer.await.unwrap_or_else(|_| Err(Failure::ShuttingDown.into()))));
+            asked.extend(requests.next().map(ask));
         }
         answers
     }
@@ -185,13 +206,22 @@ impl Client {
                 Err(error) => error,
             };
             // A retry could create a second snapshot, and would only delay skipping a node that is down.
-            let takes_snapshot = matches!(request, BackupCommand::Take | BackupCommand::TakeBucket { .. });
+            let takes_snapshot = matches!(
+                request,
+                BackupCommand::Take | BackupCommand::TakeBucket { .. } | BackupCommand::TakeShard { .. }
+            );
             if !error.retryable() || attempts >= ATTEMPTS || takes_snapshot {
                 return Err(error);
             }
             sleep(BACKOFF.delay(attempts - 1)).await;
         }
     }
+}
+
+/// The nodes refuse a snapshot of this if the bucket has several shards after all.
+fn only_shard(ring: &Ring, bucket: &str) -> ShardRoute {
+    let primaries = ring.owners(home_partition(bucket.as_bytes(), ring.partitions()));
+    ShardRoute { slots: SlotRange::ALL, nodes: primaries.map(|member| member.node).collect() }
 }
 
 fn unexpected_response(node: NodeId) -> ClientError {
@@ -281,8 +311,12 @@ impl Backup {
 
     /// Releases the snapshots of an unfinished backup. Otherwise the nodes drop them after a minute.
     pub async fn release(&mut self) {
+        self.release_from(0).await;
+    }
+
+    async fn release_from(&mut self, first: usize) {
         let release = |source: Source| (source.node, BackupCommand::Release { snapshot: source.snapshot });
-        self.client.ask_all(std::mem::take(&mut self.merger.sources).into_iter().map(release)).await;
+        self.client.ask_all(self.merger.sources.split_off(first).into_iter().map(release)).await;
     }
 
     async fn read_repair_marks(&mut self) -> Result<(), ClientError> {
@@ -319,22 +353,52 @@ impl Backup {
         Failure::Unavailable { node, reason: reason.into() }.into()
     }
 
-    /// Takes a snapshot of a transactional bucket on the first node that can provide one.
+    /// Takes snapshots of all slots of a transactional bucket, or of none.
     #[boxed(Sync)]
-    async fn add_transactional(&mut self, ring: &Ring, bucket: &str, is_required: bool) -> Result<(), ClientError> {
-        let home = home_partition(bucket.as_bytes(), ring.partitions());
+    async fn add_transactional(
+        &mut self,
+        bucket: &str,
+        mut shards: Vec<ShardRoute>,
+        is_required: bool,
+    ) -> Result<(), ClientError> {
+        let earlier = self.merger.sources.len();
+        let is_complete = SlotRange::are_complete(shards.iter().map(|shard| shard.slots));
+        let mut refusal = (!is_complete).then(|| (NodeId::NONE, "its shards are changing; try again".to_owned()));
+        if shards.len() > 1 && mutant!(BackupSkipsShard) {
+            shards.pop();
+        }
+        for shard in &shards {
+            if refusal.is_none() {
+                refusal = self.add_shard(bucket, shard).await?;
+            }
+        }
+        let Some((node, reason)) = refusal else { return Ok(()) };
+        if is_required {
+            let reason = format!("no replica can back up the transactional bucket '{bucket}': {reason}");
+            return Err(Failure::Unavailable { node, reason }.into());
+        }
+        self.release_from(earlier).await;
+        self.missing_buckets.push((bucket.into(), reason));
+        Ok(())
+    }
+
+    /// Takes a snapshot on the first node that can provide one. Returns the first refusal if none can.
+    async fn add_shard(&mut self, bucket: &str, shard: &ShardRoute) -> Result<Option<(NodeId, String)>, ClientError> {
         let mut candidates = self.snapshots.clone();
-        // During a rebalance, the replicas may differ from the primaries.
-        candidates
-            .cold_sort_by_key(|taken| ring.owners(home).position(|it| it.node == taken.node).unwrap_or(usize::MAX));
+        // During a rebalance, other nodes may have the replicas.
+        candidates.cold_sort_by_key(|taken| shard.nodes.iter().take_while(|node| **node != taken.node).count());
         let mut refusals = vec![];
         for SnapshotReport { node, snapshot, .. } in candidates {
             self.keep().await?;
-            let take = BackupCommand::TakeBucket { snapshot, bucket: bucket.to_owned().into() };
+            let bucket = bucket.to_owned().into();
+            let take = match shard.slots {
+                SlotRange::ALL => BackupCommand::TakeBucket { snapshot, bucket },
+                slots => BackupCommand::TakeShard { bucket, slots },
+            };
             let reason = match self.client.ask_for_backup(node, take).await {
                 Ok(ClientResponse::Backup(BackupAnswer::Taken(taken))) => {
                     self.merger.sources.push(Source::new(taken.node, taken.snapshot, None));
-                    return Ok(());
+                    return Ok(None);
                 }
                 Ok(_) => "unexpected response to a backup request".into(),
                 Err(ClientError::Failure(Failure::Unavailable { reason, .. })) => reason,
@@ -342,13 +406,7 @@ impl Backup {
             };
             refusals.push((node, reason));
         }
-        let (node, reason) = refusals.into_iter().next().unwrap_or((NodeId::NONE, "no node responded".into()));
-        if is_required {
-            let reason = format!("no replica can back up the transactional bucket '{bucket}': {reason}");
-            return Err(Failure::Unavailable { node, reason }.into());
-        }
-        self.missing_buckets.push((bucket.into(), reason));
-        Ok(())
+        Ok(Some(refusals.into_iter().next().unwrap_or((NodeId::NONE, "no node responded".into()))))
     }
 
     /// Keeps the snapshots from lapsing while the caller reads no page.

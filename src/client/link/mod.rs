@@ -20,7 +20,6 @@ pub(crate) use connection::ConnectOptions;
 use health::Health;
 pub(crate) use health::Rank;
 use kv_core::id::{Epoch, NodeId};
-use kv_core::impairment::ImpairedNodes;
 use kv_core::request::{Answer, Failure, Operation, Request};
 use kv_wire::access::{AccessAnswer, AccessRequest};
 use kv_wire::client::{ClientRequest, ClientResponse};
@@ -126,10 +125,10 @@ impl Link {
     }
 
     /// `None` if the node does not answer, or runs a release without this request.
-    pub async fn ask_impaired(&self, deadline: Instant) -> Option<ImpairedNodes> {
-        let request = LinkRequest::Extension(Arc::new(ClientRequest::Impaired));
+    pub async fn ask_optional(&self, request: ClientRequest, deadline: Instant) -> Option<ClientResponse> {
+        let request = LinkRequest::Extension(Arc::new(request));
         let LinkResponse::Extension(response) = self.ask(request, deadline, None).await.ok()? else { return None };
-        if let ClientResponse::Impaired(nodes) = *response.ok()? { Some(nodes) } else { None }
+        Some(*response.ok()?)
     }
 
     /// Deprioritizes this node for a while.
