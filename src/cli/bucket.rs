@@ -13,6 +13,7 @@ use serde_json::json;
 use crate::connection::ConnectOptions;
 use crate::options::name;
 use crate::output::Output;
+use crate::shards::Shards;
 use crate::table::Table;
 
 #[derive(Subcommand, Debug)]
@@ -20,6 +21,7 @@ pub enum Bucket {
     List(List),
     Get(Get),
     Set(Set),
+    Shards(Shards),
 }
 
 impl Bucket {
@@ -28,6 +30,7 @@ impl Bucket {
             Bucket::List(list) => list.run(connection, output).await,
             Bucket::Get(get) => get.run(connection, output).await,
             Bucket::Set(set) => set.run(connection, output).await,
+            Bucket::Shards(shards) => shards.run(connection, output).await,
         }
     }
 }
@@ -134,6 +137,7 @@ Examples:
   kv-cli bucket set carts collections=merge
   kv-cli bucket set db2 transactions=true
   kv-cli bucket set db3 transactions=true max_bytes=100MiB eviction=lru
+  kv-cli bucket set db4 transactions=true shards=18
   kv-cli bucket set cache n=1 conflict=lww";
 
 /// Set a bucket's properties

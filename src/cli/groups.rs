@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 
 use kv_client::{Client, ClientError};
-use kv_common::groups::advise;
+use kv_common::groups::{advise, outliers, shards_of};
 use kv_tooling::Name;
 use kv_tooling::members::from_leaders;
-use kv_wire::group::GroupReport;
+use kv_wire::group::{GroupReport, ShardReport};
 
 use crate::output::Output;
 use crate::table::{Table, bytes};
@@ -20,7 +20,7 @@ pub async fn reports(client: &Client) -> Result<Vec<GroupReport>, ClientError> {
     Ok(buckets.map(|(name, _)| led.remove(name).unwrap_or_else(|| leaderless(name))).collect())
 }
 
-pub fn print(groups: &[GroupReport], are_all_up: bool, output: &mut Output) {
+pub fn print(groups: &[GroupReport], all_shards: &[ShardReport], are_all_up: bool, output: &mut Output) {
     if groups.is_empty() {
         return;
     }
@@ -28,17 +28,25 @@ pub fn print(groups: &[GroupReport], are_all_up: bool, output: &mut Output) {
     for group in groups {
         let name = Name::new(group.bucket.as_str()).to_string();
         let GroupReport { voters, replicas, lag, keys, .. } = group;
+        let leader = match shards_of(&group.bucket, all_shards) {
+            [] => group.leader.map_or("none".into(), |leader| leader.to_string()),
+            shards => {
+                let led = shards.iter().filter(|shard| shard.group.leader.is_some()).count();
+                format!("{led} of {} shards", shards.len())
+            }
+        };
         match group.leader {
-            Some(leader) => {
-                let cells = [name, leader.to_string(), format!("{voters} of {replicas}")];
+            Some(_) => {
+                let cells = [name, leader, format!("{voters} of {replicas}")];
                 let sizes = [lag.to_string(), keys.to_string(), bytes(group.bytes)];
                 table.row_with_alert(voters < replicas, cells.into_iter().chain(sizes));
             }
-            None => table.row_with_alert(true, [name, "none".into()]),
+            None => table.row_with_alert(true, [name, leader]),
         }
     }
     output.paragraph().table(&table);
-    for advice in groups.iter().filter_map(|group| advise(group, are_all_up, "")) {
+    let faults = groups.iter().filter_map(|group| advise(group, all_shards, are_all_up, ""));
+    for advice in faults.chain(ShardReport::by_bucket(all_shards).flat_map(|shards| outliers(shards, ""))) {
         output.lines(format_args!("\n* {}\n  {}", advice.summary, advice.details.join(" ")));
     }
 }

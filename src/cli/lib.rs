@@ -40,6 +40,7 @@ mod rebalance;
 mod repair;
 mod restore;
 mod ring;
+mod shards;
 mod stats;
 mod status;
 mod storage;

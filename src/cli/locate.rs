@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use clap::Args;
 use kv_common::groups::relocate;
 use kv_core::key::Key;
+use kv_core::shard::hash_slot;
 use kv_tooling::buckets::transactional;
 use kv_tooling::{CliError, Exit, Name};
 use kv_wire::report::{HeldReport, Inspect, Inspection, LocateReport, Phase, ReplicaReport, Role};
@@ -24,7 +25,7 @@ VALUES lists the stored size of each sibling, which for a Redis collection inclu
 Replicas with the same VERSION have identical objects. HINT FOR lists the primaries for which the node stores the key \
 as a hint. The exit code is 1 if no node has the key.
 
-All keys of a transactional bucket have the same replicas, which are listed without versions.
+In a transactional bucket, all keys of a shard have the same replicas, which are listed without versions.
 
 Examples:
   kv-cli locate foo
@@ -46,14 +47,17 @@ impl Locate {
     pub async fn run(self, connection: ConnectOptions, output: &mut Output) -> Result<Exit, CliError> {
         let client = connection.connect(None).await?;
         let key = Key::new(self.bucket.clone(), self.key.clone());
-        let shown = client.inspect_any(Inspect::Locate(key)).await?;
+        let shown = client.inspect_any(Inspect::Locate(key.clone())).await?;
         let Inspection::Located(mut report) = shown else {
             return Err(CliError::unexpected_response());
         };
         let transactional = transactional(&client, &self.bucket);
+        let mut shards = vec![];
         let is_held = match &transactional {
             Some(bucket) => {
-                relocate(&mut report, &client.ring().ring, self.bucket.as_ref(), bucket);
+                shards =
+                    client.shard_routes().await.remove(self.bucket.as_text().unwrap_or_default()).unwrap_or_default();
+                relocate(&mut report, &client.ring().ring, &key, bucket, &shards);
                 let read = || client.get(&self.key).bucket(&self.bucket);
                 let read = match read().without_elements().await {
                     Err(error) if error.retryable() => read().r(1).without_elements().await,
@@ -63,25 +67,45 @@ impl Locate {
             }
             None => report.replicas.iter().any(|replica| matches!(replica.holds, Ok(Some(_)))),
         };
+        let slot = hash_slot(&key.name);
+        let shard = shards.iter().position(|shard| shard.slots.contains(slot)).filter(|_| shards.len() > 1);
         if output.is_json() {
             let mut document = json!(report);
             document["epoch"] = json!(report.epoch.to_string());
             document["since"] = json!(report.since.to_string());
             document["transactions"] = transactional.is_some().into();
+            if let Some(shard) = shard {
+                document["slot"] = slot.into();
+                document["shard"] = shard.into();
+            }
             output.json(&document);
         } else if transactional.is_some() {
-            self.print_transactional(&report, is_held, &connection.as_arguments(None), output);
+            self.print_transactional(&report, shard, is_held, &connection.as_arguments(None), output);
         } else {
             self.print(&report, &connection.as_arguments(None), output);
         }
         Ok(if is_held { Exit::Done } else { Exit::NotFound })
     }
 
-    fn print_transactional(&self, report: &LocateReport, is_held: bool, cluster: &str, output: &mut Output) {
+    fn print_transactional(
+        &self,
+        report: &LocateReport,
+        shard: Option<usize>,
+        is_held: bool,
+        cluster: &str,
+        output: &mut Output,
+    ) {
         let Locate { key, bucket } = self;
         let LocateReport { partition, epoch, .. } = report;
         let state = if is_held { "exists" } else { "not found" };
         let nodes = list(&Vec::from_iter(report.replicas.iter().map(|replica| replica.node)));
+        if let Some(shard) = shard {
+            let slot = hash_slot(key.as_ref());
+            output.line(format_args!("{bucket}/{key}: {state}, slot {slot}, shard {shard}, ring epoch {epoch}"));
+            output.paragraph().line(format_args!("The bucket is transactional: this shard is on node {nodes}."));
+            output.line(format_args!("`kv-cli{cluster} bucket shards {}` shows its leader.", bucket.argument()));
+            return;
+        }
         output.line(format_args!("{bucket}/{key}: {state}, partition {partition}, ring epoch {epoch}"));
         output.paragraph().line(format_args!("The bucket is transactional: all its keys are on node {nodes}."));
         output.line(format_args!("`kv-cli{cluster} status` shows its leader and lag."));

@@ -19,7 +19,7 @@ use crate::connection::ConnectOptions;
 use crate::listeners::Listeners;
 use crate::output::Output;
 use crate::table::{Table, bytes, list, uptime};
-use crate::{groups, impairments, storage, zones};
+use crate::{groups, impairments, shards, storage, zones};
 
 const AFTER_HELP: &str = "\
 STATE is as seen from this client, which reaches a node at its ADDRESS or else through the node that answered first. \
@@ -73,7 +73,9 @@ impl Status {
             impairments::ask(&client, up.clone())
         );
         let age_s = |last: LastBackup| now_ms().saturating_sub(last.taken_ms) / 1000;
-        let single_points = single_points(&ring, service.as_ref(), &groups, &up);
+        // A node of release 0.1.4 has no such report.
+        let shards = if groups.is_empty() { vec![] } else { shards::reports(&client).await.unwrap_or_default() };
+        let single_points = single_points(&ring, service.as_ref(), &groups, &shards, &up);
         let without_majority = without_majority(&ring.ring, &reports);
         if output.is_json() {
             let nodes: Vec<_> =
@@ -82,7 +84,7 @@ impl Status {
                 "cluster": ring.cluster, "epoch": ring.ring.epoch.to_string(), "nodes": nodes,
                 "partitions_without_majority": without_majority, "transactional_buckets": groups,
                 "zone_links": zones, "single_points_of_failure": single_points, "storage": storage,
-                "impaired_nodes": impaired,
+                "impaired_nodes": impaired, "shards": shards,
                 "last_backup": backup.flatten().map(|last| json!({ "taken_ms": last.taken_ms, "age_s": age_s(last) })),
             }));
             return Ok(Exit::Done);
@@ -115,7 +117,7 @@ impl Status {
         output.table(&table);
         storage::print(&storage, output);
         zones::print(&zones, output);
-        groups::print(&groups, up.len() == reports.len(), output);
+        groups::print(&groups, &shards, up.len() == reports.len(), output);
         impairments::print(&impaired, &connection.as_arguments(None), output);
         storage::print_damage(&storage, output);
         for (node, trouble) in troubles(&reports) {

@@ -8,11 +8,12 @@ use kv_core::group::home_partition;
 use kv_core::id::{NodeId, Partition};
 use kv_core::key::DEFAULT_BUCKET;
 use kv_core::ring::Ring;
-use kv_wire::group::GroupReport;
+use kv_wire::group::{GroupReport, ShardReport};
 use kv_wire::report::{RingReport, ServiceReport};
 use serde::Serialize;
 
 use crate::advice::Advice;
+use crate::groups::shards_of;
 
 const BUCKETS_NAMED_MAX: usize = 5;
 
@@ -40,6 +41,7 @@ pub fn single_points(
     RingReport { ring, buckets, .. }: &RingReport,
     service: Option<&ServiceReport>,
     groups: &[GroupReport],
+    all_shards: &[ShardReport],
     up: &Nodes,
 ) -> Vec<SinglePoint> {
     if ring.members().len() == 1 {
@@ -50,7 +52,10 @@ pub fn single_points(
     let (mut found, mut by_needs) = (BTreeMap::<_, Vec<String>>::new(), BTreeMap::new());
     for (name, bucket) in default.into_iter().chain(decode_buckets(buckets)) {
         let needs = Needs::of(&bucket, ring);
-        let key = if bucket.transactions {
+        let key = if let shards @ [_, ..] = shards_of(&name, all_shards) {
+            let at_risk = shards.iter().filter(|shard| needs.is_minimum(shard.group.voters as usize));
+            (Service::Transactions, &Nodes::from_iter(at_risk.flat_map(|shard| shard.nodes.clone())) & up)
+        } else if bucket.transactions {
             let replicas = needs.live_primaries(ring, home_partition(name.as_bytes(), ring.partitions()), up);
             // The report does not say which replica is behind, so all of them are named.
             let voters = groups.iter().find(|group| group.bucket == *name).map_or(usize::MAX, |it| it.voters as usize);

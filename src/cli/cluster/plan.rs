@@ -12,6 +12,7 @@ use crate::output::Output;
 use crate::rebalance::client::RebalanceClient;
 use crate::rebalance::preview::{Preview, preview};
 use crate::rebalance::summary;
+use crate::shards::print_moves;
 use crate::table::{Table, bytes};
 
 const AFTER_HELP: &str = "\
@@ -51,6 +52,7 @@ pub fn print(planned: &Preview, cluster: &str, output: &mut Output) {
         output.line("");
         actions.iter().filter_map(|action| inheritance(action, nodes)).for_each(|text| output.line(text));
         output.lines(totals(planned));
+        print_moves(&planned.shards, output);
         if actions.iter().any(|action| action.as_replication().is_some()) {
             output.line("Buckets with their own n keep it, and quorums that are given as numbers stay the same.");
         }
@@ -159,6 +161,7 @@ pub fn as_json(planned: &Preview) -> Value {
     document["replication"] = json!(planned.plan.actions.iter().find_map(Action::as_replication));
     document["fewest"] = json!(planned.explanation.as_ref().map(|explanation| explanation.fewest));
     document["unfairness"] = json!(planned.explanation.as_ref().map(|explanation| explanation.unfairness));
+    document["shards"] = json!(planned.shards);
     document["bytes"] = json!(planned.bytes(planned.plan.replicas as usize));
     for (shown, node) in document["nodes"].as_array_mut().into_iter().flatten().zip(&planned.plan.nodes) {
         shown["arriving_bytes"] = json!(node.arriving_bytes.or_else(|| planned.bytes(node.arriving.len())));
@@ -177,7 +180,7 @@ mod tests {
     fn planned(actions: &[Action]) -> Preview {
         let plan = plan_of(actions);
         let explanation = placement::planned(&plan, &ring());
-        Preview { plan, explanation, partition_bytes: Some(1 << 20) }
+        Preview { plan, shards: vec![], explanation, partition_bytes: Some(1 << 20) }
     }
 
     fn shown(planned: &Preview) -> String {

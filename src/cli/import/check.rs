@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use kv_client::Client;
 use kv_core::bucket::{BucketSettings, CollectionMode};
+use kv_core::shard::SHARDS_MAX;
 use kv_import::check::{Report, size_of_other_keys};
 use kv_import::databases::database_of;
 use kv_import::dataset::{Keys, Overview};
@@ -107,6 +108,9 @@ fn check_servers(report: &mut Report, servers: &[Info], node: &Capabilities) {
     }
 }
 
+/// Leaves room for more nodes than the source has.
+const SHARDS_PER_PRIMARY: usize = 6;
+
 fn prepare_bucket(
     report: &mut Report,
     name: &Name,
@@ -127,6 +131,14 @@ fn prepare_bucket(
                  or splits those that use several keys"
             ));
         }
+    }
+    if bucket.shards == 1 && servers.iter().any(Info::is_cluster_node) {
+        let shards = (SHARDS_PER_PRIMARY * servers.len()).min(SHARDS_MAX.into());
+        properties += &format!(" shards={shards}");
+        report.notes.push(format!(
+            "the source is a Redis Cluster, so bucket {name} can have shards, which let it grow with the number of \
+             nodes; set them while it is empty"
+        ));
     }
     let needed = size.bytes_in(bucket);
     let low_limit = bucket.max_bytes.filter(|limit| *limit < needed);

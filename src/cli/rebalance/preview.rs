@@ -7,12 +7,14 @@ use kv_core::ring::assign::Explanation;
 use kv_tooling::CliError;
 use kv_tooling::members::ask_all;
 use kv_wire::change::PlanReport;
+use kv_wire::group::ShardMove;
 use kv_wire::report::{Inspect, Inspection, RingReport};
 use tokio::time::sleep;
 
 use super::client::RebalanceClient;
 use super::estimate::partition_bytes;
 use super::placement;
+use crate::shards::planned_moves;
 
 /// Attempts to fetch the plan and the ring at the same epoch. A node may learn of a new ring slightly late.
 const ATTEMPTS: u32 = 10;
@@ -20,6 +22,7 @@ const RETRY_DELAY: Duration = Duration::from_millis(200);
 
 pub struct Preview {
     pub plan: PlanReport,
+    pub shards: Vec<ShardMove>,
     /// `None` during a rebalance, because the plan starts from its result, or if the ring kept changing.
     pub explanation: Option<Explanation>,
     /// Estimated size of one partition replica. `None` if no node reported its size.
@@ -47,7 +50,7 @@ pub async fn preview(changes: &RebalanceClient) -> Result<Preview, CliError> {
         let explanation =
             (plan.running.is_none() && plan.epoch == ring.epoch).then(|| placement::planned(&plan, &ring)).flatten();
         if explanation.is_some() || plan.running.is_some() || is_last {
-            return Ok(Preview { plan, explanation, partition_bytes });
+            return Ok(Preview { plan, shards: planned_moves(&changes.client).await?, explanation, partition_bytes });
         }
         sleep(RETRY_DELAY).await;
     }

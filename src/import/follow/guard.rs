@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use kv_core::shard::hash_slot;
 use kv_tooling::{CliError, Exit, note};
 
 use super::differences::{self, Difference};
@@ -12,7 +13,6 @@ use crate::libraries;
 use crate::redis::primaries::Primaries;
 use crate::redis::reader::Reader;
 use crate::redis::server::Endpoint;
-use crate::redis::slots::slot_of;
 
 /// What the user allows at the start. Neither flag covers a later loss.
 #[derive(Clone, Copy)]
@@ -128,7 +128,7 @@ impl Guard<'_> {
     }
 
     fn check_keys(&mut self, database: u32, evidence: &[Evidence]) -> Result<(), SessionError> {
-        let evidence_for = |name: &[u8]| evidence[usize::from(slot_of(name))];
+        let evidence_for = |name: &[u8]| evidence[usize::from(hash_slot(name))];
         let mut listing = self.target.keys(database);
         while let Some(page) = self.target.request(async |_| listing.next_page().await)? {
             let names = page.items.into_iter().filter(|name| evidence_for(name) != Evidence::Continuous);

@@ -5,11 +5,12 @@
 
 use std::time::{Duration, Instant};
 
+use kv_core::shard::SLOTS;
 use serde::{Deserialize, Serialize};
 
 use crate::redis::info::Info;
 use crate::redis::primaries::{Primaries, Primary};
-use crate::redis::slots::{SLOTS, Slots};
+use crate::redis::slots::Slots;
 
 /// What is known about the keys of one slot.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]

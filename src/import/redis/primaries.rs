@@ -4,12 +4,13 @@ use std::collections::BTreeMap;
 use std::time::Instant;
 
 use kv_core::key::Key;
+use kv_core::shard::hash_slot;
 use kv_tooling::CliError;
 
 use super::error::{Error, reply};
 use super::functions;
 use super::reader::Reader;
-use super::slots::{View, slot_of};
+use super::slots::View;
 use super::types::command;
 use crate::dataset::{Emit, Libraries};
 use crate::mapping::Mapping;
@@ -50,7 +51,7 @@ impl Primary {
 
     /// An aborted migration can leave keys on a node that does not serve their slot.
     pub fn serves(&self, name: &[u8]) -> bool {
-        self.view.as_ref().is_none_or(|view| view.own.serves(slot_of(name)))
+        self.view.as_ref().is_none_or(|view| view.own.serves(hash_slot(name)))
     }
 }
 
@@ -147,7 +148,7 @@ impl Primaries {
         if self.all[0].view.is_none() {
             return Ok(Route { primary: 0, is_asking: false });
         }
-        let slot = slot_of(name);
+        let slot = hash_slot(name);
         let views = || self.all.iter().flat_map(|primary| &primary.view);
         let Some(owner) = views().position(|view| view.own.owns(slot)) else {
             return Err(self.all[0].fatal(Error::unusable(format!("no primary serves slot {slot}"), FIX_CLUSTER)));

@@ -3,16 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 
-use crc::{CRC_16_XMODEM, Crc};
 use kv_core::sort::ColdSort;
 use redis::cmd;
 use serde::{Deserialize, Serialize};
 
 use super::error::{Error, reply};
 use super::server::Server;
-
-pub const SLOTS: u16 = 16384;
-static CRC: Crc<u16> = Crc::<u16>::new(&CRC_16_XMODEM);
 
 /// The slots of one primary.
 #[derive(Clone, Default, PartialEq, Debug, Serialize, Deserialize)]
@@ -34,12 +30,6 @@ pub struct View {
     pub owners: BTreeMap<String, Vec<RangeInclusive<u16>>>,
     /// A node reports only its own migrations.
     pub own: Slots,
-}
-
-pub fn slot_of(key: &[u8]) -> u16 {
-    let after_brace = key.iter().position(|byte| *byte == b'{').map(|start| &key[start + 1..]);
-    let tag = after_brace.and_then(|rest| Some(&rest[..rest.iter().position(|byte| *byte == b'}')?]));
-    CRC.checksum(tag.filter(|tag| !tag.is_empty()).unwrap_or(key)) % SLOTS
 }
 
 impl Slots {

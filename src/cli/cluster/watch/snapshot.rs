@@ -45,6 +45,7 @@ pub async fn poll(changes: &RebalanceClient, eta: &mut Eta) -> Result<Option<Sna
         copying.and_then(|copying| copying.millis).map(Duration::from_millis).or(eta.left(all.saturating_sub(done)));
     let mut waits = waits::lines(&change.waiting, change.waiting_left_off, &names);
     waits.extend(transfers.iter().flat_map(|(node, report)| transfers::reasons(*node, report)));
+    waits.extend(crate::shards::waits(&changes.client).await);
     waits.extend(leaving::reasons(&changes.client, &change).await);
     Ok(Some(Snapshot { change, waits, transfers, left, bytes_left: copying.map(|copying| copying.bytes) }))
 }

@@ -1,0 +1,138 @@
+//! `kv-cli bucket shards`, and the shards in other reports.
+
+use clap::Args;
+use kv_client::{Client, ClientError};
+use kv_common::groups::{advise, name_shards, outliers};
+use kv_tooling::members::ask_all;
+use kv_tooling::text::count;
+use kv_tooling::{CliError, Exit, Name};
+use kv_wire::client::{ClientRequest, ClientResponse};
+use kv_wire::group::{CROSS_SLOT_COUNTER, GroupReport, ShardMove, ShardReport};
+use kv_wire::report::{Inspect, Inspection};
+use serde_json::json;
+
+use crate::connection::ConnectOptions;
+use crate::options::name;
+use crate::output::Output;
+use crate::table::{Table, bytes, list};
+
+const MOVES_SHOWN_MAX: usize = 32;
+
+const AFTER_HELP: &str = "\
+NODES have the shard's replicas, and the first is its preferred leader. COMMANDS/S covers the last five seconds.
+
+For a bucket with one shard, it also counts the transactions that several shards would have refused.
+
+Examples:
+  kv-cli bucket shards db1
+  kv-cli bucket shards db1 --json";
+
+/// Show the slots, leader, size and load of a transactional bucket's shards
+#[derive(Args, Debug)]
+#[command(after_help = AFTER_HELP)]
+pub struct Shards {
+    /// Bucket name
+    #[arg(value_parser = name())]
+    name: Name,
+}
+
+impl Shards {
+    pub async fn run(self, connection: ConnectOptions, output: &mut Output) -> Result<Exit, CliError> {
+        let client = connection.connect(None).await?;
+        let mut shards = reports(&client).await?;
+        shards.retain(|shard| Some(shard.group.bucket.as_str()) == self.name.as_text());
+        let Some(total) = GroupReport::totals(&shards).pop() else {
+            return Err(CliError::Usage(format!("bucket {} is not transactional, so it has no shards", self.name)));
+        };
+        let (cross_slot, are_all_up) = count_cross_slot(&client, &total.bucket).await?;
+        if output.is_json() {
+            output.json(&json!({ "bucket": total.bucket, "shards": shards, "cross_slot_transactions": cross_slot }));
+            return Ok(Exit::Done);
+        }
+        output.table(&table(&shards));
+        for advice in advise(&total, &shards, are_all_up, "").into_iter().chain(outliers(&shards, "")) {
+            output.lines(format_args!("\n* {}\n  {}", advice.summary, advice.details.join(" ")));
+        }
+        if shards.len() == 1 {
+            output.paragraph().line(format_args!(
+                "Since the running nodes started, {} used several hash slots, which needs a bucket with one shard.",
+                count(cross_slot, "transaction")
+            ));
+        }
+        Ok(Exit::Done)
+    }
+}
+
+/// The shards of all transactional buckets.
+pub async fn reports(client: &Client) -> Result<Vec<ShardReport>, CliError> {
+    match client.request(None, ClientRequest::Shards).await? {
+        ClientResponse::Shards(shards) => Ok(shards),
+        _ => Err(CliError::unexpected_response()),
+    }
+}
+
+/// Also returns whether all nodes have answered.
+async fn count_cross_slot(client: &Client, bucket: &str) -> Result<(u64, bool), ClientError> {
+    let counter = format!("{CROSS_SLOT_COUNTER}{bucket}");
+    let responses = ask_all(client, Inspect::Stats).await?;
+    let mut sum = 0;
+    for (_, response) in &responses {
+        if let Ok(Inspection::Stats(stats)) = response {
+            sum += stats.counters.iter().find(|(name, _)| *name == counter).map_or(0, |(_, count)| *count);
+        }
+    }
+    Ok((sum, responses.iter().all(|(_, response)| response.is_ok())))
+}
+
+fn table(shards: &[ShardReport]) -> Table {
+    let mut table = Table::new(["SHARD", "SLOTS", "NODES", "LEADER", "VOTERS", "LAG", "KEYS", "DATA", "COMMANDS/S"]);
+    for ShardReport { shard, slots, nodes, commands_per_s, group, .. } in shards {
+        let GroupReport { voters, replicas, lag, keys, .. } = group;
+        let mut cells = vec![shard.to_string(), slots.to_string(), list(nodes)];
+        match group.leader {
+            Some(leader) => {
+                cells.extend([leader.to_string(), format!("{voters} of {replicas}"), lag.to_string()]);
+                cells.extend([keys.to_string(), bytes(group.bytes), commands_per_s.to_string()]);
+            }
+            None => cells.push("none".into()),
+        }
+        table.row_with_alert(group.leader.is_none() || voters < replicas, cells);
+    }
+    table
+}
+
+/// The shards that the staged actions would move.
+pub async fn planned_moves(client: &Client) -> Result<Vec<ShardMove>, CliError> {
+    if client.shard_routes().await.values().all(|shards| shards.len() == 1) {
+        return Ok(vec![]);
+    }
+    match client.request(None, ClientRequest::ShardPlan).await? {
+        ClientResponse::ShardMoves(moves) => Ok(moves),
+        _ => Err(CliError::unexpected_response()),
+    }
+}
+
+pub fn print_moves(moves: &[ShardMove], output: &mut Output) {
+    if moves.is_empty() {
+        return;
+    }
+    let mut table = Table::new(["TRANSACTIONAL BUCKET", "SHARD", "FROM", "TO"]);
+    for ShardMove { bucket, shard, from, to } in moves.iter().take(MOVES_SHOWN_MAX) {
+        table.row([Name::new(bucket.as_str()).to_string(), shard.to_string(), list(from), list(to)]);
+    }
+    output.paragraph().table(&table);
+    let replicas = count(moves.iter().map(|one| one.to.len()).sum::<usize>(), "replica");
+    let rest = if moves.len() > MOVES_SHOWN_MAX { " --json lists them all." } else { "" };
+    output.paragraph().line(format_args!("The plan copies {replicas} of {}.{rest}", count(moves.len(), "shard")));
+}
+
+/// What a rebalance waits for, as far as the user may see it.
+pub async fn waits(client: &Client) -> Vec<String> {
+    let all = reports(client).await.unwrap_or_default();
+    let lines = ShardReport::by_bucket(&all).filter(|shards| shards.len() > 1).filter_map(|shards| {
+        let bucket = Name::new(shards[0].group.bucket.as_str()).argument();
+        let named = name_shards(shards, |shard| shard.is_moving)?;
+        Some(format!("bucket {bucket} waits for the replicas of {named}; see `kv-cli bucket shards {bucket}`"))
+    });
+    lines.collect()
+}
