@@ -66,7 +66,9 @@ async fn check(node: &NodeHandle) -> Verdict {
         GroupFault::NoLeader => "a transactional bucket has no leader".into(),
         GroupFault::Behind(node) => format!("node {node} has not caught up on a transactional bucket"),
     }));
-    let points = report.iter().flat_map(|report| single_points(report, service.as_ref(), &[], &up));
+    let is_sharded = node.ring.load().buckets.any_is_sharded();
+    let shards = if is_sharded { node.shard_reports().await } else { vec![] };
+    let points = report.iter().flat_map(|report| single_points(report, service.as_ref(), &[], &shards, &up));
     let essential = BTreeSet::from_iter(points.flat_map(|point| point.nodes));
     let warn = |node| format!("the loss of node {node} can stop a service; see `kv-cli status`");
     Verdict { troubles, warnings: essential.into_iter().map(warn).collect(), needed }

@@ -25,6 +25,7 @@ const FILES: &[(&str, &str)] = embed![
     "editor.js",
     "elements.js",
     "format.js",
+    "groups.js",
     "history.js",
     "icon.svg",
     "json.js",

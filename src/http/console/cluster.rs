@@ -6,7 +6,7 @@ use kv_common::rebalance::remaining;
 use kv_common::zones::{has_zones, pairs};
 use kv_core::access::{Need, Right};
 use kv_node::NodeHandle;
-use kv_wire::group::GroupReport;
+use kv_wire::group::{GroupReport, ShardReport};
 use kv_wire::report::{Inspect, Inspection};
 use kv_wire::sample::{LATENCY_BOUNDS_US, Sample};
 use serde::Serialize;
@@ -57,13 +57,15 @@ struct Nodes {
     latency_bounds_us: &'static [u64],
     nodes: Vec<Sample>,
     transactional_buckets: Vec<GroupReport>,
+    shards: Vec<ShardReport>,
     problems: Vec<Problem>,
 }
 
 pub async fn nodes(backend: web::Data<Backend>, Authenticated(caller): Authenticated) -> HttpResult {
     let node = backend.with_node(NodeHandle::clone)?;
     caller.may(Need::All(Right::Watch))?;
-    let (nodes, transactional_buckets) = tokio::join!(node.samples(&caller), node.group_reports());
+    let (nodes, shards) = tokio::join!(node.samples(&caller), node.shard_reports());
+    let transactional_buckets = GroupReport::totals(&shards);
     let (nodes, options) = (nodes?, problems::cli_options(&node));
     let behind_bad_links = node.ranking().get(node.start.store).map_or(0, |own| own.bad_links.len());
     let are_all_up = nodes.len() + behind_bad_links >= node.ring.load().ring.members().len();
@@ -71,11 +73,20 @@ pub async fn nodes(backend: web::Data<Backend>, Authenticated(caller): Authentic
         .iter()
         .flat_map(|sample| problems::of_node(sample, &options))
         .chain(problems::of_impairments(&node, &options))
-        .chain(transactional_buckets.iter().filter_map(|group| problems::of_group(group, are_all_up, &options)))
-        .chain(problems::of_redundancy(&node, &nodes, &transactional_buckets, &options).await)
+        .chain(
+            transactional_buckets.iter().filter_map(|group| problems::of_group(group, &shards, are_all_up, &options)),
+        )
+        .chain(problems::of_shards(&shards, &options))
+        .chain(problems::of_redundancy(&node, &nodes, &transactional_buckets, &shards, &options).await)
         .chain(problems::of_non_atomic_transactions(&node, &options))
         .collect();
-    Ok(HttpResponse::Ok().json(Nodes { latency_bounds_us: &LATENCY_BOUNDS_US, nodes, transactional_buckets, problems }))
+    Ok(HttpResponse::Ok().json(Nodes {
+        latency_bounds_us: &LATENCY_BOUNDS_US,
+        nodes,
+        transactional_buckets,
+        shards,
+        problems,
+    }))
 }
 
 pub async fn zones(backend: web::Data<Backend>, Authenticated(caller): Authenticated) -> HttpResult {
@@ -102,7 +113,7 @@ pub async fn locate(backend: web::Data<Backend>, Authenticated(caller): Authenti
     let view = node.ring.load();
     let bucket = view.buckets.settings(&key.bucket);
     if bucket.transactions {
-        relocate(&mut report, &view.ring, &key.bucket, bucket);
+        relocate(&mut report, &view.ring, &key, bucket, &node.shard_routes(&key.bucket));
     }
     let mut document = json!(report);
     document["transactions"] = bucket.transactions.into();

@@ -142,10 +142,18 @@ fn nodes() -> Value {
         ("keys", integer()),
         ("bytes", integer()),
     ]);
+    let shard = object([
+        ("shard", integer()),
+        ("slots", object([("first", integer()), ("last", integer())])),
+        ("nodes", array(integer())),
+        ("commands_per_s", integer()),
+        ("group", group.clone()),
+    ]);
     object([
         ("latency_bounds_us", array(integer())),
         ("nodes", array(node)),
         ("transactional_buckets", array(group)),
+        ("shards", array(shard)),
         ("problems", problems()),
     ])
 }

@@ -5,7 +5,7 @@ use kv_common::advice::{Advice, advise, primaries_per_partition};
 use kv_common::redundancy::single_points;
 use kv_common::{groups, impairments};
 use kv_node::NodeHandle;
-use kv_wire::group::GroupReport;
+use kv_wire::group::{GroupReport, ShardReport};
 use kv_wire::report::{ClusterReport, Finding};
 use kv_wire::sample::Sample;
 use serde::Serialize;
@@ -82,8 +82,14 @@ pub fn of_impairments(node: &NodeHandle, options: &str) -> impl Iterator<Item = 
     impairments::advise(&node.impaired_nodes(), options).into_iter().map(warning)
 }
 
-pub fn of_group(group: &GroupReport, are_all_up: bool, options: &str) -> Option<Problem> {
-    let Advice { summary, details, commands } = groups::advise(group, are_all_up, options)?;
+pub fn of_shards(shards: &[ShardReport], options: &str) -> Vec<Problem> {
+    let notice =
+        |Advice { summary, details, commands }| Problem { severity: Severity::Notice, summary, details, commands };
+    ShardReport::by_bucket(shards).flat_map(|shards| groups::outliers(shards, options)).map(notice).collect()
+}
+
+pub fn of_group(group: &GroupReport, shards: &[ShardReport], are_all_up: bool, options: &str) -> Option<Problem> {
+    let Advice { summary, details, commands } = groups::advise(group, shards, are_all_up, options)?;
     let severity = if group.leader.is_some() { Severity::Warning } else { Severity::Critical };
     Some(Problem { severity, summary, details, commands })
 }
@@ -92,11 +98,12 @@ pub async fn of_redundancy(
     node: &NodeHandle,
     samples: &[Sample],
     groups: &[GroupReport],
+    shards: &[ShardReport],
     options: &str,
 ) -> Vec<Problem> {
     let Some(ring) = node.ring_report().await else { return vec![] };
     let up = samples.iter().map(|sample| sample.status.node).collect();
-    Vec::from_iter(single_points(&ring, node.gateway.service().as_ref(), groups, &up).iter().map(|point| {
+    Vec::from_iter(single_points(&ring, node.gateway.service().as_ref(), groups, shards, &up).iter().map(|point| {
         let Advice { summary, details, commands } = point.advise(options);
         Problem { severity: Severity::Warning, summary, details, commands }
     }))

@@ -140,6 +140,12 @@ impl Snapshot {
         for (bucket, ratio) in &self.fill_ratios {
             encode_gauge(family.encode_family(&[("bucket", escape(bucket))])?, *ratio)?;
         }
+        let help = "Transactions that used several hash slots, which a bucket with several shards would refuse.";
+        let mut family = encoder.encode_descriptor("kv_cross_slot_transactions", help, None, MetricType::Counter)?;
+        for (bucket, count) in &self.cross_slot {
+            let labels = [("bucket", escape(bucket.as_bytes()))];
+            family.encode_family(&labels)?.encode_counter::<NoLabelSet, _, u64>(count, None)?;
+        }
         let help = "Transactions over several keys of an ordinary bucket, which are atomic only per key.";
         let mut family = encoder.encode_descriptor("kv_non_atomic_transactions", help, None, MetricType::Counter)?;
         for (bucket, count) in &self.non_atomic {

@@ -42,6 +42,7 @@ pub struct Snapshot {
     pub fill_ratios: BTreeMap<Bytes, f64>,
     pub groups: Vec<GroupReport>,
     pub zones: Vec<ZoneLink>,
+    pub cross_slot: BTreeMap<String, u64>,
     pub non_atomic: BTreeMap<Bytes, u64>,
 }
 
@@ -88,6 +89,7 @@ impl Snapshot {
                     fill_ratios: node.fill_ratios(&groups),
                     groups,
                     zones,
+                    cross_slot: node.redis.groups.get().map(|groups| groups.cross_slot_counts()).unwrap_or_default(),
                     non_atomic: node.redis.non_atomic.counts(),
                 })
             }

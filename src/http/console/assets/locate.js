@@ -13,7 +13,7 @@ const FALLBACKS_SHOWN = 3;
 export function replicaTable({ replicas, transactions }, colorOf) {
   if (transactions) {
     const rows = replicas.map(({ node }) => [h("strong", {}, swatch(colorOf(node)), `Node ${node}`)]);
-    const note = "The bucket is transactional: all its keys are on these nodes. The overview shows its leader and lag.";
+    const note = "The bucket is transactional: the key is on these nodes. The overview shows its leader and lag.";
     return [table("Replicas", [["Node"]], rows), hint(note)];
   }
   const early = replicas.filter((replica) => replica.role === "fallback").slice(0, FALLBACKS_SHOWN);

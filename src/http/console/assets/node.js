@@ -52,12 +52,12 @@ export class NodeView {
     const isUp = this.cluster.isUp(member.node) ?? member.up;
     const sample = isUp ? samples.nodes.find(({ status }) => status.node === member.node) : undefined;
     const [status, workload] = [sample?.status, this.#workload];
-    const led = samples.transactional_buckets?.filter((group) => group.leader === member.node) ?? [];
+    const led = samples.shards?.filter(({ group }) => group.leader === member.node) ?? [];
     const membership = card("Membership", {
       Role: ROLES[member.standing],
       Zone: member.zone,
       Partitions: `${whole(member.partitions)} of ${whole(report.partitions)}`,
-      "Leader of": list(led.map((group) => group.bucket)),
+      "Leader of": list([...new Set(led.map(({ group }) => group.bucket))]),
     });
     patch(
       this.#summary,

@@ -4,6 +4,7 @@ import { Activity } from "./activity.js";
 import { get } from "./api.js";
 import { badge, button, h, hint, nodeLink, patch, table, tableSection } from "./dom.js";
 import { bytes, count, duration, micros, nodeName, rounded, whole } from "./format.js";
+import { TransactionalBuckets } from "./groups.js";
 import { hintsOf } from "./history.js";
 import { ROLES, stateBadge } from "./node.js";
 import { rebalanceProgress } from "./rebalance.js";
@@ -24,7 +25,7 @@ export class Overview {
   });
   #rebalance = h("div");
   #nodes = h("section");
-  #groups = h("section");
+  #groups = new TransactionalBuckets();
   #zones = h("div");
   /** @type {ZonePair[]} */
   #zonePairs = [];
@@ -37,7 +38,7 @@ export class Overview {
     this.#nodes,
     this.#activity.element,
     this.#zones,
-    this.#groups,
+    this.#groups.element,
   );
 
   /** @param {Cluster} cluster */
@@ -65,9 +66,7 @@ export class Overview {
     this.#more.hidden = problems.length <= PROBLEMS_SHOWN;
     this.#activity.element.hidden = !samples;
     patch(this.#zones, samples && this.#zonePairs.length > 0 && zoneTable(this.#zonePairs));
-    const groups = samples?.transactional_buckets ?? [];
-    this.#groups.hidden = !groups.length;
-    patch(this.#groups, ...(groups.length ? groupTable(groups) : []));
+    this.#groups.update(samples?.transactional_buckets ?? [], samples?.shards ?? []);
     patch(this.#more, this.#showsAllProblems ? "Show fewer problems" : `Show all ${problems.length} problems`);
     patch(this.#rebalance, report?.change && rebalanceProgress(report.change));
     if (!report) {
@@ -167,22 +166,4 @@ function zoneTable(pairs) {
     return [from, to, us === null ? badge("critical", "unreachable") : micros(us), ms ? micros(ms * 1000) : "none"];
   });
   return tableSection("Zones", [["From"], ["To"], ["Round trip", "number"], ["Replication lag", "number"]], rows);
-}
-
-/** @param {Group[]} groups */
-function groupTable(groups) {
-  const rows = groups.map((group) => {
-    const name = h("strong", {}, group.bucket);
-    if (group.leader === null) return [name, badge("critical", "none"), "–", "–", "–", "–"];
-    const voters = `${group.voters} of ${group.replicas}`;
-    return [name, nodeLink(group.leader), voters, whole(group.lag), whole(group.keys), bytes(group.bytes)];
-  });
-  return [
-    h("h2", {}, "Transactional buckets"),
-    table(
-      "Transactional buckets",
-      [["Bucket"], ["Leader"], ["Voters", "number"], ["Lag", "number"], ["Keys", "number"], ["Data", "number"]],
-      rows,
-    ),
-  ];
 }

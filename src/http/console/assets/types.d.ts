@@ -77,10 +77,19 @@ interface Group {
   bytes: number;
 }
 
+interface Shard {
+  shard: number;
+  slots: { first: number; last: number };
+  nodes: number[];
+  commands_per_s: number;
+  group: Group;
+}
+
 interface Samples {
   latency_bounds_us: number[];
   nodes: Sample[];
   transactional_buckets?: Group[];
+  shards?: Shard[];
   problems: Problem[];
 }
 
