@@ -88,8 +88,8 @@ impl RingRecord {
     }
 }
 
-/// Replaces a bucket's groups, unless they differ from `expected`. If `next` is empty, the bucket gets the new number of
-/// shards that it has asked for, or else becomes ordinary.
+/// Replaces a bucket's groups, unless they differ from `expected`. If `next` is empty, the bucket gets the new number
+/// of shards that it has asked for, or else becomes ordinary.
 #[boxed]
 pub async fn replace_groups(
     session: &dyn Session,

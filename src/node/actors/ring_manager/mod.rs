@@ -90,6 +90,7 @@ impl RingManager {
 
     fn publish(&mut self, membership: Membership) -> Result<(), NotPublished> {
         let epoch = membership.epoch;
+        let groups = membership.buckets.groups().clone();
         let tell = &self.tell;
         let make = || match RingManager::view(membership) {
             Ok(view) => {
@@ -110,7 +111,8 @@ impl RingManager {
                 if epoch < published {
                     return Err(NotPublished::Older { epoch, published });
                 }
-                if epoch == published {
+                // A ring that release 0.1.4 has cached lacks the shards.
+                if epoch == published && *ring.load().buckets.groups() == groups {
                     return Ok(());
                 }
                 ring.store(make()?.into());
