@@ -24,6 +24,7 @@ use rand::RngCore;
 
 use crate::budgets::Shared;
 use crate::message::{Envelope, Message, Response, Status, decode, encode_bulk};
+use crate::quota::Quota;
 use crate::state::SKEW_MS_MAX;
 use crate::succession::Rank;
 
@@ -36,8 +37,7 @@ pub struct Host {
     pub bucket: Bytes,
     pub group: u64,
     pub shard: Shard,
-    /// A `max_bytes` of the bucket, and the [part](crate::quota) of it that this shard may use.
-    pub quota: Mutex<(u64, u64)>,
+    pub quota: Mutex<Option<Quota>>,
     /// The event loop of all the group's tasks.
     pub arbiter: usize,
 }
@@ -125,7 +125,7 @@ impl Host {
         let view = self.node().ring.load();
         let bucket = view.buckets.settings(&self.bucket);
         let own_part = |max_bytes| match *lock(&self.quota) {
-            (whole, part) if whole == max_bytes => part,
+            Some(quota) if quota.max_bytes == max_bytes && quota.eviction == bucket.eviction => quota.limit,
             _ => max_bytes,
         };
         (bucket.max_bytes.map(own_part), bucket.eviction)

@@ -20,6 +20,14 @@ const INTERVAL: Duration = Duration::from_millis(100);
 const INTERVAL_PER_PEER: Duration = Duration::from_millis(10);
 const TIMEOUT: Duration = Duration::from_millis(500);
 
+/// The `limit` of one shard, which is valid only while the bucket has these properties.
+#[derive(Clone, Copy)]
+pub struct Quota {
+    pub max_bytes: u64,
+    pub eviction: Eviction,
+    pub limit: u64,
+}
+
 /// By group ID.
 type Sizes = BTreeMap<u64, u64>;
 
@@ -52,7 +60,7 @@ pub async fn divide(host: Arc<Host>) {
         let in_order = Vec::from_iter(groups.iter().map(|group| sizes.get(&group.id()).copied().unwrap_or(0)));
         let limits = byte_limits(&in_order, max_bytes, bucket.eviction != Eviction::None);
         for ((group, size), limit) in groups.iter().zip(in_order).zip(limits) {
-            *lock(&group.host.quota) = (max_bytes, limit);
+            *lock(&group.host.quota) = Some(Quota { max_bytes, eviction: bucket.eviction, limit });
             if let Some(leader) = group.leader().filter(|_| size > limit) {
                 leader.wake();
             }

@@ -7,7 +7,9 @@ use crate::sort::ColdSort;
 pub fn byte_limits(sizes: &[u64], max_bytes: u64, evicts: bool) -> Vec<u64> {
     let total: u64 = sizes.iter().sum();
     if total <= max_bytes || !evicts {
-        return sizes.iter().map(|size| max_bytes.saturating_sub(total - size)).collect();
+        // Otherwise a small shard of a full bucket would evict each key that it gets.
+        let reserved = if evicts { max_bytes / sizes.len() as u64 } else { 0 };
+        return sizes.iter().map(|size| max_bytes.saturating_sub(total - size).max(reserved)).collect();
     }
     let mut ascending = sizes.to_vec();
     ascending.cold_sort();

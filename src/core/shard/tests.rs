@@ -65,6 +65,8 @@ proptest! {
         let kept: u64 = sizes.iter().zip(byte_limits(&sizes, max_bytes, true)).map(|(size, max)| max.min(*size)).sum();
         let fitting = max_bytes.min(sizes.iter().sum());
         prop_assert!(kept <= fitting && fitting - kept < sizes.len() as u64);
+        let fair_share = max_bytes / sizes.len() as u64;
+        prop_assert!(byte_limits(&sizes, max_bytes, true).iter().all(|limit| *limit >= fair_share));
     }
 }
 
