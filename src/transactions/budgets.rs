@@ -16,11 +16,16 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 const BACKGROUND_THREADS: usize = 4;
 /// To each peer, so that one that is down delays no other.
 const SNAPSHOTS_MAX: usize = 2;
+/// openraft gives each replica a ring buffer of this size, which no setting changes.
+const REPLICA_BYTES: usize = 1 << 20;
+/// Replicas count in steps, because a lower limit empties a cache.
+const REPLICA_STEP: usize = 16;
 
 pub struct Shared {
     /// The replicas that have changes in memory, and the leaders that cache data. They divide the memory evenly.
     pub writers: AtomicUsize,
     pub caches: AtomicUsize,
+    pub replicas: AtomicUsize,
     /// No replica has made a longer [promise](crate::raft::promise). One that is reopened keeps this one.
     pub promised_until: Mutex<Option<BootTime>>,
     pub draws: AtomicU64,
@@ -39,6 +44,7 @@ impl Shared {
         Shared {
             writers: AtomicUsize::new(0),
             caches: AtomicUsize::new(0),
+            replicas: AtomicUsize::new(0),
             promised_until: Mutex::default(),
             draws: AtomicU64::new(0),
             large_requests: Semaphore::new(services.node.config.node.limits.message_bytes_max as usize / 2),
@@ -48,6 +54,13 @@ impl Shared {
             verifying: tokio::sync::Mutex::default(),
             snapshots: Mutex::default(),
         }
+    }
+
+    /// The cache of each leader. The replicas may take up to seven eighths of the `budget`.
+    pub fn cache_bytes(&self, budget: usize) -> usize {
+        let replicas = self.replicas.load(Ordering::Relaxed) / REPLICA_STEP * REPLICA_STEP;
+        let for_all = budget.saturating_sub(replicas * REPLICA_BYTES).max(budget / 8);
+        for_all / self.caches.load(Ordering::Relaxed).max(1)
     }
 
     pub async fn snapshot_permit(&self, to: StoreId) -> Option<OwnedSemaphorePermit> {

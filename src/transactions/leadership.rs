@@ -243,13 +243,11 @@ impl Leadership {
     }
 
     fn resize_cache(&mut self) {
-        let (host, machine) = (&self.group.host, &self.replica.machine);
-        self.cache.set_active(machine.header().version > 0);
-        let caches = host.shared.caches.load(Ordering::Relaxed);
-        let bytes = (host.node().config.node.storage.records_bytes() as usize)
-            .checked_div(caches)
-            .filter(|_| machine.header().version > 0);
-        self.set_cache_bytes(bytes.unwrap_or(0));
+        let host = &self.group.host;
+        let is_used = self.replica.machine.header().version > 0;
+        self.cache.set_active(is_used);
+        let budget = host.node().config.node.storage.records_bytes() as usize;
+        self.set_cache_bytes(if is_used { host.shared.cache_bytes(budget) } else { 0 });
     }
 
     fn set_cache_bytes(&self, bytes: usize) {

@@ -36,6 +36,8 @@ impl Machine {
     pub(super) fn layer_bytes_max(&self) -> usize {
         let host = &self.storage.host;
         let for_all = host.node().config.node.storage.records_bytes() as usize / 2;
+        // The checkpoints of many shards run at once, and each copies its whole layer into one write.
+        let for_all = if host.shard.count > 1 { for_all / 3 } else { for_all };
         let share = for_all / host.shared.writers.load(Ordering::Relaxed).max(1);
         share.clamp(host.shard.share_of(LAYER_BYTES_MIN), LAYER_BYTES_MAX)
     }
@@ -54,6 +56,8 @@ impl Machine {
 
     /// Runs until the replica stops.
     pub async fn maintain(self: Arc<Machine>) {
+        let mut running = Share::new(&self.storage.host.shared, |all| &all.replicas);
+        running.set_active(true);
         let checkpoints = async {
             let (mut current, mut share) =
                 (self.current.subscribe(), Share::new(&self.storage.host.shared, |all| &all.writers));
@@ -141,6 +145,7 @@ impl Machine {
         self.storage.put(&mut batch, CHECKPOINT, &checkpoint);
         self.storage.write_bulk(batch).await?;
         self.layers.lock().end_checkpoint();
+        self.log.release(checkpoint.applied);
         *lock(&self.durable) = checkpoint.clone();
         host.background(move || drop((frozen, changes))).await;
         if namespace == previous.header.namespace {

@@ -106,6 +106,14 @@ impl Log {
         self.bounds().purged.index()
     }
 
+    /// Frees the memory of the entries up to `applied`. Otherwise each idle shard would keep its last ones.
+    pub fn release(&self, applied: Option<LogId>) {
+        let State { tail, tail_bytes, .. } = &mut *lock(&self.state);
+        while let Some(entry) = tail.pop_front_if(|entry| Some(entry.log_id.index) <= applied.index()) {
+            *tail_bytes -= weight(&entry);
+        }
+    }
+
     pub async fn await_durable(&self, index: u64) -> Result<(), String> {
         if *self.unflushed.borrow() > index {
             return Ok(());

@@ -193,7 +193,12 @@ impl Replica {
         let response = match message {
             // Raft would queue these without a limit.
             _ if self.storage.is_stalled() => return None,
-            RaftMessage::Append(request) => {
+            RaftMessage::Append(mut request) => {
+                for entry in &mut request.entries {
+                    if let openraft::EntryPayload::Normal(batch) = &mut entry.payload {
+                        batch.detach();
+                    }
+                }
                 if !request.entries.is_empty() {
                     self.machine.make_room().await.ok()?;
                 }

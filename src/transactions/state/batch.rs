@@ -8,6 +8,8 @@ use serde::{Deserialize, Serialize};
 use super::events::EventFilter;
 use super::strings::Strings;
 
+const DETACHED_BYTES_MAX: usize = 32 << 10;
+
 /// The part of the state that is not in the map.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Header {
@@ -84,6 +86,13 @@ pub struct Batch {
 impl Batch {
     /// What an entry occupies in the log besides its changes.
     pub const OVERHEAD_BYTES: usize = 160;
+
+    /// A small batch that was decoded from a link's buffer would keep all other messages in that buffer in memory.
+    pub fn detach(&mut self) {
+        if self.changes.len() < DETACHED_BYTES_MAX {
+            self.changes = Bytes::copy_from_slice(&self.changes);
+        }
+    }
 
     pub fn changes(&self) -> impl Iterator<Item = (Bytes, Bytes)> {
         let mut strings = Strings(self.changes.clone());

@@ -124,7 +124,7 @@ impl<R: Requester> Executor<R> {
         self.transaction.evictor.set_limit(max_bytes, eviction);
     }
 
-    /// Serves requests again if the shard has closed in an epoch whose attempt `has_failed`, as for another shard's keys.
+    /// Serves requests again if the shard has closed in an epoch whose attempt `has_failed`.
     pub fn reopen_if(&mut self, has_failed: impl FnOnce(Epoch) -> bool) {
         if self.transaction.header.is_closed && has_failed(self.transaction.header.closing) {
             self.transaction.layers.lock().speculation.header.is_closed = false;
