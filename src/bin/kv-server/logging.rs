@@ -15,8 +15,10 @@ const FILTER_DEFAULT: &str = "info,fjall=warn,lsm_tree=warn,tracing=warn,openraf
 
 /// Targets that are off unless `RUST_LOG` names their library. openraft logs an unreachable or not yet started member
 /// several times a second, while [`kv_node::actors::connection_pool`] logs it once and [`kv_coordination::nookeeper`]
-/// logs lasting problems. The HTTP server logs malformed client requests as its own errors.
-const NOISY_TARGETS: [&str; 3] = ["openraft::replication", "openraft::core::raft_core", "actix_http::h1"];
+/// logs lasting problems. openraft also logs each call that is cancelled or meets a stopped replica.
+/// The HTTP server logs malformed client requests as its own errors.
+const NOISY_TARGETS: [&str; 4] =
+    ["openraft::raft", "openraft::replication", "openraft::core::raft_core", "actix_http::h1"];
 
 /// Prefixes of the log targets in this program.
 const TARGET_PREFIXES: [&str; 10] =
@@ -105,7 +107,9 @@ mod tests {
     #[test]
     fn invalid_directives_are_dropped_and_returned() {
         let but_repeating = |filter: &str| {
-            format!("{filter},openraft::replication=off,openraft::core::raft_core=off,actix_http::h1=off")
+            format!(
+                "{filter},openraft::raft=off,openraft::replication=off,openraft::core::raft_core=off,actix_http::h1=off"
+            )
         };
         let default = || but_repeating(FILTER_DEFAULT);
         for (filter, expected, unknown) in [
