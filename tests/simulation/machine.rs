@@ -271,9 +271,14 @@ impl Machine {
         let local = BucketSettings { locality: Locality::Zone, ..BucketSettings::default() };
         let mut settings = kv::config::Settings::default();
         settings.buckets = zoned.map(|name| (name.into(), local.clone())).collect();
-        if self.transactions.is_some_and(|transactions| transactions.has_read_lease) {
-            let leased = BucketSettings { transactions: true, read_lease: true, ..BucketSettings::default() };
-            settings.buckets.insert(format!("db{TRANSACTIONAL_DATABASE}"), leased);
+        if let Some(workload) = self.transactions {
+            let bucket = BucketSettings {
+                transactions: true,
+                read_lease: workload.has_read_lease,
+                shards: workload.shards.unwrap_or(1),
+                ..BucketSettings::default()
+            };
+            settings.buckets.insert(format!("db{TRANSACTIONAL_DATABASE}"), bucket);
         }
         let mut env = Env::simulated(1, Simulated { seed, skew_ms, sync_us_max, observer }).with_settings(settings);
         if self.transactions.is_some_and(|transactions| transactions.has_clock_drift) {

@@ -117,6 +117,10 @@ const RECORDED: &[(Mutant, &[u64])] = &[
     (Mutant::IgnoreSlowness, &[1]),
     (Mutant::KeepClaimsWhileSlow, &[6]),
     (Mutant::RunRelayedTwice, &[0]),
+    (Mutant::ServeForeignSlot, &[1]),
+    (Mutant::ListingSkipsShard, &[1]),
+    (Mutant::BackupSkipsShard, &[1]),
+    (Mutant::ReplyOutOfOrder, &[1]),
     (Mutant::ConfirmUsersUnsaved, &[1]),
 ];
 
@@ -144,6 +148,9 @@ fn plan(mutant: Mutant, seed: u64) -> Plan {
         Mutant::IgnoreSlowness => Plan::impaired(seed),
         Mutant::KeepClaimsWhileSlow => Plan::cordons(seed),
         Mutant::RunRelayedTwice => Plan::relays(seed),
+        Mutant::ServeForeignSlot | Mutant::ListingSkipsShard | Mutant::BackupSkipsShard | Mutant::ReplyOutOfOrder => {
+            Plan::shards(seed)
+        }
         Mutant::IgnoreMessageGap => Plan::transaction_messages(seed),
         Mutant::ConfirmDeposedLeader => Plan::deposed_leaders(seed),
         Mutant::ReadUncommittedWrite => lease_plan(2 * seed, LeaderFault::Isolate),

@@ -197,13 +197,18 @@ impl Observer for Recorder {
         self.record(What::StrictCounted { store });
     }
 
-    fn read_lease(&self, term: u64, followers: &[StoreId], duration: std::time::Duration) {
+    fn read_lease(&self, group: u64, term: u64, followers: &[StoreId], duration: std::time::Duration) {
         let duration = duration.as_micros() as u64;
-        self.record(What::Transactions(transactions::Event::Leased { term, followers: followers.to_vec(), duration }));
+        self.record(What::Transactions(transactions::Event::Leased {
+            group,
+            term,
+            followers: followers.to_vec(),
+            duration,
+        }));
     }
 
-    fn voted(&self, store: StoreId, term: u64) {
-        self.record(What::Transactions(transactions::Event::Voted { store, term }));
+    fn voted(&self, group: u64, store: StoreId, term: u64) {
+        self.record(What::Transactions(transactions::Event::Voted { group, store, term }));
     }
 
     fn reaped(&self, store: StoreId, key: &Key) {

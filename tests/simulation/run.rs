@@ -621,7 +621,7 @@ async fn judging(stage: Rc<Stage>) -> turmoil::Result {
     while !stage.desk.closed.get() && Instant::now() < until {
         sleep(Duration::from_millis(100)).await;
     }
-    let mut verdict = judge(client, live, recorder, plan).await;
+    let mut verdict = judge(client.clone(), live, recorder, plan).await;
     if let Some(redis) = stage.redis.as_ref().filter(|_| verdict.is_ok()) {
         for node in live() {
             verdict = verdict.and(redis.read_all(node.0).await);
@@ -634,7 +634,7 @@ async fn judging(stage: Rc<Stage>) -> turmoil::Result {
         verdict = merging.read_all(&live()).await;
     }
     if let Some(transactions) = stage.transactions.as_ref().filter(|_| verdict.is_ok()) {
-        verdict = transactions.finish(&live()).await;
+        verdict = transactions.finish(&client, &live()).await;
     }
     *stage.verdict.borrow_mut() = Some(verdict);
     Ok(())

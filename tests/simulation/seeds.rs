@@ -72,6 +72,8 @@ plans! {
     seeds_pass_with_read_leases: |seed| Plan::leader_changes(seed, true),
     #[cfg_attr(debug_assertions, ignore = "slow without optimization: `make sim`")]
     seeds_pass_without_read_leases: |seed| Plan::leader_changes(seed, false),
+    /// Each hash slot of a sharded bucket is strictly serializable, and listings and backups have all of them.
+    seeds_pass_with_shards: Plan::shards,
     /// One slow node or bad link delays the other nodes' clients only for seconds.
     #[cfg_attr(debug_assertions, ignore = "slow without optimization: `make sim`")]
     seeds_pass_with_an_impaired_node: Plan::impaired,

@@ -144,7 +144,9 @@ impl Replies {
         let reply = if ticket.is_muted { Reply::Encoded(bytes::Bytes::new()) } else { reply };
         if index > 0 {
             let mut held_back = Output::default();
-            let output = if mutant!(ReplyOutOfOrder) { &mut self.output } else { &mut held_back };
+            let overtakes =
+                mutant!(ReplyOutOfOrder) && matches!(&reply, Reply::Encoded(bytes) if bytes.starts_with(b":"));
+            let output = if overtakes { &mut self.output } else { &mut held_back };
             output.push(reply, ticket.protocol);
             self.slot_bytes += held_back.len();
             self.slots[index] = Slot::Done(held_back);

@@ -10,6 +10,9 @@ use super::{ClientId, Micros};
 /// The most that a node's monotonic clock runs fast or slow, as a share of the true time.
 pub const CLOCK_DRIFT_MAX: f64 = 0.04;
 
+/// In a bucket with several shards, each hash tag has lists and queues of its own.
+pub type Tag = Option<char>;
+
 pub type ListId = u32;
 /// Each element is appended or enqueued by exactly one operation.
 pub type Element = u32;
@@ -60,6 +63,7 @@ pub enum Event {
         client: ClientId,
         node: u32,
         may_be_stale: bool,
+        tag: Tag,
         form: Form,
         operations: Vec<Operation>,
     },
@@ -75,6 +79,12 @@ pub enum Event {
         replica: Value,
         leader: Value,
     },
+    /// With no writes in progress, one way to get all keys has not returned exactly those that were read.
+    Mislisted {
+        by: &'static str,
+        listed: Vec<String>,
+        existing: Vec<String>,
+    },
     /// On a new connection.
     Subscribed {
         client: ClientId,
@@ -86,11 +96,13 @@ pub enum Event {
     },
     /// The leader's read lease has changed. `duration` is what is left of it, by the leader's clock.
     Leased {
+        group: u64,
         term: u64,
         followers: Vec<StoreId>,
         duration: Micros,
     },
     Voted {
+        group: u64,
         store: StoreId,
         term: u64,
     },

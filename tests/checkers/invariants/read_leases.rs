@@ -14,12 +14,12 @@ pub fn check(timeline: &Timeline) -> Vec<Finding> {
     let mut findings = vec![];
     for (place, event) in timeline.history.events().iter().enumerate() {
         match &event.what {
-            What::Transactions(Event::Leased { term, followers, duration }) => {
+            What::Transactions(Event::Leased { group, term, followers, duration }) => {
                 let end = event.at + (*duration as f64 / (1.0 - CLOCK_DRIFT_MAX)) as Micros;
-                leases.insert(*term, (followers, end, place));
+                leases.insert((*group, *term), (followers, end, place));
             }
-            What::Transactions(Event::Voted { store, term }) => {
-                for (earlier, (followers, end, granted)) in leases.range(..term) {
+            What::Transactions(Event::Voted { group, store, term }) => {
+                for ((_, earlier), (followers, end, granted)) in leases.range((*group, 0)..(*group, *term)) {
                     if event.at < *end && followers.contains(store) {
                         let what = format!("it votes {} µs before the lease of term {earlier} ends", end - event.at);
                         findings.push(Finding { about: format!("{store:?}"), what, events: vec![*granted, place] });

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use kv_checkers::history::transactions::{Event, Outcome};
 use kv_checkers::history::{ClientId, What};
-use kv_test_support::resp::{Redis, Reply};
+use kv_test_support::resp::{Redis, Reply, leaves};
 use tokio::time::timeout;
 
 use super::request::Request;
@@ -32,8 +32,15 @@ impl Connection {
             return vec![Outcome::Refused("no connection".into()); requests.len()];
         };
         let Connection { client, node, may_be_stale, .. } = *self;
-        for Request { form, operations, .. } in requests {
-            self.record(Event::Invoked { client, node, may_be_stale, form: *form, operations: operations.clone() });
+        for Request { tag, form, operations, .. } in requests {
+            self.record(Event::Invoked {
+                client,
+                node,
+                may_be_stale,
+                tag: *tag,
+                form: *form,
+                operations: operations.clone(),
+            });
         }
         let result = timeout(limit, exchange(&mut redis, requests)).await;
         let result = result.unwrap_or_else(|_| Err(Outcome::Unknown("timeout".into())));
@@ -54,6 +61,10 @@ impl Connection {
         let field = |name: &str| line.split(',').find_map(|field| field.strip_prefix(name));
         let (term, leader) = (field("term=")?.parse().ok()?, field("leader=")?.parse().ok()?);
         (leader != 0).then_some((term, leader))
+    }
+
+    pub async fn keys(&mut self) -> Option<Vec<String>> {
+        Some(leaves(&self.take_or_connect().await?.ask_all(&["KEYS *"]).await?[0]))
     }
 
     /// Publishes the next value of a counter, in the transaction that increments it.

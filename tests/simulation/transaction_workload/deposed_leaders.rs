@@ -33,7 +33,8 @@ impl Workload {
             } else if reported.is_some() && reported < self.leader.get() {
                 let is_follower = |other: &&mut Connection| other.node != node && Some(other.node) != self.leader();
                 for follower in connections.iter_mut().filter(is_follower) {
-                    let read = Request::new(Form::Multi, self.generator.read_every_list().collect(), &mut rng);
+                    let read =
+                        Request::new(None, Form::Multi, self.generators[0].read_every_list().collect(), &mut rng);
                     follower.execute(&[read], SHORT_TIMEOUT).await;
                 }
             }

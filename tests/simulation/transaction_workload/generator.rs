@@ -5,7 +5,7 @@
 
 use std::cell::Cell;
 
-use kv_checkers::history::transactions::{Element, Form, ListId, Operation};
+use kv_checkers::history::transactions::{Element, Form, ListId, Operation, Tag};
 use rand::Rng;
 use rand::rngs::StdRng;
 
@@ -16,13 +16,14 @@ const WINDOW: u32 = 6;
 const ELEMENTS_PER_LIST: u32 = 12;
 
 pub struct Generator {
+    pub tag: Tag,
     elements: Cell<Element>,
     prefers_queues: bool,
 }
 
 impl Generator {
-    pub fn new(prefers_queues: bool) -> Generator {
-        Generator { elements: Cell::new(0), prefers_queues }
+    pub fn new(tag: Tag, prefers_queues: bool) -> Generator {
+        Generator { tag, elements: Cell::new(0), prefers_queues }
     }
 
     /// One transaction or a pipeline.
@@ -30,7 +31,7 @@ impl Generator {
         if self.prefers_queues && rng.random_ratio(3, 4) {
             let operation =
                 if rng.random_ratio(1, 3) { Operation::Enqueue(self.element()) } else { Operation::Dequeue };
-            return vec![Request::new(Form::Multi, vec![operation, self.append(rng)], rng)];
+            return vec![Request::new(self.tag, Form::Multi, vec![operation, self.append(rng)], rng)];
         }
         let (form, operations) = match rng.random_range(0..12) {
             0 => (Form::Command, vec![Operation::Dequeue]),
@@ -39,12 +40,12 @@ impl Generator {
             4 | 5 => return (0..rng.random_range(2..=4)).map(|_| self.nonblocking(rng)).collect(),
             _ => return vec![self.nonblocking(rng)],
         };
-        vec![Request::new(form, operations, rng)]
+        vec![Request::new(self.tag, form, operations, rng)]
     }
 
     pub fn read(&self, rng: &mut StdRng) -> Request {
         if self.prefers_queues {
-            return Request::new(atomic_form(rng), vec![Operation::ReadQueues], rng);
+            return Request::new(self.tag, atomic_form(rng), vec![Operation::ReadQueues], rng);
         }
         let recent = self.first().saturating_sub(WINDOW / 2)..self.first() + WINDOW;
         let (form, operations) = match rng.random_range(0..6) {
@@ -53,7 +54,7 @@ impl Generator {
             4 => (atomic_form(rng), vec![Operation::ReadQueues, Operation::Read(self.list(rng))]),
             _ => (atomic_form(rng), (0..3).map(|_| Operation::Read(self.list(rng))).collect()),
         };
-        Request::new(form, operations, rng)
+        Request::new(self.tag, form, operations, rng)
     }
 
     pub fn read_every_list(&self) -> impl Iterator<Item = Operation> {
@@ -64,13 +65,13 @@ impl Generator {
         Operation::Append(self.list(rng), self.element())
     }
 
-    fn nonblocking(&self, rng: &mut StdRng) -> Request {
+    pub fn nonblocking(&self, rng: &mut StdRng) -> Request {
         let (form, operations) = match rng.random_range(0..8) {
             0 => return self.read(rng),
             1 | 2 => (Form::Command, vec![self.append(rng)]),
             _ => (atomic_form(rng), (0..rng.random_range(2..=5)).map(|_| self.operation(rng)).collect()),
         };
-        Request::new(form, operations, rng)
+        Request::new(self.tag, form, operations, rng)
     }
 
     fn operation(&self, rng: &mut StdRng) -> Operation {

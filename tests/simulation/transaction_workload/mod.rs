@@ -7,6 +7,7 @@
 mod connection;
 mod deposed_leaders;
 mod generator;
+mod listings;
 mod plans;
 mod request;
 
@@ -15,6 +16,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
+use kv::client::Client;
 use kv::core::id::NodeId;
 use kv_checkers::history::transactions::{Event, Form, Operation, Outcome, Value};
 use kv_checkers::history::{ClientId, What};
@@ -39,6 +41,8 @@ const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(3);
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 /// A bucket that refuses everything is trivially serializable.
 const COMMITTED_WRITES_MIN: usize = 20;
+/// Their slots are 15495, 3300, 7365 and 3168.
+const TAGS: [char; 4] = ['a', 'b', 'c', 'f'];
 /// The client that runs before and after the faults.
 const PROBE: ClientId = ClientId(100);
 
@@ -52,6 +56,8 @@ pub struct Settings {
     pub ends_with_restart: bool,
     pub clients: Clients,
     pub has_read_lease: bool,
+    /// `None` for one shard, whose keys have no hash tags.
+    pub shards: Option<u16>,
     /// Whether each start of a node has a monotonic clock that runs fast or slow.
     pub has_clock_drift: bool,
 }
@@ -85,7 +91,8 @@ pub struct Workload {
     settings: Settings,
     plan: Rc<Plan>,
     recorder: Arc<Recorder>,
-    generator: Generator,
+    /// One for each hash tag.
+    generators: Vec<Generator>,
     /// The highest term reported, and its leader.
     leader: Cell<Option<(u64, u32)>>,
     committed_writes: Cell<usize>,
@@ -94,11 +101,13 @@ pub struct Workload {
 impl Workload {
     /// `None` if the plan has no transactional bucket.
     pub fn new(plan: &Rc<Plan>, recorder: Arc<Recorder>) -> Option<Rc<Workload>> {
+        let settings = plan.transactions?;
+        let tags = if settings.shards.is_some() { TAGS.map(Some).to_vec() } else { vec![None] };
         Some(Rc::new(Workload {
-            settings: plan.transactions?,
+            settings,
             plan: plan.clone(),
             recorder,
-            generator: Generator::new(plan.transactions?.clients == Clients::Queues),
+            generators: tags.into_iter().map(|tag| Generator::new(tag, settings.clients == Clients::Queues)).collect(),
             leader: Cell::default(),
             committed_writes: Cell::default(),
         }))
@@ -153,15 +162,26 @@ impl Workload {
                     }
                 }
                 Role::Reader | Role::ReplicaReader => {
-                    connection.execute(&[self.generator.read(&mut rng)], limit).await;
+                    connection.execute(&[self.generator(&mut rng).read(&mut rng)], limit).await;
                 }
             }
         }
     }
 
+    fn generator(&self, rng: &mut StdRng) -> &Generator {
+        match &self.generators[..] {
+            [only] => only,
+            all => &all[rng.random_range(0..all.len())],
+        }
+    }
+
     /// Returns whether any request committed.
     async fn write(&self, connection: &mut Connection, limit: Duration, rng: &mut StdRng) -> bool {
-        let outcomes = connection.execute(&self.generator.writes(rng), limit).await;
+        let mut requests = self.generator(rng).writes(rng);
+        if self.settings.shards.is_some() && rng.random_ratio(1, 4) {
+            requests.extend((0..3).map(|_| self.generator(rng).nonblocking(rng)));
+        }
+        let outcomes = connection.execute(&requests, limit).await;
         let committed: Vec<_> = outcomes.iter().filter_map(values).collect();
         let appends = committed.iter().filter(|values| values.iter().any(|value| matches!(value, Value::Length(_))));
         self.committed_writes.set(self.committed_writes.get() + appends.count());
@@ -178,17 +198,25 @@ impl Workload {
     /// Waits until a write through each of the nodes has committed.
     pub async fn wait_until_writable(&self, nodes: &[NodeId]) -> Result<(), String> {
         for node in nodes {
-            let append = |rng: &mut StdRng| vec![Request::new(Form::Command, vec![self.generator.append(rng)], rng)];
+            let append = |rng: &mut StdRng| {
+                let each = self.generators.iter();
+                each.map(|of| Request::new(of.tag, Form::Command, vec![of.append(rng)], rng)).collect()
+            };
             self.commit(*node, false, append).await?;
         }
         Ok(())
     }
 
     /// Checks the liveness of the healed cluster, and reads everything through every node.
-    pub async fn finish(&self, nodes: &[NodeId]) -> Result<(), String> {
+    pub async fn finish(&self, client: &Client, nodes: &[NodeId]) -> Result<(), String> {
         self.wait_until_writable(nodes).await?;
         for node in nodes {
-            self.compare_replica(*node).await?;
+            for generator in &self.generators {
+                self.compare_replica(*node, generator).await?;
+            }
+        }
+        if self.settings.shards.is_some() {
+            self.compare_listings(client, nodes[0]).await?;
         }
         match self.committed_writes.get() {
             count if count < COMMITTED_WRITES_MIN && self.plan.part.is_all() => {
@@ -198,16 +226,19 @@ impl Workload {
         }
     }
 
-    async fn compare_replica(&self, node: NodeId) -> Result<(), String> {
-        let reads: Vec<_> = self.generator.read_every_list().chain([Operation::ReadQueues]).collect();
+    async fn compare_replica(&self, node: NodeId, generator: &Generator) -> Result<(), String> {
+        let reads: Vec<_> = generator.read_every_list().chain([Operation::ReadQueues]).collect();
         let form = |read| if read == Operation::ReadQueues { Form::Multi } else { Form::Command };
-        let separately =
-            |rng: &mut StdRng| reads.iter().map(|read| Request::new(form(*read), vec![*read], rng)).collect();
+        let separately = |rng: &mut StdRng| {
+            reads.iter().map(|read| Request::new(generator.tag, form(*read), vec![*read], rng)).collect()
+        };
         let deadline = Instant::now() + CONVERGENCE_TIMEOUT;
         loop {
             let is_last_attempt = Instant::now() >= deadline;
             let replica = self.commit(node, true, separately).await?;
-            let leader = self.commit(node, false, |rng| vec![Request::new(Form::Multi, reads.clone(), rng)]).await?;
+            let leader = self
+                .commit(node, false, |rng| vec![Request::new(generator.tag, Form::Multi, reads.clone(), rng)])
+                .await?;
             let difference = replica.into_iter().zip(leader).zip(&reads).find(|((ours, theirs), _)| ours != theirs);
             let Some(((replica, leader), &operation)) = difference else { return Ok(()) };
             if is_last_attempt {

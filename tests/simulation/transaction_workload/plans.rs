@@ -64,6 +64,16 @@ impl Plan {
         plan
     }
 
+    /// Two to four shards, with and without the lease, while their leaders change. One seed in four has all faults, and
+    /// half of those move shards.
+    pub fn shards(seed: u64) -> Plan {
+        let mut plan = if seed % 4 == 3 { Plan::transactions(seed / 4) } else { Plan::quick_elections(seed) };
+        let shards = Some(2 + (seed % 7 % 3) as u16);
+        plan.transactions =
+            plan.transactions.map(|settings| Settings { shards, has_read_lease: seed % 5 < 2, ..settings });
+        plan
+    }
+
     /// The nodes detect a failure, and start without a dead peer, well within a lease.
     fn quick_elections(seed: u64) -> Plan {
         use LeaderFault::{DropOutgoing, Handover, Isolate, Pause, PowerLossAndRebootFollower, SlowLinksThenPowerLoss};

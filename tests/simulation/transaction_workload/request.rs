@@ -1,6 +1,6 @@
 //! Translates transactions to Redis commands, and replies to outcomes.
 
-use kv_checkers::history::transactions::{Element, Form, ListId, Operation, Outcome, Value};
+use kv_checkers::history::transactions::{Element, Form, ListId, Operation, Outcome, Tag, Value};
 use kv_test_support::resp::Reply;
 use rand::Rng;
 use rand::rngs::StdRng;
@@ -17,7 +17,14 @@ pub fn is_string(list: ListId) -> bool {
     list % 3 == 1
 }
 
+/// Adds the hash tag to each key in `text`.
+pub fn with_tag(text: String, tag: Tag) -> String {
+    let Some(tag) = tag else { return text };
+    ["list", "queue", "scratch"].iter().fold(text, |text, name| text.replace(name, &format!("{{{tag}}}{name}")))
+}
+
 pub struct Request {
+    pub tag: Tag,
     pub form: Form,
     pub operations: Vec<Operation>,
     /// The commands of each operation.
@@ -26,15 +33,16 @@ pub struct Request {
 
 impl Request {
     /// With [`Form::Command`], several operations must all be reads of strings.
-    pub fn new(form: Form, operations: Vec<Operation>, rng: &mut StdRng) -> Request {
-        let commands = operations.iter().map(|operation| commands(*operation, form, rng)).collect();
-        Request { form, operations, commands }
+    pub fn new(tag: Tag, form: Form, operations: Vec<Operation>, rng: &mut StdRng) -> Request {
+        let commands = operations.iter().map(|operation| commands(*operation, form, rng));
+        let commands = commands.map(|lines| lines.into_iter().map(|line| with_tag(line, tag)).collect()).collect();
+        Request { tag, form, operations, commands }
     }
 
     /// The commands whose replies the client awaits before it sends [`Request::lines`].
     pub fn watch_lines(&self) -> Option<[String; 2]> {
         let (Form::Watch, Operation::Read(list)) = (self.form, self.operations[0]) else { return None };
-        Some([format!("WATCH list{list}"), self.commands[0][0].clone()])
+        Some([with_tag(format!("WATCH list{list}"), self.tag), self.commands[0][0].clone()])
     }
 
     pub fn lines(&self) -> Vec<String> {

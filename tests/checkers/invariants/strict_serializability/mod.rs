@@ -7,7 +7,8 @@
 //!
 //! The [`queues`] must conserve their elements. The order within a queue is not checked.
 //!
-//! The history must end with a transaction that reads everything.
+//! In a bucket with several shards, this holds for each hash tag. The history must end with a transaction that reads
+//! all its keys.
 
 mod graph;
 mod lists;
@@ -20,7 +21,7 @@ use std::collections::{BTreeMap, VecDeque};
 use self::graph::Graph;
 use super::Finding;
 use super::timeline::{Place, Timeline};
-use crate::history::transactions::{Element, Event, Operation, Outcome, Value};
+use crate::history::transactions::{Element, Event, Operation, Outcome, Tag, Value};
 use crate::history::{ClientId, History, What};
 
 struct Transaction<'a> {
@@ -65,11 +66,12 @@ impl<'a> Transaction<'a> {
 
 /// Reports invalid replies, diverged replicas and the first anomaly, which usually causes the later ones.
 pub fn check(timeline: &Timeline) -> Vec<Finding> {
-    let anomaly = check_order(&transactions(timeline.history)).err();
+    let anomaly = transactions(timeline.history).values().find_map(|of_tag| check_order(of_tag).err());
     let reported = timeline.history.events().iter().enumerate().filter_map(|(place, event)| {
         let what = match event.what {
             What::Transactions(Event::Completed { outcome: Outcome::Invalid(_), .. }) => "a reply is invalid",
             What::Transactions(Event::Diverged { .. }) => "a replica does not converge",
+            What::Transactions(Event::Mislisted { .. }) => "a listing or backup has the wrong keys",
             _ => return None,
         };
         Some(Finding { events: vec![place], ..finding(what.into(), &[]) })
@@ -87,24 +89,26 @@ fn check_order(transactions: &[Transaction]) -> Result<(), Finding> {
     Err(finding(format!("dependency cycle: {}", steps.collect::<Vec<_>>().join(" ")), &members))
 }
 
-fn transactions(history: &History) -> Vec<Transaction<'_>> {
-    let mut all = vec![];
-    let mut pending: BTreeMap<ClientId, VecDeque<usize>> = BTreeMap::new();
+fn transactions(history: &History) -> BTreeMap<Tag, Vec<Transaction<'_>>> {
+    let mut by_tag = BTreeMap::<Tag, Vec<_>>::new();
+    let mut pending: BTreeMap<ClientId, VecDeque<(Tag, usize)>> = BTreeMap::new();
     for (place, event) in history.events().iter().enumerate() {
         match event.what {
-            What::Transactions(Event::Invoked { client, may_be_stale, ref operations, .. }) => {
+            What::Transactions(Event::Invoked { client, may_be_stale, tag, ref operations, .. }) => {
+                let all = by_tag.entry(tag).or_default();
                 let id = all.len();
-                pending.entry(client).or_default().push_back(id);
+                pending.entry(client).or_default().push_back((tag, id));
                 all.push(Transaction { id, client, may_be_stale, operations, invoked: place, completed: None });
             }
             What::Transactions(Event::Completed { client, ref outcome }) => {
-                let id = pending.get_mut(&client).and_then(VecDeque::pop_front).expect("a transaction is pending");
-                all[id].completed = Some((place, outcome));
+                let (tag, id) =
+                    pending.get_mut(&client).and_then(VecDeque::pop_front).expect("a transaction is pending");
+                by_tag.entry(tag).or_default()[id].completed = Some((place, outcome));
             }
             _ => {}
         }
     }
-    all
+    by_tag
 }
 
 fn finding(what: String, evidence: &[&Transaction]) -> Finding {

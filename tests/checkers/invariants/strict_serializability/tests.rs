@@ -26,7 +26,14 @@ impl Case {
 
     fn begin(self, client: u32, operations: &[Operation]) -> Case {
         let (may_be_stale, operations) = (client == STALE, operations.to_vec());
-        self.record(Event::Invoked { client: ClientId(client), node: 1, may_be_stale, form: Form::Multi, operations })
+        self.record(Event::Invoked {
+            client: ClientId(client),
+            node: 1,
+            may_be_stale,
+            tag: None,
+            form: Form::Multi,
+            operations,
+        })
     }
 
     fn end(self, client: u32, outcome: Outcome) -> Case {
