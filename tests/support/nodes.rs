@@ -77,6 +77,21 @@ impl Nodes {
         nodes
     }
 
+    /// Starts nodes for Cluster clients, whose database 0 has this many shards. `tables` are as in `prepare_exactly`.
+    pub async fn start_sharded(count: u32, shards: u16, tables: &str) -> Nodes {
+        let mut nodes = Nodes::prepare_exactly(count, tables);
+        files::append(
+            &nodes.cluster.path("cluster.toml"),
+            &format!("[buckets.default]\ntransactions = true\nshards = {shards}\n"),
+        );
+        for id in 1..=count {
+            files::replace(&nodes.cluster.config(id), "[resp]", "[resp]\ncluster_mode = true");
+        }
+        nodes.run_all().await;
+        nodes.wait_for_group(0, |group| group.voters == count.min(3)).await;
+        nodes
+    }
+
     /// Like [`Nodes::start_transactional`], for four prepared nodes.
     pub async fn run_transactional(self, databases: &[u32]) -> Nodes {
         let mut nodes = self;

@@ -9,7 +9,7 @@ use tempfile::TempDir;
 use crate::programs::{Process, named_by};
 use crate::resp::Redis;
 use crate::skip::skip_unless_required;
-use crate::wait::until_listening;
+use crate::wait::{until_listening, until_true};
 
 /// An empty `redis-server` on a loopback port, killed on drop.
 pub struct RedisServer {
@@ -27,6 +27,17 @@ impl RedisServer {
     /// Likewise for Redis 7.4.
     pub async fn start_newer() -> Option<RedisServer> {
         RedisServer::start_named("KV_NEWER_REDIS").await
+    }
+
+    /// Likewise for a Redis Cluster whose only node has all slots.
+    pub async fn start_cluster() -> Option<RedisServer> {
+        let bus = free_addresses(1).unwrap().remove(0);
+        let options = ["--cluster-enabled", "yes", "--cluster-port", bus.rsplit_once(':').unwrap().1];
+        let server = RedisServer::run_in(TempDir::new().unwrap(), &named_by("KV_NEWER_REDIS")?, &options).await?;
+        let mut redis = Redis::connect(&server.address).await;
+        redis.expect("CLUSTER ADDSLOTSRANGE 0 16383", "OK").await;
+        until_true("the cluster is up", async || redis.ask("GET a").await == "nil").await;
+        Some(server)
     }
 
     /// Likewise for the program that an environment variable names.

@@ -122,6 +122,14 @@ fn with_exponents(value: &Value, all: bool) -> Value {
 pub enum Allowance {
     /// KV appends advice to the error text of Redis.
     ErrorAdvice,
+    /// Outside of a transaction, a sharded bucket splits `MGET` and five other commands that Redis Cluster refuses.
+    SplitCommand,
+    /// A sharded bucket allows other databases, and the patterns of `SORT`.
+    ClusterModeRefusal,
+    /// KV reports an invalid command or an unknown script before it checks the slots.
+    ErrorBeforeSlots,
+    /// A sharded bucket refuses several slots even if they are on one node.
+    OneSlot,
     /// KV lists the subcommands where Redis recommends `HELP`.
     SubcommandAdvice,
     /// An error names KV's configuration key for a limit.
@@ -185,6 +193,41 @@ impl Allowance {
             }
             _ => None,
         }
+    }
+
+    pub fn of_shards(
+        command: &Command,
+        redis: &Value,
+        kv: &Value,
+        earlier: &[Exchange],
+        is_cluster: bool,
+    ) -> Option<Allowance> {
+        let says = |reply: &Value, text| reply.error().is_some_and(|error| error.contains(text));
+        let is_rejected = says(kv, "because of previous errors")
+            || command.label.starts_with("XREAD") && says(kv, "ERR")
+            || matches!(kv, Value::Aggregate('*', replies) if replies.iter().any(|reply| says(reply, "NOSCRIPT")));
+        if says(redis, "CROSSSLOT") && is_rejected {
+            return Some(Allowance::ErrorBeforeSlots);
+        }
+        if says(redis, "CROSSSLOT") {
+            let is_split = ["MGET", "MSET", "DEL", "UNLINK", "EXISTS", "TOUCH"].contains(&&command.label[..]);
+            return (is_split && *kv != Value::Line('+', "QUEUED".into())).then_some(Allowance::SplitCommand);
+        }
+        let needs_databases = mentions(command, "databases") || says(redis, "DB index is out of range");
+        if is_cluster && needs_databases || says(redis, "in cluster mode") || says(redis, "in Cluster mode") {
+            return Some(Allowance::ClusterModeRefusal);
+        }
+        let has_undeclared_keys = command
+            .queued
+            .iter()
+            .chain([command])
+            .any(|part| mentions(part, "EVAL EVAL_RO EVALSHA EVALSHA_RO SORT SORT_RO"));
+        let may_watch = command.label == "EXEC" && earlier.iter().any(|(_, command, _)| command.label == "WATCH");
+        let is_expected = !is_cluster || has_undeclared_keys || may_watch || says(kv, "on all keys");
+        let follows_refused_watch = command.label == "EXEC"
+            && matches!(kv, Value::Line('*' | '_', _))
+            && earlier.iter().any(|(_, command, reply)| command.label == "WATCH" && says(reply, "CROSSSLOT"));
+        (says(kv, "CROSSSLOT") && is_expected || follows_refused_watch).then_some(Allowance::OneSlot)
     }
 
     pub fn of_refusal(command: &Command, redis: &Value, kv: &Value, earlier: &[Exchange]) -> Option<Allowance> {

@@ -21,6 +21,13 @@ type Keys = [&'static str; 4];
 /// An episode uses one set, so that its commands collide. Together the sets reach every node as first primary.
 const KEY_SETS: [Keys; 4] =
     [["k0", "k1", "k2", "k:ü"], ["k0", "k3", "k4", "k 1"], ["k1", "k5", "k6", "k*"], ["k2", "k7", "k8", "K1"]];
+/// Likewise for a sharded bucket. The tags `b` and `f` are in different slots of one shard.
+const TAGGED_KEY_SETS: [Keys; 4] = [
+    ["k{a}0", "k{a}1", "{a}", "a"],
+    ["k{b}0", "k{b}1", "k{b}{c}", "k{f}"],
+    ["k{c}0", "k{c}1", "k{c}2", "k{}{c}"],
+    KEY_SETS[0],
+];
 const SCENARIOS_PER_EPISODE: usize = 30;
 
 /// The elements that fill the collections of an episode.
@@ -113,6 +120,8 @@ pub struct Generator {
     rng: SmallRng,
     /// The keys of the latest episode.
     pub keys: Keys,
+    /// Whether the keys have hash tags, and commands stay in database 0.
+    is_sharded: bool,
     /// The only key that commands may use, inside a script or a single-key transaction.
     pinned_key: Option<&'static str>,
     ttls_generated: u64,
@@ -131,6 +140,7 @@ impl Generator {
         Generator {
             rng: SmallRng::seed_from_u64(seed),
             keys: KEY_SETS[0],
+            is_sharded: false,
             pinned_key: None,
             ttls_generated: 0,
             families: &[],
@@ -146,6 +156,18 @@ impl Generator {
     pub fn collection_episode(&mut self) -> Vec<Pipeline> {
         self.choose_collections();
         self.episode()
+    }
+
+    /// Alternates between the two other kinds of episode for a transactional bucket.
+    pub fn sharded_episode(&mut self) -> Vec<Pipeline> {
+        self.is_sharded = true;
+        let mut episode = if self.rng.random() { self.transactional_episode() } else { self.collection_episode() };
+        episode.insert(0, Pipeline { connection: 0, commands: vec![Command::new(&["FLUSHALL"])] });
+        for pipeline in &mut episode {
+            pipeline.commands.retain(|command| command.label != "SELECT");
+        }
+        episode.retain(|pipeline| !pipeline.commands.is_empty());
+        episode
     }
 
     /// An episode without the general commands whose replies have changed since Redis 7.0.
@@ -176,7 +198,7 @@ impl Generator {
 
     /// Chooses the keys and the protocols, and fills the collections.
     fn start_episode(&mut self) -> Vec<Pipeline> {
-        self.keys = self.pick(&KEY_SETS);
+        self.keys = self.pick(if self.is_sharded { &TAGGED_KEY_SETS } else { &KEY_SETS });
         let mut episode = vec![];
         for connection in 0..CONNECTIONS {
             let hello = Command::new(&["HELLO", self.pick(&["2", "3"])]).compared(Comparison::SameType);
@@ -307,7 +329,8 @@ impl Generator {
     }
 
     fn named(&mut self, filter: impl Fn(&str, Class) -> bool) -> Command {
-        let candidates = Vec::from_iter(COMMANDS.iter().filter(|(name, class, ..)| filter(name, *class)));
+        let mut candidates = Vec::from_iter(COMMANDS.iter().filter(|(name, class, ..)| filter(name, *class)));
+        candidates.retain(|(name, ..)| !self.is_sharded || !["SELECT", "MOVE", "FLUSHALL"].contains(name));
         self.instantiate(&candidates)
     }
 

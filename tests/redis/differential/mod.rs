@@ -20,7 +20,7 @@ use std::fs;
 use std::ops::ControlFlow;
 use std::time::Instant;
 
-use kv_test_support::nodes::{GATEWAY, Nodes};
+use kv_test_support::nodes::{GATEWAY, Nodes, TIMING};
 use kv_test_support::numbers::number;
 use kv_test_support::programs::Release;
 use kv_test_support::redis_server::RedisServer;
@@ -92,6 +92,17 @@ async fn random_transactions_on_transactional_buckets_match_redis() {
     let follower = leader % 3 + 1;
     let addresses = [leader, follower, GATEWAY].map(|id| nodes.address(id).to_owned());
     Runner::new(&redis, &addresses).run_random(Generator::transactional_episode);
+}
+
+/// A single server is the reference for the commands that Redis Cluster refuses.
+#[tokio::test]
+async fn random_commands_on_a_sharded_bucket_match_redis_cluster() {
+    let nodes = Nodes::start_sharded(4, 5, &format!("{TIMING}{VALUE_LIMIT}")).await;
+    for (redis, is_cluster) in [(RedisServer::start_cluster().await, true), (RedisServer::start_newer().await, false)] {
+        let Some(redis) = redis else { return };
+        let runner = Runner { is_cluster: Some(is_cluster), ..Runner::new(&redis, &nodes.addresses) };
+        runner.run_themes([collections::THEMES, specialized::THEMES].concat().leak(), Generator::sharded_episode, 3000);
+    }
 }
 
 #[tokio::test]
@@ -204,6 +215,8 @@ struct Runner {
     /// On Redis and on a node, if notifications are compared.
     subscribers: Option<[Subscriber; 2]>,
     is_merging: bool,
+    /// Set for a sharded bucket: whether Redis is in cluster mode.
+    is_cluster: Option<bool>,
     episode: u64,
     compared: u64,
     allowed: BTreeMap<Allowance, usize>,
@@ -220,7 +233,16 @@ impl Runner {
         let pair = |node: &String| (Connection::open(address), Connection::open(node));
         let connections = nodes.iter().cycle().take(CONNECTIONS).map(pair).collect();
         let (allowed, differences) = Default::default();
-        Runner { connections, subscribers: None, is_merging: false, episode: 0, compared: 0, allowed, differences }
+        Runner {
+            connections,
+            subscribers: None,
+            is_merging: false,
+            is_cluster: None,
+            episode: 0,
+            compared: 0,
+            allowed,
+            differences,
+        }
     }
 
     fn merging(self) -> Runner {
@@ -304,13 +326,18 @@ impl Runner {
             .or(Allowance::of_scan(command, redis, kv))
             .or(Allowance::of_transaction(command, redis, kv, earlier))
             .or(Allowance::of_unchanged_key(command, redis, kv, earlier, self.is_merging))
-            .or(Allowance::of_refusal(command, redis, kv, earlier));
+            .or(Allowance::of_refusal(command, redis, kv, earlier))
+            .or(self.is_cluster.and_then(|is_cluster| Allowance::of_shards(command, redis, kv, earlier, is_cluster)));
         match allowance {
             Some(allowance) => *self.allowed.entry(allowance).or_default() += 1,
             None => self.record(command, redis, kv, if both_failed { &[] } else { earlier }),
         }
         // A script may have failed at different commands.
-        let is_same_state = both_failed && allowance != Some(Allowance::DamagedHyperLogLog);
+        let is_same_state = match allowance {
+            Some(Allowance::DamagedHyperLogLog | Allowance::OneSlot | Allowance::ClusterModeRefusal) => false,
+            Some(Allowance::SplitCommand) => ["MGET", "EXISTS", "TOUCH"].contains(&&command.label[..]),
+            _ => both_failed,
+        };
         if is_same_state { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
     }
 
