@@ -89,14 +89,14 @@ async fn writes_resume_soon_after_the_leader_ends() {
 }
 
 /// A script with its producer and worker, which are killed on drop. `redis_jobs.py` describes the directory.
-struct Queue {
+pub struct Queue {
     script: &'static str,
     process: Child,
     directory: TempDir,
 }
 
 impl Queue {
-    fn start(script: &'static str, libraries: &Path, url: &str) -> Queue {
+    pub fn start(script: &'static str, libraries: &Path, url: &str) -> Queue {
         let directory = TempDir::new().unwrap();
         let [_, _, output, errors] =
             ["continue", "done", "output", "errors"].map(|name| File::create(directory.path().join(name)).unwrap());
@@ -113,7 +113,7 @@ impl Queue {
         fs::read_to_string(self.directory.path().join(name)).unwrap()
     }
 
-    fn done(&self) -> usize {
+    pub fn done(&self) -> usize {
         self.read("done").lines().count()
     }
 
@@ -130,18 +130,18 @@ impl Queue {
     }
 
     /// Waits for at least one more job, and for `total` jobs in all.
-    async fn advance_to(&mut self, total: usize) {
+    pub async fn advance_to(&mut self, total: usize) {
         let total = total.max(self.done() + 1);
         while self.done() < total {
             assert!(self.advance().await, "{} has exited", self.script);
         }
     }
 
-    fn allow_to_finish(&self) {
+    pub fn allow_to_finish(&self) {
         fs::remove_file(self.directory.path().join("continue")).unwrap();
     }
 
-    async fn finish(mut self) {
+    pub async fn finish(mut self) {
         while self.advance().await {}
         assert!(self.process.wait().unwrap().success() && self.read("output").ends_with("ok\n"), "{}", self.script);
     }

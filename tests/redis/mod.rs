@@ -6,6 +6,7 @@
 //! - [`merging`] covers buckets with `collections = merge`, through every interface.
 //! - [`regions`] covers local quorums in distant zones.
 //! - [`transactional`], [`transactional_reads`] and [`transactional_faults`] cover transactional buckets.
+//! - [`shards`] and [`shard_faults`] cover those with several shards.
 //! - [`damaged_files`] covers lost, truncated, corrupt and unreadable files.
 //! - [`impaired`] covers cordons and bad links.
 //! - [`isolation`] covers what one client can cost the others.
@@ -70,6 +71,8 @@ mod regions;
 mod repair;
 mod replication;
 mod scripting;
+mod shard_faults;
+mod shards;
 mod slow_links;
 mod streams;
 mod transactional;

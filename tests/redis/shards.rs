@@ -1,0 +1,236 @@
+//! Transactional buckets with several shards. With six, the tags `b` and `f` are in shard 1, `c` in 2 and `a` in 5.
+
+use std::cell::Cell;
+use std::collections::BTreeMap;
+
+use kv_test_support::assertions::assert_contains;
+use kv_test_support::cli::{assert_reports, cli, cli_json};
+use kv_test_support::inspection::counter;
+use kv_test_support::nodes::{Nodes, TIMING};
+use kv_test_support::programs::{Release, run};
+use kv_test_support::resp::{Redis, Reply, leaves};
+use kv_test_support::wait::{until_ok, until_true};
+use serde_json::Value;
+
+/// Returns the names in order.
+pub async fn fill(redis: &mut Redis, count: usize) -> Vec<String> {
+    let names = Vec::from_iter((0..count).map(|number| format!("key{number:04}")));
+    let pairs = String::from_iter(names.iter().map(|name| format!(" {name} {name}")));
+    redis.expect(&format!("MSET{pairs}"), "OK").await;
+    names
+}
+
+/// The names of [`fill`] in order.
+pub async fn scan(redis: &mut Redis) -> Vec<String> {
+    let mut names = vec![];
+    let mut cursor = "0".to_owned();
+    loop {
+        let reply = redis.pipeline(&[format!("SCAN {cursor} MATCH key*")]).await.remove(0);
+        assert!(matches!(reply, Reply::Array(_)), "{reply}");
+        let mut page = leaves(&reply);
+        cursor = page.remove(0);
+        names.extend(page);
+        if cursor == "0" {
+            names.sort();
+            return names;
+        }
+    }
+}
+
+/// Waits until each shard has all its voters and its preferred leader, and returns their reports.
+pub async fn balanced(nodes: &Nodes) -> Vec<Value> {
+    until_ok("the shards have their preferred leaders", async || {
+        let report = nodes.cluster.cli("bucket shards default")?;
+        let shards = report["shards"].as_array().unwrap();
+        let is_settled = |shard: &Value| shard["group"]["leader"] == shard["nodes"][0] && shard["group"]["voters"] == 3;
+        if shards.iter().all(is_settled) { Ok(shards.clone()) } else { Err(report.to_string()) }
+    })
+    .await
+}
+
+/// How often each of the nodes occurs.
+pub fn counts<'a>(nodes: impl Iterator<Item = &'a Value>) -> Vec<usize> {
+    let mut counts = BTreeMap::new();
+    for node in nodes {
+        *counts.entry(node.as_u64()).or_default() += 1;
+    }
+    counts.into_values().collect()
+}
+
+#[tokio::test]
+async fn a_transaction_has_one_slot_and_other_commands_span_all() {
+    let nodes = Nodes::start_sharded(4, 6, TIMING).await;
+    let mut redis = nodes.connect(1).await;
+    let cross_slot = "-CROSSSLOT Keys in request don't hash to the same slot: 'b' and 'f'";
+    for (commands, expected) in [
+        ("MSET a 1 b 2 c 3 a 4; MGET c nothing a b", "[3, nil, 4, 2]"),
+        ("MSET a 5 \"\" 5", "-ERR"),
+        ("INCR a; INCR b; MGET a b", "[5, 3]"),
+        ("RENAME b f", cross_slot),
+        ("BLPOP b f 0", cross_slot),
+        ("WATCH b; MULTI; SET f 1; EXEC", cross_slot),
+        ("EVAL \"redis.call('incr', 'b') redis.pcall('incr', 'f')\" 0", cross_slot),
+        ("MULTI; INCR b; EVAL redis.call('get','f') 0; EXEC", cross_slot),
+        ("EVAL redis.call('flushdb') 0", "-CROSSSLOT a command on all keys"),
+        ("EVAL return(redis.call('incr','b')) 0", "4"),
+        ("MULTI; EVAL return(redis.call('incr','a')) 0; EXEC", "[6]"),
+        ("WAIT 2 0", "2"),
+        ("DEL a b c f", "3"),
+        ("RANDOMKEY", "nil"),
+    ] {
+        redis.expect(commands, expected).await;
+    }
+    let mut waiter = nodes.block(2, "BLPOP {a}1 {a}2 0").await;
+    redis.expect("RPUSH {a}2 job", "1").await;
+    waiter.expect_next("[{a}2, job]").await;
+
+    let names = fill(&mut redis, 3000).await;
+    assert_eq!(scan(&mut waiter).await, names);
+    assert_eq!(redis.sorted("KEYS *").await, names);
+    assert_eq!(cli(&nodes, "keys").lines().count(), names.len());
+    assert_eq!(nodes.http(3).get("/buckets/default/keys/key0007").await.text(), "key0007");
+    assert_contains(nodes.http(3).get("/metrics").await.text(), &["kv_transactional_keys{bucket=\"default\"} 3000"]);
+    assert_eq!(cli_json(&nodes, "status")["transactional_buckets"][0]["keys"], 3000);
+    redis.expect("FLUSHDB; DBSIZE", "0").await;
+
+    let mut cache = nodes.connect(3).await;
+    cache.expect("HELLO 3; CLIENT TRACKING ON; MGET a b", "[nil, nil]").await;
+    waiter.pipeline(&["CONFIG SET notify-keyspace-events Ex", "SUBSCRIBE __keyevent@0__:expired"]).await;
+    for name in ["a", "b"] {
+        redis.expect(&format!("SET {name} 1 PX 1"), "OK").await;
+        waiter.expect_next(&format!("[message, __keyevent@0__:expired, {name}]")).await;
+        let invalidated = leaves(&cache.next().await);
+        // A handover invalidates all keys.
+        assert!(invalidated[0] == "invalidate" && invalidated.get(1).is_none_or(|it| [name, "nil"].contains(&&it[..])));
+    }
+}
+
+#[tokio::test]
+async fn clients_find_leaders_that_are_spread_evenly_and_return() {
+    let mut nodes = Nodes::start_sharded(3, 6, TIMING).await;
+    nodes.cluster.stop(2).await;
+    nodes.run_all().await;
+    let shards = balanced(&nodes).await;
+    assert_eq!(counts(shards.iter().map(|shard| &shard["nodes"][0])), [2; 3]);
+    let leader = |shard: &Value| shard["nodes"][0].as_u64().unwrap() as u32;
+    let slots = nodes.connect(1).await.last_reply("CLUSTER SLOTS").await;
+    for shard in &shards {
+        let address = nodes.address(leader(shard)).replace(':', ", ");
+        assert_contains(&slots, &[&format!("[{}, {}, [{address}", shard["slots"]["first"], shard["slots"]["last"])]);
+    }
+    let client = nodes.cluster.patient_client().await;
+    for number in 0..20 {
+        client.put(format!("{{a}}{number}"), "value").await.unwrap();
+    }
+    assert_eq!(counter(&client, leader(&shards[5]), "writes").await, 20);
+    assert_contains(&cli(&nodes, "locate {a}1"), &["slot 15495, shard 5"]);
+    let mut redis = nodes.connect(1).await;
+    for number in 0..17 {
+        redis.expect(&format!("SETRANGE {{a}}{number} 1000000 x"), "1000001").await;
+    }
+    assert_contains(&cli(&nodes, "status"), &["6 of 6 shards", "far more data in shard 5"]);
+}
+
+#[tokio::test]
+async fn the_number_of_shards_changes_while_empty_or_by_a_restore() {
+    let nodes = Nodes::start_sharded(3, 1, TIMING).await;
+    let mut redis = nodes.connect(1).await;
+    redis.expect("MSET a 1 b 2; RENAME a {a}1; RENAME b c; MULTI; DEL {a}1; GET b; EXEC", "[1, nil]").await;
+    assert_eq!(cli_json(&nodes, "bucket shards default")["cross_slot_transactions"], 2);
+    assert_reports(&nodes, "bucket set default shards=6", false, "keeps shards=1: it is not empty");
+    assert_reports(&nodes, "bucket set default shards=257", false, "from 1 to 256");
+    assert_reports(&nodes, "bucket set db1 shards=2", false, "needs transactions=true");
+    redis.expect("DEL c", "1").await;
+    cli(&nodes, "bucket set default shards=6");
+    redis.expect("SET a 1", "OK").await;
+    assert_reports(&nodes, "bucket set default shards=1", false, "keeps shards=6");
+    assert_reports(&nodes, "bucket set default transactions=false", false, "keeps transactions=true");
+    let names = fill(&mut redis, 500).await;
+
+    cli(&nodes, "backup copy");
+    cli(&nodes, "bucket set db1 transactions=true shards=4");
+    for (database, shards) in [(1, 4), (2, 6)] {
+        cli(&nodes, &format!("restore copy --bucket default --into db{database}"));
+        assert_eq!(cli_json(&nodes, &format!("bucket get db{database}"))["properties"]["shards"], shards);
+        assert_eq!(scan(&mut nodes.connect_to(2, database).await).await, names);
+    }
+    let other = Nodes::start_sharded(1, 3, TIMING).await;
+    cli(&other, &format!("restore {}", nodes.cluster.path("copy").display()));
+    assert_eq!(cli_json(&other, "bucket get default")["properties"]["shards"], 3);
+    assert_eq!(scan(&mut other.connect(1).await).await, names);
+
+    redis.expect("FLUSHALL", "OK").await;
+    cli(&nodes, "bucket set default shards=1");
+    cli(&nodes, "bucket set db1 transactions=false");
+    redis.expect("MSETNX a 1 b 2", "1").await;
+}
+
+#[tokio::test]
+async fn a_write_during_a_change_of_shards_is_kept_or_refused() {
+    let nodes = Nodes::start_sharded(3, 6, TIMING).await;
+    let client = nodes.cluster.patient_client().await;
+    let mut redis = nodes.connect(2).await;
+    for shards in 2..8 {
+        let has_ended = Cell::new(false);
+        let change = async {
+            _ = client.set_bucket("default", [("shards", shards.to_string().as_str())]).await;
+            has_ended.set(true);
+        };
+        let write = async {
+            while !has_ended.get() {
+                if redis.last_reply("SET a 1").await == "OK" {
+                    redis.expect("DEL a", "1").await;
+                }
+            }
+        };
+        tokio::join!(change, write);
+        until_true("every shard serves", async || redis.last_reply("DBSIZE").await == "0").await;
+    }
+}
+
+#[tokio::test]
+async fn max_bytes_applies_to_all_shards_together() {
+    let nodes = Nodes::start_sharded(3, 6, TIMING).await;
+    cli(&nodes, "bucket set default max_bytes=100kB");
+    let mut redis = nodes.connect(1).await;
+    for number in 0..90 {
+        redis.expect(&format!("SETRANGE {{a}}{number} 999 x"), "1000").await;
+    }
+    redis.expect("SET c 1; SETRANGE b 19999 x", "20000").await;
+    until_true("the bucket is full", async || redis.last_reply("SET c 1").await.starts_with("-OOM")).await;
+    cli(&nodes, "bucket set default eviction=lru");
+    until_ok("the largest shard has evicted the excess", async || {
+        let bytes = cli_json(&nodes, "status")["transactional_buckets"][0]["bytes"].as_u64().unwrap();
+        if (95_000..=100_000).contains(&bytes) { Ok(()) } else { Err(bytes) }
+    })
+    .await;
+    redis.expect("EXISTS b c", "2").await;
+}
+
+#[tokio::test]
+async fn the_previous_release_leaves_a_sharded_bucket_intact() {
+    let Some(server) = Release::PREVIOUS.require("kv-server") else { return };
+    let mut nodes = Nodes::start_mixed(&[3], &server).await;
+    let shard = "bucket set default transactions=true shards=6";
+    assert_reports(&nodes, shard, false, "on every member");
+    nodes.cluster.stop(3).await;
+    nodes.run_all().await;
+    until_ok("the cluster has been upgraded", async || nodes.cluster.cli(shard)).await;
+    let names = fill(&mut nodes.connect(1).await, 100).await;
+    let (code, _, stderr) = run(&mut nodes.command(&server.with_file_name("kv-cli"), &["backup", "partial"]));
+    assert!(code != 0 && stderr.contains("upgrade kv-cli"), "{stderr}");
+
+    nodes.cluster.kill(&[1, 2, 3]);
+    for id in 1..=3 {
+        nodes.cluster.run_program(id, &server);
+    }
+    nodes.run_all().await;
+    nodes.connect(1).await.expect("SET key0001 lost", "-").await;
+    cli(&nodes, "bucket set db1 transactions=true");
+    nodes.cluster.kill(&[1, 2, 3]);
+    nodes.run_all().await;
+    let mut redis = nodes.connect(1).await;
+    until_true("the node has replaced its cached ring", async || redis.last_reply("DBSIZE").await == "100").await;
+    assert_eq!(scan(&mut redis).await, names);
+    redis.expect("GET key0001", "key0001").await;
+}
