@@ -257,6 +257,7 @@ pages! {
     security_examples "docs/operations/security.md"
     streams_examples "docs/reference/streams.md"
     transactions_examples "docs/concepts/transactions.md"
+    shards_examples "docs/concepts/shards.md"
     notifications_examples "docs/reference/notifications.md"
 }
 
