@@ -23,7 +23,7 @@ use super::forwarded::Forwarded;
 use super::plan::{Plan, authorize};
 use super::schedule::aborted;
 use super::script_inputs::Supplier;
-use super::sharding::common_shard;
+use super::slots::common_shard;
 use super::watch::WatchedKeys;
 use crate::arguments::weight;
 use crate::commands::Scope;

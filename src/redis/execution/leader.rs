@@ -25,7 +25,7 @@ use super::plan::check_keys;
 use super::schedule::aborted;
 use super::script_inputs::{ServerCommands, is_server_command};
 use super::scripts::{NOT_IN_SCRIPTS, READ_ONLY_SCRIPT, resolve_in_script, split_keys};
-use super::sharding::{ALL_SLOTS, cross_slot};
+use super::slots::{ALL_SLOTS, cross_slot};
 use super::step::{Decomposed, KeyCall, check_pairs, decompose};
 use crate::commands::atomic::Database;
 use crate::commands::multi::Keyspace;

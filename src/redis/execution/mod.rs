@@ -26,6 +26,7 @@ mod schedule;
 mod script_inputs;
 mod scripts;
 mod sharding;
+mod slots;
 mod step;
 mod subscriptions;
 mod transaction;

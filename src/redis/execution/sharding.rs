@@ -2,21 +2,18 @@
 
 use std::iter::once;
 
-use bytes::Bytes;
-use kv_core::shard::{Shard, hash_slot};
+use kv_core::shard::Shard;
 
 use super::forward::run_commands;
 use super::forwarded::Forwarded;
 use super::plan::Plan;
 use super::scatter;
+use super::slots::common_slot;
 use crate::commands::{Scope, Task, keyspace};
-use crate::error::{CommandError, CommandResult, QUOTE_BYTES_MAX, quote};
+use crate::error::CommandResult;
 use crate::session::Session;
 use crate::store::{Client, unexpected_answer};
 use crate::table::{Call, Handler};
-
-pub const ALL_SLOTS: &str = "CROSSSLOT a command on all keys cannot be part of a transaction or script in a bucket \
-                             with several shards; nothing was written. Send it by itself";
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Destination {
@@ -26,16 +23,6 @@ pub enum Destination {
     /// The shards of its keys.
     Several,
     All,
-}
-
-pub fn cross_slot(one: &[u8], other: &[u8]) -> CommandError {
-    let one = quote(one, QUOTE_BYTES_MAX);
-    let other = quote(other, QUOTE_BYTES_MAX);
-    let message = format!(
-        "CROSSSLOT Keys in request don't hash to the same slot: '{one}' and '{other}'; nothing was written. Give them \
-         the same hash tag in braces, as in {{user1}}:name and {{user1}}:cart"
-    );
-    CommandError::Coded(message.into())
 }
 
 /// For a command outside of a transaction.
@@ -55,35 +42,6 @@ fn among_shards(call: &Call, client: &Client) -> CommandResult<Destination> {
     }
     let slot = common_slot(&mut call.declared_keys())?;
     Ok(slot.map_or(Destination::Any, |slot| Destination::One(client.shard_of_slot(slot))))
-}
-
-/// The shard of keys that are used atomically.
-pub fn common_shard<'a>(mut names: impl Iterator<Item = &'a Bytes>, client: &Client) -> CommandResult<Shard> {
-    if !client.is_sharded() {
-        return Ok(Shard::ONLY);
-    }
-    match common_slot(&mut names)? {
-        Some(slot) => Ok(client.shard_of_slot(slot)),
-        None => Ok(client.any_shard()?),
-    }
-}
-
-/// Checks a command that joins a transaction.
-pub fn check_queued(call: &Call, client: &Client) -> CommandResult<()> {
-    match client.is_sharded() {
-        true if call.command.uses_all_keys() => Err(CommandError::Coded(ALL_SLOTS.into())),
-        true => common_slot(&mut call.declared_keys()).map(drop),
-        false => Ok(()),
-    }
-}
-
-fn common_slot(mut names: &mut dyn Iterator<Item = &Bytes>) -> CommandResult<Option<u16>> {
-    let Some(first) = names.next() else { return Ok(None) };
-    let slot = hash_slot(first);
-    match Iterator::find(&mut names, |name| hash_slot(name) != slot) {
-        Some(other) => Err(cross_slot(first, other)),
-        None => Ok(Some(slot)),
-    }
 }
 
 impl Destination {

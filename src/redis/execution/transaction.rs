@@ -11,7 +11,7 @@ use super::plan::{Plan, authorize, plan};
 use super::prefetch::prefetch;
 use super::schedule::{Schedule, aborted};
 use super::scripts::StagedScripts;
-use super::sharding::check_queued;
+use super::slots::check_queued;
 use super::watch::WatchedKeys;
 use crate::arguments::{memory, weight};
 use crate::error::{CommandError, CommandResult};

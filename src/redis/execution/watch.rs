@@ -13,7 +13,7 @@ use kv_resp::{Protocol, Reply};
 use kv_transactions::state::WatchToken;
 
 use super::runner::run_program;
-use super::sharding::common_shard;
+use super::slots::common_shard;
 use crate::error::{CommandError, CommandResult};
 use crate::store::group::{StepKind, put_words};
 use crate::store::program::Mode;
