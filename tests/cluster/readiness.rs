@@ -6,7 +6,7 @@ use std::time::{Duration, SystemTime};
 use kv::config::SyncPolicy;
 use kv::testing::{Cluster, free_addresses};
 use kv::wire::tls::{Authority, Holder, Tls};
-use kv_test_support::cli::cli;
+use kv_test_support::cli::{cli, cli_json};
 use kv_test_support::files;
 use kv_test_support::http::Http;
 use kv_test_support::inspection::{cluster, roles};
@@ -60,6 +60,8 @@ async fn the_cluster_is_unhealthy_while_a_transactional_replica_catches_up() {
     for key in 0..100 {
         client.put(key.to_string(), vec![0; 1_000_000]).await.unwrap();
     }
+    let log_bytes = || cli_json(&nodes, "bucket shards default")["shards"][0]["group"]["log_bytes"].as_u64();
+    until("the leader has truncated its log", async || log_bytes().filter(|bytes| *bytes < 90_000_000)).await;
     nodes.run_all().await;
     for id in 1..=3 {
         nodes.http(id).until_answers(CLUSTER, 503, r#"["node 3 has not caught up on a transactional bucket"]"#).await;
