@@ -169,6 +169,10 @@ test("the overview shows a transactional bucket and its missing voter", async (t
   const page = await open(t, browser, own.url("/ui"));
   await page.getByRole("cell", { name: "3 of 3" }).waitFor();
   assert.match((await rows(page, "Transactional buckets"))[0].join(" "), /^jobs Node \d/);
+  await own.cli("bucket", "set", "users", "transactions=true", "shards=4");
+  await page.getByRole("cell", { name: "4 of 4 shards" }).waitFor();
+  await page.locator("summary", { hasText: "Shards" }).click();
+  assert.match((await rows(page, "Shards"))[3].join(" "), /^users 3 12288–16383 Node \d/);
   await own.kill(3);
   await page.getByText("Transactional bucket jobs has only 2 of 3 voters.").waitFor();
   await page.close();

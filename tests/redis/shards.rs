@@ -212,7 +212,8 @@ async fn the_previous_release_leaves_a_sharded_bucket_intact() {
     let Some(server) = Release::PREVIOUS.require("kv-server") else { return };
     let mut nodes = Nodes::start_mixed(&[3], &server).await;
     let shard = "bucket set default transactions=true shards=6";
-    assert_reports(&nodes, shard, false, "on every member");
+    // The message depends on the release of the node that gets the request.
+    assert_reports(&nodes, shard, false, "shards");
     nodes.cluster.stop(3).await;
     nodes.run_all().await;
     until_ok("the cluster has been upgraded", async || nodes.cluster.cli(shard)).await;

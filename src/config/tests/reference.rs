@@ -23,13 +23,18 @@ fn with_alternative(half: &str) -> String {
 
 /// Reads both files without cross-key checks. Also returns the keys that they omit.
 fn read(cluster: &str, node: &str) -> (Config, Vec<String>) {
+    let (settings, left_out) = read_settings(cluster, node);
+    (settings.config, left_out)
+}
+
+fn read_settings(cluster: &str, node: &str) -> (Settings, Vec<String>) {
     let (mut all, mut problems, mut path) = (Settings::default(), Problems::default(), Default::default());
     let read_cluster =
         read_file("cluster", cluster, &mut problems, |table| all.config.cluster.read(&mut all.buckets, table));
     let read_node = read_file("node", node, &mut problems, |table| all.read_node(&mut path, table));
     let sources = [read_cluster, read_node].map(|source| source.expect("TOML"));
     let left_out = sources.iter().flat_map(|source| source.defaulted().clone()).collect();
-    (problems.into_result(all.config).unwrap_or_else(|error| panic!("{error}")), left_out)
+    (problems.into_result(all).unwrap_or_else(|error| panic!("{error}")), left_out)
 }
 
 #[test]
@@ -128,9 +133,9 @@ fn each_number_is_read_into_its_own_field() {
                 .flat_map(|line| [line, "\n"])
                 .collect()
         };
-        let config = read(&change(cluster, 0), &change(node, cluster.lines().count())).0;
+        let config = read_settings(&change(cluster, 0), &change(node, cluster.lines().count())).0;
         assert!(!seen.contains(&config), "{key}, line {}", i + 1);
         seen.push(config);
     }
-    assert!(seen.len() > 35 && !seen.contains(&read(cluster, node).0));
+    assert!(seen.len() > 35 && !seen.contains(&read_settings(cluster, node).0));
 }

@@ -228,12 +228,13 @@ fn native() -> Vec<(Takes, ToNode)> {
     ]
 }
 
-fn extensions() -> [(Takes, ClientRequest); 7] {
+fn extensions() -> [(Takes, ClientRequest); 8] {
     [
         (LOGIN, ClientRequest::Capabilities),
         (LOGIN, ClientRequest::Impaired),
         (LOGIN, ClientRequest::ShardRoutes),
         (WATCH, ClientRequest::Shards),
+        (PROGRESS, ClientRequest::ShardPlan),
         (WATCH, ClientRequest::Workload),
         (ADMIN, ClientRequest::Backup(BackupCommand::Roots { snapshot: 0 })),
         (ADMIN, ClientRequest::Restore(RestorePage { held_ms: None, objects: vec![] })),

@@ -203,9 +203,12 @@ impl Allowance {
         is_cluster: bool,
     ) -> Option<Allowance> {
         let says = |reply: &Value, text| reply.error().is_some_and(|error| error.contains(text));
+        let used_no_key = |(command, reply): (&Command, &Value)| {
+            says(reply, "NOSCRIPT") || command.label == "COPY" && says(reply, "ERR")
+        };
         let is_rejected = says(kv, "because of previous errors")
             || command.label.starts_with("XREAD") && says(kv, "ERR")
-            || matches!(kv, Value::Aggregate('*', replies) if replies.iter().any(|reply| says(reply, "NOSCRIPT")));
+            || matches!(kv, Value::Aggregate('*', replies) if command.queued.iter().zip(replies).any(used_no_key));
         if says(redis, "CROSSSLOT") && is_rejected {
             return Some(Allowance::ErrorBeforeSlots);
         }
