@@ -46,12 +46,13 @@ fn among_shards(call: &Call, client: &Client) -> CommandResult<Destination> {
 
 impl Destination {
     /// Adapts a plan for a bucket with one shard.
-    #[inline]
+    #[inline(always)]
     pub fn apply(self, plan: Plan, session: &Session) -> Plan {
+        if self == Destination::One(Shard::ONLY) {
+            return plan;
+        }
         match plan {
-            Plan::Forward(forwarded) if self != Destination::One(Shard::ONLY) => {
-                self.route(forwarded, session).unwrap_or_else(Plan::from)
-            }
+            Plan::Forward(forwarded) => self.route(forwarded, session).unwrap_or_else(Plan::from),
             plan => plan,
         }
     }
