@@ -128,6 +128,8 @@ pub enum Allowance {
     ClusterModeRefusal,
     /// KV reports an invalid command or an unknown script before it checks the slots.
     ErrorBeforeSlots,
+    /// A transaction on a transactional bucket stays in one database.
+    OtherDatabase,
     /// A sharded bucket refuses several slots even if they are on one node.
     OneSlot,
     /// KV lists the subcommands where Redis recommends `HELP`.
@@ -219,6 +221,9 @@ impl Allowance {
         let needs_databases = mentions(command, "databases") || says(redis, "DB index is out of range");
         if is_cluster && needs_databases || says(redis, "in cluster mode") || says(redis, "in Cluster mode") {
             return Some(Allowance::ClusterModeRefusal);
+        }
+        if says(kv, "cannot use another database") && command.queued.iter().any(|part| mentions(part, "DB")) {
+            return Some(Allowance::OtherDatabase);
         }
         let has_undeclared_keys = command
             .queued
