@@ -91,7 +91,7 @@ pub use groups::replace_groups;
 pub use judge::{judge, judge_by};
 pub use last_backup::{BackupAge, LastBackup};
 pub use paths::{ALARMS, BUCKETS, CHANGE, CLUSTER, LIVE, PLAN, RING, ROOT, STORES, TRANSFERS, USERS};
-pub use predecessor::{Predecessor, predecessor};
+pub use predecessor::{Predecessor, predecessor, stopped_predecessor};
 pub use rate_limits::RateLimits;
 pub use reading::{Reader, read};
 pub use records::{

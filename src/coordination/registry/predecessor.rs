@@ -21,9 +21,18 @@ pub struct Predecessor {
 }
 
 /// Returns the store that registering `joiner` would permanently replace. Returns `None` if there is none, if it held
-/// no data, or if it is live (registration then fails anyway).
+/// no data, or if it is live.
 #[boxed]
 pub async fn predecessor(session: &dyn Session, joiner: &Joiner) -> Result<Option<Predecessor>, Error> {
+    match stopped_predecessor(session, joiner).await {
+        Err(Error::NodeAlive { .. }) => Ok(None),
+        result => result,
+    }
+}
+
+/// Like [`predecessor`], but a live store is an error, because its session may expire before the registration.
+#[boxed]
+pub async fn stopped_predecessor(session: &dyn Session, joiner: &Joiner) -> Result<Option<Predecessor>, Error> {
     let registered = read(session, joiner).await?;
     let place = place(&registered, joiner)?;
     let held = |record: &StoreRecord| record.start > 0 && record.state != StoreState::Left;
@@ -33,11 +42,14 @@ pub async fn predecessor(session: &dyn Session, joiner: &Joiner) -> Result<Optio
     let mut live = vec![];
     for node in access::names(session, &paths::path(paths::LIVE)?).await? {
         if let Some(entry) = access::read::<Live>(session, &paths::path(&format!("{}/{node}", paths::LIVE))?).await? {
+            if entry.value.store == store {
+                return Err(Error::NodeAlive { node: place.node(), address: entry.value.address, store });
+            }
             live.push(entry.value.store);
         }
     }
     let is_held_elsewhere = is_held_elsewhere(&registered, store, &live);
-    Ok((!live.contains(&store)).then_some(Predecessor { store, node: place.node(), is_held_elsewhere }))
+    Ok(Some(Predecessor { store, node: place.node(), is_held_elsewhere }))
 }
 
 fn is_held_elsewhere(registered: &RegistryState, store: StoreId, live: &[StoreId]) -> bool {

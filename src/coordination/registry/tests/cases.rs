@@ -134,6 +134,8 @@ async fn predecessor_is_known_before_registering() {
     assert_eq!(before(&fresh(2, 0xb)).await, None, "nobody has come yet");
     register(&*session, &fresh(2, 0xb), 1).await.unwrap();
     assert_eq!(before(&fresh(2, 0xbb)).await, None, "it is alive, and keeps its place");
+    let refusal = crate::registry::stopped_predecessor(&*session, &fresh(2, 0xbb)).await;
+    assert!(matches!(refusal, Err(Error::NodeAlive { store: StoreId(2), .. })), "{refusal:?}");
     assert_eq!(before(&fresh(2, 0xb)).await, None, "it is the same");
     session.close().await.unwrap();
     let old = Predecessor { store: StoreId(2), node: NodeId(2), is_held_elsewhere: false };

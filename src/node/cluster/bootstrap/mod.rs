@@ -276,7 +276,7 @@ async fn register(
     let unset = NodeEntry::new(NodeId::NONE, "");
     let (zone, weight) = ((zone != unset.zone).then_some(zone), (weight != unset.weight).then_some(weight));
     let joiner = Joiner { cluster: None, node, start, address, zone, weight };
-    if !new_disk && let Some(before) = registry::predecessor(session, &joiner).await? {
+    if !new_disk && let Some(before) = registry::stopped_predecessor(session, &joiner).await? {
         vacancies.ask(start.store, &before).map_err(|reason| registry::Error::Awaited { reason })?;
     }
     let Admitted { cluster, name, node, store, epoch, .. } = registry::register(session, &joiner, now_ms).await?;
