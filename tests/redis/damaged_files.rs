@@ -254,7 +254,7 @@ async fn a_rebuild_waits_for_the_other_replicas_and_passes_on_what_they_lack() {
     assert!(!is_quarantined(&nodes, 3));
     nodes.cluster.run(2);
     until_rebuilt(&nodes, 3).await;
-    nodes.cluster.cli("cluster watch").unwrap();
+    until_ok("the rebalance has started and ended", async || nodes.cluster.cli("cluster watch")).await;
     nodes.connect(1).await.expect("SELECT 2; GET lone", "value").await;
     nodes.cluster.cli("write after rebuild 3").unwrap();
     assert!(nodes.http(3).get("/metrics").await.text().contains("kv_store_quarantined 1"));
