@@ -160,7 +160,8 @@ async fn has_voters(group: &Group, targets: BTreeSet<StoreId>, epoch: Epoch) -> 
 
 /// The ring's stores that are not permanently lost.
 fn members(services: &Services) -> BTreeSet<StoreId> {
-    let (view, presence) = (services.node.ring.load(), services.presence.borrow().clone());
+    let view = services.node.ring.load();
+    let presence = services.presence.borrow().clone();
     let served = view.ring.members().iter().filter(|member| member.node != NodeId::NONE).map(|member| member.store);
     served.filter(|store| !presence.as_ref().is_some_and(|presence| presence.is_lost(*store))).collect()
 }

@@ -262,7 +262,9 @@ mod tests {
         #[test]
         fn a_cache_has_no_stale_name_after_a_poll(steps in prop::collection::vec((0..16, 0..4_u8), 0..200)) {
             let names = [1, 2, 3, FEED_BYTES_MAX - NAME_OVERHEAD_BYTES].map(|length| Bytes::from(vec![0; length]));
-            let (mut tracking, mut poll, mut now_ms) = (Tracking::new(0, Shard::ONLY), FeedPoll::default(), 0);
+            let mut tracking = Tracking::new(0, Shard::ONLY);
+            let mut poll = FeedPoll::default();
+            let mut now_ms = 0;
             let mut is_stale = BTreeMap::new();
             for (number, (action, name)) in (1..).zip(steps) {
                 let name = &names[usize::from(name)];
