@@ -16,7 +16,7 @@ use kv_core::transfer::log_search::{LogPage, LogQuery};
 use kv_core::version::{Context, Timestamp};
 use serde::{Deserialize, Serialize};
 
-use super::handshake::{VERSION_6, VERSION_7};
+use super::handshake::{VERSION_6, VERSION_7, VERSION_8};
 pub use crate::compat::{PeerMessage, PeerReply};
 use crate::publication::{MessageBatch, Publication};
 use crate::report::StatsReport;
@@ -90,6 +90,8 @@ pub enum PeerRequest {
     FollowFilter { is_first: bool, lease_ms: u32 },
     /// The sender's measurements and its verdict on itself. Not answered. A verdict expires unless it is repeated.
     Health(Box<HealthReport>),
+    /// Like `EnableVersion7`, for version 8.
+    EnableVersion8,
 }
 
 /// The requests of anti-entropy and transfers that [`crate::exchange`] lacks.
@@ -293,6 +295,7 @@ impl PeerRequest {
             PeerRequest::EnableVersion7
             | PeerRequest::Health(_)
             | PeerRequest::Repair { request: RepairRequest::CheckReadable, .. } => VERSION_7,
+            PeerRequest::EnableVersion8 => VERSION_8,
             PeerRequest::EnableCollections
             | PeerRequest::EnableStreams
             | PeerRequest::EnableVersion6
@@ -324,6 +327,7 @@ impl PeerRequest {
             | PeerRequest::EnableStreams
             | PeerRequest::EnableVersion6
             | PeerRequest::EnableVersion7
+            | PeerRequest::EnableVersion8
             | PeerRequest::Workload
             | PeerRequest::InvalidateFunctions
             | PeerRequest::ExpectRepeat { .. }

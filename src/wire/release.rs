@@ -3,7 +3,7 @@
 //! A rolling upgrade starts from the previous release only. Clients of every release are served.
 
 /// The oldest protocol version on a connection between nodes: the newest version of the previous release.
-pub const PEER_VERSION_MIN: u16 = 6;
+pub const PEER_VERSION_MIN: u16 = 7;
 
 /// The version that the programs of the releases before 0.1.3 report.
 const REPORTED: &str = "0.1.0";
@@ -23,6 +23,7 @@ impl Release {
             4 => ("0.1.2", "88a9931"),
             5 => ("0.1.3", "3c1a86e"),
             6 => ("0.1.4", "21b2148"),
+            7 => ("0.1.5", "e8fb0f8"),
             _ => return None,
         };
         Some(Release { number, commit })
@@ -47,7 +48,7 @@ pub fn correct_version(version: &mut String, protocol: u16) {
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[error(
     "a node of release {number}, commit {commit}, cannot share a cluster with release {}: upgrade every older node \
-     to release 0.1.4, commit 21b2148, first",
+     to release 0.1.5, commit e8fb0f8, first",
     env!("CARGO_PKG_VERSION")
 )]
 pub struct PeerTooOld {
@@ -69,8 +70,9 @@ mod tests {
 
     #[test]
     fn only_nodes_since_the_previous_release_are_accepted() {
-        let refused = [1, 3, 4, 5, 6, 7].map(|protocol| check_peer(protocol).err().map(|error| error.commit));
-        assert_eq!(refused, [Some("0f377e1"), Some("3d486cb"), Some("88a9931"), Some("3c1a86e"), None, None]);
+        let refused = [1, 3, 4, 5, 6, 7, 8].map(|protocol| check_peer(protocol).err().map(|error| error.commit));
+        assert_eq!(refused[..5], ["0f377e1", "3d486cb", "88a9931", "3c1a86e", "21b2148"].map(Some));
+        assert_eq!(refused[5..], [None, None]);
     }
 
     #[test]

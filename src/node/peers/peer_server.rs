@@ -46,6 +46,7 @@ impl PeerServer {
             PeerRequest::EnableStreams => _ = redis.gate.enable(Feature::Streams),
             PeerRequest::EnableVersion6 => _ = redis.gate.enable(Feature::Version6),
             PeerRequest::EnableVersion7 => _ = redis.gate.enable(Feature::Version7),
+            PeerRequest::EnableVersion8 => _ = redis.gate.enable(Feature::Version8),
             PeerRequest::Group(message) => {
                 let responder = Responder::new(id, self.outbox.clone());
                 if let Ok(groups) = redis.groups.get() {

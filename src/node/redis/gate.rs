@@ -12,7 +12,7 @@ use std::sync::atomic::{AtomicBool, AtomicU16, Ordering};
 use std::time::Duration;
 
 use kv_storage::{Batch, Engine, Space, StorageError};
-use kv_wire::handshake::{VERSION_6, VERSION_7, VERSION_OF_COLLECTIONS, VERSION_OF_STREAMS};
+use kv_wire::handshake::{VERSION_6, VERSION_7, VERSION_8, VERSION_OF_COLLECTIONS, VERSION_OF_STREAMS};
 use kv_wire::peer::PeerRequest;
 use tokio::sync::watch;
 
@@ -34,10 +34,13 @@ pub enum Feature {
     Version6 = VERSION_6,
     /// The messages and stored encodings that release 0.1.5 adds.
     Version7 = VERSION_7,
+    /// Those that release 0.1.6 adds.
+    Version8 = VERSION_8,
 }
 
 impl Feature {
-    const ALL: [Feature; 4] = [Feature::Collections, Feature::Streams, Feature::Version6, Feature::Version7];
+    const ALL: [Feature; 5] =
+        [Feature::Collections, Feature::Streams, Feature::Version6, Feature::Version7, Feature::Version8];
 
     /// The newest feature of a protocol version.
     pub fn of(version: u16) -> Option<Feature> {
@@ -50,6 +53,7 @@ impl Feature {
             Feature::Streams => PeerRequest::EnableStreams,
             Feature::Version6 => PeerRequest::EnableVersion6,
             Feature::Version7 => PeerRequest::EnableVersion7,
+            Feature::Version8 => PeerRequest::EnableVersion8,
         }
     }
 
@@ -60,6 +64,7 @@ impl Feature {
             Feature::Streams => b"streams-enabled",
             Feature::Version6 => b"version-6-enabled",
             Feature::Version7 => b"version-7-enabled",
+            Feature::Version8 => b"version-8-enabled",
         }
     }
 
