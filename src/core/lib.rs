@@ -10,6 +10,7 @@
 //! | placement and rebalancing | [`ring`], [`transfer`] |
 //! | replication | [`path`], [`quorum`], [`version`], [`hint`] |
 //! | repair and tombstone purging | [`anti_entropy`], [`merkle`], [`reap`] |
+//! | lost and damaged stores | [`recovery`] |
 //! | overload and clock skew | [`shedding`], [`backoff`], [`yielding`], `allowance`, [`skew`] |
 //! | slow nodes and bad links | [`impairment`] |
 //! | encoding | [`msgpack`], [`form`], [`blob`], [`hash`] |
@@ -41,6 +42,7 @@ pub mod mutants;
 pub mod path;
 pub mod quorum;
 pub mod reap;
+pub mod recovery;
 pub mod request;
 pub mod ring;
 pub mod shard;

@@ -224,6 +224,30 @@ pub enum Mutant {
     /// A damaged store is replaced before the other primaries have the writes that only it has.
     #[cfg(feature = "mutants")]
     RebuildWithoutPush,
+    /// A damaged replica of a shard is discarded as soon as the others have a majority.
+    #[cfg(feature = "mutants")]
+    DiscardDamagedReplica,
+    /// A store whose journal has lost its end is replaced, together with the writes that are still readable.
+    #[cfg(feature = "mutants")]
+    ReplaceCutStore,
+    /// Such a store does not start while another replica of its data is not serving.
+    #[cfg(feature = "mutants")]
+    RefuseCutStore,
+    /// Such a store votes and counts in quorums as if it had lost nothing.
+    #[cfg(feature = "mutants")]
+    TrustCutStore,
+    /// The checks before a removal ignore shards, and a shard without a replica restarts empty.
+    #[cfg(feature = "mutants")]
+    GuardOnlyPartitions,
+    /// A partition without a copy blocks every rebalance, whatever the operator accepts.
+    #[cfg(feature = "mutants")]
+    IgnoreAcceptedLoss,
+    /// A replica of a shard follows a leader whose log contradicts its committed entries.
+    #[cfg(feature = "mutants")]
+    IgnoreDivergedShard,
+    /// Likewise in the coordination service.
+    #[cfg(feature = "mutants")]
+    IgnoreDivergedMetadata,
 }
 
 #[cfg(feature = "mutants")]

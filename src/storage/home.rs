@@ -25,6 +25,14 @@ use super::{Engine, Space, StorageError};
 /// Returns the free bytes on a home's disk, if known.
 pub type FreeSpace = Box<dyn Fn() -> Option<u64> + Send>;
 
+/// Says that a journal may have ended early.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct JournalCut {
+    pub detail: String,
+    /// False if nothing indicates that the missing part was fsynced.
+    pub lacks_synced_writes: bool,
+}
+
 /// Exclusive access to a store's persistent state. Its methods may block on the disk.
 pub trait Home: Send {
     fn identity(&self) -> &Identity;
@@ -99,6 +107,29 @@ pub trait Home: Send {
 
     /// Opens the engine. Later calls return the same one.
     fn open_engine(&mut self) -> Result<Arc<dyn Engine>, StorageError>;
+
+    /// Whether [`Home::open_engine`] has failed only because the journals lack fsynced writes.
+    #[doc(hidden)]
+    fn can_salvage(&self) -> bool {
+        false
+    }
+
+    /// Keeps what is readable of the journals and moves the rest aside, so that the engine opens with a [`JournalCut`].
+    #[doc(hidden)]
+    fn salvage(&mut self) -> Result<(), StorageError> {
+        Ok(())
+    }
+
+    /// Known once the engine is open. It survives restarts until [`Home::clear_journal_cut`].
+    #[doc(hidden)]
+    fn journal_cut(&self) -> Option<JournalCut> {
+        None
+    }
+
+    #[doc(hidden)]
+    fn clear_journal_cut(&mut self) -> Result<(), StorageError> {
+        Ok(())
+    }
 
     /// Upgrades the data of an older release to the newest format, which that release refuses. The engine rewrites the
     /// data in the background.

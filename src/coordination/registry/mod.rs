@@ -62,6 +62,7 @@ mod founding;
 mod groups;
 mod judge;
 mod last_backup;
+pub mod losses;
 mod paths;
 mod place;
 mod plan;

@@ -1,0 +1,5 @@
+//! Recovery from lost and damaged stores.
+
+mod step;
+
+pub use self::step::{Problem, Step};

@@ -1,0 +1,40 @@
+//! Problems and their next steps as values. Status makes its text from them, and tests follow them.
+
+use serde::{Deserialize, Serialize};
+
+use crate::id::{NodeId, StoreId};
+
+/// Something that keeps the cluster from being healthy.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Problem {
+    pub summary: String,
+    pub step: Step,
+    /// Applies instead of `step` if the data that it needs is permanently lost, which only an operator knows.
+    pub if_lost: Option<Step>,
+}
+
+/// An operator's action.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Step {
+    /// The cluster continues by itself, or after the step of another problem.
+    Wait,
+    /// Start the node on its data directory.
+    Start { node: NodeId },
+    /// Start these voters, of which a majority needs `needed`.
+    StartVoters { nodes: Vec<NodeId>, needed: u32 },
+    /// Repair the disk or free space on it, and restart the node.
+    RepairDisk { node: NodeId },
+    /// Stop the node, run `kv-server salvage`, and start it.
+    Salvage { node: NodeId },
+    /// Stop the node, move its data directory away, and start it with `--new-disk`.
+    ReplaceDisk { node: NodeId },
+    /// Stop all nodes, run `kv-server recover` on the one with the latest log, and start that one first.
+    RecoverCoordination,
+    /// `kv-cli cluster forget`.
+    Forget { node: NodeId, store: StoreId },
+    /// `kv-cli cluster commit --accept-loss`.
+    AcceptLoss,
+    /// Restore a backup if keys are missing, and delete this znode.
+    Dismiss { path: String },
+}
