@@ -4,6 +4,7 @@
 
 use bytes::Bytes;
 use kv_core::impairment::{ImpairedNodes, Impairment};
+use kv_core::recovery::{Losses, Problem};
 use kv_core::request::Failure;
 use kv_core::shard::SlotRange;
 use serde::{Deserialize, Serialize};
@@ -33,6 +34,12 @@ pub enum ClientRequest {
     Shards,
     /// Answered by `ShardMoves`, for the staged actions.
     ShardPlan,
+    /// Answered by `Problems`. This and the following are from version 8.
+    Problems,
+    /// Answered by `Losses`, which include those that the staged actions would cause.
+    Losses,
+    /// Answered by `Losses`. It has no effect unless they are the current ones.
+    AcceptLoss(Losses),
 }
 
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
@@ -68,6 +75,8 @@ pub enum ClientResponse {
     ShardRoutes(ShardRoutes),
     Shards(Vec<ShardReport>),
     ShardMoves(Vec<ShardMove>),
+    Problems(Vec<Problem>),
+    Losses(Losses),
 }
 
 impl ClientRequest {
@@ -80,7 +89,10 @@ impl ClientRequest {
             | ClientRequest::Impaired
             | ClientRequest::ShardRoutes
             | ClientRequest::Shards
-            | ClientRequest::ShardPlan => 0,
+            | ClientRequest::ShardPlan
+            | ClientRequest::Problems
+            | ClientRequest::Losses => 0,
+            ClientRequest::AcceptLoss(losses) => size_of_val(&losses.shards[..]),
             ClientRequest::Restore(page) => crate::peer::weight_of(&page.objects),
         }
     }
@@ -102,6 +114,8 @@ impl ClientResponse {
             ClientResponse::ShardRoutes(routes) => routes.values().flatten().count() * size_of::<ShardRoute>(),
             ClientResponse::Shards(shards) => size_of_val(&shards[..]),
             ClientResponse::ShardMoves(moves) => size_of_val(&moves[..]),
+            ClientResponse::Problems(problems) => problems.iter().map(|problem| problem.summary.len()).sum(),
+            ClientResponse::Losses(losses) => size_of_val(&losses.shards[..]),
             ClientResponse::Roots(roots) => roots.0.len() * size_of::<(u16, u128)>(),
             ClientResponse::Restored(positions) => size_of_val(&positions.0[..]),
         }

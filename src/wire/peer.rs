@@ -10,6 +10,7 @@ use kv_core::collection::Kind;
 use kv_core::id::{Epoch, NodeId, Partition, StoreId};
 use kv_core::impairment::HealthReport;
 use kv_core::key::Key;
+use kv_core::recovery::StoreReport;
 use kv_core::request::{Failure, Request, Value};
 use kv_core::topic_filter::FilterUpdate;
 use kv_core::transfer::log_search::{LogPage, LogQuery};
@@ -92,6 +93,8 @@ pub enum PeerRequest {
     Health(Box<HealthReport>),
     /// Like `EnableVersion7`, for version 8.
     EnableVersion8,
+    /// Answered by `StoreReport`. With a time, the receiver starts to read all its data, unless it has since then.
+    StoreReport { verified_within_ms: Option<u64> },
 }
 
 /// The requests of anti-entropy and transfers that [`crate::exchange`] lacks.
@@ -277,6 +280,7 @@ pub enum PeerResponse {
     Stats(Box<StatsReport>),
     Log(Box<LogPage>),
     Readable,
+    StoreReport(Box<StoreReport>),
     Filter(Box<FilterUpdate>),
     /// Each object of `rest` needs a request of its own.
     Ingested {
@@ -295,7 +299,7 @@ impl PeerRequest {
             PeerRequest::EnableVersion7
             | PeerRequest::Health(_)
             | PeerRequest::Repair { request: RepairRequest::CheckReadable, .. } => VERSION_7,
-            PeerRequest::EnableVersion8 => VERSION_8,
+            PeerRequest::EnableVersion8 | PeerRequest::StoreReport { .. } => VERSION_8,
             PeerRequest::EnableCollections
             | PeerRequest::EnableStreams
             | PeerRequest::EnableVersion6
@@ -328,6 +332,7 @@ impl PeerRequest {
             | PeerRequest::EnableVersion6
             | PeerRequest::EnableVersion7
             | PeerRequest::EnableVersion8
+            | PeerRequest::StoreReport { .. }
             | PeerRequest::Workload
             | PeerRequest::InvalidateFunctions
             | PeerRequest::ExpectRepeat { .. }
@@ -364,6 +369,7 @@ impl PeerResponse {
         match self {
             PeerResponse::Evaluated(result) => result.as_ref().map_or(0, Bytes::len),
             PeerResponse::Receivers(_) | PeerResponse::Copied { .. } | PeerResponse::Readable => 0,
+            PeerResponse::StoreReport(report) => size_of::<u64>() * (report.shards.len() + report.incomplete.len()),
             PeerResponse::Delivered(counts) => size_of_val(&counts[..]),
             PeerResponse::Clients(found) => found.lines.len(),
             PeerResponse::Workload(report) => report.weight(),

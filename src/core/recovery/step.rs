@@ -13,6 +13,12 @@ pub struct Problem {
     pub if_lost: Option<Step>,
 }
 
+impl Problem {
+    pub(super) fn new(summary: String, step: Step) -> Problem {
+        Problem { summary, step, if_lost: None }
+    }
+}
+
 /// An operator's action.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -21,12 +27,12 @@ pub enum Step {
     Wait,
     /// Start the node on its data directory.
     Start { node: NodeId },
-    /// Start these voters, of which a majority needs `needed`.
+    /// Start at least `needed` of these voters.
     StartVoters { nodes: Vec<NodeId>, needed: u32 },
+    /// `kv-cli cluster voters`.
+    SetVoters { nodes: Vec<NodeId> },
     /// Repair the disk or free space on it, and restart the node.
     RepairDisk { node: NodeId },
-    /// Stop the node, run `kv-server salvage`, and start it.
-    Salvage { node: NodeId },
     /// Stop the node, move its data directory away, and start it with `--new-disk`.
     ReplaceDisk { node: NodeId },
     /// Stop all nodes, run `kv-server recover` on the one with the latest log, and start that one first.

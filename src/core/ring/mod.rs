@@ -196,9 +196,15 @@ impl Ring {
         self.members.iter().find(|m| m.node == node)
     }
 
-    /// The node that serves `store`, or the reserved node ID 0 if the store is not a member.
+    /// The node that serves `store`, or that has replaced it. The reserved node ID 0 if there is none.
     pub fn node_of(&self, store: StoreId) -> NodeId {
-        self.member(store).map_or(NodeId::NONE, |m| m.node)
+        let Some(member) = self.member(store) else { return NodeId::NONE };
+        if member.node != NodeId::NONE {
+            return member.node;
+        }
+        // A replaced store has no node, but keeps its address.
+        let successor = self.members.iter().find(|other| other.address == member.address && other.node != NodeId::NONE);
+        successor.map_or(NodeId::NONE, |successor| successor.node)
     }
 
     /// Counts the partitions for which at most half of the primaries are reached. A store without a node never is.

@@ -39,9 +39,13 @@ impl ClientRequest {
             ClientRequest::Capabilities => Some(BackupRequest::Release { snapshot }),
             ClientRequest::Workload => Some(BackupRequest::Keep { snapshot }),
             ClientRequest::Backup(command) => command.clone().into_released(),
-            ClientRequest::Impaired | ClientRequest::ShardRoutes | ClientRequest::Shards | ClientRequest::ShardPlan => {
-                None
-            }
+            ClientRequest::Impaired
+            | ClientRequest::ShardRoutes
+            | ClientRequest::Shards
+            | ClientRequest::ShardPlan
+            | ClientRequest::Problems
+            | ClientRequest::Losses
+            | ClientRequest::AcceptLoss(_) => None,
             ClientRequest::Restore(page) => {
                 Some(BackupRequest::Read { snapshot, after: Some(frame::to_bytes(page)), strays: false })
             }
@@ -75,7 +79,9 @@ impl ClientResponse {
             ClientResponse::Impaired(_)
             | ClientResponse::ShardRoutes(_)
             | ClientResponse::Shards(_)
-            | ClientResponse::ShardMoves(_) => unreachable!("no released request has this response"),
+            | ClientResponse::ShardMoves(_)
+            | ClientResponse::Problems(_)
+            | ClientResponse::Losses(_) => unreachable!("no released request has this response"),
         };
         BackupAnswer::Page(Objects { next: Some(cursor), ..Objects::default() })
     }

@@ -1,15 +1,17 @@
 //! Safety checks for the automatic removal of a node that is down.
 //!
 //! A failure alone never moves data; only a membership change does. A node is removed automatically only if it has been
-//! down long enough, the other primaries of its partitions are live and in sync, its zone has no outage, and no
+//! down long enough, the other replicas of its data are live and in sync, its zone has no outage, and no
 //! rebalance is running.
 
 use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Action, Party, Plan, Refusal, Situation, Standing, plan};
+use super::{Action, Plan, Refusal, Situation, Standing, plan};
 use crate::id::{NodeId, Partition, StoreId};
+use crate::recovery::{Availability, Copies, Inventory, Obstacle, StoreFacts};
+use crate::ring::Slice;
 
 /// A member that is down.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -51,17 +53,32 @@ pub fn may_remove(
     running: Option<u64>,
     after_ms: u64,
 ) -> Result<Plan, Hold> {
+    let stores = situation.parties.iter().map(|party| {
+        let is_up = party.is_live && party.standing != Standing::Replaced;
+        let availability = if is_up { Availability::Up } else { Availability::Down };
+        let needs_repair = unsynced.iter().filter(|(store, _)| *store == party.store).map(|(_, at)| *at).collect();
+        (party.store, StoreFacts { needs_repair, ..StoreFacts::new(party.node, availability) })
+    });
+    let partitions = situation.owners.iter().map(|owners| Slice { owners: owners.clone(), ..Slice::default() });
+    let inventory = Inventory { stores: stores.collect(), partitions: partitions.collect(), ..Inventory::default() };
+    plan_removal(situation, suspect, || Copies::of(inventory), running, after_ms)
+}
+
+/// Like [`may_remove`], which knows neither buckets nor shards.
+pub fn plan_removal(
+    situation: &Situation,
+    suspect: Suspect,
+    copies: impl FnOnce() -> Copies,
+    running: Option<u64>,
+    after_ms: u64,
+) -> Result<Plan, Hold> {
     let of_node = || situation.parties.iter().filter(|party| party.node == suspect.node);
     let stores: BTreeSet<StoreId> = of_node().map(|party| party.store).collect();
-    let of_it = || {
-        let owned = situation.owners.iter().enumerate().map(|(p, owners)| (Partition(p as u16), owners));
-        owned.filter(|(_, owners)| owners.iter().any(|store| stores.contains(store)))
-    };
     // A node that the running rebalance removes has no partitions in its target, but is not idle until it ends.
     let goes = || of_node().any(|party| matches!(party.standing, Standing::Leaving | Standing::Removed));
     match running {
         Some(number) if goes() => return Err(Hold::ChangeRuns { number }),
-        _ if of_it().next().is_none() => return Err(Hold::Idle),
+        _ if !situation.owners.iter().flatten().any(|store| stores.contains(store)) => return Err(Hold::Idle),
         Some(number) => return Err(Hold::ChangeRuns { number }),
         None => {}
     }
@@ -78,21 +95,16 @@ pub fn may_remove(
     if suspect.down_ms < after_ms {
         return Err(Hold::NotYet { left_ms: after_ms - suspect.down_ms });
     }
-    let others = |holds: &dyn Fn(Partition, &Party) -> bool| {
-        let mut nodes = BTreeSet::new();
-        for (partition, owners) in of_it() {
-            let owning = situation.parties.iter().filter(|p| owners.contains(&p.store) && !stores.contains(&p.store));
-            nodes.extend(owning.filter(|party| holds(partition, party)).map(|party| party.node));
-        }
-        nodes.into_iter().collect::<Vec<_>>()
-    };
-    let down = others(&|_, party| !party.is_live || party.standing == Standing::Replaced);
-    if !down.is_empty() {
-        return Err(Hold::OthersDown { nodes: down });
-    }
-    let lacking = others(&|partition, party| unsynced.contains(&(party.store, partition)));
-    if !lacking.is_empty() {
-        return Err(Hold::NotInSync { nodes: lacking });
+    let copies = copies();
+    for store in stores {
+        copies.check_others(store).map_err(|obstacle| match obstacle {
+            Obstacle::Down(nodes) => Hold::OthersDown { nodes },
+            Obstacle::Repairing(nodes) => Hold::NotInSync { nodes },
+            Obstacle::OnlyCopy(_) => {
+                let unreplicated = copies.sets_of(store).filter(|set| set.replicas.len() == 1);
+                Hold::Refused(Refusal::NoSource { partitions: unreplicated.count() as u32 })
+            }
+        })?;
     }
     let plan = plan(situation, &[Action::Remove { node: suspect.node }]);
     match plan.refusals.first() {

@@ -1,0 +1,107 @@
+//! Derives the steps that lead from any state to a healthy cluster.
+//!
+//! The order matters. The coordination service comes first, because every other step needs it. Stores that may return
+//! come before any step that gives up data, and the records of past losses come last.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+
+use super::{Availability, Copies, CopyState, Losses, Problem, Step, StoreFacts, list};
+use crate::id::{NodeId, StoreId};
+
+/// The facts besides the copies.
+#[derive(Clone, Debug, Default)]
+pub struct Circumstances {
+    /// Whether the reporting node has a working session with the coordination service.
+    pub is_connected: bool,
+    pub is_rebalancing: bool,
+    pub damage: BTreeMap<NodeId, DamageReport>,
+    /// The description of each possible loss that an operator has not dismissed, by the path of its record.
+    pub past_losses: BTreeMap<String, String>,
+}
+
+/// Says why a node has not rebuilt its damaged store yet.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct DamageReport {
+    pub damage: String,
+    pub obstacle: String,
+    /// `None` from an older release.
+    #[serde(default)]
+    pub step: Option<Step>,
+}
+
+/// Empty if the cluster is healthy.
+pub fn problems(copies: &Copies, circumstances: &Circumstances) -> Vec<Problem> {
+    if !circumstances.is_connected {
+        return vec![of_coordination(copies)];
+    }
+    let losses = copies.losses();
+    let stores = copies.inventory.stores.iter().filter(|(_, facts)| facts.availability != Availability::Gone);
+    let stores = BTreeMap::from_iter(stores.map(|(store, facts)| ((facts.node, *store), facts)));
+    let mut problems = vec![];
+    let mut damaged = vec![];
+    for ((node, store), facts) in stores {
+        match (circumstances.damage.get(&node), &facts.report) {
+            (Some(report), _) => damaged.push(of_damage(node, report)),
+            (None, _) if facts.availability == Availability::Down => problems.push(of_down(store, facts, &losses)),
+            (None, Some(report)) if report.is_damaged => {
+                damaged.push(Problem::new(format!("Node {node} is rebuilding its damaged store."), Step::Wait));
+            }
+            (None, _) => {}
+        }
+        if let Some(fault) = facts.report.as_ref().and_then(|report| report.disk_fault.as_ref()) {
+            problems.push(Problem::new(format!("Node {node} refuses writes: {fault}."), Step::RepairDisk { node }));
+        }
+    }
+    problems.extend(damaged);
+    if !losses.is_empty() {
+        problems.push(Problem::new(format!("No healthy store has a whole copy of {losses}."), Step::AcceptLoss));
+    }
+    problems.extend(of_progress(copies, circumstances));
+    for (path, description) in &circumstances.past_losses {
+        problems.push(Problem::new(format!("{description}."), Step::Dismiss { path: path.clone() }));
+    }
+    problems
+}
+
+fn of_coordination(copies: &Copies) -> Problem {
+    let needed = copies.voters.len() / 2 + 1;
+    let down = Vec::from_iter(copies.voters.iter().filter(|voter| !voter.is_up()).map(|voter| voter.node));
+    let up = copies.voters.len() - down.len();
+    if up >= needed || down.is_empty() {
+        return Problem::new("The queried node is not connected to the coordination service.".into(), Step::Wait);
+    }
+    let nodes = BTreeSet::from_iter(down).into_iter().collect();
+    Problem {
+        summary: "The coordination service lacks a majority of its voters.".into(),
+        step: Step::StartVoters { nodes, needed: (needed - up) as u32 },
+        if_lost: Some(Step::RecoverCoordination),
+    }
+}
+
+fn of_down(store: StoreId, facts: &StoreFacts, losses: &Losses) -> Problem {
+    let node = facts.node;
+    let step = Step::Start { node };
+    if !facts.is_departing {
+        return Problem { summary: format!("Node {node} is down."), step, if_lost: Some(Step::ReplaceDisk { node }) };
+    }
+    let if_lost = if losses.stores.contains(&store) { Step::AcceptLoss } else { Step::Forget { node, store } };
+    let summary = format!("Node {node} was removed, and its store may have data that the others lack.");
+    Problem { summary, step, if_lost: Some(if_lost) }
+}
+
+fn of_damage(node: NodeId, DamageReport { damage, obstacle, step }: &DamageReport) -> Problem {
+    let summary = format!("Node {node} has a damaged store ({damage}). It cannot rebuild its store yet: {obstacle}.");
+    Problem::new(summary, step.clone().unwrap_or(Step::Wait))
+}
+
+fn of_progress(copies: &Copies, circumstances: &Circumstances) -> Option<Problem> {
+    let mut nodes = copies.recovering_nodes();
+    let of_shards = copies.sets.iter().filter(|set| !set.is_partition()).flat_map(|set| &set.replicas);
+    nodes.extend(of_shards.filter(|replica| replica.state == CopyState::Damaged).map(|replica| replica.node));
+    if !nodes.is_empty() {
+        return Some(Problem::new(format!("Data is being copied to node {}.", list(nodes)), Step::Wait));
+    }
+    circumstances.is_rebalancing.then(|| Problem::new("A rebalance is running.".into(), Step::Wait))
+}

@@ -1,0 +1,120 @@
+use std::collections::BTreeSet;
+
+use super::*;
+use crate::bucket::{BucketSettings, Buckets};
+use crate::group::{GroupSpec, Phase};
+use crate::id::{Epoch, NodeId, Partition, StoreId};
+use crate::ring::Slice;
+use crate::shard::{ShardSpec, SlotRange};
+
+fn slice(stores: [u128; 3]) -> Slice {
+    Slice { owners: stores.map(StoreId).into(), ..Slice::default() }
+}
+
+/// Two partitions are on stores 1, 2 and 3, and a shard is on 3, 4 and 5.
+fn inventory(cache: BucketSettings) -> Inventory {
+    let group = GroupSpec { phase: Phase::Active, ..GroupSpec::new("jobs", Epoch::default()) };
+    let shard = ShardSpec { group, slots: SlotRange { first: 0, last: 99 }, place: Some(slice([3, 4, 5])) };
+    let jobs = BucketSettings { transactions: true, ..BucketSettings::default() };
+    let buckets = Buckets::resolve([("jobs".into(), jobs), ("cache".into(), cache)].into());
+    Inventory {
+        stores: (1..=5).map(|id| (StoreId(id.into()), StoreFacts::new(NodeId(id), Availability::Up))).collect(),
+        partitions: vec![slice([1, 2, 3]), slice([2, 3, 1])],
+        buckets: buckets.with_groups([("jobs".into(), vec![shard])].into()),
+        voters: [1, 2, 3].map(StoreId).into(),
+        accepted_groups: BTreeSet::new(),
+    }
+}
+
+fn healthy() -> Copies {
+    Copies::of(inventory(BucketSettings::default()))
+}
+
+impl Copies {
+    fn with(mut self, stores: &[u128], change: impl Fn(&mut StoreFacts)) -> Copies {
+        for store in stores {
+            change(self.inventory.stores.get_mut(&StoreId(*store)).unwrap());
+        }
+        Copies::of(self.inventory)
+    }
+
+    fn steps(&self, is_connected: bool) -> Vec<(Step, Option<Step>)> {
+        let problems = problems(self, &Circumstances { is_connected, ..Circumstances::default() });
+        problems.into_iter().map(|problem| (problem.step, problem.if_lost)).collect()
+    }
+}
+
+fn down(facts: &mut StoreFacts) {
+    facts.availability = Availability::Down;
+}
+
+fn removed(facts: &mut StoreFacts) {
+    facts.availability = Availability::Down;
+    facts.is_departing = true;
+}
+
+fn gone(facts: &mut StoreFacts) {
+    facts.availability = Availability::Gone;
+}
+
+fn unreadable(partition: u16) -> impl Fn(&mut StoreFacts) {
+    move |facts| {
+        let report = facts.report.get_or_insert_default();
+        report.is_damaged = true;
+        report.unreadable.insert(Partition(partition));
+    }
+}
+
+#[test]
+fn a_shard_is_guarded_like_a_partition() {
+    assert_eq!(healthy().with(&[5], down).check_others(StoreId(4)), Err(Obstacle::Down(vec![NodeId(5)])));
+    assert_eq!(healthy().with(&[5], down).check_others(StoreId(1)), Ok(()));
+    assert!(healthy().with(&[3, 4, 5], down).losses().is_empty(), "they may return");
+    assert_eq!(healthy().with(&[3, 4, 5], removed).losses().to_string(), "slots 0-99 of bucket jobs");
+    assert!(healthy().with(&[3, 4], gone).last_copy_on(StoreId(5)).is_some());
+}
+
+#[test]
+fn an_unreadable_store_is_given_up_only_if_its_writes_are_elsewhere() {
+    assert!(healthy().has_writes_elsewhere(StoreId(1)));
+    assert!(!healthy().with(&[2], down).has_writes_elsewhere(StoreId(1)));
+    let single_writes = Copies::of(inventory(BucketSettings { w: 1.into(), ..BucketSettings::default() }));
+    assert!(!single_writes.has_writes_elsewhere(StoreId(1)));
+    assert!(single_writes.has_writes_elsewhere(StoreId(4)));
+    assert_eq!(single_writes.with(&[1], gone).lost_quorums().len(), 1);
+    assert!(healthy().with(&[1], gone).lost_quorums().is_empty());
+}
+
+#[test]
+fn a_bucket_with_one_replica_loses_its_partition_with_one_store() {
+    let copies = Copies::of(inventory(BucketSettings { n: Some(1), ..BucketSettings::default() })).with(&[2], gone);
+    assert_eq!(copies.losses().to_string(), "partitions 1 of bucket cache");
+    assert!(copies.with(&[2], |facts| facts.is_loss_accepted = true).losses().is_empty());
+}
+
+#[test]
+fn the_last_whole_copy_of_a_partition_is_rebuilt_last() {
+    let copies = healthy().with(&[1, 2], unreadable(0)).with(&[3], unreadable(1));
+    assert!(matches!(copies.check_others(StoreId(3)), Err(Obstacle::OnlyCopy(_))));
+    assert_eq!(copies.check_others(StoreId(1)), Ok(()));
+    assert!(copies.losses().is_empty());
+    assert_eq!(copies.with(&[3], unreadable(0)).losses().partitions, [Partition(0)].into());
+}
+
+#[test]
+fn a_store_that_may_return_comes_before_the_acceptance_of_a_loss() {
+    assert_eq!(healthy().steps(true), []);
+    let node = NodeId(4);
+    let start = Step::Start { node };
+    let copies = healthy().with(&[1, 2, 3], gone).with(&[4], down);
+    assert_eq!(copies.steps(true), [(start.clone(), Some(Step::ReplaceDisk { node })), (Step::AcceptLoss, None)]);
+    let forget = Step::Forget { node, store: StoreId(4) };
+    assert_eq!(healthy().with(&[4], removed).steps(true), [(start, Some(forget))]);
+}
+
+#[test]
+fn a_forced_recovery_is_named_only_without_a_majority() {
+    assert_eq!(healthy().with(&[1], down).steps(false), [(Step::Wait, None)]);
+    let start = Step::StartVoters { nodes: vec![NodeId(1), NodeId(2)], needed: 1 };
+    assert_eq!(healthy().with(&[1, 2], down).steps(false), [(start, Some(Step::RecoverCoordination))]);
+}
