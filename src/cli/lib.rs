@@ -37,6 +37,7 @@ mod quorum;
 mod read;
 mod read_first;
 mod rebalance;
+mod recovery;
 mod repair;
 mod restore;
 mod ring;

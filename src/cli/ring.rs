@@ -102,7 +102,7 @@ fn all_partitions(ring: &Owners) -> impl Iterator<Item = Partition> {
 }
 
 fn owners(ring: &Owners, partition: Partition) -> Vec<NodeId> {
-    ring.owners(partition).map(|member| member.node).collect()
+    ring.owners(partition).map(|member| ring.node_of(member.store)).collect()
 }
 
 fn members(ring: &Owners) -> Table {

@@ -19,7 +19,7 @@ use crate::connection::ConnectOptions;
 use crate::listeners::Listeners;
 use crate::output::Output;
 use crate::table::{Table, bytes, list, uptime};
-use crate::{groups, impairments, shards, storage, zones};
+use crate::{groups, impairments, recovery, shards, storage, zones};
 
 const AFTER_HELP: &str = "\
 STATE is as seen from this client, which reaches a node at its ADDRESS or else through the node that answered first. \
@@ -66,11 +66,12 @@ impl Status {
         let storage = storage::statuses(&client, &stats).await;
         let up = reports.iter().filter(|(_, response)| response.is_ok()).map(|(member, _)| member.node);
         let up = BTreeSet::from_iter(up);
-        let (listeners, service, backup, impaired) = tokio::join!(
+        let (listeners, service, backup, impaired, problems) = tokio::join!(
             Listeners::ask(&client, up.iter().copied()),
             service(&client, &up),
             last_backup(&client),
-            impairments::ask(&client, up.clone())
+            impairments::ask(&client, up.clone()),
+            recovery::problems(&client, up.first().copied())
         );
         let age_s = |last: LastBackup| now_ms().saturating_sub(last.taken_ms) / 1000;
         // A node of release 0.1.4 has no such report.
@@ -84,7 +85,7 @@ impl Status {
                 "cluster": ring.cluster, "epoch": ring.ring.epoch.to_string(), "nodes": nodes,
                 "partitions_without_majority": without_majority, "transactional_buckets": groups,
                 "zone_links": zones, "single_points_of_failure": single_points, "storage": storage,
-                "impaired_nodes": impaired, "shards": shards,
+                "impaired_nodes": impaired, "shards": shards, "recovery": problems,
                 "last_backup": backup.flatten().map(|last| json!({ "taken_ms": last.taken_ms, "age_s": age_s(last) })),
             }));
             return Ok(Exit::Done);
@@ -119,7 +120,9 @@ impl Status {
         zones::print(&zones, output);
         groups::print(&groups, &shards, up.len() == reports.len(), output);
         impairments::print(&impaired, &connection.as_arguments(None), output);
-        storage::print_damage(&storage, output);
+        if problems.is_none() {
+            storage::print_damage(&storage, output);
+        }
         for (node, trouble) in troubles(&reports) {
             output.paragraph().line(format_args!("* Node {node}: {trouble}"));
         }
@@ -143,6 +146,7 @@ impl Status {
         }
         listeners.print_insecure_clients(output);
         listeners.print_expiring_certificates(&connection, output);
+        recovery::print(problems.as_deref(), &connection.as_arguments(None), output);
         Ok(Exit::Done)
     }
 }

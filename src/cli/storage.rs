@@ -1,8 +1,9 @@
 //! The memory and the storage engine of each node in `kv-cli status`.
 
 use kv_client::Client;
-use kv_coordination::registry::rebuild::DamageReport;
+use kv_coordination::registry::rebuild::damage_path;
 use kv_core::id::NodeId;
+use kv_core::recovery::DamageReport;
 use kv_tooling::Tree;
 use kv_wire::report::StatsReport;
 use serde::Serialize;
@@ -43,7 +44,7 @@ impl StorageStatus {
 pub async fn statuses(client: &Client, stats: &[StatsReport]) -> Vec<StorageStatus> {
     let mut nodes = Vec::from_iter(stats.iter().filter_map(StorageStatus::of));
     for status in nodes.iter_mut().filter(|status| status.damaged) {
-        let report = Tree { client, sync: false }.read::<DamageReport>(&DamageReport::path(status.node)).await;
+        let report = Tree { client, sync: false }.read::<DamageReport>(&damage_path(status.node)).await;
         status.rebuild_obstacle = report.ok().flatten().map(|report| report.value.obstacle);
     }
     nodes

@@ -42,7 +42,8 @@ impl ClusterHealth {
 }
 
 async fn check(node: &NodeHandle) -> Verdict {
-    let (samples, faults, report) = tokio::join!(node.peer_samples(), node.group_faults(), node.ring_report());
+    let (samples, faults, report, copies) =
+        tokio::join!(node.peer_samples(), node.group_faults(), node.ring_report(), node.copies());
     let (view, service) = (node.ring.load_full(), node.gateway.service());
     let (members, mut troubles) = (view.ring.members(), vec![]);
     let owners = view.ring.slices().iter().flat_map(|slice| &slice.owners);
@@ -50,6 +51,7 @@ async fn check(node: &NodeHandle) -> Verdict {
     if needed.remove(&NodeId::NONE) {
         troubles.push("the partitions of a replaced store are being copied".into());
     }
+    troubles.extend(copies.recovering_nodes().iter().map(|node| format!("node {node} is copying its data")));
     if let Some(ServiceReport::Nookeeper(service)) = &service {
         needed.extend(service.voters.iter().map(|voter| voter.node));
         if service.leader.is_none() {

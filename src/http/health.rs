@@ -8,7 +8,7 @@ use serde_json::json;
 use super::backend::Backend;
 use super::cluster_health::Verdict;
 use super::error::{HttpError, HttpResult};
-use super::readiness::{Condition, Readiness};
+use super::readiness::{Condition, Readiness, Recovery};
 
 /// 503 if an event loop or a request is stuck, otherwise 200. HTTP workers have their own threads to answer on.
 pub async fn live(backend: web::Data<Backend>) -> HttpResponse {
@@ -37,9 +37,13 @@ pub async fn ready(backend: web::Data<Backend>, readiness: web::Data<Readiness>)
     }
     faults.extend(why.map(|why| format!("some writes are refused: {why}")).into_iter().chain(own.link_faults()));
     faults.extend(own.impairments());
+    let recovery = readiness.recovery(&node).await;
+    if recovery != Recovery::Complete {
+        faults.push("the node is copying its data from the other replicas".into());
+    }
     if readiness.is_starting(&own) {
         verdict(vec!["the node is connecting to its peers".into()], faults)
-    } else if readiness.should_be_avoided(&node, &own).await {
+    } else if recovery == Recovery::Running || readiness.should_be_avoided(&node, &own).await {
         verdict(faults, vec![])
     } else {
         verdict(vec![], faults)

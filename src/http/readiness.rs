@@ -4,6 +4,8 @@
 //! therefore unready if it reaches too few nodes for a quorum, or if a peer lacks a fault that it has. Faults have one
 //! order on all nodes, so the node with the mildest fault is always ready.
 //!
+//! Readiness also paces rollouts, so a node that is getting back lost data is unready while another node is not.
+//!
 //! A node cannot tell a network partition from the loss of the other side, so each side with a quorum stays ready.
 
 use std::collections::BTreeSet;
@@ -30,7 +32,17 @@ pub const CACHE_LIFETIME: Duration = Duration::from_millis(250);
 pub struct Readiness {
     has_started: AtomicBool,
     peers: Mutex<Option<(Moment, Arc<[Condition]>)>>,
+    recovery: Mutex<Option<(Moment, Recovery)>>,
     pub cluster: ClusterHealth,
+}
+
+/// Whether this node is still getting back data that it has lost.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Recovery {
+    Complete,
+    Running,
+    /// So is every other running node.
+    RunningEverywhere,
 }
 
 /// What limits one node's service.
@@ -61,6 +73,23 @@ impl Readiness {
     pub async fn should_be_avoided(&self, node: &NodeHandle, own: &Condition) -> bool {
         own.is_cut_off
             || own.has_fault() && own.is_worse_than(&self.peers(node).await, node.ring.load().default_quorum())
+    }
+
+    pub async fn recovery(&self, node: &NodeHandle) -> Recovery {
+        if !node.may_be_recovering() {
+            return Recovery::Complete;
+        }
+        let mut cached = self.recovery.lock().await;
+        if let Some((_, recovery)) = cached.filter(|(asked, _)| asked.elapsed() < CACHE_LIFETIME) {
+            return recovery;
+        }
+        let copies = node.copies().await;
+        let recovery = match copies.recovering_nodes() {
+            nodes if !nodes.contains(&node.config.node.id) => Recovery::Complete,
+            nodes if nodes == copies.running_nodes() => Recovery::RunningEverywhere,
+            _ => Recovery::Running,
+        };
+        cached.insert((now(), recovery)).1
     }
 
     /// The conditions of the peers that report theirs.

@@ -25,6 +25,7 @@ const TARGETS: &[(&str, &str)] = &[
     ("kv_node::clients", "kv::node"),
     ("kv_node::cluster", "kv::node"),
     ("kv_node::peers", "kv::node"),
+    ("kv_node::recovery", "kv::node"),
     ("kv_node::repair", "kv::node"),
     ("kv_node::runtime", "kv::node"),
     ("kv_node::store", "kv::node"),

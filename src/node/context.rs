@@ -15,8 +15,9 @@ use crate::actors::ring_manager::{Follow, Follower};
 use crate::clients::admission::{Admission, EXTRA_TIME_MAX};
 use crate::cluster::bootstrap::{ClusterMember, SharedHome, lock};
 use crate::cluster::cluster_connection::ClusterConnection;
-use crate::cluster::view::{SharedHealth, no_health};
+use crate::cluster::view::{RingView, SharedHealth, no_health};
 use crate::impairment::SharedImpairments;
+use crate::recovery::journal_cut;
 use crate::redis::RedisState;
 use crate::runtime::env::Env;
 use crate::runtime::tasks;
@@ -52,7 +53,8 @@ impl NodeContext {
     ) -> Result<(NodeContext, impl Future<Output = ()> + use<>), StorageError> {
         let budget =
             Budget { target_bytes_max: config.node.hints.target_bytes_max, bytes_max: config.node.hints.bytes_max };
-        let OpenStorage { engine, free_space, was_clean, saved_trees, hints } = open(&env, home, budget).await?;
+        let OpenStorage { engine, free_space, was_clean, saved_trees, hints } =
+            open(&env, home, connection.ring.load_full(), budget).await?;
         stats.storage.attach(&engine, env.settings().memory.budget(&config.node.storage).total_bytes);
         let missed = Arc::new(Missed::open(&*engine)?);
         let needs_sync = Arc::new(NeedsSync::open(&*engine)?);
@@ -123,10 +125,16 @@ struct OpenStorage {
 }
 
 /// Opens the storage engine off the event loop. Recovery can be slow, and peer heartbeats must continue meanwhile.
-async fn open(env: &Env, home: SharedHome, hint_budget: Budget) -> Result<OpenStorage, StorageError> {
+async fn open(
+    env: &Env,
+    home: SharedHome,
+    view: Arc<RingView>,
+    hint_budget: Budget,
+) -> Result<OpenStorage, StorageError> {
     let open = move || {
         let mut home = lock(&home);
-        let (engine, was_clean) = (home.open_engine()?, home.was_clean());
+        let engine = journal_cut::open_engine(&mut **home, &view)?;
+        let was_clean = home.was_clean();
         let saved_trees = SavedTrees::take(&*engine, home.identity().start, was_clean)?;
         let hints = Arc::new(HintGauge::count(&*engine, hint_budget)?);
         Ok(OpenStorage { engine, free_space: home.free_space(), was_clean, saved_trees, hints })

@@ -23,6 +23,7 @@ use crate::cluster::view::{SharedHealth, SharedRing};
 use crate::impairment::SharedImpairments;
 use crate::peers::peer_calls::{PeerCaller, PeerCalls};
 use crate::peers::stores::arbiter_of;
+use crate::recovery::LocalStore;
 use crate::redis::RedisState;
 use crate::repair::anti_entropy::AntiEntropy;
 use crate::repair::reap::Reaper;
@@ -70,6 +71,7 @@ pub(crate) struct Internals {
     /// Set when a stopping node has answered its last request. Each inbound link holds a receiver until its peer knows.
     pub drained: tokio::sync::watch::Sender<bool>,
     pub sizes: KnownSizes,
+    pub store: LocalStore,
     pub interpret: Interpret,
     /// One per arbiter.
     pub peer_calls: Vec<Addr<PeerCalls>>,

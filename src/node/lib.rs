@@ -41,6 +41,7 @@ pub mod groups;
 mod handle;
 mod impairment;
 pub mod peers;
+pub mod recovery;
 pub mod redis;
 pub mod repair;
 pub mod runtime;

@@ -31,12 +31,13 @@ use crate::handle::Internals;
 use crate::impairment::{Monitor, measure_pauses};
 use crate::peers::peer_calls::{CallTable, PeerCaller, PeerCalls};
 use crate::peers::stores::{AskThrough, Origin};
+use crate::recovery::rebuild::Rebuild;
+use crate::recovery::{LocalStore, journal_cut};
 use crate::redis::Feature;
 use crate::repair::Repair;
 use crate::repair::anti_entropy::AntiEntropy;
 use crate::repair::handoff::Handoff;
 use crate::repair::reap::Reaper;
-use crate::repair::rebuild::Rebuild;
 use crate::repair::transfer::Mover;
 use crate::runtime::env::{Env, now};
 use crate::runtime::tasks;
@@ -120,7 +121,15 @@ impl Node {
         let (repair, (context, counting)) = match started {
             Ok(started) => started,
             Err(error) => {
-                if rebuild.may_replace_unopened(&home, &error).await {
+                let may_replace = tokio::select! {
+                    biased;
+                    ending = connection.ended() => {
+                        connection.end().await;
+                        return Err(ending.into());
+                    }
+                    may_replace = rebuild.may_replace_unopened(&home, &error) => may_replace,
+                };
+                if may_replace {
                     lock(&home).request_quarantine();
                     connection.end().await;
                 }
@@ -160,6 +169,7 @@ impl Node {
 
         let NodeContext { config, cluster, start, shared, replicas, health, impairments, admission, redis, .. } =
             context;
+        let store = LocalStore::new(&shared, connection.presence.clone());
         let ReplicaParts { engine, disk, gate, ring, lease, hints, stats, env, .. } = shared;
         let (sizes, drained) = Default::default();
         let inner = Internals {
@@ -170,6 +180,7 @@ impl Node {
             lister,
             drained,
             sizes,
+            store,
             interpret,
             peer_calls,
             peer_callers,
@@ -205,6 +216,9 @@ impl Node {
             tasks::spawn(measure_pauses(handle.env.clone(), handle.stats.clone())),
             tasks::spawn(Monitor::new(services.clone(), connection.nookeeper.clone()).run()),
         ];
+        if let Some(cut) = lock(&home).journal_cut() {
+            tasks.push(tasks::spawn(journal_cut::report(handle.clone(), cut, Arc::downgrade(&home))));
+        }
         if handle.env.has_threads() {
             let all_upgraded = handle.redis.gate.until(Feature::Version6);
             tasks.push(tasks::spawn(upgrade_format(all_upgraded, Arc::downgrade(&home))));

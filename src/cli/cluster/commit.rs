@@ -2,20 +2,22 @@
 
 use clap::Args;
 use kv_client::ClientError;
-use kv_core::ring::change::Action;
+use kv_core::recovery::Losses;
+use kv_core::ring::change::{Action, Refusal};
 use kv_tooling::{CliError, Exit, count, note};
 use kv_wire::change::{ChangeAnswer, ChangeFailure, ChangeRequest, PlanReport};
+use kv_wire::client::ClientRequest;
 use kv_wire::tree::TreeFailure;
 use serde_json::json;
 
 use super::plan;
-use crate::confirm;
 use crate::connection::ConnectOptions;
 use crate::output::Output;
 use crate::rebalance::client::RebalanceClient;
 use crate::rebalance::preview::preview;
 use crate::rebalance::summary;
 use crate::table::list;
+use crate::{confirm, recovery};
 
 const AFTER_HELP: &str = "\
 Shows the plan, asks for confirmation and commits exactly that plan. If another operator has staged or committed \
@@ -25,7 +27,8 @@ background; this command does not wait for them.
 Examples:
   kv-cli cluster commit
   kv-cli cluster commit --yes && kv-cli cluster watch
-  kv-cli cluster commit --force      override the safety checks";
+  kv-cli cluster commit --force        override the safety checks that give up no data
+  kv-cli cluster commit --accept-loss  continue without the data that has no copy left";
 
 /// Commit the staged changes and start rebalancing
 #[derive(Args, Debug)]
@@ -34,6 +37,9 @@ pub struct Commit {
     /// Override the safety checks that can be overridden
     #[arg(long)]
     force: bool,
+    /// Give up the partitions and shards that have no usable copy left; works without staged changes too
+    #[arg(long)]
+    accept_loss: bool,
     /// Do not ask for confirmation
     #[arg(long)]
     yes: bool,
@@ -43,15 +49,40 @@ impl Commit {
     pub async fn run(self, connection: ConnectOptions, output: &mut Output) -> Result<Exit, CliError> {
         let changes = RebalanceClient::connect(&connection).await?;
         let planned = preview(&changes).await?;
+        let losses = match self.accept_loss {
+            true => recovery::losses(&changes.client, ClientRequest::Losses).await?,
+            false => Losses::default(),
+        };
+        let has_plan = losses.is_empty() || !planned.plan.actions.is_empty();
         if !output.is_json() {
-            plan::print(&planned, &changes.cluster, output);
+            if has_plan {
+                plan::print(&planned, &changes.cluster, output);
+            }
+            if !losses.is_empty() {
+                output.paragraph().line(format_args!("This gives up {losses}."));
+                output.line("They continue empty, or with the part that can be copied. Restore a backup afterwards.");
+            }
         }
-        if let Some(refused) = refused(&planned.plan, self.force) {
+        if let Some(refused) = refused(&planned.plan, self.force, self.accept_loss).filter(|_| has_plan) {
             return Err(refused);
         }
         if !confirm::confirmed("Commit this?", self.yes, output)? {
             note("nothing was committed");
             return Ok(Exit::Usage);
+        }
+        if !losses.is_empty() {
+            recovery::losses(&changes.client, ClientRequest::AcceptLoss(losses.clone())).await?;
+        }
+        if !has_plan {
+            if output.is_json() {
+                output.json(&json!({ "accepted_losses": losses }));
+            } else {
+                output.line(format_args!(
+                    "the loss is accepted; `kv-cli{} cluster status` shows progress",
+                    changes.cluster
+                ));
+            }
+            return Ok(Exit::Done);
         }
         let version = planned.plan.version;
         let (number, replicas) = match changes.ask(ChangeRequest::Commit { version, force: self.force }).await {
@@ -60,7 +91,9 @@ impl Commit {
             Err(error) => return Err(explain_conflict(error, &changes).await),
         };
         if output.is_json() {
-            output.json(&json!({ "committed": number, "replicas": replicas, "plan": plan::as_json(&planned) }));
+            output.json(&json!({
+                "committed": number, "replicas": replicas, "plan": plan::as_json(&planned), "accepted_losses": losses,
+            }));
         } else {
             output.line(format_args!(
                 "rebalance {number} started: {} to copy; `kv-cli{} cluster watch` shows progress",
@@ -73,13 +106,14 @@ impl Commit {
 }
 
 /// Returns the error that the nodes would return for this plan, if any.
-fn refused(plan: &PlanReport, force: bool) -> Option<CliError> {
+fn refused(plan: &PlanReport, force: bool, accepts_loss: bool) -> Option<CliError> {
     if let Some(number) = plan.running
         && !plan.actions.iter().all(|action| matches!(action, Action::Remove { .. }))
     {
         return Some(CliError::Usage(format!("rebalance {number} is in progress; wait for it to finish")));
     }
     let refusals = plan.refusals.iter().filter(|refusal| !force || !refusal.can_be_forced);
+    let refusals = refusals.filter(|refusal| !accepts_loss || !matches!(refusal.refusal, Refusal::NoSource { .. }));
     let refusals: Vec<String> = refusals.map(|refusal| refusal.refusal.to_string()).collect();
     (!refusals.is_empty()).then(|| CliError::Usage(format!("the plan is rejected: {}", refusals.join("; "))))
 }

@@ -5,6 +5,7 @@ use kv_common::advice::remedies;
 use kv_core::ring::change::{Action, Refusal, Standing};
 use kv_tooling::{CliError, Exit, count};
 use kv_wire::change::{NodePlanReport, PlanReport};
+use kv_wire::client::ClientRequest;
 use serde_json::{Value, json};
 
 use crate::connection::ConnectOptions;
@@ -12,6 +13,7 @@ use crate::output::Output;
 use crate::rebalance::client::RebalanceClient;
 use crate::rebalance::preview::{Preview, preview};
 use crate::rebalance::summary;
+use crate::recovery;
 use crate::shards::print_moves;
 use crate::table::{Table, bytes};
 
@@ -34,12 +36,21 @@ impl Plan {
     pub async fn run(self, connection: ConnectOptions, output: &mut Output) -> Result<Exit, CliError> {
         let changes = RebalanceClient::connect(&connection).await?;
         let planned = preview(&changes).await?;
+        // A node of release 0.1.5 has no such report. The commit checks again.
+        let losses = recovery::losses(&changes.client, ClientRequest::Losses).await.ok();
+        let lost = losses.as_ref().filter(|losses| !losses.is_empty());
         if output.is_json() {
-            output.json(&as_json(&planned));
+            let mut document = as_json(&planned);
+            document["losses"] = json!(losses);
+            output.json(&document);
+        } else if let Some(lost) = lost {
+            print(&planned, &changes.cluster, output);
+            output.paragraph().line(format_args!("* No healthy store that stays has a whole copy of {lost}."));
+            output.line("  Start a node that has one, or give that data up with `cluster commit --accept-loss`.");
         } else {
             print_with_next_step(&planned, &changes.cluster, output);
         }
-        Ok(if planned.plan.refusals.is_empty() { Exit::Done } else { Exit::Usage })
+        Ok(if planned.plan.refusals.is_empty() && lost.is_none() { Exit::Done } else { Exit::Usage })
     }
 }
 

@@ -10,11 +10,11 @@ use serde_json::json;
 
 use crate::connection::ConnectOptions;
 use crate::coord::znode::session;
-use crate::impairments;
 use crate::listeners::Listeners;
 use crate::output::Output;
 use crate::rebalance::summary;
 use crate::table::{self, Table, list, millis};
+use crate::{impairments, recovery};
 
 const AFTER_HELP: &str = "\
 Shows one node's view of the cluster; `kv-cli status` queries every node instead. LINK is that node's connection to \
@@ -48,16 +48,19 @@ impl Status {
         let doors =
             Listeners::ask(&client, report.members.iter().filter(|member| member.up).map(|member| member.node)).await;
         let impaired = impairments::ask(&client, [report.asked]).await;
+        let problems = recovery::problems(&client, Some(report.asked)).await;
         if output.is_json() {
             let mut document = json!(report);
             document["epoch"] = json!(report.epoch.to_string());
             document["doors"] = json!(doors.0);
             document["impaired_nodes"] = json!(impaired);
+            document["recovery"] = json!(problems);
             output.json(&document);
         } else {
             print(&report, &connection.as_arguments(None), output);
             impairments::print(&impaired, &connection.as_arguments(None), output);
             doors.print_expiring_certificates(&connection, output);
+            recovery::print(problems.as_deref(), &connection.as_arguments(None), output);
         }
         Ok(Exit::Done)
     }

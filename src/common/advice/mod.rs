@@ -3,6 +3,7 @@
 mod down;
 pub mod format;
 pub mod remedies;
+pub mod steps;
 
 use kv_coordination::registry::ALARMS;
 use kv_core::id::StoreId;
@@ -171,8 +172,7 @@ fn store_advice(store: StoreId, node: &str, fate: &StoreFate, cluster: &str) -> 
                 by.map_or("a new data directory".into(), |by| format!("store {by:?}"))
             ),
             details: vec![
-                "The other primaries still have its partitions. The new store copies them once no other rebalance is \
-                 running."
+                "The new store copies its partitions from the other primaries once no other rebalance is running."
                     .into(),
             ],
             commands: vec![format!("kv-cli{cluster} cluster watch")],

@@ -105,3 +105,10 @@ impl Attempts<'_> {
         Ok(())
     }
 }
+
+/// The paths of the znodes directly below the root that start with `prefix`.
+pub(super) async fn with_prefix(session: &dyn Session, prefix: &str) -> Result<Vec<String>, Error> {
+    use super::paths::{ROOT, path};
+    let paths = names(session, &path(ROOT)?).await?.into_iter().map(|name| format!("{ROOT}/{name}"));
+    Ok(paths.filter(|path| path.starts_with(prefix)).collect())
+}

@@ -49,6 +49,7 @@
 //!
 //! `node::membership_watcher` decides when a node performs these operations.
 
+mod acceptance;
 mod access;
 mod alarms;
 mod backup_places;
@@ -60,6 +61,7 @@ mod differences;
 mod error;
 mod founding;
 mod groups;
+mod inventory;
 mod judge;
 mod last_backup;
 pub mod losses;
@@ -80,6 +82,7 @@ pub mod users;
 mod view;
 mod voters;
 
+pub use acceptance::accept_losses;
 pub use alarms::{dismiss, raise};
 pub use backup_places::{BackupPlace, BackupPlaces};
 pub use buckets::update_bucket;

@@ -3,11 +3,9 @@
 use kv_core::id::{NodeId, StoreId};
 use kv_wire::boxed;
 
-use super::access;
 use super::error::Error;
-use super::paths;
-use super::place::{RegistryState, place};
-use super::records::{Live, StoreRecord, StoreState};
+use super::place::place;
+use super::records::{StoreRecord, StoreState};
 use super::register::{Joiner, read};
 use crate::api::Session;
 
@@ -16,7 +14,7 @@ use crate::api::Session;
 pub struct Predecessor {
     pub store: StoreId,
     pub node: NodeId,
-    /// Whether each of its partitions has another live primary to copy from.
+    /// Whether other live stores have each write that it acknowledged at the default quorum.
     pub is_held_elsewhere: bool,
 }
 
@@ -39,21 +37,9 @@ pub async fn stopped_predecessor(session: &dyn Session, joiner: &Joiner) -> Resu
     let replaced =
         registered.stores.iter().find(|(store, record)| place.replaces(**store, &record.value) && held(&record.value));
     let Some((&store, _)) = replaced else { return Ok(None) };
-    let mut live = vec![];
-    for node in access::names(session, &paths::path(paths::LIVE)?).await? {
-        if let Some(entry) = access::read::<Live>(session, &paths::path(&format!("{}/{node}", paths::LIVE))?).await? {
-            if entry.value.store == store {
-                return Err(Error::NodeAlive { node: place.node(), address: entry.value.address, store });
-            }
-            live.push(entry.value.store);
-        }
+    let view = super::read(session).await?;
+    if let Some(live) = view.live.values().find(|live| live.store == store) {
+        return Err(Error::NodeAlive { node: place.node(), address: live.address.clone(), store });
     }
-    let is_held_elsewhere = is_held_elsewhere(&registered, store, &live);
-    Ok(Some(Predecessor { store, node: place.node(), is_held_elsewhere }))
-}
-
-fn is_held_elsewhere(registered: &RegistryState, store: StoreId, live: &[StoreId]) -> bool {
-    let slices = registered.ring.value.named_slices();
-    let mut owned = slices.iter().filter(|slice| slice.owners.contains(&store));
-    owned.all(|slice| slice.owners.iter().any(|owner| *owner != store && live.contains(owner)))
+    Ok(Some(Predecessor { store, node: place.node(), is_held_elsewhere: view.copies().has_writes_elsewhere(store) }))
 }

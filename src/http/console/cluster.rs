@@ -41,7 +41,12 @@ pub async fn cluster(backend: web::Data<Backend>, Authenticated(caller): Authent
     };
     let mut document = json!(report);
     document["epoch"] = report.epoch.to_string().into();
-    document["problems"] = json!(problems::of_cluster(&report, &problems::cli_options(&node)));
+    let options = problems::cli_options(&node);
+    let mut problems = problems::of_cluster(&report, &options);
+    if report.session.is_some_and(|session| session.connected) {
+        problems.extend(problems::of_recovery(&node, &options).await);
+    }
+    document["problems"] = json!(problems);
     document["backup"] = json!(node.gateway.backup_age().await);
     if let Some(change) = &report.change {
         document["change"]["descriptions"] = change.actions.iter().map(ToString::to_string).collect();

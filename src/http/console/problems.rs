@@ -1,9 +1,10 @@
 //! What the overview lists first: everything that `kv-cli cluster status` and `kv-cli status` would point out.
 
 use kv_common::advice::format::{count, expiry, quoted};
-use kv_common::advice::{Advice, advise, primaries_per_partition};
+use kv_common::advice::{Advice, advise, primaries_per_partition, steps};
 use kv_common::redundancy::single_points;
 use kv_common::{groups, impairments};
+use kv_core::recovery::Step;
 use kv_node::NodeHandle;
 use kv_wire::group::{GroupReport, ShardReport};
 use kv_wire::report::{ClusterReport, Finding};
@@ -58,6 +59,20 @@ pub fn of_cluster(report: &ClusterReport, options: &str) -> Vec<Problem> {
         problems.push(Problem::new(Severity::Warning, summary, detail, format!("kv-cli{options} cluster join NODE")));
     }
     problems
+}
+
+/// The recovery steps that no other problem names.
+pub async fn of_recovery(node: &NodeHandle, options: &str) -> Vec<Problem> {
+    let problems = node.problems().await.into_iter().filter_map(|problem| {
+        let severity = match problem.step {
+            Step::AcceptLoss => Severity::Critical,
+            Step::ReplaceDisk { .. } | Step::SetVoters { .. } | Step::Dismiss { .. } => Severity::Warning,
+            _ => return None,
+        };
+        let Advice { summary, details, commands } = steps::advise(&problem, options);
+        Some(Problem { severity, summary, details, commands })
+    });
+    problems.collect()
 }
 
 pub fn of_node(sample: &Sample, options: &str) -> impl Iterator<Item = Problem> + use<> {

@@ -12,6 +12,7 @@ use std::sync::{Arc, Mutex, OnceLock, Weak};
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use kv_core::id::{Epoch, NodeId, Partition, StoreId};
+use kv_core::recovery::StoreReport;
 use kv_core::request::Failure;
 use kv_core::shard::SlotRange;
 use kv_core::sync::lock;
@@ -57,6 +58,12 @@ pub trait Groups: Any + Send + Sync {
 
     /// Asks the replicas of every group.
     fn faults(&self) -> BoxFuture<'static, BTreeSet<GroupFault>>;
+
+    /// Adds the state of this node's replicas.
+    fn describe_replicas(&self, report: &mut StoreReport);
+
+    /// Reads this node's replicas, which marks the damaged ones. False after an error that shows no damage.
+    fn verify(&self) -> BoxFuture<'static, bool>;
 
     /// The groups that this node leads.
     fn own_reports(&self) -> Vec<GroupReport>;

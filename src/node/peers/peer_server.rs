@@ -84,6 +84,9 @@ impl PeerServer {
             PeerRequest::Endpoint { master_name } => {
                 respond(PeerResponse::Endpoint(node.serve_endpoint(master_name).map(Box::new)))
             }
+            PeerRequest::StoreReport { verified_within_ms } => respond(PeerResponse::StoreReport(
+                node.store_report(verified_within_ms.map(Duration::from_millis)).into(),
+            )),
             PeerRequest::Workload => {
                 respond(PeerResponse::Workload(Box::new(node.stats.workload.report(&node.config.node))))
             }

@@ -7,7 +7,6 @@ pub mod anti_entropy;
 pub mod drain;
 pub mod handoff;
 pub mod reap;
-pub(crate) mod rebuild;
 pub mod transfer;
 pub mod work;
 

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use kv_core::id::{NodeId, Partition};
+use kv_core::recovery::Copies;
 use kv_core::ring::change::{self, Action, Direction, Moves, Origin, Plan, Refusal, Situation, Standing};
 use kv_wire::boxed;
 use kv_wire::change::ChangeFailure;
@@ -63,30 +64,38 @@ pub async fn commit(
 }
 
 /// Validates the staged actions and builds the record to commit.
-fn committed(
-    view: &View,
-    version: u64,
-    force: bool,
-    through: NodeId,
-    now_ms: u64,
-) -> Result<ChangeRecord, ChangeFailure> {
+fn committed(view: &View, version: u64, force: bool, through: NodeId, now_ms: u64) -> Result<ChangeRecord, Error> {
     let actions = &view.staged.record.actions;
     if let Some(running) = view.running()
         && (view.staged.version != version || !may_amend(view, actions))
     {
         let ChangeRecord { number, origin, through, .. } = *running;
-        return Err(ChangeFailure::Running { number, origin, through });
+        return Err(ChangeFailure::Running { number, origin, through }.into());
     }
     if view.staged.version != version {
-        return Err(ChangeFailure::PlanChanged { expected: version, found: view.staged.version });
+        return Err(ChangeFailure::PlanChanged { expected: version, found: view.staged.version }.into());
     }
     if actions.is_empty() {
-        return Err(ChangeFailure::Refused(vec![Refusal::Nothing]));
+        return Err(ChangeFailure::Refused(vec![Refusal::Nothing]).into());
     }
     let forward = situation(view, Direction::Forward);
     let plan = change::plan(&forward, actions);
-    if plan.refusals.iter().any(|refusal| !force || !replication::can_be_forced(view, refusal)) {
-        return Err(ChangeFailure::Refused(plan.refusals));
+    let copies = Copies::of(view.inventory_after(&plan.parties));
+    let losses = copies.losses();
+    let is_accepted = losses.is_empty() && plan.parties.iter().any(|party| copies.is_loss_accepted(party.store));
+    let is_waived = |refusal: &Refusal| match refusal {
+        Refusal::NoSource { .. } => is_accepted,
+        _ => force && replication::can_be_forced(view, refusal),
+    };
+    if !plan.refusals.iter().all(is_waived) {
+        return Err(ChangeFailure::Refused(plan.refusals).into());
+    }
+    if losses != view.copies().losses() {
+        let reason = format!(
+            "the plan is rejected: it leaves no copy of {losses}. Start a node that has one, or give that data up with \
+             --accept-loss"
+        );
+        return Err(Error::Invalid { reason });
     }
     Ok(match view.running() {
         Some(running) => amended(view, running, plan),

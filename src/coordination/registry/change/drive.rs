@@ -28,6 +28,11 @@ pub enum Driven {
 pub async fn advance_once(session: &dyn Session, settings: &Settings, now_ms: u64) -> Result<Driven, Error> {
     session.sync().await?;
     let (view, versions) = read_with_versions(session).await?;
+    // The ring is the only evidence of that loss, so it must not change first.
+    let (view, versions) = match super::super::losses::publish_lost_quorums(session, &view, &versions, now_ms).await? {
+        true => read_with_versions(session).await?,
+        false => (view, versions),
+    };
     let Some(next) = next(&view, settings, now_ms) else { return Ok(Driven::Nothing) };
     let written = access::write(session, changes(&next, &versions)?).await?;
     if written == WriteOutcome::ReadAgain {
@@ -99,7 +104,11 @@ fn log_step(next: &Next) {
     match next {
         Next::Down(stores) => {
             for (store, record) in stores {
-                let news = if record.down_since_ms.is_some() { "has no session" } else { "is back up" };
+                let news = match record.down_since_ms {
+                    _ if record.state.is_lost() => "is declared lost",
+                    Some(_) => "has no session",
+                    None => "is back up",
+                };
                 log::info!("node {} with store {store} {news}", record.node);
             }
         }

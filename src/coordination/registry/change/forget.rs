@@ -14,7 +14,7 @@ use crate::tree::Change;
 /// A store with partitions must first be removed, or be in the process of removal.
 ///
 /// # Errors
-/// [`Error::Invalid`] if the store is unknown, live or still an owner.
+/// [`Error::Invalid`] if the store is unknown, live or still an owner, or has the last copy of some data.
 #[boxed]
 pub async fn forget(session: &dyn Session, store: StoreId, now_ms: u64) -> Result<NodeId, Error> {
     let (path, ring_path) = (paths::store(store)?, paths::path(paths::RING)?);
@@ -44,6 +44,14 @@ pub async fn forget(session: &dyn Session, store: StoreId, now_ms: u64) -> Resul
                 }
                 _ => format!("store {store} owns partitions: remove or replace node {node}, and commit that first"),
             });
+        }
+        let copies = super::super::read(session).await?.copies();
+        if let Some(set) = copies.last_copy_on(store).filter(|_| !copies.is_loss_accepted(store)) {
+            return refuse(format!(
+                "store {store} has the last copy of {}; start node {node}, or give that data up with `kv-cli cluster \
+                 commit --accept-loss`",
+                set.id
+            ));
         }
         let goes_at_once = member.is_some_and(|member| member.standing == Standing::Guest) && !ring.value.names(store);
         let ring_change = if goes_at_once {

@@ -4,11 +4,13 @@ use kv_core::id::{Epoch, NodeId, Partition, StoreId};
 use kv_core::mutant;
 use kv_core::ring::Slice;
 use kv_core::ring::change::{
-    self, Action, Advance, ChangeStep, Direction, Hold, Origin, Plan, Situation, Standing, Suspect, advance, arrivals,
-    copying_goes_on, may_remove,
+    self, Action, Advance, ChangeStep, Direction, Hold, Origin, Plan, Refusal, Situation, Standing, Suspect, advance,
+    arrivals, copying_goes_on, plan_removal,
 };
 use kv_core::sort::ColdSort;
 
+use super::super::acceptance::LOSS_ACCEPTED;
+use super::super::inventory::is_departing;
 use super::super::records::{ClusterRecord, Rest, RingMember, RingRecord, StoreRecord, StoreState, Was};
 use super::super::view::View;
 use super::super::voters::next_voter;
@@ -87,6 +89,9 @@ impl StoreRecord {
     /// `rest`, with the time of the node's return if it is recorded as down.
     pub(in super::super) fn rest_after_return(&self, ring: &RingRecord, now_ms: u64) -> Rest {
         let mut rest = self.rest.clone();
+        if self.down_since_ms.is_some() {
+            rest.remove(LOSS_ACCEPTED);
+        }
         if self.down_since_ms.is_some() && ring.members.windows(2).any(|pair| pair[0].zone != pair[1].zone) {
             rest.insert(RETURNED_MS.into(), now_ms.into());
         }
@@ -94,11 +99,16 @@ impl StoreRecord {
     }
 }
 
-/// The members whose recorded liveness is out of date.
+/// The members whose recorded liveness is out of date, and those that an accepted loss has made forgotten.
 fn noticed(view: &View, now_ms: u64) -> Vec<(StoreId, StoreRecord)> {
     let present = view.ring.members.iter().filter(|member| member.is_present());
     let changed = present.filter_map(|member| {
         let record = view.stores.get(&member.store)?;
+        let is_given_up = record.is_loss_accepted() && is_departing(member.standing) && !view.is_live(member);
+        if is_given_up && !record.state.is_lost() {
+            let forgotten = StoreRecord { state: StoreState::Forgotten, since_ms: now_ms, ..record.clone() };
+            return Some((member.store, forgotten));
+        }
         let down_since_ms = match (view.is_live(member), record.down_since_ms) {
             (false, None) => Some(now_ms),
             (true, Some(_)) => None,
@@ -211,7 +221,9 @@ fn inherit(view: &View, settings: &Settings, now_ms: u64) -> Option<Next> {
     let situation = situation(view, Direction::Forward);
     let plan = change::plan(&situation, &[]);
     let are_live = plan.nodes.iter().filter(|node| !node.arriving.is_empty()).all(|node| node.after.is_live);
-    if !are_live || plan.refusals.iter().any(|refusal| !refusal.can_be_forced()) {
+    // A partition without a source waits for an operator, but must not keep the others at fewer copies.
+    let may_wait = |refusal: &Refusal| matches!(refusal, Refusal::NoSource { .. }) && !mutant!(IgnoreAcceptedLoss);
+    if !are_live || plan.refusals.iter().any(|refusal| !refusal.can_be_forced() && !may_wait(refusal)) {
         return None;
     }
     let actions = inheritances(&view.ring, &target(view));
@@ -250,10 +262,9 @@ pub(super) fn suspects(view: &View, now_ms: u64) -> Vec<(StoreId, Suspect)> {
 
 /// The plan for removing `suspect` automatically, or the reason to wait.
 pub(super) fn judged(view: &View, situation: &Situation, suspect: Suspect, after_ms: u64) -> Result<Plan, Hold> {
-    let unsynced = view.transfers.iter().flat_map(|(store, record)| record.needs_sync.iter().map(|p| (*store, *p)));
     let running = view.running().map(|change| change.number);
     let after_ms = after_ms.saturating_add(postponement_ms(view, suspect.node).unwrap_or(0));
-    may_remove(situation, suspect, &unsynced.collect(), running, after_ms)
+    plan_removal(situation, suspect, || view.copies(), running, after_ms)
 }
 
 /// How long `node` had been down when another node of its zone last came back. Its timer starts again then, because

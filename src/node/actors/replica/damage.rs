@@ -73,6 +73,7 @@ impl DamageTracker {
     pub fn report_gap(&mut self, cache: &mut KeyCache, partition: Partition) -> bool {
         let is_new = self.gaps.insert(partition);
         if is_new {
+            self.needs_sync.note_gap(partition);
             cache.evict_all();
             self.stats.count(Counter::DamagedRecords);
             log::error!("a key range of partition {partition} cannot be read; {REPAIRING}");

@@ -10,15 +10,16 @@
 //! or [`NeedsSync::clear`] to its next batch. If a power loss undoes a mark, its cause must be detected again. If it
 //! undoes a removal, the cost is one redundant repair.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::{self, Display};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
 
 use arc_swap::ArcSwap;
 use bytes::Bytes;
 use kv_core::anti_entropy::Mark;
 use kv_core::id::Partition;
+use kv_core::sync::lock;
 use kv_storage::{Engine, Space, StorageError};
 
 /// Followed by the partition number in two big-endian bytes.
@@ -76,6 +77,8 @@ pub struct Marked {
 pub struct NeedsSync {
     marks: ArcSwap<BTreeMap<Partition, Marked>>,
     last: AtomicU64,
+    /// The partitions with an unreadable key range, which no repair removes.
+    gaps: Mutex<BTreeSet<Partition>>,
 }
 
 impl NeedsSync {
@@ -105,7 +108,19 @@ impl NeedsSync {
         self.change(|marks| {
             marks.insert(partition, Marked { why, number });
         });
+        NeedsSync::change_for(partition, why)
+    }
+
+    pub(crate) fn change_for(partition: Partition, why: Why) -> Change {
         (Space::Meta, stored(partition), Some(Bytes::from_static(why.word().as_bytes())))
+    }
+
+    pub(crate) fn note_gap(&self, partition: Partition) {
+        lock(&self.gaps).insert(partition);
+    }
+
+    pub(crate) fn gaps(&self) -> BTreeSet<Partition> {
+        lock(&self.gaps).clone()
     }
 
     /// Clears a mark after a repair, unless the partition has been marked again. Returns the change to persist.

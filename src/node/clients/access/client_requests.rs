@@ -1,13 +1,11 @@
 //! Checks and serves each [`ClientRequest`], in whichever encoding it has arrived.
 
 use futures_util::future::LocalBoxFuture;
-use kv_coordination::registry;
+use kv_coordination::registry::change::planned_shard_moves;
 use kv_core::access::Need;
 use kv_core::request::Failure;
 use kv_wire::capabilities::Capabilities;
 use kv_wire::client::{BackupCommand, ClientRequest, ClientResponse};
-use kv_wire::group::ShardMove;
-use tokio::time::timeout;
 
 use super::Caller;
 use super::requests::{ADMIN, WATCH};
@@ -30,10 +28,13 @@ impl Policy {
                 Policy { need: Need::Login, needs_permit: false, size: Ok(()) }
             }
             // An operator needs these reports most when the node is overloaded.
-            ClientRequest::Workload | ClientRequest::Shards => {
+            ClientRequest::Workload | ClientRequest::Shards | ClientRequest::Problems => {
                 Policy { need: WATCH, needs_permit: false, size: Ok(()) }
             }
-            ClientRequest::ShardPlan => Policy { need: Need::Progress, needs_permit: true, size: Ok(()) },
+            ClientRequest::AcceptLoss(_) => Policy { need: ADMIN, needs_permit: true, size: Ok(()) },
+            ClientRequest::ShardPlan | ClientRequest::Losses => {
+                Policy { need: Need::Progress, needs_permit: true, size: Ok(()) }
+            }
             // The Archivist limits its snapshots, and reads one page of each at a time.
             ClientRequest::Backup(_) => Policy { need: ADMIN, needs_permit: false, size: Ok(()) },
             ClientRequest::Restore(page) => Policy { need: ADMIN, needs_permit: true, size: page.check_size() },
@@ -42,21 +43,6 @@ impl Policy {
 }
 
 impl NodeHandle {
-    async fn planned_shard_moves(&self) -> Result<Vec<ShardMove>, Failure> {
-        let read = async {
-            let session = self.gateway.shared_session().load_full()?;
-            session.sync().await.ok()?;
-            registry::read(&**session).await.ok()
-        };
-        match timeout(self.config.node.timing.request_timeout(), read).await {
-            Ok(Some(view)) => Ok(registry::change::planned_shard_moves(&view)),
-            _ => Err(Failure::Unavailable {
-                node: self.config.node.id,
-                reason: "it cannot read the plan from the coordination service; try again".into(),
-            }),
-        }
-    }
-
     /// The listener supplies `capabilities`, because the node does not know the Redis commands.
     #[doc(hidden)]
     pub fn serve_request<'a>(
@@ -81,7 +67,16 @@ impl NodeHandle {
                     Ok(ClientResponse::ShardRoutes(routes.collect()))
                 }
                 ClientRequest::Shards => Ok(ClientResponse::Shards(self.shard_reports().await)),
-                ClientRequest::ShardPlan => self.planned_shard_moves().await.map(ClientResponse::ShardMoves),
+                ClientRequest::ShardPlan => {
+                    Ok(ClientResponse::ShardMoves(planned_shard_moves(&self.current_registry().await?)))
+                }
+                ClientRequest::Problems => Ok(ClientResponse::Problems(self.problems().await)),
+                ClientRequest::Losses => self.losses().await.map(ClientResponse::Losses),
+                ClientRequest::AcceptLoss(losses) => {
+                    let losses = self.accept_losses(losses).await?;
+                    caller.began(&format!("accept the loss of {losses}"));
+                    Ok(ClientResponse::Losses(losses))
+                }
                 ClientRequest::Workload => Ok(ClientResponse::Workload(self.workload(caller).await?)),
                 ClientRequest::Backup(command) => {
                     if command == BackupCommand::Take {

@@ -1,4 +1,4 @@
-//! Sends the other primaries everything that they lack, before this store is [rebuilt](crate::repair::rebuild).
+//! Sends the other primaries everything that they lack, before this store is [rebuilt](crate::recovery::rebuild).
 //!
 //! These exchanges store nothing locally, so they also work on a read-only store. They are no repair of this store, and
 //! the schedule does not count them.

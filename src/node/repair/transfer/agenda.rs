@@ -9,6 +9,8 @@ use kv_core::transfer::{Condition, Sources, TransferId, arrival_place, has_arriv
 
 use super::presence::Presence;
 
+const NO_SOURCE: &str = "no primary is left to copy from; `kv-cli cluster status` names the next step";
+
 /// A partition with the epoch of its last ownership change.
 pub type Aged = (Partition, Epoch);
 
@@ -159,6 +161,10 @@ impl AgendaInputs<'_> {
                 return ArrivalState::Waits(format!("{} must acknowledge ring {since} first", lagging.join(", ")));
             }
         }
+        if presence.is_partition_lost(partition) {
+            return ArrivalState::Waits(NO_SOURCE.into());
+        }
+        let is_accepted = |owner: &StoreId| presence.is_loss_accepted(*owner) && !mutant!(IgnoreAcceptedLoss);
         let condition = |store| if is_partial(store) { Condition::Lost } else { presence.condition(store, partition) };
         match sources(slice, self.own, place, condition) {
             Sources::From(sources) if sources.iter().all(|source| done.contains(source)) => ArrivalState::Complete,
@@ -176,14 +182,15 @@ impl AgendaInputs<'_> {
                 });
                 ArrivalState::Waits(unfit.collect::<Vec<_>>().join(", "))
             }
+            Sources::Nobody if slice.owners.iter().all(is_accepted) => ArrivalState::Complete,
             Sources::Nobody => match slice.owners.iter().find(|owner| is_partial(**owner) && !self.is_lost(**owner)) {
                 Some(damaged) => ArrivalState::Waits(format!(
                     "{} cannot read a key range, and no primary has a whole copy; run `kv-cli cluster turn-back`, or \
-                     if that node is leaving, stop and forget it once all other partitions have moved",
+                     continue with what is readable by `kv-cli cluster commit --accept-loss`",
                     node(*damaged)
                 )),
                 None if slice.owners.iter().copied().any(is_partial) => ArrivalState::Complete,
-                None => ArrivalState::Waits("no primary is left to copy from".into()),
+                None => ArrivalState::Waits(NO_SOURCE.into()),
             },
         }
     }

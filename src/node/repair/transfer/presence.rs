@@ -22,6 +22,11 @@ pub struct Presence {
     absent: BTreeMap<StoreId, NodeId>,
     /// Leaving stores that have yet to report themselves empty, each with the number of its rebalance.
     leaving: BTreeMap<StoreId, u64>,
+    /// The partitions without a copy, until an operator accepts that.
+    lost_partitions: BTreeSet<Partition>,
+    /// The stores and groups whose loss an operator has accepted.
+    accepted_stores: BTreeSet<StoreId>,
+    accepted_groups: BTreeSet<u64>,
     closed_groups: Vec<u64>,
     limits: RateLimits,
     cordons: Cordons,
@@ -33,12 +38,16 @@ impl Presence {
         let lost = view.stores.iter().filter(|(_, record)| record.state.is_lost()).map(|(store, _)| *store);
         let is_in = |store: StoreId| view.ring.members.iter().any(|member| member.store == store);
         let absent = view.stores.iter().filter(|(store, record)| record.state.may_deliver() && !is_in(**store));
+        let accepted = view.stores.iter().filter(|(_, record)| record.is_loss_accepted());
         Presence {
             absent: absent.map(|(store, record)| (*store, record.node)).collect(),
             live: view.live.values().map(|live| (live.store, live.epoch)).collect(),
             needs_sync: needs_sync.filter(|(_, partitions)| !partitions.is_empty()).collect(),
             lost: lost.collect(),
             leaving: change::leaving(view).into_iter().collect(),
+            lost_partitions: if view.has_lost_member() { view.copies().losses().partitions } else { BTreeSet::new() },
+            accepted_stores: accepted.map(|(store, _)| *store).collect(),
+            accepted_groups: view.ring.accepted_groups(),
             closed_groups: view.ring.closed_groups(),
             limits: RateLimits::default(),
             cordons: Cordons::default(),
@@ -77,6 +86,19 @@ impl Presence {
     /// Whether a store's data is permanently lost.
     pub fn is_lost(&self, store: StoreId) -> bool {
         self.lost.contains(&store)
+    }
+
+    pub(super) fn is_partition_lost(&self, partition: Partition) -> bool {
+        self.lost_partitions.contains(&partition)
+    }
+
+    pub(super) fn is_loss_accepted(&self, store: StoreId) -> bool {
+        self.accepted_stores.contains(&store)
+    }
+
+    #[doc(hidden)]
+    pub fn is_group_loss_accepted(&self, id: u64) -> bool {
+        self.accepted_groups.contains(&id)
     }
 
     /// Whether the registry records that a transactional bucket's group was closed while empty.

@@ -1,0 +1,58 @@
+//! The text of the recovery steps.
+
+use kv_core::id::NodeId;
+use kv_core::recovery::{Problem, Step};
+
+use super::Advice;
+use super::format::quoted;
+
+/// `cluster` holds the connection options to repeat in suggested commands.
+pub fn advise(problem: &Problem, cluster: &str) -> Advice {
+    let mut details = vec![format!("Next, {}", instruction(&problem.step))];
+    details
+        .extend(problem.if_lost.iter().map(|step| format!("If that data is permanently lost, {}", instruction(step))));
+    let steps = [&problem.step].into_iter().chain(&problem.if_lost);
+    let commands = steps.filter_map(|step| command(step, cluster)).collect();
+    Advice { summary: problem.summary.clone(), details, commands }
+}
+
+fn instruction(step: &Step) -> String {
+    match step {
+        Step::Wait => "take any other step that is listed, and wait.".into(),
+        Step::Start { node } => format!("start node {node} on its data directory, or reconnect it."),
+        Step::StartVoters { nodes, needed } => {
+            format!("start at least {needed} of nodes {} on their data directories.", join(nodes, ", "))
+        }
+        Step::SetVoters { .. } => "let another node vote:".into(),
+        Step::RepairDisk { node } => {
+            format!("free space on the disk of node {node}, or repair it and restart the node.")
+        }
+        Step::ReplaceDisk { node } => format!(
+            "start node {node} on an empty data directory. Writes that only it has are lost, so keep the old one:"
+        ),
+        Step::RecoverCoordination => {
+            "stop all nodes, and recover from one survivor as docs/operations/recovery.md describes:".into()
+        }
+        Step::Forget { .. } => "declare the store lost:".into(),
+        Step::AcceptLoss => "save what is still readable, accept the loss, and then restore a backup:".into(),
+        Step::Dismiss { .. } => {
+            "restore a backup if keys are missing. Earlier backups are not pruned until you dismiss this:".into()
+        }
+    }
+}
+
+fn command(step: &Step, cluster: &str) -> Option<String> {
+    Some(match step {
+        Step::Wait | Step::Start { .. } | Step::StartVoters { .. } | Step::RepairDisk { .. } => return None,
+        Step::SetVoters { nodes } => format!("kv-cli{cluster} cluster voters {}", join(nodes, " ")),
+        Step::ReplaceDisk { .. } => "kv-server --config FILE --new-disk".into(),
+        Step::RecoverCoordination => "kv-server recover --config FILE".into(),
+        Step::Forget { store, .. } => format!("kv-cli{cluster} cluster forget {store}"),
+        Step::AcceptLoss => format!("kv-cli{cluster} cluster commit --accept-loss"),
+        Step::Dismiss { path } => format!("kv-cli{cluster} coord delete {} --force", quoted(path)),
+    })
+}
+
+fn join(nodes: &[NodeId], separator: &str) -> String {
+    Vec::from_iter(nodes.iter().map(NodeId::to_string)).join(separator)
+}

@@ -1,0 +1,63 @@
+//! What the registry knows about the copies of the data.
+
+use kv_core::bucket::Buckets;
+use kv_core::recovery::{Availability, Copies, Inventory, StoreFacts};
+use kv_core::ring::change::{Party, Standing};
+
+use super::records::StoreRecord;
+use super::view::View;
+
+#[doc(hidden)]
+impl View {
+    /// A store counts as up if it has a session.
+    pub fn inventory(&self) -> Inventory {
+        let mut inventory = Inventory {
+            partitions: self.ring.named_slices(),
+            buckets: Buckets::resolve(self.bucket_settings()).with_groups(self.ring.groups()),
+            accepted_groups: self.ring.accepted_groups(),
+            ..Inventory::default()
+        };
+        for (store, record) in self.stores.iter().filter(|(_, record)| record.state.may_deliver()) {
+            let facts = StoreFacts { is_departing: true, ..StoreFacts::new(record.node, Availability::Down) };
+            inventory.stores.insert(*store, facts);
+        }
+        for member in &self.ring.members {
+            let record = self.stores.get(&member.store);
+            let availability = match record {
+                Some(record) if record.state.is_lost() => Availability::Gone,
+                _ if self.is_live(member) => Availability::Up,
+                _ => Availability::Down,
+            };
+            let facts = StoreFacts {
+                is_departing: is_departing(member.standing),
+                is_loss_accepted: record.is_some_and(StoreRecord::is_loss_accepted),
+                needs_repair: self.transfers.get(&member.store).map(|own| own.needs_sync.clone()).unwrap_or_default(),
+                ..StoreFacts::new(member.node, availability)
+            };
+            inventory.stores.insert(member.store, facts);
+        }
+        inventory
+    }
+
+    /// The inventory once the members have the standings of a plan.
+    pub fn inventory_after(&self, parties: &[Party]) -> Inventory {
+        let mut inventory = self.inventory();
+        for party in parties.iter().filter(|party| is_departing(party.standing)) {
+            inventory.stores.entry(party.store).and_modify(|facts| facts.is_departing = true);
+        }
+        inventory
+    }
+
+    pub fn copies(&self) -> Copies {
+        Copies::of(self.inventory())
+    }
+
+    /// Whether the ring still has a store that was replaced or forgotten.
+    pub fn has_lost_member(&self) -> bool {
+        self.ring.members.iter().filter_map(|member| self.stores.get(&member.store)).any(|store| store.state.is_lost())
+    }
+}
+
+pub(super) fn is_departing(standing: Standing) -> bool {
+    matches!(standing, Standing::Leaving | Standing::Removed)
+}

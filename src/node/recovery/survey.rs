@@ -1,0 +1,119 @@
+//! Adds what the running nodes know about their stores to an [`Inventory`].
+
+use std::collections::BTreeSet;
+use std::sync::{Arc, Mutex, Weak};
+use std::time::Duration;
+
+use kv_core::id::{NodeId, StoreId};
+use kv_core::recovery::{Availability, Copies, CopyState, Inventory, StoreFacts, StoreReport};
+use kv_core::sync::lock;
+use kv_storage::Engine;
+use kv_wire::boxed;
+use kv_wire::peer::{PeerRequest, PeerResponse};
+use kv_wire::report::ServiceReport;
+
+use super::scrub::Scrub;
+use crate::NodeHandle;
+use crate::actors::replica::ReplicaParts;
+use crate::actors::replica::needs_sync::{NeedsSync, Why};
+use crate::repair::transfer::Watched;
+use crate::store::disk::Gate;
+
+const PEER_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The sources of this node's [`StoreReport`].
+pub(crate) struct LocalStore {
+    /// A handle of the node must not keep the data directory open.
+    pub(super) engine: Weak<dyn Engine>,
+    pub(super) presence: Watched,
+    pub(super) scrub: Mutex<Scrub>,
+    gate: Arc<Gate>,
+    needs_sync: Arc<NeedsSync>,
+}
+
+impl LocalStore {
+    pub fn new(parts: &ReplicaParts, presence: Watched) -> LocalStore {
+        LocalStore {
+            engine: Arc::downgrade(&parts.engine),
+            presence,
+            scrub: Mutex::default(),
+            gate: parts.gate.clone(),
+            needs_sync: parts.needs_sync.clone(),
+        }
+    }
+}
+
+/// Asks these stores to have read all their data within this time.
+pub(super) struct Verification {
+    pub stores: BTreeSet<StoreId>,
+    pub within: Duration,
+}
+
+impl NodeHandle {
+    pub(crate) fn store_report(&self, verified_within: Option<Duration>) -> StoreReport {
+        let store = &self.inner.store;
+        let is_verified = verified_within.is_some_and(|age| self.ensure_scrubbed(age));
+        let is_damaged = store.engine.upgrade().is_some_and(|engine| engine.damage().is_some());
+        let marks = store.needs_sync.list();
+        let mut report = StoreReport {
+            store: self.start.store,
+            is_damaged,
+            // Damage ends in refused writes too, which a restart does not cure.
+            disk_fault: store.gate.closed().filter(|_| !is_damaged),
+            incomplete: marks.iter().filter(|(_, mark)| mark.why == Why::Damage).map(|(at, _)| *at).collect(),
+            unreadable: &lock(&store.scrub).unreadable | &store.needs_sync.gaps(),
+            is_verified,
+            ..StoreReport::default()
+        };
+        if let Ok(groups) = self.redis.groups.get() {
+            groups.describe_replicas(&mut report);
+        }
+        report
+    }
+
+    /// A store counts as up if this node reaches it.
+    pub(super) async fn survey_copies(&self, mut inventory: Inventory, verification: Option<&Verification>) -> Copies {
+        let own = self.start.store;
+        let within = verification.map(|verification| verification.within);
+        let peers = verification.map(|asked| asked.stores.iter().copied().filter(|store| *store != own).collect());
+        let request = PeerRequest::StoreReport { verified_within_ms: within.map(|age| age.as_millis() as u64) };
+        let responses = self.request_peers(0, peers, request, PEER_TIMEOUT).await;
+        let reports = responses.into_iter().filter_map(|response| match response {
+            PeerResponse::StoreReport(report) => Some(*report),
+            _ => None,
+        });
+        for report in reports.chain([self.store_report(None)]) {
+            inventory.stores.entry(report.store).and_modify(|facts| facts.report = Some(report));
+        }
+        if let Some(ServiceReport::Nookeeper(service)) = self.gateway.service() {
+            for voter in service.voters {
+                inventory.voters.push(voter.store);
+                inventory.stores.entry(voter.store).or_insert_with(|| StoreFacts::new(voter.node, Availability::Gone));
+            }
+        }
+        let reached = self.inner.health.load();
+        for (store, facts) in inventory.stores.iter_mut().filter(|(_, facts)| facts.availability != Availability::Gone)
+        {
+            let is_up = *store == own || reached.contains(store);
+            facts.availability = if is_up { Availability::Up } else { Availability::Down };
+        }
+        Copies::of(inventory)
+    }
+
+    /// The copies as this node's ring and its peers show them, without the coordination service.
+    #[doc(hidden)]
+    #[boxed]
+    pub async fn copies(&self) -> Copies {
+        let view = self.ring.load_full();
+        self.survey_copies(Inventory::of_ring(&view.ring, view.buckets.clone()), None).await
+    }
+
+    /// A quick test that asks no other node. If it fails, this node is not among [`Copies::recovering_nodes`].
+    #[doc(hidden)]
+    pub fn may_be_recovering(&self) -> bool {
+        let report = self.store_report(None);
+        !report.incomplete.is_empty()
+            || report.shards.values().any(|state| *state == CopyState::CatchingUp)
+            || self.ring.load().ring.node(NodeId::NONE).is_some()
+    }
+}
