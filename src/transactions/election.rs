@@ -1,5 +1,9 @@
 //! Starts elections. A voter first asks the others whether it could win (*pre-vote*), so that one that is cut off,
 //! behind or removed does not depose a healthy leader.
+//!
+//! A voter that has heard of no leader since it started cannot tell a power loss from the return of all disks to
+//! snapshots. It prefers the longest log that it can reach. It also skips terms, because an absent replica may have
+//! other entries of the next ones, which Raft would take for its own.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -7,20 +11,28 @@ use std::time::Duration;
 
 use futures_util::StreamExt;
 use kv_core::backoff::Backoff;
+use kv_core::mutant;
 use kv_core::sync::lock;
 use kv_node::runtime::env::now;
+use openraft::raft::VoteRequest;
 use tokio::time::sleep;
 
 use crate::group::Group;
 use crate::membership::is_majority;
+use crate::message::RaftMessage;
 use crate::raft::Replica;
-use crate::raft::types::Vote;
+use crate::raft::types::{ReplicaId, Vote};
 
 /// The delay for each voter of a better rank, or earlier in the preference list. It makes split votes rare.
 const STAGGER: Duration = Duration::from_millis(60);
 /// The time between pre-votes. An election gets twice as much, and again after each failure, for slow disks and links.
 const ELECTION_TIME: Duration = Duration::from_millis(150);
 const BACKOFF: Backoff = Backoff::new(ELECTION_TIME, Duration::from_millis(2400));
+/// How long the first election after a start defers to a voter that is still starting or has a longer log.
+const FIRST_ELECTION_PATIENCE: Duration = Duration::from_secs(2);
+/// That election skips a random multiple of this many terms.
+const SKIPPED_TERMS: u64 = 1000;
+const SKIP_FACTOR_MAX: u64 = 1000;
 
 /// Runs until the group has a leader, or this replica cannot become one.
 pub async fn campaign(group: Arc<Group>, replica: Arc<Replica>) {
@@ -33,10 +45,11 @@ pub async fn campaign(group: Arc<Group>, replica: Arc<Replica>) {
     // Raft's metrics are out of date while it waits for the disk.
     let voted_term = || replica.log.vote().leader_id.term;
     let has_won = || replica.log.vote() == Vote::new_committed(voted_term(), replica.id);
+    let patience_end = now() + FIRST_ELECTION_PATIENCE;
     loop {
         // An election has begun, on this voter or another.
         while std::mem::replace(&mut term, voted_term()) != term {
-            let time = 2 * round_trip + BACKOFF.delay(term.saturating_sub(first_term) as u32);
+            let time = 2 * round_trip + BACKOFF.delay((term.saturating_sub(first_term) % SKIPPED_TERMS) as u32);
             sleep(time + time * (host.random() % 100) as u32 / 100).await;
         }
         let mut targets = host.targets();
@@ -54,7 +67,13 @@ pub async fn campaign(group: Arc<Group>, replica: Arc<Replica>) {
             return;
         }
         let began = now();
-        if could_win(&group, &replica).await && catch_up(&replica).await && is_needed() && voted_term() == term {
+        let is_first = heard.is_none() && term > 0 && term == replica.first_term && !mutant!(IgnoreDivergedShard);
+        let defers = is_first && began < patience_end && may_be_behind(&group, &replica).await;
+        let may_win = !defers && could_win(&group, &replica).await;
+        if may_win && catch_up(&replica).await && is_needed() && voted_term() == term {
+            if is_first && replica.membership().voter_ids().count() > 1 {
+                skip_terms(&replica, term).await;
+            }
             // On a slow disk, each election would otherwise be replaced by the next before its votes arrive.
             if replica.raft.trigger().elect().await.is_err() || !catch_up(&replica).await {
                 return;
@@ -68,6 +87,22 @@ pub async fn campaign(group: Arc<Group>, replica: Arc<Replica>) {
 /// Waits until Raft has handled and stored everything that it has received. Returns whether it is still running.
 async fn catch_up(replica: &Replica) -> bool {
     replica.raft.is_initialized().await.is_ok()
+}
+
+/// openraft has no call for this, so the replica grants a vote to a candidate that does not exist.
+async fn skip_terms(replica: &Replica, term: u64) {
+    let skipped = SKIPPED_TERMS * (1 + replica.storage.host.random() % SKIP_FACTOR_MAX);
+    let request = VoteRequest::new(Vote::new(term + skipped, ReplicaId::default()), replica.log.last());
+    replica.handle(RaftMessage::Vote(request)).await;
+}
+
+async fn may_be_behind(group: &Group, replica: &Replica) -> bool {
+    let statuses = group.host.statuses(replica.membership().voter_ids().map(|id| id.store).collect());
+    let statuses: Vec<_> = statuses.collect().await;
+    statuses
+        .into_iter()
+        .flatten()
+        .any(|status| status.epoch.is_none() || status.replica.is_some_and(|voter| voter.last_log > replica.log.last()))
 }
 
 async fn could_win(group: &Group, replica: &Replica) -> bool {

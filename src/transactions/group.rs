@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures_util::StreamExt;
-use kv_core::id::StoreId;
+use kv_core::id::{Epoch, StoreId};
 use kv_core::shard::{Shard, SlotRange};
 use kv_core::sync::lock;
 use kv_node::groups::Responder;
@@ -17,12 +17,12 @@ use crate::host::Host;
 use crate::leader::{Channel, Leader, Requester};
 use crate::leadership::HEARTBEAT_INTERVAL;
 use crate::message::{Heartbeat, Leading, Message, RaftMessage, ReplicaStatus, Response, Route, Status, encode};
-use crate::raft::Replica;
 use crate::raft::types::ReplicaId;
-use crate::relay;
+use crate::raft::{LogFault, Replica};
 use crate::router::Router;
 use crate::state::{Counters, Header, Job, Language, Mode, RedisSteps, Request, Settings};
 use crate::succession::HandoverTimer;
+use crate::{relay, repair};
 
 const LEADER_TIMEOUT: Duration = HEARTBEAT_INTERVAL.saturating_mul(3);
 
@@ -44,7 +44,16 @@ pub(crate) struct Local {
     pub stored: Option<(u32, ReplicaId)>,
     /// That replica, unless it is too damaged to run.
     pub replica: Option<Arc<Replica>>,
-    pub is_damaged: bool,
+    /// Whether it has stopped for good, and is about to be retired.
+    pub is_excluded: bool,
+    /// Of the last replica. A founder that has discarded its replica must not start again with an empty log.
+    pub last_generation: Option<u32>,
+    /// See [`RecoveryStatus::retired`](crate::message::RecoveryStatus::retired).
+    pub retired: Option<ReplicaStatus>,
+    /// Whether the disk still has records of retired or discarded replicas.
+    pub has_former_replicas: bool,
+    /// The start of the recovery that this node has found to need an operator.
+    pub blocked_since: Option<Epoch>,
     /// The last message from a leader.
     pub heard: Option<(Route, Moment)>,
     /// See [`Heartbeat::purged`].
@@ -103,10 +112,6 @@ impl Group {
         lock(&self.local).replica.clone().filter(|replica| self.host.is_current(replica.generation))
     }
 
-    pub(crate) fn is_damaged(&self) -> bool {
-        lock(&self.local).is_damaged
-    }
-
     pub(crate) fn set_leader(&self, leader: Option<(Arc<Leader>, Leading)>) {
         let route = leader.as_ref().filter(|(_, leading)| leading.is_serving).map(|(leader, _)| leader.route);
         lock(&self.local).leader = leader;
@@ -145,9 +150,10 @@ impl Group {
     }
 
     pub(crate) fn replica_status(&self) -> Option<ReplicaStatus> {
+        let is_damaged = self.is_damaged();
         let (status, replica) = {
-            let Local { stored, replica, is_damaged, .. } = &*lock(&self.local);
-            let ((generation, id), is_damaged) = ((*stored)?, *is_damaged);
+            let Local { stored, replica, .. } = &*lock(&self.local);
+            let (generation, id) = (*stored)?;
             (ReplicaStatus { id, generation, is_damaged, ..ReplicaStatus::default() }, replica.clone())
         };
         let Some(replica) = replica else { return Some(status) };
@@ -168,7 +174,10 @@ impl Group {
 
     pub(crate) fn status(&self) -> Status {
         let epoch = lock(&self.local).is_loaded.then(|| self.host.node().ring.load().ring.epoch);
-        Status { store: self.host.store(), epoch, replica: self.replica_status(), leading: self.leading() }
+        // A replica is in both fields while it is being retired, so this order cannot miss it.
+        let replica = self.replica_status();
+        let recovery = self.host.keeps_replicas().then(|| self.recovery_status());
+        Status { store: self.host.store(), epoch, replica, leading: self.leading(), recovery }
     }
 
     /// Asks the stores that may lead, and then those that they name. Leaders before `known` are skipped.
@@ -202,7 +211,7 @@ impl Group {
         let targets = BTreeSet::from_iter(self.host.targets());
         if !targets.contains(&self.host.store()) {
             let local = lock(&self.local);
-            return local.is_loaded && local.stored.is_none();
+            return local.is_loaded && local.stored.is_none() && local.retired.is_none() && !local.has_former_replicas;
         }
         self.replica().is_some_and(|replica| match &replica.machine.membership().membership().get_joint_config()[..] {
             [voters] => voters.contains(&replica.id) && voters.iter().map(|id| id.store).eq(targets),
@@ -224,7 +233,7 @@ impl Group {
         }
     }
 
-    pub(crate) fn serve(&self, from: StoreId, message: Message, responder: Responder) {
+    pub(crate) fn serve(self: &Arc<Group>, from: StoreId, message: Message, responder: Responder) {
         match message {
             Message::Execute(route, request) => self.execute(route, from, request, Channel::Remote(responder)),
             Message::ExecuteFor(origin, route, request) => {
@@ -238,6 +247,14 @@ impl Group {
                 tasks::spawn(async move {
                     if let Some(status) = status.await {
                         responder.send(encode(&Response::Status(status.into())));
+                    }
+                });
+            }
+            Message::ReadRange(request) => {
+                let group = self.clone();
+                tasks::spawn(async move {
+                    if let Some(range) = repair::read_range(&group, *request).await {
+                        responder.send(encode(&Response::Range(range)));
                     }
                 });
             }
@@ -276,7 +293,7 @@ impl Group {
             (local.heard, local.purged) = (Some((route, now())), purged);
         }
         if let Some(replica) = local.replica.as_ref().filter(|replica| Some(replica.id) == reverted) {
-            replica.storage.report_damage("its Raft log has lost entries that it had acknowledged".into());
+            replica.log_fault.get_or_init(|| LogFault::Reverted);
         }
     }
 }

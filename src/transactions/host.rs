@@ -12,12 +12,14 @@ use kv_core::bucket::Eviction;
 use kv_core::group::{GroupSpec, Phase, home_partition, target_voters};
 use kv_core::id::{NodeId, Partition, StoreId};
 use kv_core::impairment::Cause;
+use kv_core::mutant;
 use kv_core::ring::Slice;
 use kv_core::shard::{Shard, ShardSpec};
 use kv_core::sync::lock;
 use kv_node::NodeHandle;
 use kv_node::cluster::view::RingView;
 use kv_node::groups::Services;
+use kv_node::redis::Feature;
 use kv_node::runtime::env::Purpose;
 use kv_node::runtime::tasks;
 use rand::RngCore;
@@ -161,6 +163,15 @@ impl Host {
 
     pub fn is_lost(&self, store: StoreId) -> bool {
         self.services.presence.borrow().as_ref().is_some_and(|presence| presence.is_lost(store))
+    }
+
+    pub fn is_loss_accepted(&self) -> bool {
+        self.services.presence.borrow().as_ref().is_some_and(|presence| presence.is_group_loss_accepted(self.group))
+    }
+
+    /// Whether all nodes know retired replicas and repairs. Until then the leader removes a damaged replica first.
+    pub fn keeps_replicas(&self) -> bool {
+        self.node().redis.gate.allows(Feature::Version8) && !mutant!(DiscardDamagedReplica)
     }
 
     pub fn is_reachable(&self, store: StoreId) -> bool {

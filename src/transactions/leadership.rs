@@ -166,6 +166,9 @@ impl Leadership {
         let successors = Voters::from_iter(situation.voters.last().into_iter().flatten().copied().filter(can_lead));
         let is_unfit = !can_lead(&replica.id) && !successors.is_empty();
         let change = if is_unfit { Some(Change::HandOver(successors)) } else { situation.next_change() };
+        // A learner with only the start of the log would outrank the retired replicas, so it must get a snapshot.
+        let may_add = self.route.generation == 0 || replica.log.purged().is_some();
+        let change = change.filter(|change| may_add || !matches!(change, Change::AddLearners(_)));
         let change = change.or_else(|| self.better_voters(&situation).map(Change::HandOver));
         self.has_news
             .set(change.is_some() || !is_serving || !members(&situation).all(|id| replica.matched(id) >= applied));
@@ -192,7 +195,8 @@ impl Leadership {
         let observe = |store: &StoreId| {
             let status = self.status_of(*store)?;
             let is_ready = status.is_healthy() && replica.matched(status.id) >= self.caught_up_index.max(Some(0));
-            Some((*store, Observed { id: status.id, is_damaged: status.is_damaged, is_ready }))
+            let is_damaged = status.is_damaged && !(status.is_running && self.group.host.keeps_replicas());
+            Some((*store, Observed { id: status.id, is_damaged, is_ready }))
         };
         Situation {
             own: replica.id,

@@ -19,7 +19,7 @@
 //! Every node runs a `supervisor` for each [`Group`]. It creates and discards the node's replica as the ring requires,
 //! and runs `election`s. On the leader it sends heartbeats and moves the voters (`leadership`, `membership`). One node
 //! also finishes the changes that need the coordination service: creating, closing and recovering a group
-//! (`lifecycle`). `succession` decides which voter should lead.
+//! (`lifecycle`). `succession` decides which voter should lead. A replica with damaged records runs a `repair`.
 //!
 //! Followers never run a command, and only the lease depends on clocks.
 //!
@@ -32,6 +32,7 @@
 mod backup;
 mod budgets;
 mod calls;
+mod condition;
 mod election;
 mod group;
 mod health;
@@ -45,6 +46,7 @@ mod message;
 mod quota;
 mod raft;
 mod relay;
+mod repair;
 mod reports;
 mod router;
 mod service;

@@ -5,7 +5,7 @@
 //!   in flight and no store has a key, the group becomes active.
 //! - **Closing.** Each group's own log decides whether it is empty, and it then refuses all requests. Unless all groups
 //!   of the bucket are, a later epoch reopens them.
-//! - **Recovering.** See `recovery`.
+//! - **Recovering.** See `recovery`. A node that has given up its vote drives this too, because no other knows of it.
 //!
 //! The driver also records that the shards which a rebalance moves have their new voters.
 
@@ -55,13 +55,10 @@ pub async fn drive(host: Arc<Host>) {
         let Some(specs) = host.spec_in(&view).map(|_| view.buckets.shards(&host.bucket)) else { return };
         let has_lost_store = view.ring.members().iter().any(|member| host.is_lost(member.store));
         let is_stable = specs.iter().all(|spec| spec.group.phase == Phase::Active && !spec.is_moving());
-        if !is_driver || is_stable && !has_lost_store {
-            match presence.changed().await {
-                Ok(()) => continue,
-                Err(_) => return,
-            }
-        }
-        if let Some(next) = decide(&groups, specs.to_vec(), has_lost_store).await
+        let has_work =
+            is_driver && (!is_stable || has_lost_store) || groups.iter().any(|group| group.may_need_recovery());
+        if has_work
+            && let Some(next) = decide(&groups, specs.to_vec(), has_lost_store).await
             && let Some(session) = host.node().gateway.shared_session().load_full()
             && let Err(error) = registry::replace_groups(&**session, &host.bucket_name(), specs, &next).await
         {
@@ -208,7 +205,8 @@ pub async fn find_obstacle(services: Arc<Services>, bucket: Bytes) -> Option<Str
 pub async fn remove_closed(host: Host) -> Result<(), String> {
     let storage = Storage::new(Arc::new(host), None);
     storage.remove_range(storage.key(b""), None).await?;
-    storage.write(Batch { changes: storage.identity_keys().map(|key| (Space::Meta, key.into(), None)).into() }).await?;
+    let keys = storage.identity_keys().into_iter().chain([storage.former_key()]);
+    storage.write(Batch { changes: keys.map(|key| (Space::Meta, key.into(), None)).collect() }).await?;
     log::info!("removed the records of a former transactional bucket");
     Ok(())
 }

@@ -18,6 +18,7 @@ pub fn is_majority(voters: &[Voters], counts: impl Fn(&ReplicaId) -> bool) -> bo
 #[derive(Clone, Copy, Debug)]
 pub struct Observed {
     pub id: ReplicaId,
+    /// It does not repair itself, so another replica must replace it.
     pub is_damaged: bool,
     /// It is healthy and has caught up.
     pub is_ready: bool,

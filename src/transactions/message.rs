@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::raft::promise::LeaseId;
 use crate::raft::types::{Checkpoint, Entry, LogId, ReplicaId, Types, Vote};
-use crate::state::{Outcome, Pairs, Request};
+use crate::state::{Header, Outcome, Pairs, Request};
 
 #[derive(Serialize, Deserialize)]
 pub enum Envelope {
@@ -43,6 +43,8 @@ pub enum Message {
     ExecuteFor(StoreId, Route, Request),
     /// Answered by the `Status` of this store, which the sender cannot reach.
     StatusOf(StoreId),
+    /// Answered by `Range`, for a [repair](crate::repair). Since version 8.
+    ReadRange(Box<RangeRequest>),
 }
 
 #[derive(Serialize, Deserialize)]
@@ -86,6 +88,25 @@ pub enum Response {
     /// The outcome of a request that changed nothing. It is valid if this replica of the receiver still follows the
     /// leader, because the two are a majority. Since version 6.
     Unconfirmed(ReplicaId, Executed),
+    Range(Range),
+}
+
+/// Asks for the entries of the map that follow `after`, in the given state or a later one.
+#[derive(Clone, Serialize, Deserialize)]
+pub struct RangeRequest {
+    pub generation: u32,
+    pub applied: Option<LogId>,
+    pub header: Header,
+    pub after: Bytes,
+}
+
+#[derive(Serialize, Deserialize)]
+pub enum Range {
+    /// Empty at the end of the map. Has the index of their state, if that may be a later one.
+    Current(Pairs, Option<u64>),
+    /// The next entry in another state.
+    Outdated(Bytes, Bytes),
+    Unreadable,
 }
 
 impl Response {
@@ -130,6 +151,24 @@ pub struct Status {
     pub replica: Option<ReplicaStatus>,
     /// Set by a leader that reaches a majority.
     pub leading: Option<Leading>,
+    /// Since version 8.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub recovery: Option<RecoveryStatus>,
+}
+
+impl Status {
+    pub fn replicas(&self) -> impl Iterator<Item = &ReplicaStatus> {
+        self.replica.iter().chain(self.recovery.iter().flat_map(|recovery| &recovery.retired))
+    }
+}
+
+#[derive(Clone, Serialize, Deserialize)]
+pub struct RecoveryStatus {
+    /// A replica that no longer votes but still has its data. Its `is_running` says whether it could run.
+    pub retired: Option<ReplicaStatus>,
+    pub is_founding: bool,
+    /// Whether the store has a replica that it discards once an operator accepts the loss.
+    pub has_unusable_replica: bool,
 }
 
 #[derive(Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -153,6 +192,15 @@ pub struct ReplicaStatus {
 }
 
 impl ReplicaStatus {
+    /// An empty learner of a later generation does not outrank a replica that has data.
+    pub fn position(&self) -> Option<(u32, LogId)> {
+        self.last_log.map(|last| (self.generation, last))
+    }
+
+    pub fn is_voter(&self) -> bool {
+        self.voters.iter().any(|voters| voters.contains(&self.id))
+    }
+
     pub fn is_healthy(&self) -> bool {
         self.is_running && !self.is_damaged && !self.is_stalled
     }

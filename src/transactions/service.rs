@@ -9,6 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, join_all};
 use kv_core::id::{Partition, StoreId};
+use kv_core::recovery::StoreReport;
 use kv_core::request::Failure;
 use kv_core::shard::{Shard, ShardSpec, SlotRange};
 use kv_core::sync::lock;
@@ -234,6 +235,24 @@ impl Groups for Transactions {
     fn faults(&self) -> BoxFuture<'static, BTreeSet<GroupFault>> {
         let checks = join_all(self.all().into_iter().map(|group| async move { health::faults(&group).await }));
         Box::pin(async { checks.await.into_iter().flatten().collect() })
+    }
+
+    fn describe_replicas(&self, report: &mut StoreReport) {
+        for group in self.all() {
+            group.describe(report);
+        }
+    }
+
+    fn verify(&self) -> BoxFuture<'static, bool> {
+        let groups = self.all();
+        Box::pin(async move {
+            for group in groups {
+                if !group.verify().await {
+                    return false;
+                }
+            }
+            true
+        })
     }
 
     fn own_reports(&self) -> Vec<GroupReport> {

@@ -1,33 +1,33 @@
-//! Creates, runs and discards a node's replica of one group.
+//! Runs a node's replica of one group.
 //!
-//! A replica is discarded only after the leader has committed a membership without it. Until then, one with damaged
-//! records still votes, and one with a damaged log stays on the disk untouched. A read error that shows no damage
-//! only stops the replica until it can be opened again.
+//! A replica with damaged records keeps voting during its [repair](crate::repair). One whose log is damaged or cannot be
+//! trusted stops, and `placement` replaces it. A read error that shows no damage only stops the replica until it can be
+//! opened again.
 
-use std::collections::BTreeSet;
+mod placement;
+
 use std::sync::Arc;
 use std::time::Duration;
 
-use kv_core::group::{GroupSpec, Phase};
+use kv_core::msgpack;
 use kv_core::sync::lock;
+use kv_node::recovery::journal_cut::LastCut;
 use kv_node::runtime::env::{Moment, now};
-use kv_storage::{Batch, Space};
 use tokio::sync::watch;
 use tokio::time::sleep;
 
+use self::placement::FormerReplicas;
 use crate::group::Group;
 use crate::host::{Host, Task};
 use crate::leadership::Leadership;
-use crate::message::Route;
 use crate::raft::snapshot::Reader;
-use crate::raft::storage::{Identity, Storage, seal};
+use crate::raft::storage::{CREATED, Identity, Storage};
 use crate::raft::types::ReplicaId;
-use crate::raft::{Log, Replica};
-use crate::{election, lifecycle, quota};
+use crate::raft::{LogFault, Replica};
+use crate::{election, lifecycle, quota, repair};
 
+const LOG_TARGET: &str = "kv::transactions::supervisor";
 const TICK_MS: u64 = 100;
-/// How often a replica that should go asks whether it may.
-const DISCARD_INTERVAL: Duration = Duration::from_millis(300);
 const REOPEN_DELAY: Duration = Duration::from_secs(1);
 
 struct Supervisor {
@@ -35,14 +35,19 @@ struct Supervisor {
     host: Arc<Host>,
     /// Covers every replica that this store has had.
     storage: Arc<Storage>,
-    /// Of the last replica. A founder that has discarded its replica must not start again with an empty log.
-    last_generation: Option<u32>,
+    former: FormerReplicas,
+    last_cut: Option<LastCut>,
+    /// The last replica whose log turned out to be damaged.
+    broken: Option<ReplicaId>,
     discard_at: Moment,
     /// Set while a transient read error keeps the replica from running.
     reopen_at: Option<Moment>,
     leadership: Option<Leadership>,
     election: Task,
     maintenance: Vec<Task>,
+    /// `None` until the replica's damage has been logged.
+    repair: Option<Task>,
+    sweep: Option<Task>,
 }
 
 /// Runs until the group is closed or the node stops.
@@ -51,17 +56,20 @@ pub async fn run(group: Arc<Group>, mut is_stopping: watch::Receiver<bool>) {
     let _tasks = [Task::spawn(group.clone().follow_leader()), Task::spawn(group.clone().confirm_replies())];
     let _bucket_tasks = (host.shard.index == 0)
         .then(|| [Task::spawn(lifecycle::drive(host.clone())), Task::spawn(quota::divide(host.clone()))]);
-    let (storage, (leadership, election, maintenance)) = (Storage::new(host.clone(), None), Default::default());
     let mut supervisor = Supervisor {
         group,
+        storage: Storage::new(host.clone(), None),
         host,
-        storage,
-        last_generation: None,
+        former: FormerReplicas::default(),
+        last_cut: None,
+        broken: None,
         discard_at: now(),
         reopen_at: None,
-        leadership,
-        election,
-        maintenance,
+        leadership: None,
+        election: Task::default(),
+        maintenance: vec![],
+        repair: None,
+        sweep: None,
     };
     tokio::select! {
         biased;
@@ -80,10 +88,8 @@ impl Supervisor {
         self.host.services.presence.clone().wait_for(Option::is_some).await.map_err(|error| error.to_string())?;
         self.load().await?;
         while let Some(spec) = self.host.spec() {
-            if matches!(spec.phase, Phase::Active | Phase::Closing) {
-                self.place(&spec).await?;
-            }
             self.check_health().await;
+            self.place(&spec).await?;
             // All groups tick at the same moments, so that their heartbeats share system calls.
             let tick =
                 sleep(Duration::from_millis(TICK_MS - self.host.node().env.uptime().as_millis() as u64 % TICK_MS));
@@ -128,85 +134,64 @@ impl Supervisor {
     }
 
     async fn load(&mut self) -> Result<(), String> {
-        let identity = loop {
-            match self.storage.read::<Identity>(&self.storage.identity_key()) {
-                Err(reason) if self.storage.has_transient_error() => self.log_read_error(&reason),
-                identity => break identity,
-            }
-            sleep(REOPEN_DELAY).await;
-        };
-        self.last_generation = identity.clone().ok().flatten().map(|identity| identity.generation);
+        let start = self.host.node().start.number;
+        let epoch = self.host.node().ring.load().ring.epoch;
+        let decode = |stored: bytes::Bytes| msgpack::decode(&stored).map_err(|error| error.to_string());
+        let last_cut = self.read(|storage| storage.get(LastCut::KEY)?.map(decode).transpose()).await;
+        self.last_cut = last_cut.unwrap_or(Some(LastCut { start, epoch }));
+        let former = self.read(|storage| storage.read(&storage.former_key())).await;
+        let has_former = !matches!(former, Ok(None));
+        // The records of a replica that cannot be identified stay on the disk.
+        self.former = former.ok().flatten().unwrap_or_default();
+        self.inspect_retired();
+
+        let identity = self.read(|storage| storage.read::<Identity>(&storage.identity_key())).await;
+        let mut last_generation = identity.clone().ok().flatten().map(|identity| identity.generation);
         match identity {
             Ok(None) => {}
+            Ok(Some(Identity { is_discarded: true, .. })) if has_former => {}
             Ok(Some(Identity { is_discarded: true, .. })) => {
                 self.storage.remove_range(self.storage.key(b""), None).await?
+            }
+            Ok(Some(Identity { generation, incarnation, .. })) if self.predates_cut(incarnation) => {
+                lock(&self.group.local).stored = Some((generation, self.id(incarnation)));
+                self.exclude("its journal has lost writes");
             }
             Ok(Some(Identity { generation, incarnation, .. })) => self.open(generation, self.id(incarnation)).await,
             Err(reason) => {
                 let generation = self.host.spec().map_or(0, |spec| spec.generation);
-                lock(&self.group.local).stored = Some((generation, self.id(self.host.random())));
-                self.on_damage(&reason);
+                let id = *self.broken.insert(self.id(self.host.random()));
+                lock(&self.group.local).stored = Some((generation, id));
+                last_generation = Some(generation);
+                self.exclude(&reason);
             }
         }
-        lock(&self.group.local).is_loaded = true;
+        let mut local = lock(&self.group.local);
+        local.last_generation = last_generation;
+        local.is_loaded = true;
         Ok(())
+    }
+
+    /// Repeats a read until it succeeds or shows damage.
+    async fn read<T>(&self, read: impl Fn(&Storage) -> Result<T, String>) -> Result<T, String> {
+        loop {
+            match read(&self.storage) {
+                Err(reason) if self.storage.has_transient_error() => self.log_read_error(&reason),
+                result => return result,
+            }
+            sleep(REOPEN_DELAY).await;
+        }
+    }
+
+    fn predates_cut(&self, incarnation: u64) -> bool {
+        self.last_cut.is_some_and(|cut| {
+            let storage = Storage::new(self.host.clone(), Some(incarnation));
+            !storage.read(&storage.key(CREATED)).is_ok_and(|created: Option<u64>| created >= Some(cut.start))
+        })
     }
 
     fn id(&self, incarnation: u64) -> ReplicaId {
         ReplicaId { store: self.host.store(), incarnation }
-    }
-
-    /// Creates or discards the replica, if that is due.
-    async fn place(&mut self, spec: &GroupSpec) -> Result<(), String> {
-        let (stored, own) = (lock(&self.group.local).stored, self.host.store());
-        let (is_founder, is_target) = (spec.founders.contains(&own), self.host.targets().contains(&own));
-        match stored {
-            Some((generation, id)) if generation < spec.generation && is_founder => {
-                log::warn!("bucket {}: recovering from a lost majority with this node's replica", self.host.name());
-                self.stop_replica().await;
-                self.create(spec, id, Some([id].into())).await
-            }
-            None if is_founder && self.last_generation < Some(spec.generation) => {
-                let founders = spec.founders.iter().map(|&store| ReplicaId { store, incarnation: 0 });
-                self.create(spec, self.id(0), Some(founders.collect())).await
-            }
-            None if is_target => self.create(spec, self.id(self.host.random()), None).await,
-            Some((generation, _)) if generation < spec.generation || !is_target || self.group.is_damaged() => {
-                self.discard_if_removed(spec).await
-            }
-            _ => Ok(()),
-        }
-    }
-
-    async fn create(
-        &mut self,
-        spec: &GroupSpec,
-        id: ReplicaId,
-        voters: Option<BTreeSet<ReplicaId>>,
-    ) -> Result<(), String> {
-        let storage = Storage::new(self.host.clone(), Some(id.incarnation));
-        let log = || Log::open(storage.clone(), id);
-        match voters.map(|voters| log().map(|log| log.force_voters(voters))).transpose() {
-            Ok(batch) => {
-                self.write_identity(batch.unwrap_or_default(), (spec.generation, id), false).await?;
-                self.open(spec.generation, id).await;
-            }
-            Err(reason) => self.on_failure(&storage, &reason),
-        }
-        Ok(())
-    }
-
-    async fn write_identity(
-        &mut self,
-        mut batch: Batch,
-        (generation, id): (u32, ReplicaId),
-        is_discarded: bool,
-    ) -> Result<(), String> {
-        let epoch = self.host.node().ring.load().ring.epoch;
-        let identity = Identity { generation, incarnation: id.incarnation, epoch, is_discarded };
-        batch.put(Space::Meta, self.storage.identity_key(), seal(&identity));
-        self.last_generation = Some(generation);
-        self.storage.write(batch).await
     }
 
     async fn open(&mut self, generation: u32, id: ReplicaId) {
@@ -218,13 +203,14 @@ impl Supervisor {
                     vec![Task::spawn(replica.machine.clone().maintain()), Task::spawn(verify(replica.clone()))];
                 lock(&self.group.local).replica = Some(replica);
             }
-            Err(reason) => self.on_failure(&storage, &reason),
+            Err(reason) => self.on_failure(id, &storage, &reason),
         }
         lock(&self.group.local).stored = Some((generation, id));
     }
 
     async fn stop_replica(&mut self) {
         (self.leadership, self.election, self.maintenance) = Default::default();
+        self.repair = None;
         let replica = lock(&self.group.local).replica.take();
         if let Some(replica) = replica {
             replica.stop().await;
@@ -238,12 +224,13 @@ impl Supervisor {
         }
         let Some(replica) = lock(&self.group.local).replica.clone() else { return };
         let fatal = replica.raft.metrics().borrow().running_state.as_ref().err().map(ToString::to_string);
-        if let Some(reason) = replica.storage.damage() {
-            self.on_damage(&reason);
-        }
+        self.check_records(&replica);
         if let Some(reason) = fatal {
-            self.on_failure(&replica.storage, &reason);
+            self.on_failure(replica.id, &replica.storage, &reason);
             self.stop_replica().await;
+        } else if let Some(fault) = replica.log_fault.get() {
+            self.stop_replica().await;
+            self.on_log_fault(*fault).await;
         } else if self
             .leadership
             .as_ref()
@@ -256,12 +243,13 @@ impl Supervisor {
     }
 
     /// The replica that uses `storage` cannot run.
-    fn on_failure(&mut self, storage: &Storage, reason: &str) {
+    fn on_failure(&mut self, id: ReplicaId, storage: &Storage, reason: &str) {
         if storage.has_transient_error() {
             self.log_read_error(reason);
             self.reopen_at = Some(now() + REOPEN_DELAY);
         } else {
-            self.on_damage(reason);
+            self.broken = Some(id);
+            self.exclude(reason);
         }
     }
 
@@ -269,35 +257,47 @@ impl Supervisor {
         log::warn!("bucket {}: cannot read this node's replica, will retry: {reason}", self.host.name());
     }
 
-    fn on_damage(&self, reason: &str) {
-        if !std::mem::replace(&mut lock(&self.group.local).is_damaged, true) {
-            log::error!(
-                "bucket {}: this node's replica is damaged: {reason}. It will be rebuilt from the others if they \
-                 are healthy; check the disk",
-                self.host.name()
-            );
+    fn check_records(&mut self, replica: &Arc<Replica>) {
+        let Some(reason) = replica.storage.damage() else {
+            self.repair = None;
+            return;
+        };
+        if self.repair.is_none() {
+            self.log_damage(&reason);
+        }
+        let repair = self.repair.get_or_insert_default();
+        if !repair.is_running() && self.host.keeps_replicas() {
+            *repair = Task::spawn(repair::run(self.group.clone(), replica.clone()));
         }
     }
 
-    async fn discard_if_removed(&mut self, spec: &GroupSpec) -> Result<(), String> {
-        if now() < self.discard_at || self.leadership.is_some() {
-            return Ok(());
+    async fn on_log_fault(&self, fault: LogFault) {
+        match fault {
+            LogFault::Reverted => self.exclude("its Raft log has lost entries that it had acknowledged"),
+            LogFault::Diverged => {
+                self.exclude("the other replicas have returned to an earlier state and continued from there");
+                let node = self.host.node();
+                let id = node.config.node.id;
+                let bucket = self.host.bucket_name();
+                let description =
+                    format!("Bucket {bucket} continued from an earlier state, without writes that node {id} had");
+                node.publish_loss(&format!("shard-{}", self.host.group), description).await;
+            }
         }
-        let leading = self.group.find_leader(Route { generation: spec.generation, ..Route::default() }).await;
-        self.discard_at = now() + DISCARD_INTERVAL;
-        // The leader's answer must be newer than any membership that this replica knows.
-        let known = self.group.replica().and_then(|replica| *replica.membership().log_id());
-        let is_removed = leading.is_some_and(|leading| {
-            leading.applied >= known && leading.members.iter().all(|id| id.store != self.host.store())
-        });
-        let Some(stored) = lock(&self.group.local).stored.filter(|_| is_removed) else { return Ok(()) };
-        log::info!("bucket {}: discarding this node's replica, which is no longer a member", self.host.name());
-        self.stop_replica().await;
-        self.write_identity(Batch::default(), stored, true).await?;
-        self.storage.remove_range(self.storage.key(b""), None).await?;
-        let mut local = lock(&self.group.local);
-        (local.stored, local.is_damaged) = (None, false);
-        Ok(())
+    }
+
+    /// The replica must not take part in Raft again.
+    fn exclude(&self, reason: &str) {
+        lock(&self.group.local).is_excluded = true;
+        self.log_damage(reason);
+    }
+
+    fn log_damage(&self, reason: &str) {
+        log::error!(
+            "bucket {}: this node's replica is damaged: {reason}. It keeps its data until it has a whole copy again; \
+             check the disk",
+            self.host.name()
+        );
     }
 }
 
@@ -311,7 +311,8 @@ async fn verify(replica: Arc<Replica>) {
     loop {
         sleep(Duration::from_millis(std::mem::replace(&mut wait_ms, config.verify_interval_ms))).await;
         let _turn = host.shared.verifying.lock().await;
-        let Ok(mut reader) = Reader::open(&replica.machine, host.shared.verifications.clone()).await else { continue };
-        while let Ok(Some(_)) = reader.next().await {}
+        let Ok(reader) = Reader::open(&replica.machine, host.shared.verifications.clone()).await else { continue };
+        // The reader marks a damaged replica.
+        _ = reader.verify().await;
     }
 }

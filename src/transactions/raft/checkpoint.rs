@@ -120,6 +120,12 @@ impl Machine {
         let unsorted = frozen.clone();
         let changes =
             host.background(move || sorted(unsorted.iter().filter(|(key, _)| !keys::is_flushed(key, namespace)))).await;
+        let mirror = lock(&self.mirror).as_mut().map(|mirror| {
+            if let Some(written) = &mut mirror.written {
+                written.extend(changes.iter().map(|(key, _)| Bytes::copy_from_slice(key)));
+            }
+            self.storage.area(mirror.area)
+        });
         let (mut rest, mut batch, mut written) = (&changes[..], Batch::default(), 0);
         self.storage.put(&mut batch, CHECKPOINT_TARGET, &checkpoint.applied);
         while !rest.is_empty() {
@@ -130,6 +136,9 @@ impl Machine {
             while let Some((key, value)) = rest.get(count).filter(|_| count < count_max && written < limit) {
                 // The value is a slice of a log entry, which the engine would keep in memory.
                 let stored = (!value.is_empty()).then(|| Bytes::copy_from_slice(value));
+                if let Some(mirror) = &mirror {
+                    batch.changes.push((Space::Meta, mirror.key(key).into(), stored.clone()));
+                }
                 batch.changes.push((Space::Meta, area.key(key).into(), stored));
                 (count, written) = (count + 1, written + value.len());
             }
@@ -168,10 +177,11 @@ impl Machine {
             };
             let Some(area) = storage.host.background(next_area).await else { return Ok(()) };
             let (durable, stored) = (lock(&self.durable).clone(), storage.area(area));
+            let is_mirror = lock(&self.mirror).as_ref().is_some_and(|mirror| mirror.area == area);
             if area == durable.area {
                 let end = stored.key(&durable.header.namespace.to_be_bytes());
                 storage.remove_range(stored.prefix, Some(end)).await?;
-            } else if area != self.incoming_area.load(Ordering::Relaxed) {
+            } else if area != self.incoming_area.load(Ordering::Relaxed) && !is_mirror {
                 storage.remove_range(stored.prefix, None).await?;
             }
             let Some(next) = area.checked_add(1) else { return Ok(()) };

@@ -1,7 +1,7 @@
 //! Connects the [state](crate::state) to Raft.
 
 use std::io::Cursor;
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
 use kv_core::sync::lock;
@@ -11,6 +11,7 @@ use openraft::{EmptyNode, EntryPayload, RaftSnapshotBuilder, Snapshot, SnapshotM
 use tokio::sync::{Notify, watch};
 
 use super::log::Log;
+use super::rewrite::Mirror;
 use super::storage::{CHECKPOINT, INCOMING, Storage};
 use super::types::{Checkpoint, Entry, LogId, Membership, RaftResult, ReplicaId, Types, fatal};
 use crate::message::{decode, encode};
@@ -35,6 +36,7 @@ pub struct Machine {
     pub(super) incoming_chunks: tokio::sync::Mutex<u64>,
     pub(super) incoming_area: AtomicU64,
     pub(super) sweep_due: Notify,
+    pub(super) mirror: Mutex<Option<Mirror>>,
 }
 
 impl Machine {
@@ -60,6 +62,7 @@ impl Machine {
             incoming_chunks: incoming_chunks.into(),
             incoming_area: incoming_area.into(),
             sweep_due: Notify::new(),
+            mirror: Mutex::default(),
             durable: Mutex::new(stored),
         }))
     }
@@ -70,6 +73,11 @@ impl Machine {
 
     pub fn area(&self) -> u64 {
         self.current.borrow().area
+    }
+
+    /// Without a transfer, `incoming_area` is the area in use. That must not keep a former one from being swept.
+    pub(super) fn release_incoming(&self, former: u64) {
+        _ = self.incoming_area.compare_exchange(former, self.area(), Ordering::Relaxed, Ordering::Relaxed);
     }
 
     pub fn header(&self) -> Header {

@@ -8,15 +8,18 @@ mod log;
 mod machine;
 mod network;
 pub mod promise;
+pub mod rewrite;
 pub mod snapshot;
 pub mod storage;
 pub mod types;
 mod yielding;
 
 use std::collections::{BTreeSet, VecDeque};
-use std::sync::{Arc, Mutex};
+use std::sync::atomic::AtomicBool;
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
+use kv_core::mutant;
 use kv_core::sync::lock;
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
 use openraft::{Raft, ServerState, SnapshotPolicy};
@@ -42,8 +45,23 @@ pub struct Replica {
     pub log: Arc<Log>,
     pub machine: Arc<Machine>,
     pub network: Arc<Network>,
+    /// Once it is set, the replica answers no message.
+    pub log_fault: OnceLock<LogFault>,
+    /// Whether its repair has met a range that no replica can read.
+    pub is_beyond_repair: AtomicBool,
+    /// The term that it had when it was opened.
+    pub first_term: u64,
     /// The index and [`crate::state::Header::log_bytes`] of the last checkpoint before the log, and of those in it.
     checkpoints: Mutex<VecDeque<(u64, u64)>>,
+}
+
+/// What a leader's message can show about a log, after disks have returned to an earlier state.
+#[derive(Clone, Copy)]
+pub enum LogFault {
+    /// It lacks entries that it had acknowledged.
+    Reverted,
+    /// It has committed entries that the leader's log contradicts.
+    Diverged,
 }
 
 /// The other voters of the applied membership. The log may have a newer one, whose majorities overlap these until a
@@ -81,7 +99,19 @@ impl Replica {
         let raft = raft.map_err(|error| error.to_string())?;
         // The metrics are blank until Raft has started.
         raft.is_initialized().await.map_err(|error| error.to_string())?;
-        Ok(Replica { id, generation, raft, storage, log, machine, network, checkpoints: Mutex::default() })
+        Ok(Replica {
+            id,
+            generation,
+            raft,
+            storage,
+            log_fault: OnceLock::new(),
+            is_beyond_repair: AtomicBool::new(false),
+            first_term: log.vote().leader_id.term,
+            log,
+            machine,
+            network,
+            checkpoints: Mutex::default(),
+        })
     }
 
     pub async fn stop(&self) {
@@ -187,10 +217,35 @@ impl Replica {
         }
     }
 
+    /// Terms never decrease along a log, so no entry that agrees with the last applied one has a later term before it or
+    /// an earlier term after it. [Elections](crate::election) give a new history terms of its own.
+    fn is_contradicted_by(&self, message: &RaftMessage) -> bool {
+        let Some(applied) = self.machine.applied() else { return false };
+        let term = applied.leader_id.term;
+        let contradicts = |id: LogId| {
+            id.index <= applied.index && id.leader_id.term > term
+                || id.index >= applied.index && id.leader_id.term < term
+        };
+        match message {
+            RaftMessage::Append(request) if request.vote.leader_id.term >= term => {
+                let entries = request.entries.iter().map(|entry| entry.log_id);
+                entries.chain(request.prev_log_id).chain(request.leader_commit).any(contradicts)
+            }
+            RaftMessage::Install { vote, checkpoint, .. } if vote.leader_id.term >= term => {
+                checkpoint.applied.is_some_and(contradicts)
+            }
+            _ => false,
+        }
+    }
+
     /// For the messages that [`Replica::try_handle`] has not answered.
     pub async fn handle(&self, message: RaftMessage) -> Option<Response> {
         let host = &self.storage.host;
+        if self.is_contradicted_by(&message) && !mutant!(IgnoreDivergedShard) {
+            self.log_fault.get_or_init(|| LogFault::Diverged);
+        }
         let response = match message {
+            _ if self.log_fault.get().is_some() => return None,
             // Raft would queue these without a limit.
             _ if self.storage.is_stalled() => return None,
             RaftMessage::Append(mut request) => {

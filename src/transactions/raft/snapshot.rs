@@ -11,7 +11,7 @@ use kv_storage::{Batch, Ranges, Space};
 
 use super::Replica;
 use super::machine::Machine;
-use super::storage::{Area, DATA, INCOMING, numbered};
+use super::storage::{Area, CHECKPOINT, CHECKPOINT_TARGET, DATA, INCOMING, Storage, numbered};
 use super::types::{Checkpoint, Vote};
 use crate::budgets::SharedRate;
 use crate::message::Response;
@@ -41,10 +41,32 @@ impl Snapshot {
         tokio::spawn(take).await.map_err(|error| error.to_string())?
     }
 
+    /// The last checkpoint of a replica that does not run. Fails if the next one was interrupted.
+    pub fn of_stopped(storage: &Storage) -> Result<Snapshot, String> {
+        let ranges = storage.engine().snapshot_without_queues().map_err(|error| error.to_string())?;
+        let checkpoint: Checkpoint = storage.read(&storage.key(CHECKPOINT))?.ok_or("it has no checkpoint")?;
+        if storage.read(&storage.key(CHECKPOINT_TARGET))? > checkpoint.applied {
+            return Err("its last checkpoint is incomplete".into());
+        }
+        let prefix = storage.area(checkpoint.area).prefix;
+        Ok(Snapshot { checkpoint, map: Area { ranges, prefix } })
+    }
+
+    /// Some entries that follow `after`. Fails only if the very next one cannot be read.
+    pub fn readable_chunk(&self, after: Bytes, mut bytes_max: usize) -> PageResult<Pairs> {
+        loop {
+            match self.chunk(after.clone(), bytes_max) {
+                Err(_) if bytes_max > 1 => bytes_max = bytes_max.div_ceil(4),
+                chunk => return chunk.map(|(pairs, _)| pairs),
+            }
+        }
+    }
+
     /// The entries that follow `after`, and the digest of the records among them.
     fn chunk(&self, after: Bytes, bytes_max: usize) -> PageResult<(Pairs, u64)> {
         let records = keys::section(self.checkpoint.header.namespace, keys::RECORD);
-        let (chunk, mut digest) = (self.map.chunk(&after, bytes_max)?, 0);
+        let chunk = self.map.chunk(&after, bytes_max)?;
+        let mut digest = 0;
         for (key, value) in chunk.iter().filter(|(key, _)| key.starts_with(&records)) {
             digest ^= StoredRecord::decode(&keys::parse_record(key).1, value.clone())?.checksum;
         }
@@ -64,10 +86,18 @@ pub struct Reader {
 
 impl Reader {
     pub async fn open(machine: &Arc<Machine>, rate: Arc<SharedRate>) -> Result<Reader, String> {
-        let snapshot = Arc::new(Snapshot::take(machine).await?);
+        Ok(Reader::of(machine, Snapshot::take(machine).await?, rate))
+    }
+
+    pub(super) fn of(machine: &Arc<Machine>, snapshot: Snapshot, rate: Arc<SharedRate>) -> Reader {
         let after = Bytes::copy_from_slice(&snapshot.checkpoint.header.namespace.to_be_bytes());
         let chunk_bytes = machine.storage.host.chunk_bytes();
-        Ok(Reader { machine: machine.clone(), snapshot, chunk_bytes, after, digest: 0, rate })
+        Reader { machine: machine.clone(), snapshot: Arc::new(snapshot), chunk_bytes, after, digest: 0, rate }
+    }
+
+    pub async fn verify(mut self) -> Result<(), String> {
+        while self.next().await?.is_some() {}
+        Ok(())
     }
 
     /// Corruption also marks the replica as damaged.
@@ -91,7 +121,7 @@ impl Reader {
     }
 }
 
-pub(super) fn size_of_pairs(pairs: &Pairs) -> u64 {
+pub fn size_of_pairs(pairs: &Pairs) -> u64 {
     pairs.iter().map(|(key, value)| (key.len() + value.len()) as u64).sum()
 }
 

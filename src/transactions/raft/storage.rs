@@ -27,6 +27,10 @@ const IDENTITIES: &[u8] = b"group-identities/";
 
 /// Likewise in a bucket with several shards. Release 0.1.4 would delete a listed group that its ring lacks.
 const SHARD_IDENTITIES: &[u8] = b"shard-identities/";
+/// Likewise for the replicas besides the current one.
+const FORMER_REPLICAS: &[u8] = b"former-replicas/";
+/// The number of the store's start in which the replica was created.
+pub const CREATED: &[u8] = b"s";
 pub const VOTE: &[u8] = b"v";
 /// The first and last entry of the log.
 pub const BOUNDS: &[u8] = b"b";
@@ -127,14 +131,21 @@ impl Storage {
         [IDENTITIES, SHARD_IDENTITIES].map(|prefix| [prefix, &self.host.group.to_be_bytes()].concat())
     }
 
+    pub fn former_key(&self) -> Vec<u8> {
+        [FORMER_REPLICAS, &self.host.group.to_be_bytes()].concat()
+    }
+
     pub fn read<T: DeserializeOwned>(&self, key: &[u8]) -> Result<Option<T>, String> {
-        let stored = self.engine().get(Space::Meta, key).map_err(|error| {
+        self.get(key)?.as_ref().map(unseal).transpose()
+    }
+
+    pub fn get(&self, key: &[u8]) -> Result<Option<Bytes>, String> {
+        self.engine().get(Space::Meta, key).map_err(|error| {
             if !matches!(error, StorageError::Corrupt { .. }) {
                 self.note_read_error();
             }
             error.to_string()
-        });
-        stored?.as_ref().map(unseal).transpose()
+        })
     }
 
     pub fn put(&self, batch: &mut Batch, key: &[u8], value: &impl Serialize) {
@@ -175,15 +186,15 @@ impl Storage {
             || lock(&self.writes).first().is_some_and(|began| began.elapsed() > STALL_TIMEOUT)
     }
 
-    pub fn report_damage(&self, reason: String) {
-        lock(&self.damage).get_or_insert(reason);
+    pub fn clear_damage(&self) {
+        *lock(&self.damage) = None;
     }
 
     /// Marks the replica as damaged, unless the read may succeed later.
     pub fn report_read_error(&self, error: &PageError) {
         let is_transient = matches!(error, PageError::Unreadable(_)) && self.note_read_error();
         if !is_transient {
-            self.report_damage(describe_damage(error));
+            lock(&self.damage).get_or_insert_with(|| describe_damage(error));
         }
     }
 
@@ -278,7 +289,8 @@ impl<R: std::ops::Deref<Target: Ranges>> Area<R> {
 
     /// The entries that follow `after`, up to the one that reaches `bytes_max`.
     pub fn chunk(&self, after: &[u8], bytes_max: usize) -> PageResult<Pairs> {
-        self.read(b"", after, usize::MAX, bytes_max)
+        // No entry is empty, and the count keeps an engine from reading ahead into damage.
+        self.read(b"", after, bytes_max, bytes_max)
     }
 
     /// See [`Checkpointed::scan`].

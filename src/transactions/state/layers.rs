@@ -249,6 +249,13 @@ impl Layers {
         self.checkpoints += 1;
     }
 
+    /// Replaces the lowest layer by a repaired copy, and drops what was read from the damaged one.
+    pub fn switch_to(&mut self, checkpointed: Box<dyn Checkpointed>) {
+        self.checkpointed = checkpointed;
+        self.cache = Cache::new(0);
+        self.checkpoints += 1;
+    }
+
     /// How many checkpoints have ended.
     pub fn checkpoints(&self) -> u64 {
         self.checkpoints

@@ -1,0 +1,195 @@
+//! Repairs a replica whose records are damaged, while it keeps voting and keeps its data.
+//!
+//! It [rewrites](Rewrite) its map in key order, and takes each range from the first replica that can read it. So no
+//! replica has to be whole. Its own map comes last, because it may also be wrong in ways that a scan does not show.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use bytes::Bytes;
+use kv_core::collection::PageError;
+use kv_core::id::StoreId;
+use kv_core::sync::lock;
+use openraft::LogIdOptionExt;
+use tokio::time::{sleep, timeout};
+
+use crate::group::Group;
+use crate::message::{Message, Range, RangeRequest, Response};
+use crate::raft::Replica;
+use crate::raft::rewrite::Rewrite;
+use crate::raft::snapshot::{Snapshot, size_of_pairs};
+use crate::raft::storage::Storage;
+use crate::raft::types::Checkpoint;
+use crate::state::{Pairs, keys};
+
+const RETRY_DELAY: Duration = Duration::from_secs(1);
+/// Each attempt copies the whole map, so they become rare once every source has been the first.
+const HOPELESS_RETRY_DELAY: Duration = Duration::from_secs(600);
+const CALL_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long a source waits to reach the state that it is asked for.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
+/// A range counts as lost once all sources have failed this often. One of them may only be behind.
+const FAILURES_MAX: u32 = 5;
+
+/// Runs until the replica is whole.
+pub async fn run(group: Arc<Group>, replica: Arc<Replica>) {
+    let name = group.host.name();
+    for attempt in 0.. {
+        let Err(reason) = (Repair { group: &group, replica: &replica, attempt }).rewrite().await else { break };
+        log::warn!("bucket {name}: cannot repair this node's replica, will retry: {reason}");
+        let is_hopeless = attempt >= group.host.replication();
+        replica.is_beyond_repair.store(is_hopeless, Ordering::Relaxed);
+        sleep(if is_hopeless { HOPELESS_RETRY_DELAY } else { RETRY_DELAY }).await;
+    }
+    log::info!("bucket {name}: this node's replica is repaired");
+    replica.is_beyond_repair.store(false, Ordering::Relaxed);
+    replica.storage.clear_damage();
+}
+
+struct Repair<'a> {
+    group: &'a Group,
+    replica: &'a Replica,
+    attempt: usize,
+}
+
+enum Fetched {
+    /// With the index that its source had applied.
+    Range(Pairs, Option<u64>),
+    /// A replica that may have it does not respond.
+    Unavailable,
+    Unreadable,
+}
+
+impl Repair<'_> {
+    async fn rewrite(&self) -> Result<(), String> {
+        let host = &self.group.host;
+        let rewrite = Rewrite::begin(&self.replica.machine).await;
+        let mut after = Bytes::new();
+        let mut latest_index = None;
+        let mut failures = 0;
+        loop {
+            host.shared.transfers.wait(&host.services).await;
+            if rewrite.is_obsolete() {
+                return Ok(());
+            }
+            let fetched = self.fetch(&after, &rewrite.begin_range()).await;
+            failures = if matches!(fetched, Fetched::Unreadable) { failures + 1 } else { 0 };
+            self.replica.is_beyond_repair.store(failures >= FAILURES_MAX, Ordering::Relaxed);
+            let Fetched::Range(pairs, index) = fetched else {
+                sleep(RETRY_DELAY).await;
+                continue;
+            };
+            latest_index = latest_index.max(index);
+            let last = pairs.last().map(|(key, _)| key.clone());
+            host.shared.transfers.spend(size_of_pairs(&pairs));
+            rewrite.write(pairs).await?;
+            let Some(last) = last else { break };
+            after = last;
+        }
+        if let Some(index) = latest_index {
+            self.replica.machine.await_applied(index).await;
+        }
+        rewrite.finish().await
+    }
+
+    async fn fetch(&self, after: &Bytes, state: &Checkpoint) -> Fetched {
+        let host = &self.group.host;
+        let peers = self.peers();
+        if peers.is_empty() {
+            return Fetched::Unreadable;
+        }
+        if !host.services.gate.is_open() || !peers.iter().any(|peer| host.is_reachable(*peer)) {
+            return Fetched::Unavailable;
+        }
+        let request = RangeRequest {
+            generation: self.replica.generation,
+            applied: state.applied,
+            header: state.header,
+            after: after.clone().max(Bytes::copy_from_slice(&state.header.namespace.to_be_bytes())),
+        };
+        let mut outdated = None;
+        let mut failure = Fetched::Unreadable;
+        for store in peers.into_iter().chain([host.store()]) {
+            match self.ask(store, request.clone()).await {
+                Some(Range::Current(pairs, index)) => return Fetched::Range(pairs, index),
+                Some(Range::Outdated(key, value)) => outdated = outdated.or(Some((key, value))),
+                Some(Range::Unreadable) => {}
+                None => failure = Fetched::Unavailable,
+            }
+        }
+        // The digest will show whether such a record is still right. It covers no other kind of entry.
+        let records = keys::section(state.header.namespace, keys::RECORD);
+        let skips_nothing = after.starts_with(&records) || state.header.discarded_trees == 0;
+        match outdated.filter(|(key, _)| key.starts_with(&records) && skips_nothing) {
+            Some(pair) if matches!(failure, Fetched::Unreadable) => Fetched::Range(vec![pair], None),
+            _ => failure,
+        }
+    }
+
+    /// Each attempt starts with another one, because the digest does not show which source was wrong.
+    fn peers(&self) -> Vec<StoreId> {
+        let host = &self.group.host;
+        let mut stores = BTreeSet::from_iter(host.slice().named().copied());
+        stores.extend(self.replica.voters().iter().flatten().map(|id| id.store));
+        let mut peers =
+            Vec::from_iter(stores.into_iter().filter(|store| *store != host.store() && !host.is_lost(*store)));
+        let first = self.attempt % peers.len().max(1);
+        peers.rotate_left(first);
+        peers
+    }
+
+    async fn ask(&self, store: StoreId, request: RangeRequest) -> Option<Range> {
+        let host = &self.group.host;
+        if store == host.store() {
+            return read_range(self.group, request).await;
+        }
+        if !host.is_reachable(store) {
+            return None;
+        }
+        match host.call(store, Message::ReadRange(request.into()), CALL_TIMEOUT).await? {
+            Response::Range(range) => Some(range),
+            _ => None,
+        }
+    }
+}
+
+/// Serves a repair. `None` if a later attempt may succeed.
+pub async fn read_range(group: &Group, request: RangeRequest) -> Option<Range> {
+    let host = &group.host;
+    if !lock(&group.local).is_loaded {
+        return None;
+    }
+    let replica = lock(&group.local).replica.clone().filter(|replica| replica.log.last().is_some());
+    let retired = lock(&group.local).retired.as_ref().map(|retired| retired.id.incarnation);
+    let mut index = None;
+    let snapshot = match (&replica, retired) {
+        (Some(replica), _) => {
+            _ = timeout(CATCH_UP_TIMEOUT, replica.machine.await_applied(request.applied.index()?)).await;
+            let snapshot = Snapshot::take(&replica.machine).await.ok()?;
+            let applied = snapshot.checkpoint.applied;
+            index = applied.index().filter(|_| replica.generation == request.generation && applied >= request.applied);
+            snapshot
+        }
+        (None, Some(incarnation)) => match Snapshot::of_stopped(&Storage::new(host.clone(), Some(incarnation))) {
+            Ok(snapshot) => snapshot,
+            Err(_) => return Some(Range::Unreadable),
+        },
+        (None, None) => return Some(Range::Unreadable),
+    };
+    let is_current = index.is_some() || snapshot.checkpoint.header == request.header;
+    let bytes_max = if is_current { host.chunk_bytes() } else { 1 };
+    let area = snapshot.checkpoint.area;
+    match host.blocking(move || snapshot.readable_chunk(request.after, bytes_max)).await {
+        Ok(pairs) if is_current => Some(Range::Current(pairs, index)),
+        Ok(mut pairs) => Some(pairs.pop().map_or(Range::Unreadable, |(key, value)| Range::Outdated(key, value))),
+        Err(error) => {
+            if let Some(replica) = replica.filter(|replica| replica.machine.area() == area) {
+                replica.storage.report_read_error(&error);
+            }
+            let is_transient = matches!(error, PageError::Unreadable(_)) && host.services.engine.damage().is_none();
+            (!is_transient).then_some(Range::Unreadable)
+        }
+    }
+}
