@@ -223,6 +223,11 @@ impl DataDir {
         Ok(engine)
     }
 
+    /// The engine's directory, for changes to its files.
+    pub(crate) fn engine_path(&self) -> Result<PathBuf, StorageError> {
+        self.check_place().map(|()| self.path.join(ENGINE))
+    }
+
     /// The coordination service's Raft log, vote and snapshots.
     pub fn coordination_file(&self) -> PathBuf {
         self.path.join(COORDINATION)

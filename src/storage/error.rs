@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use kv_core::id::{ClusterId, NodeId, StoreId};
 
-use super::{access, disk};
+use super::{access, disk, fjall};
 
 /// A storage error.
 ///
@@ -128,18 +128,28 @@ impl StorageError {
         StorageError::Corrupt { path: path.to_path_buf(), detail: detail.into(), stake: None }
     }
 
+    pub(super) fn is_journal_damage(&self) -> bool {
+        matches!(self, StorageError::Corrupt { path, .. } if fjall::is_journal(path))
+    }
+
     /// Adds recovery advice to corruption that prevents opening `directory`. `holds` describes the store in it.
     pub(super) fn at_stake(self, directory: &Path, holds: &str) -> StorageError {
         let StorageError::Corrupt { path, detail, stake: None } = self else { return self };
         let mib = disk::used_bytes(directory) >> 20;
         let (kept, quoted) = (directory.with_extension("damaged"), access::quote(directory));
+        let remedy = match fjall::is_journal(&path) {
+            true => "run kv-server salvage with this node's options, which keeps the readable writes".into(),
+            false => format!(
+                "if other nodes replicate the same partitions, they have the acknowledged writes: run mv {quoted} {}, \
+                 then restart this node with --new-disk to copy the data from them. If it has the only copy, see \
+                 \"A damaged store\" in docs/operations/recovery.md",
+                access::quote(&kept)
+            ),
+        };
         let stake = format!(
             ". Do not delete {}: it holds {holds}, {mib} MiB. If you have a copy of the damaged file, restore it. \
-             Otherwise, if other nodes replicate the same partitions, they have the acknowledged writes: run \
-             mv {quoted} {}, then restart this node with --new-disk to copy the data from them. If it has the only \
-             copy, see \"A damaged store\" in docs/operations/recovery.md",
-            directory.display(),
-            access::quote(&kept)
+             Otherwise, {remedy}",
+            directory.display()
         );
         StorageError::Corrupt { path, detail, stake: Some(stake) }
     }

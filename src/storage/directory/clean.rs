@@ -9,6 +9,7 @@ use kv_core::sort::ColdSort;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::{ENGINE, StorageError, disk};
+use crate::fjall;
 
 pub(super) const FILE: &str = "clean";
 
@@ -22,6 +23,8 @@ pub(super) fn mark(directory: &Path, start: u64) -> Result<(), StorageError> {
 
 /// Whether start number `start` shut down cleanly. Fails if it did and the engine's files have changed since. A marker
 /// that is missing, corrupt or from another start gives `false`. Files that the engine would ignore are ignored.
+///
+/// A changed journal can be salvaged, so it gives `false` here and fails the opening of the engine.
 pub(super) fn check(directory: &Path, start: u64) -> Result<bool, StorageError> {
     const CHECKSUM_BYTES: usize = 17;
     let Ok(marker) = fs::read(directory.join(FILE)) else { return Ok(false) };
@@ -37,15 +40,21 @@ pub(super) fn check(directory: &Path, start: u64) -> Result<bool, StorageError> 
     let engine = directory.join(ENGINE);
     let (then, now) = (String::from_utf8_lossy(body), list_files(&engine, start)?);
     let (then, now): (BTreeSet<&str>, BTreeSet<&str>) = (then.lines().collect(), now.lines().collect());
-    if let Some(gone) = then.difference(&now).find(|line| !disk::is_litter(name(line))) {
+    let is_needed = |line: &&str| !disk::is_litter(name(line)) && !fjall::is_dispensable(path(line));
+    let changed = Vec::from_iter(then.difference(&now).copied().filter(is_needed));
+    if let Some(gone) = changed.iter().find(|line| !fjall::is_journal(path(line))) {
         let detail =
             format!("a file has been removed or resized since the last clean shutdown (name and length: {gone:?})");
         return Err(StorageError::corrupt(&engine, detail));
     }
-    match now.difference(&then).map(|line| path(line)).find(|path| is_numbered(path)) {
-        Some(added) => Err(StorageError::Stray { path: engine.join(added) }),
-        None => Ok(true),
+    let is_added = |file: &&Path| is_numbered(file) && !changed.iter().any(|line| path(line) == *file);
+    if let Some(added) = now.difference(&then).map(|line| path(line)).find(is_added) {
+        return Err(StorageError::Stray { path: engine.join(added) });
     }
+    if !changed.is_empty() {
+        fjall::cut::expect_lengths(&engine, &changed)?;
+    }
+    Ok(changed.is_empty())
 }
 
 /// The marker without its checksum: the start number, then one line per file.

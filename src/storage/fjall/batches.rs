@@ -2,11 +2,12 @@
 //! number, the entries, and a trailer with their checksum.
 
 use std::io::{self, BufRead};
+use std::ops::Range;
 
 use xxhash_rust::xxh3::Xxh3;
 
 /// The last bytes of a complete batch.
-pub(super) const TRAILER: [u8; 4] = *b"FJL\x03";
+const TRAILER: [u8; 4] = *b"FJL\x03";
 
 pub(super) struct Batches<R> {
     bytes: R,
@@ -105,6 +106,22 @@ impl<R: BufRead> Batches<R> {
         }
         Ok(())
     }
+}
+
+/// The positions and sequence numbers of the complete batches. After unreadable data, it resumes at the next trailer.
+pub(super) fn find_all(content: &[u8]) -> impl Iterator<Item = (Range<usize>, u64)> {
+    let mut at = 0;
+    std::iter::from_fn(move || {
+        loop {
+            let mut batches = Batches::new(&content[at..]);
+            if let Ok(Some(number)) = batches.next_number() {
+                let start = at;
+                at += batches.end() as usize;
+                return Some((start..at, number));
+            }
+            at += content[at..].windows(TRAILER.len()).position(|bytes| bytes == TRAILER)? + TRAILER.len();
+        }
+    })
 }
 
 #[cfg(test)]

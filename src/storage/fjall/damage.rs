@@ -144,6 +144,10 @@ fn a_cut_journal_is_refused_and_keeps_a_prefix_without_a_ledger() {
         assert!(matches!(outcome, Outcome::Refused), "cut at {at}: {outcome:?}");
         fs::remove_file(journal.with_file_name(ledger::FILE)).unwrap();
         let outcome = attempt(journal.parent().unwrap(), true);
+        let left = batches::find_all(&fs::read(journal).unwrap()).count() as u32;
+        if (1..=BATCHES / 2).contains(&left) {
+            return assert!(matches!(outcome, Outcome::Refused), "the tables are ahead of the cut at {at}");
+        }
         let Outcome::Opened { batches, read_failed: false, discarded_bytes } = outcome else {
             panic!("cut at {at}: {outcome:?}");
         };

@@ -7,6 +7,7 @@
 //! the keyspace is no longer compacted, and the engine takes writes only until its backlog is too large. The node uses
 //! that time to replace the store.
 
+use std::fmt::Display;
 use std::path::Path;
 use std::sync::OnceLock;
 use std::sync::atomic::AtomicBool;
@@ -51,7 +52,7 @@ impl Integrity {
         blocked.map(|tree| view.tree(tree).tables.young_runs).max().unwrap_or(0)
     }
 
-    fn report(&self, path: &Path, error: &LsmError) {
+    pub fn report(&self, path: &Path, error: &dyn Display) {
         if self.damage.set(format!("{} is damaged", path.display())).is_ok() {
             log::error!("{} is damaged: {error}", path.display());
         }

@@ -1,14 +1,14 @@
 //! Checks and repairs the journals before fjall recovers from them.
 //!
-//! A power loss leaves an arbitrary subset of the last journal's unsynced pages. Fjall truncates a journal after the
+//! A power loss leaves an arbitrary subset of the last journal's unsynced sectors. Fjall truncates a journal after the
 //! last readable batch if what follows is not a batch, but fails if it is a batch with a wrong checksum. This module
-//! distinguishes a torn tail, which is truncated, from corruption of synced data, which is an error:
+//! truncates a torn tail, and fails on damage to synced data, which needs a [salvage](super::salvage):
 //!
-//! - In the last journal, unreadable data that no complete batch follows is a torn tail.
-//! - So is data that contains a zero page. Fjall never writes one, since it compresses such values, so that page never
-//!   reached the disk and nothing after it was synced.
+//! - No batch that the [ledger](super::ledger) records as synced may be missing, or follow unreadable data.
 //! - Earlier journals were synced when the next one was started, so they have no torn tail.
-//! - No batch that the [ledger](super::ledger) records as synced may be missing.
+//! - Without a ledger, no table may be ahead of the journals, and only unwritten sectors may precede a complete batch.
+//!
+//! The ledger may be outdated, so a tail with complete batches is copied and [reported](super::cut).
 //!
 //! The remainder is rewritten, because it may exist only in the page cache ([`disk::write_again`]).
 //!
@@ -23,23 +23,28 @@ use std::path::{Path, PathBuf};
 use kv_core::sort::ColdSort;
 
 use super::super::{StorageError, disk};
-use super::batches::{Batches, TRAILER};
-use super::ledger::JournalCheck;
+use super::batches::{self, Batches};
+use super::ledger::{JournalCheck, LedgerState};
 use super::numbered::number;
 use super::sequence::Sequence;
+use super::{cut, is_journal, manifest};
+use crate::home::JournalCut;
 
-/// The unit in which the kernel writes back.
-const PAGE_BYTES: usize = 4096;
+/// The unit that a disk writes atomically.
+const SECTOR_BYTES: usize = 512;
+/// A sector that ends with this many zeros may be an earlier version of itself.
+const UNWRITTEN_BYTES_MIN: usize = 16;
 
 /// The journals of a database that is about to be opened, oldest first.
-pub(super) struct Journals(Vec<Journal>);
+pub(super) struct Journals(pub Vec<Journal>);
 
 /// Kept open, because recovery may delete the file before its length is read again.
-struct Journal {
-    path: PathBuf,
+pub(super) struct Journal {
+    pub number: u64,
+    pub path: PathBuf,
     file: File,
     /// The offset after the last nonzero byte.
-    end: u64,
+    pub end: u64,
 }
 
 /// The complete batches of a journal that has some.
@@ -69,23 +74,26 @@ impl Journals {
         let mut journals = Vec::new();
         for entry in entries {
             let path = entry.map_err(|error| StorageError::io(directory, error))?.path();
-            if path.extension().is_none_or(|extension| extension != "jnl") {
+            if !is_journal(&path) {
                 continue;
             }
             let at_path = |error| StorageError::io(&path, error);
             let file = File::options().read(true).write(true).open(&path).map_err(at_path)?;
             let end = data_end(&file).map_err(at_path)?;
-            journals.push(Journal { path, file, end });
+            journals.push(Journal { number: number(&path).unwrap_or(0), path, file, end });
         }
-        journals.cold_sort_by_key(|journal| number(&journal.path));
+        journals.cold_sort_by_key(|journal| journal.number);
         Ok(Journals(journals))
     }
 
     /// Truncates a torn tail and makes the rest durable. Fails if the journals are missing or corrupt, or have a
     /// corrupt sequence number. The database must not be open.
-    pub fn repair(&self, directory: &Path) -> Result<Vec<JournalExtent>, StorageError> {
+    pub fn repair(&self, directory: &Path, was_clean: bool) -> Result<Vec<JournalExtent>, StorageError> {
+        if let Some(path) = cut::resized_journals(directory)?.first() {
+            return Err(StorageError::corrupt(path, "it has been removed or resized since the last clean shutdown"));
+        }
         let Some((last, sealed)) = self.0.split_last() else {
-            return Err(StorageError::corrupt(directory, "its journal is missing"));
+            return Err(incomplete(directory, "the journal is missing"));
         };
         let mut scan = Scan { sequence: Sequence::default(), check: JournalCheck::load(directory)?, extents: vec![] };
         for journal in sealed {
@@ -95,21 +103,48 @@ impl Journals {
             }
         }
         let whole = last.whole_bytes(&mut scan)?;
-        scan.check.finish(directory)?;
+        self.check_complete(directory, &scan)?;
+        let is_torn = whole < last.end;
+        if is_torn {
+            last.check_tail(directory, whole, &scan)?;
+        }
+        if scan.check.ledger == LedgerState::Lost && (is_torn || !was_clean) {
+            let detail = "the ledger was missing or corrupt, so the journal may lack its latest writes";
+            cut::record(directory, &JournalCut { detail: detail.into(), lacks_synced_writes: was_clean })?;
+        }
+        cut::clear_lengths(directory)?;
         let at_path = |error| StorageError::io(&last.path, error);
-        if whole < last.end {
-            if !last.is_torn_from(whole).map_err(at_path)? {
-                return Err(last.damaged(whole));
-            }
+        if is_torn {
             last.file.set_len(whole).map_err(at_path)?;
         }
         disk::write_again(&last.file, whole).map(|()| scan.extents).map_err(at_path)
     }
 
+    fn check_complete(&self, directory: &Path, scan: &Scan) -> Result<(), StorageError> {
+        let missing = scan.check.missing_batches(directory)?;
+        if missing > 0 {
+            let detail =
+                format!("a journal is missing, truncated or corrupt, and {missing} fsynced batches of writes are lost");
+            return Err(incomplete(directory, &detail));
+        }
+        if scan.check.ledger == LedgerState::Intact {
+            return Ok(());
+        }
+        if self.0.windows(2).any(|pair| pair[0].number + 1 != pair[1].number) {
+            return Err(incomplete(directory, "a journal is missing"));
+        }
+        if let Some(extent) = scan.extents.last()
+            && manifest::highest_flushed(directory)? > Some(extent.last)
+        {
+            return Err(incomplete(directory, "the journal ends before writes that were flushed"));
+        }
+        Ok(())
+    }
+
     /// Bytes of data truncated since [`Journals::open`].
     pub fn discarded_bytes(&self) -> Result<u64, StorageError> {
         let mut discarded = 0;
-        for Journal { path, file, end } in &self.0 {
+        for Journal { path, file, end, .. } in &self.0 {
             let left = file.metadata().map_err(|error| StorageError::io(path, error))?.len();
             if left < *end {
                 log::error!(
@@ -140,21 +175,44 @@ impl Journal {
         Ok(batches.end())
     }
 
-    /// Whether the unreadable data at `at` was never synced.
-    fn is_torn_from(&self, at: u64) -> io::Result<bool> {
-        let mut rest = vec![0; (self.end - at) as usize];
-        self.file.read_exact_at(&mut rest, at)?;
-        let behind_trailers = rest.windows(TRAILER.len()).enumerate().filter(|(_, bytes)| *bytes == TRAILER);
-        let is_batch = |from: &usize| matches!(Batches::new(&rest[*from..]).next_number(), Ok(Some(_)));
-        let Some(next) = behind_trailers.map(|(at, _)| at + TRAILER.len()).find(is_batch) else { return Ok(true) };
-        let first_page = at.next_multiple_of(PAGE_BYTES as u64) - at;
-        let mut pages = rest[..next].get(first_page as usize..).unwrap_or_default().chunks_exact(PAGE_BYTES);
-        Ok(pages.any(|page| page.iter().all(|byte| *byte == 0)))
+    pub fn read_from(&self, at: u64) -> Result<Vec<u8>, StorageError> {
+        let mut content = vec![0; (self.end - at) as usize];
+        self.file.read_exact_at(&mut content, at).map_err(|error| StorageError::io(&self.path, error))?;
+        Ok(content)
+    }
+
+    /// Fails unless the unreadable data from `at` on may be truncated. Records a cut if that drops complete batches.
+    fn check_tail(&self, directory: &Path, at: u64, scan: &Scan) -> Result<(), StorageError> {
+        let tail = self.read_from(at)?;
+        let Some((next, seqno)) = batches::find_all(&tail).next() else { return Ok(()) };
+        let is_corrupt = !has_unwritten_sector(&tail[..next.start], at);
+        if seqno < scan.check.synced_below() || is_corrupt && scan.check.ledger != LedgerState::Intact {
+            return Err(self.damaged(at));
+        }
+        let cause = if is_corrupt { "corrupt" } else { "incomplete" };
+        let detail = format!(
+            "the last {} bytes of the journal were {cause} and not known to be fsynced, and were cut",
+            tail.len()
+        );
+        // A power loss corrupts nothing, so corruption suggests that the data had reached the disk.
+        cut::record(directory, &JournalCut { detail, lacks_synced_writes: is_corrupt })?;
+        cut::keep_copy(directory, &self.path, &tail)
     }
 
     fn damaged(&self, at: u64) -> StorageError {
         StorageError::corrupt(&self.path, format!("the batch at byte {at} cannot be read, and later batches follow it"))
     }
+}
+
+fn incomplete(directory: &Path, detail: &str) -> StorageError {
+    StorageError::corrupt(&directory.join("*.jnl"), detail)
+}
+
+/// Whether a sector of `data`, which starts at `offset` in its file, ends with zeros.
+fn has_unwritten_sector(data: &[u8], offset: u64) -> bool {
+    let first_end = SECTOR_BYTES - offset as usize % SECTOR_BYTES;
+    let mut ends = (first_end..=data.len()).step_by(SECTOR_BYTES);
+    ends.any(|end| data[end.saturating_sub(UNWRITTEN_BYTES_MIN)..end].iter().all(|byte| *byte == 0))
 }
 
 /// The offset after the last nonzero byte.
@@ -185,6 +243,7 @@ mod tests {
     use super::*;
 
     const BATCHES: usize = 5;
+    const PAGE_BYTES: usize = 4096;
 
     /// Returns a journal of multi-page batches, and their offsets.
     fn make(directory: &Path) -> (Vec<u8>, Vec<usize>) {
@@ -207,7 +266,7 @@ mod tests {
     fn repair(directory: &Path, last: &Path, content: &[u8]) -> Result<usize, StorageError> {
         fs::write(last, content).unwrap();
         let journals = Journals::open(directory)?;
-        journals.repair(directory)?;
+        journals.repair(directory, false)?;
         let left = fs::read(last).unwrap();
         let mut batches = Batches::new(&left[..]);
         let count = std::iter::from_fn(|| batches.next_number().unwrap()).count();
@@ -235,13 +294,18 @@ mod tests {
     }
 
     #[test]
-    fn damage_that_whole_batches_follow_is_refused() {
+    fn damage_that_whole_batches_follow_is_reported_as_a_loss_and_refused_without_a_ledger() {
         let dir = tempfile::tempdir().unwrap();
         let (whole, begins) = make(dir.path());
         let end = whole.iter().rposition(|byte| *byte != 0).unwrap() + 1;
         for at in (0..begins[BATCHES - 1]).step_by(997) {
             let mut damaged = whole[..end].to_vec();
             damaged[at] ^= 0x81;
+            super::super::ledger::reset(dir.path()).unwrap();
+            repair(dir.path(), &dir.path().join("0.jnl"), &damaged).unwrap();
+            assert!(cut::load(dir.path()).unwrap().unwrap().lacks_synced_writes, "at {at}");
+            cut::clear(dir.path()).unwrap();
+            fs::remove_file(dir.path().join(super::super::ledger::FILE)).unwrap();
             let outcome = repair(dir.path(), &dir.path().join("0.jnl"), &damaged);
             assert!(matches!(outcome, Err(StorageError::Corrupt { .. })), "at {at}: {outcome:?}");
         }

@@ -6,8 +6,8 @@
 //! the memtable is flushed. A flush writes a new manifest, so an entry also names the manifest that it holds for.
 //!
 //! An outdated copy of the file therefore demands less, but nothing wrong. That is why the file can be written after
-//! each fsync of the journal without an fsync of its own, and why a missing or corrupt file is ignored. After a process
-//! crash it covers every fsynced batch, and after a power loss those up to its last writeback.
+//! each fsync of the journal without an fsync of its own. After a process crash it covers every fsynced batch, and
+//! after a power loss those up to its last writeback.
 
 use std::fs::{self, File};
 use std::io;
@@ -19,16 +19,17 @@ use std::sync::Mutex;
 use ::fjall::{AbstractTree, Keyspace, SeqNo};
 use bytes::{Buf, BufMut};
 use kv_core::sync::lock;
-use lsm_tree::SequenceNumberCounter;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::journal::JournalExtent;
 use super::store::Keyspaces;
 use super::tree_view::{TreeView, memtables_of};
-use super::{manifest, reading_failed};
+use super::{cut, manifest};
 use crate::{StorageError, disk};
 
 pub(super) const FILE: &str = "ledger";
+/// An empty file that tells a lost ledger from a database of a release up to 0.1.4, which has none.
+pub(super) const MARKER: &str = "has-ledger";
 
 /// One sector, which a disk writes atomically.
 const FILE_BYTES: usize = 512;
@@ -87,6 +88,11 @@ impl Ledger {
             }
         }
         state.entries.sort_by_key(|entry| entry.start);
+        if !database.join(MARKER).try_exists()? {
+            // A crash must not leave an empty file, which would count as a damaged ledger.
+            disk::replace_file(database, FILE, &state.encode())?;
+            File::create(database.join(MARKER))?;
+        }
         let file = File::options().write(true).create(true).truncate(false).open(database.join(FILE))?;
         file.write_all_at(&state.encode(), 0)?;
         file.sync_data()?;
@@ -143,6 +149,11 @@ impl Ledger {
     }
 }
 
+/// Replaces the ledger of a closed database with one that demands nothing.
+pub(super) fn reset(database: &Path) -> Result<(), StorageError> {
+    cut::write(database, FILE, &State::default().encode())
+}
+
 fn directory_number(space: &Keyspace) -> u16 {
     space.id() as u16
 }
@@ -181,23 +192,31 @@ struct Demand {
     missing_batches: u64,
 }
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum LedgerState {
+    Intact,
+    /// Missing or corrupt.
+    Lost,
+    NeverWritten,
+}
+
 /// Compares the journals of a closed database with its ledger.
-#[derive(Default)]
-pub(super) struct JournalCheck(Vec<Demand>);
+pub(super) struct JournalCheck {
+    pub ledger: LedgerState,
+    synced_below: SeqNo,
+    demands: Vec<Demand>,
+}
 
 impl JournalCheck {
     pub fn load(database: &Path) -> Result<JournalCheck, StorageError> {
         let path = database.join(FILE);
-        let content = match fs::read(&path) {
-            Ok(content) => content,
-            // Releases up to 0.1.4 have no such file.
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(JournalCheck::default()),
-            Err(error) => return Err(StorageError::io(&path, error)),
-        };
-        Ok(JournalCheck::decode(&content).unwrap_or_else(|| {
-            log::warn!("{} is damaged, so this start cannot check whether the journals are complete", path.display());
-            JournalCheck::default()
-        }))
+        let empty = |ledger| JournalCheck { ledger, synced_below: 0, demands: vec![] };
+        match fs::read(&path) {
+            Ok(content) => Ok(JournalCheck::decode(&content).unwrap_or(empty(LedgerState::Lost))),
+            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(StorageError::io(&path, error)),
+            Err(_) if matches!(database.join(MARKER).try_exists(), Ok(false)) => Ok(empty(LedgerState::NeverWritten)),
+            Err(_) => Ok(empty(LedgerState::Lost)),
+        }
     }
 
     fn decode(content: &[u8]) -> Option<JournalCheck> {
@@ -212,27 +231,34 @@ impl JournalCheck {
             seqnos: stored.get_u64()..end,
             missing_batches: stored.get_u64(),
         });
-        Some(JournalCheck(demands.filter(|demand| demand.missing_batches > 0).collect()))
+        let demands = demands.filter(|demand| demand.missing_batches > 0).collect();
+        Some(JournalCheck { ledger: LedgerState::Intact, synced_below: end, demands })
+    }
+
+    /// All batches with lower sequence numbers were fsynced.
+    pub fn synced_below(&self) -> SeqNo {
+        self.synced_below
+    }
+
+    /// The journals need no batch with a lower sequence number.
+    pub fn flushed_below(&self) -> SeqNo {
+        self.demands.iter().map(|demand| demand.seqnos.start).min().unwrap_or(self.synced_below)
     }
 
     pub fn on_batch(&mut self, seqno: SeqNo) {
-        for demand in self.0.iter_mut().filter(|demand| demand.seqnos.contains(&seqno)) {
+        for demand in self.demands.iter_mut().filter(|demand| demand.seqnos.contains(&seqno)) {
             demand.missing_batches = demand.missing_batches.saturating_sub(1);
         }
     }
 
-    /// Fails if a batch is missing that no table can have. Call it before fjall's recovery, which writes new manifests.
-    pub fn finish(self, database: &Path) -> Result<(), StorageError> {
-        for demand in self.0.iter().filter(|demand| demand.missing_batches > 0) {
+    /// Counts the missing batches that no table can have. Call it before fjall's recovery, which writes new manifests.
+    pub fn missing_batches(&self, database: &Path) -> Result<u64, StorageError> {
+        for demand in self.demands.iter().filter(|demand| demand.missing_batches > 0) {
             if !demand.may_be_flushed(database)? {
-                let detail = format!(
-                    "a journal (*.jnl) is missing, truncated or corrupt, and {} fsynced batches of writes are lost",
-                    demand.missing_batches
-                );
-                return Err(StorageError::corrupt(database, detail));
+                return Ok(demand.missing_batches);
             }
         }
-        Ok(())
+        Ok(0)
     }
 }
 
@@ -241,12 +267,7 @@ impl Demand {
         let tree = database.join(manifest::TREES).join(self.keyspace.to_string());
         match manifest::verify_tree(&tree)?.saturating_sub(self.manifest) {
             0 => Ok(false),
-            1 => {
-                let counter = SequenceNumberCounter::default;
-                let opened = lsm_tree::Config::new(&tree, counter(), counter()).open();
-                let opened = opened.map_err(|error| reading_failed(&tree, error.into()))?;
-                Ok(opened.get_highest_persisted_seqno() >= Some(self.seqnos.start))
-            }
+            1 => Ok(manifest::highest_flushed_in(&tree)? >= Some(self.seqnos.start)),
             // After a flush, a compaction may have dropped the tombstones that had the highest sequence numbers.
             _ => Ok(true),
         }

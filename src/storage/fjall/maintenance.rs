@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 
 use super::compactors::{Compactors, Requests};
 use super::disposal::Disposal;
+use super::flush_timer::FlushTimer;
 use super::flushers::Flushers;
 use super::integrity;
 use super::layout::Tree;
@@ -97,6 +98,7 @@ struct Poller {
     tables: [(TableFiles, Writeback); Tree::ALL.len()],
     journals: Numbered,
     disposal: Disposal,
+    flush_timer: FlushTimer,
     polled: Instant,
     batches: u64,
     skips_left: u32,
@@ -111,6 +113,7 @@ impl Poller {
             tables: Tree::ALL.map(|tree| (TableFiles::new(tree), Writeback::new(tables_folder(store.space(tree))))),
             journals: Numbered::journals(store.path.clone()),
             disposal: Disposal::default(),
+            flush_timer: FlushTimer::new(Instant::now()),
             polled: Instant::now(),
             batches: 0,
             skips_left: 0,
@@ -127,6 +130,8 @@ impl Poller {
             return REST;
         }
         store.refresh();
+        // The engine reports a failure to the next write.
+        drop(self.flush_timer.poll(store, Instant::now()));
         let (view, mut is_busy) = (store.view.load_full(), has_writes);
         for (files, writeback) in &mut self.tables {
             writeback.poll();

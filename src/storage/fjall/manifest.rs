@@ -5,12 +5,15 @@
 //! deletes a tree that has no `current` file, as an interrupted creation. Both cases are errors here.
 
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
+use ::fjall::{AbstractTree, SeqNo};
+use lsm_tree::SequenceNumberCounter;
 use xxhash_rust::xxh3::xxh3_128;
 
 use super::super::StorageError;
 use super::numbered::number;
+use super::reading_failed;
 
 pub(super) const TREES: &str = "keyspaces";
 const CURRENT: &str = "current";
@@ -21,15 +24,36 @@ const ORIGINAL_TREES: u64 = 4;
 /// Checks every tree of a database whose creation was completed. With `may_add`, a crash may have interrupted the
 /// creation of a later tree.
 pub(super) fn verify(database: &Path, may_add: bool) -> Result<(), StorageError> {
-    let trees = database.join(TREES);
-    let at_trees = |error| StorageError::missing_or_io(&trees, error);
-    for entry in fs::read_dir(&trees).map_err(at_trees)? {
-        let tree = entry.map_err(at_trees)?.path();
-        if tree.is_dir() && !(may_add && is_unfinished(&tree)) {
+    for tree in trees(database)? {
+        if !(may_add && is_unfinished(&tree)) {
             verify_tree(&tree)?;
         }
     }
     Ok(())
+}
+
+/// The highest sequence number of a batch in the tables of a closed, verified database.
+pub(super) fn highest_flushed(database: &Path) -> Result<Option<SeqNo>, StorageError> {
+    let mut highest = None;
+    // Fjall's own tree is not written through the journal.
+    for tree in trees(database)?.iter().filter(|tree| number(tree) != Some(0) && !is_unfinished(tree)) {
+        highest = highest.max(highest_flushed_in(tree)?);
+    }
+    Ok(highest)
+}
+
+pub(super) fn highest_flushed_in(tree: &Path) -> Result<Option<SeqNo>, StorageError> {
+    let counter = SequenceNumberCounter::default;
+    let opened = lsm_tree::Config::new(tree, counter(), counter()).open();
+    Ok(opened.map_err(|error| reading_failed(tree, error.into()))?.get_highest_persisted_seqno())
+}
+
+fn trees(database: &Path) -> Result<Vec<PathBuf>, StorageError> {
+    let folder = database.join(TREES);
+    let listed = fs::read_dir(&folder).and_then(|entries| entries.map(|entry| Ok(entry?.path())).collect());
+    let mut trees: Vec<PathBuf> = listed.map_err(|error| StorageError::missing_or_io(&folder, error))?;
+    trees.retain(|tree| tree.is_dir());
+    Ok(trees)
 }
 
 fn is_unfinished(tree: &Path) -> bool {

@@ -123,7 +123,7 @@ fn the_migration_waits_while_the_disk_is_nearly_full() {
     let (engine, mut model) = old_store(dir.path(), &mut rng);
     drop(engine);
     let full = Settings { reserve_bytes: u64::MAX / 2, ..Settings::default() };
-    let engine = FjallEngine::open_with(dir.path(), &full, MEMTABLE_BYTES_DEFAULT, true).unwrap();
+    let engine = FjallEngine::open_with(dir.path(), &full, MEMTABLE_BYTES_DEFAULT, true, false).unwrap();
     assert_eq!(Migration::default().step(&engine.store), Progress::NeedsSpace);
     change(&engine, &mut model, &mut rng, 100);
     assert!(engine.usage().is_migrating && contents(&engine) == model);

@@ -23,7 +23,8 @@
 //! - An idle keyspace can keep every journal from being deleted: `stragglers.rs`.
 //! - After a power loss a journal may be torn, and after a failed fsync it may show data that is not on the disk.
 //!   `journal.rs` repairs both before fjall reads it.
-//! - A lost or truncated journal goes unnoticed. `ledger.rs` detects that.
+//! - A lost or truncated journal goes unnoticed. `ledger.rs` detects that, and `salvage.rs` keeps the rest.
+//! - An idle memtable is never flushed, so the journal has the only copy of old writes: `flush_timer.rs`.
 //! - An fsync that waits behind a failing background fsync reports success. `syncs.rs` uses its own file handle.
 //! - Journal checksums do not cover sequence numbers, and a corrupt one causes a panic: `sequence.rs`.
 //! - A journal is sparse, so its fsyncs also write metadata. `zeroing.rs` allocates its blocks earlier.
@@ -43,8 +44,10 @@
 
 mod batches;
 mod compactors;
+pub(crate) mod cut;
 mod descriptors;
 mod disposal;
+mod flush_timer;
 mod flushers;
 mod garbage;
 mod integrity;
@@ -67,6 +70,7 @@ mod preload;
 mod read_stats;
 mod reclaim;
 mod reserve;
+pub(crate) mod salvage;
 mod sequence;
 mod space_budget;
 mod stepwise;
@@ -154,7 +158,7 @@ pub struct FjallEngine {
 impl FjallEngine {
     /// Opens the database in the directory `path`, or creates one if that is absent or empty.
     pub fn open(path: &Path, settings: &Settings) -> Result<FjallEngine, StorageError> {
-        FjallEngine::open_with(path, settings, MEMTABLE_BYTES_DEFAULT, false)
+        FjallEngine::open_with(path, settings, MEMTABLE_BYTES_DEFAULT, false, false)
     }
 
     /// `is_separated` says that [`FjallEngine::separate_keyspaces`] applies, also to earlier starts.
@@ -163,6 +167,7 @@ impl FjallEngine {
         settings: &Settings,
         memtable_bytes: u64,
         is_separated: bool,
+        was_clean: bool,
     ) -> Result<FjallEngine, StorageError> {
         let exists = refuse_incomplete(path)?;
         strays::refuse(path)?;
@@ -171,8 +176,9 @@ impl FjallEngine {
         let mut extents = vec![];
         if exists {
             manifest::verify(path, !is_separated)?;
-            extents = journals.repair(path)?;
+            extents = journals.repair(path, was_clean)?;
         }
+        let is_inconsistent = cut::is_inconsistent(path)?;
         // Fjall takes the lock itself.
         drop(held);
         let failed = |error| opening_failed(path, error);
@@ -203,6 +209,9 @@ impl FjallEngine {
         let ledger = Ledger::open(path, &spaces, &extents).map_err(at_path)?;
         let last_batch = extents.last().map(|extent| extent.last);
         let store = Arc::new(Store::new(path.into(), database, spaces, ledger, budget, memtable_bytes));
+        if is_inconsistent {
+            store.integrity.report(path, &"a salvaged journal lacks writes that later ones may depend on");
+        }
         if is_separated || Tree::ADDED.iter().any(|tree| !store.view.load().tree(*tree).is_empty()) {
             migration::begin(&store);
         }
@@ -211,7 +220,8 @@ impl FjallEngine {
             reserve: Reserve::new(disk::write_floor(settings.reserve_bytes)),
             syncs: Mutex::new(syncs),
             discarded_bytes,
-            has_partial_batches: flushed > last_batch && (last_batch.is_some() || discarded_bytes > 0),
+            has_partial_batches: is_inconsistent
+                || flushed > last_batch && (last_batch.is_some() || discarded_bytes > 0),
             store,
         })
     }
@@ -389,6 +399,15 @@ macro_rules! ranges {
 }
 
 ranges!(FjallEngine, EngineSnapshot);
+
+/// Whether the database has all its data without this file, whose path is relative to it.
+pub(crate) fn is_dispensable(file: &Path) -> bool {
+    [ledger::FILE, ledger::MARKER, cut::COPIES].iter().any(|name| file.starts_with(name))
+}
+
+pub(crate) fn is_journal(file: &Path) -> bool {
+    file.extension().is_some_and(|extension| extension == "jnl")
+}
 
 fn tables_folder(space: &Keyspace) -> PathBuf {
     space.path().join("tables")

@@ -8,7 +8,7 @@
 //! This misses a number that stays between its neighbors, which is harmless, and a lowered first number.
 
 /// Reaching this takes two thousand years at a million batches per second. Fjall panics at 2^63.
-const SEQUENCE_NUMBER_MAX: u64 = 1 << 56;
+pub(super) const SEQUENCE_NUMBER_MAX: u64 = 1 << 56;
 
 #[derive(Default)]
 pub(super) struct Sequence {

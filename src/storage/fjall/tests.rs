@@ -30,7 +30,7 @@ pub(super) fn open(path: &Path) -> FjallEngine {
 }
 
 pub(super) fn open_separated(path: &Path, memtable_bytes: u64) -> FjallEngine {
-    FjallEngine::open_with(path, &SETTINGS, memtable_bytes, true).unwrap()
+    FjallEngine::open_with(path, &SETTINGS, memtable_bytes, true, false).unwrap()
 }
 
 pub(super) fn until(what: &str, mut is_done: impl FnMut() -> bool) {
@@ -55,6 +55,8 @@ fn a_table_that_is_ahead_of_the_journal_is_reported() {
     assert!(!open(dir.path()).has_partial_batches());
     fs::write(dir.path().join("0.jnl"), &journal[..batches::examples::heads(&journal)[2]]).unwrap();
     fs::remove_file(dir.path().join(ledger::FILE)).unwrap();
+    assert!(FjallEngine::open(dir.path(), &SETTINGS).is_err_and(|error| error.is_journal_damage()));
+    salvage::salvage(dir.path()).unwrap();
     assert!(open(dir.path()).has_partial_batches());
 }
 

@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use kv_core::id::{NodeId, StoreId};
 
-use super::{FreeSpace, Home, Identity, Joined, holdings, release};
+use super::{FreeSpace, Home, Identity, Joined, JournalCut, holdings, release};
 use crate::directory::{DataDir, ENGINE, Expected, Note};
-use crate::fjall::{self, FjallEngine, Settings};
+use crate::fjall::{self, FjallEngine, Settings, cut, salvage};
 use crate::{Engine, StorageError, disk};
 
 /// The page cache of the coordination database. The service keeps its hot data in memory itself.
@@ -20,6 +20,9 @@ pub struct DiskHome {
     memtable_bytes: u64,
     engine: Option<Arc<FjallEngine>>,
     has_open_failed: bool,
+    can_salvage: bool,
+    is_cut: bool,
+    unreported_cut: Option<JournalCut>,
     is_quarantine_requested: bool,
 }
 
@@ -47,6 +50,9 @@ impl DiskHome {
             memtable_bytes: fjall::MEMTABLE_BYTES_DEFAULT,
             engine: None,
             has_open_failed: false,
+            can_salvage: false,
+            is_cut: false,
+            unreported_cut: None,
             is_quarantine_requested: false,
         })
     }
@@ -70,7 +76,7 @@ impl Home for DiskHome {
     }
 
     fn was_clean(&self) -> bool {
-        self.directory.was_clean()
+        self.directory.was_clean() && !self.is_cut
     }
 
     fn missing(&self) -> Option<String> {
@@ -128,7 +134,10 @@ impl Home for DiskHome {
     fn set_aside(&mut self, fresh: StoreId) -> Result<(), StorageError> {
         release(&mut self.engine)
             .map_err(|handles| StorageError::StillOpen { path: self.directory.path().into(), handles })?;
-        self.directory.set_aside(fresh)
+        self.directory.set_aside(fresh)?;
+        self.can_salvage = false;
+        self.unreported_cut = None;
+        Ok(())
     }
 
     fn request_quarantine(&mut self) {
@@ -148,10 +157,14 @@ impl Home for DiskHome {
             return Ok(engine.clone());
         }
         let (memtable_bytes, is_separated) = (self.memtable_bytes, self.directory.has_newest_format());
-        let open = |path: &Path| FjallEngine::open_with(path, &self.settings, memtable_bytes, is_separated);
+        let was_clean = self.was_clean();
+        let open = |path: &Path| FjallEngine::open_with(path, &self.settings, memtable_bytes, is_separated, was_clean);
         let engine = self.directory.open_engine(open);
         self.has_open_failed = engine.is_err();
+        self.can_salvage = engine.as_ref().is_err_and(StorageError::is_journal_damage);
         let engine = engine?;
+        self.unreported_cut = cut::load(&self.directory.engine_path()?)?;
+        self.is_cut |= self.unreported_cut.is_some();
         if engine.discarded_bytes() > 0 {
             log::warn!(
                 "recovery dropped {} bytes of journal that were never fsynced or are damaged",
@@ -159,6 +172,31 @@ impl Home for DiskHome {
             );
         }
         Ok(self.engine.insert(Arc::new(engine)).clone())
+    }
+
+    fn can_salvage(&self) -> bool {
+        self.can_salvage
+    }
+
+    fn salvage(&mut self) -> Result<(), StorageError> {
+        if self.can_salvage {
+            self.is_cut = true;
+            salvage::salvage(&self.directory.engine_path()?)?;
+            self.can_salvage = false;
+        }
+        Ok(())
+    }
+
+    fn journal_cut(&self) -> Option<JournalCut> {
+        self.unreported_cut.clone()
+    }
+
+    fn clear_journal_cut(&mut self) -> Result<(), StorageError> {
+        if self.unreported_cut.is_some() {
+            cut::clear(&self.directory.engine_path()?)?;
+            self.unreported_cut = None;
+        }
+        Ok(())
     }
 
     fn upgrade_format(&mut self) -> Result<(), StorageError> {

@@ -200,14 +200,27 @@ fn a_quarantined_store_keeps_its_data() {
 
 /// A journal truncated between two batches looks valid; only the recorded length reveals the loss.
 #[test]
-fn a_journal_cut_after_an_orderly_stop_is_refused() {
+fn a_journal_cut_after_an_orderly_stop_is_refused_until_it_is_salvaged() {
     let dir = tempfile::tempdir().unwrap();
     let mut home = open_at(dir.path()).unwrap();
     write(home.open_engine().unwrap().as_ref(), 1);
     home.close().unwrap();
     let journal = std::fs::OpenOptions::new().write(true).open(dir.path().join("engine/0.jnl")).unwrap();
     journal.set_len(0).unwrap();
-    assert!(matches!(open_at(dir.path()).err().unwrap(), StorageError::Corrupt { .. }));
+    std::fs::remove_file(dir.path().join("engine/ledger")).unwrap();
+    open_at(dir.path()).unwrap().close().unwrap();
+
+    let mut home = open_at(dir.path()).unwrap();
+    let error = home.open_engine().err().unwrap();
+    assert!(home.can_salvage() && error.to_string().contains("kv-server salvage"), "{error}");
+    home.salvage().unwrap();
+    for is_reported in [true, false] {
+        drop(home);
+        home = open_at(dir.path()).unwrap();
+        assert_eq!(objects(home.open_engine().unwrap().as_ref()), 0);
+        assert_eq!(home.journal_cut().is_some_and(|cut| cut.lacks_synced_writes), is_reported);
+        home.clear_journal_cut().unwrap();
+    }
 }
 
 #[test]

@@ -126,6 +126,6 @@ fn no_version_of_the_file_demands_a_journal_that_was_deleted_on_purpose() {
     drop(engine);
     for version in versions {
         fs::write(dir.path().join(FILE), version).unwrap();
-        super::super::Journals::open(dir.path()).unwrap().repair(dir.path()).unwrap();
+        super::super::Journals::open(dir.path()).unwrap().repair(dir.path(), false).unwrap();
     }
 }

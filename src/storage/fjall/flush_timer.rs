@@ -1,0 +1,38 @@
+//! Flushes all memtables every few minutes, which limits how far back the loss of a journal takes the data.
+//!
+//! Otherwise a salvage could undo a delete whose tombstone the other replicas have reaped, and the key would return.
+
+use std::ops::Range;
+use std::time::{Duration, Instant};
+
+use rand::rngs::OsRng;
+use rand::{Rng, TryRngCore};
+
+use super::layout::Tree;
+use super::store::Store;
+use crate::StorageError;
+
+/// Random, so that the replicas of a partition do not flush at the same time.
+pub(super) const INTERVAL: Range<Duration> = Duration::from_secs(300)..Duration::from_secs(600);
+
+pub(super) struct FlushTimer {
+    due: Instant,
+}
+
+impl FlushTimer {
+    pub fn new(now: Instant) -> FlushTimer {
+        FlushTimer { due: now + OsRng.unwrap_err().random_range(INTERVAL) }
+    }
+
+    pub fn poll(&mut self, store: &Store, now: Instant) -> Result<(), StorageError> {
+        // A second sealed memtable would stop all writes. On a full disk, `reclaim.rs` decides when to flush.
+        if now < self.due || store.view.load().is_flushing() || store.budget.is_short() {
+            return Ok(());
+        }
+        *self = FlushTimer::new(now);
+        // No batch comes between the keyspaces, so their tables are consistent without the journal.
+        let writer = store.writer();
+        let mut trees = Tree::ALL.into_iter().filter(|tree| !store.integrity.is_compaction_blocked(*tree));
+        trees.try_for_each(|tree| writer.flush(tree))
+    }
+}
