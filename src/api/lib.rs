@@ -14,4 +14,5 @@ mod outdated;
 pub mod process;
 pub mod recovery;
 mod relay;
+pub mod salvage;
 pub mod server;

@@ -21,6 +21,7 @@ const USAGE: &str = "\
 kv-server [check|health] --config FILE [OPTIONS]
        kv-server [check|health] --nodes LIST --id ID --data-dir FOLDER [OPTIONS]
        kv-server recover --config FILE [--yes]
+       kv-server salvage --config FILE [--yes]
        kv-server ID LISTEN SERVERS [OPTIONS]
        kv-server --join HOST:PORT --listen HOST:PORT --data-dir FOLDER [OPTIONS]
        kv-server --dev [OPTIONS]
@@ -106,6 +107,12 @@ pub enum Command {
     /// Make this stopped node the only voter after a majority of voters is permanently lost
     #[command(long_about = RECOVER_ABOUT)]
     Recover {
+        /// Do not ask for confirmation
+        #[arg(long)]
+        yes: bool,
+    },
+    /// Keep the readable part of this stopped node's damaged journal, so that the node starts again
+    Salvage {
         /// Do not ask for confirmation
         #[arg(long)]
         yes: bool,

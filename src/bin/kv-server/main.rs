@@ -8,7 +8,9 @@ mod health;
 mod local_cluster;
 mod logging;
 mod memory;
+mod offline;
 mod recover;
+mod salvage;
 mod tracing_events;
 
 use std::io::{self, Write};
@@ -50,7 +52,8 @@ fn main() -> ExitCode {
             _ = writeln!(io::stdout(), "ok\n{}", config.summary());
             return ExitCode::SUCCESS;
         }
-        Some(Command::Recover { yes }) => return recover::run(config, yes),
+        Some(Command::Recover { yes }) => return offline::run(config, || recover::run(config, yes)),
+        Some(Command::Salvage { yes }) => return offline::run(config, || salvage::run(config, yes)),
     }
     logging::start(config.node.id, log_format);
     log::info!("kv-server {}: {}", env!("CARGO_PKG_VERSION"), config.summary());

@@ -1,33 +1,16 @@
 //! `kv-server recover`: forces a new coordination service generation with this node as its only voter.
 
-use std::io::{self, BufRead, Write};
-use std::process::ExitCode;
-
 use kv_api::recovery::{Recovery, RecoveryError};
 use kv_config::Config;
 use kv_coordination::nookeeper::store::Recovered;
 
-const CONFIRMATION: &str = "recover";
-
-pub fn run(config: &Config, yes: bool) -> ExitCode {
-    match recover(config, yes) {
-        Ok(true) => ExitCode::SUCCESS,
-        Ok(false) => {
-            println!("Nothing was changed.");
-            ExitCode::FAILURE
-        }
-        Err(error) => {
-            eprintln!("{error}");
-            ExitCode::FAILURE
-        }
-    }
-}
+use crate::offline::is_confirmed;
 
 /// Returns `false` if the operator declined.
-fn recover(config: &Config, yes: bool) -> Result<bool, RecoveryError> {
+pub fn run(config: &Config, yes: bool) -> Result<bool, RecoveryError> {
     let recovery = Recovery::prepare(config)?;
     describe(&recovery);
-    if !yes && !is_confirmed() {
+    if !yes && !is_confirmed("recover") {
         recovery.release()?;
         return Ok(false);
     }
@@ -68,14 +51,4 @@ fn describe(recovery: &Recovery) {
         survey.revision.0,
         own.generation,
     );
-}
-
-fn is_confirmed() -> bool {
-    print!("Type '{CONFIRMATION}' to continue: ");
-    // An I/O error counts as declining.
-    let asked = io::stdout().flush();
-    let mut line = String::new();
-    let answered = asked.and_then(|()| io::stdin().lock().read_line(&mut line));
-    println!();
-    answered.is_ok() && line.trim() == CONFIRMATION
 }

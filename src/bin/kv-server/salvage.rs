@@ -1,0 +1,32 @@
+//! `kv-server salvage`: keeps the readable part of a damaged journal, so that the node starts again.
+
+use kv_api::salvage::{Salvage, Salvaged};
+use kv_config::Config;
+use kv_storage::StorageError;
+
+use crate::offline::is_confirmed;
+
+/// Returns `false` if the operator declined.
+pub fn run(config: &Config, yes: bool) -> Result<bool, StorageError> {
+    let Some(salvage) = Salvage::prepare(config)? else {
+        println!("The journal needs no salvage. Start the node.");
+        return Ok(true);
+    };
+    println!(
+        "{}.\n\n\
+         If you have a copy of the journal, restore it instead. A salvage keeps the writes before the damage, and \
+         copies damaged files to engine/cut in the data directory. Later writes and deletes may be lost, unless \
+         another replica has them.\n",
+        salvage.damage
+    );
+    if !yes && !is_confirmed("salvage") {
+        return Ok(false);
+    }
+    let Salvaged { contents, needs_rebuild } = salvage.carry_out()?;
+    println!("Done: {contents}.");
+    if needs_rebuild {
+        println!("The store has later writes without some earlier ones, so it must be rebuilt.");
+    }
+    println!("Start the node, and follow the steps that `kv-cli cluster status` names.");
+    Ok(true)
+}
