@@ -48,7 +48,7 @@ Examples:
 #[derive(Args, Debug)]
 #[command(after_help = AFTER_HELP)]
 pub struct Export {
-    /// Bucket name [default: default]
+    /// Bucket name; Redis database 0 is default, and database N is dbN [default: default]
     #[arg(long, value_parser = name())]
     bucket: Option<Name>,
     /// Include only keys with this prefix
@@ -64,6 +64,9 @@ pub struct Export {
     /// Output file, or - for standard output [default: -]
     #[arg(long, short, value_name = "FILE", default_value = "-", hide_default_value = true, value_parser = path())]
     output: PathBuf,
+    /// Replace FILE even if no key matches
+    #[arg(long)]
+    allow_empty: bool,
     /// Read from a backup or series, in a directory or s3://BUCKET/PREFIX, instead of the cluster
     #[arg(long, value_name = "PLACE", value_parser = path())]
     backup: Option<PathBuf>,
@@ -143,6 +146,7 @@ impl Export {
             }
         }
         progress.end();
+        self.check_has_keys(&progress)?;
         target.finish().map_err(|error| self.write_error(error))?;
         note(format_args!("exported {progress}"));
         Ok(Exit::Done)
@@ -164,6 +168,7 @@ impl Export {
         let body = interrupt.cancels(encode).await;
         progress.end();
         let mut body = body.inspect_err(|_| note("note: nothing was written"))?;
+        self.check_has_keys(&progress)?;
         body.write_file(&mut target.writer).and_then(|()| target.finish()).map_err(|error| self.write_error(error))?;
         let readers = match body.version {
             Version::REDIS_5 => "Redis 5 or newer, and Valkey",
@@ -175,6 +180,29 @@ impl Export {
         };
         note(format_args!("exported {progress}, for {readers}"));
         Ok(if body.lacks_siblings { Exit::Usage } else { Exit::Done })
+    }
+
+    /// Buckets need not be created, so only an empty result reveals a wrong name, prefix or cluster.
+    fn check_has_keys(&self, progress: &Progress) -> Result<(), CliError> {
+        if progress.keys() > 0 || self.allow_empty {
+            return Ok(());
+        }
+        let mut finding = "found no keys".to_owned();
+        if !self.prefix.as_ref().is_empty() {
+            finding += &format!(" with prefix {}", self.prefix.argument());
+        }
+        if let Some(bucket) = &self.bucket {
+            finding += &format!(" in bucket {}", bucket.argument());
+            if bucket.as_ref() == b"db0" {
+                return Err(CliError::Usage(format!("{finding}; Redis database 0 is the bucket `{DEFAULT_BUCKET}`")));
+            }
+        }
+        if !is_standard(&self.output) && fs::metadata(&self.output).is_ok_and(|it| it.is_file() && it.len() > 0) {
+            let reason = format!("not replaced, because the export {finding}; add --allow-empty if that is expected");
+            return Err(CliError::file(&self.output, reason));
+        }
+        note(format_args!("warning: the export {finding}"));
+        Ok(())
     }
 
     fn describe_incomplete(&self, progress: &Progress) -> String {

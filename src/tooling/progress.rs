@@ -70,6 +70,10 @@ impl Progress {
         self.bar.suspend(|| note(line));
     }
 
+    pub fn keys(&self) -> u64 {
+        self.keys
+    }
+
     pub fn end(&self) {
         self.bar.finish_and_clear();
     }
