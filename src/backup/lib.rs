@@ -15,6 +15,7 @@ pub mod gap;
 mod history;
 pub mod job;
 mod local;
+pub mod losses;
 pub mod manifest;
 #[cfg(test)]
 mod memory;

@@ -16,6 +16,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use crate::compat::ManifestBuckets;
 use crate::gap::{Gap, Scope};
+use crate::losses::LossIds;
 use crate::objects::Entry;
 
 pub const MANIFEST: &str = "manifest.json";
@@ -70,6 +71,9 @@ pub struct Manifest {
     /// Empty if the backup is complete.
     #[serde(default)]
     pub gaps: Vec<Gap>,
+    /// The possible data losses that the cluster had reported before the backup began.
+    #[serde(default, skip_serializing_if = "LossIds::is_empty")]
+    pub losses: LossIds,
     /// `None` if an earlier release wrote the backup.
     #[serde(default)]
     pub longest_names: Option<NameLengths>,

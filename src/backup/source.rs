@@ -14,6 +14,7 @@ use kv_wire::tree::{TreeAnswer, TreeRequest};
 use tokio::time::{sleep, timeout};
 
 use crate::gap::Gap;
+use crate::losses::{self, LossIds};
 use crate::manifest::Manifest;
 use crate::metadata::Metadata;
 use crate::objects::{Entry, count_keys};
@@ -28,7 +29,7 @@ pub struct Source {
 impl Source {
     /// The caller must [`close`](Source::close) it.
     pub async fn open(client: &Client, nodes: &[u32], interrupt: &mut Interrupt) -> Result<Source, CliError> {
-        let (buckets, metadata) = interrupt.cancels(read_metadata(client)).await?;
+        let (buckets, metadata, losses) = interrupt.cancels(read_metadata(client)).await?;
         // Cancelling this would abandon the snapshots that have been taken.
         let snapshots = client.backup(&Vec::from_iter(nodes.iter().copied().map(NodeId))).await?;
         for (node, reason) in snapshots.missing() {
@@ -38,6 +39,7 @@ impl Source {
             note(format_args!("warning: this backup will not include the transactional bucket {bucket}: {reason}"));
         }
         let mut manifest = Manifest::begin(&snapshots, &client.ring().cluster, buckets);
+        manifest.losses = losses;
         // A backup of named nodes is meant to work without the coordination service.
         if metadata.is_none() && nodes.is_empty() {
             manifest.add_gap(Gap::in_metadata("they could not be read"));
@@ -91,7 +93,7 @@ pub async fn keep_during<T>(snapshots: &mut Backup, work: impl Future<Output = T
 }
 
 /// Keys are backed up even while the coordination service is unavailable, with whatever metadata can be read.
-async fn read_metadata(client: &Client) -> Result<(BucketMap, Option<Metadata>), CliError> {
+async fn read_metadata(client: &Client) -> Result<(BucketMap, Option<Metadata>, LossIds), CliError> {
     let (buckets, sync) = match client.tree(TreeRequest::Buckets).await {
         Ok(TreeAnswer::Buckets(report)) => (report.buckets, true),
         _ => (client.ring().buckets.clone(), false),
@@ -103,12 +105,14 @@ async fn read_metadata(client: &Client) -> Result<(BucketMap, Option<Metadata>),
         Err(error) => {
             note(format_args!("warning: this backup will not include users or znodes: {error}"));
             note(format_args!("warning: nor will it include the properties {}", Property::names(is_extension)));
-            return Ok((decode_buckets(&buckets), None));
+            return Ok((decode_buckets(&buckets), None, LossIds::new()));
         }
     };
     if !sync {
         note("warning: the coordination service is unavailable; the backup may lack recent changes to metadata");
     }
     metadata.warn_if_incomplete();
-    Ok((extensions.join_report(&buckets), Some(metadata)))
+    // Without them, the backup counts as older than every loss, and is kept longer.
+    let losses = losses::read(tree).await.unwrap_or_default();
+    Ok((extensions.join_report(&buckets), Some(metadata), losses))
 }

@@ -63,6 +63,9 @@ impl StoredBackup {
                 )),
                 None => note(format_args!("note: reading the newest backup, {name}")),
             }
+            if !backup.manifest.losses.is_empty() {
+                note("warning: it was taken after a possible data loss; an earlier backup may have keys that it lacks");
+            }
             return Ok(backup);
         }
         incomplete

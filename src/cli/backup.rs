@@ -7,6 +7,7 @@ use futures_util::FutureExt;
 use kv_backup::folder::BackupWriter;
 use kv_backup::gap::describe_gaps;
 use kv_backup::job::BackupJob;
+use kv_backup::losses;
 use kv_backup::manifest::Manifest;
 use kv_backup::place::Place;
 use kv_backup::records::{newest, record_backup, record_place};
@@ -15,7 +16,7 @@ use kv_backup::series::pruning::Retention;
 use kv_backup::series_writer::Mode;
 use kv_backup::source::Source;
 use kv_client::Client;
-use kv_tooling::{CliError, Exit, Interrupt, count, note};
+use kv_tooling::{CliError, Exit, Interrupt, Tree, count, note};
 use serde_json::json;
 
 use crate::connection::ConnectOptions;
@@ -112,16 +113,35 @@ impl Backup {
         if self.series {
             record_place(&client, &place, |record| record.taken_ms = Some(newest(record.taken_ms, taken_ms))).await;
         }
-        let mut pruned = Ok(vec![]);
+        let mut pruned = Ok(None);
         if let Some((name, keep)) = name.zip(self.keep) {
-            let retention = Retention { keep: keep as usize, replicas_min: replicas_min(&client, &source.manifest) };
-            pruned = interrupt.cancels(async { Series::list(&place).await?.prune(&name, retention).await }).await;
-            record_place(&client, &place, |record| record.pruning_failed = pruned.is_err()).await;
+            pruned = interrupt.cancels(prune(&client, &place, &name, &source.manifest, keep)).await;
+            record_place(&client, &place, |record| record.pruning_failed = !matches!(pruned, Ok(Some(_)))).await;
         }
+        let pruned = pruned.map(Option::unwrap_or_default);
         print(&source, &folder, pruned.as_deref().unwrap_or_default(), output);
         pruned.inspect_err(|_| note("note: the backup is complete, but pruning did not finish"))?;
         Ok(Exit::Done)
     }
+}
+
+/// Returns the names of the deleted backups, or `None` if it is unknown which may be deleted.
+async fn prune(
+    client: &Client,
+    place: &Place,
+    own: &str,
+    manifest: &Manifest,
+    keep: u32,
+) -> Result<Option<Vec<String>>, CliError> {
+    let losses = match losses::read(Tree { client, sync: true }).await {
+        Ok(losses) => losses,
+        Err(error) => {
+            note(format_args!("warning: nothing is pruned, because the cluster cannot rule out a data loss: {error}"));
+            return Ok(None);
+        }
+    };
+    let retention = Retention { keep: keep as usize, replicas_min: replicas_min(client, manifest), losses };
+    Series::list(place).await?.prune(own, retention).await.map(Some)
 }
 
 fn replicas_min(client: &Client, manifest: &Manifest) -> usize {

@@ -91,6 +91,44 @@ async fn the_last_backup_before_the_loss_of_the_only_replica_stays() {
 }
 
 #[tokio::test]
+async fn the_backups_before_a_reported_loss_stay_until_it_is_dismissed() {
+    let nodes = Nodes::start(1).await;
+    fill(&nodes, 0, KEYS);
+    let mut earlier = vec![back_up(&nodes, ""), back_up(&nodes, "")];
+    // The second loss replaces the record of the first. Neither has a plausible time.
+    for (verb, since_ms) in [("create", 1), ("set", 2)] {
+        cli(&nodes, &format!(r#"coord {verb} --force /kv/loss-node-1 {{"description":"cut","since_ms":{since_ms}}}"#));
+        let later = back_up(&nodes, " --keep 1 --full");
+        assert_reports(&nodes, "backup series --series --keep 1 --full", true, "before a possible data loss");
+        earlier.push(back_up(&nodes, " --keep 1 --full"));
+        assert!(earlier.iter().all(|backup| backup.exists()) && !later.exists());
+    }
+    cli(&nodes, "coord delete --force /kv/loss-node-1");
+    assert_reports(&nodes, "restore series --overwrite-metadata", true, "after a possible data loss");
+    back_up(&nodes, " --keep 1 --full");
+    assert_eq!(fs::read_dir(nodes.cluster.path("series")).unwrap().count(), 1);
+}
+
+#[tokio::test]
+async fn an_export_without_keys_replaces_no_file() {
+    let nodes = Nodes::start(1).await;
+    fill(&nodes, 0, KEYS);
+    back_up(&nodes, "");
+    assert_reports(&nodes, "export --bucket db0", false, "database 0 is the bucket `default`");
+    for file in ["keys.jsonl", "dump.rdb"] {
+        cli(&nodes, &format!("export -o {file}"));
+        let content = || fs::read(nodes.cluster.path(file)).unwrap();
+        let complete = content();
+        for mistake in ["--bucket db0", "--bucket defualt", "--prefix none", "--backup series --bucket db1"] {
+            assert_reports(&nodes, &format!("export -o {file} {mistake}"), false, "found no keys");
+            assert!(content() == complete, "{mistake}");
+        }
+        cli(&nodes, &format!("export -o {file} --bucket db1 --allow-empty"));
+        assert!(content().len() < complete.len());
+    }
+}
+
+#[tokio::test]
 async fn an_unreadable_only_copy_makes_a_backup_incomplete() {
     let mut nodes = Nodes::start(1).await;
     fill(&nodes, 0, KEYS);

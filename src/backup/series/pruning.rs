@@ -5,21 +5,23 @@
 use std::collections::BTreeSet;
 
 use kv_core::id::ClusterId;
-use kv_tooling::{CliError, note};
+use kv_tooling::{CliError, count, note};
 
 use super::{CLUSTER_PREFIX, Member, PIN_PREFIX, Series, State, cluster_marker, delete, parse_name, timestamp};
+use crate::losses::LossIds;
 use crate::manifest::Manifest;
 use crate::metadata::METADATA;
 
 /// An unfinished backup without a new file for this long has been killed.
 pub(super) const ABANDONED_AFTER_MS: u64 = 3_600_000;
 
-#[derive(Clone, Copy)]
 pub struct Retention {
     /// The number of complete backups.
     pub keep: usize,
     /// The lowest number of replicas of any bucket.
     pub replicas_min: usize,
+    /// The backups from before any of these stay.
+    pub losses: LossIds,
 }
 
 impl Series {
@@ -30,17 +32,21 @@ impl Series {
         let mut pruned = vec![];
         let mut needed = BTreeSet::new();
         let mut kept = 0;
+        let mut before_loss = 0u64;
         for (position, member) in self.members.iter().enumerate().rev() {
             let name = member.name.as_str();
             if kept >= retention.keep && !needed.contains(name) && !matches!(member.state, State::Unfinished) {
-                let Some(reason) = member.reason_to_keep(successor, retention) else {
+                if member.manifest().is_some_and(|manifest| !retention.losses.is_subset(&manifest.losses)) {
+                    before_loss += 1;
+                } else if let Some(reason) = member.reason_to_keep(successor, &retention) {
+                    note(format_args!(
+                        "warning: {name} is not pruned, because {reason}; delete it when you no longer need it"
+                    ));
+                } else {
                     delete(&self.place.child(name), &member.files).await?;
                     pruned.push(name.into());
                     continue;
-                };
-                note(format_args!(
-                    "warning: {name} is not pruned, because {reason}; delete it when you no longer need it"
-                ));
+                }
             }
             needed.extend(self.bases_of(position));
             if let Some(manifest) = member.complete().filter(|manifest| manifest.cluster_id == successor.cluster_id)
@@ -49,6 +55,13 @@ impl Series {
                 kept += 1;
                 successor = manifest;
             }
+        }
+        if before_loss > 0 {
+            note(format_args!(
+                "warning: not pruning {} from before a possible data loss. Restore any missing keys, then dismiss the \
+                 loss with the command that `kv-cli cluster status` names",
+                count(before_loss, "backup")
+            ));
         }
         Ok(pruned)
     }
@@ -77,10 +90,10 @@ impl Series {
             None => older.iter().rev().find_map(Member::complete).is_some_and(|last| last.cluster_id == cluster),
         };
         // The metadata follows all keys, so this may be a whole backup that has lost only its manifest.
-        let may_be_newest = member.files.keys().any(|name| name.starts_with(METADATA))
-            && newer.iter().all(|newer| newer.complete().is_none());
+        let may_be_needed = member.files.keys().any(|name| name.starts_with(METADATA))
+            && newer.iter().all(|newer| newer.complete().is_none_or(|manifest| !manifest.losses.is_empty()));
         let is_base = (position..self.members.len()).any(|newer| self.bases_of(newer).contains(&member.name.as_str()));
-        modified_ms < limit_ms && is_own && !may_be_newest && !is_base
+        modified_ms < limit_ms && is_own && !may_be_needed && !is_base
     }
 
     /// The backups that a member may depend on.
@@ -98,7 +111,7 @@ impl Series {
 
 impl Member {
     /// `successor` is the next complete backup that stays.
-    fn reason_to_keep(&self, successor: &Manifest, retention: Retention) -> Option<&'static str> {
+    fn reason_to_keep(&self, successor: &Manifest, retention: &Retention) -> Option<&'static str> {
         let Some(manifest) = self.manifest() else { return Some("it cannot be read") };
         if manifest.cluster_id != successor.cluster_id {
             return Some("it belongs to another cluster");

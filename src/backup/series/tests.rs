@@ -64,7 +64,7 @@ impl Model {
         if self.mutant == Some(Mutant::IgnoresPins) {
             series.members.iter_mut().for_each(|member| member.files.retain(|name, _| !name.starts_with(PIN_PREFIX)));
         }
-        series.prune(&pending.name, Retention { keep: self.keep, replicas_min: 1 }).await?;
+        series.prune(&pending.name, Retention { keep: self.keep, replicas_min: 1, losses: BTreeSet::new() }).await?;
         Ok(manifest)
     }
 

@@ -1,0 +1,25 @@
+//! The cluster's records of possible data loss. A backup notes those that precede it, so pruning needs no clock.
+
+use std::collections::BTreeSet;
+
+use kv_coordination::registry::ROOT;
+use kv_coordination::registry::losses::LossRecord;
+use kv_tooling::tree::child;
+use kv_tooling::{CliError, Tree};
+
+use crate::manifest::checksum;
+
+/// The path of each record, with a checksum that tells it from an earlier one at that path.
+pub type LossIds = BTreeSet<String>;
+
+pub async fn read(tree: Tree<'_>) -> Result<LossIds, CliError> {
+    let (names, is_truncated) = tree.children(ROOT).await?;
+    if is_truncated || names.is_empty() {
+        return Err(CliError::Usage(format!("the listing of {ROOT} is incomplete")));
+    }
+    let mut losses = LossIds::new();
+    for path in names.iter().map(|name| child(ROOT, name)).filter(|path| path.starts_with(LossRecord::PATH_PREFIX)) {
+        losses.extend(tree.get(&path).await?.map(|record| format!("{path} {}", checksum(&record.data))));
+    }
+    Ok(losses)
+}
