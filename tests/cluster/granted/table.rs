@@ -228,7 +228,7 @@ fn native() -> Vec<(Takes, ToNode)> {
     ]
 }
 
-fn extensions() -> [(Takes, ClientRequest); 8] {
+fn extensions() -> [(Takes, ClientRequest); 11] {
     [
         (LOGIN, ClientRequest::Capabilities),
         (LOGIN, ClientRequest::Impaired),
