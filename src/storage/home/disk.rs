@@ -181,8 +181,10 @@ impl Home for DiskHome {
     fn salvage(&mut self) -> Result<(), StorageError> {
         if self.can_salvage {
             self.is_cut = true;
-            salvage::salvage(&self.directory.engine_path()?)?;
-            self.can_salvage = false;
+            let salvaged = salvage::salvage(&self.directory.engine_path()?);
+            // Corruption means that a table is damaged too.
+            self.can_salvage = salvaged.as_ref().is_err_and(|error| !matches!(error, StorageError::Corrupt { .. }));
+            salvaged?;
         }
         Ok(())
     }
