@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use futures_util::future::try_join_all;
 use kv_client::{Client, ClientError};
+use kv_core::id::NodeId;
 use kv_core::ring::Member;
 use kv_core::sort::ColdSort;
 use kv_wire::group::GroupReport;
@@ -16,6 +17,8 @@ pub async fn ask_all(
     what: Inspect,
 ) -> Result<Vec<(Member, Result<Inspection, ClientError>)>, ClientError> {
     let mut members: Vec<Member> = client.ring().ring.members().to_vec();
+    // A replaced store has no node to ask.
+    members.retain(|member| member.node != NodeId::NONE);
     members.cold_sort_by_key(|member| member.node);
     let ask = async |member: Member| match client.inspect(member.node, what.clone()).await {
         Err(ClientError::Failure(failure)) if failure.is_denied() => Err(failure.into()),

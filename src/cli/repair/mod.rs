@@ -107,6 +107,9 @@ impl Repair {
                 }
             }
         }
+        if client.ring().ring.members().iter().any(|member| member.node == NodeId::NONE) {
+            missing.push("a store is still being replaced; repair again after `kv-cli cluster watch`".into());
+        }
         Ok((begun, missing))
     }
 }
