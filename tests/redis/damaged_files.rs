@@ -1,4 +1,6 @@
-//! A node whose files are lost, truncated or corrupt refuses to start or is rebuilt, and never gives a wrong answer.
+//! A node whose files are lost, truncated or corrupt recovers or refuses to start, and never gives a wrong answer.
+
+mod journals;
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -29,6 +31,8 @@ enum Fault {
 }
 
 impl Fault {
+    const ALL: [Fault; 3] = [Fault::Remove, Fault::Truncate, Fault::Corrupt];
+
     fn inject(self, path: &Path, rng: &mut StdRng) {
         let mut content = fs::read(path).unwrap();
         // Preallocated zeros may be most of a file.
@@ -102,14 +106,19 @@ async fn until_readable(nodes: &Nodes, id: u32, rounds: u32) {
     .await;
 }
 
-/// Killed nodes that have the first round of writes in their tables.
-async fn flushed_nodes(count: u32, tables: &str) -> Nodes {
+async fn durable_nodes(count: u32, tables: &str, buckets: &str) -> Nodes {
     let mut nodes = Nodes::prepare_exactly(count, &format!("[timing]\npeer_timeout_ms = 10000\n{tables}"));
-    files::append(&nodes.cluster.path("cluster.toml"), "[buckets.db1]\ntransactions = true\n");
+    files::append(&nodes.cluster.path("cluster.toml"), buckets);
     for path in (1..=count).map(|id| nodes.cluster.config(id)) {
         files::replace(&path, "\"never\"", "\"always\"");
     }
     nodes.run_all().await;
+    nodes
+}
+
+/// Killed nodes that have the first round of writes in their tables.
+async fn flushed_nodes(count: u32, tables: &str) -> Nodes {
+    let mut nodes = durable_nodes(count, tables, "[buckets.db1]\ntransactions = true\n").await;
     write(&nodes, 0).await;
     // A backup forces a checkpoint of the transactional bucket.
     nodes.cluster.patient_client().await.backup(&[NodeId(count)]).await.unwrap().release().await;
@@ -142,8 +151,7 @@ async fn damage_each_file(count: u32, cases_max: usize) {
 
     let mut rng = StdRng::seed_from_u64(crate::redis::seed());
     let paths = files(&nodes.cluster.data(count));
-    let faults = [Fault::Remove, Fault::Truncate, Fault::Corrupt];
-    let mut cases = Vec::from_iter(paths.iter().flat_map(|path| faults.map(|fault| (path, fault))));
+    let mut cases = Vec::from_iter(paths.iter().flat_map(|path| Fault::ALL.map(|fault| (path, fault))));
     cases.shuffle(&mut rng);
     cases.sort_by_key(|(path, _)| path.extension().is_none_or(|extension| extension != "jnl"));
     for (path, fault) in cases.into_iter().take(cases_max) {
@@ -163,10 +171,12 @@ async fn start_damaged(nodes: &mut Nodes, damaged: u32) -> &'static str {
         nodes.cluster.run(id);
     }
     let has_found_damage = |nodes: &Nodes| nodes.cluster.log(damaged).contains("is damaged: ");
+    let is_salvaged = |nodes: &Nodes| nodes.cluster.log(damaged).contains("this node keeps what is readable");
     until_true("the node exits, serves or reports damage", async || {
         let errors = read(nodes, damaged, 2).await;
         let is_reported = has_found_damage(nodes) && (errors.is_some() || !is_alone);
-        is_reported || errors == Some(vec![]) || nodes.cluster.ended().is_some()
+        let serves_salvaged = is_salvaged(nodes) && errors.is_some();
+        is_reported || serves_salvaged || errors == Some(vec![]) || nodes.cluster.ended().is_some()
     })
     .await;
     assert!(!is_quarantined(nodes, damaged), "no running node has the second round of writes");
@@ -189,6 +199,7 @@ async fn start_damaged(nodes: &mut Nodes, damaged: u32) -> &'static str {
         }
         None if is_quarantined(nodes, damaged) => "rebuilt",
         None if has_found_damage(nodes) => "reported",
+        None if is_salvaged(nodes) => "salvaged",
         None => "served",
     }
 }
@@ -237,7 +248,7 @@ async fn a_store_with_the_only_copy_of_a_bucket_is_kept() {
     nodes.cluster.cli("bucket set db2 n=1").unwrap();
     damage_table(&nodes, 3);
     nodes.run_all().await;
-    until_obstacle(&nodes, 3, "only copy of some keys of bucket db2").await;
+    until_obstacle(&nodes, 3, "of the buckets with n=1").await;
     nodes.cluster.cli("write still writable 3").unwrap();
     assert!(!is_quarantined(&nodes, 3));
 }
@@ -250,7 +261,7 @@ async fn a_rebuild_waits_for_the_other_replicas_and_passes_on_what_they_lack() {
     nodes.cluster.wait_until_linked().await;
     nodes.cluster.cli("write --bucket db2 lone value 1").unwrap();
     nodes.cluster.run(1);
-    until_obstacle(&nodes, 3, "Start or replace node 2").await;
+    until_obstacle(&nodes, 3, "are down: node 2").await;
     assert!(!is_quarantined(&nodes, 3));
     nodes.cluster.run(2);
     until_rebuilt(&nodes, 3).await;
