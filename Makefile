@@ -11,9 +11,9 @@ RUSTDOC := RUSTDOCFLAGS="-D warnings --cfg tokio_unstable" cargo doc --locked --
 
 .DEFAULT_GOAL := help
 .PHONY: help build server install debian cluster run1 run2 run3 test test-clients test-console check lint lint-all \
-	compat verify fix sim chaos redis-check fuzz bench bench-protocols bench-tls bench-doors bench-locked bench-join \
-	bench-overload bench-peers bench-size bench-regions bench-instructions bench-plan bench-backup bench-latency \
-	clean-data
+	compat verify fix sim explore chaos redis-check fuzz bench bench-protocols bench-tls bench-doors bench-locked \
+	bench-join bench-overload bench-peers bench-size bench-regions bench-instructions bench-plan bench-backup \
+	bench-latency clean-data
 
 help: ## list the targets
 	@awk -F ':.*## ' '/^[a-z0-9-]+:.*## / { printf "  make %-18s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -87,6 +87,12 @@ fix: ## format the code and apply clippy's suggestions
 
 sim: ## check the invariants on SEEDS simulation seeds, and that they catch each injected bug
 	KV_SIM_SEEDS=$(SEEDS) tests/simulate.sh
+
+explore: ## simulate random configurations, workloads and faults for MINUTES on JOBS cores; SEED=N repeats a run
+	KV_SIM_MINUTES=$(MINUTES) $(if $(JOBS),KV_SIM_JOBS=$(JOBS)) $(if $(SEED),KV_SIM_SEED=$(SEED)) \
+		RUSTC_WORKSPACE_WRAPPER="$${RUSTC_WORKSPACE_WRAPPER:-$(CURDIR)/tests/optimize.sh}" \
+		cargo test $(TEST_BUILD) --config tests/optimize.toml --test simulation -- --exact --ignored --nocapture \
+		explore::$(if $(SEED),one_seed,search::fresh_seeds_pass)
 
 chaos: build ## inject faults into five real nodes for MINUTES and check the guarantees; SEED=N repeats a run
 	KV_CHAOS_MINUTES=$(MINUTES) $(if $(SEED),KV_CHAOS_SEED=$(SEED)) \

@@ -6,7 +6,8 @@ use std::time::Duration;
 use kv_checkers::history::{Call, History, Micros, Outcome, Quorums, What};
 
 use crate::nemesis::Kind;
-use crate::run::{Plan, run_checked};
+use crate::plan::Plan;
+use crate::run::run_checked;
 use crate::workload::Character;
 
 /// Until the nodes detect a failure, requests may fail and leases may still be valid.

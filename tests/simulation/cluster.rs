@@ -6,20 +6,22 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kv::config::{Config, NodeEntry};
+use kv::config::{Config, NodeEntry, Settings};
 use kv::coordination::registry::{STORES, StoreRecord};
 use kv::core::bucket::{Bucket, CollectionMode, Conflict};
 use kv::core::id::{NodeId, StoreId};
 use kv::node::bootstrap::Ending;
 use kv::wire::tls::Tls;
 use kv_checkers::history::{Fault, What};
+use kv_core::bucket::{BucketSettings, Locality};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
+use crate::explore::census::Census;
 use crate::home::{Copy, Drive};
-use crate::machine::Machine;
+use crate::machine::{Machine, Options};
+use crate::plan::Plan;
 use crate::recorder::Recorder;
-use crate::run::Plan;
 use crate::sessions::Sessions;
 
 /// The last-write-wins bucket.
@@ -67,6 +69,15 @@ impl Plan {
             let bucket = Bucket::default().with_transactions(true);
             config.cluster.buckets.insert(format!("db{TRANSACTIONAL_DATABASE}"), bucket);
         }
+        if let Some(exploration) = &self.exploration {
+            config.cluster.partitions = exploration.partitions;
+            config.cluster.replication = exploration.replication;
+            for (name, bucket) in &exploration.buckets {
+                let BucketSettings { n, w, sloppy, conflict, collections, transactions, .. } = *bucket;
+                let released = Bucket { n, w, sloppy, conflict, collections, ..Bucket::default() };
+                config.cluster.buckets.insert(name.clone(), released.with_transactions(transactions));
+            }
+        }
         let coordination = &mut config.cluster.coordination;
         coordination.bootstrap = true;
         if self.links.is_none() {
@@ -95,6 +106,7 @@ impl Plan {
         }
         let has_redis_clients = self.is_locked
             || self.script.is_some()
+            || self.exploration.is_some()
             || self.has_redis_workload()
             || self.habits.characters.iter().any(|character| character.is_of_redis());
         config.node.resp.listen = has_redis_clients.then(|| format!("0.0.0.0:{RESP_PORT}"));
@@ -105,6 +117,29 @@ impl Plan {
         repair.verify_interval_ms = repair.interval_ms.saturating_mul(3);
         (self.configure)(&mut config);
         config
+    }
+
+    fn machine_options(&self) -> Options {
+        let mut settings = Settings::default();
+        if self.zones.is_some_and(|zones| zones.count > 1) {
+            let local = BucketSettings { locality: Locality::Zone, ..BucketSettings::default() };
+            let names = ["default"].into_iter().chain(self.merging.map(|_| MERGE));
+            settings.buckets.extend(names.map(|name| (name.into(), local.clone())));
+        }
+        if let Some(workload) = self.transactions {
+            let bucket = BucketSettings {
+                transactions: true,
+                read_lease: workload.has_read_lease,
+                shards: workload.shards.unwrap_or(1),
+                ..BucketSettings::default()
+            };
+            settings.buckets.insert(format!("db{TRANSACTIONAL_DATABASE}"), bucket);
+        }
+        if let Some(exploration) = &self.exploration {
+            settings.buckets.extend(exploration.buckets.clone());
+        }
+        let has_clock_drift = self.transactions.is_some_and(|transactions| transactions.has_clock_drift);
+        Options { settings, has_clock_drift, is_supervised: self.exploration.is_some() }
     }
 }
 
@@ -128,6 +163,7 @@ pub struct SimNode {
 pub struct SimCluster {
     pub nodes: Vec<SimNode>,
     pub recorder: Arc<Recorder>,
+    pub census: Rc<Census>,
     sessions: Sessions,
     rolled_back: Vec<StoreId>,
     pub plan: Rc<Plan>,
@@ -145,7 +181,7 @@ impl SimCluster {
             Machine::start(
                 sim,
                 plan.config(id, tls.clone()),
-                plan.transactions,
+                plan.machine_options(),
                 Drive::new(),
                 seed,
                 skew_ms,
@@ -160,8 +196,10 @@ impl SimCluster {
             returns: None,
             copy: None,
         };
+        let machines = Vec::from_iter((1..=plan.node_count()).map(machine));
         let cluster = SimCluster {
-            nodes: (1..=plan.node_count()).map(machine).map(node).collect(),
+            nodes: machines.iter().cloned().map(node).collect(),
+            census: Rc::new(Census::new(plan.clone(), machines, recorder.clone())),
             sessions: Sessions::default(),
             rolled_back: vec![],
             plan,
@@ -228,7 +266,7 @@ impl SimCluster {
         drive.restore(&self.nodes[node].machine.drive.copy());
         let mut config = self.nodes[node].machine.config.clone();
         config.node.advertise = COPY.into();
-        self.copy = Some(Machine::start(sim, config, None, drive, !self.plan.seed, 0, recorder));
+        self.copy = Some(Machine::start(sim, config, self.plan.machine_options(), drive, !self.plan.seed, 0, recorder));
     }
 
     pub fn copy(&self) -> Option<&Machine> {
@@ -308,12 +346,13 @@ impl SimCluster {
                 if *of != store || !all_know {
                     return false;
                 }
-                machine.drive.restore(copy);
+                self.census.destroy(&[node], || machine.drive.restore(copy));
                 self.rolled_back.push(store);
             }
-            _ => machine.wipe(),
+            _ => self.census.destroy(&[node], || machine.wipe()),
         }
         self.nodes[node].is_rolled_back = fault == Fault::Rollback;
+        self.recorder.count(format!("fault: {fault:?}"));
         self.recorder.fault(store, fault);
         true
     }

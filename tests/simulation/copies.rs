@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use kv_checkers::history::What;
 
-use crate::run::{Plan, run_checked};
+use crate::plan::Plan;
+use crate::run::run_checked;
 use crate::workload::Character;
 
 #[test]

@@ -2,18 +2,24 @@
 //! writes to the history.
 
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 
 use kv::core::id::StoreId;
 use kv::storage::home::memory::{DatabaseFile, MemoryDirectory, MemoryHome, Snapshot};
 use kv::storage::home::{FreeSpace, Home, Identity, Joined};
 use kv::storage::memory::MemoryDisk;
 use kv::storage::{Engine, StorageError};
+use kv_checkers::history::What;
 use kv_coordination::nookeeper::store::{FileCopy, SimulatedFile};
+use kv_storage::home::JournalCut;
+use kv_test_support::lock::lock;
 use rand::rngs::StdRng;
 
+use crate::damage::{Damage, Damageable, JournalState, corruption};
 use crate::recorder::Recorder;
 use crate::watched::WatchedEngine;
+
+const CUT_DETAIL: &str = "the journal lacks fsynced writes";
 
 /// A disk that contains one data directory. Clones share their state.
 #[derive(Clone)]
@@ -21,6 +27,7 @@ pub struct Drive {
     pub directory: MemoryDirectory,
     /// The coordination service's file.
     pub file: SimulatedFile,
+    pub damage: Arc<Mutex<Damage>>,
 }
 
 /// A snapshot of a whole drive.
@@ -28,6 +35,7 @@ pub struct Drive {
 pub struct Copy {
     directory: Snapshot,
     file: FileCopy,
+    damage: Damage,
 }
 
 struct RaftFile(SimulatedFile);
@@ -45,7 +53,8 @@ impl DatabaseFile for RaftFile {
 impl Drive {
     pub fn new() -> Drive {
         let file = SimulatedFile::new();
-        Drive { directory: MemoryDirectory::new(MemoryDisk::new(), Arc::new(RaftFile(file.clone()))), file }
+        let directory = MemoryDirectory::new(MemoryDisk::new(), Arc::new(RaftFile(file.clone())));
+        Drive { directory, file, damage: Arc::default() }
     }
 
     /// The storage engine's disk.
@@ -72,27 +81,40 @@ impl Drive {
     pub fn power_loss(&self, rng: &mut StdRng) {
         self.disk().power_loss(rng);
         self.file.power_loss(rng);
+        lock(&self.damage).rotate_journal();
     }
 
     /// Erases the drive. The data directory must be closed.
     pub fn wipe(&self) {
         self.directory.wipe();
+        *lock(&self.damage) = Damage::default();
     }
 
-    /// Snapshots the durable contents. The data directory must be closed.
+    /// Snapshots the durable contents, as a volume snapshot does.
     pub fn copy(&self) -> Copy {
-        Copy { directory: self.directory.snapshot(), file: self.file.snapshot() }
+        Copy { directory: self.directory.snapshot(), file: self.file.snapshot(), damage: lock(&self.damage).clone() }
     }
 
     /// Replaces the contents with a snapshot. The data directory must be closed.
     pub fn restore(&self, copy: &Copy) {
         self.directory.restore(&copy.directory);
         self.file.restore(&copy.file);
+        let mut damage = lock(&self.damage);
+        *damage = copy.damage.clone();
+        damage.rotate_journal();
     }
 
     /// Opens the data directory as a process does. An empty one gets the store ID `fresh`.
     pub fn open(&self, fresh: StoreId, recorder: Arc<Recorder>) -> WatchedHome {
-        WatchedHome { home: self.directory.open(fresh), engine: None, recorder, has_slow_reads: false }
+        WatchedHome {
+            home: self.directory.open(fresh),
+            engine: None,
+            damage: self.damage.clone(),
+            recorder,
+            is_quarantine_requested: false,
+            has_slow_reads: false,
+            missing: None,
+        }
     }
 }
 
@@ -101,8 +123,12 @@ pub struct WatchedHome {
     home: MemoryHome,
     /// `None` until the engine is opened.
     engine: Option<Arc<dyn Engine>>,
+    damage: Arc<Mutex<Damage>>,
     recorder: Arc<Recorder>,
+    is_quarantine_requested: bool,
     pub has_slow_reads: bool,
+    /// The store of a lost disk, which the note beside the data directory still names.
+    pub missing: Option<StoreId>,
 }
 
 impl Home for WatchedHome {
@@ -112,6 +138,15 @@ impl Home for WatchedHome {
 
     fn was_clean(&self) -> bool {
         self.home.was_clean()
+    }
+
+    fn missing(&self) -> Option<String> {
+        let store = self.missing.filter(|_| self.identity().joined.is_none())?;
+        Some(format!("the data directory is empty, but store {store} belongs there"))
+    }
+
+    fn has_set_aside(&self) -> bool {
+        self.home.has_set_aside()
     }
 
     fn holdings(&mut self) -> String {
@@ -132,16 +167,59 @@ impl Home for WatchedHome {
 
     fn set_aside(&mut self, fresh: StoreId) -> Result<(), StorageError> {
         self.engine = None;
-        self.home.set_aside(fresh)
+        let store = self.identity().store;
+        self.home.set_aside(fresh)?;
+        *lock(&self.damage) = Damage::default();
+        self.recorder.record(What::SetAside { store });
+        Ok(())
+    }
+
+    fn request_quarantine(&mut self) {
+        self.is_quarantine_requested = true;
+    }
+
+    fn is_quarantine_requested(&self) -> bool {
+        self.is_quarantine_requested
+    }
+
+    /// The disk has no size, so it only matters whether the engine has files.
+    fn engine_bytes(&self) -> u64 {
+        self.identity().engine_made.into()
+    }
+
+    fn can_salvage(&self) -> bool {
+        lock(&self.damage).journal == JournalState::Cut
+    }
+
+    fn salvage(&mut self) -> Result<(), StorageError> {
+        if self.can_salvage() {
+            lock(&self.damage).journal = JournalState::Salvaged;
+            self.recorder.count("automatic step: salvage");
+        }
+        Ok(())
+    }
+
+    fn journal_cut(&self) -> Option<JournalCut> {
+        let is_salvaged = lock(&self.damage).journal == JournalState::Salvaged;
+        is_salvaged.then(|| JournalCut { detail: CUT_DETAIL.into(), lacks_synced_writes: true })
+    }
+
+    fn clear_journal_cut(&mut self) -> Result<(), StorageError> {
+        lock(&self.damage).journal = JournalState::Whole;
+        Ok(())
     }
 
     fn open_engine(&mut self) -> Result<Arc<dyn Engine>, StorageError> {
         if let Some(engine) = &self.engine {
             return Ok(engine.clone());
         }
+        if self.can_salvage() {
+            return Err(corruption("journal", &format!("{CUT_DETAIL}; run kv-server salvage")));
+        }
         let (store, recorder) = (self.identity().store, self.recorder.clone());
         let engine =
             WatchedEngine::open(store, self.identity().start, self.home.open_engine()?, recorder, self.has_slow_reads);
+        let engine = Damageable::open(Box::new(engine), self.damage.clone());
         Ok(self.engine.insert(Arc::new(engine)).clone())
     }
 

@@ -11,7 +11,7 @@ use serde_json::json;
 use tokio::time::{Instant, sleep};
 
 use crate::nemesis::{Bursts, Impairment, Kind, LeaderFault};
-use crate::run::Plan;
+use crate::plan::Plan;
 
 const FAULTS: [Impairment; 5] =
     [Impairment::SlowNetwork, Impairment::SlowDisk, Impairment::Starved, Impairment::SlowLink, Impairment::CutLink];

@@ -15,8 +15,9 @@ use tokio::time::{Instant, sleep};
 
 use crate::cluster::MERGE;
 use crate::expiring;
+use crate::plan::Plan;
 use crate::recorder::Recorder;
-use crate::run::{CLIENTS, Plan};
+use crate::run::CLIENTS;
 use crate::workload::counted;
 
 /// How long healing may take.

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kv::api::server::Server;
-use kv::config::Config;
+use kv::config::{Config, Settings};
 use kv::coordination::nookeeper::Nookeeper;
 use kv::core::hint;
 use kv::core::id::StoreId;
@@ -17,7 +17,6 @@ use kv::storage::home::Home;
 use kv::storage::{Ranges, Space};
 use kv_checkers::history::What;
 use kv_checkers::history::transactions::CLOCK_DRIFT_MAX;
-use kv_core::bucket::{BucketSettings, Locality};
 use kv_core::mutant;
 use kv_test_support::lock::lock;
 use rand::rngs::StdRng;
@@ -26,28 +25,37 @@ use tokio::runtime::UnhandledPanic;
 use tokio::sync::{oneshot, watch};
 use tokio::task::LocalSet;
 
-use crate::cluster::{MERGE, TRANSACTIONAL_DATABASE};
 use crate::collection_workload::pages;
 use crate::home::Drive;
+use crate::logging;
 use crate::recorder::Recorder;
-use crate::transaction_workload;
 
 /// The maximum sync latency of a healthy disk.
 const SYNC_US_MAX: u64 = 5_000;
+
+/// How long the supervisor waits before it restarts a process that has exited with an error.
+const RESTART_DELAY: Duration = Duration::from_secs(2);
+
+/// What a machine needs beside its node's [`Config`].
+#[derive(Clone)]
+pub struct Options {
+    pub settings: Settings,
+    pub has_clock_drift: bool,
+    /// Whether a supervisor restarts the process after an error. Otherwise such an exit fails the run.
+    pub is_supervised: bool,
+}
 
 pub struct Machine {
     pub name: String,
     pub drive: Drive,
     pub config: Config,
-    transactions: Option<transaction_workload::Settings>,
+    options: Options,
     skew_ms: Arc<AtomicI64>,
     sync_us_max: Arc<AtomicU64>,
     recorder: Arc<Recorder>,
     /// Seeds each start differently. Otherwise a restarted process would repeat the same random choices.
     rng: Mutex<StdRng>,
     life: Mutex<Life>,
-    /// The store that has a damaged table. No read fails, so a rebuild has no excuse for losing a write.
-    damaged: watch::Sender<Option<StoreId>>,
     is_paused: watch::Sender<bool>,
 }
 
@@ -63,8 +71,12 @@ struct Life {
     /// The downtime and the data directory, once a graceful stop has completed.
     shutdown: Option<(Duration, SharedHome)>,
     is_restarting: bool,
-    /// Whether that stop is for a rebuild.
-    needs_quarantine: bool,
+    /// The store and the error of the last exit, until the node serves again.
+    exit_error: Option<(StoreId, String)>,
+    /// The store of a lost disk, until the node serves again.
+    lost_store: Option<StoreId>,
+    /// Whether the process gets `--new-disk`, likewise.
+    has_new_disk: bool,
     /// Whether the node has left the ring.
     is_away: bool,
     /// An unexpected failure.
@@ -75,7 +87,7 @@ impl Machine {
     pub fn start(
         sim: &mut turmoil::Sim,
         config: Config,
-        transactions: Option<transaction_workload::Settings>,
+        options: Options,
         drive: Drive,
         seed: u64,
         skew_ms: i64,
@@ -85,13 +97,12 @@ impl Machine {
             name: config.node.advertise.split(':').next().unwrap_or_default().into(),
             drive,
             config,
-            transactions,
+            options,
             skew_ms: Arc::new(AtomicI64::new(skew_ms)),
             sync_us_max: Arc::new(AtomicU64::new(SYNC_US_MAX)),
             recorder,
             rng: Mutex::new(StdRng::seed_from_u64(seed)),
             life: Mutex::default(),
-            damaged: watch::Sender::default(),
             is_paused: watch::Sender::default(),
         });
         let host = machine.clone();
@@ -109,9 +120,9 @@ impl Machine {
         self.sync_us_max.store(SYNC_US_MAX * factor, Ordering::Relaxed);
     }
 
-    /// Makes the node rebuild its store. Clearing the damage takes effect at its next start.
+    /// Makes the engine report damage. No read fails, so a rebuild has no excuse for losing a write.
     pub fn set_damaged(&self, is_damaged: bool) {
-        self.damaged.send_replace(self.store().filter(|_| is_damaged));
+        lock(&self.drive.damage).is_reported = is_damaged;
     }
 
     pub fn set_paused(&self, is_paused: bool) {
@@ -132,12 +143,47 @@ impl Machine {
         }
     }
 
+    /// Erases the drive, but keeps the note that a store belongs there.
+    pub fn lose_disk(&self) {
+        let mut life = lock(&self.life);
+        life.lost_store = life.lost_store.or(self.store());
+        self.drive.wipe();
+    }
+
+    /// Whether the node has not served since it lost its disk, and no operator has replaced that.
+    pub fn lacks_disk(&self) -> bool {
+        let life = lock(&self.life);
+        life.lost_store.is_some() && !life.has_new_disk && !self.has_joined()
+    }
+
+    pub fn is_serving(&self) -> bool {
+        lock(&self.life).nookeeper.is_some()
+    }
+
+    pub fn has_bad_blocks(&self) -> bool {
+        lock(&self.drive.damage).has_bad_blocks()
+    }
+
+    pub fn has_joined(&self) -> bool {
+        self.drive.directory.identity().is_some_and(|identity| identity.joined.is_some())
+    }
+
+    /// Erases the drive, and passes `--new-disk` to the node.
+    pub fn replace_disk(&self) {
+        self.lose_disk();
+        lock(&self.life).has_new_disk = true;
+    }
+
+    pub fn take_exit_error(&self) -> Option<String> {
+        let (store, error) = lock(&self.life).exit_error.take()?;
+        (self.store() == Some(store)).then_some(error)
+    }
+
     /// Clears the state of a killed process.
     pub fn stopped(&self) {
         let mut life = lock(&self.life);
         (life.nookeeper, life.ending) = (None, None);
         (life.restart, life.shutdown) = (None, None);
-        life.needs_quarantine = false;
     }
 
     /// True from the request for a graceful restart until the node serves again.
@@ -157,10 +203,9 @@ impl Machine {
     pub fn finish_shutdown(&self, sim: &mut turmoil::Sim) -> Option<Duration> {
         let (downtime, home) = lock(&self.life).shutdown.take()?;
         sim.crash(self.name.as_str());
-        if std::mem::take(&mut lock(&self.life).needs_quarantine) {
-            let store = lock(&home).identity().store;
+        if lock(&home).is_quarantine_requested() {
             lock(&home).set_aside(self.draw()).expect("the node has stopped");
-            self.recorder.record(What::SetAside { store });
+            self.recorder.count("automatic step: rebuild");
         }
         match Arc::into_inner(home).and_then(|home| home.into_inner().ok()).map(|home| home.close()) {
             Some(Ok(())) => {}
@@ -181,13 +226,12 @@ impl Machine {
         let fresh = self.draw();
         let home = Arc::into_inner(home).and_then(|home| home.into_inner().ok());
         let mut home = home.ok_or("its home is still in use after its end")?;
-        let store = home.identity().store;
         let restarts = ending.make_ready(&mut *home, fresh).and_then(|again| home.close().map(|()| again));
         if !restarts.map_err(|error| format!("its home cannot be made ready: {error}"))? {
             return Err(ending.to_string());
         }
         if let Ending::RolledBack { .. } = ending {
-            self.recorder.record(What::SetAside { store });
+            self.recorder.count("automatic step: replace a rolled-back store");
         }
         Ok(())
     }
@@ -244,13 +288,14 @@ impl Machine {
         let mut is_paused = self.is_paused.subscribe();
         let mut tasks = LocalSet::new();
         tasks.unhandled_panic(UnhandledPanic::ShutdownRuntime);
+        let node = self.config.node.id;
         tasks.spawn_local(self.run());
         loop {
             let runs = !*is_paused.borrow_and_update();
             tokio::select! {
                 biased;
                 changed = is_paused.changed() => changed?,
-                () = &mut tasks, if runs => return Ok(()),
+                () = logging::on_node(node, &mut tasks), if runs => return Ok(()),
             }
         }
     }
@@ -259,37 +304,25 @@ impl Machine {
         let seed = lock(&self.rng).random();
         let mut home = self.drive.open(self.draw(), self.recorder.clone());
         home.has_slow_reads = self.config.node.storage.cache_bytes == 0;
+        home.missing = lock(&self.life).lost_store;
         let home: Box<dyn Home> = Box::new(home);
         self.recorder.record(What::Started { store: home.identity().store });
         let home: SharedHome = Arc::new(Mutex::new(home));
         let (skew_ms, sync_us_max, observer) = (self.skew_ms.clone(), self.sync_us_max.clone(), self.recorder.clone());
-        let cluster = &self.config.cluster;
-        let has_zones = cluster.nodes.iter().any(|node| node.zone != cluster.nodes[0].zone);
-        let zoned = ["default", MERGE]
-            .into_iter()
-            .filter(|name| has_zones && (*name != MERGE || cluster.buckets.contains_key(MERGE)));
-        let local = BucketSettings { locality: Locality::Zone, ..BucketSettings::default() };
-        let mut settings = kv::config::Settings::default();
-        settings.buckets = zoned.map(|name| (name.into(), local.clone())).collect();
-        if let Some(workload) = self.transactions {
-            let bucket = BucketSettings {
-                transactions: true,
-                read_lease: workload.has_read_lease,
-                shards: workload.shards.unwrap_or(1),
-                ..BucketSettings::default()
-            };
-            settings.buckets.insert(format!("db{TRANSACTIONAL_DATABASE}"), bucket);
-        }
-        let mut env = Env::simulated(1, Simulated { seed, skew_ms, sync_us_max, observer }).with_settings(settings);
-        if self.transactions.is_some_and(|transactions| transactions.has_clock_drift) {
+        let mut env = Env::simulated(1, Simulated { seed, skew_ms, sync_us_max, observer })
+            .with_settings(self.options.settings.clone());
+        if self.options.has_clock_drift {
             env = env.with_clock_rate(if seed % 2 == 0 { 1.0 - CLOCK_DRIFT_MAX } else { 1.0 + CLOCK_DRIFT_MAX });
         }
-        match Server::start(self.config.clone(), home.clone(), None, env).await {
+        let mut config = self.config.clone();
+        config.node.new_disk = lock(&self.life).has_new_disk;
+        match Server::start(config, home.clone(), None, env).await {
             Ok(server) => self.serve(server, home).await,
+            Err(_) if lock(&home).is_quarantine_requested() => lock(&self.life).shutdown = Some((Duration::ZERO, home)),
             // A peer may give the node a reason to stop during the handshake, before it starts serving.
             Err(error) => match error.ending() {
-                Ok(ending) => lock(&self.life).ending = Some((ending, home)),
-                Err(error) => self.complain(format!("does not start: {error}")),
+                Ok(ending) => self.end(ending, home),
+                Err(error) => self.exit(format!("does not start: {error}"), home),
             },
         }
         std::future::pending().await
@@ -297,28 +330,22 @@ impl Machine {
 
     async fn serve(&self, server: Server, home: SharedHome) {
         let (restart, requested) = oneshot::channel();
-        lock(&self.life).restart = Some(restart);
-        lock(&self.life).is_restarting = false;
-        lock(&self.life).nookeeper = server.node.nookeeper().cloned();
-        let rebuild = async {
-            let store = Some(server.node.handle.start.store);
-            drop(self.damaged.subscribe().wait_for(|damaged| *damaged == store).await);
-            server.node.prepare_rebuild(&home, "a table is damaged".into()).await;
-        };
+        let trouble = self.trouble();
+        let nookeeper = server.node.nookeeper().cloned();
+        *lock(&self.life) = Life { nookeeper, restart: Some(restart), trouble, ..Life::default() };
+        let rebuild = async { server.node.prepare_rebuild(&home, server.node.damaged().await).await };
         tokio::select! {
             biased;
             ending = server.ended() => {
                 log::info!("{} ends: {ending}", self.name);
                 lock(&self.life).nookeeper = None;
                 server.stop().await;
-                lock(&self.life).ending = Some((ending, home));
+                self.end(ending, home);
             }
             () = rebuild => {
                 lock(&self.life).nookeeper = None;
                 server.stop().await;
-                let mut life = lock(&self.life);
-                life.needs_quarantine = true;
-                life.shutdown = Some((Duration::ZERO, home));
+                lock(&self.life).shutdown = Some((Duration::ZERO, home));
             }
             Ok(downtime) = requested => {
                 lock(&self.life).nookeeper = None;
@@ -326,6 +353,23 @@ impl Machine {
                 lock(&self.life).shutdown = Some((downtime, home));
             }
         }
+    }
+
+    fn end(&self, ending: Ending, home: SharedHome) {
+        match ending {
+            Ending::GiveUp(error) if self.options.is_supervised => self.exit(error, home),
+            ending => lock(&self.life).ending = Some((ending, home)),
+        }
+    }
+
+    fn exit(&self, error: String, home: SharedHome) {
+        if !self.options.is_supervised {
+            return self.complain(error);
+        }
+        self.recorder.record(What::Struck(format!("{} exits: {error}", self.name)));
+        let mut life = lock(&self.life);
+        life.exit_error = self.store().zip(Some(error));
+        life.shutdown = Some((RESTART_DELAY, home));
     }
 
     fn draw(&self) -> StoreId {

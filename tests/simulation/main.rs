@@ -1,8 +1,8 @@
 //! Deterministic cluster simulation. One seed drives complete nodes, a workload, a nemesis and an operator that changes
 //! the ring. The resulting history is checked against [`kv_checkers::invariants`].
 //!
-//! `make sim SEEDS=200` runs many seeds, and a failure prints its seed and how to reproduce it. The tests here run a
-//! few seeds, and check that runs are deterministic and that mutants are caught.
+//! `make explore` runs random plans, and `make sim` the fixed ones. A failure prints how to reproduce it. The tests here
+//! run a few seeds, and check that runs are deterministic and that mutants are caught.
 
 #[path = "../../src/bin/kv-server/allocator.rs"]
 mod allocator;
@@ -12,11 +12,14 @@ mod change_log;
 mod cluster;
 mod collection_workload;
 mod copies;
+mod damage;
 mod expiring;
+mod explore;
 mod home;
 mod hosts;
 mod impaired;
 mod judge;
+mod logging;
 mod machine;
 mod many_nodes;
 mod merge_workload;
@@ -24,6 +27,7 @@ mod mutants;
 mod nemesis;
 mod nookeeper;
 mod operator;
+mod plan;
 mod programs;
 mod recorder;
 mod redis_clients;

@@ -14,9 +14,10 @@ use kv_test_support::numbers::number;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::nemesis::{Bursts, Kind};
+use crate::plan::{Plan, Script};
 use crate::redis_workload::KEY_PREFIX;
 use crate::routing::connect;
-use crate::run::{Plan, Report, Script, run_checked};
+use crate::run::{Report, run_checked};
 use crate::zones::{Health, Zones};
 
 const COMMANDS: [&str; 4] = ["SET", "GET", "RPUSH", "PUBLISH"];

@@ -22,10 +22,10 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::cluster::MERGE;
 use crate::nemesis::Kind;
+use crate::plan::Plan;
 use crate::recorder::Recorder;
 use crate::redis_clients::{self, FINAL_READ_ATTEMPTS, REPLY_TIMEOUT, RETRY_PAUSE, run_clients};
 use crate::redis_workload::KEY_PREFIX;
-use crate::run::Plan;
 use crate::zones::Health;
 
 const CLIENTS_PER_HOST: u32 = 2;
@@ -56,7 +56,7 @@ pub struct Settings {
     /// The share of connections that use `R 1 W 1`.
     pub single_copy_share: f64,
     /// Whether mergeable commands may be refused.
-    may_refuse: bool,
+    pub may_refuse: bool,
 }
 
 impl Plan {

@@ -12,8 +12,9 @@ use kv_test_support::numbers::number;
 
 use crate::nemesis::{Kind, LeaderFault};
 use crate::operator::{Deed, OperatorHabits};
+use crate::plan::Plan;
 use crate::redis_workload::scenarios;
-use crate::run::{Plan, Report, run};
+use crate::run::{Report, run};
 use crate::seeds::seeds;
 use crate::workload::Character;
 
@@ -39,6 +40,18 @@ const RARE: &[Mutant] = &[
     Mutant::AnswerFromCache,
     Mutant::ConfirmUsersUnsaved,
     Mutant::KeepClaimsWhileSlow,
+];
+
+/// The mutants of recovery. They have no plan of their own, so they are rare too.
+const EXPLORED: &[Mutant] = &[
+    Mutant::DiscardDamagedReplica,
+    Mutant::ReplaceCutStore,
+    Mutant::RefuseCutStore,
+    Mutant::TrustCutStore,
+    Mutant::GuardOnlyPartitions,
+    Mutant::IgnoreAcceptedLoss,
+    Mutant::IgnoreDivergedShard,
+    Mutant::IgnoreDivergedMetadata,
 ];
 
 /// Each mutant, and seeds that have exposed it. A search tries them first, so an outdated seed costs only time.
@@ -122,6 +135,14 @@ const RECORDED: &[(Mutant, &[u64])] = &[
     (Mutant::BackupSkipsShard, &[1]),
     (Mutant::ReplyOutOfOrder, &[1]),
     (Mutant::ConfirmUsersUnsaved, &[1]),
+    (Mutant::DiscardDamagedReplica, &[]),
+    (Mutant::ReplaceCutStore, &[]),
+    (Mutant::RefuseCutStore, &[]),
+    (Mutant::TrustCutStore, &[]),
+    (Mutant::GuardOnlyPartitions, &[]),
+    (Mutant::IgnoreAcceptedLoss, &[]),
+    (Mutant::IgnoreDivergedShard, &[]),
+    (Mutant::IgnoreDivergedMetadata, &[]),
 ];
 
 /// A plan that exercises the mutated code. The seed determines the rest.
@@ -130,6 +151,7 @@ fn plan(mutant: Mutant, seed: u64) -> Plan {
         return plan;
     }
     match mutant {
+        _ if EXPLORED.contains(&mutant) => Plan::explore(seed),
         _ if Mutant::MOVING.contains(&mutant) => moving_plan(mutant, seed),
         Mutant::ReadAddedReplicaEarly | Mutant::IngestOverNewerWrite | Mutant::IngestActorMark => {
             moving_plan(mutant, seed)
@@ -189,7 +211,7 @@ fn plan(mutant: Mutant, seed: u64) -> Plan {
 }
 
 fn lease_plan(seed: u64, fault: LeaderFault) -> Plan {
-    let mut plan = Plan::leader_changes(seed, true);
+    let mut plan = Plan::leader_changes(seed);
     plan.set_faults(&[Kind::BucketLeader(fault)]);
     plan
 }
@@ -456,16 +478,17 @@ pub fn run_mutant(mutant: Mutant, plan: Plan) -> Report {
     report
 }
 
-/// The recorded seeds and those below `limit` that expose a mutant. Only an invariant violation counts, and a cluster
-/// that never heals does not.
+/// The recorded seeds and those below `limit` that expose a mutant. A cluster that never heals counts only for the
+/// mutants of recovery.
 fn search(mutant: Mutant, recorded: &[u64], limit: u64) -> impl Iterator<Item = u64> {
     let all = recorded.iter().copied().chain((0..limit).filter(|seed| !recorded.contains(seed)));
     let seeds = number("KV_SIM_SEED").map_or_else(|| all.collect(), |seed| vec![seed]);
     seeds.into_iter().filter(move |seed| {
         let report = run_mutant(mutant, plan(mutant, *seed));
         trace(&report);
-        let found = report.violations.first();
-        found.inspect(|found| println!("{mutant:?} is caught on seed {seed}: {}", found.invariant)).is_some()
+        let found = report.violations.first().map(|violation| violation.invariant);
+        let found = found.or(report.trouble.as_deref().filter(|_| EXPLORED.contains(&mutant)));
+        found.inspect(|found| println!("{mutant:?} is caught on seed {seed}: {found}")).is_some()
     })
 }
 
@@ -478,7 +501,8 @@ fn commit_number() -> Option<usize> {
 /// Time decides how many mutants are checked, but never whether one counts as caught.
 #[test]
 fn a_slice_of_the_mutants_is_caught() {
-    let mut mutants = Vec::from_iter(RECORDED.iter().filter(|(mutant, _)| !RARE.contains(mutant)));
+    let mut mutants =
+        Vec::from_iter(RECORDED.iter().filter(|(mutant, _)| !RARE.contains(mutant) && !EXPLORED.contains(mutant)));
     let first = commit_number().unwrap_or(0) % mutants.len();
     mutants.rotate_left(first);
     let started = Instant::now();
@@ -539,6 +563,12 @@ fn seeds_pass_with_redis_scenarios() {
         }
     }
     assert!(failures.is_empty(), "{}", failures.join("\n"));
+}
+
+/// The mutant that `KV_SIM_MUTANT` names.
+pub fn selected() -> Option<Mutant> {
+    std::env::var_os("KV_SIM_MUTANT")?;
+    Some(RECORDED.iter().map(|(mutant, _)| *mutant).find(is_wanted).expect("KV_SIM_MUTANT names a recorded mutant"))
 }
 
 fn is_wanted(mutant: &Mutant) -> bool {

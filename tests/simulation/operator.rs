@@ -4,6 +4,8 @@
 //! review the plan, commit. If another change or a fault interferes, it retries until the clients finish. Before
 //! removing a node, it has the nemesis kill that node.
 
+mod mistakes;
+
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 use std::num::NonZeroU8;
@@ -22,6 +24,7 @@ use rand::seq::IndexedRandom;
 use rand::{Rng, SeedableRng};
 use tokio::time::sleep;
 
+use crate::explore::census::Census;
 use crate::recorder::Recorder;
 
 /// The delay between attempts.
@@ -52,11 +55,18 @@ pub enum Deed {
     LowerReplication,
     /// A change of the replication factor is committed, then rolled back after a delay.
     TurnBackReplication,
+    /// A mistake: several nodes are removed by force while they run.
+    RemoveLive,
+    /// A mistake: several nodes are removed by force while they are merely down.
+    RemoveStopped,
+    /// Likewise, and their stores are then forgotten.
+    ForgetStopped,
 }
 
 impl Deed {
     /// The actions that keep the replication factor.
     pub const ALL: [Deed; 6] = [Deed::Join, Deed::Leave, Deed::Replace, Deed::SetWeight, Deed::TurnBack, Deed::Remove];
+    pub const MISTAKES: [Deed; 3] = [Deed::RemoveLive, Deed::RemoveStopped, Deed::ForgetStopped];
 }
 
 /// State shared by the operator, the nemesis and the judge.
@@ -100,14 +110,22 @@ pub struct Operator {
     client: Client,
     recorder: Arc<Recorder>,
     desk: Rc<Desk>,
+    census: Rc<Census>,
     rng: StdRng,
     habits: OperatorHabits,
 }
 
 impl Operator {
-    pub fn new(client: Client, recorder: Arc<Recorder>, desk: Rc<Desk>, seed: u64, habits: OperatorHabits) -> Operator {
+    pub fn new(
+        client: Client,
+        recorder: Arc<Recorder>,
+        desk: Rc<Desk>,
+        census: Rc<Census>,
+        seed: u64,
+        habits: OperatorHabits,
+    ) -> Operator {
         let rng = StdRng::seed_from_u64(seed ^ 0x6f70_6572_6174_6f72);
-        Operator { client, recorder, desk, rng, habits }
+        Operator { client, recorder, desk, census, rng, habits }
     }
 
     /// Performs the actions in order until the clients finish.
@@ -119,10 +137,12 @@ impl Operator {
                 break;
             }
             self.tell(format!("wants to {deed:?}"));
+            self.recorder.count(format!("operator: {deed:?}"));
             match deed {
                 Deed::Remove => self.kill_and_remove().await,
                 Deed::TurnBack => self.turn_back(&[Deed::Join, Deed::Leave, Deed::Replace]).await,
                 Deed::TurnBackReplication => self.turn_back(&[Deed::RaiseReplication, Deed::LowerReplication]).await,
+                Deed::RemoveLive | Deed::RemoveStopped | Deed::ForgetStopped => self.remove_by_mistake(deed).await,
                 deed => drop(self.commit(deed).await),
             }
         }
@@ -211,7 +231,7 @@ impl Operator {
                 actions.extend((is_combined && !rises).then_some(Action::Leave { node: owner }));
                 actions
             }
-            Deed::TurnBack | Deed::TurnBackReplication | Deed::Remove => return None,
+            _ => return None,
         })
     }
 

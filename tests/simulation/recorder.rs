@@ -14,11 +14,24 @@ use kv_checkers::history::{
 };
 
 use crate::expiring;
+use crate::explore::durability;
 use crate::redis_workload::KEY_PREFIX;
 use crate::run::EPOCH;
 
+/// How often each fault and each recovery step has occurred.
+pub type Counts = BTreeMap<String, u64>;
+
 impl State {
     fn record(&mut self, what: What) {
+        match &what {
+            What::Faulted { store, fault: Fault::BadBlock } => drop(self.with_bad_blocks.insert(*store)),
+            What::Inconsistent { store, .. } | What::Collections(Event::BadPages { store, .. })
+                if self.with_bad_blocks.contains(store) =>
+            {
+                return;
+            }
+            _ => {}
+        }
         self.history.record(now(&self.history), what);
     }
 
@@ -45,6 +58,9 @@ struct State {
     told: BTreeSet<(StoreId, Key, Dot)>,
     /// A tombstone carries no write ID, so each key may have only one delete that can still be minted.
     deletes: BTreeMap<Key, WriteId>,
+    /// The audits of these stores do not count, because they see records that the node cannot read.
+    with_bad_blocks: BTreeSet<StoreId>,
+    counts: Counts,
 }
 
 impl Recorder {
@@ -110,6 +126,14 @@ impl Recorder {
         self.state().record(what);
     }
 
+    pub fn count(&self, name: impl Into<String>) {
+        *self.state().counts.entry(name.into()).or_default() += 1;
+    }
+
+    pub fn counts(&self) -> Counts {
+        self.state().counts.clone()
+    }
+
     /// Records that this object is durable on a store.
     pub fn durable(&self, store: StoreId, key: &Key, object: &Object) {
         if is_edited(key) {
@@ -138,6 +162,14 @@ impl Recorder {
     pub fn counted_keys(&self) -> BTreeSet<Key> {
         self.keys(|what| match what {
             What::Invoked { key, call: Call::Count, .. } => Some(key.clone()),
+            _ => None,
+        })
+    }
+
+    /// All keys that the workload of Redis strings has used.
+    pub fn redis_string_keys(&self) -> BTreeSet<Key> {
+        self.keys(|what| match what {
+            What::RedisInvoked { key, .. } => Some(key.clone()),
             _ => None,
         })
     }
@@ -237,9 +269,10 @@ impl Observer for Recorder {
 
 /// Whether the key's writes are not recorded as operations, so that its dots cannot be traced to them.
 fn is_edited(key: &Key) -> bool {
-    ["counter", "lock", KEY_PREFIX, expiring::KEY_PREFIX].iter().any(|prefix| key.name.starts_with(prefix.as_bytes()))
-// A pop with an unknown outcome makes the next command write a tombstone.
-|| key.name == crate::collection_workload::requests::ABSENT_KEY
+    let prefixes = ["counter", "lock", KEY_PREFIX, expiring::KEY_PREFIX, durability::KEY_PREFIX];
+    // A pop with an unknown outcome makes the next command write a tombstone.
+    key.name == crate::collection_workload::requests::ABSENT_KEY
+        || prefixes.iter().any(|prefix| key.name.starts_with(prefix.as_bytes()))
 }
 
 /// The current virtual time. Outside a simulated host, the time of the last event.

@@ -7,7 +7,7 @@ use tokio::task::spawn_local;
 use tokio::time::timeout;
 
 use crate::cluster::RESP_PORT;
-use crate::run::Plan;
+use crate::plan::Plan;
 
 /// The timeout for connecting, and for commands that a node answers without its peers.
 pub const LOCAL_TIMEOUT: Duration = Duration::from_millis(500);

@@ -14,8 +14,9 @@ use tokio::time::{sleep, timeout};
 
 use crate::cluster::RESP_PORT;
 use crate::mutants::run_mutant;
+use crate::plan::{Plan, Script};
 use crate::redis_workload::KEY_PREFIX;
-use crate::run::{Plan, Script, run_checked};
+use crate::run::run_checked;
 use crate::seeds::seeds;
 
 const NODES: u32 = 6;

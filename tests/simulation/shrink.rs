@@ -1,14 +1,15 @@
-//! Shrinks a failing plan to a minimal one that violates the same invariant.
+//! Shrinks a failing plan to a minimal one that fails in the same way.
 //!
 //! A plan consists of parts: clients, keys, seconds of workload, faults and operator actions. Each has a name and its
 //! own randomness, so omitting one has little effect on the others. [`shrink`] omits half of the parts, then a quarter,
-//! and so on, as long as the same invariant fails. `KV_SIM_ONLY` accepts the names of the remaining parts.
+//! and so on, as long as the failure remains. `KV_SIM_ONLY` accepts the names of the remaining parts.
 
 use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
-use crate::run::{CLIENTS, Plan, Report, run};
+use crate::plan::Plan;
+use crate::run::{CLIENTS, Report, run};
 
 /// The time limit for shrinking.
 const PATIENCE: Duration = Duration::from_secs(120);
@@ -75,21 +76,23 @@ fn shrink(mut names: Vec<String>, mut fails: impl FnMut(&[String]) -> bool) -> V
     names
 }
 
-/// The first invariant that a report lists as violated.
-fn accused(report: &Report) -> Option<&'static str> {
-    report.violations.first().map(|violation| violation.invariant)
+/// The kinds of a report's failures: its violated invariants, or the words before the first colon of another failure.
+fn failure_kinds(report: &Report) -> impl Iterator<Item = String> {
+    let words = |trouble: &String| trouble.chars().take_while(|c| *c != ':').filter(|c| !c.is_ascii_digit()).collect();
+    report.violations.iter().map(|violation| violation.invariant.into()).chain(report.trouble.iter().map(words))
 }
 
-/// Finds a minimal plan that violates the first invariant in `report`. Returns its part names and its report.
+/// Finds a minimal plan with the first kind of failure in `report`. Returns its part names and its report.
 pub fn smallest(plan: impl Fn() -> Plan, report: &Report) -> Option<(String, Report)> {
-    let (invariant, until) = (accused(report)?, Instant::now() + PATIENCE);
+    let kind = failure_kinds(report).next()?;
+    let until = Instant::now() + PATIENCE;
     let mut least = None;
     let left = shrink(parts(&plan(), report.strikes), |names| {
         if Instant::now() > until {
             return false;
         }
         let report = run(Plan { part: Part::of(names), ..plan() });
-        let fails = report.violations.iter().any(|violation| violation.invariant == invariant);
+        let fails = failure_kinds(&report).any(|other| other == kind);
         if fails {
             least = Some(report);
         }
@@ -123,7 +126,7 @@ mod tests {
         let (left, short) = smallest(|| Plan::of(0), &report).expect("it fails");
         activate(None);
         println!("{left}\n{}", short.failure());
-        assert_eq!(accused(&short), accused(&report));
+        assert_eq!(failure_kinds(&short).next(), failure_kinds(&report).next());
         assert!(left.split(' ').count() < 12, "{left}");
         assert!(short.history.events().len() < report.history.events().len() / 3);
     }

@@ -16,8 +16,9 @@ use kv_simulated_net::limit_bandwidth;
 use crate::cluster::SimCluster;
 use crate::mutants::run_mutant;
 use crate::nemesis::Kind;
+use crate::plan::Plan;
 use crate::recorder::Recorder;
-use crate::run::{CLIENTS, Plan, run_checked};
+use crate::run::{CLIENTS, run_checked};
 use crate::seeds::seeds;
 use crate::workload::Character;
 

@@ -34,8 +34,9 @@ use tokio::task::{JoinSet, spawn_local};
 use tokio::time::{sleep, timeout};
 
 use crate::cluster::{NAME, PORT, RESP_PORT};
+use crate::plan::Plan;
 use crate::recorder::Recorder;
-use crate::run::{EPOCH, Plan, run_checked};
+use crate::run::{EPOCH, run_checked};
 
 /// The validity of the nodes' first certificate, which is shorter than a run.
 const BRIEFLY: Duration = Duration::from_secs(15);

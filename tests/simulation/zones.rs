@@ -7,7 +7,7 @@ use kv_core::mutants::Mutant;
 use crate::mutants::run_mutant;
 use crate::nemesis::Kind;
 use crate::operator::Deed;
-use crate::run::Plan;
+use crate::plan::Plan;
 use crate::workload::Habits;
 
 /// Node 1 is in the first zone, node 2 in the second, and so on in turn.
@@ -104,7 +104,7 @@ impl Plan {
     }
 
     /// Keeps three replicas, to which the numeric quorums of the other workloads refer.
-    fn in_two_zones(self) -> Plan {
+    pub fn in_two_zones(self) -> Plan {
         let zones = Zones { count: 2, replication: 3, round_trip: Duration::from_millis(20), health: Health::Unknown };
         Plan { zones: Some(zones), habits: Habits { has_zones: true, ..self.habits }, ..self }
     }

@@ -8,6 +8,7 @@
 //! the context covers. `invariants::causality` derives that.
 
 pub mod collections;
+pub mod durability;
 pub mod merging;
 mod print;
 pub mod transactions;
@@ -157,12 +158,16 @@ pub enum Fault {
     Rollback,
     /// The machine is permanently lost.
     Gone,
+    /// A block of a table becomes unreadable.
+    BadBlock,
+    /// The journal loses fsynced batches.
+    JournalCut,
 }
 
 impl Fault {
     /// Whether the store may have lost durable data.
     pub fn loses_durable(self) -> bool {
-        matches!(self, Fault::Wipe | Fault::Rollback | Fault::Gone)
+        matches!(self, Fault::Wipe | Fault::Rollback | Fault::Gone | Fault::BadBlock | Fault::JournalCut)
     }
 }
 
@@ -196,6 +201,7 @@ pub enum What {
     /// An operation in a bucket with `collections = merge`.
     Merging(merging::Event),
     Transactions(transactions::Event),
+    Durability(durability::Event),
     /// A store minted a dot for a write. `dot` may use any format that preserves equality.
     Minted {
         store: StoreId,

@@ -36,6 +36,7 @@ impl fmt::Display for What {
                 Refused(error) | Unknown(error) => write!(f, "client {} fails for {key}: {error}", client.0),
             },
             What::Merging(event) => write!(f, "{event:?}"),
+            What::Durability(event) => write!(f, "{event:?}"),
             What::Transactions(event) => write!(f, "{event:?}"),
             What::Collections(event) => write!(f, "{event}"),
             What::Minted { store, key, dot, write } => write!(f, "{store:?} mints {dot} for {write} of {key}"),

@@ -7,6 +7,7 @@
 //! | invariant | guarantee | what it checks | mutants |
 //! |---|---|---|---|
 //! | [`lost_writes`] | P1 | every final read returns each acknowledged put, or may have covered it | CountWithoutStoring, DropDot, SendOnlyNewSibling, DropBeforeDrained, RebuildWithoutPush |
+//! | [`last_copy`] | P16 | after the recovery, a write is missing only if a fault destroyed its last copy or an operator accepted the loss | DiscardDamagedReplica, ReplaceCutStore, TrustCutStore, GuardOnlyPartitions |
 //! | [`left_empty`] | P1 | a node that has left stores nothing, so its disk can be discarded | LeaveBeforeEmpty |
 //! | [`false_supersession`] | P2 | an unacknowledged put is not lost once it is durable on a disk that stays intact | WriteOvertakesRead |
 //! | [`phantoms`] | P2 | a returned value comes from an earlier put to that key that did not fail, and appears once | RetryPut |
@@ -40,6 +41,9 @@
 //! | [`ring_shape`] | P4 | in every epoch, each partition has enough distinct primaries, which keep their positions; epochs increase; no step is skipped | SurvivorsChangePlace |
 //! | [`shut_out`] | docs/operations/security.md | after a user's removal is acknowledged or its certificate expires, only nodes reported as missing serve it | JudgeAtLoginOnly, AwaitOnlyLiveNodes, ConfirmUsersUnsaved |
 //!
+//! With these, the steps that status names do not lead to a healthy cluster: RefuseCutStore, IgnoreAcceptedLoss,
+//! IgnoreDivergedShard, IgnoreDivergedMetadata.
+//!
 //! Four more mutants affect only the coordination service and are caught by `tests/simulation/nookeeper`:
 //! SessionExpiryByLocalClock, LearnerReadAsCurrent, WipedVoterVotesAgain, RolledBackVoterTakesPart.
 //!
@@ -52,7 +56,7 @@
 //!
 //! Checking time is quadratic in the operations per key: 1,000 take a third of a second in a debug build.
 //!
-//! The checks assume that the nemesis wipes or rolls back fewer than W replicas of any write.
+//! Most checks assume that the nemesis destroys fewer than W replicas of any write. [`check_after_losses`] runs the others.
 
 mod calls;
 mod causality;
@@ -68,6 +72,7 @@ mod false_supersession;
 mod forgetful_stores;
 mod gapless_messages;
 mod impaired_latency;
+mod last_copy;
 mod left_empty;
 mod linearizable;
 mod local_quorums;
@@ -103,8 +108,9 @@ use crate::history::History;
 
 type Check = fn(&Timeline) -> Vec<Finding>;
 
-const INVARIANTS: [(&str, Check); 33] = [
+const INVARIANTS: [(&str, Check); 34] = [
     ("lost writes", lost_writes::check),
+    ("last copy", last_copy::check),
     ("left empty", left_empty::check),
     ("false supersession", false_supersession::check),
     ("phantoms", phantoms::check),
@@ -141,12 +147,21 @@ const INVARIANTS: [(&str, Check); 33] = [
 
 /// Checks every invariant. An empty result is a pass.
 pub fn check(history: &History) -> Vec<Violation> {
+    check_selected(history, |_| true)
+}
+
+/// Checks the invariants that hold however many stores lose data.
+pub fn check_after_losses(history: &History) -> Vec<Violation> {
+    check_selected(history, |name| ["last copy", "phantoms", "complete pages", "consistent stores"].contains(&name))
+}
+
+fn check_selected(history: &History, is_selected: fn(&str) -> bool) -> Vec<Violation> {
     let timeline = Timeline::new(history);
     let named = |(invariant, check): &(&'static str, Check)| {
         let invariant = *invariant;
         check(&timeline).into_iter().map(move |finding| finding.of(invariant, history)).collect::<Vec<_>>()
     };
-    INVARIANTS.iter().flat_map(named).collect()
+    INVARIANTS.iter().filter(|(name, _)| is_selected(name)).flat_map(named).collect()
 }
 
 /// A violation as a single check reports it.

@@ -137,6 +137,7 @@ impl<'h> Timeline<'h> {
                 | What::Collections(_)
                 | What::Merging(_)
                 | What::Transactions(_)
+                | What::Durability(_)
                 | What::Reaped { .. }
                 | What::ExpiringWritten { .. }
                 | What::ExpiringRead { .. }

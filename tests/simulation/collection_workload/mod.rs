@@ -4,7 +4,7 @@
 //! Clients connect to a random node, and stay with it while it refuses their commands.
 
 mod connection;
-mod keys;
+pub mod keys;
 pub mod pages;
 mod plans;
 pub mod requests;
@@ -28,10 +28,11 @@ use tokio::time::{Instant, sleep, timeout};
 use self::connection::Connection;
 use self::keys::{KeyUse, Step};
 use self::requests::Request;
+use crate::plan::Plan;
 use crate::recorder::Recorder;
 use crate::redis_clients::{FINAL_READ_ATTEMPTS, RETRY_PAUSE, run_clients};
 use crate::redis_workload::KEY_PREFIX;
-use crate::run::{CLIENTS, Plan};
+use crate::run::CLIENTS;
 
 const WRITERS: usize = 6;
 const PUBLISHERS: usize = 2;
@@ -48,8 +49,8 @@ const RESERVATION_MAX: Duration = Duration::from_secs(12);
 pub struct Settings {
     /// Whether connections send `KV.QUORUM STRICT`. The final reads always do.
     pub strict: bool,
-    keys: Vec<KeyUse>,
-    has_channel: bool,
+    pub keys: Vec<KeyUse>,
+    pub has_channel: bool,
     /// The share of commands that must succeed.
     pub success_percent_min: usize,
 }

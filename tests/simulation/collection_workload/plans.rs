@@ -9,7 +9,7 @@ use rand::{Rng, SeedableRng};
 use super::Settings;
 use super::keys::{AWAITED, MOVED, STORED, TRANSIENT};
 use crate::nemesis::{Bursts, Kind};
-use crate::run::Plan;
+use crate::plan::Plan;
 
 /// Long enough for the cluster to recover, and then to show that it wakes waiters and delivers messages.
 const CALM: Duration = Duration::from_millis(4500);

@@ -36,6 +36,16 @@ pub enum Kind {
     FullDisk,
     /// A node finds a damaged table, and rebuilds its store once it may.
     DamageTable,
+    /// A few adjacent keys become unreadable. In a destructive run, this and the next two hit several nodes at once.
+    BadBlocks,
+    /// A process is killed, and its journal loses fsynced batches.
+    CutJournals,
+    /// A disk is lost. Its node stays down, or starts with an empty directory. A run loses at most a majority.
+    LoseDisks,
+    /// A node returns to a volume snapshot that was taken while it ran.
+    RestoreSnapshot,
+    /// All nodes return to such snapshots, which were taken a moment apart.
+    RestoreAllSnapshots,
     /// A wall clock jumps to a random offset.
     SetClock,
     /// The first node's clock jumps far ahead.
@@ -89,6 +99,26 @@ pub enum LeaderFault {
 }
 
 impl Kind {
+    /// Its name in the counts of a run.
+    pub fn label(self) -> String {
+        match self {
+            Kind::GracefulRestart(_) => "fault: GracefulRestart".into(),
+            _ => format!("fault: {self:?}"),
+        }
+    }
+
+    /// Whether it may take effect without an action that ends it.
+    pub(super) fn is_instant(self) -> bool {
+        use Kind::{BucketLeader, ClockJump, DamageTable, FailSync, FullDisk, GracefulRestart, Reboot, SetClock};
+        matches!(
+            self,
+            BucketLeader(_) | ClockJump | DamageTable | FailSync | FullDisk | GracefulRestart(_) | Reboot | SetClock
+        )
+    }
+
+    pub const DESTRUCTIVE: [Kind; 5] =
+        [Kind::BadBlocks, Kind::CutJournals, Kind::LoseDisks, Kind::RestoreSnapshot, Kind::RestoreAllSnapshots];
+
     /// The faults that random plans draw from. The others occur only in plans that name them.
     pub const ALL: [Kind; 15] = [
         Kind::Kill,

@@ -2,6 +2,7 @@
 //!
 //! Each fault has its own number and RNG, so omitting one ([`Part`]) does not change the others.
 
+mod destruction;
 mod impairment;
 mod jitter;
 mod kind;
@@ -9,6 +10,7 @@ mod strike;
 
 use std::time::Duration;
 
+use destruction::Snapshots;
 use jitter::Jitter;
 use kv_checkers::history::{Fault, What};
 use rand::rngs::StdRng;
@@ -24,6 +26,9 @@ pub use kind::{CLOCK_JUMP_MS, Kind, LeaderFault};
 
 /// The shortest pause between two faults.
 const PAUSE_MIN: Duration = Duration::from_millis(50);
+/// Before this time, the stores have little to lose.
+const DESTRUCTION_START: Duration = Duration::from_secs(3);
+const SNAPSHOT_GAP_MAX: Duration = Duration::from_millis(600);
 /// The number of Raft voters. They are the first nodes.
 const VOTERS: usize = 3;
 /// The minimum message latency in a healthy network.
@@ -48,6 +53,8 @@ pub struct Temper {
     pub faults: Vec<Kind>,
     /// A wipe or rollback to apply once, to one store. That is the most that a write quorum of two tolerates.
     pub forget: Option<Fault>,
+    /// How often faults of [`Kind::DESTRUCTIVE`] may occur.
+    pub destructive_max: usize,
     pub bursts: Option<Bursts>,
     /// Whether the latency between nodes keeps changing. Not for plans with faults that set a link's latency.
     pub jitter: bool,
@@ -64,6 +71,9 @@ pub struct Bursts {
 /// The action that ends a fault.
 #[derive(Debug)]
 enum Ending {
+    Never,
+    /// Takes the next snapshot, or restores them all.
+    Snapshots(Snapshots),
     Restart(Vec<usize>),
     Repair(Vec<Pair>),
     /// Repairs the links, except that to the transactional bucket's leader.
@@ -96,6 +106,7 @@ pub struct Nemesis {
     next: Duration,
     endings: Vec<(Duration, Ending)>,
     forgotten: bool,
+    lost_disks: usize,
     remembered: Option<usize>,
     jitter: Option<Jitter>,
     starved: Option<usize>,
@@ -119,6 +130,7 @@ impl Nemesis {
             next,
             endings,
             forgotten: false,
+            lost_disks: 0,
             remembered: None,
             jitter,
             starved: None,
@@ -152,9 +164,11 @@ impl Nemesis {
         self.endings = later;
         for (_, ending) in due {
             if let Some(next) = self.end(sim, cluster, ending) {
-                // The partition lasts long enough for the node's session to expire.
-                let lasts =
-                    if let Ending::Quicken(..) = next { cluster.session().mul_f64(1.5) } else { self.lasting() };
+                let lasts = match next {
+                    // The partition lasts long enough for the node's session to expire.
+                    Ending::Quicken(..) => cluster.session().mul_f64(1.5),
+                    _ => self.snapshot_gap(&next).unwrap_or_else(|| self.lasting()),
+                };
                 self.endings.push((now + lasts, next));
             }
         }
@@ -176,9 +190,26 @@ impl Nemesis {
         }
         let name = format!("strike{}", self.strikes);
         let Some(&kind) = self.temper.faults.choose(&mut self.rng).filter(|_| self.part.has(&name)) else { return };
+        let is_destructive = Kind::DESTRUCTIVE.contains(&kind);
+        if is_destructive && (self.temper.destructive_max == 0 || now < DESTRUCTION_START) {
+            return;
+        }
         let ending = self.strike(sim, cluster, kind);
+        self.temper.destructive_max -= usize::from(is_destructive && ending.is_some());
         cluster.recorder.record(What::Struck(format!("{name}: {kind:?} {}", describe(&ending))));
-        self.endings.extend(ending.map(|ending| (ends, ending)));
+        if ending.is_some() || kind.is_instant() && !cluster.may_stop().is_empty() {
+            cluster.recorder.count(kind.label());
+        }
+        if let Some(ending) = ending {
+            let ends = self.snapshot_gap(&ending).map_or(ends, |gap| now + gap);
+            self.endings.push((ends, ending));
+        }
+    }
+
+    /// The time until the next node's snapshot, if `ending` takes one.
+    fn snapshot_gap(&mut self, ending: &Ending) -> Option<Duration> {
+        let is_due = matches!(ending, Ending::Snapshots(snapshots) if !snapshots.is_complete());
+        is_due.then(|| self.between(Duration::ZERO, SNAPSHOT_GAP_MAX))
     }
 
     /// The burst settings, if the latest fault was the last of its burst.
@@ -195,6 +226,9 @@ impl Nemesis {
             cluster.stop(sim, node, fault, &mut self.rng);
             cluster.nodes[node].is_dead = true;
             desk.dead.borrow_mut().insert(id);
+            if let Some(store) = cluster.nodes[node].machine.store().filter(|_| fault == Fault::Gone) {
+                cluster.census.give_up(store);
+            }
         }
         for id in desk.revived.take() {
             let node = id.0 as usize - 1;
@@ -204,11 +238,15 @@ impl Nemesis {
         }
     }
 
-    /// Ends every fault. Disks that fail outside [`Bursts`] recover only with `restart_all`.
+    /// Ends every fault. Disks that fail outside [`Bursts`] recover only with `restart_all`. A destructive run
+    /// leaves stopped nodes and failed disks to the operator.
     pub fn relent(&mut self, sim: &mut turmoil::Sim, cluster: &mut SimCluster, restart_all: bool) {
         for (_, ending) in std::mem::take(&mut self.endings) {
             let mut ending = Some(ending);
             while let Some(this) = ending {
+                if cluster.plan.is_destructive() && matches!(this, Ending::Restart(_) | Ending::RepairDisk(_)) {
+                    break;
+                }
                 ending = self.end(sim, cluster, this);
             }
         }
@@ -223,13 +261,17 @@ impl Nemesis {
                 cluster.stop(sim, node, Fault::Crash, &mut self.rng);
             }
             cluster.nodes[node].machine.slow_disk(1);
-            cluster.restart(sim, node);
+            if !cluster.plan.is_destructive() {
+                cluster.restart(sim, node);
+            }
         }
     }
 
     /// Ends a fault, or advances it to its next stage and returns the ending of that stage.
     fn end(&mut self, sim: &mut turmoil::Sim, cluster: &mut SimCluster, ending: Ending) -> Option<Ending> {
         match ending {
+            Ending::Never => {}
+            Ending::Snapshots(snapshots) => return Some(self.advance_snapshots(sim, cluster, snapshots)),
             Ending::Silence(a, b) => {
                 sim.partition(a.as_str(), b.as_str());
                 return Some(Ending::Quicken(a, b));

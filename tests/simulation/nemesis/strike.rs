@@ -5,6 +5,7 @@ use kv_checkers::history::{Fault, What};
 use rand::Rng;
 use rand::seq::{IndexedRandom, SliceRandom};
 
+use super::destruction::Snapshots;
 use super::kind::CLOCK_JUMP_MS;
 use super::{Ending, Kind, LATE_MAX, LATENCY_MAX, LeaderFault, Nemesis, VOTERS};
 use crate::cluster::SimCluster;
@@ -43,6 +44,18 @@ impl Nemesis {
             Kind::DamageTable => {
                 cluster.nodes[self.running(cluster)?].machine.set_damaged(true);
                 None
+            }
+            Kind::BadBlocks => self.add_bad_blocks(cluster),
+            Kind::CutJournals => self.cut_journals(sim, cluster),
+            Kind::LoseDisks => self.lose_disks(sim, cluster),
+            Kind::RestoreSnapshot => {
+                let node = self.running(cluster)?;
+                Some(self.advance_snapshots(sim, cluster, Snapshots::of(vec![node])))
+            }
+            Kind::RestoreAllSnapshots => {
+                let mut nodes = Vec::from_iter(0..cluster.nodes.len());
+                nodes.shuffle(&mut self.rng);
+                Some(self.advance_snapshots(sim, cluster, Snapshots::of(nodes)))
             }
             Kind::RollingRestart => {
                 cluster.nodes.get(self.strikes as usize - 1)?.machine.request_restart(self.lasting());
@@ -252,7 +265,8 @@ impl Nemesis {
     }
 
     fn owners(&mut self, cluster: &SimCluster) -> Vec<String> {
-        let keys: Vec<_> = cluster.recorder.written_keys().into_iter().chain(cluster.recorder.redis_keys()).collect();
+        let keys = cluster.recorder.written_keys().into_iter().chain(cluster.recorder.redis_keys());
+        let keys = Vec::from_iter(keys.chain(cluster.census.keys().pop_last()));
         let Some(key) = keys.choose(&mut self.rng) else { return vec![] };
         let ring = cluster.recorder.ring();
         let owners: Vec<StoreId> = ring.owners(ring.partition_of(key)).map(|member| member.store).collect();

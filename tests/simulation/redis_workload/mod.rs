@@ -25,9 +25,10 @@ use tokio::time::{Instant, sleep};
 use self::connection::{Connection, Request};
 use self::keys::Keys;
 use self::scenarios::{Action, Scenario};
+use crate::plan::Plan;
 use crate::recorder::Recorder;
 use crate::redis_clients::{FINAL_READ_ATTEMPTS, RETRY_PAUSE, run_clients};
-use crate::run::{CLIENTS, Plan};
+use crate::run::CLIENTS;
 
 /// The prefix of every key of this workload.
 pub const KEY_PREFIX: &str = "redis-";
@@ -93,7 +94,7 @@ impl Workload {
     pub async fn read_all(&self, node: u32) -> Result<(), String> {
         let mut connection = self.connection(CONNECTIONS + node, node);
         let mut requests = vec![];
-        for key in self.recorder.redis_keys() {
+        for key in self.recorder.redis_string_keys() {
             requests.extend(["GET", "TTL"].map(|read| Request { key: key.clone(), operation: Operation::parse(read) }));
         }
         if requests.is_empty() {

@@ -8,7 +8,7 @@ use rand::{Rng, SeedableRng};
 use super::Settings;
 use super::scenarios::Scenario;
 use crate::nemesis::{Bursts, Kind};
-use crate::run::Plan;
+use crate::plan::Plan;
 
 /// Long enough for links to reconnect and for first primaries to start retaining their claims.
 const CALM: Duration = Duration::from_millis(3500);

@@ -27,9 +27,10 @@ use tokio::time::{Instant, sleep, timeout};
 use self::connection::Connection;
 use self::generator::Generator;
 use self::request::Request;
+use crate::plan::Plan;
 use crate::recorder::Recorder;
 use crate::redis_clients::run_clients;
-use crate::run::{CLIENTS, Plan};
+use crate::run::CLIENTS;
 
 /// Longer than a node waits for a leader, so that the error that it then reports is checked too.
 const LONG_TIMEOUT: Duration = Duration::from_secs(12);
@@ -219,7 +220,7 @@ impl Workload {
             self.compare_listings(client, nodes[0]).await?;
         }
         match self.committed_writes.get() {
-            count if count < COMMITTED_WRITES_MIN && self.plan.part.is_all() => {
+            count if count < COMMITTED_WRITES_MIN && self.plan.part.is_all() && self.plan.exploration.is_none() => {
                 Err(format!("only {count} writes committed"))
             }
             _ => Ok(()),

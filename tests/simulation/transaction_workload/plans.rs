@@ -9,7 +9,7 @@ use rand::{Rng, SeedableRng};
 use super::{Clients, Settings};
 use crate::nemesis::{Bursts, Kind, LeaderFault};
 use crate::operator::Deed;
-use crate::run::Plan;
+use crate::plan::Plan;
 
 const FAILOVER: [Kind; 9] = [
     Kind::BucketLeader(LeaderFault::Isolate),
@@ -57,10 +57,10 @@ impl Plan {
     }
 
     /// Clocks drift while leaders pause, restart and hand over. One seed in ten has all faults and ring changes.
-    pub fn leader_changes(seed: u64, has_read_lease: bool) -> Plan {
+    pub fn leader_changes(seed: u64) -> Plan {
         let mut plan = if seed % 10 == 9 { Plan::transactions(seed / 10) } else { Plan::quick_elections(seed) };
         plan.transactions =
-            plan.transactions.map(|settings| Settings { has_read_lease, has_clock_drift: true, ..settings });
+            plan.transactions.map(|settings| Settings { has_read_lease: true, has_clock_drift: true, ..settings });
         plan
     }
 

@@ -1,0 +1,43 @@
+//! The events of the durability workload, and what the faults did to the copies of its writes.
+//!
+//! Each key gets one value. If that is acknowledged, one overwrite or delete may follow.
+
+use std::collections::BTreeSet;
+
+use kv_core::key::Key;
+
+use super::WriteId;
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Event {
+    Put {
+        key: Key,
+        write: WriteId,
+        is_acknowledged: bool,
+    },
+    Deleted {
+        key: Key,
+        /// The number of stores that an acknowledgement stands for.
+        quorum: usize,
+        is_acknowledged: bool,
+    },
+    /// A fault has destroyed data on this many stores.
+    Destroyed {
+        stores: usize,
+        /// No disk has a readable copy of these any more.
+        writes: BTreeSet<WriteId>,
+        /// Those of `writes` whose partition or shard has lost all its stores.
+        without_replicas: BTreeSet<WriteId>,
+    },
+    /// A replica of a shard had these writes before its disk returned to a snapshot.
+    RolledBack(BTreeSet<WriteId>),
+    /// Status has reported that a replica gave up its history.
+    HistoryAbandoned,
+    /// The operator has accepted the loss of the partitions and shards of these writes.
+    LossAccepted(BTreeSet<WriteId>),
+    /// A read of all replicas, after the recovery.
+    Read {
+        key: Key,
+        values: Vec<WriteId>,
+    },
+}

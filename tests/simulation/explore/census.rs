@@ -1,0 +1,171 @@
+//! Finds the readable copies of the durability workload's values on the disks, and records which of them a fault
+//! destroys. It searches the stored bytes, so it does not depend on what the nodes believe.
+
+use std::cell::{Cell, RefCell};
+use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
+use std::sync::Arc;
+
+use kv::core::id::StoreId;
+use kv::core::key::Key;
+use kv::storage::{Ranges, Space};
+use kv_checkers::history::durability::Event;
+use kv_checkers::history::{What, WriteId};
+use kv_core::bucket::BucketSettings;
+use kv_core::recovery::{Losses, ShardId};
+use kv_core::shard::hash_slot;
+use kv_test_support::lock::lock;
+
+use super::durability::values_in;
+use crate::home::{Copy, Drive};
+use crate::machine::Machine;
+use crate::plan::Plan;
+use crate::recorder::Recorder;
+
+type GroupId = [u8; 8];
+
+/// What some disks hold.
+#[derive(Default)]
+struct Contents {
+    stores: BTreeSet<StoreId>,
+    groups: BTreeSet<GroupId>,
+    /// The readable values, each with its Raft group if it has one.
+    writes: BTreeMap<WriteId, Option<GroupId>>,
+}
+
+impl Contents {
+    fn of<'a>(drives: impl IntoIterator<Item = &'a Drive>) -> Contents {
+        let mut contents = Contents::default();
+        for drive in drives {
+            contents.add(drive);
+        }
+        contents
+    }
+
+    fn add(&mut self, drive: &Drive) {
+        self.stores.extend(drive.store());
+        let durable = drive.disk().snapshot();
+        let damage = lock(&drive.damage);
+        let mut writes = BTreeMap::new();
+        let mut unreadable = BTreeSet::new();
+        for space in Space::ALL {
+            for (key, value) in durable.scan(space, &[], None, usize::MAX).expect("a snapshot is readable") {
+                let group = key.strip_prefix(b"groups/").and_then(|rest| rest.first_chunk().copied());
+                self.groups.extend(group);
+                if damage.is_readable(space, &key) {
+                    writes.extend(values_in(&value).map(|write| (write, group)));
+                } else {
+                    unreadable.extend(values_in(&value));
+                }
+            }
+        }
+        // A replica truncates its log without reading its checkpoint again, so the two count as one copy.
+        self.writes.extend(writes.into_iter().filter(|(write, _)| !unreadable.contains(write)));
+    }
+}
+
+pub struct Census {
+    plan: Rc<Plan>,
+    machines: Vec<Arc<Machine>>,
+    recorder: Arc<Recorder>,
+    keys: RefCell<BTreeMap<WriteId, Key>>,
+    /// The stores whose copies no longer count, although their disks exist.
+    given_up: RefCell<BTreeSet<StoreId>>,
+    has_rolled_back: Cell<bool>,
+}
+
+impl Census {
+    pub fn new(plan: Rc<Plan>, machines: Vec<Arc<Machine>>, recorder: Arc<Recorder>) -> Census {
+        Census {
+            plan,
+            machines,
+            recorder,
+            keys: RefCell::default(),
+            given_up: RefCell::default(),
+            has_rolled_back: Cell::default(),
+        }
+    }
+
+    /// Call it before the write is sent.
+    pub fn register(&self, write: WriteId, key: &Key) {
+        self.keys.borrow_mut().insert(write, key.clone());
+    }
+
+    pub fn keys(&self) -> BTreeSet<Key> {
+        self.keys.borrow().values().cloned().collect()
+    }
+
+    pub fn bucket(&self, key: &Key) -> &BucketSettings {
+        let exploration = self.plan.exploration.as_ref().expect("the plan has the durability workload");
+        &exploration.buckets[&*String::from_utf8_lossy(&key.bucket)]
+    }
+
+    /// Runs a fault that changes the disks of `nodes`, and records the writes that have no copy afterwards.
+    pub fn destroy<T>(&self, nodes: &[usize], fault: impl FnOnce() -> T) -> T {
+        if self.plan.exploration.is_none() {
+            return fault();
+        }
+        let mut lost = Contents::of(nodes.iter().map(|node| &self.machines[*node].drive)).writes;
+        let result = fault();
+        let drives = self.machines.iter().map(|machine| &machine.drive);
+        let left = Contents::of(drives.filter(|drive| drive.store().is_some_and(|store| !self.is_given_up(store))));
+        lost.retain(|write, _| !left.writes.contains_key(write));
+        let writes = lost.keys().copied().collect();
+        lost.retain(|write, group| match group {
+            Some(group) => !left.groups.contains(group),
+            None => !self.may_have_primary(&self.keys.borrow()[write], &left.stores),
+        });
+        self.record(Event::Destroyed { stores: nodes.len(), writes, without_replicas: lost.into_keys().collect() });
+        result
+    }
+
+    /// Restores a snapshot on each of the stopped `nodes`.
+    pub fn roll_back(&self, nodes: &[usize], snapshots: &[Copy]) {
+        self.has_rolled_back.set(true);
+        self.destroy(nodes, || {
+            for (node, snapshot) in nodes.iter().zip(snapshots) {
+                let drive = &self.machines[*node].drive;
+                let mut lost = Contents::of([drive]).writes;
+                drive.restore(snapshot);
+                let left = Contents::of([drive]).writes;
+                lost.retain(|write, group| group.is_some() && !left.contains_key(write));
+                self.record(Event::RolledBack(lost.into_keys().collect()));
+            }
+        });
+    }
+
+    /// The store's machine never returns, or an operator has declared its data lost.
+    pub fn give_up(&self, store: StoreId) {
+        let node = self.machines.iter().position(|machine| machine.store() == Some(store));
+        self.destroy(node.as_slice(), || self.given_up.borrow_mut().insert(store));
+    }
+
+    /// Records which of the writes so far an operator gives up.
+    pub fn accept(&self, losses: &Losses) {
+        let ring = self.recorder.ring();
+        let is_named = |key: &Key| {
+            let in_shard = |shard: &ShardId| key.bucket == shard.bucket && shard.slots.contains(hash_slot(&key.name));
+            let in_bucket = losses.buckets.iter().any(|bucket| key.bucket == *bucket);
+            in_bucket && losses.partitions.contains(&ring.partition_of(key)) || losses.shards.iter().any(in_shard)
+        };
+        let writes = self.keys.borrow().iter().filter(|(_, key)| is_named(key)).map(|(write, _)| *write).collect();
+        self.recorder.record(What::Operated(format!("accepts the loss of {losses}")));
+        self.record(Event::LossAccepted(writes));
+    }
+
+    fn is_given_up(&self, store: StoreId) -> bool {
+        self.given_up.borrow().contains(&store)
+    }
+
+    fn may_have_primary(&self, key: &Key, stores: &BTreeSet<StoreId>) -> bool {
+        let ring = self.recorder.ring();
+        let slice = ring.slice(ring.partition_of(key));
+        let mut primaries = slice.owners.iter().take(self.bucket(key).n.unwrap_or(u8::MAX).into());
+        // After a rollback, the newest ring may no longer apply.
+        self.has_rolled_back.get() || slice.motion.is_some() || primaries.any(|store| stores.contains(store))
+    }
+
+    fn record(&self, event: Event) {
+        self.recorder.record(What::Durability(event));
+    }
+}

@@ -1,0 +1,68 @@
+//! Searches for bugs with runs in which the seed chooses everything: `make explore MINUTES=10`.
+//!
+//! 1. The seed selects a configuration, workloads and faults ([`plans`]). Some runs lose data on at most one store and
+//!    must satisfy every invariant. The others are *destructive*: they damage any number of stores.
+//! 2. The [`durability`] workload writes unique values. At each fault that destroys data, the [`census`] reads the
+//!    disks and records which values have lost their last copy.
+//! 3. When the faults have ended, an operator follows the steps that status names ([`recovery`]). The cluster must
+//!    become healthy, and return every other acknowledged value.
+//!
+//! [`search`] runs fresh seeds in parallel. Any change to the nodes or the plans changes what a seed does in detail.
+
+pub mod census;
+pub mod durability;
+mod plans;
+pub mod recovery;
+mod search;
+
+use std::collections::BTreeMap;
+
+use kv_core::bucket::BucketSettings;
+use kv_test_support::numbers::number;
+
+use crate::plan::Plan;
+use crate::run::Report;
+use crate::seeds::run_and_explain;
+
+/// The part of a plan that only these runs have.
+#[derive(Clone)]
+pub struct Exploration {
+    pub is_destructive: bool,
+    pub partitions: u32,
+    pub replication: u8,
+    /// The buckets of the durability workload.
+    pub buckets: BTreeMap<String, BucketSettings>,
+}
+
+fn replay(seed: u64) -> String {
+    format!("KV_SIM_TRACE=1 make explore SEED={seed}")
+}
+
+fn run_seed(seed: u64) -> Report {
+    println!("seed {seed}: {}", plans::describe(&Plan::explore(seed)));
+    run_and_explain(|| Plan::explore(seed), &replay(seed), true)
+}
+
+fn assert_pass(seeds: &[u64]) {
+    let failed = Vec::from_iter(seeds.iter().filter(|seed| !run_seed(**seed).passes()));
+    assert!(failed.is_empty(), "seeds {failed:?} fail");
+}
+
+#[test]
+fn a_sample_passes() {
+    assert_pass(&[1, 10, 70]);
+}
+
+#[test]
+fn the_seeds_that_once_failed_pass() {
+    assert_pass(&[46, 71, 90, 125]);
+}
+
+#[test]
+#[ignore = "run by `make explore`"]
+fn one_seed() {
+    kv_core::mutants::activate(crate::mutants::selected());
+    let report = run_seed(number("KV_SIM_SEED").unwrap_or(0));
+    search::print_counts(&report.counts);
+    assert!(report.passes());
+}

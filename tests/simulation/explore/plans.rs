@@ -1,0 +1,285 @@
+//! Derives a configuration, workloads and faults from a seed.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::time::Duration;
+
+use kv_checkers::history::Fault;
+use kv_core::bucket::{BucketSettings, CollectionMode, Conflict, QuorumSize};
+use rand::rngs::StdRng;
+use rand::seq::IndexedRandom;
+use rand::{Rng, SeedableRng};
+
+use super::Exploration;
+use super::durability::MERGING_DATABASE;
+use crate::collection_workload::keys::{AWAITED, MOVED, STORED, TRANSIENT};
+use crate::nemesis::{Bursts, Kind, LeaderFault};
+use crate::operator::Deed;
+use crate::plan::Plan;
+use crate::transaction_workload::Clients;
+use crate::workload::Character;
+use crate::zones::{Health, Zones};
+use crate::{collection_workload, merge_workload, redis_workload, transaction_workload};
+
+/// With [`Kind::ALL`], the faults that destroy no durable data.
+const TRANSIENT_FAULTS: [Kind; 20] = [
+    Kind::KillLeader,
+    Kind::LateNews,
+    Kind::Unled,
+    Kind::Lonely,
+    Kind::IsolateZone,
+    Kind::PowerLossOfZone,
+    Kind::Reboot,
+    Kind::DamageTable,
+    Kind::GracefulRestart(0),
+    Kind::BucketLeader(LeaderFault::Isolate),
+    Kind::BucketLeader(LeaderFault::IsolateFromSuccessor),
+    Kind::BucketLeader(LeaderFault::DropOutgoing),
+    Kind::BucketLeader(LeaderFault::DropIncoming),
+    Kind::BucketLeader(LeaderFault::DropRepliesToFollower),
+    Kind::BucketLeader(LeaderFault::PowerLoss),
+    Kind::BucketLeader(LeaderFault::SlowDisk),
+    Kind::BucketLeader(LeaderFault::Pause),
+    Kind::BucketLeader(LeaderFault::PowerLossAndRebootFollower),
+    Kind::BucketLeader(LeaderFault::SlowLinksThenPowerLoss),
+    Kind::BucketLeader(LeaderFault::Handover),
+];
+
+/// The names of everything that a seed may inject.
+pub fn labels() -> impl Iterator<Item = String> {
+    let faults = Kind::ALL.into_iter().chain(TRANSIENT_FAULTS).chain(Kind::DESTRUCTIVE).map(Kind::label);
+    let losses = [Fault::Wipe, Fault::Rollback].map(|fault| format!("fault: {fault:?}"));
+    let replication = [Deed::RaiseReplication, Deed::LowerReplication, Deed::TurnBackReplication];
+    let deeds = Deed::ALL.into_iter().chain(Deed::MISTAKES).chain(replication);
+    faults.chain(losses).chain(deeds.map(|deed| format!("operator: {deed:?}")))
+}
+
+impl Plan {
+    /// Three of four seeds are destructive. The others take longer, so both kinds get a similar share of the time.
+    pub fn explore(seed: u64) -> Plan {
+        let rng = &mut StdRng::seed_from_u64(seed ^ 0x6578_706c_6f72);
+        let mut plan = Plan::of(seed);
+        let count = pick(rng, &[1, 2, 3, 5, 12]);
+        let faults = [&Kind::ALL[..], &TRANSIENT_FAULTS].concat();
+        plan.set_faults(&Vec::from_iter(faults.choose_multiple(rng, count).copied()));
+        plan.temper.pause_max = millis(rng, 500..3000);
+        plan.temper.fault_max = millis(rng, 500..4000);
+        plan.operator.pause_max = millis(rng, 300..3000);
+        plan.habits.duration = Duration::from_secs(rng.random_range(6..=10));
+        plan.habits.pause_max = millis(rng, 100..400);
+        plan.habits.characters = &[];
+        plan.repair_ms = Some(rng.random_range(2000..6000));
+        plan.has_slow_reads = rng.random_ratio(1, 4);
+        if seed.is_multiple_of(4) { plan.with_one_loss_at_most(rng) } else { plan.with_any_losses(rng) }
+    }
+
+    fn with_any_losses(mut self, rng: &mut StdRng) -> Plan {
+        self.nodes = pick(rng, &[1, 2, 3, 3, 3, 3, 3, 4, 4, 5, 5, 6]);
+        self.guests = u32::from(self.nodes < 5 && rng.random_ratio(1, 6));
+        let replication = pick(rng, &[2, 3, 3, 3, 3, 3, 3, 5]).min(self.nodes as u8);
+        if self.nodes >= 3 && rng.random_ratio(1, 5) {
+            let count = rng.random_range(2..=3);
+            self.zones = Some(Zones { count, replication, round_trip: millis(rng, 10..30), health: Health::Unknown });
+        }
+        let count = pick(rng, &[0, 1, 1, 1, 1, 1, 2, 2, 3, 5]);
+        let destructive = Vec::from_iter(Kind::DESTRUCTIVE.choose_multiple(rng, count).copied());
+        let weight = self.temper.faults.len().div_ceil(count.max(1));
+        // Each such fault excuses some losses, so a run with few of them is checked more strictly.
+        self.temper.destructive_max = pick(rng, &[1, 1, 2, 2, 3, 6]).max(count);
+        self.temper.faults.extend(destructive.repeat(weight));
+        if count == 0 || rng.random_ratio(1, 6) {
+            self.deeds.push(pick(rng, &Deed::MISTAKES));
+        }
+        if rng.random_ratio(1, 4) {
+            self.deeds.push(pick(rng, &Deed::ALL));
+        }
+        self.auto_remove_ms = rng.random_ratio(1, 8).then(|| rng.random_range(1500..6000));
+        // The other workloads name quorums of three replicas.
+        if replication == 3 && rng.random_ratio(1, 6) {
+            self.add_workload(rng);
+        }
+        let buckets = buckets(rng, replication, true);
+        self.exploration =
+            Some(Exploration { is_destructive: true, partitions: pick(rng, &[4, 8]), replication, buckets });
+        self
+    }
+
+    fn with_one_loss_at_most(mut self, rng: &mut StdRng) -> Plan {
+        self.nodes = pick(rng, &[3, 3, 4, 5]);
+        if self.nodes < 5 && rng.random() {
+            self.guests = 1;
+            self.deeds = (0..rng.random_range(1..=3)).map(|_| pick(rng, &Deed::ALL)).collect();
+        }
+        if rng.random() {
+            self.add_one_loss(rng);
+        } else if !self.deeds.is_empty() && rng.random_ratio(1, 3) {
+            self.auto_remove_ms = Some(rng.random_range(1500..6000));
+            self.operator.is_automatic = true;
+        }
+        if rng.random_ratio(1, 4) {
+            self.grace_ms = Some(3000);
+            self.skew_max_ms = 100;
+            self.habits.keys = rng.random_range(3..10);
+            self.habits.deletes = 30;
+        }
+        for _ in 0..rng.random_range(1..=3) {
+            self.add_workload(rng);
+        }
+        if self.has_redis_workload() {
+            self.temper.bursts = Some(Bursts { size: rng.random_range(3..=6), calm: millis(rng, 1500..3500) });
+            self.temper.pause_max /= 2;
+        } else {
+            self.habits.apart = rng.random();
+        }
+        let buckets = buckets(rng, 3, false);
+        self.exploration =
+            Some(Exploration { is_destructive: false, partitions: pick(rng, &[4, 8]), replication: 3, buckets });
+        match rng.random_range(0..8) {
+            // A local quorum may be one store.
+            0 | 1 if !self.habits.forgetful && self.collections.is_none() => self.in_two_zones(),
+            2 if self.operator.returns => {
+                let duration = self.habits.duration;
+                let mut plan = self.with_replication_changes();
+                plan.habits.duration = duration;
+                plan
+            }
+            _ => self,
+        }
+    }
+
+    fn add_one_loss(&mut self, rng: &mut StdRng) {
+        self.habits.forgetful = true;
+        // A removal would take a second copy out of the quorums.
+        self.deeds.retain(|deed| *deed != Deed::Remove);
+        let kind = match rng.random_range(0..6) {
+            0 => Kind::BadBlocks,
+            1 | 2 => Kind::CutJournals,
+            3 if self.nodes > 3 => {
+                self.deeds.insert(0, Deed::Remove);
+                self.operator.returns = false;
+                return;
+            }
+            _ => {
+                self.temper.forget = Some(pick(rng, &[Fault::Wipe, Fault::Rollback]));
+                Kind::PowerLoss
+            }
+        };
+        self.temper.faults.extend(vec![kind; self.temper.faults.len()]);
+    }
+
+    fn add_workload(&mut self, rng: &mut StdRng) {
+        match rng.random_range(0..8) {
+            0 => {
+                self.redis = Some(redis_workload::Settings {
+                    strict: true,
+                    nodes: (1..=self.node_count()).collect(),
+                    hot_keys: rng.random_range(2..=3),
+                    cold_keys: 4,
+                    pipeline_percent: 5,
+                    success_percent_min: 10,
+                    scenario: &[],
+                });
+            }
+            1 => {
+                let strict = rng.random_ratio(2, 3);
+                // Waiters and subscribers are checked whenever the nemesis is idle, but these faults act later.
+                let acts_later = |kind: &Kind| {
+                    use Kind::{BadBlocks, BucketLeader, DamageTable, GracefulRestart};
+                    matches!(kind, BadBlocks | DamageTable | GracefulRestart(_) | BucketLeader(LeaderFault::Handover))
+                };
+                let has_channel = !self.temper.faults.iter().any(acts_later);
+                // A sloppy `DEL` is ordered by its timestamp, so it may erase a later write or lose to an earlier one.
+                let keys =
+                    [STORED, MOVED, if has_channel { AWAITED } else { &[] }, if strict { TRANSIENT } else { &[] }];
+                self.collections = Some(collection_workload::Settings {
+                    strict,
+                    keys: keys.concat(),
+                    has_channel,
+                    success_percent_min: 10,
+                });
+            }
+            2 => {
+                let single_copy_share = if self.habits.forgetful { 0.0 } else { 0.5 };
+                self.merging = Some(merge_workload::Settings { single_copy_share, may_refuse: true });
+            }
+            3 | 4 => {
+                self.transactions = Some(transaction_workload::Settings {
+                    read_pause_max: Duration::from_millis(300),
+                    writers_avoid_leader: rng.random_ratio(1, 4),
+                    ends_with_restart: false,
+                    clients: pick(rng, &[Clients::Readers, Clients::Readers, Clients::Queues]),
+                    has_read_lease: rng.random(),
+                    shards: pick(rng, &[None, None, Some(2), Some(4)]),
+                    has_clock_drift: rng.random(),
+                });
+            }
+            5 if !self.habits.forgetful => {
+                self.habits.characters = pick(rng, &[&[Character::Counter], &[Character::Program, Character::Lock]]);
+            }
+            _ => self.habits.characters = pick(rng, &[Character::USUAL, Character::USUAL, &[Character::Plain]]),
+        }
+    }
+}
+
+/// One to three kinds of bucket for the durability workload.
+fn buckets(rng: &mut StdRng, replication: u8, may_lower_n: bool) -> BTreeMap<String, BucketSettings> {
+    let ordinary = BucketSettings::default;
+    let transactional = BucketSettings { transactions: true, read_lease: rng.random(), ..ordinary() };
+    let kinds = [
+        ("siblings".into(), ordinary()),
+        ("newest".into(), BucketSettings { conflict: Conflict::Lww, ..ordinary() }),
+        (format!("db{MERGING_DATABASE}"), BucketSettings { collections: CollectionMode::Merge, ..ordinary() }),
+        ("sharded".into(), BucketSettings { shards: rng.random_range(2..=4), ..transactional.clone() }),
+        ("transactional".into(), transactional),
+    ];
+    let count = rng.random_range(1..=3);
+    let mut buckets = BTreeMap::from_iter(kinds.choose_multiple(rng, count).cloned());
+    for bucket in buckets.values_mut() {
+        bucket.n = (may_lower_n && rng.random_ratio(1, 5)).then(|| rng.random_range(1..=replication));
+        if !bucket.transactions {
+            bucket.w = pick(rng, &[QuorumSize::Count(1), QuorumSize::Count(1), QuorumSize::Quorum, QuorumSize::All]);
+            bucket.sloppy = rng.random_ratio(3, 4);
+        }
+    }
+    buckets
+}
+
+/// What the seed has chosen, in one line.
+pub fn describe(plan: &Plan) -> String {
+    let Exploration { partitions, replication, buckets, .. } = plan.exploration.as_ref().expect("the plan explores");
+    let mut parts =
+        vec![format!("{}+{} nodes, {partitions} partitions, replication {replication}", plan.nodes, plan.guests)];
+    for (name, bucket) in buckets {
+        let properties = bucket.differences(&BucketSettings::default()).into_iter();
+        let properties =
+            String::from_iter(properties.map(|(property, value, _)| format!(" {}={value}", property.name)));
+        parts.push(format!("bucket {name}{properties}"));
+    }
+    let features = [
+        ("destructive", plan.is_destructive()),
+        ("zones", plan.zones.is_some()),
+        ("reaping", plan.grace_ms.is_some()),
+        ("automatic removal", plan.auto_remove_ms.is_some()),
+        ("slow reads", plan.has_slow_reads),
+        ("native clients", !plan.habits.characters.is_empty()),
+        ("Redis strings", plan.redis.is_some()),
+        ("collections", plan.collections.is_some()),
+        ("mergeable values", plan.merging.is_some()),
+        ("transactions", plan.transactions.is_some()),
+    ];
+    parts.extend(features.into_iter().filter(|(_, is_chosen)| *is_chosen).map(|(name, _)| name.into()));
+    let mut faults = Vec::from_iter(plan.temper.faults.iter().map(|kind| format!("{kind:?}")));
+    faults.extend(plan.deeds.iter().map(|deed| format!("{deed:?}")));
+    faults.sort();
+    faults.dedup();
+    parts.push(faults.join(" "));
+    parts.join("; ")
+}
+
+fn pick<T: Copy>(rng: &mut StdRng, choices: &[T]) -> T {
+    *choices.choose(rng).expect("the list is not empty")
+}
+
+fn millis(rng: &mut StdRng, range: Range<u64>) -> Duration {
+    Duration::from_millis(rng.random_range(range))
+}
