@@ -5,8 +5,9 @@ fn main() {
         println!("cargo:rerun-if-changed={file}");
     }
     // `lua_src` takes compiler flags only from the environment. The path is relative because `CFLAGS` is split at
-    // spaces.
-    let flags = format!("{} -Ivm -DLUA_USER_H=<extensions.h>", std::env::var("CFLAGS").unwrap_or_default());
+    // spaces. Lua's bounds checks, as in `luaH_getnum` and `unpack`, rely on signed overflow wrapping around
+    // (CVE-2025-46817), which C guarantees only with `-fwrapv`.
+    let flags = format!("{} -fwrapv -Ivm -DLUA_USER_H=<extensions.h>", std::env::var("CFLAGS").unwrap_or_default());
     // SAFETY: the build script has only one thread.
     unsafe { std::env::set_var("CFLAGS", flags) };
     let lua = lua_src::Build::new().build(lua_src::Lua51);

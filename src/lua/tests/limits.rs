@@ -167,3 +167,18 @@ fn large_ordinary_scripts_succeed() {
         println!("{:>8.1?} {script}", thread_cpu_time() - start);
     }
 }
+
+/// The index arithmetic of CVE-2025-46817.
+#[test]
+fn extreme_indexes_stay_outside_the_array() {
+    assert_true(
+        "for _, index in ipairs({-2^31, -2^31 + 1, -1, 0, 2^31 - 1}) do
+            local t = {1, 2, 3}
+            assert(t[index] == nil and rawget(t, index) == nil and unpack(t, index, index) == nil)
+            t[index] = 'x'
+            assert(t[index] == 'x' and unpack(t, index, index) == 'x' and table.concat(t) == '123')
+        end
+        assert(not pcall(unpack, {1}, 0, 2^31 - 1) and not pcall(unpack, {1}, -2^31, -1))
+        return select('#', unpack({1}, -2^31, -2^31 + 4)) == 5",
+    );
+}
