@@ -17,6 +17,7 @@
 
 mod anti_entropy;
 mod assignments;
+mod available_memory;
 mod buckets;
 mod cluster;
 mod compat;

@@ -1,7 +1,6 @@
 //! The memory budget, `storage.memory_bytes`, and its division.
 
-use std::path::Path;
-
+use super::available_memory;
 use super::problem::Problems;
 use super::source::Source;
 use super::table::{Table, integer};
@@ -57,7 +56,7 @@ impl MemoryConfig {
 
     /// The budget on this machine.
     pub fn budget(&self, storage: &StorageConfig) -> MemoryBudget {
-        self.budget_within(storage, available_below(Path::new("/")))
+        self.budget_within(storage, available_memory::bytes())
     }
 
     fn budget_within(&self, storage: &StorageConfig, available_bytes: Option<u64>) -> MemoryBudget {
@@ -87,25 +86,6 @@ fn read_bytes(table: &mut Table, key: &str, into: &mut Option<u64>, min: u64) {
     });
 }
 
-/// The machine's memory, or the lowest limit of this process's cgroups if that is less.
-fn available_below(root: &Path) -> Option<u64> {
-    let read = |path: &Path| std::fs::read_to_string(root.join(path)).unwrap_or_default();
-    let (meminfo, cgroups) = (read("proc/meminfo".as_ref()), read("proc/self/cgroup".as_ref()));
-    let machine_kib = meminfo.lines().find_map(|line| line.strip_prefix("MemTotal:")?.split_whitespace().next());
-    let mut limits = Vec::from_iter(machine_kib.and_then(|kib| kib.parse::<u64>().ok()).map(|kib| kib << 10));
-    for (controllers, group) in cgroups.lines().filter_map(|line| line.split_once(':')?.1.split_once(":/")) {
-        let (mount, file) = match controllers {
-            "" => ("sys/fs/cgroup", "memory.max"),
-            "memory" => ("sys/fs/cgroup/memory", "memory.limit_in_bytes"),
-            _ => continue,
-        };
-        // In a container, the group itself is mounted in place of the root.
-        let files = Path::new(group).ancestors().map(|group| Path::new(mount).join(group).join(file));
-        limits.extend(files.filter_map(|file| read(&file).trim().parse::<u64>().ok()));
-    }
-    limits.into_iter().min()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -131,20 +111,5 @@ mod tests {
         assert_eq!(budget(None, Some(16), 4096), [384, 16, 96]);
         assert_eq!(budget(None, Some(1024), 4096), [1280, 1024, 128]);
         assert_eq!(budget(Some(512), Some(400), 4096), [512, 400, 56]);
-    }
-
-    #[test]
-    fn the_lowest_limit_of_the_cgroups_applies() {
-        let root = tempfile::tempdir().unwrap();
-        let write = |path: &str, text: &str| {
-            std::fs::create_dir_all(root.path().join(path).parent().unwrap()).unwrap();
-            std::fs::write(root.path().join(path), text).unwrap();
-            available_below(root.path())
-        };
-        assert_eq!(write("proc/self/cgroup", "4:memory:/docker/1\n0::/system.slice/kv.service\n"), None);
-        assert_eq!(write("proc/meminfo", "MemTotal:        8 kB\nMemFree: 1 kB\n"), Some(8192));
-        assert_eq!(write("sys/fs/cgroup/system.slice/kv.service/memory.max", "max\n"), Some(8192));
-        assert_eq!(write("sys/fs/cgroup/system.slice/memory.max", "4000\n"), Some(4000));
-        assert_eq!(write("sys/fs/cgroup/memory/memory.limit_in_bytes", "3000\n"), Some(3000));
     }
 }

@@ -1,7 +1,8 @@
 //! Parses the command line and builds the node's configuration from it.
 
+use std::ffi::CStr;
 use std::path::{Path, PathBuf};
-use std::{env, fs, io};
+use std::{env, io};
 
 use clap::builder::{BoolishValueParser, Resettable};
 use clap::error::ErrorKind;
@@ -232,12 +233,22 @@ impl Flags {
 /// A StatefulSet's ordinals start at 0, and node IDs at 1.
 fn id_from_hostname() -> u32 {
     let name = env::var("HOSTNAME").ok().filter(|name| !name.is_empty());
-    let name = name.or_else(|| fs::read_to_string("/proc/sys/kernel/hostname").ok()).unwrap_or_default();
+    let name = name.or_else(hostname).unwrap_or_default();
     let ordinal = name.trim().split('.').next().and_then(|host| host.rsplit_once('-')?.1.parse::<u32>().ok());
     ordinal.and_then(|ordinal| ordinal.checked_add(1)).unwrap_or_else(|| {
         let message = format!("--id-from-hostname: '{}' does not end in -NUMBER, as kv-0 does; use --id", name.trim());
         usage(ErrorKind::InvalidValue, &message)
     })
+}
+
+/// Asks the kernel, because the systemd unit hides `/proc/sys`.
+fn hostname() -> Option<String> {
+    let mut name = [0u8; 256];
+    // SAFETY: the pointer and the length describe `name`.
+    if unsafe { libc::gethostname(name.as_mut_ptr().cast(), name.len()) } != 0 {
+        return None;
+    }
+    Some(CStr::from_bytes_until_nul(&name).ok()?.to_string_lossy().into_owned())
 }
 
 pub struct Start {
