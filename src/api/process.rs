@@ -1,8 +1,8 @@
 //! Runs a node as a process, with its data directory, threads and signals.
 //!
 //! Some conditions need a restart: the store is damaged or was rolled back, the coordination service was
-//! force-recovered, or a full disk has space again. The node then stops cleanly, prepares its directory and starts
-//! again in the same process.
+//! force-recovered or has continued from old volume snapshots, or a full disk has space again. The node then stops
+//! cleanly, prepares its directory and starts again in the same process.
 //!
 //! A node that has left the cluster exits successfully, so that its supervisor does not restart it.
 

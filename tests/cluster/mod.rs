@@ -82,5 +82,6 @@ mod transactional;
 mod transfers;
 mod turned_back;
 mod upgrade;
+mod volume_snapshots;
 mod wiped;
 mod with_zookeeper;

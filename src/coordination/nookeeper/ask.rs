@@ -3,6 +3,7 @@
 use std::pin::pin;
 use std::sync::Arc;
 
+use kv_core::mutant;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
@@ -50,6 +51,8 @@ impl LeaderClient {
         if let Err(fatal) = &self.raft.metrics().borrow().running_state {
             return Err(CallFailure { cause: fatal.to_string(), ..unanswered });
         }
+        let applied_before = self.replica.applied().map(|id| id.index);
+        let is_appended = matches!(ask, LeaderRequest::Act(_));
         let answered = tokio::select! {
             biased;
             _ = stop.wait_for(|stop| *stop) => {
@@ -58,6 +61,10 @@ impl LeaderClient {
             answered = timeout_at(deadline, self.search(ask, &mut unanswered)) => answered,
         };
         let Ok((index, answered)) = answered else { return Err(unanswered) };
+        // The local state belongs to another history, which the leader's next append will show.
+        if is_appended && Some(index) <= applied_before && !mutant!(IgnoreDivergedMetadata) {
+            return Err(CallFailure { maybe_done: true, cause: "the local log contradicts the leader's".into() });
+        }
         if timeout_at(deadline, self.replica.wait_applied(index)).await.is_err() {
             let cause = "the leader replied, but the local replica has not applied the entry yet".into();
             return Err(CallFailure { maybe_done: true, cause });
@@ -149,7 +156,7 @@ impl LeaderClient {
         let _ = metrics.wait_for(|metrics| metrics.current_leader != Some(leader)).await;
     }
 
-    fn endpoint(&self, of: RaftId) -> Endpoint {
+    pub fn endpoint(&self, of: RaftId) -> Endpoint {
         let metrics = self.raft.server_metrics();
         let membership = metrics.borrow().membership_config.clone();
         membership.membership().get_node(&of).cloned().unwrap_or_default()

@@ -18,7 +18,9 @@ use rand::rngs::StdRng;
 use tokio::sync::Notify;
 use tokio::time::{Duration, Instant, sleep_until, timeout};
 
+use super::ask::LeaderClient;
 use super::contact::Contact;
+use super::first_election::FirstElection;
 use super::link::Links;
 use super::timing::Timing;
 use super::types::{RaftId, Types};
@@ -74,24 +76,24 @@ pub(super) async fn connect_to_voters(
 
 /// Starts an election whenever the timeout passes without a leader message or a change of vote. Runs until cancelled.
 pub(super) async fn stand(
-    own: RaftId,
-    raft: &openraft::Raft<Types>,
+    local: &LeaderClient,
     contact: &Contact,
-    timing: &Timing,
     rejections: &Rejections,
-    is_unfit: &AtomicBool,
+    mut first: FirstElection,
     mut rng: StdRng,
 ) {
+    let LeaderClient { own, raft, timing, leader, .. } = local;
     let mut within = |ms: RangeInclusive<u64>| Instant::now() + Duration::from_millis(rng.random_range(ms));
     // An unfit voter stands only after the timeouts of all others.
     let usual = || {
-        let delay_ms = if is_unfit.load(Ordering::Relaxed) { timing.election_max_ms } else { 0 };
+        let delay_ms = if leader.is_unfit.load(Ordering::Relaxed) { timing.election_max_ms } else { 0 };
         timing.election_min_ms + delay_ms..=timing.election_max_ms + delay_ms
     };
     let soon = 0..=2 * timing.heartbeat_ms;
     let (mut metrics, mut heard) = (raft.server_metrics(), contact.heard());
     let mut vote = metrics.borrow_and_update().vote;
-    let mut at = within(usual());
+    let is_only_voter = metrics.borrow().membership_config.voter_ids().eq([*own]);
+    let mut at = if is_only_voter { Instant::now() } else { within(usual()) };
     loop {
         tokio::select! {
             biased;
@@ -109,12 +111,12 @@ pub(super) async fn stand(
                 let (state, votes) = {
                     let metrics = metrics.borrow();
                     let mut voters = metrics.membership_config.membership().voter_ids();
-                    (metrics.state, voters.any(|id| id == own))
+                    (metrics.state, voters.any(|id| id == *own))
                 };
-                if rejections.take_outlogged() {
+                if rejections.take_outlogged() || !votes || state == ServerState::Leader {
                     continue;
                 }
-                if votes && state != ServerState::Leader && raft.trigger().elect().await.is_err() {
+                if first.prepare(local).await && raft.trigger().elect().await.is_err() {
                     // Raft has shut down.
                     std::future::pending::<()>().await;
                 }

@@ -26,12 +26,22 @@
 //! caller detects rolled-back stores ([`Judge`]; see `registry::judge` for the limits). The leader adds, promotes and
 //! removes replicas to match [`Nookeeper::set_roster`].
 //!
+//! # Old volume snapshots
+//!
+//! A store that returns to a snapshot of its latest start looks like a restarted one. A leader that finds a shortened
+//! log starts a new term (`network`). If such stores elect a leader that lacks committed entries (`first_election`),
+//! the replicas that have those entries give them up (`divergence`).
+//!
+//! # Threads
+//!
 //! All tasks run on the runtime that started the replica, and may block it on disk I/O. The handle can be used from any
 //! runtime.
 
 mod ask;
 mod contact;
+mod divergence;
 mod elections;
+mod first_election;
 mod leader;
 mod link;
 mod network;

@@ -3,6 +3,7 @@
 use std::io;
 use std::sync::{Arc, OnceLock};
 
+use kv_core::mutant;
 use openraft::error::{
     InstallSnapshotError, NetworkError, PayloadTooLarge, RPCError, RaftError, RemoteError, Unreachable,
 };
@@ -11,7 +12,7 @@ use openraft::raft::{
     AppendEntriesRequest, AppendEntriesResponse, InstallSnapshotRequest, InstallSnapshotResponse, VoteRequest,
     VoteResponse,
 };
-use openraft::{Entry, EntryPayload, RaftMetrics};
+use openraft::{Entry, EntryPayload, RaftMetrics, Vote};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -89,6 +90,13 @@ impl Network {
         })
     }
 
+    /// The last index that the peer has acknowledged to the leader with this vote.
+    fn acknowledged_index(&self, vote: Vote<RaftId>) -> Option<u64> {
+        let metrics = self.metrics.get()?.borrow();
+        let matching = metrics.replication.as_ref()?.get(&self.to)?.as_ref()?;
+        (metrics.vote == vote).then_some(matching.index)
+    }
+
     /// The error for a failed peer or a response of the wrong type.
     fn strange<E: std::error::Error>(&self, answer: Answer) -> Failure<E> {
         Unreachable::new(&io::Error::other(match answer {
@@ -109,6 +117,8 @@ impl RaftNetwork<Types> for Network {
         let is_heartbeat = std::mem::replace(&mut self.has_appended, true) && entries == 0;
         let may_pause = entries > 0 && request.entries.iter().all(is_renewal);
         let end = request.entries.last().map_or(0, |entry| entry.log_id.index);
+        let term = request.vote.leader_id.term;
+        let must_match = last <= self.acknowledged_index(request.vote);
         let body = message::encode(&Call::Raft(RaftCall::Append(request)));
         if body.len() > APPEND_BYTES_MAX && entries > 1 {
             return Err(PayloadTooLarge::new_entries_hint(entries as u64 / 2).into());
@@ -126,6 +136,14 @@ impl RaftNetwork<Types> for Network {
             tokio::time::sleep(self.timing.heartbeat() / 2).await;
         }
         match answer {
+            // Within a term, openraft neither resends acknowledged entries nor stops counting them towards a majority.
+            Answer::Append(AppendEntriesResponse::Conflict) if must_match && !mutant!(IgnoreDivergedMetadata) => {
+                log::warn!(
+                    "node {} has lost Raft entries that it acknowledged; ending term {term}",
+                    self.endpoint.node
+                );
+                Ok(AppendEntriesResponse::HigherVote(Vote::new(term + 1, RaftId::default())))
+            }
             Answer::Append(response) => Ok(response),
             other => Err(self.strange(other)),
         }

@@ -7,6 +7,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
+use kv_core::mutant;
 use kv_wire::boxed;
 use kv_wire::handshake::{Keeper, Refusal};
 use kv_wire::net::Detached;
@@ -20,12 +21,13 @@ use tokio::sync::watch;
 use super::ask::LeaderClient;
 use super::contact::Contact;
 use super::elections::Rejections;
+use super::first_election::FirstElection;
 use super::leader::Leader;
 use super::link::message::{self, Answer, Call, RaftCall};
 use super::link::{LinkContext, Links, serve};
 use super::network::{self, NetworkFactory, SharedMetrics};
 use super::session;
-use super::store::{self, OpenError};
+use super::store::{self, History, OpenError};
 use super::timing::Timing;
 use super::types::{Endpoint, RaftId, Roster, Types};
 use super::{Judge, elections, roster};
@@ -89,7 +91,9 @@ pub(super) struct Inner {
     pub(super) contact: Arc<Contact>,
     desired: watch::Sender<Option<Roster>>,
     refused: watch::Receiver<Option<Refusal>>,
-    stop: watch::Sender<bool>,
+    pub(super) history: History,
+    pub(super) is_diverged: watch::Sender<bool>,
+    pub(super) stop: watch::Sender<bool>,
     runtime: Handle,
 }
 
@@ -108,6 +112,10 @@ impl Nookeeper {
     async fn start_raft(parts: Parts) -> Result<Nookeeper, StartError> {
         let Parts { own, endpoint, listed, keeper, database, timing, seed, judge, transport, cluster } = parts;
         let (log, machine) = store::open(database)?;
+        let history = History::of(&log);
+        if !mutant!(IgnoreDivergedMetadata) {
+            history.end_leadership(own).map_err(OpenError::from)?;
+        }
         let replica = machine.replica();
         let (stop, stopped) = watch::channel(false);
         let (refusals, refused) = watch::channel(None);
@@ -142,9 +150,30 @@ impl Nookeeper {
         let (raft_too, stop_too) = (raft.clone(), stopped.clone());
         let asker = Arc::new(LeaderClient { own, raft: raft_too, replica, leader, links, timing, stop: stop_too });
         let desired = watch::channel(None).0;
-        let rng = StdRng::seed_from_u64(seed);
-        runtime.spawn(housekeeping(asker.clone(), contact.clone(), desired.subscribe(), rejections, rng, stopped));
-        Ok(Nookeeper(Arc::new(Inner { endpoint, raft, asker, contact, desired, refused, stop, runtime })))
+        let mut rng = StdRng::seed_from_u64(seed);
+        let first = FirstElection::new(&asker, &mut rng);
+        let is_diverged = watch::channel(false).0;
+        runtime.spawn(housekeeping(
+            asker.clone(),
+            contact.clone(),
+            desired.subscribe(),
+            rejections,
+            first,
+            rng,
+            stopped,
+        ));
+        Ok(Nookeeper(Arc::new(Inner {
+            endpoint,
+            raft,
+            asker,
+            contact,
+            desired,
+            refused,
+            history,
+            is_diverged,
+            stop,
+            runtime,
+        })))
     }
 
     /// Whether this replica has a Raft membership, by initializing one or by being added to one.
@@ -226,6 +255,12 @@ impl Nookeeper {
         self.0.refused.clone()
     }
 
+    /// Publishes a refusal that the node received on another connection.
+    #[doc(hidden)]
+    pub fn note_refusal(&self, refusal: Refusal) {
+        self.0.asker.links.note_refusal(refusal);
+    }
+
     /// Stops the replica. Its sessions remain on the other replicas until they time out, but their calls fail.
     #[boxed]
     pub async fn stop(&self) {
@@ -253,6 +288,11 @@ impl Nookeeper {
         };
         if vote.leader_id().voted_for() != Some(caller) {
             return Answer::Failed { cause: format!("{caller} sent another replica's vote: {vote}") };
+        }
+        match self.stop_if_diverged(vote, &call) {
+            Ok(false) => {}
+            Ok(true) => return Answer::Failed { cause: "its log contradicts the leader's".into() },
+            Err(error) => return Answer::Failed { cause: error.to_string() },
         }
         // The time that this replica's disk takes must not count as the leader's silence.
         if matches!(&call, RaftCall::Append(request) if !request.entries.is_empty()) {
@@ -291,15 +331,15 @@ async fn housekeeping(
     contact: Arc<Contact>,
     desired: watch::Receiver<Option<Roster>>,
     rejections: Rejections,
+    first: FirstElection,
     rng: StdRng,
     mut stop: watch::Receiver<bool>,
 ) {
-    let is_unfit = &asker.leader.is_unfit;
     tokio::select! {
         biased;
         _ = stop.wait_for(|stop| *stop) => (),
         () = contact.watch() => (),
-        () = elections::stand(asker.own, &asker.raft, &contact, &asker.timing, &rejections, is_unfit, rng) => (),
+        () = elections::stand(&asker, &contact, &rejections, first, rng) => (),
         () = elections::connect_to_voters(asker.own, &asker.raft, &contact, &asker.links, &asker.timing) => (),
         () = asker.leader.send_heartbeats() => (),
         () = asker.leader.end_sessions() => (),

@@ -5,8 +5,8 @@
 //! start: the rest can neither elect a leader nor commit.
 //!
 //! A copy of a voter's disk is therefore detected only if the voter restarted after the copy was made and that start
-//! was replicated. A copy of the latest start looks like a restart. Never restore a voter from a backup; start it with
-//! an empty directory.
+//! was replicated. A copy of the latest start looks like a restart. Nookeeper then settles on one history, which may
+//! lack committed entries (`nookeeper::divergence`).
 
 use kv_core::id::Start;
 use kv_core::mutant;

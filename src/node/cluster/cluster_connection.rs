@@ -4,7 +4,7 @@
 //! coordination service. The `MembershipWatcher` delivers all later changes.
 
 use std::future::Future;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use actix::prelude::*;
@@ -21,6 +21,7 @@ use tokio::time::{sleep, timeout};
 use crate::actors::membership_watcher::{LastKnown, Leave, Listener, MembershipWatcher, WatcherParts};
 use crate::actors::ring_manager::{NewMembership, RingManager};
 use crate::cluster::bootstrap::{ClusterMember, Ending, Reception, SharedHome, Thread, lock, refused_for_good};
+use crate::cluster::divergence;
 use crate::cluster::driver::Driver;
 use crate::cluster::lease::Lease;
 use crate::cluster::view::{SharedRing, SharedUsers};
@@ -71,7 +72,9 @@ impl ClusterConnection {
         };
         let ring_manager = env.start(0, move |_| RingManager::new(publish, tell));
         let last_known = Arc::new(LocalRingCache { home, thread: member.thread.clone() });
-        if let Some((known, known_users)) = last_known.load() {
+        let saved = last_known.load();
+        let known_ring = Mutex::new(saved.as_ref().map(|(known, _)| known.clone()));
+        if let Some((known, known_users)) = saved {
             users.store(known_users.into());
             log::info!("starting with the last known ring, epoch {}", known.epoch);
             ring_manager.do_send(NewMembership(known));
@@ -83,6 +86,7 @@ impl ClusterConnection {
         let listener = ViewListeners {
             reception: reception.clone(),
             nookeeper: nookeeper.clone(),
+            known_ring,
             driver,
             presence: tell_presence,
             end: end.clone(),
@@ -103,7 +107,21 @@ impl ClusterConnection {
         let watcher = env.start(0, move |_| MembershipWatcher::new(parts));
         if let Some(nookeeper) = &nookeeper {
             let refused = nookeeper.refused();
-            tasks::spawn(async move { end_with(&end, refused_for_good(refused).await) });
+            let diverged = nookeeper.diverged();
+            tasks::spawn(async move {
+                tokio::select! {
+                    biased;
+                    ending = refused_for_good(refused) => end_with(&end, ending),
+                    () = diverged => end_with(&end, Ending::DIVERGED),
+                }
+            });
+            let node = config.node.id;
+            member.thread.spawn(divergence::report_discarded_history(
+                nookeeper.clone(),
+                session.clone(),
+                node,
+                env.clone(),
+            ));
         }
         tasks::spawn(raise_copy_alarms(reception.clone(), session.clone()));
         reception.wait_for("waiting for the ring from the coordination service".into());
@@ -200,7 +218,7 @@ struct LocalRingCache {
 
 impl LocalRingCache {
     fn load(&self) -> Option<(Membership, Users)> {
-        let content = lock(&self.home).load_ring()?;
+        let content = lock(&self.home).load_ring().filter(|content| !content.is_empty())?;
         registry::decode_membership(&content).map_err(|error| log::warn!("{error}")).ok()
     }
 }
@@ -225,6 +243,7 @@ impl LastKnown for LocalRingCache {
 struct ViewListeners {
     reception: Arc<Reception>,
     nookeeper: Option<Nookeeper>,
+    known_ring: Mutex<Option<Membership>>,
     driver: Driver,
     presence: watch::Sender<Option<Arc<Presence>>>,
     end: watch::Sender<Option<Ending>>,
@@ -243,6 +262,23 @@ impl Listener for ViewListeners {
         self.driver.seen(view);
         // Notify even if liveness is unchanged, because the ring may have changed.
         self.presence.send_replace(Some(Arc::new(Presence::of(view).with_overrides(limits, cordons))));
+    }
+
+    fn accept_ring(&self, ring: &Membership) -> bool {
+        // A ring of an earlier generation is about to be replaced, and an external service has its own recovery.
+        if ring.epoch.generation < self.reception.me().generation || self.nookeeper.is_none() {
+            return true;
+        }
+        let mut known = kv_core::sync::lock(&self.known_ring);
+        if known.as_ref().is_some_and(|known| divergence::contradicts(known, ring)) {
+            return false;
+        }
+        *known = Some(ring.clone());
+        true
+    }
+
+    fn diverged(&self) {
+        end_with(&self.end, Ending::DIVERGED);
     }
 
     fn left(&self, view: &View) {

@@ -5,6 +5,7 @@
 
 pub mod bootstrap;
 pub(crate) mod cluster_connection;
+pub(crate) mod divergence;
 pub(crate) mod driver;
 pub mod lease;
 pub mod view;

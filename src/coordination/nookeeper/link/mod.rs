@@ -124,6 +124,10 @@ impl Links {
         self.common.keeper.send_replace(keeper);
     }
 
+    pub fn note_refusal(&self, refusal: Refusal) {
+        self.common.refused.send_replace(Some(refusal));
+    }
+
     /// Updates the peers' addresses.
     pub fn set_roster(&self, roster: &Roster) {
         let mut peers = lock(&self.peers);

@@ -4,13 +4,13 @@
 //! |----------|-------|----------------------------------------------------|
 //! | `format` | -     | the version of everything else                     |
 //! | `log`    | index | the entry                                          |
-//! | `slots`  | name  | vote, committed, purged, the snapshot and its meta |
+//! | `slots`  | name  | the snapshot, and the value of each [`Slot`]       |
 //!
 //! Values are [records](super::record). An update of several tables is one transaction.
 
 use std::marker::PhantomData;
 use std::ops::RangeBounds;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use openraft::{Entry, LogId, SnapshotMeta, Vote};
 use redb::{Database, Durability, ReadableDatabase, ReadableTable, Table, TableDefinition};
@@ -47,6 +47,10 @@ pub const COMMITTED: Slot<Option<LogId<RaftId>>> = Slot::new("committed");
 /// The last entry purged from the start of the log.
 pub const PURGED: Slot<LogId<RaftId>> = Slot::new("purged");
 pub const SNAPSHOT_META: Slot<Meta> = Slot::new("snapshot meta");
+/// Whether the next start must discard the log and the snapshot.
+pub const IS_DIVERGED: Slot<bool> = Slot::new("diverged");
+/// Whether they were discarded, and the node has yet to report that.
+pub const HAS_DISCARDED_HISTORY: Slot<bool> = Slot::new("discarded history");
 
 #[derive(Debug, thiserror::Error)]
 pub enum FileError {
@@ -81,6 +85,15 @@ pub enum OpenError {
 #[derive(Clone)]
 pub struct File(Arc<Database>);
 
+/// A handle that does not keep the database open.
+pub struct WeakFile(Weak<Database>);
+
+impl WeakFile {
+    pub fn upgrade(&self) -> Result<File, FileError> {
+        self.0.upgrade().map(File).ok_or(FileError::Database(redb::Error::DatabaseClosed))
+    }
+}
+
 impl File {
     /// Opens a Nookeeper database, or initializes an empty one.
     pub fn open(database: Database) -> Result<File, OpenError> {
@@ -94,6 +107,10 @@ impl File {
             None => make(&database)?,
         }
         Ok(File(Arc::new(database)))
+    }
+
+    pub fn downgrade(&self) -> WeakFile {
+        WeakFile(Arc::downgrade(&self.0))
     }
 
     pub fn get<T: DeserializeOwned>(&self, slot: Slot<T>) -> Result<Option<T>, FileError> {
@@ -170,6 +187,11 @@ impl Changes<'_> {
 
     pub fn remove(&mut self, range: impl RangeBounds<u64>) -> Result<(), FileError> {
         Ok(self.log.retain_in::<u64, _>(range, |_, _| false)?)
+    }
+
+    pub fn remove_all_but_vote(&mut self) -> Result<(), FileError> {
+        self.remove(..)?;
+        Ok(self.slots.retain(|name, _| name == VOTE.0)?)
     }
 
     /// Removes the log up to and including `to`.

@@ -8,6 +8,7 @@
 //! permanently lost, [`recover()`] starts a new generation from one survivor's file.
 
 mod file;
+mod history;
 mod incoming;
 mod log;
 mod machine;
@@ -23,6 +24,7 @@ use std::path::{Path, PathBuf};
 
 use file::File;
 pub use file::{FileError, OpenError};
+pub(super) use history::History;
 use incoming::Incoming;
 pub use log::LogStore;
 pub use machine::Machine;
@@ -38,6 +40,7 @@ const CACHE_BYTES: usize = 8 << 20;
 /// Opens a replica's storage, initializing it if the database is empty.
 pub fn open(database: Database) -> Result<(LogStore, Machine), OpenError> {
     let file = File::open(database)?;
+    history::discard_if_diverged(&file)?;
     let incoming = Incoming::default();
     let machine = Machine::open(file.clone(), incoming.clone())?;
     Ok((LogStore { file, incoming, reader_term: None, was_append_slow: false }, machine))

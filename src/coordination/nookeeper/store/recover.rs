@@ -82,7 +82,7 @@ pub fn recover(database: Database, own: RaftId, endpoint: Endpoint) -> Result<Re
     point.membership = StoredMembership::new(Some(recovered), membership);
     let (meta, snapshot) = snapshot_of(point)?;
     file.change(Durability::Immediate, |changes| {
-        changes.remove(..)?;
+        changes.remove_all_but_vote()?;
         changes.put(VOTE, &Vote::new(term, own))?;
         changes.put(PURGED, &recovered)?;
         changes.put(COMMITTED, &Some(recovered))?;

@@ -61,6 +61,16 @@ pub trait Listener: Send + Sync {
         self.seen(view);
     }
 
+    /// Called before a ring is published. Returns false if it contradicts the last known one.
+    #[doc(hidden)]
+    fn accept_ring(&self, _ring: &Membership) -> bool {
+        true
+    }
+
+    /// A ring was not accepted. The watcher has reported that and stopped, and the node must restart.
+    #[doc(hidden)]
+    fn diverged(&self) {}
+
     /// Called before `refused` with the view in which this store has left the ring.
     #[doc(hidden)]
     fn left(&self, _view: &View) {}

@@ -16,6 +16,7 @@ use tokio::time::{sleep, timeout, timeout_at};
 
 use super::WatcherParts;
 use crate::actors::ring_manager::{Adopt, NewMembership};
+use crate::cluster::divergence;
 use crate::runtime::env::{Purpose, now};
 
 /// The delay after a first failure. It doubles up to `PAUSE_MAX`.
@@ -48,6 +49,8 @@ enum SessionEnd {
     Behind(Duration),
     #[error("{0}")]
     Ring(#[from] crate::actors::ring_manager::NotPublished),
+    #[error("the ring contradicts the last known one")]
+    Diverged,
     #[error("the node is stopping")]
     Stopping(#[from] actix::MailboxError),
 }
@@ -80,6 +83,7 @@ pub(super) async fn hold_sessions(parts: WatcherParts) {
                 log::info!("this node cannot continue with its store: {verdict}");
                 return watcher.parts.listener.refused(&verdict);
             }
+            SessionEnd::Diverged => return watcher.parts.listener.diverged(),
             SessionEnd::Stopping(_) => return,
             SessionEnd::Registry(Error::NotFounded) => log::info!("waiting for the cluster to be created"),
             ref ended => log::warn!("this node has no session with the coordination service: {ended}"),
@@ -217,6 +221,10 @@ impl Watcher {
             let (parts, epoch) = (&self.parts, view.ring.epoch);
             if self.published != Some(epoch) {
                 let membership = view.membership();
+                if !parts.listener.accept_ring(&membership) {
+                    divergence::publish_loss(session, admitted.node, parts.env.wall_ms()).await?;
+                    return Err(SessionEnd::Diverged);
+                }
                 parts.ring_manager.send(NewMembership(membership.clone())).await??;
                 drop(parts.last_known.save(membership, parts.users.load_full()));
                 self.published = Some(epoch);

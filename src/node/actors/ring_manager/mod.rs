@@ -90,7 +90,7 @@ impl RingManager {
 
     fn publish(&mut self, membership: Membership) -> Result<(), NotPublished> {
         let epoch = membership.epoch;
-        let groups = membership.buckets.groups().clone();
+        let buckets = membership.buckets.clone();
         let tell = &self.tell;
         let make = || match RingManager::view(membership) {
             Ok(view) => {
@@ -111,8 +111,9 @@ impl RingManager {
                 if epoch < published {
                     return Err(NotPublished::Older { epoch, published });
                 }
-                // A ring that release 0.1.4 has cached lacks the shards.
-                if epoch == published && *ring.load().buckets.groups() == groups {
+                // A ring that release 0.1.4 has cached lacks the shards, and one from a discarded history may have other
+                // buckets.
+                if epoch == published && ring.load().buckets == buckets {
                     return Ok(());
                 }
                 ring.store(make()?.into());

@@ -10,6 +10,7 @@ use kv_coordination::nookeeper::{self, Nookeeper};
 use kv_coordination::registry;
 use kv_coordination::tree::Path;
 use kv_core::id::{ClusterId, NodeId, StoreId};
+use kv_core::mutant;
 use kv_wire::join::{Admission, Join, Joined};
 use rand::Rng;
 use tokio::task::JoinSet;
@@ -31,6 +32,9 @@ impl Bootstrap {
         let was_member = self.is_member();
         let founders = if was_member { None } else { self.find_cluster().await? };
         let nookeeper = self.start_replica().await?;
+        if !mutant!(IgnoreDivergedMetadata) {
+            self.start_readmission(&nookeeper);
+        }
         if let Some(founders) = founders {
             self.found(&nookeeper, founders).await?;
         } else if was_member && self.makes_cluster() && !nookeeper.is_founded() {
@@ -51,7 +55,7 @@ impl Bootstrap {
     async fn find_cluster(&mut self) -> Result<Option<BTreeMap<NodeId, StoreId>>, BootstrapError> {
         let mut enough_since = None;
         loop {
-            let missing = self.missing();
+            let missing = self.missing().or_else(|| self.quarantined());
             self.reception.set_vacant(missing.is_some());
             let may_make = missing.is_none() && self.config.cluster.coordination.bootstrap && !self.config.node.joins();
             let discovery = if may_make { Some(self.probe_nodes().await) } else { None };
@@ -99,6 +103,14 @@ impl Bootstrap {
             "{missing}. Mount its disk and the node will continue. If the disk is lost, start the node once with \
              --new-disk"
         ))
+    }
+
+    /// A message about the quarantined store, if there is one. It shows that a cluster exists.
+    fn quarantined(&self) -> Option<String> {
+        let message = "this node's store is quarantined, so it waits to rejoin its cluster. If a majority of the \
+                       voters lost their stores, run `kv-server recover` on a node that has one. If no node has one, \
+                       start all with --new-disk to create an empty cluster";
+        (lock(&self.home).has_set_aside() && !self.config.node.new_disk).then(|| message.into())
     }
 
     /// Finds the stores with which an interrupted founder can finish. Returns none if an existing Raft group contacts

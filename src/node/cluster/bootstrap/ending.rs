@@ -30,10 +30,9 @@ pub enum Ending {
         /// The latest start number that the cluster has seen.
         seen: u64,
     },
-    /// The coordination service was forcibly recovered. The node rejoins it and keeps its data.
-    #[error(
-        "the coordination service was forcibly recovered and is at generation {generation}; this node is rejoining it"
-    )]
+    /// The coordination service was forcibly recovered or, with generation 0, has continued from old volume snapshots.
+    /// The node rejoins it and keeps its data.
+    #[error("the coordination service {}; this node is rejoining it", describe_recovery(*generation))]
     Recovered { generation: u32 },
     /// The store became read-only when the disk filled up, and there is free space again.
     #[error("the disk has free space again; this node is restarting to reopen its storage and accept writes")]
@@ -52,7 +51,18 @@ pub enum Ending {
     GiveUp(String),
 }
 
+fn describe_recovery(generation: u32) -> String {
+    match generation {
+        0 => "lacks metadata that this node has, as after a restore of volume snapshots".into(),
+        _ => format!("was forcibly recovered and is at generation {generation}"),
+    }
+}
+
 impl Ending {
+    /// This node's metadata contradicts the cluster's. A released enum cannot gain a variant, and no forced recovery
+    /// has this generation.
+    pub(crate) const DIVERGED: Ending = Ending::Recovered { generation: 0 };
+
     /// Prepares the data directory for a restart. `fresh` is a random ID to use if the store is replaced. Returns
     /// `false`, leaving the directory untouched, if the node must not restart.
     ///
@@ -60,6 +70,8 @@ impl Ending {
     pub fn make_ready(&self, home: &mut dyn Home, fresh: StoreId) -> Result<bool, StorageError> {
         match self {
             Ending::RolledBack { .. } => home.set_aside(fresh)?,
+            // The Raft replica discards its own state, if necessary.
+            &Ending::DIVERGED => home.save_ring(&[])?,
             Ending::Recovered { generation } => home.rejoin_coordination(*generation)?,
             Ending::RoomAgain | Ending::Covered => {}
             Ending::Left { .. } | Ending::GiveUp(_) => return Ok(false),

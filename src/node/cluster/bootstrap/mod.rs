@@ -7,7 +7,8 @@
 //! 2. The coordination service starts: either the embedded Raft replica, on its own `thread`, or a ZooKeeper client.
 //! 3. From then on, both sides validate every handshake between nodes (`reception`). They refuse a store that was
 //!    rolled back, a clone that runs beside its original (`callers`) and a member of another cluster. The refusing node
-//!    raises an alarm about such copies (`suspects`).
+//!    raises an alarm about such copies (`suspects`). A member that the cluster no longer knows asks to join again
+//!    (`readmission`).
 //!
 //! None of this is on the request path. An existing member can serve from its last known ring even if no peer responds.
 
@@ -20,6 +21,7 @@ mod ending;
 mod external;
 mod join_client;
 mod peer_check;
+mod readmission;
 mod reception;
 mod suspects;
 mod thread;
@@ -126,7 +128,8 @@ impl Bootstrap {
         let founder = config.cluster.founder().filter(|_| !config.node.joins());
         let vacancies = Vacancies::new(config.cluster.coordination.replace_after_ms);
         let reception = Reception::new(keeper(&config, &home, nonce), name, founder, vacancies);
-        reception.set_vacant(lock(&home).missing().is_some() && !config.node.new_disk);
+        let has_set_aside = lock(&home).has_set_aside();
+        reception.set_vacant((has_set_aside || lock(&home).missing().is_some()) && !config.node.new_disk);
         Ok(Bootstrap { config, home, env, reception: Arc::new(reception), thread, rng, nonce })
     }
 

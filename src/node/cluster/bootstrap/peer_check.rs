@@ -74,7 +74,7 @@ impl Bootstrap {
 
     /// Peer addresses from the last known ring and the configuration; any of them may be out of date. The `join`
     /// addresses are included so that an attempt to join another cluster is reported.
-    fn known_others(&self) -> BTreeSet<String> {
+    pub(super) fn known_others(&self) -> BTreeSet<String> {
         let config = &self.config;
         let ring = lock(&self.home)
             .load_ring()

@@ -31,7 +31,8 @@ pub struct Reception {
     name: ArcSwapOption<String>,
     /// What the node is waiting for before it serves, and when that was last logged.
     waits_for: ArcSwap<(String, Instant)>,
-    /// Whether this node's disk may be unmounted. Its empty store must not help to create a cluster.
+    /// Whether this node's disk may be unmounted, or its store is quarantined. Its empty store must not help to create
+    /// a cluster.
     is_vacant: AtomicBool,
     /// The node that creates the cluster according to this node's configuration.
     pub(super) founder: Option<NodeId>,

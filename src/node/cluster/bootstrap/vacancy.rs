@@ -38,7 +38,7 @@ impl Vacancies {
             return Ok(());
         }
         let until = match self.after {
-            _ if !is_held_elsewhere => "once other replicas of its data are up".into(),
+            _ if !is_held_elsewhere => "once other replicas of its data are up, unless a bucket has w=1 or n=1".into(),
             None => "only on request".into(),
             Some(after) => format!("after {} s", after.as_secs()),
         };
