@@ -3,7 +3,7 @@
 # Builds that release from git history, unless KV_RELEASED_BIN is a directory with its kv-server and kv-cli.
 set -euo pipefail
 
-release=21b21483d9dbb9cedc971d2a5de7b71dd66c1568
+release=e8fb0f8e8e39ec1fc3b849cc00e0d0584cdccee2
 
 fail() {
     echo "compat: $*" >&2

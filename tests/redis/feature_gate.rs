@@ -7,9 +7,9 @@ use kv_core::version::{Actor, Dot, Object, Payload, Sibling, next_edit};
 use kv_test_support::nodes::Nodes;
 use kv_test_support::programs::Release;
 
-const ENABLED: &str = "enabled the features of protocol version 7";
+const ENABLED: &str = "enabled the features of protocol version 8";
 const UPGRADED: &str = "upgraded the data directory to format 4";
-const REFUSED: &str = "upgrade that node to release 0.1.5";
+const REFUSED: &str = "upgrade that node to release 0.1.6";
 /// Each node coordinates some of this many keys.
 const KEYS: u32 = 12;
 
@@ -63,7 +63,7 @@ async fn new_formats_wait_for_the_last_member_after_an_upgrade_with_downtime() {
 }
 
 #[tokio::test]
-async fn version_7_waits_for_the_last_upgrade_and_then_excludes_the_previous_release() {
+async fn version_8_waits_for_the_last_upgrade_and_then_excludes_the_previous_release() {
     let Some(released) = Release::PREVIOUS.require("kv-server") else { return };
     let mut nodes = Nodes::start_mixed(&[3], &released).await;
     nodes.connect(1).await.expect("XADD earlier 1-1 a b", "1-1").await;

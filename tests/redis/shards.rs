@@ -208,30 +208,22 @@ async fn max_bytes_applies_to_all_shards_together() {
 }
 
 #[tokio::test]
-async fn the_previous_release_leaves_a_sharded_bucket_intact() {
+async fn a_sharded_bucket_of_the_previous_release_survives_a_rolling_upgrade() {
     let Some(server) = Release::PREVIOUS.require("kv-server") else { return };
-    let mut nodes = Nodes::start_mixed(&[3], &server).await;
+    let mut nodes = Nodes::start_mixed(&[1, 2, 3], &server).await;
     let shard = "bucket set default transactions=true shards=6";
-    // The message depends on the release of the node that gets the request.
-    assert_reports(&nodes, shard, false, "shards");
-    nodes.cluster.stop(3).await;
-    nodes.run_all().await;
-    until_ok("the cluster has been upgraded", async || nodes.cluster.cli(shard)).await;
-    let names = fill(&mut nodes.connect(1).await, 100).await;
-    let (code, _, stderr) = run(&mut nodes.command(&server.with_file_name("kv-cli"), &["backup", "partial"]));
-    assert!(code != 0 && stderr.contains("upgrade kv-cli"), "{stderr}");
-
-    nodes.cluster.kill(&[1, 2, 3]);
+    until_ok("the nodes know each other's release", async || nodes.cluster.cli(shard)).await;
+    let mut names = fill(&mut nodes.connect(1).await, 100).await;
     for id in 1..=3 {
-        nodes.cluster.run_program(id, &server);
+        nodes.cluster.stop(id).await;
+        nodes.run_all().await;
+        let mut redis = nodes.connect(id).await;
+        let count = names.len().to_string();
+        until_true("every shard has a leader", async || redis.last_reply("DBSIZE").await == count).await;
+        assert_eq!(scan(&mut redis).await, names);
+        names = fill(&mut redis, names.len() + 20).await;
     }
-    nodes.run_all().await;
-    nodes.connect(1).await.expect("SET key0001 lost", "-").await;
-    cli(&nodes, "bucket set db1 transactions=true");
-    nodes.cluster.kill(&[1, 2, 3]);
-    nodes.run_all().await;
-    let mut redis = nodes.connect(1).await;
-    until_true("the node has replaced its cached ring", async || redis.last_reply("DBSIZE").await == "100").await;
-    assert_eq!(scan(&mut redis).await, names);
-    redis.expect("GET key0001", "key0001").await;
+    let (code, _, stderr) = run(&mut nodes.command(&server.with_file_name("kv-cli"), &["backup", "saved"]));
+    assert_eq!(code, 0, "{stderr}");
+    assert_eq!(cli_json(&nodes, "restore saved --check")["keys"], names.len());
 }

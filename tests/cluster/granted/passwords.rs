@@ -84,19 +84,12 @@ async fn a_password_survives_a_restart_and_a_restore_but_not_its_revocation() {
 }
 
 #[tokio::test]
-async fn passwords_wait_for_the_last_upgrade_and_survive_the_cli_of_the_previous_release() {
+async fn passwords_work_with_a_node_and_the_cli_of_the_previous_release() {
     let Some(server) = Release::PREVIOUS.require("kv-server") else { return };
     let Some(old_cli) = Release::PREVIOUS.require("kv-cli") else { return };
     let mut nodes = Nodes::prepare(2, "");
     nodes.cluster.run_program(1, &server);
-    nodes.cluster.run_program(2, &server);
     nodes.run_all().await;
-    for id in [1, 2] {
-        let (code, _, stderr) = with_password(&nodes, "user add web", "password");
-        assert!(code != 0 && stderr.contains("0.1.5 on every member"), "{stderr}");
-        nodes.cluster.stop(id).await;
-        nodes.run_all().await;
-    }
     let is_upgraded = |id| nodes.cluster.log(id).contains("enabled the features of protocol version 7");
     until_true("both nodes enable passwords", async || is_upgraded(1) && is_upgraded(2)).await;
     assert_eq!(with_password(&nodes, "user add web", "password").0, 0);
