@@ -85,7 +85,14 @@ async fn the_last_backup_before_the_loss_of_the_only_replica_stays() {
     nodes.cluster.environment.push(("KV_NEW_DISK", "true".into()));
     nodes.cluster.restart(3).await;
     let mut backup = nodes.cli(&["backup", "series", "--series", "--full", "--keep", "1"]);
+    assert_ne!(run(&mut backup).0, 0, "some keys have no primary left");
+    let mut accept = nodes.cli(&["cluster", "commit", "--accept-loss", "--yes"]);
+    until_true("the loss is accepted", async || run(&mut accept).1.contains("This gives up")).await;
     until_true("the new store is a primary", async || run(&mut backup).0 == 0).await;
+    assert!(last.exists() && older.exists());
+    for name in cli(&nodes, "coord ls /kv --sync").lines().filter(|name| name.starts_with("loss-")) {
+        cli(&nodes, &format!("coord delete --force /kv/{name}"));
+    }
     assert_reports(&nodes, "backup series --series --full --keep 1", true, "have since left the cluster");
     assert!(last.exists() && !older.exists());
 }

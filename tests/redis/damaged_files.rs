@@ -21,6 +21,7 @@ use rustix::process::Signal;
 /// Database 1 is transactional.
 const DATABASES: [u32; 2] = [0, 1];
 const KEYS: u32 = 60;
+const PAGE_BYTES: usize = 4096;
 const OBJECTS: &str = "engine/keyspaces/1/tables";
 
 #[derive(Clone, Copy, Debug)]
@@ -36,7 +37,8 @@ impl Fault {
     fn inject(self, path: &Path, rng: &mut StdRng) {
         let mut content = fs::read(path).unwrap();
         // Preallocated zeros may be most of a file.
-        let used = Vec::from_iter((0..content.len()).filter(|at| content[*at] != 0));
+        let pages = content.chunks(PAGE_BYTES).rposition(|page| page != [0; PAGE_BYTES]).map_or(0, |last| last + 1);
+        let used = Vec::from_iter((0..content.len().min(pages * PAGE_BYTES)).filter(|at| content[*at] != 0));
         let at = if used.is_empty() { 0 } else { used[rng.random_range(0..used.len())] };
         match self {
             Fault::Remove => return fs::remove_file(path).unwrap(),
@@ -170,7 +172,10 @@ async fn start_damaged(nodes: &mut Nodes, damaged: u32) -> &'static str {
     for id in damaged.min(2)..=damaged {
         nodes.cluster.run(id);
     }
-    let has_found_damage = |nodes: &Nodes| nodes.cluster.log(damaged).contains("is damaged: ");
+    let has_found_damage = |nodes: &Nodes| {
+        let log = nodes.cluster.log(damaged);
+        log.lines().any(|line| line.contains("is damaged: ") && !line.contains("its journal has lost writes"))
+    };
     let is_salvaged = |nodes: &Nodes| nodes.cluster.log(damaged).contains("this node keeps what is readable");
     until_true("the node exits, serves or reports damage", async || {
         let errors = read(nodes, damaged, 2).await;
@@ -261,7 +266,8 @@ async fn a_rebuild_waits_for_the_other_replicas_and_passes_on_what_they_lack() {
     nodes.cluster.wait_until_linked().await;
     nodes.cluster.cli("write --bucket db2 lone value 1").unwrap();
     nodes.cluster.run(1);
-    until_obstacle(&nodes, 3, "are down: node 2").await;
+    until_obstacle(&nodes, 3, "no majority without it").await;
+    assert!(nodes.cluster.cli("status").unwrap()["recovery"].to_string().contains(r#"{"start":{"node":2}}"#));
     assert!(!is_quarantined(&nodes, 3));
     nodes.cluster.run(2);
     until_rebuilt(&nodes, 3).await;

@@ -22,14 +22,16 @@ async fn start(count: u32) -> Nodes {
 async fn write_round(nodes: &Nodes, id: u32, databases: &[u32], round: u32) {
     for database in databases {
         let mut redis = nodes.connect_to(id, *database).await;
-        for key in 0..KEYS {
-            let set = format!("SET {key} {}", value(key, round));
-            until_ok("the bucket takes writes", async || match redis.pipeline(&[&set]).await.remove(0) {
-                Reply::Error(error) => Err(format!("database {database}: {error}")),
-                _ => Ok(()),
-            })
-            .await;
-        }
+        let sets = Vec::from_iter((0..KEYS).map(|key| format!("SET {key} {}", value(key, round))));
+        until_ok("the bucket takes writes", async || ask(&mut redis, &sets).await).await;
+    }
+}
+
+async fn ask(redis: &mut Redis, commands: &[String]) -> Result<Vec<Reply>, String> {
+    let replies = redis.ask_all(commands).await.ok_or("disconnected")?;
+    match replies.iter().find(|reply| matches!(reply, Reply::Error(_))) {
+        Some(error) => Err(error.to_string()),
+        None => Ok(replies),
     }
 }
 
@@ -50,13 +52,9 @@ async fn until_round(nodes: &mut Nodes, databases: &[u32], round: u32) {
 
 async fn check_round(address: &str, database: u32, round: u32) -> Result<(), String> {
     let mut redis = Redis::dial(address).await.map_err(|error| error.to_string())?;
-    let mut ask = async |command: String| match redis.ask_all(&[command]).await.ok_or("disconnected")?.remove(0) {
-        Reply::Error(error) => Err(error),
-        reply => Ok(reply),
-    };
-    ask(format!("SELECT {database}")).await?;
-    for key in 0..KEYS {
-        let reply = ask(format!("GET {key}")).await?;
+    ask(&mut redis, &[format!("SELECT {database}"), "GET 0".into()]).await?;
+    let gets = Vec::from_iter((0..KEYS).map(|key| format!("GET {key}")));
+    for (key, reply) in (0..).zip(ask(&mut redis, &gets).await?) {
         if reply != Reply::Bulk(value(key, round).into()) {
             assert!(!TRANSACTIONAL.contains(&database), "key {key} of database {database}: {reply}");
             return Err(format!("key {key} is outdated"));
@@ -79,7 +77,6 @@ fn journal(nodes: &Nodes, id: u32) -> PathBuf {
 
 /// Without the preallocated zeros.
 fn read_journal(nodes: &Nodes, id: u32) -> Vec<u8> {
-    const PAGE_BYTES: usize = 4096;
     let mut content = fs::read(journal(nodes, id)).unwrap();
     let pages = content.chunks(PAGE_BYTES).take_while(|page| **page != [0; PAGE_BYTES]).count();
     content.truncate(pages * PAGE_BYTES);
