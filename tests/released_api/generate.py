@@ -217,7 +217,10 @@ class Syntax:
                     bounds = " + ".join(inner["outlives"]) if kind == "lifetime" else self.bounds(inner["bounds"])
                     parameters.append(f"{name}: {bounds}" if bounds else name)
             for predicate in generics["where_predicates"]:
-                inner = predicate["bound_predicate"]
+                kind, inner = kind_of(predicate)
+                if kind == "lifetime_predicate":
+                    predicates.append(f"{inner['lifetime']}: {' + '.join(inner['outlives'])}")
+                    continue
                 predicates.append(f"{self.binder(inner)}{self.type(inner['type'])}: {self.bounds(inner['bounds'])}")
         parameters.sort(key=lambda parameter: not parameter.startswith("'"))
         return angled(parameters), f" where {', '.join(predicates)}" if predicates else ""

@@ -112,7 +112,7 @@ use kv::api::server::Server as _;
 const _: () = { fn f(value: &kv::api::server::Server) { match value {
     kv::api::server::Server { node: f0, .. } => { let _: &kv::node::Node = f0; }
 } } };
-const _: () = { async fn f(a0: kv::config::Config, a1: kv::node::bootstrap::SharedHome, a2: std::option::Option<std::sync::Arc<dyn kv::coordination::api::Service>>, a3: kv::node::env::Env) -> std::result::Result<kv::api::server::Server, kv::api::server::ServeError> { <kv::api::server::Server>::start(a0, a1, a2, a3).await } };
+const _: () = { fn f(a0: kv::config::Config, a1: kv::node::bootstrap::SharedHome, a2: std::option::Option<std::sync::Arc<dyn kv::coordination::api::Service>>, a3: kv::node::env::Env) -> std::pin::Pin<std::boxed::Box<dyn std::future::Future<Output = std::result::Result<kv::api::server::Server, kv::api::server::ServeError>> + std::marker::Send>> { <kv::api::server::Server>::start(a0, a1, a2, a3) } };
 const _: () = { fn f<'this>(a0: &'this kv::api::server::Server) -> std::option::Option<std::net::SocketAddr> { <kv::api::server::Server>::address(a0) } };
 const _: () = { fn f<'this>(a0: &'this kv::api::server::Server) -> std::option::Option<std::net::SocketAddr> { <kv::api::server::Server>::http_address(a0) } };
 const _: () = { fn f<'this>(a0: &'this kv::api::server::Server) -> impl std::future::Future<Output = kv::node::bootstrap::Ending> + use<> { <kv::api::server::Server>::ended(a0) } };
@@ -174,6 +174,7 @@ const _: () = { fn f<'this>(a0: &'this kv::client::Backup) -> &'this [(kv::core:
 const _: () = { fn f<'this>(a0: &'this kv::client::Backup) -> &'this [(std::string::String, std::string::String)] { <kv::client::Backup>::missing_buckets(a0) } };
 const _: () = { fn f<'this>(a0: &'this kv::client::Backup) -> u32 { <kv::client::Backup>::partitions(a0) } };
 const _: () = { fn f<'this>(a0: &'this kv::client::Backup) -> u64 { <kv::client::Backup>::unreadable(a0) } };
+const _: () = { fn f<'this>(a0: &'this kv::client::Backup) -> bool { <kv::client::Backup>::is_complete(a0) } };
 const _: () = { async fn f<'this>(a0: &'this mut kv::client::Backup) -> std::result::Result<std::option::Option<kv::client::Copied>, kv::client::ClientError> { <kv::client::Backup>::next_page(a0).await } };
 const _: () = { async fn f<'this>(a0: &'this mut kv::client::Backup) { <kv::client::Backup>::release(a0).await } };
 const _: () = { fn f() where kv::client::Backup: std::marker::Send + std::marker::Sync + std::marker::Unpin {} };
@@ -939,13 +940,13 @@ const _: () = { fn f(value: &kv::coordination::nookeeper::Nookeeper) { match val
 } } };
 const _: () = { async fn f(a0: kv::coordination::nookeeper::Parts) -> std::result::Result<kv::coordination::nookeeper::Nookeeper, kv::coordination::nookeeper::StartError> { <kv::coordination::nookeeper::Nookeeper>::start(a0).await } };
 const _: () = { fn f<'this>(a0: &'this kv::coordination::nookeeper::Nookeeper) -> bool { <kv::coordination::nookeeper::Nookeeper>::is_founded(a0) } };
-const _: () = { async fn f<'this>(a0: &'this kv::coordination::nookeeper::Nookeeper, a1: std::collections::BTreeMap<kv::coordination::nookeeper::types::RaftId, kv::coordination::nookeeper::types::Endpoint>) -> std::result::Result<(), kv::coordination::nookeeper::FoundError> { <kv::coordination::nookeeper::Nookeeper>::found(a0, a1).await } };
+const _: () = { fn f<'life_self, 'async_recursion>(a0: &'life_self kv::coordination::nookeeper::Nookeeper, a1: std::collections::BTreeMap<kv::coordination::nookeeper::types::RaftId, kv::coordination::nookeeper::types::Endpoint>) -> std::pin::Pin<std::boxed::Box<dyn std::future::Future<Output = std::result::Result<(), kv::coordination::nookeeper::FoundError>> + std::marker::Send + 'async_recursion>> where 'life_self: 'async_recursion { <kv::coordination::nookeeper::Nookeeper>::found(a0, a1) } };
 const _: () = { fn f<'this>(a0: &'this kv::coordination::nookeeper::Nookeeper, a1: kv::coordination::nookeeper::types::Roster) { <kv::coordination::nookeeper::Nookeeper>::set_roster(a0, a1) } };
 const _: () = { fn f<'this>(a0: &'this kv::coordination::nookeeper::Nookeeper, a1: kv::wire::handshake::Keeper) { <kv::coordination::nookeeper::Nookeeper>::set_keeper(a0, a1) } };
 const _: () = { fn f<'this>(a0: &'this kv::coordination::nookeeper::Nookeeper, a1: kv::wire::handshake::Keeper, a2: kv::wire::net::Detached) { <kv::coordination::nookeeper::Nookeeper>::serve(a0, a1, a2) } };
 const _: () = { fn f<'this, T>(a0: &'this kv::coordination::nookeeper::Nookeeper, a1: impl std::ops::FnOnce(&kv::coordination::state::State) -> T) -> T { <kv::coordination::nookeeper::Nookeeper>::with_state::<T>(a0, a1) } };
 const _: () = { fn f<'this>(a0: &'this kv::coordination::nookeeper::Nookeeper) -> tokio::sync::watch::Receiver<std::option::Option<kv::wire::handshake::Refusal>> { <kv::coordination::nookeeper::Nookeeper>::refused(a0) } };
-const _: () = { async fn f<'this>(a0: &'this kv::coordination::nookeeper::Nookeeper) { <kv::coordination::nookeeper::Nookeeper>::stop(a0).await } };
+const _: () = { fn f<'life_self, 'async_recursion>(a0: &'life_self kv::coordination::nookeeper::Nookeeper) -> std::pin::Pin<std::boxed::Box<dyn std::future::Future<Output = ()> + std::marker::Send + 'async_recursion>> where 'life_self: 'async_recursion { <kv::coordination::nookeeper::Nookeeper>::stop(a0) } };
 const _: () = { fn f<'this>(a0: &'this kv::coordination::nookeeper::Nookeeper) -> kv::coordination::nookeeper::Status { <kv::coordination::nookeeper::Nookeeper>::status(a0) } };
 const _: () = { fn f() where kv::coordination::nookeeper::Nookeeper: kv::coordination::api::Service + kv::coordination::status::Status + std::clone::Clone + std::marker::Send + std::marker::Sync + std::marker::Unpin {} };
 use kv::coordination::nookeeper::Parts as _;
@@ -1176,7 +1177,7 @@ const _: () = { fn f(value: &kv::coordination::registry::Reader) { match value {
     kv::coordination::registry::Reader { .. } => {  }
 } } };
 const _: () = { async fn f<'this>(a0: &'this mut kv::coordination::registry::Reader, a1: &dyn kv::coordination::api::Session) -> std::result::Result<kv::coordination::registry::View, kv::coordination::registry::Error> { <kv::coordination::registry::Reader>::read(a0, a1).await } };
-const _: () = { async fn f<'this>(a0: &'this mut kv::coordination::registry::Reader, a1: &dyn kv::coordination::api::Session) -> std::result::Result<std::sync::Arc<kv::core::access::Users>, kv::coordination::registry::Error> { <kv::coordination::registry::Reader>::users(a0, a1).await } };
+const _: () = { fn f<'life0, 'life_self, 'async_recursion>(a0: &'life_self mut kv::coordination::registry::Reader, a1: &'life0 dyn kv::coordination::api::Session) -> std::pin::Pin<std::boxed::Box<dyn std::future::Future<Output = std::result::Result<std::sync::Arc<kv::core::access::Users>, kv::coordination::registry::Error>> + std::marker::Send + 'async_recursion>> where 'life0: 'async_recursion, 'life_self: 'async_recursion { <kv::coordination::registry::Reader>::users(a0, a1) } };
 const _: () = { async fn f<'this>(a0: &'this kv::coordination::registry::Reader, a1: &dyn kv::coordination::api::Session) -> std::result::Result<bool, kv::coordination::registry::Error> { <kv::coordination::registry::Reader>::is_ring_new(a0, a1).await } };
 const _: () = { fn f() where kv::coordination::registry::Reader: std::default::Default + std::marker::Send + std::marker::Sync + std::marker::Unpin {} };
 use kv::coordination::registry::Rest as _;
@@ -1265,7 +1266,7 @@ const _: () = { fn f(value: &kv::coordination::registry::Was) { match value {
 } } };
 const _: () = { fn f() where kv::coordination::registry::Was: serde::Serialize + std::clone::Clone + std::cmp::Eq + std::cmp::PartialEq + std::fmt::Debug + std::marker::Send + std::marker::Sync + std::marker::Unpin {} };
 use kv::coordination::registry::acknowledge as _;
-const _: () = { async fn f(a0: &dyn kv::coordination::api::Session, a1: kv::core::id::NodeId, a2: kv::core::id::Epoch) -> std::result::Result<bool, kv::coordination::registry::Error> { kv::coordination::registry::acknowledge(a0, a1, a2).await } };
+const _: () = { fn f<'life0, 'async_recursion>(a0: &'life0 dyn kv::coordination::api::Session, a1: kv::core::id::NodeId, a2: kv::core::id::Epoch) -> std::pin::Pin<std::boxed::Box<dyn std::future::Future<Output = std::result::Result<bool, kv::coordination::registry::Error>> + std::marker::Send + 'async_recursion>> where 'life0: 'async_recursion { kv::coordination::registry::acknowledge(a0, a1, a2) } };
 use kv::coordination::registry::all_properties as _;
 const _: () = { fn f(a0: &kv::core::bucket::Bucket) -> std::vec::Vec<(&'static str, std::string::String)> { kv::coordination::registry::all_properties(a0) } };
 use kv::coordination::registry::buckets as _;
@@ -1322,17 +1323,17 @@ const _: () = { fn f(value: &kv::coordination::registry::change::TransferRecord)
 } } };
 const _: () = { fn f() where kv::coordination::registry::change::TransferRecord: serde::Serialize + std::clone::Clone + std::cmp::Eq + std::cmp::PartialEq + std::default::Default + std::fmt::Debug + std::marker::Send + std::marker::Sync + std::marker::Unpin {} };
 use kv::coordination::registry::change::advance_once as _;
-const _: () = { async fn f(a0: &dyn kv::coordination::api::Session, a1: &kv::coordination::registry::change::Settings, a2: u64) -> std::result::Result<kv::coordination::registry::change::Driven, kv::coordination::registry::Error> { kv::coordination::registry::change::advance_once(a0, a1, a2).await } };
+const _: () = { fn f<'life0, 'life1, 'async_recursion>(a0: &'life0 dyn kv::coordination::api::Session, a1: &'life1 kv::coordination::registry::change::Settings, a2: u64) -> std::pin::Pin<std::boxed::Box<dyn std::future::Future<Output = std::result::Result<kv::coordination::registry::change::Driven, kv::coordination::registry::Error>> + std::marker::Send + 'async_recursion>> where 'life0: 'async_recursion, 'life1: 'async_recursion { kv::coordination::registry::change::advance_once(a0, a1, a2) } };
 use kv::coordination::registry::change::clear as _;
-const _: () = { async fn f(a0: &dyn kv::coordination::api::Session) -> std::result::Result<kv::wire::change::StagedReport, kv::coordination::registry::Error> { kv::coordination::registry::change::clear(a0).await } };
+const _: () = { fn f<'life0, 'async_recursion>(a0: &'life0 dyn kv::coordination::api::Session) -> std::pin::Pin<std::boxed::Box<dyn std::future::Future<Output = std::result::Result<kv::wire::change::StagedReport, kv::coordination::registry::Error>> + std::marker::Send + 'async_recursion>> where 'life0: 'async_recursion { kv::coordination::registry::change::clear(a0) } };
 use kv::coordination::registry::change::commit as _;
-const _: () = { async fn f(a0: &dyn kv::coordination::api::Session, a1: u64, a2: bool, a3: kv::core::id::NodeId, a4: u64) -> std::result::Result<kv::coordination::registry::change::ChangeRecord, kv::coordination::registry::Error> { kv::coordination::registry::change::commit(a0, a1, a2, a3, a4).await } };
+const _: () = { fn f<'life0, 'async_recursion>(a0: &'life0 dyn kv::coordination::api::Session, a1: u64, a2: bool, a3: kv::core::id::NodeId, a4: u64) -> std::pin::Pin<std::boxed::Box<dyn std::future::Future<Output = std::result::Result<kv::coordination::registry::change::ChangeRecord, kv::coordination::registry::Error>> + std::marker::Send + 'async_recursion>> where 'life0: 'async_recursion { kv::coordination::registry::change::commit(a0, a1, a2, a3, a4) } };
 use kv::coordination::registry::change::down_report as _;
 const _: () = { fn f(a0: &kv::coordination::registry::View, a1: u64) -> std::vec::Vec<kv::wire::change::DownReport> { kv::coordination::registry::change::down_report(a0, a1) } };
 use kv::coordination::registry::change::facts as _;
 const _: () = { fn f(a0: &kv::coordination::registry::View) -> kv::core::ring::change::Facts { kv::coordination::registry::change::facts(a0) } };
 use kv::coordination::registry::change::forget as _;
-const _: () = { async fn f(a0: &dyn kv::coordination::api::Session, a1: kv::core::id::StoreId, a2: u64) -> std::result::Result<kv::core::id::NodeId, kv::coordination::registry::Error> { kv::coordination::registry::change::forget(a0, a1, a2).await } };
+const _: () = { fn f<'life0, 'async_recursion>(a0: &'life0 dyn kv::coordination::api::Session, a1: kv::core::id::StoreId, a2: u64) -> std::pin::Pin<std::boxed::Box<dyn std::future::Future<Output = std::result::Result<kv::core::id::NodeId, kv::coordination::registry::Error>> + std::marker::Send + 'async_recursion>> where 'life0: 'async_recursion { kv::coordination::registry::change::forget(a0, a1, a2) } };
 use kv::coordination::registry::change::leaving as _;
 const _: () = { fn f(a0: &kv::coordination::registry::View) -> std::vec::Vec<(kv::core::id::StoreId, u64)> { kv::coordination::registry::change::leaving(a0) } };
 use kv::coordination::registry::change::next as _;
@@ -1344,27 +1345,27 @@ const _: () = { fn f(a0: &kv::coordination::registry::View) -> kv::wire::change:
 use kv::coordination::registry::change::progress as _;
 const _: () = { fn f(a0: &kv::coordination::registry::View) -> std::option::Option<kv::wire::change::ChangeReport> { kv::coordination::registry::change::progress(a0) } };
 use kv::coordination::registry::change::report_arrived as _;
-const _: () = { async fn f(a0: &dyn kv::coordination::api::Session, a1: kv::core::id::StoreId, a2: &kv::core::ring::change::Marks) -> std::result::Result<(), kv::coordination::registry::Error> { kv::coordination::registry::change::report_arrived(a0, a1, a2).await } };
+const _: () = { fn f<'life0, 'life1, 'async_recursion>(a0: &'life0 dyn kv::coordination::api::Session, a1: kv::core::id::StoreId, a2: &'life1 kv::core::ring::change::Marks) -> std::pin::Pin<std::boxed::Box<dyn std::future::Future<Output = std::result::Result<(), kv::coordination::registry::Error>> + std::marker::Send + 'async_recursion>> where 'life0: 'async_recursion, 'life1: 'async_recursion { kv::coordination::registry::change::report_arrived(a0, a1, a2) } };
 use kv::coordination::registry::change::report_drained as _;
-const _: () = { async fn f(a0: &dyn kv::coordination::api::Session, a1: kv::core::id::StoreId, a2: &kv::core::ring::change::Marks) -> std::result::Result<(), kv::coordination::registry::Error> { kv::coordination::registry::change::report_drained(a0, a1, a2).await } };
+const _: () = { fn f<'life0, 'life1, 'async_recursion>(a0: &'life0 dyn kv::coordination::api::Session, a1: kv::core::id::StoreId, a2: &'life1 kv::core::ring::change::Marks) -> std::pin::Pin<std::boxed::Box<dyn std::future::Future<Output = std::result::Result<(), kv::coordination::registry::Error>> + std::marker::Send + 'async_recursion>> where 'life0: 'async_recursion, 'life1: 'async_recursion { kv::coordination::registry::change::report_drained(a0, a1, a2) } };
 use kv::coordination::registry::change::report_emptied as _;
-const _: () = { async fn f(a0: &dyn kv::coordination::api::Session, a1: kv::core::id::StoreId, a2: u64) -> std::result::Result<(), kv::coordination::registry::Error> { kv::coordination::registry::change::report_emptied(a0, a1, a2).await } };
+const _: () = { fn f<'life0, 'async_recursion>(a0: &'life0 dyn kv::coordination::api::Session, a1: kv::core::id::StoreId, a2: u64) -> std::pin::Pin<std::boxed::Box<dyn std::future::Future<Output = std::result::Result<(), kv::coordination::registry::Error>> + std::marker::Send + 'async_recursion>> where 'life0: 'async_recursion { kv::coordination::registry::change::report_emptied(a0, a1, a2) } };
 use kv::coordination::registry::change::report_unsynced as _;
-const _: () = { async fn f(a0: &dyn kv::coordination::api::Session, a1: kv::core::id::StoreId, a2: &std::collections::BTreeSet<kv::core::id::Partition>) -> std::result::Result<(), kv::coordination::registry::Error> { kv::coordination::registry::change::report_unsynced(a0, a1, a2).await } };
+const _: () = { fn f<'life0, 'life1, 'async_recursion>(a0: &'life0 dyn kv::coordination::api::Session, a1: kv::core::id::StoreId, a2: &'life1 std::collections::BTreeSet<kv::core::id::Partition>) -> std::pin::Pin<std::boxed::Box<dyn std::future::Future<Output = std::result::Result<(), kv::coordination::registry::Error>> + std::marker::Send + 'async_recursion>> where 'life0: 'async_recursion, 'life1: 'async_recursion { kv::coordination::registry::change::report_unsynced(a0, a1, a2) } };
 use kv::coordination::registry::change::set_auto_remove_after as _;
-const _: () = { async fn f(a0: &dyn kv::coordination::api::Session, a1: std::option::Option<u64>) -> std::result::Result<(), kv::coordination::registry::Error> { kv::coordination::registry::change::set_auto_remove_after(a0, a1).await } };
+const _: () = { fn f<'life0, 'async_recursion>(a0: &'life0 dyn kv::coordination::api::Session, a1: std::option::Option<u64>) -> std::pin::Pin<std::boxed::Box<dyn std::future::Future<Output = std::result::Result<(), kv::coordination::registry::Error>> + std::marker::Send + 'async_recursion>> where 'life0: 'async_recursion { kv::coordination::registry::change::set_auto_remove_after(a0, a1) } };
 use kv::coordination::registry::change::stage as _;
-const _: () = { async fn f(a0: &dyn kv::coordination::api::Session, a1: kv::core::ring::change::Action) -> std::result::Result<kv::wire::change::StagedReport, kv::coordination::registry::Error> { kv::coordination::registry::change::stage(a0, a1).await } };
+const _: () = { fn f<'life0, 'async_recursion>(a0: &'life0 dyn kv::coordination::api::Session, a1: kv::core::ring::change::Action) -> std::pin::Pin<std::boxed::Box<dyn std::future::Future<Output = std::result::Result<kv::wire::change::StagedReport, kv::coordination::registry::Error>> + std::marker::Send + 'async_recursion>> where 'life0: 'async_recursion { kv::coordination::registry::change::stage(a0, a1) } };
 use kv::coordination::registry::change::target as _;
 const _: () = { fn f(a0: &kv::coordination::registry::View) -> kv::core::ring::change::Target { kv::coordination::registry::change::target(a0) } };
 use kv::coordination::registry::change::turn_back as _;
-const _: () = { async fn f(a0: &dyn kv::coordination::api::Session, a1: u64) -> std::result::Result<kv::coordination::registry::change::ChangeRecord, kv::coordination::registry::Error> { kv::coordination::registry::change::turn_back(a0, a1).await } };
+const _: () = { fn f<'life0, 'async_recursion>(a0: &'life0 dyn kv::coordination::api::Session, a1: u64) -> std::pin::Pin<std::boxed::Box<dyn std::future::Future<Output = std::result::Result<kv::coordination::registry::change::ChangeRecord, kv::coordination::registry::Error>> + std::marker::Send + 'async_recursion>> where 'life0: 'async_recursion { kv::coordination::registry::change::turn_back(a0, a1) } };
 use kv::coordination::registry::decode_membership as _;
 const _: () = { fn f(a0: &[u8]) -> std::result::Result<(kv::coordination::Membership, kv::core::access::Users), kv::coordination::registry::StoredError> { kv::coordination::registry::decode_membership(a0) } };
 use kv::coordination::registry::differences as _;
 const _: () = { fn f(a0: &kv::coordination::registry::View, a1: &kv::config::ClusterConfig) -> std::vec::Vec<std::string::String> { kv::coordination::registry::differences(a0, a1) } };
 use kv::coordination::registry::dismiss as _;
-const _: () = { async fn f(a0: &dyn kv::coordination::api::Session, a1: kv::core::id::StoreId) -> std::result::Result<(), kv::coordination::registry::Error> { kv::coordination::registry::dismiss(a0, a1).await } };
+const _: () = { fn f<'life0, 'async_recursion>(a0: &'life0 dyn kv::coordination::api::Session, a1: kv::core::id::StoreId) -> std::pin::Pin<std::boxed::Box<dyn std::future::Future<Output = std::result::Result<(), kv::coordination::registry::Error>> + std::marker::Send + 'async_recursion>> where 'life0: 'async_recursion { kv::coordination::registry::dismiss(a0, a1) } };
 use kv::coordination::registry::encode_membership as _;
 const _: () = { fn f(a0: &kv::coordination::Membership, a1: &kv::core::access::Users) -> std::result::Result<std::vec::Vec<u8>, kv::coordination::registry::StoredError> { kv::coordination::registry::encode_membership(a0, a1) } };
 use kv::coordination::registry::found as _;
@@ -1374,24 +1375,24 @@ const _: () = { fn f(a0: std::option::Option<&kv::coordination::registry::StoreR
 use kv::coordination::registry::judge_by as _;
 const _: () = { fn f(a0: &kv::coordination::tree::Tree, a1: kv::core::id::Start) -> std::result::Result<(), kv::coordination::registry::Error> { kv::coordination::registry::judge_by(a0, a1) } };
 use kv::coordination::registry::predecessor as _;
-const _: () = { async fn f(a0: &dyn kv::coordination::api::Session, a1: &kv::coordination::registry::Joiner) -> std::result::Result<std::option::Option<kv::coordination::registry::Predecessor>, kv::coordination::registry::Error> { kv::coordination::registry::predecessor(a0, a1).await } };
+const _: () = { fn f<'life0, 'life1, 'async_recursion>(a0: &'life0 dyn kv::coordination::api::Session, a1: &'life1 kv::coordination::registry::Joiner) -> std::pin::Pin<std::boxed::Box<dyn std::future::Future<Output = std::result::Result<std::option::Option<kv::coordination::registry::Predecessor>, kv::coordination::registry::Error>> + std::marker::Send + 'async_recursion>> where 'life0: 'async_recursion, 'life1: 'async_recursion { kv::coordination::registry::predecessor(a0, a1) } };
 use kv::coordination::registry::properties as _;
 const _: () = { fn f(a0: &kv::core::bucket::Bucket) -> [(&'static str, std::string::String); 11] { kv::coordination::registry::properties(a0) } };
 use kv::coordination::registry::raise as _;
-const _: () = { async fn f(a0: &dyn kv::coordination::api::Session, a1: kv::core::id::StoreId, a2: kv::coordination::registry::Alarm) -> std::result::Result<(), kv::coordination::registry::Error> { kv::coordination::registry::raise(a0, a1, a2).await } };
+const _: () = { fn f<'life0, 'async_recursion>(a0: &'life0 dyn kv::coordination::api::Session, a1: kv::core::id::StoreId, a2: kv::coordination::registry::Alarm) -> std::pin::Pin<std::boxed::Box<dyn std::future::Future<Output = std::result::Result<(), kv::coordination::registry::Error>> + std::marker::Send + 'async_recursion>> where 'life0: 'async_recursion { kv::coordination::registry::raise(a0, a1, a2) } };
 use kv::coordination::registry::read as _;
 const _: () = { async fn f(a0: &dyn kv::coordination::api::Session) -> std::result::Result<kv::coordination::registry::View, kv::coordination::registry::Error> { kv::coordination::registry::read(a0).await } };
 use kv::coordination::registry::recovered as _;
-const _: () = { async fn f(a0: &dyn kv::coordination::api::Session, a1: u32) -> std::result::Result<(), kv::coordination::registry::Error> { kv::coordination::registry::recovered(a0, a1).await } };
+const _: () = { fn f<'life0, 'async_recursion>(a0: &'life0 dyn kv::coordination::api::Session, a1: u32) -> std::pin::Pin<std::boxed::Box<dyn std::future::Future<Output = std::result::Result<(), kv::coordination::registry::Error>> + std::marker::Send + 'async_recursion>> where 'life0: 'async_recursion { kv::coordination::registry::recovered(a0, a1) } };
 use kv::coordination::registry::register as _;
-const _: () = { async fn f(a0: &dyn kv::coordination::api::Session, a1: &kv::coordination::registry::Joiner, a2: u64) -> std::result::Result<kv::coordination::registry::Admitted, kv::coordination::registry::Error> { kv::coordination::registry::register(a0, a1, a2).await } };
+const _: () = { fn f<'life0, 'life1, 'async_recursion>(a0: &'life0 dyn kv::coordination::api::Session, a1: &'life1 kv::coordination::registry::Joiner, a2: u64) -> std::pin::Pin<std::boxed::Box<dyn std::future::Future<Output = std::result::Result<kv::coordination::registry::Admitted, kv::coordination::registry::Error>> + std::marker::Send + 'async_recursion>> where 'life0: 'async_recursion, 'life1: 'async_recursion { kv::coordination::registry::register(a0, a1, a2) } };
 use kv::coordination::registry::set_bucket as _;
 const _: () = { async fn f(a0: &dyn kv::coordination::api::Session, a1: &str, a2: &kv::coordination::registry::BucketChanges) -> std::result::Result<kv::core::bucket::Bucket, kv::coordination::registry::Error> { kv::coordination::registry::set_bucket(a0, a1, a2).await } };
 use kv::coordination::registry::users as _;
 use kv::coordination::registry::users::acknowledge as _;
-const _: () = { async fn f(a0: &dyn kv::coordination::api::Session, a1: kv::core::id::NodeId, a2: u64) -> std::result::Result<(), kv::coordination::registry::Error> { kv::coordination::registry::users::acknowledge(a0, a1, a2).await } };
+const _: () = { fn f<'life0, 'async_recursion>(a0: &'life0 dyn kv::coordination::api::Session, a1: kv::core::id::NodeId, a2: u64) -> std::pin::Pin<std::boxed::Box<dyn std::future::Future<Output = std::result::Result<(), kv::coordination::registry::Error>> + std::marker::Send + 'async_recursion>> where 'life0: 'async_recursion { kv::coordination::registry::users::acknowledge(a0, a1, a2) } };
 use kv::coordination::registry::users::change as _;
-const _: () = { async fn f(a0: &dyn kv::coordination::api::Session, a1: &str, a2: &kv::core::access::UserChange) -> std::result::Result<kv::core::access::Users, kv::coordination::registry::Error> { kv::coordination::registry::users::change(a0, a1, a2).await } };
+const _: () = { fn f<'life0, 'life1, 'life2, 'async_recursion>(a0: &'life0 dyn kv::coordination::api::Session, a1: &'life1 str, a2: &'life2 kv::core::access::UserChange) -> std::pin::Pin<std::boxed::Box<dyn std::future::Future<Output = std::result::Result<kv::core::access::Users, kv::coordination::registry::Error>> + std::marker::Send + 'async_recursion>> where 'life0: 'async_recursion, 'life1: 'async_recursion, 'life2: 'async_recursion { kv::coordination::registry::users::change(a0, a1, a2) } };
 use kv::coordination::registry::users::missing as _;
 const _: () = { fn f(a0: &kv::coordination::registry::View, a1: u64) -> std::vec::Vec<(kv::core::id::NodeId, std::string::String)> { kv::coordination::registry::users::missing(a0, a1) } };
 use kv::coordination::state as _;
@@ -1907,6 +1908,8 @@ const _: () = { fn f(value: &kv::core::bucket::Buckets) { match value {
     kv::core::bucket::Buckets { .. } => {  }
 } } };
 const _: () = { fn f<'this>(a0: &'this kv::core::bucket::Buckets, a1: &[u8]) -> bool { <kv::core::bucket::Buckets>::is_transactional(a0, a1) } };
+const _: () = { fn f<'this>(a0: &'this kv::core::bucket::Buckets, a1: &[u8]) -> bool { <kv::core::bucket::Buckets>::is_sharded(a0, a1) } };
+const _: () = { fn f<'this>(a0: &'this kv::core::bucket::Buckets) -> bool { <kv::core::bucket::Buckets>::any_is_sharded(a0) } };
 const _: () = { fn f<'this>(a0: &'this kv::core::bucket::Buckets) -> impl std::iter::Iterator<Item = &'this [u8]> { <kv::core::bucket::Buckets>::limited(a0) } };
 const _: () = { fn f<'this>(a0: &'this kv::core::bucket::Buckets) -> bool { <kv::core::bucket::Buckets>::any_has_importer(a0) } };
 const _: () = { fn f<'this>(a0: &'this kv::core::bucket::Buckets) -> bool { <kv::core::bucket::Buckets>::any_merges(a0) } };
@@ -3301,7 +3304,7 @@ use kv::node::Node as _;
 const _: () = { fn f(value: &kv::node::Node) { match value {
     kv::node::Node { handle: f0, .. } => { let _: &kv::node::NodeHandle = f0; }
 } } };
-const _: () = { async fn f(a0: kv::node::bootstrap::ClusterMember, a1: kv::node::bootstrap::SharedHome, a2: std::sync::Arc<kv::node::bootstrap::Reception>, a3: std::sync::Arc<kv::node::access::Guard>, a4: kv::core::request::Interpret, a5: std::sync::Arc<kv::node::stats::Stats>, a6: kv::node::env::Env) -> std::result::Result<kv::node::Node, kv::node::StartError> { <kv::node::Node>::start(a0, a1, a2, a3, a4, a5, a6).await } };
+const _: () = { fn f(a0: kv::node::bootstrap::ClusterMember, a1: kv::node::bootstrap::SharedHome, a2: std::sync::Arc<kv::node::bootstrap::Reception>, a3: std::sync::Arc<kv::node::access::Guard>, a4: kv::core::request::Interpret, a5: std::sync::Arc<kv::node::stats::Stats>, a6: kv::node::env::Env) -> std::pin::Pin<std::boxed::Box<dyn std::future::Future<Output = std::result::Result<kv::node::Node, kv::node::StartError>> + std::marker::Send>> { <kv::node::Node>::start(a0, a1, a2, a3, a4, a5, a6) } };
 const _: () = { fn f<'this>(a0: &'this kv::node::Node) -> std::option::Option<&'this kv::coordination::nookeeper::Nookeeper> { <kv::node::Node>::nookeeper(a0) } };
 const _: () = { fn f<'this>(a0: &'this kv::node::Node) -> impl std::future::Future<Output = kv::node::bootstrap::Ending> + use<> { <kv::node::Node>::ended(a0) } };
 const _: () = { async fn f(a0: kv::node::Node) { <kv::node::Node>::stop(a0).await } };
@@ -3311,14 +3314,15 @@ const _: () = { fn f(value: &kv::node::NodeHandle) { match value {
     kv::node::NodeHandle { config: f0, cluster: f1, start: f2, ring: f3, coordinators: f4, replicas: f5, pools: f6, mover: f7, reaper: f8, anti_entropy: f9, gateway: f10, lease: f11, guard: f12, admission: f13, stats: f14, env: f15, .. } => { let _: &std::sync::Arc<kv::config::Config> = f0; let _: &kv::core::id::ClusterId = f1; let _: &kv::core::id::Start = f2; let _: &kv::node::view::SharedRing = f3; let _: &std::sync::Arc<std::vec::Vec<actix::Addr<kv::node::coordinator::Coordinator>>> = f4; let _: &std::sync::Arc<std::vec::Vec<actix::Addr<kv::node::replica::Replica>>> = f5; let _: &std::sync::Arc<std::vec::Vec<actix::Addr<kv::node::connection_pool::ConnectionPool>>> = f6; let _: &actix::Addr<kv::node::transfer::Mover> = f7; let _: &actix::Addr<kv::node::reap::Reaper> = f8; let _: &actix::Addr<kv::node::anti_entropy::AntiEntropy> = f9; let _: &std::sync::Arc<kv::node::gateway::Gateway> = f10; let _: &kv::node::lease::Lease = f11; let _: &std::sync::Arc<kv::node::access::Guard> = f12; let _: &std::sync::Arc<kv::node::admission::Admission> = f13; let _: &std::sync::Arc<kv::node::stats::Stats> = f14; let _: &kv::node::env::Env = f15; }
 } } };
 const _: () = { fn f<'this>(a0: &'this kv::node::NodeHandle, a1: &kv::node::access::Caller, a2: &str, a3: std::option::Option<&kv::wire::access::Login>) -> std::result::Result<kv::node::access::Caller, kv::core::access::Denied> { <kv::node::NodeHandle>::log_in(a0, a1, a2, a3) } };
+const _: () = { async fn f<'this>(a0: &'this kv::node::NodeHandle, a1: &kv::node::access::Caller, a2: &kv::wire::access::Login) -> std::result::Result<(), kv::client::Failure> { <kv::node::NodeHandle>::verify_password(a0, a1, a2).await } };
 const _: () = { fn f<'this>(a0: &'this kv::node::NodeHandle, a1: &kv::node::access::Caller, a2: u64, a3: kv::core::request::Request, a4: std::sync::Arc<dyn kv::node::coordinator::messages::Answers>) -> std::result::Result<kv::node::coordinator::messages::Call, kv::client::Failure> { <kv::node::NodeHandle>::admit(a0, a1, a2, a3, a4) } };
-const _: () = { async fn f<'this>(a0: &'this kv::node::NodeHandle, a1: &kv::node::access::Caller, a2: kv::wire::list::ListRequest, a3: bool, a4: kv::node::env::Moment) -> std::result::Result<kv::wire::list::ListPage, kv::client::Failure> { <kv::node::NodeHandle>::list(a0, a1, a2, a3, a4).await } };
-const _: () = { async fn f<'this>(a0: &'this kv::node::NodeHandle, a1: &kv::node::access::Caller, a2: kv::wire::list::ListRequest, a3: kv::node::env::Moment) -> std::result::Result<kv::wire::list::ListPage, kv::client::Failure> { <kv::node::NodeHandle>::survey(a0, a1, a2, a3).await } };
-const _: () = { async fn f<'this>(a0: &'this kv::node::NodeHandle, a1: &kv::node::access::Caller, a2: bytes::Bytes, a3: kv::node::env::Moment) -> std::result::Result<kv::node::lister::messages::Counted, kv::client::Failure> { <kv::node::NodeHandle>::count(a0, a1, a2, a3).await } };
-const _: () = { async fn f<'this>(a0: &'this kv::node::NodeHandle, a1: &kv::node::access::Caller, a2: kv::wire::report::Inspect) -> std::result::Result<kv::wire::report::Inspection, kv::client::Failure> { <kv::node::NodeHandle>::show(a0, a1, a2).await } };
+const _: () = { fn f<'life0, 'life_self, 'async_recursion>(a0: &'life_self kv::node::NodeHandle, a1: &'life0 kv::node::access::Caller, a2: kv::wire::list::ListRequest, a3: bool, a4: kv::node::env::Moment) -> std::pin::Pin<std::boxed::Box<dyn std::future::Future<Output = std::result::Result<kv::wire::list::ListPage, kv::client::Failure>> + std::marker::Send + 'async_recursion>> where 'life0: 'async_recursion, 'life_self: 'async_recursion { <kv::node::NodeHandle>::list(a0, a1, a2, a3, a4) } };
+const _: () = { fn f<'life0, 'life_self, 'async_recursion>(a0: &'life_self kv::node::NodeHandle, a1: &'life0 kv::node::access::Caller, a2: kv::wire::list::ListRequest, a3: kv::node::env::Moment) -> std::pin::Pin<std::boxed::Box<dyn std::future::Future<Output = std::result::Result<kv::wire::list::ListPage, kv::client::Failure>> + std::marker::Send + 'async_recursion>> where 'life0: 'async_recursion, 'life_self: 'async_recursion { <kv::node::NodeHandle>::survey(a0, a1, a2, a3) } };
+const _: () = { fn f<'life0, 'life_self, 'async_recursion>(a0: &'life_self kv::node::NodeHandle, a1: &'life0 kv::node::access::Caller, a2: bytes::Bytes, a3: kv::node::env::Moment) -> std::pin::Pin<std::boxed::Box<dyn std::future::Future<Output = std::result::Result<kv::node::lister::messages::Counted, kv::client::Failure>> + std::marker::Send + 'async_recursion>> where 'life0: 'async_recursion, 'life_self: 'async_recursion { <kv::node::NodeHandle>::count(a0, a1, a2, a3) } };
+const _: () = { fn f<'life0, 'life_self, 'async_recursion>(a0: &'life_self kv::node::NodeHandle, a1: &'life0 kv::node::access::Caller, a2: kv::wire::report::Inspect) -> std::pin::Pin<std::boxed::Box<dyn std::future::Future<Output = std::result::Result<kv::wire::report::Inspection, kv::client::Failure>> + std::marker::Send + 'async_recursion>> where 'life0: 'async_recursion, 'life_self: 'async_recursion { <kv::node::NodeHandle>::show(a0, a1, a2) } };
 const _: () = { async fn f<'this>(a0: &'this kv::node::NodeHandle) -> std::option::Option<kv::wire::report::Inspection> { <kv::node::NodeHandle>::own_status(a0).await } };
 const _: () = { async fn f(a0: &kv::node::access::Caller, a1: &kv::node::gateway::GatewayConnection, a2: kv::wire::tree::TreeRequest, a3: std::time::Duration) -> std::result::Result<kv::wire::tree::TreeAnswer, kv::wire::tree::TreeFailure> { <kv::node::NodeHandle>::ask_tree(a0, a1, a2, a3).await } };
-const _: () = { async fn f<'this>(a0: &'this kv::node::NodeHandle, a1: &kv::node::access::Caller, a2: kv::wire::access::AccessRequest, a3: std::time::Duration) -> std::result::Result<kv::wire::access::AccessAnswer, kv::wire::tree::TreeFailure> { <kv::node::NodeHandle>::access(a0, a1, a2, a3).await } };
+const _: () = { fn f<'life0, 'life_self, 'async_recursion>(a0: &'life_self kv::node::NodeHandle, a1: &'life0 kv::node::access::Caller, a2: kv::wire::access::AccessRequest, a3: std::time::Duration) -> std::pin::Pin<std::boxed::Box<dyn std::future::Future<Output = std::result::Result<kv::wire::access::AccessAnswer, kv::wire::tree::TreeFailure>> + std::marker::Send + 'async_recursion>> where 'life0: 'async_recursion, 'life_self: 'async_recursion { <kv::node::NodeHandle>::access(a0, a1, a2, a3) } };
 const _: () = { fn f<'this>(a0: &'this kv::node::NodeHandle, a1: usize, a2: std::vec::Vec<kv::node::coordinator::messages::Call>) { <kv::node::NodeHandle>::hand_over(a0, a1, a2) } };
 const _: () = { fn f() where kv::node::NodeHandle: std::clone::Clone + std::marker::Send + std::marker::Sync + std::marker::Unpin {} };
 use kv::node::StartError as _;
@@ -3434,7 +3438,7 @@ const _: () = { fn f(value: &kv::node::bootstrap::Bootstrap) { match value {
 } } };
 const _: () = { fn f(a0: kv::config::Config, a1: kv::node::bootstrap::SharedHome, a2: kv::node::env::Env) -> std::result::Result<kv::node::bootstrap::Bootstrap, kv::node::bootstrap::BootstrapError> { <kv::node::bootstrap::Bootstrap>::new(a0, a1, a2) } };
 const _: () = { fn f<'this>(a0: &'this kv::node::bootstrap::Bootstrap) -> std::sync::Arc<kv::node::bootstrap::Reception> { <kv::node::bootstrap::Bootstrap>::reception(a0) } };
-const _: () = { async fn f(a0: kv::node::bootstrap::Bootstrap, a1: std::option::Option<std::sync::Arc<dyn kv::coordination::api::Service>>) -> std::result::Result<kv::node::bootstrap::ClusterMember, kv::node::bootstrap::BootstrapError> { <kv::node::bootstrap::Bootstrap>::run(a0, a1).await } };
+const _: () = { fn f(a0: kv::node::bootstrap::Bootstrap, a1: std::option::Option<std::sync::Arc<dyn kv::coordination::api::Service>>) -> std::pin::Pin<std::boxed::Box<dyn std::future::Future<Output = std::result::Result<kv::node::bootstrap::ClusterMember, kv::node::bootstrap::BootstrapError>> + std::marker::Send>> { <kv::node::bootstrap::Bootstrap>::run(a0, a1) } };
 const _: () = { fn f() where kv::node::bootstrap::Bootstrap: std::marker::Send + std::marker::Sync + std::marker::Unpin {} };
 use kv::node::bootstrap::BootstrapError as _;
 const _: () = { fn f(value: &kv::node::bootstrap::BootstrapError) { match value {
@@ -3476,7 +3480,7 @@ use kv::node::bootstrap::Reception as _;
 const _: () = { fn f(value: &kv::node::bootstrap::Reception) { match value {
     kv::node::bootstrap::Reception { suspects: f0, service: f1, nookeeper: f2, .. } => { let _: &std::sync::OnceLock<std::sync::Arc<dyn kv::coordination::api::Service>> = f1; let _: &std::sync::OnceLock<kv::coordination::nookeeper::Nookeeper> = f2; }
 } } };
-const _: () = { async fn f<'this>(a0: &'this kv::node::bootstrap::Reception, a1: kv::wire::handshake::Keeper, a2: kv::wire::net::Detached, a3: u64) -> std::io::Result<()> { <kv::node::bootstrap::Reception>::serve(a0, a1, a2, a3).await } };
+const _: () = { fn f<'life_self, 'async_recursion>(a0: &'life_self kv::node::bootstrap::Reception, a1: kv::wire::handshake::Keeper, a2: kv::wire::net::Detached, a3: u64) -> std::pin::Pin<std::boxed::Box<dyn std::future::Future<Output = std::io::Result<()>> + std::marker::Send + 'async_recursion>> where 'life_self: 'async_recursion { <kv::node::bootstrap::Reception>::serve(a0, a1, a2, a3) } };
 const _: () = { fn f<'this>(a0: &'this kv::node::bootstrap::Reception) -> kv::wire::handshake::Keeper { <kv::node::bootstrap::Reception>::me(a0) } };
 const _: () = { fn f<'this>(a0: &'this kv::node::bootstrap::Reception) -> std::option::Option<std::sync::Arc<std::string::String>> { <kv::node::bootstrap::Reception>::name(a0) } };
 const _: () = { fn f<'this>(a0: &'this kv::node::bootstrap::Reception, a1: kv::wire::handshake::Keeper, a2: std::string::String) { <kv::node::bootstrap::Reception>::become_member(a0, a1, a2) } };
@@ -3691,7 +3695,7 @@ use kv::node::gateway::Gateway as _;
 const _: () = { fn f(value: &kv::node::gateway::Gateway) { match value {
     kv::node::gateway::Gateway { .. } => {  }
 } } };
-const _: () = { async fn f<'this>(a0: &'this kv::node::gateway::Gateway) -> kv::node::gateway::Knowledge { <kv::node::gateway::Gateway>::knowledge(a0).await } };
+const _: () = { fn f<'life_self, 'async_recursion>(a0: &'life_self kv::node::gateway::Gateway) -> std::pin::Pin<std::boxed::Box<dyn std::future::Future<Output = kv::node::gateway::Knowledge> + std::marker::Send + 'async_recursion>> where 'life_self: 'async_recursion { <kv::node::gateway::Gateway>::knowledge(a0) } };
 const _: () = { fn f(a0: kv::core::id::NodeId, a1: kv::coordination::SharedSession, a2: kv::coordination::status::SharedStatus, a3: impl std::ops::Fn() -> u64 + std::marker::Send + std::marker::Sync + 'static) -> std::sync::Arc<kv::node::gateway::Gateway> { <kv::node::gateway::Gateway>::new(a0, a1, a2, a3) } };
 const _: () = { fn f<'this>(a0: &'this kv::node::gateway::Gateway) -> &'this kv::coordination::SharedSession { <kv::node::gateway::Gateway>::shared_session(a0) } };
 const _: () = { fn f<'this>(a0: &'this kv::node::gateway::Gateway) -> std::option::Option<kv::wire::report::ServiceReport> { <kv::node::gateway::Gateway>::service(a0) } };
@@ -3703,7 +3707,7 @@ const _: () = { fn f(value: &kv::node::gateway::GatewayConnection) { match value
 const _: () = { fn f(a0: std::sync::Arc<kv::node::gateway::Gateway>) -> kv::node::gateway::GatewayConnection { <kv::node::gateway::GatewayConnection>::new(a0) } };
 const _: () = { async fn f<'this>(a0: &'this kv::node::gateway::GatewayConnection, a1: kv::wire::tree::TreeRequest, a2: std::time::Duration) -> std::result::Result<kv::wire::tree::TreeAnswer, kv::wire::tree::TreeFailure> { <kv::node::gateway::GatewayConnection>::perform(a0, a1, a2).await } };
 const _: () = { fn f<'this>(a0: &'this kv::node::gateway::GatewayConnection) { <kv::node::gateway::GatewayConnection>::hurry(a0) } };
-const _: () = { async fn f<'this>(a0: &'this kv::node::gateway::GatewayConnection) { <kv::node::gateway::GatewayConnection>::leave(a0).await } };
+const _: () = { fn f<'life_self, 'async_recursion>(a0: &'life_self kv::node::gateway::GatewayConnection) -> std::pin::Pin<std::boxed::Box<dyn std::future::Future<Output = ()> + std::marker::Send + 'async_recursion>> where 'life_self: 'async_recursion { <kv::node::gateway::GatewayConnection>::leave(a0) } };
 const _: () = { fn f() where kv::node::gateway::GatewayConnection: std::marker::Send + std::marker::Sync + std::marker::Unpin {} };
 use kv::node::gateway::Knowledge as _;
 const _: () = { fn f(value: &kv::node::gateway::Knowledge) { match value {
@@ -4884,7 +4888,7 @@ const _: () = { fn f(value: &kv::wire::dial::DialError) { match value {
 const _: () = { fn f() where kv::wire::dial::DialError: std::convert::From<kv::wire::handshake::Refusal> + std::convert::From<std::io::Error> + std::error::Error + std::fmt::Debug + std::fmt::Display + std::marker::Send + std::marker::Sync + std::marker::Unpin {} };
 const _: () = { fn f() where std::io::Error: std::convert::From<kv::wire::dial::DialError> {} };
 use kv::wire::dial::dial as _;
-const _: () = { async fn f(a0: &str, a1: &kv::wire::handshake::Hello, a2: std::time::Duration, a3: &kv::wire::tls::Transport) -> std::result::Result<(kv::wire::handshake::Welcome, kv::wire::net::Stream), kv::wire::dial::DialError> { kv::wire::dial::dial(a0, a1, a2, a3).await } };
+const _: () = { fn f<'life0, 'life1, 'life2, 'async_recursion>(a0: &'life0 str, a1: &'life1 kv::wire::handshake::Hello, a2: std::time::Duration, a3: &'life2 kv::wire::tls::Transport) -> std::pin::Pin<std::boxed::Box<dyn std::future::Future<Output = std::result::Result<(kv::wire::handshake::Welcome, kv::wire::net::Stream), kv::wire::dial::DialError>> + std::marker::Send + 'async_recursion>> where 'life0: 'async_recursion, 'life1: 'async_recursion, 'life2: 'async_recursion { kv::wire::dial::dial(a0, a1, a2, a3) } };
 use kv::wire::exchange as _;
 use kv::wire::exchange::LeavesAnswer as _;
 const _: () = { fn f(value: &kv::wire::exchange::LeavesAnswer) { match value {
@@ -5183,7 +5187,7 @@ const _: () = { async fn f(a0: &str) -> std::io::Result<kv::wire::net::Listener>
 const _: () = { async fn f<'this>(a0: &'this kv::wire::net::Listener) -> std::io::Result<(kv::wire::net::Stream, std::net::SocketAddr)> { <kv::wire::net::Listener>::accept(a0).await } };
 const _: () = { fn f(a0: kv::wire::net::Listener) -> impl std::ops::FnOnce() -> std::io::Result<kv::wire::net::Listener> + std::marker::Send { <kv::wire::net::Listener>::detach(a0) } };
 const _: () = { fn f<'this>(a0: &'this kv::wire::net::Listener) -> std::io::Result<std::net::SocketAddr> { <kv::wire::net::Listener>::local_addr(a0) } };
-const _: () = { fn f() where kv::wire::net::Listener: std::marker::Send + std::marker::Sync + std::marker::Unpin {} };
+const _: () = { fn f() where kv::wire::net::Listener: std::convert::From<tokio::net::TcpListener> + std::marker::Send + std::marker::Sync + std::marker::Unpin {} };
 use kv::wire::net::Simulated as _;
 use kv::wire::net::Socket as _;
 const _: () = { fn f(value: &kv::wire::net::Socket) { match value {
