@@ -84,7 +84,7 @@ pub struct Desk {
     pub closed: Cell<bool>,
 }
 
-async fn plan(client: &Client) -> Result<PlanReport, ClientError> {
+pub async fn plan(client: &Client) -> Result<PlanReport, ClientError> {
     match client.change(ChangeRequest::Plan).await? {
         ChangeAnswer::Plan(report) => Ok(report),
         other => panic!("{other:?} is no plan"),
@@ -335,7 +335,7 @@ fn replication(report: &PlanReport) -> usize {
 }
 
 /// Makes a guest an owner. Also sets its weight, which is zero if it has never been an owner.
-fn joins(guest: &NodePlanReport) -> Vec<Action> {
+pub fn joins(guest: &NodePlanReport) -> Vec<Action> {
     [Action::Join { node: guest.node }].into_iter().chain(weighs(guest)).collect()
 }
 

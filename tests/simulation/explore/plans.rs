@@ -83,6 +83,10 @@ impl Plan {
         }
         let count = pick(rng, &[0, 1, 1, 1, 1, 1, 2, 2, 3, 5]);
         let destructive = Vec::from_iter(Kind::DESTRUCTIVE.choose_multiple(rng, count).copied());
+        if rng.random_ratio(1, 3) {
+            self.temper.faults.extend(vec![Kind::Lonely; self.temper.faults.len()]);
+        }
+        self.temper.pause_max = millis(rng, 500..2000);
         let weight = self.temper.faults.len().div_ceil(count.max(1));
         // Each such fault excuses some losses, so a run with few of them is checked more strictly.
         self.temper.destructive_max = pick(rng, &[1, 1, 2, 2, 3, 6]).max(count);
@@ -235,7 +239,7 @@ fn buckets(rng: &mut StdRng, replication: u8, may_lower_n: bool) -> BTreeMap<Str
     let count = rng.random_range(1..=3);
     let mut buckets = BTreeMap::from_iter(kinds.choose_multiple(rng, count).cloned());
     for bucket in buckets.values_mut() {
-        bucket.n = (may_lower_n && rng.random_ratio(1, 5)).then(|| rng.random_range(1..=replication));
+        bucket.n = (may_lower_n && rng.random_ratio(1, 4)).then(|| rng.random_range(1..=replication));
         if !bucket.transactions {
             bucket.w = pick(rng, &[QuorumSize::Count(1), QuorumSize::Count(1), QuorumSize::Quorum, QuorumSize::All]);
             bucket.sloppy = rng.random_ratio(3, 4);

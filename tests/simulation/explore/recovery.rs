@@ -1,7 +1,8 @@
 //! An operator who brings the cluster back to health only by the steps that status and the nodes' exit errors name.
 //!
 //! It asks every node for its problems, and takes the first step that is not to wait. All that it knows by itself is
-//! which disks are lost. If no node answers, it starts them all.
+//! which disks are lost. If no node answers, it starts them all, and it undoes a forced removal that has left
+//! fewer primaries than the replication factor.
 
 mod machines;
 mod requests;
@@ -13,8 +14,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use kv::client::Client;
-use kv::core::id::{NodeId, StoreId};
+use kv::client::{Client, ClientError};
+use kv::core::id::{NodeId, Partition, StoreId};
 use kv_checkers::history::What;
 use kv_core::recovery::{Problem, Step};
 use kv_test_support::inspection::healthy_ring;
@@ -33,7 +34,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(600);
 /// A step that cannot be undone must be named this often in a row, because status lags behind a node that starts.
 const CONFIRMATIONS: usize = 3;
 /// The time that such a step gets to take effect before it is repeated.
-const REPEAT_AFTER: Duration = Duration::from_secs(8);
+const REPEAT_AFTER: Duration = Duration::from_secs(25);
 /// The recovery fails this long after its last new step. A node may wait 30 seconds before it names one.
 const TIMEOUT: Duration = Duration::from_secs(45);
 
@@ -60,6 +61,12 @@ struct Status {
     node: NodeId,
     client: Client,
     problems: Vec<Problem>,
+}
+
+impl Status {
+    fn lacks_voters(&self) -> bool {
+        self.problems.iter().any(|problem| matches!(problem.step, Step::StartVoters { .. }))
+    }
 }
 
 pub struct Recovery {
@@ -157,9 +164,14 @@ impl Recovery {
         let serving = self.machines.iter().filter(|machine| machine.is_serving());
         let mut statuses =
             Vec::from_iter(join_all(serving.map(|machine| requests::status(machine))).await.into_iter().flatten());
-        statuses.sort_by_key(|status| {
-            status.problems.iter().any(|problem| matches!(problem.step, Step::StartVoters { .. }))
-        });
+        statuses.sort_by_key(Status::lacks_voters);
+        // A node that was removed may still run on the ring that it saved.
+        if let Some(first) = statuses.first().filter(|first| !first.lacks_voters())
+            && statuses.iter().any(Status::lacks_voters)
+            && let Ok(members) = requests::members(first).await
+        {
+            statuses.retain(|status| members.contains(&status.node));
+        }
         if statuses.is_empty() {
             let nodes = self.machines.iter().map(|machine| machine.config.node.id);
             let nodes = nodes.filter(|node| !desk.dead.borrow().contains(node));
@@ -238,6 +250,19 @@ impl Recovery {
         }
     }
 
+    /// Status takes a cluster that was shrunk by force as intended, although its write quorums may be out of reach.
+    async fn add_primaries(&self, status: &Status, members: &[NodeId]) -> Result<(), ClientError> {
+        for machine in &self.machines {
+            let node = machine.config.node.id;
+            if !members.contains(&node) && (machine.has_joined() || machine.lacks_disk()) {
+                self.pending.borrow_mut().push(Step::ReplaceDisk { node });
+            }
+        }
+        requests::join_guests(status).await?;
+        self.recorder.count("step that status does not name: join nodes after a forced removal");
+        Ok(())
+    }
+
     async fn check_health(&self, statuses: &[Status], desk: &Desk, workload: &Workload) -> Result<(), String> {
         let status = statuses.first().ok_or("never healed, and no node answers")?;
         if let Some(status) = statuses.iter().find(|status| !status.problems.is_empty()) {
@@ -248,7 +273,11 @@ impl Recovery {
                 return Err("an operator's earlier action has not ended".into());
             }
             let members = requests::members(status).await?;
-            healthy_ring(&status.client, &members, |report| report.read_only.is_none()).await?;
+            let ring = healthy_ring(&status.client, &members, |report| report.read_only.is_none()).await?;
+            if ring.owners(Partition(0)).len() < usize::from(ring.replication) {
+                let result = self.add_primaries(status, &members).await;
+                return Err(format!("the ring has too few primaries; adding some: {result:?}"));
+            }
             if let Some(node) = members.iter().find(|node| self.machine(**node).has_bad_blocks()) {
                 return Err(format!("node {node} has a damaged store"));
             }

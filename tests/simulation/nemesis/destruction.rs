@@ -1,5 +1,6 @@
 //! The faults that destroy durable data.
 
+use std::cmp::Reverse;
 use std::fmt;
 
 use kv_checkers::history::{Fault, What};
@@ -15,7 +16,7 @@ use crate::home::Copy;
 /// With their weights. Most blocks of a real store hold values.
 const KEYSPACES: [(Keyspace, u32); 6] = [
     (Keyspace::Objects, 5),
-    (Keyspace::Records, 7),
+    (Keyspace::Records, 12),
     (Keyspace::Queues, 2),
     (Keyspace::Pages, 1),
     (Keyspace::Hints, 1),
@@ -114,7 +115,18 @@ impl Nemesis {
     fn targets(&mut self, cluster: &SimCluster) -> Vec<usize> {
         let mut nodes = cluster.may_stop();
         nodes.shuffle(&mut self.rng);
-        let several = self.rng.random_range(1..=cluster.nodes.len());
+        // A node that is cut off is the most likely to have the only copy of a write.
+        let cuts = self
+            .endings
+            .iter()
+            .filter_map(|(_, ending)| if let Ending::Repair(cut) = ending { Some(cut) } else { None });
+        let cut_links = |name: &String| cuts.clone().flatten().filter(|(from, to)| from == name || to == name).count();
+        nodes.sort_by_key(|node| Reverse(cut_links(&cluster.nodes[*node].machine.name)));
+        let several = match self.rng.random_range(0..3) {
+            0 => 1,
+            1 => nodes.len(),
+            _ => self.rng.random_range(1..=cluster.nodes.len()),
+        };
         nodes.truncate(if cluster.plan.is_destructive() { several } else { 1 });
         nodes
     }

@@ -26,8 +26,8 @@ pub use kind::{CLOCK_JUMP_MS, Kind, LeaderFault};
 
 /// The shortest pause between two faults.
 const PAUSE_MIN: Duration = Duration::from_millis(50);
-/// Before this time, the stores have little to lose.
-const DESTRUCTION_START: Duration = Duration::from_secs(3);
+/// Before this time, the shards have written no checkpoint.
+const DESTRUCTION_START: Duration = Duration::from_secs(5);
 const SNAPSHOT_GAP_MAX: Duration = Duration::from_millis(600);
 /// The number of Raft voters. They are the first nodes.
 const VOTERS: usize = 3;

@@ -35,7 +35,7 @@ impl Operator {
         let nodes = Vec::from_iter(victims.iter().map(|victim| victim.node.0));
         self.tell(format!("removes nodes {nodes:?} by force: {result:?}"));
         sleep(AGAIN * self.rng.random_range(0..5)).await;
-        for victim in victims.iter().filter(|_| deed == Deed::ForgetStopped && !self.desk.closing.get()) {
+        for victim in victims.iter().filter(|_| deed == Deed::ForgetStopped) {
             let result = self.client.change(ChangeRequest::Forget { store: victim.store }).await;
             self.tell(format!("forgets node {}: {result:?}", victim.node));
             if result.err().is_none_or(|error| error.outcome_unknown()) {

@@ -5,6 +5,7 @@ use std::time::Duration;
 use kv::client::{Client, ClientError};
 use kv::coordination::registry::{CLUSTER, ClusterRecord};
 use kv::core::id::{NodeId, StoreId};
+use kv::core::ring::change::Standing;
 use kv::wire::change::ChangeRequest;
 use kv::wire::report::{Inspect, Inspection};
 use kv::wire::tree::{TreeAnswer, TreeRequest};
@@ -17,6 +18,7 @@ use serde_json::json;
 use super::Status;
 use crate::explore::census::Census;
 use crate::machine::Machine;
+use crate::operator::{joins, plan};
 use crate::recorder::Recorder;
 
 const TIMEOUT: Duration = Duration::from_secs(5);
@@ -78,4 +80,14 @@ pub async fn set_voters(Status { client, .. }: &Status, voters: &[NodeId]) -> Re
     let record = serde_json::from_slice(&stored.data).expect("the cluster's record is valid");
     let data = json!(ClusterRecord { voters: voters.to_vec(), ..record }).to_string().into();
     client.tree(TreeRequest::Set { path: CLUSTER.into(), data, expected: Some(stored.stat.version) }).await.map(drop)
+}
+
+pub async fn join_guests(Status { client, .. }: &Status) -> Result<(), ClientError> {
+    client.change(ChangeRequest::Clear).await?;
+    let nodes = plan(client).await?.nodes;
+    for action in nodes.iter().filter(|node| node.standing.0 == Standing::Guest).flat_map(joins) {
+        client.change(ChangeRequest::Stage(action)).await?;
+    }
+    let version = plan(client).await?.version;
+    client.change(ChangeRequest::Commit { version, force: false }).await.map(drop)
 }
