@@ -42,7 +42,7 @@ const RARE: &[Mutant] = &[
     Mutant::KeepClaimsWhileSlow,
 ];
 
-/// The mutants of recovery. They have no plan of their own, so they are rare too.
+/// The mutants of recovery. They have no plan of their own.
 const EXPLORED: &[Mutant] = &[
     Mutant::DiscardDamagedReplica,
     Mutant::ReplaceCutStore,
@@ -135,14 +135,14 @@ const RECORDED: &[(Mutant, &[u64])] = &[
     (Mutant::BackupSkipsShard, &[1]),
     (Mutant::ReplyOutOfOrder, &[1]),
     (Mutant::ConfirmUsersUnsaved, &[1]),
-    (Mutant::DiscardDamagedReplica, &[]),
-    (Mutant::ReplaceCutStore, &[]),
-    (Mutant::RefuseCutStore, &[]),
-    (Mutant::TrustCutStore, &[]),
-    (Mutant::GuardOnlyPartitions, &[]),
-    (Mutant::IgnoreAcceptedLoss, &[]),
-    (Mutant::IgnoreDivergedShard, &[]),
-    (Mutant::IgnoreDivergedMetadata, &[]),
+    (Mutant::DiscardDamagedReplica, &[106]),
+    (Mutant::ReplaceCutStore, &[721]),
+    (Mutant::RefuseCutStore, &[355]),
+    (Mutant::TrustCutStore, &[30]),
+    (Mutant::GuardOnlyPartitions, &[382]),
+    (Mutant::IgnoreAcceptedLoss, &[46]),
+    (Mutant::IgnoreDivergedShard, &[246, 179]),
+    (Mutant::IgnoreDivergedMetadata, &[34, 37]),
 ];
 
 /// A plan that exercises the mutated code. The seed determines the rest.
@@ -510,6 +510,13 @@ fn a_slice_of_the_mutants_is_caught() {
     for &(mutant, recorded) in wanted.take_while(|_| started.elapsed() < SLICE_TIME) {
         let is_caught = search(mutant, recorded, SLICE_SEARCH).next().is_some();
         assert!(is_caught, "none of {SLICE_SEARCH} seeds exposes the mutant; repeat with KV_SIM_MUTANT={mutant:?}");
+    }
+}
+
+#[test]
+fn exploration_catches_the_mutants_of_recovery() {
+    for (mutant, recorded) in RECORDED.iter().filter(|(mutant, _)| EXPLORED.contains(mutant) && is_wanted(mutant)) {
+        check(*mutant, recorded).unwrap();
     }
 }
 

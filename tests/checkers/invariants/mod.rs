@@ -7,7 +7,7 @@
 //! | invariant | guarantee | what it checks | mutants |
 //! |---|---|---|---|
 //! | [`lost_writes`] | P1 | every final read returns each acknowledged put, or may have covered it | CountWithoutStoring, DropDot, SendOnlyNewSibling, DropBeforeDrained, RebuildWithoutPush |
-//! | [`last_copy`] | P16 | after the recovery, a write is missing only if a fault destroyed its last copy or an operator accepted the loss | DiscardDamagedReplica, ReplaceCutStore, TrustCutStore, GuardOnlyPartitions |
+//! | [`last_copy`] | P16 | after the recovery, a write is missing only if a fault destroyed its last copy or an operator accepted the loss | ReplaceCutStore, TrustCutStore, GuardOnlyPartitions |
 //! | [`left_empty`] | P1 | a node that has left stores nothing, so its disk can be discarded | LeaveBeforeEmpty |
 //! | [`false_supersession`] | P2 | an unacknowledged put is not lost once it is durable on a disk that stays intact | WriteOvertakesRead |
 //! | [`phantoms`] | P2 | a returned value comes from an earlier put to that key that did not fail, and appears once | RetryPut |
@@ -42,7 +42,7 @@
 //! | [`shut_out`] | docs/operations/security.md | after a user's removal is acknowledged or its certificate expires, only nodes reported as missing serve it | JudgeAtLoginOnly, AwaitOnlyLiveNodes, ConfirmUsersUnsaved |
 //!
 //! With these, the steps that status names do not lead to a healthy cluster: RefuseCutStore, IgnoreAcceptedLoss,
-//! IgnoreDivergedShard, IgnoreDivergedMetadata.
+//! DiscardDamagedReplica, IgnoreDivergedShard, IgnoreDivergedMetadata.
 //!
 //! Four more mutants affect only the coordination service and are caught by `tests/simulation/nookeeper`:
 //! SessionExpiryByLocalClock, LearnerReadAsCurrent, WipedVoterVotesAgain, RolledBackVoterTakesPart.

@@ -50,12 +50,19 @@ fn assert_pass(seeds: &[u64]) {
 
 #[test]
 fn a_sample_passes() {
-    assert_pass(&[1, 10, 70]);
+    assert_pass(&[26, 33, 48, 70, 424]);
 }
 
 #[test]
 fn the_seeds_that_once_failed_pass() {
-    assert_pass(&[46, 71, 90, 125]);
+    assert_pass(&[
+        34,  // After snapshots of all nodes, one never got a session.
+        46,  // A partition without a copy blocked every rebalance.
+        106, // Two damaged replicas of a shard were discarded, although the third was damaged too.
+        355, // Two nodes with cut journals waited for each other.
+        382, // A plan removed the last replica of a shard.
+        503, // A store was rebuilt from others that were damaged too.
+    ]);
 }
 
 #[test]

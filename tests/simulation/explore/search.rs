@@ -35,6 +35,7 @@ fn run_process(seed: u64) -> std::io::Result<(bool, String)> {
     let mut child = Command::new(std::env::current_exe()?)
         .args(["explore::one_seed", "--exact", "--ignored", "--nocapture", "--quiet"])
         .env("KV_SIM_SEED", seed.to_string())
+        .env("RUST_BACKTRACE", "0")
         .stdout(file.try_clone()?)
         .stderr(file.try_clone()?)
         .spawn()?;
@@ -50,6 +51,7 @@ fn run_process(seed: u64) -> std::io::Result<(bool, String)> {
     file.rewind()?;
     file.read_to_string(&mut output)?;
     // The test harness's own summary says nothing new.
+    output = output.replace("running 1 test\n", "");
     output.truncate(output.find("\nfailures:").unwrap_or(output.len()));
     if !status.success() && !output.contains(&replay(seed)) {
         output += &format!("seed {seed} FAILS\nits process ended with {status}\nagain: {}", replay(seed));
