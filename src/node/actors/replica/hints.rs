@@ -23,6 +23,7 @@ use super::turn::{Check, Turn, malformed, unreadable};
 use crate::runtime::env::Env;
 use crate::stats::{Counter, Stats};
 use crate::store::disk::Ticket;
+use crate::store::readable;
 
 /// A scan ends with the copy that reaches this size.
 const SCAN_BYTES_MAX: usize = 16 << 20;
@@ -47,15 +48,15 @@ impl HintGauge {
     pub fn count(engine: &dyn Engine, budget: Budget) -> Result<HintGauge, StorageError> {
         let (mut backlogs, mut after) = (Backlogs::default(), None);
         loop {
-            let hints = engine.scan(Space::Hints, &[], after.as_deref(), SCAN)?;
-            for (key, entry) in &hints {
+            let hints = readable::scan(engine, Space::Hints, &[], after.as_deref(), SCAN)?;
+            for (key, entry) in &hints.entries {
                 if let Some((target, _)) = hint::from_stored(key) {
                     backlogs.change(target, None, Some(Entry::decode(entry)));
                 }
             }
-            match hints.last() {
-                Some((last, _)) if hints.len() == SCAN => after = Some(last.clone()),
-                _ => return Ok(HintGauge { backlogs: Mutex::new(backlogs), budget }),
+            match hints.next {
+                Some(next) => after = Some(next),
+                None => return Ok(HintGauge { backlogs: Mutex::new(backlogs), budget }),
             }
         }
     }
@@ -175,7 +176,7 @@ impl HintStore {
     fn get(&self, stored_hint: &Bytes) -> Result<Option<Entry>, ReplicaError> {
         let entry = match self.in_flight.in_flight(stored_hint) {
             Some(in_flight) => in_flight.record.clone(),
-            None => self.engine.get(Space::Hints, stored_hint).map_err(unreadable)?,
+            None => readable::hint(&*self.engine, stored_hint).map_err(unreadable)?,
         };
         Ok(entry.map(|entry| Entry::decode(&entry)))
     }
@@ -241,7 +242,7 @@ impl HintStore {
     ) -> Result<(Vec<HeldHint>, Option<Bytes>), ReplicaError> {
         let prefix = hint::prefix(target);
         let ScanPage { entries, mut next } =
-            self.engine.scan_page(Space::Hints, &prefix, after.as_deref(), limit).map_err(unreadable)?;
+            readable::scan(&*self.engine, Space::Hints, &prefix, after.as_deref(), limit).map_err(unreadable)?;
         let (mut hints, mut bytes) = (vec![], 0);
         for (stored_hint, _) in entries {
             let Some((_, stored)) = hint::from_stored(&stored_hint) else { continue };

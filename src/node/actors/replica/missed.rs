@@ -34,13 +34,14 @@ impl Missed {
         let missed = Missed::default();
         let mut after = None;
         loop {
-            let notes = engine.scan(Space::Meta, PREFIX, after.as_deref(), SCAN)?;
-            for (target, partition) in notes.iter().filter_map(|(key, _)| parse(key)) {
+            // Anti-entropy also finds the writes whose notes are unreadable.
+            let notes = crate::store::readable::scan(engine, Space::Meta, PREFIX, after.as_deref(), SCAN)?;
+            for (target, partition) in notes.entries.iter().filter_map(|(key, _)| parse(key)) {
                 missed.lock().entry(target).or_default().insert(partition, 0);
             }
-            match notes.last() {
-                Some((last, _)) if notes.len() == SCAN => after = Some(last.clone()),
-                _ => return Ok(missed),
+            match notes.next {
+                Some(next) => after = Some(next),
+                None => return Ok(missed),
             }
         }
     }

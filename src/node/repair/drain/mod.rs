@@ -21,6 +21,7 @@ use kv_core::yielding::PAUSE;
 use kv_storage::{Engine, ScanPage, Space, StorageError};
 
 use crate::actors::replica::HintGauge;
+use crate::store::readable;
 
 /// Keys per storage scan.
 const SCAN: usize = 64;
@@ -76,7 +77,7 @@ fn holds_unhinted(engine: &dyn Engine, partition: Partition, targets: &[StoreId]
     let (mut after, mut seen): (Option<Bytes>, usize) = (None, 0);
     loop {
         let ScanPage { entries: keys, next } =
-            engine.scan_page(Space::Objects, &partition.0.to_be_bytes(), after.as_deref(), SCAN)?;
+            readable::scan(engine, Space::Objects, &partition.0.to_be_bytes(), after.as_deref(), SCAN)?;
         for (stored, _) in &keys {
             if !is_hinted(engine, stored, targets)? {
                 return Ok(true);
@@ -85,19 +86,20 @@ fn holds_unhinted(engine: &dyn Engine, partition: Partition, targets: &[StoreId]
         seen += keys.len();
         match next {
             Some(_) if keys.len() == SCAN && seen < KEYS_MAX => after = next,
+            Some(_) if seen < KEYS_MAX && engine.damage().is_some() => after = next,
             _ => return Ok(next.is_some()),
         }
     }
 }
 
-/// Whether the store has any record, apart from the unreadable ones of the `replicated` partitions. It pauses, because
-/// a drained store has a tombstone for each key.
+/// Whether the store has any record, apart from corrupt ranges and the undecodable records of the `replicated`
+/// partitions. It pauses, because a drained store has a tombstone for each key.
 pub(crate) async fn holds_any(engine: &dyn Engine, replicated: &BTreeSet<Partition>) -> Result<bool, StorageError> {
     let is_replicated =
         |stored: &Bytes| Key::from_stored(stored).is_some_and(|(partition, _)| replicated.contains(&partition));
     let mut after: Option<Bytes> = None;
     loop {
-        let page = engine.scan_page(Space::Objects, &[], after.as_deref(), SCAN)?;
+        let page = readable::scan(engine, Space::Objects, &[], after.as_deref(), SCAN)?;
         let has_record =
             page.entries.iter().any(|(stored, record)| !is_replicated(stored) || Record::decode(record).is_ok());
         if has_record || page.next.is_none() {
@@ -111,7 +113,7 @@ pub(crate) async fn holds_any(engine: &dyn Engine, replicated: &BTreeSet<Partiti
 /// Whether the key has a hint for one of `targets`.
 pub(crate) fn is_hinted(engine: &dyn Engine, stored: &[u8], targets: &[StoreId]) -> Result<bool, StorageError> {
     for target in targets {
-        if engine.get(Space::Hints, &hint::stored(*target, stored))?.is_some() {
+        if readable::hint(engine, &hint::stored(*target, stored))?.is_some() {
             return Ok(true);
         }
     }

@@ -11,6 +11,7 @@ use kv_core::ring::StandIn;
 use super::{Mover, MoverParts};
 use crate::actors::replica::messages::Settle;
 use crate::repair::drain;
+use crate::store::readable;
 
 const LOG_TARGET: &str = "kv::node::transfer::farewell";
 
@@ -27,7 +28,8 @@ impl Mover {
         let change = presence.and_then(|presence| presence.may_say_farewell(self.parts.own, epoch));
         let Some(change) = change.filter(|_| self.is_leaving() && !self.is_checking_emptiness) else { return };
         let MoverParts { engine, hints, missed, .. } = &self.parts;
-        if !hints.targets().is_empty() || !missed.targets().is_empty() {
+        let has_hints = !hints.targets().is_empty() && !readable::are_all_hints_lost(&**engine);
+        if has_hints || !missed.targets().is_empty() {
             return;
         }
         self.is_checking_emptiness = true;

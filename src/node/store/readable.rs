@@ -1,0 +1,62 @@
+//! Reads that step over damage, for work that must pass on whatever is left of a store.
+
+use bytes::Bytes;
+use kv_core::hint;
+use kv_storage::{Engine, Ranges, ScanPage, Space, StorageError, behind_damage};
+
+/// Like [`Ranges::scan_page`], without the corrupt ranges. A page next to one is short or empty.
+pub(crate) fn scan(
+    ranges: &dyn Ranges,
+    space: Space,
+    prefix: &[u8],
+    after: Option<&[u8]>,
+    limit: usize,
+) -> Result<ScanPage, StorageError> {
+    match ranges.scan_page(space, prefix, after, limit) {
+        Err(StorageError::Corrupt { .. }) if limit > 1 => scan(ranges, space, prefix, after, limit / 2),
+        Err(StorageError::Corrupt { .. }) => {
+            Ok(ScanPage { entries: vec![], next: behind_damage(ranges, space, prefix, after) })
+        }
+        page => page,
+    }
+}
+
+/// Whether any readable key with this prefix satisfies `matches`.
+pub(crate) fn any_key(
+    ranges: &dyn Ranges,
+    space: Space,
+    prefix: &[u8],
+    matches: impl Fn(&Bytes) -> bool,
+) -> Result<bool, StorageError> {
+    let mut after = None;
+    loop {
+        let page = scan(ranges, space, prefix, after.as_deref(), 1)?;
+        let is_found = page.entries.iter().any(|(key, _)| matches(key));
+        if is_found || page.next.is_none() {
+            return Ok(is_found);
+        }
+        after = page.next;
+    }
+}
+
+/// A hint that no scan reaches counts as absent. Its copy is then a leftover, which a drain sends to all primaries.
+pub(crate) fn hint(engine: &dyn Engine, stored_hint: &[u8]) -> Result<Option<Bytes>, StorageError> {
+    let read = || {
+        let entry = engine.get(Space::Hints, stored_hint)?;
+        if entry.is_some() && engine.damage().is_some() {
+            engine.scan(Space::Hints, stored_hint, None, 1)?;
+        }
+        Ok(entry)
+    };
+    match read() {
+        Err(StorageError::Corrupt { .. }) => Ok(None),
+        entry => entry,
+    }
+}
+
+/// Whether damage has made every remaining hint undeliverable.
+pub(crate) fn are_all_hints_lost(engine: &dyn Engine) -> bool {
+    let is_lost = |stored: &Bytes| matches!(engine.get(Space::Objects, stored), Err(StorageError::Corrupt { .. }));
+    let is_deliverable = |key: &Bytes| hint::from_stored(key).is_some_and(|(_, stored)| !is_lost(&stored));
+    engine.damage().is_some() && matches!(any_key(engine, Space::Hints, &[], is_deliverable), Ok(false))
+}
