@@ -56,7 +56,7 @@ pub fn print_damage(nodes: &[StorageStatus], output: &mut Output) {
             Some(obstacle) => format!("It cannot rebuild its store yet: {obstacle}."),
             None => "It rebuilds its store from the other replicas if they have the data; see its log.".into(),
         };
-        output.lines(format_args!("\n* Node {} has a damaged table. Check its disk.\n  {advice}", status.node));
+        output.lines(format_args!("\n* Node {} has a damaged store. Check its disk.\n  {advice}", status.node));
     }
 }
 

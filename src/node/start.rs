@@ -169,7 +169,8 @@ impl Node {
 
         let NodeContext { config, cluster, start, shared, replicas, health, impairments, admission, redis, .. } =
             context;
-        let store = LocalStore::new(&shared, connection.presence.clone());
+        let cut = lock(&home).journal_cut();
+        let store = LocalStore::new(&shared, connection.presence.clone(), cut.is_some());
         let ReplicaParts { engine, disk, gate, ring, lease, hints, stats, env, .. } = shared;
         let (sizes, drained) = Default::default();
         let inner = Internals {
@@ -216,7 +217,7 @@ impl Node {
             tasks::spawn(measure_pauses(handle.env.clone(), handle.stats.clone())),
             tasks::spawn(Monitor::new(services.clone(), connection.nookeeper.clone()).run()),
         ];
-        if let Some(cut) = lock(&home).journal_cut() {
+        if let Some(cut) = cut {
             tasks.push(tasks::spawn(journal_cut::report(handle.clone(), cut, Arc::downgrade(&home))));
         }
         if handle.env.has_threads() {

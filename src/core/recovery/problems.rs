@@ -15,6 +15,8 @@ use crate::id::{NodeId, StoreId};
 pub struct Circumstances {
     /// Whether the reporting node has a working session with the coordination service.
     pub is_connected: bool,
+    /// The old and the new voters then each need a majority.
+    pub are_voters_changing: bool,
     pub is_rebalancing: bool,
     pub damage: BTreeMap<NodeId, DamageReport>,
     /// The description of each possible loss that an operator has not dismissed, by the path of its record.
@@ -34,7 +36,7 @@ pub struct DamageReport {
 /// Empty if the cluster is healthy.
 pub fn problems(copies: &Copies, circumstances: &Circumstances) -> Vec<Problem> {
     if !circumstances.is_connected {
-        return vec![of_coordination(copies)];
+        return vec![of_coordination(copies, circumstances.are_voters_changing)];
     }
     let losses = copies.losses();
     let stores = copies.inventory.stores.iter().filter(|(_, facts)| facts.availability != Availability::Gone);
@@ -65,10 +67,10 @@ pub fn problems(copies: &Copies, circumstances: &Circumstances) -> Vec<Problem> 
     problems
 }
 
-fn of_coordination(copies: &Copies) -> Problem {
-    let needed = copies.voters.len() / 2 + 1;
+fn of_coordination(copies: &Copies, are_changing: bool) -> Problem {
     let down = Vec::from_iter(copies.voters.iter().filter(|voter| !voter.is_up()).map(|voter| voter.node));
     let up = copies.voters.len() - down.len();
+    let needed = (copies.voters.len() / 2 + 1).max(if are_changing { up + 1 } else { 0 });
     if up >= needed || down.is_empty() {
         return Problem::new("The queried node is not connected to the coordination service.".into(), Step::Wait);
     }

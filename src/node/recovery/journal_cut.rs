@@ -9,6 +9,7 @@ use std::time::Duration;
 use kv_coordination::registry::losses::LossRecord;
 use kv_core::id::{Epoch, Partition};
 use kv_core::recovery::{Copies, Inventory};
+use kv_core::request::Failure;
 use kv_core::{msgpack, mutant};
 use kv_storage::home::{Home, JournalCut};
 use kv_storage::{Batch, Engine, Space, StorageError};
@@ -66,6 +67,7 @@ pub(crate) async fn report(node: NodeHandle, cut: JournalCut, home: Weak<Mutex<B
     let id = node.config.node.id;
     let description = format!("Node {id} may have lost its latest writes to a damaged journal ({})", cut.detail);
     node.publish_loss(&format!("node-{id}"), description).await;
+    node.inner.store.has_unreported_cut.send_replace(false);
     let clear = move || home.upgrade().map_or(Ok(()), |home| lock(&home).clear_journal_cut());
     if let Err(error) = node.env.workers().read(clear).await {
         log::warn!("the next start will report the damaged journal again: {error}");
@@ -73,6 +75,16 @@ pub(crate) async fn report(node: NodeHandle, cut: JournalCut, home: Weak<Mutex<B
 }
 
 impl NodeHandle {
+    /// A backup must not begin earlier, because only the record keeps it from pruning the complete ones.
+    pub(crate) async fn await_cut_report(&self) -> Result<(), Failure> {
+        let mut has_cut = self.inner.store.has_unreported_cut.subscribe();
+        let reported = has_cut.wait_for(|has_cut| !has_cut);
+        match tokio::time::timeout(self.config.node.timing.request_timeout() / 2, reported).await {
+            Ok(_) => Ok(()),
+            Err(_) => Err(self.unavailable("it must first report a damaged journal to the coordination service")),
+        }
+    }
+
     /// Resolves once the coordination service has the record.
     #[doc(hidden)]
     pub async fn publish_loss(&self, name: &str, description: String) {

@@ -23,8 +23,8 @@ use kv_coordination::nookeeper::Nookeeper;
 use kv_coordination::registry::{self, RingMember, View, rebuild};
 use kv_core::id::{ClusterId, NodeId, Partition, Start, StoreId};
 use kv_core::mutant;
-use kv_core::recovery::{self, Copies, DamageReport, Inventory, Step};
-use kv_storage::{Engine, Space, StorageError, behind_damage};
+use kv_core::recovery::{self, Availability, Copies, DamageReport, Inventory, Step, StoreFacts};
+use kv_storage::{Engine, Space, StorageError};
 use kv_wire::dial::dial;
 use kv_wire::handshake::{Hello, Role};
 use tokio::time::sleep;
@@ -38,6 +38,7 @@ use crate::groups::{GroupFault, Services};
 use crate::redis::Feature;
 use crate::repair::anti_entropy::messages::PushAll;
 use crate::runtime::env::{Moment, now};
+use crate::store::readable;
 
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// How long a node whose store cannot be opened waits for the others before it asks an operator to replace it.
@@ -73,7 +74,7 @@ enum Obstacle {
     InUse,
     #[error("a transactional bucket has no leader or lacks another replica")]
     Group,
-    #[error("it has writes that it could not pass on to the other nodes yet")]
+    #[error("it has writes that it could not pass on to the other nodes yet; --new-disk would give them up")]
     Unsent,
 }
 
@@ -252,9 +253,9 @@ impl Rebuild {
         }
         let is_changing = self.nookeeper.as_ref().is_some_and(|nookeeper| nookeeper.status().changing);
         if is_changing || !copies.has_majority_without(own) {
-            let other = copies.running_nodes().into_iter().find(|node| *node != self.node());
             let is_only_voter = copies.voters.len() == 1 && view.roster().voters.len() < 3;
-            return Err(other.filter(|_| is_only_voter).map_or(Obstacle::NeededVoter, Obstacle::OnlyVoter));
+            let successor = next_voter(copies, own).filter(|_| is_only_voter);
+            return Err(successor.map_or(Obstacle::NeededVoter, Obstacle::OnlyVoter));
         }
         if view.running().is_some() {
             return Err(Obstacle::Rebalance);
@@ -297,11 +298,14 @@ impl Rebuild {
         let view = services.node.ring.load_full();
         let engine = services.engine.clone();
         let store = self.start.store;
+        let has_hints = !hints.targets().is_empty();
         let has_strays = services.node.env.workers().read(move || {
             let mut partitions = (0..view.ring.partitions()).map(|number| Partition(number as u16));
-            partitions.any(|partition| !view.ring.owns(store, partition, u8::MAX) && may_have_keys(&*engine, partition))
+            has_hints && !readable::are_all_hints_lost(&*engine)
+                || partitions
+                    .any(|partition| !view.ring.owns(store, partition, u8::MAX) && may_have_keys(&*engine, partition))
         });
-        if has_strays.await || !hints.targets().is_empty() { Err(Obstacle::Unsent) } else { Ok(()) }
+        if has_strays.await { Err(Obstacle::Unsent) } else { Ok(()) }
     }
 
     async fn lock(&self) -> Result<(), Obstacle> {
@@ -325,6 +329,16 @@ impl Rebuild {
     }
 }
 
+/// A node that can take over the only vote. One that is about to rebuild its own store would only pass it back.
+fn next_voter(copies: &Copies, own: StoreId) -> Option<NodeId> {
+    let is_suitable = |(store, facts): &(&StoreId, &StoreFacts)| {
+        let is_damaged = facts.report.as_ref().is_some_and(|report| report.is_damaged);
+        let waits_for_this = || copies.check_others(own).is_ok() && copies.check_others(**store).is_err();
+        **store != own && facts.availability == Availability::Up && (!is_damaged || waits_for_this())
+    };
+    copies.inventory.stores.iter().find(is_suitable).map(|(_, facts)| facts.node)
+}
+
 fn other_replicas(copies: &Copies, own: StoreId) -> BTreeSet<StoreId> {
     copies.sets_of(own).flat_map(|set| set.others(own)).map(|other| other.store).collect()
 }
@@ -336,14 +350,5 @@ async fn push_all(services: &Services) -> Result<(), Obstacle> {
 
 /// Ignores a corrupt range, which a scan also meets if it belongs to a neighboring partition.
 fn may_have_keys(engine: &dyn Engine, partition: Partition) -> bool {
-    let prefix = partition.0.to_be_bytes();
-    let first = |after: Option<&[u8]>| engine.scan(Space::Objects, &prefix, after, 1);
-    let found = match first(None) {
-        Err(StorageError::Corrupt { .. }) => match behind_damage(engine, Space::Objects, &prefix, None) {
-            Some(after) => first(Some(&after)),
-            None => return false,
-        },
-        found => found,
-    };
-    !found.is_ok_and(|entries| entries.is_empty())
+    !matches!(readable::any_key(engine, Space::Objects, &partition.0.to_be_bytes(), |_| true), Ok(false))
 }

@@ -8,6 +8,7 @@ use kv_coordination::registry::{self, View, change, rebuild};
 use kv_core::recovery::{Circumstances, Losses, Problem, problems};
 use kv_core::request::Failure;
 use kv_wire::boxed;
+use kv_wire::report::ServiceReport;
 use tokio::time::timeout;
 
 use crate::NodeHandle;
@@ -25,7 +26,11 @@ impl NodeHandle {
             Ok(Some((view, circumstances))) => {
                 problems(&self.survey_copies(view.inventory(), None).await, &circumstances)
             }
-            _ => problems(&self.copies().await, &Circumstances::default()),
+            _ => {
+                let are_voters_changing =
+                    matches!(self.gateway.service(), Some(ServiceReport::Nookeeper(service)) if service.changing);
+                problems(&self.copies().await, &Circumstances { are_voters_changing, ..Circumstances::default() })
+            }
         }
     }
 
@@ -67,7 +72,7 @@ impl NodeHandle {
         }
     }
 
-    fn unavailable(&self, reason: &str) -> Failure {
+    pub(super) fn unavailable(&self, reason: &str) -> Failure {
         Failure::Unavailable { node: self.config.node.id, reason: reason.into() }
     }
 }
@@ -77,6 +82,7 @@ async fn read_circumstances(session: &dyn Session) -> Result<(View, Circumstance
     let view = registry::read(session).await?;
     let circumstances = Circumstances {
         is_connected: true,
+        are_voters_changing: false,
         is_rebalancing: view.running().is_some(),
         damage: rebuild::damage_reports(session).await?,
         past_losses: LossRecord::descriptions(session).await?,

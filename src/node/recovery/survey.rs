@@ -11,6 +11,7 @@ use kv_storage::Engine;
 use kv_wire::boxed;
 use kv_wire::peer::{PeerRequest, PeerResponse};
 use kv_wire::report::ServiceReport;
+use tokio::sync::watch;
 
 use super::scrub::Scrub;
 use crate::NodeHandle;
@@ -27,16 +28,19 @@ pub(crate) struct LocalStore {
     pub(super) engine: Weak<dyn Engine>,
     pub(super) presence: Watched,
     pub(super) scrub: Mutex<Scrub>,
+    /// Whether the coordination service has yet to learn of a cut journal.
+    pub(super) has_unreported_cut: watch::Sender<bool>,
     gate: Arc<Gate>,
     needs_sync: Arc<NeedsSync>,
 }
 
 impl LocalStore {
-    pub fn new(parts: &ReplicaParts, presence: Watched) -> LocalStore {
+    pub fn new(parts: &ReplicaParts, presence: Watched, has_cut: bool) -> LocalStore {
         LocalStore {
             engine: Arc::downgrade(&parts.engine),
             presence,
             scrub: Mutex::default(),
+            has_unreported_cut: watch::Sender::new(has_cut),
             gate: parts.gate.clone(),
             needs_sync: parts.needs_sync.clone(),
         }

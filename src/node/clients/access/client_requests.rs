@@ -80,6 +80,7 @@ impl NodeHandle {
                 ClientRequest::Workload => Ok(ClientResponse::Workload(self.workload(caller).await?)),
                 ClientRequest::Backup(command) => {
                     if command == BackupCommand::Take {
+                        self.await_cut_report().await?;
                         caller.began("backup");
                     }
                     self.inner.archivist.send(RunCommand(command)).await.map_err(|_| Failure::ShuttingDown)

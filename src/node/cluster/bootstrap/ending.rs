@@ -115,6 +115,8 @@ impl Ending {
                 "{refusal}. The new store has copied this one's partitions from the other nodes. Nothing here was \
                  changed. To use store {by}, set data_dir to its directory or unmount the disk that hides it"
             ))),
+            // On a Raft link, only a forgotten store gets this refusal.
+            Refusal::NotAMember { store } => Some(Verdict::Forgotten { store: *store }.into()),
             // Other refusals may only mean that another process now has a member's address.
             _ => None,
         }
