@@ -43,6 +43,7 @@ mod left_while_down;
 mod listing;
 mod listing_long;
 mod liveness;
+mod lost_disks;
 mod made_apart;
 mod majority_down;
 mod manual;

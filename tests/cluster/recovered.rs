@@ -83,8 +83,8 @@ async fn one_survivor_is_enough() {
     alone.put("new", "1").w(1).strict().await.unwrap();
 
     // The lost nodes start empty and become voters again.
-    nodes.run(1);
-    nodes.run(2);
+    nodes.run_on_new_disk(1);
+    nodes.run_on_new_disk(2);
     leads(&alone, 1, &[1, 2, 3]).await;
     nodes.wait_until_linked().await;
     the_tree_is_kept(&nodes);

@@ -198,7 +198,7 @@ async fn recovery_from_a_lost_majority_keeps_the_data_of_the_survivor() {
     .await;
     for id in [1, 2] {
         nodes.cluster.wipe(id);
-        nodes.cluster.run(id);
+        nodes.cluster.run_on_new_disk(id);
     }
     until_healthy(&nodes).await;
     assert_readable(&client, &keys).await;

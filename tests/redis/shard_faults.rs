@@ -110,6 +110,7 @@ async fn a_shard_without_a_majority_stops_no_other_and_recovers() {
 
     for id in pair {
         nodes.cluster.wipe(id);
+        nodes.cluster.run_on_new_disk(id);
     }
     nodes.run_all().await;
     balanced(&nodes).await;

@@ -80,6 +80,13 @@ impl Cluster {
         thread::scope(|scope| scope.spawn(start).join()).unwrap().unwrap();
     }
 
+    /// Starts a node as with `--new-disk`.
+    pub fn run_on_new_disk(&mut self, id: u32) {
+        let mut server = Cluster::server();
+        server.env("KV_NEW_DISK", "true");
+        self.spawn(id, server).unwrap();
+    }
+
     /// A `kv-server` command without arguments. Uses the binary in `KV_BIN` if set, otherwise this build's.
     pub fn server() -> Command {
         let built = crate::programs::built("kv-server");
