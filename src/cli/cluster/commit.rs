@@ -149,20 +149,20 @@ mod tests {
     #[test]
     fn force_overrides_only_safety_checks() {
         let leave = plan_of(&[Action::Leave { node: NodeId(3) }]);
-        assert!(refused(&leave, false).unwrap().to_string().contains(&leave.refusals[0].refusal.to_string()));
-        assert!(refused(&leave, true).is_none());
+        assert!(refused(&leave, false, false).unwrap().to_string().contains(&leave.refusals[0].refusal.to_string()));
+        assert!(refused(&leave, true, false).is_none());
         let unknown = plan_of(&[Action::Join { node: NodeId(9) }]);
         let reason = Refusal::Unknown { node: NodeId(9) }.to_string();
-        assert!(refused(&unknown, true).unwrap().to_string().contains(&reason));
+        assert!(refused(&unknown, true, false).unwrap().to_string().contains(&reason));
     }
 
     #[test]
     fn only_removals_can_be_committed_during_a_rebalance() {
         let mut join = plan_of(&[Action::Join { node: NodeId(4) }]);
-        assert!(refused(&join, false).is_none());
+        assert!(refused(&join, false, false).is_none());
         join.running = Some(3);
-        assert!(refused(&join, false).unwrap().to_string().contains("rebalance 3 is in progress"));
+        assert!(refused(&join, false, false).unwrap().to_string().contains("rebalance 3 is in progress"));
         join.actions = vec![Action::Remove { node: NodeId(2) }];
-        assert!(refused(&join, false).is_none());
+        assert!(refused(&join, false, false).is_none());
     }
 }
