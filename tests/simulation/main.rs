@@ -1,8 +1,8 @@
 //! Deterministic cluster simulation. One seed drives complete nodes, a workload, a nemesis and an operator that changes
 //! the ring. The resulting history is checked against [`kv_checkers::invariants`].
 //!
-//! `make explore` runs random plans, and `make sim` the fixed ones. A failure prints how to reproduce it. The tests here
-//! run a few seeds, and check that runs are deterministic and that mutants are caught.
+//! `make explore` runs random plans, and `make sim` the fixed ones. A failure prints how to reproduce it. The tests
+//! here run a few seeds, and check that runs are deterministic and that mutants are caught.
 
 #[path = "../../src/bin/kv-server/allocator.rs"]
 mod allocator;

@@ -6,8 +6,8 @@
 //! - the operator accepted the loss of its partition or shard; or
 //! - a replica of its shard returned to a snapshot without it, and status reported an abandoned history.
 //!
-//! A copy that a node discarded or quarantined is no excuse. A delete leaves nothing to search the disks for, so it must
-//! last only if the faults hit fewer stores than its quorum.
+//! A copy that a node discarded or quarantined is no excuse. A delete leaves nothing to search the disks for, so it
+//! must last only if the faults hit fewer stores than its quorum.
 
 use std::collections::{BTreeMap, BTreeSet};
 

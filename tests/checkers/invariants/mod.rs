@@ -56,7 +56,8 @@
 //!
 //! Checking time is quadratic in the operations per key: 1,000 take a third of a second in a debug build.
 //!
-//! Most checks assume that the nemesis destroys fewer than W replicas of any write. [`check_after_losses`] runs the others.
+//! Most checks assume that the nemesis destroys fewer than W replicas of any write. [`check_after_losses`] runs the
+//! others.
 
 mod calls;
 mod causality;
