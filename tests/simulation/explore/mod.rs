@@ -56,12 +56,15 @@ fn a_sample_passes() {
 #[test]
 fn the_seeds_that_once_failed_pass() {
     assert_pass(&[
-        34,  // After snapshots of all nodes, one never got a session.
-        46,  // A partition without a copy blocked every rebalance.
-        106, // Two damaged replicas of a shard were discarded, although the third was damaged too.
-        355, // Two nodes with cut journals waited for each other.
-        382, // A plan removed the last replica of a shard.
-        503, // A store was rebuilt from others that were damaged too.
+        34,            // After snapshots of all nodes, one never got a session.
+        46,            // A partition without a copy blocked every rebalance.
+        106,           // Two damaged replicas of a shard were discarded, although the third was damaged too.
+        355,           // Two nodes with cut journals waited for each other.
+        382,           // A plan removed the last replica of a shard.
+        503,           // A store was rebuilt from others that were damaged too.
+        1002,          // A bad block among the hints blocked a rebuild.
+        2014,          // Two damaged nodes passed the only vote back and forth.
+        1798854414741, // A learner never found out that it was rolled back.
     ]);
 }
 

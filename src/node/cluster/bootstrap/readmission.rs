@@ -2,7 +2,8 @@
 //!
 //! After a forced recovery, or a return to old volume snapshots, the coordination service may not know a store that
 //! joined later. That store asks to be admitted again, and keeps its data. A node that keeps running during a forced
-//! recovery also learns of it here, because its Raft replica calls only the former voters.
+//! recovery also learns of it here, because its Raft replica calls only the former voters. So does a learner that was
+//! rolled back or forgotten, which calls only its former leader.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,7 +15,7 @@ use kv_wire::join::{Join, Joined};
 use tokio::time::sleep;
 
 use super::join_client::JoinClient;
-use super::{Bootstrap, Reception};
+use super::{Bootstrap, Ending, Reception};
 
 /// The silence of the leader after which the node asks its peers, and the pause between rounds.
 const INTERVAL: Duration = Duration::from_secs(5);
@@ -62,7 +63,7 @@ impl Readmission {
         // A join request names no cluster, so a handshake as a member must first show that this is the right one.
         match self.client.probe(address).await {
             Ok(peer) if peer.cluster == own.cluster && peer.generation == own.generation => {}
-            Err(DialError::Refused(refusal @ Refusal::Recovered { .. })) => {
+            Err(DialError::Refused(refusal)) if Ending::of_refusal(&refusal).is_some() => {
                 self.nookeeper.note_refusal(refusal);
                 return true;
             }
