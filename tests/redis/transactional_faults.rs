@@ -89,8 +89,8 @@ fn damage(nodes: &Nodes, id: u32, kind: u8) {
     engine.sync().unwrap();
 }
 
-async fn until_rebuilt(nodes: &Nodes, id: u32) {
-    nodes.cluster.until_logged(id, "discarding").await;
+async fn until_rebuilt(nodes: &Nodes, id: u32, message: &str) {
+    nodes.cluster.until_logged(id, message).await;
     assert!(nodes.cluster.log(id).contains("replica is damaged"));
     nodes.healthy_leader(0).await;
 }
@@ -106,7 +106,7 @@ async fn a_replica_with_a_damaged_log_or_record_is_rebuilt() {
     nodes.cluster.kill(&[first]);
     damage(&nodes, first, b'l');
     nodes.run_all().await;
-    until_rebuilt(&nodes, first).await;
+    until_rebuilt(&nodes, first, "discarding").await;
 
     // A backup forces a checkpoint.
     let client = nodes.cluster.patient_client().await;
@@ -123,7 +123,7 @@ async fn a_replica_with_a_damaged_log_or_record_is_rebuilt() {
     assert!(error.starts_with("-NOREPLICAS") && error.contains("damaged"), "{error}");
     until_true("a healthy replica leads", async || redis.last_reply("GET key").await == "value").await;
     nodes.run_all().await;
-    until_rebuilt(&nodes, second).await;
+    until_rebuilt(&nodes, second, "replica is repaired").await;
     redis.expect("KV.QUORUM W 3; SET last 1", "OK").await;
     nodes.connect(second).await.expect("KV.QUORUM R 1; MGET key other", "[value, value]").await;
 }

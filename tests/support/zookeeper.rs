@@ -133,6 +133,15 @@ impl Server {
     /// Sends SIGSTOP: connections stay open but get no response.
     pub fn pause(&self) {
         self.signal(Signal::STOP);
+        // The threads stop one by one, and the server may answer until the last has.
+        let (_, process) = self.running.as_ref().expect("a running server");
+        let tasks = format!("/proc/{}/task", process.as_raw_nonzero());
+        let runs = |task: std::fs::DirEntry| {
+            std::fs::read_to_string(task.path().join("stat")).is_ok_and(|stat| !stat.contains(") T "))
+        };
+        while std::fs::read_dir(&tasks).is_ok_and(|tasks| tasks.flatten().any(runs)) {
+            std::thread::sleep(Duration::from_millis(1));
+        }
     }
 
     pub fn resume(&self) {
