@@ -47,7 +47,7 @@ impl Group {
     pub(crate) fn describe(&self, report: &mut StoreReport) {
         let Some(spec) = self.host.spec() else { return };
         let awaits_acceptance = spec.phase == Phase::Recovering && lock(&self.local).blocked_since == Some(spec.since);
-        if awaits_acceptance || self.is_beyond_repair() {
+        if (awaits_acceptance || self.is_beyond_repair()) && !self.host.is_loss_accepted() {
             report.blocked_groups.insert(spec.id);
         }
         let state = match self.replica_status() {

@@ -1,8 +1,8 @@
 //! Runs a node's replica of one group.
 //!
-//! A replica with damaged records keeps voting during its [repair](crate::repair). One whose log is damaged or cannot be
-//! trusted stops, and `placement` replaces it. A read error that shows no damage only stops the replica until it can be
-//! opened again.
+//! A replica with damaged records keeps voting during its [repair](crate::repair). One whose log is damaged or cannot
+//! be trusted stops, and `placement` replaces it. A read error that shows no damage only stops the replica until it can
+//! be opened again.
 
 mod placement;
 

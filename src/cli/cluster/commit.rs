@@ -53,7 +53,12 @@ impl Commit {
             true => recovery::losses(&changes.client, ClientRequest::Losses).await?,
             false => Losses::default(),
         };
-        let has_plan = losses.is_empty() || !planned.plan.actions.is_empty();
+        let has_plan = !self.accept_loss || !planned.plan.actions.is_empty();
+        if !has_plan && losses.is_empty() {
+            return Err(CliError::Usage(
+                "nothing was committed: no loss awaits acceptance, and nothing is staged".into(),
+            ));
+        }
         if !output.is_json() {
             if has_plan {
                 plan::print(&planned, &changes.cluster, output);

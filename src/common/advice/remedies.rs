@@ -31,8 +31,8 @@ pub fn for_refusal(refusal: &Refusal, cluster: &str) -> String {
             format!("Add a node from another zone in the same plan (`{kv_cluster} join`), or commit with --force.")
         }
         Refusal::NoSource { .. } => format!(
-            "Start one of their primaries; `{kv_cluster} status` shows which nodes are down. If all are lost, commit with \
-             --accept-loss."
+            "Start one of their primaries; `{kv_cluster} status` shows which nodes are down. If all are lost, \
+             commit with --accept-loss."
         ),
         Refusal::NoOwners => {
             format!("Add a node in the same plan (`{kv_cluster} join`). This cannot be forced.")

@@ -238,7 +238,8 @@ impl Inventory {
                 let write_quorum = stores.len() / 2 + 1;
                 // The voters of a group change before the ring shows it.
                 let votes = |store: &&StoreId| self.stores.get(store).and_then(reported) == Some(CopyState::Whole);
-                stores.extend(slice.others().iter().filter(votes));
+                let founds = |store: &&StoreId| slice.since <= spec.group.since && spec.group.founders.contains(store);
+                stores.extend(slice.others().iter().filter(|store| votes(store) || founds(store)));
                 let state = |facts: &StoreFacts| reported(facts).unwrap_or(CopyState::Whole);
                 sets.push(ReplicaSet {
                     id: SetId::Shard(ShardId { bucket: bucket.clone(), group, slots: spec.slots }),

@@ -217,8 +217,8 @@ impl Replica {
         }
     }
 
-    /// Terms never decrease along a log, so no entry that agrees with the last applied one has a later term before it or
-    /// an earlier term after it. [Elections](crate::election) give a new history terms of its own.
+    /// Terms never decrease along a log, so no entry that agrees with the last applied one has a later term before it
+    /// or an earlier term after it. [Elections](crate::election) give a new history terms of its own.
     fn is_contradicted_by(&self, message: &RaftMessage) -> bool {
         let Some(applied) = self.machine.applied() else { return false };
         let term = applied.leader_id.term;

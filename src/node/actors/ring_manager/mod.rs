@@ -111,8 +111,8 @@ impl RingManager {
                 if epoch < published {
                     return Err(NotPublished::Older { epoch, published });
                 }
-                // A ring that release 0.1.4 has cached lacks the shards, and one from a discarded history may have other
-                // buckets.
+                // A ring that release 0.1.4 has cached lacks the shards, and one from a discarded history may have
+                // other buckets.
                 if epoch == published && ring.load().buckets == buckets {
                     return Ok(());
                 }
