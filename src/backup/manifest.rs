@@ -1,5 +1,7 @@
 //! The manifest of a backup.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 use kv_client::Backup;
 use kv_core::bucket::{BucketMap, BucketSettings};
@@ -16,7 +18,6 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use crate::compat::ManifestBuckets;
 use crate::gap::{Gap, Scope};
-use crate::losses::LossIds;
 use crate::objects::Entry;
 
 pub const MANIFEST: &str = "manifest.json";
@@ -72,8 +73,8 @@ pub struct Manifest {
     #[serde(default)]
     pub gaps: Vec<Gap>,
     /// The possible data losses that the cluster had reported before the backup began.
-    #[serde(default, skip_serializing_if = "LossIds::is_empty")]
-    pub losses: LossIds,
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub losses: BTreeSet<String>,
     /// `None` if an earlier release wrote the backup.
     #[serde(default)]
     pub longest_names: Option<NameLengths>,
