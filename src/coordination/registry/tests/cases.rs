@@ -142,6 +142,9 @@ async fn predecessor_is_known_before_registering() {
     assert_eq!(before(&fresh(2, 0xbb)).await, Some(old));
     let other = open(&service).await;
     register(&*other, &fresh(1, 0xa), 2).await.unwrap();
+    assert_eq!(before(&fresh(2, 0xbb)).await, Some(old), "a write may be only on nodes 2 and 3");
+    let third = open(&service).await;
+    register(&*third, &fresh(3, 0xc), 3).await.unwrap();
     assert_eq!(before(&fresh(2, 0xbb)).await, Some(Predecessor { is_held_elsewhere: true, ..old }));
     assert_eq!(before(&fresh(4, 0xd)).await, None, "it is new");
 }
