@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use kv_coordination::nookeeper::Nookeeper;
 use kv_wire::dial::DialError;
-use kv_wire::handshake::{Keeper, Refusal};
+use kv_wire::handshake::Keeper;
 use kv_wire::join::{Join, Joined};
 use tokio::time::sleep;
 
