@@ -188,6 +188,7 @@ async fn a_new_disk_is_ready_once_another_node_can_stop() {
     until_listening(&nodes.http(3).0).await;
     nodes.http(3).until_answers("/health/ready", 503, "copying its data").await;
     assert!(!cli(&nodes, "status").to_lowercase().contains("node 0"));
+    cli(&nodes, "cluster rate --transfer 32MiB");
     nodes.http(3).until_answers("/health/ready", 200, "").await;
     nodes.cluster.stop(2).await;
     assert_has_all_keys(&nodes, 1).await;
