@@ -101,7 +101,9 @@ impl Supervisor {
 
     /// Writes the first entry of a generation.
     async fn found(&mut self, spec: &GroupSpec) -> Result<(), String> {
-        if self.may_have_founded(spec).await {
+        // A recovery never chooses an excluded replica, so this one may have lost entries since it was chosen.
+        let is_excluded = spec.generation > 0 && self.host.keeps_replicas() && lock(&self.group.local).is_excluded;
+        if is_excluded || self.may_have_founded(spec).await {
             self.retire().await?;
             return self.create(spec, self.id(self.host.random()), None).await;
         }
@@ -115,14 +117,26 @@ impl Supervisor {
         self.retire().await?;
         let retired = lock(&self.group.local).retired.clone();
         match retired {
-            Some(retired) if retired.is_running => self.create(spec, retired.id, Some([retired.id].into())).await,
-            // It has become unreadable since then, so the recovery must choose again.
+            Some(retired) if retired.is_running && !self.is_behind_after_cut(&retired).await => {
+                self.create(spec, retired.id, Some([retired.id].into())).await
+            }
+            // It has become unreadable or shorter since then, so the recovery must choose again.
             Some(_) => self.create(spec, self.id(self.host.random()), None).await,
             None => {
                 let id = self.id(self.host.random());
                 self.create(spec, id, Some([id].into())).await
             }
         }
+    }
+
+    /// Whether this store's journal was cut, and another store has a longer log.
+    async fn is_behind_after_cut(&self, own: &ReplicaStatus) -> bool {
+        if self.last_cut.is_none() || !self.host.keeps_replicas() {
+            return false;
+        }
+        let statuses: Vec<_> = self.host.statuses(self.host.targets().into_iter().collect()).collect().await;
+        let mut replicas = statuses.iter().flatten().flat_map(|status| status.replicas());
+        replicas.any(|replica| replica.is_healthy() && replica.position() > own.position())
     }
 
     /// Whether the store may have begun this generation before, and has lost that.

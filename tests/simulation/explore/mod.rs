@@ -65,6 +65,7 @@ fn the_seeds_that_once_failed_pass() {
         1002,          // A bad block among the hints blocked a rebuild.
         2014,          // Two damaged nodes passed the only vote back and forth.
         1798854414741, // A learner never found out that it was rolled back.
+        1798857106447, // A recovery chose a replica whose journal was then cut.
     ]);
 }
 
