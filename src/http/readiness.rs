@@ -84,7 +84,11 @@ impl Readiness {
             return recovery;
         }
         let copies = node.copies().await;
+        let was_running = cached.is_some_and(|(_, recovery)| recovery == Recovery::Running);
+        let has_replaced_store = node.ring.load().ring.node(NodeId::NONE).is_some();
         let recovery = match copies.recovering_nodes() {
+            // Until the rebalance ends, writes also need a quorum of the former owners, which include the lost store.
+            nodes if nodes.is_empty() && was_running && has_replaced_store => Recovery::Running,
             nodes if !nodes.contains(&node.config.node.id) => Recovery::Complete,
             nodes if nodes == copies.running_nodes() => Recovery::RunningEverywhere,
             _ => Recovery::Running,
