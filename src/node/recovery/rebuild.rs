@@ -207,7 +207,10 @@ impl Rebuild {
     async fn verify_others(&self, services: &Services, copies: &Copies, since: Moment) -> Result<(), Obstacle> {
         let own = self.start.store;
         let must_answer = services.node.redis.gate.allows(Feature::Version8);
-        while !mutant!(DiscardDamagedReplica) {
+        loop {
+            if mutant!(DiscardDamagedReplica) {
+                break;
+            }
             let verification = Verification { stores: other_replicas(copies, own), within: since.elapsed() };
             let copies =
                 services.node.survey_copies(self.read_registry().await?.inventory(), Some(&verification)).await;
