@@ -184,6 +184,26 @@ pub trait Ranges: Send + Sync {
         }
         Ok(page)
     }
+
+    /// Like [`Ranges::scan_page`], without the entries that corruption makes unreadable. It is slow, so use it only
+    /// after a scan has failed.
+    #[doc(hidden)]
+    fn scan_readable(
+        &self,
+        space: Space,
+        prefix: &[u8],
+        after: Option<&[u8]>,
+        limit: usize,
+    ) -> Result<ScanPage, StorageError> {
+        match self.scan_page(space, prefix, after, limit) {
+            Err(StorageError::Corrupt { .. }) if limit > 1 => self.scan_readable(space, prefix, after, limit / 2),
+            Err(StorageError::Corrupt { .. }) => {
+                let reads = |place: &[u8]| self.scan(space, prefix, Some(place), 1).is_ok();
+                Ok(ScanPage { entries: vec![], next: first_readable(prefix, after, &reads) })
+            }
+            page => page,
+        }
+    }
 }
 
 /// An ordered, durable map. All methods may block on the disk; do not call [`apply`](Engine::apply) or
@@ -281,15 +301,18 @@ pub trait Engine: Ranges + 'static {
 ///
 /// The keys in the corrupt range are unknown, so this bisects the key space with one-entry scans.
 pub fn behind_damage(held: &dyn Ranges, space: Space, prefix: &[u8], after: Option<&[u8]>) -> Option<Bytes> {
+    first_readable(prefix, after, &|place| held.scan(space, prefix, Some(place), 1).is_ok())
+}
+
+fn first_readable(prefix: &[u8], after: Option<&[u8]>, reads: &dyn Fn(&[u8]) -> bool) -> Option<Bytes> {
     /// The search's resolution, in bytes beyond the length of the last readable key.
     const FINER: usize = 64;
-    let from = after.unwrap_or(prefix);
+    let from = after.unwrap_or(prefix).max(prefix);
     let length = from.len().max(prefix.len()) + FINER;
     let fill = |bytes: &[u8], with: u8| -> Vec<u8> {
         bytes.iter().copied().chain(std::iter::repeat(with)).take(length).collect()
     };
     let (mut damaged, mut readable) = (fill(from, 0), fill(prefix, u8::MAX));
-    let reads = |place: &[u8]| held.scan(space, prefix, Some(place), 1).is_ok();
     if !reads(&readable) {
         return None;
     }

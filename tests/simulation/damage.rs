@@ -7,6 +7,7 @@ use std::sync::{Arc, Mutex};
 use bytes::Bytes;
 use kv::storage::memory::MemoryDisk;
 use kv::storage::{Batch, Engine, Ranges, Space, StorageError};
+use kv_storage::ScanPage;
 use kv_test_support::lock::lock;
 use rand::Rng;
 use rand::rngs::StdRng;
@@ -51,7 +52,7 @@ impl Keyspace {
     }
 }
 
-/// As in an LSM tree, a key that is written again can be read, but no scan ever passes the block.
+/// As in an LSM tree, a key that is written again can be read, but no ordinary scan passes the block.
 #[derive(Clone)]
 struct BadBlock {
     space: Space,
@@ -163,6 +164,18 @@ impl<R: Ranges + ?Sized> Ranges for Damageable<R> {
             block.space == space && starts_before_end && reaches_start
         };
         if lock(&self.damage).blocks.iter().any(is_met) { self.fail() } else { Ok(entries) }
+    }
+
+    fn scan_readable(
+        &self,
+        space: Space,
+        prefix: &[u8],
+        after: Option<&[u8]>,
+        limit: usize,
+    ) -> Result<ScanPage, StorageError> {
+        let mut page = self.inner.scan_page(space, prefix, after, limit)?;
+        page.entries.retain(|(key, _)| lock(&self.damage).is_readable(space, key));
+        Ok(page)
     }
 }
 

@@ -2,4 +2,4 @@
 
 pub mod disk;
 pub mod pages;
-pub(crate) mod readable;
+pub mod readable;

@@ -2,10 +2,10 @@
 
 use bytes::Bytes;
 use kv_core::hint;
-use kv_storage::{Engine, Ranges, ScanPage, Space, StorageError, behind_damage};
+use kv_storage::{Engine, Ranges, ScanPage, Space, StorageError};
 
-/// Like [`Ranges::scan_page`], without the corrupt ranges. A page next to one is short or empty.
-pub(crate) fn scan(
+/// Like [`Ranges::scan_page`], without the unreadable entries.
+pub fn scan(
     ranges: &dyn Ranges,
     space: Space,
     prefix: &[u8],
@@ -13,10 +13,7 @@ pub(crate) fn scan(
     limit: usize,
 ) -> Result<ScanPage, StorageError> {
     match ranges.scan_page(space, prefix, after, limit) {
-        Err(StorageError::Corrupt { .. }) if limit > 1 => scan(ranges, space, prefix, after, limit / 2),
-        Err(StorageError::Corrupt { .. }) => {
-            Ok(ScanPage { entries: vec![], next: behind_damage(ranges, space, prefix, after) })
-        }
+        Err(StorageError::Corrupt { .. }) => ranges.scan_readable(space, prefix, after, limit),
         page => page,
     }
 }
@@ -39,16 +36,9 @@ pub(crate) fn any_key(
     }
 }
 
-/// A hint that no scan reaches counts as absent. Its copy is then a leftover, which a drain sends to all primaries.
+/// An unreadable hint counts as absent. Its copy is then a leftover, which a drain sends to all primaries.
 pub(crate) fn hint(engine: &dyn Engine, stored_hint: &[u8]) -> Result<Option<Bytes>, StorageError> {
-    let read = || {
-        let entry = engine.get(Space::Hints, stored_hint)?;
-        if entry.is_some() && engine.damage().is_some() {
-            engine.scan(Space::Hints, stored_hint, None, 1)?;
-        }
-        Ok(entry)
-    };
-    match read() {
+    match engine.get(Space::Hints, stored_hint) {
         Err(StorageError::Corrupt { .. }) => Ok(None),
         entry => entry,
     }

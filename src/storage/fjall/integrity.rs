@@ -110,7 +110,7 @@ mod tests {
     use super::super::tests::{flush, open, until};
     use super::super::throttle::YOUNG_RUNS_HIGH;
     use super::*;
-    use crate::{Batch, Engine, Space, StorageError};
+    use crate::{Batch, Engine, Ranges, Space, StorageError};
 
     fn add_table(engine: &FjallEngine) -> Result<(), StorageError> {
         let mut batch = Batch::default();
@@ -133,6 +133,42 @@ mod tests {
         assert_eq!(engine.damage(), None);
         engine.get(Space::Objects, b"key").unwrap_err();
         until("the damage is confirmed", || engine.damage().is_some_and(|damage| damage.contains("1/tables/")));
+    }
+
+    #[test]
+    fn a_readable_scan_has_every_key_that_a_lookup_finds() {
+        const KEYS: u32 = 3000;
+        let dir = tempfile::tempdir().unwrap();
+        let value = |key: u32, step: u32| format!("{step} {:0100}", u64::from(key).pow(5));
+        let write = |engine: &FjallEngine, step: u32| {
+            let mut batch = Batch::default();
+            for key in (0..KEYS).step_by(step as usize) {
+                batch.put(Space::Objects, key.to_be_bytes().to_vec(), value(key, step));
+            }
+            engine.apply(batch).unwrap();
+        };
+        let engine = open(dir.path());
+        for step in [1, 10] {
+            write(&engine, step);
+            flush(&engine, Tree::Objects);
+        }
+        write(&engine, 7);
+        let newer = engine.store.view.load().tree(Tree::Objects).tables.iter().next().unwrap().path.clone();
+        File::options().write(true).open(&*newer).unwrap().write_all_at(b"damage", 40).unwrap();
+        engine.scan(Space::Objects, &[], None, 1).unwrap_err();
+
+        let mut scanned = vec![];
+        let mut next = Some(bytes::Bytes::new());
+        while let Some(after) = next {
+            let page = engine.scan_readable(Space::Objects, &[], Some(&after), 13).unwrap();
+            scanned.extend(page.entries);
+            next = page.next;
+        }
+        let keys = (0..KEYS).map(|key| bytes::Bytes::from(key.to_be_bytes().to_vec()));
+        let found = keys.filter_map(|key| Some((key.clone(), engine.get(Space::Objects, &key).ok()??)));
+        assert!(scanned.iter().cloned().eq(found));
+        let is_scanned = |key: u32| scanned.iter().any(|(scanned, _)| *scanned == key.to_be_bytes()[..]);
+        assert_eq!([1, 7, 10, KEYS - 10].map(is_scanned), [true, true, false, true]);
     }
 
     #[test]

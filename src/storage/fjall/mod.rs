@@ -394,6 +394,16 @@ macro_rules! ranges {
             ) -> Result<ScanPage, StorageError> {
                 self.read(|reader| Reader { bytes_max, ..reader }.page(space, prefix, after, limit))
             }
+
+            fn scan_readable(
+                &self,
+                space: Space,
+                prefix: &[u8],
+                after: Option<&[u8]>,
+                limit: usize,
+            ) -> Result<ScanPage, StorageError> {
+                self.read(|reader| Reader { skips_damage: true, ..reader }.page(space, prefix, after, limit))
+            }
         }
     )*};
 }

@@ -21,7 +21,7 @@ use lsm_tree::table::filter::block::FilterBlock;
 use lsm_tree::table::{Block, BlockHandle, DataBlock, IndexBlock};
 use lsm_tree::{CompressionType, DescriptorTable, Error, GlobalTableId, InternalValue, Result, Table};
 
-use super::outline;
+use super::{is_corruption, outline};
 
 const ADMISSION_INTERVAL: u32 = 8;
 /// A larger block has little besides one large record, which the caller caches itself.
@@ -140,8 +140,11 @@ impl TableReader {
 
     /// The newest version of the key, whose Bloom filter hash is `hash`.
     pub fn find(&self, key: &[u8], hash: u64, mode: ReadMode) -> Result<Option<InternalValue>> {
-        if !self.may_contain(key, hash, mode)? {
-            return Ok(None);
+        match self.may_contain(key, hash, mode) {
+            Ok(false) => return Ok(None),
+            // A scan must return every key whose data block is intact, even if the filter is damaged.
+            Err(error) if mode != ReadMode::Scan || !is_corruption(&error) => return Err(error),
+            Ok(true) | Err(_) => {}
         }
         let index = self.index_after(key, SeqNo::MAX, mode)?;
         let Some(handle) = index.and_then(|index| search(&index, key, SeqNo::MAX)) else { return Ok(None) };
@@ -157,11 +160,15 @@ impl TableReader {
     /// The part of the index that lists the first block to end after this version of the key.
     pub fn index_after(&self, key: &[u8], seqno: SeqNo, mode: ReadMode) -> Result<Option<Cow<'_, IndexBlock>>> {
         let load = |handle| Ok(Cow::Owned(IndexBlock::new(self.load(handle, BlockType::Index, mode)?)));
-        let top = match self.data_index.get().is_some() || self.pinned_block_index_size() > 0 {
-            true => Cow::Borrowed(self.pinned(&self.data_index, self.regions.tli, mode)?),
-            false => load(self.regions.tli)?,
-        };
+        let top = self.top_index(mode)?;
         if self.regions.index.is_some() { search(&top, key, seqno).map(load).transpose() } else { Ok(Some(top)) }
+    }
+
+    pub fn top_index(&self, mode: ReadMode) -> Result<Cow<'_, IndexBlock>> {
+        Ok(match self.data_index.get().is_some() || self.pinned_block_index_size() > 0 {
+            true => Cow::Borrowed(self.pinned(&self.data_index, self.regions.tli, mode)?),
+            false => Cow::Owned(IndexBlock::new(self.load(self.regions.tli, BlockType::Index, mode)?)),
+        })
     }
 
     pub fn block_or_outline(&self, handle: BlockHandle, admission: Admission) -> Result<DataBlock> {

@@ -12,6 +12,7 @@ use lsm_tree::table::data_block::Iter as BlockIter;
 use lsm_tree::table::{BlockHandle, DataBlock, IndexBlock, KeyedBlockHandle};
 use lsm_tree::{InternalValue, Result};
 
+use super::is_corruption;
 use super::table_reader::{Admission, LARGE_BLOCK_BYTES, ReadMode, TableReader};
 
 pub(super) type SliceRange = (Bound<Slice>, Bound<Slice>);
@@ -33,6 +34,7 @@ pub(super) struct TableScan<'a> {
     /// The part of the index that lists `block`.
     index: Option<IndexBlock>,
     block: Option<BlockCursor>,
+    skips_damage: bool,
 }
 
 impl TableScan<'_> {
@@ -42,7 +44,11 @@ impl TableScan<'_> {
             Bound::Excluded(start) => (start, 0),
             Bound::Unbounded => (Slice::empty(), SeqNo::MAX),
         };
-        TableScan { table, range, position, index: None, block: None }
+        TableScan { table, range, position, index: None, block: None, skips_damage: false }
+    }
+
+    pub fn skip_damage(self, skips_damage: bool) -> Self {
+        TableScan { skips_damage, ..self }
     }
 
     fn next_entry(&mut self) -> Result<Option<InternalValue>> {
@@ -63,7 +69,15 @@ impl TableScan<'_> {
             let admission =
                 if is_first { Admission::Sampled { bytes_max: LARGE_BLOCK_BYTES } } else { Admission::Never };
             let at = BlockHandle::new(handle.offset(), handle.size());
-            self.block = Some(BlockCursor::new(self.table.block_or_outline(at, admission)?, |block| {
+            self.position = (handle.end_key().clone(), handle.seqno());
+            let block = match self.table.block_or_outline(at, admission) {
+                Err(error) if self.skips_damage && is_corruption(&error) => {
+                    self.block = None;
+                    continue;
+                }
+                block => block?,
+            };
+            self.block = Some(BlockCursor::new(block, |block| {
                 let mut entries = block.iter();
                 match &self.range.0 {
                     Bound::Included(start) if is_first => _ = entries.seek(start),
@@ -72,21 +86,36 @@ impl TableScan<'_> {
                 }
                 entries
             }));
-            self.position = (handle.end_key().clone(), handle.seqno());
         }
     }
 
     fn next_handle(&mut self) -> Result<Option<KeyedBlockHandle>> {
-        let (key, seqno) = (&self.position.0[..], self.position.1);
-        let search = |index: &IndexBlock| {
-            let mut entries = index.iter();
-            entries.seek(key, seqno).then(|| entries.next())?.map(|entry| entry.materialize(index.as_slice()))
-        };
-        if let Some(handle) = self.index.as_ref().and_then(search) {
+        if let Some(handle) = self.index.as_ref().and_then(|index| self.search(index)) {
             return Ok(Some(handle));
         }
-        self.index = self.table.index_after(key, seqno, ReadMode::Blocking)?.map(|index| index.into_owned());
-        Ok(self.index.as_ref().and_then(search))
+        self.index = self.next_index()?;
+        Ok(self.index.as_ref().and_then(|index| self.search(index)))
+    }
+
+    fn next_index(&mut self) -> Result<Option<IndexBlock>> {
+        loop {
+            match self.table.index_after(&self.position.0, self.position.1, ReadMode::Blocking) {
+                Err(error) if self.skips_damage && is_corruption(&error) => {}
+                index => return Ok(index?.map(|index| index.into_owned())),
+            }
+            let damaged = match self.table.top_index(ReadMode::Blocking) {
+                Err(error) if is_corruption(&error) => None,
+                top => self.search(&*top?),
+            };
+            let Some(damaged) = damaged else { return Ok(None) };
+            self.position = (damaged.end_key().clone(), damaged.seqno());
+        }
+    }
+
+    fn search(&self, index: &IndexBlock) -> Option<KeyedBlockHandle> {
+        let mut entries = index.iter();
+        let is_found = entries.seek(&self.position.0, self.position.1);
+        is_found.then(|| entries.next())?.map(|entry| entry.materialize(index.as_slice()))
     }
 }
 

@@ -16,7 +16,7 @@ use lsm_tree::{Error, InternalValue, Memtable, Result, Table};
 use super::key_filter::KeyFilter;
 use super::table_reader::{ReadMode, TableReader, would_block};
 use super::table_scan::{SliceRange, TableScan};
-use super::{outline, watermark};
+use super::{is_corruption, outline, watermark};
 use crate::{KeyRange, ScanPage};
 
 /// A page ends after this many tombstones and replaced versions.
@@ -185,7 +185,7 @@ impl TreeView {
     /// Ignores the batches from `seqno` on. `limit` must not be zero.
     pub fn page(&self, range: &KeyRange, seqno: SeqNo, limit: usize, bytes_max: usize) -> Result<ScanPage> {
         let (mut entries, mut bytes, mut skipped, mut last) = (vec![], 0, 0, None::<Slice>);
-        for entry in self.entries(range, seqno) {
+        for entry in self.entries(range, seqno, false) {
             let entry = entry?;
             let omitted_bytes = outline::omitted_bytes(&entry);
             let InternalValue { key, mut value } = entry;
@@ -210,8 +210,38 @@ impl TreeView {
         Ok(ScanPage { entries, next: None })
     }
 
+    /// Like [`TreeView::page`], with the keys that [`TreeView::get`] can read. Most keys in the range of a damaged block
+    /// are in other tables or in a memtable.
+    pub fn readable_page(&self, range: &KeyRange, seqno: SeqNo, limit: usize, bytes_max: usize) -> Result<ScanPage> {
+        if self.fallback.is_some() {
+            return Err(Error::Io(std::io::Error::other("the store is still flushing its journal; try again")));
+        }
+        let mut entries = vec![];
+        let mut bytes = 0;
+        let mut last = None::<Slice>;
+        for (passed, entry) in self.entries(range, seqno, true).enumerate() {
+            let key = entry?.key.user_key;
+            if last.as_ref() != Some(&key) && *key != *watermark::KEY {
+                // The lookup fails if a damaged block may have a newer version.
+                match self.get(&key, seqno, ReadMode::Scan) {
+                    Ok(Some(value)) => {
+                        bytes += key.len() + value.len();
+                        entries.push((key.clone().into(), value));
+                    }
+                    Err(error) if !is_corruption(&error) => return Err(error),
+                    Ok(None) | Err(_) => {}
+                }
+            }
+            if entries.len() == limit || bytes >= bytes_max || passed == SKIPPED_MAX {
+                return Ok(ScanPage { entries, next: Some(key.into()) });
+            }
+            last = Some(key);
+        }
+        Ok(ScanPage { entries, next: None })
+    }
+
     /// Includes tombstones and replaced versions, which fjall's iterators would pass without a limit.
-    fn entries(&self, range: &KeyRange, seqno: SeqNo) -> Entries<'_> {
+    fn entries(&self, range: &KeyRange, seqno: SeqNo, skips_damage: bool) -> Entries<'_> {
         if let Some(read) = &self.fallback {
             return read(range, seqno);
         }
@@ -221,7 +251,7 @@ impl TreeView {
         });
         let range = (start, end);
         let memtables = self.memtables.iter().map(|memtable| memtable_entries(memtable, range.clone(), seqno));
-        let runs = self.tables.runs.iter().filter_map(|run| run_entries(run, &range));
+        let runs = self.tables.runs.iter().filter_map(|run| run_entries(run, &range, skips_damage));
         Box::new(Merger::new(memtables.chain(runs).collect()))
     }
 }
@@ -248,7 +278,7 @@ fn memtable_entries(memtable: &Memtable, (start, end): SliceRange, seqno: SeqNo)
 }
 
 /// `None` if no table overlaps the range.
-fn run_entries<'a>(run: &'a [Arc<TableReader>], range: &SliceRange) -> Option<Entries<'a>> {
+fn run_entries<'a>(run: &'a [Arc<TableReader>], range: &SliceRange, skips_damage: bool) -> Option<Entries<'a>> {
     let first = run.partition_point(|table| match &range.0 {
         Bound::Included(start) => last_key(table) < &start[..],
         Bound::Excluded(start) => last_key(table) <= &start[..],
@@ -260,5 +290,5 @@ fn run_entries<'a>(run: &'a [Arc<TableReader>], range: &SliceRange) -> Option<En
         Bound::Unbounded => true,
     });
     let (tables, range) = (run.get(first..end).filter(|tables| !tables.is_empty())?, range.clone());
-    Some(Box::new(tables.iter().flat_map(move |table| TableScan::new(table, range.clone()))))
+    Some(Box::new(tables.iter().flat_map(move |table| TableScan::new(table, range.clone()).skip_damage(skips_damage))))
 }

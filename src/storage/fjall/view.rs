@@ -33,7 +33,8 @@ impl View {
     }
 
     pub fn newest(&self) -> Reader<'_> {
-        Reader { view: self, seqno: self.seqno.load(Ordering::Acquire), bytes_max: PAGE_BYTES_DEFAULT }
+        let seqno = self.seqno.load(Ordering::Acquire);
+        Reader { view: self, seqno, bytes_max: PAGE_BYTES_DEFAULT, skips_damage: false }
     }
 
     /// A copy for reading only, in which `tree` is empty.
@@ -64,6 +65,8 @@ pub(super) struct Reader<'a> {
     pub seqno: SeqNo,
     /// A keyspace's page ends with the entry that reaches this size.
     pub bytes_max: usize,
+    /// See [`crate::Ranges::scan_readable`].
+    pub skips_damage: bool,
 }
 
 impl Reader<'_> {
@@ -100,6 +103,9 @@ impl Reader<'_> {
 
     pub fn page_in(self, tree: Tree, prefix: &[u8], after: Option<&[u8]>, limit: usize) -> Result<ScanPage> {
         match key_range(prefix, after).filter(|_| limit > 0) {
+            Some(range) if self.skips_damage => {
+                self.view.tree(tree).readable_page(&range, self.seqno, limit, self.bytes_max)
+            }
             Some(range) => self.view.tree(tree).page(&range, self.seqno, limit, self.bytes_max),
             None => Ok(ScanPage::default()),
         }

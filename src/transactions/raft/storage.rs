@@ -12,6 +12,7 @@ use kv_core::msgpack;
 use kv_core::sync::lock;
 use kv_node::runtime::env::{Moment, now};
 use kv_node::store::pages::{get_within_allowance, page_error};
+use kv_node::store::readable;
 use kv_storage::{Batch, Engine, Ranges, Space, StorageError};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -230,9 +231,8 @@ impl Storage {
             let collect = move || {
                 let (mut batch, mut bytes) = (Batch::default(), 0);
                 while let Some(after) = next.take_if(|_| batch.changes.len() < REMOVALS_MAX) {
-                    let Ok(page) = engine.scan_page(Space::Meta, &prefix, Some(&after), SCAN_STEP) else {
-                        next = skip_unreadable(&*engine, &prefix, &after);
-                        continue;
+                    let Ok(page) = readable::scan(&*engine, Space::Meta, &prefix, Some(&after), SCAN_STEP) else {
+                        break;
                     };
                     let is_in_range = |key: &Bytes| end.as_ref().is_none_or(|end| key < end);
                     next = page.next.filter(is_in_range);
@@ -251,14 +251,6 @@ impl Storage {
             next = rest;
         }
         Ok(())
-    }
-}
-
-/// A position closer to the end of the damage that a scan from `after` has met.
-fn skip_unreadable(engine: &dyn Engine, prefix: &[u8], after: &[u8]) -> Option<Bytes> {
-    match engine.scan(Space::Meta, prefix, Some(after), 1) {
-        Ok(mut pairs) => pairs.pop().map(|(key, _)| key),
-        Err(_) => kv_storage::behind_damage(engine, Space::Meta, prefix, Some(after.max(prefix))),
     }
 }
 

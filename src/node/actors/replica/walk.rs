@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kv_core::id::Partition;
-use kv_storage::{self as storage, Ranges, ScanPage, Space, StorageError};
+use kv_storage::{Ranges, ScanPage, Space, StorageError};
 
 use super::cache::KeyCache;
 use crate::runtime::env::now;
@@ -67,26 +67,20 @@ impl<'a> Walk<'a> {
         mut visit: impl FnMut(Bytes, Bytes) -> Visited,
     ) -> Result<Option<Bytes>, StorageError> {
         let prefix = self.partition.0.to_be_bytes();
-        let (mut keys, mut bytes, mut is_careful, begun) = (0, 0, false, now());
+        let mut keys = 0;
+        let mut bytes = 0;
+        let begun = now();
         let chunk_max = if budget.time == Duration::MAX { usize::MAX } else { CHUNK_MAX };
         loop {
-            let count = if is_careful { 1 } else { budget.keys.saturating_sub(keys).clamp(1, chunk_max) };
+            let count = budget.keys.saturating_sub(keys).clamp(1, chunk_max);
             let limits = (count, budget.bytes.saturating_sub(bytes).max(1));
             let scan = || self.source.scan_bytes(Space::Objects, &prefix, after.as_deref(), limits);
             let scanned = self.scanned.take();
             let is_last = scanned.is_some();
             let ScanPage { entries: shown, next: last } = match scanned.map_or_else(scan, Ok) {
-                Err(StorageError::Corrupt { .. }) if !is_careful => {
-                    // Read one entry at a time, to return everything before the damage.
-                    is_careful = true;
-                    continue;
-                }
                 Err(StorageError::Corrupt { .. }) => {
                     self.met_damage.set(true);
-                    let behind = storage::behind_damage(self.source, Space::Objects, &prefix, after.as_deref());
-                    let Some(behind) = behind else { return Ok(None) };
-                    (after, is_careful) = (Some(behind), false);
-                    continue;
+                    self.source.scan_readable(Space::Objects, &prefix, after.as_deref(), count)?
                 }
                 shown => shown?,
             };
