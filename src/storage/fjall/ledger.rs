@@ -53,6 +53,8 @@ struct Entry {
     /// The number of a manifest whose tables lack the memtable.
     manifest: u64,
     start: Position,
+    /// Whether the memtable may begin later than `start`. Such an entry demands no batch.
+    is_lower_bound: bool,
 }
 
 #[derive(Default)]
@@ -79,12 +81,16 @@ impl Ledger {
         }
         state.committed = state.synced;
         for space in spaces {
+            let keyspace = directory_number(space);
             let manifest = space.tree.current_version().id();
             let (active, sealed) = memtables_of(space);
             let recovered = active.id().saturating_sub(sealed as u64)..active.id() + u64::from(!active.is_empty());
             // Recovery makes at most one memtable of each journal, so a memtable is from this journal or an older one.
-            for (memtable, &start) in recovered.rev().zip(starts.iter().rev()) {
-                state.entries.push(Entry { keyspace: directory_number(space), memtable, manifest, start });
+            for (memtable, &start) in recovered.clone().rev().zip(starts.iter().rev()) {
+                state.entries.push(Entry { keyspace, memtable, manifest, start, is_lower_bound: false });
+            }
+            if let Some(memtable) = recovered.clone().next_back().filter(|_| recovered.count() < starts.len()) {
+                state.entries.push(Entry { keyspace, memtable, manifest, start: starts[0], is_lower_bound: true });
             }
         }
         state.entries.sort_by_key(|entry| entry.start);
@@ -108,7 +114,13 @@ impl Ledger {
             let keyspace = directory_number(space);
             let memtable = view.memtables[0].id();
             if !state.entries.iter().any(|known| known.keyspace == keyspace && known.memtable == memtable) {
-                state.entries.push(Entry { keyspace, memtable, manifest: view.tables.version, start });
+                state.entries.push(Entry {
+                    keyspace,
+                    memtable,
+                    manifest: view.tables.version,
+                    start,
+                    is_lower_bound: false,
+                });
             }
             // Fjall does not journal an empty batch, so only one that changes a keyspace counts.
             state.committed = Position { batches: start.batches + 1, seqno: seqnos.end };
@@ -177,7 +189,7 @@ impl State {
             rest.put_u16(entry.keyspace);
             rest.put_u64(entry.manifest);
             rest.put_u64(entry.start.seqno);
-            rest.put_u64(self.synced.batches - entry.start.batches);
+            rest.put_u64(if entry.is_lower_bound { 0 } else { self.synced.batches - entry.start.batches });
         }
         checksum.put_u64(xxh3_64(body));
         content
@@ -231,7 +243,8 @@ impl JournalCheck {
             seqnos: stored.get_u64()..end,
             missing_batches: stored.get_u64(),
         });
-        let demands = demands.filter(|demand| demand.missing_batches > 0).collect();
+        // The rest of the file is zero, which is the number of fjall's own keyspace.
+        let demands = demands.filter(|demand| demand.keyspace > 0).collect();
         Some(JournalCheck { ledger: LedgerState::Intact, synced_below: end, demands })
     }
 

@@ -6,6 +6,7 @@ use rand::{Rng, SeedableRng};
 use tempfile::TempDir;
 
 use super::super::flush_timer::{FlushTimer, INTERVAL};
+use super::super::journal::JournalExtent;
 use super::super::layout::Tree;
 use super::super::tests::{flush, open, until};
 use super::super::{FjallEngine, Settings};
@@ -163,4 +164,17 @@ fn a_lost_ledger_is_reported_unless_the_database_never_had_one() {
         drop(open(dir.path()));
         assert_eq!(cut::load(dir.path()).unwrap().map(|cut| cut.lacks_synced_writes), (!is_older).then_some(false));
     }
+}
+
+#[test]
+fn a_recovered_memtable_may_need_the_oldest_journal() {
+    let (dir, _) = database(|_| {});
+    let engine = open(dir.path());
+    let other = tempfile::tempdir().unwrap();
+    let journals = [10, 20].map(|first| JournalExtent { first, last: first, batches: 1 });
+    ledger::Ledger::open(other.path(), &engine.store.spaces, &journals).unwrap();
+    let mut check = JournalCheck::load(other.path()).unwrap();
+    assert_eq!(check.flushed_below(), 10);
+    check.on_batch(20);
+    assert_eq!(check.missing_batches(dir.path()).unwrap(), 0, "fjall may have deleted that journal");
 }
