@@ -141,8 +141,7 @@ impl Supervisor {
         self.last_cut = last_cut.unwrap_or(Some(LastCut { start, epoch }));
         let former = self.read(|storage| storage.read(&storage.former_key())).await;
         let has_former = !matches!(former, Ok(None));
-        // The records of a replica that cannot be identified stay on the disk.
-        self.former = former.ok().flatten().unwrap_or_default();
+        self.former = former.map_or(FormerReplicas::UNREADABLE, Option::unwrap_or_default);
         self.inspect_retired();
 
         let identity = self.read(|storage| storage.read::<Identity>(&storage.identity_key())).await;

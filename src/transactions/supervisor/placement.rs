@@ -34,6 +34,14 @@ pub(super) struct FormerReplicas {
     discarded: Vec<u64>,
 }
 
+/// Stands for a retired replica that cannot be identified. It counts as one that cannot run and may have any log.
+const UNKNOWN_INCARNATION: u64 = u64::MAX;
+
+impl FormerReplicas {
+    pub const UNREADABLE: FormerReplicas =
+        FormerReplicas { retired: Some((0, UNKNOWN_INCARNATION)), discarded: vec![] };
+}
+
 impl Supervisor {
     /// Takes the step that is due, if any.
     pub(super) async fn place(&mut self, spec: &GroupSpec) -> Result<(), String> {
@@ -197,7 +205,8 @@ impl Supervisor {
         let storage = Storage::new(self.host.clone(), Some(id.incarnation));
         let log = Log::open(storage.clone(), id);
         let last_log = log.as_ref().ok().and_then(|log| log.last());
-        let is_running = self.broken != Some(id) && log.and_then(|log| Machine::open(storage, log)).is_ok();
+        let is_broken = self.broken == Some(id) || id.incarnation == UNKNOWN_INCARNATION;
+        let is_running = !is_broken && log.and_then(|log| Machine::open(storage, log)).is_ok();
         ReplicaStatus { id, generation, is_running, last_log, ..ReplicaStatus::default() }
     }
 
