@@ -69,12 +69,13 @@ impl Repair<'_> {
         let mut after = Bytes::new();
         let mut latest_index = None;
         let mut failures = 0;
+        let mut lagging = BTreeSet::new();
         loop {
             host.shared.transfers.wait(&host.services).await;
             if rewrite.is_obsolete() {
                 return Ok(());
             }
-            let fetched = self.fetch(&after, &rewrite.begin_range()).await;
+            let fetched = self.fetch(&after, &rewrite.begin_range(), &mut lagging).await;
             failures = if matches!(fetched, Fetched::Unreadable) { failures + 1 } else { 0 };
             self.replica.is_beyond_repair.store(failures >= FAILURES_MAX, Ordering::Relaxed);
             let Fetched::Range(pairs, index) = fetched else {
@@ -94,7 +95,8 @@ impl Repair<'_> {
         rewrite.finish().await
     }
 
-    async fn fetch(&self, after: &Bytes, state: &Checkpoint) -> Fetched {
+    /// The `lagging` peers are asked last, because each of their answers takes [`CATCH_UP_TIMEOUT`].
+    async fn fetch(&self, after: &Bytes, state: &Checkpoint, lagging: &mut BTreeSet<StoreId>) -> Fetched {
         let host = &self.group.host;
         let peers = self.peers();
         if peers.is_empty() {
@@ -111,10 +113,15 @@ impl Repair<'_> {
         };
         let mut outdated = None;
         let mut failure = Fetched::Unreadable;
-        for store in peers.into_iter().chain([host.store()]) {
+        let mut sources = [peers, vec![host.store()]].concat();
+        sources.sort_by_key(|store| lagging.contains(store));
+        for store in sources {
             match self.ask(store, request.clone()).await {
                 Some(Range::Current(pairs, index)) => return Fetched::Range(pairs, index),
-                Some(Range::Outdated(key, value)) => outdated = outdated.or(Some((key, value))),
+                Some(Range::Outdated(key, value)) => {
+                    lagging.insert(store);
+                    outdated = outdated.or(Some((key, value)));
+                }
                 Some(Range::Unreadable) => {}
                 None => failure = Fetched::Unavailable,
             }
