@@ -9,16 +9,19 @@ use kv_core::collection::{Collection, PageError, PageResult};
 use kv_core::key::Key;
 use kv_core::msgpack;
 use kv_core::request::{Failure, Value};
+use kv_core::sync::lock;
 use kv_core::transfer::Objects;
 use kv_core::version::{Dot, Object, Payload, Sibling};
-use kv_node::groups::BackupSource;
+use kv_node::groups::{BackupSource, SnapshotScope};
+use kv_node::store::readable;
+use kv_storage::{Ranges, ScanPage, Space, StorageError};
 use tokio::time::timeout;
 
 use crate::group::Group;
 use crate::raft::snapshot::Snapshot;
 use crate::raft::storage::{SCAN_STEP, Storage};
 use crate::state::native::{Step, actor_of, context_of};
-use crate::state::{Settings, StoredRecord, describe_damage, keys};
+use crate::state::{Pairs, Settings, StoredRecord, describe_damage, keys};
 
 const PAGE_BYTES_MAX: usize = 1 << 20;
 /// The client holds one page of each shard.
@@ -30,11 +33,15 @@ struct Backup {
     snapshot: Snapshot,
     storage: Arc<Storage>,
     settings: Arc<Settings>,
+    scope: SnapshotScope,
 }
 
 /// See [`kv_node::groups::Groups::snapshot`].
-pub async fn open(group: Arc<Group>) -> Result<Arc<dyn BackupSource>, Failure> {
+pub async fn open(group: Arc<Group>, scope: SnapshotScope) -> Result<Arc<dyn BackupSource>, Failure> {
     let refusal = |reason: &str| Failure::Invalid(format!("bucket {}: {reason}", group.host.name()));
+    if scope != SnapshotScope::Whole {
+        return Ok(Arc::new(open_damaged(&group, scope).await.map_err(|reason| refusal(&reason))?));
+    }
     group.run_step::<()>(&Step::Barrier, None).await?;
     let replica =
         group.replica().filter(|replica| !group.is_damaged() && replica.generation == group.router.known().generation);
@@ -45,7 +52,44 @@ pub async fn open(group: Arc<Group>) -> Result<Arc<dyn BackupSource>, Failure> {
     };
     let snapshot = timeout(group.host.node().config.node.timing.request_timeout(), take).await;
     let snapshot = snapshot.map_err(|_| refusal("this node's replica is behind"))??;
-    Ok(Arc::new(Backup { snapshot, storage: replica.storage.clone(), settings: group.settings.clone() }))
+    Ok(Arc::new(Backup { snapshot, storage: replica.storage.clone(), settings: group.settings.clone(), scope }))
+}
+
+/// Opens the replica that an accepted loss would discard. It needs no leader.
+async fn open_damaged(group: &Group, scope: SnapshotScope) -> Result<Backup, String> {
+    let running = lock(&group.local).replica.clone();
+    let retired = lock(&group.local).retired.clone();
+    let (mut snapshot, storage) = match (running, retired) {
+        (Some(replica), _) if group.is_beyond_repair() => {
+            (Snapshot::take(&replica.machine).await?, replica.storage.clone())
+        }
+        (_, Some(retired)) if !retired.is_running => {
+            let storage = Storage::new(group.host.clone(), Some(retired.id.incarnation));
+            (Snapshot::of_stopped(&storage)?, storage)
+        }
+        _ => return Err("this node has no replica that is beyond repair".into()),
+    };
+    snapshot.map.ranges = Box::new(ReadableRanges(snapshot.map.ranges));
+    Ok(Backup { snapshot, storage, settings: group.settings.clone(), scope })
+}
+
+/// Its pages leave out the unreadable entries.
+struct ReadableRanges(Box<dyn Ranges>);
+
+impl Ranges for ReadableRanges {
+    fn scan(&self, space: Space, prefix: &[u8], after: Option<&[u8]>, limit: usize) -> Result<Pairs, StorageError> {
+        self.0.scan(space, prefix, after, limit)
+    }
+
+    fn scan_page(
+        &self,
+        space: Space,
+        prefix: &[u8],
+        after: Option<&[u8]>,
+        limit: usize,
+    ) -> Result<ScanPage, StorageError> {
+        readable::scan(&*self.0, space, prefix, after, limit)
+    }
 }
 
 impl Backup {
@@ -60,15 +104,12 @@ impl Backup {
         while let Some(after) = next.take() {
             for (stored, value) in map.pairs(&keys::section(namespace, keys::RECORD), &after, SCAN_STEP)? {
                 let (partition, name) = keys::parse_record(&stored);
-                let (record, key) = (StoredRecord::decode(&name, value)?, Key::new(bucket.clone(), name));
-                if self.needs_segments(&record)? {
-                    return self.with_segment(page, key, PageCursor::start(&record.value)?);
+                let key = Key::new(bucket.clone(), name);
+                let position = key.stored(partition);
+                bytes += stored.len() + self.unless_lost(self.add_record(&mut page, key, value))?;
+                if bytes >= self.settings.shard.share_of(ALL_PAGES_BYTES_MAX).min(self.page_bytes()) {
+                    page.next.get_or_insert(position);
                 }
-                let object = self.object(record)?;
-                bytes += stored.len() + object.len();
-                page.next = (bytes >= self.settings.shard.share_of(ALL_PAGES_BYTES_MAX).min(self.page_bytes()))
-                    .then(|| key.stored(partition));
-                page.objects.push((key, object));
                 if page.next.is_some() {
                     return Ok(page);
                 }
@@ -76,6 +117,26 @@ impl Backup {
             }
         }
         Ok(page)
+    }
+
+    /// Returns the size of the object. A first segment ends the page instead.
+    fn add_record(&self, page: &mut Objects, key: Key, value: Bytes) -> PageResult<usize> {
+        let record = StoredRecord::decode(&key.name, value)?;
+        if !self.needs_segments(&record)? {
+            return Ok(page.objects.push_mut((key, self.object(record)?)).1.len());
+        }
+        if self.scope != (SnapshotScope::Readable { has_segments: false }) {
+            self.add_segment(page, key, PageCursor::start(&record.value)?)?;
+        }
+        Ok(0)
+    }
+
+    /// The backup of a damaged replica leaves out a key of which any part is lost.
+    fn unless_lost<T: Default>(&self, result: PageResult<T>) -> PageResult<T> {
+        match result {
+            Err(PageError::Corrupt | PageError::Missing) if self.scope != SnapshotScope::Whole => Ok(T::default()),
+            result => result,
+        }
     }
 
     fn page_bytes(&self) -> usize {
@@ -89,7 +150,7 @@ impl Backup {
             || Collection::decode(root, || None)?.bytes() > self.settings.limits.object_bytes_max as usize)
     }
 
-    fn with_segment(&self, mut page: Objects, key: Key, mut cursor: PageCursor) -> PageResult<Objects> {
+    fn add_segment(&self, page: &mut Objects, key: Key, mut cursor: PageCursor) -> PageResult<()> {
         let partition = key.token().partition(self.settings.partitions);
         let stored = self.get(&keys::record(self.snapshot.checkpoint.header.namespace, partition, &key.name))?;
         let record = StoredRecord::decode(&key.name, stored.ok_or(PageError::Missing)?)?;
@@ -99,11 +160,12 @@ impl Backup {
         page.next =
             Some(if cursor.is_done() { key.stored(partition) } else { [SEGMENT_CURSOR, &position].concat().into() });
         page.objects.push((key, segment));
-        Ok(page)
+        Ok(())
     }
 
     fn get(&self, key: &[u8]) -> PageResult<Option<Bytes>> {
-        Ok(self.snapshot.map.pairs(key, b"", 1)?.pop().map(|(_, value)| value))
+        let first = self.snapshot.map.pairs(key, b"", 1)?.pop();
+        Ok(first.filter(|(found, _)| found == key).map(|(_, value)| value))
     }
 
     fn loader(&self, tree: u64) -> impl Fn(u64) -> PageResult<Option<Bytes>> {
@@ -132,7 +194,10 @@ impl BackupSource for Backup {
         let page = match after.as_ref().and_then(|after| after.strip_prefix(SEGMENT_CURSOR)) {
             Some(position) => {
                 let (name, cursor) = msgpack::decode(position).map_err(|_| "the cursor is malformed")?;
-                self.with_segment(Objects::default(), Key { bucket: self.settings.bucket.clone(), name }, cursor)
+                let key = Key { bucket: self.settings.bucket.clone(), name };
+                let next = Some(key.stored(key.token().partition(self.settings.partitions)));
+                let mut page = Objects { next, ..Objects::default() };
+                self.unless_lost(self.add_segment(&mut page, key, cursor)).map(|()| page)
             }
             None => self.page(after),
         };

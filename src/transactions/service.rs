@@ -15,7 +15,7 @@ use kv_core::shard::{Shard, ShardSpec, SlotRange};
 use kv_core::sync::lock;
 use kv_node::NodeHandle;
 use kv_node::actors::coordinator::messages::OrderedCall;
-use kv_node::groups::{BackupSource, GroupFault, Groups, Pending, Responder, Services};
+use kv_node::groups::{BackupSource, GroupFault, Groups, Pending, Responder, Services, SnapshotScope};
 use kv_node::redis::Feature;
 use kv_node::runtime::env::Moment;
 use kv_node::runtime::tasks;
@@ -263,13 +263,13 @@ impl Groups for Transactions {
         Box::pin(lifecycle::check_empty(self.services.clone(), bucket))
     }
 
-    fn snapshot(&self, bucket: Bytes, slots: SlotRange) -> Pending<Arc<dyn BackupSource>> {
+    fn snapshot(&self, bucket: Bytes, slots: SlotRange, scope: SnapshotScope) -> Pending<Arc<dyn BackupSource>> {
         let group = if slots == SlotRange::ALL && self.services.node.ring.load().buckets.is_sharded(&bucket) {
             Err(Failure::Invalid("it has several shards; upgrade kv-cli, or start the backup again".into()))
         } else {
             self.find(&bucket, |specs| specs.iter().position(|spec| spec.slots == slots))
         };
-        Box::pin(async move { backup::open(group?).await })
+        Box::pin(async move { backup::open(group?, scope).await })
     }
 
     fn has_keys(&self) -> bool {

@@ -36,6 +36,7 @@ pub enum ReplicaFault {
 pub(super) struct Completeness {
     pub report: Arc<RingReport>,
     pub snapshots: BTreeMap<NodeId, SnapshotHealth>,
+    pub damaged_shards: Vec<IncompleteBucket>,
     /// Whether the caller chose the nodes, so that the absence of the others is no fault by itself.
     pub is_selection: bool,
 }
@@ -79,13 +80,16 @@ impl Completeness {
         };
     }
 
-    /// A transactional bucket is never among them, because any fault of its snapshot fails the backup.
     pub fn incomplete_buckets(&self) -> Vec<IncompleteBucket> {
         let configured = decode_buckets(&self.report.buckets);
         let inherited = configured.get(DEFAULT_BUCKET).map(BucketSettings::inherited).unwrap_or_default();
         let buckets = configured.into_iter().map(|(name, settings)| (Some(name), settings)).chain([(None, inherited)]);
         let ordinary = buckets.filter(|(_, settings)| !settings.transactions);
-        ordinary.map(|(name, settings)| self.check(name, &settings)).filter(|bucket| bucket.partitions > 0).collect()
+        let checked = ordinary.map(|(name, settings)| self.check(name, &settings));
+        let mut incomplete = Vec::from_iter(checked.filter(|bucket| bucket.partitions > 0));
+        incomplete.extend(self.damaged_shards.iter().cloned());
+        incomplete.dedup();
+        incomplete
     }
 
     fn check(&self, name: Option<String>, settings: &BucketSettings) -> IncompleteBucket {

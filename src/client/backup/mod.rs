@@ -9,7 +9,7 @@
 mod completeness;
 mod merger;
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -115,6 +115,7 @@ impl Client {
             completeness: Completeness {
                 report: report.clone(),
                 snapshots: snapshots.iter().map(|taken| (taken.node, SnapshotHealth::new(taken.store))).collect(),
+                damaged_shards: vec![],
                 is_selection: !nodes.is_empty(),
             },
             snapshots,
@@ -208,7 +209,10 @@ impl Client {
             // A retry could create a second snapshot, and would only delay skipping a node that is down.
             let takes_snapshot = matches!(
                 request,
-                BackupCommand::Take | BackupCommand::TakeBucket { .. } | BackupCommand::TakeShard { .. }
+                BackupCommand::Take
+                    | BackupCommand::TakeBucket { .. }
+                    | BackupCommand::TakeShard { .. }
+                    | BackupCommand::TakeDamagedShard { .. }
             );
             if !error.retryable() || attempts >= ATTEMPTS || takes_snapshot {
                 return Err(error);
@@ -406,7 +410,31 @@ impl Backup {
             };
             refusals.push((node, reason));
         }
+        if self.add_damaged_shard(bucket, shard.slots).await? {
+            return Ok(None);
+        }
         Ok(Some(refusals.into_iter().next().unwrap_or((NodeId::NONE, "no node responded".into()))))
+    }
+
+    /// Adds what is readable of every replica that cannot be repaired. Returns whether there is one.
+    async fn add_damaged_shard(&mut self, bucket: &str, slots: SlotRange) -> Result<bool, ClientError> {
+        let mut faults = BTreeSet::new();
+        for SnapshotReport { node, .. } in self.snapshots.clone() {
+            self.keep().await?;
+            let bucket = bucket.to_owned().into();
+            let take = BackupCommand::TakeDamagedShard { bucket, slots, has_segments: faults.is_empty() };
+            if let Ok(ClientResponse::Backup(BackupAnswer::Taken(taken))) = self.client.ask_for_backup(node, take).await
+            {
+                self.merger.sources.push(Source::new(node, taken.snapshot, None));
+                faults.insert((node, ReplicaFault::Unreadable));
+            }
+        }
+        if faults.is_empty() {
+            return Ok(false);
+        }
+        let partitions = self.partitions();
+        self.completeness.damaged_shards.push(IncompleteBucket { name: Some(bucket.into()), partitions, faults });
+        Ok(true)
     }
 
     /// Keeps the snapshots from lapsing while the caller reads no page.

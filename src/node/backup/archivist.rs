@@ -30,7 +30,7 @@ use kv_wire::report::{BackupAnswer, BackupRequest, SnapshotReport, SnapshotRoots
 use super::roots::{RootCheck, verify_trees};
 use crate::actors::replica::{Budget, KeyCache, Replica, Visited, Walk, page_bytes, put};
 use crate::cluster::view::{RingView, SharedRing};
-use crate::groups::{BackupSource, GroupsHandle};
+use crate::groups::{BackupSource, GroupsHandle, SnapshotScope};
 use crate::runtime::env::{Env, Moment, now};
 use crate::runtime::tasks;
 use crate::store::pages::{SnapshotPages, whole_object};
@@ -113,8 +113,13 @@ impl Archivist {
         }))
     }
 
-    fn take_transactional(&self, bucket: Bytes, slots: SlotRange) -> ResponseActFuture<Self, ClientResponse> {
-        let snapshot = self.groups.get().map(|groups| groups.snapshot(bucket.clone(), slots));
+    fn take_transactional(
+        &self,
+        bucket: Bytes,
+        slots: SlotRange,
+        scope: SnapshotScope,
+    ) -> ResponseActFuture<Self, ClientResponse> {
+        let snapshot = self.groups.get().map(|groups| groups.snapshot(bucket.clone(), slots, scope));
         let snapshot = async move { snapshot?.await };
         Box::pin(snapshot.into_actor(self).map(move |snapshot, this, _| {
             let open = |snapshot| this.open(snapshot, Some((bucket, slots)), SnapshotRoots::default());
@@ -271,8 +276,15 @@ impl Handler<RunCommand> for Archivist {
                 self.snapshots.remove(&snapshot);
                 Ok(BackupAnswer::Done)
             }
-            BackupCommand::TakeBucket { bucket, .. } => return self.take_transactional(bucket, SlotRange::ALL),
-            BackupCommand::TakeShard { bucket, slots } => return self.take_transactional(bucket, slots),
+            BackupCommand::TakeBucket { bucket, .. } => {
+                return self.take_transactional(bucket, SlotRange::ALL, SnapshotScope::Whole);
+            }
+            BackupCommand::TakeDamagedShard { bucket, slots, has_segments } => {
+                return self.take_transactional(bucket, slots, SnapshotScope::Readable { has_segments });
+            }
+            BackupCommand::TakeShard { bucket, slots } => {
+                return self.take_transactional(bucket, slots, SnapshotScope::Whole);
+            }
             BackupCommand::Start { has_buckets: false, .. } if self.groups.get().is_ok_and(|all| all.has_keys()) => {
                 Err("the backup would lack the transactional buckets; upgrade the client".into())
             }

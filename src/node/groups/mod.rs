@@ -71,14 +71,22 @@ pub trait Groups: Any + Send + Sync {
     /// Fails unless every member responds, supports transactional buckets and has no key of this ordinary bucket.
     fn check_empty(&self, bucket: Bytes) -> Pending<()>;
 
-    /// A snapshot of this node's replica of the shard with these slots. It has every acknowledged write.
-    fn snapshot(&self, bucket: Bytes, slots: SlotRange) -> Pending<Arc<dyn BackupSource>>;
+    /// A snapshot of this node's replica of the shard with these slots.
+    fn snapshot(&self, bucket: Bytes, slots: SlotRange, scope: SnapshotScope) -> Pending<Arc<dyn BackupSource>>;
 
     /// Whether the replica of any group on this node has keys.
     fn has_keys(&self) -> bool;
 
     /// Whether this store has joined and left the groups of a partition, or all groups, as the ring requires.
     fn has_moved(&self, partition: Option<Partition>) -> bool;
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum SnapshotScope {
+    /// Every acknowledged write.
+    Whole,
+    /// See [`kv_wire::client::BackupCommand::TakeDamagedShard`].
+    Readable { has_segments: bool },
 }
 
 /// A snapshot that a backup reads.

@@ -108,7 +108,7 @@ impl BackupCommand {
     fn into_released(self) -> Option<BackupRequest> {
         let (snapshot, after, strays) = match self {
             BackupCommand::Take => return Some(BackupRequest::Take),
-            BackupCommand::TakeShard { .. } => return None,
+            BackupCommand::TakeShard { .. } | BackupCommand::TakeDamagedShard { .. } => return None,
             BackupCommand::Keep { snapshot } => return Some(BackupRequest::Keep { snapshot }),
             BackupCommand::Release { snapshot } => return Some(BackupRequest::Release { snapshot }),
             BackupCommand::TakeBucket { snapshot, bucket } => {
