@@ -52,11 +52,12 @@ impl Copies {
             let unusable = set.replicas.iter().filter(|replica| self.is_unusable(set, replica));
             losses.stores.extend(unusable.map(|replica| replica.store));
         }
-        if let Some(store) = self.blocked_rebuild() {
+        losses.stores.extend(self.blocked_rebuild());
+        // The acceptance lets a damaged store be rebuilt, which also ends its intact copies.
+        for store in losses.stores.clone().into_iter().filter(|store| self.is_damaged(*store)) {
             for set in self.sets_of(store).filter(|set| set.depends_on(store) && !self.is_lost(set)) {
                 self.add(&mut losses, set);
             }
-            losses.stores.insert(store);
         }
         losses
     }
@@ -100,10 +101,14 @@ impl Copies {
     /// return to, so acceptance would not help it.
     fn blocked_rebuild(&self) -> Option<StoreId> {
         let stores = &self.inventory.stores;
-        let damaged = stores.iter().filter(|(_, facts)| facts.report.as_ref().is_some_and(|report| report.is_damaged));
-        let mut damaged = damaged.map(|(store, _)| *store);
+        let mut damaged = stores.keys().copied().filter(|store| self.is_damaged(*store));
         let is_blocked = |store| !self.is_loss_accepted(store) && self.sets_of(store).any(|set| set.depends_on(store));
         if stores.len() > 1 && damaged.clone().all(is_blocked) { damaged.next() } else { None }
+    }
+
+    fn is_damaged(&self, store: StoreId) -> bool {
+        let report = self.inventory.stores.get(&store).and_then(|facts| facts.report.as_ref());
+        report.is_some_and(|report| report.is_damaged || !report.unreadable.is_empty())
     }
 
     fn add(&self, losses: &mut Losses, set: &ReplicaSet) {

@@ -118,3 +118,11 @@ fn a_forced_recovery_is_named_only_without_a_majority() {
     let start = Step::StartVoters { nodes: vec![NodeId(1), NodeId(2)], needed: 1 };
     assert_eq!(healthy().with(&[1, 2], down).steps(false), [(start, Some(Step::RecoverCoordination))]);
 }
+
+#[test]
+fn a_loss_includes_the_intact_copies_that_a_rebuild_would_end() {
+    let mut inventory = inventory(BucketSettings { n: Some(1), ..BucketSettings::default() });
+    inventory.partitions.push(slice([2, 1, 3]));
+    let copies = Copies::of(inventory).with(&[1], unreadable(0)).with(&[2], unreadable(1));
+    assert_eq!(copies.losses().to_string(), "partitions 0, 1, 2 of bucket cache");
+}
