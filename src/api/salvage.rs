@@ -1,6 +1,7 @@
-//! Salvages the damaged journal of a stopped node.
+//! Salvages the damaged journal or the restored snapshot of a stopped node.
 
 use std::io;
+use std::time::UNIX_EPOCH;
 
 use kv_config::Config;
 use kv_storage::StorageError;
@@ -24,12 +25,9 @@ pub struct Salvaged {
 impl Salvage {
     /// `None` if the store opens as it is. Fails if it has damage that a salvage does not repair.
     pub fn prepare(config: &Config) -> Result<Option<Salvage>, StorageError> {
-        // Opening would create a store.
-        let path = config.node.data_dir.clone();
-        if matches!(path.join("store.toml").try_exists(), Ok(false)) {
-            return Err(StorageError::Io { path, source: io::Error::other("it has no store.toml; check data_dir") });
-        }
-        let mut home = open_disk(config)?;
+        let mut home = open_existing(config)?;
+        // No peer sees this start, and an old copy must not catch up with the number that they know.
+        home.withdraw_start()?;
         match home.open_engine().map(drop) {
             Ok(()) if home.was_clean() => Box::new(home).close().map(|()| None),
             // The node must still learn that it has crashed.
@@ -47,4 +45,33 @@ impl Salvage {
         let needs_rebuild = self.home.open_engine()?.damage().is_some();
         Ok(Salvaged { contents: self.home.holdings(), needs_rebuild })
     }
+}
+
+/// Lets the cluster take back an old copy of a store, without trusting it. Describes what the store holds.
+pub fn declare_snapshot(config: &Config) -> Result<String, StorageError> {
+    let mut home = open_existing(config)?;
+    if home.identity().joined.is_none() || !home.identity().engine_made {
+        return Err(refusal(
+            config,
+            "its store is empty; first put the snapshot or the set-aside-... store in its place",
+        ));
+    }
+    home.declare_snapshot(UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64)?;
+    if home.open_engine().is_err() {
+        home.salvage()?;
+        home.open_engine()?;
+    }
+    Ok(home.holdings())
+}
+
+fn open_existing(config: &Config) -> Result<DiskHome, StorageError> {
+    // Opening would create a store.
+    if matches!(config.node.data_dir.join("store.toml").try_exists(), Ok(false)) {
+        return Err(refusal(config, "it has no store.toml; check data_dir"));
+    }
+    open_disk(config)
+}
+
+fn refusal(config: &Config, reason: &str) -> StorageError {
+    StorageError::Io { path: config.node.data_dir.clone(), source: io::Error::other(reason) }
 }

@@ -248,6 +248,9 @@ pub enum Mutant {
     /// Likewise in the coordination service.
     #[cfg(feature = "mutants")]
     IgnoreDivergedMetadata,
+    /// An empty store replaces a rolled-back one that has the only copy of some writes.
+    #[cfg(feature = "mutants")]
+    ReplaceOldCopy,
 }
 
 #[cfg(feature = "mutants")]

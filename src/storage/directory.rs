@@ -180,6 +180,23 @@ impl DataDir {
         })
     }
 
+    pub(crate) fn raise_start(&mut self, start: u64) -> Result<(), StorageError> {
+        self.change(|identity, _| {
+            identity.start = identity.start.max(start);
+            Ok(())
+        })
+    }
+
+    /// Call it before [`DataDir::set_aside`].
+    pub(crate) fn mark_old_copy(&self, fresh: StoreId) -> Result<(), StorageError> {
+        self.check_place()?;
+        aside::mark_old_copy(&self.path, &self.identity, fresh)
+    }
+
+    pub(crate) fn replaces_old_copy(&self) -> bool {
+        aside::has_old_copy(&self.path, self.identity.store)
+    }
+
     /// Quarantines the store in `set-aside-<start>-<store>/` and starts a new one with the random ID `fresh`. The
     /// engine and the coordination database must be closed. After a crash, either the old store is unchanged or the
     /// next open completes the move.

@@ -90,6 +90,18 @@ pub trait Home: Send {
     /// [`StorageError::StillOpen`] while another handle on the engine exists.
     fn set_aside(&mut self, fresh: StoreId) -> Result<(), StorageError>;
 
+    /// Like [`Home::set_aside`], for a store that was rolled back. It has passed nothing on to the other replicas.
+    #[doc(hidden)]
+    fn set_aside_old_copy(&mut self, fresh: StoreId) -> Result<(), StorageError> {
+        self.set_aside(fresh)
+    }
+
+    /// Whether [`Home::set_aside_old_copy`] has created this store.
+    #[doc(hidden)]
+    fn replaces_old_copy(&self) -> bool {
+        false
+    }
+
     /// Asks the owner of this home to call [`Home::set_aside`] once the node has stopped, because the store is damaged.
     #[doc(hidden)]
     fn request_quarantine(&mut self) {}

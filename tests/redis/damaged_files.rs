@@ -1,6 +1,7 @@
 //! A node whose files are lost, truncated or corrupt recovers or refuses to start, and never gives a wrong answer.
 
 mod journals;
+mod last_copies;
 
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -346,7 +346,10 @@ impl SimCluster {
                 if *of != store || !all_know {
                     return false;
                 }
-                self.census.destroy(&[node], || machine.drive.restore(copy));
+                // The invariants of these runs allow no old copy to return, so the operator gives it up.
+                self.census.give_up(store);
+                machine.pass_new_disk();
+                machine.drive.restore(copy);
                 self.rolled_back.push(store);
             }
             _ => self.census.destroy(&[node], || machine.wipe()),

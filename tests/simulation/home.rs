@@ -3,6 +3,7 @@
 
 use std::path::Path;
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use kv::core::id::StoreId;
 use kv::storage::home::memory::{DatabaseFile, MemoryDirectory, MemoryHome, Snapshot};
@@ -104,6 +105,14 @@ impl Drive {
         damage.rotate_journal();
     }
 
+    /// Does what `kv-server salvage --snapshot` does, at this time since the start of the simulation.
+    pub fn declare_snapshot(&self, now: Duration) {
+        if self.directory.identity().is_some_and(|identity| identity.engine_made) {
+            lock(&self.damage).journal = JournalState::Salvaged;
+            self.directory.raise_start(now.as_millis() as u64);
+        }
+    }
+
     /// Opens the data directory as a process does. An empty one gets the store ID `fresh`.
     pub fn open(&self, fresh: StoreId, recorder: Arc<Recorder>) -> WatchedHome {
         WatchedHome {
@@ -129,6 +138,20 @@ pub struct WatchedHome {
     pub has_slow_reads: bool,
     /// The store of a lost disk, which the note beside the data directory still names.
     pub missing: Option<StoreId>,
+}
+
+impl WatchedHome {
+    fn quarantine(
+        &mut self,
+        set_aside: impl FnOnce(&mut MemoryHome) -> Result<(), StorageError>,
+    ) -> Result<(), StorageError> {
+        self.engine = None;
+        let store = self.identity().store;
+        set_aside(&mut self.home)?;
+        *lock(&self.damage) = Damage::default();
+        self.recorder.record(What::SetAside { store });
+        Ok(())
+    }
 }
 
 impl Home for WatchedHome {
@@ -166,12 +189,15 @@ impl Home for WatchedHome {
     }
 
     fn set_aside(&mut self, fresh: StoreId) -> Result<(), StorageError> {
-        self.engine = None;
-        let store = self.identity().store;
-        self.home.set_aside(fresh)?;
-        *lock(&self.damage) = Damage::default();
-        self.recorder.record(What::SetAside { store });
-        Ok(())
+        self.quarantine(|home| home.set_aside(fresh))
+    }
+
+    fn set_aside_old_copy(&mut self, fresh: StoreId) -> Result<(), StorageError> {
+        self.quarantine(|home| home.set_aside_old_copy(fresh))
+    }
+
+    fn replaces_old_copy(&self) -> bool {
+        self.home.replaces_old_copy()
     }
 
     fn request_quarantine(&mut self) {

@@ -77,6 +77,8 @@ struct Life {
     lost_store: Option<StoreId>,
     /// Whether the process gets `--new-disk`, likewise.
     has_new_disk: bool,
+    /// The store that the node has quarantined as rolled back, likewise.
+    old_copy: Option<Drive>,
     /// Whether the node has left the ring.
     is_away: bool,
     /// An unexpected failure.
@@ -147,6 +149,7 @@ impl Machine {
     pub fn lose_disk(&self) {
         let mut life = lock(&self.life);
         life.lost_store = life.lost_store.or(self.store());
+        life.old_copy = None;
         self.drive.wipe();
     }
 
@@ -171,7 +174,22 @@ impl Machine {
     /// Erases the drive, and passes `--new-disk` to the node.
     pub fn replace_disk(&self) {
         self.lose_disk();
+        self.pass_new_disk();
+    }
+
+    pub fn pass_new_disk(&self) {
         lock(&self.life).has_new_disk = true;
+    }
+
+    /// The quarantined store, until the cluster has admitted its successor.
+    pub fn old_copy(&self) -> Option<Drive> {
+        let life = lock(&self.life);
+        life.old_copy.clone().filter(|_| !self.has_joined() && !life.has_new_disk)
+    }
+
+    /// The drive with the data that the cluster can still get from this machine.
+    pub fn data(&self) -> Drive {
+        self.old_copy().unwrap_or_else(|| self.drive.clone())
     }
 
     pub fn take_exit_error(&self) -> Option<String> {
@@ -226,12 +244,15 @@ impl Machine {
         let fresh = self.draw();
         let home = Arc::into_inner(home).and_then(|home| home.into_inner().ok());
         let mut home = home.ok_or("its home is still in use after its end")?;
+        if let Ending::RolledBack { .. } = ending {
+            lock(&self.life).old_copy.insert(Drive::new()).restore(&self.drive.copy());
+        }
         let restarts = ending.make_ready(&mut *home, fresh).and_then(|again| home.close().map(|()| again));
         if !restarts.map_err(|error| format!("its home cannot be made ready: {error}"))? {
             return Err(ending.to_string());
         }
         if let Ending::RolledBack { .. } = ending {
-            self.recorder.count("automatic step: replace a rolled-back store");
+            self.recorder.count("automatic step: quarantine a rolled-back store");
         }
         Ok(())
     }

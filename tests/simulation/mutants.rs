@@ -52,6 +52,7 @@ const EXPLORED: &[Mutant] = &[
     Mutant::IgnoreAcceptedLoss,
     Mutant::IgnoreDivergedShard,
     Mutant::IgnoreDivergedMetadata,
+    Mutant::ReplaceOldCopy,
 ];
 
 /// Each mutant, and seeds that have exposed it. A search tries them first, so an outdated seed costs only time.
@@ -143,6 +144,7 @@ const RECORDED: &[(Mutant, &[u64])] = &[
     (Mutant::IgnoreAcceptedLoss, &[46]),
     (Mutant::IgnoreDivergedShard, &[246, 179]),
     (Mutant::IgnoreDivergedMetadata, &[34, 37]),
+    (Mutant::ReplaceOldCopy, &[0]),
 ];
 
 /// A plan that exercises the mutated code. The seed determines the rest.

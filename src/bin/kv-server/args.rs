@@ -22,7 +22,7 @@ const USAGE: &str = "\
 kv-server [check|health] --config FILE [OPTIONS]
        kv-server [check|health] --nodes LIST --id ID --data-dir FOLDER [OPTIONS]
        kv-server recover --config FILE [--yes]
-       kv-server salvage --config FILE [--yes]
+       kv-server salvage --config FILE [--snapshot] [--yes]
        kv-server ID LISTEN SERVERS [OPTIONS]
        kv-server --join HOST:PORT --listen HOST:PORT --data-dir FOLDER [OPTIONS]
        kv-server --dev [OPTIONS]
@@ -114,6 +114,9 @@ pub enum Command {
     },
     /// Keep the readable part of this stopped node's damaged journal, so that the node starts again
     Salvage {
+        /// The data directory was restored from a volume snapshot or another old copy
+        #[arg(long)]
+        snapshot: bool,
         /// Do not ask for confirmation
         #[arg(long)]
         yes: bool,

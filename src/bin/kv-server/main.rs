@@ -53,7 +53,10 @@ fn main() -> ExitCode {
             return ExitCode::SUCCESS;
         }
         Some(Command::Recover { yes }) => return offline::run(config, || recover::run(config, yes)),
-        Some(Command::Salvage { yes }) => return offline::run(config, || salvage::run(config, yes)),
+        Some(Command::Salvage { snapshot, yes }) => {
+            let run = if snapshot { salvage::run_for_snapshot } else { salvage::run };
+            return offline::run(config, || run(config, yes));
+        }
     }
     logging::start(config.node.id, log_format);
     log::info!("kv-server {}: {}", env!("CARGO_PKG_VERSION"), config.summary());

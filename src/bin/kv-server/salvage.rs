@@ -1,6 +1,6 @@
-//! `kv-server salvage`: keeps the readable part of a damaged journal, so that the node starts again.
+//! `kv-server salvage`: keeps the readable part of a damaged journal, or a snapshot, so that the node starts again.
 
-use kv_api::salvage::{Salvage, Salvaged};
+use kv_api::salvage::{Salvage, Salvaged, declare_snapshot};
 use kv_config::Config;
 use kv_storage::StorageError;
 
@@ -27,6 +27,22 @@ pub fn run(config: &Config, yes: bool) -> Result<bool, StorageError> {
     if needs_rebuild {
         println!("The store has later writes without some earlier ones, so it must be rebuilt.");
     }
+    println!("Start the node, and follow the steps that `kv-cli cluster status` names.");
+    Ok(true)
+}
+
+/// Returns `false` if the operator declined.
+pub fn run_for_snapshot(config: &Config, yes: bool) -> Result<bool, StorageError> {
+    println!(
+        "This declares {} an old copy of the node's store, which the cluster then merges with the other replicas. Keys \
+         that were deleted since the copy was made can return, and the cluster will reject any newer copy of this \
+         store. If the other nodes have all data, start this node on an empty directory instead.\n",
+        config.node.data_dir.display()
+    );
+    if !yes && !is_confirmed("salvage") {
+        return Ok(false);
+    }
+    println!("Done: {}.", declare_snapshot(config)?);
     println!("Start the node, and follow the steps that `kv-cli cluster status` names.");
     Ok(true)
 }

@@ -152,7 +152,8 @@ fn store_advice(store: StoreId, node: &str, fate: &StoreFate, cluster: &str) -> 
             ),
             details: then(
                 "The old data is not merged. The node quarantines it in set-aside-... in its data directory and starts \
-                 as a new store. Delete that directory once you are sure that no data is missing.",
+                 as a new store, unless a recovery step needs that data. Delete that directory once you are sure that \
+                 no data is missing.",
             ),
             commands: dismiss(),
         },

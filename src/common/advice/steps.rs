@@ -30,11 +30,16 @@ fn instruction(step: &Step) -> String {
         Step::ReplaceDisk { node } => format!(
             "start node {node} on an empty data directory. Writes that only it has are lost, so keep the old one:"
         ),
+        Step::UseSnapshot { node } => format!(
+            "stop node {node}, make its set-aside-... subdirectory the data directory again, run this and start it:"
+        ),
         Step::RecoverCoordination => {
             "stop all nodes, and recover from one survivor as docs/operations/recovery.md describes:".into()
         }
         Step::Forget { .. } => "declare the store lost:".into(),
-        Step::AcceptLoss => "save what is still readable, accept the loss, and then restore a backup:".into(),
+        Step::AcceptLoss => "stop the writes to those buckets, and save what is readable with `kv-cli backup`. Then \
+                             accept the loss, and restore that backup and the last complete one:"
+            .into(),
         Step::Dismiss { .. } => {
             "restore a backup if keys are missing. Earlier backups are not pruned until you dismiss this:".into()
         }
@@ -46,6 +51,7 @@ fn command(step: &Step, cluster: &str) -> Option<String> {
         Step::Wait | Step::Start { .. } | Step::StartVoters { .. } | Step::RepairDisk { .. } => return None,
         Step::SetVoters { nodes } => format!("kv-cli{cluster} cluster voters {}", join(nodes, " ")),
         Step::ReplaceDisk { .. } => "kv-server --config FILE --new-disk".into(),
+        Step::UseSnapshot { .. } => "kv-server salvage --config FILE --snapshot".into(),
         Step::RecoverCoordination => "kv-server recover --config FILE".into(),
         Step::Forget { store, .. } => format!("kv-cli{cluster} cluster forget {store}"),
         Step::AcceptLoss => format!("kv-cli{cluster} cluster commit --accept-loss"),

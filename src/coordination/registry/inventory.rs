@@ -1,10 +1,13 @@
 //! What the registry knows about the copies of the data.
 
+use std::collections::BTreeSet;
+
 use kv_core::bucket::Buckets;
+use kv_core::id::StoreId;
 use kv_core::recovery::{Availability, Copies, Inventory, StoreFacts};
 use kv_core::ring::change::{Party, Standing};
 
-use super::records::StoreRecord;
+use super::records::{AlarmKind, StoreRecord};
 use super::view::View;
 
 #[doc(hidden)]
@@ -50,6 +53,15 @@ impl View {
 
     pub fn copies(&self) -> Copies {
         Copies::of(self.inventory())
+    }
+
+    /// The stores that have not started since an old copy of them was rejected.
+    pub fn rolled_back_stores(&self) -> BTreeSet<StoreId> {
+        let alarms = self.alarms.iter().filter(|(store, alarm)| {
+            let is_current = self.stores.get(store).is_some_and(|record| record.start <= alarm.registered);
+            alarm.kind == AlarmKind::RolledBack && is_current
+        });
+        alarms.map(|(store, _)| *store).collect()
     }
 
     /// Whether the ring still has a store that was replaced or forgotten.

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use super::{Availability, Copies, CopyState, Losses, Problem, Step, StoreFacts, list};
+use super::{Availability, Copies, CopyState, Losses, Problem, Step, StoreFacts, StoreReport, list};
 use crate::id::{NodeId, StoreId};
 
 /// The facts besides the copies.
@@ -18,6 +18,8 @@ pub struct Circumstances {
     /// The old and the new voters then each need a majority.
     pub are_voters_changing: bool,
     pub is_rebalancing: bool,
+    /// The stores that were rejected as old copies.
+    pub rolled_back: BTreeSet<StoreId>,
     pub damage: BTreeMap<NodeId, DamageReport>,
     /// The description of each possible loss that an operator has not dismissed, by the path of its record.
     pub past_losses: BTreeMap<String, String>,
@@ -42,20 +44,25 @@ pub fn problems(copies: &Copies, circumstances: &Circumstances) -> Vec<Problem> 
     let stores = copies.inventory.stores.iter().filter(|(_, facts)| facts.availability != Availability::Gone);
     let stores = BTreeMap::from_iter(stores.map(|(store, facts)| ((facts.node, *store), facts)));
     let mut problems = vec![];
+    let mut snapshots = vec![];
     let mut damaged = vec![];
     for ((node, store), facts) in stores {
         match (circumstances.damage.get(&node), &facts.report) {
             (Some(report), _) => damaged.push(of_damage(node, report)),
-            (None, _) if facts.availability == Availability::Down => problems.push(of_down(store, facts, &losses)),
+            (None, _) if facts.availability == Availability::Down => {
+                let problem = of_down(store, facts, &losses);
+                let is_needed = circumstances.rolled_back.contains(&store) && !copies.has_writes_elsewhere(store);
+                if is_needed { snapshots.push(of_old_copy(node, problem)) } else { problems.push(problem) }
+            }
             (None, Some(report)) if report.is_damaged => {
                 damaged.push(Problem::new(format!("Node {node} is rebuilding its damaged store."), Step::Wait));
             }
             (None, _) => {}
         }
-        if let Some(fault) = facts.report.as_ref().and_then(|report| report.disk_fault.as_ref()) {
-            problems.push(Problem::new(format!("Node {node} refuses writes: {fault}."), Step::RepairDisk { node }));
-        }
+        let is_waiting = circumstances.damage.contains_key(&node);
+        problems.extend(facts.report.as_ref().and_then(|report| of_disk(node, report, is_waiting)));
     }
+    problems.extend(snapshots);
     problems.extend(damaged);
     if !losses.is_empty() {
         problems.push(Problem::new(format!("No healthy store has a whole copy of {losses}."), Step::AcceptLoss));
@@ -91,6 +98,23 @@ fn of_down(store: StoreId, facts: &StoreFacts, losses: &Losses) -> Problem {
     let if_lost = if losses.stores.contains(&store) { Step::AcceptLoss } else { Step::Forget { node, store } };
     let summary = format!("Node {node} was removed, and its store may have data that the others lack.");
     Problem { summary, step, if_lost: Some(if_lost) }
+}
+
+/// A damaged store that is not waiting needs no writes for its rebuild.
+fn of_disk(node: NodeId, report: &StoreReport, is_waiting: bool) -> Option<Problem> {
+    let fault = report.disk_fault.as_ref().filter(|_| is_waiting || !report.is_damaged)?;
+    let mut problem = Problem::new(format!("Node {node} refuses writes: {fault}."), Step::RepairDisk { node });
+    if report.is_damaged {
+        problem.summary += " If that outlasts a restart and no other step is left, its damaged store counts as lost.";
+        problem.if_lost = Some(Step::ReplaceDisk { node });
+    }
+    Some(problem)
+}
+
+fn of_old_copy(node: NodeId, down: Problem) -> Problem {
+    let summary =
+        format!("Node {node} has quarantined an old copy of its store, which may have the last copy of writes.");
+    Problem { summary, step: Step::UseSnapshot { node }, ..down }
 }
 
 fn of_damage(node: NodeId, DamageReport { damage, obstacle, step }: &DamageReport) -> Problem {

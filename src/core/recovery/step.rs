@@ -35,6 +35,8 @@ pub enum Step {
     RepairDisk { node: NodeId },
     /// Stop the node, move its data directory away, and start it with `--new-disk`.
     ReplaceDisk { node: NodeId },
+    /// Stop the node, put its quarantined store back, run `kv-server salvage --snapshot`, and start it.
+    UseSnapshot { node: NodeId },
     /// Stop all nodes, run `kv-server recover` on the one with the latest log, and start that one first.
     RecoverCoordination,
     /// `kv-cli cluster forget`.

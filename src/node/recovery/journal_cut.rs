@@ -65,7 +65,7 @@ pub(crate) fn open_engine(home: &mut dyn Home, view: &RingView) -> Result<Arc<dy
 /// Records the cut in the coordination service. The data directory remembers it until then.
 pub(crate) async fn report(node: NodeHandle, cut: JournalCut, home: Weak<Mutex<Box<dyn Home>>>) {
     let id = node.config.node.id;
-    let description = format!("Node {id} may have lost its latest writes to a damaged journal ({})", cut.detail);
+    let description = format!("Node {id} may have lost its latest writes ({})", cut.detail);
     node.publish_loss(&format!("node-{id}"), description).await;
     node.inner.store.has_unreported_cut.send_replace(false);
     let clear = move || home.upgrade().map_or(Ok(()), |home| lock(&home).clear_journal_cut());

@@ -84,6 +84,7 @@ async fn read_circumstances(session: &dyn Session) -> Result<(View, Circumstance
         is_connected: true,
         are_voters_changing: false,
         is_rebalancing: view.running().is_some(),
+        rolled_back: view.rolled_back_stores(),
         damage: rebuild::damage_reports(session).await?,
         past_losses: LossRecord::descriptions(session).await?,
     };

@@ -62,8 +62,7 @@ impl NodeHandle {
         let mut report = StoreReport {
             store: self.start.store,
             is_damaged,
-            // Damage ends in refused writes too, which a restart does not cure.
-            disk_fault: store.gate.closed().filter(|_| !is_damaged),
+            disk_fault: store.gate.closed().filter(|_| !store.gate.is_rebuilding()),
             incomplete: marks.iter().filter(|(_, mark)| mark.why == Why::Damage).map(|(at, _)| *at).collect(),
             unreadable: &lock(&store.scrub).unreadable | &store.needs_sync.gaps(),
             is_verified,

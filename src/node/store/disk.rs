@@ -76,7 +76,7 @@ impl Gate {
         self.is_rebuilding.store(is_rebuilding, Ordering::Relaxed);
     }
 
-    fn is_rebuilding(&self) -> bool {
+    pub(crate) fn is_rebuilding(&self) -> bool {
         self.is_rebuilding.load(Ordering::Relaxed)
     }
 

@@ -5,6 +5,7 @@
 //!
 //! ```text
 //! set-aside-<start>-<store>/   store.toml, engine/, coordination.redb, ring, clean: unchanged
+//!     old-copy-<successor>     exists if the store was rolled back
 //! ```
 //!
 //! Nothing is deleted. The subdirectory is a complete data directory, which an operator can inspect with a separate
@@ -23,6 +24,8 @@ use std::io;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
+use kv_core::id::StoreId;
+
 use super::{COORDINATION, ENGINE, Identity, StorageError, beside, clean, disk, ring, write_identity};
 
 /// The entries that move, besides `store.toml`.
@@ -30,14 +33,38 @@ pub(super) const CONTENT: [&str; 4] = [ENGINE, COORDINATION, ring::FILE, clean::
 
 const FOLDER_PREFIX: &str = "set-aside-";
 
-fn folder(path: &Path, identity: &Identity) -> PathBuf {
-    path.join(format!("{FOLDER_PREFIX}{}-{}", identity.start, identity.store))
+/// Creates the subdirectory, unless it exists.
+fn make_folder(path: &Path, identity: &Identity) -> Result<PathBuf, StorageError> {
+    let folder = path.join(format!("{FOLDER_PREFIX}{}-{}", identity.start, identity.store));
+    let made = match DirBuilder::new().mode(0o700).create(&folder) {
+        Err(error) if error.kind() != io::ErrorKind::AlreadyExists => Err(error),
+        _ => disk::sync_directory(path),
+    };
+    made.map_err(|error| StorageError::io(&folder, error))?;
+    Ok(folder)
+}
+
+fn folders(path: &Path) -> impl Iterator<Item = PathBuf> {
+    let entries = fs::read_dir(path).into_iter().flatten().flatten();
+    entries.filter(|entry| entry.file_name().to_string_lossy().starts_with(FOLDER_PREFIX)).map(|entry| entry.path())
 }
 
 /// Whether the directory at `path` contains a quarantined store.
 pub(super) fn is_in(path: &Path) -> bool {
-    let mut entries = fs::read_dir(path).into_iter().flatten().flatten();
-    entries.any(|entry| entry.file_name().to_string_lossy().starts_with(FOLDER_PREFIX))
+    folders(path).next().is_some()
+}
+
+fn old_copy_marker(successor: StoreId) -> String {
+    format!("old-copy-{successor}")
+}
+
+pub(super) fn mark_old_copy(path: &Path, identity: &Identity, successor: StoreId) -> Result<(), StorageError> {
+    let folder = make_folder(path, identity)?;
+    disk::replace_file(&folder, &old_copy_marker(successor), &[]).map_err(|error| StorageError::io(&folder, error))
+}
+
+pub(super) fn has_old_copy(path: &Path, successor: StoreId) -> bool {
+    folders(path).any(|folder| !matches!(folder.join(old_copy_marker(successor)).try_exists(), Ok(false)))
 }
 
 /// Whether an entry of a data directory has keys or users in it.
@@ -49,12 +76,8 @@ pub(super) fn holds_data(name: &OsStr) -> bool {
 /// Completes the quarantine that `identity` records, if any. Returns the identity to continue with.
 pub(super) fn finish(path: &Path, identity: Identity) -> Result<Identity, StorageError> {
     let Some(successor) = identity.successor else { return Ok(identity) };
-    let aside = folder(path, &identity);
+    let aside = make_folder(path, &identity)?;
     let at_aside = |error| StorageError::io(&aside, error);
-    match DirBuilder::new().mode(0o700).create(&aside) {
-        Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(at_aside(error)),
-        _ => disk::sync_directory(path).map_err(at_aside)?,
-    }
     write_identity(&aside, &Identity { successor: None, ..identity.clone() })?;
     for name in CONTENT {
         match fs::rename(path.join(name), aside.join(name)) {
@@ -69,7 +92,7 @@ pub(super) fn finish(path: &Path, identity: Identity) -> Result<Identity, Storag
     write_identity(path, &fresh)?;
     beside::forget(path);
     log::warn!(
-        "store {} is quarantined in {} with all its data; the new store {successor} replaces it",
+        "store {} is quarantined in {} with all its data; this node continues with the new store {successor}",
         identity.store,
         aside.display()
     );

@@ -30,7 +30,7 @@ pub(crate) fn load(database: &Path) -> Result<Option<JournalCut>, StorageError> 
 }
 
 /// Keeps an earlier report that is at least as serious.
-pub(super) fn record(database: &Path, cut: &JournalCut) -> Result<(), StorageError> {
+pub(crate) fn record(database: &Path, cut: &JournalCut) -> Result<(), StorageError> {
     log::warn!("{}: {}", database.display(), cut.detail);
     if load(database)?.is_some_and(|earlier| earlier.lacks_synced_writes || !cut.lacks_synced_writes) {
         return Ok(());

@@ -64,6 +64,15 @@ impl DiskHome {
         DiskHome { memtable_bytes, ..self }
     }
 
+    /// Declares the store an old copy. It then counts as one whose journal was cut, and no peer knows of a later start:
+    /// its start number becomes the Unix time in seconds.
+    #[doc(hidden)]
+    pub fn declare_snapshot(&mut self, now_ms: u64) -> Result<(), StorageError> {
+        let cut = JournalCut { detail: "the store was restored from a snapshot".into(), lacks_synced_writes: true };
+        cut::record(&self.directory.engine_path()?, &cut)?;
+        self.directory.raise_start(now_ms / 1000)
+    }
+
     /// The path of the coordination database, for offline tools.
     pub fn coordination_file(&self) -> PathBuf {
         self.directory.coordination_file()
@@ -138,6 +147,15 @@ impl Home for DiskHome {
         self.can_salvage = false;
         self.unreported_cut = None;
         Ok(())
+    }
+
+    fn set_aside_old_copy(&mut self, fresh: StoreId) -> Result<(), StorageError> {
+        self.directory.mark_old_copy(fresh)?;
+        self.set_aside(fresh)
+    }
+
+    fn replaces_old_copy(&self) -> bool {
+        self.directory.replaces_old_copy()
     }
 
     fn request_quarantine(&mut self) {

@@ -59,6 +59,7 @@ struct Metadata {
     was_clean: bool,
     ring: Option<Vec<u8>>,
     aside: Vec<SetAside>,
+    successor_of_old_copy: Option<StoreId>,
 }
 
 /// A quarantined store.
@@ -132,6 +133,16 @@ impl MemoryDirectory {
         *lock(&self.metadata) = snapshot.metadata.clone();
     }
 
+    /// No home may be open on it. The next start counts as one after a crash.
+    #[doc(hidden)]
+    pub fn raise_start(&self, start: u64) {
+        let mut metadata = lock(&self.metadata);
+        metadata.was_clean = false;
+        if let Some(identity) = &mut metadata.identity {
+            identity.start = identity.start.max(start);
+        }
+    }
+
     /// Empties it. No home may be open on it.
     pub fn wipe(&self) {
         self.disk.wipe();
@@ -201,6 +212,15 @@ impl Home for MemoryHome {
         directory.disk.wipe();
         directory.database.remove();
         Ok(())
+    }
+
+    fn set_aside_old_copy(&mut self, fresh: StoreId) -> Result<(), StorageError> {
+        lock(&self.directory.metadata).successor_of_old_copy = Some(fresh);
+        self.set_aside(fresh)
+    }
+
+    fn replaces_old_copy(&self) -> bool {
+        lock(&self.directory.metadata).successor_of_old_copy == Some(self.identity.store)
     }
 
     fn open_engine(&mut self) -> Result<Arc<dyn Engine>, StorageError> {

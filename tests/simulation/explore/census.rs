@@ -34,10 +34,10 @@ struct Contents {
 }
 
 impl Contents {
-    fn of<'a>(drives: impl IntoIterator<Item = &'a Drive>) -> Contents {
+    fn of(drives: impl IntoIterator<Item = Drive>) -> Contents {
         let mut contents = Contents::default();
         for drive in drives {
-            contents.add(drive);
+            contents.add(&drive);
         }
         contents
     }
@@ -105,9 +105,9 @@ impl Census {
         if self.plan.exploration.is_none() {
             return fault();
         }
-        let mut lost = Contents::of(nodes.iter().map(|node| &self.machines[*node].drive)).writes;
+        let mut lost = Contents::of(nodes.iter().map(|node| self.machines[*node].data())).writes;
         let result = fault();
-        let drives = self.machines.iter().map(|machine| &machine.drive);
+        let drives = self.machines.iter().map(|machine| machine.data());
         let left = Contents::of(drives.filter(|drive| drive.store().is_some_and(|store| !self.is_given_up(store))));
         lost.retain(|write, _| !left.writes.contains_key(write));
         let writes = lost.keys().copied().collect();
@@ -124,10 +124,10 @@ impl Census {
         self.has_rolled_back.set(true);
         self.destroy(nodes, || {
             for (node, snapshot) in nodes.iter().zip(snapshots) {
-                let drive = &self.machines[*node].drive;
-                let mut lost = Contents::of([drive]).writes;
-                drive.restore(snapshot);
-                let left = Contents::of([drive]).writes;
+                let machine = &self.machines[*node];
+                let mut lost = Contents::of([machine.data()]).writes;
+                machine.drive.restore(snapshot);
+                let left = Contents::of([machine.data()]).writes;
                 lost.retain(|write, group| group.is_some() && !left.contains_key(write));
                 self.record(Event::RolledBack(lost.into_keys().collect()));
             }
@@ -136,7 +136,7 @@ impl Census {
 
     /// The store's machine never returns, or an operator has declared its data lost.
     pub fn give_up(&self, store: StoreId) {
-        let node = self.machines.iter().position(|machine| machine.store() == Some(store));
+        let node = self.machines.iter().position(|machine| machine.data().store() == Some(store));
         self.destroy(node.as_slice(), || self.given_up.borrow_mut().insert(store));
     }
 

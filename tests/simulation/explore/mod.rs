@@ -28,10 +28,19 @@ use crate::seeds::run_and_explain;
 #[derive(Clone)]
 pub struct Exploration {
     pub is_destructive: bool,
+    pub snapshots: SnapshotUse,
     pub partitions: u32,
     pub replication: u8,
     /// The buckets of the durability workload.
     pub buckets: BTreeMap<String, BucketSettings>,
+}
+
+#[derive(Clone, Copy, Default)]
+pub struct SnapshotUse {
+    /// Whether the nodes restart after their snapshots were taken, so that peers can recognize those.
+    pub precedes_restart: bool,
+    /// Whether the operator declares each restored snapshot, as the manual demands.
+    pub is_declared: bool,
 }
 
 fn replay(seed: u64) -> String {
@@ -66,6 +75,9 @@ fn the_seeds_that_once_failed_pass() {
         2014,          // Two damaged nodes passed the only vote back and forth.
         1798854414741, // A learner never found out that it was rolled back.
         1798857106447, // A recovery chose a replica whose journal was then cut.
+        1798857106497, // A repair waited for a lagging replica at every range.
+        1798857106566, // An accepted loss named only some of the partitions that it cost.
+        1798857106562, // Status did not mention the failed fsync of a damaged store.
     ]);
 }
 

@@ -10,8 +10,8 @@ use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{Rng, SeedableRng};
 
-use super::Exploration;
 use super::durability::MERGING_DATABASE;
+use super::{Exploration, SnapshotUse};
 use crate::collection_workload::keys::{AWAITED, MOVED, STORED, TRANSIENT};
 use crate::nemesis::{Bursts, Kind, LeaderFault};
 use crate::operator::Deed;
@@ -103,8 +103,9 @@ impl Plan {
             self.add_workload(rng);
         }
         let buckets = buckets(rng, replication, true);
-        self.exploration =
-            Some(Exploration { is_destructive: true, partitions: pick(rng, &[4, 8]), replication, buckets });
+        let partitions = pick(rng, &[4, 8]);
+        let snapshots = SnapshotUse { precedes_restart: rng.random_ratio(1, 3), is_declared: rng.random_ratio(1, 3) };
+        self.exploration = Some(Exploration { is_destructive: true, snapshots, partitions, replication, buckets });
         self
     }
 
@@ -136,8 +137,9 @@ impl Plan {
             self.habits.apart = rng.random();
         }
         let buckets = buckets(rng, 3, false);
-        self.exploration =
-            Some(Exploration { is_destructive: false, partitions: pick(rng, &[4, 8]), replication: 3, buckets });
+        let partitions = pick(rng, &[4, 8]);
+        let snapshots = SnapshotUse::default();
+        self.exploration = Some(Exploration { is_destructive: false, snapshots, partitions, replication: 3, buckets });
         match rng.random_range(0..8) {
             // A local quorum may be one store.
             0 | 1 if !self.habits.forgetful && self.collections.is_none() => self.in_two_zones(),

@@ -51,8 +51,10 @@ pub fn labels() -> impl Iterator<Item = String> {
         "SetVoters",
         "Start",
         "StartVoters",
+        "UseSnapshot",
     ];
-    let automatic = ["rebuild", "replace a rolled-back store", "salvage"].map(|name| format!("automatic step: {name}"));
+    let automatic =
+        ["rebuild", "quarantine a rolled-back store", "salvage"].map(|name| format!("automatic step: {name}"));
     manual.map(|name| format!("step: {name}")).into_iter().chain(automatic)
 }
 
@@ -175,7 +177,7 @@ impl Recovery {
         if statuses.is_empty() {
             let nodes = self.machines.iter().map(|machine| machine.config.node.id);
             let nodes = nodes.filter(|node| !desk.dead.borrow().contains(node));
-            self.pending.borrow_mut().extend(nodes.map(|node| Step::Start { node }));
+            self.pending.borrow_mut().extend(nodes.map(|node| Step::UseSnapshot { node }));
         }
         statuses
     }
@@ -192,12 +194,20 @@ impl Recovery {
         if let Step::StartVoters { nodes, .. } = &mut step {
             nodes.retain(|node| !is_removing(node));
         }
-        Some(step)
+        // If status cannot know of the quarantine, the node's log names this step.
+        let nodes = match &step {
+            Step::Start { node } => std::slice::from_ref(node),
+            Step::StartVoters { nodes, .. } => nodes,
+            _ => &[],
+        };
+        let quarantined = nodes.iter().find(|node| self.machine(**node).old_copy().is_some());
+        Some(quarantined.map_or(step.clone(), |&node| Step::UseSnapshot { node }))
     }
 
     fn usable_store(&self, node: NodeId) -> Option<StoreId> {
         let machine = self.machine(node);
-        machine.store().filter(|store| machine.has_joined() && !self.unusable.borrow().contains(store))
+        let is_member = machine.has_joined() || machine.old_copy().is_some();
+        machine.data().store().filter(|store| is_member && !self.unusable.borrow().contains(store))
     }
 
     /// Whether the data that the problem's first step needs is gone.
@@ -206,7 +216,7 @@ impl Recovery {
             (_, Some(Step::Forget { node, store })) => self.usable_store(*node) != Some(*store),
             // A node that runs although its store is missed has another one.
             (Step::Start { node }, Some(Step::AcceptLoss)) if self.machine(*node).is_serving() => true,
-            (Step::Start { node }, _) => self.usable_store(*node).is_none(),
+            (Step::Start { node } | Step::UseSnapshot { node }, _) => self.usable_store(*node).is_none(),
             (Step::StartVoters { nodes, needed }, _) => {
                 let Some(raft) = self.machine(status.node).nookeeper().map(|replica| replica.status()) else {
                     return false;

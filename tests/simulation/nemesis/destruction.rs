@@ -96,10 +96,14 @@ impl Nemesis {
         cluster: &mut SimCluster,
         mut snapshots: Snapshots,
     ) -> Ending {
+        let usage = cluster.plan.exploration.as_ref().map(|exploration| exploration.snapshots).unwrap_or_default();
         if let Some(&node) = snapshots.nodes.get(snapshots.taken.len()) {
             let machine = &cluster.nodes[node].machine;
             cluster.recorder.record(What::Struck(format!("a snapshot of {} is taken", machine.name)));
             snapshots.taken.push(machine.drive.copy());
+            if usage.precedes_restart && cluster.nodes[node].running {
+                self.reboot(sim, cluster, node, Fault::Crash);
+            }
             return Ending::Snapshots(snapshots);
         }
         let Snapshots { nodes, taken } = snapshots;
@@ -108,6 +112,10 @@ impl Nemesis {
             self.record_loss(cluster, node, Fault::Rollback, "returns to its snapshot");
         }
         cluster.census.roll_back(&nodes, &taken);
+        for &node in nodes.iter().filter(|_| usage.is_declared) {
+            cluster.nodes[node].machine.drive.declare_snapshot(sim.elapsed());
+            cluster.recorder.count("operator: declares a snapshot");
+        }
         Ending::Restart(nodes)
     }
 

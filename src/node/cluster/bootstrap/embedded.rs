@@ -107,9 +107,10 @@ impl Bootstrap {
 
     /// A message about the quarantined store, if there is one. It shows that a cluster exists.
     fn quarantined(&self) -> Option<String> {
-        let message = "this node's store is quarantined, so it waits to rejoin its cluster. If a majority of the \
-                       voters lost their stores, run `kv-server recover` on a node that has one. If no node has one, \
-                       start all with --new-disk to create an empty cluster";
+        let message = "this node's store is quarantined, so it waits to rejoin its cluster. If the cluster needs \
+                       a snapshot that it has rejected, put that back and run `kv-server salvage --snapshot`. If a \
+                       majority of the voters lost their stores, run `kv-server recover` on a node that has one. If no \
+                       node has one, start all with --new-disk to create an empty cluster";
         (lock(&self.home).has_set_aside() && !self.config.node.new_disk).then(|| message.into())
     }
 
@@ -322,7 +323,9 @@ impl Bootstrap {
         let node = self.node();
         let listed = node.and_then(|node| self.config.cluster.node(node).cloned());
         let NodeEntry { zone, weight, .. } = listed.unwrap_or_else(|| self.config.node.entry());
-        let new_disk = self.config.node.new_disk || lock(&self.home).has_set_aside();
+        // A rebuild has made sure that the others have the data of the quarantined store.
+        let needs_check = lock(&self.home).replaces_old_copy() && !mutant!(ReplaceOldCopy);
+        let new_disk = self.config.node.new_disk || lock(&self.home).has_set_aside() && !needs_check;
         Join { node, start: self.start(), address: self.config.node.advertise.clone(), zone, weight, new_disk }
     }
 

@@ -69,7 +69,7 @@ impl Ending {
     /// The storage engine and the coordination database must be closed first.
     pub fn make_ready(&self, home: &mut dyn Home, fresh: StoreId) -> Result<bool, StorageError> {
         match self {
-            Ending::RolledBack { .. } => home.set_aside(fresh)?,
+            Ending::RolledBack { .. } => home.set_aside_old_copy(fresh)?,
             // The Raft replica discards its own state, if necessary.
             &Ending::DIVERGED => home.save_ring(&[])?,
             Ending::Recovered { generation } => home.rejoin_coordination(*generation)?,

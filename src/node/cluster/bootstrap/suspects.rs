@@ -40,6 +40,7 @@ impl Suspects {
     /// Records a refusal if it indicates a copy. `registered` is the store's latest known start number, and `now_ms` is
     /// Unix time.
     pub fn note(&self, caller: &Keeper, refusal: &Refusal, registered: Option<u64>, now_ms: u64) {
+        let registered = if let Refusal::RolledBack { seen, .. } = refusal { Some(*seen) } else { registered };
         let kind = match refusal {
             Refusal::RolledBack { .. } => AlarmKind::RolledBack,
             Refusal::Cloned { .. } => AlarmKind::Cloned,

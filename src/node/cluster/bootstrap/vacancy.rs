@@ -63,6 +63,18 @@ impl Vacancies {
     }
 }
 
+/// A store that was rolled back cannot return by itself, so its replacement needs no delay.
+pub(super) fn check_old_copy(Predecessor { store, node, is_held_elsewhere }: &Predecessor) -> Result<(), String> {
+    if *is_held_elsewhere {
+        return Ok(());
+    }
+    Err(format!(
+        "store {store} of node {node} was restored from an old copy, which may have writes that no running node has. To \
+         keep them, put that copy back and run `kv-server salvage --snapshot`. To give them up, start the node with \
+         --new-disk"
+    ))
+}
+
 #[cfg(test)]
 mod tests {
     use kv_core::id::NodeId;

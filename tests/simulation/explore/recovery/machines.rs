@@ -22,6 +22,10 @@ pub fn perform(step: &Step, sim: &mut turmoil::Sim, cluster: &mut SimCluster) ->
         Step::StartVoters { nodes, .. } => nodes.iter().for_each(|node| start(sim, cluster, index(*node))),
         Step::RepairDisk { node } => restart(sim, cluster, index(*node), |_| {}),
         Step::ReplaceDisk { node } => restart(sim, cluster, index(*node), Machine::replace_disk),
+        Step::UseSnapshot { node } => {
+            restore_old_copy(sim, cluster, index(*node));
+            start(sim, cluster, index(*node));
+        }
         Step::RecoverCoordination => recover_coordination(sim, cluster)?,
         _ => unreachable!("{step:?} is a request"),
     }
@@ -43,6 +47,15 @@ fn restart(sim: &mut turmoil::Sim, cluster: &mut SimCluster, node: usize, while_
     stop(sim, cluster, node);
     while_stopped(&cluster.nodes[node].machine);
     start(sim, cluster, node);
+}
+
+/// Does nothing unless the node has quarantined one.
+fn restore_old_copy(sim: &mut turmoil::Sim, cluster: &mut SimCluster, node: usize) {
+    let Some(old) = cluster.nodes[node].machine.old_copy() else { return };
+    stop(sim, cluster, node);
+    let drive = &cluster.nodes[node].machine.drive;
+    drive.restore(&old.copy());
+    drive.declare_snapshot(sim.elapsed());
 }
 
 /// Does what `kv-server recover` does, on the node with the latest log. The others stay down until status names them.

@@ -1,0 +1,76 @@
+//! An operator gets the readable keys out of a damaged or outdated store that has their only copy.
+
+use kv_test_support::cli::{assert_reports, cli};
+
+use super::*;
+
+const RECORDS: &str = "engine/keyspaces/5/tables";
+
+async fn until_step(nodes: &Nodes, step: &str) {
+    until_ok("status names the step", async || {
+        let steps = nodes.cluster.cli("status")?["recovery"].to_string();
+        if steps.contains(step) { Ok(()) } else { Err(steps) }
+    })
+    .await;
+}
+
+async fn readable_keys(nodes: &Nodes) -> Vec<u32> {
+    let gets = Vec::from_iter((0..KEYS).map(|key| format!("GET {key}")));
+    let replies = nodes.connect_to(1, 1).await.pipeline(&gets).await;
+    (0..KEYS).filter(|key| replies[*key as usize] == Reply::Bulk(value(*key, 0).into())).collect()
+}
+
+#[tokio::test]
+async fn a_backup_saves_the_readable_keys_of_a_shard_that_cannot_be_repaired() {
+    let mut nodes = flushed_nodes(1, "").await;
+    let table = &files(&nodes.cluster.data(1).join(RECORDS))[0];
+    let mut content = fs::read(table).unwrap();
+    content[100] ^= 1;
+    fs::write(table, content).unwrap();
+    nodes.run_all().await;
+    until_true("the shard serves", async || !readable_keys(&nodes).await.is_empty()).await;
+    let readable = readable_keys(&nodes).await;
+    assert!(readable.len() < KEYS as usize);
+    nodes.connect_to(1, 1).await.expect("HLEN hash", &KEYS.to_string()).await;
+    until_step(&nodes, "accept_loss").await;
+    assert_reports(&nodes, "backup rest", false, "may lack keys of bucket db1");
+
+    nodes.cluster.kill(&[1]);
+    nodes.cluster.wipe(1);
+    nodes.cluster.run_on_new_disk(1);
+    nodes.cluster.wait_until_ready().await;
+    assert_reports(&nodes, "restore rest", false, "incomplete");
+    assert_eq!(readable_keys(&nodes).await, readable);
+    nodes.connect_to(1, 1).await.expect("HLEN hash", &KEYS.to_string()).await;
+}
+
+#[tokio::test]
+async fn a_rejected_snapshot_with_the_only_copy_returns_once_it_is_declared() {
+    let mut nodes = durable_nodes(3, "", "[buckets.db1]\nn = 1\nsloppy = false\n").await;
+    write(&nodes, 0).await;
+    nodes.cluster.stop(3).await;
+    let snapshot = nodes.cluster.copy_data(3);
+    nodes.cluster.restart(3).await;
+    nodes.cluster.wait_until_ready().await;
+    cli(&nodes, "write later value");
+    nodes.cluster.stop(3).await;
+    nodes.cluster.put_back(3, &snapshot);
+    nodes.cluster.run(3);
+    until_step(&nodes, "use_snapshot").await;
+    until_true("the node waits", async || nodes.cluster.log(3).contains("To keep them, put that copy back")).await;
+    nodes.cluster.kill(&[3]);
+
+    let declare = ["salvage", "--snapshot", "--yes"];
+    let (code, output) = nodes.cluster.run_to_its_end(3, &declare).await;
+    assert!(code == Some(1) && output.contains("its store is empty"), "{output}");
+    let quarantined = files(&nodes.cluster.data(3)).into_iter().find(|path| path.ends_with("ring")).unwrap();
+    let moved = nodes.cluster.path("quarantined");
+    copy(quarantined.parent().unwrap(), &moved);
+    nodes.cluster.put_back(3, &moved);
+    let (code, output) = nodes.cluster.run_to_its_end(3, &declare).await;
+    assert_eq!(code, Some(0), "{output}");
+    nodes.cluster.run(3);
+    until_step(&nodes, "restored from a snapshot").await;
+    until_readable(&nodes, 3, 1).await;
+    assert!(cli(&nodes, "read later").contains("value") && !is_quarantined(&nodes, 3));
+}
