@@ -6,17 +6,48 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use actix::prelude::*;
+use bytes::Bytes;
 use kv_core::anti_entropy::{Due, Exchange, PairId};
+use kv_core::hint;
+use kv_core::id::StoreId;
+use kv_core::key::Key;
+use kv_core::transfer::KeyLookup;
+use kv_storage::{Space, StorageError};
 use tokio::sync::oneshot;
 
 use super::AntiEntropy;
 use super::job::{Job, Scope};
 use super::messages::PushAll;
+use crate::repair::work::StoreLookup;
 
 /// Dropping it reports a failure.
 pub(super) struct Push {
     left: BTreeMap<PairId, Due>,
     done: oneshot::Sender<()>,
+}
+
+/// In a bucket with a lower `n`, a primary of the partition may hold a key only as a fallback. If the hint is
+/// unreadable, nothing else delivers that key.
+pub(super) struct PushLookup<'a> {
+    pub store: StoreLookup<'a>,
+    pub peer: StoreId,
+}
+
+impl KeyLookup for PushLookup<'_> {
+    fn replicas(&self, key: &Key) -> usize {
+        let StoreLookup { view, engine, .. } = self.store;
+        let replicas = self.store.replicas(key);
+        let partition = view.ring.partition_of(key);
+        let has_lost_hint = || {
+            let hint = hint::stored(self.peer, &key.stored(partition));
+            matches!(engine.get(Space::Hints, &hint), Err(StorageError::Corrupt { .. }))
+        };
+        if replicas < view.ring.owners(partition).len() && has_lost_hint() { usize::MAX } else { replicas }
+    }
+
+    fn is_hinted(&self, stored: &Bytes) -> bool {
+        self.store.is_hinted(stored)
+    }
 }
 
 impl Handler<PushAll> for AntiEntropy {

@@ -9,6 +9,7 @@ use kv_core::transfer::Whom;
 
 use super::AntiEntropy;
 use super::job::{ExchangeId, Job, Scope};
+use super::push::PushLookup;
 use crate::repair::work::{AsWork, Landed, Outcome, Stepped, StoreLookup, Task, Terms, weight};
 use crate::stats::Counter;
 
@@ -108,7 +109,11 @@ impl AntiEntropy {
             Outcome::Answered(answer) => {
                 let (came, before) = (weight(whom, &answer), task.job.exchange.exchanged());
                 let lookup = StoreLookup { view: &view, hints: &self.parts.hints, engine: &*self.parts.engine };
-                task.job.work().answered(answer, &lookup);
+                if task.job.scope == Scope::Push {
+                    task.job.work().answered(answer, &PushLookup { store: lookup, peer: id.peer });
+                } else {
+                    task.job.work().answered(answer, &lookup);
+                }
                 task.ends_step(clock);
                 let after = task.job.exchange.exchanged();
                 let bytes = came + after.sent_bytes - before.sent_bytes;
