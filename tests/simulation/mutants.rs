@@ -144,7 +144,7 @@ const RECORDED: &[(Mutant, &[u64])] = &[
     (Mutant::IgnoreAcceptedLoss, &[46]),
     (Mutant::IgnoreDivergedShard, &[246, 179]),
     (Mutant::IgnoreDivergedMetadata, &[34, 37]),
-    (Mutant::ReplaceOldCopy, &[0]),
+    (Mutant::ReplaceOldCopy, &[3570, 3083, 3770]),
 ];
 
 /// A plan that exercises the mutated code. The seed determines the rest.

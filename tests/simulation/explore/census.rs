@@ -19,6 +19,7 @@ use kv_test_support::lock::lock;
 use super::durability::values_in;
 use crate::home::{Copy, Drive};
 use crate::machine::Machine;
+use crate::nemesis::Kind;
 use crate::plan::Plan;
 use crate::recorder::Recorder;
 
@@ -150,7 +151,18 @@ impl Census {
         };
         let writes = self.keys.borrow().iter().filter(|(_, key)| is_named(key)).map(|(write, _)| *write).collect();
         self.recorder.record(What::Operated(format!("accepts the loss of {losses}")));
-        self.record(Event::LossAccepted(writes));
+        if self.may_need_acceptance() {
+            self.record(Event::LossAccepted(writes));
+        }
+    }
+
+    /// Snapshots and cut journals leave every store usable, so only the cluster itself can have given one up.
+    fn may_need_acceptance(&self) -> bool {
+        let counts = self.recorder.counts();
+        let faults = [Kind::BadBlocks, Kind::DamageTable, Kind::LoseDisks].map(Kind::label);
+        !self.plan.deeds.is_empty()
+            || counts.contains_key("step: ReplaceDisk")
+            || faults.iter().any(|fault| counts.contains_key(fault))
     }
 
     fn is_given_up(&self, store: StoreId) -> bool {

@@ -73,11 +73,13 @@ fn the_seeds_that_once_failed_pass() {
         503,           // A store was rebuilt from others that were damaged too.
         1002,          // A bad block among the hints blocked a rebuild.
         2014,          // Two damaged nodes passed the only vote back and forth.
+        3570,          // An empty store replaced a snapshot that had the only copy.
         1798854414741, // A learner never found out that it was rolled back.
         1798857106447, // A recovery chose a replica whose journal was then cut.
         1798857106497, // A repair waited for a lagging replica at every range.
         1798857106566, // An accepted loss named only some of the partitions that it cost.
         1798857106562, // Status did not mention the failed fsync of a damaged store.
+        1798862089918, // A rebuild dropped a key with n=1 whose hint was unreadable.
     ]);
 }
 
