@@ -188,6 +188,8 @@ impl Handler<ReadRoots> for Replica {
 
     fn handle(&mut self, _: ReadRoots, _: &mut Context<Self>) -> Self::Result {
         let mut roots = self.records.merkle().trees().roots();
+        // Such a tree lacks the unreadable keys, so a replica with the same root does not have them either.
+        roots.retain(|partition, _| !self.records.has_unreadable_range(*partition));
         let unsettled = self.records.cache().all_unsettled(&[]).filter(|_| !mutant!(BackupIgnoresWritesInFlight));
         for partition in unsettled.filter_map(|(stored, ..)| partition_of(stored)) {
             roots.remove(&partition);

@@ -62,3 +62,14 @@ async fn a_store_leaves_only_when_a_primary_has_each_key_that_it_cannot_read() {
     world.until(|| world.is_emptied()).await;
     assert!(keys.iter().all(|key| world.on_disk(NEW, key).is_some()));
 }
+
+#[actix_rt::test]
+async fn a_partial_copy_does_not_stand_for_its_damaged_source_in_a_backup() {
+    let world = World::new(arriving(), |_| {});
+    let keys = keys(10);
+    world.store(OLD, &keys, 1).await;
+    world.store(STAYS, &keys[1..], 1).await;
+    world.damage_range(OLD, &keys[0]);
+    assert_eq!(world.holding(OLD).await, world.holding(STAYS).await);
+    assert!(world.offers_root(STAYS).await && !world.offers_root(OLD).await);
+}

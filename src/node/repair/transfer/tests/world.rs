@@ -379,6 +379,11 @@ impl World {
         self.machines[&store].engine.get(space, key).expect("the engine reads").is_some()
     }
 
+    pub async fn offers_root(&self, store: StoreId) -> bool {
+        let replica = &self.machines[&store].replica;
+        replica.send(crate::actors::replica::messages::ReadRoots).await.unwrap().contains_key(&PARTITION)
+    }
+
     async fn ask(&self, store: StoreId, questions: Vec<ToReplica>) -> Vec<ToCoordinator> {
         let (sink, mut heard) = ChannelSink::open(OLD);
         let (count, mut answers) = (questions.len(), vec![]);
