@@ -78,11 +78,17 @@ pub use AgendaInputs as Known;
 
 impl Agenda {
     pub fn of(ring: &Ring, inputs: &AgendaInputs) -> Agenda {
-        Agenda::with_partial(ring, inputs, &BTreeSet::new())
+        Agenda::with_partial(ring, inputs, &BTreeSet::new(), u8::MAX)
     }
 
     /// `partial` are the transfers that have copied all that their source can read, which is not all that it had.
-    pub(super) fn with_partial(ring: &Ring, inputs: &AgendaInputs, partial: &BTreeSet<TransferId>) -> Agenda {
+    /// `n_min` is the lowest `n` of any ordinary bucket.
+    pub(super) fn with_partial(
+        ring: &Ring,
+        inputs: &AgendaInputs,
+        partial: &BTreeSet<TransferId>,
+        n_min: u8,
+    ) -> Agenda {
         let mut agenda = Agenda::default();
         let number = ring.members().iter().position(|member| member.store == inputs.own);
         for (i, numbered) in ring.slices().iter().enumerate() {
@@ -97,7 +103,10 @@ impl Agenda {
             let slice = ring.slice(partition);
             let aged = (partition, slice.since);
             if let Some(place) = arrival_place(&slice, inputs.own) {
-                let state = inputs.state(ring, aged, &slice, place, partial);
+                let fewest = slice.owners.get(..n_min.into()).filter(|fewest| place < fewest.len());
+                let obstacle = fewest.and_then(|fewest| inputs.lacks_whole_copy(ring, aged, fewest, partial));
+                let state =
+                    obstacle.map_or_else(|| inputs.state(ring, aged, &slice, place, partial), ArrivalState::Waits);
                 agenda.arriving.insert(aged, Arrival { place, owners: slice.owners, state });
             } else if !slice.owners.contains(&inputs.own) && !slice.others().contains(&inputs.own) {
                 let owners = || slice.owners.iter().chain(slice.others()).copied();
@@ -133,6 +142,32 @@ impl AgendaInputs<'_> {
 
     fn is_down(&self, store: StoreId) -> bool {
         self.presence.is_some_and(|presence| !presence.is_lost(store) && !presence.is_live(store))
+    }
+
+    /// Says why to wait if none of `owners`, the primaries of a bucket with a lower `n`, can provide all its keys. The
+    /// other primaries cannot make up for them.
+    fn lacks_whole_copy(
+        &self,
+        ring: &Ring,
+        aged: Aged,
+        owners: &[StoreId],
+        partial: &BTreeSet<TransferId>,
+    ) -> Option<String> {
+        let (partition, since) = aged;
+        let presence = self.presence?;
+        let mut reason = None;
+        for &source in owners {
+            let is_partial = partial.contains(&TransferId { partition, since, source });
+            match presence.condition(source, partition) {
+                _ if self.done.get(&aged).is_some_and(|done| done.contains(&source)) => return None,
+                Condition::Lost => {}
+                _ if presence.is_loss_accepted(source) => {}
+                _ if is_partial => reason = Some(unreadable_range(ring, source)),
+                Condition::NeedsSync => reason = Some(format!("node {} needs repair", ring.node_of(source))),
+                Condition::Good | Condition::Down => return None,
+            }
+        }
+        reason
     }
 
     fn state(
@@ -184,16 +219,20 @@ impl AgendaInputs<'_> {
             }
             Sources::Nobody if slice.owners.iter().all(is_accepted) => ArrivalState::Complete,
             Sources::Nobody => match slice.owners.iter().find(|owner| is_partial(**owner) && !self.is_lost(**owner)) {
-                Some(damaged) => ArrivalState::Waits(format!(
-                    "{} cannot read a key range, and no primary has a whole copy; run `kv-cli cluster turn-back`, or \
-                     continue with what is readable by `kv-cli cluster commit --accept-loss`",
-                    node(*damaged)
-                )),
+                Some(damaged) => ArrivalState::Waits(unreadable_range(ring, *damaged)),
                 None if slice.owners.iter().copied().any(is_partial) => ArrivalState::Complete,
                 None => ArrivalState::Waits(NO_SOURCE.into()),
             },
         }
     }
+}
+
+fn unreadable_range(ring: &Ring, source: StoreId) -> String {
+    format!(
+        "node {} cannot read a key range, and no primary has a whole copy; run `kv-cli cluster turn-back`, or continue \
+         with what is readable by `kv-cli cluster commit --accept-loss`",
+        ring.node_of(source)
+    )
 }
 
 #[cfg(test)]
@@ -258,6 +297,19 @@ mod tests {
         let two_down = presence(&[(0, 5), (4, 5)]);
         let reason = ArrivalState::Waits("node 1 is down, node 2 is down".into());
         assert_eq!(*state(&agenda(Some(&two_down), &[], false, &[])), reason);
+    }
+
+    #[test]
+    fn other_primaries_do_not_make_up_for_the_only_copy_of_a_bucket() {
+        let moving = Slice { motion: Some(Motion::Pending(vec![4, 1, 2])), ..slices()[1].clone() };
+        let ring = ring(&[slices()[0].clone(), moving]);
+        let all = presence(&[(0, 5), (1, 5), (2, 5), (4, 5)]);
+        let done = &BTreeMap::from([((Partition(1), SINCE), [1, 2].map(StoreId).into())]);
+        let inputs = AgendaInputs { own: StoreId(4), presence: Some(&all), done, begun: &[].into(), found: &[].into() };
+        let partial = [TransferId { partition: Partition(1), since: SINCE, source: StoreId(0) }].into();
+        assert_eq!(*state(&Agenda::with_partial(&ring, &inputs, &partial, 2)), ArrivalState::Complete);
+        let waits = ArrivalState::Waits(unreadable_range(&ring, StoreId(0)));
+        assert_eq!(*state(&Agenda::with_partial(&ring, &inputs, &partial, 1)), waits);
     }
 
     #[test]

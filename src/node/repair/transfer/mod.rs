@@ -159,6 +159,7 @@ impl Mover {
             TaskId::Drain(_) => None,
         });
         let begun = begun.chain(self.done.keys().copied()).collect();
+        let ordinary = view.buckets.configured().values().filter(|bucket| !bucket.transactions);
         self.agenda = Agenda::with_partial(
             &view.ring,
             &agenda::AgendaInputs {
@@ -169,6 +170,7 @@ impl Mover {
                 found: &self.found,
             },
             &self.partial,
+            ordinary.filter_map(|bucket| bucket.n).min().unwrap_or(u8::MAX),
         );
         self.end_tasks(ctx);
         self.begin_tasks(&view.ring);
