@@ -408,6 +408,7 @@ impl Coordinator {
         let Some(Operation { header, kind }) = self.ops.table.get(id) else { return };
         match kind {
             OperationKind::Read(machine) => {
+                header.has_unreadable_copy |= matches!(error, ReplicaError::Unreadable(_) | ReplicaError::Malformed(_));
                 let actions = machine.on_failed(from);
                 self.ops.apply_read(id, actions);
             }

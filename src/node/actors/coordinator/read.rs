@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use kv_core::bucket::BucketSettings;
 use kv_core::collection::{self, merge};
-use kv_core::id::StoreId;
+use kv_core::id::{NodeId, StoreId};
 use kv_core::impairment::Fitness;
 use kv_core::mutant;
 use kv_core::path::Scope;
@@ -159,11 +159,27 @@ pub fn answer(cluster: &ClusterView, header: &Header, machine: &ReadMachine) -> 
         stats.size(Size::ObjectBytes, bytes);
     }
     match values.len() {
+        0 if machine.merged().is_none() && is_lost(cluster, header, machine) => {
+            let reason =
+                "the replicas of this key are lost or damaged; `kv-cli cluster status` names the next step".into();
+            return Err(Failure::Unavailable { node: cluster.config().id, reason });
+        }
         0 => stats.count(Counter::NotFound),
         1 => {}
         _ => stats.count(Counter::SiblingReads),
     }
     Ok(Answer::Read { values, context, replicas })
+}
+
+/// Whether only fallbacks can have answered, because the primaries cannot read the key or were replaced.
+fn is_lost(cluster: &ClusterView, header: &Header, machine: &ReadMachine) -> bool {
+    let is_replaced =
+        |store| cluster.ring().load().ring.member(store).is_some_and(|member| member.node == NodeId::NONE);
+    let primaries = header.route.owners(machine.sizes().n);
+    if header.has_unreadable_copy {
+        return !machine.answerers().any(|store| primaries.contains(&store));
+    }
+    header.scope != Scope::Zone && primaries.iter().all(|&store| !cluster.live()(store) && is_replaced(store))
 }
 
 /// The write-back that an ordered read of a majority needs before it answers, if any.

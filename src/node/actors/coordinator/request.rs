@@ -139,6 +139,8 @@ pub struct Header {
     pub scope: Scope,
     /// Whether a read needs the replicas that it asks first, and not just any R of them.
     pub has_preferred_replicas: bool,
+    /// Whether a replica has failed a read because it cannot read the key.
+    pub has_unreadable_copy: bool,
     /// `None` once the operation is answered.
     pub reply_to: Option<ReplyTo>,
     pub lingering: Option<Lingering>,
@@ -179,6 +181,7 @@ impl Header {
             is_ordered: false,
             scope: Scope::Cluster,
             has_preferred_replicas: false,
+            has_unreadable_copy: false,
             needs_context: true,
         }
     }
