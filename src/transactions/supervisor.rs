@@ -13,6 +13,7 @@ use kv_core::msgpack;
 use kv_core::sync::lock;
 use kv_node::recovery::journal_cut::LastCut;
 use kv_node::runtime::env::{Moment, now};
+use openraft::storage::RaftLogStorage;
 use tokio::sync::watch;
 use tokio::time::sleep;
 
@@ -23,7 +24,7 @@ use crate::leadership::Leadership;
 use crate::raft::snapshot::Reader;
 use crate::raft::storage::{CREATED, Identity, Storage};
 use crate::raft::types::ReplicaId;
-use crate::raft::{LogFault, Replica};
+use crate::raft::{Log, LogFault, Machine, Replica};
 use crate::{election, lifecycle, quota, repair};
 
 const LOG_TARGET: &str = "kv::transactions::supervisor";
@@ -202,7 +203,7 @@ impl Supervisor {
                     vec![Task::spawn(replica.machine.clone().maintain()), Task::spawn(verify(replica.clone()))];
                 lock(&self.group.local).replica = Some(replica);
             }
-            Err(reason) => self.on_failure(id, &storage, &reason),
+            Err(reason) => self.on_failure(id, &storage, &reason).await,
         }
         lock(&self.group.local).stored = Some((generation, id));
     }
@@ -225,8 +226,8 @@ impl Supervisor {
         let fatal = replica.raft.metrics().borrow().running_state.as_ref().err().map(ToString::to_string);
         self.check_records(&replica);
         if let Some(reason) = fatal {
-            self.on_failure(replica.id, &replica.storage, &reason);
             self.stop_replica().await;
+            self.on_failure(replica.id, &replica.storage, &reason).await;
         } else if let Some(fault) = replica.log_fault.get() {
             self.stop_replica().await;
             self.on_log_fault(*fault).await;
@@ -242,14 +243,27 @@ impl Supervisor {
     }
 
     /// The replica that uses `storage` cannot run.
-    fn on_failure(&mut self, id: ReplicaId, storage: &Storage, reason: &str) {
+    async fn on_failure(&mut self, id: ReplicaId, storage: &Storage, reason: &str) {
         if storage.has_transient_error() {
             self.log_read_error(reason);
             self.reopen_at = Some(now() + REOPEN_DELAY);
+        } else if self.purge_checkpointed(id).await.is_some() {
+            self.log_read_error(reason);
+            self.reopen_at = Some(now());
         } else {
             self.broken = Some(id);
             self.exclude(reason);
         }
+    }
+
+    /// A log keeps entries for lagging followers, which can get a snapshot instead. Damage to those entries must not
+    /// cost the replica. `None` if there are none.
+    async fn purge_checkpointed(&self, id: ReplicaId) -> Option<()> {
+        let storage = Storage::new(self.host.clone(), Some(id.incarnation));
+        let mut log = Log::open(storage.clone(), id).ok()?;
+        let applied = Machine::open(storage, log.clone()).ok()?.applied();
+        let applied = applied.filter(|applied| Some(applied.index) > log.purged())?;
+        log.purge(applied).await.ok()
     }
 
     fn log_read_error(&self, reason: &str) {

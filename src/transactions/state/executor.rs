@@ -490,7 +490,7 @@ impl<R: Requester> Executor<R> {
                 format!("its replica of the bucket cannot be read ({reason}); nothing was written, so try again")
             }
             Err(Abort::Read(error)) => format!(
-                "its replica of the bucket is damaged ({}); try again, because a healthy replica takes over",
+                "its replica of the bucket is damaged ({}); try again, or see `kv-cli status` if this lasts",
                 describe_damage(&error)
             ),
         };
