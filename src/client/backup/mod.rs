@@ -19,6 +19,7 @@ use kv_core::group::home_partition;
 use kv_core::id::{NodeId, Partition};
 use kv_core::key::Key;
 use kv_core::mutant;
+use kv_core::recovery::Losses;
 use kv_core::request::{Failure, Operation, Options, Request};
 use kv_core::ring::{Member, Ring};
 use kv_core::shard::SlotRange;
@@ -105,7 +106,9 @@ impl Client {
         }
         snapshots.cold_sort_by_key(|snapshot| snapshot.node);
         let uncovered = uncovered(ring, |node| snapshots.iter().any(|snapshot| snapshot.node == node));
-        if let (Some((partition, needed, owners)), true, None) = (uncovered, nodes.is_empty(), &failure) {
+        if let (Some((partition, needed, owners)), true, None) = (uncovered, nodes.is_empty(), &failure)
+            && self.losses().await.is_empty()
+        {
             failure = Some(Failure::NotCovered { partition, needed, owners, missing: missing.clone() }.into());
         }
         let source = |taken: &SnapshotReport| Source::new(taken.node, taken.snapshot, None);
@@ -171,6 +174,15 @@ impl Client {
         match self.request(None, ClientRequest::ShardRoutes).await {
             Ok(ClientResponse::ShardRoutes(routes)) => routes,
             _ => ShardRoutes::new(),
+        }
+    }
+
+    /// The data that waits for an operator to accept its loss. Waiting makes no backup complete then, so a backup saves
+    /// what is left. Empty if the node does not tell.
+    async fn losses(&self) -> Losses {
+        match self.request(None, ClientRequest::Losses).await {
+            Ok(ClientResponse::Losses(losses)) => losses,
+            _ => Losses::default(),
         }
     }
 
@@ -410,19 +422,19 @@ impl Backup {
             };
             refusals.push((node, reason));
         }
-        if self.add_damaged_shard(bucket, shard.slots).await? {
+        if self.add_damaged_shard(bucket, shard).await? {
             return Ok(None);
         }
         Ok(Some(refusals.into_iter().next().unwrap_or((NodeId::NONE, "no node responded".into()))))
     }
 
-    /// Adds what is readable of every replica that cannot be repaired. Returns whether there is one.
-    async fn add_damaged_shard(&mut self, bucket: &str, slots: SlotRange) -> Result<bool, ClientError> {
+    /// Adds what is readable of every replica that cannot be repaired. Returns whether the backup may continue.
+    async fn add_damaged_shard(&mut self, bucket: &str, shard: &ShardRoute) -> Result<bool, ClientError> {
         let mut faults = BTreeSet::new();
         for SnapshotReport { node, .. } in self.snapshots.clone() {
             self.keep().await?;
             let bucket = bucket.to_owned().into();
-            let take = BackupCommand::TakeDamagedShard { bucket, slots, has_segments: faults.is_empty() };
+            let take = BackupCommand::TakeDamagedShard { bucket, slots: shard.slots, has_segments: faults.is_empty() };
             if let Ok(ClientResponse::Backup(BackupAnswer::Taken(taken))) = self.client.ask_for_backup(node, take).await
             {
                 self.merger.sources.push(Source::new(node, taken.snapshot, None));
@@ -430,7 +442,10 @@ impl Backup {
             }
         }
         if faults.is_empty() {
-            return Ok(false);
+            if self.completeness.is_selection || self.client.losses().await.is_empty() {
+                return Ok(false);
+            }
+            faults.extend(shard.nodes.iter().map(|node| (*node, ReplicaFault::Skipped)));
         }
         let partitions = self.partitions();
         self.completeness.damaged_shards.push(IncompleteBucket { name: Some(bucket.into()), partitions, faults });
