@@ -1,9 +1,10 @@
-//! Salvages the damaged journal or the restored snapshot of a stopped node.
+//! Salvages the damaged journal, the lost metadata or the restored snapshot of a stopped node.
 
-use std::io;
 use std::time::UNIX_EPOCH;
+use std::{fs, io};
 
 use kv_config::Config;
+use kv_coordination::registry::decode_membership;
 use kv_storage::StorageError;
 use kv_storage::home::Home;
 use kv_storage::home::disk::DiskHome;
@@ -14,6 +15,8 @@ use crate::process::open_disk;
 pub struct Salvage {
     home: DiskHome,
     pub damage: String,
+    /// Whether the damage is to the coordination service's file, and not to a journal.
+    pub is_of_metadata: bool,
 }
 
 pub struct Salvaged {
@@ -28,12 +31,18 @@ impl Salvage {
         let mut home = open_existing(config)?;
         // No peer sees this start, and an old copy must not catch up with the number that they know.
         home.withdraw_start()?;
-        match home.open_engine().map(drop) {
+        let mut opened = home.open_engine().map(drop);
+        let is_of_metadata = opened.is_ok() && home.identity().coordination_made;
+        if is_of_metadata {
+            opened = home.open_coordination().map(drop);
+        }
+        let can_salvage = if is_of_metadata { can_refound(config, &home) } else { home.can_salvage() };
+        match opened {
             Ok(()) if home.was_clean() => Box::new(home).close().map(|()| None),
             // The node must still learn that it has crashed.
             Ok(()) => Ok(None),
-            Err(StorageError::Corrupt { path, detail, .. }) if home.can_salvage() => {
-                Ok(Some(Salvage { home, damage: format!("{} is damaged: {detail}", path.display()) }))
+            Err(StorageError::Corrupt { path, detail, .. }) if can_salvage => {
+                Ok(Some(Salvage { home, damage: format!("{} is damaged: {detail}", path.display()), is_of_metadata }))
             }
             Err(error) => Err(error),
         }
@@ -41,10 +50,29 @@ impl Salvage {
 
     /// Safe to repeat after an interruption. The node reports the cut at its next start.
     pub fn carry_out(mut self) -> Result<Salvaged, StorageError> {
+        if self.is_of_metadata {
+            let path = self.home.coordination_file();
+            match fs::rename(&path, path.with_extension("damaged")) {
+                Err(source) if source.kind() != io::ErrorKind::NotFound => {
+                    return Err(StorageError::Io { path, source });
+                }
+                _ => self.home.drop_coordination()?,
+            }
+        }
         self.home.salvage()?;
         let needs_rebuild = self.home.open_engine()?.damage().is_some();
         Ok(Salvaged { contents: self.home.holdings(), needs_rebuild })
     }
+}
+
+/// Whether the node is its cluster's only one, and would recreate the metadata from its saved ring.
+fn can_refound(config: &Config, home: &DiskHome) -> bool {
+    let saved = home.load_ring().and_then(|content| decode_membership(&content).ok());
+    saved.is_some_and(|(ring, _)| ring.members.len() == 1)
+        && config.cluster.nodes.len() == 1
+        && config.cluster.coordination.bootstrap
+        && !config.node.joins()
+        && home.identity().generation == 0
 }
 
 /// Lets the cluster take back an old copy of a store, without trusting it. Describes what the store holds.

@@ -119,7 +119,11 @@ impl StorageError {
     pub fn database(path: &Path, source: redb::DatabaseError) -> StorageError {
         match source {
             redb::DatabaseError::DatabaseAlreadyOpen => StorageError::Held { path: path.into(), pid: None },
-            redb::DatabaseError::Storage(redb::StorageError::Io(source)) => StorageError::io(path, source),
+            redb::DatabaseError::Storage(redb::StorageError::Io(source))
+                if source.kind() != io::ErrorKind::InvalidData =>
+            {
+                StorageError::io(path, source)
+            }
             other => StorageError::corrupt(path, other.to_string()),
         }
     }

@@ -112,7 +112,7 @@ pub enum Command {
         #[arg(long)]
         yes: bool,
     },
-    /// Keep the readable part of this stopped node's damaged journal, so that the node starts again
+    /// Keep the readable part of this stopped node's damaged journal or metadata, so that the node starts again
     Salvage {
         /// The data directory was restored from a volume snapshot or another old copy
         #[arg(long)]

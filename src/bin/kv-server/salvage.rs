@@ -9,16 +9,16 @@ use crate::offline::is_confirmed;
 /// Returns `false` if the operator declined.
 pub fn run(config: &Config, yes: bool) -> Result<bool, StorageError> {
     let Some(salvage) = Salvage::prepare(config)? else {
-        println!("The journal needs no salvage. Start the node.");
+        println!("The store needs no salvage. Start the node.");
         return Ok(true);
     };
-    println!(
-        "{}.\n\n\
-         If you have a copy of the journal, restore it instead. A salvage keeps the writes before the damage, and \
-         copies damaged files to engine/cut in the data directory. Later writes and deletes may be lost, unless \
-         another replica has them.\n",
-        salvage.damage
-    );
+    let effect = if salvage.is_of_metadata {
+        "keeps the keys, buckets and users, and renames the file to coordination.damaged. Other znodes are lost"
+    } else {
+        "keeps the writes before the damage, and copies damaged files to engine/cut in the data directory. Later writes \
+         and deletes may be lost, unless another replica has them"
+    };
+    println!("{}.\n\nIf you have a copy of the file, restore it instead. A salvage {effect}.\n", salvage.damage);
     if !yes && !is_confirmed("salvage") {
         return Ok(false);
     }

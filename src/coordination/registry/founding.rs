@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use kv_config::NodeEntry;
+use kv_core::access::Users;
 use kv_core::bucket::BucketMap;
 use kv_core::compat::Bucket;
 use kv_core::group::Phase;
@@ -14,8 +15,10 @@ use kv_wire::boxed;
 
 use super::access::{self, Attempts, WriteOutcome};
 use super::error::Error;
+use super::losses::LossRecord;
 use super::paths;
 use super::records::{BucketRecord, ClusterRecord, Rest, RingMember, RingRecord, Standing, StoreRecord, StoreState};
+use crate::Membership;
 use crate::api::Session;
 use crate::tree::{Change, CreateMode, Limits};
 
@@ -70,7 +73,31 @@ pub async fn found_with(
     now_ms: u64,
     draw: &mut (dyn FnMut() -> StoreId + Send),
 ) -> Result<ClusterRecord, Error> {
-    let records = records(founding, buckets, now_ms, draw)?;
+    create(session, founding, records(founding, buckets, None, now_ms, draw)?).await
+}
+
+/// Recreates the metadata of a cluster with one node from the ring and the users that the node has saved.
+#[boxed]
+pub async fn refound(
+    session: &dyn Session,
+    founding: &Founding,
+    saved: &Membership,
+    users: &Users,
+    now_ms: u64,
+) -> Result<ClusterRecord, Error> {
+    let founding = Founding { partitions: saved.partitions, replication: saved.replication, ..founding.clone() };
+    let mut changes =
+        records(&founding, saved.buckets.configured(), Some(saved), now_ms, &mut || saved.members[0].store)?;
+    if users.version > 0 {
+        changes.push(access::create(paths::path(paths::USERS)?, users, CreateMode::Persistent)?);
+    }
+    let description = "The metadata was recreated with only the buckets and users; other znodes are lost".into();
+    let path = paths::path(&format!("{}metadata", LossRecord::PATH_PREFIX))?;
+    changes.push(access::create(path, &LossRecord { description, since_ms: now_ms }, CreateMode::Persistent)?);
+    create(session, &founding, changes).await
+}
+
+async fn create(session: &dyn Session, founding: &Founding, records: Vec<Change>) -> Result<ClusterRecord, Error> {
     let cluster = paths::path(paths::CLUSTER)?;
     let mut attempts = Attempts::at(paths::CLUSTER);
     loop {
@@ -127,6 +154,7 @@ pub async fn recovered(session: &dyn Session, generation: u32) -> Result<(), Err
 fn records(
     founding: &Founding,
     buckets: &BucketMap,
+    saved: Option<&Membership>,
     now_ms: u64,
     draw: &mut (dyn FnMut() -> StoreId + Send),
 ) -> Result<Vec<Change>, Error> {
@@ -142,9 +170,13 @@ fn records(
         rest: Rest::new(),
     };
     let members: Vec<RingMember> = founding.nodes.iter().map(|(entry, store)| member(entry, *store, draw)).collect();
-    let slices = placed(founding, &members)?;
+    let mut slices = placed(founding, &members)?;
+    for (slice, saved) in slices.iter_mut().zip(saved.iter().flat_map(|saved| &saved.slices)) {
+        slice.since = saved.since;
+    }
     let persistent = CreateMode::Persistent;
-    let mut ring = RingRecord { epoch: FIRST, members, slices, rest: Rest::new() };
+    let epoch = saved.map_or(FIRST, |saved| Epoch { counter: saved.epoch.counter + 1, ..saved.epoch });
+    let mut ring = RingRecord { epoch, members, slices, rest: Rest::new() };
     let mut changes = vec![access::create(paths::path(paths::CLUSTER)?, &cluster, persistent)?];
     for (RingMember { store, node, .. }, (_, known)) in ring.members.iter().zip(&founding.nodes) {
         let record = StoreRecord {
@@ -166,10 +198,12 @@ fn records(
     for (name, settings) in buckets {
         super::buckets::check(&name, &settings, founding.replication)?;
         let properties = ring.store_bucket(&name, &settings)?;
-        if settings.transactions {
+        if let Some(specs) = saved.and_then(|saved| saved.buckets.groups().get(&name)) {
+            ring.set_groups(&name, specs.to_vec());
+        } else if settings.transactions {
             ring.set_groups(&name, ring.new_groups(&name, &settings, Phase::Active));
         }
-        let record = BucketRecord { properties, epoch: FIRST, rest: Rest::new() };
+        let record = BucketRecord { properties, epoch, rest: Rest::new() };
         changes.push(access::create(paths::bucket(&name)?, &record, persistent)?);
     }
     changes.push(access::create(paths::path(paths::RING)?, &ring, persistent)?);

@@ -90,7 +90,7 @@ pub use compat::{BucketChanges, all_properties, buckets, differences, found, pro
 pub use cordons::Cordons;
 pub use differences::differences_with;
 pub use error::{Error, Verdict};
-pub use founding::{Founding, check_partitions, found_with, recovered};
+pub use founding::{Founding, check_partitions, found_with, recovered, refound};
 pub use groups::replace_groups;
 pub use judge::{judge, judge_by};
 pub use last_backup::{BackupAge, LastBackup};

@@ -249,6 +249,9 @@ impl Bootstrap {
         let Some(cluster) = self.reception.me().cluster else { return };
         let (nookeeper, config, mut rng) = (nookeeper.clone(), self.config.cluster.clone(), self.rng.clone());
         let (own, env) = ((self.config.node.id, self.start().store), self.env.clone());
+        // With a saved ring, the metadata is missing only after `kv-server salvage`.
+        let saved = lock(&self.home).load_ring().and_then(|content| registry::decode_membership(&content).ok());
+        let saved = saved.filter(|(ring, _)| ring.members.len() == 1 && config.nodes.len() == 1);
         let Ok(cluster_path) = registry::CLUSTER.parse::<Path>() else { return };
         self.thread.spawn(async move {
             let timeout = Duration::from_millis(config.coordination.session_timeout_ms);
@@ -262,7 +265,12 @@ impl Bootstrap {
                     let stores: BTreeMap<NodeId, StoreId> = stores.chain([own]).collect();
                     let founding = founding(&config, cluster, &stores);
                     let (buckets, mut draw) = (&env.settings().buckets_of(&config), || super::draw(&mut rng));
-                    let founded = registry::found_with(&*session, &founding, buckets, env.wall_ms(), &mut draw).await;
+                    let founded = match &saved {
+                        Some((ring, users)) => {
+                            registry::refound(&*session, &founding, ring, users, env.wall_ms()).await
+                        }
+                        None => registry::found_with(&*session, &founding, buckets, env.wall_ms(), &mut draw).await,
+                    };
                     // If closing fails, the session expires.
                     let _ = session.close().await;
                     match founded {

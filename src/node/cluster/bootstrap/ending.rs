@@ -112,7 +112,7 @@ impl Ending {
             Refusal::RolledBack { store, seen } => Some(Ending::RolledBack { store: *store, seen: *seen }),
             Refusal::Recovered { generation } => Some(Ending::Recovered { generation: *generation }),
             Refusal::Replaced { by, .. } => Some(Ending::GiveUp(format!(
-                "{refusal}. The new store has copied this one's partitions from the other nodes. Nothing here was \
+                "{refusal}. The cluster never takes a replaced store back, whatever it holds. Nothing here was \
                  changed. To use store {by}, set data_dir to its directory or unmount the disk that hides it"
             ))),
             // On a Raft link, only a forgotten store gets this refusal.
