@@ -125,6 +125,11 @@ async fn flushed_nodes(count: u32, tables: &str) -> Nodes {
     write(&nodes, 0).await;
     // A backup forces a checkpoint of the transactional bucket.
     nodes.cluster.patient_client().await.backup(&[NodeId(count)]).await.unwrap().release().await;
+    kill_and_flush(&mut nodes, count);
+    nodes
+}
+
+fn kill_and_flush(nodes: &mut Nodes, count: u32) {
     nodes.cluster.stop_all(Signal::KILL);
     for id in 1..=count {
         let database = fjall::Database::builder(nodes.cluster.data(id).join("engine")).open().unwrap();
@@ -132,7 +137,6 @@ async fn flushed_nodes(count: u32, tables: &str) -> Nodes {
             database.keyspace(&name, Default::default).unwrap().rotate_memtable_and_wait().unwrap();
         }
     }
-    nodes
 }
 
 fn is_quarantined(nodes: &Nodes, id: u32) -> bool {

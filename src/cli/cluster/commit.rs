@@ -66,6 +66,10 @@ impl Commit {
             if !losses.is_empty() {
                 output.paragraph().line(format_args!("This gives up {losses}."));
                 output.line("They continue empty, or with the part that can be copied. Restore a backup afterwards.");
+                if !losses.shards.is_empty() {
+                    output.line("A shard may continue from an older replica, whose values a restore does not replace.");
+                    output.line("If your backups are newer, empty its bucket first (docs/operations/recovery.md).");
+                }
             }
         }
         if let Some(refused) = refused(&planned.plan, self.force, self.accept_loss).filter(|_| has_plan) {

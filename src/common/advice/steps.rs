@@ -21,7 +21,11 @@ fn instruction(step: &Step) -> String {
         Step::Wait => "take any other step that is listed, and wait.".into(),
         Step::Start { node } => format!("start node {node} on its data directory, or reconnect it."),
         Step::StartVoters { nodes, needed } => {
-            format!("start at least {needed} of nodes {} on their data directories.", join(nodes, ", "))
+            format!(
+                "start at least {needed} of nodes {} on their data directories. If one is running, do what its log \
+                 says.",
+                join(nodes, ", ")
+            )
         }
         Step::SetVoters { .. } => "let another node vote:".into(),
         Step::RepairDisk { node } => {
@@ -41,7 +45,7 @@ fn instruction(step: &Step) -> String {
                              accept the loss, and restore that backup and the last complete one:"
             .into(),
         Step::Dismiss { .. } => {
-            "restore a backup if keys are missing. Earlier backups are not pruned until you dismiss this:".into()
+            "restore a backup if keys are missing or outdated. Earlier backups are kept until you dismiss this:".into()
         }
     }
 }

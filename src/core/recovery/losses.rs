@@ -74,6 +74,14 @@ impl Copies {
         stores
     }
 
+    /// Whether this damaged store and the other damaged ones may, between them, have had every copy of a write. It may
+    /// not know yet which of its partitions are affected.
+    pub fn may_lose_writes_with(&self, store: StoreId) -> bool {
+        self.sets_of(store).filter(|set| set.is_partition()).any(|set| {
+            1 + set.others(store).filter(|other| other.state == CopyState::Damaged).count() >= set.write_quorum
+        })
+    }
+
     fn is_lost(&self, set: &ReplicaSet) -> bool {
         let has_no_copy = set.replicas.iter().all(|replica| self.is_unusable(set, replica));
         match &set.id {

@@ -126,3 +126,9 @@ fn a_loss_includes_the_intact_copies_that_a_rebuild_would_end() {
     let copies = Copies::of(inventory).with(&[1], unreadable(0)).with(&[2], unreadable(1));
     assert_eq!(copies.losses().to_string(), "partitions 0, 1, 2 of bucket cache");
 }
+
+#[test]
+fn damage_to_a_write_quorum_may_cost_writes() {
+    assert!(!healthy().with(&[1], unreadable(0)).may_lose_writes_with(StoreId(1)));
+    assert!(healthy().with(&[1, 2], unreadable(0)).may_lose_writes_with(StoreId(1)));
+}

@@ -20,6 +20,7 @@ use kv_config::Config;
 use kv_coordination::SharedSession;
 use kv_coordination::api::Session;
 use kv_coordination::nookeeper::Nookeeper;
+use kv_coordination::registry::losses::LossRecord;
 use kv_coordination::registry::{self, RingMember, View, rebuild};
 use kv_core::id::{ClusterId, NodeId, Partition, Start, StoreId};
 use kv_core::mutant;
@@ -140,9 +141,12 @@ impl Rebuild {
     /// Resolves when the store of a running node may be quarantined. It accepts no writes from then on.
     pub async fn prepare(&self, services: &Arc<Services>, hints: &HintGauge, home: &SharedHome, damage: String) {
         let mut report = DamageReport { damage, ..DamageReport::default() };
-        let mut evidence_since = now();
+        let began = now();
+        let mut evidence_since = began;
         while let Err(obstacle) = self.hand_off(services, hints, home, evidence_since).await {
             services.gate.set_rebuilding(false);
+            // Status must know all unreadable partitions, also those that were found before a restart.
+            services.node.ensure_scrubbed(began.elapsed());
             // These obstacles follow the verification, which would otherwise be repeated without end.
             if !matches!(obstacle, Obstacle::Locked | Obstacle::InUse | Obstacle::Unsent) {
                 evidence_since = now();
@@ -200,7 +204,17 @@ impl Rebuild {
         // The session may have expired meanwhile.
         self.lock().await?;
         // Under another ring, a key may have other primaries or another N.
-        if check().await?.0 == epoch && pushed_epoch == epoch { Ok(()) } else { Err(Obstacle::Unsent) }
+        let (last_epoch, copies) = check().await?;
+        if last_epoch != epoch || pushed_epoch != epoch {
+            return Err(Obstacle::Unsent);
+        }
+        if copies.may_lose_writes_with(self.start.store) {
+            let node = self.node();
+            let description = format!("Damage on node {node} may have destroyed the last copies of some writes");
+            let record = LossRecord { description, since_ms: services.node.env.wall_ms() };
+            record.publish(&**self.session()?, &format!("damage-{node}")).await?;
+        }
+        Ok(())
     }
 
     /// Waits until the other replicas have read their data. A node of release 0.1.5 cannot be asked to.

@@ -61,6 +61,8 @@ impl NodeHandle {
                 Err(_) => _ = scrub.unreadable.insert(partition),
             }
         }
+        // The shards take long, and a read-only store cannot verify them.
+        lock(&self.inner.store.scrub).unreadable.extend(&scrub.unreadable);
         let verification = self.redis.groups.get().ok()?.verify();
         verification.await.then_some(scrub)
     }

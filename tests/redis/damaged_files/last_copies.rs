@@ -74,3 +74,78 @@ async fn a_rejected_snapshot_with_the_only_copy_returns_once_it_is_declared() {
     until_readable(&nodes, 3, 1).await;
     assert!(cli(&nodes, "read later").contains("value") && !is_quarantined(&nodes, 3));
 }
+
+#[tokio::test]
+async fn the_only_node_keeps_its_keys_and_users_without_its_metadata() {
+    let mut nodes = durable_nodes(1, "", "").await;
+    cli(&nodes, "bucket set db1 transactions=true shards=2");
+    cli(&nodes, "user add app");
+    write(&nodes, 0).await;
+    nodes.cluster.stop(1).await;
+    fs::write(nodes.cluster.data(1).join("coordination.redb"), "damage").unwrap();
+    let (code, output) = nodes.cluster.run_to_its_end(1, &["salvage", "--yes"]).await;
+    assert_eq!(code, Some(0), "{output}");
+    nodes.run_all().await;
+    until_step(&nodes, "loss-metadata").await;
+    until_readable(&nodes, 1, 1).await;
+    write(&nodes, 1).await;
+    assert!(cli(&nodes, "user list").contains("app"));
+}
+
+#[tokio::test]
+async fn lost_keys_are_refused_and_a_backup_saves_the_others() {
+    let buckets = "[buckets.db1]\nn = 1\n[buckets.db2]\nn = 1\ntransactions = true\nshards = 6\n";
+    let mut nodes = durable_nodes(3, "", buckets).await;
+    write(&nodes, 0).await;
+    nodes.cluster.stop(3).await;
+    nodes.cluster.wipe(3);
+    nodes.cluster.run_on_new_disk(3);
+    until_step(&nodes, "accept_loss").await;
+    nodes.cluster.wait_until_linked().await;
+    let errors = read(&nodes, 3, 1).await.unwrap();
+    assert!(errors.iter().any(|error| error.contains("lost or damaged")), "{errors:?}");
+    assert_reports(&nodes, "backup rest", false, "keys of bucket db2");
+}
+
+#[tokio::test]
+async fn damage_to_the_log_for_a_lagging_replica_costs_no_replica() {
+    let mut nodes = durable_nodes(3, "", "[buckets.db1]\ntransactions = true\n").await;
+    write(&nodes, 0).await;
+    nodes.cluster.stop(3).await;
+    write(&nodes, 1).await;
+    for id in 1..=2 {
+        // A backup forces a checkpoint.
+        nodes.cluster.patient_client().await.backup(&[NodeId(id)]).await.unwrap().release().await;
+    }
+    nodes.cluster.stop_all(Signal::KILL);
+    for id in 1..=2 {
+        let database = fjall::Database::builder(nodes.cluster.data(id).join("engine")).open().unwrap();
+        let queues = database.keyspace("queues", Default::default).unwrap();
+        let written = value(0, 1).into_bytes();
+        let mut entries = queues.prefix("groups/").map(|entry| entry.into_inner().unwrap());
+        let (key, _) = entries.find(|(_, entry)| entry.windows(written.len()).any(|part| part == written)).unwrap();
+        queues.insert(key, "damage").unwrap();
+        database.persist(fjall::PersistMode::SyncAll).unwrap();
+    }
+    nodes.run_all().await;
+    until_true("all replicas vote", async || cli(&nodes, "bucket shards db1").contains("3 of 3")).await;
+    until_readable(&nodes, 3, 2).await;
+}
+
+#[tokio::test]
+async fn damage_to_the_only_copy_is_not_hidden_by_fallbacks_or_equal_replicas() {
+    let mut nodes = durable_nodes(3, "", "[buckets.db1]\nn = 1\n").await;
+    write(&nodes, 0).await;
+    kill_and_flush(&mut nodes, 3);
+    let table = &files(&nodes.cluster.data(3).join(OBJECTS))[0];
+    let mut content = fs::read(table).unwrap();
+    for byte in content.iter_mut().take(2500).skip(100).step_by(200) {
+        *byte ^= 1;
+    }
+    fs::write(table, content).unwrap();
+    nodes.run_all().await;
+    let errors = read(&nodes, 3, 1).await.unwrap();
+    assert!(errors.iter().any(|error| error.contains("lost or damaged")), "{errors:?}");
+    until_step(&nodes, "accept_loss").await;
+    assert_reports(&nodes, "backup rest", false, "keys of bucket db1");
+}
