@@ -142,7 +142,7 @@ const RECORDED: &[(Mutant, &[u64])] = &[
     (Mutant::TrustCutStore, &[30]),
     (Mutant::GuardOnlyPartitions, &[382]),
     (Mutant::IgnoreAcceptedLoss, &[46]),
-    (Mutant::IgnoreDivergedShard, &[246, 179]),
+    (Mutant::IgnoreDivergedShard, &[3621]),
     (Mutant::IgnoreDivergedMetadata, &[34, 37]),
     (Mutant::ReplaceOldCopy, &[3570, 3083, 3770]),
 ];
