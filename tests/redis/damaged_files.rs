@@ -6,6 +6,7 @@ mod last_copies;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::time::Duration;
 
 use kv::core::id::NodeId;
 use kv_test_support::files;
@@ -308,4 +309,30 @@ async fn a_transient_read_error_does_not_damage_a_replica() {
     until_readable(&nodes, 1, 1).await;
     nodes.cluster.cli(&format!("backup {}", nodes.cluster.path("backup").display())).unwrap();
     assert!(!nodes.cluster.log(1).contains("damaged"));
+}
+
+#[tokio::test]
+async fn a_store_with_bad_sectors_is_rebuilt() {
+    let mut nodes = flushed_nodes(3, "[anti_entropy]\nenabled = false\n").await;
+    if !nodes.cluster.enable_disk_faults_or_skip() {
+        return;
+    }
+    nodes.cluster.run(3);
+    nodes.cluster.wait_until_linked().await;
+    nodes.cluster.cli("write --bucket db2 lone value 1").unwrap();
+    (1..=2).for_each(|id| nodes.cluster.run(id));
+    nodes.cluster.wait_until_ready().await;
+    nodes.cluster.fail_disk(3, Failing::Read(libc::EIO)).unwrap();
+    nodes.cluster.cli(&format!("backup --node 3 {}", nodes.cluster.path("backup").display())).unwrap_err();
+    let is_confirmed = || nodes.cluster.log(3).contains("is damaged: ");
+    let confirmation = async {
+        while !is_confirmed() {
+            tokio::time::sleep(Duration::from_millis(200)).await;
+        }
+    };
+    tokio::time::timeout(Duration::from_secs(120), confirmation).await.expect("a minute of errors is damage");
+    until_true("the store is quarantined", async || is_quarantined(&nodes, 3)).await;
+    nodes.cluster.heal_disk(3).unwrap();
+    until_readable(&nodes, 3, 1).await;
+    nodes.connect(1).await.expect("SELECT 2; GET lone", "value").await;
 }

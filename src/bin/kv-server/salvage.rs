@@ -15,8 +15,8 @@ pub fn run(config: &Config, yes: bool) -> Result<bool, StorageError> {
     let effect = if salvage.is_of_metadata {
         "keeps the keys, buckets and users, and renames the file to coordination.damaged. Other znodes are lost"
     } else {
-        "keeps the writes before the damage, and copies damaged files to engine/cut in the data directory. Later writes \
-         and deletes may be lost, unless another replica has them"
+        "keeps the writes before the damage, and copies damaged files to engine/cut in the data directory. Later \
+         writes and deletes may be lost, unless another replica has them"
     };
     println!("{}.\n\nIf you have a copy of the file, restore it instead. A salvage {effect}.\n", salvage.damage);
     if !yes && !is_confirmed("salvage") {

@@ -15,16 +15,16 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use ::fjall::LsmError;
-use rustix::io::Errno;
 
 use super::layout::Tree;
 use super::pacing::CompactionPacer;
 use super::store::Store;
+use super::table_reader::is_eio;
 use super::table_scan::TableScan;
 use super::view::View;
 use super::{is_corruption, tables_folder};
 
-/// A block that returns `EIO` for this long is damaged.
+/// A block that returns `EIO` for this long is damaged. Further ones need to fail only twice.
 const UNREADABLE_TIME: Duration = Duration::from_secs(60);
 /// A search for damage pauses after this much.
 const STEP_BYTES: usize = 256 << 10;
@@ -70,18 +70,18 @@ pub(super) fn on_compaction_failed(store: &Store, tree: Tree, error: &LsmError) 
 
 /// Repeats the reads that have failed. Call it about once a second.
 pub(super) fn poll(store: &Store, pacer: &CompactionPacer) {
-    if store.integrity.damage().is_some() {
-        return;
-    }
     let view = store.view.load_full();
     // Fjall does not say why one of its workers has failed, nor whether a compaction's `EIO` was from a read.
-    if store.is_poisoned() && !store.integrity.has_searched.swap(true, Relaxed) {
+    if store.is_poisoned() && store.integrity.damage().is_none() && !store.integrity.has_searched.swap(true, Relaxed) {
         read_until_error(&view, pacer);
     }
-    for table in view.trees.iter().flat_map(|tree| tree.tables.iter()) {
+    let tables = || view.trees.iter().flat_map(|tree| tree.tables.iter());
+    for table in tables().filter(|table| !table.has_bad_sector.load(Relaxed)) {
         let Some((error, failing_for)) = table.repeat_failed_read() else { continue };
-        let is_bad_sector = matches!(&error, LsmError::Io(error) if Errno::from_io_error(error) == Some(Errno::IO));
-        if is_corruption(&error) || is_bad_sector && failing_for >= UNREADABLE_TIME {
+        let is_bad_sector = is_eio(&error)
+            && (failing_for >= UNREADABLE_TIME || tables().any(|other| other.has_bad_sector.load(Relaxed)));
+        table.has_bad_sector.store(is_bad_sector, Relaxed);
+        if is_corruption(&error) || is_bad_sector {
             store.integrity.report(&table.path, &error);
         }
     }

@@ -20,6 +20,7 @@ use lsm_tree::table::block::{BlockType, Header};
 use lsm_tree::table::filter::block::FilterBlock;
 use lsm_tree::table::{Block, BlockHandle, DataBlock, IndexBlock};
 use lsm_tree::{CompressionType, DescriptorTable, Error, GlobalTableId, InternalValue, Result, Table};
+use rustix::io::Errno;
 
 use super::{is_corruption, outline};
 
@@ -63,6 +64,10 @@ pub(super) fn would_block() -> Error {
     Error::Io(io::ErrorKind::WouldBlock.into())
 }
 
+pub(super) fn is_eio(error: &Error) -> bool {
+    matches!(error, Error::Io(error) if Errno::from_io_error(error) == Some(Errno::IO))
+}
+
 pub(super) struct TableReader {
     table: Table,
     id: GlobalTableId,
@@ -73,6 +78,8 @@ pub(super) struct TableReader {
     uncompressed_bytes: OnceLock<Option<u64>>,
     loads: AtomicU32,
     pub is_preloaded: AtomicBool,
+    /// Makes `EIO` count as corruption, so that a rebuild or a backup continues after such a block.
+    pub has_bad_sector: AtomicBool,
     /// A block that could not be read, and since when.
     failed_read: Mutex<Option<(BlockHandle, BlockType, Instant)>>,
 }
@@ -98,6 +105,7 @@ impl TableReader {
             loads,
             is_preloaded,
             uncompressed_bytes: OnceLock::new(),
+            has_bad_sector: AtomicBool::new(false),
             failed_read: Mutex::default(),
         }
     }
@@ -245,7 +253,12 @@ impl TableReader {
         if block.is_err() && matches!(mode, ReadMode::Blocking | ReadMode::Scan) {
             lock(&self.failed_read).get_or_insert((handle, kind, Instant::now()));
         }
-        block
+        match block {
+            Err(error) if is_eio(&error) && self.has_bad_sector.load(Relaxed) => {
+                Err(Error::Io(io::Error::new(io::ErrorKind::InvalidData, "a block keeps returning I/O errors")))
+            }
+            block => block,
+        }
     }
 
     fn read_file(&self, handle: BlockHandle, kind: BlockType, mode: ReadMode) -> Result<Block> {

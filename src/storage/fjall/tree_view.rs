@@ -210,8 +210,8 @@ impl TreeView {
         Ok(ScanPage { entries, next: None })
     }
 
-    /// Like [`TreeView::page`], with the keys that [`TreeView::get`] can read. Most keys in the range of a damaged block
-    /// are in other tables or in a memtable.
+    /// Like [`TreeView::page`], with the keys that [`TreeView::get`] can read. Most keys in the range of a damaged
+    /// block are in other tables or in a memtable.
     pub fn readable_page(&self, range: &KeyRange, seqno: SeqNo, limit: usize, bytes_max: usize) -> Result<ScanPage> {
         if self.fallback.is_some() {
             return Err(Error::Io(std::io::Error::other("the store is still flushing its journal; try again")));

@@ -69,9 +69,9 @@ pub(super) fn check_old_copy(Predecessor { store, node, is_held_elsewhere }: &Pr
         return Ok(());
     }
     Err(format!(
-        "store {store} of node {node} was restored from an old copy, which may have writes that no running node has. To \
-         keep them, put that copy back and run `kv-server salvage --snapshot`. To give them up, start the node with \
-         --new-disk"
+        "store {store} of node {node} was restored from an old copy, which may have writes that no running node has. \
+         To keep them, put that copy back and run `kv-server salvage --snapshot`. To give them up, start the node \
+         with --new-disk"
     ))
 }
 
