@@ -40,6 +40,7 @@ impl Group {
         RecoveryStatus {
             retired,
             is_founding: self.host.spec().is_some_and(|spec| self.is_founding(&spec)),
+            is_store_damaged: self.host.services.engine.damage().is_some(),
             has_unusable_replica: self.has_unusable_replica(),
         }
     }
@@ -64,6 +65,6 @@ impl Group {
     pub(crate) async fn verify(&self) -> bool {
         let Some(replica) = self.replica() else { return lock(&self.local).is_loaded };
         let Ok(reader) = Reader::open(&replica.machine, self.host.shared.transfers.clone()).await else { return false };
-        reader.verify().await.is_ok() || self.is_damaged()
+        replica.machine.repair_records().await.is_ok() && (reader.verify().await.is_ok() || self.is_damaged())
     }
 }

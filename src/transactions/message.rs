@@ -169,6 +169,7 @@ pub struct RecoveryStatus {
     pub is_founding: bool,
     /// Whether the store has a replica that it discards once an operator accepts the loss.
     pub has_unusable_replica: bool,
+    pub is_store_damaged: bool,
 }
 
 #[derive(Clone, PartialEq, Eq, Default, Serialize, Deserialize)]

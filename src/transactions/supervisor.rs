@@ -247,6 +247,8 @@ impl Supervisor {
         if storage.has_transient_error() {
             self.log_read_error(reason);
             self.reopen_at = Some(now() + REOPEN_DELAY);
+        } else if Log::stored_vote(storage).is_err() {
+            self.exclude(reason);
         } else if self.purge_checkpointed(id).await.is_some() {
             self.log_read_error(reason);
             self.reopen_at = Some(now());

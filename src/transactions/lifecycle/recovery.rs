@@ -61,11 +61,22 @@ async fn next_generation(group: &Group, spec: &GroupSpec) -> Option<GroupSpec> {
         }
         return None;
     }
-    let founder = latest(&replicas).map(|latest| latest.id.store).or(host.targets().first().copied())?;
+    let founder = latest(&replicas).map(|latest| latest.id.store).or_else(|| empty_founder(host, spec, &statuses))?;
     let generation = replicas.iter().map(|replica| replica.generation).fold(spec.generation, u32::max) + 1;
     // The founder needs no votes, so the promises of the stopped replicas would not delay it.
     sleep(PROMISE_TIME).await;
     Some(GroupSpec { generation, founders: vec![founder], phase: Phase::Active, ..spec.clone() })
+}
+
+/// The range of a damaged block may cover every replica that its store creates, so such stores come last and in turn.
+fn empty_founder(host: &Host, spec: &GroupSpec, statuses: &[Status]) -> Option<StoreId> {
+    let is_damaged = |store: &StoreId| {
+        let status = statuses.iter().find(|status| status.store == *store);
+        status.is_none_or(|status| status.recovery.as_ref().is_some_and(|recovery| recovery.is_store_damaged))
+    };
+    let targets = host.targets();
+    let mut in_turn = targets.iter().cycle().skip(spec.generation as usize);
+    targets.iter().find(|store| !is_damaged(store)).or(in_turn.next()).copied()
 }
 
 /// `None` unless every member responds and has seen the phase.

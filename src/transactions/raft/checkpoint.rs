@@ -96,6 +96,21 @@ impl Machine {
         self.write_checkpoint(then).await
     }
 
+    /// Writes the records that only a start reads again, if they have become unreadable. A checkpoint must have
+    /// completed since the start.
+    pub async fn repair_records(&self) -> Result<(), String> {
+        self.log.repair_records().await?;
+        let _checkpointing = self.checkpointing.lock().await;
+        let checkpoint = lock(&self.durable).clone();
+        if checkpoint.applied.is_none() || self.storage.are_readable(&[CHECKPOINT, CHECKPOINT_TARGET]) {
+            return Ok(());
+        }
+        let mut batch = Batch::default();
+        self.storage.put(&mut batch, CHECKPOINT_TARGET, &checkpoint.applied);
+        self.storage.put(&mut batch, CHECKPOINT, &checkpoint);
+        self.storage.write(batch).await
+    }
+
     /// Whether a checkpoint that has written this fraction of its changes can pause.
     fn is_ahead(&self, progress: f64) -> bool {
         let filled = self.layers.lock().committed_bytes() as f64 / self.layer_bytes_max() as f64;

@@ -62,8 +62,22 @@ fn weight(entry: &Entry) -> usize {
 
 impl Log {
     pub fn open(storage: Arc<Storage>, own: ReplicaId) -> Result<Arc<Log>, String> {
+        let vote = Log::stored_vote(&storage)?;
+        Log::with_vote(storage, own, vote)
+    }
+
+    /// A replica that can vote only in a later generation does not need its last vote.
+    pub fn open_retired(storage: Arc<Storage>, own: ReplicaId) -> Result<Arc<Log>, String> {
+        let vote = Log::stored_vote(&storage).unwrap_or_default();
+        Log::with_vote(storage, own, vote)
+    }
+
+    pub fn stored_vote(storage: &Storage) -> Result<Vote, String> {
+        Ok(storage.read(&storage.key(VOTE))?.unwrap_or_default())
+    }
+
+    fn with_vote(storage: Arc<Storage>, own: ReplicaId, mut vote: Vote) -> Result<Arc<Log>, String> {
         let bounds = storage.read(&storage.key(BOUNDS))?.unwrap_or_default();
-        let mut vote: Vote = storage.read(&storage.key(VOTE))?.unwrap_or_default();
         vote.committed &= vote.leader_id.voted_for() != Some(own);
         let state = Mutex::new(State { bounds, vote, tail: VecDeque::new(), tail_bytes: 0 });
         let promise = Promise::new(storage.host.clone(), vote.committed.then_some(vote.leader_id.term));
@@ -83,7 +97,7 @@ impl Log {
         // All founders of a new group write the same first entry.
         let mut log_id = LogId::default();
         if let Some(last) = bounds.last {
-            let term = vote.leader_id.term + 1;
+            let term = vote.leader_id.term.max(last.leader_id.term) + 1;
             log_id = LogId::new(CommittedLeaderId::new(term, self.own), last.index + 1);
             self.storage.put(&mut batch, VOTE, &Vote::new(term, self.own));
         }
@@ -91,6 +105,18 @@ impl Log {
         self.storage.put(&mut batch, &numbered(LOG, log_id.index), &Entry { log_id, payload });
         self.storage.put(&mut batch, BOUNDS, &Bounds { last: Some(log_id), ..*bounds });
         batch
+    }
+
+    /// Writes the vote and the bounds again if they have become unreadable.
+    pub async fn repair_records(&self) -> Result<(), String> {
+        let _writing = self.writing.lock().await;
+        if self.storage.are_readable(&[VOTE, BOUNDS]) {
+            return Ok(());
+        }
+        let mut batch = Batch::default();
+        self.storage.put(&mut batch, VOTE, &self.vote());
+        self.storage.put(&mut batch, BOUNDS, &self.bounds());
+        self.storage.write(batch).await
     }
 
     pub fn last(&self) -> Option<LogId> {

@@ -149,6 +149,10 @@ impl Storage {
         })
     }
 
+    pub fn are_readable(&self, keys: &[&[u8]]) -> bool {
+        keys.iter().all(|key| self.get(&self.key(key)).is_ok())
+    }
+
     pub fn put(&self, batch: &mut Batch, key: &[u8], value: &impl Serialize) {
         batch.put(Space::Meta, self.key(key), seal(value));
     }

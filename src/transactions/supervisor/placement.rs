@@ -163,7 +163,7 @@ impl Supervisor {
     /// Without `voters`, the replica waits for a leader to add it.
     async fn create(&mut self, spec: &GroupSpec, id: ReplicaId, voters: Option<Voters>) -> Result<(), String> {
         let storage = Storage::new(self.host.clone(), Some(id.incarnation));
-        let forced = voters.map(|voters| Log::open(storage.clone(), id).map(|log| log.force_voters(voters)));
+        let forced = voters.map(|voters| Log::open_retired(storage.clone(), id).map(|log| log.force_voters(voters)));
         let mut batch = match forced.transpose() {
             Ok(batch) => batch.unwrap_or_default(),
             Err(reason) => {
@@ -203,7 +203,7 @@ impl Supervisor {
     /// The status of a replica that does not run. `is_running` says whether it could.
     fn inspect(&self, generation: u32, id: ReplicaId) -> ReplicaStatus {
         let storage = Storage::new(self.host.clone(), Some(id.incarnation));
-        let log = Log::open(storage.clone(), id);
+        let log = Log::open_retired(storage.clone(), id);
         let last_log = log.as_ref().ok().and_then(|log| log.last());
         let is_broken = self.broken == Some(id) || id.incarnation == UNKNOWN_INCARNATION;
         let is_running = !is_broken && log.and_then(|log| Machine::open(storage, log)).is_ok();

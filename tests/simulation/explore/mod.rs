@@ -81,6 +81,7 @@ fn the_seeds_that_once_failed_pass() {
         1798857106562, // Status did not mention the failed fsync of a damaged store.
         1798862089918, // A rebuild dropped a key with n=1 whose hint was unreadable.
         1798862089970, // After a restart, status no longer knew that the only copy of a partition was damaged.
+        1798865673585, // An unreadable vote cost the last replica of a shard.
     ]);
 }
 
