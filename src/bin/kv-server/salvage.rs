@@ -13,7 +13,7 @@ pub fn run(config: &Config, yes: bool) -> Result<bool, StorageError> {
         return Ok(true);
     };
     let effect = if salvage.is_of_metadata {
-        "keeps the keys, buckets and users, and renames the file to coordination.damaged. Other znodes are lost"
+        "keeps the keys, buckets and users, and gives the file the extension .damaged. Other znodes are lost"
     } else {
         "keeps the writes before the damage, and copies damaged files to engine/cut in the data directory. Later \
          writes and deletes may be lost, unless another replica has them"
