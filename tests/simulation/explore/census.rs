@@ -70,8 +70,8 @@ pub struct Census {
     machines: Vec<Arc<Machine>>,
     recorder: Arc<Recorder>,
     keys: RefCell<BTreeMap<WriteId, Key>>,
-    /// The stores whose copies no longer count, although their disks exist.
-    given_up: RefCell<BTreeSet<StoreId>>,
+    /// The stores whose copies no longer count, although their disks exist, each with the writes that it had then.
+    given_up: RefCell<BTreeMap<StoreId, BTreeSet<WriteId>>>,
     has_rolled_back: Cell<bool>,
 }
 
@@ -108,8 +108,7 @@ impl Census {
         }
         let mut lost = Contents::of(nodes.iter().map(|node| self.machines[*node].data())).writes;
         let result = fault();
-        let drives = self.machines.iter().map(|machine| machine.data());
-        let left = Contents::of(drives.filter(|drive| drive.store().is_some_and(|store| !self.is_given_up(store))));
+        let left = self.remaining();
         lost.retain(|write, _| !left.writes.contains_key(write));
         let writes = lost.keys().copied().collect();
         lost.retain(|write, group| match group {
@@ -138,7 +137,25 @@ impl Census {
     /// The store's machine never returns, or an operator has declared its data lost.
     pub fn give_up(&self, store: StoreId) {
         let node = self.machines.iter().position(|machine| machine.data().store() == Some(store));
-        self.destroy(node.as_slice(), || self.given_up.borrow_mut().insert(store));
+        let writes = Contents::of(node.map(|node| self.machines[node].data())).writes.into_keys().collect();
+        self.destroy(node.as_slice(), || self.given_up.borrow_mut().insert(store, writes));
+    }
+
+    /// A node that is cut off cannot know that its store was forgotten. Records the later writes that only it has.
+    pub fn give_up_later_writes(&self) {
+        for (store, earlier) in self.given_up.borrow().iter() {
+            let drives = self.machines.iter().map(|machine| machine.data());
+            let mut later = Contents::of(drives.filter(|drive| drive.store() == Some(*store))).writes;
+            let left = self.remaining();
+            later.retain(|write, _| !earlier.contains(write) && !left.writes.contains_key(write));
+            let writes = later.into_keys().collect();
+            self.record(Event::Destroyed { stores: 0, writes, without_replicas: BTreeSet::new() });
+        }
+    }
+
+    fn remaining(&self) -> Contents {
+        let drives = self.machines.iter().map(|machine| machine.data());
+        Contents::of(drives.filter(|drive| drive.store().is_some_and(|store| !self.is_given_up(store))))
     }
 
     /// Records which of the writes so far an operator gives up.
@@ -166,7 +183,7 @@ impl Census {
     }
 
     fn is_given_up(&self, store: StoreId) -> bool {
-        self.given_up.borrow().contains(&store)
+        self.given_up.borrow().contains_key(&store)
     }
 
     fn may_have_primary(&self, key: &Key, stores: &BTreeSet<StoreId>) -> bool {

@@ -95,6 +95,7 @@ impl Recovery {
     /// Ends the disk faults that have not shown yet, and reveals all bad blocks, as compactions eventually do.
     pub fn begin(&self) {
         self.recorder.record(What::Operated("begins the recovery".into()));
+        self.census.give_up_later_writes();
         for machine in &self.machines {
             machine.drive.disk().heal();
             let mut damage = lock(&machine.drive.damage);
