@@ -4,9 +4,11 @@ use std::fs;
 
 use bytes::Bytes;
 use kv::client::{AnyValue, Client, Contents};
+use kv_test_support::inspection::versions;
 use kv_test_support::nodes::Nodes;
 use kv_test_support::programs::{Release, run};
 use kv_test_support::skip::skip_part;
+use kv_test_support::wait::until_true;
 use serde_json::json;
 
 const EXPIRES_MS: u64 = 4_000_000_000_000;
@@ -143,6 +145,8 @@ async fn backups_and_exports_preserve_collections() {
     source.prints(&["backup", "backup"]);
     to.put("large-hash", "concurrent").sibling().w(3).await.unwrap();
     target.prints(&["restore", &file("backup")]);
+    // Only a node that has its pages can read a collection with siblings.
+    until_true("all replicas have both siblings", async || versions(&to, "large-hash").await.len() == 1).await;
     check("a restore").await;
     let siblings = target.prints(&["get", "large-hash"]);
     assert!(siblings.starts_with("concurrent\n{\"type\":\"hash\""), "{siblings}");
