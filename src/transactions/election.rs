@@ -1,7 +1,7 @@
 //! Starts elections. A voter first asks the others whether it could win (*pre-vote*), so that one that is cut off,
 //! behind or removed does not depose a healthy leader.
 //!
-//! A voter that has heard of no leader since it started cannot tell a power loss from the return of all disks to
+//! A voter that has followed no leader since it started cannot tell a power loss from the return of all disks to
 //! snapshots. It prefers the longest log that it can reach. It also skips terms, because an absent replica may have
 //! other entries of the next ones, which Raft would take for its own.
 
@@ -14,6 +14,7 @@ use kv_core::backoff::Backoff;
 use kv_core::mutant;
 use kv_core::sync::lock;
 use kv_node::runtime::env::now;
+use kv_node::runtime::tasks;
 use openraft::raft::VoteRequest;
 use tokio::time::sleep;
 
@@ -21,7 +22,7 @@ use crate::group::Group;
 use crate::membership::is_majority;
 use crate::message::RaftMessage;
 use crate::raft::Replica;
-use crate::raft::types::{ReplicaId, Vote};
+use crate::raft::types::{LogId, ReplicaId, Vote};
 
 /// The delay for each voter of a better rank, or earlier in the preference list. It makes split votes rare.
 const STAGGER: Duration = Duration::from_millis(60);
@@ -67,11 +68,16 @@ pub async fn campaign(group: Arc<Group>, replica: Arc<Replica>) {
             return;
         }
         let began = now();
-        let is_first = heard.is_none() && term > 0 && term == replica.first_term && !mutant!(IgnoreDivergedShard);
+        let has_followed = heard.is_some_and(|(route, _)| route.term <= term);
+        let is_first = !has_followed && term > 0 && term == replica.first_term && !mutant!(IgnoreDivergedShard);
         let defers = is_first && began < patience_end && may_be_behind(&group, &replica).await;
         let may_win = !defers && could_win(&group, &replica).await;
         if may_win && catch_up(&replica).await && is_needed() && voted_term() == term {
             if is_first && replica.membership().voter_ids().count() > 1 {
+                tasks::spawn(report_longer_log(
+                    group.clone(),
+                    replica.log.last().map(|last| (replica.generation, last)),
+                ));
                 skip_terms(&replica, term).await;
             }
             // On a slow disk, each election would otherwise be replaced by the next before its votes arrive.
@@ -103,6 +109,22 @@ async fn may_be_behind(group: &Group, replica: &Replica) -> bool {
         .into_iter()
         .flatten()
         .any(|status| status.epoch.is_none() || status.replica.is_some_and(|voter| voter.last_log > replica.log.last()))
+}
+
+/// A retired replica cannot lead. If the voters were rolled back, the end of its log was committed.
+async fn report_longer_log(group: Arc<Group>, own: Option<(u32, LogId)>) {
+    let host = &group.host;
+    let statuses: Vec<_> = host.statuses(host.targets().into_iter().collect()).collect().await;
+    let mut retired = statuses.into_iter().flatten().filter_map(|status| status.recovery?.retired);
+    if let Some(longer) = retired.find(|retired| retired.position() > own) {
+        let description = format!(
+            "Bucket {} continued without the last entries of node {}, which matters if its other replicas were \
+             restored from snapshots",
+            host.bucket_name(),
+            host.node_of(longer.id.store)
+        );
+        host.node().publish_loss(&format!("shard-{}", host.group), description).await;
+    }
 }
 
 async fn could_win(group: &Group, replica: &Replica) -> bool {

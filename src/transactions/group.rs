@@ -195,7 +195,12 @@ impl Group {
             if let Some(leading) = leading.filter(is_recent) {
                 return Some(leading);
             }
-            let Some(named) = replica.and_then(|replica| replica.leader) else { continue };
+            let Some(ReplicaStatus { leader: Some(named), generation, term, .. }) = replica else { continue };
+            // That leader follows an earlier one, so the replicas have returned to snapshots.
+            if store == known.leader && (Route { generation, term, leader: named }) < known {
+                self.router.forget(known);
+                lock(&self.local).heard.take_if(|(route, _)| *route == known);
+            }
             if self.host.needs_relay(named) && self.host.is_reachable(store) {
                 lock(&self.local).relay = Some(store);
                 statuses.push(self.host.ask_status(store, Message::StatusOf(named)));

@@ -80,6 +80,11 @@ impl Router {
         }
     }
 
+    /// Accepts earlier leaders again.
+    pub fn forget(&self, route: Route) {
+        self.route.send_if_modified(|known| known.0 == route && std::mem::take(known) != *known);
+    }
+
     pub fn known(&self) -> Route {
         self.route.borrow().0
     }
