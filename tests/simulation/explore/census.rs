@@ -17,6 +17,7 @@ use kv_core::shard::hash_slot;
 use kv_test_support::lock::lock;
 
 use super::durability::values_in;
+use crate::damage::Keyspace;
 use crate::home::{Copy, Drive};
 use crate::machine::Machine;
 use crate::nemesis::Kind;
@@ -32,6 +33,7 @@ struct Contents {
     groups: BTreeSet<GroupId>,
     /// The readable values, each with its Raft group if it has one.
     writes: BTreeMap<WriteId, Option<GroupId>>,
+    checkpointed: BTreeSet<WriteId>,
 }
 
 impl Contents {
@@ -53,6 +55,9 @@ impl Contents {
             for (key, value) in durable.scan(space, &[], None, usize::MAX).expect("a snapshot is readable") {
                 let group = key.strip_prefix(b"groups/").and_then(|rest| rest.first_chunk().copied());
                 self.groups.extend(group);
+                if Keyspace::of(space, &key) == Keyspace::Records {
+                    self.checkpointed.extend(values_in(&value));
+                }
                 if damage.is_readable(space, &key) {
                     writes.extend(values_in(&value).map(|write| (write, group)));
                 } else {
@@ -120,7 +125,7 @@ impl Census {
     }
 
     /// Restores a snapshot on each of the stopped `nodes`.
-    pub fn roll_back(&self, nodes: &[usize], snapshots: &[Copy]) {
+    pub fn roll_back(&self, nodes: &[usize], snapshots: &[Copy], is_declared: bool) {
         self.has_rolled_back.set(true);
         self.destroy(nodes, || {
             for (node, snapshot) in nodes.iter().zip(snapshots) {
@@ -129,7 +134,13 @@ impl Census {
                 machine.drive.restore(snapshot);
                 let left = Contents::of([machine.data()]).writes;
                 lost.retain(|write, group| group.is_some() && !left.contains_key(write));
-                self.record(Event::RolledBack(lost.into_keys().collect()));
+                let lost = BTreeSet::from_iter(lost.into_keys());
+                if nodes.len() == 1 && !is_declared {
+                    // A replica that restarts cannot tell such an entry from one that was never committed.
+                    let writes = &lost - &self.remaining().checkpointed;
+                    self.record(Event::Destroyed { stores: 0, writes, without_replicas: BTreeSet::new() });
+                }
+                self.record(Event::RolledBack(lost));
             }
         });
     }

@@ -82,6 +82,8 @@ fn the_seeds_that_once_failed_pass() {
         1798862089918, // A rebuild dropped a key with n=1 whose hint was unreadable.
         1798862089970, // After a restart, status no longer knew that the only copy of a partition was damaged.
         1798865673585, // An unreadable vote cost the last replica of a shard.
+        1798866424606, // After snapshots, the longest log was damaged, and was dropped without a record.
+        1798866424634, // After snapshots, a node kept waiting for a leader that had forgotten its term.
     ]);
 }
 

@@ -111,7 +111,7 @@ impl Nemesis {
             cluster.stop(sim, node, Fault::Crash, &mut self.rng);
             self.record_loss(cluster, node, Fault::Rollback, "returns to its snapshot");
         }
-        cluster.census.roll_back(&nodes, &taken);
+        cluster.census.roll_back(&nodes, &taken, usage.is_declared);
         for &node in nodes.iter().filter(|_| usage.is_declared) {
             cluster.nodes[node].machine.drive.declare_snapshot(sim.elapsed());
             cluster.recorder.count("operator: declares a snapshot");
