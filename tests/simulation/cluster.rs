@@ -235,6 +235,10 @@ impl SimCluster {
             let Some((ending, home)) = machine.take_ending() else { continue };
             // Crashing the host drops its tasks, and with them every other handle to the data directory.
             sim.crash(machine.name.as_str());
+            if machine.store().is_some_and(|store| self.rolled_back.contains(&store)) {
+                self.census.give_up_later_writes();
+                machine.pass_new_disk();
+            }
             if matches!(ending, Ending::Left { .. }) {
                 machine.put_away(home);
             } else if let Err(trouble) = machine.make_ready(ending, home) {
@@ -348,7 +352,6 @@ impl SimCluster {
                 }
                 // The invariants of these runs allow no old copy to return, so the operator gives it up.
                 self.census.give_up(store);
-                machine.pass_new_disk();
                 machine.drive.restore(copy);
                 self.rolled_back.push(store);
             }
