@@ -58,6 +58,8 @@ pub struct StoreReport {
     pub shards: BTreeMap<u64, CopyState>,
     /// The groups that cannot continue without giving up data.
     pub blocked_groups: BTreeSet<u64>,
+    /// Whether it has keys without being a primary or a fallback for any, as after its return from a removal.
+    pub has_leftovers: bool,
     /// Whether it has read all its data as recently as the request demands.
     pub is_verified: bool,
 }

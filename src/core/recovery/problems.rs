@@ -129,5 +129,10 @@ fn of_progress(copies: &Copies, circumstances: &Circumstances) -> Option<Problem
     if !nodes.is_empty() {
         return Some(Problem::new(format!("Data is being copied to node {}.", list(nodes)), Step::Wait));
     }
-    circumstances.is_rebalancing.then(|| Problem::new("A rebalance is running.".into(), Step::Wait))
+    if circumstances.is_rebalancing {
+        return Some(Problem::new("A rebalance is running.".into(), Step::Wait));
+    }
+    let mut stores = copies.inventory.stores.values();
+    let node = stores.find(|facts| facts.report.as_ref().is_some_and(|report| report.has_leftovers))?.node;
+    Some(Problem::new(format!("Node {node} is handing off the keys of its former partitions."), Step::Wait))
 }

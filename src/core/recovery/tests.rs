@@ -122,7 +122,7 @@ fn a_forced_recovery_is_named_only_without_a_majority() {
 #[test]
 fn a_loss_includes_the_intact_copies_that_a_rebuild_would_end() {
     let mut inventory = inventory(BucketSettings { n: Some(1), ..BucketSettings::default() });
-    inventory.partitions.push(slice([2, 1, 3]));
+    inventory.partitions.extend([slice([2, 1, 3]), slice([3, 1, 2])]);
     let copies = Copies::of(inventory).with(&[1], unreadable(0)).with(&[2], unreadable(1));
     assert_eq!(copies.losses().to_string(), "partitions 0, 1, 2 of bucket cache");
 }

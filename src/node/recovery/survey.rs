@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
-use kv_core::id::{NodeId, StoreId};
+use kv_core::id::{NodeId, Partition, StoreId};
 use kv_core::recovery::{Availability, Copies, CopyState, Inventory, StoreFacts, StoreReport};
 use kv_core::sync::lock;
-use kv_storage::Engine;
+use kv_storage::{Engine, Space};
 use kv_wire::boxed;
 use kv_wire::peer::{PeerRequest, PeerResponse};
 use kv_wire::report::ServiceReport;
@@ -15,8 +15,8 @@ use tokio::sync::watch;
 
 use super::scrub::Scrub;
 use crate::NodeHandle;
-use crate::actors::replica::ReplicaParts;
 use crate::actors::replica::needs_sync::{NeedsSync, Why};
+use crate::actors::replica::{HintGauge, ReplicaParts};
 use crate::repair::transfer::Watched;
 use crate::store::disk::Gate;
 
@@ -31,6 +31,7 @@ pub(crate) struct LocalStore {
     /// Whether the coordination service has yet to learn of a cut journal.
     pub(super) has_unreported_cut: watch::Sender<bool>,
     gate: Arc<Gate>,
+    hints: Arc<HintGauge>,
     needs_sync: Arc<NeedsSync>,
 }
 
@@ -41,6 +42,7 @@ impl LocalStore {
             presence,
             scrub: Mutex::default(),
             has_unreported_cut: watch::Sender::new(has_cut),
+            hints: parts.hints.clone(),
             gate: parts.gate.clone(),
             needs_sync: parts.needs_sync.clone(),
         }
@@ -65,6 +67,7 @@ impl NodeHandle {
             disk_fault: store.gate.closed().filter(|_| !store.gate.is_rebuilding()),
             incomplete: marks.iter().filter(|(_, mark)| mark.why == Why::Damage).map(|(at, _)| *at).collect(),
             unreadable: &lock(&store.scrub).unreadable | &store.needs_sync.gaps(),
+            has_leftovers: !is_damaged && self.has_leftovers(),
             is_verified,
             ..StoreReport::default()
         };
@@ -72,6 +75,17 @@ impl NodeHandle {
             groups.describe_replicas(&mut report);
         }
         report
+    }
+
+    fn has_leftovers(&self) -> bool {
+        let store = &self.inner.store;
+        let view = self.ring.load();
+        let is_primary = |number| view.ring.owns(self.start.store, Partition(number as u16), u8::MAX);
+        if (0..view.ring.partitions()).any(is_primary) || !store.hints.targets().is_empty() {
+            return false;
+        }
+        let page = store.engine.upgrade().and_then(|engine| engine.scan_page(Space::Objects, &[], None, 1).ok());
+        page.is_some_and(|page| !page.entries.is_empty())
     }
 
     /// A store counts as up if this node reaches it.

@@ -42,7 +42,7 @@
 //! | [`shut_out`] | docs/operations/security.md | after a user's removal is acknowledged or its certificate expires, only nodes reported as missing serve it | JudgeAtLoginOnly, AwaitOnlyLiveNodes, ConfirmUsersUnsaved |
 //!
 //! With these, the steps that status names do not lead to a healthy cluster: RefuseCutStore, IgnoreAcceptedLoss,
-//! DiscardDamagedReplica, IgnoreDivergedShard, IgnoreDivergedMetadata.
+//! DiscardDamagedReplica, IgnoreDivergedShard, IgnoreDivergedMetadata, ReplaceOldCopy.
 //!
 //! Four more mutants affect only the coordination service and are caught by `tests/simulation/nookeeper`:
 //! SessionExpiryByLocalClock, LearnerReadAsCurrent, WipedVoterVotesAgain, RolledBackVoterTakesPart.
