@@ -160,6 +160,10 @@ async fn quarantined_voters_wait_for_a_recovery_on_a_node_without_a_vote() {
     assert_eq!(code, Some(0), "{output}");
     nodes.run(4);
     nodes.until_logged(5, "forcibly recovered").await;
+    // The three snapshots have all replicas of some partitions, so only an operator gives them up.
+    nodes.until_logged(1, "start the node with --new-disk").await;
+    nodes.kill(&[1, 2, 3]);
+    (1..=3).for_each(|id| nodes.run_on_new_disk(id));
     until_agreed(&nodes, &[1, 2, 3, 4, 5]).await;
     assert!(cli(&nodes, "bucket list").await.contains("later"));
 }

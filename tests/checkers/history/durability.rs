@@ -31,6 +31,8 @@ pub enum Event {
     },
     /// A replica of a shard had these writes before its disk returned to a snapshot.
     RolledBack(BTreeSet<WriteId>),
+    /// A snapshot has brought back a lost store, so its partitions and shards continue without an accepted loss.
+    StoreReturned,
     /// Status has reported that a replica gave up its history.
     HistoryAbandoned,
     /// The operator has accepted the loss of the partitions and shards of these writes.

@@ -99,6 +99,7 @@ pub fn check(timeline: &Timeline) -> Vec<Finding> {
                 losses.without_replicas.extend(without_replicas);
             }
             Event::RolledBack(writes) => losses.rolled_back.extend(writes),
+            Event::StoreReturned => losses.without_replicas.clear(),
             Event::HistoryAbandoned => losses.is_history_abandoned = true,
             Event::LossAccepted(writes) => losses.accepted.extend(writes),
             Event::Read { key, values } => {

@@ -131,7 +131,11 @@ impl Census {
             for (node, snapshot) in nodes.iter().zip(snapshots) {
                 let machine = &self.machines[*node];
                 let mut lost = Contents::of([machine.data()]).writes;
+                let was_lost = machine.lacks_disk();
                 machine.drive.restore(snapshot);
+                if was_lost && machine.has_joined() {
+                    self.record(Event::StoreReturned);
+                }
                 let left = Contents::of([machine.data()]).writes;
                 lost.retain(|write, group| group.is_some() && !left.contains_key(write));
                 let lost = BTreeSet::from_iter(lost.into_keys());
