@@ -13,15 +13,13 @@ use kv_core::sync::lock;
 use kv_core::transfer::Objects;
 use kv_core::version::{Dot, Object, Payload, Sibling};
 use kv_node::groups::{BackupSource, SnapshotScope};
-use kv_node::store::readable;
-use kv_storage::{Ranges, ScanPage, Space, StorageError};
 use tokio::time::timeout;
 
 use crate::group::Group;
 use crate::raft::snapshot::Snapshot;
 use crate::raft::storage::{SCAN_STEP, Storage};
 use crate::state::native::{Step, actor_of, context_of};
-use crate::state::{Pairs, Settings, StoredRecord, describe_damage, keys};
+use crate::state::{Settings, StoredRecord, describe_damage, keys};
 
 const PAGE_BYTES_MAX: usize = 1 << 20;
 /// The client holds one page of each shard.
@@ -59,7 +57,7 @@ pub async fn open(group: Arc<Group>, scope: SnapshotScope) -> Result<Arc<dyn Bac
 async fn open_damaged(group: &Group, scope: SnapshotScope) -> Result<Backup, String> {
     let running = lock(&group.local).replica.clone();
     let retired = lock(&group.local).retired.clone();
-    let (mut snapshot, storage) = match (running, retired) {
+    let (snapshot, storage) = match (running, retired) {
         (Some(replica), _) if group.is_beyond_repair() => {
             (Snapshot::take(&replica.machine).await?, replica.storage.clone())
         }
@@ -69,27 +67,7 @@ async fn open_damaged(group: &Group, scope: SnapshotScope) -> Result<Backup, Str
         }
         _ => return Err("this node has no replica that is beyond repair".into()),
     };
-    snapshot.map.ranges = Box::new(ReadableRanges(snapshot.map.ranges));
-    Ok(Backup { snapshot, storage, settings: group.settings.clone(), scope })
-}
-
-/// Its pages leave out the unreadable entries.
-struct ReadableRanges(Box<dyn Ranges>);
-
-impl Ranges for ReadableRanges {
-    fn scan(&self, space: Space, prefix: &[u8], after: Option<&[u8]>, limit: usize) -> Result<Pairs, StorageError> {
-        self.0.scan(space, prefix, after, limit)
-    }
-
-    fn scan_page(
-        &self,
-        space: Space,
-        prefix: &[u8],
-        after: Option<&[u8]>,
-        limit: usize,
-    ) -> Result<ScanPage, StorageError> {
-        readable::scan(&*self.0, space, prefix, after, limit)
-    }
+    Ok(Backup { snapshot: snapshot.without_damage(), storage, settings: group.settings.clone(), scope })
 }
 
 impl Backup {

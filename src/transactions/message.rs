@@ -107,6 +107,8 @@ pub enum Range {
     /// The next entry in another state.
     Outdated(Bytes, Bytes),
     Unreadable,
+    /// Like `Current`, without the entries that damage hides.
+    Partial(Pairs, Option<u64>),
 }
 
 impl Response {

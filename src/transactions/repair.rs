@@ -2,8 +2,9 @@
 //!
 //! It [rewrites](Rewrite) its map in key order, and takes each range from the first replica that can read it. So no
 //! replica has to be whole. Its own map comes last, because it may also be wrong in ways that a scan does not show.
+//! Where the damaged ranges of all replicas overlap, it merges the records that they can still read.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -112,6 +113,8 @@ impl Repair<'_> {
             after: after.clone().max(Bytes::copy_from_slice(&state.header.namespace.to_be_bytes())),
         };
         let mut outdated = None;
+        let mut partial = vec![];
+        let mut latest_index = None;
         let mut failure = Fetched::Unreadable;
         let mut sources = [peers, vec![host.store()]].concat();
         sources.sort_by_key(|store| lagging.contains(store));
@@ -122,17 +125,26 @@ impl Repair<'_> {
                     lagging.insert(store);
                     outdated = outdated.or(Some((key, value)));
                 }
+                Some(Range::Partial(pairs, index)) => {
+                    partial.push(pairs);
+                    latest_index = latest_index.max(index);
+                }
                 Some(Range::Unreadable) => {}
                 None => failure = Fetched::Unavailable,
             }
         }
-        // The digest will show whether such a record is still right. It covers no other kind of entry.
+        // The digest will show whether such records are right and complete. It covers no other kind of entry.
         let records = keys::section(state.header.namespace, keys::RECORD);
         let skips_nothing = after.starts_with(&records) || state.header.discarded_trees == 0;
-        match outdated.filter(|(key, _)| key.starts_with(&records) && skips_nothing) {
-            Some(pair) if matches!(failure, Fetched::Unreadable) => Fetched::Range(vec![pair], None),
-            _ => failure,
+        // An outdated replica may have a missing record, or one that was deleted since, so attempts alternate.
+        let can_merge = partial.len() > 1;
+        let outdated = outdated.filter(|_| !can_merge || self.attempt % 2 == 1);
+        if !skips_nothing || !matches!(failure, Fetched::Unreadable) || !can_merge && outdated.is_none() {
+            return failure;
         }
+        let mut pairs = merge(outdated.map(|pair| vec![pair]).into_iter().chain(partial).collect());
+        pairs.retain(|(key, _)| key.starts_with(&records));
+        if pairs.is_empty() { failure } else { Fetched::Range(pairs, latest_index) }
     }
 
     /// Each attempt starts with another one, because the digest does not show which source was wrong.
@@ -162,6 +174,14 @@ impl Repair<'_> {
     }
 }
 
+/// Merges chunks that start at one position, up to where all of them reach. Of equal keys, the last chunk's stays.
+fn merge(chunks: Vec<Pairs>) -> Pairs {
+    let end = chunks.iter().filter_map(|chunk| chunk.last()).map(|(key, _)| key.clone()).min();
+    let mut merged = BTreeMap::new();
+    merged.extend(chunks.into_iter().flatten().filter(|(key, _)| Some(key) <= end.as_ref()));
+    merged.into_iter().collect()
+}
+
 /// Serves a repair. `None` if a later attempt may succeed.
 pub async fn read_range(group: &Group, request: RangeRequest) -> Option<Range> {
     let host = &group.host;
@@ -188,15 +208,35 @@ pub async fn read_range(group: &Group, request: RangeRequest) -> Option<Range> {
     let is_current = index.is_some() || snapshot.checkpoint.header == request.header;
     let bytes_max = if is_current { host.chunk_bytes() } else { 1 };
     let area = snapshot.checkpoint.area;
-    match host.blocking(move || snapshot.readable_chunk(request.after, bytes_max)).await {
+    let read = move || {
+        snapshot.readable_chunk(request.after.clone(), bytes_max).map_err(|error| {
+            let partial = is_current.then(|| snapshot.without_damage().readable_chunk(request.after, bytes_max));
+            (error, partial.and_then(Result::ok))
+        })
+    };
+    match host.blocking(read).await {
         Ok(pairs) if is_current => Some(Range::Current(pairs, index)),
         Ok(mut pairs) => Some(pairs.pop().map_or(Range::Unreadable, |(key, value)| Range::Outdated(key, value))),
-        Err(error) => {
+        Err((error, partial)) => {
             if let Some(replica) = replica.filter(|replica| replica.machine.area() == area) {
                 replica.storage.report_read_error(&error);
             }
             let is_transient = matches!(error, PageError::Unreadable(_)) && host.services.engine.damage().is_none();
-            (!is_transient).then_some(Range::Unreadable)
+            (!is_transient).then(|| partial.map_or(Range::Unreadable, |pairs| Range::Partial(pairs, index)))
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn pairs(text: &'static str) -> Pairs {
+        text.split_whitespace().map(|pair| (pair[..1].into(), pair[1..].into())).collect()
+    }
+
+    #[test]
+    fn partial_chunks_fill_the_gaps_of_each_other() {
+        assert_eq!(merge(["a1 c1 d1 f1", "b2 c2 e2", ""].map(pairs).into()), pairs("a1 b2 c2 d1 e2"));
     }
 }

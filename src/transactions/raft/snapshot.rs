@@ -7,7 +7,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use kv_core::collection::{PageError, PageResult};
 use kv_core::sync::lock;
-use kv_storage::{Batch, Ranges, Space};
+use kv_node::store::readable;
+use kv_storage::{Batch, Ranges, ScanPage, Space, StorageError};
 
 use super::Replica;
 use super::machine::Machine;
@@ -52,6 +53,12 @@ impl Snapshot {
         Ok(Snapshot { checkpoint, map: Area { ranges, prefix } })
     }
 
+    /// Leaves out the entries that the engine cannot read.
+    pub fn without_damage(mut self) -> Snapshot {
+        self.map.ranges = Box::new(ReadableRanges(self.map.ranges));
+        self
+    }
+
     /// Some entries that follow `after`. Fails only if the very next one cannot be read.
     pub fn readable_chunk(&self, after: Bytes, mut bytes_max: usize) -> PageResult<Pairs> {
         loop {
@@ -71,6 +78,25 @@ impl Snapshot {
             digest ^= StoredRecord::decode(&keys::parse_record(key).1, value.clone())?.checksum;
         }
         Ok((chunk, digest))
+    }
+}
+
+/// Its pages leave out the unreadable entries.
+struct ReadableRanges(Box<dyn Ranges>);
+
+impl Ranges for ReadableRanges {
+    fn scan(&self, space: Space, prefix: &[u8], after: Option<&[u8]>, limit: usize) -> Result<Pairs, StorageError> {
+        self.0.scan(space, prefix, after, limit)
+    }
+
+    fn scan_page(
+        &self,
+        space: Space,
+        prefix: &[u8],
+        after: Option<&[u8]>,
+        limit: usize,
+    ) -> Result<ScanPage, StorageError> {
+        readable::scan(&*self.0, space, prefix, after, limit)
     }
 }
 
