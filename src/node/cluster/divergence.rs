@@ -33,7 +33,7 @@ pub(super) fn contradicts(known: &Membership, current: &Membership) -> bool {
 pub(crate) async fn publish_loss(session: &dyn Session, node: NodeId, now_ms: u64) -> Result<(), registry::Error> {
     let description = format!(
         "node {node} discarded cluster metadata that the voters no longer had, probably because they were restored \
-         from volume snapshots; later changes to members, buckets and users are lost"
+         from volume snapshots; later changes to members, buckets and users are lost, and later transactions may be"
     );
     LossRecord { description, since_ms: now_ms }.publish(session, &format!("metadata-{node}")).await
 }

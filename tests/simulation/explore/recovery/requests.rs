@@ -63,7 +63,10 @@ pub async fn accept_loss(Status { node, client, .. }: &Status, census: &Census) 
 }
 
 pub async fn dismiss(status: &Status, path: &str, recorder: &Recorder) -> Result<(), ClientError> {
-    if path.strip_prefix(LossRecord::PATH_PREFIX).is_some_and(|name| name.starts_with("shard-")) {
+    if path
+        .strip_prefix(LossRecord::PATH_PREFIX)
+        .is_some_and(|name| name.starts_with("shard-") || name.starts_with("metadata-"))
+    {
         recorder.record(What::Durability(Event::HistoryAbandoned));
     }
     status.client.tree_through(status.node, TreeRequest::Delete { path: path.into(), expected: None }).await.map(drop)
