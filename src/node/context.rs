@@ -57,7 +57,10 @@ impl NodeContext {
             open(&env, home, connection.ring.load_full(), budget).await?;
         stats.storage.attach(&engine, env.settings().memory.budget(&config.node.storage).total_bytes);
         let missed = Arc::new(Missed::open(&*engine)?);
-        let needs_sync = Arc::new(NeedsSync::open(&*engine)?);
+        let needs_sync = Arc::new(match NeedsSync::open(&*engine) {
+            Err(StorageError::Corrupt { .. }) => NeedsSync::all(connection.ring.load().ring.partitions()),
+            opened => opened?,
+        });
         let counting = reaping::begin_counting(&*engine, stats.clone(), env.workers().clone())?;
         let redis = Arc::new(RedisState::open(engine.clone())?);
         let (disk, gate) = Disk::start(&env, engine.clone(), &config.node.storage, free_space, stats.clone());

@@ -85,6 +85,7 @@ fn the_seeds_that_once_failed_pass() {
         1798866424606, // After snapshots, the longest log was damaged, and was dropped without a record.
         1798866424634, // After snapshots, a node kept waiting for a leader that had forgotten its term.
         1798866990531, // Status listed no step before a removed node had handed off its keys.
+        1798868112075, // A bad block beside the transfer checkpoints kept the last store from opening.
     ]);
 }
 

@@ -102,6 +102,12 @@ impl NeedsSync {
         Ok(needs_sync)
     }
 
+    /// Stands in for marks that cannot be read.
+    pub(crate) fn all(partitions: u32) -> NeedsSync {
+        let marks = (0..partitions).map(|number| (Partition(number as u16), Marked { why: Why::Damage, number: 0 }));
+        NeedsSync { marks: ArcSwap::from_pointee(marks.collect()), ..NeedsSync::default() }
+    }
+
     /// Marks a partition with immediate effect. Returns the change to persist.
     pub fn mark(&self, partition: Partition, why: Why) -> Change {
         let number = self.last.fetch_add(1, Ordering::Relaxed) + 1;

@@ -9,6 +9,7 @@ use kv_storage::{Batch, Engine, Space, StorageError};
 
 use crate::actors::replica::messages::Flushed;
 use crate::store::disk::{Disk, Ticket};
+use crate::store::readable;
 
 /// Checkpoints per storage scan.
 const SCAN: usize = 1024;
@@ -24,14 +25,14 @@ impl Checkpoints {
     pub fn open(engine: &Arc<dyn Engine>, disk: Disk) -> Result<Checkpoints, StorageError> {
         let (mut kept, mut after) = (BTreeMap::new(), None);
         loop {
-            let found = engine.scan(Space::Meta, TransferId::prefix(), after.as_deref(), SCAN)?;
+            let found = readable::scan(&**engine, Space::Meta, TransferId::prefix(), after.as_deref(), SCAN)?;
             let read = |(key, value): &(bytes::Bytes, bytes::Bytes)| {
                 Some((TransferId::from_stored(key)?, Checkpoint::decode(value).unwrap_or_default()))
             };
-            kept.extend(found.iter().filter_map(read));
-            match found.last() {
-                Some((last, _)) if found.len() == SCAN => after = Some(last.clone()),
-                _ => return Ok(Checkpoints { disk, kept, ticket: 0 }),
+            kept.extend(found.entries.iter().filter_map(read));
+            match found.next {
+                Some(next) => after = Some(next),
+                None => return Ok(Checkpoints { disk, kept, ticket: 0 }),
             }
         }
     }
