@@ -80,7 +80,8 @@ impl Client {
     ///
     /// # Errors
     /// [`Failure::NotCovered`] if a full backup lacks such a majority, [`Failure::Unavailable`] if it lacks a
-    /// transactional bucket, or the error of a named node that fails.
+    /// transactional bucket, or the error of a named node that fails. The backup is incomplete instead while a loss
+    /// awaits acceptance, or if a shard cannot be repaired.
     pub async fn backup(&self, nodes: &[NodeId]) -> Result<Backup, ClientError> {
         // The cached ring may lack a new transactional bucket.
         let report = match self.inspect_any(Inspect::Ring).await? {
