@@ -95,7 +95,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex};
 use std::thread;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use ::fjall::compaction::filter::Factory;
 use ::fjall::{AbstractTree, Database, Error, Keyspace, LsmError, SeqNo};
@@ -129,6 +129,8 @@ const LOCK_FILE: &str = "lock";
 /// Above this total journal size, fjall flushes the old memtables itself, at full speed.
 const JOURNALS_BYTES_MAX: u64 = 2 * memtables::AGE_BYTES_MAX;
 
+const RECOVERY_FLUSH_TIMEOUT: Duration = Duration::from_secs(60);
+
 pub(crate) const MEMTABLE_BYTES_DEFAULT: u64 = 128 << 20;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -159,6 +161,15 @@ impl FjallEngine {
     /// Opens the database in the directory `path`, or creates one if that is absent or empty.
     pub fn open(path: &Path, settings: &Settings) -> Result<FjallEngine, StorageError> {
         FjallEngine::open_with(path, settings, MEMTABLE_BYTES_DEFAULT, false, false)
+    }
+
+    fn await_recovery_flush(&self) {
+        let began = Instant::now();
+        let is_flushing = |reader: Reader| Ok(reader.view.trees.iter().any(|tree| tree.has_unknown_memtable()));
+        while matches!(self.read(is_flushing), Ok(true)) && began.elapsed() < RECOVERY_FLUSH_TIMEOUT {
+            thread::sleep(Duration::from_millis(10));
+            self.store.refresh();
+        }
     }
 
     /// `is_separated` says that [`FjallEngine::separate_keyspaces`] applies, also to earlier starts.
@@ -363,7 +374,7 @@ impl Viewed for EngineSnapshot {
 }
 
 macro_rules! ranges {
-    ($($type:ty),*) => {$(
+    ($($type:ty $(: $before_readable:ident)?),*) => {$(
         impl Ranges for $type {
             fn scan(
                 &self,
@@ -402,13 +413,14 @@ macro_rules! ranges {
                 after: Option<&[u8]>,
                 limit: usize,
             ) -> Result<ScanPage, StorageError> {
+                $(self.$before_readable();)?
                 self.read(|reader| Reader { skips_damage: true, ..reader }.page(space, prefix, after, limit))
             }
         }
     )*};
 }
 
-ranges!(FjallEngine, EngineSnapshot);
+ranges!(FjallEngine: await_recovery_flush, EngineSnapshot);
 
 /// Whether the database has all its data without this file, whose path is relative to it.
 pub(crate) fn is_dispensable(file: &Path) -> bool {

@@ -61,6 +61,25 @@ fn a_table_that_is_ahead_of_the_journal_is_reported() {
 }
 
 #[test]
+fn a_scan_past_damage_waits_for_memtables_that_the_view_lacks() {
+    let dir = tempfile::tempdir().unwrap();
+    let engine = open(dir.path());
+    let space = engine.store.space(Tree::Meta);
+    let flush_lock = space.tree.get_flush_lock();
+    // Like recovery, this seals a memtable that no view has captured.
+    let writer = engine.store.writer();
+    for key in ["key/1", "key/2"] {
+        space.insert(key, "value").unwrap();
+        space.rotate_memtable().unwrap();
+    }
+    drop(writer);
+    engine.store.refresh();
+    assert!(engine.read(|reader| Ok(reader.view.tree(Tree::Meta).has_unknown_memtable())).unwrap());
+    drop(flush_lock);
+    assert_eq!(engine.scan_readable(Space::Meta, b"key/", None, 10).unwrap().entries.len(), 2);
+}
+
+#[test]
 fn a_fresh_store_is_small() {
     let dir = tempfile::tempdir().unwrap();
     let engine = open(dir.path());

@@ -146,6 +146,11 @@ impl TreeView {
         self.memtables.iter().map(|memtable| memory_bytes(memtable)).sum()
     }
 
+    /// Whether [`TreeView::readable_page`] must wait for the flush of a memtable that recovery has sealed.
+    pub fn has_unknown_memtable(&self) -> bool {
+        self.fallback.is_some()
+    }
+
     pub fn is_empty(&self) -> bool {
         self.sealed == 0 && self.memtables[0].is_empty() && self.tables.runs.is_empty()
     }
@@ -213,7 +218,7 @@ impl TreeView {
     /// Like [`TreeView::page`], with the keys that [`TreeView::get`] can read. Most keys in the range of a damaged
     /// block are in other tables or in a memtable.
     pub fn readable_page(&self, range: &KeyRange, seqno: SeqNo, limit: usize, bytes_max: usize) -> Result<ScanPage> {
-        if self.fallback.is_some() {
+        if self.has_unknown_memtable() {
             return Err(Error::Io(std::io::Error::other("the store is still flushing its journal; try again")));
         }
         let mut entries = vec![];
