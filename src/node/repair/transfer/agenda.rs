@@ -78,16 +78,16 @@ pub use AgendaInputs as Known;
 
 impl Agenda {
     pub fn of(ring: &Ring, inputs: &AgendaInputs) -> Agenda {
-        Agenda::with_partial(ring, inputs, &BTreeSet::new(), u8::MAX)
+        Agenda::with_partial(ring, inputs, &BTreeSet::new(), &BTreeSet::new())
     }
 
     /// `partial` are the transfers that have copied all that their source can read, which is not all that it had.
-    /// `n_min` is the lowest `n` of any ordinary bucket.
+    /// `replica_counts` are the values of `n` that ordinary buckets set.
     pub(super) fn with_partial(
         ring: &Ring,
         inputs: &AgendaInputs,
         partial: &BTreeSet<TransferId>,
-        n_min: u8,
+        replica_counts: &BTreeSet<u8>,
     ) -> Agenda {
         let mut agenda = Agenda::default();
         let number = ring.members().iter().position(|member| member.store == inputs.own);
@@ -103,7 +103,8 @@ impl Agenda {
             let slice = ring.slice(partition);
             let aged = (partition, slice.since);
             if let Some(place) = arrival_place(&slice, inputs.own) {
-                let fewest = slice.owners.get(..n_min.into()).filter(|fewest| place < fewest.len());
+                let lowest_n = replica_counts.iter().map(|n| usize::from(*n)).find(|n| place < *n);
+                let fewest = lowest_n.and_then(|n| slice.owners.get(..n));
                 let obstacle = fewest.and_then(|fewest| inputs.lacks_whole_copy(ring, aged, fewest, partial));
                 let state =
                     obstacle.map_or_else(|| inputs.state(ring, aged, &slice, place, partial), ArrivalState::Waits);
@@ -307,9 +308,22 @@ mod tests {
         let done = &BTreeMap::from([((Partition(1), SINCE), [1, 2].map(StoreId).into())]);
         let inputs = AgendaInputs { own: StoreId(4), presence: Some(&all), done, begun: &[].into(), found: &[].into() };
         let partial = [TransferId { partition: Partition(1), since: SINCE, source: StoreId(0) }].into();
-        assert_eq!(*state(&Agenda::with_partial(&ring, &inputs, &partial, 2)), ArrivalState::Complete);
+        assert_eq!(*state(&Agenda::with_partial(&ring, &inputs, &partial, &[2].into())), ArrivalState::Complete);
         let waits = ArrivalState::Waits(unreadable_range(&ring, StoreId(0)));
-        assert_eq!(*state(&Agenda::with_partial(&ring, &inputs, &partial, 1)), waits);
+        assert_eq!(*state(&Agenda::with_partial(&ring, &inputs, &partial, &[1].into())), waits);
+    }
+
+    #[test]
+    fn a_bucket_with_one_replica_does_not_hide_a_bucket_with_two() {
+        let moving = Slice { motion: Some(Motion::Pending(vec![0, 4, 2])), ..slices()[1].clone() };
+        let ring = ring(&[slices()[0].clone(), moving]);
+        let all = presence(&[(0, 5), (1, 5), (2, 5), (4, 5)]);
+        let done = &BTreeMap::from([((Partition(1), SINCE), [StoreId(2)].into())]);
+        let inputs = AgendaInputs { own: StoreId(4), presence: Some(&all), done, begun: &[].into(), found: &[].into() };
+        let partial =
+            [0, 1].map(|source| TransferId { partition: Partition(1), since: SINCE, source: StoreId(source) });
+        let agenda = Agenda::with_partial(&ring, &inputs, &partial.into(), &[1, 2].into());
+        assert_eq!(*state(&agenda), ArrivalState::Waits(unreadable_range(&ring, StoreId(1))));
     }
 
     #[test]

@@ -170,7 +170,7 @@ impl Mover {
                 found: &self.found,
             },
             &self.partial,
-            ordinary.filter_map(|bucket| bucket.n).min().unwrap_or(u8::MAX),
+            &ordinary.filter_map(|bucket| bucket.n).collect(),
         );
         self.end_tasks(ctx);
         self.begin_tasks(&view.ring);
