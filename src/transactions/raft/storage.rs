@@ -54,6 +54,7 @@ const READ_ERROR_TIME: Duration = Duration::from_secs(5);
 /// Entries per scan. Each may be large.
 pub const SCAN_STEP: usize = 16;
 const REMOVALS_MAX: usize = 1024;
+const READ_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// Which replica of the group this store has, or had last.
 #[derive(Clone, Copy, Serialize, Deserialize)]
@@ -227,27 +228,33 @@ impl Storage {
         Area { ranges: self.engine().clone(), prefix: self.key(&numbered(DATA, area)) }
     }
 
-    /// Removes the keys that start with `prefix` and are less than `end`. Skips those that are unreadable.
+    /// Removes the keys that start with `prefix` and are less than `end`. Skips damaged keys, and retries after any
+    /// other read error.
     pub async fn remove_range(&self, prefix: Vec<u8>, end: Option<Vec<u8>>) -> Result<(), String> {
         let mut next = Some(Bytes::new());
         while next.is_some() {
-            let (engine, prefix, end) = (self.engine().clone(), prefix.clone(), end.clone());
+            let engine = self.engine().clone();
+            let prefix = prefix.clone();
+            let end = end.clone();
+            let mut cursor = next.clone();
             let collect = move || {
-                let (mut batch, mut bytes) = (Batch::default(), 0);
-                while let Some(after) = next.take_if(|_| batch.changes.len() < REMOVALS_MAX) {
-                    let Ok(page) = readable::scan(&*engine, Space::Meta, &prefix, Some(&after), SCAN_STEP) else {
-                        break;
-                    };
+                let mut batch = Batch::default();
+                let mut bytes = 0;
+                while let Some(after) = cursor.take_if(|_| batch.changes.len() < REMOVALS_MAX) {
+                    let page = readable::scan(&*engine, Space::Meta, &prefix, Some(&after), SCAN_STEP).ok()?;
                     let is_in_range = |key: &Bytes| end.as_ref().is_none_or(|end| key < end);
-                    next = page.next.filter(is_in_range);
+                    cursor = page.next.filter(is_in_range);
                     for (key, value) in page.entries.iter().filter(|(key, _)| is_in_range(key)) {
                         bytes += key.len() + value.len();
                         batch.remove(Space::Meta, Bytes::copy_from_slice(key));
                     }
                 }
-                (batch, bytes, next)
+                Some((batch, bytes, cursor))
             };
-            let (batch, bytes, rest) = self.host.background(collect).await;
+            let Some((batch, bytes, rest)) = self.host.background(collect).await else {
+                tokio::time::sleep(READ_RETRY_DELAY).await;
+                continue;
+            };
             if !batch.changes.is_empty() {
                 self.write_bulk(batch).await?;
                 self.note_garbage(bytes as u64);
