@@ -56,6 +56,7 @@ pub struct Backup {
     strays: bool,
     /// Whether the cluster has transactional buckets.
     has_buckets: bool,
+    tolerates_loss: bool,
     kept: Instant,
 }
 
@@ -80,9 +81,19 @@ impl Client {
     ///
     /// # Errors
     /// [`Failure::NotCovered`] if a full backup lacks such a majority, [`Failure::Unavailable`] if it lacks a
-    /// transactional bucket, or the error of a named node that fails. The backup is incomplete instead while a loss
-    /// awaits acceptance, or if a shard cannot be repaired.
+    /// transactional bucket, or the error of a named node that fails.
     pub async fn backup(&self, nodes: &[NodeId]) -> Result<Backup, ClientError> {
+        self.start_backup(nodes, false).await
+    }
+
+    /// Like [`Client::backup`], but saves what is left while a loss awaits acceptance, or if a shard cannot be
+    /// repaired. The caller must check [`Backup::is_complete`].
+    #[doc(hidden)]
+    pub async fn backup_despite_loss(&self, nodes: &[NodeId]) -> Result<Backup, ClientError> {
+        self.start_backup(nodes, true).await
+    }
+
+    async fn start_backup(&self, nodes: &[NodeId], tolerates_loss: bool) -> Result<Backup, ClientError> {
         // The cached ring may lack a new transactional bucket.
         let report = match self.inspect_any(Inspect::Ring).await? {
             Inspection::Ring(fresh) if fresh.ring.epoch > self.ring().ring.epoch => fresh.into(),
@@ -108,7 +119,7 @@ impl Client {
         snapshots.cold_sort_by_key(|snapshot| snapshot.node);
         let uncovered = uncovered(ring, |node| snapshots.iter().any(|snapshot| snapshot.node == node));
         if let (Some((partition, needed, owners)), true, None) = (uncovered, nodes.is_empty(), &failure)
-            && self.losses().await.is_empty()
+            && (!tolerates_loss || self.losses().await.is_empty())
         {
             failure = Some(Failure::NotCovered { partition, needed, owners, missing: missing.clone() }.into());
         }
@@ -127,6 +138,7 @@ impl Client {
             missing_buckets: vec![],
             strays: uncovered.is_none(),
             has_buckets: !transactional.is_empty(),
+            tolerates_loss,
             kept: Instant::now(),
         };
         if failure.is_none() {
@@ -423,7 +435,7 @@ impl Backup {
             };
             refusals.push((node, reason));
         }
-        if self.add_damaged_shard(bucket, shard).await? {
+        if self.tolerates_loss && self.add_damaged_shard(bucket, shard).await? {
             return Ok(None);
         }
         Ok(Some(refusals.into_iter().next().unwrap_or((NodeId::NONE, "no node responded".into()))))

@@ -34,6 +34,8 @@ async fn a_backup_saves_the_readable_keys_of_a_shard_that_cannot_be_repaired() {
     nodes.connect_to(1, 1).await.expect("HLEN hash", &KEYS.to_string()).await;
     until_step(&nodes, "accept_loss").await;
     assert_reports(&nodes, "backup rest", false, "may lack keys of bucket db1");
+    // A program that was written against a release does not expect part of a bucket.
+    assert!(nodes.cluster.patient_client().await.backup(&[]).await.is_err());
 
     nodes.cluster.kill(&[1]);
     nodes.cluster.wipe(1);
