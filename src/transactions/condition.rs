@@ -32,7 +32,11 @@ impl Group {
     /// Whether this store has given up a vote that the group may need.
     pub(crate) fn may_need_recovery(&self) -> bool {
         let is_empty = self.replica().is_some_and(|replica| replica.log.last().is_none());
-        is_empty && self.heard_leader().is_none() || lock(&self.local).retired.is_some()
+        // A leader can copy its state to this replica, although it cannot commit without the lost one.
+        let replaces_voter = self.replica().is_some_and(|replica| {
+            replica.membership().voter_ids().any(|id| id.store == replica.id.store && id != replica.id)
+        });
+        is_empty && self.heard_leader().is_none() || replaces_voter || lock(&self.local).retired.is_some()
     }
 
     pub(crate) fn recovery_status(&self) -> RecoveryStatus {
