@@ -37,15 +37,23 @@ impl Nookeeper {
     }
 
     /// Returns true if Raft must not see the call, because openraft assumes that committed entries match.
-    pub(super) fn stop_if_diverged(&self, vote: Vote<RaftId>, call: &RaftCall) -> Result<bool, FileError> {
-        let Some(applied) = self.0.asker.replica.applied() else { return Ok(false) };
-        let Some(other) = contradicting_entry(call, applied) else { return Ok(false) };
+    pub(super) async fn stop_if_diverged(&self, vote: Vote<RaftId>, call: &RaftCall) -> Result<bool, FileError> {
+        let mut committed = self.0.asker.replica.applied();
+        let may_be_rewritten = committed.is_none_or(|applied| applied.leader_id.term < vote.leader_id.term);
+        if may_be_rewritten && !matches!(call, RaftCall::Vote(_)) {
+            // A second change of membership in the log shows that the first was committed.
+            let known =
+                self.0.raft.with_raft_state(|state| state.committed.max(*state.membership_state.committed().log_id()));
+            committed = committed.max(known.await.ok().flatten());
+        }
+        let Some(committed) = committed else { return Ok(false) };
+        let Some(other) = contradicting_entry(call, committed) else { return Ok(false) };
         // A deposed leader may well have other entries.
         let is_current = Some(vote) >= self.0.history.vote()?;
         if !is_current || mutant!(IgnoreDivergedMetadata) {
             return Ok(false);
         }
-        log::warn!("the Raft leader's entry {other} contradicts entry {applied}, which this replica has applied");
+        log::warn!("the Raft leader's entry {other} contradicts entry {committed}, which this replica has committed");
         self.0.history.mark_diverged()?;
         // The IDs of the local sessions may belong to other nodes in the leader's history.
         self.0.stop.send_replace(true);
@@ -55,8 +63,16 @@ impl Nookeeper {
     }
 }
 
-fn contradicting_entry(call: &RaftCall, applied: LogId<RaftId>) -> Option<LogId<RaftId>> {
-    let contradicts = |other: &LogId<RaftId>| !can_share_a_log(*other, applied);
+/// A peer may still follow this replica in a term that a snapshot has made it forget. openraft would resume that term,
+/// and reuse the IDs of its entries.
+pub(super) fn end_if_forgotten(of_peer: Vote<RaftId>, own: Vote<RaftId>) -> Vote<RaftId> {
+    let term = of_peer.leader_id.term;
+    let is_forgotten = of_peer.leader_id.voted_for == own.leader_id.voted_for && term > own.leader_id.term;
+    if is_forgotten { Vote::new(term + 1, RaftId::default()) } else { of_peer }
+}
+
+fn contradicting_entry(call: &RaftCall, committed: LogId<RaftId>) -> Option<LogId<RaftId>> {
+    let contradicts = |other: &LogId<RaftId>| !can_share_a_log(*other, committed);
     match call {
         RaftCall::Append(request) => {
             let entries = request.entries.iter().map(|entry| entry.log_id);

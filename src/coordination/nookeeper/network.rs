@@ -16,6 +16,7 @@ use openraft::{Entry, EntryPayload, RaftMetrics, Vote};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
+use super::divergence::end_if_forgotten;
 use super::elections::Rejections;
 use super::link::Links;
 use super::link::message::{self, Answer, Call, RaftCall, SnapshotChunk};
@@ -117,7 +118,8 @@ impl RaftNetwork<Types> for Network {
         let is_heartbeat = std::mem::replace(&mut self.has_appended, true) && entries == 0;
         let may_pause = entries > 0 && request.entries.iter().all(is_renewal);
         let end = request.entries.last().map_or(0, |entry| entry.log_id.index);
-        let term = request.vote.leader_id.term;
+        let vote = request.vote;
+        let term = vote.leader_id.term;
         let must_match = last <= self.acknowledged_index(request.vote);
         let body = message::encode(&Call::Raft(RaftCall::Append(request)));
         if body.len() > APPEND_BYTES_MAX && entries > 1 {
@@ -144,6 +146,9 @@ impl RaftNetwork<Types> for Network {
                 );
                 Ok(AppendEntriesResponse::HigherVote(Vote::new(term + 1, RaftId::default())))
             }
+            Answer::Append(AppendEntriesResponse::HigherVote(higher)) => {
+                Ok(AppendEntriesResponse::HigherVote(end_if_forgotten(higher, vote)))
+            }
             Answer::Append(response) => Ok(response),
             other => Err(self.strange(other)),
         }
@@ -158,7 +163,7 @@ impl RaftNetwork<Types> for Network {
         match self.call(message::encode(&Call::Raft(RaftCall::Vote(request.clone())))).await? {
             Answer::Vote(response) => {
                 self.rejections.note(&request, &response, asked_at.elapsed() <= self.timing.heartbeat());
-                Ok(response)
+                Ok(VoteResponse { vote: end_if_forgotten(response.vote, request.vote), ..response })
             }
             other => Err(self.strange(other)),
         }
@@ -172,7 +177,7 @@ impl RaftNetwork<Types> for Network {
         let InstallSnapshotRequest { vote, meta, offset, data, done } = request;
         let piece = SnapshotChunk { vote, meta, offset, data: data.into(), done };
         match self.call(message::encode(&Call::Raft(RaftCall::Snapshot(piece)))).await? {
-            Answer::Snapshot(response) => Ok(response),
+            Answer::Snapshot(response) => Ok(InstallSnapshotResponse { vote: end_if_forgotten(response.vote, vote) }),
             Answer::SnapshotMismatch(mismatch) => {
                 let error = RaftError::APIError(InstallSnapshotError::SnapshotMismatch(mismatch));
                 Err(RemoteError::new(self.to, error).into())

@@ -289,7 +289,7 @@ impl Nookeeper {
         if vote.leader_id().voted_for() != Some(caller) {
             return Answer::Failed { cause: format!("{caller} sent another replica's vote: {vote}") };
         }
-        match self.stop_if_diverged(vote, &call) {
+        match self.stop_if_diverged(vote, &call).await {
             Ok(false) => {}
             Ok(true) => return Answer::Failed { cause: "its log contradicts the leader's".into() },
             Err(error) => return Answer::Failed { cause: error.to_string() },

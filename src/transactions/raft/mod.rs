@@ -217,31 +217,42 @@ impl Replica {
         }
     }
 
-    /// Terms never decrease along a log, so no entry that agrees with the last applied one has a later term before it
-    /// or an earlier term after it. [Elections](crate::election) give a new history terms of its own.
-    fn is_contradicted_by(&self, message: &RaftMessage) -> bool {
-        let Some(applied) = self.machine.applied() else { return false };
-        let term = applied.leader_id.term;
-        let contradicts = |id: LogId| {
-            id.index <= applied.index && id.leader_id.term > term
-                || id.index >= applied.index && id.leader_id.term < term
+    /// Terms never decrease along a log, so no entry that agrees with a committed one has a later term before it or an
+    /// earlier term after it. [Elections](crate::election) give a new history terms of its own.
+    async fn is_contradicted_by(&self, message: &RaftMessage) -> bool {
+        let (RaftMessage::Append(AppendEntriesRequest { vote, .. }) | RaftMessage::Install { vote, .. }) = message
+        else {
+            return false;
         };
-        match message {
-            RaftMessage::Append(request) if request.vote.leader_id.term >= term => {
+        let mut committed = self.machine.applied();
+        if committed.is_none_or(|applied| applied.leader_id.term < vote.leader_id.term) && !self.storage.is_stalled() {
+            // A second change of membership in the log shows that the first was committed.
+            let known =
+                self.raft.with_raft_state(|state| state.committed.max(*state.membership_state.committed().log_id()));
+            committed = committed.max(known.await.ok().flatten());
+        }
+        let Some(committed) = committed else { return false };
+        let term = committed.leader_id.term;
+        let contradicts = |id: LogId| {
+            id.index <= committed.index && id.leader_id.term > term
+                || id.index >= committed.index && id.leader_id.term < term
+        };
+        let is_contradicted = match message {
+            RaftMessage::Append(request) => {
                 let entries = request.entries.iter().map(|entry| entry.log_id);
                 entries.chain(request.prev_log_id).chain(request.leader_commit).any(contradicts)
             }
-            RaftMessage::Install { vote, checkpoint, .. } if vote.leader_id.term >= term => {
-                checkpoint.applied.is_some_and(contradicts)
-            }
+            RaftMessage::Install { checkpoint, .. } => checkpoint.applied.is_some_and(contradicts),
             _ => false,
-        }
+        };
+        // A deposed leader may well have other entries.
+        is_contradicted && vote.leader_id.term >= term.max(self.log.vote().leader_id.term)
     }
 
     /// For the messages that [`Replica::try_handle`] has not answered.
     pub async fn handle(&self, message: RaftMessage) -> Option<Response> {
         let host = &self.storage.host;
-        if self.is_contradicted_by(&message) && !mutant!(IgnoreDivergedShard) {
+        if self.is_contradicted_by(&message).await && !mutant!(IgnoreDivergedShard) {
             self.log_fault.get_or_init(|| LogFault::Diverged);
         }
         let response = match message {

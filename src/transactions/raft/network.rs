@@ -89,7 +89,30 @@ impl Network {
         if !host.is_current(self.generation) || !host.is_reachable(to.store) {
             return None;
         }
-        host.call(to.store, Message::Raft(self.generation, to, message.into()), TIMEOUT).await
+        let own = match &message {
+            RaftMessage::Append(request) => Some(request.vote),
+            RaftMessage::Vote(request) => Some(request.vote),
+            RaftMessage::Install { vote, .. } => Some(*vote),
+            _ => None,
+        };
+        let mut response = host.call(to.store, Message::Raft(self.generation, to, message.into()), TIMEOUT).await?;
+        if let Some(own) = own {
+            end_forgotten_term(&mut response, own);
+        }
+        Some(response)
+    }
+}
+
+/// A peer may still follow this replica in a term that a snapshot has made it forget. openraft would resume that term,
+/// and reuse the IDs of its entries.
+fn end_forgotten_term(response: &mut Response, own: Vote) {
+    let of_peer = match response {
+        Response::Appended(AppendEntriesResponse::HigherVote(vote)) | Response::Installed(vote) => vote,
+        Response::Voted(response) => &mut response.vote,
+        _ => return,
+    };
+    if of_peer.leader_id.voted_for == own.leader_id.voted_for && of_peer.leader_id.term > own.leader_id.term {
+        *of_peer = Vote::new(of_peer.leader_id.term + 1, ReplicaId::default());
     }
 }
 

@@ -86,6 +86,9 @@ fn the_seeds_that_once_failed_pass() {
         1798866424634, // After snapshots, a node kept waiting for a leader that had forgotten its term.
         1798866990531, // Status listed no step before a removed node had handed off its keys.
         1798868112075, // A bad block beside the transfer checkpoints kept the last store from opening.
+        1798873107077, // After a snapshot, a leader resumed a term that it had forgotten.
+        1798873107242, // After snapshots, a replica truncated a committed change of membership.
+        1798873107566, // A cut journal erased a voter that a change of membership needed.
     ]);
 }
 
