@@ -247,7 +247,11 @@ impl Machine {
         if let Ending::RolledBack { .. } = ending {
             lock(&self.life).old_copy.insert(Drive::new()).restore(&self.drive.copy());
         }
-        let restarts = ending.make_ready(&mut *home, fresh).and_then(|again| home.close().map(|()| again));
+        let restarts = ending.make_ready(&mut *home, fresh);
+        // The process exits if its disk has failed, and is started again.
+        if home.close().is_err() {
+            self.drive.crash();
+        }
         if !restarts.map_err(|error| format!("its home cannot be made ready: {error}"))? {
             return Err(ending.to_string());
         }

@@ -2,12 +2,17 @@
 
 use super::Finding;
 use super::timeline::Timeline;
-use crate::history::What;
+use crate::history::{Fault, What};
 
 /// Checks the disk of each node that exited after leaving.
 pub fn check(timeline: &Timeline) -> Vec<Finding> {
+    // A cut journal undoes the deletions of keys that have been handed off.
+    let was_cut = |store| {
+        let cut = What::Faulted { store, fault: Fault::JournalCut };
+        timeline.history.events().iter().any(|event| event.what == cut)
+    };
     let left = timeline.history.events().iter().enumerate().filter_map(|(place, event)| match &event.what {
-        What::Left { store, holds } if !holds.is_empty() => {
+        What::Left { store, holds } if !holds.is_empty() && !was_cut(*store) => {
             let what = format!("it has left and still holds {}", holds.join(", "));
             Some(Finding { about: format!("{store:?}"), what, events: vec![place] })
         }
