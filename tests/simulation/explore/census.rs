@@ -127,6 +127,7 @@ impl Census {
     /// Restores a snapshot on each of the stopped `nodes`.
     pub fn roll_back(&self, nodes: &[usize], snapshots: &[Copy], is_declared: bool) {
         self.has_rolled_back.set(true);
+        let mut undone = BTreeSet::new();
         self.destroy(nodes, || {
             for (node, snapshot) in nodes.iter().zip(snapshots) {
                 let machine = &self.machines[*node];
@@ -139,14 +140,15 @@ impl Census {
                 let left = Contents::of([machine.data()]).writes;
                 lost.retain(|write, group| group.is_some() && !left.contains_key(write));
                 let lost = BTreeSet::from_iter(lost.into_keys());
-                if nodes.len() == 1 && !is_declared {
-                    // A replica that restarts cannot tell such an entry from one that was never committed.
-                    let writes = &lost - &self.remaining().checkpointed;
-                    self.record(Event::Destroyed { stores: 0, writes, without_replicas: BTreeSet::new() });
-                }
+                undone.extend(lost.iter().copied());
                 self.record(Event::RolledBack(lost));
             }
         });
+        if !is_declared {
+            // A replica that restarts cannot tell such an entry from one that was never committed.
+            let writes = &undone - &self.remaining().checkpointed;
+            self.record(Event::Destroyed { stores: 0, writes, without_replicas: BTreeSet::new() });
+        }
     }
 
     /// The store's machine never returns, or an operator has declared its data lost.

@@ -222,7 +222,13 @@ impl Recovery {
                 let Some(raft) = self.machine(status.node).nookeeper().map(|replica| replica.status()) else {
                     return false;
                 };
-                let stores = nodes.iter().filter_map(|node| self.usable_store(*node));
+                // While a node's old and new stores both vote, the step means the old one.
+                let is_replaced = |node: NodeId| {
+                    self.machine(node).is_serving()
+                        && raft.voters.values().filter(|voter| voter.node == node.0).count() > 1
+                };
+                let stores =
+                    nodes.iter().filter(|node| !is_replaced(**node)).filter_map(|node| self.usable_store(*node));
                 stores.filter(|store| raft.voters.keys().any(|voter| voter.store == *store)).count() < *needed as usize
             }
             _ => false,
