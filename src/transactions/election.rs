@@ -69,7 +69,10 @@ pub async fn campaign(group: Arc<Group>, replica: Arc<Replica>) {
         }
         let began = now();
         let has_followed = heard.is_some_and(|(route, _)| route.term <= term);
-        let is_first = !has_followed && term > 0 && term == replica.first_term && !mutant!(IgnoreDivergedShard);
+        // A snapshot may be older than the group.
+        let may_have_forgotten = term > 0 || host.node().start.number > 1;
+        let is_first =
+            !has_followed && may_have_forgotten && term == replica.first_term && !mutant!(IgnoreDivergedShard);
         let defers = is_first && began < patience_end && may_be_behind(&group, &replica).await;
         let may_win = !defers && could_win(&group, &replica).await;
         if may_win && catch_up(&replica).await && is_needed() && voted_term() == term {

@@ -4,6 +4,7 @@
 //! from another generation. It stays on the disk until its successor on this store votes. Until then it may turn out to
 //! be the best copy, from which a [recovery](crate::lifecycle) continues.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures_util::StreamExt;
@@ -17,7 +18,7 @@ use serde::{Deserialize, Serialize};
 use super::{LOG_TARGET, Supervisor};
 use crate::host::Task;
 use crate::membership::Voters;
-use crate::message::{ReplicaStatus, Route};
+use crate::message::{ReplicaStatus, Route, Status};
 use crate::raft::storage::{CREATED, Identity, Storage, seal};
 use crate::raft::types::ReplicaId;
 use crate::raft::{Log, Machine};
@@ -111,7 +112,8 @@ impl Supervisor {
     async fn found(&mut self, spec: &GroupSpec) -> Result<(), String> {
         // A recovery never chooses an excluded replica, so this one may have lost entries since it was chosen.
         let is_excluded = spec.generation > 0 && self.host.keeps_replicas() && lock(&self.group.local).is_excluded;
-        if is_excluded || self.may_have_founded(spec).await {
+        let Some(may_have_founded) = self.may_have_founded(spec).await else { return Ok(()) };
+        if is_excluded || may_have_founded {
             self.retire().await?;
             return self.create(spec, self.id(self.host.random()), None).await;
         }
@@ -147,17 +149,23 @@ impl Supervisor {
         replicas.any(|replica| replica.is_healthy() && replica.position() > own.position())
     }
 
-    /// Whether the store may have begun this generation before, and has lost that.
-    async fn may_have_founded(&self, spec: &GroupSpec) -> bool {
-        if self.last_cut.is_some_and(|cut| cut.epoch >= spec.since) {
-            return true;
+    /// Whether the store may have begun this generation before, and has lost that. `None` until its peers can tell.
+    async fn may_have_founded(&self, spec: &GroupSpec) -> Option<bool> {
+        match self.last_cut {
+            Some(cut) if cut.epoch >= spec.since => return Some(true),
+            None if spec.generation == 0 => return Some(false),
+            _ => {}
         }
-        if spec.generation == 0 {
-            return false;
-        }
-        let statuses: Vec<_> = self.host.statuses(self.host.targets().into_iter().collect()).collect().await;
-        let mut replicas = statuses.into_iter().flatten().filter_map(|status| status.replica);
-        replicas.any(|replica| replica.generation == spec.generation && replica.last_log.is_some())
+        let peers = BTreeSet::from_iter(self.host.targets().into_iter().filter(|store| *store != self.host.store()));
+        let statuses: Vec<_> = self.host.statuses(peers.clone()).collect().await;
+        let statuses = Vec::from_iter(statuses.into_iter().flatten().filter(|status| status.epoch.is_some()));
+        // Each founder of the first generation writes the first entry itself.
+        let has_begun = statuses.iter().flat_map(Status::replicas).any(|replica| {
+            replica.generation == spec.generation
+                && replica.last_log.is_some_and(|last| spec.generation > 0 || last.index > 0)
+        });
+        // A snapshot has an old ring too, so the epoch of its cut does not show that the generation is new.
+        (has_begun || self.last_cut.is_none() || statuses.len() == peers.len()).then_some(has_begun)
     }
 
     /// Without `voters`, the replica waits for a leader to add it.

@@ -78,6 +78,34 @@ async fn a_rejected_snapshot_with_the_only_copy_returns_once_it_is_declared() {
 }
 
 #[tokio::test]
+async fn snapshots_from_before_a_bucket_do_not_create_its_shards_again() {
+    let mut nodes = durable_nodes(3, "", "").await;
+    let snapshots = [1, 2].map(|id| {
+        nodes.cluster.pause(id);
+        let snapshot = nodes.cluster.copy_data(id);
+        nodes.cluster.resume(id);
+        (id, snapshot)
+    });
+    cli(&nodes, "bucket set db1 transactions=true shards=6");
+    write(&nodes, 0).await;
+    nodes.connect_to(1, 1).await.expect("DBSIZE; WAIT 2 0", "2").await;
+    nodes.cluster.kill(&[1, 2]);
+    for (id, snapshot) in &snapshots {
+        nodes.cluster.put_back(*id, snapshot);
+        let (code, output) = nodes.cluster.run_to_its_end(*id, &["salvage", "--snapshot", "--yes"]).await;
+        assert_eq!(code, Some(0), "{output}");
+    }
+    // Only node 3 can win an election against one snapshot, so the cluster keeps its metadata.
+    nodes.cluster.run(1);
+    until_step(&nodes, "restored from a snapshot").await;
+    nodes.cluster.run(2);
+    nodes.cluster.wait_until_ready().await;
+    let is_recovery = |id| nodes.cluster.log(id).contains("recovering from a lost majority");
+    until_true("the shards continue from node 3", async || is_recovery(3)).await;
+    until_readable(&nodes, 3, 1).await;
+}
+
+#[tokio::test]
 async fn the_only_node_keeps_its_keys_and_users_without_its_metadata() {
     let mut nodes = durable_nodes(1, "", "").await;
     cli(&nodes, "bucket set db1 transactions=true shards=2");
