@@ -123,6 +123,13 @@ impl Copies {
         self.sets_of(store).all(|set| 1 + set.others(store).filter(|other| !other.is_up()).count() < set.write_quorum)
     }
 
+    /// The same for a store that was rejected as an old copy. It is still readable, so it stays while other replicas
+    /// may need it for their repair.
+    pub fn is_old_copy_redundant(&self, store: StoreId) -> bool {
+        let may_lack_writes = |other: &&Replica| other.state != CopyState::Whole;
+        self.sets_of(store).all(|set| 1 + set.others(store).filter(may_lack_writes).count() < set.write_quorum)
+    }
+
     /// A set whose other replicas are all gone.
     pub fn last_copy_on(&self, store: StoreId) -> Option<&ReplicaSet> {
         self.sets_of(store).find(|set| set.others(store).all(|other| other.state == CopyState::Gone))

@@ -51,7 +51,7 @@ pub fn problems(copies: &Copies, circumstances: &Circumstances) -> Vec<Problem> 
             (Some(report), _) => damaged.push(of_damage(node, report)),
             (None, _) if facts.availability == Availability::Down => {
                 let problem = of_down(store, facts, &losses);
-                let is_needed = circumstances.rolled_back.contains(&store) && !copies.has_writes_elsewhere(store);
+                let is_needed = circumstances.rolled_back.contains(&store) && !copies.is_old_copy_redundant(store);
                 if is_needed { snapshots.push(of_old_copy(node, problem)) } else { problems.push(problem) }
             }
             (None, Some(report)) if report.is_damaged => {

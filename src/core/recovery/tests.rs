@@ -77,6 +77,9 @@ fn a_shard_is_guarded_like_a_partition() {
 #[test]
 fn an_unreadable_store_is_given_up_only_if_its_writes_are_elsewhere() {
     assert!(healthy().has_writes_elsewhere(StoreId(1)));
+    assert!(healthy().is_old_copy_redundant(StoreId(1)));
+    let repairing = healthy().with(&[2], |facts| facts.needs_repair = [crate::id::Partition(0)].into());
+    assert!(!repairing.is_old_copy_redundant(StoreId(1)));
     assert!(!healthy().with(&[2], down).has_writes_elsewhere(StoreId(1)));
     let single_writes = Copies::of(inventory(BucketSettings { w: 1.into(), ..BucketSettings::default() }));
     assert!(!single_writes.has_writes_elsewhere(StoreId(1)));

@@ -89,6 +89,7 @@ fn the_seeds_that_once_failed_pass() {
         1798873107077, // After a snapshot, a leader resumed a term that it had forgotten.
         1798873107242, // After snapshots, a replica truncated a committed change of membership.
         1798873107566, // A cut journal erased a voter that a change of membership needed.
+        1798875475369, // An old copy was replaced, although the other replica had lost the same writes.
     ]);
 }
 

@@ -280,8 +280,11 @@ async fn register(
     let (zone, weight) = ((zone != unset.zone).then_some(zone), (weight != unset.weight).then_some(weight));
     let joiner = Joiner { cluster: None, node, start, address, zone, weight };
     if !new_disk && let Some(before) = registry::stopped_predecessor(session, &joiner).await? {
-        let is_old_copy = registry::read(session).await?.rolled_back_stores().contains(&before.store);
-        let allowed = if is_old_copy { vacancy::check_old_copy(&before) } else { vacancies.ask(start.store, &before) };
+        let view = registry::read(session).await?;
+        let allowed = match view.rolled_back_stores().contains(&before.store) {
+            true => vacancy::check_old_copy(&before, &view.copies()),
+            false => vacancies.ask(start.store, &before),
+        };
         allowed.map_err(|reason| registry::Error::Awaited { reason })?;
     }
     let Admitted { cluster, name, node, store, epoch, .. } = registry::register(session, &joiner, now_ms).await?;

@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use kv_coordination::registry::Predecessor;
 use kv_core::id::StoreId;
+use kv_core::recovery::Copies;
 use kv_core::sync::lock;
 use tokio::time::Instant;
 
@@ -64,8 +65,8 @@ impl Vacancies {
 }
 
 /// A store that was rolled back cannot return by itself, so its replacement needs no delay.
-pub(super) fn check_old_copy(Predecessor { store, node, is_held_elsewhere }: &Predecessor) -> Result<(), String> {
-    if *is_held_elsewhere {
+pub(super) fn check_old_copy(Predecessor { store, node, .. }: &Predecessor, copies: &Copies) -> Result<(), String> {
+    if copies.is_old_copy_redundant(*store) {
         return Ok(());
     }
     Err(format!(
