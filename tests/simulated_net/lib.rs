@@ -1,5 +1,7 @@
 //! Runs the networking and wall clock of nodes and clients on turmoil.
 
+mod faults;
+
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::io;
@@ -12,6 +14,9 @@ use kv_wire::net::{self, Accept, Simulated, Soon, World};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Sleep, sleep};
 use turmoil::net::{TcpListener, TcpStream};
+
+use self::faults::FaultyStream;
+pub use self::faults::{LinkFault, clear_faults, set_fault};
 
 /// A connection gets this many bytes of a limited link before the others have their turn.
 const PACKET_BYTES: usize = 4096;
@@ -35,6 +40,7 @@ struct Port(TcpListener);
 pub fn builder() -> turmoil::Builder {
     net::simulate(&Turmoil);
     LIMITED.take();
+    clear_faults();
     turmoil::Builder::new()
 }
 
@@ -49,7 +55,10 @@ impl World for Turmoil {
     }
 
     fn connect<'a>(&self, address: &'a str) -> Soon<'a, Box<dyn Simulated>> {
-        Box::pin(async move { Ok(boxed(TcpStream::connect(address).await?)) })
+        Box::pin(async move {
+            let stream = wrap(TcpStream::connect(address).await?)?;
+            Ok(Box::new(stream.connected().await?) as Box<dyn Simulated>)
+        })
     }
 
     fn bind<'a>(&self, address: &'a str) -> Soon<'a, Box<dyn Accept>> {
@@ -59,7 +68,10 @@ impl World for Turmoil {
 
 impl Accept for Port {
     fn accept(&self) -> Soon<'_, (Box<dyn Simulated>, SocketAddr)> {
-        Box::pin(async { self.0.accept().await.map(|(stream, from)| (boxed(stream), from)) })
+        Box::pin(async {
+            let (stream, from) = self.0.accept().await?;
+            Ok((Box::new(wrap(stream)?) as Box<dyn Simulated>, from))
+        })
     }
 
     fn local_addr(&self) -> io::Result<SocketAddr> {
@@ -67,12 +79,15 @@ impl Accept for Port {
     }
 }
 
-fn boxed(stream: TcpStream) -> Box<dyn Simulated> {
-    let link = stream.peer_addr().and_then(|from| Ok((from.ip(), stream.local_addr()?.ip())));
-    match link.ok().filter(|link| LIMITED.with_borrow(|links| links.contains_key(link))) {
-        Some(link) => Box::new(Limited { stream, link, pause: None }),
-        None => Box::new(stream),
-    }
+fn wrap(stream: TcpStream) -> io::Result<FaultyStream> {
+    let local = stream.local_addr()?.ip();
+    let remote = stream.peer_addr()?.ip();
+    let link = (remote, local);
+    let stream: Box<dyn Simulated> = match LIMITED.with_borrow(|links| links.contains_key(&link)) {
+        true => Box::new(Limited { stream, link, pause: None }),
+        false => Box::new(stream),
+    };
+    Ok(FaultyStream::new(stream, local, remote))
 }
 
 /// A stream that is read no faster than its link's bandwidth. Writes are not slowed, as with very large socket buffers.

@@ -74,6 +74,8 @@ pub struct Plan {
     pub script: Option<Script>,
     /// Adds the durability workload, and a recovery by the steps that status names.
     pub exploration: Option<Exploration>,
+    /// Adds a [last phase](crate::explore::lasting).
+    pub has_lasting_faults: bool,
 }
 
 impl Plan {
@@ -148,6 +150,7 @@ impl Plan {
             configure: |_| {},
             script: None,
             exploration: None,
+            has_lasting_faults: false,
         }
     }
 

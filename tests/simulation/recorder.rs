@@ -14,7 +14,7 @@ use kv_checkers::history::{
 };
 
 use crate::expiring;
-use crate::explore::durability;
+use crate::explore::{durability, lasting};
 use crate::redis_workload::KEY_PREFIX;
 use crate::run::EPOCH;
 
@@ -269,7 +269,7 @@ impl Observer for Recorder {
 
 /// Whether the key's writes are not recorded as operations, so that its dots cannot be traced to them.
 fn is_edited(key: &Key) -> bool {
-    let prefixes = ["counter", "lock", KEY_PREFIX, expiring::KEY_PREFIX, durability::KEY_PREFIX];
+    let prefixes = ["counter", "lock", KEY_PREFIX, expiring::KEY_PREFIX, durability::KEY_PREFIX, lasting::KEY_PREFIX];
     // A pop with an unknown outcome makes the next command write a tombstone.
     key.name == crate::collection_workload::requests::ABSENT_KEY
         || prefixes.iter().any(|prefix| key.name.starts_with(prefix.as_bytes()))

@@ -18,8 +18,8 @@ use tokio::time::{Instant, sleep, timeout};
 use crate::alone::alone;
 use crate::cluster::{COPY, LWW, SimCluster};
 use crate::explore::census::Census;
-use crate::explore::durability;
 use crate::explore::recovery::Recovery;
+use crate::explore::{durability, lasting};
 use crate::judge::{judge, wait_until_whole};
 use crate::machine::Machine;
 use crate::nemesis::{CLOCK_JUMP_MS, Kind, LATENCY_MAX, LATENCY_MIN, Nemesis};
@@ -75,6 +75,8 @@ enum Phase {
     Working,
     /// All faults have ended.
     Settling,
+    /// The verdict is in, and a minority gets faults that last.
+    Lasting,
 }
 
 /// State shared by the simulated hosts and the driver loop.
@@ -198,7 +200,8 @@ pub fn run(plan: Plan) -> Report {
         });
         cluster.nodes.iter().for_each(|node| sim.set_link_latency("script", node.machine.name.as_str(), LATENCY_MIN));
     }
-    sim.client("judge", judging(stage.clone()));
+    let machines = cluster.nodes.iter().map(|node| node.machine.clone()).collect();
+    sim.client("judge", judging(stage.clone(), machines));
 
     let copied = plan.copy.then(|| Recorder::new(LWW, 0, 0));
     let (seed, temper, part) = (plan.seed, plan.temper.clone(), plan.part.clone());
@@ -302,6 +305,13 @@ fn play(
         step(sim, cluster)?;
     }
     cluster.record_registry();
+    if plan.has_lasting_faults {
+        stage.verdict.take().transpose()?;
+        stage.phase.send_replace(Phase::Lasting);
+        while stage.verdict.borrow().is_none() {
+            step(sim, cluster)?;
+        }
+    }
     cluster.nodes.iter().for_each(|node| node.machine.audit_pages());
     stage.verdict.take().into_iter().chain(stage.script.take()).collect()
 }
@@ -349,8 +359,17 @@ async fn operating(Stage { plan, servers, recorder, desk, census, .. }: &Stage) 
     desk.closed.set(true);
 }
 
-async fn judging(stage: Rc<Stage>) -> turmoil::Result {
-    let Stage { plan, servers, recorder, desk, .. } = &*stage;
+async fn judging(stage: Rc<Stage>, machines: Vec<Arc<Machine>>) -> turmoil::Result {
+    judge_workloads(&stage).await?;
+    stage.reached(Phase::Lasting).await?;
+    let client = connect(&stage.servers, stage.plan.seed).await;
+    let verdict = lasting::run(&client, &stage.recorder, &machines, stage.plan.seed).await;
+    *stage.verdict.borrow_mut() = Some(verdict);
+    Ok(())
+}
+
+async fn judge_workloads(stage: &Stage) -> turmoil::Result {
+    let Stage { plan, servers, recorder, desk, .. } = stage;
     let client = connect(servers, plan.seed).await;
     let live = || Vec::from_iter((1..=plan.node_count()).map(NodeId).filter(|node| !desk.dead.borrow().contains(node)));
     let mut formed = wait_until_whole(&client, live).await;

@@ -6,11 +6,13 @@
 //!    disks and records which values have lost their last copy.
 //! 3. When the faults have ended, an operator follows the steps that status names ([`recovery`]). The cluster must
 //!    become healthy, and return every other acknowledged value.
+//! 4. One run in three ends with [`lasting`] faults, under which a healthy majority must serve its clients.
 //!
 //! [`search`] runs fresh seeds in parallel. Any change to the nodes or the plans changes what a seed does in detail.
 
 pub mod census;
 pub mod durability;
+pub mod lasting;
 mod plans;
 pub mod recovery;
 mod search;

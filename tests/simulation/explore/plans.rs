@@ -13,7 +13,7 @@ use rand::{Rng, SeedableRng};
 use super::durability::MERGING_DATABASE;
 use super::{Exploration, SnapshotUse};
 use crate::collection_workload::keys::{AWAITED, MOVED, STORED, TRANSIENT};
-use crate::nemesis::{Bursts, Kind, LeaderFault};
+use crate::nemesis::{Bursts, Kind, LeaderFault, NetworkFault};
 use crate::operator::Deed;
 use crate::plan::Plan;
 use crate::transaction_workload::Clients;
@@ -47,7 +47,8 @@ const TRANSIENT_FAULTS: [Kind; 20] = [
 
 /// The names of everything that a seed may inject.
 pub fn labels() -> impl Iterator<Item = String> {
-    let faults = Kind::ALL.into_iter().chain(TRANSIENT_FAULTS).chain(Kind::DESTRUCTIVE).map(Kind::label);
+    let faults = Kind::ALL.into_iter().chain(TRANSIENT_FAULTS).chain(Kind::DESTRUCTIVE);
+    let faults = faults.chain(NetworkFault::ALL.map(Kind::Network)).map(Kind::label);
     let losses = [Fault::Wipe, Fault::Rollback].map(|fault| format!("fault: {fault:?}"));
     let replication = [Deed::RaiseReplication, Deed::LowerReplication, Deed::TurnBackReplication];
     let deeds = Deed::ALL.into_iter().chain(Deed::MISTAKES).chain(replication);
@@ -70,7 +71,16 @@ impl Plan {
         plan.habits.characters = &[];
         plan.repair_ms = Some(rng.random_range(2000..6000));
         plan.has_slow_reads = rng.random_ratio(1, 4);
-        if seed.is_multiple_of(4) { plan.with_one_loss_at_most(rng) } else { plan.with_any_losses(rng) }
+        plan.has_lasting_faults = seed % 3 == 1;
+        if !seed.is_multiple_of(4) {
+            return plan.with_any_losses(rng);
+        }
+        let mut plan = plan.with_one_loss_at_most(rng);
+        if rng.random_ratio(1, 3) {
+            let fault = Kind::Network(pick(rng, &NetworkFault::ALL));
+            plan.temper.faults.extend(vec![fault; plan.temper.faults.len()]);
+        }
+        plan
     }
 
     fn with_any_losses(mut self, rng: &mut StdRng) -> Plan {
@@ -263,6 +273,7 @@ pub fn describe(plan: &Plan) -> String {
     }
     let features = [
         ("destructive", plan.is_destructive()),
+        ("lasting faults", plan.has_lasting_faults),
         ("zones", plan.zones.is_some()),
         ("reaping", plan.grace_ms.is_some()),
         ("automatic removal", plan.auto_remove_ms.is_some()),

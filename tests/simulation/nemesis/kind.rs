@@ -1,6 +1,6 @@
 //! The kinds of faults.
 
-use super::Impairment;
+use super::{Impairment, NetworkFault};
 
 /// The offset of a clock after [`Kind::ClockJump`], longer than any TTL.
 pub const CLOCK_JUMP_MS: i64 = 30_000;
@@ -72,6 +72,8 @@ pub enum Kind {
     RollingRestart,
     /// A fault of the transactional bucket's leader, or of a random node if no leader is known to run.
     BucketLeader(LeaderFault),
+    /// A fault of all links between one node and the others.
+    Network(NetworkFault),
     /// Must be the only fault of its run.
     Impair(Impairment),
 }

@@ -6,6 +6,7 @@ mod destruction;
 mod impairment;
 mod jitter;
 mod kind;
+mod network;
 mod strike;
 
 use std::time::Duration;
@@ -23,6 +24,7 @@ use crate::operator::Desk;
 use crate::shrink::Part;
 pub use impairment::Impairment;
 pub use kind::{CLOCK_JUMP_MS, Kind, LeaderFault};
+pub use network::{Directions, NetworkFault};
 
 /// The shortest pause between two faults.
 const PAUSE_MIN: Duration = Duration::from_millis(50);
@@ -79,6 +81,7 @@ enum Ending {
     /// Repairs the links, except that to the transactional bucket's leader.
     RepairFollowers(Vec<Pair>),
     Release(Vec<Pair>),
+    ClearNetworkFaults,
     /// Turns a slow link into a partition.
     Silence(String, String),
     /// Restores a link with normal latency.
@@ -271,6 +274,7 @@ impl Nemesis {
     fn end(&mut self, sim: &mut turmoil::Sim, cluster: &mut SimCluster, ending: Ending) -> Option<Ending> {
         match ending {
             Ending::Never => {}
+            Ending::ClearNetworkFaults => kv_simulated_net::clear_faults(),
             Ending::Snapshots(snapshots) => return Some(self.advance_snapshots(sim, cluster, snapshots)),
             Ending::Silence(a, b) => {
                 sim.partition(a.as_str(), b.as_str());

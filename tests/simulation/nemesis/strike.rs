@@ -2,6 +2,7 @@
 
 use kv::core::id::StoreId;
 use kv_checkers::history::{Fault, What};
+use kv_simulated_net::set_fault;
 use rand::Rng;
 use rand::seq::{IndexedRandom, SliceRandom};
 
@@ -32,6 +33,15 @@ impl Nemesis {
             }
             Kind::BucketLeader(fault) => self.strike_bucket_leader(sim, cluster, fault),
             Kind::Impair(fault) => self.impair(sim, cluster, fault),
+            Kind::Network(fault) => {
+                let node = sim.lookup(name(self.running(cluster)?));
+                let directions = fault.draw(&mut self.rng);
+                for peer in (0..cluster.nodes.len()).map(|peer| sim.lookup(name(peer))).filter(|peer| *peer != node) {
+                    set_fault(node, peer, directions.outgoing);
+                    set_fault(peer, node, directions.incoming);
+                }
+                Some(Ending::ClearNetworkFaults)
+            }
             Kind::Reboot => {
                 let node = self.running(cluster)?;
                 self.reboot(sim, cluster, node, Fault::PowerLoss);
