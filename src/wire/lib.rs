@@ -24,6 +24,7 @@ pub mod frame;
 pub mod fuzz;
 pub mod group;
 pub mod handshake;
+mod happy_eyeballs;
 pub mod heartbeat;
 pub mod join;
 pub mod list;

@@ -18,7 +18,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::TlsStream;
 use tokio_util::either::Either;
 
-use super::{resolver, tls};
+use super::{happy_eyeballs, resolver, tls};
 
 /// How long the peer has to read the final bytes before the socket closes.
 const LINGER: Duration = Duration::from_millis(500);
@@ -108,7 +108,7 @@ impl<'a> Destination<'a> {
     pub async fn connect(&self) -> io::Result<Stream> {
         match self {
             Destination::Real(addresses) => {
-                let stream = TcpStream::connect(&addresses[..]).await?;
+                let stream = happy_eyeballs::connect(addresses).await?;
                 stream.set_nodelay(true)?;
                 Ok(stream.into())
             }
