@@ -137,6 +137,7 @@ impl Settings {
         table.section("resp", |table| {
             node.resp.read(table);
             self.failover.read(table);
+            table.number("tcp_keepalive_s", &mut self.tcp_keepalive_s, 0..=32_767, "a number of seconds");
         });
     }
 }

@@ -22,6 +22,9 @@ pub struct Settings {
     pub failover: FailoverConfig,
     #[doc(hidden)]
     pub memory: MemoryConfig,
+    /// `resp.tcp_keepalive_s`. Zero disables it.
+    #[doc(hidden)]
+    pub tcp_keepalive_s: u32,
     /// Whether `limits.value_bytes_max` is higher in transactional buckets, because the configuration does not set it.
     pub(super) is_value_limit_auto: bool,
 }
@@ -34,6 +37,7 @@ impl Default for Settings {
             buckets: [(DEFAULT_BUCKET.into(), BucketSettings::default())].into(),
             failover,
             memory,
+            tcp_keepalive_s: 300,
             is_value_limit_auto,
         }
     }

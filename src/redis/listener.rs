@@ -15,7 +15,7 @@ use kv_node::stats::Counter;
 use kv_wire::net::{self, Listener, Socket, Stream};
 use kv_wire::peer::{ClientFilter, ClientQuery, MatchedClients};
 use kv_wire::workload::Api;
-use rustix::net::sockopt::{set_socket_keepalive, set_tcp_keepidle};
+use rustix::net::sockopt::{set_socket_keepalive, set_tcp_keepcnt, set_tcp_keepidle, set_tcp_keepintvl};
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
 use tokio::sync::watch;
@@ -29,8 +29,8 @@ use super::table;
 
 /// The listener's name in logs and reports.
 const NAME: &str = "resp";
-/// The same as Redis's default.
-const KEEPALIVE_IDLE: Duration = Duration::from_secs(300);
+/// As in Redis, together they take as long as the idle time before them.
+const KEEPALIVE_PROBES: u32 = 3;
 
 /// Binds the port, if one is configured.
 ///
@@ -57,9 +57,14 @@ pub fn open(frontend: &Frontend, listener: Listener, stop: watch::Receiver<bool>
 }
 
 /// Clients may stay idle indefinitely, so TCP keepalive detects dead ones.
-fn enable_keepalive(stream: &TcpStream) -> io::Result<()> {
-    set_socket_keepalive(stream, true)?;
-    Ok(set_tcp_keepidle(stream, KEEPALIVE_IDLE)?)
+fn enable_keepalive(stream: &TcpStream, idle_s: u32) -> io::Result<()> {
+    if idle_s == 0 {
+        return Ok(());
+    }
+    set_tcp_keepidle(stream, Duration::from_secs(idle_s.into()))?;
+    set_tcp_keepintvl(stream, Duration::from_secs((idle_s / KEEPALIVE_PROBES).max(1).into()))?;
+    set_tcp_keepcnt(stream, KEEPALIVE_PROBES)?;
+    Ok(set_socket_keepalive(stream, true)?)
 }
 
 /// Sends an error and waits briefly for the client to read it.
@@ -124,7 +129,8 @@ impl Incoming {
     async fn handshake(&self, stream: Stream) -> io::Result<Option<(Stream, Dispatcher, Input)>> {
         let Incoming { frontend, from, .. } = self;
         if let Stream::Plain(Socket::Real(stream)) = &stream {
-            enable_keepalive(stream).unwrap_or_else(|error| log::debug!("no keepalive for {from}: {error}"));
+            enable_keepalive(stream, frontend.env.settings().tcp_keepalive_s)
+                .unwrap_or_else(|error| log::debug!("no keepalive for {from}: {error}"));
         }
         let mut stream = frontend.secure(stream).await?;
         let caller = Caller::new(&frontend.guard, NAME, *from, &stream);

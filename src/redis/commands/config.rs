@@ -39,6 +39,7 @@ pub fn get(arguments: &mut Arguments, session: &Session) -> CommandResult<Task> 
         ("save", String::new()),
         (SLOW_THRESHOLD, slow.threshold_us().to_string()),
         (SLOW_ENTRIES, slow.capacity().to_string()),
+        ("tcp-keepalive", session.node().env.settings().tcp_keepalive_s.to_string()),
         ("timeout", "0".into()),
     ];
     glob::check_length(weight(arguments.rest()))?;
