@@ -3,8 +3,9 @@
 use std::time::Duration;
 
 use futures_util::FutureExt;
-use kv_client::Client;
-use kv_tooling::{CliError, CliFuture, Interrupt, note};
+use kv_client::{Client, ClientError};
+use kv_core::id::NodeId;
+use kv_tooling::{CliError, CliFuture, Exit, Interrupt, note};
 use tokio::time::timeout;
 
 use crate::codec::Codec;
@@ -15,6 +16,8 @@ use crate::source::{Source, keep_during};
 
 /// How long a failed backup tries to delete its files.
 const CLEANUP_TIMEOUT: Duration = Duration::from_secs(8);
+/// How often a backup starts again after a node has failed.
+const RESTARTS_MAX: usize = 3;
 
 pub struct BackupJob<'a> {
     pub client: &'a Client,
@@ -26,12 +29,41 @@ pub struct BackupJob<'a> {
 
 impl BackupJob<'_> {
     pub async fn write_plain(&self, mut writer: BackupWriter, interrupt: &mut Interrupt) -> Result<Source, CliError> {
-        let mut source = Source::open(self.client, self.nodes, interrupt).await?;
-        let copied = interrupt.cancels(self.copy_plain(&mut source, &mut writer)).await;
-        source.close().await;
-        copied.inspect_err(|_| note(format_args!("note: {} was not written", self.place.path.display())))?;
-        source.manifest = writer.finish(source.manifest, source.metadata.as_ref())?;
-        Ok(source)
+        let mut failed = vec![];
+        loop {
+            let mut source = self.open(&failed, interrupt).await?;
+            let copied = interrupt.cancels(self.copy_plain(&mut source, &mut writer)).await;
+            source.close().await;
+            if copied.as_ref().is_err_and(|error| self.may_restart(&source, error, &mut failed)) {
+                drop(writer);
+                writer = BackupWriter::begin(&self.place.path)?;
+                continue;
+            }
+            copied.inspect_err(|_| note(format_args!("note: {} was not written", self.place.path.display())))?;
+            source.manifest = writer.finish(source.manifest, source.metadata.as_ref())?;
+            return Ok(source);
+        }
+    }
+
+    async fn open(&self, failed: &[NodeId], interrupt: &mut Interrupt) -> Result<Source, CliError> {
+        let opened = Source::open(self.client, self.nodes, failed, interrupt).await;
+        let needs_retry = match &opened {
+            // The failed nodes may be back, as in a rolling restart.
+            Err(CliError::Client(ClientError::Failure(_))) => !failed.is_empty(),
+            // A node has failed just after it took its snapshot.
+            Err(CliError::Client(error)) => error.retryable() && self.nodes.is_empty(),
+            _ => false,
+        };
+        if needs_retry { Source::open(self.client, self.nodes, &[], interrupt).await } else { opened }
+    }
+
+    /// A snapshot is one moment of one replica, so another replica cannot continue it.
+    fn may_restart(&self, source: &Source, error: &CliError, failed: &mut Vec<NodeId>) -> bool {
+        let is_allowed = self.nodes.is_empty() && failed.len() < RESTARTS_MAX && error.exit() != Exit::Denied;
+        let Some(node) = source.snapshots.failed_node().filter(|_| is_allowed) else { return false };
+        note(format_args!("note: starting the backup again, because node {node} has failed: {error}"));
+        failed.push(node);
+        true
     }
 
     fn copy_plain<'a>(&self, source: &'a mut Source, writer: &'a mut BackupWriter) -> CliFuture<'a, bool> {
@@ -45,8 +77,9 @@ impl BackupJob<'_> {
         mut mode: Mode,
         interrupt: &mut Interrupt,
     ) -> Result<(Source, String), CliError> {
+        let mut failed = vec![];
         loop {
-            let mut source = Source::open(self.client, self.nodes, interrupt).await?;
+            let mut source = self.open(&failed, interrupt).await?;
             let begin =
                 keep_during(&mut source.snapshots, SeriesWriter::begin(self.place, codec, mode, &source.manifest));
             let mut writer = match interrupt.cancels(begin).await.flatten() {
@@ -66,6 +99,9 @@ impl BackupJob<'_> {
                 Ok(Some(reason)) => {
                     note(format_args!("note: taking a full backup, because {reason}"));
                     mode = Mode::Full;
+                    interrupt.cancels(writer.discard().map(Ok)).await?;
+                }
+                Err(error) if self.may_restart(&source, &error, &mut failed) => {
                     interrupt.cancels(writer.discard().map(Ok)).await?;
                 }
                 Err(error) => {

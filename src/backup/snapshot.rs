@@ -45,7 +45,7 @@ impl Snapshot {
     /// Needs the admin permission.
     pub fn take(client: &Client) -> CliFuture<'_, Snapshot> {
         Box::pin(async move {
-            let backup = client.backup_despite_loss(&[]).await?;
+            let backup = client.backup_despite_loss(&[], &[]).await?;
             let partitions = backup.partitions();
             Ok(Snapshot { source: Source::Cluster(backup), partitions, now_ms: now_ms(), partial: None })
         })

@@ -28,10 +28,15 @@ pub struct Source {
 
 impl Source {
     /// The caller must [`close`](Source::close) it.
-    pub async fn open(client: &Client, nodes: &[u32], interrupt: &mut Interrupt) -> Result<Source, CliError> {
+    pub async fn open(
+        client: &Client,
+        nodes: &[u32],
+        failed: &[NodeId],
+        interrupt: &mut Interrupt,
+    ) -> Result<Source, CliError> {
         let (buckets, metadata, losses) = interrupt.cancels(read_metadata(client)).await?;
         // Cancelling this would abandon the snapshots that have been taken.
-        let snapshots = client.backup_despite_loss(&Vec::from_iter(nodes.iter().copied().map(NodeId))).await?;
+        let snapshots = client.backup_despite_loss(&Vec::from_iter(nodes.iter().copied().map(NodeId)), failed).await?;
         for (node, reason) in snapshots.missing() {
             note(format_args!("note: node {node} is skipped: {reason}"));
         }

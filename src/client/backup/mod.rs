@@ -57,6 +57,7 @@ pub struct Backup {
     /// Whether the cluster has transactional buckets.
     has_buckets: bool,
     tolerates_loss: bool,
+    failed_node: Option<NodeId>,
     kept: Instant,
 }
 
@@ -83,17 +84,22 @@ impl Client {
     /// [`Failure::NotCovered`] if a full backup lacks such a majority, [`Failure::Unavailable`] if it lacks a
     /// transactional bucket, or the error of a named node that fails.
     pub async fn backup(&self, nodes: &[NodeId]) -> Result<Backup, ClientError> {
-        self.start_backup(nodes, false).await
+        self.start_backup(nodes, &[], false).await
     }
 
     /// Like [`Client::backup`], but saves what is left while a loss awaits acceptance, or if a shard cannot be
-    /// repaired. The caller must check [`Backup::is_complete`].
+    /// repaired. The caller must check [`Backup::is_complete`]. The `failed` nodes count as unreachable.
     #[doc(hidden)]
-    pub async fn backup_despite_loss(&self, nodes: &[NodeId]) -> Result<Backup, ClientError> {
-        self.start_backup(nodes, true).await
+    pub async fn backup_despite_loss(&self, nodes: &[NodeId], failed: &[NodeId]) -> Result<Backup, ClientError> {
+        self.start_backup(nodes, failed, true).await
     }
 
-    async fn start_backup(&self, nodes: &[NodeId], tolerates_loss: bool) -> Result<Backup, ClientError> {
+    async fn start_backup(
+        &self,
+        nodes: &[NodeId],
+        failed: &[NodeId],
+        tolerates_loss: bool,
+    ) -> Result<Backup, ClientError> {
         // The cached ring may lack a new transactional bucket.
         let report = match self.inspect_any(Inspect::Ring).await? {
             Inspection::Ring(fresh) if fresh.ring.epoch > self.ring().ring.epoch => fresh.into(),
@@ -108,7 +114,9 @@ impl Client {
             return Err(ClientError::UnknownNode(*unknown));
         }
         let (mut snapshots, mut missing, mut failure) = (vec![], vec![], None);
-        for (node, answer) in self.ask_all(members.into_iter().map(|node| (node, BackupCommand::Take))).await {
+        missing.extend(failed.iter().map(|node| (*node, "it failed during the previous attempt".to_owned())));
+        let asked = members.into_iter().filter(|node| !failed.contains(node));
+        for (node, answer) in self.ask_all(asked.map(|node| (node, BackupCommand::Take))).await {
             match answer {
                 Ok(ClientResponse::Backup(BackupAnswer::Taken(snapshot))) => snapshots.push(snapshot),
                 Ok(_) => missing.push((node, "unexpected response to a backup request".into())),
@@ -139,6 +147,7 @@ impl Client {
             strays: uncovered.is_none(),
             has_buckets: !transactional.is_empty(),
             tolerates_loss,
+            failed_node: None,
             kept: Instant::now(),
         };
         if failure.is_none() {
@@ -283,6 +292,12 @@ impl Backup {
         &self.missing_buckets
     }
 
+    /// The node whose failure has ended the backup. A new backup may succeed without it.
+    #[doc(hidden)]
+    pub fn failed_node(&self) -> Option<NodeId> {
+        self.failed_node
+    }
+
     /// The cluster's total number of partitions.
     pub fn partitions(&self) -> u32 {
         self.merger.partitions
@@ -345,7 +360,9 @@ impl Backup {
 
     async fn release_from(&mut self, first: usize) {
         let release = |source: Source| (source.node, BackupCommand::Release { snapshot: source.snapshot });
-        self.client.ask_all(self.merger.sources.split_off(first).into_iter().map(release)).await;
+        let mut sources = self.merger.sources.split_off(first);
+        sources.retain(|source| Some(source.node) != self.failed_node);
+        self.client.ask_all(sources.into_iter().map(release)).await;
     }
 
     async fn read_repair_marks(&mut self) -> Result<(), ClientError> {
@@ -475,7 +492,9 @@ impl Backup {
         let waiting = self.merger.sources.iter().filter(|source| source.may_be_read());
         let keep = |source: &Source| (source.node, BackupCommand::Keep { snapshot: source.snapshot });
         let answers = self.client.ask_all(waiting.map(keep)).await;
-        answers.into_iter().try_for_each(|(_, answer)| answer.map(drop))
+        answers
+            .into_iter()
+            .try_for_each(|(node, answer)| answer.map(drop).inspect_err(|_| self.failed_node = Some(node)))
     }
 
     /// Fetches a page for every source whose buffer is empty.
@@ -492,7 +511,8 @@ impl Backup {
         };
         let mut pages = vec![];
         for (node, answer) in self.client.ask_all(self.merger.sources.iter().filter_map(request)).await {
-            let ClientResponse::Backup(BackupAnswer::Page(page)) = answer? else {
+            let answer = answer.inspect_err(|_| self.failed_node = Some(node))?;
+            let ClientResponse::Backup(BackupAnswer::Page(page)) = answer else {
                 return Err(unexpected_response(node));
             };
             for stored in &page.unreadable {
