@@ -2,6 +2,7 @@
 
 use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use kv_core::mutant;
 use tokio::sync::watch;
@@ -39,6 +40,8 @@ pub(super) struct LeaderClient {
     pub links: Arc<Links>,
     pub timing: Timing,
     pub stop: watch::Receiver<bool>,
+    /// Set while this voter has lost its leader and cannot replace it. Raft still names that leader.
+    pub is_leaderless: AtomicBool,
 }
 
 impl LeaderClient {
@@ -75,6 +78,9 @@ impl LeaderClient {
     /// The retry loop. Keeps `unanswered` current, because the caller may cancel it at any point.
     async fn search(&self, ask: LeaderRequest, unanswered: &mut CallFailure) -> (u64, Completion) {
         loop {
+            while self.is_leaderless.load(Ordering::Relaxed) {
+                sleep(self.timing.heartbeat() / 4).await;
+            }
             let leader = self.leader_known().await;
             let maybe_repeated = std::mem::replace(&mut unanswered.maybe_done, true);
             let response = tokio::select! {

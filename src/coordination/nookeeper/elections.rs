@@ -4,32 +4,29 @@
 //! identify leaders by term, so two voters with similar timeouts could split every vote. This module replaces that
 //! timer and randomizes the timeout for each election.
 //!
-//! A candidate that learns of a voter with a longer log cannot win, and skips a round. A candidate that splits a vote
-//! retries almost immediately.
+//! A voter stands only if it [could win](could_win). Otherwise its term would rise while it is cut off, and depose the
+//! leader whenever its link returns. A candidate that splits a vote retries almost immediately.
 
 use std::ops::RangeInclusive;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::Ordering;
 
 use openraft::ServerState;
 use openraft::raft::{VoteRequest, VoteResponse};
 use rand::Rng;
 use rand::rngs::StdRng;
 use tokio::sync::Notify;
-use tokio::time::{Duration, Instant, sleep_until, timeout};
+use tokio::time::{Duration, Instant, sleep_until};
 
 use super::ask::LeaderClient;
 use super::contact::Contact;
 use super::first_election::FirstElection;
-use super::link::Links;
-use super::timing::Timing;
-use super::types::{RaftId, Types};
+use super::poll::could_win;
+use super::types::RaftId;
 
 /// Why this replica's last vote requests were rejected.
 #[derive(Clone, Default, Debug)]
 pub(super) struct Rejections {
-    /// A voter has a more up-to-date log.
-    outlogged: Arc<AtomicBool>,
     /// A voter had voted for another candidate in the same term.
     split: Arc<Notify>,
 }
@@ -38,38 +35,13 @@ impl Rejections {
     /// Records a vote response. `at_once` is true if it arrived within a heartbeat interval. A slower split is ignored,
     /// because candidates that retry faster than responses arrive would disrupt each other forever.
     pub fn note(&self, asked: &VoteRequest<RaftId>, said: &VoteResponse<RaftId>, at_once: bool) {
-        if said.last_log_id > asked.last_log_id {
-            self.outlogged.store(true, Ordering::Relaxed);
-        } else if at_once
+        if at_once
+            && said.last_log_id <= asked.last_log_id
             && !said.vote.committed
             && said.vote != asked.vote
             && said.vote.leader_id.term == asked.vote.leader_id.term
         {
             self.split.notify_one();
-        }
-    }
-
-    fn take_outlogged(&self) -> bool {
-        self.outlogged.swap(false, Ordering::Relaxed)
-    }
-}
-
-/// Opens the links to the other voters when the leader has been silent for half of the election timeout. Between
-/// distant nodes, a vote request that had to connect first would time out. Runs until cancelled.
-pub(super) async fn connect_to_voters(
-    own: RaftId,
-    raft: &openraft::Raft<Types>,
-    contact: &Contact,
-    links: &Links,
-    timing: &Timing,
-) {
-    let mut heard = contact.heard();
-    while heard.changed().await.is_ok() {
-        while let Ok(Ok(())) = timeout(timing.silence() / 2, heard.changed()).await {}
-        let membership = raft.server_metrics().borrow().membership_config.clone();
-        let is_voter = |id: &RaftId| membership.voter_ids().any(|voter| voter == *id);
-        for (id, endpoint) in membership.nodes().filter(|(id, _)| **id != own && is_voter(id) && is_voter(&own)) {
-            links.open(*id, endpoint);
         }
     }
 }
@@ -97,11 +69,15 @@ pub(super) async fn stand(
     loop {
         tokio::select! {
             biased;
-            Ok(()) = heard.changed() => at = within(usual()),
+            Ok(()) = heard.changed() => {
+                local.is_leaderless.store(false, Ordering::Relaxed);
+                at = within(usual());
+            }
             Ok(()) = metrics.changed() => {
                 let present = metrics.borrow_and_update().vote;
                 if present != vote {
                     vote = present;
+                    local.is_leaderless.store(false, Ordering::Relaxed);
                     at = within(usual());
                 }
             }
@@ -113,9 +89,25 @@ pub(super) async fn stand(
                     let mut voters = metrics.membership_config.membership().voter_ids();
                     (metrics.state, voters.any(|id| id == *own))
                 };
-                if rejections.take_outlogged() || !votes || state == ServerState::Leader {
+                if !votes || state == ServerState::Leader {
                     continue;
                 }
+                let mut news = heard.clone();
+                let may_win = tokio::select! {
+                    biased;
+                    Ok(()) = news.changed() => continue,
+                    may_win = could_win(local) => may_win,
+                };
+                if metrics.borrow().vote != vote {
+                    continue;
+                }
+                local.is_leaderless.store(!may_win, Ordering::Relaxed);
+                if !may_win {
+                    // The fitter voters have had their turn.
+                    at = within(timing.election_min_ms..=timing.election_max_ms);
+                    continue;
+                }
+                at = within(usual());
                 if first.prepare(local).await && raft.trigger().elect().await.is_err() {
                     // Raft has shut down.
                     std::future::pending::<()>().await;

@@ -6,15 +6,13 @@
 
 use std::ops::Range;
 
-use openraft::raft::{VoteRequest, VoteResponse};
+use openraft::raft::VoteRequest;
 use openraft::{LogId, Vote};
 use rand::Rng;
 use rand::rngs::StdRng;
-use tokio::task::JoinSet;
-use tokio::time::timeout;
 
 use super::ask::LeaderClient;
-use super::link::message::{self, Answer, Call, RaftCall};
+use super::poll::{self, Poll};
 use super::types::RaftId;
 
 const SKIPPED_TERMS: Range<u64> = 1_000..100_000;
@@ -45,8 +43,12 @@ impl FirstElection {
             return true;
         }
         let vote_before = local.raft.server_metrics().borrow().vote;
-        let others = poll_voters(local).await;
-        let Ok(own) = local.raft.vote(poll(local.own)).await else { return false };
+        let mut poll = Poll::start(local);
+        let mut others = vec![];
+        while let Some((_, response)) = poll.next().await {
+            others.push(response);
+        }
+        let Ok(own) = local.raft.vote(poll::request(local.own)).await else { return false };
         if own.vote != vote_before {
             // Another voter has stood meanwhile.
             return false;
@@ -62,30 +64,4 @@ impl FirstElection {
         self.is_prepared = response.is_ok_and(|response| response.vote_granted);
         self.is_prepared
     }
-}
-
-/// A request that every replica with a log rejects. The response has its vote and its last entry.
-fn poll(own: RaftId) -> VoteRequest<RaftId> {
-    VoteRequest::new(Vote::new(0, own), None)
-}
-
-/// The responses of the other voters that are reachable.
-async fn poll_voters(local: &LeaderClient) -> Vec<VoteResponse<RaftId>> {
-    let membership = local.raft.server_metrics().borrow().membership_config.clone();
-    let mut calls = JoinSet::new();
-    for voter in membership.voter_ids().filter(|voter| *voter != local.own) {
-        let links = local.links.clone();
-        let endpoint = local.endpoint(voter);
-        let body = message::encode(&Call::Raft(RaftCall::Vote(poll(local.own))));
-        calls.spawn(timeout(local.timing.silence(), async move { links.call(voter, &endpoint, body).await }));
-    }
-    let mut responses = vec![];
-    while let Some(called) = calls.join_next().await {
-        if let Ok(Ok(Ok(answer))) = called
-            && let Ok(Answer::Vote(response)) = message::decode(&answer)
-        {
-            responses.push(response);
-        }
-    }
-    responses
 }

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use kv_core::backoff::Backoff;
 use kv_core::mutant;
 use openraft::error::RaftError;
 use tokio::sync::Semaphore;
@@ -18,7 +19,7 @@ use crate::state::{Action, Answer, Command};
 /// The limit on pending commands. Further ones are refused.
 const COMMANDS_MAX: usize = 1024;
 /// The time between attempts to give up the leadership.
-const RESIGNATION_INTERVAL: Duration = Duration::from_secs(30);
+const RESIGNATION_BACKOFF: Backoff = Backoff::new(Duration::from_secs(4), Duration::from_secs(60));
 
 pub(super) struct Leader {
     own: RaftId,
@@ -97,19 +98,29 @@ impl Leader {
         let mut beats = tokio::time::interval(self.timing.heartbeat());
         beats.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut may_resign_at = Instant::now();
+        let mut backoff = RESIGNATION_BACKOFF;
         loop {
             beats.tick().await;
+            let is_unfit = self.is_unfit.load(Ordering::Relaxed);
+            if !is_unfit {
+                backoff.reset();
+            }
             if self.raft.server_metrics().borrow().current_leader != Some(self.own) {
                 continue;
             }
-            if self.is_unfit.load(Ordering::Relaxed) && Instant::now() >= may_resign_at {
+            if is_unfit && Instant::now() >= may_resign_at && self.is_followed() {
                 self.resign().await;
-                may_resign_at = Instant::now() + RESIGNATION_INTERVAL;
+                may_resign_at = Instant::now() + backoff.next_delay();
             } else {
                 // An error means that Raft has shut down.
                 let _ = self.raft.trigger().heartbeat().await;
             }
         }
+    }
+
+    /// Voters that do not hear this leader need no resignation to elect another.
+    fn is_followed(&self) -> bool {
+        self.raft.metrics().borrow().millis_since_quorum_ack.is_some_and(|ms| ms < 4 * self.timing.election_max_ms)
     }
 
     /// openraft's voters reject a candidate while they hear from a leader. This one therefore sends nothing until they

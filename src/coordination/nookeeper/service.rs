@@ -30,7 +30,7 @@ use super::session;
 use super::store::{self, History, OpenError};
 use super::timing::Timing;
 use super::types::{Endpoint, RaftId, Roster, Types};
-use super::{Judge, elections, roster};
+use super::{Judge, elections, keepalive, roster};
 use crate::api::{self, Service, Session};
 use crate::state::State;
 
@@ -148,7 +148,16 @@ impl Nookeeper {
         let leader = Arc::new(Leader::new(own, raft.clone(), replica.clone(), timing.clone()));
         let contact = Arc::new(Contact::new(own, raft.clone(), replica.clone(), timing.clone()));
         let (raft_too, stop_too) = (raft.clone(), stopped.clone());
-        let asker = Arc::new(LeaderClient { own, raft: raft_too, replica, leader, links, timing, stop: stop_too });
+        let asker = Arc::new(LeaderClient {
+            own,
+            raft: raft_too,
+            replica,
+            leader,
+            links,
+            timing,
+            stop: stop_too,
+            is_leaderless: false.into(),
+        });
         let desired = watch::channel(None).0;
         let mut rng = StdRng::seed_from_u64(seed);
         let first = FirstElection::new(&asker, &mut rng);
@@ -310,7 +319,8 @@ impl Nookeeper {
         answer
     }
 
-    pub(super) fn voters(&self) -> BTreeMap<RaftId, Endpoint> {
+    #[doc(hidden)]
+    pub fn voters(&self) -> BTreeMap<RaftId, Endpoint> {
         let metrics = self.0.raft.server_metrics();
         let membership = metrics.borrow().membership_config.clone();
         let membership = membership.membership();
@@ -340,7 +350,7 @@ async fn housekeeping(
         _ = stop.wait_for(|stop| *stop) => (),
         () = contact.watch() => (),
         () = elections::stand(&asker, &contact, &rejections, first, rng) => (),
-        () = elections::connect_to_voters(asker.own, &asker.raft, &contact, &asker.links, &asker.timing) => (),
+        () = keepalive::run(&asker) => (),
         () = asker.leader.send_heartbeats() => (),
         () = asker.leader.end_sessions() => (),
         () = roster::follow(asker.own, &asker.raft, &asker.links, desired, &asker.timing) => (),

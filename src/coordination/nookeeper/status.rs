@@ -1,6 +1,7 @@
 //! One replica's view of the Raft cluster and its sessions.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::Ordering;
 
 use serde::{Deserialize, Serialize};
 
@@ -42,7 +43,8 @@ pub struct SessionStatus {
 impl Nookeeper {
     pub fn status(&self) -> Status {
         let metrics = self.0.raft.metrics().borrow().clone();
-        let LeaderClient { own, replica, leader, .. } = &*self.0.asker;
+        let LeaderClient { own, replica, leader, is_leaderless, .. } = &*self.0.asker;
+        let has_leader = !is_leaderless.load(Ordering::Relaxed);
         let membership = metrics.membership_config.membership();
         // The old voters count until the last membership is applied and has a single voter set.
         let is_applied =
@@ -61,9 +63,9 @@ impl Nookeeper {
             own: *own,
             endpoint: self.0.endpoint.clone(),
             failed: metrics.running_state.err().map(|fatal| fatal.to_string()),
-            leader: metrics.current_leader,
+            leader: metrics.current_leader.filter(|_| has_leader),
             term: metrics.current_term,
-            leader_heard_ms: self.0.contact.last().map(|ago| ago.as_millis() as u64),
+            leader_heard_ms: self.0.contact.last().filter(|_| has_leader).map(|ago| ago.as_millis() as u64),
             voters,
             changing,
             learners,

@@ -2,6 +2,7 @@
 
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use kv_core::backoff::Backoff;
@@ -32,6 +33,7 @@ pub(super) struct Dialer {
     pub last: Option<String>,
     pub common: Arc<LinkContext>,
     pub heard: watch::Sender<Option<Instant>>,
+    pub is_down: Arc<AtomicBool>,
     pub rng: StdRng,
 }
 
@@ -56,6 +58,7 @@ impl Dialer {
                 Ok(wire) => {
                     log::debug!("link to {} is up", self.to);
                     backoff.reset();
+                    self.is_down.store(false, Ordering::Relaxed);
                     match carry::carry(wire, first, calls, &self.heard, &self.common.timing).await {
                         Ok(()) => continue,
                         Err(error) => error.to_string(),
@@ -68,6 +71,7 @@ impl Dialer {
                 }
             };
             log::debug!("link to {} is down: {reason}", self.to);
+            self.is_down.store(true, Ordering::Relaxed);
             refuse_all(calls, &reason);
             self.pause(calls, backoff.next_delay(), &reason).await;
         }

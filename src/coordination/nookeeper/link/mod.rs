@@ -20,6 +20,7 @@ pub(super) mod serve;
 mod tests;
 
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -112,6 +113,7 @@ struct Link {
     queue: mpsc::Sender<QueuedCall>,
     places: watch::Sender<Vec<String>>,
     heard: watch::Receiver<Option<Instant>>,
+    is_down: Arc<AtomicBool>,
 }
 
 impl Links {
@@ -171,6 +173,11 @@ impl Links {
         lock(&self.peers).links.get(&from).and_then(|link| *link.heard.borrow())
     }
 
+    /// Whether the link has broken or failed to connect, and has not connected since.
+    pub fn is_down(&self, peer: RaftId) -> bool {
+        lock(&self.peers).links.get(&peer).is_some_and(|link| link.is_down.load(Ordering::Relaxed))
+    }
+
     /// Whether the peer has responded within the silence timeout.
     pub fn is_live(&self, peer: RaftId) -> bool {
         peer == self.common.own || self.heard(peer).is_some_and(|at| at.elapsed() < self.common.timing.silence())
@@ -195,9 +202,18 @@ impl Links {
         let (heard_at, heard) = watch::channel(None);
         let seed = self.common.seed ^ to.store.0 as u64;
         let rng = StdRng::seed_from_u64(seed);
-        let far = dial::Dialer { to, places: dialled, last: None, common: self.common.clone(), heard: heard_at, rng };
+        let is_down = Arc::<AtomicBool>::default();
+        let far = dial::Dialer {
+            to,
+            places: dialled,
+            last: None,
+            common: self.common.clone(),
+            heard: heard_at,
+            is_down: is_down.clone(),
+            rng,
+        };
         self.common.runtime.spawn(far.run(calls));
-        Link { queue, places, heard }
+        Link { queue, places, heard, is_down }
     }
 }
 
