@@ -215,6 +215,7 @@ impl Handshake {
                 }
                 node.redis.gate.check_peer(version).map_err(|error| self.too_old(&peer, error.to_string()))?;
                 let _present = reception.enter(*start, &self.from.to_string())?;
+                node.on_peer_handshake(*start);
                 let welcome = accepted(version, &node);
                 (
                     welcome,

@@ -34,7 +34,7 @@ For a transactional bucket, VOTERS counts the healthy replicas, and LAG is the n
 the slowest one lacks.
 
 Notes name each node whose loss can stop the coordination service, a transactional bucket or quorum requests. They \
-also say why a node is slow, and name both ends of a link that is cut or slow.
+also say why a node is slow, and which nodes cannot connect to which.
 
 With several named zones, ROUND TRIP is the longest that a node of one zone measures to the other, and REPLICATION LAG \
 is the age of the oldest write that the other zone has not acknowledged.
@@ -66,13 +66,20 @@ impl Status {
         let storage = storage::statuses(&client, &stats).await;
         let up = reports.iter().filter(|(_, response)| response.is_ok()).map(|(member, _)| member.node);
         let up = BTreeSet::from_iter(up);
-        let (listeners, service, backup, impaired, problems) = tokio::join!(
+        let running = Vec::from_iter(statuses(&reports));
+        let best_connected =
+            running.iter().min_by_key(|status| (!status.leased, status.peers.iter().filter(|peer| !peer.up).count()));
+        let (listeners, service, backup, impaired, links, mut problems) = tokio::join!(
             Listeners::ask(&client, up.iter().copied()),
             service(&client, &up),
             last_backup(&client),
             impairments::ask(&client, up.clone()),
-            recovery::problems(&client, up.first().copied())
+            impairments::broken_links(&client, &running),
+            recovery::problems(&client, best_connected.map(|status| status.node))
         );
+        if let Some(problems) = &mut problems {
+            links.correct(problems);
+        }
         let age_s = |last: LastBackup| now_ms().saturating_sub(last.taken_ms) / 1000;
         // A node of release 0.1.4 has no such report.
         let shards = if groups.is_empty() { vec![] } else { shards::reports(&client).await.unwrap_or_default() };
@@ -119,7 +126,7 @@ impl Status {
         storage::print(&storage, output);
         zones::print(&zones, output);
         groups::print(&groups, &shards, up.len() == reports.len(), output);
-        impairments::print(&impaired, &connection.as_arguments(None), output);
+        impairments::print(&impaired, &links, &connection.as_arguments(None), output);
         if problems.is_none() {
             storage::print_damage(&storage, output);
         }
@@ -167,7 +174,7 @@ async fn service(client: &Client, up: &BTreeSet<NodeId>) -> Option<ServiceReport
 
 fn cells(status: &StatusReport, fitness: Fitness) -> [String; 10] {
     let state = match fitness {
-        Fitness::Healthy | Fitness::BadLink => "up",
+        Fitness::Healthy | Fitness::BadLink | Fitness::Unreliable | Fitness::Isolated => "up",
         Fitness::Cordoned => "up, cordoned",
         Fitness::Slow => "up, slow",
     };

@@ -15,7 +15,6 @@ use std::time::Duration;
 
 use kv_core::compat::Bucket;
 use kv_core::id::{Epoch, NodeId, Partition, StoreId};
-use kv_core::impairment::ImpairedNodes;
 use kv_core::key::Key;
 use kv_core::ring::{Member, Ring};
 use kv_core::sync::lock;
@@ -246,8 +245,13 @@ impl View {
     }
 
     async fn update_hints(&self, link: &Link, deadline: Instant) {
-        if let Some(ClientResponse::Impaired(nodes)) = link.ask_optional(ClientRequest::Impaired, deadline).await {
-            self.avoid(&nodes);
+        if let Some(ClientResponse::AvoidedNodes(nodes)) =
+            link.ask_optional(ClientRequest::AvoidedNodes, deadline).await
+        {
+            self.avoid(&|node| nodes.contains(&node));
+        } else if let Some(ClientResponse::Impaired(nodes)) = link.ask_optional(ClientRequest::Impaired, deadline).await
+        {
+            self.avoid(&|node| nodes.get(&node).is_some_and(|impairment| impairment.fitness().is_avoided()));
         }
         if self.buckets.values().any(Bucket::is_transactional)
             && let Some(ClientResponse::ShardRoutes(routes)) =
@@ -257,8 +261,7 @@ impl View {
         }
     }
 
-    fn avoid(&self, impaired: &ImpairedNodes) {
-        let is_avoided = |node| impaired.get(&node).is_some_and(|impairment| impairment.fitness().is_avoided());
+    fn avoid(&self, is_avoided: &dyn Fn(NodeId) -> bool) {
         for seed in &self.seeds {
             seed.set_avoided(seed.node().is_some_and(is_avoided));
         }

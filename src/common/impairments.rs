@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use kv_core::id::NodeId;
 use kv_core::impairment::{Cause, ImpairedNodes, Slowness};
+use kv_core::recovery::BrokenLinks;
 
 use crate::advice::Advice;
 
@@ -32,6 +33,13 @@ pub fn advise(impaired: &ImpairedNodes, cluster: &str) -> Vec<Advice> {
         commands: vec![],
     }));
     advice
+}
+
+pub fn advise_on_flapping(links: &BrokenLinks) -> Vec<Advice> {
+    let detail =
+        "Requests avoid those links until they are stable. Check them for packet loss, and the nodes for pauses.";
+    let advise = |summary| Advice { summary, details: vec![detail.into()], commands: vec![] };
+    links.describe_flapping().into_iter().map(advise).collect()
 }
 
 fn for_slow_node(node: NodeId, slowness: Slowness) -> Advice {

@@ -251,6 +251,21 @@ pub enum Mutant {
     /// An empty store replaces a rolled-back one that has the only copy of some writes.
     #[cfg(feature = "mutants")]
     ReplaceOldCopy,
+    /// A node that its peers cannot connect to counts as healthy.
+    #[cfg(feature = "mutants")]
+    TrustOneWayLinks,
+    /// A link that keeps breaking is trusted again whenever it has reconnected, without a probe.
+    #[cfg(feature = "mutants")]
+    TrustBreakingLinks,
+    /// A leader pops for the blocked clients of a node that it no longer reaches.
+    #[cfg(feature = "mutants")]
+    PopForUnreachableNode,
+    /// A blocked pop fails when its node has lost the leader, although it may have taken an element.
+    #[cfg(feature = "mutants")]
+    AbandonBlockedPop,
+    /// Published messages wait for the direct link to a node.
+    #[cfg(feature = "mutants")]
+    SkipMessageRelay,
 }
 
 #[cfg(feature = "mutants")]

@@ -14,7 +14,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use kv_core::id::NodeId;
-use kv_core::impairment::Impairment;
+use kv_core::impairment::{Connectivity, Impairment};
 use kv_node::NodeHandle;
 use kv_node::runtime::env::{Moment, now};
 use kv_wire::sample::Sample;
@@ -130,8 +130,13 @@ impl Condition {
     }
 
     /// The faults other than refused writes, most severe first.
-    fn rank(&self) -> (bool, bool, usize, bool) {
-        (self.is_cut_off, self.has_invalid_certificate, self.without_majority, self.impairment.fitness().is_avoided())
+    fn rank(&self) -> (bool, bool, bool, usize, bool) {
+        let is_avoided = self.impairment.slow.is_some() || self.impairment.cordoned;
+        (self.is_cut_off, self.has_invalid_certificate, self.is_isolated(), self.without_majority, is_avoided)
+    }
+
+    fn is_isolated(&self) -> bool {
+        self.impairment.connectivity == Connectivity::Isolated
     }
 
     fn has_fault(&self) -> bool {
@@ -141,7 +146,9 @@ impl Condition {
     /// With fewer than `quorum` disks that accept writes, a write fails through every node.
     fn is_worse_than(&self, peers: &[Condition], quorum: usize) -> bool {
         let writable = peers.iter().filter(|peer| peer.read_only.is_none() && peer.rank() == self.rank());
-        peers.iter().any(|peer| peer.rank() < self.rank()) || self.read_only.is_some() && writable.count() >= quorum
+        peers.iter().any(|peer| peer.rank() < self.rank())
+            || self.read_only.is_some() && writable.count() >= quorum
+            || self.is_isolated() && peers.is_empty()
     }
 
     /// Why stopping another node could make requests fail, as far as this node's state shows.
@@ -166,7 +173,8 @@ impl Condition {
         let cut_off = self.is_cut_off.then(|| "too few nodes are reachable for a quorum".into());
         let partitions = Some(self.without_majority).filter(|partitions| *partitions > 0);
         let lacking = partitions.map(|n| format!("{n} partitions lack a majority of their primaries"));
-        cut_off.into_iter().chain(lacking)
+        let isolated = self.is_isolated().then(|| "the links to most nodes are one-way, cut or keep breaking".into());
+        cut_off.into_iter().chain(isolated).chain(lacking)
     }
 }
 

@@ -3,8 +3,9 @@
 //! From version 7 they travel in an [envelope](crate::envelope). [`crate::compat`] has their earlier encodings.
 
 use bytes::Bytes;
+use kv_core::id::NodeId;
 use kv_core::impairment::{ImpairedNodes, Impairment};
-use kv_core::recovery::{Losses, Problem};
+use kv_core::recovery::{BrokenLinks, Losses, Problem};
 use kv_core::request::Failure;
 use kv_core::shard::SlotRange;
 use serde::{Deserialize, Serialize};
@@ -40,6 +41,10 @@ pub enum ClientRequest {
     Losses,
     /// Answered by `Losses`. It has no effect unless they are the current ones.
     AcceptLoss(Losses),
+    /// Answered by `AvoidedNodes`. For routing, it replaces `Impaired`.
+    AvoidedNodes,
+    /// Answered by `BrokenLinks`, for the node and the peers that report to it.
+    BrokenLinks,
 }
 
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
@@ -80,6 +85,8 @@ pub enum ClientResponse {
     ShardMoves(Vec<ShardMove>),
     Problems(Vec<Problem>),
     Losses(Losses),
+    AvoidedNodes(Vec<NodeId>),
+    BrokenLinks(BrokenLinks),
 }
 
 impl ClientRequest {
@@ -94,6 +101,8 @@ impl ClientRequest {
             | ClientRequest::Shards
             | ClientRequest::ShardPlan
             | ClientRequest::Problems
+            | ClientRequest::AvoidedNodes
+            | ClientRequest::BrokenLinks
             | ClientRequest::Losses => 0,
             ClientRequest::AcceptLoss(losses) => size_of_val(&losses.shards[..]),
             ClientRequest::Restore(page) => crate::peer::weight_of(&page.objects),
@@ -119,6 +128,8 @@ impl ClientResponse {
             ClientResponse::ShardMoves(moves) => size_of_val(&moves[..]),
             ClientResponse::Problems(problems) => problems.iter().map(|problem| problem.summary.len()).sum(),
             ClientResponse::Losses(losses) => size_of_val(&losses.shards[..]),
+            ClientResponse::AvoidedNodes(nodes) => size_of_val(&nodes[..]),
+            ClientResponse::BrokenLinks(links) => links.weight(),
             ClientResponse::Roots(roots) => roots.0.len() * size_of::<(u16, u128)>(),
             ClientResponse::Restored(positions) => size_of_val(&positions.0[..]),
         }

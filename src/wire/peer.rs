@@ -95,6 +95,11 @@ pub enum PeerRequest {
     EnableVersion8,
     /// Answered by `StoreReport`. With a time, the receiver starts to read all its data, unless it has since then.
     StoreReport { verified_within_ms: Option<u64> },
+    /// Answered by `Echo` with the same bytes. If either is lost, the link does not carry large packets.
+    Echo(#[serde(with = "kv_core::blob")] Bytes),
+    /// Asks the receiver to send `Messages` to a peer that the sender cannot reach. Without a batch, it only asks
+    /// whether the receiver reaches that peer. Answered by `Delivered` or `Unreachable`.
+    RelayMessages { to: StoreId, batch: Option<Box<MessageBatch>> },
 }
 
 /// The requests of anti-entropy and transfers that [`crate::exchange`] lacks.
@@ -280,6 +285,8 @@ pub enum PeerResponse {
     Stats(Box<StatsReport>),
     Log(Box<LogPage>),
     Readable,
+    Echo(#[serde(with = "kv_core::blob")] Bytes),
+    Unreachable,
     StoreReport(Box<StoreReport>),
     Filter(Box<FilterUpdate>),
     /// Each object of `rest` needs a request of its own.
@@ -299,7 +306,10 @@ impl PeerRequest {
             PeerRequest::EnableVersion7
             | PeerRequest::Health(_)
             | PeerRequest::Repair { request: RepairRequest::CheckReadable, .. } => VERSION_7,
-            PeerRequest::EnableVersion8 | PeerRequest::StoreReport { .. } => VERSION_8,
+            PeerRequest::EnableVersion8
+            | PeerRequest::StoreReport { .. }
+            | PeerRequest::Echo(_)
+            | PeerRequest::RelayMessages { .. } => VERSION_8,
             PeerRequest::EnableCollections
             | PeerRequest::EnableStreams
             | PeerRequest::EnableVersion6
@@ -338,14 +348,17 @@ impl PeerRequest {
             | PeerRequest::ExpectRepeat { .. }
             | PeerRequest::FollowFilter { .. }
             | PeerRequest::Repair { request: RepairRequest::CheckReadable, .. }
+            | PeerRequest::RelayMessages { batch: None, .. }
             | PeerRequest::Stats => 0,
-            PeerRequest::Messages(batch) => batch.messages.iter().map(Publication::weight).sum(),
+            PeerRequest::Messages(batch) | PeerRequest::RelayMessages { batch: Some(batch), .. } => {
+                batch.messages.iter().map(Publication::weight).sum()
+            }
             PeerRequest::Clients(query) => query.filters.iter().map(ClientFilter::weight).sum(),
             PeerRequest::Endpoint { master_name } => master_name.as_ref().map_or(0, String::len),
             PeerRequest::Repair { request: RepairRequest::SearchLog(query), .. } => query.weight(),
             PeerRequest::Repair { request: RepairRequest::Ingest { objects, .. }, .. } => weight_of(objects),
             PeerRequest::Health(report) => report.weight(),
-            PeerRequest::Group(message) => message.len(),
+            PeerRequest::Group(message) | PeerRequest::Echo(message) => message.len(),
             PeerRequest::Sizes(request) => size_of_val(&request.partitions[..]),
             PeerRequest::AwaitKeys { tokens } => size_of_val(&tokens[..]),
             PeerRequest::Wake { key, .. } => key.name.len(),
@@ -368,7 +381,11 @@ impl PeerResponse {
     pub fn weight(&self) -> usize {
         match self {
             PeerResponse::Evaluated(result) => result.as_ref().map_or(0, Bytes::len),
-            PeerResponse::Receivers(_) | PeerResponse::Copied { .. } | PeerResponse::Readable => 0,
+            PeerResponse::Receivers(_)
+            | PeerResponse::Copied { .. }
+            | PeerResponse::Readable
+            | PeerResponse::Unreachable => 0,
+            PeerResponse::Echo(padding) => padding.len(),
             PeerResponse::StoreReport(report) => size_of::<u64>() * (report.shards.len() + report.incomplete.len()),
             PeerResponse::Delivered(counts) => size_of_val(&counts[..]),
             PeerResponse::Clients(found) => found.lines.len(),

@@ -55,6 +55,19 @@ const EXPLORED: &[Mutant] = &[
     Mutant::ReplaceOldCopy,
 ];
 
+/// The mutants that only the last phase of such a run exposes.
+const LASTING: &[Mutant] = &[
+    Mutant::TrustOneWayLinks,
+    Mutant::TrustBreakingLinks,
+    Mutant::PopForUnreachableNode,
+    Mutant::AbandonBlockedPop,
+    Mutant::SkipMessageRelay,
+];
+
+fn is_explored(mutant: &Mutant) -> bool {
+    EXPLORED.contains(mutant) || LASTING.contains(mutant)
+}
+
 /// Each mutant, and seeds that have exposed it. A search tries them first, so an outdated seed costs only time.
 const RECORDED: &[(Mutant, &[u64])] = &[
     (Mutant::AnswerBeforeDurable, &[0]),
@@ -145,6 +158,11 @@ const RECORDED: &[(Mutant, &[u64])] = &[
     (Mutant::IgnoreDivergedShard, &[3621]),
     (Mutant::IgnoreDivergedMetadata, &[34, 37]),
     (Mutant::ReplaceOldCopy, &[3570, 3083, 3770]),
+    (Mutant::TrustOneWayLinks, &[]),
+    (Mutant::TrustBreakingLinks, &[]),
+    (Mutant::PopForUnreachableNode, &[]),
+    (Mutant::AbandonBlockedPop, &[]),
+    (Mutant::SkipMessageRelay, &[]),
 ];
 
 /// A plan that exercises the mutated code. The seed determines the rest.
@@ -153,7 +171,7 @@ fn plan(mutant: Mutant, seed: u64) -> Plan {
         return plan;
     }
     match mutant {
-        _ if EXPLORED.contains(&mutant) => Plan::explore(seed),
+        _ if is_explored(&mutant) => Plan { has_lasting_faults: LASTING.contains(&mutant), ..Plan::explore(seed) },
         _ if Mutant::MOVING.contains(&mutant) => moving_plan(mutant, seed),
         Mutant::ReadAddedReplicaEarly | Mutant::IngestOverNewerWrite | Mutant::IngestActorMark => {
             moving_plan(mutant, seed)
@@ -481,7 +499,7 @@ pub fn run_mutant(mutant: Mutant, plan: Plan) -> Report {
 }
 
 /// The recorded seeds and those below `limit` that expose a mutant. A cluster that never heals counts only for the
-/// mutants of recovery.
+/// explored mutants.
 fn search(mutant: Mutant, recorded: &[u64], limit: u64) -> impl Iterator<Item = u64> {
     let all = recorded.iter().copied().chain((0..limit).filter(|seed| !recorded.contains(seed)));
     let seeds = number("KV_SIM_SEED").map_or_else(|| all.collect(), |seed| vec![seed]);
@@ -489,7 +507,7 @@ fn search(mutant: Mutant, recorded: &[u64], limit: u64) -> impl Iterator<Item = 
         let report = run_mutant(mutant, plan(mutant, *seed));
         trace(&report);
         let found = report.violations.first().map(|violation| violation.invariant);
-        let found = found.or(report.trouble.as_deref().filter(|_| EXPLORED.contains(&mutant)));
+        let found = found.or(report.trouble.as_deref().filter(|_| is_explored(&mutant)));
         found.inspect(|found| println!("{mutant:?} is caught on seed {seed}: {found}")).is_some()
     })
 }
@@ -504,7 +522,7 @@ fn commit_number() -> Option<usize> {
 #[test]
 fn a_slice_of_the_mutants_is_caught() {
     let mut mutants =
-        Vec::from_iter(RECORDED.iter().filter(|(mutant, _)| !RARE.contains(mutant) && !EXPLORED.contains(mutant)));
+        Vec::from_iter(RECORDED.iter().filter(|(mutant, _)| !RARE.contains(mutant) && !is_explored(mutant)));
     let first = commit_number().unwrap_or(0) % mutants.len();
     mutants.rotate_left(first);
     let started = Instant::now();
@@ -518,6 +536,13 @@ fn a_slice_of_the_mutants_is_caught() {
 #[test]
 fn exploration_catches_the_mutants_of_recovery() {
     for (mutant, recorded) in RECORDED.iter().filter(|(mutant, _)| EXPLORED.contains(mutant) && is_wanted(mutant)) {
+        check(*mutant, recorded).unwrap();
+    }
+}
+
+#[test]
+fn exploration_catches_the_mutants_of_lasting_faults() {
+    for (mutant, recorded) in RECORDED.iter().filter(|(mutant, _)| LASTING.contains(mutant) && is_wanted(mutant)) {
         check(*mutant, recorded).unwrap();
     }
 }

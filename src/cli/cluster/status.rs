@@ -1,12 +1,19 @@
 //! `kv-cli cluster status`: one node's view of membership, coordination and replication.
 
+use std::time::Duration;
+
 use clap::Args;
+use futures_util::future::join_all;
+use kv_client::Client;
+use kv_common::advice::drop_findings_of_running_nodes;
 use kv_common::advice::{advise, has_leader, primaries_per_partition};
 use kv_core::id::NodeId;
+use kv_core::recovery::BrokenLinks;
 use kv_core::sort::ColdSort;
 use kv_tooling::{CliError, Exit};
 use kv_wire::report::{ClusterReport, Inspect, Inspection, Liveness, MemberReport, ServiceReport};
 use serde_json::json;
+use tokio::time::timeout;
 
 use crate::connection::ConnectOptions;
 use crate::coord::znode::session;
@@ -42,13 +49,17 @@ impl Status {
             Some(node) => client.inspect(NodeId(node), Inspect::Cluster).await?,
             None => client.inspect_any(Inspect::Cluster).await?,
         };
-        let Inspection::Cluster(report) = shown else {
+        let Inspection::Cluster(mut report) = shown else {
             return Err(CliError::unexpected_response());
         };
         let doors =
             Listeners::ask(&client, report.members.iter().filter(|member| member.up).map(|member| member.node)).await;
         let impaired = impairments::ask(&client, [report.asked]).await;
-        let problems = recovery::problems(&client, Some(report.asked)).await;
+        let mut problems = recovery::problems(&client, Some(report.asked)).await;
+        let links = broken_links(&client, &report).await;
+        if let Some(problems) = &mut problems {
+            links.correct(problems);
+        }
         if output.is_json() {
             let mut document = json!(report);
             document["epoch"] = json!(report.epoch.to_string());
@@ -57,13 +68,29 @@ impl Status {
             document["recovery"] = json!(problems);
             output.json(&document);
         } else {
+            if problems.is_some() {
+                drop_findings_of_running_nodes(&mut report, &links);
+            }
             print(&report, &connection.as_arguments(None), output);
-            impairments::print(&impaired, &connection.as_arguments(None), output);
+            impairments::print(&impaired, &links, &connection.as_arguments(None), output);
             doors.print_expiring_certificates(&connection, output);
             recovery::print(problems.as_deref(), &connection.as_arguments(None), output);
         }
         Ok(Exit::Done)
     }
+}
+
+/// A node that the queried one cannot reach may still answer this client.
+async fn broken_links(client: &Client, report: &ClusterReport) -> BrokenLinks {
+    const TIMEOUT: Duration = Duration::from_secs(1);
+    let are_all_up = report.members.iter().all(|member| member.up);
+    let asked = report.members.iter().filter(|member| !are_all_up || member.node == report.asked);
+    let responses = join_all(asked.map(|member| timeout(TIMEOUT, client.inspect(member.node, Inspect::Status)))).await;
+    let statuses = responses.iter().filter_map(|response| match response {
+        Ok(Ok(Inspection::Status(status))) => Some(status),
+        _ => None,
+    });
+    impairments::broken_links(client, &Vec::from_iter(statuses)).await
 }
 
 fn print(report: &ClusterReport, cluster: &str, output: &mut Output) {

@@ -7,6 +7,7 @@ pub mod steps;
 
 use kv_coordination::registry::ALARMS;
 use kv_core::id::StoreId;
+use kv_core::recovery::BrokenLinks;
 use kv_core::ring::change::Standing;
 use kv_wire::report::{ClusterReport, Finding, StoreFate};
 
@@ -31,7 +32,7 @@ pub fn advise(finding: &Finding, report: &ClusterReport, cluster: &str) -> Advic
     match finding {
         Finding::NoOwner { partitions } => advice(
             format!("No primary is reachable for {}.", count(partitions, "partition")),
-            "Strict requests for them fail; fallbacks serve sloppy requests. Start the nodes that are down.",
+            "Strict requests for them fail; fallbacks serve sloppy requests. Start or reconnect their nodes.",
             status,
         ),
         Finding::LeaseOver => advice(
@@ -55,7 +56,7 @@ pub fn advise(finding: &Finding, report: &ClusterReport, cluster: &str) -> Advic
                 count(reached, "voter")
             ),
             if reached < needed {
-                "Cluster metadata cannot change; reads and sloppy writes continue. Start the voters that are down. \
+                "Cluster metadata cannot change; reads and sloppy writes continue. Start or reconnect the voters. \
                  If a majority is permanently lost, use `kv-server recover`: see docs/operations/recovery.md."
             } else {
                 "Cluster metadata cannot change until an election ends; reads and sloppy writes continue."
@@ -130,6 +131,16 @@ pub fn advise(finding: &Finding, report: &ClusterReport, cluster: &str) -> Advic
         ),
         Finding::Store { store, node, fate } => store_advice(*store, &node.to_string(), fate, cluster),
     }
+}
+
+/// Removes the findings that take a running node for one that is down. A recovery step names its links instead.
+pub fn drop_findings_of_running_nodes(report: &mut ClusterReport, links: &BrokenLinks) {
+    let are_all_running = report.members.iter().all(|member| member.up || links.is_running(member.node));
+    report.findings.retain(|finding| match finding {
+        Finding::NodeDown { node, .. } | Finding::NodeUnreached { node, .. } => !links.is_running(*node),
+        Finding::NoVoterToSpare { .. } => !are_all_running || report.members.iter().all(|member| member.up),
+        _ => true,
+    });
 }
 
 pub fn has_leader(report: &ClusterReport) -> bool {

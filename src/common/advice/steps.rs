@@ -27,6 +27,9 @@ fn instruction(step: &Step) -> String {
                 join(nodes, ", ")
             )
         }
+        Step::RepairNetwork { .. } => "check the firewalls, routes, DNS and MTU in that direction. These nodes are \
+                                       running, and `kv-cli status` shows their errors."
+            .into(),
         Step::SetVoters { .. } => "let another node vote:".into(),
         Step::RepairDisk { node } => {
             format!("free space on the disk of node {node}, or repair it and restart the node.")
@@ -53,6 +56,7 @@ fn instruction(step: &Step) -> String {
 fn command(step: &Step, cluster: &str) -> Option<String> {
     Some(match step {
         Step::Wait | Step::Start { .. } | Step::StartVoters { .. } | Step::RepairDisk { .. } => return None,
+        Step::RepairNetwork { .. } => return None,
         Step::SetVoters { nodes } => format!("kv-cli{cluster} cluster voters {}", join(nodes, " ")),
         Step::ReplaceDisk { .. } => "kv-server --config FILE --new-disk".into(),
         Step::UseSnapshot { .. } => "kv-server salvage --config FILE --snapshot".into(),

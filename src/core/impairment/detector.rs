@@ -3,9 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
+use super::connectivity::{LinkJudge, LinkReport};
 use super::hysteresis::Hysteresis;
 use super::round_trips::Baselines;
-use super::{Cause, HealthReport, Impairment, ROUND, Ranking, Slowness};
+use super::{Cause, Connectivity, HealthReport, Impairment, LinkFault, LinkSample, ROUND, Ranking, Slowness};
 use crate::id::StoreId;
 use crate::mutant;
 use crate::ring::Ring;
@@ -42,6 +43,8 @@ pub struct Measurements {
     pub loop_delay: Duration,
     /// The mean for each peer. `None` if it is unreachable.
     pub round_trips: BTreeMap<StoreId, Option<Duration>>,
+    /// Empty until all nodes can decode the resulting reports.
+    pub links: BTreeMap<StoreId, LinkSample>,
 }
 
 struct Received {
@@ -61,6 +64,7 @@ pub struct Detector {
     suspects_disk: bool,
     mark: Hysteresis,
     link_marks: BTreeMap<StoreId, Hysteresis>,
+    links: LinkJudge,
     impairment: Impairment,
 }
 
@@ -76,15 +80,22 @@ impl Detector {
             suspects_disk: false,
             mark: Hysteresis::default(),
             link_marks: BTreeMap::new(),
+            links: LinkJudge::default(),
             impairment: Impairment::default(),
         }
     }
 
-    pub fn on_report(&mut self, from: StoreId, report: HealthReport) {
+    pub fn on_report(&mut self, from: StoreId, mut report: HealthReport) {
+        if report.links.isolated.contains(&from) {
+            report.announced.connectivity = Connectivity::Isolated;
+        }
         self.reports.insert(from, Received { report, age_rounds: 0 });
     }
 
-    pub fn on_round(&mut self, measurements: Measurements, ring: &Ring) {
+    pub fn on_round(&mut self, mut measurements: Measurements, ring: &Ring) {
+        self.links.on_round(self.own, &mut measurements, &recent_reports(&self.reports).collect());
+        self.impairment.connectivity =
+            if self.links.is_isolated { Connectivity::Isolated } else { Connectivity::Trusted };
         self.late = self.baselines.find_late(&measurements.round_trips);
         self.recent.push_front(measurements);
         self.recent.truncate(RECENT_ROUNDS);
@@ -108,10 +119,27 @@ impl Detector {
         for (store, received) in &self.reports {
             ranking.set(*store, &received.report.announced);
         }
+        for &peer in &self.links.unreliable {
+            let announced = ranking.get(peer).cloned().unwrap_or_default();
+            if announced.connectivity == Connectivity::Trusted {
+                ranking.set(peer, &Impairment { connectivity: Connectivity::Unreliable, ..announced });
+            }
+        }
         ranking
     }
 
+    /// The faults that this node and its peers have seen, each with its observer and the link's other end.
+    pub fn link_faults(&self) -> Vec<(StoreId, StoreId, LinkFault)> {
+        let reported = self.witnesses().map(|(from, report)| (from, &report.links.faults));
+        let all = reported.chain([(self.own, &self.links.faults)]);
+        all.flat_map(|(from, faults)| faults.iter().map(move |(to, fault)| (from, *to, *fault))).collect()
+    }
+
     pub fn report(&self, announced: Impairment) -> HealthReport {
+        let announcements =
+            self.witnesses().map(|(from, report)| (from, &report.announced)).chain([(self.own, &announced)]);
+        let isolated = announcements.filter(|(_, announced)| announced.connectivity == Connectivity::Isolated);
+        let isolated = isolated.map(|(store, _)| store).collect();
         HealthReport {
             fsync: self.highest(|round| round.fsync),
             written_bytes: self.highest(|round| round.written_bytes),
@@ -121,6 +149,7 @@ impl Detector {
             suspects_disk: self.suspects_disk,
             verdict: self.verdict(),
             announced,
+            links: LinkReport { faults: self.links.faults.clone(), isolated },
         }
     }
 
@@ -170,7 +199,9 @@ impl Detector {
         for peer in &bad {
             self.link_marks.entry(*peer).or_default();
         }
-        self.link_marks.retain(|peer, _| self.recent[0].round_trips.contains_key(peer));
+        // A missing link to an isolated node is no reason to prefer a third one.
+        let isolated = BTreeSet::from_iter(self.witnesses().flat_map(|(_, report)| &report.links.isolated).copied());
+        self.link_marks.retain(|peer, _| self.recent[0].round_trips.contains_key(peer) && !isolated.contains(peer));
         for (peer, mark) in &mut self.link_marks {
             mark.record(bad.contains(peer));
         }
@@ -216,8 +247,7 @@ impl Detector {
     }
 
     fn witnesses(&self) -> impl Iterator<Item = (StoreId, &HealthReport)> {
-        let recent = self.reports.iter().filter(|(_, received)| received.age_rounds < RECENT_ROUNDS);
-        recent.map(|(store, received)| (*store, &received.report))
+        recent_reports(&self.reports)
     }
 
     fn is_confirmed(&self, agrees: impl Fn(&HealthReport) -> bool) -> bool {
@@ -237,6 +267,11 @@ impl Detector {
     fn highest<T: Ord + Default>(&self, measure: impl Fn(&Measurements) -> T) -> T {
         self.recent.iter().map(measure).max().unwrap_or_default()
     }
+}
+
+fn recent_reports(reports: &BTreeMap<StoreId, Received>) -> impl Iterator<Item = (StoreId, &HealthReport)> {
+    let recent = reports.iter().filter(|(_, received)| received.age_rounds < RECENT_ROUNDS);
+    recent.map(|(store, received)| (*store, &received.report))
 }
 
 fn exceeds(own: Duration, peer: Duration, floor: Duration) -> bool {

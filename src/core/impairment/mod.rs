@@ -5,11 +5,15 @@
 //! it can first finish the work that depends on its role, and all nodes that reach it soon agree.
 //!
 //! The announcements form a [`Ranking`]. It changes which node leads, orders a key or is asked first. It never changes
-//! a quorum, so a wrong or outdated ranking costs only time. A node that cannot announce anything is left to the
-//! failure detector of the links.
+//! a quorum, so a wrong or outdated ranking costs only time.
+//!
+//! A node behind a firewall or a flapping link may be unable to announce anything. Each node therefore also judges its
+//! own links, and ranks a peer behind a [`LinkFault`] low by itself.
 
+mod connectivity;
 mod detector;
 mod hysteresis;
+mod links;
 mod round_trips;
 #[cfg(test)]
 mod tests;
@@ -20,7 +24,10 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+pub use self::connectivity::Connectivity;
+use self::connectivity::LinkReport;
 pub use self::detector::{Detector, Measurements};
+pub use self::links::{LinkFault, LinkSample};
 use crate::id::{NodeId, StoreId};
 
 pub const ROUND: Duration = Duration::from_secs(1);
@@ -34,6 +41,9 @@ pub enum Fitness {
     BadLink,
     Cordoned,
     Slow,
+    /// See [`Connectivity`].
+    Unreliable,
+    Isolated,
 }
 
 impl Fitness {
@@ -95,11 +105,18 @@ pub struct Impairment {
     pub cordoned: bool,
     /// The other ends of its links that are cut or slow.
     pub bad_links: BTreeSet<NodeId>,
+    /// Released clients cannot decode it, so peers get it in another part of the report.
+    #[serde(skip)]
+    pub connectivity: Connectivity,
 }
 
 impl Impairment {
     pub fn fitness(&self) -> Fitness {
-        if self.slow.is_some() {
+        if self.connectivity == Connectivity::Isolated {
+            Fitness::Isolated
+        } else if self.connectivity == Connectivity::Unreliable {
+            Fitness::Unreliable
+        } else if self.slow.is_some() {
             Fitness::Slow
         } else if self.cordoned {
             Fitness::Cordoned
@@ -129,6 +146,12 @@ impl Ranking {
         self.get(store).map_or(Fitness::Healthy, Impairment::fitness)
     }
 
+    /// Orders the members of one replica set. Among equally fit ones, it prefers few bad links to the others.
+    pub fn rank_among(&self, store: StoreId, is_member: impl Fn(NodeId) -> bool) -> (Fitness, usize) {
+        let bad_links = self.get(store).into_iter().flat_map(|impairment| &impairment.bad_links);
+        (self.fitness(store), bad_links.filter(|peer| is_member(**peer)).count())
+    }
+
     #[inline]
     pub fn get(&self, store: StoreId) -> Option<&Impairment> {
         self.0.get(&store)
@@ -151,13 +174,16 @@ pub struct HealthReport {
     paused: Duration,
     /// The delay of its replies that the sender's own work explains.
     work_delay: Duration,
-    /// The peers whose round trips have grown far more than the others, and by how much. `None` if unreachable.
+    /// The peers whose round trips have grown far more than the others, and by how much. `None` if unreachable
+    /// or unreliable.
     late: BTreeMap<StoreId, Option<Duration>>,
     /// Asks idle receivers for an fsync to compare with.
     suspects_disk: bool,
     /// The sender's verdict on itself. It is not announced if too many other nodes are slow.
     verdict: Option<Slowness>,
     announced: Impairment,
+    #[serde(default, skip_serializing_if = "LinkReport::is_empty")]
+    links: LinkReport,
 }
 
 impl HealthReport {
@@ -166,8 +192,12 @@ impl HealthReport {
         self.verdict.is_some() || self.announced.fitness() != Fitness::Healthy
     }
 
+    fn trusts(&self, peer: StoreId) -> bool {
+        self.late.get(&peer) != Some(&None)
+    }
+
     /// The approximate size in bytes.
     pub fn weight(&self) -> usize {
-        size_of::<HealthReport>() + self.late.len() * size_of::<(StoreId, Duration)>()
+        size_of::<HealthReport>() + (self.late.len() + self.links.faults.len()) * size_of::<(StoreId, Duration)>()
     }
 }

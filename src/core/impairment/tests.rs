@@ -1,7 +1,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::{Cause, Detector, Measurements};
+use super::{Cause, Detector, Fitness, LinkSample, Measurements};
 use crate::fixture::{even, ring};
 use crate::id::StoreId;
 use crate::ring::Ring;
@@ -30,13 +30,21 @@ impl Cluster {
         cluster
     }
 
+    /// How one node ranks each node.
+    fn ranking(&self, node: u128) -> Vec<Fitness> {
+        let ranking = self.nodes[&node].ranking(self.nodes[&node].impairment());
+        self.nodes.keys().map(|node| ranking.fitness(StoreId(*node))).collect()
+    }
+
     /// Returns the announcements after the last round.
     fn run(&mut self, rounds: usize, fault: Fault) -> Vec<String> {
         let all = 1..=self.nodes.len() as u128;
         for node in (0..rounds).flat_map(|_| all.clone()) {
             let peers = all.clone().filter(|peer| *peer != node);
+            let working = LinkSample { has_incoming: true, ..LinkSample::default() };
+            let links = peers.clone().map(|peer| (StoreId(peer), working)).collect();
             let round_trips = peers.map(|peer| (StoreId(peer), Some(2 * MS))).collect();
-            let mut round = Measurements { fsync: Some(2 * MS), round_trips, ..Measurements::default() };
+            let mut round = Measurements { fsync: Some(2 * MS), round_trips, links, ..Measurements::default() };
             fault(node, &mut round);
             let detector = self.nodes.get_mut(&node).unwrap();
             detector.on_round(round.clone(), &self.ring);
@@ -68,6 +76,7 @@ fn set_links(node: u128, round: &mut Measurements, last: u128, ms: Option<u32>) 
     for (peer, round_trip) in &mut round.round_trips {
         if node.min(peer.0) == 1 && node.max(peer.0) <= last {
             *round_trip = ms.map(|ms| ms * MS);
+            round.links.get_mut(peer).unwrap().has_incoming = ms.is_some();
         }
     }
 }
@@ -179,4 +188,59 @@ fn only_a_minority_is_marked_and_a_recovered_node_makes_room() {
     let mut cluster = Cluster::warmed_up(3);
     assert_eq!(cluster.run(10, both), ["1 disk"]);
     assert_eq!(cluster.run(8, second_is_starved), ["2 process"]);
+}
+
+/// `is_blocked` says whether one node cannot connect to another.
+fn block(node: u128, round: &mut Measurements, is_blocked: fn(u128, u128) -> bool) {
+    for (peer, sample) in &mut round.links {
+        sample.has_incoming = !is_blocked(peer.0, node);
+        if is_blocked(node, peer.0) {
+            round.round_trips.insert(*peer, None);
+        }
+    }
+}
+
+#[test]
+fn one_way_links_demote_only_the_nodes_outside_the_majority() {
+    use Fitness::{BadLink, Healthy, Isolated, Unreliable};
+    let rows: [(Fault, Fitness, [Fitness; 3]); 3] = [
+        (|node, round| block(node, round, |_, to| to == 1), Isolated, [Isolated, Healthy, Healthy]),
+        (|node, round| block(node, round, |from, _| from == 1), Isolated, [Unreliable, Healthy, Healthy]),
+        (|node, round| block(node, round, |from, to| (from, to) == (1, 2)), BadLink, [Unreliable, BadLink, Healthy]),
+    ];
+    for (fault, of_itself, at_second) in rows {
+        let mut cluster = Cluster::warmed_up(3);
+        for rounds in [12, 100] {
+            cluster.run(rounds, fault);
+            assert_eq!(cluster.ranking(1)[0], of_itself);
+            assert_eq!(cluster.ranking(2), at_second);
+        }
+        cluster.run(25, healthy);
+        assert_eq!(cluster.ranking(2), [Healthy; 3]);
+    }
+}
+
+#[test]
+fn a_node_with_one_link_leaves_the_others_unmarked() {
+    let mut cluster = Cluster::warmed_up(5);
+    cluster.run(12, |node, round| set_links(node, round, 4, None));
+    assert_eq!(cluster.ranking(5)[0], Fitness::Isolated);
+    assert_eq!(cluster.ranking(5)[1..], [Fitness::Healthy; 4]);
+}
+
+#[test]
+fn a_link_that_breaks_twice_must_be_stable_before_it_is_trusted() {
+    let breaks: Fault = |node, round| {
+        for (peer, sample) in &mut round.links {
+            sample.breaks = u32::from(node.min(peer.0) == 1);
+        }
+    };
+    let mut cluster = Cluster::warmed_up(3);
+    for (stable_rounds, expected) in [(40, Fitness::Healthy), (15, Fitness::Healthy), (25, Fitness::Isolated)] {
+        cluster.run(1, breaks);
+        cluster.run(stable_rounds, healthy);
+        assert_eq!(cluster.ranking(2), [expected, Fitness::Healthy, Fitness::Healthy]);
+    }
+    cluster.run(10, healthy);
+    assert_eq!(cluster.ranking(2), [Fitness::Healthy; 3]);
 }

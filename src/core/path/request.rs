@@ -139,9 +139,10 @@ impl Path {
         let is_willing = |store: &StoreId| refusal_by(*store).is_none() && !node.is_drained(*store);
         let mut primary = candidates.find(is_willing);
         if !node.ranking().is_empty() {
+            let is_primary = |node| primaries.iter().any(|store| ring.node_of(*store) == node);
             let fitness = |store: &StoreId| match needs.is_zonal {
-                true => node.ranking().fitness(*store).within_zone(),
-                false => node.ranking().fitness(*store),
+                true => (node.ranking().fitness(*store).within_zone(), 0),
+                false => node.ranking().rank_among(*store, is_primary),
             };
             primary = live().filter(is_willing).min_by_key(fitness).or(primary);
         }

@@ -11,6 +11,7 @@
 
 mod copies;
 mod inventory;
+mod links;
 mod losses;
 mod problems;
 mod step;
@@ -19,6 +20,7 @@ mod tests;
 
 pub use self::copies::{Copies, CopyState, Obstacle, Replica, ReplicaSet, SetId, ShardId};
 pub use self::inventory::{Availability, Inventory, StoreFacts, StoreReport};
+pub use self::links::BrokenLinks;
 pub use self::losses::Losses;
 pub use self::problems::{Circumstances, DamageReport, problems};
 pub use self::step::{Problem, Step};

@@ -29,6 +29,8 @@ pub enum Step {
     Start { node: NodeId },
     /// Start at least `needed` of these voters.
     StartVoters { nodes: Vec<NodeId>, needed: u32 },
+    /// Let the nodes `from` connect to the nodes `to`. All of them are running.
+    RepairNetwork { from: Vec<NodeId>, to: Vec<NodeId> },
     /// `kv-cli cluster voters`.
     SetVoters { nodes: Vec<NodeId> },
     /// Repair the disk or free space on it, and restart the node.

@@ -36,14 +36,16 @@ pub async fn session(backend: web::Data<Backend>, Authenticated(caller): Authent
 
 pub async fn cluster(backend: web::Data<Backend>, Authenticated(caller): Authenticated) -> HttpResult {
     let node = backend.with_node(NodeHandle::clone)?;
-    let Inspection::Cluster(report) = node.show(&caller, Inspect::Cluster).await? else {
+    let Inspection::Cluster(mut report) = node.show(&caller, Inspect::Cluster).await? else {
         return Err(unexpected_answer());
     };
     let mut document = json!(report);
     document["epoch"] = report.epoch.to_string().into();
     let options = problems::cli_options(&node);
+    let links = node.broken_links();
+    kv_common::advice::drop_findings_of_running_nodes(&mut report, &links);
     let mut problems = problems::of_cluster(&report, &options);
-    if report.session.is_some_and(|session| session.connected) {
+    if report.session.is_some_and(|session| session.connected) || links.is_running(report.asked) {
         problems.extend(problems::of_recovery(&node, &options).await);
     }
     document["problems"] = json!(problems);

@@ -67,6 +67,7 @@ pub async fn of_recovery(node: &NodeHandle, options: &str) -> Vec<Problem> {
         let severity = match problem.step {
             Step::AcceptLoss => Severity::Critical,
             Step::ReplaceDisk { .. } | Step::SetVoters { .. } | Step::Dismiss { .. } => Severity::Warning,
+            Step::RepairNetwork { .. } => Severity::Warning,
             _ => return None,
         };
         let Advice { summary, details, commands } = steps::advise(&problem, options);
@@ -94,7 +95,8 @@ pub fn of_node(sample: &Sample, options: &str) -> impl Iterator<Item = Problem> 
 pub fn of_impairments(node: &NodeHandle, options: &str) -> impl Iterator<Item = Problem> {
     let warning =
         |Advice { summary, details, commands }| Problem { severity: Severity::Warning, summary, details, commands };
-    impairments::advise(&node.impaired_nodes(), options).into_iter().map(warning)
+    let flapping = impairments::advise_on_flapping(&node.broken_links());
+    impairments::advise(&node.impaired_nodes(), options).into_iter().chain(flapping).map(warning)
 }
 
 pub fn of_shards(shards: &[ShardReport], options: &str) -> Vec<Problem> {

@@ -7,8 +7,10 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
 use arc_swap::ArcSwap;
-use kv_core::id::StoreId;
-use kv_core::impairment::{HealthReport, ImpairedNodes, Ranking};
+use kv_core::id::{NodeId, Start, StoreId};
+use kv_core::impairment::{Connectivity, Fitness, HealthReport, ImpairedNodes, Impairment, Ranking};
+use kv_core::recovery::BrokenLinks;
+use kv_core::sync::lock;
 
 pub(crate) use self::monitor::Monitor;
 pub(crate) use self::pauses::measure_pauses;
@@ -19,6 +21,7 @@ pub(crate) struct SharedImpairments {
     /// Each peer's latest report, until the monitor takes it.
     pub inbox: Mutex<BTreeMap<StoreId, HealthReport>>,
     ranking: ArcSwap<Ranking>,
+    broken_links: Mutex<BrokenLinks>,
 }
 
 impl SharedImpairments {
@@ -38,10 +41,37 @@ impl NodeHandle {
     pub fn impaired_nodes(&self) -> ImpairedNodes {
         let ranking = self.ranking();
         let view = self.ring.load();
-        view.ring
-            .members()
-            .iter()
-            .filter_map(|member| Some((member.node, ranking.get(member.store)?.clone())))
-            .collect()
+        let impaired = view.ring.members().iter().filter_map(|member| {
+            let shown = Impairment { connectivity: Connectivity::Trusted, ..ranking.get(member.store)?.clone() };
+            (shown.fitness() != Fitness::Healthy).then_some((member.node, shown))
+        });
+        impaired.collect()
+    }
+
+    /// The nodes that a client should ask last. A node without a majority cannot judge the others.
+    pub(crate) fn avoided_nodes(&self) -> Vec<NodeId> {
+        if self.is_isolated() || self.is_cut_off() {
+            return vec![self.config.node.id];
+        }
+        let reachable = self.inner.health.load();
+        let is_avoided = |store| {
+            self.inner.impairments.is_avoided(store) || store != self.start.store && !reachable.contains(&store)
+        };
+        let view = self.ring.load();
+        view.ring.members().iter().filter(|member| is_avoided(member.store)).map(|member| member.node).collect()
+    }
+
+    pub(crate) fn is_isolated(&self) -> bool {
+        self.ranking().fitness(self.start.store) == Fitness::Isolated
+    }
+
+    #[doc(hidden)]
+    pub fn broken_links(&self) -> BrokenLinks {
+        lock(&self.inner.impairments.broken_links).clone()
+    }
+
+    #[doc(hidden)]
+    pub fn on_peer_handshake(&self, peer: Start) {
+        self.stats.links.on_handshake(peer);
     }
 }

@@ -9,6 +9,7 @@ use kv_coordination::nookeeper::Nookeeper;
 use kv_core::id::{NodeId, StoreId};
 use kv_core::impairment::{Detector, Fitness, Impairment, ROUND, Ranking};
 use kv_core::mutant;
+use kv_core::recovery::BrokenLinks;
 use kv_core::sync::lock;
 use kv_storage::{Batch, Space};
 use kv_wire::peer::{PeerMessage, PeerRequest};
@@ -27,6 +28,8 @@ const TIMER_RESOLUTION: Duration = Duration::from_millis(2);
 const NEIGHBOURS_PER_SIDE: usize = 2;
 /// A group commit that takes this long counts as an fsync. A shorter one may only be large.
 const HUNG_WRITE: Duration = Duration::from_secs(2);
+/// The coordination leader resigns after this many rounds without trusted links to a majority of the voters.
+const DISCONNECTED_ROUNDS_MAX: u32 = 5;
 /// In [`Space::Meta`]. It is only ever removed.
 const PROBE_KEY: &[u8] = b"fsync-probe";
 
@@ -40,6 +43,7 @@ pub(crate) struct Monitor {
     /// What the Coordinators were last sent.
     applied: RankingChanged,
     copied_bytes: u64,
+    disconnected_rounds: u32,
 }
 
 impl Monitor {
@@ -52,6 +56,7 @@ impl Monitor {
             informed: BTreeSet::new(),
             applied: RankingChanged::default(),
             copied_bytes: 0,
+            disconnected_rounds: 0,
         }
     }
 
@@ -80,7 +85,14 @@ impl Monitor {
         let reachable = node.inner.health.load();
         let members = view.ring.members().iter().filter(|member| member.node != NodeId::NONE);
         let peers = members.map(|member| member.store).filter(|store| *store != node.start.store);
-        let mut measurements = node.stats.delays.take(peers, &reachable);
+        let mut measurements = node.stats.delays.take(peers.clone(), &reachable);
+        let links = node.stats.links.take(peers);
+        if node.redis.gate.allows(Feature::Version8) {
+            measurements.links = links;
+        }
+        for store in self.nookeeper.iter().flat_map(Nookeeper::unreachable_stores) {
+            measurements.links.entry(store).and_modify(|sample| sample.lacks_coordination_link = true);
+        }
         measurements.loop_delay = loop_delay;
         measurements.fsync = measurements.fsync.max(Some(disk.delay()).filter(|delay| *delay >= HUNG_WRITE));
         let counters = [Counter::TransferBytes, Counter::DrainSentBytes, Counter::ExchangeBytes];
@@ -88,6 +100,17 @@ impl Monitor {
             + node.stats.copying.snapshot_bytes_sent();
         measurements.copied_bytes += copied_bytes - std::mem::replace(&mut self.copied_bytes, copied_bytes);
         self.detector.on_round(measurements, &view.ring);
+        self.disconnected_rounds = if self.reaches_voters() { 0 } else { self.disconnected_rounds.saturating_add(1) };
+
+        let mut broken = BrokenLinks::default();
+        for (observer, peer, fault) in self.detector.link_faults() {
+            broken.add(view.ring.node_of(observer), view.ring.node_of(peer), fault);
+            if observer == node.start.store {
+                // The other end may not see the fault.
+                self.informed.remove(&peer);
+            }
+        }
+        *lock(&node.inner.impairments.broken_links) = broken;
 
         if self.detector.needs_fsync() && gate.is_open() && disk.waiting_bytes() == 0 {
             let mut batch = Batch::default();
@@ -147,18 +170,29 @@ impl Monitor {
         }
     }
 
+    fn reaches_voters(&self) -> bool {
+        let Some(nookeeper) = &self.nookeeper else { return true };
+        let ranking = self.services.node.ranking();
+        let is_trusted = |store| self.services.is_reachable(0, store) && ranking.fitness(store) != Fitness::Unreliable;
+        let voters = nookeeper.voters();
+        2 * voters.keys().filter(|voter| is_trusted(voter.store)).count() > voters.len()
+    }
+
     /// The Raft replica leaves the leadership to a fitter voter, unless that election would need this node's slow vote.
+    /// It also does so if the voters hear its heartbeats, but cannot send it requests or receive large appends.
     fn steer_coordination_service(&self, ranking: &Ranking) {
         let Some(nookeeper) = &self.nookeeper else { return };
-        let own = ranking.fitness(self.services.store());
+        let own = self.services.store();
         let has_successor = || {
-            let voters = nookeeper.status().voters;
+            let voters = nookeeper.voters();
+            let rank = |store| ranking.rank_among(store, |node| voters.values().any(|voter| voter.node == node.0));
             let reachable = voters.keys().filter(|voter| self.services.is_reachable(0, voter.store));
-            let mut fitnesses = reachable.map(|voter| ranking.fitness(voter.store));
-            2 * fitnesses.clone().filter(|fitness| *fitness != Fitness::Slow).count() > voters.len()
-                && fitnesses.any(|fitness| fitness < own)
+            let mut ranks = reachable.map(|voter| rank(voter.store));
+            2 * ranks.clone().filter(|(fitness, _)| *fitness != Fitness::Slow).count() > voters.len()
+                && ranks.any(|other| other < rank(own))
         };
-        nookeeper.avoid_leadership(own != Fitness::Healthy && has_successor());
+        let is_disconnected = self.disconnected_rounds >= DISCONNECTED_ROUNDS_MAX;
+        nookeeper.avoid_leadership(is_disconnected || ranking.fitness(own) != Fitness::Healthy && has_successor());
     }
 }
 
@@ -171,7 +205,9 @@ fn neighbours(own: StoreId, peers: &[StoreId]) -> impl Iterator<Item = &StoreId>
 
 fn log_change(own: &Impairment) {
     const EFFECT: &str = "other nodes take over its leaderships and order its keys";
-    if let Some(slowness) = own.slow {
+    if own.fitness() == Fitness::Isolated {
+        log::warn!("this node's links to most nodes are one-way, cut or keep breaking; {EFFECT}");
+    } else if let Some(slowness) = own.slow {
         log::warn!("this node is slow: {slowness}; {EFFECT}");
     } else if own.cordoned {
         log::info!("this node is cordoned; {EFFECT}");

@@ -67,7 +67,7 @@ pub async fn serve_peer(
         outbox: outbox.clone(),
         silence,
         drain_confirmed: Notify::new(),
-        requests: PeerServer::new(node.clone(), from, outbox.clone()),
+        requests: PeerServer::new(node.clone(), arbiter, from, outbox.clone()),
     };
     node.redis.waiters.wake_all();
     let result = tokio::select! {
@@ -109,6 +109,7 @@ impl Inbound {
         let sink: Arc<dyn ReplicaSink> = Arc::new(LinkSink { outbox: self.outbox.clone(), from: self.from });
         let answers: Arc<dyn Answers> = Arc::new(LinkAnswers(self.outbox.clone()));
         let mut frames = vec![];
+        let mut working = None;
         // Postponing a timer is much cheaper than starting one.
         let mut silence = pin!(sleep(self.silence));
         loop {
@@ -136,6 +137,8 @@ impl Inbound {
                 for message in messages {
                     match message? {
                         ToReplica::Ping(ping) => {
+                            // The peer sends no ping until its MTU probe has returned.
+                            working.get_or_insert_with(|| self.node.stats.links.on_incoming(self.from));
                             self.requests.on_ping();
                             let pong = heartbeat::answer(ping, self.node.env.own_wall_ms());
                             let _ = self.outbox.push(ToCoordinator::Pong(pong));

@@ -21,14 +21,15 @@ use crate::runtime::tasks;
 #[derive(Clone)]
 pub(crate) struct PeerServer {
     node: NodeHandle,
+    arbiter: usize,
     link: LinkId,
     outbox: Arc<Outbox<ToCoordinator>>,
     long_turn: Arc<Mutex<()>>,
 }
 
 impl PeerServer {
-    pub fn new(node: NodeHandle, from: StoreId, outbox: Arc<Outbox<ToCoordinator>>) -> PeerServer {
-        PeerServer { link: node.redis.broker.filter.on_link(from), node, outbox, long_turn: Arc::default() }
+    pub fn new(node: NodeHandle, arbiter: usize, from: StoreId, outbox: Arc<Outbox<ToCoordinator>>) -> PeerServer {
+        PeerServer { link: node.redis.broker.filter.on_link(from), node, arbiter, outbox, long_turn: Arc::default() }
     }
 
     pub fn on_ping(&self) {
@@ -70,6 +71,11 @@ impl PeerServer {
             PeerRequest::Messages(batch) => {
                 node.receive_messages(*batch, move |counts| respond(PeerResponse::Delivered(counts)))
             }
+            PeerRequest::RelayMessages { to, batch } => {
+                let arbiter = self.arbiter;
+                self.spawn(async move |node| respond(node.relay_messages(arbiter, to, batch).await));
+            }
+            PeerRequest::Echo(padding) => respond(PeerResponse::Echo(padding)),
             PeerRequest::Topics { kind, names } => {
                 respond(PeerResponse::Topics(redis.broker.topics(kind, names.as_deref())))
             }

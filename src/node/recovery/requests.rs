@@ -22,7 +22,8 @@ impl NodeHandle {
     #[boxed]
     pub async fn problems(&self) -> Vec<Problem> {
         let read = async { read_circumstances(&**self.gateway.shared_session().load_full()?).await.ok() };
-        match timeout(STATUS_TIMEOUT.min(self.config.node.timing.request_timeout() / 2), read).await {
+        let mut problems = match timeout(STATUS_TIMEOUT.min(self.config.node.timing.request_timeout() / 2), read).await
+        {
             Ok(Some((view, circumstances))) => {
                 problems(&self.survey_copies(view.inventory(), None).await, &circumstances)
             }
@@ -31,7 +32,9 @@ impl NodeHandle {
                     matches!(self.gateway.service(), Some(ServiceReport::Nookeeper(service)) if service.changing);
                 problems(&self.copies().await, &Circumstances { are_voters_changing, ..Circumstances::default() })
             }
-        }
+        };
+        self.broken_links().correct(&mut problems);
+        problems
     }
 
     /// Includes what the staged actions would leave without a copy.

@@ -2,7 +2,7 @@
 //!
 //! Each peer has a queue, and one batch of it in flight, so a burst of messages cannot fill the link. A batch is sent
 //! again until it is acknowledged. Messages that exceed the queue's limits are discarded, and the peer's
-//! [receiver](super::receiver) notices that from the numbers.
+//! [receiver](super::receiver) notices that from the numbers. Without a link, a batch goes through a third node.
 //!
 //! No message is skipped while an earlier one is in flight, which could reach a new subscriber that then misses it.
 
@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kv_core::id::{Epoch, NodeId, StoreId};
+use kv_core::mutant;
 use kv_core::sync::lock;
 use kv_wire::peer::{PeerRequest, PeerResponse, TopicKind};
 use kv_wire::publication::{MessageBatch, Position, Publication, Source};
@@ -134,6 +135,7 @@ struct Sender {
 
 impl Sender {
     async fn run(self) {
+        let mut failures = 0;
         while self.has_work() {
             let Some(batch) = self.next_batch() else {
                 if !lock(&self.queue).is_idle() {
@@ -142,10 +144,11 @@ impl Sender {
                 continue;
             };
             let (end, numbers) = (batch.end, batch.numbers.clone());
-            if let Some(counts) = self.send(batch).await {
+            if let Some(counts) = self.send(batch, failures).await {
                 lock(&self.queue).on_acknowledged(end, numbers.into_iter().zip(counts));
             } else {
                 lock(&self.queue).on_failure(self.node.env.wall_ms());
+                failures += 1;
                 let has_publisher = Arc::strong_count(&self.queue) > 1;
                 if !has_publisher || !is_peer(&self.node, self.peer) {
                     return;
@@ -167,12 +170,27 @@ impl Sender {
         queue.next_batch(self.source, filters.of(self.peer, self.node.env.boot_time()), batch_bytes_max(&self.node))
     }
 
-    async fn send(&self, batch: MessageBatch) -> Option<Vec<u64>> {
-        let request = PeerRequest::Messages(Box::new(batch));
-        match self.node.request_peers(self.arbiter, Some(vec![self.peer]), request, SEND_TIMEOUT).await.pop()? {
-            PeerResponse::Delivered(counts) => Some(counts),
-            _ => None,
+    async fn send(&self, batch: MessageBatch, failures: usize) -> Option<Vec<u64>> {
+        let batch = Box::new(batch);
+        let Some(relay) = self.choose_relay(failures) else {
+            return self.node.send_messages(self.arbiter, self.peer, PeerRequest::Messages(batch)).await;
+        };
+        let send =
+            |batch| self.node.send_messages(self.arbiter, relay, PeerRequest::RelayMessages { to: self.peer, batch });
+        // Most unreachable peers are down, and the batch may be large.
+        if failures > 0 {
+            send(None).await?;
         }
+        send(Some(batch)).await
+    }
+
+    /// Each failure moves on to the next node. `None` if the direct link works, or no other does.
+    fn choose_relay(&self, failures: usize) -> Option<StoreId> {
+        let reachable = self.node.peer_caller(self.arbiter).health.load();
+        if reachable.binary_search(&self.peer).is_ok() || mutant!(SkipMessageRelay) {
+            return None;
+        }
+        reachable.get(failures.checked_rem(reachable.len())?).copied()
     }
 }
 
@@ -201,6 +219,28 @@ impl ClientPublishers {
 }
 
 impl NodeHandle {
+    async fn send_messages(&self, arbiter: usize, to: StoreId, request: PeerRequest) -> Option<Vec<u64>> {
+        match self.request_peers(arbiter, Some(vec![to]), request, SEND_TIMEOUT).await.pop()? {
+            PeerResponse::Delivered(counts) => Some(counts),
+            _ => None,
+        }
+    }
+
+    /// Serves [`PeerRequest::RelayMessages`]. The batch keeps its numbers, so its receiver skips a second copy.
+    pub(crate) async fn relay_messages(
+        &self,
+        arbiter: usize,
+        to: StoreId,
+        batch: Option<Box<MessageBatch>>,
+    ) -> PeerResponse {
+        let counts = match batch {
+            _ if !self.peer_caller(arbiter).health.load().contains(&to) => None,
+            Some(batch) => self.send_messages(arbiter, to, PeerRequest::Messages(batch)).await,
+            None => Some(vec![]),
+        };
+        counts.map_or(PeerResponse::Unreachable, PeerResponse::Delivered)
+    }
+
     /// Returns the number of receivers in the cluster. Messages that one arbiter publishes arrive in order.
     #[doc(hidden)]
     pub async fn publish(&self, arbiter: usize, kind: TopicKind, channel: Bytes, payload: Bytes) -> u64 {

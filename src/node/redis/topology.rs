@@ -22,6 +22,7 @@ use tokio::time::timeout;
 
 use super::broker::SWITCH_CHANNEL;
 use super::peer_queue::RETENTION;
+use super::publisher::peers;
 use crate::NodeHandle;
 use crate::runtime::env::{Moment, now};
 use crate::runtime::tasks;
@@ -101,7 +102,7 @@ impl NodeHandle {
         tasks::spawn(async move {
             let mut cut_off_for = Duration::ZERO;
             while timeout(POLL_INTERVAL, stop.changed()).await.is_err() {
-                if handle.is_cut_off() {
+                if handle.is_cut_off() || handle.is_isolated() && handle.stats.links.lacks_incoming(&peers(&handle)) {
                     cut_off_for += POLL_INTERVAL;
                     handle.disconnect_subscribers_if_due(cut_off_for);
                 } else {
@@ -198,7 +199,7 @@ impl NodeHandle {
         (discovery.is_cluster_mode() || lock(&discovery.state).is_used) && self.is_cut_off()
     }
 
-    fn is_cut_off(&self) -> bool {
+    pub(crate) fn is_cut_off(&self) -> bool {
         let reached = self.inner.health.load();
         !self.ring.load().can_serve_default(|store| *store == self.start.store || reached.contains(store))
     }
@@ -207,7 +208,9 @@ impl NodeHandle {
     /// discard its messages. Called at each poll, with the sum of the intervals since the node was cut off.
     fn disconnect_subscribers_if_due(&self, cut_off_for: Duration) {
         let is_interval_over = cut_off_for.as_millis().is_multiple_of(REDIRECT_INTERVAL.as_millis());
-        if cut_off_for == RETENTION || is_interval_over && self.redirects_clients() {
+        // The other nodes may be down, and a new subscriber then misses nothing. An isolated node knows that they run.
+        let is_repeated = self.is_isolated() && cut_off_for.as_millis().is_multiple_of(RETENTION.as_millis());
+        if cut_off_for == RETENTION || is_repeated || is_interval_over && self.redirects_clients() {
             self.redis.broker.disconnect_all("this node is cut off from the majority, so it misses published messages");
         }
     }

@@ -3,6 +3,7 @@
 mod copying;
 mod delays;
 mod histogram;
+mod links;
 mod names;
 #[doc(hidden)]
 pub mod storage;
@@ -67,6 +68,7 @@ pub struct Stats {
     #[doc(hidden)]
     pub traffic: Traffic,
     pub(crate) delays: delays::DelayMeter,
+    pub(crate) links: links::LinkMeter,
     pub(crate) zones: zones::ZoneGauges,
     #[doc(hidden)]
     pub workload: Workload,
@@ -86,6 +88,7 @@ impl Default for Stats {
             requests: (0..2 * Outcome::ALL.len()).map(|_| AtomicU64::new(0)).collect(),
             storage: Default::default(),
             delays: Default::default(),
+            links: Default::default(),
             copying: Default::default(),
             peer_requests: AtomicU64::new(0),
             peer_pings: AtomicU64::new(0),

@@ -44,6 +44,8 @@ impl ClientRequest {
             | ClientRequest::Shards
             | ClientRequest::ShardPlan
             | ClientRequest::Problems
+            | ClientRequest::AvoidedNodes
+            | ClientRequest::BrokenLinks
             | ClientRequest::Losses
             | ClientRequest::AcceptLoss(_) => None,
             ClientRequest::Restore(page) => {
@@ -81,6 +83,8 @@ impl ClientResponse {
             | ClientResponse::Shards(_)
             | ClientResponse::ShardMoves(_)
             | ClientResponse::Problems(_)
+            | ClientResponse::AvoidedNodes(_)
+            | ClientResponse::BrokenLinks(_)
             | ClientResponse::Losses(_) => unreachable!("no released request has this response"),
         };
         BackupAnswer::Page(Objects { next: Some(cursor), ..Objects::default() })

@@ -44,6 +44,9 @@
 //! With these, the steps that status names do not lead to a healthy cluster: RefuseCutStore, IgnoreAcceptedLoss,
 //! DiscardDamagedReplica, IgnoreDivergedShard, IgnoreDivergedMetadata, ReplaceOldCopy.
 //!
+//! With these, a healthy majority makes no progress or loses a job while other faults last: TrustOneWayLinks,
+//! TrustBreakingLinks, PopForUnreachableNode, AbandonBlockedPop, SkipMessageRelay.
+//!
 //! Four more mutants affect only the coordination service and are caught by `tests/simulation/nookeeper`:
 //! SessionExpiryByLocalClock, LearnerReadAsCurrent, WipedVoterVotesAgain, RolledBackVoterTakesPart.
 //!

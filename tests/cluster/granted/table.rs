@@ -228,7 +228,7 @@ fn native() -> Vec<(Takes, ToNode)> {
     ]
 }
 
-fn extensions() -> [(Takes, ClientRequest); 11] {
+fn extensions() -> [(Takes, ClientRequest); 13] {
     [
         (LOGIN, ClientRequest::Capabilities),
         (LOGIN, ClientRequest::Impaired),
@@ -236,6 +236,8 @@ fn extensions() -> [(Takes, ClientRequest); 11] {
         (WATCH, ClientRequest::Shards),
         (PROGRESS, ClientRequest::ShardPlan),
         (WATCH, ClientRequest::Problems),
+        (LOGIN, ClientRequest::AvoidedNodes),
+        (WATCH, ClientRequest::BrokenLinks),
         (PROGRESS, ClientRequest::Losses),
         (ADMIN, ClientRequest::AcceptLoss(Default::default())),
         (WATCH, ClientRequest::Workload),

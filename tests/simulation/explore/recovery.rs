@@ -188,7 +188,7 @@ impl Recovery {
         let is_removing = |node: &NodeId| desk.dead.borrow().contains(node);
         let problem = status.problems.iter().find(|problem| match &problem.step {
             Step::Start { node } => !is_removing(node),
-            step => *step != Step::Wait,
+            step => !matches!(step, Step::Wait | Step::RepairNetwork { .. }),
         })?;
         let mut step =
             problem.if_lost.as_ref().filter(|_| self.is_lost(problem, status)).unwrap_or(&problem.step).clone();

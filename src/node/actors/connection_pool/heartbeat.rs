@@ -19,6 +19,7 @@ use tokio::time::{sleep, sleep_until};
 
 use super::link::Dialer;
 use super::messages::LinkEvent;
+use super::mtu_probe::{self, PINGS_PER_PROBE};
 use crate::peers::outbox::Outbox;
 use crate::runtime::env::{Moment, now};
 
@@ -96,16 +97,22 @@ impl LastSeen {
 
 impl Dialer {
     /// Sends pings and reports when the peer falls silent or recovers. Returns after `peer_timeout_ms` of silence.
-    pub(super) async fn heartbeat(&self, outbox: &Outbox<ToReplica>) -> io::Error {
+    pub(super) async fn heartbeat(&self, outbox: &Outbox<ToReplica>, version: u16) -> io::Error {
         let timing = &self.parts.config.node.timing;
         let (interval, limit) =
             (Duration::from_millis(timing.ping_interval_ms), Duration::from_millis(timing.peer_timeout_ms));
         let (mut silence, mut is_silent) = (Silence::default(), false);
+        let mut pings = 0;
         loop {
             let sent_ms = self.beat();
             // If the outbox is full, the replies to its messages serve as heartbeats.
             let _ = outbox.push(ToReplica::Ping(sent_ms));
             self.parts.stats.count_ping();
+            pings += u32::from(!silence.is_overdue);
+            if pings == PINGS_PER_PROBE {
+                pings = 0;
+                let _ = outbox.push_batch(Vec::from_iter(mtu_probe::message(version)));
+            }
             let pause = if silence.is_overdue { interval / OVERDUE_CHECKS } else { interval };
             sleep(pause).await;
             let silent = silence.check(self.last_seen.at(), self.last_seen.ago(self.started), pause);

@@ -17,7 +17,7 @@ use kv_wire::dial::dial;
 use kv_wire::handshake::{Hello, Role, Welcome};
 use kv_wire::message::{ReplicaError, ToCoordinator, ToReplica};
 use kv_wire::net::Stream;
-use kv_wire::peer::{PeerMessage, PeerRequest, RepairRequest};
+use kv_wire::peer::{PeerMessage, PeerReply, PeerRequest, PeerResponse, RepairRequest};
 use rand::Rng;
 use rand::rngs::StdRng;
 use tokio::io::{ReadHalf, WriteHalf, split};
@@ -26,7 +26,7 @@ use tokio::time::timeout;
 
 use super::heartbeat::LastSeen;
 use super::messages::LinkEvent;
-use super::{LinkReader, PoolParts, Routes};
+use super::{LinkReader, PoolParts, Routes, mtu_probe};
 use crate::peers::outbox::{Order, Outbox, Weigh};
 use crate::peers::stores::{Origin, StoreEvent};
 use crate::redis::RedisState;
@@ -49,11 +49,11 @@ pub(super) struct Dialer {
     pub rng: StdRng,
 }
 
-struct Wire {
-    reader: LinkReader<ReadHalf<Stream>>,
-    write: WriteHalf<Stream>,
-    version: u16,
-    frame_bytes_max: u32,
+pub(super) struct Wire {
+    pub reader: LinkReader<ReadHalf<Stream>>,
+    pub write: WriteHalf<Stream>,
+    pub version: u16,
+    pub frame_bytes_max: u32,
 }
 
 impl Dialer {
@@ -63,11 +63,14 @@ impl Dialer {
             Duration::from_millis(timing.reconnect_min_ms),
             Duration::from_millis(timing.reconnect_max_ms),
         );
+        let mut needs_probe = false;
         loop {
-            let error = match self.dial().await {
+            let error = match self.connect(needs_probe).await {
                 Ok(wire) => {
                     backoff.reset();
-                    self.exchange(wire).await
+                    let error = self.exchange(wire).await;
+                    needs_probe = error.kind() == io::ErrorKind::TimedOut;
+                    error
                 }
                 Err(error) => error,
             };
@@ -80,6 +83,14 @@ impl Dialer {
                 backoff.reset();
             }
         }
+    }
+
+    async fn connect(&self, needs_probe: bool) -> io::Result<Wire> {
+        let mut wire = self.dial().await?;
+        if needs_probe {
+            mtu_probe::run(&mut wire, Duration::from_millis(self.parts.config.node.timing.peer_timeout_ms)).await?;
+        }
+        Ok(wire)
     }
 
     /// Tries the ring's address, then the configured one: the peer may have moved while the ring could not change.
@@ -139,7 +150,7 @@ impl Dialer {
             biased;
             result = self.receive(&mut reader, &outbox, version) => result,
             result = outbox.write_discarding(&mut write, frame_bytes_max, stall, discard) => result,
-            error = tasks::with_own_waker(self.heartbeat(&outbox)) => Err(error),
+            error = tasks::with_own_waker(self.heartbeat(&outbox, version)) => Err(error),
         };
         outbox.close();
         result.err().unwrap_or_else(|| io::Error::new(io::ErrorKind::UnexpectedEof, "closed by the peer"))
@@ -172,6 +183,7 @@ impl Dialer {
                 for answer in batch {
                     match answer? {
                         ToCoordinator::Pong(pong) => self.on_pong(pong),
+                        PeerReply { response: PeerResponse::Echo(_), .. } => {}
                         answer => answers.push(answer),
                     }
                 }

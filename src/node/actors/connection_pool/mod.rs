@@ -13,6 +13,7 @@
 mod heartbeat;
 mod link;
 pub mod messages;
+mod mtu_probe;
 mod reader;
 
 use std::collections::BTreeMap;
@@ -292,6 +293,9 @@ impl Handler<LinkEvent> for ConnectionPool {
                 peer.is_silent = is_silent;
                 self.publish_health();
                 if is_silent {
+                    if self.parts.arbiter == 0 {
+                        self.parts.stats.links.on_silence(store);
+                    }
                     self.routes.values().for_each(|route| route.do_send(StoreEvent::Silent { from: store }));
                 }
             }
@@ -304,6 +308,9 @@ impl Handler<LinkEvent> for ConnectionPool {
                 peer.last_error = Some(reason);
                 if peer.outbox.take().is_some() {
                     self.parts.stats.count(Counter::LinksLost);
+                    if self.parts.arbiter == 0 {
+                        self.parts.stats.links.on_break(store);
+                    }
                     self.lost(store);
                 }
             }

@@ -24,11 +24,12 @@ struct Policy {
 impl Policy {
     fn of(request: &ClientRequest) -> Policy {
         match request {
-            ClientRequest::Capabilities | ClientRequest::Impaired | ClientRequest::ShardRoutes => {
-                Policy { need: Need::Login, needs_permit: false, size: Ok(()) }
-            }
+            ClientRequest::Capabilities
+            | ClientRequest::Impaired
+            | ClientRequest::AvoidedNodes
+            | ClientRequest::ShardRoutes => Policy { need: Need::Login, needs_permit: false, size: Ok(()) },
             // An operator needs these reports most when the node is overloaded.
-            ClientRequest::Workload | ClientRequest::Shards | ClientRequest::Problems => {
+            ClientRequest::Workload | ClientRequest::Shards | ClientRequest::Problems | ClientRequest::BrokenLinks => {
                 Policy { need: WATCH, needs_permit: false, size: Ok(()) }
             }
             ClientRequest::AcceptLoss(_) => Policy { need: ADMIN, needs_permit: true, size: Ok(()) },
@@ -66,6 +67,8 @@ impl NodeHandle {
                     let routes = names.map(|name| (name.clone(), self.shard_routes(name.as_bytes())));
                     Ok(ClientResponse::ShardRoutes(routes.collect()))
                 }
+                ClientRequest::AvoidedNodes => Ok(ClientResponse::AvoidedNodes(self.avoided_nodes())),
+                ClientRequest::BrokenLinks => Ok(ClientResponse::BrokenLinks(self.broken_links())),
                 ClientRequest::Shards => Ok(ClientResponse::Shards(self.shard_reports().await)),
                 ClientRequest::ShardPlan => {
                     Ok(ClientResponse::ShardMoves(planned_shard_moves(&self.current_registry().await?)))
