@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use futures_util::StreamExt;
 use kv_core::id::{Epoch, StoreId};
+use kv_core::mutant;
 use kv_core::shard::{Shard, SlotRange};
 use kv_core::sync::lock;
 use kv_node::groups::Responder;
@@ -231,7 +232,11 @@ impl Group {
             && request.mode == Mode::Run
             && request.language != Language::Poll;
         let wants_holders = request.language == Language::Native;
-        let requester = Requester { channel, wants_holders, confirming_origin: may_confirm.then_some(origin) };
+        let may_pop =
+            request.mode == Mode::Wait && request.language != Language::Poll && !mutant!(PopForUnreachableNode);
+        let blocked_origin = may_pop.then(|| (self.host.clone(), origin));
+        let requester =
+            Requester { channel, wants_holders, blocked_origin, confirming_origin: may_confirm.then_some(origin) };
         match &lock(&self.local).leader {
             Some((leader, _)) if leader.route == route => leader.submit(Job { origin, request, requester }),
             _ => requester.respond(Response::NotLeader),

@@ -21,7 +21,7 @@ use tokio::time::sleep;
 use self::lease::ReadLease;
 use self::prefetch::Prefetcher;
 use self::replies::{PendingReplies, applied_index};
-use crate::host::Task;
+use crate::host::{Host, Task};
 use crate::message::{Executed, Response, Route, encode};
 use crate::raft::Replica;
 use crate::state::{self, Executor, Input, Job, Outcome, Request, Settings};
@@ -42,6 +42,8 @@ pub struct Requester {
     pub wants_holders: bool,
     /// The origin, if it may get [`Response::Unconfirmed`].
     pub confirming_origin: Option<StoreId>,
+    /// The origin of a request that may block and then consume an element.
+    pub blocked_origin: Option<(Arc<Host>, StoreId)>,
 }
 
 impl Requester {
@@ -55,6 +57,10 @@ impl Requester {
 
 impl state::Requester for Requester {
     fn is_closed(&self) -> bool {
+        // The incoming link outlasts a dead node by seconds. An origin that still runs sends its request again.
+        if self.blocked_origin.as_ref().is_some_and(|(host, origin)| !host.is_reachable(*origin)) {
+            return true;
+        }
         match &self.channel {
             Channel::Local(sender) => sender.is_closed(),
             Channel::Remote(responder) => responder.is_closed(),

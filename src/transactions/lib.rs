@@ -43,6 +43,7 @@ mod lifecycle;
 mod listing;
 mod membership;
 mod message;
+mod outage;
 mod quota;
 mod raft;
 mod relay;

@@ -20,6 +20,7 @@ use tokio::time::{sleep, sleep_until, timeout};
 use crate::group::Group;
 use crate::leader::Channel;
 use crate::message::{Executed, Message, Response, Route};
+use crate::outage::Outage;
 use crate::raft::types::ReplicaId;
 use crate::state::native::Step;
 use crate::state::strings::Strings;
@@ -38,6 +39,7 @@ pub(crate) struct Router {
     /// The latest leader that is known, and whether it is believed to serve.
     route: watch::Sender<(Route, bool)>,
     route_needed: Notify,
+    pub outage: Mutex<Option<Outage>>,
     /// The bytes of the requests in flight. Each shard has its own, so that one without a leader delays no other.
     window: Semaphore,
     window_bytes: usize,
@@ -61,6 +63,7 @@ impl Router {
         Router {
             route,
             route_needed,
+            outage: Mutex::default(),
             window: Semaphore::new(bytes_max),
             window_bytes: bytes_max,
             slots,
@@ -70,6 +73,7 @@ impl Router {
     }
 
     pub fn learn(&self, route: Route) {
+        *lock(&self.outage) = None;
         self.route
             .send_if_modified(|known| (route, true) > *known && std::mem::replace(known, (route, true)) != *known);
     }
@@ -272,13 +276,18 @@ impl Group {
                 Mode::Wait => sent_at + 2 * WAIT_MAX,
                 _ => served_at + TIMEOUTS_MAX * patience,
             };
-            let limit = deadline.unwrap_or(limit);
+            let mut limit = deadline.unwrap_or(limit);
             if !is_usable {
                 // The supervisor of a closed group no longer looks for a leader.
                 if !may_have_run && self.is_closed() {
                     return Err(Failure::Moved { epoch: self.host.node().ring.load().ring.epoch });
                 }
                 router.route_needed.notify_one();
+                match self.patience_in_outage().filter(|_| !may_have_run) {
+                    Some(Duration::ZERO) => return Err(self.unanswered(false)),
+                    Some(patience) => limit = limit.min(sent_at + patience),
+                    None => {}
+                }
             }
             let may_have_run_before = may_have_run;
             let response = pin!(OptionFuture::from((is_usable && sent_at < limit).then(|| {
@@ -303,6 +312,12 @@ impl Group {
                 _ = routes.changed() => {}
                 Some(mode) = OptionFuture::from(interrupt.as_mut()) => (request.mode, interrupt) = (mode, None),
                 () = sleep_until(limit) => {
+                    if may_have_run && kind == Kind::Write && request.mode == Mode::Wait && deadline.is_none()
+                        && self.keeps_blocked_clients()
+                    {
+                        served_at = now();
+                        continue;
+                    }
                     if may_have_run {
                         drop(self.send(route, Request { mode: Mode::Cancel, steps: Default::default(), ..request }));
                     }
@@ -317,6 +332,11 @@ impl Group {
                 served_at = now();
             }
         }
+    }
+
+    /// The leader may have popped an element for a blocked request, which only its recorded reply can deliver.
+    fn keeps_blocked_clients(&self) -> bool {
+        !self.is_closed() && !self.host.node().redirects_clients() && !mutant!(AbandonBlockedPop)
     }
 
     /// See [`Response::Unconfirmed`].
@@ -366,7 +386,7 @@ impl Group {
         }
     }
 
-    /// Keeps the route up to date while there are requests.
+    /// Keeps the route up to date while there are requests, and while the shard may be down.
     pub(crate) async fn follow_leader(self: Arc<Group>) {
         let (router, mut delay, mut responses) = (&self.router, SEARCH_DELAY.0, 0);
         loop {
@@ -380,12 +400,16 @@ impl Group {
             if has_responses {
                 delay = SEARCH_DELAY.0;
             }
-            if is_idle() || is_usable && has_responses {
+            if is_usable && has_responses || is_idle() && !self.may_be_down() {
                 continue;
             }
             match self.find_leader(known).await.filter(|leading| leading.is_serving) {
                 Some(leading) => router.learn(leading.route),
-                None => router.doubt(known),
+                None if *router.route.borrow() == (known, is_usable) => {
+                    router.doubt(known);
+                    self.on_failed_search();
+                }
+                None => {}
             }
             if !is_usable {
                 sleep(delay).await;

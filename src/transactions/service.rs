@@ -226,6 +226,12 @@ impl Groups for Transactions {
         self.shards(bucket).unwrap_or_default().iter().map(|group| group.route()).collect()
     }
 
+    fn failed_slots(&self, bucket: &[u8]) -> usize {
+        let groups = self.shards(bucket).unwrap_or_default();
+        let failed = groups.iter().filter(|group| group.patience_in_outage().is_some());
+        failed.map(|group| usize::from(group.settings.slots.last - group.settings.slots.first) + 1).sum()
+    }
+
     fn cross_slot_counts(&self) -> BTreeMap<String, u64> {
         let count =
             |group: Arc<Group>| (group.host.bucket_name(), group.settings.counters.cross_slot.load(Ordering::Relaxed));

@@ -53,6 +53,9 @@ pub trait Groups: Any + Send + Sync {
     /// One for each shard, without asking another node.
     fn routes(&self, bucket: &[u8]) -> Vec<ShardRoute>;
 
+    /// The number of hash slots whose shards this node has found to be down.
+    fn failed_slots(&self, bucket: &[u8]) -> usize;
+
     /// For each bucket with one shard, how many transactions on this node have used several hash slots.
     fn cross_slot_counts(&self) -> BTreeMap<String, u64>;
 

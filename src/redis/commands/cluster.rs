@@ -97,9 +97,13 @@ pub fn replicas(arguments: &mut Arguments, session: &Session) -> CommandResult<T
 pub fn info(_: &mut Arguments, session: &Session) -> CommandResult<Task> {
     describe_shards(session, |shards, own| {
         let own_shard = shards.iter().find(|shard| shard.nodes.iter().any(|node| node.store == own.start.store));
+        let failed = own.redis.groups.get().map_or(0, |groups| groups.failed_slots(DEFAULT_BUCKET.as_bytes()));
+        let served = usize::from(SLOTS) - failed;
+        // As with `cluster-require-full-coverage no`. ioredis does not connect to a cluster whose state is `fail`.
+        let state = if served == 0 { "fail" } else { "ok" };
         Reply::Text(format!(
-            "cluster_state:ok\r\ncluster_slots_assigned:{SLOTS}\r\ncluster_slots_ok:{SLOTS}\r\n\
-             cluster_slots_pfail:0\r\ncluster_slots_fail:0\r\ncluster_known_nodes:{}\r\ncluster_size:{}\r\n\
+            "cluster_state:{state}\r\ncluster_slots_assigned:{SLOTS}\r\ncluster_slots_ok:{served}\r\n\
+             cluster_slots_pfail:0\r\ncluster_slots_fail:{failed}\r\ncluster_known_nodes:{}\r\ncluster_size:{}\r\n\
              cluster_current_epoch:{}\r\ncluster_my_epoch:{}\r\n",
             shards.iter().map(|shard| shard.nodes.len()).sum::<usize>(),
             shards.len(),
