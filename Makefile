@@ -7,6 +7,7 @@ SEEDS ?= 200
 MINUTES ?= 10
 TEST_BUILD := --locked --workspace --all-features
 TEST_RELEASE := KV_BIN=$(abspath $(BIN)) cargo test $(TEST_BUILD) --test end_to_end -- --nocapture --test-threads 1
+CHAOS_TESTS := chaos::promises_hold chaos::callers_find_another_node chaos::both_sides chaos::one_impaired
 RUSTDOC := RUSTDOCFLAGS="-D warnings --cfg tokio_unstable" cargo doc --locked --no-deps
 
 .DEFAULT_GOAL := help
@@ -94,9 +95,9 @@ explore: ## simulate random configurations, workloads and faults for MINUTES on 
 		cargo test $(TEST_BUILD) --config tests/optimize.toml --test simulation -- --exact --ignored --nocapture \
 		explore::$(if $(SEED),one_seed,search::fresh_seeds_pass)
 
-chaos: build ## inject faults into five real nodes for MINUTES and check the guarantees; SEED=N repeats a run
+chaos: build ## inject faults into five real nodes for MINUTES; HOSTS=1 adds lasting network faults
 	KV_CHAOS_MINUTES=$(MINUTES) $(if $(SEED),KV_CHAOS_SEED=$(SEED)) \
-		$(TEST_RELEASE) chaos::promises_hold chaos::callers_find_another_node chaos::both_sides chaos::one_impaired
+		$(TEST_RELEASE) $(if $(HOSTS),--ignored chaos::a_majority_of_hosts,$(CHAOS_TESTS))
 
 redis-check: server test-clients ## check 10,000 histories, 1,000,000 replies against redis-server, and 10,000 jobs
 	@test -x "$(KV_NEWER_REDIS)" || { echo "set KV_NEWER_REDIS to the path of redis-server 7.4" >&2; exit 1; }

@@ -19,6 +19,7 @@
 
 mod callers;
 mod figures;
+mod hosts;
 mod impaired;
 mod merging;
 mod nemesis;
@@ -30,6 +31,10 @@ mod schedule;
 mod workload;
 
 use std::time::Duration;
+
+use kv_test_support::skip::skip;
+
+use self::network::Network;
 
 /// Long enough for a wipe and half a dozen other faults.
 const SHORT: Duration = Duration::from_secs(20);
@@ -52,7 +57,17 @@ fn plan() -> (u64, Duration) {
 #[tokio::test]
 async fn promises_hold() {
     let (seed, length) = plan();
-    run::run(seed, length).await;
+    run::run(seed, length, Network::of(run::NODES), false).await;
+}
+
+#[tokio::test]
+#[ignore = "run by `make chaos HOSTS=1`"]
+async fn a_majority_of_hosts_is_enough() {
+    let (seed, length) = plan();
+    match Network::of_namespaces(run::NODES) {
+        Ok(network) => run::run(seed, length, network, true).await,
+        Err(reason) => skip(&format!("network namespaces need root, iproute2 and nftables: {reason}")),
+    }
 }
 
 #[tokio::test]

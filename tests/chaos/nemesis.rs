@@ -90,7 +90,7 @@ impl Nemesis {
             }
             Fault::NearlyFullDisk => self.disk().fill(NEARLY_FULL_LEFT)?,
             Fault::FullDisk => self.disk().fill(0)?,
-            Fault::Split(_) | Fault::Cut(..) | Fault::Deaf(..) | Fault::Slow(..) => {
+            Fault::Split(_) | Fault::Cut(..) | Fault::Deaf(..) | Fault::Slow(..) | Fault::Filter(..) => {
                 self.network.begin(number, fault.clone())?;
             }
         }
@@ -110,7 +110,9 @@ impl Nemesis {
                 self.cluster.kill(&[*node]);
                 self.cluster.run(*node);
             }
-            Fault::Split(_) | Fault::Cut(..) | Fault::Deaf(..) | Fault::Slow(..) => self.network.end(number)?,
+            Fault::Split(_) | Fault::Cut(..) | Fault::Deaf(..) | Fault::Slow(..) | Fault::Filter(..) => {
+                self.network.end(number)?
+            }
         }
         Ok(())
     }

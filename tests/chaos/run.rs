@@ -18,6 +18,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
 use crate::chaos::figures::Figures;
+use crate::chaos::hosts;
 use crate::chaos::nemesis::Nemesis;
 use crate::chaos::network::Network;
 use crate::chaos::peace::{converge, holdings};
@@ -25,7 +26,7 @@ use crate::chaos::recorder::Recorder;
 use crate::chaos::schedule::{Targets, schedule};
 use crate::chaos::workload::Worker;
 
-const NODES: u32 = 5;
+pub const NODES: u32 = 5;
 /// Concurrent clients.
 const CLIENTS: u32 = 10;
 /// The client that does the final reads.
@@ -50,11 +51,11 @@ const OWN: &str = "disk_free_bytes_min = 67108864\n[transfer]\nsweep_interval_ms
 const COORDINATION: &str = "session_timeout_ms = 3000\nauto_remove_after = \"never\"\n";
 
 /// Runs for `length` with the faults of `seed`. If a guarantee was violated, saves the logs and panics.
-pub async fn run(seed: u64, length: Duration) {
+pub async fn run(seed: u64, length: Duration, network: Network, has_host_faults: bool) {
     let recorder = Arc::new(Recorder::new());
-    let mut nemesis = set_up(seed);
+    let mut nemesis = set_up(seed, network);
     let ended = tokio::select! {
-        ended = play(&mut nemesis, &recorder, seed, length) => ended,
+        ended = play(&mut nemesis, &recorder, seed, length, has_host_faults) => ended,
         interrupted = tokio::signal::ctrl_c() => Err(format!("interrupted: {interrupted:?}")),
     };
     let (convergence, troubles): (_, Vec<String>) = match ended {
@@ -72,10 +73,9 @@ pub async fn run(seed: u64, length: Duration) {
     }
 }
 
-/// Prepares the network and five nodes, one of them on a small disk if that can be mounted.
-fn set_up(seed: u64) -> Nemesis {
+/// Prepares five nodes, one of them on a small disk if that can be mounted.
+fn set_up(seed: u64, network: Network) -> Nemesis {
     println!("chaos: seed {seed}");
-    let network = Network::of(NODES);
     let node = 1 + (seed % u64::from(NODES)) as u32;
     let small_disk = match SmallDisk::mount() {
         Ok(disk) => Some((node, disk)),
@@ -102,6 +102,7 @@ async fn play(
     recorder: &Arc<Recorder>,
     seed: u64,
     length: Duration,
+    has_host_faults: bool,
 ) -> Result<(Vec<Duration>, Option<String>), String> {
     let small_disk = nemesis.small_disk.as_ref().map(|(node, _)| *node);
     let targets = Targets { nodes: NODES, small_disk, delays: nemesis.network.carrier.delays() };
@@ -118,13 +119,22 @@ async fn play(
     let client = connect(&reached, JUDGE_PATIENCE, seed).await?;
 
     let (began, mut told, mut convergence, mut trouble) = (Instant::now(), Instant::now(), vec![], None);
-    for (number, round) in schedule(seed, length, targets).into_iter().enumerate() {
+    let mut rounds = schedule(seed, length, targets);
+    if has_host_faults {
+        hosts::add_faults(&mut rounds, seed, NODES);
+        hosts::create_bucket(&client).await?;
+    }
+    for (number, round) in rounds.into_iter().enumerate() {
         recorder.work_begins();
         let mut working = JoinSet::new();
         for worker in workers.drain(..) {
             working.spawn(worker.work(number, round.length));
         }
-        nemesis.strike(&round).await?;
+        if has_host_faults && hosts::has_lasting_fault(number) {
+            tokio::try_join!(nemesis.strike(&round), hosts::progress(&client, &round))?;
+        } else {
+            nemesis.strike(&round).await?;
+        }
         workers = working.join_all().await;
         recorder.work_ends();
         let keys = recorder.keys();

@@ -9,6 +9,8 @@ use rand::rngs::StdRng;
 use rand::seq::{IndexedRandom, SliceRandom};
 use rand::{Rng, SeedableRng};
 
+use crate::chaos::hosts::Filter;
+
 /// The maximum length of a round. Longer runs have more rounds.
 const ROUND_MAX: Duration = Duration::from_secs(60);
 /// The delay before a round's first fault, and between the starts of two faults.
@@ -47,6 +49,8 @@ pub enum Fault {
     Deaf(u32, u32),
     /// Traffic from the first node to the second is delayed.
     Slow(u32, u32, Duration),
+    /// Only network namespaces support it.
+    Filter(u32, Filter),
 }
 
 impl Fault {
@@ -62,6 +66,7 @@ impl Fault {
             Fault::Cut(..) => "cuts",
             Fault::Deaf(..) => "deaf ways",
             Fault::Slow(..) => "slow ways",
+            Fault::Filter(..) => "packet filters",
         }
     }
 
@@ -71,7 +76,7 @@ impl Fault {
             Fault::Kill(nodes) | Fault::Pause(nodes) => nodes.clone(),
             Fault::Wipe(node) => vec![*node],
             Fault::NearlyFullDisk | Fault::FullDisk => small_disk.into_iter().collect(),
-            Fault::Split(_) | Fault::Cut(..) | Fault::Deaf(..) | Fault::Slow(..) => vec![],
+            Fault::Split(_) | Fault::Cut(..) | Fault::Deaf(..) | Fault::Slow(..) | Fault::Filter(..) => vec![],
         }
     }
 }

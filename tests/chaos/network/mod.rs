@@ -56,6 +56,10 @@ impl Network {
         Network { carrier, faults: BTreeMap::new() }
     }
 
+    pub fn of_namespaces(nodes: u32) -> Result<Network, String> {
+        Ok(Network { carrier: Box::new(Namespaces::of(nodes)?), faults: BTreeMap::new() })
+    }
+
     /// A network that affects only the native protocol, so that other clients reach every node.
     pub fn of_relays(nodes: u32) -> Network {
         let carrier = Box::new(relays::start(nodes));

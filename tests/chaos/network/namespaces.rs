@@ -14,6 +14,7 @@ use kv_test_support::process::enter;
 use kv_testing::relay::{Party, Site};
 
 use super::{Carrier, link};
+use crate::chaos::hosts::Filter;
 use crate::chaos::schedule::Fault;
 
 /// The directory of named network namespaces.
@@ -82,6 +83,11 @@ impl Carrier for Namespaces {
                 rules += &format!("ip saddr {} ip daddr {} drop\n", ip(from), ip(to));
             }
         }
+        for fault in &faults {
+            if let Fault::Filter(node, filter) = fault {
+                rules += &filter_rules(*node, *filter);
+            }
+        }
         rules += "}\n}\n";
         // `nft -f` applies all rules atomically.
         let mut nft = Command::new("ip");
@@ -104,7 +110,8 @@ impl Namespace {
         self.ip(&format!("link add {port} type veth peer name eth0 netns {}", made.0))?;
         self.ip(&format!("link set {port} master bridge up"))?;
         made.ip(&format!("address add {}/24 dev eth0", ip(party)))?;
-        made.ip("link set eth0 up")?;
+        // Packets then have their real size on the bridge.
+        made.ip("link set dev eth0 up gso_max_segs 1")?;
         Ok(made)
     }
 
@@ -118,6 +125,20 @@ impl Drop for Namespace {
         if let Err(trouble) = run(Command::new("ip").args(["netns", "delete", &self.0]), "") {
             println!("chaos: the network namespace {} stays: {trouble}", self.0);
         }
+    }
+}
+
+fn filter_rules(node: u32, filter: Filter) -> String {
+    let client = ip(Party::Client);
+    let node = ip(Party::Node(node));
+    let incoming = format!("ip saddr != {client} ip daddr {node}");
+    let outgoing = format!("ip saddr {node} ip daddr != {client}");
+    match filter {
+        Filter::IncomingConnections => format!("{incoming} tcp dport {PORT} drop\n"),
+        Filter::NewIncomingConnections => format!("{incoming} tcp flags & (syn | ack) == syn drop\n"),
+        Filter::OutgoingConnections => format!("{outgoing} tcp dport {PORT} drop\n"),
+        Filter::LargePackets => format!("{incoming} meta length > 1400 drop\n{outgoing} meta length > 1400 drop\n"),
+        Filter::All => format!("{incoming} drop\n{outgoing} drop\n"),
     }
 }
 
