@@ -149,3 +149,22 @@ impl Incoming {
         Ok(is_admitted.then_some((stream, dispatcher, input)))
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use rustix::net::sockopt::{socket_keepalive, tcp_keepcnt, tcp_keepidle, tcp_keepintvl};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_silent_client_is_dropped_after_twice_the_keepalive_time() {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let stream = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+        enable_keepalive(&stream, 0).unwrap();
+        assert!(!socket_keepalive(&stream).unwrap());
+        enable_keepalive(&stream, 300).unwrap();
+        assert!(socket_keepalive(&stream).unwrap());
+        let probing = tcp_keepintvl(&stream).unwrap() * tcp_keepcnt(&stream).unwrap();
+        assert_eq!(tcp_keepidle(&stream).unwrap() + probing, Duration::from_secs(600));
+    }
+}

@@ -3,6 +3,7 @@
 use std::fs;
 use std::os::unix::fs::{MetadataExt, chown};
 use std::path::Path;
+use std::process::Stdio;
 
 use kv::storage::fjall::{FjallEngine, Settings};
 use kv::storage::{Batch, Engine, Ranges, Space};
@@ -114,6 +115,27 @@ async fn the_backups_before_a_reported_loss_stay_until_it_is_dismissed() {
     assert_reports(&nodes, "restore series --overwrite-metadata", true, "after a possible data loss");
     back_up(&nodes, " --keep 1 --full");
     assert_eq!(fs::read_dir(nodes.cluster.path("series")).unwrap().count(), 1);
+}
+
+#[tokio::test]
+async fn a_backup_starts_again_without_a_node_that_fails() {
+    const MANY_KEYS: u64 = 6000;
+    let mut nodes = Nodes::start(3).await;
+    cli(&nodes, "bucket set db1 transactions=true");
+    fill(&nodes, 1, MANY_KEYS);
+    let leader = nodes.healthy_leader(1).await;
+    let mut backup = nodes.cli(&["--json", "backup", "whole", "--mib-per-s", "1"]);
+    let backup = backup.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+    let is_copying =
+        |entry: fs::DirEntry| fs::metadata(entry.path().join("content/objects")).is_ok_and(|it| it.len() > 0);
+    until_true("the first page", async || fs::read_dir(nodes.cluster.path("")).unwrap().flatten().any(is_copying))
+        .await;
+    nodes.cluster.kill(&[leader]);
+
+    let output = backup.wait_with_output().unwrap();
+    let notes = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success() && notes.contains("starting the backup again"), "{notes}");
+    assert_eq!(serde_json::from_slice::<Value>(&output.stdout).unwrap()["keys"], MANY_KEYS);
 }
 
 #[tokio::test]

@@ -147,6 +147,7 @@ async fn commands_answer_as_a_redis_does() {
         ("DEL b c d", "3"),
         ("NONSENSE", "-ERR unknown command 'NONSENSE', with args beginning with:"),
         ("WAITAOF 0 -1 0", "-ERR value is out of range, must be positive"),
+        ("CONFIG GET tcp-keepalive", "[\"tcp-keepalive\", \"300\"]"),
         ("CONFIG GET databases", "[\"databases\", \"16\"]"),
         ("CLIENT SETNAME me", "OK"),
         ("CLIENT GETNAME", "\"me\""),

@@ -92,6 +92,15 @@ async fn a_write_whose_reply_is_lost_with_its_link_runs_once_through_a_relay() {
     let ends = format!("between node {} and node {}", leader.min(origin), leader.max(origin));
     until_true("the link is named", async || cli(&nodes, "status").contains(&ends)).await;
     assert!(!cli(&nodes, "status").contains("Start the nodes"));
+    for command in ["status".into(), format!("cluster status --node {origin}")] {
+        let status = cli(&nodes, &command);
+        assert!(status.contains(&format!("Node {origin} cannot connect to node {leader}.")), "{status}");
+        assert!(!status.contains("is down"), "{status}");
+    }
+
+    relayed.expect("SUBSCRIBE news", "[subscribe, news, 1]").await;
+    direct.ask("PUBLISH news relayed").await;
+    assert_eq!(relayed.next().await.to_string(), r#"["message", "news", "relayed"]"#);
 }
 
 /// One slow link marks no node as slow, so only the latency samples can help.

@@ -1,6 +1,7 @@
 //! Sharded buckets while nodes fail, join and leave.
 
 use std::cell::Cell;
+use std::time::Duration;
 
 use kv_test_support::assertions::assert_contains;
 use kv_test_support::cli::{assert_reports, cli_json};
@@ -10,6 +11,7 @@ use kv_test_support::moving::{commit, ended, is_known, join, leave, plan};
 use kv_test_support::nodes::{Nodes, TIMING};
 use kv_test_support::programs::run;
 use kv_test_support::resp::encode;
+use kv_test_support::wait::{until_true, within};
 use serde_json::Value;
 
 use super::job_queues::Queue;
@@ -105,6 +107,12 @@ async fn a_shard_without_a_majority_stops_no_other_and_recovers() {
             &["no leader of the transactional bucket default (shard"],
         );
     }
+    until_true("the slots count as failed", async || !redis.ask("CLUSTER INFO").await.contains("slots_fail:0")).await;
+    // The request timeout is 20 seconds.
+    let refusals = within(Duration::from_secs(15), "the refusals", async {
+        redis.ask_all(&vec![format!("GET {}", stopped[0]); 100]).await.unwrap()
+    });
+    assert!(refusals.await.iter().all(|reply| reply.to_string().starts_with("-NOREPLICAS")));
     assert_contains(&run(&mut nodes.cli(&["status"])).1, &["has no leader in shard"]);
     assert_reports(&nodes, "backup partial", false, "");
 
