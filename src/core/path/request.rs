@@ -5,6 +5,7 @@ use std::time::Duration;
 use super::{NodeState, Source};
 use crate::bucket::{BlindWrite, BucketKind, BucketSettings, QuorumSize};
 use crate::id::{Epoch, StoreId};
+use crate::impairment::Fitness;
 use crate::mutant;
 use crate::quorum::size::{QuorumSizes, read_sizes, resize, write_sizes};
 use crate::request::{Change, Condition, Edit, Failure, Kind, Operation, Options, Request};
@@ -145,6 +146,15 @@ impl Path {
                 false => node.ranking().rank_among(*store, is_primary),
             };
             primary = live().filter(is_willing).min_by_key(fitness).or(primary);
+            // An isolated node must choose as the majority does, or its rounds would keep interrupting theirs.
+            let is_isolated = |store| node.ranking().fitness(store) == Fitness::Isolated;
+            if !needs.is_zonal && is_isolated(node.store()) && primary.is_some_and(|primary| !is_isolated(primary)) {
+                let for_majority = |store: &StoreId| {
+                    Some(fitness(store).0).filter(|it| *it != Fitness::Unreliable).unwrap_or_default()
+                };
+                let usual = primaries.iter().copied().filter(is_willing).min_by_key(for_majority);
+                primary = usual.filter(|store| is_live(*store)).or(primary.filter(|_| needs.merge.is_some()));
+            }
         }
         let must_queue = needs.is_strict || matches!(operation, Operation::Edit { .. });
         match primary {

@@ -102,7 +102,7 @@ impl NodeHandle {
         tasks::spawn(async move {
             let mut cut_off_for = Duration::ZERO;
             while timeout(POLL_INTERVAL, stop.changed()).await.is_err() {
-                if handle.is_cut_off() || handle.is_isolated() && handle.stats.links.lacks_incoming(&peers(&handle)) {
+                if handle.misses_messages() {
                     cut_off_for += POLL_INTERVAL;
                     handle.disconnect_subscribers_if_due(cut_off_for);
                 } else {
@@ -202,6 +202,13 @@ impl NodeHandle {
     pub(crate) fn is_cut_off(&self) -> bool {
         let reached = self.inner.health.load();
         !self.ring.load().can_serve_default(|store| *store == self.start.store || reached.contains(store))
+    }
+
+    /// Whether most nodes may have no route to this one. With low or local quorums, it can still serve other commands.
+    fn misses_messages(&self) -> bool {
+        let peers = peers(self);
+        let is_in_minority = 2 * (self.inner.health.load().len() + 1) <= peers.len();
+        is_in_minority || self.is_cut_off() || self.is_isolated() && self.stats.links.lacks_incoming(&peers)
     }
 
     /// A subscriber sends no command that could fail. One that knows no other node stays until the peers begin to
