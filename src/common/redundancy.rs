@@ -121,7 +121,7 @@ impl SinglePoint {
     pub fn advise(&self, cluster: &str) -> Advice {
         const REPLICAS: &str =
             "It takes three replicas that are up to date, and quorums below n, to tolerate a failure.";
-        const VOTERS: &str = "It takes three running voters to tolerate a failure; see `kv-cli cluster voters`.";
+        const VOTERS: &str = "It takes three running voters to tolerate a failure; see `kv-cli cluster voters -h`.";
         let (service, detail) = match self.service {
             Service::Coordination => ("the coordination service".into(), VOTERS),
             Service::Transactions => (format!("transactional {}", self.bucket_names()), REPLICAS),

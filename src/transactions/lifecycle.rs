@@ -175,7 +175,7 @@ pub async fn check_empty(services: Arc<Services>, bucket: Bytes) -> Result<(), F
                 find_obstacle(services.clone(), bucket).await
             } else {
                 let response = services.call(0, store, encode(&Envelope::CheckEmpty(bucket)), CHECK_TIMEOUT).await;
-                let unanswered = || Some("is down or runs an older release; start, upgrade or remove it".into());
+                let unanswered = || Some("is down or unreachable; start, reconnect or remove it".into());
                 response.and_then(|response| decode(&response).ok()).unwrap_or_else(unanswered)
             };
             let node = services.node.ring.load().ring.node_of(store);

@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use kv_config::FailoverConfig;
 use kv_core::id::StoreId;
+use kv_core::impairment::Fitness;
 use kv_core::key::DEFAULT_BUCKET;
 use kv_core::sort::ColdSort;
 use kv_core::sync::lock;
@@ -150,8 +151,11 @@ impl NodeHandle {
         let zone = |store| view.ring.member(store).map(|member| &member.zone);
         let is_distant = |store| view.is_zoned(DEFAULT_BUCKET.as_bytes()) && zone(store) != zone(self.start.store);
         // Clients get only the nodes of the best rank.
-        let rank = |store| (is_distant(store), ranking.fitness(store).is_avoided());
-        let is_preferred = |store: &StoreId| rank(*store) == (false, false);
+        let rank = |store| {
+            let fitness = ranking.fitness(store);
+            (is_distant(store), fitness.is_avoided(), fitness == Fitness::Isolated)
+        };
+        let is_preferred = |store: &StoreId| rank(*store) == (false, false, false);
         let (preferred, others) = self.peer_caller(arbiter).health.load().iter().copied().partition(is_preferred);
         let ask = |peers| self.request_peers(arbiter, Some(peers), request.clone(), LOOKUP_TIMEOUT);
         let endpoint = |response| if let PeerResponse::Endpoint(Some(found)) = response { Some(*found) } else { None };

@@ -9,6 +9,7 @@ use kv_coordination::registry::{self, View};
 use kv_core::bucket::{BucketSettings, PROPERTIES, PropertyChanges};
 use kv_core::compat::{Bucket, is_extension};
 use kv_core::group::Phase;
+use kv_core::recovery::Availability;
 use kv_core::request::Failure;
 use kv_wire::tree::{BucketsReport, NodeStat, TreeAnswer, TreeFailure, TreeNode};
 
@@ -58,6 +59,7 @@ impl Gateway {
         // The change would be reverted anyway, but it pauses the bucket's requests meanwhile.
         if transactions == Some(true) && !self.view(session).await?.ring.groups().contains_key(bucket) {
             self.check_empty(bucket).await?;
+            check_sessions(&self.view(session).await?, bucket)?;
         }
         let set = registry::update_bucket(session, bucket, &changes).await;
         let set = set.map_err(|error| self.registry_failure(error))?;
@@ -133,4 +135,17 @@ impl Gateway {
             return Err(TreeFailure::Invalid { reason });
         }
     }
+}
+
+/// A node can answer its peers although it cannot connect to the coordination service.
+fn check_sessions(view: &View, bucket: &str) -> Result<(), TreeFailure> {
+    let stores = view.inventory().stores;
+    let is_down = |store| stores.get(&store).is_some_and(|facts| facts.availability == Availability::Down);
+    let Some(member) = view.ring.members.iter().find(|member| is_down(member.store)) else { return Ok(()) };
+    let reason = format!(
+        "bucket '{bucket}' cannot become transactional: node {} has no session with the coordination service; see \
+         `kv-cli status`",
+        member.node
+    );
+    Err(TreeFailure::Invalid { reason })
 }
