@@ -135,7 +135,7 @@ async fn a_backup_starts_again_without_a_node_that_fails() {
     let output = backup.wait_with_output().unwrap();
     let notes = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.success() && notes.contains("starting the backup again"), "{notes}");
-    assert_eq!(serde_json::from_slice::<Value>(&output.stdout).unwrap()["keys"], MANY_KEYS);
+    assert_eq!(serde_json::from_slice::<Value>(&output.stdout).unwrap()["manifest"]["keys"], MANY_KEYS);
 }
 
 #[tokio::test]

@@ -146,11 +146,12 @@ async fn a_backup_lacks_no_key_that_one_replica_has_lost() {
         damage(&nodes, is_lost, is_corrupt);
         nodes.run_all().await;
         let back_up = || nodes.cluster.cli(&format!("backup {}/backup", folder.path().display()));
-        if is_lost {
-            let error = format!("{:?}", back_up().unwrap_err());
-            assert!(error.contains("start the backup again"), "{error}");
-        }
-        let manifest = &back_up().unwrap()["manifest"];
+        // The backup continues without the node if that notices the loss itself.
+        let taken = back_up().unwrap_or_else(|error| {
+            assert!(is_lost && format!("{error:?}").contains("start the backup again"), "{error:?}");
+            back_up().unwrap()
+        });
+        let manifest = &taken["manifest"];
         assert_eq!(manifest["keys"], KEYS);
         assert!(is_lost || manifest["unreadable"] == 1, "{manifest}");
     }

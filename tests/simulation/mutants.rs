@@ -155,14 +155,14 @@ const RECORDED: &[(Mutant, &[u64])] = &[
     (Mutant::TrustCutStore, &[30]),
     (Mutant::GuardOnlyPartitions, &[382]),
     (Mutant::IgnoreAcceptedLoss, &[46]),
-    (Mutant::IgnoreDivergedShard, &[3621]),
+    (Mutant::IgnoreDivergedShard, &[3002]),
     (Mutant::IgnoreDivergedMetadata, &[34, 37]),
     (Mutant::ReplaceOldCopy, &[3570, 3083, 3770]),
-    (Mutant::TrustOneWayLinks, &[]),
-    (Mutant::TrustBreakingLinks, &[]),
-    (Mutant::PopForUnreachableNode, &[]),
-    (Mutant::AbandonBlockedPop, &[]),
-    (Mutant::SkipMessageRelay, &[]),
+    (Mutant::TrustOneWayLinks, &[79]),
+    (Mutant::TrustBreakingLinks, &[103]),
+    (Mutant::PopForUnreachableNode, &[235]),
+    (Mutant::AbandonBlockedPop, &[118]),
+    (Mutant::SkipMessageRelay, &[10]),
 ];
 
 /// A plan that exercises the mutated code. The seed determines the rest.

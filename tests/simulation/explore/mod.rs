@@ -70,7 +70,9 @@ fn the_seeds_that_once_failed_pass() {
         34,            // After snapshots of all nodes, one never got a session.
         46,            // A partition without a copy blocked every rebalance.
         106,           // Two damaged replicas of a shard were discarded, although the third was damaged too.
+        256,           // An isolated node chose another primary than the majority did.
         355,           // Two nodes with cut journals waited for each other.
+        361,           // With local quorums, a node that was cut off kept its subscribers.
         382,           // A plan removed the last replica of a shard.
         503,           // A store was rebuilt from others that were damaged too.
         1002,          // A bad block among the hints blocked a rebuild.
