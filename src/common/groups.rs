@@ -65,14 +65,14 @@ pub fn advise(group: &GroupReport, all_shards: &[ShardReport], are_all_up: bool,
     let (summary, detail) = match group.leader {
         None => (
             format!("Transactional bucket {bucket} has no leader{place}."),
-            "It needs a majority of its replicas. Start the nodes that are down; if they are lost, see \
+            "It needs a majority of its replicas. Start or reconnect their nodes; if they are lost, see \
              docs/operations/recovery.md.",
         ),
         Some(_) if voters < replicas => (
             format!("Transactional bucket {bucket} has only {voters} of {replicas} voters{place}."),
             match are_all_up {
                 true => "All nodes are up. A replica counts once the leader reaches it and it has caught up.",
-                false => "Start the nodes that are down. A new replica votes once it has caught up.",
+                false => "Start or reconnect the other nodes. A new replica votes once it has caught up.",
             },
         ),
         Some(_) => return None,

@@ -14,7 +14,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use kv_core::id::NodeId;
-use kv_core::impairment::{Connectivity, Impairment};
+use kv_core::impairment::{Connectivity, Fitness, Impairment};
 use kv_node::NodeHandle;
 use kv_node::runtime::env::{Moment, now};
 use kv_wire::sample::Sample;
@@ -71,8 +71,16 @@ impl Readiness {
 
     /// Whether clients are better served by other nodes.
     pub async fn should_be_avoided(&self, node: &NodeHandle, own: &Condition) -> bool {
-        own.is_cut_off
-            || own.has_fault() && own.is_worse_than(&self.peers(node).await, node.ring.load().default_quorum())
+        if own.is_cut_off || !own.has_fault() {
+            return own.is_cut_off;
+        }
+        let peers = self.peers(node).await;
+        let view = node.ring.load();
+        let ranking = node.ranking();
+        let unreliable =
+            view.ring.members().iter().filter(|member| ranking.fitness(member.store) == Fitness::Unreliable);
+        own.is_worse_than(&peers, view.default_quorum())
+            || own.misses_majority(&peers, unreliable.map(|member| member.node))
     }
 
     pub async fn recovery(&self, node: &NodeHandle) -> Recovery {
@@ -146,9 +154,12 @@ impl Condition {
     /// With fewer than `quorum` disks that accept writes, a write fails through every node.
     fn is_worse_than(&self, peers: &[Condition], quorum: usize) -> bool {
         let writable = peers.iter().filter(|peer| peer.read_only.is_none() && peer.rank() == self.rank());
-        peers.iter().any(|peer| peer.rank() < self.rank())
-            || self.read_only.is_some() && writable.count() >= quorum
-            || self.is_isolated() && peers.is_empty()
+        peers.iter().any(|peer| peer.rank() < self.rank()) || self.read_only.is_some() && writable.count() >= quorum
+    }
+
+    /// Whether the nodes that could do better may be those that this one cannot ask. The `unreliable` ones are running.
+    fn misses_majority(&self, peers: &[Condition], mut unreliable: impl Iterator<Item = NodeId>) -> bool {
+        self.is_isolated() && (peers.is_empty() || unreliable.any(|node| peers.iter().all(|peer| peer.node != node)))
     }
 
     /// Why stopping another node could make requests fail, as far as this node's state shows.
@@ -227,5 +238,18 @@ mod tests {
         assert!(readiness.is_starting(&Condition { is_leased: false, ..condition(0) }));
         assert!(!readiness.is_starting(&condition(0)) && !readiness.is_starting(&unlinked(0)));
         assert!(!Readiness::default().is_starting(&unlinked(STARTUP_S)));
+    }
+
+    #[test]
+    fn isolated_nodes_are_unready_unless_all_running_nodes_are_isolated() {
+        let isolated = |id| {
+            let mut isolated = condition(0);
+            isolated.node = NodeId(id);
+            isolated.impairment.connectivity = Connectivity::Isolated;
+            isolated
+        };
+        assert!(isolated(4).misses_majority(&[isolated(5)], (1..=3).map(NodeId)));
+        assert!(!isolated(4).misses_majority(&[isolated(5)], [NodeId(5)].into_iter()));
+        assert!(!condition(0).misses_majority(&[], (1..=3).map(NodeId)));
     }
 }

@@ -91,7 +91,7 @@ async fn a_write_whose_reply_is_lost_with_its_link_runs_once_through_a_relay() {
 
     let ends = format!("between node {} and node {}", leader.min(origin), leader.max(origin));
     until_true("the link is named", async || cli(&nodes, "status").contains(&ends)).await;
-    assert!(!cli(&nodes, "status").contains("Start the nodes"));
+    assert!(!cli(&nodes, "status").contains("Start or reconnect"));
     for command in ["status".into(), format!("cluster status --node {origin}")] {
         let status = cli(&nodes, &command);
         assert!(status.contains(&format!("Node {origin} cannot connect to node {leader}.")), "{status}");
