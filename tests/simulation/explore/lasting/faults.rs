@@ -55,8 +55,11 @@ impl Phase<'_> {
         };
         match rng.random_range(0..16) {
             0 | 1 => {
-                // To its peers, a process that never runs again is a host that has lost power.
+                // A crash would close the connections, and a pause alone leaves the coordination service running.
                 machine.set_paused(true);
+                for peer in self.nodes().filter(|peer| *peer != node) {
+                    self.set_link(node, peer, NetworkFault::Drop.draw(rng));
+                }
                 self.vanished.borrow_mut().insert(node);
                 return note("Vanish");
             }
@@ -71,7 +74,7 @@ impl Phase<'_> {
             _ => {}
         }
         let of_all_links = rng.random::<bool>().then(|| draw(rng));
-        for peer in self.nodes().filter(|peer| *peer != node) {
+        for peer in self.nodes().filter(|peer| *peer != node && !self.vanished.borrow().contains(peer)) {
             if let Some((fault, directions)) = of_all_links.or_else(|| rng.random_ratio(2, 3).then(|| draw(rng))) {
                 self.recorder.count(label(&format!("{fault:?}")));
                 self.set_link(node, peer, directions);
