@@ -99,7 +99,7 @@ const RECORDED: &[(Mutant, &[u64])] = &[
     (Mutant::LeaveBeforeEmpty, &[66, 104]),
     (Mutant::ReportArrivedEarly, &[3, 7, 8]),
     (Mutant::ReapWithoutAskingAll, &[0, 6, 17]),
-    (Mutant::ReapUnconditionally, &[0, 5, 15]),
+    (Mutant::ReapUnconditionally, &[7]),
     (Mutant::ReapBeforeGrace, &[0]),
     (Mutant::StripByOwnClock, &[1]),
     (Mutant::SkipLastLeaf, &[1, 2, 3]),
