@@ -12,7 +12,7 @@ use crate::group::Group;
 /// While a majority is reachable, it may have elected a leader since the last search.
 const SEARCH_TIME: Duration = Duration::from_millis(500);
 
-/// A time in which every search for the leader has failed. It begins anew when its conditions change.
+/// A period in which every search for the leader has failed. It restarts when its conditions change.
 #[derive(Clone, Copy)]
 pub(crate) struct Outage {
     since: Moment,

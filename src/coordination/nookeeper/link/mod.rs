@@ -7,7 +7,7 @@
 //! A failed call reports whether the peer may have received it. Calls fail fast while a peer is unreachable or in
 //! backoff. A connection that is silent while requests are in flight is replaced, because TCP may never report the
 //! loss. Any bytes end the silence, and the peer sends some while it receives or works on a request. An idle link is
-//! closed, and reopened by the next call.
+//! closed, and reopened by the next call. `keepalive` keeps the links to and from voters in use.
 //!
 //! A peer is identified by its store, not its address. No request is sent unless the handshake shows the intended store
 //! and the store passes this replica's checks.
