@@ -47,6 +47,7 @@ pub(super) struct LinkHistory {
     contact_rounds: u32,
     silent_rounds: u32,
     one_way_rounds: u32,
+    is_confirmed: bool,
     weight: u32,
     /// The rounds in which the link has worked since its last interruption.
     stable_rounds: u32,
@@ -70,8 +71,11 @@ impl LinkHistory {
             (false, false) => is_running.then_some(LinkFault::Both),
         };
         self.one_way_rounds = current.map_or(0, |_| self.one_way_rounds.saturating_add(1));
+        // An earlier handshake only prolongs a verdict, because the peer may have died since.
+        let has_evidence = is_reachable || sample.has_incoming || sample.has_connected;
+        self.is_confirmed = self.one_way_rounds >= ONE_WAY_ROUNDS && (has_evidence || self.is_confirmed);
         let is_flapping = self.weight >= FLAPPING_WEIGHT && self.silent_rounds < PROBATION_ROUNDS;
-        current.filter(|_| self.one_way_rounds >= ONE_WAY_ROUNDS).or(is_flapping.then_some(LinkFault::Flapping))
+        current.filter(|_| self.is_confirmed).or(is_flapping.then_some(LinkFault::Flapping))
     }
 
     fn count_interruptions(&mut self, sample: LinkSample, is_reachable: bool) {
@@ -88,5 +92,28 @@ impl LinkHistory {
                 self.weight = 0;
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The verdicts on an unreachable peer that completes handshakes in the given rounds.
+    fn verdicts(handshake_rounds: &[u32]) -> Vec<Option<LinkFault>> {
+        let mut history = LinkHistory::default();
+        let sample = |round| LinkSample { has_connected: handshake_rounds.contains(&round), ..LinkSample::default() };
+        (0..12).map(|round| history.record(sample(round), false)).collect()
+    }
+
+    #[test]
+    fn a_peer_that_dies_right_after_it_connected_is_down() {
+        assert_eq!(verdicts(&[0]), [None; 12]);
+        assert_eq!(verdicts(&[3, 4, 5]), [None; 12]);
+    }
+
+    #[test]
+    fn a_peer_that_keeps_completing_only_handshakes_is_blocked() {
+        assert_eq!(verdicts(&[0, 3, 6, 9])[3..], [Some(LinkFault::Both); 9]);
     }
 }
