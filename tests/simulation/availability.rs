@@ -87,12 +87,16 @@ fn longest_wait(history: &History) -> (Micros, String) {
     let (mut asked, mut since, mut longest) = (BTreeMap::new(), BTreeMap::new(), (0, String::new()));
     for event in history.events() {
         match &event.what {
+            // Only the final check reads from all replicas, and it first restarts every node.
+            What::Invoked { quorums, .. } if quorums.r == quorums.n => break,
             What::Invoked { operation, key, .. } => _ = asked.insert(*operation, (event.at, key.to_string())),
             What::Answered { operation, outcome } => {
                 let Some((invoked, key)) = asked.remove(operation) else { continue };
-                if matches!(outcome, Outcome::Failed(_) | Outcome::Unknown(_)) {
-                    since.entry(key).or_insert(invoked);
-                } else if let Some(since) = since.remove(&key) {
+                let failing_since = match outcome {
+                    Outcome::Failed(_) | Outcome::Unknown(_) => Some(*since.entry(key.clone()).or_insert(invoked)),
+                    _ => since.remove(&key),
+                };
+                if let Some(since) = failing_since {
                     longest = longest.max((event.at - since, format!("{key} since {since}")));
                 }
             }

@@ -122,7 +122,11 @@ impl Stage {
 /// Like [`run`], but panics unless the run passes.
 pub fn run_checked(plan: Plan) -> Report {
     let seed = plan.seed;
+    crate::logging::init();
     let report = run(plan);
+    if std::env::var_os("KV_SIM_TRACE").is_some() {
+        report.history.events().iter().for_each(|event| println!("{event}"));
+    }
     assert!(report.passes(), "seed {seed}: {}", report.failure());
     report
 }
