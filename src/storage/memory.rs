@@ -43,6 +43,7 @@ struct State {
     poisoned: bool,
     next_sync_fails: bool,
     full: bool,
+    free_bytes: Option<u64>,
     sync_latency: Duration,
 }
 
@@ -113,6 +114,16 @@ impl MemoryDisk {
     /// Makes every batch fail with [`StorageError::DiskFull`].
     pub fn set_full(&self, full: bool) {
         lock(&self.state).full = full;
+    }
+
+    /// Sets the free space that the disk reports, which is unknown by default.
+    #[doc(hidden)]
+    pub fn set_free_bytes(&self, bytes: u64) {
+        lock(&self.state).free_bytes = Some(bytes);
+    }
+
+    pub(crate) fn free_bytes(&self) -> Option<u64> {
+        lock(&self.state).free_bytes
     }
 
     /// Sets the simulated sync latency. The engine never waits; its caller does, in virtual time.

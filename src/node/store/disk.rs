@@ -416,6 +416,7 @@ impl Writer {
             tokio::time::sleep(env.sync_latency(&mut rng)).await;
             self.report(jobs, result.and_then(|()| self.sync_if_always()));
             self.stats.delays.end_fsync();
+            self.check_space();
         }
     }
 

@@ -234,7 +234,8 @@ impl Home for MemoryHome {
     }
 
     fn free_space(&self) -> FreeSpace {
-        Box::new(|| None)
+        let disk = self.directory.disk.clone();
+        Box::new(move || disk.free_bytes())
     }
 
     fn open_coordination(&mut self) -> Result<redb::Database, StorageError> {

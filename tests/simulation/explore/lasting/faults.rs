@@ -69,6 +69,7 @@ impl Phase<'_> {
             }
             3 => {
                 machine.drive.disk().set_full(true);
+                machine.drive.disk().set_free_bytes(0);
                 note("FullDisk");
             }
             _ => {}
