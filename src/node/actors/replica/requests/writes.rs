@@ -194,7 +194,7 @@ impl Replica {
         Ok(Some(turn.ticket))
     }
 
-    /// Without a record or room for the hint, `target` is told to repair the partition instead.
+    /// If there is no room for the hint, or the record has been handed off, `target` is told to repair the partition.
     pub(super) fn keep_hint(&mut self, turn: &mut Turn, partition: Partition, key: &Key, target: StoreId) -> Check {
         self.admission.check_disk()?;
         self.admission.check_not_departing(turn)?;
@@ -202,6 +202,9 @@ impl Replica {
         let slot = self.records.load(partition, key)?;
         match &self.records.cache().newest(slot).record {
             Some(record) => self.hints.put(turn, target, self.records.key(slot), record)?,
+            // Its disk has rejected the write. A note would take a healthy `target` out of strict quorums until it has
+            // been repaired with this store.
+            None if self.parts.ring.load().ring.owns(self.parts.store, partition, u8::MAX) => {}
             None => turn.batch.changes.extend(self.parts.missed.note(target, partition)),
         }
         self.reaping.on_hinted_write(partition);
