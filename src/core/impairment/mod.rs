@@ -146,6 +146,18 @@ impl Ranking {
         self.get(store).map_or(Fitness::Healthy, Impairment::fitness)
     }
 
+    /// The live `primaries` on which a local quorum must not rely, because their links fail and the others are a
+    /// majority.
+    pub fn unreliable_among(&self, primaries: &[StoreId], is_live: impl Fn(StoreId) -> bool) -> Vec<StoreId> {
+        if self.is_empty() {
+            return vec![];
+        }
+        let live = primaries.iter().copied().filter(|store| is_live(*store));
+        let (unreliable, trusted): (Vec<_>, Vec<_>) =
+            live.partition(|store| self.fitness(*store) >= Fitness::Unreliable);
+        if 2 * trusted.len() > primaries.len() { unreliable } else { vec![] }
+    }
+
     /// Orders the members of one replica set. Among equally fit ones, it prefers few bad links to the others.
     pub fn rank_among(&self, store: StoreId, is_member: impl Fn(NodeId) -> bool) -> (Fitness, usize) {
         let bad_links = self.get(store).into_iter().flat_map(|impairment| &impairment.bad_links);

@@ -52,7 +52,8 @@ pub fn fits_zone(
 ) -> bool {
     let (Request { operation, options }, is_live) = (routed.request, node.live());
     let n = local.owners.len() as u8;
-    let live = local.owners.iter().filter(|store| is_live(**store)).count();
+    let unreliable = node.ranking().unreliable_among(route.owners(bucket.n.unwrap_or(u8::MAX)), &is_live);
+    let live = local.owners.iter().filter(|store| is_live(**store) && !unreliable.contains(store)).count();
     // Fallbacks lack the key's data, so distant primaries are better than none.
     let has_data = live > 0 || !route.owners.iter().any(|store| is_live(*store));
     let fits = |sizes: Result<QuorumSizes, Failure>| {

@@ -20,7 +20,7 @@ use crate::NodeHandle;
 pub(crate) struct SharedImpairments {
     /// Each peer's latest report, until the monitor takes it.
     pub inbox: Mutex<BTreeMap<StoreId, HealthReport>>,
-    ranking: ArcSwap<Ranking>,
+    pub ranking: ArcSwap<Ranking>,
     broken_links: Mutex<BrokenLinks>,
 }
 

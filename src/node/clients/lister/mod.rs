@@ -148,6 +148,8 @@ impl Lister {
         let is_down = |store: &StoreId| *store != own && reached.binary_search(store).is_err();
         let near = near_set(&view, partition, &asked.request.bucket, own);
         let mut owners: Vec<StoreId> = reading_set(&view, partition, sizes.n).collect();
+        let unreliable = self.impairments.ranking.load().unreliable_among(&owners, |store| !is_down(&store));
+        let is_down = |store: &StoreId| is_down(store) || unreliable.contains(store);
         if !near.is_empty()
             && let Ok(local) = read_sizes(&Options::default(), bucket, near.len() as u8)
             && !local.is_strict()
