@@ -153,6 +153,11 @@ impl Detector {
         }
     }
 
+    pub fn is_reached_by_a_peer(&self, store: StoreId) -> bool {
+        self.recent.front().is_some_and(|round| round.round_trips.contains_key(&store))
+            && self.witnesses().any(|(from, report)| from != store && report.trusts(store))
+    }
+
     /// Whether the node should fsync even if it has nothing to write. A healthy cluster never needs that.
     pub fn needs_fsync(&self) -> bool {
         self.suspects_disk || self.witnesses().any(|(_, report)| report.suspects_disk)

@@ -186,12 +186,18 @@ impl Monitor {
         let has_successor = || {
             let voters = nookeeper.voters();
             let rank = |store| ranking.rank_among(store, |node| voters.values().any(|voter| voter.node == node.0));
-            let reachable = voters.keys().filter(|voter| self.services.is_reachable(0, voter.store));
-            let mut ranks = reachable.map(|voter| rank(voter.store));
-            2 * ranks.clone().filter(|(fitness, _)| *fitness != Fitness::Slow).count() > voters.len()
-                && ranks.any(|other| other < rank(own))
+            let is_reachable = |store| self.services.is_reachable(0, store);
+            let is_running = |store| is_reachable(store) || self.detector.is_reached_by_a_peer(store);
+            let stores = || voters.keys().map(|voter| voter.store);
+            let electors = stores().filter(|store| is_running(*store) && ranking.fitness(*store) != Fitness::Slow);
+            2 * electors.count() > voters.len() && stores().any(|store| is_reachable(store) && rank(store) < rank(own))
         };
-        let is_disconnected = self.disconnected_rounds >= DISCONNECTED_ROUNDS_MAX;
+        let others_can_elect = || {
+            let voters = nookeeper.voters();
+            let others = voters.keys().filter(|voter| voter.store != own);
+            2 * others.filter(|voter| ranking.fitness(voter.store) != Fitness::Isolated).count() > voters.len()
+        };
+        let is_disconnected = self.disconnected_rounds >= DISCONNECTED_ROUNDS_MAX && others_can_elect();
         nookeeper.avoid_leadership(is_disconnected || ranking.fitness(own) != Fitness::Healthy && has_successor());
     }
 }

@@ -94,6 +94,10 @@ fn the_seeds_that_once_failed_pass() {
         1798873107242, // After snapshots, a replica truncated a committed change of membership.
         1798873107566, // A cut journal erased a voter that a change of membership needed.
         1798875475369, // An old copy was replaced, although the other replica had lost the same writes.
+        1798885640230, // A node with a full disk and one bad link coordinated writes.
+        1798885640395, // A slow coordination leader did not resign, because it could not reach one voter.
+        1798885640434, // Local quorums kept relying on the zone's only replica, behind a flapping link.
+        1798887500230, // The coordination leader resigned, although the other voters could elect no successor.
     ]);
 }
 
