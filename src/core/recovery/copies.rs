@@ -120,14 +120,20 @@ impl Copies {
     /// Whether each write at the default quorum is also on another store that is up. Only then may the cluster give up
     /// a store that it cannot read.
     pub fn has_writes_elsewhere(&self, store: StoreId) -> bool {
-        self.sets_of(store).all(|set| 1 + set.others(store).filter(|other| !other.is_up()).count() < set.write_quorum)
+        self.is_redundant(store, |other| !other.is_up())
     }
 
     /// The same for a store that was rejected as an old copy. It is still readable, so it stays while other replicas
     /// may need it for their repair.
     pub fn is_old_copy_redundant(&self, store: StoreId) -> bool {
-        let may_lack_writes = |other: &&Replica| other.state != CopyState::Whole;
-        self.sets_of(store).all(|set| 1 + set.others(store).filter(may_lack_writes).count() < set.write_quorum)
+        self.is_redundant(store, |other| other.state != CopyState::Whole)
+    }
+
+    fn is_redundant(&self, store: StoreId, may_lack_writes: fn(&&Replica) -> bool) -> bool {
+        // Any store can acknowledge such a write as a fallback, even one without partitions.
+        let may_have_only_hint = self.sets.iter().any(|set| set.is_partition() && set.write_quorum == 1);
+        let is_covered = |set: &ReplicaSet| 1 + set.others(store).filter(may_lack_writes).count() < set.write_quorum;
+        !may_have_only_hint && self.sets_of(store).all(is_covered)
     }
 
     /// A set whose other replicas are all gone.

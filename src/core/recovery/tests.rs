@@ -83,7 +83,7 @@ fn an_unreadable_store_is_given_up_only_if_its_writes_are_elsewhere() {
     assert!(!healthy().with(&[2], down).has_writes_elsewhere(StoreId(1)));
     let single_writes = Copies::of(inventory(BucketSettings { w: 1.into(), ..BucketSettings::default() }));
     assert!(!single_writes.has_writes_elsewhere(StoreId(1)));
-    assert!(single_writes.has_writes_elsewhere(StoreId(4)));
+    assert!(!single_writes.has_writes_elsewhere(StoreId(4)), "it may have hints");
     assert_eq!(single_writes.with(&[1], gone).lost_quorums().len(), 1);
     assert!(healthy().with(&[1], gone).lost_quorums().is_empty());
 }
