@@ -29,11 +29,12 @@ pub(super) struct LinkReport {
     pub faults: BTreeMap<StoreId, LinkFault>,
     /// The nodes that have told the sender that they are isolated. It may be one of them.
     pub isolated: BTreeSet<StoreId>,
+    pub rejects_writes: bool,
 }
 
 impl LinkReport {
     pub fn is_empty(&self) -> bool {
-        self.faults.is_empty() && self.isolated.is_empty()
+        self.faults.is_empty() && self.isolated.is_empty() && !self.rejects_writes
     }
 }
 

@@ -89,6 +89,7 @@ impl Detector {
         if report.links.isolated.contains(&from) {
             report.announced.connectivity = Connectivity::Isolated;
         }
+        report.announced.rejects_writes = report.links.rejects_writes;
         self.reports.insert(from, Received { report, age_rounds: 0 });
     }
 
@@ -148,8 +149,8 @@ impl Detector {
             late: self.late.clone(),
             suspects_disk: self.suspects_disk,
             verdict: self.verdict(),
+            links: LinkReport { faults: self.links.faults.clone(), isolated, rejects_writes: announced.rejects_writes },
             announced,
-            links: LinkReport { faults: self.links.faults.clone(), isolated },
         }
     }
 

@@ -108,6 +108,9 @@ pub struct Impairment {
     /// Released clients cannot decode it, so peers get it in another part of the report.
     #[serde(skip)]
     pub connectivity: Connectivity,
+    /// Its disk is full or has failed, which does not change its fitness. Peers get it like `connectivity`.
+    #[serde(skip)]
+    pub rejects_writes: bool,
 }
 
 impl Impairment {
@@ -146,15 +149,15 @@ impl Ranking {
         self.get(store).map_or(Fitness::Healthy, Impairment::fitness)
     }
 
-    /// The live `primaries` on which a local quorum must not rely, because their links fail and the others are a
-    /// majority.
+    /// The live `primaries` on which a local quorum must not rely, because their links or disks fail and the others
+    /// are a majority.
     pub fn unreliable_among(&self, primaries: &[StoreId], is_live: impl Fn(StoreId) -> bool) -> Vec<StoreId> {
         if self.is_empty() {
             return vec![];
         }
         let live = primaries.iter().copied().filter(|store| is_live(*store));
-        let (unreliable, trusted): (Vec<_>, Vec<_>) =
-            live.partition(|store| self.fitness(*store) >= Fitness::Unreliable);
+        let is_failing = |node: &Impairment| node.rejects_writes || node.connectivity != Connectivity::Trusted;
+        let (unreliable, trusted): (Vec<_>, Vec<_>) = live.partition(|store| self.get(*store).is_some_and(is_failing));
         if 2 * trusted.len() > primaries.len() { unreliable } else { vec![] }
     }
 
@@ -171,7 +174,7 @@ impl Ranking {
 
     pub fn set(&mut self, store: StoreId, impairment: &Impairment) {
         match impairment.fitness() {
-            Fitness::Healthy => self.0.remove(&store),
+            Fitness::Healthy if !impairment.rejects_writes => self.0.remove(&store),
             _ => self.0.insert(store, impairment.clone()),
         };
     }
@@ -201,7 +204,7 @@ pub struct HealthReport {
 impl HealthReport {
     /// Whether all peers need the report, and not only those that compare themselves with the sender.
     pub fn concerns_all(&self) -> bool {
-        self.verdict.is_some() || self.announced.fitness() != Fitness::Healthy
+        self.verdict.is_some() || self.announced.fitness() != Fitness::Healthy || self.links.rejects_writes
     }
 
     fn trusts(&self, peer: StoreId) -> bool {

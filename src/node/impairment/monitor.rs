@@ -126,9 +126,10 @@ impl Monitor {
     }
 
     async fn update(&mut self) {
-        let Services { node, presence, .. } = &*self.services;
+        let Services { node, presence, gate, .. } = &*self.services;
         let cordoned = presence.borrow().as_ref().is_some_and(|presence| presence.is_cordoned(node.config.node.id));
-        let own = Impairment { cordoned, ..self.detector.impairment().clone() };
+        let rejects_writes = !gate.is_open() && node.redis.gate.allows(Feature::Version8);
+        let own = Impairment { cordoned, rejects_writes, ..self.detector.impairment().clone() };
         let ranking = Arc::new(self.detector.ranking(&own));
         self.steer_coordination_service(&ranking);
         node.inner.impairments.ranking.store(ranking);

@@ -98,6 +98,8 @@ fn the_seeds_that_once_failed_pass() {
         1798885640395, // A slow coordination leader did not resign, because it could not reach one voter.
         1798885640434, // Local quorums kept relying on the zone's only replica, behind a flapping link.
         1798887500230, // The coordination leader resigned, although the other voters could elect no successor.
+        5396665315750, // An old copy without partitions was replaced, although its hints were the only copies.
+        5396665375870, // Local quorums kept relying on the zone's only replica, whose disk was full.
     ]);
 }
 

@@ -172,6 +172,15 @@ impl Phase<'_> {
         2 * replicas.iter().filter(|node| self.majority.contains(node)).count() > replicas.len()
     }
 
+    /// With local quorums, a zone reads its own writes only while the key's primaries in it are healthy.
+    fn may_read_stale(&self, node: NodeId, database: u32, name: &str) -> bool {
+        let ring = &self.client.ring().ring;
+        let Some(reader) = ring.node(node).filter(|_| database != TRANSACTIONAL) else { return false };
+        let mut primaries = ring.owners(ring.partition_of(&Key::new(bucket(database), name.to_owned())));
+        ring.members().iter().any(|member| member.zone != reader.zone)
+            && primaries.any(|primary| primary.zone == reader.zone && !self.majority.contains(&primary.node))
+    }
+
     /// Names for which the healthy nodes are a majority of the replicas, and whether that holds for all names.
     fn available_keys(&self, database: u32, tag: &str) -> (Vec<String>, bool) {
         const SAMPLE: usize = 200;
