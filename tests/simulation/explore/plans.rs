@@ -71,12 +71,11 @@ impl Plan {
         plan.habits.characters = &[];
         plan.repair_ms = Some(rng.random_range(2000..6000));
         plan.has_slow_reads = rng.random_ratio(1, 4);
-        plan.has_lasting_faults = seed % 3 == 1;
-        if !seed.is_multiple_of(4) {
-            return plan.with_any_losses(rng);
-        }
-        let mut plan = plan.with_one_loss_at_most(rng);
-        if rng.random_ratio(1, 3) {
+        let is_destructive = !seed.is_multiple_of(4);
+        let mut plan = if is_destructive { plan.with_any_losses(rng) } else { plan.with_one_loss_at_most(rng) };
+        // A removal within seconds could hit a healthy node, before a badly connected leader has resigned.
+        plan.has_lasting_faults = seed % 3 == 1 && plan.auto_remove_ms.is_none();
+        if !is_destructive && rng.random_ratio(1, 3) {
             let fault = Kind::Network(pick(rng, &NetworkFault::ALL));
             plan.temper.faults.extend(vec![fault; plan.temper.faults.len()]);
         }
