@@ -114,6 +114,11 @@ pub struct Impairment {
 }
 
 impl Impairment {
+    /// Whether other primaries should order the node's keys.
+    pub fn is_yielding(&self) -> bool {
+        self.rejects_writes || self.fitness() != Fitness::Healthy
+    }
+
     pub fn fitness(&self) -> Fitness {
         if self.connectivity == Connectivity::Isolated {
             Fitness::Isolated
@@ -149,6 +154,10 @@ impl Ranking {
         self.get(store).map_or(Fitness::Healthy, Impairment::fitness)
     }
 
+    pub fn rejects_writes(&self, store: StoreId) -> bool {
+        self.get(store).is_some_and(|impairment| impairment.rejects_writes)
+    }
+
     /// The live `primaries` on which a local quorum must not rely, because their links or disks fail and the others
     /// are a majority.
     pub fn unreliable_among(&self, primaries: &[StoreId], is_live: impl Fn(StoreId) -> bool) -> Vec<StoreId> {
@@ -173,9 +182,9 @@ impl Ranking {
     }
 
     pub fn set(&mut self, store: StoreId, impairment: &Impairment) {
-        match impairment.fitness() {
-            Fitness::Healthy if !impairment.rejects_writes => self.0.remove(&store),
-            _ => self.0.insert(store, impairment.clone()),
+        match impairment.is_yielding() {
+            true => self.0.insert(store, impairment.clone()),
+            false => self.0.remove(&store),
         };
     }
 }
@@ -204,7 +213,7 @@ pub struct HealthReport {
 impl HealthReport {
     /// Whether all peers need the report, and not only those that compare themselves with the sender.
     pub fn concerns_all(&self) -> bool {
-        self.verdict.is_some() || self.announced.fitness() != Fitness::Healthy || self.links.rejects_writes
+        self.verdict.is_some() || self.announced.is_yielding()
     }
 
     fn trusts(&self, peer: StoreId) -> bool {

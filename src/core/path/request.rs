@@ -145,12 +145,14 @@ impl Path {
                 true => (node.ranking().fitness(*store).within_zone(), 0),
                 false => node.ranking().rank_among(*store, is_primary),
             };
-            primary = live().filter(is_willing).min_by_key(fitness).or(primary);
+            let rank = |store: &StoreId| (node.ranking().rejects_writes(*store), fitness(store));
+            primary = live().filter(is_willing).min_by_key(rank).or(primary);
             // An isolated node must choose as the majority does, or its rounds would keep interrupting theirs.
             let is_isolated = |store| node.ranking().fitness(store) == Fitness::Isolated;
             if !needs.is_zonal && is_isolated(node.store()) && primary.is_some_and(|primary| !is_isolated(primary)) {
                 let for_majority = |store: &StoreId| {
-                    Some(fitness(store).0).filter(|it| *it != Fitness::Unreliable).unwrap_or_default()
+                    let announced = Some(fitness(store).0).filter(|it| *it != Fitness::Unreliable).unwrap_or_default();
+                    (node.ranking().rejects_writes(*store), announced)
                 };
                 let usual = primaries.iter().copied().filter(is_willing).min_by_key(for_majority);
                 primary = usual.filter(|store| is_live(*store)).or(primary.filter(|_| needs.merge.is_some()));
@@ -163,7 +165,10 @@ impl Path {
             Some(primary) => Ok(Path::Forward(primary)),
             None => Err(match refusal_by(node.store()).or(routed.declined.last()) {
                 Some((_, refusal)) => refusal.clone(),
-                None => no_primary(ring, primaries, needs, kind_of(operation)),
+                None => {
+                    let missing = primaries.iter().copied().filter(|store| !is_live(*store) || !is_willing(store));
+                    no_primary(ring, &Vec::from_iter(missing), needs, kind_of(operation))
+                }
             }),
         }
     }

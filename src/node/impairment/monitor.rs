@@ -134,12 +134,14 @@ impl Monitor {
         self.steer_coordination_service(&ranking);
         node.inner.impairments.ranking.store(ranking);
 
-        let is_yielding = own.fitness() != Fitness::Healthy;
+        let is_yielding = own.is_yielding();
         // The next primary's claims would leave a round that has skipped its own with an unknown outcome.
-        let must_wait = is_yielding && self.announced.fitness() == Fitness::Healthy && self.begin_yielding().await;
+        let must_wait = is_yielding && !self.announced.is_yielding() && self.begin_yielding().await;
         if !must_wait {
             if own.fitness() != self.announced.fitness() {
                 log_change(&own);
+                self.informed.clear();
+            } else if own.rejects_writes != self.announced.rejects_writes {
                 self.informed.clear();
             }
             self.announced = own;

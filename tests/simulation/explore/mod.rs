@@ -100,6 +100,7 @@ fn the_seeds_that_once_failed_pass() {
         1798887500230, // The coordination leader resigned, although the other voters could elect no successor.
         5396665315750, // An old copy without partitions was replaced, although its hints were the only copies.
         5396665375870, // Local quorums kept relying on the zone's only replica, whose disk was full.
+        5396665316056, // Every update was first sent to a primary with a full disk, and timed out.
     ]);
 }
 
