@@ -41,6 +41,10 @@ impl BrokenLinks {
         self.blocked.iter().any(|(from, to)| [*from, *to].contains(&node))
     }
 
+    pub fn is_flapping_among(&self, nodes: &BTreeSet<NodeId>) -> bool {
+        self.flapping.iter().any(|(one, other)| nodes.contains(one) && nodes.contains(other))
+    }
+
     /// Puts the blocked links first, and removes the steps that take a running node for one that is down.
     pub fn correct(&self, problems: &mut Vec<Problem>) {
         problems.retain(|problem| match &problem.step {

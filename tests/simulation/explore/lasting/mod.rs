@@ -22,6 +22,7 @@ use kv::core::key::Key;
 use kv::wire::tree::TreeRequest;
 use kv_checkers::history::What;
 use kv_core::shard::hash_slot;
+use kv_wire::client::{ClientRequest, ClientResponse};
 use kv_wire::group::ShardRoutes;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
@@ -38,6 +39,9 @@ pub const KEY_PREFIX: &str = "lasting";
 const DEADLINE: Duration = Duration::from_secs(30);
 /// Longer than the period of a flapping link, and than a subscriber may go without a message.
 const QUIET_TIME: Duration = Duration::from_secs(12);
+/// How long a link that has flapped may be distrusted, and how long its nodes may need to recover afterwards.
+const PROBATION_MAX: Duration = Duration::from_secs(65);
+const AFTER_PROBATION: Duration = Duration::from_secs(8);
 const POLL: Duration = Duration::from_millis(250);
 
 /// The Redis databases of this phase.
@@ -55,6 +59,8 @@ struct Phase<'a> {
     vanished: RefCell<BTreeSet<NodeId>>,
     healed_at: Cell<Instant>,
     failed_at: Cell<Instant>,
+    /// When a link within the majority was last seen distrusted for its earlier breaks.
+    on_probation_at: Cell<Instant>,
     violation: RefCell<Option<String>>,
 }
 
@@ -73,6 +79,7 @@ pub async fn run(client: &Client, recorder: &Recorder, machines: &[Arc<Machine>]
         vanished: RefCell::default(),
         healed_at: Cell::new(Instant::now() + DEADLINE),
         failed_at: Cell::new(Instant::now()),
+        on_probation_at: Cell::new(Instant::now()),
         violation: RefCell::default(),
     };
     let jobs = Jobs::new(&phase);
@@ -138,6 +145,7 @@ impl Phase<'_> {
             self.failed_at.set(Instant::now());
             jobs.push().await;
             while self.violation.borrow().is_none() && self.failed_at.get().elapsed() < QUIET_TIME {
+                self.note_probation().await;
                 sleep(POLL).await;
             }
         };
@@ -151,6 +159,18 @@ impl Phase<'_> {
         jobs.count().await
     }
 
+    async fn note_probation(&self) {
+        if !(DEADLINE - AFTER_PROBATION..PROBATION_MAX).contains(&self.healed_at.get().elapsed()) {
+            return;
+        }
+        for &node in &self.majority {
+            let response = self.client.request(Some(node), ClientRequest::BrokenLinks).await;
+            if matches!(response, Ok(ClientResponse::BrokenLinks(links)) if links.is_flapping_among(&self.majority)) {
+                self.on_probation_at.set(Instant::now());
+            }
+        }
+    }
+
     fn nodes(&self) -> impl Iterator<Item = NodeId> {
         self.machines.iter().map(|machine| machine.config.node.id)
     }
@@ -159,7 +179,7 @@ impl Phase<'_> {
     fn fail(&self, began: Instant, what: String) {
         self.recorder.record(What::Operated(format!("sees a failure: {what}")));
         self.failed_at.set(Instant::now());
-        if began > self.healed_at.get() + DEADLINE {
+        if began > self.healed_at.get() + DEADLINE && began > self.on_probation_at.get() + AFTER_PROBATION {
             self.violate(format!("no progress {DEADLINE:?} after nodes {:?} were healed: {what}", self.majority));
         }
     }
