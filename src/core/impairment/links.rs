@@ -11,8 +11,10 @@ const ONE_WAY_ROUNDS: u32 = 4;
 const BREAK_WEIGHT: u32 = 3;
 const FLAPPING_WEIGHT: u32 = 6;
 const STABLE_ROUNDS: u32 = 30;
-/// It must then work for this long, and for twice as long as it has between two interruptions.
+/// It must then work for this long, and longer than it has between two interruptions: by a margin at first, and twice
+/// as long if it fails again meanwhile.
 const PROBATION_ROUNDS: u32 = 20;
+const MARGIN_ROUNDS: u32 = 3;
 /// Longer than the default backoff between a peer's attempts to connect.
 const CONTACT_ROUNDS: u32 = 4;
 
@@ -81,7 +83,8 @@ impl LinkHistory {
     fn count_interruptions(&mut self, sample: LinkSample, is_reachable: bool) {
         let added = BREAK_WEIGHT * sample.breaks + sample.silences;
         if added > 0 {
-            let earlier = if self.weight == 0 { 0 } else { self.probation_rounds.max(2 * self.stable_rounds) };
+            let margin = if self.weight >= FLAPPING_WEIGHT { self.stable_rounds } else { MARGIN_ROUNDS };
+            let earlier = if self.weight == 0 { 0 } else { self.probation_rounds.max(self.stable_rounds + margin) };
             self.probation_rounds = earlier.clamp(PROBATION_ROUNDS, 4 * STABLE_ROUNDS);
             self.weight = FLAPPING_WEIGHT.min(self.weight + added);
             self.stable_rounds = 0;

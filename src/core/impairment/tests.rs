@@ -236,7 +236,9 @@ fn a_link_that_breaks_twice_must_be_stable_before_it_is_trusted() {
         }
     };
     let mut cluster = Cluster::warmed_up(3);
-    for (stable_rounds, expected) in [(40, Fitness::Healthy), (15, Fitness::Healthy), (25, Fitness::Isolated)] {
+    let pairs = [(40, Fitness::Healthy), (15, Fitness::Healthy), (25, Fitness::Healthy)];
+    let series = [(15, Fitness::Healthy), (15, Fitness::Isolated), (25, Fitness::Isolated)];
+    for (stable_rounds, expected) in pairs.into_iter().chain(series) {
         cluster.run(1, breaks);
         cluster.run(stable_rounds, healthy);
         assert_eq!(cluster.ranking(2), [expected, Fitness::Healthy, Fitness::Healthy]);
