@@ -16,12 +16,13 @@ use kv_core::sync::lock;
 use kv_node::runtime::env::now;
 use kv_node::runtime::tasks;
 use openraft::raft::VoteRequest;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use crate::group::Group;
 use crate::membership::is_majority;
 use crate::message::RaftMessage;
 use crate::raft::Replica;
+use crate::raft::promise::PROMISE_TIME;
 use crate::raft::types::{LogId, ReplicaId, Vote};
 
 /// The delay for each voter of a better rank, or earlier in the preference list. It makes split votes rare.
@@ -59,8 +60,9 @@ pub async fn campaign(group: Arc<Group>, replica: Arc<Replica>) {
             targets.iter().take_while(|store| **store != host.store()).filter(|store| host.is_reachable(**store));
         let rank = if group.is_damaged() { targets.len() } else { earlier.count() };
 
-        // The other voters have promised about as long.
-        replica.log.promise.await_expiry().await;
+        // The other voters have promised about as long. A leader that they cannot connect to may keep renewing its
+        // lease, until the log refuses that in order to store a vote.
+        _ = timeout(2 * PROMISE_TIME, replica.log.promise.await_expiry()).await;
         sleep(STAGGER * rank as u32).await;
         let is_needed = || group.live_leader(&replica).is_none() && !has_won();
         if !is_needed() || replica.storage.is_stalled() || !replica.membership().voter_ids().any(|id| id == replica.id)

@@ -101,6 +101,7 @@ fn the_seeds_that_once_failed_pass() {
         5396665315750, // An old copy without partitions was replaced, although its hints were the only copies.
         5396665375870, // Local quorums kept relying on the zone's only replica, whose disk was full.
         5396665316056, // Every update was first sent to a primary with a full disk, and timed out.
+        1798890774883, // A leader that no voter could connect to prevented elections by renewing its read lease.
     ]);
 }
 
