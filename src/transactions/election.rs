@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use futures_util::StreamExt;
 use kv_core::backoff::Backoff;
+use kv_core::impairment::Fitness;
 use kv_core::mutant;
 use kv_core::sync::lock;
 use kv_node::runtime::env::now;
@@ -27,6 +28,8 @@ use crate::raft::types::{LogId, ReplicaId, Vote};
 
 /// The delay for each voter of a better rank, or earlier in the preference list. It makes split votes rare.
 const STAGGER: Duration = Duration::from_millis(60);
+/// The delay of a voter whose links to a majority are one-way or keep breaking. It could win, but not serve them.
+const UNRELIABLE_DELAY: Duration = Duration::from_secs(6);
 /// The time between pre-votes. An election gets twice as much, and again after each failure, for slow disks and links.
 const ELECTION_TIME: Duration = Duration::from_millis(150);
 const BACKOFF: Backoff = Backoff::new(ELECTION_TIME, Duration::from_millis(2400));
@@ -51,7 +54,10 @@ pub async fn campaign(group: Arc<Group>, replica: Arc<Replica>) {
     loop {
         // An election has begun, on this voter or another.
         while std::mem::replace(&mut term, voted_term()) != term {
-            let time = 2 * round_trip + BACKOFF.delay((term.saturating_sub(first_term) % SKIPPED_TERMS) as u32);
+            // An election that an unreachable voter has won is no reason to back off.
+            let latest = lock(&group.local).heard.filter(|(route, _)| route.generation == replica.generation);
+            let won_term = latest.map_or(first_term, |(route, _)| route.term.max(first_term));
+            let time = 2 * round_trip + BACKOFF.delay((term.saturating_sub(won_term) % SKIPPED_TERMS) as u32);
             sleep(time + time * (host.random() % 100) as u32 / 100).await;
         }
         let mut targets = host.targets();
@@ -64,6 +70,9 @@ pub async fn campaign(group: Arc<Group>, replica: Arc<Replica>) {
         // lease, until the log refuses that in order to store a vote.
         _ = timeout(2 * PROMISE_TIME, replica.log.promise.await_expiry()).await;
         sleep(STAGGER * rank as u32).await;
+        if is_majority(&replica.voters(), |id| host.rank(id.store).fitness == Fitness::Unreliable) {
+            sleep(UNRELIABLE_DELAY).await;
+        }
         let is_needed = || group.live_leader(&replica).is_none() && !has_won();
         if !is_needed() || replica.storage.is_stalled() || !replica.membership().voter_ids().any(|id| id == replica.id)
         {
