@@ -276,6 +276,8 @@ async fn only_writes_to_the_followed_database_prevent_a_cut_over() {
     for (written, expected) in [(2, 2), (0, 0)] {
         let mut redis = connect(&source.url(), written);
         let mut follower = Follower::start(&nodes, &format!("{}/2 --bucket db5", source.url())).await;
+        // After a quiet second, the follower could finish before the first of the next writes.
+        query(&mut redis, "INCR counter");
         follower.terminate();
         let write = async || {
             query(&mut redis, "INCR counter");
