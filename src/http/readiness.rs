@@ -93,11 +93,16 @@ impl Readiness {
         }
         let copies = node.copies().await;
         let was_running = cached.is_some_and(|(_, recovery)| recovery == Recovery::Running);
-        let has_replaced_store = node.ring.load().ring.node(NodeId::NONE).is_some();
-        let recovery = match copies.recovering_nodes() {
+        let own = node.config.node.id;
+        let view = node.ring.load_full();
+        let mut replaced = view.ring.members().iter().filter(|member| member.node == NodeId::NONE);
+        let recovering = copies.recovering_nodes();
+        // The ring does not name a successor at a new address.
+        let has_replaced_store = replaced.any(|member| recovering.is_empty() || view.ring.node_of(member.store) == own);
+        let recovery = match recovering {
             // Until the rebalance ends, writes also need a quorum of the former owners, which include the lost store.
-            nodes if nodes.is_empty() && was_running && has_replaced_store => Recovery::Running,
-            nodes if !nodes.contains(&node.config.node.id) => Recovery::Complete,
+            nodes if !nodes.contains(&own) && was_running && has_replaced_store => Recovery::Running,
+            nodes if !nodes.contains(&own) => Recovery::Complete,
             nodes if nodes == copies.running_nodes() => Recovery::RunningEverywhere,
             _ => Recovery::Running,
         };
