@@ -149,7 +149,10 @@ impl Path {
             primary = live().filter(is_willing).min_by_key(rank).or(primary);
             // An isolated node must choose as the majority does, or its rounds would keep interrupting theirs.
             let is_isolated = |store| node.ranking().fitness(store) == Fitness::Isolated;
-            if !needs.is_zonal && is_isolated(node.store()) && primary.is_some_and(|primary| !is_isolated(primary)) {
+            // An unreliable primary is running, even while its link is down.
+            let may_have_majority = primary.is_some_and(|primary| !is_isolated(primary))
+                || primaries.iter().any(|store| node.ranking().fitness(*store) == Fitness::Unreliable);
+            if !needs.is_zonal && is_isolated(node.store()) && may_have_majority {
                 let for_majority = |store: &StoreId| {
                     let announced = Some(fitness(store).0).filter(|it| *it != Fitness::Unreliable).unwrap_or_default();
                     (node.ranking().rejects_writes(*store), announced)
