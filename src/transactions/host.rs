@@ -32,6 +32,7 @@ use crate::succession::Rank;
 
 /// For messages that the receiver answers at once. The links detect a dead peer sooner.
 pub const STATUS_TIMEOUT: Duration = Duration::from_secs(3);
+pub const IDLE_INTERVAL: Duration = Duration::from_secs(2);
 
 pub struct Host {
     pub services: Arc<Services>,
@@ -186,6 +187,16 @@ impl Host {
 
     pub fn is_reachable(&self, store: StoreId) -> bool {
         self.services.is_reachable(self.arbiter, store)
+    }
+
+    /// Such a node has no peer to watch, so its idle groups wake only every [`IDLE_INTERVAL`].
+    pub fn is_only_node(&self) -> bool {
+        matches!(self.node().ring.load().ring.members(), [only] if only.store == self.store())
+    }
+
+    /// The time until the next multiple of `interval`. Groups that wake together share their system calls.
+    pub fn until_tick(&self, interval: Duration) -> Duration {
+        interval - Duration::from_millis((self.node().env.uptime().as_millis() % interval.as_millis()) as u64)
     }
 
     /// Nothing more joins a message of log entries or snapshot data that has this size.

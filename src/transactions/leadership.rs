@@ -95,6 +95,12 @@ impl Leadership {
         self.leader.is_none()
     }
 
+    /// Whether nothing has changed for a while.
+    pub fn is_idle(&self) -> bool {
+        let is_settled = !self.is_starting() && !self.has_news.get() && self.changed_at.elapsed() >= SETTLING_TIME;
+        is_settled && self.caught_up_index == self.replica.machine.applied().index()
+    }
+
     /// Whether the request loop has ended, although Raft still has this term.
     pub fn has_failed(&self) -> bool {
         self.leader.as_ref().is_some_and(|(_, task)| !task.is_running())

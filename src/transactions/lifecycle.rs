@@ -30,7 +30,7 @@ use tokio::time::{sleep, timeout};
 
 use self::recovery::recover;
 use crate::group::Group;
-use crate::host::{Host, blocking};
+use crate::host::{Host, IDLE_INTERVAL, blocking};
 use crate::message::{Envelope, decode, encode};
 use crate::raft::storage::Storage;
 use crate::service::siblings;
@@ -64,7 +64,8 @@ pub async fn drive(host: Arc<Host>) {
         {
             log::info!("bucket {}: cannot update its groups, will retry: {error}", host.bucket_name());
         }
-        if let Ok(Err(_)) = timeout(RETRY_DELAY, presence.changed()).await {
+        let delay = if !has_work && host.is_only_node() { host.until_tick(IDLE_INTERVAL) } else { RETRY_DELAY };
+        if let Ok(Err(_)) = timeout(delay, presence.changed()).await {
             return;
         }
     }

@@ -18,6 +18,7 @@ use tokio::sync::{Notify, Semaphore, oneshot, watch};
 use tokio::time::{sleep, sleep_until, timeout};
 
 use crate::group::Group;
+use crate::host::IDLE_INTERVAL;
 use crate::leader::Channel;
 use crate::message::{Executed, Message, Response, Route};
 use crate::outage::Outage;
@@ -392,7 +393,8 @@ impl Group {
         loop {
             let is_idle = || router.route.receiver_count() == 0;
             if router.route.borrow().1 || is_idle() {
-                let _ = timeout(PROBE_INTERVAL, router.route_needed.notified()).await;
+                let delay = if self.host.is_only_node() { self.host.until_tick(IDLE_INTERVAL) } else { PROBE_INTERVAL };
+                let _ = timeout(delay, router.route_needed.notified()).await;
             }
             let (known, is_usable) = *router.route.borrow();
             let has_responses =

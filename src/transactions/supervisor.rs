@@ -19,7 +19,7 @@ use tokio::time::sleep;
 
 use self::placement::FormerReplicas;
 use crate::group::Group;
-use crate::host::{Host, Task};
+use crate::host::{Host, IDLE_INTERVAL, Task};
 use crate::leadership::Leadership;
 use crate::raft::snapshot::Reader;
 use crate::raft::storage::{CREATED, Identity, Storage};
@@ -28,7 +28,7 @@ use crate::raft::{Log, LogFault, Machine, Replica};
 use crate::{election, lifecycle, quota, repair};
 
 const LOG_TARGET: &str = "kv::transactions::supervisor";
-const TICK_MS: u64 = 100;
+const TICK: Duration = Duration::from_millis(100);
 const REOPEN_DELAY: Duration = Duration::from_secs(1);
 
 struct Supervisor {
@@ -86,14 +86,14 @@ pub async fn run(group: Arc<Group>, mut is_stopping: watch::Receiver<bool>) {
 impl Supervisor {
     async fn supervise(&mut self) -> Result<(), String> {
         // Registration detects a data directory that was rolled back, whose replica must not vote.
-        self.host.services.presence.clone().wait_for(Option::is_some).await.map_err(|error| error.to_string())?;
+        let mut presence = self.host.services.presence.clone();
+        presence.wait_for(Option::is_some).await.map_err(|error| error.to_string())?;
         self.load().await?;
         while let Some(spec) = self.host.spec() {
+            presence.mark_unchanged();
             self.check_health().await;
             self.place(&spec).await?;
-            // All groups tick at the same moments, so that their heartbeats share system calls.
-            let tick =
-                sleep(Duration::from_millis(TICK_MS - self.host.node().env.uptime().as_millis() as u64 % TICK_MS));
+            let mut tick = sleep(self.host.until_tick(TICK));
             let Some(replica) = self.group.replica() else {
                 (self.leadership, self.election) = Default::default();
                 tick.await;
@@ -103,11 +103,16 @@ impl Supervisor {
             role.mark_unchanged();
             let next_index = replica.machine.applied().map_or(0, |applied| applied.index + 1);
             self.run_role(&replica).await;
+            let is_idle = self.host.is_only_node() && self.leadership.as_ref().is_some_and(Leadership::is_idle);
+            if is_idle {
+                tick = sleep(self.host.until_tick(IDLE_INTERVAL));
+            }
             tokio::select! {
                 biased;
                 () = tick => {}
                 Ok(()) = role.changed() => {}
-                () = replica.machine.await_applied(next_index), if self.is_starting() => {}
+                () = replica.machine.await_applied(next_index), if is_idle || self.is_starting() => {}
+                Ok(()) = presence.changed(), if is_idle => {}
             }
         }
         Ok(())
