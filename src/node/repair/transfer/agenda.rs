@@ -162,6 +162,8 @@ impl AgendaInputs<'_> {
             match presence.condition(source, partition) {
                 _ if self.done.get(&aged).is_some_and(|done| done.contains(&source)) => return None,
                 Condition::Lost => {}
+                // An accepted loss may concern only the store's other partitions.
+                Condition::Good if !is_partial => return None,
                 _ if presence.is_loss_accepted(source) => {}
                 _ if is_partial => reason = Some(unreadable_range(ring, source)),
                 Condition::NeedsSync => reason = Some(format!("node {} needs repair", ring.node_of(source))),
