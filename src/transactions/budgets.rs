@@ -13,6 +13,8 @@ use kv_node::repair::transfer::{RateLimit, anti_entropy_rate, transfer_rate};
 use kv_node::runtime::env::BootTime;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
+use crate::leader::rounds::Rounds;
+
 const BACKGROUND_THREADS: usize = 4;
 /// To each peer, so that one that is down delays no other.
 const SNAPSHOTS_MAX: usize = 2;
@@ -36,6 +38,8 @@ pub struct Shared {
     pub verifications: Arc<SharedRate>,
     /// Held while a replica is verified.
     pub verifying: tokio::sync::Mutex<()>,
+    /// One for each event loop.
+    pub rounds: Vec<Rounds>,
     snapshots: Mutex<BTreeMap<StoreId, Arc<Semaphore>>>,
 }
 
@@ -52,6 +56,7 @@ impl Shared {
             transfers: SharedRate::new(transfer_rate, services),
             verifications: SharedRate::new(anti_entropy_rate, services),
             verifying: tokio::sync::Mutex::default(),
+            rounds: (0..services.node.env.arbiters()).map(|_| Rounds::default()).collect(),
             snapshots: Mutex::default(),
         }
     }

@@ -5,6 +5,7 @@ mod lease;
 mod prefetch;
 mod publishing;
 mod replies;
+pub mod rounds;
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock, Weak};

@@ -162,10 +162,15 @@ async fn commit(
     if replica.machine.make_room().await.is_err() {
         return false;
     }
+    let host = &replica.storage.host;
+    let round = (host.shard.count > 1).then(|| host.shared.rounds[host.arbiter].join());
     let Some(written) = replica.raft.client_write(batch).await.ok().filter(|written| written.data) else {
         return false;
     };
     release(&replica, &publisher, written.log_id.index, finished);
+    if let Some(round) = round {
+        round.wait_for_others().await;
+    }
     true
 }
 
