@@ -136,7 +136,7 @@ impl SpaceReclaimer {
         }
         let was_pending = self.is_pending;
         if was_pending {
-            self.compact(written_per_s);
+            self.compact(written_per_s, is_awaited);
         }
         // The engine reports a failure to the next write.
         drop(watermark::restore(&store));
@@ -177,11 +177,16 @@ impl SpaceReclaimer {
         }
     }
 
-    fn compact(&mut self, written_per_s: u64) {
-        let store = &self.store;
+    fn compact(&mut self, written_per_s: u64, is_awaited: bool) {
+        let store = self.store.clone();
         let is_compacting = store.database.active_compactions() + store.compactions.load(Relaxed) > 0;
         // While a snapshot is open, as during a backup, the old tables could not be deleted anyway.
         if store.view.load().is_flushing() || is_compacting || store.has_snapshots() {
+            return;
+        }
+        if !is_awaited && !store.budget.is_short() && self.compact_logs(written_per_s) {
+            self.is_pending = false;
+            self.last = Some(Instant::now());
             return;
         }
         let is_done = Tree::ALL.map(|tree| self.compact_tree(tree, written_per_s));
@@ -192,6 +197,16 @@ impl SpaceReclaimer {
         }
         self.failures = if is_done.contains(&false) { self.failures + 1 } else { 0 };
         (self.compacted_batches, self.is_pending, self.last) = (self.flushed.batches, false, Some(Instant::now()));
+    }
+
+    /// Compacts only the logs, and returns whether that and the flush have left too little garbage to rewrite the data.
+    fn compact_logs(&mut self, written_per_s: u64) -> bool {
+        self.compact_tree(Tree::Queues, written_per_s);
+        self.store.refresh();
+        self.measure();
+        let garbage = self.store.meter.read().garbage;
+        self.flushed.garbage = self.flushed.garbage.min(garbage);
+        garbage < self.measured.0 / GARBAGE_DIVISOR
     }
 
     /// Returns whether the keyspace's tables are free of garbage.
