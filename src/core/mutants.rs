@@ -275,6 +275,12 @@ pub enum Mutant {
     /// The largest shard of a full bucket evicts, whatever the age of its keys.
     #[cfg(feature = "mutants")]
     EvictFromLargestShard,
+    /// A write of a part of a large string deletes the extent around that part.
+    #[cfg(feature = "mutants")]
+    DropVisibleExtent,
+    /// A replica applies a delta of the log without checking the result, also to a page of an interrupted checkpoint.
+    #[cfg(feature = "mutants")]
+    ApplyDeltaToAnyBase,
 }
 
 #[cfg(feature = "mutants")]

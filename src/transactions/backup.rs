@@ -130,9 +130,10 @@ impl Backup {
 
     fn add_segment(&self, page: &mut Objects, key: Key, mut cursor: PageCursor) -> PageResult<()> {
         let partition = key.token().partition(self.settings.partitions);
-        let stored = self.get(&keys::record(self.snapshot.checkpoint.header.namespace, partition, &key.name))?;
+        let stored =
+            self.snapshot.get(&keys::record(self.snapshot.checkpoint.header.namespace, partition, &key.name))?;
         let record = StoredRecord::decode(&key.name, stored.ok_or(PageError::Missing)?)?;
-        let load = self.loader(record.tree.ok_or(PageError::Missing)?);
+        let load = self.snapshot.loader(record.root().and(record.tree).ok_or(PageError::Missing)?);
         let segment = Segment::read(record.into_value(), false, &mut cursor, self.page_bytes(), &load)?;
         let position = msgpack::encode(&(&key.name, &cursor));
         page.next =
@@ -141,20 +142,14 @@ impl Backup {
         Ok(())
     }
 
-    fn get(&self, key: &[u8]) -> PageResult<Option<Bytes>> {
-        let first = self.snapshot.map.pairs(key, b"", 1)?.pop();
-        Ok(first.filter(|(found, _)| found == key).map(|(_, value)| value))
-    }
-
-    fn loader(&self, tree: u64) -> impl Fn(u64) -> PageResult<Option<Bytes>> {
-        let tree = keys::tree(self.snapshot.checkpoint.header.namespace, tree);
-        move |slot| self.get(&keys::page(&tree, slot))
-    }
-
     fn object(&self, mut record: StoredRecord) -> PageResult<Bytes> {
         let group = self.storage.host.group;
         if let Some(tree) = record.tree {
-            record.value = patch::attach_all(&record.value, &self.loader(tree))?;
+            let load = self.snapshot.loader(tree);
+            record = match record.string_root() {
+                Some(root) => StoredRecord { value: root.read_whole(&load)?, tree: None, ..record },
+                None => StoredRecord { value: patch::attach_all(&record.value, &load)?, ..record },
+            };
         }
         let (dot, mut context) =
             (Dot { actor: actor_of(group), counter: record.version }, context_of(group, record.version));

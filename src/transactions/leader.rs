@@ -147,6 +147,7 @@ impl Leader {
             now_ms: host.now_ms(executor.time_ms()),
             is_disk_full: self.is_disk_full.load(Ordering::Relaxed),
             has_older_nodes: !host.node().redis.gate.allows(Feature::Version6),
+            allows_version_8: host.node().redis.gate.allows(Feature::Version8),
         }
     }
 

@@ -232,7 +232,7 @@ impl Message {
         const PAIR_BYTES: usize = 10;
         let Message::Raft(_, _, message) = self else { return 0 };
         let entry_bytes = |entry: &Entry| match &entry.payload {
-            EntryPayload::Normal(batch) => ENTRY_BYTES + batch.changes.len() + CREATED_BYTES * batch.created.len(),
+            EntryPayload::Normal(batch) => ENTRY_BYTES + batch.bytes() + CREATED_BYTES * batch.created.len(),
             _ => ENTRY_BYTES,
         };
         match &**message {

@@ -2,7 +2,7 @@
 //!
 //! It [rewrites](Rewrite) its map in key order, and takes each range from the first replica that can read it. So no
 //! replica has to be whole. Its own map comes last, because it may also be wrong in ways that a scan does not show.
-//! Where the damaged ranges of all replicas overlap, it merges the records that they can still read.
+//! Where the damaged ranges of all replicas overlap, it merges the records and pages that they can still read.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -37,10 +37,21 @@ const FAILURES_MAX: u32 = 5;
 /// Runs until the replica is whole.
 pub async fn run(group: Arc<Group>, replica: Arc<Replica>) {
     let name = group.host.name();
+    let lost_values = || replica.machine.lost_values.load(Ordering::Relaxed);
+    let mut failures = 0;
     for attempt in 0.. {
-        let Err(reason) = (Repair { group: &group, replica: &replica, attempt }).rewrite().await else { break };
+        let lost_before = lost_values();
+        let result = (Repair { group: &group, replica: &replica, attempt }).rewrite().await;
+        // A delta has met a damaged value. That ends with the leader's next checkpoint.
+        if lost_values() > lost_before {
+            failures = 0;
+            sleep(RETRY_DELAY).await;
+            continue;
+        }
+        let Err(reason) = result else { break };
+        failures += 1;
         log::warn!("bucket {name}: cannot repair this node's replica, will retry: {reason}");
-        let is_hopeless = attempt >= group.host.replication();
+        let is_hopeless = failures > group.host.replication();
         replica.is_beyond_repair.store(is_hopeless, Ordering::Relaxed);
         sleep(if is_hopeless { HOPELESS_RETRY_DELAY } else { RETRY_DELAY }).await;
     }
@@ -133,9 +144,9 @@ impl Repair<'_> {
                 None => failure = Fetched::Unavailable,
             }
         }
-        // The digest will show whether such records are right and complete. It covers no other kind of entry.
-        let records = keys::section(state.header.namespace, keys::RECORD);
-        let skips_nothing = after.starts_with(&records) || state.header.discarded_trees == 0;
+        // The digest will show whether such records and pages are right and complete. It covers no other kind of entry.
+        let is_covered = |key: &Bytes| key.starts_with(&state.header.namespace.to_be_bytes()) && keys::is_verified(key);
+        let skips_nothing = is_covered(after) || state.header.discarded_trees == 0;
         // An outdated replica may have a missing record, or one that was deleted since, so attempts alternate.
         let can_merge = partial.len() > 1;
         let outdated = outdated.filter(|_| !can_merge || self.attempt % 2 == 1);
@@ -143,7 +154,7 @@ impl Repair<'_> {
             return failure;
         }
         let mut pairs = merge(outdated.map(|pair| vec![pair]).into_iter().chain(partial).collect());
-        pairs.retain(|(key, _)| key.starts_with(&records));
+        pairs.retain(|(key, _)| is_covered(key));
         if pairs.is_empty() { failure } else { Fetched::Range(pairs, latest_index) }
     }
 

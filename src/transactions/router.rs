@@ -252,6 +252,10 @@ impl Group {
         };
         let outcome = match replies {
             Err(Abort::Incomplete(missing)) => Outcome::Incomplete(missing),
+            Err(Abort::Read(error)) => {
+                replica.storage.report_read_error(&error);
+                return None;
+            }
             // A replica that was discarded meanwhile may have lost keys.
             replies => Outcome::Replies(replies.ok().filter(|_| !replica.storage.is_closed())?),
         };

@@ -22,9 +22,11 @@ async fn scans_of_a_transactional_bucket_need_less_memory_than_its_values() {
     nodes.run_all().await;
     let mut redis = nodes.connect(1).await;
     let names = Vec::from_iter((0..KEYS).map(|key| format!("key{key:02}")));
-    let value_bytes = VALUE_MIB << 20;
+    let value_kib = VALUE_MIB << 10;
     for name in &names {
-        redis.expect(&format!("SETRANGE {name} {} x", value_bytes - 1), &value_bytes.to_string()).await;
+        // Unlike a string, the only element of a list is stored in the key's record.
+        let script = format!("return redis.call('rpush', KEYS[1], string.rep(string.rep('x', 1024), {value_kib}))");
+        assert_eq!(redis.ask(&format!("EVAL \"{script}\" 1 {name}")).await, "1");
     }
     // The allocator of a new process has no freed memory to reuse.
     nodes.cluster.stop(1).await;

@@ -7,6 +7,7 @@
 //! - [`regions`] covers local quorums in distant zones.
 //! - [`transactional`], [`transactional_reads`] and [`transactional_faults`] cover transactional buckets.
 //! - [`shards`] and [`shard_faults`] cover those with several shards.
+//! - [`small_changes`] covers their paged strings and log deltas.
 //! - [`damaged_files`] covers lost, truncated, corrupt and unreadable files.
 //! - [`impaired`] covers cordons and bad links.
 //! - [`isolation`] covers what one client can cost the others.
@@ -77,6 +78,7 @@ mod scripting;
 mod shard_faults;
 mod shards;
 mod slow_links;
+mod small_changes;
 mod standalone;
 mod streams;
 mod transactional;

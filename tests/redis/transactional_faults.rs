@@ -129,6 +129,31 @@ async fn a_replica_with_a_damaged_log_or_record_is_rebuilt() {
 }
 
 #[tokio::test]
+async fn a_replica_that_gets_deltas_for_a_damaged_page_is_repaired() {
+    let mut nodes = Nodes::start_transactional(&[0]).await;
+    let follower = nodes.healthy_leader(0).await % 3 + 1;
+    let mut redis = nodes.connect(GATEWAY).await;
+    let client = nodes.cluster.patient_client().await;
+    redis.expect("SETRANGE key 99999 x; SETRANGE key 0 a", "100000").await;
+    // A backup forces a checkpoint, while the leader keeps the page as the base of its deltas.
+    client.backup(&[kv::core::id::NodeId(follower)]).await.unwrap().release().await;
+    nodes.cluster.kill(&[follower]);
+    redis.expect("SETRANGE key 1 b", "100000").await;
+    damage(&nodes, follower, b'd');
+    nodes.run_all().await;
+    let mut local = nodes.connect(follower).await;
+    local.expect("KV.QUORUM W 3; SET last 1; KV.QUORUM R 1; GETRANGE key 0 1", "ab").await;
+    until_true("the replica is repaired", async || {
+        local.expect("GETRANGE key 99999 -1", "x").await;
+        nodes.cluster.log(follower).contains("replica is repaired")
+    })
+    .await;
+    local.expect("KV.QUORUM W 3; SETRANGE key 2 c", "100000").await;
+    nodes.cluster.kill(&[follower % 3 + 1, (follower + 1) % 3 + 1]);
+    local.expect("KV.QUORUM R 1; GETRANGE key 0 2", "abc").await;
+}
+
+#[tokio::test]
 async fn full_disks_refuse_only_writes_that_add_data() {
     let Some(disks) = (1..=3).map(|_| SmallDisk::mount_or_skip()).collect::<Option<Vec<_>>>() else { return };
     let nodes = Nodes::prepare(GATEWAY, "");

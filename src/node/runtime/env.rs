@@ -91,6 +91,10 @@ pub trait Observer: Send + Sync {
     /// `store` voted in an election of a transactional bucket.
     #[doc(hidden)]
     fn voted(&self, _group: u64, _store: StoreId, _term: u64) {}
+
+    /// The replica of a transactional bucket could not read or verify its data.
+    #[doc(hidden)]
+    fn found_damaged_replica(&self) {}
 }
 
 /// Selects an independent random stream, so that one use of randomness does not affect the others.

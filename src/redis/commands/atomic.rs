@@ -18,7 +18,7 @@ use super::lcs::{Comparison, NOT_STRINGS};
 use crate::arguments::Arguments;
 use crate::error::{CommandError, CommandResult};
 use crate::semantics::glob::{self, Pattern};
-use crate::semantics::{Entry, Record, Value};
+use crate::semantics::{Entry, Record};
 use crate::store::{ScanCursor, bucket_of};
 
 /// Makes one `SCAN` of a sparse database return promptly.
@@ -185,10 +185,7 @@ pub fn copy(arguments: &mut Arguments, database: &mut Database) -> CommandResult
     }
     let may_write = database.get(destination)?.is_none() || existing == Existing::Replace;
     let Some(mut record) = database.get(source)?.filter(|_| may_write) else { return Ok(Reply::Integer(0)) };
-    if let Value::Collection(collection) = &mut record.value {
-        allowance::spend(collection.bytes())?;
-        *collection = collection.detached()?;
-    }
+    record.value = record.value.detached()?;
     // A replaced key counts as new in notifications.
     database.access(|transaction| transaction.set(destination, None))?;
     database.access(|transaction| transaction.set(destination, Some(record)))?;
@@ -213,8 +210,7 @@ pub fn msetnx(arguments: &mut Arguments, database: &mut Database) -> CommandResu
 pub fn lcs(arguments: &mut Arguments, database: &mut Database) -> CommandResult {
     let mut read = || match database.get(arguments.bytes()?)?.map(|record| record.value) {
         None => Ok(Bytes::new()),
-        Some(Value::String(bytes)) => Ok(bytes),
-        Some(Value::Collection(_)) => Err(CommandError::other(NOT_STRINGS)),
+        Some(value) => value.whole_string()?.ok_or(CommandError::other(NOT_STRINGS)),
     };
     let comparison = Comparison::new([read()?, read()?], arguments)?;
     allowance::spend(comparison.cost())?;

@@ -5,7 +5,6 @@ use std::ops::Range;
 use kv_resp::Reply;
 
 use super::entry::Entry;
-use super::strings::length;
 use crate::arguments::{Arguments, parse_integer};
 use crate::error::{CommandError, CommandResult};
 
@@ -67,8 +66,9 @@ impl Operation {
         start + (number - start).rem_euclid(end - start)
     }
 
+    /// `value` starts at the byte of the first bit.
     fn read(&self, value: &[u8]) -> i128 {
-        let bit = |at: usize| value.get(at / 8).map_or(0, |byte| byte >> (7 - at % 8) & 1);
+        let bit = |at: usize| value.get(at / 8 - self.bits.start / 8).map_or(0, |byte| byte >> (7 - at % 8) & 1);
         self.wrap(self.bits.clone().fold(0, |number, at| number << 1 | i128::from(bit(at))))
     }
 
@@ -90,15 +90,18 @@ impl Operation {
         (reply, (new != old).then_some(new))
     }
 
-    /// `value` must be long enough for a write.
-    fn apply(&self, value: &mut [u8]) -> Reply {
-        let (reply, new) = self.evaluate(value);
-        let Some(new) = new else { return reply };
+    /// The string must be long enough for a write.
+    fn apply(&self, entry: &mut Entry) -> CommandResult {
+        let offset = self.bits.start / 8;
+        let mut value = entry.read_string(offset..self.bits.end.div_ceil(8))?.to_vec();
+        let (reply, new) = self.evaluate(&value);
+        let Some(new) = new else { return Ok(reply) };
         for (shift, at) in self.bits.clone().rev().enumerate() {
-            let (byte, mask) = (&mut value[at / 8], 0x80 >> (at % 8));
+            let byte = &mut value[at / 8 - offset];
+            let mask = 0x80 >> (at % 8);
             *byte = if new >> shift & 1 == 1 { *byte | mask } else { *byte & !mask };
         }
-        reply
+        entry.write_string(offset, &value).map(|()| reply)
     }
 }
 
@@ -124,17 +127,8 @@ pub fn bitfield(arguments: &mut Arguments, entry: &mut Entry) -> CommandResult {
     if end > 0 && arguments.command() == "bitfield_ro" {
         return Err(CommandError::other("BITFIELD_RO only supports the GET subcommand"));
     }
-    let value = entry.string()?.map_or(&[][..], |value| value);
-    let unchanged =
-        operations.iter().map(|operation| operation.evaluate(value)).map(|(reply, new)| new.is_none().then_some(reply));
-    if end <= value.len()
-        && let Some(replies) = unchanged.collect()
-    {
-        return Ok(Reply::Array(replies));
+    if end > entry.string_len()? {
+        entry.write_string(end - 1, &[0])?;
     }
-    let mut replies = vec![];
-    entry.update_string(length(entry)?.max(end), |value| {
-        replies.extend(operations.iter().map(|operation| operation.apply(value)))
-    })?;
-    Ok(Reply::Array(replies))
+    operations.iter().map(|operation| operation.apply(entry)).collect::<CommandResult<_>>().map(Reply::Array)
 }

@@ -5,13 +5,16 @@ use std::ops::Range;
 use kv_resp::Reply;
 
 use super::entry::Entry;
-use super::strings::{length, resolve_range};
+use super::strings::resolve_range;
 use crate::arguments::{Arguments, parse_integer};
 use crate::error::{CommandError, CommandResult};
 
+/// `BITPOS` reads this much at a time.
+const SEARCH_BYTES: usize = 64 << 10;
+
 pub fn getbit(arguments: &mut Arguments, entry: &mut Entry) -> CommandResult {
     let (index, mask) = parse_offset(arguments)?;
-    Ok(Reply::Integer(bit(entry, index, mask)?.unwrap_or(false).into()))
+    Ok(Reply::Integer(byte_at(entry, index)?.is_some_and(|byte| byte & mask != 0).into()))
 }
 
 pub fn setbit(arguments: &mut Arguments, entry: &mut Entry) -> CommandResult {
@@ -19,13 +22,13 @@ pub fn setbit(arguments: &mut Arguments, entry: &mut Entry) -> CommandResult {
     let Ok(wanted @ 0..=1) = arguments.integer() else {
         return Err(CommandError::other("bit is not an integer or out of range"));
     };
-    let previous = bit(entry, index, mask)?.map(i64::from);
-    if previous != Some(wanted) {
-        entry.update_string(length(entry)?.max(index + 1), |value| {
-            value[index] = if wanted == 1 { value[index] | mask } else { value[index] & !mask };
-        })?;
+    let stored = byte_at(entry, index)?;
+    let old = stored.unwrap_or(0);
+    let new = if wanted == 1 { old | mask } else { old & !mask };
+    if stored != Some(new) {
+        entry.write_string(index, &[new])?;
     }
-    Ok(Reply::Integer(previous.unwrap_or(0)))
+    Ok(Reply::Integer((old & mask != 0).into()))
 }
 
 pub fn bitcount(arguments: &mut Arguments, entry: &mut Entry) -> CommandResult {
@@ -35,10 +38,11 @@ pub fn bitcount(arguments: &mut Arguments, entry: &mut Entry) -> CommandResult {
         _ => return Err(CommandError::Syntax),
     };
     let unit = parse_unit(arguments)?;
-    let Some(value) = entry.string()? else { return Ok(Reply::Integer(0)) };
-    let bits = resolve_range(value.len() * 8 / unit, start, end).map(|range| range.start * unit..range.end * unit);
+    let bits =
+        resolve_range(entry.string_len()? * 8 / unit, start, end).map(|range| range.start * unit..range.end * unit);
     let Some(bits) = bits else { return Ok(Reply::Integer(0)) };
-    let count = count_ones(value, &bits);
+    let part = entry.read_string(bits.start / 8..bits.end.div_ceil(8))?;
+    let count = count_ones(&part, &(bits.start % 8..bits.start % 8 + bits.len()));
     entry.charge(bits.len() / 8);
     Ok(Reply::count(count))
 }
@@ -54,16 +58,14 @@ pub fn bitpos(arguments: &mut Arguments, entry: &mut Entry) -> CommandResult {
     };
     let (end, unit) = (arguments.optional(), parse_unit(arguments)?);
     let last = end.map_or(Ok(-1), |end| parse_integer(end))?;
-    let Some(value) = entry.string()?.cloned() else { return Ok(Reply::Integer(-wanted)) };
-    let units = value.len() * 8 / unit;
+    let units = entry.string_len()? * 8 / unit;
+    if !entry.exists()? {
+        return Ok(Reply::Integer(-wanted));
+    }
     let [start, last] = [start, last].map(|at| at.max(-(units as i64)));
     let Some(range) = resolve_range(units, start, last) else { return Ok(Reply::Integer(-1)) };
-    let (bits, other) = (range.start * unit..range.end * unit, if wanted == 1 { 0 } else { 0xff });
-    entry.charge(bits.len() / 8);
-    let candidates = (bits.start / 8..bits.end.div_ceil(8)).filter(|index| value[*index] != other);
-    let found = candidates
-        .flat_map(|index| index * 8..index * 8 + 8)
-        .find(|at| bits.contains(at) && (value[at / 8] ^ other) & 0x80 >> (at % 8) != 0);
+    let bits = range.start * unit..range.end * unit;
+    let found = find_bit(entry, &bits, if wanted == 1 { 0 } else { 0xff })?;
     // Unless the range has an end, the string continues with zeros.
     Ok(found.or((wanted == 0 && end.is_none()).then_some(bits.end)).map_or(Reply::Integer(-1), Reply::count))
 }
@@ -85,8 +87,25 @@ fn parse_offset(arguments: &mut Arguments) -> CommandResult<(usize, u8)> {
 }
 
 /// `None` beyond the end of the string.
-fn bit(entry: &Entry, index: usize, mask: u8) -> CommandResult<Option<bool>> {
-    Ok(entry.string()?.and_then(|value| value.get(index)).map(|byte| byte & mask != 0))
+fn byte_at(entry: &Entry, index: usize) -> CommandResult<Option<u8>> {
+    Ok(entry.read_string(index..index + 1)?.first().copied())
+}
+
+/// The first of `bits` that differs from those of the byte `other`.
+fn find_bit(entry: &mut Entry, bits: &Range<usize>, other: u8) -> CommandResult<Option<usize>> {
+    let end = bits.end.div_ceil(8);
+    for start in (bits.start / 8..end).step_by(SEARCH_BYTES) {
+        let part = entry.read_string(start..end.min(start + SEARCH_BYTES))?;
+        entry.charge(part.len());
+        let found = (start..start + part.len())
+            .filter(|index| part[index - start] != other)
+            .flat_map(|index| index * 8..index * 8 + 8)
+            .find(|at| bits.contains(at) && (part[at / 8 - start] ^ other) & 0x80 >> (at % 8) != 0);
+        if found.is_some() {
+            return Ok(found);
+        }
+    }
+    Ok(None)
 }
 
 /// `bits` must not be empty.

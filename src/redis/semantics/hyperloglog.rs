@@ -6,6 +6,7 @@
 
 use std::borrow::Cow;
 
+use bytes::Buf;
 use kv_resp::Reply;
 
 use super::entry::Entry;
@@ -20,6 +21,9 @@ const HASH_SEED: u64 = 0xadc8_3b19;
 const HEADER_BYTES: usize = 16;
 const ENCODING_AT: usize = 4;
 const DENSE_BYTES: usize = HEADER_BYTES + REGISTERS * 6 / 8;
+const DENSE_PREFIX: &[u8] = b"HYLL\0";
+/// For more elements, it is cheaper to decode the whole sketch.
+const IN_PLACE_MAX: usize = 16;
 const SPARSE_BYTES_MAX: usize = 3000;
 const SPARSE_VALUE_MAX: u8 = 32;
 /// In the last byte of the header: the cached count is out of date.
@@ -45,9 +49,14 @@ impl Sketch {
         let (header, mut rest) = value.split_first_chunk().filter(|_| value.starts_with(b"HYLL")).ok_or(INVALID)?;
         let mut registers = Vec::with_capacity(REGISTERS);
         match header[ENCODING_AT] {
-            0 if value.len() == DENSE_BYTES => registers.extend(rest.as_chunks().0.iter().flat_map(|[a, b, c]| {
-                [0, 6, 12, 18].map(|shift| (u32::from_le_bytes([*a, *b, *c, 0]) >> shift & 63) as u8)
-            })),
+            0 if value.len() == DENSE_BYTES => {
+                registers.resize(REGISTERS, 0);
+                for (four, [a, b, c]) in registers.as_chunks_mut().0.iter_mut().zip(rest.as_chunks().0) {
+                    let bits = u32::from_le_bytes([*a, *b, *c, 0]);
+                    *four =
+                        (bits & 63 | bits << 2 & 63 << 8 | bits << 4 & 63 << 16 | bits << 6 & 63 << 24).to_le_bytes();
+                }
+            }
             1 => {
                 while let Some(code) = rest.split_off_first().filter(|_| registers.len() <= REGISTERS) {
                     let (rank, repeats) = match code >> 6 {
@@ -97,9 +106,8 @@ impl Sketch {
 
     /// Returns whether a register changed.
     fn add(&mut self, element: &[u8]) -> bool {
-        let hash = murmur2::murmur64a(element, HASH_SEED);
-        let rank = (hash >> INDEX_BITS | 1 << RANK_BITS).trailing_zeros() as u8 + 1;
-        let register = &mut self.registers[hash as usize % REGISTERS];
+        let (index, rank) = register_of(element);
+        let register = &mut self.registers[index];
         std::mem::replace(register, rank.max(*register)) < rank
     }
 
@@ -110,13 +118,25 @@ impl Sketch {
 
     /// The improved estimator of Otmar Ertl, "New cardinality estimation algorithms for HyperLogLog sketches" (2017).
     pub fn count(&self) -> i64 {
-        let (mut histogram, m) = ([0_u32; 64], REGISTERS as f64);
-        self.registers.iter().for_each(|rank| histogram[usize::from(*rank)] += 1);
-        let histogram = histogram.map(f64::from);
+        // With one counter for each rank, every increment would wait for an earlier one.
+        let mut counters = [[0_u32; 8]; 64];
+        for ranks in self.registers.as_chunks::<8>().0 {
+            for (lane, rank) in ranks.iter().enumerate() {
+                counters[usize::from(rank & 63)][lane] += 1;
+            }
+        }
+        let histogram = counters.map(|lanes| f64::from(lanes.iter().sum::<u32>()));
+        let m = REGISTERS as f64;
         let saturated = m * tau(1.0 - histogram[RANK_BITS + 1] / m);
         let sum = histogram[1..=RANK_BITS].iter().rfold(saturated, |sum, count| (sum + count) * 0.5);
         (0.5 * std::f64::consts::LOG2_E * m * m / (sum + m * sigma(histogram[0] / m))).round() as i64
     }
+}
+
+/// The index of an element's register, and the rank that it must at least have.
+fn register_of(element: &[u8]) -> (usize, u8) {
+    let hash = murmur2::murmur64a(element, HASH_SEED);
+    (hash as usize % REGISTERS, (hash >> INDEX_BITS | 1 << RANK_BITS).trailing_zeros() as u8 + 1)
 }
 
 /// Both series converge to double precision within this many terms.
@@ -134,21 +154,43 @@ fn tau(x: f64) -> f64 {
 
 /// Stores the sketch if it is new or if `change` says that it has changed, and replies which.
 fn update(entry: &mut Entry, change: impl FnOnce(&mut Sketch) -> CommandResult<bool>) -> CommandResult {
-    let mut sketch = Sketch::decode(entry.string()?.map(|value| &value[..]))?;
+    let mut sketch = Sketch::decode(entry.string()?.as_deref())?;
     let is_changed = change(&mut sketch)? || !entry.exists()?;
     entry.charge(WORK_BYTES);
     if is_changed {
-        let encoded = sketch.encode();
-        entry.update_string(encoded.len(), |value| value.copy_from_slice(&encoded))?;
+        entry.replace_string(&sketch.encode())?;
     }
     Ok(Reply::Integer(is_changed.into()))
 }
 
 pub fn pfadd(arguments: &mut Arguments, entry: &mut Entry) -> CommandResult {
-    update(entry, |sketch| {
-        kv_core::allowance::spend(weight(arguments.rest()) / kv_core::allowance::BYTES_PER_WORK_UNIT)?;
-        Ok(arguments.rest().iter().filter(|element| sketch.add(element)).count() > 0)
-    })
+    let elements = arguments.rest();
+    kv_core::allowance::spend(weight(elements) / kv_core::allowance::BYTES_PER_WORK_UNIT)?;
+    let header = entry.read_string(0..HEADER_BYTES)?.to_vec();
+    if elements.len() > IN_PLACE_MAX || entry.string_len()? != DENSE_BYTES || !header.starts_with(DENSE_PREFIX) {
+        return update(entry, |sketch| Ok(elements.iter().filter(|element| sketch.add(element)).count() > 0));
+    }
+    let mut is_changed = false;
+    for element in elements {
+        is_changed |= add_in_place(entry, element)?;
+    }
+    if is_changed && header[HEADER_BYTES - 1] & STALE == 0 {
+        entry.write_string(HEADER_BYTES - 1, &[header[HEADER_BYTES - 1] | STALE])?;
+    }
+    Ok(Reply::Integer(is_changed.into()))
+}
+
+/// For a dense sketch. Returns whether a register changed.
+fn add_in_place(entry: &mut Entry, element: &[u8]) -> CommandResult<bool> {
+    let (index, rank) = register_of(element);
+    let offset = HEADER_BYTES + index / 4 * 3;
+    let shift = index % 4 * 6;
+    let registers = entry.read_string(offset..offset + 3)?.get_uint_le(3);
+    if registers >> shift & 63 >= u64::from(rank) {
+        return Ok(false);
+    }
+    let changed = registers & !(63 << shift) | u64::from(rank) << shift;
+    entry.write_string(offset, &changed.to_le_bytes()[..3]).map(|()| true)
 }
 
 /// `kv.pfmerge sketch` merges in one step, so it loses no concurrent `PFADD`.

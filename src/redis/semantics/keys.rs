@@ -21,7 +21,7 @@ pub fn delete(arguments: &mut Arguments, entry: &mut Entry) -> CommandResult {
     };
     let expected = arguments.bytes()?;
     arguments.end()?;
-    let is_deleted = (entry.string()? == Some(expected)) == if_equal && entry.remove()?;
+    let is_deleted = (entry.string()?.as_ref() == Some(expected)) == if_equal && entry.remove()?;
     Ok(Reply::Integer(is_deleted.into()))
 }
 
@@ -42,6 +42,7 @@ pub fn object_encoding(_: &mut Arguments, entry: &mut Entry) -> CommandResult {
         None => return Ok(Reply::Null),
         Some(Value::String(text)) if parse_integer(text).is_ok() => return Ok(Reply::text("int")),
         Some(Value::String(text)) => return Ok(Reply::text(if text.len() <= 44 { "embstr" } else { "raw" })),
+        Some(Value::PagedString(_)) => return Ok(Reply::text("raw")),
         Some(Value::Collection(collection)) => collection.kind(),
     };
     entry.read(kind, |collection| {

@@ -25,11 +25,11 @@ pub fn decrement(arguments: &mut Arguments, entry: &mut Entry) -> CommandResult 
 }
 
 pub fn increment_float(arguments: &mut Arguments, entry: &mut Entry) -> CommandResult {
-    let current = entry.string()?.cloned().unwrap_or("0".into());
+    let current = entry.string()?.unwrap_or("0".into());
     let increment = float(arguments.bytes()?)?;
     entry.charge((current.len().min(FLOAT_BYTES_MAX) + increment.len()) * DIGIT_WORK_BYTES);
     let sum = sum(&float(&current)?, &increment)?;
-    entry.replace_string(&sum)?;
+    entry.replace_string(sum.as_bytes())?;
     Ok(Reply::text(sum))
 }
 

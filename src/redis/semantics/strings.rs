@@ -38,7 +38,7 @@ impl<'a> ExpiryOption<'a> {
 }
 
 pub fn get(_: &mut Arguments, entry: &mut Entry) -> CommandResult {
-    Ok(Reply::maybe(entry.string()?.cloned()))
+    Ok(Reply::maybe(entry.string()?))
 }
 
 pub fn set(arguments: &mut Arguments, entry: &mut Entry) -> CommandResult {
@@ -63,7 +63,7 @@ pub fn set(arguments: &mut Arguments, entry: &mut Entry) -> CommandResult {
     let is_allowed = match condition {
         None => true,
         Some(Exists(wanted)) => entry.exists()? == wanted,
-        Some(Equals(wanted, expected)) => (entry.string()? == Some(expected)) == wanted,
+        Some(Equals(wanted, expected)) => (entry.string()?.as_ref() == Some(expected)) == wanted,
     };
     let previous = returns_previous.then(|| get(arguments, entry)).transpose()?;
     if is_allowed {
@@ -103,7 +103,7 @@ pub fn getex(arguments: &mut Arguments, entry: &mut Entry) -> CommandResult {
     while let Some(option) = arguments.keyword() {
         expiry.parse(&option, "PERSIST", arguments)?;
     }
-    let Some(value) = entry.string()?.cloned() else { return Ok(Reply::Null) };
+    let Some(value) = entry.string()? else { return Ok(Reply::Null) };
     match expiry {
         ExpiryOption::None => {}
         ExpiryOption::Flag => drop(persist(arguments, entry)?),
@@ -115,11 +115,11 @@ pub fn getex(arguments: &mut Arguments, entry: &mut Entry) -> CommandResult {
 }
 
 pub fn strlen(_: &mut Arguments, entry: &mut Entry) -> CommandResult {
-    Ok(Reply::count(length(entry)?))
+    Ok(Reply::count(entry.string_len()?))
 }
 
 pub fn append(arguments: &mut Arguments, entry: &mut Entry) -> CommandResult {
-    write_at(length(entry)?, arguments.bytes()?, entry)
+    write_at(entry.string_len()?, arguments.bytes()?, entry)
 }
 
 pub fn setrange(arguments: &mut Arguments, entry: &mut Entry) -> CommandResult {
@@ -130,22 +130,16 @@ pub fn setrange(arguments: &mut Arguments, entry: &mut Entry) -> CommandResult {
 
 pub fn getrange(arguments: &mut Arguments, entry: &mut Entry) -> CommandResult {
     let (start, end) = (arguments.integer()?, arguments.integer()?);
-    let value = entry.string()?.map_or(&[][..], |value| value);
+    let range = resolve_range(entry.string_len()?, start, end).unwrap_or_default();
     // A slice would keep the whole value in memory, while only its own length counts against the reply limits.
-    let part = Bytes::copy_from_slice(&value[resolve_range(value.len(), start, end).unwrap_or_default()]);
+    let part = Bytes::copy_from_slice(&entry.read_string(range)?);
     entry.charge(part.len());
     Ok(Reply::Bulk(part))
 }
 
-pub(super) fn length(entry: &Entry) -> CommandResult<usize> {
-    Ok(entry.string()?.map_or(0, Bytes::len))
-}
-
 fn write_at(offset: usize, bytes: &[u8], entry: &mut Entry) -> CommandResult {
-    let end = offset.saturating_add(bytes.len());
-    let length = length(entry)?.max(end);
-    entry.update_string(length, |value| value[offset..end].copy_from_slice(bytes))?;
-    Ok(Reply::count(length))
+    entry.write_string(offset, bytes)?;
+    Ok(Reply::count(entry.string_len()?))
 }
 
 /// Resolves inclusive indexes, of which negative ones count from the end. `None` if the range is empty.

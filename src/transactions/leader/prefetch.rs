@@ -3,6 +3,9 @@
 //! The executor runs one request at a time, so its own reads cannot overlap. These reads only fill the cache, and the
 //! requests keep their order. Large values are left to the executor.
 
+use std::sync::Arc;
+
+use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::future::{FutureExt, LocalBoxFuture, join_all};
 use futures_util::stream::FuturesOrdered;
@@ -10,11 +13,12 @@ use kv_node::runtime::workers::READERS;
 use kv_storage::{Prefetched, Space};
 
 use super::Requester;
-use crate::raft::Replica;
-use crate::state::{Executor, Job};
+use crate::raft::{Machine, Replica};
+use crate::state::{Executor, Job, StoredRecord};
 
 /// Per request.
 const KEYS_MAX: usize = 256;
+const STRING_BYTES_MAX: usize = 256 << 10;
 
 pub(super) struct Prefetcher {
     term: u64,
@@ -30,23 +34,13 @@ impl Prefetcher {
 
     /// Passes the job to the executor, unless it must wait for its own reads or for an earlier job's.
     pub fn push(&mut self, job: Job<Requester>, executor: &mut Executor<Requester>, replica: &Replica) {
-        let (storage, mut reads) = (&replica.storage, vec![]);
-        if storage.engine().has_slow_reads() {
-            let area = storage.area(replica.machine.area());
-            let (engine, workers) = (storage.engine(), storage.host.node().env.workers());
+        let mut reads = vec![];
+        if replica.storage.engine().has_slow_reads() {
             for key in executor.uncached_keys(&job.request, KEYS_MAX) {
-                let (term, layers, stored) = (self.term, replica.machine.layers.clone(), area.key(&key));
-                let checkpoints = layers.lock().checkpoints();
-                // The executor repeats a read that has failed, and handles the error.
-                let cache = move |value: Option<Prefetched>| {
-                    if let Some(Prefetched::Value(value)) = value {
-                        layers.lock().cache_prefetched(term, checkpoints, &key, &value.unwrap_or_default());
-                    }
-                };
-                let has_room = self.reads + reads.len() < READERS;
-                match has_room.then(|| engine.prefetch(Space::Meta, &stored, false)).flatten() {
-                    None => reads.push(workers.prefetch(engine, Space::Meta, stored.into()).map(cache)),
-                    found => cache(found),
+                let reader = Reader { term: self.term, machine: replica.machine.clone() };
+                let mut read = reader.read_record(key, self.reads + reads.len() < READERS).boxed_local();
+                if (&mut read).now_or_never().is_none() {
+                    reads.push(read);
                 }
             }
         }
@@ -71,5 +65,33 @@ impl Prefetcher {
         {
             executor.push(job);
         }
+    }
+}
+
+struct Reader {
+    term: u64,
+    machine: Arc<Machine>,
+}
+
+impl Reader {
+    /// Also reads the extents of a paged string.
+    async fn read_record(self, key: Vec<u8>, may_try_inline: bool) {
+        let Some(record) = self.read(&key, may_try_inline).await else { return };
+        let extents = StoredRecord::extent_keys(key, record, STRING_BYTES_MAX);
+        join_all(extents.iter().map(|key| self.read(key, may_try_inline))).await;
+    }
+
+    /// The executor repeats a read that has failed, and handles the error.
+    async fn read(&self, key: &[u8], may_try_inline: bool) -> Option<Bytes> {
+        let Machine { storage, layers, .. } = &*self.machine;
+        let checkpoints = layers.lock().checkpoints();
+        let stored = storage.area(self.machine.area()).key(key);
+        let found = match may_try_inline.then(|| storage.engine().prefetch(Space::Meta, &stored, false)).flatten() {
+            Some(found) => found,
+            None => storage.host.node().env.workers().prefetch(storage.engine(), Space::Meta, stored.into()).await?,
+        };
+        let Prefetched::Value(value) = found else { return None };
+        layers.lock().cache_prefetched(self.term, checkpoints, key, value.as_deref().unwrap_or_default());
+        value
     }
 }

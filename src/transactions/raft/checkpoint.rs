@@ -17,10 +17,15 @@ use super::snapshot::abandon_stalled;
 use super::storage::{CHECKPOINT, CHECKPOINT_TARGET, DATA, numbered};
 use super::types::Checkpoint;
 use crate::budgets::Share;
-use crate::state::keys;
+use crate::state::{Layers, keys};
 
-/// The longest time between a change and the checkpoint that has it.
+/// The usual time between a change and the checkpoint that has it.
 const INTERVAL: Duration = Duration::from_secs(3);
+/// While writes continue, a layer with [hot values](Layers::has_hot_values) of this size gets more time and memory.
+const HOT_BYTES_MIN: usize = 2 << 20;
+const HOT_BYTES_MAX: usize = 32 << 20;
+const EXTENSION: Duration = Duration::from_millis(500);
+const EXTENSIONS_MAX: usize = 54;
 /// For all shards of a bucket.
 const LAYER_BYTES_MIN: usize = 256 << 10;
 /// Writing a larger layer would delay requests for too long after a burst of writes.
@@ -32,19 +37,35 @@ const PACED_DIVISOR: usize = 8;
 const PAUSE: Duration = Duration::from_millis(40);
 
 impl Machine {
-    /// The size of the committed layer at which a checkpoint begins.
-    pub(super) fn layer_bytes_max(&self) -> usize {
+    /// How full the committed layer is. A checkpoint begins at 1.
+    pub(super) fn fill(&self, layers: &Layers) -> f64 {
         let host = &self.storage.host;
         let for_all = host.node().config.node.storage.records_bytes() as usize / 2;
         // The checkpoints of many shards run at once, and each copies its whole layer into one write.
         let for_all = if host.shard.count > 1 { for_all / 3 } else { for_all };
         let share = for_all / host.shared.writers.load(Ordering::Relaxed).max(1);
-        share.clamp(host.shard.share_of(LAYER_BYTES_MIN), LAYER_BYTES_MAX)
+        let bytes_max = if layers.has_hot_values() { HOT_BYTES_MAX } else { LAYER_BYTES_MAX };
+        layers.committed_bytes() as f64 / share.clamp(host.shard.share_of(LAYER_BYTES_MIN), bytes_max) as f64
+    }
+
+    async fn await_checkpoint_due(&self) {
+        let is_full = async || {
+            while self.fill(&self.layers.lock()) < 1.0 {
+                self.checkpoint_due.notified().await;
+            }
+        };
+        let is_hot = |layers: &Layers| layers.has_hot_values() && layers.committed_bytes() >= HOT_BYTES_MIN;
+        for wait in std::iter::once(INTERVAL).chain(std::iter::repeat_n(EXTENSION, EXTENSIONS_MAX)) {
+            let applied = self.applied();
+            if timeout(wait, is_full()).await.is_ok() || self.applied() == applied || !is_hot(&self.layers.lock()) {
+                return;
+            }
+        }
     }
 
     /// Waits while the checkpoints are behind. Call it before the log grows.
     pub async fn make_room(&self) -> Result<(), String> {
-        while self.layers.lock().committed_bytes() >= 2 * self.layer_bytes_max() {
+        while self.fill(&self.layers.lock()) >= 2.0 {
             if self.storage.is_closed() {
                 return Err("the replica has stopped".into());
             }
@@ -66,12 +87,7 @@ impl Machine {
                 share.set_active(self.applied() > durable);
                 drop(current.wait_for(|current| current.applied > durable).await);
                 share.set_active(true);
-                let is_due = async {
-                    while self.layers.lock().committed_bytes() < self.layer_bytes_max() {
-                        self.checkpoint_due.notified().await;
-                    }
-                };
-                let _ = timeout(INTERVAL, is_due).await;
+                self.await_checkpoint_due().await;
                 if self.write_checkpoint(|_| ()).await.is_err() {
                     return;
                 }
@@ -113,7 +129,7 @@ impl Machine {
 
     /// Whether a checkpoint that has written this fraction of its changes can pause.
     fn is_ahead(&self, progress: f64) -> bool {
-        let filled = self.layers.lock().committed_bytes() as f64 / self.layer_bytes_max() as f64;
+        let filled = self.fill(&self.layers.lock());
         progress >= 2.0 * filled && self.hurry.receiver_count() == 0
     }
 
@@ -149,8 +165,7 @@ impl Machine {
             let divisor = if is_paced { PACED_DIVISOR } else { 1 };
             let (mut count, count_max, limit) = (0, BATCH_CHANGES_MAX / divisor, written + BATCH_BYTES_MAX / divisor);
             while let Some((key, value)) = rest.get(count).filter(|_| count < count_max && written < limit) {
-                // The value is a slice of a log entry, which the engine would keep in memory.
-                let stored = (!value.is_empty()).then(|| Bytes::copy_from_slice(value));
+                let stored = (!value.is_empty()).then(|| value.clone());
                 if let Some(mirror) = &mirror {
                     batch.changes.push((Space::Meta, mirror.key(key).into(), stored.clone()));
                 }

@@ -57,7 +57,7 @@ pub struct Log {
 }
 
 fn weight(entry: &Entry) -> usize {
-    size_of::<Entry>() + if let EntryPayload::Normal(batch) = &entry.payload { batch.changes.len() } else { 0 }
+    size_of::<Entry>() + if let EntryPayload::Normal(batch) = &entry.payload { batch.bytes() } else { 0 }
 }
 
 impl Log {

@@ -12,7 +12,7 @@ use tokio::sync::{Notify, watch};
 
 use super::log::Log;
 use super::rewrite::Mirror;
-use super::storage::{CHECKPOINT, INCOMING, Storage};
+use super::storage::{CHECKPOINT, CHECKPOINT_TARGET, INCOMING, Storage};
 use super::types::{Checkpoint, Entry, LogId, Membership, RaftResult, ReplicaId, Types, fatal};
 use crate::message::{decode, encode};
 use crate::state::{BatchId, Header, Layers, SharedLayers};
@@ -37,6 +37,10 @@ pub struct Machine {
     pub(super) incoming_area: AtomicU64,
     pub(super) sweep_due: Notify,
     pub(super) mirror: Mutex<Option<Mirror>>,
+    /// The last entry that a checkpoint had begun to write when the replica was opened.
+    pub(super) replayed_until: Option<LogId>,
+    /// Counts the deltas whose bases were damaged.
+    pub lost_values: AtomicU64,
 }
 
 impl Machine {
@@ -52,6 +56,8 @@ impl Machine {
             layers: SharedLayers::new(
                 Layers::new(stored.header, Box::new(storage.area(stored.area))).of_shard(storage.host.shard),
             ),
+            replayed_until: storage.read(&storage.key(CHECKPOINT_TARGET))?,
+            lost_values: AtomicU64::new(0),
             storage,
             log,
             turn: Arc::default(),
@@ -141,15 +147,20 @@ impl RaftStateMachine<Types> for Arc<Machine> {
         for Entry { log_id, payload } in entries {
             self.log.await_durable(log_id.index).await.map_err(fatal)?;
             let _turn = self.turn.lock().await;
+            let batch = if let EntryPayload::Normal(batch) = &payload { Some(batch) } else { None };
+            let resolved = match batch.filter(|batch| !batch.deltas.is_empty()) {
+                Some(batch) => self.resolve_deltas(log_id, batch).await.map_err(fatal)?,
+                None => vec![],
+            };
             let mut layers = self.layers.lock();
-            results.push(matches!(&payload, EntryPayload::Normal(batch) if layers.apply(log_id.leader_id.term, batch)));
+            results.push(batch.is_some_and(|batch| layers.apply(log_id.leader_id.term, batch, resolved)));
             self.current.send_modify(|current| {
                 (current.applied, current.header) = (Some(log_id), layers.header());
                 if let EntryPayload::Membership(membership) = payload {
                     current.membership = Membership::new(Some(log_id), membership);
                 }
             });
-            if layers.committed_bytes() >= self.layer_bytes_max() {
+            if self.fill(&layers) >= 1.0 {
                 self.checkpoint_due.notify_one();
             }
         }

@@ -4,6 +4,7 @@
 //! links already detect dead peers. Its snapshots only mark the last checkpoint: `snapshot` streams the data.
 
 mod checkpoint;
+mod deltas;
 mod log;
 mod machine;
 mod network;

@@ -15,7 +15,7 @@ use super::machine::Machine;
 use super::snapshot::{Reader, Snapshot};
 use super::storage::CHECKPOINT;
 use super::types::Checkpoint;
-use crate::state::Pairs;
+use crate::state::{Pairs, describe_damage};
 
 /// What the checkpoints need to know about a [`Rewrite`].
 pub(super) struct Mirror {
@@ -64,13 +64,23 @@ impl Rewrite {
         if batch.changes.is_empty() { Ok(()) } else { self.machine.storage.write_bulk(batch).await }
     }
 
-    /// Compares the new area with the digest, and switches to it. All sources' states must have been applied.
+    /// Compares the new area with the digest and the hashes of the pages, and switches to it. All sources' states must
+    /// have been applied.
     pub async fn finish(self) -> Result<(), String> {
         let machine = &self.machine;
         let storage = &machine.storage;
         let mut snapshot = Snapshot::take(machine).await?;
         snapshot.map.prefix = storage.area(self.to).prefix;
-        Reader::of(machine, snapshot, storage.host.shared.transfers.clone()).verify().await?;
+        let mut reader = Reader::of(machine, snapshot, storage.host.shared.transfers.clone());
+        while let Some(pairs) = reader.next().await? {
+            let snapshot = reader.snapshot.clone();
+            storage
+                .host
+                .blocking(move || snapshot.verify_pages(pairs))
+                .await
+                .map_err(|error| describe_damage(&error))?;
+        }
+        drop(reader);
 
         let _checkpointing = machine.checkpointing.lock().await;
         if self.is_obsolete() {

@@ -5,18 +5,20 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
+use kv_core::collection::patch::{PageCursor, Segment};
 use kv_core::collection::{PageError, PageResult};
 use kv_core::sync::lock;
 use kv_node::store::readable;
 use kv_storage::{Batch, Ranges, ScanPage, Space, StorageError};
 
 use super::Replica;
+use super::deltas::LOST_VALUE;
 use super::machine::Machine;
 use super::storage::{Area, CHECKPOINT, CHECKPOINT_TARGET, DATA, INCOMING, Storage, numbered};
 use super::types::{Checkpoint, Vote};
 use crate::budgets::SharedRate;
 use crate::message::Response;
-use crate::state::{Pairs, StoredRecord, describe_damage, keys};
+use crate::state::{Pairs, SCAN_BYTES_MAX, StoredRecord, describe_damage, keys};
 
 /// How long the transfer of a snapshot can be interrupted and still continue.
 pub(super) const RESUME_WINDOW: Duration = Duration::from_secs(300);
@@ -59,6 +61,35 @@ impl Snapshot {
         self
     }
 
+    pub fn get(&self, key: &[u8]) -> PageResult<Option<Bytes>> {
+        let first = self.map.pairs(key, b"", 1)?.pop();
+        Ok(first.filter(|(found, _)| found == key).map(|(_, value)| value))
+    }
+
+    /// Reads the slots of a record's tree.
+    pub fn loader(&self, tree: u64) -> impl Fn(u64) -> PageResult<Option<Bytes>> {
+        let tree = keys::tree(self.checkpoint.header.namespace, tree);
+        move |slot| self.get(&keys::page(&tree, slot))
+    }
+
+    /// Checks every page of the records among `pairs` against its hash.
+    pub(super) fn verify_pages(&self, pairs: Pairs) -> PageResult<()> {
+        let records = keys::section(self.checkpoint.header.namespace, keys::RECORD);
+        for (key, value) in pairs.into_iter().filter(|(key, _)| key.starts_with(&records)) {
+            let record = StoredRecord::decode(&keys::parse_record(&key).1, value)?;
+            let Some(load) = record.tree.map(|tree| self.loader(tree)) else { continue };
+            if let Some(root) = record.string_root() {
+                root.read_whole(&load)?;
+                continue;
+            }
+            let mut cursor = PageCursor::start(&record.value)?;
+            while !cursor.is_done() {
+                Segment::read(record.clone().into_value(), false, &mut cursor, SCAN_BYTES_MAX, &load)?;
+            }
+        }
+        Ok(())
+    }
+
     /// Some entries that follow `after`. Fails only if the very next one cannot be read.
     pub fn readable_chunk(&self, after: Bytes, mut bytes_max: usize) -> PageResult<Pairs> {
         loop {
@@ -73,6 +104,9 @@ impl Snapshot {
     fn chunk(&self, after: Bytes, bytes_max: usize) -> PageResult<(Pairs, u64)> {
         let records = keys::section(self.checkpoint.header.namespace, keys::RECORD);
         let chunk = self.map.chunk(&after, bytes_max)?;
+        if chunk.iter().any(|(_, value)| value == LOST_VALUE) {
+            return Err(PageError::Corrupt);
+        }
         let mut digest = 0;
         for (key, value) in chunk.iter().filter(|(key, _)| key.starts_with(&records)) {
             digest ^= StoredRecord::decode(&keys::parse_record(key).1, value.clone())?.checksum;
@@ -96,7 +130,9 @@ impl Ranges for ReadableRanges {
         after: Option<&[u8]>,
         limit: usize,
     ) -> Result<ScanPage, StorageError> {
-        readable::scan(&*self.0, space, prefix, after, limit)
+        let mut page = readable::scan(&*self.0, space, prefix, after, limit)?;
+        page.entries.retain(|(_, value)| value != LOST_VALUE);
+        Ok(page)
     }
 }
 

@@ -198,10 +198,17 @@ impl Storage {
 
     /// Marks the replica as damaged, unless the read may succeed later.
     pub fn report_read_error(&self, error: &PageError) {
-        let is_transient = matches!(error, PageError::Unreadable(_)) && self.note_read_error();
-        if !is_transient {
+        if !self.is_transient(error) {
             lock(&self.damage).get_or_insert_with(|| describe_damage(error));
+            if let Some(observer) = self.host.node().env.observer().filter(|_| !self.is_closed()) {
+                observer.found_damaged_replica();
+            }
         }
+    }
+
+    /// Whether a read that has just failed may succeed later.
+    pub fn is_transient(&self, error: &PageError) -> bool {
+        matches!(error, PageError::Unreadable(_)) && self.note_read_error()
     }
 
     /// Returns whether an I/O error counts as transient. The engine reports one that persists as damage.

@@ -6,7 +6,7 @@ use kv_core::version::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use super::events::EventFilter;
-use super::strings::Strings;
+use super::strings;
 
 const DETACHED_BYTES_MAX: usize = 32 << 10;
 
@@ -76,11 +76,14 @@ pub struct Batch {
     /// The predecessor that the batch was executed on.
     pub base: BatchId,
     pub header: Header,
-    /// Keys and values in turn, as [`Strings`]. An empty value removes its key.
+    /// Keys and values in turn, as [`strings`]. An empty value removes its key.
     #[serde(with = "kv_core::blob")]
     pub changes: Bytes,
     /// The hashes of the names that the batch creates, for `WATCH`.
     pub created: Vec<u64>,
+    /// Further keys, each with a [delta](super::delta) in place of its value. Release 0.1.5 cannot decode it.
+    #[serde(default, with = "kv_core::blob", skip_serializing_if = "Bytes::is_empty")]
+    pub deltas: Bytes,
 }
 
 impl Batch {
@@ -89,13 +92,18 @@ impl Batch {
 
     /// A small batch that was decoded from a link's buffer would keep all other messages in that buffer in memory.
     pub fn detach(&mut self) {
-        if self.changes.len() < DETACHED_BYTES_MAX {
+        if self.bytes() < DETACHED_BYTES_MAX {
             self.changes = Bytes::copy_from_slice(&self.changes);
+            self.deltas = Bytes::copy_from_slice(&self.deltas);
         }
     }
 
-    pub fn changes(&self) -> impl Iterator<Item = (Bytes, Bytes)> {
-        let mut strings = Strings(self.changes.clone());
-        std::iter::from_fn(move || strings.next().zip(strings.next()))
+    /// The size of the changes and deltas.
+    pub fn bytes(&self) -> usize {
+        self.changes.len() + self.deltas.len()
+    }
+
+    pub fn changes(&self) -> impl Iterator<Item = (&[u8], &[u8])> {
+        strings::pairs(&self.changes)
     }
 }

@@ -263,7 +263,8 @@ impl<R: Requester> Executor<R> {
             Finished::in_batch(Some(job.requester), outcome, vec![])
         });
         self.finished.splice(..0, polls);
-        (self.transaction.layers.lock().seal(), std::mem::take(&mut self.finished))
+        let batch = self.transaction.layers.lock().seal(self.transaction.input.allows_version_8);
+        (batch, std::mem::take(&mut self.finished))
     }
 
     fn may_continue(&self) -> bool {

@@ -4,7 +4,7 @@
 //! | kind | rest of the key | value |
 //! |---|---|---|
 //! | `k` | partition, name | a record. Listings and backups need this order. |
-//! | `p` | tree, slot | a page of a collection |
+//! | `p` | tree, slot | a page of a collection or of a large string |
 //! | `x` | expiry time, name | a placeholder |
 //! | `d` | the prefix of a discarded tree's pages | the last page that has been deleted |
 //! | `d` | the key of a discarded branch page | the page's hash |
@@ -28,6 +28,11 @@ pub fn section(namespace: u64, kind: u8) -> Section {
     let mut section = [kind; _];
     section[..8].copy_from_slice(&namespace.to_be_bytes());
     section
+}
+
+/// Whether readers verify the key's value against a checksum or a hash.
+pub fn is_verified(key: &[u8]) -> bool {
+    matches!(key.get(size_of::<u64>()), Some(&(RECORD | PAGE)))
 }
 
 /// Whether `key` was flushed before `namespace` began.
@@ -54,7 +59,7 @@ pub fn parse_record(key: &Bytes) -> (Partition, Bytes) {
     (Partition(u16::from_be_bytes(partition)), name)
 }
 
-/// The start of the keys of a collection's pages.
+/// The start of the keys of a value's pages.
 pub fn tree(namespace: u64, tree: u64) -> Bytes {
     [&section(namespace, PAGE)[..], &tree.to_be_bytes()].concat().into()
 }

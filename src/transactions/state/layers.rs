@@ -17,18 +17,19 @@ use foldhash::HashMap;
 use kv_core::allowance::{self, BYTES_PER_WORK_UNIT};
 use kv_core::collection::{PageError, PageResult, PageSource};
 use kv_core::key::Key;
-use kv_core::mutant;
 use kv_core::shard::Shard;
 use kv_core::sync::lock;
+use kv_core::{blob, mutant};
 
 use super::batch::{Batch, BatchId, Header};
 use super::cache::Cache;
 use super::dependency::Dependency;
 use super::keys::{self, Section};
-use super::strings;
+use super::{delta, strings};
 
 /// An entry's share of a hash table.
 const ENTRY_OVERHEAD_BYTES: usize = 96;
+const COMPACT_BYTES_MAX: usize = 500;
 /// Entries per scan.
 const SCAN_STEP: usize = 32;
 /// A scan ends with the entry at which its keys and values reach this size.
@@ -68,17 +69,47 @@ struct Layer {
     values: Arc<HashMap<Bytes, Bytes>>,
     /// The sorted keys of the sections that have been scanned. Most layers never need one.
     indexes: BTreeMap<Section, BTreeSet<Bytes>>,
-    /// Includes replaced values, which share their allocation with others.
     bytes: usize,
+    /// The size of the log entries that have been applied to it.
+    log_bytes: usize,
+    replaced_bytes: usize,
 }
 
 impl Layer {
     fn insert(&mut self, key: Bytes, value: Bytes) -> Option<Bytes> {
-        self.bytes += key.len() + value.len();
+        let key_bytes = key.len();
+        self.bytes += key_bytes + value.len();
         if let Some(index) = key.first_chunk().and_then(|section| self.indexes.get_mut(section)) {
             index.insert(key.clone());
         }
-        Arc::make_mut(&mut self.values).insert(key, value)
+        let replaced = Arc::make_mut(&mut self.values).insert(key, value);
+        if let Some(replaced) = &replaced {
+            self.bytes -= key_bytes + replaced.len();
+            self.replaced_bytes += replaced.len();
+        }
+        replaced
+    }
+
+    /// Returns [`Batch::changes`], and [`Batch::deltas`] against the values of `bases`.
+    fn encode(&self, bases: Option<&Layer>) -> (Bytes, Bytes) {
+        let mut deltas = BytesMut::new();
+        let mut delta = vec![];
+        let mut whole = Vec::with_capacity(2 * self.values.len());
+        for (key, value) in self.values.iter() {
+            let bases = bases.filter(|_| value.len() >= delta::VALUE_BYTES_MIN && keys::is_verified(key));
+            if bases.and_then(|bases| bases.values.get(key)).is_some_and(|base| delta::encode(base, value, &mut delta))
+            {
+                strings::put(&mut deltas, key);
+                strings::put(&mut deltas, &delta);
+            } else {
+                whole.extend([key, value]);
+            }
+        }
+        let mut changes = BytesMut::with_capacity(whole.iter().map(|string| size_of::<u32>() + string.len()).sum());
+        for string in whole {
+            strings::put(&mut changes, string);
+        }
+        (changes.freeze(), deltas.freeze())
     }
 
     fn memory(&self) -> usize {
@@ -95,6 +126,14 @@ impl Layer {
         let keys = self.indexes[section].range::<[u8], _>((start, Bound::Unbounded));
         let keys = keys.take_while(|key| key.starts_with(prefix));
         Ok(keys.filter_map(|key| Some((key.clone(), self.values.get(key)?.clone()))).take(SCAN_STEP).collect())
+    }
+}
+
+/// A slice would keep its whole log entry in memory.
+fn detached(bytes: &[u8]) -> Bytes {
+    match bytes.len() {
+        1..=COMPACT_BYTES_MAX => blob::compact(bytes.len(), |room| room.copy_from_slice(bytes)),
+        _ => Bytes::copy_from_slice(bytes),
     }
 }
 
@@ -179,8 +218,14 @@ impl Layers {
         self.header
     }
 
+    /// What calls for a checkpoint: the memory of the committed layer, or the log that a restart would replay.
     pub fn committed_bytes(&self) -> usize {
-        self.committed.memory()
+        self.committed.memory().max(self.committed.log_bytes)
+    }
+
+    /// Whether writes keep changing the same values, so that a later checkpoint would write little more.
+    pub fn has_hot_values(&self) -> bool {
+        self.committed.replaced_bytes > self.committed.bytes / 2
     }
 
     /// Returns the entries that a lower limit has removed, which may take long to drop.
@@ -206,26 +251,43 @@ impl Layers {
         self.speculation.term == Some(term)
     }
 
+    /// Whether the batch of an entry of `term` was executed in that term, and on the committed state.
+    fn is_next(&self, term: u64, batch: &Batch) -> bool {
+        batch.header.batch.term == term && batch.base == self.header.batch || mutant!(ApplyOnWrongBase)
+    }
+
+    fn has_proposed(&self, term: u64, batch: &Batch) -> bool {
+        self.is_leading(term) && self.speculation.header.batch == batch.header.batch
+    }
+
     /// Applies the batch of a committed entry of `term`, unless it was executed in another term or on another state.
-    pub fn apply(&mut self, term: u64, batch: &Batch) -> bool {
-        let is_valid = batch.header.batch.term == term && batch.base == self.header.batch || mutant!(ApplyOnWrongBase);
-        if is_valid {
-            batch.changes().for_each(|(key, value)| _ = self.committed.insert(key, value));
-            self.committed.bytes += Batch::OVERHEAD_BYTES;
-            self.header = batch.header;
-            for hash in &batch.created {
-                if self.created.len() == self.created_max {
-                    self.created.pop_front();
-                }
-                self.created.push_back(*hash);
+    /// `resolved` has the values of [`SharedLayers::resolve_deltas`].
+    pub fn apply(&mut self, term: u64, batch: &Batch, resolved: Pairs) -> bool {
+        if !self.is_next(term, batch) {
+            return false;
+        }
+        if self.has_proposed(term, batch) {
+            for (key, value) in Arc::unwrap_or_clone(std::mem::take(&mut self.speculation.proposed).values) {
+                self.committed.insert(key, value);
             }
-            self.speculation.created.drain(..batch.created.len().min(self.speculation.created.len()));
-            match self.is_leading(term) {
-                true => self.speculation.proposed = Layer::default(),
-                false => self.end_term(),
+        } else {
+            for (key, value) in batch.changes().map(|(key, value)| (detached(key), detached(value))).chain(resolved) {
+                self.committed.insert(key, value);
             }
         }
-        is_valid
+        self.committed.log_bytes += Batch::OVERHEAD_BYTES + batch.bytes();
+        self.header = batch.header;
+        for hash in &batch.created {
+            if self.created.len() == self.created_max {
+                self.created.pop_front();
+            }
+            self.created.push_back(*hash);
+        }
+        self.speculation.created.drain(..batch.created.len().min(self.speculation.created.len()));
+        if !self.is_leading(term) {
+            self.end_term();
+        }
+        true
     }
 
     /// Begins a checkpoint, and returns the changes that it must write.
@@ -276,18 +338,25 @@ impl Layers {
     }
 
     pub(super) fn get(&mut self, key: &[u8]) -> PageResult<Option<Bytes>> {
-        let committed = || self.committed.values.get(key).or_else(|| self.frozen.values.get(key));
-        let value = match self.speculation.get(key).or_else(committed).cloned().or_else(|| self.cache.get(key)) {
-            Some(value) => value,
-            None => {
-                allowance::spend(ENGINE_COST)?;
-                let value = self.checkpointed.get(key)?.unwrap_or_default();
-                self.cache.insert(key, &value);
-                value
-            }
+        let value = match self.speculation.get(key) {
+            Some(value) => value.clone(),
+            None => self.get_committed(key)?,
         };
         allowance::spend(value.len() / BYTES_PER_WORK_UNIT)?;
         Ok(Some(value).filter(|value| !value.is_empty()))
+    }
+
+    /// Empty if the key is absent.
+    #[inline]
+    fn get_committed(&mut self, key: &[u8]) -> PageResult<Bytes> {
+        let recent = self.committed.values.get(key).or_else(|| self.frozen.values.get(key));
+        if let Some(value) = recent.cloned().or_else(|| self.cache.get(key)) {
+            return Ok(value);
+        }
+        allowance::spend(ENGINE_COST)?;
+        let value = self.checkpointed.get(key)?.unwrap_or_default();
+        self.cache.insert(key, &value);
+        Ok(value)
     }
 
     /// Some entries whose keys start with `prefix` and follow `after`, and the key to continue after, if any.
@@ -321,10 +390,7 @@ impl Layers {
     /// Writes to the open layer, and returns what [`Layers::undo`] needs.
     pub(super) fn put(&mut self, key: Bytes, value: Bytes) -> Option<Bytes> {
         self.speculation.dependency = Dependency::Open;
-        let key_bytes = key.len();
-        let replaced = self.speculation.open.insert(key, value);
-        self.speculation.open.bytes -= replaced.as_ref().map_or(0, |replaced| key_bytes + replaced.len());
-        replaced
+        self.speculation.open.insert(key, value)
     }
 
     pub(super) fn undo(&mut self, key: Bytes, replaced: Option<Bytes>) {
@@ -342,21 +408,17 @@ impl Layers {
     }
 
     /// Makes the open layer the proposed one, if there is a change. The previous batch must have been applied.
-    pub(super) fn seal(&mut self) -> Option<Batch> {
+    pub(super) fn seal(&mut self, may_use_deltas: bool) -> Option<Batch> {
         let Speculation { term, open, proposed, created, header, .. } = &mut self.speculation;
         // Requests have skipped the expired entries, so the next leader must start from this time.
         let records_time = header.has_expired_entries() && header.time_ms > self.header.time_ms;
         let term = term.filter(|_| !open.values.is_empty() || records_time)?;
-        let mut changes = BytesMut::with_capacity(open.bytes + 2 * size_of::<u32>() * open.values.len());
-        for (key, value) in open.values.iter() {
-            strings::put(&mut changes, key);
-            strings::put(&mut changes, value);
-        }
+        let (changes, deltas) = open.encode(may_use_deltas.then_some(&self.committed));
         *proposed = std::mem::take(open);
         let base = header.batch;
         header.batch = BatchId { term, number: base.number + 1 };
-        header.log_bytes += (Batch::OVERHEAD_BYTES + changes.len()) as u64;
-        Some(Batch { base, header: *header, changes: changes.freeze(), created: created.clone() })
+        header.log_bytes += (Batch::OVERHEAD_BYTES + changes.len() + deltas.len()) as u64;
+        Some(Batch { base, header: *header, changes, created: created.clone(), deltas })
     }
 }
 
@@ -370,6 +432,21 @@ impl SharedLayers {
 
     pub fn lock(&self) -> MutexGuard<'_, Layers> {
         lock(&self.0)
+    }
+
+    /// The values that [`Layers::apply`] needs besides the batch. [`PageError::Missing`] stands for a wrong base.
+    pub fn resolve_deltas(&self, term: u64, batch: &Batch) -> Vec<(Bytes, PageResult<Bytes>)> {
+        let layers = self.lock();
+        if !layers.is_next(term, batch) || layers.has_proposed(term, batch) {
+            return vec![];
+        }
+        drop(layers);
+        let resolve = |key, delta| {
+            let base = self.lock().get_committed(key)?;
+            allowance::spend(base.len() / BYTES_PER_WORK_UNIT)?;
+            delta::apply(&base, delta).ok_or(PageError::Missing)
+        };
+        strings::pairs(&batch.deltas).map(|(key, delta)| (detached(key), resolve(key, delta))).collect()
     }
 }
 

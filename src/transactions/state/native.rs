@@ -9,7 +9,7 @@ use kv_core::compat::bucket_full;
 use kv_core::id::{Epoch, StoreId};
 use kv_core::key::Key;
 use kv_core::listing::Cursor;
-use kv_core::request::{Answer, Condition, Edit, Edited, Failure, FailureKind, KeyState, Operation};
+use kv_core::request::{self, Answer, Condition, Edit, Edited, Failure, FailureKind, KeyState, Operation};
 use kv_core::version::{Actor, Context};
 use kv_core::{blob, msgpack};
 use kv_wire::list::{ListPage, ListRequest, Listed};
@@ -169,7 +169,7 @@ fn run_call(call: Call, transaction: &mut Transaction) -> Result<Answer, Error> 
                 return Err(collection::wrong_type(root).into());
             }
             let context = stored.as_ref().map(|stored| context_of(group, stored.version).encode(&key));
-            let values = Vec::from_iter(stored.map(StoredRecord::into_value));
+            let values = values_of(stored, transaction)?;
             return Ok(Answer::Read { values, context, replicas: vec![transaction.settings.node] });
         }
         Operation::Edit { edit, .. } => return run_edit(&key, edit, stored, transaction).map(Answer::Edited),
@@ -199,6 +199,15 @@ fn run_call(call: Call, transaction: &mut Transaction) -> Result<Answer, Error> 
     Ok(Answer::Written { context, siblings: version.is_some().into(), replicas: vec![] })
 }
 
+/// What a read of an ordinary bucket would return.
+fn values_of(stored: Option<StoredRecord>, transaction: &Transaction) -> Result<Vec<request::Value>, Abort> {
+    let Some(mut stored) = stored else { return Ok(vec![]) };
+    if let Some(string) = transaction.paged_string(&stored) {
+        stored = StoredRecord { value: string.read_whole()?, tree: None, ..stored };
+    }
+    Ok(vec![stored.into_value()])
+}
+
 /// The version that a client has seen, or zero.
 fn version_in(context: Option<&Bytes>, key: &Key, group: u64) -> Result<u64, Failure> {
     let context = context.map(|context| Context::decode(context, key)).transpose();
@@ -218,17 +227,27 @@ fn run_edit(
         edit.condition = if holds == stored.is_some() { Condition::Present } else { Condition::Absent };
     }
     let pages = transaction.pages_of(stored.as_ref().and_then(|stored| stored.tree).unwrap_or(0));
-    let mut state = KeyState::new(key.clone(), Vec::from_iter(stored.map(StoredRecord::into_value)), None)
+    let paged = stored.as_ref().and_then(|stored| transaction.paged_string(stored));
+    let mut state = KeyState::new(key.clone(), values_of(stored, transaction)?, None)
         .with_environment(Environment { pages, ..transaction.environment() });
+    let old = paged.and_then(|paged| Some((paged, state.string()?.clone())));
     let edited = state.execute(&edit, settings.interpret, &settings.limits, transaction.now_ms())?;
     if !state.is_changed() {
         return Ok(edited);
     }
     let expires_ms = state.expires_ms();
-    let record = match state.collection()? {
+    let mut record = match state.collection()? {
         Some(collection) => Some(Record { value: Value::Collection(collection), metadata: None, expires_ms }),
         None => state.string().map(|value| Record::string(value.clone(), state.metadata().cloned(), expires_ms)),
     };
+    // An append or a new TTL keeps the pages.
+    if let Some(((mut paged, old), record)) = old.zip(record.as_mut())
+        && let Value::String(new) = &record.value
+        && let Some(appended) = new.strip_prefix(&old[..]).filter(|appended| appended.len() < old.len())
+    {
+        paged.write(old.len(), appended).map_err(Abort::from)?;
+        record.value = Value::PagedString(paged);
+    }
     transaction.set(&key.name, record)?;
     let version = transaction.stored(&key.name)?.map_or(0, |stored| stored.version);
     Ok(Edited { context: Some(context_of(settings.group, version).encode(key)), ..edited })
@@ -246,9 +265,9 @@ fn list(request: &ListRequest, transaction: &mut Transaction) -> Result<ListPage
         (found, next) = transaction.list(&cursor, &request.prefix)?;
         for (name, record) in found {
             read_bytes += record.value.len();
-            bytes += size_of::<Listed>() + name.len() + if request.values { record.value.len() } else { 0 };
             let context = request.values.then(|| context_of(group, record.version).encode(&transaction.key(&name)));
-            let values = Vec::from_iter(request.values.then(|| record.into_value()));
+            let values = values_of(request.values.then_some(record), transaction)?;
+            bytes += size_of::<Listed>() + name.len() + values.first().map_or(0, |value| value.bytes.len());
             keys.push(Listed { name: name.clone(), values, context });
             if keys.len() >= request.keys_max as usize || bytes >= PAGE_BYTES_MAX || read_bytes >= SCAN_BYTES_MAX {
                 next = Some(Cursor { partition, after: Some(name) });

@@ -2,9 +2,12 @@
 
 use bytes::{Buf, BufMut, Bytes};
 use kv_core::collection::{self, Collection, PageError, PageResult, patch};
-use kv_core::request;
 use kv_core::version::{Timestamp, wall_ms};
+use kv_core::{allowance, request};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
+
+use super::keys;
+use super::paged_string::{PagedString, StringRoot};
 
 const CHECKSUM_BYTES: usize = size_of::<u64>();
 
@@ -12,14 +15,38 @@ const CHECKSUM_BYTES: usize = size_of::<u64>();
 #[derive(Clone, Debug)]
 pub enum Value {
     String(Bytes),
+    /// Only transactional buckets have these.
+    PagedString(PagedString),
     Collection(Collection),
 }
 
 impl Value {
     pub fn type_name(&self) -> &'static str {
         match self {
-            Value::String(_) => "string",
+            Value::String(_) | Value::PagedString(_) => "string",
             Value::Collection(collection) => collection.kind().name(),
+        }
+    }
+
+    /// Reads all of a string. `None` for another type.
+    #[inline]
+    pub fn whole_string(&self) -> PageResult<Option<Bytes>> {
+        match self {
+            Value::String(bytes) => Ok(Some(bytes.clone())),
+            Value::PagedString(string) => string.read_whole().map(Some),
+            Value::Collection(_) => Ok(None),
+        }
+    }
+
+    /// A copy that needs none of the stored pages.
+    pub fn detached(&self) -> PageResult<Value> {
+        match self {
+            Value::String(_) => Ok(self.clone()),
+            Value::PagedString(string) => string.read_whole().map(Value::String),
+            Value::Collection(collection) => {
+                allowance::spend(collection.bytes())?;
+                collection.detached().map(Value::Collection)
+            }
         }
     }
 
@@ -27,6 +54,7 @@ impl Value {
     pub fn bytes(&self) -> usize {
         match self {
             Value::String(bytes) => bytes.len(),
+            Value::PagedString(string) => string.bytes(),
             Value::Collection(collection) => collection.bytes(),
         }
     }
@@ -35,6 +63,7 @@ impl Value {
     pub(super) fn changed_bytes(&self) -> usize {
         match self {
             Value::String(bytes) => bytes.len(),
+            Value::PagedString(string) => string.changed_bytes(),
             Value::Collection(collection) => collection.changed_bytes(),
         }
     }
@@ -64,10 +93,10 @@ pub struct StoredRecord {
     /// Increases with each write to the bucket.
     pub version: Timestamp,
     pub expires_ms: Option<u64>,
-    /// Set for a collection. It identifies the pages, so that a rename does not move them.
+    /// Set for a collection or a paged string. It identifies the pages, so that a rename does not move them.
     pub tree: Option<u64>,
     pub metadata: Option<Bytes>,
-    /// A string, or the root of a collection.
+    /// A string, or the root of its `tree`.
     pub value: Bytes,
 }
 
@@ -110,19 +139,39 @@ impl StoredRecord {
         self.expires_ms.is_some_and(|at| at <= now_ms)
     }
 
-    /// The size of the value, with the pages of a collection.
+    /// The size of the value, with its pages.
     pub fn bytes(&self) -> usize {
-        let value = if self.tree.is_some() { patch::whole_bytes(&self.value) } else { self.value.len() };
+        let value = match self.tree {
+            Some(_) => self.string_root().map_or_else(|| patch::whole_bytes(&self.value), |root| root.len),
+            None => self.value.len(),
+        };
         value + self.metadata.as_ref().map_or(0, Bytes::len)
     }
 
     /// The root, if this is a collection.
     pub fn root(&self) -> Option<&Bytes> {
-        self.tree.map(|_| &self.value)
+        self.tree.filter(|_| self.string_root().is_none()).map(|_| &self.value)
     }
 
-    /// As a read of an ordinary bucket would return it.
+    /// The root, if this is a paged string.
+    #[inline]
+    pub fn string_root(&self) -> Option<StringRoot> {
+        self.tree.and_then(|_| StringRoot::decode(&self.value))
+    }
+
+    /// The keys of the extents of an encoded record, if it is a paged string of at most `bytes_max`.
+    pub fn extent_keys(key: Vec<u8>, encoded: Bytes, bytes_max: usize) -> Vec<Vec<u8>> {
+        let mut key = Bytes::from(key);
+        let record = StoredRecord::decode(&keys::parse_record(&key).1, encoded).ok();
+        let string = record.and_then(|record| record.tree.zip(record.string_root()));
+        let Some((tree, root)) = string.filter(|(_, root)| root.len <= bytes_max) else { return vec![] };
+        let namespace = key.get_u64();
+        root.extent_slots().map(|slot| keys::page(&keys::tree(namespace, tree), slot)).collect()
+    }
+
+    /// As a read of an ordinary bucket would return it. It must not be a paged string.
     pub fn into_value(self) -> request::Value {
+        debug_assert!(self.string_root().is_none());
         let metadata = self.tree.map(|_| collection::MARKER.into()).or(self.metadata);
         request::Value { bytes: self.value, metadata, written_ms: wall_ms(self.version), expires_ms: self.expires_ms }
     }

@@ -19,6 +19,15 @@ pub fn put_with<T>(out: &mut BytesMut, write: impl FnOnce(&mut BytesMut) -> T) -
     result
 }
 
+/// Yields the strings of a buffer two at a time.
+pub fn pairs(mut buffer: &[u8]) -> impl Iterator<Item = (&[u8], &[u8])> {
+    let mut next = move || {
+        let length = buffer.try_get_u32().ok()?;
+        buffer.split_off(..length as usize)
+    };
+    std::iter::from_fn(move || next().zip(next()))
+}
+
 /// Yields the strings of a buffer.
 #[derive(Clone)]
 pub struct Strings(pub Bytes);

@@ -1,6 +1,7 @@
 //! Runs a leader's executor and a follower's layers against a sequential model.
 
 mod background;
+mod large_values;
 mod reads;
 
 use std::collections::BTreeMap;
@@ -149,8 +150,8 @@ fn trimmed_and_deleted_streams_leave_no_pages() {
         for _ in 0..times {
             sequence += 1;
             if let (Some(batch), _) = run(&mut executor, [job(step, sequence, 0)]) {
-                assert!(leader.lock().apply(1, &batch));
-                stored.extend(batch.changes());
+                assert!(leader.lock().apply(1, &batch, vec![]));
+                stored.extend(batch.changes().map(|(key, value)| (key.to_vec(), value.to_vec())));
             }
         }
         stored.values().filter(|value| !value.is_empty()).count()
@@ -196,7 +197,7 @@ fn all_layers_together_behave_like_one_map() {
         assert_eq!(leader.lock().speculation.header.totals.keys, model.len() as u64, "at {now_ms}");
         if rng.random_ratio(1, 3) {
             for layers in [&leader, &follower] {
-                assert!(proposed.iter().all(|batch| layers.lock().apply(1, batch)));
+                assert!(proposed.iter().all(|batch| layers.lock().apply(1, batch, vec![])));
             }
             let (batch, finished) = executor.seal();
             assert_eq!(replies(finished), std::mem::take(&mut expected), "at {now_ms}");
@@ -219,7 +220,7 @@ fn all_layers_together_behave_like_one_map() {
 fn a_resent_request_gets_its_recorded_replies_from_the_next_leader() {
     let (old, new) = (layers(&Disk::default()), layers(&Disk::default()));
     let (batch, _) = run(&mut Executor::new(1, settings(), old, 0), [job("set a never", 1, 0), job("take a", 2, 0)]);
-    assert!(new.lock().apply(1, &batch.unwrap()));
+    assert!(new.lock().apply(1, &batch.unwrap(), vec![]));
     assert_eq!(run(&mut Executor::new(2, settings(), new, 0), [job("take a", 2, 1)]), (None, vec!["taken".into()]));
 }
 
@@ -271,11 +272,14 @@ fn a_batch_applies_only_in_its_term_and_on_its_predecessor() {
     let mut executor = Executor::new(1, settings(), leader.clone(), 0);
     let [first, second] = [1, 2].map(|sequence| {
         let batch = run(&mut executor, [job("set a never", sequence, 0)]).0.unwrap();
-        assert!(leader.lock().apply(1, &batch));
+        assert!(leader.lock().apply(1, &batch, vec![]));
         batch
     });
     let attempts = [(1, &second), (2, &first), (1, &first), (1, &first), (1, &second)];
-    assert_eq!(attempts.map(|(term, batch)| follower.lock().apply(term, batch)), [false, false, true, false, true]);
+    assert_eq!(
+        attempts.map(|(term, batch)| follower.lock().apply(term, batch, vec![])),
+        [false, false, true, false, true]
+    );
 }
 
 #[test]

@@ -4,6 +4,7 @@
 //! applies to what the layer holds for the transaction, however often that was overwritten.
 
 mod decoded;
+mod values;
 
 use std::collections::BTreeSet;
 use std::collections::hash_map::Entry;
@@ -140,6 +141,8 @@ pub struct Input {
     pub is_disk_full: bool,
     /// Whether a node of release 0.1.3 could become the next leader.
     pub has_older_nodes: bool,
+    /// Whether all nodes can read paged strings and deltas.
+    pub allows_version_8: bool,
 }
 
 /// Reused from step to step, between `begin` and a commit or rollback.
@@ -288,7 +291,7 @@ impl Transaction {
         Key { bucket: self.settings.bucket.clone(), name: name.clone() }
     }
 
-    /// A collection from here stays readable only until the transaction's next access to a key.
+    /// A paged value from here stays readable only until the transaction's next access to a key.
     pub fn get(&mut self, name: &Bytes) -> Result<Option<Record>, Abort> {
         self.begin_command()?;
         Ok(self.load(name)?.current.clone())
@@ -302,7 +305,7 @@ impl Transaction {
         }
     }
 
-    /// `None` deletes. A collection must be new, or derive from the last [`Transaction::get`] of this key.
+    /// `None` deletes. A paged value must be new, or derive from the last [`Transaction::get`] of this key.
     pub fn set(&mut self, name: &Bytes, record: Option<Record>) -> Result<(), Abort> {
         self.wakes_waiters = true;
         self.set_without_waking(name, record)

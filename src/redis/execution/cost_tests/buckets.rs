@@ -36,6 +36,8 @@ use crate::store::group::{StepKind, put_words};
 use crate::table::{Call, Handler};
 
 pub trait Bucket {
+    const PAGES_STRINGS: bool;
+
     /// Returns the reply in RESP2, or `None` if the command needs a node. Discards its changes unless it `commits`.
     fn run(&mut self, call: Call, now_ms: u64, commits: bool) -> Option<(Bytes, Cost)>;
 }
@@ -101,6 +103,8 @@ impl Requester for Connected {
 }
 
 impl Bucket for Transactional {
+    const PAGES_STRINGS: bool = true;
+
     fn run(&mut self, call: Call, now_ms: u64, commits: bool) -> Option<(Bytes, Cost)> {
         let settings = Settings {
             shard: Shard::ONLY,
@@ -125,11 +129,11 @@ impl Bucket for Transactional {
         let request = Request::new(Language::Redis, Bytes::new(), steps.freeze());
         executor.push(Job { origin: StoreId(1), request, requester: Connected });
         let ((batch, mut finished), cost) = measure(|| {
-            executor.run(Input { now_ms, ..Input::default() });
+            executor.run(Input { now_ms, allows_version_8: true, ..Input::default() });
             executor.seal()
         });
         if let Some(batch) = batch.filter(|_| commits) {
-            self.disk.write(batch.changes());
+            self.disk.write(batch.changes().map(|(key, value)| (key.to_vec().into(), value.to_vec().into())));
             self.header = batch.header;
         }
         Some(match finished.pop().unwrap().outcome {
@@ -193,6 +197,8 @@ impl Ordinary {
 }
 
 impl Bucket for Ordinary {
+    const PAGES_STRINGS: bool = false;
+
     fn run(&mut self, call: Call, now_ms: u64, commits: bool) -> Option<(Bytes, Cost)> {
         self.now_ms = now_ms;
         let (reply, cost) = measure(|| match decompose(call).unwrap() {

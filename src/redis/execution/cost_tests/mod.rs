@@ -28,14 +28,15 @@ enum Growth {
 }
 
 impl Growth {
-    fn stated(command: &Command) -> Option<Growth> {
+    fn stated(command: &Command, pages_strings: bool) -> Option<Growth> {
         let name = format!("`{}`", command.name.split('|').next()?.to_uppercase());
         let rows =
             include_str!("../../../../docs/reference/complexity.md").lines().filter(|line| line.starts_with("| O("));
         let cells = rows.map(|row| Vec::from_iter(row.split('|'))).find(|cells| cells[2].contains(&name))?;
         match cells[1].trim() {
             "O(1)" | "O(log N)" | "O(M log N)" | "O(M + log N)" => Some(Growth::AtMostLogarithmic),
-            "O(N)" | "O(N log N)" | "O(L)" | "O(K)" => Some(Growth::Linear),
+            "O(M + log L)" if pages_strings => Some(Growth::AtMostLogarithmic),
+            "O(M + log L)" | "O(N)" | "O(N log N)" | "O(L)" | "O(K)" => Some(Growth::Linear),
             _ => None,
         }
     }
@@ -86,7 +87,7 @@ fn compare<B: Bucket>(new: impl Fn() -> B, fixture: &str, calls: &str) {
         println!("{report}");
         if reply.starts_with(b"-") {
             failures.push(format!("{line}: {reply:?}"));
-        } else if Some(growth) != Growth::stated(parse(line, 1)[0].command) {
+        } else if Some(growth) != Growth::stated(parse(line, 1)[0].command, B::PAGES_STRINGS) {
             failures.push(report);
         }
     }
@@ -99,7 +100,7 @@ fn every_command_on_data_has_a_stated_complexity_and_a_call() {
     for command @ Command { name, access, handler, .. } in table::indexed() {
         let runs_others = matches!(handler, Handler::Container(_) | Handler::Scripting(_)) || *name == "exec";
         if matches!(access, Access::Read | Access::Write | Access::Update) && !runs_others {
-            assert!(Growth::stated(command).is_some(), "add {name} to docs/reference/complexity.md");
+            assert!(Growth::stated(command, true).is_some(), "add {name} to docs/reference/complexity.md");
             assert!(called.contains(name), "add a call of {name} to calls.rs");
         }
     }

@@ -1,8 +1,9 @@
 //! The state of one key while commands run on it.
 
 mod collection;
+mod string;
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use kv_core::bucket::OnSiblings;
 use kv_core::collection::merge::Counter;
 use kv_core::collection::{Environment, PageError};
@@ -159,14 +160,6 @@ impl<'a> Entry<'a> {
         }
     }
 
-    pub fn string(&self) -> CommandResult<Option<&Bytes>> {
-        match self.record()? {
-            None => Ok(None),
-            Some(Record { value: Value::String(bytes), .. }) => Ok(Some(bytes)),
-            Some(_) => Err(CommandError::WrongType),
-        }
-    }
-
     /// Replaces the value, its metadata and its expiry.
     pub fn set(&mut self, bytes: Bytes, expires_ms: Option<u64>) -> CommandResult<()> {
         self.setting.limits.check_value(&bytes, None)?;
@@ -187,7 +180,7 @@ impl<'a> Entry<'a> {
         }
         let ttl = match &mut record.value {
             Value::Collection(collection) => collection.ttl_register(),
-            Value::String(_) => self.counter.as_mut().map(Counter::ttl_register),
+            Value::String(_) | Value::PagedString(_) => self.counter.as_mut().map(Counter::ttl_register),
         };
         if let Some(ttl) = ttl {
             ttl.mark_written();
@@ -195,31 +188,6 @@ impl<'a> Entry<'a> {
         if expires_ms.is_some_and(|at| at <= self.setting.now_ms) {
             self.state = State::Absent;
         }
-    }
-
-    /// Truncates or zero-pads the string to `length`, creating it if necessary, and lets `update` change it in place.
-    /// Consecutive updates copy the string only once.
-    pub fn update_string(&mut self, length: usize, update: impl FnOnce(&mut [u8])) -> CommandResult<()> {
-        let is_absent = self.string()?.is_none();
-        if length > self.setting.limits.value_bytes_max as usize {
-            return Err(CommandError::other("string exceeds maximum allowed size (limits.value_bytes_max)"));
-        }
-        if is_absent {
-            self.set(Bytes::new(), None)?;
-        }
-        if let State::Present(Record { value: Value::String(bytes), .. }) = &mut self.state {
-            self.work_bytes += if bytes.is_unique() { length.saturating_sub(bytes.len()) } else { length };
-            let mut buffer = BytesMut::from(std::mem::take(bytes));
-            buffer.resize(length, 0);
-            update(&mut buffer);
-            (*bytes, self.is_modified, self.counter) = (buffer.freeze(), true, None);
-        }
-        Ok(())
-    }
-
-    /// Replaces the string, and keeps its metadata and expiry.
-    pub fn replace_string(&mut self, text: &str) -> CommandResult<()> {
-        self.update_string(text.len(), |bytes| bytes.copy_from_slice(text.as_bytes()))
     }
 
     /// Returns whether the key existed.
@@ -238,11 +206,11 @@ impl<'a> Entry<'a> {
         match primitive {
             Primitive::Delete => Ok(Reply::Integer(self.remove()?.into())),
             Primitive::Add(increment) => {
-                let sum = self.string()?.map_or(Ok(0), |text| parse_integer(text))?.checked_add(increment);
+                let sum = self.string()?.map_or(Ok(0), |text| parse_integer(&text))?.checked_add(increment);
                 let sum = sum.ok_or(CommandError::other("increment or decrement would overflow"))?;
-                let (before, writer) = (self.string()?.cloned(), self.environment.as_ref().and_then(|e| e.writer));
+                let (before, writer) = (self.string()?, self.environment.as_ref().and_then(|e| e.writer));
                 let counter = self.counter.take().filter(|_| before.is_some());
-                self.replace_string(&sum.to_string())?;
+                self.replace_string(sum.to_string().as_bytes())?;
                 self.counter =
                     writer.and_then(|writer| Counter::incremented(counter, before.as_ref(), increment, writer));
                 Ok(Reply::Integer(sum))

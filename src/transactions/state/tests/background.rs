@@ -55,7 +55,7 @@ impl Bucket {
         loop {
             self.executor.run(Input { now_ms: self.now_ms, ..Input::default() });
             let ((batch, finished), mut layers) = (self.executor.seal(), self.layers.lock());
-            assert!(batch.iter().all(|batch| layers.apply(self.term, batch)));
+            assert!(batch.iter().all(|batch| layers.apply(self.term, batch, vec![])));
             self.engine.0.0.lock().unwrap().extend(Arc::unwrap_or_clone(layers.freeze()));
             layers.end_checkpoint();
             assert_eq!(self.executor.read_error, None);

@@ -7,7 +7,7 @@ fn leader(committed: &str, proposed: &str, open: &str) -> Executor<()> {
     let layers = layers(&Disk::default());
     let mut executor = Executor::new(1, settings(), layers.clone(), 0);
     let (batch, _) = run(&mut executor, [job(committed, 1, 0)]);
-    assert!(layers.lock().apply(1, &batch.unwrap()));
+    assert!(layers.lock().apply(1, &batch.unwrap(), vec![]));
     run(&mut executor, [job(proposed, 2, 0)]);
     executor.push(job(open, 3, 0));
     executor.run(Input::default());

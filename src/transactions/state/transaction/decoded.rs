@@ -1,12 +1,10 @@
 //! The keys that a transaction keeps decoded, so that a script's many commands on a collection encode it once.
 
-use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use kv_core::allowance;
-use kv_core::collection::patch::{self, PageId};
-use kv_core::collection::{Collection, PageError, PageSource, is_reduction};
+use kv_core::collection::Collection;
 use kv_core::id::Partition;
 use kv_core::key::Key;
 
@@ -14,9 +12,8 @@ use super::{Abort, ENTRY_COST, Transaction};
 use crate::state::{Record, StoredRecord, Value, keys};
 
 const KEYS_MAX: usize = 16;
-/// The pages of a larger collection are deleted in the background. So are those of any collection, once the
-/// transaction's changes have this size.
-const DELETE_BYTES_MAX: usize = 256 << 10;
+/// Each write of a paged string copies the list of its changed leaves, so more than this are stored at once.
+const LEAVES_BYTES_MAX: usize = 32 << 10;
 
 #[derive(Default)]
 pub(super) struct DecodedKeys {
@@ -69,10 +66,16 @@ impl Transaction {
         if bytes > self.settings.bytes_max {
             return Err(Abort::TooLarge);
         }
+        let has_many_leaves =
+            bytes > LEAVES_BYTES_MAX && matches!(record, Some(Record { value: Value::PagedString(_), .. }));
         let key = self.load(name)?;
         let (existed, earlier_bytes) = (key.current.is_some(), key.changed_bytes);
         (key.current, key.is_changed, key.changed_bytes) = (record, true, bytes);
         self.decoded.bytes = self.decoded.bytes - earlier_bytes + bytes;
+        if has_many_leaves && let Some(key) = self.decoded.keys.pop() {
+            self.decoded.bytes -= bytes;
+            self.encode(key)?;
+        }
         self.limit_decoded().map(|()| existed)
     }
 
@@ -119,6 +122,7 @@ impl Transaction {
     fn decode(&self, stored: &StoredRecord) -> Result<Record, Abort> {
         let value = match stored.tree {
             None => Value::String(stored.value.clone()),
+            Some(_) if let Some(string) = self.paged_string(stored) => Value::PagedString(string),
             Some(tree) => {
                 let source = || Some((self.pages_of(tree), Key::bare("")));
                 Value::Collection(Collection::decode(&stored.value, source)?)
@@ -140,62 +144,7 @@ impl Transaction {
 
     fn encode(&mut self, key: DecodedKey) -> Result<(), Abort> {
         let DecodedKey { name, partition, stored, current, is_changed: true, .. } = key else { return Ok(()) };
-        let (mut old_tree, mut removed) = (stored.as_ref().and_then(|stored| stored.tree), BTreeSet::new());
-        match current.as_ref().map(|record| &record.value) {
-            Some(Value::Collection(new)) if new.has_source() && new.is_paged() => {
-                removed.extend(new.removed_branches().filter(|_| !self.input.has_older_nodes));
-            }
-            // A new collection gets a new tree, because discarded branches may still occupy slots of the old one.
-            _ if let Some((tree, old)) = old_tree.take().zip(stored.as_ref()) => self.delete_tree(tree, &old.value)?,
-            _ => {}
-        }
-        let tree = old_tree.unwrap_or(self.next_version());
-        let mut new = current.map(|Record { value, metadata, expires_ms }| {
-            let (value, tree) = match value {
-                Value::String(bytes) => (bytes, None),
-                Value::Collection(collection) => (collection.encode(), Some(tree)),
-            };
-            StoredRecord { checksum: 0, version: 0, expires_ms, tree, metadata, value }
-        });
-        let [old_root, new_root] = [&stored, &new].map(|record| record.as_ref().and_then(StoredRecord::root));
-        self.adds_data |= self.input.is_disk_full
-            && match old_root.zip(new_root) {
-                Some((old, new)) => !is_reduction(old, new),
-                None => new.as_ref().is_some_and(|new| stored.as_ref().is_none_or(|old| old.value != new.value)),
-            };
-        if new_root.is_some() {
-            self.replace_pages(tree, old_tree.and(old_root), new_root, &removed)?;
-        }
-        if let Some(new) = new.as_mut().filter(|new| new.tree.is_some()) {
-            new.value = patch::root_of(&new.value);
-        }
+        let new = self.store_value(stored.as_ref(), current)?;
         self.replace(name, partition, stored, new)
-    }
-
-    fn delete_tree(&mut self, tree: u64, root: &Bytes) -> Result<(), Abort> {
-        match patch::whole_bytes(root) - root.len() {
-            0 => Ok(()),
-            bytes if bytes.max(self.bytes) > DELETE_BYTES_MAX => self.discard_tree(tree),
-            _ => self.replace_pages(tree, Some(root), None, &BTreeSet::new()),
-        }
-    }
-
-    /// The `removed` branches are deleted in the background.
-    fn replace_pages(
-        &mut self,
-        tree: u64,
-        old: Option<&Bytes>,
-        new: Option<&Bytes>,
-        removed: &BTreeSet<PageId>,
-    ) -> Result<(), Abort> {
-        let tree = self.tree_key(tree);
-        let plan = patch::plan_except(old, new, removed, &|slot| self.layers.page(&tree, slot))?;
-        if plan.is_incomplete {
-            return Err(PageError::Corrupt.into());
-        }
-        removed.iter().try_for_each(|branch| self.discard_branch(&tree.name, *branch))?;
-        let mut changes = plan.removals.into_iter().map(|slot| (slot, Bytes::new())).chain(plan.puts);
-        // A slice would keep all of `new` in memory after its other pages have been overwritten.
-        changes.try_for_each(|(slot, page)| self.put(keys::page(&tree.name, slot), Bytes::copy_from_slice(&page)))
     }
 }

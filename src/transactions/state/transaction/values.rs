@@ -1,0 +1,107 @@
+//! Writes the pages of a changed value, and deletes those of the value that it replaces.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+use kv_core::collection::patch::{self, PageId};
+use kv_core::collection::{Collection, PageError, PageSource, is_reduction};
+
+use super::{Abort, Transaction};
+use crate::state::paged_string::INLINE_BYTES_MAX;
+use crate::state::{PagedString, Record, StoredRecord, Value, keys};
+
+/// The pages of a larger collection are deleted in the background. So are those of any value, once the transaction's
+/// changes have this size.
+const DELETE_BYTES_MAX: usize = 256 << 10;
+/// Likewise for a string, which usually has far fewer pages.
+const DELETE_STRING_BYTES_MAX: usize = 2 << 20;
+
+/// The `tree` and the `value` of a [`StoredRecord`].
+type StoredValue = (Option<u64>, Bytes);
+
+impl Transaction {
+    pub(in crate::state) fn paged_string(&self, stored: &StoredRecord) -> Option<PagedString> {
+        let root = stored.string_root()?;
+        Some(PagedString::new(self.layers.clone(), keys::tree(self.header.namespace, stored.tree?), root))
+    }
+
+    /// Returns the record that the caller must write in place of `old`.
+    pub(super) fn store_value(
+        &mut self,
+        old: Option<&StoredRecord>,
+        new: Option<Record>,
+    ) -> Result<Option<StoredRecord>, Abort> {
+        let Some(Record { value, metadata, expires_ms }) = new else { return self.delete_tree(old).map(|_| None) };
+        let (tree, value) = match value {
+            Value::String(string) => self.store_string(old, string)?,
+            Value::PagedString(string) => {
+                self.adds_data |= string.changed_bytes() > 0;
+                (old.and_then(|old| old.tree), self.update_string(&string)?)
+            }
+            Value::Collection(collection) => self.store_collection(old, &collection)?,
+        };
+        Ok(Some(StoredRecord { checksum: 0, version: 0, expires_ms, tree, metadata, value }))
+    }
+
+    fn store_string(&mut self, old: Option<&StoredRecord>, string: Bytes) -> Result<StoredValue, Abort> {
+        self.adds_data |= self.input.is_disk_full && old.is_none_or(|old| old.value != string);
+        let emptied = self.delete_tree(old)?;
+        if string.len() <= INLINE_BYTES_MAX || !self.input.allows_version_8 {
+            return Ok((None, string));
+        }
+        let tree = emptied.unwrap_or(self.next_version());
+        Ok((Some(tree), self.create_string(tree, &string)?))
+    }
+
+    fn store_collection(&mut self, old: Option<&StoredRecord>, new: &Collection) -> Result<StoredValue, Abort> {
+        let old_root = old.and_then(StoredRecord::root);
+        // A new collection gets a new tree, because discarded branches may still occupy slots of the old one.
+        let kept_tree = old_root.and(old).and_then(|old| old.tree).filter(|_| new.has_source() && new.is_paged());
+        let mut removed = BTreeSet::new();
+        match kept_tree {
+            Some(_) => removed.extend(new.removed_branches().filter(|_| !self.input.has_older_nodes)),
+            None => _ = self.delete_tree(old)?,
+        }
+        let tree = kept_tree.unwrap_or(self.next_version());
+        let encoded = new.encode();
+        self.adds_data |= self.input.is_disk_full && old_root.is_none_or(|old| !is_reduction(old, &encoded));
+        self.replace_pages(tree, kept_tree.and(old_root), Some(&encoded), &removed)?;
+        Ok((Some(tree), patch::root_of(&encoded)))
+    }
+
+    /// Returns the record's tree if that is certainly empty now.
+    fn delete_tree(&mut self, record: Option<&StoredRecord>) -> Result<Option<u64>, Abort> {
+        let Some(record @ &StoredRecord { tree: Some(tree), .. }) = record else { return Ok(None) };
+        if let Some(string) = self.paged_string(record) {
+            return match string.bytes() > DELETE_STRING_BYTES_MAX || self.bytes > DELETE_BYTES_MAX {
+                true => self.discard_tree(tree).map(|()| None),
+                false => self.delete_string(&string).map(|()| Some(tree)),
+            };
+        }
+        match patch::whole_bytes(&record.value) - record.value.len() {
+            0 => {}
+            bytes if bytes.max(self.bytes) > DELETE_BYTES_MAX => self.discard_tree(tree)?,
+            _ => self.replace_pages(tree, Some(&record.value), None, &BTreeSet::new())?,
+        }
+        Ok(None)
+    }
+
+    /// The `removed` branches are deleted in the background.
+    fn replace_pages(
+        &mut self,
+        tree: u64,
+        old: Option<&Bytes>,
+        new: Option<&Bytes>,
+        removed: &BTreeSet<PageId>,
+    ) -> Result<(), Abort> {
+        let tree = self.tree_key(tree);
+        let plan = patch::plan_except(old, new, removed, &|slot| self.layers.page(&tree, slot))?;
+        if plan.is_incomplete {
+            return Err(PageError::Corrupt.into());
+        }
+        removed.iter().try_for_each(|branch| self.discard_branch(&tree.name, *branch))?;
+        let mut changes = plan.removals.into_iter().map(|slot| (slot, Bytes::new())).chain(plan.puts);
+        // A slice would keep all of `new` in memory after its other pages have been overwritten.
+        changes.try_for_each(|(slot, page)| self.put(keys::page(&tree.name, slot), Bytes::copy_from_slice(&page)))
+    }
+}
