@@ -67,8 +67,10 @@ const LASTING: &[Mutant] = &[
 const CLUSTER_CLIENTS: &[Mutant] =
     &[Mutant::ScanCurrentSlots, Mutant::RedirectToFormerPrimary, Mutant::EvictFromLargestShard];
 
+const LARGE_VALUES: &[Mutant] = &[Mutant::DropVisibleExtent, Mutant::ApplyDeltaToAnyBase];
+
 fn is_explored(mutant: &Mutant) -> bool {
-    EXPLORED.contains(mutant) || LASTING.contains(mutant) || CLUSTER_CLIENTS.contains(mutant)
+    [EXPLORED, LASTING, CLUSTER_CLIENTS, LARGE_VALUES].concat().contains(mutant)
 }
 
 /// Each mutant, and seeds that have exposed it. A search tries them first, so an outdated seed costs only time.
@@ -169,6 +171,8 @@ const RECORDED: &[(Mutant, &[u64])] = &[
     (Mutant::ScanCurrentSlots, &[6]),
     (Mutant::RedirectToFormerPrimary, &[0]),
     (Mutant::EvictFromLargestShard, &[0]),
+    (Mutant::DropVisibleExtent, &[0]),
+    (Mutant::ApplyDeltaToAnyBase, &[16]),
 ];
 
 /// A plan that exercises the mutated code. The seed determines the rest.
@@ -178,6 +182,13 @@ fn plan(mutant: Mutant, seed: u64) -> Plan {
     }
     match mutant {
         _ if CLUSTER_CLIENTS.contains(&mutant) => Plan::explore(40 * seed + 36),
+        _ if LARGE_VALUES.contains(&mutant) => {
+            let mut plan = Plan { has_lasting_faults: false, ..Plan::explore(20 * seed + 8) };
+            plan.set_faults(&[Kind::Reboot]);
+            plan.temper.pause_max = Duration::from_secs(3);
+            plan.temper.forget = None;
+            plan
+        }
         _ if is_explored(&mutant) => Plan { has_lasting_faults: LASTING.contains(&mutant), ..Plan::explore(seed) },
         _ if Mutant::MOVING.contains(&mutant) => moving_plan(mutant, seed),
         Mutant::ReadAddedReplicaEarly | Mutant::IngestOverNewerWrite | Mutant::IngestActorMark => {
@@ -550,6 +561,13 @@ fn exploration_catches_the_mutants_of_recovery() {
 #[test]
 fn exploration_catches_the_mutants_of_lasting_faults() {
     for (mutant, recorded) in RECORDED.iter().filter(|(mutant, _)| LASTING.contains(mutant) && is_wanted(mutant)) {
+        check(*mutant, recorded).unwrap();
+    }
+}
+
+#[test]
+fn exploration_catches_the_mutants_of_large_values() {
+    for (mutant, recorded) in RECORDED.iter().filter(|(mutant, _)| LARGE_VALUES.contains(mutant) && is_wanted(mutant)) {
         check(*mutant, recorded).unwrap();
     }
 }

@@ -77,6 +77,7 @@ pub struct Plan {
     /// Adds a [last phase](crate::explore::lasting).
     pub has_lasting_faults: bool,
     pub has_cluster_clients: bool,
+    pub has_large_values: bool,
 }
 
 impl Plan {
@@ -153,6 +154,7 @@ impl Plan {
             exploration: None,
             has_lasting_faults: false,
             has_cluster_clients: false,
+            has_large_values: false,
         }
     }
 

@@ -243,6 +243,10 @@ impl Observer for Recorder {
         self.record(What::Transactions(transactions::Event::Voted { group, store, term }));
     }
 
+    fn found_damaged_replica(&self) {
+        self.count(crate::explore::large_values::DAMAGED_REPLICAS);
+    }
+
     fn reaped(&self, store: StoreId, key: &Key) {
         self.record(What::Reaped { store, key: key.clone() });
     }

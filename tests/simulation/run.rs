@@ -19,7 +19,7 @@ use crate::alone::alone;
 use crate::cluster::{COPY, LWW, SimCluster};
 use crate::explore::census::Census;
 use crate::explore::recovery::Recovery;
-use crate::explore::{cluster_clients, durability, lasting};
+use crate::explore::{cluster_clients, durability, large_values, lasting};
 use crate::judge::{judge, wait_until_whole};
 use crate::machine::Machine;
 use crate::nemesis::{CLOCK_JUMP_MS, Kind, LATENCY_MAX, LATENCY_MIN, Nemesis};
@@ -199,7 +199,12 @@ pub fn run(plan: Plan) -> Report {
     }
     if let Some(script) = plan.script.clone() {
         stage.add_host(&mut sim, "script", async move |stage| {
-            let result = script(connect(&stage.servers, stage.plan.seed).await).await;
+            // In a destructive run, the nodes may all stay down until the workloads have ended.
+            let result = match timeout(OPERATOR_PATIENCE, connect(&stage.servers, stage.plan.seed)).await {
+                Ok(client) => script(client).await,
+                Err(_) if stage.plan.is_destructive() => Ok(()),
+                Err(_) => Err("the script cannot connect".into()),
+            };
             *stage.script.borrow_mut() = Some(result);
         });
         cluster.nodes.iter().for_each(|node| sim.set_link_latency("script", node.machine.name.as_str(), LATENCY_MIN));
@@ -386,7 +391,10 @@ async fn judge_workloads(stage: &Stage) -> turmoil::Result {
     *stage.formed.borrow_mut() = Some(formed);
     stage.reached(Phase::Settling).await?;
     if let Some(durability) = &stage.durability {
-        let verdict = stage.recovery.run(desk, durability).await;
+        let mut verdict = stage.recovery.run(desk, durability).await;
+        if plan.has_large_values && verdict.is_ok() {
+            verdict = large_values::finish(plan, recorder).await;
+        }
         if verdict.is_err() || plan.is_destructive() {
             *stage.verdict.borrow_mut() = Some(verdict);
             return Ok(());

@@ -47,7 +47,8 @@
 //! With these, a healthy majority makes no progress or loses a job while other faults last: TrustOneWayLinks,
 //! TrustBreakingLinks, PopForUnreachableNode, AbandonBlockedPop, SkipMessageRelay.
 //!
-//! The Cluster clients of `make explore` catch ScanCurrentSlots, RedirectToFormerPrimary and EvictFromLargestShard.
+//! The Cluster clients of `make explore` catch ScanCurrentSlots, RedirectToFormerPrimary and EvictFromLargestShard. Its
+//! large values catch DropVisibleExtent and ApplyDeltaToAnyBase.
 //!
 //! Four more mutants affect only the coordination service and are caught by `tests/simulation/nookeeper`:
 //! SessionExpiryByLocalClock, LearnerReadAsCurrent, WipedVoterVotesAgain, RolledBackVoterTakesPart.

@@ -8,13 +8,14 @@
 //!    become healthy, and return every other acknowledged value.
 //! 4. One run in three ends with [`lasting`] faults, under which a healthy majority must serve its clients.
 //!
-//! One run in 40 has [`cluster_clients`] in place of the other Redis workloads.
+//! One run in 40 has [`cluster_clients`] in place of the other Redis workloads. One in ten adds [`large_values`].
 //!
 //! [`search`] runs fresh seeds in parallel. Any change to the nodes or the plans changes what a seed does in detail.
 
 pub mod census;
 pub mod cluster_clients;
 pub mod durability;
+pub mod large_values;
 pub mod lasting;
 mod plans;
 pub mod recovery;
@@ -64,7 +65,7 @@ fn assert_pass(seeds: &[u64]) {
 
 #[test]
 fn a_sample_passes() {
-    assert_pass(&[26, 33, 48, 70, 276, 424]);
+    assert_pass(&[9, 26, 33, 48, 70, 276, 424]);
 }
 
 #[test]

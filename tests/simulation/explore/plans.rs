@@ -12,7 +12,7 @@ use rand::seq::IndexedRandom;
 use rand::{Rng, SeedableRng};
 
 use super::durability::MERGING_DATABASE;
-use super::{Exploration, SnapshotUse, cluster_clients};
+use super::{Exploration, SnapshotUse, cluster_clients, large_values};
 use crate::collection_workload::keys::{AWAITED, MOVED, STORED, TRANSIENT};
 use crate::nemesis::{Bursts, Kind, LeaderFault, NetworkFault};
 use crate::operator::Deed;
@@ -83,7 +83,17 @@ impl Plan {
             let fault = Kind::Network(pick(rng, &NetworkFault::ALL));
             plan.temper.faults.extend(vec![fault; plan.temper.faults.len()]);
         }
-        plan
+        if matches!(seed % 20, 8 | 9) { plan.with_large_values() } else { plan }
+    }
+
+    fn with_large_values(mut self) -> Plan {
+        self.has_large_values = true;
+        self.exploration.as_mut().expect("the plan explores").buckets.extend([large_values::bucket()]);
+        let nodes = self.node_count();
+        let duration = self.habits.duration;
+        let seed = self.seed;
+        self.script = Some(Rc::new(move |_| Box::pin(large_values::run(nodes, duration, seed))));
+        self
     }
 
     fn with_cluster_clients(mut self, rng: &mut StdRng) -> Plan {
@@ -294,6 +304,7 @@ pub fn describe(plan: &Plan) -> String {
         ("destructive", plan.is_destructive()),
         ("lasting faults", plan.has_lasting_faults),
         ("Cluster clients", plan.has_cluster_clients),
+        ("large values", plan.has_large_values),
         ("zones", plan.zones.is_some()),
         ("reaping", plan.grace_ms.is_some()),
         ("automatic removal", plan.auto_remove_ms.is_some()),
