@@ -4,6 +4,7 @@
 //! The systems alternate, so that background noise affects them equally. On a shared machine, CPU time per operation is
 //! the most stable figure.
 
+mod jobs;
 mod outcome;
 mod servers;
 mod transactions;
@@ -29,7 +30,7 @@ const KEYS: usize = 10_000;
 /// A workload's name, its requests, and how many of them a connection has in flight.
 type Workload = (&'static str, Mix, usize);
 
-const WORKLOADS: [Workload; 9] = [
+const WORKLOADS: [Workload; 7] = [
     ("writes", Mix::uniform(0, Commands::Strings), 1),
     ("writes", Mix::uniform(0, Commands::Strings), 16),
     ("reads", Mix::uniform(100, Commands::Strings), 1),
@@ -37,8 +38,6 @@ const WORKLOADS: [Workload; 9] = [
     ("reads r=1", Mix::uniform(100, Commands::StringsFromOneReplica), 1),
     ("skewed mix", Mix { is_skewed: true, ..Mix::uniform(50, Commands::Strings) }, 1),
     ("INCR", Mix::uniform(0, Commands::Incr), 1),
-    ("HSET", Mix::uniform(0, Commands::Hset), 1),
-    ("ZADD", Mix::uniform(0, Commands::Zadd), 1),
 ];
 
 #[derive(Args)]
@@ -57,6 +56,10 @@ pub struct Peers {
     /// Compare a transactional bucket with an ordinary bucket and Redis, all with fsync
     #[arg(long)]
     transactions: bool,
+    /// Compare the cost of bitmaps, leaderboards, queues and other jobs, or of those whose names contain TEXT
+    #[arg(long, value_name = "TEXT", num_args = 0..=1, default_missing_value = "")]
+    #[arg(conflicts_with_all = ["transactions", "value_bytes"])]
+    jobs: Option<String>,
     /// With --transactions, a program to run on each system instead of the workloads; the argument URL is replaced
     #[arg(last = true, requires = "transactions", conflicts_with = "json")]
     program: Vec<String>,
@@ -64,6 +67,9 @@ pub struct Peers {
 
 impl Peers {
     pub async fn execute(self) -> Result<(), BenchError> {
+        if let Some(filter) = &self.jobs {
+            return jobs::execute(&self, filter).await;
+        }
         if self.transactions {
             return transactions::execute(&self).await;
         }
