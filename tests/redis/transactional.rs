@@ -40,7 +40,7 @@ async fn other_databases_are_refused(nodes: &Nodes, redis: &mut Redis) {
 
 async fn a_limit_rolls_the_transaction_back(redis: &mut Redis) {
     redis.expect("SET kept 1", "OK").await;
-    let too_much = "redis.call('flushdb') for i = 1, 70 do redis.pcall('setrange', i, 1000000, 'x') end";
+    let too_much = "redis.call('flushdb') local v = ('x'):rep(1e6) for i = 1, 70 do redis.pcall('set', i, v) end";
     redis.expect(&format!("EVAL \"{too_much}\" 0"), "-ERR the transaction's reads, changes or replies exceed").await;
     let no_memory = "redis.call('set', 'b', 1) return string.rep('x', 1e8)";
     redis.expect(&format!("MULTI; DEL kept; EVAL \"{no_memory}\" 0; EXEC"), "-EXECABORT").await;

@@ -142,6 +142,7 @@ async fn damage_to_the_log_for_a_lagging_replica_costs_no_replica() {
     let mut nodes = durable_nodes(3, "", "[buckets.db1]\ntransactions = true\n").await;
     write(&nodes, 0).await;
     nodes.cluster.stop(3).await;
+    nodes.connect_to(1, 1).await.expect("SET marker 1; DEL marker", "1").await;
     write(&nodes, 1).await;
     for id in 1..=2 {
         // A backup forces a checkpoint.
@@ -151,7 +152,7 @@ async fn damage_to_the_log_for_a_lagging_replica_costs_no_replica() {
     for id in 1..=2 {
         let database = fjall::Database::builder(nodes.cluster.data(id).join("engine")).open().unwrap();
         let queues = database.keyspace("queues", Default::default).unwrap();
-        let written = value(0, 1).into_bytes();
+        let written = b"marker";
         let mut entries = queues.prefix("groups/").map(|entry| entry.into_inner().unwrap());
         let (key, _) = entries.find(|(_, entry)| entry.windows(written.len()).any(|part| part == written)).unwrap();
         queues.insert(key, "damage").unwrap();

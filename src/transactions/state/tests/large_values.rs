@@ -115,6 +115,14 @@ fn a_small_write_logs_one_path_and_then_only_deltas() {
 }
 
 #[test]
+fn a_string_is_paged_within_the_transaction_that_creates_it() {
+    Leader::new().commit(|transaction| {
+        transaction.set(&NAME, Some(Record::string(vec![1; 9000].into(), None, None))).unwrap();
+        assert_eq!(paged(transaction).bytes(), 9000);
+    });
+}
+
+#[test]
 fn the_new_formats_wait_for_their_gate() {
     let mut leader = Leader::new();
     leader.transaction.input.allows_version_8 = false;

@@ -66,13 +66,16 @@ impl Transaction {
         if bytes > self.settings.bytes_max {
             return Err(Abort::TooLarge);
         }
-        let has_many_leaves =
-            bytes > LEAVES_BYTES_MAX && matches!(record, Some(Record { value: Value::PagedString(_), .. }));
+        let is_costly_to_change = match record.as_ref().map(|record| &record.value) {
+            Some(Value::String(string)) => self.needs_pages(string),
+            Some(Value::PagedString(_)) => bytes > LEAVES_BYTES_MAX,
+            _ => false,
+        };
         let key = self.load(name)?;
         let (existed, earlier_bytes) = (key.current.is_some(), key.changed_bytes);
         (key.current, key.is_changed, key.changed_bytes) = (record, true, bytes);
         self.decoded.bytes = self.decoded.bytes - earlier_bytes + bytes;
-        if has_many_leaves && let Some(key) = self.decoded.keys.pop() {
+        if is_costly_to_change && let Some(key) = self.decoded.keys.pop() {
             self.decoded.bytes -= bytes;
             self.encode(key)?;
         }

@@ -25,13 +25,17 @@ impl Transaction {
         Some(PagedString::new(self.layers.clone(), keys::tree(self.header.namespace, stored.tree?), root))
     }
 
+    pub(super) fn needs_pages(&self, string: &[u8]) -> bool {
+        string.len() > INLINE_BYTES_MAX && self.input.allows_version_8
+    }
+
     /// Returns the record that the caller must write in place of `old`.
     pub(super) fn store_value(
         &mut self,
         old: Option<&StoredRecord>,
         new: Option<Record>,
     ) -> Result<Option<StoredRecord>, Abort> {
-        let Some(Record { value, metadata, expires_ms }) = new else { return self.delete_tree(old).map(|_| None) };
+        let Some(Record { value, metadata, expires_ms }) = new else { return self.delete_tree(old, 0).map(|_| None) };
         let (tree, value) = match value {
             Value::String(string) => self.store_string(old, string)?,
             Value::PagedString(string) => {
@@ -45,8 +49,8 @@ impl Transaction {
 
     fn store_string(&mut self, old: Option<&StoredRecord>, string: Bytes) -> Result<StoredValue, Abort> {
         self.adds_data |= self.input.is_disk_full && old.is_none_or(|old| old.value != string);
-        let emptied = self.delete_tree(old)?;
-        if string.len() <= INLINE_BYTES_MAX || !self.input.allows_version_8 {
+        let emptied = self.delete_tree(old, string.len())?;
+        if !self.needs_pages(&string) {
             return Ok((None, string));
         }
         let tree = emptied.unwrap_or(self.next_version());
@@ -60,7 +64,7 @@ impl Transaction {
         let mut removed = BTreeSet::new();
         match kept_tree {
             Some(_) => removed.extend(new.removed_branches().filter(|_| !self.input.has_older_nodes)),
-            None => _ = self.delete_tree(old)?,
+            None => _ = self.delete_tree(old, 0)?,
         }
         let tree = kept_tree.unwrap_or(self.next_version());
         let encoded = new.encode();
@@ -69,13 +73,16 @@ impl Transaction {
         Ok((Some(tree), patch::root_of(&encoded)))
     }
 
-    /// Returns the record's tree if that is certainly empty now.
-    fn delete_tree(&mut self, record: Option<&StoredRecord>) -> Result<Option<u64>, Abort> {
+    /// Returns the record's tree if that is certainly empty now. A string of `new_bytes` replaces the value.
+    fn delete_tree(&mut self, record: Option<&StoredRecord>, new_bytes: usize) -> Result<Option<u64>, Abort> {
         let Some(record @ &StoredRecord { tree: Some(tree), .. }) = record else { return Ok(None) };
         if let Some(string) = self.paged_string(record) {
-            return match string.bytes() > DELETE_STRING_BYTES_MAX || self.bytes > DELETE_BYTES_MAX {
-                true => self.discard_tree(tree).map(|()| None),
-                false => self.delete_string(&string).map(|()| Some(tree)),
+            // Discarded pages that the transaction has written would still count towards its size.
+            let is_own = record.version > self.earlier_header.version;
+            let is_small = string.bytes() <= DELETE_STRING_BYTES_MAX && self.bytes <= DELETE_BYTES_MAX;
+            return match is_own || is_small || string.bytes() <= 2 * new_bytes {
+                true => self.delete_string(&string).map(|()| Some(tree)),
+                false => self.discard_tree(tree).map(|()| None),
             };
         }
         match patch::whole_bytes(&record.value) - record.value.len() {
