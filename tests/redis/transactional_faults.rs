@@ -80,7 +80,8 @@ fn damage(nodes: &Nodes, id: u32, kind: u8) {
     for (key, value) in engine.scan(Space::Meta, b"groups/", None, usize::MAX).unwrap() {
         if key[KIND_AT] == kind {
             let mut value = value.to_vec();
-            *value.last_mut().unwrap() ^= 1;
+            let middle = value.len() / 2;
+            value[middle] ^= 1;
             batch.put(Space::Meta, key, value);
         }
     }
