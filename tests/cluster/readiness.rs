@@ -58,7 +58,7 @@ async fn the_cluster_is_unhealthy_while_a_transactional_replica_catches_up() {
     // More than the leader keeps in its log, so node 3 needs a snapshot, which is rate limited.
     let client = nodes.cluster.patient_client().await;
     for key in 0..100 {
-        client.put(key.to_string(), vec![0; 1_000_000]).await.unwrap();
+        client.put(key.to_string(), vec![1; 1_000_000]).await.unwrap();
     }
     let log_bytes = || cli_json(&nodes, "bucket shards default")["shards"][0]["group"]["log_bytes"].as_u64();
     until("the leader has truncated its log", async || log_bytes().filter(|bytes| *bytes < 90_000_000)).await;
