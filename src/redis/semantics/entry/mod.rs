@@ -208,7 +208,8 @@ impl<'a> Entry<'a> {
             Primitive::Add(increment) => {
                 let sum = self.string()?.map_or(Ok(0), |text| parse_integer(&text))?.checked_add(increment);
                 let sum = sum.ok_or(CommandError::other("increment or decrement would overflow"))?;
-                let (before, writer) = (self.string()?, self.environment.as_ref().and_then(|e| e.writer));
+                let before = self.string()?;
+                let writer = self.environment.as_ref().and_then(|environment| environment.writer);
                 let counter = self.counter.take().filter(|_| before.is_some());
                 self.replace_string(sum.to_string().as_bytes())?;
                 self.counter =
