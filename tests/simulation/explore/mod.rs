@@ -109,6 +109,7 @@ fn the_seeds_that_once_failed_pass() {
         1798900543986, // A repaired page over a bad block could be read but not copied, so a rebalance never ended.
         1798903497514, // A shard lost all its stores during a move to fewer ones, and found no founder.
         1798911598543, // A transfer overlooked the whole copy on a store with an accepted loss in another partition.
+        1798920278332, // With a short grace period, an update waited for a slow zone until it timed out.
     ]);
 }
 

@@ -147,7 +147,13 @@ impl ClusterView {
 
     /// How long an operation waits for replicas that its quorum does not need, but whose zones' quorums do.
     pub fn zone_wait(&self) -> Duration {
-        self.config().timing.request_timeout() / 5
+        self.operation_timeout() / 5
+    }
+
+    /// The request timeout, unless a short tombstone grace period ends operations sooner.
+    pub fn operation_timeout(&self) -> Duration {
+        let config = self.config();
+        config.timing.request_timeout().min(config.reap.grace().version_age_max())
     }
 
     /// A node with a lease may serve strict requests, and will promptly learn of any newer ring.

@@ -27,7 +27,7 @@ impl NodeState for ClusterView {
     }
 
     fn request_timeout(&self) -> Duration {
-        self.config().timing.request_timeout()
+        self.operation_timeout()
     }
 
     fn timestamp(&self) -> Timestamp {
