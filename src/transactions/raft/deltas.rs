@@ -1,7 +1,7 @@
 //! Turns the deltas of a committed entry into values.
 //!
-//! The leader makes a delta only against a value that it has logged since its last checkpoint began. A follower
-//! therefore has the base in memory, or has just written it to the storage engine.
+//! In a large bucket, the leader makes a delta only against a value that it has logged since its last checkpoint began,
+//! so that a follower need not wait for its disk.
 
 use std::sync::atomic::Ordering;
 

@@ -8,11 +8,10 @@
 //! | frozen | being written by a checkpoint |
 //! | checkpointed | in the storage engine, with a cache on the leader |
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::ops::Bound;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard};
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use foldhash::HashMap;
 use kv_core::allowance::{self, BYTES_PER_WORK_UNIT};
 use kv_core::collection::{PageError, PageResult, PageSource};
@@ -24,24 +23,21 @@ use kv_core::{blob, mutant};
 use super::batch::{Batch, BatchId, Header};
 use super::cache::Cache;
 use super::dependency::Dependency;
-use super::keys::{self, Section};
-use super::{delta, strings};
+use super::layer::{INDEX_COST, Layer, SCAN_STEP};
+use super::{delta, keys, strings};
 
-/// An entry's share of a hash table.
-const ENTRY_OVERHEAD_BYTES: usize = 96;
 const COMPACT_BYTES_MAX: usize = 500;
-/// Entries per scan.
-const SCAN_STEP: usize = 32;
 /// A scan ends with the entry at which its keys and values reach this size.
 pub const SCAN_BYTES_MAX: usize = 4 << 20;
-/// The work units of a lookup in the storage engine, and of adding a key to an index.
+/// The work units of a lookup in the storage engine.
 const ENGINE_COST: usize = 256;
-const INDEX_COST: usize = 16;
 /// For lookups of a number in a hash table.
 const LOOKUPS_PER_WORK_UNIT: usize = 4;
 
 /// A `WATCH` of an absent key fails once more keys than this have been created, or its shard's part of them.
 const CREATED_MAX: usize = 1 << 18;
+/// The followers of a larger bucket would probably wait for their disks to read a delta's base.
+const RESIDENT_BYTES_MAX: usize = 1 << 30;
 
 pub type Pairs = Vec<(Bytes, Bytes)>;
 
@@ -62,71 +58,6 @@ pub trait Checkpointed: Send + Sync {
 
 pub fn describe_damage(error: &PageError) -> String {
     if let PageError::Unreadable(reason) = error { reason.clone() } else { "stored data fails its checksum".into() }
-}
-
-#[derive(Default)]
-struct Layer {
-    values: Arc<HashMap<Bytes, Bytes>>,
-    /// The sorted keys of the sections that have been scanned. Most layers never need one.
-    indexes: BTreeMap<Section, BTreeSet<Bytes>>,
-    bytes: usize,
-    /// The size of the log entries that have been applied to it.
-    log_bytes: usize,
-    replaced_bytes: usize,
-}
-
-impl Layer {
-    fn insert(&mut self, key: Bytes, value: Bytes) -> Option<Bytes> {
-        let key_bytes = key.len();
-        self.bytes += key_bytes + value.len();
-        if let Some(index) = key.first_chunk().and_then(|section| self.indexes.get_mut(section)) {
-            index.insert(key.clone());
-        }
-        let replaced = Arc::make_mut(&mut self.values).insert(key, value);
-        if let Some(replaced) = &replaced {
-            self.bytes -= key_bytes + replaced.len();
-            self.replaced_bytes += replaced.len();
-        }
-        replaced
-    }
-
-    /// Returns [`Batch::changes`], and [`Batch::deltas`] against the values of `bases`.
-    fn encode(&self, bases: Option<&Layer>) -> (Bytes, Bytes) {
-        let mut deltas = BytesMut::new();
-        let mut delta = vec![];
-        let mut whole = Vec::with_capacity(2 * self.values.len());
-        for (key, value) in self.values.iter() {
-            let bases = bases.filter(|_| value.len() >= delta::VALUE_BYTES_MIN && keys::is_verified(key));
-            if bases.and_then(|bases| bases.values.get(key)).is_some_and(|base| delta::encode(base, value, &mut delta))
-            {
-                strings::put(&mut deltas, key);
-                strings::put(&mut deltas, &delta);
-            } else {
-                whole.extend([key, value]);
-            }
-        }
-        let mut changes = BytesMut::with_capacity(whole.iter().map(|string| size_of::<u32>() + string.len()).sum());
-        for string in whole {
-            strings::put(&mut changes, string);
-        }
-        (changes.freeze(), deltas.freeze())
-    }
-
-    fn memory(&self) -> usize {
-        self.bytes + ENTRY_OVERHEAD_BYTES * self.values.len()
-    }
-
-    fn scan(&mut self, prefix: &[u8], after: &[u8]) -> PageResult<Pairs> {
-        let section: &Section = prefix.first_chunk().expect("a scan stays within a section");
-        if !self.indexes.contains_key(section) {
-            allowance::spend(INDEX_COST * self.values.len())?;
-            self.indexes.insert(*section, self.values.keys().filter(|key| key.starts_with(section)).cloned().collect());
-        }
-        let start = if after < prefix { Bound::Included(prefix) } else { Bound::Excluded(after) };
-        let keys = self.indexes[section].range::<[u8], _>((start, Bound::Unbounded));
-        let keys = keys.take_while(|key| key.starts_with(prefix));
-        Ok(keys.filter_map(|key| Some((key.clone(), self.values.get(key)?.clone()))).take(SCAN_STEP).collect())
-    }
 }
 
 /// A slice would keep its whole log entry in memory.
@@ -185,6 +116,7 @@ pub struct Layers {
     /// The latest of [`Batch::created`]. Every replica keeps them, so that `WATCH` survives a change of leader.
     created: VecDeque<u64>,
     created_max: usize,
+    resident_bytes_max: usize,
     committed: Layer,
     frozen: Layer,
     cache: Cache,
@@ -200,6 +132,7 @@ impl Layers {
             header,
             created,
             created_max: CREATED_MAX,
+            resident_bytes_max: RESIDENT_BYTES_MAX,
             committed,
             frozen,
             cache: Cache::new(0),
@@ -210,7 +143,11 @@ impl Layers {
 
     #[must_use]
     pub fn of_shard(self, shard: Shard) -> Layers {
-        Layers { created_max: shard.share_of(CREATED_MAX), ..self }
+        Layers {
+            created_max: shard.share_of(CREATED_MAX),
+            resident_bytes_max: shard.share_of(RESIDENT_BYTES_MAX),
+            ..self
+        }
     }
 
     /// The header of the committed state.
@@ -394,13 +331,7 @@ impl Layers {
     }
 
     pub(super) fn undo(&mut self, key: Bytes, replaced: Option<Bytes>) {
-        let open = &mut self.speculation.open;
-        open.bytes -= Arc::make_mut(&mut open.values).remove(&key).map_or(0, |value| key.len() + value.len());
-        if let Some(replaced) = replaced {
-            open.insert(key, replaced);
-        } else if let Some(index) = key.first_chunk().and_then(|section| open.indexes.get_mut(section)) {
-            index.remove(&key);
-        }
+        self.speculation.open.undo(key, replaced);
     }
 
     pub(super) fn open_bytes(&self) -> usize {
@@ -413,7 +344,14 @@ impl Layers {
         // Requests have skipped the expired entries, so the next leader must start from this time.
         let records_time = header.has_expired_entries() && header.time_ms > self.header.time_ms;
         let term = term.filter(|_| !open.values.is_empty() || records_time)?;
-        let (changes, deltas) = open.encode(may_use_deltas.then_some(&self.committed));
+        let is_resident = header.totals.bytes <= self.resident_bytes_max as u64;
+        let (changes, deltas) = open.encode(|key| match self.committed.values.get(key) {
+            _ if !may_use_deltas => None,
+            None if is_resident && keys::parse_page(key).is_some() => {
+                self.frozen.values.get(key).cloned().or_else(|| self.cache.get(key))
+            }
+            recent => recent.cloned(),
+        });
         *proposed = std::mem::take(open);
         let base = header.batch;
         header.batch = BatchId { term, number: base.number + 1 };

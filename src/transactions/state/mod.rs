@@ -14,6 +14,7 @@ mod events;
 mod eviction;
 mod executor;
 pub mod keys;
+mod layer;
 mod layers;
 pub mod native;
 mod paged_string;

@@ -115,6 +115,16 @@ fn a_small_write_logs_one_path_and_then_only_deltas() {
 }
 
 #[test]
+fn a_cached_page_is_the_base_of_a_delta_after_a_checkpoint() {
+    let mut leader = Leader::new();
+    leader.set(&vec![1; 50_000]);
+    leader.commit(|it| write(it, 40_000, b"a"));
+    checkpoint(&leader.layers, &leader.disk, || true);
+    leader.layers.lock().resize_cache(1 << 20);
+    assert!(leader.commit(|it| write(it, 40_000, b"b")).bytes() < 400);
+}
+
+#[test]
 fn a_string_is_paged_within_the_transaction_that_creates_it() {
     Leader::new().commit(|transaction| {
         transaction.set(&NAME, Some(Record::string(vec![1; 9000].into(), None, None))).unwrap();
