@@ -28,7 +28,7 @@ Writes one JSON object per line, in the same order as `kv-cli keys`:
 
 UTF-8 keys and values are written as strings, and other bytes as {\"base64\": \"...\"}. Siblings are listed newest \
 first. A value with a TTL has expires_ms. Causal contexts are not exported, so `kv-cli import` can load the file into \
-any cluster. A Redis collection has a type (hash, set, zset, list or stream), and its elements as the value.
+any cluster. A Redis collection has a type (such as hash or ReJSON-RL), and its contents as the value.
 
 An export is not a snapshot: each key is read at a different time. If too few primaries of a partition respond, the \
 exit code is 3. FILE is replaced only when the export is complete; an error or a signal leaves it unchanged. Only \

@@ -55,6 +55,11 @@ impl<C: std::borrow::Borrow<AnyContents>> Serialize for CollectionJson<C> {
                 object.serialize_entry("value", &Fields(values, binary))?;
                 object.serialize_entry("field_expires_ms", &Fields(expiries, binary))?;
             }
+            AnyContents::Json(text) => {
+                let document: &serde_json::value::RawValue = serde_json::from_slice(text).map_err(S::Error::custom)?;
+                object.serialize_entry("value", document)?;
+            }
+            _ if let Some(blob) = contents.blob() => object.serialize_entry("value", &Element(blob, binary))?,
             _ => return Err(S::Error::custom("the type has no JSON form")),
         }
         object.end()
@@ -95,7 +100,7 @@ impl<I: Iterator<Item: Serialize> + Clone> Serialize for Array<I> {
 
 impl Serialize for Stream<'_> {
     fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
-        let Stream(StreamContents { header, entries, groups, .. }, binary) = *self;
+        let Stream(StreamContents { header, entries, groups, idempotency, .. }, binary) = *self;
         let entries = entries.iter().map(|(id, words)| (Id(*id), Array(words.iter().map(|it| Element(it, binary)))));
         let mut object = to.serialize_map(None)?;
         object.serialize_entry("entries", &Array(entries))?;
@@ -103,6 +108,13 @@ impl Serialize for Stream<'_> {
         object.serialize_entry("max_deleted_id", &Id(header.max_deleted_id))?;
         object.serialize_entry("entries_added", &header.entries_added)?;
         object.serialize_entry("groups", &Array(groups.iter().map(|group| Group(group, binary))))?;
+        if !idempotency.is_unused() {
+            let messages = idempotency.messages.iter().map(|message| {
+                (Element(&message.producer, binary), Element(&message.message_id, binary), Id(message.entry_id))
+            });
+            object.serialize_entry("idmp", &idempotency.settings)?;
+            object.serialize_entry("idmp_messages", &Array(messages))?;
+        }
         object.end()
     }
 }

@@ -281,6 +281,9 @@ pub enum Mutant {
     /// A replica applies a delta of the log without checking the result, also to a page of an interrupted checkpoint.
     #[cfg(feature = "mutants")]
     ApplyDeltaToAnyBase,
+    /// A chunk of a blob counts as unchanged if it has the same length and the same first byte.
+    #[cfg(feature = "mutants")]
+    KeepSimilarChunk,
 }
 
 #[cfg(feature = "mutants")]

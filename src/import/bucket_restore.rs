@@ -244,8 +244,7 @@ fn check_write(entry: &Entry, limits: &Limits, is_transactional: bool) -> Result
                 object_bytes += bytes.len() + metadata_bytes;
             }
             Data::Collection(contents) => {
-                let longest = contents.strings().map(|element| element.len()).max().unwrap_or(0);
-                require("value_bytes_max", longest, limits.value_bytes_max)?;
+                require("value_bytes_max", contents.longest_string(), limits.value_bytes_max)?;
                 if !is_transactional {
                     object_bytes += contents.to_collection().map_err(|error| format!("is malformed: {error}"))?.bytes();
                 }

@@ -84,7 +84,7 @@ impl KeySize {
     }
 
     fn measure_elements(&mut self, part: &AnyContents) {
-        self.longest_string = part.strings().map(|string| string.len()).fold(self.longest_string, usize::max);
+        self.longest_string = self.longest_string.max(part.longest_string());
         if let AnyContents::Stream(stream) = part {
             let entries = stream.entries.iter().map(|(_, words)| words.iter().map(|word| word.len()).sum());
             self.largest_element = entries.fold(self.largest_element, usize::max);

@@ -58,6 +58,7 @@ pub(super) fn push_reply(lua: &Lua, reply: Reply, protocol: Protocol) -> Result 
         Reply::Pairs(pairs) => push_array(lua, pairs.into_iter().flat_map(<[Reply; 2]>::from), protocol)?,
         Reply::Array(items) | Reply::Set(items) | Reply::Push(items) => push_array(lua, items, protocol)?,
         Reply::Publishing { reply, .. } => push_reply(lua, *reply, protocol)?,
+        Reply::ByProtocol(resp2, resp3) => push_reply(lua, if is_resp3 { *resp3 } else { *resp2 }, protocol)?,
         // No command replies these, but a client's program can pass one as the reply to a server command.
         Reply::Encoded(_) | Reply::Incomplete(_) => lua.push_boolean(false),
     }

@@ -7,7 +7,7 @@ use kv_core::collection::{AnyContents, Contents};
 use crate::format::types::*;
 use crate::input::Input;
 use crate::packed::Packed;
-use crate::{Error, PartSink, Result, Value, Version, stream};
+use crate::{Error, PartSink, Result, Value, Version, module, stream};
 
 /// Roughly the memory of a decoded string, besides its bytes.
 const STRING_OVERHEAD_BYTES: usize = 48;
@@ -88,11 +88,10 @@ pub fn decode(input: &mut Input, version: Version, code: u8, splitter: Splitter)
         STREAM | STREAM_WITH_COUNTERS | STREAM_WITH_ACTIVE_TIMES | STREAM_WITH_PRODUCERS | STREAM_WITH_NACKS => {
             stream::decode(input, code, splitter)
         }
-        MODULE => {
-            let name = input.module_name()?;
-            input.skip_module_data().map(|()| Value::Unsupported(format!("the module type {name}")))
+        MODULE => module::decode(input),
+        MODULE_OPAQUE => {
+            Err(Error::Unknown(format!("only its module can read the type {}", module::name_of(input.length()?))))
         }
-        MODULE_OPAQUE => Err(Error::Unknown(format!("only its module can read the type {}", input.module_name()?))),
         ARRAY => skip_array(input).map(|()| Value::Unsupported("the type array".into())),
         _ => Err(unknown()),
     }

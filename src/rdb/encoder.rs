@@ -1,15 +1,17 @@
 //! Encodes keys and values in the plainest encodings. A server converts them to its compact ones as it loads them.
 
+use std::collections::BTreeMap;
 use std::io::Write;
 
 use bytes::Bytes;
-use kv_core::collection::stream::{StreamEntry, StreamHeader, StreamId};
+use kv_core::collection::stream::{Idempotency, StreamEntry, StreamHeader, StreamId};
 use kv_core::collection::{AnyContents, Contents, GroupContents, Kind};
+use kv_modules::Field;
 
 use crate::format::types::*;
-use crate::format::{ENTRY_SAME_FIELDS, opcodes};
+use crate::format::{ENTRY_SAME_FIELDS, fields, opcodes};
 use crate::packed::{ListpackWriter, is_ambiguous};
-use crate::{Error, Result, Version};
+use crate::{Error, Result, Version, module};
 
 /// The defaults of Redis.
 const NODE_ENTRIES_MAX: usize = 100;
@@ -38,6 +40,8 @@ struct Summary {
     first_id: Option<StreamId>,
     header: StreamHeader,
     groups: Vec<GroupContents>,
+    idempotency: Idempotency,
+    blob: Option<AnyContents>,
 }
 
 impl<W: Write> Encoder<W> {
@@ -74,6 +78,7 @@ impl<W: Write> Encoder<W> {
         parts(&mut |part| summary.add(part))?;
         let code = match summary.kind {
             Some(Kind::Stream) => return self.stream(&summary, parts),
+            _ if let Some(contents) = &summary.blob => return self.module_value(contents),
             _ if summary.elements == 0 => return Ok(()),
             Some(Kind::List) => LIST,
             Some(Kind::Set) => SET,
@@ -89,6 +94,22 @@ impl<W: Write> Encoder<W> {
         }
         self.count(summary.elements)?;
         parts(&mut |part| self.elements(code, earliest_ms, part))
+    }
+
+    fn module_value(&mut self, contents: &AnyContents) -> Result<()> {
+        let name = contents.kind().name();
+        let (module_type, blob) = kv_modules::of(contents).ok_or_else(|| Error::Unknown(name.into()))?;
+        let value = module_type.encode_rdb(blob).map_err(|_| Error::Corrupt(name))?;
+        self.start(MODULE)?;
+        self.length(module::id_of(name, value.version))?;
+        for field in value.fields {
+            match field {
+                Field::Integer(number) => self.length(fields::UNSIGNED).and_then(|()| self.length(number))?,
+                Field::Double(number) => self.length(fields::DOUBLE).and_then(|()| self.raw(&number.to_le_bytes()))?,
+                Field::String(string) => self.length(fields::STRING).and_then(|()| self.text(&string))?,
+            }
+        }
+        self.length(fields::END)
     }
 
     fn elements(&mut self, code: u8, earliest_ms: u64, part: &AnyContents) -> Result<()> {
@@ -114,17 +135,24 @@ impl<W: Write> Encoder<W> {
                 self.text(&raw_id(entries[0].0))?;
                 self.text(&encode_node(entries, self.version))
             }),
-            _ => unreachable!("the summary has refused other types"),
+            _ => unreachable!("a blob has no elements"),
         }
     }
 
     fn stream(&mut self, summary: &Summary, parts: Parts) -> Result<()> {
+        let uses_idmp = !summary.idempotency.is_unused();
         if !self.is_version_fixed {
-            let needed = if summary.has_ambiguous_string { Version::REDIS_8_8 } else { Version::REDIS_7 };
+            let needed = if summary.has_ambiguous_string || uses_idmp { Version::REDIS_8_8 } else { Version::REDIS_7 };
             self.version = self.version.max(needed);
         }
         let has_counters = self.version >= Version::REDIS_7;
-        self.start(if has_counters { STREAM_WITH_COUNTERS } else { STREAM })?;
+        // The servers that need another version lack `XADD IDMP`.
+        let code = match self.version {
+            Version::REDIS_8_8 if uses_idmp => STREAM_WITH_PRODUCERS,
+            _ if has_counters => STREAM_WITH_COUNTERS,
+            _ => STREAM,
+        };
+        self.start(code)?;
         self.count(summary.nodes)?;
         parts(&mut |part| self.elements(STREAM, 0, part))?;
         self.count(summary.elements)?;
@@ -135,13 +163,34 @@ impl<W: Write> Encoder<W> {
             self.length(summary.header.entries_added)?;
         }
         self.count(summary.groups.len())?;
-        summary.groups.iter().try_for_each(|group| self.group(group, has_counters))
+        summary.groups.iter().try_for_each(|group| self.group(group, code))?;
+        if code == STREAM_WITH_PRODUCERS { self.producers(&summary.idempotency) } else { Ok(()) }
     }
 
-    fn group(&mut self, group: &GroupContents, has_counters: bool) -> Result<()> {
+    fn producers(&mut self, Idempotency { settings, messages }: &Idempotency) -> Result<()> {
+        let mut producers = BTreeMap::<_, Vec<_>>::new();
+        for message in messages {
+            producers.entry(&message.producer).or_default().push(message);
+        }
+        self.length(settings.duration_s)?;
+        self.length(settings.messages_max)?;
+        self.count(producers.len())?;
+        for (producer, messages) in producers {
+            self.text(producer)?;
+            self.count(messages.len())?;
+            for message in messages {
+                self.text(&message.message_id)?;
+                self.id(message.entry_id)?;
+            }
+        }
+        self.length(settings.added)?;
+        self.length(settings.duplicates)
+    }
+
+    fn group(&mut self, group: &GroupContents, code: u8) -> Result<()> {
         self.text(&group.name)?;
         self.id(group.last_id)?;
-        if has_counters {
+        if code >= STREAM_WITH_COUNTERS {
             self.length(group.entries_read.unwrap_or(u64::MAX))?;
         }
         let mut pending = Vec::from_iter(group.consumers.iter().flat_map(|consumer| &consumer.pending));
@@ -156,6 +205,9 @@ impl<W: Write> Encoder<W> {
         group.consumers.iter().try_for_each(|consumer| {
             self.text(&consumer.name)?;
             self.time(consumer.seen_ms)?;
+            if code >= STREAM_WITH_ACTIVE_TIMES {
+                self.time(consumer.seen_ms)?;
+            }
             self.count(consumer.pending.len())?;
             consumer.pending.iter().try_for_each(|(id, ..)| self.raw(&raw_id(*id)))
         })
@@ -233,9 +285,13 @@ impl Summary {
                 self.nodes += nodes(&stream.entries).count();
                 self.first_id = self.first_id.or(stream.entries.first().map(|(id, _)| *id));
                 (self.header, self.groups) = (stream.header, stream.groups.clone());
+                self.idempotency = stream.idempotency.clone();
                 stream.entries.len()
             }
-            _ => return Err(Error::Unknown(part.kind().name().into())),
+            blob => {
+                self.blob = Some(blob.clone());
+                1
+            }
         };
         Ok(())
     }

@@ -8,7 +8,7 @@ use crate::decoder::{Splitter, decode};
 use crate::format::CRC;
 use crate::format::opcodes::*;
 use crate::input::Input;
-use crate::{Error, PartSink, Result, Value, Version};
+use crate::{Error, PartSink, Result, Value, Version, module};
 
 const MAGIC: [&[u8]; 2] = [b"REDIS", b"VALKEY"];
 const STRING_BYTES_MAX: usize = 128 << 20;
@@ -89,15 +89,15 @@ impl<'a> Reader<'a> {
                 }
                 LIBRARY => return Ok(Some(Item::Library(input.string()?))),
                 MODULE_STATE => {
-                    let name = input.module_name()?;
-                    return input.skip_module_data().map(|()| Some(Item::ModuleState(name)));
+                    let name = module::name_of(input.length()?);
+                    return module::skip_fields(input).map(|()| Some(Item::ModuleState(name)));
                 }
                 VALKEY_SLOT_IMPORT if self.version.is_valkey() => {
                     return Err(Error::Unknown("a slot migration in progress; save the file after it".into()));
                 }
                 KEY_METADATA => {
                     input.warnings.insert("the metadata that modules have attached to keys is left out");
-                    (0..input.length()?).try_for_each(|_| input.skip(4).and_then(|()| input.skip_module_data()))?
+                    (0..input.length()?).try_for_each(|_| input.skip(4).and_then(|()| module::skip_fields(input)))?
                 }
                 code => {
                     input.has_skipped = false;

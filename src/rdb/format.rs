@@ -16,7 +16,7 @@ impl Version {
     pub const REDIS_7: Version = Version(10);
     /// Adds field TTLs.
     pub const REDIS_7_4: Version = Version(12);
-    /// Needed only for a stream that has a string of certain lengths, which servers encode differently.
+    /// For a stream that uses `XADD IDMP`, or has a string of certain lengths, which servers encode differently.
     pub const REDIS_8_8: Version = Version(14);
     /// Adds field TTLs to version 11.
     pub const VALKEY_9: Version = Version(80);
@@ -83,6 +83,16 @@ pub mod opcodes {
     pub const EXPIRY_S: u8 = 253;
     pub const SELECT: u8 = 254;
     pub const END: u8 = 255;
+}
+
+/// The tags in the value of a module.
+pub mod fields {
+    pub const END: u64 = 0;
+    pub const SIGNED: u64 = 1;
+    pub const UNSIGNED: u64 = 2;
+    pub const FLOAT: u64 = 3;
+    pub const DOUBLE: u64 = 4;
+    pub const STRING: u64 = 5;
 }
 
 /// The flags of an entry in a stream's listpack.

@@ -2,7 +2,8 @@
 
 use bytes::Bytes;
 use kv_core::collection::stream::StreamId;
-use kv_core::collection::{AnyContents, Contents, StreamContents};
+use kv_core::collection::{AnyContents, Collection, Contents, Kind, StreamContents};
+use kv_modules::bloom::{Filter, Parameters};
 
 use crate::format::types::*;
 use crate::packed::ListpackWriter;
@@ -57,7 +58,14 @@ pub fn seeds() -> Vec<Vec<u8>> {
     ];
     bodies.extend([LIST_ZIPLIST, ZSET_ZIPLIST, HASH_ZIPLIST].map(|code| packed(&[code], ziplist)));
     bodies.extend([SET_LISTPACK, ZSET_LISTPACK, HASH_LISTPACK_TTLS_RC].map(|code| packed(&[code], &listpack)));
-    for contents in samples() {
+    bodies.push(
+        packed(b"\x07\x81E\xe2R8\xdf\x91,\x04\x05", b"\xa1\x61a\xd8\x4d\x42\x01\0").into_iter().chain([0]).collect(),
+    );
+    let mut filter = Collection::new(Kind::Bloom);
+    let parameters = Parameters { capacity: 2, ..Parameters::default() };
+    Filter::create(&mut filter, &parameters, usize::MAX).expect("the parameters are valid");
+    let blobs = AnyContents::of(&filter, 0).into_iter().chain([AnyContents::Json("[1.0]".into())]);
+    for contents in samples().into_iter().chain(blobs) {
         let mut encoder = Encoder::new(vec![], None);
         encoder.collection(&|visit| visit(&contents)).expect("writing to a vector cannot fail");
         bodies.push(encoder.finish().0);

@@ -20,7 +20,7 @@ pub struct Input<'a> {
     checksum: Digest<'static, u64, Table<16>>,
     pub offset: u64,
     pub decompressed_bytes_left: u64,
-    string_bytes_max: u64,
+    pub string_bytes_max: u64,
     /// Whether a longer string was skipped, and returned as an empty one.
     pub has_skipped: bool,
     pub warnings: BTreeSet<&'static str>,
@@ -139,26 +139,5 @@ impl<'a> Input<'a> {
         allowance::spend(length)?;
         let original = lzf::decompress(&stored, length).ok().filter(|original| original.len() == length);
         original.map(Bytes::from).ok_or(Error::Corrupt("compressed string"))
-    }
-
-    /// The nine characters in the ID of a module's type.
-    pub fn module_name(&mut self) -> Result<String> {
-        const ALPHABET: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
-        let id = self.length()?;
-        Ok((0..9).map(|index| char::from(ALPHABET[(id >> (58 - 6 * index)) as usize % 64])).collect())
-    }
-
-    /// Skips a module's tagged integers, floats, doubles and strings.
-    pub fn skip_module_data(&mut self) -> Result<()> {
-        loop {
-            match self.length()? {
-                0 => return Ok(()),
-                1 | 2 => self.skip_lengths(1)?,
-                3 => self.skip(4)?,
-                4 => self.skip(8)?,
-                5 => drop(self.string()?),
-                _ => return Err(Error::Corrupt("module data")),
-            }
-        }
     }
 }

@@ -10,6 +10,7 @@ mod format;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzz;
 mod input;
+mod module;
 mod packed;
 pub mod payload;
 mod stream;

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use crate::decoder::{self, Splitter};
-use crate::format::CRC;
+use crate::format::{CRC, opcodes};
 use crate::input::Input;
 use crate::{Encoder, Error, Result, Value, Version};
 
@@ -25,9 +25,30 @@ pub(crate) fn seal(mut body: Vec<u8>, version: Version) -> Bytes {
     body.into()
 }
 
-/// # Errors
-/// [`Error::Checksum`] also for an unknown version. [`Error::TooLarge`] if the value needs over `bytes_max` of memory.
-pub fn decode(payload: &[u8], bytes_max: usize) -> Result<Value> {
+/// The payload of `FUNCTION DUMP`, from the source code of each library.
+pub fn encode_libraries<'a>(sources: impl IntoIterator<Item = &'a Bytes>) -> Result<Bytes> {
+    let mut encoder = Encoder::new(vec![], Some(Version::REDIS_7));
+    sources.into_iter().try_for_each(|source| encoder.library(source))?;
+    let (body, version) = encoder.finish();
+    Ok(seal(body, version))
+}
+
+pub fn decode_libraries(payload: &[u8], bytes_max: usize) -> Result<Vec<Bytes>> {
+    let (mut input, _) = open(payload, bytes_max)?;
+    let mut sources = vec![];
+    while !input.is_at_end()? {
+        if input.byte()? != opcodes::LIBRARY {
+            return Err(Error::Corrupt("library"));
+        }
+        sources.push(input.string()?);
+        if input.has_skipped || input.offset > bytes_max as u64 {
+            return Err(Error::TooLarge);
+        }
+    }
+    Ok(sources)
+}
+
+fn open(payload: &[u8], bytes_max: usize) -> Result<(Input<'_>, Version)> {
     let (sealed, checksum) = payload.split_last_chunk().ok_or(Error::Checksum)?;
     let (body, version) = sealed.split_last_chunk().ok_or(Error::Checksum)?;
     let version = Version(u16::from_le_bytes(*version));
@@ -36,6 +57,13 @@ pub fn decode(payload: &[u8], bytes_max: usize) -> Result<Value> {
     }
     let mut input = Input::new(body, bytes_max);
     input.decompressed_bytes_left = bytes_max as u64;
+    Ok((input, version))
+}
+
+/// # Errors
+/// [`Error::Checksum`] also for an unknown version. [`Error::TooLarge`] if the value needs over `bytes_max` of memory.
+pub fn decode(payload: &[u8], bytes_max: usize) -> Result<Value> {
+    let (mut input, version) = open(payload, bytes_max)?;
     let (code, sink) = (input.byte()?, &mut |_| Err(Error::TooLarge));
     match decoder::decode(&mut input, version, code, Splitter { part_bytes: bytes_max, sink })? {
         _ if input.has_skipped => Err(Error::TooLarge),

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use kv_core::collection::stream::{StreamEntry, StreamId};
+use kv_core::collection::stream::{Idempotency, StreamEntry, StreamId, TrackedMessage};
 use kv_core::collection::{AnyContents, ConsumerContents, GroupContents, StreamContents};
 
 use crate::decoder::{Splitter, memory};
@@ -38,7 +38,7 @@ pub fn decode(input: &mut Input, code: u8, splitter: Splitter) -> Result<Value> 
         stream.groups.push(group(input, code)?);
     }
     if code >= STREAM_WITH_PRODUCERS {
-        skip_producers(input)?;
+        stream.idempotency = producers(input)?;
     }
     stream.check().map_err(|_| CORRUPT)?;
     Ok(Value::Collection(AnyContents::Stream(stream)))
@@ -98,7 +98,6 @@ fn group(input: &mut Input, code: u8) -> Result<GroupContents> {
     }
     let released = if code >= STREAM_WITH_NACKS { take_pending(input)? } else { vec![] };
     if !released.is_empty() {
-        input.warnings.insert("stream entries that XNACK released are pending for a consumer with an empty name");
         match group.consumers.iter_mut().find(|consumer| consumer.name.is_empty()) {
             Some(consumer) => consumer.pending.extend(released),
             None => group.consumers.push_mut(ConsumerContents::default()).pending = released,
@@ -107,18 +106,24 @@ fn group(input: &mut Input, code: u8) -> Result<GroupContents> {
     if pending.is_empty() { Ok(group) } else { Err(CORRUPT) }
 }
 
-/// Skips two settings, each producer's recent messages and two counters.
-fn skip_producers(input: &mut Input) -> Result<()> {
-    input.skip_lengths(2)?;
+fn producers(input: &mut Input) -> Result<Idempotency> {
+    let Idempotency { mut settings, mut messages } = Idempotency::default();
+    settings.duration_s = input.length()?;
+    settings.messages_max = input.length()?;
     for _ in 0..input.length()? {
-        input.warnings.insert("KV lacks XADD IDMP, so streams lose the IDs by which it detects repeated messages");
-        input.string()?;
+        let producer = input.string()?;
         for _ in 0..input.length()? {
-            input.string()?;
-            id(input)?;
+            let message_id = input.string()?;
+            // KV stores the producer with each of its messages.
+            let bytes_left = input.decompressed_bytes_left.checked_sub(4 * memory(&producer) as u64);
+            input.decompressed_bytes_left = bytes_left.ok_or(Error::TooLarge)?;
+            messages.push(TrackedMessage { producer: producer.clone(), message_id, entry_id: id(input)? });
         }
     }
-    input.skip_lengths(2)
+    messages.sort_by(|left, right| left.producer.cmp(&right.producer));
+    settings.added = input.length()?;
+    settings.duplicates = input.length()?;
+    Ok(Idempotency { settings, messages })
 }
 
 fn id(input: &mut Input) -> Result<StreamId> {

@@ -13,7 +13,7 @@ use kv_node::NodeHandle;
 use kv_node::actors::coordinator::messages::{Answers, OrderedCall};
 use kv_node::clients::access::Caller;
 use kv_wire::collection::VERSION_OF_STREAMS;
-use kv_wire::handshake::VERSION_OF_COLLECTIONS;
+use kv_wire::handshake::{VERSION_8, VERSION_OF_COLLECTIONS};
 use kv_wire::list::ListPage;
 use tokio::sync::oneshot;
 
@@ -97,7 +97,11 @@ impl AnyRead<'_> {
         let (Environment { pages, .. }, key) = (self.node.collection_environment(), self.key.clone());
         let stored = Collection::decode(&root.bytes, || Some((pages, key)));
         stored.iter().try_for_each(|stored| self.check_size(stored))?;
-        let cost = if stored.as_ref().is_ok_and(Collection::is_paged) { usize::MAX } else { root.bytes.len() };
+        let cost = if stored.as_ref().is_ok_and(Collection::is_paged) {
+            usize::MAX
+        } else {
+            stored.as_ref().map_or(0, Collection::bytes)
+        };
         let workers = self.node.env.workers();
         let render = move |contents: AnyContents| (!contents.is_vacant(now_ms)).then(|| render(contents));
         let local = move || AnyContents::of(&stored?, now_ms).map(render);
@@ -134,10 +138,16 @@ pub fn transactional_read_bytes_max(node: &NodeHandle, key: &Key) -> Option<u32>
     node.ring.load().buckets.is_transactional(&key.bucket).then(|| node.config.node.limits.message_bytes_max / 4)
 }
 
-/// The encoding for a native client of protocol `version`. It is empty for a type that the client does not know.
+/// The encoding for a native client of protocol `version`. A client cannot decode that of a type it lacks.
 pub fn native_encoding(version: u16) -> Render {
     match version {
-        VERSION_OF_STREAMS.. => |contents| contents.encode(),
+        VERSION_8.. => |contents| contents.encode(),
+        VERSION_OF_STREAMS.. => |mut contents| {
+            if let AnyContents::Stream(stream) = &mut contents {
+                stream.idempotency = Default::default();
+            }
+            contents.encode()
+        },
         _ => |contents| contents.into_plain().map(|plain| plain.encode()).unwrap_or_default(),
     }
 }
@@ -161,8 +171,11 @@ pub fn convert_listing(mut page: ListPage, version: u16, now_ms: u64) -> Result<
                 listed.name.escape_ascii()
             )));
         }
-        let contents = Collection::decode(&value.bytes, || None).and_then(|root| AnyContents::of(&root, now_ms));
-        let contents = contents.ok().filter(|contents| !contents.is_vacant(now_ms));
+        // The zeros of a blob are not stored, so it can be far larger than its root.
+        let root = Collection::decode(&value.bytes, || None).ok();
+        let root = root.filter(|root| !root.kind().is_blob() || root.bytes() <= value.bytes.len());
+        let contents =
+            root.and_then(|root| AnyContents::of(&root, now_ms).ok()).filter(|contents| !contents.is_vacant(now_ms));
         value.expires_ms = own_expiry(value);
         value.bytes = contents.map(native_encoding(version)).unwrap_or_default();
     }

@@ -6,7 +6,7 @@
 use std::borrow::Cow;
 
 use kv_core::access::Denied;
-use kv_core::collection::{PageError, WRONG_TYPE};
+use kv_core::collection::{BLOB_BYTES_MAX, PageError, WRONG_TYPE};
 use kv_core::request::{Failure, FailureKind};
 use kv_resp::Reply;
 
@@ -51,6 +51,29 @@ pub enum CommandError {
     /// A message that starts with its own error code.
     #[error("{0}")]
     Coded(Cow<'static, str>),
+}
+
+impl From<kv_json::Error> for CommandError {
+    fn from(error: kv_json::Error) -> CommandError {
+        kv_modules::Error::from(error).into()
+    }
+}
+
+impl From<kv_modules::Error> for CommandError {
+    fn from(error: kv_modules::Error) -> CommandError {
+        let advice = match error {
+            kv_modules::Error::Page(error) => return error.into(),
+            kv_modules::Error::Json(kv_json::Error::TooLarge(_)) => {
+                " (see limits.value_bytes_max); nothing was written"
+            }
+            kv_modules::Error::TooLarge(BLOB_BYTES_MAX) => "; nothing was written. Use several filters",
+            kv_modules::Error::TooLarge(_) => {
+                " (limits.object_bytes_max); nothing was written. Use a transactional bucket"
+            }
+            _ => "",
+        };
+        CommandError::other(format!("{error}{advice}"))
+    }
 }
 
 impl CommandError {

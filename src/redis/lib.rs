@@ -33,14 +33,7 @@
 //! In a transactional bucket, a connection has one queue for all keys. `execution::forward` sends its commands to the
 //! bucket's leader, where [`STEPS`] call the same `semantics` functions.
 //!
-//! # Adding a command
-//!
-//! 1. Write a function of its arguments and the key's `Entry` in `semantics`. It then works alone, pipelined, in
-//!    `MULTI` and from Lua. A command that is not confined to one key goes in `commands` instead.
-//! 2. Add a row to `table/definitions.rs` or `table/collections.rs`. If it adds data, also name it in
-//!    `execution/full_bucket.rs`. See also `semantics/events.rs` for its notification, and `execution/scatter.rs`.
-//! 3. Run the tests. They fail until the command is in `docs/reference/redis.md`, in `docs/reference/complexity.md`, in
-//!    the permission table of `tests/cluster/granted` and in the differential test in `tests/redis`.
+//! `docs/development.md` describes how to add a command.
 
 mod arguments;
 pub mod browse;

@@ -56,6 +56,8 @@ pub enum Reply {
     NestedPairs(Vec<(Reply, Reply)>),
     /// The only reply of a program that had no effect, because a script lacks this input. No client receives it.
     Incomplete(#[serde(with = "kv_core::blob")] Bytes),
+    /// The replies in RESP2 and in RESP3, if no substitution of types relates them.
+    ByProtocol(Box<Reply>, Box<Reply>),
     /// A reply that is already in its connection's protocol.
     #[serde(skip)]
     Encoded(Bytes),
@@ -103,6 +105,7 @@ impl Reply {
                 reply.weight()
                     + messages.iter().map(|(_, channel, payload)| channel.len() + payload.len()).sum::<usize>()
             }
+            Reply::ByProtocol(resp2, resp3) => resp2.weight() + resp3.weight(),
             Reply::Map(entries) => entries.iter().map(|(name, value)| name.len() + value.weight()).sum(),
             Reply::Pairs(entries) | Reply::NestedPairs(entries) | Reply::PairList(entries) => {
                 entries.iter().map(|(key, value)| key.weight() + value.weight()).sum()
@@ -143,6 +146,7 @@ impl Reply {
             Reply::Boolean(value) if is_resp3 => line(out, b"#", if *value { b"t" } else { b"f" }),
             Reply::Boolean(value) => head(out, b':', i64::from(*value)),
             Reply::Publishing { reply, .. } => reply.encode(protocol, out),
+            Reply::ByProtocol(resp2, resp3) => if is_resp3 { resp3 } else { resp2 }.encode(protocol, out),
             Reply::Incomplete(_) => line(out, b"-", b"ERR the script lacks an input; nothing was written"),
             Reply::Encoded(bytes) => out.put_slice(bytes),
             Reply::Array(replies) | Reply::Set(replies) | Reply::Push(replies) => {

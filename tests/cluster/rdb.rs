@@ -227,13 +227,13 @@ async fn what_kv_lacks_is_named() {
                   SETRANGE page 2000000 x; CONFIG SET maxmemory 1gb maxmemory-policy allkeys-lfu; SAVE";
     writes.split("; ").for_each(|line| drop(query(&mut connect(&source.url(), 0), line)));
     let (code, report, _) = run(&mut nodes.cli(&["import", &source.url(), "--check"]));
-    for expected in ["KV lacks XNACK", "module vectorset", "array in database 0", "page in database 0", "eviction=lru"]
+    for expected in ["KV lacks ARSET", "module vectorset", "array in database 0", "page in database 0", "eviction=lru"]
     {
         assert!(code == 2 && report.contains(expected), "{expected}: {report}");
     }
     cli(&nodes, report.lines().find_map(|line| line.strip_prefix("  kv-cli ")).unwrap());
     let (code, stdout, stderr) = run(&mut nodes.cli(&["import", "dump.rdb"]));
-    for expected in ["the type array", "the module type vectorset", "IDMP", "XNACK"] {
+    for expected in ["the type array", "the module type vectorset"] {
         assert!(code == 2 && stdout.starts_with("imported 3 keys") && stderr.contains(expected), "{stdout}{stderr}");
     }
 }

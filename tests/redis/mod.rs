@@ -37,7 +37,7 @@
 //! | `KV_STREAM_ENTRIES` | entries of the long stream in [`streams`]; from 1,000,000, its cost is limited |
 //! | `KV_DAMAGE_CASES` | faults that [`damaged_files`] tries in a cluster; a single node gets all of them |
 //! | `KV_NEWER_REDIS` | a `redis-server` 7.4; enables the comparison of data commands |
-//! | `KV_REDIS_8` | a `redis-server` 8.8; enables the comparison of `HGETEX`, `HSETEX` and `HGETDEL` |
+//! | `KV_REDIS_8` | a `redis-server` 8.8; enables the comparison of its new commands |
 //! | `KV_SEED` | seed of all generators |
 //! | `KV_REQUIRE_REDIS` | fail instead of skipping when `redis-server` is not installed |
 //!
@@ -64,7 +64,9 @@ mod limits;
 mod loading;
 mod max_bytes;
 mod merging;
+mod modules;
 mod monitoring;
+mod newer_commands;
 mod notifications;
 mod ordering;
 mod passwords;

@@ -67,7 +67,7 @@ const LASTING: &[Mutant] = &[
 const CLUSTER_CLIENTS: &[Mutant] =
     &[Mutant::ScanCurrentSlots, Mutant::RedirectToFormerPrimary, Mutant::EvictFromLargestShard];
 
-const LARGE_VALUES: &[Mutant] = &[Mutant::DropVisibleExtent, Mutant::ApplyDeltaToAnyBase];
+const LARGE_VALUES: &[Mutant] = &[Mutant::DropVisibleExtent, Mutant::ApplyDeltaToAnyBase, Mutant::KeepSimilarChunk];
 
 fn is_explored(mutant: &Mutant) -> bool {
     [EXPLORED, LASTING, CLUSTER_CLIENTS, LARGE_VALUES].concat().contains(mutant)
@@ -173,6 +173,7 @@ const RECORDED: &[(Mutant, &[u64])] = &[
     (Mutant::EvictFromLargestShard, &[0]),
     (Mutant::DropVisibleExtent, &[0]),
     (Mutant::ApplyDeltaToAnyBase, &[16]),
+    (Mutant::KeepSimilarChunk, &[0]),
 ];
 
 /// A plan that exercises the mutated code. The seed determines the rest.

@@ -102,7 +102,10 @@ fn check_servers(report: &mut Report, servers: &[Info], node: &Capabilities) {
         report.notes.push("the application's commands were not checked, because that needs INFO commandstats".into());
     }
     let modules = BTreeSet::from_iter(servers.iter().flat_map(Info::modules));
-    report.notes.extend(modules.iter().map(|name| format!("the source has the module {name}, and KV has no modules")));
+    let lacks = |name: &&&str| kv_modules::TYPES.iter().all(|known| known.module() != **name);
+    report
+        .notes
+        .extend(modules.iter().filter(lacks).map(|name| format!("the source has the module {name}, which KV lacks")));
     if servers.iter().any(Info::is_cluster_node) {
         report.notes.push("Cluster clients need resp.cluster_mode = true on every node".into());
     }

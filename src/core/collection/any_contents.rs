@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::stream::{ALL_IDS, StreamEntry, StreamHeader, StreamId};
+use super::stream::{ALL_IDS, Idempotency, StreamEntry, StreamHeader, StreamId};
 use super::{Collection, Contents, End, Kind, PageError, PageResult};
 use crate::msgpack;
 
@@ -17,6 +17,10 @@ pub enum AnyContents {
     ExpiringHash(Vec<(Bytes, Bytes, Option<u64>)>),
     /// A stream with its consumer groups.
     Stream(StreamContents),
+    /// The text of a JSON document.
+    Json(Bytes),
+    /// A Bloom filter, in an encoding that `Client::put_typed` accepts again.
+    Bloom(Bytes),
     /// Has the same encoding as the [`Contents`] alone.
     #[serde(skip)]
     Plain(Contents),
@@ -32,6 +36,9 @@ pub struct StreamContents {
     pub entries: Vec<StreamEntry>,
     /// Their names are distinct.
     pub groups: Vec<GroupContents>,
+    #[doc(hidden)]
+    #[serde(default, skip_serializing_if = "Idempotency::is_unused")]
+    pub idempotency: Idempotency,
 }
 
 /// A consumer group of a stream.
@@ -67,6 +74,9 @@ impl AnyContents {
         if collection.kind() == Kind::Stream {
             return StreamContents::of(collection).map(AnyContents::Stream);
         }
+        if collection.kind().is_blob() {
+            return Ok(AnyContents::from_blob(collection.kind(), collection.whole_blob()?.into()));
+        }
         match Contents::with_reserved(collection)? {
             Contents::Hash(fields) if collection.has_expiring_fields() => {
                 let mut live = Vec::with_capacity(fields.len());
@@ -80,18 +90,33 @@ impl AnyContents {
         }
     }
 
+    pub fn from_blob(kind: Kind, bytes: Bytes) -> AnyContents {
+        match kind {
+            Kind::Json => AnyContents::Json(bytes),
+            Kind::Bloom => AnyContents::Bloom(bytes),
+            Kind::Hash | Kind::Set | Kind::SortedSet | Kind::List | Kind::Stream => unreachable!("{kind:?} is no blob"),
+        }
+    }
+
+    pub fn blob(&self) -> Option<&Bytes> {
+        match self {
+            AnyContents::Json(bytes) | AnyContents::Bloom(bytes) => Some(bytes),
+            AnyContents::ExpiringHash(_) | AnyContents::Stream(_) | AnyContents::Plain(_) => None,
+        }
+    }
+
     /// A plain hash unless a field has an expiry.
     pub fn hash(fields: Vec<(Bytes, Bytes, Option<u64>)>) -> AnyContents {
         let expires = fields.iter().any(|(.., at_ms)| at_ms.is_some());
         if expires { AnyContents::ExpiringHash(fields) } else { AnyContents::Plain(without_expiry(fields)) }
     }
 
-    /// Leaves out the TTLs of fields. `None` for a stream.
+    /// Leaves out the TTLs of fields. `None` for a stream or a blob.
     pub fn into_plain(self) -> Option<Contents> {
         match self {
             AnyContents::Plain(contents) => Some(contents),
             AnyContents::ExpiringHash(fields) => Some(without_expiry(fields)),
-            AnyContents::Stream(_) => None,
+            _ => None,
         }
     }
 
@@ -100,7 +125,7 @@ impl AnyContents {
         match self {
             AnyContents::Plain(contents) => contents.is_empty(),
             AnyContents::ExpiringHash(fields) => fields.iter().all(|(.., at)| at.is_some_and(|at| at <= now_ms)),
-            AnyContents::Stream(_) => false,
+            _ => false,
         }
     }
 
@@ -109,6 +134,10 @@ impl AnyContents {
         match self {
             AnyContents::Plain(contents) => Ok(Collection::from_contents(contents)),
             AnyContents::Stream(stream) => stream.to_collection(),
+            AnyContents::Json(bytes) | AnyContents::Bloom(bytes) => {
+                let mut blob = Collection::new(self.kind());
+                blob.replace_blob(bytes).map(|()| blob)
+            }
             AnyContents::ExpiringHash(fields) => {
                 let pairs = fields.iter().map(|(field, value, _)| (field.clone(), value.clone()));
                 let mut hash = Collection::from_contents(&Contents::Hash(pairs.collect()));
@@ -118,7 +147,7 @@ impl AnyContents {
         }
     }
 
-    /// Every field, value and member.
+    /// Every field, value and member, or the bytes of a blob.
     pub fn strings(&self) -> Box<dyn Iterator<Item = &Bytes> + '_> {
         match self {
             AnyContents::Plain(Contents::Set(all) | Contents::List(all)) => Box::new(all.iter()),
@@ -126,7 +155,13 @@ impl AnyContents {
             AnyContents::Plain(Contents::Hash(all)) => Box::new(all.iter().flat_map(|(field, value)| [field, value])),
             AnyContents::ExpiringHash(all) => Box::new(all.iter().flat_map(|(field, value, _)| [field, value])),
             AnyContents::Stream(stream) => Box::new(stream.entries.iter().flat_map(|(_, words)| words)),
+            AnyContents::Json(bytes) | AnyContents::Bloom(bytes) => Box::new(std::iter::once(bytes)),
         }
+    }
+
+    /// What `limits.value_bytes_max` applies to. A filter is limited like a collection instead.
+    pub fn longest_string(&self) -> usize {
+        if self.kind() == Kind::Bloom { 0 } else { self.strings().map(Bytes::len).max().unwrap_or(0) }
     }
 
     pub fn kind(&self) -> Kind {
@@ -134,6 +169,8 @@ impl AnyContents {
             AnyContents::Plain(contents) => contents.kind().into(),
             AnyContents::ExpiringHash(_) => Kind::Hash,
             AnyContents::Stream(_) => Kind::Stream,
+            AnyContents::Json(_) => Kind::Json,
+            AnyContents::Bloom(_) => Kind::Bloom,
         }
     }
 
@@ -182,6 +219,8 @@ impl StreamContents {
             "an entry needs at least one field, and a value for each"
         } else if has_repeats(self.groups.iter().map(|group| &group.name)) || self.groups.iter().any(is_ambiguous) {
             "a group, consumer or pending entry is repeated"
+        } else if !self.idempotency.settings.is_valid() {
+            "an IDMP setting is out of range"
         } else {
             return Ok(());
         })
@@ -189,7 +228,7 @@ impl StreamContents {
 
     fn of(stream: &Collection) -> PageResult<StreamContents> {
         let (groups, entries) = (StreamContents::groups_of(stream)?, stream.entries(ALL_IDS, End::Front, usize::MAX)?);
-        Ok(StreamContents { header: stream.stream_header(), entries, groups })
+        Ok(StreamContents { header: stream.stream_header(), entries, groups, idempotency: stream.idempotency(0)? })
     }
 
     pub(super) fn groups_of(stream: &Collection) -> PageResult<Vec<GroupContents>> {
@@ -214,6 +253,10 @@ impl StreamContents {
 
     pub(super) fn add_header_and_groups(&self, stream: &mut Collection) -> PageResult<()> {
         stream.set_stream_header(self.header);
+        if !self.idempotency.is_unused() {
+            stream.set_idempotency_settings(self.idempotency.settings)?;
+            self.idempotency.messages.iter().try_for_each(|message| stream.track_message(message, 0))?;
+        }
         for GroupContents { name, last_id, entries_read, consumers } in &self.groups {
             let group = stream.create_group(name, *last_id, *entries_read)?;
             for ConsumerContents { name, seen_ms, pending } in consumers {

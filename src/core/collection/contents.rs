@@ -51,7 +51,7 @@ impl Contents {
                 Contents::SortedSet(collection.by_rank(all, false)?.iter().map(|(m, s)| (copy(m), *s)).collect())
             }
             Kind::List => Contents::List(collection.elements(all, End::Front)?),
-            Kind::Stream => return Err(PageError::Unreadable(WRONG_TYPE.into())),
+            _ => return Err(PageError::Unreadable(WRONG_TYPE.into())),
         })
     }
 

@@ -20,6 +20,7 @@
 //! one. It may also have one [mergeable](merge) value, but only one of the two has pages.
 
 mod any_contents;
+mod blob;
 mod contents;
 pub mod diff;
 mod field_expiry;
@@ -39,6 +40,7 @@ use std::fmt;
 use std::sync::Arc;
 
 pub use any_contents::{AnyContents, ConsumerContents, GroupContents, StreamContents};
+pub use blob::BLOB_BYTES_MAX;
 use bytes::Bytes;
 pub use contents::{Contents, ContentsKind};
 pub use garbage::garbage_due_ms;
@@ -61,6 +63,9 @@ pub const MARKER: &[u8] = b"\xff\x00kv/collection";
 /// Redis's error for a command on a key of another type. It also starts the errors of the other APIs.
 pub const WRONG_TYPE: &str = "WRONGTYPE Operation against a key holding the wrong kind of value";
 
+pub const NEEDS_VERSION_8: &str = "JSON, Bloom filters and XADD IDMP are unavailable until every node of the cluster \
+    has started with release 0.1.6 or newer; nothing was written";
+
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub enum Kind {
     Hash = 1,
@@ -68,10 +73,17 @@ pub enum Kind {
     SortedSet = 3,
     List = 4,
     Stream = 5,
+    Json = 7,
+    Bloom = 8,
 }
 
 impl Kind {
-    const ALL: [Kind; 5] = [Kind::Hash, Kind::Set, Kind::SortedSet, Kind::List, Kind::Stream];
+    const ALL: [Kind; 7] = [Kind::Hash, Kind::Set, Kind::SortedSet, Kind::List, Kind::Stream, Kind::Json, Kind::Bloom];
+
+    /// Whether the value is a sequence of bytes instead of elements. These types need protocol version 8.
+    pub fn is_blob(self) -> bool {
+        self > Kind::Stream
+    }
 
     /// The reply of `TYPE`.
     pub fn name(self) -> &'static str {
@@ -81,6 +93,8 @@ impl Kind {
             Kind::SortedSet => "zset",
             Kind::List => "list",
             Kind::Stream => "stream",
+            Kind::Json => "ReJSON-RL",
+            Kind::Bloom => "MBbloom--",
         }
     }
 }
@@ -112,6 +126,12 @@ pub trait PageSource: Send + Sync {
     /// Whether every replica can read a stream that still stores the pending entries of a deleted consumer.
     #[doc(hidden)]
     fn supports_deleted_consumers(&self) -> bool {
+        false
+    }
+
+    /// Whether every replica can read blobs, and the messages of `XADD IDMP`.
+    #[doc(hidden)]
+    fn supports_version_8(&self) -> bool {
         false
     }
 }
@@ -169,6 +189,10 @@ pub fn wrong_type(value: &[u8]) -> Failure {
 /// `None` for a counter or an invalid value.
 pub fn kind_of(value: &[u8]) -> Option<Kind> {
     if merge::is_mergeable(value) { merge::kind_of(value) } else { root::kind_of(value) }
+}
+
+pub fn is_blob(value: &[u8]) -> bool {
+    kind_of(value).is_some_and(Kind::is_blob)
 }
 
 /// A sibling's value, if it is a collection.

@@ -61,6 +61,7 @@ impl PagedCollection {
                 self.add(&part.entries, store, |stream, (id, words)| stream.append_entry(*id, words))?;
                 self.add(&[part], store, |stream, part| part.add_header_and_groups(stream))
             }
+            blob => self.add(blob.blob().as_slice(), store, |collection, bytes| collection.replace_blob(bytes)),
         }
     }
 
@@ -80,7 +81,7 @@ impl PagedCollection {
         Ok(())
     }
 
-    /// See [`Collection::part`]. There is at least one part.
+    /// See [`Collection::part`]. There is at least one part, and a blob has only one.
     pub fn parts(&self, now_ms: u64) -> impl Iterator<Item = PageResult<AnyContents>> {
         let mut next = Some(0);
         let mut read = move || {
@@ -88,7 +89,7 @@ impl PagedCollection {
             let mut collection = self.open()?;
             collection.put_back_overdue(u64::MAX)?;
             let end = collection.len().min(start + 1 + collection.len() / (1 + collection.bytes() / PART_BYTES));
-            next = (end < collection.len()).then_some(end);
+            next = (end < collection.len() && !collection.kind().is_blob()).then_some(end);
             collection.part(start..end, now_ms).map(Some)
         };
         std::iter::from_fn(move || read().transpose())
@@ -134,11 +135,19 @@ impl Collection {
                 return Ok(AnyContents::hash(fields));
             }
             Kind::Stream => {
-                let groups = if range.end == self.len() { StreamContents::groups_of(self)? } else { vec![] };
+                let is_last = range.end == self.len();
+                let idempotency = if is_last { self.idempotency(0)? } else { Default::default() };
+                let groups = if is_last { StreamContents::groups_of(self)? } else { vec![] };
                 let first = self.entry_id(range.start)?.unwrap_or_default();
                 let entries = self.entries(first..=StreamId::MAX, End::Front, range.len())?;
-                return Ok(AnyContents::Stream(StreamContents { header: self.stream_header(), entries, groups }));
+                return Ok(AnyContents::Stream(StreamContents {
+                    header: self.stream_header(),
+                    entries,
+                    groups,
+                    idempotency,
+                }));
             }
+            _ => return AnyContents::of(self, now_ms),
         }))
     }
 }

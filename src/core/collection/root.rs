@@ -80,7 +80,7 @@ pub(super) fn is_paged(value: &[u8]) -> bool {
 }
 
 fn tree_count(kind: Kind) -> usize {
-    if matches!(kind, Kind::SortedSet | Kind::Stream) { 2 } else { 1 }
+    if matches!(kind, Kind::SortedSet | Kind::Stream) || kind.is_blob() { 2 } else { 1 }
 }
 
 impl<'a> Parts<'a> {
@@ -168,7 +168,7 @@ impl Collection {
         self.source().map_or(Ok(()), |source| source.check_listed(count))
     }
 
-    /// Whether this is a stream or has field TTLs, which releases before 0.1.3 cannot decode.
+    /// Whether this is a stream or a blob, or has field TTLs, which releases before 0.1.3 cannot decode.
     pub fn is_extended(&self) -> bool {
         self.trees.len() > 1 && self.kind != Kind::SortedSet
     }
@@ -242,6 +242,9 @@ impl Collection {
 
     /// The size that the limit applies to: each element once, with a few bytes of overhead.
     pub fn bytes(&self) -> usize {
+        if self.kind.is_blob() {
+            return self.blob_len();
+        }
         if self.is_extended() {
             // Each tree has the whole limit, so that a full stream can still be consumed.
             return self.trees[0].bytes().max(self.trees[1].bytes());

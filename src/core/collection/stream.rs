@@ -9,8 +9,11 @@
 //! | 2^64 - 1, group number, consumer number | empty; marks a deleted consumer whose pending entries are still stored |
 //!
 //! The trees count their items, so the number of consumers or pending entries takes two searches.
+//!
+//! The entries that `XNACK` has released belong to a consumer with an empty name, and have the delivery time 0.
 
 mod deleted_consumers;
+mod idempotency;
 
 use std::fmt;
 use std::ops::{Range, RangeInclusive};
@@ -19,6 +22,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 pub(super) use self::deleted_consumers::cleanup_due_ms;
+pub use self::idempotency::{Idempotency, IdempotencySettings, TrackedMessage};
 use super::page::{Item, Reader, join_numbers, put_string, split_numbers};
 use super::root::Index;
 use super::tree::Place;
@@ -141,12 +145,21 @@ impl Consumer {
         Ok(Consumer { number, name: Bytes::copy_from_slice(name), seen_ms, active_ms })
     }
 
+    /// Whether it exists only to hold released entries.
+    pub fn is_placeholder(&self) -> bool {
+        self.name.is_empty() && self.seen_ms == 0
+    }
+
     pub fn delivery(&self, id: StreamId, delivered_ms: u64, deliveries: u64) -> Pending {
         Pending { consumer_number: self.number, consumer: self.name.clone(), id, delivered_ms, deliveries }
     }
 }
 
 impl Pending {
+    pub fn is_released(&self) -> bool {
+        self.consumer.is_empty() && self.delivered_ms == 0
+    }
+
     fn decode(Item { key, value }: Item) -> PageResult<Pending> {
         let ([delivered_ms, deliveries, consumer_number], name) = split_numbers(value)?;
         let (id, consumer) = (StreamId::from_key(key)?, Bytes::copy_from_slice(name));

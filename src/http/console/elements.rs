@@ -21,6 +21,7 @@ use crate::object::{no_content, unexpected_answer};
 use crate::target::escape;
 
 const PAGE_LEN: usize = 100;
+const DISPLAYED_BLOB_BYTES_MAX: u64 = 4 << 20;
 const GROUPS_MAX: usize = 1000;
 const CELL_BYTES_MAX: usize = 8 << 10;
 
@@ -82,22 +83,32 @@ fn word(number: usize) -> Bytes {
     number.to_string().into()
 }
 
+fn number(response: &Response) -> HttpResult<u64> {
+    String::from_utf8_lossy(&response.text()).parse().map_err(|_| unexpected_answer())
+}
+
 fn texts(response: &Response) -> Vec<Bytes> {
     response.items().iter().map(Response::text).collect()
 }
 
-/// A collection's type, size and consumer groups, without elements. `None` if the key no longer has one.
+/// A collection's type, size and consumer groups, without elements. `None` if the key should be read whole.
 pub async fn summary(mut client: KeyClient) -> HttpResult<Option<serde_json::Value>> {
-    let Some(kind) = kind_named(&client.call("type", &[]).await?.text()) else { return Ok(None) };
+    let name = client.call("type", &[]).await?.text();
+    if let Some(module_type) = str::from_utf8(&name).ok().and_then(kv_modules::named) {
+        let size = number(&client.call("memory|usage", &[]).await?)?;
+        let summary = json!({ "type": module_type.kind().name(), "size": size, "text": "" });
+        return Ok((size > DISPLAYED_BLOB_BYTES_MAX).then_some(summary));
+    }
+    let Some(kind) = kind_named(&name) else { return Ok(None) };
     let command = match kind {
         Kind::Hash => "hlen",
         Kind::Set => "scard",
         Kind::SortedSet => "zcard",
         Kind::List => "llen",
         Kind::Stream => "xlen",
+        _ => return Ok(None),
     };
-    let size = client.call(command, &[]).await?.text();
-    let size: u64 = String::from_utf8_lossy(&size).parse().map_err(|_| unexpected_answer())?;
+    let size = number(&client.call(command, &[]).await?)?;
     let mut groups = vec![];
     if kind == Kind::Stream {
         for group in client.call("xinfo|groups", &[]).await?.items().iter().take(GROUPS_MAX).map(texts) {
@@ -126,7 +137,7 @@ pub async fn page(
         kind @ (Kind::SortedSet | Kind::List) => {
             range(client, kind, query.number("cursor")?.unwrap_or(0) as usize).await?
         }
-        Kind::Stream => entries(client, query.get("cursor").unwrap_or("-".into())).await?,
+        _ => entries(client, query.get("cursor").unwrap_or("-".into())).await?,
     };
     let rows = Vec::from_iter(rows.iter().map(|cells| Row::new(cells)));
     Ok(HttpResponse::Ok().json(json!({ "rows": rows, "cursor": cursor.map(|cursor| escape(&cursor)) })))

@@ -21,7 +21,8 @@ const PRUNE_TIME_MAX: Duration = Duration::from_millis(500);
 const SCANNED_KEYS_MIN: usize = 10_000;
 const LIBRARY_COMMANDS: &[&str] = &["function|load", "function|delete", "function|flush", "function|restore"];
 /// These commands change a stream without an invalidation message.
-const GROUP_COMMANDS: &[&str] = &["xack", "xautoclaim", "xclaim", "xdelex", "xgroup", "xnack", "xreadgroup", "xsetid"];
+const GROUP_COMMANDS: &[&str] =
+    &["xack", "xautoclaim", "xcfgset", "xclaim", "xdelex", "xgroup", "xnack", "xreadgroup", "xsetid"];
 
 pub struct Session {
     pub primaries: Primaries,

@@ -5,6 +5,7 @@ use std::fmt;
 
 use bytes::Bytes;
 use kv_client::{AnyContents, Contents};
+use kv_core::collection::Kind;
 use serde::de::{MapAccess, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer};
 use serde_json::value::RawValue;
@@ -32,7 +33,17 @@ pub fn parse(kind: &str, value: &RawValue, field_expiries: Option<&RawValue>) ->
         "zset" => sorted_set(pairs(kind, value, score)?),
         "list" => Contents::List(elements()?),
         "stream" => return stream::parse(value).map(AnyContents::Stream),
-        _ => return Err(format!("unknown type {}; use string, hash, set, zset, list or stream", shortened(kind))),
+        _ if let Some(module_type) = kv_modules::named(kind) => {
+            let blob = if module_type.kind() == Kind::Json { value.get().to_owned().into() } else { element(value)? };
+            return module_type.contents(&blob).map_err(|error| format!("invalid {kind}: {error}"));
+        }
+        _ => {
+            let modules = kv_modules::TYPES.map(|known| known.kind().name()).join(" or ");
+            return Err(format!(
+                "unknown type {}; use string, hash, set, zset, list, stream, {modules}",
+                shortened(kind)
+            ));
+        }
     };
     match (contents, field_expiries) {
         (contents, _) if contents.is_empty() => Err(format!("a {kind} must have at least one element")),

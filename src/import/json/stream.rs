@@ -1,6 +1,7 @@
 //! Parses the JSON form of a stream.
 
 use kv_client::{ConsumerContents, GroupContents, StreamContents, StreamId};
+use kv_core::collection::stream::{IdempotencySettings, TrackedMessage};
 use serde::Deserialize;
 use serde_json::value::RawValue;
 
@@ -17,6 +18,10 @@ struct Stream<'a> {
     entries_added: Option<u64>,
     #[serde(borrow, default)]
     groups: Vec<Group<'a>>,
+    #[serde(default)]
+    idmp: IdempotencySettings,
+    #[serde(borrow, default)]
+    idmp_messages: Vec<(&'a RawValue, &'a RawValue, Id)>,
 }
 
 #[derive(Deserialize)]
@@ -75,6 +80,11 @@ impl Stream<'_> {
         stream.header.max_deleted_id = self.max_deleted_id.0;
         stream.header.entries_added = self.entries_added.unwrap_or(stream.entries.len() as u64);
         stream.groups = self.groups.into_iter().map(Group::read).collect::<Result<_, _>>()?;
+        stream.idempotency.settings = self.idmp;
+        for (producer, message_id, Id(entry_id)) in self.idmp_messages {
+            let message = TrackedMessage { producer: element(producer)?, message_id: element(message_id)?, entry_id };
+            stream.idempotency.messages.push(message);
+        }
         stream.check()?;
         Ok(stream)
     }

@@ -3,6 +3,7 @@
 //! Requests fit the memory that a server can spare (`budget`), and reading fails if its state shows that keys may be
 //! missing ([`info`]).
 
+mod bloom;
 mod budget;
 pub mod error;
 mod field_ttls;

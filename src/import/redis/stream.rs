@@ -4,11 +4,12 @@
 //! meanwhile, the copy may deliver an entry again, but skips none.
 
 use std::collections::{BTreeMap, HashMap};
+use std::sync::Once;
 
 use bytes::Bytes;
 use kv_client::{AnyContents, ConsumerContents, GroupContents, StreamContents, StreamId};
-use kv_tooling::now_ms;
 use kv_tooling::page_file::{CollectionBuilder, LARGE_BYTES};
+use kv_tooling::{note, now_ms};
 use redis::{Cmd, FromRedisValue, Value, cmd};
 
 use super::budget::{Pager, Size};
@@ -22,6 +23,8 @@ use crate::json::stream::parse_id;
 
 /// Roughly what an entry or a pending entry needs in a reply, besides its strings.
 const ENTRY_BYTES: usize = 48;
+const LOST_MESSAGE_IDS: &str = "a server does not list the IDs by which XADD IDMP detects repeated messages, so a \
+    message that is sent again after the cut-over is added twice. An import from an RDB file keeps them";
 
 /// A reply of `XINFO`.
 struct Fields(HashMap<String, Value>);
@@ -82,6 +85,13 @@ impl StreamReader<'_> {
         stream.header.max_deleted_id =
             fields.get::<Option<_>>("max-deleted-entry-id")?.map_or(Ok(StreamId::MIN), id)?;
         stream.header.entries_added = fields.count("entries-added")?.unwrap_or(0).max(entries);
+        let settings = &mut stream.idempotency.settings;
+        settings.duration_s = fields.count("idmp-duration")?.unwrap_or(settings.duration_s);
+        settings.messages_max = fields.count("idmp-maxsize")?.unwrap_or(settings.messages_max);
+        if fields.count("iids-tracked")? > Some(0) {
+            static WARNING: Once = Once::new();
+            WARNING.call_once(|| note(format_args!("warning: {LOST_MESSAGE_IDS}")));
+        }
         let last = found(stream, self.reader.server.query(command("PTTL", self.key))?);
         Ok(if builder.is_empty() { last } else { add_part(&mut builder, last) })
     }

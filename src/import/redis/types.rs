@@ -2,6 +2,8 @@
 
 use bytes::Bytes;
 use kv_client::{AnyContents, Contents};
+use kv_core::collection::Kind;
+use kv_modules::{JsonType, ModuleType};
 use kv_tooling::now_ms;
 use kv_tooling::page_file::CollectionBuilder;
 use redis::{Cmd, cmd};
@@ -29,6 +31,7 @@ impl Found {
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Type {
     String,
+    Json,
     Hash,
     Set,
     SortedSet,
@@ -43,16 +46,16 @@ pub struct Page {
 }
 
 impl Type {
-    /// Parses the reply of `TYPE`. The error is the result for a key that cannot be read.
-    pub fn parse(name: &str) -> Result<Type, Found> {
-        Ok(match name {
+    /// Parses the reply of `TYPE`.
+    pub fn parse(name: &str) -> Option<Type> {
+        Some(match name {
             "string" => Type::String,
+            _ if name == Kind::Json.name() => Type::Json,
             "hash" => Type::Hash,
             "set" => Type::Set,
             "zset" => Type::SortedSet,
             "list" => Type::List,
-            "none" => return Err(Found::Gone),
-            other => return Err(Found::Skipped(format!("KV does not support the type {other}"))),
+            _ => return None,
         })
     }
 
@@ -60,6 +63,7 @@ impl Type {
     pub fn measure(self, key: &[u8], samples: usize) -> Vec<Cmd> {
         let length = match self {
             Type::String => return vec![command("STRLEN", key)],
+            Type::Json => return vec![memory_usage(key, samples)],
             Type::Hash => "HLEN",
             Type::Set => "SCARD",
             Type::SortedSet => "ZCARD",
@@ -71,13 +75,16 @@ impl Type {
     /// Receives the replies to [`Type::measure`].
     pub fn receive_size(self, server: &mut Server) -> Result<Size, Error> {
         let mut number = || reply(server.receive::<usize>()).map(Result::ok);
-        Ok(Size { elements: if self == Type::String { Some(1) } else { number()? }, bytes: number()? })
+        Ok(Size {
+            elements: if matches!(self, Type::String | Type::Json) { Some(1) } else { number()? },
+            bytes: number()?,
+        })
     }
 
     /// The most memory that Redis needs for an element, besides its bytes.
     pub fn overhead_bytes(self) -> usize {
         match self {
-            Type::String | Type::List => 0,
+            Type::String | Type::Json | Type::List => 0,
             Type::Hash | Type::Set => 80,
             Type::SortedSet => 128,
         }
@@ -87,11 +94,12 @@ impl Type {
         page.items.len() / if matches!(self, Type::Hash | Type::SortedSet) { 2 } else { 1 }
     }
 
-    /// Requests about `count` elements, or a whole string.
+    /// Requests about `count` elements, or a whole string or document.
     pub fn page(self, key: &[u8], position: u64, count: usize) -> Cmd {
         let scan = |name| command(name, key).arg(position).arg("COUNT").arg(count).take();
         match self {
             Type::String => command("GET", key),
+            Type::Json => command("JSON.GET", key),
             Type::Hash => scan("HSCAN"),
             Type::Set => scan("SSCAN"),
             Type::SortedSet => scan("ZSCAN"),
@@ -102,7 +110,9 @@ impl Type {
     /// Receives the reply to [`Type::page`].
     pub fn receive(self, server: &mut Server, position: u64, count: usize) -> Result<Page, Error> {
         Ok(match self {
-            Type::String => Page { items: server.receive::<Option<Vec<u8>>>()?.into_iter().collect(), next: None },
+            Type::String | Type::Json => {
+                Page { items: server.receive::<Option<Vec<u8>>>()?.into_iter().collect(), next: None }
+            }
             Type::List => {
                 let items: Vec<Vec<u8>> = server.receive()?;
                 Page { next: (items.len() > count).then_some(position + count as u64), items }
@@ -123,6 +133,10 @@ impl Type {
         let collection = |contents| Data::Collection(AnyContents::Plain(contents));
         let data = match self {
             Type::String => Data::String { bytes: items.next().unwrap_or_default(), metadata: None },
+            Type::Json => match JsonType.contents(&items.next().unwrap_or_default()) {
+                Ok(contents) => Data::Collection(contents),
+                Err(error) => return Found::Skipped(error.to_string()),
+            },
             Type::Hash => collection(Contents::Hash(pairs(items).collect())),
             Type::Set => collection(Contents::Set(items.collect())),
             Type::List => collection(Contents::List(items.collect())),

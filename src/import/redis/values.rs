@@ -3,14 +3,15 @@
 //! Each page of `SCAN` costs one round trip for the types and one for the sizes. Small values are then read together,
 //! as many as fit the [`Budget`]. A value that is large, of unknown size or changing is read on its own, in parts.
 
+use kv_core::collection::Kind;
 use kv_tooling::page_file::{CollectionBuilder, LARGE_BYTES};
 
 use super::budget::{Budget, PAGE_ELEMENTS_MAX, Pager, Size};
 use super::error::{Error, reply};
-use super::field_ttls;
 use super::reader::Reader;
 use super::stream::StreamReader;
 use super::types::{NO_TTL, Page, Type, add_part, command, memory_usage, size};
+use super::{bloom, field_ttls};
 use crate::dataset::Found;
 use crate::writer::MESSAGE_BYTES_MAX;
 
@@ -34,9 +35,9 @@ impl Reader {
         let mut unread = vec![];
         self.server.send(keys.iter().map(|key| command("TYPE", key)))?;
         for key in keys {
-            match reply(self.server.receive::<String>())?.map(|name| Type::parse(&name)) {
-                Ok(Ok(kind)) => typed.push((key, kind)),
-                Ok(Err(Found::Gone)) => unread.push((key, Found::Gone)),
+            match reply(self.server.receive::<String>())? {
+                Ok(name) if let Some(kind) = Type::parse(&name) => typed.push((key, kind)),
+                Ok(name) if name == "none" => unread.push((key, Found::Gone)),
                 _ => alone.push(key),
             }
         }
@@ -109,9 +110,13 @@ impl Reader {
         if name == "stream" {
             return self.read_stream(key, budget);
         }
+        if name == Kind::Bloom.name() {
+            return bloom::read(&mut self.server, key);
+        }
         let kind = match Type::parse(&name) {
-            Ok(kind) => kind,
-            Err(found) => return Ok(Some(found)),
+            Some(kind) => kind,
+            None if name == "none" => return Ok(Some(Found::Gone)),
+            None => return Ok(Some(Found::Skipped(format!("KV does not support the type {name}")))),
         };
         self.server.send(kind.measure(key, SAMPLES))?;
         let measured = kind.receive_size(&mut self.server)?;

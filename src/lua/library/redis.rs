@@ -21,7 +21,7 @@ const CONSTANTS: [(&str, i32); 10] = [
     ("REPL_SLAVE", 2),
     ("REPL_REPLICA", 2),
     ("REPL_ALL", 3),
-    ("REDIS_VERSION_NUM", 0x07_04_00),
+    ("REDIS_VERSION_NUM", 0x08_08_00),
 ];
 
 pub(super) fn install(lua: &Lua) {
@@ -41,7 +41,7 @@ pub(super) fn install(lua: &Lua) {
         lua.push_number(value.into());
         lua.set_field(name);
     }
-    lua.push_str("7.4.0");
+    lua.push_str("8.8.0");
     lua.set_field("REDIS_VERSION");
 }
 

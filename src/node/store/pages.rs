@@ -157,6 +157,10 @@ impl PageSource for PageStore {
     fn supports_deleted_consumers(&self) -> bool {
         self.gate.as_ref().is_some_and(|gate| gate.allows(Feature::Version6))
     }
+
+    fn supports_version_8(&self) -> bool {
+        self.gate.as_ref().is_some_and(|gate| gate.allows(Feature::Version8))
+    }
 }
 
 /// The pages in an engine snapshot.

@@ -17,6 +17,7 @@ use super::keyspace::{ScanOptions, parse_flush};
 use super::lcs::{Comparison, NOT_STRINGS};
 use crate::arguments::Arguments;
 use crate::error::{CommandError, CommandResult};
+use crate::semantics::events::overwrite_events;
 use crate::semantics::glob::{self, Pattern};
 use crate::semantics::{Entry, Record};
 use crate::store::{ScanCursor, bucket_of};
@@ -27,6 +28,15 @@ const SCAN_PAGES_MAX: usize = 1024;
 const SCANNED_BYTES_MAX: usize = 16 << 20;
 
 pub type AtomicFunction = fn(&mut Arguments, &mut Database) -> CommandResult;
+
+/// The flags of a command that concern eviction and blocked clients.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum KeyUse {
+    Usual,
+    Inspects,
+    Touches,
+    Consumes,
+}
 
 /// A transaction on behalf of one user.
 pub struct Database<'a> {
@@ -68,34 +78,43 @@ impl Database<'_> {
         self.access(|transaction| transaction.notify(class, event, name))
     }
 
-    fn get(&mut self, name: &Bytes) -> CommandResult<Option<Record>> {
-        self.get_for("", name)
+    fn notify_overwritten(&mut self, name: &Bytes, old_type: Option<&str>, new_type: &str) -> CommandResult<()> {
+        overwrite_events(old_type, new_type).try_for_each(|(class, event)| self.notify(class, event, name))
     }
 
-    fn get_for(&mut self, command: &str, name: &Bytes) -> CommandResult<Option<Record>> {
+    fn type_of(&mut self, name: &Bytes) -> CommandResult<Option<&'static str>> {
+        Ok(self.get(name)?.map(|record| record.value.type_name()))
+    }
+
+    fn get(&mut self, name: &Bytes) -> CommandResult<Option<Record>> {
+        self.get_for(KeyUse::Usual, name)
+    }
+
+    fn get_for(&mut self, key_use: KeyUse, name: &Bytes) -> CommandResult<Option<Record>> {
         self.check_name(name)?;
         let record = self.access(|transaction| transaction.get(name))?;
-        let is_use = if self.transaction.no_touch { command == "touch" } else { !only_inspects(command) };
+        let is_use = if self.transaction.no_touch { key_use == KeyUse::Touches } else { key_use != KeyUse::Inspects };
         if record.is_some() && is_use {
             self.transaction.touch(name);
         }
         Ok(record)
     }
 
-    /// Runs a single-key command that is part of the command named `whole`.
+    /// Runs a single-key command.
     pub fn with_entry(
         &mut self,
         name: &Bytes,
-        whole: &str,
+        key_use: KeyUse,
         command: impl FnOnce(&mut Entry) -> CommandResult,
     ) -> CommandResult {
-        let (record, environment) = (self.get_for(whole, name)?, self.transaction.environment());
+        let (record, environment) = (self.get_for(key_use, name)?, self.transaction.environment());
         let mut entry = Entry::from_record(name, record, self.transaction.setting(&self.settings.limits), environment);
+        entry.allows_version_8 = self.transaction.allows_version_8();
         let result = command(&mut entry);
         let (page_error, work, change) = (entry.page_error().cloned(), entry.work_bytes(), entry.into_record());
         self.access(|transaction| {
             page_error.map_or(allowance::spend(work / BYTES_PER_WORK_UNIT), Err)?;
-            change.map_or(Ok(()), |record| match only_consumes(whole) {
+            change.map_or(Ok(()), |record| match key_use == KeyUse::Consumes {
                 true => transaction.set_without_waking(name, record),
                 false => transaction.set(name, record),
             })
@@ -144,26 +163,17 @@ struct Scanned {
     bytes: usize,
 }
 
-/// Whether LRU eviction does not count the command as a use of its keys.
-fn only_inspects(command: &str) -> bool {
-    matches!(command, "exists" | "type" | "ttl" | "pttl" | "expiretime" | "pexpiretime" | "memory|usage")
-        || command.starts_with("object|")
-}
-
-/// Whether the command changes a stream without giving its blocked readers anything.
-fn only_consumes(command: &str) -> bool {
-    matches!(command, "xreadgroup" | "xack" | "xclaim" | "xautoclaim" | "xdel" | "xtrim")
-}
-
 pub fn rename(arguments: &mut Arguments, database: &mut Database, existing: Existing) -> CommandResult {
     let (source, destination) = (arguments.bytes()?, arguments.bytes()?);
     database.require_key(Right::Read, source)?;
-    database.get(source)?.ok_or(CommandError::other("no such key"))?;
-    let is_moved = source != destination && (database.get(destination)?.is_none() || existing == Existing::Replace);
+    let new_type = database.type_of(source)?.ok_or(CommandError::other("no such key"))?;
+    let old_type = database.type_of(destination)?;
+    let is_moved = source != destination && (old_type.is_none() || existing == Existing::Replace);
     if is_moved {
         database.access(|transaction| transaction.rename(source, destination))?;
         database.notify(b'g', "rename_from", source)?;
         database.notify(b'g', "rename_to", destination)?;
+        database.notify_overwritten(destination, old_type, new_type)?;
     }
     Ok(if existing == Existing::Keep { Reply::Integer(is_moved.into()) } else { Reply::OK })
 }
@@ -183,13 +193,16 @@ pub fn copy(arguments: &mut Arguments, database: &mut Database) -> CommandResult
     if source == destination {
         return Err(CommandError::other("source and destination objects are the same"));
     }
-    let may_write = database.get(destination)?.is_none() || existing == Existing::Replace;
+    let old_type = database.type_of(destination)?;
+    let may_write = old_type.is_none() || existing == Existing::Replace;
     let Some(mut record) = database.get(source)?.filter(|_| may_write) else { return Ok(Reply::Integer(0)) };
     record.value = record.value.detached()?;
+    let new_type = record.value.type_name();
     // A replaced key counts as new in notifications.
     database.access(|transaction| transaction.set(destination, None))?;
     database.access(|transaction| transaction.set(destination, Some(record)))?;
-    database.notify(b'g', "copy_to", destination).map(|()| Reply::Integer(1))
+    database.notify(b'g', "copy_to", destination)?;
+    database.notify_overwritten(destination, old_type, new_type).map(|()| Reply::Integer(1))
 }
 
 pub fn msetnx(arguments: &mut Arguments, database: &mut Database) -> CommandResult {

@@ -100,7 +100,7 @@ pub fn hello_reply(protocol: Protocol, client_id: u64, is_cluster_mode: bool) ->
         ("id", Reply::Integer(client_id.cast_signed())),
         ("mode", Reply::text(super::server::mode(is_cluster_mode))),
         ("role", Reply::text("master")),
-        ("modules", Reply::Array(vec![])),
+        ("modules", super::server::modules()),
     ])
 }
 
@@ -210,6 +210,15 @@ pub fn client_no_evict(arguments: &mut Arguments, _: &mut Session) -> CommandRes
 pub fn client_no_touch(arguments: &mut Arguments, session: &mut Session) -> CommandResult {
     session.set_no_touch(parse_switch(arguments)?);
     Ok(Reply::OK)
+}
+
+/// The only capability, `redirect`, concerns replicas that refuse writes.
+pub fn client_capa(_: &mut Arguments, _: &mut Session) -> CommandResult {
+    Ok(Reply::OK)
+}
+
+pub fn client_import_source(arguments: &mut Arguments, _: &mut Session) -> CommandResult {
+    if parse_switch(arguments)? { Err(CommandError::other("Server is not in import mode")) } else { Ok(Reply::OK) }
 }
 
 pub fn client_reply(arguments: &mut Arguments, session: &mut Session) -> CommandResult {

@@ -1,6 +1,7 @@
 //! `FUNCTION`. `FCALL` runs as a script.
 
 use kv_lua::{Function, Library};
+use kv_rdb::payload;
 use kv_resp::Reply;
 use kv_wire::tree::FUNCTIONS_BYTES_MAX;
 use xxhash_rust::xxh3::xxh3_64;
@@ -8,6 +9,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::task::{Scope, Task};
 use crate::arguments::{Arguments, Keyword};
 use crate::error::{CommandError, CommandResult, QUOTE_BYTES_MAX, quote, script_error};
+use crate::semantics::dump::to_command_error;
 use crate::semantics::glob::{self, Pattern};
 use crate::session::Session;
 use crate::store::Client;
@@ -27,17 +29,56 @@ pub fn load(arguments: &mut Arguments, session: &Session) -> CommandResult<Task>
     Ok(Task::new(Scope::AfterKeys, async move {
         let digest = xxh3_64(&source);
         let library = client.workers().run(move || Library::load(source)).await.map_err(script_error)?;
-        let add = |mut libraries: Vec<Library>, is_repeat: bool| {
-            match libraries.iter_mut().find(|known| known.name == library.name) {
-                Some(known) if replaces => *known = library.clone(),
-                Some(known) if is_repeat && known.source == library.source => {}
-                Some(_) => return Err(CommandError::other(format!("Library '{}' already exists", library.name))),
-                None => libraries.push(library.clone()),
-            }
-            Ok(libraries)
-        };
+        let add = |libraries, is_repeat| with_library(libraries, &library, replaces, is_repeat);
         change_once(&client, &format!("load {:.QUOTE_BYTES_MAX$}", library.name), digest, add).await?;
         Ok(Reply::text(library.name))
+    }))
+}
+
+fn with_library(mut all: Vec<Library>, new: &Library, replaces: bool, is_repeat: bool) -> CommandResult<Vec<Library>> {
+    match all.iter_mut().find(|known| known.name == new.name) {
+        Some(known) if replaces => *known = new.clone(),
+        Some(known) if is_repeat && known.source == new.source => {}
+        Some(_) => return Err(CommandError::other(format!("Library '{}' already exists", new.name))),
+        None => all.push(new.clone()),
+    }
+    Ok(all)
+}
+
+pub fn dump(_: &mut Arguments, session: &Session) -> CommandResult<Task> {
+    let client = session.client.clone();
+    Ok(Task::new(Scope::AfterKeys, async move {
+        let catalog = client.functions().await?;
+        let encoded = payload::encode_libraries(catalog.libraries.iter().map(|library| &library.source));
+        encoded.map(Reply::Bulk).map_err(to_command_error)
+    }))
+}
+
+pub fn restore(arguments: &mut Arguments, session: &Session) -> CommandResult<Task> {
+    let encoded = arguments.bytes()?.clone();
+    let policy = arguments.keyword().unwrap_or(Keyword::new(b"APPEND"));
+    arguments.end().map_err(|_| arguments.subcommand_error())?;
+    if !matches!(&*policy, "APPEND" | "REPLACE" | "FLUSH") {
+        return Err(CommandError::other(
+            "Wrong restore policy given, value should be either FLUSH, APPEND or REPLACE.",
+        ));
+    }
+    let client = session.client.clone();
+    Ok(Task::new(Scope::AfterKeys, async move {
+        let decode = move || (xxh3_64(&encoded), payload::decode_libraries(&encoded, FUNCTIONS_BYTES_MAX));
+        let (digest, sources) = client.workers().run(decode).await;
+        if matches!(sources, Err(kv_rdb::Error::TooLarge)) {
+            return Err(too_large());
+        }
+        let mut restored = vec![];
+        for source in sources.map_err(to_command_error)? {
+            restored.push(client.workers().run(move || Library::load(source)).await.map_err(script_error)?);
+        }
+        let add = |libraries, is_repeat| {
+            let kept = if &*policy == "FLUSH" { vec![] } else { libraries };
+            restored.iter().try_fold(kept, |all, new| with_library(all, new, &*policy == "REPLACE", is_repeat))
+        };
+        change_once(&client, "restore", digest, add).await
     }))
 }
 

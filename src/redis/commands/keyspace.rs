@@ -16,6 +16,7 @@ use kv_core::id::Partition;
 use kv_core::listing::{Cursor, PAGE_KEYS_MAX};
 use kv_core::request::{Failure, Kind};
 use kv_core::ring::PARTITIONS_MAX;
+use kv_core::shard::{SLOTS, hash_slot};
 use kv_node::runtime::env::Purpose;
 use kv_resp::{Protocol, Reply};
 use rand::Rng;
@@ -71,35 +72,67 @@ impl ScanOptions {
 pub fn scan(arguments: &mut Arguments, session: &Session) -> CommandResult<Task> {
     let partitions = session.node().ring.load().ring.partitions();
     let has_tags = session.node().env.settings().failover.redirects && session.database == 0;
-    let ScanOptions { mut start, pattern, count, type_name } =
-        ScanOptions::parse(arguments, if has_tags { PARTITIONS_MAX } else { partitions })?;
+    let mut options = ScanOptions::parse(arguments, if has_tags { PARTITIONS_MAX } else { partitions })?;
     let client = session.client.clone();
-    authorize_listing(&client, &pattern)?;
+    authorize_listing(&client, &options.pattern)?;
     Ok(Task::new(Scope::AllKeys, async move {
-        let is_new = start.to_number() == 0;
+        let is_new = options.start.to_number() == 0;
         let end = u64::from(partitions);
-        let (slots, tag) = slots_to_scan(&client, &mut start, end).await;
-        if tag > 0 && start.to_number() == end {
+        let (slots, tag) = slots_to_scan(&client, &mut options.start, end).await;
+        if tag > 0 && options.start.to_number() == end {
             return Ok(Reply::Array(vec![Reply::text("0"), Reply::Array(vec![])]));
         }
-        let mut matches = Matches::new(&pattern, slots);
-        let (prefix, page_keys) = (matches.pattern.prefix().clone(), count.clamp(PAGE_KEYS_MIN, PAGE_KEYS_MAX));
-        let (mut next, mut visited) = (Some(resume(&client, start, &prefix).await?), 0);
-        for _ in 0..SCAN_PAGES_MAX {
-            let Some(cursor) = next.take_if(|_| visited < count as usize) else { break };
-            let names;
-            (names, next) = client.list(&cursor, &prefix, page_keys, false).await?;
-            visited += names.len();
-            matches.extend(&client, names).await?;
-        }
-        if let Some(type_name) = type_name {
-            matches.retain_type(&client, &type_name).await?;
-        }
+        let (names, next) = scan_page(&client, options, slots).await?;
         // redis-py drops a primary that fails in the first round, so the others must get a second call.
         let last = if is_new && tag > 0 { end + tag } else { 0 };
-        let next = next.map_or(last, |next| client.channel.shared.cursors.insert(&next).to_number() + tag);
-        Ok(Reply::Array(vec![Reply::text(next.to_string()), matches.into_reply()]))
+        let next = next.map_or(last, |next| next + tag);
+        Ok(Reply::Array(vec![Reply::text(next.to_string()), names]))
     }))
+}
+
+/// Any node scans all slots.
+pub fn cluster_scan(arguments: &mut Arguments, session: &Session) -> CommandResult<Task> {
+    let mut words = arguments.take(1)?.to_vec();
+    let mut slots = SlotSet::default();
+    while !arguments.rest().is_empty() {
+        if arguments.skip_keyword("SLOT") {
+            slots = slots.only(slot_argument(arguments)?);
+        } else {
+            words.extend_from_slice(arguments.take(2)?);
+        }
+    }
+    let partitions = session.node().ring.load().ring.partitions();
+    let options = ScanOptions::parse(&mut Arguments::new(arguments.command(), &words), partitions)?;
+    let client = session.client.clone();
+    authorize_listing(&client, &options.pattern)?;
+    Ok(Task::new(Scope::AllKeys, async move {
+        let (names, next) = scan_page(&client, options, slots).await?;
+        Ok(Reply::Array(vec![Reply::text(next.unwrap_or(0).to_string()), names]))
+    }))
+}
+
+/// Returns some names, and the next cursor.
+async fn scan_page(client: &Client, options: ScanOptions, slots: SlotSet) -> CommandResult<(Reply, Option<u64>)> {
+    let ScanOptions { start, pattern, count, type_name } = options;
+    let mut matches = Matches::new(&pattern, slots);
+    let (prefix, page_keys) = (matches.pattern.prefix().clone(), count.clamp(PAGE_KEYS_MIN, PAGE_KEYS_MAX));
+    let (mut next, mut visited) = (Some(resume(client, start, &prefix).await?), 0);
+    for _ in 0..SCAN_PAGES_MAX {
+        let Some(cursor) = next.take_if(|_| visited < count as usize) else { break };
+        let names;
+        (names, next) = client.list(&cursor, &prefix, page_keys, false).await?;
+        visited += names.len();
+        matches.extend(client, names).await?;
+    }
+    if let Some(type_name) = type_name {
+        matches.retain_type(client, &type_name).await?;
+    }
+    Ok((matches.into_reply(), next.map(|next| client.channel.shared.cursors.insert(&next).to_number())))
+}
+
+pub(super) fn slot_argument(arguments: &mut Arguments) -> CommandResult<u16> {
+    let slot = arguments.integer().ok().and_then(|number| u16::try_from(number).ok());
+    slot.filter(|slot| *slot < SLOTS).ok_or(CommandError::other("Invalid or out of range slot"))
 }
 
 /// The cursors of a scan of this node's slots add a tag to their partition, which may be `end`. Returns the slots and
@@ -172,14 +205,20 @@ pub(super) async fn list_in(client: &Client, slots: SlotSet, pattern: &[u8], cou
 }
 
 pub(super) async fn count_in(client: &Client, slots: &SlotSet) -> CommandResult {
+    Ok(Reply::count(count_by_slot(client, slots).await?.into_iter().sum()))
+}
+
+pub(super) async fn count_by_slot(client: &Client, slots: &SlotSet) -> CommandResult<Vec<usize>> {
     let mut next = (!slots.is_empty()).then_some(Cursor::START);
-    let mut count = 0;
+    let mut counts = vec![0; SLOTS.into()];
     while let Some(cursor) = next {
         let names;
         (names, next) = client.list(&cursor, &Bytes::new(), PAGE_KEYS_MAX, false).await?;
-        count += slots.filter(names).len();
+        for name in slots.filter(names) {
+            counts[usize::from(hash_slot(&name))] += 1;
+        }
     }
-    Ok(Reply::count(count))
+    Ok(counts)
 }
 
 pub(super) fn authorize_listing(client: &Client, pattern: &[u8]) -> CommandResult<()> {

@@ -20,13 +20,27 @@ use crate::session::Session;
 use crate::store::{Client, bucket_of};
 
 /// Clients choose their commands by this version.
-pub const REDIS_VERSION: &str = "7.4.0";
+pub const REDIS_VERSION: &str = "8.8.0";
+const MODULE_VERSION: i64 = 80800;
 /// Clients read these sections of `INFO` when they connect, so they need no permission.
-const PUBLIC_SECTIONS: [&str; 4] = ["Server", "Persistence", "Replication", "Cluster"];
+const PUBLIC_SECTIONS: [&str; 5] = ["Server", "Modules", "Persistence", "Replication", "Cluster"];
 
 pub fn time(_: &mut Arguments, now_ms: u64) -> CommandResult {
     let parts = [now_ms / 1000, now_ms % 1000 * 1000];
     Ok(Reply::Array(parts.map(|part| Reply::text(part.to_string())).into()))
+}
+
+/// The reply of `MODULE LIST`.
+pub fn modules() -> Reply {
+    let modules = kv_modules::TYPES.map(|known| {
+        Reply::map([
+            ("name", Reply::text(known.module())),
+            ("ver", Reply::Integer(MODULE_VERSION)),
+            ("path", Reply::text("")),
+            ("args", Reply::Array(vec![])),
+        ])
+    });
+    Reply::Array(modules.into())
 }
 
 /// The kind of server that `INFO` and `HELLO` report.
@@ -152,7 +166,7 @@ async fn keyspace_section(node: &NodeHandle, age_max: Duration) -> String {
     format!("# Keyspace\r\n{}", String::from_iter(lines))
 }
 
-fn info_sections(session: &Session) -> [(&'static str, String); 7] {
+fn info_sections(session: &Session) -> [(&'static str, String); 8] {
     let node = session.node();
     let shared = &session.client.channel.shared;
     let (clients, uptime_s) = (shared.connections.count(), node.env.uptime().as_secs());
@@ -191,6 +205,12 @@ fn info_sections(session: &Session) -> [(&'static str, String); 7] {
             "loading:0\r\nasync_loading:0\r\nrdb_bgsave_in_progress:0\r\naof_rewrite_in_progress:0\r\n".into(),
         ),
         ("Replication", "role:master\r\nconnected_slaves:0\r\n".into()),
+        (
+            "Modules",
+            kv_modules::TYPES
+                .map(|known| format!("module:name={},ver={MODULE_VERSION},api=1\r\n", known.module()))
+                .concat(),
+        ),
         ("Cluster", format!("cluster_enabled:{}\r\n", u8::from(node.redis.discovery.is_cluster_mode()))),
         (
             "KV",

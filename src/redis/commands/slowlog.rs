@@ -1,10 +1,10 @@
-//! `SLOWLOG`, which shows this node's slow requests of every API.
+//! `SLOWLOG` and `COMMANDLOG`, which show this node's slow requests of every API.
 
 use kv_node::stats::workload::SlowEntry;
 use kv_resp::Reply;
 
 use super::task::{Scope, Task};
-use crate::arguments::{Arguments, parse_integer};
+use crate::arguments::{Arguments, Keyword, parse_integer};
 use crate::error::{CommandError, CommandResult};
 use crate::session::Session;
 use crate::store::Client;
@@ -40,6 +40,21 @@ pub fn reset(_: &mut Arguments, session: &Session) -> CommandResult<Task> {
         client.node().stats.workload.slow.clear();
         Ok(Reply::OK)
     }))
+}
+
+/// Runs a subcommand of `COMMANDLOG`, whose last argument names the log. KV does not log large requests or replies.
+pub fn by_type(
+    arguments: &Arguments,
+    session: &Session,
+    slow: fn(&mut Arguments, &Session) -> CommandResult<Task>,
+    if_empty: Reply,
+) -> CommandResult<Task> {
+    let (log, rest) = arguments.rest().split_last().ok_or(CommandError::Syntax)?;
+    match &*Keyword::new(log) {
+        "SLOW" => slow(&mut Arguments::new(arguments.command(), rest), session),
+        "LARGE-REQUEST" | "LARGE-REPLY" => Ok(Task::new(Scope::Keys(vec![]), async { Ok(if_empty) })),
+        _ => Err(CommandError::other("type should be one of the following: slow, large-request, large-reply")),
+    }
 }
 
 fn describe(id: u64, entry: &SlowEntry, viewer: &Client) -> Reply {

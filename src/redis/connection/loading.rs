@@ -19,7 +19,7 @@ use crate::error::{CommandError, CommandResult};
 use crate::execution::{Dispatcher, POISONED, is_http};
 use crate::session::{Session, client_id};
 use crate::store::profile::DEFAULT_USER;
-use crate::table::{self, Access, Call, Command, Handler};
+use crate::table::{self, Access, Call, Command, Flag, Handler};
 
 pub struct LoadingSession<'a> {
     frontend: &'a Frontend,
@@ -216,8 +216,5 @@ impl LoadingSession<'_> {
 
 /// Whether the command may set or show the state of its connection.
 fn concerns_connection(command: &Command) -> bool {
-    // Clients use these to choose a node, so they must fail at once.
-    const TOPOLOGY: [&str; 6] = ["role", "cluster|", "sentinel|", "asking", "readonly", "readwrite"];
-    matches!(command.handler, Handler::Session(_) | Handler::Control(_))
-        && !TOPOLOGY.iter().any(|prefix| command.name.starts_with(prefix))
+    matches!(command.handler, Handler::Session(_) | Handler::Control(_)) && !command.inherits(Flag::FindsNodes)
 }

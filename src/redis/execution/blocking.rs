@@ -31,6 +31,9 @@ use crate::table::{Call, Flag};
 const RECHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// After an attempt that was deferred, or that failed without an effect, such as during a change of primary.
 const RETRY_DELAY: Duration = Duration::from_millis(200);
+/// How often a blocked `XREADGROUP CLAIM` looks for idle entries.
+const CLAIM_INTERVAL_MIN: Duration = Duration::from_millis(50);
+const CLAIM_INTERVAL_MAX: Duration = Duration::from_secs(1);
 /// The memory of a waiter for each of its keys.
 const KEY_OVERHEAD_BYTES: usize = 1024;
 
@@ -43,12 +46,39 @@ enum Outcome {
 }
 
 /// Runs a blocking command. The caller sets `is_cancelled`, and polls again, once the client or the node is gone.
-pub async fn run_blocking(mut call: Call, session: &mut Session, is_cancelled: &Cell<bool>) -> CommandResult {
-    let cancelled = || forward::cancelled(is_cancelled);
+pub async fn run_blocking(call: Call, session: &mut Session, is_cancelled: &Cell<bool>) -> CommandResult {
     if call.command.has(Flag::Waits) {
-        return wait(call.arguments(), &session.client, cancelled()).await;
+        return wait(call.arguments(), &session.client, forward::cancelled(is_cancelled)).await;
     }
     let Some((names, timeout)) = call.blocking()? else { return pop(call, session).await };
+    let Some(idle_ms) = call.stream_read().and_then(|read| read.claim_ms) else {
+        return wait_for_keys(call, names, timeout, session, is_cancelled).await;
+    };
+    // No write announces that a pending entry has become idle.
+    let interval = Duration::from_millis(idle_ms / 8).clamp(CLAIM_INTERVAL_MIN, CLAIM_INTERVAL_MAX);
+    let began = now();
+    loop {
+        let left = timeout.map_or(Duration::MAX, |timeout| timeout.saturating_sub(began.elapsed()));
+        let timeout = Some(left.min(interval));
+        let reply = Box::pin(wait_for_keys(call.clone(), names.clone(), timeout, session, is_cancelled)).await?;
+        let keeps_waiting = match &reply {
+            Reply::Encoded(encoded) => matches!(&encoded[..], b"*-1\r\n" | b"_\r\n"),
+            reply => *reply == Reply::NullArray,
+        };
+        if !keeps_waiting || left <= interval {
+            return Ok(reply);
+        }
+    }
+}
+
+async fn wait_for_keys(
+    mut call: Call,
+    names: Vec<Bytes>,
+    timeout: Option<Duration>,
+    session: &mut Session,
+    is_cancelled: &Cell<bool>,
+) -> CommandResult {
+    let cancelled = || forward::cancelled(is_cancelled);
     let (client, deadline) = (session.client.clone(), timeout.and_then(|timeout| now().checked_add(timeout)));
     if weight(&names) + names.len() * KEY_OVERHEAD_BYTES > client.limits().message_bytes_max as usize {
         return Err(CommandError::other("too many keys to wait for (limits.message_bytes_max)"));
@@ -57,7 +87,7 @@ pub async fn run_blocking(mut call: Call, session: &mut Session, is_cancelled: &
     let grace = client.node().config.node.timing.request_timeout();
     let deferred_deadline = deadline.map(|deadline| deadline.checked_add(grace).unwrap_or(deadline));
     let keys = Vec::from_iter(names.into_iter().map(|name| client.key(name)));
-    if call.command.name == "xread" {
+    if call.stream_read().is_some_and(|read| read.group.is_none()) {
         resolve_last_ids(&mut call, &keys, &client.with_majority_reads()).await?;
     }
     let group = call.stream_read().and_then(|read| read.group).map(|(group, _)| group);
@@ -142,29 +172,16 @@ async fn read_streams(call: &Call, keys: &[Key], has_waited: bool, session: &mut
     if has_waited {
         session.client = session.client.with_majority_reads().into();
     }
-    let mut reply = pop(call.clone(), session).await?;
+    let reply = pop(call.clone(), session).await?;
     // One key of another type must not hide the entries of the others.
-    if has_waited && is_stream_missing(&reply) && (keys.len() == 1 || call.command.name != "xread") {
-        let mut is_deleted = false;
-        for key in keys {
-            is_deleted |= session.client.get(key).await?.type_name() != Some(Kind::Stream.name());
-        }
-        reply = stream_missing_reply(call, is_deleted);
-    }
-    Ok(if reply == Reply::NullArray { Outcome::Empty } else { Outcome::Reply(reply) })
+    let is_empty = reply == Reply::NullArray || has_waited && keys.len() == 1 && awaits_new_stream(call, &reply);
+    Ok(if is_empty { Outcome::Empty } else { Outcome::Reply(reply) })
 }
 
-pub fn is_stream_missing(reply: &Reply) -> bool {
-    matches!(reply, Reply::Error(text) if text.starts_with("NOGROUP") || text.starts_with("WRONGTYPE"))
-}
-
-/// For a command whose stream or group has gone while it waited. `XREAD` keeps waiting.
-pub fn stream_missing_reply(call: &Call, is_deleted: bool) -> Reply {
-    match call.command.name {
-        "xread" => Reply::NullArray,
-        _ if is_deleted => Reply::Error("UNBLOCKED the stream key no longer exists".into()),
-        _ => Reply::Error("NOGROUP the consumer group this client was blocked on no longer exists".into()),
-    }
+/// `XREAD` keeps waiting if its key gets another type. `XREADGROUP` replies the error.
+pub fn awaits_new_stream(call: &Call, reply: &Reply) -> bool {
+    matches!(reply, Reply::Error(text) if ReplyError::of(text) == Some(ReplyError::WrongType))
+        && call.stream_read().is_some_and(|read| read.group.is_none())
 }
 
 /// Tries the keys in order.
@@ -197,11 +214,7 @@ async fn attempt(
 }
 
 pub fn kind(call: &Call) -> Kind {
-    match call.command.name.as_bytes() {
-        [b'x', ..] => Kind::Stream,
-        [b'b', b'z', ..] => Kind::SortedSet,
-        _ => Kind::List,
-    }
+    call.command.awaited_kind().unwrap_or(Kind::Stream)
 }
 
 /// The same command with only one of the `key_count` keys that it waits for.
@@ -211,7 +224,7 @@ pub fn narrow(call: &Call, key: &Bytes, key_count: usize) -> Call {
             let id = &read.ids[read.keys.iter().position(|other| other == key).unwrap_or(0)];
             [&words[..words.len() - 2 * key_count], &[key.clone(), id.clone()]].concat()
         }
-        [name, timeout, _, rest @ ..] if call.command.name.ends_with("mpop") => {
+        [name, timeout, _, rest @ ..] if call.command.has(Flag::KeyCountAt(2)) => {
             [&[name.clone(), timeout.clone(), "1".into(), key.clone()], &rest[key_count..]].concat()
         }
         words => [&[words[0].clone(), key.clone()], &words[1 + key_count..]].concat(),

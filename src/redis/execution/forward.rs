@@ -31,7 +31,7 @@ use crate::error::{CommandError, CommandResult};
 use crate::session::Session;
 use crate::store::group::{RECEIVERS, StepKind, put_step, put_words};
 use crate::store::{Client, unexpected_answer};
-use crate::table::{Access, Call};
+use crate::table::{Access, Call, Gather};
 
 /// How often the permissions of a blocked client are checked.
 const AUTHORIZATION_INTERVAL: Duration = Duration::from_millis(500);
@@ -42,7 +42,7 @@ pub const CLOSING: &str = "TRYAGAIN the connection is closing; nothing was poppe
 
 /// Whether a replica other than the leader could run the command. Only the leader remembers the cursors of `SCAN`.
 pub fn is_plain_read(call: &Call) -> bool {
-    call.command.access == Access::Read && call.command.name != "scan"
+    call.command.access == Access::Read && call.command.gather != Some(Gather::Cursor)
 }
 
 /// Returns the replies of the first calls. The others had no effect. All must be for the same shard.

@@ -11,19 +11,10 @@ use kv_node::NodeHandle;
 use crate::error::{CommandError, CommandResult};
 use crate::store::Client;
 use crate::store::program::{Program, WireStep};
-use crate::table::{Access, Call};
-
-const COMMANDS_THAT_ADD: &str = "\
-    set setnx setex psetex getset mset msetnx append setrange incr incrby incrbyfloat decr decrby copy sort \
-    setbit bitfield bitop pfadd pfmerge restore restore-asking \
-    hset hsetnx hsetex hmset hincrby hincrbyfloat hexpire hexpireat hpexpire hpexpireat \
-    lpush lpushx rpush rpushx linsert lset lmove blmove rpoplpush brpoplpush \
-    sadd sdiffstore sinterstore sunionstore zadd zincrby zdiffstore zinterstore zunionstore zrangestore \
-    geoadd georadius georadiusbymember geosearchstore xadd xsetid xgroup|create xgroup|createconsumer \
-    kv.set kv.resolve kv.restore kv.pfmerge";
+use crate::table::{Access, Call, Flag, Handler, Scripting, find_step};
 
 pub fn adds_data(name: &[u8]) -> bool {
-    COMMANDS_THAT_ADD.split(' ').any(|other| name.eq_ignore_ascii_case(other.as_bytes()))
+    find_step(name).is_some_and(|command| command.adds_data)
 }
 
 fn writes(call: &Call) -> bool {
@@ -36,9 +27,9 @@ pub fn check_call(call: &Call, is_full: bool) -> CommandResult<()> {
 }
 
 fn check_when_full(call: &Call) -> CommandResult<()> {
-    match call.command.name {
-        "eval" => ScriptCheck::new(&call.words[1], true).map(drop),
-        name if call.command.access != Access::Read && adds_data(name.as_bytes()) => Err(CommandError::BucketFull),
+    match call.command.handler {
+        Handler::Scripting(Scripting::Eval) if writes(call) => ScriptCheck::new(&call.words[1], true).map(drop),
+        _ if call.command.adds_data => Err(CommandError::BucketFull),
         _ => Ok(()),
     }
 }
@@ -56,7 +47,7 @@ pub fn check_room(call: &Call, client: &Client) -> CommandResult<()> {
 fn check_importer(call: &Call, client: &Client) -> CommandResult<()> {
     let may_write_elsewhere = match call.command.name {
         "copy" => call.words[3..].iter().any(|option| option.eq_ignore_ascii_case(b"db")),
-        name => matches!(name, "move" | "flushall"),
+        _ => call.command.has(Flag::WritesOtherDatabases),
     };
     if may_write_elsewhere || client.node().ring.load().buckets.settings(&client.bucket).importer.is_some() {
         return Err(CommandError::Coded(

@@ -7,7 +7,6 @@ use bytes::{BufMut, Bytes, BytesMut};
 use futures_util::FutureExt;
 use futures_util::future::{LocalBoxFuture, pending, ready};
 use kv_core::access::{Need, Right};
-use kv_core::collection::Kind;
 use kv_core::{allowance, msgpack};
 use kv_lua::{self as lua, Budget, Invocation};
 use kv_node::redis::broker;
@@ -17,7 +16,7 @@ use kv_transactions::state::strings::{self, Strings};
 use kv_transactions::state::{Abort, EventFilter, Interest, Progress, RedisSteps, Transaction, WatchToken};
 use kv_wire::peer::TopicKind;
 
-use super::blocking::{is_stream_missing, kind, narrow, stream_missing_reply};
+use super::blocking::{awaits_new_stream, kind, narrow};
 use super::forwarded::Forwarded;
 use super::full_bucket::{ScriptCheck, check_call};
 use super::join::Joiner;
@@ -31,7 +30,7 @@ use crate::commands::atomic::Database;
 use crate::commands::multi::Keyspace;
 use crate::commands::pubsub::check_size;
 use crate::error::{CommandError, CommandResult};
-use crate::semantics::events::Executed;
+use crate::semantics::events::events_of;
 use crate::store::group::{RECEIVERS, StepKind, parse_step};
 use crate::store::program::malformed;
 use crate::store::script_inputs::{Missing, ScriptInputs, Source};
@@ -127,9 +126,8 @@ impl StepRun<'_> {
         let (kind, ready_key) = (kind(&call), self.database.transaction.ready_key.clone());
         let call = ready_key.as_ref().map(|key| narrow(&call, key, keys.len())).unwrap_or(call);
         let mut reply = run(&mut self.database, call.clone()).unwrap_or_else(Reply::from);
-        if let Some(key) = ready_key.filter(|_| kind == Kind::Stream && is_stream_missing(&reply)) {
-            let record = self.database.access(|transaction| transaction.get(&key))?;
-            reply = stream_missing_reply(&call, record.is_none_or(|record| record.value.type_name() != kind.name()));
+        if ready_key.is_some() && awaits_new_stream(&call, &reply) {
+            reply = Reply::NullArray;
         }
         match reply {
             Reply::Null | Reply::NullArray => {
@@ -318,13 +316,12 @@ fn run_unchecked(database: &mut Database, call: Call) -> CommandResult {
 /// Runs a single-key command that is part of `whole`, and publishes its keyspace notifications.
 fn apply(database: &mut Database, name: &Bytes, call: &KeyCall, whole: &Command) -> CommandResult {
     if database.transaction.event_filter().is_empty() {
-        return database.with_entry(name, whole.name, |entry| call.apply(entry));
+        return database.with_entry(name, whole.key_use(), |entry| call.apply(entry));
     }
     let mut events = vec![];
-    let reply = database.with_entry(name, whole.name, |entry| {
+    let reply = database.with_entry(name, whole.key_use(), |entry| {
         let (old_type, reply) = (entry.peek()?.map(|record| record.value.type_name()), call.apply(entry)?);
-        let (command, arguments) = (call.command.name, call.arguments());
-        events = Executed { command, whole: whole.name, arguments, reply: &reply, old_type }.events(entry);
+        events = events_of(call.command.event, whole.event, old_type, entry);
         events.extend((old_type.is_none() && whole.access == Access::Read).then(|| (b'm', "keymiss".into())));
         Ok(reply)
     })?;

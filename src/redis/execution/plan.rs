@@ -133,6 +133,7 @@ pub fn plan(call: Call, session: &mut Session, scripts: &mut StagedScripts) -> C
         }
         Handler::Scripting(Scripting::Load) => Reply::text(scripts.load(arguments.bytes()?, session.node())?),
         Handler::Scripting(Scripting::Exists) => scripts.exists(arguments.rest(), session.node()),
+        Handler::Scripting(Scripting::Show) => scripts.show(arguments.bytes()?, session.node())?,
         Handler::Scripting(Scripting::Flush) => scripts.flush(arguments)?,
         Handler::Scripting(Scripting::Kill) => Reply::Error("NOTBUSY No scripts in execution right now.".into()),
         Handler::Introspection(subcommand) => introspect(Some(subcommand), &call)?,

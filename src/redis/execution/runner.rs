@@ -27,7 +27,8 @@ use crate::table::Access;
 const LIGHT_WORK_BYTES: usize = 256 << 10;
 const LIGHT_ARGUMENTS_MAX: usize = 64;
 
-/// Commands that neither create a collection nor need their key's name, sorted.
+/// Commands that neither create a collection nor need their key's name, sorted. Nodes of every release run these, so
+/// the list never grows.
 #[rustfmt::skip]
 const STRING_COMMANDS: &[&str] = &[
     "append", "bitcount", "decr", "decrby", "delex", "expire", "expireat", "expiretime", "get", "getbit", "getdel",
@@ -69,7 +70,8 @@ pub async fn run(
 }
 
 fn is_light(step: &Step) -> bool {
-    matches!(step, Step::Command(call) if call.arguments().len() <= LIGHT_ARGUMENTS_MAX)
+    let has_few_arguments = matches!(step, Step::Command(call) if call.arguments().len() <= LIGHT_ARGUMENTS_MAX);
+    has_few_arguments && step.weight() <= LIGHT_WORK_BYTES
 }
 
 async fn read_with_inputs(

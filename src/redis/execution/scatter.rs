@@ -19,7 +19,7 @@ use crate::error::{CommandError, CommandResult, failure_reply};
 use crate::store::group::{StepKind, decode_reply, put_words};
 use crate::store::own_slots::SlotSet;
 use crate::store::{Client, unexpected_answer};
-use crate::table::{Access, Call, Command};
+use crate::table::{Access, Call, Command, Gather, Handler, Join};
 
 /// A command with more words is divided in slices, and runs alone.
 const SMALL_WORDS_MAX: usize = 1024;
@@ -76,7 +76,7 @@ impl Parts {
     async fn run(self, client: &Client) -> Gatherer {
         let Parts { calls, mut gatherer } = self;
         let kind = if gatherer.command.access == Access::Read { Kind::Read } else { Kind::Write };
-        let has_large_replies = matches!(gatherer.command.name, "mget" | "keys");
+        let has_large_replies = gatherer.replies_per_key() || gatherer.command.gather == Some(Gather::Listing);
         let concurrency = if has_large_replies { client.concurrency() } else { calls.len() };
         let requests = stream::iter(calls).enumerate();
         let requests =
@@ -119,7 +119,7 @@ impl Gatherer {
     pub fn finish(&mut self) -> Reply {
         let replies = std::mem::take(&mut self.replies);
         match self.failure.take() {
-            None if self.command.name == "mget" => {
+            None if self.replies_per_key() => {
                 self.in_key_order(replies).map_or_else(|| failure_reply(unexpected_answer()), Reply::Array)
             }
             None => combine(replies),
@@ -129,6 +129,10 @@ impl Gatherer {
                 Reply::Error(message.into())
             }
         }
+    }
+
+    fn replies_per_key(&self) -> bool {
+        matches!(self.command.handler, Handler::PerKey(_, Join::Array))
     }
 
     fn in_key_order(&self, replies: BTreeMap<usize, Reply>) -> Option<Vec<Reply>> {
@@ -154,9 +158,9 @@ pub async fn split(client: Arc<Client>, call: Call) -> CommandResult {
 
 /// Runs a command on all keys.
 pub async fn broadcast(client: Arc<Client>, call: Call) -> CommandResult {
-    let slots = match call.command.name {
-        "dbsize" | "randomkey" => client.counted_slots(),
-        "keys" => client.listed_slots().await,
+    let slots = match call.command.gather {
+        Some(Gather::Count | Gather::Sample) => client.counted_slots(),
+        Some(Gather::Listing) => client.listed_slots().await,
         _ => SlotSet::default(),
     };
     let view = client.node().ring.load_full();
@@ -171,7 +175,7 @@ pub async fn broadcast(client: Arc<Client>, call: Call) -> CommandResult {
         return Err(Failure::Moved { epoch: view.ring.epoch }.into());
     }
     let mut gatherer = parts.run(&client).await;
-    if call.command.name != "randomkey" || gatherer.failure.is_some() {
+    if call.command.gather != Some(Gather::Sample) || gatherer.failure.is_some() {
         return Ok(gatherer.finish());
     }
     let names = gatherer.replies.into_values().filter(|reply| *reply != Reply::Null);

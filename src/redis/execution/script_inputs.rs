@@ -16,7 +16,7 @@ use crate::pacer::Pacer;
 use crate::session::Session;
 use crate::store::script_inputs::{Missing, ScriptInputs};
 use crate::store::{Client, unexpected_answer};
-use crate::table::{self, Access, Call, Handler, introspect};
+use crate::table::{self, Access, Call, Flag, Handler, introspect};
 
 /// For the commands about the server that one request's scripts call, with their replies.
 const BYTES_MAX: usize = 4 << 20;
@@ -25,9 +25,7 @@ const ATTEMPTS_MAX: usize = 64;
 
 /// Whether a script may call this command, and the client's node answers it. It must have no effect.
 pub fn is_server_command(call: &Call) -> bool {
-    let name = call.command.name;
-    matches!(name, "info" | "slowlog|get" | "slowlog|len")
-        || matches!(name.split('|').next(), Some("pubsub" | "command" | "cluster"))
+    matches!(call.command.access, Access::Login | Access::Cluster(_)) && call.command.inherits(Flag::DescribesServer)
 }
 
 /// Answers the server commands of one run of a script.

@@ -80,6 +80,10 @@ impl StagedScripts {
         Reply::Array(digests.iter().map(|digest| Reply::Integer(self.get(digest, node).is_some().into())).collect())
     }
 
+    pub fn show(&self, digest: &[u8], node: &NodeHandle) -> CommandResult {
+        self.get(digest, node).map(Reply::Bulk).ok_or(NO_SCRIPT)
+    }
+
     pub fn flush(&mut self, arguments: &mut Arguments) -> CommandResult {
         if !matches!((arguments.keyword().as_deref(), arguments.rest()), (None | Some("ASYNC" | "SYNC"), [])) {
             return Err(CommandError::other("SCRIPT FLUSH only support SYNC|ASYNC option"));

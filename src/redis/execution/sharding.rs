@@ -13,7 +13,7 @@ use crate::commands::{Scope, Task, keyspace};
 use crate::error::CommandResult;
 use crate::session::Session;
 use crate::store::{Client, unexpected_answer};
-use crate::table::{Call, Handler};
+use crate::table::{Call, Gather, Handler};
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Destination {
@@ -71,7 +71,7 @@ impl Destination {
                 return Ok(Plan::Scatter(Parts::of(&forwarded.call, &client)?.into()));
             }
             Destination::Several => Task::new(Scope::AllKeys, scatter::split(client, forwarded.call)),
-            Destination::All if forwarded.call.command.name == "scan" => {
+            Destination::All if forwarded.call.command.gather == Some(Gather::Cursor) => {
                 keyspace::scan(&mut forwarded.call.arguments(), session)?
             }
             Destination::All => Task::new(Scope::AllKeys, scatter::broadcast(client, forwarded.call)),

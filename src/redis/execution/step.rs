@@ -7,7 +7,7 @@ use kv_core::request::Failure;
 use super::one_key;
 use crate::arguments::{Arguments, weight};
 use crate::error::{CommandError, CommandResult};
-use crate::semantics::{Entry, geo, sorted_sets};
+use crate::semantics::Entry;
 use crate::store::program::{ScriptCall, WireStep, malformed};
 use crate::store::script_inputs::ScriptInputs;
 use crate::table::{self, Access, Call, Command, Flag, Handler, Join};
@@ -100,12 +100,8 @@ impl Step {
     /// Whether the step only reads, or can be merged with concurrent writes.
     pub fn is_mergeable(&self) -> bool {
         match self {
-            Step::Command(KeyCall { command, arguments }) if command.has(Flag::MergesUnconditionally) => {
-                match command.name {
-                    "zadd" => !sorted_sets::is_conditional(arguments),
-                    "geoadd" => !geo::is_conditional(arguments),
-                    _ => arguments.is_empty(),
-                }
+            Step::Command(call) if let Some(is_conditional) = call.command.is_conditional => {
+                !is_conditional(&call.arguments)
             }
             Step::Command(call) if call.command.has(Flag::Merges) => true,
             _ => self.is_read_only(),

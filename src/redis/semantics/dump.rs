@@ -60,7 +60,7 @@ pub fn restore(arguments: &mut Arguments, entry: &mut Entry) -> CommandResult {
     Ok(Reply::OK)
 }
 
-fn to_command_error(error: Error) -> CommandError {
+pub fn to_command_error(error: Error) -> CommandError {
     CommandError::other(match error {
         Error::Page(error) => return error.into(),
         Error::Checksum => "DUMP payload version or checksum are wrong",

@@ -186,7 +186,7 @@ pub fn scan(arguments: &mut Arguments, entry: &mut Entry, kind: Kind) -> Command
         let items = members.into_iter().flat_map(|member| {
             let value = match kind {
                 Kind::Hash if !omits_values => Some(bulk(member.value())),
-                Kind::SortedSet => Some(Reply::Bulk(scores::format(member.score()))),
+                Kind::SortedSet if !omits_values => Some(Reply::Bulk(scores::format(member.score()))),
                 _ => None,
             };
             std::iter::once(bulk(member.name())).chain(value)
@@ -218,6 +218,8 @@ impl ScanOptions {
                 "COUNT" => count = usize::try_from(arguments.integer()?).unwrap_or(0),
                 "NOVALUES" if kind == Kind::Hash => omits_values = true,
                 "NOVALUES" => return Err(CommandError::other("NOVALUES option can only be used in HSCAN")),
+                "NOSCORES" if kind == Kind::SortedSet => omits_values = true,
+                "NOSCORES" => return Err(CommandError::other("NOSCORES option can only be used in ZSCAN")),
                 _ => return Err(CommandError::Syntax),
             }
             if count == 0 {

@@ -1,88 +1,65 @@
 //! The keyspace notifications of single-key commands.
 
-use bytes::Bytes;
-use kv_resp::Reply;
-
 use super::entry::Entry;
-use super::field_expiry::DELETED;
 
-/// The letter of a class in `notify-keyspace-events`, and a name.
-pub type Event = (u8, String);
-
-/// A single-key command that has succeeded.
-pub struct Executed<'a> {
-    pub command: &'a str,
-    /// The client's command, of which this one may be a part.
-    pub whole: &'a str,
-    pub arguments: &'a [Bytes],
-    pub reply: &'a Reply,
-    /// The key's type before the command.
-    pub old_type: Option<&'static str>,
+/// What a command publishes if it has changed its key. One that removes the key also publishes `del`.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Event {
+    None,
+    /// In the class of the key's type.
+    Named(&'static str),
+    /// `expire` or `persist`.
+    Ttl,
+    Restore,
+    /// That of the client's command, of which this one is a part.
+    OfWhole,
 }
 
-impl Executed<'_> {
-    /// In the order in which Redis publishes them.
-    pub fn events(&self, entry: &Entry) -> Vec<Event> {
-        let record = entry.peek().ok().flatten();
-        if !entry.is_modified() {
-            return vec![];
+/// What the last command did besides its usual event.
+#[derive(Clone, Default, Debug)]
+pub struct EventDetails {
+    pub replacement: Option<Event>,
+    pub second: Option<&'static str>,
+    pub changes_ttl: bool,
+    pub overwrites: bool,
+}
+
+pub fn overwrite_events(old_type: Option<&str>, new_type: &str) -> impl Iterator<Item = (u8, &'static str)> + use<> {
+    let count = old_type.map_or(0, |old_type| 1 + usize::from(old_type != new_type));
+    [(b'o', "overwritten"), (b'c', "type_changed")].into_iter().take(count)
+}
+
+/// Each event's letter in `notify-keyspace-events` and its name, in the order in which Redis publishes them.
+pub fn events_of(own: Event, whole: Event, old_type: Option<&str>, entry: &Entry) -> Vec<(u8, String)> {
+    let EventDetails { replacement, second, changes_ttl, overwrites } = entry.events;
+    let record = entry.peek().ok().flatten();
+    let new_type = record.map(|record| record.value.type_name());
+    let class = match new_type.or(old_type) {
+        _ if !entry.is_modified() => return vec![],
+        Some("string") => b'$',
+        Some("stream") => b't',
+        Some(name) if kv_modules::named(name).is_some() => b'd',
+        Some(name) => name.as_bytes()[0],
+        // It has created a hash whose fields had already expired.
+        None if second == Some("hdel") => {
+            let events = [(b'n', "new"), (b'h', "hset"), (b'h', "hdel"), (b'g', "del")];
+            return events.map(|(class, name)| (class, name.into())).into();
         }
-        let type_name = match record.map(|record| record.value.type_name()).or(self.old_type) {
-            Some(type_name) => type_name,
-            // It has created a hash whose fields had already expired.
-            None if self.command == "hsetex" => {
-                let events = [(b'n', "new"), (b'h', "hset"), (b'h', "hdel"), (b'g', "del")];
-                return events.map(|(class, name)| (class, name.into())).into();
-            }
-            None => return vec![],
-        };
-        let class = match type_name {
-            _ if self.command.starts_with("restore") => b'g',
-            "string" => b'$',
-            "stream" => b't',
-            other => other.as_bytes()[0],
-        };
-        let has_option =
-            |skipped, name: &[u8]| self.arguments.iter().skip(skipped).any(|word| word.eq_ignore_ascii_case(name));
-        let changes_ttl = matches!(self.command, "expire" | "pexpire" | "expireat" | "pexpireat" | "persist" | "getex");
-        let own = match self.command {
-            _ if changes_ttl => None,
-            "delex" | "getdel" | "hgetex" | "xack" | "xclaim" | "xautoclaim" | "kv.xreadgroup" => None,
-            "restore" | "restore-asking" => record.map(|_| "restore"),
-            "kv.restore" => record.map(|_| match self.whole {
-                "sort" => "sortstore",
-                "georadius" | "georadiusbymember" => "georadiusstore",
-                other => other,
-            }),
-            "zadd" if matches!(self.reply, Reply::Double(_)) => Some("zincr"),
-            "hexpire" | "hpexpire" | "hexpireat" | "hpexpireat" => match self.reply {
-                Reply::Array(codes) if codes.contains(&Reply::Integer(DELETED)) => Some("hdel"),
-                _ => Some("hexpire"),
-            },
-            other => Some(event_name(other)),
-        };
-        let generic = match record.map(|record| record.expires_ms) {
-            None => Some("del"),
-            Some(None) => changes_ttl.then_some("persist"),
-            Some(Some(_)) => (changes_ttl || own == Some("set") && !has_option(1, b"keepttl")).then_some("expire"),
-        };
-        let events = [(class, own), (class, entry.side_event), (b'g', generic)].into_iter();
-        events.filter_map(|(class, name)| Some((class, name?.replace('|', "-")))).collect()
+        None => return vec![],
+    };
+    let overwritten = new_type.filter(|_| overwrites).into_iter().flat_map(|new| overwrite_events(old_type, new));
+    let mut events = Vec::from_iter(overwritten);
+    match (replacement.unwrap_or(own), whole, record) {
+        (Event::Named(name), ..) | (Event::OfWhole, Event::Named(name), Some(_)) => events.push((class, name)),
+        (Event::Restore, _, Some(_)) => events.insert(0, (b'g', "restore")),
+        _ => {}
     }
-}
-
-fn event_name(command: &str) -> &str {
-    match command {
-        "setnx" | "setex" | "psetex" | "getset" => "set",
-        "incr" | "decr" | "decrby" => "incrby",
-        "bitfield" => "setbit",
-        "kv.pfmerge" => "pfadd",
-        "hmset" | "hsetnx" | "hsetex" => "hset",
-        "hgetdel" => "hdel",
-        "lpushx" => "lpush",
-        "rpushx" => "rpush",
-        "geoadd" => "zadd",
-        "zincrby" => "zincr",
-        other => other,
+    events.extend(second.map(|name| (class, name)));
+    match record.map(|record| record.expires_ms) {
+        None => events.push((b'g', "del")),
+        _ if !changes_ttl && own != Event::Ttl => {}
+        Some(None) => events.push((b'g', "persist")),
+        Some(Some(_)) => events.push((b'g', "expire")),
     }
+    events.into_iter().map(|(class, name)| (class, name.replace('|', "-"))).collect()
 }

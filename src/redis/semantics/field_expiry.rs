@@ -6,6 +6,7 @@ use kv_core::collection::Kind::Hash;
 use kv_resp::Reply;
 
 use super::entry::Entry;
+use super::events::Event;
 use super::expiry::{Conditions, TimeFormat};
 use crate::arguments::Arguments;
 use crate::error::{CommandError, CommandResult};
@@ -22,7 +23,7 @@ pub(super) const INVALID_COUNT: &str = "Number of fields must be a positive inte
 
 pub fn expire(arguments: &mut Arguments, entry: &mut Entry, format: TimeFormat) -> CommandResult {
     let now_ms = entry.now_ms();
-    entry.update(Hash, |hash| {
+    let reply = entry.update(Hash, |hash| {
         let (at_ms, conditions) = (parse_time(arguments, format, now_ms)?, Conditions::parse_one(arguments));
         let fields = parse_fields(arguments, "Parameter `numFields` should be greater than 0")?;
         check_may_expire(hash)?;
@@ -33,7 +34,10 @@ pub fn expire(arguments: &mut Arguments, entry: &mut Entry, format: TimeFormat) 
                 true => hash.set_field_expiry(field, Some(at_ms)).map(|()| CHANGED)?,
             })
         })
-    })
+    })?;
+    let has_deleted = matches!(&reply, Reply::Array(codes) if codes.contains(&Reply::Integer(DELETED)));
+    entry.events.replacement = has_deleted.then_some(Event::Named("hdel"));
+    Ok(reply)
 }
 
 pub fn ttl(arguments: &mut Arguments, entry: &mut Entry, format: TimeFormat) -> CommandResult {

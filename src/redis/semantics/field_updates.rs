@@ -55,6 +55,8 @@ struct Options<'a> {
     ttl: Option<TtlChange>,
     /// `FXX` or `FNX`.
     must_exist: Option<bool>,
+    /// `XX` or `NX`.
+    key_must_exist: Option<bool>,
 }
 
 impl<'a> Options<'a> {
@@ -68,6 +70,11 @@ impl<'a> Options<'a> {
                 ("FIELDS", _) => options.parse_fields(arguments, 1 + usize::from(sets))?,
                 ("FXX" | "FNX", _) if sets && options.must_exist.is_some() => return Err(only_one("FXX or FNX")),
                 (name @ ("FXX" | "FNX"), _) if sets => options.must_exist = Some(name == "FXX"),
+                (name @ ("XX" | "NX"), _) if sets => {
+                    if *options.key_must_exist.get_or_insert(name == "XX") != (name == "XX") {
+                        return Err(CommandError::Syntax);
+                    }
+                }
                 (name, None) if name != flag => {
                     return Err(CommandError::other(format!("unknown argument: {}", quote(word, QUOTE_BYTES_MAX))));
                 }
@@ -123,16 +130,19 @@ pub fn hgetex(arguments: &mut Arguments, entry: &mut Entry) -> CommandResult {
         found.try_for_each(|(field, _)| change.apply(hash, field))?;
         Ok(Reply::Array(replies))
     })?;
-    entry.side_event = change.event();
+    entry.events.second = change.event();
     Ok(reply)
 }
 
 pub fn hsetex(arguments: &mut Arguments, entry: &mut Entry) -> CommandResult {
-    let Options { fields, ttl, must_exist } = Options::parse(arguments, entry.now_ms())?;
+    let Options { fields, ttl, must_exist, key_must_exist } = Options::parse(arguments, entry.now_ms())?;
     let (pairs, _) = fields.as_chunks();
     entry.check_elements(fields)?;
     entry.check_additions(Hash, pairs.iter().rev().map(|[field, value]| (&field[..], value.len())))?;
     let reply = entry.update(Hash, |hash| {
+        if key_must_exist == Some(hash.is_empty()) {
+            return Ok(Reply::Integer(0));
+        }
         if let Some(must_exist) = must_exist {
             for [field, _] in pairs {
                 if hash.field(field)?.is_some() != must_exist {
@@ -146,6 +156,6 @@ pub fn hsetex(arguments: &mut Arguments, entry: &mut Entry) -> CommandResult {
         }
         Ok(Reply::Integer(1))
     })?;
-    entry.side_event = ttl.and_then(TtlChange::event);
+    entry.events.second = ttl.and_then(TtlChange::event);
     Ok(reply)
 }

@@ -4,7 +4,8 @@ use kv_core::collection::{Kind, Member};
 use kv_resp::Reply;
 
 use super::entry::{Entry, Primitive, Record, Value};
-use crate::arguments::{Arguments, parse_integer};
+use super::strings::Condition;
+use crate::arguments::{Arguments, Keyword, parse_integer};
 use crate::error::{CommandError, CommandResult};
 
 pub fn type_of(_: &mut Arguments, entry: &mut Entry) -> CommandResult {
@@ -13,15 +14,22 @@ pub fn type_of(_: &mut Arguments, entry: &mut Entry) -> CommandResult {
 
 /// `DELEX`, and each key of `DEL`.
 pub fn delete(arguments: &mut Arguments, entry: &mut Entry) -> CommandResult {
-    let if_equal = match arguments.keyword().as_deref() {
-        None => return entry.apply(Primitive::Delete),
-        Some("IFEQ") => true,
-        Some("IFNE") => false,
-        Some(_) => return Err(CommandError::Syntax),
+    let (option, operand) = match arguments.rest() {
+        [] => return entry.apply(Primitive::Delete),
+        [option, operand] => (Keyword::new(option), operand),
+        _ => return Err(CommandError::Arity(arguments.command())),
     };
-    let expected = arguments.bytes()?;
-    arguments.end()?;
-    let is_deleted = (entry.string()?.as_ref() == Some(expected)) == if_equal && entry.remove()?;
+    let condition = Condition::of_value(&option);
+    let condition = condition.ok_or(CommandError::other("Invalid condition. Use IFEQ, IFNE, IFDEQ, or IFDNE"))?;
+    delete_if(condition, operand, entry)
+}
+
+pub fn delifeq(arguments: &mut Arguments, entry: &mut Entry) -> CommandResult {
+    delete_if(Condition::Equals(true), arguments.bytes()?, entry)
+}
+
+fn delete_if(condition: Condition, operand: &[u8], entry: &mut Entry) -> CommandResult {
+    let is_deleted = condition.holds(operand, entry)? && entry.remove()?;
     Ok(Reply::Integer(is_deleted.into()))
 }
 
@@ -60,6 +68,7 @@ pub fn object_encoding(_: &mut Arguments, entry: &mut Entry) -> CommandResult {
             Kind::List if collection.bytes() <= 8 << 10 => "listpack",
             Kind::List => "quicklist",
             Kind::Stream => "stream",
+            _ => "raw",
         }))
     })
 }

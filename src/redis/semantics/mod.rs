@@ -6,6 +6,7 @@
 
 pub mod bitfields;
 pub mod bits;
+pub mod bloom;
 pub mod dump;
 pub mod elements;
 mod entry;
@@ -17,6 +18,8 @@ pub mod geo;
 pub mod glob;
 pub mod hashes;
 pub mod hyperloglog;
+pub mod increx;
+pub mod json;
 pub mod keys;
 pub mod lists;
 pub mod numbers;

@@ -7,6 +7,7 @@ use kv_resp::Reply;
 
 use super::elements::{bulk, pop_count};
 use super::entry::Entry;
+use super::events::Event;
 use super::scores;
 use crate::arguments::{Arguments, Keyword};
 use crate::error::{CommandError, CommandResult};
@@ -84,6 +85,7 @@ fn add(arguments: &mut Arguments, entry: &mut Entry, defaults: AddOptions) -> Co
     if !options.xx {
         entry.check_additions(SortedSet, pairs.iter().map(|(_, member)| (&member[..], size_of::<f64>())))?;
     }
+    entry.events.replacement = options.incr.then_some(Event::Named("zincr"));
     entry.update(SortedSet, |set| {
         let (mut count, mut last) = (0, None);
         for (given, member) in pairs {

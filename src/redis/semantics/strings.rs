@@ -4,16 +4,41 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use kv_resp::Reply;
+use xxhash_rust::xxh3::xxh3_64;
 
 use super::entry::Entry;
 use super::expiry::{TimeFormat, persist};
 use crate::arguments::Arguments;
 use crate::error::{CommandError, CommandResult};
 
-#[derive(Clone, Copy)]
-enum SetCondition<'a> {
+/// The flag is the outcome that lets the command proceed.
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum Condition {
     Exists(bool),
-    Equals(bool, &'a Bytes),
+    Equals(bool),
+    HasDigest(bool),
+}
+
+impl Condition {
+    pub fn of_value(option: &str) -> Option<Condition> {
+        match option {
+            "IFEQ" | "IFNE" => Some(Condition::Equals(option == "IFEQ")),
+            "IFDEQ" | "IFDNE" => Some(Condition::HasDigest(option == "IFDEQ")),
+            _ => None,
+        }
+    }
+
+    pub fn holds(self, operand: &[u8], entry: &mut Entry) -> CommandResult<bool> {
+        match self {
+            Condition::Exists(wanted) => Ok(entry.exists()? == wanted),
+            Condition::Equals(wanted) => Ok((entry.string()?.as_deref() == Some(operand)) == wanted),
+            Condition::HasDigest(wanted) => match digest_of(entry)? {
+                None => Ok(!wanted),
+                Some(digest) if digest.len() == operand.len() => Ok(operand.eq_ignore_ascii_case(&digest) == wanted),
+                Some(_) => Err(CommandError::other("must be exactly 16 hexadecimal characters")),
+            },
+        }
+    }
 }
 
 /// The expiry options of `SET` and `GETEX`. One kind may be repeated, and then the last time counts.
@@ -41,33 +66,79 @@ pub fn get(_: &mut Arguments, entry: &mut Entry) -> CommandResult {
     Ok(Reply::maybe(entry.string()?))
 }
 
-pub fn set(arguments: &mut Arguments, entry: &mut Entry) -> CommandResult {
-    use SetCondition::{Equals, Exists};
-    let value = arguments.bytes()?;
-    let (mut condition, mut expiry, mut returns_previous) = (None, ExpiryOption::None, false);
-    while let Some(option) = arguments.keyword() {
-        match (&*option, condition) {
-            ("NX", None | Some(Exists(false))) => condition = Some(Exists(false)),
-            ("XX", None | Some(Exists(true))) => condition = Some(Exists(true)),
-            ("IFEQ", None) => condition = Some(Equals(true, arguments.bytes()?)),
-            ("IFNE", None) => condition = Some(Equals(false, arguments.bytes()?)),
-            ("GET", _) => returns_previous = true,
-            (option, _) => expiry.parse(option, "KEEPTTL", arguments)?,
+pub fn digest(_: &mut Arguments, entry: &mut Entry) -> CommandResult {
+    digest_of(entry).map(Reply::maybe)
+}
+
+fn digest_of(entry: &mut Entry) -> CommandResult<Option<Bytes>> {
+    entry.charge(entry.string_len()?);
+    Ok(entry.string()?.map(|value| format!("{:016x}", xxh3_64(&value)).into()))
+}
+
+pub struct SetOptions<'a> {
+    condition: Option<Condition>,
+    operand: &'a [u8],
+    expiry: ExpiryOption<'a>,
+    returns_previous: bool,
+}
+
+impl<'a> SetOptions<'a> {
+    #[inline]
+    fn parse(arguments: &mut Arguments<'a>) -> CommandResult<SetOptions<'a>> {
+        let mut options =
+            SetOptions { condition: None, operand: b"", expiry: ExpiryOption::None, returns_previous: false };
+        while let Some(option) = arguments.keyword() {
+            let mut condition = Condition::of_value(&option);
+            match &*option {
+                _ if condition.is_some() => options.operand = arguments.bytes()?,
+                "NX" | "XX" => condition = Some(Condition::Exists(&*option == "XX")),
+                "GET" => options.returns_previous = true,
+                option => options.expiry.parse(option, "KEEPTTL", arguments)?,
+            }
+            if condition.is_some_and(|new| *options.condition.get_or_insert(new) != new) {
+                return Err(CommandError::Syntax);
+            }
         }
+        Ok(options)
     }
+
+    /// Turns the options of `MSETEX` into those of `SET`, with the same expiry for every key.
+    pub fn for_several_keys(arguments: &mut Arguments<'a>, now_ms: u64) -> CommandResult<Vec<Bytes>> {
+        let options = SetOptions::parse(arguments)?;
+        let mut words = match (options.condition, options.returns_previous) {
+            (None, false) => vec![],
+            (Some(Condition::Exists(wanted)), false) => vec![if wanted { "XX" } else { "NX" }.into()],
+            _ => return Err(CommandError::Syntax),
+        };
+        match options.expiry {
+            ExpiryOption::None => {}
+            ExpiryOption::Flag => words.push("KEEPTTL".into()),
+            ExpiryOption::Time(format, time) => {
+                words.extend(["PXAT".into(), format.parse(time, now_ms, arguments.command())?.to_string().into()]);
+            }
+        }
+        Ok(words)
+    }
+}
+
+/// `kv.setcheck` replies as `SET` would.
+pub fn check_set(arguments: &mut Arguments, entry: &mut Entry) -> CommandResult {
+    set(arguments, &mut entry.clone())
+}
+
+pub fn set(arguments: &mut Arguments, entry: &mut Entry) -> CommandResult {
+    let value = arguments.bytes()?;
+    let SetOptions { condition, operand, expiry, returns_previous } = SetOptions::parse(arguments)?;
     let expires_ms = match expiry {
         ExpiryOption::None => None,
         ExpiryOption::Flag => entry.record()?.and_then(|record| record.expires_ms),
         ExpiryOption::Time(format, time) => Some(format.parse(time, entry.now_ms(), arguments.command())?),
     };
-    let is_allowed = match condition {
-        None => true,
-        Some(Exists(wanted)) => entry.exists()? == wanted,
-        Some(Equals(wanted, expected)) => (entry.string()?.as_ref() == Some(expected)) == wanted,
-    };
+    let is_allowed = condition.map_or(Ok(true), |condition| condition.holds(operand, entry))?;
     let previous = returns_previous.then(|| get(arguments, entry)).transpose()?;
     if is_allowed {
         entry.set(value.clone(), expires_ms)?;
+        entry.events.changes_ttl = matches!(expiry, ExpiryOption::Time(..));
     }
     Ok(previous.unwrap_or(if is_allowed { Reply::OK } else { Reply::Null }))
 }
@@ -83,6 +154,7 @@ pub fn setnx(arguments: &mut Arguments, entry: &mut Entry) -> CommandResult {
 pub fn setex(arguments: &mut Arguments, entry: &mut Entry, format: TimeFormat) -> CommandResult {
     let expires_ms = format.parse(arguments.bytes()?, entry.now_ms(), arguments.command())?;
     entry.set(arguments.bytes()?.clone(), Some(expires_ms))?;
+    entry.events.changes_ttl = true;
     Ok(Reply::OK)
 }
 

@@ -3,18 +3,20 @@
 use kv_core::collection::End::{Back, Front};
 use kv_core::collection::Kind::{Hash, List, Set, SortedSet};
 
-use super::command::Access::{Read, Update};
+use super::command::Class::{Read, Update};
 use super::command::Flag::{Blocks, Merges, Moves, ReturnsValue, Stores};
+use super::command::Growth::{Adds, AddsNothing};
 use super::command::Handler::Key;
 use super::command::{Command, Flag, Handler, key, multi};
 use crate::commands::multi::algebra::Operation::{Difference, Intersection, Union};
 use crate::commands::multi::algebra::Output::{Count, Reply, Store};
 use crate::commands::multi::{algebra, moves, pops};
+use crate::semantics::events::Event;
 use crate::semantics::expiry::{EX, EXAT, PX, PXAT};
 use crate::semantics::ranges::By;
 use crate::semantics::{
-    elements, field_expiry, field_updates, geo, hashes, hyperloglog, lists, ranges, sets, sorted_sets, streams,
-    transfer,
+    elements, field_expiry, field_updates, geo, hashes, hyperloglog, json, lists, ranges, sets, sorted_sets, streams,
+    strings, transfer,
 };
 
 const POP: Handler = multi!(pops::pop);
@@ -28,12 +30,15 @@ const MOVE_NOTE: &str = "Never loses the element; after a failure it may be in b
 const POP_NOTE: &str = "Tries the keys one after another.";
 
 pub const HASHES: &[Command] = &[
-    Command::new("hset", -4, Update, "key field value [field value ...]", Key(hashes::hset)).flags(&[Merges]),
-    Command::new("hmset", -4, Update, "key field value [field value ...]", Key(hashes::hmset)).flags(&[Merges]),
-    Command::new("hsetnx", 4, Update, "key field value", Key(hashes::hsetnx)),
-    Command::new("hincrby", 4, Update, "key field increment", Key(hashes::hincrby)).flags(&[Merges]),
-    Command::new("hincrbyfloat", 4, Update, "key field increment", Key(hashes::hincrbyfloat)),
-    Command::new("hdel", -3, Update, "key field [field ...]", key!(elements::remove, Hash)).flags(&[Merges]),
+    Command::new("hset", -4, Update(Adds), "key field value [field value ...]", Key(hashes::hset)).flags(&[Merges]),
+    Command::new("hmset", -4, Update(Adds), "key field value [field value ...]", Key(hashes::hmset))
+        .flags(&[Merges])
+        .event(Event::Named("hset")),
+    Command::new("hsetnx", 4, Update(Adds), "key field value", Key(hashes::hsetnx)).event(Event::Named("hset")),
+    Command::new("hincrby", 4, Update(Adds), "key field increment", Key(hashes::hincrby)).flags(&[Merges]),
+    Command::new("hincrbyfloat", 4, Update(Adds), "key field increment", Key(hashes::hincrbyfloat)),
+    Command::new("hdel", -3, Update(AddsNothing), "key field [field ...]", key!(elements::remove, Hash))
+        .flags(&[Merges]),
     Command::new("hget", 3, Read, "key field", Key(hashes::hget)),
     Command::new("hmget", -3, Read, "key field [field ...]", Key(hashes::hmget)),
     Command::new("hexists", 3, Read, "key field", key!(elements::contains, Hash)),
@@ -47,65 +52,73 @@ pub const HASHES: &[Command] = &[
     Command::new(
         "hexpire",
         -6,
-        Update,
+        Update(Adds),
         "key seconds [NX | XX | GT | LT] FIELDS count field [field ...]",
         key!(field_expiry::expire, EX),
     ),
     Command::new(
         "hpexpire",
         -6,
-        Update,
+        Update(Adds),
         "key ms [NX | XX | GT | LT] FIELDS count field [field ...]",
         key!(field_expiry::expire, PX),
-    ),
+    )
+    .event(Event::Named("hexpire")),
     Command::new(
         "hexpireat",
         -6,
-        Update,
+        Update(Adds),
         "key time [NX | XX | GT | LT] FIELDS count field [field ...]",
         key!(field_expiry::expire, EXAT),
-    ),
+    )
+    .event(Event::Named("hexpire")),
     Command::new(
         "hpexpireat",
         -6,
-        Update,
+        Update(Adds),
         "key time [NX | XX | GT | LT] FIELDS count field [field ...]",
         key!(field_expiry::expire, PXAT),
-    ),
+    )
+    .event(Event::Named("hexpire")),
     Command::new("httl", -5, Read, FIELDS_USAGE, key!(field_expiry::ttl, EX)),
     Command::new("hpttl", -5, Read, FIELDS_USAGE, key!(field_expiry::ttl, PX)),
     Command::new("hexpiretime", -5, Read, FIELDS_USAGE, key!(field_expiry::ttl, EXAT)),
     Command::new("hpexpiretime", -5, Read, FIELDS_USAGE, key!(field_expiry::ttl, PXAT)),
-    Command::new("hpersist", -5, Update, FIELDS_USAGE, Key(field_expiry::persist)),
-    Command::new("hgetdel", -5, Update, FIELDS_USAGE, Key(field_updates::hgetdel)).flags(&[ReturnsValue]),
+    Command::new("hpersist", -5, Update(AddsNothing), FIELDS_USAGE, Key(field_expiry::persist)),
+    Command::new("hgetdel", -5, Update(AddsNothing), FIELDS_USAGE, Key(field_updates::hgetdel))
+        .flags(&[ReturnsValue])
+        .event(Event::Named("hdel")),
     Command::new(
         "hgetex",
         -5,
-        Update,
+        Update(AddsNothing),
         "key [EX s | PX ms | EXAT s | PXAT ms | PERSIST] FIELDS count field [field ...]",
         Key(field_updates::hgetex),
     )
-    .flags(&[ReturnsValue]),
+    .flags(&[ReturnsValue])
+    .event(Event::None),
     Command::new(
         "hsetex",
         -6,
-        Update,
-        "key [FNX | FXX] [EX s | PX ms | EXAT s | PXAT ms | KEEPTTL] FIELDS count field value [field value ...]",
+        Update(Adds),
+        "key [NX | XX] [FNX | FXX] [EX | PX | EXAT | PXAT time | KEEPTTL] FIELDS count field value [field value ...]",
         Key(field_updates::hsetex),
-    ),
+    )
+    .event(Event::Named("hset")),
 ];
 
 pub const SETS: &[Command] = &[
-    Command::new("sadd", -3, Update, "key member [member ...]", Key(sets::sadd)).flags(&[Merges]),
-    Command::new("srem", -3, Update, "key member [member ...]", key!(elements::remove, Set)).flags(&[Merges]),
-    Command::new("spop", -2, Update, "key [count]", Key(sets::spop)).flags(&[ReturnsValue]),
+    Command::new("sadd", -3, Update(Adds), "key member [member ...]", Key(sets::sadd)).flags(&[Merges]),
+    Command::new("srem", -3, Update(AddsNothing), "key member [member ...]", key!(elements::remove, Set))
+        .flags(&[Merges]),
+    Command::new("spop", -2, Update(AddsNothing), "key [count]", Key(sets::spop)).flags(&[ReturnsValue]),
     Command::new("sismember", 3, Read, "key member", key!(elements::contains, Set)),
     Command::new("smismember", -3, Read, "key member [member ...]", Key(sets::smismember)),
     Command::new("scard", 2, Read, "key", Key(|_, entry| elements::len(entry, Set))),
     Command::new("smembers", 2, Read, "key", Key(sets::smembers)),
     Command::new("srandmember", -2, Read, "key [count]", key!(elements::random, Set)),
     Command::new("sscan", -3, Read, SCAN_USAGE, key!(elements::scan, Set)),
-    Command::new("smove", 4, Update, "source destination member", multi!(moves::smove))
+    Command::new("smove", 4, Update(AddsNothing), "source destination member", multi!(moves::smove))
         .keys(1, 2, 1)
         .flags(&[Moves])
         .note(MOVE_NOTE),
@@ -122,19 +135,27 @@ pub const SORTED_SETS: &[Command] = &[
     Command::new(
         "zadd",
         -4,
-        Update,
+        Update(Adds),
         "key [NX | XX] [GT | LT] [CH] [INCR] score member [score member ...]",
         Key(sorted_sets::zadd),
     )
-    .flags(&[Flag::MergesUnconditionally])
+    .merges_unless(sorted_sets::is_conditional)
     .note("The score -0 is stored as 0."),
-    Command::new("zincrby", 4, Update, "key increment member", Key(sorted_sets::zincrby)).flags(&[Merges]),
-    Command::new("zrem", -3, Update, "key member [member ...]", key!(elements::remove, SortedSet)).flags(&[Merges]),
-    Command::new("zremrangebyrank", 4, Update, "key start stop", key!(ranges::remove, By::Rank)).flags(&[Merges]),
-    Command::new("zremrangebyscore", 4, Update, "key min max", key!(ranges::remove, By::Score)).flags(&[Merges]),
-    Command::new("zremrangebylex", 4, Update, "key min max", key!(ranges::remove, By::Lex)).flags(&[Merges]),
-    Command::new("zpopmin", -2, Update, "key [count]", key!(sorted_sets::pop, Front)).flags(&[ReturnsValue]),
-    Command::new("zpopmax", -2, Update, "key [count]", key!(sorted_sets::pop, Back)).flags(&[ReturnsValue]),
+    Command::new("zincrby", 4, Update(Adds), "key increment member", Key(sorted_sets::zincrby))
+        .flags(&[Merges])
+        .event(Event::Named("zincr")),
+    Command::new("zrem", -3, Update(AddsNothing), "key member [member ...]", key!(elements::remove, SortedSet))
+        .flags(&[Merges]),
+    Command::new("zremrangebyrank", 4, Update(AddsNothing), "key start stop", key!(ranges::remove, By::Rank))
+        .flags(&[Merges]),
+    Command::new("zremrangebyscore", 4, Update(AddsNothing), "key min max", key!(ranges::remove, By::Score))
+        .flags(&[Merges]),
+    Command::new("zremrangebylex", 4, Update(AddsNothing), "key min max", key!(ranges::remove, By::Lex))
+        .flags(&[Merges]),
+    Command::new("zpopmin", -2, Update(AddsNothing), "key [count]", key!(sorted_sets::pop, Front))
+        .flags(&[ReturnsValue]),
+    Command::new("zpopmax", -2, Update(AddsNothing), "key [count]", key!(sorted_sets::pop, Back))
+        .flags(&[ReturnsValue]),
     Command::new("zscore", 3, Read, "key member", Key(sorted_sets::zscore)),
     Command::new("zmscore", -3, Read, "key member [member ...]", Key(sorted_sets::zmscore)),
     Command::new("zrank", -3, Read, "key member [WITHSCORE]", key!(sorted_sets::rank, Front)),
@@ -161,7 +182,13 @@ pub const SORTED_SETS: &[Command] = &[
     range("zrangebylex", "key min max [LIMIT offset count]", key!(ranges::range, Some((By::Lex, Front)))),
     range("zrevrangebylex", "key max min [LIMIT offset count]", key!(ranges::range, Some((By::Lex, Back)))),
     Command::new("zrandmember", -2, Read, "key [count [WITHSCORES]]", key!(elements::random, SortedSet)),
-    Command::new("zscan", -3, Read, SCAN_USAGE, key!(elements::scan, SortedSet)),
+    Command::new(
+        "zscan",
+        -3,
+        Read,
+        "key cursor [MATCH pattern] [COUNT count] [NOSCORES]",
+        key!(elements::scan, SortedSet),
+    ),
     counted_reply("zunion", WEIGHTED_REPLY_USAGE, multi!(algebra::sorted_sets, Union, Reply)),
     counted_reply("zinter", WEIGHTED_REPLY_USAGE, multi!(algebra::sorted_sets, Intersection, Reply)),
     counted_reply("zdiff", "numkeys key [key ...] [WITHSCORES]", multi!(algebra::sorted_sets, Difference, Reply)),
@@ -176,38 +203,41 @@ pub const SORTED_SETS: &[Command] = &[
     Command::new(
         "zrangestore",
         -5,
-        Update,
+        Update(Adds),
         "destination source start stop [BYSCORE | BYLEX] [REV] [LIMIT offset count]",
         multi!(algebra::zrangestore),
     )
     .keys(1, 2, 1)
     .flags(&[Stores])
     .note(STORE_NOTE),
-    Command::new("zmpop", -4, Update, "numkeys key [key ...] MIN | MAX [COUNT count]", POP)
+    Command::new("zmpop", -4, Update(AddsNothing), "numkeys key [key ...] MIN | MAX [COUNT count]", POP)
         .flags(&[Flag::KeyCountAt(1), ReturnsValue])
         .note(POP_NOTE),
-    Command::new("bzmpop", -5, Update, "timeout numkeys key [key ...] MIN | MAX [COUNT count]", POP)
-        .flags(&[Flag::KeyCountAt(2), ReturnsValue, Blocks])
+    Command::new("bzmpop", -5, Update(AddsNothing), "timeout numkeys key [key ...] MIN | MAX [COUNT count]", POP)
+        .flags(&[Flag::KeyCountAt(2), ReturnsValue, Blocks(SortedSet)])
         .note(POP_NOTE),
-    blocking_pop("bzpopmin"),
-    blocking_pop("bzpopmax"),
+    blocking_pop("bzpopmin", &[ReturnsValue, Blocks(SortedSet)]),
+    blocking_pop("bzpopmax", &[ReturnsValue, Blocks(SortedSet)]),
 ];
 
 const WEIGHTED_REPLY_USAGE: &str =
-    "numkeys key [key ...] [WEIGHTS weight ...] [AGGREGATE SUM | MIN | MAX] [WITHSCORES]";
-const WEIGHTED_STORE_USAGE: &str = "destination numkeys key [key ...] [WEIGHTS weight ...] [AGGREGATE SUM | MIN | MAX]";
+    "numkeys key [key ...] [WEIGHTS weight ...] [AGGREGATE SUM | MIN | MAX | COUNT] [WITHSCORES]";
+const WEIGHTED_STORE_USAGE: &str =
+    "destination numkeys key [key ...] [WEIGHTS weight ...] [AGGREGATE SUM | MIN | MAX | COUNT]";
 
 pub const LISTS: &[Command] = &[
-    Command::new("lpush", -3, Update, "key element [element ...]", key!(lists::push, Front)),
-    Command::new("rpush", -3, Update, "key element [element ...]", key!(lists::push, Back)),
-    Command::new("lpushx", -3, Update, "key element [element ...]", key!(lists::push_if_exists, Front)),
-    Command::new("rpushx", -3, Update, "key element [element ...]", key!(lists::push_if_exists, Back)),
-    Command::new("lpop", -2, Update, "key [count]", key!(lists::pop, Front)).flags(&[ReturnsValue]),
-    Command::new("rpop", -2, Update, "key [count]", key!(lists::pop, Back)).flags(&[ReturnsValue]),
-    Command::new("linsert", 5, Update, "key BEFORE | AFTER pivot element", Key(lists::linsert)),
-    Command::new("lset", 4, Update, "key index element", Key(lists::lset)),
-    Command::new("lrem", 4, Update, "key count element", Key(lists::lrem)),
-    Command::new("ltrim", 4, Update, "key start stop", Key(lists::ltrim)),
+    Command::new("lpush", -3, Update(Adds), "key element [element ...]", key!(lists::push, Front)),
+    Command::new("rpush", -3, Update(Adds), "key element [element ...]", key!(lists::push, Back)),
+    Command::new("lpushx", -3, Update(Adds), "key element [element ...]", key!(lists::push_if_exists, Front))
+        .event(Event::Named("lpush")),
+    Command::new("rpushx", -3, Update(Adds), "key element [element ...]", key!(lists::push_if_exists, Back))
+        .event(Event::Named("rpush")),
+    Command::new("lpop", -2, Update(AddsNothing), "key [count]", key!(lists::pop, Front)).flags(&[ReturnsValue]),
+    Command::new("rpop", -2, Update(AddsNothing), "key [count]", key!(lists::pop, Back)).flags(&[ReturnsValue]),
+    Command::new("linsert", 5, Update(Adds), "key BEFORE | AFTER pivot element", Key(lists::linsert)),
+    Command::new("lset", 4, Update(Adds), "key index element", Key(lists::lset)),
+    Command::new("lrem", 4, Update(AddsNothing), "key count element", Key(lists::lrem)),
+    Command::new("ltrim", 4, Update(AddsNothing), "key start stop", Key(lists::ltrim)),
     Command::new("llen", 2, Read, "key", Key(|_, entry| elements::len(entry, List))),
     Command::new("lindex", 3, Read, "key index", Key(lists::lindex)),
     Command::new("lrange", 4, Read, "key start stop", Key(lists::lrange)),
@@ -217,17 +247,17 @@ pub const LISTS: &[Command] = &[
     list_move("blmove", 6, "source destination LEFT | RIGHT LEFT | RIGHT timeout").flags(&[
         Moves,
         ReturnsValue,
-        Blocks,
+        Blocks(List),
     ]),
-    list_move("brpoplpush", 4, "source destination timeout").flags(&[Moves, ReturnsValue, Blocks]),
-    Command::new("lmpop", -4, Update, "numkeys key [key ...] LEFT | RIGHT [COUNT count]", POP)
+    list_move("brpoplpush", 4, "source destination timeout").flags(&[Moves, ReturnsValue, Blocks(List)]),
+    Command::new("lmpop", -4, Update(AddsNothing), "numkeys key [key ...] LEFT | RIGHT [COUNT count]", POP)
         .flags(&[Flag::KeyCountAt(1), ReturnsValue])
         .note(POP_NOTE),
-    Command::new("blmpop", -5, Update, "timeout numkeys key [key ...] LEFT | RIGHT [COUNT count]", POP)
-        .flags(&[Flag::KeyCountAt(2), ReturnsValue, Blocks])
+    Command::new("blmpop", -5, Update(AddsNothing), "timeout numkeys key [key ...] LEFT | RIGHT [COUNT count]", POP)
+        .flags(&[Flag::KeyCountAt(2), ReturnsValue, Blocks(List)])
         .note(POP_NOTE),
-    blocking_pop("blpop"),
-    blocking_pop("brpop"),
+    blocking_pop("blpop", &[ReturnsValue, Blocks(List)]),
+    blocking_pop("brpop", &[ReturnsValue, Blocks(List)]),
 ];
 
 /// Parts of other commands. They are valid only in programs.
@@ -237,18 +267,45 @@ pub const INTERNAL: &[Command] = &[
     // Nodes of release 0.1.4 send these two in place of `ZRANK` and `ZREVRANK`.
     Command::new("kv.zrank", 4, Read, "key member WITHSCORE", key!(sorted_sets::rank, Front)),
     Command::new("kv.zrevrank", 4, Read, "key member WITHSCORE", key!(sorted_sets::rank, Back)),
-    Command::new("kv.restore", -5, Update, "key contents expires-ms REPLACE | NX", Key(transfer::restore)),
-    Command::new("kv.remove", -5, Update, "key HASH | SET context name [name ...]", Key(elements::remove_observed))
-        .flags(&[Merges]),
-    Command::new("kv.rotate", 4, Update, "key LEFT | RIGHT LEFT | RIGHT", Key(transfer::rotate)),
-    Command::new("kv.lreserve", 4, Update, "key id LEFT | RIGHT", Key(transfer::reserve_element)),
-    Command::new("kv.sreserve", 4, Update, "key id member", Key(transfer::reserve_member)),
-    Command::new("kv.settle", 4, Update, "key id RENEW | CONFIRM | CANCEL", Key(transfer::settle)),
+    Command::new("kv.restore", -5, Update(Adds), "key contents expires-ms REPLACE | NX", Key(transfer::restore))
+        .event(Event::OfWhole),
+    Command::new(
+        "kv.remove",
+        -5,
+        Update(AddsNothing),
+        "key HASH | SET context name [name ...]",
+        Key(elements::remove_observed),
+    )
+    .flags(&[Merges]),
+    Command::new("kv.rotate", 4, Update(AddsNothing), "key LEFT | RIGHT LEFT | RIGHT", Key(transfer::rotate)),
+    Command::new("kv.lreserve", 4, Update(AddsNothing), "key id LEFT | RIGHT", Key(transfer::reserve_element)),
+    Command::new("kv.sreserve", 4, Update(AddsNothing), "key id member", Key(transfer::reserve_member)),
+    Command::new("kv.settle", 4, Update(AddsNothing), "key id RENEW | CONFIRM | CANCEL", Key(transfer::settle)),
     Command::new("kv.geodump", -4, Read, "key command argument ...", Key(geo::search::dump)),
-    Command::new("kv.pfmerge", 3, Update, "key sketch", Key(hyperloglog::merge)),
+    Command::new("kv.pfmerge", 3, Update(Adds), "key sketch", Key(hyperloglog::merge)).event(Event::Named("pfadd")),
     Command::new("kv.xread", 4, Read, "key id count", Key(streams::entries::read)),
     Command::new("kv.xcheck", -4, Read, "key group id [consumer]", Key(streams::groups::check_read)),
-    Command::new("kv.xreadgroup", -6, Update, "key group id consumer count [NOACK]", Key(streams::groups::read)),
+    Command::new(
+        "kv.xreadgroup",
+        -6,
+        Update(AddsNothing),
+        "key group id consumer count [NOACK]",
+        Key(streams::groups::read),
+    )
+    .event(Event::None),
+    Command::new(
+        "kv.xreadclaim",
+        -7,
+        Update(AddsNothing),
+        "key ms group id consumer count [NOACK]",
+        Key(streams::groups::read_with_claim),
+    )
+    .event(Event::None),
+    Command::new("kv.setcheck", -3, Read, "key value [option ...]", Key(strings::check_set)),
+    Command::new("kv.jsonget", 3, Read, "key path", Key(json::reads::get_or_null)),
+    Command::new("kv.jsoncheck", -4, Read, "key path value [path value ...]", Key(json::updates::check_each)),
+    Command::new("kv.jsonset", -4, Update(Adds), "key path value [path value ...]", Key(json::updates::set_each))
+        .event(Event::OfWhole),
 ];
 
 const fn set_reply(name: &'static str, handler: Handler) -> Command {
@@ -256,7 +313,7 @@ const fn set_reply(name: &'static str, handler: Handler) -> Command {
 }
 
 const fn set_store(name: &'static str, handler: Handler) -> Command {
-    Command::new(name, -3, Update, "destination key [key ...]", handler)
+    Command::new(name, -3, Update(Adds), "destination key [key ...]", handler)
         .keys(1, -1, 1)
         .flags(&[Stores])
         .note(STORE_NOTE)
@@ -267,7 +324,10 @@ const fn counted_reply(name: &'static str, usage: &'static str, handler: Handler
 }
 
 const fn counted_store(name: &'static str, usage: &'static str, handler: Handler) -> Command {
-    Command::new(name, -4, Update, usage, handler).keys(1, 1, 1).flags(&[Flag::KeyCountAt(2), Stores]).note(STORE_NOTE)
+    Command::new(name, -4, Update(Adds), usage, handler)
+        .keys(1, 1, 1)
+        .flags(&[Flag::KeyCountAt(2), Stores])
+        .note(STORE_NOTE)
 }
 
 const fn range(name: &'static str, usage: &'static str, handler: Handler) -> Command {
@@ -275,12 +335,9 @@ const fn range(name: &'static str, usage: &'static str, handler: Handler) -> Com
 }
 
 const fn list_move(name: &'static str, arity: i64, usage: &'static str) -> Command {
-    Command::new(name, arity, Update, usage, MOVE).keys(1, 2, 1).note(MOVE_NOTE)
+    Command::new(name, arity, Update(Adds), usage, MOVE).keys(1, 2, 1).note(MOVE_NOTE)
 }
 
-const fn blocking_pop(name: &'static str) -> Command {
-    Command::new(name, -3, Update, "key [key ...] timeout", POP)
-        .keys(1, -2, 1)
-        .flags(&[ReturnsValue, Blocks])
-        .note(POP_NOTE)
+const fn blocking_pop(name: &'static str, flags: &'static [Flag]) -> Command {
+    Command::new(name, -3, Update(AddsNothing), "key [key ...] timeout", POP).keys(1, -2, 1).flags(flags).note(POP_NOTE)
 }

@@ -2,18 +2,22 @@
 
 use bytes::Bytes;
 use kv_core::access::Right;
+use kv_core::collection::Kind;
 use kv_wire::peer::TopicKind;
 
 use crate::arguments::Arguments;
 use crate::commands::Task;
-use crate::commands::atomic::AtomicFunction;
+use crate::commands::atomic::{AtomicFunction, KeyUse};
 use crate::commands::multi::MultiFunction;
 use crate::error::CommandResult;
 use crate::semantics::Entry;
+use crate::semantics::events::Event;
 use crate::session::Session;
 
 /// Gets the arguments that follow the key.
 pub type KeyFunction = fn(&mut Arguments, &mut Entry) -> CommandResult;
+/// Gets the arguments that follow the key.
+pub type ConditionTest = fn(&[Bytes]) -> bool;
 
 pub struct Command {
     /// In lower case. A subcommand is `container|name`, as in Redis.
@@ -21,6 +25,13 @@ pub struct Command {
     /// The number of words, including the name. A negative number is a minimum.
     pub arity: i64,
     pub access: Access,
+    /// Whether a bucket that has reached its `max_bytes` refuses the command.
+    pub adds_data: bool,
+    pub event: Event,
+    /// Set if the command [merges](Flag::Merges) unless it has a condition.
+    pub is_conditional: Option<ConditionTest>,
+    /// Set if it lists, counts or deletes all keys of the selected database.
+    pub gather: Option<Gather>,
     pub handler: Handler,
     /// Takes the place of a [`Handler::Task`] in a transactional bucket.
     pub atomic: Option<AtomicFunction>,
@@ -48,12 +59,14 @@ pub enum Flag {
     SingleKeyForm(&'static str),
     /// The word at this position is the number of keys that follow it.
     KeyCountAt(usize),
+    /// A value follows each of those keys.
+    CountsPairs,
     /// Only writes the first key and only reads the others.
     Stores,
     /// Updates the first key and only writes the second.
     Moves,
     /// Waits while its reply is null, except in a transaction or a script.
-    Blocks,
+    Blocks(Kind),
     /// Its keys follow `STREAMS`, and it blocks if it has the option `BLOCK`.
     ReadsStreams,
     /// An option may name a destination. Without one, the call runs as the command with the suffix `_ro`.
@@ -66,8 +79,48 @@ pub enum Flag {
     Waits,
     /// An update that promises no exclusivity, so it needs no majority in a bucket with `collections = merge`.
     Merges,
-    /// Likewise, unless the arguments after the key have a condition.
-    MergesUnconditionally,
+    /// LRU eviction does not count it as a use of its keys.
+    Inspects,
+    /// LRU eviction counts it even after `CLIENT NO-TOUCH`.
+    Touches,
+    /// Changes a stream without giving its blocked readers anything.
+    Consumes,
+    WritesOtherDatabases,
+    /// Has no effect, and the client's node answers it for a script. Subcommands inherit this.
+    DescribesServer,
+    /// Clients choose a node by it, so it fails at once while the node starts. Subcommands inherit this.
+    FindsNodes,
+}
+
+/// An [`Access`] as a row states it. A command that writes must say whether it adds data.
+#[derive(Clone, Copy)]
+pub(super) enum Class {
+    Open,
+    Login,
+    Cluster(Right),
+    Read,
+    Write(Growth),
+    Update(Growth),
+}
+
+/// Follows the flag `denyoom` of Redis. The commands within a script or transaction are checked by themselves.
+#[derive(Clone, Copy)]
+pub(super) enum Growth {
+    Adds,
+    AddsNothing,
+}
+
+/// How the replies of the shards combine.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Gather {
+    /// All are the same.
+    Status,
+    Count,
+    Listing,
+    /// One of them, at random.
+    Sample,
+    /// The client's node lists the keys. With one shard the leader does, because it remembers the cursors.
+    Cursor,
 }
 
 /// The permissions and the quorum that a command needs.
@@ -137,6 +190,7 @@ pub enum Scripting {
     Function,
     Load,
     Exists,
+    Show,
     Flush,
     Kill,
 }
@@ -161,7 +215,7 @@ impl Command {
     pub(super) const fn new(
         name: &'static str,
         arity: i64,
-        access: Access,
+        class: Class,
         usage: &'static str,
         handler: Handler,
     ) -> Command {
@@ -170,7 +224,29 @@ impl Command {
             Handler::PerKey(..) => [1, -1, 1],
             _ => [0, 0, 0],
         };
-        Command { name, arity, access, handler, atomic: None, key_positions, flags: &[], usage, note: "" }
+        let access = match class {
+            Class::Open => Access::Open,
+            Class::Login => Access::Login,
+            Class::Cluster(right) => Access::Cluster(right),
+            Class::Read => Access::Read,
+            Class::Write(_) => Access::Write,
+            Class::Update(_) => Access::Update,
+        };
+        Command {
+            name,
+            arity,
+            access,
+            adds_data: matches!(class, Class::Write(Growth::Adds) | Class::Update(Growth::Adds)),
+            event: Event::Named(name),
+            is_conditional: None,
+            gather: None,
+            handler,
+            atomic: None,
+            key_positions,
+            flags: &[],
+            usage,
+            note: "",
+        }
     }
 
     pub(super) const fn keys(self, first: i64, last: i64, step: i64) -> Command {
@@ -185,6 +261,19 @@ impl Command {
         Command { atomic: Some(function), ..self }
     }
 
+    pub(super) const fn all_keys(self, function: AtomicFunction, gather: Gather) -> Command {
+        Command { gather: Some(gather), ..self.atomic(function) }
+    }
+
+    /// Replaces the command's name as its keyspace notification.
+    pub(super) const fn event(self, event: Event) -> Command {
+        Command { event, ..self }
+    }
+
+    pub(super) const fn merges_unless(self, is_conditional: ConditionTest) -> Command {
+        Command { is_conditional: Some(is_conditional), ..self }
+    }
+
     pub(super) const fn note(self, note: &'static str) -> Command {
         Command { note, ..self }
     }
@@ -193,9 +282,24 @@ impl Command {
         self.flags.contains(&flag)
     }
 
-    /// Whether it lists, counts or deletes all keys of the selected database.
+    #[inline]
+    pub fn key_use(&self) -> KeyUse {
+        let of_flag = |flag: &Flag| match flag {
+            Flag::Inspects => Some(KeyUse::Inspects),
+            Flag::Touches => Some(KeyUse::Touches),
+            Flag::Consumes => Some(KeyUse::Consumes),
+            _ => None,
+        };
+        self.flags.iter().find_map(of_flag).unwrap_or(KeyUse::Usual)
+    }
+
+    /// The type that a blocking pop or move waits for.
+    pub fn awaited_kind(&self) -> Option<Kind> {
+        self.flags.iter().find_map(|flag| if let Flag::Blocks(kind) = flag { Some(*kind) } else { None })
+    }
+
     pub fn uses_all_keys(&self) -> bool {
-        self.atomic.is_some() && self.key_positions[0] == 0
+        self.gather.is_some()
     }
 
     pub(super) fn accepts(&self, words: usize) -> bool {

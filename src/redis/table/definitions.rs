@@ -1,20 +1,24 @@
 //! Every command: name, arity, access class, usage and handler.
 
 use kv_core::access::Right;
+use kv_resp::Reply;
 
 use super::collections::{HASHES, LISTS, READS_NOTE, SETS, SORTED_SETS, STORE_NOTE};
-use super::command::Access::{Cluster, Login, Open, Read, Update, Write};
+use super::command::Class::{Cluster, Login, Open, Read, Update, Write};
+use super::command::Growth::{Adds, AddsNothing};
 use super::command::Handler::{self, Container, Key, PerKey, Session, Stateless, Task};
-use super::command::{Command, Control, Flag, Introspection, Join, Scripting, multi};
+use super::command::{Command, Control, Flag, Gather, Introspection, Join, Scripting, multi};
 use super::streams::subcommand;
 use crate::commands::cross_key::{self, Existing};
+use crate::commands::multi::per_key::msetex;
 use crate::commands::multi::sort::sort;
 use crate::commands::multi::strings::{bitop, pfcount, pfmerge};
 use crate::commands::{
     atomic, clients, config, connection, functions, keyspace, lcs, server, siblings, slowlog, tracking, wait,
 };
+use crate::semantics::events::Event;
 use crate::semantics::expiry::{self, EX, EXAT, PX, PXAT, expire, ttl};
-use crate::semantics::{bitfields, bits, dump, hyperloglog, keys, numbers, strings};
+use crate::semantics::{bitfields, bits, dump, hyperloglog, increx, keys, numbers, strings};
 
 pub static GROUPS: &[(&str, &[Command])] = &[
     ("string", STRINGS),
@@ -27,6 +31,8 @@ pub static GROUPS: &[(&str, &[Command])] = &[
     ("list", LISTS),
     ("stream", super::streams::COMMANDS),
     ("geo", super::geo::COMMANDS),
+    ("json", super::modules::JSON),
+    ("bloom filter", super::modules::BLOOM),
     ("generic", GENERIC),
     ("several keys", SEVERAL_KEYS),
     ("all keys", ALL_KEYS),
@@ -49,59 +55,102 @@ const STRINGS: &[Command] = &[
     Command::new(
         "set",
         -3,
-        Write,
-        "key value [NX | XX | IFEQ value | IFNE value] [GET] [EX s | PX ms | EXAT s | PXAT ms | KEEPTTL]",
+        Write(Adds),
+        "key value [NX | XX | IFEQ v | IFNE v | IFDEQ d | IFDNE d] [GET] [EX | PX | EXAT | PXAT time | KEEPTTL]",
         Key(strings::set),
     )
-    .note("An update with `NX`, `XX`, `IFEQ`, `IFNE`, `GET` or `KEEPTTL`."),
-    Command::new("setnx", 3, Update, "key value", Key(strings::setnx)),
-    Command::new("setex", 4, Write, "key seconds value", Key(|args, entry| strings::setex(args, entry, EX))),
-    Command::new("psetex", 4, Write, "key milliseconds value", Key(|args, entry| strings::setex(args, entry, PX))),
-    Command::new("getset", 3, Update, "key value", Key(strings::getset)).flags(&[Flag::ReturnsValue]),
-    Command::new("getdel", 2, Update, "key", Key(strings::getdel)).flags(&[Flag::ReturnsValue]),
-    Command::new("getex", -2, Update, "key [EX s | PX ms | EXAT s | PXAT ms | PERSIST]", Key(strings::getex))
-        .flags(&[Flag::ReturnsValue, Flag::ReadsWithoutOptions]),
-    Command::new("delex", -2, Update, "key [IFEQ value | IFNE value]", Key(keys::delete))
-        .flags(&[Flag::MergesUnconditionally])
-        .note("Releases a lock without a script."),
-    Command::new("append", 3, Update, "key value", Key(strings::append)),
+    .note("An update with a condition, `GET` or `KEEPTTL`."),
+    Command::new("setnx", 3, Update(Adds), "key value", Key(strings::setnx)).event(Event::Named("set")),
+    Command::new("setex", 4, Write(Adds), "key seconds value", Key(|args, entry| strings::setex(args, entry, EX)))
+        .event(Event::Named("set")),
+    Command::new(
+        "psetex",
+        4,
+        Write(Adds),
+        "key milliseconds value",
+        Key(|args, entry| strings::setex(args, entry, PX)),
+    )
+    .event(Event::Named("set")),
+    Command::new("getset", 3, Update(Adds), "key value", Key(strings::getset))
+        .flags(&[Flag::ReturnsValue])
+        .event(Event::Named("set")),
+    Command::new("getdel", 2, Update(AddsNothing), "key", Key(strings::getdel))
+        .flags(&[Flag::ReturnsValue])
+        .event(Event::None),
+    Command::new(
+        "getex",
+        -2,
+        Update(AddsNothing),
+        "key [EX s | PX ms | EXAT s | PXAT ms | PERSIST]",
+        Key(strings::getex),
+    )
+    .flags(&[Flag::ReturnsValue, Flag::ReadsWithoutOptions])
+    .event(Event::Ttl),
+    Command::new("delex", -2, Update(AddsNothing), "key [IFEQ v | IFNE v | IFDEQ d | IFDNE d]", Key(keys::delete))
+        .merges_unless(|condition| !condition.is_empty())
+        .note("Releases a lock without a script.")
+        .event(Event::None),
+    Command::new("delifeq", 3, Update(AddsNothing), "key value", Key(keys::delifeq)).event(Event::None),
+    Command::new("digest", 2, Read, "key", Key(strings::digest)),
+    Command::new("append", 3, Update(Adds), "key value", Key(strings::append)),
     Command::new("strlen", 2, Read, "key", Key(strings::strlen)),
     Command::new("getrange", 4, Read, "key start end", Key(strings::getrange)),
     Command::new("substr", 4, Read, "key start end", Key(strings::getrange)),
-    Command::new("setrange", 4, Update, "key offset value", Key(strings::setrange)),
+    Command::new("setrange", 4, Update(Adds), "key offset value", Key(strings::setrange)),
 ];
 
 const NUMBERS: &[Command] = &[
-    Command::new("incr", 2, Update, "key", Key(numbers::increment)).flags(&[Flag::Merges]),
-    Command::new("decr", 2, Update, "key", Key(numbers::decrement)).flags(&[Flag::Merges]),
-    Command::new("incrby", 3, Update, "key increment", Key(numbers::increment)).flags(&[Flag::Merges]),
-    Command::new("decrby", 3, Update, "key decrement", Key(numbers::decrement)).flags(&[Flag::Merges]),
-    Command::new("incrbyfloat", 3, Update, "key increment", Key(numbers::increment_float)),
+    Command::new("incr", 2, Update(Adds), "key", Key(numbers::increment))
+        .flags(&[Flag::Merges])
+        .event(Event::Named("incrby")),
+    Command::new("decr", 2, Update(Adds), "key", Key(numbers::decrement))
+        .flags(&[Flag::Merges])
+        .event(Event::Named("incrby")),
+    Command::new("incrby", 3, Update(Adds), "key increment", Key(numbers::increment)).flags(&[Flag::Merges]),
+    Command::new("decrby", 3, Update(Adds), "key decrement", Key(numbers::decrement))
+        .flags(&[Flag::Merges])
+        .event(Event::Named("incrby")),
+    Command::new("incrbyfloat", 3, Update(Adds), "key increment", Key(numbers::increment_float)),
+    Command::new(
+        "increx",
+        -2,
+        Update(Adds),
+        "key [BYINT n | BYFLOAT x] [SATURATE] [LBOUND x] [UBOUND x] [EX | PX | EXAT | PXAT time [ENX] | PERSIST]",
+        Key(increx::increx),
+    )
+    .event(Event::Named("incrby")),
 ];
 
 const BITMAPS: &[Command] = &[
-    Command::new("setbit", 4, Update, "key offset value", Key(bits::setbit)),
+    Command::new("setbit", 4, Update(Adds), "key offset value", Key(bits::setbit)),
     Command::new("getbit", 3, Read, "key offset", Key(bits::getbit)),
     Command::new("bitcount", -2, Read, "key [start end [BYTE | BIT]]", Key(bits::bitcount)),
     Command::new("bitpos", -3, Read, "key bit [start [end [BYTE | BIT]]]", Key(bits::bitpos)),
     Command::new(
         "bitfield",
         -2,
-        Update,
+        Update(Adds),
         "key [GET type offset | SET type offset value | INCRBY type offset n | OVERFLOW mode ...]",
         Key(bitfields::bitfield),
-    ),
+    )
+    .event(Event::Named("setbit")),
     Command::new("bitfield_ro", -2, Read, "key [GET type offset ...]", Key(bitfields::bitfield)),
-    Command::new("bitop", -4, Update, "AND | OR | XOR | NOT destination key [key ...]", multi!(bitop))
-        .keys(2, -1, 1)
-        .flags(&[Flag::Stores])
-        .note(STORE_NOTE),
+    Command::new(
+        "bitop",
+        -4,
+        Update(Adds),
+        "AND | OR | XOR | NOT | DIFF | DIFF1 | ANDOR | ONE destination key [key ...]",
+        multi!(bitop),
+    )
+    .keys(2, -1, 1)
+    .flags(&[Flag::Stores])
+    .note(STORE_NOTE),
 ];
 
 const HYPERLOGLOGS: &[Command] = &[
-    Command::new("pfadd", -2, Update, "key [element ...]", Key(hyperloglog::pfadd)),
+    Command::new("pfadd", -2, Update(Adds), "key [element ...]", Key(hyperloglog::pfadd)),
     Command::new("pfcount", -2, Read, "key [key ...]", multi!(pfcount)).keys(1, -1, 1).note(READS_NOTE),
-    Command::new("pfmerge", -2, Update, "destination [key ...]", multi!(pfmerge))
+    Command::new("pfmerge", -2, Update(Adds), "destination [key ...]", multi!(pfmerge))
         .keys(1, -1, 1)
         .flags(&[Flag::Stores])
         .note("Reads the sources, then merges them into the destination atomically."),
@@ -110,20 +159,50 @@ const HYPERLOGLOGS: &[Command] = &[
 const RESTORE_USAGE: &str = "key ms payload [REPLACE] [ABSTTL] [IDLETIME s | FREQ n]";
 
 const GENERIC: &[Command] = &[
-    Command::new("type", 2, Read, "key", Key(keys::type_of)),
-    Command::new("ttl", 2, Read, "key", Key(|_, entry| ttl(entry, EX))),
-    Command::new("pttl", 2, Read, "key", Key(|_, entry| ttl(entry, PX))),
-    Command::new("expiretime", 2, Read, "key", Key(|_, entry| ttl(entry, EXAT))),
-    Command::new("pexpiretime", 2, Read, "key", Key(|_, entry| ttl(entry, PXAT))),
-    Command::new("expire", -3, Update, "key seconds [NX | XX | GT | LT]", Key(|args, entry| expire(args, entry, EX)))
-        .flags(&[Flag::Merges]),
-    Command::new("pexpire", -3, Update, "key ms [NX | XX | GT | LT]", Key(|args, entry| expire(args, entry, PX)))
-        .flags(&[Flag::Merges]),
-    Command::new("expireat", -3, Update, "key time [NX | XX | GT | LT]", Key(|args, entry| expire(args, entry, EXAT)))
-        .flags(&[Flag::Merges]),
-    Command::new("pexpireat", -3, Update, "key time [NX | XX | GT | LT]", Key(|args, entry| expire(args, entry, PXAT)))
-        .flags(&[Flag::Merges]),
-    Command::new("persist", 2, Update, "key", Key(expiry::persist)).flags(&[Flag::Merges]),
+    Command::new("type", 2, Read, "key", Key(keys::type_of)).flags(&[Flag::Inspects]),
+    Command::new("ttl", 2, Read, "key", Key(|_, entry| ttl(entry, EX))).flags(&[Flag::Inspects]),
+    Command::new("pttl", 2, Read, "key", Key(|_, entry| ttl(entry, PX))).flags(&[Flag::Inspects]),
+    Command::new("expiretime", 2, Read, "key", Key(|_, entry| ttl(entry, EXAT))).flags(&[Flag::Inspects]),
+    Command::new("pexpiretime", 2, Read, "key", Key(|_, entry| ttl(entry, PXAT))).flags(&[Flag::Inspects]),
+    Command::new(
+        "expire",
+        -3,
+        Update(AddsNothing),
+        "key seconds [NX | XX | GT | LT]",
+        Key(|args, entry| expire(args, entry, EX)),
+    )
+    .flags(&[Flag::Merges])
+    .event(Event::Ttl),
+    Command::new(
+        "pexpire",
+        -3,
+        Update(AddsNothing),
+        "key ms [NX | XX | GT | LT]",
+        Key(|args, entry| expire(args, entry, PX)),
+    )
+    .flags(&[Flag::Merges])
+    .event(Event::Ttl),
+    Command::new(
+        "expireat",
+        -3,
+        Update(AddsNothing),
+        "key time [NX | XX | GT | LT]",
+        Key(|args, entry| expire(args, entry, EXAT)),
+    )
+    .flags(&[Flag::Merges])
+    .event(Event::Ttl),
+    Command::new(
+        "pexpireat",
+        -3,
+        Update(AddsNothing),
+        "key time [NX | XX | GT | LT]",
+        Key(|args, entry| expire(args, entry, PXAT)),
+    )
+    .flags(&[Flag::Merges])
+    .event(Event::Ttl),
+    Command::new("persist", 2, Update(AddsNothing), "key", Key(expiry::persist))
+        .flags(&[Flag::Merges])
+        .event(Event::Ttl),
     Command::new(
         "sort_ro",
         -2,
@@ -134,13 +213,16 @@ const GENERIC: &[Command] = &[
     .keys(1, 1, 1)
     .flags(&[Flag::Sorts])
     .note("A pattern needs the read permission for the whole database."),
-    Command::new("sort", -2, Update, "key [option ...] [STORE destination]", multi!(sort))
+    Command::new("sort", -2, Update(Adds), "key [option ...] [STORE destination]", multi!(sort))
         .keys(1, 1, 1)
         .flags(&[Flag::Sorts, Flag::MayStore, Flag::Stores])
-        .note("A read unless it stores."),
+        .note("A read unless it stores.")
+        .event(Event::Named("sortstore")),
     Command::new("dump", 2, Read, "key", Key(dump::dump)),
-    Command::new("restore", -4, Update, RESTORE_USAGE, Key(dump::restore)).note("Ignores `IDLETIME` and `FREQ`."),
-    Command::new("restore-asking", -4, Update, RESTORE_USAGE, Key(dump::restore)),
+    Command::new("restore", -4, Update(Adds), RESTORE_USAGE, Key(dump::restore))
+        .note("Ignores `IDLETIME` and `FREQ`.")
+        .event(Event::Restore),
+    Command::new("restore-asking", -4, Update(Adds), RESTORE_USAGE, Key(dump::restore)).event(Event::Restore),
     Command::new("object", -2, Read, "", Container(OBJECT)).keys(2, 2, 1),
     Command::new("wait", 3, Login, "replicas ms", Task(wait::queued))
         .flags(&[Flag::Waits])
@@ -152,39 +234,68 @@ const GENERIC: &[Command] = &[
 
 const OBJECT: &[Command] = &[
     subcommand("object|encoding", 3, Read, "key", keys::object_encoding)
-        .note("What Redis would use for a new value with these contents."),
-    subcommand("object|refcount", 3, Read, "key", keys::object_usage).note("Always 1."),
-    subcommand("object|idletime", 3, Read, "key", keys::object_usage).note("Always 0: reads are not recorded."),
-    subcommand("object|freq", 3, Read, "key", keys::object_usage).note("An error, as in Redis without LFU eviction."),
+        .note("What Redis would use for a new value with these contents.")
+        .flags(&[Flag::Inspects]),
+    subcommand("object|refcount", 3, Read, "key", keys::object_usage).note("Always 1.").flags(&[Flag::Inspects]),
+    subcommand("object|idletime", 3, Read, "key", keys::object_usage)
+        .note("Always 0: reads are not recorded.")
+        .flags(&[Flag::Inspects]),
+    subcommand("object|freq", 3, Read, "key", keys::object_usage)
+        .note("An error, as in Redis without LFU eviction.")
+        .flags(&[Flag::Inspects]),
 ];
+
+pub const PARTIAL_NOTE: &str = "Replies `UNKNOWN` if it could set only some keys.";
 
 const SEVERAL_KEYS: &[Command] = &[
     Command::new("mget", -2, Read, "key [key ...]", PerKey("get", Join::Array))
         .note("Fails if any key cannot be read."),
-    Command::new("mset", -3, Write, "key value [key value ...]", PerKey("set", Join::Any))
+    Command::new("mset", -3, Write(Adds), "key value [key value ...]", PerKey("set", Join::Any))
         .keys(1, -1, 2)
         .note("If one key fails, others may still be written."),
-    Command::new("msetnx", -3, Update, "key value [key value ...]", Task(cross_key::msetnx))
+    Command::new("msetnx", -3, Update(Adds), "key value [key value ...]", Task(cross_key::msetnx))
         .atomic(atomic::msetnx)
         .flags(&[Flag::SingleKeyForm("setnx")])
         .keys(1, -1, 2)
-        .note("Replies `UNKNOWN` if it could set only some keys."),
-    Command::new("exists", -2, Read, "key [key ...]", PerKey("type", Join::CountExisting)),
-    Command::new("touch", -2, Read, "key [key ...]", PerKey("type", Join::CountExisting)),
-    Command::new("del", -2, Write, "key [key ...]", PerKey("delex", Join::Sum)),
-    Command::new("unlink", -2, Write, "key [key ...]", PerKey("delex", Join::Sum)),
-    Command::new("rename", 3, Write, "key newkey", Task(|args, s| cross_key::rename(args, s, Existing::Replace)))
-        .atomic(|args, database| atomic::rename(args, database, Existing::Replace))
-        .keys(1, 2, 1)
-        .note("Both keys exist for a moment. Writes to the old key wait meanwhile."),
-    Command::new("renamenx", 3, Update, "key newkey", Task(|args, s| cross_key::rename(args, s, Existing::Keep)))
-        .atomic(|args, database| atomic::rename(args, database, Existing::Keep))
-        .keys(1, 2, 1)
-        .note("Like `RENAME`."),
-    Command::new("move", 3, Update, "key database", Task(cross_key::move_key))
+        .note(PARTIAL_NOTE),
+    Command::new(
+        "msetex",
+        -4,
+        Update(Adds),
+        "numkeys key value [key value ...] [NX | XX] [EX s | PX ms | EXAT s | PXAT ms | KEEPTTL]",
+        multi!(msetex),
+    )
+    .flags(&[Flag::KeyCountAt(1), Flag::CountsPairs])
+    .note(PARTIAL_NOTE),
+    Command::new("exists", -2, Read, "key [key ...]", PerKey("type", Join::CountExisting)).flags(&[Flag::Inspects]),
+    Command::new("touch", -2, Read, "key [key ...]", PerKey("type", Join::CountExisting)).flags(&[Flag::Touches]),
+    Command::new("del", -2, Write(AddsNothing), "key [key ...]", PerKey("delex", Join::Sum)),
+    Command::new("unlink", -2, Write(AddsNothing), "key [key ...]", PerKey("delex", Join::Sum)),
+    Command::new(
+        "rename",
+        3,
+        Write(AddsNothing),
+        "key newkey",
+        Task(|args, s| cross_key::rename(args, s, Existing::Replace)),
+    )
+    .atomic(|args, database| atomic::rename(args, database, Existing::Replace))
+    .keys(1, 2, 1)
+    .note("Both keys exist for a moment. Writes to the old key wait meanwhile."),
+    Command::new(
+        "renamenx",
+        3,
+        Update(AddsNothing),
+        "key newkey",
+        Task(|args, s| cross_key::rename(args, s, Existing::Keep)),
+    )
+    .atomic(|args, database| atomic::rename(args, database, Existing::Keep))
+    .keys(1, 2, 1)
+    .note("Like `RENAME`."),
+    Command::new("move", 3, Update(AddsNothing), "key database", Task(cross_key::move_key))
         .keys(1, 1, 1)
-        .note("Both keys exist for a moment, also in transactional buckets."),
-    Command::new("copy", -3, Update, "key newkey [DB database] [REPLACE]", Task(cross_key::copy))
+        .note("Both keys exist for a moment, also in transactional buckets.")
+        .flags(&[Flag::WritesOtherDatabases]),
+    Command::new("copy", -3, Update(Adds), "key newkey [DB database] [REPLACE]", Task(cross_key::copy))
         .atomic(atomic::copy)
         .flags(&[Flag::AuthorizesKeys])
         .keys(1, 2, 1),
@@ -196,25 +307,27 @@ const SEVERAL_KEYS: &[Command] = &[
 
 const ALL_KEYS: &[Command] = &[
     Command::new("scan", -2, Read, "cursor [MATCH pattern] [COUNT count] [TYPE type]", Task(keyspace::scan))
-        .atomic(atomic::scan)
+        .all_keys(atomic::scan, Gather::Cursor)
         .note("Returns each key once, even during failures and rebalancing. Cursors work on every node."),
     Command::new("keys", 2, Read, "pattern", Task(keyspace::keys))
-        .atomic(atomic::keys)
+        .all_keys(atomic::keys, Gather::Listing)
         .note("Slow on a large database; prefer `SCAN`."),
-    Command::new("randomkey", 1, Read, "", Task(keyspace::randomkey)).atomic(atomic::randomkey),
+    Command::new("randomkey", 1, Read, "", Task(keyspace::randomkey)).all_keys(atomic::randomkey, Gather::Sample),
     Command::new("dbsize", 1, Read, "", Task(keyspace::dbsize))
-        .atomic(atomic::dbsize)
+        .all_keys(atomic::dbsize, Gather::Count)
         .note("Asks one primary per partition, so it may lag behind writes."),
-    Command::new("flushdb", -1, Write, "[ASYNC | SYNC]", Task(keyspace::flushdb))
-        .atomic(atomic::flushdb)
+    Command::new("flushdb", -1, Write(AddsNothing), "[ASYNC | SYNC]", Task(keyspace::flushdb))
+        .all_keys(atomic::flushdb, Gather::Status)
         .note("Deletes key by key; concurrent writes may survive."),
-    Command::new("flushall", -1, Write, "[ASYNC | SYNC]", Task(keyspace::flushall))
-        .note("Leaves buckets that are not Redis databases alone."),
+    Command::new("flushall", -1, Write(AddsNothing), "[ASYNC | SYNC]", Task(keyspace::flushall))
+        .note("Leaves buckets that are not Redis databases alone.")
+        .flags(&[Flag::WritesOtherDatabases]),
 ];
 
 const TRANSACTIONS: &[Command] = &[
     Command::new("multi", 1, Login, "", Handler::Control(Control::Multi)),
-    Command::new("exec", 1, Update, "", Handler::Control(Control::Exec)).note("Atomic per key, not across keys."),
+    Command::new("exec", 1, Update(AddsNothing), "", Handler::Control(Control::Exec))
+        .note("Atomic per key, not across keys."),
     Command::new("discard", 1, Login, "", Handler::Control(Control::Discard)),
     Command::new("watch", -2, Read, "key [key ...]", Handler::Control(Control::Watch))
         .keys(1, -1, 1)
@@ -223,13 +336,31 @@ const TRANSACTIONS: &[Command] = &[
 ];
 
 const SCRIPTING: &[Command] = &[
-    Command::new("eval", -3, Update, "script numkeys [key] [arg ...]", Handler::Scripting(Scripting::Eval))
-        .note("At most one key. A failed script changes nothing."),
-    Command::new("evalsha", -3, Update, "sha1 numkeys [key] [arg ...]", Handler::Scripting(Scripting::EvalSha)),
+    Command::new(
+        "eval",
+        -3,
+        Update(AddsNothing),
+        "script numkeys [key] [arg ...]",
+        Handler::Scripting(Scripting::Eval),
+    )
+    .note("At most one key. A failed script changes nothing."),
+    Command::new(
+        "evalsha",
+        -3,
+        Update(AddsNothing),
+        "sha1 numkeys [key] [arg ...]",
+        Handler::Scripting(Scripting::EvalSha),
+    ),
     Command::new("eval_ro", -3, Read, "script numkeys [key] [arg ...]", Handler::Scripting(Scripting::Eval)),
     Command::new("evalsha_ro", -3, Read, "sha1 numkeys [key] [arg ...]", Handler::Scripting(Scripting::EvalSha)),
     Command::new("script", -2, Login, "", Container(SCRIPT)),
-    Command::new("fcall", -3, Update, "function numkeys [key] [arg ...]", Handler::Scripting(Scripting::Function)),
+    Command::new(
+        "fcall",
+        -3,
+        Update(AddsNothing),
+        "function numkeys [key] [arg ...]",
+        Handler::Scripting(Scripting::Function),
+    ),
     Command::new("fcall_ro", -3, Read, "function numkeys [key] [arg ...]", Handler::Scripting(Scripting::Function)),
     Command::new("function", -2, Login, "", Container(FUNCTION)),
 ];
@@ -242,6 +373,15 @@ const FUNCTION: &[Command] = &[
     Command::new("function|flush", -2, Cluster(Right::Admin), "[ASYNC | SYNC]", Task(functions::flush))
         .flags(&[Flag::NotInTransaction]),
     Command::new("function|list", -2, Login, "[LIBRARYNAME pattern] [WITHCODE]", Task(functions::list)),
+    Command::new("function|dump", 2, Login, "", Task(functions::dump)),
+    Command::new(
+        "function|restore",
+        -3,
+        Cluster(Right::Admin),
+        "payload [APPEND | REPLACE | FLUSH]",
+        Task(functions::restore),
+    )
+    .flags(&[Flag::NotInTransaction]),
     Command::new("function|stats", 2, Login, "", Task(functions::stats)).note("Shows no running function."),
     Command::new("function|kill", 2, Login, "", Handler::Scripting(Scripting::Kill)).note("Always `NOTBUSY`."),
 ];
@@ -249,6 +389,7 @@ const FUNCTION: &[Command] = &[
 const SCRIPT: &[Command] = &[
     Command::new("script|load", 3, Login, "script", Handler::Scripting(Scripting::Load)),
     Command::new("script|exists", -3, Login, "sha1 [sha1 ...]", Handler::Scripting(Scripting::Exists)),
+    Command::new("script|show", 3, Cluster(Right::Admin), "sha1", Handler::Scripting(Scripting::Show)),
     Command::new("script|flush", -2, Cluster(Right::Admin), "[ASYNC | SYNC]", Handler::Scripting(Scripting::Flush)),
     Command::new("script|kill", 2, Login, "", Handler::Scripting(Scripting::Kill))
         .note("Always `NOTBUSY`: scripts stop at their limits."),
@@ -296,19 +437,26 @@ const CLIENT: &[Command] = &[
     Command::new("client|trackinginfo", 2, Login, "", Session(tracking::info)),
     Command::new("client|no-evict", 3, Login, "mode", Session(connection::client_no_evict)).note("Ignored."),
     Command::new("client|no-touch", 3, Login, "ON | OFF", Session(connection::client_no_touch)),
+    Command::new("client|capa", -3, Login, "capability [capability ...]", Session(connection::client_capa))
+        .note("Ignored."),
+    Command::new("client|import-source", 3, Login, "ON | OFF", Session(connection::client_import_source))
+        .note("KV has no import mode, so `ON` is an error."),
 ];
 
 const SERVER: &[Command] = &[
-    Command::new("command", -1, Login, "", Container(COMMAND)),
+    Command::new("command", -1, Login, "", Container(COMMAND)).flags(&[Flag::DescribesServer]),
     Command::new("config", -2, Login, "", Container(CONFIG)),
     Command::new("info", -1, Login, "[section ...]", Task(server::info))
-        .note("Describes this node, and counts the cluster's keys."),
+        .note("Describes this node, and counts the cluster's keys.")
+        .flags(&[Flag::DescribesServer]),
     Command::new("shutdown", -1, Cluster(Right::Admin), "[NOSAVE | SAVE] [NOW] [FORCE]", Task(server::shutdown))
         .flags(&[Flag::NotInTransaction])
         .note("Only for `kv-server redis`."),
     Command::new("monitor", 1, Cluster(Right::Watch), "", Session(connection::monitor))
         .note("Shows the commands that this node receives."),
     Command::new("slowlog", -2, Login, "", Container(SLOWLOG)),
+    Command::new("commandlog", -2, Login, "", Container(COMMANDLOG)),
+    Command::new("module", -2, Login, "", Container(MODULE)),
     Command::new("memory", -2, Read, "", Container(MEMORY)).keys(2, 2, 1),
     Command::new("time", 1, Login, "", Stateless(server::time)),
 ];
@@ -323,10 +471,39 @@ const COMMAND: &[Command] = &[
 
 const SLOWLOG: &[Command] = &[
     Command::new("slowlog|get", -2, Cluster(Right::Watch), "[count]", Task(slowlog::get))
-        .note("Shows this node's slow requests of every API."),
-    Command::new("slowlog|len", 2, Cluster(Right::Watch), "", Task(slowlog::len)),
+        .note("Shows this node's slow requests of every API.")
+        .flags(&[Flag::DescribesServer]),
+    Command::new("slowlog|len", 2, Cluster(Right::Watch), "", Task(slowlog::len)).flags(&[Flag::DescribesServer]),
     Command::new("slowlog|reset", 2, Cluster(Right::Admin), "", Task(slowlog::reset)),
 ];
+
+const COMMANDLOG: &[Command] = &[
+    Command::new(
+        "commandlog|get",
+        4,
+        Cluster(Right::Watch),
+        "count type",
+        Task(|args, session| slowlog::by_type(args, session, slowlog::get, Reply::Array(vec![]))),
+    )
+    .note("`SLOW` is the `SLOWLOG`. The other two logs are always empty."),
+    Command::new(
+        "commandlog|len",
+        3,
+        Cluster(Right::Watch),
+        "type",
+        Task(|args, session| slowlog::by_type(args, session, slowlog::len, Reply::Integer(0))),
+    ),
+    Command::new(
+        "commandlog|reset",
+        3,
+        Cluster(Right::Admin),
+        "type",
+        Task(|args, session| slowlog::by_type(args, session, slowlog::reset, Reply::OK)),
+    ),
+];
+
+const MODULE: &[Command] = &[Command::new("module|list", 2, Login, "", Stateless(|_, _| Ok(server::modules())))
+    .note("Names the built-in JSON and Bloom types. KV loads no modules.")];
 
 const CONFIG: &[Command] = &[
     Command::new("config|get", -3, Cluster(Right::Watch), "pattern [pattern ...]", Task(config::get)),
@@ -341,7 +518,8 @@ pub static HELP: Command = Command::new("help", 2, Login, "", Handler::Introspec
 
 const MEMORY: &[Command] = &[Command::new("memory|usage", -3, Read, "key [SAMPLES count]", Key(keys::memory_usage))
     .keys(2, 2, 1)
-    .note("The bytes of the key and its newest value.")];
+    .note("The bytes of the key and its newest value.")
+    .flags(&[Flag::Inspects])];
 
 const KV: &[Command] = &[
     Command::new("kv.get", -2, Read, "key [R n] [PR n] [STRICT]", Task(siblings::get))
@@ -350,16 +528,22 @@ const KV: &[Command] = &[
     Command::new(
         "kv.set",
         -3,
-        Write,
+        Write(Adds),
         "key value [CONTEXT context] [EX s | PX ms] [W n] [PW n] [STRICT]",
         Task(siblings::set),
     )
     .keys(1, 1, 1)
     .note("Replaces the values that the context covers. Replies the new context and the number of siblings."),
-    Command::new("kv.del", -2, Write, "key [CONTEXT context] [W n] [PW n] [STRICT]", Task(siblings::delete))
-        .keys(1, 1, 1)
-        .note("Like `KV.SET`."),
-    Command::new("kv.resolve", -2, Write, "key [value]", Task(siblings::resolve))
+    Command::new(
+        "kv.del",
+        -2,
+        Write(AddsNothing),
+        "key [CONTEXT context] [W n] [PW n] [STRICT]",
+        Task(siblings::delete),
+    )
+    .keys(1, 1, 1)
+    .note("Like `KV.SET`."),
+    Command::new("kv.resolve", -2, Write(Adds), "key [value]", Task(siblings::resolve))
         .keys(1, 1, 1)
         .note("Replaces all siblings with this value, or with the newest."),
     Command::new(

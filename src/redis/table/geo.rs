@@ -1,17 +1,20 @@
 //! The geospatial commands.
 
 use super::collections::STORE_NOTE;
-use super::command::Access::{Read, Update};
-use super::command::Flag::{MayStore, MergesUnconditionally, Stores};
+use super::command::Class::{Read, Update};
+use super::command::Flag::{MayStore, Stores};
+use super::command::Growth::Adds;
 use super::command::Handler::Key;
 use super::command::{Command, multi};
 use crate::commands::multi::algebra::store_search;
+use crate::semantics::events::Event;
 use crate::semantics::geo::search::search;
-use crate::semantics::geo::{geoadd, geodist, geohash, geopos};
+use crate::semantics::geo::{geoadd, geodist, geohash, geopos, is_conditional};
 
 pub const COMMANDS: &[Command] = &[
-    Command::new("geoadd", -5, Update, "key [NX | XX] [CH] longitude latitude member [...]", Key(geoadd))
-        .flags(&[MergesUnconditionally]),
+    Command::new("geoadd", -5, Update(Adds), "key [NX | XX] [CH] longitude latitude member [...]", Key(geoadd))
+        .merges_unless(is_conditional)
+        .event(Event::Named("zadd")),
     Command::new("geopos", -2, Read, "key [member ...]", Key(geopos)),
     Command::new("geohash", -2, Read, "key [member ...]", Key(geohash)),
     Command::new("geodist", -4, Read, "key member member [M | KM | FT | MI]", Key(geodist)),
@@ -19,10 +22,10 @@ pub const COMMANDS: &[Command] = &[
         "geosearch",
         -7,
         Read,
-        "key FROMMEMBER member | FROMLONLAT x y BYRADIUS radius unit | BYBOX width height unit [option ...]",
+        "key FROMMEMBER member | FROMLONLAT x y BYRADIUS r unit | BYBOX w h unit | BYPOLYGON n x y ... [option ...]",
         Key(search),
     ),
-    Command::new("geosearchstore", -8, Update, "destination source option ... [STOREDIST]", multi!(store_search))
+    Command::new("geosearchstore", -8, Update(Adds), "destination source option ... [STOREDIST]", multi!(store_search))
         .keys(1, 2, 1)
         .flags(&[Stores])
         .note(STORE_NOTE),
@@ -33,8 +36,9 @@ pub const COMMANDS: &[Command] = &[
 ];
 
 const fn older_store(name: &'static str, arity: i64, usage: &'static str) -> Command {
-    Command::new(name, arity, Update, usage, multi!(store_search))
+    Command::new(name, arity, Update(Adds), usage, multi!(store_search))
         .keys(1, 1, 1)
         .flags(&[MayStore, Stores])
+        .event(Event::Named("georadiusstore"))
         .note("A read unless it stores.")
 }

@@ -4,10 +4,10 @@
 const HINTS: &[(&str, &str)] = &[
     ("use TYPE, OBJECT or MEMORY USAGE", "debug"),
     ("acknowledged writes are already stored; use kv-cli backup for a copy", "save bgsave bgrewriteaof lastsave"),
-    ("use SLOWLOG, kv-cli top or kv-cli stats", "latency"),
+    ("use SLOWLOG, kv-cli top or kv-cli stats", "latency hotkeys"),
     ("every node accepts and replicates writes", "replicaof slaveof failover"),
     ("use DUMP and RESTORE, or kv-cli export --format rdb", "migrate"),
-    ("use FUNCTION LIST WITHCODE and FUNCTION LOAD", "function|dump function|restore"),
+    ("of the probabilistic types, KV has only Bloom filters and HyperLogLogs", "cf.* cms.* topk.* tdigest.*"),
     ("settings are read only at startup", "config|rewrite"),
     ("manage users with kv-cli user", "acl|setuser acl|getuser acl|deluser acl|list acl|users"),
 ];

@@ -25,7 +25,10 @@ pub fn introspect(subcommand: Option<Introspection>, call: &Call) -> CommandResu
         Introspection::GetKeys => keys_of(names)?,
         Introspection::Help => find(&call.words[0]).map_or(Reply::Null, help),
         Introspection::Count => Reply::count(all().count()),
-        Introspection::List => Reply::Array(all().map(|command| Reply::text(command.name)).collect()),
+        Introspection::List => {
+            let commands = all().chain(all().flat_map(Command::subcommands));
+            Reply::Array(commands.map(|command| Reply::text(command.name)).collect())
+        }
         Introspection::Info if names.is_empty() => Reply::Array(all().map(describe).collect()),
         Introspection::Info => Reply::Array(named.map(|command| command.map_or(Reply::Null, describe)).collect()),
         Introspection::Docs => {
@@ -70,7 +73,8 @@ fn describe(command: &Command) -> Reply {
         Access::Open => &["fast", "no_auth"],
         Access::Login | Access::Cluster(_) => &["fast"],
         Access::Read => &["readonly"],
-        Access::Write | Access::Update => &["write", "denyoom"],
+        Access::Write | Access::Update if command.adds_data => &["write", "denyoom"],
+        Access::Write | Access::Update => &["write"],
     };
     let is_movable = command.handler.runs_script()
         || command.flags.iter().any(|flag| matches!(flag, Flag::KeyCountAt(_) | Flag::ReadsStreams | Flag::MayStore));
@@ -121,7 +125,7 @@ mod tests {
             Access::Read => "read",
             Access::Write => "write",
             Access::Update if command.has(Flag::Merges) => "merge",
-            Access::Update if command.has(Flag::MergesUnconditionally) => "merge; update with a condition",
+            Access::Update if command.is_conditional.is_some() => "merge; update with a condition",
             Access::Update => "update",
         }
     }
@@ -168,10 +172,16 @@ mod tests {
         for command in own {
             extensions += &format!("| `{}` | {} |\n", synopsis(command).replace('|', "\\|"), command.note);
         }
-        let page = include_str!("../../../docs/reference/redis.md");
+        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/redis.md");
+        let mut page = std::fs::read_to_string(path).unwrap();
         for table in [classes, general, non_transactional, extensions] {
-            let is_present = page.split("\n\n").any(|block| block.trim_end() == table.trim_end());
-            assert!(is_present, "docs/reference/redis.md needs this table:\n{table}");
+            let is_same_table = |block: &&str| block.lines().next() == table.lines().next();
+            let written = page.trim_end().split("\n\n").find(is_same_table).unwrap();
+            if written != table.trim_end() {
+                assert!(std::env::var_os("KV_UPDATE_DOCS").is_some(), "redis.md is outdated; set KV_UPDATE_DOCS=1");
+                page = page.replace(written, table.trim_end());
+                std::fs::write(path, &page).unwrap();
+            }
         }
     }
 }

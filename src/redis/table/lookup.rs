@@ -52,6 +52,14 @@ pub fn find_step(name: &[u8]) -> Option<&'static Command> {
     find(name).or_else(|| INTERNAL.iter().find(|command| name.eq_ignore_ascii_case(command.name.as_bytes())))
 }
 
+impl Command {
+    /// Whether the command or its container has the flag.
+    pub fn inherits(&self, flag: Flag) -> bool {
+        let container = self.name.split_once('|').and_then(|(name, _)| find(name.as_bytes()));
+        self.has(flag) || container.is_some_and(|container| container.has(flag))
+    }
+}
+
 /// A command with a valid number of arguments.
 #[derive(Clone)]
 pub struct Call {
@@ -73,7 +81,9 @@ impl Call {
         };
         let end = if last < 0 { self.words.len() as i64 + last } else { last } + 1;
         let fixed = self.words.iter().take(end as usize).skip(first.max(1) as usize).step_by(step.max(1) as usize);
-        self.optional_destination().into_iter().chain(fixed).chain(self.counted_keys().unwrap_or_default())
+        let stride = 1 + usize::from(self.command.has(Flag::CountsPairs));
+        let counted = self.counted_keys(stride).unwrap_or_default().iter().step_by(stride);
+        self.optional_destination().into_iter().chain(fixed).chain(counted)
     }
 
     /// Like [`Call::keys`], but also for a script with several keys.
@@ -109,17 +119,17 @@ impl Call {
     #[inline]
     pub fn blocks(&self) -> bool {
         !self.command.flags.is_empty()
-            && (self.command.has(Flag::Blocks) || self.stream_read().is_some_and(|read| read.blocks))
+            && (self.command.awaited_kind().is_some() || self.stream_read().is_some_and(|read| read.blocks))
     }
 
     /// `None` if the count is invalid. The command then fails before it uses any key.
-    fn counted_keys(&self) -> Option<&[Bytes]> {
+    fn counted_keys(&self, stride: usize) -> Option<&[Bytes]> {
         if let Some(read) = self.stream_read() {
             return Some(read.keys);
         }
         let position = |flag: &Flag| if let Flag::KeyCountAt(position) = flag { Some(*position) } else { None };
         let (count, rest) = self.words[self.command.flags.iter().find_map(position)?..].split_first()?;
-        rest.get(..usize::try_from(parse_integer(count).ok()?).ok()?)
+        rest.get(..usize::try_from(parse_integer(count).ok()?).ok()?.checked_mul(stride)?)
     }
 
     /// For a blocking command: the keys to wait on, and the timeout, which is `None` for forever.
@@ -189,6 +199,7 @@ mod tests {
             assert!(find(name.as_bytes()).is_some_and(|found| std::ptr::eq(found, command)), "{name} is not unique");
             assert!(name == name.to_lowercase() && hint(name).is_none(), "{name}");
             assert!(command.subcommands().iter().all(|sub| sub.name.starts_with(&format!("{name}|"))), "{name}");
+            assert_eq!(command.uses_all_keys(), command.atomic.is_some() && command.key_positions[0] == 0, "{name}");
             if let Handler::PerKey(single, _) = command.handler {
                 assert!(matches!(find(single.as_bytes()).unwrap().handler, Handler::Key(_)), "{name}");
             }
@@ -203,6 +214,8 @@ mod tests {
             ("MEMORY usage a", "a"),
             ("EVAL s 1 a b", "a"),
             ("EVAL s 0 a", ""),
+            ("MSETEX 2 a 1 b 2 NX", "a b"),
+            ("JSON.MSET a $ 1 b $ 2", "a b"),
             ("BLPOP a b 0", "a b"),
             ("BLMPOP 0 2 a b LEFT", "a b"),
             ("ZUNIONSTORE a 2 b c WEIGHTS 1 2", "a b c"),

@@ -8,10 +8,11 @@ mod geo;
 mod hints;
 mod introspection;
 mod lookup;
+mod modules;
 mod pubsub;
 mod streams;
 mod topology;
 
-pub use command::{Access, Command, Control, Flag, Handler, Join, Scripting};
+pub use command::{Access, Command, Control, Flag, Gather, Handler, Join, Scripting};
 pub use introspection::introspect;
 pub use lookup::{Call, capabilities, find_step, indexed, position, resolve};

@@ -2,7 +2,7 @@
 
 use kv_wire::peer::TopicKind::{Channel, Pattern, Shard};
 
-use super::command::Access::Login;
+use super::command::Class::Login;
 use super::command::Handler::{self, Container, Task};
 use super::command::{Command, Control, Flag};
 use crate::commands::pubsub::{channels, numpat, numsub, publish};
@@ -20,7 +20,7 @@ pub(super) const COMMANDS: &[Command] = &[
         .note("Counts the receivers on all nodes. In a script it replies 0."),
     Command::new("spublish", 3, Login, "channel message", Task(|args, session| publish(args, session, Shard)))
         .flags(&[Flag::Publishes(Shard)]),
-    Command::new("pubsub", -2, Login, "", Container(PUBSUB)),
+    Command::new("pubsub", -2, Login, "", Container(PUBSUB)).flags(&[Flag::DescribesServer]),
 ];
 
 const PUBSUB: &[Command] = &[

@@ -2,22 +2,34 @@
 
 use kv_resp::Reply;
 
-use super::command::Access::Login;
-use super::command::Command;
+use super::command::Class::{Login, Read};
 use super::command::Handler::{self, Container, Session, Stateless, Task};
-use crate::commands::{cluster, sentinel};
+use super::command::{Command, Flag};
+use crate::commands::{cluster, keyspace, sentinel};
 
 const NO_EFFECT: Handler = Session(|_, _| Ok(Reply::OK));
 const NO_REPLICAS: Handler = Session(|_, _| Ok(Reply::Array(vec![])));
 
 pub(super) const COMMANDS: &[Command] = &[
-    Command::new("sentinel", -2, Login, "", Container(SENTINEL)),
-    Command::new("cluster", -2, Login, "", Container(CLUSTER)),
-    Command::new("role", 1, Login, "", Session(sentinel::role)).note("Every node is a master without replicas."),
+    Command::new("sentinel", -2, Login, "", Container(SENTINEL)).flags(&[Flag::FindsNodes]),
+    Command::new("cluster", -2, Login, "", Container(CLUSTER)).flags(&[Flag::FindsNodes, Flag::DescribesServer]),
+    Command::new(
+        "clusterscan",
+        -2,
+        Read,
+        "cursor [MATCH pattern] [COUNT count] [TYPE type] [SLOT slot]",
+        Task(keyspace::cluster_scan),
+    )
+    .flags(&[Flag::NotInTransaction]),
+    Command::new("role", 1, Login, "", Session(sentinel::role))
+        .note("Every node is a master without replicas.")
+        .flags(&[Flag::FindsNodes]),
     Command::new("readonly", 1, Login, "", Session(|_, session| cluster::set_reads_anywhere(session, true)))
-        .note("Reads are no longer redirected."),
-    Command::new("readwrite", 1, Login, "", Session(|_, session| cluster::set_reads_anywhere(session, false))),
-    Command::new("asking", 1, Login, "", NO_EFFECT).note("No effect."),
+        .note("Reads are no longer redirected.")
+        .flags(&[Flag::FindsNodes]),
+    Command::new("readwrite", 1, Login, "", Session(|_, session| cluster::set_reads_anywhere(session, false)))
+        .flags(&[Flag::FindsNodes]),
+    Command::new("asking", 1, Login, "", NO_EFFECT).note("No effect.").flags(&[Flag::FindsNodes]),
 ];
 
 const SENTINEL: &[Command] = &[
@@ -43,6 +55,14 @@ const CLUSTER: &[Command] = &[
         .note("Needs the time and the permission of `KEYS *`."),
     Command::new("cluster|getkeysinslot", 4, Login, "slot count", Task(cluster::keys_in_slot))
         .note("Needs the time and the permission of `KEYS *`."),
+    Command::new(
+        "cluster|slot-stats",
+        -4,
+        Login,
+        "SLOTSRANGE first last | ORDERBY KEY-COUNT [LIMIT count] [ASC | DESC]",
+        Task(cluster::slot_stats),
+    )
+    .note("Needs the time and the permission of `KEYS *`."),
     Command::new("cluster|myid", 2, Login, "", Session(cluster::myid)),
     Command::new("cluster|myshardid", 2, Login, "", Session(cluster::myshardid)),
     Command::new("cluster|replicas", 3, Login, "node-id", Task(cluster::replicas)),

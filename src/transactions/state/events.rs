@@ -8,8 +8,8 @@ use serde::{Deserialize, Serialize};
 
 use super::transaction::{Abort, Transaction};
 
-/// One for each bit, in the order in which Redis prints them.
-const LETTERS: &[u8] = b"g$lshzxetdnKEm";
+/// One for each bit.
+const LETTERS: &[u8] = b"g$lshzxetdnKEmoc";
 /// The classes that `A` stands for.
 const ALL: u16 = (1 << 10) - 1;
 
@@ -38,7 +38,7 @@ fn bits(letter: u8) -> Option<u16> {
 
 impl fmt::Display for EventFilter {
     fn fmt(&self, f: &mut fmt::Formatter) -> fmt::Result {
-        let letters = if self.has(b'A') { b"AnKEm" } else { LETTERS };
+        let letters: &[u8] = if self.has(b'A') { b"AnocKEm" } else { b"g$lshzxetdnocKEm" };
         letters.iter().filter(|letter| self.has(**letter)).try_for_each(|letter| write!(f, "{}", char::from(*letter)))
     }
 }

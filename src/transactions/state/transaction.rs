@@ -141,7 +141,7 @@ pub struct Input {
     pub is_disk_full: bool,
     /// Whether a node of release 0.1.3 could become the next leader.
     pub has_older_nodes: bool,
-    /// Whether all nodes can read paged strings and deltas.
+    /// Whether all nodes can read paged strings, deltas and blobs.
     pub allows_version_8: bool,
 }
 
@@ -280,6 +280,11 @@ impl Transaction {
 
     pub fn setting<'a>(&self, limits: &'a Limits) -> Setting<'a> {
         Setting { limits, now_ms: self.now_ms(), on_siblings: OnSiblings::Error }
+    }
+
+    #[inline]
+    pub fn allows_version_8(&self) -> bool {
+        self.input.allows_version_8
     }
 
     pub fn environment(&mut self) -> Environment {

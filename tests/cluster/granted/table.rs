@@ -19,6 +19,7 @@ use kv::wire::list::ListRequest;
 use kv::wire::message::ToNode;
 use kv::wire::report::{BackupRequest, Inspect};
 use kv::wire::tree::TreeRequest;
+use kv_test_support::resp::Reply;
 use kv_wire::client::{BackupCommand, ClientRequest};
 use kv_wire::restore::RestorePage;
 use serde::de::DeserializeOwned;
@@ -54,7 +55,7 @@ impl Takes {
 }
 
 /// `SHA` stands for the digest of `return 1`, which is loaded first.
-const RESP: [(Takes, &str); 20] = [
+const RESP: [(Takes, &str); 24] = [
     (
         LOGIN,
         r#"SCRIPT LOAD "return 1"; SCRIPT EXISTS SHA; EVAL "return 1" 0; PING; ECHO a; HELLO; ACL WHOAMI; SELECT 0; CLIENT ID; COMMAND COUNT;
@@ -120,9 +121,30 @@ const RESP: [(Takes, &str); 20] = [
     (LOGIN, "FUNCTION LIST; FCALL f 0"),
     (READ, "FCALL_RO f 1 k; CLUSTER COUNTKEYSINSLOT 1; CLUSTER GETKEYSINSLOT 1 1"),
     (BOTH, "FCALL f 1 k"),
+    (READ, "JSON.MGET j k $; JSON.DEBUG MEMORY j; CLUSTERSCAN 0; CLUSTER SLOT-STATS SLOTSRANGE 0 0"),
+    (BOTH, "JSON.MSET j $ 1 k $ 1; MSETEX 2 k 1 l 1; SET k 1 IFDNE x"),
+    (LOGIN, "FUNCTION DUMP; MODULE LIST"),
+    (ADMIN, "FUNCTION RESTORE x; SCRIPT SHOW SHA; COMMANDLOG RESET SLOW"),
     (WATCH, "MONITOR"),
     (Takes::Nothing, "AUTH a b; RESET; QUIT"),
 ];
+
+/// Adds the commands on one key that [`RESP`] does not list. A write among them needs both permissions.
+async fn resp(locked: &Locked, user: &str) -> Vec<(Takes, String)> {
+    let mut all = rows(&RESP);
+    let Reply::Array(commands) = locked.redis(user).await.pipeline(&["COMMAND"]).await.remove(0) else { panic!() };
+    for command in commands {
+        if let Reply::Array(fields) = command
+            && let [name, Reply::Integer(arity), flags, Reply::Integer(1), Reply::Integer(1), ..] = &fields[..]
+            && let name = name.to_string().trim_matches('"').to_uppercase()
+            && all.iter().all(|(_, row)| row.split(' ').next() != Some(&name))
+        {
+            let takes = if flags.to_string().contains("readonly") { READ } else { BOTH };
+            all.insert(0, (takes, name + &" 1".repeat(arity.unsigned_abs() as usize - 1)));
+        }
+    }
+    all
+}
 
 /// Paths as in `/openapi.json`. Bucket paths also cover their equivalents under `/types/{type}`.
 const HTTP: [(Takes, &str); 9] = [
@@ -289,7 +311,8 @@ async fn every_operation_is_in_the_tables() {
     let before = |rows: Vec<(Takes, String)>, end| {
         BTreeSet::from_iter(rows.iter().map(|(_, row)| row.split(end).next().unwrap().to_string()))
     };
-    assert_eq!(before(rows(&RESP), ' '), commands.split('"').skip(1).step_by(2).map(String::from).collect());
+    let names = commands.split('"').skip(1).step_by(2).filter(|name| !name.contains('|'));
+    assert_eq!(before(resp(&locked, "web").await, ' '), names.map(String::from).collect());
 
     let described = locked.http("web", "GET", "/openapi.json").await.json();
     let described = described["paths"].as_object().unwrap().iter().flat_map(|(path, item)| {
@@ -302,6 +325,7 @@ async fn every_operation_is_in_the_tables() {
 #[tokio::test]
 async fn each_is_refused_exactly_if_a_grant_is_missing() {
     let locked = Locked::start().await;
+    locked.add("lister", vec![]).await;
     for set in 0..1 << Right::ALL.len() {
         let has = Vec::from_iter(Right::ALL.into_iter().filter(|right| set >> *right as u8 & 1 == 1));
         locked.add(&format!("set{set}"), grants(&has, None, None)).await;
@@ -334,7 +358,7 @@ async fn try_all(locked: &Locked, user: &str, has: Option<&[Right]>) {
     }
     locked.admin.put("there", "v").await.unwrap();
     let mut redis = locked.redis(user).await;
-    for (takes, command) in rows(&RESP) {
+    for (takes, command) in resp(locked, "lister").await {
         let answer = redis.ask(&command.replace(" SHA", " e0e1f9fabfc9d4800c877a703b823ac0578ff8db")).await;
         judge(takes, &command, answer.clone(), answer.starts_with(if has.is_some() { "-NOPERM" } else { "-NOAUTH" }));
     }

@@ -49,7 +49,10 @@ impl Comparison {
                 depends_on_clock && (a - b).abs() <= TOLERANCE_S * per_second
             }
             (Comparison::Estimate, Value::Line(':', _), Value::Line(':' | '$' | '_', _)) => true,
-            (Comparison::StreamState, ..) => stream_state(redis) == stream_state(kv),
+            (Comparison::StreamState, ..) => {
+                let has_newer_fields = redis.leaves().iter().any(|name| name.bytes() == b"idmp-duration");
+                stream_state(redis, has_newer_fields) == stream_state(kv, has_newer_fields)
+            }
             (Comparison::Unordered, ..) => is_permutation(redis, kv, 1),
             (Comparison::UnorderedPairs, ..) => is_permutation(redis, kv, 2),
             (Comparison::Page { width }, Value::Aggregate('*', left), Value::Aggregate('*', right)) => {
@@ -78,9 +81,9 @@ fn is_permutation(redis: &Value, kv: &Value, width: usize) -> bool {
 }
 
 /// Rounds times down, and sorts named fields, which lose their order in a script.
-fn stream_state(value: &Value) -> Value {
+fn stream_state(value: &Value, has_newer_fields: bool) -> Value {
     let Value::Aggregate(marker, items) = value else { return value.clone() };
-    let mut items = Vec::from_iter(items.iter().map(stream_state));
+    let mut items = Vec::from_iter(items.iter().map(|item| stream_state(item, has_newer_fields)));
     let round = |ms: &mut String| *ms = (ms.parse::<i64>().unwrap() / 1000 / TOLERANCE_S).min(1000).to_string();
     if items.iter().step_by(2).any(|name| matches!(name.bytes(), b"name" | b"length")) {
         let (fields, _) = items.as_chunks_mut();
@@ -94,6 +97,8 @@ fn stream_state(value: &Value) -> Value {
             }
         }
         fields.sort();
+        let is_newer = |name: &Value| matches!(name.bytes().get(..4), Some(b"idmp" | b"pids" | b"iids" | b"nack"));
+        items = fields.iter().filter(|[name, _]| has_newer_fields || !is_newer(name)).flatten().cloned().collect();
     } else if let [.., Value::Line(':', ms), Value::Line(':', _)] = &mut items[..] {
         round(ms);
     }

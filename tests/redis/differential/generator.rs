@@ -188,6 +188,15 @@ impl Generator {
         episode
     }
 
+    /// Only the commands of the theme, without scripts or transactions.
+    pub fn plain_episode(&mut self) -> Vec<Pipeline> {
+        self.choose_collections();
+        let mut episode = self.start_episode();
+        let commands = self.repeat(60, 60, |generator| generator.on_collection(&[Class::Key]));
+        episode.extend([Pipeline { connection: 0, commands }, dump(self.keys, 0, true)]);
+        episode
+    }
+
     fn choose_collections(&mut self) {
         let (theme, round) =
             (self.collection_episodes % self.themes.len(), self.collection_episodes / self.themes.len());
@@ -362,7 +371,13 @@ impl Generator {
 
     fn expand(&mut self, template: &str, words: &mut Vec<Vec<u8>>) {
         for word in template.split('|').choose(&mut self.rng).unwrap().split_ascii_whitespace() {
-            match RULES.iter().chain(collections::RULES).chain(specialized::RULES).find(|(name, _)| *name == word) {
+            match RULES
+                .iter()
+                .chain(collections::RULES)
+                .chain(specialized::RULES)
+                .chain(super::newer::RULES)
+                .find(|(name, _)| *name == word)
+            {
                 Some(("$lookup", _)) if self.pinned_key.is_some() => {}
                 Some((_, rule)) => self.expand(rule, words),
                 None => words.push(self.terminal(word)),

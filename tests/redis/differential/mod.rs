@@ -10,6 +10,7 @@ pub mod connection;
 mod generator;
 mod grammar;
 mod large;
+mod newer;
 mod notifications;
 mod samples;
 mod specialized;
@@ -49,8 +50,11 @@ async fn every_command_is_generated_or_exempt() {
     let reply = nodes.connect(1).await.ask_all(&["COMMAND LIST"]).await.unwrap().remove(0);
     let Reply::Array(names) = reply else { panic!("{reply}") };
     let mut served = BTreeSet::from_iter(names.iter().map(|name| name.to_string().trim_matches('"').to_uppercase()));
+    // No packaged server has the modules, so `modules.rs` tests their commands.
+    served.retain(|name| !name.contains('|') && !name.starts_with("JSON.") && !name.starts_with("BF."));
     served.insert("UNKNOWN".into());
-    let defined = themed_commands().chain(grammar::COMMANDS);
+    let newer = [newer::REDIS_THEMES, newer::VALKEY_THEMES].concat().into_iter().flatten();
+    let defined = themed_commands().chain(grammar::COMMANDS).chain(newer.flat_map(|family| family.commands));
     let generated = defined.map(|command| command.0).chain(grammar::TRANSACTIONAL).chain(subscriptions::COMMANDS);
     let listed = generated.chain(grammar::EXEMPT.iter().map(|exempt| exempt.0)).map(String::from).collect();
     let mismatched = Vec::from_iter(served.symmetric_difference(&listed));
@@ -127,29 +131,43 @@ async fn notifications_match_redis() {
     let Some(redis) = RedisServer::start_newer().await else { return };
     let nodes = Nodes::start_single_transactional().await;
     let mut runner = Runner::new(&redis, &nodes.addresses);
-    runner.subscribers = Some([&redis.address, nodes.address(1)].map(Subscriber::start));
+    runner.subscribers = Some(Subscriber::pair(&redis.address, nodes.address(1)));
     runner.run_themes([collections::THEMES, specialized::THEMES].concat().leak(), Generator::stepwise_episode, 1000);
 }
 
 #[tokio::test]
 async fn field_ttls_match_redis() {
     let Some(redis) = RedisServer::start_newer().await else { return };
-    compare_hashes(redis, large::FIELD_TTL_CASES, specialized::FIELD_TTL_THEMES).await;
+    compare_newer(redis, large::FIELD_TTL_CASES, specialized::FIELD_TTL_THEMES).await;
 }
 
 #[tokio::test]
 async fn hash_commands_match_redis_8() {
     let Some(redis) = RedisServer::start_named("KV_REDIS_8").await else { return };
-    compare_hashes(redis, large::REDIS_8_CASES, specialized::REDIS_8_THEMES).await;
+    compare_newer(redis, large::REDIS_8_CASES, specialized::REDIS_8_THEMES).await;
 }
 
-async fn compare_hashes(redis: RedisServer, cases: &[&str], themes: &'static [Theme]) {
+#[tokio::test]
+async fn newer_commands_match_redis_8() {
+    let Some(redis) = RedisServer::start_named("KV_REDIS_8").await else { return };
+    compare_newer(redis, newer::CASES, newer::REDIS_THEMES).await;
+}
+
+#[tokio::test]
+async fn newer_commands_match_valkey() {
+    let Some(valkey) = RedisServer::start_named("KV_VALKEY").await else { return };
+    let nodes = Nodes::start(1).await;
+    let runner = Runner { compares_error_texts: false, ..Runner::new(&valkey, &nodes.addresses) };
+    runner.run_themes(newer::VALKEY_THEMES, Generator::plain_episode, 1500);
+}
+
+async fn compare_newer(redis: RedisServer, cases: &[&str], themes: &'static [Theme]) {
     for is_transactional in [false, true] {
         let nodes = if is_transactional { Nodes::start_single_transactional().await } else { Nodes::start(3).await };
         let mut runner = Runner::new(&redis, &nodes.addresses);
         large::run_specialized(&mut runner, cases);
-        runner.subscribers = is_transactional.then(|| [&redis.address, nodes.address(1)].map(Subscriber::start));
-        runner.run_themes(themes, Generator::newer_episode, 1000);
+        runner.subscribers = is_transactional.then(|| Subscriber::pair(&redis.address, nodes.address(1)));
+        runner.run_themes(themes, Generator::newer_episode, 1000 * themes.len() as u64);
     }
 }
 
@@ -215,6 +233,8 @@ struct Runner {
     /// On Redis and on a node, if notifications are compared.
     subscribers: Option<[Subscriber; 2]>,
     is_merging: bool,
+    /// KV words its errors as Redis does, and Valkey sometimes differently.
+    compares_error_texts: bool,
     /// Set for a sharded bucket: whether Redis is in cluster mode.
     is_cluster: Option<bool>,
     episode: u64,
@@ -237,6 +257,7 @@ impl Runner {
             connections,
             subscribers: None,
             is_merging: false,
+            compares_error_texts: true,
             is_cluster: None,
             episode: 0,
             compared: 0,
@@ -310,7 +331,8 @@ impl Runner {
 
     /// Breaks if the servers may now be in different states.
     fn compare(&mut self, command: &Command, redis: &Value, kv: &Value, earlier: &[Exchange]) -> ControlFlow<()> {
-        if command.comparison.agrees(redis, kv) {
+        let both_failed = redis.error().is_some() && kv.error().is_some();
+        if command.comparison.agrees(redis, kv) || both_failed && !self.compares_error_texts {
             return ControlFlow::Continue(());
         }
         if let (Value::Aggregate('*', redis), Value::Aggregate('*', kv)) = (redis, kv)
@@ -320,7 +342,6 @@ impl Runner {
             let earlier = [earlier, &[(0, command, Value::Aggregate('*', redis.clone()))]].concat();
             return replies.try_for_each(|((command, redis), kv)| self.compare(command, redis, kv, &earlier));
         }
-        let both_failed = redis.error().is_some() && kv.error().is_some();
         let allowance = Allowance::find(command.comparison, redis, kv)
             .or(Allowance::of_specialized(command, redis, kv, earlier))
             .or(Allowance::of_scan(command, redis, kv))

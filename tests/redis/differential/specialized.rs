@@ -26,13 +26,14 @@ const STREAMS: Family = Family { commands: STREAM, fill: (FILL_STREAM, "$next") 
 const BITMAPS: Family = Family { commands: BITMAP, fill: ("BITFIELD", "SET i16 $natural $index") };
 
 /// Half of the entries are pending.
-const FILL_STREAM: &str = "for i = 1, #ARGV, 2 do redis.call('xadd', KEYS[1], i, 'f', ARGV[i]) end \
+pub const FILL_STREAM: &str = "for i = 1, #ARGV, 2 do redis.call('xadd', KEYS[1], i, 'f', ARGV[i]) end \
     redis.call('xgroup', 'create', KEYS[1], 'g', 0) \
     return redis.call('xreadgroup', 'group', 'g', 'c', 'count', math.ceil(#ARGV / 4), 'streams', KEYS[1], '>')";
 
 /// With an argument removed or replaced, these would reply in an undefined order, cache a count in Redis, or have two
 /// mistakes of which the servers report different ones.
 pub const NEVER_MUTATED: &[&str] = &[
+    "DELEX",
     "XREAD",
     "XREADGROUP",
     "PFCOUNT",
@@ -146,7 +147,7 @@ pub const RULES: &[(&str, &str)] = &[
     ("$read", " | COUNT 1 | COUNT 2 | COUNT $count | COUNT 3 BLOCK 2"),
     ("$unread", "> | > | > | > | 0 | $id | $"),
     ("$group", "g | g | g | g | h"),
-    ("$group_start", "$ | 0 | $id | $id ENTRIESREAD $small"),
+    ("$group_start", "$ | 0 | $id | $id ENTRIESREAD 0"),
     ("$membership", "CREATECONSUMER | DELCONSUMER"),
     ("$consumer", "c | c | d | $text"),
     ("$idle", "0 | 0 | 0 | 0 | -1 | 600000 | x"),

@@ -49,8 +49,11 @@ impl Model {
         self.steps += 1;
         let rng = &mut StdRng::seed_from_u64(seed ^ number << 32);
         let word = format!("{number:07},");
-        let mut script =
-            format!("if (call('get', 'steps') or '0') ~= '{number}' then return end call('incr', 'steps')");
+        let mut script = format!("if (call('get', 'steps') or '0') ~= '{number}' then return end");
+        // The first write fails until all nodes support the type.
+        script += &format!(" call('bf.insert', 'filter', 'capacity', 2000, 'error', 1e-9, 'items', {number})");
+        script += " call('json.set', 'document', '$', '[' .. string.rep('1000000,', 2100) .. '0]', 'nx')";
+        script += " call('json.numincrby', 'document', '$[0,-1]', 1) call('incr', 'steps')";
         if number.is_multiple_of(40) {
             let count = rng.random_range(1000..10_000);
             self.string = word.repeat(count).into();
@@ -89,13 +92,20 @@ async fn send(node: u32, may_be_stale: bool, lines: &[String]) -> Option<Reply> 
 /// Returns the model that the values agree with, or `None` if the read fails.
 async fn read(node: u32, may_be_stale: bool, seed: u64) -> Result<Option<Model>, String> {
     let lists = String::from_iter((0..LISTS).map(|list| format!("table.concat(call('lrange', {list}, 0, -1)), ")));
-    let script = format!("return {{tonumber(call('get', 'steps') or 0), {lists} call('get', 'string') or ''}}");
+    let script = format!(
+        "local steps = tonumber(call('get', 'steps') or 0) return {{steps, {lists} call('get', 'string') or '', \
+         call('json.get', 'document', '$[0,-1]') or '[1000000,0]', \
+         call('bf.card', 'filter') .. ' ' .. call('bf.exists', 'filter', math.floor(steps / 2))}}"
+    );
     let Some(Reply::Array(found)) = send(node, may_be_stale, &[eval("EVAL_RO", &script)]).await else {
         return Ok(None);
     };
     let Reply::Integer(steps) = found[0] else { return Err(format!("the number of steps is {}", found[0])) };
     let model = Model::after(steps as u64, seed);
-    let expected = model.lists.iter().map(String::as_bytes).chain([&model.string[..]]);
+    let document = format!("[{},{steps}]", 1_000_000 + steps);
+    let filter = format!("{steps} {}", steps.min(1));
+    let expected =
+        model.lists.iter().map(String::as_bytes).chain([&model.string[..], document.as_bytes(), filter.as_bytes()]);
     let is_equal = expected.map(|value| Reply::Bulk(value.into())).eq(found.into_iter().skip(1));
     if is_equal { Ok(Some(model)) } else { Err(format!("node {node} returns wrong large values after {steps} steps")) }
 }

@@ -68,6 +68,10 @@ pub async fn execute(options: &Peers, filter: &str) -> Result<(), BenchError> {
     }
     let mut rows = vec![];
     for group in GROUPS.iter().filter(|group| group.jobs.iter().any(|job| is_selected(&job))) {
+        let systems = match systems.split_last() {
+            Some((System { name: "Redis", .. }, others)) if group.needs_module() => others,
+            _ => &systems,
+        };
         let data = group.data(&mut SmallRng::seed_from_u64(u64::MAX));
         for system in systems.iter().filter(|_| !data.is_empty()) {
             run_scripts(std::slice::from_ref(&system.address), 1, &|_| Box::new(data.chunks(20).map(Vec::from)))
@@ -75,7 +79,7 @@ pub async fn execute(options: &Peers, filter: &str) -> Result<(), BenchError> {
         }
         sleep(CHECKPOINT_DELAY).await;
         for (job, commands) in group.jobs.iter().filter(is_selected) {
-            rows.extend(measure(job, commands, &systems, options).await?);
+            rows.extend(measure(job, commands, systems, options).await?);
         }
     }
     report::show(&rows[..], options.common.json, text);

@@ -27,7 +27,7 @@ const PROTECTIVE: [(&str, &str, &str); 10] = [
     ("min-replicas-to-write min-slaves-to-write", "0", GROW),
     ("cluster-enabled", "no", "KV cannot join a Redis Cluster. For Cluster clients, use `kv-set resp.redirects true`"),
     ("sentinel", "", "KV monitors no Redis. Each node answers Sentinel clients itself"),
-    ("loadmodule", "", "KV has no modules. Remove it if `kv-cli import --check` finds no use of the module"),
+    ("loadmodule", "", "JSON and Bloom filters are built in. Remove it if `kv-cli import --check` finds no problem"),
     ("tls-key-file-pass", "", "Decrypt the key with `openssl pkey -in OLD -out NEW`"),
     ("unixsocketgroup", "", "Put the socket in a directory of that group that has the setgid bit"),
     ("socket-mark-id", "0", "Select KV's packets in the firewall by port or by user"),

@@ -173,7 +173,7 @@ fn build(mut header: Header, mut elements: Vec<Element>, may_page: bool) -> Byte
         let plain = match kind {
             Kind::Hash => join_field(number, &entry::text(&entries)).into(),
             Kind::SortedSet => entry::encoded_score(&entries),
-            Kind::Set | Kind::List | Kind::Stream => Bytes::new(),
+            _ => Bytes::new(),
         };
         items.push((key, tracker.write(kind, &entries, &plain)));
         scores.extend((kind == Kind::SortedSet).then_some((key, plain)));

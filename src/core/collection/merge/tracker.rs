@@ -194,7 +194,7 @@ impl Collection {
             _ if entries.is_empty() => return self.remove_member(name).map(drop),
             Kind::Hash => self.set_field(name, &entry::text(&entries)).map(drop)?,
             Kind::SortedSet => self.set_score(name, decode_score(&entry::encoded_score(&entries)))?,
-            Kind::Set | Kind::List | Kind::Stream => return self.put_entries(&member_key(name), &[], |_| entries),
+            _ => return self.put_entries(&member_key(name), &[], |_| entries),
         }
         let plain = self.member(name)?.unwrap_or_default().to_vec();
         self.put_entries(&member_key(name), &plain, |_| entries)

@@ -98,7 +98,7 @@ export class KeyPanel {
         "Download",
       );
       const actions = value.type === "string" && canWrite ? this.#valueActions(key, value) : [];
-      const elements = value.type === "string" || hasSiblings ? undefined : this.#elementsOf(value);
+      const elements = "rows" in value && !hasSiblings ? this.#elementsOf(value) : undefined;
       const title = hasSiblings && h("h3", {}, `Sibling ${i + 1}`, i === 0 && h("small", {}, " newest"));
       const attributes = { class: "value stack tight", "aria-label": hasSiblings && `Sibling ${i + 1}` };
       return h(

@@ -5,6 +5,7 @@ import { badge, button, errorMessage, field, fill, form, h, nameInput, patch, ro
 import { bytes, count, duration } from "./format.js";
 import { KeyPanel } from "./key.js";
 import { fromText, toText } from "./names.js";
+import { COLUMNS } from "./value.js";
 
 /** Keys to load before the user must ask for more. */
 const BATCH = 200;
@@ -170,7 +171,7 @@ function detailCells(details) {
   const { type, size, ttl_ms: ttlMs, siblings } = details;
   return [
     h("span", {}, siblings > 1 ? badge("warning", "siblings") : type),
-    h("span", {}, type === "string" ? bytes(size) : count(size, "item")),
+    h("span", {}, type in COLUMNS ? count(size, "item") : bytes(size)),
     h("span", {}, ttlMs === null ? "–" : duration(Math.ceil(ttlMs / 1000))),
   ];
 }

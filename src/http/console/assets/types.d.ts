@@ -252,9 +252,15 @@ interface CollectionValue extends CommonValue {
   groups: string[][];
 }
 
+interface ModuleValue extends CommonValue {
+  type: "ReJSON-RL" | "MBbloom--";
+  /** Empty if the value is too large to show. */
+  text: string;
+}
+
 interface KeyDescription {
   context: string | null;
-  values: (StringValue | CollectionValue)[];
+  values: (StringValue | CollectionValue | ModuleValue)[];
   can_write: boolean;
 }
 

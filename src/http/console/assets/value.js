@@ -5,7 +5,16 @@ import { bytes, count, duration, whole } from "./format.js";
 import { formatJson } from "./json.js";
 import { hex, percentDecode, toText, utf8 } from "./names.js";
 
-const TYPES = { string: "string", hash: "hash", set: "set", zset: "sorted set", list: "list", stream: "stream" };
+const TYPES = {
+  string: "string",
+  hash: "hash",
+  set: "set",
+  zset: "sorted set",
+  list: "list",
+  stream: "stream",
+  "ReJSON-RL": "JSON",
+  "MBbloom--": "Bloom filter",
+};
 export const COLUMNS = {
   hash: ["Field", "Value"],
   set: ["Member"],
@@ -36,12 +45,12 @@ export function contentTypeOf(value) {
 }
 
 /**
- * @param {StringValue | CollectionValue} value
+ * @param {StringValue | CollectionValue | ModuleValue} value
  * @param {StringValue[]} siblings The lines that one of these lacks are marked.
  * @param {HTMLElement} [elements] Replaces the rows of a collection.
  */
 export function showValue(value, siblings, elements) {
-  const size = value.type === "string" ? bytes(value.size) : count(value.size, "element");
+  const size = "rows" in value ? count(value.size, "element") : bytes(value.size);
   const entries = [
     ["Written", new Date(value.written_ms).toLocaleString()],
     ["TTL", value.ttl_ms === null ? "none" : duration(Math.ceil(value.ttl_ms / 1000))],
@@ -49,7 +58,9 @@ export function showValue(value, siblings, elements) {
   ];
   return [
     h("p", {}, badge("notice", TYPES[value.type]), ` ${size}`),
-    ...(value.type === "string" ? showString(value, siblings) : showCollection(value, elements)),
+    ...(value.type === "string" ? showString(value, siblings) : []),
+    ...("rows" in value ? showCollection(value, elements) : []),
+    "text" in value && showText(value),
     facts(entries),
   ];
 }
@@ -92,6 +103,12 @@ function linesOf(value, formatsJson) {
     const ascii = line.map((byte) => (byte >= 32 && byte < 127 ? String.fromCharCode(byte) : "."));
     return `${(row * 16).toString(16).padStart(4, "0")}  ${line.map(hex).join(" ").padEnd(47)}  ${ascii.join("")}`;
   });
+}
+
+/** @param {ModuleValue} value */
+function showText({ text }) {
+  if (!text) return hint("The value is too large to show.");
+  return h("pre", { class: "text", tabindex: 0, role: "region", "aria-label": "Value" }, utf8(percentDecode(text)));
 }
 
 /** @param {string | undefined} atMs */

@@ -114,6 +114,11 @@ fn check_restored_collection(cluster: &ClusterView, object: &Object) -> Result<(
         let reason = "streams and field TTLs need every node to have started with release 0.1.3 or newer";
         return Err(Failure::Invalid(reason.into()));
     }
+    if !cluster.redis.as_ref().is_some_and(|redis| redis.gate.allows(Feature::Version8))
+        && collections().any(|(_, value)| collection::is_blob(value))
+    {
+        return Err(Failure::Invalid(collection::NEEDS_VERSION_8.into()));
+    }
     Ok(())
 }
 

@@ -164,6 +164,7 @@ impl Options {
                         Some("SUM") => Aggregate::Sum,
                         Some("MIN") => Aggregate::Min,
                         Some("MAX") => Aggregate::Max,
+                        Some("COUNT") => Aggregate::Count,
                         _ => return Err(CommandError::Syntax),
                     }
                 }

@@ -32,12 +32,14 @@ pub enum Aggregate {
     Sum,
     Min,
     Max,
+    /// Adds the weights, and ignores the scores.
+    Count,
 }
 
 impl Aggregate {
     fn apply(self, left: f64, right: f64) -> f64 {
         match self {
-            Aggregate::Sum => zero_if_nan(left + right),
+            Aggregate::Sum | Aggregate::Count => zero_if_nan(left + right),
             Aggregate::Min if right < left => right,
             Aggregate::Max if right > left => right,
             Aggregate::Min | Aggregate::Max => left,
@@ -61,7 +63,8 @@ struct Combination {
 
 impl Combination {
     fn add(&mut self, source: &Members, weight: f64, is_first: bool) {
-        let weighted = source.iter().map(|(name, score)| (name, score * weight));
+        let counts = matches!(self.aggregate, Aggregate::Count);
+        let weighted = source.iter().map(|(name, score)| (name, if counts { weight } else { score * weight }));
         match if is_first { Operation::Union } else { self.operation } {
             Operation::Union => weighted.for_each(|(name, score)| self.insert(name, zero_if_nan(score))),
             Operation::Intersection => {

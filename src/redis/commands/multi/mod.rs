@@ -7,6 +7,7 @@ pub mod algebra;
 mod combination;
 mod keyspace;
 pub mod moves;
+pub mod per_key;
 pub mod pops;
 pub mod sort;
 mod sources;

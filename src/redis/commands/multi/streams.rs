@@ -18,6 +18,7 @@ pub struct StreamRead<'a> {
     pub timeout: Option<Duration>,
     /// With the consumer.
     pub group: Option<(&'a Bytes, &'a Bytes)>,
+    pub claim_ms: Option<u64>,
     count: usize,
     skips_ack: bool,
 }
@@ -29,13 +30,18 @@ impl<'a> StreamRead<'a> {
             match (&*arguments.keyword().ok_or(CommandError::Syntax)?, arguments.rest().len()) {
                 ("BLOCK", _) => (read.blocks, read.timeout) = (true, parse_timeout_ms(arguments.bytes()?)?),
                 ("COUNT", _) => read.count = arguments.clamped()?,
-                (option @ "GROUP", 2..) | (option @ "NOACK", _) if !needs_group => {
+                (option @ "GROUP", 2..) | (option @ "NOACK", _) | (option @ "CLAIM", 1..) if !needs_group => {
                     let message =
                         format!("The {option} option is only supported by XREADGROUP. You called XREAD instead.");
                     return Err(CommandError::other(message));
                 }
                 ("GROUP", _) => read.group = Some((arguments.bytes()?, arguments.bytes()?)),
                 ("NOACK", _) => read.skips_ack = true,
+                ("CLAIM", 1..) => {
+                    let invalid = |problem| CommandError::other(format!("min-idle-time {problem}"));
+                    let ms = arguments.integer().map_err(|_| invalid("is not an integer or out of range"))?;
+                    read.claim_ms = Some(ms.try_into().map_err(|_| invalid("must be a positive integer"))?);
+                }
                 ("STREAMS", 1..) => break,
                 _ => return Err(CommandError::Syntax),
             }
@@ -53,7 +59,7 @@ impl<'a> StreamRead<'a> {
 }
 
 pub async fn read(arguments: Arguments<'_>, keyspace: &dyn Keyspace) -> CommandResult {
-    let StreamRead { keys, ids, group, count, skips_ack, .. } = StreamRead::parse(arguments)?;
+    let StreamRead { keys, ids, group, count, skips_ack, claim_ms, .. } = StreamRead::parse(arguments)?;
     let (count, mut steps) = (Bytes::from(count.to_string()), vec![]);
     for (key, id) in keys.iter().zip(ids) {
         let Some((group, consumer)) = group else {
@@ -64,9 +70,11 @@ pub async fn read(arguments: Arguments<'_>, keyspace: &dyn Keyspace) -> CommandR
         if keys.len() == 1
             || keyspace.run(key, "kv.xcheck", vec![group.clone(), id.clone(), consumer.clone()]).await?
                 == Reply::Integer(1)
+            || claim_ms.is_some()
         {
             let words = [group, id, consumer, &count].into_iter().cloned().chain(skips_ack.then(|| "NOACK".into()));
-            steps.push((key, "kv.xreadgroup", words.collect()));
+            let command = if claim_ms.is_some() { "kv.xreadclaim" } else { "kv.xreadgroup" };
+            steps.push((key, command, claim_ms.map(|ms| ms.to_string().into()).into_iter().chain(words).collect()));
         }
     }
     let (mut found, mut bytes) = (vec![], 0);

@@ -21,31 +21,52 @@ fn read_each<'a>(
 pub async fn bitop(mut arguments: Arguments<'_>, keyspace: &dyn Keyspace) -> CommandResult {
     let (operation, destination) = (arguments.keyword().ok_or(CommandError::Syntax)?, arguments.bytes()?);
     match (&*operation, arguments.rest().len()) {
-        ("AND" | "OR" | "XOR", _) | ("NOT", 1) => {}
+        ("AND" | "OR" | "XOR" | "ONE", _) | ("NOT", 1) | ("DIFF" | "DIFF1" | "ANDOR", 2..) => {}
+        (name @ ("DIFF" | "DIFF1" | "ANDOR"), _) => {
+            return Err(CommandError::other(format!("BITOP {name} must be called with at least two source keys.")));
+        }
         ("NOT", _) => return Err(CommandError::other("BITOP NOT must be called with a single source key.")),
         _ => return Err(CommandError::Syntax),
     }
     let mut sources = read_each(arguments.rest(), keyspace).map_ok(Option::unwrap_or_default);
     let mut result = Vec::from(sources.try_next().await?.unwrap_or_default());
+    // For `ONE` the bits that are in several sources, and otherwise those in any source but the first.
+    let mut mask = vec![];
     while let Some(source) = sources.try_next().await? {
-        result.resize(result.len().max(source.len()), 0);
-        allowance::spend(result.len() / BYTES_PER_WORK_UNIT)?;
-        let pairs = result.iter_mut().zip(&source[..]);
+        allowance::spend(result.len().max(mask.len()).max(source.len()) / BYTES_PER_WORK_UNIT)?;
         match &*operation {
-            "OR" => pairs.for_each(|(byte, other)| *byte |= other),
-            "XOR" => pairs.for_each(|(byte, other)| *byte ^= other),
-            _ => {
-                pairs.for_each(|(byte, other)| *byte &= other);
-                result[source.len()..].fill(0);
+            "AND" => combine(&mut result, &source, |left, right| left & right),
+            "OR" => combine(&mut result, &source, |left, right| left | right),
+            "XOR" => combine(&mut result, &source, |left, right| left ^ right),
+            "ONE" => {
+                let common = Vec::from_iter(result.iter().zip(&source[..]).map(|(left, right)| left & right));
+                combine(&mut mask, &common, |left, right| left | right);
+                combine(&mut result, &source, |left, right| left | right);
             }
+            _ => combine(&mut mask, &source, |left, right| left | right),
         }
     }
-    if &*operation == "NOT" {
-        result.iter_mut().for_each(|byte| *byte = !*byte);
+    match &*operation {
+        "NOT" => combine(&mut result, &[], |byte, _| !byte),
+        "DIFF" | "ONE" => combine(&mut result, &mask, |byte, mask| byte & !mask),
+        "DIFF1" => combine(&mut result, &mask, |byte, mask| !byte & mask),
+        "ANDOR" => combine(&mut result, &mask, |byte, mask| byte & mask),
+        _ => {}
     }
     let length = result.len();
     let (command, value) = if length == 0 { ("delex", vec![]) } else { ("set", vec![result.into()]) };
     keyspace.run(destination, command, value).await.map(|_| Reply::count(length))
+}
+
+/// The shorter operand continues with zeros.
+fn combine(left: &mut Vec<u8>, right: &[u8], operation: impl Fn(u8, u8) -> u8) {
+    left.resize(left.len().max(right.len()), 0);
+    for (byte, other) in left.iter_mut().zip(right) {
+        *byte = operation(*byte, *other);
+    }
+    for byte in &mut left[right.len()..] {
+        *byte = operation(*byte, 0);
+    }
 }
 
 async fn union(keys: &[Bytes], keyspace: &dyn Keyspace) -> CommandResult<Sketch> {

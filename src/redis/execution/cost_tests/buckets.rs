@@ -76,6 +76,10 @@ impl PageSource for Disk {
     fn supports_deleted_consumers(&self) -> bool {
         true
     }
+
+    fn supports_version_8(&self) -> bool {
+        true
+    }
 }
 
 fn page_key(key: &Key, slot: u64) -> Bytes {

@@ -15,7 +15,7 @@ pub const ATOMIC_FIXTURE: &str = "XADD stream % f @%; XGROUP CREATE stream g 0; 
     XCLAIM stream h d 0 N; XGROUP DELCONSUMER stream h c; XGROUP CREATE stream unread 0;
     XGROUP CREATE crowd g 0 MKSTREAM; XGROUP CREATECONSUMER crowd g @%;
     HSET expired <@% 1>; HPEXPIRE expired 1 FIELDS N <@%>; HPERSIST expired FIELDS 1 @1;
-    HEXPIRE expired 99 FIELDS 1 @2";
+    HEXPIRE expired 99 FIELDS 1 @2; BF.RESERVE filter 0.01 N0; BF.MADD filter <%>; XADD sent IDMP % m * f v";
 
 /// They also run on the key `expired`.
 pub const HASH_CALLS: &str = "HSET hash @9 2; HMSET hash new 2; HSETNX hash @9 2; HSETEX hash FIELDS 1 @9 2;
@@ -29,7 +29,8 @@ pub const CALLS: &str = "HGETALL hash; HKEYS hash; HVALS hash; DUMP hash;
     PSETEX text 9 v; MSET text v; MSETNX text v; APPEND text v; STRLEN text; GETRANGE text 1 2; SUBSTR text 1 2;
     SETRANGE text 1 v; GETBIT text 1; SETBIT text 1 1; BITCOUNT text; BITPOS text 1; BITFIELD text SET u8 0 1;
     BITFIELD_RO text GET u8 0; BITOP OR to text short; LCS text short; INCR short; DECR short; INCRBY short 2;
-    DECRBY short 2; INCRBYFLOAT short 2; PFADD sketch new; PFCOUNT sketch; PFMERGE to sketch;
+    DECRBY short 2; INCRBYFLOAT short 2; PFADD sketch new; PFCOUNT sketch; PFMERGE to sketch; INCREX short;
+    MSETEX 1 text v;
 
     TYPE set; EXISTS set; TOUCH set; TTL set; PTTL set; EXPIRETIME set; PEXPIRETIME set; PEXPIRE set 9; EXPIREAT set 1;
     PEXPIREAT set 99999; PERSIST set; OBJECT REFCOUNT set; OBJECT IDLETIME set; OBJECT FREQ none; MEMORY USAGE set;
@@ -72,11 +73,25 @@ pub const ATOMIC_CALLS: &str = "HEXPIRE hash 9 FIELDS 1 @9; HPEXPIRE expired 9 F
     XPENDING stream g - + 2 d; XPENDING stream h; XPENDING stream h - + 2; XINFO STREAM stream;
     XINFO STREAM stream FULL; XINFO GROUPS crowd; XINFO CONSUMERS stream g; XGROUP CREATE stream new 0;
     XGROUP SETID stream g 0; XGROUP CREATECONSUMER crowd g new; XGROUP DELCONSUMER stream g c; XGROUP DESTROY stream g;
-    XGROUP DESTROY crowd g";
+    XGROUP DESTROY crowd g; XDELEX stream ACKED IDS 1 9; XACKDEL stream g DELREF IDS 1 9; XNACK stream g FAIL IDS 1 9;
+    XADD sent IDMP 9 new * f v; XIDMPRECORD stream p m 9; XCFGSET sent IDMP-MAXSIZE 1;
+
+    BF.RESERVE new 0.01 N0; BF.ADD filter new; BF.MADD filter new; BF.INSERT filter ITEMS new; BF.EXISTS filter 9;
+    BF.MEXISTS filter 9 new; BF.CARD filter; BF.INFO filter; BF.DEBUG filter";
 
 /// They run only on a node, which turns them into requests of the native API, or have a binary argument.
-pub const UNMEASURED: [&str; 9] =
-    ["watch", "move", "flushall", "kv.get", "kv.set", "kv.del", "kv.resolve", "restore", "restore-asking"];
+pub const UNMEASURED: [&str; 10] = [
+    "watch",
+    "clusterscan",
+    "move",
+    "flushall",
+    "kv.get",
+    "kv.set",
+    "kv.del",
+    "kv.resolve",
+    "restore",
+    "restore-asking",
+];
 
 pub fn lines(text: &str) -> impl Iterator<Item = &str> {
     text.split(';').map(str::trim)

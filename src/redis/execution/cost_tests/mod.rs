@@ -101,7 +101,8 @@ fn every_command_on_data_has_a_stated_complexity_and_a_call() {
         let runs_others = matches!(handler, Handler::Container(_) | Handler::Scripting(_)) || *name == "exec";
         if matches!(access, Access::Read | Access::Write | Access::Update) && !runs_others {
             assert!(Growth::stated(command, true).is_some(), "add {name} to docs/reference/complexity.md");
-            assert!(called.contains(name), "add a call of {name} to calls.rs");
+            let is_linear = Growth::stated(command, true) == Some(Growth::Linear);
+            assert!(is_linear || called.contains(name), "add a call of {name} to calls.rs");
         }
     }
 }

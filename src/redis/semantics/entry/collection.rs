@@ -1,4 +1,4 @@
-//! Access to an entry that holds a hash, set, sorted set, list or stream.
+//! Access to an entry that holds a hash, set, sorted set, list, stream or blob.
 //!
 //! A missing key counts as an empty collection. Commands work on a copy-on-write clone, which replaces the stored
 //! collection only if they succeed.
@@ -6,7 +6,9 @@
 use std::collections::HashSet;
 
 use bytes::Bytes;
-use kv_core::collection::{AnyContents, BYTES_MAX, Collection, Contents, Kind, PageError, PageResult};
+use kv_core::collection::{
+    AnyContents, BLOB_BYTES_MAX, BYTES_MAX, Collection, Contents, Kind, NEEDS_VERSION_8, PageError, PageResult,
+};
 use kv_core::request::Failure;
 use rand::SeedableRng;
 use rand::rngs::SmallRng;
@@ -28,6 +30,13 @@ impl Entry<'_> {
             None => Ok(None),
             Some(Record { value: Value::Collection(collection), .. }) => Ok(Some(collection)),
             Some(_) => Err(CommandError::WrongType),
+        }
+    }
+
+    pub fn collection(&self, kind: Kind) -> CommandResult<Option<&Collection>> {
+        match self.any_collection()? {
+            Some(stored) if stored.kind() != kind => Err(CommandError::WrongType),
+            stored => Ok(stored),
         }
     }
 
@@ -89,6 +98,8 @@ impl Entry<'_> {
         }
         self.check_may_create()?;
         let kind = contents.kind();
+        let normalized = kv_modules::of(contents).map(|(module_type, blob)| module_type.contents(blob)).transpose()?;
+        let contents = normalized.as_ref().unwrap_or(contents);
         match contents {
             AnyContents::Plain(Contents::Hash(fields)) => {
                 self.check_elements(fields.iter().flat_map(|(field, value)| [field, value]))?;
@@ -106,9 +117,13 @@ impl Entry<'_> {
                 self.check_elements(fields.iter().flat_map(|(field, value, _)| [field, value]))?
             }
             AnyContents::Stream(stream) => {
+                if !stream.idempotency.is_unused() {
+                    self.require_version_8()?;
+                }
                 stream.entries.iter().try_for_each(|(_, words)| self.check_stream_entry(words))?
             }
-            _ => return Err(CommandError::WrongType),
+            AnyContents::Json(text) => self.check_elements([text])?,
+            _ => {}
         }
         let mut collection = contents.to_collection()?;
         collection.remove_expired_fields(self.now_ms(), usize::MAX)?;
@@ -117,6 +132,7 @@ impl Entry<'_> {
         self.charge(CHANGE_WORK_BYTES * collection.len());
         self.check_size(kind, collection.bytes(), "")?;
         self.state = State::Absent;
+        self.events.overwrites = true;
         self.wakes_waiters |= kind == Kind::Stream;
         self.store(collection);
         self.set_expiry(expires_ms);
@@ -205,6 +221,19 @@ impl Entry<'_> {
         self.environment.as_ref().map_or(bytes_max, |environment| environment.bytes_max.min(bytes_max))
     }
 
+    /// A document is limited like a string, and a filter like a collection.
+    pub fn blob_bytes_max(&self, kind: Kind) -> usize {
+        BLOB_BYTES_MAX.min(match kind {
+            Kind::Json => self.setting.limits.value_bytes_max as usize,
+            _ if self.is_transactional() => usize::MAX,
+            _ => self.collection_bytes_max(),
+        })
+    }
+
+    pub fn require_version_8(&self) -> CommandResult<()> {
+        if self.allows_version_8 { Ok(()) } else { Err(CommandError::other(NEEDS_VERSION_8)) }
+    }
+
     /// A different generator for each call.
     pub fn rng(&mut self) -> SmallRng {
         let Some(environment) = &mut self.environment else { return SmallRng::seed_from_u64(0) };
@@ -251,6 +280,9 @@ impl Entry<'_> {
     }
 
     fn check_supported(&self, new: &Collection) -> CommandResult<()> {
+        if new.kind().is_blob() {
+            return self.require_version_8();
+        }
         let is_supported = !new.is_extended()
             || self.environment.as_ref().is_some_and(|environment| environment.may_extend)
             || matches!(self.any_collection(), Ok(Some(stored)) if stored.is_extended());

@@ -11,6 +11,7 @@ use kv_core::request::{self, Change, Condition, Edit, Failure, KeyState, Lifetim
 use kv_resp::Reply;
 pub use kv_transactions::state::{Record, Value};
 
+use super::events::EventDetails;
 use crate::arguments::parse_integer;
 use crate::error::{CommandError, CommandResult};
 
@@ -53,8 +54,9 @@ pub struct Entry<'a> {
     page_error: Option<PageError>,
     /// A list or sorted set has gone from empty to not empty, or a stream has news for its readers.
     wakes_waiters: bool,
-    /// A keyspace notification for something that the last command did on the side.
-    pub side_event: Option<&'static str>,
+    /// Whether every node can read what release 0.1.6 adds.
+    pub allows_version_8: bool,
+    pub events: EventDetails,
 }
 
 impl<'a> Entry<'a> {
@@ -71,7 +73,8 @@ impl<'a> Entry<'a> {
             counter: None,
             page_error: None,
             wakes_waiters: false,
-            side_event: None,
+            allows_version_8: false,
+            events: EventDetails::default(),
         }
     }
 
@@ -98,7 +101,8 @@ impl<'a> Entry<'a> {
                 .map(|bytes| Record::string(bytes.clone(), state.metadata().cloned(), expires_ms)),
         };
         let (environment, counter) = (state.environment().cloned(), state.counter().cloned());
-        Ok(Entry { environment, counter, ..Entry::loaded(name, newest, siblings, setting) })
+        let allows_version_8 = environment.as_ref().is_some_and(|it| it.pages.supports_version_8());
+        Ok(Entry { environment, counter, allows_version_8, ..Entry::loaded(name, newest, siblings, setting) })
     }
 
     /// For a transactional bucket.
@@ -165,6 +169,7 @@ impl<'a> Entry<'a> {
         self.setting.limits.check_value(&bytes, None)?;
         self.state = State::Present(Record { value: Value::String(bytes), metadata: None, expires_ms });
         self.counter = None;
+        self.events.overwrites = true;
         self.set_expiry(expires_ms);
         Ok(())
     }

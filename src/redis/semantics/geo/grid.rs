@@ -141,3 +141,40 @@ impl Shape {
         ranges
     }
 }
+
+/// Its edges are straight in longitude and latitude.
+pub struct Polygon(pub Vec<Point>);
+
+impl Polygon {
+    /// The direction of the sum of the vertices' unit vectors. Replies have the distances from it.
+    pub fn center(&self) -> Point {
+        let [x, y, z] = self.0.iter().fold([0.0; 3], |[x, y, z], vertex| {
+            let (east, front) = vertex.longitude.to_radians().sin_cos();
+            let (north, radius) = vertex.latitude.to_radians().sin_cos();
+            [x + radius * front, y + radius * east, z + north]
+        });
+        Point { longitude: f64::atan2(y, x).to_degrees(), latitude: f64::atan2(z, x.hypot(y)).to_degrees() }
+    }
+
+    /// The center and the radius of a circle around all of it.
+    pub fn bounds(&self) -> (Point, f64) {
+        let span = |degrees: fn(&Point) -> f64| {
+            let low = self.0.iter().map(degrees).fold(f64::MAX, f64::min);
+            let high = self.0.iter().map(degrees).fold(f64::MIN, f64::max);
+            (low.midpoint(high), (high - low) / 2.0)
+        };
+        let (longitude, across) = span(|vertex| vertex.longitude);
+        let (latitude, along) = span(|vertex| vertex.latitude);
+        (Point { longitude, latitude }, EARTH_RADIUS_METERS * across.hypot(along).to_radians())
+    }
+
+    /// Counts the edges that are east of the point.
+    pub fn contains(&self, point: Point) -> bool {
+        let crossed = self.0.iter().zip(self.0.iter().cycle().skip(1)).filter(|(from, to)| {
+            let fraction = (point.latitude - from.latitude) / (to.latitude - from.latitude);
+            (from.latitude > point.latitude) != (to.latitude > point.latitude)
+                && point.longitude < from.longitude + fraction * (to.longitude - from.longitude)
+        });
+        crossed.count() % 2 == 1
+    }
+}

@@ -6,7 +6,7 @@ use kv_core::collection::Kind::SortedSet;
 use kv_core::collection::{Collection, Contents, End};
 use kv_resp::Reply;
 
-use super::grid::{Point, Shape};
+use super::grid::{Point, Polygon, Shape};
 use super::{distance_reply, locate, parse_point, parse_unit, point_reply};
 use crate::arguments::Arguments;
 use crate::error::{CommandError, CommandResult};
@@ -17,11 +17,15 @@ use crate::semantics::{Entry, scores};
 const MEMBER_COST: usize = 16;
 /// A search with `ANY` checks after this many members whether it has enough.
 const SEARCH_STEP: usize = 128;
+/// About a second.
+const EDGE_TESTS_MAX: usize = 500_000_000;
 
 #[derive(Default)]
 struct Query {
     center: Option<Point>,
     shape: Option<Shape>,
+    /// With its center. The shape is then a circle around it.
+    polygon: Option<(Polygon, Point)>,
     /// In meters.
     unit: f64,
     order: Option<End>,
@@ -63,6 +67,10 @@ impl Query {
                 ("STORE", _, false) | ("STOREDIST", ..) if is_stored => {
                     query.stores_distance = &*option == "STOREDIST";
                     arguments.take(usize::from(!is_search))?;
+                }
+                _ if query.polygon.is_some() => return Err(CommandError::Syntax),
+                ("BYPOLYGON", 3.., true) if query.center.is_none() && query.shape.is_none() => {
+                    query.parse_polygon(arguments)?
                 }
                 ("FROMMEMBER", _, true) if *is_from_member.get_or_insert(true) => {
                     query.parse_center(arguments, set, true)?
@@ -123,6 +131,29 @@ impl Query {
         Ok(())
     }
 
+    fn parse_polygon(&mut self, arguments: &mut Arguments) -> CommandResult<()> {
+        let count = arguments.clamped().map_err(|_| CommandError::other("invalid number of vertices"))?;
+        let words = arguments.take(2 * count).ok().filter(|_| count >= 3);
+        let (pairs, _) =
+            words.ok_or(CommandError::other("GEOSEARCH BYPOLYGON must have at least 3 vertices"))?.as_chunks();
+        let polygon = Polygon(pairs.iter().map(|[x, y]| parse_point(x, y)).collect::<CommandResult<_>>()?);
+        let (middle, radius) = polygon.bounds();
+        let center = polygon.center();
+        self.center = Some(middle);
+        self.shape = Some(Shape::Circle(radius));
+        self.polygon = Some((polygon, center));
+        self.unit = 1.0;
+        Ok(())
+    }
+
+    /// The distance of a point that is inside.
+    fn measure(&self, point: Point) -> Option<f64> {
+        match &self.polygon {
+            Some((polygon, center)) => polygon.contains(point).then(|| center.meters_to(point)),
+            None => Some(self.shape?.measure(self.center?, point)? / self.unit),
+        }
+    }
+
     fn has_details(&self) -> bool {
         self.with_distance || self.with_hash || self.with_coordinates
     }
@@ -130,16 +161,18 @@ impl Query {
     fn run<'a>(&self, set: &'a Collection) -> CommandResult<Vec<Found<'a>>> {
         let Some((center, shape)) = self.center.zip(self.shape) else { return Ok(vec![]) };
         let (mut found, count) = (vec![], self.count.unwrap_or(usize::MAX));
+        let edges = self.polygon.as_ref().map_or(0, |(polygon, _)| polygon.0.len());
+        let mut edge_tests = 0;
         'cells: for scores in shape.cover(center) {
             let ranks = set.rank_of(scores.start as f64, b"")?..set.rank_of(scores.end as f64, b"")?;
             for ranks in ranks.clone().step_by(SEARCH_STEP).map(|start| start..ranks.end.min(start + SEARCH_STEP)) {
-                allowance::spend(MEMBER_COST * ranks.len())?;
+                allowance::spend((MEMBER_COST + edges) * ranks.len())?;
+                edge_tests += edges * ranks.len();
+                if edge_tests > EDGE_TESTS_MAX {
+                    return Err(CommandError::other("the polygon has too many vertices for the members around it"));
+                }
                 found.extend(set.by_rank(ranks, false)?.into_iter().filter_map(|(member, score)| {
-                    Some(Found {
-                        member,
-                        score,
-                        distance: shape.measure(center, Point::from_score(score))? / self.unit,
-                    })
+                    Some(Found { member, score, distance: self.measure(Point::from_score(score))? })
                 }));
                 if self.takes_any && found.len() >= count {
                     found.truncate(count);

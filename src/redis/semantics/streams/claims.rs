@@ -1,4 +1,4 @@
-//! Listing pending entries, and passing them to another consumer.
+//! Listing pending entries, releasing them, and passing them to another consumer.
 
 use std::ops::RangeInclusive;
 
@@ -8,8 +8,8 @@ use kv_core::collection::stream::{ALL_IDS, Consumer, Group, Pending, StreamId};
 use kv_core::collection::{Collection, End};
 use kv_resp::Reply;
 
-use super::groups::{CONSUMER_CREATED, was_seen_recently};
-use super::{Family, entry_reply, find_group, ids};
+use super::groups::{CONSUMER_CREATED, DELIVERIES_MAX, one_more, was_seen_recently};
+use super::{Family, entry_reply, find_group, ids, visible_consumers};
 use crate::arguments::{Arguments, Keyword};
 use crate::error::{CommandError, CommandResult, QUOTE_BYTES_MAX, quote};
 use crate::semantics::Entry;
@@ -34,12 +34,12 @@ fn summarize(stream: &Collection, group: &Group) -> CommandResult {
             stream.pending(group, None, ALL_IDS, end, 1)?.pop().map_or(Reply::Null, |found| ids::reply(found.id)),
         );
     }
-    for consumer in stream.consumers(group)? {
+    for consumer in visible_consumers(stream, group)? {
         if let count @ 1.. = stream.pending_len(group, Some(&consumer))? {
             owners.push(Reply::Array(vec![Reply::Bulk(consumer.name), Reply::text(count.to_string())]));
         }
     }
-    reply.push(if owners.is_empty() { Reply::NullArray } else { Reply::Array(owners) });
+    reply.push(if reply[0] == Reply::Integer(0) { Reply::NullArray } else { Reply::Array(owners) });
     Ok(Reply::Array(reply))
 }
 
@@ -73,6 +73,7 @@ impl<'a> PendingQuery<'a> {
         }
         let replies = found.into_iter().take(self.count).map(|pending| {
             let [idle, deliveries] = [idle_ms(&pending, now_ms), pending.deliveries as usize].map(Reply::count);
+            let idle = if pending.is_released() { Reply::Integer(-1) } else { idle };
             Reply::Array(vec![ids::reply(pending.id), Reply::Bulk(pending.consumer), idle, deliveries])
         });
         Ok(Reply::Array(replies.collect()))
@@ -80,7 +81,7 @@ impl<'a> PendingQuery<'a> {
 }
 
 fn idle_ms(pending: &Pending, now_ms: u64) -> usize {
-    now_ms.saturating_sub(pending.delivered_ms) as usize
+    if pending.is_released() { usize::MAX } else { now_ms.saturating_sub(pending.delivered_ms) as usize }
 }
 
 /// One run of `XCLAIM` or `XAUTOCLAIM`.
@@ -138,7 +139,7 @@ impl Claim {
             Some(known) => known,
             unknown => unknown.insert(stream.touch_consumer(group, &self.name, self.now_ms)?),
         };
-        let deliveries = self.deliveries.unwrap_or(deliveries.wrapping_add((!self.wants_only_ids).into()));
+        let deliveries = self.deliveries.unwrap_or(if self.wants_only_ids { deliveries } else { one_more(deliveries) });
         let delivered_ms = self.delivered_ms.unwrap_or(u64::MAX).min(self.now_ms);
         stream.set_pending(group, &consumer.delivery(id, delivered_ms, deliveries))?;
         self.claimed.push(if self.wants_only_ids { ids::reply(id) } else { entry_reply(found) });
@@ -192,7 +193,7 @@ pub fn xclaim(arguments: &mut Arguments, entry: &mut Entry) -> CommandResult {
         claim.finish(stream, &group)?;
         Ok(Reply::Array(std::mem::take(&mut claim.claimed)))
     })?;
-    entry.side_event = claim.event();
+    entry.events.second = claim.event();
     Ok(reply)
 }
 
@@ -223,6 +224,74 @@ pub fn xautoclaim(arguments: &mut Arguments, entry: &mut Entry) -> CommandResult
         let [claimed, deleted] = [&mut claim.claimed, &mut claim.deleted].map(std::mem::take).map(Reply::Array);
         Ok(Reply::Array(vec![ids::reply(candidates.next().map_or(StreamId::MIN, |next| next.id)), claimed, deleted]))
     })?;
-    entry.side_event = claim.event();
+    entry.events.second = claim.event();
     Ok(reply)
+}
+
+/// The arguments of `XNACK` after the group.
+struct Release {
+    ids: Vec<StreamId>,
+    adjust_deliveries: fn(u64) -> u64,
+    deliveries: Option<u64>,
+    is_forced: bool,
+}
+
+impl Release {
+    fn parse(arguments: &mut Arguments) -> CommandResult<Release> {
+        let adjust_deliveries: fn(u64) -> u64 = match arguments.keyword().as_deref() {
+            Some("SILENT") => |count| count.saturating_sub(1),
+            Some("FAIL") => |count| count,
+            Some("FATAL") => |_| DELIVERIES_MAX,
+            _ => return Err(CommandError::other("mode must be SILENT, FAIL, or FATAL")),
+        };
+        let mut release = Release { ids: vec![], adjust_deliveries, deliveries: None, is_forced: false };
+        let mut texts = None;
+        while let Some(word) = arguments.optional() {
+            match (&*Keyword::new(word), arguments.rest().len()) {
+                ("IDS", 1..) => {
+                    let count = arguments.at_least(1, "numids must be a positive integer")?;
+                    texts = Some(
+                        arguments.take(count).map_err(|_| CommandError::other("number of IDs doesn't match numids"))?,
+                    );
+                }
+                ("FORCE", _) => release.is_forced = true,
+                ("RETRYCOUNT", 1..) => {
+                    let negative = |_| CommandError::other("Invalid RETRYCOUNT value, must be >= 0");
+                    release.deliveries = Some(arguments.integer()?.try_into().map_err(negative)?);
+                }
+                _ => {
+                    let option = quote(word, QUOTE_BYTES_MAX);
+                    return Err(CommandError::other(format!("Unrecognized XNACK option '{option}'")));
+                }
+            }
+        }
+        let texts = texts.ok_or(CommandError::other("syntax error, expected IDS keyword"))?;
+        release.ids = texts.iter().map(|text| ids::parse(text)).collect::<CommandResult<_>>()?;
+        Ok(release)
+    }
+}
+
+pub fn xnack(arguments: &mut Arguments, entry: &mut Entry) -> CommandResult {
+    let key = entry.name();
+    entry.wake_waiters();
+    entry.update(Stream, |stream| {
+        let group = find_group(stream, key, arguments.bytes()?, Family::Pending)?;
+        let release = Release::parse(arguments)?;
+        let mut count = 0;
+        for id in release.ids {
+            let deliveries = match stream.find_pending(&group, id)? {
+                Some(pending) => pending.deliveries,
+                None if release.is_forced && !stream.entry_positions(id..=id)?.is_empty() => 0,
+                None => continue,
+            };
+            let holder = match stream.consumer(&group, b"")? {
+                Some(holder) => holder,
+                None => stream.touch_consumer(&group, &Bytes::new(), 0)?.0,
+            };
+            let deliveries = release.deliveries.unwrap_or((release.adjust_deliveries)(deliveries));
+            stream.set_pending(&group, &holder.delivery(id, 0, deliveries))?;
+            count += 1;
+        }
+        Ok(Reply::Integer(count))
+    })
 }

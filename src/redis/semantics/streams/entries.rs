@@ -1,90 +1,17 @@
-//! Adding, reading and removing the entries of a stream.
+//! Adding and reading the entries of a stream.
 
 use kv_core::collection::Kind::Stream;
 use kv_core::collection::stream::{ALL_IDS, StreamEntry, StreamId};
 use kv_core::collection::{Collection, End};
 use kv_resp::Reply;
 
-use super::{entries_reply, ids};
+use super::idempotency::Message;
+use super::removal::Trim;
+use super::{entries_reply, ids, syntax_error};
 use crate::arguments::{Arguments, Keyword};
 use crate::error::{CommandError, CommandResult};
 use crate::semantics::Entry;
-
-/// Approximate trimming removes multiples of this many entries, so most additions change only one end of the tree.
-const TRIM_STEP: usize = 100;
-/// Large entries are removed in smaller steps, so that a capped stream stays near its cap.
-const TRIM_STEP_BYTES_MAX: usize = 6 << 10;
-const TRIM_LIMIT_DEFAULT: usize = 100 * TRIM_STEP;
-
-#[derive(Clone, Copy)]
-enum Threshold {
-    MaxLen(usize),
-    MinId(StreamId),
-}
-
-/// The options that `XADD` and `XTRIM` share.
-#[derive(Default)]
-struct Trim {
-    threshold: Option<Threshold>,
-    is_approximate: bool,
-    limit: Option<usize>,
-}
-
-impl Trim {
-    /// Returns whether `option` was one of them.
-    fn parse(&mut self, option: &str, arguments: &mut Arguments) -> CommandResult<bool> {
-        let unsigned = |arguments: &mut Arguments| {
-            let negative = |_| CommandError::other(format!("The {option} argument must be >= 0."));
-            usize::try_from(arguments.integer()?).map_err(negative)
-        };
-        match (option, arguments.rest()) {
-            ("LIMIT", [_, ..]) => self.limit = Some(unsigned(arguments)?),
-            ("MAXLEN" | "MINID", [next, rest @ ..]) => {
-                if self.threshold.is_some() {
-                    return Err(syntax_error("MAXLEN and MINID options at the same time are not compatible"));
-                }
-                if matches!(&next[..], b"~" | b"=") && !rest.is_empty() {
-                    self.is_approximate = arguments.bytes()? == "~";
-                }
-                self.threshold = Some(match option {
-                    "MAXLEN" => Threshold::MaxLen(unsigned(arguments)?),
-                    _ => Threshold::MinId(ids::parse(arguments.bytes()?)?),
-                });
-            }
-            _ => return Ok(false),
-        }
-        Ok(true)
-    }
-
-    fn check(&self, is_required: bool) -> CommandResult<()> {
-        Err(syntax_error(match (self.threshold, self.limit) {
-            (None, Some(1..)) => "LIMIT cannot be used without specifying a trimming strategy",
-            (None, _) if is_required => "XTRIM must be called with a trimming strategy",
-            (_, Some(_)) if !self.is_approximate => "LIMIT cannot be used without the special ~ option",
-            _ => return Ok(()),
-        }))
-    }
-
-    /// Returns the number of removed entries.
-    fn apply(&self, stream: &mut Collection) -> CommandResult<usize> {
-        let mut count = match self.threshold {
-            None => 0,
-            Some(Threshold::MaxLen(len)) => stream.len().saturating_sub(len),
-            Some(Threshold::MinId(id)) => stream.entry_positions(id..=StreamId::MAX)?.start,
-        };
-        if self.is_approximate {
-            count = count.min(self.limit.map_or(TRIM_LIMIT_DEFAULT, or_unlimited));
-            let step = (TRIM_STEP_BYTES_MAX * stream.len() / stream.bytes().max(1)).clamp(1, TRIM_STEP);
-            count -= if count < stream.len() { count % step } else { 0 };
-        }
-        stream.remove_elements(0..count)?;
-        Ok(count)
-    }
-}
-
-fn syntax_error(reason: &str) -> CommandError {
-    CommandError::other(format!("syntax error, {reason}"))
-}
+use crate::semantics::events::Event;
 
 pub(super) fn or_unlimited(count: usize) -> usize {
     if count == 0 { usize::MAX } else { count }
@@ -123,14 +50,22 @@ impl NewId {
 
 pub fn xadd(arguments: &mut Arguments, entry: &mut Entry) -> CommandResult {
     let (mut trim, mut creates) = (Trim::default(), true);
+    let mut message = None;
     let id = loop {
         let Some(word) = arguments.optional() else { break NewId::Automatic };
         match &*Keyword::new(word) {
             "NOMKSTREAM" => creates = false,
+            "IDMP" | "IDMPAUTO" if message.is_some() => {
+                return Err(syntax_error("IDMP/IDMPAUTO specified multiple times"));
+            }
+            option @ ("IDMP" | "IDMPAUTO") => message = Some(Message::parse(option, arguments, entry.now_ms())?),
             option if trim.parse(option, arguments)? => {}
             _ => break NewId::parse(word)?,
         }
     };
+    if message.is_some() && id != NewId::Automatic {
+        return Err(syntax_error("IDMP/IDMPAUTO can be used only with auto-generated IDs"));
+    }
     trim.check(false)?;
     let (words, now_ms, mut trimmed) = (arguments.rest(), entry.now_ms(), 0);
     if words.is_empty() || !words.len().is_multiple_of(2) {
@@ -143,43 +78,25 @@ pub fn xadd(arguments: &mut Arguments, entry: &mut Entry) -> CommandResult {
         return Ok(Reply::Null);
     }
     entry.check_stream_entry(words)?;
+    let message = message.map(|message| message.prepare(words, entry)).transpose()?;
+    let mut earlier = None;
     let reply = entry.update(Stream, |stream| {
+        earlier = message.as_ref().map_or(Ok(None), |message| message.find(stream))?;
+        if let Some(id) = earlier {
+            return Ok(ids::reply(id));
+        }
         let id = id.resolve(stream.stream_header().last_id, now_ms)?;
         stream.append_entry(id, words)?;
+        if let Some(message) = message {
+            message.track(stream, id)?;
+        }
         trimmed = trim.apply(stream)?;
         Ok(ids::reply(id))
     })?;
     entry.wake_waiters();
-    entry.side_event = (trimmed > 0).then_some("xtrim");
+    entry.events.replacement = earlier.map(|_| Event::None);
+    entry.events.second = (trimmed > 0).then_some("xtrim");
     Ok(reply)
-}
-
-pub fn xtrim(arguments: &mut Arguments, entry: &mut Entry) -> CommandResult {
-    let mut trim = Trim::default();
-    while let Some(option) = arguments.keyword() {
-        trim.parse(&option, arguments)?.then_some(()).ok_or(CommandError::Syntax)?;
-    }
-    trim.check(true)?;
-    entry.update(Stream, |stream| trim.apply(stream).map(Reply::count))
-}
-
-pub fn xdel(arguments: &mut Arguments, entry: &mut Entry) -> CommandResult {
-    if !entry.exists()? {
-        return Ok(Reply::Integer(0));
-    }
-    entry.update(Stream, |stream| {
-        let (len, mut header) = (stream.len(), stream.stream_header());
-        for text in arguments.rest() {
-            let id = ids::parse(text)?;
-            let positions = stream.entry_positions(id..=id)?;
-            if !positions.is_empty() {
-                header.max_deleted_id = header.max_deleted_id.max(id);
-                stream.set_stream_header(header);
-                stream.remove_elements(positions)?;
-            }
-        }
-        Ok(Reply::count(len - stream.len()))
-    })
 }
 
 /// `XRANGE` and `XREVRANGE`.

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use kv_core::collection::Kind::Stream;
-use kv_core::collection::stream::{Consumer, Group, StreamId};
+use kv_core::collection::stream::{Consumer, Group, Pending, StreamEntry, StreamId};
 use kv_core::collection::{Collection, End};
 use kv_resp::Reply;
 
@@ -16,6 +16,8 @@ use crate::semantics::Entry;
 pub(super) const CONSUMER_CREATED: &str = "xgroup-createconsumer";
 /// A read or claim that finds nothing records its consumer at most this often, because that is a replicated write.
 const SEEN_INTERVAL_MS: u64 = 1000;
+const IDLE_SEARCH_STEP: usize = 1024;
+pub(super) const DELIVERIES_MAX: u64 = i64::MAX as u64;
 
 /// The arguments of `XGROUP CREATE` and `XGROUP SETID`.
 struct Position<'a> {
@@ -41,6 +43,10 @@ impl<'a> Position<'a> {
         }
         Ok(position)
     }
+}
+
+fn capped(entries_read: Option<u64>, stream: &Collection) -> Option<u64> {
+    entries_read.map(|read| read.min(stream.stream_header().entries_added))
 }
 
 fn require_key(entry: &Entry) -> CommandResult<()> {
@@ -74,7 +80,7 @@ pub fn create(arguments: &mut Arguments, entry: &mut Entry) -> CommandResult {
         if stream.group(group)?.is_some() {
             return Err(CommandError::Coded("BUSYGROUP Consumer Group name already exists".into()));
         }
-        stream.create_group(group, id, entries_read)?;
+        stream.create_group(group, id, capped(entries_read, stream))?;
         Ok(Reply::OK)
     })
 }
@@ -84,7 +90,7 @@ pub fn set_id(arguments: &mut Arguments, entry: &mut Entry) -> CommandResult {
     entry.wake_waiters();
     update_group(entry, group, |stream, mut group| {
         group.last_id = if id == "$" { stream.stream_header().last_id } else { ids::parse_bound(id, 0)? };
-        group.entries_read = entries_read;
+        group.entries_read = capped(entries_read, stream);
         stream.save_group(&group)?;
         Ok(Reply::OK)
     })
@@ -158,13 +164,28 @@ pub fn check_read(arguments: &mut Arguments, entry: &mut Entry) -> CommandResult
 
 /// `kv.xreadgroup group id consumer count [NOACK]` is `XREADGROUP` for one key. Without new entries it replies null.
 pub fn read(arguments: &mut Arguments, entry: &mut Entry) -> CommandResult {
+    deliver(None, arguments, entry)
+}
+
+/// `kv.xreadclaim ms ...` is the same with `CLAIM`. Idle pending entries precede the new ones.
+pub fn read_with_claim(arguments: &mut Arguments, entry: &mut Entry) -> CommandResult {
+    deliver(Some(arguments.clamped()? as u64), arguments, entry)
+}
+
+fn deliver(claim_ms: Option<u64>, arguments: &mut Arguments, entry: &mut Entry) -> CommandResult {
     let (key, now_ms, mut is_new) = (entry.name(), entry.now_ms(), false);
     arguments.rest().get(2).into_iter().try_for_each(|consumer| entry.check_stream_name(consumer))?;
     let reply = entry.update(Stream, |stream| {
         let (mut group, start) = parse_read(arguments, stream, key)?;
         let (name, count, needs_ack) = (arguments.bytes()?, arguments.clamped()?, arguments.rest().is_empty());
-        let entries = if start.is_none() { entries_after(stream, group.last_id, count)? } else { vec![] };
-        if start.is_none() && entries.is_empty() && was_seen_recently(stream, &group, name, now_ms)? {
+        let idle = match claim_ms.filter(|_| start.is_none()) {
+            Some(idle_ms) => find_idle(stream, &group, now_ms.saturating_sub(idle_ms), or_unlimited(count))?,
+            None => vec![],
+        };
+        let room = if start.is_none() { or_unlimited(count) - idle.len() } else { 0 };
+        let entries = if room > 0 { entries_after(stream, group.last_id, room)? } else { vec![] };
+        let is_empty = idle.is_empty() && entries.is_empty();
+        if start.is_none() && is_empty && was_seen_recently(stream, &group, name, now_ms)? {
             return Ok(Reply::Null);
         }
         let mut consumer;
@@ -172,11 +193,17 @@ pub fn read(arguments: &mut Arguments, entry: &mut Entry) -> CommandResult {
         if let Some(start) = start {
             return read_history(stream, &group, &consumer, start, or_unlimited(count));
         }
-        if entries.is_empty() {
+        if is_empty {
             return Ok(Reply::Null);
         }
-        if needs_ack {
+        if needs_ack || !idle.is_empty() {
             stream.mark_active(&group, &mut consumer)?;
+        }
+        let mut replies = vec![];
+        for Pending { id, delivered_ms, deliveries, .. } in idle {
+            stream.set_pending(&group, &consumer.delivery(id, now_ms, one_more(deliveries)))?;
+            let found = stream.entries(id..=id, End::Front, 1)?.pop();
+            replies.extend(found.map(|found| claimed_reply(found, [now_ms - delivered_ms, deliveries])));
         }
         let progress = Progress::of(stream)?;
         for (id, _) in &entries {
@@ -186,10 +213,48 @@ pub fn read(arguments: &mut Arguments, entry: &mut Entry) -> CommandResult {
             }
         }
         stream.save_group(&group)?;
-        Ok(entries_reply(entries))
+        if claim_ms.is_none() {
+            return Ok(entries_reply(entries));
+        }
+        replies.extend(entries.into_iter().map(|found| claimed_reply(found, [0, 0])));
+        Ok(Reply::Array(replies))
     })?;
-    entry.side_event = is_new.then_some(CONSUMER_CREATED);
+    entry.events.second = is_new.then_some(CONSUMER_CREATED);
     Ok(reply)
+}
+
+/// The numbers are the idle time and the earlier deliveries.
+fn claimed_reply(entry: StreamEntry, numbers: [u64; 2]) -> Reply {
+    let mut reply = entry_reply(entry);
+    if let Reply::Array(parts) = &mut reply {
+        parts.extend(numbers.map(|number| Reply::count(number as usize)));
+    }
+    reply
+}
+
+/// Pending entries that were last delivered by `latest_ms`, the longest idle first. They have no index by time, so the
+/// search ends with the step in which it has found enough.
+fn find_idle(stream: &Collection, group: &Group, latest_ms: u64, count: usize) -> CommandResult<Vec<Pending>> {
+    let mut found = vec![];
+    let mut next = stream.entry_id(0)?;
+    while let Some(start) = next.filter(|_| found.len() < count) {
+        let page = stream.pending(group, None, start..=StreamId::MAX, End::Front, IDLE_SEARCH_STEP)?;
+        next = page.get(IDLE_SEARCH_STEP - 1).and_then(|last| last.id.checked_add(1));
+        let mut idle = Vec::from_iter(page.into_iter().filter(|pending| pending.delivered_ms <= latest_ms));
+        idle.sort_by_key(|pending| pending.delivered_ms);
+        for pending in idle {
+            if found.len() < count && !stream.entry_positions(pending.id..=pending.id)?.is_empty() {
+                found.push(pending);
+            }
+        }
+    }
+    found.sort_by_key(|pending| pending.delivered_ms);
+    Ok(found)
+}
+
+/// The count stays at the value by which `XNACK FATAL` marks an entry.
+pub(super) fn one_more(deliveries: u64) -> u64 {
+    deliveries.saturating_add(1).min(DELIVERIES_MAX)
 }
 
 fn read_history(
@@ -204,8 +269,7 @@ fn read_history(
         let Some(found) = stream.entries(pending.id..=pending.id, End::Front, 1)?.pop() else {
             return Ok(Reply::Array(vec![ids::reply(pending.id), Reply::NullArray]));
         };
-        stream
-            .set_pending(group, &consumer.delivery(pending.id, consumer.seen_ms, pending.deliveries.wrapping_add(1)))?;
+        stream.set_pending(group, &consumer.delivery(pending.id, consumer.seen_ms, one_more(pending.deliveries)))?;
         Ok(entry_reply(found))
     });
     replies.collect::<CommandResult<_>>().map(Reply::Array)

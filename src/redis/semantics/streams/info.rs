@@ -1,13 +1,15 @@
 //! `XINFO`.
 
+use std::collections::HashSet;
+
 use kv_core::collection::Kind::Stream;
-use kv_core::collection::stream::{ALL_IDS, Consumer, Group};
+use kv_core::collection::stream::{ALL_IDS, Consumer, Group, Idempotency};
 use kv_core::collection::{Collection, End};
 use kv_resp::Reply;
 
 use super::entries::or_unlimited;
 use super::progress::Progress;
-use super::{Family, entries_reply, entry_reply, find_group, ids};
+use super::{Family, entries_reply, entry_reply, find_group, ids, visible_consumers};
 use crate::arguments::Arguments;
 use crate::error::{CommandError, CommandResult};
 use crate::semantics::Entry;
@@ -34,7 +36,7 @@ pub fn consumers(arguments: &mut Arguments, entry: &mut Entry) -> CommandResult 
     let (key, now_ms) = (entry.name(), entry.now_ms());
     inspect(entry, |stream| {
         let group = find_group(stream, key, arguments.bytes()?, Family::Administration)?;
-        describe_each(stream.consumers(&group)?, |consumer| {
+        describe_each(visible_consumers(stream, &group)?, |consumer| {
             Ok(vec![
                 ("name", Reply::Bulk(consumer.name.clone())),
                 ("pending", Reply::count(stream.pending_len(&group, Some(consumer))?)),
@@ -50,12 +52,19 @@ pub fn groups(_: &mut Arguments, entry: &mut Entry) -> CommandResult {
         describe_each(stream.groups()?, |group| {
             let counts = vec![
                 ("name", Reply::Bulk(group.name.clone())),
-                ("consumers", Reply::count(stream.consumers_len(group)?)),
+                (
+                    "consumers",
+                    Reply::count(stream.consumers_len(group)? - usize::from(placeholder(stream, group)?.is_some())),
+                ),
                 ("pending", Reply::count(stream.pending_len(group, None)?)),
             ];
             Ok([counts, progress(stream, group)?].concat())
         })
     })
+}
+
+fn placeholder(stream: &Collection, group: &Group) -> CommandResult<Option<Consumer>> {
+    Ok(stream.consumer(group, b"")?.filter(Consumer::is_placeholder))
 }
 
 fn progress(stream: &Collection, group: &Group) -> CommandResult<Fields> {
@@ -67,6 +76,7 @@ fn progress(stream: &Collection, group: &Group) -> CommandResult<Fields> {
 }
 
 pub fn stream(arguments: &mut Arguments, entry: &mut Entry) -> CommandResult {
+    let now_ms = entry.now_ms();
     inspect(entry, |stream| {
         let count = match (arguments.rest().len(), arguments.skip_keyword("FULL"), arguments.skip_keyword("COUNT")) {
             (0, ..) => None,
@@ -75,6 +85,8 @@ pub fn stream(arguments: &mut Arguments, entry: &mut Entry) -> CommandResult {
             _ => return Err(arguments.subcommand_error()),
         };
         let header = stream.stream_header();
+        let Idempotency { settings, messages } = stream.idempotency(now_ms)?;
+        let producers: HashSet<_> = messages.iter().map(|message| &message.producer).collect();
         let mut fields = vec![
             ("length", Reply::count(stream.len())),
             // KV has no radix tree, but clients expect these fields.
@@ -84,6 +96,12 @@ pub fn stream(arguments: &mut Arguments, entry: &mut Entry) -> CommandResult {
             ("max-deleted-entry-id", ids::reply(header.max_deleted_id)),
             ("entries-added", number(header.entries_added)),
             ("recorded-first-entry-id", ids::reply(stream.entry_id(0)?.unwrap_or_default())),
+            ("idmp-duration", number(settings.duration_s)),
+            ("idmp-maxsize", number(settings.messages_max)),
+            ("pids-tracked", Reply::count(producers.len())),
+            ("iids-tracked", Reply::count(messages.len())),
+            ("iids-added", number(settings.added)),
+            ("iids-duplicates", number(settings.duplicates)),
         ];
         if let Some(count) = count {
             fields.push(("entries", entries_reply(stream.entries(ALL_IDS, End::Front, count)?)));
@@ -99,7 +117,7 @@ pub fn stream(arguments: &mut Arguments, entry: &mut Entry) -> CommandResult {
 }
 
 fn full_group(stream: &Collection, group: &Group, count: usize) -> CommandResult<Fields> {
-    let consumers = describe_each(stream.consumers(group)?, |consumer| {
+    let consumers = describe_each(visible_consumers(stream, group)?, |consumer| {
         let own = vec![
             ("name", Reply::Bulk(consumer.name.clone())),
             ("seen-time", number(consumer.seen_ms)),
@@ -108,7 +126,10 @@ fn full_group(stream: &Collection, group: &Group, count: usize) -> CommandResult
         Ok([own, pending(stream, group, Some(consumer), count)?].concat())
     })?;
     let name = vec![("name", Reply::Bulk(group.name.clone()))];
-    Ok([name, progress(stream, group)?, pending(stream, group, None, count)?, vec![("consumers", consumers)]].concat())
+    let released = placeholder(stream, group)?.map_or(Ok(0), |holder| stream.pending_len(group, Some(&holder)))?;
+    let mut pending = pending(stream, group, None, count)?;
+    pending.insert(1, ("nacked-count", Reply::count(released)));
+    Ok([name, progress(stream, group)?, pending, vec![("consumers", consumers)]].concat())
 }
 
 fn pending(stream: &Collection, group: &Group, owner: Option<&Consumer>, count: usize) -> CommandResult<Fields> {

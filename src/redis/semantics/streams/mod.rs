@@ -3,15 +3,21 @@
 pub mod claims;
 pub mod entries;
 pub mod groups;
+pub mod idempotency;
 mod ids;
 pub mod info;
 mod progress;
+pub mod removal;
 
 use kv_core::collection::Collection;
-use kv_core::collection::stream::{Group, StreamEntry};
+use kv_core::collection::stream::{Consumer, Group, StreamEntry};
 use kv_resp::Reply;
 
 use crate::error::{CommandError, CommandResult, QUOTE_BYTES_MAX, quote};
+
+fn syntax_error(reason: &str) -> CommandError {
+    CommandError::other(format!("syntax error, {reason}"))
+}
 
 fn entry_reply((id, words): StreamEntry) -> Reply {
     Reply::Array(vec![ids::reply(id), Reply::Array(words.into_iter().map(Reply::Bulk).collect())])
@@ -19,6 +25,10 @@ fn entry_reply((id, words): StreamEntry) -> Reply {
 
 fn entries_reply(entries: Vec<StreamEntry>) -> Reply {
     Reply::Array(entries.into_iter().map(entry_reply).collect())
+}
+
+fn visible_consumers(stream: &Collection, group: &Group) -> CommandResult<Vec<Consumer>> {
+    Ok(stream.consumers(group)?.into_iter().filter(|consumer| !consumer.is_placeholder()).collect())
 }
 
 /// Redis words the error for a missing group differently in each family of commands.

@@ -28,12 +28,21 @@ struct Staged {
 pub fn restore(key: &Key, entry: &Bytes, conflict: Conflict, transaction: &mut Transaction) -> Result<(), Error> {
     allowance::spend(entry.len()).map_err(Abort::from)?;
     if let Some(segment) = Segment::decode(entry) {
+        check_supported(collection::is_blob(&segment.root.bytes), transaction)?;
         return add_segment(key, segment, transaction);
     }
     if transaction.stored(&key.name)?.is_none()
         && let Some(record) = record_of(entry, conflict, transaction.now_ms())?
     {
+        check_supported(matches!(&record.value, Value::Collection(new) if new.kind().is_blob()), transaction)?;
         transaction.set(&key.name, Some(record))?;
+    }
+    Ok(())
+}
+
+fn check_supported(is_blob: bool, transaction: &Transaction) -> Result<(), Failure> {
+    if is_blob && !transaction.allows_version_8() {
+        return Err(Failure::Invalid(collection::NEEDS_VERSION_8.into()));
     }
     Ok(())
 }

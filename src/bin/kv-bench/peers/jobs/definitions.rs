@@ -29,7 +29,7 @@ pub struct JobGroup {
     pub jobs: &'static [(&'static str, &'static str)],
 }
 
-pub const GROUPS: [JobGroup; 12] = [
+pub const GROUPS: [JobGroup; 15] = [
     JobGroup {
         keys: (0, ""),
         elements: (0, ""),
@@ -76,6 +76,25 @@ pub const GROUPS: [JobGroup; 12] = [
         elements: (200, "*100"),
         jobs: &[("capped feed", "LPUSH feed:?500 *100; LTRIM = 0 199")],
     },
+    JobGroup {
+        keys: (1000, "SET text:%"),
+        elements: (1, "DOCUMENT"),
+        jobs: &[("GET 5 kB", "GET text:?1000"), ("SET 5 kB", "SET text:?1000 DOCUMENT")],
+    },
+    JobGroup {
+        keys: (1000, "JSON.SET doc:%"),
+        elements: (1, "$ DOCUMENT"),
+        jobs: &[
+            ("JSON.GET 5 kB", "JSON.GET doc:?1000"),
+            ("JSON.SET 5 kB", "JSON.SET doc:?1000 $ DOCUMENT"),
+            ("JSON path", "JSON.SET doc:?1000 $.items[20].id ?1000000"),
+        ],
+    },
+    JobGroup {
+        keys: (1, "BF.INSERT filter CAPACITY 10000000 ITEMS"),
+        elements: (10_000, "%"),
+        jobs: &[("BF.ADD large", "BF.ADD filter *12")],
+    },
     // These come last, so that no smaller job pays for their compactions.
     JobGroup { keys: (50, "SET log:%"), elements: (1, "*200000"), jobs: &[("APPEND 200 kB", "APPEND log:?50 *30")] },
     JobGroup {
@@ -90,6 +109,11 @@ pub const GROUPS: [JobGroup; 12] = [
 ];
 
 impl JobGroup {
+    /// Most packages of Redis lack the modules.
+    pub fn needs_module(&self) -> bool {
+        self.keys.1.contains('.')
+    }
+
     /// The commands that write the data.
     pub fn data(&self, rng: &mut SmallRng) -> Vec<Command> {
         let (keys, start) = self.keys;
@@ -116,12 +140,23 @@ pub fn request(text: &str, rng: &mut SmallRng) -> Vec<Command> {
     commands
 }
 
+/// About 5 kB.
+fn document(rng: &mut SmallRng) -> String {
+    let items = (0..50).map(|_| {
+        let id = rng.random_range(0..1_000_000);
+        let name = rng.random::<u128>();
+        format!(r#"{{"id":{id},"name":"{name:032x}","price":{}.5,"tags":["a","b"],"sold":false}}"#, id % 1000)
+    });
+    format!(r#"{{"items":[{}]}}"#, Vec::from_iter(items).join(","))
+}
+
 fn expand(text: &str, number: usize, rng: &mut SmallRng) -> Command {
     let mut words = vec![];
     for word in text.split(' ') {
         let split = |mark| word.split_once(mark).and_then(|(start, size)| Some((start, size.parse::<usize>().ok()?)));
         match word {
             "LIMITER" => words.push(LIMITER.into()),
+            "DOCUMENT" => words.push(document(rng).into()),
             "NOW" => words.push(UNIX_EPOCH.elapsed().unwrap_or_default().as_millis().to_string().into()),
             "SMALL_KEYS" => words.extend((0..100).flat_map(|_| expand("small:?10000", 0, rng))),
             _ if let Some((start, end)) = split('?') => {

@@ -1,0 +1,253 @@
+//! Removing the entries of a stream.
+
+use std::ops::RangeInclusive;
+
+use bytes::Bytes;
+use kv_core::allowance;
+use kv_core::collection::Kind::Stream;
+use kv_core::collection::stream::{Group, StreamId};
+use kv_core::collection::{Collection, End};
+use kv_resp::Reply;
+
+use super::entries::or_unlimited;
+use super::{ids, syntax_error};
+use crate::arguments::Arguments;
+use crate::error::{CommandError, CommandResult};
+use crate::semantics::Entry;
+
+/// The replies of `XDELEX` and `XACKDEL` for each ID.
+const NOT_FOUND: i64 = -1;
+const DELETED: i64 = 1;
+const STILL_NEEDED: i64 = 2;
+/// The work units of a search among a group's pending entries.
+const SEARCH_COST: usize = 64;
+
+/// Approximate trimming removes multiples of this many entries, so most additions change only one end of the tree.
+const TRIM_STEP: usize = 100;
+/// Large entries are removed in smaller steps, so that a capped stream stays near its cap.
+const TRIM_STEP_BYTES_MAX: usize = 6 << 10;
+const TRIM_LIMIT_DEFAULT: usize = 100 * TRIM_STEP;
+
+#[derive(Clone, Copy)]
+enum Threshold {
+    MaxLen(usize),
+    MinId(StreamId),
+}
+
+/// What a removal does about the consumer groups.
+#[derive(Clone, Copy, PartialEq)]
+enum References {
+    Keep,
+    Delete,
+    /// It removes only the entries that no group needs.
+    Respect,
+}
+
+impl References {
+    fn parse(option: &str) -> Option<References> {
+        match option {
+            "KEEPREF" => Some(References::Keep),
+            "DELREF" => Some(References::Delete),
+            "ACKED" => Some(References::Respect),
+            _ => None,
+        }
+    }
+}
+
+/// The options that `XADD` and `XTRIM` share.
+#[derive(Default)]
+pub(super) struct Trim {
+    threshold: Option<Threshold>,
+    is_approximate: bool,
+    limit: Option<usize>,
+    references: Option<References>,
+}
+
+impl Trim {
+    /// Returns whether `option` was one of them.
+    pub fn parse(&mut self, option: &str, arguments: &mut Arguments) -> CommandResult<bool> {
+        let unsigned = |arguments: &mut Arguments| {
+            let negative = |_| CommandError::other(format!("The {option} argument must be >= 0."));
+            usize::try_from(arguments.integer()?).map_err(negative)
+        };
+        match (option, arguments.rest()) {
+            ("LIMIT", [_, ..]) => self.limit = Some(unsigned(arguments)?),
+            ("MAXLEN" | "MINID", [next, rest @ ..]) => {
+                if self.threshold.is_some() {
+                    return Err(syntax_error("MAXLEN and MINID options at the same time are not compatible"));
+                }
+                if matches!(&next[..], b"~" | b"=") && !rest.is_empty() {
+                    self.is_approximate = arguments.bytes()? == "~";
+                }
+                self.threshold = Some(match option {
+                    "MAXLEN" => Threshold::MaxLen(unsigned(arguments)?),
+                    _ => Threshold::MinId(ids::parse(arguments.bytes()?)?),
+                });
+            }
+            _ if let (None, new @ Some(_)) = (self.references, References::parse(option)) => self.references = new,
+            _ => return Ok(false),
+        }
+        Ok(true)
+    }
+
+    pub fn check(&self, is_required: bool) -> CommandResult<()> {
+        Err(syntax_error(match (self.threshold, self.limit) {
+            (None, Some(1..)) => "LIMIT cannot be used without specifying a trimming strategy",
+            (None, _) if is_required => "XTRIM must be called with a trimming strategy",
+            (_, Some(_)) if !self.is_approximate => "LIMIT cannot be used without the special ~ option",
+            _ => return Ok(()),
+        }))
+    }
+
+    /// Returns the number of removed entries.
+    pub fn apply(&self, stream: &mut Collection) -> CommandResult<usize> {
+        let mut count = match self.threshold {
+            None => 0,
+            Some(Threshold::MaxLen(len)) => stream.len().saturating_sub(len),
+            Some(Threshold::MinId(id)) => stream.entry_positions(id..=StreamId::MAX)?.start,
+        };
+        if self.is_approximate {
+            count = count.min(self.limit.map_or(TRIM_LIMIT_DEFAULT, or_unlimited));
+            let step = (TRIM_STEP_BYTES_MAX * stream.len() / stream.bytes().max(1)).clamp(1, TRIM_STEP);
+            count -= if count < stream.len() { count % step } else { 0 };
+        }
+        match (self.references.filter(|_| count > 0), self.threshold) {
+            (Some(References::Respect), Some(Threshold::MinId(id))) => {
+                return trim_acknowledged(stream, id.checked_add(-1).unwrap_or_default(), count);
+            }
+            (Some(References::Respect), _) => return trim_acknowledged(stream, StreamId::MAX, count),
+            (Some(References::Delete), _) => {
+                remove_references(stream, stream.entry_id(count - 1)?.unwrap_or_default())?
+            }
+            _ => {}
+        }
+        stream.remove_elements(0..count)?;
+        Ok(count)
+    }
+}
+
+/// Removes up to `count` entries, no later than `last`, that every group has read and acknowledged.
+fn trim_acknowledged(stream: &mut Collection, last: StreamId, count: usize) -> CommandResult<usize> {
+    let groups = stream.groups()?;
+    let last = groups.iter().map(|group| group.last_id).fold(last, StreamId::min);
+    let mut removed = 0;
+    let mut next = stream.entry_id(0)?;
+    while let Some(first) = next.filter(|first| *first <= last && removed < count) {
+        let pending = first_pending(stream, &groups, first..=last)?;
+        let end = pending.and_then(|id| id.checked_add(-1)).unwrap_or(last);
+        let run = stream.entry_positions(first..=end)?;
+        let len = run.len().min(count - removed);
+        stream.remove_elements(run.start..run.start + len)?;
+        removed += len;
+        next = pending.and_then(|id| id.checked_add(1));
+    }
+    Ok(removed)
+}
+
+fn first_pending(
+    stream: &Collection,
+    groups: &[Group],
+    ids: RangeInclusive<StreamId>,
+) -> CommandResult<Option<StreamId>> {
+    allowance::spend(SEARCH_COST * groups.len())?;
+    let mut found = vec![];
+    for group in groups {
+        found.extend(stream.pending(group, None, ids.clone(), End::Front, 1)?.pop().map(|pending| pending.id));
+    }
+    Ok(found.into_iter().min())
+}
+
+/// Removes the entries up to `last` from the pending ones of every group.
+fn remove_references(stream: &mut Collection, last: StreamId) -> CommandResult<()> {
+    let first = stream.entry_id(0)?.unwrap_or_default();
+    for group in stream.groups()? {
+        for pending in stream.pending(&group, None, first..=last, End::Front, usize::MAX)? {
+            if !stream.entry_positions(pending.id..=pending.id)?.is_empty() {
+                stream.remove_pending(&group, pending.id)?;
+            }
+        }
+    }
+    Ok(())
+}
+
+pub fn xtrim(arguments: &mut Arguments, entry: &mut Entry) -> CommandResult {
+    let mut trim = Trim::default();
+    while let Some(option) = arguments.keyword() {
+        trim.parse(&option, arguments)?.then_some(()).ok_or(CommandError::Syntax)?;
+    }
+    trim.check(true)?;
+    entry.update(Stream, |stream| trim.apply(stream).map(Reply::count))
+}
+
+fn delete(stream: &mut Collection, id: StreamId, references: References) -> CommandResult<i64> {
+    let groups = if references == References::Keep { vec![] } else { stream.groups()? };
+    if references == References::Delete {
+        groups.iter().try_for_each(|group| stream.remove_pending(group, id).map(drop))?;
+    } else if groups.iter().any(|group| group.last_id < id) || first_pending(stream, &groups, id..=id)?.is_some() {
+        return Ok(STILL_NEEDED);
+    }
+    let positions = stream.entry_positions(id..=id)?;
+    if positions.is_empty() {
+        return Ok(NOT_FOUND);
+    }
+    let mut header = stream.stream_header();
+    header.max_deleted_id = header.max_deleted_id.max(id);
+    stream.set_stream_header(header);
+    stream.remove_elements(positions)?;
+    Ok(DELETED)
+}
+
+pub fn xdel(arguments: &mut Arguments, entry: &mut Entry) -> CommandResult {
+    if !entry.exists()? {
+        return Ok(Reply::Integer(0));
+    }
+    entry.update(Stream, |stream| {
+        let len = stream.len();
+        for text in arguments.rest() {
+            delete(stream, ids::parse(text)?, References::Keep)?;
+        }
+        Ok(Reply::count(len - stream.len()))
+    })
+}
+
+fn parse_deletion<'a>(arguments: &mut Arguments<'a>) -> CommandResult<(References, &'a [Bytes])> {
+    let mut references = None;
+    let mut texts = None;
+    while let Some(option) = arguments.keyword() {
+        if &*option == "IDS" {
+            let count = arguments.at_least(1, "Number of IDs must be a positive integer")?;
+            let mismatch = |_| CommandError::other("The `numids` parameter must match the number of arguments");
+            texts = Some(arguments.take(count).map_err(mismatch)?);
+        } else {
+            references = Some(References::parse(&option).filter(|_| references.is_none()).ok_or(CommandError::Syntax)?);
+        }
+    }
+    Ok((references.unwrap_or(References::Keep), texts.ok_or(CommandError::other("IDS option is required"))?))
+}
+
+pub fn xdelex(arguments: &mut Arguments, entry: &mut Entry) -> CommandResult {
+    delete_each(None, arguments, entry)
+}
+
+pub fn xackdel(arguments: &mut Arguments, entry: &mut Entry) -> CommandResult {
+    delete_each(Some(arguments.bytes()?), arguments, entry)
+}
+
+/// With a group, it first acknowledges each entry, and skips those that were not pending.
+fn delete_each(group: Option<&Bytes>, arguments: &mut Arguments, entry: &mut Entry) -> CommandResult {
+    let old_len = entry.collection(Stream)?.map(Collection::len);
+    let (references, texts) = parse_deletion(arguments)?;
+    let reply = entry.update(Stream, |stream| {
+        let group = group.map(|name| stream.group(name)).transpose()?;
+        let codes = texts.iter().map(|text| match &group {
+            None if old_len.is_some() => delete(stream, ids::parse(text)?, references),
+            Some(Some(group)) if stream.remove_pending(group, ids::parse(text)?)? => {
+                Ok(delete(stream, ids::parse(text)?, references)?.max(DELETED))
+            }
+            _ => Ok(NOT_FOUND),
+        });
+        codes.map(|code| code.map(Reply::Integer)).collect::<CommandResult<_>>().map(Reply::Array)
+    })?;
+    entry.events.second = (entry.collection(Stream)?.map(Collection::len) != old_len).then_some("xdel");
+    Ok(reply)
+}
