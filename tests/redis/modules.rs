@@ -97,6 +97,8 @@ async fn the_commands_work_in_every_kind_of_bucket() {
         redis.expect(&format!("JSON.ARRAPPEND doc $ {deep}"), "-ERR recursion limit").await;
         let nested = redis.last_reply(&format!("MULTI; JSON.SET deep $ {deep}; JSON.RESP deep; EXEC")).await;
         assert_eq!(nested.matches(']').count(), 128, "{nested}");
+        let next = (database + 1) % 3;
+        redis.expect(&format!("COPY doc copy DB {next}; SELECT {next}; JSON.GET copy [-1]"), "4").await;
     }
 }
 
@@ -114,15 +116,18 @@ async fn changes_are_published_and_respect_max_bytes() {
     nodes.set_bucket("default", "max_bytes", "100000").await;
     until_true("the bucket is full", async || redis.ask("BF.ADD k a").await.starts_with("-OOM")).await;
     redis.expect("JSON.ARRAPPEND doc $ 1", "-OOM").await;
-    redis.expect("JSON.CLEAR doc", "1").await;
+    redis.expect("JSON.ARRPOP doc", "2").await;
+    nodes.set_bucket("default", "eviction", "lru").await;
+    let is_evicted = async || redis.last_reply("BF.ADD k b; EXISTS doc").await == "0";
+    until_true("the document is evicted", is_evicted).await;
 }
 
 #[tokio::test]
 async fn the_files_of_redis_import_and_export_unchanged() {
     const DOCUMENT: &str = r#"{"tag":"a","n":1.0,"text":"red apples","v":[0.1,0.25],"ints":[1,300],"none":null}"#;
-    let nodes = Nodes::start(1).await;
-    let mut redis = nodes.connect(1).await;
-    for name in ["stack-7.4.rdb", "modules-8.8.rdb"] {
+    let targets = [Nodes::start(1).await, Nodes::start_single_transactional().await];
+    for (name, nodes) in ["stack-7.4.rdb", "modules-8.8.rdb"].into_iter().zip(targets) {
+        let mut redis = nodes.connect(1).await;
         fs::copy(format!("tests/redis/fixtures/{name}"), nodes.cluster.path(name)).unwrap();
         redis.expect("FLUSHALL", "OK").await;
         cli(&nodes, &format!("import {name}"));
@@ -133,6 +138,8 @@ async fn the_files_of_redis_import_and_export_unchanged() {
             cli(&nodes, &format!("import {name} --verify"));
         }
         assert_eq!(cli(&nodes, "read doc:1").trim(), format!(r#"{{"type":"ReJSON-RL","value":{DOCUMENT}}}"#));
+        assert_reports(&nodes, "export -o out.rdb", true, "needs RedisJSON");
+        assert!(cli(&nodes, "read doc:1 --json").contains(DOCUMENT));
         redis.expect("BF.MADD own a b c", "[1, 1, 1]").await;
         assert_eq!(redis.ask("DUMP own").await, redis.ask("DUMP seen").await);
         redis.expect("DEL own; BF.ADD seen d", "1").await;
@@ -147,9 +154,10 @@ async fn large_values_pass_through_servers_and_backups() {
     cli(&source, "backup saved");
     let backup = source.cluster.path("saved");
     for command in [format!("import redis://{}", source.address(1)), format!("restore {}", backup.display())] {
-        let target = Nodes::start(1).await;
-        cli(&target, &command);
-        check(&mut target.connect(1).await, LARGE_READS).await;
+        for target in [Nodes::start(1).await, Nodes::start_single_transactional().await] {
+            cli(&target, &command);
+            check(&mut target.connect(1).await, LARGE_READS).await;
+        }
     }
 }
 

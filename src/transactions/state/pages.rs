@@ -21,6 +21,7 @@ struct LimitedPages {
     bytes: Arc<AtomicUsize>,
     bytes_max: usize,
     has_older_nodes: bool,
+    allows_version_8: bool,
 }
 
 impl PageSource for LimitedPages {
@@ -37,6 +38,10 @@ impl PageSource for LimitedPages {
     fn supports_deleted_consumers(&self) -> bool {
         !self.has_older_nodes
     }
+
+    fn supports_version_8(&self) -> bool {
+        self.allows_version_8
+    }
 }
 
 impl Transaction {
@@ -48,6 +53,7 @@ impl Transaction {
             bytes: self.read_bytes.clone(),
             bytes_max,
             has_older_nodes: self.input.has_older_nodes,
+            allows_version_8: self.input.allows_version_8,
         })
     }
 }
