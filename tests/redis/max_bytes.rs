@@ -49,6 +49,8 @@ async fn commands_that_add(reference: &mut Redis, kv: &mut Redis) -> Vec<String>
         }
     }
     assert!(commands.len() > 45, "{commands:?}");
+    // Functions are not stored in a bucket.
+    commands.retain(|command| !command.starts_with("function"));
     // KV rejects their arguments before it looks at the size.
     commands.retain(|command| !command.starts_with("copy") && !command.starts_with("blmove"));
     commands.extend(["COPY c copy", "BLMOVE list to LEFT LEFT 1", "SORT list ALPHA STORE to"].map(String::from));

@@ -463,7 +463,13 @@ const SERVER: &[Command] = &[
 
 const COMMAND: &[Command] = &[
     Command::new("command|count", 2, Login, "", Handler::Introspection(Introspection::Count)),
-    Command::new("command|list", -2, Login, "", Handler::Introspection(Introspection::List)),
+    Command::new(
+        "command|list",
+        -2,
+        Login,
+        "[FILTERBY MODULE name | PATTERN pattern]",
+        Handler::Introspection(Introspection::List),
+    ),
     Command::new("command|info", -2, Login, "[name ...]", Handler::Introspection(Introspection::Info)),
     Command::new("command|docs", -2, Login, "[name ...]", Handler::Introspection(Introspection::Docs)),
     Command::new("command|getkeys", -3, Login, "command [arg ...]", Handler::Introspection(Introspection::GetKeys)),

@@ -10,6 +10,7 @@ use super::definitions::{GROUPS, all};
 use super::lookup::{Call, find, resolve};
 use crate::arguments::Arguments;
 use crate::error::{CommandError, CommandResult};
+use crate::semantics::glob::{self, Pattern};
 
 /// A description is about a hundred times the size of the name that requests it.
 const NAMES_MAX: usize = 10_000;
@@ -25,10 +26,7 @@ pub fn introspect(subcommand: Option<Introspection>, call: &Call) -> CommandResu
         Introspection::GetKeys => keys_of(names)?,
         Introspection::Help => find(&call.words[0]).map_or(Reply::Null, help),
         Introspection::Count => Reply::count(all().count()),
-        Introspection::List => {
-            let commands = all().chain(all().flat_map(Command::subcommands));
-            Reply::Array(commands.map(|command| Reply::text(command.name)).collect())
-        }
+        Introspection::List => list(names)?,
         Introspection::Info if names.is_empty() => Reply::Array(all().map(describe).collect()),
         Introspection::Info => Reply::Array(named.map(|command| command.map_or(Reply::Null, describe)).collect()),
         Introspection::Docs => {
@@ -39,6 +37,23 @@ pub fn introspect(subcommand: Option<Introspection>, call: &Call) -> CommandResu
             }))
         }
     })
+}
+
+fn list(arguments: &[Bytes]) -> CommandResult {
+    let lowercase = Vec::from_iter(arguments.iter().map(|argument| argument.to_ascii_lowercase()));
+    let pattern: &[u8] = match Vec::from_iter(lowercase.iter().map(Vec::as_slice))[..] {
+        [] => b"*",
+        [b"filterby", b"pattern", pattern] => pattern,
+        [b"filterby", b"module", b"rejson"] => b"json.*",
+        [b"filterby", b"module", b"bf"] => b"bf.*",
+        [b"filterby", b"module", _] => return Ok(Reply::Array(vec![])),
+        [b"filterby", b"aclcat", _] => return Err(CommandError::other("KV has no ACL categories; filter by PATTERN")),
+        _ => return Err(CommandError::Syntax),
+    };
+    glob::check_length(pattern.len())?;
+    let pattern = Pattern::new(pattern);
+    let names = all().chain(all().flat_map(Command::subcommands)).map(|command| command.name);
+    Ok(Reply::Array(names.filter(|name| pattern.matches(name.as_bytes())).map(Reply::text).collect()))
 }
 
 fn keys_of(words: &[Bytes]) -> CommandResult {
@@ -149,6 +164,16 @@ mod tests {
             }
         }
         rows
+    }
+
+    #[test]
+    fn a_filter_is_applied_or_rejected() {
+        let filtered = |filter| list(&crate::arguments::split(filter)).ok();
+        assert_eq!(filtered("FILTERBY PATTERN LP?P"), Some(Reply::Array(vec![Reply::text("lpop")])));
+        assert_eq!(filtered("FILTERBY MODULE ReJSON"), filtered("FILTERBY PATTERN json.*"));
+        assert_eq!(filtered("FILTERBY MODULE other"), Some(Reply::Array(vec![])));
+        assert_eq!(filtered("FILTERBY ACLCAT list"), None);
+        assert_eq!(filtered("FILTERBY"), None);
     }
 
     #[test]

@@ -39,6 +39,10 @@ fn reply_bytes_max(entry: &Entry) -> usize {
     2 * entry.blob_bytes_max(Kind::Json).max(entry.collection_bytes_max())
 }
 
+fn reply_too_large(bytes_max: usize) -> CommandError {
+    CommandError::other(format!("the reply would exceed {bytes_max} bytes; select fewer values"))
+}
+
 impl Query {
     fn run(self, path: &[u8], entry: &mut Entry, describe: impl Fn(&Value) -> Option<Reply>) -> CommandResult {
         let text = load(entry)?;
@@ -53,7 +57,7 @@ impl Query {
         text: Option<&[u8]>,
         path: &[u8],
         budget: &mut Budget,
-        mut bytes_left: usize,
+        bytes_max: usize,
         describe: impl Fn(&Value) -> Option<Reply>,
     ) -> CommandResult {
         let root = match (text, self.without_key, is_legacy(path)) {
@@ -63,11 +67,12 @@ impl Query {
         };
         let path = Path::parse(path, budget)?;
         let mut replies = vec![];
+        let mut bytes_left = bytes_max;
         for value in path.select(&root, budget)? {
             budget.spend(value.weight() / 4)?;
             let reply = describe(value);
             let bytes = reply.as_ref().map_or(0, Reply::weight);
-            bytes_left = bytes_left.checked_sub(bytes).ok_or(CommandError::ReplyTooLarge)?;
+            bytes_left = bytes_left.checked_sub(bytes).ok_or_else(|| reply_too_large(bytes_max))?;
             if path.is_legacy() {
                 return reply.ok_or_else(|| wrong_type(self.expected_type, value.type_name()));
             }
@@ -105,11 +110,15 @@ pub fn get(arguments: &mut Arguments, entry: &mut Entry) -> CommandResult {
         _ => {}
     }
     let budget = &mut Budget::default();
-    let mut writer = Writer::new(style, reply_bytes_max(entry));
+    let bytes_max = reply_bytes_max(entry);
+    let mut writer = Writer::new(style, bytes_max);
     let result = write_matches(&Value::parse(&text)?, &paths, budget, &mut writer);
     let reply = writer.finish();
     entry.charge(STEP_WORK_BYTES * (text.len() + budget.steps + reply.len()));
-    result.map(|()| Reply::Bulk(reply.into()))
+    match result {
+        Err(error) if error == kv_json::Error::TooLarge(bytes_max).into() => Err(reply_too_large(bytes_max)),
+        result => result.map(|()| Reply::Bulk(reply.into())),
+    }
 }
 
 /// Several paths make an object. One `$` path among them gives all of them its form.
