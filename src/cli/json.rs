@@ -4,6 +4,7 @@ use std::time::{Duration, Instant};
 
 use kv_client::{Context, TypedValue};
 use kv_common::json::{Binary, CollectionJson};
+use serde::{Serialize, Serializer};
 use serde_json::json;
 
 /// Returns a string if `bytes` is UTF-8, and otherwise `{"hex": "..."}`.
@@ -14,12 +15,18 @@ pub fn bytes(bytes: &[u8]) -> serde_json::Value {
     }
 }
 
-pub fn values(values: &[TypedValue]) -> serde_json::Value {
-    let value = |value: &TypedValue| match value {
-        TypedValue::String(value) => bytes(&value.bytes),
-        TypedValue::Collection { contents, .. } => json!(contents.as_ref().map(|it| CollectionJson(it, Binary::Hex))),
-    };
-    values.iter().map(value).collect()
+/// Serializes directly, because a `serde_json::Value` would reorder the members of a JSON document.
+pub struct StoredValue<'a>(pub &'a TypedValue);
+
+impl Serialize for StoredValue<'_> {
+    fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
+        match self.0 {
+            TypedValue::String(value) => bytes(&value.bytes).serialize(to),
+            TypedValue::Collection { contents, .. } => {
+                contents.as_ref().map(|contents| CollectionJson(contents, Binary::Hex)).serialize(to)
+            }
+        }
+    }
 }
 
 pub fn context(context: Option<&Context>) -> serde_json::Value {

@@ -57,6 +57,14 @@ pub struct Read {
     raw: bool,
 }
 
+#[derive(serde::Serialize)]
+struct Report<'a> {
+    context: serde_json::Value,
+    replicas: serde_json::Value,
+    time_ms: serde_json::Value,
+    values: Vec<json::StoredValue<'a>>,
+}
+
 impl Read {
     pub async fn run(self, connection: ConnectOptions, output: &mut Output) -> Result<Exit, CliError> {
         let start = Instant::now();
@@ -85,12 +93,12 @@ impl Read {
 
     fn print(&self, found: &Found, start: Instant, output: &mut Output) {
         if output.is_json() {
-            return output.json(&json!({
-                "values": json::values(&found.values),
-                "context": json::context(found.context.as_ref()),
-                "replicas": found.replicas,
-                "time_ms": json::time_ms(start),
-            }));
+            return output.json(&Report {
+                context: json::context(found.context.as_ref()),
+                replicas: json!(found.replicas),
+                time_ms: json::time_ms(start),
+                values: found.values.iter().map(json::StoredValue).collect(),
+            });
         }
         let mut as_it_is = true;
         for (i, value) in found.values.iter().map(printed).enumerate() {

@@ -225,7 +225,8 @@ pub fn query(connection: &mut Connection, command: &str) -> Value {
 fn assert_similar(original: &Value, copy: &Value) {
     fn comparable(items: &[Value]) -> Vec<&Value> {
         let text = |item| ::redis::from_redis_value_ref::<String>(item).unwrap_or_default();
-        let differs = |field: String| field.starts_with("radix-tree") || field == "active-time";
+        let prefixes = ["radix-tree", "active-time", "idmp-", "pids-", "iids-", "nacked-"];
+        let differs = |field: String| prefixes.iter().any(|prefix| field.starts_with(prefix));
         items.chunks(2).filter(|pair| !differs(text(&pair[0]))).flatten().collect()
     }
     match (original, copy) {

@@ -247,6 +247,7 @@ pages! {
     deletes_examples "docs/concepts/deletes.md"
     export_examples "docs/operations/export.md"
     http_examples "docs/reference/http.md"
+    json_examples "docs/reference/json-and-bloom.md"
     membership_examples "docs/concepts/membership.md"
     merging_examples "docs/concepts/merging.md"
     pubsub_examples "docs/reference/pubsub.md"

@@ -125,3 +125,14 @@ test("an edited field keeps its bytes and its TTL, and one that is cut cannot be
   assert.equal(await nodes.redis("HEXPIRETIME", "user", "FIELDS", "1", "token"), "4000000000");
   assert.match((await rows(page, "Elements"))[1].join(), /^photo,xé+…,never,Remove$/);
 });
+
+test("a JSON document and a Bloom filter are shown", async (t) => {
+  await nodes.redis("JSON.SET", "document", "$", '{"pears":2,"apples":1.0}');
+  await nodes.redis("BF.RESERVE", "filter", "0.01", "4321");
+  for (const [key, text] of Object.entries({ document: /"pears": 2,\s+"apples": 1\.0/, filter: /4321/ })) {
+    const page = await open(t, browser, nodes.url(`/ui/#keys?key=${key}`));
+    assert.match(await page.getByRole("region", { name: "Value" }).textContent(), text);
+  }
+  const stored = await fetch(nodes.url("/buckets/default/keys/document"));
+  assert.equal(await stored.text(), '{"type":"ReJSON-RL","value":{"pears":2,"apples":1.0}}');
+});

@@ -102,7 +102,8 @@ fn check_servers(report: &mut Report, servers: &[Info], node: &Capabilities) {
         report.notes.push("the application's commands were not checked, because that needs INFO commandstats".into());
     }
     let modules = BTreeSet::from_iter(servers.iter().flat_map(Info::modules));
-    let lacks = |name: &&&str| kv_modules::TYPES.iter().all(|known| known.module() != **name);
+    // Valkey lists its script engine as a module.
+    let lacks = |name: &&&str| **name != "lua" && kv_modules::TYPES.iter().all(|known| known.module() != **name);
     report
         .notes
         .extend(modules.iter().filter(lacks).map(|name| format!("the source has the module {name}, which KV lacks")));

@@ -9,8 +9,10 @@ use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use kv_client::{AnyContents, TypedEntry, TypedValue};
 use kv_common::json::{Binary, CollectionJson};
-use kv_tooling::Name;
+use kv_tooling::{Name, note};
 use serde::{Serialize, Serializer};
+
+use crate::json::splitter::OBJECT_BYTES_MAX;
 
 #[derive(Serialize)]
 pub struct ExportedKey {
@@ -82,7 +84,12 @@ impl ExportedKey {
 pub fn write_lines(bucket: &Name, entries: Vec<TypedEntry>, output: &mut dyn Write) -> io::Result<u64> {
     let mut bytes = 0;
     for entry in entries {
-        let mut line = serde_json::to_vec(&ExportedKey::new(bucket.as_ref(), entry))?;
+        let exported = ExportedKey::new(bucket.as_ref(), entry);
+        let mut line = serde_json::to_vec(&exported)?;
+        if line.len() > OBJECT_BYTES_MAX {
+            let key = serde_json::to_string(&exported.key)?;
+            note(format_args!("warning: kv-cli import cannot read an entry as large as {key}; use an RDB file"));
+        }
         line.push(b'\n');
         bytes += line.len() as u64;
         output.write_all(&line)?;

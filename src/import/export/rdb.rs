@@ -33,6 +33,7 @@ pub struct RdbBody {
     content: BufReader<File>,
     /// Whether a key had values besides the exported one.
     pub lacks_siblings: bool,
+    pub needs_modules: bool,
 }
 
 impl RdbExport<'_> {
@@ -42,6 +43,7 @@ impl RdbExport<'_> {
             let mut encoder = Encoder::new(BufWriter::new(tempfile::tempfile().map_err(file_error)?), self.version);
             let (libraries, mut snapshot) = self.open().await?;
             let mut lacks_siblings = false;
+            let mut needs_modules = false;
             for library in libraries {
                 encoder.library(&library.source).map_err(|error| encoding_error(&library.name, error))?;
             }
@@ -50,6 +52,7 @@ impl RdbExport<'_> {
                     progress.note(format_args!("error: {key} has siblings; only its newest value is exported"));
                     lacks_siblings = true;
                 }
+                needs_modules |= page.items.iter().any(|(_, stored)| needs_module(stored));
                 progress.advance(page.partitions_done.into(), page.partitions.into(), page.items.len() as u64, 0);
                 let now_ms = snapshot.now_ms;
                 let encode_page = move || {
@@ -63,7 +66,7 @@ impl RdbExport<'_> {
             let (mut content, version) = encoder.finish();
             progress.count_bytes(content.stream_position().map_err(file_error)?);
             content.rewind().map_err(file_error)?;
-            Ok(RdbBody { version, content: BufReader::new(content.into_parts().0), lacks_siblings })
+            Ok(RdbBody { version, content: BufReader::new(content.into_parts().0), lacks_siblings, needs_modules })
         })
     }
 
@@ -89,6 +92,15 @@ impl RdbExport<'_> {
 impl RdbBody {
     pub fn write_file(&mut self, output: &mut BufWriter<File>) -> io::Result<()> {
         kv_rdb::write_file(self.version, &mut self.content, output).map_err(io::Error::other)
+    }
+}
+
+fn needs_module(stored: &Stored) -> bool {
+    match stored {
+        Stored::Large { collection, .. } => collection.open().is_ok_and(|opened| opened.kind().is_blob()),
+        Stored::Values(values) => {
+            matches!(&values[0], TypedValue::Collection { contents: Some(contents), .. } if contents.kind().is_blob())
+        }
     }
 }
 

@@ -8,7 +8,7 @@ pub mod parser;
 mod reader;
 pub mod report;
 mod scalar;
-mod splitter;
+pub(crate) mod splitter;
 pub mod stream;
 
 use std::collections::VecDeque;
