@@ -104,7 +104,7 @@ fn describe_failure(failure: &Failure) -> String {
         Failure::Siblings { count } => {
             return format!(
                 "SIBLINGS the key has {count} values from concurrent writes; KV.GET shows them and KV.RESOLVE replaces \
-                 them with one"
+                 them with one. If one is not a string, set resp_siblings=newest on the bucket and write the key"
             );
         }
         _ if kind == FailureKind::WrongType => return WRONG_TYPE.into(),

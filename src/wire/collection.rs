@@ -138,10 +138,11 @@ pub fn last_number(replies: &[u8]) -> Option<Result<i64, Failure>> {
     })
 }
 
-/// The error for a read of a stream whose result would be [`Contents`].
+/// The error for a read of a type that [`Contents`] cannot hold.
 pub fn unexpected_stream(key: &Key) -> Failure {
     Failure::Invalid(format!(
-        "{WRONG_TYPE}: {key} is a Redis stream; read it with Redis commands, kv-cli 0.1.3 or newer, or `Get::typed`"
+        "{WRONG_TYPE}: {key} is a Redis stream, JSON document or Bloom filter; read it with Redis commands, a current \
+         `kv-cli read`, or `Get::typed`"
     ))
 }
 

@@ -162,7 +162,7 @@ async fn settings_change_what_a_node_reports() {
         ("INFO", "redis_mode:cluster"),
         ("INFO cluster", "cluster_enabled:1"),
         ("HELLO", "mode, cluster"),
-        ("HELLO", "server, redis, version, 7.4.0,"),
+        ("HELLO", "server, redis, version, 8.8.0,"),
         ("INFO", "redis_version:8.8.0"),
     ] {
         let reply = redis.last_reply(command).await;

@@ -30,7 +30,6 @@ use crate::commands::atomic::Database;
 use crate::commands::multi::Keyspace;
 use crate::commands::pubsub::check_size;
 use crate::error::{CommandError, CommandResult};
-use crate::semantics::events::events_of;
 use crate::store::group::{RECEIVERS, StepKind, parse_step};
 use crate::store::program::malformed;
 use crate::store::script_inputs::{Missing, ScriptInputs, Source};
@@ -321,7 +320,7 @@ fn apply(database: &mut Database, name: &Bytes, call: &KeyCall, whole: &Command)
     let mut events = vec![];
     let reply = database.with_entry(name, whole.key_use(), |entry| {
         let (old_type, reply) = (entry.peek()?.map(|record| record.value.type_name()), call.apply(entry)?);
-        events = events_of(call.command.event, whole.event, old_type, entry);
+        events = entry.notifications(call.command.event, whole.event, old_type);
         events.extend((old_type.is_none() && whole.access == Access::Read).then(|| (b'm', "keymiss".into())));
         Ok(reply)
     })?;

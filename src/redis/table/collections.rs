@@ -24,6 +24,7 @@ const MOVE: Handler = multi!(moves::lmove);
 
 const SCAN_USAGE: &str = "key cursor [MATCH pattern] [COUNT count]";
 const FIELDS_USAGE: &str = "key FIELDS count field [field ...]";
+pub const PARTIAL_NOTE: &str = "Replies `UNKNOWN` if it could set only some keys.";
 pub const READS_NOTE: &str = "Reads each key atomically, but not all at the same instant.";
 pub const STORE_NOTE: &str = "Reads the sources, then replaces the destination.";
 const MOVE_NOTE: &str = "Never loses the element; after a failure it may be in both keys.";

@@ -3,7 +3,7 @@
 use kv_core::access::Right;
 use kv_resp::Reply;
 
-use super::collections::{HASHES, LISTS, READS_NOTE, SETS, SORTED_SETS, STORE_NOTE};
+use super::collections::{HASHES, LISTS, PARTIAL_NOTE, READS_NOTE, SETS, SORTED_SETS, STORE_NOTE};
 use super::command::Class::{Cluster, Login, Open, Read, Update, Write};
 use super::command::Growth::{Adds, AddsNothing};
 use super::command::Handler::{self, Container, Key, PerKey, Session, Stateless, Task};
@@ -244,8 +244,6 @@ const OBJECT: &[Command] = &[
         .note("An error, as in Redis without LFU eviction.")
         .flags(&[Flag::Inspects]),
 ];
-
-pub const PARTIAL_NOTE: &str = "Replies `UNKNOWN` if it could set only some keys.";
 
 const SEVERAL_KEYS: &[Command] = &[
     Command::new("mget", -2, Read, "key [key ...]", PerKey("get", Join::Array))

@@ -2,13 +2,12 @@
 
 use kv_json::Arithmetic::{Add, Multiply, Power};
 
-use super::collections::READS_NOTE;
+use super::collections::{PARTIAL_NOTE, READS_NOTE};
 use super::command::Class::{Read, Update};
 use super::command::Flag::{Inspects, ReturnsValue};
 use super::command::Growth::{Adds, AddsNothing};
 use super::command::Handler::{Container, Key};
 use super::command::{Command, key, multi};
-use super::definitions::PARTIAL_NOTE;
 use super::streams::subcommand;
 use crate::commands::multi::per_key::{json_mget, json_mset};
 use crate::semantics::bloom;

@@ -1,6 +1,7 @@
 //! The state of one key while commands run on it.
 
 mod collection;
+mod notifications;
 mod string;
 
 use bytes::Bytes;

@@ -7,15 +7,11 @@ use kv_resp::Reply;
 
 use super::idempotency::Message;
 use super::removal::Trim;
-use super::{entries_reply, ids, syntax_error};
+use super::{entries_reply, ids, or_unlimited, syntax_error};
 use crate::arguments::{Arguments, Keyword};
 use crate::error::{CommandError, CommandResult};
 use crate::semantics::Entry;
 use crate::semantics::events::Event;
-
-pub(super) fn or_unlimited(count: usize) -> usize {
-    if count == 0 { usize::MAX } else { count }
-}
 
 /// The ID argument of `XADD`.
 #[derive(Clone, Copy, PartialEq)]

@@ -6,9 +6,9 @@ use kv_core::collection::stream::{Consumer, Group, Pending, StreamEntry, StreamI
 use kv_core::collection::{Collection, End};
 use kv_resp::Reply;
 
-use super::entries::{entries_after, or_unlimited};
+use super::entries::entries_after;
 use super::progress::Progress;
-use super::{Family, entries_reply, entry_reply, find_group, ids};
+use super::{Family, entries_reply, entry_reply, find_group, ids, or_unlimited};
 use crate::arguments::Arguments;
 use crate::error::{CommandError, CommandResult};
 use crate::semantics::Entry;

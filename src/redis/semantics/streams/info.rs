@@ -7,9 +7,8 @@ use kv_core::collection::stream::{ALL_IDS, Consumer, Group, Idempotency};
 use kv_core::collection::{Collection, End};
 use kv_resp::Reply;
 
-use super::entries::or_unlimited;
 use super::progress::Progress;
-use super::{Family, entries_reply, entry_reply, find_group, ids, visible_consumers};
+use super::{Family, entries_reply, entry_reply, find_group, ids, or_unlimited, visible_consumers};
 use crate::arguments::Arguments;
 use crate::error::{CommandError, CommandResult};
 use crate::semantics::Entry;

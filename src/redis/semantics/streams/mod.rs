@@ -50,3 +50,7 @@ fn find_group(stream: &Collection, key: &[u8], name: &[u8], family: Family) -> C
         CommandError::Coded(format!("NOGROUP No such {message}").into())
     })
 }
+
+fn or_unlimited(count: usize) -> usize {
+    if count == 0 { usize::MAX } else { count }
+}

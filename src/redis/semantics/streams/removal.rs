@@ -9,8 +9,7 @@ use kv_core::collection::stream::{Group, StreamId};
 use kv_core::collection::{Collection, End};
 use kv_resp::Reply;
 
-use super::entries::or_unlimited;
-use super::{ids, syntax_error};
+use super::{ids, or_unlimited, syntax_error};
 use crate::arguments::Arguments;
 use crate::error::{CommandError, CommandResult};
 use crate::semantics::Entry;
