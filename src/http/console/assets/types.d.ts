@@ -219,7 +219,7 @@ interface ElementPage {
 }
 
 interface KeyDetails {
-  type: "string" | CollectionValue["type"];
+  type: KeyDescription["values"][number]["type"];
   size: number;
   ttl_ms: number | null;
   siblings: number;
