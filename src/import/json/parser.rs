@@ -1,6 +1,7 @@
 //! Parses one JSON object of an import, in either the export format or the shorter hand-written form.
 
 use bytes::Bytes;
+use kv_core::collection::Kind;
 use kv_core::key::{DEFAULT_BUCKET, Key};
 use kv_tooling::duration::duration;
 use kv_tooling::now_ms;
@@ -30,7 +31,7 @@ struct JsonEntry<'a> {
     #[serde(borrow)]
     key: &'a RawValue,
     /// The hand-written form has one value, with its attributes at the top level.
-    #[serde(borrow)]
+    #[serde(borrow, default, deserialize_with = "including_null")]
     value: Option<&'a RawValue>,
     #[serde(rename = "type")]
     kind: Option<String>,
@@ -87,9 +88,15 @@ impl Entry {
     }
 }
 
+fn including_null<'a, D: serde::Deserializer<'a>>(from: D) -> Result<Option<&'a RawValue>, D::Error> {
+    Deserialize::deserialize(from).map(Some)
+}
+
 impl JsonEntry<'_> {
     fn entry(self, line: u64) -> Result<Entry, String> {
-        let values = match (self.value, self.values) {
+        // `null` is no string, but it is a valid document.
+        let value = self.value.filter(|value| self.kind.as_deref() == Some(Kind::Json.name()) || value.get() != "null");
+        let values = match (value, self.values) {
             (Some(_), Some(_)) => return Err("\"value\" and \"values\" cannot both be present".into()),
             (None, None) => return Err("missing \"value\"; use \"\" for an empty value".into()),
             (None, Some(values)) if values.is_empty() => return Err("\"values\" is empty".into()),
@@ -152,6 +159,13 @@ mod tests {
     fn string(value: &Value) -> (&[u8], Option<&[u8]>, Option<u64>) {
         let Data::String { bytes, metadata } = &value.data else { panic!("{value:?}") };
         (bytes, metadata.as_deref(), value.expires_ms)
+    }
+
+    #[test]
+    fn only_a_document_can_be_null() {
+        assert!(read(r#"{"key":"a","type":"ReJSON-RL","value":null}"#).is_ok());
+        assert!(read(r#"{"key":"a","type":"ReJSON-RL"}"#).is_err());
+        assert!(value("null").is_err());
     }
 
     #[test]
