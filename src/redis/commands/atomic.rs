@@ -107,7 +107,8 @@ impl Database<'_> {
         key_use: KeyUse,
         command: impl FnOnce(&mut Entry) -> CommandResult,
     ) -> CommandResult {
-        let (record, environment) = (self.get_for(key_use, name)?, self.transaction.environment());
+        let record = self.get_for(key_use, name)?;
+        let environment = self.transaction.environment();
         let mut entry = Entry::from_record(name, record, self.transaction.setting(&self.settings.limits), environment);
         entry.allows_version_8 = self.transaction.allows_version_8();
         let result = command(&mut entry);

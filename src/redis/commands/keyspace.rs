@@ -115,8 +115,10 @@ pub fn cluster_scan(arguments: &mut Arguments, session: &Session) -> CommandResu
 async fn scan_page(client: &Client, options: ScanOptions, slots: SlotSet) -> CommandResult<(Reply, Option<u64>)> {
     let ScanOptions { start, pattern, count, type_name } = options;
     let mut matches = Matches::new(&pattern, slots);
-    let (prefix, page_keys) = (matches.pattern.prefix().clone(), count.clamp(PAGE_KEYS_MIN, PAGE_KEYS_MAX));
-    let (mut next, mut visited) = (Some(resume(client, start, &prefix).await?), 0);
+    let prefix = matches.pattern.prefix().clone();
+    let page_keys = count.clamp(PAGE_KEYS_MIN, PAGE_KEYS_MAX);
+    let mut next = Some(resume(client, start, &prefix).await?);
+    let mut visited = 0;
     for _ in 0..SCAN_PAGES_MAX {
         let Some(cursor) = next.take_if(|_| visited < count as usize) else { break };
         let names;
