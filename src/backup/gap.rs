@@ -64,7 +64,7 @@ impl fmt::Display for Gap {
         match &self.scope {
             Scope::Bucket { bucket } => write!(f, "keys of bucket {bucket}")?,
             Scope::OtherBuckets => f.write_str("keys of the buckets without properties")?,
-            Scope::Metadata => f.write_str("users or znodes")?,
+            Scope::Metadata => f.write_str("indexes, users or znodes")?,
         }
         write!(f, " ({})", self.reason)
     }

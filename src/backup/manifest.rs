@@ -161,6 +161,8 @@ impl Layout {
 pub struct MetadataSummary {
     pub users: usize,
     pub znodes: usize,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub indexes: Option<usize>,
     /// Hex-encoded xxh3-64 checksum of the file.
     pub checksum: String,
 }
@@ -276,7 +278,11 @@ impl Manifest {
         let buckets = count(self.buckets.len(), "bucket");
         match &self.metadata {
             Some(metadata) => {
-                format!("{buckets}, {}, {}", count(metadata.users, "user"), count(metadata.znodes, "znode"))
+                let indexes = metadata
+                    .indexes
+                    .map(|indexes| format!(", {}", count(indexes, "index definition")))
+                    .unwrap_or_default();
+                format!("{buckets}, {}, {}{indexes}", count(metadata.users, "user"), count(metadata.znodes, "znode"))
             }
             None => format!("{buckets}; users and znodes are not included"),
         }

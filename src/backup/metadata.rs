@@ -1,6 +1,6 @@
-//! The part of a backup that comes from the coordination service: users, and the znodes of applications.
+//! The metadata of a backup: users, the znodes of applications, and the definitions of search indexes.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
@@ -12,6 +12,7 @@ use kv_core::access::Users;
 use kv_core::id::ClusterId;
 use kv_tooling::tree::{BATCH, child};
 use kv_tooling::{CliError, Tree, note};
+use kv_wire::index::IndexDefinition;
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
 use crate::history::{HISTORY, History};
@@ -29,6 +30,9 @@ pub struct Metadata {
     pub znodes: Vec<Znode>,
     /// Znodes with more children than the node would list.
     pub truncated: Vec<String>,
+    /// By bucket.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub indexes: BTreeMap<String, Vec<IndexDefinition>>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -46,7 +50,7 @@ impl Metadata {
     pub async fn read(tree: Tree<'_>) -> Result<Metadata, CliError> {
         let users = tree.read::<Users>(USERS).await?.unwrap_or_default().value;
         let ancestors = tree.read::<History>(HISTORY).await?.unwrap_or_default().value.completed(&users);
-        let mut metadata = Metadata { ancestors, users, znodes: vec![], truncated: vec![] };
+        let mut metadata = Metadata { ancestors, users, znodes: vec![], truncated: vec![], indexes: BTreeMap::new() };
         let mut level = vec!["/".to_string()];
         while !level.is_empty() {
             for batch in std::mem::take(&mut level).chunks(BATCH) {
@@ -64,7 +68,12 @@ impl Metadata {
     }
 
     pub fn summary(&self, stored: &[u8]) -> MetadataSummary {
-        MetadataSummary { users: self.users.by_name.len(), znodes: self.znodes.len(), checksum: checksum(stored) }
+        MetadataSummary {
+            users: self.users.by_name.len(),
+            znodes: self.znodes.len(),
+            indexes: self.indexes.values().map(Vec::len).reduce(|sum, count| sum + count),
+            checksum: checksum(stored),
+        }
     }
 
     pub fn warn_if_incomplete(&self) {

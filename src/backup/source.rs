@@ -3,13 +3,14 @@
 use std::pin::pin;
 use std::time::{Duration, Instant};
 
+use futures_util::future::join_all;
 use kv_client::{Backup, Client};
 use kv_core::bucket::{BucketMap, Property};
 use kv_core::compat::{decode_buckets, is_extension};
 use kv_core::id::NodeId;
 use kv_core::transfer::Pace;
 use kv_tooling::compat::read_extensions;
-use kv_tooling::{CliError, Exit, Interrupt, Progress, Tree, note};
+use kv_tooling::{CliError, Exit, Interrupt, Progress, Tree, indexes, note};
 use kv_wire::tree::{TreeAnswer, TreeRequest};
 use tokio::time::{sleep, timeout};
 
@@ -34,7 +35,8 @@ impl Source {
         failed: &[NodeId],
         interrupt: &mut Interrupt,
     ) -> Result<Source, CliError> {
-        let (buckets, metadata, losses) = interrupt.cancels(read_metadata(client)).await?;
+        let (buckets, mut metadata, losses) = interrupt.cancels(read_metadata(client)).await?;
+        let mut unread_indexes = interrupt.cancels(read_indexes(client, &buckets, metadata.as_mut())).await?;
         // Cancelling this would abandon the snapshots that have been taken.
         let snapshots = client.backup_despite_loss(&Vec::from_iter(nodes.iter().copied().map(NodeId)), failed).await?;
         for (node, reason) in snapshots.missing() {
@@ -42,9 +44,13 @@ impl Source {
         }
         for (bucket, reason) in snapshots.missing_buckets() {
             note(format_args!("warning: this backup will not include the transactional bucket {bucket}: {reason}"));
+            unread_indexes.retain(|(name, _)| name != bucket);
         }
         let mut manifest = Manifest::begin(&snapshots, &client.ring().cluster, buckets);
         manifest.losses = losses;
+        for (bucket, error) in unread_indexes {
+            manifest.add_gap(Gap::in_metadata(format!("the indexes of bucket {bucket} could not be read: {error}")));
+        }
         // A backup of named nodes is meant to work without the coordination service.
         if metadata.is_none() && nodes.is_empty() {
             manifest.add_gap(Gap::in_metadata("they could not be read"));
@@ -97,6 +103,25 @@ pub async fn keep_during<T>(snapshots: &mut Backup, work: impl Future<Output = T
     }
 }
 
+/// Returns the buckets that have not answered.
+async fn read_indexes(
+    client: &Client,
+    buckets: &BucketMap,
+    metadata: Option<&mut Metadata>,
+) -> Result<Vec<(String, CliError)>, CliError> {
+    let Some(metadata) = metadata else { return Ok(vec![]) };
+    let names = buckets.iter().filter(|(_, bucket)| bucket.transactions).map(|(name, _)| name);
+    let mut unread = vec![];
+    for (name, result) in join_all(names.map(async |name| (name.clone(), indexes::read(client, name).await))).await {
+        match result {
+            Ok(found) => metadata.indexes.extend((!found.is_empty()).then_some((name, found))),
+            Err(error) if error.exit() == Exit::Denied => return Err(error),
+            Err(error) => unread.push((name, error)),
+        }
+    }
+    Ok(unread)
+}
+
 /// Keys are backed up even while the coordination service is unavailable, with whatever metadata can be read.
 async fn read_metadata(client: &Client) -> Result<(BucketMap, Option<Metadata>, LossIds), CliError> {
     let (buckets, sync) = match client.tree(TreeRequest::Buckets).await {
@@ -108,7 +133,7 @@ async fn read_metadata(client: &Client) -> Result<(BucketMap, Option<Metadata>, 
         Ok(read) => read,
         Err(error) if error.exit() == Exit::Denied => return Err(error),
         Err(error) => {
-            note(format_args!("warning: this backup will not include users or znodes: {error}"));
+            note(format_args!("warning: this backup will not include users or znodes, nor indexes: {error}"));
             note(format_args!("warning: nor will it include the properties {}", Property::names(is_extension)));
             return Ok((decode_buckets(&buckets), None, LossIds::new()));
         }

@@ -25,6 +25,7 @@ mod groups;
 mod hints;
 mod impairments;
 mod import;
+mod indexes;
 mod json;
 mod keys;
 mod listeners;

@@ -8,7 +8,7 @@ use clap::Args;
 use kv_backup::manifest::Manifest;
 use kv_backup::metadata::Metadata;
 use kv_backup::restore::buckets::{self, read_target};
-use kv_backup::restore::{Names, Policy, Report, limits, metadata, objects};
+use kv_backup::restore::{Names, Policy, Report, indexes, limits, metadata, objects};
 use kv_backup::stored::StoredBackup;
 use kv_client::{Client, ClientError, Failure};
 use kv_coordination::registry::{CLUSTER, ClusterRecord};
@@ -125,6 +125,12 @@ impl Restore {
         progress.end();
         let (keys, bytes) =
             merged.inspect_err(|_| note(format_args!("note: stopped after {progress}"))).map_err(advised)?;
+        if let Some((target, metadata)) = target.as_ref().zip(metadata) {
+            for (bucket, definitions) in &metadata.indexes {
+                let restore = indexes::restore(&target.client, bucket, definitions, self.overwrite_metadata);
+                report.restored.indexes.extend(interrupt.cancels(restore).await.map_err(advised)?);
+            }
+        }
         let is_intact = reader.damage().is_none();
         if output.is_json() {
             output.json(&json!({
@@ -167,6 +173,12 @@ impl Restore {
         let options = WriteOptions { skip_existing: true, uses_commands: true, ..WriteOptions::default() };
         let mut scheduler = Scheduler::new(client, options, self.concurrency).await;
         let Totals { tally, refused } = restore.run(&settings, keys, &mut scheduler, &mut interrupt).await?;
+        if backup.manifest.metadata.as_ref().is_some_and(|summary| summary.indexes.is_some())
+            && let Some(metadata) = backup.metadata().await?
+            && let Some(definitions) = metadata.indexes.get(&*String::from_utf8_lossy(source.as_ref()))
+        {
+            indexes::restore(&scheduler.client, &String::from_utf8_lossy(target.as_ref()), definitions, false).await?;
+        }
         let Tally { keys: restored, existing, expired, .. } = tally;
         let buckets = &backup.manifest.buckets;
         let complete = refused.finish().and(backup.check_complete(|gap| gap.affects_bucket(source.as_ref(), buckets)));
@@ -267,10 +279,13 @@ impl Restore {
             let counts = [count(buckets, "bucket"), count(users, "user"), count(znodes, "znode")];
             output.line(format_args!("restored: {}", counts.join(", ")));
         }
+        if !restored.indexes.is_empty() {
+            output.line(format_args!("restored: {}", count(restored.indexes.len(), "index definition")));
+        }
     }
 }
 
-fn note_kept(Names { buckets, users, znodes }: &Names) {
+fn note_kept(Names { buckets, users, znodes, .. }: &Names) {
     const NAMED_MAX: usize = 20;
     let kinds = [("buckets", buckets), ("users", users), ("znodes", znodes)];
     for (kind, names) in kinds.iter().filter(|(_, names)| !names.is_empty()) {

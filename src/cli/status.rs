@@ -19,7 +19,7 @@ use crate::connection::ConnectOptions;
 use crate::listeners::Listeners;
 use crate::output::Output;
 use crate::table::{Table, bytes, list, uptime};
-use crate::{groups, impairments, recovery, shards, storage, zones};
+use crate::{groups, impairments, indexes, recovery, shards, storage, zones};
 
 const AFTER_HELP: &str = "\
 STATE is as seen from this client, which reaches a node at its ADDRESS or else through the node that answered first. \
@@ -69,12 +69,13 @@ impl Status {
         let running = Vec::from_iter(statuses(&reports));
         let best_connected =
             running.iter().min_by_key(|status| (!status.leased, status.peers.iter().filter(|peer| !peer.up).count()));
-        let (listeners, service, backup, impaired, links, mut problems) = tokio::join!(
+        let (listeners, service, backup, impaired, links, indexes, mut problems) = tokio::join!(
             Listeners::ask(&client, up.iter().copied()),
             service(&client, &up),
             last_backup(&client),
             impairments::ask(&client, up.clone()),
             impairments::broken_links(&client, &running),
+            indexes::reports(&client, best_connected.map(|status| status.node)),
             recovery::problems(&client, best_connected.map(|status| status.node))
         );
         if let Some(problems) = &mut problems {
@@ -92,7 +93,7 @@ impl Status {
                 "cluster": ring.cluster, "epoch": ring.ring.epoch.to_string(), "nodes": nodes,
                 "partitions_without_majority": without_majority, "transactional_buckets": groups,
                 "zone_links": zones, "single_points_of_failure": single_points, "storage": storage,
-                "impaired_nodes": impaired, "shards": shards, "recovery": problems,
+                "impaired_nodes": impaired, "shards": shards, "recovery": problems, "indexes": indexes,
                 "non_atomic_transactions": groups::non_atomic(&stats),
                 "last_backup": backup.flatten().map(|last| json!({ "taken_ms": last.taken_ms, "age_s": age_s(last) })),
             }));
@@ -127,6 +128,7 @@ impl Status {
         storage::print(&storage, output);
         zones::print(&zones, output);
         groups::print(&groups, &shards, up.len() == reports.len(), output);
+        indexes::print(&indexes.unwrap_or_default(), output);
         impairments::print(&impaired, &links, &connection.as_arguments(None), output);
         if problems.is_none() {
             storage::print_damage(&storage, output);

@@ -284,6 +284,9 @@ pub enum Mutant {
     /// A chunk of a blob counts as unchanged if it has the same length and the same first byte.
     #[cfg(feature = "mutants")]
     KeepSimilarChunk,
+    /// A write that changes a tag or a number keeps the index entry of the old one.
+    #[cfg(feature = "mutants")]
+    KeepStaleIndexEntry,
 }
 
 #[cfg(feature = "mutants")]

@@ -9,6 +9,7 @@ pub use kv_http::fuzz as headers;
 pub use kv_json::fuzz as json_path;
 pub use kv_rdb::fuzz as rdb;
 pub use kv_redis::fuzz as resp;
+pub use kv_search::fuzz as search;
 pub use kv_wire::fuzz as frames;
 
 pub struct Target {
@@ -19,11 +20,12 @@ pub struct Target {
     pub seeds: fn() -> Vec<Vec<u8>>,
 }
 
-pub const TARGETS: [Target; 6] = [
+pub const TARGETS: [Target; 7] = [
     Target { name: "frames", check: frames::check, seeds: frames::seeds },
     Target { name: "resp", check: resp::check, seeds: resp::seeds },
     Target { name: "headers", check: headers::check, seeds: headers::seeds },
     Target { name: "contexts", check: contexts::check, seeds: contexts::seeds },
     Target { name: "json_path", check: json_path::check, seeds: json_path::seeds },
     Target { name: "rdb", check: rdb::check, seeds: rdb::seeds },
+    Target { name: "search", check: search::check, seeds: search::seeds },
 ];

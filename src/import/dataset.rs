@@ -13,6 +13,7 @@ use tokio::runtime::Handle;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 
 use crate::entry::Value;
+use crate::indexes::Indexes;
 use crate::mapping::Mapping;
 use crate::redis::info::Info;
 
@@ -40,6 +41,7 @@ pub struct Overview {
     pub databases: BTreeSet<u32>,
     pub mapping: Mapping,
     pub libraries: Libraries,
+    pub indexes: Indexes,
     /// Each primary. Empty for a file.
     pub servers: Vec<Info>,
 }
@@ -70,7 +72,14 @@ impl Found {
 impl Overview {
     pub fn new(mapping: Mapping) -> Overview {
         let databases = BTreeSet::from_iter(mapping.only());
-        Overview { keys: 0, databases, mapping, libraries: Libraries::default(), servers: vec![] }
+        Overview {
+            keys: 0,
+            databases,
+            mapping,
+            libraries: Libraries::default(),
+            indexes: Indexes::default(),
+            servers: vec![],
+        }
     }
 }
 

@@ -14,6 +14,7 @@ pub mod dataset;
 mod entry;
 pub mod export;
 pub mod follow;
+pub mod indexes;
 pub mod json;
 pub mod libraries;
 pub mod mapping;

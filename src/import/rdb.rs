@@ -70,6 +70,7 @@ fn check(input: impl BufRead, bytes: Option<u64>, path: &Path, overview: &mut Ov
     };
     let mut reader = Reader::new(input, PART_BYTES).map_err(|error| refuse(0, error))?;
     let mut modules = BTreeSet::new();
+    let mut indexes = vec![];
     let mut codes = vec![];
     let mut progress = Progress::of_bytes(bytes);
     let mut shown = 0;
@@ -85,11 +86,15 @@ fn check(input: impl BufRead, bytes: Option<u64>, path: &Path, overview: &mut Ov
             }
             Item::Library(code) => codes.push(code),
             Item::ModuleState(name) => _ = modules.insert(name),
+            Item::Indexes(names) => indexes = names,
         }
     }
     progress.end();
     codes.into_iter().for_each(|code| overview.libraries.add(code));
     reader.warnings().for_each(|warning| note(format_args!("warning: {warning}")));
+    for name in indexes.iter().filter(|_| overview.mapping.includes(0)) {
+        note(format_args!("warning: index {name} is left out; run its FT.CREATE, or import from the running server"));
+    }
     for name in modules {
         note(format_args!("warning: the data that the module type {name} keeps outside of keys is left out"));
     }

@@ -32,7 +32,7 @@ impl Number {
         if number.is_finite() { Ok(Number::Float(number)) } else { Err(Error::Invalid("result is not a number")) }
     }
 
-    fn to_f64(self) -> f64 {
+    pub fn to_f64(self) -> f64 {
         match self {
             Number::Integer(number) => number as f64,
             Number::Unsigned(number) => number as f64,

@@ -36,6 +36,11 @@ pub trait ModuleType: Sync {
     }
 }
 
+/// The modules whose commands KV has. Search adds no data type.
+pub fn names() -> impl Iterator<Item = &'static str> {
+    TYPES.iter().map(|known| known.module()).chain(["search"])
+}
+
 pub fn named(type_name: &str) -> Option<&'static dyn ModuleType> {
     TYPES.into_iter().find(|known| known.kind().name() == type_name)
 }

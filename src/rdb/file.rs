@@ -25,8 +25,10 @@ pub enum Item {
     },
     /// The source code of a function library.
     Library(Bytes),
-    /// Names the type of some state that a module keeps outside of keys, such as the definitions of indexes.
+    /// Names the type of some state that a module keeps outside of keys.
     ModuleState(String),
+    /// The names of the search indexes.
+    Indexes(Vec<String>),
 }
 
 pub struct Reader<'a> {
@@ -90,7 +92,10 @@ impl<'a> Reader<'a> {
                 LIBRARY => return Ok(Some(Item::Library(input.string()?))),
                 MODULE_STATE => {
                     let name = module::name_of(input.length()?);
-                    return module::skip_fields(input).map(|()| Some(Item::ModuleState(name)));
+                    if name != module::INDEXES_TYPE {
+                        return module::skip_fields(input).map(|()| Some(Item::ModuleState(name)));
+                    }
+                    return Ok(Some(module::index_names(input)?.map_or(Item::ModuleState(name), Item::Indexes)));
                 }
                 VALKEY_SLOT_IMPORT if self.version.is_valkey() => {
                     return Err(Error::Unknown("a slot migration in progress; save the file after it".into()));

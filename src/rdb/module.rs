@@ -10,6 +10,9 @@ use crate::{Error, Result, Value};
 
 const ALPHABET: &str = "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
 const VERSION_BITS: u32 = 10;
+pub const INDEXES_TYPE: &str = "ft_index0";
+const INDEXES_MAX: usize = 10_000;
+const NAME_BYTES_MAX: usize = 1024;
 
 pub fn name_of(id: u64) -> String {
     (0..9).map(|index| char::from(ALPHABET.as_bytes()[(id >> (58 - 6 * index)) as usize % 64])).collect()
@@ -38,6 +41,36 @@ pub fn decode(input: &mut Input) -> Result<Value> {
         Err(kv_modules::Error::Page(error)) => Err(error.into()),
         Err(error) => Ok(Value::Unsupported(format!("this {name} of version {}: {error}", value.version))),
     }
+}
+
+/// Finds the names in the state of RediSearch, whose other contents differ between its versions. `None` unless there
+/// are as many as the state announces.
+///
+/// An index starts with its name, two numbers and its first field's name. The type of its keys and then its default
+/// score follow the fields.
+pub fn index_names(input: &mut Input) -> Result<Option<Vec<String>>> {
+    let mut count = None;
+    let mut names = vec![];
+    let mut recent = vec![];
+    let mut has_key_type = false;
+    let mut awaits_name = true;
+    while let Some(next) = field(input)? {
+        match (&recent[..], &next) {
+            ([_], Field::Integer(announced)) => count = Some(*announced),
+            ([Field::String(name), Field::Integer(_), Field::Integer(1..)], Field::String(_))
+                if awaits_name && name.ends_with(b"\0") && names.len() < INDEXES_MAX =>
+            {
+                names.push(name[..NAME_BYTES_MAX.min(name.len() - 1)].escape_ascii().to_string());
+                awaits_name = false;
+            }
+            (_, Field::String(text)) => has_key_type |= matches!(&text[..], b"HASH\0" | b"JSON\0"),
+            (_, Field::Double(_)) => awaits_name |= std::mem::take(&mut has_key_type),
+            _ => {}
+        }
+        recent.drain(..recent.len().saturating_sub(2));
+        recent.push(next);
+    }
+    Ok((count == Some(names.len() as u64)).then_some(names))
 }
 
 pub fn skip_fields(input: &mut Input) -> Result<()> {

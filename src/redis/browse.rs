@@ -1,4 +1,4 @@
-//! Single-key commands for the web console, in any bucket and without a connection.
+//! Single-key commands and searches for the web console, in any bucket and without a connection.
 
 use std::future::poll_fn;
 use std::iter::once;
@@ -15,6 +15,8 @@ use kv_node::clients::access::Caller;
 use kv_resp::{Protocol, Reply};
 use kv_wire::boxed;
 
+use crate::commands::search::queries::run_in_all_shards;
+use crate::error::CommandError;
 use crate::execution::{Forwarded, Step, adds_data, forward, run};
 pub use crate::semantics::glob::Pattern;
 use crate::store::group::decode_reply;
@@ -107,6 +109,19 @@ impl KeyClient {
         let step =
             Step::Script(Box::new(ScriptCall { script, protocol: Protocol::Resp2, seed: 0, is_bucket_full }), None);
         self.send(step, ["eval", source, "1"].into_iter(), arguments).await
+    }
+
+    /// Runs `FT.SEARCH` on the index that has the key's name.
+    #[boxed(?Send)]
+    pub async fn search(&mut self, query: Bytes, count: usize) -> Result<Response, Failure> {
+        let mut words = vec!["ft.search".into(), self.key.name.clone(), query];
+        words.extend(["DIALECT", "2", "LIMIT", "0"].map(Bytes::from));
+        words.push(count.to_string().into());
+        let reply = match run_in_all_shards(self.client.clone().into(), "ft.search", words, Protocol::Resp2).await {
+            Err(CommandError::Store(failure)) => return Err(failure),
+            result => result.unwrap_or_else(Reply::from),
+        };
+        self.client.workers().compute(reply.weight(), move || Response::of(&reply)).await
     }
 
     /// An ordinary bucket runs `step`, and a transactional one the words around the key.

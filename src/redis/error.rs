@@ -59,6 +59,12 @@ impl From<kv_json::Error> for CommandError {
     }
 }
 
+impl From<kv_search::Error> for CommandError {
+    fn from(error: kv_search::Error) -> CommandError {
+        if let kv_search::Error::Page(error) = error { error.into() } else { CommandError::other(error.to_string()) }
+    }
+}
+
 impl From<kv_modules::Error> for CommandError {
     fn from(error: kv_modules::Error) -> CommandError {
         let advice = match error {

@@ -8,6 +8,7 @@ pub mod duration;
 mod evictions;
 mod exit;
 mod in_flight;
+pub mod indexes;
 pub mod interrupt;
 pub mod members;
 mod name;

@@ -16,6 +16,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use crate::leader::rounds::Rounds;
 
 const BACKGROUND_THREADS: usize = 4;
+const SEARCHES_MIN: usize = 4;
 /// To each peer, so that one that is down delays no other.
 const SNAPSHOTS_MAX: usize = 2;
 /// openraft gives each replica a ring buffer of this size, which no setting changes.
@@ -34,6 +35,8 @@ pub struct Shared {
     /// The bytes by which requests in flight exceed the windows of their shards.
     pub large_requests: Semaphore,
     pub background_threads: Semaphore,
+    /// For the long searches, each of which takes a thread and the memory of its results.
+    pub searches: Semaphore,
     pub transfers: Arc<SharedRate>,
     pub verifications: Arc<SharedRate>,
     /// Held while a replica is verified.
@@ -53,6 +56,7 @@ impl Shared {
             draws: AtomicU64::new(0),
             large_requests: Semaphore::new(services.node.config.node.limits.message_bytes_max as usize / 2),
             background_threads: Semaphore::new(BACKGROUND_THREADS),
+            searches: Semaphore::new(services.node.env.arbiters().max(SEARCHES_MIN)),
             transfers: SharedRate::new(transfer_rate, services),
             verifications: SharedRate::new(anti_entropy_rate, services),
             verifying: tokio::sync::Mutex::default(),

@@ -72,7 +72,7 @@ impl Group {
         self.run_with(step, Kind::Read, &options, deadline).await.map(|(reply, _)| reply)
     }
 
-    async fn run_with<T: DeserializeOwned>(
+    pub(crate) async fn run_with<T: DeserializeOwned>(
         self: &Arc<Group>,
         step: &Step,
         kind: Kind,

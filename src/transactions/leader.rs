@@ -6,6 +6,7 @@ mod prefetch;
 mod publishing;
 mod replies;
 pub mod rounds;
+mod searches;
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock, Weak};

@@ -27,7 +27,8 @@
 //!
 //! A shard must fit on one node's disk, and one thread executes its requests. By default a bucket has one. Several
 //! shards do not know of each other, except that they divide `budgets` and a `quota`, and open and close together. The
-//! client's node combines them for a `listing` and for `reports`. No transaction spans two.
+//! client's node combines them for a `listing` and for `reports`, and gives all the same [`indexes`]. No transaction
+//! spans two.
 
 mod backup;
 mod budgets;
@@ -37,6 +38,7 @@ mod election;
 mod group;
 mod health;
 mod host;
+pub mod indexes;
 mod leader;
 mod leadership;
 mod lifecycle;

@@ -20,6 +20,7 @@ use kv_node::redis::Feature;
 use kv_node::runtime::env::Moment;
 use kv_node::runtime::tasks;
 use kv_wire::group::{GroupReport, ShardReport, ShardRoute};
+use kv_wire::index::{IndexChange, IndexDefinition, IndexReport};
 use kv_wire::list::{ListPage, ListRequest};
 use tokio::time::timeout;
 
@@ -29,7 +30,7 @@ use crate::host::Host;
 use crate::message::{Envelope, decode, encode};
 use crate::raft::storage::stored_groups;
 use crate::state::RedisSteps;
-use crate::{backup, health, lifecycle, listing, supervisor, usage};
+use crate::{backup, health, indexes, lifecycle, listing, supervisor, usage};
 
 pub struct Transactions {
     services: Arc<Services>,
@@ -211,6 +212,33 @@ impl Groups for Transactions {
     fn list(&self, request: ListRequest, deadline: Moment) -> Pending<ListPage> {
         let groups = self.shards(&request.bucket);
         Box::pin(async move { listing::list(groups?, request, deadline).await })
+    }
+
+    fn indexes(&self, bucket: &[u8]) -> Pending<Vec<IndexDefinition>> {
+        let shards = self.shards(bucket);
+        Box::pin(async move {
+            match shards {
+                Err(Failure::Moved { .. }) => Ok(vec![]),
+                shards => Ok(indexes::definitions(&shards?).await?.list),
+            }
+        })
+    }
+
+    fn change_index(&self, bucket: &[u8], change: IndexChange) -> Pending<()> {
+        let shards = self.shards(bucket).map_err(|failure| match failure {
+            Failure::Moved { .. } => Failure::Invalid(format!(
+                "an index needs a transactional bucket; run `kv-cli bucket set {} transactions=true` while it is empty",
+                bucket.escape_ascii()
+            )),
+            other => other,
+        });
+        let refusal = |reply: String| Failure::Invalid(reply.trim_start_matches("ERR ").into());
+        Box::pin(async move { indexes::change(&shards?, change, None).await?.map_err(refusal) })
+    }
+
+    fn index_reports(&self) -> BoxFuture<'static, Vec<IndexReport>> {
+        let reports = join_all(self.buckets().into_iter().map(indexes::reports));
+        Box::pin(async { reports.await.concat() })
     }
 
     fn reports(&self) -> BoxFuture<'static, Vec<ShardReport>> {

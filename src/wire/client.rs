@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 use crate::capabilities::Capabilities;
 use crate::frame;
 use crate::group::{ShardMove, ShardReport, ShardRoute, ShardRoutes};
+use crate::index::{IndexChange, IndexDefinition, IndexReport};
 use crate::report::{BackupAnswer, SnapshotRoots};
 use crate::restore::{RestorePage, Restored};
 use crate::workload::{WorkloadReport, WorkloadReports};
@@ -45,6 +46,12 @@ pub enum ClientRequest {
     AvoidedNodes,
     /// Answered by `BrokenLinks`, for the node and the peers that report to it.
     BrokenLinks,
+    /// Answered by `IndexReports`, for the transactional buckets that respond.
+    IndexReports,
+    /// Answered by `Indexes`, for this bucket.
+    Indexes(Bytes),
+    /// Answered by `IndexChanged`.
+    ChangeIndex(Bytes, Box<IndexChange>),
 }
 
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
@@ -87,6 +94,9 @@ pub enum ClientResponse {
     Losses(Losses),
     AvoidedNodes(Vec<NodeId>),
     BrokenLinks(BrokenLinks),
+    IndexReports(Vec<IndexReport>),
+    Indexes(Vec<IndexDefinition>),
+    IndexChanged,
 }
 
 impl ClientRequest {
@@ -103,7 +113,9 @@ impl ClientRequest {
             | ClientRequest::Problems
             | ClientRequest::AvoidedNodes
             | ClientRequest::BrokenLinks
+            | ClientRequest::IndexReports
             | ClientRequest::Losses => 0,
+            ClientRequest::Indexes(_) | ClientRequest::ChangeIndex(..) => self.encode().0.len(),
             ClientRequest::AcceptLoss(losses) => size_of_val(&losses.shards[..]),
             ClientRequest::Restore(page) => crate::peer::weight_of(&page.objects),
         }
@@ -121,7 +133,9 @@ impl ClientResponse {
             ClientResponse::Capabilities(node) => node.commands.iter().map(String::len).sum(),
             ClientResponse::Workload(reports) => reports.nodes.iter().map(WorkloadReport::weight).sum(),
             ClientResponse::Backup(BackupAnswer::Page(page)) => page.weight(),
-            ClientResponse::Backup(_) => 0,
+            ClientResponse::Backup(_) | ClientResponse::IndexChanged => 0,
+            ClientResponse::IndexReports(reports) => size_of_val(&reports[..]),
+            ClientResponse::Indexes(definitions) => definitions.iter().map(IndexDefinition::weight).sum(),
             ClientResponse::Impaired(nodes) => nodes.len() * size_of::<Impairment>(),
             ClientResponse::ShardRoutes(routes) => routes.values().flatten().count() * size_of::<ShardRoute>(),
             ClientResponse::Shards(shards) => size_of_val(&shards[..]),

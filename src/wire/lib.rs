@@ -26,6 +26,8 @@ pub mod group;
 pub mod handshake;
 mod happy_eyeballs;
 pub mod heartbeat;
+#[doc(hidden)]
+pub mod index;
 pub mod join;
 pub mod list;
 pub mod message;

@@ -22,6 +22,7 @@ pub mod programs;
 pub mod redis_server;
 pub mod resp;
 pub mod ring;
+pub mod search;
 pub mod shared;
 pub mod skip;
 pub mod small_disk;

@@ -1,10 +1,12 @@
 //! Merges a backup into a cluster.
 //!
 //! All checks come first ([`limits`], [`scan`]). Then [`buckets`] applies the bucket properties, which decide how
-//! objects merge; [`metadata`] restores znodes and users; and [`objects`] merges the keys. Every step is idempotent.
+//! objects merge; [`metadata`] restores znodes and users; [`objects`] merges the keys; and [`indexes`] defines the
+//! search indexes. Every step is idempotent.
 
 pub mod buckets;
 mod bulk;
+pub mod indexes;
 pub mod limits;
 pub mod metadata;
 pub mod objects;
@@ -26,12 +28,14 @@ pub enum Policy {
     Overwrite,
 }
 
-/// Names of buckets and users, and paths of znodes.
+/// Names of buckets, users and indexes, and paths of znodes.
 #[derive(Default, Serialize)]
 pub struct Names {
     pub buckets: Vec<String>,
     pub users: Vec<String>,
     pub znodes: Vec<String>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub indexes: Vec<String>,
 }
 
 #[derive(Default)]

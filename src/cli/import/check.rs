@@ -48,6 +48,12 @@ pub async fn check(
         report.problems.push(format!("cannot copy the function libraries: {error}"));
     }
     let (_, buckets) = buckets::read(client).await?;
+    report.problems.extend(overview.indexes.errors.iter().map(|(message, _)| message.clone()));
+    for (bucket, index) in
+        overview.indexes.found.iter().filter(|(name, _)| !buckets.settings(name.as_bytes()).transactions)
+    {
+        report.problems.push(format!("index {} needs `kv-cli bucket set {bucket} transactions=true`", index.name));
+    }
     let mut writes = report.check_keys(keys, &buckets, &node, Progress::of_keys(overview.keys)).await?;
     let used = if overview.databases.is_empty() { [0].into() } else { overview.databases };
     for database in &used | &overview.mapping.covered_databases(client).await? {
@@ -103,7 +109,7 @@ fn check_servers(report: &mut Report, servers: &[Info], node: &Capabilities) {
     }
     let modules = BTreeSet::from_iter(servers.iter().flat_map(Info::modules));
     // Valkey lists its script engine as a module.
-    let lacks = |name: &&&str| **name != "lua" && kv_modules::TYPES.iter().all(|known| known.module() != **name);
+    let lacks = |name: &&&str| **name != "lua" && kv_modules::names().all(|known| known != **name);
     report
         .notes
         .extend(modules.iter().filter(lacks).map(|name| format!("the source has the module {name}, which KV lacks")));

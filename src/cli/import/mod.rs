@@ -18,7 +18,7 @@ use kv_import::scheduler::Scheduler;
 use kv_import::source::Source;
 use kv_import::writer::WriteOptions;
 use kv_import::{copy, json, rdb, redis, verify};
-use kv_tooling::{CliError, Exit, Interrupt, MAX_IN_FLIGHT, Progress, quoted};
+use kv_tooling::{CliError, Exit, Interrupt, MAX_IN_FLIGHT, Progress, note, quoted};
 
 use crate::bucket::note_if_mistaken;
 use crate::connection::ConnectOptions;
@@ -54,7 +54,7 @@ redis://[[USER]:PASSWORD@]HOST[:PORT][/DATABASE] copies a running server, the pr
 Cluster. Use rediss:// for TLS. The password can also be in REDISCLI_AUTH. Without DATABASE, all databases are copied: \
 0 to the bucket default, 1 to db1, and so on. Keys that KV cannot store, such as module types, are listed on standard \
 error, and the exit code is 2. It is also 2 if the server evicts keys meanwhile or is a replica that is not in sync. \
-Function libraries and very large collections need the admin permission.
+Function libraries, search indexes and very large collections need the admin permission.
 
 The copy of a server is not a snapshot, so stop its writers first, or use --follow. That also copies later changes and \
 deletions, and keeps Redis clients from writing to the buckets meanwhile. To cut over, stop the writers and then press \
@@ -181,7 +181,8 @@ impl Import {
             check::check(overview, keys, &client, &connection.as_arguments(None), output).await
         } else if self.verify {
             let comparison = verify::verify(&overview, keys, &client).await?;
-            Ok(report::print_comparison(comparison, &verify::compare_libraries(&overview, &client).await?, output))
+            let libraries = verify::compare_libraries(&overview, &client).await?;
+            Ok(report::print_comparison(comparison, &libraries, &overview.indexes.compare(&client).await?, output))
         } else {
             import_dataset(overview, keys, self.scheduler(client, true).await, output).await
         }
@@ -279,12 +280,17 @@ async fn import_dataset(
     output: &mut Output,
 ) -> Result<Exit, CliError> {
     let libraries = copy::prepare(&mut overview, &mut scheduler).await;
+    let indexes = overview.indexes.store(&scheduler.client, scheduler.options.skip_existing).await;
+    for (message, _) in &overview.indexes.errors {
+        note(format_args!("error: {message}"));
+    }
     let mut interrupt = Interrupt::listen()?;
     let mut progress = Progress::of_keys(overview.keys);
     let report = copy::copy(keys, overview.keys, &mut scheduler, &mut progress, &mut interrupt).await?;
-    report::print_copy(&report, libraries, &progress, output);
+    report::print_copy(&report, libraries, indexes, &progress, output);
     let evicted = if report.is_complete { scheduler.evictions.finish().await } else { None };
-    let exit = report.tally.exit.max(overview.libraries.errors.iter().map(|(_, exit)| *exit).max()).max(evicted);
+    let errors = overview.libraries.errors.iter().chain(&overview.indexes.errors);
+    let exit = report.tally.exit.max(errors.map(|(_, exit)| *exit).max()).max(evicted);
     match report.source_error {
         Some(error) => Err(error),
         None => Ok(report.interrupted.filter(|_| !report.is_complete).or(exit).unwrap_or(Exit::Done)),

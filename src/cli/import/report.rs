@@ -51,7 +51,7 @@ pub fn print_failures(report: &JsonReport, file: &str, command: impl FnOnce(u64)
     note(format_args!("  {}", command(next)));
 }
 
-pub fn print_copy(report: &CopyReport, libraries: usize, progress: &Progress, output: &mut Output) {
+pub fn print_copy(report: &CopyReport, libraries: usize, indexes: usize, progress: &Progress, output: &mut Output) {
     let Tally { keys, existing, expired, failed, exit, .. } = report.tally;
     if !report.is_complete {
         note("the import stopped before it had read all keys; run the same command again");
@@ -61,11 +61,14 @@ pub fn print_copy(report: &CopyReport, libraries: usize, progress: &Progress, ou
     if output.is_json() {
         return output.json(&json!({
             "keys": keys, "values": keys, "skipped": existing, "expired": expired, "failed": failed,
-            "failures": report.failures, "complete": report.is_complete, "libraries": libraries,
+            "failures": report.failures, "complete": report.is_complete, "libraries": libraries, "indexes": indexes,
         }));
     }
     let others = others([(existing, "already present"), (expired, "expired or deleted"), (failed, "skipped")]);
     output.line(format_args!("imported {}{others}; read {progress}", count(keys, "key")));
+    if indexes > 0 {
+        output.line(format_args!("indexes imported: {indexes}"));
+    }
     if libraries > 0 {
         output.line(format_args!("function libraries imported: {libraries}"));
     }
@@ -78,18 +81,20 @@ fn others(counts: [(u64, &str); 3]) -> String {
 pub fn print_comparison(
     Comparison { keys, differing, listed }: Comparison,
     libraries: &[String],
+    indexes: &[String],
     output: &mut Output,
 ) -> Exit {
-    libraries.iter().for_each(note);
-    let is_equal = differing == 0 && libraries.is_empty();
+    libraries.iter().chain(indexes).for_each(note);
+    let is_equal = differing == 0 && libraries.is_empty() && indexes.is_empty();
     if output.is_json() {
         output.json(&json!({
             "equal": is_equal, "keys": keys, "differing": differing, "differences": listed, "libraries": libraries,
+            "indexes": indexes,
         }));
     } else if is_equal {
         output.line(format_args!("both sides are equal: {}", count(keys, "key")));
     } else {
-        let differences = count(differing + libraries.len() as u64, "difference");
+        let differences = count(differing + (libraries.len() + indexes.len()) as u64, "difference");
         output.line(format_args!("found {differences}; the source has {}", count(keys, "key")));
     }
     if is_equal { Exit::Done } else { Exit::NotFound }

@@ -40,6 +40,7 @@ const FILES: &[(&str, &str)] = embed![
     "rebalance.js",
     "ring-canvas.js",
     "ring.js",
+    "search.js",
     "style.css",
     "value.js",
     "workload.js",

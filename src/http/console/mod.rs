@@ -12,6 +12,7 @@ mod listing;
 pub(super) mod openapi;
 mod problems;
 mod query;
+mod search;
 mod values;
 mod workload;
 
@@ -31,6 +32,8 @@ pub fn routes(config: &mut ServiceConfig) {
         .service(web::resource("/zones").get(cluster::zones))
         .service(web::resource("/workload").get(workload::report))
         .service(web::resource("/keyspace").get(keyspace::buckets))
+        .service(web::resource("/indexes").get(search::indexes))
+        .service(web::resource("/search").get(search::run))
         .service(web::resource("/ring").get(cluster::ring))
         .service(web::resource("/locate").get(cluster::locate))
         .service(web::resource("/buckets").get(listing::buckets))

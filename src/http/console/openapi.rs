@@ -20,6 +20,7 @@ pub fn paths() -> impl Iterator<Item = (String, Value)> {
         "Change an element. The body is a form with its name or index as name, its old value as old, and value";
     let mut change = on_key(summary, &[&read, &["w", "pw", "console-type", "console-action"]], &[204, 408, 409]);
     change["requestBody"] = body("*/*");
+    let search = operation("Get the first 20 matches", &["console-bucket", "console-index", "console-query"], &[200]);
     let top = operation("Get the report of kv-cli top", &["node"], &[200]);
     let get = |summary, schema| json!({ "get": returning(operation(summary, &[], &[200]), schema) });
     let paths = [
@@ -30,6 +31,8 @@ pub fn paths() -> impl Iterator<Item = (String, Value)> {
         ("zones", get("Get the round trip and replication lag between zones", zones())),
         ("workload", json!({ "get": returning(top, workload()) })),
         ("keyspace", get("Describe the 1,000 buckets with the most keys", keyspace())),
+        ("indexes", get("List the search indexes", indexes())),
+        ("search", json!({ "get": returning(search, search_result()) })),
         ("ring", get("Get the ring", ring())),
         ("locate", json!({ "get": returning(on_key("Get the report of kv-cli locate", &[], &[200]), location()) })),
         ("buckets", get("List the buckets that are found within a second", buckets())),
@@ -54,6 +57,8 @@ pub fn parameters() -> impl Iterator<Item = (String, Value)> {
     let parameters = [
         ("console-bucket", "Bucket name, as in kv-cli", name()),
         ("console-key", "Key", name()),
+        ("console-index", "The name of a search index", name()),
+        ("console-query", "A query of FT.SEARCH, in dialect 2", name()),
         ("console-type", "The collection's type", collection_type()),
         ("console-action", "What to do with the element", one_of(&["add", "edit", "remove"])),
         ("prefix", "List only the keys that start with this", string()),
@@ -223,6 +228,16 @@ fn keyspace() -> Value {
         ("eviction", nullable(string())),
     ]);
     object([("buckets", array(bucket)), ("total", integer())])
+}
+
+fn indexes() -> Value {
+    let unbuilt = json!({ "type": "number", "description": "The fraction that a build has yet to read" });
+    let usage = object([("documents", integer()), ("failures", integer()), ("bytes", integer()), ("unbuilt", unbuilt)]);
+    array(object([("bucket", string()), ("name", string()), ("usage", nullable(usage))]))
+}
+
+fn search_result() -> Value {
+    object([("total", integer()), ("rows", array(object([("name", bytes()), ("fields", array(array(string())))])))])
 }
 
 fn problems() -> Value {

@@ -78,6 +78,8 @@ impl Guard<'_> {
                 self.check(&earlier.source, &[database].into(), &earlier.libraries)?;
             }
             self.target.state.libraries.extend(earlier.libraries);
+            let bucket = self.primaries.mapping.bucket_of(database);
+            self.target.state.indexes.extend(earlier.indexes.into_iter().filter(|(own, _)| *own == bucket));
             self.target.state.overwrite |= earlier.overwrite;
             databases.insert(database);
         }

@@ -20,6 +20,8 @@ use crate::redis::server::Endpoint;
 const PRUNE_TIME_MAX: Duration = Duration::from_millis(500);
 const SCANNED_KEYS_MIN: usize = 10_000;
 const LIBRARY_COMMANDS: &[&str] = &["function|load", "function|delete", "function|flush", "function|restore"];
+const INDEX_COMMANDS: &[&str] =
+    &["ft.create", "ft.alter", "ft.drop", "ft.alias", "_ft.create", "_ft.alter", "_ft.drop"];
 /// These commands change a stream without an invalidation message.
 const GROUP_COMMANDS: &[&str] =
     &["xack", "xautoclaim", "xcfgset", "xclaim", "xdelex", "xgroup", "xnack", "xreadgroup", "xsetid"];
@@ -34,6 +36,8 @@ pub struct Session {
     prunes: VecDeque<(u32, Listing<Bytes>)>,
     library_calls: Option<u64>,
     lacks_libraries: bool,
+    index_calls: Option<u64>,
+    lacks_indexes: bool,
     /// Each server's count of writes.
     write_counts: Option<Vec<(u64, u64)>>,
     /// Whether the source has had keys in a database that is not imported.
@@ -51,6 +55,8 @@ impl Session {
             prunes: VecDeque::new(),
             library_calls: None,
             lacks_libraries: false,
+            index_calls: None,
+            lacks_indexes: false,
             write_counts: None,
             is_shared: false,
             copied: 0,
@@ -98,6 +104,7 @@ impl Session {
         }
         let storable = Vec::from_iter(changed.iter().filter(|key| target.accepts_name(key)).cloned());
         Ok(self.library_calls != Some(self.primaries.calls(LIBRARY_COMMANDS))
+            || self.index_calls != Some(self.primaries.calls(INDEX_COMMANDS))
             || !differences::find(&mut self.primaries, target, &storable)?.is_empty())
     }
 
@@ -106,6 +113,7 @@ impl Session {
         target.confirm_claim()?;
         self.add_databases(target)?;
         self.copy_libraries(target)?;
+        self.copy_indexes(target)?;
         let now = Instant::now();
         self.queue.add(target.rechecks.iter().filter(|(_, at)| **at <= now).map(|(key, _)| key.clone()));
         if self.prunes.is_empty() {
@@ -171,6 +179,21 @@ impl Session {
         target.store_libraries(&found)
     }
 
+    fn copy_indexes(&mut self, target: &mut Target) -> Result<(), CliError> {
+        let calls = self.primaries.calls(INDEX_COMMANDS);
+        if self.index_calls.replace(calls) == Some(calls) {
+            return Ok(());
+        }
+        let mut found = self.primaries.indexes()?;
+        self.primaries.check()?;
+        target.store_indexes(&mut found)?;
+        for (message, _) in &found.errors {
+            note(format_args!("error: {message}"));
+        }
+        self.lacks_indexes = !found.errors.is_empty();
+        Ok(())
+    }
+
     pub fn status(&self) -> Status {
         if self.is_scanned() {
             Status::Following { as_of: self.queue.current_as_of(), skipped: self.queue.failed.len() }
@@ -184,6 +207,7 @@ impl Session {
         failed.iter().for_each(|(key, reason)| note(format_args!("not copied: {}: {reason}", describe(key))));
         match failed.len() {
             0 if self.lacks_libraries => Err(CliError::Usage("all keys were copied, but not all libraries".into())),
+            0 if self.lacks_indexes => Err(CliError::Usage("all keys were copied, but not all indexes".into())),
             0 => Ok(()),
             keys => Err(CliError::Usage(format!("{} could not be copied; all others were", count(keys, "key")))),
         }

@@ -23,6 +23,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::history::Checkpoint;
 use crate::dataset::Libraries;
 use crate::entry::{Entry, Value};
+use crate::indexes::{self, Indexes};
 use crate::libraries;
 use crate::mapping::Mapping;
 use crate::scheduler::Scheduler;
@@ -46,6 +47,9 @@ pub struct ImportState {
     pub libraries: BTreeSet<String>,
     /// Whether any run has had `--overwrite`.
     pub overwrite: bool,
+    /// The buckets and names of the indexes that are dropped if the source lacks them.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub indexes: BTreeSet<(String, String)>,
 }
 
 pub struct Target {
@@ -207,6 +211,26 @@ impl Target {
             self.state.libraries = names;
         }
         self.save_state()
+    }
+
+    /// Drops an earlier copy only if the source has described all its indexes.
+    pub fn store_indexes(&mut self, source: &mut Indexes) -> Result<(), CliError> {
+        let names =
+            BTreeSet::from_iter(source.found.iter().map(|(bucket, index)| (bucket.clone(), index.name.clone())));
+        if source.errors.is_empty() && !source.is_unknown {
+            for (bucket, name) in self.state.indexes.difference(&names) {
+                self.request(async |client| indexes::drop_if_exists(client, bucket, name).await)?;
+            }
+            self.state.indexes.clear();
+        }
+        self.state.indexes.extend(names);
+        self.save_state()?;
+        for (bucket, index) in &source.found {
+            if let Err(error) = self.request(async |client| indexes::store(client, bucket, index, false).await) {
+                source.errors.push(indexes::failure(&index.name, &error));
+            }
+        }
+        Ok(())
     }
 
     pub fn confirm_claim(&mut self) -> Result<(), CliError> {

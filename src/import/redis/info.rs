@@ -22,7 +22,12 @@ impl Info {
     pub fn parse(text: &str) -> Info {
         let fields = text.lines().filter_map(|line| line.split_once(':'));
         // Every module has a line of the same name.
-        let unique = |name: &str, value| if name == "module" { format!("module:{value}") } else { name.into() };
+        let unique = |name: &str, value| match name {
+            "module" => format!("module:{value}"),
+            // Modules name their commands in upper case.
+            _ if name.starts_with("cmdstat_") => name.to_lowercase(),
+            _ => name.into(),
+        };
         let fields = fields.map(|(name, value)| (unique(name, value), value.into())).collect();
         Info { fields, has_keyspace: text.contains("# Keyspace"), refusal: None }
     }

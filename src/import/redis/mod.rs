@@ -9,6 +9,7 @@ pub mod error;
 mod field_ttls;
 mod flush_check;
 mod functions;
+mod indexes;
 pub mod info;
 pub mod primaries;
 pub mod reader;
@@ -41,6 +42,7 @@ pub fn open(mut topology: Topology) -> Result<(Overview, ReadKeys), CliError> {
         primary.run(|reader| survey(reader, &mut overview))?;
     }
     overview.libraries = primaries.libraries()?;
+    overview.indexes = primaries.indexes()?;
     let databases = overview.databases.clone();
     let read = move |emit: Emit| {
         for index in 0..primaries.all.len() {

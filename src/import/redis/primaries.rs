@@ -8,11 +8,12 @@ use kv_core::shard::hash_slot;
 use kv_tooling::CliError;
 
 use super::error::{Error, reply};
-use super::functions;
 use super::reader::Reader;
 use super::slots::View;
 use super::types::command;
+use super::{functions, indexes};
 use crate::dataset::{Emit, Libraries};
+use crate::indexes::Indexes;
 use crate::mapping::Mapping;
 
 pub const FIX_CLUSTER: &str = "Repair the cluster with `redis-cli --cluster fix HOST:PORT \
@@ -81,6 +82,11 @@ impl Primaries {
             Err(Error::Reply(refusal)) if refusal.starts_with("ERR") => Ok(false),
             selected => selected.map(|()| true),
         })
+    }
+
+    /// Every primary of a cluster has all of them.
+    pub fn indexes(&mut self) -> Result<Indexes, CliError> {
+        self.all[0].run(|reader| indexes::read(&mut reader.server, &reader.latest, &self.mapping))
     }
 
     pub fn libraries(&mut self) -> Result<Libraries, CliError> {

@@ -18,6 +18,7 @@ use kv_core::shard::{SlotRange, Usage};
 use kv_core::sync::lock;
 use kv_core::transfer::Objects;
 use kv_wire::group::{GroupReport, ShardReport, ShardRoute};
+use kv_wire::index::{IndexChange, IndexDefinition, IndexReport};
 use kv_wire::list::{ListPage, ListRequest};
 
 pub use self::services::{Responder, Services};
@@ -43,6 +44,12 @@ pub trait Groups: Any + Send + Sync {
     fn serve(&self, from: StoreId, message: Bytes, responder: Responder);
 
     fn list(&self, request: ListRequest, deadline: Moment) -> Pending<ListPage>;
+
+    fn indexes(&self, bucket: &[u8]) -> Pending<Vec<IndexDefinition>>;
+
+    fn change_index(&self, bucket: &[u8], change: IndexChange) -> Pending<()>;
+
+    fn index_reports(&self) -> BoxFuture<'static, Vec<IndexReport>>;
 
     /// Asks the leader of every group.
     fn reports(&self) -> BoxFuture<'static, Vec<ShardReport>>;

@@ -9,7 +9,7 @@ use kv_core::allowance::{self, BYTES_PER_WORK_UNIT};
 use kv_core::collection::{self, Kind};
 use kv_core::id::Partition;
 use kv_core::listing::Cursor;
-use kv_resp::Reply;
+use kv_resp::{Protocol, Reply};
 use kv_transactions::state::{Abort, Settings, StoredRecord, Transaction};
 
 use super::cross_key::{Existing, parse_copy};
@@ -46,6 +46,8 @@ pub struct Database<'a> {
     pub grants: Option<Grants>,
     /// Once this is set, the whole step fails. A script cannot catch it.
     pub abort: Option<Abort>,
+    /// Of the current command's reply. `None` in a script.
+    pub protocol: Option<Protocol>,
 }
 
 impl Database<'_> {

@@ -32,15 +32,15 @@ pub fn time(_: &mut Arguments, now_ms: u64) -> CommandResult {
 
 /// The reply of `MODULE LIST`.
 pub fn modules() -> Reply {
-    let modules = kv_modules::TYPES.map(|known| {
+    let modules = kv_modules::names().map(|name| {
         Reply::map([
-            ("name", Reply::text(known.module())),
+            ("name", Reply::text(name)),
             ("ver", Reply::Integer(MODULE_VERSION)),
             ("path", Reply::text("")),
             ("args", Reply::Array(vec![])),
         ])
     });
-    Reply::Array(modules.into())
+    Reply::Array(modules.collect())
 }
 
 /// The kind of server that `INFO` and `HELLO` report.
@@ -207,9 +207,7 @@ fn info_sections(session: &Session) -> [(&'static str, String); 8] {
         ("Replication", "role:master\r\nconnected_slaves:0\r\n".into()),
         (
             "Modules",
-            kv_modules::TYPES
-                .map(|known| format!("module:name={},ver={MODULE_VERSION},api=1\r\n", known.module()))
-                .concat(),
+            kv_modules::names().map(|name| format!("module:name={name},ver={MODULE_VERSION},api=1\r\n")).collect(),
         ),
         ("Cluster", format!("cluster_enabled:{}\r\n", u8::from(node.redis.discovery.is_cluster_mode()))),
         (

@@ -29,6 +29,7 @@ use super::step::{Decomposed, KeyCall, check_pairs, decompose};
 use crate::commands::atomic::Database;
 use crate::commands::multi::Keyspace;
 use crate::commands::pubsub::check_size;
+use crate::commands::search;
 use crate::error::{CommandError, CommandResult};
 use crate::store::group::{RECEIVERS, StepKind, parse_step};
 use crate::store::program::malformed;
@@ -41,7 +42,8 @@ use crate::table::{Access, Call, Command, Flag, Handler, Join};
 /// If the transaction must be rolled back.
 fn execute(context: &Bytes, step: Bytes, transaction: &mut Transaction, out: &mut BytesMut) -> Result<Progress, Abort> {
     let grants = (!context.is_empty()).then(|| msgpack::decode(context).unwrap_or_default());
-    let database = Database { settings: transaction.settings.clone(), transaction, grants, abort: None };
+    let database =
+        Database { settings: transaction.settings.clone(), transaction, grants, abort: None, protocol: None };
     let (mut step_run, mut progress) = (StepRun { database, budget: None, scripts: 0 }, Progress::Done);
     match parse_step(step) {
         Some((kind @ (StepKind::Command | StepKind::Script), protocol, strings)) => {
@@ -69,6 +71,10 @@ fn execute(context: &Bytes, step: Bytes, transaction: &mut Transaction, out: &mu
             *filter = new.next().and_then(|text| EventFilter::parse(&text)).unwrap_or(*filter);
             out.put_slice(filter.to_string().as_bytes());
         }
+        Some((StepKind::Search, protocol, words)) => {
+            let reply = search::run_part(&Vec::from_iter(words), &mut step_run.database);
+            reply.unwrap_or_else(Reply::from).encode(protocol, out);
+        }
         None => Reply::from(CommandError::from(malformed("unknown step"))).encode(Protocol::Resp2, out),
     }
     step_run.database.abort.map_or(Ok(progress), Err)
@@ -84,7 +90,7 @@ fn declared_keys(step: Bytes) -> Vec<Bytes> {
             let is_command = |part: &Bytes| part.first() != Some(&(StepKind::Exec as u8));
             parts.skip(1).filter(is_command).flat_map(declared_keys).collect()
         }
-        Some((StepKind::EventFilter, ..)) | None => vec![],
+        Some((StepKind::EventFilter | StepKind::Search, ..)) | None => vec![],
     }
 }
 
@@ -170,6 +176,7 @@ impl StepRun<'_> {
     }
 
     fn command(&mut self, Forwarded { call, inputs, .. }: Forwarded, protocol: Protocol) -> CommandResult {
+        self.database.protocol = Some(protocol);
         match call.command.handler {
             Handler::Scripting(_) => self.script(&call, inputs.as_deref(), protocol),
             _ => run(&mut self.database, call),
@@ -179,6 +186,7 @@ impl StepRun<'_> {
     /// As in Redis, a script that raises an error keeps its earlier writes. One that exceeds a limit has no effect.
     fn script(&mut self, call: &Call, inputs: Option<&ScriptInputs>, protocol: Protocol) -> CommandResult {
         let (StepRun { database, budget, scripts }, mut arguments) = (self, call.arguments());
+        database.protocol = None;
         let position = std::mem::replace(scripts, *scripts + 1);
         let incomplete = |missing: Missing| Abort::Incomplete(missing.encode(position));
         let (first, (keys, arguments)) = (arguments.bytes()?, split_keys(&mut arguments)?);

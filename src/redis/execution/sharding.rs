@@ -9,7 +9,7 @@ use super::forwarded::Forwarded;
 use super::plan::Plan;
 use super::scatter::{self, Parts};
 use super::slots::common_slot;
-use crate::commands::{Scope, Task, keyspace};
+use crate::commands::{Scope, Task};
 use crate::error::CommandResult;
 use crate::session::Session;
 use crate::store::{Client, unexpected_answer};
@@ -28,7 +28,11 @@ pub enum Destination {
 /// For a command outside of a transaction.
 #[inline]
 pub fn destination(call: &Call, client: &Client) -> CommandResult<Destination> {
-    if client.is_sharded() { among_shards(call, client) } else { Ok(Destination::One(Shard::ONLY)) }
+    if client.is_sharded() || call.command.gather == Some(Gather::Steps) {
+        among_shards(call, client)
+    } else {
+        Ok(Destination::One(Shard::ONLY))
+    }
 }
 
 fn among_shards(call: &Call, client: &Client) -> CommandResult<Destination> {
@@ -71,8 +75,11 @@ impl Destination {
                 return Ok(Plan::Scatter(Parts::of(&forwarded.call, &client)?.into()));
             }
             Destination::Several => Task::new(Scope::AllKeys, scatter::split(client, forwarded.call)),
-            Destination::All if forwarded.call.command.gather == Some(Gather::Cursor) => {
-                keyspace::scan(&mut forwarded.call.arguments(), session)?
+            Destination::All
+                if let Some(Gather::Cursor | Gather::Task | Gather::Steps) = forwarded.call.command.gather
+                    && let Handler::Task(function) = forwarded.call.command.handler =>
+            {
+                function(&mut forwarded.call.arguments(), session)?
             }
             Destination::All => Task::new(Scope::AllKeys, scatter::broadcast(client, forwarded.call)),
         }))

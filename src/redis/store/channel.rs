@@ -30,6 +30,7 @@ use super::connections::{Connections, Inbox};
 use super::cursors::CursorCache;
 use super::functions::FunctionCache;
 use super::monitors::Monitors;
+use super::results::Results;
 use super::standalone::Standalone;
 use super::statistics::Statistics;
 use super::writes::RecentWrites;
@@ -46,6 +47,7 @@ const BACKOFF_TOTAL_MAX: Duration = Duration::from_secs(30);
 /// State that all Redis connections of a node share.
 pub struct Shared {
     pub cursors: CursorCache,
+    pub results: Results,
     pub connections: Connections,
     pub functions: Arc<FunctionCache>,
     pub monitors: Monitors,
@@ -65,6 +67,7 @@ impl Shared {
         let window_slots = (limits.calls_in_flight_max / 4).clamp(1, WINDOW_SLOTS_MAX);
         Shared {
             cursors: CursorCache::default(),
+            results: Results::default(),
             connections: Connections::default(),
             functions: Arc::default(),
             monitors: Monitors::default(),

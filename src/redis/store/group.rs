@@ -29,6 +29,8 @@ pub enum StepKind {
     EventFilter,
     /// The strings are a script's [inputs](super::script_inputs), and then the words. Since release 0.1.4.
     Script,
+    /// The strings are the words of an `FT.*` command. Replies the shard's part. Since release 0.1.6.
+    Search,
 }
 
 /// Within the reply of an `Exec`, this byte and a position among the messages stand for the reply of `PUBLISH`.
@@ -47,7 +49,8 @@ pub fn put_words(out: &mut BytesMut, kind: StepKind, protocol: Protocol, words: 
 
 pub fn parse_step(mut step: Bytes) -> Option<(StepKind, Protocol, Strings)> {
     let [kind, protocol] = step.try_get_u16().ok()?.to_be_bytes();
-    let kinds = [StepKind::Command, StepKind::Watch, StepKind::Exec, StepKind::EventFilter, StepKind::Script];
+    let kinds =
+        [StepKind::Command, StepKind::Watch, StepKind::Exec, StepKind::EventFilter, StepKind::Script, StepKind::Search];
     let kind = *kinds.get(usize::from(kind))?;
     Some((kind, if protocol == Protocol::Resp3 as u8 { Protocol::Resp3 } else { Protocol::Resp2 }, Strings(step)))
 }

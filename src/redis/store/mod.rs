@@ -14,6 +14,7 @@ pub mod monitors;
 pub mod own_slots;
 pub mod profile;
 pub mod program;
+pub mod results;
 pub mod script_inputs;
 pub mod standalone;
 pub mod statistics;

@@ -121,6 +121,10 @@ pub enum Gather {
     Sample,
     /// The client's node lists the keys. With one shard the leader does, because it remembers the cursors.
     Cursor,
+    /// The command's task asks the shards.
+    Task,
+    /// Likewise, and even with one shard, unless the command is part of a transaction or script.
+    Steps,
 }
 
 /// The permissions and the quorum that a command needs.

@@ -33,6 +33,7 @@ pub static GROUPS: &[(&str, &[Command])] = &[
     ("geo", super::geo::COMMANDS),
     ("json", super::modules::JSON),
     ("bloom filter", super::modules::BLOOM),
+    ("search", super::search::COMMANDS),
     ("generic", GENERIC),
     ("several keys", SEVERAL_KEYS),
     ("all keys", ALL_KEYS),

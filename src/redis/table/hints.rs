@@ -8,6 +8,8 @@ const HINTS: &[(&str, &str)] = &[
     ("every node accepts and replicates writes", "replicaof slaveof failover"),
     ("use DUMP and RESTORE, or kv-cli export --format rdb", "migrate"),
     ("of the probabilistic types, KV has only Bloom filters and HyperLogLogs", "cf.* cms.* topk.* tdigest.*"),
+    ("create another index, and move an alias to it with FT.ALIASUPDATE", "ft.alter"),
+    ("of the search commands, KV has FT.CREATE, SEARCH, AGGREGATE, CURSOR, INFO, _LIST, DROPINDEX and ALIAS*", "ft.*"),
     ("settings are read only at startup", "config|rewrite"),
     ("manage users with kv-cli user", "acl|setuser acl|getuser acl|deluser acl|list acl|users"),
 ];

@@ -10,6 +10,7 @@ mod introspection;
 mod lookup;
 mod modules;
 mod pubsub;
+mod search;
 mod streams;
 mod topology;
 

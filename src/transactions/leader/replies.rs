@@ -181,7 +181,7 @@ fn release_unconfirmed(replica: &Replica, confirmer: &Confirmer, finished: &mut 
     let followers = LazyCell::new(|| confirmer.sufficient_followers(replica));
     for next in std::mem::take(finished) {
         let origin = next.requester.as_ref().and_then(|requester| requester.confirming_origin);
-        let origin = origin.filter(|_| next.messages.is_empty() && next.replicas == 0);
+        let origin = origin.filter(|_| next.messages.is_empty() && next.replicas == 0 && next.deferred.is_none());
         match (origin.and_then(|origin| followers.iter().find(|id| id.store == origin)), next) {
             (Some(follower), Finished { requester: Some(requester), outcome, .. }) => {
                 let holders = if requester.wants_holders { holders.clone() } else { vec![] };
@@ -203,10 +203,14 @@ fn release(replica: &Arc<Replica>, publisher: &GroupPublisher, index: u64, finis
     let mut published = 0;
     let mut waiting = vec![];
     let holders = LazyCell::new(|| find_holders(replica, index));
-    for Finished { requester, outcome, messages, replicas, .. } in finished {
+    for Finished { requester, outcome, messages, replicas, deferred, .. } in finished {
         let earlier = published;
         published += messages.len();
         let Some(requester) = requester else { continue };
+        if let Some(read) = deferred {
+            tasks::spawn(super::searches::run(replica.clone(), requester, read));
+            continue;
+        }
         let holders = if requester.wants_holders { holders.clone() } else { vec![] };
         let mut executed = Executed { outcome, index, receivers: vec![], holders };
         if messages.is_empty() && replicas == 0 {

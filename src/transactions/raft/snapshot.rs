@@ -18,7 +18,7 @@ use super::storage::{Area, CHECKPOINT, CHECKPOINT_TARGET, DATA, INCOMING, Storag
 use super::types::{Checkpoint, Vote};
 use crate::budgets::SharedRate;
 use crate::message::Response;
-use crate::state::{Pairs, SCAN_BYTES_MAX, StoredRecord, describe_damage, keys};
+use crate::state::{Pairs, SCAN_BYTES_MAX, StoredRecord, describe_damage, indexes, keys};
 
 /// How long the transfer of a snapshot can be interrupted and still continue.
 pub(super) const RESUME_WINDOW: Duration = Duration::from_secs(300);
@@ -100,7 +100,7 @@ impl Snapshot {
         }
     }
 
-    /// The entries that follow `after`, and the digest of the records among them.
+    /// The entries that follow `after`, and the digest of the records and index entries among them.
     fn chunk(&self, after: Bytes, bytes_max: usize) -> PageResult<(Pairs, u64)> {
         let records = keys::section(self.checkpoint.header.namespace, keys::RECORD);
         let chunk = self.map.chunk(&after, bytes_max)?;
@@ -110,6 +110,10 @@ impl Snapshot {
         let mut digest = 0;
         for (key, value) in chunk.iter().filter(|(key, _)| key.starts_with(&records)) {
             digest ^= StoredRecord::decode(&keys::parse_record(key).1, value.clone())?.checksum;
+        }
+        let index_entries = keys::section(self.checkpoint.header.namespace, keys::INDEX);
+        for (key, value) in chunk.iter().filter(|(key, _)| key.starts_with(&index_entries)) {
+            digest ^= indexes::checksum_of(key, value)?;
         }
         Ok((chunk, digest))
     }

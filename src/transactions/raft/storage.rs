@@ -8,8 +8,8 @@ use std::time::Duration;
 use bytes::{Buf, BufMut, Bytes};
 use kv_core::collection::{PageError, PageResult};
 use kv_core::id::Epoch;
-use kv_core::msgpack;
 use kv_core::sync::lock;
+use kv_core::{allowance, msgpack};
 use kv_node::runtime::env::{Moment, now};
 use kv_node::store::pages::{get_within_allowance, page_error};
 use kv_node::store::readable;
@@ -316,6 +316,10 @@ impl<R: std::ops::Deref<Target: Ranges>> Area<R> {
             let page = self.ranges.scan_bytes(Space::Meta, &prefix, next.as_deref(), (limit - pairs.len(), bytes_max));
             let page = page.map_err(page_error)?;
             next = page.next;
+            // An event loop must not pass a long run of deleted entries.
+            if next.is_some() && page.entries.is_empty() {
+                allowance::spend(usize::MAX)?;
+            }
             pairs.extend(page.entries.into_iter().map(|(mut key, value)| {
                 key.advance(self.prefix.len());
                 bytes_max = bytes_max.saturating_sub(key.len() + value.len());
@@ -337,5 +341,19 @@ impl Checkpointed for Area<Arc<dyn Engine>> {
 
     fn is_slow(&self) -> bool {
         self.ranges.has_slow_reads()
+    }
+
+    fn snapshot(&self) -> PageResult<Box<dyn Checkpointed>> {
+        Ok(Box::new(Area { ranges: self.ranges.snapshot().map_err(page_error)?, prefix: self.prefix.clone() }))
+    }
+}
+
+impl Checkpointed for Area<Box<dyn Ranges>> {
+    fn get(&self, key: &[u8]) -> PageResult<Option<Bytes>> {
+        self.ranges.lookup(Space::Meta, &self.key(key)).map_err(page_error)
+    }
+
+    fn scan(&self, prefix: &[u8], after: &[u8], limit: usize) -> PageResult<Pairs> {
+        self.pairs(prefix, after, limit)
     }
 }

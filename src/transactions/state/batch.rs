@@ -59,8 +59,24 @@ pub struct Totals {
     pub keys: u64,
     pub expiring: u64,
     pub bytes: u64,
-    /// The XOR of all records' checksums. A replica compares its disk with this.
+    /// The XOR of all checksums of records and index entries. A replica compares its disk with this.
     pub digest: u64,
+    /// Release 0.1.5 cannot decode it.
+    #[serde(default, skip_serializing_if = "IndexState::is_unused")]
+    pub indexes: IndexState,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct IndexState {
+    /// The hash of the catalog, or zero if there is none.
+    pub catalog: u64,
+    pub tasks: u64,
+}
+
+impl IndexState {
+    pub fn is_unused(&self) -> bool {
+        self.catalog == 0
+    }
 }
 
 impl Header {

@@ -7,10 +7,11 @@ use kv_core::collection::patch::{self, PageId};
 use kv_core::collection::{Kind, PageError};
 use kv_core::version::wall_ms;
 
+use super::abort::Abort;
 use super::batch::Header;
 use super::keys;
 use super::record::{Record, Value};
-use super::transaction::{Abort, Transaction};
+use super::transaction::Transaction;
 
 /// Each may be as large as a value.
 const FIELDS_PER_STEP: usize = 8;
@@ -26,6 +27,10 @@ pub(super) struct Cleanup {
     /// The last discarded tree or branch that was deleted.
     deleted_until: Bytes,
     pub has_failed: bool,
+    /// The last index task that had its turn.
+    pub index_task: Bytes,
+    /// After a failure, or while the disk is full, the index tasks pause until then.
+    pub index_tasks_due_ms: u64,
 }
 
 impl Cleanup {

@@ -2,6 +2,7 @@
 //!
 //! The layers note each access to an uncommitted entry, including one that removes its key. A write, a scan and a count
 //! always depend on the open batch. So does a read of something that has expired, because that batch records the time.
+//! A scan of a search index depends only on the layers that have entries in its range.
 
 use super::transaction::Transaction;
 
@@ -23,6 +24,7 @@ impl Transaction {
         // These parts of the header affect a reply without an access to an entry.
         let is_header_committed = self.header.namespace == committed.namespace
             && self.header.events == committed.events
+            && self.header.totals.indexes == committed.totals.indexes
             && self.header.closing == committed.closing
             && self.evictor.is_full(&self.header.totals) == self.evictor.is_full(&committed.totals);
         if is_header_committed { of_entries } else { Dependency::Open }

@@ -6,7 +6,8 @@ use bytes::Bytes;
 use kv_wire::peer::TopicKind;
 use serde::{Deserialize, Serialize};
 
-use super::transaction::{Abort, Transaction};
+use super::abort::Abort;
+use super::transaction::Transaction;
 
 /// One for each bit.
 const LETTERS: &[u8] = b"g$lshzxetdnKEmoc";

@@ -16,10 +16,11 @@ use kv_core::shard::{Quota, Shard};
 use kv_core::version::{Timestamp, wall_ms};
 use xxhash_rust::xxh3::xxh3_64;
 
+use super::abort::Abort;
 use super::batch::Totals;
 use super::keys;
 use super::record::StoredRecord;
-use super::transaction::{Abort, Transaction};
+use super::transaction::Transaction;
 
 /// Keys in each of the two generations of remembered reads, which then takes about 9 MB in all shards.
 const READS_MAX: usize = 400_000;

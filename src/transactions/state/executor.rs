@@ -20,20 +20,22 @@ use kv_core::request::Failure;
 use kv_core::shard::Quota;
 use kv_core::{allowance, msgpack, mutant};
 
-pub use self::reads::read_committed;
+pub use self::reads::{DeferredRead, read_committed};
+use super::abort::Abort;
 use super::batch::Batch;
 use super::dependency::Dependency;
-use super::layers::{SharedLayers, describe_damage};
+use super::layers::SharedLayers;
 use super::record::{Record, Value};
 use super::request::{Attempt, Language, Mode, Outcome, Request};
 use super::strings::{self, Strings};
 use super::tracking::{FeedId, Tracker, Tracking};
-use super::transaction::{Abort, Input, Progress, Publication, Settings, Transaction};
+use super::transaction::{Input, Progress, Publication, Settings, Transaction};
 use super::waiters::{Interest, Ticket, Waiters};
 use super::{keys, native};
 
 /// The steps of eviction in each run, besides those that make room for its requests.
 const EVICTION_STEPS: usize = 64;
+const INDEX_PAUSE_MS: u64 = 100;
 
 /// Where the outcome of a request goes.
 pub trait Requester {
@@ -55,11 +57,13 @@ pub struct Finished<R> {
     /// See [`Request::replicas`].
     pub replicas: u8,
     pub dependency: Dependency,
+    /// If it is set, its result takes the place of `outcome`.
+    pub deferred: Option<Box<DeferredRead>>,
 }
 
 impl<R> Finished<R> {
     fn in_batch(requester: Option<R>, outcome: Outcome, messages: Vec<Publication>) -> Finished<R> {
-        Finished { requester, outcome, messages, replicas: 0, dependency: Dependency::Open }
+        Finished { requester, outcome, messages, replicas: 0, dependency: Dependency::Open, deferred: None }
     }
 
     /// Without the messages.
@@ -166,9 +170,12 @@ impl<R: Requester> Executor<R> {
 
     pub fn cleanup_due_ms(&self) -> Option<u64> {
         let layers = self.transaction.layers.lock();
-        let may_expire =
-            !self.transaction.cleanup.has_failed && layers.open_bytes() + self.reply_bytes < self.cleanup_bytes_max();
-        layers.speculation.header.cleanup_due_ms().filter(|_| may_expire)
+        let header = &layers.speculation.header;
+        let cleanup = &self.transaction.cleanup;
+        let of_keys = header.cleanup_due_ms().filter(|_| !cleanup.has_failed);
+        let of_indexes = (header.totals.indexes.tasks > 0).then_some(cleanup.index_tasks_due_ms);
+        let due_ms = of_keys.into_iter().chain(of_indexes).min();
+        due_ms.filter(|_| layers.open_bytes() + self.reply_bytes < self.cleanup_bytes_max())
     }
 
     /// Whether [`Executor::run`] has requests to run or keys to evict, and room for them.
@@ -198,6 +205,9 @@ impl<R: Requester> Executor<R> {
         }
         self.tracking.sweep(input.now_ms);
         self.clean_up();
+        if self.transaction.header.totals.indexes.tasks > 0 {
+            self.run_index_tasks();
+        }
         if self.transaction.follow_clock() {
             self.run_requests();
         }
@@ -296,6 +306,32 @@ impl<R: Requester> Executor<R> {
         }
     }
 
+    fn run_index_tasks(&mut self) {
+        let now_ms = self.transaction.input.now_ms;
+        let turn_end = self.transaction.turn_end().max(self.cleanup_until);
+        let due_ms = &mut self.transaction.cleanup.index_tasks_due_ms;
+        // The clock may have gone back.
+        *due_ms = (now_ms + INDEX_PAUSE_MS).min(*due_ms);
+        while self.transaction.header.totals.indexes.tasks > 0
+            && self.transaction.cleanup.index_tasks_due_ms <= now_ms
+            && self.transaction.layers.lock().open_bytes() < self.cleanup_bytes_max()
+            && !self.transaction.is_past(turn_end)
+        {
+            let after = self.transaction.cleanup.index_task.clone();
+            let must_pause = match self.transact(|transaction, _| transaction.run_index_task(&after)) {
+                Ok((next, has_effect)) => {
+                    self.transaction.cleanup.index_task = next;
+                    self.transaction.input.is_disk_full && !has_effect
+                }
+                Err(_) if is_spent() => return,
+                Err(_) => true,
+            };
+            if must_pause {
+                self.transaction.cleanup.index_tasks_due_ms = now_ms + INDEX_PAUSE_MS;
+            }
+        }
+    }
+
     fn may_evict(&self) -> bool {
         let Transaction { evictor, header, layers, .. } = &self.transaction;
         evictor.is_due(&header.totals) && layers.lock().open_bytes() < self.cleanup_bytes_max()
@@ -339,6 +375,7 @@ impl<R: Requester> Executor<R> {
         };
         match result {
             Ok(Executed::Blocked(interests, kind)) => self.waiters.insert(ticket, job, interests, kind),
+            Err(Abort::Deferred) => self.defer(job),
             Err(_) if is_spent() => self.queue.push_front(job),
             result => self.finish(job, self.outcome(result)),
         }
@@ -480,41 +517,11 @@ impl<R: Requester> Executor<R> {
     }
 
     fn outcome(&self, result: Result<Executed, Abort>) -> Outcome {
-        let Settings { node, bytes_max, .. } = *self.transaction.settings;
-        let reason = match result {
-            Ok(Executed::Replied(replies)) => return Outcome::Replies(replies),
+        match result {
+            Ok(Executed::Replied(replies)) => Outcome::Replies(replies),
             Ok(Executed::Blocked(..)) => unreachable!("a blocked request has no outcome yet"),
-            Err(Abort::TooLarge) => {
-                return Outcome::Failed(Box::new(Failure::Invalid(format!(
-                    "the transaction's reads, changes or replies exceed {bytes_max} bytes (a quarter of \
-                     limits.message_bytes_max); nothing was written. Split it"
-                ))));
-            }
-            Err(Abort::TooSlow) => {
-                return Outcome::Failed(Box::new(Failure::Invalid(format!(
-                    "the transaction was stopped after {} ms (four times timing.request_timeout_ms); nothing was \
-                     written. Split it",
-                    self.transaction.settings.time_max().as_millis()
-                ))));
-            }
-            Err(Abort::Incomplete(missing)) => return Outcome::Incomplete(missing),
-            Err(Abort::OtherShard(slot)) => return Outcome::OtherShard(slot),
-            Err(Abort::CrossSlot(_) | Abort::AllSlots) => {
-                let reason = "the transaction uses several hash slots; nothing was written";
-                return Outcome::Failed(Failure::Invalid(reason.into()).into());
-            }
-            Err(Abort::DiskFull) => "the disks of the bucket's replicas are nearly full, so it accepts only removals \
-                                     and TTL changes until space is freed (storage.disk_free_bytes_min)"
-                .into(),
-            Err(Abort::Read(PageError::Unreadable(reason))) => {
-                format!("its replica of the bucket cannot be read ({reason}); nothing was written, so try again")
-            }
-            Err(Abort::Read(error)) => format!(
-                "its replica of the bucket is damaged ({}); try again, or see `kv-cli status` if this lasts",
-                describe_damage(&error)
-            ),
-        };
-        Outcome::Failed(Failure::Unavailable { node, reason }.into())
+            Err(abort) => abort.into_outcome(&self.transaction.settings),
+        }
     }
 
     fn finish(&mut self, Job { request, requester, .. }: Job<R>, outcome: Outcome) {

@@ -9,6 +9,7 @@
 //! | `d` | the prefix of a discarded tree's pages | the last page that has been deleted |
 //! | `d` | the key of a discarded branch page | the page's hash |
 //! | `s` | name | the progress of restoring a large collection |
+//! | `i` | see [`super::indexes`] | the definitions and entries of search indexes |
 //! | `r` | origin, slot | the replies to a request. These are in the last namespace, which is never flushed. |
 
 use bytes::Bytes;
@@ -18,6 +19,7 @@ pub const RECORD: u8 = b'k';
 const PAGE: u8 = b'p';
 pub const EXPIRY: u8 = b'x';
 pub const DISCARDED: u8 = b'd';
+pub const INDEX: u8 = b'i';
 const STAGED: u8 = b's';
 const REPLIES: u8 = b'r';
 
@@ -32,7 +34,7 @@ pub fn section(namespace: u64, kind: u8) -> Section {
 
 /// Whether readers verify the key's value against a checksum or a hash.
 pub fn is_verified(key: &[u8]) -> bool {
-    matches!(key.get(size_of::<u64>()), Some(&(RECORD | PAGE)))
+    matches!(key.get(size_of::<u64>()), Some(&(RECORD | PAGE | INDEX)))
 }
 
 /// Whether `key` was flushed before `namespace` began.

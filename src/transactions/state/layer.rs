@@ -82,7 +82,7 @@ impl Layer {
         self.bytes + ENTRY_OVERHEAD_BYTES * self.values.len()
     }
 
-    pub fn scan(&mut self, prefix: &[u8], after: &[u8]) -> PageResult<Pairs> {
+    pub fn scan(&mut self, prefix: &[u8], after: &[u8], limit: usize) -> PageResult<Pairs> {
         let section: &Section = prefix.first_chunk().expect("a scan stays within a section");
         if !self.indexes.contains_key(section) {
             allowance::spend(INDEX_COST * self.values.len())?;
@@ -91,6 +91,6 @@ impl Layer {
         let start = if after < prefix { Bound::Included(prefix) } else { Bound::Excluded(after) };
         let keys = self.indexes[section].range::<[u8], _>((start, Bound::Unbounded));
         let keys = keys.take_while(|key| key.starts_with(prefix));
-        Ok(keys.filter_map(|key| Some((key.clone(), self.values.get(key)?.clone()))).take(SCAN_STEP).collect())
+        Ok(keys.filter_map(|key| Some((key.clone(), self.values.get(key)?.clone()))).take(limit).collect())
     }
 }

@@ -8,7 +8,9 @@
 //! | frozen | being written by a checkpoint |
 //! | checkpointed | in the storage engine, with a cache on the leader |
 
-use std::collections::{BTreeMap, VecDeque};
+mod pins;
+
+use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use bytes::Bytes;
@@ -20,12 +22,15 @@ use kv_core::shard::Shard;
 use kv_core::sync::lock;
 use kv_core::{blob, mutant};
 
+use self::pins::Pins;
 use super::batch::{Batch, BatchId, Header};
 use super::cache::Cache;
 use super::dependency::Dependency;
+use super::indexes::SearchCache;
 use super::layer::{INDEX_COST, Layer, SCAN_STEP};
 use super::{delta, keys, strings};
 
+const CACHE_STEPS: usize = 8;
 const COMPACT_BYTES_MAX: usize = 500;
 /// A scan ends with the entry at which its keys and values reach this size.
 pub const SCAN_BYTES_MAX: usize = 4 << 20;
@@ -54,6 +59,11 @@ pub trait Checkpointed: Send + Sync {
     fn is_slow(&self) -> bool {
         false
     }
+
+    /// The entries as they are now.
+    fn snapshot(&self) -> PageResult<Box<dyn Checkpointed>> {
+        Err(PageError::Unreadable("a view has no snapshots".into()))
+    }
 }
 
 pub fn describe_damage(error: &PageError) -> String {
@@ -69,13 +79,27 @@ fn detached(bytes: &[u8]) -> Bytes {
 }
 
 /// The key at which a scan has reached one of its limits. `None` if it has reached the end of its range instead.
-fn end_of(page: &Pairs) -> Option<&Bytes> {
+fn end_of(page: &Pairs, limit: usize) -> Option<&Bytes> {
     let mut bytes = 0;
     let full = page.iter().find(|(key, value)| {
         bytes += key.len() + value.len();
         bytes >= SCAN_BYTES_MAX
     });
-    full.or(page.get(SCAN_STEP - 1)).map(|(key, _)| key)
+    full.or(page.get(limit - 1)).map(|(key, _)| key)
+}
+
+/// Merges the pages of some layers, from the lowest to the highest, up to `end`.
+fn merge(mut pages: Vec<Pairs>, end: Option<&Bytes>) -> Pairs {
+    pages.retain(|page| !page.is_empty());
+    let mut merged = pages.pop().unwrap_or_default();
+    if !pages.is_empty() {
+        merged.extend(pages.into_iter().rev().flatten());
+        merged.sort_by(|(one, _), (other, _)| one.cmp(other));
+        merged.dedup_by(|(lower, _), (higher, _)| lower == higher);
+    }
+    merged.truncate(merged.partition_point(|(key, _)| end.is_none_or(|end| key <= end)));
+    merged.retain(|(_, value)| !value.is_empty());
+    merged
 }
 
 /// What only the leader has.
@@ -122,6 +146,10 @@ pub struct Layers {
     cache: Cache,
     checkpointed: Box<dyn Checkpointed>,
     checkpoints: u64,
+    pins: Pins,
+    /// Whether these layers are a [view](SharedLayers::pin) of others.
+    pub(super) is_pinned: bool,
+    pub(super) search: Arc<SearchCache>,
 }
 
 impl Layers {
@@ -138,6 +166,9 @@ impl Layers {
             cache: Cache::new(0),
             checkpointed,
             checkpoints: 0,
+            pins: Pins::default(),
+            is_pinned: false,
+            search: Arc::default(),
         }
     }
 
@@ -167,7 +198,13 @@ impl Layers {
 
     /// Returns the entries that a lower limit has removed, which may take long to drop.
     pub fn resize_cache(&mut self, bytes_max: usize) -> Option<impl Send + use<>> {
-        self.cache.resize(bytes_max)
+        // Vectors take their share in steps, because a lower limit empties the other cache.
+        let step = bytes_max / CACHE_STEPS;
+        let exists = |index| !self.header.totals.indexes.is_unused() && self.search.has_index(index);
+        let vectors = self.search.vectors.resize((CACHE_STEPS - 1) * step, &exists);
+        let entries =
+            self.cache.resize(bytes_max.saturating_sub(self.search.vectors.bytes().next_multiple_of(step.max(1))));
+        (vectors.is_some() || entries.is_some()).then_some((vectors, entries))
     }
 
     /// The replica must have applied an entry of `term`.
@@ -203,6 +240,7 @@ impl Layers {
         if !self.is_next(term, batch) {
             return false;
         }
+        self.pins.before_apply(batch, &self.committed);
         if self.has_proposed(term, batch) {
             for (key, value) in Arc::unwrap_or_clone(std::mem::take(&mut self.speculation.proposed).values) {
                 self.committed.insert(key, value);
@@ -230,6 +268,7 @@ impl Layers {
     /// Begins a checkpoint, and returns the changes that it must write.
     pub fn freeze(&mut self) -> Arc<HashMap<Bytes, Bytes>> {
         self.frozen = std::mem::take(&mut self.committed);
+        self.pins.on_freeze();
         if mutant!(CheckpointAheadOfLog) {
             for (key, value) in self.speculation.proposed.values.iter().chain(&*self.speculation.open.values) {
                 self.frozen.insert(key.clone(), value.clone());
@@ -244,7 +283,7 @@ impl Layers {
     }
 
     pub fn end_checkpoint(&mut self) {
-        self.frozen = Layer::default();
+        self.pins.on_checkpoint(std::mem::take(&mut self.frozen));
         self.checkpoints += 1;
     }
 
@@ -298,18 +337,36 @@ impl Layers {
 
     /// Some entries whose keys start with `prefix` and follow `after`, and the key to continue after, if any.
     pub(super) fn scan(&mut self, prefix: &[u8], after: &[u8]) -> PageResult<(Pairs, Option<Bytes>)> {
-        allowance::spend(if self.checkpointed.is_slow() { usize::MAX } else { ENGINE_COST + SCAN_STEP * INDEX_COST })?;
         self.speculation.dependency = Dependency::Open;
-        let mut pages = vec![self.checkpointed.scan(prefix, after, SCAN_STEP)?];
-        for layer in [&mut self.frozen, &mut self.committed, &mut self.speculation.proposed, &mut self.speculation.open]
-        {
-            pages.push(layer.scan(prefix, after)?);
+        self.scan_range(prefix, after, SCAN_STEP)
+    }
+
+    /// Like [`Layers::scan`], but depends only on the layers that have entries in the range.
+    pub(super) fn scan_range(
+        &mut self,
+        prefix: &[u8],
+        after: &[u8],
+        limit: usize,
+    ) -> PageResult<(Pairs, Option<Bytes>)> {
+        allowance::spend(if self.is_slow() { usize::MAX } else { ENGINE_COST + limit * INDEX_COST })?;
+        let mut pages = vec![self.checkpointed.scan(prefix, after, limit)?];
+        for (layer, dependency) in [
+            (&mut self.frozen, Dependency::Committed),
+            (&mut self.committed, Dependency::Committed),
+            (&mut self.speculation.proposed, Dependency::Proposed),
+            (&mut self.speculation.open, Dependency::Open),
+        ] {
+            if !pages.push_mut(layer.scan(prefix, after, limit)?).is_empty() {
+                self.speculation.dependency = self.speculation.dependency.max(dependency);
+            }
         }
         allowance::spend(pages.iter().flatten().map(|(_, value)| value.len() / BYTES_PER_WORK_UNIT).sum())?;
-        let end = pages.iter().filter_map(end_of).min().cloned();
-        let mut merged = BTreeMap::new();
-        merged.extend(pages.into_iter().flatten().filter(|(key, _)| end.as_ref().is_none_or(|end| key <= end)));
-        Ok((merged.into_iter().filter(|(_, value)| !value.is_empty()).collect(), end))
+        let end = pages.iter().filter_map(|page| end_of(page, limit)).min().cloned();
+        Ok((merge(pages, end.as_ref()), end))
+    }
+
+    pub(super) fn is_slow(&self) -> bool {
+        self.checkpointed.is_slow()
     }
 
     /// Whether any of the names may have been created lately. `counts` maps the hash of each to the number of the

@@ -5,6 +5,7 @@
 //! runs each step of a [`Request`] in a [`Transaction`], which writes to the topmost of the [`Layers`]. Sealing that
 //! layer yields a [`Batch`] for the log, and every replica applies committed batches to its own layers.
 
+mod abort;
 mod batch;
 mod cache;
 mod cleanup;
@@ -13,6 +14,7 @@ mod dependency;
 mod events;
 mod eviction;
 mod executor;
+pub mod indexes;
 pub mod keys;
 mod layer;
 mod layers;
@@ -30,15 +32,16 @@ pub mod tracking;
 mod transaction;
 mod waiters;
 
+pub use abort::Abort;
 pub use batch::{Batch, BatchId, Header};
 pub use dependency::Dependency;
 pub use events::EventFilter;
-pub use executor::{Executor, Finished, Job, Requester, read_committed};
+pub use executor::{DeferredRead, Executor, Finished, Job, Requester, read_committed};
 pub use layers::{Checkpointed, Layers, Pairs, SCAN_BYTES_MAX, SharedLayers, describe_damage};
 pub use paged_string::PagedString;
 pub use record::{Record, StoredRecord, Value};
 pub use request::{Attempt, Language, Mode, Outcome, Request};
 pub use slots::Counters;
 pub use time::{SKEW_MS_MAX, Stopwatch};
-pub use transaction::{Abort, Input, Progress, Publication, RedisSteps, Settings, Transaction, WatchToken};
+pub use transaction::{Input, Progress, Publication, RedisSteps, Settings, Transaction, WatchToken};
 pub use waiters::Interest;

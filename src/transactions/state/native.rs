@@ -3,6 +3,7 @@
 mod restore;
 
 use bytes::{BufMut, Bytes, BytesMut};
+use kv_core::access::Grants;
 use kv_core::bucket::{BlindWrite, Conflict};
 use kv_core::collection::{self, Environment, PageError};
 use kv_core::compat::bucket_full;
@@ -12,15 +13,18 @@ use kv_core::listing::Cursor;
 use kv_core::request::{self, Answer, Condition, Edit, Edited, Failure, FailureKind, KeyState, Operation};
 use kv_core::version::{Actor, Context};
 use kv_core::{blob, msgpack};
+use kv_wire::index::IndexChange;
 use kv_wire::list::{ListPage, ListRequest, Listed};
 use serde::{Deserialize, Serialize};
 
+use super::abort::Abort;
+use super::indexes::Definitions;
 use super::keys;
 use super::layers::SCAN_BYTES_MAX;
 use super::record::{Record, StoredRecord, Value};
 use super::request::{Attempt, Language, Request};
 use super::strings::{self, Strings};
-use super::transaction::{Abort, Progress, Transaction};
+use super::transaction::{Progress, Transaction};
 
 pub const PAGE_BYTES_MAX: usize = 1 << 20;
 
@@ -36,6 +40,14 @@ pub enum Step {
     Close(Epoch),
     /// Does nothing, at a point in the log that follows every acknowledged write.
     Barrier,
+    /// Replies the [`Definitions`]. This and the following are from version 8.
+    ReadIndexes,
+    /// Replies the name and the usage of each index.
+    MeasureIndexes,
+    /// For the first shard. Replies what [`Transaction::change_indexes`] returns.
+    ChangeIndex(Box<IndexChange>, Option<Grants>),
+    /// For the other shards.
+    CopyIndexes(Definitions),
 }
 
 #[derive(Serialize, Deserialize)]
@@ -112,13 +124,26 @@ pub(super) fn execute(
         Ok(Step::List(request)) => reply(list(&request, transaction), out),
         Ok(Step::Confirm { origin, before, pending }) => reply(confirm(origin, before, &pending, transaction), out),
         Ok(Step::Close(epoch)) => {
+            let is_empty = transaction.header.totals.keys == 0 && !transaction.defines_indexes()?;
             let header = &mut transaction.header;
             if epoch > header.closing {
-                (header.closing, header.is_closed) = (epoch, header.totals.keys == 0);
+                (header.closing, header.is_closed) = (epoch, is_empty);
             }
             reply(Ok(header.is_closed), out)
         }
         Ok(Step::Barrier) => reply(Ok(()), out),
+        Ok(Step::ReadIndexes) => reply(Ok(transaction.definitions()?), out),
+        Ok(Step::MeasureIndexes) => {
+            let mut usages = vec![];
+            for index in &transaction.catalog()?.indexes {
+                usages.push((index.definition().name.clone(), transaction.describe_index(index)?.usage));
+            }
+            reply(Ok(usages), out)
+        }
+        Ok(Step::ChangeIndex(change, grants)) => reply(Ok(transaction.change_indexes(*change, grants.as_ref())?), out),
+        Ok(Step::CopyIndexes(definitions)) => {
+            transaction.set_definitions(definitions).and_then(|()| reply(Ok(()), out))
+        }
         Err(error) => reply::<()>(Err(Failure::Invalid(format!("malformed step: {error}")).into()), out),
     }
 }

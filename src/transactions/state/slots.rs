@@ -9,7 +9,8 @@ use bytes::Bytes;
 use kv_core::mutant;
 use kv_core::shard::{Shard, hash_slot};
 
-use super::transaction::{Abort, Transaction};
+use super::abort::Abort;
+use super::transaction::Transaction;
 
 /// What this node has executed for a group.
 #[derive(Default)]

@@ -35,6 +35,10 @@ impl Checkpointed for Disk {
             map.range(Bytes::copy_from_slice(prefix.max(after))..).take_while(|(key, _)| key.starts_with(prefix));
         Ok(found.filter(|(key, _)| *key > after).take(limit).map(|(key, value)| (key.clone(), value.clone())).collect())
     }
+
+    fn snapshot(&self) -> PageResult<Box<dyn Checkpointed>> {
+        Ok(Box::new(Disk(Arc::new(self.0.lock().unwrap().clone().into()))))
+    }
 }
 
 impl Requester for () {
@@ -171,6 +175,7 @@ fn all_layers_together_behave_like_one_map() {
     leader.lock().resize_cache(10_000);
     let (mut executor, mut proposed, mut frozen, mut expected) =
         (Executor::new(1, settings(), leader.clone(), 0), None, None, vec![]);
+    let mut views = vec![];
     for now_ms in 1..1500 {
         model.retain(|_, expires_ms| *expires_ms > now_ms);
         let (mut draft, mut commands, mut reply) = (model.clone(), vec![], String::new());
@@ -208,9 +213,17 @@ fn all_layers_together_behave_like_one_map() {
             leader.lock().refresh_cache(&changes);
             disk.0.lock().unwrap().extend(changes);
             disk.0.lock().unwrap().retain(|_, value| !value.is_empty());
+            leader.lock().end_checkpoint();
             frozen = Some(Vec::from_iter(Arc::unwrap_or_clone(leader.lock().freeze())));
             let list = |layers| read_committed(&job("list", 0, 0).request, settings(), layers, now_ms);
             assert_eq!(list(&leader), list(&follower));
+        }
+        let read = |layers: &_, at_ms| read_committed(&job("list,exists 007", 0, 0).request, settings(), layers, at_ms);
+        if now_ms % 7 == 0 {
+            views.push((leader.pin().unwrap(), now_ms, read(&leader, now_ms)));
+        }
+        for (view, at_ms, then) in views.extract_if(.., |_| rng.random_ratio(1, 15)) {
+            assert_eq!(read(&view, at_ms), then, "pinned at {at_ms}");
         }
     }
     assert_eq!(executor.read_error, None);

@@ -9,8 +9,9 @@ use std::time::Duration;
 use kv_core::allowance;
 use kv_core::skew::APART_MS_MAX;
 
+use super::abort::Abort;
 use super::batch::Header;
-use super::transaction::{Abort, Input, Transaction};
+use super::transaction::{Input, Transaction};
 
 /// The largest difference between two clocks that both agree with the majority.
 pub const SKEW_MS_MAX: u64 = 2 * APART_MS_MAX;
@@ -57,7 +58,7 @@ impl Transaction {
     }
 
     /// The end of a turn that begins now.
-    pub(super) fn turn_end(&self) -> Duration {
+    pub fn turn_end(&self) -> Duration {
         self.elapsed() + TURN
     }
 

@@ -16,7 +16,7 @@ use bytes::{Bytes, BytesMut};
 use foldhash::HashMap;
 use kv_core::allowance::{self, BYTES_PER_WORK_UNIT};
 use kv_core::bucket::OnSiblings;
-use kv_core::collection::{Environment, Kind, PageError};
+use kv_core::collection::{Environment, Kind};
 use kv_core::id::{NodeId, Partition};
 use kv_core::key::Key;
 use kv_core::limits::Limits;
@@ -29,6 +29,7 @@ use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
 use self::decoded::DecodedKeys;
+use super::abort::Abort;
 use super::batch::Header;
 use super::cache::Cache;
 use super::cleanup::Cleanup;
@@ -79,31 +80,6 @@ pub enum WatchToken {
     Absent { creations: u64 },
 }
 
-/// Why a transaction was rolled back.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Abort {
-    /// Stored data is unreadable, or the [`allowance`] is spent.
-    Read(PageError),
-    TooLarge,
-    /// The transaction has exceeded its time limit.
-    TooSlow,
-    DiskFull,
-    /// See [`super::Outcome::Incomplete`].
-    Incomplete(Bytes),
-    /// The transaction has used these keys of different hash slots.
-    CrossSlot(Box<[Bytes; 2]>),
-    /// It has tried to list, count or delete all keys.
-    AllSlots,
-    /// See [`super::Outcome::OtherShard`].
-    OtherShard(u16),
-}
-
-impl From<PageError> for Abort {
-    fn from(error: PageError) -> Abort {
-        if error == PageError::read_limit() { Abort::TooLarge } else { Abort::Read(error) }
-    }
-}
-
 pub struct Settings {
     pub bucket: Bytes,
     pub group: u64,
@@ -123,7 +99,7 @@ pub struct Settings {
 
 impl Settings {
     /// No command of a transaction starts later. Unlike the limit of scripts, it counts waits for the disk or a CPU.
-    pub(super) fn time_max(&self) -> Duration {
+    pub(crate) fn time_max(&self) -> Duration {
         4 * self.script_time_max
     }
 
@@ -492,7 +468,7 @@ impl Transaction {
         from_wall_us(self.now_ms() * 1000).max(self.header.version + 1)
     }
 
-    /// Writes a record, and updates the totals and the expiry index.
+    /// Writes a record, and updates the totals and the indexes.
     pub(super) fn replace(
         &mut self,
         name: Bytes,
@@ -518,6 +494,9 @@ impl Transaction {
             totals.expiring = totals.expiring.saturating_add_signed(sign * i64::from(record.expires_ms.is_some()));
             totals.bytes = totals.bytes.saturating_add_signed(sign * (name.len() + record.bytes()) as i64);
             totals.digest ^= record.checksum;
+        }
+        if !totals.indexes.is_unused() {
+            self.update_indexes(&name, old.as_ref(), new.as_ref())?;
         }
         let [before, after] = [old, new].map(|record| record.and_then(|record| record.deadline_ms()));
         self.header.deadlines =

@@ -47,6 +47,9 @@ impl ClientRequest {
             | ClientRequest::AvoidedNodes
             | ClientRequest::BrokenLinks
             | ClientRequest::Losses
+            | ClientRequest::IndexReports
+            | ClientRequest::Indexes(_)
+            | ClientRequest::ChangeIndex(..)
             | ClientRequest::AcceptLoss(_) => None,
             ClientRequest::Restore(page) => {
                 Some(BackupRequest::Read { snapshot, after: Some(frame::to_bytes(page)), strays: false })
@@ -85,6 +88,9 @@ impl ClientResponse {
             | ClientResponse::Problems(_)
             | ClientResponse::AvoidedNodes(_)
             | ClientResponse::BrokenLinks(_)
+            | ClientResponse::IndexReports(_)
+            | ClientResponse::Indexes(_)
+            | ClientResponse::IndexChanged
             | ClientResponse::Losses(_) => unreachable!("no released request has this response"),
         };
         BackupAnswer::Page(Objects { next: Some(cursor), ..Objects::default() })

@@ -65,6 +65,8 @@ export async function get(path, query, timeoutMs) {
  * @property {ZonePair[]} zones
  * @property {Workload} workload
  * @property {Keyspace} keyspace
+ * @property {IndexReport[]} indexes
+ * @property {SearchResult} search
  * @property {ElementPage} elements
  * @property {RingReport} ring
  * @property {KeyLocation} locate

@@ -9,6 +9,7 @@ import { KeysView } from "./keys.js";
 import { NodeView } from "./node.js";
 import { Overview } from "./overview.js";
 import { RingView } from "./ring.js";
+import { SearchView } from "./search.js";
 import { WorkloadView } from "./workload.js";
 
 const cluster = new Cluster(update);
@@ -22,6 +23,7 @@ const views = new Map(
     buckets: new BucketsView(cluster),
     ring: new RingView(cluster),
     keys: new KeysView(),
+    search: new SearchView(cluster),
   }),
 );
 /** @type {View | null} */

@@ -272,3 +272,14 @@ interface View {
   /** Called while the view is open, when the cluster's state has changed. */
   update(): void;
 }
+
+interface IndexReport {
+  bucket: string;
+  name: string;
+  usage: { documents: number; failures: number; bytes: number; unbuilt: number } | null;
+}
+
+interface SearchResult {
+  total: number;
+  rows: { name: string; fields: string[][] }[];
+}

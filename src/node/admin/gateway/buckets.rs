@@ -123,8 +123,8 @@ impl Gateway {
                 count if count == shards => return Ok(view),
                 0 => "a key was written or a node failed meanwhile; set pr and pw again if it had them",
                 _ if has_phase(Phase::Recovering) => "it is recovering from a lost majority",
-                1 => "it is not empty",
-                _ => "it is not empty, or a shard has no leader",
+                1 => "it is not empty (an index counts too)",
+                _ => "it is not empty (an index counts too), or a shard has no leader",
             };
             let reason = if specs.is_empty() || shards == 0 {
                 format!("bucket '{bucket}' keeps transactions={}: {cause}", !specs.is_empty())

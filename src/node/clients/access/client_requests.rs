@@ -29,15 +29,20 @@ impl Policy {
             | ClientRequest::AvoidedNodes
             | ClientRequest::ShardRoutes => Policy { need: Need::Login, needs_permit: false, size: Ok(()) },
             // An operator needs these reports most when the node is overloaded.
-            ClientRequest::Workload | ClientRequest::Shards | ClientRequest::Problems | ClientRequest::BrokenLinks => {
-                Policy { need: WATCH, needs_permit: false, size: Ok(()) }
+            ClientRequest::Workload
+            | ClientRequest::Shards
+            | ClientRequest::Problems
+            | ClientRequest::BrokenLinks
+            | ClientRequest::IndexReports => Policy { need: WATCH, needs_permit: false, size: Ok(()) },
+            ClientRequest::AcceptLoss(_) | ClientRequest::ChangeIndex(..) => {
+                Policy { need: ADMIN, needs_permit: true, size: Ok(()) }
             }
-            ClientRequest::AcceptLoss(_) => Policy { need: ADMIN, needs_permit: true, size: Ok(()) },
             ClientRequest::ShardPlan | ClientRequest::Losses => {
                 Policy { need: Need::Progress, needs_permit: true, size: Ok(()) }
             }
             // The Archivist limits its snapshots, and reads one page of each at a time.
             ClientRequest::Backup(_) => Policy { need: ADMIN, needs_permit: false, size: Ok(()) },
+            ClientRequest::Indexes(_) => Policy { need: Need::Progress, needs_permit: false, size: Ok(()) },
             ClientRequest::Restore(page) => Policy { need: ADMIN, needs_permit: true, size: page.check_size() },
         }
     }
@@ -72,6 +77,16 @@ impl NodeHandle {
                 ClientRequest::Shards => Ok(ClientResponse::Shards(self.shard_reports().await)),
                 ClientRequest::ShardPlan => {
                     Ok(ClientResponse::ShardMoves(planned_shard_moves(&self.current_registry().await?)))
+                }
+                ClientRequest::IndexReports => {
+                    Ok(ClientResponse::IndexReports(self.redis.groups.get()?.index_reports().await))
+                }
+                ClientRequest::Indexes(bucket) => {
+                    self.redis.groups.get()?.indexes(&bucket).await.map(ClientResponse::Indexes)
+                }
+                ClientRequest::ChangeIndex(bucket, change) => {
+                    self.redis.groups.get()?.change_index(&bucket, *change).await?;
+                    Ok(ClientResponse::IndexChanged)
                 }
                 ClientRequest::Problems => Ok(ClientResponse::Problems(self.problems().await)),
                 ClientRequest::Losses => self.losses().await.map(ClientResponse::Losses),

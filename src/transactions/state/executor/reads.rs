@@ -5,11 +5,41 @@ use std::sync::Arc;
 use bytes::{Bytes, BytesMut};
 use kv_core::id::StoreId;
 
-use super::{Executor, Finished, Requester, run_step};
+use super::{Executor, Finished, Job, Requester, run_step};
 use crate::state::strings::Strings;
 use crate::state::{Abort, BatchId, Dependency, Input, Request, Settings, SharedLayers, Transaction};
 
+/// A request with one step, which reads too much to run while other requests wait.
+pub struct DeferredRead {
+    request: Request,
+    pub settings: Arc<Settings>,
+    now_ms: u64,
+}
+
+impl DeferredRead {
+    /// `view` must have been [pinned](SharedLayers::pin) after the request's outcome was released.
+    pub fn run(self, view: &Arc<SharedLayers>) -> Result<Bytes, Abort> {
+        let now_ms = self.now_ms.max(view.lock().header().time_ms);
+        read_committed(&self.request, self.settings, view, now_ms)
+    }
+}
+
 impl<R: Requester> Executor<R> {
+    pub(super) fn defer(&mut self, mut job: Job<R>) {
+        let mut rest = Strings(job.request.steps.clone());
+        rest.next();
+        job.request.steps.truncate(job.request.steps.len() - rest.0.len());
+        let settings = self.transaction.settings.clone();
+        let outcome = Abort::Deferred.into_outcome(&settings);
+        let read = DeferredRead { request: job.request.clone(), settings, now_ms: self.transaction.now_ms() };
+        // The view must have the slot's earlier writes, and the time at which keys count as expired.
+        self.transaction.depend_on_open_batch();
+        self.finish(job, outcome);
+        if let Some(finished) = self.finished.last_mut() {
+            finished.deferred = Some(read.into());
+        }
+    }
+
     /// Removes the outcomes that do not depend on the open batch.
     pub fn take_reads(&mut self) -> Vec<Finished<R>> {
         let Some(first) = self.first_read.take() else { return vec![] };

@@ -134,7 +134,7 @@ impl Transaction {
         Ok(Record { value, metadata: stored.metadata.clone(), expires_ms: stored.expires_ms })
     }
 
-    pub(super) fn encode_all(&mut self) -> Result<(), Abort> {
+    pub(in crate::state) fn encode_all(&mut self) -> Result<(), Abort> {
         if !self.decoded.keys.iter().any(|key| key.is_changed) {
             self.decoded.clear();
             return Ok(());

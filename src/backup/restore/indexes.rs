@@ -1,0 +1,25 @@
+//! Creates the search indexes of a backup. The shards then build them from the keys.
+
+use kv_client::Client;
+use kv_tooling::{CliError, indexes, note};
+use kv_wire::index::IndexDefinition;
+
+/// Keeps an index that exists, unless it `overwrites`. Returns the names of those that it has written.
+pub async fn restore(
+    client: &Client,
+    bucket: &str,
+    definitions: &[IndexDefinition],
+    overwrites: bool,
+) -> Result<Vec<String>, CliError> {
+    let kept = if overwrites { vec![] } else { indexes::read(client, bucket).await? };
+    let mut restored = vec![];
+    for definition @ IndexDefinition { name, arguments, .. } in definitions {
+        let stored = indexes::store(client, bucket, definition, &kept).await;
+        if stored.inspect_err(|_| note(format_args!("note: the keys were restored, but not the index {name}")))? {
+            restored.push(name.clone());
+        } else if !kept.iter().any(|own| own.name == *name && own.arguments == *arguments) {
+            note(format_args!("note: index {name} differs from the backup, and was kept; see --overwrite-metadata"));
+        }
+    }
+    Ok(restored)
+}

@@ -1,0 +1,128 @@
+//! Creates, lists and drops indexes and their aliases.
+
+use bytes::{Bytes, BytesMut};
+use futures_util::future::join_all;
+use kv_core::access::Need;
+use kv_core::request::Kind;
+use kv_core::shard::Shard;
+use kv_resp::Reply;
+use kv_transactions::indexes;
+use kv_transactions::state::indexes::{Index, UNKNOWN_INDEX};
+use kv_wire::index::{IndexChange, IndexDefinition};
+
+use super::parts::{self, Part, coded};
+use crate::arguments::Arguments;
+use crate::commands::atomic::Database;
+use crate::commands::{Scope, Task};
+use crate::error::{CommandError, CommandResult, needs_one_order};
+use crate::session::Session;
+use crate::store::group::{StepKind, put_words};
+use crate::store::{Client, unexpected_answer};
+
+/// Also returns the name of the index whose documents must be deleted first.
+fn parse(arguments: &mut Arguments) -> CommandResult<(IndexChange, Option<Bytes>)> {
+    let text = |word: &Bytes| {
+        String::from_utf8(word.to_vec()).map_err(|_| CommandError::other("the name of an index or alias must be UTF-8"))
+    };
+    let first = arguments.bytes()?;
+    let name = text(first)?;
+    let change = match arguments.command() {
+        "ft.create" => {
+            IndexChange::Create(IndexDefinition { name, arguments: arguments.rest().into(), aliases: vec![] })
+        }
+        "ft.aliasdel" => IndexChange::DeleteAlias(name),
+        "ft.dropindex" => {
+            // redis-py 4 and 5 send an empty argument in place of `DD`.
+            let has_deletes = !arguments.skip_keyword("") && arguments.skip_keyword("DD");
+            return arguments.end().map(|()| (IndexChange::Drop(name), has_deletes.then(|| first.clone())));
+        }
+        other => {
+            IndexChange::AddAlias { alias: name, index: text(arguments.bytes()?)?, may_exist: other != "ft.aliasadd" }
+        }
+    };
+    Ok((change, None))
+}
+
+pub fn change(arguments: &mut Arguments, session: &Session) -> CommandResult<Task> {
+    let client = session.client.clone();
+    let (change, emptied) = parse(arguments)?;
+    client.caller.may(Need::Listing(&client.bucket, b""))?;
+    match change {
+        _ if client.is_transactional() => {}
+        // Clients drop an index before they create it, and expect only this error.
+        IndexChange::Drop(_) => return Err(coded(UNKNOWN_INDEX.into())),
+        _ => return Err(needs_one_order("an index", &client.bucket)),
+    }
+    Ok(Task::new(Scope::AllKeys, async move {
+        let groups = parts::groups(&client)?;
+        if let Some(name) = emptied {
+            indexes::synchronize(&groups).await?;
+            delete_documents(&client, &name).await?;
+        }
+        indexes::change(&groups, change, client.caller.grants()).await?.map_err(coded)?;
+        Ok(Reply::OK)
+    }))
+}
+
+async fn delete_documents(client: &Client, name: &Bytes) -> CommandResult<()> {
+    let first = client.shards().next().ok_or_else(unexpected_answer)?;
+    let mut words = vec!["ft.dropindex".into(), name.clone()];
+    let (fingerprint, _) = parts::ask(client, first, Kind::Write, &words).await?.ok_or(coded(UNKNOWN_INDEX.into()))?;
+    client.caller.began(&format!("delete the documents of index {}", name.escape_ascii()));
+    words.push(fingerprint.to_string().into());
+    let delete_in = async |shard: Shard| {
+        let mut next = Some(Bytes::new());
+        while let Some(after) = next {
+            next = match parts::ask(client, shard, Kind::Write, &[&words[..], &[after]].concat()).await? {
+                Some((own, Ok(Part::Deleted(next)))) if own == fingerprint => next,
+                _ => return Err(CommandError::other("another client has changed the index")),
+            };
+        }
+        Ok(())
+    };
+    let result: CommandResult<()> = join_all(client.shards().map(delete_in)).await.into_iter().collect();
+    result.map_err(|error| coded(format!("UNKNOWN some documents may be left, and the index was not dropped: {error}")))
+}
+
+/// `words` are the fingerprint and the position. Without them, this only checks the permissions.
+pub(super) fn delete_some(index: &Index, words: &[Bytes], database: &mut Database) -> CommandResult<Option<Bytes>> {
+    database.transaction.authorize_index(&index.schema, database.grants.as_ref()).map_err(coded)?;
+    let mut next = words.get(1).filter(|_| words[0] == index.fingerprint.to_string()).cloned();
+    let turn_end = database.transaction.turn_end();
+    while let Some(after) = next.take_if(|_| !database.transaction.has_used_turn(turn_end)) {
+        next = database.access(|transaction| transaction.delete_documents(index, &after))?;
+    }
+    Ok(next)
+}
+
+pub fn change_in_shard(arguments: &mut Arguments, database: &mut Database) -> CommandResult {
+    let (change, emptied) = parse(arguments)?;
+    let emptied = emptied.map(|name| parts::find(&name, database)).transpose()?.flatten();
+    let grants = database.grants.clone();
+    database.access(|transaction| transaction.change_indexes(change, grants.as_ref()))?.map_err(coded)?;
+    let mut next = Some(Bytes::new());
+    while let Some((index, after)) = emptied.as_ref().zip(next) {
+        next = database.access(|transaction| transaction.delete_documents(index, &after))?;
+    }
+    Ok(Reply::OK)
+}
+
+pub fn list(_: &mut Arguments, session: &Session) -> CommandResult<Task> {
+    let client = session.client.clone();
+    let mut step = BytesMut::new();
+    put_words(&mut step, StepKind::Command, session.protocol, &["ft._list".into()]);
+    Ok(Task::new(Scope::AllKeys, async move {
+        let Some(first) = client.shards().next().filter(|_| client.is_transactional()) else {
+            return Ok(Reply::Set(vec![]));
+        };
+        let reply = client.submit(first, step, Kind::Read, None).await?.replies.next();
+        Ok(Reply::Encoded(reply.ok_or_else(unexpected_answer)?))
+    }))
+}
+
+pub fn list_in_shard(_: &mut Arguments, database: &mut Database) -> CommandResult {
+    database.access(|transaction| transaction.prepare_search())?;
+    let catalog = database.transaction.catalog()?;
+    let visible = catalog.indexes.iter().filter(|index| parts::readable(index, database).is_ok());
+    Ok(Reply::Set(visible.map(|index| Reply::text(&index.definition().name)).collect()))
+}

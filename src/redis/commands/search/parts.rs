@@ -1,0 +1,72 @@
+//! What the client's node and the shards exchange for an `FT.*` command.
+
+use std::sync::Arc;
+
+use bytes::{Bytes, BytesMut};
+use kv_core::access::{Need, Right};
+use kv_core::msgpack;
+use kv_core::request::Kind;
+use kv_core::shard::Shard;
+use kv_resp::{Protocol, Reply};
+use kv_search::Matches;
+use kv_transactions::state::indexes::{Description, Index};
+use kv_transactions::{Group, Transactions};
+use kv_wire::index::IndexDefinition;
+use serde::{Deserialize, Serialize};
+
+use crate::commands::atomic::Database;
+use crate::error::{CommandError, CommandResult};
+use crate::store::group::{StepKind, decode_reply, put_words};
+use crate::store::{Client, unexpected_answer};
+
+#[derive(Serialize, Deserialize)]
+pub enum Part {
+    Matches(Matches),
+    Info(IndexDefinition, Description),
+    /// With the position at which `FT.DROPINDEX DD` continues.
+    Deleted(Option<Bytes>),
+}
+
+/// The fingerprint of the shard's definition, and its part or its error reply. `None` if it lacks the index.
+pub type Response = Option<(u64, Result<Part, String>)>;
+
+pub async fn ask(client: &Client, shard: Shard, kind: Kind, words: &[Bytes]) -> CommandResult<Response> {
+    let mut step = BytesMut::new();
+    put_words(&mut step, StepKind::Search, Protocol::Resp2, words);
+    match decode_reply(&mut client.submit(shard, step, kind, None).await?.replies.next().unwrap_or_default()) {
+        Some(Reply::Null) => Ok(None),
+        Some(Reply::Error(message)) => Err(CommandError::Coded(message)),
+        Some(Reply::Bulk(encoded)) => {
+            let decoded = client.workers().compute(encoded.len(), move || msgpack::decode(&encoded).ok()).await;
+            Ok(Some(decoded.ok_or_else(unexpected_answer)?))
+        }
+        _ => Err(unexpected_answer().into()),
+    }
+}
+
+pub fn groups(client: &Client) -> CommandResult<Vec<Arc<Group>>> {
+    Ok(Transactions::of(client.node())?.shards(&client.bucket)?)
+}
+
+pub fn coded(reply: String) -> CommandError {
+    CommandError::Coded(reply.into())
+}
+
+pub fn find(name: &[u8], database: &mut Database) -> CommandResult<Option<Arc<Index>>> {
+    database.access(|transaction| {
+        transaction.prepare_search()?;
+        Ok(transaction.catalog()?.find(name))
+    })
+}
+
+/// The prefixes that the user may read, unless that is all of the index. Fails if it is none of it.
+pub fn readable(index: &Index, database: &Database) -> CommandResult<Option<Vec<Bytes>>> {
+    let bucket = &database.settings.bucket;
+    let prefixes = &index.schema.prefixes;
+    let reads_all = prefixes.iter().all(|prefix| database.could(Need::Key(Right::Read, bucket, prefix)));
+    let Some(grants) = database.grants.as_ref().filter(|_| !reads_all) else { return Ok(None) };
+    if !prefixes.iter().any(|prefix| database.could(Need::Listing(bucket, prefix))) {
+        return Err(CommandError::Coded("NOPERM access denied: the user may read no key of this index".into()));
+    }
+    Ok(Some(grants.readable(bucket, b"")))
+}

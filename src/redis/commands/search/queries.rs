@@ -1,0 +1,176 @@
+//! `FT.SEARCH`, `FT.AGGREGATE` and `FT.INFO`.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures_util::{StreamExt, stream};
+use kv_core::request::Kind;
+use kv_node::runtime::env::now;
+use kv_resp::{Protocol, Reply};
+use kv_search::{Error, Matches, Request};
+use kv_transactions::indexes;
+use kv_transactions::state::indexes::{Description, Index};
+use kv_wire::index::IndexUsage;
+
+use super::parts::{self, Part, coded};
+use super::{cursors, replies};
+use crate::arguments::Arguments;
+use crate::commands::atomic::Database;
+use crate::commands::{Scope, Task};
+use crate::error::{CommandError, CommandResult, QUOTE_BYTES_MAX, quote};
+use crate::session::Session;
+use crate::store::{Client, unexpected_answer};
+
+const INFO: &str = "ft.info";
+/// The work units between two readings of the clock.
+const CLOCK_INTERVAL: usize = 8 << 10;
+
+/// `None` for `FT.INFO`.
+pub(super) fn parse(command: &[u8], words: &[Bytes]) -> CommandResult<Option<Request>> {
+    Ok(match command {
+        b"ft.search" => Some(Request::search(words)?),
+        b"ft.aggregate" => Some(Request::aggregate(words)?),
+        _ => None,
+    })
+}
+
+/// Clients compare these texts.
+fn no_index(command: &str, name: &[u8]) -> CommandError {
+    coded(if command == INFO {
+        "Unknown index name".into()
+    } else {
+        format!("{}: no such index", quote(name, QUOTE_BYTES_MAX))
+    })
+}
+
+pub(super) fn part(
+    index: &Index,
+    request: Option<&Request>,
+    is_partial: bool,
+    database: &mut Database,
+) -> CommandResult<Part> {
+    let readable = parts::readable(index, database)?;
+    let search = |request: &Request, database: &mut Database| {
+        let result =
+            database.access(|transaction| transaction.search(index, request, readable.as_deref(), is_partial))?;
+        result.map_err(CommandError::other)
+    };
+    if let Some(request) = request {
+        return search(request, database).map(Part::Matches);
+    }
+    let mut description = database.access(|transaction| Ok(transaction.describe_index(index)?))?;
+    let unbuilt = description.usage.unbuilt;
+    if readable.is_some() {
+        description = Description { usage: IndexUsage { unbuilt, ..IndexUsage::default() }, failure: None };
+    }
+    if unbuilt == 0.0 {
+        description.usage.documents = search(&Request::count(), database)?.total as u64;
+    }
+    Ok(Part::Info(index.definition().clone(), description))
+}
+
+pub fn run_in_shard(arguments: &mut Arguments, database: &mut Database) -> CommandResult {
+    let name = arguments.bytes()?;
+    let index = parts::find(name, database)?.ok_or_else(|| no_index(arguments.command(), name))?;
+    let request = parse(arguments.command().as_bytes(), arguments.rest())?;
+    if request.as_ref().is_some_and(|request| request.cursor.is_some()) {
+        return Err(CommandError::other("WITHCURSOR is not supported in a transaction or script"));
+    }
+    match (part(&index, request.as_ref(), false, database)?, request) {
+        (Part::Matches(matches), Some(request)) => {
+            Ok(replies::for_protocol(database.protocol, |protocol| replies::rows(&request, &matches, protocol)))
+        }
+        (Part::Info(definition, description), _) => Ok(replies::info(&definition, &index.schema, &description)),
+        _ => Err(unexpected_answer().into()),
+    }
+}
+
+pub fn run(arguments: &mut Arguments, session: &Session) -> CommandResult<Task> {
+    let command = arguments.command();
+    let words = [&[command.into()], arguments.rest()].concat();
+    Ok(Task::new(Scope::AllKeys, run_in_all_shards(session.client.clone(), command, words, session.protocol)))
+}
+
+pub async fn run_in_all_shards(
+    client: Arc<Client>,
+    command: &str,
+    words: Vec<Bytes>,
+    protocol: Protocol,
+) -> CommandResult {
+    if !client.is_transactional() {
+        return Err(no_index(command, &words[1]));
+    }
+    let request = parse(&words[0], &words[2..])?;
+    let mut merged = gather(&client, command, &words).await?;
+    if merged.is_none() {
+        indexes::synchronize(&parts::groups(&client)?).await?;
+        merged = gather(&client, command, &words).await?;
+    }
+    match (merged, request) {
+        (Some(Part::Matches(matches)), Some(request)) => finish(&client, &words[1], request, matches, protocol).await,
+        (Some(Part::Info(definition, description)), _) => {
+            Ok(replies::info(&definition, &kv_search::Schema::parse(&definition.arguments)?, &description))
+        }
+        _ => Err(coded("TRYAGAIN another client is changing the index".into())),
+    }
+}
+
+/// `None` if the shards have different definitions.
+async fn gather(client: &Client, command: &str, words: &[Bytes]) -> CommandResult<Option<Part>> {
+    let requests = stream::iter(client.shards()).map(|shard| parts::ask(client, shard, Kind::Read, words));
+    let mut responses = requests.buffered(client.concurrency());
+    let first = responses.next().await.ok_or_else(unexpected_answer)??;
+    let expected = first.as_ref().map(|(fingerprint, _)| *fingerprint);
+    let mut merged = first.map(|(_, part)| part).transpose().map_err(coded)?;
+    while let Some(response) = responses.next().await {
+        let (fingerprint, part) = response?.unzip();
+        if fingerprint != expected {
+            return Ok(None);
+        }
+        merged = match merged.zip(part.transpose().map_err(coded)?) {
+            Some((Part::Matches(all), Part::Matches(more))) => {
+                let all = client.workers().compute(all.bytes() + more.bytes(), move || all.merge(more)).await;
+                if all.bytes() > client.reply_bytes_max() {
+                    return Err(Error::TooLarge(client.reply_bytes_max()).into());
+                }
+                Some(Part::Matches(all))
+            }
+            Some((Part::Info(definition, mut all), Part::Info(_, more))) => {
+                all.usage.include(more.usage);
+                Some(Part::Info(definition, Description { failure: all.failure.or(more.failure), ..all }))
+            }
+            _ => None,
+        };
+    }
+    merged.map(Some).ok_or_else(|| no_index(command, &words[1]))
+}
+
+async fn finish(
+    client: &Client,
+    index: &Bytes,
+    request: Request,
+    mut matches: Matches,
+    protocol: Protocol,
+) -> CommandResult {
+    let bytes_max = client.reply_bytes_max();
+    let time_max = client.node().config.node.timing.request_timeout();
+    let cursor = request.cursor;
+    let cost = if request.is_aggregation() { usize::MAX } else { matches.bytes() };
+    let compute = move || {
+        let began = now();
+        let mut spent = 0;
+        request.finish(&mut matches, bytes_max, &mut |units| {
+            spent = spent % CLOCK_INTERVAL + units;
+            let is_late = spent >= CLOCK_INTERVAL && began.elapsed() > time_max;
+            if is_late { Err(Error::TimedOut(time_max.as_millis() as u64)) } else { Ok(()) }
+        })?;
+        Ok::<_, Error>(match cursor {
+            Some(_) => (Reply::Null, matches),
+            None => (replies::rows(&request, &matches, protocol), Matches::default()),
+        })
+    };
+    match (client.workers().compute(cost, compute).await?, cursor) {
+        ((_, matches), Some(options)) => cursors::open(client, index, matches, options, protocol).await,
+        ((reply, _), None) => Ok(reply),
+    }
+}

@@ -1,0 +1,127 @@
+//! The replies of the `FT.*` commands. Some clients read them by position.
+
+use bytes::Bytes;
+use kv_core::collection::Kind;
+use kv_resp::{Protocol, Reply};
+use kv_search::{Cell, Field, FieldType, Matches, Request, Row, Schema};
+use kv_transactions::state::indexes::Description;
+use kv_wire::index::IndexDefinition;
+
+use crate::semantics::scores;
+
+const EMPTY: Reply = Reply::Array(vec![]);
+
+/// Builds both forms if the protocol is unknown, as in a script.
+pub fn for_protocol(protocol: Option<Protocol>, build: impl Fn(Protocol) -> Reply) -> Reply {
+    protocol.map_or_else(|| Reply::ByProtocol(build(Protocol::Resp2).into(), build(Protocol::Resp3).into()), &build)
+}
+
+pub fn rows(request: &Request, Matches { total, rows, .. }: &Matches, protocol: Protocol) -> Reply {
+    if request.is_aggregation() {
+        return aggregation(*total, rows, protocol);
+    }
+    results(*total, rows, protocol, &|row| {
+        let mut parts = vec![("id", Reply::Bulk(row.name.clone()))];
+        parts.extend(request.has_scores.then(|| ("score", scores::reply(row.score))));
+        parts.extend(request.has_content().then(|| fields(row)));
+        parts
+    })
+}
+
+pub fn aggregation(total: usize, rows: &[Row], protocol: Protocol) -> Reply {
+    results(total, rows, protocol, &|row| vec![fields(row)])
+}
+
+type Named = (&'static str, Reply);
+
+fn results(total: usize, rows: &[Row], protocol: Protocol, parts: &dyn Fn(&Row) -> Vec<Named>) -> Reply {
+    if protocol == Protocol::Resp2 {
+        let values = rows.iter().flat_map(parts).map(|(_, value)| value);
+        return Reply::Array([Reply::count(total)].into_iter().chain(values).collect());
+    }
+    let results = rows.iter().map(|row| Reply::map(parts(row).into_iter().chain([("values", EMPTY)])));
+    Reply::map([
+        ("attributes", EMPTY),
+        ("total_results", Reply::count(total)),
+        ("format", Reply::status("STRING")),
+        ("results", Reply::Array(results.collect())),
+        ("warning", EMPTY),
+    ])
+}
+
+fn fields(row: &Row) -> Named {
+    let pairs = row.fields.iter().map(|(name, value)| (Reply::Bulk(name.clone()), cell(value)));
+    ("extra_attributes", Reply::Pairs(pairs.collect()))
+}
+
+fn cell(value: &Cell) -> Reply {
+    if let Cell::List(cells) = value {
+        Reply::Array(cells.iter().map(cell).collect())
+    } else {
+        Reply::maybe(value.to_text())
+    }
+}
+
+fn strings<'a>(words: impl IntoIterator<Item = &'a Bytes>) -> Reply {
+    Reply::Array(words.into_iter().cloned().map(Reply::Bulk).collect())
+}
+
+pub fn info(definition: &IndexDefinition, schema: &Schema, Description { usage, failure }: &Description) -> Reply {
+    let mut scope = vec![
+        ("key_type", Reply::status(if schema.kind == Kind::Json { "JSON" } else { "HASH" })),
+        ("prefixes", strings(&schema.prefixes)),
+        ("default_score", scores::reply(schema.score)),
+    ];
+    let language = schema.analyzer.language();
+    scope.extend((language != "english").then(|| ("default_language", Reply::status(language))));
+    let (key, reason) = failure.clone().unwrap_or(("N/A".into(), "N/A".into()));
+    let errors = [
+        ("indexing failures", Reply::count(usage.failures as usize)),
+        ("last indexing error", Reply::Bulk(reason)),
+        ("last indexing error key", Reply::Bulk(key)),
+    ];
+    let attributes = schema.fields.iter().map(|field| for_protocol(None, |protocol| attribute(field, protocol)));
+    let mut entries = vec![
+        ("index_name", Reply::text(&definition.name)),
+        ("index_options", EMPTY),
+        ("index_definition", Reply::map(scope)),
+        ("attributes", Reply::Array(attributes.collect())),
+        ("num_docs", Reply::count(usage.documents as usize)),
+        ("inverted_sz_mb", scores::reply(usage.bytes as f64 / f64::from(1 << 20))),
+        ("hash_indexing_failures", Reply::count(usage.failures as usize)),
+        ("indexing", Reply::Integer((usage.unbuilt > 0.0).into())),
+        ("percent_indexed", scores::reply(1.0 - usage.unbuilt)),
+        ("Index Errors", Reply::map(errors)),
+        ("aliases", Reply::Array(definition.aliases.iter().map(Reply::text).collect())),
+    ];
+    entries.extend(schema.analyzer.own_stop_words().map(|words| ("stopwords_list", strings(words))));
+    Reply::map(entries)
+}
+
+fn attribute(field: &Field, protocol: Protocol) -> Reply {
+    let mut entries = vec![
+        ("identifier", Reply::Bulk(field.identifier.clone())),
+        ("attribute", Reply::Bulk(field.name.clone())),
+        ("type", Reply::status(field.kind.name())),
+    ];
+    match &field.kind {
+        FieldType::Tag { separator } => entries.push(("SEPARATOR", Reply::Bulk(Bytes::from_iter(*separator)))),
+        FieldType::Text { weight } => entries.push(("WEIGHT", scores::reply(*weight))),
+        FieldType::Vector(vector) => {
+            entries.extend([
+                ("algorithm", Reply::status(if vector.graph.is_some() { "HNSW" } else { "FLAT" })),
+                ("data_type", Reply::status(vector.element_name)),
+                ("dim", Reply::count(vector.dimensions)),
+                ("distance_metric", Reply::status(vector.metric_name)),
+            ]);
+            entries
+                .extend(["M", "ef_construction"].into_iter().zip(vector.graph.into_iter().flatten().map(Reply::count)));
+        }
+        FieldType::Numeric | FieldType::Geo => {}
+    }
+    let flags = field.flag_names().map(Reply::status);
+    if protocol == Protocol::Resp3 {
+        return Reply::map(entries.into_iter().chain([("flags", Reply::Array(flags.collect()))]));
+    }
+    Reply::Array(entries.into_iter().flat_map(|(name, value)| [Reply::status(name), value]).chain(flags).collect())
+}

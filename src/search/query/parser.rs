@@ -1,0 +1,279 @@
+//! Parses the operators and the words of a query. A part that has only stop words yields `None`, and is left out.
+//!
+//! In dialect 1, adjacent words form one operand, and `|` binds more tightly than a space.
+
+use std::borrow::Cow;
+use std::rc::Rc;
+
+use kv_core::allowance;
+
+use super::scanner::Scanner;
+use super::{Node, Query, Term};
+use crate::arguments::{keyword, parse_weight};
+use crate::request::Request;
+use crate::schema::{FieldType, Flag, Schema};
+use crate::text::{EMPTY_WORD, NATURAL_WORD_BYTES_MAX, Pattern, PatternKind, lowercase, starts_with_word};
+use crate::{Result, invalid, quote, unsupported};
+
+const CONDITIONS_MAX: usize = 32_768;
+/// Each use of a parameter counts.
+const PARAMETER_BYTES_MAX: usize = 4 << 20;
+const FUZZY_DISTANCE_MAX: usize = 3;
+
+pub(super) struct Parser<'a> {
+    pub input: Scanner<'a>,
+    pub schema: &'a Schema,
+    pub query: Query<'a>,
+    request: &'a Request,
+    /// The text fields that a word is looked for in.
+    scope: Rc<[usize]>,
+    parameter_bytes: usize,
+}
+
+pub fn parse<'a>(request: &'a Request, schema: &'a Schema) -> Result<Query<'a>> {
+    allowance::spend(4 * request.query.len())?;
+    let language = schema.analyzer.language();
+    if request.language.as_ref().is_some_and(|other| !other.eq_ignore_ascii_case(language.as_bytes())) {
+        return invalid(format!("a LANGUAGE other than the index's, which is {language}, is not supported"));
+    }
+    let scope = match &request.text_fields[..] {
+        [] => (0..schema.fields.len()).filter(|at| matches!(schema.fields[*at].kind, FieldType::Text { .. })).collect(),
+        names => names.iter().map(|name| schema.find(name)).collect::<Result<_>>()?,
+    };
+    let query = Query { root: Node::NOTHING, terms: vec![], vectors: vec![], nearest: None, size: 1 };
+    let mut parser = Parser { input: Scanner::new(&request.query), schema, query, request, scope, parameter_bytes: 0 };
+    let root = if parser.peek().is_some() { parser.expression()? } else { None };
+    if parser.input.eat_pair("=>", "[") {
+        parser.nearest()?;
+    }
+    if parser.peek().is_some() {
+        return parser.input.expected("the end of the query");
+    }
+    let mut all = vec![root.unwrap_or(Node::NOTHING)];
+    for filter in &request.filters {
+        let operands = Vec::from_iter(filter[1..].iter().map(|word| word.to_vec()));
+        all.push(parser.range(schema.find(&filter[0])?, &operands)?);
+    }
+    Ok(Query { root: combine(all, Node::And).unwrap_or(Node::NOTHING), ..parser.query })
+}
+
+fn combine(mut nodes: Vec<Node>, operator: fn(Vec<Node>) -> Node) -> Option<Node> {
+    if nodes.len() > 1 { Some(operator(nodes)) } else { nodes.pop() }
+}
+
+type Operand<'a> = fn(&mut Parser<'a>) -> Result<Option<Node>>;
+
+impl<'a> Parser<'a> {
+    /// Skips the punctuation that only separates words.
+    fn peek(&mut self) -> Option<u8> {
+        self.input.take_while(|byte| byte.is_ascii_control() || b" ,.!?/&#^+`".contains(&byte));
+        self.input.peek()
+    }
+
+    pub fn count_condition(&mut self) -> Result<()> {
+        self.query.size += 1;
+        if self.query.size > CONDITIONS_MAX {
+            return invalid(format!("a query is limited to {CONDITIONS_MAX} conditions"));
+        }
+        Ok(())
+    }
+
+    /// The value of the parameter that follows, if one does.
+    pub fn parameter(&mut self) -> Result<Option<&'a [u8]>> {
+        if !self.input.eat_adjacent("$") {
+            return Ok(None);
+        }
+        let name = self.input.word()?;
+        let Some(value) = self.request.parameters.get(&name[..]) else {
+            return invalid(format!("No such parameter {}", quote(&name)));
+        };
+        allowance::spend(value.len() / 4)?;
+        self.parameter_bytes += value.len();
+        if self.parameter_bytes > PARAMETER_BYTES_MAX {
+            return invalid(format!("the parameters of a query are limited to {PARAMETER_BYTES_MAX} bytes"));
+        }
+        Ok(Some(value))
+    }
+
+    /// A number, a name or a parameter.
+    pub fn value(&mut self) -> Result<&'a [u8]> {
+        self.input.peek();
+        if let Some(value) = self.parameter()? {
+            return Ok(value);
+        }
+        let value = self.input.take_while(|byte| !byte.is_ascii_whitespace() && !b"()[]{};,|=".contains(&byte));
+        if value.is_empty() { self.input.expected("a value") } else { Ok(value) }
+    }
+
+    pub fn field(&mut self) -> Result<usize> {
+        self.input.require("@")?;
+        self.schema.find(&self.input.word()?)
+    }
+
+    fn expression(&mut self) -> Result<Option<Node>> {
+        match self.request.dialect {
+            1 => self.intersection(|parser| parser.union(Parser::unary)),
+            _ => self.union(|parser| parser.intersection(Parser::unary)),
+        }
+    }
+
+    fn union(&mut self, operand: Operand<'a>) -> Result<Option<Node>> {
+        let mut nodes = Vec::from_iter(operand(self)?);
+        while self.peek().is_some() && self.input.eat("|") {
+            nodes.extend(operand(self)?);
+        }
+        Ok(combine(nodes, Node::Or))
+    }
+
+    fn intersection(&mut self, operand: Operand<'a>) -> Result<Option<Node>> {
+        let mut nodes = Vec::from_iter(operand(self)?);
+        while !matches!(self.peek(), None | Some(b')' | b'|' | b'=')) {
+            nodes.extend(operand(self)?);
+        }
+        Ok(combine(nodes, Node::And))
+    }
+
+    fn unary(&mut self) -> Result<Option<Node>> {
+        self.input.descend()?;
+        self.count_condition()?;
+        self.peek();
+        let mut node = if self.input.eat("-") {
+            self.unary()?.map(|node| Node::Not(node.into()))
+        } else if self.input.eat("~") {
+            self.unary()?.map(|node| Node::Optional(node.into()))
+        } else if self.input.eat("(") {
+            let node = self.expression()?;
+            self.input.require(")")?;
+            node
+        } else if self.input.peek() == Some(b'@') {
+            self.field_condition()?
+        } else {
+            self.text()?
+        };
+        let vector = if let Some(Node::Near(clause, _)) = node { Some(clause) } else { None };
+        if let Some(weight) = self.attributes(vector)? {
+            node = node.map(|node| Node::Weighted(node.into(), weight));
+        }
+        self.input.depth -= 1;
+        Ok(node)
+    }
+
+    /// Returns the weight. The other attributes belong to a `vector` clause.
+    pub fn attributes(&mut self, vector: Option<usize>) -> Result<Option<f64>> {
+        let mut weight = None;
+        let has_attributes = self.input.eat_pair("=>", "{");
+        while has_attributes && !self.input.eat("}") {
+            self.input.require("$")?;
+            let name = keyword(&self.input.word()?);
+            self.input.require(":")?;
+            let value = self.value()?;
+            match (&*name, vector) {
+                ("WEIGHT", _) => {
+                    weight = Some(parse_weight(value).map_or_else(|| self.input.expected("a weight"), Ok)?)
+                }
+                (_, Some(clause)) => self.vector_option(clause, &name, value)?,
+                _ => return unsupported("the attribute", name.as_bytes()),
+            }
+            self.input.eat(";");
+        }
+        Ok(weight)
+    }
+
+    fn field_condition(&mut self) -> Result<Option<Node>> {
+        let mut fields = vec![self.field()?];
+        while fields.len() < self.schema.fields.len() && self.input.eat_adjacent("|") {
+            fields.push(self.schema.find(&self.input.word()?)?);
+        }
+        if let [field] = fields[..]
+            && let Some(node) = self.structured_condition(field)?
+        {
+            return Ok(Some(node));
+        }
+        self.input.require(":")?;
+        fields.iter().try_for_each(|field| self.require_type(*field, "TEXT"))?;
+        let outer = std::mem::replace(&mut self.scope, fields.into());
+        let mut nodes = Vec::from_iter(self.unary()?);
+        while self.request.dialect == 1
+            && self.input.rest.strip_prefix(b"|").is_some_and(|rest| starts_with_word(rest.trim_ascii_start()))
+        {
+            self.input.require("|")?;
+            nodes.extend(self.unary()?);
+        }
+        self.scope = outer;
+        Ok(combine(nodes, Node::Or))
+    }
+
+    fn text(&mut self) -> Result<Option<Node>> {
+        if self.input.eat_pair("ismissing", "(") {
+            return self.missing().map(Some);
+        }
+        if self.input.rest.starts_with(b"w'") {
+            return unsupported("the wildcard syntax", b"w'...'");
+        }
+        if let Some(text) = self.input.quoted() {
+            return self.phrase(text);
+        }
+        let mut nodes = Vec::from_iter(self.term()?);
+        // Punctuation within a word separates it as it does in a document.
+        while matches!(self.input.rest, [b'\'' | b'.', rest @ ..] if starts_with_word(rest))
+            || self.request.dialect == 1
+                && self.peek().is_some()
+                && starts_with_word(self.input.rest)
+                && !self.input.rest.starts_with(b"ismissing(")
+        {
+            self.input.take_while(|byte| matches!(byte, b'\'' | b'.'));
+            nodes.extend(self.term()?);
+        }
+        Ok(combine(nodes, Node::And))
+    }
+
+    fn phrase(&mut self, text: &[u8]) -> Result<Option<Node>> {
+        if text.is_empty() {
+            self.require_index_empty(&self.scope)?;
+            return self.add_term(Pattern { text: EMPTY_WORD.into(), kind: PatternKind::Exact });
+        }
+        let first = self.query.terms.len();
+        for text in self.schema.analyzer.words(text) {
+            self.add_term(Pattern { text, kind: PatternKind::Exact })?;
+        }
+        Ok((self.query.terms.len() > first).then_some(Node::Words(first..self.query.terms.len())))
+    }
+
+    fn term(&mut self) -> Result<Option<Node>> {
+        let distance = self.input.take_while(|byte| byte == b'%').len();
+        let has_leading = distance == 0 && self.input.eat_adjacent("*");
+        let word = match self.parameter()? {
+            Some([]) if distance == 0 && !has_leading => return self.phrase(b""),
+            Some(value) => Cow::from(value),
+            None if has_leading && !starts_with_word(self.input.rest) => {
+                self.input.eat_adjacent("*");
+                return Ok(Some(Node::EVERYTHING));
+            }
+            None => self.input.word()?.into(),
+        };
+        let has_trailing = distance == 0 && self.input.eat_adjacent("*");
+        let mut pattern = Pattern::with_stars(lowercase(&word), has_leading, has_trailing);
+        if distance > FUZZY_DISTANCE_MAX || distance > 0 && word.len() > NATURAL_WORD_BYTES_MAX {
+            return self.input.expected(&format!("up to three `%` around at most {NATURAL_WORD_BYTES_MAX} bytes"));
+        } else if distance > 0 {
+            self.input.require(&"%".repeat(distance))?;
+            pattern.kind = PatternKind::Fuzzy(distance);
+        } else if pattern.kind == PatternKind::Exact {
+            if self.schema.analyzer.is_stop_word(&pattern.text) {
+                return Ok(None);
+            }
+            let has_stems = self.scope.iter().any(|field| !self.schema.fields[*field].has(Flag::NoStem));
+            if has_stems && !self.request.is_verbatim && pattern.text.len() <= NATURAL_WORD_BYTES_MAX {
+                pattern.kind = PatternKind::Stem(self.schema.analyzer.stem(&pattern.text));
+            }
+        }
+        self.add_term(pattern)
+    }
+
+    fn add_term(&mut self, pattern: Pattern) -> Result<Option<Node>> {
+        self.count_condition()?;
+        let position = self.query.terms.len();
+        self.query.terms.push(Term { pattern, fields: self.scope.clone() });
+        Ok(Some(Node::Words(position..position + 1)))
+    }
+}

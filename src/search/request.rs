@@ -1,0 +1,194 @@
+//! The options of `FT.SEARCH` and `FT.AGGREGATE`. Reading them needs no schema.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+
+use crate::aggregate::Pipeline;
+use crate::arguments::{Arguments, property};
+use crate::matches::Matches;
+use crate::{Meter, Result, invalid, quote, unsupported};
+
+const ARGUMENTS_MAX: usize = 4096;
+const QUERY_BYTES_MAX: usize = 1 << 20;
+const CURSOR_IDLE_MS_MAX: usize = 300_000;
+
+#[derive(Clone, Copy, PartialEq, Eq, Default)]
+pub(crate) enum Scorer {
+    #[default]
+    Bm25,
+    TfIdf,
+    TfIdfByLength,
+    DisMax,
+    DocumentScore,
+}
+
+pub(crate) struct Column {
+    pub source: Bytes,
+    pub name: Bytes,
+    /// Whether only an expression names it. It must then be in the schema.
+    pub is_implicit: bool,
+}
+
+#[derive(Clone, Copy)]
+pub struct CursorOptions {
+    pub count: usize,
+    pub idle_ms: usize,
+}
+
+#[derive(Default)]
+pub struct Request {
+    pub has_scores: bool,
+    /// Zero for the default.
+    pub timeout_ms: usize,
+    pub cursor: Option<CursorOptions>,
+    pub(crate) query: Bytes,
+    pub(crate) parameters: BTreeMap<Bytes, Bytes>,
+    pub(crate) dialect: usize,
+    pub(crate) is_verbatim: bool,
+    pub(crate) language: Option<Bytes>,
+    pub(crate) scorer: Scorer,
+    pub(crate) text_fields: Vec<Bytes>,
+    /// Each is a field, and what a query would have in brackets.
+    pub(crate) filters: Vec<Vec<Bytes>>,
+    pub(crate) sort_by: Option<Bytes>,
+    pub(crate) is_descending: bool,
+    pub(crate) offset: usize,
+    pub(crate) count: usize,
+    pub(crate) loads_all: bool,
+    pub(crate) columns: Vec<Column>,
+    pub(crate) pipeline: Option<Pipeline>,
+}
+
+impl Request {
+    /// `words` start with the query.
+    pub fn search(words: &[Bytes]) -> Result<Request> {
+        let mut arguments = Arguments::new("FT.SEARCH", words);
+        let mut request = Request { count: 10, loads_all: true, ..Request::begin(&mut arguments)? };
+        let mut has_content = true;
+        while let Some(option) = arguments.option() {
+            match &*option {
+                "NOCONTENT" => has_content = false,
+                "WITHSCORES" => request.has_scores = true,
+                "INFIELDS" => request.text_fields = arguments.list()?.rest.into(),
+                "FILTER" => request.filters.push(arguments.take(3)?.into()),
+                "GEOFILTER" => request.filters.push(arguments.take(5)?.into()),
+                "RETURN" => {
+                    request.loads_all = false;
+                    request.columns.extend(Column::parse_list(arguments.list()?, Bytes::clone)?);
+                }
+                "SORTBY" if request.sort_by.is_some() => return invalid("Multiple SORTBY steps are not allowed"),
+                "SORTBY" => {
+                    request.sort_by = Some(property(arguments.value()?));
+                    request.is_descending = arguments.is_descending();
+                }
+                "LIMIT" => {
+                    request.offset = arguments.count()?;
+                    request.count = arguments.count()?;
+                }
+                _ => request.common_option(&option, &mut arguments)?,
+            }
+        }
+        request.loads_all &= has_content;
+        request.columns.retain(|_| has_content);
+        Ok(request)
+    }
+
+    pub fn aggregate(words: &[Bytes]) -> Result<Request> {
+        let mut arguments = Arguments::new("FT.AGGREGATE", words);
+        let mut request = Request { count: usize::MAX, ..Request::begin(&mut arguments)? };
+        let mut pipeline = Pipeline::default();
+        while let Some(option) = arguments.option() {
+            match (&*option, &mut request.cursor) {
+                ("ADDSCORES", _) => request.has_scores = true,
+                ("WITHCURSOR", cursor) => *cursor = Some(CursorOptions { count: 1000, idle_ms: CURSOR_IDLE_MS_MAX }),
+                ("COUNT", Some(cursor)) => cursor.count = arguments.count()?.max(1),
+                ("MAXIDLE", Some(cursor)) => cursor.idle_ms = arguments.count()?.clamp(1, CURSOR_IDLE_MS_MAX),
+                ("LOAD", _) if pipeline.is_grouped => return invalid("LOAD must precede GROUPBY"),
+                ("LOAD", _) if arguments.skip("*") => request.loads_all = true,
+                ("LOAD", _) => request.columns.extend(Column::parse_list(arguments.list()?, property)?),
+                _ if pipeline.parse_step(&option, &mut arguments)? => {}
+                _ => request.common_option(&option, &mut arguments)?,
+            }
+        }
+        for name in &pipeline.inputs {
+            if request.columns.iter().all(|column| column.name != name) {
+                let is_implicit = !request.loads_all;
+                request.columns.push(Column { source: name.clone(), name: name.clone(), is_implicit });
+            }
+        }
+        Ok(Request { count: pipeline.rows_needed(), pipeline: Some(pipeline), ..request })
+    }
+
+    /// Counts all documents.
+    pub fn count() -> Request {
+        Request { query: "*".into(), ..Request::default() }
+    }
+
+    fn begin(arguments: &mut Arguments) -> Result<Request> {
+        let query = arguments.value()?.clone();
+        if arguments.rest.len() > ARGUMENTS_MAX || query.len() > QUERY_BYTES_MAX {
+            return invalid(format!("a query is limited to {QUERY_BYTES_MAX} bytes and {ARGUMENTS_MAX} arguments"));
+        }
+        Ok(Request { query, dialect: 1, ..Request::default() })
+    }
+
+    fn common_option(&mut self, option: &str, arguments: &mut Arguments) -> Result<()> {
+        match option {
+            "VERBATIM" => self.is_verbatim = true,
+            "TIMEOUT" => self.timeout_ms = arguments.count()?,
+            "LANGUAGE" => self.language = Some(arguments.value()?.clone()),
+            // The count is always exact.
+            "WITHCOUNT" | "WITHOUTCOUNT" => {}
+            "DIALECT" => match arguments.count()? {
+                dialect @ 1..=4 => self.dialect = dialect,
+                _ => return arguments.expected("1, 2, 3 or 4"),
+            },
+            "SCORER" => {
+                self.scorer = match &*arguments.keyword()? {
+                    "BM25STD" | "BM25" => Scorer::Bm25,
+                    "TFIDF" => Scorer::TfIdf,
+                    "TFIDF.DOCNORM" => Scorer::TfIdfByLength,
+                    "DISMAX" => Scorer::DisMax,
+                    "DOCSCORE" => Scorer::DocumentScore,
+                    other => return unsupported("the scorer", other.as_bytes()),
+                }
+            }
+            "PARAMS" => {
+                let (pairs, []) = arguments.list()?.rest.as_chunks() else { return arguments.expected("pairs") };
+                for [name, value] in pairs {
+                    if self.parameters.insert(name.clone(), value.clone()).is_some() {
+                        return invalid(format!("Duplicate parameter {}", quote(name)));
+                    }
+                }
+            }
+            _ => return unsupported("the option", option.as_bytes()),
+        }
+        Ok(())
+    }
+
+    pub fn is_aggregation(&self) -> bool {
+        self.pipeline.is_some()
+    }
+
+    pub fn has_content(&self) -> bool {
+        self.loads_all || !self.columns.is_empty() || self.is_aggregation()
+    }
+
+    /// Turns the merged matches of all shards into the result.
+    pub fn finish(&self, matches: &mut Matches, bytes_max: usize, meter: Meter) -> Result<()> {
+        matches.select_page(self.offset);
+        self.pipeline.as_ref().map_or(Ok(()), |pipeline| pipeline.run(matches, &self.parameters, bytes_max, meter))
+    }
+}
+
+impl Column {
+    fn parse_list(mut list: Arguments, name_of: fn(&Bytes) -> Bytes) -> Result<Vec<Column>> {
+        let mut columns = vec![];
+        while !list.rest.is_empty() {
+            let source = name_of(list.value()?);
+            columns.push(Column { name: list.alias()?.unwrap_or(source.clone()), source, is_implicit: false });
+        }
+        Ok(columns)
+    }
+}

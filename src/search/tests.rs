@@ -1,0 +1,154 @@
+use bytes::Bytes;
+
+use crate::fuzz::{self, Sample};
+use crate::{FieldType, Matches, Request, Result, Schema, entries};
+
+fn words(text: &str) -> Vec<Bytes> {
+    text.split_whitespace().map(|word| word.to_owned().into()).collect()
+}
+
+fn search(sample: &mut Sample, query: &str, options: &str) -> Result<Matches> {
+    sample.run(&Request::search(&[vec![query.to_owned().into()], words(options)].concat())?)
+}
+
+fn names(result: Result<Matches>) -> String {
+    let names = |found: Matches| found.rows.iter().map(|row| row.name.escape_ascii().to_string()).collect();
+    result.map_or_else(|error| error.to_string(), names)
+}
+
+/// Each line has a query, its options, and the names of the rows or a part of the error.
+const QUERIES: &str = r#"
+    * # # 01234
+    * # SORTBY n DESC # 20143
+    * # SORTBY t LIMIT 1 3 # 021
+    @t:{ RED } # # 01
+    @t:{big | blue\-green} # # 02
+    @t:{"blue-green"} | @t:{''} | ismissing(@t) # # 234
+    @t:{*ee*|bi*} # # 02
+    -@t:{red} # # 234
+    @t:{$p} # PARAMS 2 p red|big #
+    $p # PARAMS 2 p * #
+    @n:[(1 +inf] | @n:[-inf (-2] # # 12
+    @n:[-$p $p] # PARAMS 2 p 2.5 # 01
+    @n!=1 @n<=1000 # FILTER n 0 inf # 2
+    @x:run # # 10
+    @y:run # # 2
+    running # VERBATIM INFIELDS 1 x # 1
+    "the quick fox" # # 0
+    quick\.ly | éclai* # SCORER DOCSCORE # 14
+    %%eclar%% | *ogs # SORTBY n # 04
+    fox ~dogs # # 02
+    dogs=>{$weight:0.01} | éclair # # 40
+    @x:"" # # 3
+    the # #
+    @y:dogs fox # #
+    @y:dogs fox # DIALECT 2 # 0
+    @t:{red} @n:[1] | @n:[1000] # # 0
+    @t:{red} @n:[1] | @n:[1000] # DIALECT 2 # 02
+    @g:[13.4 52.5 870 km] # # 0
+    @g:[13.4 52.5 880 km] | @g:[179.999 0 300 m] # # 014
+    *=>[KNN 9 @v $p] # PARAMS 2 p cb # 210
+    @t:{red} => [KNN 1 @v $p] # PARAMS 2 p cc # 1
+    @v:[VECTOR_RANGE 5 $p]=>{$YIELD_DISTANCE_AS: d} # PARAMS 2 p cc SORTBY d # 21
+    *=>[KNN 1 @v $p] # PARAMS 2 p c # blob size (1)
+    @z:a # # Unknown field `z`
+    @t:red # # `t` is TAG
+    (a # # expected `)`
+    fox # HIGHLIGHT # `HIGHLIGHT` is unknown or not supported
+    fox=>{$slop:1} # # `SLOP` is unknown or not supported"#;
+
+#[test]
+fn queries_have_their_documented_meaning() {
+    for line in QUERIES.trim().lines() {
+        let [query, options, expected] = Vec::from_iter(line.split('#').map(str::trim))[..] else { panic!("{line}") };
+        let found = names(search(&mut Sample::new(), query, options));
+        assert!(found == expected || expected.contains(' ') && found.contains(expected), "{line}: {found}");
+        fuzz::check(format!("{query}\n{}", options.replace(' ', "\n")).trim().as_bytes());
+    }
+}
+
+#[test]
+fn bm25_follows_its_formula() {
+    // One of five documents has the word, in a field of weight 2. It has 5 of the 12 words.
+    let expected = 4f64.ln() * 2.0 * 2.2 / (2.0 + 1.2 * (0.25 + 0.75 * 5.0 / 2.4));
+    assert!((search(&mut Sample::new(), "dogs", "").unwrap().rows[0].score - expected).abs() < 1e-12);
+}
+
+#[test]
+fn aggregations_compute_group_and_sort() {
+    let run = |text: &str| {
+        let rows = Sample::new().run(&Request::aggregate(&words(text)).unwrap()).unwrap().rows;
+        let cells = rows.iter().flat_map(|row| &row.fields).map(|(_, cell)| cell.to_text().unwrap_or("nil".into()));
+        String::from_utf8(Vec::from_iter(cells).join(&b' ')).unwrap()
+    };
+    assert_eq!(run("@n:[1] APPLY 10-@n-2*3^2/(1+2) AS a LOAD 1 __key"), "0 1 3");
+    assert_eq!(run("* FILTER @n>5||@t=='red'&&!exists(@y) SORTBY 2 @n ASC MAX 1"), "-2.5 red");
+    assert_eq!(
+        run("* APPLY @n>0 AS p GROUPBY 1 @p REDUCE COUNT 0 REDUCE AVG 1 n SORTBY 2 @p DESC"),
+        "1 2 500.5 0 3 -2.5"
+    );
+}
+
+#[test]
+fn a_query_costs_as_much_as_its_most_selective_condition() {
+    let mut sample = Sample::new();
+    let queries = ["@t:{all} @n:[20 29]", "@n:[0 inf] common @t:{big}", "(@t:{all} | common) -@n:[7 inf] fox", "*"];
+    let costs = [10..300, 300..3000].map(|positions| {
+        for position in positions {
+            sample.set(position, &format!("t=all;n={position};x=common"));
+        }
+        queries.map(|query| search(&mut sample, query, "").map(|_| sample.spent).unwrap())
+    });
+    assert_eq!(costs[0], costs[1]);
+}
+
+#[test]
+fn long_terms_are_compared_whole_and_deletes_leave_no_entries() {
+    let mut sample = Sample::new();
+    let long = "z".repeat(300);
+    sample.set(6, &format!("t={long}b;x={long}b"));
+    sample.set(7, &format!("t={long}a;x={long}a"));
+    for query in ["@t:{#a}", "@t:{#a*}", "@t:{*za}", "#a", "#a*", "*za"] {
+        assert_eq!(names(search(&mut sample, &query.replace('#', &long), "")), "7", "{query}");
+    }
+    assert_eq!(names(search(&mut sample, "zz*", "SORTBY t")), "76");
+    for position in 0..8 {
+        sample.set(position, "");
+    }
+    assert_eq!(Vec::from_iter(sample.entries.keys()), [entries::STATISTICS]);
+    assert_eq!(entries::Statistics::read(&mut sample).unwrap().bytes, 0);
+}
+
+#[test]
+fn a_query_beyond_a_limit_is_an_error() {
+    let mut sample = Sample::new();
+    sample.set(6, &format!("x={};z={}", String::from_iter((0..1000).map(|n| format!("w{n} "))), "z".repeat(1 << 20)));
+    for (query, error) in [
+        ("(".repeat(10_000), "levels of nesting"),
+        ("-".repeat(10_000), "levels of nesting"),
+        ("b|".repeat(40_000), "conditions"),
+        ("w* ".repeat(60), "expands to over"),
+        ("w1".into(), "bytes for its results"),
+    ] {
+        assert!(names(search(&mut sample, &query, "")).contains(error), "{error}");
+    }
+}
+
+#[test]
+fn every_cpu_computes_the_textbook_distances() {
+    let left = Vec::from_iter((0..75).map(|at| f64::from(at).sin()));
+    let right = Vec::from_iter((0..75).map(|at| f64::from(at * at).cos()));
+    let dot = |left: &[f64], right: &[f64]| left.iter().zip(right).map(|(left, right)| left * right).sum::<f64>();
+    let [both, lefts, rights] = [dot(&left, &right), dot(&left, &left), dot(&right, &right)];
+    let metrics =
+        [("L2", lefts + rights - 2.0 * both), ("IP", 1.0 - both), ("COSINE", 1.0 - both / (lefts * rights).sqrt())];
+    for (metric, expected) in metrics {
+        for (element, error) in [("FLOAT32", 1e-4), ("FLOAT64", 1e-12)] {
+            let definition = format!("SCHEMA v VECTOR FLAT 6 TYPE {element} DIM 75 DISTANCE_METRIC {metric}");
+            let FieldType::Vector(kind) = &Schema::parse(&words(&definition)).unwrap().fields[0].kind else { panic!() };
+            let [left, right] = [&left, &right].map(|vector| kind.pack(vector).unwrap());
+            assert!((kind.distance(&left, &right) - expected).abs() < error, "{definition}");
+            assert_eq!(kind.distance(&left, &right), kind.portable_distance(&left, &right));
+        }
+    }
+}

@@ -1,0 +1,76 @@
+//! Keeps the index definitions of a bucket's shards equal.
+//!
+//! A change takes effect in the first shard, and the client's node then copies all its definitions to the others. If
+//! that is interrupted, the next change repeats it, and so does a search that finds different definitions.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use kv_core::access::Grants;
+use kv_core::request::{Failure, Kind, Options};
+use kv_node::redis::Feature;
+use kv_node::runtime::env::now;
+use kv_wire::index::{IndexChange, IndexReport, IndexUsage};
+
+use crate::group::Group;
+use crate::state::indexes::Definitions;
+use crate::state::native::Step;
+
+/// Monitoring must also work while the cluster is impaired.
+const REPORT_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Whether `failure` comes from a leader of release 0.1.5, which shows that the bucket has no index.
+fn is_from_older_leader(first: &Group, failure: &Failure) -> bool {
+    matches!(failure, Failure::Invalid(_)) && !first.host.node().redis.gate.allows(Feature::Version8)
+}
+
+pub(crate) async fn definitions(shards: &[Arc<Group>]) -> Result<Definitions, Failure> {
+    match shards[0].run_step(&Step::ReadIndexes, None).await {
+        Err(failure) if is_from_older_leader(&shards[0], &failure) => Ok(Definitions::default()),
+        result => result,
+    }
+}
+
+/// The inner error is the Redis reply of a change that had no effect.
+pub async fn change(
+    shards: &[Arc<Group>],
+    change: IndexChange,
+    grants: Option<Grants>,
+) -> Result<Result<(), String>, Failure> {
+    let step = Step::ChangeIndex(change.into(), grants);
+    let (result, _): (Result<(), String>, _) =
+        shards[0].run_with(&step, Kind::Write, &Options::default(), None).await?;
+    match synchronize(shards).await {
+        Err(failure) if result.is_ok() => Err(Failure::OutcomeUnknown(format!(
+            "the change has not reached every shard; the next change or search completes it: {failure}"
+        ))),
+        _ => Ok(result),
+    }
+}
+
+pub async fn synchronize(shards: &[Arc<Group>]) -> Result<(), Failure> {
+    if shards.len() == 1 {
+        return Ok(());
+    }
+    let step = Step::CopyIndexes(definitions(shards).await?);
+    join_all(shards[1..].iter().map(|shard| shard.run_step::<()>(&step, None))).await.into_iter().collect()
+}
+
+/// Empty if the first shard does not answer.
+pub(crate) async fn reports(shards: Vec<Arc<Group>>) -> Vec<IndexReport> {
+    let first = usage(&shards[0]).await;
+    let others = if first.is_empty() { vec![] } else { join_all(shards[1..].iter().map(usage)).await };
+    let report = |(name, usage): (String, IndexUsage)| {
+        let usage = others.iter().try_fold(usage, |mut total, shard| {
+            total.include(shard.iter().find(|(own, _)| *own == name)?.1);
+            Some(total)
+        });
+        IndexReport { bucket: shards[0].host.bucket_name(), name, usage }
+    };
+    first.into_iter().map(report).collect()
+}
+
+async fn usage(shard: &Arc<Group>) -> Vec<(String, IndexUsage)> {
+    shard.run_step(&Step::MeasureIndexes, Some(now() + REPORT_TIMEOUT)).await.unwrap_or_default()
+}

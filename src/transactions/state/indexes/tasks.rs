@@ -1,0 +1,128 @@
+//! Builds, updates and deletes entries between requests. The progress is replicated, so the next leader continues.
+
+use bytes::{Buf, Bytes};
+use kv_core::collection::PageResult;
+use kv_core::id::Partition;
+use kv_search::{Document, Entries};
+
+use super::catalog::Index;
+use super::stored::{BUILD, DROP, TASKS, entry_key};
+use crate::state::{Abort, StoredRecord, Transaction, keys};
+
+const ENTRIES_PER_STEP: usize = 64;
+
+/// Some keys with the prefix and the type of an index.
+pub(super) struct Keys {
+    /// Each with its name.
+    pub records: Vec<(Bytes, StoredRecord)>,
+    pub next: Option<Bytes>,
+}
+
+impl Transaction {
+    /// Advances the task that follows `after`, so that all take turns. Returns the next `after`.
+    pub(in crate::state) fn run_index_task(&mut self, after: &[u8]) -> Result<Bytes, Abort> {
+        let (found, end) = self.area(b"").scan(TASKS, after, ENTRIES_PER_STEP / 8)?;
+        let is_last = found.len() <= 1 && end.is_none();
+        let Some((key, progress)) = found.into_iter().next() else {
+            return match end {
+                None if after.is_empty() => Err(kv_core::collection::PageError::Missing.into()),
+                end => Ok(end.unwrap_or_default()),
+            };
+        };
+        let mut name = Bytes::copy_from_slice(&key[TASKS.len()..]);
+        let id = name.get_u64();
+        let next = match (name.get_u8(), self.catalog()?.by_id(id)) {
+            (DROP, _) => self.delete_entries(id, &progress)?,
+            (_, None) => None,
+            _ if self.input.is_disk_full => return Ok(key),
+            (BUILD, Some(index)) => self.build(&index, &progress)?,
+            (_, Some(index)) => {
+                self.update_entries(&index, &name, true, self.read_record(&name)?.as_ref()).map(|()| None)?
+            }
+        };
+        self.replace_entry(&key, Some(&progress), next.as_deref())?;
+        Ok(if is_last { Bytes::new() } else { key })
+    }
+
+    fn delete_entries(&mut self, index: u64, after: &[u8]) -> Result<Option<Bytes>, Abort> {
+        let (found, end) = self.entries(index).scan(b"", after, ENTRIES_PER_STEP)?;
+        for (key, value) in found {
+            self.replace_entry(&entry_key(index, &key), Some(&value), None)?;
+            if self.bytes > self.entry_bytes_max() {
+                return Ok(Some(key));
+            }
+        }
+        Ok(end)
+    }
+
+    fn build(&mut self, index: &Index, after: &[u8]) -> Result<Option<Bytes>, Abort> {
+        self.for_some_keys(index, after, |transaction, name, record| {
+            transaction.update_entries(index, name, false, Some(record))
+        })
+    }
+
+    /// Deletes some of the index's documents that follow the position `after`, and returns the next position.
+    pub fn delete_documents(&mut self, index: &Index, after: &[u8]) -> Result<Option<Bytes>, Abort> {
+        self.use_all_slots()?;
+        self.check_time()?;
+        self.encode_all()?;
+        self.for_some_keys(index, after, |transaction, name, record| {
+            let Some(content) = transaction.live_content(record)? else { return Ok(()) };
+            if Document::extract(&index.schema, name, &content)?.is_ok() {
+                transaction.set(name, None)?;
+                transaction.notify(b'g', "del", name)?;
+            }
+            transaction.encode_all()
+        })
+    }
+
+    /// Whether a step that can end at any point should.
+    pub fn has_used_turn(&self, end: std::time::Duration) -> bool {
+        self.bytes > self.entry_bytes_max() / 8 || self.is_past(end)
+    }
+
+    fn for_some_keys(
+        &mut self,
+        index: &Index,
+        after: &[u8],
+        visit: impl Fn(&mut Transaction, &Bytes, &StoredRecord) -> Result<(), Abort>,
+    ) -> Result<Option<Bytes>, Abort> {
+        let turn_end = self.turn_end();
+        let Keys { records, next } = self.keys_after(index, after)?;
+        for (name, record) in records {
+            visit(self, &name, &record)?;
+            if self.has_used_turn(turn_end) {
+                return Ok(Some(keys::record(self.header.namespace, self.partition_of(&name), &name).into()));
+            }
+        }
+        Ok(next)
+    }
+
+    pub(super) fn keys_after(&self, index: &Index, after: &[u8]) -> PageResult<Keys> {
+        let (pairs, end) = self.layers.lock().scan(&keys::section(self.header.namespace, keys::RECORD), after)?;
+        let mut records = vec![];
+        for (key, value) in pairs {
+            let (_, name) = keys::parse_record(&key);
+            if index.schema.covers(&name) {
+                let record = StoredRecord::decode(&name, value)?;
+                records.extend(index.has_type_of(&record).then(|| (Bytes::copy_from_slice(&name), record)));
+            }
+        }
+        Ok(Keys { records, next: end.and_then(|end| self.skip_other_prefixes(index, end)) })
+    }
+
+    fn skip_other_prefixes(&self, index: &Index, after: Bytes) -> Option<Bytes> {
+        let (partition, name) = keys::parse_record(&after);
+        let key = |partition, name: &[u8]| Bytes::from(keys::record(self.header.namespace, partition, name));
+        let later = index.schema.prefixes.iter().filter(|prefix| **prefix > name).min();
+        Some(match later.map(|prefix| &prefix[..prefix.len().min(self.settings.limits.key_bytes_max as usize)]) {
+            _ if index.schema.covers(&name) => after,
+            // The prefix itself may be a name, so the position must precede it.
+            Some([start @ .., last @ 1..=u8::MAX]) => {
+                after.max(key(partition, &[start, &[last - 1, u8::MAX]].concat()))
+            }
+            Some(_) => after,
+            None => key(Partition(partition.0.checked_add(1)?), b""),
+        })
+    }
+}
