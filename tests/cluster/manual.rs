@@ -254,6 +254,7 @@ pages! {
     redis_examples "docs/reference/redis.md"
     repair_examples "docs/concepts/repair.md"
     scaling_examples "docs/operations/scaling.md"
+    search_examples "docs/reference/search.md"
     siblings_examples "docs/concepts/siblings.md"
     security_examples "docs/operations/security.md"
     streams_examples "docs/reference/streams.md"

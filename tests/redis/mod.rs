@@ -77,6 +77,7 @@ mod regions;
 mod repair;
 mod replication;
 mod scripting;
+mod search;
 mod shard_faults;
 mod shards;
 mod slow_links;

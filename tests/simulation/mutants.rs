@@ -70,7 +70,7 @@ const CLUSTER_CLIENTS: &[Mutant] =
 const LARGE_VALUES: &[Mutant] = &[Mutant::DropVisibleExtent, Mutant::ApplyDeltaToAnyBase, Mutant::KeepSimilarChunk];
 
 fn is_explored(mutant: &Mutant) -> bool {
-    [EXPLORED, LASTING, CLUSTER_CLIENTS, LARGE_VALUES].concat().contains(mutant)
+    [EXPLORED, LASTING, CLUSTER_CLIENTS, LARGE_VALUES, &[Mutant::KeepStaleIndexEntry]].concat().contains(mutant)
 }
 
 /// Each mutant, and seeds that have exposed it. A search tries them first, so an outdated seed costs only time.
@@ -174,6 +174,7 @@ const RECORDED: &[(Mutant, &[u64])] = &[
     (Mutant::DropVisibleExtent, &[0]),
     (Mutant::ApplyDeltaToAnyBase, &[16]),
     (Mutant::KeepSimilarChunk, &[0]),
+    (Mutant::KeepStaleIndexEntry, &[0]),
 ];
 
 /// A plan that exercises the mutated code. The seed determines the rest.
@@ -183,6 +184,7 @@ fn plan(mutant: Mutant, seed: u64) -> Plan {
     }
     match mutant {
         _ if CLUSTER_CLIENTS.contains(&mutant) => Plan::explore(40 * seed + 36),
+        Mutant::KeepStaleIndexEntry => Plan::explore(20 * seed + 10_004),
         _ if LARGE_VALUES.contains(&mutant) => {
             let mut plan = Plan { has_lasting_faults: false, ..Plan::explore(20 * seed + 8) };
             plan.set_faults(&[Kind::Reboot]);
@@ -569,6 +571,13 @@ fn exploration_catches_the_mutants_of_lasting_faults() {
 #[test]
 fn exploration_catches_the_mutants_of_large_values() {
     for (mutant, recorded) in RECORDED.iter().filter(|(mutant, _)| LARGE_VALUES.contains(mutant) && is_wanted(mutant)) {
+        check(*mutant, recorded).unwrap();
+    }
+}
+
+#[test]
+fn exploration_catches_a_stale_index_entry() {
+    for (mutant, recorded) in RECORDED.iter().filter(|(own, _)| *own == Mutant::KeepStaleIndexEntry && is_wanted(own)) {
         check(*mutant, recorded).unwrap();
     }
 }

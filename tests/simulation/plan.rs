@@ -78,6 +78,7 @@ pub struct Plan {
     pub has_lasting_faults: bool,
     pub has_cluster_clients: bool,
     pub has_large_values: bool,
+    pub has_indexes: bool,
 }
 
 impl Plan {
@@ -155,6 +156,7 @@ impl Plan {
             has_lasting_faults: false,
             has_cluster_clients: false,
             has_large_values: false,
+            has_indexes: false,
         }
     }
 

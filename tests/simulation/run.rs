@@ -19,7 +19,7 @@ use crate::alone::alone;
 use crate::cluster::{COPY, LWW, SimCluster};
 use crate::explore::census::Census;
 use crate::explore::recovery::Recovery;
-use crate::explore::{cluster_clients, durability, large_values, lasting};
+use crate::explore::{cluster_clients, durability, indexes, large_values, lasting};
 use crate::judge::{judge, wait_until_whole};
 use crate::machine::Machine;
 use crate::nemesis::{CLOCK_JUMP_MS, Kind, LATENCY_MAX, LATENCY_MIN, Nemesis};
@@ -392,6 +392,9 @@ async fn judge_workloads(stage: &Stage) -> turmoil::Result {
     stage.reached(Phase::Settling).await?;
     if let Some(durability) = &stage.durability {
         let mut verdict = stage.recovery.run(desk, durability).await;
+        if plan.has_indexes && verdict.is_ok() {
+            verdict = indexes::finish(plan, recorder).await;
+        }
         if plan.has_large_values && verdict.is_ok() {
             verdict = large_values::finish(plan, recorder).await;
         }

@@ -48,7 +48,8 @@
 //! TrustBreakingLinks, PopForUnreachableNode, AbandonBlockedPop, SkipMessageRelay.
 //!
 //! The Cluster clients of `make explore` catch ScanCurrentSlots, RedirectToFormerPrimary and EvictFromLargestShard. Its
-//! large values catch DropVisibleExtent, ApplyDeltaToAnyBase and KeepSimilarChunk.
+//! large values catch DropVisibleExtent, ApplyDeltaToAnyBase and KeepSimilarChunk, and its searches
+//! KeepStaleIndexEntry.
 //!
 //! Four more mutants affect only the coordination service and are caught by `tests/simulation/nookeeper`:
 //! SessionExpiryByLocalClock, LearnerReadAsCurrent, WipedVoterVotesAgain, RolledBackVoterTakesPart.

@@ -83,10 +83,14 @@ fn eval(command: &str, script: &str) -> String {
 }
 
 async fn send(node: u32, may_be_stale: bool, lines: &[String]) -> Option<Reply> {
+    send_all(node, may_be_stale, lines).await?.pop()
+}
+
+pub(super) async fn send_all(node: u32, may_be_stale: bool, lines: &[String]) -> Option<Vec<Reply>> {
     let select = format!("SELECT {DATABASE}");
     let mut setup = vec![select.as_str(), "PING"];
     setup.extend(may_be_stale.then_some("KV.QUORUM R 1"));
-    timeout(TIMEOUT, connect(node, &setup).await?.ask_all(lines)).await.ok()??.pop()
+    timeout(TIMEOUT, connect(node, &setup).await?.ask_all(lines)).await.ok()?
 }
 
 /// Returns the model that the values agree with, or `None` if the read fails.
@@ -124,7 +128,6 @@ pub async fn run(nodes: u32, duration: Duration, seed: u64) -> Result<(), String
     Ok(())
 }
 
-/// Also requires that no replica has needed a repair, unless a fault has changed its disk.
 pub async fn finish(plan: &Plan, recorder: &Recorder) -> Result<(), String> {
     let mut attempts = 0..FINAL_READ_ATTEMPTS;
     let mut is_readable = false;
@@ -135,6 +138,11 @@ pub async fn finish(plan: &Plan, recorder: &Recorder) -> Result<(), String> {
             is_readable |= read(node, true, plan.seed).await?.is_some();
         }
     }
+    check_no_damage(plan, recorder)
+}
+
+/// Requires that no replica has needed a repair, unless a fault has changed its disk.
+pub(super) fn check_no_damage(plan: &Plan, recorder: &Recorder) -> Result<(), String> {
     let damages_disks =
         plan.is_destructive() || plan.habits.forgetful || plan.temper.faults.contains(&Kind::DamageTable);
     if !damages_disks && recorder.counts().contains_key(DAMAGED_REPLICAS) {

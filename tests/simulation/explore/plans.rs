@@ -12,7 +12,7 @@ use rand::seq::IndexedRandom;
 use rand::{Rng, SeedableRng};
 
 use super::durability::MERGING_DATABASE;
-use super::{Exploration, SnapshotUse, cluster_clients, large_values};
+use super::{Exploration, SnapshotUse, cluster_clients, indexes, large_values};
 use crate::collection_workload::keys::{AWAITED, MOVED, STORED, TRANSIENT};
 use crate::nemesis::{Bursts, Kind, LeaderFault, NetworkFault};
 use crate::operator::Deed;
@@ -45,6 +45,9 @@ const TRANSIENT_FAULTS: [Kind; 20] = [
     Kind::BucketLeader(LeaderFault::SlowLinksThenPowerLoss),
     Kind::BucketLeader(LeaderFault::Handover),
 ];
+
+/// Lower seeds are recorded for mutants, so their plans must not change.
+const INDEXES_SEED_MIN: u64 = 10_000;
 
 /// The names of everything that a seed may inject.
 pub fn labels() -> impl Iterator<Item = String> {
@@ -83,7 +86,21 @@ impl Plan {
             let fault = Kind::Network(pick(rng, &NetworkFault::ALL));
             plan.temper.faults.extend(vec![fault; plan.temper.faults.len()]);
         }
-        if matches!(seed % 20, 8 | 9) { plan.with_large_values() } else { plan }
+        match seed % 20 {
+            8 | 9 => plan.with_large_values(),
+            4 | 19 if seed >= INDEXES_SEED_MIN => plan.with_indexes(),
+            _ => plan,
+        }
+    }
+
+    fn with_indexes(mut self) -> Plan {
+        self.has_indexes = true;
+        self.exploration.as_mut().expect("the plan explores").buckets.extend([large_values::bucket()]);
+        let nodes = self.node_count();
+        let duration = self.habits.duration;
+        let seed = self.seed;
+        self.script = Some(Rc::new(move |_| Box::pin(indexes::run(nodes, duration, seed))));
+        self
     }
 
     fn with_large_values(mut self) -> Plan {
@@ -305,6 +322,7 @@ pub fn describe(plan: &Plan) -> String {
         ("lasting faults", plan.has_lasting_faults),
         ("Cluster clients", plan.has_cluster_clients),
         ("large values", plan.has_large_values),
+        ("indexes", plan.has_indexes),
         ("zones", plan.zones.is_some()),
         ("reaping", plan.grace_ms.is_some()),
         ("automatic removal", plan.auto_remove_ms.is_some()),

@@ -1,0 +1,204 @@
+//! Indexes and search, together with the other features.
+
+use kv_test_support::cli::{assert_reports, cli};
+use kv_test_support::libraries::{command, libraries};
+use kv_test_support::nodes::Nodes;
+use kv_test_support::programs::Release;
+use kv_test_support::resp::{Redis, Reply};
+use kv_test_support::search::{KINDS, Query, Workload};
+use kv_test_support::wait::until_true;
+use rand::rngs::StdRng;
+use rand::{Rng, SeedableRng};
+
+const WORKLOAD: Workload = Workload("k");
+const CREATE: &str = "FT.CREATE i PREFIX 1 d: STOPWORDS 1 x SCHEMA t TAG n NUMERIC SORTABLE x AS text TEXT WEIGHT 2 \
+                      v VECTOR HNSW 6 TYPE FLOAT32 DIM 1 DISTANCE_METRIC L2";
+
+/// An index needs every node to have enabled version 8.
+async fn create(redis: &mut Redis, command: &str) {
+    until_true("the index is created", async || redis.ask(command).await == "OK").await;
+}
+
+async fn fill(redis: &mut Redis, count: usize) {
+    redis.pipeline(&Vec::from_iter((0..count).map(|n| format!("HSET d:{n} t {} n {n}", n % 3)))).await;
+}
+
+async fn until_built(nodes: &Nodes) {
+    until_true("the index is built", async || cli(nodes, "status").contains("ready")).await;
+}
+
+#[tokio::test]
+async fn random_queries_in_transactions_equal_a_scan() {
+    let nodes = Nodes::start_single_transactional().await;
+    let redis = &mut nodes.connect(1).await;
+    let rng = &mut StdRng::seed_from_u64(1);
+    let mut during_builds = 0;
+    create(redis, &WORKLOAD.create("HASH")).await;
+    for round in 0..400 {
+        match round {
+            // These keys make a build take many rounds.
+            100 => {
+                redis.expect("EVAL \"for i = 1, 9000 do redis.call('hset', 'k:in-' .. i, 'n', '') end\" 0", "nil").await
+            }
+            101..200 if round % 20 == 1 => redis.expect("FT.DROPINDEX HASH", "OK").await,
+            200 | 250 => redis.expect("FLUSHDB; FT._LIST", "[]").await,
+            300 => _ = cli(&nodes, "bucket set default max_bytes=6000 eviction=lru"),
+            _ => {}
+        }
+        let queries = Vec::from_iter((0..6).map(|_| Query::random(rng)));
+        let mut commands = Vec::from_iter((0..8).map(|_| WORKLOAD.write(rng)));
+        commands.insert(rng.random_range(0..8), "MULTI".into());
+        commands.extend(KINDS.map(|kind| WORKLOAD.create(kind)));
+        commands.extend(queries.iter().map(|query| query.command.clone()));
+        commands.extend(WORKLOAD.reads());
+        commands.extend(["FT.INFO HASH".into(), "EXEC".into()]);
+        let Some(Reply::Array(mut replies)) = redis.pipeline(&commands).await.pop() else { panic!("round {round}") };
+        during_builds += usize::from(replies.pop().unwrap().to_string().contains("\"indexing\", 1"));
+        let documents = WORKLOAD.documents(&replies.split_off(replies.len() - WORKLOAD.reads().len())).unwrap();
+        for (query, reply) in queries.iter().rev().zip(replies.iter().rev()) {
+            query.check(reply, &documents).unwrap();
+        }
+    }
+    assert!(during_builds >= 5 && !redis.ask("INFO stats").await.contains("evicted_keys:0"), "{during_builds}");
+}
+
+#[tokio::test]
+async fn random_queries_of_several_shards_equal_a_scan_after_a_failover() {
+    let mut nodes = Nodes::start_sharded(3, 3, "").await;
+    let redis = &mut nodes.connect(1).await;
+    let rng = &mut StdRng::seed_from_u64(2);
+    for kind in KINDS {
+        create(redis, &WORKLOAD.create(kind)).await;
+    }
+    for round in 0..80 {
+        if round == 40 {
+            nodes.cluster.stop(2).await;
+        }
+        let writes = (0..12).map(|_| WORKLOAD.write(rng)).filter(|write| !write.contains("EXPIRE"));
+        redis.pipeline(&Vec::from_iter(writes)).await;
+        let documents = WORKLOAD.documents(&redis.pipeline(&WORKLOAD.reads()).await).unwrap();
+        for query in (0..6).map(|_| Query::random(rng)) {
+            query.check(&redis.pipeline(&[&query.command]).await[0], &documents).unwrap();
+        }
+    }
+}
+
+#[tokio::test]
+async fn definitions_aliases_and_cursors_work_with_and_without_shards() {
+    for nodes in [Nodes::start_single_transactional().await, Nodes::start_sharded(3, 3, "").await] {
+        let redis = &mut nodes.connect(1).await;
+        fill(redis, 1000).await;
+        create(redis, CREATE).await;
+        redis.expect(CREATE, "-Index already exists").await;
+        redis.expect("FT.CREATE j FILTER @n>1 SCHEMA t TAG", "-ERR the index option `FILTER`").await;
+        redis
+            .expect(
+                "FT.ALIASADD a i; FT.SEARCH a @t:{1} SORTBY n DESC LIMIT 1 1 RETURN 3 n AS m",
+                "[333, d:994, [m, 994]]",
+            )
+            .await;
+        redis.expect("FT.CREATE j SCHEMA t TAG; FT.ALIASADD a j", "-Alias already exists").await;
+        redis.expect("FT.ALIASUPDATE a j; FT.DROPINDEX a; FT.SEARCH a *", "-a: no such index").await;
+        let aggregate = "FT.AGGREGATE i * GROUPBY 1 @t REDUCE MAX 1 @n AS m WITHCURSOR COUNT 2";
+        let first = redis.last_reply(aggregate).await;
+        let cursor = first.strip_prefix("[[3, [t, 0, m, 999], [t, 1, m, 997]], ").expect(&first).trim_end_matches(']');
+        redis.expect(&format!("FT.CURSOR READ i {cursor}"), "[[3, [t, 2, m, 998]], 0]").await;
+        redis.expect(&format!("FT.CURSOR READ i {cursor}"), "-Cursor not found").await;
+        redis.expect("HSET d:invalid n x; SET d:string 1; HSET other t 1; FT.DROPINDEX i DD; DBSIZE", "3").await;
+        redis.expect("FT.INFO i", "-Unknown index name").await;
+        redis.expect(&format!("FLUSHDB; {CREATE}"), "OK").await;
+        assert_reports(&nodes, "bucket set default shards=2", false, "an index counts too");
+        redis.expect(&format!("SELECT 1; {CREATE}"), "-ERR an index needs one order").await;
+    }
+}
+
+#[tokio::test]
+async fn documents_and_transactions_beyond_the_size_of_entries_are_found() {
+    let nodes = Nodes::start_single_transactional().await;
+    let redis = &mut nodes.connect(1).await;
+    let bytes = || nodes.cluster.cli("status").unwrap()["transactional_buckets"][0]["bytes"].clone();
+    create(redis, CREATE).await;
+    let text = String::from_iter((0..30_000).map(|number| format!("w{number},")));
+    redis.expect(&format!("HSET d:long x {text}; HSET d:1 t old; FT.SEARCH i w29999 NOCONTENT"), "[1, d:long]").await;
+    let large = "EVAL \"for i = 1, 9 do redis.call('set', i, string.rep('x', 1e6)) end\" 0";
+    let searches = "FT.SEARCH i @t:{old} NOCONTENT; FT.SEARCH i @t:{new} NOCONTENT";
+    redis.expect(&format!("MULTI; {large}; HSET d:1 t new; {searches}; EXEC"), "[nil, 0, [0], [1, d:1]]").await;
+    redis.expect(&format!("MULTI; {searches}; EXEC"), "[[0], [1, d:1]]").await;
+    redis.expect("HSET d:long x short; FT.SEARCH i w29999|short NOCONTENT", "[1, d:long]").await;
+    redis.expect(&format!("MULTI; {large}; DEL d:1 d:long; EXEC; DEL 1 2 3 4 5 6 7 8 9; FT.SEARCH i *"), "[0]").await;
+    until_true("no entry is left", async || bytes() == 0).await;
+}
+
+#[tokio::test]
+async fn results_and_counts_respect_permissions() {
+    let nodes = Nodes::start_single_transactional().await;
+    let redis = &mut nodes.connect(1).await;
+    create(redis, CREATE).await;
+    fill(redis, 30).await;
+    redis.expect("HSET d:2 v aaaa; HSET d:11 v baaa; FT.CREATE hidden PREFIX 1 e: SCHEMA t TAG", "OK").await;
+    let secret = nodes.cluster.cli("user add app").unwrap()["secret"].as_str().unwrap().to_owned();
+    cli(&nodes, "user grant app read,write --bucket default --prefix d:1");
+    redis.expect(&format!("AUTH app {secret}; FT._LIST"), "[i]").await;
+    redis.expect("FT.SEARCH i * LIMIT 0 0", "[11]").await;
+    redis.expect("FT.SEARCH i @t:{2} NOCONTENT", "[3, d:11, d:14, d:17]").await;
+    redis.expect("FT.SEARCH i \"*=>[KNN 1 @v $v]\" PARAMS 2 v aaaa NOCONTENT", "[1, d:11]").await;
+    redis.expect("FT.AGGREGATE i * GROUPBY 0 REDUCE COUNT 0 AS c", "[1, [c, 11]]").await;
+    assert!(redis.last_reply("FT.INFO i").await.contains("num_docs, 11"));
+    for denied in ["FT.INFO hidden", "FT.DROPINDEX i DD", "FT.ALIASADD a i", "FT.CREATE all SCHEMA t TAG"] {
+        redis.expect(denied, "-NOPERM").await;
+    }
+    redis.expect("FT.CREATE own PREFIX 1 d:1 SCHEMA t TAG; FT.SEARCH own * LIMIT 0 0", "[11]").await;
+}
+
+#[tokio::test]
+async fn backups_and_imports_carry_the_definitions() {
+    let source = Nodes::start_single_transactional().await;
+    let redis = &mut source.connect(1).await;
+    create(redis, CREATE).await;
+    fill(redis, 30).await;
+    let info = redis.last_reply("FT.ALIASADD a i; FT.INFO a").await;
+    cli(&source, "backup saved");
+    let import = format!("import redis://{}", source.address(1));
+    let restore = format!("restore {}", source.cluster.path("saved").display());
+    for command in [&import, &restore, &format!("{restore} --bucket default")] {
+        let target = Nodes::start_single_transactional().await;
+        let redis = &mut target.connect(1).await;
+        cli(&target, command);
+        until_built(&target).await;
+        redis.expect("FT.INFO a", &info).await;
+        cli(&target, &format!("{import} --verify"));
+        redis.expect("FT.DROPINDEX i", "OK").await;
+        assert_reports(&target, &format!("{import} --verify"), false, "index i differs or is missing");
+    }
+    let ordinary = Nodes::start(1).await;
+    assert_reports(&ordinary, &import, false, "an index needs a transactional bucket");
+    let file = std::fs::canonicalize("tests/redis/fixtures/stack-7.4.rdb").unwrap();
+    assert_reports(&ordinary, &format!("import {}", file.display()), true, "index docs is left out");
+}
+
+#[tokio::test]
+async fn an_index_waits_until_no_node_runs_the_previous_release() {
+    let Some(old_server) = Release::PREVIOUS.require("kv-server") else { return };
+    let mut nodes = Nodes::start_mixed(&[3], &old_server).await;
+    nodes.set_bucket("default", "transactions", "true").await;
+    let redis = &mut nodes.connect(1).await;
+    redis.expect(&format!("HSET d:1 t a; {CREATE}"), "-ERR").await;
+    cli(&nodes, "backup saved");
+    nodes.cluster.stop(3).await;
+    nodes.run_all().await;
+    create(redis, CREATE).await;
+    redis.expect("FT.SEARCH i @t:{a}", "[1, d:1, [t, a]]").await;
+}
+
+#[tokio::test]
+async fn the_langgraph_example_of_the_manual_works() {
+    let Some(libraries) = libraries() else { return };
+    let nodes = Nodes::start_single_transactional().await;
+    let (_, rest) = include_str!("../../docs/reference/search.md").split_once("```python").unwrap();
+    let (before, after) = rest.split_once("```").unwrap().0.split_once("127.0.0.1:6380/4").unwrap();
+    let mut python = command("python3", &libraries);
+    python.env("PYTHONPATH", libraries.join("langgraph")).env("LANGSMITH_TRACING", "false");
+    let output = python.args(["-c", &[before, nodes.address(1), after].concat()]).output().unwrap();
+    let expected = "{'visits': 1}\n{'visits': 2}\n{'likes': 'tea'} 1\n";
+    assert_eq!(String::from_utf8_lossy(&output.stdout), expected, "{}", String::from_utf8_lossy(&output.stderr));
+}
