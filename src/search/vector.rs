@@ -137,6 +137,13 @@ impl VectorType {
     #[cfg(target_arch = "x86_64")]
     #[target_feature(enable = "avx2")]
     fn distance_with_avx2(&self, query: &[u8], vectors: &[u8]) -> f64 {
+        use std::arch::x86_64::{_MM_HINT_T1, _mm_prefetch};
+        const CACHE_LINE_BYTES: usize = 64;
+        const PAGE_BYTES: usize = 4096;
+        // The next vectors of a block follow, and the CPU's own prefetcher stops at the end of each page.
+        for at in (0..vectors.len()).step_by(CACHE_LINE_BYTES) {
+            _mm_prefetch::<_MM_HINT_T1>(vectors.as_ptr().wrapping_add(at + PAGE_BYTES).cast());
+        }
         self.portable_distance(query, vectors)
     }
 

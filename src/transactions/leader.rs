@@ -202,6 +202,10 @@ impl Leader {
                 continue;
             }
             let input = self.input(&executor);
+            // Requests must wait once the layer is twice as full, so a build leaves that room to them.
+            if executor.has_index_tasks() && machine.fill(&machine.layers.lock()) >= 1.0 {
+                executor.pause_index_tasks(input.now_ms);
+            }
             let has_work = executor.has_work() || executor.cleanup_due_ms().is_some_and(|due| due <= input.now_ms);
             // A thread hop costs more than most batches.
             needs_thread = serves

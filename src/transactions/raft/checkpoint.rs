@@ -38,7 +38,7 @@ const PAUSE: Duration = Duration::from_millis(40);
 
 impl Machine {
     /// How full the committed layer is. A checkpoint begins at 1.
-    pub(super) fn fill(&self, layers: &Layers) -> f64 {
+    pub fn fill(&self, layers: &Layers) -> f64 {
         let host = &self.storage.host;
         let for_all = host.node().config.node.storage.records_bytes() as usize / 2;
         // The checkpoints of many shards run at once, and each copies its whole layer into one write.

@@ -332,7 +332,14 @@ impl<R: std::ops::Deref<Target: Ranges>> Area<R> {
 
 impl Checkpointed for Area<Arc<dyn Engine>> {
     fn get(&self, key: &[u8]) -> PageResult<Option<Bytes>> {
-        get_within_allowance(&*self.ranges, &self.key(key))?.map_err(page_error)
+        let key = self.key(key);
+        // A read that may wait caches its whole block, which evicts the filters and indexes of a large bucket.
+        if !allowance::is_limited()
+            && let Some(value) = self.ranges.try_get(Space::Meta, &key)
+        {
+            return Ok(value);
+        }
+        get_within_allowance(&*self.ranges, &key)?.map_err(page_error)
     }
 
     fn scan(&self, prefix: &[u8], after: &[u8], limit: usize) -> PageResult<Pairs> {

@@ -29,7 +29,7 @@ pub(super) struct Cleanup {
     pub has_failed: bool,
     /// The last index task that had its turn.
     pub index_task: Bytes,
-    /// After a failure, or while the disk is full, the index tasks pause until then.
+    /// After a failure, or while the disk is full or behind, the index tasks pause until then.
     pub index_tasks_due_ms: u64,
 }
 

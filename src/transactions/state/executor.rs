@@ -4,6 +4,7 @@
 //! majority has confirmed the leadership. The commit of a batch does both for the outcomes that were
 //! [sealed](Executor::seal) with it.
 
+mod indexing;
 mod reads;
 
 use std::collections::VecDeque;
@@ -35,7 +36,6 @@ use super::{keys, native};
 
 /// The steps of eviction in each run, besides those that make room for its requests.
 const EVICTION_STEPS: usize = 64;
-const INDEX_PAUSE_MS: u64 = 100;
 
 /// Where the outcome of a request goes.
 pub trait Requester {
@@ -205,7 +205,7 @@ impl<R: Requester> Executor<R> {
         }
         self.tracking.sweep(input.now_ms);
         self.clean_up();
-        if self.transaction.header.totals.indexes.tasks > 0 {
+        if self.has_index_tasks() {
             self.run_index_tasks();
         }
         if self.transaction.follow_clock() {
@@ -302,32 +302,6 @@ impl<R: Requester> Executor<R> {
                 Ok((positions, _)) => self.transaction.cleanup = positions,
                 Err(abort) if is_transient(&abort) => return,
                 Err(_) => self.transaction.cleanup.has_failed = true,
-            }
-        }
-    }
-
-    fn run_index_tasks(&mut self) {
-        let now_ms = self.transaction.input.now_ms;
-        let turn_end = self.transaction.turn_end().max(self.cleanup_until);
-        let due_ms = &mut self.transaction.cleanup.index_tasks_due_ms;
-        // The clock may have gone back.
-        *due_ms = (now_ms + INDEX_PAUSE_MS).min(*due_ms);
-        while self.transaction.header.totals.indexes.tasks > 0
-            && self.transaction.cleanup.index_tasks_due_ms <= now_ms
-            && self.transaction.layers.lock().open_bytes() < self.cleanup_bytes_max()
-            && !self.transaction.is_past(turn_end)
-        {
-            let after = self.transaction.cleanup.index_task.clone();
-            let must_pause = match self.transact(|transaction, _| transaction.run_index_task(&after)) {
-                Ok((next, has_effect)) => {
-                    self.transaction.cleanup.index_task = next;
-                    self.transaction.input.is_disk_full && !has_effect
-                }
-                Err(_) if is_spent() => return,
-                Err(_) => true,
-            };
-            if must_pause {
-                self.transaction.cleanup.index_tasks_due_ms = now_ms + INDEX_PAUSE_MS;
             }
         }
     }

@@ -6,6 +6,7 @@ import { bytes, count, whole } from "./format.js";
 import { toText } from "./names.js";
 
 /** @import { Cluster } from "./cluster.js" */
+/** @import { Column } from "./dom.js" */
 
 const INTERVAL_MS = 2000;
 
