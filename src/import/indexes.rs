@@ -1,7 +1,7 @@
 //! The search indexes of a source. Only their definitions are copied.
 
 use kv_client::Client;
-use kv_search::Schema;
+use kv_tooling::indexes::is_equivalent;
 use kv_tooling::{CliError, Exit, indexes};
 use kv_wire::index::{IndexChange, IndexDefinition};
 
@@ -59,9 +59,4 @@ pub async fn drop_if_exists(client: &Client, bucket: &str, name: &str) -> Result
 
 pub fn failure(name: &str, error: &CliError) -> (String, Exit) {
     (format!("skipped index {name}: {error}"), error.exit())
-}
-
-/// An application leaves out the defaults that `FT.INFO` lists.
-fn is_equivalent(one: &IndexDefinition, other: &IndexDefinition) -> bool {
-    one.name == other.name && Schema::parse(&one.arguments) == Schema::parse(&other.arguments)
 }

@@ -6,7 +6,7 @@ use std::pin::pin;
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
-use kv_core::access::Right;
+use kv_core::access::{Need, Right};
 use kv_core::compat::bucket_full;
 use kv_core::key::Key;
 use kv_core::request::{Failure, Options};
@@ -114,6 +114,7 @@ impl KeyClient {
     /// Runs `FT.SEARCH` on the index that has the key's name.
     #[boxed(?Send)]
     pub async fn search(&mut self, query: Bytes, count: usize) -> Result<Response, Failure> {
+        self.client.caller.may(Need::Listing(&self.key.bucket, b""))?;
         let mut words = vec!["ft.search".into(), self.key.name.clone(), query];
         words.extend(["DIALECT", "2", "LIMIT", "0"].map(Bytes::from));
         words.push(count.to_string().into());

@@ -13,8 +13,6 @@ pub struct Content<'a> {
     text: &'a Bytes,
     parsed: Option<Value<'a>>,
     budget: Budget,
-    /// Whether a path yields an array of all its matches, as in dialect 3.
-    has_arrays: bool,
     bytes_max: usize,
 }
 
@@ -23,13 +21,13 @@ pub fn json_text(collection: &Collection) -> Result<Bytes> {
 }
 
 impl<'a> Content<'a> {
-    pub fn new(collection: &'a Collection, text: &'a Bytes, has_arrays: bool, bytes_max: usize) -> Content<'a> {
-        Content { collection, text, parsed: None, budget: Budget::default(), has_arrays, bytes_max }
+    pub fn new(collection: &'a Collection, text: &'a Bytes, bytes_max: usize) -> Content<'a> {
+        Content { collection, text, parsed: None, budget: Budget::default(), bytes_max }
     }
 
-    pub fn all(&mut self) -> Result<Fields> {
+    pub fn all(&mut self, has_arrays: bool) -> Result<Fields> {
         if self.collection.kind() == Kind::Json {
-            return Ok(vec![("$".into(), self.get(b"$")?)]);
+            return Ok(vec![("$".into(), self.get(b"$", has_arrays)?)]);
         }
         if self.collection.bytes() > self.bytes_max {
             return Err(Error::TooLarge(self.bytes_max));
@@ -38,11 +36,12 @@ impl<'a> Content<'a> {
         Ok(members.iter().map(|field| (Bytes::copy_from_slice(field.name()), Cell::text(field.value()))).collect())
     }
 
-    pub fn get(&mut self, identifier: &[u8]) -> Result<Cell> {
+    /// With `has_arrays`, a path yields all its matches instead of the first.
+    pub fn get(&mut self, identifier: &[u8], has_arrays: bool) -> Result<Cell> {
         if self.collection.kind() == Kind::Hash {
             return Ok(self.collection.field(identifier)?.map_or(Cell::Null, Cell::text));
         }
-        if identifier == b"$" && !self.has_arrays {
+        if identifier == b"$" && !has_arrays {
             return Ok(Cell::Text(self.text.clone()));
         }
         let root = match &mut self.parsed {
@@ -51,7 +50,7 @@ impl<'a> Content<'a> {
         };
         let found = Path::parse(identifier, &mut self.budget)?.select(root, &mut self.budget)?;
         Ok(match found.first() {
-            Some(_) if self.has_arrays => {
+            Some(_) if has_arrays => {
                 let mut writer = Writer::new(Style::default(), self.bytes_max);
                 writer.list(b"[]", found, Writer::value)?;
                 Cell::Text(writer.finish().into())

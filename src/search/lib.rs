@@ -47,7 +47,7 @@ const QUOTED_BYTES_MAX: usize = 64;
 pub enum Error {
     #[error("{0}")]
     Invalid(String),
-    #[error("the query needs more than {0} bytes for its results; narrow it, or request fewer rows or fields")]
+    #[error("the query needs more than {0} bytes of memory; narrow it, or request fewer rows or fields")]
     TooLarge(usize),
     #[error("Timeout limit was reached after {0} ms; narrow the query")]
     TimedOut(u64),

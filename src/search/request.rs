@@ -1,6 +1,7 @@
 //! The options of `FT.SEARCH` and `FT.AGGREGATE`. Reading them needs no schema.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use bytes::Bytes;
 
@@ -40,7 +41,7 @@ pub struct CursorOptions {
 pub struct Request {
     pub has_scores: bool,
     /// Zero for the default.
-    pub timeout_ms: usize,
+    pub(crate) timeout_ms: usize,
     pub cursor: Option<CursorOptions>,
     pub(crate) query: Bytes,
     pub(crate) parameters: BTreeMap<Bytes, Bytes>,
@@ -169,6 +170,15 @@ impl Request {
 
     pub fn is_aggregation(&self) -> bool {
         self.pipeline.is_some()
+    }
+
+    /// Whether a column has all matches of its JSON path. The steps of an aggregation compute on the first.
+    pub(crate) fn has_arrays(&self, name: &[u8]) -> bool {
+        self.dialect >= 3 && self.pipeline.iter().flat_map(|pipeline| &pipeline.inputs).all(|input| input != name)
+    }
+
+    pub fn time_max(&self, default: Duration) -> Duration {
+        if self.timeout_ms == 0 { default } else { default.min(Duration::from_millis(self.timeout_ms as u64)) }
     }
 
     pub fn has_content(&self) -> bool {

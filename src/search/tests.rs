@@ -41,6 +41,8 @@ const QUERIES: &str = r#"
     dogs=>{$weight:0.01} | éclair # # 40
     @x:"" # # 3
     the # #
+    (@x:'foxes *uns') # # 0
+    @x:'fox quick' # DIALECT 2 # 2
     @y:dogs fox # #
     @y:dogs fox # DIALECT 2 # 0
     @t:{red} @n:[1] | @n:[1000] # # 0
@@ -128,7 +130,7 @@ fn a_query_beyond_a_limit_is_an_error() {
         ("-".repeat(10_000), "levels of nesting"),
         ("b|".repeat(40_000), "conditions"),
         ("w* ".repeat(60), "expands to over"),
-        ("w1".into(), "bytes for its results"),
+        ("w1".into(), "bytes of memory"),
     ] {
         assert!(names(search(&mut sample, &query, "")).contains(error), "{error}");
     }

@@ -2,6 +2,7 @@
 
 use kv_client::{Client, ClientError};
 use kv_core::request::Failure;
+use kv_search::Schema;
 use kv_wire::client::{ClientRequest, ClientResponse};
 use kv_wire::index::{IndexChange, IndexDefinition};
 
@@ -21,7 +22,7 @@ pub async fn read(client: &Client, bucket: &str) -> Result<Vec<IndexDefinition>,
     }
 }
 
-pub async fn is_supported(client: &Client) -> Result<bool, CliError> {
+async fn is_supported(client: &Client) -> Result<bool, CliError> {
     Ok(client.capabilities().await?.is_some_and(|node| node.commands.iter().any(|name| name == "ft.create")))
 }
 
@@ -45,4 +46,9 @@ pub async fn store(
         change(client, bucket, IndexChange::AddAlias { alias, index: new.name.clone(), may_exist: true }).await?;
     }
     Ok(is_free(&new.name))
+}
+
+/// An application leaves out the defaults that `FT.INFO` lists.
+pub fn is_equivalent(one: &IndexDefinition, other: &IndexDefinition) -> bool {
+    one.name == other.name && Schema::parse(&one.arguments) == Schema::parse(&other.arguments)
 }

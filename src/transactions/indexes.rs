@@ -14,7 +14,7 @@ use kv_node::runtime::env::now;
 use kv_wire::index::{IndexChange, IndexReport, IndexUsage};
 
 use crate::group::Group;
-use crate::state::indexes::Definitions;
+use crate::state::indexes::{Definitions, NEEDS_UPGRADE};
 use crate::state::native::Step;
 
 /// Monitoring must also work while the cluster is impaired.
@@ -39,12 +39,19 @@ pub async fn change(
     grants: Option<Grants>,
 ) -> Result<Result<(), String>, Failure> {
     let step = Step::ChangeIndex(change.into(), grants);
-    let (result, _): (Result<(), String>, _) =
-        shards[0].run_with(&step, Kind::Write, &Options::default(), None).await?;
+    let (result, _): (Result<(), String>, _) = match shards[0]
+        .run_with(&step, Kind::Write, &Options::default(), None)
+        .await
+    {
+        Err(failure) if is_from_older_leader(&shards[0], &failure) => return Ok(Err(format!("ERR {NEEDS_UPGRADE}"))),
+        answer => answer?,
+    };
     match synchronize(shards).await {
-        Err(failure) if result.is_ok() => Err(Failure::OutcomeUnknown(format!(
-            "the change has not reached every shard; the next change or search completes it: {failure}"
-        ))),
+        Err(_) if result.is_ok() => Err(Failure::OutcomeUnknown(
+            "the change is made, but a shard has not confirmed it; the next search or change completes it once every \
+             shard has a leader"
+                .into(),
+        )),
         _ => Ok(result),
     }
 }

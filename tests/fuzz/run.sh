@@ -5,7 +5,7 @@
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 minutes=$1 folder=$2
-targets=(frames resp headers contexts rdb)
+targets=(frames resp headers contexts json_path search rdb)
 
 crate=$folder/crate
 mkdir -p "$crate"

@@ -104,6 +104,12 @@ async fn definitions_aliases_and_cursors_work_with_and_without_shards() {
         let cursor = first.strip_prefix("[[3, [t, 0, m, 999], [t, 1, m, 997]], ").expect(&first).trim_end_matches(']');
         redis.expect(&format!("FT.CURSOR READ i {cursor}"), "[[3, [t, 2, m, 998]], 0]").await;
         redis.expect(&format!("FT.CURSOR READ i {cursor}"), "-Cursor not found").await;
+        // node-redis 4 reads this reply by position.
+        let Reply::Array(info) = redis.pipeline(&["FT.INFO i"]).await.remove(0) else { panic!("it is no array") };
+        assert_eq!(format!("{} {}", info[40], info[48]), r#""indexing" "stopwords_list""#);
+        redis.expect("FT.CREATE j ON JSON SCHEMA $[*] AS n NUMERIC; JSON.SET doc $ [9,1]", "OK").await;
+        redis.expect("FT.AGGREGATE j * LOAD 3 n AS all FILTER @n>5 DIALECT 3", "[1, [all, [9,1], n, 9]]").await;
+        redis.expect("FT.DROPINDEX j DD", "OK").await;
         redis.expect("HSET d:invalid n x; SET d:string 1; HSET other t 1; FT.DROPINDEX i DD; DBSIZE", "3").await;
         redis.expect("FT.INFO i", "-Unknown index name").await;
         redis.expect(&format!("FLUSHDB; {CREATE}"), "OK").await;
@@ -201,4 +207,20 @@ async fn the_langgraph_example_of_the_manual_works() {
     let output = python.args(["-c", &[before, nodes.address(1), after].concat()]).output().unwrap();
     let expected = "{'visits': 1}\n{'visits': 2}\n{'likes': 'tea'} 1\n";
     assert_eq!(String::from_utf8_lossy(&output.stdout), expected, "{}", String::from_utf8_lossy(&output.stderr));
+}
+
+#[tokio::test]
+async fn a_range_passes_the_entries_of_earlier_values_once() {
+    let nodes = Nodes::start_single_transactional().await;
+    let redis = &mut nodes.connect(1).await;
+    create(redis, "FT.CREATE i ON JSON SCHEMA $[*] AS n NUMERIC").await;
+    let script = "local all = {} for i = 1, 5000 do all[i] = ARGV[1] * 5000 + i end \
+                  return redis.call('json.set', 'doc', '$', cjson.encode(all))";
+    let before = nodes.cpu_ticks(1);
+    for round in (0..16).chain(0..17) {
+        redis.expect(&format!("EVAL \"{script}\" 0 {round}"), "OK").await;
+    }
+    let written = nodes.cpu_ticks(1);
+    redis.expect("FT.SEARCH i @n>0 NOCONTENT", "[1, doc]").await;
+    assert!(nodes.cpu_ticks(1) - written < written - before);
 }

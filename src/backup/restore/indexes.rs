@@ -13,11 +13,11 @@ pub async fn restore(
 ) -> Result<Vec<String>, CliError> {
     let kept = if overwrites { vec![] } else { indexes::read(client, bucket).await? };
     let mut restored = vec![];
-    for definition @ IndexDefinition { name, arguments, .. } in definitions {
+    for definition @ IndexDefinition { name, .. } in definitions {
         let stored = indexes::store(client, bucket, definition, &kept).await;
         if stored.inspect_err(|_| note(format_args!("note: the keys were restored, but not the index {name}")))? {
             restored.push(name.clone());
-        } else if !kept.iter().any(|own| own.name == *name && own.arguments == *arguments) {
+        } else if !kept.iter().any(|own| indexes::is_equivalent(own, definition)) {
             note(format_args!("note: index {name} differs from the backup, and was kept; see --overwrite-metadata"));
         }
     }

@@ -37,6 +37,7 @@ use super::writes::RecentWrites;
 
 /// Enough to fill the replication batches, and few enough for a slow node to finish well within the request timeout.
 const WINDOW_SLOTS_MAX: u32 = 2048;
+const AGGREGATIONS_MAX: usize = 3;
 /// A request takes one slot, and another for each such amount of data. A full window thus fits a peer link's queue.
 const SLOT_BYTES: u64 = 16 << 10;
 
@@ -48,6 +49,8 @@ const BACKOFF_TOTAL_MAX: Duration = Duration::from_secs(30);
 pub struct Shared {
     pub cursors: CursorCache,
     pub results: Results,
+    /// Each holds its rows in memory, and takes a worker thread.
+    pub aggregations: Semaphore,
     pub connections: Connections,
     pub functions: Arc<FunctionCache>,
     pub monitors: Monitors,
@@ -68,6 +71,7 @@ impl Shared {
         Shared {
             cursors: CursorCache::default(),
             results: Results::default(),
+            aggregations: Semaphore::new(AGGREGATIONS_MAX),
             connections: Connections::default(),
             functions: Arc::default(),
             monitors: Monitors::default(),

@@ -62,15 +62,16 @@ impl Search<'_> {
         let needs_key = request.loads_all || request.columns.iter().any(|column| !self.is_computed(&column.source));
         let stored = if needs_key { Some(self.reader.content(&row.name)?.ok_or(PageError::Missing)?) } else { None };
         let text = stored.as_ref().map(json_text).transpose()?.unwrap_or_default();
-        let mut content =
-            stored.as_ref().map(|stored| Content::new(stored, &text, request.dialect >= 3, self.scope.bytes_max));
+        let mut content = stored.as_ref().map(|stored| Content::new(stored, &text, self.scope.bytes_max));
         if let Some(content) = content.as_mut().filter(|_| request.loads_all) {
-            row.fields.extend(content.all()?.into_iter().filter(|(name, _)| distances.get(name).is_null()));
+            row.fields.extend(
+                content.all(request.has_arrays(b"$"))?.into_iter().filter(|(name, _)| distances.get(name).is_null()),
+            );
         }
         let mut bytes = self.bytes;
         for Column { source, name, .. } in &request.columns {
             let cell = match &mut content {
-                Some(content) if !self.is_computed(source) => self.read(content, source)?,
+                Some(content) if !self.is_computed(source) => self.read(content, source, name)?,
                 _ if self.is_distance(source) => distances.get(source).clone(),
                 _ if source == KEY => Cell::Text(row.name.clone()),
                 _ => Cell::Number(row.score),
@@ -85,13 +86,13 @@ impl Search<'_> {
         Ok(())
     }
 
-    fn read(&self, content: &mut Content, source: &[u8]) -> Result<Cell> {
+    fn read(&self, content: &mut Content, source: &[u8], name: &[u8]) -> Result<Cell> {
         let schema = self.scope.schema;
         let field = schema.position(source).map(|position| &schema.fields[position]);
         if field.is_none() && schema.kind == Kind::Json && !source.starts_with(b"$") {
             return Ok(Cell::Null);
         }
-        let cell = content.get(field.map_or(source, |field| &field.identifier))?;
+        let cell = content.get(field.map_or(source, |field| &field.identifier), self.request.has_arrays(name))?;
         let is_number =
             self.request.is_aggregation() && field.is_some_and(|field| matches!(field.kind, FieldType::Numeric));
         Ok(is_number.then(|| cell.to_number()).flatten().map_or(cell, Cell::Number))

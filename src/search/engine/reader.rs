@@ -48,14 +48,16 @@ impl<'a> Reader<'a> {
 
     pub fn names(&mut self, next: fn(&mut dyn Source) -> PageResult<Option<Vec<Bytes>>>) -> Result<Option<Vec<Bytes>>> {
         let names = next(self.source)?;
-        self.source.spend(if names.is_some() { 8 * LOOKUP_COST } else { 0 })?;
+        self.source.spend(if names.is_some() { PAGE_ENTRIES_MAX * ENTRY_COST / 4 } else { 0 })?;
         Ok(names)
     }
 
     fn page(&mut self, prefix: &[u8], after: &[u8], limit: usize) -> Result<Page> {
         let page = self.source.scan(prefix, after, limit)?;
         let cost = page.0.iter().map(|(_, value)| ENTRY_COST + value.len() / BYTES_PER_WORK_UNIT);
-        self.source.spend(2 * LOOKUP_COST + cost.sum::<usize>())?;
+        let has_passed_deleted = page.1.is_some() && page.0.len() < limit / 2;
+        let deleted_cost = if has_passed_deleted { PAGE_ENTRIES_MAX * ENTRY_COST } else { 0 };
+        self.source.spend(2 * LOOKUP_COST + deleted_cost + cost.sum::<usize>())?;
         Ok(page)
     }
 

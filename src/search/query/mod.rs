@@ -20,8 +20,6 @@ pub struct Query<'a> {
     pub vectors: Vec<VectorClause<'a>>,
     /// The count of a `KNN` clause, which is the last of `vectors`.
     pub nearest: Option<usize>,
-    /// The number of conditions.
-    pub size: usize,
 }
 
 pub enum Node {

@@ -1,6 +1,6 @@
 //! Parses the operators and the words of a query. A part that has only stop words yields `None`, and is left out.
 //!
-//! In dialect 1, adjacent words form one operand, and `|` binds more tightly than a space.
+//! In dialect 1, adjacent words form one operand, `|` binds more tightly than a space, and `'` is no quote.
 
 use std::borrow::Cow;
 use std::rc::Rc;
@@ -28,6 +28,7 @@ pub(super) struct Parser<'a> {
     /// The text fields that a word is looked for in.
     scope: Rc<[usize]>,
     parameter_bytes: usize,
+    conditions: usize,
 }
 
 pub fn parse<'a>(request: &'a Request, schema: &'a Schema) -> Result<Query<'a>> {
@@ -40,8 +41,16 @@ pub fn parse<'a>(request: &'a Request, schema: &'a Schema) -> Result<Query<'a>> 
         [] => (0..schema.fields.len()).filter(|at| matches!(schema.fields[*at].kind, FieldType::Text { .. })).collect(),
         names => names.iter().map(|name| schema.find(name)).collect::<Result<_>>()?,
     };
-    let query = Query { root: Node::NOTHING, terms: vec![], vectors: vec![], nearest: None, size: 1 };
-    let mut parser = Parser { input: Scanner::new(&request.query), schema, query, request, scope, parameter_bytes: 0 };
+    let query = Query { root: Node::NOTHING, terms: vec![], vectors: vec![], nearest: None };
+    let mut parser = Parser {
+        input: Scanner::new(&request.query),
+        schema,
+        query,
+        request,
+        scope,
+        parameter_bytes: 0,
+        conditions: 0,
+    };
     let root = if parser.peek().is_some() { parser.expression()? } else { None };
     if parser.input.eat_pair("=>", "[") {
         parser.nearest()?;
@@ -66,13 +75,14 @@ type Operand<'a> = fn(&mut Parser<'a>) -> Result<Option<Node>>;
 impl<'a> Parser<'a> {
     /// Skips the punctuation that only separates words.
     fn peek(&mut self) -> Option<u8> {
-        self.input.take_while(|byte| byte.is_ascii_control() || b" ,.!?/&#^+`".contains(&byte));
+        let is_apostrophe = |byte| byte == b'\'' && self.request.dialect == 1;
+        self.input.take_while(|byte| byte.is_ascii_control() || b" ,.!?/&#^+`".contains(&byte) || is_apostrophe(byte));
         self.input.peek()
     }
 
     pub fn count_condition(&mut self) -> Result<()> {
-        self.query.size += 1;
-        if self.query.size > CONDITIONS_MAX {
+        self.conditions += 1;
+        if self.conditions > CONDITIONS_MAX {
             return invalid(format!("a query is limited to {CONDITIONS_MAX} conditions"));
         }
         Ok(())
@@ -135,7 +145,6 @@ impl<'a> Parser<'a> {
 
     fn unary(&mut self) -> Result<Option<Node>> {
         self.input.descend()?;
-        self.count_condition()?;
         self.peek();
         let mut node = if self.input.eat("-") {
             self.unary()?.map(|node| Node::Not(node.into()))
@@ -187,7 +196,7 @@ impl<'a> Parser<'a> {
         if let [field] = fields[..]
             && let Some(node) = self.structured_condition(field)?
         {
-            return Ok(Some(node));
+            return self.count_condition().map(|()| Some(node));
         }
         self.input.require(":")?;
         fields.iter().try_for_each(|field| self.require_type(*field, "TEXT"))?;
@@ -207,7 +216,7 @@ impl<'a> Parser<'a> {
         if self.input.eat_pair("ismissing", "(") {
             return self.missing().map(Some);
         }
-        if self.input.rest.starts_with(b"w'") {
+        if self.request.dialect > 1 && self.input.rest.starts_with(b"w'") {
             return unsupported("the wildcard syntax", b"w'...'");
         }
         if let Some(text) = self.input.quoted() {
@@ -217,8 +226,7 @@ impl<'a> Parser<'a> {
         // Punctuation within a word separates it as it does in a document.
         while matches!(self.input.rest, [b'\'' | b'.', rest @ ..] if starts_with_word(rest))
             || self.request.dialect == 1
-                && self.peek().is_some()
-                && starts_with_word(self.input.rest)
+                && (matches!(self.peek(), Some(b'*' | b'%' | b'$')) || starts_with_word(self.input.rest))
                 && !self.input.rest.starts_with(b"ismissing(")
         {
             self.input.take_while(|byte| matches!(byte, b'\'' | b'.'));

@@ -20,7 +20,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use crate::host::Host;
 use crate::message::decode;
-use crate::state::{Checkpointed, Pairs, SCAN_BYTES_MAX, describe_damage};
+use crate::state::{Checkpointed, Page, Pairs, SCAN_BYTES_MAX, describe_damage};
 
 const PREFIX: &[u8] = b"groups/";
 /// Followed by a group's ID. It is apart from the rest, so that the groups on a disk can be listed.
@@ -53,6 +53,8 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(5);
 const READ_ERROR_TIME: Duration = Duration::from_secs(5);
 /// Entries per scan. Each may be large.
 pub const SCAN_STEP: usize = 16;
+/// The work units of a scan that has passed as many deleted entries as the engine allows.
+const SHORT_PAGE_COST: usize = 16 << 10;
 const REMOVALS_MAX: usize = 1024;
 const READ_RETRY_DELAY: Duration = Duration::from_secs(1);
 
@@ -304,6 +306,20 @@ impl<R: std::ops::Deref<Target: Ranges>> Area<R> {
     }
 
     /// See [`Checkpointed::scan`].
+    fn page(&self, prefix: &[u8], after: &[u8], limit: usize) -> PageResult<Page> {
+        let page =
+            self.ranges.scan_bytes(Space::Meta, &self.key(prefix), Some(&self.key(after)), (limit, SCAN_BYTES_MAX));
+        let mut page = page.map_err(page_error)?;
+        for key in page.entries.iter_mut().map(|(key, _)| key).chain(&mut page.next) {
+            key.advance(self.prefix.len());
+        }
+        if page.next.is_some() && page.entries.len() < limit {
+            allowance::spend(SHORT_PAGE_COST)?;
+        }
+        Ok((page.entries, page.next))
+    }
+
+    /// There are fewer than `limit` only at the end of the range, or if they reach [`SCAN_BYTES_MAX`].
     pub fn pairs(&self, prefix: &[u8], after: &[u8], limit: usize) -> PageResult<Pairs> {
         self.read(prefix, after, limit, SCAN_BYTES_MAX)
     }
@@ -316,10 +332,6 @@ impl<R: std::ops::Deref<Target: Ranges>> Area<R> {
             let page = self.ranges.scan_bytes(Space::Meta, &prefix, next.as_deref(), (limit - pairs.len(), bytes_max));
             let page = page.map_err(page_error)?;
             next = page.next;
-            // An event loop must not pass a long run of deleted entries.
-            if next.is_some() && page.entries.is_empty() {
-                allowance::spend(usize::MAX)?;
-            }
             pairs.extend(page.entries.into_iter().map(|(mut key, value)| {
                 key.advance(self.prefix.len());
                 bytes_max = bytes_max.saturating_sub(key.len() + value.len());
@@ -342,8 +354,8 @@ impl Checkpointed for Area<Arc<dyn Engine>> {
         get_within_allowance(&*self.ranges, &key)?.map_err(page_error)
     }
 
-    fn scan(&self, prefix: &[u8], after: &[u8], limit: usize) -> PageResult<Pairs> {
-        self.pairs(prefix, after, limit)
+    fn scan(&self, prefix: &[u8], after: &[u8], limit: usize) -> PageResult<Page> {
+        self.page(prefix, after, limit)
     }
 
     fn is_slow(&self) -> bool {
@@ -360,7 +372,7 @@ impl Checkpointed for Area<Box<dyn Ranges>> {
         self.ranges.lookup(Space::Meta, &self.key(key)).map_err(page_error)
     }
 
-    fn scan(&self, prefix: &[u8], after: &[u8], limit: usize) -> PageResult<Pairs> {
-        self.pairs(prefix, after, limit)
+    fn scan(&self, prefix: &[u8], after: &[u8], limit: usize) -> PageResult<Page> {
+        self.page(prefix, after, limit)
     }
 }

@@ -45,15 +45,17 @@ const CREATED_MAX: usize = 1 << 18;
 const RESIDENT_BYTES_MAX: usize = 1 << 30;
 
 pub type Pairs = Vec<(Bytes, Bytes)>;
+/// With the key to continue after, if any.
+pub type Page = (Pairs, Option<Bytes>);
 
 /// The part of the map that checkpoints have written.
 pub trait Checkpointed: Send + Sync {
     /// A wait for the disk exceeds any [`allowance`].
     fn get(&self, key: &[u8]) -> PageResult<Option<Bytes>>;
 
-    /// Up to `limit` entries whose keys start with `prefix` and are greater than `after`, in order. There are fewer
-    /// only at the end of the range, or if they reach [`SCAN_BYTES_MAX`].
-    fn scan(&self, prefix: &[u8], after: &[u8], limit: usize) -> PageResult<Pairs>;
+    /// About `limit` entries whose keys start with `prefix` and are greater than `after`, in order. The work is
+    /// bounded, so large or deleted entries can make a page short or empty before the end of the range.
+    fn scan(&self, prefix: &[u8], after: &[u8], limit: usize) -> PageResult<Page>;
 
     /// Whether scans may wait for the disk, and so must not run on an event loop.
     fn is_slow(&self) -> bool {
@@ -78,28 +80,30 @@ fn detached(bytes: &[u8]) -> Bytes {
     }
 }
 
-/// The key at which a scan has reached one of its limits. `None` if it has reached the end of its range instead.
-fn end_of(page: &Pairs, limit: usize) -> Option<&Bytes> {
+/// For a scan that has found `limit` entries, or all that are left.
+pub fn page_of(pairs: Pairs, limit: usize) -> Page {
     let mut bytes = 0;
-    let full = page.iter().find(|(key, value)| {
+    let full = pairs.iter().find(|(key, value)| {
         bytes += key.len() + value.len();
         bytes >= SCAN_BYTES_MAX
     });
-    full.or(page.get(limit - 1)).map(|(key, _)| key)
+    let end = full.or(pairs.get(limit - 1)).map(|(key, _)| key.clone());
+    (pairs, end)
 }
 
-/// Merges the pages of some layers, from the lowest to the highest, up to `end`.
-fn merge(mut pages: Vec<Pairs>, end: Option<&Bytes>) -> Pairs {
-    pages.retain(|page| !page.is_empty());
-    let mut merged = pages.pop().unwrap_or_default();
+/// Merges the pages of some layers, from the lowest to the highest, up to where all are complete.
+fn merge(mut pages: Vec<Page>) -> Page {
+    let end = pages.iter_mut().filter_map(|(_, end)| end.take()).min();
+    pages.retain(|(pairs, _)| !pairs.is_empty());
+    let (mut merged, _) = pages.pop().unwrap_or_default();
     if !pages.is_empty() {
-        merged.extend(pages.into_iter().rev().flatten());
+        merged.extend(pages.into_iter().rev().flat_map(|(pairs, _)| pairs));
         merged.sort_by(|(one, _), (other, _)| one.cmp(other));
         merged.dedup_by(|(lower, _), (higher, _)| lower == higher);
     }
-    merged.truncate(merged.partition_point(|(key, _)| end.is_none_or(|end| key <= end)));
+    merged.truncate(merged.partition_point(|(key, _)| end.as_ref().is_none_or(|end| key <= end)));
     merged.retain(|(_, value)| !value.is_empty());
-    merged
+    (merged, end)
 }
 
 /// What only the leader has.
@@ -336,18 +340,13 @@ impl Layers {
     }
 
     /// Some entries whose keys start with `prefix` and follow `after`, and the key to continue after, if any.
-    pub(super) fn scan(&mut self, prefix: &[u8], after: &[u8]) -> PageResult<(Pairs, Option<Bytes>)> {
+    pub(super) fn scan(&mut self, prefix: &[u8], after: &[u8]) -> PageResult<Page> {
         self.speculation.dependency = Dependency::Open;
         self.scan_range(prefix, after, SCAN_STEP)
     }
 
     /// Like [`Layers::scan`], but depends only on the layers that have entries in the range.
-    pub(super) fn scan_range(
-        &mut self,
-        prefix: &[u8],
-        after: &[u8],
-        limit: usize,
-    ) -> PageResult<(Pairs, Option<Bytes>)> {
+    pub(super) fn scan_range(&mut self, prefix: &[u8], after: &[u8], limit: usize) -> PageResult<Page> {
         allowance::spend(if self.is_slow() { usize::MAX } else { ENGINE_COST + limit * INDEX_COST })?;
         let mut pages = vec![self.checkpointed.scan(prefix, after, limit)?];
         for (layer, dependency) in [
@@ -356,13 +355,14 @@ impl Layers {
             (&mut self.speculation.proposed, Dependency::Proposed),
             (&mut self.speculation.open, Dependency::Open),
         ] {
-            if !pages.push_mut(layer.scan(prefix, after, limit)?).is_empty() {
+            if !pages.push_mut(page_of(layer.scan(prefix, after, limit)?, limit)).0.is_empty() {
                 self.speculation.dependency = self.speculation.dependency.max(dependency);
             }
         }
-        allowance::spend(pages.iter().flatten().map(|(_, value)| value.len() / BYTES_PER_WORK_UNIT).sum())?;
-        let end = pages.iter().filter_map(|page| end_of(page, limit)).min().cloned();
-        Ok((merge(pages, end.as_ref()), end))
+        allowance::spend(
+            pages.iter().flat_map(|(pairs, _)| pairs).map(|(_, value)| value.len() / BYTES_PER_WORK_UNIT).sum(),
+        )?;
+        Ok(merge(pages))
     }
 
     pub(super) fn is_slow(&self) -> bool {

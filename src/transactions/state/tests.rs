@@ -29,11 +29,18 @@ impl Checkpointed for Disk {
         Ok(self.0.lock().unwrap().get(key).cloned())
     }
 
-    fn scan(&self, prefix: &[u8], after: &[u8], limit: usize) -> PageResult<Pairs> {
+    fn scan(&self, prefix: &[u8], after: &[u8], limit: usize) -> PageResult<Page> {
         let map = self.0.lock().unwrap();
         let found =
             map.range(Bytes::copy_from_slice(prefix.max(after))..).take_while(|(key, _)| key.starts_with(prefix));
-        Ok(found.filter(|(key, _)| *key > after).take(limit).map(|(key, value)| (key.clone(), value.clone())).collect())
+        Ok(page_of(
+            found
+                .filter(|(key, _)| *key > after)
+                .take(limit)
+                .map(|(key, value)| (key.clone(), value.clone()))
+                .collect(),
+            limit,
+        ))
     }
 
     fn snapshot(&self) -> PageResult<Box<dyn Checkpointed>> {
@@ -251,8 +258,8 @@ impl Checkpointed for SlowDisk {
         allowance::spend(usize::MAX).map(|()| Some("stored".into()))
     }
 
-    fn scan(&self, _: &[u8], _: &[u8], _: usize) -> PageResult<Pairs> {
-        Ok(vec![])
+    fn scan(&self, _: &[u8], _: &[u8], _: usize) -> PageResult<Page> {
+        Ok((vec![], None))
     }
 
     fn is_slow(&self) -> bool {

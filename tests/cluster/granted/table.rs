@@ -21,6 +21,7 @@ use kv::wire::report::{BackupRequest, Inspect};
 use kv::wire::tree::TreeRequest;
 use kv_test_support::resp::Reply;
 use kv_wire::client::{BackupCommand, ClientRequest};
+use kv_wire::index::IndexChange;
 use kv_wire::restore::RestorePage;
 use serde::de::DeserializeOwned;
 
@@ -55,7 +56,7 @@ impl Takes {
 }
 
 /// `SHA` stands for the digest of `return 1`, which is loaded first.
-const RESP: [(Takes, &str); 24] = [
+const RESP: [(Takes, &str); 26] = [
     (
         LOGIN,
         r#"SCRIPT LOAD "return 1"; SCRIPT EXISTS SHA; EVAL "return 1" 0; PING; ECHO a; HELLO; ACL WHOAMI; SELECT 0; CLIENT ID; COMMAND COUNT;
@@ -123,7 +124,10 @@ const RESP: [(Takes, &str); 24] = [
     (BOTH, "FCALL f 1 k"),
     (READ, "JSON.MGET j k $; JSON.DEBUG MEMORY j; CLUSTERSCAN 0; CLUSTER SLOT-STATS SLOTSRANGE 0 0"),
     (BOTH, "JSON.MSET j $ 1 k $ 1; MSETEX 2 k 1 l 1; SET k 1 IFDNE x"),
-    (LOGIN, "FUNCTION DUMP; MODULE LIST"),
+    // A change also needs permissions on the prefixes of its index, which `redis/search.rs` tests.
+    (READ, "FT.CREATE i SCHEMA t TAG; FT.DROPINDEX i; FT.ALIASADD a i; FT.ALIASUPDATE a i; FT.ALIASDEL a"),
+    (READ, "FT.SEARCH i *; FT.AGGREGATE i *; FT.INFO i"),
+    (LOGIN, "FUNCTION DUMP; MODULE LIST; FT._LIST; FT.CURSOR READ i 1"),
     (ADMIN, "FUNCTION RESTORE x; SCRIPT SHOW SHA; COMMANDLOG RESET SLOW"),
     (WATCH, "MONITOR"),
     (Takes::Nothing, "AUTH a b; RESET; QUIT"),
@@ -157,6 +161,7 @@ const HTTP: [(Takes, &str); 9] = [
         GET /buckets/{bucket}/keys?keys=true; GET /buckets/{bucket}/keys?keys=stream; GET /riak/{bucket}?keys=true;
         GET /buckets?buckets=true; GET /riak?buckets=stream;
         GET /buckets/{bucket}/datatypes/{key}; GET /buckets/{bucket}/counters/{key};
+        GET /ui/api/search?bucket=b&index=i&query=*;
         GET /ui/api/buckets; GET /ui/api/keys?bucket=b; GET /ui/api/key?bucket=b&key=k;
         GET /ui/api/download?bucket=b&key=k; GET /ui/api/locate?bucket=b&key=k; GET /ui/api/elements?bucket=b&key=k",
     ),
@@ -176,7 +181,7 @@ const HTTP: [(Takes, &str); 9] = [
     (
         WATCH,
         "GET /stats; GET /metrics; GET /ui/api/nodes; GET /ui/api/history; GET /ui/api/zones; GET /ui/api/workload;
-        GET /ui/api/keyspace",
+        GET /ui/api/keyspace; GET /ui/api/indexes",
     ),
     (PROGRESS, "GET /ui/api/cluster"),
     (ADMIN, "PUT /buckets/{bucket}/props; DELETE /buckets/{bucket}/props; PUT /riak/{bucket}; PUT /types/{type}/props"),
@@ -250,7 +255,7 @@ fn native() -> Vec<(Takes, ToNode)> {
     ]
 }
 
-fn extensions() -> [(Takes, ClientRequest); 13] {
+fn extensions() -> [(Takes, ClientRequest); 16] {
     [
         (LOGIN, ClientRequest::Capabilities),
         (LOGIN, ClientRequest::Impaired),
@@ -262,6 +267,9 @@ fn extensions() -> [(Takes, ClientRequest); 13] {
         (WATCH, ClientRequest::BrokenLinks),
         (PROGRESS, ClientRequest::Losses),
         (ADMIN, ClientRequest::AcceptLoss(Default::default())),
+        (WATCH, ClientRequest::IndexReports),
+        (PROGRESS, ClientRequest::Indexes("b".into())),
+        (ADMIN, ClientRequest::ChangeIndex("b".into(), IndexChange::Drop("i".into()).into())),
         (WATCH, ClientRequest::Workload),
         (ADMIN, ClientRequest::Backup(BackupCommand::Roots { snapshot: 0 })),
         (ADMIN, ClientRequest::Restore(RestorePage { held_ms: None, objects: vec![] })),

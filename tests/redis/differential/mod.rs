@@ -50,8 +50,8 @@ async fn every_command_is_generated_or_exempt() {
     let reply = nodes.connect(1).await.ask_all(&["COMMAND LIST"]).await.unwrap().remove(0);
     let Reply::Array(names) = reply else { panic!("{reply}") };
     let mut served = BTreeSet::from_iter(names.iter().map(|name| name.to_string().trim_matches('"').to_uppercase()));
-    // No packaged server has the modules, so `modules.rs` tests their commands.
-    served.retain(|name| !name.contains('|') && !name.starts_with("JSON.") && !name.starts_with("BF."));
+    // No packaged server has the modules, so `modules.rs` and `search.rs` test their commands.
+    served.retain(|name| !name.contains('|') && !["JSON.", "BF.", "FT."].iter().any(|module| name.starts_with(module)));
     served.insert("UNKNOWN".into());
     let newer = [newer::REDIS_THEMES, newer::VALKEY_THEMES].concat().into_iter().flatten();
     let defined = themed_commands().chain(grammar::COMMANDS).chain(newer.flat_map(|family| family.commands));

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
+use kv_core::access::Need;
 use kv_core::request::Kind;
 use kv_node::runtime::env::now;
 use kv_resp::{Protocol, Reply};
@@ -11,6 +12,7 @@ use kv_search::{Error, Matches, Request};
 use kv_transactions::indexes;
 use kv_transactions::state::indexes::{Description, Index};
 use kv_wire::index::IndexUsage;
+use tokio::time::timeout;
 
 use super::parts::{self, Part, coded};
 use super::{cursors, replies};
@@ -86,6 +88,7 @@ pub fn run_in_shard(arguments: &mut Arguments, database: &mut Database) -> Comma
 }
 
 pub fn run(arguments: &mut Arguments, session: &Session) -> CommandResult<Task> {
+    session.caller().may(Need::Listing(&session.client.bucket, b""))?;
     let command = arguments.command();
     let words = [&[command.into()], arguments.rest()].concat();
     Ok(Task::new(Scope::AllKeys, run_in_all_shards(session.client.clone(), command, words, session.protocol)))
@@ -101,6 +104,12 @@ pub async fn run_in_all_shards(
         return Err(no_index(command, &words[1]));
     }
     let request = parse(&words[0], &words[2..])?;
+    let mut _permit = None;
+    if let Some(request) = request.as_ref().filter(|request| request.is_aggregation()) {
+        let patience = request.time_max(4 * client.node().config.node.timing.request_timeout());
+        let permit = timeout(patience, client.channel.shared.aggregations.acquire()).await;
+        _permit = Some(permit.map_err(|_| coded("TRYAGAIN the node is busy with other aggregations".into()))?);
+    }
     let mut merged = gather(&client, command, &words).await?;
     if merged.is_none() {
         indexes::synchronize(&parts::groups(&client)?).await?;
@@ -113,6 +122,11 @@ pub async fn run_in_all_shards(
         }
         _ => Err(coded("TRYAGAIN another client is changing the index".into())),
     }
+}
+
+/// The same as in each shard.
+fn rows_bytes_max(client: &Client) -> usize {
+    client.node().config.node.limits.message_bytes_max as usize / 8
 }
 
 /// `None` if the shards have different definitions.
@@ -130,8 +144,8 @@ async fn gather(client: &Client, command: &str, words: &[Bytes]) -> CommandResul
         merged = match merged.zip(part.transpose().map_err(coded)?) {
             Some((Part::Matches(all), Part::Matches(more))) => {
                 let all = client.workers().compute(all.bytes() + more.bytes(), move || all.merge(more)).await;
-                if all.bytes() > client.reply_bytes_max() {
-                    return Err(Error::TooLarge(client.reply_bytes_max()).into());
+                if all.bytes() > rows_bytes_max(client) {
+                    return Err(Error::TooLarge(rows_bytes_max(client)).into());
                 }
                 Some(Part::Matches(all))
             }
@@ -152,8 +166,8 @@ async fn finish(
     mut matches: Matches,
     protocol: Protocol,
 ) -> CommandResult {
-    let bytes_max = client.reply_bytes_max();
-    let time_max = client.node().config.node.timing.request_timeout();
+    let bytes_max = rows_bytes_max(client);
+    let time_max = request.time_max(client.node().config.node.timing.request_timeout());
     let cursor = request.cursor;
     let cost = if request.is_aggregation() { usize::MAX } else { matches.bytes() };
     let compute = move || {

@@ -66,6 +66,11 @@ fn strings<'a>(words: impl IntoIterator<Item = &'a Bytes>) -> Reply {
     Reply::Array(words.into_iter().cloned().map(Reply::Bulk).collect())
 }
 
+/// The figures of Redis's own structures, which keep the others in their positions.
+fn zeros(names: &'static str) -> impl Iterator<Item = Named> {
+    names.split(' ').map(|name| (name, Reply::Integer(0)))
+}
+
 pub fn info(definition: &IndexDefinition, schema: &Schema, Description { usage, failure }: &Description) -> Reply {
     let mut scope = vec![
         ("key_type", Reply::status(if schema.kind == Kind::Json { "JSON" } else { "HASH" })),
@@ -87,14 +92,23 @@ pub fn info(definition: &IndexDefinition, schema: &Schema, Description { usage, 
         ("index_definition", Reply::map(scope)),
         ("attributes", Reply::Array(attributes.collect())),
         ("num_docs", Reply::count(usage.documents as usize)),
-        ("inverted_sz_mb", scores::reply(usage.bytes as f64 / f64::from(1 << 20))),
+    ];
+    entries.extend(zeros("max_doc_id num_terms num_records"));
+    entries.push(("inverted_sz_mb", scores::reply(usage.bytes as f64 / f64::from(1 << 20))));
+    entries.extend(zeros(
+        "vector_index_sz_mb total_inverted_index_blocks offset_vectors_sz_mb doc_table_size_mb sortable_values_size_mb \
+         key_table_size_mb records_per_doc_avg bytes_per_record_avg offsets_per_term_avg offset_bits_per_record_avg",
+    ));
+    entries.extend([
         ("hash_indexing_failures", Reply::count(usage.failures as usize)),
         ("indexing", Reply::Integer((usage.unbuilt > 0.0).into())),
         ("percent_indexed", scores::reply(1.0 - usage.unbuilt)),
-        ("Index Errors", Reply::map(errors)),
-        ("aliases", Reply::Array(definition.aliases.iter().map(Reply::text).collect())),
-    ];
+        ("gc_stats", Reply::map([])),
+        ("cursor_stats", Reply::map([])),
+    ]);
     entries.extend(schema.analyzer.own_stop_words().map(|words| ("stopwords_list", strings(words))));
+    entries.push(("Index Errors", Reply::map(errors)));
+    entries.push(("aliases", Reply::Array(definition.aliases.iter().map(Reply::text).collect())));
     Reply::map(entries)
 }
 

@@ -21,8 +21,8 @@ use kv_node::runtime::workers::Workers;
 use kv_resp::{Protocol, Reply};
 use kv_transactions::state::strings::Strings;
 use kv_transactions::state::{
-    Checkpointed, Executor, Header, Input, Job, Language, Layers, Outcome, Pairs, Request, Requester, Settings,
-    SharedLayers,
+    Checkpointed, Executor, Header, Input, Job, Language, Layers, Outcome, Page, Request, Requester, Settings,
+    SharedLayers, page_of,
 };
 
 use super::meter::{Cost, count_page, measure};
@@ -59,12 +59,12 @@ impl Checkpointed for Disk {
         Ok(self.0.lock().unwrap().get(key).map(|value| Bytes::copy_from_slice(value)))
     }
 
-    fn scan(&self, prefix: &[u8], after: &[u8], limit: usize) -> PageResult<Pairs> {
+    fn scan(&self, prefix: &[u8], after: &[u8], limit: usize) -> PageResult<Page> {
         let map = self.0.lock().unwrap();
         let found =
             map.range(Bytes::copy_from_slice(prefix.max(after))..).take_while(|(key, _)| key.starts_with(prefix));
         let found = found.filter(|(key, _)| *key > after).take(limit).inspect(|_| count_page());
-        Ok(found.map(|(key, value)| (key.clone(), value.clone())).collect())
+        Ok(page_of(found.map(|(key, value)| (key.clone(), value.clone())).collect(), limit))
     }
 }
 

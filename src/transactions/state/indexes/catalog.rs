@@ -19,6 +19,8 @@ use crate::state::{Abort, StoredRecord, Transaction};
 pub const UNKNOWN_INDEX: &str = "Unknown Index name";
 const EXISTS: &str = "Index already exists";
 
+pub const NEEDS_UPGRADE: &str = "indexes are unavailable until every node has been upgraded to release 0.1.6";
+
 const INDEXES_MAX: usize = 1000;
 const NAME_BYTES_MAX: usize = 1024;
 const CATALOG_BYTES_MAX: usize = 1 << 20;
@@ -186,7 +188,7 @@ impl Transaction {
     fn check_definitions(&self, list: &[IndexDefinition]) -> Result<(), String> {
         let bytes_max = CATALOG_BYTES_MAX.min(self.settings.bytes_max / 8);
         if !self.allows_version_8() {
-            Err("indexes are unavailable until every node has been upgraded to release 0.1.6".into())
+            Err(NEEDS_UPGRADE.into())
         } else if list.iter().flat_map(IndexDefinition::names).any(|name| !(1..=NAME_BYTES_MAX).contains(&name.len())) {
             Err(format!("the name of an index or alias must have 1 to {NAME_BYTES_MAX} bytes"))
         } else if list.len() > INDEXES_MAX || msgpack::encode(list).len() > bytes_max {

@@ -15,6 +15,6 @@ mod reader;
 mod stored;
 mod tasks;
 
-pub use catalog::{Definitions, Index, SearchCache, UNKNOWN_INDEX};
+pub use catalog::{Definitions, Index, NEEDS_UPGRADE, SearchCache, UNKNOWN_INDEX};
 pub use reader::Description;
 pub use stored::checksum_of;

@@ -11,12 +11,14 @@ use serde::{Deserialize, Serialize};
 
 use super::catalog::Index;
 use super::stored::{Area, OVERSIZED, UPDATE, entry_key, task_key};
-use crate::state::layer::SCAN_STEP;
 use crate::state::slots::SlotUse;
 use crate::state::{Abort, StoredRecord, Transaction, keys};
 
 /// A search that needs more work units starts again on a pinned view, unless it is part of a transaction.
 const SHORT_SEARCH_COST: usize = 32 << 10;
+/// The same while reads wait for the disk: about 30 of them.
+const SHORT_DISK_SEARCH_COST: usize = 4 << 10;
+const NAMES_PER_PAGE: usize = 256;
 /// The work units between two readings of the stopwatch.
 const CLOCK_INTERVAL: usize = 8 << 10;
 
@@ -38,14 +40,12 @@ impl Transaction {
     ) -> Result<Result<Matches, String>, Abort> {
         let layers = self.layers.lock();
         let may_defer = matches!(self.slot_use, SlotUse::Unrestricted) && !layers.is_pinned;
-        if may_defer && layers.is_slow() {
-            return Err(Abort::Deferred);
-        }
+        let short_cost = if layers.is_slow() { SHORT_DISK_SEARCH_COST } else { SHORT_SEARCH_COST };
+        let cost_max = if may_defer { short_cost } else { usize::MAX };
         let cache = layers.search.clone();
         let longest = if layers.is_pinned { self.settings.time_max() } else { self.settings.script_time_max };
         drop(layers);
-        let requested = Some(Duration::from_millis(request.timeout_ms as u64)).filter(|time| !time.is_zero());
-        let mut source = IndexSource::new(self, index, may_defer, longest.min(requested.unwrap_or(longest)))?;
+        let mut source = IndexSource::new(self, index, cost_max, request.time_max(longest))?;
         let scope = Scope {
             index: index.stored.id,
             schema: &index.schema,
@@ -103,14 +103,14 @@ struct IndexSource<'a> {
     outdated: Vec<(Area<'a>, Bytes)>,
     expired_after: Option<Bytes>,
     unbuilt_after: Option<Bytes>,
-    may_defer: bool,
+    cost_max: usize,
     spent: usize,
     began: Duration,
     time_max: Duration,
 }
 
 impl<'a> IndexSource<'a> {
-    fn new(transaction: &'a Transaction, index: &'a Index, may_defer: bool, time_max: Duration) -> PageResult<Self> {
+    fn new(transaction: &'a Transaction, index: &'a Index, cost_max: usize, time_max: Duration) -> PageResult<Self> {
         let header = &transaction.header;
         let id = index.stored.id;
         let oversized = index.stored.has_oversized.then(|| entry_key(id, OVERSIZED));
@@ -123,7 +123,7 @@ impl<'a> IndexSource<'a> {
             outdated: oversized.iter().chain(&postponed).map(|start| (transaction.area(start), Bytes::new())).collect(),
             expired_after: header.has_expired_entries().then(first_expiry),
             unbuilt_after: transaction.built_until(index)?,
-            may_defer,
+            cost_max,
             spent: 0,
             began: transaction.elapsed(),
             time_max,
@@ -133,7 +133,8 @@ impl<'a> IndexSource<'a> {
     fn next_expired(&mut self, after: &[u8]) -> PageResult<Vec<Bytes>> {
         let limit = keys::expiry(self.transaction.header.namespace, self.transaction.now_ms() + 1, b"");
         let common = limit.iter().zip(after).take_while(|(limit, after)| limit == after).count();
-        let (pairs, end) = self.transaction.layers.lock().scan(&limit[..common], after)?;
+        self.transaction.depend_on_open_batch();
+        let (pairs, end) = self.transaction.layers.lock().scan_range(&limit[..common], after, NAMES_PER_PAGE)?;
         self.expired_after = end.filter(|end| *end < limit);
         let names = pairs.iter().filter(|(key, _)| *key < limit).map(|(key, _)| keys::parse_expiry(key).1);
         Ok(names.filter(|name| self.index.schema.covers(name)).collect())
@@ -160,7 +161,7 @@ impl Source for IndexSource<'_> {
         let Some((mut list, after)) = self.outdated.pop() else {
             return self.expired_after.take().map(|after| self.next_expired(&after)).transpose();
         };
-        let (found, end) = list.scan(b"", &after, SCAN_STEP)?;
+        let (found, end) = list.scan(b"", &after, NAMES_PER_PAGE)?;
         self.outdated.extend(end.map(|end| (list, end)));
         Ok(Some(found.into_iter().map(|(name, _)| name).collect()))
     }
@@ -175,7 +176,7 @@ impl Source for IndexSource<'_> {
     fn spend(&mut self, units: usize) -> kv_search::Result<()> {
         let reads_clock = self.spent % CLOCK_INTERVAL + units >= CLOCK_INTERVAL;
         self.spent += units;
-        if self.may_defer && self.spent > SHORT_SEARCH_COST {
+        if self.spent > self.cost_max {
             return Err(Error::Interrupted);
         }
         if reads_clock && self.transaction.elapsed() > self.began + self.time_max {

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use foldhash::HashMap;
 use kv_core::collection::{PageError, PageResult};
 
-use super::{Checkpointed, Layers, Pairs, SharedLayers, end_of, merge};
+use super::{Checkpointed, Layers, Page, SharedLayers, merge, page_of};
 use crate::state::layer::Layer;
 use crate::state::{Batch, strings};
 
@@ -109,27 +109,18 @@ impl Checkpointed for PinnedView {
         if found.is_some() { Ok(found) } else { self.snapshot.get(key) }
     }
 
-    fn scan(&self, prefix: &[u8], after: &[u8], limit: usize) -> PageResult<Pairs> {
-        let mut all = vec![];
-        let mut next = Some(Bytes::copy_from_slice(after));
-        while let Some(after) = next.filter(|_| end_of(&all, limit).is_none()) {
-            let mut pages = vec![self.snapshot.scan(prefix, &after, limit)?];
-            let mut ends = Vec::from_iter(end_of(&pages[0], limit).cloned());
-            self.for_each_layer(&mut |layer, pin| {
-                let page = layer.scan(prefix, &after, limit)?;
-                ends.extend(end_of(&page, limit).cloned());
-                let as_pinned = |(key, value)| match pin.and_then(|pin| pin.replaced.get(&key)) {
-                    Some(earlier) => Some((key, earlier.clone()?)),
-                    None => Some((key, value)),
-                };
-                pages.push(page.into_iter().filter_map(as_pinned).collect());
-                Ok(())
-            })?;
-            next = ends.into_iter().min();
-            all.append(&mut merge(pages, next.as_ref()));
-        }
-        all.truncate(limit);
-        Ok(all)
+    fn scan(&self, prefix: &[u8], after: &[u8], limit: usize) -> PageResult<Page> {
+        let mut pages = vec![self.snapshot.scan(prefix, after, limit)?];
+        self.for_each_layer(&mut |layer, pin| {
+            let (pairs, end) = page_of(layer.scan(prefix, after, limit)?, limit);
+            let as_pinned = |(key, value)| match pin.and_then(|pin| pin.replaced.get(&key)) {
+                Some(earlier) => Some((key, earlier.clone()?)),
+                None => Some((key, value)),
+            };
+            pages.push((pairs.into_iter().filter_map(as_pinned).collect(), end));
+            Ok(())
+        })?;
+        Ok(merge(pages))
     }
 }
 

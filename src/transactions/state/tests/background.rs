@@ -16,13 +16,13 @@ impl Checkpointed for Engine {
         self.0.get(key)
     }
 
-    fn scan(&self, prefix: &[u8], after: &[u8], limit: usize) -> PageResult<Pairs> {
+    fn scan(&self, prefix: &[u8], after: &[u8], limit: usize) -> PageResult<Page> {
         let map = self.0.0.lock().unwrap();
         let range =
             map.range(Bytes::copy_from_slice(prefix.max(after))..).take_while(|(key, _)| key.starts_with(prefix));
         let range = range.inspect(|(_, value)| _ = self.1.fetch_add(value.is_empty().into(), Ordering::Relaxed));
         let live = range.filter(|(key, value)| *key > after && !value.is_empty());
-        Ok(live.take(limit).map(|(key, value)| (key.clone(), value.clone())).collect())
+        Ok(page_of(live.take(limit).map(|(key, value)| (key.clone(), value.clone())).collect(), limit))
     }
 }
 
