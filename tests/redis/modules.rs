@@ -76,7 +76,7 @@ async fn check(redis: &mut Redis, lines: &str) {
     }
 }
 
-async fn until_enabled(nodes: &Nodes, count: u32) {
+pub async fn until_enabled(nodes: &Nodes, count: u32) {
     let is_enabled = async || (1..=count).all(|id| nodes.cluster.log(id).contains("protocol version 8"));
     until_true("the formats are enabled", is_enabled).await;
 }

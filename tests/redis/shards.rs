@@ -12,6 +12,8 @@ use kv_test_support::resp::{Redis, Reply, leaves};
 use kv_test_support::wait::{until_ok, until_true};
 use serde_json::Value;
 
+use super::modules::until_enabled;
+
 /// Returns the names in order.
 pub async fn fill(redis: &mut Redis, count: usize) -> Vec<String> {
     let names = Vec::from_iter((0..count).map(|number| format!("key{number:04}")));
@@ -215,8 +217,20 @@ async fn a_sharded_bucket_of_the_previous_release_survives_a_rolling_upgrade() {
     until_ok("the nodes know each other's release", async || nodes.cluster.cli(shard)).await;
     let mut names = fill(&mut nodes.connect(1).await, 100).await;
     for id in 1..=3 {
-        nodes.cluster.stop(id).await;
-        nodes.run_all().await;
+        let mut writer = nodes.connect(id % 3 + 1).await;
+        let is_upgraded = Cell::new(false);
+        let write = async {
+            for round in (0..).take_while(|_| !is_upgraded.get()) {
+                writer.expect(&format!("HINCRBY load{round} n 1; HINCRBY load{round} n 1"), "2").await;
+                writer.expect(&format!("DEL load{round}"), "1").await;
+            }
+        };
+        let upgrade = async {
+            nodes.cluster.stop(id).await;
+            nodes.run_all().await;
+            is_upgraded.set(true);
+        };
+        tokio::join!(write, upgrade);
         let mut redis = nodes.connect(id).await;
         let count = names.len().to_string();
         until_true("every shard has a leader", async || redis.last_reply("DBSIZE").await == count).await;
@@ -226,6 +240,11 @@ async fn a_sharded_bucket_of_the_previous_release_survives_a_rolling_upgrade() {
     let (code, _, stderr) = run(&mut nodes.command(&server.with_file_name("kv-cli"), &["backup", "saved"]));
     assert_eq!(code, 0, "{stderr}");
     assert_eq!(cli_json(&nodes, "restore saved --check")["keys"], names.len());
+    until_enabled(&nodes, 3).await;
+    let mut redis = nodes.connect(1).await;
+    redis.expect("BF.ADD seen a; BF.MEXISTS seen a b", "[1, 0]").await;
+    redis.expect("JSON.SET a $ [1]; FT.CREATE i ON JSON SCHEMA $[0] AS n NUMERIC; JSON.SET b $ [2]", "OK").await;
+    redis.expect("FT.SEARCH i @n>0 SORTBY n NOCONTENT", "[2, a, b]").await;
 }
 
 #[tokio::test]

@@ -1,5 +1,7 @@
 //! `kv-server redis`.
 
+mod rehearsal;
+
 use std::fs;
 use std::os::unix::fs::{PermissionsExt, symlink};
 use std::path::{Path, PathBuf};
@@ -15,6 +17,8 @@ use kv_test_support::wait::{until_ok, until_true};
 use tempfile::TempDir;
 
 use super::job_queues::Queue;
+
+const GROWTH: [&str; 6] = ["join 2", "join 3", "replication 3", "commit --yes", "watch", "voters 1 2 3"];
 
 struct Server {
     process: Option<Process>,
@@ -70,6 +74,13 @@ impl Server {
 
     fn run(&self, program: impl AsRef<Path>, arguments: &str) -> Result<String, String> {
         output(Command::new(program.as_ref()).args(arguments.split(' ')).current_dir(&self.directory))
+    }
+
+    fn copy_certificates(&self, from: &Server) {
+        fs::create_dir_all(self.path("dump.kv/certs")).unwrap();
+        for file in ["dump.kv/certs/node1.pem", "dump.kv/certs/admin.pem"] {
+            fs::copy(from.path(file), self.path(file)).unwrap();
+        }
     }
 
     fn admin(&self, arguments: &str) -> Result<String, String> {
@@ -167,13 +178,10 @@ async fn one_node_grows_to_three() {
     let joining = |index: usize| format!("{common} --kv-listen {} --kv-join {}", native[index], native.join(" "));
     servers[0].start(&format!("{common} --kv-listen {}", native[0])).await;
     for index in [1, 2] {
-        fs::create_dir_all(servers[index].path("dump.kv/certs")).unwrap();
-        for file in ["dump.kv/certs/node1.pem", "dump.kv/certs/admin.pem"] {
-            fs::copy(servers[0].path(file), servers[index].path(file)).unwrap();
-        }
+        servers[index].copy_certificates(&servers[0]);
         servers[index].start(&joining(index)).await;
     }
-    for step in ["join 2", "join 3", "replication 3", "commit --yes", "watch", "voters 1 2 3"] {
+    for step in GROWTH {
         servers[0].admin(&format!("cluster {step}")).unwrap();
     }
     servers[0].process = None;
