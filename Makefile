@@ -11,8 +11,9 @@ CHAOS_TESTS := chaos::promises_hold chaos::callers_find_another_node chaos::both
 RUSTDOC := RUSTDOCFLAGS="-D warnings --cfg tokio_unstable" cargo doc --locked --no-deps
 
 .DEFAULT_GOAL := help
+.PHONY: test-large-set
 .PHONY: help build server install debian cluster run1 run2 run3 test test-clients test-console check lint lint-all \
-	compat verify fix sim explore chaos redis-check fuzz bench bench-protocols bench-tls bench-doors bench-locked \
+	compat release-check verify fix sim explore chaos redis-check fuzz bench bench-protocols bench-tls bench-doors bench-locked \
 	bench-join bench-overload bench-peers bench-size bench-regions bench-instructions bench-plan bench-backup \
 	bench-latency clean-data
 
@@ -55,6 +56,9 @@ test: ## run the quick tests, or with ALL=1 also the slow ones, and name those t
 test-clients: ## install the Python and Node.js client libraries that some tests need
 	tests/clients/install.sh $(TARGET)/tmp/clients
 
+test-large-set:
+	cargo test --locked --profile simulation -p kv-core --lib -- --ignored
+
 test-console: server ## lint and type-check the web console, and test it in Chromium; needs npm
 	tests/console/run.sh $(SERVER_BIN)
 
@@ -80,6 +84,9 @@ lint-all: lint
 
 verify: lint-all ## check formatting, lints and rustdoc, and run `make test ALL=1`; changes no file
 	$(MAKE) test ALL=1
+
+release-check: ## run every check on this commit, or only STEPS, and print a table; it resumes an earlier run
+	SEEDS=$(SEEDS) MINUTES=$(MINUTES) tests/release-check.sh $(STEPS)
 
 fix: ## format the code and apply clippy's suggestions
 	cargo fmt --all
