@@ -197,7 +197,9 @@ mod tests {
         for command in all().chain(all().flat_map(Command::subcommands)) {
             let name = command.name;
             assert!(find(name.as_bytes()).is_some_and(|found| std::ptr::eq(found, command)), "{name} is not unique");
-            assert!(name == name.to_lowercase() && hint(name).is_none(), "{name}");
+            assert_eq!(name, name.to_lowercase());
+            // One pattern gives the hint for all search commands that are missing.
+            assert!(hint(name).is_none() || name.starts_with("ft."), "{name}");
             assert!(command.subcommands().iter().all(|sub| sub.name.starts_with(&format!("{name}|"))), "{name}");
             assert_eq!(command.uses_all_keys(), command.atomic.is_some() && command.key_positions[0] == 0, "{name}");
             if let Handler::PerKey(single, _) = command.handler {
