@@ -30,6 +30,7 @@ pub trait Reports: Send + Sync {
 
 /// The batching delay. Each write makes every node read the registry.
 const GATHER: Duration = Duration::from_millis(100);
+const RETRY_DELAY: Duration = Duration::from_millis(500);
 
 /// Writes reports to the registry in batches.
 #[derive(Clone)]
@@ -78,11 +79,23 @@ impl ToRegistry {
         waiting.is_writing.then_some(gathered)
     }
 
+    /// Until the registry has this report, it takes the store for complete, and may let another copy be replaced.
+    fn retry_unsynced(&self, partitions: Option<BTreeSet<Partition>>) {
+        let has_node_stopped = Arc::strong_count(&self.waiting) == 1;
+        let mut waiting = self.waiting();
+        if waiting.unsynced.is_none() && !has_node_stopped {
+            waiting.unsynced = partitions.filter(|partitions| !partitions.is_empty());
+        }
+    }
+
     async fn write(self) {
         loop {
             sleep(GATHER).await;
             let Some((arrived, drained, unsynced, emptied)) = self.take() else { return };
-            let Some(session) = self.session.load_full() else { continue };
+            let Some(session) = self.session.load_full() else {
+                self.retry_unsynced(unsynced);
+                continue;
+            };
             for (marks, result) in [
                 (&arrived, report_arrived(&**session, self.store, &arrived).await),
                 (&drained, report_drained(&**session, self.store, &drained).await),
@@ -95,6 +108,8 @@ impl ToRegistry {
                 && let Err(error) = report_unsynced(&**session, self.store, &partitions).await
             {
                 log::info!("cannot report that {} partitions need repair, will retry: {error}", partitions.len());
+                sleep(RETRY_DELAY).await;
+                self.retry_unsynced(Some(partitions));
             }
             if let Some(change) = emptied
                 && let Err(error) = report_emptied(&**session, self.store, change).await
