@@ -8,6 +8,7 @@ use clap::builder::{PossibleValuesParser, TypedValueParser};
 use clap::{Args, ValueEnum};
 use kv_backup::staging::{Staging, create_private};
 use kv_backup::stored::StoredBackup;
+use kv_core::database::MISTAKEN_BUCKET;
 use kv_core::key::DEFAULT_BUCKET;
 use kv_import::export::Origin;
 use kv_import::export::json::write_lines;
@@ -196,7 +197,7 @@ impl Export {
         }
         if let Some(bucket) = &self.bucket {
             finding += &format!(" in bucket {}", bucket.argument());
-            if bucket.as_ref() == b"db0" {
+            if bucket.as_ref() == MISTAKEN_BUCKET.as_bytes() {
                 return Err(CliError::Usage(format!("{finding}; Redis database 0 is the bucket `{DEFAULT_BUCKET}`")));
             }
         }

@@ -1,6 +1,5 @@
 //! The buckets that the Redis API uses for its databases.
 
-pub use kv_core::database::bucket_of;
 use kv_core::key::{DEFAULT_BUCKET, Key};
 use kv_tooling::Name;
 

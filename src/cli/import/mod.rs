@@ -235,9 +235,7 @@ impl Import {
         if let Some((flag, _)) = flags.iter().find(|(_, is_set)| *is_set) {
             return Err(CliError::Usage(format!("{flag} needs a redis:// or rediss:// URL")));
         }
-        if self.redis_tls().is_set() {
-            return Err(CliError::Usage("--redis-insecure, --redis-ca and --redis-cert need a rediss:// URL".into()));
-        }
+        self.redis_tls().check_unset()?;
         Source::open(&self.file)
     }
 

@@ -33,6 +33,10 @@ impl Problem {
     fn new(severity: Severity, summary: String, detail: &str, command: String) -> Problem {
         Problem { severity, summary, details: vec![detail.into()], commands: vec![command] }
     }
+
+    fn from_advice(severity: Severity, Advice { summary, details, commands }: Advice) -> Problem {
+        Problem { severity, summary, details, commands }
+    }
 }
 
 /// The option that connects a suggested command to this node.
@@ -43,10 +47,8 @@ pub fn cli_options(node: &NodeHandle) -> String {
 }
 
 pub fn of_cluster(report: &ClusterReport, options: &str) -> Vec<Problem> {
-    let mut problems = Vec::from_iter(report.findings.iter().map(|finding| {
-        let Advice { summary, details, commands } = advise(finding, report, options);
-        Problem { severity: severity(finding), summary, details, commands }
-    }));
+    let describe = |finding: &Finding| Problem::from_advice(severity(finding), advise(finding, report, options));
+    let mut problems = Vec::from_iter(report.findings.iter().map(describe));
     for member in report.members.iter().filter(|member| member.up) {
         let Some(skew) = &member.trouble else { continue };
         let (summary, detail) = (format!("Node {}: {skew}", member.node), "Enable time synchronization on its host:");
@@ -70,8 +72,7 @@ pub async fn of_recovery(node: &NodeHandle, options: &str) -> Vec<Problem> {
             Step::RepairNetwork { .. } => Severity::Warning,
             _ => return None,
         };
-        let Advice { summary, details, commands } = steps::advise(&problem, options);
-        Some(Problem { severity, summary, details, commands })
+        Some(Problem::from_advice(severity, steps::advise(&problem, options)))
     });
     problems.collect()
 }
@@ -93,22 +94,20 @@ pub fn of_node(sample: &Sample, options: &str) -> impl Iterator<Item = Problem> 
 }
 
 pub fn of_impairments(node: &NodeHandle, options: &str) -> impl Iterator<Item = Problem> {
-    let warning =
-        |Advice { summary, details, commands }| Problem { severity: Severity::Warning, summary, details, commands };
+    let warning = |advice| Problem::from_advice(Severity::Warning, advice);
     let flapping = impairments::advise_on_flapping(&node.broken_links());
     impairments::advise(&node.impaired_nodes(), options).into_iter().chain(flapping).map(warning)
 }
 
 pub fn of_shards(shards: &[ShardReport], options: &str) -> Vec<Problem> {
-    let notice =
-        |Advice { summary, details, commands }| Problem { severity: Severity::Notice, summary, details, commands };
+    let notice = |advice| Problem::from_advice(Severity::Notice, advice);
     ShardReport::by_bucket(shards).flat_map(|shards| groups::outliers(shards, options)).map(notice).collect()
 }
 
 pub fn of_group(group: &GroupReport, shards: &[ShardReport], are_all_up: bool, options: &str) -> Option<Problem> {
-    let Advice { summary, details, commands } = groups::advise(group, shards, are_all_up, options)?;
+    let advice = groups::advise(group, shards, are_all_up, options)?;
     let severity = if group.leader.is_some() { Severity::Warning } else { Severity::Critical };
-    Some(Problem { severity, summary, details, commands })
+    Some(Problem::from_advice(severity, advice))
 }
 
 pub async fn of_redundancy(
@@ -120,10 +119,8 @@ pub async fn of_redundancy(
 ) -> Vec<Problem> {
     let Some(ring) = node.ring_report().await else { return vec![] };
     let up = samples.iter().map(|sample| sample.status.node).collect();
-    Vec::from_iter(single_points(&ring, node.gateway.service().as_ref(), groups, shards, &up).iter().map(|point| {
-        let Advice { summary, details, commands } = point.advise(options);
-        Problem { severity: Severity::Warning, summary, details, commands }
-    }))
+    let points = single_points(&ring, node.gateway.service().as_ref(), groups, shards, &up);
+    points.iter().map(|point| Problem::from_advice(Severity::Warning, point.advise(options))).collect()
 }
 
 /// Covers only this node's clients, because the released `Sample` cannot carry the counts of other nodes.

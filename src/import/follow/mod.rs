@@ -20,6 +20,7 @@ mod target;
 use std::sync::Arc;
 use std::thread;
 
+use kv_core::database::bucket_of;
 use kv_core::limits::Limits;
 use kv_tooling::CliError;
 use tokio::sync::oneshot;
@@ -28,7 +29,6 @@ use self::follower::Follower;
 use self::guard::Consent;
 use self::status::Shared;
 use self::target::Target;
-use crate::databases::bucket_of;
 use crate::redis::topology::Topology;
 use crate::scheduler::Scheduler;
 

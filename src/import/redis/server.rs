@@ -60,8 +60,12 @@ pub fn is_url(source: &str) -> bool {
 }
 
 impl TlsFiles<'_> {
-    pub fn is_set(&self) -> bool {
-        self.ca.is_some() || self.cert.is_some() || self.is_insecure
+    /// For a source without TLS.
+    pub fn check_unset(&self) -> Result<(), CliError> {
+        if self.ca.is_some() || self.cert.is_some() || self.is_insecure {
+            return Err(CliError::Usage("--redis-insecure, --redis-ca and --redis-cert need a rediss:// URL".into()));
+        }
+        Ok(())
     }
 
     fn certificates(&self) -> Result<TlsCertificates, CliError> {
@@ -101,8 +105,8 @@ impl Endpoint {
         let database = names_database.then(|| u32::try_from(settings.db())).transpose();
         let database = database.map_err(|_| invalid("the database is out of range"))?;
         let is_tls = matches!(info.addr(), ConnectionAddr::TcpTls { .. });
-        if tls.is_set() && !is_tls {
-            return Err(CliError::Usage("--redis-insecure, --redis-ca and --redis-cert need a rediss:// URL".into()));
+        if !is_tls {
+            tls.check_unset()?;
         }
         let certificates = is_tls.then(|| tls.certificates()).transpose()?;
         let mut address = info.addr().clone();
