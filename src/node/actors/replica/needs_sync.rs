@@ -109,12 +109,19 @@ impl NeedsSync {
     }
 
     /// Marks a partition with immediate effect. Returns the change to persist.
+    ///
+    /// [`Why::Damage`] stays until the repair, because it also keeps the store from serving outdated copies.
     pub fn mark(&self, partition: Partition, why: Why) -> Change {
         let number = self.last.fetch_add(1, Ordering::Relaxed) + 1;
-        self.change(|marks| {
+        let reason = |marks: &BTreeMap<Partition, Marked>| match marks.get(&partition) {
+            Some(earlier) if earlier.why == Why::Damage => Why::Damage,
+            _ => why,
+        };
+        let before = self.change(|marks| {
+            let why = reason(marks);
             marks.insert(partition, Marked { why, number });
         });
-        NeedsSync::change_for(partition, why)
+        NeedsSync::change_for(partition, reason(&before))
     }
 
     pub(crate) fn change_for(partition: Partition, why: Why) -> Change {
@@ -201,6 +208,15 @@ mod tests {
         assert!(needs_sync.contains(partition));
         assert!(needs_sync.clear(partition, needs_sync.list()[&partition].number).is_some());
         assert!(!needs_sync.contains(partition));
+    }
+
+    #[test]
+    fn a_missed_write_does_not_hide_damage() {
+        let needs_sync = NeedsSync::default();
+        let partition = Partition(3);
+        let damage = needs_sync.mark(partition, Why::Damage);
+        assert_eq!(needs_sync.mark(partition, Why::Overflow).2, damage.2);
+        assert_eq!(needs_sync.list()[&partition].why, Why::Damage);
     }
 
     #[test]
