@@ -1,4 +1,5 @@
-//! Access to the storage engine: the [`disk`] writer, and the [`pages`] of collections.
+//! Access to the storage engine: the [`disk`] writer, the [`pages`] of collections, and the [`readable`] part of a
+//! damaged store.
 
 pub mod disk;
 pub mod pages;

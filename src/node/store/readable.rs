@@ -4,6 +4,9 @@ use bytes::Bytes;
 use kv_core::hint;
 use kv_storage::{Engine, Ranges, ScanPage, Space, StorageError};
 
+/// Entries per scan of [`for_each`].
+const PAGE_ENTRIES: usize = 1024;
+
 /// Like [`Ranges::scan_page`], without the unreadable entries.
 pub fn scan(
     ranges: &dyn Ranges,
@@ -15,6 +18,26 @@ pub fn scan(
     match ranges.scan_page(space, prefix, after, limit) {
         Err(StorageError::Corrupt { .. }) => ranges.scan_readable(space, prefix, after, limit),
         page => page,
+    }
+}
+
+/// Visits the key and the value of each readable entry with this prefix.
+pub(crate) fn for_each(
+    ranges: &dyn Ranges,
+    space: Space,
+    prefix: &[u8],
+    mut visit: impl FnMut(&Bytes, &Bytes),
+) -> Result<(), StorageError> {
+    let mut after: Option<Bytes> = None;
+    loop {
+        let page = scan(ranges, space, prefix, after.as_deref(), PAGE_ENTRIES)?;
+        for (key, value) in &page.entries {
+            visit(key, value);
+        }
+        after = page.next;
+        if after.is_none() {
+            return Ok(());
+        }
     }
 }
 

@@ -37,28 +37,19 @@ pub struct HintGauge {
     budget: Budget,
 }
 
-/// Hints per engine scan when counting them.
-const SCAN: usize = 1024;
-
 impl HintGauge {
     /// Counts the hints in the engine.
     ///
     /// # Errors
     /// Those of the engine.
     pub fn count(engine: &dyn Engine, budget: Budget) -> Result<HintGauge, StorageError> {
-        let (mut backlogs, mut after) = (Backlogs::default(), None);
-        loop {
-            let hints = readable::scan(engine, Space::Hints, &[], after.as_deref(), SCAN)?;
-            for (key, entry) in &hints.entries {
-                if let Some((target, _)) = hint::from_stored(key) {
-                    backlogs.change(target, None, Some(Entry::decode(entry)));
-                }
+        let mut backlogs = Backlogs::default();
+        readable::for_each(engine, Space::Hints, &[], |key, entry| {
+            if let Some((target, _)) = hint::from_stored(key) {
+                backlogs.change(target, None, Some(Entry::decode(entry)));
             }
-            match hints.next {
-                Some(next) => after = Some(next),
-                None => return Ok(HintGauge { backlogs: Mutex::new(backlogs), budget }),
-            }
-        }
+        })?;
+        Ok(HintGauge { backlogs: Mutex::new(backlogs), budget })
     }
 
     /// The stores that have pending hints.

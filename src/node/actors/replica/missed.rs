@@ -15,11 +15,10 @@ use kv_core::id::{Partition, StoreId};
 use kv_storage::{Engine, Space, StorageError};
 
 use super::needs_sync::Change;
+use crate::store::readable;
 
 /// Followed by the target's store ID in 16 bytes and the partition in two, both big-endian.
 const PREFIX: &[u8] = b"missed/";
-/// Notes per engine scan.
-const SCAN: usize = 1024;
 
 /// The number of copies rejected since startup, by target and partition. Shared by a node's replicas.
 #[derive(Debug, Default)]
@@ -32,18 +31,13 @@ impl Missed {
     /// Those of the engine.
     pub fn open(engine: &dyn Engine) -> Result<Missed, StorageError> {
         let missed = Missed::default();
-        let mut after = None;
-        loop {
-            // Anti-entropy also finds the writes whose notes are unreadable.
-            let notes = crate::store::readable::scan(engine, Space::Meta, PREFIX, after.as_deref(), SCAN)?;
-            for (target, partition) in notes.entries.iter().filter_map(|(key, _)| parse(key)) {
+        // Anti-entropy also finds the writes whose notes are unreadable.
+        readable::for_each(engine, Space::Meta, PREFIX, |key, _| {
+            if let Some((target, partition)) = parse(key) {
                 missed.lock().entry(target).or_default().insert(partition, 0);
             }
-            match notes.next {
-                Some(next) => after = Some(next),
-                None => return Ok(missed),
-            }
-        }
+        })?;
+        Ok(missed)
     }
 
     /// The stores to notify, each with its number of affected partitions.

@@ -11,9 +11,6 @@ use crate::actors::replica::messages::Flushed;
 use crate::store::disk::{Disk, Ticket};
 use crate::store::readable;
 
-/// Checkpoints per storage scan.
-const SCAN: usize = 1024;
-
 pub(super) struct Checkpoints {
     disk: Disk,
     kept: BTreeMap<TransferId, Checkpoint>,
@@ -23,18 +20,13 @@ pub(super) struct Checkpoints {
 impl Checkpoints {
     /// Loads the checkpoints of earlier starts.
     pub fn open(engine: &Arc<dyn Engine>, disk: Disk) -> Result<Checkpoints, StorageError> {
-        let (mut kept, mut after) = (BTreeMap::new(), None);
-        loop {
-            let found = readable::scan(&**engine, Space::Meta, TransferId::prefix(), after.as_deref(), SCAN)?;
-            let read = |(key, value): &(bytes::Bytes, bytes::Bytes)| {
-                Some((TransferId::from_stored(key)?, Checkpoint::decode(value).unwrap_or_default()))
-            };
-            kept.extend(found.entries.iter().filter_map(read));
-            match found.next {
-                Some(next) => after = Some(next),
-                None => return Ok(Checkpoints { disk, kept, ticket: 0 }),
+        let mut kept = BTreeMap::new();
+        readable::for_each(&**engine, Space::Meta, TransferId::prefix(), |key, value| {
+            if let Some(id) = TransferId::from_stored(key) {
+                kept.insert(id, Checkpoint::decode(value).unwrap_or_default());
             }
-        }
+        })?;
+        Ok(Checkpoints { disk, kept, ticket: 0 })
     }
 
     /// The transfer's checkpoint, or the beginning if it has none.
