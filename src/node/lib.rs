@@ -17,8 +17,9 @@
 //! | [`actors`] | **Start here:** Coordinator, Replica, ConnectionPool, RingManager and MembershipWatcher |
 //! | [`clients`], [`peers`] | the requests that arrive from clients and from other nodes |
 //! | [`cluster`] | joining and following the cluster |
-//! | `impairment` | detecting that this node is slow, and learning which others are |
+//! | `impairment` | detecting that this node is slow or isolated, and learning which others are |
 //! | [`repair`] | hinted handoff, anti-entropy, rebalancing and tombstone purging |
+//! | [`recovery`] | damaged stores, cut journals, and the problems that status lists |
 //! | [`backup`], [`admin`] | snapshots, reports and operators' requests |
 //! | [`groups`] | the interface to transactional buckets, whose requests bypass the Replicas |
 //! | [`redis`] | the state that Redis connections share |

@@ -7,6 +7,7 @@
 //! | `publisher`, `peer_queue`, `receiver` | both ends of the numbered pub/sub messages between nodes |
 //! | `own_filter`, `peer_filters` | which nodes may have subscribers of a channel |
 //! | `broker`, `mailbox` | this node's subscriptions, and each subscriber's queue |
+//! | `isolation` | when a node that is cut off disconnects its subscribers |
 //! | `repeats` | the commands that a Cluster client sends to every primary |
 //! | `unresolved` | the keys whose last write had an unknown outcome |
 //! | `replication` | how many primaries have stored a write |
@@ -16,6 +17,7 @@
 
 pub mod broker;
 mod gate;
+mod isolation;
 pub mod mailbox;
 mod own_filter;
 mod peer_filters;

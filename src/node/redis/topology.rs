@@ -23,8 +23,6 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 
 use super::broker::SWITCH_CHANNEL;
-use super::peer_queue::RETENTION;
-use super::publisher::peers;
 use super::slots::LatestSlots;
 use crate::NodeHandle;
 use crate::runtime::env::{Moment, now};
@@ -34,8 +32,6 @@ use crate::runtime::tasks;
 const LOOKUP_TIMEOUT: Duration = Duration::from_millis(700);
 /// Between lookups, with `resp.redirects` or while a client is subscribed to changes of the master.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// A node that is cut off disconnects its subscribers at this interval, if they may know other nodes.
-const REDIRECT_INTERVAL: Duration = Duration::from_secs(2);
 /// With fewer peers, each command has a lookup of its own.
 const SHARING_PEERS_MIN: usize = 8;
 /// A lookup is shared for this long per peer, which limits a node to 100 requests per second.
@@ -222,24 +218,6 @@ impl NodeHandle {
     pub(crate) fn is_cut_off(&self) -> bool {
         let reached = self.inner.health.load();
         !self.ring.load().can_serve_default(|store| *store == self.start.store || reached.contains(store))
-    }
-
-    /// Whether most nodes may have no route to this one. With low or local quorums, it can still serve other commands.
-    fn misses_messages(&self) -> bool {
-        let peers = peers(self);
-        let is_in_minority = 2 * (self.inner.health.load().len() + 1) <= peers.len();
-        is_in_minority || self.is_cut_off() || self.is_isolated() && self.stats.links.lacks_incoming(&peers)
-    }
-
-    /// A subscriber sends no command that could fail. One that knows no other node stays until the peers begin to
-    /// discard its messages. Called at each poll, with the sum of the intervals since the node was cut off.
-    fn disconnect_subscribers_if_due(&self, cut_off_for: Duration) {
-        let is_interval_over = cut_off_for.as_millis().is_multiple_of(REDIRECT_INTERVAL.as_millis());
-        // The other nodes may be down, and a new subscriber then misses nothing. An isolated node knows that they run.
-        let is_repeated = self.is_isolated() && cut_off_for.as_millis().is_multiple_of(RETENTION.as_millis());
-        if cut_off_for == RETENTION || is_repeated || is_interval_over && self.redirects_clients() {
-            self.redis.broker.disconnect_all("this node is cut off from the majority, so it misses published messages");
-        }
     }
 
     /// Jedis relies on the announcements alone, so a lookup that a later one has overtaken must not be returned.
