@@ -132,9 +132,12 @@ async fn scan_page(client: &Client, options: ScanOptions, slots: SlotSet) -> Com
     Ok((matches.into_reply(), next.map(|next| client.channel.shared.cursors.insert(&next).to_number())))
 }
 
+pub(super) fn parse_slot(number: i64) -> Option<u16> {
+    u16::try_from(number).ok().filter(|slot| *slot < SLOTS)
+}
+
 pub(super) fn slot_argument(arguments: &mut Arguments) -> CommandResult<u16> {
-    let slot = arguments.integer().ok().and_then(|number| u16::try_from(number).ok());
-    slot.filter(|slot| *slot < SLOTS).ok_or(CommandError::other("Invalid or out of range slot"))
+    arguments.integer().ok().and_then(parse_slot).ok_or(CommandError::other("Invalid or out of range slot"))
 }
 
 /// The cursors of a scan of this node's slots add a tag to their partition, which may be `end`. Returns the slots and

@@ -18,6 +18,7 @@ pub mod search;
 pub mod sentinel;
 pub mod server;
 pub mod siblings;
+pub mod slot_keys;
 pub mod slowlog;
 mod task;
 pub mod tracking;

@@ -17,7 +17,7 @@ const NO_FIELD: i64 = -2;
 const NO_TTL: i64 = -1;
 const UNCHANGED: i64 = 0;
 const CHANGED: i64 = 1;
-pub const DELETED: i64 = 2;
+const DELETED: i64 = 2;
 
 pub(super) const INVALID_COUNT: &str = "Number of fields must be a positive integer";
 

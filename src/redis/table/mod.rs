@@ -12,6 +12,7 @@ mod modules;
 mod pubsub;
 mod search;
 mod streams;
+mod strings;
 mod topology;
 
 pub use command::{Access, Command, Control, Flag, Gather, Handler, Join, Scripting};

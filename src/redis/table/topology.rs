@@ -5,7 +5,7 @@ use kv_resp::Reply;
 use super::command::Class::{Login, Read};
 use super::command::Handler::{self, Container, Session, Stateless, Task};
 use super::command::{Command, Flag};
-use crate::commands::{cluster, keyspace, sentinel};
+use crate::commands::{cluster, keyspace, sentinel, slot_keys};
 
 const NO_EFFECT: Handler = Session(|_, _| Ok(Reply::OK));
 const NO_REPLICAS: Handler = Session(|_, _| Ok(Reply::Array(vec![])));
@@ -51,16 +51,16 @@ const CLUSTER: &[Command] = &[
     Command::new("cluster|nodes", 2, Login, "", Task(cluster::nodes)),
     Command::new("cluster|info", 2, Login, "", Task(cluster::info)),
     Command::new("cluster|keyslot", 3, Login, "key", Stateless(cluster::keyslot)),
-    Command::new("cluster|countkeysinslot", 3, Login, "slot", Task(cluster::count_keys_in_slot))
+    Command::new("cluster|countkeysinslot", 3, Login, "slot", Task(slot_keys::count_keys_in_slot))
         .note("Needs the time and the permission of `KEYS *`."),
-    Command::new("cluster|getkeysinslot", 4, Login, "slot count", Task(cluster::keys_in_slot))
+    Command::new("cluster|getkeysinslot", 4, Login, "slot count", Task(slot_keys::keys_in_slot))
         .note("Needs the time and the permission of `KEYS *`."),
     Command::new(
         "cluster|slot-stats",
         -4,
         Login,
         "SLOTSRANGE first last | ORDERBY KEY-COUNT [LIMIT count] [ASC | DESC]",
-        Task(cluster::slot_stats),
+        Task(slot_keys::slot_stats),
     )
     .note("Needs the time and the permission of `KEYS *`."),
     Command::new("cluster|myid", 2, Login, "", Session(cluster::myid)),
