@@ -46,6 +46,7 @@ fn list(arguments: &[Bytes]) -> CommandResult {
         [b"filterby", b"pattern", pattern] => pattern,
         [b"filterby", b"module", b"rejson"] => b"json.*",
         [b"filterby", b"module", b"bf"] => b"bf.*",
+        [b"filterby", b"module", b"search"] => b"ft.*",
         [b"filterby", b"module", _] => return Ok(Reply::Array(vec![])),
         [b"filterby", b"aclcat", _] => return Err(CommandError::other("KV has no ACL categories; filter by PATTERN")),
         _ => return Err(CommandError::Syntax),
@@ -171,6 +172,7 @@ mod tests {
         let filtered = |filter| list(&crate::arguments::split(filter)).ok();
         assert_eq!(filtered("FILTERBY PATTERN LP?P"), Some(Reply::Array(vec![Reply::text("lpop")])));
         assert_eq!(filtered("FILTERBY MODULE ReJSON"), filtered("FILTERBY PATTERN json.*"));
+        assert_eq!(filtered("FILTERBY MODULE search"), filtered("FILTERBY PATTERN ft.*"));
         assert_eq!(filtered("FILTERBY MODULE other"), Some(Reply::Array(vec![])));
         assert_eq!(filtered("FILTERBY ACLCAT list"), None);
         assert_eq!(filtered("FILTERBY"), None);
