@@ -9,7 +9,7 @@ use super::{Outcome, Settings, describe_damage};
 /// Why a transaction was rolled back.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Abort {
-    /// Stored data is unreadable, or the [`allowance`] is spent.
+    /// Stored data is unreadable, or the [allowance](kv_core::allowance) is spent.
     Read(PageError),
     TooLarge,
     /// The transaction has exceeded its time limit.
