@@ -1,5 +1,6 @@
 //! `resp.redirects`.
 
+use kv_core::shard::hash_slot;
 use kv_test_support::cli::cli;
 use kv_test_support::files;
 use kv_test_support::libraries::libraries;
@@ -23,15 +24,28 @@ async fn start(buckets: &'static str) -> Nodes {
     nodes
 }
 
-/// Waits until the two other nodes redirect the key `a` to the same one.
+/// The node to which both others redirect a key.
+async fn agreed_primary(nodes: &Nodes, name: &str) -> Option<u32> {
+    let mut replies = vec![];
+    for id in 1..=3 {
+        replies.push(nodes.connect(id).await.last_reply(&format!("GET {name}")).await);
+    }
+    let moved = |id| format!("-MOVED {} {}", hash_slot(name.as_bytes()), nodes.address(id));
+    (1..=3).find(|id| replies.iter().filter(|reply| **reply == moved(*id)).count() == 2)
+}
+
+/// Returns the primary of the key `a`, once the nodes agree on an even division of the slots. Until then, a node may
+/// redirect by a map from before the leaders were balanced.
 async fn primary(nodes: &Nodes) -> u32 {
+    let in_sixth =
+        |sixth: u16| (0..1000).map(|n| format!("k{n}")).find(|name| hash_slot(name.as_bytes()) / 1365 == 2 * sixth + 1);
     until("the nodes redirect", async || {
-        let mut replies = vec![];
-        for id in 1..=3 {
-            replies.push(nodes.connect(id).await.last_reply("GET a").await);
+        let mut primaries = vec![];
+        for name in (0..6).filter_map(in_sixth) {
+            primaries.push(agreed_primary(nodes, &name).await?);
         }
-        let moved = |id| format!("-MOVED 15495 {}", nodes.address(id));
-        (1..=3).find(|id| replies.iter().filter(|reply| **reply == moved(*id)).count() == 2)
+        primaries.sort();
+        agreed_primary(nodes, "a").await.filter(|_| primaries == [1, 1, 2, 2, 3, 3])
     })
     .await
 }
