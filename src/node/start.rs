@@ -214,6 +214,7 @@ impl Node {
         let mut tasks = vec![
             tasks::spawn(handle.clone().watch_size_limits()),
             tasks::spawn(counting),
+            tasks::spawn(journal_cut::confirm_marks(handle.clone())),
             tasks::spawn(measure_pauses(handle.env.clone(), handle.stats.clone(), handle.ring.clone())),
             tasks::spawn(Monitor::new(services.clone(), connection.nookeeper.clone()).run()),
         ];

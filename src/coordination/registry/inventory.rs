@@ -1,9 +1,9 @@
 //! What the registry knows about the copies of the data.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use kv_core::bucket::Buckets;
-use kv_core::id::StoreId;
+use kv_core::id::{NodeId, StoreId};
 use kv_core::recovery::{Availability, Copies, Inventory, StoreFacts};
 use kv_core::ring::change::{Party, Standing};
 
@@ -62,6 +62,20 @@ impl View {
             alarm.kind == AlarmKind::RolledBack && is_current
         });
         alarms.map(|(store, _)| *store).collect()
+    }
+
+    /// The live members that must confirm their repair marks before an old copy is replaced. A node has a session
+    /// before it opens its store, so the absence of marks is no evidence by itself.
+    pub fn unconfirmed_stores(&self) -> BTreeMap<StoreId, NodeId> {
+        let is_kept = |store: &StoreId| self.stores.get(store).is_some_and(|record| !record.state.is_lost());
+        if !self.rolled_back_stores().iter().any(is_kept) {
+            return BTreeMap::new();
+        }
+        let unconfirmed = self.ring.members.iter().filter(|member| {
+            let confirmed = self.transfers.get(&member.store).and_then(|record| record.confirmed_start());
+            self.is_live(member) && confirmed != self.stores.get(&member.store).map(|record| record.start)
+        });
+        unconfirmed.map(|member| (member.store, member.node)).collect()
     }
 
     /// Whether the ring still has a store that was replaced or forgotten.

@@ -6,6 +6,7 @@
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
+use kv_coordination::registry::change::confirm_unsynced;
 use kv_coordination::registry::losses::LossRecord;
 use kv_core::id::{Epoch, Partition};
 use kv_core::recovery::{Copies, Inventory};
@@ -71,6 +72,22 @@ pub(crate) async fn report(node: NodeHandle, cut: JournalCut, home: Weak<Mutex<B
     let clear = move || home.upgrade().map_or(Ok(()), |home| lock(&home).clear_journal_cut());
     if let Err(error) = node.env.workers().read(clear).await {
         log::warn!("the next start will report the damaged journal again: {error}");
+    }
+}
+
+/// Reports whether this store opened whole, whenever the replacement of another node's old copy depends on it.
+pub(crate) async fn confirm_marks(node: NodeHandle) {
+    let store = &node.inner.store;
+    let mut presence = store.presence.clone();
+    let own = node.start.store;
+    while presence.wait_for(|latest| latest.as_ref().is_some_and(|all| all.must_confirm_marks(own))).await.is_ok() {
+        let marked = store.needs_sync.list().keys().copied().collect();
+        if let Some(session) = node.gateway.shared_session().load_full()
+            && let Err(error) = confirm_unsynced(&**session, node.start, &marked).await
+        {
+            log::debug!("cannot confirm which partitions need repair, will retry: {error}");
+        }
+        tokio::time::sleep(RETRY_DELAY).await;
     }
 }
 

@@ -32,7 +32,7 @@ pub(crate) struct LocalStore {
     pub(super) has_unreported_cut: watch::Sender<bool>,
     gate: Arc<Gate>,
     hints: Arc<HintGauge>,
-    needs_sync: Arc<NeedsSync>,
+    pub(super) needs_sync: Arc<NeedsSync>,
 }
 
 impl LocalStore {

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use kv_core::id::{Partition, StoreId};
+use kv_core::id::{Partition, Start, StoreId};
 use kv_core::ring::change::Marks;
 use kv_wire::boxed;
 
@@ -12,6 +12,8 @@ use super::super::paths;
 use super::records::TransferRecord;
 use crate::api::Session;
 use crate::tree::CreateMode;
+
+const CONFIRMED_START: &str = "confirmed_start";
 
 /// Reports that a store has durably copied these partitions, each as of the given
 /// [`Slice::since`](kv_core::ring::Slice::since). Adds to earlier reports.
@@ -42,6 +44,28 @@ pub async fn report_unsynced(
     partitions: &BTreeSet<Partition>,
 ) -> Result<(), Error> {
     edit(session, store, |record| record.needs_sync.clone_from(partitions)).await
+}
+
+/// Confirms that the store has opened, and that the registry has all marks with which it did. Removes no mark, because
+/// a concurrent [`report_unsynced`] may be newer.
+#[boxed]
+pub async fn confirm_unsynced(
+    session: &dyn Session,
+    start: Start,
+    partitions: &BTreeSet<Partition>,
+) -> Result<(), Error> {
+    let confirm = |record: &mut TransferRecord| {
+        record.needs_sync.extend(partitions);
+        record.rest.insert(CONFIRMED_START.into(), start.number.into());
+    };
+    edit(session, start.store, confirm).await
+}
+
+impl TransferRecord {
+    /// The start number of the latest [`confirm_unsynced`].
+    pub(crate) fn confirmed_start(&self) -> Option<u64> {
+        self.rest.get(CONFIRMED_START)?.as_u64()
+    }
 }
 
 async fn edit(session: &dyn Session, store: StoreId, edit: impl Fn(&mut TransferRecord)) -> Result<(), Error> {

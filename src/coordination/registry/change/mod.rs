@@ -39,7 +39,7 @@ mod staging;
 pub use commit::{commit, turn_back};
 pub use drive::{Driven, advance_once};
 pub use forget::forget;
-pub use marks::{report_arrived, report_drained, report_emptied, report_unsynced};
+pub use marks::{confirm_unsynced, report_arrived, report_drained, report_emptied, report_unsynced};
 pub use next::{Next, Settings, next};
 pub use records::{ChangeRecord, MemberChange, PlanRecord, Terms, TransferRecord};
 pub use removal::set_auto_remove_after;

@@ -2,11 +2,12 @@
 
 use kv_config::ClusterConfig;
 use kv_core::compat::Bucket;
-use kv_core::id::Epoch;
+use kv_core::id::{Epoch, Partition};
 use kv_wire::handshake;
 
 use super::*;
 use crate::conformance::path;
+use crate::registry::change::confirm_unsynced;
 
 fn epoch(counter: u64) -> Epoch {
     Epoch { generation: 0, counter }
@@ -176,6 +177,30 @@ async fn a_store_that_was_rolled_back_is_refused_and_named() {
     // The node starts with an empty store. The alarm stays until an operator clears it.
     register(&*restored, &fresh(3, 0xcc), 7).await.unwrap();
     assert_eq!(alarm(&read(&*restored).await.unwrap()), Some((AlarmKind::RolledBack, 1, 5)));
+}
+
+#[tokio::test]
+async fn an_old_copy_needs_a_confirmation_from_each_start_of_the_others() {
+    let (service, session) = founded().await;
+    let unconfirmed = async || Vec::from_iter(read(&*session).await.unwrap().unconfirmed_stores().into_values());
+    let first = open(&service).await;
+    let other = register(&*first, &fresh(1, 0xa), 1).await.unwrap();
+    let third = open(&service).await;
+    let restored = register(&*third, &fresh(3, 0xc), 1).await.unwrap();
+    register(&*third, &again(&restored, 5, 50), 2).await.unwrap();
+    third.close().await.unwrap();
+    assert_eq!(unconfirmed().await, []);
+
+    register(&*session, &again(&restored, 4, 44), 3).await.unwrap_err();
+    assert_eq!(unconfirmed().await, [NodeId(1)]);
+    confirm_unsynced(&*first, again(&other, 1, 100).start, &[Partition(2)].into()).await.unwrap();
+    assert_eq!(unconfirmed().await, []);
+    assert_eq!(read(&*session).await.unwrap().transfers[&other.store].needs_sync, [Partition(2)].into());
+
+    register(&*first, &again(&other, 2, 20), 4).await.unwrap();
+    assert_eq!(unconfirmed().await, [NodeId(1)]);
+    register(&*session, &fresh(3, 0xcc), 5).await.unwrap();
+    assert_eq!(unconfirmed().await, []);
 }
 
 #[tokio::test]

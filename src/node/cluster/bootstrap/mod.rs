@@ -282,7 +282,7 @@ async fn register(
     if !new_disk && let Some(before) = registry::stopped_predecessor(session, &joiner).await? {
         let view = registry::read(session).await?;
         let allowed = match view.rolled_back_stores().contains(&before.store) {
-            true => vacancies.check_old_copy(start.store, &before, view.copies().is_old_copy_redundant(before.store)),
+            true => vacancy::check_old_copy(&before, &view),
             false => vacancies.ask(start.store, &before),
         };
         allowed.map_err(|reason| registry::Error::Awaited { reason })?;

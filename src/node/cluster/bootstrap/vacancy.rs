@@ -9,13 +9,11 @@ use std::collections::BTreeMap;
 use std::sync::Mutex;
 use std::time::Duration;
 
-use kv_coordination::registry::Predecessor;
+use kv_coordination::registry::{Predecessor, View};
 use kv_core::id::StoreId;
 use kv_core::sync::lock;
 use tokio::time::Instant;
 
-/// A node that has just started has a session before it reports which of its partitions need repair.
-const REPORT_DELAY: Duration = Duration::from_secs(3);
 /// A longer gap between join requests restarts the wait.
 const REQUEST_GAP_MAX: Duration = Duration::from_secs(30);
 /// The wait of any further store does not start until there is room.
@@ -63,27 +61,23 @@ impl Vacancies {
         *last = now;
         now - *first
     }
+}
 
-    /// A store that was rolled back cannot return by itself, so its replacement waits only for the other nodes.
-    pub(super) fn check_old_copy(
-        &self,
-        newcomer: StoreId,
-        old: &Predecessor,
-        is_redundant: bool,
-    ) -> Result<(), String> {
-        let Predecessor { store, node, .. } = old;
-        if !is_redundant {
-            lock(&self.waiting).remove(&newcomer);
-            return Err(format!(
-                "store {store} of node {node} was restored from an old copy, which may have writes that no running \
-                 node has. To keep them, put that copy back and run `kv-server salvage --snapshot`. To give them up, \
-                 start the node with --new-disk"
-            ));
-        }
-        if self.waited(newcomer) < REPORT_DELAY {
-            return Err(format!("store {store} of node {node} is replaced shortly, unless another node needs repair"));
-        }
-        Ok(())
+/// A store that was rolled back cannot return by itself, so its replacement needs no delay.
+pub(super) fn check_old_copy(Predecessor { store, node, .. }: &Predecessor, view: &View) -> Result<(), String> {
+    if !view.copies().is_old_copy_redundant(*store) {
+        return Err(format!(
+            "store {store} of node {node} was restored from an old copy, which may have writes that no running node \
+             has. To keep them, put that copy back and run `kv-server salvage --snapshot`. To give them up, start the \
+             node with --new-disk"
+        ));
+    }
+    match view.unconfirmed_stores().values().next() {
+        Some(other) => Err(format!(
+            "store {store} of node {node} was restored from an old copy, and is kept until node {other} has reported \
+             whether it needs repair, which requires KV 0.1.6. To replace it now, start the node with --new-disk"
+        )),
+        None => Ok(()),
     }
 }
 
@@ -95,16 +89,6 @@ mod tests {
     use super::*;
 
     const OLD: Predecessor = Predecessor { store: StoreId(1), node: NodeId(3), is_held_elsewhere: true };
-
-    #[tokio::test(start_paused = true)]
-    async fn an_old_copy_is_replaced_once_it_has_stayed_redundant() {
-        let vacancies = Vacancies::new(None);
-        for is_redundant in [true, true, false, true, true, true] {
-            vacancies.check_old_copy(StoreId(9), &OLD, is_redundant).unwrap_err();
-            advance(Duration::from_secs(1)).await;
-        }
-        vacancies.check_old_copy(StoreId(9), &OLD, true).unwrap();
-    }
 
     #[tokio::test(start_paused = true)]
     async fn a_store_is_replaced_after_the_wait() {

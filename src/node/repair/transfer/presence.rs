@@ -16,6 +16,8 @@ pub struct Presence {
     live: BTreeMap<StoreId, Option<Epoch>>,
     /// The partitions that each store needs repaired.
     needs_sync: BTreeMap<StoreId, BTreeSet<Partition>>,
+    /// See [`View::unconfirmed_stores`].
+    unconfirmed: BTreeSet<StoreId>,
     /// Stores whose data is permanently lost.
     lost: BTreeSet<StoreId>,
     /// Stores that were removed from the ring and may return with their data.
@@ -43,6 +45,7 @@ impl Presence {
             absent: absent.map(|(store, record)| (*store, record.node)).collect(),
             live: view.live.values().map(|live| (live.store, live.epoch)).collect(),
             needs_sync: needs_sync.filter(|(_, partitions)| !partitions.is_empty()).collect(),
+            unconfirmed: view.unconfirmed_stores().into_keys().collect(),
             lost: lost.collect(),
             leaving: change::leaving(view).into_iter().collect(),
             lost_partitions: if view.has_lost_member() { view.copies().losses().partitions } else { BTreeSet::new() },
@@ -105,6 +108,10 @@ impl Presence {
     #[doc(hidden)]
     pub fn is_group_closed(&self, id: u64) -> bool {
         self.closed_groups.contains(&id)
+    }
+
+    pub(crate) fn must_confirm_marks(&self, store: StoreId) -> bool {
+        self.unconfirmed.contains(&store)
     }
 
     pub fn needs_sync(&self, store: StoreId) -> BTreeSet<Partition> {
