@@ -125,21 +125,28 @@ impl Restore {
         progress.end();
         let (keys, bytes) =
             merged.inspect_err(|_| note(format_args!("note: stopped after {progress}"))).map_err(advised)?;
+        // Missing keys matter more than a missing index, so the checks of the keys come first.
+        let mut indexed = Ok(());
         if let Some((target, metadata)) = target.as_ref().zip(metadata) {
             for (bucket, definitions) in &metadata.indexes {
                 let restore = indexes::restore(&target.client, bucket, definitions, self.overwrite_metadata);
-                report.restored.indexes.extend(interrupt.cancels(restore).await.map_err(advised)?);
+                match interrupt.cancels(restore).await {
+                    Ok(names) => report.restored.indexes.extend(names),
+                    Err(error @ CliError::Interrupted(_)) => return Err(advised(error)),
+                    Err(error) => indexed = indexed.and(Err(advised(error))),
+                }
             }
         }
+        let is_complete = manifest.is_complete() && indexed.is_ok();
         let is_intact = reader.damage().is_none();
         if output.is_json() {
             output.json(&json!({
                 "folder": backup.directory().path.to_string_lossy(), "manifest": manifest, "keys": keys,
                 "merged": !self.check, "intact": is_intact, "restored": report.restored, "kept": report.kept,
-                "complete": manifest.is_complete(),
+                "complete": is_complete,
             }));
         } else {
-            self.print(manifest, &report.restored, is_intact && manifest.is_complete(), &progress, output);
+            self.print(manifest, &report.restored, is_intact && is_complete, &progress, output);
         }
         let evicted = match target {
             Some(mut target) => target.evictions.finish().await,
@@ -147,7 +154,7 @@ impl Restore {
         };
         let Some(damage) = reader.damage() else {
             backup.check_complete(|gap| gap.affects_keys() || !self.data_only)?;
-            return Ok(evicted.unwrap_or(Exit::Done));
+            return indexed.map(|()| evicted.unwrap_or(Exit::Done));
         };
         let unreadable = manifest.bytes.saturating_sub(bytes);
         let lost = manifest.keys.saturating_sub(keys);
@@ -173,15 +180,18 @@ impl Restore {
         let options = WriteOptions { skip_existing: true, uses_commands: true, ..WriteOptions::default() };
         let mut scheduler = Scheduler::new(client, options, self.concurrency).await;
         let Totals { tally, refused } = restore.run(&settings, keys, &mut scheduler, &mut interrupt).await?;
+        let mut indexed = Ok(());
         if backup.manifest.metadata.as_ref().is_some_and(|summary| summary.indexes.is_some())
             && let Some(metadata) = backup.metadata().await?
             && let Some(definitions) = metadata.indexes.get(&*String::from_utf8_lossy(source.as_ref()))
         {
-            indexes::restore(&scheduler.client, &String::from_utf8_lossy(target.as_ref()), definitions, false).await?;
+            let bucket = String::from_utf8_lossy(target.as_ref());
+            indexed = indexes::restore(&scheduler.client, &bucket, definitions, false).await.map(drop);
         }
         let Tally { keys: restored, existing, expired, .. } = tally;
         let buckets = &backup.manifest.buckets;
         let complete = refused.finish().and(backup.check_complete(|gap| gap.affects_bucket(source.as_ref(), buckets)));
+        let complete = complete.and(indexed);
         if output.is_json() {
             output.json(&json!({
                 "folder": backup.directory().path.to_string_lossy(), "bucket": source.as_json(),

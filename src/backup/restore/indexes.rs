@@ -15,7 +15,7 @@ pub async fn restore(
     let mut restored = vec![];
     for definition @ IndexDefinition { name, .. } in definitions {
         let stored = indexes::store(client, bucket, definition, &kept).await;
-        if stored.inspect_err(|_| note(format_args!("note: the keys were restored, but not the index {name}")))? {
+        if stored.inspect_err(|_| note(format_args!("note: index {name} was not restored")))? {
             restored.push(name.clone());
         } else if !kept.iter().any(|own| indexes::is_equivalent(own, definition)) {
             note(format_args!("note: index {name} differs from the backup, and was kept; see --overwrite-metadata"));
