@@ -183,6 +183,20 @@ async fn backups_and_imports_carry_the_definitions() {
 }
 
 #[tokio::test]
+async fn an_import_finds_the_index_of_an_empty_database() {
+    let source = Nodes::start(1).await;
+    let target = Nodes::start(1).await;
+    for nodes in [&source, &target] {
+        nodes.set_bucket("db2", "transactions", "true").await;
+    }
+    let redis = &mut source.connect(1).await;
+    redis.expect("SET a 1; SELECT 2", "OK").await;
+    create(redis, CREATE).await;
+    cli(&target, &format!("import redis://{}", source.address(1)));
+    target.connect(1).await.expect("SELECT 2; FT._LIST", "[i]").await;
+}
+
+#[tokio::test]
 async fn an_index_waits_until_no_node_runs_the_previous_release() {
     let Some(old_server) = Release::PREVIOUS.require("kv-server") else { return };
     let mut nodes = Nodes::start_mixed(&[3], &old_server).await;

@@ -114,7 +114,9 @@ fn check_servers(report: &mut Report, servers: &[Info], node: &Capabilities) {
         .notes
         .extend(modules.iter().filter(lacks).map(|name| format!("the source has the module {name}, which KV lacks")));
     if servers.iter().any(Info::is_cluster_node) {
-        report.notes.push("Cluster clients need resp.cluster_mode = true on every node".into());
+        report
+            .notes
+            .push("Cluster clients need resp.redirects = true on every node, or resp.cluster_mode = true".into());
     }
 }
 

@@ -14,6 +14,7 @@ use super::server::Server;
 use crate::indexes::{Indexes, failure};
 use crate::mapping::Mapping;
 
+const PROBED_DATABASES_MAX: u32 = 1024;
 const UNKNOWN_FORM: &str = "its FT.INFO has an unknown form; create it with FT.CREATE";
 
 /// Fails only if the connection breaks, so that the keys are copied in any other case.
@@ -24,8 +25,14 @@ pub fn read(server: &mut Server, info: &Info, mapping: &Mapping) -> Result<Index
     }
     // Redis lists the indexes of database 0 in every database.
     let has_own = info.get("kv_version").or(info.get("valkey_version")).is_some();
-    let others = info.databases(None).map(|(database, _)| database).chain(mapping.only()).filter(|_| has_own);
-    for database in BTreeSet::from_iter(others.chain([0])).into_iter().filter(|database| mapping.includes(*database)) {
+    let mut databases = BTreeSet::from([0]);
+    if has_own {
+        databases.extend(info.databases(None).map(|(database, _)| database).chain(mapping.only()));
+        if mapping.only().is_none() {
+            databases.extend(indexed_databases(server)?);
+        }
+    }
+    for database in databases.into_iter().filter(|database| mapping.includes(*database)) {
         server.select(database)?;
         let names = reply(server.query::<Vec<String>>(cmd("FT._LIST")))?.unwrap_or_else(|reason| {
             match info.number("search_number_of_indexes") {
@@ -48,6 +55,20 @@ pub fn read(server: &mut Server, info: &Info, mapping: &Mapping) -> Result<Index
         note("note: Redis does not report the aliases of its indexes; add any with FT.ALIASADD");
     }
     Ok(indexes)
+}
+
+/// `INFO` omits a database that has an index but no key.
+fn indexed_databases(server: &mut Server) -> Result<Vec<u32>, Error> {
+    let mut indexed = vec![];
+    for database in 1..PROBED_DATABASES_MAX {
+        if reply(server.select(database))?.is_err() {
+            break;
+        }
+        if reply(server.query::<Vec<String>>(cmd("FT._LIST")))?.is_ok_and(|names| !names.is_empty()) {
+            indexed.push(database);
+        }
+    }
+    Ok(indexed)
 }
 
 fn definition(name: &str, described: &HashMap<String, Value>) -> Result<IndexDefinition, String> {
