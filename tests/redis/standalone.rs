@@ -121,6 +121,7 @@ async fn only_the_first_complete_start_loads_the_dump() {
     let dump = |name: &[u8]| [b"REDIS0009\xfe\x01\x00\x01a\x03old\x00", name, b"\x011\xff\0\0\0\0\0\0\0\0"].concat();
     let mut server = Server::new();
     let refusal = |options| output(&mut server.command(options)).unwrap_err();
+    fs::create_dir_all(server.path("dump.kv/data/lost+found")).unwrap();
     // KV cannot store a key with an empty name.
     fs::write(server.path("dump.rdb"), dump(b"\x01x\x011\x00\x00")).unwrap();
     assert_contains(&refusal("--databases 2 --daemonize yes"), &["not loaded completely"]);
@@ -139,6 +140,9 @@ async fn only_the_first_complete_start_loads_the_dump() {
     assert_eq!(fs::read(server.path("dump.rdb")).unwrap(), dump(b"\x01b"));
 
     server.process = None;
+    fs::write(server.path("dump.kv/loading"), "").unwrap();
+    assert_contains(&output(&mut server.command("")).unwrap_err(), &["To keep the data"]);
+    fs::remove_file(server.path("dump.kv/loading")).unwrap();
     fs::remove_dir_all(server.path("dump.kv/data")).unwrap();
     assert_contains(&output(&mut server.command("")).unwrap_err(), &["data is missing"]);
     server.start("--databases 2 --new-disk").await.expect("SELECT 1; DBSIZE", "0").await;

@@ -60,6 +60,11 @@ impl Directory {
         fs::exists(self.data().join("store.toml")).map_err(in_file(&self.data()))
     }
 
+    /// How often a node has opened the store.
+    pub fn store_starts(&self) -> Option<i64> {
+        self.value_in("data/store.toml", "start")?.as_integer()
+    }
+
     pub fn admin_certificate(&self) -> PathBuf {
         self.path.join("certs/admin.pem")
     }

@@ -31,14 +31,13 @@ pub enum Dump {
 pub fn find(options: &Options, directory: &Directory) -> Result<Dump> {
     let data = directory.data();
     if directory.read(MARKER)?.is_some() {
-        if fs::exists(&data).map_err(in_file(&data))? {
-            fs::remove_dir_all(&data).map_err(in_file(&data))?;
-        }
-        directory.remove(STORE_RECORD)?;
-        directory.remove(MARKER)?;
+        discard_partial_load(directory)?;
     }
-    let has_data = fs::exists(&data).map_err(in_file(&data))?;
-    let has_lost_data = !has_data && directory.read(STORE_RECORD)?.is_some();
+    let had_store = directory.read(STORE_RECORD)?.is_some();
+    let exists = fs::exists(&data).map_err(in_file(&data))?;
+    // The directory may have been created or mounted before the first start.
+    let has_data = exists && (had_store || !entries(&data).map_err(in_file(&data))?.is_empty());
+    let has_lost_data = !exists && had_store;
     if has_lost_data && options.join.is_empty() && !options.has_new_disk {
         return Err(in_file(&data)("this node's data is missing. Put it back, or add --new-disk to start without it"));
     }
@@ -63,6 +62,32 @@ pub fn find(options: &Options, directory: &Directory) -> Result<Dump> {
     }
     directory.write(MARKER, "")?;
     Ok(Dump::Pending(dump))
+}
+
+fn discard_partial_load(directory: &Directory) -> Result<()> {
+    let data = directory.data();
+    if directory.store_starts() > Some(1) {
+        return Err(in_file(&data)(format!(
+            "a node has used this data after an incomplete load of the RDB file. To keep the data, remove the file \
+             `{MARKER}` beside it. To load the RDB file again, remove the data"
+        )));
+    }
+    for path in entries(&data).map_err(in_file(&data))? {
+        let removed = if path.is_dir() { fs::remove_dir_all(&path) } else { fs::remove_file(&path) };
+        removed.map_err(in_file(&path))?;
+    }
+    directory.remove(STORE_RECORD)?;
+    directory.remove(MARKER)
+}
+
+/// Leaves out what a new file system has.
+fn entries(directory: &Path) -> io::Result<Vec<PathBuf>> {
+    if !fs::exists(directory)? {
+        return Ok(vec![]);
+    }
+    let mut paths = fs::read_dir(directory)?.map(|entry| Ok(entry?.path())).collect::<io::Result<Vec<_>>>()?;
+    paths.retain(|path| !path.ends_with("lost+found"));
+    Ok(paths)
 }
 
 /// Of a file, or of the files in a directory. A broken link is an error.
