@@ -57,10 +57,21 @@ async fn libraries_run_each_job_once_while_leaders_are_killed() {
 
 #[tokio::test]
 async fn writes_resume_soon_after_the_leader_ends() {
-    let mut nodes = Nodes::start_transactional(&[0]).await;
+    measure_failovers(Nodes::start_transactional(&[0]).await, 2000).await;
+}
+
+#[tokio::test]
+async fn writes_resume_soon_after_a_leader_with_a_read_lease_ends() {
+    let nodes = Nodes::start_transactional(&[0]).await;
+    nodes.set_bucket("default", "read_lease", "true").await;
+    measure_failovers(nodes, 2500).await;
+}
+
+async fn measure_failovers(mut nodes: Nodes, kill_limit_ms: u64) {
     let mut redis = nodes.connect(GATEWAY).await;
-    let (mut count, mut too_slow) = (0, vec![]);
-    for (event, signal, limit_ms) in [("kill", Signal::KILL, 2000), ("graceful stop", Signal::TERM, 200)] {
+    let mut count = 0;
+    let mut too_slow = vec![];
+    for (event, signal, limit_ms) in [("kill", Signal::KILL, kill_limit_ms), ("graceful stop", Signal::TERM, 200)] {
         for _ in 0..failovers() {
             let has_recovered = Cell::new(false);
             let write = async {

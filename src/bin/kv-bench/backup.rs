@@ -2,8 +2,6 @@
 //!
 //! Three nodes with fsync hold the data of `kv-bench size`. Each restore and each import goes into a new cluster.
 
-use std::io;
-use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf, absolute};
 use std::process::Command;
 use std::time::Instant;
@@ -70,7 +68,7 @@ impl Backup {
             let mut nodes = Nodes::start_program(programs.join("kv-server"), below)?;
             nodes.wait_until_ready().await.map(|()| nodes)
         };
-        let mib = |path: &Path| disk_usage_mib(path).map_err(BenchError::io(format!("measure {}", path.display())));
+        let mib = |path: &Path| machine::disk_usage(path).map(|bytes| bytes / f64::from(1 << 20));
         let stores = temporary_directory(self.common.dir())?;
         let source = start(stores.path()).await?;
         let workload = Workload { keys: self.keys, value_bytes: self.value_bytes as usize, needs_wait: false };
@@ -114,14 +112,6 @@ fn time_cli(programs: &Path, arguments: &str, directory: &Path, nodes: &Nodes) -
     let errors = String::from_utf8_lossy(&output.stderr);
     require(output.status.success(), || format!("`kv-cli {arguments}` failed: {errors}"))?;
     Ok([began.elapsed().as_secs_f64(), (cli_us()? - cli_before) / 1e6, (nodes_us()? - nodes_before) / 1e6])
-}
-
-/// Counts allocated blocks, because journals are sparse files.
-fn disk_usage_mib(path: &Path) -> io::Result<f64> {
-    if path.is_dir() {
-        return path.read_dir()?.map(|entry| disk_usage_mib(&entry?.path())).sum();
-    }
-    Ok((path.metadata()?.blocks() * 512) as f64 / f64::from(1 << 20))
 }
 
 fn table(Outcome { steps, store_mib, backup_mib, rdb_mib }: &Outcome) -> String {

@@ -1,5 +1,8 @@
 //! Process statistics, CPU affinity and timers. The statistics come from `/proc`, and are `None` without it.
 
+use std::io;
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
 use std::time::{Duration, Instant};
 
 use rustix::time::{ClockId, clock_gettime};
@@ -9,6 +12,17 @@ use crate::BenchError;
 
 /// Clock ticks per second in `/proc` (`USER_HZ`).
 const TICKS: u64 = 100;
+
+/// The bytes of allocated blocks, because journals are sparse files.
+pub fn disk_usage(path: &Path) -> Result<f64, BenchError> {
+    fn blocks(path: &Path) -> io::Result<u64> {
+        if path.is_dir() {
+            return path.read_dir()?.map(|entry| blocks(&entry?.path())).sum();
+        }
+        Ok(path.metadata()?.blocks())
+    }
+    Ok(512.0 * blocks(path).map_err(BenchError::io(format!("measure {}", path.display())))? as f64)
+}
 
 /// A child process that is killed when this is dropped.
 pub struct Process(pub std::process::Child);

@@ -25,6 +25,7 @@ mod report;
 mod run;
 mod scale;
 mod setup;
+mod shards;
 mod size;
 mod start;
 mod turns;
@@ -57,6 +58,7 @@ Examples:
   kv-bench size --dir .                        Latency, CPU time and memory with data far beyond the cache
   kv-bench backup --dir .                      Time of a backup, a restore, an RDB export and an RDB import
   kv-bench nodes 5x1 30x1 5x8                  Cost of a command by the number of nodes and event loops
+  kv-bench shards 3x1 9x18 --dir .             The busiest node's CPU time per write, by nodes and shards
   kv-bench regions --dir .                     Local quorums in three zones that are 80 ms apart
   kv-bench exchange --different 0,1,100,10000  Cost of anti-entropy by the number of differing keys
   kv-bench plan --nodes 100 --zones 3          Time, memory, balance and data movement of partition placement";
@@ -103,6 +105,8 @@ enum Command {
     Backup(backup::Backup),
     /// Compare the cost of commands, and of idling, in clusters with more nodes or event loops
     Nodes(scale::Scale),
+    /// Measure the busiest node's CPU time per write in transactional buckets with more nodes or shards
+    Shards(shards::Shards),
     /// Measure local quorums in three distant zones: latency, concurrent writes, and recovery from a partition
     Regions(regions::Regions),
     /// Measure the traffic and time of an anti-entropy session, and the Merkle tree's cost per write
@@ -163,6 +167,7 @@ async fn main() -> ExitCode {
         Command::Size(size) => Box::pin(size.execute()),
         Command::Backup(backup) => Box::pin(backup.execute()),
         Command::Nodes(scale) => Box::pin(scale.execute()),
+        Command::Shards(shards) => Box::pin(shards.execute()),
         Command::Regions(regions) => Box::pin(regions.execute()),
         Command::Exchange(exchange) => Box::pin(exchange.execute()),
         Command::Start(start) => Box::pin(async { start.execute() }),

@@ -100,6 +100,12 @@ impl Nodes {
         Nodes::prepare(Setup { buckets: "[buckets.default]\ntransactions = true\n", ..setup(sync) }, below)?.spawn_all()
     }
 
+    /// Starts nodes with fsync whose default bucket is transactional.
+    pub fn start_sharded(nodes: u32, shards: u16, below: Option<&Path>) -> Result<Nodes, BenchError> {
+        let buckets = format!("[buckets.default]\ntransactions = true\nshards = {shards}\n").leak();
+        Nodes::prepare(Setup { nodes, buckets, ..setup(Sync::Always) }, below)?.spawn_all()
+    }
+
     /// Starts three nodes with fsync. With a `delay`, each round trip between them and each fsync takes that long.
     pub fn start_with_buckets(
         buckets: &'static str,

@@ -5,6 +5,7 @@
 mod outcome;
 mod workload;
 
+use std::path::Path;
 use std::time::{Duration, Instant};
 
 use clap::{Args, ValueEnum};
@@ -14,7 +15,7 @@ use self::outcome::{Latency, Measurements, render};
 pub use self::workload::Workload;
 use crate::nodes::{Nodes, Sync};
 use crate::peers::Servers;
-use crate::setup::CommonArgs;
+use crate::setup::{CommonArgs, temporary_directory};
 use crate::{BenchError, machine};
 
 /// Servers have settled when they use less CPU time than this in [`SETTLE_STEP`].
@@ -53,14 +54,19 @@ enum System {
 
 impl Size {
     pub async fn execute(self) -> Result<(), BenchError> {
-        let (mut all, below) = (vec![], self.common.dir());
+        let mut all = vec![];
         for &system in &self.systems {
+            let directory = temporary_directory(self.common.dir())?;
+            let stores = directory.path();
+            let below = Some(stores);
             let mut nodes = match system {
                 System::Ordinary => Nodes::start(Sync::Always, toml::Table::new(), below)?,
                 System::Transactional => Nodes::start_transactional(Sync::Always, below)?,
                 System::Kvrocks => {
                     match Servers::kvrocks(Sync::Always, below).await {
-                        Ok(other) => all.push(self.measure(system, &other.addresses, &other.process_ids()).await?),
+                        Ok(other) => {
+                            all.push(self.measure(system, &other.addresses, &other.process_ids(), stores).await?)
+                        }
                         Err(BenchError::Unavailable(reason)) => eprintln!("skipping Kvrocks: {reason}"),
                         Err(error) => return Err(error),
                     }
@@ -68,7 +74,7 @@ impl Size {
                 }
             };
             nodes.wait_until_ready().await?;
-            all.push(self.measure(system, &nodes.resp_addresses(), &nodes.process_ids()).await?);
+            all.push(self.measure(system, &nodes.resp_addresses(), &nodes.process_ids(), stores).await?);
         }
         match self.common.json {
             true => println!("{}", serde_json::to_string(&all).expect("measurements are plain data")),
@@ -77,7 +83,13 @@ impl Size {
         Ok(())
     }
 
-    async fn measure(&self, system: System, addresses: &[String], servers: &[u32]) -> Result<Measurements, BenchError> {
+    async fn measure(
+        &self,
+        system: System,
+        addresses: &[String],
+        servers: &[u32],
+        stores: &Path,
+    ) -> Result<Measurements, BenchError> {
         let (keys, value_bytes) = (self.keys, self.value_bytes as usize);
         let workload = Workload { keys, value_bytes, needs_wait: system == System::Kvrocks };
         let load = async |from: u64, to: u64| {
@@ -103,6 +115,7 @@ impl Size {
             written_per_byte: machine::total(servers, machine::written_bytes)? / stored_bytes as f64,
             after_loading,
             settled: Latency::of(&workload.at_rate(addresses, self.rate, self.seconds, false).await?),
+            disk_bytes_per_key: machine::disk_usage(stores)? / (servers.len() as u64 * keys) as f64,
             peak_memory_mib: peaks.fold(0.0, f64::max),
         })
     }

@@ -25,6 +25,8 @@ pub struct Measurements {
     pub after_loading: Latency,
     /// Only reads.
     pub settled: Latency,
+    /// On one server.
+    pub disk_bytes_per_key: f64,
     pub peak_memory_mib: f64,
 }
 
@@ -48,7 +50,7 @@ impl Latency {
 /// A name, the number of decimals, and the value.
 type Row = (&'static str, usize, fn(&Measurements) -> f64);
 
-const TABLE: [Row; 10] = [
+const TABLE: [Row; 11] = [
     ("keys loaded per second", 0, |one| one.loaded_per_s),
     ("CPU µs per write, first hundredth", 0, |one| one.first_write_us),
     ("CPU µs per write, last tenth", 0, |one| one.last_write_us),
@@ -58,6 +60,7 @@ const TABLE: [Row; 10] = [
     ("settled reads, p99 ms", 1, |one| one.settled.p99_ms),
     ("settled reads, p99.9 ms", 1, |one| one.settled.p999_ms),
     ("bytes written per byte", 1, |one| one.written_per_byte),
+    ("bytes per key on a server's disk", 0, |one| one.disk_bytes_per_key),
     ("peak memory of a server, MiB", 0, |one| one.peak_memory_mib),
 ];
 
@@ -102,6 +105,7 @@ mod tests {
             written_per_byte: 1.0,
             after_loading: Latency::of(&seconds),
             settled: Latency::default(),
+            disk_bytes_per_key: 1.0,
             peak_memory_mib: 1.0,
         }]);
         assert!(text.contains(">  100 ms |\n>   30 ms | #\n>   10 ms | #\n>    3 ms | #\n>    1 ms |###\n"), "{text}");

@@ -41,7 +41,7 @@ impl Workload {
         value
     }
 
-    fn writes(self, numbers: Range<u64>) -> Vec<Command> {
+    pub fn writes(self, numbers: Range<u64>) -> Vec<Command> {
         let sets = numbers.map(|number| vec!["SET".into(), key(number), self.value(number)]);
         sets.chain(self.needs_wait.then(|| words("WAIT 1 500"))).collect()
     }
