@@ -80,7 +80,7 @@ impl Snapshot {
 pub fn bucket_of(database: u32) -> Bytes {
     match database {
         0 => Bytes::from_static(DEFAULT_BUCKET.as_bytes()),
-        number => format!("db{number}").into(),
+        number => kv_core::database::bucket_of(number).into(),
     }
 }
 

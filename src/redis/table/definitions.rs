@@ -402,7 +402,7 @@ const COMMANDLOG: &[Command] = &[
 ];
 
 const MODULE: &[Command] = &[Command::new("module|list", 2, Login, "", Stateless(|_, _| Ok(server::modules())))
-    .note("Names the built-in JSON and Bloom types. KV loads no modules.")];
+    .note("Names the built-in JSON, Bloom and search. KV loads no modules.")];
 
 const CONFIG: &[Command] = &[
     Command::new("config|get", -3, Cluster(Right::Watch), "pattern [pattern ...]", Task(config::get)),
