@@ -6,7 +6,10 @@ SERVER_BIN := $(if $(QUICK),$(TARGET)/debug,$(BIN))
 SEEDS ?= 200
 MINUTES ?= 10
 TEST_BUILD := --locked --workspace --all-features
-TEST_RELEASE := KV_BIN=$(abspath $(BIN)) cargo test $(TEST_BUILD) --test end_to_end -- --nocapture --test-threads 1
+# The build of `make test ALL=1`, which all long tests share.
+LONG_TEST := RUSTC_WORKSPACE_WRAPPER="$${RUSTC_WORKSPACE_WRAPPER:-$(CURDIR)/tests/optimize.sh}" \
+	cargo test $(TEST_BUILD) --config tests/optimize.toml
+TEST_RELEASE := KV_BIN=$(abspath $(BIN)) $(LONG_TEST) --test end_to_end -- --nocapture --test-threads 1
 CHAOS_TESTS := chaos::promises_hold chaos::callers_find_another_node chaos::both_sides chaos::one_impaired
 RUSTDOC := RUSTDOCFLAGS="-D warnings --cfg tokio_unstable" cargo doc --locked --no-deps
 
@@ -57,13 +60,13 @@ test-clients: ## install the Python and Node.js client libraries that some tests
 	tests/clients/install.sh $(TARGET)/tmp/clients
 
 test-large-set:
-	cargo test --locked --profile simulation -p kv-core --lib -- --ignored
+	$(LONG_TEST) --lib -- --ignored a_million_removed_members
 
 test-console: server ## lint and type-check the web console, and test it in Chromium; needs npm
 	tests/console/run.sh $(SERVER_BIN)
 
 compat: ## build the previous release from git history, and test its Rust API, its data and an upgrade from it
-	tests/compat.sh
+	tests/compat.sh $(if $(ALL),all)
 
 check: lint ## check formatting, lints and the released Rust API, and run the unit tests
 	cargo test $(TEST_BUILD) --exclude released-api --lib
@@ -98,8 +101,7 @@ sim: ## check the invariants on SEEDS simulation seeds, and that they catch each
 
 explore: ## simulate random configurations, workloads and faults for MINUTES on JOBS cores; SEED=N repeats a run
 	KV_SIM_MINUTES=$(MINUTES) $(if $(JOBS),KV_SIM_JOBS=$(JOBS)) $(if $(SEED),KV_SIM_SEED=$(SEED)) \
-		RUSTC_WORKSPACE_WRAPPER="$${RUSTC_WORKSPACE_WRAPPER:-$(CURDIR)/tests/optimize.sh}" \
-		cargo test $(TEST_BUILD) --config tests/optimize.toml --test simulation -- --exact --ignored --nocapture \
+		$(LONG_TEST) --test simulation -- --exact --ignored --nocapture \
 		explore::$(if $(SEED),one_seed,search::fresh_seeds_pass)
 
 chaos: build ## inject faults into five real nodes for MINUTES; HOSTS=1 and TRANSACTIONAL=1 are variants

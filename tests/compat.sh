@@ -50,6 +50,10 @@ export KV_RELEASED_BIN=$programs
 
 # These flags select the same build as those of run.sh. `--lib` adds tests/released_api, which only has to compile.
 flags=(--locked --workspace --all-features --test end_to_end)
+if [[ ${1:-} == all ]]; then
+    flags+=(--config tests/optimize.toml)
+    export RUSTC_WORKSPACE_WRAPPER=${RUSTC_WORKSPACE_WRAPPER:-$PWD/tests/optimize.sh}
+fi
 cargo build "${flags[@]}" --lib
 
 log=$(mktemp)

@@ -9,7 +9,7 @@ results=$target/release-check/$(git rev-parse --short HEAD)-${SEEDS:?}-${MINUTES
 # Each step has a name, the programs that it needs, and the arguments of make.
 steps=(
     'lints::lint-all'
-    'compat::compat'
+    'compat::compat ALL=1'
     'tests::test-clients test ALL=1'
     'console:npm chromium redis-cli:test-console'
     'explore::explore'

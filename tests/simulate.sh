@@ -13,12 +13,13 @@ run() {
 }
 export -f run
 
-program=$(cargo test --locked --profile simulation --features mutants --test simulation --no-run \
+export RUSTC_WORKSPACE_WRAPPER=${RUSTC_WORKSPACE_WRAPPER:-$PWD/tests/optimize.sh}
+program=$(cargo test --locked --workspace --all-features --config tests/optimize.toml --test simulation --no-run \
     --message-format json-render-diagnostics |
     sed -n '/"kind":\["test"\]/s/.*"executable":"\([^"]*\)".*/\1/p')
 log=$(mktemp)
 trap 'rm -f "$log"' EXIT
-"$program" --list "$@" | sed -n 's/: test$//p' |
+"$program" --list --skip fresh_seeds_pass "$@" | sed -n 's/: test$//p' |
     xargs -n 1 -P "$(getconf _NPROCESSORS_ONLN)" bash -c 'run "$@"' run "$program" | tee "$log"
 printf '\nSummary: %d passed\n' "$(grep -c '^== ok' "$log")"
 ! grep '^== FAILED' "$log"

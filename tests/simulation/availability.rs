@@ -107,7 +107,7 @@ fn longest_wait(history: &History) -> (Micros, String) {
 }
 
 #[test]
-#[cfg_attr(debug_assertions, ignore = "slow without optimization: `make sim`")]
+#[ignore = "slow: `make sim`"]
 fn one_failure_at_a_time_is_soon_over_for_callers() {
     for seed in 0..3 {
         let report = run_checked(in_turn(seed));

@@ -556,44 +556,37 @@ fn a_slice_of_the_mutants_is_caught() {
 
 #[test]
 fn exploration_catches_the_mutants_of_recovery() {
-    for (mutant, recorded) in RECORDED.iter().filter(|(mutant, _)| EXPLORED.contains(mutant) && is_wanted(mutant)) {
-        check(*mutant, recorded).unwrap();
-    }
+    check_all(|mutant| EXPLORED.contains(mutant));
 }
 
 #[test]
 fn exploration_catches_the_mutants_of_lasting_faults() {
-    for (mutant, recorded) in RECORDED.iter().filter(|(mutant, _)| LASTING.contains(mutant) && is_wanted(mutant)) {
-        check(*mutant, recorded).unwrap();
-    }
+    check_all(|mutant| LASTING.contains(mutant));
 }
 
 #[test]
 fn exploration_catches_the_mutants_of_large_values() {
-    for (mutant, recorded) in RECORDED.iter().filter(|(mutant, _)| LARGE_VALUES.contains(mutant) && is_wanted(mutant)) {
-        check(*mutant, recorded).unwrap();
-    }
+    check_all(|mutant| LARGE_VALUES.contains(mutant));
 }
 
 #[test]
 fn exploration_catches_a_stale_index_entry() {
-    for (mutant, recorded) in RECORDED.iter().filter(|(own, _)| *own == Mutant::KeepStaleIndexEntry && is_wanted(own)) {
-        check(*mutant, recorded).unwrap();
-    }
+    check_all(|mutant| *mutant == Mutant::KeepStaleIndexEntry);
 }
 
 #[test]
 fn exploration_catches_the_mutants_of_cluster_clients() {
-    let wanted = RECORDED.iter().filter(|(mutant, _)| CLUSTER_CLIENTS.contains(mutant) && is_wanted(mutant));
-    for (mutant, recorded) in wanted {
-        check(*mutant, recorded).unwrap();
-    }
+    check_all(|mutant| CLUSTER_CLIENTS.contains(mutant));
 }
 
 #[test]
 #[ignore = "slow: `make sim`"]
 fn every_mutant_is_caught() {
-    let wanted = RECORDED.iter().filter(|(mutant, _)| is_wanted(mutant));
+    check_all(|_| true);
+}
+
+fn check_all(is_included: fn(&Mutant) -> bool) {
+    let wanted = RECORDED.iter().filter(|(mutant, _)| is_included(mutant) && is_wanted(mutant));
     let failures = Vec::from_iter(wanted.filter_map(|(mutant, recorded)| check(*mutant, recorded).err()));
     assert!(failures.is_empty(), "{}", failures.join("\n"));
 }
@@ -625,7 +618,7 @@ fn every_mutant_is_in_the_table_of_invariants() {
 
 /// Every scripted schedule passes on `KV_SIM_SEEDS` seeds.
 #[test]
-#[cfg_attr(debug_assertions, ignore = "slow without optimization: `make sim`")]
+#[ignore = "slow: `make sim`"]
 fn seeds_pass_with_redis_scenarios() {
     let is_scripted = |plan: &Plan| plan.redis.as_ref().is_some_and(|redis| !redis.scenario.is_empty());
     let mut failures = vec![];

@@ -23,9 +23,7 @@ pub fn seeds(default_count: u64) -> std::ops::Range<u64> {
 }
 
 pub fn replay(seed: u64, test: &str) -> String {
-    format!(
-        "KV_SIM_SEED={seed} KV_SIM_TRACE=1 cargo test --profile simulation --features mutants --test simulation -- {test} --exact --nocapture"
-    )
+    format!("KV_SIM_SEED={seed} KV_SIM_TRACE=1 tests/simulate.sh --exact {test}")
 }
 
 /// Defines one test for each plan.
@@ -49,52 +47,52 @@ plans! {
     /// Reads stay linearizable, and followers keep their promises, while leaders change under drifting clocks.
     seeds_pass_with_read_leases: Plan::leader_changes,
     /// One slow node or bad link delays the other nodes' clients only for seconds.
-    #[cfg_attr(debug_assertions, ignore = "slow without optimization: `make sim`")]
+    #[ignore = "slow: `make sim`"]
     seeds_pass_with_an_impaired_node: Plan::impaired,
     /// Redis commands are linearizable and never fail while the nodes disagree about which should order a key.
     seeds_pass_with_cordons: Plan::cordons,
     /// A request that is sent again through a relay runs once.
-    #[cfg_attr(debug_assertions, ignore = "slow without optimization: `make sim`")]
+    #[ignore = "slow: `make sim`"]
     seeds_pass_with_relays: Plan::relays,
     /// A follower returns no stale read from a leader that has been replaced.
     seeds_pass_with_deposed_leaders: Plan::deposed_leaders,
     /// A subscriber gets every message of a transactional bucket or is disconnected.
     seeds_pass_with_transaction_messages: Plan::transaction_messages,
     /// Values neither expire early nor return, although clocks are skewed and jump.
-    #[cfg_attr(debug_assertions, ignore = "slow without optimization: `make sim`")]
+    #[ignore = "slow: `make sim`"]
     seeds_pass_while_values_expire: Plan::expiring,
     /// Backups are restored repeatedly within the grace period.
-    #[cfg_attr(debug_assertions, ignore = "slow without optimization: `make sim`")]
+    #[ignore = "slow: `make sim`"]
     seeds_pass_while_backups_are_restored: Plan::restoring,
     /// All links use TLS, certificates expire, and active users are removed.
-    #[cfg_attr(debug_assertions, ignore = "slow without optimization: `make sim`")]
+    #[ignore = "slow: `make sim`"]
     seeds_pass_with_tls_and_users: Plan::locked,
 }
 
 /// On this seed a learner restarts on an old copy of its disk. The leader no longer contacts it, so it must ask a voter.
 #[test]
-#[cfg_attr(debug_assertions, ignore = "slow without optimization: `make sim`")]
+#[ignore = "slow: `make sim`"]
 fn a_learner_detects_that_its_disk_was_rolled_back() {
     run_checked(Plan::all(154));
 }
 
 /// On this seed a disk fails between a plain write and its repetition.
 #[test]
-#[cfg_attr(debug_assertions, ignore = "slow without optimization: `make sim`")]
+#[ignore = "slow: `make sim`"]
 fn a_write_that_cannot_be_repeated_has_an_unknown_outcome() {
     run_checked(Plan::plain(132));
 }
 
 /// On this seed a value whose fsync failed is on the disk after a restart, long after it was replaced.
 #[test]
-#[cfg_attr(debug_assertions, ignore = "slow without optimization: `make sim`")]
+#[ignore = "slow: `make sim`"]
 fn a_failed_disk_blocks_reaping() {
     run_checked(Plan::expiring(158));
 }
 
 /// On this seed a node begins to stop while it proposes under a retained claim.
 #[test]
-#[cfg_attr(debug_assertions, ignore = "slow without optimization: `make sim`")]
+#[ignore = "slow: `make sim`"]
 fn a_handover_does_not_fence_a_running_round() {
     run_checked(Plan::redis_healthy(40));
 }

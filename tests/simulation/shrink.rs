@@ -118,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    #[cfg_attr(debug_assertions, ignore = "slow without optimization: `make sim`")]
+    #[ignore = "slow: `make sim`"]
     fn a_broken_history_becomes_a_short_one() {
         use kv_core::mutants::{Mutant, activate};
         activate(Some(Mutant::DropDot));

@@ -65,7 +65,7 @@ fn assert_caught(mutant: Mutant, recorded: &[u64]) {
 }
 
 #[test]
-#[cfg_attr(debug_assertions, ignore = "slow without optimization: `make sim`")]
+#[ignore = "slow: `make sim`"]
 fn session_expiry_by_local_clock_is_caught() {
     assert_caught(Mutant::SessionExpiryByLocalClock, &[0]);
 }
@@ -76,13 +76,13 @@ fn learner_read_as_current_is_caught() {
 }
 
 #[test]
-#[cfg_attr(debug_assertions, ignore = "slow without optimization: `make sim`")]
+#[ignore = "slow: `make sim`"]
 fn wiped_voter_votes_again_is_caught() {
     assert_caught(Mutant::WipedVoterVotesAgain, &[0]);
 }
 
 #[test]
-#[cfg_attr(debug_assertions, ignore = "slow without optimization: `make sim`")]
+#[ignore = "slow: `make sim`"]
 fn rolled_back_voter_takes_part_is_caught() {
     assert_caught(Mutant::RolledBackVoterTakesPart, &[5, 4]);
 }

@@ -39,7 +39,7 @@ fn seeds_pass() {
 }
 
 #[test]
-#[cfg_attr(debug_assertions, ignore = "slow without optimization: `make sim`")]
+#[ignore = "slow: `make sim`"]
 fn the_same_seed_gives_the_same_trace() {
     let trace = |report: Report| report.history.to_string().lines().map(str::to_owned).collect::<Vec<_>>();
     let (once, again) = (trace(run(Plan::of(3))), trace(run(Plan::of(3))));
