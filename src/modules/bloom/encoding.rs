@@ -61,7 +61,7 @@ impl Filter {
 
     fn read(len: usize, read: impl Fn(Range<usize>) -> Result<Vec<u8>>) -> Result<Filter> {
         let mut chain = &read(0..CHAIN_BYTES)?[..];
-        let mut filter = Filter { options: chain.get_u32_le(), expansion: chain.get_u32_le(), parts: vec![] };
+        let mut filter = Filter::new(chain.get_u32_le(), chain.get_u32_le());
         let mut at = CHAIN_BYTES;
         while at != len || filter.parts.is_empty() {
             let part = SubFilter::decode(&read(at..at + HEADER_BYTES)?, at + HEADER_BYTES);

@@ -3,10 +3,12 @@
 //! A filter is a chain of sub-filters. Once the last has reached its capacity, a larger one with half the error rate
 //! follows. The blob has the options and the expansion, and then each sub-filter's header and bits.
 
+mod bits;
 mod encoding;
 
 use std::f64::consts::LN_2;
 
+use bits::ChangedChunks;
 pub use encoding::BloomType;
 use encoding::{CHAIN_BYTES, HEADER_BYTES};
 use kv_core::allowance::{self, BYTES_PER_WORK_UNIT};
@@ -29,11 +31,12 @@ pub struct Parameters {
     pub scales: bool,
 }
 
-/// The headers of a filter.
+/// The headers of a filter, and the changes that it has not saved yet.
 pub struct Filter {
     options: u32,
     expansion: u32,
     parts: Vec<SubFilter>,
+    changed: ChangedChunks,
 }
 
 #[derive(Clone, Copy)]
@@ -58,12 +61,15 @@ impl Default for Parameters {
 }
 
 impl SubFilter {
-    fn new(capacity: u64, error_rate: f64) -> SubFilter {
+    fn new(capacity: u64, error_rate: f64) -> Result<SubFilter> {
+        if error_rate == 0.0 {
+            return Err(Error::Invalid("the error rate of a new sub-filter would be 0; use a higher rate or capacity"));
+        }
         let bits_per_item = -error_rate.ln() / LN_2_SQUARED;
         let bytes = ((capacity as f64 * bits_per_item) as u64).max(1).div_ceil(64) * 8;
         let bits = bytes.saturating_mul(8);
         let hashes = (LN_2 * bits_per_item).ceil() as u32;
-        SubFilter { offset: 0, bytes, bits, items: 0, error_rate, bits_per_item, hashes, capacity, bits_log2: 0 }
+        Ok(SubFilter { offset: 0, bytes, bits, items: 0, error_rate, bits_per_item, hashes, capacity, bits_log2: 0 })
     }
 
     fn used_bits(&self) -> u64 {
@@ -78,9 +84,9 @@ impl SubFilter {
         })
     }
 
-    fn contains(self, blob: &Collection, hashes: [u64; 2]) -> Result<bool> {
+    fn contains(self, blob: &Collection, changed: &ChangedChunks, hashes: [u64; 2]) -> Result<bool> {
         for (at, mask) in self.probes(hashes) {
-            if blob.read_blob(at..at + 1)?[0] & mask == 0 {
+            if changed.byte(blob, at)? & mask == 0 {
                 return Ok(false);
             }
         }
@@ -89,20 +95,24 @@ impl SubFilter {
 }
 
 impl Filter {
+    fn new(options: u32, expansion: u32) -> Filter {
+        Filter { options, expansion, parts: vec![], changed: ChangedChunks::default() }
+    }
+
     /// `blob` must be empty.
     pub fn create(blob: &mut Collection, parameters: &Parameters, bytes_max: usize) -> Result<Filter> {
         let options = EXACT_SIZE | HASH_64 | if parameters.scales { 0 } else { NON_SCALING };
         // The error rates of all sub-filters add up to the requested one.
         let error_rate = if parameters.scales { parameters.error_rate / 2.0 } else { parameters.error_rate };
         let mut filter = Filter::start(blob, options, parameters.expansion)?;
-        filter.append(blob, SubFilter::new(parameters.capacity, error_rate), bytes_max)?;
+        filter.append(blob, SubFilter::new(parameters.capacity, error_rate)?, bytes_max)?;
         Ok(filter)
     }
 
     fn start(blob: &mut Collection, options: u32, expansion: u32) -> Result<Filter> {
         blob.extend_blob(CHAIN_BYTES);
         blob.write_blob(0, [options, expansion].map(u32::to_le_bytes).as_flattened())?;
-        Ok(Filter { options, expansion, parts: vec![] })
+        Ok(Filter::new(options, expansion))
     }
 
     fn append(&mut self, blob: &mut Collection, mut part: SubFilter, bytes_max: usize) -> Result<()> {
@@ -127,26 +137,34 @@ impl Filter {
 
     pub fn contains(&self, blob: &Collection, item: &[u8]) -> Result<bool> {
         let hashes = self.hash(item)?;
-        self.parts.iter().try_rfold(false, |is_found, part| Ok(is_found || part.contains(blob, hashes)?))
+        self.parts.iter().try_rfold(false, |is_found, part| Ok(is_found || part.contains(blob, &self.changed, hashes)?))
     }
 
-    /// Returns whether the item is new. [`Error::Full`] changes nothing.
+    /// Returns whether the item is new. The blob has it after [`Filter::save`]. [`Error::Full`] changes nothing.
     pub fn add(&mut self, blob: &mut Collection, item: &[u8], bytes_max: usize) -> Result<bool> {
         if self.contains(blob, item)? {
             return Ok(false);
         }
         if let Some(full) = self.parts.last().filter(|last| last.items >= last.capacity) {
             let capacity = full.capacity.saturating_mul(self.expansion().ok_or(Error::Full)?.into());
-            self.append(blob, SubFilter::new(capacity, full.error_rate / 2.0), bytes_max)?;
+            let next = SubFilter::new(capacity, full.error_rate / 2.0)?;
+            self.save(blob)?;
+            self.append(blob, next, bytes_max)?;
         }
         let hashes = self.hash(item)?;
         let last = self.parts.last_mut().expect("a filter has a sub-filter");
         for (at, mask) in last.probes(hashes) {
-            blob.write_blob(at, &[blob.read_blob(at..at + 1)?[0] | mask])?;
+            self.changed.set_bits(blob, at, mask)?;
         }
         last.items += 1;
-        blob.write_blob(last.offset - HEADER_BYTES, &last.encode())?;
         Ok(true)
+    }
+
+    pub fn save(&mut self, blob: &mut Collection) -> Result<()> {
+        let Some(last) = self.parts.last().filter(|_| !self.changed.is_empty()) else { return Ok(()) };
+        // A changed chunk may have the former header.
+        std::mem::take(&mut self.changed).write(blob)?;
+        Ok(blob.write_blob(last.offset - HEADER_BYTES, &last.encode())?)
     }
 
     pub fn items(&self) -> u64 {
@@ -181,5 +199,50 @@ impl Filter {
             )
         });
         std::iter::once(format!("size:{}", self.items())).chain(parts).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use kv_core::collection::Kind;
+
+    use super::*;
+
+    /// Adds the items `0..count`, with `batch` of them in each command.
+    fn fill(parameters: &Parameters, count: u32, batch: usize) -> Result<Collection> {
+        let mut blob = Collection::new(Kind::Bloom);
+        Filter::create(&mut blob, parameters, usize::MAX)?;
+        for items in Vec::from_iter(0..count).chunks(batch) {
+            let mut filter = Filter::open(&blob)?;
+            for item in items {
+                filter.add(&mut blob, &item.to_le_bytes(), usize::MAX)?;
+            }
+            filter.save(&mut blob)?;
+        }
+        Ok(blob)
+    }
+
+    #[test]
+    fn a_batch_stores_the_same_bytes_as_single_items() {
+        let single = fill(&Parameters::default(), 2000, 1).unwrap();
+        let filter = Filter::open(&single).unwrap();
+        assert_eq!(filter.sub_filters(), 5);
+        assert!((0..2000_u32).all(|item| filter.contains(&single, &item.to_le_bytes()).unwrap()));
+        for batch in [7, 100, 2000] {
+            assert_eq!(fill(&Parameters::default(), 2000, batch).unwrap().whole_blob(), single.whole_blob());
+        }
+    }
+
+    #[test]
+    fn a_batch_writes_each_chunk_once() {
+        let parameters = Parameters { capacity: 20_000, ..Parameters::default() };
+        let blob = allowance::within(20_000 * 100, || fill(&parameters, 20_000, 20_000));
+        assert!(blob.is_some_and(|blob| blob.is_ok()));
+    }
+
+    #[test]
+    fn an_error_rate_that_cannot_be_halved_is_named() {
+        let parameters = Parameters { error_rate: 1e-320, capacity: 1, expansion: 1, scales: true };
+        assert!(fill(&parameters, 20, 20).is_err_and(|error| error.to_string().contains("error rate")));
     }
 }

@@ -101,6 +101,7 @@ fn add_each(items: &[Bytes], parameters: &Parameters, entry: &mut Entry) -> Comm
                 is_new => replies.push(Reply::Boolean(is_new?)),
             }
         }
+        filter.save(blob)?;
         Ok(Reply::Array(replies))
     });
     entry.charge(PROBE_WORK_BYTES * probes);
