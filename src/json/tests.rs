@@ -69,6 +69,13 @@ fn depth_size_and_work_are_limited() {
     assert_eq!(editor.insert(&all, None, &[Value::String("x".repeat(100).into())]), Err(Error::TooLarge(1000)));
 }
 
+#[test]
+fn a_counted_repetition_costs_as_much_as_its_states() {
+    let document = json!(vec!["note ".repeat(30); 1000]).to_string();
+    assert_eq!(select(&document, "$[?@=~'^[0-9]{2}']").unwrap(), "[]");
+    assert_eq!(select(&document, "$[?@=~'(a{30}){30}']"), Err(Error::TooMuchWork));
+}
+
 fn random_value(rng: &mut SmallRng, depth: u32) -> Model {
     match rng.random_range(if depth == 0 { 0..4 } else { 0..16 }) {
         0 => Model::Null,

@@ -5,8 +5,8 @@ mod search;
 
 use std::borrow::Cow;
 
-use regex_lite::Regex;
 pub use search::Budget;
+use search::Pattern;
 pub(crate) use search::locate;
 
 use crate::Value;
@@ -37,7 +37,7 @@ pub(crate) enum Filter<'a> {
     Exists(Operand<'a>),
     Compare(Operand<'a>, Comparison, Operand<'a>),
     /// A literal pattern is compiled once.
-    Matches(Operand<'a>, Operand<'a>, Option<Regex>),
+    Matches(Operand<'a>, Operand<'a>, Option<Pattern>),
 }
 
 pub(crate) enum Operand<'a> {

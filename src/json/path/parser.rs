@@ -2,7 +2,7 @@
 
 use std::borrow::Cow;
 
-use super::search::compile;
+use super::search::Pattern;
 use super::{Budget, Comparison, Filter, Operand, Path, Segment, Selector};
 use crate::{Error, Result, Value};
 
@@ -175,7 +175,7 @@ impl<'a> Parser<'a, '_> {
         if self.skip("=~") {
             let pattern = self.operand()?;
             let compiled = match &pattern {
-                Operand::Literal(Value::String(text)) => Some(compile(text, self.budget)?),
+                Operand::Literal(Value::String(text)) => Some(Pattern::compile(text, self.budget)?),
                 _ => None,
             };
             return Ok(Filter::Matches(left, pattern, compiled));

@@ -12,10 +12,10 @@ use crate::{Error, Result, Value};
 const STEPS_MAX: usize = 32 << 20;
 /// A match also costs memory.
 const MATCH_STEPS: usize = 16;
-const PATTERN_BYTES_MAX: usize = 32 << 10;
 const COMPILATION_STEPS: usize = 4096;
-/// Roughly the most states of a compiled pattern. A counted repetition can have that many, however short it is.
 const PATTERN_STATES_MAX: usize = 1024;
+/// About what a state takes of a compiled pattern's size limit.
+const STATE_BYTES: usize = 32;
 
 /// The work of one command.
 #[derive(Default)]
@@ -31,10 +31,32 @@ impl Budget {
     }
 }
 
-pub(super) fn compile(pattern: &str, budget: &mut Budget) -> Result<Regex> {
-    budget.spend(COMPILATION_STEPS + MATCH_STEPS * pattern.len())?;
-    let compiled = RegexBuilder::new(pattern).size_limit(PATTERN_BYTES_MAX).build();
-    compiled.map_err(|_| Error::Invalid("the regular expression is invalid, too large, or has a Unicode class"))
+pub(crate) struct Pattern {
+    regex: Regex,
+    /// A match may visit about this many for each byte of the text.
+    states: usize,
+}
+
+impl Pattern {
+    pub(super) fn compile(text: &str, budget: &mut Budget) -> Result<Pattern> {
+        let mut build = |states: usize| -> Result<Option<Regex>> {
+            budget.spend(COMPILATION_STEPS + MATCH_STEPS * text.len())?;
+            Ok(RegexBuilder::new(text).size_limit(states * STATE_BYTES).build().ok())
+        };
+        let invalid = Error::Invalid("the regular expression is invalid, too large, or has a Unicode class");
+        let regex = build(PATTERN_STATES_MAX)?.ok_or(invalid)?;
+        // A counted repetition can have more states than bytes. Only the size limit reveals how many.
+        let mut states = text.len();
+        while text.contains('{') && states < PATTERN_STATES_MAX && build(states)?.is_none() {
+            states = PATTERN_STATES_MAX.min(2 * states);
+        }
+        Ok(Pattern { regex, states })
+    }
+
+    fn is_match(&self, text: &str, budget: &mut Budget) -> Result<bool> {
+        budget.spend((1 + text.len()) * (1 + self.states / 4))?;
+        Ok(self.regex.is_match(text))
+    }
 }
 
 impl Path<'_> {
@@ -119,16 +141,14 @@ impl<'v, 'a> Search<'v, 'a, '_> {
         }
     }
 
-    fn is_match(&mut self, text: &str, pattern: &str, compiled: &Option<Regex>) -> Result<bool> {
-        let states = if pattern.contains('{') { PATTERN_STATES_MAX } else { pattern.len() };
-        self.budget.spend((1 + text.len()) * (1 + states / 4))?;
+    fn is_match(&mut self, text: &str, pattern: &str, compiled: &Option<Pattern>) -> Result<bool> {
         if let Some(compiled) = compiled {
-            return Ok(compiled.is_match(text));
+            return compiled.is_match(text, self.budget);
         }
-        match compile(pattern, self.budget) {
+        match Pattern::compile(pattern, self.budget) {
             // One invalid pattern in the document must not fail the search.
             Err(Error::Invalid(_)) => Ok(false),
-            compiled => Ok(compiled?.is_match(text)),
+            compiled => compiled?.is_match(text, self.budget),
         }
     }
 
