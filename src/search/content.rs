@@ -44,21 +44,39 @@ impl<'a> Content<'a> {
         if identifier == b"$" && !has_arrays {
             return Ok(Cell::Text(self.text.clone()));
         }
-        let root = match &mut self.parsed {
-            Some(root) => root,
-            empty => empty.insert(Value::parse(self.text)?),
-        };
-        let found = Path::parse(identifier, &mut self.budget)?.select(root, &mut self.budget)?;
+        let bytes_max = self.bytes_max;
+        let found = self.select(identifier)?;
         Ok(match found.first() {
             Some(_) if has_arrays => {
-                let mut writer = Writer::new(Style::default(), self.bytes_max);
+                let mut writer = Writer::new(Style::default(), bytes_max);
                 writer.list(b"[]", found, Writer::value)?;
                 Cell::Text(writer.finish().into())
             }
             None | Some(Value::Null) => Cell::Null,
             Some(Value::String(text)) => Cell::text(text.as_bytes()),
             Some(Value::Boolean(value)) => Cell::text(if *value { b"1" } else { b"0" }),
-            Some(other) => Cell::Text(other.to_text(self.bytes_max)?.into()),
+            Some(other) => Cell::Text(other.to_text(bytes_max)?.into()),
         })
+    }
+
+    /// The first of the numbers that a `NUMERIC` field of a JSON document has in the index.
+    pub fn first_number(&mut self, path: &[u8]) -> Result<Cell> {
+        Ok(self.select(path)?.into_iter().find_map(first_number).map_or(Cell::Null, Cell::Number))
+    }
+
+    fn select(&mut self, path: &[u8]) -> Result<Vec<&Value<'a>>> {
+        let root = match &mut self.parsed {
+            Some(root) => root,
+            empty => empty.insert(Value::parse(self.text)?),
+        };
+        Ok(Path::parse(path, &mut self.budget)?.select(root, &mut self.budget)?)
+    }
+}
+
+fn first_number(value: &Value) -> Option<f64> {
+    match value {
+        Value::Number(number) => Some(number.to_f64()),
+        Value::Array(elements) => elements.iter().find_map(first_number),
+        _ => None,
     }
 }

@@ -174,7 +174,11 @@ impl Request {
 
     /// Whether a column has all matches of its JSON path. The steps of an aggregation compute on the first.
     pub(crate) fn has_arrays(&self, name: &[u8]) -> bool {
-        self.dialect >= 3 && self.pipeline.iter().flat_map(|pipeline| &pipeline.inputs).all(|input| input != name)
+        self.dialect >= 3 && !self.computes_on(name)
+    }
+
+    pub(crate) fn computes_on(&self, name: &[u8]) -> bool {
+        self.pipeline.iter().flat_map(|pipeline| &pipeline.inputs).any(|input| input == name)
     }
 
     pub fn time_max(&self, default: Duration) -> Duration {

@@ -34,6 +34,9 @@ const QUERIES: &str = r#"
     @x:run # # 10
     @y:run # # 2
     running # VERBATIM INFIELDS 1 x # 1
+    @y:dogs # INFIELDS 1 x #
+    @x:(@y:dogs) # DIALECT 2 #
+    @x|y:(@y:dogs) # DIALECT 2 # 0
     "the quick fox" # # 0
     quick\.ly | éclai* # SCORER DOCSCORE # 14
     %%eclar%% | *ogs # SORTBY n # 04

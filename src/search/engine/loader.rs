@@ -92,9 +92,13 @@ impl Search<'_> {
         if field.is_none() && schema.kind == Kind::Json && !source.starts_with(b"$") {
             return Ok(Cell::Null);
         }
-        let cell = content.get(field.map_or(source, |field| &field.identifier), self.request.has_arrays(name))?;
+        let identifier = field.map_or(source, |field| &field.identifier);
         let is_number =
             self.request.is_aggregation() && field.is_some_and(|field| matches!(field.kind, FieldType::Numeric));
+        if is_number && schema.kind == Kind::Json && self.request.computes_on(name) {
+            return content.first_number(identifier);
+        }
+        let cell = content.get(identifier, self.request.has_arrays(name))?;
         Ok(is_number.then(|| cell.to_number()).flatten().map_or(cell, Cell::Number))
     }
 }

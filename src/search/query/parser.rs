@@ -200,6 +200,7 @@ impl<'a> Parser<'a> {
         }
         self.input.require(":")?;
         fields.iter().try_for_each(|field| self.require_type(*field, "TEXT"))?;
+        fields.retain(|field| self.scope.contains(field));
         let outer = std::mem::replace(&mut self.scope, fields.into());
         let mut nodes = Vec::from_iter(self.unary()?);
         while self.request.dialect == 1
