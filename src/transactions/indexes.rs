@@ -46,14 +46,17 @@ pub async fn change(
         Err(failure) if is_from_older_leader(&shards[0], &failure) => return Ok(Err(format!("ERR {NEEDS_UPGRADE}"))),
         answer => answer?,
     };
-    match synchronize(shards).await {
-        Err(_) if result.is_ok() => Err(Failure::OutcomeUnknown(
-            "the change is made, but a shard has not confirmed it; the next search or change completes it once every \
-             shard has a leader"
-                .into(),
-        )),
+    match complete_change(shards).await {
+        Err(failure) if result.is_ok() => Err(failure),
         _ => Ok(result),
     }
+}
+
+/// Copies a change that has taken effect in the first shard.
+pub async fn complete_change(shards: &[Arc<Group>]) -> Result<(), Failure> {
+    let reason = "the change is made, but a shard has not confirmed it; the next search or change completes it once \
+                  every shard has a leader";
+    synchronize(shards).await.map_err(|_| Failure::OutcomeUnknown(reason.into()))
 }
 
 pub async fn synchronize(shards: &[Arc<Group>]) -> Result<(), Failure> {

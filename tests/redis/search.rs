@@ -109,12 +109,38 @@ async fn definitions_aliases_and_cursors_work_with_and_without_shards() {
         assert_eq!(format!("{} {}", info[40], info[48]), r#""indexing" "stopwords_list""#);
         redis.expect("FT.CREATE j ON JSON SCHEMA $[*] AS n NUMERIC; JSON.SET doc $ [9,1]", "OK").await;
         redis.expect("FT.AGGREGATE j * LOAD 3 n AS all FILTER @n>5 DIALECT 3", "[1, [all, [9,1], n, 9]]").await;
-        redis.expect("FT.DROPINDEX j DD", "OK").await;
+        redis.expect("FT.CREATE array ON JSON SCHEMA $ AS n NUMERIC; JSON.SET nested $ [null,[10,2]]", "OK").await;
+        redis.expect("FT.AGGREGATE array * GROUPBY 0 REDUCE SUM 1 @n AS sum", "[1, [sum, 19]]").await;
+        redis.expect("FT.DROPINDEX array DD; FT.DROPINDEX j DD", "OK").await;
         redis.expect("HSET d:invalid n x; SET d:string 1; HSET other t 1; FT.DROPINDEX i DD; DBSIZE", "3").await;
         redis.expect("FT.INFO i", "-Unknown index name").await;
         redis.expect(&format!("FLUSHDB; {CREATE}"), "OK").await;
         assert_reports(&nodes, "bucket set default shards=2", false, "an index counts too");
         redis.expect(&format!("SELECT 1; {CREATE}"), "-ERR an index needs one order").await;
+    }
+}
+
+#[tokio::test]
+async fn a_drop_through_a_moving_alias_removes_the_index_of_the_deleted_documents() {
+    let nodes = Nodes::start_sharded(3, 3, "").await;
+    let redis = &mut nodes.connect(1).await;
+    let other = &mut nodes.connect(2).await;
+    for round in 0..30 {
+        redis.expect("FLUSHDB; HSET old:1 t 1; HSET new:1 t 1", "1").await;
+        create(redis, "FT.CREATE old PREFIX 1 old: SCHEMA t TAG").await;
+        redis.expect("FT.CREATE new PREFIX 1 new: SCHEMA t TAG; FT.ALIASADD live old", "OK").await;
+        let move_alias = async {
+            for _ in 0..round % 6 {
+                other.expect("INCR delay; PING", "PONG").await;
+            }
+            other.expect("FT.ALIASUPDATE live new", "OK").await;
+        };
+        let (reply, ()) = tokio::join!(redis.last_reply("FT.DROPINDEX live DD"), move_alias);
+        let indexes = redis.last_reply("FT._LIST").await;
+        match reply.as_str() {
+            "OK" => redis.expect("KEYS *:1", &indexes.replace(']', ":1]")).await,
+            _ => assert!(reply.contains("not dropped") && indexes == "[old, new]", "{reply}: {indexes}"),
+        }
     }
 }
 

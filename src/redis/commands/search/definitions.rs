@@ -57,37 +57,53 @@ pub fn change(arguments: &mut Arguments, session: &Session) -> CommandResult<Tas
         let groups = parts::groups(&client)?;
         if let Some(name) = emptied {
             indexes::synchronize(&groups).await?;
-            delete_documents(&client, &name).await?;
+            drop_with_documents(&client, &name).await?;
+            indexes::complete_change(&groups).await?;
+        } else {
+            indexes::change(&groups, change, client.caller.grants()).await?.map_err(coded)?;
         }
-        indexes::change(&groups, change, client.caller.grants()).await?.map_err(coded)?;
         Ok(Reply::OK)
     }))
 }
 
-async fn delete_documents(client: &Client, name: &Bytes) -> CommandResult<()> {
+/// Every step checks the fingerprint, because another client may give the name or alias to another index meanwhile.
+async fn drop_with_documents(client: &Client, name: &Bytes) -> CommandResult<()> {
     let first = client.shards().next().ok_or_else(unexpected_answer)?;
     let mut words = vec!["ft.dropindex".into(), name.clone()];
     let (fingerprint, _) = parts::ask(client, first, Kind::Write, &words).await?.ok_or(coded(UNKNOWN_INDEX.into()))?;
     client.caller.began(&format!("delete the documents of index {}", name.escape_ascii()));
     words.push(fingerprint.to_string().into());
+    let next_position = |response| match response {
+        Some((own, Ok(Part::Deleted(next)))) if own == fingerprint => Ok(next),
+        _ => Err(CommandError::other("another client has changed the index")),
+    };
     let delete_in = async |shard: Shard| {
         let mut next = Some(Bytes::new());
         while let Some(after) = next {
-            next = match parts::ask(client, shard, Kind::Write, &[&words[..], &[after]].concat()).await? {
-                Some((own, Ok(Part::Deleted(next)))) if own == fingerprint => next,
-                _ => return Err(CommandError::other("another client has changed the index")),
-            };
+            next = next_position(parts::ask(client, shard, Kind::Write, &[&words[..], &[after]].concat()).await?)?;
         }
         Ok(())
     };
-    let result: CommandResult<()> = join_all(client.shards().map(delete_in)).await.into_iter().collect();
-    result.map_err(|error| coded(format!("UNKNOWN some documents may be left, and the index was not dropped: {error}")))
+    let incomplete = |error: CommandError| {
+        coded(format!("UNKNOWN some documents may be left, and the index was not dropped: {error}"))
+    };
+    join_all(client.shards().map(delete_in)).await.into_iter().collect::<CommandResult<()>>().map_err(incomplete)?;
+    next_position(parts::ask(client, first, Kind::Write, &words).await?).map(drop).map_err(incomplete)
 }
 
-/// `words` are the fingerprint and the position. Without them, this only checks the permissions.
-pub(super) fn delete_some(index: &Index, words: &[Bytes], database: &mut Database) -> CommandResult<Option<Bytes>> {
-    database.transaction.authorize_index(&index.schema, database.grants.as_ref()).map_err(coded)?;
-    let mut next = words.get(1).filter(|_| words[0] == index.fingerprint.to_string()).cloned();
+/// With a fingerprint and a position, this deletes some documents and returns the next position. With only the
+/// fingerprint it drops the index, and without `words` it only checks the permissions.
+pub(super) fn run_drop_step(index: &Index, words: &[Bytes], database: &mut Database) -> CommandResult<Option<Bytes>> {
+    let grants = database.grants.clone();
+    database.transaction.authorize_index(&index.schema, grants.as_ref()).map_err(coded)?;
+    if words.first().is_none_or(|fingerprint| *fingerprint != index.fingerprint.to_string()) {
+        return Ok(None);
+    }
+    let mut next = words.get(1).cloned();
+    if next.is_none() {
+        let change = IndexChange::Drop(index.definition().name.clone());
+        database.access(|transaction| transaction.change_indexes(change, grants.as_ref()))?.map_err(coded)?;
+    }
     let turn_end = database.transaction.turn_end();
     while let Some(after) = next.take_if(|_| !database.transaction.has_used_turn(turn_end)) {
         next = database.access(|transaction| transaction.delete_documents(index, &after))?;

@@ -22,7 +22,7 @@ pub fn run_part(words: &[Bytes], database: &mut Database) -> CommandResult {
     let [command, index, rest @ ..] = words else { return Err(CommandError::Syntax) };
     let Some(index) = parts::find(index, database)? else { return Ok(Reply::Null) };
     let part = match &command[..] {
-        b"ft.dropindex" => Ok(Part::Deleted(definitions::delete_some(&index, rest, database)?)),
+        b"ft.dropindex" => Ok(Part::Deleted(definitions::run_drop_step(&index, rest, database)?)),
         command => queries::part(&index, queries::parse(command, rest)?.as_ref(), true, database),
     };
     Ok(Reply::Bulk(msgpack::encode(&(index.fingerprint, part.map_err(|error| error.to_string()))).into()))
