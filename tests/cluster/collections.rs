@@ -145,8 +145,11 @@ async fn backups_and_exports_preserve_collections() {
     source.prints(&["backup", "backup"]);
     to.put("large-hash", "concurrent").sibling().w(3).await.unwrap();
     target.prints(&["restore", &file("backup")]);
-    // Only a node that has its pages can read a collection with siblings.
-    until_true("all replicas have both siblings", async || versions(&to, "large-hash").await.len() == 1).await;
+    // Only a node that has its pages can read a collection with siblings, and a full queue can refuse a restored key.
+    until_true("all replicas have both siblings", async || {
+        target.cluster.cli("repair").is_ok() && versions(&to, "large-hash").await.len() == 1
+    })
+    .await;
     check("a restore").await;
     let siblings = target.prints(&["get", "large-hash"]);
     assert!(siblings.starts_with("concurrent\n{\"type\":\"hash\""), "{siblings}");
