@@ -121,7 +121,7 @@ const STREAMS: &[(&str, &str)] = &[
     ("XPENDING stream g - + N", "N"),
     ("XCLAIM stream g d 0 <1-%>", "N"),
     ("XAUTOCLAIM stream g c 0 - COUNT H", "3"),
-    ("XINFO STREAM stream FULL COUNT 0", "18"),
+    ("XINFO STREAM stream FULL COUNT 0", "30"),
     ("XGROUP DELCONSUMER stream g c", "H"),
     ("XACK stream g <1-%>", "H"),
     ("XTRIM stream MAXLEN H", "H"),
