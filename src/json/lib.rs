@@ -16,7 +16,7 @@ mod writer;
 
 pub use editor::Editor;
 use kv_core::collection::PageError;
-pub use number::{Arithmetic, Number};
+pub use number::{Arithmetic, Number, decode_half};
 pub use path::{Budget, Path, is_legacy};
 pub use value::{Object, Value};
 pub use writer::{Style, Writer};

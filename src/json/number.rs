@@ -86,3 +86,14 @@ impl fmt::Display for Number {
         }
     }
 }
+
+/// IEEE 754 binary16. An infinity becomes NaN.
+pub fn decode_half(bits: u16) -> f64 {
+    let fraction = f64::from(bits & 0x3ff);
+    let magnitude = match bits >> 10 & 0x1f {
+        0 => 2.0 * fraction,
+        0x1f => f64::NAN,
+        exponent => (1024.0 + fraction) * f64::from(1 << exponent),
+    };
+    magnitude / f64::from(if bits >> 15 == 0 { 1 << 25 } else { -1 << 25 })
+}

@@ -1,7 +1,7 @@
 //! Decodes the documents of Redis 8.8: CBOR with the little-endian typed arrays of RFC 8746.
 
 use kv_core::allowance;
-use kv_json::{DEPTH_MAX, Number, Object, Value};
+use kv_json::{DEPTH_MAX, Number, Object, Value, decode_half};
 use minicbor::Decoder;
 use minicbor::data::Type;
 
@@ -34,7 +34,7 @@ fn value<'a>(from: &mut Decoder<'a>, depth: usize) -> Result<Value<'a>> {
         Type::F16 => {
             let bits = from.input()[from.position() + 1..].first_chunk().ok_or(INVALID)?;
             from.set_position(from.position() + 1 + bits.len());
-            Value::Number(Number::float(half(u16::from_be_bytes(*bits)))?)
+            Value::Number(Number::float(decode_half(u16::from_be_bytes(*bits)))?)
         }
         Type::F32 | Type::F64 => Value::Number(Number::float(from.f64()?)?),
         Type::String => Value::String(from.str()?.into()),
@@ -68,24 +68,13 @@ fn typed_array(tag: u64, bytes: &[u8]) -> Result<Value<'static>> {
             _ if element.len() < width => return Err(INVALID),
             64..72 => bits.into(),
             72..80 => Number::Integer((bits << unused_bits).cast_signed() >> unused_bits),
-            84 => Number::float(half(bits as u16))?,
+            84 => Number::float(decode_half(bits as u16))?,
             85 => Number::float(f32::from_bits(bits as u32).into())?,
             86 => Number::float(f64::from_bits(bits))?,
             _ => Number::float(f32::from_bits((bits as u32) << 16).into())?,
         }))
     });
     elements.collect::<Result<_>>().map(Value::Array)
-}
-
-/// IEEE 754 binary16.
-fn half(bits: u16) -> f64 {
-    let fraction = f64::from(bits & 0x3ff);
-    let magnitude = match bits >> 10 & 0x1f {
-        0 => 2.0 * fraction,
-        0x1f => f64::NAN,
-        exponent => (1024.0 + fraction) * f64::from(1 << exponent),
-    };
-    magnitude / f64::from(if bits >> 15 == 0 { 1 << 25 } else { -1 << 25 })
 }
 
 #[cfg(test)]

@@ -5,6 +5,8 @@
 
 use std::ops::{Add, Mul, Sub};
 
+use kv_json::decode_half;
+
 use crate::arguments::Arguments;
 use crate::{Result, invalid, unsupported};
 
@@ -185,14 +187,4 @@ fn sum<T: Copy + Default + Add<Output = T>, const N: usize>(
     }
     let rest = left_rest.iter().zip(right_rest).map(|(left, right)| term(decode(*left), decode(*right)));
     rest.fold(sums.into_iter().fold(T::default(), T::add), T::add)
-}
-
-fn decode_half(bits: u16) -> f64 {
-    let fraction = f64::from(bits & 0x3ff) / 1024.0;
-    let magnitude = match i32::from(bits >> 10 & 0x1f) {
-        0 => fraction * 2f64.powi(-14),
-        0x1f => f64::INFINITY,
-        exponent => (1.0 + fraction) * 2f64.powi(exponent - 15),
-    };
-    if bits >> 15 == 0 { magnitude } else { -magnitude }
 }
