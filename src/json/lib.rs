@@ -18,7 +18,7 @@ pub use editor::Editor;
 use kv_core::collection::PageError;
 pub use number::{Arithmetic, Number, decode_half};
 pub use path::{Budget, Path, is_legacy};
-pub use value::{Object, Value};
+pub use value::{OBJECT_PARTS, Object, PARTS_MAX, Value};
 pub use writer::{Style, Writer};
 
 /// The levels of arrays and objects that `serde_json` parses.

@@ -10,8 +10,9 @@ use serde::{Deserialize, Deserializer};
 
 use crate::{Error, Number, Style, Writer};
 
-const PARTS_MAX: usize = 4_000_000;
-const OBJECT_PARTS: usize = 4;
+/// Limits the memory of a parsed document. Each element of an array is one part.
+pub const PARTS_MAX: usize = 4_000_000;
+pub const OBJECT_PARTS: usize = 4;
 
 pub type Object<'a> = IndexMap<Cow<'a, str>, Value<'a>, foldhash::fast::RandomState>;
 

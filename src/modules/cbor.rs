@@ -1,7 +1,7 @@
 //! Decodes the documents of Redis 8.8: CBOR with the little-endian typed arrays of RFC 8746.
 
 use kv_core::allowance;
-use kv_json::{DEPTH_MAX, Number, Object, Value, decode_half};
+use kv_json::{DEPTH_MAX, Number, OBJECT_PARTS, Object, PARTS_MAX, Value, decode_half};
 use minicbor::Decoder;
 use minicbor::data::Type;
 
@@ -17,14 +17,27 @@ impl From<minicbor::decode::Error> for Error {
     }
 }
 
+/// Counts the parts before they are allocated, because one byte of CBOR can take a hundred in memory.
+struct Parts(usize);
+
+impl Parts {
+    fn add(&mut self, count: u64) -> Result<usize> {
+        if count > (PARTS_MAX - self.0) as u64 {
+            return Err(kv_json::Error::TooManyValues.into());
+        }
+        self.0 += count as usize;
+        Ok(count as usize)
+    }
+}
+
 pub fn decode(encoded: &[u8]) -> Result<Value<'_>> {
     allowance::spend(encoded.len())?;
     let mut decoder = Decoder::new(encoded);
-    let root = value(&mut decoder, 0)?;
+    let root = value(&mut decoder, 0, &mut Parts(0))?;
     if decoder.position() == encoded.len() { Ok(root) } else { Err(INVALID) }
 }
 
-fn value<'a>(from: &mut Decoder<'a>, depth: usize) -> Result<Value<'a>> {
+fn value<'a>(from: &mut Decoder<'a>, depth: usize, parts: &mut Parts) -> Result<Value<'a>> {
     Ok(match from.datatype()? {
         _ if depth > DEPTH_MAX => return Err(kv_json::Error::TooDeep.into()),
         Type::Null => from.null().map(|()| Value::Null)?,
@@ -39,21 +52,27 @@ fn value<'a>(from: &mut Decoder<'a>, depth: usize) -> Result<Value<'a>> {
         Type::F32 | Type::F64 => Value::Number(Number::float(from.f64()?)?),
         Type::String => Value::String(from.str()?.into()),
         Type::Array => {
-            Value::Array((0..from.array()?.ok_or(INVALID)?).map(|_| value(from, depth + 1)).collect::<Result<_>>()?)
+            let count = parts.add(from.array()?.ok_or(INVALID)?)?;
+            let mut elements = Vec::with_capacity(count.min(from.input().len()));
+            for _ in 0..count {
+                elements.push(value(from, depth + 1, parts)?);
+            }
+            Value::Array(elements)
         }
         Type::Map => {
+            parts.add(OBJECT_PARTS as u64)?;
             let mut members = Box::<Object>::default();
-            for _ in 0..from.map()?.ok_or(INVALID)? {
-                members.insert(from.str()?.into(), value(from, depth + 1)?);
+            for _ in 0..parts.add(from.map()?.ok_or(INVALID)?)? {
+                members.insert(from.str()?.into(), value(from, depth + 1, parts)?);
             }
             Value::Object(members)
         }
-        Type::Tag => typed_array(from.tag()?.as_u64(), from.bytes()?)?,
+        Type::Tag => typed_array(from.tag()?.as_u64(), from.bytes()?, parts)?,
         _ => return Err(INVALID),
     })
 }
 
-fn typed_array(tag: u64, bytes: &[u8]) -> Result<Value<'static>> {
+fn typed_array(tag: u64, bytes: &[u8], parts: &mut Parts) -> Result<Value<'static>> {
     let width = match tag {
         64 | 72 => 1,
         69 | 77 | 84 | BFLOAT16_ARRAY => 2,
@@ -61,6 +80,7 @@ fn typed_array(tag: u64, bytes: &[u8]) -> Result<Value<'static>> {
         71 | 79 | 86 => 8,
         _ => return Err(INVALID),
     };
+    parts.add((bytes.len() / width) as u64)?;
     let unused_bits = 64 - 8 * width;
     let elements = bytes.chunks(width).map(|element| {
         let bits = element.iter().rfold(0, |bits, byte| bits << 8 | u64::from(*byte));
@@ -95,5 +115,18 @@ mod tests {
             assert!(decode(&encoded[..encoded.len() - 1]).is_err());
         }
         assert!(decode(&[0x81; 100_000]).is_err());
+    }
+
+    #[test]
+    fn too_many_values_are_refused_before_they_are_decoded() {
+        let arrays = [
+            (&b"\x9a"[..], 0x00, PARTS_MAX + 1),
+            (b"\x9a", 0xa0, PARTS_MAX - OBJECT_PARTS),
+            (b"\xd8\x40\x5a", 0x00, PARTS_MAX + 1),
+        ];
+        for (head, element, count) in arrays {
+            let encoded = [head, &(count as u32).to_be_bytes(), &vec![element; count]].concat();
+            assert!(matches!(decode(&encoded), Err(Error::Json(kv_json::Error::TooManyValues))));
+        }
     }
 }
