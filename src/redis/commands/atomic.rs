@@ -13,8 +13,9 @@ use kv_resp::{Protocol, Reply};
 use kv_transactions::state::{Abort, Settings, StoredRecord, Transaction};
 
 use super::cross_key::{Existing, parse_copy};
-use super::keyspace::{ScanOptions, parse_flush};
+use super::keyspace::parse_flush;
 use super::lcs::{Comparison, NOT_STRINGS};
+use super::scan::ScanOptions;
 use crate::arguments::Arguments;
 use crate::error::{CommandError, CommandResult};
 use crate::semantics::events::overwrite_events;

@@ -14,6 +14,7 @@ pub mod keyspace;
 pub mod lcs;
 pub mod multi;
 pub mod pubsub;
+pub mod scan;
 pub mod search;
 pub mod sentinel;
 pub mod server;

@@ -3,11 +3,19 @@
 use kv_core::shard::SLOTS;
 use kv_resp::Reply;
 
-use super::keyspace::{authorize_listing, count_by_slot, count_in, list_in, parse_slot, slot_argument};
+use super::keyspace::{authorize_listing, count_by_slot, count_in, list_in};
 use super::task::{Scope, Task};
 use crate::arguments::Arguments;
 use crate::error::{CommandError, CommandResult};
 use crate::session::Session;
+
+fn parse_slot(number: i64) -> Option<u16> {
+    u16::try_from(number).ok().filter(|slot| *slot < SLOTS)
+}
+
+pub(super) fn slot_argument(arguments: &mut Arguments) -> CommandResult<u16> {
+    arguments.integer().ok().and_then(parse_slot).ok_or(CommandError::other("Invalid or out of range slot"))
+}
 
 pub fn count_keys_in_slot(arguments: &mut Arguments, session: &Session) -> CommandResult<Task> {
     let slot = parse_slot(arguments.integer()?).ok_or(CommandError::other("Invalid slot"))?;

@@ -5,7 +5,7 @@ use kv_resp::Reply;
 use super::command::Class::{Login, Read};
 use super::command::Handler::{self, Container, Session, Stateless, Task};
 use super::command::{Command, Flag};
-use crate::commands::{cluster, keyspace, sentinel, slot_keys};
+use crate::commands::{cluster, scan, sentinel, slot_keys};
 
 const NO_EFFECT: Handler = Session(|_, _| Ok(Reply::OK));
 const NO_REPLICAS: Handler = Session(|_, _| Ok(Reply::Array(vec![])));
@@ -18,7 +18,7 @@ pub(super) const COMMANDS: &[Command] = &[
         -2,
         Read,
         "cursor [MATCH pattern] [COUNT count] [TYPE type] [SLOT slot]",
-        Task(keyspace::cluster_scan),
+        Task(scan::cluster_scan),
     )
     .flags(&[Flag::NotInTransaction]),
     Command::new("role", 1, Login, "", Session(sentinel::role))

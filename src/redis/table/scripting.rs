@@ -1,0 +1,80 @@
+//! The commands of transactions, scripts and functions.
+
+use kv_core::access::Right;
+
+use super::command::Class::{Cluster, Login, Read, Update};
+use super::command::Growth::AddsNothing;
+use super::command::Handler::{self, Container, Task};
+use super::command::{Command, Control, Flag, Scripting};
+use crate::commands::functions;
+
+pub const TRANSACTIONS: &[Command] = &[
+    Command::new("multi", 1, Login, "", Handler::Control(Control::Multi)),
+    Command::new("exec", 1, Update(AddsNothing), "", Handler::Control(Control::Exec))
+        .note("Atomic per key, not across keys."),
+    Command::new("discard", 1, Login, "", Handler::Control(Control::Discard)),
+    Command::new("watch", -2, Read, "key [key ...]", Handler::Control(Control::Watch))
+        .keys(1, -1, 1)
+        .note("The transaction may use only the watched key."),
+    Command::new("unwatch", 1, Login, "", Handler::Control(Control::Unwatch)),
+];
+
+pub const SCRIPTING: &[Command] = &[
+    Command::new(
+        "eval",
+        -3,
+        Update(AddsNothing),
+        "script numkeys [key] [arg ...]",
+        Handler::Scripting(Scripting::Eval),
+    )
+    .note("At most one key. A failed script changes nothing."),
+    Command::new(
+        "evalsha",
+        -3,
+        Update(AddsNothing),
+        "sha1 numkeys [key] [arg ...]",
+        Handler::Scripting(Scripting::EvalSha),
+    ),
+    Command::new("eval_ro", -3, Read, "script numkeys [key] [arg ...]", Handler::Scripting(Scripting::Eval)),
+    Command::new("evalsha_ro", -3, Read, "sha1 numkeys [key] [arg ...]", Handler::Scripting(Scripting::EvalSha)),
+    Command::new("script", -2, Login, "", Container(SCRIPT)),
+    Command::new(
+        "fcall",
+        -3,
+        Update(AddsNothing),
+        "function numkeys [key] [arg ...]",
+        Handler::Scripting(Scripting::Function),
+    ),
+    Command::new("fcall_ro", -3, Read, "function numkeys [key] [arg ...]", Handler::Scripting(Scripting::Function)),
+    Command::new("function", -2, Login, "", Container(FUNCTION)),
+];
+
+const FUNCTION: &[Command] = &[
+    Command::new("function|load", -3, Cluster(Right::Admin), "[REPLACE] code", Task(functions::load))
+        .flags(&[Flag::NotInTransaction]),
+    Command::new("function|delete", 3, Cluster(Right::Admin), "library", Task(functions::delete))
+        .flags(&[Flag::NotInTransaction]),
+    Command::new("function|flush", -2, Cluster(Right::Admin), "[ASYNC | SYNC]", Task(functions::flush))
+        .flags(&[Flag::NotInTransaction]),
+    Command::new("function|list", -2, Login, "[LIBRARYNAME pattern] [WITHCODE]", Task(functions::list)),
+    Command::new("function|dump", 2, Login, "", Task(functions::dump)),
+    Command::new(
+        "function|restore",
+        -3,
+        Cluster(Right::Admin),
+        "payload [APPEND | REPLACE | FLUSH]",
+        Task(functions::restore),
+    )
+    .flags(&[Flag::NotInTransaction]),
+    Command::new("function|stats", 2, Login, "", Task(functions::stats)).note("Shows no running function."),
+    Command::new("function|kill", 2, Login, "", Handler::Scripting(Scripting::Kill)).note("Always `NOTBUSY`."),
+];
+
+const SCRIPT: &[Command] = &[
+    Command::new("script|load", 3, Login, "script", Handler::Scripting(Scripting::Load)),
+    Command::new("script|exists", -3, Login, "sha1 [sha1 ...]", Handler::Scripting(Scripting::Exists)),
+    Command::new("script|show", 3, Cluster(Right::Admin), "sha1", Handler::Scripting(Scripting::Show)),
+    Command::new("script|flush", -2, Cluster(Right::Admin), "[ASYNC | SYNC]", Handler::Scripting(Scripting::Flush)),
+    Command::new("script|kill", 2, Login, "", Handler::Scripting(Scripting::Kill))
+        .note("Always `NOTBUSY`: scripts stop at their limits."),
+];
