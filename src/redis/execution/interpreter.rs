@@ -177,6 +177,17 @@ mod tests {
     }
 
     #[test]
+    fn deleting_the_consumer_without_a_name_keeps_released_entries() {
+        let state = &mut state_of(vec![]);
+        assert_eq!(run_at(1000, state, "xadd 1 f v; xgroup|create g 0; xnack g FAIL IDS 1 1 FORCE"), "1-0 +OK :1");
+        let setting = Setting { limits: &Limits::default(), now_ms: 1000, on_siblings: OnSiblings::Error };
+        let program = Program::Commands(vec![vec!["xgroup|delconsumer".into(), "g".into(), Bytes::new()]]);
+        let replies = interpret(&program.encode().unwrap(), state, &setting).unwrap();
+        assert_eq!(decode_replies(&replies), Ok(vec![Reply::Integer(0)]));
+        assert_eq!(run_at(1000, state, "xack g 1"), ":1");
+    }
+
+    #[test]
     fn collections_are_refused_without_an_environment() {
         let (replies, is_changed) = run(Mode::Atomic, "hset f v; hdel f");
         assert_eq!((replies, is_changed), (Ok(vec![CommandError::NeedsUpgrade.into(), Reply::Integer(0)]), false));

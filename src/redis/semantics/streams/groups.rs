@@ -118,7 +118,8 @@ pub fn create_consumer(arguments: &mut Arguments, entry: &mut Entry) -> CommandR
 pub fn delete_consumer(arguments: &mut Arguments, entry: &mut Entry) -> CommandResult {
     let now_ms = entry.now_ms();
     update_group(entry, arguments.bytes()?, |stream, group| {
-        let Some(consumer) = stream.consumer(&group, arguments.bytes()?)? else { return Ok(Reply::Integer(0)) };
+        let consumer = stream.consumer(&group, arguments.bytes()?)?.filter(|consumer| !consumer.is_placeholder());
+        let Some(consumer) = consumer else { return Ok(Reply::Integer(0)) };
         Ok(Reply::count(stream.discard_consumer(&group, &consumer, now_ms)?))
     })
 }
