@@ -8,31 +8,30 @@
 
 mod completeness;
 mod merger;
+mod shards;
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::VecDeque;
 use std::time::Duration;
 
 use bytes::Bytes;
 use kv_core::backoff::Backoff;
 use kv_core::bucket::Conflict;
-use kv_core::group::home_partition;
 use kv_core::id::{NodeId, Partition};
 use kv_core::key::Key;
-use kv_core::mutant;
 use kv_core::recovery::Losses;
 use kv_core::request::{Failure, Operation, Options, Request};
 use kv_core::ring::{Member, Ring};
-use kv_core::shard::SlotRange;
 use kv_core::sort::ColdSort;
 use kv_wire::boxed;
 use kv_wire::client::{BackupCommand, ClientRequest, ClientResponse};
-use kv_wire::group::{ShardRoute, ShardRoutes};
+use kv_wire::group::ShardRoutes;
 use kv_wire::report::{BackupAnswer, Inspect, Inspection, SnapshotReport, SnapshotRoots};
 use tokio::time::{Instant, sleep};
 
 use self::completeness::{Completeness, SnapshotHealth};
 pub use self::completeness::{IncompleteBucket, ReplicaFault};
 use self::merger::{Merger, MissedVersion, Source, merged, partition_of};
+use self::shards::only_shard;
 use super::answer::FromAnswer;
 use super::{Client, ClientError, Written, dispatch};
 
@@ -256,12 +255,6 @@ impl Client {
     }
 }
 
-/// The nodes refuse a snapshot of this if the bucket has several shards after all.
-fn only_shard(ring: &Ring, bucket: &str) -> ShardRoute {
-    let primaries = ring.owners(home_partition(bucket.as_bytes(), ring.partitions()));
-    ShardRoute { slots: SlotRange::ALL, nodes: primaries.map(|member| member.node).collect() }
-}
-
 fn unexpected_response(node: NodeId) -> ClientError {
     ClientError::Protocol { address: format!("node {node}"), reason: "unexpected response to a backup request".into() }
 }
@@ -397,89 +390,6 @@ impl Backup {
         let reason = "its records differ from those of a replica with the same Merkle root, and both are being \
                       repaired; start the backup again, and check the nodes' disks";
         Failure::Unavailable { node, reason: reason.into() }.into()
-    }
-
-    /// Takes snapshots of all slots of a transactional bucket, or of none.
-    #[boxed(Sync)]
-    async fn add_transactional(
-        &mut self,
-        bucket: &str,
-        mut shards: Vec<ShardRoute>,
-        is_required: bool,
-    ) -> Result<(), ClientError> {
-        let earlier = self.merger.sources.len();
-        let is_complete = SlotRange::are_complete(shards.iter().map(|shard| shard.slots));
-        let mut refusal = (!is_complete).then(|| (NodeId::NONE, "its shards are changing; try again".to_owned()));
-        if shards.len() > 1 && mutant!(BackupSkipsShard) {
-            shards.pop();
-        }
-        for shard in &shards {
-            if refusal.is_none() {
-                refusal = self.add_shard(bucket, shard).await?;
-            }
-        }
-        let Some((node, reason)) = refusal else { return Ok(()) };
-        if is_required {
-            let reason = format!("no replica can back up the transactional bucket '{bucket}': {reason}");
-            return Err(Failure::Unavailable { node, reason }.into());
-        }
-        self.release_from(earlier).await;
-        self.missing_buckets.push((bucket.into(), reason));
-        Ok(())
-    }
-
-    /// Takes a snapshot on the first node that can provide one. Returns the first refusal if none can.
-    async fn add_shard(&mut self, bucket: &str, shard: &ShardRoute) -> Result<Option<(NodeId, String)>, ClientError> {
-        let mut candidates = self.snapshots.clone();
-        // During a rebalance, other nodes may have the replicas.
-        candidates.cold_sort_by_key(|taken| shard.nodes.iter().take_while(|node| **node != taken.node).count());
-        let mut refusals = vec![];
-        for SnapshotReport { node, snapshot, .. } in candidates {
-            self.keep().await?;
-            let bucket = bucket.to_owned().into();
-            let take = match shard.slots {
-                SlotRange::ALL => BackupCommand::TakeBucket { snapshot, bucket },
-                slots => BackupCommand::TakeShard { bucket, slots },
-            };
-            let reason = match self.client.ask_for_backup(node, take).await {
-                Ok(ClientResponse::Backup(BackupAnswer::Taken(taken))) => {
-                    self.merger.sources.push(Source::new(taken.node, taken.snapshot, None));
-                    return Ok(None);
-                }
-                Ok(_) => "unexpected response to a backup request".into(),
-                Err(ClientError::Failure(Failure::Unavailable { reason, .. })) => reason,
-                Err(error) => error.to_string(),
-            };
-            refusals.push((node, reason));
-        }
-        if self.tolerates_loss && self.add_damaged_shard(bucket, shard).await? {
-            return Ok(None);
-        }
-        Ok(Some(refusals.into_iter().next().unwrap_or((NodeId::NONE, "no node responded".into()))))
-    }
-
-    /// Adds what is readable of every replica that cannot be repaired. Returns whether the backup may continue.
-    async fn add_damaged_shard(&mut self, bucket: &str, shard: &ShardRoute) -> Result<bool, ClientError> {
-        let mut faults = BTreeSet::new();
-        for SnapshotReport { node, .. } in self.snapshots.clone() {
-            self.keep().await?;
-            let bucket = bucket.to_owned().into();
-            let take = BackupCommand::TakeDamagedShard { bucket, slots: shard.slots, has_segments: faults.is_empty() };
-            if let Ok(ClientResponse::Backup(BackupAnswer::Taken(taken))) = self.client.ask_for_backup(node, take).await
-            {
-                self.merger.sources.push(Source::new(node, taken.snapshot, None));
-                faults.insert((node, ReplicaFault::Unreadable));
-            }
-        }
-        if faults.is_empty() {
-            if self.completeness.is_selection || self.client.losses().await.is_empty() {
-                return Ok(false);
-            }
-            faults.extend(shard.nodes.iter().map(|node| (*node, ReplicaFault::Skipped)));
-        }
-        let partitions = self.partitions();
-        self.completeness.damaged_shards.push(IncompleteBucket { name: Some(bucket.into()), partitions, faults });
-        Ok(true)
     }
 
     /// Keeps the snapshots from lapsing while the caller reads no page.
