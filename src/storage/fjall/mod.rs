@@ -67,6 +67,7 @@ mod outline;
 mod pacing;
 mod prefetch;
 mod preload;
+mod ranges;
 mod read_stats;
 mod reclaim;
 mod reserve;
@@ -95,10 +96,10 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex};
 use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use ::fjall::compaction::filter::Factory;
-use ::fjall::{AbstractTree, Database, Error, Keyspace, LsmError, SeqNo};
+use ::fjall::{AbstractTree, Database, Error, Keyspace, LsmError};
 use bytes::Bytes;
 use kv_core::sync::lock;
 
@@ -107,14 +108,14 @@ use self::layout::{Layout, Tree};
 use self::ledger::Ledger;
 use self::maintenance::Maintenance;
 use self::pacing::CompactionPacer;
+use self::ranges::{EngineSnapshot, Viewed};
 use self::reserve::Reserve;
 use self::space_budget::SpaceBudget;
-use self::store::{Keyspaces, Store};
+use self::store::Store;
 use self::syncs::Syncs;
 use self::table_reader::ReadMode;
-use self::view::{Reader, View};
 use self::workers::{WORKERS, with_low_priority};
-use super::{Batch, Engine, EngineUsage, Prefetched, Ranges, ScanPage, Space, StorageError, disk};
+use super::{Batch, Engine, EngineUsage, Prefetched, Ranges, Space, StorageError, disk};
 use crate::file_lock::LockedFile;
 
 /// The engine's name in configuration and in the data directory.
@@ -128,8 +129,6 @@ const LOCK_FILE: &str = "lock";
 
 /// Above this total journal size, fjall flushes the old memtables itself, at full speed.
 const JOURNALS_BYTES_MAX: u64 = 2 * memtables::AGE_BYTES_MAX;
-
-const RECOVERY_FLUSH_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub(crate) const MEMTABLE_BYTES_DEFAULT: u64 = 128 << 20;
 
@@ -161,15 +160,6 @@ impl FjallEngine {
     /// Opens the database in the directory `path`, or creates one if that is absent or empty.
     pub fn open(path: &Path, settings: &Settings) -> Result<FjallEngine, StorageError> {
         FjallEngine::open_with(path, settings, MEMTABLE_BYTES_DEFAULT, false, false)
-    }
-
-    fn await_recovery_flush(&self) {
-        let began = Instant::now();
-        let is_flushing = |reader: Reader| Ok(reader.view.trees.iter().any(|tree| tree.has_unknown_memtable()));
-        while matches!(self.read(is_flushing), Ok(true)) && began.elapsed() < RECOVERY_FLUSH_TIMEOUT {
-            thread::sleep(Duration::from_millis(10));
-            self.store.refresh();
-        }
     }
 
     /// `is_separated` says that [`FjallEngine::separate_keyspaces`] applies, also to earlier starts.
@@ -284,14 +274,13 @@ impl Engine for FjallEngine {
     }
 
     fn snapshot(&self) -> Result<Box<dyn Ranges>, StorageError> {
-        let (path, view) = (self.store.path.clone(), self.store.view.load_full());
-        Ok(Box::new(EngineSnapshot { path, seqno: view.newest().seqno, view, _spaces: self.store.spaces.clone() }))
+        Ok(Box::new(EngineSnapshot::new(&self.store, self.store.view.load_full())))
     }
 
     fn snapshot_without_queues(&self) -> Result<Box<dyn Ranges>, StorageError> {
-        let (path, view) = (self.store.path.clone(), Arc::new(self.store.view.load().without(Tree::Queues)));
+        let view = Arc::new(self.store.view.load().without(Tree::Queues));
         lock(&self.store.retired).push(view.clone());
-        Ok(Box::new(EngineSnapshot { path, seqno: view.newest().seqno, view, _spaces: self.store.spaces.clone() }))
+        Ok(Box::new(EngineSnapshot::new(&self.store, view)))
     }
 
     fn check(&self) -> Result<(), StorageError> {
@@ -345,86 +334,6 @@ impl Engine for FjallEngine {
         }
     }
 }
-
-/// Reads from a [`View`].
-trait Viewed: Send + Sync {
-    fn read<T>(&self, read: impl FnOnce(Reader) -> Result<T, LsmError>) -> Result<T, StorageError>;
-}
-
-impl Viewed for FjallEngine {
-    fn read<T>(&self, read: impl FnOnce(Reader) -> Result<T, LsmError>) -> Result<T, StorageError> {
-        let result = self.store.read_stats.watch(|| read(self.store.view.load().newest()));
-        result.map_err(|error| reading_failed(&self.store.path, error.into()))
-    }
-}
-
-/// Keeps the memtables and tables that existed when it was taken, and no later ones.
-struct EngineSnapshot {
-    path: PathBuf,
-    view: Arc<View>,
-    seqno: SeqNo,
-    _spaces: Arc<Keyspaces>,
-}
-
-impl Viewed for EngineSnapshot {
-    fn read<T>(&self, read: impl FnOnce(Reader) -> Result<T, LsmError>) -> Result<T, StorageError> {
-        read(Reader { seqno: self.seqno, ..self.view.newest() })
-            .map_err(|error| reading_failed(&self.path, error.into()))
-    }
-}
-
-macro_rules! ranges {
-    ($($type:ty $(: $before_readable:ident)?),*) => {$(
-        impl Ranges for $type {
-            fn scan(
-                &self,
-                space: Space,
-                prefix: &[u8],
-                after: Option<&[u8]>,
-                limit: usize,
-            ) -> Result<Vec<(Bytes, Bytes)>, StorageError> {
-                self.read(|reader| reader.scan(space, prefix, after, limit))
-            }
-
-            fn lookup(&self, space: Space, key: &[u8]) -> Result<Option<Bytes>, StorageError> {
-                self.read(|reader| reader.get(space, key, ReadMode::Blocking))
-            }
-
-            fn scan_page(
-                &self,
-                space: Space,
-                prefix: &[u8],
-                after: Option<&[u8]>,
-                limit: usize,
-            ) -> Result<ScanPage, StorageError> {
-                self.read(|reader| reader.page(space, prefix, after, limit))
-            }
-
-            fn scan_bytes(
-                &self,
-                space: Space,
-                prefix: &[u8],
-                after: Option<&[u8]>,
-                (limit, bytes_max): (usize, usize),
-            ) -> Result<ScanPage, StorageError> {
-                self.read(|reader| Reader { bytes_max, ..reader }.page(space, prefix, after, limit))
-            }
-
-            fn scan_readable(
-                &self,
-                space: Space,
-                prefix: &[u8],
-                after: Option<&[u8]>,
-                limit: usize,
-            ) -> Result<ScanPage, StorageError> {
-                $(self.$before_readable();)?
-                self.read(|reader| Reader { skips_damage: true, ..reader }.page(space, prefix, after, limit))
-            }
-        }
-    )*};
-}
-
-ranges!(FjallEngine: await_recovery_flush, EngineSnapshot);
 
 /// Whether the database has all its data without this file, whose path is relative to it.
 pub(crate) fn is_dispensable(file: &Path) -> bool {

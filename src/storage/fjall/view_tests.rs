@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::atomic::AtomicBool;
 
-use ::fjall::AbstractTree;
+use ::fjall::{AbstractTree, SeqNo};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 

@@ -1,0 +1,114 @@
+//! Implements [`Ranges`] for the engine and its snapshots.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::thread;
+use std::time::{Duration, Instant};
+
+use ::fjall::{LsmError, SeqNo};
+use bytes::Bytes;
+
+use super::store::{Keyspaces, Store};
+use super::table_reader::ReadMode;
+use super::view::{Reader, View};
+use super::{FjallEngine, reading_failed};
+use crate::{Ranges, ScanPage, Space, StorageError};
+
+const RECOVERY_FLUSH_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Reads from a [`View`].
+pub(super) trait Viewed: Send + Sync {
+    fn read<T>(&self, read: impl FnOnce(Reader) -> Result<T, LsmError>) -> Result<T, StorageError>;
+}
+
+impl Viewed for FjallEngine {
+    fn read<T>(&self, read: impl FnOnce(Reader) -> Result<T, LsmError>) -> Result<T, StorageError> {
+        let result = self.store.read_stats.watch(|| read(self.store.view.load().newest()));
+        result.map_err(|error| reading_failed(&self.store.path, error.into()))
+    }
+}
+
+impl FjallEngine {
+    fn await_recovery_flush(&self) {
+        let began = Instant::now();
+        let is_flushing = |reader: Reader| Ok(reader.view.trees.iter().any(|tree| tree.has_unknown_memtable()));
+        while matches!(self.read(is_flushing), Ok(true)) && began.elapsed() < RECOVERY_FLUSH_TIMEOUT {
+            thread::sleep(Duration::from_millis(10));
+            self.store.refresh();
+        }
+    }
+}
+
+/// Keeps the memtables and tables that existed when it was taken, and no later ones.
+pub(super) struct EngineSnapshot {
+    path: PathBuf,
+    view: Arc<View>,
+    seqno: SeqNo,
+    _spaces: Arc<Keyspaces>,
+}
+
+impl EngineSnapshot {
+    pub fn new(store: &Store, view: Arc<View>) -> EngineSnapshot {
+        EngineSnapshot { path: store.path.clone(), seqno: view.newest().seqno, view, _spaces: store.spaces.clone() }
+    }
+}
+
+impl Viewed for EngineSnapshot {
+    fn read<T>(&self, read: impl FnOnce(Reader) -> Result<T, LsmError>) -> Result<T, StorageError> {
+        read(Reader { seqno: self.seqno, ..self.view.newest() })
+            .map_err(|error| reading_failed(&self.path, error.into()))
+    }
+}
+
+macro_rules! ranges {
+    ($($type:ty $(: $before_readable:ident)?),*) => {$(
+        impl Ranges for $type {
+            fn scan(
+                &self,
+                space: Space,
+                prefix: &[u8],
+                after: Option<&[u8]>,
+                limit: usize,
+            ) -> Result<Vec<(Bytes, Bytes)>, StorageError> {
+                self.read(|reader| reader.scan(space, prefix, after, limit))
+            }
+
+            fn lookup(&self, space: Space, key: &[u8]) -> Result<Option<Bytes>, StorageError> {
+                self.read(|reader| reader.get(space, key, ReadMode::Blocking))
+            }
+
+            fn scan_page(
+                &self,
+                space: Space,
+                prefix: &[u8],
+                after: Option<&[u8]>,
+                limit: usize,
+            ) -> Result<ScanPage, StorageError> {
+                self.read(|reader| reader.page(space, prefix, after, limit))
+            }
+
+            fn scan_bytes(
+                &self,
+                space: Space,
+                prefix: &[u8],
+                after: Option<&[u8]>,
+                (limit, bytes_max): (usize, usize),
+            ) -> Result<ScanPage, StorageError> {
+                self.read(|reader| Reader { bytes_max, ..reader }.page(space, prefix, after, limit))
+            }
+
+            fn scan_readable(
+                &self,
+                space: Space,
+                prefix: &[u8],
+                after: Option<&[u8]>,
+                limit: usize,
+            ) -> Result<ScanPage, StorageError> {
+                $(self.$before_readable();)?
+                self.read(|reader| Reader { skips_damage: true, ..reader }.page(space, prefix, after, limit))
+            }
+        }
+    )*};
+}
+
+ranges!(FjallEngine: await_recovery_flush, EngineSnapshot);
