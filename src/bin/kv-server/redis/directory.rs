@@ -61,8 +61,13 @@ impl Directory {
     }
 
     /// How often a node has opened the store.
-    pub fn store_starts(&self) -> Option<i64> {
-        self.value_in("data/store.toml", "start")?.as_integer()
+    pub fn store_starts(&self) -> Result<i64> {
+        const FILE: &str = "data/store.toml";
+        if self.read(FILE)?.is_none() {
+            return Ok(0);
+        }
+        let starts = self.value_in(FILE, "start").and_then(|starts| starts.as_integer());
+        starts.ok_or_else(|| in_file(&self.path.join(FILE))("it is damaged; restore it, or move the data away"))
     }
 
     pub fn admin_certificate(&self) -> PathBuf {

@@ -66,7 +66,7 @@ pub fn find(options: &Options, directory: &Directory) -> Result<Dump> {
 
 fn discard_partial_load(directory: &Directory) -> Result<()> {
     let data = directory.data();
-    if directory.store_starts() > Some(1) {
+    if directory.store_starts()? > 1 {
         return Err(in_file(&data)(format!(
             "a node has used this data after an incomplete load of the RDB file. To keep the data, remove the file \
              `{MARKER}` beside it. To load the RDB file again, remove the data"

@@ -76,3 +76,17 @@ fn included_files_apply_in_order() {
     assert!(include("cycle").is_err_and(|error| error.contains("include each other")));
     assert!(include("missing").is_err_and(|error| error.contains("missing")));
 }
+
+#[test]
+fn only_data_that_is_known_to_be_a_partial_load_is_discarded() {
+    for (identity, is_discarded) in [("start = 1", true), ("start = 2", false), ("sta\0", false)] {
+        let parent = tempfile::tempdir().unwrap();
+        let options = Options { dump: parent.path().join("dump.rdb"), ..parse(b"", &[]).unwrap() };
+        let directory = Directory::lock(&options).unwrap();
+        fs::create_dir(directory.data()).unwrap();
+        fs::write(directory.data().join("store.toml"), identity).unwrap();
+        directory.write("loading", "").unwrap();
+        assert_eq!(dump::find(&options, &directory).is_ok(), is_discarded, "{identity}");
+        assert_eq!(directory.has_store().unwrap(), !is_discarded, "{identity}");
+    }
+}
