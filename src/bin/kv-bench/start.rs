@@ -3,7 +3,6 @@
 use std::io::{self, BufRead, BufReader, Write};
 use std::net::TcpStream;
 use std::path::{Path, PathBuf};
-use std::process::Child;
 use std::time::{Duration, Instant};
 use std::{env, fs, thread};
 
@@ -12,7 +11,8 @@ use kv_testing::free_addresses;
 use kv_testing::process::server_command;
 
 use crate::BenchError;
-use crate::machine::memory_mib;
+use crate::machine::{Process, memory_mib};
+use crate::report::median;
 
 const SETTLING_TIME: Duration = Duration::from_secs(3);
 const IDLE_TIME: Duration = Duration::from_secs(5);
@@ -30,11 +30,10 @@ pub struct Start {
 impl Start {
     pub fn execute(self) -> Result<(), BenchError> {
         let runs: io::Result<Vec<_>> = (0..self.runs).map(|_| measure(&self.dir)).collect();
-        let mut runs = runs.map_err(BenchError::io("cannot measure kv-server redis"))?;
+        let runs = runs.map_err(BenchError::io("cannot measure kv-server redis"))?;
         let names = ["first start, s", "start after a kill, s", "idle memory, MiB", "idle CPU, % of a core"];
         for (column, name) in names.into_iter().enumerate() {
-            runs.sort_by(|one, other| one[column].total_cmp(&other[column]));
-            println!("{name:<24}{:>6.2}", runs[runs.len() / 2][column]);
+            println!("{name:<24}{:>6.2}", median(runs.iter().map(|run| run[column])));
         }
         Ok(())
     }
@@ -48,13 +47,15 @@ fn measure(parent: &Path) -> io::Result<[f64; 4]> {
     thread::sleep(IDLE_TIME);
     let earlier = |id: &PathBuf| before.iter().find(|(known, _)| known == id).map_or(0, |(_, ns)| *ns);
     let used_ns: u64 = server.thread_times()?.iter().map(|(id, ns)| ns - earlier(id)).sum();
-    let memory = memory_mib(Some(server.0.id())).ok_or(io::ErrorKind::Unsupported)?;
+    let memory = memory_mib(Some(server.process.0.id())).ok_or(io::ErrorKind::Unsupported)?;
     drop(server);
     let (_server, again_s) = Server::start(directory.path())?;
     Ok([first_s, again_s, memory.now, 100.0 * used_ns as f64 / IDLE_TIME.as_nanos() as f64])
 }
 
-struct Server(Child);
+struct Server {
+    process: Process,
+}
 
 impl Server {
     /// Also returns the seconds until the first write was acknowledged.
@@ -64,8 +65,8 @@ impl Server {
         let mut command = server_command(&env::current_exe()?.with_file_name("kv-server"));
         command.args(["redis", "--bind", host, "--port", port, "--logfile", "log", "--dir"]).arg(directory);
         let began = Instant::now();
-        let mut server = Server(command.spawn()?);
-        while server.0.try_wait()?.is_none() {
+        let mut server = Server { process: Process(command.spawn()?) };
+        while server.process.0.try_wait()?.is_none() {
             if write(&address).is_ok_and(|reply| reply.starts_with("+OK")) {
                 return Ok((server, began.elapsed().as_secs_f64()));
             }
@@ -80,14 +81,9 @@ impl Server {
             let ns = fs::read_to_string(path.join("schedstat")).ok()?.split(' ').next()?.parse().ok()?;
             Some((path, ns))
         };
-        Ok(fs::read_dir(format!("/proc/{}/task", self.0.id()))?.filter_map(|task| time(task.ok()?.path())).collect())
-    }
-}
-
-impl Drop for Server {
-    fn drop(&mut self) {
-        _ = self.0.kill();
-        _ = self.0.wait();
+        Ok(fs::read_dir(format!("/proc/{}/task", self.process.0.id()))?
+            .filter_map(|task| time(task.ok()?.path()))
+            .collect())
     }
 }
 
