@@ -153,7 +153,7 @@ impl ClusterView {
     /// The request timeout, unless a short tombstone grace period ends operations sooner.
     pub fn operation_timeout(&self) -> Duration {
         let config = self.config();
-        config.timing.request_timeout().min(config.reap.grace().version_age_max())
+        config.reap.cut(config.timing.request_timeout())
     }
 
     /// A node with a lease may serve strict requests, and will promptly learn of any newer ring.
