@@ -4,7 +4,7 @@
 //! majority has confirmed the leadership. The commit of a batch does both for the outcomes that were
 //! [sealed](Executor::seal) with it.
 
-mod indexing;
+mod background;
 mod reads;
 
 use std::collections::VecDeque;
@@ -13,12 +13,9 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use foldhash::HashMap;
-use kv_core::bucket::Eviction;
-use kv_core::collection::Kind;
-use kv_core::collection::PageError;
+use kv_core::collection::{Kind, PageError};
 use kv_core::id::{Epoch, StoreId};
 use kv_core::request::Failure;
-use kv_core::shard::Quota;
 use kv_core::{allowance, msgpack, mutant};
 
 pub use self::reads::{DeferredRead, read_committed};
@@ -33,9 +30,6 @@ use super::tracking::{FeedId, Tracker, Tracking};
 use super::transaction::{Input, Progress, Publication, Settings, Transaction};
 use super::waiters::{Interest, Ticket, Waiters};
 use super::{keys, native};
-
-/// The steps of eviction in each run, besides those that make room for its requests.
-const EVICTION_STEPS: usize = 64;
 
 /// Where the outcome of a request goes.
 pub trait Requester {
@@ -125,19 +119,6 @@ impl<R: Requester> Executor<R> {
         }
     }
 
-    pub fn set_limit(&mut self, quota: Option<Quota>, eviction: Eviction, is_stale: bool) {
-        self.transaction.evictor.set_limit(quota, eviction, is_stale);
-    }
-
-    /// Whether requests wait for a quota that is not stale.
-    pub fn needs_quota(&self) -> bool {
-        self.transaction.evictor.needs_quota(&self.transaction.header.totals)
-    }
-
-    pub fn next_rank_ms(&self) -> Option<u64> {
-        self.transaction.evictor.next_rank_ms(&self.transaction.header.totals)
-    }
-
     /// Serves requests again if the shard has closed in an epoch whose attempt `has_failed`.
     pub fn reopen_if(&mut self, has_failed: impl FnOnce(Epoch) -> bool) {
         if self.transaction.header.is_closed && has_failed(self.transaction.header.closing) {
@@ -166,16 +147,6 @@ impl<R: Requester> Executor<R> {
     /// Removes the requests that have not taken effect.
     pub fn drain(&mut self) -> impl Iterator<Item = Job<R>> {
         self.waiters.drain().chain(self.queue.drain(..)).chain(self.tracking.drain())
-    }
-
-    pub fn cleanup_due_ms(&self) -> Option<u64> {
-        let layers = self.transaction.layers.lock();
-        let header = &layers.speculation.header;
-        let cleanup = &self.transaction.cleanup;
-        let of_keys = header.cleanup_due_ms().filter(|_| !cleanup.has_failed);
-        let of_indexes = (header.totals.indexes.tasks > 0).then_some(cleanup.index_tasks_due_ms);
-        let due_ms = of_keys.into_iter().chain(of_indexes).min();
-        due_ms.filter(|_| layers.open_bytes() + self.reply_bytes < self.cleanup_bytes_max())
     }
 
     /// Whether [`Executor::run`] has requests to run or keys to evict, and room for them.
@@ -237,12 +208,7 @@ impl<R: Requester> Executor<R> {
     }
 
     fn run_requests(&mut self) {
-        for _ in 0..EVICTION_STEPS {
-            if !self.may_evict() || is_spent() {
-                break;
-            }
-            self.evict();
-        }
+        self.evict_some();
         self.turn_end = self.transaction.turn_end();
         while !is_spent() && self.may_continue() {
             if self.transaction.evictor.is_behind(&self.transaction.header.totals) {
@@ -284,38 +250,6 @@ impl<R: Requester> Executor<R> {
     fn has_room(&self) -> bool {
         self.transaction.layers.lock().open_bytes() + self.reply_bytes + self.replies.len()
             < self.transaction.settings.batch_bytes_max()
-    }
-
-    /// Cleanup leaves the rest of a batch to requests.
-    fn cleanup_bytes_max(&self) -> usize {
-        self.transaction.settings.batch_bytes_max() / 4
-    }
-
-    fn clean_up(&mut self) {
-        let turn_end = self.transaction.turn_end().max(self.cleanup_until);
-        while self.transaction.header.cleanup_due_ms().is_some_and(|due_ms| due_ms <= self.transaction.now_ms())
-            && self.transaction.layers.lock().open_bytes() < self.cleanup_bytes_max()
-            && !self.transaction.cleanup.has_failed
-            && !self.transaction.is_past(turn_end)
-        {
-            match self.transact(|transaction, _| transaction.clean_up()) {
-                Ok((positions, _)) => self.transaction.cleanup = positions,
-                Err(abort) if is_transient(&abort) => return,
-                Err(_) => self.transaction.cleanup.has_failed = true,
-            }
-        }
-    }
-
-    fn may_evict(&self) -> bool {
-        let Transaction { evictor, header, layers, .. } = &self.transaction;
-        evictor.is_due(&header.totals) && layers.lock().open_bytes() < self.cleanup_bytes_max()
-    }
-
-    fn evict(&mut self) {
-        match self.transact(|transaction, _| transaction.evict()) {
-            Ok((candidate, _)) => candidate.iter().for_each(|candidate| self.transaction.evictor.forget(candidate)),
-            Err(abort) => self.transaction.evictor.has_failed |= !is_transient(&abort),
-        }
     }
 
     fn start(&mut self, job: Job<R>) {
@@ -530,8 +464,4 @@ fn run_step(
 
 fn is_spent() -> bool {
     allowance::spend(0).is_err()
-}
-
-fn is_transient(abort: &Abort) -> bool {
-    is_spent() || *abort == Abort::TooSlow
 }

@@ -8,7 +8,9 @@
 //! | frozen | being written by a checkpoint |
 //! | checkpointed | in the storage engine, with a cache on the leader |
 
+mod batches;
 mod pins;
+mod scan;
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -18,22 +20,21 @@ use foldhash::HashMap;
 use kv_core::allowance::{self, BYTES_PER_WORK_UNIT};
 use kv_core::collection::{PageError, PageResult, PageSource};
 use kv_core::key::Key;
+use kv_core::mutant;
 use kv_core::shard::Shard;
 use kv_core::sync::lock;
-use kv_core::{blob, mutant};
 
 use self::pins::Pins;
-use super::batch::{Batch, BatchId, Header};
+use self::scan::merge;
+pub use self::scan::{Page, Pairs, SCAN_BYTES_MAX, page_of};
+use super::batch::Header;
 use super::cache::Cache;
 use super::dependency::Dependency;
 use super::indexes::SearchCache;
+use super::keys;
 use super::layer::{INDEX_COST, Layer, SCAN_STEP};
-use super::{delta, keys, strings};
 
 const CACHE_STEPS: usize = 8;
-const COMPACT_BYTES_MAX: usize = 500;
-/// A scan ends with the entry at which its keys and values reach this size.
-pub const SCAN_BYTES_MAX: usize = 4 << 20;
 /// The work units of a lookup in the storage engine.
 const ENGINE_COST: usize = 256;
 /// For lookups of a number in a hash table.
@@ -43,10 +44,6 @@ const LOOKUPS_PER_WORK_UNIT: usize = 4;
 const CREATED_MAX: usize = 1 << 18;
 /// The followers of a larger bucket would probably wait for their disks to read a delta's base.
 const RESIDENT_BYTES_MAX: usize = 1 << 30;
-
-pub type Pairs = Vec<(Bytes, Bytes)>;
-/// With the key to continue after, if any.
-pub type Page = (Pairs, Option<Bytes>);
 
 /// The part of the map that checkpoints have written.
 pub trait Checkpointed: Send + Sync {
@@ -70,40 +67,6 @@ pub trait Checkpointed: Send + Sync {
 
 pub fn describe_damage(error: &PageError) -> String {
     if let PageError::Unreadable(reason) = error { reason.clone() } else { "stored data fails its checksum".into() }
-}
-
-/// A slice would keep its whole log entry in memory.
-fn detached(bytes: &[u8]) -> Bytes {
-    match bytes.len() {
-        1..=COMPACT_BYTES_MAX => blob::compact(bytes.len(), |room| room.copy_from_slice(bytes)),
-        _ => Bytes::copy_from_slice(bytes),
-    }
-}
-
-/// For a scan that has found `limit` entries, or all that are left.
-pub fn page_of(pairs: Pairs, limit: usize) -> Page {
-    let mut bytes = 0;
-    let full = pairs.iter().find(|(key, value)| {
-        bytes += key.len() + value.len();
-        bytes >= SCAN_BYTES_MAX
-    });
-    let end = full.or(pairs.get(limit - 1)).map(|(key, _)| key.clone());
-    (pairs, end)
-}
-
-/// Merges the pages of some layers, from the lowest to the highest, up to where all are complete.
-fn merge(mut pages: Vec<Page>) -> Page {
-    let end = pages.iter_mut().filter_map(|(_, end)| end.take()).min();
-    pages.retain(|(pairs, _)| !pairs.is_empty());
-    let (mut merged, _) = pages.pop().unwrap_or_default();
-    if !pages.is_empty() {
-        merged.extend(pages.into_iter().rev().flat_map(|(pairs, _)| pairs));
-        merged.sort_by(|(one, _), (other, _)| one.cmp(other));
-        merged.dedup_by(|(lower, _), (higher, _)| lower == higher);
-    }
-    merged.truncate(merged.partition_point(|(key, _)| end.as_ref().is_none_or(|end| key <= end)));
-    merged.retain(|(_, value)| !value.is_empty());
-    (merged, end)
 }
 
 /// What only the leader has.
@@ -141,7 +104,7 @@ impl Speculation {
 pub struct Layers {
     pub(super) speculation: Speculation,
     header: Header,
-    /// The latest of [`Batch::created`]. Every replica keeps them, so that `WATCH` survives a change of leader.
+    /// The latest of [`Batch::created`](super::Batch::created). Every replica keeps them, so that `WATCH` survives a change of leader.
     created: VecDeque<u64>,
     created_max: usize,
     resident_bytes_max: usize,
@@ -227,46 +190,6 @@ impl Layers {
 
     pub fn is_leading(&self, term: u64) -> bool {
         self.speculation.term == Some(term)
-    }
-
-    /// Whether the batch of an entry of `term` was executed in that term, and on the committed state.
-    fn is_next(&self, term: u64, batch: &Batch) -> bool {
-        batch.header.batch.term == term && batch.base == self.header.batch || mutant!(ApplyOnWrongBase)
-    }
-
-    fn has_proposed(&self, term: u64, batch: &Batch) -> bool {
-        self.is_leading(term) && self.speculation.header.batch == batch.header.batch
-    }
-
-    /// Applies the batch of a committed entry of `term`, unless it was executed in another term or on another state.
-    /// `resolved` has the values of [`SharedLayers::resolve_deltas`].
-    pub fn apply(&mut self, term: u64, batch: &Batch, resolved: Pairs) -> bool {
-        if !self.is_next(term, batch) {
-            return false;
-        }
-        self.pins.before_apply(batch, &self.committed);
-        if self.has_proposed(term, batch) {
-            for (key, value) in Arc::unwrap_or_clone(std::mem::take(&mut self.speculation.proposed).values) {
-                self.committed.insert(key, value);
-            }
-        } else {
-            for (key, value) in batch.changes().map(|(key, value)| (detached(key), detached(value))).chain(resolved) {
-                self.committed.insert(key, value);
-            }
-        }
-        self.committed.log_bytes += Batch::OVERHEAD_BYTES + batch.bytes();
-        self.header = batch.header;
-        for hash in &batch.created {
-            if self.created.len() == self.created_max {
-                self.created.pop_front();
-            }
-            self.created.push_back(*hash);
-        }
-        self.speculation.created.drain(..batch.created.len().min(self.speculation.created.len()));
-        if !self.is_leading(term) {
-            self.end_term();
-        }
-        true
     }
 
     /// Begins a checkpoint, and returns the changes that it must write.
@@ -394,27 +317,6 @@ impl Layers {
     pub(super) fn open_bytes(&self) -> usize {
         self.speculation.open.memory()
     }
-
-    /// Makes the open layer the proposed one, if there is a change. The previous batch must have been applied.
-    pub(super) fn seal(&mut self, may_use_deltas: bool) -> Option<Batch> {
-        let Speculation { term, open, proposed, created, header, .. } = &mut self.speculation;
-        // Requests have skipped the expired entries, so the next leader must start from this time.
-        let records_time = header.has_expired_entries() && header.time_ms > self.header.time_ms;
-        let term = term.filter(|_| !open.values.is_empty() || records_time)?;
-        let is_resident = header.totals.bytes <= self.resident_bytes_max as u64;
-        let (changes, deltas) = open.encode(|key| match self.committed.values.get(key) {
-            _ if !may_use_deltas => None,
-            None if is_resident && keys::parse_page(key).is_some() => {
-                self.frozen.values.get(key).cloned().or_else(|| self.cache.get(key))
-            }
-            recent => recent.cloned(),
-        });
-        *proposed = std::mem::take(open);
-        let base = header.batch;
-        header.batch = BatchId { term, number: base.number + 1 };
-        header.log_bytes += (Batch::OVERHEAD_BYTES + changes.len() + deltas.len()) as u64;
-        Some(Batch { base, header: *header, changes, created: created.clone(), deltas })
-    }
 }
 
 /// The layers, shared with the collections that read their pages from them. The lock is held for single operations.
@@ -427,21 +329,6 @@ impl SharedLayers {
 
     pub fn lock(&self) -> MutexGuard<'_, Layers> {
         lock(&self.0)
-    }
-
-    /// The values that [`Layers::apply`] needs besides the batch. [`PageError::Missing`] stands for a wrong base.
-    pub fn resolve_deltas(&self, term: u64, batch: &Batch) -> Vec<(Bytes, PageResult<Bytes>)> {
-        let layers = self.lock();
-        if !layers.is_next(term, batch) || layers.has_proposed(term, batch) {
-            return vec![];
-        }
-        drop(layers);
-        let resolve = |key, delta| {
-            let base = self.lock().get_committed(key)?;
-            allowance::spend(base.len() / BYTES_PER_WORK_UNIT)?;
-            delta::apply(&base, delta).ok_or(PageError::Missing)
-        };
-        strings::pairs(&batch.deltas).map(|(key, delta)| (detached(key), resolve(key, delta))).collect()
     }
 }
 
