@@ -12,8 +12,8 @@ use kv_core::sync::lock;
 use kv_storage::{Batch, Space};
 use tokio::time::timeout;
 
+use super::incoming::abandon_stalled;
 use super::machine::Machine;
-use super::snapshot::abandon_stalled;
 use super::storage::{CHECKPOINT, CHECKPOINT_TARGET, DATA, numbered};
 use super::types::Checkpoint;
 use crate::budgets::Share;

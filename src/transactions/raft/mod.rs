@@ -5,6 +5,7 @@
 
 mod checkpoint;
 mod deltas;
+mod incoming;
 mod log;
 mod machine;
 mod network;
@@ -275,9 +276,9 @@ impl Replica {
                 sleep(Duration::from_millis(LEASE_MS + 1)).await;
                 Response::Voted(self.raft.vote(request).await.ok()?.into())
             }
-            RaftMessage::Chunk { area, number, pairs } => snapshot::receive(&self.machine, area, number, pairs).await?,
+            RaftMessage::Chunk { area, number, pairs } => incoming::receive(&self.machine, area, number, pairs).await?,
             RaftMessage::Install { vote, chunks, checkpoint } => {
-                Box::pin(snapshot::install(self, vote, chunks, *checkpoint)).await?
+                Box::pin(incoming::install(self, vote, chunks, *checkpoint)).await?
             }
             RaftMessage::TakeOver(term) | RaftMessage::StandIn(term) if term == self.term() => {
                 self.raft.trigger().elect().await.ok().map(|()| Response::Done)?

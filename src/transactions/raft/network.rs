@@ -19,8 +19,9 @@ use openraft::raft::{
 use openraft::{AnyError, EmptyNode, LogIdOptionExt, RaftNetwork, RaftNetworkFactory};
 use tokio::sync::Semaphore;
 
+use super::incoming::RESUME_WINDOW;
 use super::machine::Machine;
-use super::snapshot::{RESUME_WINDOW, Reader, size_of_pairs};
+use super::snapshot::{Reader, size_of_pairs};
 use super::types::{Checkpoint, LogId, ReplicaId, Types, Vote};
 use super::yielding::{Load, SnapshotThrottle};
 use crate::message::{Message, RaftMessage, Response};
