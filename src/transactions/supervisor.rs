@@ -173,6 +173,7 @@ impl Supervisor {
         }
         let mut local = lock(&self.group.local);
         local.last_generation = last_generation;
+        local.has_former_replicas = has_former;
         local.is_loaded = true;
         Ok(())
     }
