@@ -1,8 +1,8 @@
 //! Runs nodes under callgrind, and reads how many instructions they have executed.
 
-use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::{fs, io};
 
 use crate::BenchError;
 
@@ -11,6 +11,8 @@ const PROFILE: &str = "profile-";
 const EVENT_LOOP: &str = "-01";
 /// Only the disk thread calls the functions of this module.
 const ENGINE_WRITE: &str = "fjall::batch::";
+/// Every event loop calls the functions of this crate.
+const RUNTIME: &str = "tokio::";
 
 /// The directory with the profiles and the control pipes.
 pub struct Callgrind(pub PathBuf);
@@ -45,40 +47,73 @@ impl Callgrind {
     /// The instructions of the event loops and the disk threads since the last call.
     pub fn take_count(&self, processes: &[u32]) -> Result<u64, BenchError> {
         self.control(processes, &["dump"])?;
-        let read = || {
-            let mut count = 0;
-            for entry in fs::read_dir(&self.0)? {
-                let (name, path) =
-                    entry.map(|entry| (entry.file_name().to_string_lossy().into_owned(), entry.path()))?;
-                if name.starts_with(PROFILE) && name.contains('.') {
-                    count += request_instructions(&name, &fs::read_to_string(&path)?);
-                    fs::remove_file(path)?;
-                }
+        let profiles = self.take_profiles().map_err(BenchError::io("read callgrind's profiles"))?;
+        count(&profiles)
+    }
+
+    fn take_profiles(&self) -> io::Result<Vec<Profile>> {
+        let mut profiles = vec![];
+        for entry in fs::read_dir(&self.0)? {
+            let entry = entry?;
+            let name = entry.file_name().to_string_lossy().into_owned();
+            if name.starts_with(PROFILE) && name.contains('.') {
+                profiles.push(Profile { name, text: fs::read_to_string(entry.path())? });
+                fs::remove_file(entry.path())?;
             }
-            Ok(count)
-        };
-        match read().map_err(BenchError::io("read callgrind's profiles"))? {
-            0 => Err(BenchError::Cluster("callgrind's profiles have no instructions".into())),
-            count => Ok(count),
         }
+        Ok(profiles)
     }
 }
 
-/// Zero for the profile of a background thread.
-fn request_instructions(name: &str, profile: &str) -> u64 {
-    let total = profile.lines().rev().find_map(|line| line.strip_prefix("totals:")?.trim().parse().ok());
-    total.filter(|_| name.ends_with(EVENT_LOOP) || profile.contains(ENGINE_WRITE)).unwrap_or(0)
+/// What callgrind has recorded for one thread.
+struct Profile {
+    name: String,
+    text: String,
+}
+
+impl Profile {
+    /// Zero for a background thread.
+    fn request_instructions(&self) -> u64 {
+        let total = self.text.lines().rev().find_map(|line| line.strip_prefix("totals:")?.trim().parse().ok());
+        total.filter(|_| self.name.ends_with(EVENT_LOOP) || self.text.contains(ENGINE_WRITE)).unwrap_or(0)
+    }
+}
+
+fn count(profiles: &[Profile]) -> Result<u64, BenchError> {
+    let count = profiles.iter().map(Profile::request_instructions).sum();
+    if count == 0 {
+        return Err(BenchError::Cluster("callgrind's profiles have no instructions".into()));
+    }
+    if !profiles.iter().any(|profile| profile.text.contains(RUNTIME)) {
+        let problem =
+            "kv-server has no symbols, so its disk thread cannot be counted; use a build that is not stripped";
+        return Err(BenchError::Cluster(problem.into()));
+    }
+    Ok(count)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
+    fn profile(thread: u32, function: &str) -> Profile {
+        let text = format!("events: Ir\nfn=(1) {function}\n0 70\n\ntotals: 70\n");
+        Profile { name: format!("profile-9.1-{thread:02}"), text }
+    }
+
     #[test]
     fn background_threads_do_not_count() {
-        let profile = |function| format!("events: Ir\nfn=(1) {function}\n0 70\n\ntotals: 70\n");
-        assert_eq!(request_instructions("profile-9.1-01", &profile("main")), 70);
-        assert_eq!(request_instructions("profile-9.1-07", &profile("fjall::batch::WriteBatch::commit")), 70);
-        assert_eq!(request_instructions("profile-9.1-04", &profile("fjall::worker_pool::worker_tick")), 0);
+        let profiles = [
+            profile(1, "tokio::runtime::io::driver::Driver::turn"),
+            profile(4, "fjall::worker_pool::worker_tick"),
+            profile(7, "fjall::batch::WriteBatch::commit"),
+        ];
+        assert_eq!(count(&profiles).unwrap(), 140);
+    }
+
+    #[test]
+    fn a_stripped_program_is_refused() {
+        let error = count(&[profile(1, "0x0000000000a1b2c0"), profile(7, "0x0000000000d4e5f0")]).unwrap_err();
+        assert!(error.to_string().contains("no symbols"), "{error}");
     }
 }
