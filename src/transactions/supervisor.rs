@@ -148,7 +148,7 @@ impl Supervisor {
         let former = self.read(|storage| storage.read(&storage.former_key())).await;
         let has_former = !matches!(former, Ok(None));
         self.former = former.map_or(FormerReplicas::UNREADABLE, Option::unwrap_or_default);
-        self.inspect_retired();
+        self.inspect_retired().await;
 
         let identity = self.read(|storage| storage.read::<Identity>(&storage.identity_key())).await;
         let mut last_generation = identity.clone().ok().flatten().map(|identity| identity.generation);

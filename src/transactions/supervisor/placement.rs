@@ -14,8 +14,9 @@ use kv_core::sync::lock;
 use kv_node::runtime::env::now;
 use kv_storage::{Batch, Space};
 use serde::{Deserialize, Serialize};
+use tokio::time::sleep;
 
-use super::{LOG_TARGET, Supervisor};
+use super::{LOG_TARGET, REOPEN_DELAY, Supervisor};
 use crate::host::Task;
 use crate::membership::Voters;
 use crate::message::{ReplicaStatus, Route, Status};
@@ -176,7 +177,7 @@ impl Supervisor {
             Ok(batch) => batch.unwrap_or_default(),
             Err(reason) => {
                 self.log_read_error(&reason);
-                self.inspect_retired();
+                self.inspect_retired().await;
                 return Ok(());
             }
         };
@@ -195,7 +196,7 @@ impl Supervisor {
     async fn retire(&mut self) -> Result<(), String> {
         let Some((generation, id)) = lock(&self.group.local).stored else { return Ok(()) };
         self.stop_replica().await;
-        let current = self.inspect(generation, id);
+        let current = self.inspect(generation, id).await;
         let earlier = lock(&self.group.local).retired.clone();
         let rank = |replica: &ReplicaStatus| (replica.is_running, replica.position());
         let is_empty = current.is_running && current.last_log.is_none();
@@ -208,19 +209,31 @@ impl Supervisor {
         self.clear_current(generation, id).await
     }
 
-    /// The status of a replica that does not run. `is_running` says whether it could.
-    fn inspect(&self, generation: u32, id: ReplicaId) -> ReplicaStatus {
-        let storage = Storage::new(self.host.clone(), Some(id.incarnation));
-        let log = Log::open_retired(storage.clone(), id);
-        let last_log = log.as_ref().ok().and_then(|log| log.last());
+    /// The status of a replica that does not run. `is_running` says whether it could. A replica that cannot run may be
+    /// discarded, so this waits for a transient read error to end.
+    async fn inspect(&self, generation: u32, id: ReplicaId) -> ReplicaStatus {
         let is_broken = self.broken == Some(id) || id.incarnation == UNKNOWN_INCARNATION;
-        let is_running = !is_broken && log.and_then(|log| Machine::open(storage, log)).is_ok();
-        ReplicaStatus { id, generation, is_running, last_log, ..ReplicaStatus::default() }
+        loop {
+            let storage = Storage::new(self.host.clone(), Some(id.incarnation));
+            let log = Log::open_retired(storage.clone(), id);
+            let last_log = log.as_ref().ok().and_then(|log| log.last());
+            let is_running = match log.and_then(|log| Machine::open(storage.clone(), log)).map(drop) {
+                Err(reason) if !is_broken && storage.has_transient_error() => {
+                    self.log_read_error(&reason);
+                    sleep(REOPEN_DELAY).await;
+                    continue;
+                }
+                opened => !is_broken && opened.is_ok(),
+            };
+            return ReplicaStatus { id, generation, is_running, last_log, ..ReplicaStatus::default() };
+        }
     }
 
-    pub(super) fn inspect_retired(&self) {
-        let retired =
-            self.former.retired.map(|(generation, incarnation)| self.inspect(generation, self.id(incarnation)));
+    pub(super) async fn inspect_retired(&self) {
+        let retired = match self.former.retired {
+            Some((generation, incarnation)) => Some(self.inspect(generation, self.id(incarnation)).await),
+            None => None,
+        };
         lock(&self.group.local).retired = retired;
     }
 
