@@ -94,9 +94,9 @@ use std::fs::{self, File, TryLockError};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::thread;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use ::fjall::compaction::filter::Factory;
 use ::fjall::{AbstractTree, Database, Error, Keyspace, LsmError};
@@ -153,6 +153,7 @@ pub struct FjallEngine {
     syncs: Mutex<Syncs>,
     discarded_bytes: u64,
     has_partial_batches: bool,
+    recovery_flush_deadline: OnceLock<Instant>,
     store: Arc<Store>,
 }
 
@@ -223,6 +224,7 @@ impl FjallEngine {
             discarded_bytes,
             has_partial_batches: is_inconsistent
                 || flushed > last_batch && (last_batch.is_some() || discarded_bytes > 0),
+            recovery_flush_deadline: OnceLock::new(),
             store,
         })
     }

@@ -29,10 +29,11 @@ impl Viewed for FjallEngine {
 }
 
 impl FjallEngine {
+    /// All callers share one time limit, so that a flush that cannot finish does not block each of them.
     fn await_recovery_flush(&self) {
-        let began = Instant::now();
+        let deadline = *self.recovery_flush_deadline.get_or_init(|| Instant::now() + RECOVERY_FLUSH_TIMEOUT);
         let is_flushing = |reader: Reader| Ok(reader.view.trees.iter().any(|tree| tree.has_unknown_memtable()));
-        while matches!(self.read(is_flushing), Ok(true)) && began.elapsed() < RECOVERY_FLUSH_TIMEOUT {
+        while matches!(self.read(is_flushing), Ok(true)) && Instant::now() < deadline {
             thread::sleep(Duration::from_millis(10));
             self.store.refresh();
         }

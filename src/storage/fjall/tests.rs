@@ -60,13 +60,9 @@ fn a_table_that_is_ahead_of_the_journal_is_reported() {
     assert!(open(dir.path()).has_partial_batches());
 }
 
-#[test]
-fn a_scan_past_damage_waits_for_memtables_that_the_view_lacks() {
-    let dir = tempfile::tempdir().unwrap();
-    let engine = open(dir.path());
+/// Like recovery, this seals a memtable that no view has captured. The caller must hold the flush lock.
+fn seal_unknown_memtable(engine: &FjallEngine) {
     let space = engine.store.space(Tree::Meta);
-    let flush_lock = space.tree.get_flush_lock();
-    // Like recovery, this seals a memtable that no view has captured.
     let writer = engine.store.writer();
     for key in ["key/1", "key/2"] {
         space.insert(key, "value").unwrap();
@@ -75,8 +71,29 @@ fn a_scan_past_damage_waits_for_memtables_that_the_view_lacks() {
     drop(writer);
     engine.store.refresh();
     assert!(engine.read(|reader| Ok(reader.view.tree(Tree::Meta).has_unknown_memtable())).unwrap());
+}
+
+#[test]
+fn a_scan_past_damage_waits_for_memtables_that_the_view_lacks() {
+    let dir = tempfile::tempdir().unwrap();
+    let engine = open(dir.path());
+    let flush_lock = engine.store.space(Tree::Meta).tree.get_flush_lock();
+    seal_unknown_memtable(&engine);
     drop(flush_lock);
     assert_eq!(engine.scan_readable(Space::Meta, b"key/", None, 10).unwrap().entries.len(), 2);
+}
+
+#[test]
+fn scans_past_damage_share_one_time_limit_for_a_stuck_flush() {
+    let dir = tempfile::tempdir().unwrap();
+    let engine = open(dir.path());
+    let _flush_lock = engine.store.space(Tree::Meta).tree.get_flush_lock();
+    seal_unknown_memtable(&engine);
+    let began = Instant::now();
+    engine.recovery_flush_deadline.set(began).unwrap();
+    let error = engine.scan_readable(Space::Meta, b"key/", None, 10).unwrap_err();
+    assert!(error.to_string().contains("try again"), "{error}");
+    assert!(began.elapsed() < Duration::from_secs(30));
 }
 
 #[test]
