@@ -47,8 +47,9 @@ run() {
         command -v "$program" >/dev/null || { echo "skipped: needs $program"; return; }
     done
     make "${@:3}" </dev/null >"$log" 2>&1 || { echo "failed: see $log"; return; }
-    # `make test` also lists the tests that belong to other steps.
-    skipped=$(grep -a 'SKIPPED\|^Skipped (' "$log" | grep -cv 'make \(sim\|explore\|chaos\)\|takes a minute')
+    # The summary of `make test` also lists the tests that belong to other steps.
+    skipped=$(grep -a 'SKIPPED\|^Skipped (' "$log" |
+        grep -cv '^Skipped (.*\(make \(sim\|explore\|chaos\)\|takes a minute\)')
     if ((skipped)); then echo "skipped in part: see $log"; else echo passed; fi
 }
 
