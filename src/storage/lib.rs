@@ -290,6 +290,11 @@ pub trait Engine: Ranges + 'static {
         None
     }
 
+    /// Declares that no key with this prefix has ever been written. Until the engine is opened again, damage to the
+    /// data written so far then does not affect reads within the prefix. No such prefix may begin with another.
+    #[doc(hidden)]
+    fn note_new_prefix(&self, _space: Space, _prefix: &[u8]) {}
+
     #[doc(hidden)]
     fn has_snapshots(&self) -> bool {
         false

@@ -25,6 +25,7 @@ const DATABASES: [u32; 2] = [0, 1];
 const KEYS: u32 = 60;
 const PAGE_BYTES: usize = 4096;
 const OBJECTS: &str = "engine/keyspaces/1/tables";
+const RECORDS: &str = "engine/keyspaces/5/tables";
 
 #[derive(Clone, Copy, Debug)]
 enum Fault {
@@ -292,6 +293,28 @@ async fn two_damaged_stores_are_rebuilt_in_turn() {
     until_rebuilt(&nodes, 2).await;
     until_rebuilt(&nodes, 3).await;
     assert!((1..=3).all(|id| !nodes.cluster.log(id).contains("lost a majority")));
+}
+
+/// A repair writes a shard's new copy between the keys of two shards, which here share a damaged block.
+#[tokio::test]
+async fn two_stores_with_many_damaged_blocks_are_rebuilt_without_an_operator() {
+    let mut nodes = durable_nodes(3, "", "[buckets.db1]\ntransactions = true\nshards = 6\n").await;
+    write(&nodes, 0).await;
+    for id in 2..=3 {
+        nodes.cluster.patient_client().await.backup(&[NodeId(id)]).await.unwrap().release().await;
+    }
+    kill_and_flush(&mut nodes, 3);
+    for table in (2..=3).flat_map(|id| files(&nodes.cluster.data(id).join(RECORDS))) {
+        let mut content = fs::read(&table).unwrap();
+        for at in (100..content.len() / 2).step_by(100) {
+            content[at] ^= 1;
+        }
+        fs::write(table, content).unwrap();
+    }
+    (1..=3).for_each(|id| nodes.cluster.run(id));
+    until_rebuilt(&nodes, 2).await;
+    until_rebuilt(&nodes, 3).await;
+    assert!(!nodes.cluster.cli("status").unwrap()["recovery"].to_string().contains("accept_loss"));
 }
 
 #[tokio::test]

@@ -59,6 +59,8 @@ struct BadBlock {
     first: Bytes,
     last: Bytes,
     unreadable: BTreeSet<Bytes>,
+    /// The prefixes that were declared new after the block was written, and since the engine was opened.
+    new_prefixes: Vec<Vec<u8>>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Default)]
@@ -106,7 +108,13 @@ impl Damage {
         let keys = entries.into_iter().skip(start).map(|(key, _)| key).take_while(is_in_table);
         let keys = Vec::from_iter(keys.take(rng.random_range(1..=BLOCK_KEYS_MAX)));
         let unreadable = keys.iter().cloned().collect();
-        self.blocks.push(BadBlock { space, first: keys[0].clone(), last: keys.last()?.clone(), unreadable });
+        self.blocks.push(BadBlock {
+            space,
+            first: keys[0].clone(),
+            last: keys.last()?.clone(),
+            unreadable,
+            new_prefixes: vec![],
+        });
         self.undo.drain(..self.undo.len().saturating_sub(disk.unsynced_batches()));
         Some(keys)
     }
@@ -141,6 +149,7 @@ pub struct Damageable<R: ?Sized> {
 impl Damageable<dyn Engine> {
     pub fn open(inner: Box<dyn Engine>, damage: Arc<Mutex<Damage>>) -> Self {
         lock(&damage).rotate_journal();
+        lock(&damage).blocks.iter_mut().for_each(|block| block.new_prefixes.clear());
         Damageable { inner, damage, has_failed: Arc::default() }
     }
 }
@@ -161,7 +170,8 @@ impl<R: Ranges + ?Sized> Ranges for Damageable<R> {
                 Some((last, _)) => *last >= block.first,
                 None => *block.first <= *prefix || block.first.starts_with(prefix),
             };
-            block.space == space && starts_before_end && reaches_start
+            let is_new = block.new_prefixes.iter().any(|new| prefix.starts_with(new));
+            block.space == space && starts_before_end && reaches_start && !is_new
         };
         if lock(&self.damage).blocks.iter().any(is_met) { self.fail() } else { Ok(entries) }
     }
@@ -222,6 +232,14 @@ impl Engine for Damageable<dyn Engine> {
 
     fn has_slow_reads(&self) -> bool {
         self.inner.has_slow_reads()
+    }
+
+    fn note_new_prefix(&self, space: Space, prefix: &[u8]) {
+        let stored = self.inner.scan(space, prefix, None, 1).unwrap_or_default();
+        assert!(stored.is_empty(), "the real engine would hide the keys of {}", prefix.escape_ascii());
+        for block in lock(&self.damage).blocks.iter_mut().filter(|block| block.space == space) {
+            block.new_prefixes.push(prefix.to_vec());
+        }
     }
 
     fn damage(&self) -> Option<String> {

@@ -109,6 +109,10 @@ impl Engine for WatchedEngine {
         self.engine.snapshot()
     }
 
+    fn note_new_prefix(&self, space: Space, prefix: &[u8]) {
+        self.engine.note_new_prefix(space, prefix);
+    }
+
     fn has_slow_reads(&self) -> bool {
         self.checks.as_ref().is_some_and(|checks| checks.fetch_add(1, Ordering::Relaxed) / PHASE_CHECKS % 4 != 3)
     }

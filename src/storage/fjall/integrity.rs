@@ -136,6 +136,36 @@ mod tests {
     }
 
     #[test]
+    fn a_new_prefix_is_readable_within_the_range_of_a_damaged_block() {
+        let dir = tempfile::tempdir().unwrap();
+        let engine = open(dir.path());
+        let write = |keys: &[&'static str]| {
+            let mut batch = Batch::default();
+            for key in keys {
+                batch.put(Space::Objects, *key, vec![1; 100]);
+            }
+            engine.apply(batch).unwrap();
+        };
+        write(&["a", "n", "z"]);
+        flush(&engine, Tree::Objects);
+        let table = engine.store.view.load().tree(Tree::Objects).tables.iter().next().unwrap().path.clone();
+        File::options().write(true).open(&*table).unwrap().write_all_at(b"damage", 40).unwrap();
+        engine.scan(Space::Objects, b"m", None, 10).unwrap_err();
+
+        engine.note_new_prefix(Space::Objects, b"m");
+        write(&["m1", "m2"]);
+        flush(&engine, Tree::Objects);
+        write(&["m3"]);
+        assert_eq!(engine.scan(Space::Objects, b"m", None, 10).unwrap().len(), 3);
+        assert_eq!(engine.snapshot().unwrap().scan(Space::Objects, b"m", Some(b"m1"), 10).unwrap().len(), 2);
+        assert!(engine.get(Space::Objects, b"m1").unwrap().is_some());
+        assert_eq!(engine.get(Space::Objects, b"m4").unwrap(), None);
+        // Reads that reach beyond the prefix must not take the damaged keys for absent.
+        engine.scan(Space::Objects, b"", Some(b"m1"), 10).unwrap_err();
+        engine.get(Space::Objects, b"n").unwrap_err();
+    }
+
+    #[test]
     fn a_readable_scan_has_every_key_that_a_lookup_finds() {
         const KEYS: u32 = 3000;
         let dir = tempfile::tempdir().unwrap();

@@ -62,6 +62,7 @@ mod major;
 mod manifest;
 mod memtables;
 mod migration;
+mod new_ranges;
 mod numbered;
 mod outline;
 mod pacing;
@@ -308,6 +309,10 @@ impl Engine for FjallEngine {
 
     fn damage(&self) -> Option<String> {
         self.store.integrity.damage().cloned()
+    }
+
+    fn note_new_prefix(&self, space: Space, prefix: &[u8]) {
+        self.store.writer().note_new_prefix(space, prefix);
     }
 
     fn has_snapshots(&self) -> bool {

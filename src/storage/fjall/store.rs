@@ -21,7 +21,7 @@ use super::throttle::Throttle;
 use super::tree_view::TreeView;
 use super::view::View;
 use super::watermark::{self, Watermarks};
-use crate::{Batch, StorageError};
+use crate::{Batch, Space, StorageError, key_range};
 
 pub(super) type Keyspaces = [Keyspace; Tree::ALL.len()];
 
@@ -194,14 +194,31 @@ impl Writer<'_> {
         self.publish([false; Tree::ALL.len()], Some(layout));
     }
 
+    /// See [`crate::Engine::note_new_prefix`].
+    pub fn note_new_prefix(&self, space: Space, prefix: &[u8]) {
+        let Some(range) = key_range(prefix, None) else { return };
+        let old = self.store.view.load_full();
+        let mut trees = old.trees.clone();
+        for tree in old.layout.trees_of(space, prefix) {
+            let mut view = TreeView::capture(self.store.space(tree), Some(old.tree(tree)));
+            view.add_new_range(range.clone());
+            trees[tree as usize] = Arc::new(view);
+        }
+        self.replace_view(trees, old.layout);
+    }
+
     fn publish(&self, is_outdated: [bool; Tree::ALL.len()], layout: Option<Layout>) {
-        let (store, old) = (self.store, self.store.view.load_full());
+        let old = self.store.view.load_full();
         let trees = Tree::ALL.map(|tree| match is_outdated[tree as usize] {
-            true => Arc::new(TreeView::capture(store.space(tree), Some(old.tree(tree)))),
+            true => Arc::new(TreeView::capture(self.store.space(tree), Some(old.tree(tree)))),
             false => old.trees[tree as usize].clone(),
         });
-        let (layout, seqno) = (layout.unwrap_or(old.layout), store.database.seqno().into());
-        store.view.store(Arc::new(View { trees, layout, seqno }));
-        lock(&store.retired).push(old);
+        self.replace_view(trees, layout.unwrap_or(old.layout));
+    }
+
+    fn replace_view(&self, trees: [Arc<TreeView>; Tree::ALL.len()], layout: Layout) {
+        let seqno = self.store.database.seqno().into();
+        let old = self.store.view.swap(Arc::new(View { trees, layout, seqno }));
+        lock(&self.store.retired).push(old);
     }
 }

@@ -11,9 +11,10 @@ use ::fjall::{AbstractTree, Keyspace, SeqNo, Slice};
 use bytes::Bytes;
 use lsm_tree::merge::Merger;
 use lsm_tree::table::filter::standard_bloom::Builder as BloomFilter;
-use lsm_tree::{Error, InternalValue, Memtable, Result, Table};
+use lsm_tree::{Error, InternalValue, Memtable, Result, Table, TableId};
 
 use super::key_filter::KeyFilter;
+use super::new_ranges::NewRanges;
 use super::table_reader::{ReadMode, TableReader, would_block};
 use super::table_scan::{SliceRange, TableScan};
 use super::{is_corruption, outline, watermark};
@@ -37,6 +38,7 @@ pub(super) struct TreeView {
     /// The number of memtables that wait for their flush.
     pub sealed: usize,
     pub tables: Arc<Tables>,
+    new_ranges: Arc<NewRanges>,
     /// Fjall's slower reader of the same version, if `memtables` is incomplete. Fjall shows only the active memtable,
     /// so one that recovery has sealed is unknown here.
     fallback: Option<Box<ReadRange>>,
@@ -120,7 +122,16 @@ impl TreeView {
                 Box::new(lsm_tree::Tree::create_internal_range::<Vec<u8>, _>(version.clone(), range, seqno, None))
             })
         });
-        TreeView { memtables, filters, sealed, tables, fallback }
+        let new_ranges = previous.map(|previous| previous.new_ranges.clone()).unwrap_or_default();
+        TreeView { memtables, filters, sealed, tables, new_ranges, fallback }
+    }
+
+    /// No key in the range may have been written yet. A table gets its ID after its contents are fixed, so all tables
+    /// up to the newest one lack the range.
+    pub fn add_new_range(&mut self, range: KeyRange) {
+        if let Some(newest) = self.tables.iter().map(|table| table.id()).max() {
+            Arc::make_mut(&mut self.new_ranges).insert(range, newest + 1);
+        }
     }
 
     /// Must be called before `key` is written. A memtable is expected to grow to `memtable_bytes`.
@@ -176,9 +187,10 @@ impl TreeView {
                 return Ok(Some(entry));
             }
         }
+        let first_table = self.new_ranges.first_table_of_key(key);
         for run in &self.tables.runs {
             let candidate = run.get(run.partition_point(|table| last_key(table) < key));
-            if let Some(table) = candidate.filter(|table| first_key(table) <= key)
+            if let Some(table) = candidate.filter(|table| first_key(table) <= key && table.id() >= first_table)
                 && let Some(entry) = table.find(key, hash, mode)?
             {
                 return Ok(Some(entry));
@@ -250,13 +262,14 @@ impl TreeView {
         if let Some(read) = &self.fallback {
             return read(range, seqno);
         }
+        let first_table = self.new_ranges.first_table_of_range(range);
         let [start, end] = [&range.0, &range.1].map(|bound| match bound {
             Bound::Included(key) | Bound::Excluded(key) if key.is_empty() => Bound::Unbounded,
             bound => bound.as_ref().map(|key| Slice::from(&key[..])),
         });
         let range = (start, end);
         let memtables = self.memtables.iter().map(|memtable| memtable_entries(memtable, range.clone(), seqno));
-        let runs = self.tables.runs.iter().filter_map(|run| run_entries(run, &range, skips_damage));
+        let runs = self.tables.runs.iter().filter_map(|run| run_entries(run, &range, first_table, skips_damage));
         Box::new(Merger::new(memtables.chain(runs).collect()))
     }
 }
@@ -283,7 +296,12 @@ fn memtable_entries(memtable: &Memtable, (start, end): SliceRange, seqno: SeqNo)
 }
 
 /// `None` if no table overlaps the range.
-fn run_entries<'a>(run: &'a [Arc<TableReader>], range: &SliceRange, skips_damage: bool) -> Option<Entries<'a>> {
+fn run_entries<'a>(
+    run: &'a [Arc<TableReader>],
+    range: &SliceRange,
+    first_table: TableId,
+    skips_damage: bool,
+) -> Option<Entries<'a>> {
     let first = run.partition_point(|table| match &range.0 {
         Bound::Included(start) => last_key(table) < &start[..],
         Bound::Excluded(start) => last_key(table) <= &start[..],
@@ -295,5 +313,6 @@ fn run_entries<'a>(run: &'a [Arc<TableReader>], range: &SliceRange, skips_damage
         Bound::Unbounded => true,
     });
     let (tables, range) = (run.get(first..end).filter(|tables| !tables.is_empty())?, range.clone());
-    Some(Box::new(tables.iter().flat_map(move |table| TableScan::new(table, range.clone()).skip_damage(skips_damage))))
+    let tables = tables.iter().filter(move |table| table.id() >= first_table);
+    Some(Box::new(tables.flat_map(move |table| TableScan::new(table, range.clone()).skip_damage(skips_damage))))
 }

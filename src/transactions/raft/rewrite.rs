@@ -35,6 +35,7 @@ impl Rewrite {
     pub async fn begin(machine: &Arc<Machine>) -> Rewrite {
         let _checkpointing = machine.checkpointing.lock().await;
         let to = machine.storage.host.random();
+        machine.storage.note_new_area(to);
         *lock(&machine.mirror) = Some(Mirror { area: to, written: None });
         Rewrite { machine: machine.clone(), from: machine.area(), to }
     }

@@ -237,6 +237,11 @@ impl Storage {
         Area { ranges: self.engine().clone(), prefix: self.key(&numbered(DATA, area)) }
     }
 
+    /// The area must never have been used. It then stays readable between the keys of a damaged block.
+    pub fn note_new_area(&self, area: u64) {
+        self.engine().note_new_prefix(Space::Meta, &self.area(area).prefix);
+    }
+
     /// Removes the keys that start with `prefix` and are less than `end`. Skips damaged keys, and retries after any
     /// other read error.
     pub async fn remove_range(&self, prefix: Vec<u8>, end: Option<Vec<u8>>) -> Result<(), String> {

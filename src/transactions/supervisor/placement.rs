@@ -21,7 +21,7 @@ use crate::host::Task;
 use crate::membership::Voters;
 use crate::message::{ReplicaStatus, Route, Status};
 use crate::raft::storage::{CREATED, Identity, Storage, seal};
-use crate::raft::types::ReplicaId;
+use crate::raft::types::{Checkpoint, ReplicaId};
 use crate::raft::{Log, Machine};
 
 /// How often a replica that should go asks whether it may.
@@ -68,7 +68,7 @@ impl Supervisor {
                 self.discard_retired().await?;
             }
         } else if !has_replica {
-            self.create(spec, self.id(self.host.random()), None).await?;
+            self.create(spec, self.new_id(), None).await?;
         } else if has_retired && (self.is_voter() || mutant!(DiscardDamagedReplica)) {
             self.discard_retired().await?;
         }
@@ -116,7 +116,7 @@ impl Supervisor {
         let Some(may_have_founded) = self.may_have_founded(spec).await else { return Ok(()) };
         if is_excluded || may_have_founded {
             self.retire().await?;
-            return self.create(spec, self.id(self.host.random()), None).await;
+            return self.create(spec, self.new_id(), None).await;
         }
         if spec.generation == 0 {
             let founders = spec.founders.iter().map(|&store| ReplicaId { store, incarnation: 0 });
@@ -132,9 +132,9 @@ impl Supervisor {
                 self.create(spec, retired.id, Some([retired.id].into())).await
             }
             // It has become unreadable or shorter since then, so the recovery must choose again.
-            Some(_) => self.create(spec, self.id(self.host.random()), None).await,
+            Some(_) => self.create(spec, self.new_id(), None).await,
             None => {
-                let id = self.id(self.host.random());
+                let id = self.new_id();
                 self.create(spec, id, Some([id].into())).await
             }
         }
@@ -167,6 +167,15 @@ impl Supervisor {
         });
         // A snapshot has an old ring too, so the epoch of its cut does not show that the generation is new.
         (has_begun || self.last_cut.is_none() || statuses.len() == peers.len()).then_some(has_begun)
+    }
+
+    /// The ID of a replica that is about to be created.
+    fn new_id(&self) -> ReplicaId {
+        let id = self.id(self.host.random());
+        if self.storage.engine().damage().is_some() {
+            Storage::new(self.host.clone(), Some(id.incarnation)).note_new_area(Checkpoint::default().area);
+        }
+        id
     }
 
     /// Without `voters`, the replica waits for a leader to add it.

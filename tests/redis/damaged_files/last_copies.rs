@@ -4,8 +4,6 @@ use kv_test_support::cli::{assert_reports, cli};
 
 use super::*;
 
-const RECORDS: &str = "engine/keyspaces/5/tables";
-
 async fn until_step(nodes: &Nodes, step: &str) {
     until_ok("status names the step", async || {
         let steps = nodes.cluster.cli("status")?["recovery"].to_string();
