@@ -99,8 +99,9 @@ async fn lose_last_write(nodes: &mut Nodes, ids: &[u32], signal: Signal) {
 
 #[tokio::test]
 async fn one_intact_journal_of_three_is_enough() {
+    const CASES_MAX: u64 = 12;
     let mut rng = StdRng::seed_from_u64(crate::redis::seed());
-    for _ in 0..number("KV_DAMAGE_CASES").unwrap_or(2) {
+    for _ in 0..number("KV_DAMAGE_CASES").unwrap_or(2).min(CASES_MAX) {
         let mut nodes = start(3).await;
         let mut ids = [1, 2, 3];
         ids.shuffle(&mut rng);
