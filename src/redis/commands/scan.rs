@@ -33,7 +33,9 @@ impl ScanOptions {
     pub fn parse(arguments: &mut Arguments, partitions: u32) -> CommandResult<ScanOptions> {
         let number = str::from_utf8(arguments.bytes()?).ok().and_then(|text| text.parse().ok());
         let start = ScanCursor::from_number(number.ok_or(CommandError::other("invalid cursor"))?);
-        let (mut pattern, mut count, mut type_name) = (Bytes::from_static(b"*"), 10, None);
+        let mut pattern = Bytes::from_static(b"*");
+        let mut count = 10;
+        let mut type_name = None;
         while let Some(option) = arguments.keyword() {
             match &*option {
                 "MATCH" => pattern = arguments.bytes()?.clone(),
@@ -144,7 +146,8 @@ async fn slots_to_scan(client: &Client, start: &mut ScanCursor, end: u64) -> (Sl
 /// close if the client rotates over the nodes. If the key is gone, the scan repeats the partition rather than skip
 /// keys.
 async fn resume(client: &Client, wanted: ScanCursor, prefix: &Bytes) -> Result<Cursor, Failure> {
-    let (cache, partition) = (&client.channel.shared.cursors, wanted.partition);
+    let cache = &client.channel.shared.cursors;
+    let partition = wanted.partition;
     if let Some(cursor) = cache.get(wanted) {
         return Ok(cursor);
     }

@@ -49,7 +49,8 @@ pub(super) async fn abandon_stalled(machine: &Machine) {
     loop {
         tokio::time::sleep(RESUME_WINDOW).await;
         let chunks = machine.incoming_chunks.lock().await;
-        let (area, current) = (machine.incoming_area.load(Ordering::Relaxed), lock(&machine.durable).area);
+        let area = machine.incoming_area.load(Ordering::Relaxed);
+        let current = lock(&machine.durable).area;
         if before.replace((area, *chunks)) == Some((area, *chunks)) && area != current {
             return machine.incoming_area.store(current, Ordering::Relaxed);
         }
