@@ -108,6 +108,15 @@ fn a_query_costs_as_much_as_its_most_selective_condition() {
 }
 
 #[test]
+fn an_exclusive_bound_excludes_an_infinity() {
+    let mut sample = Sample::new();
+    sample.set(6, "n=inf");
+    sample.set(7, "n=-inf");
+    let queries = ["@n:[inf inf]", "@n:[(inf inf]", "@n:[-inf -inf]", "@n:[-inf (-inf]"];
+    assert_eq!(queries.map(|query| names(search(&mut sample, query, ""))), ["6", "", "7", ""]);
+}
+
+#[test]
 fn long_terms_are_compared_whole_and_deletes_leave_no_entries() {
     let mut sample = Sample::new();
     let long = "z".repeat(300);

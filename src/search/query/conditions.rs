@@ -142,7 +142,10 @@ impl Parser<'_> {
             [low @ high] | [low, high] => {
                 self.require_type(field, "NUMERIC")?;
                 let bounds = bound(low, f64::next_up).zip(bound(high, f64::next_down));
-                bounds.map(|(low, high)| Node::Range(field, low..=high))
+                // No number lies beyond an infinity, which `next_up` and `next_down` return unchanged.
+                let excludes = |text: &[u8], limit| text.strip_prefix(b"(").and_then(parse_number) == Some(limit);
+                let is_empty = excludes(low, f64::INFINITY) || excludes(high, f64::NEG_INFINITY);
+                bounds.map(|(low, high)| if is_empty { Node::NOTHING } else { Node::Range(field, low..=high) })
             }
             [longitude, latitude, radius, unit] => {
                 self.require_type(field, "GEO")?;
