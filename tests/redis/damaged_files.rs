@@ -258,11 +258,13 @@ async fn a_store_with_the_only_copy_of_a_bucket_is_kept() {
     (1..=2).for_each(|id| nodes.cluster.run(id));
     nodes.cluster.wait_until_ready().await;
     nodes.cluster.cli("bucket set db2 n=1").unwrap();
-    damage_table(&nodes, 3);
+    let id = nodes.first_primary("db2", KEYS.into()).await;
+    nodes.cluster.stop_all(Signal::KILL);
+    damage_table(&nodes, id);
     nodes.run_all().await;
-    until_obstacle(&nodes, 3, "of the buckets with n=1").await;
+    until_obstacle(&nodes, id, "of the buckets with n=1").await;
     nodes.cluster.cli("write still writable 3").unwrap();
-    assert!(!is_quarantined(&nodes, 3));
+    assert!(!is_quarantined(&nodes, id));
 }
 
 #[tokio::test]

@@ -4,6 +4,7 @@ use std::fs;
 use std::path::Path;
 
 use kv::core::id::NodeId;
+use kv::core::key::Key;
 use kv::wire::report::{Inspect, Inspection};
 
 use crate::files;
@@ -178,6 +179,14 @@ impl Nodes {
         for id in self.cluster.ids() {
             until_true("the node has the new ring", async || epoch(id).await > before).await;
         }
+    }
+
+    /// The highest node that is the first primary of one of the keys `0..keys`. Placement depends on the random store
+    /// IDs, so a given node may have no key of a bucket with `n=1`.
+    pub async fn first_primary(&self, bucket: &str, keys: u64) -> u32 {
+        let report = self.cluster.patient_client().await.ring();
+        let partitions = (0..keys).map(|key| report.ring.partition_of(&Key::new(bucket.to_owned(), key.to_string())));
+        partitions.filter_map(|partition| Some(report.ring.owners(partition).next()?.node.0)).max().unwrap()
     }
 
     pub fn address(&self, id: u32) -> &str {

@@ -48,31 +48,32 @@ async fn a_backup_saves_the_readable_keys_of_a_shard_that_cannot_be_repaired() {
 async fn a_rejected_snapshot_with_the_only_copy_returns_once_it_is_declared() {
     let mut nodes = durable_nodes(3, "", "[buckets.db1]\nn = 1\nsloppy = false\n").await;
     write(&nodes, 0).await;
-    nodes.cluster.stop(3).await;
-    let snapshot = nodes.cluster.copy_data(3);
-    nodes.cluster.restart(3).await;
+    let id = nodes.first_primary("db1", KEYS.into()).await;
+    nodes.cluster.stop(id).await;
+    let snapshot = nodes.cluster.copy_data(id);
+    nodes.cluster.restart(id).await;
     nodes.cluster.wait_until_ready().await;
     cli(&nodes, "write later value");
-    nodes.cluster.stop(3).await;
-    nodes.cluster.put_back(3, &snapshot);
-    nodes.cluster.run(3);
+    nodes.cluster.stop(id).await;
+    nodes.cluster.put_back(id, &snapshot);
+    nodes.cluster.run(id);
     until_step(&nodes, "use_snapshot").await;
-    until_true("the node waits", async || nodes.cluster.log(3).contains("To keep them, put that copy back")).await;
-    nodes.cluster.kill(&[3]);
+    until_true("the node waits", async || nodes.cluster.log(id).contains("To keep them, put that copy back")).await;
+    nodes.cluster.kill(&[id]);
 
     let declare = ["salvage", "--snapshot", "--yes"];
-    let (code, output) = nodes.cluster.run_to_its_end(3, &declare).await;
+    let (code, output) = nodes.cluster.run_to_its_end(id, &declare).await;
     assert!(code == Some(1) && output.contains("its store is empty"), "{output}");
-    let quarantined = files(&nodes.cluster.data(3)).into_iter().find(|path| path.ends_with("ring")).unwrap();
+    let quarantined = files(&nodes.cluster.data(id)).into_iter().find(|path| path.ends_with("ring")).unwrap();
     let moved = nodes.cluster.path("quarantined");
     copy(quarantined.parent().unwrap(), &moved);
-    nodes.cluster.put_back(3, &moved);
-    let (code, output) = nodes.cluster.run_to_its_end(3, &declare).await;
+    nodes.cluster.put_back(id, &moved);
+    let (code, output) = nodes.cluster.run_to_its_end(id, &declare).await;
     assert_eq!(code, Some(0), "{output}");
-    nodes.cluster.run(3);
+    nodes.cluster.run(id);
     until_step(&nodes, "restored from a snapshot").await;
-    until_readable(&nodes, 3, 1).await;
-    assert!(cli(&nodes, "read later").contains("value") && !is_quarantined(&nodes, 3));
+    until_readable(&nodes, id, 1).await;
+    assert!(cli(&nodes, "read later").contains("value") && !is_quarantined(&nodes, id));
 }
 
 #[tokio::test]
@@ -125,12 +126,13 @@ async fn lost_keys_are_refused_and_a_backup_saves_the_others() {
     let buckets = "[buckets.db1]\nn = 1\n[buckets.db2]\nn = 1\ntransactions = true\nshards = 6\n";
     let mut nodes = durable_nodes(3, "", buckets).await;
     write(&nodes, 0).await;
-    nodes.cluster.stop(3).await;
-    nodes.cluster.wipe(3);
-    nodes.cluster.run_on_new_disk(3);
+    let id = nodes.first_primary("db1", KEYS.into()).await;
+    nodes.cluster.stop(id).await;
+    nodes.cluster.wipe(id);
+    nodes.cluster.run_on_new_disk(id);
     until_step(&nodes, "accept_loss").await;
     nodes.cluster.wait_until_linked().await;
-    let errors = read(&nodes, 3, 1).await.unwrap();
+    let errors = read(&nodes, id, 1).await.unwrap();
     assert!(errors.iter().any(|error| error.contains("lost or damaged")), "{errors:?}");
     assert_reports(&nodes, "backup rest", false, "keys of bucket db2");
 }
@@ -165,15 +167,16 @@ async fn damage_to_the_log_for_a_lagging_replica_costs_no_replica() {
 async fn damage_to_the_only_copy_is_not_hidden_by_fallbacks_or_equal_replicas() {
     let mut nodes = durable_nodes(3, "", "[buckets.db1]\nn = 1\n").await;
     write(&nodes, 0).await;
+    let id = nodes.first_primary("db1", KEYS.into()).await;
     kill_and_flush(&mut nodes, 3);
-    let table = &files(&nodes.cluster.data(3).join(OBJECTS))[0];
+    let table = &files(&nodes.cluster.data(id).join(OBJECTS))[0];
     let mut content = fs::read(table).unwrap();
     for byte in content.iter_mut().take(2500).skip(100).step_by(200) {
         *byte ^= 1;
     }
     fs::write(table, content).unwrap();
     nodes.run_all().await;
-    let errors = read(&nodes, 3, 1).await.unwrap();
+    let errors = read(&nodes, id, 1).await.unwrap();
     assert!(errors.iter().any(|error| error.contains("lost or damaged")), "{errors:?}");
     until_step(&nodes, "accept_loss").await;
     assert_reports(&nodes, "backup rest", false, "keys of bucket db1");
