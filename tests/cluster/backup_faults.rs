@@ -5,13 +5,16 @@ use std::os::unix::fs::{MetadataExt, chown};
 use std::path::Path;
 use std::process::Stdio;
 
+use kv::core::key::Key;
 use kv::storage::fjall::{FjallEngine, Settings};
 use kv::storage::{Batch, Engine, Ranges, Space};
 use kv_test_support::cli::{assert_reports, cli, cli_json};
 use kv_test_support::nodes::Nodes;
+use kv_test_support::process::Setup;
 use kv_test_support::programs::{Release, run};
 use kv_test_support::skip::{skip, skip_part};
 use kv_test_support::wait::until_true;
+use kv_testing::relay::{Cut, Link, Party};
 use serde_json::Value;
 
 use crate::cluster::backup_series::{back_up, column, fill};
@@ -36,7 +39,8 @@ async fn a_backup_without_the_only_replica_is_marked_replaces_nothing_and_is_ref
     }
     let whole = back_up(&nodes, " --keep 1");
     let recorded = cli(&nodes, "coord get /kv/last-backup --sync");
-    nodes.cluster.stop(3).await;
+    let id = nodes.first_primary("db1", KEYS).await;
+    nodes.cluster.stop(id).await;
 
     let taken = incomplete(&nodes, "backup series --series --keep 1 --full");
     assert_eq!(taken["manifest"]["gaps"][0]["bucket"], "db1");
@@ -46,7 +50,7 @@ async fn a_backup_without_the_only_replica_is_marked_replaces_nothing_and_is_ref
     assert_eq!(cli_json(&nodes, "restore series --check")["keys"], 3 * KEYS);
     assert_reports(&nodes, "export --format rdb -o all.rdb", false, "is incomplete");
     incomplete(&nodes, "backup plain");
-    nodes.cluster.restart(3).await;
+    nodes.cluster.restart(id).await;
 
     let partial = taken["folder"].as_str().unwrap();
     for folder in [partial, "plain"] {
@@ -75,16 +79,45 @@ async fn a_backup_without_the_only_replica_is_marked_replaces_nothing_and_is_ref
 }
 
 #[tokio::test]
+async fn a_backup_through_an_isolated_node_has_the_buckets_that_this_node_does_not_know() {
+    let mut nodes = Nodes::prepare_setup(Setup { relayed: true, ..Nodes::setup(3, "") });
+    nodes.run_all().await;
+    let client = nodes.cluster.patient_client().await;
+    // A client prefers the lowest store ID for a request without a key.
+    let isolated = client.ring().ring.members().iter().min_by_key(|member| member.store).unwrap().node.0;
+    nodes.cluster.relays().set_all(|from, to| match (from, to) {
+        (Party::Node(from), Party::Node(to)) if from == isolated || to == isolated => Link::cut(Cut::Close),
+        _ => Link::default(),
+    });
+    let other = isolated % 3 + 1;
+    let http = nodes.http(other);
+    let headers = ["Content-Type: application/json"];
+    let create = async || http.ask("PUT", "/buckets/db1/props", &headers, r#"{"props":{"transactions":true}}"#).await;
+    until_true("the majority creates the bucket", async || create().await.status == 204).await;
+    let mut redis = nodes.connect(other).await;
+    let write = "SELECT 1; EVAL return(redis.call('set','key','value')) 0";
+    until_true("the bucket is transactional", async || redis.last_reply(write).await == "OK").await;
+
+    let mut backup = client.backup(&[]).await.unwrap();
+    let mut keys = vec![];
+    while let Some(page) = backup.next_page().await.unwrap() {
+        keys.extend(page.objects.into_iter().map(|(key, _)| key));
+    }
+    assert!(backup.is_complete() && keys.contains(&Key::new("db1", "key")), "{keys:?}");
+}
+
+#[tokio::test]
 async fn the_last_backup_before_the_loss_of_the_only_replica_stays() {
     let mut nodes = Nodes::start(3).await;
     cli(&nodes, "bucket set default n=1");
     let older = back_up(&nodes, "");
     fill(&nodes, 0, KEYS);
     let last = back_up(&nodes, " --full");
-    nodes.cluster.stop(3).await;
-    nodes.cluster.wipe(3);
+    let id = nodes.first_primary("default", KEYS).await;
+    nodes.cluster.stop(id).await;
+    nodes.cluster.wipe(id);
     nodes.cluster.environment.push(("KV_NEW_DISK", "true".into()));
-    nodes.cluster.restart(3).await;
+    nodes.cluster.restart(id).await;
     let mut backup = nodes.cli(&["backup", "series", "--series", "--full", "--keep", "1"]);
     assert_ne!(run(&mut backup).0, 0, "some keys have no primary left");
     let mut accept = nodes.cli(&["cluster", "commit", "--accept-loss", "--yes"]);

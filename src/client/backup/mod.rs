@@ -11,6 +11,7 @@ mod merger;
 mod shards;
 
 use std::collections::VecDeque;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -25,7 +26,7 @@ use kv_core::sort::ColdSort;
 use kv_wire::boxed;
 use kv_wire::client::{BackupCommand, ClientRequest, ClientResponse};
 use kv_wire::group::ShardRoutes;
-use kv_wire::report::{BackupAnswer, Inspect, Inspection, SnapshotReport, SnapshotRoots};
+use kv_wire::report::{BackupAnswer, Inspect, Inspection, RingReport, SnapshotReport, SnapshotRoots};
 use tokio::time::{Instant, sleep};
 
 use self::completeness::{Completeness, SnapshotHealth};
@@ -100,10 +101,25 @@ impl Client {
         tolerates_loss: bool,
     ) -> Result<Backup, ClientError> {
         // The cached ring may lack a new transactional bucket.
-        let report = match self.inspect_any(Inspect::Ring).await? {
+        let mut report = match self.inspect_any(Inspect::Ring).await? {
             Inspection::Ring(fresh) if fresh.ring.epoch > self.ring().ring.epoch => fresh.into(),
             _ => self.ring(),
         };
+        loop {
+            let mut backup = self.take_snapshots(report, nodes, failed, tolerates_loss).await?;
+            let Some(newer) = backup.ring_with_newer_buckets().await.transpose() else { return Ok(backup) };
+            backup.release().await;
+            report = newer?;
+        }
+    }
+
+    async fn take_snapshots(
+        &self,
+        report: Arc<RingReport>,
+        nodes: &[NodeId],
+        failed: &[NodeId],
+        tolerates_loss: bool,
+    ) -> Result<Backup, ClientError> {
         let ring = &report.ring;
         let transactional = Vec::from_iter(report.buckets.iter().filter(|(_, bucket)| bucket.is_transactional()));
         let is_wanted =
@@ -356,6 +372,17 @@ impl Backup {
         let mut sources = self.merger.sources.split_off(first);
         sources.retain(|source| Some(source.node) != self.failed_node);
         self.client.ask_all(sources.into_iter().map(release)).await;
+    }
+
+    /// The ring that this backup began with may have come from a node that is cut off from the others.
+    async fn ring_with_newer_buckets(&self) -> Result<Option<Arc<RingReport>>, ClientError> {
+        let known = &self.completeness.report;
+        let newer = self.snapshots.iter().filter(|snapshot| snapshot.epoch > known.ring.epoch);
+        let Some(newest) = newer.max_by_key(|snapshot| snapshot.epoch) else { return Ok(None) };
+        let Inspection::Ring(report) = self.client.inspect(newest.node, Inspect::Ring).await? else {
+            return Err(unexpected_response(newest.node));
+        };
+        Ok((report.ring.epoch > known.ring.epoch && report.buckets != known.buckets).then(|| report.into()))
     }
 
     async fn read_repair_marks(&mut self) -> Result<(), ClientError> {
