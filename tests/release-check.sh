@@ -10,7 +10,7 @@ results=$target/release-check/$(git rev-parse --short HEAD)-${SEEDS:?}-${MINUTES
 steps=(
     'lints::lint-all'
     'compat::compat ALL=1'
-    'tests::test-clients test ALL=1'
+    'tests::test-clients test ALL=1 KV_SKIPPED_SUITE=/simulation-' # the step sim runs all of those
     'console:npm chromium redis-cli:test-console'
     'explore::explore'
     'chaos::chaos'

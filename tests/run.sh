@@ -3,7 +3,8 @@
 # and what was skipped. `all build` only builds the programs and the integration tests.
 #
 # The tests of slow.txt run last, in an order that the commit's hash selects. If KV_TEST_SECONDS is set, no further one
-# starts once that time has passed, except within their first minute.
+# starts once that time has passed, except within their first minute. KV_SKIPPED_SUITE is a pattern for test executables
+# to leave out.
 set -uo pipefail
 cd "$(dirname "$0")/.." || exit
 
@@ -143,7 +144,8 @@ build --test end_to_end --test component --test simulation | grep /end_to_end- >
 [[ ${2:-} != build ]] || exit 0
 # End-to-end tests mostly wait for other processes, so the others are built and run meanwhile.
 {
-    (renice -n 10 -p $BASHPID >/dev/null; build --tests) | grep -v /end_to_end- >"$logs/other.built" || exit 1
+    (renice -n 10 -p $BASHPID >/dev/null; build --tests) | grep -v -e /end_to_end- -e "${KV_SKIPPED_SUITE:-^$}" \
+        >"$logs/other.built" || exit 1
     grep -v "$skipped_suite" "$logs/other.built" | run_others
 } >"$logs/other.log" 2>&1 &
 others=$!

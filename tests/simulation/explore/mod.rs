@@ -70,49 +70,63 @@ fn a_sample_passes() {
     assert_pass(&[9, 26, 33, 48, 70, 276, 424]);
 }
 
-#[test]
-fn the_seeds_that_once_failed_pass() {
-    assert_pass(&[
-        34,            // After snapshots of all nodes, one never got a session.
-        46,            // A partition without a copy blocked every rebalance.
-        106,           // Two damaged replicas of a shard were discarded, although the third was damaged too.
-        256,           // An isolated node chose another primary than the majority did.
-        355,           // Two nodes with cut journals waited for each other.
-        361,           // With local quorums, a node that was cut off kept its subscribers.
-        382,           // A plan removed the last replica of a shard.
-        503,           // A store was rebuilt from others that were damaged too.
-        1002,          // A bad block among the hints blocked a rebuild.
-        2014,          // Two damaged nodes passed the only vote back and forth.
-        3570,          // An empty store replaced a snapshot that had the only copy.
-        1798854414741, // A learner never found out that it was rolled back.
-        1798857106447, // A recovery chose a replica whose journal was then cut.
-        1798857106497, // A repair waited for a lagging replica at every range.
-        1798857106566, // An accepted loss named only some of the partitions that it cost.
-        1798857106562, // Status did not mention the failed fsync of a damaged store.
-        1798862089918, // A rebuild dropped a key with n=1 whose hint was unreadable.
-        1798862089970, // After a restart, status no longer knew that the only copy of a partition was damaged.
-        1798865673585, // An unreadable vote cost the last replica of a shard.
-        1798866424606, // After snapshots, the longest log was damaged, and was dropped without a record.
-        1798866424634, // After snapshots, a node kept waiting for a leader that had forgotten its term.
-        1798866990531, // Status listed no step before a removed node had handed off its keys.
-        1798868112075, // A bad block beside the transfer checkpoints kept the last store from opening.
-        1798873107077, // After a snapshot, a leader resumed a term that it had forgotten.
-        1798873107242, // After snapshots, a replica truncated a committed change of membership.
-        1798873107566, // A cut journal erased a voter that a change of membership needed.
-        1798875475369, // An old copy was replaced, although the other replica had lost the same writes.
-        1798885640230, // A node with a full disk and one bad link coordinated writes.
-        1798885640395, // A slow coordination leader did not resign, because it could not reach one voter.
-        1798885640434, // Local quorums kept relying on the zone's only replica, behind a flapping link.
-        1798887500230, // The coordination leader resigned, although the other voters could elect no successor.
-        5396665315750, // An old copy without partitions was replaced, although its hints were the only copies.
-        5396665375870, // Local quorums kept relying on the zone's only replica, whose disk was full.
-        5396665316056, // Every update was first sent to a primary with a full disk, and timed out.
-        1798890774883, // A leader that no voter could connect to prevented elections by renewing its read lease.
-        1798900543986, // A repaired page over a bad block could be read but not copied, so a rebalance never ended.
-        1798903497514, // A shard lost all its stores during a move to fewer ones, and found no founder.
-        1798911598543, // A transfer overlooked the whole copy on a store with an accepted loss in another partition.
-        1798920278332, // With a short grace period, an update waited for a slow zone until it timed out.
-    ]);
+const ONCE_FAILED: &[u64] = &[
+    34,            // After snapshots of all nodes, one never got a session.
+    46,            // A partition without a copy blocked every rebalance.
+    106,           // Two damaged replicas of a shard were discarded, although the third was damaged too.
+    256,           // An isolated node chose another primary than the majority did.
+    355,           // Two nodes with cut journals waited for each other.
+    361,           // With local quorums, a node that was cut off kept its subscribers.
+    382,           // A plan removed the last replica of a shard.
+    503,           // A store was rebuilt from others that were damaged too.
+    1002,          // A bad block among the hints blocked a rebuild.
+    2014,          // Two damaged nodes passed the only vote back and forth.
+    3570,          // An empty store replaced a snapshot that had the only copy.
+    1798854414741, // A learner never found out that it was rolled back.
+    1798857106447, // A recovery chose a replica whose journal was then cut.
+    1798857106497, // A repair waited for a lagging replica at every range.
+    1798857106566, // An accepted loss named only some of the partitions that it cost.
+    1798857106562, // Status did not mention the failed fsync of a damaged store.
+    1798862089918, // A rebuild dropped a key with n=1 whose hint was unreadable.
+    1798862089970, // After a restart, status no longer knew that the only copy of a partition was damaged.
+    1798865673585, // An unreadable vote cost the last replica of a shard.
+    1798866424606, // After snapshots, the longest log was damaged, and was dropped without a record.
+    1798866424634, // After snapshots, a node kept waiting for a leader that had forgotten its term.
+    1798866990531, // Status listed no step before a removed node had handed off its keys.
+    1798868112075, // A bad block beside the transfer checkpoints kept the last store from opening.
+    1798873107077, // After a snapshot, a leader resumed a term that it had forgotten.
+    1798873107242, // After snapshots, a replica truncated a committed change of membership.
+    1798873107566, // A cut journal erased a voter that a change of membership needed.
+    1798875475369, // An old copy was replaced, although the other replica had lost the same writes.
+    1798885640230, // A node with a full disk and one bad link coordinated writes.
+    1798885640395, // A slow coordination leader did not resign, because it could not reach one voter.
+    1798885640434, // Local quorums kept relying on the zone's only replica, behind a flapping link.
+    1798887500230, // The coordination leader resigned, although the other voters could elect no successor.
+    5396665315750, // An old copy without partitions was replaced, although its hints were the only copies.
+    5396665375870, // Local quorums kept relying on the zone's only replica, whose disk was full.
+    5396665316056, // Every update was first sent to a primary with a full disk, and timed out.
+    1798890774883, // A leader that no voter could connect to prevented elections by renewing its read lease.
+    1798900543986, // A repaired page over a bad block could be read but not copied, so a rebalance never ended.
+    1798903497514, // A shard lost all its stores during a move to fewer ones, and found no founder.
+    1798911598543, // A transfer overlooked the whole copy on a store with an accepted loss in another partition.
+    1798920278332, // With a short grace period, an update waited for a slow zone until it timed out.
+];
+
+/// The parts run in parallel, and in rotation in CI.
+macro_rules! once_failed_tests {
+    ($($name:ident),*) => {
+        const PARTS: &[&str] = &[$(stringify!($name)),*];
+        $(#[test]
+        fn $name() {
+            let part = PARTS.iter().position(|name| *name == stringify!($name)).unwrap();
+            let seeds = super::ONCE_FAILED.iter().copied().skip(part).step_by(PARTS.len());
+            super::assert_pass(&Vec::from_iter(seeds));
+        })*
+    };
+}
+
+mod the_seeds_that_once_failed_pass {
+    once_failed_tests!(part_1, part_2, part_3, part_4, part_5, part_6, part_7, part_8);
 }
 
 #[test]
