@@ -48,6 +48,12 @@ impl Source {
         }
         let mut manifest = Manifest::begin(&snapshots, &client.ring().cluster, buckets);
         manifest.losses = losses;
+        for (name, bucket) in snapshots.buckets() {
+            if bucket.transactions && !manifest.buckets.get(&name).is_some_and(|known| known.transactions) {
+                manifest.add_gap(Gap::in_metadata(format!("they were read from a node without bucket {name}")));
+                manifest.buckets.insert(name, bucket);
+            }
+        }
         for (bucket, error) in unread_indexes {
             manifest.add_gap(Gap::in_metadata(format!("the indexes of bucket {bucket} could not be read: {error}")));
         }

@@ -5,7 +5,6 @@ use std::os::unix::fs::{MetadataExt, chown};
 use std::path::Path;
 use std::process::Stdio;
 
-use kv::core::key::Key;
 use kv::storage::fjall::{FjallEngine, Settings};
 use kv::storage::{Batch, Engine, Ranges, Space};
 use kv_test_support::cli::{assert_reports, cli, cli_json};
@@ -98,12 +97,11 @@ async fn a_backup_through_an_isolated_node_has_the_buckets_that_this_node_does_n
     let write = "SELECT 1; EVAL return(redis.call('set','key','value')) 0";
     until_true("the bucket is transactional", async || redis.last_reply(write).await == "OK").await;
 
-    let mut backup = client.backup(&[]).await.unwrap();
-    let mut keys = vec![];
-    while let Some(page) = backup.next_page().await.unwrap() {
-        keys.extend(page.objects.into_iter().map(|(key, _)| key));
-    }
-    assert!(backup.is_complete() && keys.contains(&Key::new("db1", "key")), "{keys:?}");
+    // The metadata is complete or not, depending on the node that it came from.
+    let (_, stdout, stderr) = run(&mut nodes.cli(&["backup", "plain", "--json"]));
+    let taken: Value = serde_json::from_str(&stdout).expect(&stderr);
+    assert_eq!(taken["manifest"]["keys"], 1, "{taken}");
+    assert_eq!(taken["manifest"]["buckets"]["db1"]["transactions"], true, "{taken}");
 }
 
 #[tokio::test]

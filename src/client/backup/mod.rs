@@ -16,7 +16,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kv_core::backoff::Backoff;
-use kv_core::bucket::Conflict;
+use kv_core::bucket::{BucketMap, Conflict};
+use kv_core::compat::decode_buckets;
 use kv_core::id::{NodeId, Partition};
 use kv_core::key::Key;
 use kv_core::recovery::Losses;
@@ -305,6 +306,12 @@ impl Backup {
     #[doc(hidden)]
     pub fn failed_node(&self) -> Option<NodeId> {
         self.failed_node
+    }
+
+    /// The buckets that this backup covers, without the properties that a ring report lacks.
+    #[doc(hidden)]
+    pub fn buckets(&self) -> BucketMap {
+        decode_buckets(&self.completeness.report.buckets)
     }
 
     /// The cluster's total number of partitions.
