@@ -5,8 +5,10 @@ use std::os::unix::fs::{MetadataExt, chown};
 use std::path::Path;
 use std::process::Stdio;
 
+use kv::client::Client;
 use kv::storage::fjall::{FjallEngine, Settings};
 use kv::storage::{Batch, Engine, Ranges, Space};
+use kv::wire::report::{Inspect, Inspection};
 use kv_test_support::cli::{assert_reports, cli, cli_json};
 use kv_test_support::nodes::Nodes;
 use kv_test_support::process::Setup;
@@ -78,30 +80,31 @@ async fn a_backup_without_the_only_replica_is_marked_replaces_nothing_and_is_ref
 }
 
 #[tokio::test]
-async fn a_backup_through_an_isolated_node_has_the_buckets_that_this_node_does_not_know() {
+async fn a_backup_checks_the_buckets_that_an_isolated_node_does_not_know() {
     let mut nodes = Nodes::prepare_setup(Setup { relayed: true, ..Nodes::setup(3, "") });
     nodes.run_all().await;
-    let client = nodes.cluster.patient_client().await;
+    let report = nodes.cluster.patient_client().await.ring();
     // A client prefers the lowest store ID for a request without a key.
-    let isolated = client.ring().ring.members().iter().min_by_key(|member| member.store).unwrap().node.0;
+    let isolated = report.ring.members().iter().min_by_key(|member| member.store).unwrap().node.0;
+    // A client that connects later learns that it should avoid this node.
+    let client = Client::connect([&nodes.cluster.addresses[&isolated]]).await.unwrap();
     nodes.cluster.relays().set_all(|from, to| match (from, to) {
         (Party::Node(from), Party::Node(to)) if from == isolated || to == isolated => Link::cut(Cut::Close),
         _ => Link::default(),
     });
-    let other = isolated % 3 + 1;
-    let http = nodes.http(other);
+    let informed = isolated % 3 + 1;
+    let http = nodes.http(informed);
     let headers = ["Content-Type: application/json"];
-    let create = async || http.ask("PUT", "/buckets/db1/props", &headers, r#"{"props":{"transactions":true}}"#).await;
+    let create = async || http.ask("PUT", "/buckets/db1/props", &headers, r#"{"props":{"w":1}}"#).await;
     until_true("the majority creates the bucket", async || create().await.status == 204).await;
-    let mut redis = nodes.connect(other).await;
-    let write = "SELECT 1; EVAL return(redis.call('set','key','value')) 0";
-    until_true("the bucket is transactional", async || redis.last_reply(write).await == "OK").await;
+    until_true("the node knows it", async || http.get("/buckets/db1/props").await.json()["props"]["w"] == 1).await;
+    nodes.cluster.kill(&[informed % 3 + 1]);
 
-    // The metadata is complete or not, depending on the node that it came from.
-    let (_, stdout, stderr) = run(&mut nodes.cli(&["backup", "plain", "--json"]));
-    let taken: Value = serde_json::from_str(&stdout).expect(&stderr);
-    assert_eq!(taken["manifest"]["keys"], 1, "{taken}");
-    assert_eq!(taken["manifest"]["buckets"]["db1"]["transactions"], true, "{taken}");
+    let Ok(Inspection::Ring(outdated)) = client.inspect_any(Inspect::Ring).await else { panic!("no ring") };
+    assert!([&outdated.buckets, &client.ring().buckets].into_iter().flatten().all(|(name, _)| name != "db1"));
+    let mut backup = client.backup(&[]).await.unwrap();
+    while backup.next_page().await.unwrap().is_some() {}
+    assert!(!backup.is_complete());
 }
 
 #[tokio::test]
