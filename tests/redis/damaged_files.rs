@@ -25,6 +25,7 @@ const DATABASES: [u32; 2] = [0, 1];
 const KEYS: u32 = 60;
 const PAGE_BYTES: usize = 4096;
 const OBJECTS: &str = "engine/keyspaces/1/tables";
+const META: &str = "engine/keyspaces/3/tables";
 const RECORDS: &str = "engine/keyspaces/5/tables";
 
 #[derive(Clone, Copy, Debug)]
@@ -146,8 +147,8 @@ fn is_quarantined(nodes: &Nodes, id: u32) -> bool {
     entries.any(|entry| entry.unwrap().file_name().to_string_lossy().starts_with("set-aside-"))
 }
 
-/// Damages the last node. In a cluster it first runs only with node 2, which lacks the second round of writes.
-async fn damage_each_file(count: u32, cases_max: usize) {
+/// Like [`flushed_nodes`], with a second round of writes that node 2 lacks.
+async fn nodes_with_a_lagging_one(count: u32) -> Nodes {
     let mut nodes = flushed_nodes(count, "").await;
     for id in (1..=count).filter(|id| *id != 2) {
         nodes.cluster.run(id);
@@ -155,6 +156,12 @@ async fn damage_each_file(count: u32, cases_max: usize) {
     nodes.cluster.wait_until_ready().await;
     write(&nodes, 1).await;
     nodes.cluster.stop_all(Signal::KILL);
+    nodes
+}
+
+/// Damages the last node. In a cluster it first runs only with node 2.
+async fn damage_each_file(count: u32, cases_max: usize) {
+    let mut nodes = nodes_with_a_lagging_one(count).await;
     let intact = nodes.cluster.path("intact");
     copy(&nodes.cluster.root(), &intact);
 
@@ -317,6 +324,36 @@ async fn two_stores_with_many_damaged_blocks_are_rebuilt_without_an_operator() {
     until_rebuilt(&nodes, 2).await;
     until_rebuilt(&nodes, 3).await;
     assert!(!nodes.cluster.cli("status").unwrap()["recovery"].to_string().contains("accept_loss"));
+}
+
+/// Node 3 cannot identify its replica, so it asks whether the others still have a majority while its new one is filled.
+#[tokio::test]
+async fn a_learner_with_a_slow_disk_does_not_declare_the_majority_lost() {
+    let mut nodes = nodes_with_a_lagging_one(3).await;
+    if !nodes.cluster.enable_disk_faults_or_skip() {
+        return;
+    }
+    let table = &files(&nodes.cluster.data(3).join(META))[0];
+    let mut content = fs::read(table).unwrap();
+    content[100] ^= 1;
+    fs::write(table, content).unwrap();
+    (2..=3).for_each(|id| nodes.cluster.run(id));
+    until_true("the replica is retired", async || nodes.cluster.log(3).contains("replica is damaged")).await;
+
+    // The leader appends no further entry until node 2 has stored the one that adds the learner.
+    nodes.cluster.delay_fsync(2, Duration::from_millis(200)).unwrap();
+    fs::write(nodes.cluster.log_path(1), "").unwrap();
+    nodes.cluster.run(1);
+    until_true("node 3 is added", async || nodes.cluster.log(1).contains("adding learners")).await;
+    nodes.cluster.delay_fsync(2, Duration::from_millis(3500)).unwrap();
+    nodes.cluster.delay_fsync(3, Duration::from_millis(600)).unwrap();
+    let has_lost_majority = || (1..=3).any(|id| nodes.cluster.log(id).contains("lost a majority"));
+    let is_promoted = || (1..=2).any(|id| nodes.cluster.log(id).contains("changing the voters"));
+    until_true("node 3 is promoted", async || is_promoted() || has_lost_majority()).await;
+    assert!(!has_lost_majority());
+    (2..=3).for_each(|id| nodes.cluster.heal_disk(id).unwrap());
+    until_true("the store is quarantined", async || is_quarantined(&nodes, 3)).await;
+    until_readable(&nodes, 3, 2).await;
 }
 
 #[tokio::test]

@@ -14,7 +14,7 @@ use tokio::time::sleep;
 use super::members;
 use crate::group::Group;
 use crate::host::Host;
-use crate::membership::is_majority;
+use crate::membership::{Voters, is_majority};
 use crate::message::{ReplicaStatus, Status};
 use crate::raft::promise::PROMISE_TIME;
 use crate::raft::types::ReplicaId;
@@ -27,8 +27,12 @@ pub(super) async fn recover(group: &Group, spec: &GroupSpec, has_lost_store: boo
         return next_generation(group, spec).await;
     }
     let is_in_doubt = has_lost_store || group.may_need_recovery();
-    if !is_in_doubt || !has_lost_majority(&group.host, spec, &survey(group, spec).await?) {
-        return None;
+    // The replicas answer at different times. In a second survey, no learner is still ahead of its leader with the
+    // entries of the first.
+    for _ in 0..2 {
+        if !is_in_doubt || !has_lost_majority(&group.host, spec, &survey(group, spec).await?) {
+            return None;
+        }
     }
     log::warn!(
         target: LOG_TARGET,
@@ -94,6 +98,12 @@ fn latest<'a>(replicas: &[&'a ReplicaStatus]) -> Option<&'a ReplicaStatus> {
     usable.max_by_key(|replica| (replica.position(), !replica.is_damaged))
 }
 
+/// While a replica writes entries, it reports their position but still its earlier voters, which a new one lacks.
+fn latest_voters<'a>(replicas: &[&'a ReplicaStatus]) -> Option<&'a [Voters]> {
+    let informed = replicas.iter().copied().filter(|replica| replica.last_log.is_some() && !replica.voters.is_empty());
+    informed.max_by_key(|replica| (replica.position(), replica.applied)).map(|replica| &replica.voters[..])
+}
+
 fn needs_acceptance(replicas: &[&ReplicaStatus]) -> bool {
     let Some(latest) = latest(replicas) else { return true };
     let mut broken = replicas.iter().filter(|replica| !replica.is_running);
@@ -109,12 +119,12 @@ fn has_lost_majority(host: &Host, spec: &GroupSpec, statuses: &[Status]) -> bool
         Some(recovery) => recovery.is_founding,
         None => host.targets().contains(&status.store) || status.replica.is_some(),
     };
-    if let Some(latest) = latest(&current).filter(|latest| !latest.voters.is_empty()) {
+    if let Some(voters) = latest_voters(&current) {
         let may_vote = |id: &ReplicaId| {
             let exists = current.iter().any(|replica| replica.id == *id);
             !host.is_lost(id.store) && (exists || status_of(id.store).is_none_or(may_start))
         };
-        return !is_majority(&latest.voters, may_vote);
+        return !is_majority(voters, may_vote);
     }
     let starting = spec.founders.iter().filter(|store| status_of(**store).is_some_and(may_start));
     2 * starting.count() <= spec.founders.len()
@@ -128,6 +138,15 @@ mod tests {
     fn replica(is_running: bool, index: Option<u64>) -> ReplicaStatus {
         let last_log = index.map(|index| LogId { index, ..LogId::default() });
         ReplicaStatus { is_running, last_log, ..ReplicaStatus::default() }
+    }
+
+    #[test]
+    fn a_learner_that_is_writing_the_log_does_not_determine_the_voters() {
+        let voters = |incarnation| vec![Voters::from([ReplicaId { incarnation, ..ReplicaId::default() }])];
+        let applied = Some(LogId { index: 4, ..LogId::default() });
+        let leader = ReplicaStatus { voters: voters(2), applied, ..replica(true, Some(5)) };
+        let outdated = ReplicaStatus { voters: voters(1), ..replica(true, Some(5)) };
+        assert_eq!(latest_voters(&[&leader, &outdated, &replica(true, Some(6))]), Some(&voters(2)[..]));
     }
 
     #[test]
