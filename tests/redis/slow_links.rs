@@ -13,7 +13,7 @@ use kv_test_support::inspection::{locate, versions};
 use kv_test_support::nodes::{Nodes, TIMING};
 use kv_test_support::numbers::number;
 use kv_test_support::process::{Cluster, Setup};
-use kv_test_support::resp::Redis;
+use kv_test_support::resp::{Redis, Reply};
 use kv_test_support::wait::{until, until_ok};
 use kv_testing::relay::Link;
 use tokio::time::{Instant, sleep};
@@ -136,8 +136,12 @@ async fn a_replica_fetches_only_the_pages_of_the_write_that_it_missed() {
         redis.expect(&format!("ZADD jobs {} missed{round}", count / 2), "1").await;
         let before = nodes.cluster.relays().bytes(|_, _| true);
         nodes.cluster.run(3);
-        let mut returned = nodes.connect(3).await;
-        until("the node serves", async || (!returned.last_reply(trigger).await.starts_with('-')).then_some(())).await;
+        // A node that is slow to start closes a connection that sets a quorum.
+        until("the node serves", async || {
+            let replies = nodes.connect(3).await.ask_all(&Vec::from_iter(trigger.split("; "))).await?;
+            (!matches!(replies.last(), Some(Reply::Error(_)))).then_some(())
+        })
+        .await;
         converge().await;
         let bytes = nodes.cluster.relays().bytes(|_, _| true) - before;
         println!("{count} elements, {trigger}: {bytes} bytes between all nodes, from the restart until they agree");

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use kv::coordination::api::{Error, Service, Session, SessionState};
 use kv::coordination::tree::CreateMode;
 use kv::coordination::watch::Watched;
-use kv_test_support::wait::{SOON, within};
+use kv_test_support::wait::{SOON, until_ok, within};
 use kv_test_support::zookeeper::{Server, service};
 use kv_testing::relay::{Cut, Link, Relays};
 
@@ -50,6 +50,8 @@ async fn a_session_that_expired_behind_a_cut_is_seen_as_expired() {
 /// The client library abandons a session by its own clock, but a server expires no sessions while it is down.
 #[tokio::test]
 async fn a_session_that_the_service_kept_is_taken_up_again() {
+    // The session expires unless the client reconnects within this time of the server's start.
+    const TIMEOUT: Duration = Duration::from_secs(6);
     let Some(mut server) = Server::start().await else { return };
     let session = server.service("/kept").open(TIMEOUT).await.expect("a session");
     session.create(&path("/mine"), Bytes::new(), CreateMode::Ephemeral).await.expect("a new node");
@@ -74,7 +76,8 @@ async fn a_session_that_the_service_kept_is_taken_up_again() {
 async fn timeouts_are_those_that_the_servers_grant() {
     let Some(server) = Server::start().await else { return };
     let service = server.service("/timeouts");
-    let granted = async |asked| service.open(asked).await.expect("a session").timeout();
+    // A busy server may not answer within the shortest timeout.
+    let granted = async |asked| until_ok("a session", async || service.open(asked).await).await.timeout();
     assert_eq!(granted(Duration::ZERO).await, Duration::from_secs(1), "the shortest");
     assert_eq!(granted(TIMEOUT).await, TIMEOUT);
     assert_eq!(granted(Duration::MAX).await, Duration::from_secs(600), "maxSessionTimeout");
