@@ -97,7 +97,7 @@ pub struct Batch {
     pub changes: Bytes,
     /// The hashes of the names that the batch creates, for `WATCH`.
     pub created: Vec<u64>,
-    /// Further keys, each with a [delta](super::delta) in place of its value. Release 0.1.5 cannot decode it.
+    /// Further keys, each with a delta in place of its value. Release 0.1.5 cannot decode it.
     #[serde(default, with = "kv_core::blob", skip_serializing_if = "Bytes::is_empty")]
     pub deltas: Bytes,
 }
