@@ -33,6 +33,8 @@ const BACKOFF: Duration = Duration::from_millis(100);
 /// A member that is reachable and rejects a chunk this often gets a new snapshot. One that is starting does so briefly.
 const REJECTIONS_MAX: u32 = 12;
 const RESEND_DELAY: Duration = Duration::from_millis(400);
+/// A damaged leader without a successor fails every snapshot until it is repaired.
+const DAMAGED_SNAPSHOT_DELAY: Duration = Duration::from_secs(2);
 /// Each batch of reads sends a message to every voter, and waits only for a majority.
 const MESSAGES_IN_FLIGHT_MAX: usize = 32;
 
@@ -266,10 +268,17 @@ impl RaftNetwork<Types> for Connection {
         cancel: impl Future<Output = ReplicationClosed> + Send + 'static,
         _: RPCOption,
     ) -> Result<SnapshotResponse<ReplicaId>, StreamingError<Types, Fatal<ReplicaId>>> {
+        let send = async {
+            let theirs = self.send_snapshot(vote, snapshot.meta.last_log_id).await;
+            if theirs.is_none() && self.network.machine.storage.damage().is_some() {
+                tokio::time::sleep(DAMAGED_SNAPSHOT_DELAY).await;
+            }
+            theirs
+        };
         let theirs = tokio::select! {
             biased;
             closed = cancel => return Err(closed.into()),
-            theirs = self.send_snapshot(vote, snapshot.meta.last_log_id) => theirs,
+            theirs = send => theirs,
         };
         Ok(SnapshotResponse::new(theirs.ok_or_else(unreachable)?))
     }
