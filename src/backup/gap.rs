@@ -52,10 +52,12 @@ impl From<IncompleteBucket> for Gap {
             ReplicaFault::Unreadable => format!("node {node} has unreadable records"),
             ReplicaFault::NeedsRepair => format!("node {node} needs repair"),
         }));
-        Gap {
-            scope: bucket.name.map_or(Scope::OtherBuckets, |bucket| Scope::Bucket { bucket }),
-            reason: format!("in {}, {}", count(bucket.partitions, "partition"), faults.join(" and ")),
-        }
+        let reason = if faults.is_empty() {
+            "a shard has no replica that is known to be whole and current".into()
+        } else {
+            format!("in {}, {}", count(bucket.partitions, "partition"), faults.join(" and "))
+        };
+        Gap { scope: bucket.name.map_or(Scope::OtherBuckets, |bucket| Scope::Bucket { bucket }), reason }
     }
 }
 

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use kv_core::collection::patch::{self, PageCursor, Segment};
 use kv_core::collection::{Collection, PageError, PageResult};
+use kv_core::group::Phase;
 use kv_core::key::Key;
 use kv_core::msgpack;
 use kv_core::request::{Failure, Value};
@@ -53,19 +54,25 @@ pub async fn open(group: Arc<Group>, scope: SnapshotScope) -> Result<Arc<dyn Bac
     Ok(Arc::new(Backup { snapshot, storage: replica.storage.clone(), settings: group.settings.clone(), scope }))
 }
 
-/// Opens the replica that an accepted loss would discard. It needs no leader.
+/// Opens a replica of a shard that may lose keys when an operator accepts a loss. It needs no leader.
 async fn open_damaged(group: &Group, scope: SnapshotScope) -> Result<Backup, String> {
-    let running = lock(&group.local).replica.clone();
+    let is_recovering = group.host.spec().is_some_and(|spec| spec.phase == Phase::Recovering);
+    if !is_recovering && !group.has_unusable_replica() {
+        return Err("this node has no replica that is beyond repair".into());
+    }
+    let running = lock(&group.local).replica.clone().filter(|replica| replica.log.last().is_some());
     let retired = lock(&group.local).retired.clone();
+    // A learner may have only a part of what the retired replica has.
+    let is_preferred = group.is_beyond_repair() || group.replica_status().is_some_and(|status| status.is_voter());
     let (snapshot, storage) = match (running, retired) {
-        (Some(replica), _) if group.is_beyond_repair() => {
+        (Some(replica), retired) if is_preferred || retired.is_none() => {
             (Snapshot::take(&replica.machine).await?, replica.storage.clone())
         }
-        (_, Some(retired)) if !retired.is_running => {
+        (_, Some(retired)) => {
             let storage = Storage::new(group.host.clone(), Some(retired.id.incarnation));
-            (Snapshot::of_stopped(&storage)?, storage)
+            (Snapshot::of_stopped(storage.clone()).await?, storage)
         }
-        _ => return Err("this node has no replica that is beyond repair".into()),
+        _ => return Err("this node has no replica".into()),
     };
     Ok(Backup { snapshot: snapshot.without_damage(), storage, settings: group.settings.clone(), scope })
 }

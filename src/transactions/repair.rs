@@ -210,7 +210,7 @@ pub async fn read_range(group: &Group, request: RangeRequest) -> Option<Range> {
             index = applied.index().filter(|_| replica.generation == request.generation && applied >= request.applied);
             snapshot
         }
-        (None, Some(incarnation)) => match Snapshot::of_stopped(&Storage::new(host.clone(), Some(incarnation))) {
+        (None, Some(incarnation)) => match Snapshot::of_stopped(Storage::new(host.clone(), Some(incarnation))).await {
             Ok(snapshot) => snapshot,
             Err(_) => return Some(Range::Unreadable),
         },

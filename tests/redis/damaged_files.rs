@@ -27,6 +27,7 @@ const PAGE_BYTES: usize = 4096;
 const OBJECTS: &str = "engine/keyspaces/1/tables";
 const META: &str = "engine/keyspaces/3/tables";
 const RECORDS: &str = "engine/keyspaces/5/tables";
+const LOGS: &str = "engine/keyspaces/6/tables";
 
 #[derive(Clone, Copy, Debug)]
 enum Fault {

@@ -77,20 +77,21 @@ impl Backup {
         Ok(Some(refusals.into_iter().next().unwrap_or((NodeId::NONE, "no node responded".into()))))
     }
 
-    /// Adds what is readable of every replica that cannot be repaired. Returns whether the backup may continue.
+    /// Adds what is readable of every replica, if the shard cannot be repaired. Returns whether the backup may continue.
     async fn add_damaged_shard(&mut self, bucket: &str, shard: &ShardRoute) -> Result<bool, ClientError> {
-        let mut faults = BTreeSet::new();
+        let mut has_source = false;
         for SnapshotReport { node, .. } in self.snapshots.clone() {
             self.keep().await?;
             let bucket = bucket.to_owned().into();
-            let take = BackupCommand::TakeDamagedShard { bucket, slots: shard.slots, has_segments: faults.is_empty() };
+            let take = BackupCommand::TakeDamagedShard { bucket, slots: shard.slots, has_segments: !has_source };
             if let Ok(ClientResponse::Backup(BackupAnswer::Taken(taken))) = self.client.ask_for_backup(node, take).await
             {
                 self.merger.sources.push(Source::new(node, taken.snapshot, None));
-                faults.insert((node, ReplicaFault::Unreadable));
+                has_source = true;
             }
         }
-        if faults.is_empty() {
+        let mut faults = BTreeSet::new();
+        if !has_source {
             if self.completeness.is_selection || self.client.losses().await.is_empty() {
                 return Ok(false);
             }

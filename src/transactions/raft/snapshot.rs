@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use bytes::Bytes;
+use bytes::{Buf, Bytes};
 use kv_core::collection::patch::{PageCursor, Segment};
 use kv_core::collection::{PageError, PageResult};
 use kv_node::store::readable;
@@ -10,10 +10,10 @@ use kv_storage::{Ranges, ScanPage, Space, StorageError};
 
 use super::deltas::LOST_VALUE;
 use super::machine::Machine;
-use super::storage::{Area, CHECKPOINT, CHECKPOINT_TARGET, Storage};
+use super::storage::{Area, CHECKPOINT, CHECKPOINT_TARGET, DATA, Storage};
 use super::types::Checkpoint;
 use crate::budgets::SharedRate;
-use crate::state::{Pairs, SCAN_BYTES_MAX, StoredRecord, describe_damage, indexes, keys};
+use crate::state::{Header, Pairs, SCAN_BYTES_MAX, StoredRecord, describe_damage, indexes, keys};
 
 /// The state at a checkpoint, in a snapshot of the engine.
 pub struct Snapshot {
@@ -36,15 +36,24 @@ impl Snapshot {
         tokio::spawn(take).await.map_err(|error| error.to_string())?
     }
 
-    /// The last checkpoint of a replica that does not run. Fails if the next one was interrupted.
-    pub fn of_stopped(storage: &Storage) -> Result<Snapshot, String> {
-        let ranges = storage.engine().snapshot_without_queues().map_err(|error| error.to_string())?;
-        let checkpoint: Checkpoint = storage.read(&storage.key(CHECKPOINT))?.ok_or("it has no checkpoint")?;
-        if storage.read(&storage.key(CHECKPOINT_TARGET))? > checkpoint.applied {
-            return Err("its last checkpoint is incomplete".into());
-        }
-        let prefix = storage.area(checkpoint.area).prefix;
-        Ok(Snapshot { checkpoint, map: Area { ranges, prefix } })
+    /// The map of a replica that does not run. If its last checkpoint is unreadable or the next one was interrupted,
+    /// the entries belong to no known state, and `checkpoint` has only their area and namespace.
+    pub async fn of_stopped(storage: Arc<Storage>) -> Result<Snapshot, String> {
+        let host = storage.host.clone();
+        let open = move || {
+            let ranges = storage.engine().snapshot_without_queues().map_err(|error| error.to_string())?;
+            let checkpoint = match storage.read::<Checkpoint>(&storage.key(CHECKPOINT)) {
+                Ok(Some(checkpoint)) => match storage.read(&storage.key(CHECKPOINT_TARGET)) {
+                    Ok(target) if target <= checkpoint.applied => checkpoint,
+                    _ => unknown_state(checkpoint.area, checkpoint.header.namespace),
+                },
+                Ok(None) => return Err("it has no checkpoint".to_owned()),
+                Err(reason) => find_map(&storage, &*ranges).map_err(|error| error.to_string())?.ok_or(reason)?,
+            };
+            let prefix = storage.area(checkpoint.area).prefix;
+            Ok(Snapshot { checkpoint, map: Area { ranges, prefix } })
+        };
+        host.blocking(open).await
     }
 
     /// Leaves out the entries that the engine cannot read.
@@ -109,6 +118,33 @@ impl Snapshot {
         }
         Ok((chunk, digest))
     }
+}
+
+fn unknown_state(area: u64, namespace: u64) -> Checkpoint {
+    Checkpoint { area, header: Header { namespace, ..Header::default() }, ..Checkpoint::default() }
+}
+
+/// Finds the latest namespace with a readable entry, in any area.
+fn find_map(storage: &Storage, ranges: &dyn Ranges) -> Result<Option<Checkpoint>, StorageError> {
+    let prefix = storage.key(&[DATA]);
+    let mut latest = None;
+    let mut after = None;
+    loop {
+        let page = readable::scan(ranges, Space::Meta, &prefix, after.as_deref(), 1)?;
+        after = page.entries.first().map(|(key, _)| key.clone()).or(page.next);
+        let Some(key) = after.clone() else { break };
+        let Some(mut numbers) = key.get(prefix.len()..prefix.len() + 2 * size_of::<u64>()) else { continue };
+        if page.entries.is_empty() {
+            continue;
+        }
+        let area = numbers.get_u64();
+        let namespace = numbers.get_u64();
+        if namespace != keys::REPLY_NAMESPACE {
+            latest = latest.max(Some((namespace, area)));
+        }
+        after = Some(storage.area(area).key(&keys::section(namespace, u8::MAX)).into());
+    }
+    Ok(latest.map(|(namespace, area)| unknown_state(area, namespace)))
 }
 
 /// Its pages leave out the unreadable entries.

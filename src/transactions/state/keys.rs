@@ -22,6 +22,7 @@ pub const DISCARDED: u8 = b'd';
 pub const INDEX: u8 = b'i';
 const STAGED: u8 = b's';
 const REPLIES: u8 = b'r';
+pub const REPLY_NAMESPACE: u64 = u64::MAX;
 
 /// A namespace and a kind.
 pub type Section = [u8; 9];
@@ -95,11 +96,11 @@ pub fn staged(namespace: u64, name: &[u8]) -> Vec<u8> {
 
 /// The start of the keys of one origin's replies.
 pub fn origin(origin: StoreId) -> Vec<u8> {
-    [&section(u64::MAX, REPLIES)[..], &origin.0.to_be_bytes()].concat()
+    [&section(REPLY_NAMESPACE, REPLIES)[..], &origin.0.to_be_bytes()].concat()
 }
 
 pub fn replies(origin: StoreId, slot: u32) -> Vec<u8> {
-    [&section(u64::MAX, REPLIES)[..], &origin.0.to_be_bytes(), &slot.to_be_bytes()].concat()
+    [&section(REPLY_NAMESPACE, REPLIES)[..], &origin.0.to_be_bytes(), &slot.to_be_bytes()].concat()
 }
 
 fn split<const N: usize>(key: &Bytes) -> ([u8; N], Bytes) {

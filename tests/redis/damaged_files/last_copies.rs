@@ -1,6 +1,7 @@
 //! An operator gets the readable keys out of a damaged or outdated store that has their only copy.
 
 use kv_test_support::cli::{assert_reports, cli};
+use kv_test_support::programs::run;
 
 use super::*;
 
@@ -42,6 +43,53 @@ async fn a_backup_saves_the_readable_keys_of_a_shard_that_cannot_be_repaired() {
     assert_reports(&nodes, "restore rest", false, "incomplete");
     assert_eq!(readable_keys(&nodes).await, readable);
     nodes.connect_to(1, 1).await.expect("HLEN hash", &KEYS.to_string()).await;
+}
+
+/// Damages the data blocks of these keyspaces on nodes 1 to 3, and follows the manual.
+async fn recover_all_keys(keyspaces: [&[&str]; 3]) {
+    let mut nodes = durable_nodes(3, "", "[buckets.db1]\ntransactions = true\n").await;
+    write(&nodes, 0).await;
+    for id in 1..=3 {
+        nodes.cluster.patient_client().await.backup(&[NodeId(id)]).await.unwrap().release().await;
+    }
+    kill_and_flush(&mut nodes, 3);
+    for (id, keyspaces) in (1..).zip(keyspaces) {
+        for table in keyspaces.iter().flat_map(|keyspace| files(&nodes.cluster.data(id).join(keyspace))) {
+            let mut content = fs::read(&table).unwrap();
+            for at in (100..content.len() / 2).step_by(100) {
+                content[at] ^= 1;
+            }
+            fs::write(table, content).unwrap();
+        }
+    }
+    nodes.run_all().await;
+    until_step(&nodes, "accept_loss").await;
+    let (code, stdout, stderr) = run(&mut nodes.cli(&["backup", "rest", "--json"]));
+    assert!(code == 2 && stderr.contains("keys of bucket db1"), "{code}: {stderr}");
+    let taken: serde_json::Value = serde_json::from_str(&stdout).unwrap();
+    assert_eq!(taken["manifest"]["keys"], 2 * (KEYS + 2));
+
+    cli(&nodes, "cluster commit --accept-loss --yes");
+    until_true("the backup is restored", async || {
+        run(&mut nodes.cli(&["restore", "rest"]));
+        read(&nodes, 1, 1).await == Some(vec![])
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn a_backup_saves_the_records_of_replicas_whose_logs_and_checkpoints_are_damaged() {
+    recover_all_keys([&[LOGS], &[LOGS], &[LOGS]]).await;
+}
+
+#[tokio::test]
+async fn a_backup_saves_the_keys_of_the_whole_replica_of_a_blocked_shard() {
+    recover_all_keys([&[], &[LOGS, RECORDS], &[LOGS, RECORDS]]).await;
+}
+
+#[tokio::test]
+async fn a_backup_combines_a_replica_with_damaged_records_and_others_with_damaged_logs() {
+    recover_all_keys([&[RECORDS], &[LOGS], &[LOGS]]).await;
 }
 
 #[tokio::test]
