@@ -69,12 +69,18 @@ async fn recover_all_keys(keyspaces: [&[&str]; 3]) {
     let taken: serde_json::Value = serde_json::from_str(&stdout).unwrap();
     assert_eq!(taken["manifest"]["keys"], 2 * (KEYS + 2));
 
-    cli(&nodes, "cluster commit --accept-loss --yes");
-    until_true("the backup is restored", async || {
-        run(&mut nodes.cli(&["restore", "rest"]));
-        read(&nodes, 1, 1).await == Some(vec![])
+    // Status asks again if the shard continues from a replica with damaged records.
+    until_ok("only the reports of the loss are left", async || {
+        let steps = nodes.cluster.cli("status")?["recovery"].as_array().cloned().unwrap_or_default();
+        if steps.iter().any(|step| step["step"].to_string().contains("accept_loss")) {
+            nodes.cluster.cli("cluster commit --accept-loss --yes")?;
+        }
+        let left = Vec::from_iter(steps.iter().filter(|step| step["step"].get("dismiss").is_none()));
+        if left.is_empty() && !steps.is_empty() { Ok(()) } else { Err(format!("{left:?}")) }
     })
     .await;
+    assert_reports(&nodes, "restore rest", false, "is incomplete");
+    until_readable(&nodes, 1, 1).await;
 }
 
 #[tokio::test]
