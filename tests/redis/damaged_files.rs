@@ -342,7 +342,7 @@ async fn a_learner_with_a_slow_disk_does_not_declare_the_majority_lost() {
     until_true("the replica is retired", async || nodes.cluster.log(3).contains("replica is damaged")).await;
 
     // The leader appends no further entry until node 2 has stored the one that adds the learner.
-    nodes.cluster.delay_fsync(2, Duration::from_millis(200)).unwrap();
+    (2..=3).for_each(|id| nodes.cluster.delay_fsync(id, Duration::from_millis(200)).unwrap());
     fs::write(nodes.cluster.log_path(1), "").unwrap();
     nodes.cluster.run(1);
     until_true("node 3 is added", async || nodes.cluster.log(1).contains("adding learners")).await;
