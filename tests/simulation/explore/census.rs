@@ -26,6 +26,9 @@ use crate::recorder::Recorder;
 
 type GroupId = [u8; 8];
 
+/// The length of `groups/`, a group's ID and an incarnation.
+const REPLICA_PREFIX_BYTES: usize = 23;
+
 /// What some disks hold.
 #[derive(Default)]
 struct Contents {
@@ -56,6 +59,11 @@ impl Contents {
                 let group = key.strip_prefix(b"groups/").and_then(|rest| rest.first_chunk().copied());
                 self.groups.extend(group);
                 if Keyspace::of(space, &key) == Keyspace::Records {
+                    // These are the chunks of a snapshot that was never installed, or the log has them too.
+                    let checkpoint = [&key[..REPLICA_PREFIX_BYTES], b"c"].concat();
+                    if durable.scan(space, &checkpoint, None, 1).expect("a snapshot is readable").is_empty() {
+                        continue;
+                    }
                     self.checkpointed.extend(values_in(&value));
                 }
                 if damage.is_readable(space, &key) {
