@@ -77,7 +77,7 @@ impl Backup {
         Ok(Some(refusals.into_iter().next().unwrap_or((NodeId::NONE, "no node responded".into()))))
     }
 
-    /// Adds what is readable of every replica, if the shard cannot be repaired. Returns whether the backup may continue.
+    /// Adds the readable keys of every replica of a shard that cannot serve. Returns whether the backup may continue.
     async fn add_damaged_shard(&mut self, bucket: &str, shard: &ShardRoute) -> Result<bool, ClientError> {
         let mut has_source = false;
         for SnapshotReport { node, .. } in self.snapshots.clone() {

@@ -27,8 +27,8 @@ pub(super) async fn recover(group: &Group, spec: &GroupSpec, has_lost_store: boo
         return next_generation(group, spec).await;
     }
     let is_in_doubt = has_lost_store || group.may_need_recovery();
-    // The replicas answer at different times. In a second survey, no learner is still ahead of its leader with the
-    // entries of the first.
+    // The replicas answer at different times, so a learner with outdated voters can seem to be ahead of its leader.
+    // In a second survey, the leader reports those entries too.
     for _ in 0..2 {
         if !is_in_doubt || !has_lost_majority(&group.host, spec, &survey(group, spec).await?) {
             return None;
@@ -98,7 +98,7 @@ fn latest<'a>(replicas: &[&'a ReplicaStatus]) -> Option<&'a ReplicaStatus> {
     usable.max_by_key(|replica| (replica.position(), !replica.is_damaged))
 }
 
-/// While a replica writes entries, it reports their position but still its earlier voters, which a new one lacks.
+/// A replica that is writing entries reports their position, but still its previous voters. A new learner has none.
 fn latest_voters<'a>(replicas: &[&'a ReplicaStatus]) -> Option<&'a [Voters]> {
     let informed = replicas.iter().copied().filter(|replica| replica.last_log.is_some() && !replica.voters.is_empty());
     informed.max_by_key(|replica| (replica.position(), replica.applied)).map(|replica| &replica.voters[..])
