@@ -10,7 +10,7 @@ use futures_util::future::{BoxFuture, FutureExt};
 use futures_util::stream::FuturesUnordered;
 use kv_core::bucket::Eviction;
 use kv_core::group::{GroupSpec, Phase, home_partition, target_voters};
-use kv_core::id::{NodeId, Partition, StoreId};
+use kv_core::id::{Epoch, NodeId, Partition, StoreId};
 use kv_core::impairment::Cause;
 use kv_core::mutant;
 use kv_core::ring::{Motion, Slice};
@@ -78,6 +78,11 @@ impl Host {
     /// `None` once the group has been closed.
     pub fn spec(&self) -> Option<GroupSpec> {
         self.spec_in(&self.node().ring.load()).map(|spec| spec.group.clone())
+    }
+
+    /// Whether the attempt to close the group that began in `closing` has failed.
+    pub fn has_reopened_after(&self, closing: Epoch) -> bool {
+        self.spec_in(&self.node().ring.load()).is_some_and(|spec| spec.group.since > closing)
     }
 
     /// Whether a replica of this generation may take part in Raft.

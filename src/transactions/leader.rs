@@ -191,7 +191,7 @@ impl Leader {
                 return;
             }
 
-            executor.reopen_if(|closing| host.spec().is_some_and(|spec| spec.since > closing));
+            executor.reopen_if(|closing| host.has_reopened_after(closing));
             let (limit, eviction) = host.limit();
             let is_stale = !std::mem::take(&mut has_new_quota) && host.shard != Shard::ONLY;
             executor.set_limit(limit.filter(|_| serves), eviction, is_stale);

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::{Either, OptionFuture};
-use kv_core::id::{NodeId, StoreId};
+use kv_core::id::{Epoch, NodeId, StoreId};
 use kv_core::mutant;
 use kv_core::quorum::size::{read_sizes, write_sizes};
 use kv_core::request::{Failure, Kind, Options};
@@ -56,6 +56,15 @@ struct Slots {
     is_pending: Vec<bool>,
     free: Vec<u32>,
     sequence: u64,
+    closing: Option<Closing>,
+}
+
+/// An attempt to close the group, because of which the leader has refused a request. Writes are not sent meanwhile: the
+/// group may be removed at any moment, and a write that is in flight then has an unknown outcome.
+struct Closing {
+    epoch: Epoch,
+    /// A node without the coordination service would never see the attempt end.
+    expires_at: Moment,
 }
 
 impl Router {
@@ -83,6 +92,11 @@ impl Router {
         if self.route.send_if_modified(|(known, is_usable)| *known == route && std::mem::take(is_usable)) {
             self.route_needed.notify_one();
         }
+    }
+
+    /// Makes the requests that wait for a leader check whether the group has been closed.
+    pub fn wake_unrouted(&self) {
+        self.route.send_if_modified(|(_, is_usable)| !*is_usable);
     }
 
     /// Accepts earlier leaders again.
@@ -164,7 +178,11 @@ impl Slot {
             (sizes(options, bucket, host.quorum_base(&view))?, bucket.read_lease)
         };
         let was_pending = {
-            let Slots { is_pending, sequence, .. } = &mut *lock(&router.slots);
+            let Slots { is_pending, sequence, closing, .. } = &mut *lock(&router.slots);
+            closing.take_if(|closing| host.has_reopened_after(closing.epoch) || closing.expires_at <= now());
+            if let Some(closing) = closing.as_ref().filter(|_| kind == Kind::Write) {
+                return Err(Failure::Moved { epoch: closing.epoch });
+            }
             *sequence += 1;
             request.attempt = Attempt { start: host.node().start.number, sequence: *sequence, retry: 0 };
             std::mem::replace(&mut is_pending[self.number as usize], true)
@@ -199,7 +217,13 @@ impl Slot {
         let resend =
             |how| Replies { replies: Strings(Bytes::new()), receivers: vec![], holders: vec![], resend: Some(how) };
         match outcome {
-            Outcome::Failed(failure) => Err(*failure),
+            Outcome::Failed(failure) => {
+                if let Failure::Moved { epoch } = *failure {
+                    let expires_at = now() + host.node().config.node.timing.request_timeout();
+                    lock(&router.slots).closing = Some(Closing { epoch, expires_at });
+                }
+                Err(*failure)
+            }
             Outcome::Incomplete(missing) => Ok(resend(Resend::With(missing))),
             Outcome::OtherShard(slot) => Ok(resend(Resend::ToSlot(slot))),
             Outcome::Replies(_) if holders.len() < replicas.into() => Err(group.shortfall(replicas, &holders)),
@@ -284,8 +308,8 @@ impl Group {
             let mut limit = deadline.unwrap_or(limit);
             if !is_usable {
                 // The supervisor of a closed group no longer looks for a leader.
-                if !may_have_run && self.is_closed() {
-                    return Err(Failure::Moved { epoch: self.host.node().ring.load().ring.epoch });
+                if self.is_closed() {
+                    return Err(self.unanswered(may_have_run && kind == Kind::Write));
                 }
                 router.route_needed.notify_one();
                 match self.patience_in_outage().filter(|_| !may_have_run) {
@@ -365,10 +389,16 @@ impl Group {
     }
 
     fn unanswered(&self, may_have_written: bool) -> Failure {
+        let name = self.host.name();
+        if self.is_closed() {
+            return match may_have_written {
+                true => Failure::OutcomeUnknown(format!("the shards of bucket {name} changed during the request")),
+                false => Failure::Moved { epoch: self.host.node().ring.load().ring.epoch },
+            };
+        }
         let reason = format!(
-            "no leader of the transactional bucket {} answered in time; it needs a majority of its replicas (see \
-             `kv-cli status`)",
-            self.host.name()
+            "no leader of the transactional bucket {name} answered in time; it needs a majority of its replicas (see \
+             `kv-cli status`)"
         );
         match may_have_written {
             true => Failure::OutcomeUnknown(reason),

@@ -27,7 +27,7 @@ use tokio::time::timeout;
 use crate::budgets::Shared;
 use crate::group::Group;
 use crate::host::Host;
-use crate::message::{Envelope, decode, encode};
+use crate::message::{Envelope, Message, Response, decode, encode};
 use crate::raft::storage::stored_groups;
 use crate::state::RedisSteps;
 use crate::{backup, health, indexes, lifecycle, listing, supervisor, usage};
@@ -193,6 +193,8 @@ impl Groups for Transactions {
             Ok(Envelope::Group { bucket, group, message }) => {
                 if let Ok(group) = self.find(&bucket, |specs| specs.iter().position(|spec| spec.group.id == group)) {
                     group.serve(from, message, responder);
+                } else if matches!(message, Message::Execute(..) | Message::ExecuteFor(..) | Message::Relay(..)) {
+                    responder.send(encode(&Response::NotLeader));
                 }
             }
             Ok(Envelope::CheckEmpty(bucket)) => {

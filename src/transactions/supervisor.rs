@@ -77,6 +77,7 @@ pub async fn run(group: Arc<Group>, mut is_stopping: watch::Receiver<bool>) {
         _ = is_stopping.wait_for(|is_stopping| *is_stopping) => {}
         _ = supervisor.supervise() => {}
     }
+    supervisor.group.router.wake_unrouted();
     if let Some(leadership) = supervisor.leadership.as_ref().filter(|_| supervisor.host.spec().is_some()) {
         leadership.hand_over(|_| true).await;
     }

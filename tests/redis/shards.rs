@@ -6,9 +6,9 @@ use std::collections::BTreeMap;
 use kv_test_support::assertions::assert_contains;
 use kv_test_support::cli::{assert_reports, cli, cli_json};
 use kv_test_support::inspection::counter;
-use kv_test_support::nodes::{Nodes, TIMING};
+use kv_test_support::nodes::{GATEWAY, Nodes, TIMING};
 use kv_test_support::programs::{Release, run};
-use kv_test_support::resp::{Redis, Reply, leaves};
+use kv_test_support::resp::{Redis, Reply, encode, leaves};
 use kv_test_support::wait::{until_ok, until_true};
 use serde_json::Value;
 
@@ -276,6 +276,29 @@ async fn a_blocked_client_keeps_waiting_in_new_shards() {
     nodes.connect(1).await.expect("MULTI; INCR a; INCR b; EXEC", "[1, 1]").await;
     assert_contains(&cli(&nodes, "status"), &["Bucket default ran 1 transaction", "not atomic"]);
     assert_reports(&nodes, "bucket set db0 r=1", true, "database 0 is the bucket default");
+}
+
+#[tokio::test]
+async fn requests_that_reach_a_removed_shard_have_a_known_outcome() {
+    let mut nodes = Nodes::start_transactional(&[0]).await;
+    let mut worker = nodes.connect(GATEWAY).await;
+    let mut writer = nodes.connect(GATEWAY).await;
+    worker.expect("DEL jobs", "0").await;
+    writer.expect("DEL a", "0").await;
+
+    // The gateway reads the commands before it has fetched the new ring.
+    nodes.cluster.pause(GATEWAY);
+    worker.send(&encode("BLPOP jobs 0")).await;
+    writer.send(&encode("SET a 1")).await;
+    cli(&nodes, "bucket set default shards=3");
+    let mut redis = nodes.connect(1).await;
+    redis.expect("RPUSH jobs a", "1").await;
+    nodes.cluster.resume(GATEWAY);
+
+    worker.expect_next("[jobs, a]").await;
+    let reply = writer.reply().await.unwrap().to_string();
+    assert!(reply == "OK" || reply.starts_with("-TRYAGAIN"), "{reply}");
+    redis.expect("EXISTS a", if reply == "OK" { "1" } else { "0" }).await;
 }
 
 #[tokio::test]
