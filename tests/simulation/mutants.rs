@@ -579,10 +579,11 @@ fn exploration_catches_the_mutants_of_cluster_clients() {
     check_all(|mutant| CLUSTER_CLIENTS.contains(mutant));
 }
 
+/// The tests above check the others.
 #[test]
 #[ignore = "slow: `make sim`"]
-fn every_mutant_is_caught() {
-    check_all(|_| true);
+fn every_mutant_with_a_plan_is_caught() {
+    check_all(|mutant| !is_explored(mutant));
 }
 
 fn check_all(is_included: fn(&Mutant) -> bool) {
