@@ -240,11 +240,14 @@ fn plan(mutant: Mutant, seed: u64) -> Plan {
             plan
         }
         _ if Mutant::PLAIN.contains(&mutant) => {
-            // When a node starts, its peers have not yet corrected a clock that is far behind.
+            // The nodes neither follow nor correct clocks that are this far apart, so only the quorums order writes.
             let mut plan = Plan::plain(seed);
-            plan.skew_max_ms = 20_000;
-            plan.set_faults(&[Kind::Kill]);
-            (plan.temper.pause_max, plan.habits.pause_max) = (Duration::from_secs(1), Duration::from_millis(20));
+            plan.skew_max_ms = 600_000;
+            plan.set_faults(&[Kind::SlowLink]);
+            plan.temper.pause_max = Duration::from_secs(1);
+            plan.habits.pause_max = Duration::from_millis(20);
+            plan.habits.quorums = Some(OWNERS_AND_HINTS);
+            plan.habits.keys = 20;
             plan
         }
         _ => base_plan(mutant, seed),
@@ -592,21 +595,15 @@ fn check_all(is_included: fn(&Mutant) -> bool) {
     assert!(failures.is_empty(), "{}", failures.join("\n"));
 }
 
-/// Finds a seed that fails with the mutant and passes without it.
+/// The first seed that fails with the mutant must pass without it.
 fn check(mutant: Mutant, recorded: &[u64]) -> Result<(), String> {
-    for seed in search(mutant, recorded, SEARCH) {
-        let report = run(plan(mutant, seed));
-        trace(&report);
-        if report.passes() {
-            return Ok(());
-        }
-        // That plan has so much clock skew that some seeds fail by themselves: writes whose quorums do not overlap are
-        // ordered by their timestamps (P8).
-        if !Mutant::PLAIN.contains(&mutant) {
-            return Err(format!("seed {seed} of {mutant:?} fails without the mutant: {}", report.failure()));
-        }
+    let seed = search(mutant, recorded, SEARCH).next().ok_or(format!("none of {SEARCH} seeds exposes {mutant:?}"))?;
+    let report = run(plan(mutant, seed));
+    trace(&report);
+    if !report.passes() {
+        return Err(format!("seed {seed} of {mutant:?} fails without the mutant: {}", report.failure()));
     }
-    Err(format!("none of {SEARCH} seeds exposes {mutant:?}"))
+    Ok(())
 }
 
 #[test]

@@ -106,7 +106,8 @@ impl Acceptor {
             Some(plain) => {
                 let mergeable = merge::find(held).map_or(0, |(sibling, _)| sibling.time);
                 let newest = held.context.newest_command().max(self.fence.claimed(key)).max(mergeable);
-                StoreVerdict { met: newest > plain.time, counts: true }
+                // Two nodes whose clocks are behind the key's last write choose the same timestamp.
+                StoreVerdict { met: newest >= plain.time, counts: true }
             }
             None => StoreVerdict { met: held.has_more_than(&theirs.context) || diverges(held, theirs), counts: true },
         }
