@@ -1,12 +1,15 @@
 //! Tombstones are reaped eventually, but never early.
 //!
 //! No store reaps a key within the grace period of an acknowledged write, because a replica that accepted the write has
-//! a more recent version and can be queried. At the end, when no faults remain, every node must have reaped all its
-//! tombstones.
+//! a more recent version and can be queried. A write that arrives after that query protects only the stores that it has
+//! reached. At the end, when no faults remain, every node must have reaped all its tombstones.
 
 use super::Finding;
 use super::timeline::Timeline;
-use crate::history::{History, What};
+use crate::history::{History, Micros, What};
+
+/// How long a write can be on its way to a store over a slow link.
+const IN_FLIGHT_MAX: Micros = 500_000;
 
 /// Checks every reaped key, and each node's final tombstone count.
 pub fn check(timeline: &Timeline) -> Vec<Finding> {
@@ -20,7 +23,12 @@ fn early(timeline: &Timeline) -> Vec<Finding> {
         let What::Reaped { store, key } = &event.what else { continue };
         let acknowledged = timeline.writes(key).filter(|(_, o)| o.acknowledged().is_some_and(|at| at < place));
         let young = |invoked: usize| events[invoked].at + grace > event.at + clock_skew_max;
-        if let Some((write, operation)) = acknowledged.filter(|(_, o)| young(o.invoked)).last() {
+        let is_in_flight = |write, invoked: usize| {
+            let arrival = timeline.durable(write).iter().find(|trace| trace.store == *store);
+            arrival.is_some_and(|trace| trace.place > place) && event.at < events[invoked].at + IN_FLIGHT_MAX
+        };
+        let protecting = acknowledged.filter(|(write, o)| young(o.invoked) && !is_in_flight(*write, o.invoked));
+        if let Some((write, operation)) = protecting.last() {
             let age = (event.at - events[operation.invoked].at) / 1000;
             let what = format!("{store:?} forgets it {age} ms after {write}, which was acknowledged");
             findings.push(Finding {
@@ -68,6 +76,27 @@ mod tests {
         };
         assert!(findings(5000).is_empty());
         assert_eq!(findings(6000), ["s00000001 forgets it 5 ms after w1, which was acknowledged"]);
+    }
+
+    #[test]
+    fn a_write_in_flight_protects_only_the_stores_that_have_it() {
+        let findings = |reaping, delay| {
+            let mut sketch = Sketch::new();
+            sketch.history.grace = 2_000_000;
+            let put = sketch.begin_put(1, WhatIsHeld);
+            sketch.minted(1, "a:1", 1);
+            sketch.durable(1, "a:1");
+            sketch.written(put);
+            sketch.now += delay;
+            let key = sketch.key.clone();
+            sketch.record(What::Reaped { store: store(reaping), key });
+            sketch.durable(2, "a:1");
+            sketch.findings("reaped").len()
+        };
+        assert_eq!(findings(2, 70_000), 0);
+        assert_eq!(findings(1, 70_000), 1);
+        assert_eq!(findings(2, 600_000), 1, "the query must have found the write");
+        assert_eq!(findings(3, 70_000), 1, "the write never arrives");
     }
 
     #[test]
