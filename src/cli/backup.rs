@@ -101,7 +101,8 @@ impl Backup {
         let folder = name.as_ref().map_or(self.place.clone(), |name| self.place.join(name));
         if let Some(gaps) = describe_gaps(&source.manifest.gaps) {
             print(&source, &folder, &[], output);
-            let advice = "It was kept, and nothing was pruned. Fix what `kv-cli status` reports, then back up again.";
+            let advice = "It was kept, and nothing was pruned. Fix what `kv-cli status` reports, then back up again. \
+                          If you accept a loss, you need this backup to restore the keys that were still readable.";
             return Err(CliError::file(&folder, format!("the backup {gaps}. {advice}")));
         }
         let taken_ms = source.manifest.taken_ms;

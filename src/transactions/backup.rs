@@ -57,7 +57,8 @@ pub async fn open(group: Arc<Group>, scope: SnapshotScope) -> Result<Arc<dyn Bac
 /// Opens a replica of a shard that may lose keys when an operator accepts a loss. It needs no leader.
 async fn open_damaged(group: &Group, scope: SnapshotScope) -> Result<Backup, String> {
     let is_recovering = group.host.spec().is_some_and(|spec| spec.phase == Phase::Recovering);
-    if !is_recovering && !group.has_unusable_replica() {
+    let is_forced = scope == SnapshotScope::Readable { is_forced: true };
+    if !is_forced && !is_recovering && !group.has_unusable_replica() {
         return Err("this node has no replica that is beyond repair".into());
     }
     let running = lock(&group.local).replica.clone().filter(|replica| replica.log.last().is_some());
@@ -110,9 +111,7 @@ impl Backup {
         if !self.needs_segments(&record)? {
             return Ok(page.objects.push_mut((key, self.object(record)?)).1.len());
         }
-        if self.scope != (SnapshotScope::Readable { has_segments: false }) {
-            self.add_segment(page, key, PageCursor::start(&record.value)?)?;
-        }
+        self.add_segment(page, key, PageCursor::start(&record.value)?)?;
         Ok(0)
     }
 

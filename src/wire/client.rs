@@ -74,9 +74,9 @@ pub enum BackupCommand {
     Release { snapshot: u64 },
     /// Takes a snapshot of the shard that has exactly these slots. Since version 7.
     TakeShard { bucket: Bytes, slots: SlotRange },
-    /// Takes a snapshot of the readable keys of a replica that cannot be repaired, or whose shard is recovering. The
-    /// segments of two replicas cannot be merged, so only one snapshot of a shard may have any. Since version 8.
-    TakeDamagedShard { bucket: Bytes, slots: SlotRange, has_segments: bool },
+    /// Takes a snapshot of the readable keys of a replica that cannot be repaired, or whose shard is recovering.
+    /// `is_forced` accepts any replica. Since version 8.
+    TakeDamagedShard { bucket: Bytes, slots: SlotRange, is_forced: bool },
 }
 
 #[derive(Debug, Serialize, Deserialize)]

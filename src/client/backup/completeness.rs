@@ -22,7 +22,7 @@ pub struct IncompleteBucket {
     /// `None` stands for all buckets without properties of their own.
     pub name: Option<String>,
     pub partitions: u32,
-    /// Empty for a shard that was read from replicas that cannot serve.
+    /// Empty for a shard that cannot serve, if all its replicas were read.
     pub faults: BTreeSet<(NodeId, ReplicaFault)>,
 }
 

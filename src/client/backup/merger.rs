@@ -10,6 +10,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
 use kv_core::bucket::Conflict;
+use kv_core::collection::patch::Segment;
 use kv_core::id::{NodeId, Partition};
 use kv_core::key::Key;
 use kv_core::transfer::Objects;
@@ -26,6 +27,8 @@ pub(super) struct Merger {
     /// The last stored key that has been taken.
     position: Bytes,
     missed: Option<MissedVersion>,
+    /// The stored key of the last large collection, and the sources that have the chosen version of it.
+    collection: (Bytes, Vec<usize>),
 }
 
 /// A snapshot of one node's ordinary buckets, or of one shard.
@@ -115,7 +118,8 @@ impl Source {
 
 impl Merger {
     pub fn new(sources: Vec<Source>, partitions: u32) -> Merger {
-        Merger { sources, partitions, unreadable: 0, position: beginning_of(Partition(0)), missed: None }
+        let position = beginning_of(Partition(0));
+        Merger { sources, partitions, unreadable: 0, position, missed: None, collection: Default::default() }
     }
 
     /// `roots` has an entry for each source.
@@ -165,7 +169,8 @@ impl Merger {
         let ends = self.sources.iter().filter(|source| source.rest != Rest::Nothing);
         let end = ends.filter_map(|source| source.buffered.back()).map(|(stored, ..)| stored.clone()).min();
         let (mut taken, mut included, mut skipped) = (Copies::new(), BTreeSet::new(), vec![]);
-        for source in &mut self.sources {
+        let mut segments = BTreeMap::new();
+        for (index, source) in self.sources.iter_mut().enumerate() {
             let is_common = |buffered: &mut (Bytes, Key, Bytes)| end.as_ref().is_none_or(|end| buffered.0 <= *end);
             while let Some((stored, key, object)) = source.buffered.pop_front_if(is_common) {
                 match source.coverage {
@@ -176,8 +181,20 @@ impl Merger {
                             false => _ = included.insert((stored, object.clock().0)),
                         }
                     }
+                    _ if Segment::is_segment(&object) => {
+                        segments.entry(stored).or_insert_with(|| (key, vec![])).1.push((index, object))
+                    }
                     _ => taken.entry(stored).or_insert_with(|| (key, vec![])).1.push(object),
                 }
+            }
+        }
+        for (stored, (key, mut offered)) in segments {
+            // A version that fits into one object is certain to be whole.
+            if taken.contains_key(&stored) {
+                offered.clear();
+            }
+            if let Some(segment) = self.choose_segment(&stored, offered) {
+                taken.insert(stored, (key, vec![segment]));
             }
         }
         let missed = skipped.into_iter().find(|(_, version)| !included.contains(version));
@@ -189,6 +206,19 @@ impl Merger {
             self.position = last.clone();
         }
         Ok(taken)
+    }
+
+    /// A segment ends its page, so the replicas of a damaged shard offer theirs in step, each until it meets damage.
+    /// Only segments of one version fit together, and the first ones select the newest.
+    fn choose_segment(&mut self, stored: &Bytes, mut offered: Vec<(usize, Bytes)>) -> Option<Bytes> {
+        let (current, sources) = &self.collection;
+        offered.retain(|(source, _)| current != stored || sources.contains(source));
+        let written_ms = |segment: &Bytes| Segment::decode(segment).map(|segment| segment.root.written_ms);
+        let segments = offered.iter().map(|(_, segment)| segment);
+        let chosen = segments.reduce(|a, b| if a == b || written_ms(a) >= written_ms(b) { a } else { b }).cloned();
+        offered.retain(|(_, segment)| Some(segment) == chosen.as_ref());
+        self.collection = (stored.clone(), offered.into_iter().map(|(source, _)| source).collect());
+        chosen
     }
 }
 
@@ -230,6 +260,37 @@ mod tests {
         let payload = Payload::Value(Bytes::new());
         object.siblings.push(Sibling { dot, time: 1, payload, metadata: None, expires_ms: None });
         object
+    }
+
+    #[test]
+    fn a_large_collection_comes_from_the_replicas_with_its_newest_version() {
+        let key = Key::bare("large");
+        let segment = |written_ms, offset| {
+            let root = kv_core::request::Value { bytes: Bytes::new(), metadata: None, written_ms, expires_ms: None };
+            let mut entry = vec![0xf0];
+            kv_core::msgpack::append(&Segment { root, offset, pages: vec![], replaces: false }, &mut entry);
+            Bytes::from(entry)
+        };
+        // Each replica has a version, and a number of readable segments.
+        let read = |replicas: &[(u64, u64)]| {
+            let sources = replicas.iter().map(|_| Source::new(NodeId(1), 0, None)).collect();
+            let mut merger = Merger::new(sources, PARTITIONS);
+            let mut result = vec![];
+            for offset in 0..=3 {
+                let page = |&(version, readable): &(u64, u64)| {
+                    let objects = Vec::from_iter((offset < readable).then(|| (key.clone(), segment(version, offset))));
+                    let next = (offset < readable).then(|| Bytes::from_static(b"next"));
+                    Objects { objects, next, ..Objects::default() }
+                };
+                merger.add(replicas.iter().filter(|(_, readable)| offset <= *readable).map(page).collect());
+                result.extend(merger.take_common().unwrap().into_values().flat_map(|(_, copies)| copies));
+            }
+            result
+        };
+        let newest = [0, 1, 2].map(|offset| segment(9, offset));
+        assert_eq!(read(&[(9, 1), (9, 3), (9, 2)]), newest);
+        assert_eq!(read(&[(8, 3), (9, 3)]), newest);
+        assert_eq!(read(&[(8, 3), (9, 1)]), newest[..1], "the versions are not mixed");
     }
 
     #[derive(Clone)]

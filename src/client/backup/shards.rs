@@ -79,27 +79,43 @@ impl Backup {
 
     /// Adds the readable keys of every replica of a shard that cannot serve. Returns whether the backup may continue.
     async fn add_damaged_shard(&mut self, bucket: &str, shard: &ShardRoute) -> Result<bool, ClientError> {
-        let mut has_source = false;
-        for SnapshotReport { node, .. } in self.snapshots.clone() {
-            self.keep().await?;
-            let bucket = bucket.to_owned().into();
-            let take = BackupCommand::TakeDamagedShard { bucket, slots: shard.slots, has_segments: !has_source };
-            if let Ok(ClientResponse::Backup(BackupAnswer::Taken(taken))) = self.client.ask_for_backup(node, take).await
-            {
-                self.merger.sources.push(Source::new(node, taken.snapshot, None));
-                has_source = true;
-            }
+        let mut unread = Vec::from_iter(self.snapshots.iter().map(|taken| taken.node));
+        let refused = self.add_readable_keys(bucket, shard, &unread, false).await?;
+        if refused.len() < unread.len() {
+            // One replica is beyond repair. The others may not have found that out about themselves yet.
+            unread = self.add_readable_keys(bucket, shard, &refused, true).await?;
+        } else if self.completeness.is_selection || self.client.losses().await.is_empty() {
+            return Ok(false);
         }
-        let mut faults = BTreeSet::new();
-        if !has_source {
-            if self.completeness.is_selection || self.client.losses().await.is_empty() {
-                return Ok(false);
-            }
-            faults.extend(shard.nodes.iter().map(|node| (*node, ReplicaFault::Skipped)));
-        }
+        let is_read = |node: &NodeId| !unread.contains(node) && self.snapshots.iter().any(|taken| taken.node == *node);
+        let skipped = shard.nodes.iter().filter(|node| !is_read(node));
+        let faults = BTreeSet::from_iter(skipped.map(|node| (*node, ReplicaFault::Skipped)));
         let partitions = self.partitions();
         self.completeness.damaged_shards.push(IncompleteBucket { name: Some(bucket.into()), partitions, faults });
         Ok(true)
+    }
+
+    /// Returns the nodes that provide no snapshot.
+    async fn add_readable_keys(
+        &mut self,
+        bucket: &str,
+        shard: &ShardRoute,
+        nodes: &[NodeId],
+        is_forced: bool,
+    ) -> Result<Vec<NodeId>, ClientError> {
+        let mut refused = vec![];
+        for &node in nodes {
+            self.keep().await?;
+            let bucket = bucket.to_owned().into();
+            let take = BackupCommand::TakeDamagedShard { bucket, slots: shard.slots, is_forced };
+            match self.client.ask_for_backup(node, take).await {
+                Ok(ClientResponse::Backup(BackupAnswer::Taken(taken))) => {
+                    self.merger.sources.push(Source::new(node, taken.snapshot, None));
+                }
+                _ => refused.push(node),
+            }
+        }
+        Ok(refused)
     }
 }
 

@@ -279,8 +279,8 @@ impl Handler<RunCommand> for Archivist {
             BackupCommand::TakeBucket { bucket, .. } => {
                 return self.take_transactional(bucket, SlotRange::ALL, SnapshotScope::Whole);
             }
-            BackupCommand::TakeDamagedShard { bucket, slots, has_segments } => {
-                return self.take_transactional(bucket, slots, SnapshotScope::Readable { has_segments });
+            BackupCommand::TakeDamagedShard { bucket, slots, is_forced } => {
+                return self.take_transactional(bucket, slots, SnapshotScope::Readable { is_forced });
             }
             BackupCommand::TakeShard { bucket, slots } => {
                 return self.take_transactional(bucket, slots, SnapshotScope::Whole);

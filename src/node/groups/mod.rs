@@ -99,7 +99,7 @@ pub enum SnapshotScope {
     /// Every acknowledged write.
     Whole,
     /// See [`kv_wire::client::BackupCommand::TakeDamagedShard`].
-    Readable { has_segments: bool },
+    Readable { is_forced: bool },
 }
 
 /// A snapshot that a backup reads.

@@ -99,6 +99,64 @@ async fn a_backup_combines_a_replica_with_damaged_records_and_others_with_damage
 }
 
 #[tokio::test]
+async fn a_backup_combines_the_replicas_as_soon_as_one_is_beyond_repair() {
+    const ELEMENTS: usize = 100;
+    let limits = "[limits]\nvalue_bytes_max = 65536\nobject_bytes_max = 262144\n";
+    let mut nodes = durable_nodes(3, limits, "[buckets.db1]\ntransactions = true\n").await;
+    write(&nodes, 0).await;
+    // Each value fills a block, and compression keeps its random start.
+    let mut rng = StdRng::seed_from_u64(1);
+    let mut random = || String::from_iter((0..30_000).map(|_| char::from(rng.sample(rand::distr::Alphanumeric))));
+    let strings = Vec::from_iter((0..4).map(|_| random()));
+    let elements = Vec::from_iter((0..ELEMENTS).map(|_| random()));
+    let mut redis = nodes.connect_to(1, 1).await;
+    for (number, string) in strings.iter().enumerate() {
+        redis.expect(&format!("SET string{number} {string}"), "OK").await;
+    }
+    for (number, element) in elements.iter().enumerate() {
+        redis.expect(&format!("RPUSH list {element}"), &(number + 1).to_string()).await;
+    }
+    for id in 1..=3 {
+        nodes.cluster.patient_client().await.backup(&[NodeId(id)]).await.unwrap().release().await;
+    }
+    kill_and_flush(&mut nodes, 3);
+    for id in 1..=3 {
+        let element = (id < 3).then(|| &elements[ELEMENTS / 2]);
+        for value in [&strings[0], &strings[id as usize]].into_iter().chain(element) {
+            damage_value(&nodes, id, value);
+        }
+    }
+    nodes.run_all().await;
+    until_ok("status asks to accept a loss", async || {
+        let read = |number| format!("GET string{number}");
+        nodes.connect_to(1, 1).await.pipeline(&[0, 1, 2, 3].map(read)).await;
+        let steps = nodes.cluster.cli("status")?["recovery"].to_string();
+        if steps.contains("accept_loss") { Ok(()) } else { Err(steps) }
+    })
+    .await;
+    assert_reports(&nodes, "backup rest", false, "keys of bucket db1");
+    let (_, exported, _) = run(&mut nodes.cli(&["export", "--backup", "rest", "--bucket", "db1"]));
+    let saved = |value: &String| exported.contains(&value[..100]);
+    assert_eq!(Vec::from_iter(strings.iter().map(saved)), [false, true, true, true]);
+    assert!(elements.iter().all(saved));
+}
+
+/// Damages the table blocks that hold the middle of `value`.
+fn damage_value(nodes: &Nodes, id: u32, value: &str) {
+    let part = &value.as_bytes()[value.len() / 2..][..16];
+    let mut is_found = false;
+    for table in files(&nodes.cluster.data(id).join(RECORDS)) {
+        let mut content = fs::read(&table).unwrap();
+        while let Some(at) = content.windows(part.len()).position(|window| window == part) {
+            content[at] ^= 1;
+            is_found = true;
+        }
+        fs::write(table, content).unwrap();
+    }
+    assert!(is_found, "no table of node {id} has the value");
+}
+
+#[tokio::test]
 async fn a_rejected_snapshot_with_the_only_copy_returns_once_it_is_declared() {
     let mut nodes = durable_nodes(3, "", "[buckets.db1]\nn = 1\nsloppy = false\n").await;
     write(&nodes, 0).await;
