@@ -6,6 +6,7 @@ SERVER_BIN := $(if $(QUICK),$(TARGET)/debug,$(BIN))
 SEEDS ?= 200
 MINUTES ?= 10
 COMMANDS ?= 1000000
+HISTORIES ?= 10000
 TEST_BUILD := --locked --workspace --all-features
 # The build of `make test ALL=1`, which all long tests share.
 LONG_TEST := RUSTC_WORKSPACE_WRAPPER="$${RUSTC_WORKSPACE_WRAPPER:-$(CURDIR)/tests/optimize.sh}" \
@@ -90,7 +91,7 @@ verify: lint-all ## check formatting, lints and rustdoc, and run `make test ALL=
 	$(MAKE) test ALL=1
 
 release-check: ## run every check on this commit, or only STEPS, and print a table; it resumes an earlier run
-	SEEDS=$(SEEDS) MINUTES=$(MINUTES) COMMANDS=$(COMMANDS) tests/release-check.sh $(STEPS)
+	SEEDS=$(SEEDS) MINUTES=$(MINUTES) COMMANDS=$(COMMANDS) HISTORIES=$(HISTORIES) tests/release-check.sh $(STEPS)
 
 fix: ## format the code and apply clippy's suggestions
 	cargo fmt --all
@@ -109,10 +110,11 @@ chaos: build ## inject faults into five real nodes for MINUTES; HOSTS=1 and TRAN
 	KV_CHAOS_MINUTES=$(MINUTES) $(if $(SEED),KV_CHAOS_SEED=$(SEED)) $(if $(TRANSACTIONAL),KV_CHAOS_TRANSACTIONAL=1) \
 		$(TEST_RELEASE) $(if $(HOSTS),--ignored chaos::a_majority_of_hosts,$(CHAOS_TESTS))
 
-redis-check: server test-clients ## check 10,000 histories, 10,000 jobs, and COMMANDS replies in each comparison
+redis-check: server test-clients ## check HISTORIES per workload, COMMANDS per comparison, and 10,000 jobs
 	@test -x "$(KV_NEWER_REDIS)" || { echo "set KV_NEWER_REDIS to the path of redis-server 7.4" >&2; exit 1; }
-	KV_REQUIRE_REDIS=1 KV_HISTORIES=10000 KV_COMMANDS=$(COMMANDS) KV_ELEMENTS=250000 KV_COMPARED_ELEMENTS=200000 \
-		KV_JOBS=10000 KV_CACHE_MIB=128 KV_STREAM_ENTRIES=1000000 KV_DAMAGE_CASES=1000 $(if $(SEED),KV_SEED=$(SEED)) \
+	KV_REQUIRE_REDIS=1 KV_HISTORIES=$(HISTORIES) KV_COMMANDS=$(COMMANDS) KV_ELEMENTS=250000 \
+		KV_COMPARED_ELEMENTS=200000 KV_JOBS=10000 KV_CACHE_MIB=128 KV_STREAM_ENTRIES=1000000 KV_DAMAGE_CASES=1000 \
+		$(if $(SEED),KV_SEED=$(SEED)) \
 		$(TEST_RELEASE) histories:: differential:: large:: only_the_pages \
 		job_queues:: a_wiped_replica_catches_up the_cost_of_an_entry damaged_files::
 

@@ -1,11 +1,10 @@
 #!/usr/bin/env bash
 # Runs every check of a release, or the named ones, and ends with a table of all. A step that has passed on this commit
-# with the same SEEDS, MINUTES and COMMANDS does not run again. Exits with 0 only if every step has passed and skipped
-# nothing.
+# with the same sizes does not run again. Exits with 0 only if every step has passed and skipped nothing.
 set -uo pipefail
 cd "$(dirname "$0")/.." || exit 2
 target=$(realpath -m "${CARGO_TARGET_DIR:-target}")
-results=$target/release-check/$(git rev-parse --short HEAD)-${SEEDS:?}-${MINUTES:?}-${COMMANDS:?}
+results=$target/release-check/$(git rev-parse --short HEAD)-${SEEDS:?}-${MINUTES:?}-${COMMANDS:?}-${HISTORIES:?}
 
 # Each step has a name, the programs that it needs, and the arguments of make.
 steps=(
@@ -69,8 +68,8 @@ for step in "${steps[@]}"; do
 done
 
 status=0
-printf '\nCommit %s, SEEDS=%s, MINUTES=%s, COMMANDS=%s\n' \
-    "$(git rev-parse --short HEAD)" "$SEEDS" "$MINUTES" "$COMMANDS"
+printf '\nCommit %s, SEEDS=%s, MINUTES=%s, COMMANDS=%s, HISTORIES=%s\n' \
+    "$(git rev-parse --short HEAD)" "$SEEDS" "$MINUTES" "$COMMANDS" "$HISTORIES"
 printf '%-20s SECONDS  RESULT\n' STEP
 for name in "${steps[@]%%:*}"; do
     printf '%-20s %s\n' "$name" "$(cat "$results/$name" 2>/dev/null || printf '%7s  not run' -)"
