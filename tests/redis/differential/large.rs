@@ -12,6 +12,8 @@ use super::{CONNECTIONS, Runner, themed_commands};
 
 const ELEMENTS_MIN: usize = 10_000;
 const ELEMENTS_MAX: usize = 200_000;
+/// A script of a release build can read this many well within its 150 ms of CPU time.
+const SCRIPT_ELEMENTS_MAX: usize = 50_000;
 /// Enough for a dense HyperLogLog.
 const SPECIALIZED_ELEMENTS: usize = 3000;
 
@@ -122,7 +124,11 @@ async fn commands_on_large_collections_match_redis() {
     let mut runner = Runner::new(&redis, &nodes.addresses);
     run_cases(&mut runner, CASES, ELEMENTS_MIN);
     match number("KV_COMPARED_ELEMENTS") {
-        Some(size) => run_cases(&mut runner, CASES, size as usize),
+        Some(size) => {
+            let (scripts, others): (Vec<_>, Vec<_>) = CASES.iter().partition(|case| case.starts_with("EVAL"));
+            run_cases(&mut runner, &others, size as usize);
+            run_cases(&mut runner, &scripts, SCRIPT_ELEMENTS_MAX.min(size as usize));
+        }
         None => run_cases(&mut runner, LARGEST_CASES, ELEMENTS_MAX),
     }
     runner.finish();
