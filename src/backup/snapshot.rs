@@ -27,7 +27,7 @@ pub struct Snapshot {
 }
 
 enum Source {
-    Cluster(Backup),
+    Cluster(Box<Backup>),
     Folder { path: PathBuf, objects: Reader, gaps: Vec<Gap> },
 }
 
@@ -47,7 +47,7 @@ impl Snapshot {
         Box::pin(async move {
             let backup = client.backup_despite_loss(&[], &[]).await?;
             let partitions = backup.partitions();
-            Ok(Snapshot { source: Source::Cluster(backup), partitions, now_ms: now_ms(), partial: None })
+            Ok(Snapshot { source: Source::Cluster(backup.into()), partitions, now_ms: now_ms(), partial: None })
         })
     }
 
