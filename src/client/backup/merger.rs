@@ -14,7 +14,7 @@ use kv_core::collection::patch::Segment;
 use kv_core::id::{NodeId, Partition};
 use kv_core::key::Key;
 use kv_core::transfer::Objects;
-use kv_core::version::Object;
+use kv_core::version::{Object, wall_ms};
 use kv_wire::report::SnapshotRoots;
 
 /// Each stored key with its encoded copies.
@@ -189,9 +189,10 @@ impl Merger {
             }
         }
         for (stored, (key, mut offered)) in segments {
-            // A version that fits into one object is certain to be whole.
-            if taken.contains_key(&stored) {
-                offered.clear();
+            // Another replica of a damaged shard can have a version that fits into one object.
+            if let Some((_, copies)) = taken.get(&stored) {
+                let newest_ms = copies.iter().filter_map(written_ms).max();
+                offered.retain(|(_, segment)| written_ms(segment) > newest_ms);
             }
             if let Some(segment) = self.choose_segment(&stored, offered) {
                 taken.insert(stored, (key, vec![segment]));
@@ -213,12 +214,19 @@ impl Merger {
     fn choose_segment(&mut self, stored: &Bytes, mut offered: Vec<(usize, Bytes)>) -> Option<Bytes> {
         let (current, sources) = &self.collection;
         offered.retain(|(source, _)| current != stored || sources.contains(source));
-        let written_ms = |segment: &Bytes| Segment::decode(segment).map(|segment| segment.root.written_ms);
         let segments = offered.iter().map(|(_, segment)| segment);
         let chosen = segments.reduce(|a, b| if a == b || written_ms(a) >= written_ms(b) { a } else { b }).cloned();
         offered.retain(|(_, segment)| Some(segment) == chosen.as_ref());
         self.collection = (stored.clone(), offered.into_iter().map(|(source, _)| source).collect());
         chosen
+    }
+}
+
+/// `entry` is a segment or an object.
+fn written_ms(entry: &Bytes) -> Option<u64> {
+    match Segment::is_segment(entry) {
+        true => Segment::decode(entry).map(|segment| segment.root.written_ms),
+        false => Object::decode(entry).ok().map(|object| wall_ms(object.context.time)),
     }
 }
 
@@ -262,15 +270,31 @@ mod tests {
         object
     }
 
+    fn segment(written_ms: u64, offset: u64) -> Bytes {
+        let root = kv_core::request::Value { bytes: Bytes::new(), metadata: None, written_ms, expires_ms: None };
+        let mut entry = vec![0xf0];
+        kv_core::msgpack::append(&Segment { root, offset, pages: vec![], replaces: false }, &mut entry);
+        Bytes::from(entry)
+    }
+
+    #[test]
+    fn the_newer_of_a_small_and_a_large_version_is_taken() {
+        let mut small = Object::default();
+        small.context.time = kv_core::version::from_wall_us(8000);
+        let small = small.encode();
+        let read = |large: &Bytes| {
+            let page = |entry: &Bytes| Objects { objects: vec![(Key::bare("k"), entry.clone())], ..Objects::default() };
+            let mut merger = Merger::new(vec![Source::new(NodeId(1), 0, None), Source::new(NodeId(2), 0, None)], 1);
+            merger.add(vec![page(&small), page(large)]);
+            Vec::from_iter(merger.take_common().unwrap().into_values().flat_map(|(_, copies)| copies))
+        };
+        assert_eq!(read(&segment(9, 0)), [segment(9, 0)]);
+        assert_eq!(read(&segment(7, 0)), [&small]);
+    }
+
     #[test]
     fn a_large_collection_comes_from_the_replicas_with_its_newest_version() {
         let key = Key::bare("large");
-        let segment = |written_ms, offset| {
-            let root = kv_core::request::Value { bytes: Bytes::new(), metadata: None, written_ms, expires_ms: None };
-            let mut entry = vec![0xf0];
-            kv_core::msgpack::append(&Segment { root, offset, pages: vec![], replaces: false }, &mut entry);
-            Bytes::from(entry)
-        };
         // Each replica has a version, and a number of readable segments.
         let read = |replicas: &[(u64, u64)]| {
             let sources = replicas.iter().map(|_| Source::new(NodeId(1), 0, None)).collect();
