@@ -5,8 +5,10 @@ use bytes::Bytes;
 use kv::client::Client;
 use kv::coordination::local::Local;
 use kv::core::id::{Epoch, NodeId};
-use kv::core::request::{Answer, Failure};
+use kv::core::key::Key;
+use kv::core::request::{Answer, Failure, Operation, Options};
 use kv::core::ring::{Motion, Slice};
+use kv::core::version::{Actor, Dot, Object, from_wall_us};
 use kv::testing::free_addresses;
 use kv::wire::frame::{FrameLimits, FrameReader, GREETING};
 use kv::wire::handshake::{Hello, Role, VERSIONS, Welcome};
@@ -305,4 +307,56 @@ async fn a_write_whose_links_all_broke_is_sent_once_more() {
         result.ok().map(|siblings| assert_eq!(siblings, 1))
     })
     .await;
+}
+
+/// Node 2 reports a version whose timestamp is an hour ahead, and then cannot be read. Returns the result of the write,
+/// and whether it was repeated above that version.
+async fn write_behind_an_unreadable_version(is_third_readable: bool) -> (Result<Answer, Failure>, bool) {
+    let mut stage = Stage::set([0, 1, 2]).await;
+    let mut native = Native::connect(&stage.address).await;
+    let key = Key::bare("key");
+    let put = Operation::Put { key, value: "value".into(), metadata: None, context: None, ttl_ms: None, blind: None };
+    let mut put = tokio::spawn(async move { native.call(put, Options::default()).await });
+    let [two, three, four] = &mut stage.peers;
+    let first = two.store().await;
+    three.store().await;
+    let mut newer = Object::decode(&first.object).unwrap();
+    let dot = Dot { actor: Actor { incarnation: 2, birth: 1 }, counter: 1 };
+    newer.context.add(dot, newer.context.time + from_wall_us(3_600_000_000));
+    two.answer(ToCoordinator::Stored { id: first.id, leased: true, met: true, result: Ok(()) });
+    let mut is_repeated = false;
+    let result = loop {
+        let (peer, request, is_readable) = tokio::select! {
+            result = &mut put => break result.unwrap(),
+            request = two.next() => (&*two, request, false),
+            request = three.next() => (&*three, request, is_third_readable),
+            request = four.next() => (&*four, request, false),
+        };
+        match request {
+            ToReplica::Fetch { id, .. } => {
+                let object = kv::wire::message::Object(newer.encode());
+                let result = is_readable.then_some(Some(object)).ok_or(ReplicaError::Unreadable("test".into()));
+                peer.answer(ToCoordinator::Fetched { id, leased: true, result });
+            }
+            ToReplica::Store { id, object, .. } => {
+                is_repeated |= Object::decode(&object).unwrap().context.time > newer.context.time;
+                peer.stored(id);
+            }
+            other => panic!("{other:?}"),
+        }
+    };
+    stage.node.stop();
+    (result, is_repeated)
+}
+
+#[tokio::test]
+async fn a_plain_write_finds_a_higher_timestamp_on_another_replica() {
+    let (result, is_repeated) = write_behind_an_unreadable_version(true).await;
+    assert!(result.is_ok() && is_repeated, "{result:?}");
+}
+
+#[tokio::test]
+async fn a_plain_write_that_cannot_read_a_higher_timestamp_has_an_unknown_outcome() {
+    let (result, _) = write_behind_an_unreadable_version(false).await;
+    assert!(result.as_ref().is_err_and(Failure::outcome_unknown), "{result:?}");
 }

@@ -168,7 +168,7 @@ impl Coordinator {
                 Some((Continuation::RoundRead(key), read)) => self.sequencer.on_sloppy_read(&mut self.ops, &key, read),
                 Some((Continuation::DeleteRead(delete), result)) => self.router().on_delete_read(*delete, result),
                 Some((Continuation::DeleteWrite(reply_to), result)) => self.router().on_deleted(*reply_to, result),
-                Some((Continuation::Overtaken(write), result)) => self.router().repeat_write(write.0, write.1, result),
+                Some((Continuation::Overtaken(write), result)) => self.router().repeat_write(write, result),
                 None if let Some(key) = self.sequencer.next_ready() => {
                     self.sequencer.start_round(&mut self.ops, key, self.is_stopping)
                 }

@@ -24,6 +24,15 @@ pub struct Overtaken {
     actions: Vec<ReadAction>,
 }
 
+/// A write that waits for the read of the newer version.
+pub struct PendingRepeat {
+    pub request: PendingRequest,
+    /// The answer if the newer version is gone.
+    pub answer: Answer,
+    /// Whether the replica that reported the newer version has failed, so that a quorum is being read.
+    pub reads_quorum: bool,
+}
+
 impl Overtaken {
     /// `object` is what the write stored, and replica `at` has the newer version. `until` limits the timestamp.
     pub fn new(
@@ -46,7 +55,7 @@ impl Overtaken {
         Some(Overtaken { job, read, actions })
     }
 
-    /// The read that replaces the write in the table. `reply_to` gets `answer` if that read fails.
+    /// The read that replaces the write in the table.
     pub fn into_read(
         self,
         write: &Header,
@@ -54,9 +63,11 @@ impl Overtaken {
         answer: Answer,
     ) -> (Header, ReadMachine, Vec<ReadAction>) {
         let (arrived, deadline) = (write.arrived, write.deadline);
-        let repeat = PendingRequest { reply_to, job: self.job, arrived, deadline };
+        let request =
+            PendingRequest { reply_to: ReplyTo::Repeated(Box::new(reply_to)), job: self.job, arrived, deadline };
+        let repeat = PendingRepeat { request, answer, reads_quorum: false };
         let mut header = Header::new(write.key.clone(), write.route.clone(), arrived, deadline);
-        header.reply_to = Some(ReplyTo::Internal(Continuation::Overtaken(Box::new((repeat, answer)))));
+        header.reply_to = Some(ReplyTo::Internal(Continuation::Overtaken(Box::new(repeat))));
         (header, self.read, self.actions)
     }
 }

@@ -8,7 +8,7 @@ use kv_core::bucket::Locality;
 use kv_core::id::{NodeId, StoreId};
 use kv_core::key::{Key, Token};
 use kv_core::path::{Requirements, RoutedRequest, Scope, Source, WriteMode};
-use kv_core::request::{Answer, Edited, Failure, Kind, Request};
+use kv_core::request::{Answer, Edited, Failure, Kind, Operation, Request};
 use kv_core::ring::{Ring, Route};
 use kv_core::version::Timestamp;
 use kv_wire::compat;
@@ -16,6 +16,7 @@ use kv_wire::message::ToReplica;
 use kv_wire::peer::Constraints;
 
 use super::messages::Answers;
+use super::overtaken::PendingRepeat;
 use crate::clients::admission::{Permit, Room};
 use crate::peers::stores::{copy_request, millis_left};
 use crate::runtime::env::{Moment, now};
@@ -50,6 +51,14 @@ impl Job {
             declined: vec![],
             locality: None,
         })
+    }
+
+    /// A read of the same key, with the same options.
+    pub fn read_of_key(&self) -> Box<Job> {
+        let operation = Operation::Get { key: self.request.operation.key().clone() };
+        let mut job = Job::new(Request { operation, options: self.request.options.clone() }, Source::Client);
+        job.locality = self.locality;
+        job
     }
 
     /// The part of the job that decides its path.
@@ -128,8 +137,8 @@ pub enum Continuation {
     /// The read that precedes a sloppy `DEL`.
     DeleteRead(Box<PendingRequest>),
     DeleteWrite(Box<ReplyTo>),
-    /// The read of the version that overtook a plain write: the write to repeat, and its first answer.
-    Overtaken(Box<(PendingRequest, Answer)>),
+    /// The read of the version that overtook a plain write.
+    Overtaken(Box<PendingRepeat>),
 }
 
 /// The state that all kinds of operation share.

@@ -18,8 +18,8 @@ use std::sync::Arc;
 use kv_core::bucket::{BucketSettings, Locality};
 use kv_core::id::{Epoch, Partition, StoreId};
 use kv_core::mutant;
-use kv_core::path::{Path, Requirements, RoutedRequest, Scope, Source, WriteMode, fits_zone};
-use kv_core::request::{self, Answer, Failure, Kind, Request};
+use kv_core::path::{Path, Requirements, RoutedRequest, Scope, WriteMode, fits_zone};
+use kv_core::request::{self, Answer, Failure, Kind};
 use kv_core::ring::Route;
 use kv_core::version::Context;
 use kv_wire::message::ReplicaError;
@@ -28,6 +28,7 @@ use super::cluster::ClusterView;
 use super::forward::ForwardOp;
 use super::operations::Operations;
 use super::ordering::queue::Queues;
+use super::overtaken::PendingRepeat;
 use super::read;
 use super::request::{Continuation, Header, Job, Outcome, PendingRequest, Queued, ReplyTo, changed};
 use super::table::{Alarm, Operation, OperationKind};
@@ -168,9 +169,7 @@ impl<'a> Router<'a> {
             *ttl_ms = job.expires_ms.map(|at| at.saturating_sub(self.ops.cluster.env().wall_ms()));
             return self.launch(pending);
         }
-        let operation = request::Operation::Get { key: job.request.operation.key().clone() };
-        let mut job = Job::new(Request { operation, options: job.request.options.clone() }, Source::Client);
-        job.locality = pending.job.locality;
+        let job = job.read_of_key();
         let (arrived, deadline) = (pending.arrived, pending.deadline);
         let reply_to = ReplyTo::Internal(Continuation::DeleteRead(Box::new(pending)));
         self.launch(PendingRequest { reply_to, job, arrived, deadline });
@@ -194,16 +193,31 @@ impl<'a> Router<'a> {
         self.ops.reply(reply_to, Kind::Write, written.map(|_| changed(true)));
     }
 
-    /// Repeats an overtaken write above the version in `read`. If that read failed, the write's `answer` stands.
-    pub fn repeat_write(&mut self, mut write: PendingRequest, answer: Answer, read: Outcome) {
-        let key = write.job.request.operation.key();
+    /// Repeats an overtaken write above the version in `read`.
+    pub fn repeat_write(&mut self, mut write: Box<PendingRepeat>, read: Outcome) {
+        let key = write.request.job.request.operation.key();
         let seen = match read {
             Ok(Answer::Read { context: Some(context), .. }) => Context::decode(&context, key).ok(),
-            _ => None,
+            Ok(_) => None,
+            Err(failure) if write.reads_quorum => {
+                return self.ops.reply(write.request.reply_to, Kind::Write, Err(failure));
+            }
+            Err(_) => {
+                // A quorum of the write's size overlaps every quorum that the write's own overlaps.
+                write.reads_quorum = true;
+                let mut job = write.request.job.read_of_key();
+                let options = &mut job.request.options;
+                options.r = options.w.take();
+                options.pr = options.pw.take();
+                let PendingRequest { arrived, deadline, .. } = write.request;
+                let reply_to = ReplyTo::Internal(Continuation::Overtaken(write));
+                return self.launch(PendingRequest { reply_to, job, arrived, deadline });
+            }
         };
-        let Some(seen) = seen else { return self.ops.reply(write.reply_to, Kind::Write, Ok(answer)) };
-        write.job.mode = WriteMode::Repeated(self.ops.cluster.env().timestamp().max(seen.time.saturating_add(1)));
-        self.launch(PendingRequest { reply_to: ReplyTo::Repeated(Box::new(write.reply_to)), ..write });
+        let PendingRepeat { mut request, answer, .. } = *write;
+        let Some(seen) = seen else { return self.ops.reply(request.reply_to, Kind::Write, Ok(answer)) };
+        request.job.mode = WriteMode::Repeated(self.ops.cluster.env().timestamp().max(seen.time.saturating_add(1)));
+        self.launch(request);
     }
 
     pub fn on_ring_changed(&mut self) {
