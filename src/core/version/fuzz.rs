@@ -115,8 +115,10 @@ fn replicas_meet(one: &Object, other: &Object, conflict: Conflict) {
     let (left, right) = (joined(&left, &right, conflict), joined(&right, &left, conflict));
     assert_eq!(left, right);
     assert_eq!(left.clock(), right.clock());
-    // Only the newest command survives.
-    let gives_way = |s: &Sibling| clock::is_command(s.time) && s.time <= left.context.newest_command();
+    // Only the newest command survives. A forged object can have one that its context does not record.
+    let commands = [one, other].into_iter().filter_map(Object::newest_command);
+    let newest = commands.map(|command| command.time).fold(left.context.newest_command(), u64::max);
+    let gives_way = |s: &Sibling| clock::is_command(s.time) && s.time <= newest;
     let is_kept = |s: &Sibling| left.holds(s.dot) || gives_way(s);
     let is_wanted = |s: &Sibling| s.payload != Payload::Tombstone && conflict == Conflict::Siblings;
     let unseen = |s: &&Sibling| is_wanted(s) && !other.context.covers(s.dot);
