@@ -86,7 +86,7 @@ impl Snapshot {
 
     /// `None` if the key is deleted or expired, or has further segments.
     fn decode(&mut self, entry: &Bytes) -> PageResult<Option<Stored>> {
-        let Some(Segment { root, pages, .. }) = Segment::decode(entry) else {
+        let Some(Segment { root, offset, pages, .. }) = Segment::decode(entry) else {
             let values = Value::all(&Object::decode(entry).map_err(|_| PageError::Corrupt)?, self.now_ms);
             let values = values.into_iter().map(|value| self.decode_value(value)).collect::<PageResult<Vec<_>>>()?;
             return Ok((!values.is_empty()).then_some(Stored::Values(values)));
@@ -94,7 +94,8 @@ impl Snapshot {
         if root.expires_ms.is_some_and(|at_ms| at_ms <= self.now_ms) {
             return Ok(None);
         }
-        let (mut cursor, file) = match self.partial.take() {
+        // The backup of a damaged shard can have only the first segments of the previous collection.
+        let (mut cursor, file) = match self.partial.take().filter(|_| offset > 0) {
             Some(partial) => partial,
             None => (PageCursor::start(&root.bytes)?, PageFile::create()?),
         };
