@@ -17,6 +17,7 @@ use kv_node::groups::{BackupSource, SnapshotScope};
 use tokio::time::timeout;
 
 use crate::group::Group;
+use crate::raft::Log;
 use crate::raft::snapshot::Snapshot;
 use crate::raft::storage::{SCAN_STEP, Storage};
 use crate::state::native::{Step, actor_of, context_of};
@@ -65,17 +66,25 @@ async fn open_damaged(group: &Group, scope: SnapshotScope) -> Result<Backup, Str
     let retired = lock(&group.local).retired.clone();
     // A learner may have only a part of what the retired replica has.
     let is_preferred = group.is_beyond_repair() || group.replica_status().is_some_and(|status| status.is_voter());
-    let (snapshot, storage) = match (running, retired) {
+    let (snapshot, storage, log) = match (running, retired) {
         (Some(replica), retired) if is_preferred || retired.is_none() => {
-            (Snapshot::take(&replica.machine).await?, replica.storage.clone())
+            (Snapshot::take(&replica.machine).await?, replica.storage.clone(), Some(replica.log.clone()))
         }
         (_, Some(retired)) => {
             let storage = Storage::new(group.host.clone(), Some(retired.id.incarnation));
-            (Snapshot::of_stopped(storage.clone()).await?, storage)
+            let snapshot = Snapshot::of_stopped(storage.clone()).await?;
+            // The log cannot continue an unknown state.
+            let log = snapshot.checkpoint.applied.and_then(|_| Log::open_retired(storage.clone(), retired.id).ok());
+            (snapshot, storage, log)
         }
         _ => return Err("this node has no replica".into()),
     };
-    Ok(Backup { snapshot: snapshot.without_damage(), storage, settings: group.settings.clone(), scope })
+    let mut snapshot = snapshot.without_damage();
+    if let Some(log) = log {
+        let replayed = group.host.blocking(move || snapshot.with_unapplied(&log)).await;
+        snapshot = replayed.map_err(|error| describe_damage(&error))?;
+    }
+    Ok(Backup { snapshot, storage, settings: group.settings.clone(), scope })
 }
 
 impl Backup {

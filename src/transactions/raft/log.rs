@@ -175,7 +175,7 @@ impl Log {
     }
 
     /// `None` if the entry has been removed meanwhile.
-    fn entry(&self, index: u64) -> Result<Option<Entry>, String> {
+    pub(super) fn entry(&self, index: u64) -> Result<Option<Entry>, String> {
         let in_memory =
             |tail: &VecDeque<Entry>| tail.get(index.checked_sub(tail.front()?.log_id.index)? as usize).cloned();
         if let Some(entry) = in_memory(&lock(&self.state).tail) {

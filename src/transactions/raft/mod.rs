@@ -14,6 +14,7 @@ pub mod rewrite;
 pub mod snapshot;
 pub mod storage;
 pub mod types;
+mod unapplied;
 mod yielding;
 
 use std::collections::{BTreeSet, VecDeque};

@@ -25,8 +25,7 @@ use kv_core::shard::Shard;
 use kv_core::sync::lock;
 
 use self::pins::Pins;
-use self::scan::merge;
-pub use self::scan::{Page, Pairs, SCAN_BYTES_MAX, page_of};
+pub use self::scan::{Page, Pairs, SCAN_BYTES_MAX, merge_pages, page_of};
 use super::batch::Header;
 use super::cache::Cache;
 use super::dependency::Dependency;
@@ -285,7 +284,7 @@ impl Layers {
         allowance::spend(
             pages.iter().flat_map(|(pairs, _)| pairs).map(|(_, value)| value.len() / BYTES_PER_WORK_UNIT).sum(),
         )?;
-        Ok(merge(pages))
+        Ok(merge_pages(pages))
     }
 
     pub(super) fn is_slow(&self) -> bool {

@@ -37,7 +37,9 @@ pub use batch::{Batch, BatchId, Header};
 pub use dependency::Dependency;
 pub use events::EventFilter;
 pub use executor::{DeferredRead, Executor, Finished, Job, Requester, read_committed};
-pub use layers::{Checkpointed, Layers, Page, Pairs, SCAN_BYTES_MAX, SharedLayers, describe_damage, page_of};
+pub use layers::{
+    Checkpointed, Layers, Page, Pairs, SCAN_BYTES_MAX, SharedLayers, describe_damage, merge_pages, page_of,
+};
 pub use paged_string::PagedString;
 pub use record::{Record, StoredRecord, Value};
 pub use request::{Attempt, Language, Mode, Outcome, Request};

@@ -1,5 +1,6 @@
 //! An operator gets the readable keys out of a damaged or outdated store that has their only copy.
 
+use kv::core::key::Key;
 use kv_test_support::cli::{assert_reports, cli};
 use kv_test_support::programs::run;
 
@@ -45,14 +46,19 @@ async fn a_backup_saves_the_readable_keys_of_a_shard_that_cannot_be_repaired() {
     nodes.connect_to(1, 1).await.expect("HLEN hash", &KEYS.to_string()).await;
 }
 
-/// Damages the data blocks of these keyspaces on nodes 1 to 3, and follows the manual.
-async fn recover_all_keys(keyspaces: [&[&str]; 3]) {
-    let mut nodes = durable_nodes(3, "", "[buckets.db1]\ntransactions = true\n").await;
+/// Nodes 1 to 3, whose checkpoints have the first round of writes.
+async fn checkpointed_nodes() -> Nodes {
+    let nodes = durable_nodes(3, "", "[buckets.db1]\ntransactions = true\n").await;
     write(&nodes, 0).await;
     for id in 1..=3 {
         nodes.cluster.patient_client().await.backup(&[NodeId(id)]).await.unwrap().release().await;
     }
-    kill_and_flush(&mut nodes, 3);
+    nodes
+}
+
+/// Kills nodes 1 to 3, damages the data blocks of these keyspaces on them, and starts them again.
+async fn damage_keyspaces(nodes: &mut Nodes, keyspaces: [&[&str]; 3]) {
+    kill_and_flush(nodes, 3);
     for (id, keyspaces) in (1..).zip(keyspaces) {
         for table in keyspaces.iter().flat_map(|keyspace| files(&nodes.cluster.data(id).join(keyspace))) {
             let mut content = fs::read(&table).unwrap();
@@ -63,7 +69,13 @@ async fn recover_all_keys(keyspaces: [&[&str]; 3]) {
         }
     }
     nodes.run_all().await;
-    until_step(&nodes, "accept_loss").await;
+    until_step(nodes, "accept_loss").await;
+}
+
+/// Follows the manual after damage to these keyspaces.
+async fn recover_all_keys(keyspaces: [&[&str]; 3]) {
+    let mut nodes = checkpointed_nodes().await;
+    damage_keyspaces(&mut nodes, keyspaces).await;
     let (code, stdout, stderr) = run(&mut nodes.cli(&["backup", "rest", "--json"]));
     assert!(code == 2 && stderr.contains("keys of bucket db1"), "{code}: {stderr}");
     let taken: serde_json::Value = serde_json::from_str(&stdout).unwrap();
@@ -94,6 +106,24 @@ async fn a_backup_saves_the_keys_of_the_whole_replica_of_a_blocked_shard() {
 }
 
 #[tokio::test]
+async fn a_backup_saves_the_writes_that_are_only_in_a_log() {
+    let mut nodes = checkpointed_nodes().await;
+    write(&nodes, 1).await;
+    let mut redis = nodes.connect_to(1, 1).await;
+    redis.expect("SET added only-in-the-log; WAIT 2 0", "2").await;
+    damage_keyspaces(&mut nodes, [&[], &[LOGS, RECORDS], &[LOGS, RECORDS]]).await;
+    assert_reports(&nodes, "backup rest", false, "keys of bucket db1");
+    let (_, exported, _) = run(&mut nodes.cli(&["export", "--backup", "rest", "--bucket", "db1"]));
+    assert!(exported.contains("only-in-the-log"));
+    for key in (0..KEYS).step_by(2) {
+        assert_eq!(exported.matches(&value(key, 1)).count(), 2, "the string and the field {key}");
+    }
+    for key in (1..KEYS).step_by(2) {
+        assert_eq!(exported.matches(&value(key, 0)).count(), 2, "the string and the field {key}");
+    }
+}
+
+#[tokio::test]
 async fn a_backup_combines_a_replica_with_damaged_records_and_others_with_damaged_logs() {
     recover_all_keys([&[RECORDS], &[LOGS], &[LOGS]]).await;
 }
@@ -109,12 +139,18 @@ async fn a_backup_combines_the_replicas_as_soon_as_one_is_beyond_repair() {
     let mut random = || String::from_iter((0..30_000).map(|_| char::from(rng.sample(rand::distr::Alphanumeric))));
     let strings = Vec::from_iter((0..4).map(|_| random()));
     let elements = Vec::from_iter((0..ELEMENTS).map(|_| random()));
+    let lost = Vec::from_iter((0..ELEMENTS).map(|_| random()));
+    // The backup gets the first segments of the lost list, and after them the whole one.
+    let mut lists = ["one", "other"];
+    lists.sort_by_key(|name| Key::new("db1", *name).token().0);
+    let [lost_list, whole_list] = lists;
     let mut redis = nodes.connect_to(1, 1).await;
     for (number, string) in strings.iter().enumerate() {
         redis.expect(&format!("SET string{number} {string}"), "OK").await;
     }
     for (number, element) in elements.iter().enumerate() {
-        redis.expect(&format!("RPUSH list {element}"), &(number + 1).to_string()).await;
+        redis.expect(&format!("RPUSH {whole_list} {element}"), &(number + 1).to_string()).await;
+        redis.expect(&format!("RPUSH {lost_list} {}", lost[number]), &(number + 1).to_string()).await;
     }
     for id in 1..=3 {
         nodes.cluster.patient_client().await.backup(&[NodeId(id)]).await.unwrap().release().await;
@@ -122,7 +158,7 @@ async fn a_backup_combines_the_replicas_as_soon_as_one_is_beyond_repair() {
     kill_and_flush(&mut nodes, 3);
     for id in 1..=3 {
         let element = (id < 3).then(|| &elements[ELEMENTS / 2]);
-        for value in [&strings[0], &strings[id as usize]].into_iter().chain(element) {
+        for value in [&strings[0], &strings[id as usize], &lost[ELEMENTS - 10]].into_iter().chain(element) {
             damage_value(&nodes, id, value);
         }
     }
@@ -139,6 +175,7 @@ async fn a_backup_combines_the_replicas_as_soon_as_one_is_beyond_repair() {
     let saved = |value: &String| exported.contains(&value[..100]);
     assert_eq!(Vec::from_iter(strings.iter().map(saved)), [false, true, true, true]);
     assert!(elements.iter().all(saved));
+    assert!(!lost.iter().any(saved));
 }
 
 /// Damages the table blocks that hold the middle of `value`.

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use foldhash::HashMap;
 use kv_core::collection::{PageError, PageResult};
 
-use super::{Checkpointed, Layers, Page, SharedLayers, merge, page_of};
+use super::{Checkpointed, Layers, Page, SharedLayers, merge_pages, page_of};
 use crate::state::layer::Layer;
 use crate::state::{Batch, strings};
 
@@ -120,7 +120,7 @@ impl Checkpointed for PinnedView {
             pages.push((pairs.into_iter().filter_map(as_pinned).collect(), end));
             Ok(())
         })?;
-        Ok(merge(pages))
+        Ok(merge_pages(pages))
     }
 }
 

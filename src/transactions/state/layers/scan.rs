@@ -21,7 +21,7 @@ pub fn page_of(pairs: Pairs, limit: usize) -> Page {
 }
 
 /// Merges the pages of some layers, from the lowest to the highest, up to where all are complete.
-pub(super) fn merge(mut pages: Vec<Page>) -> Page {
+pub fn merge_pages(mut pages: Vec<Page>) -> Page {
     let end = pages.iter_mut().filter_map(|(_, end)| end.take()).min();
     pages.retain(|(pairs, _)| !pairs.is_empty());
     let (mut merged, _) = pages.pop().unwrap_or_default();
