@@ -1,6 +1,6 @@
 //! Publishers and subscribers on different nodes. The differential test covers the replies on one node.
 
-use kv_test_support::nodes::Nodes;
+use kv_test_support::nodes::{GATEWAY, Nodes};
 use kv_test_support::resp::{Reply, encode, leaves};
 use kv_test_support::wait::{SOON, until, within};
 
@@ -69,6 +69,29 @@ async fn a_broken_link_delays_messages_or_disconnects_the_subscriber() {
         let message = within(SOON, "a message or a disconnect", subscriber.reply()).await;
         assert_eq!(message.and_then(|message| leaves(&message).pop()).as_deref(), expected);
     }
+}
+
+/// Celery subscribes to a job's result and enqueues the job without waiting for the confirmation.
+#[tokio::test]
+async fn a_subscription_receives_transactional_messages_while_a_dead_node_delays_its_confirmation() {
+    let mut nodes = Nodes::start_transactional(&[0]).await;
+    let follower = nodes.healthy_leader(0).await % 3 + 1;
+    let mut subscriber = nodes.connect(GATEWAY).await;
+    subscriber.expect("SUBSCRIBE earlier", "[subscribe, earlier, 1]").await;
+    // A node that publishes takes a lease on the subscriptions of the others.
+    nodes.connect(follower).await.expect("PUBLISH earlier message", "1").await;
+    subscriber.expect_next("[message, earlier, message]").await;
+    subscriber.expect("UNSUBSCRIBE", "[unsubscribe, earlier, 0]").await;
+    nodes.cluster.kill(&[follower]);
+
+    let mut publisher = nodes.connect(GATEWAY).await;
+    let publish = async {
+        until("the node has read the command", async || publisher.ask("CLIENT LIST").await.find(" sub=1 ")).await;
+        publisher.last_reply("MULTI; SET result 1; PUBLISH result done; EXEC").await;
+    };
+    tokio::join!(subscriber.expect("SUBSCRIBE result", "[subscribe, result, 1]"), publish);
+    publisher.last_reply("MULTI; SET result 2; PUBLISH result later; EXEC").await;
+    subscriber.expect_next("[message, result, done]").await;
 }
 
 const KEYED_SCRIPT: &str = "EVAL \"redis.call('incr', KEYS[1]) redis.call('publish', 'news', ARGV[1])\" 1 key# #";

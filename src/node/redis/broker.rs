@@ -154,7 +154,11 @@ impl Broker {
         let Topic { subscribers, version, .. } = topics[kind as usize].entry(topic.clone()).or_insert_with(|| {
             let (matcher, slot) = pattern.unzip();
             let slot = slot.or_else(|| (*topic != SWITCH_CHANNEL).then(|| channel_slot(topic)));
-            Topic { matcher, slot, version: slot.map_or(0, |slot| self.filter.add(slot)), subscribers: BTreeMap::new() }
+            let version = slot.map_or(0, |slot| {
+                self.filter.keep_nonempty();
+                self.filter.add(slot)
+            });
+            Topic { matcher, slot, version, subscribers: BTreeMap::new() }
         });
         subscribers.insert(connection, mailbox.clone());
         mailbox.push(Event::Subscribed { kind, topic: topic.clone(), remaining, version: *version });

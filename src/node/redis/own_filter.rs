@@ -11,10 +11,11 @@ use std::time::Duration;
 use kv_core::id::StoreId;
 use kv_core::mutant;
 use kv_core::sync::lock;
-use kv_core::topic_filter::{FilterUpdate, Slot};
+use kv_core::topic_filter::{FilterUpdate, Slot, channel_slot};
 use tokio::sync::Notify;
 use tokio::time::timeout;
 
+use super::broker::SWITCH_CHANNEL;
 use super::peer_filters::LEASE_MAX;
 use super::publisher::peers;
 use crate::NodeHandle;
@@ -23,6 +24,8 @@ use crate::runtime::env::{Moment, now};
 /// Counts the slots that have been added to the filter.
 pub type FilterVersion = u64;
 
+/// From this version on, the filter is never empty. See [`OwnFilter::keep_nonempty`].
+const NONEMPTY_VERSION: FilterVersion = 1;
 /// How often a waiting subscription looks for leases that have lapsed.
 const LAPSE_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -81,6 +84,17 @@ impl Follower {
 }
 
 impl State {
+    fn add(&mut self, slot: Slot) -> FilterVersion {
+        if let Some((topics, version)) = self.slots.get_mut(&slot) {
+            *topics += 1;
+            return *version;
+        }
+        self.version += 1;
+        self.slots.insert(slot, (1, self.version));
+        self.on_change(slot);
+        self.version
+    }
+
     fn on_change(&mut self, slot: Slot) {
         let now = now();
         self.followers.retain(|_, follower| follower.has_lease(now));
@@ -99,15 +113,15 @@ impl State {
 impl OwnFilter {
     /// Adds a topic, and returns the version that includes it.
     pub(super) fn add(&self, slot: Slot) -> FilterVersion {
-        let state = &mut *lock(&self.state);
-        if let Some((topics, version)) = state.slots.get_mut(&slot) {
-            *topics += 1;
-            return *version;
+        lock(&self.state).add(slot)
+    }
+
+    /// Adds a slot for good, unless the filter has had one. It belongs to a channel that all nodes receive anyway.
+    pub(super) fn keep_nonempty(&self) {
+        let mut state = lock(&self.state);
+        if state.version < NONEMPTY_VERSION {
+            state.add(channel_slot(&SWITCH_CHANNEL));
         }
-        state.version += 1;
-        state.slots.insert(slot, (1, state.version));
-        state.on_change(slot);
-        state.version
     }
 
     pub(super) fn remove(&self, slot: Slot) {
@@ -171,7 +185,7 @@ impl OwnFilter {
 
 impl NodeHandle {
     /// The newest version for whose topics no node skips a message.
-    pub(super) fn confirmed_filter_version(&self) -> FilterVersion {
+    fn confirmed_filter_version(&self) -> FilterVersion {
         let (state, now) = (lock(&self.redis.broker.filter.state), now());
         let may_have_old_leases = self.start.number > 1 && self.env.uptime() < with_margin(LEASE_MAX);
         if may_have_old_leases && !peers(self).iter().all(|peer| state.connected.contains(peer)) {
@@ -179,6 +193,13 @@ impl NodeHandle {
         }
         let followers = state.followers.values().filter(|follower| follower.has_lease(now));
         followers.map(|follower| follower.acknowledged).min().unwrap_or(FilterVersion::MAX)
+    }
+
+    /// The newest version for whose topics no node skips a message of a transactional bucket. Those go to every node
+    /// with a nonempty filter, so a subscription gets them even while a failed node delays its confirmation. Clients
+    /// such as Celery do not wait for that.
+    pub(super) fn transactional_filter_version(&self) -> FilterVersion {
+        if self.confirmed_filter_version() >= NONEMPTY_VERSION { FilterVersion::MAX } else { 0 }
     }
 
     /// Resolves when the subscriptions up to this version may be confirmed.

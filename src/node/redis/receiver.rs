@@ -58,7 +58,7 @@ impl NodeHandle {
         let version_max = match batch.source {
             Source::Node { store, .. } => self.redis.broker.filter.version_at(store),
             // Any node may publish the next message.
-            Source::Group { .. } => self.confirmed_filter_version(),
+            Source::Group { .. } => self.transactional_filter_version(),
         };
         let on_done = move |counts| on_done([vec![0; duplicates], counts].concat());
         self.redis.broker.deliver(batch.messages, version_max, self.backlog_bytes_max(), on_done);
