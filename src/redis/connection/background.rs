@@ -9,12 +9,12 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::LocalBoxFuture;
-use kv_node::redis::FilterVersion;
 use kv_node::redis::mailbox::{Event, Mailbox, OVERFLOW};
 use kv_resp::{Protocol, Reply};
 use tokio::sync::watch;
 use tokio::time::{Sleep, timeout};
 
+use super::confirmations::Confirmations;
 use super::pipeline::Pipeline;
 use super::recorder::Recorder;
 use super::socket::Socket;
@@ -29,8 +29,7 @@ pub struct Background {
     stop: LocalBoxFuture<'static, ()>,
     pub idle_timer: Option<Pin<Box<Sleep>>>,
     pub subscriber: Option<Arc<Mailbox>>,
-    /// Holds back the output, which confirms subscriptions, until the nodes that publish know of them.
-    unconfirmed: Option<(FilterVersion, LocalBoxFuture<'static, ()>)>,
+    unconfirmed: Confirmations,
     pub protocol: Protocol,
     pub is_subscribed: bool,
     pub is_monitor: bool,
@@ -52,7 +51,7 @@ impl Background {
             stop: async move { _ = stop.changed().await }.boxed_local(),
             idle_timer: None,
             subscriber: None,
-            unconfirmed: None,
+            unconfirmed: Confirmations::default(),
             protocol: session.protocol,
             is_subscribed: false,
             is_monitor: false,
@@ -87,9 +86,7 @@ impl Background {
         if self.pipeline.replies.bytes() > 2 * message_bytes_max {
             self.socket.fail(io::Error::other("its unread replies exceed twice limits.message_bytes_max"));
         }
-        self.unconfirmed.take_if(|(_, confirmed)| confirmed.poll_unpin(cx).is_ready());
-        let is_sent =
-            !self.has_unconfirmed() && self.socket.poll_write(cx, &mut self.pipeline.replies.output).is_ready();
+        let is_sent = self.write(cx);
         if !is_sent && (self.pipeline.is_backlogged() || self.is_finishing) {
             self.socket.read_ahead(cx, message_bytes_max / 2);
         }
@@ -104,17 +101,25 @@ impl Background {
         is_sent
     }
 
+    /// Returns whether all of the output has been sent.
+    fn write(&mut self, cx: &mut Context) -> bool {
+        let output = &mut self.pipeline.replies.output;
+        let Some(writable) = self.unconfirmed.poll(cx, &self.channel) else {
+            return self.socket.poll_write(cx, output, 0).is_ready();
+        };
+        let before = output.len();
+        let _ = self.socket.poll_write(cx, output, before.saturating_sub(writable));
+        self.unconfirmed.on_written(before - output.len());
+        false
+    }
+
     /// Moves published messages and confirmations into the replies.
     pub fn deliver(&mut self, cx: &mut Context) {
         let Some(mailbox) = &self.subscriber else { return };
         let (replies, limits) = (&mut self.pipeline.replies, &self.channel.node.config.node.limits);
         let push = |event: Event| {
-            if let Event::Subscribed { version, .. } = event
-                && self.unconfirmed.as_ref().is_none_or(|(awaited, _)| *awaited < version)
-            {
-                let channel = self.channel.clone();
-                self.unconfirmed =
-                    Some((version, Box::pin(async move { channel.node.await_subscriptions(version).await })));
+            if let Event::Subscribed { version, .. } = event {
+                self.unconfirmed.add(&self.channel, version, replies.output.len());
             }
             let fits =
                 !matches!(event, Event::Message { .. }) || replies.bytes() <= limits.link_queue_bytes_max as usize;
@@ -169,7 +174,7 @@ impl Background {
     }
 
     pub fn has_unconfirmed(&self) -> bool {
-        self.unconfirmed.is_some()
+        !self.unconfirmed.is_empty()
     }
 
     pub async fn until_confirmed(&mut self) {

@@ -239,8 +239,6 @@ impl Connection {
             match self.background.socket.input.next(session.is_trusted(), session.client.limits()) {
                 Ok(Some(words)) => return Some(words),
                 Ok(None) if self.background.socket.is_input_closed => break,
-                // Further subscriptions could hold back the output indefinitely.
-                Ok(None) if self.background.has_unconfirmed() => self.background.until_confirmed().await,
                 Ok(None) => self.read().await,
                 Err(error) => {
                     self.reply(Reply::Error(format!("ERR Protocol error: {error}").into()));

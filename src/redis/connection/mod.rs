@@ -8,6 +8,7 @@
 
 mod background;
 mod batch;
+mod confirmations;
 mod driver;
 mod handshake;
 mod loading;

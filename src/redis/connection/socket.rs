@@ -113,10 +113,10 @@ impl Socket {
         }
     }
 
-    /// Ready when all of `output` has been sent, or dropped after an error.
-    pub fn poll_write(&mut self, cx: &mut Context, output: &mut Output) -> Poll<()> {
+    /// Ready when `output` has been sent except for its last `kept` bytes, or dropped after an error.
+    pub fn poll_write(&mut self, cx: &mut Context, output: &mut Output, kept: usize) -> Poll<()> {
         if self.error.is_none() {
-            match self.try_write(cx, output) {
+            match self.try_write(cx, output, kept) {
                 Poll::Ready(Ok(())) => return Poll::Ready(()),
                 Poll::Ready(Err(error)) => self.fail(error),
                 Poll::Pending => {
@@ -131,9 +131,10 @@ impl Socket {
         Poll::Ready(())
     }
 
-    fn try_write(&mut self, cx: &mut Context, output: &mut Output) -> Poll<io::Result<()>> {
-        while !output.is_empty() {
-            match ready!(Pin::new(&mut self.stream).poll_write(cx, output.front()))? {
+    fn try_write(&mut self, cx: &mut Context, output: &mut Output, kept: usize) -> Poll<io::Result<()>> {
+        while let writable @ 1.. = output.len().saturating_sub(kept) {
+            let front = output.front();
+            match ready!(Pin::new(&mut self.stream).poll_write(cx, &front[..front.len().min(writable)]))? {
                 0 => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
                 count => output.advance(count),
             }
