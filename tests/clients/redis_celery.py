@@ -1,5 +1,6 @@
 """Celery with results, a chord and redelivery: python3 redis_celery.py PRODUCER_URL CONSUMER_URL JOBS"""
 
+import logging
 import os
 import warnings
 
@@ -32,7 +33,15 @@ def prefetch_and_crash():
     assert os.wait()[1] == 0
 
 
+def is_unexpected(record):
+    """KV disconnects the subscribers if a leader dies between a commit and its messages. The worker then reconnects."""
+    return "Connection to broker lost" not in record.getMessage()
+
+
 if jobs.is_worker:
+    logging.getLogger("celery.worker.consumer.consumer").addFilter(is_unexpected)
+    # The default warns at each reconnection.
+    app.conf.worker_cancel_long_running_tasks_on_connection_loss = True
     # Tests may run as root.
     warnings.simplefilter("ignore", SecurityWarning)
     # The worker restores overdue tasks only when it starts. Later it would repeat those that it has prefetched itself.
