@@ -89,12 +89,12 @@ async fn a_subscription_receives_transactional_messages_while_a_dead_node_delays
         subscriber.send(format!("SUBSCRIBE result{count}\r\n").as_bytes()).await;
         let subscribed = format!(" sub={count} ");
         until("the node has read the command", async || publisher.ask("CLIENT LIST").await.find(&subscribed)).await;
+        publisher.last_reply(&format!("MULTI; SET result 1; PUBLISH result{count} done; EXEC")).await;
     }
-    publisher.last_reply("MULTI; SET result 1; PUBLISH result2 done; EXEC").await;
-    subscriber.expect_next("[subscribe, result1, 1]").await;
-    subscriber.expect_next("[subscribe, result2, 2]").await;
-    publisher.last_reply("MULTI; SET result 2; PUBLISH result2 later; EXEC").await;
-    subscriber.expect_next("[message, result2, done]").await;
+    for count in 1..=2 {
+        subscriber.expect_next(&format!("[subscribe, result{count}, {count}]")).await;
+        subscriber.expect_next(&format!("[message, result{count}, done]")).await;
+    }
 }
 
 const KEYED_SCRIPT: &str = "EVAL \"redis.call('incr', KEYS[1]) redis.call('publish', 'news', ARGV[1])\" 1 key# #";
