@@ -29,14 +29,15 @@ fn failovers() -> usize {
     if is_full_size() { 5 } else { 1 }
 }
 
-/// Ends the leader with `signal`, and restarts it once another node leads.
-async fn fail_over(nodes: &mut Nodes, signal: Signal) {
+/// Ends the leader with `signal`, and restarts it once another node leads. Returns the restarted node.
+async fn fail_over(nodes: &mut Nodes, signal: Signal) -> u32 {
     let leader = nodes.healthy_leader(0).await;
     nodes.cluster.signal(leader, signal);
     assert_eq!(nodes.cluster.wait_for_end(leader).await.success(), signal == Signal::TERM);
     nodes.wait_for_group(0, |group| ![0, leader].contains(&group.leader)).await;
     nodes.run_all().await;
     nodes.healthy_leader(0).await;
+    leader
 }
 
 #[tokio::test]
@@ -85,7 +86,14 @@ async fn measure_failovers(mut nodes: Nodes, kill_limit_ms: u64) {
                 longest
             };
             let fail = async {
-                fail_over(&mut nodes, signal).await;
+                let restarted = fail_over(&mut nodes, signal).await;
+                // For 500 ms after its start, a replica cannot take over: it may have promised a lease before.
+                let mut node = nodes.connect(restarted).await;
+                until("the restarted node has run for a second", async || {
+                    let info = node.ask("INFO server").await;
+                    (!info.split_once("uptime_in_seconds:").unwrap().1.starts_with('0')).then_some(())
+                })
+                .await;
                 has_recovered.set(true);
             };
             let (longest, ()) = tokio::join!(write, fail);
