@@ -71,7 +71,8 @@ async fn a_broken_link_delays_messages_or_disconnects_the_subscriber() {
     }
 }
 
-/// Celery subscribes to a job's result and enqueues the job without waiting for the confirmation.
+/// Celery subscribes to a job's result and enqueues the job without waiting for the confirmation. Its health check may
+/// come between two subscriptions.
 #[tokio::test]
 async fn a_subscription_receives_transactional_messages_while_a_dead_node_delays_its_confirmation() {
     let mut nodes = Nodes::start_transactional(&[0]).await;
@@ -86,12 +87,13 @@ async fn a_subscription_receives_transactional_messages_while_a_dead_node_delays
 
     let mut publisher = nodes.connect(GATEWAY).await;
     for count in 1..=2 {
-        subscriber.send(format!("SUBSCRIBE result{count}\r\n").as_bytes()).await;
+        subscriber.send(format!("PING\r\nSUBSCRIBE result{count}\r\n").as_bytes()).await;
         let subscribed = format!(" sub={count} ");
         until("the node has read the command", async || publisher.ask("CLIENT LIST").await.find(&subscribed)).await;
         publisher.last_reply(&format!("MULTI; SET result 1; PUBLISH result{count} done; EXEC")).await;
     }
-    for count in 1..=2 {
+    for (count, pong) in [(1, "PONG"), (2, "[pong, ]")] {
+        subscriber.expect_next(pong).await;
         subscriber.expect_next(&format!("[subscribe, result{count}, {count}]")).await;
         subscriber.expect_next(&format!("[message, result{count}, done]")).await;
     }

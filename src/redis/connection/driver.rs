@@ -98,7 +98,9 @@ impl Connection {
             if let Some(observation) = observation {
                 self.recorder().publish(*observation);
             }
-            if self.background.has_unconfirmed() && !matches!(dispatch, Dispatch::Subscription(_)) {
+            // A command with a reply, such as a health check, has run already and must not delay later subscriptions.
+            let may_publish = !matches!(dispatch, Dispatch::Subscription(_) | Dispatch::Planned(Plan::Reply(_)));
+            if may_publish && self.background.has_unconfirmed() {
                 self.background.until_confirmed().await;
             }
             let plan = match dispatch {
