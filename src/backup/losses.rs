@@ -5,12 +5,19 @@ use std::collections::BTreeSet;
 use kv_coordination::registry::ROOT;
 use kv_coordination::registry::losses::LossRecord;
 use kv_tooling::tree::child;
-use kv_tooling::{CliError, Tree};
+use kv_tooling::{CliError, Tree, note};
 
 use crate::manifest::checksum;
 
 /// The path of each record, with a checksum that tells it from an earlier one at that path.
 pub type LossIds = BTreeSet<String>;
+
+/// `losses` are those in a backup's manifest.
+pub fn warn(losses: &LossIds) {
+    if !losses.is_empty() {
+        note("warning: the backup was taken after a possible data loss; an earlier one may have keys that it lacks");
+    }
+}
 
 pub async fn read(tree: Tree<'_>) -> Result<LossIds, CliError> {
     let (names, is_truncated) = tree.children(ROOT).await?;

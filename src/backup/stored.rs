@@ -7,6 +7,7 @@ use kv_tooling::{CliError, note};
 use crate::codec::Codec;
 use crate::differential::Overlay;
 use crate::gap::{Gap, describe_gaps};
+use crate::losses;
 use crate::manifest::{Layout, MANIFEST, Manifest, checksum};
 use crate::metadata::{METADATA, Metadata};
 use crate::objects::{Chunk, FileReader};
@@ -33,6 +34,7 @@ impl StoredBackup {
             Some(backup) => backup,
             None => StoredBackup::newest(&place, codec).await?,
         };
+        losses::warn(&backup.manifest.losses);
         if let Some(name) = backup.manifest.base() {
             let base = StoredBackup::without_base(backup.directory().sibling(name), codec).await?;
             let missing = format!("this differential backup needs the full backup {name} beside it, which is missing");
@@ -62,9 +64,6 @@ impl StoredBackup {
                     newer.directory().path.display()
                 )),
                 None => note(format_args!("note: reading the newest backup, {name}")),
-            }
-            if !backup.manifest.losses.is_empty() {
-                note("warning: it was taken after a possible data loss; an earlier backup may have keys that it lacks");
             }
             return Ok(backup);
         }

@@ -99,6 +99,7 @@ impl Backup {
             None => job.write_series(&codec, mode, interrupt).await.map(|(it, name)| (it, Some(name)))?,
         };
         let folder = name.as_ref().map_or(self.place.clone(), |name| self.place.join(name));
+        losses::warn(&source.manifest.losses);
         if let Some(gaps) = describe_gaps(&source.manifest.gaps) {
             print(&source, &folder, &[], output);
             let advice = "It was kept, and nothing was pruned. Fix what `kv-cli status` reports, then back up again. \
