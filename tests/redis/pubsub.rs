@@ -1,8 +1,10 @@
 //! Publishers and subscribers on different nodes. The differential test covers the replies on one node.
 
+use std::time::{Duration, Instant};
+
 use kv_test_support::nodes::{GATEWAY, Nodes};
 use kv_test_support::resp::{Reply, encode, leaves};
-use kv_test_support::wait::{SOON, until, within};
+use kv_test_support::wait::{SOON, until, until_true, within};
 
 #[tokio::test]
 async fn messages_reach_every_node_in_the_order_of_their_publisher() {
@@ -86,17 +88,21 @@ async fn a_subscription_receives_transactional_messages_while_a_dead_node_delays
     nodes.cluster.kill(&[follower]);
 
     let mut publisher = nodes.connect(GATEWAY).await;
-    for count in 1..=2 {
-        subscriber.send(format!("PING\r\nSUBSCRIBE result{count}\r\n").as_bytes()).await;
-        let subscribed = format!(" sub={count} ");
-        until("the node has read the command", async || publisher.ask("CLIENT LIST").await.find(&subscribed)).await;
-        publisher.last_reply(&format!("MULTI; SET result 1; PUBLISH result{count} done; EXEC")).await;
-    }
-    for (count, pong) in [(1, "PONG"), (2, "[pong, ]")] {
-        subscriber.expect_next(pong).await;
-        subscriber.expect_next(&format!("[subscribe, result{count}, {count}]")).await;
-        subscriber.expect_next(&format!("[message, result{count}, done]")).await;
-    }
+    subscriber.send(b"SUBSCRIBE result1\r\nPING\r\nSUBSCRIBE result2\r\n").await;
+    until_true("the node has read the first command", async || {
+        let clients = publisher.ask("CLIENT LIST").await;
+        clients.contains(" sub=1 ") || clients.contains(" sub=2 ")
+    })
+    .await;
+    // Without a limit, this would also pass if the node read on only after the confirmation.
+    let limit = Instant::now() + Duration::from_millis(300);
+    while !publisher.ask("CLIENT LIST").await.contains(" sub=2 ") && Instant::now() < limit {}
+    publisher.last_reply("MULTI; SET result 1; PUBLISH result1 done; PUBLISH result2 done; EXEC").await;
+    subscriber.expect_next("[subscribe, result1, 1]").await;
+    subscriber.expect_next("[pong, ]").await;
+    subscriber.expect_next("[subscribe, result2, 2]").await;
+    subscriber.expect_next("[message, result1, done]").await;
+    subscriber.expect_next("[message, result2, done]").await;
 }
 
 const KEYED_SCRIPT: &str = "EVAL \"redis.call('incr', KEYS[1]) redis.call('publish', 'news', ARGV[1])\" 1 key# #";
