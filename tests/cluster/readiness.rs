@@ -13,7 +13,7 @@ use kv_test_support::inspection::{cluster, roles};
 use kv_test_support::moving::is_known;
 use kv_test_support::nodes::Nodes;
 use kv_test_support::programs::run;
-use kv_test_support::wait::{patient, until};
+use kv_test_support::wait::{patient, until, until_true};
 
 const READY: &str = "/health/ready";
 const CLUSTER: &str = "/health/cluster";
@@ -55,13 +55,19 @@ async fn the_cluster_is_unhealthy_while_a_transactional_replica_catches_up() {
     cli(&nodes, "bucket set default transactions=true");
     nodes.http(1).until_answers(CLUSTER, 200, "true").await;
     nodes.cluster.stop(3).await;
-    // More than the leader keeps in its log, so node 3 needs a snapshot, which is rate limited.
+    // More than the leader keeps in its log, so node 3 needs a snapshot, which is rate limited. The reported size
+    // omits the entries before the first checkpoint, so the margin exceeds those.
     let client = nodes.cluster.patient_client().await;
-    for key in 0..100 {
+    for key in 0..200 {
         client.put(key.to_string(), vec![1; 1_000_000]).await.unwrap();
     }
-    let log_bytes = || cli_json(&nodes, "bucket shards default")["shards"][0]["group"]["log_bytes"].as_u64();
-    until("the leader has truncated its log", async || log_bytes().filter(|bytes| *bytes < 90_000_000)).await;
+    until_true("the leader has truncated its log", async || {
+        let group = &cli_json(&nodes, "bucket shards default")["shards"][0]["group"];
+        // A report from before the last writes also shows a short log.
+        let is_current = group["lag"].as_u64() >= Some(200);
+        is_current && group["log_bytes"].as_u64().is_some_and(|bytes| bytes < 90_000_000)
+    })
+    .await;
     nodes.run_all().await;
     for id in 1..=3 {
         nodes.http(id).until_answers(CLUSTER, 503, r#"["node 3 has not caught up on a transactional bucket"]"#).await;
