@@ -279,7 +279,7 @@ async fn a_blocked_client_keeps_waiting_in_new_shards() {
 }
 
 #[tokio::test]
-async fn requests_that_reach_a_removed_shard_have_a_known_outcome() {
+async fn requests_that_reach_a_removed_shard_do_not_wait_for_its_leader() {
     let mut nodes = Nodes::start_transactional(&[0]).await;
     let mut worker = nodes.connect(GATEWAY).await;
     let mut writer = nodes.connect(GATEWAY).await;
@@ -295,9 +295,13 @@ async fn requests_that_reach_a_removed_shard_have_a_known_outcome() {
     redis.expect("RPUSH jobs a", "1").await;
     nodes.cluster.resume(GATEWAY);
 
-    worker.expect_next("[jobs, a]").await;
+    // After the first refusal, the gateway no longer waits for the replies to its other requests.
+    let is_unknown = |reply: &str| reply.starts_with("-UNKNOWN") && reply.ends_with("changed during the request");
+    let popped = worker.reply().await.unwrap().to_string().replace('"', "");
+    assert!(popped == "[jobs, a]" || is_unknown(&popped), "{popped}");
+    redis.expect("LLEN jobs", if is_unknown(&popped) { "1" } else { "0" }).await;
     let reply = writer.reply().await.unwrap().to_string();
-    assert!(reply == "OK" || reply.starts_with("-TRYAGAIN"), "{reply}");
+    assert!(reply == "OK" || reply.starts_with("-TRYAGAIN") || is_unknown(&reply), "{reply}");
     redis.expect("EXISTS a", if reply == "OK" { "1" } else { "0" }).await;
 }
 
