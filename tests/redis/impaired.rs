@@ -91,6 +91,8 @@ async fn a_write_whose_reply_is_lost_with_its_link_runs_once_through_a_relay() {
 
     let ends = format!("between node {} and node {}", leader.min(origin), leader.max(origin));
     until_true("the link is named", async || cli(&nodes, "status").contains(&ends)).await;
+    // The third node takes over, and the bucket has no leader for a moment.
+    nodes.wait_for_group(1, |group| group.leader == origin % 3 + 1 && group.voters == 3).await;
     assert!(!cli(&nodes, "status").contains("Start or reconnect"));
     for command in ["status".into(), format!("cluster status --node {origin}")] {
         let status = cli(&nodes, &command);
