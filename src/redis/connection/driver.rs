@@ -98,7 +98,7 @@ impl Connection {
             if let Some(observation) = observation {
                 self.recorder().publish(*observation);
             }
-            // A command with a reply, such as a health check, has run already and must not delay later subscriptions.
+            // A command whose reply is ready, such as `PING`, has run already. It must not delay later subscriptions.
             let may_publish = !matches!(dispatch, Dispatch::Subscription(_) | Dispatch::Planned(Plan::Reply(_)));
             if may_publish && self.background.has_unconfirmed() {
                 self.background.until_confirmed().await;
