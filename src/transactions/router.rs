@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::FutureExt;
 use futures_util::future::{Either, OptionFuture};
 use kv_core::id::{Epoch, NodeId, StoreId};
 use kv_core::mutant;
@@ -298,6 +299,8 @@ impl Group {
         // When the request last had a leader that seemed to work.
         let mut served_at = now();
         let may_block = interrupt.is_some();
+        // The latest attempt, until its response arrives.
+        let mut in_flight = pin!(None);
         loop {
             let ((route, is_usable), sent_at) = (*routes.borrow_and_update(), now());
             let limit = match request.mode {
@@ -306,11 +309,23 @@ impl Group {
                 _ => served_at + TIMEOUTS_MAX * patience,
             };
             let mut limit = deadline.unwrap_or(limit);
-            if !is_usable {
-                // The supervisor of a closed group no longer looks for a leader.
-                if self.is_closed() {
+            // The supervisor of a closed group no longer looks for a leader, so only the attempt in flight can still
+            // tell whether a write took effect.
+            let is_last_attempt = !is_usable && self.is_closed();
+            if is_last_attempt {
+                if kind == Kind::Read || in_flight.is_none() {
                     return Err(self.unanswered(may_have_run && kind == Kind::Write));
                 }
+            } else if is_usable {
+                in_flight.set(None);
+                if sent_at < limit {
+                    let response = self.send(route, request.clone());
+                    let may_have_run_before = may_have_run;
+                    in_flight.set(Some(response.map(move |response| (route, may_have_run_before, response))));
+                    request.attempt.retry += 1;
+                    may_have_run = true;
+                }
+            } else {
                 router.route_needed.notify_one();
                 match self.patience_in_outage().filter(|_| !may_have_run) {
                     Some(Duration::ZERO) => return Err(self.unanswered(false)),
@@ -318,26 +333,24 @@ impl Group {
                     None => {}
                 }
             }
-            let may_have_run_before = may_have_run;
-            let response = pin!(OptionFuture::from((is_usable && sent_at < limit).then(|| {
-                let response = self.send(route, request.clone());
-                (request.attempt.retry, may_have_run) = (request.attempt.retry + 1, true);
-                response
-            })));
+            let response = OptionFuture::from(in_flight.as_mut().as_pin_mut().filter(|_| is_usable || is_last_attempt));
             tokio::select! {
                 biased;
-                Some(response) = response => match response {
-                    Some(Response::Unconfirmed(follower, _)) if !self.confirms(follower, route) => {}
-                    Some(Response::Executed(executed) | Response::Unconfirmed(_, executed)) => {
-                        router.responses.fetch_add(1, Ordering::Relaxed);
-                        router.index.fetch_max(executed.index, Ordering::Relaxed);
-                        return Ok(executed);
+                Some((route, may_have_run_before, response)) = response => {
+                    in_flight.set(None);
+                    match response {
+                        Some(Response::Unconfirmed(follower, _)) if !self.confirms(follower, route) => {}
+                        Some(Response::Executed(executed) | Response::Unconfirmed(_, executed)) => {
+                            router.responses.fetch_add(1, Ordering::Relaxed);
+                            router.index.fetch_max(executed.index, Ordering::Relaxed);
+                            return Ok(executed);
+                        }
+                        response => {
+                            may_have_run = may_have_run_before || response.is_none();
+                            router.doubt(route);
+                        }
                     }
-                    response => {
-                        may_have_run = may_have_run_before || response.is_none();
-                        router.doubt(route);
-                    }
-                },
+                }
                 _ = routes.changed() => {}
                 Some(mode) = OptionFuture::from(interrupt.as_mut()) => (request.mode, interrupt) = (mode, None),
                 () = sleep_until(limit) => {

@@ -279,30 +279,36 @@ async fn a_blocked_client_keeps_waiting_in_new_shards() {
 }
 
 #[tokio::test]
-async fn requests_that_reach_a_removed_shard_do_not_wait_for_its_leader() {
+async fn requests_that_reach_a_removed_shard_have_a_known_outcome() {
     let mut nodes = Nodes::start_transactional(&[0]).await;
     let mut worker = nodes.connect(GATEWAY).await;
-    let mut writer = nodes.connect(GATEWAY).await;
     worker.expect("DEL jobs", "0").await;
-    writer.expect("DEL a", "0").await;
+    let mut writers = vec![];
+    for key in 0..32 {
+        let mut writer = nodes.connect(GATEWAY).await;
+        writer.expect(&format!("DEL {key}"), "0").await;
+        writers.push(writer);
+    }
 
     // The gateway reads the commands before it has fetched the new ring.
     nodes.cluster.pause(GATEWAY);
     worker.send(&encode("BLPOP jobs 0")).await;
-    writer.send(&encode("SET a 1")).await;
+    // With large values, most refusals arrive after the gateway has acted on the first.
+    let value = "x".repeat(30_000);
+    for (key, writer) in writers.iter_mut().enumerate() {
+        writer.send(&encode(&format!("SET {key} {value}"))).await;
+    }
     cli(&nodes, "bucket set default shards=3");
     let mut redis = nodes.connect(1).await;
     redis.expect("RPUSH jobs a", "1").await;
     nodes.cluster.resume(GATEWAY);
 
-    // After the first refusal, the gateway no longer waits for the replies to its other requests.
-    let is_unknown = |reply: &str| reply.starts_with("-UNKNOWN") && reply.ends_with("changed during the request");
-    let popped = worker.reply().await.unwrap().to_string().replace('"', "");
-    assert!(popped == "[jobs, a]" || is_unknown(&popped), "{popped}");
-    redis.expect("LLEN jobs", if is_unknown(&popped) { "1" } else { "0" }).await;
-    let reply = writer.reply().await.unwrap().to_string();
-    assert!(reply == "OK" || reply.starts_with("-TRYAGAIN") || is_unknown(&reply), "{reply}");
-    redis.expect("EXISTS a", if reply == "OK" { "1" } else { "0" }).await;
+    worker.expect_next("[jobs, a]").await;
+    for (key, writer) in writers.iter_mut().enumerate() {
+        let reply = writer.reply().await.unwrap().to_string();
+        assert!(reply == "OK" || reply.starts_with("-TRYAGAIN"), "{reply}");
+        redis.expect(&format!("EXISTS {key}"), if reply == "OK" { "1" } else { "0" }).await;
+    }
 }
 
 #[tokio::test]
