@@ -15,6 +15,8 @@ use kv_test_support::ring::change;
 
 pub const NODES: u32 = 4;
 const TASKS: usize = 8;
+const ROUNDS_MIN: u32 = 2;
+const ROUNDS_MAX: u32 = 30;
 
 pub const ALL: [u32; NODES as usize] = [1, 2, 3, 4];
 
@@ -59,7 +61,7 @@ async fn moves_under_load(strict: bool) {
         let properties = [("pr", "2"), ("pw", "2"), ("sloppy", "false")].map(|(k, v)| (k.into(), v.into())).into();
         client.tree(TreeRequest::SetBucket { bucket: "default".into(), properties }).await.unwrap();
     }
-    for round in 0..2 {
+    for round in 1..=ROUNDS_MAX {
         let before = Load::start_named(&format!("before-{round}"), &client, TASKS);
         before.goes_on().await;
         change(&client, &ALL, pending).await;
@@ -80,8 +82,13 @@ async fn moves_under_load(strict: bool) {
         assert_eq!(lost(&client, &before.acknowledged, 2).await, [""; 0], "round {round}, before");
         assert_eq!(lost(&client, &during.acknowledged, 2).await, [""; 0], "round {round}, during");
         assert_eq!(counted(&client, "read_repairs").await, repairs, "not every owner held what was acknowledged");
+
+        // The load pauses between requests, so a change does not always meet one.
+        if round >= ROUNDS_MIN && counted(&client, "rebased").await > 0 {
+            return;
+        }
     }
-    assert!(counted(&client, "rebased").await > 0, "no operation was in flight when the ring changed");
+    panic!("no operation was in flight when the ring changed");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -90,6 +97,6 @@ async fn no_request_fails_and_both_sets_hold_what_was_acknowledged() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn nor_does_a_strict_one() {
+async fn no_request_to_a_strict_bucket_fails() {
     moves_under_load(true).await;
 }
