@@ -147,6 +147,7 @@ async fn the_backups_before_a_reported_loss_stay_until_it_is_dismissed() {
     }
     assert_reports(&nodes, "backup single", true, "after a possible data loss");
     cli(&nodes, "coord delete --force /kv/loss-node-1");
+    assert_reports(&nodes, "export --backup single", true, "after a possible data loss");
     assert_reports(&nodes, "restore single --bucket default --into copy", true, "after a possible data loss");
     assert_reports(&nodes, "restore series --overwrite-metadata", true, "after a possible data loss");
     back_up(&nodes, " --keep 1 --full");
