@@ -339,7 +339,9 @@ impl Group {
                 Some((route, may_have_run_before, response)) = response => {
                     in_flight.set(None);
                     match response {
-                        Some(Response::Unconfirmed(follower, _)) if !self.confirms(follower, route) => {}
+                        Some(Response::Unconfirmed(follower, _)) if !self.confirms(follower, route) => {
+                            may_have_run = may_have_run_before;
+                        }
                         Some(Response::Executed(executed) | Response::Unconfirmed(_, executed)) => {
                             router.responses.fetch_add(1, Ordering::Relaxed);
                             router.index.fetch_max(executed.index, Ordering::Relaxed);

@@ -78,8 +78,10 @@ pub async fn run(group: Arc<Group>, mut is_stopping: watch::Receiver<bool>) {
         _ = supervisor.supervise() => {}
     }
     supervisor.group.router.wake_unrouted();
-    if let Some(leadership) = supervisor.leadership.as_ref().filter(|_| supervisor.host.spec().is_some()) {
-        leadership.hand_over(|_| true).await;
+    match &supervisor.leadership {
+        Some(leadership) if supervisor.host.spec().is_some() => leadership.hand_over(|_| true).await,
+        Some(leadership) => leadership.drain().await,
+        None => {}
     }
     supervisor.stop_replica().await;
 }

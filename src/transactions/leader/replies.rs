@@ -24,7 +24,7 @@ use super::lease::ReadLease;
 use super::publishing::GroupPublisher;
 use crate::message::{Executed, RaftMessage, Response, Route};
 use crate::raft::Replica;
-use crate::state::{Batch, BatchId, Dependency, Executor, Finished};
+use crate::state::{Batch, BatchId, Dependency, Executor, Finished, Outcome};
 
 /// Beyond this, further reads stay in the executor, where they count towards its open batch.
 const READ_BYTES_MAX: usize = 4 << 20;
@@ -138,6 +138,12 @@ impl PendingReplies {
             }
             if is_valid {
                 release(&replica, &publisher, index, reads);
+            } else {
+                // The followers of a closed group may be gone, and no later attempt would learn of the refusal.
+                let refused = reads.into_iter().filter(|read| matches!(read.outcome, Outcome::Failed(_)));
+                for requester in refused.filter_map(|read| read.requester) {
+                    requester.respond(Response::NotLeader);
+                }
             }
             bytes
         });

@@ -1,4 +1,4 @@
-//! Passes the leadership to another voter.
+//! Passes the leadership to another voter, or ends it with a closed group.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -111,5 +111,16 @@ impl Leadership {
         };
         // The next tick resumes serving and replicating if this fails.
         let _ = timeout(TIMEOUT, hand_over).await;
+    }
+
+    /// Refuses the requests that have not run. Their origins would otherwise consider the outcome unknown.
+    pub async fn drain(&self) {
+        let Some((leader, task)) = &self.leader else { return };
+        self.group.set_leader(None);
+        leader.is_serving.send_replace(false);
+        let began = now();
+        while task.is_running() && !leader.is_drained.load(Ordering::Relaxed) && began.elapsed() < TIMEOUT {
+            sleep(POLL).await;
+        }
     }
 }
