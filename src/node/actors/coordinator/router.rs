@@ -14,6 +14,7 @@
 //! A node without a lease may never get it, so there the replica counts as failed and the operation continues.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use kv_core::bucket::{BucketSettings, Locality};
 use kv_core::id::{Epoch, Partition, StoreId};
@@ -35,6 +36,8 @@ use super::table::{Alarm, Operation, OperationKind};
 use crate::cluster::view::RingView;
 use crate::runtime::env::now;
 use crate::stats::Counter;
+
+const LAGGING_STORE_DELAY: Duration = Duration::from_millis(20);
 
 /// Borrows the two places in which a request can end up. It has no state of its own.
 pub struct Router<'a> {
@@ -72,11 +75,7 @@ impl<'a> Router<'a> {
             Ok(Path::Queue(needs)) => Ok(self.enqueue(header, job, needs)),
             Ok(Path::Forward(primary)) => Ok(self.ops.forward(header, ForwardOp::new(job, vec![primary]))),
             Ok(Path::AwaitRing(epoch)) => Ok(self.ops.await_ring(header, job, epoch)),
-            Ok(Path::Wait(pause)) => {
-                let id = self.ops.table.add(header, OperationKind::Waiting { until: Epoch::default(), job });
-                self.ops.table.set_alarm(now() + pause, id, Alarm::Retry);
-                Ok(id)
-            }
+            Ok(Path::Wait(pause)) => Ok(self.launch_later(header, job, pause)),
             Ok(Path::Sloppy) => return self.write_sloppy(PendingRequest { reply_to, job, arrived, deadline }),
             Err(failure) => Err(failure),
         };
@@ -90,6 +89,12 @@ impl<'a> Router<'a> {
             },
             Err(failure) => self.ops.reply(reply_to, kind, Err(failure)),
         }
+    }
+
+    fn launch_later(&mut self, header: Header, job: Box<Job>, pause: Duration) -> u64 {
+        let id = self.ops.table.add(header, OperationKind::Waiting { until: Epoch::default(), job });
+        self.ops.table.set_alarm(now() + pause, id, Alarm::Retry);
+        id
     }
 
     fn enqueue(&mut self, header: Header, job: Box<Job>, needs: Requirements) -> u64 {
@@ -297,7 +302,12 @@ impl<'a> Router<'a> {
         } else if let Some(Operation { header, kind }) = self.ops.table.remove(id).map(|operation| *operation)
             && let Some(job) = kind.into_job()
         {
-            self.ops.await_ring(header, job, since);
+            if since <= view.ring.epoch {
+                // The partition has not changed. The refusal is from a shard whose removal the store has yet to see.
+                self.launch_later(header, job, LAGGING_STORE_DELAY);
+            } else {
+                self.ops.await_ring(header, job, since);
+            }
         }
         true
     }
