@@ -312,6 +312,41 @@ async fn requests_that_reach_a_removed_shard_have_a_known_outcome() {
 }
 
 #[tokio::test]
+async fn a_write_waits_for_a_primary_that_still_considers_the_bucket_transactional() {
+    let mut nodes = Nodes::start_transactional(&[0]).await;
+    let mut redis = nodes.connect(GATEWAY).await;
+    redis.expect("DEL a", "0").await;
+
+    // Node 3 reads the forwarded writes before it has fetched the new ring.
+    nodes.cluster.pause(3);
+    cli(&nodes, "bucket set default transactions=false");
+    let mut writers = vec![];
+    for key in 0..32 {
+        let mut writer = nodes.connect(GATEWAY).await;
+        writer.send(&encode(&format!("INCR {key}"))).await;
+        writers.push(writer);
+    }
+    nodes.cluster.resume(3);
+
+    for writer in &mut writers {
+        let reply = writer.reply().await.unwrap().to_string();
+        assert!(!reply.contains("timed out"), "{reply}");
+    }
+}
+
+#[tokio::test]
+async fn a_blocked_client_outlasts_many_changes_of_shards() {
+    // The request timeout limits the refusals for one change.
+    let nodes = Nodes::start_sharded(1, 2, "[timing]\nrequest_timeout_ms = 5000\n").await;
+    let mut worker = nodes.block(1, "BLPOP jobs 0").await;
+    for change in 0..150 {
+        cli(&nodes, &format!("bucket set default shards={}", 3 - change % 2));
+    }
+    nodes.connect(1).await.expect("RPUSH jobs a", "1").await;
+    worker.expect_next("[jobs, a]").await;
+}
+
+#[tokio::test]
 async fn pipelined_commands_over_several_shards_keep_their_order() {
     let nodes = Nodes::start_sharded(1, 6, TIMING).await;
     let mut redis = nodes.connect(1).await;

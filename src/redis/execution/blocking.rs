@@ -94,16 +94,17 @@ async fn wait_for_keys(
     let mut waiter = client.node().redis.waiters.register(keys.iter().cloned(), kind(&call), group);
     let mut was_empty = false;
     let mut refusals = 0;
+    let mut refused_at = None;
     loop {
         if client.is_transactional() {
             // This only counts the client as blocked. It waits at the leader.
             waiter.on_empty();
             let timeout = deadline.map(|deadline| deadline.saturating_duration_since(now()));
-            let began = now();
             let result = Box::pin(forward::block(call.clone(), timeout, session, is_cancelled)).await;
             // The bucket is getting other shards or becoming ordinary, and the wait continues there.
-            refusals = if began.elapsed() > grace { 1 } else { refusals + 1 };
-            if !matches!(result, Err(CommandError::Store(Failure::Moved { .. }))) || RETRY_DELAY * refusals > grace {
+            let Err(CommandError::Store(Failure::Moved { epoch })) = result else { return result };
+            refusals = if refused_at.replace(epoch) == Some(epoch) { refusals + 1 } else { 1 };
+            if RETRY_DELAY * refusals > grace {
                 return result;
             }
             tokio::select! {
