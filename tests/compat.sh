@@ -3,7 +3,7 @@
 # Builds that release from git history, unless KV_RELEASED_BIN is a directory with its kv-server and kv-cli.
 set -euo pipefail
 
-release=e8fb0f8e8e39ec1fc3b849cc00e0d0584cdccee2
+release=d9069577d797323d1269b3bae9cdd3845cd99617
 
 fail() {
     echo "compat: $*" >&2

@@ -17,7 +17,7 @@ use kv_core::transfer::log_search::{LogPage, LogQuery};
 use kv_core::version::{Context, Timestamp};
 use serde::{Deserialize, Serialize};
 
-use super::handshake::{VERSION_6, VERSION_7, VERSION_8};
+use super::handshake::{VERSION_6, VERSION_7, VERSION_8, VERSION_9};
 pub use crate::compat::{PeerMessage, PeerReply};
 use crate::publication::{MessageBatch, Publication};
 use crate::report::StatsReport;
@@ -100,6 +100,8 @@ pub enum PeerRequest {
     /// Asks the receiver to send `Messages` to a peer that the sender cannot reach. Without a batch, it only asks
     /// whether the receiver reaches that peer. Answered by `Delivered` or `Unreachable`.
     RelayMessages { to: StoreId, batch: Option<Box<MessageBatch>> },
+    /// Like `EnableVersion8`, for version 9.
+    EnableVersion9,
 }
 
 /// The requests of anti-entropy and transfers that [`crate::exchange`] lacks.
@@ -310,6 +312,7 @@ impl PeerRequest {
             | PeerRequest::StoreReport { .. }
             | PeerRequest::Echo(_)
             | PeerRequest::RelayMessages { .. } => VERSION_8,
+            PeerRequest::EnableVersion9 => VERSION_9,
             PeerRequest::EnableCollections
             | PeerRequest::EnableStreams
             | PeerRequest::EnableVersion6
@@ -342,6 +345,7 @@ impl PeerRequest {
             | PeerRequest::EnableVersion6
             | PeerRequest::EnableVersion7
             | PeerRequest::EnableVersion8
+            | PeerRequest::EnableVersion9
             | PeerRequest::StoreReport { .. }
             | PeerRequest::Workload
             | PeerRequest::InvalidateFunctions

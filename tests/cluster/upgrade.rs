@@ -16,7 +16,7 @@ use kv_test_support::wait::{SOON, until, until_true};
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpListener;
 
-const REMEDY: &str = "upgrade every older node to release 0.1.5, commit e8fb0f8, first";
+const REMEDY: &str = "upgrade every older node to release 0.1.6, commit d906957, first";
 const START: Start = Start { store: StoreId(7), number: 1, nonce: 1 };
 
 fn keeper(cluster: Option<ClusterId>, node: Option<NodeId>) -> Keeper {

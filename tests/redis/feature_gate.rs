@@ -9,7 +9,7 @@ use kv_test_support::programs::Release;
 
 const ENABLED: &str = "enabled the features of protocol version 8";
 const UPGRADED: &str = "upgraded the data directory to format 4";
-const REFUSED: &str = "upgrade that node to release 0.1.6";
+const REFUSED: &str = "upgrade that node to release 0.1.7";
 /// Each node coordinates some of this many keys.
 const KEYS: u32 = 12;
 

@@ -12,7 +12,7 @@ use std::sync::atomic::{AtomicBool, AtomicU16, Ordering};
 use std::time::Duration;
 
 use kv_storage::{Batch, Engine, Space, StorageError};
-use kv_wire::handshake::{VERSION_6, VERSION_7, VERSION_8, VERSION_OF_COLLECTIONS, VERSION_OF_STREAMS};
+use kv_wire::handshake::{VERSION_6, VERSION_7, VERSION_8, VERSION_9, VERSION_OF_COLLECTIONS, VERSION_OF_STREAMS};
 use kv_wire::peer::PeerRequest;
 use tokio::sync::watch;
 
@@ -36,11 +36,19 @@ pub enum Feature {
     Version7 = VERSION_7,
     /// Those that release 0.1.6 adds.
     Version8 = VERSION_8,
+    /// Those that release 0.1.7 adds.
+    Version9 = VERSION_9,
 }
 
 impl Feature {
-    const ALL: [Feature; 5] =
-        [Feature::Collections, Feature::Streams, Feature::Version6, Feature::Version7, Feature::Version8];
+    const ALL: [Feature; 6] = [
+        Feature::Collections,
+        Feature::Streams,
+        Feature::Version6,
+        Feature::Version7,
+        Feature::Version8,
+        Feature::Version9,
+    ];
 
     /// The newest feature of a protocol version.
     pub fn of(version: u16) -> Option<Feature> {
@@ -54,6 +62,7 @@ impl Feature {
             Feature::Version6 => PeerRequest::EnableVersion6,
             Feature::Version7 => PeerRequest::EnableVersion7,
             Feature::Version8 => PeerRequest::EnableVersion8,
+            Feature::Version9 => PeerRequest::EnableVersion9,
         }
     }
 
@@ -65,6 +74,7 @@ impl Feature {
             Feature::Version6 => b"version-6-enabled",
             Feature::Version7 => b"version-7-enabled",
             Feature::Version8 => b"version-8-enabled",
+            Feature::Version9 => b"version-9-enabled",
         }
     }
 
