@@ -287,6 +287,12 @@ impl Groups for Transactions {
         }
     }
 
+    fn survey_moving_shards(&self) -> BoxFuture<'static, Vec<StoreReport>> {
+        let is_moving = self.all().iter().any(|group| group.host.slice().motion.is_some());
+        let node = self.services.node.clone();
+        Box::pin(async move { if is_moving { node.store_reports().await } else { vec![] } })
+    }
+
     fn verify(&self) -> BoxFuture<'static, bool> {
         let groups = self.all();
         Box::pin(async move {

@@ -136,9 +136,17 @@ impl Copies {
         !may_have_only_hint && self.sets_of(store).all(is_covered)
     }
 
-    /// A set whose other replicas are all gone.
+    /// A set whose other replicas are all gone, unless an operator has accepted its loss.
     pub fn last_copy_on(&self, store: StoreId) -> Option<&ReplicaSet> {
-        self.sets_of(store).find(|set| set.others(store).all(|other| other.state == CopyState::Gone))
+        if self.is_loss_accepted(store) {
+            return None;
+        }
+        let is_accepted = |set: &ReplicaSet| match &set.id {
+            SetId::Shard(shard) => self.inventory.accepted_groups.contains(&shard.group),
+            SetId::Partition { .. } => false,
+        };
+        self.sets_of(store)
+            .find(|set| !is_accepted(set) && set.others(store).all(|other| other.state == CopyState::Gone))
     }
 
     pub fn has_majority_without(&self, store: StoreId) -> bool {

@@ -87,4 +87,18 @@ impl Inventory {
         let partitions = (0..ring.partitions()).map(|number| ring.slice(Partition(number as u16)));
         Inventory { stores: stores.collect(), partitions: partitions.collect(), buckets, ..Inventory::default() }
     }
+
+    /// Takes from the reports only which stores vote in each shard.
+    ///
+    /// A moving shard has its new voters before the ring shows that. Status counts them, so a check that ignored them
+    /// would refuse a step that status names, for a loss that no operator can accept.
+    pub fn with_shard_voters(mut self, reports: &[StoreReport]) -> Inventory {
+        for report in reports {
+            let Some(facts) = self.stores.get_mut(&report.store) else { continue };
+            let mut shards = report.shards.clone();
+            shards.retain(|_, state| *state == CopyState::Whole);
+            facts.report = Some(StoreReport { store: report.store, shards, ..StoreReport::default() });
+        }
+        self
+    }
 }

@@ -4,7 +4,7 @@ use super::*;
 use crate::bucket::{BucketSettings, Buckets};
 use crate::group::{GroupSpec, Phase};
 use crate::id::{Epoch, NodeId, Partition, StoreId};
-use crate::ring::Slice;
+use crate::ring::{Motion, Slice};
 use crate::shard::{ShardSpec, SlotRange};
 
 fn slice(stores: [u128; 3]) -> Slice {
@@ -72,6 +72,41 @@ fn a_shard_is_guarded_like_a_partition() {
     assert!(healthy().with(&[3, 4, 5], down).losses().is_empty(), "they may return");
     assert_eq!(healthy().with(&[3, 4, 5], removed).losses().to_string(), "slots 0-99 of bucket jobs");
     assert!(healthy().with(&[3, 4], gone).last_copy_on(StoreId(5)).is_some());
+}
+
+/// The shard is moving from stores 4 and 5 to stores 1 and 2. Store 4 was removed, and store 5 is gone.
+fn moving_shard() -> Inventory {
+    let mut inventory = healthy().with(&[4], removed).with(&[5], gone).inventory;
+    let mut groups = inventory.buckets.groups().clone();
+    let motion = Some(Motion::Pending([1, 2].map(StoreId).into()));
+    groups.get_mut("jobs").unwrap()[0].place = Some(Slice { motion, ..Slice::at_rest([4, 5].map(StoreId).into()) });
+    inventory.buckets = inventory.buckets.with_groups(groups);
+    inventory
+}
+
+#[test]
+fn a_store_can_be_forgotten_exactly_if_status_names_that_step() {
+    let store = StoreId(4);
+    let forget = Step::Forget { node: NodeId(4), store };
+    for (new_replica, is_accepted, expected) in [
+        (CopyState::Whole, false, &forget),
+        (CopyState::CatchingUp, false, &Step::AcceptLoss),
+        (CopyState::Damaged, false, &Step::AcceptLoss),
+        (CopyState::CatchingUp, true, &forget),
+    ] {
+        let mut registry = moving_shard();
+        let group = registry.buckets.shards(b"jobs")[0].group.id;
+        if is_accepted {
+            registry.accepted_groups.insert(group);
+        }
+        let report = StoreReport { store: StoreId(1), shards: [(group, new_replica)].into(), ..StoreReport::default() };
+        let status = Copies::of(registry.clone()).with(&[1], |facts| facts.report = Some(report.clone()));
+        assert_eq!(status.steps(true)[0].1.as_ref(), Some(expected), "{new_replica:?}");
+
+        let checked = Copies::of(registry.with_shard_voters(&[report]));
+        assert_eq!(checked.last_copy_on(store).is_none(), *expected == forget, "{new_replica:?}");
+        assert_eq!(checked.losses(), status.losses(), "a commit must not ask to accept what status does not list");
+    }
 }
 
 #[test]

@@ -75,6 +75,9 @@ pub trait Groups: Any + Send + Sync {
     /// Adds the state of this node's replicas.
     fn describe_replicas(&self, report: &mut StoreReport);
 
+    /// The reports of the reachable stores. Empty unless a shard is moving, because the ring then shows all voters.
+    fn survey_moving_shards(&self) -> BoxFuture<'static, Vec<StoreReport>>;
+
     /// Reads this node's replicas, which marks the damaged ones. False after an error that shows no damage.
     fn verify(&self) -> BoxFuture<'static, bool>;
 

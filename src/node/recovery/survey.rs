@@ -88,8 +88,14 @@ impl NodeHandle {
         page.is_some_and(|page| !page.entries.is_empty())
     }
 
-    /// A store counts as up if this node reaches it.
-    pub(super) async fn survey_copies(&self, mut inventory: Inventory, verification: Option<&Verification>) -> Copies {
+    /// The reports of this store and of the peers that answer.
+    #[doc(hidden)]
+    #[boxed]
+    pub async fn store_reports(&self) -> Vec<StoreReport> {
+        self.collect_reports(None).await
+    }
+
+    async fn collect_reports(&self, verification: Option<&Verification>) -> Vec<StoreReport> {
         let own = self.start.store;
         let within = verification.map(|verification| verification.within);
         let peers = verification.map(|asked| asked.stores.iter().copied().filter(|store| *store != own).collect());
@@ -99,7 +105,13 @@ impl NodeHandle {
             PeerResponse::StoreReport(report) => Some(*report),
             _ => None,
         });
-        for report in reports.chain([self.store_report(None)]) {
+        reports.chain([self.store_report(None)]).collect()
+    }
+
+    /// A store counts as up if this node reaches it.
+    pub(super) async fn survey_copies(&self, mut inventory: Inventory, verification: Option<&Verification>) -> Copies {
+        let own = self.start.store;
+        for report in self.collect_reports(verification).await {
             inventory.stores.entry(report.store).and_modify(|facts| facts.report = Some(report));
         }
         if let Some(ServiceReport::Nookeeper(service)) = self.gateway.service() {

@@ -110,6 +110,7 @@ const ONCE_FAILED: &[u64] = &[
     1798903497514, // A shard lost all its stores during a move to fewer ones, and found no founder.
     1798911598543, // A transfer overlooked the whole copy on a store with an accepted loss in another partition.
     1798920278332, // With a short grace period, an update waited for a slow zone until it timed out.
+    1799084881334, // Status named `forget`, which overlooked the new voter of a moving shard and was refused.
 ];
 
 /// The parts run in parallel, and in rotation in CI.

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use kv_core::id::{NodeId, Partition};
-use kv_core::recovery::Copies;
+use kv_core::recovery::{Copies, StoreReport};
 use kv_core::ring::change::{self, Action, Direction, Moves, Origin, Plan, Refusal, Situation, Standing};
 use kv_wire::boxed;
 use kv_wire::change::ChangeFailure;
@@ -34,6 +34,19 @@ pub async fn commit(
     through: NodeId,
     now_ms: u64,
 ) -> Result<ChangeRecord, Error> {
+    commit_with_reports(session, version, force, through, &[], now_ms).await
+}
+
+/// Like [`commit`], but also counts the new voters of moving shards, which only the stores' `reports` show.
+#[boxed]
+pub async fn commit_with_reports(
+    session: &dyn Session,
+    version: u64,
+    force: bool,
+    through: NodeId,
+    reports: &[StoreReport],
+    now_ms: u64,
+) -> Result<ChangeRecord, Error> {
     let mut attempts = Attempts::at(paths::CHANGE);
     let mut tried: Option<ChangeRecord> = None;
     loop {
@@ -43,7 +56,7 @@ pub async fn commit(
         if let Some(ours) = tried.take_if(|tried| view.change.as_ref() == Some(tried)) {
             return Ok(ours);
         }
-        let mut change = committed(&view, version, force, through, now_ms)?;
+        let mut change = committed(&view, version, force, through, reports, now_ms)?;
         let lowered = replication::begin(&view, &mut change)?;
         let staged = versions.plan.clone().map(|stat| staging::of(&view, stat));
         let nothing = PlanRecord { actions: vec![], ..view.staged.record.clone() };
@@ -64,7 +77,14 @@ pub async fn commit(
 }
 
 /// Validates the staged actions and builds the record to commit.
-fn committed(view: &View, version: u64, force: bool, through: NodeId, now_ms: u64) -> Result<ChangeRecord, Error> {
+fn committed(
+    view: &View,
+    version: u64,
+    force: bool,
+    through: NodeId,
+    reports: &[StoreReport],
+    now_ms: u64,
+) -> Result<ChangeRecord, Error> {
     let actions = &view.staged.record.actions;
     if let Some(running) = view.running()
         && (view.staged.version != version || !may_amend(view, actions))
@@ -80,7 +100,7 @@ fn committed(view: &View, version: u64, force: bool, through: NodeId, now_ms: u6
     }
     let forward = situation(view, Direction::Forward);
     let plan = change::plan(&forward, actions);
-    let copies = Copies::of(view.inventory_after(&plan.parties));
+    let copies = Copies::of(view.inventory_after(&plan.parties).with_shard_voters(reports));
     let losses = copies.losses();
     let is_accepted = losses.is_empty() && plan.parties.iter().any(|party| copies.is_loss_accepted(party.store));
     let is_waived = |refusal: &Refusal| match refusal {
@@ -90,7 +110,7 @@ fn committed(view: &View, version: u64, force: bool, through: NodeId, now_ms: u6
     if !plan.refusals.iter().all(is_waived) {
         return Err(ChangeFailure::Refused(plan.refusals).into());
     }
-    if losses != view.copies().losses() {
+    if losses != Copies::of(view.inventory().with_shard_voters(reports)).losses() {
         let reason = format!(
             "the plan is rejected: it leaves no copy of {losses}. Start a node that has one, or give that data up with \
              --accept-loss"

@@ -1,6 +1,7 @@
 //! Declares a store permanently lost.
 
 use kv_core::id::{NodeId, StoreId};
+use kv_core::recovery::{Copies, StoreReport};
 use kv_wire::boxed;
 
 use super::super::access::{self, Attempts};
@@ -17,6 +18,17 @@ use crate::tree::Change;
 /// [`Error::Invalid`] if the store is unknown, live or still an owner, or has the last copy of some data.
 #[boxed]
 pub async fn forget(session: &dyn Session, store: StoreId, now_ms: u64) -> Result<NodeId, Error> {
+    forget_with_reports(session, store, &[], now_ms).await
+}
+
+/// Like [`forget`], but also counts the new voters of moving shards, which only the stores' `reports` show.
+#[boxed]
+pub async fn forget_with_reports(
+    session: &dyn Session,
+    store: StoreId,
+    reports: &[StoreReport],
+    now_ms: u64,
+) -> Result<NodeId, Error> {
     let (path, ring_path) = (paths::store(store)?, paths::path(paths::RING)?);
     let mut attempts = Attempts::at(paths::STORES);
     session.sync().await?;
@@ -45,8 +57,8 @@ pub async fn forget(session: &dyn Session, store: StoreId, now_ms: u64) -> Resul
                 _ => format!("store {store} owns partitions: remove or replace node {node}, and commit that first"),
             });
         }
-        let copies = super::super::read(session).await?.copies();
-        if let Some(set) = copies.last_copy_on(store).filter(|_| !copies.is_loss_accepted(store)) {
+        let copies = Copies::of(super::super::read(session).await?.inventory().with_shard_voters(reports));
+        if let Some(set) = copies.last_copy_on(store) {
             return refuse(format!(
                 "store {store} has the last copy of {}; start node {node}, or give that data up with `kv-cli cluster \
                  commit --accept-loss`",

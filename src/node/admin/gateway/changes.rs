@@ -4,6 +4,7 @@ use std::sync::Weak;
 
 use kv_coordination::api::Session;
 use kv_coordination::registry::{self, change};
+use kv_core::recovery::StoreReport;
 use kv_wire::change::{ChangeAnswer, ChangeRequest};
 use kv_wire::tree::{TreeAnswer, TreeFailure};
 
@@ -25,6 +26,12 @@ impl Gateway {
         self.redis.get().and_then(Weak::upgrade).is_some_and(|redis| redis.gate.allows(Feature::Streams))
     }
 
+    async fn survey_moving_shards(&self) -> Vec<StoreReport> {
+        let groups = self.groups.get().and_then(|groups| groups.get().ok());
+        let Some(survey) = groups.map(|groups| groups.survey_moving_shards()) else { return vec![] };
+        survey.await
+    }
+
     async fn changed(&self, session: &dyn Session, request: ChangeRequest) -> Result<ChangeAnswer, registry::Error> {
         Ok(match request {
             ChangeRequest::Stage(action) if action.as_replication().is_some() && !self.is_cluster_upgraded() => {
@@ -35,7 +42,9 @@ impl Gateway {
             ChangeRequest::Clear => ChangeAnswer::Staged(change::clear(session).await?),
             ChangeRequest::Plan => ChangeAnswer::Plan(change::plan_report(&current(session).await?)),
             ChangeRequest::Commit { version, force } => {
-                let record = change::commit(session, version, force, self.node, self.wall_ms()).await?;
+                let reports = self.survey_moving_shards().await;
+                let record =
+                    change::commit_with_reports(session, version, force, self.node, &reports, self.wall_ms()).await?;
                 let replicas = record
                     .moves()
                     .into_values()
@@ -48,7 +57,8 @@ impl Gateway {
             }
             ChangeRequest::Progress => progress(session).await?,
             ChangeRequest::Forget { store } => {
-                let node = change::forget(session, store, self.wall_ms()).await?;
+                let reports = self.survey_moving_shards().await;
+                let node = change::forget_with_reports(session, store, &reports, self.wall_ms()).await?;
                 ChangeAnswer::Forgotten { store, node }
             }
             ChangeRequest::AutoRemove { after_ms } => {
