@@ -136,15 +136,19 @@ use kv::client::AnyContents as _;
 const _: () = { fn f(value: &kv::client::AnyContents) { match value {
     kv::client::AnyContents::ExpiringHash { 0: f0 } => { let _: &std::vec::Vec<(bytes::Bytes, bytes::Bytes, std::option::Option<u64>)> = f0; }
     kv::client::AnyContents::Stream { 0: f0 } => { let _: &kv::client::StreamContents = f0; }
+    kv::client::AnyContents::Json { 0: f0 } => { let _: &bytes::Bytes = f0; }
+    kv::client::AnyContents::Bloom { 0: f0 } => { let _: &bytes::Bytes = f0; }
     kv::client::AnyContents::Plain { 0: f0 } => { let _: &kv::client::Contents = f0; }
     _ => {  }
 } } };
 const _: () = { fn f(a0: &kv::core::collection::Collection, a1: u64) -> kv::core::collection::PageResult<kv::client::AnyContents> { <kv::client::AnyContents>::of(a0, a1) } };
+const _: () = { fn f<'this>(a0: &'this kv::client::AnyContents) -> std::option::Option<&'this bytes::Bytes> { <kv::client::AnyContents>::blob(a0) } };
 const _: () = { fn f(a0: std::vec::Vec<(bytes::Bytes, bytes::Bytes, std::option::Option<u64>)>) -> kv::client::AnyContents { <kv::client::AnyContents>::hash(a0) } };
 const _: () = { fn f(a0: kv::client::AnyContents) -> std::option::Option<kv::client::Contents> { <kv::client::AnyContents>::into_plain(a0) } };
 const _: () = { fn f<'this>(a0: &'this kv::client::AnyContents, a1: u64) -> bool { <kv::client::AnyContents>::is_vacant(a0, a1) } };
 const _: () = { fn f<'this>(a0: &'this kv::client::AnyContents) -> kv::core::collection::PageResult<kv::core::collection::Collection> { <kv::client::AnyContents>::to_collection(a0) } };
 const _: () = { fn f<'this>(a0: &'this kv::client::AnyContents) -> std::boxed::Box<dyn std::iter::Iterator<Item = &'this bytes::Bytes> + 'this> { <kv::client::AnyContents>::strings(a0) } };
+const _: () = { fn f<'this>(a0: &'this kv::client::AnyContents) -> usize { <kv::client::AnyContents>::longest_string(a0) } };
 const _: () = { fn f<'this>(a0: &'this kv::client::AnyContents) -> bytes::Bytes { <kv::client::AnyContents>::encode(a0) } };
 const _: () = { fn f(a0: &[u8]) -> kv::core::collection::PageResult<kv::client::AnyContents> { <kv::client::AnyContents>::decode(a0) } };
 const _: () = { fn f() where kv::client::AnyContents: serde::Serialize + std::clone::Clone + std::cmp::PartialEq + std::fmt::Debug + std::marker::Send + std::marker::Sync + std::marker::Unpin {} };
@@ -1253,6 +1257,9 @@ use kv::coordination::registry::View as _;
 const _: () = { fn f(value: &kv::coordination::registry::View) { match value {
     kv::coordination::registry::View { cluster: f0, ring: f1, buckets: f2, stores: f3, live: f4, alarms: f5, staged: f6, change: f7, transfers: f8, revision: f9 } => { let _: &kv::coordination::registry::ClusterRecord = f0; let _: &kv::coordination::registry::RingRecord = f1; let _: &std::collections::BTreeMap<std::string::String, kv::core::bucket::Bucket> = f2; let _: &std::collections::BTreeMap<kv::core::id::StoreId, kv::coordination::registry::StoreRecord> = f3; let _: &std::collections::BTreeMap<kv::core::id::NodeId, kv::coordination::registry::Live> = f4; let _: &std::collections::BTreeMap<kv::core::id::StoreId, kv::coordination::registry::Alarm> = f5; let _: &kv::coordination::registry::Staged = f6; let _: &std::option::Option<kv::coordination::registry::change::ChangeRecord> = f7; let _: &std::collections::BTreeMap<kv::core::id::StoreId, kv::coordination::registry::change::TransferRecord> = f8; let _: &kv::coordination::tree::Revision = f9; }
 } } };
+const _: () = { fn f<'this>(a0: &'this kv::coordination::registry::View) -> std::collections::BTreeSet<kv::core::id::StoreId> { <kv::coordination::registry::View>::rolled_back_stores(a0) } };
+const _: () = { fn f<'this>(a0: &'this kv::coordination::registry::View) -> std::collections::BTreeMap<kv::core::id::StoreId, kv::core::id::NodeId> { <kv::coordination::registry::View>::unconfirmed_stores(a0) } };
+const _: () = { fn f<'this>(a0: &'this kv::coordination::registry::View) -> bool { <kv::coordination::registry::View>::has_lost_member(a0) } };
 const _: () = { fn f<'this>(a0: &'this kv::coordination::registry::View) -> kv::coordination::Membership { <kv::coordination::registry::View>::membership(a0) } };
 const _: () = { fn f<'this>(a0: &'this kv::coordination::registry::View) -> kv::coordination::nookeeper::types::Roster { <kv::coordination::registry::View>::roster(a0) } };
 const _: () = { fn f<'this>(a0: &'this kv::coordination::registry::View, a1: kv::core::id::NodeId) -> std::option::Option<&'this kv::coordination::registry::RingMember> { <kv::coordination::registry::View>::present(a0, a1) } };
@@ -5187,7 +5194,7 @@ const _: () = { async fn f(a0: &str) -> std::io::Result<kv::wire::net::Listener>
 const _: () = { async fn f<'this>(a0: &'this kv::wire::net::Listener) -> std::io::Result<(kv::wire::net::Stream, std::net::SocketAddr)> { <kv::wire::net::Listener>::accept(a0).await } };
 const _: () = { fn f(a0: kv::wire::net::Listener) -> impl std::ops::FnOnce() -> std::io::Result<kv::wire::net::Listener> + std::marker::Send { <kv::wire::net::Listener>::detach(a0) } };
 const _: () = { fn f<'this>(a0: &'this kv::wire::net::Listener) -> std::io::Result<std::net::SocketAddr> { <kv::wire::net::Listener>::local_addr(a0) } };
-const _: () = { fn f() where kv::wire::net::Listener: std::convert::From<tokio::net::TcpListener> + std::marker::Send + std::marker::Sync + std::marker::Unpin {} };
+const _: () = { fn f() where kv::wire::net::Listener: std::convert::From<std::boxed::Box<dyn kv::wire::net::Accept>> + std::convert::From<tokio::net::TcpListener> + std::marker::Send + std::marker::Sync + std::marker::Unpin {} };
 use kv::wire::net::Simulated as _;
 use kv::wire::net::Socket as _;
 const _: () = { fn f(value: &kv::wire::net::Socket) { match value {
