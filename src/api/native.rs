@@ -341,9 +341,10 @@ impl Session {
     }
 
     fn serve_extension(self: &Rc<Self>, id: u64, request: EncodedRequest) {
-        self.answer_later(async move |Session { node, caller, .. }| {
+        self.answer_later(async move |Session { node, caller, version, .. }| {
             let result = async { node.serve_request(caller, request.decode()?, capabilities).await };
-            ResponseEnvelope::Extension { id, body: result.await.map(Box::new) }
+            let body = result.await.map(|response| Box::new(response.for_version(*version)));
+            ResponseEnvelope::Extension { id, body }
         });
     }
 

@@ -1,7 +1,10 @@
 //! The `kv-cli cluster` commands that precede a commit: staging, planning and refusals.
 
+use std::process::Command;
+
 use kv_test_support::cli::Cli;
 use kv_test_support::process::{Cluster, Setup};
+use kv_test_support::programs::{Release, run};
 use kv_test_support::wait::{until, until_true};
 use serde_json::{Value, json};
 
@@ -114,4 +117,58 @@ async fn a_store_can_be_forgotten_as_soon_as_its_removal_is_committed() {
     cli.prints(&["cluster", "commit", "--force", "--yes"]);
     cli.prints(&["cluster", "forget", "3", "--yes"]);
     status("partitions have only 2 of 3 primaries").await;
+}
+
+/// Removes node 3 of three, and waits until status names the step that replaces it.
+async fn with_too_few_primaries() -> (Cluster, Cli) {
+    let mut nodes = Cluster::start_with(Setup { partitions: 8, sync: "never", ..Setup::default() }).await;
+    let cli = Cli::of(&nodes);
+    nodes.stop(3).await;
+    cli.prints(&["cluster", "remove", "3"]);
+    cli.prints(&["cluster", "commit", "--force", "--yes"]);
+    until_steps(&cli, json!([{ "start": { "node": 3 } }, { "join_nodes": { "needed": 1, "fallbacks": [] } }])).await;
+    (nodes, cli)
+}
+
+fn steps(status: &Value) -> Option<Value> {
+    Some(status["recovery"].as_array()?.iter().map(|problem| problem["step"].clone()).collect())
+}
+
+async fn until_steps(cli: &Cli, expected: Value) {
+    let are_named = async || steps(&cli.json(&["cluster", "status"])).as_ref() == Some(&expected);
+    until_true(&format!("status names {expected}"), are_named).await;
+}
+
+#[tokio::test]
+async fn status_names_the_nodes_to_join_after_a_forced_removal() {
+    let (mut nodes, cli) = with_too_few_primaries().await;
+    let text = cli.prints(&["cluster", "status"]);
+    assert!(text.contains("start another node") && text.contains("cluster join NODE"), "{text}");
+    cli.prints(&["cluster", "forget", "3", "--yes"]);
+    let id = nodes.add(1);
+    nodes.run(id);
+    until_steps(&cli, json!([{ "join_nodes": { "needed": 1, "fallbacks": [4] } }])).await;
+    let text = cli.prints(&["cluster", "status"]);
+    assert!(!text.contains("start another node") && text.contains("cluster join 4"), "{text}");
+    cli.prints(&["cluster", "join", "4"]);
+    cli.prints(&["cluster", "commit", "--yes"]);
+    until_steps(&cli, json!([])).await;
+}
+
+#[tokio::test]
+async fn a_lower_replication_factor_also_ends_the_lack_of_primaries() {
+    let (_nodes, cli) = with_too_few_primaries().await;
+    cli.prints(&["cluster", "replication", "2"]);
+    cli.prints(&["cluster", "commit", "--yes"]);
+    until_steps(&cli, json!([{ "start": { "node": 3 } }])).await;
+}
+
+#[tokio::test]
+async fn the_cli_of_the_previous_release_gets_the_steps_that_it_knows() {
+    let Some(old_cli) = Release::PREVIOUS.require("kv-cli") else { return };
+    let (nodes, _) = with_too_few_primaries().await;
+    let arguments = ["cluster", "status", "--json", "--servers", nodes.address(1)];
+    let (code, stdout, stderr) = run(Command::new(old_cli).args(arguments));
+    assert_eq!(code, 0, "{stderr}");
+    assert_eq!(steps(&serde_json::from_str(&stdout).unwrap()), Some(json!([{ "start": { "node": 3 } }])));
 }

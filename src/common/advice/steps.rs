@@ -1,5 +1,7 @@
 //! The text of the recovery steps.
 
+use std::iter::repeat;
+
 use kv_core::id::NodeId;
 use kv_core::recovery::{Problem, Step};
 
@@ -50,6 +52,17 @@ fn instruction(step: &Step) -> String {
         Step::Dismiss { .. } => {
             "restore a backup if keys are missing or outdated. Earlier backups are kept until you dismiss this:".into()
         }
+        Step::JoinNodes { needed, fallbacks } => {
+            let start = match usize::from(*needed).saturating_sub(fallbacks.len()) {
+                0 => String::new(),
+                1 => "start another node with `kv-server --join`, and ".into(),
+                missing => format!("start {missing} more nodes with `kv-server --join`, and "),
+            };
+            format!(
+                "{start}give the new nodes partitions. To keep the cluster this small, lower the factor with `kv-cli \
+                 cluster replication` instead:"
+            )
+        }
     }
 }
 
@@ -64,6 +77,12 @@ fn command(step: &Step, cluster: &str) -> Option<String> {
         Step::Forget { store, .. } => format!("kv-cli{cluster} cluster forget {store}"),
         Step::AcceptLoss => format!("kv-cli{cluster} cluster commit --accept-loss"),
         Step::Dismiss { path } => format!("kv-cli{cluster} coord delete {} --force", quoted(path)),
+        Step::JoinNodes { needed, fallbacks } => {
+            // A placeholder stands for each node that has yet to be started.
+            let nodes = fallbacks.iter().map(NodeId::to_string).chain(repeat("NODE".into()));
+            let nodes = Vec::from_iter(nodes.take(usize::from(*needed))).join(" ");
+            format!("kv-cli{cluster} cluster join {nodes} && kv-cli{cluster} cluster commit")
+        }
     })
 }
 

@@ -18,6 +18,9 @@ pub struct Circumstances {
     /// The old and the new voters then each need a majority.
     pub are_voters_changing: bool,
     pub is_rebalancing: bool,
+    pub replication: u8,
+    /// The running members without partitions.
+    pub fallbacks: Vec<NodeId>,
     /// The stores that were rejected as old copies.
     pub rolled_back: BTreeSet<StoreId>,
     pub damage: BTreeMap<NodeId, DamageReport>,
@@ -63,11 +66,17 @@ pub fn problems(copies: &Copies, circumstances: &Circumstances) -> Vec<Problem> 
         problems.extend(facts.report.as_ref().and_then(|report| of_disk(node, report, is_waiting)));
     }
     problems.extend(snapshots);
+    let has_damage = !damaged.is_empty();
     problems.extend(damaged);
     if !losses.is_empty() {
         problems.push(Problem::new(format!("No healthy store has a whole copy of {losses}."), Step::AcceptLoss));
     }
-    problems.extend(of_progress(copies, circumstances));
+    match of_progress(copies, circumstances) {
+        Some(progress) => problems.push(progress),
+        // A new rebalance would delay the rebuild.
+        None if has_damage => {}
+        None => problems.extend(of_missing_primaries(copies, circumstances)),
+    }
     for (path, description) in &circumstances.past_losses {
         problems.push(Problem::new(format!("{description}."), Step::Dismiss { path: path.clone() }));
     }
@@ -135,4 +144,17 @@ fn of_progress(copies: &Copies, circumstances: &Circumstances) -> Option<Problem
     let mut stores = copies.inventory.stores.values();
     let node = stores.find(|facts| facts.report.as_ref().is_some_and(|report| report.has_leftovers))?.node;
     Some(Problem::new(format!("Node {node} is handing off the keys of its former partitions."), Step::Wait))
+}
+
+/// A forced removal can leave fewer nodes than the replication factor, and write quorums may then be out of reach.
+fn of_missing_primaries(copies: &Copies, circumstances: &Circumstances) -> Option<Problem> {
+    let replication = circumstances.replication;
+    let primaries = copies.inventory.partitions.iter().map(|slice| slice.owners.len()).min()? as u8;
+    if primaries >= replication {
+        return None;
+    }
+    let summary =
+        format!("Partitions have only {primaries} of {replication} primaries, because too few nodes have any.");
+    let step = Step::JoinNodes { needed: replication - primaries, fallbacks: circumstances.fallbacks.clone() };
+    Some(Problem::new(summary, step))
 }

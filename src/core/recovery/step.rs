@@ -47,4 +47,7 @@ pub enum Step {
     AcceptLoss,
     /// Restore a backup if keys are missing, and delete this znode.
     Dismiss { path: String },
+    /// `kv-cli cluster join` and `commit` for `needed` more nodes. `fallbacks` are the running members that can join.
+    /// Any others must first be started with `--join`. Since protocol version 9.
+    JoinNodes { needed: u8, fallbacks: Vec<NodeId> },
 }

@@ -170,3 +170,18 @@ fn damage_to_a_write_quorum_may_cost_writes() {
     assert!(!healthy().with(&[1], unreadable(0)).may_lose_writes_with(StoreId(1)));
     assert!(healthy().with(&[1, 2], unreadable(0)).may_lose_writes_with(StoreId(1)));
 }
+
+#[test]
+fn missing_primaries_are_named_once_nothing_is_being_copied() {
+    let steps = |copies: &Copies, circumstances: &Circumstances| {
+        Vec::from_iter(problems(copies, circumstances).into_iter().map(|problem| problem.step))
+    };
+    let fallbacks = vec![NodeId(4)];
+    let enough = Circumstances { is_connected: true, replication: 3, fallbacks, ..Circumstances::default() };
+    assert_eq!(steps(&healthy(), &enough), []);
+    let mut too_few = Circumstances { replication: 5, ..enough };
+    assert_eq!(steps(&healthy(), &too_few), [Step::JoinNodes { needed: 2, fallbacks: vec![NodeId(4)] }]);
+    assert_eq!(steps(&healthy().with(&[1], unreadable(0)), &too_few), [Step::Wait]);
+    too_few.is_rebalancing = true;
+    assert_eq!(steps(&healthy(), &too_few), [Step::Wait]);
+}

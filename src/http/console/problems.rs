@@ -1,7 +1,7 @@
 //! What the overview lists first: everything that `kv-cli cluster status` and `kv-cli status` would point out.
 
 use kv_common::advice::format::{count, expiry, quoted};
-use kv_common::advice::{Advice, advise, primaries_per_partition, steps};
+use kv_common::advice::{Advice, advise, steps};
 use kv_common::redundancy::single_points;
 use kv_common::{groups, impairments};
 use kv_core::recovery::Step;
@@ -54,12 +54,6 @@ pub fn of_cluster(report: &ClusterReport, options: &str) -> Vec<Problem> {
         let (summary, detail) = (format!("Node {}: {skew}", member.node), "Enable time synchronization on its host:");
         problems.push(Problem::new(Severity::Warning, summary, detail, "timedatectl set-ntp true".into()));
     }
-    let (have, wanted) = (primaries_per_partition(report), report.replication);
-    if have < wanted.into() {
-        let summary = format!("Partitions have only {have} of {wanted} primaries, because too few nodes have any.");
-        let detail = "Start another node with `kv-server --join`, then give it partitions:";
-        problems.push(Problem::new(Severity::Warning, summary, detail, format!("kv-cli{options} cluster join NODE")));
-    }
     problems
 }
 
@@ -69,7 +63,7 @@ pub async fn of_recovery(node: &NodeHandle, options: &str) -> Vec<Problem> {
         let severity = match problem.step {
             Step::AcceptLoss => Severity::Critical,
             Step::ReplaceDisk { .. } | Step::SetVoters { .. } | Step::Dismiss { .. } => Severity::Warning,
-            Step::RepairNetwork { .. } => Severity::Warning,
+            Step::RepairNetwork { .. } | Step::JoinNodes { .. } => Severity::Warning,
             _ => return None,
         };
         Some(Problem::from_advice(severity, steps::advise(&problem, options)))

@@ -7,6 +7,7 @@ use kv_coordination::registry::losses::LossRecord;
 use kv_coordination::registry::{self, View, change, rebuild};
 use kv_core::recovery::{Circumstances, Losses, Problem, problems};
 use kv_core::request::Failure;
+use kv_core::ring::change::Standing;
 use kv_wire::boxed;
 use kv_wire::report::ServiceReport;
 use tokio::time::timeout;
@@ -83,10 +84,14 @@ impl NodeHandle {
 async fn read_circumstances(session: &dyn Session) -> Result<(View, Circumstances), registry::Error> {
     session.sync().await?;
     let view = registry::read(session).await?;
+    let fallbacks =
+        view.ring.members.iter().filter(|member| member.standing == Standing::Guest && view.is_live(member));
     let circumstances = Circumstances {
         is_connected: true,
         are_voters_changing: false,
         is_rebalancing: view.running().is_some(),
+        replication: view.cluster.replication,
+        fallbacks: fallbacks.map(|member| member.node).collect(),
         rolled_back: view.rolled_back_stores(),
         damage: rebuild::damage_reports(session).await?,
         past_losses: LossRecord::descriptions(session).await?,

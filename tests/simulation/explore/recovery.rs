@@ -1,8 +1,7 @@
 //! An operator who brings the cluster back to health only by the steps that status and the nodes' exit errors name.
 //!
 //! It asks every node for its problems, and takes the first step that is not to wait. All that it knows by itself is
-//! which disks are lost. If no node answers, it starts them all, and it undoes a forced removal that has left
-//! fewer primaries than the replication factor.
+//! which disks are lost. If no node answers, it starts them all.
 
 mod machines;
 mod requests;
@@ -44,6 +43,7 @@ pub fn labels() -> impl Iterator<Item = String> {
         "AcceptLoss",
         "Dismiss",
         "Forget",
+        "JoinNodes",
         "RecoverCoordination",
         "RepairDisk",
         "ReplaceDisk",
@@ -195,6 +195,8 @@ impl Recovery {
         let is_removing = |node: &NodeId| desk.dead.borrow().contains(node);
         let problem = status.problems.iter().find(|problem| match &problem.step {
             Step::Start { node } => !is_removing(node),
+            // It would discard what an action from before the recovery has staged.
+            Step::JoinNodes { .. } => desk.closed.get(),
             step => !matches!(step, Step::Wait | Step::RepairNetwork { .. }),
         })?;
         let mut step =
@@ -268,6 +270,7 @@ impl Recovery {
             }),
             Step::Dismiss { path } => requests::dismiss(status, path, &self.recorder).await,
             Step::Forget { store, .. } => requests::forget(status, *store).await,
+            Step::JoinNodes { needed, fallbacks } => self.join_nodes(status, usize::from(*needed), fallbacks).await,
             Step::SetVoters { nodes } => requests::set_voters(status, nodes).await,
             _ => return self.pending.borrow_mut().push(step.clone()),
         };
@@ -276,16 +279,19 @@ impl Recovery {
         }
     }
 
-    /// Status takes a cluster that was shrunk by force as intended, although its write quorums may be out of reach.
-    async fn add_primaries(&self, status: &Status, members: &[NodeId]) -> Result<(), ClientError> {
+    /// Starts new nodes on the machines of former members if there are too few fallbacks. Status then names those.
+    async fn join_nodes(&self, status: &Status, needed: usize, fallbacks: &[NodeId]) -> Result<(), ClientError> {
+        if let Some(nodes) = fallbacks.get(..needed) {
+            return requests::join(status, nodes).await;
+        }
+        // If the node does not answer, status names the step again.
+        let Ok(members) = requests::members(status).await else { return Ok(()) };
         for machine in &self.machines {
             let node = machine.config.node.id;
             if !members.contains(&node) && (machine.has_joined() || machine.lacks_disk()) {
                 self.pending.borrow_mut().push(Step::ReplaceDisk { node });
             }
         }
-        requests::join_guests(status).await?;
-        self.recorder.count("step that status does not name: join nodes after a forced removal");
         Ok(())
     }
 
@@ -301,8 +307,7 @@ impl Recovery {
             let members = requests::members(status).await?;
             let ring = healthy_ring(&status.client, &members, |report| report.read_only.is_none()).await?;
             if ring.owners(Partition(0)).len() < usize::from(ring.replication) {
-                let result = self.add_primaries(status, &members).await;
-                return Err(format!("the ring has too few primaries; adding some: {result:?}"));
+                return Err("the ring has too few primaries".into());
             }
             if let Some(node) = members.iter().find(|node| self.machine(**node).has_bad_blocks()) {
                 return Err(format!("node {node} has a damaged store"));

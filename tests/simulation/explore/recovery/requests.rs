@@ -5,7 +5,6 @@ use std::time::Duration;
 use kv::client::{Client, ClientError};
 use kv::coordination::registry::{CLUSTER, ClusterRecord};
 use kv::core::id::{NodeId, StoreId};
-use kv::core::ring::change::Standing;
 use kv::wire::change::ChangeRequest;
 use kv::wire::report::{Inspect, Inspection};
 use kv::wire::tree::{TreeAnswer, TreeRequest};
@@ -88,10 +87,10 @@ pub async fn set_voters(Status { client, .. }: &Status, voters: &[NodeId]) -> Re
     client.tree(TreeRequest::Set { path: CLUSTER.into(), data, expected: Some(stored.stat.version) }).await.map(drop)
 }
 
-pub async fn join_guests(Status { client, .. }: &Status) -> Result<(), ClientError> {
+pub async fn join(Status { client, .. }: &Status, fallbacks: &[NodeId]) -> Result<(), ClientError> {
     client.change(ChangeRequest::Clear).await?;
     let nodes = plan(client).await?.nodes;
-    for action in nodes.iter().filter(|node| node.standing.0 == Standing::Guest).flat_map(joins) {
+    for action in nodes.iter().filter(|node| fallbacks.contains(&node.node)).flat_map(joins) {
         client.change(ChangeRequest::Stage(action)).await?;
     }
     let version = plan(client).await?.version;
