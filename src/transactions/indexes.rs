@@ -9,27 +9,18 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use kv_core::access::Grants;
 use kv_core::request::{Failure, Kind, Options};
-use kv_node::redis::Feature;
 use kv_node::runtime::env::now;
 use kv_wire::index::{IndexChange, IndexReport, IndexUsage};
 
 use crate::group::Group;
-use crate::state::indexes::{Definitions, NEEDS_UPGRADE};
+use crate::state::indexes::Definitions;
 use crate::state::native::Step;
 
 /// Monitoring must also work while the cluster is impaired.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Whether `failure` comes from a leader of release 0.1.5, which shows that the bucket has no index.
-fn is_from_older_leader(first: &Group, failure: &Failure) -> bool {
-    matches!(failure, Failure::Invalid(_)) && !first.host.node().redis.gate.allows(Feature::Version8)
-}
-
 pub(crate) async fn definitions(shards: &[Arc<Group>]) -> Result<Definitions, Failure> {
-    match shards[0].run_step(&Step::ReadIndexes, None).await {
-        Err(failure) if is_from_older_leader(&shards[0], &failure) => Ok(Definitions::default()),
-        result => result,
-    }
+    shards[0].run_step(&Step::ReadIndexes, None).await
 }
 
 /// The inner error is the Redis reply of a change that had no effect.
@@ -39,13 +30,8 @@ pub async fn change(
     grants: Option<Grants>,
 ) -> Result<Result<(), String>, Failure> {
     let step = Step::ChangeIndex(change.into(), grants);
-    let (result, _): (Result<(), String>, _) = match shards[0]
-        .run_with(&step, Kind::Write, &Options::default(), None)
-        .await
-    {
-        Err(failure) if is_from_older_leader(&shards[0], &failure) => return Ok(Err(format!("ERR {NEEDS_UPGRADE}"))),
-        answer => answer?,
-    };
+    let (result, _): (Result<(), String>, _) =
+        shards[0].run_with(&step, Kind::Write, &Options::default(), None).await?;
     match complete_change(shards).await {
         Err(failure) if result.is_ok() => Err(failure),
         _ => Ok(result),

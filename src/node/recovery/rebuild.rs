@@ -36,7 +36,6 @@ use crate::actors::replica::messages::Settle;
 use crate::cluster::bootstrap::{ClusterMember, SharedHome, lock};
 use crate::cluster::cluster_connection::ClusterConnection;
 use crate::groups::{GroupFault, Services};
-use crate::redis::Feature;
 use crate::repair::anti_entropy::messages::PushAll;
 use crate::runtime::env::{Moment, now};
 use crate::store::readable;
@@ -217,10 +216,9 @@ impl Rebuild {
         Ok(())
     }
 
-    /// Waits until the other replicas have read their data. A node of release 0.1.5 cannot be asked to.
+    /// Waits until the other replicas have read their data.
     async fn verify_others(&self, services: &Services, copies: &Copies, since: Moment) -> Result<(), Obstacle> {
         let own = self.start.store;
-        let must_answer = services.node.redis.gate.allows(Feature::Version8);
         loop {
             if mutant!(DiscardDamagedReplica) {
                 break;
@@ -230,7 +228,7 @@ impl Rebuild {
                 services.node.survey_copies(self.read_registry().await?.inventory(), Some(&verification)).await;
             copies.check_others(own)?;
             let report = |store| copies.inventory.stores.get(store)?.report.as_ref();
-            if verification.stores.iter().all(|store| report(store).map_or(!must_answer, |report| report.is_verified)) {
+            if verification.stores.iter().all(|store| report(store).is_some_and(|report| report.is_verified)) {
                 break;
             }
             sleep(VERIFICATION_POLL).await;

@@ -97,7 +97,7 @@ impl LastSeen {
 
 impl Dialer {
     /// Sends pings and reports when the peer falls silent or recovers. Returns after `peer_timeout_ms` of silence.
-    pub(super) async fn heartbeat(&self, outbox: &Outbox<ToReplica>, version: u16) -> io::Error {
+    pub(super) async fn heartbeat(&self, outbox: &Outbox<ToReplica>) -> io::Error {
         let timing = &self.parts.config.node.timing;
         let (interval, limit) =
             (Duration::from_millis(timing.ping_interval_ms), Duration::from_millis(timing.peer_timeout_ms));
@@ -111,7 +111,7 @@ impl Dialer {
             pings += u32::from(!silence.is_overdue);
             if pings == PINGS_PER_PROBE {
                 pings = 0;
-                let _ = outbox.push_batch(Vec::from_iter(mtu_probe::message(version)));
+                let _ = outbox.push_batch(Vec::from_iter(mtu_probe::message()));
             }
             let pause = if silence.is_overdue { interval / OVERDUE_CHECKS } else { interval };
             sleep(pause).await;

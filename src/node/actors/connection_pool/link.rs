@@ -150,7 +150,7 @@ impl Dialer {
             biased;
             result = self.receive(&mut reader, &outbox, version) => result,
             result = outbox.write_discarding(&mut write, frame_bytes_max, stall, discard) => result,
-            error = tasks::with_own_waker(self.heartbeat(&outbox, version)) => Err(error),
+            error = tasks::with_own_waker(self.heartbeat(&outbox)) => Err(error),
         };
         outbox.close();
         result.err().unwrap_or_else(|| io::Error::new(io::ErrorKind::UnexpectedEof, "closed by the peer"))

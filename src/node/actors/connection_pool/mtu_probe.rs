@@ -10,7 +10,6 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use kv_core::mutant;
 use kv_wire::batch::{self, Batch};
-use kv_wire::handshake::VERSION_8;
 use kv_wire::message::{ToCoordinator, ToReplica};
 use kv_wire::peer::{PeerMessage, PeerReply, PeerRequest};
 use tokio::io::AsyncWriteExt;
@@ -25,15 +24,14 @@ static PADDING: [u8; 9000] = [0; 9000];
 /// An open link sends a probe after this many pings.
 pub(super) const PINGS_PER_PROBE: u32 = 40;
 
-/// `None` if a peer with this protocol version does not know it.
-pub(super) fn message(version: u16) -> Option<ToReplica> {
+pub(super) fn message() -> Option<ToReplica> {
     let request = PeerRequest::Echo(Bytes::from_static(&PADDING));
-    (version >= VERSION_8 && !mutant!(TrustBreakingLinks)).then_some(PeerMessage { id: 0, request })
+    (!mutant!(TrustBreakingLinks)).then_some(PeerMessage { id: 0, request })
 }
 
 /// Probes a link that is not in use yet. Fails after `patience` without any bytes from the peer.
 pub(super) async fn run(wire: &mut Wire, patience: Duration) -> io::Result<()> {
-    let Some(probe) = message(wire.version) else { return Ok(()) };
+    let Some(probe) = message() else { return Ok(()) };
     let lost = |_| io::Error::new(io::ErrorKind::TimedOut, "small packets arrive but large ones do not; check the MTU");
     let mut frame = BytesMut::new();
     batch::encode(&[probe], batch::write_request, wire.frame_bytes_max, &mut frame);
