@@ -42,12 +42,12 @@ async fn until_logged(cluster: &Cluster, id: u32, text: &str) {
 async fn an_old_caller_is_refused_as_a_node_and_served_as_a_client() {
     let cluster = Cluster::start_with(Setup { nodes: 1, ..Setup::default() }).await;
     let call = async |newest, role| greet(cluster.address(1), &Hello { newest, ..Hello::new(None, role) }).await.0;
-    for newest in 1..=6 {
+    for newest in 1..=7 {
         for role in node_roles() {
             match (newest, call(newest, role).await) {
                 // Versions 1 and 2 cannot decode `Unproven`.
                 (1 | 2, Welcome::Refused(Refusal::Starting { reason }))
-                | (3..=6, Welcome::Refused(Refusal::Unproven { reason })) => {
+                | (3..=7, Welcome::Refused(Refusal::Unproven { reason })) => {
                     assert!(reason.contains(REMEDY), "{reason}")
                 }
                 other => panic!("{other:?}"),
@@ -56,20 +56,20 @@ async fn an_old_caller_is_refused_as_a_node_and_served_as_a_client() {
         let welcome = call(newest, hello().role).await;
         assert!(matches!(welcome, Welcome::Accepted { version, .. } if version == newest), "{welcome:?}");
     }
-    let welcome = call(7, Role::Keeper(keeper(None, None))).await;
-    assert!(matches!(welcome, Welcome::Keeper { version: 7, .. }), "{welcome:?}");
+    let welcome = call(8, Role::Keeper(keeper(None, None))).await;
+    assert!(matches!(welcome, Welcome::Keeper { version: 8, .. }), "{welcome:?}");
 
     until_logged(&cluster, 1, "refused node 2").await;
     until_logged(&cluster, 1, "refused a new node").await;
     assert_eq!(cluster.log(1).matches(REMEDY).count(), 2, "each node is logged once");
 }
 
-/// Accepts every handshake with protocol version 6.
+/// Accepts every handshake with protocol version 7.
 async fn old_node(listener: TcpListener) {
     while let Ok((stream, _)) = listener.accept().await {
         let mut reader = FrameReader::new(stream, GREETING);
         let Ok(Some(Hello { role, .. })) = reader.read_one().await else { continue };
-        let (version, cluster, node, store) = (6, "test".into(), NodeId(1), START.store);
+        let (version, cluster, node, store) = (7, "test".into(), NodeId(1), START.store);
         let welcome = match role {
             Role::Keeper(_) => Welcome::Keeper { version, cluster, keeper: keeper(Some(ClusterId(1)), Some(node)) },
             _ => Welcome::Accepted { version, cluster, node, store, frame_bytes_max: 1 << 16, in_flight_max: 1 },

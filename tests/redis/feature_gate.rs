@@ -7,7 +7,7 @@ use kv_core::version::{Actor, Dot, Object, Payload, Sibling, next_edit};
 use kv_test_support::nodes::Nodes;
 use kv_test_support::programs::Release;
 
-const ENABLED: &str = "enabled the features of protocol version 8";
+const ENABLED: &str = "enabled the features of protocol version 9";
 const UPGRADED: &str = "upgraded the data directory to format 4";
 const REFUSED: &str = "upgrade that node to release 0.1.7";
 /// Each node coordinates some of this many keys.
@@ -51,6 +51,9 @@ async fn new_formats_wait_for_the_last_member_after_an_upgrade_with_downtime() {
     for commands in ["XADD events 1-1 a b", "HSET hash a b; HEXPIRE hash 100 FIELDS 1 a"] {
         nodes.connect(1).await.expect(commands, "-ERR streams and field TTLs are unavailable").await;
     }
+    for command in ["JSON.SET document $ 1", "BF.ADD filter a"] {
+        nodes.connect(1).await.expect(command, "-ERR JSON, Bloom filters and XADD IDMP are unavailable").await;
+    }
     assert!(!nodes.cluster.log(1).contains(UPGRADED));
 
     nodes.run_all().await;
@@ -63,7 +66,7 @@ async fn new_formats_wait_for_the_last_member_after_an_upgrade_with_downtime() {
 }
 
 #[tokio::test]
-async fn version_8_waits_for_the_last_upgrade_and_then_excludes_the_previous_release() {
+async fn version_9_waits_for_the_last_upgrade_and_then_excludes_the_previous_release() {
     let Some(released) = Release::PREVIOUS.require("kv-server") else { return };
     let mut nodes = Nodes::start_mixed(&[3], &released).await;
     nodes.connect(1).await.expect("XADD earlier 1-1 a b", "1-1").await;

@@ -7,6 +7,7 @@ use kv_test_support::nodes::{GATEWAY, Nodes};
 use kv_test_support::programs::{Release, run};
 use kv_test_support::resp::{Redis, encode};
 use kv_test_support::wait::until_true;
+use kv_wire::release::PEER_VERSION_MIN;
 
 /// Each line has a command and the start of its reply. An apostrophe stands for a quotation mark.
 const COMMANDS: &str = "
@@ -76,8 +77,9 @@ async fn check(redis: &mut Redis, lines: &str) {
     }
 }
 
-pub async fn until_enabled(nodes: &Nodes, count: u32) {
-    let is_enabled = async || (1..=count).all(|id| nodes.cluster.log(id).contains("protocol version 8"));
+pub async fn until_enabled(nodes: &Nodes, version: u16) {
+    let message = format!("enabled the features of protocol version {version}");
+    let is_enabled = async || nodes.cluster.ids().into_iter().all(|id| nodes.cluster.log(id).contains(&message));
     until_true("the formats are enabled", is_enabled).await;
 }
 
@@ -162,28 +164,16 @@ async fn large_values_pass_through_servers_and_backups() {
 }
 
 #[tokio::test]
-async fn the_previous_release_neither_damages_nor_omits_them() {
+async fn the_previous_release_shares_and_restores_them() {
     let Some(old_server) = Release::PREVIOUS.require("kv-server") else { return };
     let Some(old_cli) = Release::PREVIOUS.require("kv-cli") else { return };
-    let mut nodes = Nodes::start_mixed(&[3], &old_server).await;
-    let mut redis = nodes.connect(1).await;
-    for key in 0..12 {
-        for command in ["JSON.SET # $ 1", "BF.ADD # a", "XADD # IDMP p m * f v"] {
-            redis.expect(&command.replace('#', &key.to_string()), "-ERR").await;
-        }
-    }
-    nodes.cluster.stop(3).await;
-    nodes.run_all().await;
-    until_enabled(&nodes, 3).await;
-    check(&mut nodes.connect(1).await, LARGE_KEYS).await;
-    let succeeds = |line: &str| run(&mut nodes.command(&old_cli, &Vec::from_iter(line.split(' ')))).0 == 0;
-    for line in ["read doc", "export --bucket default -o a.json", "export --bucket default -o a.rdb"] {
-        assert!(!succeeds(line), "{line}");
-    }
-    assert!(succeeds("backup old"));
+    let mixed = Nodes::start_mixed(&[3], &old_server).await;
+    until_enabled(&mixed, PEER_VERSION_MIN).await;
+    check(&mut mixed.connect(1).await, LARGE_KEYS).await;
+    check(&mut mixed.connect(3).await, LARGE_READS).await;
+    let (code, _, stderr) = run(&mut mixed.command(&old_cli, &["backup", "old"]));
+    assert_eq!(code, 0, "{stderr}");
     let target = Nodes::start(1).await;
-    let restore = format!("restore {}", nodes.cluster.path("old").display());
-    cli(&target, &restore);
+    cli(&target, &format!("restore {}", mixed.cluster.path("old").display()));
     check(&mut target.connect(1).await, LARGE_READS).await;
-    assert_reports(&Nodes::start_mixed(&[1, 2, 3], &old_server).await, &restore, false, "malformed");
 }

@@ -223,17 +223,17 @@ async fn an_import_finds_the_index_of_an_empty_database() {
 }
 
 #[tokio::test]
-async fn an_index_waits_until_no_node_runs_the_previous_release() {
+async fn an_index_is_shared_with_the_previous_release_and_survives_the_upgrade() {
     let Some(old_server) = Release::PREVIOUS.require("kv-server") else { return };
     let mut nodes = Nodes::start_mixed(&[3], &old_server).await;
     nodes.set_bucket("default", "transactions", "true").await;
     let redis = &mut nodes.connect(1).await;
-    redis.expect(&format!("HSET d:1 t a; {CREATE}"), "-ERR").await;
-    cli(&nodes, "backup saved");
+    redis.expect("HSET d:1 t a", "1").await;
+    create(redis, CREATE).await;
+    nodes.connect(3).await.expect("HSET d:2 t b; FT.SEARCH i @t:{a}", "[1, d:1, [t, a]]").await;
     nodes.cluster.stop(3).await;
     nodes.run_all().await;
-    create(redis, CREATE).await;
-    redis.expect("FT.SEARCH i @t:{a}", "[1, d:1, [t, a]]").await;
+    nodes.connect(3).await.expect("FT.SEARCH i @t:{b}", "[1, d:2, [t, b]]").await;
 }
 
 #[tokio::test]

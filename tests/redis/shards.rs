@@ -10,6 +10,7 @@ use kv_test_support::nodes::{GATEWAY, Nodes, TIMING};
 use kv_test_support::programs::{Release, run};
 use kv_test_support::resp::{Redis, Reply, encode, leaves};
 use kv_test_support::wait::{until_ok, until_true};
+use kv_wire::handshake::VERSIONS;
 use serde_json::Value;
 
 use super::modules::until_enabled;
@@ -240,7 +241,7 @@ async fn a_sharded_bucket_of_the_previous_release_survives_a_rolling_upgrade() {
     let (code, _, stderr) = run(&mut nodes.command(&server.with_file_name("kv-cli"), &["backup", "saved"]));
     assert_eq!(code, 0, "{stderr}");
     assert_eq!(cli_json(&nodes, "restore saved --check")["keys"], names.len());
-    until_enabled(&nodes, 3).await;
+    until_enabled(&nodes, VERSIONS.1).await;
     let mut redis = nodes.connect(1).await;
     redis.expect("BF.ADD seen a; BF.MEXISTS seen a b", "[1, 0]").await;
     redis.expect("JSON.SET a $ [1]; FT.CREATE i ON JSON SCHEMA $[0] AS n NUMERIC; JSON.SET b $ [2]", "OK").await;

@@ -6,10 +6,13 @@ use kv_test_support::programs::Release;
 use kv_test_support::redis_server::RedisServer;
 use kv_test_support::resp::Redis;
 use kv_test_support::skip::skip;
-use kv_test_support::wait::until_true;
+use kv_wire::handshake::VERSIONS;
+use kv_wire::release::PEER_VERSION_MIN;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{Rng, SeedableRng};
+
+use super::modules::until_enabled;
 
 /// `K` is a key, `N` an offset near the border of a page, `B` such an offset in bits, and `V` a value.
 const COMMANDS: &str = "SET K V; APPEND K V; APPEND K x; SETRANGE K N V; SETRANGE K N xyz; GETRANGE K N N; STRLEN K;
@@ -74,13 +77,14 @@ async fn large_strings_match_redis_beside_and_after_the_previous_release() {
     let mut nodes = Nodes::start_mixed(&[3], &released).await;
     let client = nodes.cluster.patient_client().await;
     client.set_bucket("default", [("transactions", "true")]).await.unwrap();
-    run_random(&nodes, &mut oracle, 30, rng).await;
+    until_enabled(&nodes, PEER_VERSION_MIN).await;
+    run_random(&nodes, &mut oracle, 115, rng).await;
     compare_replicas(&nodes, &mut oracle).await;
 
     nodes.cluster.stop(3).await;
     nodes.run_all().await;
-    until_true("the formats are enabled", async || nodes.cluster.log(1).contains("protocol version 8")).await;
-    run_random(&nodes, &mut oracle, 200, rng).await;
+    until_enabled(&nodes, VERSIONS.1).await;
+    run_random(&nodes, &mut oracle, 115, rng).await;
     compare_replicas(&nodes, &mut oracle).await;
 
     nodes.connect(1).await.expect("SETRANGE native 70000 x; SETRANGE native 0 y", "70001").await;
