@@ -1,5 +1,6 @@
 //! `kv-server redis`.
 
+mod copies;
 mod rehearsal;
 
 use std::fs;

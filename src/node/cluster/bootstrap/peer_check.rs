@@ -80,10 +80,17 @@ impl Bootstrap {
             .load_ring()
             .and_then(|content| registry::decode_membership(&content).ok())
             .map(|(ring, _)| ring);
-        let known = ring.into_iter().flat_map(|ring| ring.members).map(|member| member.address);
-        let listed =
-            config.cluster.nodes.iter().map(|node| node.address.clone()).chain(config.node.join.iter().cloned());
-        known.chain(listed).filter(|address| *address != config.node.advertise).collect()
+        let members = ring.map(|ring| ring.members).unwrap_or_default();
+        let known = members.iter().map(|member| (member.node, &member.address));
+        let listed = config.cluster.nodes.iter().map(|node| (node.id, &node.address));
+        let mut nodes = Vec::from_iter(known.chain(listed));
+        // A copy of a cluster's only node is a cluster of its own. It shares no peer with the original, which may be
+        // running at this node's former address.
+        if nodes.iter().all(|(node, _)| *node == config.node.id) {
+            nodes.clear();
+        }
+        let addresses = nodes.into_iter().map(|(_, address)| address).chain(&config.node.join);
+        addresses.filter(|address| **address != config.node.advertise).cloned().collect()
     }
 
     async fn call(&self, others: &BTreeSet<String>) -> Answers {
