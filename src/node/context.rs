@@ -23,6 +23,7 @@ use crate::runtime::env::Env;
 use crate::runtime::tasks;
 use crate::stats::Stats;
 use crate::store::disk::{Disk, FreeSpace};
+use crate::store::format::FormatGuard;
 
 /// What a node's actors are built from.
 pub(crate) struct NodeContext {
@@ -54,7 +55,7 @@ impl NodeContext {
         let budget =
             Budget { target_bytes_max: config.node.hints.target_bytes_max, bytes_max: config.node.hints.bytes_max };
         let OpenStorage { engine, free_space, was_clean, saved_trees, hints } =
-            open(&env, home, connection.ring.load_full(), budget).await?;
+            open(&env, home.clone(), connection.ring.load_full(), budget).await?;
         stats.storage.attach(&engine, env.settings().memory.budget(&config.node.storage).total_bytes);
         let missed = Arc::new(Missed::open(&*engine)?);
         let needs_sync = Arc::new(match NeedsSync::open(&*engine) {
@@ -63,7 +64,8 @@ impl NodeContext {
         });
         let counting = reaping::begin_counting(&*engine, stats.clone(), env.workers().clone())?;
         let redis = Arc::new(RedisState::open(engine.clone())?);
-        let (disk, gate) = Disk::start(&env, engine.clone(), &config.node.storage, free_space, stats.clone());
+        let format = Some(FormatGuard::new(redis.gate.clone(), &home));
+        let (disk, gate) = Disk::start(&env, engine.clone(), &config.node.storage, free_space, format, stats.clone());
         // A simulated node saves it with its next write, because another disk operation would change the recorded runs.
         if env.has_threads() {
             tasks::spawn(redis.gate.save_eagerly(disk.clone()));

@@ -33,7 +33,6 @@ use crate::peers::peer_calls::{CallTable, PeerCaller, PeerCalls};
 use crate::peers::stores::{AskThrough, Origin};
 use crate::recovery::rebuild::Rebuild;
 use crate::recovery::{LocalStore, journal_cut};
-use crate::redis::Feature;
 use crate::repair::Repair;
 use crate::repair::anti_entropy::AntiEntropy;
 use crate::repair::handoff::Handoff;
@@ -222,8 +221,6 @@ impl Node {
             tasks.push(tasks::spawn(journal_cut::report(handle.clone(), cut, Arc::downgrade(&home))));
         }
         if handle.env.has_threads() {
-            let all_upgraded = handle.redis.gate.until(Feature::Version6);
-            tasks.push(tasks::spawn(upgrade_format(all_upgraded, Arc::downgrade(&home))));
             tasks.push(tasks::spawn(report_quarantine(handle.stats.clone(), Arc::downgrade(&home))));
         }
         Ok(Node { handle, repair, rebuild, hints, connection, services, tasks })
@@ -306,15 +303,6 @@ impl Node {
             let _ = replica.send(Halt).await;
         }
         self.services.disk.finish();
-    }
-}
-
-/// Upgrades the data directory once no member runs an older release. Until then the node can be downgraded.
-async fn upgrade_format(all_upgraded: impl Future<Output = ()>, home: Weak<Mutex<Box<dyn Home>>>) {
-    all_upgraded.await;
-    let upgrade = move || home.upgrade().map_or(Ok(()), |home| lock(&home).upgrade_format());
-    if let Ok(Err(error)) = tasks::spawn_blocking(upgrade).await {
-        log::warn!("cannot upgrade the data directory's format; the next start will try again: {error}");
     }
 }
 

@@ -7,6 +7,7 @@
 //! engine/             the storage engine's files
 //! coordination.redb   the coordination service's Raft log, vote and snapshots
 //! ring                the last known ring
+//! progress            how far the other files have advanced, which reveals an older version of one
 //! spare               reserved space for starting on a full disk
 //! set-aside-…/        a quarantined store (see `aside.rs`)
 //! ```
@@ -35,10 +36,13 @@ use std::path::{Path, PathBuf};
 pub use beside::Note;
 use kv_core::id::{NodeId, StoreId};
 pub use spare::has_room;
+pub(crate) use spare::shrink as shrink_spare;
 
 use super::identity::{self, Identity, Joined};
+use super::progress::{self, Progress, Recorded};
 use super::{StorageError, disk};
 use crate::file_lock::LockedFile;
+use crate::fjall::versions;
 
 pub(crate) const ENGINE: &str = "engine";
 const COORDINATION: &str = "coordination.redb";
@@ -58,6 +62,7 @@ pub struct Expected {
 pub struct DataDir {
     path: PathBuf,
     identity: Identity,
+    progress: Progress,
     was_clean: bool,
     /// The store that should have been in this directory and was not.
     missing: Option<Note>,
@@ -80,36 +85,42 @@ impl DataDir {
         spare::give_up(path);
         let lock = take::take_lock(path)?;
 
-        let identity_path = path.join(identity::FILE);
-        let before = match fs::read(&identity_path) {
-            Ok(content) => Some(
-                Identity::decode(&identity_path, &content)
-                    .map_err(|error| error.at_stake(path, "a store whose identity is unknown"))?,
-            ),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => None,
-            Err(error) => return Err(StorageError::io(&identity_path, error)),
-        };
-        let (identity, was_clean) = match before {
+        let before = read_identity(path).map_err(|error| error.at_stake(path, "a store whose identity is unknown"))?;
+        let at_progress = |source| StorageError::io(&path.join(progress::FILE), source);
+        let (identity, progress, was_clean) = match before {
             None => {
                 disk::sync_parents(path).map_err(at_path)?;
-                (Identity::fresh(&expected.engine, fresh), false)
+                let identity = Identity::fresh(&expected.engine, fresh);
+                write_identity(path, &identity)?;
+                let progress = Progress::create(path, &identity).map_err(at_progress)?;
+                (identity, progress, false)
             }
             Some(identity) => {
                 take::refuse_other(path, &identity, expected)?;
-                let identity = aside::finish(path, identity)?;
-                let was_clean =
-                    clean::check(path, identity.start).map_err(|error| error.at_stake(path, &identity.describe()))?;
-                (Identity { start: identity.start + 1, ..identity }, was_clean)
+                let mut identity = aside::finish(path, identity)?;
+                let holds = identity.describe();
+                let recorded = Recorded::read(path, Some(&identity))?;
+                update_older_identity(path, &mut identity, recorded.as_ref())
+                    .map_err(|error| error.at_stake(path, &holds))?;
+                let was_clean = check_clean(path, identity.start).map_err(|error| error.at_stake(path, &holds))?;
+                identity.start += 1;
+                // In this order, because `progress` does not count while its start number is the lower one.
+                let progress = match recorded {
+                    Some(_) => Progress::open(path).and_then(|file| file.record_identity(&identity).map(|()| file)),
+                    None => Progress::create(path, &identity),
+                };
+                let progress = progress.map_err(at_progress)?;
+                write_identity(path, &identity)?;
+                (identity, progress, was_clean)
             }
         };
-        write_identity(path, &identity)?;
         private::restrict_all(path);
         // The new start number has already invalidated the marker; removing it only avoids confusion.
         let _ = fs::remove_file(path.join(clean::FILE));
         spare::keep(path);
         let missing = beside::read(path).filter(|note| identity.joined.is_none() && note.store != identity.store);
         let place = take::place(path);
-        Ok(DataDir { path: path.into(), identity, was_clean, missing, place, _lock: lock })
+        Ok(DataDir { path: path.into(), identity, progress, was_clean, missing, place, _lock: lock })
     }
 
     /// The store that should be in this directory and is not, and the file that records it.
@@ -160,16 +171,12 @@ impl DataDir {
         self.change(|identity, path| identity.raise(path, generation))
     }
 
-    /// Durably raises the format to the newest, so that older releases refuse the directory.
-    pub(crate) fn upgrade_format(&mut self) -> Result<(), StorageError> {
+    /// Durably raises the format, so that older releases refuse the directory.
+    pub(crate) fn raise_format(&mut self, format: u64) -> Result<(), StorageError> {
         self.change(|identity, _| {
-            identity.format = identity::FORMAT;
+            identity.format = identity.format.max(format);
             Ok(())
         })
-    }
-
-    pub(crate) fn has_newest_format(&self) -> bool {
-        self.identity.format == identity::FORMAT
     }
 
     /// Durably decrements the start number, so that the next open uses the same number again.
@@ -180,7 +187,10 @@ impl DataDir {
         })
     }
 
+    /// Also forgets how far the files had advanced, because an operator has declared them an old copy.
     pub(crate) fn raise_start(&mut self, start: u64) -> Result<(), StorageError> {
+        self.check_place()?;
+        self.reset_progress()?;
         self.change(|identity, _| {
             identity.start = identity.start.max(start);
             Ok(())
@@ -207,7 +217,7 @@ impl DataDir {
         })?;
         self.identity = aside::finish(&self.path, self.identity.clone())?;
         (self.was_clean, self.missing) = (false, None);
-        Ok(())
+        self.reset_progress()
     }
 
     /// Calls `open` with the engine's directory, which is either absent or complete. A partly created one is deleted
@@ -264,6 +274,8 @@ impl DataDir {
                 .and_then(|()| open(&path))
                 .map_err(|error| self.at_stake(error));
         }
+        let forgotten = self.progress.record_coordination_commit(0).and_then(|()| self.progress.sync());
+        forgotten.map_err(|error| self.progress_failed(error))?;
         remove_file(&path)?;
         let opened = open(&path)?;
         private::restrict(&path);
@@ -273,6 +285,13 @@ impl DataDir {
             Ok(())
         })?;
         Ok(opened)
+    }
+
+    /// The commit that an existing coordination file must have, and a handle to record later ones.
+    pub(crate) fn coordination_progress(&self) -> Result<(u64, Progress), StorageError> {
+        self.check_place()?;
+        let commit = Recorded::read(&self.path, Some(&self.identity))?.map_or(0, |known| known.coordination_commit);
+        Ok((commit, Progress::open(&self.path).map_err(|error| self.progress_failed(error))?))
     }
 
     /// Deletes the coordination file after a forced recovery on another node, so that the next open creates an empty
@@ -298,12 +317,14 @@ impl DataDir {
     /// Durably replaces the last known ring.
     pub fn save_ring(&self, ring: &[u8]) -> Result<(), StorageError> {
         self.check_place()?;
-        ring::save(&self.path, ring).map_err(|error| StorageError::io(&self.path.join(ring::FILE), error))
+        ring::save(&self.path, ring, self.load_ring().as_deref(), &self.progress)
+            .map_err(|error| StorageError::io(&self.path.join(ring::FILE), error))
     }
 
-    /// The last known ring. A corrupt one is logged and ignored.
+    /// The last known ring. A corrupt or outdated one is logged and ignored.
     pub fn load_ring(&self) -> Option<Vec<u8>> {
-        ring::load(&self.path)
+        let recorded = Recorded::read(&self.path, Some(&self.identity)).ok().flatten();
+        ring::load(&self.path, recorded.and_then(|recorded| recorded.ring_checksums))
     }
 
     /// Marks a clean shutdown and releases the directory. The engine must be closed: the next open rejects the
@@ -329,14 +350,63 @@ impl DataDir {
             self.check_place()?;
             write_identity(&self.path, &identity)?;
             self.identity = identity;
+            self.progress.record_identity(&self.identity).map_err(|error| self.progress_failed(error))?;
         }
         Ok(())
+    }
+
+    fn reset_progress(&mut self) -> Result<(), StorageError> {
+        self.progress = Progress::create(&self.path, &self.identity).map_err(|error| self.progress_failed(error))?;
+        Ok(())
+    }
+
+    fn progress_failed(&self, error: io::Error) -> StorageError {
+        StorageError::io(&self.path.join(progress::FILE), error)
     }
 
     /// Prevents writes to another directory that has been mounted at this path.
     fn check_place(&self) -> Result<(), StorageError> {
         if self.is_in_place() { Ok(()) } else { Err(StorageError::Covered { path: self.path.clone() }) }
     }
+}
+
+/// The data directory of an engine's directory. An engine can also be opened elsewhere.
+pub(crate) fn containing(engine: &Path) -> Option<&Path> {
+    engine.parent().filter(|_| engine.ends_with(ENGINE))
+}
+
+/// `None` if the directory has no `store.toml`.
+pub(crate) fn read_identity(directory: &Path) -> Result<Option<Identity>, StorageError> {
+    let path = directory.join(identity::FILE);
+    match fs::read(&path) {
+        Ok(content) => Identity::decode(&path, &content).map(Some),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        Err(error) => Err(StorageError::io(&path, error)),
+    }
+}
+
+/// Corrects the start number of an older `store.toml`, and fails if the file lacks more than that.
+fn update_older_identity(
+    path: &Path,
+    identity: &mut Identity,
+    recorded: Option<&Recorded>,
+) -> Result<(), StorageError> {
+    // The engine would otherwise be deleted as one that was only partly created.
+    let predates_engine = !identity.engine_made && versions::was_written(&path.join(ENGINE))?;
+    if predates_engine || recorded.is_some_and(|recorded| recorded.generation > identity.generation) {
+        return Err(StorageError::corrupt(&path.join(identity::FILE), "it is older than the rest of the store"));
+    }
+    if let Some(recorded) = recorded.filter(|recorded| recorded.start > identity.start) {
+        log::warn!("{} lacks start number {}, which the store has had", identity::FILE, recorded.start);
+        identity.start = recorded.start;
+    }
+    Ok(())
+}
+
+/// Like [`clean::check`], but leaves older keyspaces to the opening of the engine. That names the cause, and happens
+/// late enough for a cluster to rebuild the store.
+fn check_clean(path: &Path, start: u64) -> Result<bool, StorageError> {
+    if versions::find_outdated(&path.join(ENGINE))?.is_empty() { clean::check(path, start) } else { Ok(false) }
 }
 
 fn write_identity(directory: &Path, identity: &Identity) -> Result<(), StorageError> {

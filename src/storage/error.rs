@@ -151,7 +151,8 @@ impl StorageError {
             ),
         };
         let stake = format!(
-            ". Do not delete {}: it holds {holds}, {mib} MiB. If you have a copy of the damaged file, restore it. \
+            ". Do not delete {}: it holds {holds}, {mib} MiB. If a file was moved or changed while the node was \
+             stopped, undo that. Do not replace files or folders with earlier copies, which lack later writes. \
              Otherwise, {remedy}",
             directory.display()
         );

@@ -11,6 +11,7 @@
 //!
 //! [`disk`] implements it with a data directory, and [`memory`] in memory or on a simulated disk.
 
+mod coordination;
 pub mod disk;
 pub mod memory;
 
@@ -143,10 +144,10 @@ pub trait Home: Send {
         Ok(())
     }
 
-    /// Upgrades the data of an older release to the newest format, which that release refuses. The engine rewrites the
-    /// data in the background.
+    /// Durably raises the format of the data directory to at least `format`, which older releases refuse. The engine
+    /// rewrites the data of format 3 in the background.
     #[doc(hidden)]
-    fn upgrade_format(&mut self) -> Result<(), StorageError> {
+    fn raise_format(&mut self, _format: u64) -> Result<(), StorageError> {
         Ok(())
     }
 

@@ -13,8 +13,12 @@ use super::StorageError;
 
 pub(super) const FILE: &str = "store.toml";
 
-/// The format of a new data directory. It has more keyspaces than format 3.
-pub(super) const FORMAT: u64 = 4;
+/// The format of a new data directory, which the oldest release that can share its cluster must be able to open.
+const FORMAT_NEW: u64 = 4;
+/// The first format with a keyspace for each pattern of writes.
+pub(super) const FORMAT_OF_KEYSPACES: u64 = 4;
+/// The newest format of a data directory. Each release that enables new stored records raises it.
+pub const FORMAT_MAX: u64 = 5;
 /// The oldest format that this program reads and writes. Format 1 derived the store ID from the node ID, so a wiped
 /// store was indistinguishable from its predecessor.
 const FORMAT_MIN: u64 = 3;
@@ -90,7 +94,7 @@ impl Identity {
             generation: 0,
             joined: None,
             successor: None,
-            format: FORMAT,
+            format: FORMAT_NEW,
         }
     }
 
@@ -129,11 +133,11 @@ impl Identity {
         let corrupt = |detail: &str| StorageError::corrupt(path, detail);
         let content = str::from_utf8(content).map_err(|_| corrupt("it is not text"))?;
         match toml::from_str(content) {
-            Ok(AnyFormat { format: found }) if found > FORMAT => {
-                return Err(StorageError::NewerFormat { path: path.into(), found, known: FORMAT });
+            Ok(AnyFormat { format: found }) if found > FORMAT_MAX => {
+                return Err(StorageError::NewerFormat { path: path.into(), found, known: FORMAT_MAX });
             }
             Ok(AnyFormat { format: found }) if found < FORMAT_MIN => {
-                return Err(StorageError::OlderFormat { path: path.into(), found, known: FORMAT });
+                return Err(StorageError::OlderFormat { path: path.into(), found, known: FORMAT_NEW });
             }
             _ => {}
         }
@@ -226,9 +230,9 @@ mod tests {
     #[test]
     fn another_format_is_called_newer_or_older() {
         let read = |text: &str| Identity::decode(Path::new(FILE), text.as_bytes()).unwrap_err();
-        let error = read("format = 5\nshape = \"unknown to this version\"\n");
-        assert!(matches!(error, StorageError::NewerFormat { found: 5, known: FORMAT, .. }), "{error}");
+        let error = read("format = 99\nshape = \"unknown to this version\"\n");
+        assert!(matches!(error, StorageError::NewerFormat { found: 99, known: FORMAT_MAX, .. }), "{error}");
         let error = read("format = 1\nnode = 1\n");
-        assert!(matches!(error, StorageError::OlderFormat { found: 1, known: FORMAT, .. }), "{error}");
+        assert!(matches!(error, StorageError::OlderFormat { found: 1, known: FORMAT_NEW, .. }), "{error}");
     }
 }

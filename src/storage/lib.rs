@@ -35,8 +35,11 @@ pub mod fjall;
 pub mod home;
 mod identity;
 pub mod memory;
+mod progress;
 
 pub use error::StorageError;
+#[doc(hidden)]
+pub use identity::FORMAT_MAX;
 
 /// The maximum key length. Keys must not be empty.
 pub const KEY_BYTES_MAX: usize = u16::MAX as usize;
@@ -226,6 +229,13 @@ pub trait Engine: Ranges + 'static {
     /// After [`StorageError::DiskFull`] or [`StorageError::OutOfBounds`] nothing was applied. After any other error the
     /// outcome is unknown: the batch may be present when the engine is reopened.
     fn apply(&self, batch: Batch) -> Result<(), StorageError>;
+
+    /// Like [`Engine::apply`], but may use the disk space that the engine keeps free. It is for the few small batches
+    /// that a node must store in order to serve reads.
+    #[doc(hidden)]
+    fn apply_from_reserve(&self, batch: Batch) -> Result<(), StorageError> {
+        self.apply(batch)
+    }
 
     /// Makes all applied batches durable. An error poisons the engine: it is read-only until it is reopened.
     fn sync(&self) -> Result<(), StorageError>;

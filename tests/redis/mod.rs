@@ -9,6 +9,7 @@
 //! - [`shards`] and [`shard_faults`] cover those with several shards.
 //! - [`small_changes`] covers their paged strings and log deltas.
 //! - [`damaged_files`] covers lost, truncated, corrupt and unreadable files.
+//! - [`older_files`] covers older versions of files, and directories that a release must refuse.
 //! - [`impaired`] covers cordons and bad links.
 //! - [`isolation`] covers what one client can cost the others.
 //! - [`streams`] and [`notifications`] cover blocked readers, keyspace events, tracking and `WAIT` across nodes.
@@ -68,6 +69,7 @@ mod modules;
 mod monitoring;
 mod newer_commands;
 mod notifications;
+mod older_files;
 mod ordering;
 mod passwords;
 mod pubsub;

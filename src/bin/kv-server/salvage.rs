@@ -18,7 +18,11 @@ pub fn run(config: &Config, yes: bool) -> Result<bool, StorageError> {
         "keeps the writes before the damage, and copies damaged files to engine/cut in the data directory. Later \
          writes and deletes may be lost, unless another replica has them"
     };
-    println!("{}.\n\nIf you have a copy of the file, restore it instead. A salvage {effect}.\n", salvage.damage);
+    println!(
+        "{}.\n\nIf the file was moved or changed while the node was stopped, undo that instead. An earlier copy of it \
+         does not help. A salvage {effect}.\n",
+        salvage.damage
+    );
     if !yes && !is_confirmed("salvage") {
         return Ok(false);
     }

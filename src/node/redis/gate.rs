@@ -6,6 +6,8 @@
 //!
 //! Every connected peer decodes the messages of [`PEER_VERSION_MIN`](kv_wire::release::PEER_VERSION_MIN), so those need
 //! no gate. Stored formats still do: an older release may reopen the store until every member has been upgraded.
+//! From then on it must not, so the disk writer raises the data directory's [format](Feature::directory_format) before
+//! it stores anything else.
 
 use std::io;
 use std::sync::atomic::{AtomicBool, AtomicU16, Ordering};
@@ -63,6 +65,16 @@ impl Feature {
             Feature::Version7 => PeerRequest::EnableVersion7,
             Feature::Version8 => PeerRequest::EnableVersion8,
             Feature::Version9 => PeerRequest::EnableVersion9,
+        }
+    }
+
+    /// The format of a data directory that may have this feature's records. The previous release must not know it.
+    fn directory_format(self) -> u64 {
+        match self {
+            Feature::Collections | Feature::Streams => 3,
+            // Releases 0.1.5 and 0.1.6 added records without a new format, and refuse any later one.
+            Feature::Version6 | Feature::Version7 | Feature::Version8 => 4,
+            Feature::Version9 => 5,
         }
     }
 
@@ -128,6 +140,11 @@ impl FeatureGate {
         self.version.load(Ordering::Relaxed) >= feature as u16
     }
 
+    /// The lowest format of a data directory that may store what is enabled, or zero.
+    pub(crate) fn directory_format(&self) -> u64 {
+        self.newest().map_or(0, Feature::directory_format)
+    }
+
     /// Whether collections are enabled.
     pub fn is_enabled(&self) -> bool {
         self.allows(Feature::Collections)
@@ -187,6 +204,23 @@ impl FeatureGate {
     pub async fn settled(&self) {
         while !self.is_enabled() && self.started.elapsed() < STARTUP_TIME {
             tokio::time::sleep(POLL).await;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use kv_wire::handshake::VERSIONS;
+
+    use super::*;
+
+    #[test]
+    fn each_new_protocol_version_has_a_feature_with_a_new_directory_format() {
+        let newest = Feature::ALL[Feature::ALL.len() - 1];
+        assert_eq!(newest as u16, VERSIONS.1);
+        assert_eq!(newest.directory_format(), kv_storage::FORMAT_MAX);
+        for pair in Feature::ALL.windows(2).filter(|pair| pair[1] as u16 >= VERSION_9) {
+            assert!(pair[0].directory_format() < pair[1].directory_format(), "{:?} needs a new format", pair[1]);
         }
     }
 }

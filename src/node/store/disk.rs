@@ -27,6 +27,7 @@ use kv_storage::{Batch, Engine, Space, StorageError, disk};
 use tokio::sync::{Notify, oneshot};
 
 use self::bulk::BulkQueue;
+use super::format::FormatGuard;
 use crate::actors::replica::messages::{Flushed, Unwritten};
 use crate::runtime::env::{Env, Moment, Purpose, now};
 use crate::runtime::tasks;
@@ -234,6 +235,7 @@ impl Disk {
         engine: Arc<dyn Engine>,
         config: &StorageConfig,
         free_space: FreeSpace,
+        format: Option<FormatGuard>,
         stats: Arc<Stats>,
     ) -> (Disk, Arc<Gate>) {
         let (gate, backlog) = (Arc::new(Gate::default()), Backlog::new());
@@ -243,6 +245,7 @@ impl Disk {
             policy: config.sync,
             interval: Duration::from_millis(config.sync_interval_ms),
             space: (free_space, config.disk_free_bytes_min),
+            format,
             gate: gate.clone(),
             markers: RefCell::default(),
             stats,
@@ -339,6 +342,8 @@ struct Writer {
     policy: SyncPolicy,
     interval: Duration,
     space: (FreeSpace, u64),
+    /// `None` without a data directory.
+    format: Option<FormatGuard>,
     gate: Arc<Gate>,
     /// The [`RejectionMarker`]s that are not written yet.
     markers: RefCell<BTreeMap<Bytes, u64>>,
@@ -351,6 +356,8 @@ impl Writer {
         // An applied bulk write shares the fsync of the next group commit.
         let (mut bulk, mut applied_bulk) = (BulkQueue::default(), None);
         self.check_health();
+        // The store may have enabled its features earlier, and may get no write. The next one reports a failure.
+        drop(self.raise_format());
         while !finished || !bulk.is_empty() || applied_bulk.is_some() {
             let wait = match dirty {
                 _ if !bulk.is_empty() || applied_bulk.is_some() => Duration::ZERO,
@@ -377,7 +384,7 @@ impl Writer {
                 let applied = self.apply(&mut batch);
                 self.report(batch, applied.and_then(|()| self.sync_if_always()));
             }
-            match bulk.advance(request_bytes, |slice| self.engine.apply(slice)) {
+            match bulk.advance(request_bytes, |slice| self.raise_format().and_then(|()| self.engine.apply(slice))) {
                 Some((job, Some(Ok(())))) => applied_bulk = Some(Job { since: now(), ..job }),
                 Some((job, Some(Err(error)))) => self.report(vec![Job { since: now(), ..job }], Err(error)),
                 Some((job, None)) => _ = self.backlog.bytes.fetch_sub(job.bytes, Ordering::Relaxed),
@@ -425,6 +432,7 @@ impl Writer {
         if jobs.iter().filter_map(|job| job.chain.as_ref()).any(Chain::is_broken) {
             return Err(StorageError::DiskFull { path: "engine".into(), bytes_free: (self.space.0)().unwrap_or(0) });
         }
+        self.raise_format()?;
         let mut all = Batch::default();
         for Job { batch, .. } in jobs {
             // There is usually only one job.
@@ -436,6 +444,10 @@ impl Writer {
         let mut markers = self.markers.borrow_mut();
         markers.iter().for_each(|(key, value)| all.put(Space::Meta, key.clone(), value.to_be_bytes().to_vec()));
         self.engine.apply(all).map(|()| markers.clear())
+    }
+
+    fn raise_format(&self) -> Result<(), StorageError> {
+        self.format.as_ref().map_or(Ok(()), FormatGuard::raise)
     }
 
     fn sync_if_always(&self) -> Result<(), StorageError> {
@@ -540,7 +552,7 @@ mod tests {
         let caller = std::thread::current().id();
         let free_space = Box::new(move || (std::thread::current().id() == caller).then_some(0));
         let (env, engine) = (Env::real(1), Arc::new(MemoryDisk::new().open()));
-        let (disk, gate) = Disk::start(&env, engine, &StorageConfig::default(), free_space, Arc::default());
+        let (disk, gate) = Disk::start(&env, engine, &StorageConfig::default(), free_space, None, Arc::default());
         assert!(!gate.is_open());
         disk.finish();
     }

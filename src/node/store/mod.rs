@@ -2,5 +2,6 @@
 //! damaged store.
 
 pub mod disk;
+pub mod format;
 pub mod pages;
 pub mod readable;

@@ -4,7 +4,7 @@
 //! be merged without an operator. So all of it moves into a subdirectory:
 //!
 //! ```text
-//! set-aside-<start>-<store>/   store.toml, engine/, coordination.redb, ring, clean: unchanged
+//! set-aside-<start>-<store>/   store.toml, engine/, coordination.redb, ring, clean, progress: unchanged
 //!     old-copy-<successor>     exists if the store was rolled back
 //! ```
 //!
@@ -26,10 +26,10 @@ use std::path::{Path, PathBuf};
 
 use kv_core::id::StoreId;
 
-use super::{COORDINATION, ENGINE, Identity, StorageError, beside, clean, disk, ring, write_identity};
+use super::{COORDINATION, ENGINE, Identity, StorageError, beside, clean, disk, progress, ring, write_identity};
 
 /// The entries that move, besides `store.toml`.
-pub(super) const CONTENT: [&str; 4] = [ENGINE, COORDINATION, ring::FILE, clean::FILE];
+pub(super) const CONTENT: [&str; 5] = [ENGINE, COORDINATION, ring::FILE, clean::FILE, progress::FILE];
 
 const FOLDER_PREFIX: &str = "set-aside-";
 

@@ -32,10 +32,24 @@ pub(super) fn give_up(directory: &Path) {
     }
 }
 
-/// Creates the file if it is missing and there is enough space.
+/// Frees at least `bytes` for a running node, if that leaves half of the file for the next start.
+pub(crate) fn shrink(directory: &Path, bytes: u64) {
+    let shrunk = File::options().write(true).open(directory.join(FILE)).and_then(|file| {
+        match file.metadata()?.len().checked_sub(2 * bytes) {
+            Some(left) if left >= BYTES / 2 => file.set_len(left).and_then(|()| file.sync_all()),
+            _ => Ok(()),
+        }
+    });
+    if let Err(error) = shrunk {
+        log::debug!("cannot shrink the spare file of {}: {error}", directory.display());
+    }
+}
+
+/// Creates the file if it is missing or shrunk, and there is enough space.
 pub(super) fn keep(directory: &Path) {
     let path = directory.join(FILE);
-    if path.exists() || disk::free_bytes(directory).is_ok_and(|free| free < ROOM * BYTES) {
+    let is_whole = fs::metadata(&path).is_ok_and(|file| file.len() >= BYTES);
+    if is_whole || disk::free_bytes(directory).is_ok_and(|free| free < ROOM * BYTES) {
         return;
     }
     let made = File::create(&path)

@@ -8,6 +8,9 @@
 //! An outdated copy of the file therefore demands less, but nothing wrong. That is why the file can be written after
 //! each fsync of the journal without an fsync of its own. After a process crash it covers every fsynced batch, and
 //! after a power loss those up to its last writeback.
+//!
+//! A second sector has the [versions](super::versions) of the keyspaces. The data directory's
+//! [`progress`](crate::progress) file has a copy of both sectors, which reveals an older version of the whole database.
 
 use std::fs::{self, File};
 use std::io;
@@ -19,22 +22,23 @@ use std::sync::Mutex;
 use ::fjall::{AbstractTree, Keyspace, SeqNo};
 use bytes::{Buf, BufMut};
 use kv_core::sync::lock;
-use xxhash_rust::xxh3::xxh3_64;
 
 use super::journal::JournalExtent;
 use super::store::Keyspaces;
 use super::tree_view::{TreeView, memtables_of};
+use super::versions::{self, Versions};
 use super::{cut, manifest};
-use crate::{StorageError, disk};
+use crate::identity::Identity;
+use crate::progress::{Progress, Recorded, SECTOR_BYTES, seal, unseal};
+use crate::{StorageError, directory, disk};
 
 pub(super) const FILE: &str = "ledger";
 /// An empty file that tells a lost ledger from a database of a release up to 0.1.4, which has none.
 pub(super) const MARKER: &str = "has-ledger";
 
-/// One sector, which a disk writes atomically.
-const FILE_BYTES: usize = 512;
 const FORMAT: u8 = 1;
-const CHECKSUM_BYTES: usize = size_of::<u64>();
+/// The directory of the keyspace in which fjall lists the others.
+const FJALL_KEYSPACE: u16 = 0;
 const ENTRY_BYTES: usize = size_of::<u16>() + 3 * size_of::<u64>();
 
 /// A place in the journals.
@@ -62,48 +66,58 @@ struct State {
     entries: Vec<Entry>,
     committed: Position,
     synced: Position,
+    versions: Versions,
 }
 
 /// Keeps the file of an open database up to date.
 pub(super) struct Ledger {
     file: File,
+    copy: Option<Progress>,
     state: Mutex<State>,
 }
 
 impl Ledger {
     /// Starts with the memtables that fjall has recovered from `journals`, which must be durable.
-    pub fn open(database: &Path, spaces: &Keyspaces, journals: &[JournalExtent]) -> io::Result<Ledger> {
-        let mut state = State::default();
-        let mut starts = vec![];
-        for journal in journals {
-            starts.push(Position { batches: state.synced.batches, seqno: journal.first });
-            state.synced = Position { batches: state.synced.batches + journal.batches, seqno: journal.last + 1 };
-        }
-        state.committed = state.synced;
-        for space in spaces {
-            let keyspace = directory_number(space);
-            let manifest = space.tree.current_version().id();
-            let (active, sealed) = memtables_of(space);
-            let recovered = active.id().saturating_sub(sealed as u64)..active.id() + u64::from(!active.is_empty());
-            // Recovery makes at most one memtable of each journal, so a memtable is from this journal or an older one.
-            for (memtable, &start) in recovered.clone().rev().zip(starts.iter().rev()) {
-                state.entries.push(Entry { keyspace, memtable, manifest, start, is_lower_bound: false });
+    pub fn open(database: &Path, spaces: &Keyspaces, journals: &[JournalExtent]) -> Result<Ledger, StorageError> {
+        let stored = StoredLedgers::read(database)?;
+        Ledger::write_initial(database, &stored, State::recovered(spaces, journals), spaces)
+            .map_err(|error| StorageError::io(database, error))
+    }
+
+    fn write_initial(
+        database: &Path,
+        stored: &StoredLedgers,
+        mut state: State,
+        spaces: &Keyspaces,
+    ) -> io::Result<Ledger> {
+        let joined = stored.identity.as_ref().filter(|identity| identity.joined.is_some());
+        state.versions.store = joined.map(|identity| identity.store);
+        for keyspace in spaces.iter().map(directory_number).chain([FJALL_KEYSPACE]) {
+            let tree = manifest::tree_path(database, keyspace);
+            if let Ok(manifest) = manifest::current_number(&tree) {
+                // A crash may have left the last manifest visible, but not durable.
+                disk::sync_directory(&tree)?;
+                state.versions.raise(keyspace, manifest);
             }
-            if let Some(memtable) = recovered.clone().next_back().filter(|_| recovered.count() < starts.len()) {
-                state.entries.push(Entry { keyspace, memtable, manifest, start: starts[0], is_lower_bound: true });
-            }
         }
-        state.entries.sort_by_key(|entry| entry.start);
         if !database.join(MARKER).try_exists()? {
             // A crash must not leave an empty file, which would count as a damaged ledger.
             disk::replace_file(database, FILE, &state.encode())?;
             File::create(database.join(MARKER))?;
         }
         let file = File::options().write(true).create(true).truncate(false).open(database.join(FILE))?;
-        file.write_all_at(&state.encode(), 0)?;
-        file.sync_data()?;
+        let ledger = Ledger { file, copy: stored.open_copy(database)?, state: Mutex::default() };
+        ledger.write(0, &state.encode())?;
+        ledger.write(versions::SECTOR_AT, &state.versions.encode())?;
+        ledger.file.sync_data()?;
+        ledger.copy.as_ref().map_or(Ok(()), Progress::sync)?;
         disk::sync_directory(database)?;
-        Ok(Ledger { file, state: Mutex::new(state) })
+        Ok(Ledger { state: Mutex::new(state), ..ledger })
+    }
+
+    fn write(&self, at: usize, sector: &[u8; SECTOR_BYTES]) -> io::Result<()> {
+        self.file.write_all_at(sector, at as u64)?;
+        self.copy.as_ref().map_or(Ok(()), |copy| copy.record_ledger(at, sector))
     }
 
     /// Records a batch whose sequence number is in `seqnos`. The views of the `changed` keyspaces must precede it.
@@ -134,7 +148,7 @@ impl Ledger {
         let mut state = lock(&self.state);
         if state.synced < committed {
             state.synced = committed;
-            log_failure(self.file.write_all_at(&state.encode(), 0));
+            log_failure(self.write(0, &state.encode()));
         }
         Ok(())
     }
@@ -153,17 +167,25 @@ impl Ledger {
             entry.manifest = entry.manifest.max(manifest);
         }
         let content = state.encode();
-        if content != before {
-            let written = self.file.write_all_at(&content, 0);
+        let is_newer = state.versions.raise(keyspace, manifest);
+        if is_newer || content != before {
+            let written = self.write(versions::SECTOR_AT, &state.versions.encode()).and(self.write(0, &content));
             drop(state);
             log_failure(written.and_then(|()| self.file.sync_data()));
         }
     }
 }
 
-/// Replaces the ledger of a closed database with one that demands nothing.
+/// Replaces the ledger of a closed database with one that demands nothing of the journals.
 pub(super) fn reset(database: &Path) -> Result<(), StorageError> {
-    cut::write(database, FILE, &State::default().encode())
+    let stored = StoredLedgers::read(database)?;
+    let empty = State::default().encode();
+    cut::write(database, FILE, [empty, stored.versions().encode()].as_flattened())?;
+    let at_path = |error| StorageError::io(database, error);
+    if let Some(copy) = stored.open_copy(database).map_err(at_path)? {
+        copy.record_ledger(0, &empty).and_then(|()| copy.sync()).map_err(at_path)?;
+    }
+    Ok(())
 }
 
 fn directory_number(space: &Keyspace) -> u16 {
@@ -177,10 +199,36 @@ fn log_failure(written: io::Result<()>) {
 }
 
 impl State {
-    fn encode(&self) -> [u8; FILE_BYTES] {
-        let mut content = [0; FILE_BYTES];
-        let (mut checksum, body) = content.split_at_mut(CHECKSUM_BYTES);
-        let mut rest = &mut *body;
+    fn recovered(spaces: &Keyspaces, journals: &[JournalExtent]) -> State {
+        let mut state = State::default();
+        let mut starts = vec![];
+        for journal in journals {
+            starts.push(Position { batches: state.synced.batches, seqno: journal.first });
+            state.synced = Position { batches: state.synced.batches + journal.batches, seqno: journal.last + 1 };
+        }
+        state.committed = state.synced;
+        for space in spaces {
+            let keyspace = directory_number(space);
+            let manifest = space.tree.current_version().id();
+            let (active, sealed) = memtables_of(space);
+            let recovered = active.id().saturating_sub(sealed as u64)..active.id() + u64::from(!active.is_empty());
+            // Recovery makes at most one memtable of each journal, so a memtable is from this journal or an older one.
+            for (memtable, &start) in recovered.clone().rev().zip(starts.iter().rev()) {
+                state.entries.push(Entry { keyspace, memtable, manifest, start, is_lower_bound: false });
+            }
+            if let Some(memtable) = recovered.clone().next_back().filter(|_| recovered.count() < starts.len()) {
+                state.entries.push(Entry { keyspace, memtable, manifest, start: starts[0], is_lower_bound: true });
+            }
+        }
+        state.entries.sort_by_key(|entry| entry.start);
+        state
+    }
+
+    fn encode(&self) -> [u8; SECTOR_BYTES] {
+        seal(|body| self.encode_into(body))
+    }
+
+    fn encode_into(&self, mut rest: &mut [u8]) {
         rest.put_u8(FORMAT);
         rest.put_u64(self.synced.seqno);
         let synced = self.entries.iter().filter(|entry| entry.start.batches < self.synced.batches);
@@ -191,8 +239,60 @@ impl State {
             rest.put_u64(entry.start.seqno);
             rest.put_u64(if entry.is_lower_bound { 0 } else { self.synced.batches - entry.start.batches });
         }
-        checksum.put_u64(xxh3_64(body));
-        content
+    }
+}
+
+/// The ledger of a closed database, and what the data directory around it records.
+pub(super) struct StoredLedgers {
+    own: Option<Vec<u8>>,
+    has_marker: bool,
+    copy: Option<Vec<u8>>,
+    /// `None` outside a data directory, or if `store.toml` is unreadable.
+    pub identity: Option<Identity>,
+}
+
+impl StoredLedgers {
+    pub fn read(database: &Path) -> Result<StoredLedgers, StorageError> {
+        let path = database.join(FILE);
+        let own = match fs::read(&path) {
+            Ok(content) => Some(content),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => None,
+            Err(error) => return Err(StorageError::io(&path, error)),
+        };
+        let has_marker = !matches!(database.join(MARKER).try_exists(), Ok(false));
+        let mut stored = StoredLedgers { own, has_marker, copy: None, identity: None };
+        if let Some(directory) = directory::containing(database) {
+            stored.identity = directory::read_identity(directory).ok().flatten();
+            stored.copy = Recorded::read(directory, stored.identity.as_ref())?.map(|recorded| recorded.ledger);
+        }
+        Ok(stored)
+    }
+
+    fn open_copy(&self, database: &Path) -> io::Result<Option<Progress>> {
+        directory::containing(database).filter(|_| self.copy.is_some()).map(Progress::open).transpose()
+    }
+
+    /// The highest that either ledger names. One of release 0.1.5 or 0.1.6 names only those of its entries.
+    pub fn versions(&self) -> Versions {
+        let mut versions = self.own.as_deref().map(Versions::decode).unwrap_or_default();
+        for (keyspace, manifest) in self.copy.iter().flat_map(|copy| Versions::decode(copy).manifests) {
+            versions.raise(keyspace, manifest);
+        }
+        for demand in self.journal_check().demands {
+            versions.raise(demand.keyspace, demand.manifest);
+        }
+        versions
+    }
+
+    /// Uses the newer of the two ledgers. After a power loss, that can be either.
+    pub fn journal_check(&self) -> JournalCheck {
+        let ledger = if self.own.is_some() || self.has_marker { LedgerState::Lost } else { LedgerState::NeverWritten };
+        let own = self.own.as_deref().and_then(JournalCheck::decode);
+        let own = own.unwrap_or(JournalCheck { ledger, synced_below: 0, demands: vec![] });
+        match self.copy.as_deref().and_then(JournalCheck::decode) {
+            Some(copy) if copy.synced_below > own.synced_below => JournalCheck { ledger: own.ledger, ..copy },
+            _ => own,
+        }
     }
 }
 
@@ -221,19 +321,12 @@ pub(super) struct JournalCheck {
 
 impl JournalCheck {
     pub fn load(database: &Path) -> Result<JournalCheck, StorageError> {
-        let path = database.join(FILE);
-        let empty = |ledger| JournalCheck { ledger, synced_below: 0, demands: vec![] };
-        match fs::read(&path) {
-            Ok(content) => Ok(JournalCheck::decode(&content).unwrap_or(empty(LedgerState::Lost))),
-            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(StorageError::io(&path, error)),
-            Err(_) if matches!(database.join(MARKER).try_exists(), Ok(false)) => Ok(empty(LedgerState::NeverWritten)),
-            Err(_) => Ok(empty(LedgerState::Lost)),
-        }
+        StoredLedgers::read(database).map(|stored| stored.journal_check())
     }
 
     fn decode(content: &[u8]) -> Option<JournalCheck> {
-        let mut rest = content.get(..FILE_BYTES)?;
-        if rest.get_u64() != xxh3_64(rest) || rest.get_u8() != FORMAT {
+        let mut rest = unseal(content, 0)?;
+        if rest.get_u8() != FORMAT {
             return None;
         }
         let end = rest.get_u64();
@@ -244,7 +337,7 @@ impl JournalCheck {
             missing_batches: stored.get_u64(),
         });
         // The rest of the file is zero, which is the number of fjall's own keyspace.
-        let demands = demands.filter(|demand| demand.keyspace > 0).collect();
+        let demands = demands.filter(|demand| demand.keyspace != FJALL_KEYSPACE).collect();
         Some(JournalCheck { ledger: LedgerState::Intact, synced_below: end, demands })
     }
 
@@ -277,10 +370,10 @@ impl JournalCheck {
 
 impl Demand {
     fn may_be_flushed(&self, database: &Path) -> Result<bool, StorageError> {
-        let tree = database.join(manifest::TREES).join(self.keyspace.to_string());
-        match manifest::verify_tree(&tree)?.saturating_sub(self.manifest) {
-            0 => Ok(false),
-            1 => Ok(manifest::highest_flushed_in(&tree)? >= Some(self.seqnos.start)),
+        let tree = manifest::tree_path(database, self.keyspace);
+        match manifest::verify_tree(&tree)?.checked_sub(self.manifest) {
+            None | Some(0) => Ok(false),
+            Some(1) => Ok(manifest::highest_flushed_in(&tree)? >= Some(self.seqnos.start)),
             // After a flush, a compaction may have dropped the tombstones that had the highest sequence numbers.
             _ => Ok(true),
         }

@@ -64,13 +64,25 @@ fn is_unfinished(tree: &Path) -> bool {
     number(tree) >= Some(ORIGINAL_TREES) && is_empty && matches!(tree.join(CURRENT).try_exists(), Ok(false))
 }
 
+/// The directory of the keyspace with this number.
+pub(super) fn tree_path(database: &Path, keyspace: u16) -> PathBuf {
+    database.join(TREES).join(keyspace.to_string())
+}
+
+/// The number of the tree's manifest, which need not exist.
+pub(super) fn current_number(tree: &Path) -> Result<u64, StorageError> {
+    read_current(tree).map(|(number, _)| number)
+}
+
+fn read_current(tree: &Path) -> Result<(u64, u128), StorageError> {
+    let path = tree.join(CURRENT);
+    let current = fs::read(&path).map_err(|error| StorageError::missing_or_io(&path, error))?;
+    decode_current(&current).ok_or_else(|| StorageError::corrupt(&path, "it is not in fjall 3 format"))
+}
+
 /// Returns the number of the tree's manifest.
 pub(super) fn verify_tree(tree: &Path) -> Result<u64, StorageError> {
-    let current_path = tree.join(CURRENT);
-    let current = fs::read(&current_path).map_err(|error| StorageError::missing_or_io(&current_path, error))?;
-    let Some((number, checksum)) = decode_current(&current) else {
-        return Err(StorageError::corrupt(&current_path, "it is not in fjall 3 format"));
-    };
+    let (number, checksum) = read_current(tree)?;
     let manifest_path = tree.join(format!("v{number}"));
     let manifest = fs::read(&manifest_path).map_err(|error| StorageError::missing_or_io(&manifest_path, error))?;
     if xxh3_128(&manifest) != checksum {

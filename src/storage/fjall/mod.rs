@@ -24,6 +24,7 @@
 //! - After a power loss a journal may be torn, and after a failed fsync it may show data that is not on the disk.
 //!   `journal.rs` repairs both before fjall reads it.
 //! - A lost or truncated journal goes unnoticed. `ledger.rs` detects that, and `salvage.rs` keeps the rest.
+//! - An older version of a keyspace goes unnoticed too: `versions.rs`.
 //! - An idle memtable is never flushed, so the journal has the only copy of old writes: `flush_timer.rs`.
 //! - An fsync that waits behind a failing background fsync reports success. `syncs.rs` uses its own file handle.
 //! - Journal checksums do not cover sequence numbers, and a corrupt one causes a panic: `sequence.rs`.
@@ -85,6 +86,7 @@ mod table_scan;
 mod table_size;
 mod throttle;
 mod tree_view;
+pub(crate) mod versions;
 mod view;
 mod watermark;
 mod workers;
@@ -178,6 +180,9 @@ impl FjallEngine {
         let journals = Journals::open(path)?;
         let mut extents = vec![];
         if exists {
+            if let Some(outdated) = versions::find_outdated(path)?.into_iter().next() {
+                return Err(outdated);
+            }
             manifest::verify(path, !is_separated)?;
             extents = journals.repair(path, was_clean)?;
         }
@@ -209,7 +214,7 @@ impl FjallEngine {
         // Fjall does not fsync the directory entry of a new keyspace.
         disk::sync_directory(&path.join(manifest::TREES)).map_err(at_path)?;
         let syncs = Syncs::new(path.into()).map_err(at_path)?;
-        let ledger = Ledger::open(path, &spaces, &extents).map_err(at_path)?;
+        let ledger = Ledger::open(path, &spaces, &extents)?;
         let last_batch = extents.last().map(|extent| extent.last);
         let store = Arc::new(Store::new(path.into(), database, spaces, ledger, budget, memtable_bytes));
         if is_inconsistent {
@@ -268,6 +273,13 @@ impl Engine for FjallEngine {
         store.throttle.admit(store, bytes)?;
         store.meter.on_apply(&mut batch);
         store.writer().apply(batch)
+    }
+
+    fn apply_from_reserve(&self, mut batch: Batch) -> Result<(), StorageError> {
+        batch.check()?;
+        reserve::admit_essential(&self.store.path, batch.bytes() as u64)?;
+        self.store.meter.on_apply(&mut batch);
+        self.store.writer().apply(batch)
     }
 
     fn sync(&self) -> Result<(), StorageError> {

@@ -15,12 +15,30 @@ use std::time::{Duration, Instant};
 
 use kv_core::sync::lock;
 
-use super::super::{StorageError, disk};
+use super::super::{StorageError, directory, disk};
 
 /// The reserve divided by this may be written between two checks.
 const UNCHECKED_DIVISOR: u64 = 16;
 
 const UNCHECKED_TIME: Duration = Duration::from_millis(100);
+
+/// What an essential batch must leave free. A write that meets a full disk would make the store read-only.
+const ESSENTIAL_MARGIN_BYTES: u64 = 256 << 10;
+
+/// Rejects a batch that may use the reserve, unless the disk has space for it or the `spare` file can give some up.
+pub(super) fn admit_essential(path: &Path, bytes: u64) -> Result<(), StorageError> {
+    let query = || disk::free_bytes(path).map_err(|error| StorageError::io(path, error));
+    let needed = 2 * bytes + ESSENTIAL_MARGIN_BYTES;
+    if query()? < needed
+        && let Some(directory) = directory::containing(path)
+    {
+        directory::shrink_spare(directory, needed);
+    }
+    match query()? {
+        bytes_free if bytes_free < needed => Err(StorageError::DiskFull { path: path.into(), bytes_free }),
+        _ => Ok(()),
+    }
+}
 
 pub(super) struct Reserve {
     bytes: u64,

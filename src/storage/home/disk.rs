@@ -6,13 +6,11 @@ use std::time::Duration;
 
 use kv_core::id::{NodeId, StoreId};
 
-use super::{FreeSpace, Home, Identity, Joined, JournalCut, holdings, release};
+use super::{FreeSpace, Home, Identity, Joined, JournalCut, coordination, holdings, release};
 use crate::directory::{DataDir, ENGINE, Expected, Note};
 use crate::fjall::{self, FjallEngine, Settings, cut, salvage};
+use crate::identity::FORMAT_OF_KEYSPACES;
 use crate::{Engine, StorageError, disk};
-
-/// The page cache of the coordination database. The service keeps its hot data in memory itself.
-const DATABASE_CACHE_BYTES: usize = 8 << 20;
 
 pub struct DiskHome {
     directory: DataDir,
@@ -174,7 +172,8 @@ impl Home for DiskHome {
         if let Some(engine) = &self.engine {
             return Ok(engine.clone());
         }
-        let (memtable_bytes, is_separated) = (self.memtable_bytes, self.directory.has_newest_format());
+        let memtable_bytes = self.memtable_bytes;
+        let is_separated = self.identity().format >= FORMAT_OF_KEYSPACES;
         let was_clean = self.was_clean();
         let open = |path: &Path| FjallEngine::open_with(path, &self.settings, memtable_bytes, is_separated, was_clean);
         let engine = self.directory.open_engine(open);
@@ -219,14 +218,18 @@ impl Home for DiskHome {
         Ok(())
     }
 
-    fn upgrade_format(&mut self) -> Result<(), StorageError> {
-        if !self.directory.has_newest_format() {
-            // Opening creates the keyspaces that the new format requires.
-            self.open_engine()?;
-            self.directory.upgrade_format()?;
-            self.engine.iter().for_each(|engine| engine.separate_keyspaces());
-            log::info!("upgraded the data directory to format 4, which releases up to 0.1.3 cannot open");
+    fn raise_format(&mut self, format: u64) -> Result<(), StorageError> {
+        let before = self.identity().format;
+        if before >= format {
+            return Ok(());
         }
+        // Opening creates the keyspaces that format 4 requires.
+        self.open_engine()?;
+        self.directory.raise_format(format)?;
+        if let Some(engine) = self.engine.as_ref().filter(|_| before < FORMAT_OF_KEYSPACES) {
+            engine.separate_keyspaces();
+        }
+        log::info!("upgraded the data directory to format {format}, which earlier releases cannot open");
         Ok(())
     }
 
@@ -236,8 +239,8 @@ impl Home for DiskHome {
     }
 
     fn open_coordination(&mut self) -> Result<redb::Database, StorageError> {
-        self.directory
-            .open_coordination(|path| open_database(path).map_err(|error| StorageError::database(path, error)))
+        let (commit, progress) = self.directory.coordination_progress()?;
+        self.directory.open_coordination(|path| coordination::open(path, commit, progress))
     }
 
     fn drop_coordination(&mut self) -> Result<(), StorageError> {
@@ -295,11 +298,4 @@ fn rough(time: Duration) -> String {
         7200..172_800 => format!("{} h", seconds / 3600),
         _ => format!("{} days", seconds / 86_400),
     }
-}
-
-/// Opens or creates a database. An existing one is checked in full, so that corruption shows at startup.
-fn open_database(path: &Path) -> Result<redb::Database, redb::DatabaseError> {
-    let mut builder = redb::Database::builder();
-    builder.set_cache_size(DATABASE_CACHE_BYTES).set_check_integrity_on_open(true);
-    if path.exists() { builder.open(path) } else { builder.create(path) }
 }
