@@ -4,6 +4,7 @@ pub mod advice;
 pub mod groups;
 pub mod impairments;
 pub mod json;
+pub mod panics;
 pub mod rebalance;
 pub mod redundancy;
 pub mod signals;

@@ -17,9 +17,20 @@ thread_local! {
 
 /// Returns the result of `work`, or `None` if it has tried to [`spend`] all `units`.
 pub fn within<T>(units: usize, work: impl FnOnce() -> T) -> Option<T> {
+    /// Also ends the allowance if a [contained](crate::containment) panic unwinds through this function.
+    struct End;
+
+    impl Drop for End {
+        #[inline]
+        fn drop(&mut self) {
+            LEFT.set(None);
+        }
+    }
+
     LEFT.set(Some(units));
+    let _end = End;
     let result = work();
-    (LEFT.take() != Some(0)).then_some(result)
+    (LEFT.get() != Some(0)).then_some(result)
 }
 
 /// Whether the caller runs [`within`] an allowance.

@@ -12,6 +12,7 @@
 //! | repair and tombstone purging | [`anti_entropy`], [`merkle`], [`reap`] |
 //! | lost and damaged stores | [`recovery`] |
 //! | overload and clock skew | [`shedding`], [`backoff`], [`yielding`], `allowance`, [`skew`] |
+//! | bugs that a request triggers | [`containment`] |
 //! | slow nodes and bad links | [`impairment`] |
 //! | encoding | [`msgpack`], [`form`], [`blob`], [`hash`] |
 //! | released types and encodings | [`compat`] |
@@ -25,6 +26,7 @@ pub mod bucket;
 #[doc(hidden)]
 pub mod collection;
 pub mod compat;
+pub mod containment;
 pub mod database;
 #[cfg(test)]
 mod fixture;

@@ -287,6 +287,9 @@ pub enum Mutant {
     /// A write that changes a tag or a number keeps the index entry of the old one.
     #[cfg(feature = "mutants")]
     KeepStaleIndexEntry,
+    /// A transaction keeps the changes that it has made before a panic.
+    #[cfg(feature = "mutants")]
+    CommitAfterPanic,
 }
 
 #[cfg(feature = "mutants")]

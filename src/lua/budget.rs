@@ -39,6 +39,8 @@ pub(super) enum Limit {
     Memory,
     #[error("the script's reply is larger than {} MiB", REPLY_BYTES_MAX >> 20)]
     Reply,
+    #[error("the script was stopped by an internal error")]
+    Panic,
 }
 
 /// The resources left for the scripts of one command or transaction.

@@ -140,6 +140,8 @@ fn metered<T>(
     lua.meter().expect_objects_of(interpreter.cache.retention.string_bytes_max());
     lua.install_hook();
     let result = body(&lua, &mut interpreter.cache);
+    // The slot is empty now, so the unwinding drops the interpreter and no later run sees its state.
+    interpreter.vm.resume_panic();
     if let Err(Error::Message(text)) = &result {
         // `status` reports a failure of this charge.
         let _ = lua.meter().charge_reply(text.len());

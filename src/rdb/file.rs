@@ -3,6 +3,7 @@
 use std::io::{BufRead, Write};
 
 use bytes::Bytes;
+use kv_core::containment::contain;
 
 use crate::decoder::{Splitter, decode};
 use crate::format::CRC;
@@ -71,6 +72,10 @@ impl<'a> Reader<'a> {
 
     /// Returns `None` at the end of an intact file. Until then, the checksum has not confirmed any item.
     pub fn next_item(&mut self, sink: PartSink) -> Result<Option<Item>> {
+        contain("the decoding of an RDB file", || self.decode_item(sink))?
+    }
+
+    fn decode_item(&mut self, sink: PartSink) -> Result<Option<Item>> {
         let (input, mut expires_ms) = (&mut self.input, None);
         loop {
             match input.byte()? {

@@ -24,6 +24,7 @@ pub use encoder::{Encoder, Parts};
 pub use file::{Item, Reader, has_magic, write_file};
 pub use format::Version;
 use kv_core::collection::{AnyContents, PageError};
+use kv_core::containment::Panic;
 
 #[derive(Clone, PartialEq, Debug)]
 pub enum Value {
@@ -57,6 +58,8 @@ pub enum Error {
     Page(#[from] PageError),
     #[error(transparent)]
     Io(#[from] io::Error),
+    #[error(transparent)]
+    Panic(#[from] Panic),
 }
 
 pub type Result<T> = std::result::Result<T, Error>;

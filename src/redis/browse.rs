@@ -8,6 +8,7 @@ use std::sync::Arc;
 use bytes::{Bytes, BytesMut};
 use kv_core::access::{Need, Right};
 use kv_core::compat::bucket_full;
+use kv_core::containment::contain_future;
 use kv_core::key::Key;
 use kv_core::request::{Failure, Options};
 use kv_node::NodeHandle;
@@ -118,7 +119,8 @@ impl KeyClient {
         let mut words = vec!["ft.search".into(), self.key.name.clone(), query];
         words.extend(["DIALECT", "2", "LIMIT", "0"].map(Bytes::from));
         words.push(count.to_string().into());
-        let reply = match run_in_all_shards(self.client.clone().into(), "ft.search", words, Protocol::Resp2).await {
+        let search = run_in_all_shards(self.client.clone().into(), "ft.search", words, Protocol::Resp2);
+        let reply = match contain_future("ft.search", search).await? {
             Err(CommandError::Store(failure)) => return Err(failure),
             result => result.unwrap_or_else(Reply::from),
         };

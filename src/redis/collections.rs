@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kv_core::collection::{self, AnyContents, Collection, Environment, PageError, WRONG_TYPE};
+use kv_core::containment::contain;
 use kv_core::id::Epoch;
 use kv_core::key::Key;
 use kv_core::request::{self, Answer, Failure, Operation, Options, Request, Value};
@@ -21,6 +22,7 @@ use crate::store::read_collection;
 
 /// Attempts before a read gives up on a key that keeps changing its type.
 const ATTEMPTS_MAX: usize = 5;
+const RENDERING: &str = "a read of a collection";
 
 /// Converts the elements of a collection into what a client receives.
 pub type Render = fn(AnyContents) -> Bytes;
@@ -105,7 +107,7 @@ impl AnyRead<'_> {
         let workers = self.node.env.workers();
         let render = move |contents: AnyContents| (!contents.is_vacant(now_ms)).then(|| render(contents));
         let local = move || AnyContents::of(&stored?, now_ms).map(render);
-        if let Ok(Some(bytes)) = workers.compute(cost, local).await {
+        if let Ok(Some(bytes)) = workers.compute(cost, move || contain(RENDERING, local)).await? {
             return Ok(Some(Value { bytes, ..root.clone() }));
         }
         // This node lacks the pages of that version.
@@ -118,7 +120,8 @@ impl AnyRead<'_> {
             _ => failure,
         })?;
         let Some((contents, expires_ms)) = found else { return Ok(None) };
-        Ok(workers.run(move || render(contents)).await.map(|bytes| Value { bytes, expires_ms, ..root.clone() }))
+        let rendered = workers.run(move || contain(RENDERING, || render(contents))).await?;
+        Ok(rendered.map(|bytes| Value { bytes, expires_ms, ..root.clone() }))
     }
 
     fn check_size(&self, collection: &Collection) -> Result<(), Failure> {

@@ -7,6 +7,7 @@ use std::borrow::Cow;
 
 use kv_core::access::Denied;
 use kv_core::collection::{BLOB_BYTES_MAX, PageError, WRONG_TYPE};
+use kv_core::containment::Panic;
 use kv_core::request::{Failure, FailureKind};
 use kv_resp::Reply;
 
@@ -53,6 +54,12 @@ pub enum CommandError {
     Coded(Cow<'static, str>),
 }
 
+impl From<Panic> for CommandError {
+    fn from(panic: Panic) -> CommandError {
+        Failure::from(panic).into()
+    }
+}
+
 impl From<kv_json::Error> for CommandError {
     fn from(error: kv_json::Error) -> CommandError {
         kv_modules::Error::from(error).into()
@@ -85,6 +92,11 @@ impl From<kv_modules::Error> for CommandError {
 impl CommandError {
     pub fn other(message: impl Into<Cow<'static, str>>) -> CommandError {
         CommandError::Other(message.into())
+    }
+
+    /// For a command that may have made requests before the panic.
+    pub fn after_requests(panic: Panic) -> CommandError {
+        CommandError::Coded(format!("UNKNOWN {panic}. The command may have taken effect in part").into())
     }
 }
 

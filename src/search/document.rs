@@ -5,8 +5,8 @@
 //! which are tags, encoded numbers or points, words in their order, or a hash of the vectors.
 
 use bytes::Bytes;
-use kv_core::allowance;
 use kv_core::collection::{Collection, Kind, PageResult};
+use kv_core::{allowance, containment};
 use kv_json::{Budget, Path, Value};
 use xxhash_rust::xxh3::xxh3_128;
 
@@ -35,9 +35,10 @@ impl Document {
         name: &[u8],
         content: &Collection,
     ) -> PageResult<std::result::Result<Document, String>> {
-        match Document::with_sort_bytes(schema, name, content, SORT_BYTES_MAX) {
-            Err(Error::Page(error)) => Err(error),
-            result => Ok(result.map_err(|error| error.to_string())),
+        match containment::contain("indexing", || Document::with_sort_bytes(schema, name, content, SORT_BYTES_MAX)) {
+            Ok(Err(Error::Page(error))) => Err(error),
+            Ok(result) => Ok(result.map_err(|error| error.to_string())),
+            Err(panic) => Ok(Err(panic.to_string())),
         }
     }
 
@@ -99,6 +100,7 @@ impl FieldBuilder<'_> {
     }
 
     fn add_string(&mut self, field: &Field, value: &[u8]) -> Result<()> {
+        containment::planted_panic("plantedfield", value);
         let sorts_as_text = !matches!(field.kind, FieldType::Numeric | FieldType::Vector(_));
         self.begin_value(field, if sorts_as_text { value } else { b"" }, value.len())?;
         match &field.kind {

@@ -1,8 +1,12 @@
 //! Splits text into words, and matches words and tags against patterns.
 
+#[cfg(test)]
+mod tests;
+
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
+use kv_core::containment;
 use rust_stemmers::{Algorithm, Stemmer};
 
 use crate::{Result, unsupported};
@@ -89,11 +93,25 @@ impl Analyzer {
         // Identifiers such as `user_1s` must stay distinct.
         let is_natural = word.len() <= NATURAL_WORD_BYTES_MAX
             && word.iter().all(|byte| byte.is_ascii_alphabetic() || !byte.is_ascii());
+        containment::planted_panic("plantedstem", word);
         match str::from_utf8(word) {
-            Ok(word) if is_natural => Stemmer::create(self.language.1).stem(word).into_owned().into(),
+            Ok(word) if is_natural => stem(self.language.1, word).into(),
             _ => word.into(),
         }
     }
+}
+
+/// Some Greek rules of `rust_stemmers` run on after they have changed the word. If the rest of the word is then in one
+/// of their lists, they slice it at an outdated position. That panics for some words, and gives odd stems for others.
+/// The versions that correct the rules also change those stems, which indexes have stored.
+fn stem(algorithm: Algorithm, word: &str) -> String {
+    let stemmer = Stemmer::create(algorithm);
+    containment::expect_panic(|| stemmer.stem(word).into_owned()).unwrap_or_else(|| {
+        // No list has a Latin letter, so this gives the stem that the rule had already computed.
+        let mut stem = stemmer.stem(&format!("x{word}")).into_owned();
+        stem.remove(0);
+        stem
+    })
 }
 
 pub fn starts_with_word(text: &[u8]) -> bool {

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use kv_core::collection::{PageError, PageResult};
-use kv_core::{allowance, msgpack, mutant};
+use kv_core::{allowance, containment, msgpack, mutant};
 
 use crate::document::{Document, Record};
 use crate::entries::{self, Entries, Statistics, field_key, first_u64, key, truncate};
@@ -48,6 +48,22 @@ impl Document {
 /// The changes that make the index reflect `new`, which is `None` if the key is no longer a document. Unless the key
 /// `may_have_entries`, they are not looked for.
 pub fn update(
+    entries: &mut dyn Entries,
+    schema: &Schema,
+    name: &Bytes,
+    may_have_entries: bool,
+    new: Option<Result<Document, String>>,
+) -> PageResult<Vec<Change>> {
+    let mut changes_for = |new| changes(entries, schema, name, may_have_entries, new);
+    if !matches!(new, Some(Ok(_))) {
+        return changes_for(new);
+    }
+    // A document that triggers a bug counts as invalid. Otherwise no build could get past it.
+    containment::contain("indexing", || changes_for(new))
+        .unwrap_or_else(|panic| changes_for(Some(Err(panic.to_string()))))
+}
+
+fn changes(
     entries: &mut dyn Entries,
     schema: &Schema,
     name: &Bytes,

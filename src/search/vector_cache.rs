@@ -66,6 +66,12 @@ impl VectorCache {
         lock(&self.0).bytes
     }
 
+    pub fn clear(&self) {
+        let mut state = lock(&self.0);
+        state.fields.clear();
+        state.bytes = 0;
+    }
+
     /// Also removes the indexes that no longer exist. Returns what it has removed, which may take long to drop.
     pub fn resize(&self, bytes_max: usize, exists: &dyn Fn(u64) -> bool) -> Option<impl Send + use<>> {
         let mut state = lock(&self.0);

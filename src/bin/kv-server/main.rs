@@ -27,6 +27,7 @@ static ALLOCATOR: Allocator = Allocator;
 const EXIT_MISUSE: u8 = 2;
 
 fn main() -> ExitCode {
+    kv_common::panics::install_hook();
     memory::configure();
     if let Some(arguments) = redis::arguments() {
         return redis::run(arguments);

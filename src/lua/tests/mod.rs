@@ -11,6 +11,7 @@ use super::*;
 fn commands(arguments: &[Bytes]) -> Reply {
     match &arguments[0][..] {
         b"fail" => Reply::Error("CODE it failed".into()),
+        b"panic" => panic!("a bug in a command"),
         b"types" => Reply::Array(vec![
             Reply::Double("1.5".into()),
             Reply::Boolean(false),
@@ -51,6 +52,20 @@ fn only_a_raised_error_fails_the_script() {
     assert_eq!(run("return redis.pcall('fail')"), Ok(Reply::Error("CODE it failed".into())));
     assert!(run("redis.call('fail')").unwrap_err().contains("CODE it failed script: "));
     assert!(run("error({})").unwrap_err().contains("ERR unknown error"));
+}
+
+#[test]
+fn a_script_cannot_catch_a_panic() {
+    for source in [
+        "redis.pcall('panic') return 1",
+        "while true do pcall(redis.call, 'panic') end",
+        "coroutine.resume(coroutine.create(function() redis.call('panic') end)) return 1",
+        "return string.gsub('a', 'a', function() table.sort({1, 2}, function() redis.call('panic') end) end)",
+    ] {
+        let payload = std::panic::catch_unwind(|| run(source)).expect_err(source);
+        assert_eq!(payload.downcast_ref(), Some(&"a bug in a command"));
+        assert_true("return redis.call('ping').ok == 'OK'");
+    }
 }
 
 #[test]

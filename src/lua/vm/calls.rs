@@ -2,11 +2,12 @@
 
 use std::ffi::{CStr, c_char, c_int, c_void};
 use std::mem::transmute;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use mlua_sys::{self as ffi, lua_State};
 
 use super::{Error, Lua, Result, Value};
-use crate::budget::Meter;
+use crate::budget::{Limit, Meter};
 
 /// The compiler is quadratic on some input, so it gets the source in small pieces and is metered between them.
 const SOURCE_PIECE_BYTES: usize = 128;
@@ -148,6 +149,14 @@ impl Lua<'_> {
         }
     }
 
+    /// Stops the run like an exceeded limit, which a script cannot catch either. See [`super::Vm::resume_panic`].
+    fn catch_panic<T>(&self, function: fn(&Lua) -> Result<T>) -> Result<T> {
+        catch_unwind(AssertUnwindSafe(|| function(self))).unwrap_or_else(|payload| {
+            self.shared.panic.set(Some(payload));
+            Err(self.meter().stop(Limit::Panic).into())
+        })
+    }
+
     /// Pushes the value to raise for `error`, and returns the number of the argument that it is about.
     fn push_error(&self, error: Error) -> Option<i32> {
         if matches!(error, Error::Raised) {
@@ -179,7 +188,7 @@ unsafe fn enter<T: Copy>(state: *mut lua_State, function: fn(&Lua) -> Result<T>)
     unsafe {
         let lua = Lua::from_state(state);
         lua.shared.may_raise.set(false);
-        let result = function(&lua).map_err(|error| lua.push_error(error));
+        let result = lua.catch_panic(function).map_err(|error| lua.push_error(error));
         lua.shared.may_raise.set(true);
         result.unwrap_or_else(|argument| {
             if let Some(index) = argument {

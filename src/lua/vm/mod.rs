@@ -8,6 +8,9 @@
 //! 1. A Rust function returns its error. The trampoline in `calls` raises it after the function has returned.
 //! 2. Rust code calls Lua code only in protected mode.
 //! 3. While Rust code runs, the allocator (`heap`) records an exceeded limit but does not fail. The next charge fails.
+//!
+//! Likewise, a panic must not unwind through Lua's frames. The trampoline catches it, and it continues once Lua has
+//! returned.
 
 mod arguments;
 mod calls;
@@ -17,6 +20,7 @@ mod rehash;
 mod snapshot;
 mod stack;
 
+use std::any::Any;
 use std::cell::{Cell, RefCell};
 use std::ffi::{c_int, c_void};
 use std::ptr::{NonNull, null_mut};
@@ -74,6 +78,8 @@ struct Shared {
     native_stack_base: Cell<usize>,
     run: RefCell<RunState>,
     commands: Cell<Option<NonNull<Commands<'static>>>>,
+    /// The payload of a panic in a function that Lua has called.
+    panic: Cell<Option<Box<dyn Any + Send>>>,
 }
 
 /// Owns a Lua state.
@@ -113,6 +119,13 @@ impl Vm {
     pub fn lua(&self) -> Lua<'_> {
         self.0.native_stack_base.set(stack::native_stack_position());
         Lua { state: self.0.main_thread.get(), shared: &self.0 }
+    }
+
+    /// Continues the panic that has stopped a run, if any. The state must not be used afterwards.
+    pub fn resume_panic(&self) {
+        if let Some(payload) = self.0.panic.take() {
+            std::panic::resume_unwind(payload);
+        }
     }
 
     pub fn heap_bytes(&self) -> usize {

@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kv_core::allowance;
+use kv_core::containment::{self, Delegated};
 use kv_storage::{Engine, Prefetched, Space};
 use tokio::sync::Semaphore;
 use tokio::task::{JoinError, JoinHandle};
@@ -78,13 +79,16 @@ impl Workers {
         result
     }
 
-    /// Starts `work` on a worker thread as soon as one is free, whether or not the result is awaited.
+    /// Starts `work` on a worker thread as soon as one is free, whether or not the result is awaited. If the caller
+    /// is [contained](containment), so is `work`.
     pub fn run<T, F>(&self, work: F) -> impl Future<Output = T> + use<T, F>
     where
         T: Send + 'static,
         F: FnOnce() -> T + Send + 'static,
     {
-        result_of(self.start_job(job(work)))
+        let origin = containment::scope();
+        let task = self.start_job(job(move || Delegated::run(origin, work)));
+        async move { result_of::<Delegated<T>>(task).await.join() }
     }
 
     fn start_job(&self, work: Job) -> JobHandle {
@@ -228,6 +232,16 @@ mod tests {
         assert_eq!(Workers::simulated().try_inline(|| spend(ALLOWANCE / 2).is_ok()), Some(true));
         assert_eq!(Workers::simulated().try_inline(|| [(); 2].map(|()| spend(ALLOWANCE / 2))), None);
         assert_eq!(workers().run(|| spend(usize::MAX)).await, Ok(()));
+    }
+
+    #[tokio::test]
+    async fn a_panic_on_a_worker_fails_the_contained_caller() {
+        for workers in [workers(), Workers::simulated()] {
+            let scope = containment::contain_future("sort", async { workers.run(containment::scope).await });
+            assert_eq!(scope.await, Ok(containment::Scope::Evaluation("sort")));
+            let failing = containment::contain_future("sort", async { workers.run::<(), _>(|| panic!()).await });
+            assert_eq!(failing.await, Err(containment::Panic));
+        }
     }
 
     #[tokio::test]

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kv_core::collection::{Collection, Kind};
+use kv_core::containment::contain_future;
 use kv_core::key::Key;
 use kv_core::request::Failure;
 use kv_node::redis::waiters::Waiter;
@@ -47,6 +48,11 @@ enum Outcome {
 
 /// Runs a blocking command. The caller sets `is_cancelled`, and polls again, once the client or the node is gone.
 pub async fn run_blocking(call: Call, session: &mut Session, is_cancelled: &Cell<bool>) -> CommandResult {
+    let command = call.command.name;
+    contain_future(command, Box::pin(block(call, session, is_cancelled))).await.map_err(CommandError::after_requests)?
+}
+
+async fn block(call: Call, session: &mut Session, is_cancelled: &Cell<bool>) -> CommandResult {
     if call.command.has(Flag::Waits) {
         return wait(call.arguments(), &session.client, forward::cancelled(is_cancelled)).await;
     }

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use kv_core::access::Need;
+use kv_core::containment::{Panic, contain, contain_future};
 use kv_node::redis::SlotMap;
 use kv_node::redis::mailbox::Mailbox;
 use kv_resp::{Protocol, Reply};
@@ -128,12 +129,24 @@ impl Dispatcher {
         }
         let accepted = table::resolve(words).and_then(|call| {
             on_call(&call, self.transaction.as_ref().map_or(&self.session, |transaction| &transaction.preview));
-            self.accept(call)
+            contain(call.command.name, || self.accept(call)).unwrap_or_else(|panic| Err(self.close_after(panic)))
         });
         accepted.map_err(|error| self.reject(error))
     }
 
+    /// The panic may have left the session in an inconsistent state.
+    #[cold]
+    fn close_after(&mut self, panic: Panic) -> CommandError {
+        self.is_closing = true;
+        CommandError::after_requests(panic)
+    }
+
     pub async fn run_exclusive(&mut self, call: Call) -> Plan {
+        let result = contain_future(call.command.name, self.plan_exclusive(call)).await;
+        result.unwrap_or_else(|panic| self.close_after(panic).into())
+    }
+
+    async fn plan_exclusive(&mut self, call: Call) -> Plan {
         let result = match call.command.handler {
             Handler::Control(Control::Exec) => self.exec().await.map(Plan::Reply),
             Handler::Control(Control::Tracking) => tracking(call.arguments(), &mut self.session).await.map(Plan::Reply),

@@ -3,6 +3,7 @@
 
 use bytes::Bytes;
 use kv_core::allowance::{self, BYTES_PER_WORK_UNIT};
+use kv_core::containment::{self, contain};
 use kv_core::request::{Failure, KeyState, Setting};
 use kv_resp::Reply;
 
@@ -21,8 +22,12 @@ const STEP_COST: usize = 64;
 /// Runs a program on a key's primary and returns its encoded replies.
 ///
 /// # Errors
-/// If the program is malformed or exceeds a limit. The key is then unchanged.
+/// If the program is malformed, exceeds a limit or panics. The caller then discards `state`.
 pub fn interpret(program: &Bytes, state: &mut KeyState, setting: &Setting) -> Result<Bytes, Failure> {
+    contain("a command", || run_program(program, state, setting))?
+}
+
+fn run_program(program: &Bytes, state: &mut KeyState, setting: &Setting) -> Result<Bytes, Failure> {
     spend(program.len())?;
     let (key, mode, steps) = match Program::decode(program)? {
         Program::Steps { key, mode, steps } | Program::Mergeable { key, mode, steps } => (key, mode, steps),
@@ -48,7 +53,7 @@ fn spend(cost: usize) -> Result<(), Failure> {
 }
 
 /// As in Redis, a step that replies an error does not stop the others. The caller discards `entry` after a failure or
-/// [`Reply::Incomplete`].
+/// [`Reply::Incomplete`], and must [`contain`] a panic.
 pub fn evaluate<'a>(
     steps: impl Iterator<Item = &'a Step>,
     entry: &mut Entry,
@@ -73,6 +78,7 @@ pub fn evaluate<'a>(
         let reply = match step {
             Step::Command(call) => call.apply(entry).unwrap_or_else(Reply::from),
             Step::Script(call, inputs) => {
+                containment::set_activity("a script");
                 let scripts = scripts.get_or_insert_with(Scripts::new);
                 let position = scripts.count;
                 match scripts.run(call, inputs.as_deref(), entry) {

@@ -7,7 +7,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use futures_util::FutureExt;
 use futures_util::future::{LocalBoxFuture, pending, ready};
 use kv_core::access::{Need, Right};
-use kv_core::{allowance, msgpack};
+use kv_core::{allowance, containment, msgpack};
 use kv_lua::{self as lua, Budget, Invocation};
 use kv_node::redis::broker;
 use kv_node::runtime::workers::Workers;
@@ -72,6 +72,7 @@ fn execute(context: &Bytes, step: Bytes, transaction: &mut Transaction, out: &mu
             out.put_slice(filter.to_string().as_bytes());
         }
         Some((StepKind::Search, protocol, words)) => {
+            containment::set_activity("a search");
             let reply = search::run_part(&Vec::from_iter(words), &mut step_run.database);
             reply.unwrap_or_else(Reply::from).encode(protocol, out);
         }
@@ -176,6 +177,7 @@ impl StepRun<'_> {
     }
 
     fn command(&mut self, Forwarded { call, inputs, .. }: Forwarded, protocol: Protocol) -> CommandResult {
+        containment::set_activity(call.command.name);
         self.database.protocol = Some(protocol);
         match call.command.handler {
             Handler::Scripting(_) => self.script(&call, inputs.as_deref(), protocol),
@@ -242,6 +244,7 @@ fn call_from_script(
     server: &mut ServerCommands,
 ) -> CommandResult {
     let call = resolve_in_script(words, is_read_only)?;
+    containment::set_activity(call.command.name);
     if let [Flag::Publishes(kind)] = call.command.flags {
         if is_read_only {
             return Err(CommandError::other(READ_ONLY_SCRIPT));

@@ -5,6 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::LocalBoxFuture;
+use kv_core::containment;
 use kv_node::runtime::workers::Workers;
 use rand::Rng;
 
@@ -26,6 +27,7 @@ pub fn task(function: MultiFunction, call: Call, session: &mut Session) -> Task 
     let stored = keys.split_first().filter(|_| call.command.has(Flag::Stores));
     let held = stored.and_then(|(destination, sources)| sources.contains(destination).then(|| destination.clone()));
     Task::new(if call.reads_any_key() { Scope::AllKeys } else { Scope::Keys(keys) }, async move {
+        containment::planted_panic("plantedtask", &call.words[call.words.len() - 1]);
         let run = async |client: &Client| function(call.arguments(), &Cluster { client, call_id }).await;
         match held {
             Some(key) => client.holding(&key, run).await,

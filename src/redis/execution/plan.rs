@@ -112,15 +112,17 @@ pub fn plan(call: Call, session: &mut Session, scripts: &mut StagedScripts) -> C
         Decomposed::Many(split) => return Ok(Plan::Split(split)),
         Decomposed::Other(call) => call,
     };
+    let command = call.command;
+    let contain = |task: Task| Plan::Task(task.contain(command.name, command.access != Access::Read));
     let arguments = &mut call.arguments();
     Ok(Plan::Reply(match call.command.handler {
         Handler::Stateless(function) => function(arguments, session.client.now_ms())?,
         Handler::Session(function) => function(arguments, session)?,
-        Handler::Task(function) => return function(arguments, session).map(Plan::Task),
+        Handler::Task(function) => return function(arguments, session).map(contain),
         Handler::Multi(function) => {
             // An invalid blocking command uses no key, so it must not make `WATCH` refuse its transaction.
             call.blocking()?;
-            return Ok(Plan::Task(many_keys::task(function, call, session)));
+            return Ok(contain(many_keys::task(function, call, session)));
         }
         Handler::Scripting(kind @ (Scripting::Eval | Scripting::EvalSha | Scripting::Function)) => {
             let parsed @ ParsedEval { key_count: 0 | 1, .. } = scripts.parse_eval(&call, kind, &session.client)? else {

@@ -10,6 +10,7 @@
 use bytes::Bytes;
 use kv_core::access::{Need, Right};
 use kv_core::collection::PageError;
+use kv_core::containment::contain;
 use kv_core::key::Key;
 use kv_core::request::{Change, Condition, Failure, KeyState};
 use kv_resp::Reply;
@@ -51,9 +52,11 @@ pub async fn run(
         }
         let values = snapshot.values;
         let setting = client.setting(values.len());
-        return evaluate(steps, &mut Entry::from_values(&key.name, values, setting), mode, client.reply_bytes_max());
+        let read =
+            || evaluate(steps, &mut Entry::from_values(&key.name, values, setting), mode, client.reply_bytes_max());
+        return contain("a command", read)?;
     }
-    match choose_write(client, key, steps.clone()) {
+    match contain("a command", || choose_write(client, key, steps.clone()))? {
         Write::Nothing(replies) => Ok(replies),
         Write::Put { value, expires_ms, replies } => client.put(key, &value, None, expires_ms).await.map(|()| replies),
         Write::Delete(replies) => client.delete(key).await.map(|_| replies),
@@ -88,8 +91,8 @@ async fn read_with_inputs(
 /// Runs a script that has no key on this node.
 pub async fn run_without_key(client: &Client, script: &Step) -> CommandResult {
     let run = |client: &Client, steps: &[&Step]| {
-        evaluate(steps.iter().copied(), &mut Entry::unloaded(b"", client.setting(0)), Mode::Atomic, usize::MAX)
-            .map(Some)
+        let mut entry = Entry::unloaded(b"", client.setting(0));
+        contain("a script", || evaluate(steps.iter().copied(), &mut entry, Mode::Atomic, usize::MAX))?.map(Some)
     };
     let attempt = async |steps: &[&Step]| match client.workers().try_inline(|| run(client, steps)) {
         Some(result) => result,
@@ -118,6 +121,9 @@ async fn read_metered(
         };
         let result = evaluate(steps.iter().copied(), &mut entry, mode, client.reply_bytes_max());
         entry.page_error().cloned().map_or(Ok(result), Err)
+    };
+    let read = move |client: &Client, key: &Key, state: &KeyState, steps: &[&Step]| {
+        contain("a command", || read(client, key, state, steps)).unwrap_or_else(|panic| Ok(Err(panic.into())))
     };
     let result = match client.workers().try_inline(|| read(client, key, &state, steps)) {
         Some(result) => result,

@@ -1,8 +1,8 @@
 //! Steps: the unit of work on one key.
 
 use bytes::Bytes;
-use kv_core::allowance;
 use kv_core::request::Failure;
+use kv_core::{allowance, containment};
 
 use super::one_key;
 use crate::arguments::{Arguments, weight};
@@ -39,6 +39,7 @@ impl KeyCall {
     }
 
     pub fn apply(&self, entry: &mut Entry) -> CommandResult {
+        containment::set_activity(self.command.name);
         let mut arguments = Arguments::new(self.command.name, &self.arguments);
         let result = match self.command.handler {
             _ if let Err(error) = allowance::spend(ARGUMENT_COST * self.arguments.len()) => Err(error.into()),
@@ -46,6 +47,9 @@ impl KeyCall {
             Handler::Multi(function) => one_key::apply(function, arguments, entry),
             _ => unreachable!("no other handler becomes a step"),
         };
+        if let Some(last) = self.arguments.last() {
+            containment::planted_panic("plantedcommand", last);
+        }
         if let Err(CommandError::Page(error)) = &result {
             entry.set_page_error(error);
         }

@@ -13,6 +13,7 @@ use std::time::Duration;
 use kv_config::NodeLimits;
 use kv_core::access::Right;
 use kv_core::backoff::Backoff;
+use kv_core::containment;
 use kv_core::id::Epoch;
 use kv_core::request::{Answer, Failure, Operation, Request};
 use kv_core::shard::Shard;
@@ -185,7 +186,7 @@ impl Channel {
             let request = request();
             let permit = self.shared.enter_window(self.node.admission.expected_bytes(&request)).await?;
             let tracked = self.shared.progress.track();
-            let result = match self.enqueue(caller, route, hold, request) {
+            let result = match containment::outside(|| self.enqueue(caller, route, hold, request)) {
                 Ok(slot) => poll_fn(|cx| slot.poll(cx.waker())).await,
                 Err(failure) => Err(failure),
             };

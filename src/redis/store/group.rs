@@ -3,9 +3,12 @@
 //! A step is two bytes, its [`StepKind`] and the client's protocol, followed by [`strings`]. The leader replies in that
 //! protocol, so the client's node only copies the reply.
 
+use kv_core::{containment, msgpack};
+use std::future::poll_fn;
+use std::pin::pin;
+
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use kv_core::bucket::Eviction;
-use kv_core::msgpack;
 use kv_core::request::{Answer, Edited, Failure, Kind};
 use kv_core::shard::Shard;
 use kv_node::runtime::env::now;
@@ -130,7 +133,9 @@ impl Client {
         let grants = self.caller.grants().map(|grants| msgpack::encode(&grants));
         let request = Request::new(Language::Redis, grants.unwrap_or_default().into(), steps.freeze());
         let request = Request { tracker: self.tracker, no_touch: self.no_touch, ..request };
-        let result = slot.submit(Submission { request, kind, options: &self.options, deadline: None, interrupt }).await;
+        let submission = Submission { request, kind, options: &self.options, deadline: None, interrupt };
+        let mut submitted = pin!(slot.submit(submission));
+        let result = poll_fn(|cx| containment::outside(|| submitted.as_mut().poll(cx))).await;
         let took = (!may_block).then(|| began.elapsed());
         match &result {
             Ok(Replies { replies, .. }) => {

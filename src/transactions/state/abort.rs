@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use kv_core::collection::PageError;
+use kv_core::containment::Panic;
 use kv_core::request::Failure;
 
 use super::{Outcome, Settings, describe_damage};
@@ -25,6 +26,8 @@ pub enum Abort {
     OtherShard(u16),
     /// The step is a long search, and must run as a [`super::DeferredRead`].
     Deferred,
+    /// The step has triggered a bug.
+    Panic,
 }
 
 impl From<PageError> for Abort {
@@ -51,6 +54,7 @@ impl Abort {
                     settings.time_max().as_millis()
                 ))));
             }
+            Abort::Panic => return Outcome::Failed(Box::new(Panic.into())),
             Abort::Incomplete(missing) => return Outcome::Incomplete(missing),
             Abort::OtherShard(slot) => return Outcome::OtherShard(slot),
             Abort::CrossSlot(_) | Abort::AllSlots => {

@@ -5,6 +5,7 @@
 use bytes::{Buf, Bytes};
 use kv_core::collection::patch::{self, PageId};
 use kv_core::collection::{Kind, PageError};
+use kv_core::containment;
 use kv_core::version::wall_ms;
 
 use super::abort::Abort;
@@ -45,6 +46,7 @@ impl Cleanup {
 impl Transaction {
     /// Does some of the work that is [due](Header::cleanup_due_ms). Returns the positions that hold after the commit.
     pub(super) fn clean_up(&mut self) -> Result<Cleanup, Abort> {
+        containment::set_activity("expiry");
         let mut next = self.cleanup.clone();
         if self.header.discarded_trees > 0 {
             next.deleted_until = self.delete_pages(next.deleted_until)?;

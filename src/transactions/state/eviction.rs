@@ -11,6 +11,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use foldhash::HashMap;
 use kv_core::bucket::Eviction;
+use kv_core::containment;
 use kv_core::id::Partition;
 use kv_core::shard::{Quota, Shard};
 use kv_core::version::{Timestamp, wall_ms};
@@ -178,6 +179,7 @@ impl Evictor {
 impl Transaction {
     /// Deletes or skips the first candidate and returns it, or else looks for more.
     pub(super) fn evict(&mut self) -> Result<Option<Candidate>, Abort> {
+        containment::set_activity("eviction");
         let is_lru = self.evictor.policy == Eviction::Lru;
         let Some((rank, name)) = self.evictor.candidates.first().cloned() else {
             return if is_lru { self.find_unused() } else { self.find_expiring() }.map(|()| None);

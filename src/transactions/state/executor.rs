@@ -389,7 +389,10 @@ impl<R: Requester> Executor<R> {
         (transaction.tracked, transaction.is_native) =
             (client.is_some_and(|(_, tracker)| tracker.records_reads).then(Default::default), false);
         transaction.begin();
-        let result = body(transaction, &mut self.replies).and_then(|result| Ok((result, transaction.commit()?)));
+        let result = transaction.contain(|transaction| {
+            let result = body(transaction, &mut self.replies)?;
+            Ok((result, transaction.commit()?))
+        });
         if let Err(abort) = &result {
             transaction.roll_back();
             self.replies.truncate(earlier_replies);

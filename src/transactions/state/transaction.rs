@@ -24,6 +24,7 @@ use kv_core::listing::Cursor;
 use kv_core::request::{Interpret, Setting};
 use kv_core::shard::{Shard, SlotRange};
 use kv_core::version::from_wall_us;
+use kv_core::{containment, mutant};
 use kv_wire::peer::TopicKind;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
@@ -201,6 +202,23 @@ impl Transaction {
         if self.undo.capacity() > UNDO_CAPACITY_MAX {
             self.undo = HashMap::default();
         }
+    }
+
+    /// Runs `body`, and turns its panic into an error, after which the caller must roll back.
+    #[inline(always)]
+    pub(super) fn contain<T>(&mut self, body: impl FnOnce(&mut Transaction) -> Result<T, Abort>) -> Result<T, Abort> {
+        containment::contain("a transaction", || body(self)).unwrap_or_else(|_| Err(self.on_panic()))
+    }
+
+    /// Resets what a rollback does not cover.
+    #[cold]
+    fn on_panic(&mut self) -> Abort {
+        self.end_step(false);
+        self.layers.lock().search.clear();
+        if mutant!(CommitAfterPanic) && self.commit().is_ok() {
+            self.begin();
+        }
+        Abort::Panic
     }
 
     /// Returns whether the transaction has any effect. After an error the caller must roll back.

@@ -105,7 +105,7 @@ pub fn read_committed(
     let mut result = Ok(());
     for step in Strings(request.steps.clone()) {
         transaction.begin();
-        result = run_step(request, step, &mut transaction, &mut replies).map(drop);
+        result = transaction.contain(|transaction| run_step(request, step, transaction, &mut replies)).map(drop);
         transaction.roll_back();
         if result.is_err() || replies.len() >= transaction.settings.batch_bytes_max() || transaction.is_past(turn_end) {
             break;

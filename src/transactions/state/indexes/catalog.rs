@@ -33,6 +33,11 @@ pub struct SearchCache {
 }
 
 impl SearchCache {
+    pub(in crate::state) fn clear(&self) {
+        *lock(&self.catalog) = Arc::default();
+        self.vectors.clear();
+    }
+
     pub fn has_index(&self, id: u64) -> bool {
         lock(&self.catalog).by_id(id).is_some()
     }

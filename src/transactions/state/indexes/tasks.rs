@@ -2,6 +2,7 @@
 
 use bytes::{Buf, Bytes};
 use kv_core::collection::PageResult;
+use kv_core::containment;
 use kv_core::id::Partition;
 use kv_search::{Document, Entries};
 
@@ -21,6 +22,7 @@ pub(super) struct Keys {
 impl Transaction {
     /// Advances the task that follows `after`, so that all take turns. Returns the next `after`.
     pub(in crate::state) fn run_index_task(&mut self, after: &[u8]) -> Result<Bytes, Abort> {
+        containment::set_activity("an index task");
         let (found, end) = self.area(b"").scan(TASKS, after, ENTRIES_PER_STEP / 8)?;
         let is_last = found.len() <= 1 && end.is_none();
         let Some((key, progress)) = found.into_iter().next() else {
