@@ -6,7 +6,8 @@ use std::process::Command;
 use kv_test_support::files;
 use kv_test_support::nodes::Nodes;
 use kv_test_support::programs::built;
-use kv_test_support::wait::until_true;
+use kv_test_support::resp::Redis;
+use kv_test_support::wait::{until_listening, until_true};
 
 #[tokio::test]
 async fn plaintext_needs_authentication_and_opens_no_other_port() {
@@ -42,4 +43,18 @@ async fn plaintext_needs_authentication_and_opens_no_other_port() {
     redis.expect("SUBSCRIBE news", "[subscribe, news, 1]").await;
     assert!(admin("user rotate default --password-stdin", "new") && admin("user retire default", ""));
     assert!(redis.reply().await.is_none());
+}
+
+#[tokio::test]
+async fn the_log_hides_a_shared_password_that_is_sent_as_a_user_name() {
+    let mut nodes = Nodes::prepare(1, "");
+    files::replace(&nodes.cluster.config(1), "[resp]", "[resp]\npassword = 'old-password'");
+    nodes.cluster.run(1);
+    until_listening(nodes.address(1)).await;
+    let mut redis = Redis::connect(nodes.address(1)).await;
+    for command in ["AUTH old-password \"\"", "HELLO 2 AUTH old-password x"] {
+        until_true("the login is refused", async || redis.ask(command).await.starts_with("-WRONGPASS")).await;
+    }
+    let log = nodes.cluster.log(1);
+    assert!(log.matches("refused user=?").count() == 2 && !log.contains("old-password"), "{log}");
 }

@@ -21,6 +21,7 @@ use crate::error::{CommandError, CommandResult};
 use crate::semantics::events::overwrite_events;
 use crate::semantics::glob::{self, Pattern};
 use crate::semantics::{Entry, Record};
+use crate::store::denials::Denials;
 use crate::store::{ScanCursor, bucket_of};
 
 /// Makes one `SCAN` of a sparse database return promptly.
@@ -45,6 +46,7 @@ pub struct Database<'a> {
     pub settings: Arc<Settings>,
     /// `None` if the user is unrestricted.
     pub grants: Option<Grants>,
+    pub denials: Denials,
     /// Once this is set, the whole step fails. A script cannot catch it.
     pub abort: Option<Abort>,
     /// Of the current command's reply. `None` in a script.
@@ -57,8 +59,13 @@ impl Database<'_> {
     }
 
     pub fn require(&self, need: Need) -> CommandResult<()> {
-        let denied = || CommandError::Coded(format!("NOPERM access denied: the user lacks {need}").into());
-        self.could(need).then_some(()).ok_or_else(denied)
+        if self.could(need) { Ok(()) } else { Err(self.refuse(format!("NOPERM access denied: the user lacks {need}"))) }
+    }
+
+    /// Every error reply that may be a denial must come from here, so that it reaches the audit log.
+    pub fn refuse(&self, reply: String) -> CommandError {
+        self.denials.record(&reply);
+        CommandError::Coded(reply.into())
     }
 
     fn require_key(&self, right: Right, name: &[u8]) -> CommandResult<()> {

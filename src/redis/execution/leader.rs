@@ -31,6 +31,7 @@ use crate::commands::multi::Keyspace;
 use crate::commands::pubsub::check_size;
 use crate::commands::search;
 use crate::error::{CommandError, CommandResult};
+use crate::store::denials::{self, Denials};
 use crate::store::group::{RECEIVERS, StepKind, parse_step};
 use crate::store::program::malformed;
 use crate::store::script_inputs::{Missing, ScriptInputs, Source};
@@ -41,9 +42,10 @@ use crate::table::{Access, Call, Command, Flag, Handler, Join};
 /// # Errors
 /// If the transaction must be rolled back.
 fn execute(context: &Bytes, step: Bytes, transaction: &mut Transaction, out: &mut BytesMut) -> Result<Progress, Abort> {
-    let grants = (!context.is_empty()).then(|| msgpack::decode(context).unwrap_or_default());
-    let database =
-        Database { settings: transaction.settings.clone(), transaction, grants, abort: None, protocol: None };
+    let (grants, denials) = denials::decode_context(context);
+    let settings = transaction.settings.clone();
+    let database = Database { settings, transaction, grants, denials, abort: None, protocol: None };
+    let start = out.len();
     let (mut step_run, mut progress) = (StepRun { database, budget: None, scripts: 0 }, Progress::Done);
     match parse_step(step) {
         Some((kind @ (StepKind::Command | StepKind::Script), protocol, strings)) => {
@@ -58,7 +60,6 @@ fn execute(context: &Bytes, step: Bytes, transaction: &mut Transaction, out: &mu
             rmp_serde::encode::write(&mut out.writer(), &tokens).expect("encoding to memory succeeds");
         }
         Some((StepKind::Exec, protocol, parts)) => {
-            let start = out.len();
             step_run.database.transaction.restrict_to_one_slot();
             let result = step_run.exec(parts, out);
             if let Err(reply) = step_run.check_slots().map_err(Reply::from).and(result) {
@@ -73,11 +74,16 @@ fn execute(context: &Bytes, step: Bytes, transaction: &mut Transaction, out: &mu
         }
         Some((StepKind::Search, protocol, words)) => {
             containment::set_activity("a search");
+            // All shards decide alike, and the first one is always asked.
+            if step_run.database.settings.shard.index > 0 {
+                step_run.database.denials = Denials::default();
+            }
             let reply = search::run_part(&Vec::from_iter(words), &mut step_run.database);
             reply.unwrap_or_else(Reply::from).encode(protocol, out);
         }
         None => Reply::from(CommandError::from(malformed("unknown step"))).encode(Protocol::Resp2, out),
     }
+    step_run.database.denials.attach(out, start);
     step_run.database.abort.map_or(Ok(progress), Err)
 }
 

@@ -3,7 +3,7 @@
 //! A step is two bytes, its [`StepKind`] and the client's protocol, followed by [`strings`]. The leader replies in that
 //! protocol, so the client's node only copies the reply.
 
-use kv_core::{containment, msgpack};
+use kv_core::containment;
 use std::future::poll_fn;
 use std::pin::pin;
 
@@ -18,6 +18,7 @@ use kv_transactions::state::{Language, Request};
 use kv_transactions::{Interrupt, Replies, Submission, Transactions};
 
 use super::client::Client;
+use super::denials;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum StepKind {
@@ -130,12 +131,17 @@ impl Client {
         let slot = self.channel.slot(&self.bucket, shard)?;
         let began = now();
         let may_block = interrupt.is_some();
-        let grants = self.caller.grants().map(|grants| msgpack::encode(&grants));
-        let request = Request::new(Language::Redis, grants.unwrap_or_default().into(), steps.freeze());
+        let context = self.caller.grants().map(|grants| denials::encode_context(&grants));
+        let request = Request::new(Language::Redis, context.unwrap_or_default(), steps.freeze());
         let request = Request { tracker: self.tracker, no_touch: self.no_touch, ..request };
         let submission = Submission { request, kind, options: &self.options, deadline: None, interrupt };
         let mut submitted = pin!(slot.submit(submission));
-        let result = poll_fn(|cx| containment::outside(|| submitted.as_mut().poll(cx))).await;
+        let mut result = poll_fn(|cx| containment::outside(|| submitted.as_mut().poll(cx))).await;
+        if !self.caller.is_unrestricted()
+            && let Ok(Replies { replies, .. }) = &mut result
+        {
+            denials::detach(replies, &self.caller);
+        }
         let took = (!may_block).then(|| began.elapsed());
         match &result {
             Ok(Replies { replies, .. }) => {

@@ -5,6 +5,7 @@ mod client;
 mod collections;
 pub mod connections;
 mod cursors;
+pub mod denials;
 pub mod excerpt;
 pub mod feeds;
 pub mod functions;

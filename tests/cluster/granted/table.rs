@@ -19,7 +19,9 @@ use kv::wire::list::ListRequest;
 use kv::wire::message::ToNode;
 use kv::wire::report::{BackupRequest, Inspect};
 use kv::wire::tree::TreeRequest;
+use kv_test_support::inspection::counter;
 use kv_test_support::resp::Reply;
+use kv_test_support::wait::until_true;
 use kv_wire::client::{BackupCommand, ClientRequest};
 use kv_wire::index::IndexChange;
 use kv_wire::restore::RestorePage;
@@ -342,6 +344,51 @@ async fn each_is_refused_exactly_if_a_grant_is_missing() {
     locked.add("elsewhere", grants(&[Read, Write, Admin], Some("another"), None)).await;
     try_all(&locked, "elsewhere", Some(&[])).await;
     try_all(&locked, "nobody", None).await;
+}
+
+#[tokio::test]
+async fn every_denied_command_is_audited() {
+    const SCRIPT: &str =
+        "EVAL \"local reply = redis.pcall(unpack(ARGV)) return type(reply) == 'table' and reply.err\" 0";
+    for is_transactional in [false, true] {
+        let locked = Locked::start().await;
+        locked.add("owner", grants(&[Read, Write], None, None)).await;
+        locked.add("web", grants(&[Read, Write], Some("default"), Some("web:"))).await;
+        if is_transactional {
+            locked.admin.set_bucket("default", [("transactions", "true")]).await.unwrap();
+            let mut owner = locked.redis("owner").await;
+            let create = "FT.CREATE i PREFIX 1 private: SCHEMA t TAG";
+            until_true("the index is created", async || owner.ask(create).await == "OK").await;
+            owner.expect("FT.ALIASADD old i", "OK").await;
+        }
+        let mut commands = resp(&locked, "web").await;
+        commands.retain(|(takes, _)| !matches!(takes, Takes::Nothing));
+        commands.extend(rows(&[(BOTH, "FT.CREATE j SCHEMA t TAG; FT.DROPINDEX i DD; FT.ALIASDEL old; COPY web:a b")]));
+
+        let mut audited = counter(&locked.admin, 1, "requests_denied").await;
+        let mut denied = BTreeSet::new();
+        for (_, command) in &commands {
+            let mut redis = locked.redis("web").await;
+            let in_script = vec![format!("{SCRIPT} {command}")];
+            let in_transaction = vec!["MULTI".into(), command.clone(), "EXEC".into()];
+            for request in [in_script, in_transaction, vec![command.clone()]] {
+                let replies =
+                    format!("{:?}", redis.pipeline(&request).await.iter().map(Reply::to_string).collect::<Vec<_>>());
+                let total = counter(&locked.admin, 1, "requests_denied").await;
+                // In an ordinary bucket, a script's messages are checked after its reply has been computed.
+                let is_dropped = !is_transactional && request[0].starts_with(SCRIPT) && command.contains("PUBLISH");
+                let is_denied = replies.contains("NOPERM") || is_dropped;
+                assert_eq!(total - audited, u64::from(is_denied), "{request:?}: {replies}");
+                if total > audited {
+                    denied.insert(request.join("; "));
+                }
+                audited = total;
+            }
+        }
+        // Only the leader of a transactional bucket can decide these.
+        let on_leader = denied.iter().filter(|request| request.contains("FT.") || request.starts_with(SCRIPT)).count();
+        assert!(denied.len() > 400 && (on_leader > 200 || !is_transactional), "{} and {on_leader}", denied.len());
+    }
 }
 
 async fn try_all(locked: &Locked, user: &str, has: Option<&[Right]>) {

@@ -125,7 +125,7 @@ impl Caller {
         let user = |name: &String, secret: Option<Digest>| {
             let users = guard.users.load_full();
             users.grants(name, secret.as_ref()).map_err(|denied| {
-                let is_hidden = denied == Denied::WrongSecret && may_be_password(name, &users);
+                let is_hidden = denied == Denied::WrongSecret && may_be_password(name, guard, &users);
                 self.refuse(Some(if is_hidden { "?" } else { name }), denied)
             })?;
             Ok(Identity::User { name: name.clone(), secret, frozen: mutant!(JudgeAtLoginOnly).then_some(users) })
@@ -197,6 +197,12 @@ impl Caller {
         };
         self.record(Event::Denied, self.name(), format_args!("{denied}"));
         Err(denied)
+    }
+
+    /// Records a denial by another node, which has checked the caller's [grants](Caller::grants).
+    #[doc(hidden)]
+    pub fn record_denial(&self, reason: &str) {
+        self.record(Event::Denied, self.name(), format_args!("{}", reason.replace(char::is_control, " ")));
     }
 
     /// Like [`Caller::may`], but without logging. Used to filter results that the caller did not ask for by name.
@@ -287,8 +293,9 @@ impl Caller {
 }
 
 /// Unlike a generated secret, a password that a client sends in the wrong field can look like a user name.
-fn may_be_password(name: &str, users: &Users) -> bool {
-    !users.by_name.contains_key(name) && users.by_name.values().flat_map(|user| &user.secrets).any(is_password_hash)
+fn may_be_password(name: &str, guard: &Guard, users: &Users) -> bool {
+    let mut secrets = users.by_name.values().flat_map(|user| &user.secrets);
+    !users.by_name.contains_key(name) && (guard.has_shared_password || secrets.any(is_password_hash))
 }
 
 impl Identity {

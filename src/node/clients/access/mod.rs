@@ -46,6 +46,8 @@ pub struct Guard {
     everything: Grants,
     tls: Option<Tls>,
     is_locked: bool,
+    /// Whether `resp.password` is set.
+    has_shared_password: bool,
     audit: Audit,
     stats: Arc<Stats>,
     stragglers: Stragglers,
@@ -62,6 +64,7 @@ impl Guard {
             everything: Grants::all(),
             tls: config.tls.clone(),
             is_locked: config.is_locked(),
+            has_shared_password: config.resp.password.is_some(),
             audit: Audit::new(stats.clone()),
             stats,
             stragglers: Stragglers::default(),

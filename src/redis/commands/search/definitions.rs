@@ -17,7 +17,7 @@ use crate::commands::{Scope, Task};
 use crate::error::{CommandError, CommandResult, needs_one_order};
 use crate::session::Session;
 use crate::store::group::{StepKind, put_words};
-use crate::store::{Client, unexpected_answer};
+use crate::store::{Client, denials, unexpected_answer};
 
 /// Also returns the name of the index whose documents must be deleted first.
 fn parse(arguments: &mut Arguments) -> CommandResult<(IndexChange, Option<Bytes>)> {
@@ -60,7 +60,8 @@ pub fn change(arguments: &mut Arguments, session: &Session) -> CommandResult<Tas
             drop_with_documents(&client, &name).await?;
             indexes::complete_change(&groups).await?;
         } else {
-            indexes::change(&groups, change, client.caller.grants()).await?.map_err(coded)?;
+            let result = indexes::change(&groups, change, client.caller.grants()).await?;
+            result.inspect_err(|reply| denials::audit(reply, &client.caller)).map_err(coded)?;
         }
         Ok(Reply::OK)
     }))
@@ -95,14 +96,16 @@ async fn drop_with_documents(client: &Client, name: &Bytes) -> CommandResult<()>
 /// fingerprint it drops the index, and without `words` it only checks the permissions.
 pub(super) fn run_drop_step(index: &Index, words: &[Bytes], database: &mut Database) -> CommandResult<Option<Bytes>> {
     let grants = database.grants.clone();
-    database.transaction.authorize_index(&index.schema, grants.as_ref()).map_err(coded)?;
+    database.transaction.authorize_index(&index.schema, grants.as_ref()).map_err(|reply| database.refuse(reply))?;
     if words.first().is_none_or(|fingerprint| *fingerprint != index.fingerprint.to_string()) {
         return Ok(None);
     }
     let mut next = words.get(1).cloned();
     if next.is_none() {
         let change = IndexChange::Drop(index.definition().name.clone());
-        database.access(|transaction| transaction.change_indexes(change, grants.as_ref()))?.map_err(coded)?;
+        database
+            .access(|transaction| transaction.change_indexes(change, grants.as_ref()))?
+            .map_err(|reply| database.refuse(reply))?;
     }
     let turn_end = database.transaction.turn_end();
     while let Some(after) = next.take_if(|_| !database.transaction.has_used_turn(turn_end)) {
@@ -115,7 +118,9 @@ pub fn change_in_shard(arguments: &mut Arguments, database: &mut Database) -> Co
     let (change, emptied) = parse(arguments)?;
     let emptied = emptied.map(|name| parts::find(&name, database)).transpose()?.flatten();
     let grants = database.grants.clone();
-    database.access(|transaction| transaction.change_indexes(change, grants.as_ref()))?.map_err(coded)?;
+    database
+        .access(|transaction| transaction.change_indexes(change, grants.as_ref()))?
+        .map_err(|reply| database.refuse(reply))?;
     let mut next = Some(Bytes::new());
     while let Some((index, after)) = emptied.as_ref().zip(next) {
         next = database.access(|transaction| transaction.delete_documents(index, &after))?;
@@ -139,6 +144,6 @@ pub fn list(_: &mut Arguments, session: &Session) -> CommandResult<Task> {
 pub fn list_in_shard(_: &mut Arguments, database: &mut Database) -> CommandResult {
     database.access(|transaction| transaction.prepare_search())?;
     let catalog = database.transaction.catalog()?;
-    let visible = catalog.indexes.iter().filter(|index| parts::readable(index, database).is_ok());
+    let visible = catalog.indexes.iter().filter(|index| parts::may_read_some(index, database));
     Ok(Reply::Set(visible.map(|index| Reply::text(&index.definition().name)).collect()))
 }

@@ -59,14 +59,19 @@ pub fn find(name: &[u8], database: &mut Database) -> CommandResult<Option<Arc<In
     })
 }
 
+pub fn may_read_some(index: &Index, database: &Database) -> bool {
+    index.schema.prefixes.iter().any(|prefix| database.could(Need::Listing(&database.settings.bucket, prefix)))
+}
+
 /// The prefixes that the user may read, unless that is all of the index. Fails if it is none of it.
 pub fn readable(index: &Index, database: &Database) -> CommandResult<Option<Vec<Bytes>>> {
     let bucket = &database.settings.bucket;
     let prefixes = &index.schema.prefixes;
     let reads_all = prefixes.iter().all(|prefix| database.could(Need::Key(Right::Read, bucket, prefix)));
     let Some(grants) = database.grants.as_ref().filter(|_| !reads_all) else { return Ok(None) };
-    if !prefixes.iter().any(|prefix| database.could(Need::Listing(bucket, prefix))) {
-        return Err(CommandError::Coded("NOPERM access denied: the user may read no key of this index".into()));
+    if !may_read_some(index, database) {
+        let name = index.definition().name.escape_default();
+        return Err(database.refuse(format!("NOPERM access denied: the user may read no key of the index '{name}'")));
     }
     Ok(Some(grants.readable(bucket, b"")))
 }
