@@ -113,6 +113,15 @@ groups:
             They time out, exceed a limit of the node or find too few healthy replicas. The clients' errors name the
             cause. `kv-cli status` shows faulty nodes, and `kv-cli top` the busiest clients.
 
+      - alert: KvInternalError
+        expr: increase(kv_contained_panics_total[15m]) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "A request or a document has triggered a bug on {{ $labels.instance }}"
+          description: >-
+            The request has failed, or the document is missing from a search index. The node keeps serving. Report the
+            lines of kv::containment in its log.
+
       - alert: KvConnectionsRefused
         expr: increase(kv_refused_connections_total[5m]) > 0
         for: 1m

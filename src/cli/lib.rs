@@ -26,6 +26,7 @@ mod hints;
 mod impairments;
 mod import;
 mod indexes;
+mod internal_errors;
 mod json;
 mod keys;
 mod listeners;

@@ -19,7 +19,7 @@ use crate::connection::ConnectOptions;
 use crate::listeners::Listeners;
 use crate::output::Output;
 use crate::table::{Table, bytes, list, uptime};
-use crate::{groups, impairments, indexes, recovery, shards, storage, zones};
+use crate::{groups, impairments, indexes, internal_errors, recovery, shards, storage, zones};
 
 const AFTER_HELP: &str = "\
 STATE is as seen from this client, which reaches a node at its ADDRESS or else through the node that answered first. \
@@ -94,7 +94,7 @@ impl Status {
                 "partitions_without_majority": without_majority, "transactional_buckets": groups,
                 "zone_links": zones, "single_points_of_failure": single_points, "storage": storage,
                 "impaired_nodes": impaired, "shards": shards, "recovery": problems, "indexes": indexes,
-                "non_atomic_transactions": groups::non_atomic(&stats),
+                "non_atomic_transactions": groups::non_atomic(&stats), "internal_errors": internal_errors::find(&stats),
                 "last_backup": backup.flatten().map(|last| json!({ "taken_ms": last.taken_ms, "age_s": age_s(last) })),
             }));
             return Ok(Exit::Done);
@@ -155,6 +155,7 @@ impl Status {
             output.lines(format_args!("\n* {}\n  {}", advice.summary, advice.details.join(" ")));
         }
         groups::print_non_atomic(&stats, &connection.as_arguments(None), output);
+        internal_errors::print(&internal_errors::find(&stats), output);
         listeners.print_insecure_clients(output);
         listeners.print_expiring_certificates(&connection, output);
         recovery::print(problems.as_deref(), &connection.as_arguments(None), output);

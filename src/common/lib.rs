@@ -3,6 +3,7 @@
 pub mod advice;
 pub mod groups;
 pub mod impairments;
+pub mod internal_errors;
 pub mod json;
 pub mod panics;
 pub mod rebalance;

@@ -101,6 +101,7 @@ impl FieldBuilder<'_> {
 
     fn add_string(&mut self, field: &Field, value: &[u8]) -> Result<()> {
         containment::planted_panic("plantedfield", value);
+        containment::planted_overflow("plantedoverflow", value);
         let sorts_as_text = !matches!(field.kind, FieldType::Numeric | FieldType::Vector(_));
         self.begin_value(field, if sorts_as_text { value } else { b"" }, value.len())?;
         match &field.kind {

@@ -5,6 +5,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures_util::StreamExt;
+use kv_config::EngineKind;
 use kv_core::id::{Epoch, StoreId};
 use kv_core::mutant;
 use kv_core::shard::{Shard, SlotRange};
@@ -14,6 +15,7 @@ use kv_node::runtime::env::{Moment, now};
 use kv_node::runtime::tasks;
 use tokio::sync::watch;
 
+use crate::abort_record::AbortRecord;
 use crate::host::Host;
 use crate::leader::{Channel, Leader, Requester};
 use crate::leadership::HEARTBEAT_INTERVAL;
@@ -70,6 +72,7 @@ pub(crate) struct Local {
 impl Group {
     pub(crate) fn new(host: Host, slots: SlotRange, redis: RedisSteps) -> Group {
         let (config, began) = (&host.node().config.node, now());
+        let has_files = host.node().env.has_threads() && config.storage.engine != EngineKind::Memory;
         let settings = Arc::new(Settings {
             bucket: host.bucket.clone(),
             group: host.group,
@@ -82,6 +85,7 @@ impl Group {
             bytes_max: config.limits.message_bytes_max as usize / 4,
             script_time_max: config.timing.request_timeout(),
             stopwatch: Box::new(move || began.elapsed()),
+            task_monitor: has_files.then(|| Box::new(AbortRecord::new(&config.data_dir, host.group)) as _),
             redis,
             interpret: host.services.interpret(),
         });

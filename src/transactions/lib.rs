@@ -30,6 +30,7 @@
 //! client's node combines them for a `listing` and for `reports`, and gives all the same [`indexes`]. No transaction
 //! spans two.
 
+mod abort_record;
 mod backup;
 mod budgets;
 mod calls;

@@ -8,6 +8,7 @@ use std::time::Duration;
 use kv_core::sort::ColdSort;
 use kv_node::runtime::env::{Moment, now};
 use kv_wire::group::{GroupReport, ShardReport, ShardRoute};
+use kv_wire::index::PausedIndex;
 use tokio::time::timeout;
 
 use crate::group::Group;
@@ -37,6 +38,20 @@ impl Group {
             commands_per_s: leading.as_ref().and_then(|leading| leading.commands_per_s).unwrap_or(0),
             group: leading.map_or_else(leaderless, |leading| leading.report),
         }
+    }
+
+    /// Only the leader runs the tasks, so only it is sure to have the current catalog in its cache.
+    pub(crate) fn paused_indexes(&self) -> Vec<PausedIndex> {
+        let (Some(monitor), Some(replica), Some(_)) = (&self.settings.task_monitor, self.replica(), self.leader())
+        else {
+            return vec![];
+        };
+        if replica.machine.header().totals.indexes.tasks == 0 {
+            return vec![];
+        }
+        let cache = replica.machine.layers.lock().search.clone();
+        let names = monitor.paused().into_iter().filter_map(|id| cache.name_of(id));
+        names.map(|name| PausedIndex { bucket: self.host.bucket_name(), name }).collect()
     }
 
     /// A node without a replica relies on the [rule](crate::succession) that leaders follow.

@@ -20,6 +20,7 @@ use kv_node::redis::Feature;
 use kv_node::runtime::env::Moment;
 use kv_node::runtime::tasks;
 use kv_wire::group::{GroupReport, ShardReport, ShardRoute};
+use kv_wire::index::PausedIndex;
 use kv_wire::index::{IndexChange, IndexDefinition, IndexReport};
 use kv_wire::list::{ListPage, ListRequest};
 use tokio::time::timeout;
@@ -274,6 +275,16 @@ impl Groups for Transactions {
         let count =
             |group: Arc<Group>| (group.host.bucket_name(), group.settings.counters.cross_slot.load(Ordering::Relaxed));
         self.all().into_iter().filter(|group| group.shard() == Shard::ONLY).map(count).collect()
+    }
+
+    fn paused_indexes(&self) -> Vec<PausedIndex> {
+        let mut paused = vec![];
+        for index in self.all().iter().flat_map(|group| group.paused_indexes()) {
+            if !paused.contains(&index) {
+                paused.push(index);
+            }
+        }
+        paused
     }
 
     fn faults(&self) -> BoxFuture<'static, BTreeSet<GroupFault>> {

@@ -71,3 +71,24 @@ pub struct IndexReport {
     /// `None` if a shard has not answered, or lacks the index.
     pub usage: Option<IndexUsage>,
 }
+
+/// An index whose tasks have repeatedly aborted a node, which now skips them.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize)]
+pub struct PausedIndex {
+    pub bucket: String,
+    pub name: String,
+}
+
+impl PausedIndex {
+    const COUNTER_PREFIX: &str = "paused_index.";
+
+    /// Its gauge in a [`StatsReport`](crate::report::StatsReport).
+    pub fn to_counter(&self) -> (String, u64) {
+        (format!("{}{}/{}", PausedIndex::COUNTER_PREFIX, self.bucket, self.name), 1)
+    }
+
+    pub fn from_counter(counter: &str) -> Option<PausedIndex> {
+        let (bucket, name) = counter.strip_prefix(PausedIndex::COUNTER_PREFIX)?.split_once('/')?;
+        Some(PausedIndex { bucket: bucket.into(), name: name.into() })
+    }
+}

@@ -137,6 +137,9 @@ pub struct PeerReport {
     pub trouble: Option<String>,
 }
 
+/// The counter of [contained](kv_core::containment) panics in a [`StatsReport`].
+pub const PANICS_COUNTER: &str = "contained_panics";
+
 /// A node's statistics since it started. Both lists have a fixed order.
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
 pub struct StatsReport {

@@ -130,6 +130,15 @@ tests:
         exp_samples: [{labels: '{alertname="KvAccessDenied", job="kv-bad"}', value: 1}]
   - interval: 1m
     input_series:
+      - {series: 'kv_contained_panics_total{job="kv"}', values: 1+0x60}
+      - {series: 'kv_contained_panics_total{job="kv-bad"}', values: 0 1+0x60}
+    promql_expr_test:
+      - *delayed
+      - expr: *firing
+        eval_time: 2m
+        exp_samples: [{labels: '{alertname="KvInternalError", job="kv-bad"}', value: 1}]
+  - interval: 1m
+    input_series:
       - {series: 'kv_requests_denied_total{job="kv"}', values: 0 50+0x60}
       - {series: 'kv_requests_denied_total{job="kv-bad"}', values: 0+20x60}
     promql_expr_test:

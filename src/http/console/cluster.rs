@@ -89,6 +89,7 @@ pub async fn nodes(backend: web::Data<Backend>, Authenticated(caller): Authentic
         .chain(problems::of_shards(&shards, &options))
         .chain(problems::of_redundancy(&node, &nodes, &transactional_buckets, &shards, &options).await)
         .chain(problems::of_non_atomic_transactions(&node, &options))
+        .chain(problems::of_internal_errors(&node))
         .collect();
     Ok(HttpResponse::Ok().json(Nodes {
         latency_bounds_us: &LATENCY_BOUNDS_US,

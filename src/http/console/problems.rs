@@ -3,7 +3,8 @@
 use kv_common::advice::format::{count, expiry, quoted};
 use kv_common::advice::{Advice, advise, steps};
 use kv_common::redundancy::single_points;
-use kv_common::{groups, impairments};
+use kv_common::{groups, impairments, internal_errors};
+use kv_core::containment;
 use kv_core::recovery::Step;
 use kv_node::NodeHandle;
 use kv_wire::group::{GroupReport, ShardReport};
@@ -128,6 +129,16 @@ pub fn of_non_atomic_transactions(node: &NodeHandle, options: &str) -> Vec<Probl
         let command = format!("kv-cli{options} bucket set {bucket} transactions=true");
         Problem::new(Severity::Notice, summary, detail, command)
     }))
+}
+
+/// Likewise covers only this node.
+pub fn of_internal_errors(node: &NodeHandle) -> Vec<Problem> {
+    let id = node.config.node.id;
+    let panics = containment::panics();
+    let of_panics = (panics > 0).then(|| internal_errors::advise_on_panics(id, panics));
+    let paused = node.redis.groups.get().map_or(vec![], |groups| groups.paused_indexes());
+    let of_indexes = paused.iter().map(|index| internal_errors::advise_on_paused_index(id, index));
+    of_panics.into_iter().chain(of_indexes).map(|advice| Problem::from_advice(Severity::Warning, advice)).collect()
 }
 
 fn severity(finding: &Finding) -> Severity {

@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use kv_core::containment;
 use kv_core::request::Kind;
 use kv_node::stats::storage::StorageMetric;
 use kv_node::stats::{Counter, Distribution, Gauge, Latency, Outcome, Size};
@@ -227,6 +228,7 @@ impl Collector for Snapshot {
             ("kv_keyspace_hits", "Reads coordinated by this node that found a value.", hits),
             ("kv_keyspace_misses", "Reads coordinated by this node that found no value.", misses),
             ("kv_expired_keys", "Keys whose expired values were dropped from this node.", self.stats.expired_keys()),
+            ("kv_contained_panics", "Internal errors that failed a request or a document.", containment::panics()),
             (
                 "kv_failed_requests",
                 "Requests of this node's clients that failed because of a fault or overload.",

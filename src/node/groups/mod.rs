@@ -18,6 +18,7 @@ use kv_core::shard::{SlotRange, Usage};
 use kv_core::sync::lock;
 use kv_core::transfer::Objects;
 use kv_wire::group::{GroupReport, ShardReport, ShardRoute};
+use kv_wire::index::PausedIndex;
 use kv_wire::index::{IndexChange, IndexDefinition, IndexReport};
 use kv_wire::list::{ListPage, ListRequest};
 
@@ -68,6 +69,9 @@ pub trait Groups: Any + Send + Sync {
 
     /// For each bucket with one shard, how many transactions on this node have used several hash slots.
     fn cross_slot_counts(&self) -> BTreeMap<String, u64>;
+
+    /// Of the groups that this node leads.
+    fn paused_indexes(&self) -> Vec<PausedIndex>;
 
     /// Asks the replicas of every group.
     fn faults(&self) -> BoxFuture<'static, BTreeSet<GroupFault>>;

@@ -30,6 +30,8 @@ pub(super) struct Cleanup {
     pub has_failed: bool,
     /// The last index task that had its turn.
     pub index_task: Bytes,
+    /// Whether any task has had an effect in the current round of turns.
+    pub has_index_progress: bool,
     /// After a failure, or while the disk is full or behind, the index tasks pause until then.
     pub index_tasks_due_ms: u64,
 }

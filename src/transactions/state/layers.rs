@@ -115,7 +115,7 @@ pub struct Layers {
     pins: Pins,
     /// Whether these layers are a [view](SharedLayers::pin) of others.
     pub(super) is_pinned: bool,
-    pub(super) search: Arc<SearchCache>,
+    pub(crate) search: Arc<SearchCache>,
 }
 
 impl Layers {

@@ -121,6 +121,7 @@ fn settings_with(stopwatch: Stopwatch) -> Arc<Settings> {
         bytes_max: 1 << 20,
         script_time_max: Duration::from_secs(5),
         stopwatch,
+        task_monitor: None,
         redis: RedisSteps { execute, declared_keys: |_| vec![] },
         interpret: |_, _, _| unreachable!(),
     })

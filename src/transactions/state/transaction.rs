@@ -36,6 +36,7 @@ use super::cache::Cache;
 use super::cleanup::Cleanup;
 use super::dependency::Dependency;
 use super::eviction::Evictor;
+use super::indexes::TaskMonitor;
 use super::keys;
 use super::layers::{Pairs, SharedLayers};
 use super::record::{Record, StoredRecord};
@@ -94,6 +95,8 @@ pub struct Settings {
     pub bytes_max: usize,
     pub script_time_max: Duration,
     pub stopwatch: Stopwatch,
+    /// `None` without a data directory.
+    pub task_monitor: Option<Box<dyn TaskMonitor>>,
     pub redis: RedisSteps,
     pub interpret: Interpret,
 }

@@ -11,11 +11,13 @@ use std::time::Duration;
 
 use actix::prelude::*;
 use kv_config::Config;
+use kv_core::containment;
 use kv_core::id::{Partition, StoreId};
 use kv_core::key::Key;
 use kv_core::ring::Member;
 use kv_storage::{self as storage, Engine};
 use kv_wire::message::{Examined, ReplicaError, ToCoordinator, ToReplica};
+use kv_wire::report::PANICS_COUNTER;
 use kv_wire::report::{
     AntiEntropyReport, BackupAnswer, BackupRequest, HintsReport, Inspect, Inspection, LocateReport, PeerReport,
     RingReport, Role, StatsReport, StatusReport, TransfersReport,
@@ -284,6 +286,7 @@ impl InspectorParts {
         let backlogs = self.hints.backlogs();
         let mut counters = self.stats.counters();
         counters.extend(self.stats.peer_counters());
+        counters.push((PANICS_COUNTER.into(), containment::panics()));
         counters.push(("calls_in_flight".into(), self.admission.taken() as u64));
         counters.push(("calls_bytes".into(), self.admission.bytes()));
         counters.push(("hints".into(), backlogs.targets().map(|(_, waiting)| waiting.keys).sum()));

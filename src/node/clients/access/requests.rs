@@ -18,6 +18,7 @@ use kv_core::request::{Failure, Operation, Request};
 use kv_wire::access::{AccessAnswer, AccessRequest, Login, PASSWORDS_NEED_UPGRADE, UsersReport, sets_password};
 use kv_wire::boxed;
 use kv_wire::group::{CROSS_SLOT_COUNTER, GroupReport, NON_ATOMIC_COUNTER, ShardReport, ShardRoute};
+use kv_wire::index::PausedIndex;
 use kv_wire::list::{ListPage, ListRequest};
 use kv_wire::report::{BackupRequest, Inspect, Inspection};
 use kv_wire::sample::Sample;
@@ -230,6 +231,7 @@ impl NodeHandle {
                     report.counters.push((format!("{NON_ATOMIC_COUNTER}{}", bucket.escape_ascii()), count));
                 }
             }
+            report.counters.extend(groups.paused_indexes().iter().map(PausedIndex::to_counter));
             report.counters.extend(self.size_counters().await);
         }
         Ok(shown)

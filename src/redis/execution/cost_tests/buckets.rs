@@ -122,6 +122,7 @@ impl Bucket for Transactional {
             bytes_max: self.bytes_max,
             script_time_max: Duration::from_secs(60),
             stopwatch: Box::new(|| Duration::ZERO),
+            task_monitor: None,
             redis: STEPS,
             interpret,
         };

@@ -98,15 +98,24 @@ impl<R: Requester> Executor<R> {
             let after = self.transaction.cleanup.index_task.clone();
             let must_pause = match self.transact(|transaction, _| transaction.run_index_task(&after)) {
                 Ok((next, has_effect)) => {
-                    self.transaction.cleanup.index_task = next;
-                    self.transaction.input.is_disk_full && !has_effect
+                    let cleanup = &mut self.transaction.cleanup;
+                    cleanup.has_index_progress |= has_effect;
+                    let is_idle = next.is_empty() && !cleanup.has_index_progress;
+                    if next.is_empty() {
+                        cleanup.has_index_progress = false;
+                    }
+                    cleanup.index_task = next;
+                    is_idle
                 }
-                Err(_) if is_spent() => return,
+                Err(_) if is_spent() => break,
                 Err(_) => true,
             };
             if must_pause {
                 self.pause_index_tasks(now_ms);
             }
+        }
+        if let Some(monitor) = &self.transaction.settings.task_monitor {
+            monitor.end_tasks();
         }
     }
 }

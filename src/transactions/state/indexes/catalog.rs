@@ -38,6 +38,10 @@ impl SearchCache {
         self.vectors.clear();
     }
 
+    pub fn name_of(&self, id: u64) -> Option<String> {
+        lock(&self.catalog).by_id(id).map(|index| index.definition().name.clone())
+    }
+
     pub fn has_index(&self, id: u64) -> bool {
         lock(&self.catalog).by_id(id).is_some()
     }

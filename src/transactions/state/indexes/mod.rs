@@ -18,3 +18,4 @@ mod tasks;
 pub use catalog::{Definitions, Index, NEEDS_UPGRADE, SearchCache, UNKNOWN_INDEX};
 pub use reader::Description;
 pub use stored::checksum_of;
+pub use tasks::TaskMonitor;

@@ -38,6 +38,12 @@ impl Transaction {
         readable: Option<&[Bytes]>,
         is_partial: bool,
     ) -> Result<Result<Matches, String>, Abort> {
+        // A search reads the documents that the tasks have not reached, and would abort the node as they did.
+        if self.is_paused(index.stored.id) {
+            return Ok(Err(
+                "the index is paused, because building it has repeatedly ended this node; see `kv-cli status`".into(),
+            ));
+        }
         let layers = self.layers.lock();
         let may_defer = matches!(self.slot_use, SlotUse::Unrestricted) && !layers.is_pinned;
         let short_cost = if layers.is_slow() { SHORT_DISK_SEARCH_COST } else { SHORT_SEARCH_COST };

@@ -7,10 +7,21 @@ use kv_core::id::Partition;
 use kv_search::{Document, Entries};
 
 use super::catalog::Index;
-use super::stored::{BUILD, DROP, TASKS, entry_key};
+use super::stored::{BUILD, DROP, TASKS, entry_key, task_key};
 use crate::state::{Abort, StoredRecord, Transaction, keys};
 
 const ENTRIES_PER_STEP: usize = 64;
+
+/// Finds the tasks that abort the process, which cannot report that themselves.
+pub trait TaskMonitor: Send + Sync {
+    /// The indexes whose tasks must not run on this node.
+    fn paused(&self) -> Vec<u64>;
+
+    /// Also ends the previous document.
+    fn begin_document(&self, index: u64, name: &[u8]);
+
+    fn end_tasks(&self);
+}
 
 /// Some keys with the prefix and the type of an index.
 pub(super) struct Keys {
@@ -20,7 +31,8 @@ pub(super) struct Keys {
 }
 
 impl Transaction {
-    /// Advances the task that follows `after`, so that all take turns. Returns the next `after`.
+    /// Advances the task that follows `after`, so that all take turns. Returns the next `after`, which is empty at the
+    /// end of a round.
     pub(in crate::state) fn run_index_task(&mut self, after: &[u8]) -> Result<Bytes, Abort> {
         containment::set_activity("an index task");
         let (found, end) = self.area(b"").scan(TASKS, after, ENTRIES_PER_STEP / 8)?;
@@ -36,14 +48,26 @@ impl Transaction {
         let next = match (name.get_u8(), self.catalog()?.by_id(id)) {
             (DROP, _) => self.delete_entries(id, &progress)?,
             (_, None) => None,
-            _ if self.input.is_disk_full => return Ok(key),
+            _ if self.input.is_disk_full || self.is_paused(id) => return Ok(task_key(id, u8::MAX, b"").into()),
             (BUILD, Some(index)) => self.build(&index, &progress)?,
             (_, Some(index)) => {
+                self.begin_document(&index, &name);
                 self.update_entries(&index, &name, true, self.read_record(&name)?.as_ref()).map(|()| None)?
             }
         };
         self.replace_entry(&key, Some(&progress), next.as_deref())?;
         Ok(if is_last { Bytes::new() } else { key })
+    }
+
+    pub(super) fn is_paused(&self, index: u64) -> bool {
+        let has_tasks = self.header.totals.indexes.tasks > 0;
+        has_tasks && self.settings.task_monitor.as_ref().is_some_and(|monitor| monitor.paused().contains(&index))
+    }
+
+    fn begin_document(&self, index: &Index, name: &[u8]) {
+        if let Some(monitor) = &self.settings.task_monitor {
+            monitor.begin_document(index.stored.id, name);
+        }
     }
 
     fn delete_entries(&mut self, index: u64, after: &[u8]) -> Result<Option<Bytes>, Abort> {
@@ -59,6 +83,7 @@ impl Transaction {
 
     fn build(&mut self, index: &Index, after: &[u8]) -> Result<Option<Bytes>, Abort> {
         self.for_some_keys(index, after, |transaction, name, record| {
+            transaction.begin_document(index, name);
             transaction.update_entries(index, name, false, Some(record))
         })
     }

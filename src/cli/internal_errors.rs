@@ -1,0 +1,40 @@
+//! The bugs that nodes have met, in `kv-cli status`.
+
+use kv_common::internal_errors::{advise_on_panics, advise_on_paused_index};
+use kv_core::id::NodeId;
+use kv_wire::index::PausedIndex;
+use kv_wire::report::{PANICS_COUNTER, StatsReport};
+use serde::Serialize;
+
+use crate::output::Output;
+
+#[derive(Serialize)]
+pub struct InternalErrors {
+    node: NodeId,
+    contained_panics: u64,
+    paused_indexes: Vec<PausedIndex>,
+}
+
+/// Of the nodes that have any.
+pub fn find(stats: &[StatsReport]) -> Vec<InternalErrors> {
+    let of_node = |StatsReport { node, counters, .. }: &StatsReport| {
+        let contained_panics = counters.iter().find(|(name, _)| name == PANICS_COUNTER).map_or(0, |(_, count)| *count);
+        let paused_indexes = counters.iter().filter_map(|(name, _)| PausedIndex::from_counter(name)).collect();
+        Some(InternalErrors { node: (*node)?, contained_panics, paused_indexes })
+    };
+    let all = stats.iter().filter_map(of_node);
+    all.filter(|errors| errors.contained_panics > 0 || !errors.paused_indexes.is_empty()).collect()
+}
+
+pub fn print(nodes: &[InternalErrors], output: &mut Output) {
+    for InternalErrors { node, contained_panics, paused_indexes } in nodes {
+        let of_panics = (*contained_panics > 0).then(|| advise_on_panics(*node, *contained_panics));
+        let of_indexes = paused_indexes.iter().map(|index| advise_on_paused_index(*node, index));
+        for advice in of_panics.into_iter().chain(of_indexes) {
+            output.lines(format_args!("\n* {}\n  {}", advice.summary, advice.details.join(" ")));
+            for command in advice.commands {
+                output.line(format_args!("    {command}"));
+            }
+        }
+    }
+}
