@@ -17,6 +17,7 @@ pub fn find(name: &str) -> &'static Target {
 pub fn check(name: &str, input: &[u8]) {
     let target = find(name);
     let taken = memory::taken_by(|| (target.check)(input));
+    assert_eq!(kv_core::containment::unplanted_panics(), 0, "an input has caused a contained panic");
     assert!(
         taken <= MEMORY_BASE + MEMORY_FACTOR * input.len(),
         "{taken} bytes of memory for {} that came",

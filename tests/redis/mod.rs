@@ -11,7 +11,7 @@
 //! - [`damaged_files`] covers lost, truncated, corrupt and unreadable files.
 //! - [`older_files`] covers older versions of files, and directories that a release must refuse.
 //! - [`impaired`] covers cordons and bad links.
-//! - [`isolation`] covers what one client can cost the others.
+//! - [`isolation`] covers what one client can cost the others, and [`containment`] the bugs that it can trigger.
 //! - [`streams`] and [`notifications`] cover blocked readers, keyspace events, tracking and `WAIT` across nodes.
 //! - [`failover`] covers Sentinel and Cluster clients, and [`feature_gate`] streams during an upgrade.
 //! - [`max_bytes`], [`eviction`] and [`leader_zone`] cover those bucket properties.
@@ -48,6 +48,7 @@ mod blocking;
 mod checker;
 mod collections;
 mod connection_bursts;
+mod containment;
 mod damaged_files;
 mod differential;
 mod eviction;

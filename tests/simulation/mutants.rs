@@ -70,8 +70,10 @@ const CLUSTER_CLIENTS: &[Mutant] =
 
 const LARGE_VALUES: &[Mutant] = &[Mutant::DropVisibleExtent, Mutant::ApplyDeltaToAnyBase, Mutant::KeepSimilarChunk];
 
+const INDEXES: &[Mutant] = &[Mutant::KeepStaleIndexEntry, Mutant::CommitAfterPanic];
+
 fn is_explored(mutant: &Mutant) -> bool {
-    [EXPLORED, LASTING, CLUSTER_CLIENTS, LARGE_VALUES, &[Mutant::KeepStaleIndexEntry]].concat().contains(mutant)
+    [EXPLORED, LASTING, CLUSTER_CLIENTS, LARGE_VALUES, INDEXES].concat().contains(mutant)
 }
 
 /// Each mutant, and seeds that have exposed it. A search tries them first, so an outdated seed costs only time.
@@ -176,6 +178,7 @@ const RECORDED: &[(Mutant, &[u64])] = &[
     (Mutant::ApplyDeltaToAnyBase, &[16]),
     (Mutant::KeepSimilarChunk, &[0]),
     (Mutant::KeepStaleIndexEntry, &[0]),
+    (Mutant::CommitAfterPanic, &[0]),
 ];
 
 /// A plan that exercises the mutated code. The seed determines the rest.
@@ -185,7 +188,7 @@ fn plan(mutant: Mutant, seed: u64) -> Plan {
     }
     match mutant {
         _ if CLUSTER_CLIENTS.contains(&mutant) => Plan::explore(40 * seed + 36),
-        Mutant::KeepStaleIndexEntry => Plan::explore(20 * seed + 10_004),
+        _ if INDEXES.contains(&mutant) => Plan::explore(20 * seed + 10_004),
         _ if LARGE_VALUES.contains(&mutant) => {
             let mut plan = Plan { has_lasting_faults: false, ..Plan::explore(20 * seed + 8) };
             plan.set_faults(&[Kind::Reboot]);
@@ -578,6 +581,11 @@ fn exploration_catches_the_mutants_of_large_values() {
 #[test]
 fn exploration_catches_a_stale_index_entry() {
     check_all(|mutant| *mutant == Mutant::KeepStaleIndexEntry);
+}
+
+#[test]
+fn exploration_catches_a_write_that_survives_a_panic() {
+    check_all(|mutant| *mutant == Mutant::CommitAfterPanic);
 }
 
 #[test]

@@ -12,6 +12,7 @@ use kv::core::id::NodeId;
 use kv::core::ring::Ring;
 use kv_checkers::history::{ClientId, Fault, History};
 use kv_checkers::invariants::{self, Violation};
+use kv_core::containment;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -220,7 +221,11 @@ pub fn run(plan: Plan) -> Report {
     let success_percent_min = plan.redis.as_ref().map(|redis| redis.success_percent_min);
     let success_percent_min = success_percent_min.or(plan.collections.as_ref().map(|own| own.success_percent_min));
     let play = AssertUnwindSafe(|| play(&mut sim, &mut cluster, &stage, &clients, &mut nemesis, copied.clone()));
-    let trouble = catch_unwind(play).unwrap_or_else(|_| Err("panic: its message is above".into())).err();
+    let earlier_panics = containment::unplanted_panics();
+    let mut trouble = catch_unwind(play).unwrap_or_else(|_| Err("panic: its message is above".into())).err();
+    if containment::unplanted_panics() > earlier_panics {
+        trouble = Some("a contained panic: its message is above".into());
+    }
     let copy = copied.map(|copied| (copied.history(), cluster.copy().and_then(Machine::trouble)));
     drop((sim, cluster));
     let mut history = recorder.history();

@@ -49,7 +49,7 @@
 //!
 //! The Cluster clients of `make explore` catch ScanCurrentSlots, RedirectToFormerPrimary and EvictFromLargestShard. Its
 //! large values catch DropVisibleExtent, ApplyDeltaToAnyBase and KeepSimilarChunk, and its searches
-//! KeepStaleIndexEntry.
+//! KeepStaleIndexEntry. Its planted panics catch CommitAfterPanic.
 //!
 //! Four more mutants affect only the coordination service and are caught by `tests/simulation/nookeeper`:
 //! SessionExpiryByLocalClock, LearnerReadAsCurrent, WipedVoterVotesAgain, RolledBackVoterTakesPart.

@@ -13,6 +13,7 @@ use tokio::time::{Instant, sleep};
 
 use super::durability::KEY_PREFIX;
 use super::large_values::{check_no_damage, send_all};
+use super::panics;
 use crate::plan::Plan;
 use crate::recorder::Recorder;
 use crate::redis_clients::{FINAL_READ_ATTEMPTS, RETRY_PAUSE};
@@ -55,6 +56,7 @@ pub async fn run(nodes: u32, duration: Duration, seed: u64) -> Result<(), String
         writes.extend(KINDS.map(|kind| WORKLOAD.create(kind)));
         writes.push(format!("SET {KEY_PREFIX}:stamp {}", rng.random::<u64>()));
         send_all(node, false, &transaction(writes)).await;
+        panics::trigger(node, rng).await?;
         compare(node, rng.random(), rng).await?;
         sleep(RETRY_PAUSE).await;
     }

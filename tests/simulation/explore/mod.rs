@@ -9,7 +9,7 @@
 //! 4. One run in three ends with [`lasting`] faults, under which a healthy majority must serve its clients.
 //!
 //! One run in 40 has [`cluster_clients`] in place of the other Redis workloads. One in ten adds [`large_values`], and
-//! another adds [`indexes`].
+//! another adds [`indexes`] and [`panics`].
 //!
 //! [`search`] runs fresh seeds in parallel. Any change to the nodes or the plans changes what a seed does in detail.
 
@@ -19,6 +19,7 @@ pub mod durability;
 pub mod indexes;
 pub mod large_values;
 pub mod lasting;
+mod panics;
 mod plans;
 pub mod recovery;
 mod search;
