@@ -31,7 +31,7 @@ pub enum Event {
     },
     /// A replica of a shard had these writes before its disk returned to a snapshot.
     RolledBack(BTreeSet<WriteId>),
-    /// A snapshot has brought back a lost store, so its partitions and shards continue without an accepted loss.
+    /// A lost or forgotten store is back, so its partitions and shards continue without an accepted loss.
     StoreReturned,
     /// Status has reported that a replica gave up its history.
     HistoryAbandoned,

@@ -13,6 +13,7 @@ use kv_checkers::history::durability::Event;
 use kv_checkers::history::{What, WriteId};
 use kv_core::bucket::BucketSettings;
 use kv_core::recovery::{Losses, ShardId};
+use kv_core::ring::Ring;
 use kv_core::shard::hash_slot;
 use kv_test_support::lock::lock;
 
@@ -188,6 +189,14 @@ impl Census {
             later.retain(|write, _| !earlier.contains(write) && !left.writes.contains_key(write));
             let writes = later.into_keys().collect();
             self.record(Event::Destroyed { stores: 0, writes, without_replicas: BTreeSet::new() });
+        }
+    }
+
+    /// Call it with the healthy ring. A recovery of the coordination service from an older log can undo a `forget`, and
+    /// the partitions and shards of that store have then kept a replica after all.
+    pub fn note_returned_stores(&self, ring: &Ring) {
+        if ring.members().iter().any(|member| self.is_given_up(member.store)) {
+            self.record(Event::StoreReturned);
         }
     }
 

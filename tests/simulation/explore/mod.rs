@@ -83,6 +83,7 @@ const ONCE_FAILED: &[u64] = &[
     1002,          // A bad block among the hints blocked a rebuild.
     2014,          // Two damaged nodes passed the only vote back and forth.
     3570,          // An empty store replaced a snapshot that had the only copy.
+    5041,          // A recovery from an older log undid a `forget`, but the census still took the store for lost.
     1798854414741, // A learner never found out that it was rolled back.
     1798857106447, // A recovery chose a replica whose journal was then cut.
     1798857106497, // A repair waited for a lagging replica at every range.

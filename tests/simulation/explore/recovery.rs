@@ -313,6 +313,7 @@ impl Recovery {
                 return Err(format!("node {node} has a damaged store"));
             }
             requests::check_shards(status).await?;
+            self.census.note_returned_stores(&ring);
             workload.read_all(&status.client, status.node).await
         };
         check.await.map_err(|error| format!("never healed, but status shows no problem: {error}"))
