@@ -1,4 +1,4 @@
-//! Salvages the damaged journal, the lost metadata or the restored snapshot of a stopped node.
+//! Salvages the damaged journal or table index, the lost metadata or the restored snapshot of a stopped node.
 
 use std::time::UNIX_EPOCH;
 use std::{fs, io};
@@ -6,6 +6,7 @@ use std::{fs, io};
 use kv_config::Config;
 use kv_coordination::registry::decode_membership;
 use kv_storage::StorageError;
+use kv_storage::fjall::rescue::repair::TableRepair;
 use kv_storage::home::Home;
 use kv_storage::home::disk::DiskHome;
 
@@ -17,6 +18,8 @@ pub struct Salvage {
     pub damage: String,
     /// Whether the damage is to the coordination service's file, and not to a journal.
     pub is_of_metadata: bool,
+    /// The tables whose data is intact. If there are any, the salvage only writes them again.
+    pub tables: Vec<TableRepair>,
 }
 
 pub struct Salvaged {
@@ -37,12 +40,15 @@ impl Salvage {
             opened = home.open_coordination().map(drop);
         }
         let can_salvage = if is_of_metadata { can_refound(config, &home) } else { home.can_salvage() };
+        let may_be_table = !can_salvage && !is_of_metadata && matches!(opened, Err(StorageError::Corrupt { .. }));
+        let tables = if may_be_table { TableRepair::find(&config.node.data_dir) } else { vec![] };
         match opened {
             Ok(()) if home.was_clean() => Box::new(home).close().map(|()| None),
             // The node must still learn that it has crashed.
             Ok(()) => Ok(None),
-            Err(StorageError::Corrupt { path, detail, .. }) if can_salvage => {
-                Ok(Some(Salvage { home, damage: format!("{} is damaged: {detail}", path.display()), is_of_metadata }))
+            Err(StorageError::Corrupt { path, detail, .. }) if can_salvage || !tables.is_empty() => {
+                let damage = format!("{} is damaged: {detail}", path.display());
+                Ok(Some(Salvage { home, damage, is_of_metadata, tables }))
             }
             Err(error) => Err(error),
         }
@@ -58,6 +64,9 @@ impl Salvage {
                 }
                 _ => self.home.drop_coordination()?,
             }
+        }
+        for table in &self.tables {
+            table.carry_out()?;
         }
         self.home.salvage()?;
         let needs_rebuild = self.home.open_engine()?.damage().is_some();

@@ -12,7 +12,7 @@ use crate::objects::{Chunk, Entry, entry_bytes};
 use crate::parts::{PartReader, PartWriter};
 
 /// The order of [`Key::stored`].
-fn compare(a: &Key, b: &Key, partitions: u32) -> Ordering {
+pub fn compare(a: &Key, b: &Key, partitions: u32) -> Ordering {
     let prefix = |key: &Key| (key.token().partition(partitions), key.bucket.len());
     if a == b { Ordering::Equal } else { (prefix(a), &a.bucket, &a.name).cmp(&(prefix(b), &b.bucket, &b.name)) }
 }

@@ -24,6 +24,7 @@ mod objects;
 mod parts;
 pub mod place;
 pub mod records;
+pub mod rescue;
 pub mod restore;
 pub mod retry;
 mod s3;

@@ -19,6 +19,14 @@ pub fn warn(losses: &LossIds) {
     }
 }
 
+/// The records in the znodes of a stopped node.
+pub fn of_stored(tree: &kv_coordination::tree::Tree) -> LossIds {
+    let names = ROOT.parse().ok().and_then(|root| tree.children(&root).ok()).map(|listing| listing.names);
+    let paths = names.into_iter().flatten().map(|name| child(ROOT, &name));
+    let id = |path: String| Some(format!("{path} {}", checksum(&tree.get(&path.parse().ok()?).ok()?.data)));
+    paths.filter(|path| path.starts_with(LossRecord::PATH_PREFIX)).filter_map(id).collect()
+}
+
 pub async fn read(tree: Tree<'_>) -> Result<LossIds, CliError> {
     let (names, is_truncated) = tree.children(ROOT).await?;
     if is_truncated || names.is_empty() {

@@ -28,7 +28,7 @@ pub const FORMAT: u32 = 5;
 pub const FORMAT_WITHOUT_GAPS: u32 = 4;
 const FORMAT_WITHOUT_PARTS: u32 = 3;
 const FORMAT_WITHOUT_STREAMS: u32 = 2;
-const FORMAT_WITHOUT_COLLECTIONS: u32 = 1;
+pub const FORMAT_WITHOUT_COLLECTIONS: u32 = 1;
 
 /// The oldest format that can hold an entry of the `objects` file.
 pub fn format_of(entry: &Bytes) -> u32 {

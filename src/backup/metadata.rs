@@ -1,13 +1,14 @@
 //! The metadata of a backup: users, the znodes of applications, and the definitions of search indexes.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
 use futures_util::future::try_join_all;
+use kv_coordination::registry::offline::record;
 use kv_coordination::registry::{ROOT, USERS};
-use kv_coordination::tree::SEQUENCE_DIGITS;
+use kv_coordination::tree::{Path, SEQUENCE_DIGITS, Tree as StoredTree};
 use kv_core::access::Users;
 use kv_core::id::ClusterId;
 use kv_tooling::tree::{BATCH, child};
@@ -21,7 +22,7 @@ use crate::manifest::{MetadataSummary, checksum};
 pub const METADATA: &str = "metadata.json";
 
 /// The contents of `metadata.json`.
-#[derive(Serialize, Deserialize)]
+#[derive(Default, Serialize, Deserialize)]
 pub struct Metadata {
     /// The clusters whose metadata had been restored into this one.
     pub ancestors: BTreeSet<ClusterId>,
@@ -67,6 +68,29 @@ impl Metadata {
         Ok(metadata)
     }
 
+    /// The metadata in the znodes of a stopped node.
+    pub fn of_stored(tree: &StoredTree) -> Option<Metadata> {
+        let users = record::<Users>(tree, USERS).ok()?.unwrap_or_default();
+        let ancestors = record::<History>(tree, HISTORY).ok()?.unwrap_or_default().completed(&users);
+        let mut metadata = Metadata { ancestors, users, ..Metadata::default() };
+        let mut paths = VecDeque::from([Path::root()]);
+        while let Some(path) = paths.pop_front() {
+            let node = tree.get(&path).ok()?;
+            if node.stat.owner.is_some() || path.as_str() == ROOT {
+                continue;
+            }
+            let children = tree.children(&path).ok()?.names;
+            for name in &children {
+                paths.push_back(path.child(name).ok()?);
+            }
+            let next_sequence = next_sequence(&children, node.stat.children_version);
+            if !path.is_root() || !node.data.is_empty() || next_sequence.is_some() {
+                metadata.znodes.push(Znode { path: path.as_str().into(), data: node.data, next_sequence });
+            }
+        }
+        Some(metadata)
+    }
+
     pub fn summary(&self, stored: &[u8]) -> MetadataSummary {
         MetadataSummary {
             users: self.users.by_name.len(),
@@ -87,12 +111,16 @@ impl Metadata {
 async fn visit(tree: Tree<'_>, path: &str) -> Result<Option<(Znode, Vec<String>, bool)>, CliError> {
     let Some(node) = tree.get(path).await?.filter(|node| node.stat.owner.is_none()) else { return Ok(None) };
     let (children, is_truncated) = if node.stat.children > 0 { tree.children(path).await? } else { (vec![], false) };
+    let next_sequence = next_sequence(&children, node.stat.children_version);
+    Ok(Some((Znode { path: node.path, data: node.data, next_sequence }, children, is_truncated)))
+}
+
+fn next_sequence(children: &[String], children_version: u64) -> Option<u64> {
     // A name can end in other digits, such as a timestamp. A sequence number is below the count of changes to the
     // parent's children, to which the listing may have added.
-    let limit = node.stat.children_version + children.len() as u64;
+    let limit = children_version + children.len() as u64;
     let highest = children.iter().filter_map(|name| sequence_number(name)).filter(|number| *number < limit).max();
-    let znode = Znode { path: node.path, data: node.data, next_sequence: highest.map(|highest| highest + 1) };
-    Ok(Some((znode, children, is_truncated)))
+    highest.map(|highest| highest + 1)
 }
 
 pub fn sequence_number(name: &str) -> Option<u64> {

@@ -27,6 +27,7 @@ mod clean;
 mod private;
 mod ring;
 mod spare;
+pub mod stopped;
 mod take;
 
 use std::fs::{self, File, TryLockError};

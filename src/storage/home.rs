@@ -11,7 +11,7 @@
 //!
 //! [`disk`] implements it with a data directory, and [`memory`] in memory or on a simulated disk.
 
-mod coordination;
+pub(crate) mod coordination;
 pub mod disk;
 pub mod memory;
 

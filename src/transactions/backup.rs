@@ -7,6 +7,7 @@ use bytes::Bytes;
 use kv_core::collection::patch::{self, PageCursor, Segment};
 use kv_core::collection::{Collection, PageError, PageResult};
 use kv_core::group::Phase;
+use kv_core::id::Partition;
 use kv_core::key::Key;
 use kv_core::msgpack;
 use kv_core::request::{Failure, Value};
@@ -29,11 +30,46 @@ const ALL_PAGES_BYTES_MAX: usize = 32 << 20;
 /// Starts a cursor within a collection. No stored key starts like this, because its bucket would be empty.
 const SEGMENT_CURSOR: &[u8] = b"\xff\xfe\0\0";
 
+/// What to do with a key of which any part is lost.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum LostKeys {
+    Fail,
+    Skip,
+    /// Skip it, and add it to [`Objects::unreadable`].
+    List,
+}
+
+/// Reads a snapshot as pages of objects.
+pub struct ObjectReader {
+    pub snapshot: Snapshot,
+    pub bucket: Bytes,
+    pub group: u64,
+    /// The number of shards of which the client holds a page each.
+    pub shards: usize,
+    /// See [`Settings::bytes_max`].
+    pub transaction_bytes_max: usize,
+    pub object_bytes_max: usize,
+    pub lost_keys: LostKeys,
+}
+
 struct Backup {
-    snapshot: Snapshot,
+    reader: ObjectReader,
     storage: Arc<Storage>,
-    settings: Arc<Settings>,
-    scope: SnapshotScope,
+}
+
+impl Backup {
+    fn new(snapshot: Snapshot, storage: Arc<Storage>, settings: &Settings, lost_keys: LostKeys) -> Backup {
+        let reader = ObjectReader {
+            snapshot,
+            bucket: settings.bucket.clone(),
+            group: settings.group,
+            shards: settings.shard.count.into(),
+            transaction_bytes_max: settings.bytes_max,
+            object_bytes_max: settings.limits.object_bytes_max as usize,
+            lost_keys,
+        };
+        Backup { reader, storage }
+    }
 }
 
 /// See [`kv_node::groups::Groups::snapshot`].
@@ -52,7 +88,7 @@ pub async fn open(group: Arc<Group>, scope: SnapshotScope) -> Result<Arc<dyn Bac
     };
     let snapshot = timeout(group.host.node().config.node.timing.request_timeout(), take).await;
     let snapshot = snapshot.map_err(|_| refusal("this node's replica is behind"))??;
-    Ok(Arc::new(Backup { snapshot, storage: replica.storage.clone(), settings: group.settings.clone(), scope }))
+    Ok(Arc::new(Backup::new(snapshot, replica.storage.clone(), &group.settings, LostKeys::Fail)))
 }
 
 /// Opens a replica of a shard that may lose keys when an operator accepts a loss. It needs no leader.
@@ -84,12 +120,26 @@ async fn open_damaged(group: &Group, scope: SnapshotScope) -> Result<Backup, Str
         let replayed = group.host.blocking(move || snapshot.with_unapplied(&log)).await;
         snapshot = replayed.map_err(|error| describe_damage(&error))?;
     }
-    Ok(Backup { snapshot, storage, settings: group.settings.clone(), scope })
+    Ok(Backup::new(snapshot, storage, &group.settings, LostKeys::Skip))
 }
 
-impl Backup {
+impl ObjectReader {
+    /// `after` is the cursor of the previous page.
+    pub fn read(&self, after: Option<Bytes>) -> PageResult<Objects> {
+        let Some(position) = after.as_ref().and_then(|after| after.strip_prefix(SEGMENT_CURSOR)) else {
+            return self.page(after);
+        };
+        let malformed = |_| PageError::Unreadable("the cursor is malformed".into());
+        let (partition, name, cursor) = msgpack::decode(position).map_err(malformed)?;
+        let key = Key { bucket: self.bucket.clone(), name };
+        let position = key.stored(partition);
+        let mut page = Objects { next: Some(position.clone()), ..Objects::default() };
+        let added = self.add_segment(&mut page, partition, key, cursor);
+        self.unless_lost(added, &mut page, &position).map(|()| page)
+    }
+
     fn page(&self, after: Option<Bytes>) -> PageResult<Objects> {
-        let (Snapshot { checkpoint, map }, bucket) = (&self.snapshot, &self.storage.host.bucket);
+        let Snapshot { checkpoint, map } = &self.snapshot;
         let (namespace, mut page, mut bytes) = (checkpoint.header.namespace, Objects::default(), 0);
         let after = after
             .as_ref()
@@ -99,10 +149,11 @@ impl Backup {
         while let Some(after) = next.take() {
             for (stored, value) in map.pairs(&keys::section(namespace, keys::RECORD), &after, SCAN_STEP)? {
                 let (partition, name) = keys::parse_record(&stored);
-                let key = Key::new(bucket.clone(), name);
+                let key = Key::new(self.bucket.clone(), name);
                 let position = key.stored(partition);
-                bytes += stored.len() + self.unless_lost(self.add_record(&mut page, key, value))?;
-                if bytes >= self.settings.shard.share_of(ALL_PAGES_BYTES_MAX).min(self.page_bytes()) {
+                let added = self.add_record(&mut page, partition, key, value);
+                bytes += stored.len() + self.unless_lost(added, &mut page, &position)?;
+                if bytes >= (ALL_PAGES_BYTES_MAX / self.shards).min(self.page_bytes()) {
                     page.next.get_or_insert(position);
                 }
                 if page.next.is_some() {
@@ -115,42 +166,51 @@ impl Backup {
     }
 
     /// Returns the size of the object. A first segment ends the page instead.
-    fn add_record(&self, page: &mut Objects, key: Key, value: Bytes) -> PageResult<usize> {
+    fn add_record(&self, page: &mut Objects, partition: Partition, key: Key, value: Bytes) -> PageResult<usize> {
         let record = StoredRecord::decode(&key.name, value)?;
         if !self.needs_segments(&record)? {
             return Ok(page.objects.push_mut((key, self.object(record)?)).1.len());
         }
-        self.add_segment(page, key, PageCursor::start(&record.value)?)?;
+        self.add_segment(page, partition, key, PageCursor::start(&record.value)?)?;
         Ok(0)
     }
 
-    /// The backup of a damaged replica leaves out a key of which any part is lost.
-    fn unless_lost<T: Default>(&self, result: PageResult<T>) -> PageResult<T> {
+    fn unless_lost<T: Default>(&self, result: PageResult<T>, page: &mut Objects, key: &Bytes) -> PageResult<T> {
         match result {
-            Err(PageError::Corrupt | PageError::Missing) if self.scope != SnapshotScope::Whole => Ok(T::default()),
+            Err(PageError::Corrupt | PageError::Missing) if self.lost_keys != LostKeys::Fail => {
+                if self.lost_keys == LostKeys::List {
+                    page.unreadable.push(key.clone());
+                }
+                Ok(T::default())
+            }
             result => result,
         }
     }
 
     fn page_bytes(&self) -> usize {
-        PAGE_BYTES_MAX.min(self.settings.bytes_max / 4)
+        PAGE_BYTES_MAX.min(self.transaction_bytes_max / 4)
     }
 
     /// Whether the record exceeds what an ordinary bucket holds, or what one transaction can restore.
     fn needs_segments(&self, record: &StoredRecord) -> PageResult<bool> {
         let Some(root) = record.root() else { return Ok(false) };
-        Ok(record.bytes() > self.settings.bytes_max / 2
-            || Collection::decode(root, || None)?.bytes() > self.settings.limits.object_bytes_max as usize)
+        Ok(record.bytes() > self.transaction_bytes_max / 2
+            || Collection::decode(root, || None)?.bytes() > self.object_bytes_max)
     }
 
-    fn add_segment(&self, page: &mut Objects, key: Key, mut cursor: PageCursor) -> PageResult<()> {
-        let partition = key.token().partition(self.settings.partitions);
+    fn add_segment(
+        &self,
+        page: &mut Objects,
+        partition: Partition,
+        key: Key,
+        mut cursor: PageCursor,
+    ) -> PageResult<()> {
         let stored =
             self.snapshot.get(&keys::record(self.snapshot.checkpoint.header.namespace, partition, &key.name))?;
         let record = StoredRecord::decode(&key.name, stored.ok_or(PageError::Missing)?)?;
         let load = self.snapshot.loader(record.root().and(record.tree).ok_or(PageError::Missing)?);
         let segment = Segment::read(record.into_value(), false, &mut cursor, self.page_bytes(), &load)?;
-        let position = msgpack::encode(&(&key.name, &cursor));
+        let position = msgpack::encode(&(partition, &key.name, &cursor));
         page.next =
             Some(if cursor.is_done() { key.stored(partition) } else { [SEGMENT_CURSOR, &position].concat().into() });
         page.objects.push((key, segment));
@@ -158,7 +218,7 @@ impl Backup {
     }
 
     fn object(&self, mut record: StoredRecord) -> PageResult<Bytes> {
-        let group = self.storage.host.group;
+        let group = self.group;
         if let Some(tree) = record.tree {
             let load = self.snapshot.loader(tree);
             record = match record.string_root() {
@@ -179,17 +239,7 @@ impl Backup {
 
 impl BackupSource for Backup {
     fn read(&self, after: Option<Bytes>, _: bool) -> Result<Objects, String> {
-        let page = match after.as_ref().and_then(|after| after.strip_prefix(SEGMENT_CURSOR)) {
-            Some(position) => {
-                let (name, cursor) = msgpack::decode(position).map_err(|_| "the cursor is malformed")?;
-                let key = Key { bucket: self.settings.bucket.clone(), name };
-                let next = Some(key.stored(key.token().partition(self.settings.partitions)));
-                let mut page = Objects { next, ..Objects::default() };
-                self.unless_lost(self.add_segment(&mut page, key, cursor)).map(|()| page)
-            }
-            None => self.page(after),
-        };
-        page.map_err(|error| {
+        self.reader.read(after).map_err(|error| {
             self.storage.report_read_error(&error);
             let bucket = self.storage.host.name();
             format!(

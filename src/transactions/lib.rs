@@ -52,6 +52,7 @@ mod raft;
 mod relay;
 mod repair;
 mod reports;
+pub mod rescue;
 mod router;
 mod service;
 pub mod state;

@@ -25,6 +25,7 @@ use crate::raft::snapshot::Reader;
 use crate::raft::storage::{CREATED, Identity, Storage};
 use crate::raft::types::ReplicaId;
 use crate::raft::{Log, LogFault, Machine, Replica};
+use crate::rescue::numbers_after;
 use crate::{election, lifecycle, quota, repair};
 
 const LOG_TARGET: &str = "kv::transactions::supervisor";
@@ -168,7 +169,10 @@ impl Supervisor {
             Ok(Some(Identity { generation, incarnation, .. })) => self.open(generation, self.id(incarnation)).await,
             Err(reason) => {
                 let generation = self.host.spec().map_or(0, |spec| spec.generation);
-                let id = *self.broken.insert(self.id(self.host.random()));
+                let id = match self.find_only_replica() {
+                    Some(incarnation) => self.id(incarnation),
+                    None => *self.broken.insert(self.id(self.host.random())),
+                };
                 lock(&self.group.local).stored = Some((generation, id));
                 last_generation = Some(generation);
                 self.exclude(&reason);
@@ -179,6 +183,19 @@ impl Supervisor {
         local.has_former_replicas = has_former;
         local.is_loaded = true;
         Ok(())
+    }
+
+    /// Finds the replica whose identity is unreadable. It may have been retired, so it must not vote again, but a
+    /// recovery can continue from it. With other nodes, its unknown generation would make their logs incomparable.
+    fn find_only_replica(&self) -> Option<u64> {
+        if !self.host.is_only_node() {
+            return None;
+        }
+        let engine = &**self.storage.engine();
+        let [incarnation] = numbers_after(engine, &self.storage.key(b"")).ok()?[..] else { return None };
+        // The removal of a discarded replica begins with the bounds of its log.
+        let storage = Storage::new(self.host.clone(), Some(incarnation));
+        Log::open_retired(storage, self.id(incarnation)).ok()?.last().map(|_| incarnation)
     }
 
     /// Repeats a read until it succeeds or shows damage.

@@ -15,6 +15,7 @@ use tempfile::TempDir;
 
 use crate::demo::Demo;
 use crate::logging::LogFormat;
+use crate::rescue::Rescue;
 
 const KV_SET: &str = "KV_SET";
 
@@ -23,6 +24,7 @@ kv-server [check|health] --config FILE [OPTIONS]
        kv-server [check|health] --nodes LIST --id ID --data-dir FOLDER [OPTIONS]
        kv-server recover --config FILE [--yes]
        kv-server salvage --config FILE [--snapshot] [--yes]
+       kv-server rescue DIRECTORY --to PLACE [--key-file FILE]
        kv-server ID LISTEN SERVERS [OPTIONS]
        kv-server --join HOST:PORT --listen HOST:PORT --data-dir FOLDER [OPTIONS]
        kv-server --dev [OPTIONS]
@@ -102,7 +104,9 @@ pub enum Command {
     Demo(Demo),
     /// Run node1.toml to node3.toml of a directory, for `make cluster`
     #[command(hide = true)]
-    LocalCluster { folder: PathBuf },
+    LocalCluster {
+        folder: PathBuf,
+    },
     /// Validate the configuration and print a summary
     Check,
     /// Query /health/ready of the running node; exit with 0 if it is ready, otherwise with 1
@@ -118,7 +122,7 @@ pub enum Command {
         #[arg(long)]
         yes: bool,
     },
-    /// Keep the readable part of this stopped node's damaged journal or metadata, so that the node starts again
+    /// Repair this stopped node's damaged journal, table index or metadata, so that the node starts again
     Salvage {
         /// The data directory was restored from a volume snapshot or another old copy
         #[arg(long)]
@@ -127,6 +131,7 @@ pub enum Command {
         #[arg(long)]
         yes: bool,
     },
+    Rescue(Rescue),
 }
 
 const RECOVER_ABOUT: &str = "\
@@ -278,7 +283,7 @@ pub enum StartError {
 impl Arguments {
     /// Parses the process's arguments. Exits on a usage error, `--help` or `--version`.
     pub fn from_process() -> Arguments {
-        let matches = hide_node_options_in_demo(Arguments::command().mut_args(without_empty)).get_matches();
+        let matches = hide_node_options(Arguments::command().mut_args(without_empty)).get_matches();
         reject_conflicts(&matches);
         reject_ignored_options(&matches);
         let mut arguments = Arguments::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
@@ -344,19 +349,20 @@ fn is_given(matches: &ArgMatches, name: &str) -> bool {
     matches.value_source(name) == Some(ValueSource::CommandLine)
 }
 
-/// The demo refuses the global node options. clap does not propagate a global option into a subcommand that
-/// already defines it, so hidden copies keep them out of `demo --help`.
-fn hide_node_options_in_demo(command: clap::Command) -> clap::Command {
+/// `demo` and `rescue` refuse the global node options. clap does not propagate a global option into a subcommand that
+/// already defines it, so hidden copies keep them out of the help.
+fn hide_node_options(command: clap::Command) -> clap::Command {
     let hidden: Vec<Arg> =
         command.get_arguments().filter(|arg| arg.is_global_set()).map(|arg| arg.clone().hide(true)).collect();
-    command.mut_subcommand("demo", |demo| demo.args(hidden))
+    command.mut_subcommand("demo", |demo| demo.args(&hidden)).mut_subcommand("rescue", |rescue| rescue.args(&hidden))
 }
 
-/// These commands write the configuration of their nodes themselves.
+/// These commands use no configuration, or write that of their nodes themselves.
 fn reject_ignored_options(matches: &ArgMatches) {
     let (command, advice) = match matches.subcommand_name() {
         Some(name @ "demo") => (name, "`kv-server demo FOLDER` keeps its data and its configuration files there"),
         Some(name @ "redis") => (name, "see `kv-server redis --help`"),
+        Some(name @ "rescue") => (name, "it needs only the data directory"),
         _ => return,
     };
     if let Some(option) =

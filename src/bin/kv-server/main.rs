@@ -11,6 +11,7 @@ mod memory;
 mod offline;
 mod recover;
 mod redis;
+mod rescue;
 mod salvage;
 mod tracing_events;
 
@@ -37,6 +38,7 @@ fn main() -> ExitCode {
     match command {
         Some(Command::Demo(demo)) => return demo.run().map_or_else(fail, |()| ExitCode::SUCCESS),
         Some(Command::Redis) => return redis::run(vec![]),
+        Some(Command::Rescue(rescue)) => return rescue.run(),
         Some(Command::LocalCluster { folder }) => return local_cluster::run(&folder).unwrap_or_else(fail),
         Some(Command::Health { cluster }) => {
             return health::run(arguments.http_listen(), if cluster { health::CLUSTER } else { health::READY });
@@ -53,6 +55,7 @@ fn main() -> ExitCode {
     let config = settings.config();
     match command {
         None | Some(Command::Redis | Command::Demo(_) | Command::LocalCluster { .. } | Command::Health { .. }) => {}
+        Some(Command::Rescue(_)) => {}
         Some(Command::Check) => {
             // The reader may close the pipe after the first line.
             _ = writeln!(io::stdout(), "ok\n{}", config.summary());
@@ -74,10 +77,11 @@ fn main() -> ExitCode {
     for warning in warnings {
         log::warn!("{warning}");
     }
+    let data_dir = settings.config().node.data_dir.clone();
     match kv_api::process::run_with(settings) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            log::error!("{error}");
+            log::error!("{}", rescue::explain(&error, &data_dir));
             ExitCode::FAILURE
         }
     }

@@ -1,4 +1,4 @@
-//! `kv-server salvage`: keeps the readable part of a damaged journal, or a snapshot, so that the node starts again.
+//! `kv-server salvage`: repairs a damaged journal or table index, or declares a snapshot, so that the node starts.
 
 use kv_api::salvage::{Salvage, Salvaged, declare_snapshot};
 use kv_config::Config;
@@ -14,9 +14,13 @@ pub fn run(config: &Config, yes: bool) -> Result<bool, StorageError> {
     };
     let effect = if salvage.is_of_metadata {
         "keeps the keys, buckets and users, and gives the file the extension .damaged. Other znodes are lost"
+    } else if !salvage.tables.is_empty() {
+        "builds the index of each damaged table again from its intact data, and copies the damaged file to engine/cut \
+         in the data directory. Nothing is lost"
     } else {
         "keeps the writes before the damage, and copies damaged files to engine/cut in the data directory. Later \
-         writes and deletes may be lost, unless another replica has them"
+         writes and deletes may be lost, unless another replica has them. To keep those too, use `kv-server rescue` \
+         instead"
     };
     println!(
         "{}.\n\nIf the file was moved or changed while the node was stopped, undo that instead. An earlier copy of it \

@@ -65,6 +65,7 @@ mod inventory;
 mod judge;
 mod last_backup;
 pub mod losses;
+pub mod offline;
 mod paths;
 mod place;
 mod plan;

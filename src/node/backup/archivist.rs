@@ -173,21 +173,21 @@ impl Archivist {
     }
 }
 
-impl Snapshot {
-    /// Adds a record's object to `page`, with all pages of its collection.
-    fn put_whole(&self, page: &mut Objects, stored: Bytes, record: &Bytes) {
-        let count = page.objects.len();
-        put(page, stored.clone(), record);
-        let Some((key, object)) = page.objects.get_mut(count).filter(|_| Record::is_paged(record)) else { return };
-        match whole_object(&SnapshotPages(&*self.objects), key, object) {
-            Ok(whole) => *object = whole,
-            Err(_) => {
-                page.objects.pop();
-                page.unreadable.push(stored);
-            }
+/// Adds a record's object to `page`, with all pages of its collection.
+pub(super) fn put_whole(store: &dyn Ranges, page: &mut Objects, stored: Bytes, record: &Bytes) {
+    let count = page.objects.len();
+    put(page, stored.clone(), record);
+    let Some((key, object)) = page.objects.get_mut(count).filter(|_| Record::is_paged(record)) else { return };
+    match whole_object(&SnapshotPages(store), key, object) {
+        Ok(whole) => *object = whole,
+        Err(_) => {
+            page.objects.pop();
+            page.unreadable.push(stored);
         }
     }
+}
 
+impl Snapshot {
     /// Reads one page after the key `after`. `strays` includes partitions for which this store is not a primary.
     fn read_page(&self, mut after: Option<Bytes>, strays: bool) -> Result<Objects, String> {
         let (mut page, mut left, nothing_in_flight) = (Objects::default(), PAGE, KeyCache::new(0));
@@ -203,7 +203,7 @@ impl Snapshot {
                     left.keys = left.keys.saturating_sub(1);
                     left.bytes = left.bytes.saturating_sub(stored.len() + record.len() + page_bytes(&record));
                     sum = sum.map(|sum| RootCheck::add(sum, &stored, &record));
-                    self.put_whole(&mut page, stored, &record);
+                    put_whole(&*self.objects, &mut page, stored, &record);
                     if left.bytes > 0 { Visited::GoOn } else { Visited::Enough }
                 };
                 page.next = walk.on(after, budget, visit).map_err(|error| error.to_string())?;

@@ -26,19 +26,9 @@ pub(super) fn mark(directory: &Path, start: u64) -> Result<(), StorageError> {
 ///
 /// A changed journal can be salvaged, so it gives `false` here and fails the opening of the engine.
 pub(super) fn check(directory: &Path, start: u64) -> Result<bool, StorageError> {
-    const CHECKSUM_BYTES: usize = 17;
-    let Ok(marker) = fs::read(directory.join(FILE)) else { return Ok(false) };
-    let Some((body, checksum)) = marker.len().checked_sub(CHECKSUM_BYTES).and_then(|at| marker.split_at_checked(at))
-    else {
-        return Ok(false);
-    };
-    if checksum != format!("{:016x}\n", xxh3_64(body)).as_bytes()
-        || !body.starts_with(format!("start {start}\n").as_bytes())
-    {
-        return Ok(false);
-    }
+    let Some(then) = listed_files(directory, start) else { return Ok(false) };
     let engine = directory.join(ENGINE);
-    let (then, now) = (String::from_utf8_lossy(body), list_files(&engine, start)?);
+    let now = list_files(&engine, start)?;
     let (then, now): (BTreeSet<&str>, BTreeSet<&str>) = (then.lines().collect(), now.lines().collect());
     let is_needed = |line: &&str| !disk::is_litter(name(line)) && !fjall::is_dispensable(path(line));
     let changed = Vec::from_iter(then.difference(&now).copied().filter(is_needed));
@@ -57,8 +47,17 @@ pub(super) fn check(directory: &Path, start: u64) -> Result<bool, StorageError> 
     Ok(changed.is_empty())
 }
 
+/// What [`list_files`] returned at the shutdown of start number `start`, if that was clean.
+pub(super) fn listed_files(directory: &Path, start: u64) -> Option<String> {
+    const CHECKSUM_BYTES: usize = 17;
+    let marker = fs::read(directory.join(FILE)).ok()?;
+    let (body, checksum) = marker.split_at_checked(marker.len().checked_sub(CHECKSUM_BYTES)?)?;
+    let is_intact = checksum == format!("{:016x}\n", xxh3_64(body)).as_bytes();
+    (is_intact && body.starts_with(format!("start {start}\n").as_bytes())).then(|| String::from_utf8_lossy(body).into())
+}
+
 /// The marker without its checksum: the start number, then one line per file.
-fn list_files(engine: &Path, start: u64) -> Result<String, StorageError> {
+pub(super) fn list_files(engine: &Path, start: u64) -> Result<String, StorageError> {
     let mut files = Vec::new();
     if engine.exists() {
         disk::visit_all(engine, &mut |path, file| {

@@ -351,6 +351,21 @@ impl JournalCheck {
         self.demands.iter().map(|demand| demand.seqnos.start).min().unwrap_or(self.synced_below)
     }
 
+    /// Like [`JournalCheck::missing_batches`], without opening a tree, which writes to it. `highest_flushed` returns
+    /// the highest sequence number in the tables of a keyspace. One with an unreadable manifest counts as not flushed.
+    pub fn missing_batches_read_only(&self, database: &Path, highest_flushed: impl Fn(u64) -> Option<SeqNo>) -> u64 {
+        let may_be_flushed = |demand: &Demand| {
+            let current = manifest::verify_tree(&manifest::tree_path(database, demand.keyspace));
+            match current.unwrap_or(0).checked_sub(demand.manifest) {
+                None | Some(0) => false,
+                Some(1) => highest_flushed(demand.keyspace.into()) >= Some(demand.seqnos.start),
+                _ => true,
+            }
+        };
+        let unmet = self.demands.iter().find(|demand| demand.missing_batches > 0 && !may_be_flushed(demand));
+        unmet.map_or(0, |demand| demand.missing_batches)
+    }
+
     pub fn on_batch(&mut self, seqno: SeqNo) {
         for demand in self.demands.iter_mut().filter(|demand| demand.seqnos.contains(&seqno)) {
             demand.missing_batches = demand.missing_batches.saturating_sub(1);

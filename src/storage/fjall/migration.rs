@@ -3,12 +3,17 @@
 //! One batch adds keys to their keyspace and removes them from `meta`. What remains in `meta` is therefore the only
 //! record of progress, and a crash at any moment loses nothing.
 
+use std::fs::File;
+
 use bytes::Bytes;
 
 use super::layout::{Layout, MOVED_PREFIXES, Tree};
-use super::reading_failed;
 use super::store::Store;
+use super::{is_corruption, reading_failed};
 use crate::{ScanPage, Space, StorageError};
+
+/// An empty file.
+pub(super) const FINISHED_MARKER: &str = "separated";
 
 /// The limits of one step. The last scan may exceed them.
 const STEP_ENTRIES: usize = 256;
@@ -43,6 +48,27 @@ pub(super) fn begin(store: &Store) {
     };
     if view.layout == Layout::Shared {
         writer.set_layout(if MOVED_PREFIXES.iter().all(is_moved) { Layout::Separate } else { Layout::Moving });
+    }
+}
+
+/// Like [`begin`], when the database is opened and all its data is durable.
+///
+/// A damaged block of `meta` hides whether keys are left in it, and every scan of the other keyspaces would then have
+/// to read that block. A marker therefore records that none is left.
+pub(super) fn resume(store: &Store) {
+    let marker = store.path.join(FINISHED_MARKER);
+    begin(store);
+    let view = store.view.load_full();
+    let is_empty_or_damaged = |prefix: &&[u8]| match view.newest().page_in(Tree::Meta, prefix, None, 1) {
+        Ok(page) => page == ScanPage::default(),
+        Err(error) => is_corruption(&error),
+    };
+    if view.layout == Layout::Separate {
+        if let Err(error) = File::create(&marker) {
+            log::debug!("cannot create {}: {error}", marker.display());
+        }
+    } else if marker.exists() && MOVED_PREFIXES.iter().all(is_empty_or_damaged) {
+        store.writer().set_layout(Layout::Separate);
     }
 }
 

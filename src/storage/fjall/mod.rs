@@ -72,6 +72,7 @@ mod preload;
 mod ranges;
 mod read_stats;
 mod reclaim;
+pub mod rescue;
 mod reserve;
 pub(crate) mod salvage;
 mod sequence;
@@ -221,7 +222,7 @@ impl FjallEngine {
             store.integrity.report(path, &"a salvaged journal lacks writes that later ones may depend on");
         }
         if is_separated || Tree::ADDED.iter().any(|tree| !store.view.load().tree(*tree).is_empty()) {
-            migration::begin(&store);
+            migration::resume(&store);
         }
         Ok(FjallEngine {
             _maintenance: with_low_priority(|| Maintenance::start(&store, pacer)).map_err(at_path)?,
@@ -356,7 +357,7 @@ impl Engine for FjallEngine {
 
 /// Whether the database has all its data without this file, whose path is relative to it.
 pub(crate) fn is_dispensable(file: &Path) -> bool {
-    [ledger::FILE, ledger::MARKER, cut::COPIES].iter().any(|name| file.starts_with(name))
+    [ledger::FILE, ledger::MARKER, migration::FINISHED_MARKER, cut::COPIES].iter().any(|name| file.starts_with(name))
 }
 
 pub(crate) fn is_journal(file: &Path) -> bool {

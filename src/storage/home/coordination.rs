@@ -34,24 +34,30 @@ pub(super) fn open(path: &Path, expected: u64, progress: Progress) -> Result<Dat
     let exists = path.try_exists().map_err(at_path)?;
     let file = File::options().read(true).write(true).create(true).truncate(false).open(path).map_err(at_path)?;
     if exists {
-        let mut header = [0; HEADER_BYTES];
-        file.read_exact_at(&mut header, 0).map_err(|error| match error.kind() {
-            io::ErrorKind::UnexpectedEof => StorageError::corrupt(path, "it is truncated"),
-            _ => at_path(error),
-        })?;
-        // After a crash, either slot may have the last complete commit.
-        if let Some(found) = commit_in(&header, 0).max(commit_in(&header, 1))
-            && found < expected
-        {
-            let detail =
-                format!("it is older than the rest of the store (it has commit {found}, and had reached {expected})");
-            return Err(StorageError::corrupt(path, detail));
-        }
+        check_commit(&file, path, expected)?;
     }
     let mut builder = Database::builder();
     builder.set_cache_size(CACHE_BYTES).set_check_integrity_on_open(true);
     let opened = FileBackend::new(file).and_then(|file| builder.create_with_backend(Recording { file, progress }));
     opened.map_err(|error| StorageError::database(path, error))
+}
+
+/// Fails unless the database has reached the commit `expected`.
+pub(crate) fn check_commit(file: &File, path: &Path, expected: u64) -> Result<(), StorageError> {
+    let mut header = [0; HEADER_BYTES];
+    file.read_exact_at(&mut header, 0).map_err(|error| match error.kind() {
+        io::ErrorKind::UnexpectedEof => StorageError::corrupt(path, "it is truncated"),
+        _ => StorageError::io(path, error),
+    })?;
+    // After a crash, either slot may have the last complete commit.
+    if let Some(found) = commit_in(&header, 0).max(commit_in(&header, 1))
+        && found < expected
+    {
+        let detail =
+            format!("it is older than the rest of the store (it has commit {found}, and had reached {expected})");
+        return Err(StorageError::corrupt(path, detail));
+    }
+    Ok(())
 }
 
 fn commit_in(header: &[u8; HEADER_BYTES], slot: usize) -> Option<u64> {

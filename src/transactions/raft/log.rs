@@ -32,9 +32,9 @@ const TAIL_BYTES_MAX: usize = 1 << 20;
 const SHARD_TAIL_BYTES_MIN: usize = 32 << 10;
 
 #[derive(Clone, Copy, Default, Serialize, Deserialize)]
-struct Bounds {
+pub struct Bounds {
     purged: Option<LogId>,
-    last: Option<LogId>,
+    pub last: Option<LogId>,
 }
 
 struct State {

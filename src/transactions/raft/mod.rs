@@ -14,7 +14,7 @@ pub mod rewrite;
 pub mod snapshot;
 pub mod storage;
 pub mod types;
-mod unapplied;
+pub mod unapplied;
 mod yielding;
 
 use std::collections::{BTreeSet, VecDeque};
@@ -28,7 +28,7 @@ use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
 use openraft::{Raft, ServerState, SnapshotPolicy};
 use tokio::time::{sleep, timeout};
 
-pub use self::log::Log;
+pub use self::log::{Bounds, Log};
 pub use self::machine::Machine;
 pub use self::network::Network;
 use self::storage::Storage;

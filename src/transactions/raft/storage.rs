@@ -22,7 +22,7 @@ use crate::host::Host;
 use crate::message::decode;
 use crate::state::{Checkpointed, Page, Pairs, SCAN_BYTES_MAX, describe_damage};
 
-const PREFIX: &[u8] = b"groups/";
+pub const PREFIX: &[u8] = b"groups/";
 /// Followed by a group's ID. It is apart from the rest, so that the groups on a disk can be listed.
 const IDENTITIES: &[u8] = b"group-identities/";
 

@@ -48,10 +48,10 @@ impl Snapshot {
     }
 }
 
-struct Overlay {
-    base: Arc<dyn Ranges>,
+pub struct Overlay {
+    pub base: Arc<dyn Ranges>,
     /// An empty value removes its key.
-    changes: BTreeMap<Bytes, Bytes>,
+    pub changes: BTreeMap<Bytes, Bytes>,
 }
 
 impl Ranges for Overlay {

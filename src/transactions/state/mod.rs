@@ -34,6 +34,7 @@ mod waiters;
 
 pub use abort::Abort;
 pub use batch::{Batch, BatchId, Header};
+pub use delta::apply as apply_delta;
 pub use dependency::Dependency;
 pub use events::EventFilter;
 pub use executor::{DeferredRead, Executor, Finished, Job, Requester, read_committed};

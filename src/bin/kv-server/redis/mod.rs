@@ -30,7 +30,7 @@ use self::directory::Directory;
 use self::listeners::Listeners;
 use self::options::Options;
 use self::process::Process;
-use crate::EXIT_MISUSE;
+use crate::{EXIT_MISUSE, rescue};
 
 pub const HELP: &str = "\
 Run one durable node in place of redis-server. All its databases are transactional.
@@ -94,16 +94,18 @@ fn start(options: Options) -> Result<ExitCode> {
     env::set_current_dir(&options.dir).map_err(in_file(&options.dir))?;
     let listeners = Listeners::bind(&options)?;
     let directory = Directory::lock(&options)?;
-    let dump = dump::find(&options, &directory)?;
+    let with_advice = |error: String| rescue::with_advice(&error, &directory.data());
+    let dump = dump::find(&options, &directory).map_err(with_advice)?;
     if !directory.has_store()? {
         databases::forget_applied(&directory)?;
     }
-    directory.prepare(&options)?;
+    directory.prepare(&options).map_err(with_advice)?;
     if matches!(dump, dump::Dump::Pending(_)) {
         directory.hide_certificate()?;
     }
     let settings = match directory.settings(&options, listeners.address()) {
         Ok(settings) => settings,
+        Err(message) if options.keys.is_empty() => return Ok(fail(&with_advice(message), EXIT_MISUSE.into())),
         Err(message) => return Ok(fail(&message, EXIT_MISUSE.into())),
     };
     let process = Process::start(&options)?;

@@ -22,7 +22,7 @@ use super::listeners::Listeners;
 use super::options::Options;
 use super::process::Process;
 use super::{Result, databases};
-use crate::files;
+use crate::{files, rescue};
 
 /// The node answers slowly while it builds a large collection.
 const CLIENT_TIMEOUT: Duration = Duration::from_secs(30);
@@ -69,7 +69,9 @@ pub fn run(mut settings: Settings, parts: Parts) -> ExitCode {
     let open = |frontend: &Frontend, stop| server.clone().open(frontend, stop);
     let stop = &mut || Box::pin(server.until_stopped()) as _;
     let result = kv_api::process::run_with_restarts(settings, Some(&open), &mut |_| (), stop);
-    let Some(failure) = server.failure.get().cloned().or(result.err().map(|error| error.to_string())) else {
+    let data = server.parts.directory.data();
+    let failure = server.failure.get().map(|failure| rescue::with_advice(failure, &data));
+    let Some(failure) = failure.or(result.err().map(|error| rescue::explain(&error, &data))) else {
         return ExitCode::SUCCESS;
     };
     server.parts.process.report_failure(&failure);

@@ -28,7 +28,7 @@ pub(super) use history::History;
 use incoming::Incoming;
 pub use log::LogStore;
 pub use machine::Machine;
-pub use recover::{RecoverError, Recovered, Survey, recover, recover_path, survey, survey_path};
+pub use recover::{RecoverError, Recovered, Survey, read_tree, recover, recover_path, survey, survey_path};
 use redb::{Database, DatabaseError};
 pub use replica::Replica;
 #[cfg(any(test, feature = "mutants"))]

@@ -13,7 +13,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use openraft::{CommittedLeaderId, LogId, Membership, StoredMembership, Vote};
-use redb::{Database, Durability};
+use redb::backends::InMemoryBackend;
+use redb::{Database, Durability, StorageBackend};
 
 use super::file::{COMMITTED, File, FileError, OpenError, PURGED, VOTE};
 use super::machine::{snapshot_of, stored_point};
@@ -21,7 +22,7 @@ use super::replica::AppliedState;
 use super::{PathError, at_path};
 use crate::nookeeper::types::{Endpoint, RaftId};
 use crate::state::GenerationError;
-use crate::tree::{Revision, SessionId};
+use crate::tree::{Revision, SessionId, Tree};
 
 /// A summary of a stopped replica, for choosing which one to recover.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -117,6 +118,19 @@ pub fn survey(database: Database) -> Result<Survey, RecoverError> {
         revision: point.state.tree().revision(),
         voters: membership.voter_ids().filter_map(endpoint).collect(),
     })
+}
+
+/// The znodes after the last entry of a stopped replica's file. It is repaired in memory, and never written.
+pub fn read_tree(path: &Path) -> Result<Tree, PathError<RecoverError>> {
+    let copy = || -> Result<Database, FileError> {
+        let content = std::fs::read(path)?;
+        let backend = InMemoryBackend::new();
+        backend.set_len(content.len() as u64)?;
+        backend.write(0, &content)?;
+        Ok(Database::builder().set_check_integrity_on_open(true).create_with_backend(backend)?)
+    };
+    let read = || -> Result<Tree, RecoverError> { Ok(latest(&File::open(copy()?)?)?.0.state.tree().clone()) };
+    at_path(path, read())
 }
 
 /// [`survey`] for an existing file.

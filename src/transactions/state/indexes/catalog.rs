@@ -107,6 +107,18 @@ impl Catalog {
     }
 }
 
+/// The definitions in a namespace of a map that no replica has open.
+pub fn stored_definitions(
+    namespace: u64,
+    get: impl FnOnce(&[u8]) -> PageResult<Option<Bytes>>,
+) -> PageResult<Option<Vec<IndexDefinition>>> {
+    let key = [&crate::state::keys::section(namespace, crate::state::keys::INDEX), CATALOG].concat();
+    let Some(value) = get(&key)? else { return Ok(None) };
+    super::checksum_of(&key, &value)?;
+    let catalog = Catalog::decode(0, &value[size_of::<u64>()..]).ok_or(PageError::Corrupt)?;
+    Ok(Some(catalog.indexes.iter().map(|index| index.definition().clone()).collect()))
+}
+
 impl Transaction {
     pub fn catalog(&self) -> PageResult<Arc<Catalog>> {
         let hash = self.header.totals.indexes.catalog;
