@@ -1,7 +1,7 @@
 //! The recovery steps in status, and the losses in a plan.
 
 use kv_client::Client;
-use kv_common::advice::steps::advise;
+use kv_common::advice::steps::{advise, advise_only_node};
 use kv_core::id::NodeId;
 use kv_core::recovery::{Losses, Problem};
 use kv_tooling::CliError;
@@ -18,9 +18,10 @@ pub async fn problems(client: &Client, node: Option<NodeId>) -> Option<Vec<Probl
 }
 
 /// `cluster` holds the connection options to repeat in suggested commands.
-pub fn print(problems: Option<&[Problem]>, cluster: &str, output: &mut Output) {
+pub fn print(client: &Client, problems: Option<&[Problem]>, cluster: &str, output: &mut Output) {
     let Some(problems) = problems.filter(|problems| !problems.is_empty()) else { return };
     output.paragraph().line("Recovery steps, in order:");
+    let advise = if client.ring().ring.members().len() == 1 { advise_only_node } else { advise };
     for problem in problems {
         output.advice(&advise(problem, cluster));
     }

@@ -158,7 +158,7 @@ impl Status {
         internal_errors::print(&internal_errors::find(&stats), output);
         listeners.print_insecure_clients(output);
         listeners.print_expiring_certificates(&connection, output);
-        recovery::print(problems.as_deref(), &connection.as_arguments(None), output);
+        recovery::print(&client, problems.as_deref(), &connection.as_arguments(None), output);
         Ok(Exit::Done)
     }
 }

@@ -73,7 +73,7 @@ impl Status {
             print(&report, &connection.as_arguments(None), output);
             impairments::print(&impaired, &links, &connection.as_arguments(None), output);
             doors.print_expiring_certificates(&connection, output);
-            recovery::print(problems.as_deref(), &connection.as_arguments(None), output);
+            recovery::print(&client, problems.as_deref(), &connection.as_arguments(None), output);
         }
         Ok(Exit::Done)
     }

@@ -18,6 +18,34 @@ pub fn advise(problem: &Problem, cluster: &str) -> Advice {
     Advice { summary: problem.summary.clone(), details, commands }
 }
 
+/// Like [`advise`]. A cluster's only node can get its keys from no other, so they must be saved before it gives any up.
+pub fn advise_only_node(problem: &Problem, cluster: &str) -> Advice {
+    let mut advice = advise(problem, cluster);
+    let rescue = "stop the node, and save its readable keys with `kv-server rescue`. Then move its data directory \
+                  away, start it with --new-disk, and restore those keys:";
+    let commands = [
+        "kv-server rescue DIRECTORY --to rescued".into(),
+        "kv-server --config FILE --new-disk".into(),
+        format!("kv-cli{cluster} restore rescued"),
+    ];
+    match problem.step {
+        Step::ReplaceDisk { .. } => {
+            advice.details = vec![format!("Next, {rescue}")];
+            advice.commands = commands.into();
+        }
+        Step::AcceptLoss => {
+            let accept = advice.commands.join(" ");
+            advice.details = vec![
+                format!("Only if that data was on nodes that are gone, accept the loss with `{accept}`."),
+                format!("Otherwise, {rescue}"),
+            ];
+            advice.commands = commands.into();
+        }
+        _ => {}
+    }
+    advice
+}
+
 fn instruction(step: &Step) -> String {
     match step {
         Step::Wait => "take any other step that is listed, and wait.".into(),

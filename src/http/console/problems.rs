@@ -60,6 +60,7 @@ pub fn of_cluster(report: &ClusterReport, options: &str) -> Vec<Problem> {
 
 /// The recovery steps that no other problem names.
 pub async fn of_recovery(node: &NodeHandle, options: &str) -> Vec<Problem> {
+    let advise = if node.ring.load().ring.members().len() == 1 { steps::advise_only_node } else { steps::advise };
     let problems = node.problems().await.into_iter().filter_map(|problem| {
         let severity = match problem.step {
             Step::AcceptLoss => Severity::Critical,
@@ -67,7 +68,7 @@ pub async fn of_recovery(node: &NodeHandle, options: &str) -> Vec<Problem> {
             Step::RepairNetwork { .. } | Step::JoinNodes { .. } => Severity::Warning,
             _ => return None,
         };
-        Some(Problem::from_advice(severity, steps::advise(&problem, options)))
+        Some(Problem::from_advice(severity, advise(&problem, options)))
     });
     problems.collect()
 }

@@ -13,6 +13,7 @@
 //! its store and its vote, and publishes the reason.
 
 use std::collections::BTreeSet;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -49,8 +50,12 @@ const VERIFICATION_POLL: Duration = Duration::from_millis(200);
 enum Obstacle {
     #[error(transparent)]
     Copies(#[from] recovery::Obstacle),
-    #[error("it has the only copy of its keys; save the readable ones with `kv-cli backup` before you replace it")]
-    OnlyNode,
+    /// Has the data directory.
+    #[error(
+        "it has the only copy of its keys; before you replace it, stop it and save the readable ones with \
+         `kv-server rescue {} --to rescued`", .0.display()
+    )]
+    OnlyNode(PathBuf),
     #[error("it may have the only copy of writes with w=1")]
     UnreplicatedWrites,
     #[error("the coordination service would have no majority without it")]
@@ -82,7 +87,7 @@ impl Obstacle {
     /// The obstacles that are not named here end by themselves, or status lists their causes as problems of their own.
     fn step(&self, node: NodeId) -> Step {
         match self {
-            Obstacle::OnlyNode | Obstacle::UnreplicatedWrites | Obstacle::Disabled | Obstacle::NoSpace => {
+            Obstacle::OnlyNode(_) | Obstacle::UnreplicatedWrites | Obstacle::Disabled | Obstacle::NoSpace => {
                 Step::ReplaceDisk { node }
             }
             Obstacle::OnlyVoter(other) => Step::SetVoters { nodes: vec![*other] },
@@ -124,7 +129,7 @@ impl Rebuild {
         let began = now();
         while let Err(obstacle) = self.check_unopened(home).await {
             let step = match obstacle {
-                Obstacle::OnlyNode => return false,
+                Obstacle::OnlyNode(_) => return false,
                 _ if mutant!(RefuseCutStore) => Step::Wait,
                 // Another store that cannot be opened, or a transfer, may wait for this one in turn.
                 Obstacle::Copies(_) | Obstacle::Rebalance if began.elapsed() >= STARTUP_TIME => {
@@ -264,7 +269,7 @@ impl Rebuild {
     fn check_cluster(&self, view: &View, copies: &Copies, home: &SharedHome) -> Result<(), Obstacle> {
         let own = self.start.store;
         if view.ring.members.len() == 1 {
-            return Err(Obstacle::OnlyNode);
+            return Err(Obstacle::OnlyNode(self.config.node.data_dir.clone()));
         }
         let is_changing = self.nookeeper.as_ref().is_some_and(|nookeeper| nookeeper.status().changing);
         if is_changing || !copies.has_majority_without(own) {
