@@ -1,7 +1,9 @@
-//! A node whose files are lost, truncated or corrupt recovers or refuses to start, and never gives a wrong answer.
+//! A node whose files are lost, truncated or corrupt never gives a wrong answer, and its advice saves the keys.
 
+mod every_file;
 mod journals;
 mod last_copies;
+mod rescue;
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -158,80 +160,6 @@ async fn nodes_with_a_lagging_one(count: u32) -> Nodes {
     write(&nodes, 1).await;
     nodes.cluster.stop_all(Signal::KILL);
     nodes
-}
-
-/// Damages the last node. In a cluster it first runs only with node 2.
-async fn damage_each_file(count: u32, cases_max: usize) {
-    let mut nodes = nodes_with_a_lagging_one(count).await;
-    let intact = nodes.cluster.path("intact");
-    copy(&nodes.cluster.root(), &intact);
-
-    let mut rng = StdRng::seed_from_u64(crate::redis::seed());
-    let paths = files(&nodes.cluster.data(count));
-    let mut cases = Vec::from_iter(paths.iter().flat_map(|path| Fault::ALL.map(|fault| (path, fault))));
-    cases.shuffle(&mut rng);
-    cases.sort_by_key(|(path, _)| path.extension().is_none_or(|extension| extension != "jnl"));
-    for (path, fault) in cases.into_iter().take(cases_max) {
-        print!("{fault:?} {}: ", path.display());
-        fault.inject(path, &mut rng);
-        println!("{}", start_damaged(&mut nodes, count).await);
-        nodes.cluster.stop_all(Signal::KILL);
-        fs::remove_dir_all(nodes.cluster.root()).unwrap();
-        copy(&intact, &nodes.cluster.root());
-    }
-}
-
-async fn start_damaged(nodes: &mut Nodes, damaged: u32) -> &'static str {
-    let is_alone = damaged == 1;
-    fs::write(nodes.cluster.log_path(damaged), "").unwrap();
-    for id in damaged.min(2)..=damaged {
-        nodes.cluster.run(id);
-    }
-    let has_found_damage = |nodes: &Nodes| {
-        let log = nodes.cluster.log(damaged);
-        log.lines().any(|line| line.contains("is damaged: ") && !line.contains("its journal has lost writes"))
-    };
-    let is_salvaged = |nodes: &Nodes| nodes.cluster.log(damaged).contains("this node keeps what is readable");
-    until_true("the node exits, serves or reports damage", async || {
-        let errors = read(nodes, damaged, 2).await;
-        let is_reported = has_found_damage(nodes) && (errors.is_some() || !is_alone);
-        let serves_salvaged = is_salvaged(nodes) && errors.is_some();
-        is_reported || serves_salvaged || errors == Some(vec![]) || nodes.cluster.ended().is_some()
-    })
-    .await;
-    assert!(!is_quarantined(nodes, damaged), "no running node has the second round of writes");
-    if !is_alone {
-        nodes.cluster.run(1);
-        until_true("the node exits or is healthy", async || {
-            let is_readable = read(nodes, damaged, 2).await == Some(vec![]);
-            let is_healthy = is_readable && (is_quarantined(nodes, damaged) || !has_found_damage(nodes));
-            is_healthy || nodes.cluster.ended().is_some()
-        })
-        .await;
-        until_readable(nodes, 2, 2).await;
-    }
-    match nodes.cluster.ended() {
-        Some((id, status)) => {
-            assert!(id == damaged && !status.success(), "node {id}: {status}");
-            assert!(!nodes.cluster.log(id).contains("panicked"));
-            assert!(!is_quarantined(nodes, id), "a node must continue with its new store");
-            "refused"
-        }
-        None if is_quarantined(nodes, damaged) => "rebuilt",
-        None if has_found_damage(nodes) => "reported",
-        None if is_salvaged(nodes) => "salvaged",
-        None => "served",
-    }
-}
-
-#[tokio::test]
-async fn no_damaged_file_of_a_single_node_causes_a_wrong_answer() {
-    damage_each_file(1, usize::MAX).await;
-}
-
-#[tokio::test]
-async fn a_replica_with_a_damaged_file_is_refused_or_rebuilt() {
-    damage_each_file(3, number("KV_DAMAGE_CASES").unwrap_or(4) as usize).await;
 }
 
 /// Damages a data block, which no start reads. Each node gets a different one.

@@ -36,7 +36,7 @@
 //! | `KV_CACHE_MIB` | cache size in [`transactional_faults`], which writes ten times as much |
 //! | `KV_LIMIT_MIB` | `max_bytes` in [`eviction`], which writes 20 times as much; from 100, disk use must level off |
 //! | `KV_STREAM_ENTRIES` | entries of the long stream in [`streams`]; from 1,000,000, its cost is limited |
-//! | `KV_DAMAGE_CASES` | faults that [`damaged_files`] tries in a cluster; a single node gets all of them |
+//! | `KV_DAMAGE_CASES` | faults that [`damaged_files`] tries in each of its layouts |
 //! | `KV_NEWER_REDIS` | a `redis-server` 7.4; enables the comparison of data commands |
 //! | `KV_REDIS_8` | a `redis-server` 8.8; enables the comparison of its new commands |
 //! | `KV_SEED` | seed of all generators |
