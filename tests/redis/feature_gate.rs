@@ -8,7 +8,7 @@ use kv_test_support::nodes::Nodes;
 use kv_test_support::programs::Release;
 
 const ENABLED: &str = "enabled the features of protocol version 9";
-const UPGRADED: &str = "upgraded the data directory to format 4";
+const UPGRADED: &str = "upgraded the data directory to format 5";
 const REFUSED: &str = "upgrade that node to release 0.1.7";
 /// Each node coordinates some of this many keys.
 const KEYS: u32 = 12;
@@ -54,7 +54,7 @@ async fn new_formats_wait_for_the_last_member_after_an_upgrade_with_downtime() {
     for command in ["JSON.SET document $ 1", "BF.ADD filter a"] {
         nodes.connect(1).await.expect(command, "-ERR JSON, Bloom filters and XADD IDMP are unavailable").await;
     }
-    assert!(!nodes.cluster.log(1).contains(UPGRADED));
+    assert!(!nodes.cluster.log(1).contains("upgraded the data directory"));
 
     nodes.run_all().await;
     nodes.cluster.until_logged(3, UPGRADED).await;
@@ -62,7 +62,7 @@ async fn new_formats_wait_for_the_last_member_after_an_upgrade_with_downtime() {
     nodes.cluster.stop(3).await;
     nodes.cluster.run_program(3, &older);
     assert!(!nodes.cluster.wait_for_end(3).await.success());
-    nodes.cluster.until_logged(3, "has format 4").await;
+    nodes.cluster.until_logged(3, "has format 5").await;
 }
 
 #[tokio::test]
@@ -91,10 +91,10 @@ async fn version_9_waits_for_the_last_upgrade_and_then_excludes_the_previous_rel
     }
 
     nodes.cluster.run_program(3, &released);
-    nodes.cluster.until_logged(3, REFUSED).await;
+    assert!(!nodes.cluster.wait_for_end(3).await.success());
+    nodes.cluster.until_logged(3, "has format 5").await;
     nodes.connect(1).await.expect("XADD events 1-1 a b", "1-1").await;
 
-    nodes.cluster.kill(&[3]);
     nodes.run_all().await;
     let mut redis = nodes.connect(3).await;
     redis.expect("XLEN events", "1").await;
