@@ -84,7 +84,13 @@ pub async fn open(group: Arc<Group>, scope: SnapshotScope) -> Result<Arc<dyn Bac
     let replica = replica.ok_or_else(|| refusal("this node has no healthy replica"))?;
     let take = async {
         replica.machine.await_applied(group.seen_index()).await;
-        Snapshot::take(&replica.machine).await.map_err(|reason| refusal(&reason))
+        let machine = replica.machine.clone();
+        // A disk that is nearly full may have no space left before a checkpoint ends.
+        let snapshot = match group.host.services.gate.is_open() {
+            true => Snapshot::take(&machine).await,
+            false => group.host.blocking(move || Snapshot::replay_applied(&machine)).await,
+        };
+        snapshot.map_err(|reason| refusal(&reason))
     };
     let snapshot = timeout(group.host.node().config.node.timing.request_timeout(), take).await;
     let snapshot = snapshot.map_err(|_| refusal("this node's replica is behind"))??;

@@ -64,7 +64,7 @@ pub async fn campaign(group: Arc<Group>, replica: Arc<Replica>) {
         targets.sort_by_cached_key(|store| host.rank(*store));
         let earlier =
             targets.iter().take_while(|store| **store != host.store()).filter(|store| host.is_reachable(**store));
-        let rank = if group.is_damaged() { targets.len() } else { earlier.count() };
+        let rank = if group.is_damaged() || replica.storage.is_blocked() { targets.len() } else { earlier.count() };
 
         // The other voters have promised about as long. A leader that they cannot connect to may keep renewing its
         // lease, until the log refuses that in order to store a vote.

@@ -23,7 +23,7 @@ use crate::message::{Heartbeat, Leading, Message, RaftMessage, ReplicaStatus, Re
 use crate::raft::types::ReplicaId;
 use crate::raft::{LogFault, Replica};
 use crate::router::Router;
-use crate::state::{Counters, Header, Job, Language, Mode, RedisSteps, Request, Settings};
+use crate::state::{Counters, Header, Job, Language, Mode, ReadOnlyExecutor, RedisSteps, Request, Settings};
 use crate::succession::HandoverTimer;
 use crate::{relay, repair};
 
@@ -35,6 +35,7 @@ pub struct Group {
     pub(crate) settings: Arc<Settings>,
     pub(crate) router: Router,
     pub(crate) local: Mutex<Local>,
+    pub(crate) read_only_executor: Arc<tokio::sync::Mutex<ReadOnlyExecutor>>,
     /// The supervisor holds a receiver until it has stopped.
     pub(crate) is_stopping: watch::Sender<bool>,
 }
@@ -95,6 +96,7 @@ impl Group {
             settings,
             router,
             local: Mutex::default(),
+            read_only_executor: Arc::default(),
             is_stopping: watch::Sender::new(false),
         }
     }
@@ -128,6 +130,10 @@ impl Group {
     }
 
     pub(crate) fn leading(&self) -> Option<Leading> {
+        self.leading_in_term().or_else(|| self.leading_without_term())
+    }
+
+    fn leading_in_term(&self) -> Option<Leading> {
         let Local { leader, replica, .. } = &*lock(&self.local);
         let (mut leading, Header { totals, evicted, .. }) =
             (leader.as_ref()?.1.clone(), replica.as_ref()?.machine.header());
@@ -167,6 +173,7 @@ impl Group {
             is_running: true,
             is_stalled: replica.storage.is_stalled(),
             is_full: !gate.is_open() && !gate.has_failed(),
+            is_exhausted: gate.is_exhausted() && self.host.has_read_only_mode(),
             term: replica.term(),
             last_log: replica.log.last(),
             applied: replica.machine.applied(),
@@ -269,6 +276,14 @@ impl Group {
                 tasks::spawn(async move {
                     if let Some(range) = repair::read_range(&group, *request).await {
                         responder.send(encode(&Response::Range(range)));
+                    }
+                });
+            }
+            Message::ExecuteReadOnly { request, is_ordered } => {
+                let group = self.clone();
+                tasks::spawn(async move {
+                    if let Some(executed) = group.execute_read_only(request, is_ordered).await {
+                        responder.send(encode(&Response::Executed(executed)));
                     }
                 });
             }

@@ -190,6 +190,11 @@ impl Host {
         self.node().redis.gate.allows(Feature::Version8) && !mutant!(DiscardDamagedReplica)
     }
 
+    /// Whether all nodes know the messages of a [read-only](crate::read_only) leader.
+    pub fn has_read_only_mode(&self) -> bool {
+        self.node().redis.gate.allows(Feature::Version9)
+    }
+
     pub fn is_reachable(&self, store: StoreId) -> bool {
         self.services.is_reachable(self.arbiter, store)
     }

@@ -87,6 +87,8 @@ pub struct Leader {
     /// Whether the loop has finished that.
     pub is_drained: AtomicBool,
     pub is_disk_full: AtomicBool,
+    /// Once it is set, the loop proposes nothing more. See [`crate::read_only`].
+    pub is_read_only: AtomicBool,
     /// As of the last run with a quota.
     pub next_rank_ms: std::sync::Mutex<Option<u64>>,
 }
@@ -108,6 +110,7 @@ impl Leader {
             is_serving: watch::Sender::new(false),
             is_drained: AtomicBool::new(false),
             is_disk_full: AtomicBool::new(false),
+            is_read_only: AtomicBool::new(false),
             next_rank_ms: None.into(),
         });
         (leader.clone(), leader.run(settings, receiver))
@@ -228,7 +231,9 @@ impl Leader {
             if limit.is_some() {
                 *lock(&self.next_rank_ms) = executor.next_rank_ms();
             }
-            pending.take_from(&mut executor);
+            if !self.is_read_only.load(Ordering::Relaxed) {
+                pending.take_from(&mut executor);
+            }
             self.is_drained.store(!serves && pending.is_empty(), Ordering::Relaxed);
             let may_continue = executor.has_work() && (!needs_thread && !executor.needs_quota() || pending.is_empty());
             let due_ms = executor.cleanup_due_ms().filter(|_| serves && !pending.is_committing());

@@ -1,5 +1,6 @@
 //! What a leader does besides serving requests: heartbeats, membership changes, log truncation and handover.
 
+mod full_disks;
 mod handover;
 
 use std::cell::{Cell, RefCell};
@@ -60,6 +61,8 @@ pub struct Leadership {
     cache: Share,
     load: RateMeter,
     stands_in_for: Option<StoreId>,
+    /// Whether a [read-only](crate::read_only) term should end.
+    is_over: bool,
 }
 
 impl Leadership {
@@ -88,6 +91,7 @@ impl Leadership {
             cache,
             load,
             stands_in_for,
+            is_over: false,
         }
     }
 
@@ -103,13 +107,14 @@ impl Leadership {
 
     /// Whether the request loop has ended, although Raft still has this term.
     pub fn has_failed(&self) -> bool {
-        self.leader.as_ref().is_some_and(|(_, task)| !task.is_running())
+        self.is_over || self.leader.as_ref().is_some_and(|(_, task)| !task.is_running())
     }
 
     pub async fn tick(&mut self) {
         let applied = self.replica.machine.applied().index();
         let is_due = now() >= self.heartbeat_at || self.changed_at.elapsed() < SETTLING_TIME;
         let is_idle = !self.has_news.take() && self.earlier_applied == applied && !self.is_starting();
+        let is_idle = is_idle && !self.replica.storage.is_blocked();
         if is_due || !is_idle || !self.statuses.borrow().keys().all(|store| self.group.host.is_reachable(*store)) {
             self.update(applied, is_due).await;
         }
@@ -121,7 +126,8 @@ impl Leadership {
             (self.caught_up_index, self.next_caught_up) = (self.next_caught_up.0, (applied, now()));
         }
         let (replica, situation) = (self.replica.clone(), self.situation());
-        let is_connected = !replica.storage.is_stalled()
+        let is_read_only = self.must_be_read_only(&situation);
+        let is_connected = (is_read_only || !replica.storage.is_stalled())
             && (is_majority(&situation.voters, |id| self.group.host.is_reachable(id.store))
                 || mutant!(ReadByDeposedLeader));
 
@@ -130,8 +136,9 @@ impl Leadership {
         }
         // Raft's own heartbeat carries the commit index, and ends this term if a follower has a later one.
         let differs = |status: &ReplicaStatus| status.term != self.route.term || status.applied.index() < applied;
+        // A Raft task that waits for the disk would queue these without a limit.
         if std::mem::replace(&mut self.earlier_applied, applied) != applied
-            || is_due && self.statuses.borrow().values().flatten().any(differs)
+            || is_due && !replica.storage.is_stalled() && self.statuses.borrow().values().flatten().any(differs)
         {
             replica.network.announce_commit();
             let _ = replica.raft.trigger().heartbeat().await;
@@ -149,9 +156,15 @@ impl Leadership {
         );
         let others_suffice = is_majority(&situation.voters, |id| with_room.contains(id));
         let is_full = |id: ReplicaId| self.status(id).is_some_and(|status| status.is_full);
+        let can_commit = is_majority(&situation.voters, |id| self.status(*id).is_some_and(|status| status.can_write()));
         for id in members(&situation) {
-            let is_paused = others_suffice && is_full(id);
+            let is_exhausted = self.status(id).is_some_and(|status| status.is_exhausted);
+            let is_paused = others_suffice && is_full(id) || can_commit && is_exhausted;
             replica.network.peer(id, |peer| peer.paused_in = is_paused.then_some(self.route.term));
+        }
+        if is_read_only || leader.is_read_only.load(Ordering::Relaxed) {
+            let leader = leader.clone();
+            return self.update_read_only(leader, &situation, is_read_only, is_connected);
         }
         // A new leader may hear from a full replica before it hears from the others.
         let is_awaited = |store| self.group.host.is_reachable(store) && !self.statuses.borrow().contains_key(&store);
@@ -167,7 +180,9 @@ impl Leadership {
         let can_lead = |id: &ReplicaId| {
             let has_read_errors = *id == replica.id && replica.storage.has_transient_error();
             !has_read_errors
-                && self.status(*id).is_some_and(|status| status.is_healthy() && !(others_suffice && status.is_full))
+                && self.status(*id).is_some_and(|status| {
+                    status.is_healthy() && !status.is_exhausted && !(others_suffice && status.is_full)
+                })
         };
         let successors = Voters::from_iter(situation.voters.last().into_iter().flatten().copied().filter(can_lead));
         let is_unfit = !can_lead(&replica.id) && !successors.is_empty();
@@ -286,7 +301,7 @@ impl Leadership {
         };
         let members = members(situation).chain(replica.machine.membership().nodes().map(|(id, _)| *id)).collect();
         let commands_per_s = host.node().redis.gate.allows(Feature::Version7).then(|| self.load.per_second());
-        Leading { route: self.route, is_serving, members, applied, report, commands_per_s }
+        Leading { route: self.route, is_serving, members, applied, report, commands_per_s, is_read_only: false }
     }
 
     async fn begin(&mut self, change: Change) {

@@ -47,6 +47,12 @@ pub enum Message {
     StatusOf(StoreId),
     /// Answered by `Range`, for a [repair](crate::repair). Since version 8.
     ReadRange(Box<RangeRequest>),
+    /// For a [read-only](crate::read_only) leader. Answered by `Executed`, and never has an effect. Since version 9.
+    ExecuteReadOnly {
+        request: Request,
+        /// Whether the request must follow an earlier write whose outcome is unknown.
+        is_ordered: bool,
+    },
 }
 
 #[derive(Serialize, Deserialize)]
@@ -194,6 +200,9 @@ pub struct ReplicaStatus {
     pub reachable_voters: usize,
     /// Two sets during a change, which both need a majority.
     pub voters: Vec<BTreeSet<ReplicaId>>,
+    /// The disk is too full even for deletes. Since version 9.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_exhausted: bool,
 }
 
 impl ReplicaStatus {
@@ -204,6 +213,10 @@ impl ReplicaStatus {
 
     pub fn is_voter(&self) -> bool {
         self.voters.iter().any(|voters| voters.contains(&self.id))
+    }
+
+    pub fn can_write(&self) -> bool {
+        !self.is_stalled && !self.is_exhausted
     }
 
     pub fn is_healthy(&self) -> bool {
@@ -222,6 +235,9 @@ pub struct Leading {
     /// Since version 7.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub commands_per_s: Option<u64>,
+    /// See [`crate::read_only`]. Since version 9.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_read_only: bool,
 }
 
 impl Message {

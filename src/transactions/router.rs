@@ -1,7 +1,7 @@
 //! Sends this node's requests to the group's leader, and sends them again until one leader has answered.
 
 use std::pin::{Pin, pin};
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -16,7 +16,7 @@ use kv_core::sync::lock;
 use kv_node::runtime::env::{Moment, now};
 use openraft::LogIdOptionExt;
 use tokio::sync::{Notify, Semaphore, oneshot, watch};
-use tokio::time::{sleep, sleep_until, timeout};
+use tokio::time::{sleep, sleep_until, timeout, timeout_at};
 
 use crate::group::Group;
 use crate::host::IDLE_INTERVAL;
@@ -41,6 +41,8 @@ pub(crate) struct Router {
     /// The latest leader that is known, and whether it is believed to serve.
     route: watch::Sender<(Route, bool)>,
     route_needed: Notify,
+    /// The [read-only](crate::read_only) leader that the last search has found.
+    read_only_leader: Mutex<Option<StoreId>>,
     pub outage: Mutex<Option<Outage>>,
     /// The bytes of the requests in flight. Each shard has its own, so that one without a leader delays no other.
     window: Semaphore,
@@ -74,6 +76,7 @@ impl Router {
         Router {
             route,
             route_needed,
+            read_only_leader: Mutex::default(),
             outage: Mutex::default(),
             window: Semaphore::new(bytes_max),
             window_bytes: bytes_max,
@@ -85,8 +88,20 @@ impl Router {
 
     pub fn learn(&self, route: Route) {
         *lock(&self.outage) = None;
+        *lock(&self.read_only_leader) = None;
         self.route
             .send_if_modified(|known| (route, true) > *known && std::mem::replace(known, (route, true)) != *known);
+    }
+
+    fn learn_read_only(&self, route: Route) {
+        *lock(&self.outage) = None;
+        *lock(&self.read_only_leader) = Some(route.leader);
+        self.route.send_modify(|known| {
+            // A later term may have been learned during the search.
+            if route >= known.0 {
+                *known = (route, false);
+            }
+        });
     }
 
     fn doubt(&self, route: Route) {
@@ -146,6 +161,8 @@ pub enum Resend {
 pub struct Slot {
     group: Arc<Group>,
     number: u32,
+    /// Whether a write of this owner of the slot may still take effect.
+    has_unsettled_write: AtomicBool,
 }
 
 impl Drop for Slot {
@@ -210,10 +227,13 @@ impl Slot {
                     0 => None,
                     excess => host.shared.large_requests.acquire_many(excess as u32).await.ok(),
                 };
-                group.deliver(request, kind, deadline, interrupt).await?
+                group.deliver(request, kind, deadline, interrupt, &self.has_unsettled_write).await?
             }
         };
-        lock(&router.slots).is_pending[self.number as usize] = false;
+        // A read-only leader does not settle the slot's earlier requests.
+        if !was_pending || lock(&router.read_only_leader).is_none() {
+            lock(&router.slots).is_pending[self.number as usize] = false;
+        }
         let Executed { outcome, receivers, holders, .. } = executed;
         let resend =
             |how| Replies { replies: Strings(Bytes::new()), receivers: vec![], holders: vec![], resend: Some(how) };
@@ -244,7 +264,7 @@ impl Group {
             is_pending.push(false);
             is_pending.len() as u32 - 1
         });
-        Slot { group: self.clone(), number }
+        Slot { group: self.clone(), number, has_unsettled_write: AtomicBool::new(false) }
     }
 
     /// The highest log index that a response to this node has named.
@@ -293,7 +313,9 @@ impl Group {
         kind: Kind,
         deadline: Option<Moment>,
         mut interrupt: Option<Interrupt<'_>>,
+        has_unsettled_write: &AtomicBool,
     ) -> Result<Executed, Failure> {
+        let follows_write = has_unsettled_write.load(Ordering::Relaxed);
         let (router, patience) = (&self.router, self.host.node().config.node.timing.request_timeout());
         let (mut routes, mut may_have_run) = (router.route.subscribe(), false);
         // When the request last had a leader that seemed to work.
@@ -309,6 +331,29 @@ impl Group {
                 _ => served_at + TIMEOUTS_MAX * patience,
             };
             let mut limit = deadline.unwrap_or(limit);
+            let may_have_written = may_have_run && kind == Kind::Write;
+            let read_only_leader = if is_usable { None } else { *lock(&router.read_only_leader) };
+            // A blocked request that may have popped an element keeps waiting for its recorded reply.
+            if let Some(leader) = read_only_leader.filter(|_| !(may_have_written && may_block)) {
+                if may_have_written {
+                    let detail = "this write may take effect then";
+                    return Err(Failure::OutcomeUnknown(self.describe_read_only(detail)));
+                }
+                has_unsettled_write.store(follows_write, Ordering::Relaxed);
+                // The search for a leader that can write continues while there are requests.
+                router.route_needed.notify_one();
+                let answer = Box::pin(self.ask_read_only(leader, request.clone(), follows_write));
+                let answer_limit = deadline.unwrap_or(served_at + TIMEOUTS_MAX * patience);
+                if let Ok(Some(executed)) = timeout_at(answer_limit, answer).await {
+                    router.index.fetch_max(executed.index, Ordering::Relaxed);
+                    return Ok(executed);
+                }
+                lock(&router.read_only_leader).take_if(|known| *known == leader);
+                if now() >= limit {
+                    return Err(self.unanswered(false));
+                }
+                continue;
+            }
             // The supervisor of a closed group no longer looks for a leader, so only the attempt in flight can still
             // tell whether a write took effect.
             let is_last_attempt = !is_usable && self.is_closed();
@@ -324,6 +369,7 @@ impl Group {
                     in_flight.set(Some(response.map(move |response| (route, may_have_run_before, response))));
                     request.attempt.retry += 1;
                     may_have_run = true;
+                    has_unsettled_write.store(follows_write || kind == Kind::Write, Ordering::Relaxed);
                 }
             } else {
                 router.route_needed.notify_one();
@@ -343,6 +389,7 @@ impl Group {
                             may_have_run = may_have_run_before;
                         }
                         Some(Response::Executed(executed) | Response::Unconfirmed(_, executed)) => {
+                            has_unsettled_write.store(false, Ordering::Relaxed);
                             router.responses.fetch_add(1, Ordering::Relaxed);
                             router.index.fetch_max(executed.index, Ordering::Relaxed);
                             return Ok(executed);
@@ -454,13 +501,15 @@ impl Group {
             if is_usable && has_responses || is_idle() && !self.may_be_down() {
                 continue;
             }
-            match self.find_leader(known).await.filter(|leading| leading.is_serving) {
-                Some(leading) => router.learn(leading.route),
-                None if *router.route.borrow() == (known, is_usable) => {
+            match self.find_leader(known).await {
+                Some(leading) if leading.is_serving => router.learn(leading.route),
+                Some(leading) if leading.is_read_only => router.learn_read_only(leading.route),
+                _ if *router.route.borrow() == (known, is_usable) => {
+                    *lock(&router.read_only_leader) = None;
                     router.doubt(known);
                     self.on_failed_search();
                 }
-                None => {}
+                _ => {}
             }
             if !is_usable {
                 sleep(delay).await;

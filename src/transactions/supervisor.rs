@@ -264,6 +264,7 @@ impl Supervisor {
         {
             // Requests are tied to a term, so the loop cannot restart within it. Reopening ends the term.
             self.stop_replica().await;
+            replica.log.await_writes().await;
             self.open(replica.generation, replica.id).await;
         }
     }

@@ -10,6 +10,7 @@
 //! - [`small_changes`] covers their paged strings and log deltas.
 //! - [`damaged_files`] covers lost, truncated, corrupt and unreadable files.
 //! - [`older_files`] covers older versions of files, and directories that a release must refuse.
+//! - [`full_disks`] covers the reads of transactional buckets that cannot write.
 //! - [`impaired`] covers cordons and bad links.
 //! - [`isolation`] covers what one client can cost the others, and [`containment`] the bugs that it can trigger.
 //! - [`streams`] and [`notifications`] cover blocked readers, keyspace events, tracking and `WAIT` across nodes.
@@ -54,6 +55,7 @@ mod differential;
 mod eviction;
 mod failover;
 mod feature_gate;
+mod full_disks;
 mod functions;
 mod histories;
 mod impaired;

@@ -61,6 +61,11 @@ impl Services {
         flushed(self.disk.submit_awaited(batch))
     }
 
+    /// Like [`Services::write`], but the batch may use the disk space that the engine keeps free.
+    pub fn write_from_reserve(&self, batch: Batch) -> impl Future<Output = Result<(), String>> + use<> {
+        flushed(self.disk.submit_from_reserve(batch))
+    }
+
     /// Like [`Services::write`], but the batch is not atomic and yields to other writes. Setting `is_cancelled` drops
     /// the changes that are left.
     pub fn write_bulk(

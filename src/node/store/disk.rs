@@ -91,6 +91,11 @@ impl Gate {
         !self.has_failed() && !self.is_full() && !self.is_rebuilding()
     }
 
+    /// Whether so little space is free that the engine rejects every ordinary batch.
+    pub fn is_exhausted(&self) -> bool {
+        self.exhausted.load(Ordering::Relaxed)
+    }
+
     fn is_full(&self) -> bool {
         self.full.load(Ordering::Relaxed)
     }
@@ -144,6 +149,8 @@ pub struct RejectionMarker {
 
 enum ToThread {
     Write(Job),
+    /// See [`Engine::apply_from_reserve`].
+    FromReserve(Job),
     /// The flag cancels what has not been applied yet.
     Bulk(Job, Arc<AtomicBool>),
     /// Write what is queued, fsync and exit.
@@ -288,6 +295,16 @@ impl Disk {
         receiver
     }
 
+    /// See [`Engine::apply_from_reserve`].
+    pub(crate) fn submit_from_reserve(&self, batch: Batch) -> oneshot::Receiver<Result<(), Unwritten>> {
+        let Queue::Thread(thread) = &self.queue else { return self.submit_awaited(batch) };
+        let (sender, receiver) = oneshot::channel();
+        let job = Job::new(Completion::Task(sender), batch, None);
+        self.backlog.bytes.fetch_add(job.bytes, Ordering::Relaxed);
+        drop(thread.send(ToThread::FromReserve(job)));
+        receiver
+    }
+
     /// Submits a batch that need not be atomic, and that later batches may overtake. Its changes keep their order.
     pub(crate) fn submit_bulk(
         &self,
@@ -373,6 +390,10 @@ impl Writer {
             for item in received {
                 match item {
                     ToThread::Write(job) => batch.push(job),
+                    ToThread::FromReserve(job) => {
+                        self.write_from_reserve(job);
+                        dirty |= self.policy == SyncPolicy::Interval;
+                    }
                     ToThread::Bulk(job, is_cancelled) => bulk.push(job, is_cancelled),
                     ToThread::Finish => finished = true,
                 }
@@ -446,6 +467,13 @@ impl Writer {
         self.engine.apply(all).map(|()| markers.clear())
     }
 
+    fn write_from_reserve(&self, mut job: Job) {
+        self.backlog.begin();
+        let batch = std::mem::take(&mut job.batch);
+        let applied = self.raise_format().and_then(|()| self.engine.apply_from_reserve(batch));
+        self.report(vec![job], applied.and_then(|()| self.sync_if_always()));
+    }
+
     fn raise_format(&self) -> Result<(), StorageError> {
         self.format.as_ref().map_or(Ok(()), FormatGuard::raise)
     }
@@ -481,6 +509,8 @@ impl Writer {
                 jobs.iter()
                     .filter_map(|job| job.chain.as_ref())
                     .for_each(|chain| chain.0.store(true, Ordering::Relaxed));
+                // The gate may be up to a second behind.
+                self.check_space();
                 log::warn!("storage rejected a batch and wrote none of it: {error}");
                 Some(Unwritten { reason: error.to_string(), engine_shows_it: false })
             }

@@ -151,6 +151,37 @@ impl Log {
         }
     }
 
+    /// Whether the leader's last entry waits for disk space.
+    pub fn has_rejected_entry(&self) -> bool {
+        *self.unflushed.borrow() != u64::MAX && self.storage.has_rejected_log_write()
+    }
+
+    /// Once the storage is closed, no write of this log follows.
+    pub async fn await_writes(&self) {
+        drop(self.writing.lock().await);
+    }
+
+    /// The last entry, if this replica has been the only voter since its checkpoint. Its whole log is committed then.
+    async fn last_of_only_voter(self: &Arc<Log>) -> RaftResult<Option<LogId>> {
+        let checkpoint: Option<Checkpoint> = self.storage.read(&self.storage.key(CHECKPOINT)).map_err(fatal)?;
+        let checkpoint = checkpoint.unwrap_or_default();
+        let is_alone = |membership: &openraft::Membership<_, _>| membership.voter_ids().eq([self.own]);
+        let mut was_alone = checkpoint.applied.is_none() || is_alone(checkpoint.membership.membership());
+        let last = self.last();
+        let mut next = checkpoint.applied.next_index();
+        while was_alone && next < last.next_index() {
+            let entries = self.entries(next..last.next_index(), TAIL_BYTES_MAX).await?;
+            let Some(read) = entries.last() else { return Ok(None) };
+            next = read.log_id.index + 1;
+            for entry in &entries {
+                if let EntryPayload::Membership(membership) = &entry.payload {
+                    was_alone &= is_alone(membership);
+                }
+            }
+        }
+        Ok(last.filter(|_| was_alone))
+    }
+
     fn bounds(&self) -> Bounds {
         lock(&self.state).bounds
     }
@@ -175,7 +206,7 @@ impl Log {
     }
 
     /// `None` if the entry has been removed meanwhile.
-    pub(super) fn entry(&self, index: u64) -> Result<Option<Entry>, String> {
+    pub fn entry(&self, index: u64) -> Result<Option<Entry>, String> {
         let in_memory =
             |tail: &VecDeque<Entry>| tail.get(index.checked_sub(tail.front()?.log_id.index)? as usize).cloned();
         if let Some(entry) = in_memory(&lock(&self.state).tail) {
@@ -254,7 +285,7 @@ impl RaftLogStorage<Types> for Arc<Log> {
             }
         }
         self.storage.put(&mut batch, VOTE, vote);
-        self.storage.write(batch).await.map_err(fatal)?;
+        self.storage.write_log(batch).await.map_err(fatal)?;
         if vote.committed {
             self.promise.follow(vote.leader_id.term);
         }
@@ -267,7 +298,10 @@ impl RaftLogStorage<Types> for Arc<Log> {
 
     /// Raft applies the log up to here before it starts, which hides a checkpoint that was interrupted.
     async fn read_committed(&mut self) -> RaftResult<Option<LogId>> {
-        self.storage.read(&self.storage.key(CHECKPOINT_TARGET)).map_err(fatal)
+        let target = self.storage.read(&self.storage.key(CHECKPOINT_TARGET)).map_err(fatal)?;
+        // The disk may keep the replica from storing the vote after which it would apply the rest.
+        let may_be_blocked = !self.storage.host.services.gate.is_open();
+        Ok(if may_be_blocked { self.last_of_only_voter().await?.max(target) } else { target })
     }
 
     async fn append<I: IntoIterator<Item = Entry> + Send>(
@@ -298,11 +332,11 @@ impl RaftLogStorage<Types> for Arc<Log> {
             self.unflushed.send_replace(first);
             let log = self.clone();
             tasks::spawn(async move {
-                log.unflushed.send_replace(log.storage.write(batch).await.map_or(0, |()| u64::MAX));
+                log.unflushed.send_replace(log.storage.write_log(batch).await.map_or(0, |()| u64::MAX));
                 drop(writing);
             });
         } else {
-            self.storage.write(batch).await.map_err(fatal)?;
+            self.storage.write_log(batch).await.map_err(fatal)?;
         }
         flushed.log_io_completed(Ok(()));
         Ok(())
@@ -312,7 +346,7 @@ impl RaftLogStorage<Types> for Arc<Log> {
         let (_writing, Bounds { purged, last }) = (self.writing.lock().await, self.bounds());
         let previous = self.entries(from.index.saturating_sub(1)..from.index, usize::MAX).await?;
         let bounds = Bounds { purged, last: previous.first().map(|entry| entry.log_id).or(purged) };
-        self.storage.write(self.remove(from.index..last.next_index(), bounds)).await.map_err(fatal)
+        self.storage.write_log(self.remove(from.index..last.next_index(), bounds)).await.map_err(fatal)
     }
 
     async fn purge(&mut self, upto: LogId) -> RaftResult<()> {
@@ -325,6 +359,6 @@ impl RaftLogStorage<Types> for Arc<Log> {
         // After a crash, a longer log of an older term can be left beside a snapshot.
         let end = if last < Some(upto) { last.next_index() } else { upto.index + 1 };
         let batch = self.remove(purged.next_index()..end, Bounds { purged: Some(upto), last: last.max(Some(upto)) });
-        self.storage.write(batch).await.map_err(fatal)
+        self.storage.write_log(batch).await.map_err(fatal)
     }
 }

@@ -10,6 +10,7 @@ mod log;
 mod machine;
 mod network;
 pub mod promise;
+mod replayed;
 pub mod rewrite;
 pub mod snapshot;
 pub mod storage;
@@ -54,6 +55,8 @@ pub struct Replica {
     pub is_beyond_repair: AtomicBool,
     /// The term that it had when it was opened.
     pub first_term: u64,
+    /// The end of its log then.
+    first_last_log: Option<LogId>,
     /// The index and [`crate::state::Header::log_bytes`] of the last checkpoint before the log, and of those in it.
     checkpoints: Mutex<VecDeque<(u64, u64)>>,
 }
@@ -86,6 +89,7 @@ impl Replica {
     pub async fn open(storage: Arc<Storage>, id: ReplicaId, generation: u32) -> Result<Replica, String> {
         let log = Log::open(storage.clone(), id)?;
         let machine = Machine::open(storage.clone(), log.clone())?;
+        let first_last_log = log.last();
         let network = Network::new(generation, machine.clone());
         let config = openraft::Config {
             cluster_name: storage.host.name(),
@@ -110,6 +114,7 @@ impl Replica {
             log_fault: OnceLock::new(),
             is_beyond_repair: AtomicBool::new(false),
             first_term: log.vote().leader_id.term,
+            first_last_log,
             log,
             machine,
             network,
@@ -165,6 +170,13 @@ impl Replica {
         voters.contains(&self.id).then(|| Quorum { membership: *applied.log_id(), followers })
     }
 
+    /// Whether this replica has applied every committed entry, because no other one can have led.
+    pub fn is_complete_only_voter(&self) -> bool {
+        self.machine.applied() >= self.first_last_log
+            && self.quorum().is_some_and(|quorum| quorum.followers.is_empty())
+            && self.log.vote().leader_id.voted_for() == Some(self.id)
+    }
+
     /// On the leader: the last entry that a member is known to have.
     pub fn matched(&self, member: ReplicaId) -> Option<u64> {
         self.raft.metrics().borrow().replication.as_ref()?.get(&member)?.map(|matched| matched.index)
@@ -179,6 +191,10 @@ impl Replica {
 
     /// Takes a step towards truncating the log up to `index`, as far as a checkpoint covers it.
     pub async fn purge(&self, index: Option<u64>) {
+        // Raft would answer no message while the truncation waits for the disk.
+        if self.storage.is_blocked() {
+            return;
+        }
         let Some((covered, log_bytes)) = self.machine.checkpointed() else { return };
         let (known, purged) = (self.raft.metrics().borrow().snapshot, self.log.purged());
         {

@@ -105,6 +105,7 @@ pub struct Storage {
     is_closed: Arc<AtomicBool>,
     /// When each write in progress began.
     writes: Mutex<Vec<Moment>>,
+    has_rejected_log_write: AtomicBool,
     damage: Mutex<Option<String>>,
     read_failed_at: Mutex<Option<Moment>>,
 }
@@ -115,7 +116,16 @@ impl Storage {
         let numbers = [host.group].into_iter().chain(incarnation).flat_map(u64::to_be_bytes);
         let (prefix, (is_closed, writes, damage)) =
             (PREFIX.iter().copied().chain(numbers).collect(), Default::default());
-        Arc::new(Storage { host, prefix, is_closed, writes, damage, read_failed_at: Mutex::default() })
+        let has_rejected_log_write = AtomicBool::new(false);
+        Arc::new(Storage {
+            host,
+            prefix,
+            is_closed,
+            writes,
+            has_rejected_log_write,
+            damage,
+            read_failed_at: Mutex::default(),
+        })
     }
 
     pub fn engine(&self) -> &Arc<dyn Engine> {
@@ -165,9 +175,40 @@ impl Storage {
         self.repeat(|| self.host.services.write(batch.clone())).await
     }
 
+    /// Like [`Storage::write`], for the log and the vote. On a full disk they use the space that the engine keeps free,
+    /// so that the shard can elect a leader. That leader is [read-only](crate::read_only) and adds nothing more.
+    pub async fn write_log(&self, batch: Batch) -> Result<(), String> {
+        let services = &self.host.services;
+        let write = async || {
+            if !services.gate.is_exhausted() || !self.host.has_read_only_mode() {
+                return services.write(batch.clone()).await;
+            }
+            let written = services.write_from_reserve(batch.clone()).await;
+            self.has_rejected_log_write.store(written.is_err(), Ordering::Relaxed);
+            written
+        };
+        let written = self.repeat(|| write()).await;
+        self.has_rejected_log_write.store(false, Ordering::Relaxed);
+        written
+    }
+
+    pub fn has_rejected_log_write(&self) -> bool {
+        self.has_rejected_log_write.load(Ordering::Relaxed)
+    }
+
     /// Like [`Storage::write`], for a batch that may be applied in parts, in order, between other writes.
     pub async fn write_bulk(&self, batch: Batch) -> Result<(), String> {
-        self.repeat(|| self.host.services.write_bulk(batch.clone(), self.is_closed.clone())).await
+        while !self.is_closed() {
+            // A replica can vote without its checkpoints, so their wait for space does not count as a stall.
+            if !self.is_blocked() {
+                let _write = WriteInProgress::begin(&self.writes);
+                if self.host.services.write_bulk(batch.clone(), self.is_closed.clone()).await.is_ok() {
+                    return Ok(());
+                }
+            }
+            tokio::time::sleep(RETRY_DELAY).await;
+        }
+        Err("the replica has stopped".into())
     }
 
     async fn repeat<F: Future<Output = Result<(), String>>>(&self, write: impl Fn() -> F) -> Result<(), String> {
@@ -187,6 +228,12 @@ impl Storage {
 
     pub fn is_closed(&self) -> bool {
         self.is_closed.load(Ordering::Relaxed)
+    }
+
+    /// Whether the disk is full or has failed.
+    pub fn is_blocked(&self) -> bool {
+        let gate = &self.host.services.gate;
+        gate.has_failed() || gate.is_exhausted()
     }
 
     pub fn is_stalled(&self) -> bool {

@@ -5,6 +5,7 @@
 //! [sealed](Executor::seal) with it.
 
 mod background;
+mod read_only;
 mod reads;
 
 use std::collections::VecDeque;
@@ -18,6 +19,7 @@ use kv_core::id::{Epoch, StoreId};
 use kv_core::request::Failure;
 use kv_core::{allowance, msgpack, mutant};
 
+pub use self::read_only::ReadOnlyExecutor;
 pub use self::reads::{DeferredRead, read_committed};
 use super::abort::Abort;
 use super::batch::Batch;

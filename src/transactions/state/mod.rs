@@ -37,7 +37,7 @@ pub use batch::{Batch, BatchId, Header};
 pub use delta::apply as apply_delta;
 pub use dependency::Dependency;
 pub use events::EventFilter;
-pub use executor::{DeferredRead, Executor, Finished, Job, Requester, read_committed};
+pub use executor::{DeferredRead, Executor, Finished, Job, ReadOnlyExecutor, Requester, read_committed};
 pub use layers::{
     Checkpointed, Layers, Page, Pairs, SCAN_BYTES_MAX, SharedLayers, describe_damage, merge_pages, page_of,
 };
