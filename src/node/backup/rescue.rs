@@ -1,9 +1,9 @@
 //! Reads the ordinary buckets of a stopped node, including its fallback copies.
 
-use bytes::Bytes;
+use bytes::{Buf, Bytes};
 use kv_core::bucket::Buckets;
 use kv_core::transfer::Objects;
-use kv_core::version::{Object, Payload};
+use kv_core::version::{Object, Payload, Record};
 use kv_storage::{Ranges, Space};
 
 use super::archivist::put_whole;
@@ -24,7 +24,12 @@ impl BackupSource for StoredObjects {
         let scanned = scanned.map_err(|error| error.to_string())?;
         let mut page = Objects { next: scanned.next, ..Objects::default() };
         let mut bytes = 0;
-        for (stored, record) in scanned.entries {
+        let invalid = Record::invalidated(&[]);
+        for (stored, mut record) in scanned.entries {
+            // The node has marked the record if it could not read a page, of which a journal may have another copy.
+            while record.starts_with(&invalid) {
+                record.advance(invalid.len());
+            }
             let count = page.objects.len();
             put_whole(&*self.store, &mut page, stored.clone(), &record);
             bytes += page.objects.get(count).map_or(0, |(_, object)| object.len());

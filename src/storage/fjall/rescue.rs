@@ -25,11 +25,13 @@ use bytes::Bytes;
 
 use self::journals::JournalIndex;
 use self::tables::Tables;
-use super::layout::Tree;
+use super::layout::{Layout, Tree};
 use super::numbered::number;
 use super::{cut, is_journal, manifest, versions, watermark};
 use crate::{Ranges, ScanPage, Space, StorageError};
 
+/// Marks a lost record or page of a transactional bucket.
+pub const LOST_VALUE: &[u8] = &[0xff];
 /// A page of a scan ends with the entry that reaches this size.
 const PAGE_BYTES_MAX: usize = 4 << 20;
 
@@ -46,6 +48,12 @@ fn space_of(keyspace: u64) -> Option<Space> {
         _ if keyspace == directory_of(Tree::Hints) => None,
         _ => Some(Space::Meta),
     }
+}
+
+/// Whether a shard has stored this in place of a value that it could not compute from a damaged one. It counts as a
+/// removal, so that [`DamagedDatabase::with_removed`] finds an intact copy of the earlier value.
+fn is_placeholder(key: &[u8], value: &[u8]) -> bool {
+    value == LOST_VALUE && Layout::Separate.tree_of(Space::Meta, key) == Tree::Records
 }
 
 /// One version of a key in a table.
@@ -131,6 +139,10 @@ impl DamagedDatabase {
         self.keyspaces(space).flat_map(|(_, tables)| &tables.damage)
     }
 
+    pub fn is_intact(&self) -> bool {
+        self.general_damage().is_empty() && self.contents.keyspaces.values().all(|tables| tables.damage.is_empty())
+    }
+
     /// Whether no damaged table may have a later version of the key.
     pub fn is_current(&self, space: Space, key: &[u8]) -> Result<bool, StorageError> {
         for (keyspace, tables) in self.keyspaces(space) {
@@ -143,7 +155,7 @@ impl DamagedDatabase {
         Ok(!self.keyspaces(space).any(|(_, tables)| tables.may_lack(key)))
     }
 
-    /// A view in which a removed entry of a Raft log still has its last value, as far as any file has that.
+    /// A view in which a removed key, such as an entry of a Raft log, still has its last value that any file has.
     #[must_use]
     pub fn with_removed(&self) -> DamagedDatabase {
         DamagedDatabase { contents: self.contents.clone(), removals: Removals::Ignored }

@@ -15,7 +15,7 @@ use crate::state::{Batch, Pairs, describe_damage};
 
 /// Stored in place of a value whose base was damaged. It fails every checksum, so that a read cannot return the
 /// outdated value and a repair does not copy it.
-pub(super) const LOST_VALUE: &[u8] = &[0xff];
+pub(super) const LOST_VALUE: &[u8] = kv_storage::fjall::rescue::LOST_VALUE;
 /// In work units. More work, or a wait for the disk, moves to another thread.
 const INLINE_ALLOWANCE: usize = 128 << 10;
 

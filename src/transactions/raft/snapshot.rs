@@ -74,7 +74,7 @@ impl Snapshot {
     }
 
     /// Checks every page of the records among `pairs` against its hash.
-    pub(super) fn verify_pages(&self, pairs: Pairs) -> PageResult<()> {
+    pub fn verify_pages(&self, pairs: Pairs) -> PageResult<()> {
         let records = keys::section(self.checkpoint.header.namespace, keys::RECORD);
         for (key, value) in pairs.into_iter().filter(|(key, _)| key.starts_with(&records)) {
             let record = StoredRecord::decode(&keys::parse_record(&key).1, value)?;

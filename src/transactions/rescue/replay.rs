@@ -1,14 +1,14 @@
 //! Builds the latest state of a stored replica from its checkpoint, its map and its log, any of which may be damaged.
 //!
-//! The first attempt does what a start does: it applies the entries that follow the checkpoint. If the result does not
-//! match its digest, the second one uses every entry that a file still has, including the purged ones. Those may have
-//! the only readable copy of a record.
+//! The first attempt does what a start does: it applies the entries that follow the checkpoint. If the result fails its
+//! digest or lacks a page, the second one uses every entry that a file still has, including the purged ones. Those may
+//! have the only readable copy of a record.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use kv_core::collection::PageResult;
+use kv_core::collection::{PageError, PageResult};
 use kv_node::store::pages::page_error;
 use kv_storage::fjall::rescue::DamagedDatabase;
 use kv_storage::{Ranges, Space};
@@ -78,7 +78,9 @@ impl StoredReplica<'_> {
         }
         let snapshot = self.replay(self.database, checkpoint.clone(), &applied)?;
         let state = self.verify(snapshot, end)?;
-        if state.doubt.is_none() { Ok(state) } else { self.salvaged_state(checkpoint) }
+        // The digest covers only the hashes of the pages.
+        let is_whole = state.doubt.is_none() && (self.database.is_intact() || has_all_pages(&state.snapshot)?);
+        if is_whole { Ok(state) } else { self.salvaged_state(checkpoint) }
     }
 
     fn salvaged_state(&self, mut checkpoint: Checkpoint) -> PageResult<State> {
@@ -170,12 +172,14 @@ impl StoredReplica<'_> {
             let Some(EntryPayload::Normal(batch)) = entry.map(|entry| entry.payload) else { continue };
             for (key, delta) in strings::pairs(&batch.deltas) {
                 let key = Bytes::from(map.key(key));
-                let base = match changes.get(&key) {
-                    Some(base) => Some(base.clone()),
-                    None => self.database.lookup(Space::Meta, &key).map_err(page_error)?,
-                };
+                // The delta has the hash of its result, so it is safe to try any version as its base.
+                let mut value = changes.get(&key).and_then(|base| apply_delta(base, delta));
+                if value.is_none() {
+                    let stored = log.lookup(Space::Meta, &key).map_err(page_error)?;
+                    value = stored.and_then(|base| apply_delta(&base, delta));
+                }
                 // Otherwise the map already has a later version, or the key fails its hashes when it is read.
-                if let Some(value) = base.and_then(|base| apply_delta(&base, delta)) {
+                if let Some(value) = value {
                     changes.insert(key, value);
                 }
             }
@@ -217,6 +221,20 @@ impl StoredReplica<'_> {
             None
         };
         Ok(State { snapshot, keys, doubt })
+    }
+}
+
+fn has_all_pages(snapshot: &Snapshot) -> PageResult<bool> {
+    let records = keys::section(snapshot.checkpoint.header.namespace, keys::RECORD);
+    let mut after = Bytes::new();
+    loop {
+        let pairs = snapshot.map.pairs(&records, &after, 16 * SCAN_STEP)?;
+        let Some((last, _)) = pairs.last() else { return Ok(true) };
+        after = last.clone();
+        match snapshot.verify_pages(pairs) {
+            Err(PageError::Corrupt | PageError::Missing) => return Ok(false),
+            verified => verified?,
+        }
     }
 }
 

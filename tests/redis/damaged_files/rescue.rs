@@ -12,6 +12,7 @@ pub const OUTDATED_WARNING: &str = "have an older value, and a deleted key may h
 
 const BUCKETS: &str = "[buckets.db1]\ntransactions = true\n[buckets.db2]\ntransactions = true\nshards = 3\n\
                        [buckets.db3]\ncollections = \"merge\"\n";
+const PAGES: &str = "engine/keyspaces/4/tables";
 const NAMES: [&str; 4] = ["default", "db1", "db2", "db3"];
 
 pub fn run_server(nodes: &Nodes, arguments: &str) -> (i32, String, String) {
@@ -156,6 +157,38 @@ async fn a_damaged_block_costs_only_its_keys_and_is_named() {
             assert!(rest.lines().all(|key| whole.contains(key)));
         }
     }
+}
+
+/// A node that meets a damaged page marks the record or the page as lost, although its journal has another copy.
+#[tokio::test]
+async fn what_a_node_has_marked_as_lost_is_rescued_from_its_journal() {
+    let mut nodes = flushed_nodes(1, "").await;
+    nodes.run_all().await;
+    // The reads cache the pages, so the transactional bucket logs the writes as deltas.
+    until_readable(&nodes, 1, 1).await;
+    let changes = Vec::from_iter((0..KEYS).map(|key| format!("HSET hash {key} {}", value(key, 1))));
+    run_all(&nodes, 1, &changes).await;
+    nodes.cluster.stop_all(Signal::KILL);
+    assert_eq!(rescue(&nodes, "whole").0, 0);
+    for table in [PAGES, RECORDS].into_iter().flat_map(|tables| files(&nodes.cluster.data(1).join(tables))) {
+        for quarter in 1..3 {
+            flip(&table, |length| length * quarter / 4);
+        }
+    }
+    nodes.run_all().await;
+    for database in DATABASES {
+        let mut redis = nodes.connect_to(1, database).await;
+        until_true("the node meets the damage", async || {
+            redis.ask("HGETALL hash").await;
+            nodes.cluster.log(1).contains("is damaged")
+        })
+        .await;
+    }
+    // This forces a checkpoint.
+    run(&mut nodes.cli(&["backup", "online"]));
+    nodes.cluster.stop_all(Signal::KILL);
+    let (code, warnings) = rescue(&nodes, "rest");
+    assert!(code == 0 && export(&nodes, "rest") == export(&nodes, "whole"), "{warnings}");
 }
 
 #[tokio::test]

@@ -16,7 +16,7 @@ use super::super::numbered::number;
 use super::super::{cut, is_journal};
 use super::blocks::{LenientFile, decompress};
 use super::tables::Tables;
-use super::{Removals, directory_of, space_of};
+use super::{Removals, directory_of, is_placeholder, space_of};
 use crate::StorageError;
 
 /// The tags of a batch's header and of an item, and the size of that header (fjall 3.1, `journal/entry.rs`).
@@ -150,7 +150,7 @@ impl Survey {
                 // The survey has verified the batch, so all its lengths are right.
                 let mut rest = &content[..];
                 while rest.get_u8() == ITEM {
-                    let is_removal = rest.get_u8() != 0;
+                    let is_tombstone = rest.get_u8() != 0;
                     let is_compressed = rest.get_u8() != 0;
                     let keyspace = rest.get_u64_le();
                     let key_bytes = rest.get_u16_le();
@@ -158,6 +158,7 @@ impl Survey {
                     let stored_bytes = rest.get_u32_le();
                     let key = rest.copy_to_bytes(key_bytes.into());
                     let start = items.end - rest.len() as u64;
+                    let is_removal = is_tombstone || is_placeholder(&key, &rest[..stored_bytes as usize]);
                     rest.advance(stored_bytes as usize);
 
                     // A flush drops the removed entries of a Raft log, which can replace damaged records.

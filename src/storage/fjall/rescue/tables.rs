@@ -15,7 +15,7 @@ use lsm_tree::InternalValue;
 
 use super::super::manifest;
 use super::blocks::{DataBlocks, Found, is_bad_sector};
-use super::{Removals, Version, reaches};
+use super::{Removals, Version, is_placeholder, reaches};
 use crate::StorageError;
 
 /// The uncompressed size of a span. It grows with the tables, which limits the memory of their index.
@@ -207,8 +207,9 @@ impl Run {
                 if !entry.key.user_key.starts_with(prefix) {
                     return Ok(None);
                 }
-                if removals == Removals::Honored || !entry.is_tombstone() {
-                    let value = (!entry.is_tombstone()).then(|| entry.value.clone().into());
+                let is_removal = entry.is_tombstone() || is_placeholder(&entry.key.user_key, &entry.value);
+                if removals == Removals::Honored || !is_removal {
+                    let value = (!is_removal).then(|| entry.value.clone().into());
                     return Ok(Some(Version { key: entry.key.user_key.clone().into(), seqno: entry.key.seqno, value }));
                 }
             }
