@@ -3,6 +3,8 @@
 mod contents;
 
 use std::collections::BTreeMap;
+use std::fmt;
+use std::io::{self, Write};
 use std::path::{self, Path, PathBuf};
 use std::process::ExitCode;
 
@@ -86,8 +88,8 @@ impl Rescue {
         let contents = contents::read(&directory).map_err(CliError::Usage)?;
         let (manifest, folder) = destination.write(contents).await?;
 
-        println!("rescued {} to {}", count(manifest.keys, "key"), folder.display());
-        println!("metadata: {}", manifest.describe_metadata());
+        print(format_args!("rescued {} to {}", count(manifest.keys, "key"), folder.display()));
+        print(format_args!("metadata: {}", manifest.describe_metadata()));
         losses::warn(&manifest.losses);
         describe_gaps(&manifest.gaps);
         for other in set_aside_stores(&path) {
@@ -102,26 +104,33 @@ impl Rescue {
         let restore = format!("kv-cli restore {}{key}", argument(&self.to));
         let is_set_aside = data.file_name().is_some_and(is_set_aside);
         if is_set_aside || !manifest.missing.is_empty() {
-            println!("\nNext, follow the steps of `kv-cli cluster status`. If keys are missing then, run: {restore}");
+            print(format_args!("\nNext, follow `kv-cli cluster status`. If keys are missing then, run: {restore}"));
             return;
         }
         let kept = path::absolute(data).unwrap_or(data.into()).with_added_extension("damaged");
-        println!("\nTo continue with these keys:");
-        println!("1. Keep the old directory: mv {} {}", argument(data), argument(&kept));
-        println!(
-            "2. Start the node with its usual options and --new-disk. Keep its clients away until step 3 has ended."
-        );
-        println!("3. Restore the keys: {restore}");
+        print(format_args!("\nTo continue with these keys:"));
+        print(format_args!("1. Keep the old directory: mv {} {}", argument(data), argument(&kept)));
+        print(format_args!("2. Start the node with its usual options and --new-disk. Keep its clients away for now."));
+        print(format_args!("3. Restore the keys: {restore}"));
         let node_file = data.with_file_name("node.toml");
         let certificate = data.with_file_name("certs").join("admin.pem");
         if data.ends_with("data") && node_file.exists() && certificate.exists() {
-            println!("   For kv-server redis, add: --config {} --tls {}", argument(&node_file), argument(&certificate));
+            print(format_args!(
+                "   For kv-server redis, add: --config {} --tls {}",
+                argument(&node_file),
+                argument(&certificate)
+            ));
         }
         if !manifest.is_complete() {
-            println!("   It exits with 2, because the backup is incomplete.");
-            println!("4. If you have an earlier backup, restore it too. That adds what is missing.");
+            print(format_args!("   It exits with 2, because the backup is incomplete."));
+            print(format_args!("4. If you have an earlier backup, restore it too. That adds what is missing."));
         }
     }
+}
+
+/// The reader may have closed the pipe, which must not change the exit code.
+fn print(line: fmt::Arguments) {
+    _ = writeln!(io::stdout(), "{line}");
 }
 
 fn describe_gaps(gaps: &[Gap]) {
