@@ -1,5 +1,7 @@
 //! Removing the entries of a stream.
 
+use std::cmp::Reverse;
+use std::collections::{BTreeSet, BinaryHeap};
 use std::ops::RangeInclusive;
 
 use bytes::Bytes;
@@ -131,8 +133,16 @@ fn trim_acknowledged(stream: &mut Collection, last: StreamId, count: usize) -> C
     let last = groups.iter().map(|group| group.last_id).fold(last, StreamId::min);
     let mut removed = 0;
     let mut next = stream.entry_id(0)?;
+    // The next pending entry of each group that has one, so that a run does not ask all groups again.
+    let mut upcoming = BinaryHeap::from_iter((0..groups.len()).map(|group| Reverse((StreamId::MIN, group))));
     while let Some(first) = next.filter(|first| *first <= last && removed < count) {
-        let pending = first_pending(stream, &groups, first..=last)?;
+        while let Some(&Reverse((id, group))) = upcoming.peek()
+            && id < first
+        {
+            upcoming.pop();
+            upcoming.extend(first_pending(stream, &groups[group], first..=last)?.map(|id| Reverse((id, group))));
+        }
+        let pending = upcoming.peek().map(|Reverse((id, _))| *id);
         let end = pending.and_then(|id| id.checked_add(-1)).unwrap_or(last);
         let run = stream.entry_positions(first..=end)?;
         let len = run.len().min(count - removed);
@@ -143,23 +153,31 @@ fn trim_acknowledged(stream: &mut Collection, last: StreamId, count: usize) -> C
     Ok(removed)
 }
 
-fn first_pending(
-    stream: &Collection,
-    groups: &[Group],
-    ids: RangeInclusive<StreamId>,
-) -> CommandResult<Option<StreamId>> {
-    allowance::spend(SEARCH_COST * groups.len())?;
+fn first_pending(stream: &Collection, group: &Group, ids: RangeInclusive<StreamId>) -> CommandResult<Option<StreamId>> {
+    allowance::spend(SEARCH_COST)?;
+    Ok(stream.pending(group, None, ids, End::Front, 1)?.pop().map(|pending| pending.id))
+}
+
+/// Those of `ids` that are pending in the group. Each search skips to the next entry of the other list, so the shorter
+/// of the two lists decides the cost.
+fn pending_among(stream: &Collection, group: &Group, ids: &BTreeSet<StreamId>) -> CommandResult<Vec<StreamId>> {
     let mut found = vec![];
-    for group in groups {
-        found.extend(stream.pending(group, None, ids.clone(), End::Front, 1)?.pop().map(|pending| pending.id));
+    let mut next = ids.first();
+    while let Some((first, last)) = next.zip(ids.last()) {
+        let Some(pending) = first_pending(stream, group, *first..=*last)? else { break };
+        if ids.contains(&pending) {
+            found.push(pending);
+        }
+        next = ids.range(pending..).find(|id| **id > pending);
     }
-    Ok(found.into_iter().min())
+    Ok(found)
 }
 
 /// Removes the entries up to `last` from the pending ones of every group.
 fn remove_references(stream: &mut Collection, last: StreamId) -> CommandResult<()> {
     let first = stream.entry_id(0)?.unwrap_or_default();
     for group in stream.groups()? {
+        allowance::spend(SEARCH_COST)?;
         for pending in stream.pending(&group, None, first..=last, End::Front, usize::MAX)? {
             if !stream.entry_positions(pending.id..=pending.id)?.is_empty() {
                 stream.remove_pending(&group, pending.id)?;
@@ -178,13 +196,35 @@ pub fn xtrim(arguments: &mut Arguments, entry: &mut Entry) -> CommandResult {
     entry.update(Stream, |stream| trim.apply(stream).map(Reply::count))
 }
 
-fn delete(stream: &mut Collection, id: StreamId, references: References) -> CommandResult<i64> {
-    let groups = if references == References::Keep { vec![] } else { stream.groups()? };
-    if references == References::Delete {
-        groups.iter().try_for_each(|group| stream.remove_pending(group, id).map(drop))?;
-    } else if groups.iter().any(|group| group.last_id < id) || first_pending(stream, &groups, id..=id)?.is_some() {
-        return Ok(STILL_NEEDED);
+/// Applies `references` to all entries that are about to be deleted. Returns those that must stay.
+fn resolve_references(
+    stream: &mut Collection,
+    mut ids: BTreeSet<StreamId>,
+    references: References,
+) -> CommandResult<BTreeSet<StreamId>> {
+    let mut needed = BTreeSet::new();
+    if references == References::Keep || ids.is_empty() {
+        return Ok(needed);
     }
+    for group in stream.groups()? {
+        if references == References::Delete {
+            for id in pending_among(stream, &group, &ids)? {
+                stream.remove_pending(&group, id)?;
+            }
+            continue;
+        }
+        // The later groups need not be asked about an entry that this one has not read or not acknowledged.
+        while ids.last().is_some_and(|id| *id > group.last_id) {
+            needed.extend(ids.pop_last());
+        }
+        for id in pending_among(stream, &group, &ids)? {
+            needed.extend(ids.take(&id));
+        }
+    }
+    Ok(needed)
+}
+
+fn delete(stream: &mut Collection, id: StreamId) -> CommandResult<i64> {
     let positions = stream.entry_positions(id..=id)?;
     if positions.is_empty() {
         return Ok(NOT_FOUND);
@@ -203,7 +243,7 @@ pub fn xdel(arguments: &mut Arguments, entry: &mut Entry) -> CommandResult {
     entry.update(Stream, |stream| {
         let len = stream.len();
         for text in arguments.rest() {
-            delete(stream, ids::parse(text)?, References::Keep)?;
+            delete(stream, ids::parse(text)?)?;
         }
         Ok(Reply::count(len - stream.len()))
     })
@@ -238,12 +278,22 @@ fn delete_each(group: Option<&Bytes>, arguments: &mut Arguments, entry: &mut Ent
     let (references, texts) = parse_deletion(arguments)?;
     let reply = entry.update(Stream, |stream| {
         let group = group.map(|name| stream.group(name)).transpose()?;
-        let codes = texts.iter().map(|text| match &group {
-            None if old_len.is_some() => delete(stream, ids::parse(text)?, references),
-            Some(Some(group)) if stream.remove_pending(group, ids::parse(text)?)? => {
-                Ok(delete(stream, ids::parse(text)?, references)?.max(DELETED))
-            }
-            _ => Ok(NOT_FOUND),
+        if old_len.is_none() || matches!(group, Some(None)) {
+            return Ok(Reply::Array(vec![Reply::Integer(NOT_FOUND); texts.len()]));
+        }
+        let group = group.flatten();
+        let mut targets = Vec::with_capacity(texts.len());
+        for text in texts {
+            let id = ids::parse(text)?;
+            let is_target = group.as_ref().map_or(Ok(true), |group| stream.remove_pending(group, id))?;
+            targets.push(is_target.then_some(id));
+        }
+        let needed = resolve_references(stream, targets.iter().flatten().copied().collect(), references)?;
+        let codes = targets.into_iter().map(|target| match target {
+            None => Ok(NOT_FOUND),
+            Some(id) if needed.contains(&id) => Ok(STILL_NEEDED),
+            Some(id) if group.is_some() => delete(stream, id).map(|_| DELETED),
+            Some(id) => delete(stream, id),
         });
         codes.map(|code| code.map(Reply::Integer)).collect::<CommandResult<_>>().map(Reply::Array)
     })?;
