@@ -72,6 +72,12 @@ impl Timing {
         Duration::from_millis(self.request_timeout_ms)
     }
 
+    /// How long one Redis command or transaction may work.
+    #[doc(hidden)]
+    pub fn command_time_max(&self) -> Duration {
+        4 * self.request_timeout()
+    }
+
     pub(super) fn read(&mut self, table: &mut Table) {
         let mut ms = |key: &str, into: &mut u64| table.number(key, into, 1..=MS_MAX, "a number of milliseconds");
         ms("request_timeout_ms", &mut self.request_timeout_ms);

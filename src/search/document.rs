@@ -4,6 +4,8 @@
 //! if the field is missing. Otherwise it is a list too: the start of the text to sort by, and then the field's terms,
 //! which are tags, encoded numbers or points, words in their order, or a hash of the vectors.
 
+use std::cell::OnceCell;
+
 use bytes::Bytes;
 use kv_core::collection::{Collection, Kind, PageResult};
 use kv_core::{allowance, containment};
@@ -21,6 +23,8 @@ use crate::{Error, Result, invalid, quote};
 pub const SORT_BYTES_MAX: usize = 128;
 /// For all indexed fields of a key.
 const INPUT_BYTES_MAX: usize = 64 << 20;
+/// The work units of finding a word or a tag in a value, which may have millions.
+const TERM_COST: usize = 4;
 
 pub struct Document {
     pub(crate) record: Bytes,
@@ -29,29 +33,59 @@ pub struct Document {
 }
 
 impl Document {
-    /// The inner error says why the key cannot be indexed.
+    /// For a single index. See [`Extractor::extract`].
     pub fn extract(
         schema: &Schema,
         name: &[u8],
         content: &Collection,
     ) -> PageResult<std::result::Result<Document, String>> {
-        match containment::contain("indexing", || Document::with_sort_bytes(schema, name, content, SORT_BYTES_MAX)) {
+        Extractor::new(&OnceCell::new()).extract(schema, name, content)
+    }
+
+    pub(crate) fn with_sort_bytes(schema: &Schema, name: &[u8], content: &Collection, max: usize) -> Result<Document> {
+        Extractor::new(&OnceCell::new()).with_sort_bytes(schema, name, content, max)
+    }
+}
+
+/// Extracts one version of one key for any number of indexes. It parses a JSON document only once.
+pub struct Extractor<'a> {
+    text: &'a OnceCell<Bytes>,
+    root: Option<Value<'a>>,
+}
+
+impl<'a> Extractor<'a> {
+    /// `text` must be empty. It receives the text that the parsed document borrows from.
+    pub fn new(text: &'a OnceCell<Bytes>) -> Extractor<'a> {
+        Extractor { text, root: None }
+    }
+
+    /// The inner error says why the key cannot be indexed.
+    pub fn extract(
+        &mut self,
+        schema: &Schema,
+        name: &[u8],
+        content: &Collection,
+    ) -> PageResult<std::result::Result<Document, String>> {
+        match containment::contain("indexing", || self.with_sort_bytes(schema, name, content, SORT_BYTES_MAX)) {
             Ok(Err(Error::Page(error))) => Err(error),
             Ok(result) => Ok(result.map_err(|error| error.to_string())),
             Err(panic) => Ok(Err(panic.to_string())),
         }
     }
 
-    pub(crate) fn with_sort_bytes(schema: &Schema, name: &[u8], content: &Collection, max: usize) -> Result<Document> {
-        let text = crate::content::json_text(content)?;
-        let root = (schema.kind == Kind::Json).then(|| Value::parse(&text)).transpose()?;
+    fn with_sort_bytes(&mut self, schema: &Schema, name: &[u8], content: &Collection, max: usize) -> Result<Document> {
+        if schema.kind == Kind::Json && self.root.is_none() {
+            let text = crate::content::json_text(content)?;
+            self.root = Some(Value::parse(self.text.get_or_init(|| text))?);
+        }
+        // Whether a key is valid must not depend on the other indexes, so each has its own limit on the steps of paths.
         let mut budget = Budget::default();
         let mut builder = FieldBuilder { schema, items: vec![], vectors: vec![], input_bytes: 0, sort_bytes_max: max };
         let mut vectors = Vec::with_capacity(schema.fields.len());
         let mut record = vec![];
         put_item(&mut record, name);
         for field in &schema.fields {
-            let added = match &root {
+            let added = match &self.root {
                 Some(root) => {
                     let found = Path::parse(&field.identifier, &mut budget)?.select(root, &mut budget)?;
                     found.into_iter().try_for_each(|value| builder.add_json(field, value))
@@ -117,6 +151,7 @@ impl FieldBuilder<'_> {
             FieldType::Tag { separator } => {
                 let tags = value.split(|byte| Some(*byte) == *separator).map(|tag| normalize_tag(field, tag));
                 for tag in tags.filter(|tag| !tag.is_empty() || field.has(Flag::IndexEmpty)) {
+                    allowance::spend_time(TERM_COST)?;
                     put_item(&mut self.items, &tag);
                 }
             }
@@ -125,6 +160,7 @@ impl FieldBuilder<'_> {
                     put_item(&mut self.items, EMPTY_WORD);
                 }
                 for word in self.schema.analyzer.words(value) {
+                    allowance::spend_time(TERM_COST)?;
                     put_item(&mut self.items, &word);
                 }
                 // No phrase continues in the next element of an array.

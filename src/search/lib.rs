@@ -31,7 +31,7 @@ mod update;
 mod vector;
 mod vector_cache;
 
-pub use document::Document;
+pub use document::{Document, Extractor};
 pub use engine::{Scope, Source, search};
 pub use entries::{Entries, Page, Statistics};
 use kv_core::collection::PageError;

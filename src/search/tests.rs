@@ -141,6 +141,10 @@ fn a_query_beyond_a_limit_is_an_error() {
         ("(".repeat(10_000), "levels of nesting"),
         ("-".repeat(10_000), "levels of nesting"),
         ("b|".repeat(40_000), "conditions"),
+        ("* ".repeat(40_000), "conditions"),
+        ("ismissing(@t) ".repeat(40_000), "conditions"),
+        ("-~b ".repeat(11_000), "conditions"),
+        ("(b)=>{$weight:2} ".repeat(17_000), "conditions"),
         ("w* ".repeat(60), "expands to over"),
         ("w1".into(), "bytes of memory"),
     ] {

@@ -12,6 +12,8 @@ use crate::schema::{FieldType, Flag, Schema};
 
 /// An upper estimate of what a change takes in a transaction, besides its term and its value.
 const ENTRY_OVERHEAD_BYTES: usize = 128;
+/// The work units of counting and stemming a word.
+const WORD_COST: usize = 64;
 
 pub struct Change {
     pub key: Vec<u8>,
@@ -173,6 +175,7 @@ impl Update<'_> {
     }
 
     fn word(&mut self, word: &[u8], is_added: bool) -> PageResult<()> {
+        allowance::spend_time(WORD_COST)?;
         self.posting(&key(entries::TEXT, word), Bytes::new(), is_added);
         let word_key = key(entries::WORD, word);
         let old = self.entries.get(&word_key)?;

@@ -80,6 +80,7 @@ impl Group {
             shard: host.shard,
             slots,
             counters: Counters::default(),
+            cancellations: Default::default(),
             node: config.id,
             partitions: host.node().ring.load().ring.partitions(),
             limits: host.node().env.settings().limits(true),
@@ -237,6 +238,9 @@ impl Group {
     }
 
     pub(crate) fn execute(&self, route: Route, origin: StoreId, request: Request, channel: Channel) {
+        if request.mode == Mode::Cancel && request.language == Language::Redis {
+            self.settings.cancellations.record(origin, request.slot, request.attempt);
+        }
         // An origin that cannot confirm the leadership sends the request again.
         let may_confirm = matches!(channel, Channel::Remote(_))
             && request.attempt.retry == 0

@@ -26,7 +26,7 @@ use crate::outage::Outage;
 use crate::raft::types::ReplicaId;
 use crate::state::native::Step;
 use crate::state::strings::Strings;
-use crate::state::{Abort, Attempt, Mode, Outcome, Request, read_committed};
+use crate::state::{Abort, Attempt, Language, Mode, Outcome, Request, read_committed};
 
 /// The leader is checked at this interval while requests get no answers.
 const PROBE_INTERVAL: Duration = Duration::from_millis(500);
@@ -163,6 +163,8 @@ pub struct Slot {
     number: u32,
     /// Whether a write of this owner of the slot may still take effect.
     has_unsettled_write: AtomicBool,
+    /// The sequence number of the read that is in progress, or zero.
+    reading: AtomicU64,
 }
 
 impl Drop for Slot {
@@ -178,6 +180,24 @@ impl Slot {
 
     pub fn group(&self) -> &Group {
         &self.group
+    }
+
+    /// Makes a Redis read that is in progress fail soon, if it takes long. Never affects a write.
+    pub fn cancel_read(&self) {
+        let group = &self.group;
+        let sequence = self.reading.swap(0, Ordering::Relaxed);
+        if sequence == 0 {
+            return;
+        }
+        // The lowest retry, so that the leader still answers the read if this overtakes it.
+        let attempt = Attempt { start: group.host.node().start.number, sequence, retry: 0 };
+        // This node's replica may be running it.
+        group.settings.cancellations.record(group.host.store(), self.number, attempt);
+        let (route, is_usable) = *group.router.route.borrow();
+        if is_usable {
+            let empty = Request::new(Language::Redis, Bytes::new(), Bytes::new());
+            drop(group.send(route, Request { slot: self.number, attempt, mode: Mode::Cancel, ..empty }));
+        }
     }
 
     pub async fn submit(&self, submission: Submission<'_, '_>) -> Result<Replies, Failure> {
@@ -206,6 +226,7 @@ impl Slot {
             std::mem::replace(&mut is_pending[self.number as usize], true)
         };
         request.slot = self.number;
+        self.reading.store(if kind == Kind::Read { request.attempt.sequence } else { 0 }, Ordering::Relaxed);
         request.mode = if interrupt.is_some() { Mode::Wait } else { Mode::Run };
         request.replicas = if kind == Kind::Write && sizes.needed > sizes.n / 2 + 1 { sizes.needed } else { 0 };
         // After a request with an unknown outcome, only the leader's queue keeps the slot's order.
@@ -234,6 +255,7 @@ impl Slot {
         if !was_pending || lock(&router.read_only_leader).is_none() {
             lock(&router.slots).is_pending[self.number as usize] = false;
         }
+        self.reading.store(0, Ordering::Relaxed);
         let Executed { outcome, receivers, holders, .. } = executed;
         let resend =
             |how| Replies { replies: Strings(Bytes::new()), receivers: vec![], holders: vec![], resend: Some(how) };
@@ -264,7 +286,7 @@ impl Group {
             is_pending.push(false);
             is_pending.len() as u32 - 1
         });
-        Slot { group: self.clone(), number, has_unsettled_write: AtomicBool::new(false) }
+        Slot { group: self.clone(), number, has_unsettled_write: AtomicBool::new(false), reading: AtomicU64::new(0) }
     }
 
     /// The highest log index that a response to this node has named.
@@ -287,9 +309,10 @@ impl Group {
         let (turn, request, settings) =
             (machine.turn.clone().lock_owned().await, request.clone(), self.settings.clone());
         let now_ms = self.host.now_ms(machine.header().time_ms);
+        let origin = self.host.store();
         let read = move || {
             let _held = &turn;
-            read_committed(&request, settings.clone(), &machine.layers, now_ms)
+            read_committed(origin, &request, settings.clone(), &machine.layers, now_ms)
         };
         let replies = match self.host.node().env.workers().try_inline(&read) {
             Some(replies) => replies,

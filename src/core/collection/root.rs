@@ -13,7 +13,13 @@ use super::patch::Attachments;
 use super::tree::{Place, Tree};
 use super::typed::End;
 use super::{AnyContents, Kind, PageError, PageResult, PageSource};
+use crate::allowance::{self, BYTES_PER_WORK_UNIT};
 use crate::key::Key;
+
+/// The work units of finding an item in pages that are loaded, and of changing one. They make every loop over the
+/// arguments of a command notice its time limit.
+const ACCESS_COST: usize = 16;
+const CHANGE_COST: usize = 64;
 
 /// Set in the byte of the kind if any tree has pages besides its root.
 pub(super) const PAGED: u8 = 0x80;
@@ -274,6 +280,7 @@ impl Collection {
     }
 
     pub(super) fn search(&self, index: Index, key: &[u8]) -> PageResult<(usize, Option<&[u8]>)> {
+        allowance::spend_time(ACCESS_COST + key.len() / BYTES_PER_WORK_UNIT)?;
         let (position, value) = self.trees[index as usize].search(&loader(&self.source), key)?;
         Ok((position, if self.has_entries(index) { value.map(without_entries) } else { value }))
     }
@@ -308,6 +315,7 @@ impl Collection {
         is_reverse: bool,
         mut visit: impl FnMut(Item<'a>) -> ControlFlow<()>,
     ) -> PageResult<()> {
+        allowance::spend_time(ACCESS_COST + range.len())?;
         let has_entries = self.has_entries(index);
         self.trees[index as usize].scan(&loader(&self.source), range, is_reverse, &mut |item| {
             visit(if has_entries { Item { value: without_entries(item.value), ..item } } else { item })
@@ -339,6 +347,7 @@ impl Collection {
     }
 
     pub(super) fn put(&mut self, index: Index, place: Place, key: &[u8], value: &[u8]) -> PageResult<()> {
+        allowance::spend_time(CHANGE_COST + (key.len() + value.len()) / BYTES_PER_WORK_UNIT)?;
         self.is_modified = true;
         self.trees[index as usize].put(&loader(&self.source), place, Item { key, value })
     }
@@ -349,6 +358,7 @@ impl Collection {
     }
 
     pub(super) fn remove(&mut self, index: Index, range: Range<usize>) -> PageResult<()> {
+        allowance::spend_time(CHANGE_COST)?;
         self.is_modified |= !range.is_empty();
         if self.has_entries(index) {
             self.release(range.clone())?;

@@ -27,7 +27,7 @@ use super::page::{Item, Reader, join_numbers, put_string, split_numbers};
 use super::root::Index;
 use super::tree::Place;
 use super::{Collection, End, Kind, PageError, PageResult};
-use crate::allowance;
+use crate::allowance::{self, BYTES_PER_WORK_UNIT};
 
 const GROUPS: u8 = 0;
 const CONSUMERS: u8 = b'c';
@@ -214,6 +214,8 @@ impl Collection {
         let positions = take(self.entry_positions(ids)?, from, count);
         let (mut entries, mut listed) = (self.new_list(positions.len())?, 0);
         for Item { key, value } in self.decode_items(Index::Elements, positions, Ok)? {
+            // A command may ask for the same large entry many times.
+            allowance::spend(value.len() / BYTES_PER_WORK_UNIT)?;
             let value = Bytes::copy_from_slice(value);
             let (mut reader, mut words) = (Reader(&value), vec![]);
             while !reader.is_empty() {

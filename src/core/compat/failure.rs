@@ -14,6 +14,9 @@ const MISSING_PAGES: &str = "the replica lacks this version of the collection";
 const CORRUPT_PAGES: &str = "the collection is corrupt";
 /// The reason of a [`PageError::Unreadable`].
 const READ_LIMIT: &str = "one request may read a quarter of limits.message_bytes_max of it";
+/// Likewise. It leaves a node only as the reason of a [`Failure::Invalid`].
+const TIME_LIMIT: &str = "the command was stopped at its time limit (four times timing.request_timeout_ms); nothing \
+    was written. Split it into commands with fewer keys or elements";
 
 impl FailureKind {
     pub fn of(failure: &Failure) -> FailureKind {
@@ -30,6 +33,12 @@ impl FailureKind {
 }
 
 impl Failure {
+    /// The failure of a command that was stopped at its time limit, and had no effect.
+    #[doc(hidden)]
+    pub fn time_limit() -> Failure {
+        Failure::Invalid(TIME_LIMIT.into())
+    }
+
     /// Whether the caller's user was removed or lacks a permission.
     pub fn is_denied(&self) -> bool {
         FailureKind::of(self) == FailureKind::Denied
@@ -79,9 +88,16 @@ impl PageError {
         PageError::Unreadable(READ_LIMIT.into())
     }
 
+    /// The error of work that a [`TimeLimit`](crate::allowance::TimeLimit) has stopped.
+    #[doc(hidden)]
+    pub fn time_limit() -> PageError {
+        PageError::Unreadable(TIME_LIMIT.into())
+    }
+
     /// The failure of a request that met this error on `node`.
     pub fn failure(self, node: NodeId) -> Failure {
         let reason = match self {
+            PageError::Unreadable(reason) if reason == TIME_LIMIT => return Failure::time_limit(),
             PageError::Missing => MISSING_PAGES.into(),
             PageError::Corrupt => CORRUPT_PAGES.into(),
             PageError::Unreadable(_) => self.to_string(),

@@ -18,6 +18,7 @@ use tokio::time::timeout;
 use crate::NodeHandle;
 use crate::actors::replica::VerifyPages;
 use crate::peers::stores::arbiter_of;
+use crate::runtime::workers::time_limit;
 
 /// The subscribers of a peer that takes longer are not counted.
 const PUBSUB_TIMEOUT: Duration = Duration::from_secs(1);
@@ -139,6 +140,7 @@ impl NodeHandle {
         let on_siblings = self.ring.load().buckets.settings(&key.bucket).resp_siblings;
         let setting = Setting { limits: &self.config.node.limits.object, now_ms: self.env.wall_ms(), on_siblings };
         let mut state = KeyState::new(key.clone(), values, None).with_environment(self.collection_environment());
+        let _limit = time_limit(self.config.node.timing.command_time_max());
         let result = (self.inner.interpret)(program, &mut state, &setting);
         if result.as_ref().err().and_then(PageError::of) == Some(PageError::Corrupt) {
             self.verify_collection(key);

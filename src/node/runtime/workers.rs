@@ -3,7 +3,7 @@
 //! The cost of a command is rarely known in advance, and a thread hop costs more than most commands. A computation
 //! without side effects therefore starts on its event loop with a small [`allowance`] ([`Workers::try_inline`]), and
 //! fails once that is gone. The caller then discards the result and repeats the computation on a worker thread, where
-//! it has no allowance to exceed.
+//! it has only its command's [time limit](time_limit).
 //!
 //! A future that waits for a worker holds nothing that another one needs, so it may safely go unpolled.
 
@@ -13,7 +13,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use kv_core::allowance;
+use kv_core::allowance::{self, TimeLimit};
 use kv_core::containment::{self, Delegated};
 use kv_storage::{Engine, Prefetched, Space};
 use tokio::sync::Semaphore;
@@ -203,6 +203,12 @@ impl Workers {
             None => self.run(work.expect("work that has not run is still there")).await,
         }
     }
+}
+
+/// Stops the computation that the thread begins now after `time_max`.
+pub fn time_limit(time_max: Duration) -> TimeLimit {
+    let began = now();
+    TimeLimit::start(move || began.elapsed() > time_max)
 }
 
 type JobHandle = JoinHandle<Result<JobOutput, JoinError>>;

@@ -214,7 +214,9 @@ pub fn msetnx(arguments: &mut Arguments, session: &Session) -> CommandResult<Tas
         let mut reads = stream::iter(&pairs).map(|(key, _)| client.get(key)).buffered(client.concurrency());
         // The last value of a repeated key counts.
         let mut distinct = BTreeMap::new();
+        let budget = client.channel.budget().for_part(false);
         for (key, value) in &pairs {
+            budget.check()?;
             if reads.next().await.transpose()?.is_some_and(|snapshot| !snapshot.values.is_empty()) {
                 return Ok(Reply::Integer(0));
             }

@@ -12,15 +12,19 @@ use futures_util::future::LocalBoxFuture;
 use kv_node::redis::mailbox::{Event, Mailbox, OVERFLOW};
 use kv_resp::{Protocol, Reply};
 use tokio::sync::watch;
-use tokio::time::{Sleep, timeout};
+use tokio::time::{Sleep, sleep, timeout};
 
 use super::confirmations::Confirmations;
+use super::departure::Departure;
 use super::pipeline::Pipeline;
 use super::recorder::Recorder;
 use super::socket::Socket;
 use crate::execution::push_reply;
 use crate::session::Session;
 use crate::store::Channel;
+
+/// After this long, a command that runs alone watches for the end of the input.
+pub const WATCH_DELAY: Duration = Duration::from_millis(100);
 
 pub struct Background {
     pub pipeline: Pipeline,
@@ -30,6 +34,7 @@ pub struct Background {
     pub idle_timer: Option<Pin<Box<Sleep>>>,
     pub subscriber: Option<Arc<Mailbox>>,
     unconfirmed: Confirmations,
+    pub departure: Departure,
     pub protocol: Protocol,
     pub is_subscribed: bool,
     pub is_monitor: bool,
@@ -52,6 +57,7 @@ impl Background {
             idle_timer: None,
             subscriber: None,
             unconfirmed: Confirmations::default(),
+            departure: Departure::default(),
             protocol: session.protocol,
             is_subscribed: false,
             is_monitor: false,
@@ -98,7 +104,25 @@ impl Background {
         if is_backlogged && !self.pipeline.is_backlogged() {
             cx.waker().wake_by_ref();
         }
+        if self.socket.is_input_closed {
+            self.poll_departure(cx);
+        }
         is_sent
+    }
+
+    #[cold]
+    fn poll_departure(&mut self, cx: &mut Context) {
+        let has_just_gone = if self.socket.has_failed() {
+            self.departure.confirm(&self.channel)
+        } else if self.is_stopping || self.pipeline.is_redirected {
+            // The node has closed the input, and the client still waits.
+            false
+        } else {
+            self.departure.poll(cx, &self.channel, self.pipeline.replies.answered())
+        };
+        if has_just_gone {
+            cx.waker().wake_by_ref();
+        }
     }
 
     /// Returns whether all of the output has been sent.
@@ -190,6 +214,23 @@ impl Background {
         poll_fn(|cx| {
             let result = future.as_mut().poll(cx);
             if result.is_pending() {
+                self.poll(cx);
+            }
+            result
+        })
+        .await
+    }
+
+    /// Like [`Background::alongside`], for a command that may take long.
+    pub async fn alongside_watching<T>(&mut self, future: impl Future<Output = T>) -> T {
+        let mut future = pin!(future);
+        let mut delay = pin!(sleep(WATCH_DELAY));
+        poll_fn(|cx| {
+            let result = future.as_mut().poll(cx);
+            if result.is_pending() {
+                if delay.as_mut().poll(cx).is_ready() {
+                    self.socket.watch_input(cx);
+                }
                 self.poll(cx);
             }
             result

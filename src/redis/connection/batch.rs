@@ -18,7 +18,7 @@ use crate::commands::Task;
 use crate::error::failure_reply;
 use crate::execution::{self, Forwarded, Step, forward};
 use crate::store::program::Mode;
-use crate::store::{Client, unexpected_answer};
+use crate::store::{Client, abandoned, unexpected_answer};
 use crate::table::{Access, Call};
 
 const BATCH_BYTES_MAX: usize = 1 << 20;
@@ -73,6 +73,14 @@ impl Job {
             Work::Step(Step::Command(call)) => Some(Words::of_step(call.command.name, &self.key, &call.arguments)),
             Work::Forward(Forwarded { call, .. }) => Some(Words::of(call, &self.key.bucket)),
             _ => None,
+        }
+    }
+
+    fn is_read(&self) -> bool {
+        match &self.work {
+            Work::Step(step) => step.is_read_only(),
+            Work::Forward(Forwarded { call, .. }) => call.command.access == Access::Read,
+            Work::Task(_) => false,
         }
     }
 
@@ -135,6 +143,9 @@ pub async fn run(jobs: &mut [Job]) -> Vec<Reply> {
 }
 
 async fn execute(jobs: &mut [Job]) -> Vec<Reply> {
+    if jobs[0].client.channel.inbox.is_abandoned() && jobs[0].is_read() {
+        return jobs.iter().take_while(|job| job.is_read()).map(|_| failure_reply(abandoned())).collect();
+    }
     if let [Job { work: Work::Task(task), .. }] = jobs {
         return vec![task.reply.as_mut().await];
     }

@@ -13,6 +13,8 @@ use std::task::Poll;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::FutureExt;
+use kv_core::request::Failure;
 use kv_frontend::wrong_port;
 use kv_node::stats::Counter;
 use kv_resp::Reply;
@@ -22,7 +24,7 @@ use tokio::sync::watch;
 use tokio::task::yield_now;
 use tokio::time::sleep;
 
-use super::background::Background;
+use super::background::{Background, WATCH_DELAY};
 use super::batch::{Job, Work};
 use super::pipeline::Pipeline;
 use super::recorder::{Recorder, Trace};
@@ -30,14 +32,14 @@ use super::replies::{Ticket, encode_on_worker, is_slow_to_encode};
 use super::socket::{Input, Socket};
 use crate::arguments::{memory, weight};
 use crate::commands::{Scope, Task};
-use crate::error::CommandError;
+use crate::error::{CommandError, failure_reply};
 use crate::execution::forward::CLOSING;
 use crate::execution::{Dispatch, Dispatcher, Parts, Plan, Split, Step, run_blocking};
 use crate::pacer::Pacer;
 use crate::session::Session;
-use crate::store::Channel;
 use crate::store::profile::{Profile, short_name};
-use crate::table::{Call, Flag, Handler};
+use crate::store::{Budget, Channel, abandoned};
+use crate::table::{Access, Call, Flag, Handler};
 
 const LOG_TARGET: &str = "kv::api::resp::connection";
 /// A multi-key command queues this many keys without waiting, so that a repeated key normally shares one request.
@@ -77,14 +79,19 @@ impl Connection {
         self.detect_protocol().await;
         self.dispatcher.update_redirects(true);
         while let Some(words) = self.next_command().await {
+            if self.background.socket.is_input_closed {
+                self.background.departure.on_progress(&self.background.channel);
+            }
             self.pacer.spend(weight(&words));
             let word_bytes = memory(&words);
             let (recorder, mut trace, mut observation) = (&mut self.background.pipeline.recorder, None, None);
             let mut changes_profile = false;
+            let mut is_read = false;
             let dispatch = self.dispatcher.dispatch(words, |call, session| {
                 trace = Some(recorder.start(call, session));
                 observation = recorder.observe(call, session);
                 changes_profile = matches!(call.command.handler, Handler::Session(_) | Handler::Control(_));
+                is_read = call.command.access == Access::Read;
             });
             let muted = &mut self.dispatcher.session.muted_replies;
             (self.background.pipeline.replies.is_muted, *muted) = (*muted > 0, muted.saturating_sub(1));
@@ -132,7 +139,7 @@ impl Connection {
                 Plan::Step(name, step) => self.start(trace, name, Work::Step(step), word_bytes),
                 Plan::Split(split) => self.start_split(trace, split).await,
                 Plan::Scatter(parts) => Box::pin(self.start_parts(trace, *parts)).await,
-                Plan::Task(task) => self.start_task(trace, task, word_bytes).await,
+                Plan::Task(task) => self.start_task(trace, task, word_bytes, is_read).await,
             }
             self.background.holds_invalidations = false;
         }
@@ -151,7 +158,7 @@ impl Connection {
             Dispatch::Exclusive(call) => {
                 self.background.until(Pipeline::is_idle).await;
                 self.background.holds_invalidations = true;
-                let plan = self.background.alongside(Box::pin(self.dispatcher.run_exclusive(call))).await;
+                let plan = self.background.alongside_watching(Box::pin(self.dispatcher.run_exclusive(call))).await;
                 self.recorder().expire_clock();
                 return Some(plan);
             }
@@ -362,18 +369,37 @@ impl Connection {
     async fn start_split(&mut self, trace: Trace, split: Split) {
         let protocol = self.dispatcher.session.protocol;
         let ticket = self.background.pipeline.replies.reserve_joined(protocol, split.join, split.len());
+        let mut budget = None;
         for (part, (name, call)) in split.enumerate() {
             self.pacer.spend(0);
+            let mut failure = None;
             if part > 0 && part.is_multiple_of(KEYS_PER_BURST) {
                 self.pause(Pipeline::has_room_for_job).await;
+                // A write continues, because its earlier keys have changed.
+                if call.command.access == Access::Read {
+                    let budget = budget.get_or_insert_with(|| self.background.channel.budget());
+                    failure = self.check_read(budget).await.err();
+                }
             }
             let (step, Pipeline { replies, recorder, .. }) = (Step::Command(call), &mut self.background.pipeline);
-            if step.is_read_only() && replies.has_failed(ticket) {
-                replies.complete_with(ticket.part(part), Reply::Null, |reply| recorder.finish(&trace, reply, || None));
+            if failure.is_some() || step.is_read_only() && replies.has_failed(ticket) {
+                let reply = failure.map_or(Reply::Null, failure_reply);
+                replies.complete_with(ticket.part(part), reply, |reply| recorder.finish(&trace, reply, || None));
             } else {
                 self.push_job(ticket.part(part), trace.clone(), name, Work::Step(step), 0);
             }
         }
+    }
+
+    async fn check_read(&mut self, budget: &Budget) -> Result<(), Failure> {
+        if budget.elapsed() > WATCH_DELAY {
+            poll_fn(|cx| {
+                self.background.socket.watch_input(cx);
+                Poll::Ready(())
+            })
+            .await;
+        }
+        budget.check()
     }
 
     async fn start_parts(&mut self, trace: Trace, Parts { calls, gatherer }: Parts) {
@@ -387,7 +413,7 @@ impl Connection {
     }
 
     /// A task on one key joins that key's queue. A task on several keys runs alone.
-    async fn start_task(&mut self, trace: Trace, task: Task, word_bytes: usize) {
+    async fn start_task(&mut self, trace: Trace, mut task: Task, word_bytes: usize, is_read: bool) {
         if let Scope::Keys(keys) = &task.scope
             && let [key] = &keys[..]
         {
@@ -398,7 +424,12 @@ impl Connection {
         }
         // An invalidation must not overtake the value that one shard has returned already.
         self.background.holds_invalidations |= matches!(task.scope, Scope::AllKeys);
-        let reply = self.background.alongside(task.reply).await;
+        let inbox = self.background.channel.inbox.clone();
+        let run = poll_fn(move |cx| match task.reply.poll_unpin(cx) {
+            Poll::Pending if is_read && inbox.is_abandoned() => Poll::Ready(failure_reply(abandoned())),
+            result => result,
+        });
+        let reply = Box::pin(self.background.alongside_watching(run)).await;
         self.recorder().expire_clock();
         self.reply_in_any_size(trace, reply).await;
     }

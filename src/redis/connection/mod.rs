@@ -2,13 +2,15 @@
 //!
 //! After the `handshake`, the `driver` parses commands from the `socket` and hands them to the `pipeline`. There they
 //! wait in per-key `queues` and run as a `batch`. `replies` puts the results back in command order. The `recorder`
-//! counts and times the commands. The `background` keeps all this moving while the driver waits.
+//! counts and times the commands. The `background` keeps all this moving while the driver waits, and stops
+//! the reads after the client's `departure`.
 //!
 //! When the node stops, the connection answers the commands that it has read and then closes.
 
 mod background;
 mod batch;
 mod confirmations;
+mod departure;
 mod driver;
 mod handshake;
 mod loading;

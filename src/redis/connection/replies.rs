@@ -80,6 +80,11 @@ impl Replies {
         self.slots.len()
     }
 
+    /// Increases whenever the oldest command is answered.
+    pub fn answered(&self) -> u64 {
+        self.first_command
+    }
+
     pub fn bytes(&self) -> usize {
         self.output.len() + self.slot_bytes
     }

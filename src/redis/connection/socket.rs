@@ -19,6 +19,8 @@ const IDLE_BUFFER_BYTES: usize = 4 << 10;
 const BUSY_BUFFER_BYTES: usize = 64 << 10;
 const ARGUMENTS_MAX: usize = 1 << 20;
 const UNAUTHENTICATED: ParserLimits = ParserLimits { arguments_max: 10, bytes_max: 16 << 10 };
+/// The later commands that are read during a long one, to find the end of the input behind them.
+const WATCHED_BYTES_MAX: usize = 1 << 20;
 /// How long both buffers may be full before the client is considered deadlocked.
 const STALL_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -110,6 +112,15 @@ impl Socket {
         if self.stall.get_or_insert_with(|| Box::pin(sleep(STALL_TIMEOUT))).as_mut().poll(cx).is_ready() {
             self.fail(io::Error::other("it sends commands without reading the replies (limits.message_bytes_max)"));
             cx.waker().wake_by_ref();
+        }
+    }
+
+    /// Reads ahead, to notice a client that leaves during a long command.
+    pub fn watch_input(&mut self, cx: &mut Context) {
+        while !self.is_input_closed && self.input.buffer.len() < WATCHED_BYTES_MAX {
+            if self.poll_read(cx).is_pending() {
+                return;
+            }
         }
     }
 

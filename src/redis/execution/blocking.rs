@@ -163,7 +163,9 @@ async fn wait_for_keys(
 
 /// Replaces each `$` with the stream's last ID, so that every attempt waits for the same entries.
 async fn resolve_last_ids(call: &mut Call, keys: &[Key], client: &Client) -> CommandResult<()> {
+    let budget = client.channel.budget();
     for (id, key) in call.words.iter_mut().rev().zip(keys.iter().rev()).filter(|(id, _)| *id == "$") {
+        budget.check()?;
         let snapshot = client.get(key).await?;
         let root = snapshot.values.first().filter(|_| snapshot.type_name() == Some(Kind::Stream.name()));
         let stream = root.map(|root| Collection::decode(&root.bytes, || None)).transpose()?;
@@ -201,7 +203,9 @@ async fn attempt(
 ) -> CommandResult<Outcome> {
     // A permission may have been revoked during the wait.
     authorize(call, session)?;
+    let budget = session.client.channel.budget();
     for (index, key) in keys.iter().enumerate() {
+        budget.check()?;
         if waiter.is_behind(index) {
             // A stale replica could keep reporting elements that the older waiters do not find.
             match length(&session.client.with_majority_reads(), key, kind(call)).await? {

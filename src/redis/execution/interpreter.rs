@@ -1,5 +1,5 @@
 //! Evaluates steps on an entry. Evaluation never yields, so its work and its replies are bounded. On an event loop it
-//! also ends when it has spent its [`allowance`].
+//! also ends when it has spent its [`allowance`], and on a worker at the time limit of its command.
 
 use bytes::Bytes;
 use kv_core::allowance::{self, BYTES_PER_WORK_UNIT};
@@ -43,13 +43,14 @@ fn run_program(program: &Bytes, state: &mut KeyState, setting: &Setting) -> Resu
     let replies = evaluate(steps.iter(), &mut entry, mode, reply_bytes_max)?;
     let encoded = encode_replies(&replies)?;
     if !matches!(replies[..], [Reply::Incomplete(_)]) {
-        entry.commit(state)?;
+        allowance::conclude(|| entry.commit(state)).map_err(|_| Failure::time_limit())??;
     }
     Ok(encoded)
 }
 
 fn spend(cost: usize) -> Result<(), Failure> {
-    allowance::spend(cost).map_err(|error| Failure::Invalid(error.to_string()))
+    // After the end of an allowance, the caller discards the failure and runs the program again.
+    allowance::spend(cost).map_err(|_| Failure::time_limit())
 }
 
 /// As in Redis, a step that replies an error does not stop the others. The caller discards `entry` after a failure or

@@ -16,8 +16,8 @@ use crate::commands::{Scope, Task};
 use crate::error::CommandResult;
 use crate::session::Session;
 use crate::store::program::Mode;
-use crate::store::{Client, only_reply};
-use crate::table::{Call, Flag};
+use crate::store::{Budget, Client, only_reply};
+use crate::table::{Access, Call, Flag};
 
 /// `call` must have been authorized.
 pub fn task(function: MultiFunction, call: Call, session: &mut Session) -> Task {
@@ -28,7 +28,9 @@ pub fn task(function: MultiFunction, call: Call, session: &mut Session) -> Task 
     let held = stored.and_then(|(destination, sources)| sources.contains(destination).then(|| destination.clone()));
     Task::new(if call.reads_any_key() { Scope::AllKeys } else { Scope::Keys(keys) }, async move {
         containment::planted_panic("plantedtask", &call.words[call.words.len() - 1]);
-        let run = async |client: &Client| function(call.arguments(), &Cluster { client, call_id }).await;
+        let _shared = client.channel.share_budget(call.command.access == Access::Read);
+        let budget = &client.channel.budget();
+        let run = async |client: &Client| function(call.arguments(), &Cluster { client, call_id, budget }).await;
         match held {
             Some(key) => client.holding(&key, run).await,
             None => run(&client).await,
@@ -39,6 +41,7 @@ pub fn task(function: MultiFunction, call: Call, session: &mut Session) -> Task 
 struct Cluster<'a> {
     client: &'a Client,
     call_id: i64,
+    budget: &'a Budget,
 }
 
 impl Keyspace for Cluster<'_> {
@@ -49,10 +52,16 @@ impl Keyspace for Cluster<'_> {
             if !step.is_read_only() {
                 return self.client.write_part(&key, command, arguments).await;
             }
+            // Every command reads before it writes, so it has had no effect yet.
+            self.check_time()?;
             // A stale replica could deny a group that was just created.
             let majority = (command == "kv.xcheck").then(|| self.client.with_majority_reads());
             only_reply(run(majority.as_ref().unwrap_or(self.client), &key, std::iter::once(&step), Mode::Atomic).await?)
         })
+    }
+
+    fn check_time(&self) -> CommandResult<()> {
+        Ok(self.budget.check()?)
     }
 
     fn workers(&self) -> Option<&Workers> {

@@ -29,6 +29,9 @@ impl Keyspace for OneKey<'_, '_> {
         let Some(&Command { handler: Handler::Key(function), .. }) = table::find_step(command.as_bytes()) else {
             unreachable!("{command} is a single-key command");
         };
+        if let Err(error) = self.check_time() {
+            return ready(Err(error)).boxed_local();
+        }
         ready(function(&mut Arguments::new(command, &arguments), &mut self.0.borrow_mut())).boxed_local()
     }
 

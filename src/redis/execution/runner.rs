@@ -129,7 +129,8 @@ async fn read_metered(
         Some(result) => result,
         None => {
             let (owned, key, steps) = (client.clone(), key.clone(), to_owned(steps));
-            client.workers().run(move || read(&owned, &key, &state, &Vec::from_iter(&steps))).await
+            let budget = client.channel.budget();
+            client.workers().run(move || budget.run(|| read(&owned, &key, &state, &Vec::from_iter(&steps)))).await?
         }
     };
     match result {

@@ -26,7 +26,7 @@ use crate::error::{CommandError, CommandResult, failure_reply, transactions_advi
 use crate::pacer::Pacer;
 use crate::store::Client;
 use crate::store::program::Mode;
-use crate::table::Join;
+use crate::table::{Handler, Join};
 
 /// A group is encoded, decoded and evaluated without yielding.
 const GROUP_STEPS_MAX: usize = 100_000;
@@ -50,6 +50,20 @@ struct Group {
 impl Group {
     fn steps(&self) -> impl Iterator<Item = &Step> + Clone {
         self.steps.iter().map(|(_, step)| step)
+    }
+
+    /// Other keys may have changed already, so the transaction's time limit does not stop ordinary writes. Their cost
+    /// is in proportion to the request. That of a command that names its key many times is not.
+    async fn run(&self, key: &Key) -> Result<Vec<Reply>, Failure> {
+        let repeats_key = |step: &Step| match step {
+            Step::Command(call) => matches!(call.command.handler, Handler::Multi(_)),
+            Step::Script(..) => false,
+        };
+        let is_read = self.steps().all(Step::is_read_only);
+        if is_read || self.steps().any(repeats_key) {
+            self.client.channel.budget().for_part(is_read).check()?;
+        }
+        run(&self.client, key, self.steps(), Mode::Atomic).await
     }
 }
 
@@ -190,8 +204,7 @@ impl Schedule {
     async fn run_groups(&mut self, groups: BTreeMap<Key, Group>) {
         let has_scripts = groups.values().flat_map(Group::steps).any(Step::is_script);
         let concurrency = self.client.concurrency().div_ceil(if has_scripts { Step::SCRIPT_COST } else { 1 });
-        let requests = stream::iter(groups)
-            .map(|(key, group)| async move { (run(&group.client, &key, group.steps(), Mode::Atomic).await, group) });
+        let requests = stream::iter(groups).map(|(key, group)| async move { (group.run(&key).await, group) });
         let mut results = requests.buffer_unordered(concurrency);
         while let Some((result, group)) = results.next().await {
             self.record_group(group, result).await;

@@ -113,6 +113,7 @@ impl Transaction {
         let result = if watched.transactional_bucket().is_some() || planned.iter().any(Planned::is_transactional) {
             run_transaction(planned, &watched, session).await
         } else {
+            let _shared = session.client.channel.share_budget(true);
             let mut schedule = Schedule::new(session.client.clone());
             for Planned { plan, client, .. } in planned {
                 pacer.pace(0).await;

@@ -49,7 +49,9 @@ impl WatchedKeys {
     async fn read_versions(&mut self, client: &Client, names: &[Bytes]) -> CommandResult<()> {
         let keys = stream::iter(names).map(|name| client.key(name.clone()));
         let mut reads = keys.map(async |key| (client.get(&key).await, key)).buffer_unordered(client.concurrency());
+        let budget = client.channel.budget();
         while let Some((snapshot, key)) = reads.next().await {
+            budget.check()?;
             let Snapshot { values, context, .. } = snapshot?;
             let Entry::Vacant(entry) = self.conditions.entry(key) else { continue };
             self.bytes += KEY_OVERHEAD_BYTES + entry.key().name.len() + context.as_ref().map_or(0, Bytes::len);

@@ -2,11 +2,15 @@
 
 use std::ops::Range;
 
+use kv_core::allowance;
 use kv_resp::Reply;
 
 use super::entry::Entry;
 use crate::arguments::{Arguments, parse_integer};
 use crate::error::{CommandError, CommandResult};
+
+/// The work units of reading and writing one field.
+const OPERATION_COST: usize = 64;
 
 #[derive(Clone, Copy)]
 enum Overflow {
@@ -92,6 +96,7 @@ impl Operation {
 
     /// The string must be long enough for a write.
     fn apply(&self, entry: &mut Entry) -> CommandResult {
+        allowance::spend_time(OPERATION_COST)?;
         let offset = self.bits.start / 8;
         let mut value = entry.read_string(offset..self.bits.end.div_ceil(8))?.to_vec();
         let (reply, new) = self.evaluate(&value);

@@ -27,6 +27,7 @@ use kv_wire::peer::{Constraints, Hold};
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::sleep;
 
+use super::budget::{Budget, BudgetScope, SharedBudget};
 use super::connections::{Connections, Inbox};
 use super::cursors::CursorCache;
 use super::functions::FunctionCache;
@@ -119,6 +120,7 @@ pub struct Channel {
     pub inbox: Arc<Inbox>,
     /// The node's uptime when the client connected, or last asked for the hash slots.
     pub slots_read_at: Mutex<Duration>,
+    shared_budget: SharedBudget,
     unsent: Mutex<Unsent>,
     /// By ID, for each group that the connection has used.
     slots: Mutex<BTreeMap<u64, Arc<Slot>>>,
@@ -142,6 +144,7 @@ impl Channel {
             arbiter,
             slots_read_at,
             inbox: Arc::default(),
+            shared_budget: SharedBudget::default(),
             unsent: Mutex::default(),
             slots: Mutex::default(),
         }
@@ -155,6 +158,25 @@ impl Channel {
         }
         let group = Transactions::of(&self.node)?.group(bucket, shard)?;
         Ok(slots.entry(group.id()).or_insert_with(|| group.slot().into()).clone())
+    }
+
+    /// The budget of the command or transaction that runs alone, or else a new one for a read that begins now.
+    pub fn budget(&self) -> Budget {
+        let new = || Budget::new(self.node.config.node.timing.command_time_max(), self.inbox.clone());
+        self.shared_budget.get().unwrap_or_else(new)
+    }
+
+    /// For a command or transaction during which the connection runs no other.
+    pub fn share_budget(&self, is_read: bool) -> BudgetScope<'_> {
+        self.shared_budget.set(self.budget().for_part(is_read))
+    }
+
+    /// Stops the connection's reads, on this node and on the leaders of transactional buckets.
+    pub fn abandon_reads(&self) {
+        if !self.inbox.is_abandoned() {
+            self.inbox.set_abandoned(true);
+            lock(&self.slots).values().for_each(|slot| slot.cancel_read());
+        }
     }
 
     /// The shards of a bucket that the connection has used.

@@ -85,6 +85,7 @@ pub struct Inbox {
     waker: AtomicWaker,
     has_invalidations: AtomicBool,
     is_killed: AtomicBool,
+    is_abandoned: AtomicBool,
     /// Whether `CLIENT KILL` need not wait for the connection: it has ended, or is itself in `CLIENT KILL`.
     pub is_settled: watch::Sender<bool>,
     /// One more than the last command's index in the [`Statistics`].
@@ -165,6 +166,16 @@ impl Inbox {
 
     pub fn is_killed(&self) -> bool {
         self.is_killed.load(Ordering::SeqCst)
+    }
+
+    /// Whether the client has gone, or probably has. Its reads then fail instead of running to their end.
+    #[inline]
+    pub fn is_abandoned(&self) -> bool {
+        self.is_abandoned.load(Ordering::Relaxed)
+    }
+
+    pub fn set_abandoned(&self, is_abandoned: bool) {
+        self.is_abandoned.store(is_abandoned, Ordering::Relaxed);
     }
 
     /// Drops the line once more than `bytes_max` are waiting. The connection then closes.

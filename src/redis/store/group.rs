@@ -17,6 +17,7 @@ use kv_transactions::state::strings::{self, Strings};
 use kv_transactions::state::{Language, Request};
 use kv_transactions::{Interrupt, Replies, Submission, Transactions};
 
+use super::budget::abandoned;
 use super::client::Client;
 use super::denials;
 
@@ -151,6 +152,10 @@ impl Client {
                     let is_miss = kind == Kind::Read && matches!(&reply[..], b"$-1\r\n" | b"_\r\n");
                     slot.group().record(kind, took, if is_miss { &missed } else { &found });
                 }
+            }
+            // The leader does not know why the read was cancelled.
+            Err(Failure::Invalid(_)) if kind == Kind::Read && self.channel.inbox.is_abandoned() => {
+                return Err(abandoned());
             }
             Err(failure) => slot.group().record(kind, took, &Err(failure.clone())),
         }

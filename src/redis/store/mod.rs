@@ -1,5 +1,6 @@
 //! The cluster as commands see it: asynchronous requests that wait for capacity instead of failing.
 
+mod budget;
 mod channel;
 mod client;
 mod collections;
@@ -21,6 +22,7 @@ pub mod standalone;
 pub mod statistics;
 mod writes;
 
+pub use budget::{Budget, abandoned};
 pub use channel::{Channel, Retries, Route, Shared};
 pub use client::{Client, Snapshot, bucket_of, unexpected_answer};
 pub use collections::only_reply;

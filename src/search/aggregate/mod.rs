@@ -7,6 +7,7 @@ use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use kv_core::allowance::{self, BYTES_PER_WORK_UNIT};
 
 use self::expression::Expression;
 use self::reducer::Reducer;
@@ -138,6 +139,7 @@ impl Pipeline {
                 if bytes > bytes_max { Err(Error::TooLarge(bytes_max)) } else { Ok(()) }
             };
             meter(rows.len())?;
+            allowance::spend_time(rows.iter().map(Row::bytes).sum::<usize>() / BYTES_PER_WORK_UNIT)?;
             match step {
                 Step::Apply(expression, name) => {
                     for row in &mut rows {
@@ -161,6 +163,7 @@ impl Pipeline {
                         reserve(row.bytes())?;
                         for reducer in reducers {
                             meter(SORT_COST * members.len())?;
+                            allowance::spend_time(members.iter().map(Row::bytes).sum::<usize>() / BYTES_PER_WORK_UNIT)?;
                             let cell = reducer.reduce(members);
                             reserve(cell.bytes() + reducer.name.len())?;
                             row.set(&reducer.name, cell);
@@ -176,9 +179,15 @@ impl Pipeline {
     }
 }
 
+/// One stable pass for each key, from the last to the first, so that the time limit is checked between them.
 fn sort(mut rows: Vec<Row>, keys: &SortKeys, meter: Meter) -> Result<Vec<Row>> {
-    meter(SORT_COST * keys.len() * rows.len())?;
-    rows.sort_by(|left, right| compare(keys, left, right));
+    for (name, is_descending) in keys.iter().rev() {
+        meter(SORT_COST * rows.len())?;
+        let mut keyed = Vec::from_iter(rows.into_iter().map(|row| (row.get(name).clone(), row)));
+        allowance::spend_time(keyed.iter().map(|(cell, _)| cell.bytes()).sum::<usize>() / BYTES_PER_WORK_UNIT)?;
+        keyed.sort_by(|(left, _), (right, _)| left.order(right, *is_descending));
+        rows = keyed.into_iter().map(|(_, row)| row).collect();
+    }
     Ok(rows)
 }
 

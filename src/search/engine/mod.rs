@@ -60,6 +60,8 @@ pub struct Scope<'a> {
 }
 
 pub fn search(request: &Request, scope: Scope, source: &mut dyn Source) -> Result<Matches> {
+    // A long query must be interrupted before it is parsed.
+    source.spend(request.query.len())?;
     let query = query::parse(request, scope.schema)?;
     let order = match request.sort_by {
         Some(_) if request.is_descending => Order::Descending,

@@ -5,6 +5,7 @@
 
 use bytes::Bytes;
 use foldhash::HashMap;
+use kv_core::allowance;
 
 use super::Search;
 use super::reader::{ENTRIES_PER_LOOKUP, Scan};
@@ -46,11 +47,11 @@ struct Planner<'s, 'a> {
 
 impl Search<'_> {
     pub(super) fn candidates(&mut self) -> Result<Candidates> {
-        let root = &self.query.root;
+        let root = &Plan::of(&self.query.root);
         let limit_max = self.scope.bytes_max / size_of::<u64>() / 2;
         let mut planner = Planner { search: self, names: HashMap::default(), limit_max, is_narrowing: false };
-        let mut limit = if has_choice(root) { FIRST_LIMIT } else { limit_max };
-        while has_postings(root) {
+        let mut limit = if root.has_choice { FIRST_LIMIT } else { limit_max };
+        while root.has_postings {
             if let Some(Found { ids, needs_check, .. }) = planner.find(root, limit)? {
                 return Ok(Candidates { ids: Some(ids), is_exact: !needs_check, names: planner.names });
             }
@@ -59,50 +60,69 @@ impl Search<'_> {
             }
             limit = limit_max.min(LIMIT_GROWTH * limit);
         }
-        Ok(Candidates { ids: None, is_exact: root.is_everything(), names: planner.names })
+        Ok(Candidates { ids: None, is_exact: root.is_everything, names: planner.names })
     }
 }
 
-/// Whether every match is in some of the node's postings.
-fn has_postings(node: &Node) -> bool {
-    match node {
-        Node::And(children) => children.iter().any(has_postings),
-        Node::Or(children) => children.iter().all(has_postings),
-        Node::Weighted(child, _) => has_postings(child),
-        Node::Not(_) | Node::Optional(_) => false,
-        _ => true,
-    }
+/// A node with what its form shows. That is worked out once, because each level of each round asks for it.
+struct Plan<'a> {
+    node: &'a Node,
+    children: Vec<Plan<'a>>,
+    /// Whether every match is in some of the node's postings.
+    has_postings: bool,
+    /// Whether the planner chooses among the conditions of an intersection.
+    has_choice: bool,
+    is_everything: bool,
 }
 
-fn has_choice(node: &Node) -> bool {
-    match node {
-        Node::And(_) => true,
-        Node::Or(children) => children.iter().any(has_choice),
-        Node::Weighted(child, _) => has_choice(child),
-        _ => false,
+impl Plan<'_> {
+    fn of(node: &Node) -> Plan<'_> {
+        let children = match node {
+            Node::And(children) | Node::Or(children) => children.iter().map(Plan::of).collect(),
+            Node::Not(child) | Node::Weighted(child, _) => vec![Plan::of(child)],
+            _ => vec![],
+        };
+        let has_postings = match node {
+            Node::And(_) => children.iter().any(|child| child.has_postings),
+            Node::Or(_) | Node::Weighted(..) => children.iter().all(|child| child.has_postings),
+            Node::Not(_) | Node::Optional(_) => false,
+            _ => true,
+        };
+        let has_choice = match node {
+            Node::And(_) => true,
+            Node::Or(_) | Node::Weighted(..) => children.iter().any(|child| child.has_choice),
+            _ => false,
+        };
+        let is_everything = match node {
+            Node::And(_) | Node::Weighted(..) => children.iter().all(|child| child.is_everything),
+            other => matches!(other, Node::Optional(_)),
+        };
+        Plan { node, children, has_postings, has_choice, is_everything }
     }
 }
 
 impl Planner<'_, '_> {
     /// `None` if that takes more than `limit` postings.
-    fn find(&mut self, node: &Node, limit: usize) -> Result<Option<Found>> {
+    fn find(&mut self, plan: &Plan, limit: usize) -> Result<Option<Found>> {
         let mut found = Found::default();
-        self.add(node, limit, &mut found)?;
+        self.add(plan, limit, &mut found)?;
         if found.cost > limit {
             return Ok(None);
         }
+        allowance::spend_time(found.ids.len())?;
         found.ids.sort_unstable();
         found.ids.dedup();
         Ok(Some(found))
     }
 
-    fn add(&mut self, node: &Node, limit: usize, found: &mut Found) -> Result<()> {
+    fn add(&mut self, plan: &Plan, limit: usize, found: &mut Found) -> Result<()> {
         let Some(room) = limit.checked_sub(found.cost) else { return Ok(()) };
         self.search.reader.source.spend(1)?;
-        match node {
-            Node::Or(children) => children.iter().try_for_each(|child| self.add(child, limit, found))?,
-            Node::Weighted(child, _) => self.add(child, limit, found)?,
-            Node::And(children) if let Some(mut common) = self.intersect(children, room)? => {
+        match plan.node {
+            Node::Or(_) | Node::Weighted(..) => {
+                plan.children.iter().try_for_each(|child| self.add(child, limit, found))?
+            }
+            Node::And(_) if let Some(mut common) = self.intersect(&plan.children, room)? => {
                 found.ids.append(&mut common.ids);
                 found.needs_check |= common.needs_check;
                 found.cost += common.cost;
@@ -153,10 +173,10 @@ impl Planner<'_, '_> {
         Ok(())
     }
 
-    fn intersect(&mut self, children: &[Node], limit: usize) -> Result<Option<Found>> {
-        for first in children.iter().filter(|child| has_postings(child)) {
+    fn intersect(&mut self, children: &[Plan], limit: usize) -> Result<Option<Found>> {
+        for first in children.iter().filter(|child| child.has_postings) {
             let Some(mut found) = self.find(first, limit)? else { continue };
-            for other in children.iter().filter(|other| !std::ptr::eq(*other, first) && !other.is_everything()) {
+            for other in children.iter().filter(|other| !std::ptr::eq(*other, first) && !other.is_everything) {
                 self.narrow(&mut found, other)?;
             }
             return Ok(Some(found));
@@ -165,18 +185,19 @@ impl Planner<'_, '_> {
     }
 
     /// Applies another condition's postings, if they are cheaper to read than the candidates' records.
-    fn narrow(&mut self, found: &mut Found, node: &Node) -> Result<()> {
-        let is_negated = matches!(node, Node::Not(_));
-        let node = if let Node::Not(child) = node { child } else { node };
+    fn narrow(&mut self, found: &mut Found, plan: &Plan) -> Result<()> {
+        let is_negated = matches!(plan.node, Node::Not(_));
+        let plan = if is_negated { &plan.children[0] } else { plan };
         let mut other = None;
         // Nested intersections would multiply the limit at each level.
-        if found.ids.len() > FIRST_LIMIT && has_postings(node) && !self.is_narrowing {
+        if found.ids.len() > FIRST_LIMIT && plan.has_postings && !self.is_narrowing {
             self.is_narrowing = true;
-            other = self.find(node, self.limit_max.min(ENTRIES_PER_LOOKUP / 2 * found.ids.len()))?;
+            other = self.find(plan, self.limit_max.min(ENTRIES_PER_LOOKUP / 2 * found.ids.len()))?;
             self.is_narrowing = false;
         }
         found.needs_check |= other.as_ref().is_none_or(|other| other.needs_check);
         if let Some(other) = other.filter(|other| !(is_negated && other.needs_check)) {
+            allowance::spend_time(found.ids.len())?;
             found.ids.retain(|id| other.ids.binary_search(id).is_ok() != is_negated);
         }
         Ok(())

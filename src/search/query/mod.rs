@@ -44,15 +44,6 @@ pub enum Node {
 impl Node {
     pub const EVERYTHING: Node = Node::And(vec![]);
     pub const NOTHING: Node = Node::Or(vec![]);
-
-    /// Whether its form shows that it matches every document.
-    pub fn is_everything(&self) -> bool {
-        match self {
-            Node::And(children) => children.iter().all(Node::is_everything),
-            Node::Weighted(child, _) => child.is_everything(),
-            other => matches!(other, Node::Optional(_)),
-        }
-    }
 }
 
 pub struct Term {

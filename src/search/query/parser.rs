@@ -3,6 +3,7 @@
 //! In dialect 1, adjacent words form one operand, `|` binds more tightly than a space, and `'` is no quote.
 
 use std::borrow::Cow;
+use std::collections::BTreeSet;
 use std::rc::Rc;
 
 use kv_core::allowance;
@@ -15,7 +16,10 @@ use crate::schema::{FieldType, Flag, Schema};
 use crate::text::{EMPTY_WORD, NATURAL_WORD_BYTES_MAX, Pattern, PatternKind, lowercase, starts_with_word};
 use crate::{Result, invalid, quote, unsupported};
 
+/// Every node counts, except a union or an intersection of several others. There are fewer of those.
 const CONDITIONS_MAX: usize = 32_768;
+/// The work units of parsing an operand, which may be a stop word, besides its fields.
+const OPERAND_COST: usize = 32;
 /// Each use of a parameter counts.
 const PARAMETER_BYTES_MAX: usize = 4 << 20;
 const FUZZY_DISTANCE_MAX: usize = 3;
@@ -39,7 +43,10 @@ pub fn parse<'a>(request: &'a Request, schema: &'a Schema) -> Result<Query<'a>> 
     }
     let scope = match &request.text_fields[..] {
         [] => (0..schema.fields.len()).filter(|at| matches!(schema.fields[*at].kind, FieldType::Text { .. })).collect(),
-        names => names.iter().map(|name| schema.find(name)).collect::<Result<_>>()?,
+        names => {
+            let distinct = names.iter().map(|name| schema.find(name)).collect::<Result<BTreeSet<_>>>()?;
+            distinct.into_iter().collect()
+        }
     };
     let query = Query { root: Node::NOTHING, terms: vec![], vectors: vec![], nearest: None };
     let mut parser = Parser {
@@ -60,6 +67,7 @@ pub fn parse<'a>(request: &'a Request, schema: &'a Schema) -> Result<Query<'a>> 
     }
     let mut all = vec![root.unwrap_or(Node::NOTHING)];
     for filter in &request.filters {
+        parser.count_condition()?;
         let operands = Vec::from_iter(filter[1..].iter().map(|word| word.to_vec()));
         all.push(parser.range(schema.find(&filter[0])?, &operands)?);
     }
@@ -83,7 +91,7 @@ impl<'a> Parser<'a> {
     pub fn count_condition(&mut self) -> Result<()> {
         self.conditions += 1;
         if self.conditions > CONDITIONS_MAX {
-            return invalid(format!("a query is limited to {CONDITIONS_MAX} conditions"));
+            return invalid(format!("a query is limited to {CONDITIONS_MAX} conditions and operators; split it"));
         }
         Ok(())
     }
@@ -144,11 +152,14 @@ impl<'a> Parser<'a> {
     }
 
     fn unary(&mut self) -> Result<Option<Node>> {
+        allowance::spend_time(OPERAND_COST)?;
         self.input.descend()?;
         self.peek();
         let mut node = if self.input.eat("-") {
+            self.count_condition()?;
             self.unary()?.map(|node| Node::Not(node.into()))
         } else if self.input.eat("~") {
+            self.count_condition()?;
             self.unary()?.map(|node| Node::Optional(node.into()))
         } else if self.input.eat("(") {
             let node = self.expression()?;
@@ -161,6 +172,7 @@ impl<'a> Parser<'a> {
         };
         let vector = if let Some(Node::Near(clause, _)) = node { Some(clause) } else { None };
         if let Some(weight) = self.attributes(vector)? {
+            self.count_condition()?;
             node = node.map(|node| Node::Weighted(node.into(), weight));
         }
         self.input.depth -= 1;
@@ -193,6 +205,7 @@ impl<'a> Parser<'a> {
         while fields.len() < self.schema.fields.len() && self.input.eat_adjacent("|") {
             fields.push(self.schema.find(&self.input.word()?)?);
         }
+        allowance::spend_time(fields.len() * self.schema.fields.len() / 8)?;
         if let [field] = fields[..]
             && let Some(node) = self.structured_condition(field)?
         {
@@ -215,6 +228,7 @@ impl<'a> Parser<'a> {
 
     fn text(&mut self) -> Result<Option<Node>> {
         if self.input.eat_pair("ismissing", "(") {
+            self.count_condition()?;
             return self.missing().map(Some);
         }
         if self.request.dialect > 1 && self.input.rest.starts_with(b"w'") {
@@ -249,6 +263,7 @@ impl<'a> Parser<'a> {
     }
 
     fn term(&mut self) -> Result<Option<Node>> {
+        allowance::spend_time(OPERAND_COST)?;
         let distance = self.input.take_while(|byte| byte == b'%').len();
         let has_leading = distance == 0 && self.input.eat_adjacent("*");
         let word = match self.parameter()? {
@@ -256,7 +271,7 @@ impl<'a> Parser<'a> {
             Some(value) => Cow::from(value),
             None if has_leading && !starts_with_word(self.input.rest) => {
                 self.input.eat_adjacent("*");
-                return Ok(Some(Node::EVERYTHING));
+                return self.count_condition().map(|()| Some(Node::EVERYTHING));
             }
             None => self.input.word()?.into(),
         };

@@ -13,7 +13,7 @@ pub enum Abort {
     /// Stored data is unreadable, or the [allowance](kv_core::allowance) is spent.
     Read(PageError),
     TooLarge,
-    /// The transaction has exceeded its time limit.
+    /// The transaction has exceeded its time limit, or its origin has cancelled it.
     TooSlow,
     DiskFull,
     /// See [`super::Outcome::Incomplete`].
@@ -32,7 +32,13 @@ pub enum Abort {
 
 impl From<PageError> for Abort {
     fn from(error: PageError) -> Abort {
-        if error == PageError::read_limit() { Abort::TooLarge } else { Abort::Read(error) }
+        if error == PageError::read_limit() {
+            Abort::TooLarge
+        } else if error == PageError::time_limit() {
+            Abort::TooSlow
+        } else {
+            Abort::Read(error)
+        }
     }
 }
 
@@ -50,7 +56,7 @@ impl Abort {
             Abort::TooSlow => {
                 return Outcome::Failed(Box::new(Failure::Invalid(format!(
                     "the transaction was stopped after {} ms (four times timing.request_timeout_ms); nothing was \
-                     written. Split it",
+                     written. Split it, name fewer keys or elements, or have fewer indexes on the keys that it writes",
                     settings.time_max().as_millis()
                 ))));
             }

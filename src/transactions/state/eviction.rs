@@ -116,7 +116,7 @@ impl Evictor {
         self.is_quota_stale && self.is_full(totals)
     }
 
-    fn is_exceeded(&self, totals: &Totals) -> bool {
+    pub fn is_exceeded(&self, totals: &Totals) -> bool {
         self.quota.is_some_and(|quota| totals.bytes > quota.bytes_max)
     }
 

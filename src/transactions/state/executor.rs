@@ -317,6 +317,7 @@ impl<R: Requester> Executor<R> {
                 break;
             }
             let messages = self.transaction.messages.len();
+            let _limit = self.transaction.limit_step(origin, request);
             match self.transact_for(client, |transaction, replies| run_step(request, step, transaction, replies)) {
                 Ok((Progress::Blocked(interests, kind), _)) if request.mode == Mode::Wait => {
                     self.replies.clear();

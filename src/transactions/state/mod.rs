@@ -8,6 +8,7 @@
 mod abort;
 mod batch;
 mod cache;
+mod cancellations;
 mod cleanup;
 mod delta;
 mod dependency;
@@ -34,6 +35,7 @@ mod waiters;
 
 pub use abort::Abort;
 pub use batch::{Batch, BatchId, Header};
+pub use cancellations::Cancellations;
 pub use delta::apply as apply_delta;
 pub use dependency::Dependency;
 pub use events::EventFilter;

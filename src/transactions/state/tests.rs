@@ -113,6 +113,7 @@ fn settings_with(stopwatch: Stopwatch) -> Arc<Settings> {
         shard: Shard::ONLY,
         slots: SlotRange::ALL,
         counters: Default::default(),
+        cancellations: Default::default(),
         bucket: "bucket".into(),
         group: 1,
         node: NodeId(1),
@@ -223,10 +224,12 @@ fn all_layers_together_behave_like_one_map() {
             disk.0.lock().unwrap().retain(|_, value| !value.is_empty());
             leader.lock().end_checkpoint();
             frozen = Some(Vec::from_iter(Arc::unwrap_or_clone(leader.lock().freeze())));
-            let list = |layers| read_committed(&job("list", 0, 0).request, settings(), layers, now_ms);
+            let list = |layers| read_committed(StoreId(1), &job("list", 0, 0).request, settings(), layers, now_ms);
             assert_eq!(list(&leader), list(&follower));
         }
-        let read = |layers: &_, at_ms| read_committed(&job("list,exists 007", 0, 0).request, settings(), layers, at_ms);
+        let read = |layers: &_, at_ms| {
+            read_committed(StoreId(1), &job("list,exists 007", 0, 0).request, settings(), layers, at_ms)
+        };
         if now_ms % 7 == 0 {
             views.push((leader.pin().unwrap(), now_ms, read(&leader, now_ms)));
         }

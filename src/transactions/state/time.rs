@@ -6,11 +6,13 @@
 
 use std::time::Duration;
 
-use kv_core::allowance;
+use kv_core::allowance::{self, TimeLimit};
+use kv_core::id::StoreId;
 use kv_core::skew::APART_MS_MAX;
 
 use super::abort::Abort;
 use super::batch::Header;
+use super::request::Request;
 use super::transaction::{Input, Transaction};
 
 /// The largest difference between two clocks that both agree with the majority.
@@ -67,12 +69,31 @@ impl Transaction {
         !allowance::is_limited() && self.elapsed() > end
     }
 
-    pub(super) fn check_time(&mut self) -> Result<(), Abort> {
+    /// Stops all work for the step that begins now at the limit of a transaction, or once its origin has cancelled the
+    /// request. An event loop needs no such limit.
+    #[inline]
+    pub(super) fn limit_step(&mut self, origin: StoreId, request: &Request) -> Option<TimeLimit> {
         if allowance::is_limited() {
-            return Ok(());
+            return None;
         }
-        let now = self.elapsed();
-        if now > *self.deadline.get_or_insert(now + self.settings.time_max()) { Err(Abort::TooSlow) } else { Ok(()) }
+        let Request { slot, attempt, .. } = *request;
+        let settings = self.settings.clone();
+        let deadline = self.elapsed() + settings.time_max();
+        self.deadline = deadline;
+        let is_over =
+            move || (settings.stopwatch)() > deadline || settings.cancellations.contains(origin, slot, attempt);
+        Some(TimeLimit::start(is_over))
+    }
+
+    /// Stops a part of the step at `end`, or with the step if that comes first.
+    pub(super) fn limit_part(&self, end: Duration) -> TimeLimit {
+        let settings = self.settings.clone();
+        let end = end.min(self.deadline);
+        TimeLimit::start(move || (settings.stopwatch)() > end)
+    }
+
+    pub(super) fn check_time(&self) -> Result<(), Abort> {
+        Ok(allowance::check_time()?)
     }
 
     pub(super) fn elapsed(&self) -> Duration {

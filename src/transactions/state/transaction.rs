@@ -33,6 +33,7 @@ use self::decoded::DecodedKeys;
 use super::abort::Abort;
 use super::batch::Header;
 use super::cache::Cache;
+use super::cancellations::Cancellations;
 use super::cleanup::Cleanup;
 use super::dependency::Dependency;
 use super::eviction::Evictor;
@@ -88,6 +89,7 @@ pub struct Settings {
     pub shard: Shard,
     pub slots: SlotRange,
     pub counters: Counters,
+    pub cancellations: Cancellations,
     pub node: NodeId,
     pub partitions: u32,
     pub limits: Limits,
@@ -102,7 +104,7 @@ pub struct Settings {
 }
 
 impl Settings {
-    /// No command of a transaction starts later. Unlike the limit of scripts, it counts waits for the disk or a CPU.
+    /// For a whole step, with its scripts and indexes. Unlike the limit of scripts, it counts waits for the disk or a CPU.
     pub(crate) fn time_max(&self) -> Duration {
         4 * self.script_time_max
     }
@@ -154,8 +156,10 @@ pub struct Transaction {
     pub(super) input: Input,
     /// The reading of the stopwatch at [`Input::now_ms`].
     pub(super) input_at: Duration,
-    /// Set by the first [`Transaction::check_time`].
-    pub(super) deadline: Option<Duration>,
+    /// The end of the last [`Transaction::limit_step`].
+    pub(super) deadline: Duration,
+    /// False in [`super::read_committed`], which knows nothing of the bucket's quota or disks.
+    pub(super) is_on_leader: bool,
     decoded: DecodedKeys,
     /// The size of the pages that the current command has read.
     pub(super) read_bytes: Arc<AtomicUsize>,
@@ -188,7 +192,8 @@ impl Transaction {
             earlier_header: Header::default(),
             input: Input::default(),
             input_at: Duration::ZERO,
-            deadline: None,
+            deadline: Duration::MAX,
+            is_on_leader: true,
             decoded: DecodedKeys::default(),
             read_bytes: Arc::default(),
             undo: HashMap::default(),
@@ -201,7 +206,7 @@ impl Transaction {
 
     pub(super) fn begin(&mut self) {
         (self.earlier_header, self.earlier_messages) = (self.header, self.messages.len());
-        (self.bytes, self.adds_data, self.wakes_waiters, self.deadline) = (0, false, false, None);
+        (self.bytes, self.adds_data, self.wakes_waiters) = (0, false, false);
         if self.undo.capacity() > UNDO_CAPACITY_MAX {
             self.undo = HashMap::default();
         }
@@ -227,6 +232,7 @@ impl Transaction {
     /// Returns whether the transaction has any effect. After an error the caller must roll back.
     pub(super) fn commit(&mut self) -> Result<bool, Abort> {
         self.encode_all()?;
+        // This also fails if the step has ignored the end of its allowance or time limit.
         allowance::spend(ENTRY_COST)?;
         if self.input.is_disk_full && self.adds_data && self.header.totals.bytes >= self.earlier_header.totals.bytes {
             return Err(Abort::DiskFull);

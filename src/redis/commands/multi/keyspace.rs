@@ -21,6 +21,12 @@ pub trait Keyspace {
     /// Runs a single-key command, which may be an internal one. An error reply is an `Err`.
     fn run(&self, key: &Bytes, command: &'static str, arguments: Vec<Bytes>) -> LocalBoxFuture<'_, CommandResult>;
 
+    /// Fails at the time limit of the whole command. [`Keyspace::run`] checks that too, but never stops a write outside
+    /// a transaction, because the command may have changed another key.
+    fn check_time(&self) -> CommandResult<()> {
+        Ok(allowance::check_time()?)
+    }
+
     /// `None` if the command cannot wait, because it is a step of a program.
     fn workers(&self) -> Option<&Workers>;
 
@@ -53,6 +59,7 @@ pub async fn compute<T: Send + 'static>(
     cost: usize,
     work: impl FnOnce() -> T + Send + 'static,
 ) -> CommandResult<T> {
+    keyspace.check_time()?;
     match keyspace.workers() {
         Some(workers) => Ok(workers.compute(cost, work).await),
         None => Ok(allowance::spend(cost).map(|()| work())?),

@@ -11,6 +11,8 @@ use crate::arguments::Arguments;
 use crate::error::{CommandError, CommandResult};
 use crate::semantics::strings::SetOptions;
 
+const CONCURRENT_WRITES: usize = 64;
+
 /// The arguments for each key.
 type Writes<'a> = LinkedHashMap<&'a Bytes, Vec<Bytes>>;
 
@@ -26,20 +28,28 @@ async fn write_all(
     if total > 1 && !checks.buffered(CONCURRENT_READS).try_all(async |reply| reply == Reply::OK).await? {
         return Ok(false);
     }
-    if !keyspace.is_atomic() {
-        // The smallest key decides a race between clients that set the same keys with `NX`.
-        writes.sort_by_key(|(key, _)| *key);
-    }
-    for (written, (key, arguments)) in writes.into_iter().enumerate() {
-        let result = keyspace.run(key, write, arguments).await;
-        match result {
-            _ if result == Ok(Reply::OK) => {}
-            _ if written == 0 || keyspace.is_atomic() => return result.map(|_| false),
-            _ => {
-                let reason = format!("{written} of {total} keys were set; the next failed or was written concurrently");
-                return Err(Failure::OutcomeUnknown(reason).into());
+    if keyspace.is_atomic() {
+        for (key, arguments) in writes {
+            if keyspace.run(key, write, arguments).await? != Reply::OK {
+                return Ok(false);
             }
         }
+        return Ok(true);
+    }
+    // The smallest key goes first and alone. It decides a race between clients that set the same keys with `NX`.
+    writes.sort_by_key(|(key, _)| *key);
+    let mut writes = writes.into_iter().map(|(key, arguments)| keyspace.run(key, write, arguments));
+    if let Some(first) = writes.next()
+        && first.await? != Reply::OK
+    {
+        return Ok(false);
+    }
+    // The time limit no longer applies, so the others must not wait for each other.
+    let results = stream::iter(writes).buffer_unordered(CONCURRENT_WRITES);
+    let written = results.fold(1, async |count, result| count + usize::from(result == Ok(Reply::OK))).await;
+    if written < total {
+        let reason = format!("{written} of {total} keys were set; the others failed or were written concurrently");
+        return Err(Failure::OutcomeUnknown(reason).into());
     }
     Ok(true)
 }

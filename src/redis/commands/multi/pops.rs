@@ -54,6 +54,7 @@ impl<'a> Pop<'a> {
 pub async fn pop(mut arguments: Arguments<'_>, keyspace: &dyn Keyspace) -> CommandResult {
     let Pop { keys, command, count, .. } = Pop::parse(&mut arguments)?;
     for key in keys {
+        keyspace.check_time()?;
         let popped = match keyspace.run(key, command, count.iter().map(|n| n.to_string().into()).collect()).await? {
             element @ Reply::Bulk(_) => vec![element],
             Reply::Array(items) => items,

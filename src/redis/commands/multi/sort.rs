@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
+use kv_core::allowance::{self, BYTES_PER_WORK_UNIT};
 use kv_core::collection::{AnyContents, Contents};
 use kv_resp::Reply;
 
@@ -142,12 +143,19 @@ async fn look_up_all(
         elements.iter().flat_map(|element| patterns.iter().map(|pattern| look_up(pattern, element, keyspace)));
     let (mut lookups, mut values, mut bytes) = (stream::iter(lookups).buffered(CONCURRENT_LOOKUPS), vec![], 0);
     let mut pacer = crate::pacer::Pacer::default();
+    let pattern_bytes = patterns.iter().map(|pattern| pattern.len()).sum::<usize>() / patterns.len();
     while let Some(value) = lookups.try_next().await? {
         bytes += values.push_mut(value).as_ref().map_or(0, Bytes::len);
         if bytes > bytes_max {
             return Err(too_large(bytes_max));
         }
-        if keyspace.is_atomic() { kv_core::allowance::spend(ELEMENT_COST)? } else { pacer.pace(0).await }
+        if keyspace.is_atomic() {
+            allowance::spend(ELEMENT_COST + pattern_bytes / BYTES_PER_WORK_UNIT)?;
+        } else {
+            // A pattern without `*` reads no key.
+            keyspace.check_time()?;
+            pacer.pace(pattern_bytes).await;
+        }
     }
     Ok(values)
 }

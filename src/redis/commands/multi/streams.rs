@@ -81,6 +81,8 @@ pub async fn read(arguments: Arguments<'_>, keyspace: &dyn Keyspace) -> CommandR
     for (key, command, words) in steps {
         let result = if bytes > keyspace.result_bytes_max() {
             Err(CommandError::ReplyTooLarge)
+        } else if let Err(error) = keyspace.check_time() {
+            Err(error)
         } else {
             keyspace.run(key, command, words).await
         };

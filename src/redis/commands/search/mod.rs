@@ -23,7 +23,7 @@ pub fn run_part(words: &[Bytes], database: &mut Database) -> CommandResult {
     let Some(index) = parts::find(index, database)? else { return Ok(Reply::Null) };
     let part = match &command[..] {
         b"ft.dropindex" => Ok(Part::Deleted(definitions::run_drop_step(&index, rest, database)?)),
-        command => queries::part(&index, queries::parse(command, rest)?.as_ref(), true, database),
+        command => queries::partial(&index, command, rest, database),
     };
     Ok(Reply::Bulk(msgpack::encode(&(index.fingerprint, part.map_err(|error| error.to_string()))).into()))
 }

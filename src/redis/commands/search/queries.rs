@@ -5,8 +5,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
 use kv_core::access::Need;
+use kv_core::allowance;
 use kv_core::request::Kind;
-use kv_node::runtime::env::now;
+use kv_node::runtime::workers::time_limit;
 use kv_resp::{Protocol, Reply};
 use kv_search::{Error, Matches, Request};
 use kv_transactions::indexes;
@@ -21,14 +22,14 @@ use crate::commands::atomic::Database;
 use crate::commands::{Scope, Task};
 use crate::error::{CommandError, CommandResult, QUOTE_BYTES_MAX, quote};
 use crate::session::Session;
-use crate::store::{Client, unexpected_answer};
+use crate::store::{Budget, Client, unexpected_answer};
 
 const INFO: &str = "ft.info";
-/// The work units between two readings of the clock.
-const CLOCK_INTERVAL: usize = 8 << 10;
+/// Follows the name in the `FT.INFO` of a node that can decode [`Description::pause`]. Release 0.1.6 ignores it.
+const WITH_PAUSE: &str = "withpause";
 
 /// `None` for `FT.INFO`.
-pub(super) fn parse(command: &[u8], words: &[Bytes]) -> CommandResult<Option<Request>> {
+fn parse(command: &[u8], words: &[Bytes]) -> CommandResult<Option<Request>> {
     Ok(match command {
         b"ft.search" => Some(Request::search(words)?),
         b"ft.aggregate" => Some(Request::aggregate(words)?),
@@ -45,12 +46,7 @@ fn no_index(command: &str, name: &[u8]) -> CommandError {
     })
 }
 
-pub(super) fn part(
-    index: &Index,
-    request: Option<&Request>,
-    is_partial: bool,
-    database: &mut Database,
-) -> CommandResult<Part> {
+fn part(index: &Index, request: Option<&Request>, is_partial: bool, database: &mut Database) -> CommandResult<Part> {
     let readable = parts::readable(index, database)?;
     let search = |request: &Request, database: &mut Database| {
         let result =
@@ -63,12 +59,24 @@ pub(super) fn part(
     let mut description = database.access(|transaction| Ok(transaction.describe_index(index)?))?;
     let unbuilt = description.usage.unbuilt;
     if readable.is_some() {
-        description = Description { usage: IndexUsage { unbuilt, ..IndexUsage::default() }, failure: None };
+        description = Description { usage: IndexUsage { unbuilt, ..IndexUsage::default() }, ..Description::default() };
     }
+    description.pause = database.access(|transaction| transaction.build_pause(index))?;
     if unbuilt == 0.0 {
         description.usage.documents = search(&Request::count(), database)?.total as u64;
     }
     Ok(Part::Info(index.definition().clone(), description))
+}
+
+/// The part of one shard among several. `words` follow the name of the index.
+pub(super) fn partial(index: &Index, command: &[u8], words: &[Bytes], database: &mut Database) -> CommandResult<Part> {
+    let mut part = part(index, parse(command, words)?.as_ref(), true, database)?;
+    if let Part::Info(_, description) = &mut part
+        && words != [WITH_PAUSE]
+    {
+        description.pause = None;
+    }
+    Ok(part)
 }
 
 pub fn run_in_shard(arguments: &mut Arguments, database: &mut Database) -> CommandResult {
@@ -97,16 +105,20 @@ pub fn run(arguments: &mut Arguments, session: &Session) -> CommandResult<Task> 
 pub async fn run_in_all_shards(
     client: Arc<Client>,
     command: &str,
-    words: Vec<Bytes>,
+    mut words: Vec<Bytes>,
     protocol: Protocol,
 ) -> CommandResult {
     if !client.is_transactional() {
         return Err(no_index(command, &words[1]));
     }
     let request = parse(&words[0], &words[2..])?;
+    if command == INFO {
+        words.push(WITH_PAUSE.into());
+    }
+    let budget = client.channel.budget();
     let mut _permit = None;
     if let Some(request) = request.as_ref().filter(|request| request.is_aggregation()) {
-        let patience = request.time_max(4 * client.node().config.node.timing.request_timeout());
+        let patience = request.time_max(client.node().config.node.timing.command_time_max());
         let permit = timeout(patience, client.channel.shared.aggregations.acquire()).await;
         _permit = Some(permit.map_err(|_| coded("TRYAGAIN the node is busy with other aggregations".into()))?);
     }
@@ -116,7 +128,9 @@ pub async fn run_in_all_shards(
         merged = gather(&client, command, &words).await?;
     }
     match (merged, request) {
-        (Some(Part::Matches(matches)), Some(request)) => finish(&client, &words[1], request, matches, protocol).await,
+        (Some(Part::Matches(matches)), Some(request)) => {
+            finish(&client, &words[1], request, matches, protocol, budget).await
+        }
         (Some(Part::Info(definition, description)), _) => {
             Ok(replies::info(&definition, &kv_search::Schema::parse(&definition.arguments)?, &description))
         }
@@ -151,7 +165,9 @@ async fn gather(client: &Client, command: &str, words: &[Bytes]) -> CommandResul
             }
             Some((Part::Info(definition, mut all), Part::Info(_, more))) => {
                 all.usage.include(more.usage);
-                Some(Part::Info(definition, Description { failure: all.failure.or(more.failure), ..all }))
+                all.failure = all.failure.or(more.failure);
+                all.pause = all.pause.or(more.pause);
+                Some(Part::Info(definition, all))
             }
             _ => None,
         };
@@ -165,20 +181,27 @@ async fn finish(
     request: Request,
     mut matches: Matches,
     protocol: Protocol,
+    budget: Budget,
 ) -> CommandResult {
     let bytes_max = rows_bytes_max(client);
-    let time_max = request.time_max(client.node().config.node.timing.request_timeout());
+    let timing = &client.node().config.node.timing;
+    // The steps get only what the shards have left of the command's time.
+    let time_max = request.time_max(timing.command_time_max()).min(budget.elapsed() + timing.request_timeout());
     let cursor = request.cursor;
     let cost = if request.is_aggregation() { usize::MAX } else { matches.bytes() };
     let compute = move || {
-        let began = now();
-        let mut spent = 0;
-        request.finish(&mut matches, bytes_max, &mut |units| {
-            spent = spent % CLOCK_INTERVAL + units;
-            let is_late = spent >= CLOCK_INTERVAL && began.elapsed() > time_max;
-            if is_late { Err(Error::TimedOut(time_max.as_millis() as u64)) } else { Ok(()) }
-        })?;
-        Ok::<_, Error>(match cursor {
+        if request.is_aggregation() {
+            let limit = time_limit(time_max.saturating_sub(budget.elapsed()));
+            let result =
+                budget.run(|| request.finish(&mut matches, bytes_max, &mut |units| Ok(allowance::spend(units)?)));
+            if limit.is_exceeded() {
+                return Err(Error::TimedOut(time_max.as_millis() as u64).into());
+            }
+            result??;
+        } else {
+            request.finish(&mut matches, bytes_max, &mut |_| Ok(()))?;
+        }
+        Ok::<_, CommandError>(match cursor {
             Some(_) => (Reply::Null, matches),
             None => (replies::rows(&request, &matches, protocol), Matches::default()),
         })

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use kv_core::collection::Kind;
 use kv_resp::{Protocol, Reply};
 use kv_search::{Cell, Field, FieldType, Matches, Request, Row, Schema};
-use kv_transactions::state::indexes::Description;
+use kv_transactions::state::indexes::{Description, Pause};
 use kv_wire::index::IndexDefinition;
 
 use crate::semantics::scores;
@@ -71,7 +71,8 @@ fn zeros(names: &'static str) -> impl Iterator<Item = Named> {
     names.split(' ').map(|name| (name, Reply::Integer(0)))
 }
 
-pub fn info(definition: &IndexDefinition, schema: &Schema, Description { usage, failure }: &Description) -> Reply {
+pub fn info(definition: &IndexDefinition, schema: &Schema, description: &Description) -> Reply {
+    let Description { usage, failure, pause } = description;
     let mut scope = vec![
         ("key_type", Reply::status(if schema.kind == Kind::Json { "JSON" } else { "HASH" })),
         ("prefixes", strings(&schema.prefixes)),
@@ -84,6 +85,7 @@ pub fn info(definition: &IndexDefinition, schema: &Schema, Description { usage, 
         ("indexing failures", Reply::count(usage.failures as usize)),
         ("last indexing error", Reply::Bulk(reason)),
         ("last indexing error key", Reply::Bulk(key)),
+        ("background indexing status", Reply::status(build_status(*pause))),
     ];
     let attributes = schema.fields.iter().map(|field| for_protocol(None, |protocol| attribute(field, protocol)));
     let mut entries = vec![
@@ -110,6 +112,16 @@ pub fn info(definition: &IndexDefinition, schema: &Schema, Description { usage, 
     entries.push(("Index Errors", Reply::map(errors)));
     entries.push(("aliases", Reply::Array(definition.aliases.iter().map(Reply::text).collect())));
     Reply::map(entries)
+}
+
+fn build_status(pause: Option<Pause>) -> &'static str {
+    match pause {
+        None => "OK",
+        Some(Pause::BucketFull) => {
+            "paused: the bucket has exceeded max_bytes; delete keys or indexes, or raise the limit"
+        }
+        Some(Pause::DiskFull) => "paused: the disks are nearly full (storage.disk_free_bytes_min); free some space",
+    }
 }
 
 fn attribute(field: &Field, protocol: Protocol) -> Reply {

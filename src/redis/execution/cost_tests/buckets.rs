@@ -21,8 +21,8 @@ use kv_node::runtime::workers::Workers;
 use kv_resp::{Protocol, Reply};
 use kv_transactions::state::strings::Strings;
 use kv_transactions::state::{
-    Checkpointed, Executor, Header, Input, Job, Language, Layers, Outcome, Page, Request, Requester, Settings,
-    SharedLayers, page_of,
+    Checkpointed, Executor, Finished, Header, Input, Job, Language, Layers, Outcome, Page, Request, Requester,
+    Settings, SharedLayers, page_of,
 };
 
 use super::meter::{Cost, count_page, measure};
@@ -66,6 +66,11 @@ impl Checkpointed for Disk {
         let found = found.filter(|(key, _)| *key > after).take(limit).inspect(|_| count_page());
         Ok(page_of(found.map(|(key, value)| (key.clone(), value.clone())).collect(), limit))
     }
+
+    /// Nothing writes during a search.
+    fn snapshot(&self) -> PageResult<Box<dyn Checkpointed>> {
+        Ok(Box::new(self.clone()))
+    }
 }
 
 impl PageSource for Disk {
@@ -90,11 +95,19 @@ pub struct Transactional {
     disk: Disk,
     header: Header,
     pub bytes_max: usize,
+    pub script_time_max: Duration,
+    pub stopwatch: fn() -> Duration,
 }
 
 impl Transactional {
     pub fn new() -> Transactional {
-        Transactional { disk: Disk::default(), header: Header::default(), bytes_max: 64 << 20 }
+        Transactional {
+            disk: Disk::default(),
+            header: Header::default(),
+            bytes_max: 64 << 20,
+            script_time_max: Duration::from_secs(60),
+            stopwatch: || Duration::ZERO,
+        }
     }
 }
 
@@ -110,18 +123,27 @@ impl Bucket for Transactional {
     const PAGES_STRINGS: bool = true;
 
     fn run(&mut self, call: Call, now_ms: u64, commits: bool) -> Option<(Bytes, Cost)> {
+        let mut step = BytesMut::new();
+        put_words(&mut step, StepKind::Command, Protocol::Resp2, &call.words);
+        Some(self.run_step(step.freeze(), now_ms, commits))
+    }
+}
+
+impl Transactional {
+    pub fn run_step(&mut self, step: Bytes, now_ms: u64, commits: bool) -> (Bytes, Cost) {
         let settings = Settings {
             shard: Shard::ONLY,
             slots: SlotRange::ALL,
             counters: Default::default(),
+            cancellations: Default::default(),
             bucket: "bucket".into(),
             group: 1,
             node: NodeId(1),
             partitions: 1,
             limits: Limits::default(),
             bytes_max: self.bytes_max,
-            script_time_max: Duration::from_secs(60),
-            stopwatch: Box::new(|| Duration::ZERO),
+            script_time_max: self.script_time_max,
+            stopwatch: Box::new(self.stopwatch),
             task_monitor: None,
             redis: STEPS,
             interpret,
@@ -129,22 +151,29 @@ impl Bucket for Transactional {
         // Background work is no part of a command's cost, and commands must be cheap while it is behind.
         let header = Header { deadlines: 0, discarded_trees: 0, ..self.header };
         let layers = SharedLayers::new(Layers::new(header, Box::new(self.disk.clone())));
-        let (mut executor, mut steps) = (Executor::new(1, Arc::new(settings), layers, 0), BytesMut::new());
-        put_words(&mut steps, StepKind::Command, Protocol::Resp2, &call.words);
-        let request = Request::new(Language::Redis, Bytes::new(), steps.freeze());
+        let mut executor = Executor::new(1, Arc::new(settings), layers.clone(), 0);
+        let request = Request::new(Language::Redis, Bytes::new(), step);
         executor.push(Job { origin: StoreId(1), request, requester: Connected });
         let ((batch, mut finished), cost) = measure(|| {
             executor.run(Input { now_ms, allows_version_8: true, ..Input::default() });
             executor.seal()
         });
+        let Finished { mut outcome, deferred, .. } = finished.pop().unwrap();
+        if let Some(search) = deferred {
+            let settings = search.settings.clone();
+            outcome =
+                search.run(&layers.pin().unwrap()).map_or_else(|abort| abort.into_outcome(&settings), Outcome::Replies);
+        }
+        let has_changes = batch.as_ref().is_some_and(|batch| batch.changes().next().is_some());
+        assert!(matches!(outcome, Outcome::Replies(_)) || !has_changes, "a refused step has written: {outcome:?}");
         if let Some(batch) = batch.filter(|_| commits) {
             self.disk.write(batch.changes().map(|(key, value)| (key.to_vec().into(), value.to_vec().into())));
             self.header = batch.header;
         }
-        Some(match finished.pop().unwrap().outcome {
+        match outcome {
             Outcome::Replies(replies) => (Strings(replies).next().unwrap(), cost),
             failed => (format!("-{failed:?}").into(), cost),
-        })
+        }
     }
 }
 
@@ -165,7 +194,8 @@ impl Ordinary {
         Ordinary { merges, ..Ordinary::default() }
     }
 
-    fn apply(&self, name: &Bytes, call: &KeyCall) -> CommandResult {
+    /// The key as its primary has it.
+    pub fn state(&self, name: &Bytes) -> KeyState {
         let dot = Dot { actor: Actor { incarnation: 1, birth: 1 }, counter: self.commits + 1 };
         let environment = Environment {
             node: NodeId(1),
@@ -178,8 +208,11 @@ impl Ordinary {
         };
         count_page();
         let stored = self.values.get(name).map(|value| Value { bytes: value.bytes.to_vec().into(), ..value.clone() });
-        let mut state =
-            KeyState::new(Key::bare(name.clone()), Vec::from_iter(stored), None).with_environment(environment);
+        KeyState::new(Key::bare(name.clone()), Vec::from_iter(stored), None).with_environment(environment)
+    }
+
+    fn apply(&self, name: &Bytes, call: &KeyCall) -> CommandResult {
+        let mut state = self.state(name);
         let setting = Setting { limits: &Limits::default(), now_ms: self.now_ms, on_siblings: OnSiblings::Error };
         let mut entry = Entry::from_state(name, &state, setting)?;
         let reply = call.apply(&mut entry)?;

@@ -4,7 +4,7 @@ use kv_core::bucket::Eviction;
 use kv_core::shard::Quota;
 
 use super::{Executor, Requester, is_spent};
-use crate::state::{Abort, Transaction};
+use crate::state::Transaction;
 
 /// The steps of eviction in each run, besides those that make room for its requests.
 const EVICTION_STEPS: usize = 64;
@@ -48,7 +48,7 @@ impl<R: Requester> Executor<R> {
         {
             match self.transact(|transaction, _| transaction.clean_up()) {
                 Ok((positions, _)) => self.transaction.cleanup = positions,
-                Err(abort) if is_transient(&abort) => return,
+                Err(_) if is_spent() => return,
                 Err(_) => self.transaction.cleanup.has_failed = true,
             }
         }
@@ -62,7 +62,7 @@ impl<R: Requester> Executor<R> {
     pub(super) fn evict(&mut self) {
         match self.transact(|transaction, _| transaction.evict()) {
             Ok((candidate, _)) => candidate.iter().for_each(|candidate| self.transaction.evictor.forget(candidate)),
-            Err(abort) => self.transaction.evictor.has_failed |= !is_transient(&abort),
+            Err(_) => self.transaction.evictor.has_failed |= !is_spent(),
         }
     }
 
@@ -90,6 +90,7 @@ impl<R: Requester> Executor<R> {
         let due_ms = &mut self.transaction.cleanup.index_tasks_due_ms;
         // The clock may have gone back.
         *due_ms = (now_ms + INDEX_PAUSE_MS).min(*due_ms);
+        let mut is_stalled = None;
         while self.has_index_tasks()
             && self.transaction.cleanup.index_tasks_due_ms <= now_ms
             && self.transaction.layers.lock().open_bytes() < self.cleanup_bytes_max()
@@ -98,6 +99,7 @@ impl<R: Requester> Executor<R> {
             let after = self.transaction.cleanup.index_task.clone();
             let must_pause = match self.transact(|transaction, _| transaction.run_index_task(&after)) {
                 Ok((next, has_effect)) => {
+                    *is_stalled.get_or_insert(true) &= !has_effect;
                     let cleanup = &mut self.transaction.cleanup;
                     cleanup.has_index_progress |= has_effect;
                     let is_idle = next.is_empty() && !cleanup.has_index_progress;
@@ -105,6 +107,10 @@ impl<R: Requester> Executor<R> {
                         cleanup.has_index_progress = false;
                     }
                     cleanup.index_task = next;
+                    // Eviction makes room sooner than a pause ends.
+                    if is_idle && self.transaction.lacks_room() && self.transaction.index_pause().is_none() {
+                        break;
+                    }
                     is_idle
                 }
                 Err(_) if is_spent() => break,
@@ -114,12 +120,12 @@ impl<R: Requester> Executor<R> {
                 self.pause_index_tasks(now_ms);
             }
         }
+        // Very many updates may be waiting for room, so that one round takes many turns.
+        if is_stalled == Some(true) && self.transaction.index_pause().is_some() {
+            self.pause_index_tasks(now_ms);
+        }
         if let Some(monitor) = &self.transaction.settings.task_monitor {
             monitor.end_tasks();
         }
     }
-}
-
-fn is_transient(abort: &Abort) -> bool {
-    is_spent() || *abort == Abort::TooSlow
 }

@@ -11,6 +11,7 @@ use crate::state::{Abort, BatchId, Dependency, Input, Request, Settings, SharedL
 
 /// A request with one step, which reads too much to run while other requests wait.
 pub struct DeferredRead {
+    origin: StoreId,
     request: Request,
     pub settings: Arc<Settings>,
     now_ms: u64,
@@ -20,7 +21,7 @@ impl DeferredRead {
     /// `view` must have been [pinned](SharedLayers::pin) after the request's outcome was released.
     pub fn run(self, view: &Arc<SharedLayers>) -> Result<Bytes, Abort> {
         let now_ms = self.now_ms.max(view.lock().header().time_ms);
-        read_committed(&self.request, self.settings, view, now_ms)
+        read_committed(self.origin, &self.request, self.settings, view, now_ms)
     }
 }
 
@@ -31,7 +32,12 @@ impl<R: Requester> Executor<R> {
         job.request.steps.truncate(job.request.steps.len() - rest.0.len());
         let settings = self.transaction.settings.clone();
         let outcome = Abort::Deferred.into_outcome(&settings);
-        let read = DeferredRead { request: job.request.clone(), settings, now_ms: self.transaction.now_ms() };
+        let read = DeferredRead {
+            origin: job.origin,
+            request: job.request.clone(),
+            settings,
+            now_ms: self.transaction.now_ms(),
+        };
         // The view must have the slot's earlier writes, and the time at which keys count as expired.
         self.transaction.depend_on_open_batch();
         self.finish(job, outcome);
@@ -90,6 +96,7 @@ impl<R: Requester> Executor<R> {
 
 /// Runs the first steps of a request that only reads on the committed state. No entry may be applied meanwhile.
 pub fn read_committed(
+    origin: StoreId,
     request: &Request,
     settings: Arc<Settings>,
     layers: &Arc<SharedLayers>,
@@ -98,6 +105,7 @@ pub fn read_committed(
     let speculation = std::mem::take(&mut layers.lock().speculation);
     let mut transaction = Transaction::new(settings, layers.clone(), now_ms ^ request.attempt.sequence << 32);
     transaction.header = layers.lock().header();
+    transaction.is_on_leader = false;
     transaction.set_input(Input { now_ms, ..Input::default() });
     transaction.follow_clock();
     let turn_end = transaction.turn_end();
@@ -105,7 +113,11 @@ pub fn read_committed(
     let mut result = Ok(());
     for step in Strings(request.steps.clone()) {
         transaction.begin();
+        let limit = transaction.limit_step(origin, request);
         result = transaction.contain(|transaction| run_step(request, step, transaction, &mut replies)).map(drop);
+        if limit.is_some_and(|limit| limit.is_exceeded()) {
+            result = Err(Abort::TooSlow);
+        }
         transaction.roll_back();
         if result.is_err() || replies.len() >= transaction.settings.batch_bytes_max() || transaction.is_past(turn_end) {
             break;

@@ -1,9 +1,11 @@
 //! Updates the entries of a key in the transaction that changes it.
 
+use std::cell::OnceCell;
+
 use bytes::Bytes;
 use kv_core::allowance;
 use kv_core::collection::PageResult;
-use kv_search::{Document, Entries};
+use kv_search::{Document, Entries, Extractor};
 
 use super::catalog::Index;
 use super::stored::{BUILD, OVERSIZED, UPDATE, entry_key, task_key};
@@ -27,6 +29,10 @@ impl Transaction {
         if old.and_then(StoredRecord::root) == new.and_then(StoredRecord::root) {
             return Ok(());
         }
+        // A request fails at its time limit. Cleanup and eviction must not fail, so they leave slow updates to tasks.
+        let turn_end = (!allowance::is_bounded()).then(|| self.turn_end());
+        let text = OnceCell::new();
+        let mut extractor = Extractor::new(&text);
         for index in &self.catalog()?.indexes {
             allowance::spend(index.schema.prefixes.len())?;
             if !index.schema.covers(name) || !old.into_iter().chain(new).any(|record| index.has_type_of(record)) {
@@ -36,12 +42,13 @@ impl Transaction {
             if self.built_until(index)?.is_some_and(|built| built < position()) {
                 continue;
             }
-            match self.bytes > self.entry_bytes_max() {
-                true => self.set_entry(&task_key(index.stored.id, UPDATE, name), Some(b""))?,
-                false => {
-                    self.update_entries(index, name, old.is_some() || self.header.totals.indexes.tasks > 0, new)?
-                }
+            self.check_time()?;
+            if self.bytes > self.entry_bytes_max() || turn_end.is_some_and(|end| self.is_past(end)) {
+                self.set_entry(&task_key(index.stored.id, UPDATE, name), Some(b""))?;
+                continue;
             }
+            let may_have_entries = old.is_some() || self.header.totals.indexes.tasks > 0;
+            self.update_entries(index, name, may_have_entries, new, &mut extractor)?;
         }
         Ok(())
     }
@@ -60,10 +67,11 @@ impl Transaction {
         name: &Bytes,
         may_have_entries: bool,
         record: Option<&StoredRecord>,
+        extractor: &mut Extractor,
     ) -> Result<(), Abort> {
         let id = index.stored.id;
         let record = record.filter(|record| index.has_type_of(record));
-        let extract = |record| Document::extract(&index.schema, name, &self.content_of(record)?);
+        let extract = |record| extractor.extract(&index.schema, name, &self.content_of(record)?);
         let mut document = record.map(extract).transpose()?;
         let exceeds_limit = |document: &Document| !document.fits(&index.schema, self.entry_bytes_max());
         let is_oversized = document.take_if(|result| result.as_ref().is_ok_and(exceeds_limit)).is_some();

@@ -5,7 +5,7 @@
 //! delete them. Some keys are not reflected in the entries, so a search reads them itself (`reader`):
 //!
 //! - those that a build has not reached,
-//! - those whose update a large transaction has left to a task,
+//! - those whose update a large transaction or a slow cleanup has left to a task,
 //! - those whose entries would not fit in a transaction, and
 //! - those with a TTL that has ended, until cleanup gets to them.
 
@@ -18,4 +18,4 @@ mod tasks;
 pub use catalog::{Definitions, Index, NEEDS_UPGRADE, SearchCache, UNKNOWN_INDEX, stored_definitions};
 pub use reader::Description;
 pub use stored::checksum_of;
-pub use tasks::TaskMonitor;
+pub use tasks::{Pause, TaskMonitor};

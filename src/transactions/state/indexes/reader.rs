@@ -1,7 +1,5 @@
 //! Runs searches on a transaction's state.
 
-use std::time::Duration;
-
 use bytes::Bytes;
 use kv_core::allowance;
 use kv_core::collection::{Collection, PageResult};
@@ -11,6 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::catalog::Index;
 use super::stored::{Area, OVERSIZED, UPDATE, entry_key, task_key};
+use super::tasks::Pause;
 use crate::state::slots::SlotUse;
 use crate::state::{Abort, StoredRecord, Transaction, keys};
 
@@ -19,14 +18,15 @@ const SHORT_SEARCH_COST: usize = 32 << 10;
 /// The same while reads wait for the disk: about 30 of them.
 const SHORT_DISK_SEARCH_COST: usize = 4 << 10;
 const NAMES_PER_PAGE: usize = 256;
-/// The work units between two readings of the stopwatch.
-const CLOCK_INTERVAL: usize = 8 << 10;
 
 #[derive(Default, Serialize, Deserialize)]
 pub struct Description {
     pub usage: IndexUsage,
     /// A key that cannot be indexed, and the reason.
     pub failure: Option<(Bytes, Bytes)>,
+    /// Why the build does not advance. Release 0.1.6 cannot decode it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub pause: Option<Pause>,
 }
 
 impl Transaction {
@@ -51,7 +51,8 @@ impl Transaction {
         let cache = layers.search.clone();
         let longest = if layers.is_pinned { self.settings.time_max() } else { self.settings.script_time_max };
         drop(layers);
-        let mut source = IndexSource::new(self, index, cost_max, request.time_max(longest))?;
+        let time_max = request.time_max(longest);
+        let mut source = IndexSource::new(self, index, cost_max)?;
         let scope = Scope {
             index: index.stored.id,
             schema: &index.schema,
@@ -60,7 +61,13 @@ impl Transaction {
             bytes_max: self.settings.bytes_max / 2,
             vectors: &cache.vectors,
         };
-        match kv_search::search(request, scope, &mut source) {
+        // The cost counts only what a search reads, so a short search also has to end within a turn.
+        let limit = self.limit_part(if may_defer { self.turn_end() } else { self.elapsed() + time_max });
+        let mut result = kv_search::search(request, scope, &mut source);
+        if limit.is_exceeded() {
+            result = Err(if may_defer { Error::Interrupted } else { Error::TimedOut(time_max.as_millis() as u64) });
+        }
+        match result {
             Err(Error::Interrupted) => Err(Abort::Deferred),
             Err(Error::Page(error)) => Err(error.into()),
             Err(Error::TimedOut(_)) if source.unbuilt_after.is_some() => {
@@ -77,6 +84,16 @@ impl Transaction {
         self.encode_all()
     }
 
+    /// Why the build of an index does not advance.
+    pub fn build_pause(&self, index: &Index) -> Result<Option<Pause>, Abort> {
+        match self.built_until(index)? {
+            None => Ok(None),
+            Some(_) if self.is_on_leader => Ok(self.index_pause()),
+            // The origin then asks the leader.
+            Some(_) => Err(Abort::Deferred),
+        }
+    }
+
     pub fn describe_index(&self, index: &Index) -> PageResult<Description> {
         let mut entries = self.entries(index.stored.id);
         let statistics @ Statistics { documents, failures, bytes, .. } = Statistics::read(&mut entries)?;
@@ -88,7 +105,7 @@ impl Transaction {
         };
         let unbuilt = f64::from(partitions_left) / f64::from(partitions) / f64::from(self.settings.shard.count);
         let usage = IndexUsage { documents, failures, bytes, unbuilt };
-        Ok(Description { usage, failure: statistics.first_failure(&mut entries)? })
+        Ok(Description { usage, failure: statistics.first_failure(&mut entries)?, pause: None })
     }
 
     pub(super) fn live_content(&self, record: &StoredRecord) -> PageResult<Option<Collection>> {
@@ -111,12 +128,10 @@ struct IndexSource<'a> {
     unbuilt_after: Option<Bytes>,
     cost_max: usize,
     spent: usize,
-    began: Duration,
-    time_max: Duration,
 }
 
 impl<'a> IndexSource<'a> {
-    fn new(transaction: &'a Transaction, index: &'a Index, cost_max: usize, time_max: Duration) -> PageResult<Self> {
+    fn new(transaction: &'a Transaction, index: &'a Index, cost_max: usize) -> PageResult<Self> {
         let header = &transaction.header;
         let id = index.stored.id;
         let oversized = index.stored.has_oversized.then(|| entry_key(id, OVERSIZED));
@@ -131,8 +146,6 @@ impl<'a> IndexSource<'a> {
             unbuilt_after: transaction.built_until(index)?,
             cost_max,
             spent: 0,
-            began: transaction.elapsed(),
-            time_max,
         })
     }
 
@@ -180,13 +193,9 @@ impl Source for IndexSource<'_> {
     }
 
     fn spend(&mut self, units: usize) -> kv_search::Result<()> {
-        let reads_clock = self.spent % CLOCK_INTERVAL + units >= CLOCK_INTERVAL;
         self.spent += units;
         if self.spent > self.cost_max {
             return Err(Error::Interrupted);
-        }
-        if reads_clock && self.transaction.elapsed() > self.began + self.time_max {
-            return Err(Error::TimedOut(self.time_max.as_millis() as u64));
         }
         Ok(allowance::spend(units)?)
     }

@@ -1,10 +1,13 @@
 //! Builds, updates and deletes entries between requests. The progress is replicated, so the next leader continues.
 
+use std::cell::OnceCell;
+
 use bytes::{Buf, Bytes};
 use kv_core::collection::PageResult;
 use kv_core::containment;
 use kv_core::id::Partition;
-use kv_search::{Document, Entries};
+use kv_search::{Document, Entries, Extractor};
+use serde::{Deserialize, Serialize};
 
 use super::catalog::Index;
 use super::stored::{BUILD, DROP, TASKS, entry_key, task_key};
@@ -30,7 +33,26 @@ pub(super) struct Keys {
     pub next: Option<Bytes>,
 }
 
+/// Why the tasks add no entries until an operator or a client has made room.
+#[derive(Clone, Copy, Serialize, Deserialize)]
+pub enum Pause {
+    BucketFull,
+    DiskFull,
+}
+
 impl Transaction {
+    /// Whether tasks must not add entries now.
+    pub(in crate::state) fn lacks_room(&self) -> bool {
+        self.input.is_disk_full || self.evictor.is_exceeded(&self.header.totals)
+    }
+
+    pub(in crate::state) fn index_pause(&self) -> Option<Pause> {
+        if self.input.is_disk_full {
+            return Some(Pause::DiskFull);
+        }
+        self.evictor.is_full(&self.header.totals).then_some(Pause::BucketFull)
+    }
+
     /// Advances the task that follows `after`, so that all take turns. Returns the next `after`, which is empty at the
     /// end of a round.
     pub(in crate::state) fn run_index_task(&mut self, after: &[u8]) -> Result<Bytes, Abort> {
@@ -49,11 +71,13 @@ impl Transaction {
             (DROP, _) => self.delete_entries(id, &progress)?,
             (_, None) => None,
             _ if self.input.is_disk_full || self.is_paused(id) => return Ok(task_key(id, u8::MAX, b"").into()),
+            (BUILD, _) if self.lacks_room() => return Ok(key),
             (BUILD, Some(index)) => self.build(&index, &progress)?,
-            (_, Some(index)) => {
-                self.begin_document(&index, &name);
-                self.update_entries(&index, &name, true, self.read_record(&name)?.as_ref()).map(|()| None)?
-            }
+            (_, Some(index)) => match self.read_record(&name)?.filter(|record| index.has_type_of(record)) {
+                // The outdated entries may be what fills the bucket. The task stays, so searches read the key itself.
+                Some(_) if self.lacks_room() => return self.reindex(&index, &name, true, None).map(|()| key),
+                record => self.reindex(&index, &name, true, record.as_ref()).map(|()| None)?,
+            },
         };
         self.replace_entry(&key, Some(&progress), next.as_deref())?;
         Ok(if is_last { Bytes::new() } else { key })
@@ -83,9 +107,21 @@ impl Transaction {
 
     fn build(&mut self, index: &Index, after: &[u8]) -> Result<Option<Bytes>, Abort> {
         self.for_some_keys(index, after, |transaction, name, record| {
-            transaction.begin_document(index, name);
-            transaction.update_entries(index, name, false, Some(record))
+            transaction.reindex(index, name, false, Some(record))
         })
+    }
+
+    fn reindex(
+        &mut self,
+        index: &Index,
+        name: &Bytes,
+        may_have_entries: bool,
+        record: Option<&StoredRecord>,
+    ) -> Result<(), Abort> {
+        if record.is_some() {
+            self.begin_document(index, name);
+        }
+        self.update_entries(index, name, may_have_entries, record, &mut Extractor::new(&OnceCell::new()))
     }
 
     /// Deletes some of the index's documents that follow the position `after`, and returns the next position.
@@ -118,7 +154,7 @@ impl Transaction {
         let Keys { records, next } = self.keys_after(index, after)?;
         for (name, record) in records {
             visit(self, &name, &record)?;
-            if self.has_used_turn(turn_end) {
+            if self.has_used_turn(turn_end) || self.lacks_room() && self.has_grown()? {
                 return Ok(Some(keys::record(self.header.namespace, self.partition_of(&name), &name).into()));
             }
         }

@@ -149,8 +149,8 @@ fn cleanup_gets_a_longer_turn_after_a_slow_request() {
     let (mut bucket, readings) = (Bucket::new(), AtomicU64::new(0));
     let at_ms = bucket.now_ms + 1;
     bucket.run_each(1000, |index| format!("set {index} {at_ms}"));
-    // Each access to a key takes a millisecond.
-    let stopwatch = Box::new(move || Duration::from_millis(readings.fetch_add(1, Ordering::Relaxed)));
+    // Each key of a request takes 4 ms, and so does each step of cleanup.
+    let stopwatch = Box::new(move || Duration::from_millis(readings.fetch_add(4, Ordering::Relaxed)));
     bucket.executor = Executor::new(bucket.term, settings_with(stopwatch), bucket.layers.clone(), 0);
     bucket.now_ms = at_ms;
     let [usual, after_slow] = [2000, 1].map(|reads| {

@@ -15,7 +15,7 @@ use super::base::{Base, Confirmation};
 use crate::actors::coordinator::request::{Job, Outcome};
 use crate::runtime::env::now;
 use crate::runtime::tasks;
-use crate::runtime::workers::Workers;
+use crate::runtime::workers::{Workers, time_limit};
 
 /// After this long, a worker leaves the rest of a batch to the next round.
 const WORKER_SLICE: Duration = Duration::from_millis(100);
@@ -23,6 +23,8 @@ const WORKER_SLICE: Duration = Duration::from_millis(100);
 pub(super) struct Executor {
     interpret: Interpret,
     limits: Limits,
+    /// For each program.
+    time_max: Duration,
     workers: Workers,
     coordinator: Recipient<Executed>,
 }
@@ -58,8 +60,14 @@ pub(super) struct NewValue {
 }
 
 impl Executor {
-    pub fn new(interpret: Interpret, limits: Limits, workers: Workers, coordinator: Recipient<Executed>) -> Executor {
-        Executor { interpret, limits, workers, coordinator }
+    pub fn new(
+        interpret: Interpret,
+        limits: Limits,
+        time_max: Duration,
+        workers: Workers,
+        coordinator: Recipient<Executed>,
+    ) -> Executor {
+        Executor { interpret, limits, time_max, workers, coordinator }
     }
 
     /// Executes the short requests at the start of `jobs`. If the first one is long, returns `None` and later sends the
@@ -81,9 +89,11 @@ impl Executor {
         }
         let requests = Vec::from_iter(jobs.map(|job| (job.request.operation.clone(), job.expires_ms)));
         let (interpret, limits, coordinator) = (self.interpret, self.limits.clone(), self.coordinator.clone());
+        let time_max = self.time_max;
         let executed = self.workers.run(move || {
             let (started, mut results) = (now(), vec![]);
             for (operation, expires_ms) in requests {
+                let _limit = operation.is_program().then(|| time_limit(time_max));
                 results.push(execution.apply(&operation, expires_ms, interpret, &limits));
                 if started.elapsed() >= WORKER_SLICE {
                     break;

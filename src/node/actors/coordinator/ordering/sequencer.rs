@@ -44,7 +44,8 @@ pub struct Sequencer {
 impl Sequencer {
     pub fn new(parts: &CoordinatorParts, coordinator: Recipient<Executed>) -> Sequencer {
         let (limits, workers) = (parts.config.node.limits.object.clone(), parts.env.workers().clone());
-        let executor = Executor::new(parts.interpret, limits, workers, coordinator);
+        let time_max = parts.config.node.timing.command_time_max();
+        let executor = Executor::new(parts.interpret, limits, time_max, workers, coordinator);
         Sequencer { queues: Queues::default(), cache: VersionCache::default(), executor, holds: Holds::default() }
     }
 
