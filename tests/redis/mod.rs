@@ -13,6 +13,7 @@
 //! - [`full_disks`] covers the reads of transactional buckets that cannot write.
 //! - [`impaired`] covers cordons and bad links.
 //! - [`isolation`] covers what one client can cost the others, and [`containment`] the bugs that it can trigger.
+//! - [`time_limits`] covers what one command can cost.
 //! - [`streams`] and [`notifications`] cover blocked readers, keyspace events, tracking and `WAIT` across nodes.
 //! - [`failover`] covers Sentinel and Cluster clients, and [`feature_gate`] streams during an upgrade.
 //! - [`max_bytes`], [`eviction`] and [`leader_zone`] cover those bucket properties.
@@ -89,6 +90,7 @@ mod slow_links;
 mod small_changes;
 mod standalone;
 mod streams;
+mod time_limits;
 mod transactional;
 mod transactional_faults;
 mod transactional_reads;

@@ -2,6 +2,7 @@
 
 mod buckets;
 mod calls;
+mod largest;
 mod meter;
 
 use std::collections::BTreeSet;
