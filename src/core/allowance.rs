@@ -1,10 +1,10 @@
 //! Limits the work of a computation that has no side effects, so that its caller can abandon it.
 //!
-//! On an event loop, a computation runs [`within`] an allowance, and is repeated on another thread if that is too small.
-//! There it has a [`TimeLimit`] instead, and fails for good at the end of it.
+//! On an event loop, a computation runs [`within`] an allowance, and is repeated on another thread if that is too
+//! small. There it has a [`TimeLimit`] instead, and fails for good at the end of it.
 //!
-//! Costs are in *work units* of about 30 ns. Both limits belong to the thread, because page reads, commands, indexes and
-//! scripts all draw on them. No part of a command can therefore get a new one.
+//! Costs are in *work units* of about 30 ns. Both limits belong to the thread, because page reads, commands, indexes
+//! and scripts all draw on them. No part of a command can therefore get a new one.
 
 use std::cell::{Cell, RefCell};
 use std::marker::PhantomData;

@@ -55,7 +55,7 @@ async fn until_busy(nodes: &Nodes) {
     until_true("the node works on the command", async || nodes.cpu_ticks(1) > before + 50).await;
 }
 
-/// `KEYS` stands for very many names of the two keys that follow the colon, or else of absent keys. `N` is their number.
+/// `KEYS` stands for many names of the two keys after the colon, or else of absent keys. `N` is their number.
 const MULTI_KEY_CALLS: &str = "mget KEYS:text; exists KEYS:text; touch KEYS:text; watch KEYS:text;
     bitop xor to KEYS:text; pfcount KEYS:sketch; pfmerge to KEYS:sketch; json.mget KEYS $[0]:doc;
     sunion KEYS; sinter KEYS; sdiff KEYS; sunionstore to KEYS; sinterstore to KEYS; sdiffstore to KEYS;

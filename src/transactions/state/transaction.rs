@@ -104,7 +104,7 @@ pub struct Settings {
 }
 
 impl Settings {
-    /// For a whole step, with its scripts and indexes. Unlike the limit of scripts, it counts waits for the disk or a CPU.
+    /// For a whole step, with its indexes. Unlike the limit of scripts, it counts waits for the disk or a CPU.
     pub(crate) fn time_max(&self) -> Duration {
         4 * self.script_time_max
     }
