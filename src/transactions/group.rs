@@ -286,7 +286,7 @@ impl Group {
             Message::ExecuteReadOnly { request, is_ordered } => {
                 let group = self.clone();
                 tasks::spawn(async move {
-                    if let Some(executed) = group.execute_read_only(request, is_ordered).await {
+                    if let Some(executed) = group.execute_read_only(from, request, is_ordered).await {
                         responder.send(encode(&Response::Executed(executed)));
                     }
                 });

@@ -65,7 +65,7 @@ impl Group {
     /// Has the read-only leader on `store` run the request. `None` if it no longer leads in that mode.
     pub(crate) async fn ask_read_only(&self, store: StoreId, request: Request, is_ordered: bool) -> Option<Executed> {
         if store == self.host.store() {
-            return self.execute_read_only(request, is_ordered).await;
+            return self.execute_read_only(store, request, is_ordered).await;
         }
         let timeout = self.settings.time_max() + self.host.node().config.node.timing.request_timeout();
         match self.host.call(store, Message::ExecuteReadOnly { request, is_ordered }, timeout).await? {
@@ -75,7 +75,12 @@ impl Group {
     }
 
     /// See [`Message::ExecuteReadOnly`].
-    pub(crate) async fn execute_read_only(&self, request: Request, is_ordered: bool) -> Option<Executed> {
+    pub(crate) async fn execute_read_only(
+        &self,
+        origin: StoreId,
+        request: Request,
+        is_ordered: bool,
+    ) -> Option<Executed> {
         // One thread for each shard, as in the leader's loop.
         let mut executor = self.read_only_executor.clone().lock_owned().await;
         let route = self.leading().filter(|leading| leading.is_read_only)?.route;
@@ -88,6 +93,7 @@ impl Group {
         let input = Input {
             now_ms: self.host.now_ms(replica.machine.header().time_ms),
             allows_version_8: self.host.node().redis.gate.allows(Feature::Version8),
+            is_disk_full: true,
             ..Input::default()
         };
         let settings = self.settings.clone();
@@ -97,7 +103,7 @@ impl Group {
             // Before the view is pinned, so that each entry is in the view or among these.
             let is_undecided = uses_undecided_key(&reader, &request, input.now_ms);
             let view = reader.machine.layers.pin()?;
-            if is_undecided { Ok(None) } else { executor.run(&request, settings, &view, input, seed).map(Some) }
+            if is_undecided { Ok(None) } else { executor.run(origin, &request, settings, &view, input, seed).map(Some) }
         };
         let outcome = match self.host.blocking(run).await {
             Ok(Some(replies)) => Outcome::Replies(replies),

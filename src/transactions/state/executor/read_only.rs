@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
+use kv_core::id::StoreId;
 
 use super::run_step;
 use crate::state::cache::Cache;
@@ -20,6 +21,7 @@ impl ReadOnlyExecutor {
     /// Fails with [`Abort::DiskFull`] if the first one has an effect.
     pub fn run(
         &mut self,
+        origin: StoreId,
         request: &Request,
         settings: Arc<Settings>,
         view: &Arc<SharedLayers>,
@@ -33,17 +35,18 @@ impl ReadOnlyExecutor {
         transaction.header = view.lock().header();
         transaction.set_input(input);
         transaction.follow_clock();
-        let result = run_steps(request, &mut transaction);
+        let result = run_steps(origin, request, &mut transaction);
         self.cursors = Some(transaction.cursors);
         result
     }
 }
 
-fn run_steps(request: &Request, transaction: &mut Transaction) -> Result<Bytes, Abort> {
+fn run_steps(origin: StoreId, request: &Request, transaction: &mut Transaction) -> Result<Bytes, Abort> {
     let turn_end = transaction.turn_end();
     let mut replies = BytesMut::new();
     for step in Strings(request.steps.clone()) {
         let start = replies.len();
+        let _limit = transaction.limit_step(origin, request);
         match run_without_effect(request, step, transaction, &mut replies) {
             Ok(()) => {}
             Err(abort) if start == 0 => return Err(abort),
