@@ -23,10 +23,15 @@ impl Leadership {
         if others().any(|id| self.status(*id).is_some_and(|status| status.term > self.route.term)) {
             return false;
         }
+        // A follower with more links may form a majority with a voter that this leader cannot reach. The heartbeats
+        // of a read-only leader would keep them from an election.
+        let own_links = self.status(situation.own).map_or(0, |own| own.reachable_voters);
+        let mut statuses = others().filter_map(|id| self.status(*id));
+        let has_hidden_voter = statuses.any(|status| status.can_write() && status.reachable_voters > own_links);
         // A voter that has not answered yet may have space.
         let may_write = |id: &ReplicaId| match *id == situation.own {
             true => !is_blocked,
-            false => host.is_reachable(id.store) && !is_unwritable(id),
+            false => (has_hidden_voter || host.is_reachable(id.store)) && !is_unwritable(id),
         };
         !is_majority(&situation.voters, may_write)
     }
