@@ -90,7 +90,13 @@ async fn fill_all_disks(count: u32) {
     disks.iter().for_each(|disk| disk.fill(0).unwrap());
     let is_unknown = write_large(&mut redis).await;
     if count == 1 {
-        until_true("the writer reads again", async || redis.last_reply("GET large").await == "old").await;
+        until_true("the writer reads again, or must reconnect", async || {
+            let reply = redis.last_reply("GET large").await;
+            // A flush may have met the full disk first. Only a restart settles the write then.
+            let has_failed = nodes.cluster.log(1).contains("this replica rejects all writes");
+            reply == "old" || has_failed && reply.contains("reconnect")
+        })
+        .await;
     }
     check_read_only(&nodes, "running").await;
 
