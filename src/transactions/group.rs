@@ -283,10 +283,10 @@ impl Group {
                     }
                 });
             }
-            Message::ExecuteReadOnly { request, is_ordered } => {
+            Message::ExecuteReadOnly { request, is_read, is_ordered } => {
                 let group = self.clone();
                 tasks::spawn(async move {
-                    if let Some(executed) = group.execute_read_only(from, request, is_ordered).await {
+                    if let Some(executed) = group.execute_read_only(from, request, is_read, is_ordered).await {
                         responder.send(encode(&Response::Executed(executed)));
                     }
                 });

@@ -50,6 +50,8 @@ pub enum Message {
     /// For a [read-only](crate::read_only) leader. Answered by `Executed`, and never has an effect. Since version 9.
     ExecuteReadOnly {
         request: Request,
+        /// Whether the origin has submitted it as a read.
+        is_read: bool,
         /// Whether the request must follow an earlier write whose outcome is unknown.
         is_ordered: bool,
     },

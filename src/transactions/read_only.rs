@@ -27,10 +27,12 @@ use openraft::raft::AppendEntriesRequest;
 use openraft::{EntryPayload, LogIdOptionExt};
 
 use crate::group::Group;
-use crate::message::{Executed, Leading, Message, RaftMessage, Response, Route};
+use crate::message::{Executed, Leading, Message, RaftMessage, Response, Route, decode};
 use crate::raft::Replica;
 use crate::raft::types::Vote;
-use crate::state::{Abort, Input, Outcome, Request, keys};
+use crate::state::native::Step;
+use crate::state::strings::Strings;
+use crate::state::{Abort, Input, Language, Outcome, Request, keys, read_committed};
 
 impl Group {
     /// The status of the only voter, while its disk keeps it from winning an election.
@@ -63,12 +65,18 @@ impl Group {
     }
 
     /// Has the read-only leader on `store` run the request. `None` if it no longer leads in that mode.
-    pub(crate) async fn ask_read_only(&self, store: StoreId, request: Request, is_ordered: bool) -> Option<Executed> {
+    pub(crate) async fn ask_read_only(
+        &self,
+        store: StoreId,
+        request: Request,
+        is_read: bool,
+        is_ordered: bool,
+    ) -> Option<Executed> {
         if store == self.host.store() {
-            return self.execute_read_only(store, request, is_ordered).await;
+            return self.execute_read_only(store, request, is_read, is_ordered).await;
         }
         let timeout = self.settings.time_max() + self.host.node().config.node.timing.request_timeout();
-        match self.host.call(store, Message::ExecuteReadOnly { request, is_ordered }, timeout).await? {
+        match self.host.call(store, Message::ExecuteReadOnly { request, is_read, is_ordered }, timeout).await? {
             Response::Executed(executed) => Some(executed),
             _ => None,
         }
@@ -79,6 +87,7 @@ impl Group {
         &self,
         origin: StoreId,
         request: Request,
+        is_read: bool,
         is_ordered: bool,
     ) -> Option<Executed> {
         // One thread for each shard, as in the leader's loop.
@@ -103,7 +112,14 @@ impl Group {
             // Before the view is pinned, so that each entry is in the view or among these.
             let is_undecided = uses_undecided_key(&reader, &request, input.now_ms);
             let view = reader.machine.layers.pin()?;
-            if is_undecided { Ok(None) } else { executor.run(origin, &request, settings, &view, input, seed).map(Some) }
+            if is_undecided {
+                return Ok(None);
+            }
+            // A read removes the expired keys that it meets, so its effects are dropped and not refused.
+            if is_read && only_reads_keys(&request) {
+                return read_committed(origin, &request, settings, &view, input.now_ms).map(Some);
+            }
+            executor.run(origin, &request, settings, &view, input, seed).map(Some)
         };
         let outcome = match self.host.blocking(run).await {
             Ok(Some(replies)) => Outcome::Replies(replies),
@@ -138,6 +154,12 @@ impl Group {
             self.host.name()
         )
     }
+}
+
+/// For a request that was submitted as a read. Some native steps are, only because they are safe to repeat.
+fn only_reads_keys(request: &Request) -> bool {
+    let is_call = |step: Bytes| matches!(decode(&step), Ok(Step::Call(_)));
+    request.language == Language::Redis || Strings(request.steps.clone()).all(is_call)
 }
 
 /// Whether a majority was still in this leader's term at some time after the call. It needs neither a disk nor the

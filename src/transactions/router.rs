@@ -365,7 +365,7 @@ impl Group {
                 has_unsettled_write.store(follows_write, Ordering::Relaxed);
                 // The search for a leader that can write continues while there are requests.
                 router.route_needed.notify_one();
-                let answer = Box::pin(self.ask_read_only(leader, request.clone(), follows_write));
+                let answer = Box::pin(self.ask_read_only(leader, request.clone(), kind == Kind::Read, follows_write));
                 let answer_limit = deadline.unwrap_or(served_at + TIMEOUTS_MAX * patience);
                 if let Ok(Some(executed)) = timeout_at(answer_limit, answer).await {
                     router.index.fetch_max(executed.index, Ordering::Relaxed);
