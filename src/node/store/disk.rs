@@ -242,6 +242,17 @@ impl Disk {
         engine: Arc<dyn Engine>,
         config: &StorageConfig,
         free_space: FreeSpace,
+        stats: Arc<Stats>,
+    ) -> (Disk, Arc<Gate>) {
+        Disk::start_with_format(env, engine, config, free_space, None, stats)
+    }
+
+    /// Like [`Disk::start`], for a data directory whose format follows the enabled features.
+    pub(crate) fn start_with_format(
+        env: &Env,
+        engine: Arc<dyn Engine>,
+        config: &StorageConfig,
+        free_space: FreeSpace,
         format: Option<FormatGuard>,
         stats: Arc<Stats>,
     ) -> (Disk, Arc<Gate>) {
@@ -582,7 +593,7 @@ mod tests {
         let caller = std::thread::current().id();
         let free_space = Box::new(move || (std::thread::current().id() == caller).then_some(0));
         let (env, engine) = (Env::real(1), Arc::new(MemoryDisk::new().open()));
-        let (disk, gate) = Disk::start(&env, engine, &StorageConfig::default(), free_space, None, Arc::default());
+        let (disk, gate) = Disk::start(&env, engine, &StorageConfig::default(), free_space, Arc::default());
         assert!(!gate.is_open());
         disk.finish();
     }
