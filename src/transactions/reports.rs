@@ -40,17 +40,18 @@ impl Group {
         }
     }
 
-    /// Only the leader runs the tasks, so only it is sure to have the current catalog in its cache.
+    /// Only the leader runs the tasks, which keep the catalog in its cache.
     pub(crate) fn paused_indexes(&self) -> Vec<PausedIndex> {
         let (Some(monitor), Some(replica), Some(_)) = (&self.settings.task_monitor, self.replica(), self.leader())
         else {
             return vec![];
         };
-        if replica.machine.header().totals.indexes.tasks == 0 {
+        let indexes = replica.machine.header().totals.indexes;
+        if indexes.tasks == 0 {
             return vec![];
         }
         let cache = replica.machine.layers.lock().search.clone();
-        let names = monitor.paused().into_iter().filter_map(|id| cache.name_of(id));
+        let names = monitor.paused().into_iter().filter_map(|id| cache.name_of(id, indexes.catalog));
         names.map(|name| PausedIndex { bucket: self.host.bucket_name(), name }).collect()
     }
 

@@ -111,13 +111,13 @@ async fn an_index_that_keeps_aborting_its_node_is_paused() {
             aborts += 1;
             nodes.cluster.run(1);
         }
-        // The build may abort the node before the definition is committed.
+        // The build may abort the node before the definition is committed, which does not count for the next one.
         let Ok(mut redis) = Redis::dial(nodes.address(1)).await else { return false };
         let replies = redis.ask_all(&["FT.CREATE i PREFIX 1 d: SCHEMA t TEXT"]).await;
         replies.is_some() && nodes.cluster.log(1).contains("it pauses that index")
     })
     .await;
-    assert_eq!(aborts, 3);
+    assert!(aborts >= 3, "{aborts}");
 
     let redis = &mut nodes.connect(1).await;
     redis.expect("FT.SEARCH i *", "-ERR the index is paused").await;

@@ -19,7 +19,7 @@ use crate::state::{Abort, StoredRecord, Transaction};
 pub const UNKNOWN_INDEX: &str = "Unknown Index name";
 const EXISTS: &str = "Index already exists";
 
-pub const NEEDS_UPGRADE: &str = "indexes are unavailable until every node has been upgraded to release 0.1.6";
+const NEEDS_UPGRADE: &str = "indexes are unavailable until every node has been upgraded to release 0.1.6";
 
 const INDEXES_MAX: usize = 1000;
 const NAME_BYTES_MAX: usize = 1024;
@@ -38,8 +38,13 @@ impl SearchCache {
         self.vectors.clear();
     }
 
-    pub fn name_of(&self, id: u64) -> Option<String> {
-        lock(&self.catalog).by_id(id).map(|index| index.definition().name.clone())
+    /// `None` also while the cache lacks the catalog that has this hash.
+    pub fn name_of(&self, id: u64, catalog_hash: u64) -> Option<String> {
+        let catalog = lock(&self.catalog).clone();
+        if catalog.hash != catalog_hash {
+            return None;
+        }
+        catalog.by_id(id).map(|index| index.definition().name.clone())
     }
 
     pub fn has_index(&self, id: u64) -> bool {

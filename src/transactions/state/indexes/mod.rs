@@ -15,7 +15,7 @@ mod reader;
 mod stored;
 mod tasks;
 
-pub use catalog::{Definitions, Index, NEEDS_UPGRADE, SearchCache, UNKNOWN_INDEX, stored_definitions};
+pub use catalog::{Definitions, Index, SearchCache, UNKNOWN_INDEX, stored_definitions};
 pub use reader::Description;
 pub use stored::checksum_of;
 pub use tasks::{Pause, TaskMonitor};
