@@ -50,8 +50,11 @@ impl Search<'_> {
         let root = &Plan::of(&self.query.root);
         let limit_max = self.scope.bytes_max / size_of::<u64>() / 2;
         let mut planner = Planner { search: self, names: HashMap::default(), limit_max, is_narrowing: false };
+        if !root.has_postings {
+            return Ok(Candidates { ids: None, is_exact: root.is_everything, names: planner.names });
+        }
         let mut limit = if root.has_choice { FIRST_LIMIT } else { limit_max };
-        while root.has_postings {
+        loop {
             if let Some(Found { ids, needs_check, .. }) = planner.find(root, limit)? {
                 return Ok(Candidates { ids: Some(ids), is_exact: !needs_check, names: planner.names });
             }

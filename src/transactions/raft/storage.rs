@@ -187,7 +187,7 @@ impl Storage {
             self.has_rejected_log_write.store(written.is_err(), Ordering::Relaxed);
             written
         };
-        let written = self.repeat(|| write()).await;
+        let written = self.repeat(write).await;
         self.has_rejected_log_write.store(false, Ordering::Relaxed);
         written
     }
