@@ -152,12 +152,13 @@ async fn all_nodes_may_lose_any_subset_of_their_unsynced_pages() {
         recovers(&mut nodes, &ALL, 0).await;
         for unit in [4096, 512] {
             let ledgers = Vec::from_iter((1..=count).map(|id| {
-                let path = journal(&nodes, id).with_file_name("ledger");
-                (fs::read(&path).unwrap(), path, read_journal(&nodes, id).len())
+                // `progress` has a copy of the ledger.
+                let paths = [journal(&nodes, id).with_file_name("ledger"), nodes.cluster.data(id).join("progress")];
+                (paths.map(|path| (fs::read(&path).unwrap(), path)), read_journal(&nodes, id).len())
             }));
             write_round(&nodes, 1, &[4], 1).await;
             nodes.cluster.stop_all(Signal::KILL);
-            for (id, (ledger, path, synced_bytes)) in (1..).zip(ledgers) {
+            for (id, (files, synced_bytes)) in (1..).zip(ledgers) {
                 let written = read_journal(&nodes, id);
                 let mut torn = written.clone();
                 for page in torn.chunks_mut(unit).filter(|_| rng.random_bool(0.4)) {
@@ -165,7 +166,9 @@ async fn all_nodes_may_lose_any_subset_of_their_unsynced_pages() {
                 }
                 torn[..synced_bytes].copy_from_slice(&written[..synced_bytes]);
                 fs::write(journal(&nodes, id), torn).unwrap();
-                fs::write(path, ledger).unwrap();
+                for (ledger, path) in files {
+                    fs::write(path, ledger).unwrap();
+                }
             }
             recovers(&mut nodes, &ALL, 0).await;
         }
