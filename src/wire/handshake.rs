@@ -181,10 +181,10 @@ mod tests {
 
     #[test]
     fn highest_common_version_wins() {
-        assert_eq!(hello(1, 9).agree("c"), Ok(8));
+        assert_eq!(hello(1, 10).agree("c"), Ok(9));
         assert_eq!(hello(1, 1).agree("c"), Ok(1));
-        assert_eq!(hello(9, 10).agree("c"), Err(Refusal::Version { oldest: 1, newest: 8 }));
-        assert_eq!(hello(0, 0).agree("c"), Err(Refusal::Version { oldest: 1, newest: 8 }));
+        assert_eq!(hello(10, 11).agree("c"), Err(Refusal::Version { oldest: 1, newest: 9 }));
+        assert_eq!(hello(0, 0).agree("c"), Err(Refusal::Version { oldest: 1, newest: 9 }));
     }
 
     #[test]
