@@ -233,6 +233,9 @@ impl<'t> Table<'_, 't> {
         let found = match value {
             DeValue::Array(_) => "an array",
             DeValue::Table(_) => "a table",
+            // The error reaches the log.
+            DeValue::String(_) if key == "password" => "a longer string",
+            _ if key == "password" => "a value without quotes",
             _ => &self.text[span],
         };
         self.problems.push(self.source.problem(self.path_of(key), Complaint::unexpected(found, expected)));

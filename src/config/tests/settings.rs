@@ -42,6 +42,12 @@ fn a_node_that_is_not_listed_joins_if_it_has_an_address() {
 }
 
 #[test]
+fn an_invalid_password_is_not_quoted() {
+    let error = loader(2, &[("resp.password", &"secret".repeat(50))]).nodes(NODES).unwrap_err().to_string();
+    assert!(error.contains("resp.password") && !error.contains("secret"), "{error}");
+}
+
+#[test]
 fn errors_name_the_flag_and_the_key() {
     for (setting, message) in [
         (("storage.snyc", "never"), "--set: storage.snyc: unknown key; did you mean sync?"),
