@@ -222,6 +222,21 @@ async fn stalled_subscribers_take_no_more_memory_than_their_limit() {
 }
 
 #[tokio::test]
+async fn writes_do_not_wait_until_their_notifications_are_matched() {
+    let nodes = Nodes::start_single_transactional().await;
+    let mut redis = nodes.connect(1).await;
+    redis.expect("CONFIG SET notify-keyspace-events KA", "OK").await;
+    let mut subscriber = nodes.connect(1).await;
+    // Matching the script's notifications takes hours.
+    let slow = (0..500).map(|index| format!("PSUBSCRIBE *{}b{index}*", "a?".repeat(500)));
+    subscriber.pipeline(&Vec::from_iter(slow)).await;
+    redis.expect("EVAL \"for i = 1, 2000 do redis.call('incr', string.rep('a', 4000)) end return 1\" 0", "1").await;
+    for _ in 0..100 {
+        redis.expect("SET other 1", "OK").await;
+    }
+}
+
+#[tokio::test]
 async fn matching_slow_patterns_delays_no_command_and_reorders_no_message() {
     let nodes = Nodes::start(2).await;
     let mut subscriber = nodes.connect(1).await;

@@ -18,6 +18,7 @@ use kv_wire::publication::Publication;
 use super::mailbox::{Event, Mailbox};
 use super::own_filter::{FilterVersion, OwnFilter};
 use crate::clients::access::Caller;
+use crate::runtime::env::{Moment, now};
 use crate::runtime::tasks;
 
 /// Each node publishes on this channel for its own Sentinel clients.
@@ -82,10 +83,12 @@ pub struct Broker {
 
 #[derive(Default)]
 struct Backlog {
-    deliveries: VecDeque<Delivery>,
+    /// Each with the time at which it has joined the backlog.
+    deliveries: VecDeque<(Moment, Delivery)>,
     /// Without the delivery in progress.
     bytes: usize,
-    has_task: bool,
+    /// When the delivery in progress has joined the backlog. `None` while no task drains it.
+    since: Option<Moment>,
 }
 
 /// Messages on their way to the subscribers.
@@ -203,16 +206,17 @@ impl Broker {
         let (receivers, on_done) = (vec![0; messages.len()], Box::new(on_done));
         let mut delivery =
             Delivery { messages: messages.into(), version_max, after: Bound::Unbounded, receivers, cost: 0, on_done };
-        let is_next = delivery.messages.is_empty() || !lock(&self.backlog).has_task;
+        let is_next = delivery.messages.is_empty() || self.backlog_since().is_none();
         if is_next && self.advance(&mut delivery) {
             return delivery.finish();
         }
         let mut backlog = lock(&self.backlog);
-        if !std::mem::replace(&mut backlog.has_task, true) {
+        if backlog.since.is_none() {
+            backlog.since = Some(now());
             tasks::spawn(self.clone().drain(delivery));
         } else if backlog.bytes <= backlog_bytes_max {
             backlog.bytes += delivery.weight();
-            backlog.deliveries.push_back(delivery);
+            backlog.deliveries.push_back((now(), delivery));
         } else {
             self.disconnect_all(
                 "the messages that wait to be matched against patterns exceed limits.link_queue_bytes_max; subscribe \
@@ -220,6 +224,11 @@ impl Broker {
             );
             delivery.finish();
         }
+    }
+
+    /// When the oldest message that still waits to be matched has arrived.
+    pub(super) fn backlog_since(&self) -> Option<Moment> {
+        lock(&self.backlog).since
     }
 
     async fn drain(self, mut delivery: Delivery) {
@@ -230,10 +239,12 @@ impl Broker {
             }
             delivery.finish();
             let mut backlog = lock(&self.backlog);
-            match backlog.deliveries.pop_front() {
-                Some(next) => delivery = next,
-                None => return *backlog = Backlog::default(),
-            }
+            let Some((since, next)) = backlog.deliveries.pop_front() else {
+                *backlog = Backlog::default();
+                return;
+            };
+            backlog.since = Some(since);
+            delivery = next;
             backlog.bytes -= delivery.weight();
         }
     }

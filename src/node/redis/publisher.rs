@@ -81,8 +81,16 @@ impl Publisher {
         let numbers = (first.number..end).collect();
         let batch = MessageBatch { source, first, end, complete_since_ms: self.previous_ms, messages, numbers };
         node.receive_messages(batch, move |counts| _ = done.send(counts));
+        let local_deadline = match source {
+            // The replies of writes wait for these counts, so one client's slow patterns must not hold them back.
+            Source::Group { .. } => node.redis.broker.backlog_since().map_or(deadline, |since| since + COUNT_TIMEOUT),
+            Source::Node { .. } => deadline + node.config.node.timing.request_timeout(),
+        };
         async move {
-            let mut totals = local.await.unwrap_or_default();
+            let mut totals = match timeout_at(local_deadline, local).await {
+                Ok(Ok(counts)) => counts,
+                _ => vec![0; (end - first.number) as usize],
+            };
             while let Ok(Some((number, count))) = timeout_at(deadline, remote.recv()).await {
                 totals.get_mut((number - first.number) as usize).into_iter().for_each(|total| *total += count);
             }
