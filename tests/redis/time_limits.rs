@@ -55,6 +55,21 @@ async fn until_busy(nodes: &Nodes) {
     until_true("the node works on the command", async || nodes.cpu_ticks(1) > before + 50).await;
 }
 
+#[tokio::test]
+async fn the_scripts_of_a_transaction_share_the_time_for_their_compilation() {
+    let nodes = start(250).await;
+    let mut redis = nodes.connect(1).await;
+    // Lua takes quadratic time for each.
+    let loads = (0..100).map(|number| format!("SCRIPT LOAD \"local a = {number} return a{}\"", " or a".repeat(20_000)));
+    let commands = Vec::from_iter(["MULTI".into()].into_iter().chain(loads).chain(["EXEC".into()]));
+    let reply = redis.pipeline(&commands).await.pop().unwrap().to_string();
+    assert!(reply.starts_with("-EXECABORT") && reply.contains("time limit"), "{reply:.200}");
+
+    let padding = " ".repeat(10_000);
+    redis.expect(&format!("EVAL \"{padding} return +\" 0"), "-ERR Error compiling script").await;
+    redis.expect(&format!("EVAL \"{padding} return 1\" 0"), "1").await;
+}
+
 /// `KEYS` stands for many names of the two keys after the colon, or else of absent keys. `N` is their number.
 const MULTI_KEY_CALLS: &str = "mget KEYS:text; exists KEYS:text; touch KEYS:text; watch KEYS:text;
     bitop xor to KEYS:text; pfcount KEYS:sketch; pfmerge to KEYS:sketch; json.mget KEYS $[0]:doc;

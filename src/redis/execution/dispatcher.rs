@@ -156,6 +156,7 @@ impl Dispatcher {
             }
             _ => {
                 let mut scripts = StagedScripts::default();
+                scripts.compile_ahead(&call, &self.session.client).await;
                 let fetched = prefetch(&call, &self.session.client).await;
                 let plan = fetched.and_then(|()| {
                     let destination = destination(&call, &self.session.client)?;

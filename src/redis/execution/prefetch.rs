@@ -1,16 +1,20 @@
 //! Fills the node's caches before a command is planned, because planning cannot wait.
 
+use super::scripts::StagedScripts;
 use crate::commands::connection::login_of;
 use crate::error::CommandResult;
 use crate::pacer::Pacer;
 use crate::store::Client;
 use crate::table::{Call, Handler, Scripting};
 
-/// Whether a call has to wait, in [`prefetch`] or in [`super::scripts::StagedScripts::commit`].
+/// Whether a call has to wait, in [`prefetch`] or for [`StagedScripts`].
 pub fn must_wait(call: &Call, client: &Client) -> bool {
     match call.command.handler {
         Handler::Scripting(Scripting::EvalSha) => client.node().redis.scripts.get(&call.words[1]).is_none(),
         Handler::Scripting(Scripting::Function) => !client.channel.shared.functions.is_current(client.node()),
+        Handler::Scripting(Scripting::Eval | Scripting::Load) => {
+            StagedScripts::default().new_large_source(call, client).is_some()
+        }
         Handler::Session(_) => has_unverified_password(call, client),
         handler => matches!(handler, Handler::Scripting(Scripting::Exists | Scripting::Flush)),
     }

@@ -18,6 +18,8 @@ use crate::store::script_inputs::{ScriptInputs, Source};
 use crate::table::{self, Access, Call, Flag, Handler, Scripting};
 
 const DIGEST_BYTES: usize = 40;
+/// Lua's compiler is quadratic on some input, so a larger script is not compiled on an event loop.
+const INLINE_SOURCE_BYTES_MAX: usize = 8 << 10;
 const NO_SCRIPT: CommandError =
     CommandError::Coded(std::borrow::Cow::Borrowed("NOSCRIPT No matching script. Please use EVAL."));
 
@@ -26,6 +28,8 @@ const NO_SCRIPT: CommandError =
 pub struct StagedScripts {
     is_flushed: bool,
     loaded: BTreeMap<Vec<u8>, Bytes>,
+    /// From [`StagedScripts::compile_ahead`], for the next command that is planned.
+    syntax_check: Option<Result<(), Reply>>,
 }
 
 pub struct ParsedEval {
@@ -64,13 +68,34 @@ impl StagedScripts {
         Ok(ParsedEval { script, key_count: keys.len(), inputs: Box::new(inputs) })
     }
 
+    /// The script of an `EVAL` or `SCRIPT LOAD`, if it may take long to compile and has not been checked before.
+    pub fn new_large_source(&self, call: &Call, client: &Client) -> Option<Bytes> {
+        if !matches!(call.command.handler, Handler::Scripting(Scripting::Eval | Scripting::Load)) {
+            return None;
+        }
+        let source = call.arguments().rest().first()?;
+        // The flags reject an oversized source before it is hashed.
+        if source.len() <= INLINE_SOURCE_BYTES_MAX || lua::flags(source).is_err() {
+            return None;
+        }
+        self.get(sha1_hex(source).as_bytes(), client.node()).is_none().then(|| source.clone())
+    }
+
+    /// Checks the syntax of a large script on a worker. Call it before such a command is planned.
+    pub async fn compile_ahead(&mut self, call: &Call, client: &Client) {
+        self.syntax_check = None;
+        if let Some(source) = self.new_large_source(call, client) {
+            self.syntax_check = Some(client.workers().run(move || lua::check(&source).map(drop)).await);
+        }
+    }
+
     /// Checks a new script's syntax. Returns the digest.
     pub fn load(&mut self, source: &Bytes, node: &NodeHandle) -> CommandResult<String> {
         // This rejects an oversized source before it is hashed.
         lua::flags(source).map_err(script_error)?;
         let digest = sha1_hex(source);
         if self.get(digest.as_bytes(), node).is_none() {
-            lua::check(source).map_err(script_error)?;
+            self.syntax_check.take().unwrap_or_else(|| lua::check(source).map(drop)).map_err(script_error)?;
             self.loaded.insert(digest.clone().into(), source.clone());
         }
         Ok(digest)
@@ -88,7 +113,7 @@ impl StagedScripts {
         if !matches!((arguments.keyword().as_deref(), arguments.rest()), (None | Some("ASYNC" | "SYNC"), [])) {
             return Err(CommandError::other("SCRIPT FLUSH only support SYNC|ASYNC option"));
         }
-        *self = StagedScripts { is_flushed: true, loaded: BTreeMap::new() };
+        *self = StagedScripts { is_flushed: true, ..StagedScripts::default() };
         Ok(Reply::OK)
     }
 

@@ -80,12 +80,18 @@ impl Transaction {
         let calls = self.calls.ok_or(CommandError::Coded(POISONED.into()))?;
         let (mut draft, mut scripts, mut pacer) = (session.clone(), StagedScripts::default(), Pacer::default());
         let (mut planned, mut bytes) = (vec![], 0);
+        let budget = session.client.channel.budget().for_part(false);
         for call in calls {
             pacer.pace(weight(&call.words)).await;
             // Permissions may have been revoked since the command was queued.
             authorize(&call, &mut draft)?;
             check_room(&call, &draft.client).map_err(|error| aborted(&error))?;
             prefetch(&call, &draft.client).await.map_err(|error| aborted(&error))?;
+            // Each script has its own limit for its compilation, so only this bounds their sum.
+            if matches!(call.command.handler, Handler::Scripting(_)) {
+                budget.check().map_err(|failure| aborted(&failure.into()))?;
+                scripts.compile_ahead(&call, &draft.client).await;
+            }
             let access = call.command.access;
             let publication = (matches!(call.command.flags, [Flag::Publishes(_)]) && draft.client.is_transactional())
                 .then(|| call.clone());
