@@ -23,6 +23,9 @@ pub struct History {
     sources: BTreeMap<ClusterId, u64>,
     /// The checksum of the metadata that was restored last, and how many of its znodes are done.
     pub checkpoint: Option<(String, usize)>,
+    /// The sources whose restored backup may have lacked znodes. One later backup that has all of them adds those.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub lacking_znodes: BTreeSet<ClusterId>,
 }
 
 impl History {

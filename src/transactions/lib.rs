@@ -19,8 +19,8 @@
 //! Every node runs a `supervisor` for each [`Group`]. It creates and discards the node's replica as the ring requires,
 //! and runs `election`s. On the leader it sends heartbeats and moves the voters (`leadership`, `membership`). One node
 //! also finishes the changes that need the coordination service: creating, closing and recovering a group
-//! (`lifecycle`). `succession` decides which voter should lead. A replica with damaged records runs a `repair`. While its
-//! disks are full, a group is `read_only`.
+//! (`lifecycle`). `succession` decides which voter should lead. A replica with damaged records runs a `repair`. While
+//! its disks are full, a group is `read_only`.
 //!
 //! Followers never run a command, and only the lease depends on clocks.
 //!

@@ -9,6 +9,7 @@ use kv_tooling::tree::Record;
 use kv_tooling::{CliError, Interrupt, Tree, note};
 
 use super::{Policy, Report, znodes};
+use crate::gap::Gap;
 use crate::history::{HISTORY, History, VERSION_STEP};
 use crate::manifest::Manifest;
 use crate::metadata::Metadata;
@@ -28,26 +29,43 @@ pub async fn restore(
     sources.insert(manifest.cluster_id);
     let is_related = sources.contains(&cluster) || !sources.is_disjoint(&history.value.completed(&users));
     let is_empty = backup.users.by_name.is_empty() && backup.znodes.is_empty();
+    let has_all_znodes = manifest.gaps.iter().all(Gap::affects_keys);
+    let completes_znodes = has_all_znodes && !sources.is_disjoint(&history.value.lacking_znodes);
+    let mut znode_policy = policy;
     if is_empty || (is_related && policy == Policy::Fill) {
         policy = Policy::Keep;
+        // A rescue can have the users without the znodes. A znode that it lacked was not deleted on purpose.
+        if !completes_znodes {
+            znode_policy = Policy::Keep;
+        }
     }
 
     let checksum = manifest.metadata.as_ref().map(|summary| summary.checksum.clone()).unwrap_or_default();
-    let checkpoint = history.value.checkpoint.as_ref().filter(|(of, _)| *of == checksum && policy == Policy::Fill);
+    let is_filling = znode_policy == Policy::Fill;
+    let checkpoint = history.value.checkpoint.as_ref().filter(|(of, _)| *of == checksum && is_filling);
     let mut done = checkpoint.map_or(0, |(_, done)| *done);
     for batch in znodes::batches(backup.znodes.get(done..).unwrap_or_default()) {
         interrupt.check().await?;
-        znodes::restore(tree, batch, policy, report).await?;
+        znodes::restore(tree, batch, znode_policy, report).await?;
         done += batch.len();
-        if policy == Policy::Fill {
+        if is_filling {
             history.value.checkpoint = Some((checksum.clone(), done));
             save(tree, &mut history).await?;
         }
     }
 
-    if policy != Policy::Keep {
+    if znode_policy != Policy::Keep {
         for znode in &backup.znodes {
             znodes::advance_sequence(tree, znode, interrupt).await?;
+        }
+        if completes_znodes {
+            history.value.lacking_znodes.retain(|source| !sources.contains(source));
+            save(tree, &mut history).await?;
+        }
+    }
+    if policy != Policy::Keep {
+        if !has_all_znodes {
+            history.value.lacking_znodes.insert(manifest.cluster_id);
         }
         users = restore_users(tree, &backup.users, &sources, &mut history, policy, report).await?;
     }

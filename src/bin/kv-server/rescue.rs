@@ -125,6 +125,12 @@ impl Rescue {
             print(format_args!("   It exits with 2, because the backup is incomplete."));
             print(format_args!("4. If you have an earlier backup, restore it too. That adds what is missing."));
         }
+        if manifest.gaps.iter().any(Gap::affects_keys) {
+            print(format_args!(
+                "   In a transactional bucket, each key keeps the value that is restored first. If that backup is \
+                 newer\n   than a damaged file, its values may be too: see \"If it has the only copy\" in recovery.md."
+            ));
+        }
     }
 }
 

@@ -123,6 +123,30 @@ async fn a_rescue_has_what_a_backup_has_and_needs_only_the_tables_and_journals()
     assert!(export(&nodes, "bare") == expected);
 }
 
+#[tokio::test]
+async fn an_earlier_backup_adds_the_znodes_that_a_rescue_lacks_but_no_user() {
+    let mut nodes = durable_nodes(1, "", "").await;
+    for command in ["user add app", "user add former", "coord create /setting on", "backup last", "user remove former"]
+    {
+        cli(&nodes, command);
+    }
+    nodes.cluster.stop_all(Signal::TERM);
+    fs::remove_file(nodes.cluster.data(1).join("coordination.redb")).unwrap();
+    assert_eq!(rescue(&nodes, "rescued").0, 2);
+    nodes.cluster.wipe(1);
+    nodes.cluster.run_on_new_disk(1);
+    nodes.run_all().await;
+    assert_eq!(run(&mut nodes.cli(&["restore", "rescued"])).0, 2);
+    cli(&nodes, "restore last");
+    assert_eq!(cli(&nodes, "coord get /setting").lines().next(), Some("on"));
+    let users = cli(&nodes, "user list");
+    assert!(users.contains("app") && !users.contains("former"), "{users}");
+
+    cli(&nodes, "coord delete /setting");
+    cli(&nodes, "restore last");
+    assert_ne!(run(&mut nodes.cli(&["coord", "get", "/setting"])).0, 0, "a deleted znode stays deleted");
+}
+
 /// Leaves the tables of a killed node as the only copy of its writes.
 fn drop_journal(nodes: &Nodes) {
     fs::write(nodes.cluster.data(1).join("engine/0.jnl"), []).unwrap();
