@@ -92,6 +92,12 @@ impl Rescue {
         print(format_args!("metadata: {}", manifest.describe_metadata()));
         losses::warn(&manifest.losses);
         describe_gaps(&manifest.gaps);
+        if !directory.has_progress_record() {
+            note(
+                "note: the directory has no valid progress file, which releases before 0.1.7 do not write. If files \
+                 were copied into it from an earlier time, keys may have older values.",
+            );
+        }
         for other in set_aside_stores(&path) {
             note(format_args!("note: {} is an earlier store, which needs a rescue of its own", other.display()));
         }
@@ -107,6 +113,9 @@ impl Rescue {
             print(format_args!("\nNext, follow `kv-cli cluster status`. If keys are missing then, run: {restore}"));
             return;
         }
+        // `mv` cannot move `.` or `..`.
+        let named = data.canonicalize().ok().filter(|_| data.file_name().is_none());
+        let data = named.as_deref().unwrap_or(data);
         let kept = path::absolute(data).unwrap_or(data.into()).with_added_extension("damaged");
         print(format_args!("\nTo continue with these keys:"));
         print(format_args!("1. Keep the old directory: mv {} {}", argument(data), argument(&kept)));

@@ -37,14 +37,27 @@ pub(super) fn check(directory: &Path, start: u64) -> Result<bool, StorageError> 
             format!("a file has been removed or resized since the last clean shutdown (name and length: {gone:?})");
         return Err(StorageError::corrupt(&engine, detail));
     }
-    let is_added = |file: &&Path| is_numbered(file) && !changed.iter().any(|line| path(line) == *file);
-    if let Some(added) = now.difference(&then).map(|line| path(line)).find(is_added) {
-        return Err(StorageError::Stray { path: engine.join(added) });
+    match added_files(&then, &now)[..] {
+        [] => {}
+        [only] if changed.is_empty() => return Err(StorageError::Stray { path: engine.join(only) }),
+        // A journal is preallocated, so an older one can have the listed length. Moving the added files away would then
+        // let an older copy of the engine start.
+        [first, ..] => return Err(StorageError::corrupt(&engine, describe_added(first))),
     }
     if !changed.is_empty() {
         fjall::cut::expect_lengths(&engine, &changed)?;
     }
     Ok(changed.is_empty())
+}
+
+/// The files that only the list `now` has, and that the engine would take for its own.
+pub(super) fn added_files<'a>(then: &BTreeSet<&str>, now: &BTreeSet<&'a str>) -> Vec<&'a Path> {
+    let listed = BTreeSet::from_iter(then.iter().map(|line| path(line)));
+    now.iter().map(|line| path(line)).filter(|file| is_numbered(file) && !listed.contains(file)).collect()
+}
+
+pub(super) fn describe_added(file: &Path) -> String {
+    format!("{} did not exist at the last clean shutdown, so files may come from an older copy", file.display())
 }
 
 /// What [`list_files`] returned at the shutdown of start number `start`, if that was clean.

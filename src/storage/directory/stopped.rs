@@ -63,11 +63,18 @@ impl StoppedDirectory {
         let engine = self.path.join(ENGINE);
         let now = clean::list_files(&engine, start).ok()?;
         let now = BTreeSet::from_iter(now.lines());
-        let changed = then.lines().filter(|line| !now.contains(line)).filter_map(|line| line.rsplit_once(' '));
+        let then = BTreeSet::from_iter(then.lines());
+        let added = clean::added_files(&then, &now).first().map(|file| clean::describe_added(&engine.join(file)));
+        let changed = then.difference(&now).filter_map(|line| line.rsplit_once(' '));
         let changed = changed.map(|(name, _)| Path::new(name)).filter(|file| DamagedDatabase::has_data_in(file));
         let describe =
             |file| format!("{} has been removed or resized since the last clean shutdown", engine.join(file).display());
-        Some(changed.map(describe).collect())
+        Some(changed.map(describe).chain(added).collect())
+    }
+
+    /// Whether the directory has the record that reveals a part that was replaced by an older version.
+    pub fn has_progress_record(&self) -> bool {
+        Recorded::read(&self.path, self.identity.as_ref().ok()).is_ok_and(|recorded| recorded.is_some())
     }
 
     /// When a journal was last written.

@@ -156,6 +156,17 @@ fn a_file_shortened_after_an_orderly_stop_is_noticed_until_it_is_restored() {
 }
 
 #[test]
+fn files_of_an_older_copy_are_damage_and_not_strays() {
+    let root = tempfile::tempdir().unwrap();
+    made(root.path());
+    fs::write(root.path().join("engine/3"), "").unwrap();
+    assert!(matches!(open(root.path()).unwrap_err(), StorageError::Stray { .. }));
+    fs::write(root.path().join("engine/4"), "").unwrap();
+    let error = open(root.path()).unwrap_err();
+    assert!(matches!(&error, StorageError::Corrupt { detail, .. } if detail.contains("older copy")), "{error}");
+}
+
+#[test]
 fn a_lost_engine_is_not_recreated() {
     let root = tempfile::tempdir().unwrap();
     open_engine(&mut open(root.path()).unwrap()).unwrap();
