@@ -267,7 +267,7 @@ impl SimCluster {
             }
         }
         for node in &self.nodes {
-            let Some(nookeeper) = node.machine.nookeeper() else { continue };
+            let Some(nookeeper) = node.machine.applying_nookeeper() else { continue };
             self.sessions.look(&node.machine.name, &nookeeper, &self.recorder);
         }
     }

@@ -64,6 +64,7 @@ pub struct Machine {
 struct Life {
     /// Set once the node is serving.
     nookeeper: Option<Nookeeper>,
+    stopping_nookeeper: Option<Nookeeper>,
     /// Set when the node has stopped itself because it cannot continue in its current state.
     ending: Option<(Ending, SharedHome)>,
     /// Stops the serving node gracefully. The message is the downtime before the next start.
@@ -202,6 +203,7 @@ impl Machine {
         let mut life = lock(&self.life);
         (life.nookeeper, life.ending) = (None, None);
         (life.restart, life.shutdown) = (None, None);
+        life.stopping_nookeeper = None;
     }
 
     /// True from the request for a graceful restart until the node serves again.
@@ -303,6 +305,12 @@ impl Machine {
         lock(&self.life).nookeeper.clone()
     }
 
+    /// Also returns the replica of a node that is shutting down, which still opens and ends sessions.
+    pub fn applying_nookeeper(&self) -> Option<Nookeeper> {
+        let life = lock(&self.life);
+        life.nookeeper.clone().or_else(|| life.stopping_nookeeper.clone())
+    }
+
     /// The first unexpected failure on this machine.
     pub fn trouble(&self) -> Option<String> {
         lock(&self.life).trouble.clone()
@@ -353,6 +361,15 @@ impl Machine {
         std::future::pending().await
     }
 
+    async fn stop_server(&self, server: Server) {
+        {
+            let mut life = lock(&self.life);
+            life.stopping_nookeeper = life.nookeeper.take();
+        }
+        server.stop().await;
+        lock(&self.life).stopping_nookeeper = None;
+    }
+
     async fn serve(&self, server: Server, home: SharedHome) {
         let (restart, requested) = oneshot::channel();
         let trouble = self.trouble();
@@ -363,18 +380,15 @@ impl Machine {
             biased;
             ending = server.ended() => {
                 log::info!("{} ends: {ending}", self.name);
-                lock(&self.life).nookeeper = None;
-                server.stop().await;
+                self.stop_server(server).await;
                 self.end(ending, home);
             }
             () = rebuild => {
-                lock(&self.life).nookeeper = None;
-                server.stop().await;
+                self.stop_server(server).await;
                 lock(&self.life).shutdown = Some((Duration::ZERO, home));
             }
             Ok(downtime) = requested => {
-                lock(&self.life).nookeeper = None;
-                server.stop().await;
+                self.stop_server(server).await;
                 lock(&self.life).shutdown = Some((downtime, home));
             }
         }
