@@ -185,7 +185,9 @@ impl Machine {
     /// The quarantined store, until the cluster has admitted its successor.
     pub fn old_copy(&self) -> Option<Drive> {
         let life = lock(&self.life);
-        life.old_copy.clone().filter(|_| !self.has_joined() && !life.has_new_disk)
+        let old_copy = life.old_copy.clone().filter(|_| !self.has_joined() && !life.has_new_disk);
+        // `kv-server salvage --snapshot` refuses a store without an engine, so the operator counts it as lost.
+        old_copy.filter(|drive| drive.directory.identity().is_some_and(|identity| identity.engine_made))
     }
 
     /// The drive with the data that the cluster can still get from this machine.
