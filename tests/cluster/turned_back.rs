@@ -61,6 +61,8 @@ async fn one_wins_and_half_of_a_change_leaves_nothing() {
         ChangeAnswer::Change(Some(report)) => assert_eq!(report.number, number),
         other => panic!("{other:?}"),
     }
+    // Each partition's drain fetches the Merkle leaves of three primaries, which takes over a minute at the low rate.
+    nodes.cli("cluster rate --transfer 64MiB").unwrap();
     ended(&client, number).await;
     let done = load.stop().await;
     assert!(done.failures.is_empty() && done.behind.is_empty(), "{:?} {:?}", done.failures, done.behind);
