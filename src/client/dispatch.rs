@@ -53,7 +53,7 @@ pub(crate) async fn perform(
                 let _ = topology.refresh(Some(epoch), Some(link), attempts.deadline).await;
                 attempts.tried.clear();
             }
-            Next::After(pause, error) => attempts.overloaded(pause, error).await?,
+            Next::After(pause, error) => attempts.overloaded(&link, pause, error).await?,
         }
     }
 }
@@ -82,7 +82,7 @@ pub(crate) async fn list(topology: &Arc<Topology>, request: &ListRequest, done: 
             Next::Finish(result) => return result,
             Next::Unreached(reason) => attempts.unreached(link, reason),
             Next::Elsewhere(error) | Next::Refresh(_, error) => attempts.elsewhere(link, error)?,
-            Next::After(pause, error) => attempts.overloaded(pause, error).await?,
+            Next::After(pause, error) => attempts.overloaded(&link, pause, error).await?,
         }
     }
 }
@@ -279,7 +279,8 @@ impl<'t> Attempts<'t> {
     }
 
     /// Waits for an overloaded node's retry delay, with exponential backoff and jitter.
-    async fn overloaded(&mut self, pause: Duration, error: ClientError) -> Result<(), ClientError> {
+    async fn overloaded(&mut self, link: &Link, pause: Duration, error: ClientError) -> Result<(), ClientError> {
+        link.was_overloaded();
         let pause = Backoff::new(pause.max(WAIT_MIN), Duration::MAX).delay(self.refusals.min(GROWTH_MAX));
         let pause = pause + self.topology.jittered(pause / 2);
         self.refusals += 1;

@@ -285,7 +285,8 @@ impl View {
         let shards = routes.get(str::from_utf8(&key.bucket).ok()?).filter(|shards| shards.len() > 1)?;
         let store = self.report.ring.node(*ShardRoute::of_key(shards, &key.name)?.nodes.first()?)?.store;
         let is_near = self.near.is_empty() || self.near.contains(&store);
-        self.members.get(&store).filter(|link| tried.is_empty() && is_near && link.rank() == Rank::Ready).cloned()
+        // Another node would only forward the request to an overloaded leader.
+        self.members.get(&store).filter(|link| tried.is_empty() && is_near && link.rank() <= Rank::Overloaded).cloned()
     }
 
     /// An untried node of the client's zone that is not down, best a primary. Another zone may lack its latest writes.
@@ -307,7 +308,7 @@ impl View {
         let links = owners.filter_map(|store| self.members.get(&store)).filter(untried);
         let best = links.min_by_key(|link| link.rank());
         if let Some(owner) = best
-            && owner.rank() == Rank::Ready
+            && owner.rank() <= Rank::Overloaded
         {
             return Some(owner.clone());
         }

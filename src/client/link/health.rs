@@ -9,12 +9,16 @@ use tokio::time::Instant;
 
 /// How long a node ranks as slow after a timeout.
 const SLOW_FOR: Duration = Duration::from_secs(2);
+/// How long a node ranks as overloaded after it has refused a request.
+const OVERLOADED_FOR: Duration = Duration::from_millis(500);
 
 /// Requests prefer the node with the lowest rank.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) enum Rank {
     /// Connected, or never tried.
     Ready,
+    /// The node has refused a request recently. The cause may be a slow disk that the cluster has not detected.
+    Overloaded,
     /// The cluster reports that the node is slow or cordoned.
     Avoided,
     /// A request timed out recently.
@@ -33,6 +37,7 @@ struct State {
     /// The node id from the last handshake.
     node: Option<NodeId>,
     slow_until: Option<Instant>,
+    overloaded_until: Option<Instant>,
     is_avoided: bool,
 }
 
@@ -51,6 +56,7 @@ impl Health {
             _ if state.connection == Connection::Down => Rank::Down,
             Some(until) if Instant::now() < until => Rank::Slow,
             _ if state.is_avoided => Rank::Avoided,
+            _ if state.overloaded_until.is_some_and(|until| Instant::now() < until) => Rank::Overloaded,
             _ => Rank::Ready,
         }
     }
@@ -78,5 +84,9 @@ impl Health {
 
     pub fn slow(&self) {
         lock(&self.0).slow_until = Some(Instant::now() + SLOW_FOR);
+    }
+
+    pub fn overloaded(&self) {
+        lock(&self.0).overloaded_until = Some(Instant::now() + OVERLOADED_FOR);
     }
 }

@@ -136,6 +136,11 @@ impl Link {
         self.health.slow();
     }
 
+    /// Prefers the other primaries of a key for a while.
+    pub fn was_overloaded(&self) {
+        self.health.overloaded();
+    }
+
     /// Sends a request and waits for its response. If the link is not connected within `connect_wait`, the request is
     /// withdrawn so that it can go to another node, while the connection attempt continues.
     pub async fn ask(

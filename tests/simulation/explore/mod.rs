@@ -113,6 +113,9 @@ const ONCE_FAILED: &[u64] = &[
     1798911598543, // A transfer overlooked the whole copy on a store with an accepted loss in another partition.
     1798920278332, // With a short grace period, an update waited for a slow zone until it timed out.
     1799084881334, // Status named `forget`, which overlooked the new voter of a moving shard and was refused.
+    1799094862324, // The Rust client kept using an overloaded node that no peer could mark as slow.
+    1799093924716, // The harness did not observe a replica during its shutdown.
+    1799094862363, // The simulated operator took a snapshot of an empty store, which the real command refuses.
 ];
 
 /// The parts run in parallel, and in rotation in CI.
