@@ -36,6 +36,7 @@ pub mod hash;
 pub mod hint;
 pub mod id;
 pub mod impairment;
+mod in_place;
 pub mod key;
 pub mod limits;
 pub mod listing;

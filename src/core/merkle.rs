@@ -134,6 +134,7 @@ impl Leaves {
 
 impl LeafDelta {
     /// `None` means that the key is absent.
+    #[inline]
     pub fn new(stored: &[u8], before: Option<Clock>, after: Option<Clock>) -> LeafDelta {
         let key = xxh3_128(stored);
         let hash = |clock: Clock| {

@@ -113,6 +113,7 @@ pub struct ReadMachine {
 
 impl ReadMachine {
     /// Plans a read. Fails without sending anything if too few replicas are live.
+    #[inline(always)]
     pub fn start(
         sizes: QuorumSizes,
         conflict: Conflict,

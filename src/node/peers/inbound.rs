@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use kv_core::id::{Epoch, Partition, StoreId};
+use kv_core::push_in_place;
 use kv_core::request::{Answer, Failure, Request, Value};
 use kv_core::transfer::Versions;
 use kv_core::version::{Clock, Timestamp};
@@ -30,7 +31,7 @@ use crate::NodeHandle;
 use crate::actors::connection_pool::LinkReader;
 use crate::actors::connection_pool::messages::Called;
 use crate::actors::coordinator::messages::{Answers, Call, OrderedCall};
-use crate::actors::replica::messages::{Envelope, ReplicaBatch, ReplicaSink};
+use crate::actors::replica::messages::{Envelope, Question, ReplicaBatch, ReplicaSink};
 use crate::peers::outbox::{Order, Outbox, OutboxLimits, Weigh};
 use crate::peers::peer_server::PeerServer;
 use crate::peers::stores::arbiter_of;
@@ -135,7 +136,8 @@ impl Inbound {
                 let messages = Batch::new(&frame)?;
                 let capacity = messages.capacity();
                 for message in messages {
-                    match message? {
+                    let message = message?;
+                    match message {
                         ToReplica::Ping(ping) => {
                             // The peer sends no ping until its MTU probe has returned.
                             working.get_or_insert_with(|| self.node.stats.links.on_incoming(self.from));
@@ -164,12 +166,10 @@ impl Inbound {
                                 ordered.reserve(capacity);
                             }
                             if let Some(call) = self.admit(id, epoch, request, arrived, deadline, &answers) {
-                                ordered.push(OrderedCall {
-                                    expires_ms,
-                                    is_ordered,
-                                    constraints,
-                                    ..OrderedCall::new(call)
-                                });
+                                push_in_place!(
+                                    &mut ordered,
+                                    OrderedCall { expires_ms, is_ordered, constraints, ..OrderedCall::new(call) }
+                                );
                             }
                         }
                         PeerMessage { id, request }
@@ -179,16 +179,17 @@ impl Inbound {
                         }
                         ToReplica::Sample { id } => self.serve_sample(id),
                         ToReplica::DrainedAck => self.drain_confirmed.notify_one(),
-                        question => {
-                            if let ToReplica::Pull { bytes_max, .. } = question {
+                        _ => {
+                            if let ToReplica::Pull { bytes_max, .. } = message {
                                 self.node.stats.delays.add_copied(bytes_max.into());
                             }
-                            let partition = partition_of(&question, partitions);
+                            let partition = partition_of(&message, partitions);
                             let batch = &mut batches[arbiter_of(partition, self.node.replicas.len())];
                             if batch.is_empty() {
                                 batch.reserve(capacity.div_ceil(self.node.replicas.len()));
                             }
-                            batch.push(Envelope::new(partition, began, question));
+                            let expires = Envelope::expiry(began, &message);
+                            push_in_place!(batch, Envelope { partition, expires, question: Question::Any(message) });
                         }
                     }
                 }

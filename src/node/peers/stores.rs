@@ -13,13 +13,14 @@ use actix::prelude::*;
 use kv_core::collection::diff;
 use kv_core::id::{Epoch, Partition, StoreId};
 use kv_core::key::Key;
+use kv_core::push_in_place;
 use kv_core::transfer::Whom;
 use kv_wire::message::{ReplicaError, ToCoordinator, ToReplica};
 use kv_wire::peer::{PageRequest, PeerMessage, PeerReply, PeerRequest, PeerResponse};
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 
 use crate::actors::replica::Replica;
-use crate::actors::replica::messages::{Envelope, OwnAnswer, OwnQuestion, ReplicaBatch, ReplicaSink};
+use crate::actors::replica::messages::{Envelope, OwnAnswer, OwnQuestion, Question, ReplicaBatch, ReplicaSink};
 use crate::runtime::env::{Moment, now};
 
 /// The actor that sent a request. It is encoded in the top byte of the request ID, which routes the reply.
@@ -176,14 +177,43 @@ impl Stores {
         if store == self.own {
             self.local_batch(partition).push(Envelope::new(partition, now(), question));
         } else {
-            self.remote_batch(store).push(question);
+            push_in_place!(self.remote_batch(store), question);
+        }
+    }
+
+    /// Like [`Stores::ask`], but builds a request to a peer in the queue, which saves frequent requests a copy.
+    #[inline(always)]
+    pub fn ask_with(&mut self, store: StoreId, partition: Partition, question: impl FnOnce() -> ToReplica) {
+        if store == self.own {
+            self.ask(store, partition, question());
+        } else {
+            push_in_place!(self.remote_batch(store), question());
+        }
+    }
+
+    /// Like [`Stores::ask_with`], but also builds a request to the local store in its queue, with this deadline.
+    #[inline(always)]
+    pub fn ask_until(
+        &mut self,
+        store: StoreId,
+        partition: Partition,
+        expires: Moment,
+        question: impl FnOnce() -> ToReplica,
+    ) {
+        if store == self.own {
+            push_in_place!(
+                self.local_batch(partition),
+                Envelope { partition, expires, question: Question::Any(question()) }
+            );
+        } else {
+            push_in_place!(self.remote_batch(store), question());
         }
     }
 
     /// Queues a request that only the local store accepts.
     #[inline(always)]
     pub fn ask_own(&mut self, partition: Partition, question: OwnQuestion) {
-        self.local_batch(partition).push(Envelope::own(partition, question));
+        push_in_place!(self.local_batch(partition), Envelope::own(partition, question));
     }
 
     /// Queues a request to the local store that has no reply.

@@ -4,10 +4,11 @@ use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::task::{Context, Poll};
 
+use futures_util::StreamExt;
 use futures_util::future::LocalBoxFuture;
 use futures_util::stream::FuturesUnordered;
-use futures_util::{FutureExt, StreamExt};
 use kv_config::NodeLimits;
+use kv_core::box_in_place;
 use kv_node::NodeHandle;
 use kv_resp::Reply;
 
@@ -86,8 +87,11 @@ impl Pipeline {
         self.recorder.expire_clock();
         loop {
             while let Some((queue, mut jobs)) = self.queues.start_batch(batch::length) {
-                let batch = async move { Finished::Batch { queue, replies: batch::run(&mut jobs).await, jobs } };
-                self.running.push(batch.boxed_local());
+                let batch = box_in_place!(async move {
+                    let replies = batch::run(&mut jobs).await;
+                    Finished::Batch { queue, jobs, replies }
+                });
+                self.running.push(Box::into_pin(batch));
             }
             if let Some(next) = self.unpublished.first_entry().filter(|first| self.replies.is_next(*first.key())) {
                 let (job, reply) = next.remove();

@@ -15,11 +15,12 @@ use kv_core::access::Right;
 use kv_core::backoff::Backoff;
 use kv_core::containment;
 use kv_core::id::Epoch;
+use kv_core::push_in_place;
 use kv_core::request::{Answer, Failure, Operation, Request};
 use kv_core::shard::Shard;
 use kv_core::sync::lock;
 use kv_node::NodeHandle;
-use kv_node::actors::coordinator::messages::{Answers, Call, OrderedCall};
+use kv_node::actors::coordinator::messages::{Answers, Call, OrderedCall, Reservation};
 use kv_node::clients::access::Caller;
 use kv_node::runtime::watchdog::ProgressMonitor;
 use kv_transactions::{Slot, Transactions};
@@ -110,6 +111,10 @@ pub enum Route {
 
 impl Route {
     pub const ORDERED: Route = Route::Ordered { expires_ms: None };
+
+    fn only_right(self) -> Option<Right> {
+        if let Route::OrderedWith(right) = self { Some(right) } else { None }
+    }
 }
 
 pub struct Channel {
@@ -208,8 +213,11 @@ impl Channel {
             let request = request();
             let permit = self.shared.enter_window(self.node.admission.expected_bytes(&request)).await?;
             let tracked = self.shared.progress.track();
-            let result = match containment::outside(|| self.enqueue(caller, route, hold, request)) {
-                Ok(slot) => poll_fn(|cx| slot.poll(cx.waker())).await,
+            let result = match containment::outside(|| self.node.reserve(caller, route.only_right(), &request)) {
+                Ok(reservation) => {
+                    let slot = self.enqueue(reservation, route, hold, request);
+                    poll_fn(|cx| slot.poll(cx.waker())).await
+                }
                 Err(failure) => Err(failure),
             };
             // One overloaded primary must not occupy the window that requests for other primaries need.
@@ -221,35 +229,29 @@ impl Channel {
     }
 
     #[inline(always)]
-    fn enqueue(
-        &self,
-        caller: &Caller,
-        route: Route,
-        hold: Option<Hold>,
-        request: Request,
-    ) -> Result<Arc<AnswerSlot>, Failure> {
+    fn enqueue(&self, reservation: Reservation, route: Route, hold: Option<Hold>, request: Request) -> Arc<AnswerSlot> {
         let slot = Arc::new(AnswerSlot::default());
-        let call = match route {
-            Route::OrderedWith(right) => self.node.admit_with(right, caller, 0, request, slot.clone())?,
-            _ => self.node.admit(caller, 0, request, slot.clone())?,
-        };
         let Unsent { ordered, causal, last_length, writes } = &mut *lock(&self.unsent);
-        if !matches!(call.request.operation, Operation::Get { .. }) {
-            writes.record(call.request.operation.key(), &call.request.options);
+        if !matches!(request.operation, Operation::Get { .. }) {
+            writes.record(request.operation.key(), &request.options);
         }
+        if let Route::Causal = route {
+            causal.push(reservation.into_call(0, request, slot.clone()));
+            return slot;
+        }
+        let answers = slot.clone();
         ordered.reserve(std::mem::take(last_length));
-        let constraints = Constraints { hold, ..Constraints::default() };
-        match route {
-            Route::Ordered { expires_ms } => {
-                ordered.push(OrderedCall { expires_ms, constraints, ..OrderedCall::new(call) })
+        push_in_place!(
+            ordered,
+            OrderedCall {
+                call: reservation.into_call(0, request, answers),
+                expires_ms: if let Route::Ordered { expires_ms } = route { expires_ms } else { None },
+                is_ordered: true,
+                needs_context: !matches!(route, Route::OrderedValues),
+                constraints: Constraints { hold, ..Constraints::default() },
             }
-            Route::OrderedWith(_) => ordered.push(OrderedCall { constraints, ..OrderedCall::new(call) }),
-            Route::OrderedValues => {
-                ordered.push(OrderedCall { needs_context: false, constraints, ..OrderedCall::new(call) })
-            }
-            Route::Causal => causal.push(call),
-        }
-        Ok(slot)
+        );
+        slot
     }
 
     /// Submits the pending requests as one batch. The connection calls this whenever it has polled its commands.

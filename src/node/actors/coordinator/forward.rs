@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use kv_core::box_in_place;
 use kv_core::bucket::Locality;
 use kv_core::id::StoreId;
 use kv_core::path::Scope;
@@ -66,15 +67,16 @@ impl ForwardOp {
         }
         let Job { source, expires_ms, .. } = *self.job;
         let is_ordered = source.is_ordered();
-        let message = if source.is_local_command() {
+        let partition = header.route.partition;
+        if source.is_local_command() {
             let until = self.job.may_be_outranked().then(|| self.extend_limit(cluster));
             let constraints = Constraints { until, ..self.job.constraints };
-            let command = ForwardedCommand { epoch, deadline_ms, request, expires_ms, is_ordered, constraints };
-            PeerMessage { id, request: PeerRequest::Forward(Box::new(command)) }
+            let command =
+                box_in_place!(ForwardedCommand { epoch, deadline_ms, request, expires_ms, is_ordered, constraints });
+            stores.ask_with(self.target, partition, || PeerMessage { id, request: PeerRequest::Forward(command) });
         } else {
-            ToReplica::Forward { id, epoch, deadline_ms, request }
-        };
-        stores.ask(self.target, header.route.partition, message);
+            stores.ask(self.target, partition, ToReplica::Forward { id, epoch, deadline_ms, request });
+        }
     }
 
     /// The target has not executed the write, because it needs at least this timestamp.

@@ -34,6 +34,22 @@ pub struct Call {
     pub forwarded: Option<Epoch>,
 }
 
+/// The capacity and the time that admission control has granted to a request.
+#[doc(hidden)]
+pub struct Reservation {
+    pub permit: Permit,
+    pub arrived: Moment,
+    pub deadline: Moment,
+}
+
+impl Reservation {
+    #[inline(always)]
+    pub fn into_call(self, id: u64, request: Request, caller: Arc<dyn Answers>) -> Call {
+        let Reservation { permit, arrived, deadline } = self;
+        Call { id, request, caller, permit, arrived, deadline, forwarded: None }
+    }
+}
+
 #[derive(Message)]
 #[rtype(result = "()")]
 pub(crate) struct OrderedCalls(pub Vec<OrderedCall>);

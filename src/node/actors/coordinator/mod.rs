@@ -51,6 +51,7 @@ use std::time::Duration;
 
 use actix::prelude::*;
 use bytes::Bytes;
+use kv_core::box_in_place;
 use kv_core::bucket::Locality;
 use kv_core::id::{Partition, StoreId};
 use kv_core::path::Source;
@@ -203,7 +204,7 @@ impl Coordinator {
     /// Passes the calls for transactional buckets to their groups, and starts the others.
     fn admit_all(&mut self, calls: impl Iterator<Item = OrderedCall>) {
         let view = self.ops.cluster.ring().load();
-        for ordered in calls {
+        calls.for_each(|ordered| {
             let Call { id, request, caller, .. } = &ordered.call;
             let is_transactional = view.buckets.is_transactional(&request.operation.key().bucket);
             match self.ops.cluster.redis.as_ref().filter(|_| is_transactional).map(|redis| redis.groups.get()) {
@@ -211,19 +212,21 @@ impl Coordinator {
                 Some(Ok(groups)) => groups.submit(ordered),
                 Some(Err(failure)) => caller.answer(*id, view.ring.epoch, Err(failure)),
             }
-        }
+        });
     }
 
     /// Starts a call, or refuses it if it is invalid or the node is stopping or overloaded.
-    fn admit(&mut self, OrderedCall { call, expires_ms, is_ordered, needs_context, constraints }: OrderedCall) {
-        let Call { id, request, caller, permit, arrived, deadline, forwarded } = call;
+    #[inline(always)]
+    fn admit(&mut self, ordered: OrderedCall) {
+        let OrderedCall { expires_ms, is_ordered, needs_context, constraints, .. } = ordered;
+        let Call { id, caller, permit, arrived, deadline, forwarded, .. } = ordered.call;
         let source = match (forwarded, is_ordered) {
             (None, false) => Source::Client,
             (None, true) => Source::Command,
             (Some(epoch), false) => Source::Forwarded(epoch),
             (Some(epoch), true) => Source::ForwardedCommand(epoch),
         };
-        let mut job = Job::new(request, source);
+        let mut job = box_in_place!(Job::unboxed(ordered.call.request, source));
         job.locality = job.request.options.take_locality().or(forwarded.map(|_| Locality::Cluster));
         (job.expires_ms, job.constraints, job.needs_context) = (expires_ms, constraints, needs_context);
         let command_key = job.may_be_outranked().then(|| job.request.operation.key().token());

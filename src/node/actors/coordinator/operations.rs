@@ -5,11 +5,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use kv_core::box_in_place;
 use kv_core::bucket::BucketSettings;
 use kv_core::id::{Epoch, Partition, StoreId};
 use kv_core::key::Key;
 use kv_core::path::{Placement, Scope, Source};
-use kv_core::quorum::read::{ReadAction, ReadMachine};
+use kv_core::quorum::read::ReadAction;
 use kv_core::quorum::size::{n_max, write_sizes};
 use kv_core::quorum::write::{WriteAction, WriteMachine};
 use kv_core::request::{Failure, Kind};
@@ -76,8 +77,9 @@ impl Operations {
 
     /// Adds a planned read to the table and sends its first fetches.
     #[inline(always)]
-    pub fn start_read(&mut self, header: Header, machine: ReadMachine, actions: Vec<ReadAction>) -> u64 {
-        let id = self.table.add(header, OperationKind::Read(machine));
+    pub fn start_read(&mut self, operation: Box<Operation>, actions: Vec<ReadAction>) -> u64 {
+        let id = self.table.next_id();
+        self.table.insert(id, operation);
         self.send_first_fetches(id, actions);
         id
     }
@@ -170,12 +172,12 @@ impl Operations {
                 let (key, epoch, expires) = (header.key.clone(), header.route.since, limit.unwrap_or(header.deadline));
                 let mint = OwnQuestion::Mint { id, epoch, key, write: new, hint, expires };
                 self.stores.ask_own(header.route.partition, mint);
-                self.table.insert(id, Operation { header, kind: OperationKind::Write(write) });
+                self.table.insert(id, box_in_place!(Operation { header, kind: OperationKind::Write(write) }));
             }
             Content::Restored(minted) => {
                 self.stores.ask(own, header.route.partition, header.store_message(id, minted.object.clone(), hint));
                 let actions = write.on_minted(minted, None);
-                self.table.insert(id, Operation { header, kind: OperationKind::Write(write) });
+                self.table.insert(id, box_in_place!(Operation { header, kind: OperationKind::Write(write) }));
                 self.apply_write(id, actions);
             }
         }
@@ -188,13 +190,13 @@ impl Operations {
             match action {
                 WriteAction::Mint { .. } => {}
                 WriteAction::Send { to, hint } => {
-                    let message = write.message(id, header, to, hint);
                     if self.lagging.is_due(&header.key, to) {
+                        let message = write.message(id, header, to, hint);
                         self.lagging.on_copied(&header.key, to, id);
                         let messages = write.catch_up_messages(id, header, to, &self.cluster).unwrap_or(vec![message]);
                         messages.into_iter().for_each(|message| self.stores.ask(to, header.route.partition, message));
                     } else {
-                        self.stores.ask(to, header.route.partition, message);
+                        self.stores.ask_with(to, header.route.partition, || write.message(id, header, to, hint));
                     }
                 }
                 WriteAction::Answer(Ok(())) if write.awaits_replicas(header.scope, self.cluster.store()) => {
@@ -225,12 +227,12 @@ impl Operations {
         write.is_postponed = false;
         match write.answer(&self.cluster) {
             Ok(answer)
-                if let Some(overtaken) = write.overtaken(header, self.cluster.env().wall_ms())
+                if let Some(overtaken) = write.overtaken(header, &self.cluster)
                     && let Some(reply_to) = header.reply_to.take() =>
             {
                 let (header, machine, actions) = overtaken.into_read(header, reply_to, answer);
                 self.table.remove(id);
-                self.start_read(header, machine, actions);
+                self.start_read(Box::new(Operation { header, kind: OperationKind::Read(machine) }), actions);
             }
             result => self.answer(id, result),
         }
@@ -287,7 +289,10 @@ impl Operations {
                     let header = header.for_background();
                     let read = self.table.next_id();
                     self.stores.ask(self.cluster.store(), header.route.partition, header.pull_message(read));
-                    self.table.insert(read, Operation { header, kind: OperationKind::Resend { write: id, to } });
+                    self.table.insert(
+                        read,
+                        box_in_place!(Operation { header, kind: OperationKind::Resend { write: id, to } }),
+                    );
                     return true;
                 }
                 messages => messages,
@@ -308,7 +313,7 @@ impl Operations {
         if self.lagging.on_refused(&header.key, own, id) && self.lagging.is_due(&header.key, own) {
             self.lagging.on_copied(&header.key, own, id);
             self.stores.ask(source, header.route.partition, header.pull_message(id));
-            self.table.insert(id, Operation { header, kind: OperationKind::Pull });
+            self.table.insert(id, box_in_place!(Operation { header, kind: OperationKind::Pull }));
         }
     }
 
@@ -374,7 +379,7 @@ impl Operations {
         self.cluster.stats().count(Counter::Forwards);
         let id = self.table.next_id();
         forward.send(id, &header, &self.cluster, &mut self.stores);
-        self.table.insert(id, Operation { header, kind: OperationKind::Forward(forward) });
+        self.table.insert(id, box_in_place!(Operation { header, kind: OperationKind::Forward(forward) }));
         id
     }
 
@@ -403,7 +408,7 @@ impl Operations {
         let id = self.table.next_id();
         write_back.send(id, &header, &self.cluster, &mut self.stores);
         let result = write_back.result();
-        self.table.insert(id, Operation { header, kind: OperationKind::WriteBack(write_back) });
+        self.table.insert(id, box_in_place!(Operation { header, kind: OperationKind::WriteBack(write_back) }));
         if let Some(result) = result {
             self.finish(id, result);
         }

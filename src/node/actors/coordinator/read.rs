@@ -14,10 +14,12 @@ use kv_core::quorum::size::{QuorumSizes, n_max, read_sizes};
 use kv_core::quorum::write_back::WriteBack;
 use kv_core::request::{Answer, Failure, Kind, Options, Value};
 use kv_core::ring::{Motion, Route};
+use kv_core::version::Object;
 use kv_wire::message::ToReplica;
 
 use super::cluster::ClusterView;
 use super::request::{Header, Outcome, ReplyTo};
+use super::table::{Operation, OperationKind};
 use crate::cluster::lease::Term;
 use crate::cluster::view::RingView;
 use crate::peers::stores::{Stores, millis};
@@ -34,9 +36,9 @@ pub fn plan(
     view: &RingView,
     bucket: &BucketSettings,
     term: Term,
-    header: &mut Header,
+    mut header: Header,
     options: &Options,
-) -> Result<(ReadMachine, Vec<ReadAction>), Failure> {
+) -> Result<(Box<Operation>, Vec<ReadAction>), Failure> {
     let sizes = read_sizes(options, bucket, header.replication(&view.ring))?;
     header.has_preferred_replicas = match header.scope {
         Scope::Cluster => false,
@@ -44,13 +46,18 @@ pub fn plan(
         Scope::AllZones => true,
     };
     cluster.check_lease(view, term, sizes, Kind::Read)?;
-    let (machine, actions) =
-        ReadMachine::start(sizes, bucket.conflict, candidates(cluster, view, header, &header.route, sizes))
-            .map_err(|shortfall| cluster.failure(header, Kind::Read, shortfall))?;
-    let mut machine = machine.valuing(NotFound::resolve(options, bucket));
-    machine.n_max = n_max(options, bucket);
-    machine.prefers_primaries = header.is_ordered && sizes.needed > sizes.n / 2 && !mutant!(HedgeToFallback);
-    Ok((machine, actions))
+    let not_found = NotFound::resolve(options, bucket);
+    let n_max = n_max(options, bucket);
+    let operation = Box::new_uninit();
+    match ReadMachine::start(sizes, bucket.conflict, candidates(cluster, view, &header, &header.route, sizes)) {
+        Ok((machine, actions)) => {
+            let mut machine = machine.valuing(not_found);
+            machine.n_max = n_max;
+            machine.prefers_primaries = header.is_ordered && sizes.needed > sizes.n / 2 && !mutant!(HedgeToFallback);
+            Ok((Box::write(operation, Operation { header, kind: OperationKind::Read(machine) }), actions))
+        }
+        Err(shortfall) => Err(cluster.failure(&header, Kind::Read, shortfall)),
+    }
 }
 
 /// Live primaries, the local one first and then by fitness and latency, and live fallbacks if the read is sloppy.
@@ -133,15 +140,22 @@ pub fn fetch(id: u64, header: &Header, deadline_ms: u32, sizes: QuorumSizes, fro
         true => Reading::Sloppy,
         false => Reading::StandIn,
     };
-    let (key, epoch) = (header.key.clone(), header.route.since);
-    stores.ask(from, header.route.partition, ToReplica::Fetch { id, epoch, deadline_ms, key, reading });
+    let key = header.key.clone();
+    let epoch = header.route.since;
+    stores.ask_until(
+        from,
+        header.route.partition,
+        header.deadline,
+        #[inline(always)]
+        || ToReplica::Fetch { id, epoch, deadline_ms, key, reading },
+    );
 }
 
 /// The result of a read that has its quorum.
 pub fn answer(cluster: &ClusterView, header: &Header, machine: &ReadMachine) -> Outcome {
     cluster.recheck_lease(machine.sizes(), Kind::Read)?;
-    let (now_ms, stats) = (cluster.env().wall_ms(), cluster.stats());
-    let values = machine.merged().map(|object| Value::all(object, now_ms)).unwrap_or_default();
+    let stats = cluster.stats();
+    let values = machine.merged().map(|object| current_values(cluster, object)).unwrap_or_default();
     let root = values.iter().find(|value| collection::is_marker(value.metadata.as_ref()));
     if !header.is_ordered
         && matches!(header.reply_to, Some(ReplyTo::Caller { .. }))
@@ -169,6 +183,13 @@ pub fn answer(cluster: &ClusterView, header: &Header, machine: &ReadMachine) -> 
         _ => stats.count(Counter::SiblingReads),
     }
     Ok(Answer::Read { values, context, replicas })
+}
+
+/// Reads the clock only if a TTL can apply. A collection, which is marked by its metadata, keeps TTLs in its value.
+fn current_values(cluster: &ClusterView, object: &Object) -> Vec<Value> {
+    let may_expire = object.siblings.iter().any(|sibling| sibling.expires_ms.is_some() || sibling.metadata.is_some());
+    let now_ms = if may_expire { cluster.env().wall_ms() } else { 0 };
+    Value::all(object, now_ms)
 }
 
 /// Whether only fallbacks can have answered, because the primaries cannot read the key or were replaced.

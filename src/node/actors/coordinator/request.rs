@@ -40,17 +40,21 @@ pub struct Job {
 impl Job {
     #[inline(always)]
     pub fn new(request: Request, source: Source) -> Box<Job> {
-        let (mode, constraints) = (WriteMode::Ordinary, Constraints::default());
-        Box::new(Job {
+        Box::new(Job::unboxed(request, source))
+    }
+
+    #[inline(always)]
+    pub fn unboxed(request: Request, source: Source) -> Job {
+        Job {
             request,
             source,
-            mode,
-            constraints,
+            mode: WriteMode::Ordinary,
+            constraints: Constraints::default(),
             expires_ms: None,
             needs_context: true,
             declined: vec![],
             locality: None,
-        })
+        }
     }
 
     /// A read of the same key, with the same options.

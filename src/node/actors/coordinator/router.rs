@@ -68,8 +68,8 @@ impl<'a> Router<'a> {
         (header.is_ordered, header.needs_context) = (job.source.is_ordered(), job.needs_context);
         let started = match path {
             Ok(Path::Read) => {
-                let planned = read::plan(&self.ops.cluster, &view, bucket, term, &mut header, &job.request.options);
-                planned.map(|(machine, actions)| self.ops.start_read(header, machine, actions))
+                let planned = read::plan(&self.ops.cluster, &view, bucket, term, header, &job.request.options);
+                planned.map(|(operation, actions)| self.ops.start_read(operation, actions))
             }
             Ok(Path::Write) => self.ops.start_write(&view, bucket, term, header, job),
             Ok(Path::Queue(needs)) => Ok(self.enqueue(header, job, needs)),

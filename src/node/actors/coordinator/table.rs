@@ -2,6 +2,7 @@
 
 use std::collections::VecDeque;
 
+use kv_core::box_in_place;
 use kv_core::id::{Epoch, StoreId};
 use kv_core::path::BatchEntry;
 use kv_core::quorum::claim::ClaimMachine;
@@ -97,7 +98,7 @@ impl Table {
     #[inline(always)]
     pub fn add(&mut self, header: Header, kind: OperationKind) -> u64 {
         let id = self.next_id();
-        self.insert(id, Operation { header, kind });
+        self.insert(id, box_in_place!(Operation { header, kind }));
         id
     }
 
@@ -135,12 +136,7 @@ impl Table {
     }
 
     /// Adds an operation and an alarm for its deadline.
-    #[inline(always)]
-    pub fn insert(&mut self, id: u64, operation: Operation) {
-        self.insert_boxed(id, Box::new(operation));
-    }
-
-    fn insert_boxed(&mut self, id: u64, operation: Box<Operation>) {
+    pub fn insert(&mut self, id: u64, operation: Box<Operation>) {
         self.set_alarm(operation.header.deadline, id, Alarm::Deadline);
         if let Some(lingering) = &operation.header.lingering {
             self.lingering += 1;
@@ -206,7 +202,7 @@ impl Table {
     pub fn renumber(&mut self, id: u64) -> Option<u64> {
         let operation = self.remove(id)?;
         let new_id = self.next_id();
-        self.insert_boxed(new_id, operation);
+        self.insert(new_id, operation);
         Some(new_id)
     }
 

@@ -373,7 +373,7 @@ impl WriteOp {
     }
 
     /// `Some` if a successful write must be repeated before it is answered.
-    pub fn overtaken(&self, header: &Header, now_ms: u64) -> Option<Overtaken> {
+    pub fn overtaken(&self, header: &Header, cluster: &ClusterView) -> Option<Overtaken> {
         let at = self.conflict_at.filter(|_| self.on_conflict == OnConflict::Repeat)?;
         Overtaken::new(
             header,
@@ -382,7 +382,7 @@ impl WriteOp {
             &self.minted.as_ref()?.object,
             at,
             self.until,
-            now_ms,
+            cluster.env().wall_ms(),
         )
     }
 }

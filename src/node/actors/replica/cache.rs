@@ -109,11 +109,16 @@ impl CachedRecord {
     }
 
     /// `None` if there is no record. An undecodable record has the version [`UNREADABLE`].
+    #[inline(always)]
     pub fn summary(&self) -> Option<Summary> {
-        let unreadable = Summary { clock: UNREADABLE, since_ms: 0, fades: false, has_value: false };
-        let read = |record| Record::decode(record).map_or(unreadable, |record| record.summary());
-        self.record.as_ref().map(|record| self.summary.unwrap_or_else(|| read(record)))
+        self.record.as_ref().map(|record| self.summary.unwrap_or_else(|| summarize(record)))
     }
+}
+
+#[inline(never)]
+fn summarize(record: &Bytes) -> Summary {
+    let unreadable = Summary { clock: UNREADABLE, since_ms: 0, fades: false, has_value: false };
+    Record::decode(record).map_or(unreadable, |record| record.summary())
 }
 
 impl Entry {

@@ -131,8 +131,13 @@ impl Envelope {
     /// Wraps a wire request, whose deadline counts from `arrived`.
     #[inline(always)]
     pub fn new(partition: Partition, arrived: Moment, question: ToReplica) -> Envelope {
-        let expires = arrived + Duration::from_millis(question.deadline_ms().unwrap_or(NO_DEADLINE_MS).into());
+        let expires = Envelope::expiry(arrived, &question);
         Envelope { partition, expires, question: Question::Any(question) }
+    }
+
+    #[inline(always)]
+    pub fn expiry(arrived: Moment, question: &ToReplica) -> Moment {
+        arrived + Duration::from_millis(question.deadline_ms().unwrap_or(NO_DEADLINE_MS).into())
     }
 
     #[inline(always)]

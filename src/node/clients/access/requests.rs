@@ -30,7 +30,7 @@ use tokio::time::timeout;
 use super::Caller;
 use super::passwords::Lookup;
 use crate::NodeHandle;
-use crate::actors::coordinator::messages::{Answers, Call};
+use crate::actors::coordinator::messages::{Answers, Call, Reservation};
 use crate::admin::gateway::GatewayConnection;
 use crate::admin::inspector::Show;
 use crate::clients::admission::{Permit, extra_time, overloaded};
@@ -93,40 +93,32 @@ impl NodeHandle {
         request: Request,
         answers: Arc<dyn Answers>,
     ) -> Result<Call, Failure> {
-        Need::of(&request.operation).try_for_each(|need| caller.may(need))?;
-        caller.activity().on_request(&request.operation);
-        if let Operation::Merge { .. } = request.operation {
-            caller.restores();
-        }
-        self.admit_authorized(id, request, answers)
+        Ok(self.reserve(caller, None, &request)?.into_call(id, request, answers))
     }
 
-    /// Like [`NodeHandle::admit`], for an edit whose program is known to need only one permission.
+    /// The checks of [`NodeHandle::admit`]. `only` is for an edit whose program is known to need only that permission.
     #[doc(hidden)]
-    pub fn admit_with(
-        &self,
-        right: Right,
-        caller: &Caller,
-        id: u64,
-        request: Request,
-        answers: Arc<dyn Answers>,
-    ) -> Result<Call, Failure> {
-        caller.may(Need::key(right, request.operation.key()))?;
-        self.admit_authorized(id, request, answers)
-    }
-
     #[inline(always)]
-    fn admit_authorized(&self, id: u64, request: Request, answers: Arc<dyn Answers>) -> Result<Call, Failure> {
-        let permit = self.admission.admit_call(&request).inspect_err(|_| {
+    pub fn reserve(&self, caller: &Caller, only: Option<Right>, request: &Request) -> Result<Reservation, Failure> {
+        if let Some(right) = only {
+            caller.may(Need::key(right, request.operation.key()))?;
+        } else {
+            Need::of(&request.operation).try_for_each(|need| caller.may(need))?;
+            caller.activity().on_request(&request.operation);
+            if let Operation::Merge { .. } = request.operation {
+                caller.restores();
+            }
+        }
+        let permit = self.admission.admit_call(request).inspect_err(|_| {
             self.stats.count(Counter::Overloaded);
             self.stats.traffic.count_error();
         })?;
         let arrived = now();
         let deadline = match request.options.timeout_ms {
             Some(timeout_ms) => arrived + Duration::from_millis(timeout_ms.into()),
-            None => arrived + self.config.node.timing.request_timeout() + extra_time(&request),
+            None => arrived + self.config.node.timing.request_timeout() + extra_time(request),
         };
-        Ok(Call { id, request, caller: answers, permit, arrived, deadline, forwarded: None })
+        Ok(Reservation { permit, arrived, deadline })
     }
 
     /// Lists one page of the keys that the caller may read, including deleted keys if `deleted` is set.

@@ -124,6 +124,7 @@ impl<'a> Entry<'a> {
         self.is_modified.then(|| if let State::Present(record) = self.state { Some(record) } else { None })
     }
 
+    #[inline(always)]
     fn loaded(name: &'a [u8], mut newest: Option<Record>, count: u32, setting: Setting<'a>) -> Entry<'a> {
         if let Some(Record { value: Value::Collection(collection), expires_ms, .. }) = &mut newest {
             *expires_ms = collection.own_expiry(*expires_ms);

@@ -5,6 +5,7 @@
 //! Any other batch needs its claim and proposes as usual. Both start from the [local version](CatchUpOp).
 
 use bytes::Bytes;
+use kv_core::box_in_place;
 use kv_core::id::StoreId;
 use kv_core::key::Key;
 use kv_core::path::Source;
@@ -53,7 +54,7 @@ impl Sequencer {
         let mut catch_up = CatchUpOp::new(own, sources, round.hint(&ops.cluster));
         catch_up.open(id, &header, own, &mut ops.stores);
         self.queues.suspend(round);
-        ops.table.insert(id, Operation { header, kind: OperationKind::CatchUp(catch_up) });
+        ops.table.insert(id, box_in_place!(Operation { header, kind: OperationKind::CatchUp(catch_up) }));
     }
 
     /// The local replica has `encoded`, and will give its next write `dot`.

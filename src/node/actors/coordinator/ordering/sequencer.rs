@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use actix::Recipient;
+use kv_core::box_in_place;
 use kv_core::collection::Environment;
 use kv_core::key::Key;
 use kv_core::mutant;
@@ -146,7 +147,7 @@ impl Sequencer {
             ops.table.set_alarm(now() + wait, id, Alarm::Hedge);
         }
         self.queues.suspend(round);
-        ops.table.insert(id, Operation { header, kind: OperationKind::Claim(machine) });
+        ops.table.insert(id, box_in_place!(Operation { header, kind: OperationKind::Claim(machine) }));
         self.update_claim(ops, id, |_| {});
     }
 
