@@ -119,17 +119,16 @@ impl Progress {
         self.write(RING_AT, &seal(|mut body| body.put_slice(checksums.map(u64::to_be_bytes).as_flattened())))
     }
 
-    /// `at` is an offset in the ledger.
-    pub fn record_ledger(&self, at: usize, sector: &[u8; SECTOR_BYTES]) -> io::Result<()> {
-        self.write(LEDGER_AT + at, sector)
+    pub fn record_ledger(&self, sectors: &[u8]) -> io::Result<()> {
+        self.write(LEDGER_AT, sectors)
     }
 
     pub fn sync(&self) -> io::Result<()> {
         self.0.sync_data()
     }
 
-    fn write(&self, at: usize, sector: &[u8; SECTOR_BYTES]) -> io::Result<()> {
-        self.0.write_all_at(sector, at as u64)
+    fn write(&self, at: usize, sectors: &[u8]) -> io::Result<()> {
+        self.0.write_all_at(sectors, at as u64)
     }
 }
 

@@ -6,6 +6,8 @@ use std::ops::Range;
 
 use xxhash_rust::xxh3::Xxh3;
 
+use super::origin::Fingerprint;
+
 /// The last bytes of a complete batch.
 const TRAILER: [u8; 4] = *b"FJL\x03";
 
@@ -14,16 +16,22 @@ pub(super) struct Batches<R> {
     at: u64,
     end: u64,
     checksum: Xxh3,
+    fingerprint: Option<Fingerprint>,
 }
 
 impl<R: BufRead> Batches<R> {
     pub fn new(bytes: R) -> Batches<R> {
-        Batches { bytes, at: 0, end: 0, checksum: Xxh3::new() }
+        Batches { bytes, at: 0, end: 0, checksum: Xxh3::new(), fingerprint: None }
     }
 
     /// The total length of the complete batches read so far.
     pub fn end(&self) -> u64 {
         self.end
+    }
+
+    /// Of the batch that [`Batches::next_number`] has just returned.
+    pub fn fingerprint(&self) -> Fingerprint {
+        self.fingerprint.unwrap_or_default()
     }
 
     /// The sequence number of the next batch; `None` if there is no complete one.
@@ -41,7 +49,6 @@ impl<R: BufRead> Batches<R> {
         const CLEAR: u8 = 4;
         const KIND_AND_COMPRESSION_BYTES: u64 = 2;
         const KEYSPACE_BYTES: u64 = 8;
-        const UNCOMPRESSED_LENGTH_BYTES: u64 = 4;
 
         if self.read()? != [HEAD] {
             return Ok(None);
@@ -49,6 +56,7 @@ impl<R: BufRead> Batches<R> {
         let mut left = u32::from_le_bytes(self.read()?);
         let number = u64::from_le_bytes(self.read()?);
         self.checksum.reset();
+        self.fingerprint = None;
         loop {
             let [kind] = self.read()?;
             match (kind, left.checked_sub(1)) {
@@ -56,9 +64,15 @@ impl<R: BufRead> Batches<R> {
                     self.checksum.update(&[kind]);
                     self.pass(KIND_AND_COMPRESSION_BYTES + KEYSPACE_BYTES)?;
                     let key_bytes = u16::from_le_bytes(self.read_entry()?);
-                    self.pass(UNCOMPRESSED_LENGTH_BYTES)?;
+                    let uncompressed_bytes = u32::from_le_bytes(self.read_entry()?);
                     let value_bytes = u32::from_le_bytes(self.read_entry()?);
-                    self.pass(u64::from(key_bytes) + u64::from(value_bytes))?;
+                    if self.fingerprint.is_none() {
+                        let key = self.read_key(key_bytes)?;
+                        self.fingerprint = Some(Fingerprint::new(&key, uncompressed_bytes as usize));
+                    } else {
+                        self.pass(key_bytes.into())?;
+                    }
+                    self.pass(value_bytes.into())?;
                     left = others;
                 }
                 (CLEAR, Some(others)) => {
@@ -89,6 +103,14 @@ impl<R: BufRead> Batches<R> {
         let bytes = self.read()?;
         self.checksum.update(&bytes);
         Ok(bytes)
+    }
+
+    fn read_key(&mut self, length: u16) -> io::Result<Vec<u8>> {
+        let mut key = vec![0; length.into()];
+        self.bytes.read_exact(&mut key)?;
+        self.at += u64::from(length);
+        self.checksum.update(&key);
+        Ok(key)
     }
 
     /// Skips bytes of an entry.

@@ -24,8 +24,9 @@ use kv_core::sort::ColdSort;
 
 use super::super::{StorageError, disk};
 use super::batches::{self, Batches};
-use super::ledger::{JournalCheck, LedgerState};
+use super::ledger::{JournalCheck, LedgerState, StoredLedgers};
 use super::numbered::number;
+use super::origin::KnownBatch;
 use super::sequence::Sequence;
 use super::{cut, is_journal, manifest};
 use crate::home::JournalCut;
@@ -60,6 +61,9 @@ pub(super) struct JournalExtent {
 struct Scan {
     sequence: Sequence,
     check: JournalCheck,
+    known: KnownBatch,
+    /// The journal that contradicts it.
+    foreign: Option<u64>,
     extents: Vec<JournalExtent>,
 }
 
@@ -95,7 +99,15 @@ impl Journals {
         let Some((last, sealed)) = self.0.split_last() else {
             return Err(incomplete(directory, "the journal is missing"));
         };
-        let mut scan = Scan { sequence: Sequence::default(), check: JournalCheck::load(directory)?, extents: vec![] };
+        let ledgers = StoredLedgers::read(directory)?;
+        let known = ledgers.versions().synced_batch;
+        let mut scan = Scan {
+            sequence: Sequence::default(),
+            check: ledgers.journal_check(),
+            known,
+            foreign: None,
+            extents: vec![],
+        };
         for journal in sealed {
             let whole = journal.whole_bytes(&mut scan)?;
             if whole < journal.end {
@@ -121,6 +133,10 @@ impl Journals {
     }
 
     fn check_complete(&self, directory: &Path, scan: &Scan) -> Result<(), StorageError> {
+        if let Some(number) = scan.foreign {
+            // The error names the directory, because a salvage of the journal would keep the wrong batches.
+            return Err(StorageError::corrupt(directory, format!("{number}.jnl belongs to another store")));
+        }
         let missing = scan.check.missing_batches(directory)?;
         if missing > 0 {
             let detail =
@@ -166,6 +182,9 @@ impl Journal {
         let mut extent = None;
         while let Some(number) = batches.next_number().map_err(|error| StorageError::io(&self.path, error))? {
             scan.sequence.take(number).map_err(|damage| StorageError::corrupt(&self.path, damage))?;
+            if scan.known.contradicts(number, batches.fingerprint()) {
+                scan.foreign = Some(self.number);
+            }
             scan.check.on_batch(number);
             let extent = extent.get_or_insert(JournalExtent { first: number, last: number, batches: 0 });
             extent.last = number;

@@ -24,9 +24,10 @@ use bytes::{Buf, BufMut};
 use kv_core::sync::lock;
 
 use super::journal::JournalExtent;
+use super::origin::{DatabaseId, KnownBatch};
 use super::store::Keyspaces;
 use super::tree_view::{TreeView, memtables_of};
-use super::versions::{self, Versions};
+use super::versions::Versions;
 use super::{cut, manifest};
 use crate::identity::Identity;
 use crate::progress::{Progress, Recorded, SECTOR_BYTES, seal, unseal};
@@ -65,6 +66,7 @@ struct Entry {
 struct State {
     entries: Vec<Entry>,
     committed: Position,
+    last_batch: KnownBatch,
     synced: Position,
     versions: Versions,
 }
@@ -92,8 +94,14 @@ impl Ledger {
     ) -> io::Result<Ledger> {
         let joined = stored.identity.as_ref().filter(|identity| identity.joined.is_some());
         state.versions.store = joined.map(|identity| identity.store);
+        let id = stored.versions().database.unwrap_or_else(DatabaseId::random);
+        state.versions.database = Some(id);
         for keyspace in spaces.iter().map(directory_number).chain([FJALL_KEYSPACE]) {
             let tree = manifest::tree_path(database, keyspace);
+            // A full disk must not prevent the start.
+            if id.mark_keyspace(&tree).is_err() {
+                state.versions.database = None;
+            }
             if let Ok(manifest) = manifest::current_number(&tree) {
                 // A crash may have left the last manifest visible, but not durable.
                 disk::sync_directory(&tree)?;
@@ -107,22 +115,23 @@ impl Ledger {
         }
         let file = File::options().write(true).create(true).truncate(false).open(database.join(FILE))?;
         let ledger = Ledger { file, copy: stored.open_copy(database)?, state: Mutex::default() };
-        ledger.write(0, &state.encode())?;
-        ledger.write(versions::SECTOR_AT, &state.versions.encode())?;
+        ledger.write(&state)?;
         ledger.file.sync_data()?;
         ledger.copy.as_ref().map_or(Ok(()), Progress::sync)?;
         disk::sync_directory(database)?;
         Ok(Ledger { state: Mutex::new(state), ..ledger })
     }
 
-    fn write(&self, at: usize, sector: &[u8; SECTOR_BYTES]) -> io::Result<()> {
-        self.file.write_all_at(sector, at as u64)?;
-        self.copy.as_ref().map_or(Ok(()), |copy| copy.record_ledger(at, sector))
+    fn write(&self, state: &State) -> io::Result<()> {
+        let sectors = [state.encode(), state.versions.encode()];
+        self.file.write_all_at(sectors.as_flattened(), 0)?;
+        self.copy.as_ref().map_or(Ok(()), |copy| copy.record_ledger(sectors.as_flattened()))
     }
 
-    /// Records a batch whose sequence number is in `seqnos`. The views of the `changed` keyspaces must precede it.
-    pub fn on_commit<'a>(&self, changed: impl Iterator<Item = (&'a Keyspace, &'a TreeView)>, seqnos: Range<SeqNo>) {
+    /// Records a batch. The views of the `changed` keyspaces must precede it.
+    pub fn on_commit<'a>(&self, changed: impl Iterator<Item = (&'a Keyspace, &'a TreeView)>, batch: KnownBatch) {
         let state = &mut *lock(&self.state);
+        let seqnos = &batch.seqnos;
         let start = Position { batches: state.committed.batches, seqno: seqnos.start };
         for (space, view) in changed {
             let keyspace = directory_number(space);
@@ -138,17 +147,22 @@ impl Ledger {
             }
             // Fjall does not journal an empty batch, so only one that changes a keyspace counts.
             state.committed = Position { batches: start.batches + 1, seqno: seqnos.end };
+            state.last_batch = batch.clone();
         }
     }
 
     /// Runs an fsync of the journals, and records the batches that it covers.
     pub fn sync<E>(&self, fsync: impl FnOnce() -> Result<(), E>) -> Result<(), E> {
-        let committed = lock(&self.state).committed;
+        let state = lock(&self.state);
+        let committed = state.committed;
+        let last_batch = state.last_batch.clone();
+        drop(state);
         fsync()?;
         let mut state = lock(&self.state);
         if state.synced < committed {
             state.synced = committed;
-            log_failure(self.write(0, &state.encode()));
+            state.versions.synced_batch = last_batch;
+            log_failure(self.write(&state));
         }
         Ok(())
     }
@@ -166,10 +180,9 @@ impl Ledger {
         for entry in state.entries.iter_mut().filter(|entry| entry.keyspace == keyspace) {
             entry.manifest = entry.manifest.max(manifest);
         }
-        let content = state.encode();
         let is_newer = state.versions.raise(keyspace, manifest);
-        if is_newer || content != before {
-            let written = self.write(versions::SECTOR_AT, &state.versions.encode()).and(self.write(0, &content));
+        if is_newer || state.encode() != before {
+            let written = self.write(&state);
             drop(state);
             log_failure(written.and_then(|()| self.file.sync_data()));
         }
@@ -179,11 +192,13 @@ impl Ledger {
 /// Replaces the ledger of a closed database with one that demands nothing of the journals.
 pub(super) fn reset(database: &Path) -> Result<(), StorageError> {
     let stored = StoredLedgers::read(database)?;
-    let empty = State::default().encode();
-    cut::write(database, FILE, [empty, stored.versions().encode()].as_flattened())?;
+    // The sequence numbers of lost batches will be used again.
+    let versions = Versions { synced_batch: KnownBatch::default(), ..stored.versions() };
+    let sectors = [State::default().encode(), versions.encode()];
+    cut::write(database, FILE, sectors.as_flattened())?;
     let at_path = |error| StorageError::io(database, error);
     if let Some(copy) = stored.open_copy(database).map_err(at_path)? {
-        copy.record_ledger(0, &empty).and_then(|()| copy.sync()).map_err(at_path)?;
+        copy.record_ledger(sectors.as_flattened()).and_then(|()| copy.sync()).map_err(at_path)?;
     }
     Ok(())
 }
@@ -275,7 +290,13 @@ impl StoredLedgers {
     /// The highest that either ledger names. One of release 0.1.5 or 0.1.6 names only those of its entries.
     pub fn versions(&self) -> Versions {
         let mut versions = self.own.as_deref().map(Versions::decode).unwrap_or_default();
-        for (keyspace, manifest) in self.copy.iter().flat_map(|copy| Versions::decode(copy).manifests) {
+        let copy = self.copy.as_deref().map(Versions::decode).unwrap_or_default();
+        // Only the copy is known to belong to the store.
+        if copy.database.is_some() {
+            versions.database = copy.database;
+            versions.synced_batch = copy.synced_batch;
+        }
+        for (keyspace, manifest) in copy.manifests {
             versions.raise(keyspace, manifest);
         }
         for demand in self.journal_check().demands {

@@ -65,6 +65,7 @@ mod memtables;
 mod migration;
 mod new_ranges;
 mod numbered;
+mod origin;
 mod outline;
 mod pacing;
 mod prefetch;

@@ -15,6 +15,7 @@ use super::integrity::Integrity;
 use super::layout::{Layout, Tree};
 use super::ledger::Ledger;
 use super::memtables::MemtableLimits;
+use super::origin::{Fingerprint, KnownBatch};
 use super::read_stats::ReadStats;
 use super::space_budget::SpaceBudget;
 use super::throttle::Throttle;
@@ -150,7 +151,9 @@ impl Writer<'_> {
         let (store, mut is_changed) = (self.store, [false; Tree::ALL.len()]);
         let (mut batch, view) = (store.database.batch(), store.view.load());
         let mut ends_with_removal = [false; Tree::ALL.len()];
+        let mut fingerprint = None;
         changes.for_each(|(tree, key, value)| {
+            fingerprint.get_or_insert_with(|| Fingerprint::new(&key, value.as_ref().map_or(0, Bytes::len)));
             ends_with_removal[tree as usize] = value.is_none();
             is_changed[tree as usize] = true;
             view.tree(tree).note_write(&key, store.memtables.typical_bytes);
@@ -168,7 +171,8 @@ impl Writer<'_> {
         batch.commit().map_err(|error| store.write_failed(error))?;
         let changed = Tree::ALL.into_iter().filter(|tree| is_changed[*tree as usize]);
         let changed = changed.map(|tree| (store.space(tree), view.tree(tree)));
-        store.ledger.on_commit(changed, start..store.database.seqno());
+        let seqnos = start..store.database.seqno();
+        store.ledger.on_commit(changed, KnownBatch { seqnos, fingerprint: fingerprint.unwrap_or_default() });
         let is_rotated = |tree: Tree| is_changed[tree as usize] && view.tree(tree).lacks_memtable(store.space(tree));
         let rotated = Tree::ALL.map(is_rotated);
         match rotated.contains(&true) {

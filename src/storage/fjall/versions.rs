@@ -2,7 +2,8 @@
 //!
 //! An older keyspace is valid by itself, but lacks the writes that were flushed since, whose journals may be deleted.
 //! Each flush and compaction gives a keyspace's manifest a higher number. The second sector of the
-//! [ledger](super::ledger) has the numbers that are known to be durable, and the store's ID.
+//! [ledger](super::ledger) has the numbers that are known to be durable, the store's ID and the files'
+//! [origin](super::origin).
 //!
 //! The check must precede any opening of a tree, which deletes the tables that its manifest does not name.
 
@@ -14,17 +15,20 @@ use kv_core::id::StoreId;
 
 use super::ledger::StoredLedgers;
 use super::manifest;
+use super::origin::{DatabaseId, Fingerprint, KnownBatch};
 use crate::StorageError;
 use crate::progress::{SECTOR_BYTES, seal, unseal};
 
 /// The offset in the ledger. Releases up to 0.1.6 leave this sector unchanged, or remove it.
-pub(super) const SECTOR_AT: usize = SECTOR_BYTES;
+const SECTOR_AT: usize = SECTOR_BYTES;
 const ENTRY_BYTES: usize = size_of::<u16>() + size_of::<u64>();
 
 #[derive(Default)]
 pub(super) struct Versions {
     /// `None` until the store belongs to a cluster, because joining can change its ID.
     pub store: Option<StoreId>,
+    pub database: Option<DatabaseId>,
+    pub synced_batch: KnownBatch,
     /// The lowest possible manifest number of each keyspace, by the number of its directory.
     pub manifests: BTreeMap<u16, u64>,
 }
@@ -42,6 +46,11 @@ impl Versions {
         seal(|mut body| {
             body.put_u8(self.store.is_some().into());
             body.put_u128(self.store.map_or(0, |store| store.0));
+            body.put_u8(self.database.is_some().into());
+            body.put_u64(self.database.map_or(0, |database| database.0));
+            body.put_u64(self.synced_batch.seqnos.start);
+            body.put_u64(self.synced_batch.seqnos.end);
+            body.put_u64(self.synced_batch.fingerprint.0);
             for (keyspace, manifest) in &self.manifests {
                 body.put_u16(*keyspace);
                 body.put_u64(*manifest);
@@ -54,7 +63,17 @@ impl Versions {
         let Some(mut body) = unseal(ledger, SECTOR_AT) else { return Versions::default() };
         let has_store = body.get_u8() != 0;
         let store = StoreId(body.get_u128());
-        let mut versions = Versions { store: has_store.then_some(store), ..Versions::default() };
+        let has_database = body.get_u8() != 0;
+        let database = DatabaseId(body.get_u64());
+        let mut versions = Versions {
+            store: has_store.then_some(store),
+            database: has_database.then_some(database),
+            synced_batch: KnownBatch {
+                seqnos: body.get_u64()..body.get_u64(),
+                fingerprint: Fingerprint(body.get_u64()),
+            },
+            manifests: BTreeMap::new(),
+        };
         for mut entry in body.chunks_exact(ENTRY_BYTES) {
             versions.raise(entry.get_u16(), entry.get_u64());
         }
@@ -62,8 +81,9 @@ impl Versions {
     }
 }
 
-/// One error for each keyspace of a closed database that is older than the rest of its data directory, and one if the
-/// database is another store's. It writes nothing and needs no lock. It skips keyspaces whose version is unreadable.
+/// One error for each keyspace of a closed database that is older than the rest of its data directory or another
+/// store's, and one if the whole database is another store's. It writes nothing and needs no lock. It skips keyspaces
+/// whose version is unreadable.
 pub(crate) fn find_outdated(database: &Path) -> Result<Vec<StorageError>, StorageError> {
     let ledgers = StoredLedgers::read(database)?;
     let mut found = vec![];
@@ -74,9 +94,12 @@ pub(crate) fn find_outdated(database: &Path) -> Result<Vec<StorageError>, Storag
         let detail = format!("it belongs to store {owner}, but store.toml names store {}", identity.store);
         found.push(StorageError::corrupt(database, detail));
     }
+    let own_id = expected.database;
     for (keyspace, expected) in expected.manifests {
         let tree = manifest::tree_path(database, keyspace);
-        if let Ok(current) = manifest::current_number(&tree)
+        if DatabaseId::of_keyspace(&tree).zip(own_id).is_some_and(|(found, own)| found != own) {
+            found.push(StorageError::corrupt(&tree, "it belongs to another store"));
+        } else if let Ok(current) = manifest::current_number(&tree)
             && current < expected
         {
             let detail = format!(

@@ -10,6 +10,7 @@ use redb::ReadableDatabase;
 use tempfile::TempDir;
 
 use super::*;
+use crate::directory::stopped::StoppedDirectory;
 use crate::fjall::Settings;
 use crate::fjall::versions::find_outdated;
 use crate::home::disk::DiskHome;
@@ -216,6 +217,29 @@ fn the_engine_of_another_store_is_refused() {
 }
 
 /// A power loss can leave any sector at an earlier version, and an older release leaves all of them so.
+#[test]
+fn a_keyspace_or_a_journal_of_another_store_is_refused() {
+    for part in [OBJECTS, "engine/0.jnl"] {
+        let root = tempfile::tempdir().unwrap();
+        let own = root.path().join("own");
+        let other = root.path().join("other");
+        // The other store has more batches, so that no count reveals its journal.
+        for (path, store, rounds) in [(&own, 2, 0..2), (&other, 3, 10..20)] {
+            let mut home = create(path, store);
+            let engine = home.open_engine().unwrap();
+            for round in rounds {
+                engine.apply(Batch { changes: vec![(Space::Objects, vec![round].into(), Some("".into()))] }).unwrap();
+                engine.sync().unwrap();
+            }
+        }
+        replace(&other.join(part), &own.join(part));
+        let database = StoppedDirectory::open(&own).unwrap().open_database().unwrap();
+        assert!(database.general_damage().iter().any(|damage| damage.contains("another store")), "{part}");
+        let error = open(&own).and_then(|mut home| home.open_engine()).err().unwrap();
+        assert!(error.to_string().contains("belongs to another store") && !error.is_journal_damage(), "{error}");
+    }
+}
+
 #[test]
 fn an_outdated_or_damaged_progress_file_raises_no_alarm() {
     let root = history(false);

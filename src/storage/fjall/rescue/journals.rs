@@ -11,8 +11,9 @@ use kv_core::sort::ColdSort;
 
 use super::super::batches::Batches;
 use super::super::layout::Tree;
-use super::super::ledger::{JournalCheck, LedgerState};
+use super::super::ledger::{LedgerState, StoredLedgers};
 use super::super::numbered::number;
+use super::super::origin::KnownBatch;
 use super::super::{cut, is_journal};
 use super::blocks::{LenientFile, decompress};
 use super::tables::Tables;
@@ -65,7 +66,9 @@ pub(super) fn survey(
     paths.retain(|path| is_journal(path) && number(path).is_some() && path.is_file());
     paths.cold_sort_by_key(|path| number(path));
 
-    let mut check = JournalCheck::load(database)?;
+    let ledgers = StoredLedgers::read(database)?;
+    let known = ledgers.versions().synced_batch;
+    let mut check = ledgers.journal_check();
     let mut journals = vec![];
     let mut previous = None;
     for path in paths {
@@ -73,6 +76,10 @@ pub(super) fn survey(
         let file = LenientFile::open(&path).map_err(at_path)?;
         let content = file.read(0..file.length).map_err(at_path)?;
         let (mut batches, unreadable) = find_batches(&content);
+        // It is read all the same, because one flipped bit of a sequence number can look like this.
+        if batches.iter().any(|(at, seqno)| is_foreign(&content[at.clone()], *seqno, &known)) {
+            damage.push(format!("{} seems to belong to another store", path.display()));
+        }
         if let Some(first) = unreadable {
             damage.push(format!("{} is unreadable at byte {first}", path.display()));
         }
@@ -95,6 +102,11 @@ pub(super) fn survey(
         damage.push("without a ledger, it is unknown whether the journals have the latest writes".into());
     }
     Ok(Survey(journals))
+}
+
+fn is_foreign(batch: &[u8], seqno: SeqNo, known: &KnownBatch) -> bool {
+    let mut parsed = Batches::new(batch);
+    known.seqnos.contains(&seqno) && parsed.next_number().is_ok() && known.contradicts(seqno, parsed.fingerprint())
 }
 
 /// Also returns the offset of the first unreadable byte. The search resumes at any offset, because the damage may be in
