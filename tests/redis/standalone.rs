@@ -147,6 +147,21 @@ async fn only_the_first_complete_start_loads_the_dump() {
     fs::remove_dir_all(server.path("dump.kv/data")).unwrap();
     assert_contains(&output(&mut server.command("")).unwrap_err(), &["data is missing"]);
     server.start("--databases 2 --new-disk").await.expect("SELECT 1; DBSIZE", "0").await;
+    server.process = None;
+    fs::remove_dir_all(server.path("dump.kv")).unwrap();
+    server.start("--databases 2 --new-disk").await.expect("SELECT 1; DBSIZE", "0").await;
+}
+
+#[tokio::test]
+async fn a_lost_certificate_costs_no_data() {
+    let mut server = Server::new();
+    server.start("--databases 1").await.expect("SET a 1", "OK").await;
+    server.process = None;
+    fs::remove_file(server.path("dump.kv/certs/node1.pem")).unwrap();
+    assert_contains(&output(&mut server.command("")).unwrap_err(), &["dump.kv/certs away"]);
+    fs::rename(server.path("dump.kv/certs"), server.path("old")).unwrap();
+    server.start("--databases 1").await.expect("GET a", "1").await;
+    server.admin("read a").unwrap();
 }
 
 #[tokio::test]

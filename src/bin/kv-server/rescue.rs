@@ -102,7 +102,8 @@ impl Rescue {
             note(format_args!("note: {} is an earlier store, which needs a rescue of its own", other.display()));
         }
         self.print_next_steps(&path, &manifest);
-        Ok(if manifest.is_complete() { ExitCode::SUCCESS } else { EXIT_INCOMPLETE.into() })
+        let has_every_write = manifest.is_complete() && manifest.losses.is_empty();
+        Ok(if has_every_write { ExitCode::SUCCESS } else { EXIT_INCOMPLETE.into() })
     }
 
     fn print_next_steps(&self, data: &Path, manifest: &Manifest) {

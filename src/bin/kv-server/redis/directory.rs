@@ -74,6 +74,14 @@ impl Directory {
         self.path.join("certs/admin.pem")
     }
 
+    pub fn certificate_advice(&self) -> String {
+        format!(
+            "The data is not affected. If this is the only node, move {} away; the next start creates new \
+             certificates. Otherwise copy the file from another node.",
+            self.path.join("certs").display()
+        )
+    }
+
     /// Keeps `kv-cli` away from a partly loaded dump, which an interruption would discard.
     pub fn hidden_certificate(&self) -> PathBuf {
         self.path.join("certs/.loading.pem")

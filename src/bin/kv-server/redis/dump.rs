@@ -42,7 +42,8 @@ pub fn find(options: &Options, directory: &Directory) -> Result<Dump> {
         return Err(in_file(&data)("this node's data is missing. Put it back, or add --new-disk to start without it"));
     }
     let dump = path::absolute(&options.dump).map_err(in_file(&options.dump))?;
-    if has_data || has_lost_data || !options.join.is_empty() {
+    // After `--new-disk`, a backup is restored, which would not replace the keys of an outdated dump.
+    if has_data || has_lost_data || options.has_new_disk || !options.join.is_empty() {
         return Ok(if dump.exists() { Dump::Ignored(dump) } else { Dump::Absent });
     }
     let saved = last_change(&dump).map_err(in_file(&dump))?;

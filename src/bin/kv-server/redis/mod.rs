@@ -52,7 +52,7 @@ Options of KV:
   --kv-listen HOST:PORT   The port for kv-cli and other nodes [default: a free local port]
   --kv-join HOST:PORT...  Join the cluster of these nodes
   --kv-set KEY VALUE      Set any key of a node file, such as storage.memory_bytes
-  --new-disk              Start although the node's data is lost
+  --new-disk              Start empty although the node's data is lost
 
 Exit codes: 0 after SHUTDOWN or SIGTERM, 2 for an invalid configuration, and 1 for other failures.";
 
@@ -105,6 +105,9 @@ fn start(options: Options) -> Result<ExitCode> {
     }
     let settings = match directory.settings(&options, listeners.address()) {
         Ok(settings) => settings,
+        Err(message) if message.contains("node1.pem") => {
+            return Ok(fail(&format!("{message}\n{}", directory.certificate_advice()), EXIT_MISUSE.into()));
+        }
         Err(message) if options.keys.is_empty() => return Ok(fail(&with_advice(message), EXIT_MISUSE.into())),
         Err(message) => return Ok(fail(&message, EXIT_MISUSE.into())),
     };

@@ -108,12 +108,12 @@ impl Options {
         }));
         // A user's rules may refer to `requirepass`.
         in_effect.sort_by_key(|directive| directive.name == "user");
-        for Directive { place, name, values } in in_effect {
+        for directive in in_effect {
+            let Directive { place, name, values } = directive;
             if name == "new-disk" && place == COMMAND_LINE && values.is_empty() {
                 options.has_new_disk = true;
             } else if let Err(reason) = options.apply(name, values) {
-                let name = name.split('=').next().unwrap_or_default().escape_debug();
-                problems.push(format!("{place}: {name}: {reason}"));
+                problems.push(format!("{}: {reason}", directive.label()));
             }
         }
         if problems.is_empty() { Ok(options) } else { Err(problems.join("\nerror: ")) }

@@ -19,6 +19,22 @@ pub struct Directive {
     pub values: Vec<String>,
 }
 
+impl Directive {
+    /// The place and the name, without the parts of a mistyped line that may be a password.
+    pub fn label(&self) -> String {
+        let is_separator = |character: char| !character.is_ascii_alphanumeric() && !"-_".contains(character);
+        let word = self.name.split(is_separator).next().unwrap_or_default();
+        let secret = ["requirepass", "masterauth", "primaryauth"].into_iter().find(|name| word.starts_with(name));
+        // A line with a single word may be the rest of a wrapped line.
+        let is_wrapped = self.values.is_empty() && word == self.name && self.place != COMMAND_LINE;
+        match secret {
+            Some(name) => format!("{}: {name}", self.place),
+            None if is_wrapped || word.is_empty() => self.place.clone(),
+            None => format!("{}: {word}", self.place),
+        }
+    }
+}
+
 struct Reader {
     /// As in Redis, `dir` applies at once to the paths of later `include` and `dir` directives.
     dir: PathBuf,

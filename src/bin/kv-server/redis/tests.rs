@@ -36,6 +36,10 @@ fn protection_is_never_dropped_silently() {
     for line in [
         "requirepas secret",
         "requirepass=secret",
+        "requirepass:secret",
+        "requirepass\u{a0}secret",
+        "requirepass\"secret\"",
+        "requirepass\nsecret",
         "requirepass secret # comment",
         "requirepass \"secret",
         "aclfile users.acl",
