@@ -4,6 +4,7 @@
 //! therefore has a file with a random ID of its database. A journal has no place for one, so the
 //! [ledger](super::ledger) has a fingerprint of the last fsynced batch.
 
+use std::hash::{BuildHasher, RandomState};
 use std::ops::Range;
 use std::path::Path;
 use std::{fs, io};
@@ -22,7 +23,7 @@ pub(super) struct DatabaseId(pub u64);
 
 impl DatabaseId {
     pub fn random() -> DatabaseId {
-        DatabaseId(rand::random())
+        DatabaseId(RandomState::new().hash_one(()))
     }
 
     /// `None` if the file is missing or corrupt, which proves nothing.
