@@ -7,7 +7,8 @@
 //! - a replica of its shard returned to a snapshot without it, and status reported an abandoned history.
 //!
 //! A copy that a node discarded or quarantined is no excuse. A delete leaves nothing to search the disks for, so it
-//! must last only if the faults hit fewer stores than its quorum.
+//! must last only if the faults hit fewer stores than its quorum. A forced removal can leave fewer copies than
+//! that, which shows when a fault destroys the last copy of a later acknowledged write to the same bucket.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -45,6 +46,8 @@ struct Writes {
     may_be_deleted: bool,
     /// Set by an acknowledged delete.
     delete_quorum: Option<usize>,
+    /// The puts to the key's bucket that were acknowledged after that delete.
+    later_puts: BTreeSet<WriteId>,
     places: Vec<Place>,
 }
 
@@ -57,7 +60,8 @@ impl Writes {
             return Some(format!("{} is read beside the write that replaced it", self.puts[0]));
         }
         if self.may_be_deleted {
-            let must_last = self.delete_quorum.is_some_and(|quorum| losses.stores < quorum);
+            let must_last = self.delete_quorum.is_some_and(|quorum| losses.stores < quorum)
+                && self.later_puts.is_disjoint(&losses.destroyed);
             return values.first().filter(|_| must_last).map(|value| format!("{value} was deleted, but is read"));
         }
         // An overwrite of unknown outcome may have replaced all copies of the acknowledged value.
@@ -86,6 +90,11 @@ pub fn check(timeline: &Timeline) -> Vec<Finding> {
                 }
                 writes.puts.push(*write);
                 writes.places.push(place);
+                for (other, deleted) in keys.iter_mut().filter(|_| *is_acknowledged) {
+                    if other.bucket == key.bucket && deleted.delete_quorum.is_some() {
+                        deleted.later_puts.insert(*write);
+                    }
+                }
             }
             Event::Deleted { key, quorum, is_acknowledged } => {
                 let writes = keys.entry(key).or_default();
@@ -167,5 +176,8 @@ mod tests {
         let deleted = |quorum| Event::Deleted { key: Key::bare("k"), quorum, is_acknowledged: true };
         assert!(!passes(&[deleted(2), destroyed(&[], &[])], &[1]));
         assert!(passes(&[deleted(1), destroyed(&[], &[])], &[1]));
+        let other = Event::Put { key: Key::bare("other"), write: WriteId(2), is_acknowledged: true };
+        assert!(passes(&[deleted(2), other.clone(), destroyed(&[2], &[])], &[1]));
+        assert!(!passes(&[other, deleted(2), destroyed(&[2], &[])], &[1]));
     }
 }

@@ -116,6 +116,7 @@ const ONCE_FAILED: &[u64] = &[
     1799094862324, // The Rust client kept using an overloaded node that no peer could mark as slow.
     1799093924716, // The harness did not observe a replica during its shutdown.
     1799094862363, // The simulated operator took a snapshot of an empty store, which the real command refuses.
+    1799101463354, // The checker expected a delete to outlast the only copy that a forced removal had left.
 ];
 
 /// The parts run in parallel, and in rotation in CI.
