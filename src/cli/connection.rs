@@ -12,6 +12,7 @@ use kv_config::resolve;
 use kv_tooling::duration::duration;
 use kv_tooling::{CliError, quoted};
 
+use crate::node_directory::NodeDirectory;
 use crate::options::path;
 
 const KV_SERVERS: &str = "KV_SERVERS";
@@ -20,7 +21,7 @@ const KV_SECRET: &str = "KV_SECRET";
 /// The nodes that `make cluster` starts.
 const LOCAL: &str = "localhost:8000,localhost:8001,localhost:8002";
 
-#[derive(Args, Debug)]
+#[derive(Args, Clone, Debug)]
 pub struct ConnectOptions {
     /// Cluster nodes: host:port,host:port or 1|host:port,2|host:port
     #[arg(long = "servers", value_name = "LIST", global = true)]
@@ -28,6 +29,10 @@ pub struct ConnectOptions {
     /// Read the node list from a cluster.toml or node.toml
     #[arg(long, value_name = "FILE", global = true, value_parser = path())]
     config: Option<PathBuf>,
+    /// Use the port and the certificate of the `kv-server redis` that has this dir
+    #[arg(long, value_name = "FOLDER", global = true, value_parser = path_or_empty())]
+    #[arg(env = "KV_NODE_DIR", hide_env_values = true)]
+    node_dir: Option<PathBuf>,
     /// Connect with TLS. The PEM file holds a certificate, its key and the trusted CAs, or only the CAs. A directory
     /// holds tls.crt, tls.key and ca.crt, or only ca.crt
     #[arg(long, value_name = "FILE", global = true, value_parser = path_or_empty())]
@@ -63,6 +68,8 @@ impl ConnectOptions {
     pub async fn connect_with(&self, mut client: Builder) -> Result<Client, CliError> {
         if let Some(file) = self.tls() {
             client = client.tls(file);
+        } else if let Some(directory) = self.node_dir() {
+            client = client.tls(NodeDirectory::find(directory)?.certificate()?);
         }
         if let Some(user) = self.login.as_ref().filter(|user| !user.is_empty()) {
             let missing = || CliError::Usage(format!("set {KV_SECRET} to the secret of user {user}"));
@@ -89,6 +96,12 @@ impl ConnectOptions {
         self.tls.as_deref().filter(|file| !file.as_os_str().is_empty())
     }
 
+    /// An explicit list of servers overrides it.
+    fn node_dir(&self) -> Option<&Path> {
+        let is_overridden = self.list.is_some() || self.config.is_some();
+        self.node_dir.as_deref().filter(|directory| !directory.as_os_str().is_empty() && !is_overridden)
+    }
+
     /// Returns the options that select the same cluster and credentials, for use in suggested commands.
     pub fn as_arguments(&self, position: Option<&str>) -> String {
         let mut arguments = match (position.or(self.list.as_deref()), &self.config) {
@@ -97,6 +110,7 @@ impl ConnectOptions {
             (None, None) => String::new(),
         };
         let who = [
+            ("node-dir", "KV_NODE_DIR", self.node_dir().map(Path::as_os_str)),
             ("tls", "KV_TLS", self.tls().map(Path::as_os_str)),
             ("user", "KV_USER", self.login.as_ref().map(OsStr::new)),
         ];
@@ -130,6 +144,7 @@ impl ConnectOptions {
             }
             (Some(list), _, _) => list.to_string(),
             (None, Some(file), _) => return from_file(file),
+            (None, None, _) if let Some(directory) = self.node_dir() => NodeDirectory::find(directory)?.address()?,
             (None, None, Some(list)) if !list.trim().is_empty() => list,
             _ => LOCAL.into(),
         };
@@ -163,7 +178,7 @@ fn shared(path: &Path) -> Result<(PathBuf, toml::Table), CliError> {
     Err(CliError::file(path, "expected [[nodes]] entries, or cluster = \"path\" naming a file that has them"))
 }
 
-fn parsed(path: &Path) -> Result<toml::Table, CliError> {
+pub fn parsed(path: &Path) -> Result<toml::Table, CliError> {
     let text = kv_config::read_text(path).map_err(|error| CliError::file(path, error))?;
     text.parse().map_err(|error: toml::de::Error| CliError::file(path, error))
 }
@@ -185,6 +200,7 @@ mod tests {
         ConnectOptions {
             list: list.map(Into::into),
             config: config.map(Into::into),
+            node_dir: None,
             tls: None,
             login: None,
             timeout: Duration::from_secs(1),

@@ -31,6 +31,7 @@ mod json;
 mod keys;
 mod listeners;
 mod locate;
+mod node_directory;
 mod options;
 mod output;
 mod password;

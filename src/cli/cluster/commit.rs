@@ -46,6 +46,11 @@ pub struct Commit {
 }
 
 impl Commit {
+    /// A commit that overrides no check.
+    pub fn checked(yes: bool) -> Commit {
+        Commit { force: false, accept_loss: false, yes }
+    }
+
     pub async fn run(self, connection: ConnectOptions, output: &mut Output) -> Result<Exit, CliError> {
         let changes = RebalanceClient::connect(&connection).await?;
         let planned = preview(&changes).await?;

@@ -8,6 +8,7 @@ mod auto_remove;
 mod commit;
 mod cordon;
 mod forget;
+mod grow;
 mod names;
 mod plan;
 mod rate;
@@ -30,6 +31,7 @@ use crate::output::Output;
 #[derive(Subcommand, Debug)]
 pub enum Cluster {
     Status(status::Status),
+    Grow(grow::Grow),
     Join(stage::Join),
     Leave(stage::Leave),
     Remove(stage::Remove),
@@ -60,6 +62,7 @@ impl Cluster {
             }
             Cluster::Set(stage::Set { node, weight, zone }) => vec![Action::Set { node: NodeId(node), weight, zone }],
             Cluster::Replication(stage::Replication { factor }) => vec![Action::replication(factor)],
+            Cluster::Grow(grow) => return grow.run(connection, output).await,
             Cluster::Voters(voters) => return voters.run(connection, output).await,
             Cluster::Status(status) => return status.run(connection, output).await,
             Cluster::Plan(plan) => return plan.run(connection, output).await,

@@ -36,7 +36,7 @@ Examples:
 pub struct Voters {
     /// IDs of 3 or 5 nodes that are up, or of one if fewer than three nodes have partitions
     #[arg(required = true, value_name = "NODE")]
-    nodes: Vec<u32>,
+    pub nodes: Vec<u32>,
 }
 
 impl Voters {
