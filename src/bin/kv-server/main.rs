@@ -13,6 +13,7 @@ mod recover;
 mod redis;
 mod rescue;
 mod salvage;
+mod seccomp;
 mod tracing_events;
 
 use std::io::{self, Write};
@@ -30,6 +31,7 @@ const EXIT_MISUSE: u8 = 2;
 fn main() -> ExitCode {
     kv_common::panics::install_hook();
     memory::configure();
+    seccomp::adapt();
     if let Some(arguments) = redis::arguments() {
         return redis::run(arguments);
     }

@@ -119,6 +119,7 @@ use self::space_budget::SpaceBudget;
 use self::store::Store;
 use self::syncs::Syncs;
 use self::table_reader::ReadMode;
+pub use self::workers::keep_worker_priority;
 use self::workers::{WORKERS, with_low_priority};
 use super::{Batch, Engine, EngineUsage, Prefetched, Ranges, Space, StorageError, disk};
 use crate::file_lock::LockedFile;

@@ -9,20 +9,31 @@
 //! - *Lower priority*, so that request threads preempt them. Only slightly lower, because writes stall when the workers
 //!   fall behind.
 
-use std::panic;
-use std::thread;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
+use std::{panic, thread};
 
 /// A worker waits for each paced flush.
 pub const WORKERS: usize = 4 + super::flushers::THREADS;
 /// At this niceness a worker gets a quarter of a contended core.
 const NICENESS: i32 = 5;
 
+static KEEPS_PRIORITY: AtomicBool = AtomicBool::new(false);
+
+/// For a process that would be killed for changing a thread's priority.
+#[doc(hidden)]
+pub fn keep_worker_priority() {
+    KEEPS_PRIORITY.store(true, Relaxed);
+}
+
 /// Runs `open` so that the threads it starts have a lower priority. On Linux a thread inherits its creator's niceness.
 /// Elsewhere niceness is per process, and is left unchanged.
 pub fn with_low_priority<T: Send>(open: impl FnOnce() -> T + Send) -> T {
     let nicely = || {
-        #[cfg(target_os = "linux")]
-        if let Err(error) = rustix::process::nice(NICENESS) {
+        if cfg!(target_os = "linux")
+            && !KEEPS_PRIORITY.load(Relaxed)
+            && let Err(error) = rustix::process::nice(NICENESS)
+        {
             log::warn!(
                 "cannot lower the priority of the storage engine's workers, so compactions may delay requests: {error}"
             );
