@@ -54,5 +54,6 @@ mod table;
 pub use commands::config::set_notifications;
 pub use commands::server::REDIS_VERSION;
 pub use execution::{STEPS, check_operation, interpret};
-pub use store::standalone::Standalone;
+pub use store::standalone::{Behavior, Standalone};
+pub use store::{acl, memory, persistence};
 pub use table::capabilities;

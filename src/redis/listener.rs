@@ -12,6 +12,7 @@ use kv_frontend::Frontend;
 use kv_node::clients::access::{Caller, PortPolicy};
 use kv_node::clients::admission::EXTRA_TIME_MAX;
 use kv_node::redis::ClientDirectory;
+use kv_node::runtime::tasks;
 use kv_node::stats::Counter;
 use kv_wire::net::{self, Listener, Socket, Stream};
 use kv_wire::peer::{ClientFilter, ClientQuery, MatchedClients};
@@ -27,7 +28,7 @@ use super::connection::{Connection, Input, LoadingSession, until_logged_in, unti
 use super::execution::Dispatcher;
 use super::session::Session;
 use super::store::standalone::Standalone;
-use super::store::statistics::Statistics;
+use super::store::statistics::{RATE_INTERVAL, Statistics};
 use super::store::{Channel, Shared};
 use super::table;
 
@@ -66,6 +67,9 @@ pub fn open_all(
     let mut shared = Shared::new(&frontend.config.limits, statistics);
     shared.standalone = standalone;
     let shared = Arc::new(shared);
+    if shared.standalone.is_some() {
+        tasks::spawn(sample_rates(frontend.clone(), shared.clone(), stop.clone()));
+    }
     let timeout = frontend.config.timing.request_timeout() + EXTRA_TIME_MAX;
     frontend.env.watchdog().watch("Redis commands", &shared.progress, timeout);
     let next_id = Arc::new(AtomicU64::new(1));
@@ -84,6 +88,13 @@ pub fn open_all(
             };
             async move { incoming.receive(stream).await.unwrap_or_else(|error| frontend.lost(NAME, from, &error)) }
         });
+    }
+}
+
+/// Without this task, `INFO` reports the mean rates since the previous `INFO`.
+async fn sample_rates(frontend: Frontend, shared: Arc<Shared>, mut stop: watch::Receiver<bool>) {
+    while timeout(RATE_INTERVAL, stop.changed()).await.is_err() {
+        shared.statistics.sample(frontend.env.uptime());
     }
 }
 

@@ -1,6 +1,10 @@
 //! `kv-server redis`.
 
+mod access;
+mod cache;
 mod copies;
+mod dumps;
+mod operations;
 mod rehearsal;
 
 use std::fs;
@@ -18,8 +22,6 @@ use kv_test_support::wait::{until_ok, until_true};
 use tempfile::TempDir;
 
 use super::job_queues::Queue;
-
-const GROWTH: [&str; 6] = ["join 2", "join 3", "replication 3", "commit --yes", "watch", "voters 1 2 3"];
 
 struct Server {
     process: Option<Process>,
@@ -85,7 +87,7 @@ impl Server {
     }
 
     fn admin(&self, arguments: &str) -> Result<String, String> {
-        self.run(built("kv-cli"), &format!("--config dump.kv/node.toml --tls dump.kv/certs/admin.pem {arguments}"))
+        self.run(built("kv-cli"), &format!("--node-dir . {arguments}"))
     }
 }
 
@@ -197,12 +199,13 @@ async fn one_node_grows_to_three() {
     let native = free_addresses(3).unwrap();
     let joining = |index: usize| format!("{common} --kv-listen {} --kv-join {}", native[index], native.join(" "));
     servers[0].start(&format!("{common} --kv-listen {}", native[0])).await;
+    assert_contains(&servers[0].admin("cluster grow --yes").unwrap_err(), &["1 of the 3 nodes"]);
     for index in [1, 2] {
         servers[index].copy_certificates(&servers[0]);
         servers[index].start(&joining(index)).await;
     }
-    for step in GROWTH {
-        servers[0].admin(&format!("cluster {step}")).unwrap();
+    for _ in 0..2 {
+        assert_contains(&servers[0].admin("cluster grow --yes").unwrap(), &["3 nodes hold 3 copies"]);
     }
     servers[0].process = None;
     let mut redis = Redis::connect(&servers[2].address).await;

@@ -290,6 +290,11 @@ impl Broker {
         delivery.after == Bound::Unbounded
     }
 
+    /// How many topics have a subscriber on this node.
+    pub fn topic_count(&self, kind: TopicKind) -> usize {
+        lock(&self.topics)[kind as usize].len()
+    }
+
     /// The subscriber counts of the named topics, or of all. Topics without subscribers are left out.
     pub fn topics(&self, kind: TopicKind, names: Option<&[Bytes]>) -> Vec<(Bytes, u64)> {
         let topics = &lock(&self.topics)[kind as usize];

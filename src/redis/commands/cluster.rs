@@ -36,9 +36,22 @@ impl Shard<'_> {
 
 /// Applies `resp.cluster_commands`.
 pub fn check_enabled(command: &str, session: &Session) -> CommandResult<()> {
-    let is_refused = (command.starts_with("cluster|") || matches!(command, "readonly" | "readwrite" | "asking"))
-        && !session.node().redis.discovery.has_cluster_commands();
-    if is_refused { Err(CommandError::other("This instance has cluster support disabled")) } else { Ok(()) }
+    let is_of_cluster = command.starts_with("cluster|") || matches!(command, "readonly" | "readwrite" | "asking");
+    if is_of_cluster && (is_single_server(session) || !session.node().redis.discovery.has_cluster_commands()) {
+        return Err(CommandError::other("This instance has cluster support disabled"));
+    }
+    if command.starts_with("sentinel|") && is_single_server(session) {
+        return Err(CommandError::other(
+            "unknown command 'sentinel': a single node answers it only with `kv-set resp.master_names [\"NAME\"]`",
+        ));
+    }
+    Ok(())
+}
+
+/// Some clients take every server that answers `CLUSTER NODES` for a Redis Cluster, and then refuse `MGET`.
+fn is_single_server(session: &Session) -> bool {
+    let standalone = session.client.channel.shared.standalone.as_ref();
+    standalone.is_some_and(|server| server.hides_cluster) && session.node().ring.load().ring.members().len() == 1
 }
 
 pub fn slots(_: &mut Arguments, session: &Session) -> CommandResult<Task> {

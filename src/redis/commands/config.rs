@@ -1,8 +1,9 @@
-//! `CONFIG`. It can change only this node's slow log, and the notifications of the selected database.
+//! `CONFIG GET` and `CONFIG SET`. Setting a parameter to its current value always succeeds.
+
+use std::collections::BTreeMap;
 
 use bytes::{Bytes, BytesMut};
-use futures_util::future::try_join_all;
-use kv_config::SyncPolicy;
+use futures_util::future::{LocalBoxFuture, try_join_all};
 use kv_core::request::{Failure, Kind, Options};
 use kv_node::NodeHandle;
 use kv_node::stats::workload::ENTRIES_MAX;
@@ -11,6 +12,7 @@ use kv_transactions::state::{EventFilter, Language, Request};
 use kv_transactions::{Submission, Transactions};
 
 use super::task::{Scope, Task};
+use super::{acl, memory, persistence, replication};
 use crate::arguments::{Arguments, parse_integer, weight};
 use crate::error::{CommandError, CommandResult, QUOTE_BYTES_MAX, needs_one_order, quote};
 use crate::semantics::glob::{self, Pattern};
@@ -22,35 +24,67 @@ const EVENTS: &str = "notify-keyspace-events";
 const SLOW_THRESHOLD: &str = "slowlog-log-slower-than";
 const SLOW_ENTRIES: &str = "slowlog-max-len";
 
+/// Applies a value that has been validated. It has no effect until it is polled.
+pub type Change = LocalBoxFuture<'static, CommandResult<()>>;
+type Setter = fn(&Session, &str) -> CommandResult<Change>;
+
+pub struct Parameter {
+    pub name: &'static str,
+    pub get: fn(&Session) -> String,
+    /// It is not called for the current value.
+    pub set: Option<Setter>,
+}
+
+impl Parameter {
+    pub const fn fixed(name: &'static str, get: fn(&Session) -> String) -> Parameter {
+        Parameter { name, get, set: None }
+    }
+}
+
+const PARAMETERS: &[Parameter] = &[
+    Parameter::fixed("databases", |session| session.node().config.node.resp.databases.to_string()),
+    Parameter::fixed("maxclients", |session| session.node().config.node.limits.connections_max.to_string()),
+    Parameter::fixed("proto-max-bulk-len", |session| {
+        session.node().env.settings().limits(session.client.is_transactional()).value_bytes_max.to_string()
+    }),
+    Parameter {
+        name: SLOW_THRESHOLD,
+        get: |session| session.node().stats.workload.slow.threshold_us().to_string(),
+        set: Some(set_slow_threshold),
+    },
+    Parameter {
+        name: SLOW_ENTRIES,
+        get: |session| session.node().stats.workload.slow.capacity().to_string(),
+        set: Some(set_slow_entries),
+    },
+    Parameter::fixed("tcp-keepalive", |session| session.node().env.settings().redis_port.tcp_keepalive_s.to_string()),
+    Parameter::fixed("timeout", |session| session.node().env.settings().redis_port.idle_timeout_s.to_string()),
+];
+
+fn parameters() -> impl Iterator<Item = &'static Parameter> {
+    [PARAMETERS, acl::PARAMETERS, memory::PARAMETERS, persistence::PARAMETERS, replication::PARAMETERS]
+        .into_iter()
+        .flatten()
+}
+
+/// Without `notify-keyspace-events`, which only the database's leader knows.
+fn values(session: &Session, is_requested: impl Fn(&str) -> bool) -> BTreeMap<&'static str, String> {
+    let standalone = session.client.channel.shared.standalone.iter().flat_map(|server| &server.parameters);
+    let mut values = BTreeMap::from_iter(standalone.filter(|(name, _)| is_requested(name)).cloned());
+    for parameter in parameters().filter(|parameter| is_requested(parameter.name)) {
+        values.insert(parameter.name, (parameter.get)(session));
+    }
+    values
+}
+
 pub fn get(arguments: &mut Arguments, session: &Session) -> CommandResult<Task> {
-    let (client, node) = (session.client.clone(), &session.node().config.node);
-    let slow = &session.node().stats.workload.slow;
-    let is_durable = node.storage.sync == SyncPolicy::Always;
-    let (maxmemory, maxmemory_policy) = client.memory_limit();
-    let settings = [
-        ("appendfsync", if is_durable { "always".into() } else { "everysec".into() }),
-        ("appendonly", "yes".into()),
-        ("databases", node.resp.databases.to_string()),
-        ("maxclients", node.limits.connections_max.to_string()),
-        ("maxmemory", maxmemory.to_string()),
-        ("maxmemory-policy", maxmemory_policy.into()),
-        (
-            "proto-max-bulk-len",
-            session.node().env.settings().limits(client.is_transactional()).value_bytes_max.to_string(),
-        ),
-        ("save", String::new()),
-        (SLOW_THRESHOLD, slow.threshold_us().to_string()),
-        (SLOW_ENTRIES, slow.capacity().to_string()),
-        ("tcp-keepalive", session.node().env.settings().redis_port.tcp_keepalive_s.to_string()),
-        ("timeout", session.node().env.settings().redis_port.idle_timeout_s.to_string()),
-    ];
     glob::check_length(weight(arguments.rest()))?;
     let patterns: Vec<_> = arguments.rest().iter().map(|pattern| Pattern::new(&pattern.to_ascii_lowercase())).collect();
     let is_requested = |name: &str| patterns.iter().any(|pattern| pattern.matches(name.as_bytes()));
-    let standalone = session.client.channel.shared.standalone.iter().flat_map(|server| server.parameters.clone());
-    let requested = settings.into_iter().chain(standalone).filter(|(name, _)| is_requested(name));
-    let (mut shown, shows_events) =
-        (Vec::from_iter(requested.map(|(name, value)| (name, Reply::text(value)))), is_requested(EVENTS));
+    let mut shown =
+        Vec::from_iter(values(session, is_requested).into_iter().map(|(name, value)| (name, Reply::text(value))));
+    let shows_events = is_requested(EVENTS);
+    let client = session.client.clone();
     Ok(Task::new(Scope::AfterKeys, async move {
         if shows_events {
             shown.push((EVENTS, Reply::Bulk(event_filter(&client, None).await?)));
@@ -61,47 +95,95 @@ pub fn get(arguments: &mut Arguments, session: &Session) -> CommandResult<Task> 
 
 pub fn set(arguments: &mut Arguments, session: &Session) -> CommandResult<Task> {
     let (pairs, []) = arguments.rest().as_chunks() else { return Err(CommandError::Syntax) };
-    let (mut filter, mut threshold_us, mut entries) = (None, None, None);
+    // The last value of a name counts. An unknown name ends the loop, so the map stays small.
+    let mut requested = BTreeMap::new();
+    let current = values(session, |_| true);
     for [name, value] in pairs {
-        match &quote(name, QUOTE_BYTES_MAX).to_ascii_lowercase()[..] {
-            EVENTS => {
-                let error = || invalid(EVENTS, "Invalid event class character. Use 'Ag$lshzxeKEtmdn'.");
-                filter = Some(EventFilter::parse(value).ok_or_else(error)?);
-            }
-            SLOW_THRESHOLD => threshold_us = Some(parse_between(SLOW_THRESHOLD, value, -1, i64::MAX)?),
-            SLOW_ENTRIES => entries = Some(parse_between(SLOW_ENTRIES, value, 0, ENTRIES_MAX as i64)?),
-            name => {
-                return Err(CommandError::other(format!(
-                    "Unknown option or number of arguments for CONFIG SET - '{name}': only {EVENTS}, \
-                     {SLOW_THRESHOLD} and {SLOW_ENTRIES} can be set; other settings are read only at startup, and \
-                     `kv-cli bucket set` sets max_bytes and eviction"
-                )));
-            }
+        let name = quote(name, QUOTE_BYTES_MAX).to_ascii_lowercase();
+        let known = current.get_key_value(&*name).map(|(known, _)| *known).or((name == EVENTS).then_some(EVENTS));
+        requested.insert(known.ok_or_else(|| not_settable(&name))?, value);
+    }
+    let mut changes = vec![];
+    for (name, value) in requested {
+        let value = str::from_utf8(value).map_err(|_| invalid(name, "the value is not UTF-8"))?;
+        if name == EVENTS {
+            changes.push((None, set_events(session, value)?));
+        } else if current[name] != value {
+            changes.extend(plan_change(session, name, value, &current[name])?);
         }
     }
-    let (client, database) = (session.client.clone(), session.database);
-    if filter.is_some_and(|filter| !filter.is_empty()) && !client.is_transactional() {
-        return Err(needs_one_order("keyspace notification", &client.bucket));
-    }
+    let client = session.client.clone();
     Ok(Task::new(Scope::AfterKeys, async move {
-        if let Some(filter) = filter {
-            let result = event_filter(&client, Some(filter.to_string().into())).await;
-            client.caller.changed(&format!("{EVENTS}={filter} in database {database}"), &result);
+        for (description, change) in changes {
+            let result = change.await;
+            if let Some(description) = description {
+                client.caller.changed(&description, &result);
+            }
             result?;
-        }
-        if let Some(threshold_us) = threshold_us {
-            client.caller.began(&format!("{SLOW_THRESHOLD}={threshold_us}"));
-            client.node().stats.workload.slow.set_threshold_us(threshold_us);
-        }
-        if let Some(entries) = entries {
-            client.caller.began(&format!("{SLOW_ENTRIES}={entries}"));
-            client.node().stats.workload.slow.set_capacity(entries as usize);
         }
         Ok(Reply::OK)
     }))
 }
 
-fn parse_between(name: &str, value: &[u8], min: i64, max: i64) -> CommandResult<i64> {
+/// Returns the change with its text for the audit log, unless the value only differs in case from a fixed one.
+fn plan_change(
+    session: &Session,
+    name: &str,
+    value: &str,
+    current: &str,
+) -> CommandResult<Option<(Option<String>, Change)>> {
+    let Some(set) = parameters().find(|parameter| parameter.name == name).and_then(|parameter| parameter.set) else {
+        let is_keyword = ["yes", "no", "always", "everysec"].contains(&current);
+        return if is_keyword && current.eq_ignore_ascii_case(value) { Ok(None) } else { Err(not_settable(name)) };
+    };
+    let shown = if name == "requirepass" { "(hidden)".into() } else { quote(value.as_bytes(), QUOTE_BYTES_MAX) };
+    Ok(Some((Some(format!("{name}={shown}")), set(session, value)?)))
+}
+
+fn not_settable(name: &str) -> CommandError {
+    let settable =
+        Vec::from_iter(parameters().filter(|parameter| parameter.set.is_some()).map(|parameter| parameter.name));
+    CommandError::other(format!(
+        "Unknown option or number of arguments for CONFIG SET - '{name}': only {EVENTS}, {} can be changed; other \
+         settings are read only at startup",
+        settable.join(", ")
+    ))
+}
+
+fn set_events(session: &Session, value: &str) -> CommandResult<Change> {
+    let error = || invalid(EVENTS, "Invalid event class character. Use 'Ag$lshzxeKEtmdn'.");
+    let filter = EventFilter::parse(value.as_bytes()).ok_or_else(error)?;
+    let client = session.client.clone();
+    let database = session.database;
+    if !filter.is_empty() && !client.is_transactional() {
+        return Err(needs_one_order("keyspace notification", &client.bucket));
+    }
+    Ok(Box::pin(async move {
+        let result = event_filter(&client, Some(filter.to_string().into())).await;
+        client.caller.changed(&format!("{EVENTS}={filter} in database {database}"), &result);
+        result.map(drop)
+    }))
+}
+
+fn set_slow_threshold(session: &Session, value: &str) -> CommandResult<Change> {
+    let threshold_us = parse_between(SLOW_THRESHOLD, value.as_bytes(), -1, i64::MAX)?;
+    let stats = session.node().stats.clone();
+    Ok(Box::pin(async move {
+        stats.workload.slow.set_threshold_us(threshold_us);
+        Ok(())
+    }))
+}
+
+fn set_slow_entries(session: &Session, value: &str) -> CommandResult<Change> {
+    let entries = parse_between(SLOW_ENTRIES, value.as_bytes(), 0, ENTRIES_MAX as i64)?;
+    let stats = session.node().stats.clone();
+    Ok(Box::pin(async move {
+        stats.workload.slow.set_capacity(entries as usize);
+        Ok(())
+    }))
+}
+
+pub fn parse_between(name: &str, value: &[u8], min: i64, max: i64) -> CommandResult<i64> {
     match parse_integer(value) {
         Ok(number) if (min..=max).contains(&number) => Ok(number),
         Ok(_) => Err(invalid(name, &format!("argument must be between {min} and {max} inclusive"))),
@@ -109,7 +191,7 @@ fn parse_between(name: &str, value: &[u8], min: i64, max: i64) -> CommandResult<
     }
 }
 
-fn invalid(name: &str, reason: &str) -> CommandError {
+pub fn invalid(name: &str, reason: &str) -> CommandError {
     CommandError::other(format!("CONFIG SET failed (possibly related to argument '{name}') - {reason}"))
 }
 

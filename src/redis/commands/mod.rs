@@ -3,6 +3,7 @@
 //! A handler changes nothing but the session that it is given. If it needs the store, it checks arguments and
 //! permissions and returns a [`Task`]. `EXEC` relies on this to validate a whole transaction before any of it runs.
 
+pub mod acl;
 pub mod atomic;
 pub mod clients;
 pub mod cluster;
@@ -10,10 +11,15 @@ pub mod config;
 pub mod connection;
 pub mod cross_key;
 pub mod functions;
+pub mod info;
 pub mod keyspace;
 pub mod lcs;
+pub mod memory;
 pub mod multi;
+pub mod pause;
+pub mod persistence;
 pub mod pubsub;
+pub mod replication;
 pub mod scan;
 pub mod search;
 pub mod sentinel;

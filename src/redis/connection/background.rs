@@ -4,6 +4,7 @@ use std::future::poll_fn;
 use std::io;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -40,6 +41,8 @@ pub struct Background {
     pub is_monitor: bool,
     /// Set while a command runs whose reply has no place in the pipeline yet. Invalidations must follow that reply.
     pub holds_invalidations: bool,
+    /// Whether the main loop has a command that may still start requests.
+    pub is_dispatching: bool,
     /// The main loop has ended.
     is_finishing: bool,
     /// The input was closed because the node is stopping.
@@ -62,6 +65,7 @@ impl Background {
             is_subscribed: false,
             is_monitor: false,
             holds_invalidations: false,
+            is_dispatching: false,
             is_finishing: false,
             is_stopping: false,
         }
@@ -76,6 +80,9 @@ impl Background {
             self.socket.fail(io::Error::new(io::ErrorKind::TimedOut, "idle (limits.idle_timeout_ms)"));
         }
         self.pipeline.poll(cx);
+        if !self.is_dispatching && self.pipeline.is_idle() {
+            self.channel.inbox.is_busy.store(false, Relaxed);
+        }
         self.socket.is_input_closed |= self.pipeline.is_redirected;
         self.deliver(cx);
         let has_invalidations = self.channel.inbox.poll(cx.waker()) && !self.holds_invalidations;

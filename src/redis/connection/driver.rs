@@ -9,6 +9,7 @@ use std::future::poll_fn;
 use std::io;
 use std::net::SocketAddr;
 use std::pin::pin;
+use std::sync::atomic::Ordering::SeqCst;
 use std::task::Poll;
 use std::time::Duration;
 
@@ -39,7 +40,7 @@ use crate::pacer::Pacer;
 use crate::session::Session;
 use crate::store::profile::{Profile, short_name};
 use crate::store::{Budget, Channel, abandoned};
-use crate::table::{Access, Call, Flag, Handler};
+use crate::table::{self, Access, Call, Flag, Handler};
 
 const LOG_TARGET: &str = "kv::api::resp::connection";
 /// A multi-key command queues this many keys without waiting, so that a repeated key normally shares one request.
@@ -62,7 +63,8 @@ impl Connection {
         input: Input,
         stop: watch::Receiver<bool>,
     ) -> Connection {
-        let background = Background::new(&dispatcher.session, Socket::new(stream, input), stop);
+        let traffic = dispatcher.session.client.channel.shared.statistics.traffic.clone();
+        let background = Background::new(&dispatcher.session, Socket::new(stream, input, traffic), stop);
         Connection { dispatcher, background, pacer: Pacer::default(), local_address, is_forwarding: false }
     }
 
@@ -79,6 +81,9 @@ impl Connection {
         self.detect_protocol().await;
         self.dispatcher.update_redirects(true);
         while let Some(words) = self.next_command().await {
+            if !self.begin_command() && !Box::pin(self.await_end_of_pause(&words)).await {
+                break;
+            }
             if self.background.socket.is_input_closed {
                 self.background.departure.on_progress(&self.background.channel);
             }
@@ -149,6 +154,39 @@ impl Connection {
         self.background.alongside(Box::pin(self.dispatcher.end_subscriptions())).await;
         drop(self.dispatcher);
         self.background.finish().await
+    }
+
+    /// Returns `false` if `CLIENT PAUSE` may delay the command.
+    #[inline]
+    fn begin_command(&mut self) -> bool {
+        self.background.is_dispatching = true;
+        self.background.channel.inbox.is_busy.store(true, SeqCst);
+        !self.background.channel.shared.pause.may_apply()
+    }
+
+    /// Returns `false` if the connection ends first. The command is then dropped.
+    async fn await_end_of_pause(&mut self, words: &[Bytes]) -> bool {
+        let channel = self.background.channel.clone();
+        let pause = &channel.shared.pause;
+        let is_write = table::resolve(words.to_vec()).is_ok_and(|call| is_paused_as_write(&call));
+        while self.dispatcher.session.is_trusted() && pause.delays(is_write).is_some() {
+            self.background.is_dispatching = false;
+            let mut wait = pin!(pause.wait(is_write));
+            let has_ended = poll_fn(|cx| {
+                self.background.socket.watch_input(cx);
+                self.background.poll(cx);
+                match self.background.socket.is_input_closed {
+                    true => Poll::Ready(false),
+                    false => wait.as_mut().poll(cx).map(|()| true),
+                }
+            });
+            if !has_ended.await {
+                return false;
+            }
+            self.recorder().expire_clock();
+            self.begin_command();
+        }
+        true
     }
 
     /// `None` if the command is complete and has no reply.
@@ -242,6 +280,7 @@ impl Connection {
     }
 
     async fn next_command(&mut self) -> Option<Vec<Bytes>> {
+        self.background.is_dispatching = false;
         while !self.dispatcher.is_closing && !self.background.channel.inbox.is_killed() {
             self.pause(Pipeline::has_room_for_command).await;
             let session = &self.dispatcher.session;
@@ -265,6 +304,7 @@ impl Connection {
         if self.background.channel.inbox.is_killed() {
             return None;
         }
+        self.background.is_dispatching = false;
         let is_wait = call.command.has(Flag::Waits);
         let (background, is_cancelled) = (&mut self.background, Cell::new(false));
         let buffer_bytes_max = self.dispatcher.session.client.reply_bytes_max() / 2;
@@ -445,4 +485,11 @@ impl Connection {
         log::info!(target: LOG_TARGET, "Redis client {} closed: {reason}", session.caller().from());
         self.dispatcher.is_closing = true;
     }
+}
+
+/// Whether `CLIENT PAUSE WRITE` delays the call.
+fn is_paused_as_write(call: &Call) -> bool {
+    const OTHERS: [&str; 6] =
+        ["publish", "spublish", "function|load", "function|delete", "function|flush", "function|restore"];
+    matches!(call.command.access, Access::Write | Access::Update) || OTHERS.contains(&call.command.name)
 }

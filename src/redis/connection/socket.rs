@@ -5,6 +5,8 @@
 
 use std::io;
 use std::pin::{Pin, pin};
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
@@ -14,6 +16,8 @@ use kv_resp::{Output, Parser, ParserLimits, Protocol, ProtocolError, Reply};
 use kv_wire::net::{self, Stream};
 use tokio::io::{AsyncReadExt, AsyncWrite};
 use tokio::time::{Sleep, sleep};
+
+use crate::store::statistics::Traffic;
 
 const IDLE_BUFFER_BYTES: usize = 4 << 10;
 const BUSY_BUFFER_BYTES: usize = 64 << 10;
@@ -55,10 +59,12 @@ pub struct Socket {
     error: Option<io::Error>,
     needs_flush: bool,
     stall: Option<Pin<Box<Sleep>>>,
+    traffic: Arc<Traffic>,
 }
 
 impl Socket {
-    pub fn new(stream: Stream, input: Input) -> Socket {
+    pub fn new(stream: Stream, input: Input, traffic: Arc<Traffic>) -> Socket {
+        traffic.received_bytes.fetch_add(input.buffer.len() as u64, Relaxed);
         Socket {
             stream,
             input,
@@ -67,6 +73,7 @@ impl Socket {
             error: None,
             needs_flush: false,
             stall: None,
+            traffic,
         }
     }
 
@@ -95,7 +102,8 @@ impl Socket {
         let result = ready!(pin!(self.stream.read_buf(buffer)).poll(cx));
         self.has_filled_buffer = buffer.len() == buffer.capacity();
         match result {
-            Ok(count) => self.is_input_closed = count == 0,
+            Ok(0) => self.is_input_closed = true,
+            Ok(count) => _ = self.traffic.received_bytes.fetch_add(count as u64, Relaxed),
             Err(error) => self.fail(error),
         }
         Poll::Ready(())
@@ -147,7 +155,10 @@ impl Socket {
             let front = output.front();
             match ready!(Pin::new(&mut self.stream).poll_write(cx, &front[..front.len().min(writable)]))? {
                 0 => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
-                count => output.advance(count),
+                count => {
+                    self.traffic.sent_bytes.fetch_add(count as u64, Relaxed);
+                    output.advance(count);
+                }
             }
             (self.needs_flush, self.stall) = (true, None);
         }

@@ -8,6 +8,7 @@ use kv_core::compat::bucket_full;
 use kv_core::request::{Change, Failure, Operation};
 use kv_node::NodeHandle;
 
+use crate::commands::replication::check_replicas;
 use crate::error::{CommandError, CommandResult};
 use crate::store::Client;
 use crate::store::program::{Program, WireStep};
@@ -34,11 +35,14 @@ fn check_when_full(call: &Call) -> CommandResult<()> {
     }
 }
 
-/// [`check_call`] on the client's node, which also refuses the writes that an import would overwrite.
+/// [`check_call`] on the client's node, which also refuses writes that lack replicas or that an import would overwrite.
 #[inline]
 pub fn check_room(call: &Call, client: &Client) -> CommandResult<()> {
-    if writes(call) && client.node().ring.load().buckets.any_has_importer() {
-        check_importer(call, client)?;
+    if writes(call) {
+        check_replicas(client)?;
+        if client.node().ring.load().buckets.any_has_importer() {
+            check_importer(call, client)?;
+        }
     }
     check_call(call, client.node().is_full(&client.bucket))
 }

@@ -33,6 +33,7 @@ use super::connections::{Connections, Inbox};
 use super::cursors::CursorCache;
 use super::functions::FunctionCache;
 use super::monitors::Monitors;
+use super::pause::Pause;
 use super::results::Results;
 use super::standalone::Standalone;
 use super::statistics::Statistics;
@@ -57,6 +58,7 @@ pub struct Shared {
     pub connections: Connections,
     pub functions: Arc<FunctionCache>,
     pub monitors: Monitors,
+    pub pause: Pause,
     pub statistics: Statistics,
     pub standalone: Option<Arc<Standalone>>,
     /// The number of hold tokens issued.
@@ -78,6 +80,7 @@ impl Shared {
             connections: Connections::default(),
             functions: Arc::default(),
             monitors: Monitors::default(),
+            pause: Pause::default(),
             statistics,
             standalone: None,
             hold_tokens: AtomicU64::new(0),

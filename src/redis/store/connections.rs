@@ -12,6 +12,7 @@ use kv_core::allowance;
 use kv_core::sync::lock;
 use kv_resp::Reply;
 use kv_wire::peer::{ClientFilter, ClientQuery, MatchedClients};
+use std::sync::atomic::Ordering::SeqCst;
 use tokio::sync::{oneshot, watch};
 
 use super::profile::{Profile, Progress};
@@ -42,6 +43,11 @@ impl Connections {
 
     pub fn count(&self) -> usize {
         lock(&self.0).len()
+    }
+
+    /// It may also count a read.
+    pub fn has_write_in_progress(&self) -> bool {
+        lock(&self.0).values().any(|inbox| inbox.is_busy.load(SeqCst) && !*inbox.is_settled.borrow())
     }
 
     /// Does nothing if that would exceed the thread's [`allowance`].
@@ -86,7 +92,9 @@ pub struct Inbox {
     has_invalidations: AtomicBool,
     is_killed: AtomicBool,
     is_abandoned: AtomicBool,
-    /// Whether `CLIENT KILL` need not wait for the connection: it has ended, or is itself in `CLIENT KILL`.
+    /// Whether a command has passed the check for a pause, and is neither finished nor blocked.
+    pub is_busy: AtomicBool,
+    /// Whether `CLIENT KILL` need not wait for the connection: it has ended, or is in `CLIENT KILL` or `PAUSE`.
     pub is_settled: watch::Sender<bool>,
     /// One more than the last command's index in the [`Statistics`].
     command: AtomicUsize,

@@ -1,5 +1,6 @@
 //! The cluster as commands see it: asynchronous requests that wait for capacity instead of failing.
 
+pub mod acl;
 mod budget;
 mod channel;
 mod client;
@@ -12,8 +13,11 @@ pub mod feeds;
 pub mod functions;
 pub mod group;
 mod holds;
+pub mod memory;
 pub mod monitors;
 pub mod own_slots;
+pub mod pause;
+pub mod persistence;
 pub mod profile;
 pub mod program;
 pub mod results;

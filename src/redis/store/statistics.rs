@@ -1,9 +1,10 @@
 //! The counters of `INFO` that `CONFIG RESETSTAT` resets.
 
 use std::collections::BTreeMap;
-use std::sync::Mutex;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use kv_core::sync::lock;
 use kv_node::stats::workload::Peak;
@@ -11,11 +12,30 @@ use kv_node::stats::workload::Peak;
 /// Scripts can invent error codes. Further codes, and unusual ones, count as `ERR`.
 const CODES_MAX: usize = 128;
 const CODE_BYTES_MAX: usize = 32;
+/// The shortest time that a rate is averaged over.
+pub const RATE_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Default)]
 pub struct Statistics {
     pub commands: Vec<CommandCounters>,
+    pub traffic: Arc<Traffic>,
     state: Mutex<State>,
+    /// The last two, oldest first.
+    samples: Mutex<[Sample; 2]>,
+}
+
+#[derive(Default)]
+pub struct Traffic {
+    pub received_bytes: AtomicU64,
+    pub sent_bytes: AtomicU64,
+}
+
+#[derive(Clone, Copy, Default)]
+struct Sample {
+    uptime: Duration,
+    commands: u64,
+    received_bytes: u64,
+    sent_bytes: u64,
 }
 
 #[derive(Default)]
@@ -38,7 +58,7 @@ pub struct CommandCounters {
 impl Statistics {
     pub fn new(names: impl Iterator<Item = &'static str>) -> Statistics {
         let commands = names.map(|name| CommandCounters { name, ..CommandCounters::default() }).collect();
-        Statistics { commands, state: Mutex::default() }
+        Statistics { commands, ..Statistics::default() }
     }
 
     #[cold]
@@ -60,8 +80,39 @@ impl Statistics {
         let State { errors, baselines } = &*lock(&self.state);
         let since =
             totals.iter().map(|(name, total)| (*name, total.saturating_sub(*baselines.get(name).unwrap_or(&0))));
-        let own = [("total_error_replies", errors.values().sum())];
+        let own = [("total_commands_processed", self.calls()), ("total_error_replies", errors.values().sum())];
         since.chain(own).map(|(name, count)| format!("{name}:{count}\r\n")).collect()
+    }
+
+    fn calls(&self) -> u64 {
+        self.commands.iter().map(|command| command.calls.load(Relaxed)).sum()
+    }
+
+    /// Ends the current interval of the rates, if that is long enough.
+    pub fn sample(&self, uptime: Duration) {
+        let samples = &mut *lock(&self.samples);
+        if uptime >= samples[1].uptime + RATE_INTERVAL {
+            samples[0] = samples[1];
+            samples[1] = Sample {
+                uptime,
+                commands: self.calls(),
+                received_bytes: self.traffic.received_bytes.load(Relaxed),
+                sent_bytes: self.traffic.sent_bytes.load(Relaxed),
+            };
+        }
+    }
+
+    pub fn rate_lines(&self, uptime: Duration) -> String {
+        self.sample(uptime);
+        let [first, last] = *lock(&self.samples);
+        let seconds = (last.uptime - first.uptime).max(RATE_INTERVAL).as_secs_f64();
+        let rate = |count: fn(&Sample) -> u64| count(&last).saturating_sub(count(&first)) as f64 / seconds;
+        format!(
+            "instantaneous_ops_per_sec:{:.0}\r\ninstantaneous_input_kbps:{:.2}\r\ninstantaneous_output_kbps:{:.2}\r\n",
+            rate(|sample| sample.commands),
+            rate(|sample| sample.received_bytes) / 1024.0,
+            rate(|sample| sample.sent_bytes) / 1024.0,
+        )
     }
 
     pub fn command_lines(&self) -> String {

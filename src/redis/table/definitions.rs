@@ -30,6 +30,8 @@ pub static GROUPS: &[(&str, &[Command])] = &[
     ("scripting", SCRIPTING),
     ("connection", CONNECTION),
     ("server", SERVER),
+    ("users", super::acl::COMMANDS),
+    ("persistence", super::persistence::COMMANDS),
     ("failover", super::topology::COMMANDS),
     ("kv", KV),
 ];

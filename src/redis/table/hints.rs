@@ -3,15 +3,13 @@
 /// Each hint with its commands. A trailing star matches any suffix.
 const HINTS: &[(&str, &str)] = &[
     ("use TYPE, OBJECT or MEMORY USAGE", "debug"),
-    ("acknowledged writes are already stored; use kv-cli backup for a copy", "save bgsave bgrewriteaof lastsave"),
     ("use SLOWLOG, kv-cli top or kv-cli stats", "latency hotkeys"),
-    ("every node accepts and replicates writes", "replicaof slaveof failover"),
+    ("every node accepts and replicates writes", "failover"),
     ("use DUMP and RESTORE, or kv-cli export --format rdb", "migrate"),
     ("of the probabilistic types, KV has only Bloom filters and HyperLogLogs", "cf.* cms.* topk.* tdigest.*"),
     ("create another index, and move an alias to it with FT.ALIASUPDATE", "ft.alter"),
     ("of the search commands, KV has FT.CREATE, SEARCH, AGGREGATE, CURSOR, INFO, _LIST, DROPINDEX and ALIAS*", "ft.*"),
-    ("settings are read only at startup", "config|rewrite"),
-    ("manage users with kv-cli user", "acl|setuser acl|getuser acl|deluser acl|list acl|users"),
+    ("edit the configuration file instead", "config|rewrite"),
 ];
 
 pub fn hint(command: &str) -> Option<&'static str> {

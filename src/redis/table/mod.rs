@@ -1,6 +1,7 @@
 //! The command table. Dispatch, permission checks, `COMMAND` and the reference in `docs/reference/redis.md` all derive
 //! from it.
 
+mod acl;
 mod collections;
 mod command;
 mod definitions;
@@ -10,6 +11,7 @@ mod introspection;
 mod keys;
 mod lookup;
 mod modules;
+mod persistence;
 mod pubsub;
 mod scripting;
 mod search;

@@ -6,8 +6,10 @@ use kv_resp::Reply;
 use super::command::Class::{Cluster, Login, Open, Read};
 use super::command::Handler::{self, Container, Key, Session, Stateless, Task};
 use super::command::{Command, Control, Flag, Introspection};
-use crate::commands::{clients, config, connection, server, slowlog, tracking};
+use crate::commands::{clients, config, connection, info, pause, replication, server, slowlog, tracking};
 use crate::semantics::keys;
+
+const NO_ONE_NOTE: &str = "Accepts only `NO ONE`, which is always so.";
 
 pub const CONNECTION: &[Command] = &[
     Command::new("ping", -1, Login, "[message]", Stateless(connection::ping)),
@@ -15,15 +17,11 @@ pub const CONNECTION: &[Command] = &[
     Command::new("hello", -1, Open, "[2 | 3 [AUTH user password] [SETNAME name]]", Session(connection::hello)),
     Command::new("auth", -2, Open, "[user] password", Session(connection::auth))
         .note("The password is the user's secret. The default user is `default`."),
-    Command::new("acl", -2, Login, "", Container(ACL)),
     Command::new("select", 2, Login, "database", Session(connection::select)).flags(&[Flag::SelectsDatabase]),
     Command::new("client", -2, Login, "", Container(CLIENT)),
     Command::new("reset", 1, Open, "", Handler::Control(Control::Reset)),
     Command::new("quit", -1, Open, "", Handler::Control(Control::Quit)),
 ];
-
-const ACL: &[Command] =
-    &[Command::new("acl|whoami", 2, Login, "", Session(connection::whoami)).note("Manage users with `kv-cli user`.")];
 
 const CLIENT: &[Command] = &[
     Command::new("client|id", 2, Login, "", Session(connection::client_id)),
@@ -35,6 +33,10 @@ const CLIENT: &[Command] = &[
         .note("Covers all nodes. Another user's connections need the watch or admin permission."),
     Command::new("client|kill", -3, Login, "address | filter value ...", Task(clients::kill))
         .note("Covers all nodes. Another user's connections need the admin permission."),
+    Command::new("client|pause", -3, Cluster(Right::Admin), "timeout [WRITE | ALL]", Task(pause::pause))
+        .flags(&[Flag::NotInTransaction])
+        .note("Only on a single node. Keys still expire, and `WRITE` also delays every `EXEC`."),
+    Command::new("client|unpause", 2, Cluster(Right::Admin), "", Task(pause::unpause)),
     Command::new("client|reply", 3, Login, "ON | OFF | SKIP", Session(connection::client_reply)),
     Command::new("client|unblock", -3, Login, "id [TIMEOUT | ERROR]", Task(connection::client_unblock))
         .note("Only on this node. Another user's connection needs the admin permission."),
@@ -60,18 +62,19 @@ const CLIENT: &[Command] = &[
 pub const SERVER: &[Command] = &[
     Command::new("command", -1, Login, "", Container(COMMAND)).flags(&[Flag::DescribesServer]),
     Command::new("config", -2, Login, "", Container(CONFIG)),
-    Command::new("info", -1, Login, "[section ...]", Task(server::info))
+    Command::new("info", -1, Login, "[section ...]", Task(info::info))
         .note("Describes this node, and counts the cluster's keys.")
         .flags(&[Flag::DescribesServer]),
-    Command::new("shutdown", -1, Cluster(Right::Admin), "[NOSAVE | SAVE] [NOW] [FORCE]", Task(server::shutdown))
-        .flags(&[Flag::NotInTransaction])
-        .note("Only for `kv-server redis`."),
     Command::new("monitor", 1, Cluster(Right::Watch), "", Session(connection::monitor))
         .note("Shows the commands that this node receives."),
     Command::new("slowlog", -2, Login, "", Container(SLOWLOG)),
     Command::new("commandlog", -2, Login, "", Container(COMMANDLOG)),
     Command::new("module", -2, Login, "", Container(MODULE)),
     Command::new("memory", -2, Read, "", Container(MEMORY)).keys(2, 2, 1),
+    Command::new("replicaof", 3, Cluster(Right::Admin), "NO ONE", Session(replication::replica_of)).note(NO_ONE_NOTE),
+    Command::new("slaveof", 3, Cluster(Right::Admin), "NO ONE", Session(replication::replica_of)).note(NO_ONE_NOTE),
+    Command::new("swapdb", 3, Cluster(Right::Admin), "index index", Session(server::swap_databases))
+        .note("Refused for two different databases."),
     Command::new("time", 1, Login, "", Stateless(server::time)),
 ];
 
@@ -128,8 +131,8 @@ const MODULE: &[Command] = &[Command::new("module|list", 2, Login, "", Stateless
 const CONFIG: &[Command] = &[
     Command::new("config|get", -3, Cluster(Right::Watch), "pattern [pattern ...]", Task(config::get)),
     Command::new("config|set", -4, Cluster(Right::Admin), "name value [name value ...]", Task(config::set))
-        .note("Sets `slowlog-*` for this node, or `notify-keyspace-events` for a transactional database."),
-    Command::new("config|resetstat", 2, Cluster(Right::Admin), "", Task(server::reset_statistics))
+        .note("Accepts any current value. Its error lists the parameters that it can change."),
+    Command::new("config|resetstat", 2, Cluster(Right::Admin), "", Task(info::reset_statistics))
         .note("Resets this node's `INFO`, but not its metrics."),
 ];
 

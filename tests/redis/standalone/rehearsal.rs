@@ -125,7 +125,7 @@ async fn a_redis_becomes_a_cluster_that_survives_faults_and_a_restore() {
         servers[index].copy_certificates(&servers[0]);
         application.work_during(servers[index].start(&options[index])).await;
     }
-    for step in super::GROWTH {
+    for step in ["join 2", "join 3", "replication 3", "commit --yes", "watch", "voters 1 2 3"] {
         servers[0].admin(&format!("cluster {step}")).unwrap();
         application.work().await;
     }

@@ -26,7 +26,7 @@ const CHANGING: &str = "changing";
 pub async fn configure(options: &Options, directory: &Directory, node: &NodeHandle, client: &Builder) -> Result<()> {
     // The databases that a lower number hides may return later.
     let exists = |database: &u32| node.ring.load().buckets.groups().contains_key(&bucket_of(*database));
-    let count = options.databases + (options.databases..).take_while(exists).count() as u32;
+    let count = options.memory.databases + (options.memory.databases..).take_while(exists).count() as u32;
     let all = Vec::from_iter((0..count).map(bucket_of));
     let mut added = all.clone();
     added.retain(|bucket| !node.ring.load().buckets.configured().contains_key(bucket));
@@ -35,16 +35,16 @@ pub async fn configure(options: &Options, directory: &Directory, node: &NodeHand
         result.map_err(|error| format!("cannot add databases: {error}. To do that, start with fewer databases"))?;
     }
 
-    let max_bytes = if options.max_bytes > 0 { options.max_bytes.to_string() } else { "none".into() };
-    let eviction = options.eviction.to_string();
-    let has_limit = options.max_bytes > 0 || options.eviction != Eviction::None;
+    let max_bytes = if options.memory.max_bytes > 0 { options.memory.max_bytes.to_string() } else { "none".into() };
+    let eviction = options.memory.eviction.to_string();
+    let has_limit = options.memory.max_bytes > 0 || options.memory.eviction != Eviction::None;
     let limit = has_limit.then(|| format!("{max_bytes} {eviction} {count}"));
     let set_limit = set(&all, [("max_bytes", &max_bytes), ("eviction", &eviction)], node, client);
     apply_if_changed(directory, LIMIT, limit, set_limit).await?;
     for bucket in &all {
         let view = node.ring.load();
         let stored = view.buckets.settings(bucket.as_bytes());
-        if stored.max_bytes.unwrap_or(0) != options.max_bytes || stored.eviction != options.eviction {
+        if stored.max_bytes.unwrap_or(0) != options.memory.max_bytes || stored.eviction != options.memory.eviction {
             log::warn!(
                 "bucket {bucket} overrides maxmemory or its policy. To undo that, run \
                  `kv-cli bucket set {bucket} max_bytes={max_bytes} eviction={eviction}`"
@@ -60,6 +60,11 @@ pub async fn configure(options: &Options, directory: &Directory, node: &NodeHand
         Ok(())
     };
     apply_if_changed(directory, EVENTS, events, set_events).await
+}
+
+/// Returns once the database can be written to.
+pub async fn ensure(_database: u32, _: &NodeHandle, _: &Builder) -> Result<()> {
+    Ok(())
 }
 
 /// Call it if the data directory is new.

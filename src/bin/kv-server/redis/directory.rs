@@ -6,23 +6,25 @@
 //! | `data.store.toml` | the node's record of the store that belongs there |
 //! | `certs` | a CA and certificates, as from `kv-cli certs` |
 //! | `node.toml`, `cluster.toml` | written at each start, also for `kv-cli --config` and `kv-server salvage` |
+//! | `behavior` | the last value of `kv-behavior`; release 0.1.6 did not write it |
 //! | `loading` | exists from before the first start until its dump is loaded |
 //! | `maxmemory`, `notify-keyspace-events` | the values that were last applied to the databases |
 
-use std::fs::{self, DirBuilder, File, TryLockError};
+use std::fs::{self, DirBuilder, File, Permissions, TryLockError};
 use std::io::{self, Write};
 use std::net::{SocketAddr, TcpListener};
-use std::os::unix::fs::DirBuilderExt;
+use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::path::{self, Path, PathBuf};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use kv_config::{Loader, Overrides, Settings, StartMode};
+use kv_redis::Behavior;
 use kv_wire::tls::{Authority, Holder};
 use tempfile::{NamedTempFile, TempDir};
 use toml::toml;
 
-use super::options::Options;
-use super::{Result, in_file};
+use super::options::{BEHAVIORS, Options, choose};
+use super::{Result, in_file, memory};
 
 pub const STORE_RECORD: &str = "data.store.toml";
 const CLUSTER: &str = "redis";
@@ -33,6 +35,8 @@ const GENERATED: &str = "# `kv-server redis` replaces this file at each start. U
 pub struct Directory {
     pub path: PathBuf,
     _lock: File,
+    /// Holds the certificates and the configuration of a node that runs in memory.
+    scratch: Option<TempDir>,
 }
 
 impl Directory {
@@ -41,15 +45,48 @@ impl Directory {
         let name = format!("{}.kv", dump.strip_suffix(".rdb").unwrap_or(&dump));
         let path = path::absolute(name).map_err(in_file(&options.dir))?;
         let created = DirBuilder::new().recursive(true).mode(0o700).create(&path).and_then(|()| sync(Path::new(".")));
-        created.map_err(|error| format!("cannot create {}: {error}; choose another --dir", path.display()))?;
+        match created {
+            Ok(()) => Directory::lock_at(path, None),
+            Err(error) if is_read_only(&error) && options.persistence.is_disabled() && options.join.is_empty() => {
+                let scratch = create_scratch()?;
+                Directory::lock_at(scratch.path().into(), Some(scratch))
+            }
+            Err(error) => Err(format!(
+                "cannot create {}: {error}; choose another --dir, or run in memory with save \"\" and appendonly no",
+                path.display()
+            )),
+        }
+    }
+
+    fn lock_at(path: PathBuf, scratch: Option<TempDir>) -> Result<Directory> {
         let lock = File::create(path.join("lock")).map_err(in_file(&path))?;
         match lock.try_lock() {
-            Ok(()) => Ok(Directory { path, _lock: lock }),
+            Ok(()) => Ok(Directory { path, _lock: lock, scratch }),
             Err(TryLockError::WouldBlock) => {
                 Err(in_file(&path)("another server uses it; give each its own --dir or --dbfilename"))
             }
             Err(error) => Err(in_file(&path)(error)),
         }
+    }
+
+    pub fn is_in_memory(&self) -> bool {
+        self.scratch.is_some()
+    }
+
+    /// Records the choice, because only the absence of that record marks a directory of release 0.1.6.
+    pub fn behavior(&self, requested: Option<Behavior>) -> Result<Behavior> {
+        const FILE: &str = "behavior";
+        let behavior = match (requested, self.read(FILE)?) {
+            (Some(requested), _) => requested,
+            (None, Some(text)) => choose(text.trim(), &BEHAVIORS)
+                .map_err(|_| in_file(&self.path.join(FILE))("it is damaged; start once with kv-behavior"))?,
+            (None, None) if self.has_store()? || self.read(STORE_RECORD)?.is_some() => return Ok(Behavior::Released),
+            (None, None) => Behavior::Redis,
+        };
+        for (name, _) in BEHAVIORS.iter().filter(|(_, known)| *known == behavior) {
+            self.write(FILE, name)?;
+        }
+        Ok(behavior)
     }
 
     pub fn data(&self) -> PathBuf {
@@ -152,21 +189,24 @@ impl Directory {
             data_dir = "data"
             tls = "certs/node1.pem"
             arbiters = 1
-            resp = { databases = (options.databases) }
         };
+        if self.is_in_memory() {
+            node.insert("storage".into(), toml! { engine = "memory" }.into());
+        }
         if options.join.is_empty() {
             let advertised = options.keys.iter().rfind(|(key, _)| key == "advertise").map(|(_, address)| address);
-            let cluster = toml! {
+            let mut cluster = toml! {
                 name = CLUSTER
                 replication = 1
-                transactional_databases = true
                 coordination = { bootstrap = true }
                 nodes = [{ id = 1, address = (advertised.unwrap_or(&listen).as_str()) }]
             };
+            memory::configure_files(options, &mut node, Some(&mut cluster));
             self.write("cluster.toml", &format!("{GENERATED}{cluster}"))?;
             node.insert("cluster".into(), "cluster.toml".into());
             node.insert("id".into(), 1.into());
         } else {
+            memory::configure_files(options, &mut node, None);
             node.insert("join".into(), options.join.clone().into());
         }
         self.write("node.toml", &format!("{GENERATED}{node}"))
@@ -199,6 +239,18 @@ impl Directory {
         sync(staging.path())?;
         fs::rename(staging.keep(), path)
     }
+}
+
+fn is_read_only(error: &io::Error) -> bool {
+    matches!(error.kind(), io::ErrorKind::ReadOnlyFilesystem | io::ErrorKind::PermissionDenied)
+}
+
+/// A container with a read-only file system still has `/dev/shm`.
+fn create_scratch() -> Result<TempDir> {
+    let mut builder = tempfile::Builder::new();
+    builder.prefix("kv-server-").permissions(Permissions::from_mode(0o700));
+    let created = builder.tempdir().or_else(|_| builder.tempdir_in("/dev/shm"));
+    created.map_err(|error| format!("cannot store the node's certificates: {error}; set TMPDIR to a writable folder"))
 }
 
 /// Only the owner can read the file.

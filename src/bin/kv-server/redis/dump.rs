@@ -47,10 +47,11 @@ pub fn find(options: &Options, directory: &Directory) -> Result<Dump> {
         return Ok(if dump.exists() { Dump::Ignored(dump) } else { Dump::Absent });
     }
     let saved = last_change(&dump).map_err(in_file(&dump))?;
-    for aof in [&options.aof_file, &options.aof_directory].map(|name| dump.with_file_name(name)) {
+    for aof in [&options.persistence.aof_file, &options.persistence.aof_directory].map(|name| dump.with_file_name(name))
+    {
         let appended = last_change(&aof).map_err(in_file(&aof))?;
         // With `appendonly yes`, Redis would load the AOF whatever its age.
-        if appended.is_some() && (options.is_aof_enabled || appended >= saved) {
+        if appended.is_some() && (options.persistence.is_aof_enabled || appended >= saved) {
             return Err(in_file(&aof)(format!(
                 "this append-only file (AOF) may have newer data than {}, and KV cannot read it. To import it, start \
                  Redis on it, send SHUTDOWN SAVE, move the AOF out of this directory, and start again",

@@ -6,22 +6,26 @@
 //! 3. The [`process`] detaches if it should, and runs the [`node`].
 //! 4. Redis clients wait until it has loaded a [`dump`] and applied the settings of the [`databases`].
 
+mod access;
 mod databases;
 mod directory;
 mod dump;
 mod listeners;
+mod memory;
 mod node;
 mod options;
+mod persistence;
 mod process;
 mod syntax;
 #[cfg(test)]
 mod tests;
+mod title;
 mod unmapped;
 
 use std::env;
 use std::ffi::OsString;
 use std::fmt::Display;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use kv_redis::REDIS_VERSION;
@@ -38,7 +42,7 @@ Run one durable node in place of redis-server. All its databases are transaction
 Usage: kv-server redis [FILE] [--DIRECTIVE VALUE...]... [-]
 
 FILE is a redis.conf, and - reads one from standard input. Each directive is also an option, which overrides the file. \
-The log lists those that have no effect. A link to kv-server that is named redis-server does the same.
+The log lists those that have no effect. A link to kv-server that is named redis-server or valkey-server does the same.
 
 Common options:
   --port PORT             [default: 6379]
@@ -52,6 +56,7 @@ Options of KV:
   --kv-listen HOST:PORT   The port for kv-cli and other nodes [default: a free local port]
   --kv-join HOST:PORT...  Join the cluster of these nodes
   --kv-set KEY VALUE      Set any key of a node file, such as storage.memory_bytes
+  --kv-behavior redis     Make a directory of release 0.1.6 save dumps and apply maxmemory as Redis does
   --new-disk              Start empty although the node's data is lost
 
 Exit codes: 0 after SHUTDOWN or SIGTERM, 2 for an invalid configuration, and 1 for other failures.";
@@ -63,10 +68,11 @@ fn in_file<E: Display>(path: &Path) -> impl Fn(E) -> String {
     move |error| format!("{}: {error}", path.display())
 }
 
-/// The arguments for [`run`], if the program was started as `redis-server` or as `kv-server redis`.
+/// The arguments for [`run`], if the program was started as `redis-server`, `valkey-server` or `kv-server redis`.
 pub fn arguments() -> Option<Vec<OsString>> {
     let mut arguments = env::args_os();
-    let is_link = Path::new(&arguments.next()?).ends_with("redis-server");
+    let program = PathBuf::from(arguments.next()?);
+    let is_link = program.ends_with("redis-server") || program.ends_with("valkey-server");
     (is_link || arguments.next()? == "redis").then(|| arguments.collect())
 }
 
@@ -90,11 +96,14 @@ fn fail(message: &str, code: ExitCode) -> ExitCode {
     code
 }
 
-fn start(options: Options) -> Result<ExitCode> {
+fn start(mut options: Options) -> Result<ExitCode> {
+    title::replace(&options);
     env::set_current_dir(&options.dir).map_err(in_file(&options.dir))?;
+    options.dir = env::current_dir().map_err(in_file(&options.dir))?;
     let listeners = Listeners::bind(&options)?;
     let directory = Directory::lock(&options)?;
     let with_advice = |error: String| rescue::with_advice(&error, &directory.data());
+    options.behavior = directory.behavior(options.requested_behavior).map_err(with_advice)?;
     let dump = dump::find(&options, &directory).map_err(with_advice)?;
     if !directory.has_store()? {
         databases::forget_applied(&directory)?;

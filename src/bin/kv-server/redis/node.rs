@@ -12,7 +12,7 @@ use kv_frontend::Frontend;
 use kv_node::NodeHandle;
 use kv_node::runtime::tasks;
 use kv_node::stats::workload::ENTRIES_MAX;
-use kv_redis::Standalone;
+use kv_redis::{Behavior, Standalone};
 use kv_tooling::quoted;
 use tokio::sync::watch;
 
@@ -21,7 +21,7 @@ use super::dump::Dump;
 use super::listeners::Listeners;
 use super::options::Options;
 use super::process::Process;
-use super::{Result, databases};
+use super::{Result, access, databases, memory, persistence};
 use crate::{files, rescue};
 
 /// The node answers slowly while it builds a large collection.
@@ -44,12 +44,20 @@ struct Server {
 
 pub fn run(mut settings: Settings, parts: Parts) -> ExitCode {
     let options = &parts.options;
-    log::info!("kv-server {} keeps its data in {}", env!("CARGO_PKG_VERSION"), parts.directory.path.display());
+    if parts.directory.is_in_memory() {
+        log::warn!(
+            "kv-server {} keeps its data in memory only, because {} is read-only and Redis would not save either",
+            env!("CARGO_PKG_VERSION"),
+            options.dir.display()
+        );
+    } else {
+        log::info!("kv-server {} keeps its data in {}", env!("CARGO_PKG_VERSION"), parts.directory.path.display());
+    }
+    if options.behavior == Behavior::Released {
+        log::info!("this directory keeps the behavior of release 0.1.6; `kv-behavior redis` switches it");
+    }
     if !options.without_effect.is_empty() {
         log::warn!("these directives have no effect: {}", Vec::from_iter(options.without_effect.clone()).join(", "));
-    }
-    if options.max_bytes > 0 {
-        log::info!("maxmemory limits the keys and values of each database, with eviction={}", options.eviction);
     }
     let mut warnings = settings.warnings();
     settings.configure(|config| {
@@ -61,8 +69,14 @@ pub fn run(mut settings: Settings, parts: Parts) -> ExitCode {
     }
 
     let standalone = Standalone {
+        behavior: options.behavior,
+        hides_cluster: options.behavior == Behavior::Redis && !options.expects_cluster(),
+        replicas_min: options.replicas_min.into(),
+        access: access::settings(options),
+        memory: memory::settings(options),
+        persistence: persistence::settings(options),
         is_protected: options.is_protected && options.password.is_none(),
-        parameters: parameters(&parts),
+        parameters: parameters(options),
         is_stopping: watch::Sender::new(false),
     };
     let server = Arc::new(Server { parts, standalone: standalone.into(), failure: OnceLock::new() });
@@ -78,11 +92,11 @@ pub fn run(mut settings: Settings, parts: Parts) -> ExitCode {
     ExitCode::FAILURE
 }
 
-fn parameters(Parts { options, directory, .. }: &Parts) -> Vec<(&'static str, String)> {
+fn parameters(options: &Options) -> Vec<(&'static str, String)> {
     vec![
         ("bind", options.bind.join(" ")),
         ("dbfilename", options.dump.display().to_string()),
-        ("dir", directory.path.parent().unwrap_or(&options.dir).display().to_string()),
+        ("dir", options.dir.display().to_string()),
         ("port", options.port.to_string()),
         ("protected-mode", if options.is_protected { "yes" } else { "no" }.into()),
         ("tls-port", options.tls.port.to_string()),
@@ -141,15 +155,16 @@ impl Server {
         };
         let address = &node.config.node.advertise;
         let certificate = directory.admin_certificate();
-        let tls = quoted(certificate.display().to_string());
         frontend.reception.wait_for("preparing the databases".into());
         let client = Client::builder().servers([address]).tls(certificate).timeout(CLIENT_TIMEOUT);
         let client = client.connect_timeout(CLIENT_TIMEOUT).dead_after(CLIENT_TIMEOUT);
+        databases::ensure(0, &node, &client).await?;
         // As in Redis, `maxmemory` does not limit what is loaded.
-        dump.load(directory, client.clone().tls(directory.hidden_certificate()), options.databases).await?;
+        dump.load(directory, client.clone().tls(directory.hidden_certificate()), options.memory.databases).await?;
         directory.publish_certificate()?;
-        log::info!("to manage this node: kv-cli --servers {address} --tls {tls} status");
+        log::info!("to manage this node: kv-cli --node-dir {} status", quoted(directory.path.display().to_string()));
         databases::configure(options, directory, &node, &client).await?;
+        access::configure(options, &node, &client).await?;
         if let Some(threshold_us) = options.slow_threshold_us {
             node.stats.workload.slow.set_threshold_us(threshold_us);
         }

@@ -1,32 +1,22 @@
 //! The meaning of the directives. As in Redis, the last one of a name counts.
 
 use std::collections::BTreeSet;
+use std::env;
 use std::fmt::Display;
 use std::ops::RangeInclusive;
 use std::path::PathBuf;
 use std::str::FromStr;
 
-use kv_config::TRANSACTIONAL_DATABASES_MAX;
-use kv_core::bucket::Eviction;
+use kv_redis::Behavior;
 use kv_transactions::state::EventFilter;
 use kv_wire::access::Secret;
 
 use super::syntax::{COMMAND_LINE, Directive};
-use super::{Result, unmapped};
+use super::{Result, access, memory, persistence, unmapped};
 
-/// Each policy evicts only keys that it could evict in Redis.
-const POLICIES: [(&str, Eviction); 10] = [
-    ("noeviction", Eviction::None),
-    ("allkeys-lru", Eviction::Lru),
-    ("allkeys-lfu", Eviction::Lru),
-    ("allkeys-lrm", Eviction::Lru),
-    ("allkeys-random", Eviction::Lru),
-    ("volatile-ttl", Eviction::Ttl),
-    ("volatile-lru", Eviction::Ttl),
-    ("volatile-lfu", Eviction::Ttl),
-    ("volatile-lrm", Eviction::Ttl),
-    ("volatile-random", Eviction::Ttl),
-];
+/// The image that replaces that of Redis sets it, because that one is built with another default.
+const PROTECTED_MODE_DEFAULT: &str = "KV_PROTECTED_MODE_DEFAULT";
+pub const BEHAVIORS: [(&str, Behavior); 2] = [("redis", Behavior::Redis), ("0.1.6", Behavior::Released)];
 const LOG_FILTERS: [(&str, &str); 5] =
     [("debug", ""), ("verbose", ""), ("notice", ""), ("warning", "warn,openraft=error"), ("nothing", "off")];
 
@@ -44,14 +34,15 @@ pub struct Options {
 
     pub dir: PathBuf,
     pub dump: PathBuf,
-    pub is_aof_enabled: bool,
-    pub aof_file: PathBuf,
-    pub aof_directory: PathBuf,
+    pub access: access::Options,
+    pub memory: memory::Options,
+    pub persistence: persistence::Options,
+    /// As given by `kv-behavior`.
+    pub requested_behavior: Option<Behavior>,
+    /// Known once the directory is open.
+    pub behavior: Behavior,
 
-    pub databases: u32,
-    /// Zero means no limit.
-    pub max_bytes: u64,
-    pub eviction: Eviction,
+    pub replicas_min: u32,
     pub events: EventFilter,
     pub slow_threshold_us: Option<i64>,
     pub slow_entries: Option<usize>,
@@ -93,18 +84,24 @@ impl Options {
             bind: vec!["*".into(), "-::*".into()],
             port: 6379,
             tls: TlsOptions { requires_certificate: Some(true), allows_tls12: true, ..TlsOptions::default() },
-            is_protected: true,
+            is_protected: !env::var(PROTECTED_MODE_DEFAULT).is_ok_and(|default| default == "no"),
             dir: ".".into(),
             dump: "dump.rdb".into(),
-            aof_file: "appendonly.aof".into(),
-            aof_directory: "appendonlydir".into(),
-            databases: 16,
             ..Options::default()
         };
         let mut problems = vec![];
+        let mut general = vec![];
+        for directive in directives {
+            match options.offer(directive) {
+                Ok(true) => {}
+                Ok(false) => general.push(directive),
+                Err(reason) => problems.push(format!("{}: {reason}", directive.label())),
+            }
+        }
+        let directives = general;
         let mut in_effect = Vec::from_iter(directives.iter().enumerate().filter_map(|(index, directive)| {
             let adds_up = ["user", "kv-set", "rename-command", "loadmodule"].contains(&&*directive.name);
-            (adds_up || directives[index + 1..].iter().all(|later| later.name != directive.name)).then_some(directive)
+            (adds_up || directives[index + 1..].iter().all(|later| later.name != directive.name)).then_some(*directive)
         }));
         // A user's rules may refer to `requirepass`.
         in_effect.sort_by_key(|directive| directive.name == "user");
@@ -112,17 +109,31 @@ impl Options {
             let Directive { place, name, values } = directive;
             if name == "new-disk" && place == COMMAND_LINE && values.is_empty() {
                 options.has_new_disk = true;
-            } else if let Err(reason) = options.apply(name, values) {
+            } else if let Err(reason) = options.apply(directive) {
                 problems.push(format!("{}: {reason}", directive.label()));
             }
         }
         if problems.is_empty() { Ok(options) } else { Err(problems.join("\nerror: ")) }
     }
 
-    fn apply(&mut self, name: &str, values: &[String]) -> Result<()> {
-        let one = || if let [value] = values { Ok(value.as_str()) } else { Err("expected one value".to_owned()) };
+    /// Returns whether another module has taken the directive. Those also see the ones that a later one overrides.
+    fn offer(&mut self, directive: &Directive) -> Result<bool> {
+        Ok(self.access.apply(directive)? || self.memory.apply(directive)? || self.persistence.apply(directive)?)
+    }
+
+    /// Whether a directive asks for the Cluster or Sentinel commands.
+    pub fn expects_cluster(&self) -> bool {
+        const KEYS: [&str; 5] = ["advertise", "cluster_commands", "cluster_mode", "master_names", "redirects"];
+        let mut keys = self.keys.iter().filter_map(|(key, _)| key.strip_prefix("resp."));
+        !self.join.is_empty() || self.tls.is_advertised || keys.any(|key| KEYS.contains(&key))
+    }
+
+    fn apply(&mut self, directive: &Directive) -> Result<()> {
+        let name = directive.name.as_str();
+        let values = &directive.values[..];
+        let one = || directive.value();
         let path = || one().map(|path| (!path.is_empty()).then(|| PathBuf::from(path)));
-        let flag = || choose(one()?, &[("yes", true), ("no", false)]);
+        let flag = || directive.flag();
         let words = || values.iter().flat_map(|value| value.split_whitespace()).map(String::from).collect();
         match name {
             "bind" | "kv-join" if values.is_empty() => return Err("expected addresses".into()),
@@ -157,13 +168,8 @@ impl Options {
 
             "dir" => self.dir = path()?.filter(|dir| dir.is_dir()).ok_or("the directory does not exist")?,
             "dbfilename" => self.dump = file_name(one()?)?,
-            "appendfilename" => self.aof_file = file_name(one()?)?,
-            "appenddirname" => self.aof_directory = file_name(one()?)?,
-            "appendonly" => self.is_aof_enabled = flag()?,
 
-            "databases" => self.databases = number(one()?, 1..=TRANSACTIONAL_DATABASES_MAX)?,
-            "maxmemory" => self.max_bytes = size(one()?).ok_or("expected a size, such as 100mb")?,
-            "maxmemory-policy" => self.eviction = choose(one()?, &POLICIES)?,
+            "min-replicas-to-write" | "min-slaves-to-write" => self.replicas_min = number(one()?, 0..=i32::MAX as u32)?,
             "notify-keyspace-events" => {
                 self.events = EventFilter::parse(one()?.as_bytes()).ok_or("expected letters of Ag$lshzxeKEtmdn")?;
             }
@@ -182,6 +188,7 @@ impl Options {
             "logfile" => self.log_file = path()?,
             "loglevel" => self.log_filter = choose(one()?, &LOG_FILTERS)?,
 
+            "kv-behavior" => self.requested_behavior = Some(choose(one()?, &BEHAVIORS)?),
             "kv-listen" => self.listen = Some(one()?.into()),
             "kv-join" => self.join = words(),
             "new-disk" => return Err("pass it once, on the command line and without a value".into()),
@@ -230,24 +237,24 @@ impl Options {
     }
 }
 
-fn number<N: FromStr + PartialOrd + Display>(text: &str, range: RangeInclusive<N>) -> Result<N> {
+pub fn number<N: FromStr + PartialOrd + Display>(text: &str, range: RangeInclusive<N>) -> Result<N> {
     let number = text.parse().ok().filter(|number| range.contains(number));
     number.ok_or_else(|| format!("expected a number from {} to {}", range.start(), range.end()))
 }
 
-fn choose<T: Copy>(text: &str, choices: &[(&str, T)]) -> Result<T> {
+pub fn choose<T: Copy>(text: &str, choices: &[(&str, T)]) -> Result<T> {
     let chosen = choices.iter().find(|(word, _)| word.eq_ignore_ascii_case(text)).map(|(_, value)| *value);
     chosen
         .ok_or_else(|| format!("expected one of {}", Vec::from_iter(choices.iter().map(|(word, _)| *word)).join(", ")))
 }
 
-fn file_name(text: &str) -> Result<PathBuf> {
+pub fn file_name(text: &str) -> Result<PathBuf> {
     let is_name = !text.contains('/') && !["", ".", ".."].contains(&text);
     if is_name { Ok(text.into()) } else { Err("expected a name without a directory".into()) }
 }
 
 /// Redis's units differ from KV's: `1kb` is 1024 bytes.
-fn size(text: &str) -> Option<u64> {
+pub fn size(text: &str) -> Option<u64> {
     const UNITS: [(&str, u64); 8] = [
         ("", 1),
         ("b", 1),

@@ -6,6 +6,7 @@ use std::os::unix::ffi::OsStringExt;
 use std::path::{Path, PathBuf};
 use std::{env, fs};
 
+use super::options::choose;
 use super::{Result, in_file};
 
 const INCLUDE_DEPTH_MAX: usize = 16;
@@ -20,6 +21,14 @@ pub struct Directive {
 }
 
 impl Directive {
+    pub fn value(&self) -> Result<&str> {
+        if let [value] = &self.values[..] { Ok(value) } else { Err("expected one value".into()) }
+    }
+
+    pub fn flag(&self) -> Result<bool> {
+        choose(self.value()?, &[("yes", true), ("no", false)])
+    }
+
     /// The place and the name, without the parts of a mistyped line that may be a password.
     pub fn label(&self) -> String {
         let is_separator = |character: char| !character.is_ascii_alphanumeric() && !"-_".contains(character);
@@ -126,6 +135,8 @@ impl Reader {
         }
         self.depth += 1;
         if pattern.contains(['*', '?', '[']) {
+            // Redis uses glob(3), in which both characters negate a class.
+            let pattern = pattern.replace("[^", "[!");
             let pattern = Path::new(&glob::Pattern::escape(&self.dir.to_string_lossy())).join(pattern);
             let options = glob::MatchOptions { require_literal_leading_dot: true, ..glob::MatchOptions::new() };
             for file in glob::glob_with(&pattern.to_string_lossy(), options).map_err(in_file(&pattern))? {

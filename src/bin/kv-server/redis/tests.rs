@@ -16,10 +16,10 @@ fn options_override_the_file() {
     let file = b"PORT 7000\nmaxmemory 2MB\nmaxmemory-policy volatile-lru\nsave 60 1\nsave 1 9\nreplicaof old 6379\n";
     let arguments = ["--port 7001", "--save", "--bind", "::1 -*", "--requirepass", "--a b", "--replicaof", "NO", "ONE"];
     let options = parse(file, &arguments).unwrap();
-    assert_eq!((options.port, options.max_bytes, options.eviction), (7001, 2 << 20, Eviction::Ttl));
+    assert_eq!((options.port, options.memory.max_bytes, options.memory.eviction), (7001, 2 << 20, Eviction::Ttl));
     assert_eq!(options.bind, ["::1", "-*"]);
     assert_eq!(options.password.unwrap(), "--a b");
-    assert_eq!(Vec::from_iter(options.without_effect), ["replicaof", "save"]);
+    assert_eq!(Vec::from_iter(options.without_effect), ["replicaof"]);
 }
 
 #[test]
@@ -49,7 +49,7 @@ fn protection_is_never_dropped_silently() {
         "user default off",
         "rename-command FLUSHALL \"\"",
         "replicaof primary 6379",
-        "min-replicas-to-write 1",
+        "min-replicas-to-write -1",
         "cluster-enabled yes",
         "tls-auth-client yes",
         "kv-set insecure true",
@@ -76,7 +76,8 @@ fn included_files_apply_in_order() {
     }
     let include = |pattern| parse(b"", &["--dir", directory.path().to_str().unwrap(), "--include", pattern]);
     let options = include("*.conf").unwrap();
-    assert_eq!((options.port, options.databases), (2, 2));
+    assert_eq!((options.port, options.memory.databases), (2, 2));
+    assert_eq!(include("[^2].conf").unwrap().port, 1);
     assert!(include("cycle").is_err_and(|error| error.contains("include each other")));
     assert!(include("missing").is_err_and(|error| error.contains("missing")));
 }

@@ -17,14 +17,12 @@ const WITHOUT_EFFECT: &str = "\
 
 pub const USERS: &str = "KV has no ACL rules. Use requirepass, or run a node with tls and resp.plaintext = true, and \
                          create its users with `kv-cli user add`";
-const GROW: &str = "Add nodes with kv-join; each write then waits for a majority";
 
 /// The directives that protect data or access: their names, the value that turns them off, and the alternative.
-const PROTECTIVE: [(&str, &str, &str); 10] = [
+const PROTECTIVE: [(&str, &str, &str); 9] = [
     ("aclfile tls-auth-clients-user", "off", USERS),
     ("rename-command", "", "KV cannot hide commands. Remove it, or give clients limited users (`kv-cli user grant`)"),
     ("replicaof slaveof", "no one", "KV cannot be a replica of Redis. Copy the primary with `kv-cli import --follow`"),
-    ("min-replicas-to-write min-slaves-to-write", "0", GROW),
     ("cluster-enabled", "no", "KV cannot join a Redis Cluster. For Cluster clients, use `kv-set resp.redirects true`"),
     ("sentinel", "", "KV monitors no Redis. Each node answers Sentinel clients itself"),
     ("loadmodule", "", "JSON and Bloom filters are built in. Remove it if `kv-cli import --check` finds no problem"),

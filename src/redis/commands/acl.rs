@@ -1,0 +1,5 @@
+//! The `ACL` commands.
+
+use super::config::Parameter;
+
+pub const PARAMETERS: &[Parameter] = &[];

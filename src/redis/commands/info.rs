@@ -1,0 +1,201 @@
+//! `INFO`, and the reset of its counters.
+
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use kv_core::access::{Need, Right};
+use kv_node::NodeHandle;
+use kv_node::clients::lister::keyspace;
+use kv_node::stats::Counter;
+use kv_resp::Reply;
+use kv_wire::group::GroupReport;
+use kv_wire::peer::TopicKind;
+use kv_wire::workload::Api;
+
+use super::server::{MODULE_VERSION, REDIS_VERSION, mode};
+use super::task::{Scope, Task};
+use super::{memory, persistence, replication};
+use crate::arguments::Arguments;
+use crate::error::CommandResult;
+use crate::session::Session;
+use crate::store::standalone::Behavior;
+use crate::store::{Client, bucket_of};
+
+/// Clients read these sections of `INFO` when they connect, so they need no permission.
+const PUBLIC_SECTIONS: [&str; 5] = ["Server", "Modules", "Persistence", "Replication", "Cluster"];
+
+pub fn info(arguments: &mut Arguments, session: &Session) -> CommandResult<Task> {
+    let is_named = |name: &str| arguments.rest().iter().any(|section| section.eq_ignore_ascii_case(name.as_bytes()));
+    let wants_all = arguments.rest().is_empty() || ["all", "default", "everything"].into_iter().any(is_named);
+    let is_shown = |name: &str| {
+        let need = if PUBLIC_SECTIONS.contains(&name) { Need::Login } else { Need::All(Right::Watch) };
+        let is_wanted = if wants_all { session.caller().could(need) } else { is_named(name) };
+        if is_wanted { session.caller().may(need).map(|()| true) } else { Ok(false) }
+    };
+    let mut shown = vec![];
+    for (name, lines) in info_sections(session) {
+        if is_shown(name)? {
+            shown.push(format!("# {name}\r\n{lines}"));
+        }
+    }
+    // A client that names one of these sections expects it to include its earlier commands.
+    let is_ordered = ["Keyspace", "Commandstats", "Errorstats"].into_iter().any(is_named);
+    let scope = if is_ordered { Scope::AfterKeys } else { Scope::Keys(vec![]) };
+    let age_max = if is_named("Keyspace") { Duration::ZERO } else { keyspace::RECENT };
+    let shows_commands = ["Commandstats", "all", "everything"].into_iter().any(is_named) && is_shown("Commandstats")?;
+    let (shows_memory, shows_errors) = (is_shown("Memory")?, is_shown("Errorstats")?);
+    let has_groups = !session.node().ring.load().buckets.groups().is_empty();
+    // Monitoring agents take every field named dbN for a line of the section Keyspace.
+    let standalone = session.client.channel.shared.standalone.as_ref();
+    let is_like_redis = standalone.is_some_and(|server| server.behavior == Behavior::Redis);
+    let shows_groups = is_shown("Transactions")? && has_groups && (is_named("Transactions") || !is_like_redis);
+    let shows_keyspace = is_shown("Keyspace")?;
+    let client = session.client.clone();
+    Ok(Task::new(scope, async move {
+        if shows_memory {
+            shown.push(memory::info_section(&client).await);
+        }
+        let statistics = &client.channel.shared.statistics;
+        shown.extend(shows_commands.then(|| format!("# Commandstats\r\n{}", statistics.command_lines())));
+        shown.extend(shows_errors.then(|| format!("# Errorstats\r\n{}", statistics.error_lines())));
+        if shows_groups {
+            shown.push(transactions_section(client.node()).await);
+        }
+        if shows_keyspace {
+            shown.push(keyspace_section(client.node(), age_max).await);
+        }
+        Ok(Reply::Text(shown.join("\r\n")))
+    }))
+}
+
+pub fn reset_statistics(_: &mut Arguments, session: &Session) -> CommandResult<Task> {
+    let client = session.client.clone();
+    Ok(Task::new(Scope::AfterKeys, async move {
+        client.caller.began("config resetstat");
+        client.channel.shared.statistics.reset(&totals(&client));
+        Ok(Reply::OK)
+    }))
+}
+
+fn totals(client: &Client) -> [(&'static str, u64); 9] {
+    let stats = &client.node().stats;
+    let traffic = &client.channel.shared.statistics.traffic;
+    let (hits, misses) = stats.hits_and_misses();
+    [
+        ("total_connections_received", stats.counted(Counter::Connections)),
+        ("total_net_input_bytes", traffic.received_bytes.load(Relaxed)),
+        ("total_net_output_bytes", traffic.sent_bytes.load(Relaxed)),
+        ("rejected_connections", stats.workload.connections.refused(Api::Redis)),
+        ("expired_keys", stats.expired_keys()),
+        ("evicted_keys", client.evicted_keys()),
+        ("keyspace_hits", hits),
+        ("keyspace_misses", misses),
+        ("total_forks", 0),
+    ]
+}
+
+async fn transactions_section(node: &NodeHandle) -> String {
+    let reports = node.group_reports().await;
+    let lines = (0..node.config.node.resp.databases).filter_map(|database| {
+        let bucket = bucket_of(database);
+        let GroupReport { leader, term, voters, lag, keys, .. } =
+            reports.iter().find(|report| report.bucket == bucket)?;
+        let leader = leader.unwrap_or_default();
+        Some(format!("db{database}:leader={leader},term={term},voters={voters},lag={lag},keys={keys}\r\n"))
+    });
+    format!("# Transactions\r\n{}", String::from_iter(lines))
+}
+
+async fn keyspace_section(node: &NodeHandle, age_max: Duration) -> String {
+    let buckets = node.keyspace(age_max).await.unwrap_or_default();
+    let lines = (0..node.config.node.resp.databases).filter_map(|database| {
+        let count = buckets.get(&bucket_of(database)).filter(|count| count.keys > 0)?;
+        Some(format!("db{database}:keys={},expires={},avg_ttl=0\r\n", count.keys, count.expiring))
+    });
+    format!("# Keyspace\r\n{}", String::from_iter(lines))
+}
+
+fn info_sections(session: &Session) -> [(&'static str, String); 9] {
+    let node = session.node();
+    let shared = &session.client.channel.shared;
+    let (clients, uptime_s) = (shared.connections.count(), node.env.uptime().as_secs());
+    let view = node.ring.load();
+    let port = node.config.node.resp.listen.as_deref().and_then(|listen| listen.rsplit(':').next()).unwrap_or_default();
+    [
+        (
+            "Server",
+            format!(
+                "redis_version:{REDIS_VERSION}\r\nkv_version:{}\r\nredis_mode:{}\r\nos:{} {}\r\narch_bits:{}\r\n\
+                 process_id:{}\r\nrun_id:{:016x}{:016x}{:08x}\r\nserver_time_usec:{}\r\n\
+                 tcp_port:{port}\r\nuptime_in_seconds:{uptime_s}\r\nuptime_in_days:{}\r\n",
+                env!("CARGO_PKG_VERSION"),
+                mode(node.redis.discovery.is_cluster_mode()),
+                std::env::consts::OS,
+                std::env::consts::ARCH,
+                usize::BITS,
+                std::process::id(),
+                node.start.nonce,
+                node.start.number,
+                node.config.node.id.0,
+                node.env.wall_ms() * 1000,
+                uptime_s / 86_400,
+            ),
+        ),
+        (
+            "Clients",
+            format!(
+                "connected_clients:{clients}\r\nblocked_clients:{}\r\nmaxclients:{}\r\n",
+                node.redis.waiters.count(),
+                node.config.node.limits.connections_max
+            ),
+        ),
+        ("Stats", stats_lines(&session.client)),
+        ("Persistence", persistence::info_lines(session)),
+        ("Replication", replication::INFO_LINES.into()),
+        ("CPU", cpu_lines()),
+        (
+            "Modules",
+            kv_modules::names().map(|name| format!("module:name={name},ver={MODULE_VERSION},api=1\r\n")).collect(),
+        ),
+        ("Cluster", format!("cluster_enabled:{}\r\n", u8::from(node.redis.discovery.is_cluster_mode()))),
+        (
+            "KV",
+            format!(
+                "node:{}\r\ncluster:{}\r\nring_epoch:{}\r\npartitions:{}\r\nreplication:{}\r\n",
+                node.config.node.id,
+                node.config.cluster.name,
+                view.ring.epoch,
+                view.ring.partitions(),
+                view.ring.replication,
+            ),
+        ),
+    ]
+}
+
+fn stats_lines(client: &Client) -> String {
+    let statistics = &client.channel.shared.statistics;
+    let mut lines = statistics.total_lines(&totals(client));
+    lines += &statistics.rate_lines(client.node().env.uptime());
+    for (name, kind) in [
+        ("pubsub_channels", TopicKind::Channel),
+        ("pubsub_patterns", TopicKind::Pattern),
+        ("pubsubshard_channels", TopicKind::Shard),
+    ] {
+        lines += &format!("{name}:{}\r\n", client.node().redis.broker.topic_count(kind));
+    }
+    lines
+}
+
+/// Empty without Linux's `/proc`.
+fn cpu_lines() -> String {
+    /// Fixed in the kernel's interface.
+    const TICKS_PER_S: f64 = 100.0;
+    /// The position of `utime`, counted from the field after the program's name, which may contain spaces.
+    const FIRST: usize = 11;
+    let stat = std::fs::read_to_string("/proc/self/stat").unwrap_or_default();
+    let fields = stat.rsplit(')').next().unwrap_or_default().split_whitespace().skip(FIRST);
+    let names = ["used_cpu_user", "used_cpu_sys", "used_cpu_user_children", "used_cpu_sys_children"];
+    let line =
+        |(name, ticks): (&str, &str)| Some(format!("{name}:{:.6}\r\n", ticks.parse::<f64>().ok()? / TICKS_PER_S));
+    names.into_iter().zip(fields).filter_map(line).collect()
+}

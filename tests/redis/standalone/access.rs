@@ -1,0 +1,1 @@
+//! Users and renamed commands of `kv-server redis`.

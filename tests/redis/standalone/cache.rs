@@ -1,0 +1,1 @@
+//! `maxmemory` and the number of databases of `kv-server redis`.

@@ -1,0 +1,1 @@
+//! Dumps and append-only files of `kv-server redis`.

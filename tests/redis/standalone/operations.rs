@@ -1,0 +1,1 @@
+//! The process, monitoring and administration of `kv-server redis`.
