@@ -4,7 +4,30 @@ WORKDIR /kv
 COPY . .
 RUN cargo install --locked --path . --root /usr/local
 
-FROM docker.io/library/debian:bookworm-slim
+# A replacement for the redis and valkey images: podman build --target redis -t kv-redis .
+FROM docker.io/library/debian:bookworm-slim AS redis
+# The user has the ID that it has in those images, and exists before the package would choose another.
+RUN groupadd --system --gid 999 redis \
+    && useradd --system --uid 999 --gid redis --home-dir /data redis \
+    && apt-get update \
+    && apt-get install -y --no-install-recommends ca-certificates redis-tools \
+    && rm -rf /var/lib/apt/lists \
+    && install -d -o redis -g redis /data \
+    && ln -s kv-server /usr/local/bin/redis-server \
+    && ln -s kv-server /usr/local/bin/valkey-server \
+    && ln -s /usr/bin/redis-cli /usr/local/bin/redis-cli \
+    && ln -s /usr/bin/redis-cli /usr/local/bin/valkey-cli
+COPY --from=build /usr/local/bin/kv-server /usr/local/bin/kv-cli /usr/local/bin/
+COPY config/redis-entrypoint.sh /usr/local/bin/docker-entrypoint.sh
+ENV KV_PROTECTED_MODE_DEFAULT=no KV_NODE_DIR=/data
+WORKDIR /data
+VOLUME /data
+EXPOSE 6379
+ENTRYPOINT ["docker-entrypoint.sh"]
+CMD ["redis-server"]
+
+# The default target.
+FROM docker.io/library/debian:bookworm-slim AS kv
 COPY --from=build /usr/local/bin/kv-server /usr/local/bin/kv-cli /usr/local/bin/
 # For backups to S3.
 COPY --from=build /etc/ssl/certs/ca-certificates.crt /etc/ssl/certs/

@@ -3,8 +3,7 @@
 use kv_resp::Reply;
 
 use crate::arguments::Arguments;
-use crate::error::{CommandError, CommandResult};
-use crate::session::Session;
+use crate::error::CommandResult;
 
 /// Clients choose their commands by this version.
 pub const REDIS_VERSION: &str = "8.8.0";
@@ -31,21 +30,4 @@ pub fn modules() -> Reply {
 /// The kind of server that `INFO` and `HELLO` report.
 pub fn mode(is_cluster_mode: bool) -> &'static str {
     if is_cluster_mode { "cluster" } else { "standalone" }
-}
-
-/// Each database is a bucket with its own log, so only the swap of a database with itself is possible.
-pub fn swap_databases(arguments: &mut Arguments, session: &mut Session) -> CommandResult {
-    let first = arguments.integer().map_err(|_| CommandError::other("invalid first DB index"))?;
-    let second = arguments.integer().map_err(|_| CommandError::other("invalid second DB index"))?;
-    let databases = 0..i64::from(session.node().config.node.resp.databases);
-    if !databases.contains(&first) || !databases.contains(&second) {
-        return Err(CommandError::other("DB index is out of range"));
-    }
-    if first != second {
-        return Err(CommandError::other(
-            "KV cannot swap databases, and nothing was changed. To replace data atomically, build it under other \
-             names in the same database and RENAME the keys in one MULTI, or let clients SELECT the new database",
-        ));
-    }
-    Ok(Reply::OK)
 }

@@ -5,6 +5,7 @@ const HINTS: &[(&str, &str)] = &[
     ("use TYPE, OBJECT or MEMORY USAGE", "debug"),
     ("use SLOWLOG, kv-cli top or kv-cli stats", "latency hotkeys"),
     ("every node accepts and replicates writes", "failover"),
+    ("RENAME the new keys into place in one MULTI, or let the clients SELECT the other database", "swapdb"),
     ("use DUMP and RESTORE, or kv-cli export --format rdb", "migrate"),
     ("of the probabilistic types, KV has only Bloom filters and HyperLogLogs", "cf.* cms.* topk.* tdigest.*"),
     ("create another index, and move an alias to it with FT.ALIASUPDATE", "ft.alter"),

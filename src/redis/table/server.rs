@@ -73,8 +73,6 @@ pub const SERVER: &[Command] = &[
     Command::new("memory", -2, Read, "", Container(MEMORY)).keys(2, 2, 1),
     Command::new("replicaof", 3, Cluster(Right::Admin), "NO ONE", Session(replication::replica_of)).note(NO_ONE_NOTE),
     Command::new("slaveof", 3, Cluster(Right::Admin), "NO ONE", Session(replication::replica_of)).note(NO_ONE_NOTE),
-    Command::new("swapdb", 3, Cluster(Right::Admin), "index index", Session(server::swap_databases))
-        .note("Refused for two different databases."),
     Command::new("time", 1, Login, "", Stateless(server::time)),
 ];
 
