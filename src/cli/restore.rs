@@ -118,7 +118,13 @@ impl Restore {
             report = restored.map_err(advised)?;
             note_kept(&report.kept);
             let evictions = EvictionCheck::start(&client).await;
-            target = Some(objects::Target { client, held_ms, concurrency: self.concurrency, evictions });
+            target = Some(objects::Target {
+                client,
+                held_ms,
+                concurrency: self.concurrency,
+                evictions,
+                existing: Default::default(),
+            });
         }
         let mut progress = Progress::of_bytes(Some(manifest.bytes));
         let merged = objects::merge(&mut reader, &mut target, &mut progress, &mut interrupt).await;
@@ -139,14 +145,22 @@ impl Restore {
         }
         let is_complete = manifest.is_complete() && indexed.is_ok();
         let is_intact = reader.damage().is_none();
+        let unchanged_keys = target.as_ref().map_or(0, |target| target.existing.count());
         if output.is_json() {
             output.json(&json!({
                 "folder": backup.directory().path.to_string_lossy(), "manifest": manifest, "keys": keys,
                 "merged": !self.check, "intact": is_intact, "restored": report.restored, "kept": report.kept,
-                "complete": is_complete,
+                "complete": is_complete, "unchanged_keys": unchanged_keys,
             }));
         } else {
             self.print(manifest, &report.restored, is_intact && is_complete, &progress, output);
+            if unchanged_keys > 0 {
+                output.line(format_args!(
+                    "left unchanged: {} that a transactional bucket already had. To replace them, restore into an \
+                     empty bucket",
+                    count(unchanged_keys, "key")
+                ));
+            }
         }
         let evicted = match target {
             Some(mut target) => target.evictions.finish().await,

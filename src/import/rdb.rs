@@ -8,6 +8,7 @@ use kv_rdb::{Error, Item, Reader, Value as Decoded};
 use kv_tooling::page_file::{CollectionBuilder, LARGE_BYTES, describe_temporary_error};
 use kv_tooling::{CliError, Progress, note, now_ms};
 
+use crate::aof::times;
 use crate::dataset::{Emit, Found, Overview, ReadKeys};
 use crate::entry::{Data, Value};
 use crate::mapping::Mapping;
@@ -18,6 +19,23 @@ const PART_BYTES: usize = 2 * LARGE_BYTES;
 const SERVER_ADVICE: &str =
     "If Redis or Valkey loads this file, import from that server: kv-cli import redis://HOST:PORT";
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Layout {
+    Whole,
+    /// The commands of an AOF may follow.
+    Preamble,
+}
+
+impl Layout {
+    fn reader<'a>(self, input: impl BufRead + 'a) -> Result<Reader<'a>, Error> {
+        let mut reader = Reader::new(input, PART_BYTES)?;
+        if self == Layout::Preamble {
+            reader.expect_commands();
+        }
+        Ok(reader)
+    }
+}
+
 pub fn open(files: Vec<(Source, PathBuf)>, mapping: Mapping) -> Result<(Overview, ReadKeys), CliError> {
     let mut overview = Overview::new(mapping.clone());
     let mut inputs = vec![];
@@ -26,7 +44,7 @@ pub fn open(files: Vec<(Source, PathBuf)>, mapping: Mapping) -> Result<(Overview
     }
     let read = move |emit: Emit| {
         for (input, path) in inputs {
-            if !read_keys(input, &mapping, emit).map_err(|error| CliError::file(&path, error))? {
+            if !read_keys(input, &mapping, Layout::Whole, false, emit).map_err(|error| CliError::file(&path, error))? {
                 break;
             }
         }
@@ -43,7 +61,7 @@ fn check_and_rewind(
     if source.is_regular_file {
         // Opened now, because a server may replace its dump during the check.
         let second = Source::open(path)?;
-        check(source.text, source.bytes, path, overview)?;
+        check(source.text, source.bytes, path, Layout::Whole, overview)?;
         return Ok(second.text);
     }
     let file_error = |error| CliError::Usage(describe_temporary_error(error));
@@ -52,12 +70,19 @@ fn check_and_rewind(
         CliError::file(path, format!("cannot copy the input into TMPDIR: {error}; nothing was written"))
     })?;
     copy.rewind().map_err(file_error)?;
-    check(BufReader::new(&copy), Some(bytes), path, overview)?;
+    check(BufReader::new(&copy), Some(bytes), path, Layout::Whole, overview)?;
     copy.rewind().map_err(file_error)?;
     Ok(Box::new(BufReader::new(copy)))
 }
 
-fn check(input: impl BufRead, bytes: Option<u64>, path: &Path, overview: &mut Overview) -> Result<(), CliError> {
+/// Returns the length of the RDB data.
+pub(crate) fn check(
+    input: impl BufRead,
+    bytes: Option<u64>,
+    path: &Path,
+    layout: Layout,
+    overview: &mut Overview,
+) -> Result<u64, CliError> {
     let refuse = |offset: u64, error: Error| {
         let advice = match error {
             Error::TrailingData => {
@@ -68,7 +93,7 @@ fn check(input: impl BufRead, bytes: Option<u64>, path: &Path, overview: &mut Ov
         };
         CliError::file(path, format!("invalid RDB file at byte {offset}: {error}; nothing was written{advice}"))
     };
-    let mut reader = Reader::new(input, PART_BYTES).map_err(|error| refuse(0, error))?;
+    let mut reader = layout.reader(input).map_err(|error| refuse(0, error))?;
     let mut modules = BTreeSet::new();
     let mut indexes = vec![];
     let mut codes = vec![];
@@ -98,25 +123,35 @@ fn check(input: impl BufRead, bytes: Option<u64>, path: &Path, overview: &mut Ov
     for name in modules {
         note(format_args!("warning: the data that the module type {name} keeps outside of keys is left out"));
     }
-    Ok(())
+    Ok(reader.offset())
 }
 
-/// Returns whether `emit` took all keys.
-fn read_keys(input: impl BufRead, mapping: &Mapping, emit: Emit) -> Result<bool, Error> {
-    let mut reader = Reader::new(input, PART_BYTES)?;
+/// Returns whether `emit` took all keys. If it `postpones` the expiry [`times`], it also emits expired keys.
+pub(crate) fn read_keys(
+    input: impl BufRead,
+    mapping: &Mapping,
+    layout: Layout,
+    postpones: bool,
+    emit: Emit,
+) -> Result<bool, Error> {
+    let mut reader = layout.reader(input)?;
+    let adjust = |contents| if postpones { times::postpone_fields(contents) } else { contents };
     loop {
         let mut builder = CollectionBuilder::default();
-        let Some(item) = reader.next_item(&mut |part| Ok(builder.add(part).map(drop)?))? else { return Ok(true) };
+        let Some(item) = reader.next_item(&mut |part| Ok(builder.add(adjust(part)).map(drop)?))? else {
+            return Ok(true);
+        };
         let Item::Key { database, name, expires_ms, value } = item else { continue };
         if !mapping.includes(database) {
             continue;
         }
+        let expires_ms = if postpones { expires_ms.map(times::postpone) } else { expires_ms };
         let live = |data| Found::Value(Value { data, expires_ms });
         let found = match value {
             _ if expires_ms.is_some_and(|at_ms| at_ms <= now_ms()) => Found::Gone,
             Decoded::String(bytes) => live(Data::String { bytes, metadata: None }),
-            Decoded::Collection(contents) if builder.is_empty() => live(Data::Collection(contents)),
-            Decoded::Collection(last) => live(Data::Large(builder.add(last)?)),
+            Decoded::Collection(contents) if builder.is_empty() => live(Data::Collection(adjust(contents))),
+            Decoded::Collection(last) => live(Data::Large(builder.add(adjust(last))?)),
             Decoded::Unsupported(what) => Found::Skipped(format!("KV does not support {what}")),
         };
         if !emit(mapping.key_of(database, name), found) {

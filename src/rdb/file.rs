@@ -37,6 +37,7 @@ pub struct Reader<'a> {
     version: Version,
     database: u32,
     part_bytes: usize,
+    is_preamble: bool,
 }
 
 /// Whether the input starts like an RDB file, even if its magic bytes are cut off or one of them is damaged.
@@ -58,7 +59,12 @@ impl<'a> Reader<'a> {
         if !version.is_known() {
             input.warnings.insert("the file's RDB version is newer than this release, but all its encodings are known");
         }
-        Ok(Reader { input, version, database: 0, part_bytes })
+        Ok(Reader { input, version, database: 0, part_bytes, is_preamble: false })
+    }
+
+    /// Reads the start of an append-only file, so that commands may follow the checksum.
+    pub fn expect_commands(&mut self) {
+        self.is_preamble = true;
     }
 
     /// The number of bytes read.
@@ -88,7 +94,9 @@ impl<'a> Reader<'a> {
                 RESIZE => input.skip_lengths(2)?,
                 SLOT_INFO => input.skip_lengths(3)?,
                 AUXILIARY => {
-                    if let (b"aof-base", b"1") = (&input.string()?[..], &input.string()?[..]) {
+                    if let (b"aof-base", b"1") = (&input.string()?[..], &input.string()?[..])
+                        && !self.is_preamble
+                    {
                         input
                             .warnings
                             .insert("the file is the base of an AOF, and lacks the writes of its other files");
@@ -128,6 +136,9 @@ impl<'a> Reader<'a> {
             0 => _ = input.warnings.insert("the file has no checksum, so damage to its values cannot be detected"),
             stored if stored != expected => return Err(Error::Checksum),
             _ => {}
+        }
+        if self.is_preamble {
+            return Ok(());
         }
         let is_mark = |mark: [u8; TRANSFER_MARK_BYTES]| mark.iter().all(u8::is_ascii_hexdigit);
         let is_complete = input.is_at_end()? || input.array().is_ok_and(is_mark) && input.is_at_end()?;

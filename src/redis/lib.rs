@@ -53,6 +53,7 @@ mod table;
 
 pub use commands::config::set_notifications;
 pub use commands::server::REDIS_VERSION;
+pub use execution::replay::{can_replay, replay};
 pub use execution::{STEPS, check_operation, interpret};
 pub use store::standalone::{Behavior, Standalone};
 pub use store::{acl, memory, persistence};

@@ -30,7 +30,7 @@ use super::session::Session;
 use super::store::standalone::Standalone;
 use super::store::statistics::{RATE_INTERVAL, Statistics};
 use super::store::{Channel, Shared};
-use super::table;
+use super::table::{self, Access};
 
 /// The listener's name in logs and reports.
 const NAME: &str = "resp";
@@ -67,7 +67,8 @@ pub fn open_all(
     let mut shared = Shared::new(&frontend.config.limits, statistics);
     shared.standalone = standalone;
     let shared = Arc::new(shared);
-    if shared.standalone.is_some() {
+    if let Some(standalone) = &shared.standalone {
+        standalone.persistence.state().set_write_counter(write_counter(&shared));
         tasks::spawn(sample_rates(frontend.clone(), shared.clone(), stop.clone()));
     }
     let timeout = frontend.config.timing.request_timeout() + EXTRA_TIME_MAX;
@@ -89,6 +90,16 @@ pub fn open_all(
             async move { incoming.receive(stream).await.unwrap_or_else(|error| frontend.lost(NAME, from, &error)) }
         });
     }
+}
+
+fn write_counter(shared: &Arc<Shared>) -> Box<dyn Fn() -> u64 + Send> {
+    let shared = Arc::downgrade(shared);
+    Box::new(move || {
+        let Some(shared) = shared.upgrade() else { return 0 };
+        let commands = table::indexed().zip(&shared.statistics.commands);
+        let writes = commands.filter(|(command, _)| matches!(command.access, Access::Write | Access::Update));
+        writes.map(|(_, counters)| counters.calls.load(Ordering::Relaxed)).sum()
+    })
 }
 
 /// Without this task, `INFO` reports the mean rates since the previous `INFO`.

@@ -87,7 +87,10 @@ impl CollectionBuilder {
 }
 
 pub fn describe_temporary_error(error: io::Error) -> String {
-    format!("cannot use a temporary file in {}: {error}; set TMPDIR to another directory", env::temp_dir().display())
+    let directory = tempfile::env::temp_dir();
+    // A server chooses its own directory.
+    let advice = if directory == env::temp_dir() { "; set TMPDIR to another directory" } else { "" };
+    format!("cannot use a temporary file in {}: {error}{advice}", directory.display())
 }
 
 fn file_error(error: io::Error) -> PageError {

@@ -22,6 +22,11 @@ impl Progress {
         Progress::new(ProgressBar::new(0), "{wide_bar} {pos}/{len} partitions, {msg}")
     }
 
+    /// Only counts.
+    pub fn hidden() -> Progress {
+        Progress::new(ProgressBar::hidden(), "")
+    }
+
     /// `total` is an estimate.
     pub fn of_keys(total: u64) -> Progress {
         Progress::new(ProgressBar::new(total), "{wide_bar} {percent}%, {msg}, {eta} left")

@@ -13,6 +13,7 @@ use tokio::time::timeout;
 
 use crate::group::Group;
 use crate::message::Leading;
+use crate::state::native::Step;
 
 /// Monitoring must also work while the cluster is impaired.
 const TIMEOUT: Duration = Duration::from_secs(1);
@@ -38,6 +39,22 @@ impl Group {
             commands_per_s: leading.as_ref().and_then(|leading| leading.commands_per_s).unwrap_or(0),
             group: leading.map_or_else(leaderless, |leading| leading.report),
         }
+    }
+
+    /// The latest version in this node's replica, and the digest of its records. Every write changes one of them.
+    pub fn applied_version(&self) -> Option<(u64, u64)> {
+        let header = self.replica()?.machine.header();
+        Some((header.version, header.totals.digest))
+    }
+
+    /// Returns whether this node's replica has applied every write that was acknowledged before the call.
+    pub async fn catch_up(self: &Arc<Group>) -> bool {
+        if self.run_step::<()>(&Step::Barrier, None).await.is_err() {
+            return false;
+        }
+        let Some(replica) = self.replica() else { return false };
+        let patience = self.host.node().config.node.timing.request_timeout();
+        timeout(patience, replica.machine.await_applied(self.seen_index())).await.is_ok()
     }
 
     /// Only the leader runs the tasks, which keep the catalog in its cache.

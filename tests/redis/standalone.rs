@@ -132,7 +132,7 @@ async fn only_the_first_complete_start_loads_the_dump() {
     fs::write(server.path("dump.rdb"), dump(b"\x01b")).unwrap();
     assert_contains(&refusal("--databases 1"), &["database 1"]);
     fs::write(server.path("appendonly.aof"), "*").unwrap();
-    assert_contains(&refusal(""), &["AOF", "SHUTDOWN SAVE"]);
+    assert_contains(&refusal(""), &["AOF", "appendonly yes"]);
     fs::remove_file(server.path("appendonly.aof")).unwrap();
 
     let mut redis = server.start("--databases 2").await;

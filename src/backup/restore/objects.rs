@@ -4,12 +4,16 @@
 //! versions are created and no store continues another store's counters. The result is therefore independent of the
 //! source cluster, the number of nodes and the order of keys. Only the segments of a large collection need an order.
 
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
 
 use bytes::Bytes;
 use kv_client::{Client, ClientError, Failure};
 use kv_core::collection::patch::Segment;
 use kv_core::key::Key;
+use kv_tooling::buckets::{is_empty, transactional};
 use kv_tooling::{CliError, CliFuture, EvictionCheck, InFlight, Interrupt, MAX_IN_FLIGHT, Progress, is_transient};
 use tokio::task::JoinSet;
 
@@ -25,6 +29,30 @@ pub struct Target {
     pub held_ms: Option<u64>,
     pub concurrency: u16,
     pub evictions: EvictionCheck,
+    pub existing: ExistingKeys,
+}
+
+/// Counts the keys that a transactional bucket leaves unchanged, because it has them already.
+#[derive(Default)]
+pub struct ExistingKeys {
+    count: Arc<AtomicU64>,
+    /// Whether each bucket needs a read for each key, which an empty or an ordinary one does not.
+    needs_reads: HashMap<Bytes, bool>,
+}
+
+impl ExistingKeys {
+    pub fn count(&self) -> u64 {
+        self.count.load(Ordering::Relaxed)
+    }
+
+    async fn needs_read(&mut self, client: &Client, bucket: &Bytes) -> bool {
+        if let Some(needs_read) = self.needs_reads.get(bucket) {
+            return *needs_read;
+        }
+        let needs_read = transactional(client, bucket).is_some() && !is_empty(client, bucket).await.unwrap_or(false);
+        self.needs_reads.insert(bucket.clone(), needs_read);
+        needs_read
+    }
 }
 
 struct MergeResult {
@@ -78,7 +106,7 @@ pub fn merge<'a>(
                     next_segment = Some((key.clone(), offset + pages.len() as u64));
                 }
                 chunk_keys += u64::from(Segment::ends_key(&object));
-                let Some(Target { client, held_ms, evictions, .. }) = target else { continue };
+                let Some(Target { client, held_ms, evictions, existing, .. }) = target else { continue };
                 evictions.on_write(&key.bucket);
                 if is_restored {
                     continue;
@@ -86,12 +114,17 @@ pub fn merge<'a>(
                 while !in_flight.has_room() || follows_segment && !running.is_empty() {
                     interrupt.cancels(finish_one(&mut running, &mut in_flight, &mut refused)).await?;
                 }
+                let needs_read = !follows_segment && existing.needs_read(client, &key.bucket).await;
+                let existing_count = existing.count.clone();
                 let client = client.clone();
                 let held_ms = *held_ms;
                 let size = object.len();
                 let sent = Instant::now();
                 in_flight.begin(size);
                 running.spawn(async move {
+                    if needs_read && exists(&client, &key).await {
+                        existing_count.fetch_add(1, Ordering::Relaxed);
+                    }
                     let merged =
                         with_retries(is_transient, || client.merge(key.clone(), object.clone(), held_ms)).await;
                     MergeResult { key, size, sent, error: merged.err() }
@@ -107,6 +140,12 @@ pub fn merge<'a>(
         refused.finish()?;
         Ok((keys, bytes))
     })
+}
+
+/// The merge reports a lasting failure, so the count may ignore it.
+async fn exists(client: &Client, key: &Key) -> bool {
+    let read = || async { client.get(&key.name).bucket(&key.bucket).without_elements().await };
+    with_retries(is_transient, read).await.is_ok_and(|found| !found.values.is_empty())
 }
 
 async fn finish_one(

@@ -23,6 +23,7 @@ mod protocols;
 mod regions;
 mod report;
 mod run;
+mod save;
 mod scale;
 mod setup;
 mod shards;
@@ -113,6 +114,8 @@ enum Command {
     Exchange(exchange::Exchange),
     /// Measure the start time of kv-server redis, and its memory and CPU time while idle
     Start(start::Start),
+    /// Measure the latency and memory of kv-server redis during BGSAVE
+    Save(save::Save),
     /// Measure partition placement for a large cluster, without starting one
     Plan(plan::Plan),
     /// Run one server process of the network-only baseline
@@ -172,6 +175,7 @@ async fn main() -> ExitCode {
         Command::Regions(regions) => Box::pin(regions.execute()),
         Command::Exchange(exchange) => Box::pin(exchange.execute()),
         Command::Start(start) => Box::pin(async { start.execute() }),
+        Command::Save(save) => Box::pin(save.execute()),
         Command::Plan(plan) => Box::pin(async { plan.execute() }),
         Command::FloorNode(node) => Box::pin(node.execute()),
     };

@@ -53,21 +53,22 @@ fn measure(parent: &Path) -> io::Result<[f64; 4]> {
     Ok([first_s, again_s, memory.now, 100.0 * used_ns as f64 / IDLE_TIME.as_nanos() as f64])
 }
 
-struct Server {
-    process: Process,
+pub struct Server {
+    pub process: Process,
+    pub address: String,
 }
 
 impl Server {
     /// Also returns the seconds until the first write was acknowledged.
-    fn start(directory: &Path) -> io::Result<(Server, f64)> {
+    pub fn start(directory: &Path) -> io::Result<(Server, f64)> {
         let address = free_addresses(1)?.remove(0);
         let (host, port) = address.split_once(':').ok_or(io::ErrorKind::InvalidInput)?;
         let mut command = server_command(&env::current_exe()?.with_file_name("kv-server"));
         command.args(["redis", "--bind", host, "--port", port, "--logfile", "log", "--dir"]).arg(directory);
         let began = Instant::now();
-        let mut server = Server { process: Process(command.spawn()?) };
+        let mut server = Server { process: Process(command.spawn()?), address };
         while server.process.0.try_wait()?.is_none() {
-            if write(&address).is_ok_and(|reply| reply.starts_with("+OK")) {
+            if write(&server.address).is_ok_and(|reply| reply.starts_with("+OK")) {
                 return Ok((server, began.elapsed().as_secs_f64()));
             }
             thread::sleep(Duration::from_millis(2));

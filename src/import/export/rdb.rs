@@ -3,14 +3,15 @@
 //! The header has the version, which depends on the data, so the keys first go to a temporary file.
 
 use std::fs::File;
-use std::io::{self, BufReader, BufWriter, Seek};
+use std::io::{self, BufReader, BufWriter, Seek, Write};
 
 use kv_backup::gap::Gap;
 use kv_backup::snapshot::{Snapshot, Stored};
 use kv_client::TypedValue;
 use kv_core::key::Key;
 use kv_lua::Library;
-use kv_rdb::{Encoder, Error, Version};
+pub use kv_rdb::Version;
+use kv_rdb::{Encoder, Error};
 use kv_tooling::page_file::describe_temporary_error;
 use kv_tooling::{CliError, CliFuture, Name, Progress};
 use kv_wire::tree::FUNCTIONS;
@@ -38,10 +39,20 @@ pub struct RdbBody {
 
 impl RdbExport<'_> {
     pub fn encode<'a>(&'a self, progress: &'a mut Progress) -> CliFuture<'a, RdbBody> {
+        self.encode_notifying(Box::new(|| ()), progress)
+    }
+
+    /// Calls `on_open` as soon as the snapshots are taken.
+    pub fn encode_notifying<'a>(
+        &'a self,
+        on_open: Box<dyn FnOnce() + 'a>,
+        progress: &'a mut Progress,
+    ) -> CliFuture<'a, RdbBody> {
         Box::pin(async move {
             let file_error = |error| CliError::Usage(describe_temporary_error(error));
             let mut encoder = Encoder::new(BufWriter::new(tempfile::tempfile().map_err(file_error)?), self.version);
             let (libraries, mut snapshot) = self.open().await?;
+            on_open();
             let mut lacks_siblings = false;
             let mut needs_modules = false;
             for library in libraries {
@@ -90,7 +101,7 @@ impl RdbExport<'_> {
 }
 
 impl RdbBody {
-    pub fn write_file(&mut self, output: &mut BufWriter<File>) -> io::Result<()> {
+    pub fn write_file(&mut self, output: &mut dyn Write) -> io::Result<()> {
         kv_rdb::write_file(self.version, &mut self.content, output).map_err(io::Error::other)
     }
 }

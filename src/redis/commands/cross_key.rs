@@ -58,6 +58,10 @@ pub fn move_key(arguments: &mut Arguments, session: &Session) -> CommandResult<T
         return Err(CommandError::other("source and destination objects are the same"));
     }
     Ok(Task::new(Scope::Keys(vec![source.clone(), destination.clone()]), async move {
+        let _between_snapshots = match &client.channel.shared.standalone {
+            Some(server) => Some(server.persistence.moves.read().await),
+            None => None,
+        };
         let is_moved = held_move(&client, &source, &destination, Existing::Keep).await?;
         Ok(Reply::Integer((is_moved == Some(true)).into()))
     }))

@@ -16,6 +16,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::FutureExt;
 use kv_core::request::Failure;
+use kv_core::sync::lock;
 use kv_frontend::wrong_port;
 use kv_node::stats::Counter;
 use kv_resp::Reply;
@@ -31,6 +32,7 @@ use super::pipeline::Pipeline;
 use super::recorder::{Recorder, Trace};
 use super::replies::{Ticket, encode_on_worker, is_slow_to_encode};
 use super::socket::{Input, Socket};
+use super::transfer::send_file;
 use crate::arguments::{memory, weight};
 use crate::commands::{Scope, Task};
 use crate::error::{CommandError, failure_reply};
@@ -38,6 +40,7 @@ use crate::execution::forward::CLOSING;
 use crate::execution::{Dispatch, Dispatcher, Parts, Plan, Split, Step, run_blocking};
 use crate::pacer::Pacer;
 use crate::session::Session;
+use crate::store::persistence::Ending;
 use crate::store::profile::{Profile, short_name};
 use crate::store::{Budget, Channel, abandoned};
 use crate::table::{self, Access, Call, Flag, Handler};
@@ -472,6 +475,11 @@ impl Connection {
         let reply = Box::pin(self.background.alongside_watching(run)).await;
         self.recorder().expire_clock();
         self.reply_in_any_size(trace, reply).await;
+        let ending = lock(&self.background.channel.ending).take();
+        self.dispatcher.is_closing |= ending.is_some();
+        if let Some(Ending::SendFile(file, length)) = ending {
+            Box::pin(send_file(&mut self.background, file, length)).await;
+        }
     }
 
     fn push_job(&mut self, ticket: Ticket, trace: Trace, name: Bytes, work: Work, word_bytes: usize) {

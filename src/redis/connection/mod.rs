@@ -19,6 +19,7 @@ mod queues;
 mod recorder;
 mod replies;
 mod socket;
+mod transfer;
 
 pub use driver::Connection;
 pub use handshake::{until_logged_in, until_served};

@@ -20,6 +20,7 @@ mod many_keys;
 mod one_key;
 mod plan;
 mod prefetch;
+pub mod replay;
 mod runner;
 mod scatter;
 mod schedule;

@@ -34,6 +34,7 @@ use super::cursors::CursorCache;
 use super::functions::FunctionCache;
 use super::monitors::Monitors;
 use super::pause::Pause;
+use super::persistence::Ending;
 use super::results::Results;
 use super::standalone::Standalone;
 use super::statistics::Statistics;
@@ -128,6 +129,8 @@ pub struct Channel {
     pub inbox: Arc<Inbox>,
     /// The node's uptime when the client connected, or last asked for the hash slots.
     pub slots_read_at: Mutex<Duration>,
+    /// Set by a task that is the connection's last command.
+    pub ending: Mutex<Option<Ending>>,
     shared_budget: SharedBudget,
     unsent: Mutex<Unsent>,
     /// By ID, for each group that the connection has used.
@@ -152,6 +155,7 @@ impl Channel {
             arbiter,
             slots_read_at,
             inbox: Arc::default(),
+            ending: Mutex::default(),
             shared_budget: SharedBudget::default(),
             unsent: Mutex::default(),
             slots: Mutex::default(),

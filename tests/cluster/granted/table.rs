@@ -58,7 +58,7 @@ impl Takes {
 }
 
 /// `SHA` stands for the digest of `return 1`, which is loaded first.
-const RESP: [(Takes, &str); 26] = [
+const RESP: [(Takes, &str); 28] = [
     (
         LOGIN,
         r#"SCRIPT LOAD "return 1"; SCRIPT EXISTS SHA; EVAL "return 1" 0; PING; ECHO a; HELLO; ACL WHOAMI; SELECT 0; CLIENT ID; COMMAND COUNT;
@@ -121,6 +121,8 @@ const RESP: [(Takes, &str); 26] = [
     (WATCH, "INFO memory; INFO stats; INFO clients; INFO kv; CONFIG GET *; INFO commandstats; SLOWLOG GET"),
     (ADMIN, "SCRIPT FLUSH; CONFIG SET notify-keyspace-events Ex; CONFIG RESETSTAT; SLOWLOG RESET; SHUTDOWN"),
     (ADMIN, "FUNCTION LOAD x; FUNCTION DELETE x; FUNCTION FLUSH"),
+    (ADMIN, "SAVE; BGSAVE; BGREWRITEAOF; SYNC; PSYNC ? -1; REPLCONF"),
+    (WATCH, "LASTSAVE"),
     (LOGIN, "FUNCTION LIST; FCALL f 0"),
     (READ, "FCALL_RO f 1 k; CLUSTER COUNTKEYSINSLOT 1; CLUSTER GETKEYSINSLOT 1 1"),
     (BOTH, "FCALL f 1 k"),

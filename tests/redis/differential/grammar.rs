@@ -111,6 +111,13 @@ pub const TRANSACTIONAL: [&str; 2] = ["MULTI", "WATCH"];
 pub const EXEMPT: &[(&str, &str)] = &[
     ("MONITOR", "compared in monitoring.rs"),
     ("SHUTDOWN", "stops the server"),
+    ("SAVE", "tested in standalone/dumps.rs"),
+    ("BGSAVE", "tested in standalone/dumps.rs"),
+    ("BGREWRITEAOF", "tested in standalone/dumps.rs"),
+    ("LASTSAVE", "tested in standalone/dumps.rs"),
+    ("SYNC", "tested in standalone/dumps.rs"),
+    ("PSYNC", "tested in standalone/dumps.rs"),
+    ("REPLCONF", "tested in standalone/dumps.rs"),
     ("SLOWLOG", "compared in monitoring.rs"),
     ("FUNCTION", "compared in functions.rs"),
     ("FCALL", "compared in functions.rs"),

@@ -1,1 +1,204 @@
 //! Dumps and append-only files of `kv-server redis`.
+
+mod aof;
+mod swaps;
+
+use kv_test_support::resp::encode;
+
+use super::*;
+
+const OPTIONS: &str = "--databases 2";
+
+impl Server {
+    /// Returns whether the exit code is 0.
+    async fn shut_down(&mut self, command: &str) -> bool {
+        assert!(Redis::connect(&self.address).await.ask_all(&[command]).await.is_none());
+        self.process.take().unwrap().0.wait().unwrap().success()
+    }
+
+    /// Kills the previous process.
+    fn refusal(&mut self, options: &str) -> String {
+        self.process = None;
+        output(&mut self.command(options)).unwrap_err()
+    }
+
+    /// Another server, which has loaded a copy of the file.
+    async fn load_copy(&self, name: &str) -> (Server, Redis) {
+        let mut copy = Server::new();
+        fs::copy(self.path(name), copy.path("dump.rdb")).unwrap();
+        let redis = copy.start(OPTIONS).await;
+        (copy, redis)
+    }
+}
+
+async fn until_info_has(redis: &mut Redis, line: &str) {
+    until_true(line, async || redis.ask("INFO persistence").await.contains(line)).await;
+}
+
+#[tokio::test]
+async fn saves_are_reported_and_a_failed_one_leaves_the_dump() {
+    let mut server = Server::new();
+    let mut redis = server.start(OPTIONS).await;
+    redis.expect("CONFIG GET save", "[save, 3600 1 300 100 60 10000]").await;
+    redis.expect("SET a 1; SET b 2; GET a", "1").await;
+    until_info_has(&mut redis, "rdb_changes_since_last_save:2").await;
+    redis.expect("SAVE", "OK").await;
+    let info = redis.ask("INFO persistence").await;
+    assert_contains(&info, &["rdb_changes_since_last_save:0", "rdb_saves:1", "bgsave_status:ok", "aof_enabled:0"]);
+    let saved = fs::read(server.path("dump.rdb")).unwrap();
+
+    fs::create_dir(server.path("dump.rdb.kv-temp")).unwrap();
+    redis.expect("SET a 2; SAVE", "-ERR no dump was written").await;
+    redis.expect("SHUTDOWN SAVE", "-ERR Errors trying to SHUTDOWN").await;
+    assert_contains(&redis.ask("INFO persistence").await, &["rdb_last_bgsave_status:err", "rdb_saves:1"]);
+    redis.expect("CONFIG SET stop-writes-on-bgsave-error no; SET a 3", "OK").await;
+    assert!(!server.shut_down("SHUTDOWN").await);
+    assert_eq!(fs::read(server.path("dump.rdb")).unwrap(), saved);
+    fs::remove_dir(server.path("dump.rdb.kv-temp")).unwrap();
+
+    let mut redis = server.start(OPTIONS).await;
+    redis.expect("CONFIG SET save \"1 1\"", "OK").await;
+    until_info_has(&mut redis, "rdb_saves:1").await;
+    redis.expect("CONFIG SET save \"\"; SELECT 1; SET c 4; BGSAVE", "Background saving started").await;
+    until_info_has(&mut redis, "rdb_saves:2").await;
+    let (_copy, mut loaded) = server.load_copy("dump.rdb").await;
+    loaded.expect("MGET a b", "[3, 2]").await;
+    loaded.expect("SELECT 1; GET c", "4").await;
+}
+
+#[tokio::test]
+async fn the_last_dump_has_every_acknowledged_write() {
+    let mut server = Server::new();
+    let mut writer = server.start(OPTIONS).await;
+    writer.expect("INCR count", "1").await;
+    let write = async {
+        let mut acknowledged = 1;
+        while writer.ask_all(&["INCR count"]).await.is_some() {
+            acknowledged += 1;
+        }
+        acknowledged
+    };
+    let stop = async { Redis::connect(&server.address).await.ask_all(&["SHUTDOWN SAVE"]).await };
+    let (acknowledged, reply) = tokio::join!(write, stop);
+    assert!(reply.is_none());
+    let (_copy, mut loaded) = server.load_copy("dump.rdb").await;
+    assert!(loaded.last_reply("GET count").await.parse::<u64>().unwrap() >= acknowledged);
+}
+
+#[tokio::test]
+async fn a_dump_has_a_moving_key_once() {
+    let mut server = Server::new();
+    let mut mover = server.start(OPTIONS).await;
+    mover.expect("SET moving 1", "OK").await;
+    let mut saver = Redis::connect(&server.address).await;
+    let keep_moving = async {
+        loop {
+            mover.expect("SELECT 0; MOVE moving 1; SELECT 1; MOVE moving 0", "1").await;
+        }
+    };
+    let save = async {
+        for _ in 0..10 {
+            saver.expect("SAVE", "OK").await;
+            let dump = fs::read(server.path("dump.rdb")).unwrap();
+            assert_eq!(dump.windows(6).filter(|bytes| bytes == b"moving").count(), 1);
+        }
+    };
+    tokio::select! {
+        biased;
+        () = save => {}
+        () = keep_moving => {}
+    }
+}
+
+#[tokio::test]
+async fn a_dump_of_redis_6_keeps_its_version_as_long_as_possible() {
+    let mut server = Server::new();
+    fs::write(server.path("dump.rdb"), b"REDIS0009\xfa\x09redis-ver\x056.2.6\xff\0\0\0\0\0\0\0\0").unwrap();
+    let mut redis = server.start(OPTIONS).await;
+    for (write, header) in [("XADD s * a b", b"REDIS0009"), ("HSETEX h EX 999 FIELDS 1 a b", b"REDIS0012")] {
+        redis.expect(&format!("{write}; SAVE"), "OK").await;
+        assert!(fs::read(server.path("dump.rdb")).unwrap().starts_with(header), "{write}");
+    }
+}
+
+#[tokio::test]
+async fn another_dump_replaces_only_data_that_was_saved() {
+    let mut server = Server::new();
+    server.start(OPTIONS).await.expect("SET state good; SAVE", "OK").await;
+    let backup = fs::read(server.path("dump.rdb")).unwrap();
+    let dump = server.path("dump.rdb");
+    let put_back = |bytes: &[u8]| {
+        fs::write(dump.with_extension("new"), bytes).unwrap();
+        fs::rename(dump.with_extension("new"), &dump).unwrap();
+    };
+
+    // Even the last dump is a restore if it is put back.
+    Redis::connect(&server.address).await.expect("SET state unsaved", "OK").await;
+    put_back(&backup);
+    assert_contains(&server.refusal(OPTIONS), &["To keep KV's data", "To load Redis's data"]);
+    fs::remove_file(&dump).unwrap();
+    server.start(OPTIONS).await.expect("SAVE; GET state", "unsaved").await;
+
+    // A load that fails gives the earlier data back.
+    put_back(&backup[..backup.len() - 3]);
+    assert_contains(&server.refusal(OPTIONS), &["invalid RDB file", "earlier data"]);
+    fs::remove_file(&dump).unwrap();
+    server.start(OPTIONS).await.expect("GET state", "unsaved").await;
+    assert!(server.shut_down("SHUTDOWN").await);
+
+    // A copy of the directory knows the copy of the dump.
+    let mut copy = Server::new();
+    server.run("cp", &format!("-r dump.kv dump.rdb {}", copy.directory.path().display())).unwrap();
+    copy.start(OPTIONS).await.expect("GET state", "unsaved").await;
+    assert!(!copy.path("dump.kv/replaced").exists());
+
+    put_back(&backup);
+    server.start(OPTIONS).await.expect("SET other 1; SAVE; GET state", "good").await;
+    assert!(server.path("dump.kv/replaced/data/store.toml").exists());
+    assert_eq!(fs::read(server.path("dump.rdb.before-kv")).unwrap(), backup);
+}
+
+#[tokio::test]
+async fn a_directory_of_the_last_release_keeps_its_dump_until_it_is_switched() {
+    let mut server = Server::new();
+    server.start(OPTIONS).await.expect("SET a old; SAVE; SET a new", "OK").await;
+    server.process = None;
+    let old = fs::read(server.path("dump.rdb")).unwrap();
+    for file in ["dump.kv/behavior", "dump.kv/dumps.json"] {
+        fs::remove_file(server.path(file)).unwrap();
+    }
+    assert_contains(&server.start(OPTIONS).await.ask("SAVE").await, &["kv-behavior redis"]);
+    assert!(server.shut_down("SHUTDOWN").await);
+    assert_eq!(fs::read(server.path("dump.rdb")).unwrap(), old);
+    server.start("--databases 2 --kv-behavior redis").await.expect("SAVE; GET a", "new").await;
+    assert_eq!(fs::read(server.path("dump.rdb.before-kv")).unwrap(), old);
+}
+
+#[tokio::test]
+async fn redis_cli_gets_a_dump_and_a_replica_is_refused() {
+    if !has("redis-cli", &["--version"]) {
+        return;
+    }
+    let mut server = Server::new();
+    let mut redis = server.start(OPTIONS).await;
+    redis.expect("SETRANGE large 1000000 x", "1000001").await;
+    server.run("redis-cli", &format!("-p {} --rdb copy.rdb", port_of(&server.address))).unwrap();
+    assert!(!server.path("dump.rdb").exists());
+    let (_copy, mut loaded) = server.load_copy("copy.rdb").await;
+    loaded.expect("GETRANGE large -1 -1", "x").await;
+
+    redis.send(&[encode("PSYNC ? -1"), encode("SYNC")].concat()).await;
+    redis.expect_next("-ERR KV cannot be the primary of a Redis replica. Use `redis-cli --rdb` for a copy").await;
+    assert!(redis.reply().await.is_none());
+}
+
+#[tokio::test]
+async fn a_restore_counts_the_keys_that_it_leaves_unchanged() {
+    let mut server = Server::new();
+    let mut redis = server.start(OPTIONS).await;
+    redis.expect("SET a 1; SET b 1; RPUSH c 1", "1").await;
+    server.admin("backup saved").unwrap();
+    redis.expect("SET a 2; DEL b", "1").await;
+    assert_contains(&server.admin("restore saved").unwrap(), &["left unchanged: 2 keys"]);
+    redis.expect("MGET a b", "[2, 1]").await;
+}

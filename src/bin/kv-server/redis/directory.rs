@@ -7,7 +7,9 @@
 //! | `certs` | a CA and certificates, as from `kv-cli certs` |
 //! | `node.toml`, `cluster.toml` | written at each start, also for `kv-cli --config` and `kv-server salvage` |
 //! | `behavior` | the last value of `kv-behavior`; release 0.1.6 did not write it |
-//! | `loading` | exists from before the first start until its dump is loaded |
+//! | `dumps.json` | the dumps and AOFs that the store has loaded or written |
+//! | `loading` | exists from before a new store starts until its dump is loaded |
+//! | `replaced`, `replaced.2`, ... | the stores that a later load has replaced |
 //! | `maxmemory`, `notify-keyspace-events` | the values that were last applied to the databases |
 
 use std::fs::{self, DirBuilder, File, Permissions, TryLockError};
@@ -27,6 +29,7 @@ use super::options::{BEHAVIORS, Options, choose};
 use super::{Result, in_file, memory};
 
 pub const STORE_RECORD: &str = "data.store.toml";
+pub const BEHAVIOR: &str = "behavior";
 const CLUSTER: &str = "redis";
 /// The certificates must work unattended for as long as the data exists.
 const VALIDITY: Duration = Duration::from_secs(100 * 365 * 24 * 3600);
@@ -75,16 +78,15 @@ impl Directory {
 
     /// Records the choice, because only the absence of that record marks a directory of release 0.1.6.
     pub fn behavior(&self, requested: Option<Behavior>) -> Result<Behavior> {
-        const FILE: &str = "behavior";
-        let behavior = match (requested, self.read(FILE)?) {
+        let behavior = match (requested, self.read(BEHAVIOR)?) {
             (Some(requested), _) => requested,
             (None, Some(text)) => choose(text.trim(), &BEHAVIORS)
-                .map_err(|_| in_file(&self.path.join(FILE))("it is damaged; start once with kv-behavior"))?,
+                .map_err(|_| in_file(&self.path.join(BEHAVIOR))("it is damaged; start once with kv-behavior"))?,
             (None, None) if self.has_store()? || self.read(STORE_RECORD)?.is_some() => return Ok(Behavior::Released),
             (None, None) => Behavior::Redis,
         };
         for (name, _) in BEHAVIORS.iter().filter(|(_, known)| *known == behavior) {
-            self.write(FILE, name)?;
+            self.write(BEHAVIOR, name)?;
         }
         Ok(behavior)
     }
@@ -173,6 +175,11 @@ impl Directory {
 
     pub fn settings(&self, options: &Options, redis_address: Option<SocketAddr>) -> Result<Settings> {
         let mut loader = Loader::new(&Overrides { new_disk: options.has_new_disk, ..Overrides::default() });
+        // The other sizes must be at least as large, so one that the operator has chosen takes precedence.
+        let has_own_sizes = options.keys.iter().any(|(key, _)| key.starts_with("limits") && key.contains("bytes"));
+        if let Some(bytes) = options.persistence.value_bytes_max().filter(|_| !has_own_sizes) {
+            loader.set("limits.object_bytes_max", &bytes.to_string(), "proto-max-bulk-len");
+        }
         for (key, value) in &options.keys {
             loader.set(key, value, "kv-set");
         }
@@ -265,6 +272,6 @@ fn rename_if_exists(from: &Path, to: &Path) -> Result<()> {
     if from.exists() { fs::rename(from, to).map_err(in_file(from)) } else { Ok(()) }
 }
 
-fn sync(directory: &Path) -> io::Result<()> {
+pub fn sync(directory: &Path) -> io::Result<()> {
     File::open(directory)?.sync_all()
 }

@@ -1,37 +1,58 @@
-//! Loads the RDB file at the first start. It only reads the files of Redis.
+//! Decides at a start whether to load the files of Redis.
+//!
+//! A new store loads what Redis would. Later, a file that the store has neither loaded nor written is a restore or a
+//! return from Redis. It replaces the store only if the last save has all of the store's data. The old store moves
+//! aside, and moves back if the load does not complete.
 
-use std::path::{self, Path, PathBuf};
-use std::time::SystemTime;
-use std::{fs, io, thread};
+use std::path::{Path, PathBuf};
+use std::{fs, io};
 
 use kv_client::Builder;
-use kv_import::dataset::Keys;
-use kv_import::mapping::Mapping;
-use kv_import::scheduler::Scheduler;
-use kv_import::source::Source;
-use kv_import::writer::WriteOptions;
-use kv_import::{copy, rdb};
-use kv_tooling::{CliError, Exit, Interrupt, MAX_IN_FLIGHT, Progress, block_on, count};
-use tokio::sync::oneshot;
+use kv_node::NodeHandle;
+use kv_redis::Behavior;
 
-use super::directory::{Directory, STORE_RECORD};
+use super::directory::{Directory, STORE_RECORD, sync};
 use super::options::Options;
-use super::{Result, in_file};
+use super::persistence::files::{Files, unused_name};
+use super::persistence::load::Source;
+use super::persistence::record::{Fingerprint, KnownFile, RECORD, Record};
+use super::persistence::saver::Saver;
+use super::{Result, databases, in_file};
 
-/// While this file exists, no Redis client has been served, so the data directory has only a part of a dump.
+/// While this file exists, no Redis client has been served, so the data directory has only a part of a dump. It holds
+/// the name of the folder with the replaced store, if there is one.
 const MARKER: &str = "loading";
+/// The files that belong to a store, besides its data directory.
+const STORE_FILES: [&str; 2] = [STORE_RECORD, RECORD];
 
 pub enum Dump {
+    /// There is nothing to load.
     Absent,
     Ignored(PathBuf),
-    Pending(PathBuf),
+    Pending(Source),
+    /// Only the running node can tell whether it has had writes since its last save. If so, this is the error.
+    Undecided(String),
 }
 
-/// Call it before the node creates its data directory.
+/// Prepares the directory for the node. Call it before each run of the node.
+pub fn prepare(options: &Options, directory: &Directory) -> Result<Dump> {
+    let dump = find(options, directory)?;
+    if !directory.has_store()? {
+        databases::forget_applied(directory)?;
+    }
+    directory.prepare(options)?;
+    if matches!(dump, Dump::Pending(_) | Dump::Undecided(_)) {
+        directory.hide_certificate()?;
+    } else {
+        directory.publish_certificate()?;
+    }
+    Ok(dump)
+}
+
 pub fn find(options: &Options, directory: &Directory) -> Result<Dump> {
     let data = directory.data();
-    if directory.read(MARKER)?.is_some() {
-        discard_partial_load(directory)?;
+    if let Some(replaced) = directory.read(MARKER)? {
+        undo_partial_load(directory, replaced.trim())?;
     }
     let had_store = directory.read(STORE_RECORD)?.is_some();
     let exists = fs::exists(&data).map_err(in_file(&data))?;
@@ -39,34 +60,131 @@ pub fn find(options: &Options, directory: &Directory) -> Result<Dump> {
     let has_data = exists && (had_store || !entries(&data).map_err(in_file(&data))?.is_empty());
     let has_lost_data = !exists && had_store;
     if has_lost_data && options.join.is_empty() && !options.has_new_disk {
-        return Err(in_file(&data)("this node's data is missing. Put it back, or add --new-disk to start without it"));
+        return Err(in_file(&data)(format!(
+            "this node's data is missing. Put it back, or add --new-disk to start without it. To load the last dump \
+             instead, move {} away",
+            directory.path.display()
+        )));
     }
-    let dump = path::absolute(&options.dump).map_err(in_file(&options.dump))?;
+    let files = Files::of(options);
     // After `--new-disk`, a backup is restored, which would not replace the keys of an outdated dump.
-    if has_data || has_lost_data || options.has_new_disk || !options.join.is_empty() {
-        return Ok(if dump.exists() { Dump::Ignored(dump) } else { Dump::Absent });
+    if !has_data && !has_lost_data && !options.has_new_disk && options.join.is_empty() {
+        return first_start(options, directory, &files);
     }
-    let saved = last_change(&dump).map_err(in_file(&dump))?;
-    for aof in [&options.persistence.aof_file, &options.persistence.aof_directory].map(|name| dump.with_file_name(name))
-    {
-        let appended = last_change(&aof).map_err(in_file(&aof))?;
-        // With `appendonly yes`, Redis would load the AOF whatever its age.
-        if appended.is_some() && (options.persistence.is_aof_enabled || appended >= saved) {
-            return Err(in_file(&aof)(format!(
-                "this append-only file (AOF) may have newer data than {}, and KV cannot read it. To import it, start \
-                 Redis on it, send SHUTDOWN SAVE, move the AOF out of this directory, and start again",
-                options.dump.display()
-            )));
-        }
+    let ignored = || if files.dump.exists() { Dump::Ignored(files.dump.clone()) } else { Dump::Absent };
+    if options.behavior == Behavior::Released {
+        return Ok(ignored());
     }
-    if saved.is_none() {
-        return Ok(Dump::Absent);
+    let record = if has_data { Record::read(directory)? } else { None };
+    if let Some(record) = record {
+        return later_start(options, directory, &files, record);
     }
-    directory.write(MARKER, "")?;
-    Ok(Dump::Pending(dump))
+    // These files are older than the store's data. The first save keeps them under another name.
+    let mut record = Record::new(directory);
+    record.files = KnownFile::read_all(&files.existing()?)?;
+    record.write(directory)?;
+    Ok(ignored())
 }
 
-fn discard_partial_load(directory: &Directory) -> Result<()> {
+fn first_start(options: &Options, directory: &Directory, files: &Files) -> Result<Dump> {
+    let source = choose_source(options, files, &files.existing()?)?;
+    let mut record = Record::new(directory);
+    record.data = Some(Fingerprint::default());
+    record.write(directory)?;
+    let Some(source) = source else { return Ok(Dump::Absent) };
+    directory.write(MARKER, "")?;
+    Ok(Dump::Pending(source))
+}
+
+fn later_start(options: &Options, directory: &Directory, files: &Files, mut record: Record) -> Result<Dump> {
+    let mut unknown = files.existing()?;
+    record.follow_copy(directory, &unknown)?;
+    unknown.retain(|path| record.find(path).is_none());
+    let Some(source) = choose_source(options, files, &unknown)? else { return Ok(Dump::Absent) };
+    let is_single_node = options.join.is_empty();
+    if is_single_node && record.current_after_start == Some(directory.store_starts()?) {
+        move_store_aside(directory)?;
+        return Ok(Dump::Pending(source));
+    }
+    let aof_note = match source {
+        Source::Dump(_) if options.persistence.is_aof_enabled => " and the AOF",
+        _ => "",
+    };
+    let refusal = format!(
+        "KV has neither loaded nor written {}, and may have writes that no dump has. Nothing was changed. Choose one:\n\
+         - To keep KV's data, move away: {}\n\
+         - To load Redis's data instead, move {}{aof_note} away. In a cluster, use `kv-cli import`",
+        source.path().display(),
+        Vec::from_iter(unknown.iter().map(|path| path.display().to_string())).join(" "),
+        directory.path.display()
+    );
+    if is_single_node && record.data.is_some() { Ok(Dump::Undecided(refusal)) } else { Err(refusal) }
+}
+
+/// `unknown` are the files whose data the store does not have.
+fn choose_source(options: &Options, files: &Files, unknown: &[PathBuf]) -> Result<Option<Source>> {
+    let (dump, aof): (Vec<_>, Vec<_>) = unknown.iter().cloned().partition(|path| *path == files.dump);
+    // With `appendonly yes`, Redis loads the AOF whatever its age.
+    if !aof.is_empty() && options.persistence.is_aof_enabled {
+        return Ok(Some(Source::Aof(files.aof_to_load()?)));
+    }
+    if files.is_newer_than_dump(&aof)? {
+        return Err(in_file(&aof[0])(format!(
+            "this append-only file (AOF) may have newer data than {}. To load it, add `appendonly yes`. Otherwise move \
+             the AOF out of this directory",
+            options.dump.display()
+        )));
+    }
+    Ok(dump.into_iter().next().map(Source::Dump))
+}
+
+/// The rename of the data directory is the step that [`undo_partial_load`] goes by.
+fn move_store_aside(directory: &Directory) -> Result<()> {
+    let aside = unused_name(&directory.path.join("replaced"), "");
+    let name = aside.file_name().unwrap_or_default().to_string_lossy();
+    directory.write(MARKER, &name)?;
+    fs::create_dir(&aside).map_err(in_file(&aside))?;
+    for file in STORE_FILES {
+        if let Some(text) = directory.read(file)? {
+            directory.write(&format!("{name}/{file}"), &text)?;
+        }
+    }
+    sync(&aside).map_err(in_file(&aside))?;
+    fs::rename(directory.data(), aside.join("data")).map_err(|error| {
+        let data = directory.data();
+        format!("cannot move {} aside to load another dump: {error}; move its contents away", data.display())
+    })?;
+    sync(&aside).and_then(|()| sync(&directory.path)).map_err(in_file(&aside))?;
+    directory.remove(STORE_RECORD)
+}
+
+fn undo_partial_load(directory: &Directory, replaced: &str) -> Result<()> {
+    if replaced.is_empty() {
+        discard_data(directory)?;
+        return directory.remove(MARKER);
+    }
+    let aside = directory.path.join(replaced);
+    let old_data = aside.join("data");
+    // Otherwise the data directory is the old one: it has not moved yet, or has moved back already.
+    if fs::exists(&old_data).map_err(in_file(&old_data))? {
+        discard_data(directory)?;
+        for file in STORE_FILES {
+            if let Some(text) = directory.read(&format!("{replaced}/{file}"))? {
+                directory.write(file, &text)?;
+            }
+        }
+        fs::rename(&old_data, directory.data()).map_err(in_file(&old_data))?;
+        sync(&aside).and_then(|()| sync(&directory.path)).map_err(in_file(&aside))?;
+    }
+    directory.remove(MARKER)?;
+    for file in STORE_FILES {
+        _ = fs::remove_file(aside.join(file));
+    }
+    _ = fs::remove_dir(&aside);
+    Ok(())
+}
+
+fn discard_data(directory: &Directory) -> Result<()> {
     let data = directory.data();
     if directory.store_starts()? > 1 {
         return Err(in_file(&data)(format!(
@@ -78,8 +196,7 @@ fn discard_partial_load(directory: &Directory) -> Result<()> {
         let removed = if path.is_dir() { fs::remove_dir_all(&path) } else { fs::remove_file(&path) };
         removed.map_err(in_file(&path))?;
     }
-    directory.remove(STORE_RECORD)?;
-    directory.remove(MARKER)
+    directory.remove(STORE_RECORD)
 }
 
 /// Leaves out what a new file system has.
@@ -92,67 +209,40 @@ fn entries(directory: &Path) -> io::Result<Vec<PathBuf>> {
     Ok(paths)
 }
 
-/// Of a file, or of the files in a directory. A broken link is an error.
-fn last_change(path: &Path) -> io::Result<Option<SystemTime>> {
-    match fs::metadata(path) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound && !path.is_symlink() => Ok(None),
-        Ok(metadata) if metadata.is_dir() => {
-            fs::read_dir(path)?.try_fold(None, |last, entry| Ok(last.max(Some(entry?.metadata()?.modified()?))))
-        }
-        metadata => metadata?.modified().map(Some),
-    }
-}
-
 impl Dump {
-    pub async fn load(&self, directory: &Directory, client: Builder, databases: u32) -> Result<()> {
-        let path = match self {
-            Dump::Pending(path) if directory.read(MARKER)?.is_some() => path.clone(),
-            Dump::Ignored(path) => {
-                log::warn!("ignoring {}, which only the first start loads; see `kv-cli import`", path.display());
-                return Ok(());
-            }
-            _ => return Ok(()),
-        };
-        let (mut sender, result) = oneshot::channel();
-        thread::spawn(move || {
-            let result = block_on(Box::pin(async {
-                tokio::select! {
-                    biased;
-                    () = sender.closed() => Err(CliError::Interrupted(Exit::Terminated)),
-                    result = import(&path, client, databases) => result,
+    /// Returns whether it has loaded something.
+    pub async fn load(
+        &self,
+        options: &Options,
+        directory: &Directory,
+        node: &NodeHandle,
+        client: &Builder,
+        saver: &Saver<'_>,
+    ) -> Result<bool> {
+        if let Dump::Ignored(path) = self {
+            log::warn!("ignoring {}, which only the first start loads; see `kv-cli import`", path.display());
+        }
+        // After an in-process restart, the load may be complete.
+        let (Dump::Pending(source), Some(replaced)) = (self, directory.read(MARKER)?) else { return Ok(false) };
+        if matches!(source, Source::Aof(_)) && directory.store_starts()? > 1 {
+            return Err(in_file(&directory.data())("the node has restarted while it loaded the AOF; remove this data"));
+        }
+        let record = source.load(options, directory, node, client, saver).await.map_err(|error| {
+            let alternative = match source {
+                _ if !replaced.is_empty() => "To return to KV's earlier data, move the file away.",
+                Source::Dump(_) => {
+                    "To go on without some of its keys, move it out of this directory, start, and run `kv-cli import` \
+                     on it."
                 }
-            }));
-            _ = sender.send(result);
-        });
-        result.await.map_err(|error| error.to_string())?.map_err(|error| {
-            format!(
-                "{error}\nThe file is unchanged, and the next start loads it again. To go on without some of its \
-                 keys, move it out of this directory, start, and run `kv-cli import` on it."
-            )
+                Source::Aof(_) => "If Redis loads it, send Redis SHUTDOWN SAVE and move the AOF away.",
+            };
+            format!("{error}\nThe file is unchanged, and the next start loads it again. {alternative}")
         })?;
-        directory.remove(MARKER)
+        record.write(directory)?;
+        directory.remove(MARKER)?;
+        if !replaced.is_empty() {
+            log::warn!("KV's earlier data is in {}, which you may delete", directory.path.join(replaced).display());
+        }
+        Ok(true)
     }
-}
-
-async fn import(path: &Path, client: Builder, databases: u32) -> std::result::Result<Exit, CliError> {
-    log::info!("loading {}", path.display());
-    let files = vec![(Source::open(path)?, path.into())];
-    let (mut overview, read) = rdb::open(files, Mapping { database: None, bucket: None })?;
-    if let Some(last) = overview.databases.last().filter(|last| **last >= databases) {
-        return Err(CliError::file(path, format!("it has keys in database {last}; raise the directive databases")));
-    }
-    let options = WriteOptions { uses_commands: true, ..WriteOptions::default() };
-    let mut scheduler = Scheduler::new(client.connect().await?, options, MAX_IN_FLIGHT).await;
-    copy::prepare(&mut overview, &mut scheduler).await;
-    let progress = &mut Progress::of_keys(overview.keys);
-    let keys = Keys::spawn(read)?;
-    let report = copy::copy(keys, overview.keys, &mut scheduler, progress, &mut Interrupt::ctrl_c()?).await?;
-    if let Some(error) = report.source_error {
-        return Err(error);
-    }
-    if !report.is_complete || report.tally.failed > 0 || !overview.libraries.is_complete() {
-        return Err(CliError::file(path, "it was not loaded completely; the log names the keys and libraries"));
-    }
-    log::info!("loaded {} from {}", count(report.tally.keys, "key"), path.display());
-    Ok(Exit::Done)
 }

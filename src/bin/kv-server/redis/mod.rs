@@ -5,6 +5,7 @@
 //!    native port always requires the administrator's certificate, so only the Redis ports follow Redis's rules.
 //! 3. The [`process`] detaches if it should, and runs the [`node`].
 //! 4. Redis clients wait until it has loaded a [`dump`] and applied the settings of the [`databases`].
+//! 5. While it runs and when it stops, [`persistence`] writes dumps.
 
 mod access;
 mod databases;
@@ -47,7 +48,7 @@ The log lists those that have no effect. A link to kv-server that is named redis
 Common options:
   --port PORT             [default: 6379]
   --bind ADDRESS...       [default: all; without a password, only local clients are accepted]
-  --dir FOLDER            The data is in FOLDER/dump.kv. The first start loads FOLDER/dump.rdb [default: .]
+  --dir FOLDER            The data is in FOLDER/dump.kv. It loads and saves FOLDER/dump.rdb [default: .]
   --requirepass PASSWORD
   --daemonize yes         Returns when the server is ready
   --help, --version
@@ -82,13 +83,20 @@ pub fn run(arguments: Vec<OsString>) -> ExitCode {
         // Test fixtures parse this line.
         Some("-v" | "--version") => println!("Redis server v={REDIS_VERSION} kv={}", env!("CARGO_PKG_VERSION")),
         _ => {
-            return match syntax::read(arguments).and_then(|all| Options::of(&all)) {
+            return match read_options(arguments) {
                 Ok(options) => start(options).unwrap_or_else(|message| fail(&message, ExitCode::FAILURE)),
                 Err(message) => fail(&message, EXIT_MISUSE.into()),
             };
         }
     }
     ExitCode::SUCCESS
+}
+
+fn read_options(arguments: Vec<OsString>) -> Result<Options> {
+    let directives = syntax::read(arguments)?;
+    let mut options = Options::of(&directives)?;
+    options.persistence.note_renamed_commands(&directives);
+    Ok(options)
 }
 
 fn fail(message: &str, code: ExitCode) -> ExitCode {
@@ -104,14 +112,9 @@ fn start(mut options: Options) -> Result<ExitCode> {
     let directory = Directory::lock(&options)?;
     let with_advice = |error: String| rescue::with_advice(&error, &directory.data());
     options.behavior = directory.behavior(options.requested_behavior).map_err(with_advice)?;
-    let dump = dump::find(&options, &directory).map_err(with_advice)?;
-    if !directory.has_store()? {
-        databases::forget_applied(&directory)?;
-    }
-    directory.prepare(&options).map_err(with_advice)?;
-    if matches!(dump, dump::Dump::Pending(_)) {
-        directory.hide_certificate()?;
-    }
+    let dump = dump::prepare(&options, &directory).map_err(with_advice)?;
+    // The default is often small, or in memory.
+    _ = tempfile::env::override_temp_dir(&directory.path);
     let settings = match directory.settings(&options, listeners.address()) {
         Ok(settings) => settings,
         Err(message) if message.contains("node1.pem") => {
@@ -121,5 +124,5 @@ fn start(mut options: Options) -> Result<ExitCode> {
         Err(message) => return Ok(fail(&message, EXIT_MISUSE.into())),
     };
     let process = Process::start(&options)?;
-    Ok(node::run(settings, node::Parts { options, listeners, directory, dump, process }))
+    Ok(node::run(settings, dump, node::Parts { options, listeners, directory: directory.into(), process }))
 }

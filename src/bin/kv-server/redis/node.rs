@@ -2,10 +2,11 @@
 
 use std::io;
 use std::process::ExitCode;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use kv_client::Client;
+use kv_client::{Builder, Client};
 use kv_common::signals;
 use kv_config::Settings;
 use kv_frontend::Frontend;
@@ -15,11 +16,14 @@ use kv_node::stats::workload::ENTRIES_MAX;
 use kv_redis::{Behavior, Standalone};
 use kv_tooling::quoted;
 use tokio::sync::watch;
+use tokio::time::timeout;
 
 use super::directory::Directory;
-use super::dump::Dump;
+use super::dump::{self, Dump};
 use super::listeners::Listeners;
 use super::options::Options;
+use super::persistence::files::Files;
+use super::persistence::saver::Saver;
 use super::process::Process;
 use super::{Result, access, databases, memory, persistence};
 use crate::{files, rescue};
@@ -31,18 +35,22 @@ pub struct Parts {
     pub options: Options,
     pub listeners: Listeners,
     pub process: Process,
-    pub dump: Dump,
     /// Its lock is released last.
-    pub directory: Directory,
+    pub directory: Arc<Directory>,
 }
 
 struct Server {
-    parts: Parts,
+    parts: Arc<Parts>,
+    dump: Dump,
     standalone: Arc<Standalone>,
     failure: OnceLock<String>,
+    /// Has a receiver while the node must keep running for the save at a stop.
+    serving: watch::Sender<()>,
+    /// Set if the node has stopped so that a dump can replace its store.
+    must_reload: AtomicBool,
 }
 
-pub fn run(mut settings: Settings, parts: Parts) -> ExitCode {
+pub fn run(mut settings: Settings, mut dump: Dump, parts: Parts) -> ExitCode {
     let options = &parts.options;
     if parts.directory.is_in_memory() {
         log::warn!(
@@ -68,28 +76,54 @@ pub fn run(mut settings: Settings, parts: Parts) -> ExitCode {
         log::warn!("{warning}");
     }
 
+    let parts = Arc::new(parts);
+    let failure = loop {
+        match run_node(settings.clone(), dump, &parts) {
+            Ok(false) => return ExitCode::SUCCESS,
+            Ok(true) => {}
+            Err(failure) => break failure,
+        }
+        match dump::prepare(&parts.options, &parts.directory) {
+            Ok(next @ Dump::Pending(_)) => dump = next,
+            Ok(_) => break "the files have changed during the start; start again".into(),
+            Err(failure) => break failure,
+        }
+    };
+    parts.process.report_failure(&failure);
+    ExitCode::FAILURE
+}
+
+/// Returns whether the node has stopped so that a dump can replace its store.
+fn run_node(settings: Settings, dump: Dump, parts: &Arc<Parts>) -> Result<bool> {
+    let options = &parts.options;
     let standalone = Standalone {
         behavior: options.behavior,
         hides_cluster: options.behavior == Behavior::Redis && !options.expects_cluster(),
         replicas_min: options.replicas_min.into(),
         access: access::settings(options),
         memory: memory::settings(options),
-        persistence: persistence::settings(options),
+        persistence: persistence::settings(options, &parts.directory),
         is_protected: options.is_protected && options.password.is_none(),
         parameters: parameters(options),
         is_stopping: watch::Sender::new(false),
     };
-    let server = Arc::new(Server { parts, standalone: standalone.into(), failure: OnceLock::new() });
+    let server = Arc::new(Server {
+        parts: parts.clone(),
+        dump,
+        standalone: standalone.into(),
+        failure: OnceLock::new(),
+        serving: watch::Sender::new(()),
+        must_reload: AtomicBool::new(false),
+    });
     let open = |frontend: &Frontend, stop| server.clone().open(frontend, stop);
     let stop = &mut || Box::pin(server.until_stopped()) as _;
     let result = kv_api::process::run_with_restarts(settings, Some(&open), &mut |_| (), stop);
     let data = server.parts.directory.data();
     let failure = server.failure.get().map(|failure| rescue::with_advice(failure, &data));
-    let Some(failure) = failure.or(result.err().map(|error| rescue::explain(&error, &data))) else {
-        return ExitCode::SUCCESS;
-    };
-    server.parts.process.report_failure(&failure);
-    ExitCode::FAILURE
+    match failure.or(result.err().map(|error| rescue::explain(&error, &data))) {
+        Some(failure) => Err(failure),
+        None => Ok(server.must_reload.load(Ordering::SeqCst)),
+    }
 }
 
 fn parameters(options: &Options) -> Vec<(&'static str, String)> {
@@ -109,68 +143,137 @@ impl Server {
         let mut is_stopping = self.standalone.is_stopping.subscribe();
         tokio::select! {
             biased;
-            result = signals::told_to_stop() => result,
-            _ = is_stopping.wait_for(|is_stopping| *is_stopping) => Ok(()),
+            result = signals::told_to_stop() => result?,
+            _ = is_stopping.wait_for(|is_stopping| *is_stopping) => {}
         }
+        self.standalone.is_stopping.send_replace(true);
+        self.serving.closed().await;
+        Ok(())
     }
 
-    /// The Redis listeners learn of the node later than the native one, through which it is prepared.
+    /// The Redis listeners learn of the node later than the native one, through which it is prepared. They also close
+    /// earlier, so that the last dump has every write.
     fn open(self: Arc<Server>, frontend: &Frontend, mut stop: watch::Receiver<bool>) -> io::Result<Option<u16>> {
         let (prepared, receiver) = watch::channel(None);
         let mut frontend = frontend.clone();
         let started = std::mem::replace(&mut frontend.node, receiver);
         let listeners = &self.parts.listeners;
-        kv_redis::listener::open_all(&frontend, listeners.register()?, Some(self.standalone.clone()), stop.clone());
+        let (clients, clients_stop) = watch::channel(false);
+        kv_redis::listener::open_all(&frontend, listeners.register()?, Some(self.standalone.clone()), clients_stop);
         let port = listeners.address().map(|address| address.port());
         tasks::spawn(async move {
             let result = tokio::select! {
                 biased;
-                _ = stop.changed() => return,
-                result = self.prepare(started, &frontend) => result,
+                _ = stop.changed() => Ok(()),
+                result = self.serve(started, &frontend, &prepared, &clients) => result,
             };
-            match result {
-                Ok(node) => {
-                    prepared.send_replace(Some(node));
-                    self.parts.process.report_ready();
-                    _ = stop.changed().await;
-                    prepared.send_replace(None);
-                }
-                Err(failure) => {
-                    self.failure.get_or_init(|| failure);
-                    self.standalone.is_stopping.send_replace(true);
-                }
+            if let Err(failure) = result {
+                self.failure.get_or_init(|| failure);
+                self.standalone.is_stopping.send_replace(true);
             }
+            // The node waits for `stop` to be dropped, and so for the clients.
+            clients.send_replace(true);
+            prepared.send_replace(None);
+            clients.closed().await;
+            drop(stop);
         });
         Ok(port)
     }
 
-    async fn prepare(
+    /// Returns when the node may stop.
+    async fn serve(
         &self,
         mut started: watch::Receiver<Option<NodeHandle>>,
         frontend: &Frontend,
-    ) -> Result<NodeHandle> {
-        let Parts { options, directory, dump, .. } = &self.parts;
+        prepared: &watch::Sender<Option<NodeHandle>>,
+        clients: &watch::Sender<bool>,
+    ) -> Result<()> {
+        let Parts { directory, process, .. } = &*self.parts;
         let Ok(Some(node)) = started.wait_for(Option::is_some).await.map(|node| node.clone()) else {
             return std::future::pending().await;
         };
-        let address = &node.config.node.advertise;
-        let certificate = directory.admin_certificate();
         frontend.reception.wait_for("preparing the databases".into());
-        let client = Client::builder().servers([address]).tls(certificate).timeout(CLIENT_TIMEOUT);
-        let client = client.connect_timeout(CLIENT_TIMEOUT).dead_after(CLIENT_TIMEOUT);
-        databases::ensure(0, &node, &client).await?;
+        if !self.load(&node).await? {
+            self.must_reload.store(true, Ordering::SeqCst);
+            self.standalone.is_stopping.send_replace(true);
+            return Ok(());
+        }
+        let client = admin_client(&node).tls(directory.admin_certificate());
+        self.configure(&node, &client).await?;
+        let saver = self.saver(&node, client);
+        saver.resume()?;
+        let _serving = self.serving.subscribe();
+        prepared.send_replace(Some(node.clone()));
+        process.report_ready();
+
+        let close_clients = async {
+            _ = self.standalone.is_stopping.subscribe().wait_for(|is_stopping| *is_stopping).await;
+            process.report_stopping();
+            clients.send_replace(true);
+            timeout(Duration::from_millis(node.config.node.timing.drain_timeout_ms), clients.closed()).await.is_ok()
+        };
+        // A client may be waiting for its `SAVE`.
+        let are_clients_gone = tokio::select! {
+            biased;
+            are_gone = close_clients => are_gone,
+            never = saver.serve() => match never {},
+        };
+        process.report_slow_step(Some("Saving the dump".into()));
+        let result = saver.finish(are_clients_gone).await;
+        process.report_slow_step(None);
+        // The process may end as soon as `_serving` is dropped.
+        if let Err(failure) = result {
+            self.failure.get_or_init(|| failure);
+        }
+        Ok(())
+    }
+
+    fn saver(&self, node: &NodeHandle, client: Builder) -> Saver<'_> {
+        let Parts { options, directory, .. } = &*self.parts;
+        Saver::new(&self.standalone.persistence, node, directory, Files::of(options), client)
+    }
+
+    /// Returns `false` if the dump must be loaded into a new store.
+    async fn load(&self, node: &NodeHandle) -> Result<bool> {
+        let Parts { options, directory, process, .. } = &*self.parts;
+        let hidden = directory.hidden_certificate();
+        let client = admin_client(node).tls(if hidden.exists() { hidden } else { directory.admin_certificate() });
+        let saver = self.saver(node, client.clone());
+        match &self.dump {
+            Dump::Undecided(refusal) => {
+                let is_unchanged = saver.mark_if_unchanged().await;
+                directory.publish_certificate()?;
+                return if is_unchanged? { Ok(false) } else { Err(refusal.clone()) };
+            }
+            Dump::Pending(source) => process.report_slow_step(Some(format!("Loading {}", source.path().display()))),
+            _ => {}
+        }
+        databases::ensure(0, node, &client).await?;
         // As in Redis, `maxmemory` does not limit what is loaded.
-        dump.load(directory, client.clone().tls(directory.hidden_certificate()), options.memory.databases).await?;
-        directory.publish_certificate()?;
+        if self.dump.load(options, directory, node, &client, &saver).await? {
+            let keys = node.group_reports().await.iter().map(|report| report.keys).sum();
+            self.standalone.persistence.state().loaded_keys = keys;
+        }
+        directory.publish_certificate().map(|()| true)
+    }
+
+    async fn configure(&self, node: &NodeHandle, client: &Builder) -> Result<()> {
+        let Parts { options, directory, .. } = &*self.parts;
         log::info!("to manage this node: kv-cli --node-dir {} status", quoted(directory.path.display().to_string()));
-        databases::configure(options, directory, &node, &client).await?;
-        access::configure(options, &node, &client).await?;
+        databases::configure(options, directory, node, client).await?;
+        access::configure(options, node, client).await?;
         if let Some(threshold_us) = options.slow_threshold_us {
             node.stats.workload.slow.set_threshold_us(threshold_us);
         }
         if let Some(entries) = options.slow_entries {
             node.stats.workload.slow.set_capacity(entries.min(ENTRIES_MAX));
         }
-        Ok(node)
+        Ok(())
     }
+}
+
+/// It still needs a certificate.
+fn admin_client(node: &NodeHandle) -> Builder {
+    let client = Client::builder().servers([&node.config.node.advertise]).timeout(CLIENT_TIMEOUT);
+    client.connect_timeout(CLIENT_TIMEOUT).dead_after(CLIENT_TIMEOUT)
 }

@@ -1,18 +1,47 @@
-//! The directives about Redis's files.
+//! The files of Redis: its dump and its append-only file (AOF). `docs/operations/dumps.md` describes the behavior.
+//!
+//! The store has the data, and these [`files`] are copies for Redis and for backup jobs. The [`saver`] decides when to
+//! replace them, and the [`writer`] does so. The [`record`] tells them from files that someone else has put there,
+//! which a start may [`load`].
+
+pub mod files;
+pub mod load;
+pub mod record;
+pub mod saver;
+mod writer;
 
 use std::path::PathBuf;
+use std::thread;
 
-use kv_redis::persistence::Settings;
+use kv_import::aof::AofOptions;
+use kv_redis::Behavior;
+use kv_redis::persistence::{SavePoint, Settings};
+use kv_tooling::{Exit, block_on, now_ms};
+use tokio::sync::oneshot;
 
 use super::Result;
-use super::options::file_name;
+use super::directory::Directory;
+use super::options::{file_name, size};
 use super::syntax::Directive;
+
+const RELEASED: &str = "this directory was created by release 0.1.6, which never changes the files of Redis. To write \
+                        dumps, add the directive `kv-behavior redis` and restart";
+const IN_MEMORY: &str = "the server runs in memory, because its directory is read-only. Use `redis-cli --rdb`";
+
+/// The default of `limits.object_bytes_max`.
+const VALUE_BYTES_DEFAULT: u64 = 16 << 20;
+/// The most that the defaults of the other limits allow.
+const VALUE_BYTES_MAX: u64 = 64 << 20;
 
 pub struct Options {
     pub is_aof_enabled: bool,
     pub aof_file: PathBuf,
     pub aof_directory: PathBuf,
-    has_save_points: bool,
+    pub aof: AofOptions,
+    /// `None` until a directive replaces the defaults.
+    save_points: Option<Vec<SavePoint>>,
+    stops_writes: bool,
+    bulk_bytes_max: u64,
 }
 
 impl Default for Options {
@@ -21,7 +50,10 @@ impl Default for Options {
             is_aof_enabled: false,
             aof_file: "appendonly.aof".into(),
             aof_directory: "appendonlydir".into(),
-            has_save_points: true,
+            aof: AofOptions { allows_cut_tail: true, ..AofOptions::default() },
+            save_points: None,
+            stops_writes: true,
+            bulk_bytes_max: 0,
         }
     }
 }
@@ -33,19 +65,86 @@ impl Options {
             "appendfilename" => self.aof_file = file_name(directive.value()?)?,
             "appenddirname" => self.aof_directory = file_name(directive.value()?)?,
             "appendonly" => self.is_aof_enabled = directive.flag()?,
-            // A shell that quotes twice passes the quotes themselves.
-            "save" => self.has_save_points = directive.values.iter().any(|value| !["", "\"\""].contains(&&**value)),
+            "aof-load-truncated" => self.aof.allows_cut_tail = directive.flag()?,
+            "stop-writes-on-bgsave-error" => self.stops_writes = directive.flag()?,
+            "proto-max-bulk-len" => {
+                self.bulk_bytes_max = size(directive.value()?).ok_or("expected a size, such as 512mb")?;
+            }
+            "save" => self.add_save_points(directive)?,
             _ => return Ok(false),
         }
         Ok(true)
     }
 
+    /// As in Redis, the directives add up, and an empty one removes the earlier ones.
+    fn add_save_points(&mut self, directive: &Directive) -> Result<()> {
+        // A shell that quotes twice passes the quotes themselves.
+        let text = directive.values.join(" ").replace(['"', '\''], "");
+        let added = SavePoint::parse(&text).ok_or("expected pairs of seconds and changes, or \"\"")?;
+        let points = self.save_points.get_or_insert_default();
+        if added.is_empty() {
+            points.clear();
+        }
+        points.extend(added);
+        Ok(())
+    }
+
+    /// An AOF has the commands under the names that clients have used.
+    pub fn note_renamed_commands(&mut self, directives: &[Directive]) {
+        for directive in directives.iter().filter(|directive| directive.name == "rename-command") {
+            if let [old, new] = &directive.values[..] {
+                let names = &mut self.aof.original_names;
+                let old = old.to_ascii_lowercase();
+                let original = names.remove(old.as_bytes()).unwrap_or_else(|| old.into());
+                names.insert(new.to_ascii_lowercase().into(), original);
+            }
+        }
+    }
+
+    /// The value of `limits.object_bytes_max` that `proto-max-bulk-len` asks for, if it exceeds the default.
+    pub fn value_bytes_max(&self) -> Option<u64> {
+        (self.bulk_bytes_max > VALUE_BYTES_DEFAULT).then_some(self.bulk_bytes_max.min(VALUE_BYTES_MAX))
+    }
+
     /// Whether Redis would write no file by itself.
     pub fn is_disabled(&self) -> bool {
-        !self.has_save_points && !self.is_aof_enabled
+        self.save_points.as_ref().is_some_and(Vec::is_empty) && !self.is_aof_enabled
     }
 }
 
-pub fn settings(_: &super::Options) -> Settings {
-    Settings::default()
+pub fn settings(options: &super::Options, directory: &Directory) -> Settings {
+    let is_released = options.behavior == Behavior::Released;
+    let settings =
+        Settings::new(if is_released { Some(RELEASED) } else { directory.is_in_memory().then_some(IN_MEMORY) });
+    let own = &options.persistence;
+    let mut state = settings.state();
+    state.last_save_s = now_ms() / 1000;
+    state.stops_writes = own.stops_writes;
+    // Release 0.1.6 reports `appendonly yes` and no save points.
+    state.is_aof_enabled = own.is_aof_enabled || is_released;
+    if !is_released {
+        state.save_points = own.save_points.clone().unwrap_or(SavePoint::DEFAULTS.into());
+    }
+    drop(state);
+    settings
+}
+
+/// Runs work that blocks on a thread with its own runtime. Dropping the future ends the work at its next `await`.
+async fn on_thread<T: Send + 'static>(work: impl AsyncFnOnce() -> Result<T> + Send + 'static) -> Result<T> {
+    let (mut sender, result) = oneshot::channel();
+    let run = move || {
+        let finished = block_on(Box::pin(async move {
+            tokio::select! {
+                biased;
+                () = sender.closed() => {}
+                result = work() => drop(sender.send(result)),
+            }
+            Ok(Exit::Done)
+        }));
+        if let Err(error) = finished {
+            log::error!("{error}");
+        }
+    };
+    thread::Builder::new().name("dump".into()).spawn(run).map_err(|error| format!("cannot start a thread: {error}"))?;
+    result.await.map_err(|_| "an internal error; see the log".to_owned())?
 }

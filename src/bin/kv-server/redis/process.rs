@@ -5,7 +5,7 @@ use std::io::{self, Read, Write};
 use std::os::fd::{AsFd, AsRawFd, OwnedFd, RawFd};
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::path::{Path, PathBuf};
-use std::sync::Mutex;
+use std::sync::{Arc, Condvar, Mutex};
 use std::time::Duration;
 use std::{env, process, thread};
 
@@ -20,6 +20,12 @@ use crate::logging::{self, LogFormat};
 /// logrotate renames the log of Redis without a signal.
 const REOPEN_INTERVAL: Duration = Duration::from_secs(5);
 const READY: &str = "READY=1";
+/// Asks systemd to wait for another 30 seconds.
+const EXTEND_TIMEOUT: &str = "EXTEND_TIMEOUT_USEC=30000000";
+const EXTEND_INTERVAL: Duration = Duration::from_millis(500);
+
+/// The status of the step for which systemd's timeout is extended, and the signal of its change.
+type SlowStep = (Mutex<Option<String>>, Condvar);
 
 pub struct Process {
     /// Until the server is ready: the pipe to the waiting parent, or else the original standard error.
@@ -27,6 +33,7 @@ pub struct Process {
     is_daemon: bool,
     has_log_file: bool,
     systemd: Option<String>,
+    slow_step: Arc<SlowStep>,
     pid_file: Option<PathBuf>,
 }
 
@@ -51,7 +58,28 @@ impl Process {
             written.inspect_err(|error| log::warn!("cannot write the pidfile {}: {error}", path.display())).is_ok()
         });
         let has_log_file = options.log_file.is_some();
-        Ok(Process { starter: Some(starter.into()).into(), is_daemon, has_log_file, systemd, pid_file })
+        let slow_step = Arc::new((Mutex::new(Some("Starting".into())), Condvar::new()));
+        if let Some(socket) = systemd.clone() {
+            let slow_step = slow_step.clone();
+            thread::spawn(move || keep_extending(&socket, &slow_step));
+        }
+        Ok(Process { starter: Some(starter.into()).into(), is_daemon, has_log_file, systemd, slow_step, pid_file })
+    }
+
+    /// systemd shows the status, and does not time out until it is `None`.
+    pub fn report_slow_step(&self, status: Option<String>) {
+        *lock(&self.slow_step.0) = status;
+        self.slow_step.1.notify_one();
+    }
+
+    pub fn report_stopping(&self) {
+        self.notify("STOPPING=1");
+    }
+
+    fn notify(&self, message: &str) {
+        if let Some(Err(error)) = self.systemd.as_deref().map(|socket| notify(socket, message)) {
+            log::warn!("cannot notify systemd: {error}");
+        }
     }
 
     pub fn report_ready(&self) {
@@ -60,9 +88,8 @@ impl Process {
         if let Some(mut parent) = lock(&self.starter).take().filter(|_| self.is_daemon) {
             _ = parent.write_all(READY.as_bytes());
         }
-        if let Some(Err(error)) = self.systemd.as_deref().map(notify) {
-            log::warn!("cannot notify systemd: {error}");
-        }
+        self.report_slow_step(None);
+        self.notify(&format!("{READY}\nSTATUS=Ready to accept connections"));
     }
 
     pub fn report_failure(&self, message: &str) {
@@ -128,11 +155,23 @@ fn daemonize() -> io::Result<OwnedFd> {
     }
 }
 
-fn notify(socket: &str) -> io::Result<usize> {
+fn keep_extending(socket: &str, (status, changed): &SlowStep) {
+    loop {
+        // The lock is held during the notice, so that it cannot follow the one of readiness.
+        let Ok(status) = changed.wait_while(lock(status), |status| status.is_none()) else { return };
+        _ = notify(socket, &format!("{EXTEND_TIMEOUT}\nSTATUS={}", status.as_deref().unwrap_or_default()));
+        drop(status);
+        thread::sleep(EXTEND_INTERVAL);
+    }
+}
+
+fn notify(socket: &str, message: &str) -> io::Result<usize> {
     let address = match socket.strip_prefix('@') {
         #[cfg(target_os = "linux")]
         Some(name) => <SocketAddr as std::os::linux::net::SocketAddrExt>::from_abstract_name(name)?,
         _ => SocketAddr::from_pathname(socket)?,
     };
-    UnixDatagram::unbound()?.send_to_addr(READY.as_bytes(), &address)
+    let sender = UnixDatagram::unbound()?;
+    sender.set_write_timeout(Some(EXTEND_INTERVAL))?;
+    sender.send_to_addr(message.as_bytes(), &address)
 }

@@ -1,0 +1,186 @@
+//! Loads a dump or an AOF into a new store. It only reads the files of Redis.
+
+use std::fs::File;
+use std::io::Read;
+use std::path::{Path, PathBuf};
+use std::pin::pin;
+
+use kv_client::Builder;
+use kv_import::aof::{Aof, AofOptions, Target, Words};
+use kv_import::dataset::Keys;
+use kv_import::export::rdb::Version;
+use kv_import::mapping::Mapping;
+use kv_import::scheduler::Scheduler;
+use kv_import::writer::WriteOptions;
+use kv_import::{copy, rdb};
+use kv_node::NodeHandle;
+use kv_node::redis::script_cache::sha1_hex;
+use kv_resp::Reply;
+use kv_tooling::{CliError, CliFuture, Interrupt, MAX_IN_FLIGHT, Progress, count};
+use tokio::sync::{mpsc, oneshot};
+
+use super::files::Files;
+use super::on_thread;
+use super::record::{Fingerprint, KnownFile, Record};
+use super::saver::Saver;
+use crate::redis::directory::Directory;
+use crate::redis::options::Options;
+use crate::redis::{Result, databases};
+
+const LIMITS_ADVICE: &str = "If a value is too large, set proto-max-bulk-len, which allows up to 64 MiB, or `kv-set \
+                             limits.object_bytes_max BYTES`.";
+
+#[derive(Clone)]
+pub enum Source {
+    Dump(PathBuf),
+    /// Its files, in order. Never empty.
+    Aof(Vec<PathBuf>),
+}
+
+struct Request {
+    database: u32,
+    commands: Vec<Words>,
+    done: oneshot::Sender<Result<Vec<Reply>>>,
+}
+
+/// Passes commands from the loading thread to the node's event loop.
+struct RemoteTarget(mpsc::Sender<Request>);
+
+impl Target for RemoteTarget {
+    fn supports(&self, command: &Words) -> bool {
+        kv_redis::can_replay(command)
+    }
+
+    fn digest_of(&self, script: &[u8]) -> String {
+        sha1_hex(script)
+    }
+
+    fn run(&self, database: u32, commands: Vec<Words>) -> CliFuture<'_, Vec<Reply>> {
+        Box::pin(async move {
+            let (done, result) = oneshot::channel();
+            _ = self.0.send(Request { database, commands, done }).await;
+            result.await.unwrap_or_else(|_| Err("the node has stopped".into())).map_err(CliError::Usage)
+        })
+    }
+}
+
+impl Source {
+    pub fn path(&self) -> &Path {
+        match self {
+            Source::Dump(path) => path,
+            Source::Aof(paths) => &paths[0],
+        }
+    }
+
+    /// Returns the record of the loaded files.
+    pub async fn load(
+        &self,
+        options: &Options,
+        directory: &Directory,
+        node: &NodeHandle,
+        client: &Builder,
+        saver: &Saver<'_>,
+    ) -> Result<Record> {
+        log::info!("loading {}", self.path().display());
+        let mut record = Record::new(directory);
+        let files = Files::of(options);
+        record.files = on_thread(async move || KnownFile::read_all(&files.existing()?)).await?;
+        record.rdb_version = needed_version(self.path());
+        // An AOF's commands are not repeated after a failure, so they must not meet an election.
+        saver.await_keys_digest().await;
+
+        let (sender, mut requests) = mpsc::channel(1);
+        let source = self.clone();
+        let aof_options = options.persistence.aof.clone();
+        let databases = options.memory.databases;
+        let builder = client.clone();
+        let mut loading = pin!(on_thread(async move || {
+            let imported = source.import(&RemoteTarget(sender), aof_options, databases, builder).await;
+            imported.map_err(|error| error.to_string())
+        }));
+        loop {
+            tokio::select! {
+                biased;
+                result = &mut loading => break result?,
+                Some(Request { database, commands, done }) = requests.recv() => {
+                    _ = done.send(run(database, &commands, node, client).await);
+                }
+            }
+        }
+
+        let keys = saver.await_keys_digest().await;
+        let client = client.clone();
+        record.data = on_thread(async move || Fingerprint::read(keys, &client).await).await?;
+        Ok(record)
+    }
+
+    async fn import(
+        &self,
+        target: &RemoteTarget,
+        aof_options: AofOptions,
+        databases: u32,
+        client: Builder,
+    ) -> std::result::Result<(), CliError> {
+        let path = self.path();
+        let (aof, mut overview, read) = match self {
+            Source::Dump(_) => {
+                let files = vec![(kv_import::source::Source::open(path)?, path.into())];
+                let (overview, read) = rdb::open(files, Mapping { database: None, bucket: None })?;
+                (None, overview, read)
+            }
+            Source::Aof(paths) => {
+                let (aof, overview, read) = Aof::check(paths, aof_options, target)?;
+                (Some(aof), overview, read)
+            }
+        };
+        if let Some(last) = overview.databases.last().filter(|last| **last >= databases) {
+            return Err(CliError::file(path, format!("it has keys in database {last}; raise the directive databases")));
+        }
+        overview.databases.insert(0);
+        let used = Vec::from_iter(overview.databases.iter().copied());
+        for database in &used {
+            target.run(*database, vec![]).await?;
+        }
+        let options = WriteOptions { uses_commands: true, ..WriteOptions::default() };
+        let mut scheduler = Scheduler::new(client.clone().connect().await?, options, MAX_IN_FLIGHT).await;
+        copy::prepare(&mut overview, &mut scheduler).await;
+        let progress = &mut Progress::of_keys(overview.keys);
+        let keys = Keys::spawn(read)?;
+        let report = copy::copy(keys, overview.keys, &mut scheduler, progress, &mut Interrupt::ctrl_c()?).await?;
+        if let Some(error) = report.source_error {
+            return Err(error);
+        }
+        if !report.is_complete || report.tally.failed > 0 || !overview.libraries.is_complete() {
+            let reason = format!("it was not loaded completely; the log names the keys and libraries. {LIMITS_ADVICE}");
+            return Err(CliError::file(path, reason));
+        }
+        let mut loaded = count(report.tally.keys, "key");
+        if let Some(aof) = aof {
+            let replayed = aof.replay(target, &used, client).await;
+            let commands = replayed.map_err(|error| CliError::Usage(format!("{error}. {LIMITS_ADVICE}")))?;
+            loaded = format!("{loaded} and {}", count(commands, "command"));
+        }
+        log::info!("loaded {loaded} from {}", path.display());
+        Ok(())
+    }
+}
+
+async fn run(database: u32, commands: &[Words], node: &NodeHandle, client: &Builder) -> Result<Vec<Reply>> {
+    databases::ensure(database, node, client).await?;
+    if commands.is_empty() {
+        return Ok(vec![]);
+    }
+    kv_redis::replay(node, database, commands).await.map_err(|failure| format!("database {database}: {failure}"))
+}
+
+/// By default, a stream needs Redis 7, and a field TTL has a format that Valkey refuses.
+fn needed_version(path: &Path) -> Option<u16> {
+    const OF_OLD_REDIS: [&[u8]; 2] = [b"5.", b"6."];
+    let mut head = [0; 23];
+    File::open(path).and_then(|mut file| file.read_exact(&mut head)).ok()?;
+    // The first field is the release, after a byte for its length.
+    match head.strip_prefix(b"REDIS0009\xfa\x09redis-ver") {
+        Some(release) => OF_OLD_REDIS.contains(&&release[1..]).then_some(Version::REDIS_5.0),
+        None => head.starts_with(b"VALKEY").then_some(Version::VALKEY_9.0),
+    }
+}

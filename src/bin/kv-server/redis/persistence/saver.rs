@@ -1,0 +1,265 @@
+//! Runs the saves that clients ask for, those of the save points, and the one at a stop.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+
+use indicatif::HumanBytes;
+use kv_client::Builder;
+use kv_node::NodeHandle;
+use kv_node::runtime::env::{Moment, now};
+use kv_redis::persistence::{Job, SavePoint, Settings, catch_up};
+use kv_storage::disk::free_bytes;
+use kv_tooling::now_ms;
+use tokio::time::{sleep, timeout};
+
+use super::files::Files;
+use super::on_thread;
+use super::writer::{Targets, Writer};
+use crate::redis::Result;
+use crate::redis::directory::Directory;
+
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// The pause after a save is this many times its duration, so that periodic saves take a twentieth of the time.
+const PAUSE_FACTOR: u32 = 19;
+/// The snapshots of a failed save take a minute to expire, and backups need some too.
+const RETRY_DELAY: Duration = Duration::from_secs(30);
+/// Larger data is saved only on request and at a stop.
+const PERIODIC_BYTES_MAX: u64 = 4 << 30;
+/// What a key takes in a dump besides its name and value, at most.
+const KEY_OVERHEAD_BYTES: u64 = 24;
+/// How long the databases may take to elect their leaders after a start.
+const START_TIMEOUT: Duration = Duration::from_secs(60);
+
+pub struct Saver<'a> {
+    settings: &'a Settings,
+    node: NodeHandle,
+    writer: Arc<Writer>,
+}
+
+/// When the save points apply.
+struct Schedule {
+    last_success: Moment,
+    not_before: Moment,
+}
+
+impl<'a> Saver<'a> {
+    pub fn new(
+        settings: &'a Settings,
+        node: &NodeHandle,
+        directory: &Arc<Directory>,
+        files: Files,
+        client: Builder,
+    ) -> Saver<'a> {
+        let store = node.start.store.to_string();
+        let moves = settings.moves.clone();
+        let writer = Writer { directory: directory.clone(), files, client, store, moves, busy: Default::default() };
+        Saver { settings, node: node.clone(), writer: writer.into() }
+    }
+
+    /// Lets the count of changes continue from the last load or save. Call it before clients are admitted.
+    pub fn resume(&self) -> Result<()> {
+        let record = self.writer.record()?;
+        let mut state = self.settings.state();
+        let mut position = state.position(&self.node);
+        position.keys = record.data.map(|data| data.keys);
+        state.saved = (record.data.is_some() && !record.is_dump_outdated).then_some(position);
+        state.aof.bytes = record.find(&self.writer.files.single_aof).map_or(0, |aof| aof.bytes());
+        // An in-process restart has cancelled it.
+        state.running = None;
+        if self.settings.refusal.is_none() {
+            self.writer.files.remove_temporary(state.is_aof_enabled);
+        }
+        Ok(())
+    }
+
+    pub async fn serve(&self) -> Infallible {
+        let mut schedule = Schedule { last_success: now(), not_before: now() };
+        loop {
+            let job = self.settings.state().jobs.pop_front();
+            let began = now();
+            let result = match job {
+                Some(Job::Export(done)) => {
+                    if !done.is_closed() {
+                        _ = done.send(self.export().await);
+                    }
+                    continue;
+                }
+                Some(Job::Save { writes_aof, done }) => {
+                    let result = self.save(self.targets(writes_aof), false).await;
+                    if let Some(done) = done {
+                        _ = done.send(result.clone());
+                    }
+                    result
+                }
+                None if self.is_due(&schedule) => self.save(self.targets(false), true).await,
+                None => {
+                    _ = timeout(CHECK_INTERVAL, self.settings.has_job.notified()).await;
+                    continue;
+                }
+            };
+            let mut pause = began.elapsed() * PAUSE_FACTOR;
+            match result {
+                Ok(()) => schedule.last_success = now(),
+                Err(_) => pause = pause.max(RETRY_DELAY),
+            }
+            schedule.not_before = now() + pause;
+        }
+    }
+
+    fn is_due(&self, schedule: &Schedule) -> bool {
+        if self.settings.refusal.is_some() || now() < schedule.not_before {
+            return false;
+        }
+        let mut state = self.settings.state();
+        // Nothing else would update the AOF while the server runs.
+        let uses_defaults = state.save_points.is_empty() && state.is_aof_enabled;
+        let points = if uses_defaults { &SavePoint::DEFAULTS } else { &state.save_points[..] };
+        let elapsed_s = schedule.last_success.elapsed().as_secs();
+        let needed = points.iter().filter(|point| elapsed_s >= point.seconds).map(|point| point.changes).min();
+        needed.is_some_and(|needed| state.changes(&self.node) >= needed.max(1))
+    }
+
+    fn targets(&self, writes_aof: bool) -> Targets {
+        Targets { dump: true, aof: writes_aof || self.settings.state().is_aof_enabled }
+    }
+
+    async fn save(&self, targets: Targets, is_periodic: bool) -> Result<()> {
+        let began = now();
+        self.settings.state().running = Some((began, targets.aof));
+        let result = self.write(targets, is_periodic).await;
+        let state = &mut *self.settings.state();
+        state.running = None;
+        for history in [Some(&mut state.rdb), targets.aof.then_some(&mut state.aof)].into_iter().flatten() {
+            history.has_failed = result.is_err();
+            history.duration = Some(began.elapsed());
+            if let Ok(bytes) = result {
+                history.count += 1;
+                history.bytes = bytes;
+            }
+        }
+        let Files { dump, single_aof, .. } = &self.writer.files;
+        let dump = if targets.dump { dump } else { single_aof }.display();
+        let bytes = result.inspect_err(|error| log::error!("cannot save {dump}: {error}"))?;
+        state.last_save_s = now_ms() / 1000;
+        // Scripts wait for the first words, which are those of Redis.
+        log::info!("DB saved on disk: {} in {dump}, in {:.1} s", HumanBytes(bytes), began.elapsed().as_secs_f64());
+        Ok(())
+    }
+
+    async fn write(&self, targets: Targets, is_periodic: bool) -> Result<u64> {
+        let writer = self.writer.clone();
+        if let Err(reason) = self.check_size(is_periodic).await {
+            if is_periodic {
+                on_thread(async move || writer.move_aside(targets.aof).await).await?;
+            }
+            return Err(reason);
+        }
+        let keys = self.keys_digest().await;
+        let position = self.settings.state().position(&self.node);
+        let bytes = on_thread(async move || writer.save(keys, targets).await).await?;
+        self.settings.state().saved = Some(position);
+        Ok(bytes)
+    }
+
+    async fn export(&self) -> Result<(std::fs::File, u64)> {
+        self.check_size(false).await?;
+        let writer = self.writer.clone();
+        on_thread(async move || writer.export().await).await
+    }
+
+    /// A save must not take the space that the store needs for writes.
+    async fn check_size(&self, is_periodic: bool) -> Result<()> {
+        let reports = self.node.group_reports().await;
+        let bytes: u64 = reports.iter().map(|report| report.bytes + KEY_OVERHEAD_BYTES * report.keys).sum();
+        if is_periodic && bytes > PERIODIC_BYTES_MAX {
+            let limit = HumanBytes(PERIODIC_BYTES_MAX);
+            return Err(format!("the save points do not apply to more than {limit}; use BGSAVE or `kv-cli backup`"));
+        }
+        if self.writer.directory.is_in_memory() {
+            return Ok(());
+        }
+        // The keys go to a temporary file first.
+        let needed = 2 * bytes + self.node.config.node.storage.disk_free_bytes_min;
+        match free_bytes(&self.writer.directory.path) {
+            Ok(free) if free < needed => {
+                Err(format!("it needs {} of free disk space, but there are {}", HumanBytes(needed), HumanBytes(free)))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    fn is_single_node(&self) -> bool {
+        self.node.ring.load().ring.members().len() == 1
+    }
+
+    /// `None` in a cluster, whose other nodes take writes at any time.
+    async fn keys_digest(&self) -> Option<u64> {
+        if !self.is_single_node() || !catch_up(&self.node).await {
+            return None;
+        }
+        self.settings.state().position(&self.node).keys
+    }
+
+    /// Like `keys_digest`, but it waits for databases that are still starting.
+    pub async fn await_keys_digest(&self) -> Option<u64> {
+        let began = now();
+        loop {
+            let keys = self.keys_digest().await;
+            if keys.is_some() || !self.is_single_node() || began.elapsed() > START_TIMEOUT {
+                return keys;
+            }
+            sleep(Duration::from_millis(20)).await;
+        }
+    }
+
+    /// Records that the files have all data, if the store has had no write since its last load or save.
+    pub async fn mark_if_unchanged(&self) -> Result<bool> {
+        let keys = self.await_keys_digest().await;
+        let writer = self.writer.clone();
+        on_thread(async move || {
+            let is_unchanged = writer.is_unchanged(keys).await?;
+            if is_unchanged {
+                writer.mark_as_current().await?;
+            }
+            Ok(is_unchanged)
+        })
+        .await
+    }
+
+    /// The save at a stop. `is_final` tells whether all Redis clients are gone.
+    pub async fn finish(&self, is_final: bool) -> Result<()> {
+        let (request, has_save_points, has_aof) = {
+            let mut state = self.settings.state();
+            state.jobs.clear();
+            (state.saves_at_stop, !state.save_points.is_empty(), state.is_aof_enabled)
+        };
+        if let Some(refusal) = self.settings.refusal {
+            if request == Some(true) {
+                log::warn!("SHUTDOWN SAVE writes no dump: {refusal}");
+            }
+            return Ok(());
+        }
+        // `NOSAVE` concerns only the dump: Redis's AOF would have every write all the same.
+        let targets = Targets { dump: request.unwrap_or(has_save_points || has_aof), aof: has_aof };
+        // The other nodes of a cluster go on, so no save would be the last one.
+        let is_wanted = request == Some(true) || (targets.dump || targets.aof) && self.is_single_node();
+        let keys = self.keys_digest().await;
+        let writer = self.writer.clone();
+        let is_unchanged = on_thread(async move || writer.is_unchanged(keys).await).await.unwrap_or(false);
+        let is_saved = is_unchanged && self.writer.has_own_files(has_aof).unwrap_or(false);
+        if is_wanted && !is_saved {
+            self.save(targets, false).await.map_err(|error| {
+                format!("the dump was not updated: {error}. KV has all data, but Redis would start with older data")
+            })?;
+        }
+        if is_final && keys.is_some() && (is_wanted || is_unchanged) {
+            let writer = self.writer.clone();
+            // Without the mark, a start compares the data itself, which fails only if keys have expired meanwhile.
+            if let Err(error) = on_thread(async move || writer.mark_as_current().await).await {
+                log::warn!("{error}");
+            }
+        }
+        Ok(())
+    }
+}

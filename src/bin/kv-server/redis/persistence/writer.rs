@@ -1,0 +1,225 @@
+//! Writes the dump and the AOF. Its methods block, so they run [on a thread](super::on_thread).
+//!
+//! The AOF is a copy of the dump: a file with a preamble and no commands, which every Redis from release 4 loads. It
+//! cannot be a link, because Redis 6 appends to it.
+
+use std::fs::{self, File};
+use std::io::{self, BufWriter, Write};
+use std::path::Path;
+use std::sync::Arc;
+
+use kv_client::Builder;
+use kv_import::export::Origin;
+use kv_import::export::rdb::{RdbBody, RdbExport, Version};
+use kv_tooling::Progress;
+use tokio::sync::{Mutex, RwLock};
+
+use super::files::{self, Files};
+use super::record::{Fingerprint, KnownFile, Record};
+use crate::redis::directory::Directory;
+use crate::redis::{Result, in_file};
+
+/// One large fsync would delay those of the store.
+const UNSYNCED_BYTES_MAX: usize = 4 << 20;
+const OUTDATED: &str = ".outdated";
+
+/// The files that a save replaces.
+#[derive(Clone, Copy)]
+pub struct Targets {
+    pub dump: bool,
+    pub aof: bool,
+}
+
+pub struct Writer {
+    pub directory: Arc<Directory>,
+    pub files: Files,
+    pub client: Builder,
+    /// The ID of the store.
+    pub store: String,
+    /// See [`Settings::moves`](kv_redis::persistence::Settings::moves).
+    pub moves: Arc<RwLock<()>>,
+    /// Held while the files or the record change. A cancelled save may still be finishing.
+    pub busy: Mutex<()>,
+}
+
+impl Writer {
+    /// `keys` must have been read before the call, so that a concurrent write counts as unsaved. Returns the size.
+    pub async fn save(&self, keys: Option<u64>, targets: Targets) -> Result<u64> {
+        let _busy = self.busy.lock().await;
+        let result = self.replace_files(keys, targets).await;
+        self.files.remove_temporary(targets.aof);
+        result
+    }
+
+    async fn replace_files(&self, keys: Option<u64>, wanted: Targets) -> Result<u64> {
+        let Files { dump, single_aof, .. } = &self.files;
+        let mut record = self.record()?;
+        let new_dump = files::temporary(dump);
+        let mut output = SyncingFile::create(&new_dump).map_err(in_file(&new_dump))?;
+        let data = Fingerprint::read(keys, &self.client).await?;
+        let mut body = self.encode(&mut record).await?;
+        body.write_file(&mut output).and_then(|()| SyncingFile::finish(output)).map_err(in_file(&new_dump))?;
+        drop(body);
+        let mut targets = if wanted.dump { vec![dump] } else { vec![] };
+        if wanted.aof {
+            let new_aof = files::temporary(single_aof);
+            copy(&new_dump, &new_aof).map_err(in_file(&new_aof))?;
+            targets.push(single_aof);
+        }
+
+        // The record learns of the new files first. After a kill, a start would otherwise take them for a restore.
+        let mut bytes = 0;
+        for target in &targets {
+            let mut known = KnownFile::read(&files::temporary(target))?;
+            known.writer = Some(self.store.clone());
+            bytes = known.bytes();
+            record.files.push(known);
+        }
+        record.write(&self.directory)?;
+        for target in targets {
+            if files::exists(target)? && !record.is_written_by(target, &self.store) {
+                files::keep(target)?;
+                self.files.sync()?;
+            }
+            fs::rename(files::temporary(target), target).map_err(in_file(target))?;
+        }
+        self.files.sync()?;
+        if wanted.aof {
+            self.files.move_aof_parts_aside()?;
+        }
+
+        // The data counts as saved only now that Redis would load the new files.
+        record.forget_all_but(&self.files.existing()?);
+        record.data = data;
+        record.is_dump_outdated = !wanted.dump;
+        record.write(&self.directory)?;
+        Ok(bytes)
+    }
+
+    /// Writes a dump to a file without a name.
+    pub async fn export(&self) -> Result<(File, u64)> {
+        let mut body = self.encode(&mut self.record()?).await?;
+        let mut write = || -> io::Result<(File, u64)> {
+            let mut output = BufWriter::new(tempfile::tempfile()?);
+            body.write_file(&mut output)?;
+            let file = output.into_inner()?;
+            let length = file.metadata()?.len();
+            Ok((file, length))
+        };
+        write().map_err(in_file(&self.directory.path))
+    }
+
+    /// Gives up the version of an old Redis once the data needs a newer one.
+    async fn encode(&self, record: &mut Record) -> Result<RdbBody> {
+        let version = record.rdb_version.map(Version);
+        let result = self.encode_as(version).await;
+        if result.is_ok() || version != Some(Version::REDIS_5) {
+            return result;
+        }
+        let body = self.encode_as(None).await?;
+        log::warn!("the dump now has RDB version {}, which Redis 6 cannot load", body.version.0);
+        record.rdb_version = None;
+        Ok(body)
+    }
+
+    async fn encode_as(&self, version: Option<Version>) -> Result<RdbBody> {
+        let client = self.client.clone().connect().await.map_err(|error| error.to_string())?;
+        let export = RdbExport { origin: Origin::Cluster(client), bucket: None, prefix: b"", version };
+        let moves = self.moves.write().await;
+        let resume_moves = Box::new(move || drop(moves));
+        export.encode_notifying(resume_moves, &mut Progress::hidden()).await.map_err(|error| error.to_string())
+    }
+
+    /// Whether the store has had no write since its last load or save.
+    pub async fn is_unchanged(&self, keys: Option<u64>) -> Result<bool> {
+        let _busy = self.busy.lock().await;
+        let data = Fingerprint::read(keys, &self.client).await?;
+        Ok(data.is_some() && data == self.record()?.data)
+    }
+
+    /// Whether the files that Redis would load are those of the last save.
+    pub fn has_own_files(&self, with_aof: bool) -> Result<bool> {
+        let record = self.record()?;
+        let Files { dump, single_aof, .. } = &self.files;
+        if record.is_dump_outdated || !record.is_written_by(dump, &self.store) {
+            return Ok(false);
+        }
+        // An AOF from an earlier save is outdated if `appendonly` was off meanwhile.
+        let is_copy = record.find(single_aof).zip(record.find(dump)).is_some_and(|(aof, dump)| aof.is_copy_of(dump));
+        Ok(!with_aof || is_copy && !self.files.has_aof_parts()?)
+    }
+
+    /// Call it when no client can write any more.
+    pub async fn mark_as_current(&self) -> Result<()> {
+        let _busy = self.busy.lock().await;
+        let mut record = self.record()?;
+        record.current_after_start = Some(self.directory.store_starts()?);
+        record.write(&self.directory)
+    }
+
+    /// Renames the files, so that a backup job fails instead of copying old data.
+    pub async fn move_aside(&self, with_aof: bool) -> Result<()> {
+        let _busy = self.busy.lock().await;
+        let mut record = self.record()?;
+        let Files { dump, single_aof, .. } = &self.files;
+        for path in [Some(dump), with_aof.then_some(single_aof)].into_iter().flatten() {
+            if !files::exists(path)? {
+                continue;
+            }
+            let aside = match record.is_written_by(path, &self.store) {
+                true => files::with_suffix(path, OUTDATED),
+                false => files::unused_name(path, files::KEPT),
+            };
+            fs::rename(path, &aside).map_err(in_file(path))?;
+            log::warn!("{} is outdated, and was moved to {}", path.display(), aside.display());
+        }
+        if with_aof {
+            self.files.move_aof_parts_aside()?;
+        }
+        self.files.sync()?;
+        record.forget_all_but(&self.files.existing()?);
+        record.write(&self.directory)
+    }
+
+    pub fn record(&self) -> Result<Record> {
+        Ok(Record::read(&self.directory)?.unwrap_or_else(|| Record::new(&self.directory)))
+    }
+}
+
+fn copy(from: &Path, to: &Path) -> io::Result<()> {
+    let mut output = SyncingFile::create(to)?;
+    io::copy(&mut File::open(from)?, &mut output)?;
+    SyncingFile::finish(output)
+}
+
+struct SyncingFile {
+    file: File,
+    unsynced_bytes: usize,
+}
+
+impl SyncingFile {
+    fn create(path: &Path) -> io::Result<BufWriter<SyncingFile>> {
+        Ok(BufWriter::with_capacity(1 << 18, SyncingFile { file: File::create(path)?, unsynced_bytes: 0 }))
+    }
+
+    fn finish(mut output: BufWriter<SyncingFile>) -> io::Result<()> {
+        output.flush()?;
+        output.get_ref().file.sync_all()
+    }
+}
+
+impl Write for SyncingFile {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        if self.unsynced_bytes >= UNSYNCED_BYTES_MAX {
+            self.file.sync_data()?;
+            self.unsynced_bytes = 0;
+        }
+        let written = self.file.write(bytes)?;
+        self.unsynced_bytes += written;
+        Ok(written)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}

@@ -1,0 +1,65 @@
+//! The load of append-only files that no running Redis would write on request.
+
+use super::*;
+
+const AOF: &str = "--databases 3 --appendonly yes";
+
+fn commands(text: &str) -> Vec<u8> {
+    text.split("; ").flat_map(encode).collect()
+}
+
+#[tokio::test]
+async fn no_key_expires_before_the_last_command() {
+    let mut server = Server::new();
+    // Both keys of the preamble expired in 1970.
+    let expired = |name: &[u8]| [b"\xfc\x01\0\0\0\0\0\0\0\x00\x01", name, b"\x011"].concat();
+    let preamble =
+        [b"REDIS0009\xfe\x00".to_vec(), expired(b"p"), expired(b"q"), b"\xff\0\0\0\0\0\0\0\0".into()].concat();
+    let tail = commands(
+        "PERSIST p; INCR q; SET extended 1 PXAT 5; PEXPIREAT extended 4000000000000 GT; \
+         SET gone 1 EXAT 5; INCR gone; SETEX relative 1000 1; SET far 1 PXAT 9000000000000; \
+         HSET h a 1 b 2 c 3; HPEXPIREAT h 5 FIELDS 2 a b; HPEXPIREAT h 4000000000000 GT FIELDS 1 a; \
+         XADD s MAXLEN = 1 LIMIT 10 1-1 limit 1; \
+         MULTI; SET moved 1 PXAT 5; MOVE moved 1; SELECT 1; PERSIST moved; EXEC; SWAPDB 1 2; SET last 1",
+    );
+    fs::write(server.path("appendonly.aof"), [preamble, b"#TS:1\r\n".into(), tail].concat()).unwrap();
+
+    let mut redis = server.start(&format!("{AOF} --min-replicas-to-write 1 --requirepass pw")).await;
+    redis.expect("AUTH pw; MGET p q extended gone moved", "[1, nil, 1, nil, nil]").await;
+    redis.expect("PEXPIRETIME extended", "4000000000000").await;
+    redis.expect("PEXPIRETIME far", "9000000000000").await;
+    assert!((1..=1000).contains(&redis.last_reply("TTL relative").await.parse::<i64>().unwrap()));
+    redis.expect("HPEXPIRETIME h FIELDS 3 a b c", "[4000000000000, -2, -1]").await;
+    redis.expect("XRANGE s - +", "[[1-1, [limit, 1]]]").await;
+    redis.expect("SELECT 1; KEYS *", "[last]").await;
+    redis.expect("SELECT 2; TTL moved", "-1").await;
+}
+
+#[tokio::test]
+async fn only_the_last_file_may_be_cut() {
+    let mut server = Server::new();
+    let directory = server.path("appendonlydir");
+    fs::create_dir(&directory).unwrap();
+    let write =
+        |suffix: &str, bytes: &[u8]| fs::write(directory.join(format!("appendonly.aof.{suffix}")), bytes).unwrap();
+    let whole = commands("SELECT 1; SET a 1; FLUSHALL; SET b 1");
+    write("1.base.aof", &whole[..whole.len() - 1]);
+    assert_contains(&server.refusal(AOF), &["manifest", "missing"]);
+    write("manifest", b"file appendonly.aof.1.base.aof seq 1 type b\nfile appendonly.aof.1.incr.aof seq 1 type i\n");
+    assert_contains(&server.refusal(AOF), &["another file follows"]);
+    write("1.base.aof", &whole);
+    assert_contains(&server.refusal(AOF), &["appendonly.aof.1.incr.aof"]);
+    write("1.incr.aof", &[commands("SET c 1"), vec![0; 9]].concat());
+    assert_contains(&server.refusal(AOF), &["redis-check-aof"]);
+    write("1.incr.aof", &commands("SET c 1; SECRET d 1"));
+    assert_contains(&server.refusal(AOF), &["'secret' is unknown"]);
+    write("1.incr.aof", &commands("SET c 1; MULTI; SET d 1; SWAPDB 0 1"));
+    assert_contains(&server.refusal(&format!("{AOF} --aof-load-truncated no")), &["aof-load-truncated yes"]);
+
+    let mut redis = server.start(AOF).await;
+    redis.expect("KEYS *", "[c]").await;
+    redis.expect("SELECT 1; KEYS *", "[b]").await;
+    assert!(server.shut_down("SHUTDOWN").await);
+    assert_eq!(fs::read(server.path("appendonlydir.before-kv/appendonly.aof.1.base.aof")).unwrap(), whole);
+    assert_eq!(fs::read(server.path("appendonly.aof")).unwrap(), fs::read(server.path("dump.rdb")).unwrap());
+}
