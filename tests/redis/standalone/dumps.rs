@@ -4,6 +4,8 @@ mod aof;
 mod swaps;
 
 use kv_test_support::resp::encode;
+use kv_test_support::wait::{SOON, within};
+use tokio::net::UnixDatagram;
 
 use super::*;
 
@@ -64,6 +66,35 @@ async fn saves_are_reported_and_a_failed_one_leaves_the_dump() {
     let (_copy, mut loaded) = server.load_copy("dump.rdb").await;
     loaded.expect("MGET a b", "[3, 2]").await;
     loaded.expect("SELECT 1; GET c", "4").await;
+}
+
+#[tokio::test]
+async fn a_dump_that_the_save_points_cannot_update_moves_aside() {
+    let mut server = Server::new();
+    server.start(OPTIONS).await.expect("SET a 1; SAVE; SET a 2", "OK").await;
+    let full = "--databases 2 --save 1 1 --kv-set storage.disk_free_bytes_min 1000000000000000";
+    let mut redis = server.start(full).await;
+    until_info_has(&mut redis, "rdb_last_bgsave_status:err").await;
+    assert!(!server.path("dump.rdb").exists() && server.path("dump.rdb.outdated").exists());
+    assert_contains(&redis.ask("SAVE").await, &["free disk space"]);
+}
+
+#[tokio::test]
+async fn systemd_learns_of_the_start_and_the_stop() {
+    let mut server = Server::new();
+    let systemd = UnixDatagram::bind(server.path("notify")).unwrap();
+    let mut command = server.command("--databases 1 --supervised systemd");
+    server.process = Some(Process(command.env("NOTIFY_SOCKET", server.path("notify")).spawn().unwrap()));
+    let until_notice = async |start: &str| {
+        let mut notice = [0; 256];
+        while !notice.starts_with(start.as_bytes()) {
+            within(SOON, start, systemd.recv(&mut notice)).await.unwrap();
+        }
+    };
+    until_notice("EXTEND_TIMEOUT_USEC=").await;
+    until_notice("READY=1").await;
+    Redis::connect(&server.address).await.send(&encode("SHUTDOWN")).await;
+    until_notice("STOPPING=1").await;
 }
 
 #[tokio::test]

@@ -119,7 +119,11 @@ fn run_node(settings: Settings, dump: Dump, parts: &Arc<Parts>) -> Result<bool> 
     let stop = &mut || Box::pin(server.until_stopped()) as _;
     let result = kv_api::process::run_with_restarts(settings, Some(&open), &mut |_| (), stop);
     let data = server.parts.directory.data();
-    let failure = server.failure.get().map(|failure| rescue::with_advice(failure, &data));
+    let failure = server.failure.get().map(|failure| match server.dump {
+        // The store is intact.
+        Dump::Undecided(_) => failure.clone(),
+        _ => rescue::with_advice(failure, &data),
+    });
     match failure.or(result.err().map(|error| rescue::explain(&error, &data))) {
         Some(failure) => Err(failure),
         None => Ok(server.must_reload.load(Ordering::SeqCst)),

@@ -84,6 +84,7 @@ impl Source {
         log::info!("loading {}", self.path().display());
         let mut record = Record::new(directory);
         let files = Files::of(options);
+        let is_single_aof = self.path() == files.single_aof;
         record.files = on_thread(async move || KnownFile::read_all(&files.existing()?)).await?;
         record.rdb_version = needed_version(self.path());
         // An AOF's commands are not repeated after a failure, so they must not meet an election.
@@ -98,7 +99,7 @@ impl Source {
             let imported = source.import(&RemoteTarget(sender), aof_options, databases, builder).await;
             imported.map_err(|error| error.to_string())
         }));
-        loop {
+        let commands = loop {
             tokio::select! {
                 biased;
                 result = &mut loading => break result?,
@@ -106,6 +107,10 @@ impl Source {
                     _ = done.send(run(database, &commands, node, client).await);
                 }
             }
+        };
+        // Later releases append only to the files of a manifest.
+        if is_single_aof && commands > 0 {
+            record.rdb_version.get_or_insert(Version::REDIS_5.0);
         }
 
         let keys = saver.await_keys_digest().await;
@@ -114,13 +119,14 @@ impl Source {
         Ok(record)
     }
 
+    /// Returns the number of commands.
     async fn import(
         &self,
         target: &RemoteTarget,
         aof_options: AofOptions,
         databases: u32,
         client: Builder,
-    ) -> std::result::Result<(), CliError> {
+    ) -> std::result::Result<u64, CliError> {
         let path = self.path();
         let (aof, mut overview, read) = match self {
             Source::Dump(_) => {
@@ -155,13 +161,14 @@ impl Source {
             return Err(CliError::file(path, reason));
         }
         let mut loaded = count(report.tally.keys, "key");
+        let mut commands = 0;
         if let Some(aof) = aof {
             let replayed = aof.replay(target, &used, client).await;
-            let commands = replayed.map_err(|error| CliError::Usage(format!("{error}. {LIMITS_ADVICE}")))?;
+            commands = replayed.map_err(|error| CliError::Usage(format!("{error}. {LIMITS_ADVICE}")))?;
             loaded = format!("{loaded} and {}", count(commands, "command"));
         }
         log::info!("loaded {loaded} from {}", path.display());
-        Ok(())
+        Ok(commands)
     }
 }
 
