@@ -8,14 +8,13 @@ use std::sync::atomic::Ordering::SeqCst;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
+use kv_core::database::bucket_of;
 use kv_core::sync::lock;
 use kv_node::NodeHandle;
 use kv_node::runtime::env::Moment;
 use kv_transactions::{Group, Transactions};
 use tokio::sync::{Notify, RwLock, oneshot};
 use xxhash_rust::xxh3::xxh3_64;
-
-use super::bucket_of;
 
 /// A save is due once this much time has passed since the last one, with this many changes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
