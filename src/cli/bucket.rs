@@ -213,7 +213,7 @@ fn print(name: &Name, own: bool, all: &Buckets, replication: u8, epoch: Epoch, o
     output.line(format_args!("bucket {name}, ring epoch {epoch}"));
     output.line("");
     let mut table = Table::new(["PROPERTY", "VALUE", ""]);
-    for property in PROPERTIES {
+    for property in PROPERTIES.iter().filter(|property| !property.is_for_databases || property.is_set(bucket)) {
         let origin = if property.is_set(bucket) { "set" } else { "default" };
         table.row([property.name.into(), shown(property, bucket, replication), origin.into()]);
     }

@@ -59,7 +59,7 @@ impl RespConfig {
         table.value("password", &mut self.password, "a string of up to 255 bytes, empty for none", |value| {
             text(value).map(|password| (!password.is_empty()).then_some(password))
         });
-        table.number("databases", &mut self.databases, 1..=10_000, "a number");
+        table.number("databases", &mut self.databases, 1..=kv_core::database::DATABASES_MAX.into(), "a number");
     }
 }
 

@@ -49,7 +49,10 @@ pub async fn prepare(overview: &mut Overview, scheduler: &mut Scheduler) -> usiz
         }
     }
     libraries.errors.iter().for_each(|(message, _)| note(format_args!("error: {message}")));
-    for bucket in databases.iter().map(|database| mapping.bucket_of(*database)) {
+    let buckets = Vec::from_iter(databases.iter().map(|database| mapping.bucket_of(*database)));
+    // Only a very large collection needs this, and reports its own error. Any other write creates its database.
+    _ = kv_tooling::buckets::create_databases(&scheduler.client, buckets.clone()).await;
+    for bucket in buckets {
         if *keys >= MANY_KEYS && is_empty(&scheduler.client, bucket.as_bytes()).await.unwrap_or(false) {
             scheduler.empty_buckets.insert(bucket.into());
         }

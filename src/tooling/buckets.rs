@@ -5,6 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use kv_client::{Client, Listing};
 use kv_core::bucket::{BucketSettings, Buckets};
+use kv_core::database::database_of;
 use kv_core::id::Epoch;
 use kv_wire::report::{Inspect, Inspection};
 use kv_wire::tree::{BucketsReport, TreeAnswer, TreeRequest};
@@ -31,6 +32,30 @@ pub fn transactional(client: &Client, name: impl AsRef<[u8]>) -> Option<BucketSe
     let ring = client.ring();
     let (_, bucket) = ring.buckets.iter().find(|(other, _)| other.as_bytes() == name.as_ref())?;
     Some(bucket.decode()).filter(|bucket| bucket.transactions)
+}
+
+/// Creates those of the buckets that are unused Redis databases, so that [`transactional`] knows them.
+pub async fn create_databases(client: &Client, names: impl IntoIterator<Item = String>) -> Result<(), CliError> {
+    let is_known = |name: &String| client.ring().buckets.iter().any(|(known, _)| known == name);
+    let mut unknown = Vec::from_iter(names);
+    unknown.retain(|name| database_of(name.as_bytes()).is_some_and(|database| database > 0) && !is_known(name));
+    if unknown.is_empty() {
+        return Ok(());
+    }
+    let (_, buckets) = read(client).await?;
+    unknown.retain(|name| buckets.is_transactional(name.as_bytes()));
+    for name in unknown.iter().filter(|name| buckets.is_unused_database(name.as_bytes())) {
+        client.set_bucket(name.as_str(), [("transactions", "true")]).await?;
+    }
+    let until_known = async {
+        while let Some(name) = unknown.iter().find(|name| !is_known(name)) {
+            // An answer with a later epoch makes the client fetch the ring.
+            _ = client.get("0").bucket(name.as_bytes()).await;
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    };
+    _ = tokio::time::timeout(APPLIED_WITHIN, until_known).await;
+    Ok(())
 }
 
 pub fn next_keys(listing: &mut Listing<Bytes>) -> CliFuture<'_, Option<Vec<Name>>> {

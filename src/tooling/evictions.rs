@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use kv_client::Client;
-use kv_core::bucket::{BucketMap, BucketSettings, Eviction};
+use kv_client::{Client, ClientError};
+use kv_core::bucket::{Buckets, EvictionOrder, SizeLimit};
 use kv_wire::group::GroupReport;
 use kv_wire::report::{Inspect, Inspection};
 use tokio::time::sleep;
@@ -19,14 +19,18 @@ use crate::tree::Tree;
 /// How long a bucket may need to elect a leader, or to start an eviction that is due.
 const TIMEOUT: Duration = Duration::from_secs(5);
 const POLL: Duration = Duration::from_millis(100);
+/// No bucket has an empty name.
+const DATABASES: &str = "";
 
 pub struct EvictionCheck {
     client: Client,
+    properties: Buckets,
+    /// The databases that share `maxmemory` count as one bucket, named [`DATABASES`].
     buckets: BTreeMap<String, EvictingBucket>,
 }
 
 struct EvictingBucket {
-    settings: BucketSettings,
+    limit: SizeLimit,
     /// Its count of evicted keys before the first write.
     before: Option<u64>,
     is_written: bool,
@@ -34,12 +38,16 @@ struct EvictingBucket {
 
 impl EvictionCheck {
     pub async fn start(client: &Client) -> EvictionCheck {
-        let evicting = evicting_buckets(client).await.unwrap_or_else(|error| {
+        let properties = read_properties(client).await.unwrap_or_else(|error| {
             note(format_args!("warning: cannot check whether the target buckets evict keys: {error}"));
-            BucketMap::new()
+            Buckets::default()
         });
-        let bucket = |(name, settings)| (name, EvictingBucket { settings, before: None, is_written: false });
-        let mut check = EvictionCheck { client: client.clone(), buckets: evicting.into_iter().map(bucket).collect() };
+        let evicting = properties.configured().keys().filter_map(|name| {
+            let limit = properties.size_limit(name.as_bytes()).filter(|limit| limit.order != EvictionOrder::None)?;
+            let name = if limit.is_shared { DATABASES } else { name };
+            Some((name.into(), EvictingBucket { limit, before: None, is_written: false }))
+        });
+        let mut check = EvictionCheck { client: client.clone(), buckets: evicting.collect(), properties };
         let reports = check.reports(|_, _| true).await;
         for (name, bucket) in &mut check.buckets {
             bucket.before = reports.get(name).map(|report| report.evicted);
@@ -48,6 +56,7 @@ impl EvictionCheck {
     }
 
     pub fn on_write(&mut self, bucket: &[u8]) {
+        let bucket = if self.properties.shares_limit(bucket) { DATABASES.as_bytes() } else { bucket };
         if let Some(bucket) = str::from_utf8(bucket).ok().and_then(|name| self.buckets.get_mut(name)) {
             bucket.is_written = true;
         }
@@ -58,7 +67,7 @@ impl EvictionCheck {
         if !self.buckets.values().any(|bucket| bucket.is_written) {
             return false;
         }
-        let reports = from_leaders(&self.client).await.unwrap_or_default();
+        let reports = self.ask_leaders().await.unwrap_or_default();
         reports.iter().any(|(name, report)| {
             self.buckets.get(name).is_some_and(|bucket| bucket.is_written && bucket.evicted(report) > Some(0))
         })
@@ -71,9 +80,17 @@ impl EvictionCheck {
         let mut exit = None;
         for (name, bucket) in &self.buckets {
             let evicted = reports.get(name).and_then(|report| bucket.evicted(report));
-            let name = Name::new(name.as_str()).argument();
+            let name = Name::new(if bucket.limit.is_shared { "default" } else { name.as_str() }).argument();
             match evicted {
                 Some(0) => {}
+                Some(keys) if bucket.limit.is_shared => {
+                    exit = exit.max(Some(Exit::Usage));
+                    note(format_args!(
+                        "error: the databases evicted {} meanwhile, so the copy may be incomplete.\nRaise their limit \
+                         with `kv-cli bucket set default maxmemory=SIZE`, and run the same command again.",
+                        count(keys, "key")
+                    ));
+                }
                 Some(keys) => {
                     exit = exit.max(Some(Exit::Usage));
                     note(format_args!(
@@ -98,11 +115,27 @@ impl EvictionCheck {
         exit
     }
 
+    async fn ask_leaders(&self) -> Result<BTreeMap<String, GroupReport>, ClientError> {
+        let mut reports = from_leaders(&self.client).await?;
+        let is_shared = |name: &String| self.properties.shares_limit(name.as_bytes());
+        // A sum without one of the leaders would be too low.
+        if self.properties.configured().keys().all(|name| !is_shared(name) || reports.contains_key(name)) {
+            let mut total = GroupReport::default();
+            for (_, report) in reports.iter().filter(|(name, _)| is_shared(name)) {
+                total.bytes += report.bytes;
+                total.expiring += report.expiring;
+                total.evicted += report.evicted;
+            }
+            reports.insert(DATABASES.into(), total);
+        }
+        Ok(reports)
+    }
+
     /// Polls the leaders until the report of each bucket `is_final`, or until the timeout.
     async fn reports(&self, is_final: fn(&EvictingBucket, &GroupReport) -> bool) -> BTreeMap<String, GroupReport> {
         let began = Instant::now();
         while !self.buckets.is_empty()
-            && let Ok(reports) = from_leaders(&self.client).await
+            && let Ok(reports) = self.ask_leaders().await
         {
             let is_done = |(name, bucket)| reports.get::<String>(name).is_some_and(|report| is_final(bucket, report));
             if self.buckets.iter().all(is_done) || began.elapsed() >= TIMEOUT {
@@ -117,21 +150,18 @@ impl EvictionCheck {
 impl EvictingBucket {
     /// The keys evicted since the start. `None` if that is unknown, or if the first eviction is still due.
     fn evicted(&self, report: &GroupReport) -> Option<u64> {
-        let is_due = self.settings.max_bytes.is_some_and(|max_bytes| report.bytes > max_bytes)
-            && (self.settings.eviction == Eviction::Lru || report.expiring > 0);
+        let is_due = report.bytes > self.limit.max_bytes && self.limit.order.can_evict(report.expiring);
         report.evicted.checked_sub(self.before?).filter(|evicted| *evicted > 0 || !is_due)
     }
 }
 
-async fn evicting_buckets(client: &Client) -> Result<BucketMap, CliError> {
+async fn read_properties(client: &Client) -> Result<Buckets, CliError> {
     // The client's own ring may lack the buckets that a restore has just created.
     let Inspection::Ring(ring) = client.inspect_any(Inspect::Ring).await? else {
         return Err(CliError::unexpected_response());
     };
     if !ring.buckets.iter().any(|(_, bucket)| bucket.is_transactional()) {
-        return Ok(BucketMap::new());
+        return Ok(Buckets::default());
     }
-    let mut evicting = read_extensions(Tree { client, sync: true }).await?.join_report(&ring.buckets);
-    evicting.retain(|_, settings| settings.eviction != Eviction::None && settings.max_bytes.is_some());
-    Ok(evicting)
+    Ok(Buckets::resolve(read_extensions(Tree { client, sync: true }).await?.join_report(&ring.buckets)))
 }

@@ -32,6 +32,11 @@ pub struct Shared {
     /// No replica has made a longer [promise](crate::raft::promise). One that is reopened keeps this one.
     pub promised_until: Mutex<Option<BootTime>>,
     pub draws: AtomicU64,
+    /// The size of the databases that share `maxmemory`, as far as this node knows it, and the highest value so far.
+    pub database_bytes: AtomicU64,
+    pub database_bytes_peak: AtomicU64,
+    /// Held while a database is created, so that this node's changes of the ring do not conflict with each other.
+    pub creating: tokio::sync::Mutex<()>,
     /// The bytes by which requests in flight exceed the windows of their shards.
     pub large_requests: Semaphore,
     pub background_threads: Semaphore,
@@ -54,6 +59,9 @@ impl Shared {
             replicas: AtomicUsize::new(0),
             promised_until: Mutex::default(),
             draws: AtomicU64::new(0),
+            database_bytes: AtomicU64::new(0),
+            database_bytes_peak: AtomicU64::new(0),
+            creating: tokio::sync::Mutex::default(),
             large_requests: Semaphore::new(services.node.config.node.limits.message_bytes_max as usize / 2),
             background_threads: Semaphore::new(BACKGROUND_THREADS),
             searches: Semaphore::new(services.node.env.arbiters().max(SEARCHES_MIN)),

@@ -16,6 +16,7 @@ use kv_node::runtime::tasks;
 use tokio::sync::watch;
 
 use crate::abort_record::AbortRecord;
+use crate::databases::PLACEHOLDER_ID;
 use crate::host::Host;
 use crate::leader::{Channel, Leader, Requester};
 use crate::leadership::HEARTBEAT_INTERVAL;
@@ -73,7 +74,9 @@ pub(crate) struct Local {
 impl Group {
     pub(crate) fn new(host: Host, slots: SlotRange, redis: RedisSteps) -> Group {
         let (config, began) = (&host.node().config.node, now());
-        let has_files = host.node().env.has_threads() && config.storage.engine != EngineKind::Memory;
+        let has_files = host.group != PLACEHOLDER_ID
+            && host.node().env.has_threads()
+            && config.storage.engine != EngineKind::Memory;
         let settings = Arc::new(Settings {
             bucket: host.bucket.clone(),
             group: host.group,

@@ -1,21 +1,19 @@
 //! One group's access to its node.
 
 use std::collections::BTreeSet;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, FutureExt};
 use futures_util::stream::FuturesUnordered;
-use kv_core::bucket::Eviction;
 use kv_core::group::{GroupSpec, Phase, home_partition, target_voters};
 use kv_core::id::{Epoch, NodeId, Partition, StoreId};
 use kv_core::impairment::Cause;
 use kv_core::mutant;
 use kv_core::ring::{Motion, Slice};
-use kv_core::shard::{Quota, Shard, ShardSpec};
-use kv_core::sync::lock;
+use kv_core::shard::{Shard, ShardSpec};
 use kv_node::NodeHandle;
 use kv_node::cluster::view::RingView;
 use kv_node::groups::Services;
@@ -41,6 +39,8 @@ pub struct Host {
     pub group: u64,
     pub shard: Shard,
     pub quota: Mutex<Option<SharedLimit>>,
+    /// The group's part of [`Shared::database_bytes`].
+    pub counted_bytes: AtomicU64,
     /// The event loop of all the group's tasks.
     pub arbiter: usize,
 }
@@ -136,17 +136,6 @@ impl Host {
         let view = self.node().ring.load();
         let slice = self.slice();
         target_voters(&slice, view.buckets.settings(&self.bucket)).len().min(slice.owners.len())
-    }
-
-    /// This shard's part of the bucket's `max_bytes`, and its `eviction`.
-    pub fn limit(&self) -> (Option<Quota>, Eviction) {
-        let view = self.node().ring.load();
-        let bucket = view.buckets.settings(&self.bucket);
-        let own_part = |max_bytes| match *lock(&self.quota) {
-            Some(limit) if limit.max_bytes == max_bytes && limit.eviction == bucket.eviction => limit.quota,
-            _ => Quota::whole(max_bytes),
-        };
-        (bucket.max_bytes.map(own_part), bucket.eviction)
     }
 
     pub fn has_read_lease(&self) -> bool {

@@ -25,6 +25,7 @@ use tokio::time::sleep;
 use self::lease::ReadLease;
 use self::prefetch::Prefetcher;
 use self::replies::{PendingReplies, applied_index};
+use crate::databases::initial_events;
 use crate::host::{Host, Task};
 use crate::message::{Executed, Response, Route, encode};
 use crate::quota;
@@ -162,7 +163,9 @@ impl Leader {
         let machine = &replica.machine;
         let shared_executor = {
             let _turn = machine.turn.lock().await;
-            Arc::new(Mutex::new(Executor::new(term, settings, machine.layers.clone(), host.random())))
+            let executor = Executor::new(term, settings, machine.layers.clone(), host.random());
+            machine.layers.lock().set_initial_events(initial_events(host));
+            Arc::new(Mutex::new(executor))
         };
         self.executor.get_or_init(|| Arc::downgrade(&shared_executor));
         let _renewals = Task::spawn(self.lease.clone().renew_on_demand(self.is_serving.subscribe()));
@@ -195,9 +198,11 @@ impl Leader {
             }
 
             executor.reopen_if(|closing| host.has_reopened_after(closing));
-            let (limit, eviction) = host.limit();
-            let is_stale = !std::mem::take(&mut has_new_quota) && host.shard != Shard::ONLY;
-            executor.set_limit(limit.filter(|_| serves), eviction, is_stale);
+            let (limit, order) = host.limit();
+            let is_shared = limit.is_some_and(|limit| limit.is_shared);
+            let is_stale = !std::mem::take(&mut has_new_quota) && (host.shard != Shard::ONLY || is_shared);
+            executor.set_limit(limit.filter(|_| serves).map(|limit| host.quota_of(limit)), order, is_stale);
+            executor.set_overdraft(limit.filter(|_| is_shared).map(quota::overdraft));
             if executor.needs_quota() && executor.has_work() && pending.is_empty() {
                 drop((executor, turn));
                 Box::pin(quota::refresh(host)).await;
@@ -230,6 +235,9 @@ impl Leader {
 
             if limit.is_some() {
                 *lock(&self.next_rank_ms) = executor.next_rank_ms();
+                if is_shared && serves {
+                    host.count_bytes(executor.bytes());
+                }
             }
             if !self.is_read_only.load(Ordering::Relaxed) {
                 pending.take_from(&mut executor);

@@ -173,7 +173,8 @@ impl Leadership {
         leader.is_disk_full.store(is_any_full && !may_suffice, Ordering::Relaxed);
         leader.is_serving.send_if_modified(|serves| std::mem::replace(serves, is_serving) != is_serving);
         self.group.set_leader(is_connected.then(|| (leader.clone(), self.describe(&situation, is_serving))));
-        if self.group.host.limit().0.is_some_and(|quota| replica.machine.header().totals.bytes > quota.bytes_max) {
+        let quota = self.group.host.limit().0.map(|limit| self.group.host.quota_of(limit));
+        if quota.is_some_and(|quota| replica.machine.header().totals.bytes > quota.bytes_max) {
             leader.wake();
         }
 

@@ -30,12 +30,17 @@
 //! shards do not know of each other, except that they divide `budgets` and a `quota`, and open and close together. The
 //! client's node combines them for a `listing` and for `reports`, and gives all the same [`indexes`]. No transaction
 //! spans two.
+//!
+//! # Redis databases
+//!
+//! The `databases` can share a `quota` too, and can be without a group until their first write.
 
 mod abort_record;
 mod backup;
 mod budgets;
 mod calls;
 mod condition;
+mod databases;
 mod election;
 mod group;
 mod health;

@@ -29,6 +29,8 @@ pub enum Envelope {
     ShardSizes(Bytes),
     /// Likewise, with a [`kv_core::shard::Usage`] in place of the size. Since version 8.
     ShardUsage(Bytes),
+    /// Like `ShardUsage`, for all groups that the receiver leads. Sent only with `maxmemory`, so since version 9.
+    AllUsage,
 }
 
 #[derive(Serialize, Deserialize)]

@@ -2,7 +2,7 @@
 
 use std::pin::{Pin, pin};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -165,6 +165,8 @@ pub struct Slot {
     has_unsettled_write: AtomicBool,
     /// The sequence number of the read that is in progress, or zero.
     reading: AtomicU64,
+    /// In the slot of a [placeholder](crate::databases): the one that has taken over, in the database's new group.
+    pub(crate) successor: OnceLock<Arc<Slot>>,
 }
 
 impl Drop for Slot {
@@ -201,6 +203,9 @@ impl Slot {
     }
 
     pub async fn submit(&self, submission: Submission<'_, '_>) -> Result<Replies, Failure> {
+        if self.group.is_placeholder() {
+            return self.submit_to_placeholder(submission).await;
+        }
         let Submission { mut request, kind, options, deadline, interrupt } = submission;
         let (group, router, host) = (&self.group, &self.group.router, &self.group.host);
         let (bytes, bytes_max) = (request.steps.len(), group.settings.bytes_max);
@@ -286,7 +291,13 @@ impl Group {
             is_pending.push(false);
             is_pending.len() as u32 - 1
         });
-        Slot { group: self.clone(), number, has_unsettled_write: AtomicBool::new(false), reading: AtomicU64::new(0) }
+        Slot {
+            group: self.clone(),
+            number,
+            has_unsettled_write: AtomicBool::new(false),
+            reading: AtomicU64::new(0),
+            successor: OnceLock::new(),
+        }
     }
 
     /// The highest log index that a response to this node has named.

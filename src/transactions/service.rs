@@ -2,7 +2,7 @@
 
 use std::any::Any;
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
@@ -26,16 +26,17 @@ use kv_wire::list::{ListPage, ListRequest};
 use tokio::time::timeout;
 
 use crate::budgets::Shared;
+use crate::databases::PLACEHOLDER_ID;
 use crate::group::Group;
-use crate::host::Host;
+use crate::host::{Host, Task};
 use crate::message::{Envelope, Message, Response, decode, encode};
 use crate::raft::storage::stored_groups;
 use crate::state::RedisSteps;
-use crate::{backup, health, indexes, lifecycle, listing, supervisor, usage};
+use crate::{backup, health, indexes, lifecycle, listing, quota, supervisor, usage};
 
 pub struct Transactions {
-    services: Arc<Services>,
-    shared: Arc<Shared>,
+    pub(crate) services: Arc<Services>,
+    pub(crate) shared: Arc<Shared>,
     redis: RedisSteps,
     /// By ID. `None` once the node is stopping.
     groups: Mutex<Option<BTreeMap<u64, Arc<Group>>>>,
@@ -69,8 +70,28 @@ impl Transactions {
         late.values().for_each(|group| _ = group.is_stopping.send_replace(true));
     }
 
+    pub(crate) fn node(&self) -> &NodeHandle {
+        &self.services.node
+    }
+
     pub fn group(&self, bucket: &[u8], shard: Shard) -> Result<Arc<Group>, Failure> {
-        self.find(bucket, |specs| (specs.len() == usize::from(shard.count)).then_some(shard.index.into()))
+        self.for_request(bucket, |specs| (specs.len() == usize::from(shard.count)).then_some(shard.index.into()))
+    }
+
+    /// Like [`Transactions::find`], but an unused database has a [placeholder](crate::databases).
+    fn for_request(
+        &self,
+        bucket: &[u8],
+        position: impl Fn(&[ShardSpec]) -> Option<usize>,
+    ) -> Result<Arc<Group>, Failure> {
+        self.find(bucket, &position).or_else(|_| {
+            if !self.node().ring.load().buckets.is_unused_database(bucket) {
+                // The database may have been created since the first lookup.
+                return self.find(bucket, &position);
+            }
+            let host = self.host(Bytes::copy_from_slice(bucket), PLACEHOLDER_ID, Shard::ONLY);
+            Ok(Arc::new(Group::new(host, SlotRange::ALL, self.redis)))
+        })
     }
 
     /// All groups of a bucket, in order. Never empty.
@@ -123,6 +144,7 @@ impl Transactions {
             group,
             shard,
             quota: Mutex::default(),
+            counted_bytes: AtomicU64::new(0),
             arbiter,
         }
     }
@@ -133,7 +155,7 @@ impl Transactions {
         view.buckets.groups().keys().filter_map(|bucket| self.shards(bucket.as_bytes()).ok()).collect()
     }
 
-    fn all(&self) -> Vec<Arc<Group>> {
+    pub(crate) fn all(&self) -> Vec<Arc<Group>> {
         self.buckets().concat()
     }
 }
@@ -152,7 +174,13 @@ async fn follow_ring(all: Weak<Transactions>) -> Option<()> {
     // The groups that may have records but are not running, each with the stop signal of its last supervisor.
     let mut inactive = BTreeMap::from_iter(stored_groups(&*services.engine).into_iter().map(|id| (id, None)));
     drop(services);
+    let mut division = None;
     loop {
+        if all.upgrade()?.node().ring.load().buckets.shared_limit().is_none() {
+            division = None;
+        } else if division.is_none() {
+            division = Some(Task::spawn(quota::divide_among_databases(all.clone())));
+        }
         let current = presence.borrow_and_update().clone();
         if let Some(current) = current {
             let all = all.upgrade()?;
@@ -160,6 +188,7 @@ async fn follow_ring(all: Weak<Transactions>) -> Option<()> {
                 inactive.remove(&group.id());
             }
             for (id, group) in lock(&all.groups).as_mut()?.extract_if(.., |_, group| group.is_closed()) {
+                group.host.count_bytes(0);
                 inactive.insert(id, Some(group.is_stopping.clone()));
             }
             for (id, is_stopping) in inactive.extract_if(.., |id, _| current.is_group_closed(*id)) {
@@ -181,7 +210,7 @@ async fn follow_ring(all: Weak<Transactions>) -> Option<()> {
 impl Groups for Transactions {
     fn submit(&self, ordered: OrderedCall) {
         let key = ordered.call.request.operation.key();
-        match self.find(&key.bucket, |specs| Some(Shard::of_key(specs, &key.name).index.into())) {
+        match self.for_request(&key.bucket, |specs| Some(Shard::of_key(specs, &key.name).index.into())) {
             Ok(group) => drop(tasks::spawn(group.answer(ordered))),
             Err(failure) => {
                 ordered.call.caller.answer(ordered.call.id, self.services.node.ring.load().ring.epoch, Err(failure))
@@ -208,6 +237,7 @@ impl Groups for Transactions {
             Ok(Envelope::ShardSizes(bucket)) => {
                 responder.send(encode(&usage::sizes_of_led(&self.shards(&bucket).unwrap_or_default())))
             }
+            Ok(Envelope::AllUsage) => responder.send(encode(&usage::of_led(&self.all()))),
             Err(error) => log::warn!("ignoring a malformed message from store {from}: {error}"),
         }
     }

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures_util::future::join_all;
 use kv_core::id::StoreId;
 use kv_core::shard::Usage;
@@ -15,7 +16,7 @@ use crate::message::{Envelope, decode, encode};
 
 const TIMEOUT: Duration = Duration::from_millis(500);
 
-/// The answer to [`Envelope::ShardUsage`].
+/// The answer to [`Envelope::ShardUsage`] and [`Envelope::AllUsage`].
 pub fn of_led(groups: &[Arc<Group>]) -> BTreeMap<u64, Usage> {
     let usage = |group: &Arc<Group>| {
         let next_rank_ms = *lock(&group.leader()?.next_rank_ms);
@@ -34,7 +35,16 @@ pub async fn ask_leaders(groups: &[Arc<Group>]) -> Vec<Option<(StoreId, Usage)>>
     let Some(host) = groups.first().map(|group| &group.host) else { return vec![] };
     let has_ranks = host.node().redis.gate.allows(Feature::Version8);
     let request = if has_ranks { Envelope::ShardUsage } else { Envelope::ShardSizes };
-    let request = encode(&request(host.bucket.clone()));
+    ask(groups, encode(&request(host.bucket.clone())), has_ranks).await
+}
+
+/// Like [`ask_leaders`], for the groups of several buckets.
+pub async fn ask_database_leaders(groups: &[Arc<Group>]) -> Vec<Option<(StoreId, Usage)>> {
+    ask(groups, encode(&Envelope::AllUsage), true).await
+}
+
+async fn ask(groups: &[Arc<Group>], request: Bytes, has_ranks: bool) -> Vec<Option<(StoreId, Usage)>> {
+    let Some(host) = groups.first().map(|group| &group.host) else { return vec![] };
     let mut peers = Vec::from_iter(host.node().ring.load().ring.members().iter().map(|member| member.store));
     peers.retain(|store| *store != host.store() && host.is_reachable(*store));
     let calls =

@@ -96,7 +96,10 @@ impl CurrentBuckets {
 
     /// Gives an empty bucket the properties of another, unless it has its own.
     pub fn plan_copy(&self, name: &str, original: &BucketSettings) -> Plan {
-        if self.settings.contains_key(name) || name == DEFAULT_BUCKET || self.get(name) == *original {
+        let original = &original.without_database_properties();
+        // An unused database is created now, so that the client knows that it is transactional.
+        let is_equal = self.get(name) == *original && !original.transactions;
+        if self.settings.contains_key(name) || name == DEFAULT_BUCKET || is_equal {
             return Plan::default();
         }
         self.plan_for(&[(name.into(), original.clone())].into(), Policy::Fill, &|_| Contents::Nothing)
@@ -122,7 +125,14 @@ impl CurrentBuckets {
     }
 
     pub fn get(&self, name: &str) -> BucketSettings {
-        let inherited = || self.settings.get(DEFAULT_BUCKET).map(BucketSettings::inherited);
+        let inherited = || {
+            let default = self.settings.get(DEFAULT_BUCKET)?;
+            Some(if default.creates_on_demand(name.as_bytes()) {
+                default.of_new_database()
+            } else {
+                default.inherited()
+            })
+        };
         self.settings.get(name).cloned().or_else(inherited).unwrap_or_default()
     }
 
@@ -137,6 +147,7 @@ impl CurrentBuckets {
             let mut fitted = fit(wanted, &self.get(name), self.replication, contents(name));
             fitted.leader_zone.take_if(|zone| !self.zones.contains(zone));
             fitted.importer = self.get(name).importer;
+            fitted.databases_on_demand = self.get(name).databases_on_demand;
             let is_current = self.settings.get(name) == Some(&fitted);
             if is_later {
                 plan.kept.extend((!is_current).then(|| name.clone()));
@@ -144,7 +155,7 @@ impl CurrentBuckets {
             }
             for (property, wanted, value) in wanted.differences(&fitted) {
                 let reason = match property.name {
-                    "transactions" => continue,
+                    "transactions" | "databases_on_demand" => continue,
                     _ if !property.applies_to(&fitted) && fitted.transactions => "it is transactional",
                     _ if !property.applies_to(&fitted) => "it is not transactional",
                     "shards" => "the cluster has set that number",

@@ -5,8 +5,9 @@
 
 use std::collections::BTreeMap;
 
-use kv_core::bucket::{BucketSettings, PropertyChanges};
+use kv_core::bucket::{BucketSettings, PROPERTIES, PropertyChanges};
 use kv_core::group::Phase;
+use kv_core::id::Epoch;
 use kv_core::key::DEFAULT_BUCKET;
 use kv_core::limits::Limits;
 use kv_core::shard::ShardSpec;
@@ -19,12 +20,20 @@ use super::records::{BucketRecord, ClusterRecord, Rest, RingRecord};
 use crate::api::Session;
 use crate::tree::CreateMode;
 
+/// No database is created on demand once this many buckets are transactional. The ring record must fit in one write.
+const GROUPS_ON_DEMAND_MAX: usize = 2048;
+
 /// Validates a bucket's name, and its properties against the replication factor.
 pub(super) fn check(name: &str, bucket: &BucketSettings, replication: u8) -> Result<(), Error> {
     let refuse = |reason: String| Err(Error::Invalid { reason: format!("bucket '{name}': {reason}") });
     let limit = Limits::default().bucket_bytes_max;
     if name.is_empty() || name.len() > limit as usize {
         return refuse(format!("the name must be 1 to {limit} bytes long"));
+    }
+    if name != DEFAULT_BUCKET
+        && let Some(property) = PROPERTIES.iter().find(|property| property.is_for_databases && property.is_set(bucket))
+    {
+        return refuse(format!("{} applies to all Redis databases; set it on the bucket default", property.name));
     }
     bucket.problems(replication).first().map_or(Ok(()), |problem| refuse(problem.to_string()))
 }
@@ -72,8 +81,17 @@ pub(super) async fn read_all(session: &dyn Session) -> Result<BTreeMap<String, B
     Ok(records)
 }
 
+/// The epoch of the latest change that any node can have seen.
+#[boxed]
+pub async fn latest_epoch(session: &dyn Session) -> Result<Epoch, Error> {
+    session.sync().await?;
+    let ring = access::read::<RingRecord>(session, &paths::path(paths::RING)?).await?;
+    Ok(ring.ok_or(Error::NotFounded)?.value.epoch)
+}
+
 /// Updates a bucket's properties and returns all of them. Increments the ring epoch unless nothing changes.
-/// A change of `transactions` or `shards` only begins here. The nodes then finish or revert it.
+/// A change of `transactions` or `shards` only begins here. The nodes then finish or revert it. A database that
+/// is created on demand needs no such step, and is created by any update, including an empty one.
 ///
 /// # Errors
 /// [`Error::Invalid`] for unsatisfiable quorums, and for raising `n`, since the added replicas would have no data.
@@ -93,14 +111,27 @@ pub async fn update_bucket(
         let cluster = access::read::<ClusterRecord>(session, &cluster_path).await?.ok_or(Error::NotFounded)?.value;
         let own = access::read::<BucketRecord>(session, &path).await?;
         let groups = ring.value.groups().remove(name).unwrap_or_default();
-        let is_new = groups.is_empty() && changes.transactions() == Some(true);
+        let mut is_new = groups.is_empty() && changes.transactions() == Some(true);
+        let mut first_phase = Phase::Creating;
         let extensions = ring.value.extensions();
         let before = match &own {
             Some(record) => extensions.join(name, &record.value.properties),
             None => {
                 let default = access::read::<BucketRecord>(session, &paths::bucket(DEFAULT_BUCKET)?).await?;
                 let default = default.map(|record| extensions.join(DEFAULT_BUCKET, &record.value.properties));
-                default.unwrap_or_default().inherited().with_transactions(is_new)
+                let default = default.unwrap_or_default();
+                if default.creates_on_demand(name.as_bytes()) && changes.transactions() != Some(false) {
+                    if ring.value.groups().len() >= GROUPS_ON_DEMAND_MAX {
+                        let reason = format!("at most {GROUPS_ON_DEMAND_MAX} databases can be in use; use one of them");
+                        return Err(Error::Invalid { reason });
+                    }
+                    // No node takes this bucket for an ordinary one, so it has no keys to look for.
+                    is_new = true;
+                    first_phase = Phase::Active;
+                    default.of_new_database()
+                } else {
+                    default.inherited().with_transactions(is_new)
+                }
             }
         };
         let mut settings = changes.apply(before.clone(), before.transactions || is_new);
@@ -113,7 +144,7 @@ pub async fn update_bucket(
         check_change(&before, &settings, &ring.value, cluster.replication)
             .map_err(|reason| Error::Invalid { reason: format!("bucket '{name}': {reason}") })?;
         let groups = if is_new {
-            Some(ring.value.new_groups(name, &settings, Phase::Creating))
+            Some(ring.value.new_groups(name, &settings, first_phase))
         } else if settings.shards != before.shards {
             let reason = format!("bucket '{name}' is changing or recovering; set shards again when that has ended");
             Some(closing(groups).ok_or(Error::Invalid { reason })?)

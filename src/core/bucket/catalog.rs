@@ -2,8 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use super::{BucketSettings, CollectionMode, Locality};
+use super::{BucketSettings, CollectionMode, Locality, SizeLimit};
 use crate::compat::ReleasedBuckets;
+use crate::database::database_of;
 use crate::key::DEFAULT_BUCKET;
 use crate::shard::{Shard, ShardMap, ShardSpec};
 
@@ -20,13 +21,17 @@ pub fn type_of(bucket: &[u8]) -> Option<&[u8]> {
 }
 
 /// The configured buckets and the defaults for all others.
-#[derive(Clone, PartialEq, Eq, Debug, Default)]
+#[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Buckets {
     configured: BucketMap,
     /// The configured buckets, with what their types add.
     effective: BTreeMap<Vec<u8>, BucketSettings>,
     /// For the other buckets of each configured type.
     by_type: BTreeMap<Vec<u8>, BucketSettings>,
+    /// Of the bucket `default`, which has the properties of all Redis databases.
+    databases: BucketSettings,
+    /// For the databases that will be created on demand.
+    unused_database: BucketSettings,
     /// For all remaining buckets.
     inherited: BucketSettings,
     has_transactions: bool,
@@ -36,10 +41,17 @@ pub struct Buckets {
     pub(crate) released: ReleasedBuckets,
 }
 
+impl Default for Buckets {
+    fn default() -> Buckets {
+        Buckets::resolve(BucketMap::new())
+    }
+}
+
 #[doc(hidden)]
 impl Buckets {
     pub fn resolve(configured: BucketMap) -> Buckets {
-        let inherited = configured.get(DEFAULT_BUCKET).map(BucketSettings::inherited).unwrap_or_default();
+        let databases = configured.get(DEFAULT_BUCKET).cloned().unwrap_or_default();
+        let inherited = databases.inherited();
         let (mut effective, mut by_type) = (BTreeMap::new(), BTreeMap::new());
         for (name, own) in &configured {
             let name = name.as_bytes();
@@ -49,13 +61,16 @@ impl Buckets {
                 by_type.insert(name.into(), with_type(&inherited, own));
             }
         }
-        let has_transactions = configured.values().any(|settings| settings.transactions);
+        let has_transactions =
+            databases.databases_on_demand > 0 || configured.values().any(|settings| settings.transactions);
         let has_importer = configured.values().any(|settings| settings.importer.is_some());
         let released = ReleasedBuckets::new(&configured, &inherited);
         Buckets {
             configured,
             effective,
             by_type,
+            unused_database: databases.of_new_database(),
+            databases,
             inherited,
             has_transactions,
             has_importer,
@@ -72,7 +87,48 @@ impl Buckets {
 
     #[inline]
     pub fn settings(&self, name: &[u8]) -> &BucketSettings {
-        self.effective.get(name).or_else(|| self.by_type.get(type_of(name)?)).unwrap_or(&self.inherited)
+        self.effective.get(name).or_else(|| self.by_type.get(type_of(name)?)).unwrap_or_else(|| self.unconfigured(name))
+    }
+
+    #[inline]
+    fn unconfigured(&self, name: &[u8]) -> &BucketSettings {
+        if self.databases.creates_on_demand(name) { &self.unused_database } else { &self.inherited }
+    }
+
+    /// Has the properties that apply to all Redis databases.
+    #[inline]
+    pub fn databases(&self) -> &BucketSettings {
+        &self.databases
+    }
+
+    /// Whether the bucket is a transactional database that gets its group with its first write.
+    pub fn is_unused_database(&self, name: &[u8]) -> bool {
+        self.databases.creates_on_demand(name) && !self.effective.contains_key(name)
+    }
+
+    /// The bucket's own `max_bytes`, or else the `maxmemory` of the databases.
+    pub fn size_limit(&self, name: &[u8]) -> Option<SizeLimit> {
+        self.size_limit_with(name, self.settings(name))
+    }
+
+    /// [`Buckets::size_limit`] for a caller that has looked up the bucket's settings.
+    #[inline]
+    pub fn size_limit_with(&self, name: &[u8], bucket: &BucketSettings) -> Option<SizeLimit> {
+        if let Some(max_bytes) = bucket.max_bytes {
+            return Some(SizeLimit { max_bytes, order: bucket.eviction.into(), is_shared: false });
+        }
+        self.shared_limit().filter(|_| bucket.transactions && database_of(name).is_some())
+    }
+
+    #[inline]
+    pub fn shared_limit(&self) -> Option<SizeLimit> {
+        let max_bytes = self.databases.maxmemory?;
+        Some(SizeLimit { max_bytes, order: self.databases.maxmemory_policy.order(), is_shared: true })
+    }
+
+    /// Whether `maxmemory` is set and applies to the bucket.
+    pub fn shares_limit(&self, name: &[u8]) -> bool {
+        self.size_limit(name).is_some_and(|limit| limit.is_shared)
     }
 
     /// The properties as they were set.
@@ -138,6 +194,23 @@ fn with_type(own: &BucketSettings, of_type: &BucketSettings) -> BucketSettings {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn unconfigured_databases_are_transactional_and_share_the_limit() {
+        let plain = BucketSettings::default();
+        let default = BucketSettings { databases_on_demand: 4, maxmemory: Some(9), ..plain.with_transactions(true) };
+        let limited = BucketSettings { max_bytes: Some(1), ..plain.with_transactions(true) };
+        let configured =
+            [("default", default), ("db1", limited), ("db2", plain.clone()), ("jobs", plain.with_transactions(true))];
+        let buckets = Buckets::resolve(configured.map(|(name, settings)| (name.into(), settings)).into());
+        let names = ["default", "db0", "db1", "db2", "db3", "db03", "db4", "jobs"];
+        let matching = |test: fn(&Buckets, &[u8]) -> bool| {
+            Vec::from_iter(names.into_iter().filter(|name| test(&buckets, name.as_bytes())))
+        };
+        assert_eq!(matching(Buckets::is_transactional), ["default", "db1", "db3", "jobs"]);
+        assert_eq!(matching(Buckets::is_unused_database), ["db3"]);
+        assert_eq!(matching(Buckets::shares_limit), ["default", "db3"]);
+    }
 
     #[test]
     fn buckets_inherit_from_the_default_and_from_their_type() {

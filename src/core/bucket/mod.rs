@@ -4,12 +4,14 @@
 //! all read and write a [`BucketSettings`] through it. [`Buckets`] resolves what a bucket inherits.
 
 mod catalog;
+mod databases;
 mod property;
 mod quorum_size;
 mod settings;
 mod values;
 
 pub use catalog::{BucketMap, Buckets, TYPES, type_of};
+pub use databases::{EvictionOrder, MemoryPolicy, SizeLimit};
 pub use property::{BadProperty, Property, PropertyChanges};
 pub use quorum_size::{BadQuorumSize, QuorumSize};
 pub use settings::{BadSettings, BucketKind, BucketSettings, PROPERTIES};

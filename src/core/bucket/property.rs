@@ -14,6 +14,8 @@ pub struct Property {
     pub is_inherited: bool,
     /// Whether the HTTP API has it under this name.
     pub is_in_http: bool,
+    /// Whether it describes all Redis databases, so that only the bucket `default` can have it.
+    pub is_for_databases: bool,
     pub(super) applies: Applies,
     pub(super) help: &'static [&'static str],
     pub(super) format: fn(&BucketSettings) -> String,
@@ -86,6 +88,7 @@ impl Property {
     /// The lines that `kv-cli` and `config/reference.toml` show.
     pub fn description(&self) -> impl Iterator<Item = String> {
         let applies = match self.applies {
+            Applies::Always if self.is_for_databases => "Only for the bucket default.",
             Applies::Always => "",
             Applies::WithTransactions => "Only for a transactional bucket.",
             Applies::WithoutTransactions => "Not for a transactional bucket.",

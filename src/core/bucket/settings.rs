@@ -2,9 +2,11 @@
 
 use serde::Serialize;
 
+use super::databases::{DatabaseCount, EventClasses, MemoryPolicy};
 use super::property::Applies::{Always, IgnoredWithTransactions, WithTransactions, WithoutTransactions};
 use super::values::{ByteLimit, ImporterId, PropertyValue, Replicas, ShardCount, ZoneName};
 use super::{BlindWrite, CollectionMode, Conflict, Eviction, Locality, OnSiblings, Property, QuorumSize};
+use crate::database::database_of;
 
 /// A row has the help text, name, type and default, and then the fields of [`Property`] that differ from the usual.
 macro_rules! properties {
@@ -29,6 +31,7 @@ macro_rules! properties {
                 since: 1,
                 is_inherited: true,
                 is_in_http: true,
+                is_for_databases: false,
                 applies: Always,
                 help: &[$($help),+],
                 format: |settings| settings.$name.format(),
@@ -88,6 +91,17 @@ properties! {
     /// Set by `kv-cli import --follow` until its cut-over. Meanwhile Redis clients cannot write to the bucket.
     /// "none" stops that import and allows writes.
     importer: Option<ImporterId> = None, since: 6, is_inherited: false, is_in_http: false;
+    /// Each Redis database below this number that has no properties of its own is transactional, and gets its Raft
+    /// group with its first write. To raise it, the added databases must be empty and all nodes must be up.
+    databases_on_demand: DatabaseCount = 0, since: 9, is_inherited: false, is_in_http: false, is_for_databases: true;
+    /// The notify-keyspace-events that a database starts with.
+    initial_keyspace_events: Option<EventClasses> = None,
+        since: 9, is_inherited: false, is_in_http: false, is_for_databases: true;
+    /// Like max_bytes, for all transactional Redis databases together, except those that have their own max_bytes.
+    maxmemory: ByteLimit = None, since: 9, is_inherited: false, is_in_http: false, is_for_databases: true;
+    /// The keys that are evicted at maxmemory. The policies lfu, lrm and random evict like lru.
+    maxmemory_policy: MemoryPolicy = MemoryPolicy::Noeviction,
+        since: 9, is_inherited: false, is_in_http: false, is_for_databases: true;
 }
 
 /// How a bucket replicates its writes.
@@ -131,6 +145,24 @@ impl BucketSettings {
     #[must_use]
     pub fn inherited(&self) -> BucketSettings {
         self.without(|property| !property.is_inherited)
+    }
+
+    /// What a database that is created on demand starts with, if these are the settings of `default`.
+    #[must_use]
+    pub fn of_new_database(&self) -> BucketSettings {
+        BucketSettings { read_lease: true, ..self.inherited().with_transactions(true) }
+    }
+
+    /// Whether `databases_on_demand` includes the bucket, if these are the settings of `default`.
+    #[inline]
+    pub fn creates_on_demand(&self, bucket: &[u8]) -> bool {
+        self.databases_on_demand > 0 && database_of(bucket).is_some_and(|number| number < self.databases_on_demand)
+    }
+
+    /// Resets the properties that only `default` can have.
+    #[must_use]
+    pub fn without_database_properties(&self) -> BucketSettings {
+        self.without(|property| property.is_for_databases)
     }
 
     /// Sets `transactions`, and resets the properties that such a bucket cannot have.

@@ -141,6 +141,18 @@ words! {
     CollectionMode { "atomic" = Self::Atomic, "merge" = Self::Merge }
     Locality { "cluster" = Self::Cluster, "zone" = Self::Zone }
     Eviction { "lru" = Self::Lru, "ttl" = Self::Ttl, "none" = Self::None }
+    super::MemoryPolicy {
+        "noeviction" = Self::Noeviction,
+        "allkeys-lru" = Self::AllkeysLru,
+        "allkeys-lfu" = Self::AllkeysLfu,
+        "allkeys-lrm" = Self::AllkeysLrm,
+        "allkeys-random" = Self::AllkeysRandom,
+        "volatile-ttl" = Self::VolatileTtl,
+        "volatile-lru" = Self::VolatileLru,
+        "volatile-lfu" = Self::VolatileLfu,
+        "volatile-lrm" = Self::VolatileLrm,
+        "volatile-random" = Self::VolatileRandom
+    }
 }
 
 impl PropertyValue for bool {

@@ -71,7 +71,16 @@ impl StorageStats {
 
 /// `None` without Linux's `/proc`.
 pub fn resident_bytes() -> Option<u64> {
+    process_size("VmRSS:")
+}
+
+/// The highest value of [`resident_bytes`] so far.
+pub fn peak_resident_bytes() -> Option<u64> {
+    process_size("VmHWM:")
+}
+
+fn process_size(field: &str) -> Option<u64> {
     let status = std::fs::read_to_string("/proc/self/status").ok()?;
-    let kib = status.lines().find_map(|line| line.strip_prefix("VmRSS:")?.split_whitespace().next());
+    let kib = status.lines().find_map(|line| line.strip_prefix(field)?.split_whitespace().next());
     Some(kib?.parse::<u64>().ok()? << 10)
 }

@@ -14,6 +14,7 @@ use kv_core::request::{Failure, Kind};
 use kv_core::shard::{SLOTS, hash_slot};
 use kv_node::runtime::env::Purpose;
 use kv_resp::{Protocol, Reply};
+use kv_transactions::Transactions;
 use rand::Rng;
 use rand::seq::IndexedRandom;
 
@@ -186,8 +187,12 @@ fn flush(arguments: &mut Arguments, session: &Session, databases: std::ops::Rang
     let audit_record = format!("{} in database {}", arguments.command(), session.database);
     Ok(Task::new(Scope::AllKeys, async move {
         client.caller.began(&audit_record);
-        for database in databases {
-            client.bucket = bucket_of(database);
+        let all = Transactions::of(client.node())?;
+        if databases.clone().any(|database| all.is_unused(&bucket_of(database))) {
+            all.sync_ring().await?;
+        }
+        for bucket in databases.map(bucket_of).filter(|bucket| !all.is_unused(bucket)) {
+            client.bucket = bucket;
             let incomplete = |failure| CommandError::Coded(format!("TRYAGAIN some keys are left: {failure}").into());
             delete_all(&client).await.map_err(incomplete)?;
         }

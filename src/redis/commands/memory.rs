@@ -1,22 +1,148 @@
 //! `maxmemory` in `CONFIG` and `INFO`.
+//!
+//! They describe the limit that all databases share, if there can be one, and otherwise that of the selected database.
 
-use kv_node::stats::storage::resident_bytes;
+use std::fmt::Write;
 
-use super::config::Parameter;
-use crate::store::Client;
+use kv_core::bucket::{MemoryPolicy, PropertyChanges};
+use kv_node::stats::storage::{peak_resident_bytes, resident_bytes};
+use kv_transactions::Transactions;
+
+use super::config::{Change, Parameter, invalid};
+use crate::error::{CommandError, CommandResult};
+use crate::session::Session;
+use crate::store::{Client, memory};
+
+const LIMIT: &str = "maxmemory";
+const POLICY: &str = "maxmemory-policy";
 
 pub const PARAMETERS: &[Parameter] = &[
-    Parameter::fixed("maxmemory", |session| session.client.memory_limit().0.to_string()),
-    Parameter::fixed("maxmemory-policy", |session| session.client.memory_limit().1.into()),
+    Parameter { name: LIMIT, get: |session| Limit::of(&session.client).max_bytes.to_string(), set: Some(set_limit) },
+    Parameter { name: POLICY, get: |session| Limit::of(&session.client).policy, set: Some(set_policy) },
 ];
 
-/// Alerts divide `used_memory` by `maxmemory`, so if the database has a limit, both describe the database.
+struct Limit {
+    /// Zero means none.
+    max_bytes: u64,
+    policy: String,
+    is_shared: bool,
+}
+
+impl Limit {
+    fn of(client: &Client) -> Limit {
+        let view = client.node().ring.load();
+        if is_settable(client) || view.buckets.shares_limit(&client.bucket) {
+            let databases = view.buckets.databases();
+            let policy = databases.maxmemory_policy.to_string();
+            return Limit { max_bytes: databases.maxmemory.unwrap_or(0), policy, is_shared: true };
+        }
+        let (max_bytes, policy) = client.memory_limit();
+        Limit { max_bytes, policy: policy.into(), is_shared: false }
+    }
+}
+
+/// A cluster that release 0.1.6 has created has no `databases_on_demand` until it switches to Redis's behavior.
+fn is_settable(client: &Client) -> bool {
+    client.channel.shared.standalone.is_some() && client.node().ring.load().buckets.databases().databases_on_demand > 0
+}
+
+/// A number with one of the units of `redis.conf`.
+fn parse_size(text: &str) -> Option<u64> {
+    const UNITS: [(&str, u64); 8] = [
+        ("", 1),
+        ("b", 1),
+        ("k", 1000),
+        ("kb", 1 << 10),
+        ("m", 1_000_000),
+        ("mb", 1 << 20),
+        ("g", 1_000_000_000),
+        ("gb", 1 << 30),
+    ];
+    let (digits, unit) = text.split_at(text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len()));
+    let (_, factor) = UNITS.into_iter().find(|(name, _)| name.eq_ignore_ascii_case(unit))?;
+    digits.parse::<u64>().ok()?.checked_mul(factor)
+}
+
+fn set_limit(session: &Session, value: &str) -> CommandResult<Change> {
+    let max_bytes = parse_size(value).ok_or_else(|| invalid(LIMIT, "argument must be a memory value"))?;
+    let is_current = max_bytes == Limit::of(&session.client).max_bytes;
+    let value = if max_bytes == 0 { "none".into() } else { max_bytes.to_string() };
+    change(&session.client, LIMIT, &value, is_current)
+}
+
+fn set_policy(session: &Session, value: &str) -> CommandResult<Change> {
+    let unknown = || invalid(POLICY, &format!("argument(s) must be one of the following: {}", MemoryPolicy::names()));
+    let policy = MemoryPolicy::named(value).ok_or_else(unknown)?;
+    let client = &session.client;
+    // In a directory of release 0.1.6, several names of the directive mean the same.
+    let is_synonym = client.channel.shared.standalone.is_some()
+        && policy.eviction() == client.node().ring.load().buckets.settings(&client.bucket).eviction;
+    change(client, POLICY, value, is_synonym || policy.to_string() == Limit::of(client).policy)
+}
+
+/// `is_current` matters only where the parameter cannot be changed.
+fn change(client: &Client, name: &str, value: &str, is_current: bool) -> CommandResult<Change> {
+    if !is_settable(client) {
+        return if is_current { Ok(Box::pin(async { Ok(()) })) } else { Err(not_settable(client, name)) };
+    }
+    let mut changes = PropertyChanges::default();
+    changes.add(&name.replace('-', "_"), value).map_err(|error| invalid(name, &error.to_string()))?;
+    let all = Transactions::of(client.node())?;
+    Ok(Box::pin(async move { Ok(all.configure_databases(&changes).await?) }))
+}
+
+fn not_settable(client: &Client, name: &str) -> CommandError {
+    let advice = match client.channel.shared.standalone {
+        Some(_) => "each database has its own limit, as in release 0.1.6; start with `kv-behavior redis`, or use",
+        None => "use",
+    };
+    invalid(name, &format!("{advice} `kv-cli bucket set`, which sets max_bytes and eviction"))
+}
+
+/// Alerts divide `used_memory` by `maxmemory`, so if there is a limit, `used_memory` is the size that it applies to.
 pub async fn info_section(client: &Client) -> String {
-    let ((maxmemory, policy), resident) = (client.memory_limit(), resident_bytes().unwrap_or_default() as f64);
-    let used = if maxmemory > 0 { client.node().limited_bytes(&client.bucket).await as f64 } else { resident };
-    format!(
-        "# Memory\r\nused_memory:{used}\r\nused_memory_human:{:.2}M\r\nused_memory_rss:{resident}\r\n\
-         maxmemory:{maxmemory}\r\nmaxmemory_policy:{policy}\r\n",
-        used / f64::from(1 << 20)
-    )
+    let node = client.node();
+    let limit = Limit::of(client);
+    let resident = resident_bytes().unwrap_or_default();
+    let (used, peak) = if limit.max_bytes == 0 {
+        (resident, peak_resident_bytes().map(|peak| peak.max(resident)))
+    } else if limit.is_shared {
+        let used = memory::totals(node, |bucket| node.ring.load().buckets.shares_limit(bucket)).await.bytes;
+        (used, Transactions::of(node).ok().map(|all| all.database_bytes_peak(used)))
+    } else {
+        // No node records the peak of a single bucket.
+        (node.limited_bytes(&client.bucket).await, None)
+    };
+    let mut text = String::from("# Memory\r\n");
+    let sizes = [
+        ("used_memory", Some(used)),
+        ("used_memory_rss", Some(resident)),
+        ("used_memory_peak", peak),
+        ("maxmemory", Some(limit.max_bytes)),
+    ];
+    for (name, bytes) in sizes {
+        if let Some(bytes) = bytes {
+            _ = write!(text, "{name}:{bytes}\r\n{name}_human:{}\r\n", human(bytes));
+        }
+    }
+    _ = write!(text, "maxmemory_policy:{}\r\n", limit.policy);
+    if let Some(peak) = peak {
+        _ = write!(text, "used_memory_peak_perc:{:.2}%\r\n", 100.0 * ratio(used, peak));
+    }
+    _ = write!(text, "mem_fragmentation_ratio:{:.2}\r\n", ratio(resident, used));
+    _ = write!(text, "mem_fragmentation_bytes:{}\r\n", i128::from(resident) - i128::from(used));
+    text
+}
+
+/// Monitoring cannot parse an infinite value.
+fn ratio(part: u64, whole: u64) -> f64 {
+    if whole == 0 { 1.0 } else { part as f64 / whole as f64 }
+}
+
+fn human(bytes: u64) -> String {
+    let unit = [("T", 40), ("G", 30), ("M", 20), ("K", 10)].into_iter().find(|(_, shift)| bytes >> shift > 0);
+    match unit {
+        Some((unit, shift)) => format!("{:.2}{unit}", bytes as f64 / (1u64 << shift) as f64),
+        None => format!("{bytes}B"),
+    }
 }

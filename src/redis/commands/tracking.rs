@@ -6,6 +6,7 @@ use bytes::Bytes;
 use futures_util::future::try_join_all;
 use kv_core::sort::ColdSort;
 use kv_resp::Reply;
+use kv_transactions::Transactions;
 use kv_transactions::state::tracking::FeedPoll;
 use rand::Rng;
 
@@ -40,6 +41,8 @@ pub async fn tracking(mut arguments: Arguments<'_>, session: &mut Session) -> Co
         skips_own_writes: wanted.skips_own_writes,
         ..FeedPoll::default()
     };
+    // The feed of a database that is created later begins by invalidating the client's whole cache.
+    Transactions::of(session.node())?.create_database(&session.client.bucket).await?;
     let databases = 0..session.node().config.node.resp.databases;
     let clients = databases.map(|number| Client { bucket: bucket_of(number), ..Client::clone(&session.client) });
     let feeds = clients.filter(Client::is_transactional).map(|client| Feed::open(client, poll.clone(), receiver));

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::poll_fn;
 use std::sync::atomic::AtomicU64;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::task::{Poll, Waker};
 use std::time::Duration;
 
@@ -135,6 +135,8 @@ pub struct Channel {
     unsent: Mutex<Unsent>,
     /// By ID, for each group that the connection has used.
     slots: Mutex<BTreeMap<u64, Arc<Slot>>>,
+    /// For the databases that were unused when the connection sent its request.
+    placeholders: Mutex<Vec<Arc<Slot>>>,
 }
 
 #[derive(Default)]
@@ -159,6 +161,7 @@ impl Channel {
             shared_budget: SharedBudget::default(),
             unsent: Mutex::default(),
             slots: Mutex::default(),
+            placeholders: Mutex::default(),
         }
     }
 
@@ -168,8 +171,29 @@ impl Channel {
         if let Some(slot) = id.and_then(|id| slots.get(&id)) {
             return Ok(slot.clone());
         }
+        self.adopt_successors(&mut slots);
         let group = Transactions::of(&self.node)?.group(bucket, shard)?;
+        if group.is_placeholder() {
+            return Ok(lock(&self.placeholders).push_mut(group.slot().into()).clone());
+        }
         Ok(slots.entry(group.id()).or_insert_with(|| group.slot().into()).clone())
+    }
+
+    /// Keeps the slots through which the connection has written to a new database, and drops the idle placeholders.
+    fn adopt_successors(&self, slots: &mut BTreeMap<u64, Arc<Slot>>) {
+        lock(&self.placeholders).retain_mut(|placeholder| {
+            // Checked first, because a request in progress may still set the successor.
+            let is_in_use = Arc::get_mut(placeholder).is_none();
+            let Some(successor) = placeholder.successor() else { return is_in_use };
+            slots.entry(successor.group().id()).or_insert_with(|| successor.clone());
+            false
+        });
+    }
+
+    fn used_slots(&self) -> MutexGuard<'_, BTreeMap<u64, Arc<Slot>>> {
+        let mut slots = lock(&self.slots);
+        self.adopt_successors(&mut slots);
+        slots
     }
 
     /// The budget of the command or transaction that runs alone, or else a new one for a read that begins now.
@@ -187,13 +211,13 @@ impl Channel {
     pub fn abandon_reads(&self) {
         if !self.inbox.is_abandoned() {
             self.inbox.set_abandoned(true);
-            lock(&self.slots).values().for_each(|slot| slot.cancel_read());
+            self.used_slots().values().for_each(|slot| slot.cancel_read());
         }
     }
 
     /// The shards of a bucket that the connection has used.
     pub fn used_shards(&self, bucket: &[u8]) -> Vec<Shard> {
-        let slots = lock(&self.slots);
+        let slots = self.used_slots();
         let used = slots.values().filter(|slot| slot.bucket() == bucket && !slot.group().is_closed());
         used.map(|slot| slot.group().shard()).collect()
     }
@@ -201,7 +225,7 @@ impl Channel {
     /// The writes that a `WAIT` covers. Every transactional bucket that the connection has used counts as written.
     pub fn recent_writes(&self) -> RecentWrites {
         let (mut writes, view) = (lock(&self.unsent).writes.close(), self.node.ring.load());
-        let slots = lock(&self.slots);
+        let slots = self.used_slots();
         let buckets = slots.values().map(|slot| slot.bucket()).filter(|bucket| view.buckets.is_transactional(bucket));
         writes.quorums.extend(BTreeSet::from_iter(buckets).into_iter().map(|bucket| (bucket.clone(), None)));
         writes

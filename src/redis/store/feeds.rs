@@ -42,11 +42,16 @@ impl Feed {
     pub async fn open(client: Client, poll: FeedPoll, receiver: u64) -> Result<Feed, Failure> {
         let bucket = client.bucket.clone();
         let client = Arc::new(client.with_majority_reads());
-        let mut pollers = Poller::for_each_shard(&client, &poll, receiver)?;
+        let all = Transactions::of(client.node())?;
+        let first_use = all.is_unused(&bucket).then(|| all.until_used(bucket.clone()));
+        let mut pollers = if first_use.is_some() { vec![] } else { Poller::for_each_shard(&client, &poll, receiver)? };
         let results = join_all(pollers.iter_mut().map(Poller::start)).await;
         // A shard that answers only later then invalidates the whole cache.
         results.into_iter().reduce(Result::or).transpose()?;
         let task = tasks::spawn(async move {
+            if let Some(first_use) = first_use {
+                first_use.await;
+            }
             loop {
                 join_all(pollers.drain(..).map(Poller::run)).await;
                 deliver(&client, receiver, None);

@@ -7,6 +7,8 @@ use kv_wire::peer::TopicKind;
 use serde::{Deserialize, Serialize};
 
 use super::abort::Abort;
+use super::batch::BatchId;
+use super::layers::Layers;
 use super::transaction::Transaction;
 
 /// One for each bit.
@@ -68,5 +70,14 @@ impl Transaction {
             }
         }
         Ok(())
+    }
+}
+
+impl Layers {
+    /// For a new leader. Has no effect once the group has committed a batch, whose header has the filter.
+    pub fn set_initial_events(&mut self, filter: EventFilter) {
+        if self.header().batch == BatchId::default() {
+            self.speculation.header.events = filter;
+        }
     }
 }

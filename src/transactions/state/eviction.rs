@@ -4,13 +4,16 @@
 //! through the records, and takes those that are as old as the oldest quarter of the partitions that it passed last.
 //! Whole partitions are a fair sample, whereas neighbouring names often have the same age.
 //!
+//! **Volatile LRU** passes over the keys without a TTL. If most keys have none, the cursor cycles through the expiry
+//! index instead, and each cycle is the sample for the next.
+//!
 //! **TTL.** The candidates are the start of the expiry index.
 
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use foldhash::HashMap;
-use kv_core::bucket::Eviction;
+use kv_core::bucket::EvictionOrder;
 use kv_core::containment;
 use kv_core::id::Partition;
 use kv_core::shard::{Quota, Shard};
@@ -31,6 +34,8 @@ const CANDIDATES_MAX: usize = 1024;
 const EMPTY_CYCLES_MAX: u32 = 16;
 /// While the cursor finds nothing, requests may add one byte for this many that it passes.
 const SCANNED_PER_ADDED_BYTE: u64 = 16;
+/// The expiry index needs a lookup for each key, which costs about as much as passing this many records.
+const RECORDS_PER_LOOKUP: u64 = 16;
 
 /// A key's last use or its deadline, and its name.
 type Candidate = (u64, Bytes);
@@ -40,9 +45,13 @@ pub(super) struct Evictor {
     quota: Option<Quota>,
     /// Whether the sizes of the other shards were read before a waiting request arrived.
     is_quota_stale: bool,
+    /// Set if the quota is a part of `maxmemory`. Requests wait for a new quota while the database is larger, unless it
+    /// can make room itself.
+    overdraft_limit: Option<u64>,
+    overdraft: u64,
     /// Of the last candidate.
     last_rank: u64,
-    policy: Eviction,
+    policy: EvictionOrder,
     /// Requests wait while the bucket is larger. After the limit was lowered, this follows the size down to it.
     ceiling: Option<u64>,
     /// The bucket then refuses new data instead.
@@ -58,6 +67,8 @@ pub(super) struct Evictor {
 
 #[derive(Default)]
 struct Sweep {
+    /// Whether the cursor is in the expiry index.
+    is_in_index: bool,
     /// The stored key that the cursor has passed.
     after: Bytes,
     /// Of the last record. `None` until this cycle has found one.
@@ -70,7 +81,7 @@ struct Sweep {
 }
 
 impl Sweep {
-    /// Returns whether the record is old enough to evict. The bucket has `keys` in all.
+    /// Returns whether the record is old enough to evict. The policy may evict `keys` in all.
     fn visit(&mut self, partition: Partition, last_use: Timestamp, keys: u64, random: u64) -> bool {
         if self.partition.replace(partition) != Some(partition) && self.seen >= keys.clamp(1, SAMPLE_KEYS as u64) {
             self.sample.sort_unstable();
@@ -88,7 +99,7 @@ impl Sweep {
 }
 
 impl Evictor {
-    pub fn set_limit(&mut self, quota: Option<Quota>, policy: Eviction, is_stale: bool) {
+    pub fn set_limit(&mut self, quota: Option<Quota>, policy: EvictionOrder, is_stale: bool) {
         if policy != self.policy {
             *self = Evictor { policy, ..Evictor::default() };
         }
@@ -98,10 +109,20 @@ impl Evictor {
         self.is_quota_stale = is_stale;
     }
 
+    /// `overdraft` is the number of bytes by which a database may exceed its part of `maxmemory`.
+    pub fn set_overdraft(&mut self, overdraft: Option<u64>, totals: &Totals) {
+        self.overdraft = overdraft.unwrap_or(0);
+        self.overdraft_limit = overdraft.zip(self.quota).map(|(overdraft, quota)| {
+            // Requests must make progress after each wait, even if the other databases have made no room.
+            let start = if self.is_quota_stale { quota.bytes_max } else { quota.bytes_max.max(totals.bytes) };
+            start.saturating_add(overdraft)
+        });
+    }
+
     /// See [`kv_core::shard::Usage::next_rank_ms`].
     pub fn next_rank_ms(&self, totals: &Totals) -> Option<u64> {
         let rank = self.candidates.first().map_or(self.last_rank, |(rank, _)| *rank);
-        let rank_ms = if self.policy == Eviction::Lru { wall_ms(rank) } else { rank };
+        let rank_ms = if self.policy.is_by_use() { wall_ms(rank) } else { rank };
         (self.can_evict(totals) && totals.keys > 0).then_some(rank_ms)
     }
 
@@ -110,10 +131,24 @@ impl Evictor {
         self.next_rank_ms(totals).zip(self.quota).is_some_and(|(rank_ms, quota)| rank_ms <= quota.rank_ms_max)
     }
 
-    /// Whether a write would be refused, although its client may have made room in another shard.
+    /// Whether a write would be refused, although its client may have made room in another shard, or whether
+    /// other databases must evict first.
     #[inline]
     pub fn needs_quota(&self, totals: &Totals) -> bool {
-        self.is_quota_stale && self.is_full(totals)
+        self.is_quota_stale && self.is_full(totals) || self.is_overdrawn(totals)
+    }
+
+    #[inline]
+    fn is_overdrawn(&self, totals: &Totals) -> bool {
+        self.overdraft_limit.is_some_and(|limit| totals.bytes > limit)
+            && !self.has_turn(totals)
+            && !self.is_full(totals)
+    }
+
+    /// Whether a pipeline that began at a size of `start` must pause, so that eviction can catch up.
+    #[inline]
+    pub fn has_outgrown(&self, start: u64, totals: &Totals) -> bool {
+        self.overdraft_limit.is_some_and(|limit| totals.bytes > limit.max(start + self.overdraft))
     }
 
     pub fn is_exceeded(&self, totals: &Totals) -> bool {
@@ -121,11 +156,14 @@ impl Evictor {
     }
 
     fn can_evict(&self, totals: &Totals) -> bool {
-        !self.has_failed && (self.policy == Eviction::Lru || self.policy == Eviction::Ttl && totals.expiring > 0)
+        !self.has_failed && self.policy.can_evict(totals.expiring)
     }
 
     pub fn is_full(&self, totals: &Totals) -> bool {
-        self.is_exceeded(totals) && !self.can_evict(totals) && self.quota.is_some_and(|quota| !quota.others_evict)
+        let Some(quota) = self.quota else { return false };
+        // An empty database cannot exceed its quota, although the others may have used up the limit.
+        let lacks_room = totals.bytes > quota.bytes_max || self.overdraft_limit.is_some() && quota.bytes_max == 0;
+        lacks_room && !self.can_evict(totals) && !quota.others_evict
     }
 
     pub fn is_due(&self, totals: &Totals) -> bool {
@@ -142,7 +180,7 @@ impl Evictor {
 
     #[inline]
     pub fn records_reads(&self) -> bool {
-        self.policy == Eviction::Lru
+        self.policy.is_by_use()
     }
 
     pub fn on_read(&mut self, name: &[u8], at: Timestamp, shard: Shard) {
@@ -180,14 +218,15 @@ impl Transaction {
     /// Deletes or skips the first candidate and returns it, or else looks for more.
     pub(super) fn evict(&mut self) -> Result<Option<Candidate>, Abort> {
         containment::set_activity("eviction");
-        let is_lru = self.evictor.policy == Eviction::Lru;
+        let policy = self.evictor.policy;
         let Some((rank, name)) = self.evictor.candidates.first().cloned() else {
-            return if is_lru { self.find_unused() } else { self.find_expiring() }.map(|()| None);
+            return if policy.is_by_use() { self.find_unused() } else { self.find_expiring() }.map(|()| None);
         };
         let last_read = self.evictor.last_read(&name);
-        let current_rank = self.stored(&name)?.and_then(|record| match is_lru {
-            true => Some(record.version.max(last_read)),
-            false => record.expires_ms.and(record.deadline_ms()),
+        let current_rank = self.stored(&name)?.and_then(|record| match policy {
+            EvictionOrder::Lru => Some(record.version.max(last_read)),
+            EvictionOrder::VolatileLru => record.expires_ms.map(|_| record.version.max(last_read)),
+            EvictionOrder::Ttl | EvictionOrder::None => record.expires_ms.and(record.deadline_ms()),
         });
         if current_rank == Some(rank) {
             self.set(&name, None)?;
@@ -199,14 +238,33 @@ impl Transaction {
     }
 
     fn find_unused(&mut self) -> Result<(), Abort> {
-        let (pairs, end) = self.scan(&keys::section(self.header.namespace, keys::RECORD), &self.evictor.sweep.after)?;
+        let totals = self.header.totals;
+        let is_volatile = self.evictor.policy == EvictionOrder::VolatileLru;
+        let eligible = if is_volatile { totals.expiring } else { totals.keys };
+        let is_in_index = eligible < totals.keys / RECORDS_PER_LOOKUP;
+        if is_in_index != self.evictor.sweep.is_in_index {
+            self.evictor.sweep = Sweep { is_in_index, ..Sweep::default() };
+        }
+        let section = keys::section(self.header.namespace, if is_in_index { keys::EXPIRY } else { keys::RECORD });
+        let (pairs, end) = self.scan(&section, &self.evictor.sweep.after)?;
         let mut scanned = 0;
         for (key, value) in pairs {
-            let ((partition, name), random) = (keys::parse_record(&key), self.random());
-            let record = StoredRecord::decode(&name, value)?;
-            let last_use = record.version.max(self.evictor.last_read(&name));
+            let (partition, name, record) = if is_in_index {
+                let (_, name) = keys::parse_expiry(&key);
+                let Some(record) = self.stored(&name)? else { continue };
+                (Partition(0), name, record)
+            } else {
+                let (partition, name) = keys::parse_record(&key);
+                let record = StoredRecord::decode(&name, value)?;
+                (partition, name, record)
+            };
+            let random = self.random();
             scanned += (name.len() + record.value.len()) as u64;
-            if self.evictor.sweep.visit(partition, last_use, self.header.totals.keys, random) {
+            if is_volatile && record.expires_ms.is_none() {
+                continue;
+            }
+            let last_use = record.version.max(self.evictor.last_read(&name));
+            if self.evictor.sweep.visit(partition, last_use, eligible, random) {
                 self.evictor.candidates.insert((last_use, Bytes::copy_from_slice(&name)));
             }
         }

@@ -20,7 +20,7 @@ use kv_core::request::Failure;
 use kv_core::{allowance, msgpack, mutant};
 
 pub use self::read_only::ReadOnlyExecutor;
-pub use self::reads::{DeferredRead, read_committed};
+pub use self::reads::{DeferredRead, read_committed, run_without_effect};
 use super::abort::Abort;
 use super::batch::Batch;
 use super::dependency::Dependency;
@@ -312,8 +312,10 @@ impl<R: Requester> Executor<R> {
     fn execute(&mut self, origin: StoreId, request: &Request) -> Result<Executed, Abort> {
         self.release_messages();
         let (client, mut has_effects) = (request.tracker.map(|tracker| (origin, tracker)), false);
+        let start_bytes = self.transaction.header.totals.bytes;
         for (index, step) in Strings(request.steps.clone()).enumerate() {
-            if index > 0 && !(self.waiters.ready.is_empty() && self.may_continue()) {
+            let has_outgrown = || self.transaction.evictor.has_outgrown(start_bytes, &self.transaction.header.totals);
+            if index > 0 && !(self.waiters.ready.is_empty() && self.may_continue() && !has_outgrown()) {
                 break;
             }
             let messages = self.transaction.messages.len();

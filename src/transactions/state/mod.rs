@@ -39,7 +39,9 @@ pub use cancellations::Cancellations;
 pub use delta::apply as apply_delta;
 pub use dependency::Dependency;
 pub use events::EventFilter;
-pub use executor::{DeferredRead, Executor, Finished, Job, ReadOnlyExecutor, Requester, read_committed};
+pub use executor::{
+    DeferredRead, Executor, Finished, Job, ReadOnlyExecutor, Requester, read_committed, run_without_effect,
+};
 pub use layers::{
     Checkpointed, Layers, Page, Pairs, SCAN_BYTES_MAX, SharedLayers, describe_damage, merge_pages, page_of,
 };

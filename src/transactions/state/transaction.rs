@@ -244,7 +244,7 @@ impl Transaction {
         Ok(self.has_effect())
     }
 
-    fn has_effect(&self) -> bool {
+    pub(super) fn has_effect(&self) -> bool {
         self.header != self.earlier_header || self.messages.len() > self.earlier_messages
     }
 

@@ -1,14 +1,21 @@
-//! Applies the directives that KV stores with each database.
+//! Applies the directives that KV stores with the databases.
 //!
 //! Only a changed directive is applied. A usual start therefore needs no other node, and keeps what an operator has set
-//! for a single database.
+//! since.
+//!
+//! The databases either have one [`shared`] limit and are created on demand, or they are [`separate`], as in release
+//! 0.1.6. The cluster decides that, by whether it has `databases_on_demand`. The directory cannot, because that of a
+//! node which joins an older cluster is new.
+
+mod separate;
+mod shared;
 
 use std::time::Duration;
 
 use kv_client::Builder;
-use kv_core::bucket::Eviction;
-use kv_core::database::bucket_of;
+use kv_core::database::database_of;
 use kv_node::NodeHandle;
+use kv_redis::Behavior;
 use kv_tooling::CliError;
 use kv_wire::tree::{TreeAnswer, TreeRequest};
 use tokio::time::sleep;
@@ -23,48 +30,48 @@ const EVENTS: &str = "notify-keyspace-events";
 /// Differs from every value, so that an interrupted change is completed or reverted.
 const CHANGING: &str = "changing";
 
+/// Call it after the first load, which `maxmemory` must not limit.
 pub async fn configure(options: &Options, directory: &Directory, node: &NodeHandle, client: &Builder) -> Result<()> {
-    // The databases that a lower number hides may return later.
-    let exists = |database: &u32| node.ring.load().buckets.groups().contains_key(&bucket_of(*database));
-    let count = options.memory.databases + (options.memory.databases..).take_while(exists).count() as u32;
-    let all = Vec::from_iter((0..count).map(bucket_of));
-    let mut added = all.clone();
-    added.retain(|bucket| !node.ring.load().buckets.configured().contains_key(bucket));
-    if !added.is_empty() {
-        let result = set(&added, [("transactions", "true"), ("read_lease", "true")], node, client).await;
-        result.map_err(|error| format!("cannot add databases: {error}. To do that, start with fewer databases"))?;
+    // Another node may have switched the cluster while this one was down.
+    if !is_shared(node) && directory.read(LIMIT)? != separate::record(options, node) {
+        await_lease(node).await;
     }
-
-    let max_bytes = if options.memory.max_bytes > 0 { options.memory.max_bytes.to_string() } else { "none".into() };
-    let eviction = options.memory.eviction.to_string();
-    let has_limit = options.memory.max_bytes > 0 || options.memory.eviction != Eviction::None;
-    let limit = has_limit.then(|| format!("{max_bytes} {eviction} {count}"));
-    let set_limit = set(&all, [("max_bytes", &max_bytes), ("eviction", &eviction)], node, client);
-    apply_if_changed(directory, LIMIT, limit, set_limit).await?;
-    for bucket in &all {
-        let view = node.ring.load();
-        let stored = view.buckets.settings(bucket.as_bytes());
-        if stored.max_bytes.unwrap_or(0) != options.memory.max_bytes || stored.eviction != options.memory.eviction {
-            log::warn!(
-                "bucket {bucket} overrides maxmemory or its policy. To undo that, run \
-                 `kv-cli bucket set {bucket} max_bytes={max_bytes} eviction={eviction}`"
-            );
-        }
-    }
-
-    let events = (!options.events.is_empty()).then(|| format!("{} {count}", options.events));
-    let set_events = async {
-        for database in 0..count {
-            kv_redis::set_notifications(node, database, options.events).await.map_err(|error| error.to_string())?;
-        }
-        Ok(())
+    let shares = match options.requested_behavior {
+        Some(behavior) => behavior == Behavior::Redis,
+        None => is_shared(node) || options.behavior == Behavior::Redis && options.join.is_empty(),
     };
-    apply_if_changed(directory, EVENTS, events, set_events).await
+    if shares {
+        shared::configure(options, directory, node, client).await
+    } else {
+        separate::configure(options, directory, node, client).await
+    }
 }
 
 /// Returns once the database can be written to.
-pub async fn ensure(_database: u32, _: &NodeHandle, _: &Builder) -> Result<()> {
+pub async fn ensure(database: u32, node: &NodeHandle, _: &Builder) -> Result<()> {
+    kv_redis::memory::create_database(node, database).await.map_err(|error| error.to_string())
+}
+
+fn is_shared(node: &NodeHandle) -> bool {
+    node.ring.load().buckets.databases().databases_on_demand > 0
+}
+
+/// The databases that have a group, including those that a lower value of `databases` hides.
+fn in_use(node: &NodeHandle) -> Vec<u32> {
+    node.ring.load().buckets.groups().keys().filter_map(|bucket| database_of(bucket.as_bytes())).collect()
+}
+
+async fn set_events(options: &Options, node: &NodeHandle, databases: impl IntoIterator<Item = u32>) -> Result<()> {
+    for database in databases {
+        kv_redis::set_notifications(node, database, options.events).await.map_err(|error| error.to_string())?;
+    }
     Ok(())
+}
+
+async fn await_lease(node: &NodeHandle) {
+    while !node.lease.is_held(node.env.boot_time()) {
+        sleep(POLL).await;
+    }
 }
 
 /// Call it if the data directory is new.
@@ -88,14 +95,15 @@ async fn apply_if_changed(
     value.map_or_else(|| directory.remove(name), |value| directory.write(name, &value))
 }
 
-async fn set(buckets: &[String], properties: [(&str, &str); 2], node: &NodeHandle, client: &Builder) -> Result<()> {
-    while !node.lease.is_held(node.env.boot_time()) {
-        sleep(POLL).await;
+async fn set(buckets: &[String], properties: &[(&str, &str)], node: &NodeHandle, client: &Builder) -> Result<()> {
+    if buckets.is_empty() {
+        return Ok(());
     }
+    await_lease(node).await;
     let client = client.clone().connect().await.map_err(|error| error.to_string())?;
     let mut last_epoch = None;
     for bucket in buckets {
-        let properties = properties.map(|(name, value)| (name.into(), value.into())).into();
+        let properties = properties.iter().map(|&(name, value)| (name.into(), value.into())).collect();
         let answer = client.tree(TreeRequest::SetBucket { bucket: bucket.clone(), properties }).await;
         if let TreeAnswer::BucketSet { epoch, .. } = answer.map_err(|error| CliError::from(error).to_string())? {
             last_epoch = Some(epoch);

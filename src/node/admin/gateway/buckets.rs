@@ -8,7 +8,9 @@ use kv_coordination::registry::compat::EXTENSIONS_PATH;
 use kv_coordination::registry::{self, View};
 use kv_core::bucket::{BucketSettings, PROPERTIES, PropertyChanges};
 use kv_core::compat::{Bucket, is_extension};
+use kv_core::database::bucket_of;
 use kv_core::group::Phase;
+use kv_core::key::DEFAULT_BUCKET;
 use kv_core::recovery::Availability;
 use kv_core::request::Failure;
 use kv_wire::tree::{BucketsReport, NodeStat, TreeAnswer, TreeFailure, TreeNode};
@@ -57,9 +59,12 @@ impl Gateway {
         self.check_supported(changes.values()).await?;
         let transactions = changes.transactions();
         // The change would be reverted anyway, but it pauses the bucket's requests meanwhile.
-        if transactions == Some(true) && !self.view(session).await?.ring.groups().contains_key(bucket) {
+        if transactions == Some(true) && is_ordinary(&self.view(session).await?, bucket) {
             self.check_empty(bucket).await?;
             check_sessions(&self.view(session).await?, bucket)?;
+        }
+        if bucket == DEFAULT_BUCKET && changes.values().databases_on_demand > 0 {
+            Box::pin(self.add_databases(session, changes.values().databases_on_demand)).await?;
         }
         let set = registry::update_bucket(session, bucket, &changes).await;
         let set = set.map_err(|error| self.registry_failure(error))?;
@@ -72,6 +77,40 @@ impl Gateway {
         };
         let bucket = Bucket::encode(&settings);
         Ok(TreeAnswer::BucketSet { epoch: view.ring.epoch, replication: view.cluster.replication, bucket })
+    }
+
+    /// Raises `databases_on_demand`, unless that would hide the keys of an ordinary bucket.
+    async fn add_databases(&self, session: &dyn Session, count: u32) -> Result<(), TreeFailure> {
+        let view = self.view(session).await?;
+        let before = view.membership().buckets.databases().databases_on_demand;
+        let added = Vec::from_iter((before..count).map(bucket_of).filter(|name| !view.buckets.contains_key(name)));
+        let Some(first) = added.first() else { return Ok(()) };
+        check_sessions(&view, first)?;
+        let check_all = async || {
+            for bucket in &added {
+                self.check_empty(bucket).await?;
+            }
+            Ok(())
+        };
+        let set = async |count: u32| {
+            let mut changes = PropertyChanges::default();
+            changes.add("databases_on_demand", &count.to_string()).expect("the count has been validated");
+            registry::update_bucket(session, DEFAULT_BUCKET, &changes)
+                .await
+                .map_err(|error| self.registry_failure(error))
+        };
+        check_all().await?;
+        set(count).await?;
+        // A node accepts ordinary writes until it has seen the change, so the check must be repeated after that.
+        let epoch = self.view(session).await?.ring.epoch;
+        while self.view(session).await?.live.values().any(|node| node.epoch < Some(epoch)) {
+            tokio::time::sleep(POLL).await;
+        }
+        let result = check_all().await;
+        if result.is_err() {
+            set(before).await?;
+        }
+        result
     }
 
     /// A node would ignore an extension that its release does not know.
@@ -135,6 +174,10 @@ impl Gateway {
             return Err(TreeFailure::Invalid { reason });
         }
     }
+}
+
+fn is_ordinary(view: &View, bucket: &str) -> bool {
+    !view.ring.groups().contains_key(bucket) && !view.membership().buckets.is_unused_database(bucket.as_bytes())
 }
 
 /// A node can answer its peers although it cannot connect to the coordination service.

@@ -11,7 +11,6 @@ use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use bytes::Bytes;
-use kv_core::bucket::Eviction;
 use kv_core::id::{Partition, StoreId};
 use kv_core::sort::ColdSort;
 use kv_wire::boxed;
@@ -72,20 +71,25 @@ impl NodeHandle {
     #[doc(hidden)]
     pub fn fill_ratios(&self, groups: &[GroupReport]) -> BTreeMap<Bytes, f64> {
         let view = self.ring.load();
-        let can_evict = |group: &GroupReport| match view.buckets.settings(group.bucket.as_bytes()).eviction {
-            Eviction::Ttl => group.expiring > 0,
-            policy => policy == Eviction::Lru,
+        let can_evict = |group: &GroupReport| {
+            view.buckets.size_limit(group.bucket.as_bytes()).is_some_and(|limit| limit.order.can_evict(group.expiring))
         };
-        let transactional = groups
-            .iter()
-            .filter(|group| group.leader.is_some() && !can_evict(group))
-            .map(|group| (Bytes::from(group.bucket.clone()), group.bytes));
+        let shares_limit = |group: &&GroupReport| view.buckets.shares_limit(group.bucket.as_bytes());
+        let shared_bytes = groups.iter().filter(shares_limit).map(|group| group.bytes).sum();
+        let any_shared_can_evict = groups.iter().filter(shares_limit).any(can_evict);
+        let transactional = groups.iter().filter(|group| group.leader.is_some()).filter_map(|group| {
+            let (bytes, can_evict) = match shares_limit(&group) {
+                true => (shared_bytes, any_shared_can_evict),
+                false => (group.bytes, can_evict(group)),
+            };
+            (!can_evict).then(|| (Bytes::from(group.bucket.clone()), bytes))
+        });
         let sizes = self.inner.sizes.limited.load();
         let partitions = view.ring.partitions();
         let ordinary =
             sizes.buckets.iter().map(|(bucket, size)| (bucket.clone(), sizes.estimate(size.bytes, partitions)));
         let ratios = ordinary.chain(transactional).filter_map(|(bucket, bytes)| {
-            let max_bytes = view.buckets.settings(&bucket).max_bytes?;
+            let max_bytes = view.buckets.size_limit(&bucket)?.max_bytes;
             Some((bucket, bytes as f64 / max_bytes as f64))
         });
         ratios.collect()

@@ -1,6 +1,6 @@
 //! Gives cleanup, eviction and the tasks of indexes their share of a leader's time and of its batches.
 
-use kv_core::bucket::Eviction;
+use kv_core::bucket::EvictionOrder;
 use kv_core::shard::Quota;
 
 use super::{Executor, Requester, is_spent};
@@ -11,8 +11,18 @@ const EVICTION_STEPS: usize = 64;
 const INDEX_PAUSE_MS: u64 = 100;
 
 impl<R: Requester> Executor<R> {
-    pub fn set_limit(&mut self, quota: Option<Quota>, eviction: Eviction, is_stale: bool) {
-        self.transaction.evictor.set_limit(quota, eviction, is_stale);
+    pub fn set_limit(&mut self, quota: Option<Quota>, order: impl Into<EvictionOrder>, is_stale: bool) {
+        self.transaction.evictor.set_limit(quota, order.into(), is_stale);
+    }
+
+    /// Call it after [`Executor::set_limit`].
+    pub fn set_overdraft(&mut self, overdraft: Option<u64>) {
+        self.transaction.evictor.set_overdraft(overdraft, &self.transaction.header.totals);
+    }
+
+    /// The size that the quota applies to, including uncommitted changes.
+    pub fn bytes(&self) -> u64 {
+        self.transaction.layers.lock().speculation.header.totals.bytes
     }
 
     /// Whether requests wait for a quota that is not stale.

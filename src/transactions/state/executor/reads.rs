@@ -102,6 +102,34 @@ pub fn read_committed(
     layers: &Arc<SharedLayers>,
     now_ms: u64,
 ) -> Result<Bytes, Abort> {
+    run_and_roll_back(origin, request, settings, layers, now_ms, |_| Ok(()))
+}
+
+/// Like [`read_committed`], for a request that may write. `None` if it does.
+pub fn run_without_effect(
+    origin: StoreId,
+    request: &Request,
+    settings: Arc<Settings>,
+    layers: &Arc<SharedLayers>,
+    now_ms: u64,
+) -> Option<Result<Bytes, Abort>> {
+    let mut has_effect = false;
+    let result = run_and_roll_back(origin, request, settings, layers, now_ms, |transaction| {
+        transaction.encode_all()?;
+        has_effect |= transaction.has_effect();
+        Ok(())
+    });
+    (!has_effect).then_some(result)
+}
+
+fn run_and_roll_back(
+    origin: StoreId,
+    request: &Request,
+    settings: Arc<Settings>,
+    layers: &Arc<SharedLayers>,
+    now_ms: u64,
+    mut after_step: impl FnMut(&mut Transaction) -> Result<(), Abort>,
+) -> Result<Bytes, Abort> {
     let speculation = std::mem::take(&mut layers.lock().speculation);
     let mut transaction = Transaction::new(settings, layers.clone(), now_ms ^ request.attempt.sequence << 32);
     transaction.header = layers.lock().header();
@@ -114,7 +142,10 @@ pub fn read_committed(
     for step in Strings(request.steps.clone()) {
         transaction.begin();
         let limit = transaction.limit_step(origin, request);
-        result = transaction.contain(|transaction| run_step(request, step, transaction, &mut replies)).map(drop);
+        result = transaction.contain(|transaction| {
+            run_step(request, step, transaction, &mut replies)?;
+            after_step(transaction)
+        });
         if limit.is_some_and(|limit| limit.is_exceeded()) {
             result = Err(Abort::TooSlow);
         }

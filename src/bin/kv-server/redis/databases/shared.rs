@@ -1,0 +1,129 @@
+//! Databases like those of Redis: they share `maxmemory`, and cost nothing until their first write.
+
+use kv_client::Builder;
+use kv_core::database::bucket_of;
+use kv_node::NodeHandle;
+use kv_redis::memory::totals;
+use tokio::time::sleep;
+
+use super::{Directory, EVENTS, LIMIT, Options, POLL, Result, apply_if_changed, in_use, is_shared, set, set_events};
+
+/// Starts the directory's record of a directive, to tell it from that of [separate](super::separate) databases.
+const FOR_ALL: &str = "all";
+
+pub async fn configure(options: &Options, directory: &Directory, node: &NodeHandle, client: &Builder) -> Result<()> {
+    let applied = directory.read(LIMIT)?;
+    let is_switching = !is_shared(node);
+    let is_first_start = applied.is_none() && !is_switching;
+    // Nothing has changed yet if this fails, so the next start checks again.
+    if is_switching || is_first_start && options.join.is_empty() {
+        check_size(options, node).await?;
+    }
+    if node.ring.load().buckets.databases().databases_on_demand < options.memory.databases {
+        let count = options.memory.databases.to_string();
+        let result = set(&[bucket_of(0)], &[("databases_on_demand", &count)], node, client).await;
+        result.map_err(|error| match is_switching {
+            true => format!("cannot switch the databases: {error}. Until then, start with `kv-behavior 0.1.6`"),
+            false => format!("cannot add databases: {error}. To do that, start with fewer databases"),
+        })?;
+    }
+    if let Some(separate) = applied.as_deref().filter(|applied| !applied.starts_with(FOR_ALL)) {
+        remove_separate_limits(separate, node, client).await?;
+    }
+
+    let max_bytes = options.memory.limit();
+    let policy = options.memory.policy.to_string();
+    let set_limit = async {
+        // A node that joins takes the cluster's limit, which `CONFIG SET` may have changed.
+        if is_first_start && (!options.join.is_empty() || has_limit_of(options, node)) {
+            return Ok(());
+        }
+        set(&[bucket_of(0)], &[("maxmemory", &max_bytes), ("maxmemory_policy", &policy)], node, client).await
+    };
+    apply_if_changed(directory, LIMIT, Some(format!("{FOR_ALL} {max_bytes} {policy}")), set_limit).await?;
+    log_limits(options, node);
+
+    let events = (!options.events.is_empty()).then(|| options.events.to_string());
+    let set_all_events = async {
+        // The initial value goes first, so that a database which is created meanwhile gets it too.
+        let initial = [("initial_keyspace_events", events.as_deref().unwrap_or("none"))];
+        set(&[bucket_of(0)], &initial, node, client).await?;
+        set_events(options, node, in_use(node)).await
+    };
+    apply_if_changed(directory, EVENTS, events.as_ref().map(|events| format!("{FOR_ALL} {events}")), set_all_events)
+        .await
+}
+
+/// Fails if applying the limit would evict keys that were loaded, or that had room in separate databases.
+async fn check_size(options: &Options, node: &NodeHandle) -> Result<()> {
+    let max_bytes = options.memory.max_bytes;
+    if max_bytes == 0 {
+        return Ok(());
+    }
+    let totals = loop {
+        let totals = totals(node, |_| true).await;
+        if !totals.is_partial {
+            break totals;
+        }
+        sleep(POLL).await;
+    };
+    if totals.bytes <= max_bytes {
+        return Ok(());
+    }
+    let problem = format!(
+        "the databases have {} bytes of keys and values as KV counts them, and maxmemory is {max_bytes}",
+        totals.bytes
+    );
+    let advice = format!("Raise maxmemory to at least {}mb", totals.bytes.div_ceil(1 << 20));
+    if options.memory.policy.order().can_evict(totals.expiring) {
+        return Err(format!(
+            "{problem}, so keys would be evicted at once. All keys have been kept. {advice}. To evict them instead, \
+             start with maxmemory 0, and then lower it"
+        ));
+    }
+    log::warn!("{problem}, so writes that add data are refused. {advice}");
+    Ok(())
+}
+
+/// Resets the limits that `record` has set. One that an operator has set for a single database stays.
+async fn remove_separate_limits(record: &str, node: &NodeHandle, client: &Builder) -> Result<()> {
+    let [max_bytes, eviction, _] = Vec::from_iter(record.split(' '))[..] else { return Ok(()) };
+    let mut buckets = Vec::from_iter(in_use(node).into_iter().map(bucket_of));
+    buckets.retain(|bucket| {
+        let view = node.ring.load();
+        let stored = view.buckets.settings(bucket.as_bytes());
+        stored.max_bytes == max_bytes.parse().ok() && stored.eviction.to_string() == eviction
+    });
+    let result = set(&buckets, &[("max_bytes", "none"), ("eviction", "none")], node, client).await;
+    result.map_err(|error| format!("cannot remove the limit of each database: {error}"))
+}
+
+fn has_limit_of(options: &Options, node: &NodeHandle) -> bool {
+    let view = node.ring.load();
+    let stored = view.buckets.databases();
+    stored.maxmemory.unwrap_or(0) == options.memory.max_bytes && stored.maxmemory_policy == options.memory.policy
+}
+
+fn log_limits(options: &Options, node: &NodeHandle) {
+    let view = node.ring.load();
+    let max_bytes = view.buckets.databases().maxmemory.unwrap_or(0);
+    let policy = view.buckets.databases().maxmemory_policy;
+    if !has_limit_of(options, node) {
+        log::warn!(
+            "the databases keep maxmemory {max_bytes} and {policy}, which differ from the directives. To undo that, \
+             send `CONFIG SET maxmemory {} maxmemory-policy {}`",
+            options.memory.max_bytes,
+            options.memory.policy
+        );
+    } else if max_bytes > 0 {
+        log::info!("maxmemory limits the keys and values of all databases together, with {policy}");
+    }
+    for bucket in in_use(node).into_iter().map(bucket_of) {
+        if view.buckets.settings(bucket.as_bytes()).max_bytes.is_some() {
+            log::warn!(
+                "bucket {bucket} overrides maxmemory with its own limit. To undo that, run \
+                 `kv-cli bucket set {bucket} max_bytes=none eviction=none`"
+            );
+        }
+    }
+}
