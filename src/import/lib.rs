@@ -26,5 +26,6 @@ pub mod scheduler;
 pub mod size;
 pub mod source;
 pub mod tally;
+pub mod users;
 pub mod verify;
 pub mod writer;

@@ -45,6 +45,9 @@ pub enum CommandError {
     NotLoaded,
     #[error("{}", describe_denial(.0))]
     Denied(#[from] Denied),
+    /// ACL rules refuse the command.
+    #[error("NOPERM {0}")]
+    NoPermission(String),
     #[error("{}", describe_failure(.0))]
     Store(#[from] Failure),
     #[error("ERR {0}")]

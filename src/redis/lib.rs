@@ -57,4 +57,4 @@ pub use execution::replay::{can_replay, replay};
 pub use execution::{STEPS, check_operation, interpret};
 pub use store::standalone::{Behavior, Standalone};
 pub use store::{acl, memory, persistence};
-pub use table::capabilities;
+pub use table::{capabilities, is_known as is_known_in_rules};

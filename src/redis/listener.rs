@@ -8,8 +8,9 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use kv_config::{ListenError, Port};
+use kv_core::sync::lock;
 use kv_frontend::Frontend;
-use kv_node::clients::access::{Caller, PortPolicy};
+use kv_node::clients::access::{Caller, PortPolicy, REDIS_LISTENER};
 use kv_node::clients::admission::EXTRA_TIME_MAX;
 use kv_node::redis::ClientDirectory;
 use kv_node::runtime::tasks;
@@ -27,13 +28,14 @@ use tokio::time::timeout;
 use super::connection::{Connection, Input, LoadingSession, until_logged_in, until_served};
 use super::execution::Dispatcher;
 use super::session::Session;
+use super::store::acl_users::is_default_open;
 use super::store::standalone::Standalone;
 use super::store::statistics::{RATE_INTERVAL, Statistics};
 use super::store::{Channel, Shared};
 use super::table::{self, Access};
 
 /// The listener's name in logs and reports.
-const NAME: &str = "resp";
+const NAME: &str = REDIS_LISTENER;
 /// As in Redis, together they take as long as the idle time before them.
 const KEEPALIVE_PROBES: u32 = 3;
 const START_TIME: Duration = Duration::from_secs(5);
@@ -66,6 +68,9 @@ pub fn open_all(
     let statistics = Statistics::new(table::indexed().map(|command| command.name));
     let mut shared = Shared::new(&frontend.config.limits, statistics);
     shared.standalone = standalone;
+    if let Some(entries) = shared.acl_settings().log_entries_max {
+        lock(&shared.acl_log).set_capacity(entries);
+    }
     let shared = Arc::new(shared);
     if let Some(standalone) = &shared.standalone {
         standalone.persistence.state().set_write_counter(write_counter(&shared));
@@ -188,6 +193,13 @@ impl Incoming {
         PortPolicy { allows_plaintext, allows_anonymous, ignores_certificates: false }
     }
 
+    fn is_refused_by_protected_mode(&self) -> bool {
+        let Frontend { guard, config, .. } = &self.frontend;
+        self.shared.standalone.as_ref().is_some_and(|standalone| standalone.is_protected)
+            && !self.from.ip().to_canonical().is_loopback()
+            && is_default_open(&guard.current_users(), config.resp.password.as_deref())
+    }
+
     /// `None` if the connection ends before the node is ready, or before it authenticates to a locked node.
     async fn handshake(&self, stream: Stream) -> io::Result<Option<(Stream, Dispatcher, Input)>> {
         let Incoming { frontend, from, .. } = self;
@@ -200,8 +212,8 @@ impl Incoming {
             (None, Some(_)) => stream,
             (None, None) => frontend.secure(stream).await?,
         };
-        if let Some(standalone) = &self.shared.standalone {
-            if standalone.is_protected && !from.ip().to_canonical().is_loopback() {
+        if self.shared.standalone.is_some() {
+            if self.is_refused_by_protected_mode() && !self.shared.acl_settings().may_define_default {
                 refuse(stream, PROTECTED).await?;
                 return Ok(None);
             }
@@ -213,8 +225,13 @@ impl Incoming {
             refuse(stream, "-ERR This port requires TLS. Use a rediss:// address or redis-cli --tls.\r\n").await?;
             return Ok(None);
         }
-        let mut loading = LoadingSession::new(frontend, self.id, caller.requires_user());
+        let mut loading = LoadingSession::new(frontend, self.shared.acl_settings(), self.id, caller.requires_user());
         let Some((node, mut input)) = until_served(frontend, &mut stream, &mut loading).await? else { return Ok(None) };
+        // Only now are the rules of the default user certain.
+        if self.is_refused_by_protected_mode() {
+            refuse(stream, PROTECTED).await?;
+            return Ok(None);
+        }
         node.redis.clients.get_or_init(|| Box::new(Directory(Arc::downgrade(&self.shared))));
         let channel = Channel::new(node, self.shared.clone(), self.id as usize % frontend.env.arbiters());
         let mut dispatcher =

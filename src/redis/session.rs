@@ -7,7 +7,7 @@ use kv_core::access::Denied;
 use kv_core::id::NodeId;
 use kv_core::request::Options;
 use kv_node::NodeHandle;
-use kv_node::clients::access::Caller;
+use kv_node::clients::access::{Caller, UsersCache};
 use kv_node::runtime::env::Purpose;
 use kv_resp::Protocol;
 use kv_transactions::state::tracking::Tracker;
@@ -16,6 +16,8 @@ use rand::SeedableRng;
 use rand::rngs::SmallRng;
 
 use super::store::{Channel, Client, bucket_of};
+use crate::store::acl::Renames;
+use crate::store::acl_users::is_default_open;
 use crate::store::feeds::Tracking;
 
 /// `EXEC` works on a clone, which replaces the original only if the transaction runs.
@@ -24,6 +26,7 @@ pub struct Session {
     /// Unique on this node since it started.
     pub id: u64,
     pub client: Arc<Client>,
+    pub users: UsersCache,
     pub protocol: Protocol,
     /// From `CLIENT SETNAME`.
     pub name: Bytes,
@@ -75,6 +78,7 @@ impl Session {
     pub fn of(client: Client) -> Session {
         Session {
             id: 0,
+            users: client.node().guard.users_cache(),
             client: Arc::new(client),
             protocol: Protocol::default(),
             name: Bytes::new(),
@@ -147,9 +151,19 @@ impl Session {
     }
 
     /// Whether the client has authenticated or does not have to.
+    #[inline]
     pub fn is_trusted(&self) -> bool {
-        let config = &self.node().config.node;
-        !self.caller().is_stranger() || !self.caller().requires_user() && config.resp.password.is_none()
+        !self.caller().is_stranger() || self.is_default_open()
+    }
+
+    /// Whether a client of this port is the default user without a password.
+    pub fn is_default_open(&self) -> bool {
+        let password = self.node().config.node.resp.password.as_deref();
+        !self.caller().requires_user() && is_default_open(&self.node().guard.current_users(), password)
+    }
+
+    pub fn renames(&self) -> &Renames {
+        &self.client.channel.shared.acl_settings().renames
     }
 
     /// `None` logs in anonymously. After a failure the session keeps its user.

@@ -1,6 +1,7 @@
 //! What the commands of `kv-cli` share with the libraries below them, `kv-backup` and `kv-import`: errors and exit
 //! codes, signals, progress, and access to a cluster's metadata. The server uses none of it.
 
+pub mod acl;
 pub mod buckets;
 pub mod bulk_delete;
 pub mod compat;

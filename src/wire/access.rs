@@ -101,10 +101,12 @@ pub struct UsersReport {
 impl UsersReport {
     /// Leaves out the secret digests.
     pub fn new(users: &Users, missing: Vec<(NodeId, String)>, is_locked: bool) -> UsersReport {
-        let reports = users.by_name.iter().map(|(name, user)| UserReport {
-            name: name.clone(),
-            secrets: user.secrets.len() as u8,
-            grants: user.grants.clone(),
+        let reports = users.by_name.iter().map(|(name, user)| {
+            let (secrets, grants) = match users.acl_users().get(name) {
+                Some(user) => (user.passwords.listed().len(), user.grants()),
+                None => (user.secrets.len(), user.grants.clone()),
+            };
+            UserReport { name: name.clone(), secrets: secrets.try_into().unwrap_or(u8::MAX), grants }
         });
         UsersReport { version: users.version, users: reports.collect(), missing, is_locked }
     }

@@ -3,6 +3,7 @@
 //! `table` covers every operation. This module has the test node, which requires TLS and authentication, and the tests
 //! of grants that are limited to some keys.
 
+mod acl;
 mod extensions;
 mod passwords;
 mod table;

@@ -151,7 +151,7 @@ async fn commands_answer_as_a_redis_does() {
         ("CONFIG GET databases", "[\"databases\", \"16\"]"),
         ("CLIENT SETNAME me", "OK"),
         ("CLIENT GETNAME", "\"me\""),
-        ("COMMAND INFO get", "[[\"get\", 2, [readonly], 1, 1, 1, []]]"),
+        ("COMMAND INFO get", "[[\"get\", 2, [readonly], 1, 1, 1, [@read, @string, @fast]]]"),
         ("KV.GET nothing", "[nil, []]"),
         ("KV.QUORUM R 4", "OK"),
         ("KV.QUORUM W x", "-ERR 'x' is not a quorum size: use a number from 0 to 255, or one, quorum or all"),

@@ -19,6 +19,7 @@
 //! - [`max_bytes`], [`eviction`] and [`leader_zone`] cover those bucket properties.
 //! - [`monitoring`] covers `kv-cli top`, the commands for operators and the connection limit.
 //! - [`standalone`] covers `kv-server redis`, [`passwords`] `resp.plaintext`, and [`redirects`] `MOVED`.
+//! - [`acl`] covers ACL rules in a cluster.
 //! - [`functions`] covers `FUNCTION` and `FCALL`.
 //! - [`queues`] runs job queue libraries during restarts.
 //! - [`job_queues`] runs those that need a transactional bucket while its leader is killed.
@@ -46,6 +47,7 @@
 //!
 //! Pass `--nocapture` to see the counts.
 
+mod acl;
 mod blocking;
 mod checker;
 mod collections;

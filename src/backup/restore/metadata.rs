@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use kv_coordination::registry::USERS;
 use kv_core::access::{Denied, Users};
 use kv_core::id::ClusterId;
+use kv_tooling::acl::check_support;
 use kv_tooling::tree::Record;
 use kv_tooling::{CliError, Interrupt, Tree, note};
 
@@ -94,6 +95,9 @@ async fn restore_users(
         history.value.complete_at(sources, &current, current.version);
         return save(tree, history).await.map(|()| current);
     }
+    if !merged.acl_users().is_empty() {
+        check_support(tree.client).await?;
+    }
     merged.version = current.version + VERSION_STEP;
     history.value.complete_at(sources, &current, merged.version);
     save(tree, history).await?;
@@ -120,6 +124,5 @@ async fn save(tree: Tree<'_>, history: &mut Record<History>) -> Result<(), CliEr
 
 /// The names of `users` that are missing or different in `other`.
 fn differing(users: &Users, other: &Users) -> Vec<String> {
-    let differing = users.by_name.iter().filter(|(name, user)| other.by_name.get(*name) != Some(*user));
-    differing.map(|(name, _)| name.clone()).collect()
+    users.by_name.keys().filter(|name| !users.has_same_user(name, other)).cloned().collect()
 }

@@ -17,7 +17,7 @@ use kv_import::redis::topology::Topology;
 use kv_import::scheduler::Scheduler;
 use kv_import::source::Source;
 use kv_import::writer::WriteOptions;
-use kv_import::{copy, json, rdb, redis, verify};
+use kv_import::{copy, json, rdb, redis, users, verify};
 use kv_tooling::{CliError, Exit, Interrupt, MAX_IN_FLIGHT, Progress, note, quoted};
 
 use crate::bucket::note_if_mistaken;
@@ -70,6 +70,7 @@ Examples:
   kv-cli import default.jsonl --from-line 5001        resume after line 5000
   kv-cli import default.jsonl --concurrency 16        limit the load on a busy cluster
   kv-cli import redis://old:6379                      copy all databases of a Redis server
+  kv-cli import redis://old:6379 --users              copy its ACL users too
   kv-cli import redis://old:6379/0 --bucket db3       copy one database into another
   kv-cli import shard-*.rdb --verify                  compare with all files of a Redis Cluster
   kv-cli import redis://old:6379 --follow             copy it while it is in use";
@@ -108,6 +109,9 @@ pub struct Import {
     /// Skip keys that already have a value
     #[arg(long, group = "mode")]
     skip_existing: bool,
+    /// Also copy the server's ACL users, before its keys. Needs the admin permission
+    #[arg(long, conflicts_with_all = ["check", "verify"])]
+    users: bool,
     /// Start at this line
     #[arg(long, value_name = "N", default_value_t = 1, hide_default_value = true)]
     #[arg(value_parser = clap::value_parser!(u64).range(1..))]
@@ -155,6 +159,11 @@ impl Import {
             return Err(CliError::Usage("a Redis URL must be the only source".into()));
         }
         let source = (!is_url(&file)).then(|| self.open_file()).transpose()?;
+        if self.users && self.from_line == 1 {
+            let lines = users::read(self.topology()?)?;
+            let count = users::store(&connect(&connection).await?, &lines, self.skip_existing).await?;
+            note(format_args!("Users copied: {count}."));
+        }
         let (overview, read) = match source {
             Some(source) if !source.is_rdb && (self.check || self.verify) => {
                 return Err(CliError::Usage("--check and --verify need an RDB file or a Redis URL".into()));
@@ -229,6 +238,7 @@ impl Import {
     fn open_file(&self) -> Result<Source, CliError> {
         let flags = [
             ("--follow", self.follow),
+            ("--users", self.users),
             ("--redis-shard", self.redis_shard),
             ("--redis-master", self.redis_master.is_some()),
         ];

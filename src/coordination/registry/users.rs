@@ -3,6 +3,7 @@
 //! All users are in one record, so a node applies each version atomically. After persisting a version, a node publishes
 //! its number in its live entry.
 
+use bytes::Bytes;
 use kv_core::access::{UserChange, Users};
 use kv_core::id::NodeId;
 use kv_core::mutant;
@@ -18,7 +19,8 @@ use crate::api::Session;
 use crate::tree::{Change, CreateMode};
 
 /// The record's size limit, well below every provider's limit for one write.
-const RECORD_BYTES_MAX: usize = 512 << 10;
+#[doc(hidden)]
+pub const RECORD_BYTES_MAX: usize = 512 << 10;
 
 /// Applies `change` to a user and returns all users. An invalid change fails with [`Error::Invalid`].
 #[boxed]
@@ -33,24 +35,69 @@ pub async fn change(session: &dyn Session, name: &str, change: &UserChange) -> R
         let record = access::read::<Users>(session, &path).await?;
         let (users, expected) = record.map(|record| (record.value, Some(record.stat.version))).unwrap_or_default();
         // An earlier attempt with an unknown outcome was applied.
-        if sent.is_some_and(|sent| users.version >= sent.version && users.by_name.get(name) == sent.by_name.get(name)) {
+        if sent.is_some_and(|sent| users.version >= sent.version && users.has_same_user(name, &sent)) {
             return Ok(users);
         }
+        if users.acl_users().contains_key(name) && *change != UserChange::Remove {
+            return Err(invalid("the user exists and has ACL rules; change it with ACL SETUSER".into()));
+        }
         let changed = users.changed(name, change).map_err(|bad| invalid(bad.to_string()))?;
-        let (data, path) = (access::encode(&path, &changed)?, path.clone());
+        let data = access::encode(&path, &changed)?;
         let grows = matches!(change, UserChange::Add(_) | UserChange::Grant(_));
         if grows && data.len() > RECORD_BYTES_MAX {
             return Err(invalid(format!("users and permissions would exceed {RECORD_BYTES_MAX} bytes; remove some")));
         }
-        let write = match expected {
-            Some(_) => Change::Set { path, data, expected },
-            None => Change::Create { path, data, mode: CreateMode::Persistent },
-        };
-        if access::write(session, vec![write]).await? == WriteOutcome::Applied {
+        if store(session, data, expected).await? == WriteOutcome::Applied {
             return Ok(changed);
         }
         sent = Some(changed);
     }
+}
+
+/// Like [`change`], for any number of users. It writes nothing if they stay the same.
+#[doc(hidden)]
+#[boxed]
+pub async fn update(
+    session: &dyn Session,
+    change: &(dyn Fn(&mut Users) -> Result<(), String> + Sync),
+) -> Result<Users, Error> {
+    let path = paths::path(paths::USERS)?;
+    let mut attempts = Attempts::at(paths::USERS);
+    let mut sent = None;
+    session.sync().await?;
+    loop {
+        attempts.another()?;
+        let record = access::read::<Users>(session, &path).await?;
+        let (users, expected) = record.map(|record| (record.value, Some(record.stat.version))).unwrap_or_default();
+        // An earlier attempt with an unknown outcome was applied.
+        if sent.as_ref() == Some(&users) {
+            return Ok(users);
+        }
+        let mut changed = users.clone();
+        change(&mut changed).map_err(|reason| Error::Invalid { reason })?;
+        if changed == users {
+            return Ok(users);
+        }
+        changed.version += 1;
+        let data = access::encode(&path, &changed)?;
+        if data.len() > RECORD_BYTES_MAX && data.len() > access::encode(&path, &users)?.len() {
+            let reason = format!("no user was changed: together they would exceed {RECORD_BYTES_MAX} bytes");
+            return Err(Error::Invalid { reason });
+        }
+        if store(session, data, expected).await? == WriteOutcome::Applied {
+            return Ok(changed);
+        }
+        sent = Some(changed);
+    }
+}
+
+async fn store(session: &dyn Session, data: Bytes, expected: Option<u64>) -> Result<WriteOutcome, Error> {
+    let path = paths::path(paths::USERS)?;
+    let write = match expected {
+        Some(_) => Change::Set { path, data, expected },
+        None => Change::Create { path, data, mode: CreateMode::Persistent },
+    };
+    access::write(session, vec![write]).await
 }
 
 /// Publishes the version of the users that `node` enforces.

@@ -5,8 +5,11 @@
 //! keys. Every operation has a [`Need`] that the grants must meet. Otherwise it fails with [`Denied`], whose messages
 //! reveal nothing to an unauthenticated client.
 //!
-//! Grants are additive, no permission implies another, and there are no groups.
+//! Grants are additive, no permission implies another, and there are no groups. A user can have the ACL rules of Redis
+//! instead of grants (`acl`).
 
+#[doc(hidden)]
+pub mod acl;
 mod grants;
 #[cfg(test)]
 mod tests;

@@ -5,6 +5,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use super::acl::AclUser;
 use super::{Denied, Grant, Grants, Right};
 use crate::sort::ColdSort;
 
@@ -37,6 +38,10 @@ pub struct Users {
     pub by_name: BTreeMap<String, User>,
     /// The most recently revoked secrets, oldest first.
     revoked: Vec<Digest>,
+    /// Each of these users also has an entry in `by_name`, without secrets and grants. A program that does not know
+    /// this field therefore cannot give such a user more than its rules allow.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    acl: BTreeMap<String, AclUser>,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -113,10 +118,7 @@ impl Users {
                 self.by_name.insert(name.into(), User { secrets: Vec::from_iter(secret.clone()), ..User::default() });
             }
             (_, None) => return Err(BadChange::Unknown),
-            (UserChange::Remove, Some(user)) => {
-                self.revoked.append(&mut user.secrets);
-                self.by_name.remove(name);
-            }
+            (UserChange::Remove, Some(_)) => self.remove(name),
             (UserChange::Rotate(secret), Some(user)) if user.secrets.len() < SECRETS_MAX => {
                 user.secrets.push(secret.clone())
             }
@@ -131,13 +133,53 @@ impl Users {
         Ok(self)
     }
 
+    #[doc(hidden)]
+    #[inline]
+    pub fn acl_users(&self) -> &BTreeMap<String, AclUser> {
+        &self.acl
+    }
+
+    /// Creates or replaces a user. Does not change the version.
+    #[doc(hidden)]
+    pub fn set_acl_user(&mut self, name: &str, user: AclUser) {
+        let id = self.acl.get(name).map_or(self.version + 1, |earlier| earlier.id);
+        self.remove(name);
+        self.by_name.insert(name.into(), User::default());
+        self.acl.insert(name.into(), AclUser { id, ..user });
+    }
+
+    /// Does not change the version.
+    #[doc(hidden)]
+    pub fn remove(&mut self, name: &str) {
+        self.acl.remove(name);
+        self.revoked.extend(self.by_name.remove(name).unwrap_or_default().secrets);
+        self.revoked.drain(..self.revoked.len().saturating_sub(REVOKED_MAX));
+    }
+
+    /// Whether the user has the same secrets, grants and rules in `other`.
+    #[doc(hidden)]
+    pub fn has_same_user(&self, name: &str, other: &Users) -> bool {
+        let has_same_rules = match (self.acl.get(name), other.acl.get(name)) {
+            (Some(own), Some(other)) => own.has_same_rules(other),
+            (own, other) => own.is_none() && other.is_none(),
+        };
+        has_same_rules && self.by_name.get(name) == other.by_name.get(name)
+    }
+
     /// Adds the users of a backup. Unless `replace` is set, skips those that exist or have a secret that was revoked
     /// here. Does not change the version.
     pub fn with_restored(mut self, backup: &Users, replace: bool) -> Users {
         for (name, user) in &backup.by_name {
             let is_revoked = user.secrets.iter().any(|secret| self.revoked.contains(secret));
             if replace || !(is_revoked || self.by_name.contains_key(name)) {
-                self.by_name.insert(name.clone(), user.clone());
+                match backup.acl.get(name) {
+                    // No file of this cluster defines it, so no start may remove it.
+                    Some(rules) => self.set_acl_user(name, AclUser { source: None, ..rules.clone() }),
+                    None => {
+                        self.acl.remove(name);
+                        self.by_name.insert(name.clone(), user.clone());
+                    }
+                }
             }
         }
         let older = Vec::from_iter(backup.revoked.iter().filter(|secret| !self.revoked.contains(secret)).cloned());

@@ -40,6 +40,9 @@ pub fn need(right: Right, channel: &[u8]) -> Need<'_> {
 /// Whether a user may see a message, or without a payload, the name of its channel. A keyspace notification also needs
 /// the permission to read its key.
 pub fn may_see(caller: &Caller, channel: &[u8], payload: Option<&[u8]>) -> bool {
+    if caller.is_denied_channel(channel) {
+        return false;
+    }
     caller.is_unrestricted()
         || caller.could(need(Right::Read, channel))
             && notified_key(channel, payload)
@@ -57,7 +60,9 @@ fn notified_key<'a>(channel: &'a [u8], payload: Option<&'a [u8]>) -> Option<(Vec
 }
 
 fn close_unless_allowed(mailbox: &Mailbox, need: Need) {
-    if !mailbox.caller().could(need) {
+    let caller = mailbox.caller();
+    let is_denied_by_rules = matches!(need, Need::Key(_, _, channel) if caller.is_denied_channel(channel));
+    if is_denied_by_rules || !caller.could(need) {
         mailbox.close("the secret or the permission of its subscription was revoked");
     }
 }

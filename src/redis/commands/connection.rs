@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use kv_core::access::acl::Passwords;
 use kv_core::access::{Denied, Need, Right};
 use kv_resp::{Protocol, Reply};
 use kv_wire::access::Login;
@@ -12,6 +13,7 @@ use super::task::{Scope, Task};
 use crate::arguments::{Arguments, Keyword, parse_integer};
 use crate::error::{CommandError, CommandResult, QUOTE_BYTES_MAX, needs_one_order, quote};
 use crate::session::Session;
+use crate::store::acl_users::is_default_open;
 use crate::store::bucket_of;
 use crate::store::connections::Inbox;
 use crate::store::profile::DEFAULT_USER;
@@ -80,7 +82,7 @@ pub fn hello(arguments: &mut Arguments, session: &mut Session) -> CommandResult 
     let HelloOptions { credentials, name } = HelloOptions::parse(arguments)?;
     let name = name.unwrap_or_else(|| session.name.clone());
     if let Some((user, password)) = credentials {
-        log_in(Some(&user), &password, session)?;
+        log_in("hello", Some(&user), &password, session)?;
     }
     // A client that may stay anonymous is not logged in yet, because `AUTH` may follow.
     if !session.is_trusted() || !session.caller().is_stranger() {
@@ -106,23 +108,49 @@ pub fn hello_reply(protocol: Protocol, client_id: u64, is_cluster_mode: bool) ->
 
 pub fn auth(arguments: &mut Arguments, session: &mut Session) -> CommandResult {
     match arguments.rest() {
-        [password] => log_in(None, password, session)?,
-        [user, password] => log_in(Some(user), password, session)?,
+        [password] => log_in("auth", None, password, session)?,
+        [user, password] => log_in("auth", Some(user), password, session)?,
         _ => return Err(CommandError::Syntax),
     }
     Ok(Reply::OK)
 }
 
-fn log_in(user: Option<&[u8]>, password: &[u8], session: &mut Session) -> CommandResult<()> {
+/// After a failure the session keeps its user.
+pub fn log_in(command: &str, user: Option<&[u8]>, password: &[u8], session: &mut Session) -> CommandResult<()> {
     let login = Login::of(user.unwrap_or(DEFAULT_USER.as_bytes()), password);
-    let config = &session.node().config.node;
-    match &config.resp.password {
-        _ if session.caller().requires_user() || login.user != DEFAULT_USER => Ok(session.log_in(Some(&login))?),
-        Some(expected) if is_password(expected, password) => Ok(session.log_in(None)?),
-        _ if session.node().guard.knows(DEFAULT_USER) => Ok(session.log_in(Some(&login))?),
-        Some(_) => Err(session.caller().refuse(Some(DEFAULT_USER), Denied::WrongSecret).into()),
-        None if user.is_some() => Ok(()),
-        None => Err(CommandError::other(
+    let result = if session.caller().requires_user() || login.user != DEFAULT_USER {
+        session.log_in(Some(&login)).map_err(CommandError::from)
+    } else {
+        log_in_as_default(&login, password, user.is_some(), session)
+    };
+    if let Err(CommandError::Denied(_)) = result {
+        session.client.log_failed_login(command, &login.user);
+    }
+    result
+}
+
+/// On a port that needs no user, the default user is the anonymous one, unless `kv-cli user` has created it.
+fn log_in_as_default(login: &Login, password: &[u8], is_named: bool, session: &mut Session) -> CommandResult<()> {
+    let users = session.users.current().clone();
+    let rules = users.acl_users().get(DEFAULT_USER);
+    let configured = session.node().config.node.resp.password.as_deref();
+    let is_right = match rules {
+        Some(user) if !user.is_on => false,
+        Some(user) if user.passwords != Passwords::Configured => {
+            user.passwords.listed().contains(&login.secret.digest())
+        }
+        _ => configured.is_some_and(|expected| is_password(expected, password)),
+    };
+    if is_right {
+        return Ok(session.log_in(None)?);
+    }
+    if rules.is_none() && users.by_name.contains_key(DEFAULT_USER) {
+        return Ok(session.log_in(Some(login))?);
+    }
+    match is_default_open(&users, configured) {
+        false => Err(session.caller().refuse(Some(DEFAULT_USER), Denied::WrongSecret).into()),
+        true if is_named => Ok(session.log_in(None)?),
+        true => Err(CommandError::other(
             "AUTH <password> called without any password configured for the default user. Are you sure your \
              configuration is correct?",
         )),

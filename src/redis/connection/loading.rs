@@ -5,25 +5,27 @@
 //! takes effect here, or waits for the node. If that takes too long, the connection closes.
 
 use bytes::{Bytes, BytesMut};
-use kv_core::access::Denied;
 use kv_frontend::{Frontend, SEE_LOG};
 use kv_resp::{Protocol, Reply};
 
 use super::socket::Input;
 use crate::arguments::Arguments;
 use crate::commands::connection::{
-    HelloOptions, hello_reply, is_password, parse_database_below, parse_muted_replies, parse_name, parse_protocol,
-    parse_switch, set_library,
+    HelloOptions, hello_reply, is_password, log_in, parse_database_below, parse_muted_replies, parse_name,
+    parse_protocol, parse_switch, set_library,
 };
 use crate::error::{CommandError, CommandResult};
 use crate::execution::{Dispatcher, POISONED, is_http};
 use crate::session::{Session, client_id};
+use crate::store::acl::Settings;
 use crate::store::profile::DEFAULT_USER;
-use crate::table::{self, Access, Call, Command, Flag, Handler};
+use crate::table::{Access, Call, Command, Flag, Handler};
 
 pub struct LoadingSession<'a> {
     frontend: &'a Frontend,
     id: u64,
+    settings: &'a Settings,
+    /// Whether only the running node can tell who may log in.
     requires_user: bool,
     library: [Bytes; 2],
     state: State,
@@ -32,8 +34,8 @@ pub struct LoadingSession<'a> {
 /// What `RESET` clears. [`Session`] describes the settings.
 #[derive(Default)]
 struct State {
-    /// Whether the client has sent `resp.password`.
-    has_password: bool,
+    /// Set once the client has sent `resp.password`.
+    password: Option<Vec<u8>>,
     protocol: Protocol,
     name: Bytes,
     database: u32,
@@ -57,22 +59,25 @@ pub(super) enum Next {
     Close,
 }
 
-impl LoadingSession<'_> {
-    pub fn new(frontend: &Frontend, id: u64, requires_user: bool) -> LoadingSession<'_> {
-        LoadingSession { frontend, id, requires_user, library: Default::default(), state: State::default() }
+impl<'a> LoadingSession<'a> {
+    pub fn new(frontend: &'a Frontend, settings: &'a Settings, id: u64, requires_user: bool) -> LoadingSession<'a> {
+        let has_rules = frontend.guard.current_users().acl_users().contains_key(DEFAULT_USER);
+        let requires_user = requires_user || has_rules || settings.may_define_default;
+        LoadingSession { frontend, settings, id, requires_user, library: Default::default(), state: State::default() }
     }
 
     /// Moves the state to a new session of the node that has become ready.
-    pub fn into_dispatcher(self, mut session: Session) -> Result<Dispatcher, Denied> {
-        let State { has_password, protocol, name, database, no_touch, muted_replies, transaction } = self.state;
+    pub fn into_dispatcher(self, mut session: Session) -> CommandResult<Dispatcher> {
+        let State { password, protocol, name, database, no_touch, muted_replies, transaction } = self.state;
         session.protocol = protocol;
         session.name = name;
         session.library = self.library;
         session.muted_replies = muted_replies;
         session.select(database);
         session.set_no_touch(no_touch);
-        if has_password {
-            session.log_in(None)?;
+        // The stored rules of the default user may not have been known when the password was accepted.
+        if let Some(password) = password {
+            log_in("auth", Some(DEFAULT_USER.as_bytes()), &password, &mut session)?;
         }
         let mut dispatcher = Dispatcher::new(session);
         if let Some(transaction) = transaction {
@@ -93,11 +98,15 @@ impl LoadingSession<'_> {
                     return (replies, Next::Close);
                 }
             };
-            let is_last = words[0].eq_ignore_ascii_case(b"quit") || is_http(&words[0]);
-            let reply = match table::resolve(words) {
-                Ok(call) if concerns_connection(call.command) => match self.run(&call) {
+            let name = words[0].clone();
+            let resolved = self.settings.renames.resolve(words);
+            let is_last = resolved.as_ref().is_ok_and(|call| call.command.name == "quit") || is_http(&name);
+            let reply = match resolved {
+                Ok(mut call) if concerns_connection(call.command) => match self.run(&call) {
                     Ok(Some(reply)) => reply,
                     Ok(None) => {
+                        // The node resolves the command again, by the name that the client has sent.
+                        call.words[0] = name;
                         input.put_back(call.words);
                         return (replies, Next::AwaitNode(call.command.name));
                     }
@@ -199,13 +208,15 @@ impl LoadingSession<'_> {
         let config = &self.frontend.config;
         let expected = config.resp.password.as_ref().filter(|_| !self.requires_user && user == DEFAULT_USER.as_bytes());
         let is_accepted = expected.is_some_and(|expected| is_password(expected, password));
-        self.state.has_password |= is_accepted;
+        if is_accepted {
+            self.state.password = Some(password.into());
+        }
         is_accepted
     }
 
     fn is_trusted(&self) -> bool {
         let config = &self.frontend.config;
-        self.state.has_password || !self.requires_user && config.resp.password.is_none()
+        self.state.password.is_some() || !self.requires_user && config.resp.password.is_none()
     }
 
     /// `None` until a joining node has an ID.

@@ -44,6 +44,7 @@ pub struct Dispatcher {
     subscriptions: Option<Subscriptions>,
     redirects: Option<Arc<SlotMap>>,
     pipeline_reads: u8,
+    has_renames: bool,
 }
 
 /// Whether a command name is part of an HTTP request. A web page could otherwise send commands in a request body.
@@ -68,6 +69,7 @@ fn reply_to_subscriber(call: &Call) -> CommandResult {
 impl Dispatcher {
     pub fn new(session: Session) -> Dispatcher {
         Dispatcher {
+            has_renames: !session.renames().is_empty(),
             session,
             is_closing: false,
             transaction: None,
@@ -127,7 +129,8 @@ impl Dispatcher {
         if let (left @ 1.., None) = (self.session.caching_exceptions(), &self.transaction) {
             self.session.set_caching_exceptions(left - 1);
         }
-        let accepted = table::resolve(words).and_then(|call| {
+        let resolved = if self.has_renames { self.session.renames().resolve(words) } else { table::resolve(words) };
+        let accepted = resolved.and_then(|call| {
             on_call(&call, self.transaction.as_ref().map_or(&self.session, |transaction| &transaction.preview));
             contain(call.command.name, || self.accept(call)).unwrap_or_else(|panic| Err(self.close_after(panic)))
         });
@@ -219,10 +222,18 @@ impl Dispatcher {
         if let (Some(transaction), None | Some(Control::Unwatch)) = (&mut self.transaction, control) {
             return Ok(Dispatch::Planned(Plan::Reply(transaction.queue(call)?)));
         }
-        authorize(&call, &mut self.session)?;
         if let Some(control) = control {
-            return self.control(control, call);
+            return match authorize(&call, &mut self.session) {
+                Ok(()) => self.control(control, call),
+                // As in Redis, a rejected `EXEC` ends the transaction.
+                Err(error @ CommandError::NoPermission(_)) if control == Control::Exec => {
+                    self.discard();
+                    Err(aborted(&error))
+                }
+                Err(error) => Err(error),
+            };
         }
+        authorize(&call, &mut self.session)?;
         let destination = destination(&call, &self.session.client)?;
         check_room(&call, &self.session.client)?;
         if call.blocks() || call.command.has(Flag::Waits) {

@@ -113,16 +113,17 @@ pub async fn block(
     put_words(&mut step, StepKind::Command, session.protocol, &call.words);
     let (deadline, mut cause) =
         (timeout.and_then(|timeout| now().checked_add(timeout)), CommandError::Coded(CLOSING.into()));
+    let may_lose_access = !client.caller.is_unrestricted() || !session.users.current().acl_users().is_empty();
     let watch = async {
         let mode = loop {
             tokio::select! {
                 biased;
                 () = cancelled(is_cancelled) => break Mode::Cancel,
                 () = sleep_until(deadline.unwrap_or_else(now)), if deadline.is_some() => break Mode::Run,
-                () = sleep(AUTHORIZATION_INTERVAL), if !client.caller.is_unrestricted() => {}
+                () = sleep(AUTHORIZATION_INTERVAL), if may_lose_access => {}
             }
             if let Err(denied) = authorize(&call, session) {
-                cause = denied.into();
+                cause = denied;
                 break Mode::Cancel;
             }
         };

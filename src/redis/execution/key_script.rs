@@ -103,7 +103,7 @@ struct ScriptRun<'a, 'e> {
 impl ScriptRun<'_, '_> {
     fn call(&mut self, words: &[Bytes]) -> CommandResult {
         let ScriptRun { script, draft: entry, published, room, server, began } = self;
-        let call = resolve_in_script(words, script.is_read_only)?;
+        let call = resolve_in_script(words, script.is_read_only, server)?;
         if let [Flag::Publishes(kind)] = call.command.flags {
             return published.add(*kind, words);
         }

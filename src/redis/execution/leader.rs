@@ -249,7 +249,7 @@ fn call_from_script(
     room: &mut ScriptCheck,
     server: &mut ServerCommands,
 ) -> CommandResult {
-    let call = resolve_in_script(words, is_read_only)?;
+    let call = resolve_in_script(words, is_read_only, server)?;
     containment::set_activity(call.command.name);
     if let [Flag::Publishes(kind)] = call.command.flags {
         if is_read_only {

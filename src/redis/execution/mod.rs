@@ -5,6 +5,7 @@
 //! evaluates them, on this node or on the key's primary. In a transactional bucket, `forward` sends whole commands to
 //! the `leader` instead, of the shard that `sharding` picks. `scatter` runs those that need several shards.
 
+mod acl;
 mod blocking;
 #[cfg(test)]
 mod cost_tests;

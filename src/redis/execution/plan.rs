@@ -1,18 +1,18 @@
 //! Authorizes a call and decides how it runs. Neither has an effect on the store.
 
 use bytes::Bytes;
-use kv_core::access::{Denied, Grant, Need, Right};
+use kv_core::access::{Grant, Need, Right};
 use kv_core::request::Setting;
 use kv_node::clients::access::Caller;
 use kv_resp::Reply;
 use rand::Rng;
 
 use super::forwarded::Forwarded;
-use super::many_keys;
 use super::runner::run_without_key;
 use super::scatter::Parts;
 use super::scripts::{ParsedEval, StagedScripts};
 use super::step::{Decomposed, Split, Step, decompose};
+use super::{acl, many_keys};
 use crate::arguments::Arguments;
 use crate::commands::pubsub::publish_from_script;
 use crate::commands::{Scope, Task};
@@ -20,7 +20,7 @@ use crate::error::{CommandError, CommandResult, transactions_advice};
 use crate::semantics::Entry;
 use crate::session::Session;
 use crate::store::program::ScriptCall;
-use crate::table::{self, Access, Call, Flag, Handler, Scripting, introspect};
+use crate::table::{self, Access, Call, Flag, Handler, Scripting, check_rules, introspect};
 
 pub enum Plan {
     Reply(Reply),
@@ -42,11 +42,21 @@ impl From<CommandError> for Plan {
 }
 
 /// Checks all of a call's keys up front, so that it is denied as a whole. The node checks each request again.
-pub fn authorize(call: &Call, session: &mut Session) -> Result<(), Denied> {
+pub fn authorize(call: &Call, session: &mut Session) -> CommandResult<()> {
     if call.command.access == Access::Open {
         return Ok(());
     }
     session.ensure_logged_in()?;
+    if session.caller().is_unrestricted() && session.users.current().acl_users().is_empty() {
+        return Ok(());
+    }
+    authorize_user(call, session)
+}
+
+fn authorize_user(call: &Call, session: &mut Session) -> CommandResult<()> {
+    if let Some(user) = session.client.caller.acl_rules(session.users.current()) {
+        return check_rules(call, &user.permissions).map_err(|denial| session.client.deny(denial, false));
+    }
     let (caller, bucket) = (session.caller(), &session.client.bucket);
     if caller.is_unrestricted() {
         return Ok(());
@@ -55,7 +65,7 @@ pub fn authorize(call: &Call, session: &mut Session) -> Result<(), Denied> {
     if call.command.handler.runs_script() && session.client.is_transactional() && !may_write_in(caller, bucket) {
         caller.may(Need::Listing(bucket, b""))?;
     }
-    check_keys(call, bucket, || session.client.setting(0), |need| caller.may(need))
+    Ok(check_keys(call, bucket, || session.client.setting(0), |need| caller.may(need))?)
 }
 
 fn may_write_in(caller: &Caller, bucket: &Bytes) -> bool {
@@ -138,9 +148,10 @@ pub fn plan(call: Call, session: &mut Session, scripts: &mut StagedScripts) -> C
         Handler::Scripting(Scripting::Show) => scripts.show(arguments.bytes()?, session.node())?,
         Handler::Scripting(Scripting::Flush) => scripts.flush(arguments)?,
         Handler::Scripting(Scripting::Kill) => Reply::Error("NOTBUSY No scripts in execution right now.".into()),
-        Handler::Introspection(subcommand) => introspect(Some(subcommand), &call)?,
+        Handler::Introspection(subcommand) => introspect(Some(subcommand), &call, session.renames())?,
+        Handler::Acl(subcommand) => return acl::task(subcommand, arguments, session).map(contain),
         // `COMMAND` is the only container that is valid without a subcommand.
-        Handler::Container(_) => introspect(None, &call)?,
+        Handler::Container(_) => introspect(None, &call, session.renames())?,
         // Only a queued `UNWATCH` gets here, and `EXEC` clears the watched keys anyway.
         Handler::Control(_) => Reply::OK,
         Handler::Key(_) | Handler::PerKey(..) => unreachable!("key commands always decompose"),

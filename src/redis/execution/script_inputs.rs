@@ -14,9 +14,11 @@ use crate::commands::cluster;
 use crate::error::{CommandError, CommandResult};
 use crate::pacer::Pacer;
 use crate::session::Session;
-use crate::store::script_inputs::{Missing, ScriptInputs};
+use crate::store::acl::Denial;
+use crate::store::denials::DENIALS_MAX;
+use crate::store::script_inputs::{Missing, Restrictions, ScriptInputs};
 use crate::store::{Client, unexpected_answer};
-use crate::table::{self, Access, Call, Flag, Handler, introspect};
+use crate::table::{self, Access, Call, Flag, Handler, check_rules_once, introspect};
 
 /// For the commands about the server that one request's scripts call, with their replies.
 const BYTES_MAX: usize = 4 << 20;
@@ -28,17 +30,43 @@ pub fn is_server_command(call: &Call) -> bool {
     matches!(call.command.access, Access::Login | Access::Cluster(_)) && call.command.inherits(Flag::DescribesServer)
 }
 
-/// Answers the server commands of one run of a script.
+/// Answers the server commands of one run of a script, and applies its restrictions.
 pub struct ServerCommands<'a> {
     /// `None` if the client's node cannot supply any.
     inputs: Option<&'a ScriptInputs>,
     missing: BTreeSet<Vec<Bytes>>,
     missing_bytes: usize,
+    /// Those that the client's node has not logged yet.
+    denials: BTreeSet<Denial>,
 }
 
 impl<'a> ServerCommands<'a> {
     pub fn new(inputs: Option<&'a ScriptInputs>) -> ServerCommands<'a> {
-        ServerCommands { inputs, missing: BTreeSet::new(), missing_bytes: 0 }
+        ServerCommands { inputs, missing: BTreeSet::new(), missing_bytes: 0, denials: BTreeSet::new() }
+    }
+
+    fn restrictions(&self) -> Option<&'a Restrictions> {
+        self.inputs?.restrictions.as_deref()
+    }
+
+    pub fn resolve(&self, words: &[Bytes]) -> CommandResult<Call> {
+        match self.restrictions() {
+            Some(restrictions) => restrictions.renames.resolve(words.to_vec()),
+            None => table::resolve(words.to_vec()),
+        }
+    }
+
+    pub fn check_rules(&mut self, call: &Call) -> CommandResult<()> {
+        let Some(Restrictions { user, permissions: Some(permissions), recorded, .. }) = self.restrictions() else {
+            return Ok(());
+        };
+        let Err(denial) = check_rules_once(call, permissions) else { return Ok(()) };
+        let error = CommandError::other(format!("ACL failure in script: {}", denial.message(user)));
+        // The limit also bounds the number of runs, because each one adds to `recorded`.
+        if !recorded.contains(&denial) && recorded.len() + self.denials.len() < DENIALS_MAX {
+            self.denials.insert(denial);
+        }
+        Err(error)
     }
 
     pub fn reply(&mut self, Call { command, words }: Call) -> CommandResult {
@@ -57,7 +85,11 @@ impl<'a> ServerCommands<'a> {
 
     /// After an error the run must be discarded.
     pub fn finish(self) -> Result<(), Missing> {
-        if self.missing.is_empty() { Ok(()) } else { Err(Missing::Replies(self.missing)) }
+        // A denial after a placeholder may not recur with the real reply.
+        if !self.missing.is_empty() {
+            return Err(Missing::Replies(self.missing));
+        }
+        if self.denials.is_empty() { Ok(()) } else { Err(Missing::Denials(self.denials)) }
     }
 }
 
@@ -80,6 +112,14 @@ impl Supplier {
         let inputs = scripts.nth(position).and_then(Option::as_mut).ok_or_else(unexpected_answer)?;
         let commands = match missing {
             Missing::Replies(commands) => commands,
+            Missing::Denials(denials) => {
+                let restrictions = inputs.restrictions.as_mut().ok_or_else(unexpected_answer)?;
+                for denial in denials {
+                    restrictions.recorded.insert(denial.clone());
+                    client.deny(denial, true);
+                }
+                return Ok(());
+            }
             Missing::Source if inputs.sent_source == inputs.local_source => return Err(unexpected_answer()),
             Missing::Source => {
                 inputs.sent_source = inputs.local_source.clone();
@@ -115,8 +155,8 @@ async fn answer(words: Vec<Bytes>, session: &mut Session) -> CommandResult {
         Handler::Stateless(function) => function(&mut call.arguments(), session.client.now_ms()),
         Handler::Session(function) => function(&mut call.arguments(), session),
         Handler::Task(function) => Ok(function(&mut call.arguments(), session)?.reply.await),
-        Handler::Introspection(subcommand) => introspect(Some(subcommand), &call),
-        Handler::Container(_) => introspect(None, &call),
+        Handler::Introspection(subcommand) => introspect(Some(subcommand), &call, session.renames()),
+        Handler::Container(_) => introspect(None, &call, session.renames()),
         _ => Err(unexpected_answer().into()),
     }
 }

@@ -8,14 +8,14 @@ use kv_node::NodeHandle;
 use kv_node::redis::script_cache::sha1_hex;
 use kv_resp::Reply;
 
-use super::script_inputs::is_server_command;
+use super::script_inputs::{ServerCommands, is_server_command};
 use crate::arguments::Arguments;
 use crate::error::{CommandError, CommandResult, script_error};
 use crate::pacer::Pacer;
 use crate::store::Client;
 use crate::store::program::Script;
 use crate::store::script_inputs::{ScriptInputs, Source};
-use crate::table::{self, Access, Call, Flag, Handler, Scripting};
+use crate::table::{Access, Call, Flag, Handler, Scripting};
 
 const DIGEST_BYTES: usize = 40;
 /// Lua's compiler is quadratic on some input, so a larger script is not compiled on an event loop.
@@ -48,7 +48,7 @@ impl StagedScripts {
             return Err(NO_SCRIPT);
         }
         let (keys, arguments) = split_keys(&mut arguments)?;
-        let inputs = match kind {
+        let mut inputs = match kind {
             Scripting::Function => function_inputs(script, client)?,
             Scripting::EvalSha => {
                 let local_source = Some(self.get(script, node).ok_or(NO_SCRIPT)?);
@@ -56,6 +56,7 @@ impl StagedScripts {
             }
             _ => self.load(script, node).map(|_| ScriptInputs::default())?,
         };
+        inputs.restrictions = client.restrictions()?;
         let source = Source::find(script, Some(&inputs)).map_err(|_| NO_SCRIPT)?;
         let (flags, is_read_command) =
             (lua::flags(source.head()).map_err(script_error)?, call.command.access == Access::Read);
@@ -158,11 +159,13 @@ fn function_inputs(name: &[u8], client: &Client) -> CommandResult<ScriptInputs> 
 pub const READ_ONLY_SCRIPT: &str = "Write commands are not allowed from read-only scripts.";
 pub const NOT_IN_SCRIPTS: &str = "This Redis command is not allowed from script";
 
-pub fn resolve_in_script(words: &[Bytes], is_read_only: bool) -> CommandResult<Call> {
-    let call = table::resolve(words.to_vec()).map_err(|error| match error {
+/// Also applies the script's restrictions.
+pub fn resolve_in_script(words: &[Bytes], is_read_only: bool, server: &mut ServerCommands) -> CommandResult<Call> {
+    let call = server.resolve(words).map_err(|error| match error {
         CommandError::Arity(_) => CommandError::other("Wrong number of args calling Redis command from script"),
         _ => CommandError::other("Unknown Redis command called from script"),
     })?;
+    server.check_rules(&call)?;
     let not_allowed = CommandError::other(NOT_IN_SCRIPTS);
     match call.command.handler {
         Handler::Stateless(_) => return Ok(call),

@@ -1,4 +1,152 @@
-//! What `kv-server redis` and its connections share about access control.
+//! What `kv-server redis`, connections and scripts share about access control.
 
-#[derive(Default)]
-pub struct Settings {}
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+
+use bytes::Bytes;
+use kv_core::access::Digest;
+use kv_core::access::acl::{AclUser, DEFAULT_USER, Parser, Passwords};
+use kv_wire::access::Secret;
+use serde::{Deserialize, Serialize};
+
+/// A denial keeps this much of a key or channel.
+const OBJECT_BYTES_MAX: usize = 256;
+/// Of a command's name after `rename-command`.
+pub const NAME_BYTES_MAX: usize = 1024;
+
+/// By name.
+pub type Definitions = BTreeMap<String, AclUser>;
+
+#[derive(Clone, Default)]
+pub struct Settings {
+    pub renames: Renames,
+    pub file: Option<PathBuf>,
+    /// `acl-pubsub-default allchannels`.
+    pub starts_with_all_channels: bool,
+    /// `acllog-max-len`.
+    pub log_entries_max: Option<usize>,
+    /// Whether the configuration may give the default user rules, which are stored only once the node runs.
+    pub may_define_default: bool,
+}
+
+/// The result of `rename-command`: each changed name in lower case, with the command that it now stands for.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct Renames(BTreeMap<String, Option<String>>);
+
+/// Why ACL rules refuse a command.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+pub struct Denial {
+    pub reason: DenialReason,
+    /// The command, key or channel.
+    pub object: Bytes,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+pub enum DenialReason {
+    Command,
+    Key,
+    Channel,
+    Auth,
+}
+
+impl Settings {
+    /// `configured` are the passwords of a default user without rules on them.
+    pub fn parser(&self, configured: Passwords, is_known: fn(&str) -> bool) -> Parser {
+        Parser { hash, is_known, starts_with_all_channels: self.starts_with_all_channels, configured }
+    }
+}
+
+pub fn hash(password: &str) -> Digest {
+    Secret(password.into()).digest()
+}
+
+/// What `requirepass` or `resp.password` stands for.
+pub fn passwords_of(password: Option<&str>) -> Passwords {
+    password.map_or(Passwords::Any, |password| Passwords::Listed(vec![hash(password)]))
+}
+
+/// The errors can be logged. This blocks.
+pub fn read_file(path: &Path, parser: &Parser) -> Result<Definitions, String> {
+    let text = std::fs::read_to_string(path).map_err(|error| format!("{}: {error}", path.display()))?;
+    let mut definitions = Definitions::new();
+    for (number, line) in (1..).zip(text.lines()) {
+        let result = match Vec::from_iter(line.split_ascii_whitespace()).split_first() {
+            None => Ok(()),
+            Some((first, _)) if first.starts_with('#') => Ok(()),
+            Some((&"user", words)) => define(&mut definitions, words, parser),
+            Some(_) => Err("the line should start with the keyword user".into()),
+        };
+        result.map_err(|reason| format!("{}:{number}: {reason}", path.display()))?;
+    }
+    Ok(definitions)
+}
+
+/// `words` follow the keyword `user`.
+pub fn define(definitions: &mut Definitions, words: &[impl AsRef<str>], parser: &Parser) -> Result<(), String> {
+    let (name, user) = parser.definition(words)?;
+    match definitions.insert(name.clone(), user) {
+        Some(_) => Err(format!("user {name} is defined twice")),
+        None => Ok(()),
+    }
+}
+
+/// Whether a definition only repeats the default user, as `CONFIG REWRITE` and `ACL SAVE` of Redis do. It is not
+/// stored, so `requirepass` stays in effect. Redis would let `nopass` remove that password, which is rarely intended.
+pub fn is_implied(name: &str, user: &AclUser, parser: &Parser) -> bool {
+    let adds_no_password = user.passwords == Passwords::Any || user.passwords == parser.configured;
+    name == DEFAULT_USER && user.is_on && adds_no_password && user.permissions.allows_everything()
+}
+
+impl Renames {
+    #[inline]
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// `None` if the name is unchanged, and `Some(None)` if it names no command any more.
+    pub(crate) fn get(&self, name: &[u8]) -> Option<Option<&str>> {
+        let name = str::from_utf8(name).ok().filter(|name| name.len() <= NAME_BYTES_MAX)?;
+        self.0.get(&name.to_ascii_lowercase()).map(Option::as_deref)
+    }
+
+    pub(crate) fn set(&mut self, name: &str, original: Option<String>) {
+        self.0.insert(name.to_ascii_lowercase(), original);
+    }
+
+    /// Whether the command, or the container of a subcommand, has no name at all.
+    pub(crate) fn disables(&self, original: &str) -> bool {
+        let original = original.split('|').next().unwrap_or(original);
+        self.0.contains_key(original) && !self.0.values().any(|other| other.as_deref() == Some(original))
+    }
+}
+
+impl Denial {
+    pub fn new(reason: DenialReason, object: &[u8]) -> Denial {
+        Denial { reason, object: Bytes::copy_from_slice(&object[..object.len().min(OBJECT_BYTES_MAX)]) }
+    }
+
+    /// For the client. As in Redis, it names no key or channel.
+    pub fn message(&self, user: &str) -> String {
+        match self.reason {
+            DenialReason::Key | DenialReason::Channel => format!("No permissions to access a {}", self.reason.name()),
+            DenialReason::Command | DenialReason::Auth => self.details(user),
+        }
+    }
+
+    pub fn details(&self, user: &str) -> String {
+        let verb = if self.reason == DenialReason::Command { "run" } else { "access" };
+        let object = String::from_utf8_lossy(&self.object);
+        format!("User {user} has no permissions to {verb} the '{object}' {}", self.reason.name())
+    }
+}
+
+impl DenialReason {
+    pub fn name(self) -> &'static str {
+        match self {
+            DenialReason::Command => "command",
+            DenialReason::Key => "key",
+            DenialReason::Channel => "channel",
+            DenialReason::Auth => "auth",
+        }
+    }
+}

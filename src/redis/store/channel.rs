@@ -28,6 +28,7 @@ use kv_wire::peer::{Constraints, Hold};
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::sleep;
 
+use super::acl_log::AclLog;
 use super::budget::{Budget, BudgetScope, SharedBudget};
 use super::connections::{Connections, Inbox};
 use super::cursors::CursorCache;
@@ -59,6 +60,7 @@ pub struct Shared {
     pub connections: Connections,
     pub functions: Arc<FunctionCache>,
     pub monitors: Monitors,
+    pub acl_log: Mutex<AclLog>,
     pub pause: Pause,
     pub statistics: Statistics,
     pub standalone: Option<Arc<Standalone>>,
@@ -81,6 +83,7 @@ impl Shared {
             connections: Connections::default(),
             functions: Arc::default(),
             monitors: Monitors::default(),
+            acl_log: Mutex::default(),
             pause: Pause::default(),
             statistics,
             standalone: None,

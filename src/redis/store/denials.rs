@@ -16,7 +16,7 @@ const ACCEPTS_DENIALS: u8 = 1;
 /// Precedes the denials in a step's reply. No reply starts with this byte.
 const MARKER: u8 = 0xc1;
 /// For each step. A script can be denied in a loop.
-const DENIALS_MAX: usize = 16;
+pub const DENIALS_MAX: usize = 16;
 
 /// The context of a request of a user with these grants.
 pub fn encode_context(grants: &Grants) -> Bytes {

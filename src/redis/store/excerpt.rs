@@ -7,7 +7,8 @@ use kv_node::clients::access::Caller;
 
 const REDACTED: &str = "(redacted)";
 /// Their arguments may be passwords.
-const SECRET_COMMANDS: [&str; 3] = ["auth", "hello", "config|set"];
+const SECRET_COMMANDS: [&str; 7] =
+    ["auth", "hello", "config|set", "acl|setuser", "acl|getuser", "acl|deluser", "acl|dryrun"];
 
 #[derive(Clone, Copy)]
 pub struct ExcerptLimits {

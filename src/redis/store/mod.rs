@@ -1,6 +1,8 @@
 //! The cluster as commands see it: asynchronous requests that wait for capacity instead of failing.
 
 pub mod acl;
+pub mod acl_log;
+pub mod acl_users;
 mod budget;
 mod channel;
 mod client;

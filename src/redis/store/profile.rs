@@ -3,13 +3,13 @@
 use std::net::SocketAddr;
 
 use bytes::Bytes;
+pub use kv_core::access::acl::DEFAULT_USER;
 use kv_core::id::NodeId;
 use kv_node::clients::access::Caller;
 use kv_node::runtime::env::Moment;
 use kv_resp::Protocol;
 use kv_wire::peer::ClientFilter;
 
-pub const DEFAULT_USER: &str = "default";
 /// Longer names are cut in a listing.
 const NAME_BYTES_MAX: usize = 512;
 

@@ -8,10 +8,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::LazyLock;
 
 use bytes::Bytes;
+use kv_core::access::acl::Permissions;
 use kv_core::msgpack;
 use kv_node::redis::script_cache::ScriptCache;
 use kv_resp::Reply;
 use serde::{Deserialize, Serialize};
+
+use super::acl::{Denial, Renames};
 
 /// The sources that have arrived with requests. Programs run without a handle to their node, and a digest means the
 /// same on every node, so this belongs to the process. `SCRIPT EXISTS` and `SCRIPT FLUSH` do not concern it.
@@ -29,6 +32,19 @@ pub struct ScriptInputs {
     pub sent_source: Option<Bytes>,
     /// By the words of the command.
     pub replies: BTreeMap<Vec<Bytes>, Reply>,
+    /// Since release 0.1.7.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub restrictions: Option<Box<Restrictions>>,
+}
+
+/// What limits the commands of a script, as it does those of its client.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Restrictions {
+    pub renames: Renames,
+    pub user: String,
+    pub permissions: Option<Permissions>,
+    /// The denials that the client's node has logged.
+    pub recorded: BTreeSet<Denial>,
 }
 
 pub struct Source<'a> {
@@ -59,6 +75,8 @@ impl<'a> Source<'a> {
 pub enum Missing {
     Source,
     Replies(BTreeSet<Vec<Bytes>>),
+    /// The client's node must log these first, because the script may catch the errors.
+    Denials(BTreeSet<Denial>),
 }
 
 impl Missing {

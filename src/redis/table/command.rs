@@ -159,6 +159,15 @@ pub enum Handler {
     Control(Control),
     Scripting(Scripting),
     Introspection(Introspection),
+    Acl(Acl),
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Acl {
+    SetUser,
+    Load,
+    DryRun,
+    Categories,
 }
 
 /// How the replies for several keys combine.

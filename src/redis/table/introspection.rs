@@ -5,41 +5,49 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use kv_resp::Reply;
 
+use super::categories::{CATEGORIZED, categorized_index, commands_in};
 use super::command::{Access, Command, Flag, Introspection};
 use super::definitions::{GROUPS, all};
-use super::lookup::{Call, find, resolve};
+use super::lookup::{Call, find};
 use crate::arguments::Arguments;
 use crate::error::{CommandError, CommandResult};
 use crate::semantics::glob::{self, Pattern};
+use crate::store::acl::Renames;
 
 /// A description is about a hundred times the size of the name that requests it.
 const NAMES_MAX: usize = 10_000;
 
 /// `None` is `COMMAND` without a subcommand.
-pub fn introspect(subcommand: Option<Introspection>, call: &Call) -> CommandResult {
+pub fn introspect(subcommand: Option<Introspection>, call: &Call, renames: &Renames) -> CommandResult {
     let names = call.arguments().rest();
     if names.len() > NAMES_MAX && subcommand != Some(Introspection::GetKeys) {
         return Err(CommandError::other(format!("COMMAND takes at most {NAMES_MAX} names")));
     }
-    let named = names.iter().map(|name| find(name));
+    let named = names.iter().map(|name| match renames.get(name) {
+        Some(original) => find(original?.as_bytes()),
+        None => find(name),
+    });
+    let enabled = || all().filter(|command| !renames.disables(command.name));
     Ok(match subcommand.unwrap_or(Introspection::Info) {
-        Introspection::GetKeys => keys_of(names)?,
+        Introspection::GetKeys => keys_of(names, renames)?,
         Introspection::Help => find(&call.words[0]).map_or(Reply::Null, help),
-        Introspection::Count => Reply::count(all().count()),
-        Introspection::List => list(names)?,
-        Introspection::Info if names.is_empty() => Reply::Array(all().map(describe).collect()),
+        Introspection::Count => Reply::count(enabled().count()),
+        Introspection::List => list(names, renames)?,
+        Introspection::Info if names.is_empty() => Reply::Array(enabled().map(describe).collect()),
         Introspection::Info => Reply::Array(named.map(|command| command.map_or(Reply::Null, describe)).collect()),
         Introspection::Docs => {
             let named: BTreeSet<_> = named.flatten().map(|command| command.name).collect();
             Reply::map(GROUPS.iter().flat_map(|(group, commands)| {
                 let wanted = commands.iter().filter(|command| names.is_empty() || named.contains(command.name));
-                wanted.map(|command| (command.name, document(command, group)))
+                wanted
+                    .filter(|command| !renames.disables(command.name))
+                    .map(|command| (command.name, document(command, group)))
             }))
         }
     })
 }
 
-fn list(arguments: &[Bytes]) -> CommandResult {
+fn list(arguments: &[Bytes], renames: &Renames) -> CommandResult {
     let lowercase = Vec::from_iter(arguments.iter().map(|argument| argument.to_ascii_lowercase()));
     let pattern: &[u8] = match Vec::from_iter(lowercase.iter().map(Vec::as_slice))[..] {
         [] => b"*",
@@ -48,17 +56,21 @@ fn list(arguments: &[Bytes]) -> CommandResult {
         [b"filterby", b"module", b"bf"] => b"bf.*",
         [b"filterby", b"module", b"search"] => b"ft.*",
         [b"filterby", b"module", _] => return Ok(Reply::Array(vec![])),
-        [b"filterby", b"aclcat", _] => return Err(CommandError::other("KV has no ACL categories; filter by PATTERN")),
+        [b"filterby", b"aclcat", category] => {
+            let category = str::from_utf8(category).unwrap_or_default();
+            return Ok(Reply::Array(commands_in(category, renames).map(Reply::text).collect()));
+        }
         _ => return Err(CommandError::Syntax),
     };
     glob::check_length(pattern.len())?;
     let pattern = Pattern::new(pattern);
     let names = all().chain(all().flat_map(Command::subcommands)).map(|command| command.name);
+    let names = names.filter(|name| !renames.disables(name));
     Ok(Reply::Array(names.filter(|name| pattern.matches(name.as_bytes())).map(Reply::text).collect()))
 }
 
-fn keys_of(words: &[Bytes]) -> CommandResult {
-    let call = resolve(words.to_vec()).map_err(|error| match error {
+fn keys_of(words: &[Bytes], renames: &Renames) -> CommandResult {
+    let call = renames.resolve(words.to_vec()).map_err(|error| match error {
         CommandError::Arity(_) => CommandError::other("Invalid number of arguments specified for command"),
         _ => CommandError::other("Invalid command specified"),
     })?;
@@ -99,9 +111,10 @@ fn describe(command: &Command) -> Reply {
     let flags = flags.iter().chain(is_movable.then_some(&"movablekeys")).chain(is_pubsub.then_some(&"pubsub"));
     let flags = flags.map(|flag| Reply::status(flag)).collect();
     let head = [Reply::text(command.name), Reply::Integer(command.arity), Reply::Array(flags)];
-    // With RESP3, redis-py requires the ACL categories.
+    let categories = categorized_index(command.name).into_iter().flat_map(|index| &CATEGORIZED[index].categories);
+    let categories = categories.map(|category| Reply::Status(format!("@{category}").into())).collect();
     Reply::Array(
-        head.into_iter().chain(command.key_positions.map(Reply::Integer)).chain([Reply::Array(vec![])]).collect(),
+        head.into_iter().chain(command.key_positions.map(Reply::Integer)).chain([Reply::Array(categories)]).collect(),
     )
 }
 
@@ -169,12 +182,12 @@ mod tests {
 
     #[test]
     fn a_filter_is_applied_or_rejected() {
-        let filtered = |filter| list(&crate::arguments::split(filter)).ok();
+        let filtered = |filter| list(&crate::arguments::split(filter), &Renames::default()).ok();
         assert_eq!(filtered("FILTERBY PATTERN LP?P"), Some(Reply::Array(vec![Reply::text("lpop")])));
         assert_eq!(filtered("FILTERBY MODULE ReJSON"), filtered("FILTERBY PATTERN json.*"));
         assert_eq!(filtered("FILTERBY MODULE search"), filtered("FILTERBY PATTERN ft.*"));
         assert_eq!(filtered("FILTERBY MODULE other"), Some(Reply::Array(vec![])));
-        assert_eq!(filtered("FILTERBY ACLCAT list"), None);
+        assert_eq!(filtered("FILTERBY ACLCAT HyperLogLog"), filtered("FILTERBY PATTERN pf*"));
         assert_eq!(filtered("FILTERBY"), None);
     }
 

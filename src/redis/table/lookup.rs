@@ -6,6 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use kv_core::hash::HashMap;
 use kv_node::NodeHandle;
+use kv_node::redis::Feature;
 use kv_wire::capabilities::Capabilities;
 
 use super::collections::INTERNAL;
@@ -30,7 +31,9 @@ pub fn indexed() -> impl Iterator<Item = &'static Command> {
 
 /// The commands and limits of a node.
 pub fn capabilities(node: &NodeHandle) -> Capabilities {
-    let commands = indexed().map(|command| command.name.into()).collect();
+    // Tools rely on this before they write users with rules.
+    let is_usable = |command: &&Command| command.name != "acl|setuser" || node.redis.gate.allows(Feature::Version9);
+    let commands = indexed().filter(is_usable).map(|command| command.name.into()).collect();
     let [ordinary, transactional] = [false, true].map(|is_transactional| node.env.settings().limits(is_transactional));
     Capabilities { commands, databases: node.config.node.resp.databases, ordinary, transactional }
 }
@@ -163,10 +166,15 @@ pub fn resolve(words: Vec<Bytes>) -> CommandResult<Call> {
 }
 
 fn unknown_command(name: &[u8], arguments: &[Bytes]) -> CommandError {
-    let name = quote(name, QUOTE_BYTES_MAX);
-    if let Some(hint) = hint(&name) {
-        return CommandError::other(format!("unknown command '{name}': {hint}"));
+    let shown = quote(name, QUOTE_BYTES_MAX);
+    match hint(&shown) {
+        Some(hint) => CommandError::other(format!("unknown command '{shown}': {hint}")),
+        None => unknown_name(name, arguments),
     }
+}
+
+pub(super) fn unknown_name(name: &[u8], arguments: &[Bytes]) -> CommandError {
+    let name = quote(name, QUOTE_BYTES_MAX);
     let mut shown = String::new();
     for argument in arguments {
         let Some(room @ 1..) = QUOTE_BYTES_MAX.checked_sub(shown.len()) else { break };

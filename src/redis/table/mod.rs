@@ -2,6 +2,7 @@
 //! from it.
 
 mod acl;
+mod categories;
 mod collections;
 mod command;
 mod definitions;
@@ -11,8 +12,10 @@ mod introspection;
 mod keys;
 mod lookup;
 mod modules;
+mod permissions;
 mod persistence;
 mod pubsub;
+mod renaming;
 mod scripting;
 mod search;
 mod server;
@@ -20,6 +23,8 @@ mod streams;
 mod strings;
 mod topology;
 
-pub use command::{Access, Command, Control, Flag, Gather, Handler, Join, Scripting};
+pub use categories::{CATEGORIES, commands_in, is_known};
+pub use command::{Access, Acl, Command, Control, Flag, Gather, Handler, Join, Scripting};
 pub use introspection::introspect;
 pub use lookup::{Call, capabilities, find_step, indexed, position, resolve};
+pub use permissions::{check_rules, check_rules_once};

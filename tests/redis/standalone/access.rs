@@ -1,1 +1,145 @@
 //! Users and renamed commands of `kv-server redis`.
+
+mod comparison;
+
+use std::fs;
+
+use kv_test_support::assertions::assert_contains;
+use kv_test_support::redis_server::RedisServer;
+use kv_test_support::resp::Redis;
+
+use super::{Server, output};
+
+impl Server {
+    async fn start_with_file(&mut self, lines: &[&str]) -> Redis {
+        fs::write(self.path("access.conf"), lines.join("\n")).unwrap();
+        self.start("--databases 1 --include access.conf").await
+    }
+
+    fn log(&self) -> String {
+        fs::read_to_string(self.path("log")).unwrap()
+    }
+}
+
+#[tokio::test]
+async fn a_renamed_command_has_only_its_new_name() {
+    let mut server = Server::new();
+    let lines = ["rename-command FLUSHDB \"\"", "rename-command get fetch", "rename-command DEBUG \"\""];
+    let mut redis = server.start_with_file(&lines).await;
+    redis.expect("SET a 1; FLUSHDB", "-ERR unknown command 'FLUSHDB'").await;
+    redis.expect("GET a", "-ERR unknown command").await;
+    redis.expect("MULTI; flushdb; EXEC", "-EXECABORT").await;
+    redis.expect("MULTI; FETCH a; EXEC", "[1]").await;
+    for call in ["redis.call('flushdb')", "redis.call('GET','a')"] {
+        redis.expect(&format!("EVAL {call} 0"), "-ERR Unknown Redis command").await;
+    }
+    redis.expect("EVAL \"return redis.call('Fetch', 'a')\" 0", "1").await;
+    // `MGET` consists of `GET`s.
+    redis.expect("MGET a a", "[1, 1]").await;
+    redis.expect("COMMAND INFO flushdb get", "[nil, nil]").await;
+    redis.expect("COMMAND LIST FILTERBY PATTERN flush*", "[flushall]").await;
+    assert_contains(&output(&mut server.command("--rename-command nothing x")).unwrap_err(), &["no command"]);
+}
+
+#[tokio::test]
+async fn each_start_applies_the_user_lines() {
+    let mut server = Server::new();
+    let mut redis = server.start_with_file(&["requirepass first", "user reader on nopass ~r:* +get"]).await;
+    redis.expect("GET r:1", "-NOAUTH").await;
+    redis.expect("AUTH first; SET r:1 a; ACL SETUSER added on >second ~* +get", "OK").await;
+    redis.expect("ACL SETUSER reader +set; CONFIG SET requirepass third", "OK").await;
+    redis.expect("AUTH first", "-WRONGPASS").await;
+    redis.expect("AUTH reader any; GET r:1", "a").await;
+    redis.expect("GET other", "-NOPERM").await;
+
+    let mut redis = server.start_with_file(&["requirepass first", "user reader on nopass ~r:* +get"]).await;
+    redis.expect("AUTH reader any; SET r:1 b", "-NOPERM").await;
+    redis.expect("AUTH first", "OK").await;
+
+    let mut redis = server.start_with_file(&["user default off"]).await;
+    redis.expect("PING", "-NOAUTH").await;
+    for login in ["AUTH first", "AUTH default any", "AUTH reader any"] {
+        redis.expect(login, "-WRONGPASS").await;
+    }
+    redis.expect("AUTH added second; GET r:1", "a").await;
+
+    server.start_with_file(&[]).await.expect("ACL USERS", "[added, default]").await;
+}
+
+#[tokio::test]
+async fn an_acl_file_is_loaded_whole_and_saved() {
+    let mut server = Server::new();
+    let file = server.path("users.acl");
+    fs::write(&file, "").unwrap();
+    let mut redis = server.start_with_file(&["aclfile users.acl"]).await;
+    redis.expect("ACL SETUSER app on nopass ~a* +get; ACL SAVE", "OK").await;
+    let saved = fs::read_to_string(&file).unwrap();
+    assert_contains(&saved, &["user app on nopass sanitize-payload ~a* resetchannels -@all +get\n", "user default on"]);
+
+    fs::write(&file, "user one on\nuser two on ~exact\n").unwrap();
+    redis.expect("ACL LOAD", "-ERR users.acl:2: user two: rule '~exact'").await;
+    redis.expect("ACL USERS", "[app, default]").await;
+
+    let mut app = Redis::connect(&server.address).await;
+    app.expect("AUTH app any; GET a", "nil").await;
+    fs::write(&file, "user one on\n").unwrap();
+    redis.expect("ACL LOAD; ACL USERS", "[default, one]").await;
+    assert!(app.reply().await.is_none());
+
+    redis.expect("ACL SETUSER app; ACL SAVE", "OK").await;
+    fs::write(&file, "user one on\n").unwrap();
+    server.start_with_file(&["aclfile users.acl"]).await.expect("ACL USERS", "[default, one]").await;
+}
+
+#[tokio::test]
+async fn denials_are_logged_and_passwords_are_not() {
+    let mut server = Server::new();
+    let mut admin = server.start_with_file(&["slowlog-log-slower-than 0", "user app on >hunter0 ~a* +@all"]).await;
+    let mut monitor = Redis::connect(&server.address).await;
+    monitor.expect("MONITOR", "OK").await;
+    admin.expect("ACL SETUSER app >hunter1; ACL SETUSER app hunter2", "-ERR Error in ACL SETUSER").await;
+    admin.expect("ACL DRYRUN app AUTH hunter3; CONFIG SET requirepass hunter4", "OK").await;
+
+    let mut app = Redis::connect(&server.address).await;
+    app.expect("AUTH hunter5 app", "-WRONGPASS").await;
+    app.expect("AUTH app hunter1; GET b1", "-NOPERM").await;
+    app.expect("MULTI; GET b2; EXEC", "-EXECABORT").await;
+    app.expect("EVAL \"redis.call('incr', 'a') redis.pcall('get', 'b3')\" 0; GET a", "1").await;
+
+    let acl_log = admin.last_reply("ACL LOG").await;
+    assert_contains(&acl_log, &["toplevel, object, b1", "multi, object, b2", "lua, object, b3", "reason, auth"]);
+    assert_contains(&server.log(), &["'b1' key", "'b2' key", "'b3' key"]);
+    let mut seen = [acl_log, server.log(), admin.last_reply("SLOWLOG GET 100").await].concat();
+    admin.expect("ECHO finished", "finished").await;
+    while !seen.contains("finished") {
+        seen += &monitor.next().await.to_string();
+    }
+    assert!(!seen.contains("hunter"), "{seen}");
+}
+
+#[tokio::test]
+async fn imports_and_backups_keep_the_rules() {
+    let Some(source) = RedisServer::start().await else { return };
+    let mut redis = Redis::connect(&source.address).await;
+    let mut server = Server::new();
+    let mut target = server.start("--databases 1 --requirepass pw").await;
+    let import = format!("import redis://{} --users", source.address);
+    redis.expect("SET a 1; ACL SETUSER app on >secret %R~a* +@read -strlen; ACL SETUSER odd ~a?", "OK").await;
+    assert_contains(&server.admin(&import).unwrap_err(), &["user odd: rule '~a?'"]);
+    target.expect("AUTH pw; ACL USERS", "[default]").await;
+    redis.expect("ACL DELUSER odd", "1").await;
+    server.admin(&import).unwrap();
+    assert_contains(&server.admin("user grant app write").unwrap_err(), &["ACL SETUSER"]);
+    server.admin("backup copy").unwrap();
+
+    let mut restored = Server::new();
+    restored.start("--databases 1 --requirepass pw").await;
+    restored.admin(&format!("restore {}", server.path("copy").display())).unwrap();
+    restored.start("--databases 1 --requirepass pw").await;
+    for address in [&server.address, &restored.address] {
+        let mut app = Redis::connect(address).await;
+        app.expect("GET a", "-NOAUTH").await;
+        app.expect("AUTH app secret; GET a", "1").await;
+        app.expect("STRLEN a", "-NOPERM").await;
+    }
+}

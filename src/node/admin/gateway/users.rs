@@ -41,6 +41,20 @@ impl Gateway {
             .map_err(|error| self.registry_failure(error))
     }
 
+    /// See [`registry::users::update`].
+    pub(crate) async fn update_users(
+        &self,
+        change: &(dyn Fn(&mut Users) -> Result<(), String> + Sync),
+        until: Moment,
+    ) -> Result<Users, TreeFailure> {
+        let _permit = self.admit()?;
+        let session = self.session()?;
+        let changed = timeout_at(until, registry::users::update(&**session, change)).await;
+        changed
+            .map_err(|_| TreeFailure::OutcomeUnknown { reason: LATE.into() })?
+            .map_err(|error| self.registry_failure(error))
+    }
+
     /// The nodes that may not have applied `version` yet. With `wait`, polls until there are none or `until` passes.
     pub(crate) async fn missing(
         &self,

@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Once};
 
 use bytes::Bytes;
+use kv_core::access::acl::{AclUser, DEFAULT_USER, within_databases};
 use kv_core::access::{Denied, Digest, Grants, Need, Users, is_name};
 use kv_core::mutant;
 use kv_wire::access::{Login, Straggler, is_password_hash};
@@ -18,6 +19,8 @@ use super::passwords::Lookup;
 
 /// A client's self-reported program name is truncated to this length.
 const PROGRAM_CHARS_MAX: usize = 64;
+/// The name of the only listener that enforces ACL rules.
+pub const REDIS_LISTENER: &str = "resp";
 
 /// The identity under which requests are made. Cheap to clone.
 ///
@@ -67,6 +70,14 @@ enum Identity {
         secret: Option<Digest>,
         /// Set only by the mutant `JudgeAtLoginOnly`.
         frozen: Option<Arc<Users>>,
+    },
+    /// A user with ACL rules.
+    Acl {
+        name: String,
+        /// See [`AclUser::id`].
+        id: u64,
+        /// `None` if authenticated by certificate.
+        secret: Option<Digest>,
     },
 }
 
@@ -124,6 +135,10 @@ impl Caller {
         let Connection { guard, holder, .. } = &*self.0.connection;
         let user = |name: &String, secret: Option<Digest>| {
             let users = guard.users.load_full();
+            if let Some(user) = users.acl_users().get(name) {
+                self.admit(name, user, secret.as_ref()).map_err(|denied| self.refuse(Some(name), denied))?;
+                return Ok(Identity::Acl { name: name.clone(), id: user.id, secret });
+            }
             users.grants(name, secret.as_ref()).map_err(|denied| {
                 let is_hidden = denied == Denied::WrongSecret && may_be_password(name, guard, &users);
                 self.refuse(Some(if is_hidden { "?" } else { name }), denied)
@@ -149,6 +164,34 @@ impl Caller {
         let caller = self.known_as(identity, program);
         caller.record(Event::Login, caller.name(), format_args!("by {by}"));
         Ok(caller)
+    }
+
+    fn admit(&self, name: &str, user: &AclUser, secret: Option<&Digest>) -> Result<(), Denied> {
+        if !self.is_redis_client() {
+            return user.grants_outside_redis(name, secret).map(drop);
+        }
+        let is_admitted = user.is_on && secret.is_none_or(|secret| user.passwords.accept(secret));
+        if is_admitted { Ok(()) } else { Err(Denied::WrongSecret) }
+    }
+
+    fn is_redis_client(&self) -> bool {
+        self.0.connection.door == REDIS_LISTENER
+    }
+
+    /// The rules of a Redis client. An anonymous one is the default user.
+    #[doc(hidden)]
+    pub fn acl_rules<'a>(&self, users: &'a Users) -> Option<&'a AclUser> {
+        match &self.0.identity {
+            Identity::Anonymous => users.acl_users().get(DEFAULT_USER),
+            Identity::Acl { name, id, .. } => users.acl_users().get(name).filter(|user| user.id == *id),
+            _ => None,
+        }
+    }
+
+    /// Whether ACL rules keep a Redis client from receiving the messages of this channel.
+    pub(crate) fn is_denied_channel(&self, channel: &[u8]) -> bool {
+        let users = self.0.connection.guard.users.load();
+        self.acl_rules(&users).is_some_and(|user| !user.permissions.allows_channel(channel))
     }
 
     /// Authenticates the caller as a node of `cluster`, or of any cluster if that is `None`. Keep the returned caller
@@ -190,7 +233,7 @@ impl Caller {
     }
 
     fn check_grants(&self, need: Need) -> Result<(), Denied> {
-        let denied = match self.with_grants(|grants| grants.meet(need)) {
+        let denied = match self.meets(need) {
             Ok(true) => return Ok(()),
             Ok(false) => Denied::NotGranted { user: self.name().unwrap_or_default().into(), need: need.to_string() },
             Err(denied) => denied,
@@ -207,7 +250,12 @@ impl Caller {
 
     /// Like [`Caller::may`], but without logging. Used to filter results that the caller did not ask for by name.
     pub fn could(&self, need: Need) -> bool {
-        self.with_grants(|grants| grants.meet(need)).unwrap_or(false)
+        self.meets(need).unwrap_or(false)
+    }
+
+    fn meets(&self, need: Need) -> Result<bool, Denied> {
+        let has_key_patterns = matches!(self.0.identity, Identity::Acl { .. }) && !self.is_redis_client();
+        self.with_grants(|grants| grants.meet(need) && (!has_key_patterns || within_databases(need)))
     }
 
     /// The current grants, for another node to check. `None` if the caller is unrestricted.
@@ -228,7 +276,22 @@ impl Caller {
             Identity::Unauthenticated => Err(Denied::Nameless),
             Identity::Anonymous | Identity::Administrator(_) => Ok(look(&guard.everything)),
             Identity::User { name, secret, frozen } => {
-                frozen.as_ref().unwrap_or(&guard.users.load()).grants(name, secret.as_ref()).map(look)
+                let current = guard.users.load();
+                let users = frozen.as_ref().unwrap_or(&current);
+                // Rules have replaced the user. A client with a certificate would otherwise stay outside of them.
+                if users.acl_users().contains_key(name) {
+                    return Err(Denied::Revoked);
+                }
+                users.grants(name, secret.as_ref()).map(look)
+            }
+            Identity::Acl { name, secret, .. } => {
+                let users = guard.users.load();
+                let user = self.acl_rules(&users).ok_or(Denied::Revoked)?;
+                // As in Redis, only the deletion of its user ends a Redis client's login.
+                if self.is_redis_client() {
+                    return Ok(look(&guard.everything));
+                }
+                user.grants_outside_redis(name, secret.as_ref()).map(|grants| look(&grants))
             }
         }
     }
@@ -295,14 +358,15 @@ impl Caller {
 /// Unlike a generated secret, a password that a client sends in the wrong field can look like a user name.
 fn may_be_password(name: &str, guard: &Guard, users: &Users) -> bool {
     let mut secrets = users.by_name.values().flat_map(|user| &user.secrets);
-    !users.by_name.contains_key(name) && (guard.has_shared_password || secrets.any(is_password_hash))
+    let has_passwords = guard.has_shared_password || !users.acl_users().is_empty() || secrets.any(is_password_hash);
+    !users.by_name.contains_key(name) && has_passwords
 }
 
 impl Identity {
     fn name(&self) -> Option<&str> {
         match self {
             Identity::Unauthenticated | Identity::Anonymous => None,
-            Identity::Administrator(name) | Identity::User { name, .. } => Some(name),
+            Identity::Administrator(name) | Identity::User { name, .. } | Identity::Acl { name, .. } => Some(name),
         }
     }
 }

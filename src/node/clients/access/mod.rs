@@ -10,9 +10,12 @@
 //! 4. Logins, denials and administrative changes go to the `audit` log. A node with TLS that does not require
 //!    authentication yet lists the clients that the requirement would lock out (`stragglers`).
 //!
+//! On the Redis port, the listener checks each command of a user with ACL rules (`acl`), and its requests need no grants.
+//!
 //! A forwarded request is authorized only by the node that first received it. Certificates are verified only during the
 //! TLS handshake.
 
+mod acl;
 mod activity;
 mod audit;
 mod caller;
@@ -25,7 +28,9 @@ use std::fmt;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-pub use caller::{Caller, PortPolicy};
+#[doc(hidden)]
+pub use acl::UsersCache;
+pub use caller::{Caller, PortPolicy, REDIS_LISTENER};
 use kv_config::NodeConfig;
 use kv_core::access::Grants;
 use kv_wire::access::DoorsReport;

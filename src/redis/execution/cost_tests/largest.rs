@@ -92,7 +92,8 @@ const SEARCH_ARGUMENTS: usize = 4080;
 /// The commands with many arguments that run like one of those above.
 const SCRIPTS_BY_NAME: &str = "evalsha evalsha_ro fcall fcall_ro";
 /// Those that only a node runs. `WATCH` is in `time_limits.rs`, and the others read no stored data.
-const ON_THE_NODE: &str = "watch subscribe psubscribe ssubscribe unsubscribe punsubscribe sunsubscribe pubsub|numsub \
+const ON_THE_NODE: &str = "acl|setuser acl|deluser acl|dryrun \
+    watch subscribe psubscribe ssubscribe unsubscribe punsubscribe sunsubscribe pubsub|numsub \
     pubsub|shardnumsub script|exists client|list client|kill client|tracking client|capa info command|info \
     command|docs command|getkeys config|get config|set";
 

@@ -1,0 +1,22 @@
+//! Checks for tools that write users with ACL rules straight to the coordination service.
+
+use kv_client::Client;
+pub use kv_coordination::registry::USERS;
+use kv_coordination::registry::users::RECORD_BYTES_MAX;
+use kv_core::access::Users;
+use kv_core::access::acl::NEEDS_UPGRADE;
+
+use crate::exit::CliError;
+
+/// A node lists `ACL SETUSER` only once every member can enforce rules.
+pub async fn check_support(client: &Client) -> Result<(), CliError> {
+    let commands = client.capabilities().await?.map(|node| node.commands).unwrap_or_default();
+    if commands.iter().any(|name| name == "acl|setuser") { Ok(()) } else { Err(CliError::Usage(NEEDS_UPGRADE.into())) }
+}
+
+pub fn check_size(users: &Users) -> Result<(), CliError> {
+    if serde_json::to_vec(users).is_ok_and(|record| record.len() <= RECORD_BYTES_MAX) {
+        return Ok(());
+    }
+    Err(CliError::Usage(format!("no user was changed: together they would exceed {RECORD_BYTES_MAX} bytes")))
+}
