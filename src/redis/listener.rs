@@ -29,6 +29,7 @@ use super::connection::{Connection, Input, LoadingSession, until_logged_in, unti
 use super::execution::Dispatcher;
 use super::session::Session;
 use super::store::acl_users::is_default_open;
+use super::store::profile::DEFAULT_USER;
 use super::store::standalone::Standalone;
 use super::store::statistics::{RATE_INTERVAL, Statistics};
 use super::store::{Channel, Shared};
@@ -213,7 +214,7 @@ impl Incoming {
             (None, None) => frontend.secure(stream).await?,
         };
         if self.shared.standalone.is_some() {
-            if self.is_refused_by_protected_mode() && !self.shared.acl_settings().may_define_default {
+            if self.is_refused_by_protected_mode() && !self.shared.acl_settings().users.contains_key(DEFAULT_USER) {
                 refuse(stream, PROTECTED).await?;
                 return Ok(None);
             }

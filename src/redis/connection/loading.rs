@@ -5,8 +5,10 @@
 //! takes effect here, or waits for the node. If that takes too long, the connection closes.
 
 use bytes::{Bytes, BytesMut};
+use kv_core::access::acl::{AclUser, Passwords};
 use kv_frontend::{Frontend, SEE_LOG};
 use kv_resp::{Protocol, Reply};
+use kv_wire::access::Login;
 
 use super::socket::Input;
 use crate::arguments::Arguments;
@@ -19,13 +21,13 @@ use crate::execution::{Dispatcher, POISONED, is_http};
 use crate::session::{Session, client_id};
 use crate::store::acl::Settings;
 use crate::store::profile::DEFAULT_USER;
-use crate::table::{Access, Call, Command, Flag, Handler};
+use crate::table::{Access, Call, Command, Flag, Handler, check_rules};
 
 pub struct LoadingSession<'a> {
     frontend: &'a Frontend,
     id: u64,
     settings: &'a Settings,
-    /// Whether only the running node can tell who may log in.
+    /// Whether only the running node can tell how the default user logs in, unless `settings` define it.
     requires_user: bool,
     library: [Bytes; 2],
     state: State,
@@ -34,8 +36,8 @@ pub struct LoadingSession<'a> {
 /// What `RESET` clears. [`Session`] describes the settings.
 #[derive(Default)]
 struct State {
-    /// Set once the client has sent `resp.password`.
-    password: Option<Vec<u8>>,
+    /// The user and the password that the configuration has accepted.
+    login: Option<(String, Vec<u8>)>,
     protocol: Protocol,
     name: Bytes,
     database: u32,
@@ -62,22 +64,22 @@ pub(super) enum Next {
 impl<'a> LoadingSession<'a> {
     pub fn new(frontend: &'a Frontend, settings: &'a Settings, id: u64, requires_user: bool) -> LoadingSession<'a> {
         let has_rules = frontend.guard.current_users().acl_users().contains_key(DEFAULT_USER);
-        let requires_user = requires_user || has_rules || settings.may_define_default;
+        let requires_user = requires_user || has_rules;
         LoadingSession { frontend, settings, id, requires_user, library: Default::default(), state: State::default() }
     }
 
     /// Moves the state to a new session of the node that has become ready.
     pub fn into_dispatcher(self, mut session: Session) -> CommandResult<Dispatcher> {
-        let State { password, protocol, name, database, no_touch, muted_replies, transaction } = self.state;
+        let State { login, protocol, name, database, no_touch, muted_replies, transaction } = self.state;
         session.protocol = protocol;
         session.name = name;
         session.library = self.library;
         session.muted_replies = muted_replies;
         session.select(database);
         session.set_no_touch(no_touch);
-        // The stored rules of the default user may not have been known when the password was accepted.
-        if let Some(password) = password {
-            log_in("auth", Some(DEFAULT_USER.as_bytes()), &password, &mut session)?;
+        // The stored users were not known when the login was accepted.
+        if let Some((user, password)) = login {
+            log_in("auth", Some(user.as_bytes()), &password, &mut session)?;
         }
         let mut dispatcher = Dispatcher::new(session);
         if let Some(transaction) = transaction {
@@ -144,6 +146,10 @@ impl<'a> LoadingSession<'a> {
         if call.command.access != Access::Open && !self.is_trusted() {
             return Ok(None);
         }
+        // The node refuses the command, and records that.
+        if self.rules().is_some_and(|user| check_rules(call, &user.permissions).is_err()) {
+            return Ok(None);
+        }
         let arguments = &mut call.arguments();
         let state = &mut self.state;
         match (call.command.name, state.transaction) {
@@ -203,20 +209,33 @@ impl<'a> LoadingSession<'a> {
         Ok(Some(hello_reply(protocol, id, failover.is_cluster_mode())))
     }
 
-    /// Accepts only `resp.password`. Any other may be that of a user, and the users are not known yet.
+    /// Accepts only the passwords of the configuration. Any other may be that of a user who is not known yet.
     fn log_in(&mut self, user: &[u8], password: &[u8]) -> bool {
-        let config = &self.frontend.config;
-        let expected = config.resp.password.as_ref().filter(|_| !self.requires_user && user == DEFAULT_USER.as_bytes());
-        let is_accepted = expected.is_some_and(|expected| is_password(expected, password));
+        let login = Login::of(user, password);
+        let is_accepted = match (self.settings.users.get(&login.user), &self.frontend.config.resp.password) {
+            (Some(user), _) => user.is_on && user.passwords.accept(&login.secret.digest()),
+            (None, Some(expected)) => {
+                !self.requires_user && login.user == DEFAULT_USER && is_password(expected, password)
+            }
+            (None, None) => false,
+        };
         if is_accepted {
-            self.state.password = Some(password.into());
+            self.state.login = Some((login.user, password.into()));
         }
         is_accepted
     }
 
+    /// Those that the configuration gives the client's user.
+    fn rules(&self) -> Option<&AclUser> {
+        self.settings.users.get(self.state.login.as_ref().map_or(DEFAULT_USER, |(user, _)| user))
+    }
+
     fn is_trusted(&self) -> bool {
-        let config = &self.frontend.config;
-        self.state.password.is_some() || !self.requires_user && config.resp.password.is_none()
+        match self.rules() {
+            _ if self.state.login.is_some() => true,
+            Some(default) => default.is_on && default.passwords == Passwords::Any,
+            None => !self.requires_user && self.frontend.config.resp.password.is_none(),
+        }
     }
 
     /// `None` until a joining node has an ID.

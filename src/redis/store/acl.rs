@@ -25,8 +25,8 @@ pub struct Settings {
     pub starts_with_all_channels: bool,
     /// `acllog-max-len`.
     pub log_entries_max: Option<usize>,
-    /// Whether the configuration may give the default user rules, which are stored only once the node runs.
-    pub may_define_default: bool,
+    /// The users of the configuration. They apply while the node loads, and are stored before it serves.
+    pub users: Definitions,
 }
 
 /// The result of `rename-command`: each changed name in lower case, with the command that it now stands for.

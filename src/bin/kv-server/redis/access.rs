@@ -106,9 +106,8 @@ fn parser(options: &super::Options) -> Parser {
 
 pub fn settings(options: &super::Options) -> Settings {
     // `configure` reports the error.
-    let definitions = options.access.definitions(&parser(options));
-    let may_define_default = definitions.map_or(true, |definitions| definitions.contains_key(DEFAULT_USER));
-    Settings { may_define_default, ..options.access.settings.clone() }
+    let users = options.access.definitions(&parser(options)).unwrap_or_default();
+    Settings { users, ..options.access.settings.clone() }
 }
 
 /// Runs after the first load, and before clients are admitted.
