@@ -1,11 +1,9 @@
 //! The size of the Redis databases, and their creation, for `kv-server redis` and its connections.
 
-use kv_core::database::database_of;
+use kv_core::database::{bucket_of, database_of};
 use kv_core::request::Failure;
 use kv_node::NodeHandle;
 use kv_transactions::Transactions;
-
-use super::bucket_of;
 
 /// The limit itself is stored with the databases, because all nodes share it.
 #[derive(Default)]
@@ -35,5 +33,5 @@ pub async fn totals(node: &NodeHandle, is_included: impl Fn(&[u8]) -> bool) -> T
 
 /// Does what the first write to a database would do.
 pub async fn create_database(node: &NodeHandle, database: u32) -> Result<(), Failure> {
-    Transactions::of(node)?.create_database(&bucket_of(database)).await
+    Transactions::of(node)?.create_database(bucket_of(database).as_bytes()).await
 }
