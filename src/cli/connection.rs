@@ -178,7 +178,7 @@ fn shared(path: &Path) -> Result<(PathBuf, toml::Table), CliError> {
     Err(CliError::file(path, "expected [[nodes]] entries, or cluster = \"path\" naming a file that has them"))
 }
 
-pub fn parsed(path: &Path) -> Result<toml::Table, CliError> {
+fn parsed(path: &Path) -> Result<toml::Table, CliError> {
     let text = kv_config::read_text(path).map_err(|error| CliError::file(path, error))?;
     text.parse().map_err(|error: toml::de::Error| CliError::file(path, error))
 }

@@ -14,7 +14,7 @@ use kv_core::sync::lock;
 use kv_resp::Reply;
 use kv_wire::access::Secret;
 
-use super::config::{Change, Parameter, invalid, parse_between};
+use super::parameter::{Change, Parameter, invalid, parse_between};
 use super::task::{Scope, Task};
 use crate::arguments::{Arguments, weight};
 use crate::error::{CommandError, CommandResult};

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use bytes::{Bytes, BytesMut};
-use futures_util::future::{LocalBoxFuture, try_join_all};
+use futures_util::future::try_join_all;
 use kv_core::request::{Failure, Kind, Options};
 use kv_node::NodeHandle;
 use kv_node::stats::workload::ENTRIES_MAX;
@@ -11,9 +11,10 @@ use kv_resp::{Protocol, Reply};
 use kv_transactions::state::{EventFilter, Language, Request};
 use kv_transactions::{Submission, Transactions};
 
+use super::parameter::{Change, Parameter, invalid, parse_between};
 use super::task::{Scope, Task};
 use super::{acl, memory, persistence, replication};
-use crate::arguments::{Arguments, parse_integer, weight};
+use crate::arguments::{Arguments, weight};
 use crate::error::{CommandError, CommandResult, QUOTE_BYTES_MAX, needs_one_order, quote};
 use crate::semantics::glob::{self, Pattern};
 use crate::session::Session;
@@ -23,23 +24,6 @@ use crate::store::{Client, bucket_of};
 const EVENTS: &str = "notify-keyspace-events";
 const SLOW_THRESHOLD: &str = "slowlog-log-slower-than";
 const SLOW_ENTRIES: &str = "slowlog-max-len";
-
-/// Applies a value that has been validated. It has no effect until it is polled.
-pub type Change = LocalBoxFuture<'static, CommandResult<()>>;
-type Setter = fn(&Session, &str) -> CommandResult<Change>;
-
-pub struct Parameter {
-    pub name: &'static str,
-    pub get: fn(&Session) -> String,
-    /// It is not called for the current value.
-    pub set: Option<Setter>,
-}
-
-impl Parameter {
-    pub const fn fixed(name: &'static str, get: fn(&Session) -> String) -> Parameter {
-        Parameter { name, get, set: None }
-    }
-}
 
 const PARAMETERS: &[Parameter] = &[
     Parameter::fixed("databases", |session| session.node().config.node.resp.databases.to_string()),
@@ -104,7 +88,8 @@ pub fn set(arguments: &mut Arguments, session: &Session) -> CommandResult<Task> 
         requested.insert(known.ok_or_else(|| not_settable(&name))?, value);
     }
     let mut changes = vec![];
-    for (name, value) in requested {
+    // In this order, `maxmemory-policy` precedes `maxmemory`, which could otherwise evict under the old policy.
+    for (name, value) in requested.into_iter().rev() {
         let value = str::from_utf8(value).map_err(|_| invalid(name, "the value is not UTF-8"))?;
         if name == EVENTS {
             changes.push((None, set_events(session, value)?));
@@ -181,18 +166,6 @@ fn set_slow_entries(session: &Session, value: &str) -> CommandResult<Change> {
         stats.workload.slow.set_capacity(entries as usize);
         Ok(())
     }))
-}
-
-pub fn parse_between(name: &str, value: &[u8], min: i64, max: i64) -> CommandResult<i64> {
-    match parse_integer(value) {
-        Ok(number) if (min..=max).contains(&number) => Ok(number),
-        Ok(_) => Err(invalid(name, &format!("argument must be between {min} and {max} inclusive"))),
-        Err(_) => Err(invalid(name, "argument couldn't be parsed into an integer")),
-    }
-}
-
-pub fn invalid(name: &str, reason: &str) -> CommandError {
-    CommandError::other(format!("CONFIG SET failed (possibly related to argument '{name}') - {reason}"))
 }
 
 /// Sets `notify-keyspace-events` of a transactional database without a client.

@@ -8,7 +8,7 @@ use kv_core::bucket::{MemoryPolicy, PropertyChanges};
 use kv_node::stats::storage::{peak_resident_bytes, resident_bytes};
 use kv_transactions::Transactions;
 
-use super::config::{Change, Parameter, invalid};
+use super::parameter::{Change, Parameter, invalid};
 use crate::error::{CommandError, CommandResult};
 use crate::session::Session;
 use crate::store::{Client, memory};

@@ -16,6 +16,7 @@ pub mod keyspace;
 pub mod lcs;
 pub mod memory;
 pub mod multi;
+mod parameter;
 pub mod pause;
 pub mod persistence;
 pub mod pubsub;

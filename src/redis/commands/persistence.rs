@@ -9,7 +9,7 @@ use kv_core::sync::lock;
 use kv_resp::Reply;
 use tokio::sync::oneshot;
 
-use super::config::{Change, Parameter, invalid};
+use super::parameter::{Change, Parameter, invalid};
 use super::task::{Scope, Task};
 use crate::arguments::Arguments;
 use crate::error::{CommandError, CommandResult};

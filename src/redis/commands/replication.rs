@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use futures_util::FutureExt;
 use kv_resp::Reply;
 
-use super::config::{Change, Parameter, invalid, parse_between};
+use super::parameter::{Change, Parameter, invalid, parse_between};
 use crate::arguments::Arguments;
 use crate::error::{CommandError, CommandResult};
 use crate::session::Session;

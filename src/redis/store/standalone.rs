@@ -17,7 +17,7 @@ pub enum Behavior {
 
 pub struct Standalone {
     pub behavior: Behavior,
-    /// Whether clients on other machines are refused.
+    /// Whether clients on other machines are refused while the default user has no password.
     pub is_protected: bool,
     /// Whether the Cluster and Sentinel commands are refused for as long as the node is the only member.
     pub hides_cluster: bool,

@@ -58,7 +58,7 @@ impl Takes {
 }
 
 /// `SHA` stands for the digest of `return 1`, which is loaded first.
-const RESP: [(Takes, &str); 28] = [
+const RESP: [(Takes, &str); 29] = [
     (
         LOGIN,
         r#"SCRIPT LOAD "return 1"; SCRIPT EXISTS SHA; EVAL "return 1" 0; PING; ECHO a; HELLO; ACL WHOAMI; SELECT 0; CLIENT ID; COMMAND COUNT;
@@ -125,7 +125,8 @@ const RESP: [(Takes, &str); 28] = [
         "ACL SETUSER x bad; ACL GETUSER x; ACL DELUSER default; ACL LIST; ACL USERS; ACL LOG; ACL DRYRUN x ping;
         ACL LOAD; ACL SAVE; FUNCTION LOAD x; FUNCTION DELETE x; FUNCTION FLUSH",
     ),
-    (ADMIN, "SAVE; BGSAVE; BGREWRITEAOF; SYNC; PSYNC ? -1; REPLCONF"),
+    (ADMIN, "SAVE; BGSAVE; BGREWRITEAOF; SYNC; PSYNC ? -1; REPLCONF; REPLICAOF NO ONE; SLAVEOF NO ONE"),
+    (ADMIN, "CLIENT PAUSE 0; CLIENT UNPAUSE"),
     (WATCH, "LASTSAVE"),
     (LOGIN, "FUNCTION LIST; FCALL f 0"),
     (READ, "FCALL_RO f 1 k; CLUSTER COUNTKEYSINSLOT 1; CLUSTER GETKEYSINSLOT 1 1"),

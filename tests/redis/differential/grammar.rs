@@ -118,6 +118,8 @@ pub const EXEMPT: &[(&str, &str)] = &[
     ("SYNC", "tested in standalone/dumps.rs"),
     ("PSYNC", "tested in standalone/dumps.rs"),
     ("REPLCONF", "tested in standalone/dumps.rs"),
+    ("REPLICAOF", "tested in standalone/operations.rs"),
+    ("SLAVEOF", "tested in standalone/operations.rs"),
     ("SLOWLOG", "compared in monitoring.rs"),
     ("FUNCTION", "compared in functions.rs"),
     ("FCALL", "compared in functions.rs"),

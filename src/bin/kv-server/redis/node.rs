@@ -103,7 +103,7 @@ fn run_node(settings: Settings, dump: Dump, parts: &Arc<Parts>) -> Result<bool> 
         access: access::settings(options),
         memory: memory::settings(options),
         persistence: persistence::settings(options, &parts.directory),
-        is_protected: options.is_protected && options.password.is_none(),
+        is_protected: options.is_protected,
         parameters: parameters(options),
         is_stopping: watch::Sender::new(false),
     };

@@ -9,7 +9,6 @@ use std::str::FromStr;
 
 use kv_redis::Behavior;
 use kv_transactions::state::EventFilter;
-use kv_wire::access::Secret;
 
 use super::syntax::{COMMAND_LINE, Directive};
 use super::{Result, access, memory, persistence, unmapped};
@@ -100,10 +99,10 @@ impl Options {
         }
         let directives = general;
         let mut in_effect = Vec::from_iter(directives.iter().enumerate().filter_map(|(index, directive)| {
-            let adds_up = ["user", "kv-set", "rename-command", "loadmodule"].contains(&&*directive.name);
+            let adds_up = ["kv-set", "loadmodule"].contains(&&*directive.name);
             (adds_up || directives[index + 1..].iter().all(|later| later.name != directive.name)).then_some(*directive)
         }));
-        // A user's rules may refer to `requirepass`.
+        // The default user's password takes precedence over `requirepass`.
         in_effect.sort_by_key(|directive| directive.name == "user");
         for directive in in_effect {
             let Directive { place, name, values } = directive;
@@ -146,7 +145,8 @@ impl Options {
             }
             "protected-mode" => self.is_protected = flag()?,
             "requirepass" => self.password = Some(one()?.to_owned()).filter(|password| !password.is_empty()),
-            "user" => self.set_default_user(values).ok_or_else(|| format!("not supported. {}", unmapped::USERS))?,
+            // `access` passes on only the lines that mean the same as `requirepass`.
+            "user" => self.password = values.iter().find_map(|rule| rule.strip_prefix('>')).map(String::from),
 
             "tls-port" => self.tls.port = number(one()?, 0..=u16::MAX)?,
             "tls-cert-file" => self.tls.certificate = path()?,
@@ -216,24 +216,6 @@ impl Options {
         }
         self.set(key, value);
         Ok(())
-    }
-
-    /// Accepts a default user with all permissions, which `CONFIG REWRITE` adds to every file.
-    fn set_default_user(&mut self, values: &[String]) -> Option<()> {
-        let (name, rules) = values.split_first()?;
-        let mut rules = BTreeSet::from_iter(rules.iter().map(String::as_str));
-        rules.retain(|rule| !["sanitize-payload", "skip-sanitize-payload", "alldbs"].contains(rule));
-        for required in [["on", "on"], ["~*", "allkeys"], ["&*", "allchannels"], ["+@all", "allcommands"]] {
-            required.iter().find(|rule| rules.remove(**rule))?;
-        }
-        let rule = rules.pop_first().filter(|_| name == "default" && rules.is_empty())?;
-        if let Some(password) = rule.strip_prefix('>') {
-            self.password = Some(password.into());
-            return Some(());
-        }
-        let hash = self.password.clone().map(|password| format!("#{}", Secret(password).digest().0));
-        // Redis would let `nopass` remove the password, which is rarely intended.
-        (rule == "nopass" || Some(rule) == hash.as_deref()).then_some(())
     }
 }
 

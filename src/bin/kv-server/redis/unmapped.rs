@@ -2,26 +2,21 @@
 
 /// A `*` stands for any ending.
 const WITHOUT_EFFECT: &str = "\
-    acl-pubsub-default acllog-max-len active* always-show-logo aof* appendfsync array-* auto-aof-* availability-zone \
-    bgsave* bind-source-addr bio* busy-reply-threshold client-* cluster-* commandlog-* crash-* disable-thp \
-    dual-channel-* dynamic-hz enable-* events-per-io-thread extended-redis-compatibility gopher-enabled hash-* \
-    hide-user-data-from-log hll-* hz ignore-warnings import-mode io-threads-* jemalloc-* key-* latency-* lazyexpire-* \
-    lazyfree-* lfu-* list-* locale-collate log-format log-timestamp-format lookahead lua-* masterauth masteruser \
-    max-new-* maxmemory-clients maxmemory-eviction-tenacity maxmemory-samples min-replicas-max-lag min-slaves-max-lag \
-    mptcp no-appendfsync-on-rewrite oom-score-* prefetch-* primaryauth primaryuser proc-title-template \
-    propagation-error-behavior proto-max-bulk-len rdb* rdma-* repl-* replica-* sanitize-dump-payload save \
-    server-cpulist server_cpulist set-* shutdown-* slave-* slot-migration-* slowlog-entry-* \
-    stop-writes-on-bgsave-error stream-* syslog-* tcp-backlog tls-auto-reload-interval tls-ciphers tls-ciphersuites \
-    tls-client-* tls-dh-params-file tls-prefer-server-ciphers tls-session-* \
-    tracking-table-max-keys use-exit-on-panic vset-* watchdog-period zset-*";
-
-pub const USERS: &str = "KV has no ACL rules. Use requirepass, or run a node with tls and resp.plaintext = true, and \
-                         create its users with `kv-cli user add`";
+    active* always-show-logo aof* appendfsync array-* auto-aof-* availability-zone bgsave* bind-source-addr bio* \
+    busy-reply-threshold client-* cluster-* commandlog-* crash-* disable-thp dual-channel-* dynamic-hz enable-* \
+    events-per-io-thread extended-redis-compatibility gopher-enabled hash-* hide-user-data-from-log hll-* hz \
+    ignore-warnings import-mode io-threads-* jemalloc-* key-* latency-* lazyexpire-* lazyfree-* lfu-* list-* \
+    locale-collate log-format log-timestamp-format lookahead lua-* masterauth masteruser max-new-* maxmemory-clients \
+    maxmemory-eviction-tenacity maxmemory-samples min-replicas-max-lag min-slaves-max-lag mptcp \
+    no-appendfsync-on-rewrite oom-score-* prefetch-* primaryauth primaryuser proc-title-template \
+    propagation-error-behavior rdb* rdma-* repl-* replica-* sanitize-dump-payload server-cpulist server_cpulist set-* \
+    shutdown-* slave-* slot-migration-* slowlog-entry-* stop-writes-on-bgsave-error stream-* syslog-* tcp-backlog \
+    tls-auto-reload-interval tls-ciphers tls-ciphersuites tls-client-* tls-dh-params-file tls-prefer-server-ciphers \
+    tls-session-* tracking-table-max-keys use-exit-on-panic vset-* watchdog-period zset-*";
 
 /// The directives that protect data or access: their names, the value that turns them off, and the alternative.
-const PROTECTIVE: [(&str, &str, &str); 9] = [
-    ("aclfile tls-auth-clients-user", "off", USERS),
-    ("rename-command", "", "KV cannot hide commands. Remove it, or give clients limited users (`kv-cli user grant`)"),
+const PROTECTIVE: [(&str, &str, &str); 8] = [
+    ("tls-auth-clients-user", "off", "Redis clients must log in with AUTH; remove it"),
     ("replicaof slaveof", "no one", "KV cannot be a replica of Redis. Copy the primary with `kv-cli import --follow`"),
     ("cluster-enabled", "no", "KV cannot join a Redis Cluster. For Cluster clients, use `kv-set resp.redirects true`"),
     ("sentinel", "", "KV monitors no Redis. Each node answers Sentinel clients itself"),
