@@ -113,7 +113,7 @@ impl Node {
         stats: Arc<Stats>,
         env: Env,
     ) -> Result<Node, StartError> {
-        let connection = ClusterConnection::begin(&member, home.clone(), reception, guard.users.clone(), &env).await?;
+        let connection = ClusterConnection::begin(&member, home.clone(), reception, &guard, &env).await?;
         let rebuild = Rebuild::new(&member, &connection);
         let opened = NodeContext::open(member, &connection, home.clone(), stats, env).await;
         let started = opened.and_then(|opened| Ok((Repair::start(&opened.0, &connection)?, opened)));

@@ -51,7 +51,7 @@ mod session;
 mod store;
 mod table;
 
-pub use commands::config::set_notifications;
+pub use commands::config::{set_all_notifications, set_notifications};
 pub use commands::server::REDIS_VERSION;
 pub use execution::replay::{can_replay, replay};
 pub use execution::{STEPS, check_operation, interpret};

@@ -8,6 +8,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use actix::prelude::*;
+use futures_util::future::BoxFuture;
 use kv_config::Config;
 use kv_coordination::nookeeper::Nookeeper;
 use kv_coordination::registry::{self, Cordons, Joiner, RateLimits, Verdict, View};
@@ -20,11 +21,12 @@ use tokio::time::{sleep, timeout};
 
 use crate::actors::membership_watcher::{LastKnown, Leave, Listener, MembershipWatcher, WatcherParts};
 use crate::actors::ring_manager::{NewMembership, RingManager};
+use crate::clients::access::Guard;
 use crate::cluster::bootstrap::{ClusterMember, Ending, Reception, SharedHome, Thread, lock, refused_for_good};
 use crate::cluster::divergence;
 use crate::cluster::driver::Driver;
 use crate::cluster::lease::Lease;
-use crate::cluster::view::{SharedRing, SharedUsers};
+use crate::cluster::view::SharedRing;
 use crate::repair::transfer::{Presence, Watched};
 use crate::runtime::env::Env;
 use crate::runtime::tasks;
@@ -58,7 +60,7 @@ impl ClusterConnection {
         member: &ClusterMember,
         home: SharedHome,
         reception: Arc<Reception>,
-        users: SharedUsers,
+        guard: &Arc<Guard>,
         env: &Env,
     ) -> Result<ClusterConnection, StartError> {
         let config = &member.config;
@@ -75,7 +77,7 @@ impl ClusterConnection {
         let saved = last_known.load();
         let known_ring = Mutex::new(saved.as_ref().map(|(known, _)| known.clone()));
         if let Some((known, known_users)) = saved {
-            users.store(known_users.into());
+            guard.users.store(known_users.into());
             log::info!("starting with the last known ring, epoch {}", known.epoch);
             ring_manager.do_send(NewMembership(known));
         }
@@ -85,6 +87,7 @@ impl ClusterConnection {
         let (tell_presence, presence) = watch::channel(None);
         let listener = ViewListeners {
             reception: reception.clone(),
+            guard: guard.clone(),
             nookeeper: nookeeper.clone(),
             known_ring,
             driver,
@@ -98,7 +101,7 @@ impl ClusterConnection {
             config: config.clone(),
             lease: lease.clone(),
             session: session.clone(),
-            users: users.clone(),
+            users: guard.users.clone(),
             last_known,
             ring_manager: ring_manager.clone(),
             listener: Arc::new(listener),
@@ -131,7 +134,7 @@ impl ClusterConnection {
             ending = ending(ended.clone()) => return Err(ending.into()),
         };
         // A user may have been removed while this node was down.
-        if !users.load().by_name.is_empty()
+        if !guard.users.load().by_name.is_empty()
             && timeout(USERS_TIMEOUT, presence.clone().wait_for(Option::is_some)).await.is_err()
         {
             log::warn!(
@@ -242,6 +245,7 @@ impl LastKnown for LocalRingCache {
 /// actors.
 struct ViewListeners {
     reception: Arc<Reception>,
+    guard: Arc<Guard>,
     nookeeper: Option<Nookeeper>,
     known_ring: Mutex<Option<Membership>>,
     driver: Driver,
@@ -262,6 +266,10 @@ impl Listener for ViewListeners {
         self.driver.seen(view);
         // Notify even if liveness is unchanged, because the ring may have changed.
         self.presence.send_replace(Some(Arc::new(Presence::of(view).with_overrides(limits, cordons))));
+    }
+
+    fn users_changed(&self) -> BoxFuture<'static, ()> {
+        Box::pin(self.guard.reauthorize_blocked())
     }
 
     fn accept_ring(&self, ring: &Membership) -> bool {

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use bytes::{Bytes, BytesMut};
 use futures_util::future::try_join_all;
+use kv_core::bucket::PropertyChanges;
 use kv_core::request::{Failure, Kind, Options};
 use kv_node::NodeHandle;
 use kv_node::stats::workload::ENTRIES_MAX;
@@ -19,6 +20,7 @@ use crate::error::{CommandError, CommandResult, QUOTE_BYTES_MAX, needs_one_order
 use crate::semantics::glob::{self, Pattern};
 use crate::session::Session;
 use crate::store::group::{StepKind, put_words};
+use crate::store::memory::databases_in_use;
 use crate::store::{Client, bucket_of};
 
 const EVENTS: &str = "notify-keyspace-events";
@@ -140,6 +142,13 @@ fn set_events(session: &Session, value: &str) -> CommandResult<Change> {
     let filter = EventFilter::parse(value.as_bytes()).ok_or_else(error)?;
     let client = session.client.clone();
     let database = session.database;
+    if client.shares_configuration() {
+        return Ok(Box::pin(async move {
+            let result = set_all_notifications(client.node(), filter).await.map_err(CommandError::from);
+            client.caller.changed(&format!("{EVENTS}={filter}"), &result);
+            result
+        }));
+    }
     if !filter.is_empty() && !client.is_transactional() {
         return Err(needs_one_order("keyspace notification", &client.bucket));
     }
@@ -166,6 +175,21 @@ fn set_slow_entries(session: &Session, value: &str) -> CommandResult<Change> {
         stats.workload.slow.set_capacity(entries as usize);
         Ok(())
     }))
+}
+
+/// Sets `notify-keyspace-events` of the databases that are created on demand, whether they are in use or not.
+pub async fn set_all_notifications(node: &NodeHandle, filter: EventFilter) -> Result<(), Failure> {
+    // The initial value goes first, so that a database which is created meanwhile gets it too.
+    let initial = if filter.is_empty() { "none".into() } else { filter.to_string() };
+    let mut changes = PropertyChanges::default();
+    changes.add("initial_keyspace_events", &initial).map_err(|error| Failure::Invalid(error.to_string()))?;
+    Transactions::of(node)?.configure_databases(&changes).await?;
+    for database in databases_in_use(node) {
+        set_notifications(node, database, filter).await.map_err(|failure| {
+            Failure::OutcomeUnknown(format!("only some databases may have the new {EVENTS}; set it again: {failure}"))
+        })?;
+    }
+    Ok(())
 }
 
 /// Sets `notify-keyspace-events` of a transactional database without a client.

@@ -1,5 +1,6 @@
 //! `INFO`, and the reset of its counters.
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
@@ -9,6 +10,7 @@ use kv_node::clients::lister::keyspace;
 use kv_node::stats::Counter;
 use kv_resp::Reply;
 use kv_wire::group::GroupReport;
+use kv_wire::list::KeyCount;
 use kv_wire::peer::TopicKind;
 use kv_wire::workload::Api;
 
@@ -107,7 +109,14 @@ async fn transactions_section(node: &NodeHandle) -> String {
 }
 
 async fn keyspace_section(node: &NodeHandle, age_max: Duration) -> String {
-    let buckets = node.keyspace(age_max).await.unwrap_or_default();
+    let buckets = match node.keyspace(age_max).await {
+        Some(buckets) => buckets,
+        // The ordinary buckets cannot be counted, but the leaders of transactional ones may still answer.
+        None => {
+            let count = |GroupReport { bucket, keys, expiring, .. }| (bucket.into(), KeyCount { keys, expiring });
+            Arc::new(node.group_reports().await.into_iter().map(count).collect())
+        }
+    };
     let lines = (0..node.config.node.resp.databases).filter_map(|database| {
         let count = buckets.get(&bucket_of(database)).filter(|count| count.keys > 0)?;
         Some(format!("db{database}:keys={},expires={},avg_ttl=0\r\n", count.keys, count.expiring))

@@ -31,7 +31,7 @@ struct Limit {
 impl Limit {
     fn of(client: &Client) -> Limit {
         let view = client.node().ring.load();
-        if is_settable(client) || view.buckets.shares_limit(&client.bucket) {
+        if client.shares_configuration() || view.buckets.shares_limit(&client.bucket) {
             let databases = view.buckets.databases();
             let policy = databases.maxmemory_policy.to_string();
             return Limit { max_bytes: databases.maxmemory.unwrap_or(0), policy, is_shared: true };
@@ -39,11 +39,6 @@ impl Limit {
         let (max_bytes, policy) = client.memory_limit();
         Limit { max_bytes, policy: policy.into(), is_shared: false }
     }
-}
-
-/// A cluster that release 0.1.6 has created has no `databases_on_demand` until it switches to Redis's behavior.
-fn is_settable(client: &Client) -> bool {
-    client.channel.shared.standalone.is_some() && client.node().ring.load().buckets.databases().databases_on_demand > 0
 }
 
 /// A number with one of the units of `redis.conf`.
@@ -82,7 +77,7 @@ fn set_policy(session: &Session, value: &str) -> CommandResult<Change> {
 
 /// `is_current` matters only where the parameter cannot be changed.
 fn change(client: &Client, name: &str, value: &str, is_current: bool) -> CommandResult<Change> {
-    if !is_settable(client) {
+    if !client.shares_configuration() {
         return if is_current { Ok(Box::pin(async { Ok(()) })) } else { Err(not_settable(client, name)) };
     }
     let mut changes = PropertyChanges::default();

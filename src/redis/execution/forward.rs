@@ -17,7 +17,7 @@ use kv_transactions::state::Mode;
 use kv_transactions::state::strings::{self, Strings};
 use kv_transactions::{Replies, Resend};
 use tokio::sync::oneshot;
-use tokio::time::{sleep, sleep_until};
+use tokio::time::sleep_until;
 
 use super::forwarded::Forwarded;
 use super::plan::{Plan, authorize};
@@ -32,9 +32,6 @@ use crate::session::Session;
 use crate::store::group::{RECEIVERS, StepKind, put_step, put_words};
 use crate::store::{Client, unexpected_answer};
 use crate::table::{Access, Call, Gather};
-
-/// How often the permissions of a blocked client are checked.
-const AUTHORIZATION_INTERVAL: Duration = Duration::from_millis(500);
 
 /// A script that names no key may pick another one each time that it runs.
 const REDIRECTS_MAX: usize = 8;
@@ -113,19 +110,24 @@ pub async fn block(
     put_words(&mut step, StepKind::Command, session.protocol, &call.words);
     let (deadline, mut cause) =
         (timeout.and_then(|timeout| now().checked_add(timeout)), CommandError::Coded(CLOSING.into()));
-    let may_lose_access = !client.caller.is_unrestricted() || !session.users.current().acl_users().is_empty();
+    // Each check follows its subscription, so that no change of the users is missed.
+    let guard = &client.node().guard;
+    let mut users = guard.watch_next_change();
+    authorize(&call, session)?;
     let watch = async {
         let mode = loop {
             tokio::select! {
                 biased;
                 () = cancelled(is_cancelled) => break Mode::Cancel,
                 () = sleep_until(deadline.unwrap_or_else(now)), if deadline.is_some() => break Mode::Run,
-                () = sleep(AUTHORIZATION_INTERVAL), if may_lose_access => {}
+                _ = users.changed() => {}
             }
+            let next = guard.watch_next_change();
             if let Err(denied) = authorize(&call, session) {
                 cause = denied;
                 break Mode::Cancel;
             }
+            users = next;
         };
         let _ = interrupt.send(mode);
         pending().await

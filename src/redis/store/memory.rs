@@ -5,9 +5,15 @@ use kv_core::request::Failure;
 use kv_node::NodeHandle;
 use kv_transactions::Transactions;
 
-/// The limit itself is stored with the databases, because all nodes share it.
-#[derive(Default)]
-pub struct Settings {}
+use super::Client;
+
+impl Client {
+    /// Whether `CONFIG SET` applies to all databases. A cluster that release 0.1.6 has created has no
+    /// `databases_on_demand` until it switches to Redis's behavior.
+    pub fn shares_configuration(&self) -> bool {
+        self.channel.shared.standalone.is_some() && self.node().ring.load().buckets.databases().databases_on_demand > 0
+    }
+}
 
 /// The sum over several databases.
 #[derive(Clone, Copy, Default)]
@@ -29,6 +35,11 @@ pub async fn totals(node: &NodeHandle, is_included: impl Fn(&[u8]) -> bool) -> T
         }
     }
     totals
+}
+
+/// The databases that have a group, including those that a lower value of `databases` hides.
+pub fn databases_in_use(node: &NodeHandle) -> Vec<u32> {
+    node.ring.load().buckets.groups().keys().filter_map(|bucket| database_of(bucket.as_bytes())).collect()
 }
 
 /// Does what the first write to a database would do.

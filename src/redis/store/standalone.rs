@@ -4,7 +4,7 @@ use std::sync::atomic::AtomicU32;
 
 use tokio::sync::watch;
 
-use super::{acl, memory, persistence};
+use super::{acl, persistence};
 
 /// Applies wherever Redis's behavior could evict a key, replace a file or turn a client away that release 0.1.6 kept.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -28,6 +28,5 @@ pub struct Standalone {
     /// Set by `SHUTDOWN`.
     pub is_stopping: watch::Sender<bool>,
     pub access: acl::Settings,
-    pub memory: memory::Settings,
     pub persistence: persistence::Settings,
 }

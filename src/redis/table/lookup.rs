@@ -114,6 +114,10 @@ impl Call {
         self.command.has(Flag::Sorts) && Sort::parse(self.arguments()).is_ok_and(|(_, sort)| sort.has_patterns())
     }
 
+    pub fn needs_access_to_all_keys(&self) -> bool {
+        self.command.has(Flag::Sorts) && Sort::parse(self.arguments()).is_ok_and(|(_, sort)| sort.needs_all_keys())
+    }
+
     pub fn stream_read(&self) -> Option<StreamRead<'_>> {
         self.command.has(Flag::ReadsStreams).then(|| StreamRead::parse(self.arguments()).ok())?
     }

@@ -78,7 +78,7 @@ fn check_keys(call: &Call, permissions: &Permissions) -> Result<(), Denial> {
     }
     // An index may cover any key.
     let for_all_keys = match call.command.access {
-        _ if call.reads_any_key() => KeyAccess::READ,
+        _ if call.needs_access_to_all_keys() => KeyAccess::READ,
         _ if !call.command.name.starts_with("ft.") => return Ok(()),
         Access::Update => KeyAccess::BOTH,
         _ => KeyAccess::READ,

@@ -6,7 +6,8 @@ use std::fs;
 
 use kv_test_support::assertions::assert_contains;
 use kv_test_support::redis_server::RedisServer;
-use kv_test_support::resp::Redis;
+use kv_test_support::resp::{Redis, encode};
+use kv_test_support::wait::until_true;
 
 use super::{Server, output};
 
@@ -115,6 +116,39 @@ async fn denials_are_logged_and_passwords_are_not() {
         seen += &monitor.next().await.to_string();
     }
     assert!(!seen.contains("hunter"), "{seen}");
+}
+
+#[tokio::test]
+async fn a_blocked_client_gets_nothing_after_its_revocation() {
+    let mut server = Server::new();
+    let mut admin = server.start_with_file(&["user admin on nopass ~* +@all"]).await;
+    admin.expect("AUTH admin any", "OK").await;
+    for (blocking, write, length) in [
+        ("BLPOP a 0", "RPUSH a secret", "LLEN a"),
+        ("BZPOPMIN a 0", "ZADD a 1 secret", "ZCARD a"),
+        ("XREAD BLOCK 0 STREAMS a $", "XADD a * field secret", "XLEN a"),
+    ] {
+        admin.expect("DEL a; ACL SETUSER default allkeys", "OK").await;
+        let mut blocked = Redis::connect(&server.address).await;
+        blocked.send(&encode(blocking)).await;
+        until_true("the client blocks", async || admin.ask("INFO clients").await.contains("blocked_clients:1")).await;
+        // A change that leaves the permission does not end the wait.
+        admin.expect("ACL SETUSER default -flushall; ACL SETUSER default +flushall", "OK").await;
+        assert_contains(&admin.ask("INFO clients").await, &["blocked_clients:1"]);
+        admin.expect("ACL SETUSER default resetkeys", "OK").await;
+        admin.expect(&format!("{write}; {length}"), "1").await;
+        assert_contains(&blocked.next().await.to_string(), &["NOPERM"]);
+    }
+}
+
+#[tokio::test]
+async fn sort_with_get_needs_all_keys() {
+    let mut server = Server::new();
+    let mut redis = server.start_with_file(&["user default on nopass ~a* +@all"]).await;
+    redis.expect("RPUSH a 2 1; SORT a BY nosort", "[2, 1]").await;
+    for options in ["GET #", "GET a", "BY a*"] {
+        redis.expect(&format!("SORT a {options}"), "-NOPERM").await;
+    }
 }
 
 #[tokio::test]

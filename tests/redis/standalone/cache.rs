@@ -190,6 +190,52 @@ async fn a_database_has_no_group_until_its_first_write() {
 }
 
 #[tokio::test]
+async fn an_unused_database_replies_like_an_empty_one() {
+    let commands = [
+        "FT.CREATE index SCHEMA title TEXT",
+        "FT._LIST",
+        "FT.SEARCH index word",
+        "FT.ALIASADD alias index",
+        "FT.DROPINDEX index",
+        "JSON.SET a $ [1]",
+        "BF.RESERVE a 0.01 100",
+        "SETRANGE a 100000 x",
+        "XGROUP CREATE a group $ MKSTREAM",
+        "HSETEX a EX 100 FIELDS 1 field value",
+        "PFADD a",
+        "SUNIONSTORE a b c",
+        "MULTI; FT.CREATE index SCHEMA title TEXT; EXEC",
+    ];
+    let mut server = Server::new();
+    let mut redis = server.start("--databases 100").await;
+    for (index, command) in commands.into_iter().enumerate() {
+        let mut results = vec![];
+        for (database, preparation) in [(2 * index + 1, "PING"), (2 * index + 2, "SET a 1; DEL a")] {
+            let reply = redis.last_reply(&format!("SELECT {database}; {preparation}; {command}")).await;
+            results.push([reply, redis.ask("TYPE a").await, redis.ask("FT._LIST").await]);
+        }
+        assert_eq!(results[0], results[1], "{command}");
+    }
+}
+
+#[tokio::test]
+async fn config_set_enables_notifications_in_all_databases() {
+    let mut server = Server::new();
+    let mut redis = server.start("").await;
+    redis.expect("SELECT 1; SET a 1; SELECT 2; CONFIG SET notify-keyspace-events E$", "OK").await;
+    let mut subscriber = Redis::connect(&server.address).await;
+    subscriber.expect("PSUBSCRIBE __keyevent@*", "[psubscribe, __keyevent@*, 1]").await;
+    for database in 0..4 {
+        redis.expect(&format!("SELECT {database}; SET a 1"), "OK").await;
+        assert_contains(&subscriber.next().await.to_string(), &[&format!("__keyevent@{database}__:set")]);
+    }
+    redis.expect("CONFIG SET notify-keyspace-events \"\"", "OK").await;
+    for database in 0..5 {
+        redis.expect(&format!("SELECT {database}; CONFIG GET notify*"), "[notify-keyspace-events, ]").await;
+    }
+}
+
+#[tokio::test]
 async fn tracking_covers_a_database_that_is_created_later() {
     let mut server = Server::new();
     let mut redis = server.start("--databases 1025").await;
@@ -249,7 +295,9 @@ async fn a_directive_switches_between_separate_limits_and_a_shared_one() {
     ] {
         let refusal = output(&mut server.command(&format!("{options} {more}"))).unwrap_err() + &log_of(&server);
         assert_contains(&refusal, &[reason]);
+        assert!(!refusal.contains("kv-server rescue"), "{refusal}");
     }
+    server.start(&format!("{options} 10kb")).await.expect("EXISTS a; SELECT 1; EXISTS a", "1").await;
     let mut redis = server.start(&format!("{options} 20kb --kv-behavior redis --databases 5")).await;
     assert!(info(&mut redis, "used_memory").await > 16_000);
     redis.expect("SELECT 4; EVAL \"return redis.call('mset', 'a', 1, 'b', 2)\" 0", "OK").await;

@@ -13,7 +13,6 @@ mod shared;
 use std::time::Duration;
 
 use kv_client::Builder;
-use kv_core::database::database_of;
 use kv_node::NodeHandle;
 use kv_redis::Behavior;
 use kv_tooling::CliError;
@@ -48,24 +47,12 @@ pub async fn configure(options: &Options, directory: &Directory, node: &NodeHand
 }
 
 /// Returns once the database can be written to.
-pub async fn ensure(database: u32, node: &NodeHandle, _: &Builder) -> Result<()> {
+pub async fn ensure(database: u32, node: &NodeHandle) -> Result<()> {
     kv_redis::memory::create_database(node, database).await.map_err(|error| error.to_string())
 }
 
 fn is_shared(node: &NodeHandle) -> bool {
     node.ring.load().buckets.databases().databases_on_demand > 0
-}
-
-/// The databases that have a group, including those that a lower value of `databases` hides.
-fn in_use(node: &NodeHandle) -> Vec<u32> {
-    node.ring.load().buckets.groups().keys().filter_map(|bucket| database_of(bucket.as_bytes())).collect()
-}
-
-async fn set_events(options: &Options, node: &NodeHandle, databases: impl IntoIterator<Item = u32>) -> Result<()> {
-    for database in databases {
-        kv_redis::set_notifications(node, database, options.events).await.map_err(|error| error.to_string())?;
-    }
-    Ok(())
 }
 
 async fn await_lease(node: &NodeHandle) {

@@ -76,19 +76,26 @@ impl Directory {
         self.scratch.is_some()
     }
 
-    /// Records the choice, because only the absence of that record marks a directory of release 0.1.6.
+    /// A new directory records the result at once, because a store without that record is from release 0.1.6.
     pub fn behavior(&self, requested: Option<Behavior>) -> Result<Behavior> {
+        let is_new = !self.has_store()? && self.read(STORE_RECORD)?.is_none();
         let behavior = match (requested, self.read(BEHAVIOR)?) {
             (Some(requested), _) => requested,
             (None, Some(text)) => choose(text.trim(), &BEHAVIORS)
                 .map_err(|_| in_file(&self.path.join(BEHAVIOR))("it is damaged; start once with kv-behavior"))?,
-            (None, None) if self.has_store()? || self.read(STORE_RECORD)?.is_some() => return Ok(Behavior::Released),
-            (None, None) => Behavior::Redis,
+            (None, None) if is_new => Behavior::Redis,
+            (None, None) => Behavior::Released,
         };
-        for (name, _) in BEHAVIORS.iter().filter(|(_, known)| *known == behavior) {
-            self.write(BEHAVIOR, name)?;
+        if is_new {
+            self.record_behavior(behavior)?;
         }
         Ok(behavior)
+    }
+
+    /// Makes it apply to later starts without `kv-behavior`.
+    pub fn record_behavior(&self, behavior: Behavior) -> Result<()> {
+        let mut names = BEHAVIORS.iter().filter(|(_, known)| *known == behavior);
+        names.try_for_each(|(name, _)| self.write(BEHAVIOR, name))
     }
 
     pub fn data(&self) -> PathBuf {

@@ -4,7 +4,6 @@ use kv_config::TRANSACTIONAL_DATABASES_MAX;
 use kv_core::bucket::{Eviction, MemoryPolicy};
 use kv_core::database::DATABASES_MAX;
 use kv_redis::Behavior;
-use kv_redis::memory::Settings;
 use toml::toml;
 
 use super::Result;
@@ -46,10 +45,6 @@ impl Options {
     pub fn limit(&self) -> String {
         if self.max_bytes > 0 { self.max_bytes.to_string() } else { "none".into() }
     }
-}
-
-pub fn settings(_: &super::Options) -> Settings {
-    Settings::default()
 }
 
 /// The keys of the node file and of the cluster file that follow from the directives.

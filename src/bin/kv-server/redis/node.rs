@@ -25,7 +25,7 @@ use super::options::Options;
 use super::persistence::files::Files;
 use super::persistence::saver::Saver;
 use super::process::Process;
-use super::{Result, access, databases, memory, persistence};
+use super::{Result, access, databases, persistence};
 use crate::{files, rescue};
 
 /// The node answers slowly while it builds a large collection.
@@ -48,6 +48,8 @@ struct Server {
     serving: watch::Sender<()>,
     /// Set if the node has stopped so that a dump can replace its store.
     must_reload: AtomicBool,
+    /// Set once the store has worked, so that a later failure needs no rescue.
+    is_store_usable: AtomicBool,
 }
 
 pub fn run(mut settings: Settings, mut dump: Dump, parts: Parts) -> ExitCode {
@@ -101,7 +103,6 @@ fn run_node(settings: Settings, dump: Dump, parts: &Arc<Parts>) -> Result<bool> 
         hides_cluster: options.behavior == Behavior::Redis && !options.expects_cluster(),
         replicas_min: options.replicas_min.into(),
         access: access::settings(options),
-        memory: memory::settings(options),
         persistence: persistence::settings(options, &parts.directory),
         is_protected: options.is_protected,
         parameters: parameters(options),
@@ -114,15 +115,15 @@ fn run_node(settings: Settings, dump: Dump, parts: &Arc<Parts>) -> Result<bool> 
         failure: OnceLock::new(),
         serving: watch::Sender::new(()),
         must_reload: AtomicBool::new(false),
+        is_store_usable: AtomicBool::new(false),
     });
     let open = |frontend: &Frontend, stop| server.clone().open(frontend, stop);
     let stop = &mut || Box::pin(server.until_stopped()) as _;
     let result = kv_api::process::run_with_restarts(settings, Some(&open), &mut |_| (), stop);
     let data = server.parts.directory.data();
-    let failure = server.failure.get().map(|failure| match server.dump {
-        // The store is intact.
-        Dump::Undecided(_) => failure.clone(),
-        _ => rescue::with_advice(failure, &data),
+    let failure = server.failure.get().map(|failure| match server.is_store_usable.load(Ordering::SeqCst) {
+        true => failure.clone(),
+        false => rescue::with_advice(failure, &data),
     });
     match failure.or(result.err().map(|error| rescue::explain(&error, &data))) {
         Some(failure) => Err(failure),
@@ -247,12 +248,15 @@ impl Server {
             Dump::Undecided(refusal) => {
                 let is_unchanged = saver.mark_if_unchanged().await;
                 directory.publish_certificate()?;
-                return if is_unchanged? { Ok(false) } else { Err(refusal.clone()) };
+                let is_unchanged = is_unchanged?;
+                self.is_store_usable.store(true, Ordering::SeqCst);
+                return if is_unchanged { Ok(false) } else { Err(refusal.clone()) };
             }
             Dump::Pending(source) => process.report_slow_step(Some(format!("Loading {}", source.path().display()))),
             _ => {}
         }
-        databases::ensure(0, node, &client).await?;
+        databases::ensure(0, node).await?;
+        self.is_store_usable.store(true, Ordering::SeqCst);
         // As in Redis, `maxmemory` does not limit what is loaded.
         if self.dump.load(options, directory, node, &client, &saver).await? {
             let keys = node.group_reports().await.iter().map(|report| report.keys).sum();
@@ -265,6 +269,10 @@ impl Server {
         let Parts { options, directory, .. } = &*self.parts;
         log::info!("to manage this node: kv-cli --node-dir {} status", quoted(directory.path.display().to_string()));
         databases::configure(options, directory, node, client).await?;
+        // After a refused switch, the previous command must still start the server.
+        if let Some(behavior) = options.requested_behavior {
+            directory.record_behavior(behavior)?;
+        }
         access::configure(options, node, client).await?;
         if let Some(threshold_us) = options.slow_threshold_us {
             node.stats.workload.slow.set_threshold_us(threshold_us);

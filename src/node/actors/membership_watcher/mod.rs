@@ -28,6 +28,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use actix::prelude::*;
+use futures_util::future::BoxFuture;
 use kv_config::Config;
 use kv_coordination::api::Service;
 use kv_coordination::registry::{Cordons, Joiner, RateLimits, Verdict, View};
@@ -59,6 +60,12 @@ pub trait Listener: Send + Sync {
     #[doc(hidden)]
     fn seen_with_overrides(&self, view: &Arc<View>, _limits: RateLimits, _cordons: Cordons) {
         self.seen(view);
+    }
+
+    /// Called after new users are published. Resolves once they also apply to the requests in progress.
+    #[doc(hidden)]
+    fn users_changed(&self) -> BoxFuture<'static, ()> {
+        Box::pin(async {})
     }
 
     /// Called before a ring is published. Returns false if it contradicts the last known one.

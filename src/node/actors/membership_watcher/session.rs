@@ -31,6 +31,8 @@ const RENEWAL_SHARE: f64 = 0.4;
 /// A new ring is read immediately. Other changes, mostly progress reports, are batched for this long, because a full
 /// read costs every node a millisecond or two at the same moment.
 const GATHER: Duration = Duration::from_millis(200);
+/// How long new users wait for the blocked commands that they cancel. That takes one round trip to a bucket's leader.
+const CANCELLATION_TIMEOUT: Duration = Duration::from_secs(1);
 /// Selects a random stream that no peer link uses.
 const PLACE: u64 = u64::MAX;
 
@@ -252,7 +254,12 @@ impl Watcher {
 
     async fn publish_users(&mut self, session: &dyn Session) -> Result<(), SessionEnd> {
         match self.reader.users(session).await {
-            Ok(users) => self.are_users_kept &= self.parts.users.swap(users.clone()) == users,
+            Ok(users) => {
+                if self.parts.users.swap(users.clone()) != users {
+                    self.are_users_kept = false;
+                    _ = timeout(CANCELLATION_TIMEOUT, self.parts.listener.users_changed()).await;
+                }
+            }
             Err(error @ Error::Malformed { .. }) => {
                 log::error!("cannot decode the users; enforcing the last known users and permissions: {error}")
             }

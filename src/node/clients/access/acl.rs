@@ -7,7 +7,9 @@ use arc_swap::Cache;
 use kv_core::access::Users;
 use kv_core::access::acl::NEEDS_UPGRADE;
 use kv_core::id::NodeId;
+use kv_core::sync::lock;
 use kv_wire::tree::TreeFailure;
+use tokio::sync::watch;
 use tokio::time::sleep;
 
 use super::Guard;
@@ -39,6 +41,20 @@ impl Guard {
     #[doc(hidden)]
     pub fn users_cache(&self) -> UsersCache {
         UsersCache(Cache::new(self.users.clone()))
+    }
+
+    /// For a command that blocks after its authorization. The node does not confirm the next change of the users until
+    /// the command drops the receiver, which it does once it has been authorized again or has ended.
+    #[doc(hidden)]
+    pub fn watch_next_change(&self) -> watch::Receiver<()> {
+        lock(&self.blocked).subscribe()
+    }
+
+    /// Call it after publishing new users. Resolves once no command is blocked under the earlier ones.
+    pub(crate) fn reauthorize_blocked(&self) -> impl Future<Output = ()> + use<> {
+        let earlier = std::mem::take(&mut *lock(&self.blocked));
+        earlier.send_replace(());
+        async move { earlier.closed().await }
     }
 }
 

@@ -26,7 +26,7 @@ mod stragglers;
 
 use std::fmt;
 use std::net::SocketAddr;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 
 #[doc(hidden)]
 pub use acl::UsersCache;
@@ -35,6 +35,7 @@ use kv_config::NodeConfig;
 use kv_core::access::Grants;
 use kv_wire::access::DoorsReport;
 use kv_wire::tls::Tls;
+use tokio::sync::watch;
 
 use self::audit::{Audit, Event};
 use self::passwords::PasswordVerifier;
@@ -46,6 +47,8 @@ use crate::stats::Stats;
 pub struct Guard {
     /// Published by the `MembershipWatcher`.
     pub(crate) users: SharedUsers,
+    /// Has a receiver for each blocked command that was authorized under the current users.
+    blocked: Mutex<watch::Sender<()>>,
     passwords: Arc<PasswordVerifier>,
     /// The grants of administrators and of admitted anonymous callers.
     everything: Grants,
@@ -66,6 +69,7 @@ impl Guard {
         Arc::new(Guard {
             passwords: Arc::new(PasswordVerifier::new(users.clone())),
             users,
+            blocked: Mutex::default(),
             everything: Grants::all(),
             tls: config.tls.clone(),
             is_locked: config.is_locked(),

@@ -54,6 +54,11 @@ impl<'a> Sort<'a> {
         self.by.iter().chain(&self.gets).any(|pattern| pattern.contains(&b'*'))
     }
 
+    /// Whether Redis's ACL rules require access to all keys. They do so even for `GET #`.
+    pub fn needs_all_keys(&self) -> bool {
+        self.has_patterns() || !self.gets.is_empty()
+    }
+
     async fn order(
         &self,
         mut elements: Vec<Bytes>,

@@ -102,10 +102,10 @@ pub fn read_committed(
     layers: &Arc<SharedLayers>,
     now_ms: u64,
 ) -> Result<Bytes, Abort> {
-    run_and_roll_back(origin, request, settings, layers, now_ms, |_| Ok(()))
+    run_and_roll_back(origin, request, settings, layers, Input { now_ms, ..Input::default() }, |_| Ok(()))
 }
 
-/// Like [`read_committed`], for a request that may write. `None` if it does.
+/// Like [`read_committed`], for a request to an unused database that may write. `None` if it does.
 pub fn run_without_effect(
     origin: StoreId,
     request: &Request,
@@ -114,7 +114,9 @@ pub fn run_without_effect(
     now_ms: u64,
 ) -> Option<Result<Bytes, Abort>> {
     let mut has_effect = false;
-    let result = run_and_roll_back(origin, request, settings, layers, now_ms, |transaction| {
+    // Only a cluster of protocol version 9 has unused databases.
+    let input = Input { now_ms, allows_version_8: true, ..Input::default() };
+    let result = run_and_roll_back(origin, request, settings, layers, input, |transaction| {
         transaction.encode_all()?;
         has_effect |= transaction.has_effect();
         Ok(())
@@ -127,14 +129,14 @@ fn run_and_roll_back(
     request: &Request,
     settings: Arc<Settings>,
     layers: &Arc<SharedLayers>,
-    now_ms: u64,
+    input: Input,
     mut after_step: impl FnMut(&mut Transaction) -> Result<(), Abort>,
 ) -> Result<Bytes, Abort> {
     let speculation = std::mem::take(&mut layers.lock().speculation);
-    let mut transaction = Transaction::new(settings, layers.clone(), now_ms ^ request.attempt.sequence << 32);
+    let mut transaction = Transaction::new(settings, layers.clone(), input.now_ms ^ request.attempt.sequence << 32);
     transaction.header = layers.lock().header();
     transaction.is_on_leader = false;
-    transaction.set_input(Input { now_ms, ..Input::default() });
+    transaction.set_input(input);
     transaction.follow_clock();
     let turn_end = transaction.turn_end();
     let mut replies = BytesMut::new();

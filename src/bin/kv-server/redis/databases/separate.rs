@@ -6,7 +6,7 @@ use kv_core::bucket::Eviction;
 use kv_core::database::bucket_of;
 use kv_node::NodeHandle;
 
-use super::{Directory, EVENTS, LIMIT, Options, Result, apply_if_changed, is_shared, set, set_events};
+use super::{Directory, EVENTS, LIMIT, Options, Result, apply_if_changed, is_shared, set};
 
 /// Includes the databases that a lower number hides, which may return later.
 fn count(options: &Options, node: &NodeHandle) -> u32 {
@@ -60,5 +60,12 @@ pub async fn configure(options: &Options, directory: &Directory, node: &NodeHand
     }
 
     let events = (!options.events.is_empty()).then(|| format!("{} {count}", options.events));
-    apply_if_changed(directory, EVENTS, events, set_events(options, node, 0..count)).await
+    apply_if_changed(directory, EVENTS, events, set_events(options, node, count)).await
+}
+
+async fn set_events(options: &Options, node: &NodeHandle, count: u32) -> Result<()> {
+    for database in 0..count {
+        kv_redis::set_notifications(node, database, options.events).await.map_err(|error| error.to_string())?;
+    }
+    Ok(())
 }

@@ -3,10 +3,10 @@
 use kv_client::Builder;
 use kv_core::database::bucket_of;
 use kv_node::NodeHandle;
-use kv_redis::memory::totals;
+use kv_redis::memory::{databases_in_use, totals};
 use tokio::time::sleep;
 
-use super::{Directory, EVENTS, LIMIT, Options, POLL, Result, apply_if_changed, in_use, is_shared, set, set_events};
+use super::{Directory, EVENTS, LIMIT, Options, POLL, Result, apply_if_changed, await_lease, is_shared, set};
 
 /// Starts the directory's record of a directive, to tell it from that of [separate](super::separate) databases.
 const FOR_ALL: &str = "all";
@@ -43,15 +43,12 @@ pub async fn configure(options: &Options, directory: &Directory, node: &NodeHand
     apply_if_changed(directory, LIMIT, Some(format!("{FOR_ALL} {max_bytes} {policy}")), set_limit).await?;
     log_limits(options, node);
 
-    let events = (!options.events.is_empty()).then(|| options.events.to_string());
-    let set_all_events = async {
-        // The initial value goes first, so that a database which is created meanwhile gets it too.
-        let initial = [("initial_keyspace_events", events.as_deref().unwrap_or("none"))];
-        set(&[bucket_of(0)], &initial, node, client).await?;
-        set_events(options, node, in_use(node)).await
+    let events = (!options.events.is_empty()).then(|| format!("{FOR_ALL} {}", options.events));
+    let set_events = async {
+        await_lease(node).await;
+        kv_redis::set_all_notifications(node, options.events).await.map_err(|error| error.to_string())
     };
-    apply_if_changed(directory, EVENTS, events.as_ref().map(|events| format!("{FOR_ALL} {events}")), set_all_events)
-        .await
+    apply_if_changed(directory, EVENTS, events, set_events).await
 }
 
 /// Fails if applying the limit would evict keys that were loaded, or that had room in separate databases.
@@ -88,7 +85,7 @@ async fn check_size(options: &Options, node: &NodeHandle) -> Result<()> {
 /// Resets the limits that `record` has set. One that an operator has set for a single database stays.
 async fn remove_separate_limits(record: &str, node: &NodeHandle, client: &Builder) -> Result<()> {
     let [max_bytes, eviction, _] = Vec::from_iter(record.split(' '))[..] else { return Ok(()) };
-    let mut buckets = Vec::from_iter(in_use(node).into_iter().map(bucket_of));
+    let mut buckets = Vec::from_iter(databases_in_use(node).into_iter().map(bucket_of));
     buckets.retain(|bucket| {
         let view = node.ring.load();
         let stored = view.buckets.settings(bucket.as_bytes());
@@ -118,7 +115,7 @@ fn log_limits(options: &Options, node: &NodeHandle) {
     } else if max_bytes > 0 {
         log::info!("maxmemory limits the keys and values of all databases together, with {policy}");
     }
-    for bucket in in_use(node).into_iter().map(bucket_of) {
+    for bucket in databases_in_use(node).into_iter().map(bucket_of) {
         if view.buckets.settings(bucket.as_bytes()).max_bytes.is_some() {
             log::warn!(
                 "bucket {bucket} overrides maxmemory with its own limit. To undo that, run \

@@ -104,7 +104,7 @@ impl Source {
                 biased;
                 result = &mut loading => break result?,
                 Some(Request { database, commands, done }) = requests.recv() => {
-                    _ = done.send(run(database, &commands, node, client).await);
+                    _ = done.send(run(database, &commands, node).await);
                 }
             }
         };
@@ -172,8 +172,8 @@ impl Source {
     }
 }
 
-async fn run(database: u32, commands: &[Words], node: &NodeHandle, client: &Builder) -> Result<Vec<Reply>> {
-    databases::ensure(database, node, client).await?;
+async fn run(database: u32, commands: &[Words], node: &NodeHandle) -> Result<Vec<Reply>> {
+    databases::ensure(database, node).await?;
     if commands.is_empty() {
         return Ok(vec![]);
     }

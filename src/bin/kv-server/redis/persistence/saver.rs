@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use indicatif::HumanBytes;
 use kv_client::Builder;
+use kv_core::database::database_of;
 use kv_node::NodeHandle;
 use kv_node::runtime::env::{Moment, now};
 use kv_redis::persistence::{Job, SavePoint, Settings, catch_up};
@@ -159,7 +160,18 @@ impl<'a> Saver<'a> {
         let position = self.settings.state().position(&self.node);
         let bytes = on_thread(async move || writer.save(keys, targets).await).await?;
         self.settings.state().saved = Some(position);
+        self.warn_of_hidden_databases().await;
         Ok(bytes)
+    }
+
+    /// A restore or a lower value of `databases` can leave keys in a database that no client can select.
+    async fn warn_of_hidden_databases(&self) {
+        let reports = self.node.group_reports().await;
+        let used = reports.iter().filter(|report| report.keys > 0);
+        let last = used.filter_map(|report| database_of(report.bucket.as_bytes())).max();
+        if let Some(last) = last.filter(|last| *last >= self.node.config.node.resp.databases) {
+            log::warn!("the dump has keys in database {last}; it loads only with `databases {}` or more", last + 1);
+        }
     }
 
     async fn export(&self) -> Result<(std::fs::File, u64)> {
@@ -244,6 +256,9 @@ impl<'a> Saver<'a> {
         let targets = Targets { dump: request.unwrap_or(has_save_points || has_aof), aof: has_aof };
         // The other nodes of a cluster go on, so no save would be the last one.
         let is_wanted = request == Some(true) || (targets.dump || targets.aof) && self.is_single_node();
+        if !is_wanted && (targets.dump || targets.aof) {
+            log::warn!("a node of a cluster saves no dump when it stops; for a current one, use SHUTDOWN SAVE");
+        }
         let keys = self.keys_digest().await;
         let writer = self.writer.clone();
         let is_unchanged = on_thread(async move || writer.is_unchanged(keys).await).await.unwrap_or(false);
