@@ -290,6 +290,12 @@ pub enum Mutant {
     /// A transaction keeps the changes that it has made before a panic.
     #[cfg(feature = "mutants")]
     CommitAfterPanic,
+    /// A node takes a database for empty because its own ring lacks it, although another node may have created it.
+    #[cfg(feature = "mutants")]
+    TrustUnusedDatabase,
+    /// Each database may use the whole `maxmemory`.
+    #[cfg(feature = "mutants")]
+    LimitEachDatabase,
 }
 
 #[cfg(feature = "mutants")]

@@ -17,6 +17,7 @@ use kv_core::bucket::PropertyChanges;
 use kv_core::collection::PageResult;
 use kv_core::id::Epoch;
 use kv_core::key::DEFAULT_BUCKET;
+use kv_core::mutant;
 use kv_core::request::{Failure, Kind};
 use tokio::time::{sleep, timeout};
 
@@ -206,7 +207,9 @@ impl Slot {
                 || submission.kind == Kind::Write && request.language != Language::Redis;
             if !needs_leader && let Some(replies) = self.group().run_on_empty_state(request).await {
                 // Another node may have created the database and written to it.
-                all.sync_ring().await?;
+                if !mutant!(TrustUnusedDatabase) {
+                    all.sync_ring().await?;
+                }
                 if all.is_unused(bucket) {
                     return Ok(replies);
                 }

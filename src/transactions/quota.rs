@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use kv_core::bucket::{EvictionOrder, SizeLimit};
 use kv_core::database::database_of;
+use kv_core::mutant;
 use kv_core::shard::{Quota, Usage, quotas};
 use kv_core::sync::lock;
 use kv_node::NodeHandle;
@@ -61,6 +62,9 @@ impl Host {
         let divided = lock(&self.quota).filter(|last| last.limit == limit).map(|last| last.quota);
         if !limit.is_shared {
             return divided.unwrap_or(Quota::whole(limit.max_bytes));
+        }
+        if mutant!(LimitEachDatabase) {
+            return Quota::whole(limit.max_bytes);
         }
         let total = self.shared.database_bytes.load(Ordering::Relaxed);
         let others = total.saturating_sub(self.counted_bytes.load(Ordering::Relaxed));

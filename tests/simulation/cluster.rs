@@ -18,7 +18,7 @@ use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
 use crate::explore::census::Census;
-use crate::explore::cluster_clients;
+use crate::explore::{cluster_clients, databases};
 use crate::home::{Copy, Drive};
 use crate::machine::{Machine, Options};
 use crate::plan::Plan;
@@ -79,7 +79,10 @@ impl Plan {
                 config.cluster.buckets.insert(name.clone(), released.with_transactions(transactions));
             }
         }
-        if self.has_cluster_clients {
+        if self.has_databases {
+            config.node.resp.databases = databases::ALL;
+        }
+        if self.has_cluster_clients || self.has_databases {
             config.cluster.buckets.insert("default".into(), Bucket::default().with_transactions(true));
         }
         let coordination = &mut config.cluster.coordination;
@@ -145,6 +148,9 @@ impl Plan {
         if self.has_cluster_clients {
             settings.failover.redirects = true;
             settings.buckets.insert("default".into(), cluster_clients::bucket());
+        }
+        if self.has_databases {
+            settings.buckets.insert("default".into(), databases::bucket());
         }
         let has_clock_drift = self.transactions.is_some_and(|transactions| transactions.has_clock_drift);
         Options { settings, has_clock_drift, is_supervised: self.exploration.is_some() }

@@ -68,12 +68,14 @@ const LASTING: &[Mutant] = &[
 const CLUSTER_CLIENTS: &[Mutant] =
     &[Mutant::ScanCurrentSlots, Mutant::RedirectToFormerPrimary, Mutant::EvictFromLargestShard];
 
+const DATABASES: &[Mutant] = &[Mutant::TrustUnusedDatabase, Mutant::LimitEachDatabase];
+
 const LARGE_VALUES: &[Mutant] = &[Mutant::DropVisibleExtent, Mutant::ApplyDeltaToAnyBase, Mutant::KeepSimilarChunk];
 
 const INDEXES: &[Mutant] = &[Mutant::KeepStaleIndexEntry, Mutant::CommitAfterPanic];
 
 fn is_explored(mutant: &Mutant) -> bool {
-    [EXPLORED, LASTING, CLUSTER_CLIENTS, LARGE_VALUES, INDEXES].concat().contains(mutant)
+    [EXPLORED, LASTING, CLUSTER_CLIENTS, DATABASES, LARGE_VALUES, INDEXES].concat().contains(mutant)
 }
 
 /// Each mutant, and seeds that have exposed it. A search tries them first, so an outdated seed costs only time.
@@ -179,6 +181,8 @@ const RECORDED: &[(Mutant, &[u64])] = &[
     (Mutant::KeepSimilarChunk, &[0]),
     (Mutant::KeepStaleIndexEntry, &[0]),
     (Mutant::CommitAfterPanic, &[0]),
+    (Mutant::TrustUnusedDatabase, &[0]),
+    (Mutant::LimitEachDatabase, &[0]),
 ];
 
 /// A plan that exercises the mutated code. The seed determines the rest.
@@ -188,6 +192,7 @@ fn plan(mutant: Mutant, seed: u64) -> Plan {
     }
     match mutant {
         _ if CLUSTER_CLIENTS.contains(&mutant) => Plan::explore(40 * seed + 36),
+        _ if DATABASES.contains(&mutant) => Plan::explore(40 * seed + 10_032),
         _ if INDEXES.contains(&mutant) => Plan::explore(20 * seed + 10_004),
         _ if LARGE_VALUES.contains(&mutant) => {
             let mut plan = Plan { has_lasting_faults: false, ..Plan::explore(20 * seed + 8) };
@@ -576,6 +581,11 @@ fn exploration_catches_the_mutants_of_lasting_faults() {
 #[test]
 fn exploration_catches_the_mutants_of_large_values() {
     check_all(|mutant| LARGE_VALUES.contains(mutant));
+}
+
+#[test]
+fn exploration_catches_the_mutants_of_databases() {
+    check_all(|mutant| DATABASES.contains(mutant));
 }
 
 #[test]

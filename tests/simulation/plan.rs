@@ -77,6 +77,7 @@ pub struct Plan {
     /// Adds a [last phase](crate::explore::lasting).
     pub has_lasting_faults: bool,
     pub has_cluster_clients: bool,
+    pub has_databases: bool,
     pub has_large_values: bool,
     pub has_indexes: bool,
 }
@@ -155,6 +156,7 @@ impl Plan {
             exploration: None,
             has_lasting_faults: false,
             has_cluster_clients: false,
+            has_databases: false,
             has_large_values: false,
             has_indexes: false,
         }

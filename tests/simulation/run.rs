@@ -20,7 +20,7 @@ use crate::alone::alone;
 use crate::cluster::{COPY, LWW, SimCluster};
 use crate::explore::census::Census;
 use crate::explore::recovery::Recovery;
-use crate::explore::{cluster_clients, durability, indexes, large_values, lasting};
+use crate::explore::{cluster_clients, databases, durability, indexes, large_values, lasting};
 use crate::judge::{judge, wait_until_whole};
 use crate::machine::Machine;
 use crate::nemesis::{CLOCK_JUMP_MS, Kind, LATENCY_MAX, LATENCY_MIN, Nemesis};
@@ -429,6 +429,9 @@ async fn judge_workloads(stage: &Stage) -> turmoil::Result {
     }
     if plan.has_cluster_clients && verdict.is_ok() {
         verdict = cluster_clients::finish(&client, &live()).await;
+    }
+    if plan.has_databases && verdict.is_ok() {
+        verdict = databases::finish(&live()).await;
     }
     *stage.verdict.borrow_mut() = Some(verdict);
     Ok(())

@@ -8,13 +8,14 @@
 //!    become healthy, and return every other acknowledged value.
 //! 4. One run in three ends with [`lasting`] faults, under which a healthy majority must serve its clients.
 //!
-//! One run in 40 has [`cluster_clients`] in place of the other Redis workloads. One in ten adds [`large_values`], and
-//! another adds [`indexes`] and [`panics`].
+//! One run in 40 has [`cluster_clients`] in place of the other Redis workloads, and another has [`databases`]. One in
+//! ten adds [`large_values`], and another adds [`indexes`] and [`panics`].
 //!
 //! [`search`] runs fresh seeds in parallel. Any change to the nodes or the plans changes what a seed does in detail.
 
 pub mod census;
 pub mod cluster_clients;
+pub mod databases;
 pub mod durability;
 pub mod indexes;
 pub mod large_values;

@@ -12,7 +12,7 @@ use rand::seq::IndexedRandom;
 use rand::{Rng, SeedableRng};
 
 use super::durability::MERGING_DATABASE;
-use super::{Exploration, SnapshotUse, cluster_clients, indexes, large_values};
+use super::{Exploration, SnapshotUse, cluster_clients, databases, indexes, large_values};
 use crate::collection_workload::keys::{AWAITED, MOVED, STORED, TRANSIENT};
 use crate::nemesis::{Bursts, Kind, LeaderFault, NetworkFault};
 use crate::operator::Deed;
@@ -47,7 +47,7 @@ const TRANSIENT_FAULTS: [Kind; 20] = [
 ];
 
 /// Lower seeds are recorded for mutants, so their plans must not change.
-const INDEXES_SEED_MIN: u64 = 10_000;
+const RECORDED_SEEDS: u64 = 10_000;
 
 /// The names of everything that a seed may inject.
 pub fn labels() -> impl Iterator<Item = String> {
@@ -78,6 +78,9 @@ impl Plan {
         if seed % 40 == 36 {
             return plan.with_cluster_clients(rng);
         }
+        if seed % 40 == 32 && seed >= RECORDED_SEEDS {
+            return plan.with_databases(rng);
+        }
         let is_destructive = !seed.is_multiple_of(4);
         let mut plan = if is_destructive { plan.with_any_losses(rng) } else { plan.with_one_loss_at_most(rng) };
         // A removal within seconds could hit a healthy node, before a badly connected leader has resigned.
@@ -88,7 +91,7 @@ impl Plan {
         }
         match seed % 20 {
             8 | 9 => plan.with_large_values(),
-            4 | 19 if seed >= INDEXES_SEED_MIN => plan.with_indexes(),
+            4 | 19 if seed >= RECORDED_SEEDS => plan.with_indexes(),
             _ => plan,
         }
     }
@@ -115,18 +118,32 @@ impl Plan {
 
     fn with_cluster_clients(mut self, rng: &mut StdRng) -> Plan {
         self.has_cluster_clients = true;
+        self.use_small_cluster(rng);
+        let nodes = self.node_count();
+        let duration = self.habits.duration;
+        self.script = Some(Rc::new(move |_| Box::pin(cluster_clients::run(nodes, duration))));
+        self
+    }
+
+    fn with_databases(mut self, rng: &mut StdRng) -> Plan {
+        self.has_databases = true;
+        self.use_small_cluster(rng);
+        let nodes = self.node_count();
+        let duration = self.habits.duration;
+        self.script = Some(Rc::new(move |_| Box::pin(databases::run(nodes, duration))));
+        self
+    }
+
+    /// Three nodes and one change of the ring, without a loss of data.
+    fn use_small_cluster(&mut self, rng: &mut StdRng) {
         self.nodes = 3;
         self.guests = 1;
         self.deeds = vec![pick(rng, &Deed::ALL)];
         self.habits.duration *= 2;
-        let nodes = self.node_count();
-        let duration = self.habits.duration;
-        self.script = Some(Rc::new(move |_| Box::pin(cluster_clients::run(nodes, duration))));
         let buckets = buckets(rng, 3, false);
         let snapshots = SnapshotUse::default();
         self.exploration =
             Some(Exploration { is_destructive: false, snapshots, partitions: 8, replication: 3, buckets });
-        self
     }
 
     fn with_any_losses(mut self, rng: &mut StdRng) -> Plan {
@@ -321,6 +338,7 @@ pub fn describe(plan: &Plan) -> String {
         ("destructive", plan.is_destructive()),
         ("lasting faults", plan.has_lasting_faults),
         ("Cluster clients", plan.has_cluster_clients),
+        ("databases on demand", plan.has_databases),
         ("large values", plan.has_large_values),
         ("indexes", plan.has_indexes),
         ("zones", plan.zones.is_some()),
