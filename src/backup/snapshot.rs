@@ -7,6 +7,7 @@ use bytes::Bytes;
 use kv_client::{AnyContents, Backup, Client, ClientError, Failure, Page, TypedValue, Value};
 use kv_core::collection::patch::{PageCursor, Segment};
 use kv_core::collection::{Collection, PageError, PageResult, PagedCollection, is_marker};
+use kv_core::id::NodeId;
 use kv_core::key::Key;
 use kv_core::version::Object;
 use kv_tooling::buckets::transactional;
@@ -56,6 +57,14 @@ impl Snapshot {
         let gaps = backup.manifest.gaps.iter().filter(|gap| matters(gap)).cloned().collect();
         let source = Source::Folder { path: backup.directory().path.clone(), objects: backup.objects().await?, gaps };
         Ok(Snapshot { source, partitions: backup.manifest.partitions, now_ms: now_ms(), partial: None })
+    }
+
+    /// See [`Backup::shrink_pages_of`].
+    pub async fn shrink_pages_of(&self, node: NodeId) -> Result<(), ClientError> {
+        match &self.source {
+            Source::Cluster(backup) => backup.shrink_pages_of(node).await,
+            Source::Folder { .. } => Ok(()),
+        }
     }
 
     pub fn next_page<'a>(&'a mut self, wants: &'a dyn Fn(&Key) -> bool) -> CliFuture<'a, Option<Page<(Key, Stored)>>> {

@@ -2,6 +2,7 @@
 //! A collection that is too large for that becomes a sequence of [segments](Segment), each at the end of its page.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::Bytes;
 use kv_core::collection::patch::{self, PageCursor, Segment};
@@ -25,6 +26,8 @@ use crate::state::native::{Step, actor_of, context_of};
 use crate::state::{Settings, StoredRecord, describe_damage, keys};
 
 const PAGE_BYTES_MAX: usize = 1 << 20;
+/// Reading, sending or decoding such a page occupies a core for about as long as a request takes.
+const SMALL_PAGE_BYTES: usize = 16 << 10;
 /// The client holds one page of each shard.
 const ALL_PAGES_BYTES_MAX: usize = 32 << 20;
 /// Starts a cursor within a collection. No stored key starts like this, because its bucket would be empty.
@@ -55,6 +58,7 @@ pub struct ObjectReader {
 struct Backup {
     reader: ObjectReader,
     storage: Arc<Storage>,
+    page_bytes_max: AtomicUsize,
 }
 
 impl Backup {
@@ -68,7 +72,7 @@ impl Backup {
             object_bytes_max: settings.limits.object_bytes_max as usize,
             lost_keys,
         };
-        Backup { reader, storage }
+        Backup { reader, storage, page_bytes_max: PAGE_BYTES_MAX.into() }
     }
 }
 
@@ -132,8 +136,13 @@ async fn open_damaged(group: &Group, scope: SnapshotScope) -> Result<Backup, Str
 impl ObjectReader {
     /// `after` is the cursor of the previous page.
     pub fn read(&self, after: Option<Bytes>) -> PageResult<Objects> {
+        self.read_within(after, PAGE_BYTES_MAX)
+    }
+
+    /// `bytes_max` does not apply to segments, because those of all replicas must end at the same places.
+    fn read_within(&self, after: Option<Bytes>, bytes_max: usize) -> PageResult<Objects> {
         let Some(position) = after.as_ref().and_then(|after| after.strip_prefix(SEGMENT_CURSOR)) else {
-            return self.page(after);
+            return self.page(after, bytes_max);
         };
         let malformed = |_| PageError::Unreadable("the cursor is malformed".into());
         let (partition, name, cursor) = msgpack::decode(position).map_err(malformed)?;
@@ -144,7 +153,7 @@ impl ObjectReader {
         self.unless_lost(added, &mut page, &position).map(|()| page)
     }
 
-    fn page(&self, after: Option<Bytes>) -> PageResult<Objects> {
+    fn page(&self, after: Option<Bytes>, bytes_max: usize) -> PageResult<Objects> {
         let Snapshot { checkpoint, map } = &self.snapshot;
         let (namespace, mut page, mut bytes) = (checkpoint.header.namespace, Objects::default(), 0);
         let after = after
@@ -159,7 +168,7 @@ impl ObjectReader {
                 let position = key.stored(partition);
                 let added = self.add_record(&mut page, partition, key, value);
                 bytes += stored.len() + self.unless_lost(added, &mut page, &position)?;
-                if bytes >= (ALL_PAGES_BYTES_MAX / self.shards).min(self.page_bytes()) {
+                if bytes >= (ALL_PAGES_BYTES_MAX / self.shards).min(self.page_bytes()).min(bytes_max) {
                     page.next.get_or_insert(position);
                 }
                 if page.next.is_some() {
@@ -245,7 +254,7 @@ impl ObjectReader {
 
 impl BackupSource for Backup {
     fn read(&self, after: Option<Bytes>, _: bool) -> Result<Objects, String> {
-        self.reader.read(after).map_err(|error| {
+        self.reader.read_within(after, self.page_bytes_max.load(Ordering::Relaxed)).map_err(|error| {
             self.storage.report_read_error(&error);
             let bucket = self.storage.host.name();
             format!(
@@ -253,5 +262,9 @@ impl BackupSource for Backup {
                 describe_damage(&error)
             )
         })
+    }
+
+    fn shrink_pages(&self) {
+        self.page_bytes_max.store(SMALL_PAGE_BYTES, Ordering::Relaxed);
     }
 }

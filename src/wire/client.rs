@@ -78,6 +78,8 @@ pub enum BackupCommand {
     /// Takes a snapshot of the readable keys of a replica that cannot be repaired, or whose shard is recovering.
     /// `is_forced` accepts any replica. Since version 8.
     TakeDamagedShard { bucket: Bytes, slots: SlotRange, is_forced: bool },
+    /// Makes a shard's later pages small, so that each delays the node's other requests less. Since version 9.
+    ShrinkPages { snapshot: u64 },
 }
 
 #[derive(Debug, Serialize, Deserialize)]

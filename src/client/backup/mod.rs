@@ -426,6 +426,15 @@ impl Backup {
         Failure::Unavailable { node, reason: reason.into() }.into()
     }
 
+    /// For a backup that runs within `node`, where round trips are cheap: reads its shards in small pages, which delay
+    /// its other requests less.
+    #[doc(hidden)]
+    pub async fn shrink_pages_of(&self, node: NodeId) -> Result<(), ClientError> {
+        let own = self.merger.sources.iter().filter(|source| source.node == node);
+        let requests = own.map(|source| (node, BackupCommand::ShrinkPages { snapshot: source.snapshot }));
+        self.client.ask_all(requests).await.into_iter().try_for_each(|(_, answer)| answer.map(drop))
+    }
+
     /// Keeps the snapshots from lapsing while the caller reads no page.
     #[doc(hidden)]
     pub async fn keep(&mut self) -> Result<(), ClientError> {

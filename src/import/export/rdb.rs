@@ -8,6 +8,7 @@ use std::io::{self, BufReader, BufWriter, Seek, Write};
 use kv_backup::gap::Gap;
 use kv_backup::snapshot::{Snapshot, Stored};
 use kv_client::TypedValue;
+use kv_core::id::NodeId;
 use kv_core::key::Key;
 use kv_lua::Library;
 pub use kv_rdb::Version;
@@ -39,12 +40,13 @@ pub struct RdbBody {
 
 impl RdbExport<'_> {
     pub fn encode<'a>(&'a self, progress: &'a mut Progress) -> CliFuture<'a, RdbBody> {
-        self.encode_notifying(Box::new(|| ()), progress)
+        self.encode_in_server(None, Box::new(|| ()), progress)
     }
 
-    /// Calls `on_open` as soon as the snapshots are taken.
-    pub fn encode_notifying<'a>(
+    /// Reads the node `serving` in small pages, and calls `on_open` as soon as the snapshots are taken.
+    pub fn encode_in_server<'a>(
         &'a self,
+        serving: Option<NodeId>,
         on_open: Box<dyn FnOnce() + 'a>,
         progress: &'a mut Progress,
     ) -> CliFuture<'a, RdbBody> {
@@ -53,6 +55,9 @@ impl RdbExport<'_> {
             let mut encoder = Encoder::new(BufWriter::new(tempfile::tempfile().map_err(file_error)?), self.version);
             let (libraries, mut snapshot) = self.open().await?;
             on_open();
+            if let Some(node) = serving {
+                snapshot.shrink_pages_of(node).await?;
+            }
             let mut lacks_siblings = false;
             let mut needs_modules = false;
             for library in libraries {

@@ -272,6 +272,9 @@ impl Handler<RunCommand> for Archivist {
                 self.find(snapshot).map(|_| BackupAnswer::Done).inspect(|_| verify_trees(&self.replicas))
             }
             BackupCommand::Keep { snapshot } => self.find(snapshot).map(|_| BackupAnswer::Done),
+            BackupCommand::ShrinkPages { snapshot } => {
+                self.find(snapshot).inspect(|open| open.snapshot.shrink_pages()).map(|_| BackupAnswer::Done)
+            }
             BackupCommand::Release { snapshot } => {
                 self.snapshots.remove(&snapshot);
                 Ok(BackupAnswer::Done)

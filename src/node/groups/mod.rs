@@ -113,6 +113,9 @@ pub enum SnapshotScope {
 pub trait BackupSource: Send + Sync {
     /// One page of objects, in the order of their stored keys. May block on the disk.
     fn read(&self, after: Option<Bytes>, strays: bool) -> Result<Objects, String>;
+
+    /// Prefers the latency of other requests to the number of round trips.
+    fn shrink_pages(&self) {}
 }
 
 /// Where the parts of a node find its groups, which start after them.

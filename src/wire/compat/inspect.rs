@@ -118,7 +118,9 @@ impl BackupCommand {
     fn into_released(self) -> Option<BackupRequest> {
         let (snapshot, after, strays) = match self {
             BackupCommand::Take => return Some(BackupRequest::Take),
-            BackupCommand::TakeShard { .. } | BackupCommand::TakeDamagedShard { .. } => return None,
+            BackupCommand::TakeShard { .. }
+            | BackupCommand::TakeDamagedShard { .. }
+            | BackupCommand::ShrinkPages { .. } => return None,
             BackupCommand::Keep { snapshot } => return Some(BackupRequest::Keep { snapshot }),
             BackupCommand::Release { snapshot } => return Some(BackupRequest::Release { snapshot }),
             BackupCommand::TakeBucket { snapshot, bucket } => {

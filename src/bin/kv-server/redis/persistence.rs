@@ -6,6 +6,7 @@
 
 pub mod files;
 pub mod load;
+mod output;
 pub mod record;
 pub mod saver;
 mod writer;

@@ -16,6 +16,7 @@ use tokio::time::{sleep, timeout};
 
 use super::files::Files;
 use super::on_thread;
+use super::output::Pace;
 use super::writer::{Targets, Writer};
 use crate::redis::Result;
 use crate::redis::directory::Directory;
@@ -38,6 +39,13 @@ pub struct Saver<'a> {
     writer: Arc<Writer>,
 }
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Trigger {
+    Command,
+    SavePoint,
+    Stop,
+}
+
 /// When the save points apply.
 struct Schedule {
     last_success: Moment,
@@ -54,7 +62,15 @@ impl<'a> Saver<'a> {
     ) -> Saver<'a> {
         let store = node.start.store.to_string();
         let moves = settings.moves.clone();
-        let writer = Writer { directory: directory.clone(), files, client, store, moves, busy: Default::default() };
+        let writer = Writer {
+            directory: directory.clone(),
+            files,
+            client,
+            node: node.config.node.id,
+            store,
+            moves,
+            busy: Default::default(),
+        };
         Saver { settings, node: node.clone(), writer: writer.into() }
     }
 
@@ -87,13 +103,13 @@ impl<'a> Saver<'a> {
                     continue;
                 }
                 Some(Job::Save { writes_aof, done }) => {
-                    let result = self.save(self.targets(writes_aof), false).await;
+                    let result = self.save(self.targets(writes_aof), Trigger::Command).await;
                     if let Some(done) = done {
                         _ = done.send(result.clone());
                     }
                     result
                 }
-                None if self.is_due(&schedule) => self.save(self.targets(false), true).await,
+                None if self.is_due(&schedule) => self.save(self.targets(false), Trigger::SavePoint).await,
                 None => {
                     _ = timeout(CHECK_INTERVAL, self.settings.has_job.notified()).await;
                     continue;
@@ -125,10 +141,10 @@ impl<'a> Saver<'a> {
         Targets { dump: true, aof: writes_aof || self.settings.state().is_aof_enabled }
     }
 
-    async fn save(&self, targets: Targets, is_periodic: bool) -> Result<()> {
+    async fn save(&self, targets: Targets, trigger: Trigger) -> Result<()> {
         let began = now();
         self.settings.state().running = Some((began, targets.aof));
-        let result = self.write(targets, is_periodic).await;
+        let result = self.write(targets, trigger).await;
         let state = &mut *self.settings.state();
         state.running = None;
         for history in [Some(&mut state.rdb), targets.aof.then_some(&mut state.aof)].into_iter().flatten() {
@@ -148,8 +164,9 @@ impl<'a> Saver<'a> {
         Ok(())
     }
 
-    async fn write(&self, targets: Targets, is_periodic: bool) -> Result<u64> {
+    async fn write(&self, targets: Targets, trigger: Trigger) -> Result<u64> {
         let writer = self.writer.clone();
+        let is_periodic = trigger == Trigger::SavePoint;
         if let Err(reason) = self.check_size(is_periodic).await {
             if is_periodic {
                 on_thread(async move || writer.move_aside(targets.aof).await).await?;
@@ -158,7 +175,8 @@ impl<'a> Saver<'a> {
         }
         let keys = self.keys_digest().await;
         let position = self.settings.state().position(&self.node);
-        let bytes = on_thread(async move || writer.save(keys, targets).await).await?;
+        let pace = if trigger == Trigger::Stop { Pace::Full } else { Pace::Background };
+        let bytes = on_thread(async move || writer.save(keys, targets, pace).await).await?;
         self.settings.state().saved = Some(position);
         self.warn_of_hidden_databases().await;
         Ok(bytes)
@@ -264,7 +282,7 @@ impl<'a> Saver<'a> {
         let is_unchanged = on_thread(async move || writer.is_unchanged(keys).await).await.unwrap_or(false);
         let is_saved = is_unchanged && self.writer.has_own_files(has_aof).unwrap_or(false);
         if is_wanted && !is_saved {
-            self.save(targets, false).await.map_err(|error| {
+            self.save(targets, Trigger::Stop).await.map_err(|error| {
                 format!("the dump was not updated: {error}. KV has all data, but Redis would start with older data")
             })?;
         }

@@ -4,23 +4,22 @@
 //! cannot be a link, because Redis 6 appends to it.
 
 use std::fs::{self, File};
-use std::io::{self, BufWriter, Write};
-use std::path::Path;
+use std::io::{self, BufWriter};
 use std::sync::Arc;
 
 use kv_client::Builder;
+use kv_core::id::NodeId;
 use kv_import::export::Origin;
 use kv_import::export::rdb::{RdbBody, RdbExport, Version};
 use kv_tooling::Progress;
 use tokio::sync::{Mutex, RwLock};
 
 use super::files::{self, Files};
+use super::output::{Output, Pace, copy};
 use super::record::{Fingerprint, KnownFile, Record};
 use crate::redis::directory::Directory;
 use crate::redis::{Result, in_file};
 
-/// One large fsync would delay those of the store.
-const UNSYNCED_BYTES_MAX: usize = 4 << 20;
 const OUTDATED: &str = ".outdated";
 
 /// The files that a save replaces.
@@ -34,6 +33,7 @@ pub struct Writer {
     pub directory: Arc<Directory>,
     pub files: Files,
     pub client: Builder,
+    pub node: NodeId,
     /// The ID of the store.
     pub store: String,
     /// See [`Settings::moves`](kv_redis::persistence::Settings::moves).
@@ -44,26 +44,26 @@ pub struct Writer {
 
 impl Writer {
     /// `keys` must have been read before the call, so that a concurrent write counts as unsaved. Returns the size.
-    pub async fn save(&self, keys: Option<u64>, targets: Targets) -> Result<u64> {
+    pub async fn save(&self, keys: Option<u64>, targets: Targets, pace: Pace) -> Result<u64> {
         let _busy = self.busy.lock().await;
-        let result = self.replace_files(keys, targets).await;
+        let result = self.replace_files(keys, targets, pace).await;
         self.files.remove_temporary(targets.aof);
         result
     }
 
-    async fn replace_files(&self, keys: Option<u64>, wanted: Targets) -> Result<u64> {
+    async fn replace_files(&self, keys: Option<u64>, wanted: Targets, pace: Pace) -> Result<u64> {
         let Files { dump, single_aof, .. } = &self.files;
         let mut record = self.record()?;
         let new_dump = files::temporary(dump);
-        let mut output = SyncingFile::create(&new_dump).map_err(in_file(&new_dump))?;
+        let mut output = Output::create(&new_dump, pace).map_err(in_file(&new_dump))?;
         let data = Fingerprint::read(keys, &self.client).await?;
-        let mut body = self.encode(&mut record).await?;
-        body.write_file(&mut output).and_then(|()| SyncingFile::finish(output)).map_err(in_file(&new_dump))?;
+        let mut body = self.encode(&mut record, pace).await?;
+        body.write_file(&mut output).and_then(|()| Output::finish(output)).map_err(in_file(&new_dump))?;
         drop(body);
         let mut targets = if wanted.dump { vec![dump] } else { vec![] };
         if wanted.aof {
             let new_aof = files::temporary(single_aof);
-            copy(&new_dump, &new_aof).map_err(in_file(&new_aof))?;
+            copy(&new_dump, &new_aof, pace).map_err(in_file(&new_aof))?;
             targets.push(single_aof);
         }
 
@@ -98,7 +98,7 @@ impl Writer {
 
     /// Writes a dump to a file without a name.
     pub async fn export(&self) -> Result<(File, u64)> {
-        let mut body = self.encode(&mut self.record()?).await?;
+        let mut body = self.encode(&mut self.record()?, Pace::Background).await?;
         let mut write = || -> io::Result<(File, u64)> {
             let mut output = BufWriter::new(tempfile::tempfile()?);
             body.write_file(&mut output)?;
@@ -110,24 +110,25 @@ impl Writer {
     }
 
     /// Gives up the version of an old Redis once the data needs a newer one.
-    async fn encode(&self, record: &mut Record) -> Result<RdbBody> {
+    async fn encode(&self, record: &mut Record, pace: Pace) -> Result<RdbBody> {
         let version = record.rdb_version.map(Version);
-        let result = self.encode_as(version).await;
+        let result = self.encode_as(version, pace).await;
         if result.is_ok() || version != Some(Version::REDIS_5) {
             return result;
         }
-        let body = self.encode_as(None).await?;
+        let body = self.encode_as(None, pace).await?;
         log::warn!("the dump now has RDB version {}, which Redis 6 cannot load", body.version.0);
         record.rdb_version = None;
         Ok(body)
     }
 
-    async fn encode_as(&self, version: Option<Version>) -> Result<RdbBody> {
+    async fn encode_as(&self, version: Option<Version>, pace: Pace) -> Result<RdbBody> {
         let client = self.client.clone().connect().await.map_err(|error| error.to_string())?;
         let export = RdbExport { origin: Origin::Cluster(client), bucket: None, prefix: b"", version };
         let moves = self.moves.write().await;
         let resume_moves = Box::new(move || drop(moves));
-        export.encode_notifying(resume_moves, &mut Progress::hidden()).await.map_err(|error| error.to_string())
+        let serving = (pace == Pace::Background).then_some(self.node);
+        export.encode_in_server(serving, resume_moves, &mut Progress::hidden()).await.map_err(|error| error.to_string())
     }
 
     /// Whether the store has had no write since its last load or save.
@@ -183,43 +184,5 @@ impl Writer {
 
     pub fn record(&self) -> Result<Record> {
         Ok(Record::read(&self.directory)?.unwrap_or_else(|| Record::new(&self.directory)))
-    }
-}
-
-fn copy(from: &Path, to: &Path) -> io::Result<()> {
-    let mut output = SyncingFile::create(to)?;
-    io::copy(&mut File::open(from)?, &mut output)?;
-    SyncingFile::finish(output)
-}
-
-struct SyncingFile {
-    file: File,
-    unsynced_bytes: usize,
-}
-
-impl SyncingFile {
-    fn create(path: &Path) -> io::Result<BufWriter<SyncingFile>> {
-        Ok(BufWriter::with_capacity(1 << 18, SyncingFile { file: File::create(path)?, unsynced_bytes: 0 }))
-    }
-
-    fn finish(mut output: BufWriter<SyncingFile>) -> io::Result<()> {
-        output.flush()?;
-        output.get_ref().file.sync_all()
-    }
-}
-
-impl Write for SyncingFile {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        if self.unsynced_bytes >= UNSYNCED_BYTES_MAX {
-            self.file.sync_data()?;
-            self.unsynced_bytes = 0;
-        }
-        let written = self.file.write(bytes)?;
-        self.unsynced_bytes += written;
-        Ok(written)
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        Ok(())
     }
 }
