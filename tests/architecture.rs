@@ -59,7 +59,7 @@ const RULES: [Rule; 7] = [
         reason: "core has no runtime, clock, random source or I/O",
     },
     Rule { directory: "src/storage", forbidden: &["kv_core::version"], reason: "storage sees bytes, not versions" },
-    Rule { directory: "src/redis/semantics", forbidden: &["kv_node"], reason: "commands are pure functions" },
+    Rule { directory: "src/frontends/redis/semantics", forbidden: &["kv_node"], reason: "commands are pure functions" },
 ];
 
 impl Rule {
@@ -126,7 +126,7 @@ fn the_redis_layers_import_in_one_direction() {
         let name = module.split("::").nth(1).expect("a module below the crate's root");
         RESP_LAYERS.split(' ').position(|layer| layer == name).unwrap_or_else(|| panic!("add {name} to RESP_LAYERS"))
     };
-    for (module, imports) in imports_of("src/redis").into_iter().filter(|(module, _)| module != "crate") {
+    for (module, imports) in imports_of("src/frontends/redis").into_iter().filter(|(module, _)| module != "crate") {
         for import in imports {
             assert!(layer(&import) <= layer(&module), "{module} imports {import}, which is a higher layer");
         }
@@ -135,8 +135,10 @@ fn the_redis_layers_import_in_one_direction() {
 
 #[test]
 fn the_files_of_these_crates_have_no_import_cycle() {
-    assert!(imports_of("src/redis")["crate::listener"].contains("crate::session"), "imports were not found");
-    for directory in ["src/backup", "src/cli", "src/import", "src/redis", "src/tooling"] {
+    assert!(imports_of("src/frontends/redis")["crate::listener"].contains("crate::session"), "imports were not found");
+    for directory in
+        ["src/tools/backup", "src/tools/cli", "src/tools/import", "src/frontends/redis", "src/tools/cli_runtime"]
+    {
         let mut remaining = imports_of(directory);
         while !remaining.is_empty() {
             let modules: BTreeSet<_> = remaining.keys().cloned().collect();
@@ -158,7 +160,7 @@ fn a_violation_is_reported_with_file_and_line() {
         ("src/core/key.rs", "use std::time::*;"),
         ("src/core/key.rs", "fn now() -> u64 { std::time::SystemTime::now().into() }"),
         ("src/storage/lib.rs", "use kv_core::version::Object;"),
-        ("src/redis/semantics/sets.rs", "use kv_node::NodeHandle;"),
+        ("src/frontends/redis/semantics/sets.rs", "use kv_node::NodeHandle;"),
     ];
     for (file, source) in broken {
         assert_eq!(check(file, source).len(), 1, "{file}: {source}");
@@ -172,7 +174,7 @@ fn what_is_allowed_passes() {
         ("src/core/key.rs", "// use std::net\n/* std::fs */ const A: &str = \"std::io\"; const B: char = '\"';"),
         ("src/core/key.rs", "fn f<'a>(a: &'a str) { let _ = (r#\"std::env::x\"#, '\\'', rank::of(a)); }"),
         ("src/storage/lib.rs", "use kv_core::key::Key;"),
-        ("src/redis/listener.rs", "use kv_node::NodeHandle;"),
+        ("src/frontends/redis/listener.rs", "use kv_node::NodeHandle;"),
     ];
     for (file, source) in fine {
         assert_eq!(check(file, source), Vec::<String>::new(), "{file}: {source}");

@@ -7,7 +7,7 @@ export KV_BIN
 cd "$(dirname "$0")"
 
 npm ci --silent --no-audit --no-fund
-npx biome ci --error-on-warnings --config-path biome.json ../../src/http/console/assets ./*.js ./*.json
+npx biome ci --error-on-warnings --config-path biome.json ../../src/frontends/http/console/assets ./*.js ./*.json
 npx tsc
 # Some tests measure time, so they run one at a time.
 node --test --test-concurrency 1 --test-reporter spec ./${2:-*.test.js}

@@ -212,7 +212,7 @@ mod tests {
         for command in own {
             extensions += &format!("| `{}` | {} |\n", synopsis(command).replace('|', "\\|"), command.note);
         }
-        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/redis.md");
+        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../../docs/reference/redis.md");
         let mut page = std::fs::read_to_string(path).unwrap();
         for table in [classes, general, non_transactional, extensions] {
             let is_same_table = |block: &&str| block.lines().next() == table.lines().next();

@@ -32,7 +32,7 @@ impl Growth {
     fn stated(command: &Command, pages_strings: bool) -> Option<Growth> {
         let name = format!("`{}`", command.name.split('|').next()?.to_uppercase());
         let rows =
-            include_str!("../../../../docs/reference/complexity.md").lines().filter(|line| line.starts_with("| O("));
+            include_str!("../../../../../docs/reference/complexity.md").lines().filter(|line| line.starts_with("| O("));
         let cells = rows.map(|row| Vec::from_iter(row.split('|'))).find(|cells| cells[2].contains(&name))?;
         match cells[1].trim() {
             "O(1)" | "O(log N)" | "O(M log N)" | "O(M + log N)" => Some(Growth::AtMostLogarithmic),
