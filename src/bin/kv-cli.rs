@@ -1,6 +1,6 @@
 //! The command-line client and administration tool.
 
 fn main() -> std::process::ExitCode {
-    kv_common::panics::install_hook();
+    kv_termination::panics::install_hook();
     kv_cli::main()
 }

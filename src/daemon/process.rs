@@ -13,7 +13,6 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use actix_rt::System;
-use kv_common::signals;
 use kv_config::{Config, EngineKind, MemoryBudget, Settings};
 use kv_core::id::{NodeId, StoreId};
 use kv_node::cluster::bootstrap::{Ending, SharedHome};
@@ -24,6 +23,7 @@ use kv_storage::home::Home;
 use kv_storage::home::disk::DiskHome;
 use kv_storage::home::memory::MemoryDirectory;
 use kv_storage::{self as storage, StorageError};
+use kv_termination::signals;
 use rand::{Rng, TryRngCore};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 

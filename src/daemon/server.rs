@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use kv_config::{Config, ListenError, Port};
 use kv_coordination::api::Service;
-use kv_frontend::Frontend;
 use kv_http::server::Http;
+use kv_listener::Frontend;
 use kv_node::cluster::bootstrap::{Bootstrap, BootstrapError, Ending, SharedHome};
 use kv_node::runtime::env::Env;
 use kv_node::runtime::tasks;
@@ -21,8 +21,8 @@ use kv_wire::boxed;
 use kv_wire::net::Listener;
 use tokio::sync::watch;
 
-use crate::acceptor;
 use crate::bind::local_address;
+use kv_native::acceptor;
 
 /// Why a server did not start.
 #[derive(Debug, thiserror::Error)]

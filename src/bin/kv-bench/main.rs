@@ -152,7 +152,7 @@ fn require(holds: bool, problem: impl FnOnce() -> String) -> Result<(), BenchErr
 /// Single-threaded, because more threads would take CPU from the nodes under test.
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> ExitCode {
-    kv_common::panics::install_hook();
+    kv_termination::panics::install_hook();
     // In-process nodes are stopped while their peers still call them, which openraft logs as errors.
     env_logger::Builder::from_env(env_logger::Env::default().default_filter_or("error,openraft=off")).init();
     let benchmark: LocalBoxFuture<_> = match Arguments::parse().command {

@@ -9,8 +9,8 @@ use std::process::Command;
 use std::time::Duration;
 
 use clap::Args;
-use kv_common::signals;
 use kv_config::Config;
+use kv_termination::signals;
 use kv_testing::free_addresses;
 use kv_testing::process::{ProcessCluster, server_command};
 use kv_testing::relay::{Relays, Site};

@@ -1,7 +1,7 @@
 //! Raises the limit on open files, and fits `limits.connections_max` to it.
 
 use kv_config::NodeConfig;
-use kv_frontend::files::{self, RESERVED_FILES, SPARE_CONNECTIONS};
+use kv_listener::files::{self, RESERVED_FILES, SPARE_CONNECTIONS};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 /// Raises the soft limit as far as allowed. If it is still too low, lowers the connection limit and returns a warning.

@@ -29,7 +29,7 @@ static ALLOCATOR: Allocator = Allocator;
 const EXIT_MISUSE: u8 = 2;
 
 fn main() -> ExitCode {
-    kv_common::panics::install_hook();
+    kv_termination::panics::install_hook();
     memory::configure();
     seccomp::adapt();
     if let Some(arguments) = redis::arguments() {
@@ -80,7 +80,7 @@ fn main() -> ExitCode {
         log::warn!("{warning}");
     }
     let data_dir = settings.config().node.data_dir.clone();
-    match kv_api::process::run_with(settings) {
+    match kv_daemon::process::run_with(settings) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             log::error!("{}", rescue::explain(&error, &data_dir));

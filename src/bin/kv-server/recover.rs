@@ -1,8 +1,8 @@
 //! `kv-server recover`: forces a new coordination service generation with this node as its only voter.
 
-use kv_api::recovery::{Recovery, RecoveryError};
 use kv_config::Config;
 use kv_coordination::nookeeper::store::Recovered;
+use kv_daemon::recovery::{Recovery, RecoveryError};
 
 use crate::offline::is_confirmed;
 

@@ -9,17 +9,17 @@ use std::path::{self, Path, PathBuf};
 use std::process::ExitCode;
 
 use clap::Args;
-use kv_api::process::RunError;
-use kv_api::server::ServeError;
 use kv_backup::codec::Codec;
 use kv_backup::gap::{Gap, Scope};
 use kv_backup::losses;
 use kv_backup::manifest::Manifest;
 use kv_backup::place::Place;
 use kv_backup::rescue::Destination;
+use kv_cli_runtime::{CliError, Exit, block_on, count, note, quoted};
+use kv_daemon::process::RunError;
+use kv_daemon::server::ServeError;
 use kv_storage::StorageError;
 use kv_storage::directory::stopped::StoppedDirectory;
-use kv_tooling::{CliError, Exit, block_on, count, note, quoted};
 
 const EXIT_INCOMPLETE: u8 = 2;
 

@@ -1,7 +1,7 @@
 //! `kv-server salvage`: repairs a damaged journal or table index, or declares a snapshot, so that the node starts.
 
-use kv_api::salvage::{Salvage, Salvaged, declare_snapshot};
 use kv_config::Config;
+use kv_daemon::salvage::{Salvage, Salvaged, declare_snapshot};
 use kv_storage::StorageError;
 
 use crate::offline::is_confirmed;

@@ -1,6 +1,6 @@
 //! The types of Redis modules. Such a value is one sequence of bytes, which the first tree holds in numbered chunks.
 //!
-//! The summary has the length. A chunk that is missing or short reads as zeros. `kv-modules` interprets the bytes.
+//! The summary has the length. A chunk that is missing or short reads as zeros. `kv-module-types` interprets the bytes.
 
 use std::ops::Range;
 

@@ -3,7 +3,10 @@
 //! A document is stored as its canonical text, which keeps the order of members and the difference between `1` and
 //! `1.0`. A command parses it into a [`Value`], selects or [updates](Editor) the matches of a [`Path`], and writes it
 //! again. After an error the caller must drop the value.
+//!
+//! [`collection`] is the JSON form of the other data types, for the HTTP API, `kv-cli` and exports.
 
+pub mod collection;
 mod editor;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzz;

@@ -6,7 +6,7 @@ use std::io::Write;
 use bytes::Bytes;
 use kv_core::collection::stream::{Idempotency, StreamEntry, StreamHeader, StreamId};
 use kv_core::collection::{AnyContents, Contents, GroupContents, Kind};
-use kv_modules::Field;
+use kv_module_types::Field;
 
 use crate::format::types::*;
 use crate::format::{ENTRY_SAME_FIELDS, fields, opcodes};
@@ -98,7 +98,7 @@ impl<W: Write> Encoder<W> {
 
     fn module_value(&mut self, contents: &AnyContents) -> Result<()> {
         let name = contents.kind().name();
-        let (module_type, blob) = kv_modules::of(contents).ok_or_else(|| Error::Unknown(name.into()))?;
+        let (module_type, blob) = kv_module_types::of(contents).ok_or_else(|| Error::Unknown(name.into()))?;
         let value = module_type.encode_rdb(blob).map_err(|_| Error::Corrupt(name))?;
         self.start(MODULE)?;
         self.length(module::id_of(name, value.version))?;

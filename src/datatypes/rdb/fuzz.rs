@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use kv_core::collection::stream::StreamId;
 use kv_core::collection::{AnyContents, Collection, Contents, Kind, StreamContents};
-use kv_modules::bloom::{Filter, Parameters};
+use kv_module_types::bloom::{Filter, Parameters};
 
 use crate::format::types::*;
 use crate::packed::ListpackWriter;

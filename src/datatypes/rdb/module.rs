@@ -1,7 +1,7 @@
 //! The values of modules: an ID with the type's name and version, and then tagged fields.
 
 use kv_core::collection::AnyContents;
-use kv_modules::{Field, RdbValue};
+use kv_module_types::{Field, RdbValue};
 
 use crate::decoder::memory;
 use crate::format::fields::*;
@@ -26,7 +26,7 @@ pub fn id_of(name: &str, version: u16) -> u64 {
 pub fn decode(input: &mut Input) -> Result<Value> {
     let id = input.length()?;
     let name = name_of(id);
-    let Some(module_type) = kv_modules::named(&name) else {
+    let Some(module_type) = kv_module_types::named(&name) else {
         return skip_fields(input).map(|()| Value::Unsupported(format!("the module type {name}")));
     };
     let mut value = RdbValue { version: (id % (1 << VERSION_BITS)) as u16, fields: vec![] };
@@ -38,7 +38,7 @@ pub fn decode(input: &mut Input) -> Result<Value> {
     }
     match module_type.decode_rdb(&value) {
         Ok(blob) => Ok(Value::Collection(AnyContents::from_blob(module_type.kind(), blob))),
-        Err(kv_modules::Error::Page(error)) => Err(error.into()),
+        Err(kv_module_types::Error::Page(error)) => Err(error.into()),
         Err(error) => Ok(Value::Unsupported(format!("this {name} of version {}: {error}", value.version))),
     }
 }

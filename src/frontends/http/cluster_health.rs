@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use kv_common::redundancy::single_points;
 use kv_core::id::NodeId;
+use kv_diagnostics::redundancy::single_points;
 use kv_node::NodeHandle;
 use kv_node::groups::GroupFault;
 use kv_node::runtime::env::{Moment, now};

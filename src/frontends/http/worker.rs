@@ -12,7 +12,7 @@ use actix_web::App;
 use actix_web::dev::AppConfig;
 use actix_web::middleware::{Condition, from_fn};
 use actix_web::web::Data;
-use kv_frontend::{Accepted, Frontend};
+use kv_listener::{Accepted, Frontend};
 use kv_node::clients::access::Caller;
 use kv_node::runtime::tasks;
 use kv_wire::net::{Detached, Stream};

@@ -65,7 +65,7 @@ impl From<Panic> for CommandError {
 
 impl From<kv_json::Error> for CommandError {
     fn from(error: kv_json::Error) -> CommandError {
-        kv_modules::Error::from(error).into()
+        kv_module_types::Error::from(error).into()
     }
 }
 
@@ -75,15 +75,15 @@ impl From<kv_search::Error> for CommandError {
     }
 }
 
-impl From<kv_modules::Error> for CommandError {
-    fn from(error: kv_modules::Error) -> CommandError {
+impl From<kv_module_types::Error> for CommandError {
+    fn from(error: kv_module_types::Error) -> CommandError {
         let advice = match error {
-            kv_modules::Error::Page(error) => return error.into(),
-            kv_modules::Error::Json(kv_json::Error::TooLarge(_)) => {
+            kv_module_types::Error::Page(error) => return error.into(),
+            kv_module_types::Error::Json(kv_json::Error::TooLarge(_)) => {
                 " (see limits.value_bytes_max); nothing was written"
             }
-            kv_modules::Error::TooLarge(BLOB_BYTES_MAX) => "; nothing was written. Use several filters",
-            kv_modules::Error::TooLarge(_) => {
+            kv_module_types::Error::TooLarge(BLOB_BYTES_MAX) => "; nothing was written. Use several filters",
+            kv_module_types::Error::TooLarge(_) => {
                 " (limits.object_bytes_max); nothing was written. Use a transactional bucket"
             }
             _ => "",

@@ -9,7 +9,7 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use kv_config::{ListenError, Port};
 use kv_core::sync::lock;
-use kv_frontend::Frontend;
+use kv_listener::Frontend;
 use kv_node::clients::access::{Caller, PortPolicy, REDIS_LISTENER};
 use kv_node::clients::admission::EXTRA_TIME_MAX;
 use kv_node::redis::ClientDirectory;

@@ -1,13 +1,10 @@
-//! What `kv-cli` shares with the server and its APIs, and what needs no node.
+//! Turns the reports of nodes into problems and advice, so that `kv-cli status` and the web console say the same.
 
 pub mod advice;
 pub mod groups;
 pub mod impairments;
 pub mod internal_errors;
-pub mod json;
-pub mod panics;
 pub mod rebalance;
 pub mod redundancy;
-pub mod signals;
 pub mod workload;
 pub mod zones;

@@ -18,10 +18,10 @@ use std::collections::BTreeMap;
 use std::io;
 use std::time::Duration;
 
-use kv_api::process::RunError;
 use kv_client::{self as client, Client, ClientError};
 use kv_config::{Config, Loader, Overrides, Settings, StartMode, SyncPolicy};
 use kv_core::id::NodeId;
+use kv_daemon::process::RunError;
 pub use links::{wait_until_linked, wait_until_ready};
 pub use ports::free_addresses;
 use tempfile::TempDir;

@@ -2,10 +2,10 @@
 
 use std::thread::{self, JoinHandle};
 
-use kv_api::process::{RunError, run_until_with};
-use kv_api::server::Server;
 use kv_config::Settings;
 use kv_core::id::NodeId;
+use kv_daemon::process::{RunError, run_until_with};
+use kv_daemon::server::Server;
 use tokio::sync::{oneshot, watch};
 
 use super::ClusterError;

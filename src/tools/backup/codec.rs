@@ -10,7 +10,7 @@ use encoding_rs::UTF_8;
 use flate2::Compression;
 use flate2::read::GzDecoder;
 use flate2::write::GzEncoder;
-use kv_tooling::{CliError, run_blocking};
+use kv_cli_runtime::{CliError, run_blocking};
 
 const KEY_FILE_BYTES_MAX: u64 = 1 << 20;
 

@@ -5,8 +5,8 @@
 
 use std::cmp::Ordering;
 
+use kv_cli_runtime::CliError;
 use kv_core::key::Key;
-use kv_tooling::CliError;
 
 use crate::objects::{Chunk, Entry, entry_bytes};
 use crate::parts::{PartReader, PartWriter};

@@ -12,8 +12,8 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
+use kv_cli_runtime::CliError;
 use kv_core::key::Key;
-use kv_tooling::CliError;
 
 use crate::manifest::{MANIFEST, Manifest, format_of, to_json};
 use crate::metadata::{METADATA, Metadata};

@@ -2,10 +2,10 @@
 
 use std::fmt;
 
+use kv_cli_runtime::count;
 use kv_client::{IncompleteBucket, ReplicaFault};
 use kv_core::bucket::BucketMap;
 use kv_core::id::NodeId;
-use kv_tooling::count;
 use serde::{Deserialize, Serialize};
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]

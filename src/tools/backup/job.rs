@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use futures_util::FutureExt;
+use kv_cli_runtime::{CliError, CliFuture, Exit, Interrupt, note};
 use kv_client::{Client, ClientError};
 use kv_core::id::NodeId;
-use kv_tooling::{CliError, CliFuture, Exit, Interrupt, note};
 use tokio::time::timeout;
 
 use crate::codec::Codec;

@@ -10,7 +10,7 @@ use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, fchown};
 use std::path::{self, Path, PathBuf};
 
 use bytes::Bytes;
-use kv_tooling::run_blocking;
+use kv_cli_runtime::run_blocking;
 use rustix::fs::{Mode, OFlags, mkdirat, openat};
 use rustix::process::geteuid;
 

@@ -2,10 +2,11 @@
 
 use std::collections::BTreeSet;
 
+use kv_admin::Tree;
+use kv_admin::tree::child;
+use kv_cli_runtime::{CliError, note};
 use kv_coordination::registry::ROOT;
 use kv_coordination::registry::losses::LossRecord;
-use kv_tooling::tree::child;
-use kv_tooling::{CliError, Tree, note};
 
 use crate::manifest::checksum;
 

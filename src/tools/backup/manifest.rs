@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
+use kv_cli_runtime::count;
 use kv_client::Backup;
 use kv_core::bucket::{BucketMap, BucketSettings};
 use kv_core::collection::patch::Segment;
@@ -10,7 +11,6 @@ use kv_core::collection::{Collection, value_of};
 use kv_core::id::{ClusterId, NodeId, StoreId};
 use kv_core::key::DEFAULT_BUCKET;
 use kv_core::version::Object;
-use kv_tooling::count;
 use kv_wire::report::SnapshotReport;
 use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};

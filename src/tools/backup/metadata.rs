@@ -6,13 +6,14 @@ use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
 use futures_util::future::try_join_all;
+use kv_admin::Tree;
+use kv_admin::tree::{BATCH, child};
+use kv_cli_runtime::{CliError, note};
 use kv_coordination::registry::offline::record;
 use kv_coordination::registry::{ROOT, USERS};
 use kv_coordination::tree::{Path, SEQUENCE_DIGITS, Tree as StoredTree};
 use kv_core::access::Users;
 use kv_core::id::ClusterId;
-use kv_tooling::tree::{BATCH, child};
-use kv_tooling::{CliError, Tree, note};
 use kv_wire::index::IndexDefinition;
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 

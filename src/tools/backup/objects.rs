@@ -11,10 +11,10 @@ use std::ops::Range;
 use std::path::Path;
 
 use bytes::{Buf, Bytes};
+use kv_cli_runtime::CliError;
 use kv_core::collection::patch::Segment;
 use kv_core::key::Key;
 use kv_core::{blob, msgpack};
-use kv_tooling::CliError;
 use kv_wire::message::Object;
 use xxhash_rust::xxh3::{Xxh3, xxh3_64};
 

@@ -5,8 +5,8 @@ use std::mem;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use kv_cli_runtime::CliError;
 use kv_core::key::Key;
-use kv_tooling::CliError;
 use tokio::task::JoinHandle;
 
 use crate::codec::Codec;

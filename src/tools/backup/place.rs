@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use kv_tooling::CliError;
+use kv_cli_runtime::CliError;
 
 use crate::local::LocalStore;
 use crate::s3::{S3Store, SCHEME};

@@ -1,8 +1,9 @@
 //! Updates the cluster's records of its backups, which the metrics show.
 
+use kv_admin::Tree;
+use kv_cli_runtime::{CliError, note, now_ms};
 use kv_client::Client;
 use kv_coordination::registry::{BackupPlace, BackupPlaces, LastBackup};
-use kv_tooling::{CliError, Tree, note, now_ms};
 
 use crate::manifest::to_json;
 use crate::place::Place;

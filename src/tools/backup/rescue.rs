@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, VecDeque};
 use std::path::PathBuf;
 
 use bytes::Bytes;
+use kv_cli_runtime::{CliError, CliFuture, Interrupt, Name, Progress, count};
 use kv_core::key::Key;
 use kv_core::transfer::Objects;
-use kv_tooling::{CliError, CliFuture, Interrupt, Name, Progress, count};
 
 use crate::codec::Codec;
 use crate::differential::compare;

@@ -4,8 +4,8 @@ use std::fmt::Display;
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
+use kv_cli_runtime::note;
 use kv_core::backoff::Backoff;
-use kv_tooling::note;
 use tokio::time::sleep;
 
 /// This counts from a request's first failure.

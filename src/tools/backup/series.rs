@@ -13,9 +13,9 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use bytes::Bytes;
 use futures_util::future::try_join_all;
+use kv_cli_runtime::CliError;
 use kv_core::id::ClusterId;
 use kv_core::sort::ColdSort;
-use kv_tooling::CliError;
 use ring::rand::{SystemRandom, generate};
 
 use crate::local::PARTIAL;

@@ -1,6 +1,6 @@
 //! Adds one backup to a series.
 
-use kv_tooling::{CliError, note, now_ms};
+use kv_cli_runtime::{CliError, note, now_ms};
 
 use crate::codec::Codec;
 use crate::differential::Differ;

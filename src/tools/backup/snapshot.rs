@@ -4,15 +4,15 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use kv_admin::buckets::transactional;
+use kv_cli_runtime::page_file::PageFile;
+use kv_cli_runtime::{CliError, CliFuture, now_ms, run_blocking};
 use kv_client::{AnyContents, Backup, Client, ClientError, Failure, Page, TypedValue, Value};
 use kv_core::collection::patch::{PageCursor, Segment};
 use kv_core::collection::{Collection, PageError, PageResult, PagedCollection, is_marker};
 use kv_core::id::NodeId;
 use kv_core::key::Key;
 use kv_core::version::Object;
-use kv_tooling::buckets::transactional;
-use kv_tooling::page_file::PageFile;
-use kv_tooling::{CliError, CliFuture, now_ms, run_blocking};
 
 use crate::gap::{Gap, describe_gaps};
 use crate::objects::Chunk;

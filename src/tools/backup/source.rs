@@ -4,13 +4,14 @@ use std::pin::pin;
 use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
+use kv_admin::compat::read_extensions;
+use kv_admin::{Tree, indexes};
+use kv_cli_runtime::{CliError, Exit, Interrupt, Progress, note};
 use kv_client::{Backup, Client};
 use kv_core::bucket::{BucketMap, Property};
 use kv_core::compat::{decode_buckets, is_extension};
 use kv_core::id::NodeId;
 use kv_core::transfer::Pace;
-use kv_tooling::compat::read_extensions;
-use kv_tooling::{CliError, Exit, Interrupt, Progress, Tree, indexes, note};
 use kv_wire::tree::{TreeAnswer, TreeRequest};
 use tokio::time::{sleep, timeout};
 

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use kv_tooling::{CliError, note};
+use kv_cli_runtime::{CliError, note};
 
 use crate::codec::Codec;
 use crate::differential::Overlay;

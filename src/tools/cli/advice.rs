@@ -1,7 +1,7 @@
 //! The advice that is printed after an error.
 
+use kv_cli_runtime::{CliError, Exit, quoted};
 use kv_client::{ClientError, Failure};
-use kv_tooling::{CliError, Exit, quoted};
 use kv_wire::tree::TreeFailure;
 
 /// Suggests a next step, unless the error message already has one. `cluster` holds the connection options to repeat

@@ -1,8 +1,8 @@
 //! `kv-cli anti-entropy status`: progress of background replica synchronization on each node.
 
 use clap::{Args, Subcommand};
-use kv_tooling::members::{ask_all, failure_reason};
-use kv_tooling::{CliError, Exit, note};
+use kv_admin::members::{ask_all, failure_reason};
+use kv_cli_runtime::{CliError, Exit, note};
 use kv_wire::report::{AntiEntropyReport, Inspect, Inspection};
 use serde_json::json;
 

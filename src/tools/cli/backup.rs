@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use futures_util::FutureExt;
+use kv_admin::Tree;
 use kv_backup::folder::BackupWriter;
 use kv_backup::gap::describe_gaps;
 use kv_backup::job::BackupJob;
@@ -15,8 +16,8 @@ use kv_backup::series::Series;
 use kv_backup::series::pruning::Retention;
 use kv_backup::series_writer::Mode;
 use kv_backup::source::Source;
+use kv_cli_runtime::{CliError, Exit, Interrupt, count, note};
 use kv_client::Client;
-use kv_tooling::{CliError, Exit, Interrupt, Tree, count, note};
 use serde_json::json;
 
 use crate::connection::ConnectOptions;

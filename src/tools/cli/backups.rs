@@ -3,12 +3,13 @@
 use std::path::PathBuf;
 
 use clap::Args;
+use kv_admin::Tree;
 use kv_backup::gap::describe_gaps;
 use kv_backup::manifest::{MANIFEST, Manifest};
 use kv_backup::place::Place;
 use kv_backup::series::{Series, State, rfc3339};
+use kv_cli_runtime::{CliError, Exit, note};
 use kv_coordination::registry::BackupPlaces;
-use kv_tooling::{CliError, Exit, Tree, note};
 use serde_json::json;
 
 use crate::connection::ConnectOptions;

@@ -1,13 +1,14 @@
 //! `kv-cli bucket`: shows and changes bucket properties.
 
 use clap::{Args, Subcommand};
+use kv_admin::Tree;
+use kv_admin::buckets::{await_applied, read};
+use kv_admin::compat::read_extensions;
+use kv_cli_runtime::{CliError, Exit, Name, note};
 use kv_core::bucket::{BucketSettings, Buckets, PROPERTIES, Property};
 use kv_core::compat::is_extension;
 use kv_core::database::{MISTAKEN_BUCKET, MISTAKEN_BUCKET_NOTE};
 use kv_core::id::Epoch;
-use kv_tooling::buckets::{await_applied, read};
-use kv_tooling::compat::read_extensions;
-use kv_tooling::{CliError, Exit, Name, Tree, note};
 use kv_wire::tree::{TreeAnswer, TreeRequest};
 use serde_json::json;
 

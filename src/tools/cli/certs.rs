@@ -11,9 +11,9 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
 use clap::Args;
+use kv_admin::members::{ask_all, failure_reason};
+use kv_cli_runtime::{CliError, Exit, quoted};
 use kv_core::access::{BadChange, is_name};
-use kv_tooling::members::{ask_all, failure_reason};
-use kv_tooling::{CliError, Exit, quoted};
 use kv_wire::report::Inspect;
 use kv_wire::servers::split_address;
 use kv_wire::tls::{self, Authority, Holder, Tls, node_name};

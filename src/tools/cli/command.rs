@@ -1,7 +1,7 @@
 //! The command line, and the dispatch to the commands.
 
 use clap::{CommandFactory, Parser, Subcommand};
-use kv_tooling::{CliError, Exit, block_on, note};
+use kv_cli_runtime::{CliError, Exit, block_on, note};
 
 use crate::advice::advice;
 use crate::connection::ConnectOptions;

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use clap::{Args, Command};
 use clap_complete::Shell;
-use kv_tooling::{CliError, Exit};
+use kv_cli_runtime::{CliError, Exit};
 
 use crate::options;
 use crate::output::Output;

@@ -2,7 +2,7 @@
 
 use std::io::{self, BufRead, IsTerminal, Read, Write};
 
-use kv_tooling::CliError;
+use kv_cli_runtime::CliError;
 
 use crate::output::Output;
 

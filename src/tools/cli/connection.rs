@@ -7,10 +7,10 @@ use std::time::Duration;
 
 use clap::Args;
 use clap::builder::{OsStringValueParser, TypedValueParser};
+use kv_cli_runtime::duration::duration;
+use kv_cli_runtime::{CliError, quoted};
 use kv_client::{Builder, Client, servers};
 use kv_config::resolve;
-use kv_tooling::duration::duration;
-use kv_tooling::{CliError, quoted};
 
 use crate::node_directory::NodeDirectory;
 use crate::options::path;

@@ -3,11 +3,11 @@
 use std::time::Instant;
 
 use clap::{Args, Subcommand};
+use kv_cli_runtime::{CliError, Exit, Name};
 use kv_client::{AnyContents, Client, ClientError, Contents, Failure, QuorumSize};
-use kv_common::json::{Binary, CollectionJson};
 use kv_core::bucket::Locality;
 use kv_core::request::Kind;
-use kv_tooling::{CliError, Exit, Name};
+use kv_json::collection::{Binary, CollectionJson};
 use serde_json::json;
 
 use crate::connection::ConnectOptions;

@@ -6,10 +6,10 @@ use std::time::Instant;
 use clap::Args;
 use clap::builder::{OsStringValueParser, TypedValueParser};
 use indicatif::{ProgressBar, ProgressStyle};
+use kv_admin::buckets::{next_keys, transactional};
+use kv_admin::bulk_delete::{Keys, Request, Tally, listed};
+use kv_cli_runtime::{CliError, Exit, Interrupt, Name, count, note};
 use kv_client::{AnyRead, Client, Context, QuorumSize};
-use kv_tooling::buckets::{next_keys, transactional};
-use kv_tooling::bulk_delete::{Keys, Request, Tally, listed};
-use kv_tooling::{CliError, Exit, Interrupt, Name, count, note};
 use serde_json::json;
 
 use crate::connection::ConnectOptions;

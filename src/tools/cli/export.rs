@@ -8,6 +8,7 @@ use clap::builder::{PossibleValuesParser, TypedValueParser};
 use clap::{Args, ValueEnum};
 use kv_backup::staging::{Staging, create_private};
 use kv_backup::stored::StoredBackup;
+use kv_cli_runtime::{CliError, Exit, Interrupt, Name, Progress, note};
 use kv_core::database::MISTAKEN_BUCKET;
 use kv_core::key::DEFAULT_BUCKET;
 use kv_import::export::Origin;
@@ -15,7 +16,6 @@ use kv_import::export::json::write_lines;
 use kv_import::export::rdb::RdbExport;
 use kv_import::export::source::Source;
 use kv_rdb::Version;
-use kv_tooling::{CliError, Exit, Interrupt, Name, Progress, note};
 
 use crate::connection::ConnectOptions;
 use crate::options::{KeyOption, name, path};

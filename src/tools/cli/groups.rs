@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
+use kv_admin::members::from_leaders;
+use kv_cli_runtime::{Name, count};
 use kv_client::{Client, ClientError};
-use kv_common::groups::{advise, outliers, shards_of};
-use kv_tooling::members::from_leaders;
-use kv_tooling::{Name, count};
+use kv_diagnostics::groups::{advise, outliers, shards_of};
 use kv_wire::group::{GroupReport, NON_ATOMIC_COUNTER, ShardReport};
 use kv_wire::report::StatsReport;
 

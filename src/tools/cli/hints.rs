@@ -1,10 +1,10 @@
 //! `kv-cli hints`: the state of hinted handoff on each node.
 
 use clap::Args;
+use kv_admin::members::{ask_all, failure_reason};
+use kv_cli_runtime::{CliError, Exit, note};
 use kv_core::id::NodeId;
 use kv_core::sort::ColdSort;
-use kv_tooling::members::{ask_all, failure_reason};
-use kv_tooling::{CliError, Exit, note};
 use kv_wire::report::{HintReport, HintsReport, Inspect, Inspection};
 use serde_json::json;
 

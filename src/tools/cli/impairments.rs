@@ -2,10 +2,10 @@
 
 use futures_util::future::join_all;
 use kv_client::Client;
-use kv_common::impairments::{advise, advise_on_flapping};
 use kv_core::id::NodeId;
 use kv_core::impairment::{ImpairedNodes, LinkFault};
 use kv_core::recovery::BrokenLinks;
+use kv_diagnostics::impairments::{advise, advise_on_flapping};
 use kv_wire::client::{ClientRequest, ClientResponse};
 use kv_wire::report::StatusReport;
 

@@ -1,8 +1,8 @@
 //! The search indexes in `kv-cli status`.
 
+use kv_cli_runtime::Name;
 use kv_client::Client;
 use kv_core::id::NodeId;
-use kv_tooling::Name;
 use kv_wire::client::{ClientRequest, ClientResponse};
 use kv_wire::index::IndexReport;
 

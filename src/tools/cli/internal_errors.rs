@@ -1,7 +1,7 @@
 //! The bugs that nodes have met, in `kv-cli status`.
 
-use kv_common::internal_errors::{advise_on_panics, advise_on_paused_index};
 use kv_core::id::NodeId;
+use kv_diagnostics::internal_errors::{advise_on_panics, advise_on_paused_index};
 use kv_wire::index::PausedIndex;
 use kv_wire::report::{PANICS_COUNTER, StatsReport};
 use serde::Serialize;

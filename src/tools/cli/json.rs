@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use kv_client::{Context, TypedValue};
-use kv_common::json::{Binary, CollectionJson};
+use kv_json::collection::{Binary, CollectionJson};
 use serde::{Serialize, Serializer};
 use serde_json::json;
 

@@ -1,8 +1,8 @@
 //! `kv-cli keys`: lists or counts the keys of a bucket.
 
 use clap::Args;
-use kv_tooling::buckets::next_keys;
-use kv_tooling::{CliError, Exit, Name, count, note};
+use kv_admin::buckets::next_keys;
+use kv_cli_runtime::{CliError, Exit, Name, count, note};
 use serde_json::json;
 
 use crate::connection::ConnectOptions;

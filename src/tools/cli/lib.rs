@@ -3,7 +3,7 @@
 //! Each command has a module with its arguments, logic and output. Results go to standard output; notes and errors go
 //! to standard error. [`Exit`] defines the exit codes.
 //!
-//! This crate is not optimized. Work for each key belongs in a library, behind a [`kv_tooling::CliFuture`].
+//! This crate is not optimized. Work for each key belongs in a library, behind a [`kv_cli_runtime::CliFuture`].
 
 mod advice;
 mod anti_entropy;
@@ -56,7 +56,7 @@ mod write;
 mod zones;
 
 use clap::{CommandFactory, Parser};
-use kv_tooling::Exit;
+use kv_cli_runtime::Exit;
 
 use crate::command::{Cli, execute};
 use crate::output::Output;

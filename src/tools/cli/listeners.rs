@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use futures_util::future::join_all;
 use kv_client::Client;
-use kv_common::advice::format::expiry;
 use kv_core::id::NodeId;
+use kv_diagnostics::advice::format::expiry;
 use kv_wire::access::{DoorsReport, StragglerReport};
 use kv_wire::tls::Tls;
 

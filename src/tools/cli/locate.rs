@@ -3,11 +3,11 @@
 use std::collections::BTreeSet;
 
 use clap::Args;
-use kv_common::groups::relocate;
+use kv_admin::buckets::transactional;
+use kv_cli_runtime::{CliError, Exit, Name};
 use kv_core::key::Key;
 use kv_core::shard::hash_slot;
-use kv_tooling::buckets::transactional;
-use kv_tooling::{CliError, Exit, Name};
+use kv_diagnostics::groups::relocate;
 use kv_wire::report::{HeldReport, Inspect, Inspection, LocateReport, Phase, ReplicaReport, Role};
 use serde_json::json;
 

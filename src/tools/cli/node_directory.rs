@@ -4,7 +4,7 @@ use std::fs;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 
-use kv_tooling::CliError;
+use kv_cli_runtime::CliError;
 
 const NODE_FILE: &str = "node.toml";
 

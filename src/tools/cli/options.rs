@@ -5,10 +5,10 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 use clap::builder::{OsStringValueParser, PathBufValueParser, TypedValueParser};
 use kv_backup::codec::Codec;
+use kv_cli_runtime::{CliError, Name, quoted};
 use kv_client::QuorumSize;
 use kv_config::resolve;
 use kv_core::bucket::Locality;
-use kv_tooling::{CliError, Name, quoted};
 
 /// The bucket and replica selection of a single-key request.
 #[derive(Args, Clone, Debug)]

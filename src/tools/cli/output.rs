@@ -6,8 +6,8 @@
 use std::fmt;
 use std::io::{self, IsTerminal, Write};
 
-use kv_common::advice::Advice;
-use kv_tooling::{CliError, Name, text};
+use kv_cli_runtime::{CliError, Name, text};
+use kv_diagnostics::advice::Advice;
 use serde::Serialize;
 
 use crate::table::Table;

@@ -4,7 +4,7 @@ use std::io::{self, IsTerminal, Read};
 
 use console::Term;
 use encoding_rs::UTF_8;
-use kv_tooling::CliError;
+use kv_cli_runtime::CliError;
 use kv_wire::password::{InvalidPassword, PASSWORD_BYTES_MAX, Password};
 
 /// Enough for the longest password in UTF-16, with a byte order mark and line endings.

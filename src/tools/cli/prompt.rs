@@ -7,8 +7,8 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::{CommandFactory, Parser};
+use kv_cli_runtime::{Exit, interrupt, note};
 use kv_core::sort::ColdSort;
-use kv_tooling::{Exit, interrupt, note};
 use rustyline::completion::Completer;
 use rustyline::error::ReadlineError;
 use rustyline::highlight::Highlighter;

@@ -3,12 +3,12 @@
 //! The advice is computed from the options in effect, including the bucket's defaults, so it never suggests an option
 //! that already applies.
 
+use kv_cli_runtime::{CliError, Name};
 use kv_client::{ClientError, Failure, QuorumSize};
 use kv_core::bucket::Buckets;
 use kv_core::id::NodeId;
 use kv_core::key::Key;
 use kv_core::request::Kind;
-use kv_tooling::{CliError, Name};
 use kv_wire::report::RingReport;
 
 use crate::options::KeyOptions;

@@ -4,9 +4,9 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use clap::Args;
+use kv_cli_runtime::{CliError, Exit, Name, note};
 use kv_client::{QuorumSize, TypedRead as Found, TypedValue};
-use kv_common::json::{Binary, CollectionJson};
-use kv_tooling::{CliError, Exit, Name, note};
+use kv_json::collection::{Binary, CollectionJson};
 use serde_json::json;
 
 use crate::connection::ConnectOptions;

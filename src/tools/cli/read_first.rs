@@ -3,8 +3,8 @@
 //! The write carries the causal context of that read, so it replaces exactly the values that were read. A concurrent
 //! write survives as a sibling.
 
+use kv_cli_runtime::{CliError, Name, note};
 use kv_client::{AnyRead, Client, ClientError, Failure};
-use kv_tooling::{CliError, Name, note};
 
 use crate::options::KeyOptions;
 

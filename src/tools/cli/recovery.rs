@@ -1,10 +1,10 @@
 //! The recovery steps in status, and the losses in a plan.
 
+use kv_cli_runtime::CliError;
 use kv_client::Client;
-use kv_common::advice::steps::{advise, advise_only_node};
 use kv_core::id::NodeId;
 use kv_core::recovery::{Losses, Problem};
-use kv_tooling::CliError;
+use kv_diagnostics::advice::steps::{advise, advise_only_node};
 use kv_wire::client::{ClientRequest, ClientResponse};
 
 use crate::output::Output;

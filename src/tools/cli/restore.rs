@@ -5,11 +5,13 @@ mod checks;
 use std::path::PathBuf;
 
 use clap::Args;
+use kv_admin::{EvictionCheck, Tree};
 use kv_backup::manifest::Manifest;
 use kv_backup::metadata::Metadata;
 use kv_backup::restore::buckets::{self, read_target};
 use kv_backup::restore::{Names, Policy, Report, indexes, limits, metadata, objects};
 use kv_backup::stored::StoredBackup;
+use kv_cli_runtime::{CliError, Exit, Interrupt, MAX_IN_FLIGHT, Name, Progress, count, is_transient, note, quoted};
 use kv_client::{Client, ClientError, Failure};
 use kv_coordination::registry::{CLUSTER, ClusterRecord};
 use kv_core::compat::decode_buckets;
@@ -17,9 +19,6 @@ use kv_import::bucket_restore::{BucketRestore, Totals};
 use kv_import::scheduler::Scheduler;
 use kv_import::tally::Tally;
 use kv_import::writer::WriteOptions;
-use kv_tooling::{
-    CliError, EvictionCheck, Exit, Interrupt, MAX_IN_FLIGHT, Name, Progress, Tree, count, is_transient, note, quoted,
-};
 use serde_json::json;
 
 use self::checks::check_buckets;

@@ -6,12 +6,12 @@ mod moves;
 use std::collections::BTreeMap;
 
 use clap::Args;
+use kv_cli_runtime::{CliError, Exit, Name};
 use kv_core::bucket::BucketMap;
 use kv_core::compat::decode_buckets;
 use kv_core::id::{NodeId, Partition};
 use kv_core::ring::Ring as Owners;
 use kv_core::sort::ColdSort;
-use kv_tooling::{CliError, Exit, Name};
 use serde_json::json;
 
 use crate::connection::ConnectOptions;

@@ -1,11 +1,11 @@
 //! `kv-cli bucket shards`, and the shards in other reports.
 
 use clap::Args;
+use kv_admin::members::ask_all;
+use kv_cli_runtime::text::count;
+use kv_cli_runtime::{CliError, Exit, Name};
 use kv_client::{Client, ClientError};
-use kv_common::groups::{advise, name_shards, outliers};
-use kv_tooling::members::ask_all;
-use kv_tooling::text::count;
-use kv_tooling::{CliError, Exit, Name};
+use kv_diagnostics::groups::{advise, name_shards, outliers};
 use kv_wire::client::{ClientRequest, ClientResponse};
 use kv_wire::group::{CROSS_SLOT_COUNTER, GroupReport, ShardMove, ShardReport};
 use kv_wire::report::{Inspect, Inspection};

@@ -1,8 +1,8 @@
 //! `kv-cli stats`: counters and latencies of every node.
 
 use clap::Args;
-use kv_tooling::members::{ask_all, failure_reason};
-use kv_tooling::{CliError, Exit, note};
+use kv_admin::members::{ask_all, failure_reason};
+use kv_cli_runtime::{CliError, Exit, note};
 use kv_wire::report::{Inspect, Inspection, StatsReport};
 use serde_json::json;
 

@@ -3,15 +3,16 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use clap::Args;
+use kv_admin::Tree;
+use kv_admin::members::{ask_all, failure_reason};
+use kv_cli_runtime::{CliError, Exit, now_ms};
 use kv_client::{Client, ClientError};
-use kv_common::redundancy::single_points;
-use kv_common::zones::{has_zones, pairs};
 use kv_coordination::registry::LastBackup;
 use kv_core::id::NodeId;
 use kv_core::impairment::{Fitness, Impairment};
 use kv_core::ring::{Member, Ring};
-use kv_tooling::members::{ask_all, failure_reason};
-use kv_tooling::{CliError, Exit, Tree, now_ms};
+use kv_diagnostics::redundancy::single_points;
+use kv_diagnostics::zones::{has_zones, pairs};
 use kv_wire::report::{Inspect, Inspection, PeerReport, ServiceReport, StatsReport, StatusReport};
 use serde_json::json;
 

@@ -1,10 +1,10 @@
 //! The memory and the storage engine of each node in `kv-cli status`.
 
+use kv_admin::Tree;
 use kv_client::Client;
 use kv_coordination::registry::rebuild::damage_path;
 use kv_core::id::NodeId;
 use kv_core::recovery::DamageReport;
-use kv_tooling::Tree;
 use kv_wire::report::StatsReport;
 use serde::Serialize;
 

@@ -3,11 +3,11 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
+use kv_cli_runtime::text;
 use kv_core::id::StoreId;
-use kv_tooling::text;
 
-pub use kv_common::advice::format::{micros, millis, uptime};
-pub use kv_tooling::text::bytes;
+pub use kv_cli_runtime::text::bytes;
+pub use kv_diagnostics::advice::format::{micros, millis, uptime};
 
 /// Spaces between columns.
 const GAP: usize = 2;

@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use clap::Args;
+use kv_admin::members::{ask_all, failure_reason};
+use kv_cli_runtime::{CliError, Exit, Name, note};
 use kv_client::ClientError;
 use kv_core::id::NodeId;
 use kv_core::ring::Member;
 use kv_core::sort::ColdSort;
-use kv_tooling::members::{ask_all, failure_reason};
-use kv_tooling::{CliError, Exit, Name, note};
 use kv_wire::report::{Inspect, Inspection, TombstonesReport};
 use serde_json::json;
 

@@ -4,9 +4,9 @@ use std::io::{self, IsTerminal};
 use std::time::Duration;
 
 use clap::Args;
+use kv_cli_runtime::{CliError, Exit, Interrupt};
 use kv_client::Client;
-use kv_common::workload::{KeyName, Workload, combine};
-use kv_tooling::{CliError, Exit, Interrupt};
+use kv_diagnostics::workload::{KeyName, Workload, combine};
 use kv_wire::client::{ClientRequest, ClientResponse};
 use kv_wire::workload::{ClientIdentity, WorkloadReports};
 

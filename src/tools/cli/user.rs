@@ -3,9 +3,9 @@
 //! Secrets are generated or read locally; only their hashes are sent to the cluster.
 
 use clap::{Args, Subcommand};
+use kv_cli_runtime::{CliError, Exit, Name, note};
 use kv_client::ClientError;
 use kv_core::access::{Grant, Right, Scope, UserChange};
-use kv_tooling::{CliError, Exit, Name, note};
 use kv_wire::access::{Secret, UserReport, UsersReport};
 use serde_json::json;
 

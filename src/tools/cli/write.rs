@@ -7,11 +7,11 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use clap::Args;
+use kv_admin::buckets::transactional;
+use kv_cli_runtime::duration::duration;
+use kv_cli_runtime::{CliError, Exit, Name};
 use kv_client::{BlindWrite, Context, QuorumSize, Written};
 use kv_core::sort::ColdSort;
-use kv_tooling::buckets::transactional;
-use kv_tooling::duration::duration;
-use kv_tooling::{CliError, Exit, Name};
 use serde_json::json;
 
 use crate::connection::ConnectOptions;

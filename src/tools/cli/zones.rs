@@ -1,6 +1,6 @@
 //! The links between zones in `kv-cli status`.
 
-use kv_common::zones::ZonePair;
+use kv_diagnostics::zones::ZonePair;
 
 use crate::output::Output;
 use crate::table::Table;

@@ -9,7 +9,7 @@ use std::time::Duration;
 use std::{io, process, thread};
 
 use futures_util::FutureExt;
-use kv_common::signals::is_ignored;
+use kv_termination::signals::is_ignored;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use crate::exit::{CliError, Exit};

@@ -7,7 +7,7 @@ use std::borrow::Cow;
 use std::fmt::{self, Write};
 use std::io::{self, Write as _};
 
-pub use kv_common::advice::format::{count, is_control, quoted};
+pub use kv_diagnostics::advice::format::{count, is_control, quoted};
 
 /// Escapes all control characters, including line breaks.
 pub fn line(text: &str) -> Cow<'_, str> {

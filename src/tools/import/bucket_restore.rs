@@ -4,6 +4,8 @@
 //! requires its key to be absent, so it never replaces what an application has written meanwhile.
 
 use bytes::Bytes;
+use kv_admin::Tree;
+use kv_admin::buckets::is_empty;
 use kv_backup::restore::buckets::read_target;
 use kv_backup::restore::limits::{RefusedKeys, read_limits, require};
 use kv_backup::restore::size_limit::SizeLimit;
@@ -11,12 +13,11 @@ use kv_backup::restore::{Report, refusal};
 use kv_backup::retry::with_retries;
 use kv_backup::snapshot::{Snapshot, Stored};
 use kv_backup::stored::StoredBackup;
+use kv_cli_runtime::{CliError, CliFuture, Interrupt, Name, Progress, is_transient, note};
 use kv_client::{Client, TypedValue};
 use kv_core::bucket::{BucketSettings, Buckets, Conflict};
 use kv_core::key::Key;
 use kv_core::limits::Limits;
-use kv_tooling::buckets::is_empty;
-use kv_tooling::{CliError, CliFuture, Interrupt, Name, Progress, Tree, is_transient, note};
 
 use crate::entry::{Data, Entry, Value, from_stored};
 use crate::scheduler::Scheduler;

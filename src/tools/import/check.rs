@@ -4,11 +4,11 @@ use std::collections::{BTreeMap, HashSet};
 
 use bytes::Bytes;
 use kv_backup::snapshot::Stored;
+use kv_cli_runtime::text::bytes;
+use kv_cli_runtime::{CliError, CliFuture, Name, Progress, count};
 use kv_client::Client;
 use kv_core::bucket::{BucketSettings, Buckets};
 use kv_core::key::{Key, Token};
-use kv_tooling::text::bytes;
-use kv_tooling::{CliError, CliFuture, Name, Progress, count};
 use kv_wire::capabilities::Capabilities;
 use serde::Serialize;
 

@@ -2,9 +2,9 @@
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 
+use kv_cli_runtime::now_ms;
 use kv_client::{AnyContents, Contents};
 use kv_core::collection::{Kind, PageResult};
-use kv_tooling::now_ms;
 
 use crate::entry::{Data, Value};
 

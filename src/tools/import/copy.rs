@@ -4,10 +4,10 @@
 use std::io::{self, IsTerminal};
 use std::time::{Duration, Instant};
 
+use kv_admin::buckets::is_empty;
+use kv_cli_runtime::{CliError, CliFuture, Exit, Interrupt, Name, Progress, count, note};
 use kv_client::ClientError;
 use kv_core::key::Key;
-use kv_tooling::buckets::is_empty;
-use kv_tooling::{CliError, CliFuture, Exit, Interrupt, Name, Progress, count, note};
 use serde_json::json;
 
 use crate::databases::{DATABASES, database_of, describe};
@@ -51,7 +51,7 @@ pub async fn prepare(overview: &mut Overview, scheduler: &mut Scheduler) -> usiz
     libraries.errors.iter().for_each(|(message, _)| note(format_args!("error: {message}")));
     let buckets = Vec::from_iter(databases.iter().map(|database| mapping.bucket_of(*database)));
     // Only a very large collection needs this, and reports its own error. Any other write creates its database.
-    _ = kv_tooling::buckets::create_databases(&scheduler.client, buckets.clone()).await;
+    _ = kv_admin::buckets::create_databases(&scheduler.client, buckets.clone()).await;
     for bucket in buckets {
         if *keys >= MANY_KEYS && is_empty(&scheduler.client, bucket.as_bytes()).await.unwrap_or(false) {
             scheduler.empty_buckets.insert(bucket.into());

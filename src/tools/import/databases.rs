@@ -1,8 +1,8 @@
 //! The buckets that the Redis API uses for its databases.
 
+use kv_cli_runtime::Name;
 pub use kv_core::database::database_of;
 use kv_core::key::Key;
-use kv_tooling::Name;
 
 /// The default of `resp.databases`.
 pub const DATABASES: u32 = 16;

@@ -5,10 +5,10 @@ use std::sync::Arc;
 use std::thread;
 
 use bytes::Bytes;
+use kv_cli_runtime::{CliError, Exit};
 use kv_core::key::Key;
 use kv_lua::Library;
 use kv_resp::Reply;
-use kv_tooling::{CliError, Exit};
 use tokio::runtime::Handle;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 

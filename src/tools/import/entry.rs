@@ -2,11 +2,11 @@
 
 use bytes::Bytes;
 use kv_backup::snapshot::Stored;
+use kv_cli_runtime::page_file::LARGE_BYTES;
 use kv_client::{AnyContents, Contents, TypedValue};
 use kv_core::collection::PagedCollection;
 use kv_core::collection::patch::whole_bytes;
 use kv_core::key::Key;
-use kv_tooling::page_file::LARGE_BYTES;
 
 #[derive(Clone, PartialEq, Debug)]
 pub struct Entry {

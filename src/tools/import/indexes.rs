@@ -1,8 +1,9 @@
 //! The search indexes of a source. Only their definitions are copied.
 
+use kv_admin::indexes;
+use kv_admin::indexes::is_equivalent;
+use kv_cli_runtime::{CliError, Exit};
 use kv_client::Client;
-use kv_tooling::indexes::is_equivalent;
-use kv_tooling::{CliError, Exit, indexes};
 use kv_wire::index::{IndexChange, IndexDefinition};
 
 #[derive(Default)]

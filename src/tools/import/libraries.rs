@@ -3,10 +3,11 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
+use kv_admin::Tree;
+use kv_cli_runtime::CliError;
 use kv_client::Client;
 use kv_core::msgpack;
 use kv_lua::Library;
-use kv_tooling::{CliError, Tree};
 use kv_wire::tree::{FUNCTIONS, FUNCTIONS_BYTES_MAX};
 
 const WRITE_ATTEMPTS: usize = 10;

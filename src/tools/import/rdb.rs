@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 use std::io::{self, BufRead, BufReader, Seek};
 use std::path::{Path, PathBuf};
 
+use kv_cli_runtime::page_file::{CollectionBuilder, LARGE_BYTES, describe_temporary_error};
+use kv_cli_runtime::{CliError, Progress, note, now_ms};
 use kv_rdb::{Error, Item, Reader, Value as Decoded};
-use kv_tooling::page_file::{CollectionBuilder, LARGE_BYTES, describe_temporary_error};
-use kv_tooling::{CliError, Progress, note, now_ms};
 
 use crate::aof::times;
 use crate::dataset::{Emit, Found, Overview, ReadKeys};

@@ -4,9 +4,10 @@ use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::time::Instant;
 
 use bytes::Bytes;
+use kv_admin::EvictionCheck;
+use kv_cli_runtime::{CliError, InFlight};
 use kv_client::{Client, ClientError};
 use kv_core::key::Token;
-use kv_tooling::{CliError, EvictionCheck, InFlight};
 use tokio::task::JoinSet;
 
 use crate::entry::Entry;

@@ -9,7 +9,7 @@ use std::path::Path;
 
 use encoding_rs::{Decoder, DecoderResult, Encoding, UTF_16BE, UTF_16LE};
 use flate2::bufread::MultiGzDecoder;
-use kv_tooling::{CliError, quoted};
+use kv_cli_runtime::{CliError, quoted};
 
 /// The most bytes used to detect the format.
 const HEAD_BYTES: usize = 4096;

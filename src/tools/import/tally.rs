@@ -1,6 +1,6 @@
 //! Counts the results of the writes of an import.
 
-use kv_tooling::Exit;
+use kv_cli_runtime::Exit;
 
 use crate::writer::Outcome;
 

@@ -1,10 +1,11 @@
 //! Copies the ACL users of a Redis server.
 
+use kv_admin::Tree;
+use kv_admin::acl::{USERS, check_size, check_support};
+use kv_cli_runtime::{CliError, note};
 use kv_client::Client;
 use kv_core::access::Users;
 use kv_core::access::acl::{AclUser, DEFAULT_USER, Parser, Passwords};
-use kv_tooling::acl::{USERS, check_size, check_support};
-use kv_tooling::{CliError, Tree, note};
 use kv_wire::access::Secret;
 
 use crate::redis::topology::Topology;

@@ -5,10 +5,10 @@ use std::hash::{BuildHasher, RandomState};
 
 use futures_util::{TryStreamExt, stream};
 use kv_backup::snapshot::{Snapshot, Stored, read_whole};
+use kv_cli_runtime::page_file::LARGE_BYTES;
+use kv_cli_runtime::{CliError, CliFuture, Exit, Progress};
 use kv_client::{Client, TypedValue};
 use kv_core::key::Key;
-use kv_tooling::page_file::LARGE_BYTES;
-use kv_tooling::{CliError, CliFuture, Exit, Progress};
 
 use crate::compare::{difference, expires_soon};
 use crate::copy::{LISTED_MAX, failure_json};

@@ -6,15 +6,15 @@
 
 use std::time::{Duration, Instant};
 
+use kv_admin::buckets::transactional;
+use kv_cli_runtime::page_file::{CollectionBuilder, LARGE_BYTES};
+use kv_cli_runtime::{is_transient, now_ms, run_blocking};
 use kv_client::{BlindWrite, Client, ClientError, Failure};
 use kv_core::backoff::Backoff;
 use kv_core::bucket::Conflict;
 use kv_core::collection::patch::whole_bytes;
 use kv_core::collection::{AnyContents, PagedCollection};
 use kv_core::key::Key;
-use kv_tooling::buckets::transactional;
-use kv_tooling::page_file::{CollectionBuilder, LARGE_BYTES};
-use kv_tooling::{is_transient, now_ms, run_blocking};
 use tokio::time::sleep;
 
 use crate::entry::{Data, Entry, Value};

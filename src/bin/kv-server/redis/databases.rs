@@ -12,10 +12,10 @@ mod shared;
 
 use std::time::Duration;
 
+use kv_cli_runtime::CliError;
 use kv_client::Builder;
 use kv_node::NodeHandle;
 use kv_redis::Behavior;
-use kv_tooling::CliError;
 use kv_wire::tree::{TreeAnswer, TreeRequest};
 use tokio::time::sleep;
 

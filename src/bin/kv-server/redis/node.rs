@@ -6,15 +6,15 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use kv_cli_runtime::quoted;
 use kv_client::{Builder, Client};
-use kv_common::signals;
 use kv_config::Settings;
-use kv_frontend::Frontend;
+use kv_listener::Frontend;
 use kv_node::NodeHandle;
 use kv_node::runtime::tasks;
 use kv_node::stats::workload::ENTRIES_MAX;
 use kv_redis::{Behavior, Standalone};
-use kv_tooling::quoted;
+use kv_termination::signals;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
@@ -119,7 +119,7 @@ fn run_node(settings: Settings, dump: Dump, parts: &Arc<Parts>) -> Result<bool> 
     });
     let open = |frontend: &Frontend, stop| server.clone().open(frontend, stop);
     let stop = &mut || Box::pin(server.until_stopped()) as _;
-    let result = kv_api::process::run_with_restarts(settings, Some(&open), &mut |_| (), stop);
+    let result = kv_daemon::process::run_with_restarts(settings, Some(&open), &mut |_| (), stop);
     let data = server.parts.directory.data();
     let failure = server.failure.get().map(|failure| match server.is_store_usable.load(Ordering::SeqCst) {
         true => failure.clone(),

@@ -14,10 +14,10 @@ mod writer;
 use std::path::PathBuf;
 use std::thread;
 
+use kv_cli_runtime::{Exit, block_on, now_ms};
 use kv_import::aof::AofOptions;
 use kv_redis::Behavior;
 use kv_redis::persistence::{SavePoint, Settings};
-use kv_tooling::{Exit, block_on, now_ms};
 use tokio::sync::oneshot;
 
 use super::Result;

@@ -8,6 +8,7 @@ use kv_backup::losses;
 use kv_backup::manifest::{FORMAT_WITHOUT_COLLECTIONS, Manifest, NodeSnapshot};
 use kv_backup::metadata::Metadata;
 use kv_backup::rescue::{Contents, ReadPage};
+use kv_cli_runtime::{CliError, note, now_ms};
 use kv_coordination::Membership;
 use kv_coordination::nookeeper::store::read_tree;
 use kv_coordination::registry::{decode_membership, offline};
@@ -19,7 +20,6 @@ use kv_node::groups::BackupSource;
 use kv_storage::directory::stopped::StoppedDirectory;
 use kv_storage::fjall::rescue::DamagedDatabase;
 use kv_storage::{Space, StorageError};
-use kv_tooling::{CliError, note, now_ms};
 use kv_transactions::rescue::{RescuedShard, guess_buckets, stored_groups};
 
 /// Without a ring. It affects only the order of the keys in the backup.

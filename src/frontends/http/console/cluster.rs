@@ -1,12 +1,12 @@
 //! The reports of `kv-cli`, as the JSON of its `--json`.
 
 use actix_web::{HttpResponse, web};
-use kv_common::groups::relocate;
-use kv_common::rebalance::remaining;
-use kv_common::zones::{has_zones, pairs};
 use kv_core::access::{Need, Right};
 use kv_core::id::NodeId;
 use kv_core::shard::{Shard, hash_slot};
+use kv_diagnostics::groups::relocate;
+use kv_diagnostics::rebalance::remaining;
+use kv_diagnostics::zones::{has_zones, pairs};
 use kv_node::NodeHandle;
 use kv_wire::group::{GroupReport, ShardReport};
 use kv_wire::report::{Inspect, Inspection};
@@ -45,7 +45,7 @@ pub async fn cluster(backend: web::Data<Backend>, Authenticated(caller): Authent
     document["epoch"] = report.epoch.to_string().into();
     let options = problems::cli_options(&node);
     let links = node.broken_links();
-    kv_common::advice::drop_findings_of_running_nodes(&mut report, &links);
+    kv_diagnostics::advice::drop_findings_of_running_nodes(&mut report, &links);
     let mut problems = problems::of_cluster(&report, &options);
     if report.session.is_some_and(|session| session.connected) || links.is_running(report.asked) {
         problems.extend(problems::of_recovery(&node, &options).await);

@@ -94,7 +94,7 @@ fn texts(response: &Response) -> Vec<Bytes> {
 /// A collection's type, size and consumer groups, without elements. `None` if the key should be read whole.
 pub async fn summary(mut client: KeyClient) -> HttpResult<Option<serde_json::Value>> {
     let name = client.call("type", &[]).await?.text();
-    if let Some(module_type) = str::from_utf8(&name).ok().and_then(kv_modules::named) {
+    if let Some(module_type) = str::from_utf8(&name).ok().and_then(kv_module_types::named) {
         let size = number(&client.call("memory|usage", &[]).await?)?;
         let summary = json!({ "type": module_type.kind().name(), "size": size, "text": "" });
         return Ok((size > DISPLAYED_BLOB_BYTES_MAX).then_some(summary));

@@ -10,7 +10,7 @@ use actix_web::{HttpResponse, web};
 use kv_core::access::{Need, Right};
 use kv_core::id::{NodeId, StoreId};
 use kv_core::sync::lock;
-use kv_frontend::Frontend;
+use kv_listener::Frontend;
 use kv_node::NodeHandle;
 use kv_node::runtime::env::{Moment, now};
 use kv_wire::sample::{Sample, TrafficReport};

@@ -1,11 +1,11 @@
 //! What the overview lists first: everything that `kv-cli cluster status` and `kv-cli status` would point out.
 
-use kv_common::advice::format::{count, expiry, quoted};
-use kv_common::advice::{Advice, advise, steps};
-use kv_common::redundancy::single_points;
-use kv_common::{groups, impairments, internal_errors};
 use kv_core::containment;
 use kv_core::recovery::Step;
+use kv_diagnostics::advice::format::{count, expiry, quoted};
+use kv_diagnostics::advice::{Advice, advise, steps};
+use kv_diagnostics::redundancy::single_points;
+use kv_diagnostics::{groups, impairments, internal_errors};
 use kv_node::NodeHandle;
 use kv_wire::group::{GroupReport, ShardReport};
 use kv_wire::report::{ClusterReport, Finding};

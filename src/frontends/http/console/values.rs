@@ -98,7 +98,7 @@ fn preview_string(value: &Value, key: &Key) -> serde_json::Value {
 }
 
 fn preview_collection(contents: AnyContents) -> Bytes {
-    if let Some((module_type, blob)) = kv_modules::of(&contents) {
+    if let Some((module_type, blob)) = kv_module_types::of(&contents) {
         let text = module_type.display(blob).unwrap_or_else(|error| error.to_string().into());
         let text = elements::cut(&text, PREVIEW_BYTES);
         return json!({ "type": contents.kind().name(), "size": blob.len(), "text": text }).to_string().into();

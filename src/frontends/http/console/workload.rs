@@ -1,8 +1,8 @@
 //! The report of `kv-cli top`, with percent-encoded bucket names and keys.
 
 use actix_web::{HttpResponse, web};
-use kv_common::workload::combine;
 use kv_core::key::Key;
+use kv_diagnostics::workload::combine;
 use kv_node::NodeHandle;
 
 use super::query::Query;

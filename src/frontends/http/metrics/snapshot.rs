@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use kv_common::zones::has_zones;
 use kv_core::id::NodeId;
 use kv_core::impairment::Impairment;
+use kv_diagnostics::zones::has_zones;
 use kv_node::NodeHandle;
 use kv_node::clients::access::Caller;
 use kv_node::clients::lister::keyspace::{self, Keyspace};

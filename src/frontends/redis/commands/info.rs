@@ -164,7 +164,7 @@ fn info_sections(session: &Session) -> [(&'static str, String); 9] {
         ("CPU", cpu_lines()),
         (
             "Modules",
-            kv_modules::names().map(|name| format!("module:name={name},ver={MODULE_VERSION},api=1\r\n")).collect(),
+            kv_module_types::names().map(|name| format!("module:name={name},ver={MODULE_VERSION},api=1\r\n")).collect(),
         ),
         ("Cluster", format!("cluster_enabled:{}\r\n", u8::from(node.redis.discovery.is_cluster_mode()))),
         (

@@ -16,7 +16,7 @@ pub fn time(_: &mut Arguments, now_ms: u64) -> CommandResult {
 
 /// The reply of `MODULE LIST`.
 pub fn modules() -> Reply {
-    let modules = kv_modules::names().map(|name| {
+    let modules = kv_module_types::names().map(|name| {
         Reply::map([
             ("name", Reply::text(name)),
             ("ver", Reply::Integer(MODULE_VERSION)),

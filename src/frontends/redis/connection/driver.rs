@@ -17,7 +17,7 @@ use bytes::Bytes;
 use futures_util::FutureExt;
 use kv_core::request::Failure;
 use kv_core::sync::lock;
-use kv_frontend::wrong_port;
+use kv_listener::wrong_port;
 use kv_node::stats::Counter;
 use kv_resp::Reply;
 use kv_wire::net::Stream;

@@ -4,7 +4,7 @@ use std::io;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use kv_frontend::{Frontend, wrong_port};
+use kv_listener::{Frontend, wrong_port};
 use kv_node::NodeHandle;
 use kv_node::runtime::env::now;
 use kv_resp::Reply;

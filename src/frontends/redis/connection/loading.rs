@@ -6,7 +6,7 @@
 
 use bytes::{Bytes, BytesMut};
 use kv_core::access::acl::{AclUser, Passwords};
-use kv_frontend::{Frontend, SEE_LOG};
+use kv_listener::{Frontend, SEE_LOG};
 use kv_resp::{Protocol, Reply};
 use kv_wire::access::Login;
 

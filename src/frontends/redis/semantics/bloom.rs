@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 use kv_core::collection::{Collection, Kind};
-use kv_modules::Error;
-use kv_modules::bloom::{Filter, Parameters};
+use kv_module_types::Error;
+use kv_module_types::bloom::{Filter, Parameters};
 use kv_resp::Reply;
 
 use super::{Entry, scores};

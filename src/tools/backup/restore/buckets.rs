@@ -7,15 +7,16 @@
 use std::collections::BTreeMap;
 
 use futures_util::future::try_join_all;
+use kv_admin::Tree;
+use kv_admin::buckets::is_empty;
+use kv_admin::compat::read_extensions;
+use kv_admin::tree::{BATCH, child};
+use kv_cli_runtime::{CliError, CliFuture, Interrupt, note};
 use kv_client::{Backup, Client};
 use kv_coordination::registry::{BUCKETS, BucketRecord, CLUSTER, ClusterRecord};
 use kv_core::bucket::{BucketMap, BucketSettings, Conflict, PROPERTIES, Property, QuorumSize};
 use kv_core::id::Epoch;
 use kv_core::key::DEFAULT_BUCKET;
-use kv_tooling::buckets::is_empty;
-use kv_tooling::compat::read_extensions;
-use kv_tooling::tree::{BATCH, child};
-use kv_tooling::{CliError, CliFuture, Interrupt, Tree, note};
 use kv_wire::tree::{TreeAnswer, TreeRequest};
 use percent_encoding::percent_decode_str;
 

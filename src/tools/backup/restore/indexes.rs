@@ -1,7 +1,8 @@
 //! Creates the search indexes of a backup. The shards then build them from the keys.
 
+use kv_admin::indexes;
+use kv_cli_runtime::{CliError, note};
 use kv_client::Client;
-use kv_tooling::{CliError, indexes, note};
 use kv_wire::index::IndexDefinition;
 
 /// Keeps an index that exists, unless it `overwrites`. Returns the names of those that it has written.

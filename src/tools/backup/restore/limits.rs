@@ -1,9 +1,9 @@
 //! Compares a backup with the size limits of the target's nodes, before anything is written.
 
+use kv_cli_runtime::{CliError, CliFuture, count, note};
 use kv_client::{Client, ClientError, Failure};
 use kv_core::key::Key;
 use kv_core::limits::Limits;
-use kv_tooling::{CliError, CliFuture, count, note};
 
 use super::refusal;
 use crate::manifest::NameLengths;

@@ -2,12 +2,13 @@
 
 use std::collections::BTreeSet;
 
+use kv_admin::Tree;
+use kv_admin::acl::check_support;
+use kv_admin::tree::Record;
+use kv_cli_runtime::{CliError, Interrupt, note};
 use kv_coordination::registry::USERS;
 use kv_core::access::{Denied, Users};
 use kv_core::id::ClusterId;
-use kv_tooling::acl::check_support;
-use kv_tooling::tree::Record;
-use kv_tooling::{CliError, Interrupt, Tree, note};
 
 use super::{Policy, Report, znodes};
 use crate::gap::Gap;

@@ -15,7 +15,7 @@ pub mod scan;
 pub mod size_limit;
 mod znodes;
 
-use kv_tooling::CliError;
+use kv_cli_runtime::CliError;
 use serde::Serialize;
 
 /// What to do with metadata that differs from the backup's.

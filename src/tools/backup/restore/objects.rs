@@ -10,11 +10,12 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
 
 use bytes::Bytes;
+use kv_admin::EvictionCheck;
+use kv_admin::buckets::{is_empty, transactional};
+use kv_cli_runtime::{CliError, CliFuture, InFlight, Interrupt, MAX_IN_FLIGHT, Progress, is_transient};
 use kv_client::{Client, ClientError, Failure};
 use kv_core::collection::patch::Segment;
 use kv_core::key::Key;
-use kv_tooling::buckets::{is_empty, transactional};
-use kv_tooling::{CliError, CliFuture, EvictionCheck, InFlight, Interrupt, MAX_IN_FLIGHT, Progress, is_transient};
 use tokio::task::JoinSet;
 
 use super::bulk::BulkRestore;

@@ -2,9 +2,9 @@
 
 use std::time::{Duration, Instant};
 
+use kv_cli_runtime::{CliError, Interrupt};
 use kv_client::{Client, ClientError};
 use kv_core::id::{Epoch, NodeId};
-use kv_tooling::{CliError, Interrupt};
 use kv_wire::report::{Inspect, Inspection, Liveness};
 use tokio::time::sleep;
 

@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
+use kv_cli_runtime::{CliFuture, Interrupt, Name, now_ms};
 use kv_core::bucket::Buckets;
 use kv_core::key::Key;
 use kv_core::version::Object;
-use kv_tooling::{CliFuture, Interrupt, Name, now_ms};
 
 use crate::objects::Chunk;
 use crate::stored::StoredBackup;

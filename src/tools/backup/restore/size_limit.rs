@@ -5,10 +5,11 @@
 
 use std::collections::BTreeMap;
 
+use kv_admin::Tree;
+use kv_cli_runtime::{CliError, Interrupt, is_transient, note, quoted};
 use kv_client::Client;
 use kv_core::bucket::{BucketSettings, Eviction};
 use kv_core::id::Epoch;
-use kv_tooling::{CliError, Interrupt, Tree, is_transient, note, quoted};
 use kv_wire::tree::{TreeAnswer, TreeRequest};
 
 use super::buckets::read_target;

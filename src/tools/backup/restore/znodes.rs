@@ -2,9 +2,10 @@
 
 use bytes::Bytes;
 use futures_util::future::{join_all, try_join_all};
+use kv_admin::Tree;
+use kv_admin::tree::{BATCH, child};
+use kv_cli_runtime::{CliError, Interrupt, note};
 use kv_client::ClientError;
-use kv_tooling::tree::{BATCH, child};
-use kv_tooling::{CliError, Interrupt, Tree, note};
 use kv_wire::tree::{TreeAnswer, TreeFailure, TreeRequest};
 
 use super::{Policy, Report};

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::thread;
 use std::time::Instant;
 
-use kv_tooling::Exit;
+use kv_cli_runtime::Exit;
 
 use super::*;
 use crate::place::Place;

@@ -4,8 +4,8 @@
 
 use std::collections::BTreeSet;
 
+use kv_cli_runtime::{CliError, count, note};
 use kv_core::id::ClusterId;
-use kv_tooling::{CliError, count, note};
 
 use super::{CLUSTER_PREFIX, Member, PIN_PREFIX, Series, State, cluster_marker, delete, parse_name, timestamp};
 use crate::losses::LossIds;

@@ -4,8 +4,8 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use clap::Args;
-use kv_tooling::duration::duration;
-use kv_tooling::{CliError, Exit};
+use kv_cli_runtime::duration::duration;
+use kv_cli_runtime::{CliError, Exit};
 use kv_wire::change::{ChangeAnswer, ChangeRequest};
 use serde_json::json;
 

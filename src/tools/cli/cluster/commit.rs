@@ -1,10 +1,10 @@
 //! `kv-cli cluster commit`: starts a rebalance from the staged changes.
 
 use clap::Args;
+use kv_cli_runtime::{CliError, Exit, count, note};
 use kv_client::ClientError;
 use kv_core::recovery::Losses;
 use kv_core::ring::change::{Action, Refusal};
-use kv_tooling::{CliError, Exit, count, note};
 use kv_wire::change::{ChangeAnswer, ChangeFailure, ChangeRequest, PlanReport};
 use kv_wire::client::ClientRequest;
 use kv_wire::tree::TreeFailure;

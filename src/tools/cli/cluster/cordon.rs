@@ -3,11 +3,12 @@
 use std::time::Duration;
 
 use clap::Args;
+use kv_admin::Tree;
+use kv_admin::members::from_leaders;
+use kv_cli_runtime::{CliError, Exit, Name, text};
 use kv_client::{Client, ClientError};
 use kv_coordination::registry::Cordons;
 use kv_core::id::NodeId;
-use kv_tooling::members::from_leaders;
-use kv_tooling::{CliError, Exit, Name, Tree, text};
 use kv_wire::report::{Inspect, Inspection, ServiceReport};
 use serde_json::json;
 use tokio::time::{Instant, sleep};

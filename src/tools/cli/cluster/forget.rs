@@ -3,11 +3,11 @@
 use std::time::{Duration, Instant};
 
 use clap::Args;
+use kv_cli_runtime::{CliError, Exit, note};
 use kv_client::ClientError;
 use kv_coordination::registry::StoreState;
 use kv_core::id::NodeId;
 use kv_core::ring::change::{Action, Direction};
-use kv_tooling::{CliError, Exit, note};
 use kv_wire::change::{ChangeAnswer, ChangeRequest};
 use kv_wire::tree::TreeFailure;
 use serde_json::json;

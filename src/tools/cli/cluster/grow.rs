@@ -3,10 +3,10 @@
 use std::num::NonZeroU8;
 
 use clap::Args;
+use kv_cli_runtime::{CliError, Exit};
 use kv_client::Client;
 use kv_core::id::NodeId;
 use kv_core::ring::change::{Action, Standing};
-use kv_tooling::{CliError, Exit};
 use kv_wire::change::{ChangeAnswer, ChangeRequest};
 use kv_wire::report::{ClusterReport, Inspect, Inspection, ServiceReport};
 use serde_json::json;

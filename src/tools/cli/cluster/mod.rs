@@ -21,9 +21,9 @@ mod waits;
 mod watch;
 
 use clap::Subcommand;
+use kv_cli_runtime::{CliError, Exit};
 use kv_core::id::NodeId;
 use kv_core::ring::change::Action;
-use kv_tooling::{CliError, Exit};
 
 use crate::connection::ConnectOptions;
 use crate::output::Output;

@@ -1,9 +1,9 @@
 //! `kv-cli cluster plan`: previews the staged changes.
 
 use clap::Args;
-use kv_common::advice::remedies;
+use kv_cli_runtime::{CliError, Exit, count};
 use kv_core::ring::change::{Action, Refusal, Standing};
-use kv_tooling::{CliError, Exit, count};
+use kv_diagnostics::advice::remedies;
 use kv_wire::change::{NodePlanReport, PlanReport};
 use kv_wire::client::ClientRequest;
 use serde_json::{Value, json};

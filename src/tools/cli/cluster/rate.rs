@@ -4,9 +4,10 @@ use std::num::NonZeroU64;
 use std::str::FromStr;
 
 use clap::Args;
+use kv_admin::Tree;
+use kv_cli_runtime::{CliError, Exit};
 use kv_coordination::registry::RateLimits;
 use kv_core::bucket::parse_size;
-use kv_tooling::{CliError, Exit, Tree};
 use serde_json::json;
 
 use crate::connection::ConnectOptions;

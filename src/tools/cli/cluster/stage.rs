@@ -4,8 +4,8 @@ use std::num::NonZeroU8;
 
 use clap::Args;
 use clap::builder::TypedValueParser;
+use kv_cli_runtime::{CliError, Exit};
 use kv_core::ring::change::Action;
-use kv_tooling::{CliError, Exit};
 use kv_wire::change::{ChangeRequest, StagedReport};
 use serde_json::json;
 

@@ -4,12 +4,12 @@ use std::time::Duration;
 
 use clap::Args;
 use futures_util::future::join_all;
+use kv_cli_runtime::{CliError, Exit};
 use kv_client::Client;
-use kv_common::advice::{advise, drop_findings_of_running_nodes, has_leader, primaries_per_partition};
 use kv_core::id::NodeId;
 use kv_core::recovery::BrokenLinks;
 use kv_core::sort::ColdSort;
-use kv_tooling::{CliError, Exit};
+use kv_diagnostics::advice::{advise, drop_findings_of_running_nodes, has_leader, primaries_per_partition};
 use kv_wire::report::{ClusterReport, Inspect, Inspection, Liveness, MemberReport, ServiceReport};
 use serde_json::json;
 use tokio::time::timeout;

@@ -2,11 +2,12 @@
 
 use std::str::FromStr;
 
+use kv_admin::Tree;
+use kv_cli_runtime::CliError;
 use kv_client::Client;
 use kv_coordination::registry::{LIVE, Live, STORES, StoreRecord, StoreState};
 use kv_core::id::{NodeId, StoreId};
 use kv_core::sort::ColdSort;
-use kv_tooling::{CliError, Tree};
 use kv_wire::tree::{TreeAnswer, TreeRequest};
 use serde::de::DeserializeOwned;
 

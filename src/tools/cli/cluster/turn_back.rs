@@ -1,8 +1,8 @@
 //! `kv-cli cluster turn-back`: rolls back the running rebalance.
 
 use clap::Args;
+use kv_cli_runtime::{CliError, Exit, note};
 use kv_core::ring::change::Direction;
-use kv_tooling::{CliError, Exit, note};
 use kv_wire::change::{ChangeAnswer, ChangeReport, ChangeRequest};
 use serde_json::json;
 

@@ -4,12 +4,12 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use clap::Args;
+use kv_cli_runtime::{CliError, Exit, note};
 use kv_client::Client;
-use kv_common::redundancy::of_coordination;
 use kv_coordination::registry::{CLUSTER, ClusterRecord, VOTERS_MIN};
 use kv_core::id::NodeId;
 use kv_core::ring::change::Standing;
-use kv_tooling::{CliError, Exit, note};
+use kv_diagnostics::redundancy::of_coordination;
 use kv_wire::report::{ClusterReport, Inspect, Inspection, ServiceReport};
 use kv_wire::tree::{TreeAnswer, TreeRequest};
 use serde_json::json;

@@ -1,8 +1,8 @@
 //! `kv-cli coord create`: creates a znode, and keeps an ephemeral one alive.
 
 use clap::Args;
+use kv_cli_runtime::{CliError, Exit, note};
 use kv_client::Client;
-use kv_tooling::{CliError, Exit, note};
 use kv_wire::tree::TreeRequest;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 

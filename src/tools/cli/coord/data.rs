@@ -2,7 +2,7 @@
 
 use std::io::Read;
 
-use kv_tooling::{CliError, text};
+use kv_cli_runtime::{CliError, text};
 
 /// One byte over the largest size that any coordination service accepts, so that the service rejects oversized input.
 const BYTES_MAX: u64 = (1 << 20) + 1;

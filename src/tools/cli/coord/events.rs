@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use kv_tooling::tree::child;
+use kv_admin::tree::child;
 use kv_wire::tree::{Watched, WatchedNode};
 use serde_json::json;
 

@@ -12,7 +12,7 @@ mod write;
 pub mod znode;
 
 use clap::Subcommand;
-use kv_tooling::{CliError, Exit};
+use kv_cli_runtime::{CliError, Exit};
 
 use crate::connection::ConnectOptions;
 use crate::output::Output;

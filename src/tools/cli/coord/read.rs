@@ -1,7 +1,7 @@
 //! `kv-cli coord ls` and `kv-cli coord get`.
 
 use clap::Args;
-use kv_tooling::{CliError, Exit, note, text};
+use kv_cli_runtime::{CliError, Exit, note, text};
 use kv_wire::tree::{TreeAnswer, TreeNode, TreeRequest};
 use serde_json::json;
 

@@ -1,11 +1,11 @@
 //! `kv-cli coord status`: the leader, voters and sessions of the coordination service.
 
 use clap::Args;
+use kv_admin::members::{ask_all, failure_reason};
+use kv_cli_runtime::{CliError, Exit, note};
 use kv_client::ClientError;
 use kv_core::id::NodeId;
 use kv_core::ring::Member;
-use kv_tooling::members::{ask_all, failure_reason};
-use kv_tooling::{CliError, Exit, note};
 use kv_wire::report::{
     Inspect, Inspection, KeeperRole, NookeeperReport, ParticipantReport, ServiceReport, SessionReport, ZooKeeperReport,
 };

@@ -4,8 +4,8 @@ use std::pin::pin;
 use std::time::Duration;
 
 use clap::Args;
+use kv_cli_runtime::{CliError, Exit, note};
 use kv_client::Client;
-use kv_tooling::{CliError, Exit, note};
 use kv_wire::tree::{Seen, TreeAnswer, TreeRequest, Watched};
 use tokio::time::sleep;
 

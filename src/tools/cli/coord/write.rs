@@ -1,7 +1,7 @@
 //! `kv-cli coord set` and `kv-cli coord delete`.
 
 use clap::Args;
-use kv_tooling::{CliError, Exit};
+use kv_cli_runtime::{CliError, Exit};
 use kv_wire::tree::{TreeAnswer, TreeRequest};
 use serde_json::json;
 

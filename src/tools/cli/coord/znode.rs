@@ -1,7 +1,7 @@
 //! What the commands on znodes share.
 
+use kv_cli_runtime::CliError;
 use kv_coordination::registry::ROOT;
-use kv_tooling::CliError;
 use kv_wire::tree::{NodeStat, TreeAnswer};
 use serde_json::json;
 

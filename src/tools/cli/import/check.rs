@@ -2,6 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use kv_admin::buckets::{self, is_empty};
+use kv_cli_runtime::{CliError, Exit, Name, Progress, count};
 use kv_client::Client;
 use kv_core::bucket::{BucketSettings, CollectionMode};
 use kv_core::shard::SHARDS_MAX;
@@ -11,8 +13,6 @@ use kv_import::dataset::{Keys, Overview};
 use kv_import::libraries;
 use kv_import::redis::info::Info;
 use kv_import::size::StoredSize;
-use kv_tooling::buckets::{self, is_empty};
-use kv_tooling::{CliError, Exit, Name, Progress, count};
 use kv_wire::capabilities::Capabilities;
 
 use crate::output::Output;
@@ -109,7 +109,7 @@ fn check_servers(report: &mut Report, servers: &[Info], node: &Capabilities) {
     }
     let modules = BTreeSet::from_iter(servers.iter().flat_map(Info::modules));
     // Valkey lists its script engine as a module.
-    let lacks = |name: &&&str| **name != "lua" && kv_modules::names().all(|known| known != **name);
+    let lacks = |name: &&&str| **name != "lua" && kv_module_types::names().all(|known| known != **name);
     report
         .notes
         .extend(modules.iter().filter(lacks).map(|name| format!("the source has the module {name}, which KV lacks")));

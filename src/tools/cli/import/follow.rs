@@ -8,6 +8,7 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use indicatif::{ProgressBar, ProgressStyle};
+use kv_cli_runtime::{CliError, Exit, Interrupt, count, note};
 use kv_core::sync::lock;
 use kv_import::follow::guard::Consent;
 use kv_import::follow::start;
@@ -15,7 +16,6 @@ use kv_import::follow::status::{Shared, Status};
 use kv_import::mapping::capabilities;
 use kv_import::redis::topology::Topology;
 use kv_import::scheduler::Scheduler;
-use kv_tooling::{CliError, Exit, Interrupt, count, note};
 use serde_json::json;
 
 use crate::output::Output;

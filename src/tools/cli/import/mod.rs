@@ -8,6 +8,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
+use kv_cli_runtime::{CliError, Exit, Interrupt, MAX_IN_FLIGHT, Progress, note, quoted};
 use kv_client::Client;
 use kv_import::dataset::{Keys, Overview};
 use kv_import::follow::guard::Consent;
@@ -18,7 +19,6 @@ use kv_import::scheduler::Scheduler;
 use kv_import::source::Source;
 use kv_import::writer::WriteOptions;
 use kv_import::{copy, json, rdb, redis, users, verify};
-use kv_tooling::{CliError, Exit, Interrupt, MAX_IN_FLIGHT, Progress, note, quoted};
 
 use crate::bucket::note_if_mistaken;
 use crate::connection::ConnectOptions;

@@ -1,11 +1,11 @@
 //! Prints the results of an import or a comparison.
 
+use kv_cli_runtime::{Exit, Progress, count, note};
 use kv_import::copy::CopyReport;
 use kv_import::json::parser::NOT_UTF8;
 use kv_import::json::report::{JsonReport, Lines};
 use kv_import::tally::Tally;
 use kv_import::verify::Comparison;
-use kv_tooling::{Exit, Progress, count, note};
 use serde_json::json;
 
 use crate::output::Output;

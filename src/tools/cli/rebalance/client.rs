@@ -1,8 +1,8 @@
 //! Sends rebalance requests and attaches advice to their errors.
 
+use kv_cli_runtime::CliError;
 use kv_client::{Client, ClientError};
-use kv_common::advice::remedies;
-use kv_tooling::CliError;
+use kv_diagnostics::advice::remedies;
 use kv_wire::change::{ChangeAnswer, ChangeFailure, ChangeReport, ChangeRequest, PlanReport, StagedReport};
 use kv_wire::tree::TreeFailure;
 
@@ -78,9 +78,9 @@ fn advised(error: ClientError, cluster: &str) -> CliError {
 
 #[cfg(test)]
 mod tests {
+    use kv_cli_runtime::Exit;
     use kv_core::id::NodeId;
     use kv_core::ring::change::{Origin, Refusal};
-    use kv_tooling::Exit;
 
     use super::*;
     use crate::advice::advice;

@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
+use kv_admin::members::ask_all;
+use kv_cli_runtime::CliError;
 use kv_client::Client;
 use kv_core::ring::assign::Explanation;
-use kv_tooling::CliError;
-use kv_tooling::members::ask_all;
 use kv_wire::change::PlanReport;
 use kv_wire::group::ShardMove;
 use kv_wire::report::{Inspect, Inspection, RingReport};

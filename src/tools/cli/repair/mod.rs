@@ -9,10 +9,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use clap::Args;
+use kv_admin::members::{ask_all, failure_reason};
+use kv_cli_runtime::{CliError, Exit, Name, note};
 use kv_client::Client;
 use kv_core::id::NodeId;
-use kv_tooling::members::{ask_all, failure_reason};
-use kv_tooling::{CliError, Exit, Name, note};
 use kv_wire::report::{Inspect, Inspection};
 use tokio::time::sleep;
 

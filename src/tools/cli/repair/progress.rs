@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
+use kv_admin::members::failure_reason;
 use kv_client::Client;
 use kv_core::id::NodeId;
-use kv_tooling::members::failure_reason;
 use kv_wire::report::{Inspect, Inspection, RepairReport};
 use serde_json::{Value, json};
 

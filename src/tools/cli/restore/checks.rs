@@ -8,10 +8,10 @@ use kv_backup::manifest::Manifest;
 use kv_backup::restore::refusal;
 use kv_backup::restore::scan::{find, has_siblings};
 use kv_backup::stored::StoredBackup;
+use kv_cli_runtime::{CliError, Interrupt, Name, note};
 use kv_core::bucket::{BucketMap, Buckets, Conflict};
 use kv_core::collection::patch::Segment;
 use kv_core::key::Key;
-use kv_tooling::{CliError, Interrupt, Name, note};
 
 /// `target` has the properties that the buckets will have during the merge.
 pub async fn check_buckets(

@@ -1,9 +1,9 @@
 //! `kv-cli ring --explain`: why each node has its share of the partitions.
 
+use kv_cli_runtime::{CliError, Exit};
 use kv_core::id::NodeId;
 use kv_core::ring::assign::{Explanation, Forced, NodeShare, ZoneShare};
 use kv_core::sort::ColdSort;
-use kv_tooling::{CliError, Exit};
 use kv_wire::change::PlanReport;
 
 use super::moves;

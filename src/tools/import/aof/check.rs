@@ -6,11 +6,11 @@ use std::io::{self, BufReader, Read};
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
+use kv_cli_runtime::{CliError, note};
 use kv_core::database::bucket_of;
 use kv_core::key::Key;
 use kv_lua::Library;
 use kv_rdb::payload::decode_libraries;
-use kv_tooling::{CliError, note};
 use kv_wire::tree::FUNCTIONS_BYTES_MAX;
 
 use super::reader::{ReadError, Reader};

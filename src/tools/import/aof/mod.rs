@@ -18,8 +18,8 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use bytes::Bytes;
+use kv_cli_runtime::CliFuture;
 use kv_resp::Reply;
-use kv_tooling::CliFuture;
 
 /// The name of a command and its arguments.
 pub type Words = Vec<Bytes>;

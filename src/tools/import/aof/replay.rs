@@ -7,10 +7,10 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use kv_backup::snapshot::{Snapshot, Stored};
+use kv_cli_runtime::{CliError, CliFuture, count, note, now_ms};
 use kv_client::{AnyContents, Builder, TypedValue};
 use kv_core::collection::Kind;
 use kv_resp::Reply;
-use kv_tooling::{CliError, CliFuture, count, note, now_ms};
 
 use super::reader::Reader;
 use super::times::{original, postpone_command};

@@ -7,9 +7,9 @@ use std::io::{self, Write};
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
+use kv_cli_runtime::{Name, note};
 use kv_client::{AnyContents, TypedEntry, TypedValue};
-use kv_common::json::{Binary, CollectionJson};
-use kv_tooling::{Name, note};
+use kv_json::collection::{Binary, CollectionJson};
 use serde::{Serialize, Serializer};
 
 use crate::json::splitter::OBJECT_BYTES_MAX;

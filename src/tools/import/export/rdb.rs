@@ -7,14 +7,14 @@ use std::io::{self, BufReader, BufWriter, Seek, Write};
 
 use kv_backup::gap::Gap;
 use kv_backup::snapshot::{Snapshot, Stored};
+use kv_cli_runtime::page_file::describe_temporary_error;
+use kv_cli_runtime::{CliError, CliFuture, Name, Progress};
 use kv_client::TypedValue;
 use kv_core::id::NodeId;
 use kv_core::key::Key;
 use kv_lua::Library;
 pub use kv_rdb::Version;
 use kv_rdb::{Encoder, Error};
-use kv_tooling::page_file::describe_temporary_error;
-use kv_tooling::{CliError, CliFuture, Name, Progress};
 use kv_wire::tree::FUNCTIONS;
 
 use super::Origin;

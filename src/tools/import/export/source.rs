@@ -6,9 +6,9 @@ use bytes::Bytes;
 use futures_util::future::try_join_all;
 use kv_backup::gap::Gap;
 use kv_backup::snapshot::{Snapshot, Stored, read_whole};
+use kv_cli_runtime::{CliError, CliFuture};
 use kv_client::{Client, ClientError, Listing, Page, TypedEntry, TypedValue};
 use kv_core::key::Key;
-use kv_tooling::{CliError, CliFuture};
 
 use super::Origin;
 

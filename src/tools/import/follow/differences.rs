@@ -2,9 +2,9 @@
 
 use futures_util::{StreamExt, TryStreamExt, stream};
 use kv_backup::snapshot::{Snapshot, Stored, read_whole};
+use kv_cli_runtime::CliError;
 use kv_client::Client;
 use kv_core::key::Key;
-use kv_tooling::CliError;
 
 use super::target::Target;
 use crate::compare::difference;

@@ -4,7 +4,7 @@ use std::sync::atomic::Ordering;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use kv_tooling::{CliError, Exit, note};
+use kv_cli_runtime::{CliError, Exit, note};
 
 use super::guard::{Consent, Guard, SessionError};
 use super::history::Checkpoint;

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
+use kv_cli_runtime::{CliError, Exit, note};
 use kv_core::shard::hash_slot;
-use kv_tooling::{CliError, Exit, note};
 
 use super::differences::{self, Difference};
 use super::history::{Checkpoint, Evidence};

@@ -20,9 +20,9 @@ mod target;
 use std::sync::Arc;
 use std::thread;
 
+use kv_cli_runtime::CliError;
 use kv_core::database::bucket_of;
 use kv_core::limits::Limits;
-use kv_tooling::CliError;
 use tokio::sync::oneshot;
 
 use self::follower::Follower;

@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use kv_cli_runtime::{CliError, note};
 use kv_core::collection::Kind;
 use kv_core::key::Key;
-use kv_tooling::{CliError, note};
 
 use super::target::{Rechecks, Target, WriteResult, is_temporary};
 use crate::compare::kind;

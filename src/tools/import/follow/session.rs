@@ -4,9 +4,9 @@ use std::collections::{BTreeSet, VecDeque};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use kv_cli_runtime::{CliError, count, note};
 use kv_client::Listing;
 use kv_core::key::Key;
-use kv_tooling::{CliError, count, note};
 
 use super::differences;
 use super::queue::Queue;

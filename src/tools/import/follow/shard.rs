@@ -2,8 +2,8 @@
 
 use std::collections::VecDeque;
 
+use kv_cli_runtime::CliError;
 use kv_core::key::Key;
-use kv_tooling::CliError;
 
 use super::changes::Changes;
 use crate::mapping::Mapping;

@@ -10,11 +10,12 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use kv_admin::Tree;
+use kv_admin::buckets::{await_applied, is_empty, read};
+use kv_cli_runtime::{CliError, Exit, note};
 use kv_client::{Client, ClientError, Listing};
 use kv_core::key::Key;
 use kv_core::limits::Limits;
-use kv_tooling::buckets::{await_applied, is_empty, read};
-use kv_tooling::{CliError, Exit, Tree, note};
 use kv_wire::tree::{TreeAnswer, TreeRequest};
 use serde::{Deserialize, Serialize};
 use tokio::runtime::Handle;

@@ -33,12 +33,12 @@ pub fn parse(kind: &str, value: &RawValue, field_expiries: Option<&RawValue>) ->
         "zset" => sorted_set(pairs(kind, value, score)?),
         "list" => Contents::List(elements()?),
         "stream" => return stream::parse(value).map(AnyContents::Stream),
-        _ if let Some(module_type) = kv_modules::named(kind) => {
+        _ if let Some(module_type) = kv_module_types::named(kind) => {
             let blob = if module_type.kind() == Kind::Json { value.get().to_owned().into() } else { element(value)? };
             return module_type.contents(&blob).map_err(|error| format!("invalid {kind}: {error}"));
         }
         _ => {
-            let modules = kv_modules::TYPES.map(|known| known.kind().name()).join(" or ");
+            let modules = kv_module_types::TYPES.map(|known| known.kind().name()).join(" or ");
             return Err(format!(
                 "unknown type {}; use string, hash, set, zset, list, stream, {modules}",
                 shortened(kind)

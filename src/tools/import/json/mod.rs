@@ -13,7 +13,7 @@ pub mod stream;
 
 use std::collections::VecDeque;
 
-use kv_tooling::{CliError, CliFuture, Interrupt, Progress};
+use kv_cli_runtime::{CliError, CliFuture, Interrupt, Progress};
 
 use self::parser::ParseError;
 use self::report::JsonReport;

@@ -1,10 +1,10 @@
 //! Parses one JSON object of an import, in either the export format or the shorter hand-written form.
 
 use bytes::Bytes;
+use kv_cli_runtime::duration::duration;
+use kv_cli_runtime::now_ms;
 use kv_core::collection::Kind;
 use kv_core::key::{DEFAULT_BUCKET, Key};
-use kv_tooling::duration::duration;
-use kv_tooling::now_ms;
 use serde::Deserialize;
 use serde_json::value::RawValue;
 

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use kv_cli_runtime::{CliError, Exit, Progress};
 use kv_client::ClientError;
-use kv_tooling::{CliError, Exit, Progress};
 
 use super::parser::ParseError;
 use crate::entry::Entry;

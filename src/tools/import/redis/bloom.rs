@@ -1,7 +1,7 @@
 //! Reads a Bloom filter in chunks. Items that are added meanwhile may be missing, but no earlier one is.
 
 use kv_core::collection::{AnyContents, BLOB_BYTES_MAX, Collection, Kind};
-use kv_modules::bloom::Filter;
+use kv_module_types::bloom::Filter;
 
 use super::error::Error;
 use super::server::Server;

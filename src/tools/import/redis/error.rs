@@ -1,6 +1,6 @@
 //! Why a request to a Redis server has failed.
 
-use kv_tooling::{CliError, Exit};
+use kv_cli_runtime::{CliError, Exit};
 use redis::{ErrorKind, RedisError};
 
 /// The variable that `redis-cli` reads.

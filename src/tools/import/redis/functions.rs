@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 
-use kv_tooling::note;
+use kv_cli_runtime::note;
 use redis::{Value, cmd, from_redis_value_ref};
 
 use super::error::{Error, reply};

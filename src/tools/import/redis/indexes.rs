@@ -3,8 +3,8 @@
 use std::collections::{BTreeSet, HashMap};
 
 use bytes::Bytes;
+use kv_cli_runtime::{CliError, Exit, note};
 use kv_search::Schema;
-use kv_tooling::{CliError, Exit, note};
 use kv_wire::index::IndexDefinition;
 use redis::{Value, cmd, from_redis_value_ref};
 

@@ -21,7 +21,7 @@ pub mod topology;
 mod types;
 mod values;
 
-use kv_tooling::CliError;
+use kv_cli_runtime::CliError;
 
 use self::error::Error;
 use self::flush_check::FlushCheck;

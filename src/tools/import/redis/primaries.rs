@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::time::Instant;
 
+use kv_cli_runtime::CliError;
 use kv_core::key::Key;
 use kv_core::shard::hash_slot;
-use kv_tooling::CliError;
 
 use super::error::{Error, reply};
 use super::reader::Reader;

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use kv_tooling::CliError;
+use kv_cli_runtime::CliError;
 use redis::cmd;
 
 use super::budget::{Budget, Pager};

@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 
-use kv_tooling::CliError;
+use kv_cli_runtime::CliError;
 use redis::cmd;
 
 use super::error::Error;

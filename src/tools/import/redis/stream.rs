@@ -7,9 +7,9 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::Once;
 
 use bytes::Bytes;
+use kv_cli_runtime::page_file::{CollectionBuilder, LARGE_BYTES};
+use kv_cli_runtime::{note, now_ms};
 use kv_client::{AnyContents, ConsumerContents, GroupContents, StreamContents, StreamId};
-use kv_tooling::page_file::{CollectionBuilder, LARGE_BYTES};
-use kv_tooling::{note, now_ms};
 use redis::{Cmd, FromRedisValue, Value, cmd};
 
 use super::budget::{Pager, Size};

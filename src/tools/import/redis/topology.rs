@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::time::Instant;
 
+use kv_cli_runtime::{CliError, Exit};
 use kv_core::sort::ColdSort;
-use kv_tooling::{CliError, Exit};
 
 use super::error::Error;
 use super::primaries::{FIX_CLUSTER, Primaries, Primary};

@@ -1,11 +1,11 @@
 //! The commands that read each Redis type, and the conversion of their replies.
 
 use bytes::Bytes;
+use kv_cli_runtime::now_ms;
+use kv_cli_runtime::page_file::CollectionBuilder;
 use kv_client::{AnyContents, Contents};
 use kv_core::collection::Kind;
-use kv_modules::{JsonType, ModuleType};
-use kv_tooling::now_ms;
-use kv_tooling::page_file::CollectionBuilder;
+use kv_module_types::{JsonType, ModuleType};
 use redis::{Cmd, cmd};
 
 use super::budget::Size;

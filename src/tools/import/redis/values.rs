@@ -3,8 +3,8 @@
 //! Each page of `SCAN` costs one round trip for the types and one for the sizes. Small values are then read together,
 //! as many as fit the [`Budget`]. A value that is large, of unknown size or changing is read on its own, in parts.
 
+use kv_cli_runtime::page_file::{CollectionBuilder, LARGE_BYTES};
 use kv_core::collection::Kind;
-use kv_tooling::page_file::{CollectionBuilder, LARGE_BYTES};
 
 use super::budget::{Budget, PAGE_ELEMENTS_MAX, Pager, Size};
 use super::error::{Error, reply};

@@ -5,6 +5,7 @@ use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::pin::pin;
 
+use kv_cli_runtime::{CliError, CliFuture, Interrupt, MAX_IN_FLIGHT, Progress, count};
 use kv_client::Builder;
 use kv_import::aof::{Aof, AofOptions, Target, Words};
 use kv_import::dataset::Keys;
@@ -16,7 +17,6 @@ use kv_import::{copy, rdb};
 use kv_node::NodeHandle;
 use kv_node::redis::script_cache::sha1_hex;
 use kv_resp::Reply;
-use kv_tooling::{CliError, CliFuture, Interrupt, MAX_IN_FLIGHT, Progress, count};
 use tokio::sync::{mpsc, oneshot};
 
 use super::files::Files;

@@ -5,13 +5,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use indicatif::HumanBytes;
+use kv_cli_runtime::now_ms;
 use kv_client::Builder;
 use kv_core::database::database_of;
 use kv_node::NodeHandle;
 use kv_node::runtime::env::{Moment, now};
 use kv_redis::persistence::{Job, SavePoint, Settings, catch_up};
 use kv_storage::disk::free_bytes;
-use kv_tooling::now_ms;
 use tokio::time::{sleep, timeout};
 
 use super::files::Files;

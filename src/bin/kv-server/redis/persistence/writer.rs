@@ -7,11 +7,11 @@ use std::fs::{self, File};
 use std::io::{self, BufWriter};
 use std::sync::Arc;
 
+use kv_cli_runtime::Progress;
 use kv_client::Builder;
 use kv_core::id::NodeId;
 use kv_import::export::Origin;
 use kv_import::export::rdb::{RdbBody, RdbExport, Version};
-use kv_tooling::Progress;
 use tokio::sync::{Mutex, RwLock};
 
 use super::files::{self, Files};

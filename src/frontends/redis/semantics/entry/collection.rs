@@ -98,7 +98,8 @@ impl Entry<'_> {
         }
         self.check_may_create()?;
         let kind = contents.kind();
-        let normalized = kv_modules::of(contents).map(|(module_type, blob)| module_type.contents(blob)).transpose()?;
+        let normalized =
+            kv_module_types::of(contents).map(|(module_type, blob)| module_type.contents(blob)).transpose()?;
         let contents = normalized.as_ref().unwrap_or(contents);
         match contents {
             AnyContents::Plain(Contents::Hash(fields)) => {

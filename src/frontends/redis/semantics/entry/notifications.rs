@@ -13,7 +13,7 @@ impl Entry<'_> {
             _ if !self.is_modified() => return vec![],
             Some("string") => b'$',
             Some("stream") => b't',
-            Some(name) if kv_modules::named(name).is_some() => b'd',
+            Some(name) if kv_module_types::named(name).is_some() => b'd',
             Some(name) => name.as_bytes()[0],
             // It has created a hash whose fields had already expired.
             None if second == Some("hdel") => {

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use indicatif::{MultiProgress, ProgressBar, ProgressDrawTarget, ProgressStyle};
+use kv_cli_runtime::text;
 use kv_core::id::StoreId;
-use kv_tooling::text;
 use kv_wire::change::StoreProgress;
 
 use super::snapshot::Snapshot;

@@ -13,7 +13,7 @@ use std::pin::pin;
 use std::time::{Duration, Instant};
 
 use clap::Args;
-use kv_tooling::{CliError, Exit, note};
+use kv_cli_runtime::{CliError, Exit, note};
 use tokio::time::sleep;
 
 use self::bars::Bars;

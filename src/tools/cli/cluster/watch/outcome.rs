@@ -1,7 +1,7 @@
 //! The final message and exit code of a watched rebalance.
 
+use kv_cli_runtime::Exit;
 use kv_core::ring::change::Direction;
-use kv_tooling::Exit;
 use kv_wire::change::ChangeReport;
 
 use crate::rebalance::summary;

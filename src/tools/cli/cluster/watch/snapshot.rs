@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-use kv_common::rebalance::remaining;
-use kv_tooling::CliError;
+use kv_cli_runtime::CliError;
+use kv_diagnostics::rebalance::remaining;
 use kv_wire::change::{ChangeReport, StoreProgress};
 use serde_json::{Value, json};
 

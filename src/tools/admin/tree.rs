@@ -6,7 +6,7 @@ use kv_wire::tree::{TreeAnswer, TreeFailure, TreeNode, TreeRequest};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::exit::CliError;
+use kv_cli_runtime::CliError;
 
 /// Concurrent requests. They run in a node's session, which allows 64 writes in flight including the node's own.
 pub const BATCH: usize = 16;

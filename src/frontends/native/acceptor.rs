@@ -10,7 +10,7 @@ use std::sync::Arc;
 use bytes::BytesMut;
 use kv_core::access::Denied;
 use kv_core::id::{NodeId, StoreId};
-use kv_frontend::{Frontend, SEE_LOG, wrong_port};
+use kv_listener::{Frontend, SEE_LOG, wrong_port};
 use kv_node::NodeHandle;
 use kv_node::clients::access::Caller;
 use kv_node::clients::admission::Permit;

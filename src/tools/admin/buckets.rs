@@ -11,11 +11,11 @@ use kv_wire::report::{Inspect, Inspection};
 use kv_wire::tree::{BucketsReport, TreeAnswer, TreeRequest};
 
 use crate::compat::read_extensions;
-use crate::exit::CliError;
 use crate::members::ask_all;
-use crate::name::Name;
-use crate::runtime::CliFuture;
 use crate::tree::Tree;
+use kv_cli_runtime::CliError;
+use kv_cli_runtime::CliFuture;
+use kv_cli_runtime::Name;
 
 const APPLIED_WITHIN: Duration = Duration::from_secs(2);
 

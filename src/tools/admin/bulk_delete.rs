@@ -17,9 +17,9 @@ use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 use crate::buckets::next_keys;
-use crate::exit::{CliError, is_transient};
-use crate::name::Name;
-use crate::runtime::CliFuture;
+use kv_cli_runtime::CliFuture;
+use kv_cli_runtime::Name;
+use kv_cli_runtime::{CliError, is_transient};
 
 /// Concurrent reads are limited because each one returns the key's values.
 const READS_MAX: usize = 32;

@@ -6,7 +6,7 @@ use kv_coordination::registry::users::RECORD_BYTES_MAX;
 use kv_core::access::Users;
 use kv_core::access::acl::NEEDS_UPGRADE;
 
-use crate::exit::CliError;
+use kv_cli_runtime::CliError;
 
 /// A node lists `ACL SETUSER` only once every member can enforce rules.
 pub async fn check_support(client: &Client) -> Result<(), CliError> {

@@ -10,11 +10,11 @@ use kv_wire::report::{Inspect, Inspection};
 use tokio::time::sleep;
 
 use crate::compat::read_extensions;
-use crate::exit::{CliError, Exit};
 use crate::members::from_leaders;
-use crate::name::Name;
-use crate::text::{count, note};
 use crate::tree::Tree;
+use kv_cli_runtime::Name;
+use kv_cli_runtime::{CliError, Exit};
+use kv_cli_runtime::{count, note};
 
 /// How long a bucket may need to elect a leader, or to start an eviction that is due.
 const TIMEOUT: Duration = Duration::from_secs(5);

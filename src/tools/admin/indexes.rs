@@ -6,7 +6,7 @@ use kv_search::Schema;
 use kv_wire::client::{ClientRequest, ClientResponse};
 use kv_wire::index::{IndexChange, IndexDefinition};
 
-use crate::exit::CliError;
+use kv_cli_runtime::CliError;
 
 /// Empty for an ordinary bucket, and in a cluster with a node of release 0.1.5 or older, which cannot have any.
 pub async fn read(client: &Client, bucket: &str) -> Result<Vec<IndexDefinition>, CliError> {

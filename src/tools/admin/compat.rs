@@ -2,8 +2,8 @@
 
 use kv_coordination::registry::compat::{EXTENSIONS_PATH, Extensions};
 
-use crate::exit::{CliError, Exit};
 use crate::tree::Tree;
+use kv_cli_runtime::{CliError, Exit};
 
 /// The properties that a report of the buckets lacks.
 pub async fn read_extensions(tree: Tree<'_>) -> Result<Extensions, CliError> {
