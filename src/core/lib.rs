@@ -6,7 +6,7 @@
 //! | concern | modules |
 //! |---|---|
 //! | requests | [`request`], [`key`], [`bucket`], [`limits`], [`access`], [`listing`] |
-//! | Redis data types | `collection` |
+//! | Redis data types | `value`, `collection` |
 //! | placement and rebalancing | [`ring`], [`transfer`] |
 //! | replication | [`path`], [`quorum`], [`version`], [`hint`] |
 //! | repair and tombstone purging | [`anti_entropy`], [`merkle`], [`reap`] |
@@ -56,5 +56,7 @@ pub mod sort;
 pub mod sync;
 pub mod topic_filter;
 pub mod transfer;
+#[doc(hidden)]
+pub mod value;
 pub mod version;
 pub mod yielding;

@@ -6,12 +6,12 @@ use bytes::{Buf, Bytes};
 use kv_core::collection::patch::{self, PageId};
 use kv_core::collection::{Kind, PageError};
 use kv_core::containment;
+use kv_core::value::{Record, Value};
 use kv_core::version::wall_ms;
 
 use super::abort::Abort;
 use super::batch::Header;
 use super::keys;
-use super::record::{Record, Value};
 use super::transaction::Transaction;
 
 /// Each may be as large as a value.

@@ -17,6 +17,7 @@ use foldhash::HashMap;
 use kv_core::collection::{Kind, PageError};
 use kv_core::id::{Epoch, StoreId};
 use kv_core::request::Failure;
+use kv_core::value::{Record, Value};
 use kv_core::{allowance, msgpack, mutant};
 
 pub use self::read_only::ReadOnlyExecutor;
@@ -25,7 +26,6 @@ use super::abort::Abort;
 use super::batch::Batch;
 use super::dependency::Dependency;
 use super::layers::SharedLayers;
-use super::record::{Record, Value};
 use super::request::{Attempt, Language, Mode, Outcome, Request};
 use super::strings::{self, Strings};
 use super::tracking::{FeedId, Tracker, Tracking};

@@ -23,6 +23,7 @@ use kv_core::key::Key;
 use kv_core::mutant;
 use kv_core::shard::Shard;
 use kv_core::sync::lock;
+use kv_core::value::paged_string::StringPages;
 
 use self::pins::Pins;
 pub use self::scan::{Page, Pairs, SCAN_BYTES_MAX, merge_pages, page_of};
@@ -328,6 +329,12 @@ impl SharedLayers {
 
     pub fn lock(&self) -> MutexGuard<'_, Layers> {
         lock(&self.0)
+    }
+}
+
+impl StringPages for SharedLayers {
+    fn string_page(&self, tree: &[u8], slot: u64) -> PageResult<Option<Bytes>> {
+        self.lock().get(&keys::page(tree, slot))
     }
 }
 

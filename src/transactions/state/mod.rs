@@ -20,7 +20,6 @@ pub mod keys;
 mod layer;
 mod layers;
 pub mod native;
-mod paged_string;
 mod pages;
 mod record;
 mod request;
@@ -45,8 +44,7 @@ pub use executor::{
 pub use layers::{
     Checkpointed, Layers, Page, Pairs, SCAN_BYTES_MAX, SharedLayers, describe_damage, merge_pages, page_of,
 };
-pub use paged_string::PagedString;
-pub use record::{Record, StoredRecord, Value};
+pub use record::StoredRecord;
 pub use request::{Attempt, Language, Mode, Outcome, Request};
 pub use slots::Counters;
 pub use time::{SKEW_MS_MAX, Stopwatch};

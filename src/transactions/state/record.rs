@@ -1,89 +1,15 @@
-//! The value of a key, as commands see it and as it is stored.
+//! The stored form of a key's value.
 
 use bytes::{Buf, BufMut, Bytes};
-use kv_core::collection::{self, Collection, PageError, PageResult, patch};
+use kv_core::collection::{self, PageError, PageResult, patch};
+use kv_core::request;
+use kv_core::value::paged_string::StringRoot;
 use kv_core::version::{Timestamp, wall_ms};
-use kv_core::{allowance, request};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use super::keys;
-use super::paged_string::{PagedString, StringRoot};
 
 const CHECKSUM_BYTES: usize = size_of::<u64>();
-
-/// A value of one of Redis's data types.
-#[derive(Clone, Debug)]
-pub enum Value {
-    String(Bytes),
-    /// Only transactional buckets have these.
-    PagedString(PagedString),
-    Collection(Collection),
-}
-
-impl Value {
-    pub fn type_name(&self) -> &'static str {
-        match self {
-            Value::String(_) | Value::PagedString(_) => "string",
-            Value::Collection(collection) => collection.kind().name(),
-        }
-    }
-
-    /// Reads all of a string. `None` for another type.
-    #[inline]
-    pub fn whole_string(&self) -> PageResult<Option<Bytes>> {
-        match self {
-            Value::String(bytes) => Ok(Some(bytes.clone())),
-            Value::PagedString(string) => string.read_whole().map(Some),
-            Value::Collection(_) => Ok(None),
-        }
-    }
-
-    /// A copy that needs none of the stored pages.
-    pub fn detached(&self) -> PageResult<Value> {
-        match self {
-            Value::String(_) => Ok(self.clone()),
-            Value::PagedString(string) => string.read_whole().map(Value::String),
-            Value::Collection(collection) => {
-                allowance::spend(collection.bytes())?;
-                collection.detached().map(Value::Collection)
-            }
-        }
-    }
-
-    /// The size that the limits apply to.
-    pub fn bytes(&self) -> usize {
-        match self {
-            Value::String(bytes) => bytes.len(),
-            Value::PagedString(string) => string.bytes(),
-            Value::Collection(collection) => collection.bytes(),
-        }
-    }
-
-    /// The size of what storing the value would write.
-    pub(super) fn changed_bytes(&self) -> usize {
-        match self {
-            Value::String(bytes) => bytes.len(),
-            Value::PagedString(string) => string.changed_bytes(),
-            Value::Collection(collection) => collection.changed_bytes(),
-        }
-    }
-}
-
-#[derive(Clone, Debug)]
-pub struct Record {
-    pub value: Value,
-    /// Written through other APIs, such as an HTTP content type. In-place updates keep it.
-    pub metadata: Option<Bytes>,
-    /// Milliseconds since 1970.
-    pub expires_ms: Option<u64>,
-}
-
-impl Record {
-    #[inline]
-    pub fn string(bytes: Bytes, metadata: Option<Bytes>, expires_ms: Option<u64>) -> Record {
-        Record { value: Value::String(bytes), metadata, expires_ms }
-    }
-}
 
 /// Encoded as: checksum, version, one bit for each optional number, those numbers, metadata, value.
 #[derive(Clone, PartialEq, Eq, Debug)]

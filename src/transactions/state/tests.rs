@@ -15,6 +15,7 @@ use kv_core::collection::{Collection, End, Kind, PageResult};
 use kv_core::id::{NodeId, StoreId};
 use kv_core::listing::Cursor;
 use kv_core::shard::{Shard, SlotRange};
+use kv_core::value::{Record, Value};
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 

@@ -9,13 +9,14 @@ use kv_core::collection::patch::{PageCursor, Segment};
 use kv_core::collection::{self, AnyContents, Collection, PageError};
 use kv_core::key::Key;
 use kv_core::request::{self, Failure};
+use kv_core::value::{Record, Value};
 use kv_core::version::Object;
 use kv_core::{allowance, msgpack};
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::{Error, encode};
-use crate::state::{Abort, Record, StoredRecord, Transaction, Value, keys};
+use crate::state::{Abort, StoredRecord, Transaction, keys};
 
 /// A collection whose first segments have arrived.
 #[derive(Serialize, Deserialize)]

@@ -1,6 +1,7 @@
 //! Paged strings against a byte vector, and the replay of deltas over an interrupted checkpoint.
 
 use super::*;
+use kv_core::value::paged_string::PagedString;
 
 const NAME: Bytes = Bytes::from_static(b"string");
 

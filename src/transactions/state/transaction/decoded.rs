@@ -7,9 +7,10 @@ use kv_core::allowance;
 use kv_core::collection::Collection;
 use kv_core::id::Partition;
 use kv_core::key::Key;
+use kv_core::value::{Record, Value};
 
 use super::{Abort, ENTRY_COST, Transaction};
-use crate::state::{Record, StoredRecord, Value, keys};
+use crate::state::{StoredRecord, keys};
 
 const KEYS_MAX: usize = 16;
 /// Each write of a paged string copies the list of its changed leaves, so more than this are stored at once.

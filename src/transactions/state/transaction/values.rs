@@ -5,10 +5,11 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use kv_core::collection::patch::{self, PageId};
 use kv_core::collection::{Collection, PageError, PageSource, is_reduction};
+use kv_core::value::paged_string::{INLINE_BYTES_MAX, PageSink, PagedString, StringWriter};
+use kv_core::value::{Record, Value};
 
 use super::{Abort, Transaction};
-use crate::state::paged_string::INLINE_BYTES_MAX;
-use crate::state::{PagedString, Record, StoredRecord, Value, keys};
+use crate::state::{StoredRecord, keys};
 
 /// The pages of a larger collection are deleted in the background. So are those of any value, once the transaction's
 /// changes have this size.
@@ -18,6 +19,14 @@ const DELETE_STRING_BYTES_MAX: usize = 2 << 20;
 
 /// The `tree` and the `value` of a [`StoredRecord`].
 type StoredValue = (Option<u64>, Bytes);
+
+impl PageSink for Transaction {
+    type Error = Abort;
+
+    fn put_string_page(&mut self, tree: &[u8], slot: u64, page: Bytes) -> Result<(), Abort> {
+        self.put(keys::page(tree, slot), page)
+    }
+}
 
 impl Transaction {
     pub(in crate::state) fn paged_string(&self, stored: &StoredRecord) -> Option<PagedString> {
@@ -40,7 +49,7 @@ impl Transaction {
             Value::String(string) => self.store_string(old, string)?,
             Value::PagedString(string) => {
                 self.adds_data |= string.changed_bytes() > 0;
-                (old.and_then(|old| old.tree), self.update_string(&string)?)
+                (old.and_then(|old| old.tree), StringWriter(self).update(&string)?)
             }
             Value::Collection(collection) => self.store_collection(old, &collection)?,
         };
@@ -54,7 +63,8 @@ impl Transaction {
             return Ok((None, string));
         }
         let tree = emptied.unwrap_or(self.next_version());
-        Ok((Some(tree), self.create_string(tree, &string)?))
+        let pages = keys::tree(self.header.namespace, tree);
+        Ok((Some(tree), StringWriter(self).create(&pages, &string)?))
     }
 
     fn store_collection(&mut self, old: Option<&StoredRecord>, new: &Collection) -> Result<StoredValue, Abort> {
@@ -81,7 +91,7 @@ impl Transaction {
             let is_own = record.version > self.earlier_header.version;
             let is_small = string.bytes() <= DELETE_STRING_BYTES_MAX && self.bytes <= DELETE_BYTES_MAX;
             return match is_own || is_small || string.bytes() <= 2 * new_bytes {
-                true => self.delete_string(&string).map(|()| Some(tree)),
+                true => StringWriter(self).delete(&string).map(|()| Some(tree)),
                 false => self.discard_tree(tree).map(|()| None),
             };
         }

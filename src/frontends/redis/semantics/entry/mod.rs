@@ -9,8 +9,8 @@ use kv_core::bucket::OnSiblings;
 use kv_core::collection::merge::Counter;
 use kv_core::collection::{Environment, PageError};
 use kv_core::request::{self, Change, Condition, Edit, Failure, KeyState, Lifetime, Setting};
+pub use kv_core::value::{Record, Value};
 use kv_resp::Reply;
-pub use kv_transactions::state::{Record, Value};
 
 use super::events::EventDetails;
 use crate::arguments::parse_integer;

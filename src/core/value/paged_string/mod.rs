@@ -5,23 +5,22 @@
 //!
 //! *Directories* form a radix tree of the pages' hashes, whose root is in the record. A page's position gives its slot.
 
-mod store;
+mod writer;
 
 use std::collections::BTreeMap;
 use std::fmt;
 use std::ops::Range;
 use std::sync::Arc;
 
+use crate::allowance::{self, BYTES_PER_WORK_UNIT};
+use crate::collection::{PageError, PageResult};
 use bytes::{BufMut, Bytes};
-use kv_core::allowance::{self, BYTES_PER_WORK_UNIT};
-use kv_core::collection::{PageError, PageResult};
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::keys;
-use super::layers::SharedLayers;
+pub use self::writer::{PageSink, StringWriter};
 
 /// A longer string is paged when it is written.
-pub(super) const INLINE_BYTES_MAX: usize = 8 << 10;
+pub const INLINE_BYTES_MAX: usize = 8 << 10;
 const LEAF_BYTES: usize = 2 << 10;
 const FANOUT: usize = 32;
 const EXTENT_BYTES: usize = FANOUT * LEAF_BYTES;
@@ -32,6 +31,11 @@ const ABSENT: u64 = 0;
 
 /// Returns the content of a slot.
 pub type Load<'a> = &'a dyn Fn(u64) -> PageResult<Option<Bytes>>;
+
+/// Where the pages of strings are read.
+pub trait StringPages: Send + Sync {
+    fn string_page(&self, tree: &[u8], slot: u64) -> PageResult<Option<Bytes>>;
+}
 
 /// The place of a leaf, which has level zero, or of a directory.
 #[derive(Clone, Copy)]
@@ -148,7 +152,7 @@ pub struct StringRoot {
 
 impl StringRoot {
     /// `None` for the root of a collection.
-    pub(super) fn decode(root: &Bytes) -> Option<StringRoot> {
+    pub fn decode(root: &Bytes) -> Option<StringRoot> {
         let (len, directory) = root.strip_prefix(&[TAG])?.split_first_chunk()?;
         Some(StringRoot { len: u64::from_be_bytes(*len) as usize, directory: root.slice_ref(directory) })
     }
@@ -185,8 +189,8 @@ impl StringRoot {
 /// A stored string and the changes of one transaction. Cloning is cheap.
 #[derive(Clone)]
 pub struct PagedString {
-    layers: Arc<SharedLayers>,
-    /// From [`keys::tree`].
+    pages: Arc<dyn StringPages>,
+    /// Identifies the string's pages among those of all strings.
     tree: Bytes,
     stored: StringRoot,
     len: usize,
@@ -195,8 +199,8 @@ pub struct PagedString {
 }
 
 impl PagedString {
-    pub(super) fn new(layers: Arc<SharedLayers>, tree: Bytes, stored: StringRoot) -> PagedString {
-        PagedString { layers, tree, len: stored.len, stored, leaves: Arc::default() }
+    pub fn new(pages: Arc<dyn StringPages>, tree: Bytes, stored: StringRoot) -> PagedString {
+        PagedString { pages, tree, len: stored.len, stored, leaves: Arc::default() }
     }
 
     /// The length of the string.
@@ -204,7 +208,7 @@ impl PagedString {
         self.len
     }
 
-    pub(super) fn changed_bytes(&self) -> usize {
+    pub fn changed_bytes(&self) -> usize {
         self.leaves.len() * LEAF_BYTES
     }
 
@@ -236,7 +240,7 @@ impl PagedString {
     }
 
     fn loader(&self) -> impl Fn(u64) -> PageResult<Option<Bytes>> {
-        |slot| self.layers.lock().get(&keys::page(&self.tree, slot))
+        |slot| self.pages.string_page(&self.tree, slot)
     }
 }
 

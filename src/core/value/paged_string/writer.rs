@@ -1,20 +1,29 @@
 //! Writes and deletes the pages of a string.
 
 use bytes::Bytes;
-use kv_core::mutant;
 
 use super::{ABSENT, Directory, LEAF_BYTES, PagedString, Position, StringRoot, TAG, hash_of};
-use crate::state::{Abort, Transaction, keys};
+use crate::collection::PageError;
+use crate::mutant;
 
-impl Transaction {
+/// Where the pages of strings are written.
+pub trait PageSink {
+    type Error: From<PageError>;
+
+    /// An empty page deletes the slot.
+    fn put_string_page(&mut self, tree: &[u8], slot: u64, page: Bytes) -> Result<(), Self::Error>;
+}
+
+pub struct StringWriter<'a, S>(pub &'a mut S);
+
+impl<S: PageSink> StringWriter<'_, S> {
     /// Stores a string in an empty tree, and returns its root.
-    pub(in crate::state) fn create_string(&mut self, tree: u64, string: &[u8]) -> Result<Bytes, Abort> {
-        let tree = keys::tree(self.header.namespace, tree);
-        let root = self.put_extents(&tree, Position::root(string.len()), string)?;
+    pub fn create(&mut self, tree: &[u8], string: &[u8]) -> Result<Bytes, S::Error> {
+        let root = self.put_extents(tree, Position::root(string.len()), string)?;
         Ok(StringRoot::encode(string.len(), &root))
     }
 
-    fn put_extents(&mut self, tree: &[u8], position: Position, string: &[u8]) -> Result<Directory, Abort> {
+    fn put_extents(&mut self, tree: &[u8], position: Position, string: &[u8]) -> Result<Directory, S::Error> {
         let mut directory = Directory::default();
         let range = position.start..position.range().end.min(string.len());
         if position.level > 1 {
@@ -29,7 +38,7 @@ impl Transaction {
     }
 
     /// Stores the changes of a string, and returns its root.
-    pub(in crate::state) fn update_string(&mut self, string: &PagedString) -> Result<Bytes, Abort> {
+    pub fn update(&mut self, string: &PagedString) -> Result<Bytes, S::Error> {
         let position = Position::root(string.len);
         let mut root = Directory::decode(&string.stored.directory);
         for level in Position::root(string.stored.len).level..position.level {
@@ -40,7 +49,12 @@ impl Transaction {
         Ok(StringRoot::encode(string.len, &root))
     }
 
-    fn put_leaves(&mut self, string: &PagedString, position: Position, directory: &mut Directory) -> Result<(), Abort> {
+    fn put_leaves(
+        &mut self,
+        string: &PagedString,
+        position: Position,
+        directory: &mut Directory,
+    ) -> Result<(), S::Error> {
         let mut rest = position.range();
         while let Some((start, leaf)) = string.leaves.range(rest.clone()).next()
             && let Some((index, child)) = position.children(&(*start..rest.end)).next()
@@ -62,11 +76,16 @@ impl Transaction {
     }
 
     /// Reads only the directories.
-    pub(in crate::state) fn delete_string(&mut self, string: &PagedString) -> Result<(), Abort> {
+    pub fn delete(&mut self, string: &PagedString) -> Result<(), S::Error> {
         self.delete_below(string, Position::root(string.stored.len), &Directory::decode(&string.stored.directory))
     }
 
-    fn delete_below(&mut self, string: &PagedString, position: Position, directory: &Directory) -> Result<(), Abort> {
+    fn delete_below(
+        &mut self,
+        string: &PagedString,
+        position: Position,
+        directory: &Directory,
+    ) -> Result<(), S::Error> {
         for (index, child) in position.children(&(0..string.stored.len)) {
             let hash = directory.children[index];
             if child.level > 0 {
@@ -78,16 +97,16 @@ impl Transaction {
     }
 
     /// Returns the page's hash.
-    fn put_page(&mut self, tree: &[u8], slot: u64, content: &[u8]) -> Result<u64, Abort> {
+    fn put_page(&mut self, tree: &[u8], slot: u64, content: &[u8]) -> Result<u64, S::Error> {
         if content.is_empty() {
             return Ok(ABSENT);
         }
         let page = [&[TAG], content].concat();
         let hash = hash_of(&page);
-        self.put(keys::page(tree, slot), page.into()).map(|()| hash)
+        self.0.put_string_page(tree, slot, page.into()).map(|()| hash)
     }
 
-    fn delete_page(&mut self, tree: &[u8], slot: u64, hash: u64) -> Result<(), Abort> {
-        if hash == ABSENT { Ok(()) } else { self.put(keys::page(tree, slot), Bytes::new()) }
+    fn delete_page(&mut self, tree: &[u8], slot: u64, hash: u64) -> Result<(), S::Error> {
+        if hash == ABSENT { Ok(()) } else { self.0.put_string_page(tree, slot, Bytes::new()) }
     }
 }
