@@ -15,11 +15,11 @@ use kv_resp::Reply;
 use kv_wire::compat::ReplyError;
 use tokio::time::{sleep, sleep_until};
 
-use super::forward;
+use super::ordinary::runner::run;
 use super::plan::{Plan, authorize, plan};
-use super::runner::run;
 use super::scripts::StagedScripts;
 use super::step::{KeyCall, Step};
+use super::transactional::forward;
 use crate::arguments::weight;
 use crate::commands::wait::wait;
 use crate::error::{CommandError, CommandResult};

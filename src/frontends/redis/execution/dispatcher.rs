@@ -10,14 +10,14 @@ use kv_node::redis::mailbox::Mailbox;
 use kv_resp::{Protocol, Reply};
 
 use super::full_bucket::check_room;
+use super::ordinary::schedule::aborted;
 use super::plan::{Plan, authorize, plan};
 use super::prefetch::{must_wait, prefetch};
-use super::schedule::aborted;
 use super::scripts::StagedScripts;
-use super::sharding::destination;
 use super::slots::redirection;
 use super::subscriptions::Subscriptions;
 use super::transaction::{NOT_IN_TRANSACTIONS, Transaction};
+use super::transactional::sharding::destination;
 use super::watch::WatchedKeys;
 use crate::commands::cluster;
 use crate::commands::tracking::tracking;

@@ -7,12 +7,13 @@ use kv_node::clients::access::Caller;
 use kv_resp::Reply;
 use rand::Rng;
 
-use super::forwarded::Forwarded;
-use super::runner::run_without_key;
-use super::scatter::Parts;
+use super::acl;
+use super::ordinary::many_keys;
+use super::ordinary::runner::run_without_key;
 use super::scripts::{ParsedEval, StagedScripts};
 use super::step::{Decomposed, Split, Step, decompose};
-use super::{acl, many_keys};
+use super::transactional::forwarded::Forwarded;
+use super::transactional::scatter::Parts;
 use crate::arguments::Arguments;
 use crate::commands::pubsub::publish_from_script;
 use crate::commands::{Scope, Task};

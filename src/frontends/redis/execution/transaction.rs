@@ -5,13 +5,13 @@
 
 use kv_resp::Reply;
 
-use super::forward::{Planned, run_transaction};
 use super::full_bucket::check_room;
+use super::ordinary::schedule::{Schedule, aborted};
 use super::plan::{Plan, authorize, plan};
 use super::prefetch::prefetch;
-use super::schedule::{Schedule, aborted};
 use super::scripts::StagedScripts;
 use super::slots::check_queued;
+use super::transactional::forward::{Planned, run_transaction};
 use super::watch::WatchedKeys;
 use crate::arguments::{memory, weight};
 use crate::error::{CommandError, CommandResult};

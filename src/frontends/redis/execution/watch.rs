@@ -12,7 +12,7 @@ use kv_core::request::{Condition, Failure, Kind};
 use kv_resp::{Protocol, Reply};
 use kv_transactions::state::WatchToken;
 
-use super::runner::run_program;
+use super::ordinary::runner::run_program;
 use super::slots::common_shard;
 use crate::error::{CommandError, CommandResult};
 use crate::store::group::{StepKind, put_words};

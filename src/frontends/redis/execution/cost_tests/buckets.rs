@@ -28,9 +28,9 @@ use kv_transactions::state::{
 use super::meter::{Cost, count_page, measure};
 use crate::commands::multi::Keyspace;
 use crate::error::CommandResult;
-use crate::execution::interpreter::interpret;
-use crate::execution::leader::STEPS;
+use crate::execution::ordinary::interpreter::interpret;
 use crate::execution::step::{Decomposed, KeyCall, decompose};
+use crate::execution::transactional::leader::STEPS;
 use crate::semantics::Entry;
 use crate::store::group::{StepKind, put_words};
 use crate::table::{Call, Handler};

@@ -20,7 +20,7 @@ use rustix::time::{ClockId, clock_gettime};
 use super::buckets::{Bucket, Ordinary, Transactional};
 use super::calls::lines;
 use super::{FILLED_MS, MEASURED_MS};
-use crate::execution::interpreter::interpret;
+use crate::execution::ordinary::interpreter::interpret;
 use crate::execution::step::{Decomposed, Step, decompose};
 use crate::store::group::{StepKind, put_step, put_words};
 use crate::store::program::{Mode, Program};

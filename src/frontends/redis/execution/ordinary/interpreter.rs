@@ -8,7 +8,7 @@ use kv_core::request::{Failure, KeyState, Setting};
 use kv_resp::Reply;
 
 use super::key_script::Scripts;
-use super::step::Step;
+use crate::execution::step::Step;
 use crate::semantics::Entry;
 use crate::store::program::{Mode, Program, WireStep, encode_replies};
 

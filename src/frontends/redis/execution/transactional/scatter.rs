@@ -14,8 +14,8 @@ use rand::seq::IteratorRandom;
 use tokio::task::yield_now;
 
 use super::forwarded::Forwarded;
-use super::step::check_pairs;
 use crate::error::{CommandError, CommandResult, failure_reply};
+use crate::execution::step::check_pairs;
 use crate::store::group::{StepKind, decode_reply, put_words};
 use crate::store::own_slots::SlotSet;
 use crate::store::{Client, unexpected_answer};

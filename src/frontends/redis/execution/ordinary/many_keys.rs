@@ -10,10 +10,10 @@ use kv_node::runtime::workers::Workers;
 use rand::Rng;
 
 use super::runner::run;
-use super::step::{KeyCall, Step};
 use crate::commands::multi::{Keyspace, MultiFunction};
 use crate::commands::{Scope, Task};
 use crate::error::CommandResult;
+use crate::execution::step::{KeyCall, Step};
 use crate::session::Session;
 use crate::store::program::Mode;
 use crate::store::{Budget, Client, only_reply};

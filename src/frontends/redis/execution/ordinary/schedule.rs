@@ -15,14 +15,14 @@ use kv_core::request::Failure;
 use kv_resp::Reply;
 
 use super::interpreter::check_limit;
-use super::join::Joiner;
-use super::plan::Plan;
 use super::runner::{run, run_program};
-use super::step::Step;
-use super::watch::WatchedKeys;
 use crate::commands::pubsub::publish_from_script;
 use crate::commands::{Scope, Task};
 use crate::error::{CommandError, CommandResult, failure_reply, transactions_advice};
+use crate::execution::join::Joiner;
+use crate::execution::plan::Plan;
+use crate::execution::step::Step;
+use crate::execution::watch::WatchedKeys;
 use crate::pacer::Pacer;
 use crate::store::Client;
 use crate::store::program::Mode;

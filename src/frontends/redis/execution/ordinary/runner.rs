@@ -16,9 +16,9 @@ use kv_core::request::{Change, Condition, Failure, KeyState};
 use kv_resp::Reply;
 
 use super::interpreter::evaluate;
-use super::script_inputs::with_inputs;
-use super::step::{KeyCall, Step};
 use crate::error::{CommandError, CommandResult};
+use crate::execution::script_inputs::with_inputs;
+use crate::execution::step::{KeyCall, Step};
 use crate::semantics::{Entry, Primitive, Record, Value};
 use crate::store::program::{Mode, Program};
 use crate::store::{Client, Snapshot, only_reply, unexpected_answer};

@@ -6,11 +6,11 @@ use kv_core::shard::Shard;
 
 use super::forward::run_commands;
 use super::forwarded::Forwarded;
-use super::plan::Plan;
 use super::scatter::{self, Parts};
-use super::slots::common_slot;
 use crate::commands::{Scope, Task};
 use crate::error::CommandResult;
+use crate::execution::plan::Plan;
+use crate::execution::slots::common_slot;
 use crate::session::Session;
 use crate::store::{Client, unexpected_answer};
 use crate::table::{Call, Gather, Handler};
