@@ -14,7 +14,7 @@ struct Rule {
     reason: &'static str,
 }
 
-const RULES: [Rule; 7] = [
+const RULES: [Rule; 9] = [
     Rule {
         directory: "src/node/actors",
         forbidden: &["crate::admin", "crate::backup", "crate::repair", "crate::NodeHandle"],
@@ -59,7 +59,21 @@ const RULES: [Rule; 7] = [
         reason: "core has no runtime, clock, random source or I/O",
     },
     Rule { directory: "src/storage", forbidden: &["kv_core::version"], reason: "storage sees bytes, not versions" },
-    Rule { directory: "src/frontends/redis/semantics", forbidden: &["kv_node"], reason: "commands are pure functions" },
+    Rule {
+        directory: "src/frontends/redis/semantics",
+        forbidden: &["kv_node", "kv_transactions", "crate::execution"],
+        reason: "commands are pure functions, which both data paths share",
+    },
+    Rule {
+        directory: "src/frontends/redis/execution/ordinary",
+        forbidden: &["kv_transactions", "crate::execution::transactional", "crate::store::group"],
+        reason: "the two data paths do not know each other",
+    },
+    Rule {
+        directory: "src/frontends/redis/execution/transactional",
+        forbidden: &["crate::execution::ordinary"],
+        reason: "the two data paths do not know each other",
+    },
 ];
 
 impl Rule {
@@ -137,7 +151,7 @@ fn the_redis_layers_import_in_one_direction() {
 fn the_files_of_these_crates_have_no_import_cycle() {
     assert!(imports_of("src/frontends/redis")["crate::listener"].contains("crate::session"), "imports were not found");
     for directory in
-        ["src/tools/backup", "src/tools/cli", "src/tools/import", "src/frontends/redis", "src/tools/cli_runtime"]
+        ["src/tools/admin", "src/tools/backup", "src/tools/cli", "src/tools/import", "src/frontends/redis", "src/tools/cli_runtime"]
     {
         let mut remaining = imports_of(directory);
         while !remaining.is_empty() {
@@ -146,6 +160,14 @@ fn the_files_of_these_crates_have_no_import_cycle() {
             assert!(remaining.len() < modules.len(), "{directory}: in a cycle, or importing one: {modules:#?}");
         }
     }
+}
+
+#[test]
+fn few_redis_files_ask_for_the_kind_of_bucket() {
+    let mut files = vec![];
+    sources(Path::new("src/frontends/redis"), &mut files);
+    files.retain(|file| std::fs::read_to_string(file).unwrap().contains("is_transactional"));
+    assert!((1..=10).contains(&files.len()), "leave the choice to `DataPath`: {files:#?}");
 }
 
 #[test]
@@ -161,6 +183,9 @@ fn a_violation_is_reported_with_file_and_line() {
         ("src/core/key.rs", "fn now() -> u64 { std::time::SystemTime::now().into() }"),
         ("src/storage/lib.rs", "use kv_core::version::Object;"),
         ("src/frontends/redis/semantics/sets.rs", "use kv_node::NodeHandle;"),
+        ("src/frontends/redis/semantics/sets.rs", "use kv_transactions::state::Transaction;"),
+        ("src/frontends/redis/execution/ordinary/runner.rs", "use super::super::transactional::forward;"),
+        ("src/frontends/redis/execution/transactional/exec.rs", "use crate::execution::ordinary::runner::run;"),
     ];
     for (file, source) in broken {
         assert_eq!(check(file, source).len(), 1, "{file}: {source}");

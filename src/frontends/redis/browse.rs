@@ -1,7 +1,6 @@
 //! Single-key commands and searches for the web console, in any bucket and without a connection.
 
 use std::future::poll_fn;
-use std::iter::once;
 use std::pin::pin;
 use std::sync::Arc;
 
@@ -18,12 +17,11 @@ use kv_wire::boxed;
 
 use crate::commands::search::queries::run_in_all_shards;
 use crate::error::CommandError;
-use crate::execution::{Forwarded, Step, adds_data, forward, run};
+use crate::execution::{DataPath, Step, adds_data};
 pub use crate::semantics::glob::Pattern;
 use crate::store::group::decode_reply;
-use crate::store::program::{Mode, Script, ScriptCall, WireStep, malformed};
+use crate::store::program::{Script, ScriptCall, WireStep};
 use crate::store::{Channel, Client, Shared, unexpected_answer};
-use crate::table;
 
 /// A reply as RESP2 has it. Numbers are text, and a null is an empty array.
 #[derive(PartialEq, Eq, Debug)]
@@ -136,15 +134,8 @@ impl KeyClient {
     ) -> Result<Response, Failure> {
         let KeyClient { client, key } = self;
         client.require(if step.is_read_only() { &[Right::Read] } else { &[Right::Write, Right::Read] }, key)?;
-        let mut request = pin!(async {
-            if !client.is_transactional() {
-                return run(client, key, once(&step), Mode::Atomic).await;
-            }
-            let words = before.map(Bytes::from).chain([key.name.clone()]).chain(after.iter().cloned());
-            let call = table::resolve(words.collect()).map_err(malformed)?;
-            let forwarded = Forwarded { shard: client.shard_of_key(&key.name), ..call.into() };
-            forward::run_commands(client, once((&forwarded, Protocol::Resp2))).await
-        });
+        let words = before.map(Bytes::from).chain([key.name.clone()]).chain(after.iter().cloned());
+        let mut request = pin!(DataPath::of(client).run_alone(client, key, &step, words));
         let replies = poll_fn(|cx| {
             let result = request.as_mut().poll(cx);
             client.channel.flush();

@@ -18,6 +18,7 @@ use kv_wire::handshake::{VERSION_8, VERSION_OF_COLLECTIONS};
 use kv_wire::list::ListPage;
 use tokio::sync::oneshot;
 
+pub use crate::store::group::transactional_read_bytes_max;
 use crate::store::read_collection;
 
 /// Attempts before a read gives up on a key that keeps changing its type.
@@ -134,11 +135,6 @@ impl AnyRead<'_> {
             _ => Ok(()),
         }
     }
-}
-
-/// The largest collection that is read whole. `None` in an ordinary bucket, which limits what it stores instead.
-pub fn transactional_read_bytes_max(node: &NodeHandle, key: &Key) -> Option<u32> {
-    node.ring.load().buckets.is_transactional(&key.bucket).then(|| node.config.node.limits.message_bytes_max / 4)
 }
 
 /// The encoding for a native client of protocol `version`. A client cannot decode that of a type it lacks.

@@ -158,6 +158,14 @@ pub fn failure_reply(failure: Failure) -> Reply {
     CommandError::Store(failure).into()
 }
 
+/// The error of an `EXEC` that had no effect.
+pub fn aborted(cause: &CommandError) -> CommandError {
+    let cause = cause.to_string();
+    CommandError::Coded(
+        format!("EXECABORT Transaction discarded because of: {}", cause.trim_start_matches("ERR ")).into(),
+    )
+}
+
 /// Ends the error of something that only a transactional bucket supports.
 pub fn transactions_advice(bucket: &[u8]) -> String {
     format!(

@@ -20,18 +20,8 @@
 //!
 //! # The path of a command
 //!
-//! Most commands become *steps*: calls of a `semantics` function, or of a script, on one key. `GET` is one step, and
-//! `MSET` is one per key. A connection queues steps by key and keeps one request in flight for each key, which carries
-//! the steps that were waiting. Steps that only read share one `Get` and run on this node. Plain writes also run here,
-//! and their result is one `Put`. A lone `DEL` or `INCR` is an operation of the store. Other steps travel as a
-//! *program* to the key's primary, which runs them atomically with [`interpret`]. `EXEC` groups its steps by key and
-//! takes the same routes.
-//!
-//! The `Get` of a collection returns only its root. If this node lacks the other pages, the steps run on a replica that
-//! has them. `commands::multi` composes the collection commands over several keys from single-key commands.
-//!
-//! In a transactional bucket, a connection has one queue for all keys. `execution::forward` sends its commands to the
-//! bucket's leader, where [`STEPS`] call the same `semantics` functions.
+//! `connection` reads it, and `execution` chooses one of two data paths by the kind of the selected bucket. The files
+//! `execution/ordinary/mod.rs` and `execution/transactional/mod.rs` each follow a `SET` to the disk.
 //!
 //! `docs/development.md` describes how to add a command.
 
@@ -53,8 +43,10 @@ mod table;
 
 pub use commands::config::{set_all_notifications, set_notifications};
 pub use commands::server::REDIS_VERSION;
-pub use execution::replay::{can_replay, replay};
-pub use execution::{STEPS, check_operation, interpret};
+pub use execution::check_operation;
+pub use execution::ordinary::interpreter::interpret;
+pub use execution::transactional::leader::STEPS;
+pub use execution::transactional::replay::{can_replay, replay};
 pub use store::standalone::{Behavior, Standalone};
 pub use store::{acl, memory, persistence};
 pub use table::{capabilities, is_known as is_known_in_rules};

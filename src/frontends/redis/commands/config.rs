@@ -16,7 +16,7 @@ use super::parameter::{Change, Parameter, invalid, parse_between};
 use super::task::{Scope, Task};
 use super::{acl, memory, persistence, replication};
 use crate::arguments::{Arguments, weight};
-use crate::error::{CommandError, CommandResult, QUOTE_BYTES_MAX, needs_one_order, quote};
+use crate::error::{CommandError, CommandResult, QUOTE_BYTES_MAX, quote};
 use crate::semantics::glob::{self, Pattern};
 use crate::session::Session;
 use crate::store::group::{StepKind, put_words};
@@ -30,9 +30,7 @@ const SLOW_ENTRIES: &str = "slowlog-max-len";
 const PARAMETERS: &[Parameter] = &[
     Parameter::fixed("databases", |session| session.node().config.node.resp.databases.to_string()),
     Parameter::fixed("maxclients", |session| session.node().config.node.limits.connections_max.to_string()),
-    Parameter::fixed("proto-max-bulk-len", |session| {
-        session.node().env.settings().limits(session.client.is_transactional()).value_bytes_max.to_string()
-    }),
+    Parameter::fixed("proto-max-bulk-len", |session| session.client.bucket_limits().value_bytes_max.to_string()),
     Parameter {
         name: SLOW_THRESHOLD,
         get: |session| session.node().stats.workload.slow.threshold_us().to_string(),
@@ -149,8 +147,8 @@ fn set_events(session: &Session, value: &str) -> CommandResult<Change> {
             result
         }));
     }
-    if !filter.is_empty() && !client.is_transactional() {
-        return Err(needs_one_order("keyspace notification", &client.bucket));
+    if !filter.is_empty() {
+        client.require_transactional("keyspace notification")?;
     }
     Ok(Box::pin(async move {
         let result = event_filter(&client, Some(filter.to_string().into())).await;

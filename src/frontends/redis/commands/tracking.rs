@@ -13,10 +13,9 @@ use rand::Rng;
 use super::connection::find_connection;
 use super::pubsub::check_topic;
 use crate::arguments::Arguments;
-use crate::error::{CommandError, CommandResult, QUOTE_BYTES_MAX, needs_one_order, quote};
+use crate::error::{CommandError, CommandResult, QUOTE_BYTES_MAX, quote};
 use crate::session::Session;
 use crate::store::feeds::{Feed, Tracking};
-use crate::store::{Client, bucket_of};
 
 /// The leader compares every written name with each of them.
 const PREFIXES_MAX: usize = 64;
@@ -31,9 +30,7 @@ pub async fn tracking(mut arguments: Arguments<'_>, session: &mut Session) -> Co
         }
         _ => return Err(CommandError::Syntax),
     }
-    if !session.client.is_transactional() {
-        return Err(needs_one_order("client-side caching", &session.client.bucket));
-    }
+    session.client.require_transactional("client-side caching")?;
     let (id, receiver) = (session.rng.random(), wanted.redirect.unwrap_or(session.client_id()));
     let poll = FeedPoll {
         id,
@@ -43,9 +40,7 @@ pub async fn tracking(mut arguments: Arguments<'_>, session: &mut Session) -> Co
     };
     // The feed of a database that is created later begins by invalidating the client's whole cache.
     Transactions::of(session.node())?.create_database(&session.client.bucket).await?;
-    let databases = 0..session.node().config.node.resp.databases;
-    let clients = databases.map(|number| Client { bucket: bucket_of(number), ..Client::clone(&session.client) });
-    let feeds = clients.filter(Client::is_transactional).map(|client| Feed::open(client, poll.clone(), receiver));
+    let feeds = session.client.in_transactional_databases().map(|client| Feed::open(client, poll.clone(), receiver));
     wanted.feeds = try_join_all(feeds).await?.into();
     // The new feeds do not know what the connection has read before.
     if session.tracking.is_some()

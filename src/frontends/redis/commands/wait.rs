@@ -98,7 +98,11 @@ fn reply(form: Form, buckets: &[Progress]) -> Reply {
 
 /// What the replies to the writes have promised already.
 fn acknowledged(client: &Client) -> Vec<Progress> {
-    let (view, mut writes) = (client.node().ring.load(), client.channel.recent_writes());
+    let view = client.node().ring.load();
+    let mut writes = client.channel.recent_writes();
+    // Every transactional bucket that the connection has used counts as written.
+    let used = client.channel.used_buckets().into_iter().filter(|bucket| view.buckets.is_transactional(bucket));
+    writes.quorums.extend(used.map(|bucket| (bucket, None)));
     let has_written = !writes.quorums.is_empty();
     if !has_written {
         writes.quorums.push((client.bucket.clone(), Some(QuorumSize::All)));

@@ -16,7 +16,10 @@ use super::replies::{Ticket, encode_on_worker, is_slow_to_encode};
 use crate::arguments::weight;
 use crate::commands::Task;
 use crate::error::failure_reply;
-use crate::execution::{self, Forwarded, Step, forward};
+use crate::execution::Step;
+use crate::execution::ordinary::runner;
+use crate::execution::transactional::forward;
+use crate::execution::transactional::forwarded::Forwarded;
 use crate::store::program::Mode;
 use crate::store::{Client, abandoned, unexpected_answer};
 use crate::table::{Access, Call};
@@ -153,7 +156,7 @@ async fn execute(jobs: &mut [Job]) -> Vec<Reply> {
         return Box::pin(execute_forwarded(jobs)).await;
     }
     let failure =
-        match execution::run(&jobs[0].client, &jobs[0].key, jobs.iter().filter_map(Job::step), Mode::Prefix).await {
+        match runner::run(&jobs[0].client, &jobs[0].key, jobs.iter().filter_map(Job::step), Mode::Prefix).await {
             Ok(replies) if !replies.is_empty() => return replies,
             result => result.err().unwrap_or_else(unexpected_answer),
         };

@@ -36,8 +36,8 @@ use super::transfer::send_file;
 use crate::arguments::{memory, weight};
 use crate::commands::{Scope, Task};
 use crate::error::{CommandError, failure_reply};
-use crate::execution::forward::CLOSING;
-use crate::execution::{Dispatch, Dispatcher, Parts, Plan, Split, Step, run_blocking};
+use crate::execution::transactional::scatter::Parts;
+use crate::execution::{CLOSING, Dispatch, Dispatcher, Plan, Split, Step, run_blocking};
 use crate::pacer::Pacer;
 use crate::session::Session;
 use crate::store::persistence::Ending;
@@ -56,6 +56,14 @@ pub struct Connection {
     local_address: Option<SocketAddr>,
     /// Whether the jobs in the pipeline are for transactional buckets.
     is_forwarding: bool,
+}
+
+/// What the connection keeps of a command once its plan has taken the words.
+struct AcceptedCommand {
+    trace: Trace,
+    word_bytes: usize,
+    changes_profile: bool,
+    is_read: bool,
 }
 
 impl Connection {
@@ -84,73 +92,101 @@ impl Connection {
         self.detect_protocol().await;
         self.dispatcher.update_redirects(true);
         while let Some(words) = self.next_command().await {
-            if !self.begin_command() && !Box::pin(self.await_end_of_pause(&words)).await {
-                break;
-            }
-            if self.background.socket.is_input_closed {
-                self.background.departure.on_progress(&self.background.channel);
-            }
-            self.pacer.spend(weight(&words));
-            let word_bytes = memory(&words);
-            let (recorder, mut trace, mut observation) = (&mut self.background.pipeline.recorder, None, None);
-            let mut changes_profile = false;
-            let mut is_read = false;
-            let dispatch = self.dispatcher.dispatch(words, |call, session| {
-                trace = Some(recorder.start(call, session));
-                observation = recorder.observe(call, session);
-                changes_profile = matches!(call.command.handler, Handler::Session(_) | Handler::Control(_));
-                is_read = call.command.access == Access::Read;
-            });
-            let muted = &mut self.dispatcher.session.muted_replies;
-            (self.background.pipeline.replies.is_muted, *muted) = (*muted > 0, muted.saturating_sub(1));
-            let (dispatch, mut trace) = match (dispatch, trace) {
-                (Ok(dispatch), Some(trace)) => (dispatch, trace),
-                (result, trace) => {
-                    result.err().into_iter().for_each(|error| self.reject(trace.as_ref(), error));
-                    continue;
+            self.mark_as_busy();
+            if self.background.channel.shared.pause.may_apply() {
+                let is_open = Box::pin(self.await_end_of_pause(&words)).await;
+                if !is_open {
+                    break;
                 }
-            };
-            if let Some(observation) = observation {
-                self.recorder().publish(*observation);
             }
-            // A command whose reply is ready, such as `PING`, has run already. It must not delay later subscriptions.
+            let Some((dispatch, mut command)) = self.accept(words) else { continue };
+            // A command may cause a message, which must not miss the client's earlier subscriptions. One whose reply is
+            // ready, such as `PING`, has run already, and must not delay later subscriptions.
             let may_publish = !matches!(dispatch, Dispatch::Subscription(_) | Dispatch::Planned(Plan::Reply(_)));
             if may_publish && self.background.has_unconfirmed() {
                 self.background.until_confirmed().await;
             }
             let plan = match dispatch {
                 Dispatch::Planned(plan) => plan,
-                waiting => match Box::pin(self.wait_for_plan(waiting, &mut trace)).await {
+                waiting => match Box::pin(self.wait_for_plan(waiting, &mut command.trace)).await {
                     Some(plan) => plan,
                     None => continue,
                 },
             };
             self.restart_idle_timer();
             self.follow_subscriptions();
-            // A key may be reached both ways, as with `KV.GET`, and the two have different queues.
-            if self.is_forwarding != matches!(plan, Plan::Forward(_) | Plan::Scatter(_))
-                && !matches!(plan, Plan::Reply(_))
-            {
+            // A key may be reached both ways, as with `KV.GET`. The two have different queues, so without this wait a
+            // command could overtake an earlier one on the same key.
+            if self.changes_queues(&plan) {
                 self.background.until(Pipeline::is_idle).await;
                 self.is_forwarding = !self.is_forwarding;
             }
+            let AcceptedCommand { trace, word_bytes, changes_profile, is_read } = command;
             match plan {
-                Plan::Forward(call) => self.start(trace, Bytes::new(), Work::Forward(call), word_bytes),
                 Plan::Reply(reply) => {
                     self.reply_in_any_size(trace, reply).await;
-                    if changes_profile {
-                        self.publish_profile();
-                    } else {
-                        self.publish_queued();
-                    }
+                    self.publish_changes(changes_profile);
                 }
+                Plan::Task(task) => self.start_task(trace, task, word_bytes, is_read).await,
                 Plan::Step(name, step) => self.start(trace, name, Work::Step(step), word_bytes),
                 Plan::Split(split) => self.start_split(trace, split).await,
+                Plan::Forward(call) => self.start(trace, Bytes::new(), Work::Forward(call), word_bytes),
                 Plan::Scatter(parts) => Box::pin(self.start_parts(trace, *parts)).await,
-                Plan::Task(task) => self.start_task(trace, task, word_bytes, is_read).await,
             }
             self.background.holds_invalidations = false;
         }
+        Box::pin(self.close()).await
+    }
+
+    /// Authorizes, plans and records a command. Returns `None` if it was rejected, and has its error reply.
+    #[inline(always)]
+    fn accept(&mut self, words: Vec<Bytes>) -> Option<(Dispatch, AcceptedCommand)> {
+        if self.background.socket.is_input_closed {
+            self.background.departure.on_progress(&self.background.channel);
+        }
+        self.pacer.spend(weight(&words));
+        let word_bytes = memory(&words);
+        let recorder = &mut self.background.pipeline.recorder;
+        let mut command = None;
+        let mut observation = None;
+        let dispatch = self.dispatcher.dispatch(words, |call, session| {
+            let trace = recorder.start(call, session);
+            observation = recorder.observe(call, session);
+            let changes_profile = matches!(call.command.handler, Handler::Session(_) | Handler::Control(_));
+            let is_read = call.command.access == Access::Read;
+            command = Some(AcceptedCommand { trace, word_bytes, changes_profile, is_read });
+        });
+        // This follows the dispatch, because `CLIENT REPLY` mutes its own reply.
+        let muted = &mut self.dispatcher.session.muted_replies;
+        self.background.pipeline.replies.is_muted = *muted > 0;
+        *muted = muted.saturating_sub(1);
+        match dispatch {
+            Ok(dispatch) => {
+                // `MONITOR` shows only the commands that were accepted.
+                if let Some(observation) = observation {
+                    self.recorder().publish(*observation);
+                }
+                Some((dispatch, command?))
+            }
+            Err(error) => {
+                self.reject(command.as_ref().map(|command| &command.trace), error);
+                None
+            }
+        }
+    }
+
+    /// Whether the plan joins the queues of the other data path than the jobs in the pipeline.
+    #[inline]
+    fn changes_queues(&self, plan: &Plan) -> bool {
+        match plan {
+            Plan::Reply(_) => false,
+            Plan::Forward(_) | Plan::Scatter(_) => !self.is_forwarding,
+            Plan::Task(_) | Plan::Step(..) | Plan::Split(_) => self.is_forwarding,
+        }
+    }
+
+    /// Sends the remaining replies.
+    async fn close(mut self) -> io::Result<()> {
         // A client that is slow to read its last replies is no longer a subscriber.
         self.background.subscriber = None;
         self.set_monitor(false);
@@ -159,12 +195,11 @@ impl Connection {
         self.background.finish().await
     }
 
-    /// Returns `false` if `CLIENT PAUSE` may delay the command.
+    /// This precedes the check for a pause, so that either the command sees a new pause or the pause waits for it.
     #[inline]
-    fn begin_command(&mut self) -> bool {
+    fn mark_as_busy(&mut self) {
         self.background.is_dispatching = true;
         self.background.channel.inbox.is_busy.store(true, SeqCst);
-        !self.background.channel.shared.pause.may_apply()
     }
 
     /// Returns `false` if the connection ends first. The command is then dropped.
@@ -187,7 +222,7 @@ impl Connection {
                 return false;
             }
             self.recorder().expire_clock();
-            self.begin_command();
+            self.mark_as_busy();
         }
         true
     }
@@ -250,6 +285,10 @@ impl Connection {
             is_tracking: session.tracking.is_some(),
         });
         self.set_monitor(session.is_monitor);
+    }
+
+    fn publish_changes(&mut self, changes_profile: bool) {
+        if changes_profile { self.publish_profile() } else { self.publish_queued() }
     }
 
     fn publish_queued(&self) {
@@ -327,7 +366,7 @@ impl Connection {
         let mut inbox = self.background.channel.inbox.lock();
         inbox.is_blocked = false;
         if let Some((reply, done)) = inbox.interruption.take().filter(|_| !self.background.socket.is_input_closed) {
-            let is_interrupted = result == Err(CommandError::Coded(CLOSING.into()));
+            let is_interrupted = result == Err(CLOSING);
             let _ = done.send(is_interrupted || is_wait);
             return Some(if is_interrupted { reply } else { result.unwrap_or_else(Reply::from) });
         }
@@ -351,8 +390,8 @@ impl Connection {
 
     fn follow_subscriptions(&mut self) {
         self.background.subscriber = self.dispatcher.mailbox().cloned();
-        (self.background.protocol, self.background.is_subscribed) =
-            (self.dispatcher.session.protocol, self.dispatcher.is_subscribed());
+        self.background.protocol = self.dispatcher.session.protocol;
+        self.background.is_subscribed = self.dispatcher.is_subscribed();
     }
 
     /// The timeout for clients that have not authenticated.

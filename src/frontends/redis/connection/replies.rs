@@ -8,7 +8,8 @@ use kv_node::runtime::workers::Workers;
 use kv_resp::{Output, Protocol, Reply};
 
 use crate::error::CommandError;
-use crate::execution::{Gatherer, Joiner};
+use crate::execution::Joiner;
+use crate::execution::transactional::scatter::Gatherer;
 use crate::table::Join;
 
 /// Whether a reply has so many elements that it should pass through [`encode_on_worker`].

@@ -9,19 +9,19 @@ use kv_node::redis::SlotMap;
 use kv_node::redis::mailbox::Mailbox;
 use kv_resp::{Protocol, Reply};
 
+use super::authorization::authorize;
+use super::data_path::DataPath;
 use super::full_bucket::check_room;
-use super::ordinary::schedule::aborted;
-use super::plan::{Plan, authorize, plan};
+use super::plan::Plan;
 use super::prefetch::{must_wait, prefetch};
 use super::scripts::StagedScripts;
 use super::slots::redirection;
 use super::subscriptions::Subscriptions;
 use super::transaction::{NOT_IN_TRANSACTIONS, Transaction};
-use super::transactional::sharding::destination;
 use super::watch::WatchedKeys;
 use crate::commands::cluster;
 use crate::commands::tracking::tracking;
-use crate::error::{CommandError, CommandResult};
+use crate::error::{CommandError, CommandResult, aborted};
 use crate::session::Session;
 use crate::table::{self, Access, Call, Control, Flag, Handler};
 
@@ -162,8 +162,9 @@ impl Dispatcher {
                 scripts.compile_ahead(&call, &self.session.client).await;
                 let fetched = prefetch(&call, &self.session.client).await;
                 let plan = fetched.and_then(|()| {
-                    let destination = destination(&call, &self.session.client)?;
-                    Ok(destination.apply(plan(call, &mut self.session, &mut scripts)?, &self.session))
+                    let path = DataPath::of(&self.session.client);
+                    let destination = path.destination(&call, &self.session.client)?;
+                    Ok(destination.apply(path.plan(call, &mut self.session, &mut scripts)?, &self.session))
                 });
                 scripts.commit(self.session.node()).await;
                 plan
@@ -233,8 +234,15 @@ impl Dispatcher {
                 Err(error) => Err(error),
             };
         }
+        self.plan(call)
+    }
+
+    /// For a command outside of a transaction that does not control the connection.
+    #[inline(always)]
+    fn plan(&mut self, call: Call) -> CommandResult<Dispatch> {
         authorize(&call, &mut self.session)?;
-        let destination = destination(&call, &self.session.client)?;
+        let path = DataPath::of(&self.session.client);
+        let destination = path.destination(&call, &self.session.client)?;
         check_room(&call, &self.session.client)?;
         if call.blocks() || call.command.has(Flag::Waits) {
             return Ok(Dispatch::Blocking(call));
@@ -243,7 +251,7 @@ impl Dispatcher {
             return Ok(Dispatch::Exclusive(call));
         }
         let mut scripts = StagedScripts::default();
-        let plan = plan(call, &mut self.session, &mut scripts).unwrap_or_else(Plan::from);
+        let plan = path.plan(call, &mut self.session, &mut scripts).unwrap_or_else(Plan::from);
         scripts.commit_locally(self.session.node());
         Ok(Dispatch::Planned(destination.apply(plan, &self.session)))
     }

@@ -1,19 +1,30 @@
 //! From a parsed command to its reply.
 //!
-//! The `dispatcher` authorizes a command and either queues it in a `transaction` or turns it into a `plan`. Most plans
-//! consist of `step`s. The `runner` picks the cheapest request that carries a key's steps, and the `interpreter`
-//! evaluates them, on this node or on the key's primary. In a transactional bucket, `forward` sends whole commands to
-//! the `leader` instead, of the shard that `sharding` picks. `scatter` runs those that need several shards.
+//! The `dispatcher` checks a command's `authorization`, and either queues it in a `transaction` or makes its `plan`. For
+//! that it chooses one of two `data_path`s, by the kind of the selected bucket:
+//!
+//! | path | unit of order | who runs the command | replication |
+//! |---|---|---|---|
+//! | [`ordinary`] | one key | the client's node, or the key's primary | quorums |
+//! | [`transactional`] | one shard | the shard's leader | Raft |
+//!
+//! Each of the two folders describes the life of a `SET`, and neither imports the other. Both evaluate `step`s with the
+//! same `semantics`, and leave the commands without keys to `local`. `transaction`, `watch` and `blocking` have a
+//! counterpart in each folder.
 
 mod acl;
+mod authorization;
+mod blocked;
 mod blocking;
 #[cfg(test)]
 mod cost_tests;
+mod data_path;
 mod dispatcher;
 mod full_bucket;
 mod join;
+mod local;
 mod one_key;
-mod ordinary;
+pub mod ordinary;
 mod plan;
 mod prefetch;
 mod script_inputs;
@@ -22,20 +33,17 @@ mod slots;
 mod step;
 mod subscriptions;
 mod transaction;
-mod transactional;
+pub mod transactional;
 mod watch;
+mod watch_size;
 
+pub use blocked::CLOSING;
 pub use blocking::run_blocking;
+pub use data_path::DataPath;
 pub use dispatcher::{Dispatch, Dispatcher, is_http};
 pub use full_bucket::{adds_data, check_operation};
 pub use join::Joiner;
-pub use ordinary::interpreter::interpret;
-pub use ordinary::runner::run;
 pub use plan::Plan;
 pub use step::{Split, Step};
 pub use subscriptions::push_reply;
 pub use transaction::POISONED;
-pub use transactional::forwarded::Forwarded;
-pub use transactional::leader::STEPS;
-pub use transactional::scatter::{Gatherer, Parts};
-pub use transactional::{forward, replay};

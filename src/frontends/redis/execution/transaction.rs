@@ -5,16 +5,18 @@
 
 use kv_resp::Reply;
 
+use super::authorization::authorize;
+use super::data_path::DataPath;
 use super::full_bucket::check_room;
-use super::ordinary::schedule::{Schedule, aborted};
-use super::plan::{Plan, authorize, plan};
+use super::plan::{Plan, Planned};
 use super::prefetch::prefetch;
 use super::scripts::StagedScripts;
 use super::slots::check_queued;
-use super::transactional::forward::{Planned, run_transaction};
+use super::transactional::exec::mixed_transaction;
 use super::watch::WatchedKeys;
+use super::{ordinary, transactional};
 use crate::arguments::{memory, weight};
-use crate::error::{CommandError, CommandResult};
+use crate::error::{CommandError, CommandResult, aborted};
 use crate::pacer::Pacer;
 use crate::session::Session;
 use crate::table::{Access, Call, Flag, Handler};
@@ -78,54 +80,18 @@ impl Transaction {
 
     pub async fn execute(self, session: &mut Session, watched: WatchedKeys) -> CommandResult {
         let calls = self.calls.ok_or(CommandError::Coded(POISONED.into()))?;
-        let (mut draft, mut scripts, mut pacer) = (session.clone(), StagedScripts::default(), Pacer::default());
-        let (mut planned, mut bytes) = (vec![], 0);
-        let budget = session.client.channel.budget().for_part(false);
-        for call in calls {
-            pacer.pace(weight(&call.words)).await;
-            // Permissions may have been revoked since the command was queued.
-            authorize(&call, &mut draft)?;
-            check_room(&call, &draft.client).map_err(|error| aborted(&error))?;
-            prefetch(&call, &draft.client).await.map_err(|error| aborted(&error))?;
-            // Each script has its own limit for its compilation, so only this bounds their sum.
-            if matches!(call.command.handler, Handler::Scripting(_)) {
-                budget.check().map_err(|failure| aborted(&failure.into()))?;
-                scripts.compile_ahead(&call, &draft.client).await;
+        let mut draft = session.clone();
+        let mut scripts = StagedScripts::default();
+        let planned = plan_all(calls, &mut draft, &mut scripts).await?;
+        let WatchedKeys { versions, tokens, is_incomplete, .. } = &watched;
+        let path = if tokens.bucket().is_some() { DataPath::Transactional } else { DataPath::of_transaction(&planned) };
+        let result = match path {
+            DataPath::Ordinary => {
+                let replies = ordinary::schedule::exec(planned, versions, *is_incomplete, &session.client).await?;
+                replies.ok_or(Reply::NullArray)
             }
-            let access = call.command.access;
-            let publication = (matches!(call.command.flags, [Flag::Publishes(_)]) && draft.client.is_transactional())
-                .then(|| call.clone());
-            let plan = match plan(call, &mut draft, &mut scripts) {
-                // A wrong password is only the reply of its `AUTH`.
-                Err(denied @ CommandError::Denied(_)) if access != Access::Open => return Err(denied),
-                // The leader publishes it in the order of the commits.
-                Ok(_) if let Some(call) = publication => Plan::Forward(call.into()),
-                result => result.unwrap_or_else(Plan::from),
-            };
-            bytes += match &plan {
-                Plan::Reply(reply) => reply.weight(),
-                Plan::Forward(forwarded) => weight(&forwarded.call.words),
-                _ => 0,
-            };
-            if bytes > session.client.reply_bytes_max() {
-                return Err(aborted(&if let Plan::Reply(_) = plan {
-                    CommandError::ReplyTooLarge
-                } else {
-                    CommandError::other(TOO_LARGE)
-                }));
-            }
-            planned.push(Planned { plan, client: draft.client.clone(), protocol: draft.protocol });
-        }
-        let result = if watched.transactional_bucket().is_some() || planned.iter().any(Planned::is_transactional) {
-            run_transaction(planned, &watched, session).await
-        } else {
-            let _shared = session.client.channel.share_budget(true);
-            let mut schedule = Schedule::new(session.client.clone());
-            for Planned { plan, client, .. } in planned {
-                pacer.pace(0).await;
-                schedule.add(plan, &client).await.map_err(|error| aborted(&error))?;
-            }
-            schedule.run(&watched).await?.ok_or(Reply::NullArray)
+            DataPath::Transactional if !versions.is_empty() => Err(mixed_transaction().into()),
+            DataPath::Transactional => transactional::exec::exec(planned, tokens, *is_incomplete, session).await,
         };
         let replies = match result {
             Ok(replies) => replies,
@@ -135,4 +101,44 @@ impl Transaction {
         *session = draft;
         Ok(Reply::Array(replies))
     }
+}
+
+async fn plan_all(calls: Vec<Call>, draft: &mut Session, scripts: &mut StagedScripts) -> CommandResult<Vec<Planned>> {
+    let budget = draft.client.channel.budget().for_part(false);
+    let bytes_max = draft.client.reply_bytes_max();
+    let mut pacer = Pacer::default();
+    let mut planned = vec![];
+    let mut bytes = 0;
+    for call in calls {
+        pacer.pace(weight(&call.words)).await;
+        // Permissions may have been revoked since the command was queued.
+        authorize(&call, draft)?;
+        check_room(&call, &draft.client).map_err(|error| aborted(&error))?;
+        prefetch(&call, &draft.client).await.map_err(|error| aborted(&error))?;
+        // Each script has its own limit for its compilation, so only this bounds their sum.
+        if matches!(call.command.handler, Handler::Scripting(_)) {
+            budget.check().map_err(|failure| aborted(&failure.into()))?;
+            scripts.compile_ahead(&call, &draft.client).await;
+        }
+        let access = call.command.access;
+        let plan = match DataPath::of(&draft.client).plan_queued(call, draft, scripts) {
+            // A wrong password is only the reply of its `AUTH`.
+            Err(denied @ CommandError::Denied(_)) if access != Access::Open => return Err(denied),
+            result => result.unwrap_or_else(Plan::from),
+        };
+        bytes += match &plan {
+            Plan::Reply(reply) => reply.weight(),
+            Plan::Forward(forwarded) => weight(&forwarded.call.words),
+            _ => 0,
+        };
+        if bytes > bytes_max {
+            return Err(aborted(&if let Plan::Reply(_) = plan {
+                CommandError::ReplyTooLarge
+            } else {
+                CommandError::other(TOO_LARGE)
+            }));
+        }
+        planned.push(Planned { plan, client: draft.client.clone(), protocol: draft.protocol });
+    }
+    Ok(planned)
 }

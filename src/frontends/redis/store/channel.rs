@@ -10,6 +10,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::task::{Poll, Waker};
 use std::time::Duration;
 
+use bytes::Bytes;
 use kv_config::NodeLimits;
 use kv_core::access::Right;
 use kv_core::backoff::Backoff;
@@ -225,13 +226,14 @@ impl Channel {
         used.map(|slot| slot.group().shard()).collect()
     }
 
-    /// The writes that a `WAIT` covers. Every transactional bucket that the connection has used counts as written.
+    /// The buckets to whose leaders the connection has sent a request.
+    pub fn used_buckets(&self) -> BTreeSet<Bytes> {
+        self.used_slots().values().map(|slot| slot.bucket().clone()).collect()
+    }
+
+    /// The writes to ordinary buckets that a `WAIT` covers.
     pub fn recent_writes(&self) -> RecentWrites {
-        let (mut writes, view) = (lock(&self.unsent).writes.close(), self.node.ring.load());
-        let slots = self.used_slots();
-        let buckets = slots.values().map(|slot| slot.bucket()).filter(|bucket| view.buckets.is_transactional(bucket));
-        writes.quorums.extend(BTreeSet::from_iter(buckets).into_iter().map(|bucket| (bucket.clone(), None)));
-        writes
+        lock(&self.unsent).writes.close()
     }
 
     /// Sends a request with the next [`Channel::flush`], and sends it again while a node reports overload.

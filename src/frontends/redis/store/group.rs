@@ -3,14 +3,17 @@
 //! A step is two bytes, its [`StepKind`] and the client's protocol, followed by [`strings`]. The leader replies in that
 //! protocol, so the client's node only copies the reply.
 
-use kv_core::containment;
 use std::future::poll_fn;
 use std::pin::pin;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use kv_core::bucket::Eviction;
+use kv_core::containment;
+use kv_core::key::Key;
+use kv_core::limits::Limits;
 use kv_core::request::{Answer, Edited, Failure, Kind};
 use kv_core::shard::Shard;
+use kv_node::NodeHandle;
 use kv_node::runtime::env::now;
 use kv_resp::{Protocol, Reply};
 use kv_transactions::state::strings::{self, Strings};
@@ -18,8 +21,9 @@ use kv_transactions::state::{Language, Request};
 use kv_transactions::{Interrupt, Replies, Submission, Transactions};
 
 use super::budget::abandoned;
-use super::client::Client;
+use super::client::{Client, bucket_of};
 use super::denials;
+use crate::error::{CommandResult, needs_one_order};
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum StepKind {
@@ -77,10 +81,30 @@ pub fn decode_reply(input: &mut Bytes) -> Option<Reply> {
     })
 }
 
+/// The largest collection that is read whole. `None` in an ordinary bucket, which limits what it stores instead.
+pub fn transactional_read_bytes_max(node: &NodeHandle, key: &Key) -> Option<u32> {
+    node.ring.load().buckets.is_transactional(&key.bucket).then(|| node.config.node.limits.message_bytes_max / 4)
+}
+
 impl Client {
     #[inline]
     pub fn is_transactional(&self) -> bool {
         self.node().ring.load().buckets.is_transactional(&self.bucket)
+    }
+
+    pub fn require_transactional(&self, feature: &str) -> CommandResult<()> {
+        if self.is_transactional() { Ok(()) } else { Err(needs_one_order(feature, &self.bucket)) }
+    }
+
+    /// This client in each transactional database.
+    pub fn in_transactional_databases(&self) -> impl Iterator<Item = Client> {
+        let databases = 0..self.node().config.node.resp.databases;
+        databases.map(|number| Client { bucket: bucket_of(number), ..self.clone() }).filter(Client::is_transactional)
+    }
+
+    /// Those of the selected database.
+    pub fn bucket_limits(&self) -> Limits {
+        self.node().env.settings().limits(self.is_transactional())
     }
 
     #[inline]

@@ -170,9 +170,6 @@ fn groups(node: &NodeHandle) -> Option<Vec<Arc<Group>>> {
     let view = node.ring.load();
     let mut groups = vec![];
     for name in view.buckets.configured().keys().filter(|name| is_database(name)) {
-        if !view.buckets.is_transactional(name.as_bytes()) {
-            return None;
-        }
         groups.extend(transactions.shards(name.as_bytes()).ok()?);
     }
     Some(groups)

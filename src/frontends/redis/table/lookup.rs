@@ -34,7 +34,8 @@ pub fn capabilities(node: &NodeHandle) -> Capabilities {
     // Tools rely on this before they write users with rules.
     let is_usable = |command: &&Command| command.name != "acl|setuser" || node.redis.gate.allows(Feature::Version9);
     let commands = indexed().filter(is_usable).map(|command| command.name.into()).collect();
-    let [ordinary, transactional] = [false, true].map(|is_transactional| node.env.settings().limits(is_transactional));
+    let ordinary = node.env.settings().limits(false);
+    let transactional = node.env.settings().limits(true);
     Capabilities { commands, databases: node.config.node.resp.databases, ordinary, transactional }
 }
 

@@ -30,9 +30,14 @@ pub trait Keyspace {
     /// `None` if the command cannot wait, because it is a step of a program.
     fn workers(&self) -> Option<&Workers>;
 
-    /// Whether this is a transactional bucket, in which a collection has no size limit.
-    fn is_transactional(&self) -> bool {
+    /// Whether all keys are here and change together, so that an element can move without being reserved first.
+    fn has_all_keys(&self) -> bool {
         false
+    }
+
+    /// The most members that one call of [`Keyspace::run`] should look up. Several calls may see different versions.
+    fn lookups_per_command(&self) -> usize {
+        usize::MAX
     }
 
     /// No reply or stored value with more content than this can succeed.

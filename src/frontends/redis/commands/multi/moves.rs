@@ -51,7 +51,7 @@ pub async fn lmove(mut arguments: Arguments<'_>, keyspace: &dyn Keyspace) -> Com
     let ListMove { source, destination, from, to, .. } = ListMove::parse(&mut arguments)?;
     let name = |end| Bytes::from(if end == End::Front { "LEFT" } else { "RIGHT" });
     let push = if to == End::Front { "lpush" } else { "rpush" };
-    if keyspace.is_transactional() {
+    if keyspace.has_all_keys() {
         let (index, pop) = if from == End::Front { ("0", "lpop") } else { ("-1", "rpop") };
         let Reply::Bulk(element) = keyspace.run(source, "lindex", vec![index.into()]).await? else {
             return Ok(Reply::Null);
@@ -73,7 +73,7 @@ pub async fn smove(mut arguments: Arguments<'_>, keyspace: &dyn Keyspace) -> Com
     if source == destination {
         return keyspace.run(source, "sismember", vec![member.clone()]).await;
     }
-    if keyspace.is_transactional() {
+    if keyspace.has_all_keys() {
         if keyspace.run(source, "scard", vec![]).await? == Reply::Integer(0) {
             return Ok(Reply::Integer(0));
         }

@@ -14,9 +14,6 @@ use crate::semantics::scores;
 use crate::semantics::transfer::Dump;
 use crate::store::unexpected_answer;
 
-/// A transactional bucket limits the pages that one single-key command reads.
-const LOOKUPS_PER_COMMAND: usize = 4096;
-
 /// The members of a set have the score 1.
 pub type Members = Vec<(Bytes, f64)>;
 
@@ -62,7 +59,7 @@ impl<'a> Source<'a> {
     pub async fn look_up(&self, keyspace: &dyn Keyspace, names: Vec<Bytes>) -> CommandResult<Members> {
         let command = if self.kind == Kind::Set { "smismember" } else { "zmscore" };
         let mut replies = Vec::with_capacity(names.len());
-        for part in names.chunks(if keyspace.is_transactional() { LOOKUPS_PER_COMMAND } else { usize::MAX }) {
+        for part in names.chunks(keyspace.lookups_per_command()) {
             match keyspace.run(self.key, command, part.to_vec()).await {
                 // A sorted set may have replaced the set, or the reverse.
                 Err(error) if is_wrong_type(&error) => return self.read(keyspace).await,

@@ -48,7 +48,7 @@ pub fn change(arguments: &mut Arguments, session: &Session) -> CommandResult<Tas
     let (change, emptied) = parse(arguments)?;
     client.caller.may(Need::Listing(&client.bucket, b""))?;
     match change {
-        _ if client.is_transactional() => {}
+        _ if parts::first_shard(&client).is_some() => {}
         // Clients drop an index before they create it, and expect only this error.
         IndexChange::Drop(_) => return Err(coded(UNKNOWN_INDEX.into())),
         _ => return Err(needs_one_order("an index", &client.bucket)),
@@ -133,7 +133,7 @@ pub fn list(_: &mut Arguments, session: &Session) -> CommandResult<Task> {
     let mut step = BytesMut::new();
     put_words(&mut step, StepKind::Command, session.protocol, &["ft._list".into()]);
     Ok(Task::new(Scope::AllKeys, async move {
-        let Some(first) = client.shards().next().filter(|_| client.is_transactional()) else {
+        let Some(first) = parts::first_shard(&client) else {
             return Ok(Reply::Set(vec![]));
         };
         let reply = client.submit(first, step, Kind::Read, None).await?.replies.next();

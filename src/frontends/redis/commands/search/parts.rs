@@ -44,6 +44,11 @@ pub async fn ask(client: &Client, shard: Shard, kind: Kind, words: &[Bytes]) -> 
     }
 }
 
+/// The shard that decides the definitions. `None` if the bucket cannot have indexes.
+pub fn first_shard(client: &Client) -> Option<Shard> {
+    if client.is_transactional() { client.shards().next() } else { None }
+}
+
 pub fn groups(client: &Client) -> CommandResult<Vec<Arc<Group>>> {
     Ok(Transactions::of(client.node())?.shards(&client.bucket)?)
 }

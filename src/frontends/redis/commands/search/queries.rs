@@ -108,7 +108,7 @@ pub async fn run_in_all_shards(
     mut words: Vec<Bytes>,
     protocol: Protocol,
 ) -> CommandResult {
-    if !client.is_transactional() {
+    if parts::first_shard(&client).is_none() {
         return Err(no_index(command, &words[1]));
     }
     let request = parse(&words[0], &words[2..])?;

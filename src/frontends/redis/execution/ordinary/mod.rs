@@ -1,7 +1,10 @@
 //! Runs commands in an ordinary bucket.
 
+pub mod blocking;
 pub mod interpreter;
-pub mod key_script;
-pub mod many_keys;
+mod key_script;
+mod many_keys;
+pub mod planner;
 pub mod runner;
 pub mod schedule;
+pub mod watch;

@@ -16,13 +16,13 @@ use kv_resp::Reply;
 
 use super::interpreter::check_limit;
 use super::runner::{run, run_program};
+use super::watch::WatchedVersions;
 use crate::commands::pubsub::publish_from_script;
 use crate::commands::{Scope, Task};
-use crate::error::{CommandError, CommandResult, failure_reply, transactions_advice};
+use crate::error::{CommandError, CommandResult, aborted, failure_reply, transactions_advice};
 use crate::execution::join::Joiner;
-use crate::execution::plan::Plan;
+use crate::execution::plan::{Plan, Planned};
 use crate::execution::step::Step;
-use crate::execution::watch::WatchedKeys;
 use crate::pacer::Pacer;
 use crate::store::Client;
 use crate::store::program::Mode;
@@ -31,11 +31,23 @@ use crate::table::{Handler, Join};
 /// A group is encoded, decoded and evaluated without yielding.
 const GROUP_STEPS_MAX: usize = 100_000;
 
-pub fn aborted(cause: &CommandError) -> CommandError {
-    let cause = cause.to_string();
-    CommandError::Coded(
-        format!("EXECABORT Transaction discarded because of: {}", cause.trim_start_matches("ERR ")).into(),
-    )
+/// Runs `EXEC`. Returns `None`, having done nothing, if a watched key has changed or `WATCH` has failed.
+pub async fn exec(
+    planned: Vec<Planned>,
+    watched: &WatchedVersions,
+    has_watch_failed: bool,
+    client: &Arc<Client>,
+) -> CommandResult<Option<Vec<Reply>>> {
+    let _shared = client.channel.share_budget(true);
+    let mut schedule = Schedule::new(client.clone());
+    for Planned { plan, client, .. } in planned {
+        schedule.pacer.pace(0).await;
+        schedule.add(plan, &client).await.map_err(|error| aborted(&error))?;
+    }
+    if has_watch_failed || watched.has_expired_key(client.now_ms()) {
+        return Ok(None);
+    }
+    schedule.run(watched).await
 }
 
 /// Where a reply belongs: the index of its command, and of its key within that command.
@@ -74,7 +86,7 @@ struct Stage {
     task: Task,
 }
 
-pub struct Schedule {
+struct Schedule {
     client: Arc<Client>,
     stages: Vec<Stage>,
     /// Whether any stage touches a key. Keyless scripts do not.
@@ -90,12 +102,12 @@ pub struct Schedule {
 }
 
 impl Schedule {
-    pub fn new(client: Arc<Client>) -> Schedule {
+    fn new(client: Arc<Client>) -> Schedule {
         let (stages, open, last, replies, reply_bytes, unpublished_bytes, pacer) = Default::default();
         Schedule { client, stages, has_keyed_tasks: false, open, last, replies, reply_bytes, unpublished_bytes, pacer }
     }
 
-    pub async fn add(&mut self, plan: Plan, client: &Arc<Client>) -> CommandResult<()> {
+    async fn add(&mut self, plan: Plan, client: &Arc<Client>) -> CommandResult<()> {
         let command = self.replies.len();
         let (join, parts) = if let Plan::Split(split) = &plan { (split.join, split.len()) } else { (Join::Any, 1) };
         self.replies.push(Joiner::new(join, parts));
@@ -142,9 +154,12 @@ impl Schedule {
     }
 
     /// Returns `None`, having done nothing, if a watched key has changed.
-    pub async fn run(mut self, watched: &WatchedKeys) -> CommandResult<Option<Vec<Reply>>> {
-        if watched.is_invalidated(self.client.now_ms()) || !watched.is_empty() && !self.run_watched(watched).await? {
-            return Ok(None);
+    async fn run(mut self, watched: &WatchedVersions) -> CommandResult<Option<Vec<Reply>>> {
+        if !watched.is_empty() {
+            let has_run = self.run_watched(watched).await?;
+            if !has_run {
+                return Ok(None);
+            }
         }
         if let Some(bucket) = self.bucket_of_several_keys() {
             self.client.node().redis.non_atomic.record(bucket);
@@ -180,7 +195,7 @@ impl Schedule {
     }
 
     /// Runs the only group, if there is one, on the condition that the watched key is unchanged.
-    async fn run_watched(&mut self, watched: &WatchedKeys) -> CommandResult<bool> {
+    async fn run_watched(&mut self, watched: &WatchedVersions) -> CommandResult<bool> {
         let bucket = self.client.bucket.clone();
         let unsupported = || {
             aborted(&CommandError::other(format!(

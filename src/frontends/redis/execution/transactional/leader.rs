@@ -21,12 +21,11 @@ use crate::commands::atomic::Database;
 use crate::commands::multi::Keyspace;
 use crate::commands::pubsub::check_size;
 use crate::commands::search;
-use crate::error::{CommandError, CommandResult};
-use crate::execution::blocking::{awaits_new_stream, kind, narrow};
+use crate::error::{CommandError, CommandResult, aborted};
+use crate::execution::authorization::check_keys;
+use crate::execution::blocked::{awaits_new_stream, kind, narrow};
 use crate::execution::full_bucket::{ScriptCheck, check_call};
 use crate::execution::join::Joiner;
-use crate::execution::ordinary::schedule::aborted;
-use crate::execution::plan::check_keys;
 use crate::execution::script_inputs::{ServerCommands, is_server_command};
 use crate::execution::scripts::{NOT_IN_SCRIPTS, READ_ONLY_SCRIPT, resolve_in_script, split_keys};
 use crate::execution::slots::{ALL_SLOTS, cross_slot};
@@ -36,6 +35,9 @@ use crate::store::group::{RECEIVERS, StepKind, parse_step};
 use crate::store::program::malformed;
 use crate::store::script_inputs::{Missing, ScriptInputs, Source};
 use crate::table::{Access, Call, Command, Flag, Handler, Join};
+
+/// A transactional bucket limits the pages that one single-key command reads.
+const LOOKUPS_PER_COMMAND: usize = 4096;
 
 /// See [`kv_transactions::state::Execute`]. The context holds the user's grants, unless it is unrestricted.
 ///
@@ -352,8 +354,12 @@ impl Keyspace for WholeBucket<'_, '_> {
         ready(call.and_then(|call| apply(&mut self.0.borrow_mut(), name, &call, self.1))).boxed_local()
     }
 
-    fn is_transactional(&self) -> bool {
+    fn has_all_keys(&self) -> bool {
         true
+    }
+
+    fn lookups_per_command(&self) -> usize {
+        LOOKUPS_PER_COMMAND
     }
 
     fn result_bytes_max(&self) -> usize {
