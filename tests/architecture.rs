@@ -150,9 +150,14 @@ fn the_redis_layers_import_in_one_direction() {
 #[test]
 fn the_files_of_these_crates_have_no_import_cycle() {
     assert!(imports_of("src/frontends/redis")["crate::listener"].contains("crate::session"), "imports were not found");
-    for directory in
-        ["src/tools/admin", "src/tools/backup", "src/tools/cli", "src/tools/import", "src/frontends/redis", "src/tools/cli_runtime"]
-    {
+    for directory in [
+        "src/tools/admin",
+        "src/tools/backup",
+        "src/tools/cli",
+        "src/tools/import",
+        "src/frontends/redis",
+        "src/tools/cli_runtime",
+    ] {
         let mut remaining = imports_of(directory);
         while !remaining.is_empty() {
             let modules: BTreeSet<_> = remaining.keys().cloned().collect();

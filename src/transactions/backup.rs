@@ -83,11 +83,12 @@ pub async fn open(group: Arc<Group>, scope: SnapshotScope) -> Result<Arc<dyn Bac
         return Ok(Arc::new(open_damaged(&group, scope).await.map_err(|reason| refusal(&reason))?));
     }
     group.run_step::<()>(&Step::Barrier, None).await?;
-    let replica =
-        group.replica().filter(|replica| !group.is_damaged() && replica.generation == group.router.known().generation);
+    let replica = group
+        .replica()
+        .filter(|replica| !group.is_damaged() && replica.generation == group.router.tracker.known().route.generation);
     let replica = replica.ok_or_else(|| refusal("this node has no healthy replica"))?;
     let take = async {
-        replica.machine.await_applied(group.seen_index()).await;
+        replica.machine.await_applied(group.router.seen_index()).await;
         let machine = replica.machine.clone();
         // A disk that is nearly full may have no space left before a checkpoint ends.
         let snapshot = match group.host.services.gate.is_open() {

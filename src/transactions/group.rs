@@ -126,7 +126,9 @@ impl Group {
     pub(crate) fn set_leader(&self, leader: Option<(Arc<Leader>, Leading)>) {
         let route = leader.as_ref().filter(|(_, leading)| leading.is_serving).map(|(leader, _)| leader.route);
         lock(&self.local).leader = leader;
-        route.into_iter().for_each(|route| self.router.learn(route));
+        if let Some(route) = route {
+            self.router.tracker.learn(route);
+        }
     }
 
     pub(crate) fn leader(&self) -> Option<Arc<Leader>> {
@@ -214,7 +216,7 @@ impl Group {
             let Some(ReplicaStatus { leader: Some(named), generation, term, .. }) = replica else { continue };
             // That leader follows an earlier one, so the replicas have returned to snapshots.
             if store == known.leader && (Route { generation, term, leader: named }) < known {
-                self.router.forget(known);
+                self.router.tracker.forget(known);
                 lock(&self.local).heard.take_if(|(route, _)| *route == known);
             }
             if self.host.needs_relay(named) && self.host.is_reachable(store) {
