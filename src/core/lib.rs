@@ -9,6 +9,7 @@
 //! | Redis data types | `value`, `collection` |
 //! | placement and rebalancing | [`ring`], [`transfer`] |
 //! | replication | [`path`], [`quorum`], [`version`], [`hint`] |
+//! | Raft elections | [`election`] |
 //! | repair and tombstone purging | [`anti_entropy`], [`merkle`], [`reap`] |
 //! | lost and damaged stores | [`recovery`] |
 //! | overload and clock skew | [`shedding`], [`backoff`], [`yielding`], `allowance`, [`skew`] |
@@ -28,6 +29,7 @@ pub mod collection;
 pub mod compat;
 pub mod containment;
 pub mod database;
+pub mod election;
 #[cfg(test)]
 mod fixture;
 pub mod form;

@@ -1,106 +1,159 @@
-//! Starts elections. A voter first asks the others whether it could win (*pre-vote*), so that one that is cut off,
-//! behind or removed does not depose a healthy leader.
-//!
-//! A voter that has followed no leader since it started cannot tell a power loss from the return of all disks to
-//! snapshots. It prefers the longest log that it can reach. It also skips terms, because an absent replica may have
-//! other entries of the next ones, which Raft would take for its own.
+//! Starts a shard's elections, by the rules of [`kv_core::election`].
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::StreamExt;
-use kv_core::backoff::Backoff;
+use kv_core::election::{Policy, PreVote, is_majority, skipped_terms};
 use kv_core::impairment::Fitness;
 use kv_core::mutant;
 use kv_core::sync::lock;
-use kv_node::runtime::env::now;
+use kv_node::runtime::env::{Moment, now};
 use kv_node::runtime::tasks;
 use openraft::raft::VoteRequest;
 use tokio::time::{sleep, timeout};
 
 use crate::group::Group;
-use crate::membership::is_majority;
-use crate::message::RaftMessage;
+use crate::message::{RaftMessage, Route};
 use crate::raft::Replica;
 use crate::raft::promise::PROMISE_TIME;
 use crate::raft::types::{LogId, ReplicaId, Vote};
 
-/// The delay for each voter of a better rank, or earlier in the preference list. It makes split votes rare.
-const STAGGER: Duration = Duration::from_millis(60);
-/// The delay of a voter whose links to a majority are one-way or keep breaking. It could win, but not serve them.
-const UNRELIABLE_DELAY: Duration = Duration::from_secs(6);
-/// The time between pre-votes. An election gets twice as much, and again after each failure, for slow disks and links.
-const ELECTION_TIME: Duration = Duration::from_millis(150);
-const BACKOFF: Backoff = Backoff::new(ELECTION_TIME, Duration::from_millis(2400));
-/// How long the first election after a start defers to a voter that is still starting or has a longer log.
-const FIRST_ELECTION_PATIENCE: Duration = Duration::from_secs(2);
-/// That election skips a random multiple of this many terms.
-const SKIPPED_TERMS: u64 = 1000;
-const SKIP_FACTOR_MAX: u64 = 1000;
+const POLICY: Policy = Policy::SHARD;
+
+struct Campaign {
+    group: Arc<Group>,
+    replica: Arc<Replica>,
+    began: Moment,
+    /// The last leader that this node heard before the campaign.
+    former_leader: Option<Route>,
+    /// The term of that leader, or else this replica's.
+    first_term: u64,
+    /// The latest term for whose election this voter has waited.
+    term: u64,
+    /// The duration of the last attempt.
+    round_trip: Duration,
+}
 
 /// Runs until the group has a leader, or this replica cannot become one.
 pub async fn campaign(group: Arc<Group>, replica: Arc<Replica>) {
-    let (host, heard) = (&group.host, lock(&group.local).heard);
-    let first_term = heard
-        .filter(|(route, _)| route.generation == replica.generation)
-        .map_or(replica.term(), |(route, _)| route.term)
-        .min(replica.term());
-    let (mut term, mut round_trip) = (first_term, Duration::ZERO);
-    // Raft's metrics are out of date while it waits for the disk.
-    let voted_term = || replica.log.vote().leader_id.term;
-    let has_won = || replica.log.vote() == Vote::new_committed(voted_term(), replica.id);
-    let patience_end = now() + FIRST_ELECTION_PATIENCE;
+    let former_leader = lock(&group.local).heard.map(|(route, _)| route);
+    let first_term = match former_leader {
+        Some(route) if route.generation == replica.generation => route.term.min(replica.term()),
+        _ => replica.term(),
+    };
+    let mut campaign = Campaign {
+        group,
+        replica,
+        began: now(),
+        former_leader,
+        first_term,
+        term: first_term,
+        round_trip: Duration::ZERO,
+    };
     loop {
-        // An election has begun, on this voter or another.
-        while std::mem::replace(&mut term, voted_term()) != term {
-            // An election that an unreachable voter has won is no reason to back off.
-            let latest = lock(&group.local).heard.filter(|(route, _)| route.generation == replica.generation);
-            let won_term = latest.map_or(first_term, |(route, _)| route.term.max(first_term));
-            let time = 2 * round_trip + BACKOFF.delay((term.saturating_sub(won_term) % SKIPPED_TERMS) as u32);
-            sleep(time + time * (host.random() % 100) as u32 / 100).await;
-        }
-        let mut targets = host.targets();
-        targets.sort_by_cached_key(|store| host.rank(*store));
-        let earlier =
-            targets.iter().take_while(|store| **store != host.store()).filter(|store| host.is_reachable(**store));
-        let rank = if group.is_damaged() || replica.storage.is_blocked() { targets.len() } else { earlier.count() };
-
-        // The other voters have promised about as long. A leader that they cannot connect to may keep renewing its
-        // lease, until the log refuses that in order to store a vote.
-        _ = timeout(2 * PROMISE_TIME, replica.log.promise.await_expiry()).await;
-        sleep(STAGGER * rank as u32).await;
-        if is_majority(&replica.voters(), |id| host.rank(id.store).fitness == Fitness::Unreliable) {
-            sleep(UNRELIABLE_DELAY).await;
-        }
-        let is_needed = || group.live_leader(&replica).is_none() && !has_won();
-        if !is_needed() || replica.storage.is_stalled() || !replica.membership().voter_ids().any(|id| id == replica.id)
-        {
+        campaign.await_running_elections().await;
+        campaign.await_turn().await;
+        if !campaign.is_needed() || !campaign.can_lead() {
             return;
         }
         let began = now();
-        let has_followed = heard.is_some_and(|(route, _)| route.term <= term);
-        // A snapshot may be older than the group.
-        let may_have_forgotten = term > 0 || host.node().start.number > 1;
-        let is_first =
-            !has_followed && may_have_forgotten && term == replica.first_term && !mutant!(IgnoreDivergedShard);
-        let defers = is_first && began < patience_end && may_be_behind(&group, &replica).await;
-        let may_win = !defers && could_win(&group, &replica).await;
-        if may_win && catch_up(&replica).await && is_needed() && voted_term() == term {
-            if is_first && replica.membership().voter_ids().count() > 1 {
-                tasks::spawn(report_longer_log(
-                    group.clone(),
-                    replica.log.last().map(|last| (replica.generation, last)),
-                ));
-                skip_terms(&replica, term).await;
-            }
-            // On a slow disk, each election would otherwise be replaced by the next before its votes arrive.
-            if replica.raft.trigger().elect().await.is_err() || !catch_up(&replica).await {
-                return;
-            }
+        let is_raft_running = campaign.stand_if_promising().await;
+        if !is_raft_running {
+            return;
         }
-        round_trip = began.elapsed();
-        sleep(ELECTION_TIME).await;
+        campaign.round_trip = began.elapsed();
+        sleep(Policy::SHARD_INTERVAL).await;
+    }
+}
+
+impl Campaign {
+    /// From the log, because Raft's metrics are out of date while it waits for the disk.
+    fn voted_term(&self) -> u64 {
+        self.replica.log.vote().leader_id.term
+    }
+
+    fn is_needed(&self) -> bool {
+        let has_won = self.replica.log.vote() == Vote::new_committed(self.voted_term(), self.replica.id);
+        !has_won && self.group.live_leader(&self.replica).is_none()
+    }
+
+    fn can_lead(&self) -> bool {
+        let replica = &self.replica;
+        !replica.storage.is_stalled() && replica.membership().voter_ids().any(|id| id == replica.id)
+    }
+
+    /// Gives each election that has begun, on this voter or another, the time to finish.
+    async fn await_running_elections(&mut self) {
+        while self.term != self.voted_term() {
+            self.term = self.voted_term();
+            // An election that an unreachable voter has won is no reason to back off.
+            let won_term = match lock(&self.group.local).heard {
+                Some((route, _)) if route.generation == self.replica.generation => route.term.max(self.first_term),
+                _ => self.first_term,
+            };
+            let (shortest, longest) = POLICY.timeout(self.term.saturating_sub(won_term), self.round_trip).into_inner();
+            let percent = (self.group.host.random() % 100) as u32;
+            sleep(shortest + (longest - shortest) * percent / 100).await;
+        }
+    }
+
+    async fn await_turn(&self) {
+        let host = &self.group.host;
+        let rank = self.rank();
+        // The other voters have promised about as long. A leader that they cannot connect to may keep renewing its
+        // lease, until the log refuses that in order to store a vote.
+        _ = timeout(2 * PROMISE_TIME, self.replica.log.promise.await_expiry()).await;
+        // Its links to a majority are one-way or keep breaking.
+        let is_unfit = is_majority(&self.replica.voters(), |id| host.rank(id.store).fitness == Fitness::Unreliable);
+        sleep(POLICY.turn(rank, is_unfit)).await;
+    }
+
+    /// The number of reachable voters that are fitter, or earlier in the preference list.
+    fn rank(&self) -> usize {
+        let host = &self.group.host;
+        let mut targets = host.targets();
+        if self.group.is_damaged() || self.replica.storage.is_blocked() {
+            return targets.len();
+        }
+        targets.sort_by_cached_key(|store| host.rank(*store));
+        let earlier = targets.iter().take_while(|store| **store != host.store());
+        earlier.filter(|store| host.is_reachable(**store)).count()
+    }
+
+    /// Whether this replica may have forgotten terms, and has followed no leader that would have shown it.
+    fn is_first_election(&self) -> bool {
+        let has_followed = self.former_leader.is_some_and(|route| route.term <= self.term);
+        // A snapshot may be older than the group.
+        let may_have_forgotten = self.term > 0 || self.group.host.node().start.number > 1;
+        !has_followed && may_have_forgotten && self.term == self.replica.first_term && !mutant!(IgnoreDivergedShard)
+    }
+
+    /// Starts an election if this voter could win it. Returns whether Raft is still running.
+    async fn stand_if_promising(&self) -> bool {
+        let Campaign { group, replica, .. } = self;
+        let is_first = self.is_first_election();
+        if is_first && POLICY.defers(self.began.elapsed()) && may_be_behind(group, replica).await {
+            return true;
+        }
+        if !could_win(group, replica).await {
+            return true;
+        }
+        // Another candidate's request may have arrived during the pre-vote.
+        let is_current = catch_up(replica).await;
+        if !is_current || !self.is_needed() || self.voted_term() != self.term {
+            return true;
+        }
+        if is_first && replica.membership().voter_ids().count() > 1 {
+            let own = replica.log.last().map(|last| (replica.generation, last));
+            tasks::spawn(report_longer_log(group.clone(), own));
+            skip_terms(replica, self.term).await;
+        }
+        if replica.raft.trigger().elect().await.is_err() {
+            return false;
+        }
+        // On a slow disk, each election would otherwise be replaced by the next before its votes arrive.
+        catch_up(replica).await
     }
 }
 
@@ -111,11 +164,12 @@ async fn catch_up(replica: &Replica) -> bool {
 
 /// openraft has no call for this, so the replica grants a vote to a candidate that does not exist.
 async fn skip_terms(replica: &Replica, term: u64) {
-    let skipped = SKIPPED_TERMS * (1 + replica.storage.host.random() % SKIP_FACTOR_MAX);
+    let skipped = skipped_terms(replica.storage.host.random());
     let request = VoteRequest::new(Vote::new(term + skipped, ReplicaId::default()), replica.log.last());
     replica.handle(RaftMessage::Vote(request)).await;
 }
 
+/// Whether another voter has a longer log, or is still starting.
 async fn may_be_behind(group: &Group, replica: &Replica) -> bool {
     let statuses = group.host.statuses(replica.membership().voter_ids().map(|id| id.store).collect());
     let statuses: Vec<_> = statuses.collect().await;
@@ -142,17 +196,17 @@ async fn report_longer_log(group: Arc<Group>, own: Option<(u32, LogId)>) {
 }
 
 async fn could_win(group: &Group, replica: &Replica) -> bool {
-    let (voters, mut willing) = (replica.voters(), BTreeSet::from([replica.id]));
+    let voters = replica.voters();
+    let mut pre_vote = PreVote::new(&voters, replica.id, replica.log.last());
     let mut statuses = group.host.statuses(voters.iter().flatten().map(|id| id.store).collect());
-    while !is_majority(&voters, |id| willing.contains(id)) {
+    while !pre_vote.has_majority() {
         let Some(status) = statuses.next().await else { return false };
-        let voter = status.and_then(|status| status.replica).filter(|voter| {
-            let can_vote = voter.generation == replica.generation && voter.is_running && !voter.is_stalled;
-            can_vote
-                && voter.leader.is_none_or(|leader| leader == replica.id.store)
-                && voter.last_log <= replica.log.last()
-        });
-        willing.extend(voter.map(|voter| voter.id));
+        let Some(voter) = status.and_then(|status| status.replica) else { continue };
+        let can_vote = voter.generation == replica.generation && voter.is_running && !voter.is_stalled;
+        // A voter that still hears another leader would refuse.
+        if can_vote && voter.leader.is_none_or(|leader| leader == replica.id.store) {
+            pre_vote.on_response(voter.id, voter.last_log);
+        }
     }
     true
 }

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use kv_core::election::is_majority;
 use kv_core::id::StoreId;
 use kv_core::mutant;
 use kv_core::sync::lock;
@@ -22,7 +23,7 @@ use crate::budgets::Share;
 use crate::group::Group;
 use crate::host::{STATUS_TIMEOUT, Task};
 use crate::leader::Leader;
-use crate::membership::{Change, Observed, Situation, Voters, is_majority};
+use crate::membership::{Change, Observed, Situation, Voters};
 use crate::message::{Heartbeat, Leading, Message, ReplicaStatus, Response, Route};
 use crate::raft::Replica;
 use crate::raft::types::ReplicaId;

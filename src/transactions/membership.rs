@@ -3,16 +3,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use kv_core::election::is_majority;
 use kv_core::id::StoreId;
 
 use crate::raft::types::ReplicaId;
 
 pub type Voters = BTreeSet<ReplicaId>;
-
-/// Whether the replicas that `counts` accepts are a majority of each set.
-pub fn is_majority(voters: &[Voters], counts: impl Fn(&ReplicaId) -> bool) -> bool {
-    !voters.is_empty() && voters.iter().all(|set| 2 * set.iter().filter(|voter| counts(voter)).count() > set.len())
-}
 
 /// A store's replica, according to its last response.
 #[derive(Clone, Copy, Debug)]

@@ -1,11 +1,8 @@
-//! The Raft election timer.
+//! The Raft election timer, which follows the rules of [`kv_core::election`].
 //!
 //! openraft randomizes its election timeout only once, at startup. A term has a single leader here, because sessions
 //! identify leaders by term, so two voters with similar timeouts could split every vote. This module replaces that
-//! timer and randomizes the timeout for each election.
-//!
-//! A voter stands only if it [could win](could_win). Otherwise its term would rise while it is cut off, and depose the
-//! leader whenever its link returns. A candidate that splits a vote retries almost immediately.
+//! timer. A candidate that splits a vote retries almost immediately.
 
 use std::ops::RangeInclusive;
 use std::sync::Arc;
@@ -55,14 +52,19 @@ pub(super) async fn stand(
     mut rng: StdRng,
 ) {
     let LeaderClient { own, raft, timing, leader, .. } = local;
-    let mut within = |ms: RangeInclusive<u64>| Instant::now() + Duration::from_millis(rng.random_range(ms));
-    // An unfit voter stands only after the timeouts of all others.
-    let usual = || {
-        let delay_ms = if leader.is_unfit.load(Ordering::Relaxed) { timing.election_max_ms } else { 0 };
-        timing.election_min_ms + delay_ms..=timing.election_max_ms + delay_ms
+    let policy = timing.election_policy();
+    let mut within = |range: RangeInclusive<Duration>| {
+        let range_ms = range.start().as_millis() as u64..=range.end().as_millis() as u64;
+        Instant::now() + Duration::from_millis(rng.random_range(range_ms))
     };
-    let soon = 0..=2 * timing.heartbeat_ms;
-    let (mut metrics, mut heard) = (raft.server_metrics(), contact.heard());
+    let timeout = policy.timeout(0, Duration::ZERO);
+    let usual = || {
+        let turn = policy.turn(0, leader.is_unfit.load(Ordering::Relaxed));
+        *timeout.start() + turn..=*timeout.end() + turn
+    };
+    let soon = Duration::ZERO..=2 * timing.heartbeat();
+    let mut metrics = raft.server_metrics();
+    let mut heard = contact.heard();
     let mut vote = metrics.borrow_and_update().vote;
     let is_only_voter = metrics.borrow().membership_config.voter_ids().eq([*own]);
     let mut at = if is_only_voter { Instant::now() } else { within(usual()) };
@@ -104,7 +106,7 @@ pub(super) async fn stand(
                 local.is_leaderless.store(!may_win, Ordering::Relaxed);
                 if !may_win {
                     // The fitter voters have had their turn.
-                    at = within(timing.election_min_ms..=timing.election_max_ms);
+                    at = within(timeout.clone());
                     continue;
                 }
                 at = within(usual());

@@ -1,28 +1,21 @@
 //! Prepares the first election of a voter that has applied no entry since its start.
-//!
-//! Such a voter may run on an old volume snapshot, and have forgotten entries and terms. It lets a voter with a longer
-//! log stand first, so that as little as possible is lost. It then skips a random number of terms, so that its entries
-//! cannot be mistaken for forgotten ones, and win against them in later elections.
+//! [`kv_core::election`] has the reasons.
 
-use std::ops::Range;
-
+use kv_core::election::skipped_terms;
 use openraft::raft::VoteRequest;
 use openraft::{LogId, Vote};
 use rand::Rng;
 use rand::rngs::StdRng;
+use tokio::time::Instant;
 
 use super::ask::LeaderClient;
 use super::poll::{self, Poll};
 use super::types::RaftId;
 
-const SKIPPED_TERMS: Range<u64> = 1_000..100_000;
-/// A voter with a longer log may be unable to win, so it gets only this many election timeouts.
-const DEFERRALS_MAX: u32 = 3;
-
 pub(super) struct FirstElection {
     applied_at_start: Option<LogId<RaftId>>,
     skipped_terms: u64,
-    deferrals: u32,
+    deferred_since: Option<Instant>,
     is_prepared: bool,
 }
 
@@ -31,8 +24,8 @@ impl FirstElection {
         let is_new = local.raft.metrics().borrow().last_log_index.is_none();
         FirstElection {
             applied_at_start: local.replica.applied(),
-            skipped_terms: rng.random_range(SKIPPED_TERMS),
-            deferrals: 0,
+            skipped_terms: skipped_terms(rng.random()),
+            deferred_since: None,
             is_prepared: is_new || kv_core::mutant!(IgnoreDivergedMetadata),
         }
     }
@@ -53,9 +46,11 @@ impl FirstElection {
             // Another voter has stood meanwhile.
             return false;
         }
-        if self.deferrals < DEFERRALS_MAX && others.iter().any(|other| other.last_log_id > own.last_log_id) {
-            self.deferrals += 1;
-            return false;
+        if others.iter().any(|other| other.last_log_id > own.last_log_id) {
+            let since = self.deferred_since.get_or_insert_with(Instant::now);
+            if local.timing.election_policy().defers(since.elapsed()) {
+                return false;
+            }
         }
         let highest = others.iter().map(|other| other.vote.leader_id.term).fold(own.vote.leader_id.term, u64::max);
         // openraft has no call that sets the term, so the replica votes for an ID that no replica has.

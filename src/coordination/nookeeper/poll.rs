@@ -1,7 +1,6 @@
 //! Asks the other voters for their votes and logs, without changing either.
 
-use std::collections::BTreeSet;
-
+use kv_core::election::PreVote;
 use openraft::Vote;
 use openraft::raft::{VoteRequest, VoteResponse};
 use tokio::task::JoinSet;
@@ -52,13 +51,10 @@ pub(super) async fn could_win(local: &LeaderClient) -> bool {
     let membership = local.raft.server_metrics().borrow().membership_config.clone();
     let mut poll = Poll::start(local);
     let Ok(own) = local.raft.vote(request(local.own)).await else { return false };
-    let mut willing = BTreeSet::from([local.own]);
-    let sets = membership.membership().get_joint_config();
-    while !sets.iter().all(|voters| 2 * voters.intersection(&willing).count() > voters.len()) {
+    let mut pre_vote = PreVote::new(membership.membership().get_joint_config(), local.own, own.last_log_id);
+    while !pre_vote.has_majority() {
         let Some((voter, response)) = poll.next().await else { return false };
-        if response.last_log_id <= own.last_log_id {
-            willing.insert(voter);
-        }
+        pre_vote.on_response(voter, response.last_log_id);
     }
     true
 }

@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use kv_core::election::Policy;
+
 /// Nookeeper's timing. All voters should use the same values.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Timing {
@@ -48,6 +50,10 @@ impl Timing {
     /// A peer that is silent for this long is presumed dead, as a leader would be.
     pub(super) fn silence(&self) -> Duration {
         Duration::from_millis(self.election_min_ms)
+    }
+
+    pub(super) fn election_policy(&self) -> Policy {
+        Policy::with_timeouts(Duration::from_millis(self.election_min_ms), Duration::from_millis(self.election_max_ms))
     }
 
     pub(super) fn raft(&self) -> Result<openraft::Config, Box<openraft::ConfigError>> {

@@ -1,11 +1,13 @@
 //! Decides when a leader becomes [read-only](crate::read_only), and when that term ends.
 
+use kv_core::election::is_majority;
+
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use super::Leadership;
 use crate::leader::Leader;
-use crate::membership::{Situation, is_majority};
+use crate::membership::Situation;
 use crate::message::Leading;
 use crate::raft::types::ReplicaId;
 

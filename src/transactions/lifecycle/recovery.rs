@@ -5,6 +5,7 @@
 //! group waits until an operator accepts the loss.
 
 use futures_util::StreamExt;
+use kv_core::election::is_majority;
 use kv_core::group::{GroupSpec, Phase};
 use kv_core::id::StoreId;
 use kv_core::mutant;
@@ -14,7 +15,7 @@ use tokio::time::sleep;
 use super::members;
 use crate::group::Group;
 use crate::host::Host;
-use crate::membership::{Voters, is_majority};
+use crate::membership::Voters;
 use crate::message::{ReplicaStatus, Status};
 use crate::raft::promise::PROMISE_TIME;
 use crate::raft::types::ReplicaId;
