@@ -18,7 +18,7 @@ use super::cache::VersionCache;
 use super::executor::{Executed, Execution, Executor};
 use super::holds::Holds;
 use super::queue::{BATCH_MAX, NextBatch, Queues};
-use super::round::Round;
+use super::round::{Round, granted_versions};
 use crate::actors::coordinator::CoordinatorParts;
 use crate::actors::coordinator::operations::Operations;
 use crate::actors::coordinator::request::{
@@ -44,7 +44,8 @@ pub struct Sequencer {
 
 impl Sequencer {
     pub fn new(parts: &CoordinatorParts, coordinator: Recipient<Executed>) -> Sequencer {
-        let (limits, workers) = (parts.config.node.limits.object.clone(), parts.env.workers().clone());
+        let limits = parts.config.node.limits.object.clone();
+        let workers = parts.env.workers().clone();
         let time_max = parts.config.node.timing.command_time_max();
         let executor = Executor::new(parts.interpret, limits, time_max, workers, coordinator);
         Sequencer { queues: Queues::default(), cache: VersionCache::default(), executor, holds: Holds::default() }
@@ -80,13 +81,15 @@ impl Sequencer {
     }
 
     pub fn start_round(&mut self, ops: &mut Operations, key: Key, is_stopping: bool) {
-        if let Some((token, until)) = self.holds.get(&key)
-            && !self.queues.promote(&key, token, &ops.table)
-        {
-            if until > now() && !is_stopping {
-                return self.pause(ops, key, until);
+        // While a command over two keys holds this one, only its own requests run.
+        if let Some((token, until)) = self.holds.get(&key) {
+            let has_own_request = self.queues.promote(&key, token, &ops.table);
+            if !has_own_request {
+                if until > now() && !is_stopping {
+                    return self.pause(ops, key, until);
+                }
+                self.holds.end(&key);
             }
-            self.holds.end(&key);
         }
         // On a nearly full disk, a request that adds data must not fail the removals that would share its write.
         let length_max = if ops.cluster.accepts_writes() { BATCH_MAX } else { 1 };
@@ -135,9 +138,11 @@ impl Sequencer {
     }
 
     fn claim(&mut self, ops: &mut Operations, mut round: Box<Round>) {
+        // The ballot must exceed the one that has defeated the last attempt, and any write with an unknown outcome.
         let rival = self.queues.rival(round.key()).max(round.constraints().after.unwrap_or(0));
         let ballot = next_edit(ops.cluster.env().timestamp(), rival);
-        let (id, header) = (ops.table.next_id(), round.header(&ops.cluster));
+        let id = ops.table.next_id();
+        let header = round.header(&ops.cluster);
         let machine = round.claim(id, &header, ballot, &ops.cluster, &mut ops.stores);
         // These claims wait for all primaries, but only this long.
         if round.scope() == Scope::AllZones {
@@ -148,6 +153,7 @@ impl Sequencer {
         }
         self.queues.suspend(round);
         ops.table.insert(id, box_in_place!(Operation { header, kind: OperationKind::Claim(machine) }));
+        // With too few live primaries, the claim has failed already.
         self.update_claim(ops, id, |_| {});
     }
 
@@ -155,10 +161,12 @@ impl Sequencer {
     pub fn update_claim(&mut self, ops: &mut Operations, id: u64, event: impl FnOnce(&mut ClaimMachine)) {
         let Some(Operation { header, kind: OperationKind::Claim(machine) }) = ops.table.get(id) else { return };
         event(machine);
-        let timeout = || (now() >= header.deadline).then(|| ClaimOutcome::Failed(machine.shortfall(true)));
-        if let Some(outcome) = machine.outcome().or_else(timeout) {
-            self.on_claim_decided(ops, id, outcome);
-        }
+        let outcome = match machine.outcome() {
+            Some(outcome) => outcome,
+            None if now() >= header.deadline => ClaimOutcome::Failed(machine.shortfall(true)),
+            None => return,
+        };
+        self.on_claim_decided(ops, id, outcome);
     }
 
     fn on_claim_decided(&mut self, ops: &mut Operations, id: u64, outcome: ClaimOutcome) {
@@ -167,15 +175,16 @@ impl Sequencer {
         let Some(mut round) = self.queues.resume(&header.key) else { return };
         let has_lease = ops.cluster.has_lease();
         let view = ops.cluster.ring().load_full();
+        // Under a newer ring, the stores that have answered may no longer be a majority of the primaries.
+        if !has_lease || view.ring.since(header.route.partition) != header.route.since {
+            return self.retry(ops, round, 0);
+        }
         match outcome {
-            _ if !has_lease || view.ring.since(header.route.partition) != header.route.since => {
-                self.retry(ops, round, 0)
-            }
             ClaimOutcome::Granted => {
                 ops.cluster.report_lease_use();
                 match round.on_granted(&ops.cluster, &view, machine) {
-                    Ok(base) => self.execute(ops, round, base),
-                    Err(sources) => self.catch_up(ops, round, sources),
+                    Some(base) => self.execute(ops, round, base),
+                    None => self.catch_up(ops, round, granted_versions(machine)),
                 }
             }
             ClaimOutcome::Contended(rival) => self.retry(ops, round, rival),
@@ -191,6 +200,7 @@ impl Sequencer {
     pub(super) fn execute(&mut self, ops: &mut Operations, mut round: Box<Round>, mut base: Base) {
         let now_ms = ops.cluster.env().wall_ms();
         base.drop_expired(now_ms);
+        // Such a collection cannot be merged, so a write without a claim could lose concurrent changes.
         if !round.has_claim() && base.has_atomic_collection() {
             return self.require_majority(ops, round);
         }
@@ -237,6 +247,7 @@ impl Sequencer {
                 None => self.require_majority(ops, round),
             };
         }
+        // The batch has changed nothing, so no proposal will show that its base was current.
         let needs_majority = round.needs().merge.is_none() || base.has_atomic_collection();
         match base.confirmation {
             Confirmation::Claim if mutant!(AnswerFromCache) => {
@@ -245,7 +256,8 @@ impl Sequencer {
             }
             Confirmation::Claim => self.claim(ops, round),
             Confirmation::WriteBack(machine) => {
-                if round.take_pin() {
+                let was_pinned = round.take_pin();
+                if was_pinned {
                     ops.stores.tell_own(round.route().partition, round.key().clone(), PageRequest::Unpin);
                 }
                 let reply_to = Some(ReplyTo::Internal(Continuation::Round(round.key().clone())));
@@ -280,17 +292,22 @@ impl Sequencer {
 
     fn write(&mut self, ops: &mut Operations, mut round: Box<Round>, mut job: Box<Job>) {
         job.locality = locality_of(round.scope());
-        let pinned = round.take_pin().then(|| (round.route().partition, round.key().clone()));
+        let was_pinned = round.take_pin();
+        let pinned = was_pinned.then(|| (round.route().partition, round.key().clone()));
+        // From now on, a change that times out has an unknown outcome.
         for (id, is_change) in round.changes() {
             if let Some(Operation { kind: OperationKind::Queued(queued), .. }) = ops.table.get(id) {
-                (queued.is_written, queued.ballot) = (is_change, round.ballot().unwrap_or(0));
+                queued.is_written = is_change;
+                queued.ballot = round.ballot().unwrap_or(0);
             }
         }
-        let (key, arrived) = (round.key().clone(), now());
+        let key = round.key().clone();
+        let arrived = now();
         let deadline = arrived + Round::timeout(&ops.cluster, extra_time(&job.request));
         self.queues.suspend(round);
         let reply_to = ReplyTo::Internal(Continuation::Round(key));
         self.router(ops).launch(PendingRequest { reply_to, job, arrived, deadline });
+        // This follows the write, which the held-back writes of other zones would otherwise outdate.
         if let Some((partition, key)) = pinned {
             ops.stores.tell_own(partition, key, PageRequest::Unpin);
         }
@@ -323,7 +340,8 @@ impl Sequencer {
                 if RoundPath::is_first_primary(round.route(), ops.cluster.store())
                     && round.needs().w < round.needs().n =>
             {
-                let (node, reason) = (ops.cluster.config().id, failure.to_string());
+                let node = ops.cluster.config().id;
+                let reason = failure.to_string();
                 self.decline(ops, round, &Failure::Unavailable { node, reason });
             }
             Err(failure) => {
@@ -347,7 +365,9 @@ impl Sequencer {
         if let Some(hold) = round.constraints().hold {
             self.holds.update(round.key(), hold);
         }
-        round.take_results().for_each(|(id, result)| ops.finish(id, result));
+        for (id, result) in round.take_results() {
+            ops.finish(id, result);
+        }
         if let Some(version) = round.take_committed() {
             self.cache.put(round.key(), version);
         }
@@ -358,13 +378,17 @@ impl Sequencer {
     pub(super) fn decline(&mut self, ops: &mut Operations, round: Box<Round>, reason: &Failure) {
         ops.cluster.peers.disturb();
         let own = ops.cluster.store();
-        round.batch().iter().for_each(|id| self.router(ops).decline(*id, own, reason.clone()));
+        for id in round.batch() {
+            self.router(ops).decline(*id, own, reason.clone());
+        }
         self.end(ops, round);
     }
 
     /// Ends a round of one zone that had no effect, and starts its requests again in the whole cluster.
     pub(super) fn widen(&mut self, ops: &mut Operations, round: Box<Round>) {
-        round.batch().iter().for_each(|id| self.router(ops).widen(*id));
+        for id in round.batch() {
+            self.router(ops).widen(*id);
+        }
         self.end(ops, round);
     }
 
@@ -387,13 +411,14 @@ impl Sequencer {
             queued.is_written = false;
             // Writes of the other APIs do not queue and can defeat every claim. They must not starve a `SET`.
             let is_starving = retries > BACKOFF_STEPS_MAX && header.arrived.elapsed() > header.deadline - now();
-            if let Some(merge) = queued.needs.merge.as_mut().filter(|_| is_starving) {
+            if !is_starving {
+                continue;
+            }
+            if let Some(merge) = &mut queued.needs.merge {
                 merge.claims = false;
             }
-            if is_starving
-                && queued.needs.may_fall_back(&queued.job.request.operation)
-                && let Some(pending) = ops.table.withdraw(id)
-            {
+            if queued.needs.may_fall_back(&queued.job.request.operation) {
+                let Some(pending) = ops.table.withdraw(id) else { continue };
                 self.router(ops).write_sloppy(pending);
             }
         }

@@ -4,8 +4,8 @@ use bytes::Bytes;
 use kv_core::collection::merge::delta::Delta;
 use kv_core::id::{Partition, StoreId};
 use kv_core::key::Key;
-use kv_core::version::mint::{Doubt, Time, Write};
-use kv_core::version::{Merged, Object, Payload};
+use kv_core::version::mint::{Doubt, Minted, Time, Write};
+use kv_core::version::{Merged, Object, Payload, Record};
 use kv_core::{collection, mutant};
 use kv_wire::message::ReplicaError;
 
@@ -17,6 +17,7 @@ use crate::actors::replica::messages::OwnAnswer;
 use crate::actors::replica::pages::{PageChanges, replica_error};
 use crate::actors::replica::records::{MergeBase, needs_long_join};
 use crate::actors::replica::turn::{Check, LOG_TARGET, Outcome, Reply, Turn, malformed};
+use crate::runtime::env::Moment;
 use crate::stats::Counter;
 use crate::store::disk::Ticket;
 
@@ -31,51 +32,44 @@ impl Replica {
         hint: Option<StoreId>,
     ) -> Outcome {
         let Header { id, partition, expires } = header;
-        self.admission.check_deadline(turn, expires)?;
-        self.admission.check_disk()?;
-        self.admission.check_not_departing(turn)?;
-        self.admission.check_disk_delay(turn, expires)?;
+        self.admit_mint(turn, expires)?;
         self.hints.admit(turn, hint, partition, key)?;
         let slot = self.records.load(partition, key)?;
+        // This is a copy. Until `Replica::write`, a failure leaves the key as it was.
         let mut record = self.records.decode_newest(slot)?;
         let met = write.context.as_ref().is_some_and(|seen| record.object.has_more_than(seen));
-        let stored_key = self.records.key(slot);
-        match &mut write.time {
-            Time::Claimed(ballot) => {
-                let may_mint =
-                    |seen| self.acceptor.may_mint(stored_key, *ballot, self.parts.store, seen, &record.object);
-                if !write.context.as_ref().is_some_and(may_mint) {
-                    return Err(ReplicaError::Late);
-                }
-            }
-            Time::Stamped(stamp, ballot) => {
-                let is_current =
-                    write.context.as_ref().is_some_and(|seen| record.accepts(stamp.dot(), seen, &self.life));
-                let is_claimed = |ballot| self.acceptor.holds_claim(stored_key, ballot, self.parts.store);
-                if !is_current || !ballot.is_none_or(is_claimed) {
-                    return Err(ReplicaError::Late);
-                }
-            }
-            // The holder of a claim has not seen this write, so the write must be ordered after its edit.
-            Time::Now(time) => *time = (*time).max(self.acceptor.claimed(stored_key)),
-        }
-        if let Some(seen) = write.context.as_ref().filter(|_| !matches!(write.time, Time::Stamped(..))) {
+        self.order_among_claims(slot, &record, &mut write)?;
+        let is_stamped = matches!(write.time, Time::Stamped(..));
+        if let Some(seen) = &write.context
+            && !is_stamped
+        {
             self.records.prepare_partial_delete(turn, slot, key, &mut record.object, seen)?;
         }
-        let is_delete = write.payload == Payload::Tombstone;
-        let held = (self.admission.is_short_of_space() && !is_delete).then(|| record.object.clone());
-        let old = (self.held.is_pinned(key) && matches!(write.time, Time::Stamped(..))).then(|| record.object.clone());
+
+        // Two rare cases compare the new object with the old one, which minting consumes.
+        let checks_space = self.admission.is_short_of_space() && write.payload != Payload::Tombstone;
+        let sends_delta = is_stamped && self.held.is_pinned(key);
+        let old = if checks_space || sends_delta { Some(record.object.clone()) } else { None };
         let mut minted = match record.mint(write, &mut self.life, &self.parts.limits.object) {
             Ok(minted) => minted,
+            // The request itself is at fault, so the coordinator must not try another replica.
             Err(failure) => {
                 turn.own.push(OwnAnswer::Refused { id, failure });
                 return Ok(Reply::None);
             }
         };
-        self.admission
-            .check_space(|| held.is_some_and(|held| adds_data(&held, &minted.record.object, turn.wall_ms)))?;
-        let delta = old.and_then(|old| self.deltas.of_write(&self.records, key, &old, &minted.record.object));
-        // Other replicas get the changed elements or pages of a collection, which the record does not keep.
+        let mut delta = None;
+        if let Some(old) = &old {
+            if checks_space {
+                self.admission.check_space(|| adds_data(old, &minted.record.object, turn.wall_ms))?;
+            }
+            if sends_delta {
+                delta = self.deltas.of_write(&self.records, key, old, &minted.record.object);
+            }
+        }
+
+        // Other replicas get the changed elements or pages of a collection. They must be encoded before `plan_pages`
+        // takes them out of the record.
         let sent = delta.as_ref().unwrap_or(&minted.record.object);
         let with_pages = collection::paged_value(sent).map(|_| sent.encode());
         let pages = self.records.plan_pages(slot, key, &mut minted.record.object, false)?;
@@ -85,20 +79,52 @@ impl Replica {
             observer.minted(self.parts.store, key, minted.dot, &minted.record.object);
         }
         let (record, object) = minted.record.encode();
-        let mut object = with_pages.unwrap_or(object);
-        if mutant!(SendOnlyNewSibling) {
-            let mut alone = minted.record.object.clone();
-            alone.siblings.retain(|s| s.dot == minted.dot);
-            object = alone.encode();
-        }
-        let (context, siblings) = (minted.context.encode(key), minted.record.object.values_count(turn.wall_ms));
-        turn.own.push(OwnAnswer::Minted { id, object, context, siblings, met });
+
+        // The coordinator gets the object before it is durable here, so that all replicas fsync at the same time. That
+        // cannot cause a dot to be used twice, because a replica mints under a new actor after each start.
+        announce(turn, id, key, &minted, with_pages.unwrap_or(object), met);
         let ack = self.stored(header, false, true);
         if mutant!(CountWithoutStoring) {
             return Ok(Reply::Now(ack));
         }
         self.write(turn, partition, slot, CachedRecord::new(&minted.record, record), pages, hint)?;
+        // This replica counts towards the quorum only after its fsync.
         Ok(Reply::WhenDurable(turn.ticket, ack))
+    }
+
+    /// A write that is refused here has had no effect anywhere, so another replica can still mint it.
+    #[inline]
+    fn admit_mint(&mut self, turn: &mut Turn, expires: Moment) -> Check {
+        self.admission.check_deadline(turn, expires)?;
+        self.admission.check_disk()?;
+        self.admission.check_not_departing(turn)?;
+        self.admission.check_disk_delay(turn, expires)
+    }
+
+    /// Acts as this replica's Paxos acceptor: refuses a round's write if its claim or its base is outdated, and moves
+    /// any other write behind the key's claim.
+    #[inline]
+    fn order_among_claims(&mut self, slot: Slot, record: &Record, write: &mut Write) -> Check {
+        let stored_key = self.records.key(slot);
+        let own = self.parts.store;
+        let is_accepted = match (&mut write.time, &write.context) {
+            // The holder of a claim has not seen this write, so the write must be ordered after its edit.
+            (Time::Now(time), _) => {
+                *time = (*time).max(self.acceptor.claimed(stored_key));
+                true
+            }
+            (Time::Claimed(ballot), Some(seen)) => {
+                self.acceptor.may_mint(stored_key, *ballot, own, seen, &record.object)
+            }
+            // The value names its dot already, so the version must be exactly the one that it was computed from. This
+            // is checked first, because the acceptor ends the claim's lock when it accepts.
+            (Time::Stamped(stamp, _), Some(seen)) if !record.accepts(stamp.dot(), seen, &self.life) => false,
+            (Time::Stamped(_, Some(ballot)), Some(_)) => self.acceptor.holds_claim(stored_key, *ballot, own),
+            (Time::Stamped(_, None), Some(_)) => true,
+            // A round always says which version it has read.
+            (Time::Claimed(_) | Time::Stamped(..), None) => false,
+        };
+        if is_accepted { Ok(()) } else { Err(ReplicaError::Late) }
     }
 
     /// Merges an object that another replica has minted, or returns it if that needs a long join.
@@ -239,4 +265,17 @@ impl Replica {
              new actor; check that this node's disk honors fsync"
         );
     }
+}
+
+/// Gives the coordinator the object to replicate, and the context for the client.
+#[inline]
+fn announce(turn: &mut Turn, id: u64, key: &Key, minted: &Minted, mut object: Bytes, met: bool) {
+    if mutant!(SendOnlyNewSibling) {
+        let mut alone = minted.record.object.clone();
+        alone.siblings.retain(|sibling| sibling.dot == minted.dot);
+        object = alone.encode();
+    }
+    let context = minted.context.encode(key);
+    let siblings = minted.record.object.values_count(turn.wall_ms);
+    turn.own.push(OwnAnswer::Minted { id, object, context, siblings, met });
 }
