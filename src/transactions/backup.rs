@@ -22,7 +22,7 @@ use crate::group::Group;
 use crate::raft::Log;
 use crate::raft::snapshot::Snapshot;
 use crate::raft::storage::{SCAN_STEP, Storage};
-use crate::state::native::{Step, actor_of, context_of};
+use crate::state::native::{NativeStep, actor_of, context_of};
 use crate::state::{Settings, StoredRecord, describe_damage, keys};
 
 const PAGE_BYTES_MAX: usize = 1 << 20;
@@ -82,7 +82,7 @@ pub async fn open(group: Arc<Group>, scope: SnapshotScope) -> Result<Arc<dyn Bac
     if scope != SnapshotScope::Whole {
         return Ok(Arc::new(open_damaged(&group, scope).await.map_err(|reason| refusal(&reason))?));
     }
-    group.run_step::<()>(&Step::Barrier, None).await?;
+    group.run_step::<()>(&NativeStep::Barrier, None).await?;
     let replica = group
         .replica()
         .filter(|replica| !group.is_damaged() && replica.generation == group.router.tracker.known().route.generation);

@@ -12,8 +12,8 @@ use serde::de::DeserializeOwned;
 
 use crate::group::Group;
 use crate::message::decode;
-use crate::router::{Replies, Submission};
-use crate::state::native::{Call, Step};
+use crate::router::{LeaderReplies, Submission};
+use crate::state::native::{Call, NativeStep};
 
 impl Group {
     pub(crate) async fn answer(self: Arc<Group>, OrderedCall { call, expires_ms, is_ordered, .. }: OrderedCall) {
@@ -51,7 +51,7 @@ impl Group {
         let BucketSettings { conflict, blind_write, .. } =
             *self.host.node().ring.load().buckets.settings(&self.host.bucket);
         let call = Call { operation, expires_ms, is_command, conflict, blind_write };
-        let (mut answer, holders) = self.run_with(&Step::Call(call), kind, &options, Some(deadline)).await?;
+        let (mut answer, holders) = self.run_with(&NativeStep::Call(call), kind, &options, Some(deadline)).await?;
         match &mut answer {
             Answer::Written { replicas, .. } => *replicas = holders,
             Answer::Read { values, .. } => {
@@ -65,7 +65,7 @@ impl Group {
     /// Runs a step that is safe to repeat on the leader, whatever the bucket's quorums.
     pub(crate) async fn run_step<T: DeserializeOwned>(
         self: &Arc<Group>,
-        step: &Step,
+        step: &NativeStep,
         deadline: Option<Moment>,
     ) -> Result<T, Failure> {
         let options = Options { r: Some(QuorumSize::Quorum), ..Options::default() };
@@ -74,13 +74,13 @@ impl Group {
 
     pub(crate) async fn run_with<T: DeserializeOwned>(
         self: &Arc<Group>,
-        step: &Step,
+        step: &NativeStep,
         kind: Kind,
         options: &Options,
         deadline: Option<Moment>,
     ) -> Result<(T, Vec<NodeId>), Failure> {
         let submission = Submission { request: step.to_request(), kind, options, deadline, interrupt: None };
-        let Replies { mut replies, holders, .. } = self.slot().submit(submission).await?;
+        let LeaderReplies { mut replies, holders, .. } = self.slot().submit(submission).await?;
         let reply: Result<T, Failure> = decode(&replies.next().unwrap_or_default()).map_err(Failure::OutcomeUnknown)?;
         Ok((reply?, holders))
     }

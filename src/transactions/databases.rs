@@ -24,11 +24,11 @@ use tokio::time::{sleep, timeout};
 use crate::group::Group;
 use crate::host::Host;
 use crate::quota;
-use crate::router::{Replies, Resend, Slot, Submission};
+use crate::router::{LeaderReplies, RequestSlot, Resend, Submission};
 use crate::service::Transactions;
 use crate::state::strings::Strings;
 use crate::state::{
-    Abort, Checkpointed, EventFilter, Header, Language, Layers, Page, Request, SharedLayers, run_without_effect,
+    Abort, Checkpointed, EventFilter, Header, Language, Layers, LeaderRequest, Page, SharedLayers, run_without_effect,
 };
 
 /// No group in a ring has this ID.
@@ -164,7 +164,7 @@ impl Group {
     }
 
     /// `None` if only a leader can run the request.
-    async fn run_on_empty_state(&self, request: &Request) -> Option<Replies> {
+    async fn run_on_empty_state(&self, request: &LeaderRequest) -> Option<LeaderReplies> {
         let header = Header { events: initial_events(&self.host), ..Header::default() };
         let layers = SharedLayers::new(Layers::new(header, Box::new(NoEntries)));
         let origin = self.host.store();
@@ -181,13 +181,13 @@ impl Group {
             Err(Abort::Incomplete(missing)) => (Bytes::new(), Some(Resend::With(missing))),
             Err(_) => return None,
         };
-        Some(Replies { replies: Strings(replies), receivers: vec![], holders: vec![], resend })
+        Some(LeaderReplies { replies: Strings(replies), receivers: vec![], holders: vec![], resend })
     }
 }
 
-impl Slot {
+impl RequestSlot {
     /// The slot that later requests must use to stay in order with those of this placeholder.
-    pub fn successor(&self) -> Option<&Arc<Slot>> {
+    pub fn successor(&self) -> Option<&Arc<RequestSlot>> {
         self.successor.get()
     }
 
@@ -195,7 +195,7 @@ impl Slot {
     pub(crate) fn submit_to_placeholder<'a, 'i: 'a>(
         &'a self,
         submission: Submission<'a, 'i>,
-    ) -> BoxFuture<'a, Result<Replies, Failure>> {
+    ) -> BoxFuture<'a, Result<LeaderReplies, Failure>> {
         Box::pin(async move {
             let all = Transactions::of(self.group().host.node())?;
             let bucket = self.bucket();

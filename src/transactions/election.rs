@@ -14,8 +14,8 @@ use openraft::raft::VoteRequest;
 use tokio::time::{sleep, timeout};
 
 use crate::group::Group;
-use crate::message::{RaftMessage, Route};
-use crate::raft::Replica;
+use crate::message::{LeaderTerm, RaftMessage};
+use crate::raft::RaftReplica;
 use crate::raft::promise::PROMISE_TIME;
 use crate::raft::types::{LogId, ReplicaId, Vote};
 
@@ -23,10 +23,10 @@ const POLICY: Policy = Policy::SHARD;
 
 struct Campaign {
     group: Arc<Group>,
-    replica: Arc<Replica>,
+    replica: Arc<RaftReplica>,
     began: Moment,
     /// The last leader that this node heard before the campaign.
-    former_leader: Option<Route>,
+    former_leader: Option<LeaderTerm>,
     /// The term of that leader, or else this replica's.
     first_term: u64,
     /// The latest term for whose election this voter has waited.
@@ -36,7 +36,7 @@ struct Campaign {
 }
 
 /// Runs until the group has a leader, or this replica cannot become one.
-pub async fn campaign(group: Arc<Group>, replica: Arc<Replica>) {
+pub async fn campaign(group: Arc<Group>, replica: Arc<RaftReplica>) {
     let former_leader = lock(&group.local).heard.map(|(route, _)| route);
     let first_term = match former_leader {
         Some(route) if route.generation == replica.generation => route.term.min(replica.term()),
@@ -158,19 +158,19 @@ impl Campaign {
 }
 
 /// Waits until Raft has handled and stored everything that it has received. Returns whether it is still running.
-async fn catch_up(replica: &Replica) -> bool {
+async fn catch_up(replica: &RaftReplica) -> bool {
     replica.raft.is_initialized().await.is_ok()
 }
 
 /// openraft has no call for this, so the replica grants a vote to a candidate that does not exist.
-async fn skip_terms(replica: &Replica, term: u64) {
+async fn skip_terms(replica: &RaftReplica, term: u64) {
     let skipped = skipped_terms(replica.storage.host.random());
     let request = VoteRequest::new(Vote::new(term + skipped, ReplicaId::default()), replica.log.last());
     replica.handle(RaftMessage::Vote(request)).await;
 }
 
 /// Whether another voter has a longer log, or is still starting.
-async fn may_be_behind(group: &Group, replica: &Replica) -> bool {
+async fn may_be_behind(group: &Group, replica: &RaftReplica) -> bool {
     let statuses = group.host.statuses(replica.membership().voter_ids().map(|id| id.store).collect());
     let statuses: Vec<_> = statuses.collect().await;
     statuses
@@ -195,7 +195,7 @@ async fn report_longer_log(group: Arc<Group>, own: Option<(u32, LogId)>) {
     }
 }
 
-async fn could_win(group: &Group, replica: &Replica) -> bool {
+async fn could_win(group: &Group, replica: &RaftReplica) -> bool {
     let voters = replica.voters();
     let mut pre_vote = PreVote::new(&voters, replica.id, replica.log.last());
     let mut statuses = group.host.statuses(voters.iter().flatten().map(|id| id.store).collect());

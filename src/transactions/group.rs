@@ -18,13 +18,15 @@ use tokio::sync::watch;
 use crate::abort_record::AbortRecord;
 use crate::databases::PLACEHOLDER_ID;
 use crate::host::Host;
-use crate::leader::{Channel, Leader, Requester};
+use crate::leader::{Leader, Requester, ResponseChannel};
 use crate::leadership::HEARTBEAT_INTERVAL;
-use crate::message::{Heartbeat, Leading, Message, RaftMessage, ReplicaStatus, Response, Route, Status, encode};
+use crate::message::{Heartbeat, LeaderTerm, Leading, Message, RaftMessage, ReplicaStatus, Response, Status, encode};
 use crate::raft::types::ReplicaId;
-use crate::raft::{LogFault, Replica};
-use crate::router::Router;
-use crate::state::{Counters, Header, Job, Language, Mode, ReadOnlyExecutor, RedisSteps, Request, Settings};
+use crate::raft::{LogFault, RaftReplica};
+use crate::router::ShardClient;
+use crate::state::{
+    Counters, Header, Language, LeaderJob, LeaderRequest, ReadOnlyExecutor, RedisSteps, Settings, WaitMode,
+};
 use crate::succession::HandoverTimer;
 use crate::{relay, repair};
 
@@ -34,7 +36,7 @@ const LEADER_TIMEOUT: Duration = HEARTBEAT_INTERVAL.saturating_mul(3);
 pub struct Group {
     pub(crate) host: Arc<Host>,
     pub(crate) settings: Arc<Settings>,
-    pub(crate) router: Router,
+    pub(crate) router: ShardClient,
     pub(crate) local: Mutex<Local>,
     pub(crate) read_only_executor: Arc<tokio::sync::Mutex<ReadOnlyExecutor>>,
     /// The supervisor holds a receiver until it has stopped.
@@ -48,7 +50,7 @@ pub(crate) struct Local {
     /// The generation and ID of the replica on this disk.
     pub stored: Option<(u32, ReplicaId)>,
     /// That replica, unless it is too damaged to run.
-    pub replica: Option<Arc<Replica>>,
+    pub replica: Option<Arc<RaftReplica>>,
     /// Whether it has stopped for good, and is about to be retired.
     pub is_excluded: bool,
     /// Of the last replica. A founder that has discarded its replica must not start again with an empty log.
@@ -60,7 +62,7 @@ pub(crate) struct Local {
     /// The start of the recovery that this node has found to need an operator.
     pub blocked_since: Option<Epoch>,
     /// The last message from a leader.
-    pub heard: Option<(Route, Moment)>,
+    pub heard: Option<(LeaderTerm, Moment)>,
     /// See [`Heartbeat::purged`].
     pub purged: Option<u64>,
     pub handover_timer: HandoverTimer,
@@ -94,7 +96,7 @@ impl Group {
             redis,
             interpret: host.services.interpret(),
         });
-        let router = Router::new(host.shard.share_of(settings.bytes_max));
+        let router = ShardClient::new(host.shard.share_of(settings.bytes_max));
         Group {
             host: Arc::new(host),
             settings,
@@ -119,7 +121,7 @@ impl Group {
     }
 
     /// The replica, if it may take part in Raft.
-    pub(crate) fn replica(&self) -> Option<Arc<Replica>> {
+    pub(crate) fn replica(&self) -> Option<Arc<RaftReplica>> {
         lock(&self.local).replica.clone().filter(|replica| self.host.is_current(replica.generation))
     }
 
@@ -151,7 +153,7 @@ impl Group {
     }
 
     /// See [`ReplicaStatus::leader`].
-    pub(crate) fn live_leader(&self, replica: &Replica) -> Option<StoreId> {
+    pub(crate) fn live_leader(&self, replica: &RaftReplica) -> Option<StoreId> {
         let local = lock(&self.local);
         let heard = local.heard.filter(|(route, at)| {
             (route.generation, route.term) >= (replica.generation, replica.term())
@@ -199,7 +201,7 @@ impl Group {
     }
 
     /// Asks the stores that may lead, and then those that they name. Leaders before `known` are skipped.
-    pub(crate) async fn find_leader(&self, known: Route) -> Option<Leading> {
+    pub(crate) async fn find_leader(&self, known: LeaderTerm) -> Option<Leading> {
         let is_recent = |leading: &Leading| leading.route >= known;
         if let Some(own) = self.leading().filter(is_recent) {
             return Some(own);
@@ -215,7 +217,7 @@ impl Group {
             }
             let Some(ReplicaStatus { leader: Some(named), generation, term, .. }) = replica else { continue };
             // That leader follows an earlier one, so the replicas have returned to snapshots.
-            if store == known.leader && (Route { generation, term, leader: named }) < known {
+            if store == known.leader && (LeaderTerm { generation, term, leader: named }) < known {
                 self.router.tracker.forget(known);
                 lock(&self.local).heard.take_if(|(route, _)| *route == known);
             }
@@ -242,32 +244,32 @@ impl Group {
         })
     }
 
-    pub(crate) fn execute(&self, route: Route, origin: StoreId, request: Request, channel: Channel) {
-        if request.mode == Mode::Cancel && request.language == Language::Redis {
+    pub(crate) fn execute(&self, route: LeaderTerm, origin: StoreId, request: LeaderRequest, channel: ResponseChannel) {
+        if request.mode == WaitMode::Cancel && request.language == Language::Redis {
             self.settings.cancellations.record(origin, request.slot, request.attempt);
         }
         // An origin that cannot confirm the leadership sends the request again.
-        let may_confirm = matches!(channel, Channel::Remote(_))
+        let may_confirm = matches!(channel, ResponseChannel::Remote(_))
             && request.attempt.retry == 0
-            && request.mode == Mode::Run
+            && request.mode == WaitMode::Run
             && request.language != Language::Poll;
         let wants_holders = request.language == Language::Native;
         let may_pop =
-            request.mode == Mode::Wait && request.language != Language::Poll && !mutant!(PopForUnreachableNode);
+            request.mode == WaitMode::Wait && request.language != Language::Poll && !mutant!(PopForUnreachableNode);
         let blocked_origin = may_pop.then(|| (self.host.clone(), origin));
         let requester =
             Requester { channel, wants_holders, blocked_origin, confirming_origin: may_confirm.then_some(origin) };
         match &lock(&self.local).leader {
-            Some((leader, _)) if leader.route == route => leader.submit(Job { origin, request, requester }),
+            Some((leader, _)) if leader.route == route => leader.submit(LeaderJob { origin, request, requester }),
             _ => requester.respond(Response::NotLeader),
         }
     }
 
     pub(crate) fn serve(self: &Arc<Group>, from: StoreId, message: Message, responder: Responder) {
         match message {
-            Message::Execute(route, request) => self.execute(route, from, request, Channel::Remote(responder)),
+            Message::Execute(route, request) => self.execute(route, from, request, ResponseChannel::Remote(responder)),
             Message::ExecuteFor(origin, route, request) => {
-                self.execute(route, origin, request, Channel::Remote(responder))
+                self.execute(route, origin, request, ResponseChannel::Remote(responder))
             }
             Message::Relay(route, request) => {
                 tasks::spawn(relay::execute(self.host.clone(), from, route, request, responder));
@@ -307,7 +309,7 @@ impl Group {
                 // The first append of a term may arrive before its first heartbeat.
                 if let RaftMessage::Append(append) = &*message {
                     let (route, mut local) =
-                        (Route { generation, term: append.vote.leader_id.term, leader: from }, lock(&self.local));
+                        (LeaderTerm { generation, term: append.vote.leader_id.term, leader: from }, lock(&self.local));
                     local.heard = local.heard.filter(|(heard, _)| *heard >= route).or_else(|| Some((route, now())));
                 } else if let RaftMessage::StandIn(_) = *message {
                     lock(&self.local).stands_in_for = Some(from);

@@ -14,13 +14,13 @@ use kv_wire::index::{IndexChange, IndexReport, IndexUsage};
 
 use crate::group::Group;
 use crate::state::indexes::Definitions;
-use crate::state::native::Step;
+use crate::state::native::NativeStep;
 
 /// Monitoring must also work while the cluster is impaired.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub(crate) async fn definitions(shards: &[Arc<Group>]) -> Result<Definitions, Failure> {
-    shards[0].run_step(&Step::ReadIndexes, None).await
+    shards[0].run_step(&NativeStep::ReadIndexes, None).await
 }
 
 /// The inner error is the Redis reply of a change that had no effect.
@@ -29,7 +29,7 @@ pub async fn change(
     change: IndexChange,
     grants: Option<Grants>,
 ) -> Result<Result<(), String>, Failure> {
-    let step = Step::ChangeIndex(change.into(), grants);
+    let step = NativeStep::ChangeIndex(change.into(), grants);
     let (result, _): (Result<(), String>, _) =
         shards[0].run_with(&step, Kind::Write, &Options::default(), None).await?;
     match complete_change(shards).await {
@@ -49,7 +49,7 @@ pub async fn synchronize(shards: &[Arc<Group>]) -> Result<(), Failure> {
     if shards.len() == 1 {
         return Ok(());
     }
-    let step = Step::CopyIndexes(definitions(shards).await?);
+    let step = NativeStep::CopyIndexes(definitions(shards).await?);
     join_all(shards[1..].iter().map(|shard| shard.run_step::<()>(&step, None))).await.into_iter().collect()
 }
 
@@ -68,5 +68,5 @@ pub(crate) async fn reports(shards: Vec<Arc<Group>>) -> Vec<IndexReport> {
 }
 
 async fn usage(shard: &Arc<Group>) -> Vec<(String, IndexUsage)> {
-    shard.run_step(&Step::MeasureIndexes, Some(now() + REPORT_TIMEOUT)).await.unwrap_or_default()
+    shard.run_step(&NativeStep::MeasureIndexes, Some(now() + REPORT_TIMEOUT)).await.unwrap_or_default()
 }

@@ -21,18 +21,18 @@ use tokio::sync::{Mutex, mpsc, oneshot, watch};
 use self::lease::ReadLease;
 use self::replies::applied_index;
 use crate::host::Host;
-use crate::message::{Executed, Response, Route, encode};
-use crate::raft::Replica;
-use crate::state::{self, Executor, Input, Job, Outcome, Request, Settings};
+use crate::message::{Executed, LeaderTerm, Response, encode};
+use crate::raft::RaftReplica;
+use crate::state::{self, Executor, Input, LeaderJob, LeaderRequest, Outcome, Settings};
 
-pub enum Channel {
+pub enum ResponseChannel {
     Local(oneshot::Sender<Response>),
     Remote(Responder),
 }
 
 /// Dropping it tells the origin that the outcome is unknown.
 pub struct Requester {
-    pub channel: Channel,
+    pub channel: ResponseChannel,
     pub wants_holders: bool,
     /// The origin, if it may get [`Response::Unconfirmed`].
     pub confirming_origin: Option<StoreId>,
@@ -43,8 +43,8 @@ pub struct Requester {
 impl Requester {
     pub fn respond(self, response: Response) {
         match self.channel {
-            Channel::Local(sender) => drop(sender.send(response)),
-            Channel::Remote(responder) => responder.send(encode(&response)),
+            ResponseChannel::Local(sender) => drop(sender.send(response)),
+            ResponseChannel::Remote(responder) => responder.send(encode(&response)),
         }
     }
 }
@@ -56,18 +56,18 @@ impl state::Requester for Requester {
             return true;
         }
         match &self.channel {
-            Channel::Local(sender) => sender.is_closed(),
-            Channel::Remote(responder) => responder.is_closed(),
+            ResponseChannel::Local(sender) => sender.is_closed(),
+            ResponseChannel::Remote(responder) => responder.is_closed(),
         }
     }
 }
 
 /// The handle of one term's loop.
 pub struct Leader {
-    pub route: Route,
-    replica: Arc<Replica>,
+    pub route: LeaderTerm,
+    replica: Arc<RaftReplica>,
     /// Each origin limits the bytes that it has in flight.
-    jobs: mpsc::UnboundedSender<Job<Requester>>,
+    jobs: mpsc::UnboundedSender<LeaderJob<Requester>>,
     /// The loop owns it, so that its blocked requests end with the loop. Lock it only with the machine's `turn`.
     executor: OnceLock<Weak<Mutex<Executor<Requester>>>>,
     pub lease: Arc<ReadLease>,
@@ -85,8 +85,8 @@ pub struct Leader {
 impl Leader {
     /// Returns the handle and the loop, which ends if the term is lost.
     pub fn new(
-        route: Route,
-        replica: Arc<Replica>,
+        route: LeaderTerm,
+        replica: Arc<RaftReplica>,
         settings: Arc<Settings>,
     ) -> (Arc<Leader>, impl Future<Output = ()>) {
         let (jobs, receiver) = mpsc::unbounded_channel();
@@ -110,7 +110,7 @@ impl Leader {
         self.is_serving.send_modify(|_| ());
     }
 
-    pub fn submit(&self, job: Job<Requester>) {
+    pub fn submit(&self, job: LeaderJob<Requester>) {
         if let Err(unsent) = self.jobs.send(job) {
             unsent.0.requester.respond(Response::NotLeader);
         }
@@ -118,7 +118,7 @@ impl Leader {
 
     /// Answers a short read on the caller's event loop, if the leader has a lease and its own loop is idle. See
     /// [`Executor::read_now`].
-    pub fn read_now(&self, request: &Request) -> Option<Executed> {
+    pub fn read_now(&self, request: &LeaderRequest) -> Option<Executed> {
         if !self.lease.check_and_renew() {
             return None;
         }

@@ -24,8 +24,8 @@ use crate::group::Group;
 use crate::host::{STATUS_TIMEOUT, Task};
 use crate::leader::Leader;
 use crate::membership::{Change, Observed, Situation, Voters};
-use crate::message::{Heartbeat, Leading, Message, ReplicaStatus, Response, Route};
-use crate::raft::Replica;
+use crate::message::{Heartbeat, LeaderTerm, Leading, Message, ReplicaStatus, Response};
+use crate::raft::RaftReplica;
 use crate::raft::types::ReplicaId;
 use crate::reports::RateMeter;
 
@@ -41,8 +41,8 @@ const CATCHING_UP_BYTES_MIN: usize = 256 << 20;
 
 pub struct Leadership {
     group: Arc<Group>,
-    replica: Arc<Replica>,
-    pub route: Route,
+    replica: Arc<RaftReplica>,
+    pub route: LeaderTerm,
     /// Starts once an entry of the term has been applied.
     leader: Option<(Arc<Leader>, Task)>,
     /// The last response of each peer.
@@ -67,9 +67,9 @@ pub struct Leadership {
 }
 
 impl Leadership {
-    pub fn new(group: Arc<Group>, replica: Arc<Replica>, term: u64) -> Leadership {
+    pub fn new(group: Arc<Group>, replica: Arc<RaftReplica>, term: u64) -> Leadership {
         log::info!("bucket {}: this node is the leader of term {term}", group.host.name());
-        let route = Route { generation: replica.generation, term, leader: replica.id.store };
+        let route = LeaderTerm { generation: replica.generation, term, leader: replica.id.store };
         let stands_in_for = lock(&group.local).stands_in_for.take();
         let cache = Share::new(&group.host.shared, |all| &all.caches);
         let load = RateMeter::new(&group.settings.counters.steps);

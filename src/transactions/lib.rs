@@ -2,7 +2,7 @@
 //!
 //! # The life of a write
 //!
-//! 1. The client's node sends a [`state::Request`] to the shard's leader (`router`), and sends it again if the leader
+//! 1. The client's node sends a [`state::LeaderRequest`] to the shard's leader (`router`), and sends it again if the leader
 //!    changes. Without a link to the leader, it uses a `relay`.
 //! 2. The `leader` executes it once, on top of all earlier requests, and collects the changed records in a batch
 //!    ([`state`]).
@@ -68,5 +68,5 @@ mod supervisor;
 mod usage;
 
 pub use group::Group;
-pub use router::{Interrupt, Replies, Resend, Slot, Submission};
+pub use router::{Interrupt, LeaderReplies, RequestSlot, Resend, Submission};
 pub use service::Transactions;

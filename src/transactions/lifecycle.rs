@@ -34,7 +34,7 @@ use crate::host::{Host, IDLE_INTERVAL, blocking};
 use crate::message::{Envelope, decode, encode};
 use crate::raft::storage::Storage;
 use crate::service::siblings;
-use crate::state::native::Step;
+use crate::state::native::NativeStep;
 
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 /// The bucket may have many tombstones.
@@ -110,7 +110,7 @@ async fn create(groups: &[Arc<Group>], mut specs: Vec<ShardSpec>) -> Option<Vec<
 
 /// Whether all groups have closed.
 async fn close(groups: &[Arc<Group>], epoch: Epoch) -> Option<bool> {
-    let step = Step::Close(epoch);
+    let step = NativeStep::Close(epoch);
     if let [only] = groups {
         // A leader of release 0.1.4 does not reopen, so an unknown outcome decides nothing.
         return only.run_step(&step, None).await.ok();

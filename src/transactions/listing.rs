@@ -11,7 +11,7 @@ use kv_node::runtime::env::Moment;
 use kv_wire::list::{ListPage, ListRequest, Listed};
 
 use crate::group::Group;
-use crate::state::native::{PAGE_BYTES_MAX, Step};
+use crate::state::native::{NativeStep, PAGE_BYTES_MAX};
 
 /// Bounds the memory of the pages that have not been merged.
 const REQUESTS_MAX: usize = 32;
@@ -27,7 +27,7 @@ pub async fn list(mut groups: Vec<Arc<Group>>, request: ListRequest, deadline: M
     let partition = request.cursor.clone().map_or(Ok(Cursor::START), decode)?.partition;
     let keys_max = request.keys_max.max(1);
     let share = (keys_max / groups.len() as u32).saturating_mul(2).max(SHARD_KEYS_MIN).min(keys_max);
-    let step = Step::List(ListRequest { keys_max: share, ..request });
+    let step = NativeStep::List(ListRequest { keys_max: share, ..request });
     let requests = Vec::from_iter(groups.iter().map(|group| group.run_step::<ListPage>(&step, Some(deadline))));
     let mut pages = stream::iter(requests).buffer_unordered(REQUESTS_MAX);
     let mut keys: Vec<Listed> = vec![];

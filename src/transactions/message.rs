@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::raft::promise::LeaseId;
 use crate::raft::types::{Checkpoint, Entry, LogId, ReplicaId, Types, Vote};
-use crate::state::{Header, Outcome, Pairs, Request};
+use crate::state::{Header, LeaderRequest, Outcome, Pairs};
 
 #[derive(Serialize, Deserialize)]
 pub enum Envelope {
@@ -36,22 +36,22 @@ pub enum Envelope {
 #[derive(Serialize, Deserialize)]
 pub enum Message {
     /// Answered by `Executed`, `Unconfirmed` or `NotLeader`. Without an answer, the request may or may not take effect.
-    Execute(Route, Request),
+    Execute(LeaderTerm, LeaderRequest),
     /// Answered by `Status`. From the leader, it is also the heartbeat.
     Status(Option<Heartbeat>),
     /// Dropped unless the receiver runs this replica of this generation.
     Raft(u32, ReplicaId, Box<RaftMessage>),
     /// Asks the receiver to [relay](crate::relay) an `Execute`. This and the following messages are from version 7.
-    Relay(Route, Request),
+    Relay(LeaderTerm, LeaderRequest),
     /// An `Execute` of this origin, from its relay.
-    ExecuteFor(StoreId, Route, Request),
+    ExecuteFor(StoreId, LeaderTerm, LeaderRequest),
     /// Answered by the `Status` of this store, which the sender cannot reach.
     StatusOf(StoreId),
     /// Answered by `Range`, for a [repair](crate::repair). Since version 8.
     ReadRange(Box<RangeRequest>),
     /// For a [read-only](crate::read_only) leader. Answered by `Executed`, and never has an effect. Since version 9.
     ExecuteReadOnly {
-        request: Request,
+        request: LeaderRequest,
         /// Whether the origin has submitted it as a read.
         is_read: bool,
         /// Whether the request must follow an earlier write whose outcome is unknown.
@@ -142,7 +142,7 @@ pub struct Executed {
 
 /// One leader's term. A request is valid only there, so a delayed copy cannot run under a later leader.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize)]
-pub struct Route {
+pub struct LeaderTerm {
     pub generation: u32,
     pub term: u64,
     pub leader: StoreId,
@@ -150,7 +150,7 @@ pub struct Route {
 
 #[derive(Serialize, Deserialize)]
 pub struct Heartbeat {
-    pub route: Route,
+    pub route: LeaderTerm,
     /// No replica needs the log up to this index.
     pub purged: Option<u64>,
     /// The receiver's replica, if it has lost entries that it had acknowledged.
@@ -230,7 +230,7 @@ impl ReplicaStatus {
 
 #[derive(Clone, Serialize, Deserialize)]
 pub struct Leading {
-    pub route: Route,
+    pub route: LeaderTerm,
     pub is_serving: bool,
     /// The voters and learners, including those whose removal is not committed.
     pub members: BTreeSet<ReplicaId>,

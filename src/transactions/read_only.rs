@@ -27,12 +27,12 @@ use openraft::raft::AppendEntriesRequest;
 use openraft::{EntryPayload, LogIdOptionExt};
 
 use crate::group::Group;
-use crate::message::{Executed, Leading, Message, RaftMessage, Response, Route, decode};
-use crate::raft::Replica;
+use crate::message::{Executed, LeaderTerm, Leading, Message, RaftMessage, Response, decode};
+use crate::raft::RaftReplica;
 use crate::raft::types::Vote;
-use crate::state::native::Step;
+use crate::state::native::NativeStep;
 use crate::state::strings::Strings;
-use crate::state::{Abort, Input, Language, Outcome, Request, keys, read_committed};
+use crate::state::{Abort, Input, Language, LeaderRequest, Outcome, keys, read_committed};
 
 impl Group {
     /// The status of the only voter, while its disk keeps it from winning an election.
@@ -44,7 +44,7 @@ impl Group {
         let term = replica.log.vote().leader_id.term;
         let totals = replica.machine.header().totals;
         Some(Leading {
-            route: Route { generation: replica.generation, term, leader: replica.id.store },
+            route: LeaderTerm { generation: replica.generation, term, leader: replica.id.store },
             is_serving: false,
             members: replica.machine.membership().nodes().map(|(id, _)| *id).collect(),
             applied: replica.machine.applied(),
@@ -68,7 +68,7 @@ impl Group {
     pub(crate) async fn ask_read_only(
         &self,
         store: StoreId,
-        request: Request,
+        request: LeaderRequest,
         is_read: bool,
         is_ordered: bool,
     ) -> Option<Executed> {
@@ -86,7 +86,7 @@ impl Group {
     pub(crate) async fn execute_read_only(
         &self,
         origin: StoreId,
-        request: Request,
+        request: LeaderRequest,
         is_read: bool,
         is_ordered: bool,
     ) -> Option<Executed> {
@@ -157,14 +157,14 @@ impl Group {
 }
 
 /// For a request that was submitted as a read. Some native steps are, only because they are safe to repeat.
-fn only_reads_keys(request: &Request) -> bool {
-    let is_call = |step: Bytes| matches!(decode(&step), Ok(Step::Call(_)));
+fn only_reads_keys(request: &LeaderRequest) -> bool {
+    let is_call = |step: Bytes| matches!(decode(&step), Ok(NativeStep::Call(_)));
     request.language == Language::Redis || Strings(request.steps.clone()).all(is_call)
 }
 
 /// Whether a majority was still in this leader's term at some time after the call. It needs neither a disk nor the
 /// task of Raft, which may be waiting for one.
-async fn is_followed(replica: &Replica, term: u64) -> bool {
+async fn is_followed(replica: &RaftReplica, term: u64) -> bool {
     let Some(quorum) = replica.quorum() else { return false };
     let vote = Vote::new_committed(term, replica.id);
     let mut responses = FuturesUnordered::new();
@@ -185,7 +185,7 @@ async fn is_followed(replica: &Replica, term: u64) -> bool {
 
 /// Whether the request names a key that has expired in the committed state, and that an unapplied entry keeps alive. A
 /// key that was reported as expired must never return.
-fn uses_undecided_key(replica: &Arc<Replica>, request: &Request, now_ms: u64) -> bool {
+fn uses_undecided_key(replica: &Arc<RaftReplica>, request: &LeaderRequest, now_ms: u64) -> bool {
     let header = replica.machine.header();
     if header.deadlines == 0 || header.next_expiry_ms > now_ms {
         return false;

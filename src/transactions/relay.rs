@@ -13,9 +13,9 @@ use kv_node::redis::Feature;
 use tokio::time::timeout;
 
 use crate::host::Host;
-use crate::message::{Message, Response, Route, encode};
+use crate::message::{LeaderTerm, Message, Response, encode};
 use crate::router::WAIT_MAX;
-use crate::state::{Mode, Request};
+use crate::state::{LeaderRequest, WaitMode};
 
 /// How often a relay checks that the origin of a blocked request is still connected.
 const ORIGIN_POLL: Duration = Duration::from_millis(100);
@@ -28,7 +28,13 @@ impl Host {
 }
 
 /// Passes a request of `origin` on to the leader, and its response back.
-pub async fn execute(host: Arc<Host>, origin: StoreId, route: Route, mut request: Request, responder: Responder) {
+pub async fn execute(
+    host: Arc<Host>,
+    origin: StoreId,
+    route: LeaderTerm,
+    mut request: LeaderRequest,
+    responder: Responder,
+) {
     if !host.is_reachable(route.leader) {
         return responder.send(encode(&Response::NotLeader));
     }
@@ -45,7 +51,7 @@ pub async fn execute(host: Arc<Host>, origin: StoreId, route: Route, mut request
         }
     }
     // The leader sees only this node's link, and would pop an element for a client that has gone.
-    if request.mode == Mode::Wait {
-        drop(send(Request { mode: Mode::Cancel, steps: Default::default(), ..request }));
+    if request.mode == WaitMode::Wait {
+        drop(send(LeaderRequest { mode: WaitMode::Cancel, steps: Default::default(), ..request }));
     }
 }

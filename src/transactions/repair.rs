@@ -18,7 +18,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::group::Group;
 use crate::message::{Message, Range, RangeRequest, Response};
-use crate::raft::Replica;
+use crate::raft::RaftReplica;
 use crate::raft::rewrite::Rewrite;
 use crate::raft::snapshot::{Snapshot, size_of_pairs};
 use crate::raft::storage::Storage;
@@ -35,7 +35,7 @@ const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
 const FAILURES_MAX: u32 = 5;
 
 /// Runs until the replica is whole.
-pub async fn run(group: Arc<Group>, replica: Arc<Replica>) {
+pub async fn run(group: Arc<Group>, replica: Arc<RaftReplica>) {
     let name = group.host.name();
     let lost_values = || replica.machine.lost_values.load(Ordering::Relaxed);
     let mut failures = 0;
@@ -62,7 +62,7 @@ pub async fn run(group: Arc<Group>, replica: Arc<Replica>) {
 
 struct Repair<'a> {
     group: &'a Group,
-    replica: &'a Replica,
+    replica: &'a RaftReplica,
     attempt: usize,
 }
 

@@ -13,7 +13,7 @@ use tokio::time::timeout;
 
 use crate::group::Group;
 use crate::message::Leading;
-use crate::state::native::Step;
+use crate::state::native::NativeStep;
 
 /// Monitoring must also work while the cluster is impaired.
 const TIMEOUT: Duration = Duration::from_secs(1);
@@ -49,7 +49,7 @@ impl Group {
 
     /// Returns whether this node's replica has applied every write that was acknowledged before the call.
     pub async fn catch_up(self: &Arc<Group>) -> bool {
-        if self.run_step::<()>(&Step::Barrier, None).await.is_err() {
+        if self.run_step::<()>(&NativeStep::Barrier, None).await.is_err() {
             return false;
         }
         let Some(replica) = self.replica() else { return false };

@@ -24,7 +24,7 @@ use crate::leadership::Leadership;
 use crate::raft::snapshot::Reader;
 use crate::raft::storage::{CREATED, Identity, Storage};
 use crate::raft::types::ReplicaId;
-use crate::raft::{Log, LogFault, Machine, Replica};
+use crate::raft::{Log, LogFault, Machine, RaftReplica};
 use crate::rescue::numbers_after;
 use crate::{election, lifecycle, quota, repair};
 
@@ -126,7 +126,7 @@ impl Supervisor {
         self.leadership.as_ref().is_some_and(Leadership::is_starting)
     }
 
-    async fn run_role(&mut self, replica: &Arc<Replica>) {
+    async fn run_role(&mut self, replica: &Arc<RaftReplica>) {
         let term = replica.elected_term();
         self.leadership.take_if(|leadership| Some(leadership.route.term) != term);
         if let Some(term) = term {
@@ -223,7 +223,7 @@ impl Supervisor {
     async fn open(&mut self, generation: u32, id: ReplicaId) {
         let storage = Storage::new(self.host.clone(), Some(id.incarnation));
         self.reopen_at = None;
-        match Replica::open(storage.clone(), id, generation).await.map(Arc::new) {
+        match RaftReplica::open(storage.clone(), id, generation).await.map(Arc::new) {
             Ok(replica) => {
                 self.maintenance =
                     vec![Task::spawn(replica.machine.clone().maintain()), Task::spawn(verify(replica.clone()))];
@@ -299,7 +299,7 @@ impl Supervisor {
         log::warn!("bucket {}: cannot read this node's replica, will retry: {reason}", self.host.name());
     }
 
-    fn check_records(&mut self, replica: &Arc<Replica>) {
+    fn check_records(&mut self, replica: &Arc<RaftReplica>) {
         let Some(reason) = replica.storage.damage() else {
             self.repair = None;
             return;
@@ -344,7 +344,7 @@ impl Supervisor {
 }
 
 /// Reads the whole replica once per `anti_entropy.verify_interval_ms`, so that damage is found before it is needed.
-async fn verify(replica: Arc<Replica>) {
+async fn verify(replica: Arc<RaftReplica>) {
     let (host, config) = (&replica.storage.host, &replica.storage.host.node().config.node.anti_entropy);
     let mut wait_ms = host.random() % config.verify_interval_ms.max(1);
     if !config.enabled {

@@ -9,7 +9,7 @@ use actix_web::web;
 use bytes::Bytes;
 use kv_core::key::Key;
 use kv_core::request::{Answer, Failure, Operation, Options, Request};
-use kv_listener::pending::Slot;
+use kv_listener::pending::PendingConnection;
 use kv_listener::{Frontend, SEE_LOG};
 use kv_node::NodeHandle;
 use kv_node::actors::coordinator::messages::Call;
@@ -36,7 +36,7 @@ pub struct Backend {
 
 /// The limit that a connection counts towards. It is pending until its first successful login.
 pub enum ConnectionPermit {
-    Pending { _slot: Slot },
+    Pending { _slot: PendingConnection },
     Admitted { _permit: Permit },
 }
 

@@ -29,7 +29,7 @@ use kv_wire::workload::Api;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
-use self::pending::{Eviction, HANDSHAKES_MAX, PendingConnections, Slot};
+use self::pending::{Eviction, HANDSHAKES_MAX, PendingConnection, PendingConnections};
 
 /// The target that operators' log filters use for this module.
 const LOG: &str = "kv::api::door";
@@ -68,7 +68,7 @@ pub struct Frontend {
 pub struct Accepted<S = Stream> {
     pub stream: S,
     pub from: SocketAddr,
-    pub slot: Slot,
+    pub slot: PendingConnection,
     pub eviction: Eviction,
 }
 

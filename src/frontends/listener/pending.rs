@@ -17,7 +17,7 @@ pub const HANDSHAKES_MAX: usize = 1024;
 const GRACE: Duration = Duration::from_millis(100);
 const RETRY_INTERVAL: Duration = Duration::from_millis(10);
 
-/// Receives a value if the connection must close. Fails once its [`Slot`] is dropped.
+/// Receives a value if the connection must close. Fails once its [`PendingConnection`] is dropped.
 pub type Eviction = oneshot::Receiver<()>;
 
 #[derive(Default)]
@@ -41,7 +41,7 @@ struct Entry {
 }
 
 /// Drop it when the connection has been admitted or closed.
-pub struct Slot {
+pub struct PendingConnection {
     all: Arc<PendingConnections>,
     port: &'static str,
     id: u64,
@@ -54,12 +54,12 @@ impl PendingConnections {
         port: &'static str,
         port_max: usize,
         total_max: impl Fn() -> usize,
-    ) -> (Slot, Eviction) {
+    ) -> (PendingConnection, Eviction) {
         let _turn = self.turn.lock().await;
         loop {
             let freed = self.freed.notified();
             if let Some((id, eviction)) = self.lock().insert_or_evict(port, port_max, total_max()) {
-                return (Slot { all: self.clone(), port, id }, eviction);
+                return (PendingConnection { all: self.clone(), port, id }, eviction);
             }
             _ = timeout(RETRY_INTERVAL, freed).await;
         }
@@ -90,7 +90,7 @@ impl State {
     }
 }
 
-impl Drop for Slot {
+impl Drop for PendingConnection {
     fn drop(&mut self) {
         self.all.lock().ports.entry(self.port).or_default().remove(&self.id);
         self.all.freed.notify_waiters();

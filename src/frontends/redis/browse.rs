@@ -17,7 +17,7 @@ use kv_wire::boxed;
 
 use crate::commands::search::queries::run_in_all_shards;
 use crate::error::CommandError;
-use crate::execution::{DataPath, Step, adds_data};
+use crate::execution::{DataPath, KeyStep, adds_data};
 pub use crate::semantics::glob::Pattern;
 use crate::store::group::decode_reply;
 use crate::store::program::{Script, ScriptCall, WireStep};
@@ -96,7 +96,7 @@ impl KeyClient {
         if adds_data(command.as_bytes()) && self.client.node().is_full(&self.key.bucket) {
             return Err(bucket_full(&self.key.bucket));
         }
-        let step = Step::from_wire(WireStep::Command([&[command.into()], arguments].concat()))?;
+        let step = KeyStep::from_wire(WireStep::Command([&[command.into()], arguments].concat()))?;
         self.send(step, command.split('|'), arguments).await
     }
 
@@ -106,7 +106,7 @@ impl KeyClient {
         let script = Script { source: source.into(), key, arguments: arguments.to_vec(), is_read_only: false };
         let is_bucket_full = self.client.node().is_full(&self.key.bucket);
         let step =
-            Step::Script(Box::new(ScriptCall { script, protocol: Protocol::Resp2, seed: 0, is_bucket_full }), None);
+            KeyStep::Script(Box::new(ScriptCall { script, protocol: Protocol::Resp2, seed: 0, is_bucket_full }), None);
         self.send(step, ["eval", source, "1"].into_iter(), arguments).await
     }
 
@@ -128,7 +128,7 @@ impl KeyClient {
     /// An ordinary bucket runs `step`, and a transactional one the words around the key.
     async fn send(
         &self,
-        step: Step,
+        step: KeyStep,
         before: impl Iterator<Item = &'static str>,
         after: &[Bytes],
     ) -> Result<Response, Failure> {

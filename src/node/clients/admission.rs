@@ -38,12 +38,12 @@ pub struct Admission {
 /// Held by one request until it is answered.
 #[derive(Debug)]
 pub struct Permit {
-    _slot: Slot,
+    _slot: CountedCall,
     room: Room,
 }
 
 #[derive(Debug)]
-struct Slot {
+struct CountedCall {
     of: Arc<Admission>,
     /// Set if the watchdog expects the request to end in time.
     generation: Option<usize>,
@@ -109,10 +109,10 @@ impl Admission {
         self.bytes.load(Ordering::Relaxed)
     }
 
-    fn slot(self: &Arc<Self>) -> Option<Slot> {
+    fn slot(self: &Arc<Self>) -> Option<CountedCall> {
         let one_more = |taken: u32| (taken < self.limit).then_some(taken + 1);
         let taken = self.taken.fetch_update(Ordering::Relaxed, Ordering::Relaxed, one_more);
-        taken.is_ok().then(|| Slot { of: self.clone(), generation: None })
+        taken.is_ok().then(|| CountedCall { of: self.clone(), generation: None })
     }
 
     /// One call always fits: an object may be larger than the limit.
@@ -136,7 +136,7 @@ impl Room {
     }
 }
 
-impl Drop for Slot {
+impl Drop for CountedCall {
     fn drop(&mut self) {
         self.of.taken.fetch_sub(1, Ordering::Relaxed);
         self.generation.inspect(|generation| self.of.progress.end(*generation));

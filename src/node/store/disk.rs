@@ -148,11 +148,11 @@ pub struct RejectionMarker {
 }
 
 enum ToThread {
-    Write(Job),
+    Write(DiskJob),
     /// See [`Engine::apply_from_reserve`].
-    FromReserve(Job),
+    FromReserve(DiskJob),
     /// The flag cancels what has not been applied yet.
-    Bulk(Job, Arc<AtomicBool>),
+    Bulk(DiskJob, Arc<AtomicBool>),
     /// Write what is queued, fsync and exit.
     Finish,
 }
@@ -163,7 +163,7 @@ enum Completion {
     Task(oneshot::Sender<Result<(), Unwritten>>),
 }
 
-struct Job {
+struct DiskJob {
     completion: Completion,
     /// Emptied when it is applied.
     batch: Batch,
@@ -173,9 +173,9 @@ struct Job {
     marker: Option<RejectionMarker>,
 }
 
-impl Job {
-    fn new(completion: Completion, batch: Batch, chain: Option<Chain>) -> Job {
-        Job { completion, bytes: batch.bytes(), batch, since: now(), chain, marker: None }
+impl DiskJob {
+    fn new(completion: Completion, batch: Batch, chain: Option<Chain>) -> DiskJob {
+        DiskJob { completion, bytes: batch.bytes(), batch, since: now(), chain, marker: None }
     }
 }
 
@@ -228,7 +228,7 @@ pub struct Disk {
 #[derive(Clone)]
 enum Queue {
     Thread(Sender<ToThread>),
-    Task(Arc<(Mutex<Vec<Job>>, Notify)>),
+    Task(Arc<(Mutex<Vec<DiskJob>>, Notify)>),
 }
 
 /// Returns a disk's free bytes, or `None` if there is no disk.
@@ -286,7 +286,7 @@ impl Disk {
 
     /// Submits a batch. `replica` gets a [`Flushed`] once the batch is as durable as the sync policy requires.
     pub fn submit(&self, replica: Recipient<Flushed>, ticket: Ticket, batch: Batch) {
-        self.enqueue(Job::new(Completion::Replica(replica, ticket), batch, None));
+        self.enqueue(DiskJob::new(Completion::Replica(replica, ticket), batch, None));
     }
 
     pub(crate) fn submit_logged(
@@ -297,12 +297,15 @@ impl Disk {
         chain: Option<Chain>,
         marker: RejectionMarker,
     ) {
-        self.enqueue(Job { marker: Some(marker), ..Job::new(Completion::Replica(replica, ticket), batch, chain) });
+        self.enqueue(DiskJob {
+            marker: Some(marker),
+            ..DiskJob::new(Completion::Replica(replica, ticket), batch, chain)
+        });
     }
 
     pub(crate) fn submit_awaited(&self, batch: Batch) -> oneshot::Receiver<Result<(), Unwritten>> {
         let (sender, receiver) = oneshot::channel();
-        self.enqueue(Job::new(Completion::Task(sender), batch, None));
+        self.enqueue(DiskJob::new(Completion::Task(sender), batch, None));
         receiver
     }
 
@@ -310,7 +313,7 @@ impl Disk {
     pub(crate) fn submit_from_reserve(&self, batch: Batch) -> oneshot::Receiver<Result<(), Unwritten>> {
         let Queue::Thread(thread) = &self.queue else { return self.submit_awaited(batch) };
         let (sender, receiver) = oneshot::channel();
-        let job = Job::new(Completion::Task(sender), batch, None);
+        let job = DiskJob::new(Completion::Task(sender), batch, None);
         self.backlog.bytes.fetch_add(job.bytes, Ordering::Relaxed);
         drop(thread.send(ToThread::FromReserve(job)));
         receiver
@@ -324,13 +327,13 @@ impl Disk {
     ) -> oneshot::Receiver<Result<(), Unwritten>> {
         let Queue::Thread(thread) = &self.queue else { return self.submit_awaited(batch) };
         let (sender, receiver) = oneshot::channel();
-        let job = Job::new(Completion::Task(sender), batch, None);
+        let job = DiskJob::new(Completion::Task(sender), batch, None);
         self.backlog.bytes.fetch_add(job.bytes, Ordering::Relaxed);
         drop(thread.send(ToThread::Bulk(job, is_cancelled)));
         receiver
     }
 
-    fn enqueue(&self, job: Job) {
+    fn enqueue(&self, job: DiskJob) {
         self.backlog.bytes.fetch_add(job.bytes, Ordering::Relaxed);
         match &self.queue {
             // Sending fails only after `finish`, when no replica waits for a result.
@@ -417,8 +420,8 @@ impl Writer {
                 self.report(batch, applied.and_then(|()| self.sync_if_always()));
             }
             match bulk.advance(request_bytes, |slice| self.raise_format().and_then(|()| self.engine.apply(slice))) {
-                Some((job, Some(Ok(())))) => applied_bulk = Some(Job { since: now(), ..job }),
-                Some((job, Some(Err(error)))) => self.report(vec![Job { since: now(), ..job }], Err(error)),
+                Some((job, Some(Ok(())))) => applied_bulk = Some(DiskJob { since: now(), ..job }),
+                Some((job, Some(Err(error)))) => self.report(vec![DiskJob { since: now(), ..job }], Err(error)),
                 Some((job, None)) => _ = self.backlog.bytes.fetch_sub(job.bytes, Ordering::Relaxed),
                 None => {}
             }
@@ -436,7 +439,7 @@ impl Writer {
         }
     }
 
-    async fn run_simulated(self, queue: Arc<(Mutex<Vec<Job>>, Notify)>, env: Env) {
+    async fn run_simulated(self, queue: Arc<(Mutex<Vec<DiskJob>>, Notify)>, env: Env) {
         let mut rng = env.rng(0, Purpose::Disk);
         loop {
             queue.1.notified().await;
@@ -459,14 +462,14 @@ impl Writer {
         }
     }
 
-    fn apply(&self, jobs: &mut [Job]) -> Result<(), StorageError> {
+    fn apply(&self, jobs: &mut [DiskJob]) -> Result<(), StorageError> {
         self.backlog.begin();
         if jobs.iter().filter_map(|job| job.chain.as_ref()).any(Chain::is_broken) {
             return Err(StorageError::DiskFull { path: "engine".into(), bytes_free: (self.space.0)().unwrap_or(0) });
         }
         self.raise_format()?;
         let mut all = Batch::default();
-        for Job { batch, .. } in jobs {
+        for DiskJob { batch, .. } in jobs {
             // There is usually only one job.
             match all.changes.is_empty() {
                 true => std::mem::swap(&mut all, batch),
@@ -478,7 +481,7 @@ impl Writer {
         self.engine.apply(all).map(|()| markers.clear())
     }
 
-    fn write_from_reserve(&self, mut job: Job) {
+    fn write_from_reserve(&self, mut job: DiskJob) {
         self.backlog.begin();
         let batch = std::mem::take(&mut job.batch);
         let applied = self.raise_format().and_then(|()| self.engine.apply_from_reserve(batch));
@@ -513,7 +516,7 @@ impl Writer {
 
     /// Sends the result to the replicas. A batch that was certainly not applied fails alone. Any other error leaves the
     /// disk's contents unknown, so all later batches fail too.
-    fn report(&self, jobs: Vec<Job>, result: Result<(), StorageError>) {
+    fn report(&self, jobs: Vec<DiskJob>, result: Result<(), StorageError>) {
         let unwritten = match result {
             Err(error) if error.is_surely_unapplied() => {
                 self.stats.count(Counter::StorageErrors);

@@ -14,7 +14,7 @@ use openraft::raft::AppendEntriesRequest;
 use tokio::time::sleep;
 
 use crate::message::{RaftMessage, Response};
-use crate::raft::Replica;
+use crate::raft::RaftReplica;
 use crate::raft::types::{ReplicaId, Vote};
 
 /// The other followers are asked after twice the last round trip, plus this.
@@ -46,13 +46,13 @@ impl Confirmer {
     }
 
     /// The followers that each form a majority with the leader. Empty unless the leader is still in this term.
-    pub fn sufficient_followers(&self, replica: &Replica) -> Vec<ReplicaId> {
+    pub fn sufficient_followers(&self, replica: &RaftReplica) -> Vec<ReplicaId> {
         let quorum = replica.quorum().filter(|quorum| quorum.followers_needed() <= 1 && replica.is_in_term(self.term));
         quorum.map_or(vec![], |quorum| quorum.followers)
     }
 
     /// Whether a majority was still in this term at some time after the call.
-    pub async fn confirm(&self, replica: &Replica) -> bool {
+    pub async fn confirm(&self, replica: &RaftReplica) -> bool {
         // Raft's own confirmation handles joint configurations, and ends the term if a follower has a later one.
         self.ask_fastest(replica).await
             || matches!(
@@ -61,7 +61,7 @@ impl Confirmer {
             )
     }
 
-    async fn ask_fastest(&self, replica: &Replica) -> bool {
+    async fn ask_fastest(&self, replica: &RaftReplica) -> bool {
         let Some(quorum) = replica.quorum() else { return false };
         let vote = Vote::new_committed(self.term, replica.id);
         let asks_all = self.count.replace(self.count.get() + 1).is_multiple_of(PROBE_EVERY);

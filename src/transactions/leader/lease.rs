@@ -19,7 +19,7 @@ use tokio::sync::{Notify, watch};
 use tokio::time::timeout;
 
 use crate::message::RaftMessage;
-use crate::raft::Replica;
+use crate::raft::RaftReplica;
 use crate::raft::promise::{LeaseId, PROMISE_TIME};
 use crate::raft::types::LogId;
 
@@ -28,7 +28,7 @@ const LEASE_TIME: Duration = PROMISE_TIME.saturating_sub(Duration::from_millis(5
 const RENEWAL_INTERVAL: Duration = Duration::from_millis(150);
 
 pub struct ReadLease {
-    replica: Arc<Replica>,
+    replica: Arc<RaftReplica>,
     state: Mutex<State>,
     renewal_due: Notify,
 }
@@ -48,7 +48,7 @@ struct Grant {
 }
 
 impl ReadLease {
-    pub(super) fn new(replica: Arc<Replica>, term: u64) -> ReadLease {
+    pub(super) fn new(replica: Arc<RaftReplica>, term: u64) -> ReadLease {
         let state = State { id: LeaseId { term, number: 0 }, has_asked: false, renew_at: None, grant: None };
         ReadLease { replica, state: Mutex::new(state), renewal_due: Notify::new() }
     }

@@ -13,8 +13,8 @@ use kv_node::runtime::workers::READERS;
 use kv_storage::{Prefetched, Space};
 
 use super::Requester;
-use crate::raft::{Machine, Replica};
-use crate::state::{Executor, Job, StoredRecord};
+use crate::raft::{Machine, RaftReplica};
+use crate::state::{Executor, LeaderJob, StoredRecord};
 
 /// Per request.
 const KEYS_MAX: usize = 256;
@@ -23,7 +23,7 @@ const STRING_BYTES_MAX: usize = 256 << 10;
 pub(super) struct Prefetcher {
     term: u64,
     /// Each with the number of its reads, of which `reads` is the sum.
-    jobs: FuturesOrdered<LocalBoxFuture<'static, (Job<Requester>, usize)>>,
+    jobs: FuturesOrdered<LocalBoxFuture<'static, (LeaderJob<Requester>, usize)>>,
     reads: usize,
 }
 
@@ -33,7 +33,7 @@ impl Prefetcher {
     }
 
     /// Passes the job to the executor, unless it must wait for its own reads or for an earlier job's.
-    pub fn push(&mut self, job: Job<Requester>, executor: &mut Executor<Requester>, replica: &Replica) {
+    pub fn push(&mut self, job: LeaderJob<Requester>, executor: &mut Executor<Requester>, replica: &RaftReplica) {
         let mut reads = vec![];
         if replica.storage.engine().has_slow_reads() {
             for key in executor.uncached_keys(&job.request, KEYS_MAX) {
@@ -52,7 +52,7 @@ impl Prefetcher {
     }
 
     /// The oldest job, once its keys have been read. `None` if no job waits.
-    pub async fn next(&mut self) -> Option<Job<Requester>> {
+    pub async fn next(&mut self) -> Option<LeaderJob<Requester>> {
         let (job, reads) = self.jobs.next().await?;
         self.reads -= reads;
         Some(job)

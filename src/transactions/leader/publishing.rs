@@ -14,7 +14,7 @@ use tokio::time::sleep;
 
 use crate::host::{Host, Task};
 use crate::leadership::HEARTBEAT_INTERVAL;
-use crate::message::Route;
+use crate::message::LeaderTerm;
 use crate::state::{Batch, Finished, Header};
 
 /// Each message's number of receivers.
@@ -28,7 +28,7 @@ pub struct GroupPublisher {
 
 impl GroupPublisher {
     /// `header` is the state at the start of the term.
-    pub fn start(host: Arc<Host>, route: Route, header: &Header) -> GroupPublisher {
+    pub fn start(host: Arc<Host>, route: LeaderTerm, header: &Header) -> GroupPublisher {
         let source = Source::Group { id: host.group, generation: route.generation };
         let next = Position { term: route.term, number: header.published };
         let publisher = Rc::new(Publisher::new(source, host.arbiter, next, header.time_ms));

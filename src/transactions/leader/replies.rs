@@ -22,8 +22,8 @@ use super::Requester;
 use super::confirmation::Confirmer;
 use super::lease::ReadLease;
 use super::publishing::GroupPublisher;
-use crate::message::{Executed, RaftMessage, Response, Route};
-use crate::raft::Replica;
+use crate::message::{Executed, LeaderTerm, RaftMessage, Response};
+use crate::raft::RaftReplica;
 use crate::state::{Batch, BatchId, Dependency, Executor, Finished, Outcome};
 
 /// Beyond this, further reads stay in the executor, where they count towards its open batch.
@@ -32,7 +32,7 @@ const READ_BYTES_MAX: usize = 4 << 20;
 const CONFIRMATIONS_MAX: usize = 16;
 
 pub(super) struct PendingReplies {
-    replica: Arc<Replica>,
+    replica: Arc<RaftReplica>,
     lease: Arc<ReadLease>,
     publisher: Rc<GroupPublisher>,
     confirmer: Rc<Confirmer>,
@@ -45,7 +45,7 @@ pub(super) struct PendingReplies {
 }
 
 impl PendingReplies {
-    pub fn new(route: Route, replica: Arc<Replica>, lease: Arc<ReadLease>) -> PendingReplies {
+    pub fn new(route: LeaderTerm, replica: Arc<RaftReplica>, lease: Arc<ReadLease>) -> PendingReplies {
         PendingReplies {
             publisher: Rc::new(GroupPublisher::start(replica.storage.host.clone(), route, &replica.machine.header())),
             confirmer: Rc::new(Confirmer::new(route.term)),
@@ -150,13 +150,13 @@ impl PendingReplies {
     }
 }
 
-pub(super) fn applied_index(replica: &Replica) -> u64 {
+pub(super) fn applied_index(replica: &RaftReplica) -> u64 {
     replica.machine.applied().index().unwrap_or(0)
 }
 
 /// Commits a batch, and then releases its outcomes. Returns whether the term continues.
 async fn commit(
-    replica: Arc<Replica>,
+    replica: Arc<RaftReplica>,
     publisher: Rc<GroupPublisher>,
     mut batch: Batch,
     mut finished: Vec<Finished<Requester>>,
@@ -181,7 +181,7 @@ async fn commit(
 }
 
 /// Releases the reads whose origins can confirm the leadership.
-fn release_unconfirmed(replica: &Replica, confirmer: &Confirmer, finished: &mut Vec<Finished<Requester>>) {
+fn release_unconfirmed(replica: &RaftReplica, confirmer: &Confirmer, finished: &mut Vec<Finished<Requester>>) {
     let index = applied_index(replica);
     let holders = LazyCell::new(|| find_holders(replica, index));
     let followers = LazyCell::new(|| confirmer.sufficient_followers(replica));
@@ -200,11 +200,11 @@ fn release_unconfirmed(replica: &Replica, confirmer: &Confirmer, finished: &mut 
 }
 
 /// The voters that are known to have the entry at `index`.
-fn find_holders(replica: &Replica, index: u64) -> Vec<StoreId> {
+fn find_holders(replica: &RaftReplica, index: u64) -> Vec<StoreId> {
     replica.membership().voter_ids().filter(|id| replica.matched(*id) >= Some(index)).map(|id| id.store).collect()
 }
 
-fn release(replica: &Arc<Replica>, publisher: &GroupPublisher, index: u64, finished: Vec<Finished<Requester>>) {
+fn release(replica: &Arc<RaftReplica>, publisher: &GroupPublisher, index: u64, finished: Vec<Finished<Requester>>) {
     let receivers = publisher.publish(&finished);
     let mut published = 0;
     let mut waiting = vec![];
@@ -240,7 +240,11 @@ fn release(replica: &Arc<Replica>, publisher: &GroupPublisher, index: u64, finis
 }
 
 /// Sends each of `waiting` the voters that have applied `index`, once there are as many as it wants or as will be.
-async fn await_replicas(replica: Arc<Replica>, index: u64, mut waiting: Vec<(usize, oneshot::Sender<Vec<StoreId>>)>) {
+async fn await_replicas(
+    replica: Arc<RaftReplica>,
+    index: u64,
+    mut waiting: Vec<(usize, oneshot::Sender<Vec<StoreId>>)>,
+) {
     replica.network.announce_commit();
     // An error means that Raft has stopped. The followers then do not answer.
     let _ = replica.raft.trigger().heartbeat().await;

@@ -19,7 +19,7 @@ use crate::databases::initial_events;
 use crate::host::{Host, Task};
 use crate::message::Response;
 use crate::quota;
-use crate::state::{Executor, Input, Job, Settings};
+use crate::state::{Executor, Input, LeaderJob, Settings};
 
 /// Without requests, expired keys are removed at most this often.
 const EXPIRY_INTERVAL_MS_MIN: u64 = 100;
@@ -32,13 +32,13 @@ struct RequestLoop<'a> {
     leader: &'a Leader,
     host: &'a Host,
     executor: Arc<Mutex<Executor<Requester>>>,
-    jobs: mpsc::UnboundedReceiver<Job<Requester>>,
+    jobs: mpsc::UnboundedReceiver<LeaderJob<Requester>>,
     prefetcher: Prefetcher,
     pending: PendingReplies,
     serving_changes: watch::Receiver<bool>,
     /// The jobs that have ended the last wait. They can be queued only under the lock.
-    received: Option<Job<Requester>>,
-    prefetched: Option<Job<Requester>>,
+    received: Option<LeaderJob<Requester>>,
+    prefetched: Option<LeaderJob<Requester>>,
     /// The queued work has exceeded the event loop's allowance, and has not run on a worker yet.
     needs_thread: bool,
     /// Whether the last run on a worker took longer than [`SLOW_RUN`].
@@ -62,7 +62,7 @@ struct WakeUp {
 }
 
 /// Ends when the term is lost.
-pub async fn run(leader: Arc<Leader>, settings: Arc<Settings>, jobs: mpsc::UnboundedReceiver<Job<Requester>>) {
+pub async fn run(leader: Arc<Leader>, settings: Arc<Settings>, jobs: mpsc::UnboundedReceiver<LeaderJob<Requester>>) {
     let term = leader.route.term;
     let replica = &leader.replica;
     let host = &replica.storage.host;
@@ -154,7 +154,7 @@ impl RequestLoop<'_> {
         self.prefetcher.release(executor);
     }
 
-    fn next_job(&mut self) -> Option<Job<Requester>> {
+    fn next_job(&mut self) -> Option<LeaderJob<Requester>> {
         self.received.take().or_else(|| self.jobs.try_recv().ok())
     }
 

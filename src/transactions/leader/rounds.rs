@@ -16,10 +16,10 @@ use tokio::time::timeout;
 const WAIT_MAX: Duration = Duration::from_millis(4);
 
 #[derive(Default)]
-pub struct Rounds(Mutex<Arc<Round>>);
+pub struct Rounds(Mutex<Arc<ProposalRound>>);
 
 #[derive(Default)]
-struct Round {
+struct ProposalRound {
     uncommitted: AtomicUsize,
     ended: Notify,
 }
@@ -27,7 +27,7 @@ struct Round {
 /// One batch's part in a round. If it is dropped, the round ends by its timeout.
 pub(super) struct Participant<'a> {
     rounds: &'a Rounds,
-    round: Arc<Round>,
+    round: Arc<ProposalRound>,
 }
 
 impl Rounds {

@@ -12,13 +12,13 @@ use tokio::time::{sleep, timeout};
 use super::Requester;
 use super::replies::applied_index;
 use crate::message::{Executed, Response};
-use crate::raft::Replica;
+use crate::raft::RaftReplica;
 use crate::state::{Abort, DeferredRead, Outcome, Requester as _};
 
 /// Lets writes and checkpoints overlap a search in a simulation.
 const SIMULATED_DURATION: Duration = Duration::from_millis(100);
 
-pub(super) async fn run(replica: Arc<Replica>, requester: Requester, read: Box<DeferredRead>) {
+pub(super) async fn run(replica: Arc<RaftReplica>, requester: Requester, read: Box<DeferredRead>) {
     let host = &replica.storage.host;
     let settings = read.settings.clone();
     let outcome = match timeout(settings.time_max(), host.shared.searches.acquire()).await {

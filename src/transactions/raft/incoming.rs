@@ -6,7 +6,7 @@ use std::time::Duration;
 use kv_core::sync::lock;
 use kv_storage::{Batch, Space};
 
-use super::Replica;
+use super::RaftReplica;
 use super::machine::Machine;
 use super::storage::{DATA, INCOMING, numbered};
 use super::types::{Checkpoint, Vote};
@@ -57,7 +57,12 @@ pub(super) async fn abandon_stalled(machine: &Machine) {
     }
 }
 
-pub(super) async fn install(replica: &Replica, vote: Vote, chunks: u64, checkpoint: Checkpoint) -> Option<Response> {
+pub(super) async fn install(
+    replica: &RaftReplica,
+    vote: Vote,
+    chunks: u64,
+    checkpoint: Checkpoint,
+) -> Option<Response> {
     let machine = &replica.machine;
     let received = machine.incoming_chunks.lock().await;
     if (checkpoint.area, chunks) != (machine.incoming_area.load(Ordering::Relaxed), *received) {

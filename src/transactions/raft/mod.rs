@@ -41,7 +41,7 @@ const LEASE_MS: u64 = 2;
 /// The entries that one truncation of the log removes.
 const PURGE_ENTRIES_MAX: u64 = 4096;
 
-pub struct Replica {
+pub struct RaftReplica {
     pub id: ReplicaId,
     pub generation: u32,
     pub raft: Raft<Types>,
@@ -84,9 +84,9 @@ impl Quorum {
     }
 }
 
-impl Replica {
+impl RaftReplica {
     /// Fails if the stored state is damaged or cannot be read.
-    pub async fn open(storage: Arc<Storage>, id: ReplicaId, generation: u32) -> Result<Replica, String> {
+    pub async fn open(storage: Arc<Storage>, id: ReplicaId, generation: u32) -> Result<RaftReplica, String> {
         let log = Log::open(storage.clone(), id)?;
         let machine = Machine::open(storage.clone(), log.clone())?;
         let first_last_log = log.last();
@@ -106,7 +106,7 @@ impl Replica {
         let raft = raft.map_err(|error| error.to_string())?;
         // The metrics are blank until Raft has started.
         raft.is_initialized().await.map_err(|error| error.to_string())?;
-        Ok(Replica {
+        Ok(RaftReplica {
             id,
             generation,
             raft,
@@ -268,7 +268,7 @@ impl Replica {
         is_contradicted && vote.leader_id.term >= term.max(self.log.vote().leader_id.term)
     }
 
-    /// For the messages that [`Replica::try_handle`] has not answered.
+    /// For the messages that [`RaftReplica::try_handle`] has not answered.
     pub async fn handle(&self, message: RaftMessage) -> Option<Response> {
         let host = &self.storage.host;
         if self.is_contradicted_by(&message).await && !mutant!(IgnoreDivergedShard) {

@@ -16,22 +16,22 @@ use tokio::time::{sleep_until, timeout_at};
 
 use super::tracker::{KnownLeader, PROBE_INTERVAL};
 use crate::group::Group;
-use crate::leader::Channel;
-use crate::message::{Executed, Message, Response, Route};
+use crate::leader::ResponseChannel;
+use crate::message::{Executed, LeaderTerm, Message, Response};
 use crate::raft::types::ReplicaId;
-use crate::state::{Mode, Request};
+use crate::state::{LeaderRequest, WaitMode};
 
 /// With a live leader, a request may wait for this many scripts that each take the request timeout.
 const TIMEOUTS_MAX: u32 = 12;
 /// A blocked request is sent again at this interval, and keeps its place.
 pub(crate) const WAIT_MAX: Duration = Duration::from_secs(3600);
 
-/// Resolves when a blocked request should stop waiting: to [`Mode::Run`] for a last try, or to [`Mode::Cancel`].
-pub type Interrupt<'a> = Pin<&'a mut (dyn Future<Output = Mode> + Send)>;
+/// Resolves when a blocked request should stop waiting: to [`WaitMode::Run`] for a last try, or to [`WaitMode::Cancel`].
+pub type Interrupt<'a> = Pin<&'a mut (dyn Future<Output = WaitMode> + Send)>;
 
 pub(super) struct Delivery<'a, 'i> {
     group: &'a Group,
-    request: Request,
+    request: LeaderRequest,
     kind: Kind,
     deadline: Option<Moment>,
     /// `None` once it has resolved.
@@ -49,7 +49,7 @@ pub(super) struct Delivery<'a, 'i> {
 
 /// The end of one attempt.
 struct AttemptResult {
-    route: Route,
+    route: LeaderTerm,
     /// Whether an earlier attempt may have run.
     may_have_run_before: bool,
     /// `None` if the link broke, or the leader dropped the request.
@@ -60,7 +60,7 @@ impl<'a, 'i> Delivery<'a, 'i> {
     #[inline(always)]
     pub fn new(
         group: &'a Group,
-        request: Request,
+        request: LeaderRequest,
         kind: Kind,
         deadline: Option<Moment>,
         interrupt: Option<Interrupt<'i>>,
@@ -151,7 +151,7 @@ impl<'a, 'i> Delivery<'a, 'i> {
             deadline
         } else if !leader.is_serving {
             self.served_at + self.request_timeout()
-        } else if self.request.mode == Mode::Wait {
+        } else if self.request.mode == WaitMode::Wait {
             began + 2 * WAIT_MAX
         } else {
             self.served_at + TIMEOUTS_MAX * self.request_timeout()
@@ -181,7 +181,7 @@ impl<'a, 'i> Delivery<'a, 'i> {
 
     /// A retry keeps the sequence number, by which a leader recognizes a write that has run already.
     #[inline]
-    fn send_attempt(&mut self, route: Route) -> impl Future<Output = AttemptResult> + use<> {
+    fn send_attempt(&mut self, route: LeaderTerm) -> impl Future<Output = AttemptResult> + use<> {
         let response = self.group.send(route, self.request.clone());
         let may_have_run_before = self.may_have_run;
         self.request.attempt.retry += 1;
@@ -222,16 +222,17 @@ impl<'a, 'i> Delivery<'a, 'i> {
     }
 
     /// Fails unless the request keeps waiting.
-    fn on_timeout(&mut self, route: Route) -> Result<(), Failure> {
+    fn on_timeout(&mut self, route: LeaderTerm) -> Result<(), Failure> {
         // The leader may have popped an element for a blocked request, which only its recorded reply can deliver.
-        let may_have_popped = self.may_have_written() && self.request.mode == Mode::Wait;
+        let may_have_popped = self.may_have_written() && self.request.mode == WaitMode::Wait;
         if may_have_popped && self.deadline.is_none() && self.group.keeps_blocked_clients() {
             self.served_at = now();
             return Ok(());
         }
         // A leader that still has the request must not run it for a client that is gone.
         if self.may_have_run {
-            let cancellation = Request { mode: Mode::Cancel, steps: Default::default(), ..self.request.clone() };
+            let cancellation =
+                LeaderRequest { mode: WaitMode::Cancel, steps: Default::default(), ..self.request.clone() };
             drop(self.group.send(route, cancellation));
         }
         Err(self.unanswered())
@@ -272,14 +273,18 @@ impl Group {
     }
 
     /// See [`Response::Unconfirmed`].
-    fn confirms(&self, follower: ReplicaId, route: Route) -> bool {
+    fn confirms(&self, follower: ReplicaId, route: LeaderTerm) -> bool {
         let Some(own) = self.replica() else { return false };
         let is_named = own.generation == route.generation && own.id == follower;
         is_named && (own.is_in_term(route.term) || mutant!(ConfirmDeposedLeader))
     }
 
     /// Sends the request at once.
-    pub(super) fn send(&self, route: Route, request: Request) -> impl Future<Output = Option<Response>> + use<> {
+    pub(super) fn send(
+        &self,
+        route: LeaderTerm,
+        request: LeaderRequest,
+    ) -> impl Future<Output = Option<Response>> + use<> {
         if route.leader != self.host.store() {
             let relay = if self.host.needs_relay(route.leader) { lock(&self.local).relay } else { None };
             return Either::Left(match relay {
@@ -288,7 +293,7 @@ impl Group {
             });
         }
         let (sender, response) = oneshot::channel();
-        self.execute(route, route.leader, request, Channel::Local(sender));
+        self.execute(route, route.leader, request, ResponseChannel::Local(sender));
         Either::Right(async move { response.await.ok() })
     }
 

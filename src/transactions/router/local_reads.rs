@@ -4,18 +4,18 @@ use openraft::LogIdOptionExt;
 
 use crate::group::Group;
 use crate::message::Executed;
-use crate::state::{Abort, Outcome, Request, read_committed};
+use crate::state::{Abort, LeaderRequest, Outcome, read_committed};
 
 impl Group {
     /// For a linearizable read on the leader's own node.
-    pub(super) fn read_under_lease(&self, request: &Request) -> Option<Executed> {
+    pub(super) fn read_under_lease(&self, request: &LeaderRequest) -> Option<Executed> {
         let executed = self.leader()?.read_now(request)?;
         self.router.note_index(&executed);
         Some(executed)
     }
 
     /// For a read that may be stale. It needs a replica that is at least as new as every response to this node.
-    pub(super) async fn read_locally(&self, request: &Request) -> Option<Executed> {
+    pub(super) async fn read_locally(&self, request: &LeaderRequest) -> Option<Executed> {
         let replica = self.replica()?;
         let machine = replica.machine.clone();
         let index = machine.applied().index()?;

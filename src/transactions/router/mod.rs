@@ -29,11 +29,11 @@ use tokio::sync::Semaphore;
 pub use self::delivery::Interrupt;
 pub(crate) use self::delivery::WAIT_MAX;
 use self::slot::SlotTable;
-pub use self::slot::{Replies, Resend, Slot, Submission};
+pub use self::slot::{LeaderReplies, RequestSlot, Resend, Submission};
 use self::tracker::LeaderTracker;
 use crate::message::Executed;
 
-pub(crate) struct Router {
+pub(crate) struct ShardClient {
     pub tracker: LeaderTracker,
     /// The bytes of the requests in flight. Each shard has its own, so that one without a leader delays no other.
     window: Semaphore,
@@ -42,9 +42,9 @@ pub(crate) struct Router {
     seen_index: AtomicU64,
 }
 
-impl Router {
-    pub fn new(window_bytes: usize) -> Router {
-        Router {
+impl ShardClient {
+    pub fn new(window_bytes: usize) -> ShardClient {
+        ShardClient {
             tracker: LeaderTracker::default(),
             window: Semaphore::new(window_bytes),
             window_bytes,

@@ -15,14 +15,14 @@ use tokio::time::sleep;
 use super::delivery::{Delivery, Interrupt};
 use crate::group::Group;
 use crate::message::Executed;
-use crate::state::native::Step;
+use crate::state::native::NativeStep;
 use crate::state::strings::Strings;
-use crate::state::{Attempt, Language, Mode, Outcome, Request};
+use crate::state::{Attempt, Language, LeaderRequest, Outcome, WaitMode};
 
 const CONFIRM_INTERVAL: Duration = Duration::from_secs(10);
 
 pub struct Submission<'a, 'i> {
-    pub request: Request,
+    pub request: LeaderRequest,
     /// A read must have no effect, and is safe to run on any replica.
     pub kind: Kind,
     pub options: &'a Options,
@@ -32,7 +32,7 @@ pub struct Submission<'a, 'i> {
     pub interrupt: Option<Interrupt<'i>>,
 }
 
-pub struct Replies {
+pub struct LeaderReplies {
     /// For the first steps. The others did not run.
     pub replies: Strings,
     /// The number of receivers of each published message, as far as that is known.
@@ -70,14 +70,14 @@ struct Closing {
 
 /// What a request's options and its bucket ask for.
 struct Requirements {
-    /// See [`Request::replicas`].
+    /// See [`LeaderRequest::replicas`].
     replicas: u8,
     may_be_stale: bool,
     has_read_lease: bool,
 }
 
 /// Runs one request at a time. Each takes effect before the next or never, even if its outcome is unknown.
-pub struct Slot {
+pub struct RequestSlot {
     group: Arc<Group>,
     number: u32,
     /// Whether a write of this owner of the slot may still take effect.
@@ -85,16 +85,16 @@ pub struct Slot {
     /// The sequence number of the read that is in progress, or zero.
     reading: AtomicU64,
     /// In the slot of a [placeholder](crate::databases): the one that has taken over, in the database's new group.
-    pub(crate) successor: OnceLock<Arc<Slot>>,
+    pub(crate) successor: OnceLock<Arc<RequestSlot>>,
 }
 
-impl Drop for Slot {
+impl Drop for RequestSlot {
     fn drop(&mut self) {
         lock(&self.group.router.slots).free.push(self.number);
     }
 }
 
-impl Slot {
+impl RequestSlot {
     pub fn bucket(&self) -> &Bytes {
         &self.group.host.bucket
     }
@@ -116,12 +116,14 @@ impl Slot {
         group.settings.cancellations.record(group.host.store(), self.number, attempt);
         let leader = group.router.tracker.known();
         if leader.is_serving {
-            let empty = Request::new(Language::Redis, Bytes::new(), Bytes::new());
-            drop(group.send(leader.route, Request { slot: self.number, attempt, mode: Mode::Cancel, ..empty }));
+            let empty = LeaderRequest::new(Language::Redis, Bytes::new(), Bytes::new());
+            drop(
+                group.send(leader.route, LeaderRequest { slot: self.number, attempt, mode: WaitMode::Cancel, ..empty }),
+            );
         }
     }
 
-    pub async fn submit(&self, submission: Submission<'_, '_>) -> Result<Replies, Failure> {
+    pub async fn submit(&self, submission: Submission<'_, '_>) -> Result<LeaderReplies, Failure> {
         let group = &self.group;
         if group.is_placeholder() {
             return self.submit_to_placeholder(submission).await;
@@ -129,7 +131,7 @@ impl Slot {
         let Submission { mut request, kind, options, deadline, interrupt } = submission;
         let requirements = self.check(&request, kind, options)?;
         request.replicas = requirements.replicas;
-        request.mode = if interrupt.is_some() { Mode::Wait } else { Mode::Run };
+        request.mode = if interrupt.is_some() { WaitMode::Wait } else { WaitMode::Run };
         let was_pending = self.begin(&mut request, kind)?;
 
         // After a request with an unknown outcome, only the leader's queue keeps the slot's order.
@@ -162,7 +164,7 @@ impl Slot {
     }
 
     #[inline]
-    fn check(&self, request: &Request, kind: Kind, options: &Options) -> Result<Requirements, Failure> {
+    fn check(&self, request: &LeaderRequest, kind: Kind, options: &Options) -> Result<Requirements, Failure> {
         let bytes_max = self.group.settings.bytes_max;
         if request.steps.len() > bytes_max {
             return Err(Failure::Invalid(format!(
@@ -186,7 +188,7 @@ impl Slot {
 
     /// Gives the request its sequence number. Returns whether the slot's previous request is still pending.
     #[inline]
-    fn begin(&self, request: &mut Request, kind: Kind) -> Result<bool, Failure> {
+    fn begin(&self, request: &mut LeaderRequest, kind: Kind) -> Result<bool, Failure> {
         let host = &self.group.host;
         let mut table = lock(&self.group.router.slots);
         if let Some(Closing { epoch, expires_at }) = table.closing {
@@ -218,12 +220,16 @@ impl Slot {
     }
 
     #[inline]
-    fn replies_of(&self, executed: Executed, replicas: u8) -> Result<Replies, Failure> {
+    fn replies_of(&self, executed: Executed, replicas: u8) -> Result<LeaderReplies, Failure> {
         let group = &self.group;
         let host = &group.host;
         let Executed { outcome, receivers, holders, .. } = executed;
-        let resend =
-            |how| Replies { replies: Strings(Bytes::new()), receivers: vec![], holders: vec![], resend: Some(how) };
+        let resend = |how| LeaderReplies {
+            replies: Strings(Bytes::new()),
+            receivers: vec![],
+            holders: vec![],
+            resend: Some(how),
+        };
         match outcome {
             Outcome::Failed(failure) => {
                 if let Failure::Moved { epoch } = *failure {
@@ -238,20 +244,20 @@ impl Slot {
             Outcome::Replies(replies) => {
                 let mut holders = Vec::from_iter(holders.into_iter().map(|store| host.node_of(store)));
                 holders.sort_unstable();
-                Ok(Replies { replies: Strings(replies), receivers, holders, resend: None })
+                Ok(LeaderReplies { replies: Strings(replies), receivers, holders, resend: None })
             }
         }
     }
 }
 
 impl Group {
-    pub fn slot(self: &Arc<Group>) -> Slot {
+    pub fn slot(self: &Arc<Group>) -> RequestSlot {
         let SlotTable { is_pending, free, .. } = &mut *lock(&self.router.slots);
         let number = free.pop().unwrap_or_else(|| {
             is_pending.push(false);
             is_pending.len() as u32 - 1
         });
-        Slot {
+        RequestSlot {
             group: self.clone(),
             number,
             has_unsettled_write: AtomicBool::new(false),
@@ -286,7 +292,7 @@ impl Group {
                 continue;
             }
             let before = Attempt { start: self.host.node().start.number, sequence: sequence + 1, retry: 0 };
-            let step = Step::Confirm { origin: self.host.store(), before, pending };
+            let step = NativeStep::Confirm { origin: self.host.store(), before, pending };
             let result = self.run_step::<()>(&step, None).await;
             // The confirmation has used a sequence number itself, which must not cause another one.
             if result.is_ok() {

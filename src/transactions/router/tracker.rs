@@ -11,7 +11,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::group::Group;
 use crate::host::IDLE_INTERVAL;
-use crate::message::Route;
+use crate::message::LeaderTerm;
 use crate::outage::Outage;
 
 /// The leader is checked at this interval while requests get no answers.
@@ -22,7 +22,7 @@ const SEARCH_DELAY_MAX: Duration = Duration::from_millis(100);
 /// The latest leader that this node has heard of.
 #[derive(Clone, Copy, PartialEq, Eq, Default)]
 pub struct KnownLeader {
-    pub route: Route,
+    pub route: LeaderTerm,
     /// Requests are sent only while this is believed.
     pub is_serving: bool,
 }
@@ -51,7 +51,7 @@ impl LeaderTracker {
         *lock(&self.read_only_leader)
     }
 
-    pub fn learn(&self, route: Route) {
+    pub fn learn(&self, route: LeaderTerm) {
         *lock(&self.outage) = None;
         *lock(&self.read_only_leader) = None;
         self.known.send_if_modified(|known| {
@@ -68,7 +68,7 @@ impl LeaderTracker {
         });
     }
 
-    fn learn_read_only(&self, route: Route) {
+    fn learn_read_only(&self, route: LeaderTerm) {
         *lock(&self.outage) = None;
         *lock(&self.read_only_leader) = Some(route.leader);
         self.known.send_modify(|known| {
@@ -84,7 +84,7 @@ impl LeaderTracker {
     }
 
     /// Stops sending requests to this leader until a search has confirmed it or found another.
-    pub(super) fn doubt(&self, route: Route) {
+    pub(super) fn doubt(&self, route: LeaderTerm) {
         let has_changed = self.known.send_if_modified(|known| {
             // The failure of an earlier leader says nothing about its successor.
             if known.route != route || !known.is_serving {
@@ -99,7 +99,7 @@ impl LeaderTracker {
     }
 
     /// Accepts earlier leaders again.
-    pub fn forget(&self, route: Route) {
+    pub fn forget(&self, route: LeaderTerm) {
         self.known.send_if_modified(|known| {
             if known.route != route || *known == KnownLeader::default() {
                 return false;

@@ -26,7 +26,7 @@ use super::abort::Abort;
 use super::batch::Batch;
 use super::dependency::Dependency;
 use super::layers::SharedLayers;
-use super::request::{Attempt, Language, Mode, Outcome, Request};
+use super::request::{Attempt, Language, LeaderRequest, Outcome, WaitMode};
 use super::strings::{self, Strings};
 use super::tracking::{FeedId, Tracker, Tracking};
 use super::transaction::{Input, Progress, Publication, Settings, Transaction};
@@ -39,9 +39,9 @@ pub trait Requester {
     fn is_closed(&self) -> bool;
 }
 
-pub struct Job<R> {
+pub struct LeaderJob<R> {
     pub origin: StoreId,
-    pub request: Request,
+    pub request: LeaderRequest,
     pub requester: R,
 }
 
@@ -50,7 +50,7 @@ pub struct Finished<R> {
     pub requester: Option<R>,
     pub outcome: Outcome,
     pub messages: Vec<Publication>,
-    /// See [`Request::replicas`].
+    /// See [`LeaderRequest::replicas`].
     pub replicas: u8,
     pub dependency: Dependency,
     /// If it is set, its result takes the place of `outcome`.
@@ -71,12 +71,12 @@ impl<R> Finished<R> {
 pub struct Executor<R> {
     term: u64,
     transaction: Transaction,
-    queue: VecDeque<Job<R>>,
+    queue: VecDeque<LeaderJob<R>>,
     /// The latest attempt of each slot, and when its request first arrived.
     slots: HashMap<(StoreId, u32), (Attempt, Ticket)>,
     last_ticket: Ticket,
-    waiters: Waiters<Job<R>>,
-    tracking: Tracking<Job<R>>,
+    waiters: Waiters<LeaderJob<R>>,
+    tracking: Tracking<LeaderJob<R>>,
     finished: Vec<Finished<R>>,
     /// The first position in `finished` that [`Executor::take_reads`] would take.
     first_read: Option<usize>,
@@ -128,12 +128,12 @@ impl<R: Requester> Executor<R> {
         }
     }
 
-    pub fn push(&mut self, job: Job<R>) {
+    pub fn push(&mut self, job: LeaderJob<R>) {
         self.queue.push_back(job);
     }
 
     /// Up to `limit` keys of the map that the request will probably read from the storage engine.
-    pub fn uncached_keys(&self, request: &Request, limit: usize) -> Vec<Vec<u8>> {
+    pub fn uncached_keys(&self, request: &LeaderRequest, limit: usize) -> Vec<Vec<u8>> {
         let Transaction { settings, header, layers, .. } = &self.transaction;
         let declared_keys =
             if request.language == Language::Native { native::declared_keys } else { settings.redis.declared_keys };
@@ -147,7 +147,7 @@ impl<R: Requester> Executor<R> {
     }
 
     /// Removes the requests that have not taken effect.
-    pub fn drain(&mut self) -> impl Iterator<Item = Job<R>> {
+    pub fn drain(&mut self) -> impl Iterator<Item = LeaderJob<R>> {
         self.waiters.drain().chain(self.queue.drain(..)).chain(self.tracking.drain())
     }
 
@@ -254,8 +254,8 @@ impl<R: Requester> Executor<R> {
             < self.transaction.settings.batch_bytes_max()
     }
 
-    fn start(&mut self, job: Job<R>) {
-        let Request { slot, attempt, .. } = job.request;
+    fn start(&mut self, job: LeaderJob<R>) {
+        let LeaderRequest { slot, attempt, .. } = job.request;
         let (latest, ticket) = self.slots.entry((job.origin, slot)).or_default();
         if attempt < *latest {
             return;
@@ -268,13 +268,13 @@ impl<R: Requester> Executor<R> {
         let ticket = *ticket;
         if job.request.language == Language::Poll {
             let (poll, may_wait) =
-                (msgpack::decode(&job.request.context).unwrap_or_default(), job.request.mode == Mode::Wait);
+                (msgpack::decode(&job.request.context).unwrap_or_default(), job.request.mode == WaitMode::Wait);
             return self.tracking.poll(job.origin, poll, job, may_wait, self.transaction.input.now_ms);
         }
         self.transaction.take_dependency();
         let result = match self.recorded_replies(&job) {
             Ok(Some(replies)) => Ok(Executed::Replied(replies)),
-            Ok(None) if job.request.mode == Mode::Cancel => Ok(Executed::Replied(Bytes::new())),
+            Ok(None) if job.request.mode == WaitMode::Cancel => Ok(Executed::Replied(Bytes::new())),
             Ok(None) if self.transaction.header.is_closed && !native::is_close(&job.request) => {
                 return self.refuse_as_closed(job);
             }
@@ -291,13 +291,13 @@ impl<R: Requester> Executor<R> {
         }
     }
 
-    fn refuse_as_closed(&mut self, job: Job<R>) {
+    fn refuse_as_closed(&mut self, job: LeaderJob<R>) {
         let moved = Failure::Moved { epoch: self.transaction.header.closing };
         self.finish(job, Outcome::Failed(moved.into()));
     }
 
-    fn recorded_replies(&mut self, job: &Job<R>) -> Result<Option<Bytes>, Abort> {
-        let Request { slot, attempt, .. } = job.request;
+    fn recorded_replies(&mut self, job: &LeaderJob<R>) -> Result<Option<Bytes>, Abort> {
+        let LeaderRequest { slot, attempt, .. } = job.request;
         if attempt.retry == 0 || mutant!(RunForwardedTwice) {
             return Ok(None);
         }
@@ -309,7 +309,7 @@ impl<R: Requester> Executor<R> {
 
     /// Runs the first step, and the next ones until a limit is reached or blocked requests must be served. The origin
     /// sends the rest again, which puts it behind the requests of other connections.
-    fn execute(&mut self, origin: StoreId, request: &Request) -> Result<Executed, Abort> {
+    fn execute(&mut self, origin: StoreId, request: &LeaderRequest) -> Result<Executed, Abort> {
         self.release_messages();
         let (client, mut has_effects) = (request.tracker.map(|tracker| (origin, tracker)), false);
         let start_bytes = self.transaction.header.totals.bytes;
@@ -321,7 +321,7 @@ impl<R: Requester> Executor<R> {
             let messages = self.transaction.messages.len();
             let _limit = self.transaction.limit_step(origin, request);
             match self.transact_for(client, |transaction, replies| run_step(request, step, transaction, replies)) {
-                Ok((Progress::Blocked(interests, kind), _)) if request.mode == Mode::Wait => {
+                Ok((Progress::Blocked(interests, kind), _)) if request.mode == WaitMode::Wait => {
                     self.replies.clear();
                     return Ok(Executed::Blocked(interests, kind));
                 }
@@ -440,7 +440,7 @@ impl<R: Requester> Executor<R> {
         }
     }
 
-    fn finish(&mut self, Job { request, requester, .. }: Job<R>, outcome: Outcome) {
+    fn finish(&mut self, LeaderJob { request, requester, .. }: LeaderJob<R>, outcome: Outcome) {
         let messages = std::mem::take(&mut self.transaction.messages);
         let mut finished =
             Finished { replicas: request.replicas, ..Finished::in_batch(Some(requester), outcome, messages) };
@@ -456,7 +456,7 @@ impl<R: Requester> Executor<R> {
 }
 
 fn run_step(
-    request: &Request,
+    request: &LeaderRequest,
     step: Bytes,
     transaction: &mut Transaction,
     out: &mut BytesMut,

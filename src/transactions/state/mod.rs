@@ -2,7 +2,7 @@
 //! arguments, and stored data comes through the trait [`Checkpointed`].
 //!
 //! The state is an ordered map of byte strings (`keys`, `record`) and a small [`Header`]. The leader's [`Executor`]
-//! runs each step of a [`Request`] in a [`Transaction`], which writes to the topmost of the [`Layers`]. Sealing that
+//! runs each step of a [`LeaderRequest`] in a [`Transaction`], which writes to the topmost of the [`Layers`]. Sealing that
 //! layer yields a [`Batch`] for the log, and every replica applies committed batches to its own layers.
 
 mod abort;
@@ -39,13 +39,13 @@ pub use delta::apply as apply_delta;
 pub use dependency::Dependency;
 pub use events::EventFilter;
 pub use executor::{
-    DeferredRead, Executor, Finished, Job, ReadOnlyExecutor, Requester, read_committed, run_without_effect,
+    DeferredRead, Executor, Finished, LeaderJob, ReadOnlyExecutor, Requester, read_committed, run_without_effect,
 };
 pub use layers::{
     Checkpointed, Layers, Page, Pairs, SCAN_BYTES_MAX, SharedLayers, describe_damage, merge_pages, page_of,
 };
 pub use record::StoredRecord;
-pub use request::{Attempt, Language, Mode, Outcome, Request};
+pub use request::{Attempt, Language, LeaderRequest, Outcome, WaitMode};
 pub use slots::Counters;
 pub use time::{SKEW_MS_MAX, Stopwatch};
 pub use transaction::{Input, Progress, Publication, RedisSteps, Settings, Transaction, WatchToken};

@@ -23,14 +23,14 @@ use super::indexes::Definitions;
 use super::keys;
 use super::layers::SCAN_BYTES_MAX;
 use super::record::StoredRecord;
-use super::request::{Attempt, Language, Request};
+use super::request::{Attempt, Language, LeaderRequest};
 use super::strings::{self, Strings};
 use super::transaction::{Progress, Transaction};
 
 pub const PAGE_BYTES_MAX: usize = 1 << 20;
 
 #[derive(Serialize, Deserialize)]
-pub enum Step {
+pub enum NativeStep {
     /// Replies an [`Answer`].
     Call(Call),
     /// Replies a [`ListPage`].
@@ -62,22 +62,22 @@ pub struct Call {
     pub blind_write: BlindWrite,
 }
 
-impl Step {
-    pub fn to_request(&self) -> Request {
+impl NativeStep {
+    pub fn to_request(&self) -> LeaderRequest {
         let mut steps = BytesMut::new();
         strings::put_with(&mut steps, |out| encode(self, out));
-        Request::new(Language::Native, Bytes::new(), steps.freeze())
+        LeaderRequest::new(Language::Native, Bytes::new(), steps.freeze())
     }
 }
 
-pub(super) fn is_close(request: &Request) -> bool {
-    let is_close = |step: Bytes| matches!(msgpack::decode(&step), Ok(Step::Close(_)));
+pub(super) fn is_close(request: &LeaderRequest) -> bool {
+    let is_close = |step: Bytes| matches!(msgpack::decode(&step), Ok(NativeStep::Close(_)));
     request.language == Language::Native && Strings(request.steps.clone()).all(is_close)
 }
 
 pub(super) fn declared_keys(step: Bytes) -> Vec<Bytes> {
     match msgpack::decode(&step) {
-        Ok(Step::Call(call)) => vec![call.operation.key().name.clone()],
+        Ok(NativeStep::Call(call)) => vec![call.operation.key().name.clone()],
         _ => vec![],
     }
 }
@@ -120,11 +120,13 @@ pub(super) fn execute(
     out: &mut BytesMut,
 ) -> Result<Progress, Abort> {
     match blob::within(&step, || msgpack::decode(&step)) {
-        Ok(Step::Call(call)) if transaction.is_full() => reply(run_without_growth(call, transaction), out),
-        Ok(Step::Call(call)) => reply(run_call(call, transaction), out),
-        Ok(Step::List(request)) => reply(list(&request, transaction), out),
-        Ok(Step::Confirm { origin, before, pending }) => reply(confirm(origin, before, &pending, transaction), out),
-        Ok(Step::Close(epoch)) => {
+        Ok(NativeStep::Call(call)) if transaction.is_full() => reply(run_without_growth(call, transaction), out),
+        Ok(NativeStep::Call(call)) => reply(run_call(call, transaction), out),
+        Ok(NativeStep::List(request)) => reply(list(&request, transaction), out),
+        Ok(NativeStep::Confirm { origin, before, pending }) => {
+            reply(confirm(origin, before, &pending, transaction), out)
+        }
+        Ok(NativeStep::Close(epoch)) => {
             let is_empty = transaction.header.totals.keys == 0 && !transaction.defines_indexes()?;
             let header = &mut transaction.header;
             if epoch > header.closing {
@@ -132,17 +134,19 @@ pub(super) fn execute(
             }
             reply(Ok(header.is_closed), out)
         }
-        Ok(Step::Barrier) => reply(Ok(()), out),
-        Ok(Step::ReadIndexes) => reply(Ok(transaction.definitions()?), out),
-        Ok(Step::MeasureIndexes) => {
+        Ok(NativeStep::Barrier) => reply(Ok(()), out),
+        Ok(NativeStep::ReadIndexes) => reply(Ok(transaction.definitions()?), out),
+        Ok(NativeStep::MeasureIndexes) => {
             let mut usages = vec![];
             for index in &transaction.catalog()?.indexes {
                 usages.push((index.definition().name.clone(), transaction.describe_index(index)?.usage));
             }
             reply(Ok(usages), out)
         }
-        Ok(Step::ChangeIndex(change, grants)) => reply(Ok(transaction.change_indexes(*change, grants.as_ref())?), out),
-        Ok(Step::CopyIndexes(definitions)) => {
+        Ok(NativeStep::ChangeIndex(change, grants)) => {
+            reply(Ok(transaction.change_indexes(*change, grants.as_ref())?), out)
+        }
+        Ok(NativeStep::CopyIndexes(definitions)) => {
             transaction.set_definitions(definitions).and_then(|()| reply(Ok(()), out))
         }
         Err(error) => reply::<()>(Err(Failure::Invalid(format!("malformed step: {error}")).into()), out),

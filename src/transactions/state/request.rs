@@ -38,7 +38,7 @@ impl Attempt {
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Language {
-    /// Each step is a [`super::native::Step`].
+    /// Each step is a [`super::native::NativeStep`].
     Native,
     Redis,
     /// The request has no steps; see [`super::tracking::FeedPoll`].
@@ -46,7 +46,7 @@ pub enum Language {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub enum Mode {
+pub enum WaitMode {
     Run,
     /// The only step may block until a key is ready.
     Wait,
@@ -55,10 +55,10 @@ pub enum Mode {
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Request {
+pub struct LeaderRequest {
     pub slot: u32,
     pub attempt: Attempt,
-    pub mode: Mode,
+    pub mode: WaitMode,
     /// If not zero, the replies wait until this many replicas have applied the batch.
     pub replicas: u8,
     pub language: Language,
@@ -74,12 +74,12 @@ pub struct Request {
     pub no_touch: bool,
 }
 
-impl Request {
-    pub fn new(language: Language, context: Bytes, steps: Bytes) -> Request {
-        Request {
+impl LeaderRequest {
+    pub fn new(language: Language, context: Bytes, steps: Bytes) -> LeaderRequest {
+        LeaderRequest {
             slot: 0,
             attempt: Attempt::default(),
-            mode: Mode::Run,
+            mode: WaitMode::Run,
             replicas: 0,
             language,
             tracker: None,

@@ -133,12 +133,12 @@ fn layers(disk: &Disk) -> Arc<SharedLayers> {
     SharedLayers::new(Layers::new(Header::default(), Box::new(disk.clone())))
 }
 
-fn job(step: &str, sequence: u64, retry: u32) -> Job<()> {
+fn job(step: &str, sequence: u64, retry: u32) -> LeaderJob<()> {
     let mut steps = BytesMut::new();
     strings::put(&mut steps, step.as_bytes());
     let (attempt, request) =
-        (Attempt { start: 1, sequence, retry }, Request::new(Language::Redis, Bytes::new(), steps.freeze()));
-    Job { origin: StoreId(1), request: Request { attempt, ..request }, requester: () }
+        (Attempt { start: 1, sequence, retry }, LeaderRequest::new(Language::Redis, Bytes::new(), steps.freeze()));
+    LeaderJob { origin: StoreId(1), request: LeaderRequest { attempt, ..request }, requester: () }
 }
 
 fn replies(finished: Vec<Finished<()>>) -> Vec<Bytes> {
@@ -149,7 +149,7 @@ fn replies(finished: Vec<Finished<()>>) -> Vec<Bytes> {
     finished.into_iter().map(reply).collect()
 }
 
-fn run(executor: &mut Executor<()>, jobs: impl IntoIterator<Item = Job<()>>) -> (Option<Batch>, Vec<Bytes>) {
+fn run(executor: &mut Executor<()>, jobs: impl IntoIterator<Item = LeaderJob<()>>) -> (Option<Batch>, Vec<Bytes>) {
     jobs.into_iter().for_each(|job| executor.push(job));
     executor.run(Input::default());
     let (batch, finished) = executor.seal();

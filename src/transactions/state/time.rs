@@ -12,7 +12,7 @@ use kv_core::skew::APART_MS_MAX;
 
 use super::abort::Abort;
 use super::batch::Header;
-use super::request::Request;
+use super::request::LeaderRequest;
 use super::transaction::{Input, Transaction};
 
 /// The largest difference between two clocks that both agree with the majority.
@@ -72,11 +72,11 @@ impl Transaction {
     /// Stops all work for the step that begins now at the limit of a transaction, or once its origin has cancelled the
     /// request. An event loop needs no such limit.
     #[inline]
-    pub(super) fn limit_step(&mut self, origin: StoreId, request: &Request) -> Option<TimeLimit> {
+    pub(super) fn limit_step(&mut self, origin: StoreId, request: &LeaderRequest) -> Option<TimeLimit> {
         if allowance::is_limited() {
             return None;
         }
-        let Request { slot, attempt, .. } = *request;
+        let LeaderRequest { slot, attempt, .. } = *request;
         let settings = self.settings.clone();
         let deadline = self.elapsed() + settings.time_max();
         self.deadline = deadline;

@@ -148,7 +148,7 @@ pub struct Transaction {
     pub(super) tracked: Option<BTreeSet<Bytes>>,
     /// Whether the step leaves its keyspace notifications to the transaction.
     pub(super) is_native: bool,
-    /// See [`super::Request::no_touch`].
+    /// See [`super::LeaderRequest::no_touch`].
     pub no_touch: bool,
     /// The messages of the whole request.
     pub(super) messages: Vec<Publication>,

@@ -19,7 +19,7 @@ use tokio::time::sleep;
 use super::{LOG_TARGET, REOPEN_DELAY, Supervisor};
 use crate::host::Task;
 use crate::membership::Voters;
-use crate::message::{ReplicaStatus, Route, Status};
+use crate::message::{LeaderTerm, ReplicaStatus, Status};
 use crate::raft::storage::{CREATED, Identity, Storage, seal};
 use crate::raft::types::{Checkpoint, ReplicaId};
 use crate::raft::{Log, Machine};
@@ -98,7 +98,7 @@ impl Supervisor {
         if now() < self.discard_at || self.leadership.is_some() {
             return false;
         }
-        let leading = self.group.find_leader(Route { generation: spec.generation, ..Route::default() }).await;
+        let leading = self.group.find_leader(LeaderTerm { generation: spec.generation, ..LeaderTerm::default() }).await;
         self.discard_at = now() + DISCARD_INTERVAL;
         // The leader's answer must be newer than any membership that this replica knows.
         let known = self.group.replica().and_then(|replica| *replica.membership().log_id());

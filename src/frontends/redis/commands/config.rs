@@ -9,7 +9,7 @@ use kv_core::request::{Failure, Kind, Options};
 use kv_node::NodeHandle;
 use kv_node::stats::workload::ENTRIES_MAX;
 use kv_resp::{Protocol, Reply};
-use kv_transactions::state::{EventFilter, Language, Request};
+use kv_transactions::state::{EventFilter, Language, LeaderRequest};
 use kv_transactions::{Submission, Transactions};
 
 use super::parameter::{Change, Parameter, invalid, parse_between};
@@ -195,7 +195,7 @@ pub async fn set_notifications(node: &NodeHandle, database: u32, filter: EventFi
     let mut step = BytesMut::new();
     put_words(&mut step, StepKind::EventFilter, Protocol::Resp2, &[filter.to_string().into()]);
     for group in Transactions::of(node)?.shards(&bucket_of(database))? {
-        let request = Request::new(Language::Redis, Bytes::new(), step.clone().freeze());
+        let request = LeaderRequest::new(Language::Redis, Bytes::new(), step.clone().freeze());
         let options = &Options::default();
         group
             .slot()

@@ -16,7 +16,7 @@ use crate::error::{CommandError, CommandResult};
 use crate::semantics::transfer::{Dump, restore_arguments};
 use crate::session::Session;
 use crate::store::program::Program;
-use crate::store::{Client, Retries, Route, bucket_of};
+use crate::store::{Client, RequestOrder, Retries, bucket_of};
 
 /// What to do if the destination exists.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -202,7 +202,7 @@ async fn delete_if_unchanged(client: &Client, key: &Key, context: Option<Bytes>)
         // A causal delete needs no majority, and also covers only what was read.
         Err(failure) if failure.retryable() && !client.options.strict => {
             let delete = || Operation::Delete { key: key.clone(), context: context.clone() };
-            client.send(Route::Causal, delete).await.map(|_| true)
+            client.send(RequestOrder::Causal, delete).await.map(|_| true)
         }
         result => result.map(|edited| edited.done),
     }

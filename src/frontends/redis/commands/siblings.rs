@@ -16,7 +16,7 @@ use crate::arguments::Arguments;
 use crate::error::{CommandError, CommandResult, QUOTE_BYTES_MAX, quote};
 use crate::semantics::expiry::TimeFormat;
 use crate::session::Session;
-use crate::store::{Client, Route, Snapshot, unexpected_answer};
+use crate::store::{Client, RequestOrder, Snapshot, unexpected_answer};
 
 /// Replies the context, or null for an unknown key, and all siblings.
 pub fn get(arguments: &mut Arguments, session: &Session) -> CommandResult<Task> {
@@ -105,7 +105,9 @@ impl CausalRequest {
     }
 
     async fn read(&self, key: &Key) -> CommandResult<Snapshot> {
-        Ok(Snapshot::from_answer(self.client.send(Route::Causal, || Operation::Get { key: key.clone() }).await?)?)
+        Ok(Snapshot::from_answer(
+            self.client.send(RequestOrder::Causal, || Operation::Get { key: key.clone() }).await?,
+        )?)
     }
 
     /// `None` deletes. Replies the new context and the number of siblings.
@@ -118,7 +120,7 @@ impl CausalRequest {
                 None => Operation::Delete { key, context },
             }
         };
-        let Answer::Written { context, siblings, .. } = self.client.send(Route::Causal, operation).await? else {
+        let Answer::Written { context, siblings, .. } = self.client.send(RequestOrder::Causal, operation).await? else {
             return Err(unexpected_answer().into());
         };
         Ok(Reply::Array(vec![Reply::text(hex::encode(context)), Reply::Integer(siblings.into())]))

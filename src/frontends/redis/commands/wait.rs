@@ -15,7 +15,7 @@ use kv_core::key::Key;
 use kv_core::request::{Failure, Kind, Options};
 use kv_core::shard::Shard;
 use kv_resp::Reply;
-use kv_transactions::state::native::Step;
+use kv_transactions::state::native::NativeStep;
 use kv_transactions::{Submission, Transactions};
 use tokio::time::sleep;
 
@@ -159,7 +159,7 @@ impl Progress {
         let slot = Transactions::of(client.node())?.group(&self.bucket, shard)?.slot();
         let options = &Options { w: Some(QuorumSize::Count(wanted as u8)), ..Options::default() };
         let submission = Submission {
-            request: Step::Barrier.to_request(),
+            request: NativeStep::Barrier.to_request(),
             kind: Kind::Write,
             options,
             deadline: None,

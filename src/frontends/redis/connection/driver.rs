@@ -27,7 +27,7 @@ use tokio::task::yield_now;
 use tokio::time::sleep;
 
 use super::background::{Background, WATCH_DELAY};
-use super::batch::{Job, Work};
+use super::batch::{QueuedCommand, Work};
 use super::pipeline::Pipeline;
 use super::recorder::{Recorder, Trace};
 use super::replies::{Ticket, encode_on_worker, is_slow_to_encode};
@@ -37,7 +37,7 @@ use crate::arguments::{memory, weight};
 use crate::commands::{Scope, Task};
 use crate::error::{CommandError, failure_reply};
 use crate::execution::transactional::scatter::Parts;
-use crate::execution::{CLOSING, Dispatch, Dispatcher, Plan, Split, Step, run_blocking};
+use crate::execution::{CLOSING, Dispatch, Dispatcher, KeyStep, Plan, Split, run_blocking};
 use crate::pacer::Pacer;
 use crate::session::Session;
 use crate::store::persistence::Ending;
@@ -463,7 +463,7 @@ impl Connection {
                     failure = self.check_read(budget).await.err();
                 }
             }
-            let (step, Pipeline { replies, recorder, .. }) = (Step::Command(call), &mut self.background.pipeline);
+            let (step, Pipeline { replies, recorder, .. }) = (KeyStep::Command(call), &mut self.background.pipeline);
             if failure.is_some() || step.is_read_only() && replies.has_failed(ticket) {
                 let reply = failure.map_or(Reply::Null, failure_reply);
                 replies.complete_with(ticket.part(part), reply, |reply| recorder.finish(&trace, reply, || None));
@@ -523,7 +523,14 @@ impl Connection {
 
     fn push_job(&mut self, ticket: Ticket, trace: Trace, name: Bytes, work: Work, word_bytes: usize) {
         let client = &self.dispatcher.session.client;
-        self.background.pipeline.push(Job::new(ticket, trace, client.clone(), client.key(name), work, word_bytes));
+        self.background.pipeline.push(QueuedCommand::new(
+            ticket,
+            trace,
+            client.clone(),
+            client.key(name),
+            work,
+            word_bytes,
+        ));
     }
 
     fn close_for(&mut self, reason: impl std::fmt::Display) {

@@ -12,26 +12,26 @@ use kv_core::box_in_place;
 use kv_node::NodeHandle;
 use kv_resp::Reply;
 
-use super::batch::{self, Job};
+use super::batch::{self, QueuedCommand};
 use super::queues::{KeyQueues, QueueId};
 use super::recorder::Recorder;
-use super::replies::{Replies, Ticket};
+use super::replies::{ReplyQueue, Ticket};
 use crate::commands::pubsub::publish_from_script;
 
 enum Finished {
-    Batch { queue: QueueId, jobs: Vec<Job>, replies: Vec<Reply> },
-    Publishing(Job, Reply),
+    Batch { queue: QueueId, jobs: Vec<QueuedCommand>, replies: Vec<Reply> },
+    Publishing(QueuedCommand, Reply),
 }
 
 pub struct Pipeline {
-    pub replies: Replies,
+    pub replies: ReplyQueue,
     pub recorder: Recorder,
     /// The connection closes once it has answered the commands that it has received.
     pub is_redirected: bool,
-    queues: KeyQueues<Job>,
+    queues: KeyQueues<QueuedCommand>,
     running: FuturesUnordered<LocalBoxFuture<'static, Finished>>,
     /// Scripts that have taken effect. Their messages wait until all earlier commands are complete.
-    unpublished: BTreeMap<Ticket, (Job, Reply)>,
+    unpublished: BTreeMap<Ticket, (QueuedCommand, Reply)>,
     jobs: usize,
     jobs_max: usize,
     reserved_bytes: usize,
@@ -44,7 +44,7 @@ impl Pipeline {
     pub fn new(limits: &NodeLimits, recorder: Recorder) -> Pipeline {
         let message_bytes_max = limits.message_bytes_max as usize;
         Pipeline {
-            replies: Replies::new(message_bytes_max),
+            replies: ReplyQueue::new(message_bytes_max),
             recorder,
             is_redirected: false,
             queues: KeyQueues::default(),
@@ -76,7 +76,7 @@ impl Pipeline {
     }
 
     /// The job starts with the next [`Pipeline::poll`], so that commands that arrived together share a batch.
-    pub fn push(&mut self, job: Job) {
+    pub fn push(&mut self, job: QueuedCommand) {
         self.jobs += 1;
         self.reserved_bytes += job.reservation();
         self.queues.push(job.queue(), job);
@@ -127,7 +127,7 @@ impl Pipeline {
         }
     }
 
-    fn on_reply(&mut self, job: Job, mut reply: Reply) {
+    fn on_reply(&mut self, job: QueuedCommand, mut reply: Reply) {
         if let Reply::Error(message) = &mut reply {
             self.on_error(message, job.client.node());
         }

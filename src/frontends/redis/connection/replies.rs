@@ -44,7 +44,7 @@ impl Ticket {
     }
 }
 
-enum Slot {
+enum PendingReply {
     Pending,
     Joining {
         joiner: Joiner,
@@ -60,20 +60,20 @@ enum Slot {
 }
 
 #[derive(Default)]
-pub struct Replies {
+pub struct ReplyQueue {
     /// Ready for the socket.
     pub output: Output,
     /// The replies to the next commands are dropped. Pushes are not.
     pub is_muted: bool,
-    slots: VecDeque<Slot>,
+    slots: VecDeque<PendingReply>,
     first_command: u64,
     slot_bytes: usize,
     reply_bytes_max: usize,
 }
 
-impl Replies {
-    pub fn new(reply_bytes_max: usize) -> Replies {
-        Replies { reply_bytes_max, ..Replies::default() }
+impl ReplyQueue {
+    pub fn new(reply_bytes_max: usize) -> ReplyQueue {
+        ReplyQueue { reply_bytes_max, ..ReplyQueue::default() }
     }
 
     /// The number of commands whose replies are not in `output` yet. Consecutive pushed replies count once.
@@ -95,7 +95,7 @@ impl Replies {
             return;
         }
         // A slot for each small message would take many times the memory that is counted.
-        if let Some(Slot::Done(held_back)) = self.slots.back_mut() {
+        if let Some(PendingReply::Done(held_back)) = self.slots.back_mut() {
             self.slot_bytes -= held_back.len();
             held_back.push(reply, protocol);
             held_back.compact();
@@ -107,16 +107,16 @@ impl Replies {
     }
 
     pub fn reserve(&mut self, protocol: Protocol) -> Ticket {
-        self.add_slot(Slot::Pending, protocol)
+        self.add_slot(PendingReply::Pending, protocol)
     }
 
     /// Each of the `parts` must be completed once.
     pub fn reserve_joined(&mut self, protocol: Protocol, join: Join, parts: usize) -> Ticket {
-        self.add_slot(Slot::Joining { joiner: Joiner::new(join, parts), missing: parts, bytes: 0 }, protocol)
+        self.add_slot(PendingReply::Joining { joiner: Joiner::new(join, parts), missing: parts, bytes: 0 }, protocol)
     }
 
     pub fn reserve_gathered(&mut self, protocol: Protocol, gatherer: Gatherer, parts: usize) -> Ticket {
-        self.add_slot(Slot::Gathering { gatherer: gatherer.into(), missing: parts }, protocol)
+        self.add_slot(PendingReply::Gathering { gatherer: gatherer.into(), missing: parts }, protocol)
     }
 
     /// Whether all earlier commands are complete.
@@ -126,7 +126,7 @@ impl Replies {
 
     /// Whether another part of an incomplete command has failed.
     pub fn has_failed(&self, ticket: Ticket) -> bool {
-        matches!(&self.slots[self.index(ticket)], Slot::Joining { joiner, .. } if joiner.has_failed())
+        matches!(&self.slots[self.index(ticket)], PendingReply::Joining { joiner, .. } if joiner.has_failed())
     }
 
     fn complete(&mut self, ticket: Ticket, reply: Reply) {
@@ -137,8 +137,8 @@ impl Replies {
     pub fn complete_with(&mut self, ticket: Ticket, reply: Reply, on_done: impl FnOnce(&Reply)) {
         let index = self.index(ticket);
         let reply = match &mut self.slots[index] {
-            Slot::Pending => reply,
-            Slot::Joining { joiner, missing, bytes } => {
+            PendingReply::Pending => reply,
+            PendingReply::Joining { joiner, missing, bytes } => {
                 if let (Reply::Bulk(value), false) = (&reply, joiner.has_failed()) {
                     *bytes += value.len();
                     self.slot_bytes += value.len();
@@ -152,7 +152,7 @@ impl Replies {
                 self.slot_bytes -= *bytes;
                 std::mem::replace(joiner, Joiner::new(Join::Any, 0)).finish()
             }
-            Slot::Gathering { gatherer, missing } => {
+            PendingReply::Gathering { gatherer, missing } => {
                 self.slot_bytes -= gatherer.bytes;
                 gatherer.add(ticket.part, reply);
                 *missing -= 1;
@@ -162,7 +162,7 @@ impl Replies {
                 }
                 gatherer.finish()
             }
-            Slot::Done(_) => unreachable!("each ticket is completed once"),
+            PendingReply::Done(_) => unreachable!("each ticket is completed once"),
         };
         on_done(&reply);
         let reply = if ticket.is_muted { Reply::Encoded(bytes::Bytes::new()) } else { reply };
@@ -173,20 +173,22 @@ impl Replies {
             let output = if overtakes { &mut self.output } else { &mut held_back };
             output.push(reply, ticket.protocol);
             self.slot_bytes += held_back.len();
-            self.slots[index] = Slot::Done(held_back);
+            self.slots[index] = PendingReply::Done(held_back);
             return;
         }
         self.output.push(reply, ticket.protocol);
         self.slots.pop_front();
         self.first_command += 1;
-        while let Some(Slot::Done(encoded)) = self.slots.pop_front_if(|slot| matches!(slot, Slot::Done(_))) {
+        while let Some(PendingReply::Done(encoded)) =
+            self.slots.pop_front_if(|slot| matches!(slot, PendingReply::Done(_)))
+        {
             self.slot_bytes -= encoded.len();
             self.output.append(encoded);
             self.first_command += 1;
         }
     }
 
-    fn add_slot(&mut self, slot: Slot, protocol: Protocol) -> Ticket {
+    fn add_slot(&mut self, slot: PendingReply, protocol: Protocol) -> Ticket {
         let command = self.first_command + self.slots.len() as u64;
         self.slots.push_back(slot);
         Ticket { command, part: 0, protocol, is_muted: self.is_muted }
@@ -206,7 +208,7 @@ mod tests {
     proptest! {
         #[test]
         fn replies_leave_in_command_order(order in Just(vec![0, 1, 2, 3]).prop_shuffle()) {
-            let mut replies = Replies::new(100);
+            let mut replies = ReplyQueue::new(100);
             let first = replies.reserve(Protocol::Resp2);
             let joined = replies.reserve_joined(Protocol::Resp2, Join::Array, 2);
             replies.push(Reply::Null, Protocol::Resp3);
@@ -223,7 +225,7 @@ mod tests {
 
     #[test]
     fn an_oversized_array_becomes_an_error() {
-        let mut replies = Replies::new(5);
+        let mut replies = ReplyQueue::new(5);
         let ticket = replies.reserve_joined(Protocol::Resp2, Join::Array, 3);
         (0..3).for_each(|part| replies.complete(ticket.part(part), Reply::text("abc")));
         assert!(replies.output.front().starts_with(b"-ERR the reply would exceed") && replies.slot_bytes == 0);

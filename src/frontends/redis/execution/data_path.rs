@@ -10,7 +10,7 @@ use kv_resp::{Protocol, Reply};
 
 use super::plan::{Plan, Planned};
 use super::scripts::StagedScripts;
-use super::step::Step;
+use super::step::KeyStep;
 use super::transactional::forwarded::Forwarded;
 use super::transactional::sharding::{Destination, destination};
 use super::{ordinary, transactional};
@@ -18,7 +18,7 @@ use crate::commands::Scope;
 use crate::error::CommandResult;
 use crate::session::Session;
 use crate::store::Client;
-use crate::store::program::{Mode, malformed};
+use crate::store::program::{ProgramMode, malformed};
 use crate::table::{self, Call};
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -79,11 +79,11 @@ impl DataPath {
         self,
         client: &Client,
         key: &Key,
-        step: &Step,
+        step: &KeyStep,
         words: impl Iterator<Item = Bytes>,
     ) -> Result<Vec<Reply>, Failure> {
         match self {
-            DataPath::Ordinary => ordinary::runner::run(client, key, once(step), Mode::Atomic).await,
+            DataPath::Ordinary => ordinary::runner::run(client, key, once(step), ProgramMode::Atomic).await,
             DataPath::Transactional => {
                 let call = table::resolve(words.collect()).map_err(malformed)?;
                 let forwarded = Forwarded { shard: client.shard_of_key(&key.name), ..call.into() };

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use kv_resp::{Protocol, Reply};
 
-use super::step::{Split, Step};
+use super::step::{KeyStep, Split};
 use super::transactional::forwarded::Forwarded;
 use super::transactional::scatter::Parts;
 use crate::commands::Task;
@@ -18,7 +18,7 @@ pub enum Plan {
     Reply(Reply),
     Task(Task),
     /// In an ordinary bucket: one step on the named key.
-    Step(Bytes, Step),
+    Step(Bytes, KeyStep),
     /// In an ordinary bucket: one step on each of several keys.
     Split(Split),
     /// In a transactional bucket: the leader of one shard runs the command.

@@ -8,7 +8,7 @@ use kv_core::msgpack;
 use kv_core::request::Failure;
 use kv_resp::Reply;
 
-use super::step::Step;
+use super::step::KeyStep;
 use crate::arguments::weight;
 use crate::commands::cluster;
 use crate::error::{CommandError, CommandResult};
@@ -164,13 +164,13 @@ async fn answer(words: Vec<Bytes>, session: &mut Session) -> CommandResult {
 /// Repeats `attempt` until the scripts among the steps have their inputs. Its `None` is passed on.
 pub async fn with_inputs(
     client: &Client,
-    steps: &[&Step],
-    mut attempt: impl AsyncFnMut(&[&Step]) -> Result<Option<Vec<Reply>>, Failure>,
+    steps: &[&KeyStep],
+    mut attempt: impl AsyncFnMut(&[&KeyStep]) -> Result<Option<Vec<Reply>>, Failure>,
 ) -> Result<Option<Vec<Reply>>, Failure> {
     let (mut replies, mut completed, mut supplier) = (attempt(steps).await?, None, Supplier::default());
     while let Some([Reply::Incomplete(missing)]) = replies.as_deref() {
         let steps = completed.get_or_insert_with(|| Vec::from_iter(steps.iter().copied().cloned()));
-        Box::pin(supplier.supply(client, missing, steps.iter_mut().filter_map(Step::script_inputs))).await?;
+        Box::pin(supplier.supply(client, missing, steps.iter_mut().filter_map(KeyStep::script_inputs))).await?;
         replies = attempt(&Vec::from_iter(&*steps)).await?;
     }
     Ok(replies)

@@ -16,7 +16,7 @@ use crate::table::{self, Access, Call, Command, Flag, Handler, Join};
 const ARGUMENT_COST: usize = 128;
 
 #[derive(Clone)]
-pub enum Step {
+pub enum KeyStep {
     Command(KeyCall),
     Script(Box<ScriptCall>, Option<Box<ScriptInputs>>),
 }
@@ -65,35 +65,35 @@ impl KeyCall {
     }
 }
 
-impl Step {
+impl KeyStep {
     /// A script counts as this many reads against a connection's limits, because it may be slow and have a large reply.
     pub const SCRIPT_COST: usize = 4;
 
-    pub fn from_wire(step: WireStep) -> Result<Step, Failure> {
+    pub fn from_wire(step: WireStep) -> Result<KeyStep, Failure> {
         match step {
             WireStep::Command(words) if words.is_empty() => Err(malformed("empty command")),
-            WireStep::Command(mut words) => KeyCall::named(&words.remove(0), words).map(Step::Command),
-            WireStep::Script(call) => Ok(Step::Script(Box::new(call), None)),
-            WireStep::ScriptWithInputs(call, inputs) => Ok(Step::Script(Box::new(call), Some(inputs))),
+            WireStep::Command(mut words) => KeyCall::named(&words.remove(0), words).map(KeyStep::Command),
+            WireStep::Script(call) => Ok(KeyStep::Script(Box::new(call), None)),
+            WireStep::ScriptWithInputs(call, inputs) => Ok(KeyStep::Script(Box::new(call), Some(inputs))),
         }
     }
 
     pub fn to_wire(&self) -> WireStep {
         match self {
-            Step::Command(call) => WireStep::Command(call.to_wire()),
-            Step::Script(call, None) => WireStep::Script(ScriptCall::clone(call)),
-            Step::Script(call, Some(inputs)) => WireStep::ScriptWithInputs(ScriptCall::clone(call), inputs.clone()),
+            KeyStep::Command(call) => WireStep::Command(call.to_wire()),
+            KeyStep::Script(call, None) => WireStep::Script(ScriptCall::clone(call)),
+            KeyStep::Script(call, Some(inputs)) => WireStep::ScriptWithInputs(ScriptCall::clone(call), inputs.clone()),
         }
     }
 
     pub fn access(&self) -> Access {
         match self {
-            Step::Command(call) if call.arguments.is_empty() && call.command.has(Flag::ReadsWithoutOptions) => {
+            KeyStep::Command(call) if call.arguments.is_empty() && call.command.has(Flag::ReadsWithoutOptions) => {
                 Access::Read
             }
-            Step::Command(call) => call.command.access,
-            Step::Script(call, _) if call.script.is_read_only => Access::Read,
-            Step::Script(..) => Access::Update,
+            KeyStep::Command(call) => call.command.access,
+            KeyStep::Script(call, _) if call.script.is_read_only => Access::Read,
+            KeyStep::Script(..) => Access::Update,
         }
     }
 
@@ -104,30 +104,30 @@ impl Step {
     /// Whether the step only reads, or can be merged with concurrent writes.
     pub fn is_mergeable(&self) -> bool {
         match self {
-            Step::Command(call) if let Some(is_conditional) = call.command.is_conditional => {
+            KeyStep::Command(call) if let Some(is_conditional) = call.command.is_conditional => {
                 !is_conditional(&call.arguments)
             }
-            Step::Command(call) if call.command.has(Flag::Merges) => true,
+            KeyStep::Command(call) if call.command.has(Flag::Merges) => true,
             _ => self.is_read_only(),
         }
     }
 
     pub fn is_plain_set(&self) -> bool {
-        matches!(self, Step::Command(call) if call.command.name == "set" && call.arguments.len() == 1)
+        matches!(self, KeyStep::Command(call) if call.command.name == "set" && call.arguments.len() == 1)
     }
 
     pub fn is_script(&self) -> bool {
-        matches!(self, Step::Script(..))
+        matches!(self, KeyStep::Script(..))
     }
 
     /// `None` unless the step is a script.
     pub fn script_inputs(&mut self) -> Option<&mut Option<Box<ScriptInputs>>> {
-        if let Step::Script(_, inputs) = self { Some(inputs) } else { None }
+        if let KeyStep::Script(_, inputs) = self { Some(inputs) } else { None }
     }
 
     /// Whether the step may bring the key's value to this node.
     pub fn may_fetch_value(&self) -> bool {
-        let Step::Command(KeyCall { command, arguments, .. }) = self else { return true };
+        let KeyStep::Command(KeyCall { command, arguments, .. }) = self else { return true };
         let has_get_option = arguments.iter().skip(1).any(|option| option.eq_ignore_ascii_case(b"get"));
         command.access == Access::Read || command.has(Flag::ReturnsValue) || has_get_option
     }
@@ -135,8 +135,8 @@ impl Step {
     /// Roughly the memory that the step occupies.
     pub fn weight(&self) -> usize {
         match self {
-            Step::Command(call) => weight(&call.arguments),
-            Step::Script(call, _) => call.script.source.len() + weight(&call.script.arguments),
+            KeyStep::Command(call) => weight(&call.arguments),
+            KeyStep::Script(call, _) => call.script.source.len() + weight(&call.script.arguments),
         }
     }
 }

@@ -24,7 +24,7 @@ use kv_node::NodeHandle;
 use kv_node::actors::coordinator::messages::{Answers, Call, OrderedCall, Reservation};
 use kv_node::clients::access::Caller;
 use kv_node::runtime::watchdog::ProgressMonitor;
-use kv_transactions::{Slot, Transactions};
+use kv_transactions::{RequestSlot, Transactions};
 use kv_wire::peer::{Constraints, Hold};
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::sleep;
@@ -106,7 +106,7 @@ impl Shared {
 }
 
 #[derive(Clone, Copy)]
-pub enum Route {
+pub enum RequestOrder {
     /// Through the key's total order. A `Put` gives its absolute expiry here.
     Ordered { expires_ms: Option<u64> },
     /// Likewise, for a program that needs only this permission instead of both.
@@ -117,11 +117,11 @@ pub enum Route {
     Causal,
 }
 
-impl Route {
-    pub const ORDERED: Route = Route::Ordered { expires_ms: None };
+impl RequestOrder {
+    pub const ORDERED: RequestOrder = RequestOrder::Ordered { expires_ms: None };
 
     fn only_right(self) -> Option<Right> {
-        if let Route::OrderedWith(right) = self { Some(right) } else { None }
+        if let RequestOrder::OrderedWith(right) = self { Some(right) } else { None }
     }
 }
 
@@ -138,9 +138,9 @@ pub struct Channel {
     shared_budget: SharedBudget,
     unsent: Mutex<Unsent>,
     /// By ID, for each group that the connection has used.
-    slots: Mutex<BTreeMap<u64, Arc<Slot>>>,
+    slots: Mutex<BTreeMap<u64, Arc<RequestSlot>>>,
     /// For the databases that were unused when the connection sent its request.
-    placeholders: Mutex<Vec<Arc<Slot>>>,
+    placeholders: Mutex<Vec<Arc<RequestSlot>>>,
 }
 
 #[derive(Default)]
@@ -169,7 +169,7 @@ impl Channel {
         }
     }
 
-    pub(super) fn slot(&self, bucket: &[u8], shard: Shard) -> Result<Arc<Slot>, Failure> {
+    pub(super) fn slot(&self, bucket: &[u8], shard: Shard) -> Result<Arc<RequestSlot>, Failure> {
         let id = self.node.ring.load().buckets.shard(bucket, shard).map(|spec| spec.group.id);
         let mut slots = lock(&self.slots);
         if let Some(slot) = id.and_then(|id| slots.get(&id)) {
@@ -184,7 +184,7 @@ impl Channel {
     }
 
     /// Keeps the slots through which the connection has written to a new database, and drops the idle placeholders.
-    fn adopt_successors(&self, slots: &mut BTreeMap<u64, Arc<Slot>>) {
+    fn adopt_successors(&self, slots: &mut BTreeMap<u64, Arc<RequestSlot>>) {
         lock(&self.placeholders).retain_mut(|placeholder| {
             // Checked first, because a request in progress may still set the successor.
             let is_in_use = Arc::get_mut(placeholder).is_none();
@@ -194,7 +194,7 @@ impl Channel {
         });
     }
 
-    fn used_slots(&self) -> MutexGuard<'_, BTreeMap<u64, Arc<Slot>>> {
+    fn used_slots(&self) -> MutexGuard<'_, BTreeMap<u64, Arc<RequestSlot>>> {
         let mut slots = lock(&self.slots);
         self.adopt_successors(&mut slots);
         slots
@@ -240,7 +240,7 @@ impl Channel {
     pub async fn send(
         &self,
         caller: &Caller,
-        route: Route,
+        route: RequestOrder,
         hold: Option<Hold>,
         request: impl Fn() -> Request,
     ) -> Result<Answer, Failure> {
@@ -265,13 +265,19 @@ impl Channel {
     }
 
     #[inline(always)]
-    fn enqueue(&self, reservation: Reservation, route: Route, hold: Option<Hold>, request: Request) -> Arc<AnswerSlot> {
+    fn enqueue(
+        &self,
+        reservation: Reservation,
+        route: RequestOrder,
+        hold: Option<Hold>,
+        request: Request,
+    ) -> Arc<AnswerSlot> {
         let slot = Arc::new(AnswerSlot::default());
         let Unsent { ordered, causal, last_length, writes } = &mut *lock(&self.unsent);
         if !matches!(request.operation, Operation::Get { .. }) {
             writes.record(request.operation.key(), &request.options);
         }
-        if let Route::Causal = route {
+        if let RequestOrder::Causal = route {
             causal.push(reservation.into_call(0, request, slot.clone()));
             return slot;
         }
@@ -281,9 +287,9 @@ impl Channel {
             ordered,
             OrderedCall {
                 call: reservation.into_call(0, request, answers),
-                expires_ms: if let Route::Ordered { expires_ms } = route { expires_ms } else { None },
+                expires_ms: if let RequestOrder::Ordered { expires_ms } = route { expires_ms } else { None },
                 is_ordered: true,
-                needs_context: !matches!(route, Route::OrderedValues),
+                needs_context: !matches!(route, RequestOrder::OrderedValues),
                 constraints: Constraints { hold, ..Constraints::default() },
             }
         );

@@ -19,7 +19,7 @@ use kv_transactions::state::tracking::Tracker;
 use kv_wire::list::ListRequest;
 use kv_wire::peer::Hold;
 
-use super::channel::{Channel, Retries, Route};
+use super::channel::{Channel, RequestOrder, Retries};
 use super::functions::Catalog;
 use crate::error::CommandResult;
 
@@ -169,7 +169,7 @@ impl Client {
     /// `operation` is called for each attempt.
     pub fn send(
         &self,
-        route: Route,
+        route: RequestOrder,
         operation: impl Fn() -> Operation,
     ) -> impl Future<Output = Result<Answer, Failure>> {
         self.channel.send(&self.caller, route, self.hold, move || {
@@ -182,15 +182,15 @@ impl Client {
     }
 
     pub fn get(&self, key: &Key) -> impl Future<Output = Result<Snapshot, Failure>> {
-        self.read(Route::ORDERED, key)
+        self.read(RequestOrder::ORDERED, key)
     }
 
     /// Like [`Client::get`], but the snapshot may have no context.
     pub fn get_values(&self, key: &Key) -> impl Future<Output = Result<Snapshot, Failure>> {
-        self.read(Route::OrderedValues, key)
+        self.read(RequestOrder::OrderedValues, key)
     }
 
-    async fn read(&self, route: Route, key: &Key) -> Result<Snapshot, Failure> {
+    async fn read(&self, route: RequestOrder, key: &Key) -> Result<Snapshot, Failure> {
         let get = || Operation::Get { key: key.clone() };
         Snapshot::from_answer(match self.send(route, get).await {
             // The replicas that answered lack a collection's pages. A strict read moves to one that has them.
@@ -214,24 +214,24 @@ impl Client {
             let (key, value, metadata) = (key.clone(), value.clone(), metadata.cloned());
             Operation::Put { key, value, metadata, context: None, ttl_ms: None, blind: None }
         };
-        self.send(Route::Ordered { expires_ms }, put).await.map(drop)
+        self.send(RequestOrder::Ordered { expires_ms }, put).await.map(drop)
     }
 
     /// Returns whether the key existed.
     pub async fn delete(&self, key: &Key) -> Result<bool, Failure> {
-        match self.send(Route::ORDERED, || Operation::Delete { key: key.clone(), context: None }).await? {
+        match self.send(RequestOrder::ORDERED, || Operation::Delete { key: key.clone(), context: None }).await? {
             Answer::Edited(edited) => Ok(edited.done),
             _ => Err(unexpected_answer()),
         }
     }
 
     pub async fn edit(&self, key: &Key, condition: &Condition, change: &Change) -> Result<Edited, Failure> {
-        self.edit_via(Route::ORDERED, key, condition, change).await
+        self.edit_via(RequestOrder::ORDERED, key, condition, change).await
     }
 
     pub(super) async fn edit_via(
         &self,
-        route: Route,
+        route: RequestOrder,
         key: &Key,
         condition: &Condition,
         change: &Change,

@@ -15,9 +15,9 @@ use kv_resp::Reply;
 use kv_wire::boxed;
 use kv_wire::compat::ReplyError;
 
-use super::channel::{Channel, Route, Shared};
+use super::channel::{Channel, RequestOrder, Shared};
 use super::client::{Client, Snapshot, unexpected_answer};
-use super::program::{Mode, Program, WireStep, decode_replies};
+use super::program::{Program, ProgramMode, WireStep, decode_replies};
 use crate::error::{CommandError, CommandResult};
 use crate::semantics::transfer::Dump;
 
@@ -124,7 +124,7 @@ impl Client {
 
     async fn run_with(&self, right: Right, key: &Key, program: Program) -> Result<Vec<Reply>, Failure> {
         let change = Change::Run { program: self.encode(program).await? };
-        let edited = self.edit_via(Route::OrderedWith(right), key, &Condition::Always, &change).await?;
+        let edited = self.edit_via(RequestOrder::OrderedWith(right), key, &Condition::Always, &change).await?;
         self.decode(edited.before.ok_or_else(unexpected_answer)?).await
     }
 
@@ -156,5 +156,5 @@ pub fn only_reply(mut replies: Vec<Reply>) -> CommandResult {
 
 fn one_command(key: &Key, command: &'static str, mut words: Vec<Bytes>) -> Program {
     words.insert(0, command.into());
-    Program::Steps { key: key.name.clone(), mode: Mode::Atomic, steps: vec![WireStep::Command(words)] }
+    Program::Steps { key: key.name.clone(), mode: ProgramMode::Atomic, steps: vec![WireStep::Command(words)] }
 }

@@ -13,8 +13,8 @@ use kv_core::request::{Failure, Kind};
 use kv_node::runtime::env::now;
 use kv_node::runtime::tasks;
 use kv_transactions::state::tracking::{FeedPage, FeedPoll, FeedPosition};
-use kv_transactions::state::{Language, Mode, Request};
-use kv_transactions::{Slot, Submission, Transactions};
+use kv_transactions::state::{Language, LeaderRequest, WaitMode};
+use kv_transactions::{RequestSlot, Submission, Transactions};
 use tokio::task::AbortHandle;
 use tokio::time::{sleep, sleep_until};
 
@@ -79,7 +79,7 @@ pub struct Tracking {
 
 struct Poller {
     client: Arc<Client>,
-    slot: Slot,
+    slot: RequestSlot,
     poll: FeedPoll,
     receiver: u64,
     /// Of the connection's user at the last poll. `client` keeps the user that enabled tracking.
@@ -136,9 +136,9 @@ impl Poller {
     }
 
     async fn next_page(&self) -> Result<FeedPage, Failure> {
-        let request = Request::new(Language::Poll, msgpack::encode(&self.poll).into(), Bytes::new());
+        let request = LeaderRequest::new(Language::Poll, msgpack::encode(&self.poll).into(), Bytes::new());
         let (options, deadline) = (&self.client.options, Some(now() + POLL_TIMEOUT));
-        let heartbeat = pin!(sleep(HEARTBEAT).map(|()| Mode::Run));
+        let heartbeat = pin!(sleep(HEARTBEAT).map(|()| WaitMode::Run));
         let submission = Submission { request, kind: Kind::Read, options, deadline, interrupt: Some(heartbeat) };
         msgpack::decode(&self.slot.submit(submission).await?.replies.0).map_err(|_| unexpected_answer())
     }

@@ -17,8 +17,8 @@ use kv_node::NodeHandle;
 use kv_node::runtime::env::now;
 use kv_resp::{Protocol, Reply};
 use kv_transactions::state::strings::{self, Strings};
-use kv_transactions::state::{Language, Request};
-use kv_transactions::{Interrupt, Replies, Submission, Transactions};
+use kv_transactions::state::{Language, LeaderRequest};
+use kv_transactions::{Interrupt, LeaderReplies, Submission, Transactions};
 
 use super::budget::abandoned;
 use super::client::{Client, bucket_of};
@@ -152,24 +152,24 @@ impl Client {
         steps: BytesMut,
         kind: Kind,
         interrupt: Option<Interrupt<'_>>,
-    ) -> Result<Replies, Failure> {
+    ) -> Result<LeaderReplies, Failure> {
         let slot = self.channel.slot(&self.bucket, shard)?;
         let began = now();
         let may_block = interrupt.is_some();
         let context = self.caller.grants().map(|grants| denials::encode_context(&grants));
-        let request = Request::new(Language::Redis, context.unwrap_or_default(), steps.freeze());
-        let request = Request { tracker: self.tracker, no_touch: self.no_touch, ..request };
+        let request = LeaderRequest::new(Language::Redis, context.unwrap_or_default(), steps.freeze());
+        let request = LeaderRequest { tracker: self.tracker, no_touch: self.no_touch, ..request };
         let submission = Submission { request, kind, options: &self.options, deadline: None, interrupt };
         let mut submitted = pin!(slot.submit(submission));
         let mut result = poll_fn(|cx| containment::outside(|| submitted.as_mut().poll(cx))).await;
         if !self.caller.is_unrestricted()
-            && let Ok(Replies { replies, .. }) = &mut result
+            && let Ok(LeaderReplies { replies, .. }) = &mut result
         {
             denials::detach(replies, &self.caller);
         }
         let took = (!may_block).then(|| began.elapsed());
         match &result {
-            Ok(Replies { replies, .. }) => {
+            Ok(LeaderReplies { replies, .. }) => {
                 let found = Ok(Answer::Edited(Edited { done: true, before: None, number: 0, context: None }));
                 let missed = Ok(Answer::Read { values: vec![], context: None, replicas: vec![] });
                 for reply in replies.clone() {

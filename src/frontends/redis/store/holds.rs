@@ -10,7 +10,7 @@ use kv_wire::peer::{Hold, HoldAction};
 use tokio::time::sleep;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use super::channel::Route;
+use super::channel::RequestOrder;
 use super::client::Client;
 use super::program::Program;
 use crate::error::CommandResult;
@@ -49,7 +49,7 @@ impl Client {
 
     async fn change_hold(&self, key: &Key) -> Result<(), Failure> {
         let nothing = Program::Commands(vec![]).to_change()?;
-        self.edit_via(Route::OrderedWith(Right::Write), key, &Condition::Always, &nothing).await.map(drop)
+        self.edit_via(RequestOrder::OrderedWith(Right::Write), key, &Condition::Always, &nothing).await.map(drop)
     }
 
     fn new_token(&self) -> u64 {

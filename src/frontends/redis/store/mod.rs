@@ -29,7 +29,7 @@ pub mod statistics;
 mod writes;
 
 pub use budget::{Budget, abandoned};
-pub use channel::{Channel, Retries, Route, Shared};
+pub use channel::{Channel, RequestOrder, Retries, Shared};
 pub use client::{Client, Snapshot, bucket_of, unexpected_answer};
 pub use collections::only_reply;
 pub(crate) use collections::read_collection;

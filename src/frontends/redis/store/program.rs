@@ -19,13 +19,13 @@ pub enum Program {
     /// has all its arguments, and each key among them refers to the program's key.
     Commands(Vec<Vec<Bytes>>),
     /// Commands and scripts.
-    Steps { key: Bytes, mode: Mode, steps: Vec<WireStep> },
+    Steps { key: Bytes, mode: ProgramMode, steps: Vec<WireStep> },
     /// Like `Steps`, if all of them only read or can be merged. `compat::program_kind` recognizes this variant.
-    Mergeable { key: Bytes, mode: Mode, steps: Vec<WireStep> },
+    Mergeable { key: Bytes, mode: ProgramMode, steps: Vec<WireStep> },
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub enum Mode {
+pub enum ProgramMode {
     /// All steps run, or none.
     Atomic,
     /// The steps are independent commands. At least the first one runs, and the sender resubmits those without a reply.
@@ -118,7 +118,7 @@ mod tests {
 
     #[test]
     fn the_coordinator_recognizes_only_a_mergeable_program() {
-        let steps = Program::Steps { key: "k".into(), mode: Mode::Atomic, steps: vec![] };
+        let steps = Program::Steps { key: "k".into(), mode: ProgramMode::Atomic, steps: vec![] };
         for (program, expected) in [
             (Program::Commands(vec![]), ProgramKind::Exclusive),
             (steps.clone(), ProgramKind::Exclusive),

@@ -45,7 +45,7 @@ pub struct CachedRecord {
 
 /// A handle to an entry, valid until the next insertion or eviction.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Slot(usize);
+pub struct CacheIndex(usize);
 
 struct Entry {
     key: Bytes,
@@ -148,15 +148,15 @@ impl KeyCache {
         }
     }
 
-    pub fn find(&mut self, stored: &[u8]) -> Option<Slot> {
+    pub fn find(&mut self, stored: &[u8]) -> Option<CacheIndex> {
         let slot = *self.slots[shard(stored)].get(stored)?;
-        let entry = self.entry_mut(Slot(slot));
+        let entry = self.entry_mut(CacheIndex(slot));
         (entry.is_referenced, entry.is_transient) = (true, false);
-        Some(Slot(slot))
+        Some(CacheIndex(slot))
     }
 
     /// Finds a key's entry, loading it from the engine on a miss.
-    pub fn look_up(&mut self, engine: &dyn Engine, stored: &[u8]) -> Result<Slot, StorageError> {
+    pub fn look_up(&mut self, engine: &dyn Engine, stored: &[u8]) -> Result<CacheIndex, StorageError> {
         if let Some(slot) = self.find(stored) {
             return Ok(slot);
         }
@@ -164,22 +164,22 @@ impl KeyCache {
     }
 
     /// Like [`KeyCache::insert`], for what the engine has just returned.
-    pub fn insert_found(&mut self, stored: &[u8], record: Stored) -> Slot {
+    pub fn insert_found(&mut self, stored: &[u8], record: Stored) -> CacheIndex {
         self.insert(detached(stored), CachedRecord::found(record.as_deref().map(detached)))
     }
 
     /// The entry is evicted after its write, unless another request uses it meanwhile.
-    pub fn make_transient(&mut self, slot: Slot) {
+    pub fn make_transient(&mut self, slot: CacheIndex) {
         self.entry_mut(slot).is_transient = true;
     }
 
-    pub fn is_transient(&self, slot: Slot) -> bool {
+    pub fn is_transient(&self, slot: CacheIndex) -> bool {
         self.entry(slot).is_transient
     }
 
     /// Whether a slot, which may no longer be valid, has this key. It costs less than a search.
     #[inline]
-    pub fn is_slot_of(&self, slot: Slot, partition: Partition, key: &Key) -> bool {
+    pub fn is_slot_of(&self, slot: CacheIndex, partition: Partition, key: &Key) -> bool {
         let Some(Some(entry)) = self.entries.get(slot.0) else { return false };
         let [p0, p1, l0, l1, ref rest @ ..] = entry.key[..] else { return false };
         u16::from_be_bytes([p0, p1]) == partition.0
@@ -191,7 +191,7 @@ impl KeyCache {
     }
 
     /// Adds an entry for a key that has none. `durable` must be what the engine holds.
-    pub fn insert(&mut self, stored: Bytes, durable: CachedRecord) -> Slot {
+    pub fn insert(&mut self, stored: Bytes, durable: CachedRecord) -> CacheIndex {
         self.make_room();
         let entry = Entry {
             key: stored.clone(),
@@ -212,7 +212,7 @@ impl KeyCache {
         if bytes > self.bytes_max / 2 {
             self.oversized = Some(slot);
         }
-        Slot(slot)
+        CacheIndex(slot)
     }
 
     fn make_room(&mut self) {
@@ -251,11 +251,11 @@ impl KeyCache {
         (0..self.entries.len()).for_each(|slot| self.evict_at(slot));
     }
 
-    fn entry(&self, slot: Slot) -> &Entry {
+    fn entry(&self, slot: CacheIndex) -> &Entry {
         self.entries[slot.0].as_ref().expect("a slot is valid until the next insertion")
     }
 
-    fn entry_mut(&mut self, slot: Slot) -> &mut Entry {
+    fn entry_mut(&mut self, slot: CacheIndex) -> &mut Entry {
         self.entries[slot.0].as_mut().expect("a slot is valid until the next insertion")
     }
 
@@ -264,57 +264,58 @@ impl KeyCache {
     }
 
     /// The key in its stored form, with the partition prefix.
-    pub fn key(&self, slot: Slot) -> &Bytes {
+    pub fn key(&self, slot: CacheIndex) -> &Bytes {
         &self.entry(slot).key
     }
 
     /// The last record written, durable or not.
-    pub fn newest(&self, slot: Slot) -> &CachedRecord {
+    pub fn newest(&self, slot: CacheIndex) -> &CachedRecord {
         let entry = self.entry(slot);
         self.write_of(entry).map_or(&entry.durable, |write| &write.cached)
     }
 
     /// Remembers the summary of the newest record, which the caller has decoded as `record`.
-    pub fn cache_summary(&mut self, slot: Slot, record: &Record) {
+    pub fn cache_summary(&mut self, slot: CacheIndex, record: &Record) {
         let entry = self.entry_mut(slot);
         if entry.newest.is_none() && entry.durable.record.is_some() {
             entry.durable.summary.get_or_insert_with(|| record.summary());
         }
     }
 
-    pub fn durable(&self, slot: Slot) -> &CachedRecord {
+    pub fn durable(&self, slot: CacheIndex) -> &CachedRecord {
         &self.entry(slot).durable
     }
 
     /// Whether the engine may return a write of this key that has failed.
-    pub fn overrides_engine(&self, slot: Slot) -> bool {
+    pub fn overrides_engine(&self, slot: CacheIndex) -> bool {
         self.entry(slot).overrides_engine
     }
 
     /// The ticket of the newest record's write, if that is still in flight.
-    pub fn ticket(&self, slot: Slot) -> Option<Ticket> {
+    pub fn ticket(&self, slot: CacheIndex) -> Option<Ticket> {
         self.write_of(self.entry(slot)).map(|write| write.ticket)
     }
 
     /// The newest record of a key, if it has a write in flight.
     pub fn in_flight(&self, stored: &[u8]) -> Option<&CachedRecord> {
-        let entry = self.entry(Slot(*self.slots[shard(stored)].get(stored)?));
+        let entry = self.entry(CacheIndex(*self.slots[shard(stored)].get(stored)?));
         self.write_of(entry).map(|write| &write.cached)
     }
 
     /// The durable record of a key, if the engine may return a different one.
     pub fn unsettled(&self, stored: &[u8]) -> Option<&CachedRecord> {
-        let entry = self.entry(Slot(*self.slots[shard(stored)].get(stored)?));
+        let entry = self.entry(CacheIndex(*self.slots[shard(stored)].get(stored)?));
         (!entry.is_settled()).then_some(&entry.durable)
     }
 
     /// All unsettled keys with this prefix, each with its durable and its newest record.
     pub fn all_unsettled(&self, prefix: &[u8]) -> impl Iterator<Item = (&Bytes, &CachedRecord, &CachedRecord)> {
         let in_flight = (self.first..).zip(&self.writes).filter_map(move |(number, write)| {
-            let entry = self.entry(Slot(write.slot));
+            let entry = self.entry(CacheIndex(write.slot));
             (entry.newest == Some(number)).then_some((&entry.key, &entry.durable, &write.cached))
         });
-        let failed = self.failed.iter().map(|slot| self.entry(Slot(*slot))).filter(|entry| entry.newest.is_none());
+        let failed =
+            self.failed.iter().map(|slot| self.entry(CacheIndex(*slot))).filter(|entry| entry.newest.is_none());
         let failed = failed.map(|entry| (&entry.key, &entry.durable, &entry.durable));
         in_flight.chain(failed).filter(move |(key, ..)| key.starts_with(prefix))
     }
@@ -344,7 +345,7 @@ impl KeyCache {
     }
 
     /// Registers a write as in flight. Writes of one key under one ticket collapse into the last.
-    pub fn write(&mut self, ticket: Ticket, slot: Slot, cached: CachedRecord) {
+    pub fn write(&mut self, ticket: Ticket, slot: CacheIndex, cached: CachedRecord) {
         let (first, next) = (self.first, self.first + self.writes.len() as u64);
         let newest = self.entry(slot).newest.map(|number| (number - first) as usize);
         match newest.map(|index| &mut self.writes[index]).filter(|write| write.ticket == ticket) {

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use kv_storage::{Batch, StorageError};
 
-use super::Job;
+use super::DiskJob;
 
 /// The limits of a slice, which takes about half a millisecond.
 const SLICE_CHANGES: usize = 128;
@@ -14,7 +14,7 @@ const SLICE_BYTES: usize = 64 << 10;
 
 struct BulkWrite {
     /// Its batch has the changes that are left, in reverse order.
-    job: Job,
+    job: DiskJob,
     is_cancelled: Arc<AtomicBool>,
 }
 
@@ -22,7 +22,7 @@ struct BulkWrite {
 pub(super) struct BulkQueue(VecDeque<BulkWrite>);
 
 impl BulkQueue {
-    pub fn push(&mut self, mut job: Job, is_cancelled: Arc<AtomicBool>) {
+    pub fn push(&mut self, mut job: DiskJob, is_cancelled: Arc<AtomicBool>) {
         job.batch.changes.reverse();
         self.0.push_back(BulkWrite { job, is_cancelled });
     }
@@ -37,7 +37,7 @@ impl BulkQueue {
         &mut self,
         request_bytes: usize,
         apply: impl FnOnce(Batch) -> Result<(), StorageError>,
-    ) -> Option<(Job, Option<Result<(), StorageError>>)> {
+    ) -> Option<(DiskJob, Option<Result<(), StorageError>>)> {
         let BulkWrite { job, is_cancelled } = self.0.front_mut()?;
         let mut result = None;
         if !is_cancelled.load(Ordering::Relaxed) {
@@ -68,7 +68,7 @@ mod tests {
     fn queue(changes: u16, is_cancelled: &Arc<AtomicBool>) -> BulkQueue {
         let (mut queue, mut batch) = (BulkQueue::default(), Batch::default());
         (0..changes).for_each(|number| batch.remove(Space::Meta, number.to_be_bytes().to_vec()));
-        queue.push(Job::new(Completion::Task(oneshot::channel().0), batch, None), is_cancelled.clone());
+        queue.push(DiskJob::new(Completion::Task(oneshot::channel().0), batch, None), is_cancelled.clone());
         queue
     }
 

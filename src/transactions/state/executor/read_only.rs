@@ -8,7 +8,7 @@ use kv_core::id::StoreId;
 use super::run_step;
 use crate::state::cache::Cache;
 use crate::state::strings::Strings;
-use crate::state::{Abort, Input, Progress, Request, Settings, SharedLayers, Transaction};
+use crate::state::{Abort, Input, LeaderRequest, Progress, Settings, SharedLayers, Transaction};
 
 /// Remembers the cursors of `SCAN` from one request to the next.
 #[derive(Default)]
@@ -22,7 +22,7 @@ impl ReadOnlyExecutor {
     pub fn run(
         &mut self,
         origin: StoreId,
-        request: &Request,
+        request: &LeaderRequest,
         settings: Arc<Settings>,
         view: &Arc<SharedLayers>,
         input: Input,
@@ -41,7 +41,7 @@ impl ReadOnlyExecutor {
     }
 }
 
-fn run_steps(origin: StoreId, request: &Request, transaction: &mut Transaction) -> Result<Bytes, Abort> {
+fn run_steps(origin: StoreId, request: &LeaderRequest, transaction: &mut Transaction) -> Result<Bytes, Abort> {
     let turn_end = transaction.turn_end();
     let mut replies = BytesMut::new();
     for step in Strings(request.steps.clone()) {
@@ -61,7 +61,7 @@ fn run_steps(origin: StoreId, request: &Request, transaction: &mut Transaction) 
 
 /// A failure needs no rollback, because it ends the use of the view.
 fn run_without_effect(
-    request: &Request,
+    request: &LeaderRequest,
     step: Bytes,
     transaction: &mut Transaction,
     replies: &mut BytesMut,

@@ -5,14 +5,14 @@ use std::sync::Arc;
 use bytes::{Bytes, BytesMut};
 use kv_core::id::StoreId;
 
-use super::{Executor, Finished, Job, Requester, run_step};
+use super::{Executor, Finished, LeaderJob, Requester, run_step};
 use crate::state::strings::Strings;
-use crate::state::{Abort, BatchId, Dependency, Input, Request, Settings, SharedLayers, Transaction};
+use crate::state::{Abort, BatchId, Dependency, Input, LeaderRequest, Settings, SharedLayers, Transaction};
 
 /// A request with one step, which reads too much to run while other requests wait.
 pub struct DeferredRead {
     origin: StoreId,
-    request: Request,
+    request: LeaderRequest,
     pub settings: Arc<Settings>,
     now_ms: u64,
 }
@@ -26,7 +26,7 @@ impl DeferredRead {
 }
 
 impl<R: Requester> Executor<R> {
-    pub(super) fn defer(&mut self, mut job: Job<R>) {
+    pub(super) fn defer(&mut self, mut job: LeaderJob<R>) {
         let mut rest = Strings(job.request.steps.clone());
         rest.next();
         job.request.steps.truncate(job.request.steps.len() - rest.0.len());
@@ -62,7 +62,7 @@ impl<R: Requester> Executor<R> {
 
     /// Runs the first steps of a request ahead of the queue, for as long as they only read the committed state. Returns
     /// their replies, if any. The request's slot must have no other request whose outcome is unknown.
-    pub fn read_now(&mut self, origin: StoreId, request: &Request, input: Input) -> Option<Bytes> {
+    pub fn read_now(&mut self, origin: StoreId, request: &LeaderRequest, input: Input) -> Option<Bytes> {
         // Blocked requests get new elements before any other request sees them.
         if !self.waiters.ready.is_empty() || !self.begin_run(input) {
             return None;
@@ -97,7 +97,7 @@ impl<R: Requester> Executor<R> {
 /// Runs the first steps of a request that only reads on the committed state. No entry may be applied meanwhile.
 pub fn read_committed(
     origin: StoreId,
-    request: &Request,
+    request: &LeaderRequest,
     settings: Arc<Settings>,
     layers: &Arc<SharedLayers>,
     now_ms: u64,
@@ -108,7 +108,7 @@ pub fn read_committed(
 /// Like [`read_committed`], for a request to an unused database that may write. `None` if it does.
 pub fn run_without_effect(
     origin: StoreId,
-    request: &Request,
+    request: &LeaderRequest,
     settings: Arc<Settings>,
     layers: &Arc<SharedLayers>,
     now_ms: u64,
@@ -126,7 +126,7 @@ pub fn run_without_effect(
 
 fn run_and_roll_back(
     origin: StoreId,
-    request: &Request,
+    request: &LeaderRequest,
     settings: Arc<Settings>,
     layers: &Arc<SharedLayers>,
     input: Input,

@@ -21,8 +21,8 @@ use kv_node::runtime::workers::Workers;
 use kv_resp::{Protocol, Reply};
 use kv_transactions::state::strings::Strings;
 use kv_transactions::state::{
-    Checkpointed, Executor, Finished, Header, Input, Job, Language, Layers, Outcome, Page, Request, Requester,
-    Settings, SharedLayers, page_of,
+    Checkpointed, Executor, Finished, Header, Input, Language, Layers, LeaderJob, LeaderRequest, Outcome, Page,
+    Requester, Settings, SharedLayers, page_of,
 };
 
 use super::meter::{Cost, count_page, measure};
@@ -152,8 +152,8 @@ impl Transactional {
         let header = Header { deadlines: 0, discarded_trees: 0, ..self.header };
         let layers = SharedLayers::new(Layers::new(header, Box::new(self.disk.clone())));
         let mut executor = Executor::new(1, Arc::new(settings), layers.clone(), 0);
-        let request = Request::new(Language::Redis, Bytes::new(), step);
-        executor.push(Job { origin: StoreId(1), request, requester: Connected });
+        let request = LeaderRequest::new(Language::Redis, Bytes::new(), step);
+        executor.push(LeaderJob { origin: StoreId(1), request, requester: Connected });
         let ((batch, mut finished), cost) = measure(|| {
             executor.run(Input { now_ms, allows_version_8: true, ..Input::default() });
             executor.seal()

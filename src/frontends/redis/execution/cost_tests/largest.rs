@@ -21,9 +21,9 @@ use super::buckets::{Bucket, Ordinary, Transactional};
 use super::calls::lines;
 use super::{FILLED_MS, MEASURED_MS};
 use crate::execution::ordinary::interpreter::interpret;
-use crate::execution::step::{Decomposed, Step, decompose};
+use crate::execution::step::{Decomposed, KeyStep, decompose};
 use crate::store::group::{StepKind, put_step, put_words};
-use crate::store::program::{Mode, Program};
+use crate::store::program::{Program, ProgramMode};
 use crate::table::{self, Call};
 
 const ARGUMENTS: usize = 16 << 10;
@@ -257,8 +257,8 @@ fn a_command_on_one_key_ends_within_its_limit_in_an_ordinary_bucket() {
     for line in lines(CALLS) {
         let Decomposed::One(key, call) = decompose(call(line, arguments())).unwrap() else { continue };
         let mut state = bucket.state(&key);
-        let steps = vec![Step::Command(call).to_wire()];
-        let program = Program::Steps { key, mode: Mode::Atomic, steps }.encode().unwrap();
+        let steps = vec![KeyStep::Command(call).to_wire()];
+        let program = Program::Steps { key, mode: ProgramMode::Atomic, steps }.encode().unwrap();
         timings.measure(line, arguments(), || {
             let end = cpu_time() + TIME_MAX;
             let limit = TimeLimit::start(move || cpu_time() > end);

@@ -18,9 +18,9 @@ use crate::execution::authorization::authorize;
 use crate::execution::blocked::{BlockedCall, CLOSING, RETRY_DELAY, awaits_new_stream, cancelled, kind, narrow};
 use crate::execution::plan::Plan;
 use crate::execution::scripts::StagedScripts;
-use crate::execution::step::{KeyCall, Step};
+use crate::execution::step::{KeyCall, KeyStep};
 use crate::session::Session;
-use crate::store::program::Mode;
+use crate::store::program::ProgramMode;
 use crate::store::{Client, only_reply, unexpected_answer};
 use crate::table::Call;
 
@@ -153,8 +153,8 @@ async fn attempt(
 }
 
 async fn length(client: &Client, key: &Key, kind: Kind) -> CommandResult<usize> {
-    let step = Step::Command(KeyCall::named(if kind == Kind::List { b"llen" } else { b"zcard" }, vec![])?);
-    match only_reply(run(client, key, std::iter::once(&step), Mode::Atomic).await?)? {
+    let step = KeyStep::Command(KeyCall::named(if kind == Kind::List { b"llen" } else { b"zcard" }, vec![])?);
+    match only_reply(run(client, key, std::iter::once(&step), ProgramMode::Atomic).await?)? {
         Reply::Integer(length) => Ok(length as usize),
         _ => Err(unexpected_answer().into()),
     }
@@ -170,7 +170,7 @@ async fn pop(call: Call, session: &mut Session) -> CommandResult {
         Plan::Task(task) => Ok(task.reply.await),
         Plan::Step(name, step) => {
             let client = &session.client;
-            let mut replies = run(client, &client.key(name), std::iter::once(&step), Mode::Atomic).await?;
+            let mut replies = run(client, &client.key(name), std::iter::once(&step), ProgramMode::Atomic).await?;
             Ok(replies.pop().ok_or_else(unexpected_answer)?)
         }
         _ => unreachable!("no blocking command runs on each of its keys"),

@@ -8,9 +8,9 @@ use kv_core::request::{Failure, KeyState, Setting};
 use kv_resp::Reply;
 
 use super::key_script::Scripts;
-use crate::execution::step::Step;
+use crate::execution::step::KeyStep;
 use crate::semantics::Entry;
-use crate::store::program::{Mode, Program, WireStep, encode_replies};
+use crate::store::program::{Program, ProgramMode, WireStep, encode_replies};
 
 /// Bytes that an atomic program may scan or copy: some tens of milliseconds.
 const WORK_BYTES_MAX: usize = 256 << 20;
@@ -31,13 +31,15 @@ fn run_program(program: &Bytes, state: &mut KeyState, setting: &Setting) -> Resu
     spend(program.len())?;
     let (key, mode, steps) = match Program::decode(program)? {
         Program::Steps { key, mode, steps } | Program::Mergeable { key, mode, steps } => (key, mode, steps),
-        Program::Commands(list) => (Bytes::new(), Mode::Atomic, list.into_iter().map(WireStep::Command).collect()),
+        Program::Commands(list) => {
+            (Bytes::new(), ProgramMode::Atomic, list.into_iter().map(WireStep::Command).collect())
+        }
     };
-    let steps = steps.into_iter().map(Step::from_wire).collect::<Result<Vec<_>, _>>()?;
+    let steps = steps.into_iter().map(KeyStep::from_wire).collect::<Result<Vec<_>, _>>()?;
     // The replies cross a peer link in one message.
     let reply_bytes_max = match mode {
-        Mode::Atomic => 2 * setting.limits.object_bytes_max as usize,
-        Mode::Prefix => PREFIX_BYTES_MAX,
+        ProgramMode::Atomic => 2 * setting.limits.object_bytes_max as usize,
+        ProgramMode::Prefix => PREFIX_BYTES_MAX,
     };
     let mut entry = Entry::from_state(&key, state, *setting)?;
     let replies = evaluate(steps.iter(), &mut entry, mode, reply_bytes_max)?;
@@ -56,12 +58,12 @@ fn spend(cost: usize) -> Result<(), Failure> {
 /// As in Redis, a step that replies an error does not stop the others. The caller discards `entry` after a failure or
 /// [`Reply::Incomplete`], and must [`contain`] a panic.
 pub fn evaluate<'a>(
-    steps: impl Iterator<Item = &'a Step>,
+    steps: impl Iterator<Item = &'a KeyStep>,
     entry: &mut Entry,
-    mode: Mode,
+    mode: ProgramMode,
     reply_bytes_max: usize,
 ) -> Result<Vec<Reply>, Failure> {
-    let work_bytes_max = if mode == Mode::Atomic { WORK_BYTES_MAX } else { PREFIX_BYTES_MAX };
+    let work_bytes_max = if mode == ProgramMode::Atomic { WORK_BYTES_MAX } else { PREFIX_BYTES_MAX };
     let (mut replies, mut reply_bytes, mut scripts) = (Vec::with_capacity(1), 0, None);
     let mut spent_bytes = 0;
     for step in steps {
@@ -73,21 +75,21 @@ pub fn evaluate<'a>(
             work_bytes_max,
         ));
         match within_limits {
-            Err(_) if mode == Mode::Prefix => break,
+            Err(_) if mode == ProgramMode::Prefix => break,
             result => result?,
         }
         let reply = match step {
-            Step::Command(call) => call.apply(entry).unwrap_or_else(Reply::from),
-            Step::Script(call, inputs) => {
+            KeyStep::Command(call) => call.apply(entry).unwrap_or_else(Reply::from),
+            KeyStep::Script(call, inputs) => {
                 containment::set_activity("a script");
                 let scripts = scripts.get_or_insert_with(Scripts::new);
                 let position = scripts.count;
                 match scripts.run(call, inputs.as_deref(), entry) {
                     Err(_) | Ok(Err(_)) if let Err(failure) = spend(0) => return Err(failure),
-                    Err(_) if mode == Mode::Prefix && !replies.is_empty() => break,
+                    Err(_) if mode == ProgramMode::Prefix && !replies.is_empty() => break,
                     Err(missing) => return Ok(vec![Reply::Incomplete(missing.encode(position))]),
                     // Earlier scripts may have used up the budget. The next request gives this one its own.
-                    Ok(Err(_)) if mode == Mode::Prefix && position > 0 && entry.page_error().is_none() => break,
+                    Ok(Err(_)) if mode == ProgramMode::Prefix && position > 0 && entry.page_error().is_none() => break,
                     Ok(Ok(reply) | Err(reply)) => reply,
                 }
             }
@@ -196,7 +198,7 @@ mod tests {
 
     #[test]
     fn collections_are_refused_without_an_environment() {
-        let (replies, is_changed) = run(Mode::Atomic, "hset f v; hdel f");
+        let (replies, is_changed) = run(ProgramMode::Atomic, "hset f v; hdel f");
         assert_eq!((replies, is_changed), (Ok(vec![CommandError::NeedsUpgrade.into(), Reply::Integer(0)]), false));
     }
 
@@ -213,7 +215,7 @@ mod tests {
         let script = Script { source, key: Some("k".into()), arguments: vec![], is_read_only: false };
         let steps =
             vec![WireStep::Script(ScriptCall { script, protocol: Protocol::Resp2, seed: 0, is_bucket_full: false })];
-        let program = Program::Steps { key: "k".into(), mode: Mode::Atomic, steps };
+        let program = Program::Steps { key: "k".into(), mode: ProgramMode::Atomic, steps };
         let failure = interpret(&program.encode().unwrap(), &mut state, &setting).unwrap_err();
         assert_eq!((PageError::of(&failure), state.is_changed()), (Some(PageError::Missing), false));
     }
@@ -226,7 +228,7 @@ mod tests {
         (replies.and_then(|replies| decode_replies(&replies)), state.is_changed())
     }
 
-    fn run(mode: Mode, lines: &str) -> (Result<Vec<Reply>, Failure>, bool) {
+    fn run(mode: ProgramMode, lines: &str) -> (Result<Vec<Reply>, Failure>, bool) {
         let steps = lines.split(';').map(|line| WireStep::Command(split(line))).collect();
         run_encoded(&rmp_serde::to_vec(&Program::Steps { key: "k".into(), mode, steps }).unwrap())
     }
@@ -239,26 +241,28 @@ mod tests {
     #[test]
     fn a_program_of_a_newer_release_is_refused_whole() {
         let refusal = Failure::Invalid("malformed program: unknown command 'future'".into());
-        assert_eq!(run(Mode::Atomic, "incr; future"), (Err(refusal), false));
+        assert_eq!(run(ProgramMode::Atomic, "incr; future"), (Err(refusal), false));
     }
 
     #[test]
     fn creating_and_deleting_a_key_is_a_write() {
-        assert!(run(Mode::Atomic, "set v; delex").1 && !run(Mode::Atomic, "delex").1);
+        assert!(run(ProgramMode::Atomic, "set v; delex").1 && !run(ProgramMode::Atomic, "delex").1);
     }
 
     #[test]
     fn updates_of_a_large_value_do_not_copy_it() {
         let lines = "setrange 900000 x".to_string() + &";append y;setrange 5 z".repeat(1000);
-        assert_eq!(run(Mode::Prefix, &lines).0.unwrap().last(), Some(&Reply::Integer(901_001)));
+        assert_eq!(run(ProgramMode::Prefix, &lines).0.unwrap().last(), Some(&Reply::Integer(901_001)));
     }
 
     #[test]
     fn a_limit_fails_a_transaction_and_shortens_a_pipeline() {
         for repeated in [";get", ";delex;setrange 1000000 x"] {
             let lines = "setrange 1000000 x".to_string() + &repeated.repeat(300);
-            assert!(matches!(run(Mode::Atomic, &lines), (Err(Failure::Invalid(_)), false)));
-            assert!(matches!(run(Mode::Prefix, &lines), (Ok(replies), true) if (1..20).contains(&replies.len())));
+            assert!(matches!(run(ProgramMode::Atomic, &lines), (Err(Failure::Invalid(_)), false)));
+            assert!(
+                matches!(run(ProgramMode::Prefix, &lines), (Ok(replies), true) if (1..20).contains(&replies.len()))
+            );
         }
     }
 }

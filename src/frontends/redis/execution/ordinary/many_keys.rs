@@ -13,9 +13,9 @@ use super::runner::run;
 use crate::commands::multi::{Keyspace, MultiFunction};
 use crate::commands::{Scope, Task};
 use crate::error::CommandResult;
-use crate::execution::step::{KeyCall, Step};
+use crate::execution::step::{KeyCall, KeyStep};
 use crate::session::Session;
-use crate::store::program::Mode;
+use crate::store::program::ProgramMode;
 use crate::store::{Budget, Client, only_reply};
 use crate::table::{Access, Call, Flag};
 
@@ -48,7 +48,7 @@ impl Keyspace for Cluster<'_> {
     fn run(&self, name: &Bytes, command: &'static str, arguments: Vec<Bytes>) -> LocalBoxFuture<'_, CommandResult> {
         let key = self.client.key(name.clone());
         Box::pin(async move {
-            let step = Step::Command(KeyCall::named(command.as_bytes(), arguments.clone())?);
+            let step = KeyStep::Command(KeyCall::named(command.as_bytes(), arguments.clone())?);
             if !step.is_read_only() {
                 return self.client.write_part(&key, command, arguments).await;
             }
@@ -56,7 +56,10 @@ impl Keyspace for Cluster<'_> {
             self.check_time()?;
             // A stale replica could deny a group that was just created.
             let majority = (command == "kv.xcheck").then(|| self.client.with_majority_reads());
-            only_reply(run(majority.as_ref().unwrap_or(self.client), &key, std::iter::once(&step), Mode::Atomic).await?)
+            only_reply(
+                run(majority.as_ref().unwrap_or(self.client), &key, std::iter::once(&step), ProgramMode::Atomic)
+                    .await?,
+            )
         })
     }
 

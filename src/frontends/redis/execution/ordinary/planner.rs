@@ -10,7 +10,7 @@ use crate::error::{CommandError, CommandResult, transactions_advice};
 use crate::execution::local;
 use crate::execution::plan::Plan;
 use crate::execution::scripts::{ParsedEval, StagedScripts};
-use crate::execution::step::{Decomposed, Step, decompose};
+use crate::execution::step::{Decomposed, KeyStep, decompose};
 use crate::session::Session;
 use crate::store::program::ScriptCall;
 use crate::table::{Call, Handler, Scripting};
@@ -18,7 +18,7 @@ use crate::table::{Call, Handler, Scripting};
 #[inline]
 pub fn plan(call: Call, session: &mut Session, scripts: &mut StagedScripts) -> CommandResult<Plan> {
     match decompose(call)? {
-        Decomposed::One(key, call) => Ok(Plan::Step(key, Step::Command(call))),
+        Decomposed::One(key, call) => Ok(Plan::Step(key, KeyStep::Command(call))),
         Decomposed::Many(split) => Ok(Plan::Split(split)),
         Decomposed::Other(call) => plan_other(call, session, scripts),
     }
@@ -50,7 +50,7 @@ fn plan_script(ParsedEval { script, inputs, key_count }: ParsedEval, session: &m
     let is_bucket_full = session.node().is_full(&session.client.bucket);
     let key = script.key.clone();
     let call = ScriptCall { script, protocol: session.protocol, seed: session.rng.random(), is_bucket_full };
-    let step = Step::Script(Box::new(call), Some(inputs));
+    let step = KeyStep::Script(Box::new(call), Some(inputs));
     if let Some(key) = key {
         return Ok(Plan::Step(key, step));
     }

@@ -18,9 +18,9 @@ use kv_resp::Reply;
 use super::interpreter::evaluate;
 use crate::error::{CommandError, CommandResult};
 use crate::execution::script_inputs::with_inputs;
-use crate::execution::step::{KeyCall, Step};
+use crate::execution::step::{KeyCall, KeyStep};
 use crate::semantics::{Entry, Primitive, Record, Value};
-use crate::store::program::{Mode, Program};
+use crate::store::program::{Program, ProgramMode};
 use crate::store::{Client, Snapshot, only_reply, unexpected_answer};
 use crate::table::Access;
 
@@ -41,10 +41,10 @@ const STRING_COMMANDS: &[&str] = &[
 pub async fn run(
     client: &Client,
     key: &Key,
-    steps: impl Iterator<Item = &Step> + Clone,
-    mode: Mode,
+    steps: impl Iterator<Item = &KeyStep> + Clone,
+    mode: ProgramMode,
 ) -> Result<Vec<Reply>, Failure> {
-    if steps.clone().all(Step::is_read_only) {
+    if steps.clone().all(KeyStep::is_read_only) {
         let snapshot = client.get_values(key).await?;
         let work_bytes = snapshot.values.first().map_or(0, |value| value.bytes.len()) * steps.clone().count();
         if snapshot.is_collection() || work_bytes > LIGHT_WORK_BYTES || !steps.clone().all(is_light) {
@@ -72,8 +72,8 @@ pub async fn run(
     }
 }
 
-fn is_light(step: &Step) -> bool {
-    let has_few_arguments = matches!(step, Step::Command(call) if call.arguments().len() <= LIGHT_ARGUMENTS_MAX);
+fn is_light(step: &KeyStep) -> bool {
+    let has_few_arguments = matches!(step, KeyStep::Command(call) if call.arguments().len() <= LIGHT_ARGUMENTS_MAX);
     has_few_arguments && step.weight() <= LIGHT_WORK_BYTES
 }
 
@@ -81,20 +81,20 @@ async fn read_with_inputs(
     client: &Client,
     key: &Key,
     snapshot: Snapshot,
-    steps: &[&Step],
-    mode: Mode,
+    steps: &[&KeyStep],
+    mode: ProgramMode,
 ) -> Result<Vec<Reply>, Failure> {
-    let read = async |steps: &[&Step]| read_metered(client, key, &snapshot, steps, mode).await.map(Some);
+    let read = async |steps: &[&KeyStep]| read_metered(client, key, &snapshot, steps, mode).await.map(Some);
     with_inputs(client, steps, read).await.map(Option::unwrap_or_default)
 }
 
 /// Runs a script that has no key on this node.
-pub async fn run_without_key(client: &Client, script: &Step) -> CommandResult {
-    let run = |client: &Client, steps: &[&Step]| {
+pub async fn run_without_key(client: &Client, script: &KeyStep) -> CommandResult {
+    let run = |client: &Client, steps: &[&KeyStep]| {
         let mut entry = Entry::unloaded(b"", client.setting(0));
-        contain("a script", || evaluate(steps.iter().copied(), &mut entry, Mode::Atomic, usize::MAX))?.map(Some)
+        contain("a script", || evaluate(steps.iter().copied(), &mut entry, ProgramMode::Atomic, usize::MAX))?.map(Some)
     };
-    let attempt = async |steps: &[&Step]| match client.workers().try_inline(|| run(client, steps)) {
+    let attempt = async |steps: &[&KeyStep]| match client.workers().try_inline(|| run(client, steps)) {
         Some(result) => result,
         None => {
             let (owned, steps) = (client.clone(), to_owned(steps));
@@ -109,11 +109,11 @@ async fn read_metered(
     client: &Client,
     key: &Key,
     snapshot: &Snapshot,
-    steps: &[&Step],
-    mode: Mode,
+    steps: &[&KeyStep],
+    mode: ProgramMode,
 ) -> Result<Vec<Reply>, Failure> {
     let (state, siblings) = (client.local_state(key, snapshot), snapshot.values.len());
-    let read = move |client: &Client, key: &Key, state: &KeyState, steps: &[&Step]| {
+    let read = move |client: &Client, key: &Key, state: &KeyState, steps: &[&KeyStep]| {
         let mut entry = match Entry::from_state(&key.name, state, client.setting(siblings)) {
             Ok(entry) => entry,
             // The replicas may have concurrent versions, which one of them must join.
@@ -122,7 +122,7 @@ async fn read_metered(
         let result = evaluate(steps.iter().copied(), &mut entry, mode, client.reply_bytes_max());
         entry.page_error().cloned().map_or(Ok(result), Err)
     };
-    let read = move |client: &Client, key: &Key, state: &KeyState, steps: &[&Step]| {
+    let read = move |client: &Client, key: &Key, state: &KeyState, steps: &[&KeyStep]| {
         contain("a command", || read(client, key, state, steps)).unwrap_or_else(|panic| Ok(Err(panic.into())))
     };
     let result = match client.workers().try_inline(|| read(client, key, &state, steps)) {
@@ -144,7 +144,7 @@ async fn read_metered(
     }
 }
 
-fn to_owned(steps: &[&Step]) -> Vec<Step> {
+fn to_owned(steps: &[&KeyStep]) -> Vec<KeyStep> {
     steps.iter().copied().cloned().collect()
 }
 
@@ -158,13 +158,13 @@ enum Write {
 }
 
 /// Tries the steps on an entry that is not loaded, to find out whether they depend on the stored value.
-fn choose_write<'a>(client: &Client, key: &Key, steps: impl Iterator<Item = &'a Step> + Clone) -> Write {
+fn choose_write<'a>(client: &Client, key: &Key, steps: impl Iterator<Item = &'a KeyStep> + Clone) -> Write {
     let (count, may_read) = (steps.clone().count(), client.caller.could(Need::key(Right::Read, key)));
     let setting = client.setting(0);
     let mut entry = if may_read { Entry::unloaded(&key.name, setting) } else { Entry::hidden(&key.name, setting) };
     let mut replies = Vec::with_capacity(count);
     for step in steps {
-        let Step::Command(call) = step else { return Write::Program };
+        let KeyStep::Command(call) = step else { return Write::Program };
         if !is_light(step) && step.access() == Access::Update {
             return Write::Program;
         }
@@ -196,18 +196,18 @@ fn choose_write<'a>(client: &Client, key: &Key, steps: impl Iterator<Item = &'a 
 pub async fn run_program(
     client: &Client,
     key: &Key,
-    steps: &[&Step],
-    mode: Mode,
+    steps: &[&KeyStep],
+    mode: ProgramMode,
     condition: &Condition,
 ) -> Result<Option<Vec<Reply>>, Failure> {
-    with_inputs(client, steps, async |steps: &[&Step]| send_program(client, key, steps, mode, condition).await).await
+    with_inputs(client, steps, async |steps: &[&KeyStep]| send_program(client, key, steps, mode, condition).await).await
 }
 
 async fn send_program(
     client: &Client,
     key: &Key,
-    steps: &[&Step],
-    mode: Mode,
+    steps: &[&KeyStep],
+    mode: ProgramMode,
     condition: &Condition,
 ) -> Result<Option<Vec<Reply>>, Failure> {
     let commands = steps.iter().map(|step| string_command(step));
@@ -215,7 +215,7 @@ async fn send_program(
     if !are_string_commands {
         client.node().await_collections().await;
     }
-    let is_batch = mode == Mode::Prefix && steps.len() > 1;
+    let is_batch = mode == ProgramMode::Prefix && steps.len() > 1;
     let program = if client.merges(key) && *condition == Condition::Always && steps.iter().all(|s| s.is_mergeable()) {
         to_program(key, steps, mode).into_mergeable()
     } else if are_string_commands && !is_batch {
@@ -226,11 +226,11 @@ async fn send_program(
     client.run(key, condition, program).await
 }
 
-fn to_program(key: &Key, steps: &[&Step], mode: Mode) -> Program {
+fn to_program(key: &Key, steps: &[&KeyStep], mode: ProgramMode) -> Program {
     Program::Steps { key: key.name.clone(), mode, steps: steps.iter().map(|step| step.to_wire()).collect() }
 }
 
-fn string_command(step: &Step) -> Option<&KeyCall> {
-    let Step::Command(call) = step else { return None };
+fn string_command(step: &KeyStep) -> Option<&KeyCall> {
+    let KeyStep::Command(call) = step else { return None };
     STRING_COMMANDS.binary_search(&call.command.name).is_ok().then_some(call)
 }

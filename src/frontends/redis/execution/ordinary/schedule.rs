@@ -22,10 +22,10 @@ use crate::commands::{Scope, Task};
 use crate::error::{CommandError, CommandResult, aborted, failure_reply, transactions_advice};
 use crate::execution::join::Joiner;
 use crate::execution::plan::{Plan, Planned};
-use crate::execution::step::Step;
+use crate::execution::step::KeyStep;
 use crate::pacer::Pacer;
 use crate::store::Client;
-use crate::store::program::Mode;
+use crate::store::program::ProgramMode;
 use crate::table::{Handler, Join};
 
 /// A group is encoded, decoded and evaluated without yielding.
@@ -53,35 +53,35 @@ pub async fn exec(
 /// Where a reply belongs: the index of its command, and of its key within that command.
 type Position = (usize, usize);
 
-struct Group {
+struct KeyGroup {
     client: Arc<Client>,
-    steps: Vec<(Position, Step)>,
+    steps: Vec<(Position, KeyStep)>,
     bytes: usize,
 }
 
-impl Group {
-    fn steps(&self) -> impl Iterator<Item = &Step> + Clone {
+impl KeyGroup {
+    fn steps(&self) -> impl Iterator<Item = &KeyStep> + Clone {
         self.steps.iter().map(|(_, step)| step)
     }
 
     /// Other keys may have changed already, so the transaction's time limit does not stop ordinary writes. Their cost
     /// is in proportion to the request. That of a command that names its key many times is not.
     async fn run(&self, key: &Key) -> Result<Vec<Reply>, Failure> {
-        let repeats_key = |step: &Step| match step {
-            Step::Command(call) => matches!(call.command.handler, Handler::Multi(_)),
-            Step::Script(..) => false,
+        let repeats_key = |step: &KeyStep| match step {
+            KeyStep::Command(call) => matches!(call.command.handler, Handler::Multi(_)),
+            KeyStep::Script(..) => false,
         };
-        let is_read = self.steps().all(Step::is_read_only);
+        let is_read = self.steps().all(KeyStep::is_read_only);
         if is_read || self.steps().any(repeats_key) {
             self.client.channel.budget().for_part(is_read).check()?;
         }
-        run(&self.client, key, self.steps(), Mode::Atomic).await
+        run(&self.client, key, self.steps(), ProgramMode::Atomic).await
     }
 }
 
 /// A task and the groups that must finish before it.
 struct Stage {
-    groups: BTreeMap<Key, Group>,
+    groups: BTreeMap<Key, KeyGroup>,
     command: usize,
     task: Task,
 }
@@ -91,7 +91,7 @@ struct Schedule {
     stages: Vec<Stage>,
     /// Whether any stage touches a key. Keyless scripts do not.
     has_keyed_tasks: bool,
-    open: BTreeMap<Key, Group>,
+    open: BTreeMap<Key, KeyGroup>,
     /// The tasks that run last, by command. They include all publishing, which keeps the messages in order.
     last: BTreeMap<usize, Task>,
     replies: Vec<Joiner>,
@@ -117,7 +117,7 @@ impl Schedule {
             Plan::Step(name, step) => self.add_step(client, name, (command, 0), step)?,
             Plan::Split(split) => {
                 for (part, (name, call)) in split.enumerate() {
-                    self.add_step(client, name, (command, part), Step::Command(call))?;
+                    self.add_step(client, name, (command, part), KeyStep::Command(call))?;
                     self.pacer.pace(0).await;
                 }
             }
@@ -138,9 +138,9 @@ impl Schedule {
         Ok(())
     }
 
-    fn add_step(&mut self, client: &Arc<Client>, name: Bytes, position: Position, step: Step) -> CommandResult<()> {
+    fn add_step(&mut self, client: &Arc<Client>, name: Bytes, position: Position, step: KeyStep) -> CommandResult<()> {
         let key = client.key(name);
-        let new_group = || Group { client: client.clone(), steps: Vec::with_capacity(1), bytes: 0 };
+        let new_group = || KeyGroup { client: client.clone(), steps: Vec::with_capacity(1), bytes: 0 };
         let group = self.open.entry(key.clone()).or_insert_with(new_group);
         // One request has one user and one set of quorums: those of its last step.
         if group.client.caller.name() != client.caller.name() {
@@ -168,7 +168,7 @@ impl Schedule {
         let is_single = self.open.len() == 1 && !self.has_keyed_tasks;
         if let Some(only) = self.open.first_entry().filter(|group| is_single && group.get().steps.len() > 1) {
             let (key, group) = only.remove_entry();
-            let replies = run(&group.client, &key, group.steps(), Mode::Atomic).await?;
+            let replies = run(&group.client, &key, group.steps(), ProgramMode::Atomic).await?;
             self.record_group(group, Ok(replies)).await;
         }
         for Stage { groups, command, task } in std::mem::take(&mut self.stages) {
@@ -209,16 +209,16 @@ impl Schedule {
         }
         let Some((key, group)) = self.open.pop_first() else { return Ok(watched.are_unchanged(&self.client).await?) };
         let (condition, steps) = (watched.sole_condition(&key).ok_or_else(unsupported)?, Vec::from_iter(group.steps()));
-        let Some(replies) = run_program(&group.client, &key, &steps, Mode::Atomic, condition).await? else {
+        let Some(replies) = run_program(&group.client, &key, &steps, ProgramMode::Atomic, condition).await? else {
             return Ok(false);
         };
         self.record_group(group, Ok(replies)).await;
         Ok(true)
     }
 
-    async fn run_groups(&mut self, groups: BTreeMap<Key, Group>) {
-        let has_scripts = groups.values().flat_map(Group::steps).any(Step::is_script);
-        let concurrency = self.client.concurrency().div_ceil(if has_scripts { Step::SCRIPT_COST } else { 1 });
+    async fn run_groups(&mut self, groups: BTreeMap<Key, KeyGroup>) {
+        let has_scripts = groups.values().flat_map(KeyGroup::steps).any(KeyStep::is_script);
+        let concurrency = self.client.concurrency().div_ceil(if has_scripts { KeyStep::SCRIPT_COST } else { 1 });
         let requests = stream::iter(groups).map(|(key, group)| async move { (group.run(&key).await, group) });
         let mut results = requests.buffer_unordered(concurrency);
         while let Some((result, group)) = results.next().await {
@@ -226,7 +226,7 @@ impl Schedule {
         }
     }
 
-    async fn record_group(&mut self, group: Group, result: Result<Vec<Reply>, Failure>) {
+    async fn record_group(&mut self, group: KeyGroup, result: Result<Vec<Reply>, Failure>) {
         let replies = result.unwrap_or_else(|failure| vec![failure_reply(failure); group.steps.len()]);
         for ((position, _), reply) in group.steps.into_iter().zip(replies) {
             if !matches!(reply, Reply::Publishing { .. }) || !self.fits(&reply) {

@@ -11,7 +11,7 @@ use kv_core::request::{Condition, Failure};
 use super::runner::run_program;
 use crate::error::CommandResult;
 use crate::execution::watch_size::WatchSize;
-use crate::store::program::Mode;
+use crate::store::program::ProgramMode;
 use crate::store::{Client, Snapshot};
 
 #[derive(Default)]
@@ -51,8 +51,10 @@ impl WatchedVersions {
     }
 
     pub async fn are_unchanged(&self, client: &Client) -> Result<bool, Failure> {
-        let checks =
-            self.conditions.iter().map(|(key, condition)| run_program(client, key, &[], Mode::Atomic, condition));
+        let checks = self
+            .conditions
+            .iter()
+            .map(|(key, condition)| run_program(client, key, &[], ProgramMode::Atomic, condition));
         stream::iter(checks).buffer_unordered(client.concurrency()).try_all(async |replies| replies.is_some()).await
     }
 }

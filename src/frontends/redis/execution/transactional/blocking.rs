@@ -8,7 +8,7 @@ use kv_core::id::Epoch;
 use kv_core::request::{Failure, Kind};
 use kv_node::runtime::env::now;
 use kv_resp::Reply;
-use kv_transactions::state::Mode;
+use kv_transactions::state::WaitMode;
 use tokio::sync::oneshot;
 use tokio::time::{sleep, sleep_until};
 
@@ -64,21 +64,21 @@ async fn submit(blocked: &BlockedCall<'_>, session: &mut Session) -> CommandResu
         let mode = loop {
             tokio::select! {
                 biased;
-                () = cancelled(is_cancelled) => break Mode::Cancel,
-                () = sleep_until(deadline.unwrap_or_else(now)), if deadline.is_some() => break Mode::Run,
+                () = cancelled(is_cancelled) => break WaitMode::Cancel,
+                () = sleep_until(deadline.unwrap_or_else(now)), if deadline.is_some() => break WaitMode::Run,
                 _ = users.changed() => {}
             }
             let next = guard.watch_next_change();
             if let Err(denied) = authorize(call, session) {
                 cause = denied;
-                break Mode::Cancel;
+                break WaitMode::Cancel;
             }
             users = next;
         };
         let _ = interrupt.send(mode);
         pending().await
     };
-    let interrupted = pin!(async { interrupted.await.unwrap_or(Mode::Cancel) });
+    let interrupted = pin!(async { interrupted.await.unwrap_or(WaitMode::Cancel) });
     let result = tokio::select! {
         biased;
         result = client.submit(shard, step, Kind::Write, Some(interrupted)) => result,

@@ -6,7 +6,7 @@ use bytes::{Bytes, BytesMut};
 use kv_core::msgpack;
 use kv_core::request::Kind;
 use kv_resp::{Protocol, Reply};
-use kv_transactions::Replies;
+use kv_transactions::LeaderReplies;
 use kv_transactions::state::strings::{self, Strings};
 
 use super::forward::{is_plain_read, resubmit};
@@ -85,8 +85,8 @@ fn common_client(planned: &[Planned], watched: &WatchedTokens, session: &Session
 }
 
 /// Merges the leader's replies with those of the commands that run on this node, which run only now.
-async fn collect_replies(local_plans: Vec<Option<Plan>>, from_leader: Replies) -> Result<Vec<Reply>, Reply> {
-    let Replies { mut replies, receivers, .. } = from_leader;
+async fn collect_replies(local_plans: Vec<Option<Plan>>, from_leader: LeaderReplies) -> Result<Vec<Reply>, Reply> {
+    let LeaderReplies { mut replies, receivers, .. } = from_leader;
     let mut parts = Strings(replies.next().unwrap_or_default());
     let mut next = || parts.next().ok_or_else(|| CommandError::from(unexpected_answer()));
     let refusal = next()?;

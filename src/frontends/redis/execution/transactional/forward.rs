@@ -4,7 +4,7 @@ use bytes::BytesMut;
 use kv_core::request::{Failure, Kind};
 use kv_core::shard::Shard;
 use kv_resp::{Protocol, Reply};
-use kv_transactions::{Replies, Resend};
+use kv_transactions::{LeaderReplies, Resend};
 
 use super::forwarded::Forwarded;
 use crate::arguments::weight;
@@ -45,10 +45,10 @@ pub async fn resubmit(
     client: &Client,
     mut shard: Shard,
     kind: Kind,
-    mut replies: Replies,
+    mut replies: LeaderReplies,
     calls: &mut [(Forwarded, Protocol)],
     encode: impl Fn(&[(Forwarded, Protocol)], &mut BytesMut),
-) -> Result<Replies, Failure> {
+) -> Result<LeaderReplies, Failure> {
     let mut supplier = Supplier::default();
     let mut redirects = 0;
     while let Some(resend) = &replies.resend {

@@ -5,7 +5,7 @@ use kv_core::request::{Failure, Kind, Options};
 use kv_core::shard::Shard;
 use kv_node::NodeHandle;
 use kv_resp::{Protocol, Reply};
-use kv_transactions::state::{Language, Request};
+use kv_transactions::state::{Language, LeaderRequest};
 use kv_transactions::{Submission, Transactions};
 
 use crate::store::bucket_of;
@@ -34,7 +34,7 @@ pub async fn replay(node: &NodeHandle, database: u32, commands: &[Vec<Bytes>]) -
     let mut replies = vec![];
     // The leader may run only the first steps of a request.
     while let Some(start) = starts.get(replies.len()) {
-        let request = Request::new(Language::Redis, Bytes::new(), steps.slice(start..));
+        let request = LeaderRequest::new(Language::Redis, Bytes::new(), steps.slice(start..));
         let submission = Submission { request, kind: Kind::Write, options, deadline: None, interrupt: None };
         let answer = slot.submit(submission).await?;
         if answer.resend.is_some() {

@@ -15,7 +15,7 @@ use kv_storage::{Batch, Engine, Space, StorageError};
 use kv_wire::message::ReplicaError;
 
 pub(crate) use self::paged::{needs_long_join, page_bytes};
-use super::cache::{CachedRecord, KeyCache, Slot, Stored};
+use super::cache::{CacheIndex, CachedRecord, KeyCache, Stored};
 use super::damage::DamageTracker;
 use super::exchange::{BUDGET, LOOKUPS_MAX};
 use super::expiry::ExpiryCursors;
@@ -47,7 +47,7 @@ pub(super) struct RecordStore {
     /// The keys that another thread is reading, and that have not been written since.
     loading: BTreeSet<Bytes>,
     /// The slots that a batch's fetches and then its other requests will probably load, in that order.
-    preloaded: (VecDeque<Slot>, VecDeque<Slot>),
+    preloaded: (VecDeque<CacheIndex>, VecDeque<CacheIndex>),
     /// Zero if the cache is too small to keep what is read ahead.
     read_ahead_bytes: usize,
     /// Reused for encoding keys, so that a cache hit allocates nothing.
@@ -56,7 +56,7 @@ pub(super) struct RecordStore {
 
 /// The record that an incoming object is merged into.
 pub(super) struct MergeBase {
-    pub slot: Slot,
+    pub slot: CacheIndex,
     pub record: Record,
     /// The stored record is unreadable, and `record` is empty.
     pub is_corrupt: bool,
@@ -114,7 +114,7 @@ impl RecordStore {
     }
 
     /// The stored form of a slot's key.
-    pub fn key(&self, slot: Slot) -> &Bytes {
+    pub fn key(&self, slot: CacheIndex) -> &Bytes {
         self.cache.key(slot)
     }
 
@@ -143,7 +143,7 @@ impl RecordStore {
         self.cache.contains(stored) || self.try_read(stored).is_some()
     }
 
-    fn try_read(&mut self, stored: &[u8]) -> Option<Slot> {
+    fn try_read(&mut self, stored: &[u8]) -> Option<CacheIndex> {
         Some(self.cache.insert_found(stored, self.engine.try_get(Space::Objects, stored)?))
     }
 
@@ -163,7 +163,7 @@ impl RecordStore {
     }
 
     #[inline]
-    fn look_up(&mut self, partition: Partition, key: &Key) -> Result<Slot, StorageError> {
+    fn look_up(&mut self, partition: Partition, key: &Key) -> Result<CacheIndex, StorageError> {
         match self.preloaded.0.pop_front().or_else(|| self.preloaded.1.pop_front()) {
             Some(slot) if self.cache.is_slot_of(slot, partition, key) => Ok(slot),
             _ => self.with_stored_key(partition, key, |this, stored| this.cache.look_up(&*this.engine, stored)),
@@ -187,12 +187,12 @@ impl RecordStore {
     }
 
     /// Loads a key into the cache. Fails if its newest record is unreadable or has a bad header.
-    pub fn load(&mut self, partition: Partition, key: &Key) -> Result<Slot, ReplicaError> {
+    pub fn load(&mut self, partition: Partition, key: &Key) -> Result<CacheIndex, ReplicaError> {
         let found = self.look_up(partition, key);
         self.check_loaded(found, || key.stored(partition))
     }
 
-    pub fn load_stored(&mut self, stored: &[u8]) -> Result<Slot, ReplicaError> {
+    pub fn load_stored(&mut self, stored: &[u8]) -> Result<CacheIndex, ReplicaError> {
         let found = self.cache.look_up(&*self.engine, stored);
         self.check_loaded(found, || Bytes::copy_from_slice(stored))
     }
@@ -200,9 +200,9 @@ impl RecordStore {
     #[inline]
     fn check_loaded(
         &mut self,
-        found: Result<Slot, StorageError>,
+        found: Result<CacheIndex, StorageError>,
         stored: impl Fn() -> Bytes,
-    ) -> Result<Slot, ReplicaError> {
+    ) -> Result<CacheIndex, ReplicaError> {
         let slot = match found {
             Err(error @ StorageError::Corrupt { .. }) => {
                 self.report_corrupt(&stored());
@@ -238,7 +238,7 @@ impl RecordStore {
     }
 
     /// The key's slot, if it is known to have no record without a disk read.
-    pub fn reserve_new(&mut self, partition: Partition, key: &Key) -> Option<Slot> {
+    pub fn reserve_new(&mut self, partition: Partition, key: &Key) -> Option<CacheIndex> {
         if mutant!(IngestOverNewerWrite) {
             return self.look_up(partition, key).ok();
         }
@@ -250,7 +250,7 @@ impl RecordStore {
     }
 
     /// Like [`RecordStore::write`], for a record that a rebalance adds or drops. It does not stay in the cache.
-    pub fn write_moved(&mut self, turn: &mut Turn, slot: Slot, new: CachedRecord) {
+    pub fn write_moved(&mut self, turn: &mut Turn, slot: CacheIndex, new: CachedRecord) {
         self.cache.make_transient(slot);
         self.write(turn, slot, new);
     }
@@ -275,7 +275,7 @@ impl RecordStore {
     }
 
     /// Decodes a key's newest record, durable or not. A key without one has the empty record.
-    pub fn decode_newest(&mut self, slot: Slot) -> Result<Record, ReplicaError> {
+    pub fn decode_newest(&mut self, slot: CacheIndex) -> Result<Record, ReplicaError> {
         match self.cache.newest(slot).record.as_ref().map_or(Ok(Record::default()), Record::decode) {
             Ok(record) => {
                 self.cache.cache_summary(slot, &record);
@@ -290,13 +290,13 @@ impl RecordStore {
     }
 
     /// The summary of a key's newest record, after checking that the record decodes.
-    pub fn checked_summary(&mut self, slot: Slot) -> Result<Option<Summary>, ReplicaError> {
+    pub fn checked_summary(&mut self, slot: CacheIndex) -> Result<Option<Summary>, ReplicaError> {
         self.decode_newest(slot)?;
         Ok(self.cache.newest(slot).summary())
     }
 
     /// Like [`RecordStore::write_with_pages`], for a record that keeps the collection of the previous one or has none.
-    pub fn write(&mut self, turn: &mut Turn, slot: Slot, new: CachedRecord) {
+    pub fn write(&mut self, turn: &mut Turn, slot: CacheIndex, new: CachedRecord) {
         let old = self.cache.newest(slot).record.as_ref().filter(|record| Record::is_paged(record));
         let pages = old.and_then(|_| Key::from_stored(self.key(slot))).and_then(|(_, key)| {
             let is_kept = new.record.as_deref().is_some_and(Record::is_paged);
@@ -307,7 +307,13 @@ impl RecordStore {
 
     /// Adds a key's new record, or its removal, to the turn's batch, and moves its entry in the reap queue. The
     /// previous record may never have reached the disk, so nothing relies on its queue entry existing.
-    pub fn write_with_pages(&mut self, turn: &mut Turn, slot: Slot, new: CachedRecord, pages: Option<PageChanges>) {
+    pub fn write_with_pages(
+        &mut self,
+        turn: &mut Turn,
+        slot: CacheIndex,
+        new: CachedRecord,
+        pages: Option<PageChanges>,
+    ) {
         // This record may replace a paged one on disk, if the write that removes those pages is rejected.
         let may_orphan_pages = self.cache.durable(slot).record.as_deref().is_some_and(Record::is_paged);
         let key = || may_orphan_pages.then(|| Key::from_stored(self.cache.key(slot))).flatten().map(|(_, key)| key);
@@ -406,7 +412,7 @@ impl RecordStore {
         Ok(())
     }
 
-    pub fn on_repaired(&mut self, slot: Slot) {
+    pub fn on_repaired(&mut self, slot: CacheIndex) {
         self.damage.on_repaired(self.cache.key(slot));
     }
 

@@ -7,7 +7,7 @@ use kv_core::version::{Context, Object, Record};
 use kv_wire::message::ReplicaError;
 
 use super::{RecordStore, object_of};
-use crate::actors::replica::cache::{CachedRecord, Slot};
+use crate::actors::replica::cache::{CacheIndex, CachedRecord};
 use crate::actors::replica::pages::{PageChanges, replica_error};
 use crate::actors::replica::turn::{Turn, malformed};
 use crate::store::pages::whole_object;
@@ -17,7 +17,7 @@ impl RecordStore {
     pub fn prepare_join(
         &mut self,
         turn: &mut Turn,
-        slot: Slot,
+        slot: CacheIndex,
         key: &Key,
         ours: &mut Object,
         theirs: &Object,
@@ -34,7 +34,7 @@ impl RecordStore {
     pub fn prepare_partial_delete(
         &mut self,
         turn: &mut Turn,
-        slot: Slot,
+        slot: CacheIndex,
         key: &Key,
         ours: &mut Object,
         seen: &Context,
@@ -45,14 +45,14 @@ impl RecordStore {
         Ok(())
     }
 
-    fn with_pages(&mut self, turn: &mut Turn, slot: Slot, key: &Key) -> Result<Object, ReplicaError> {
+    fn with_pages(&mut self, turn: &mut Turn, slot: CacheIndex, key: &Key) -> Result<Object, ReplicaError> {
         Object::decode(&self.whole_newest(turn, slot, key)?.ok_or(ReplicaError::MissingPages)?).map_err(malformed)
     }
 
     /// Detaches the pages that `object` carries, and plans to store them with it. `None` if no pages are involved.
     pub fn plan_pages(
         &self,
-        slot: Slot,
+        slot: CacheIndex,
         key: &Key,
         object: &mut Object,
         is_corrupt: bool,
@@ -73,13 +73,18 @@ impl RecordStore {
     }
 
     /// The newest object, which has no pages attached. Fails if its pages may never reach the disk.
-    pub fn newest_root(&self, slot: Slot) -> Result<Option<Bytes>, ReplicaError> {
+    pub fn newest_root(&self, slot: CacheIndex) -> Result<Option<Bytes>, ReplicaError> {
         self.pages.check_chain()?;
         object_of(self.cache.newest(slot))
     }
 
     /// The newest object for another store: whole, unless it has a large collection whose pages that store can fetch.
-    pub fn export_newest(&mut self, turn: &mut Turn, slot: Slot, key: &Key) -> Result<Option<Bytes>, ReplicaError> {
+    pub fn export_newest(
+        &mut self,
+        turn: &mut Turn,
+        slot: CacheIndex,
+        key: &Key,
+    ) -> Result<Option<Bytes>, ReplicaError> {
         match self.newest_root(slot)?.filter(|root| self.shares_pages && diff::has_large_collection(root)) {
             Some(root) => Ok(Some(root)),
             None => self.whole_newest(turn, slot, key),
@@ -87,14 +92,19 @@ impl RecordStore {
     }
 
     /// The newest object with all pages of its collection; those of an older version may be overwritten.
-    pub fn whole_newest(&mut self, turn: &mut Turn, slot: Slot, key: &Key) -> Result<Option<Bytes>, ReplicaError> {
+    pub fn whole_newest(
+        &mut self,
+        turn: &mut Turn,
+        slot: CacheIndex,
+        key: &Key,
+    ) -> Result<Option<Bytes>, ReplicaError> {
         let Some(object) = self.newest_root(slot)? else { return Ok(None) };
         let whole = whole_object(&**self.pages.store(), key, &object);
         whole.map(Some).map_err(|error| self.on_lost_pages(turn, slot, key, error))
     }
 
     /// The pages of the key's newest record could not be read. Makes the record corrupt, so that it is repaired.
-    pub fn on_lost_pages(&mut self, turn: &mut Turn, slot: Slot, key: &Key, error: PageError) -> ReplicaError {
+    pub fn on_lost_pages(&mut self, turn: &mut Turn, slot: CacheIndex, key: &Key, error: PageError) -> ReplicaError {
         // After a failed write, the engine may have the pages of a record that it does not have.
         if !matches!(error, PageError::Unreadable(_)) && !self.cache.overrides_engine(slot) {
             let invalid = CachedRecord::found(self.cache.newest(slot).record.as_deref().map(Record::invalidated));

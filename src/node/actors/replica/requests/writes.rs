@@ -12,7 +12,7 @@ use kv_wire::message::ReplicaError;
 use super::Header;
 use crate::actors::replica::Replica;
 use crate::actors::replica::admission::adds_data;
-use crate::actors::replica::cache::{CachedRecord, Slot};
+use crate::actors::replica::cache::{CacheIndex, CachedRecord};
 use crate::actors::replica::messages::OwnAnswer;
 use crate::actors::replica::pages::{PageChanges, replica_error};
 use crate::actors::replica::records::{MergeBase, needs_long_join};
@@ -104,7 +104,7 @@ impl Replica {
     /// Acts as this replica's Paxos acceptor: refuses a round's write if its claim or its base is outdated, and moves
     /// any other write behind the key's claim.
     #[inline]
-    fn order_among_claims(&mut self, slot: Slot, record: &Record, write: &mut Write) -> Check {
+    fn order_among_claims(&mut self, slot: CacheIndex, record: &Record, write: &mut Write) -> Check {
         let stored_key = self.records.key(slot);
         let own = self.parts.store;
         let is_accepted = match (&mut write.time, &write.context) {
@@ -242,7 +242,7 @@ impl Replica {
         &mut self,
         turn: &mut Turn,
         partition: Partition,
-        slot: Slot,
+        slot: CacheIndex,
         new: CachedRecord,
         pages: Option<PageChanges>,
         hint: Option<StoreId>,
