@@ -2,8 +2,8 @@
 //!
 //! # The life of a write
 //!
-//! 1. The client's node sends a [`state::LeaderRequest`] to the shard's leader (`router`), and sends it again if the leader
-//!    changes. Without a link to the leader, it uses a `relay`.
+//! 1. The client's node sends a [`state::LeaderRequest`] to the shard's leader, and sends it again if the leader
+//!    changes. `router` explains why it still runs once. Without a link to the leader, the node uses a `relay`.
 //! 2. The `leader` executes it once, on top of all earlier requests, and collects the changed records in a batch
 //!    ([`state`]).
 //! 3. Raft replicates the batch as one log entry (`raft`). Meanwhile the leader executes the next batch.

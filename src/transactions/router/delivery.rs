@@ -26,7 +26,8 @@ const TIMEOUTS_MAX: u32 = 12;
 /// A blocked request is sent again at this interval, and keeps its place.
 pub(crate) const WAIT_MAX: Duration = Duration::from_secs(3600);
 
-/// Resolves when a blocked request should stop waiting: to [`WaitMode::Run`] for a last try, or to [`WaitMode::Cancel`].
+/// Resolves when a blocked request should stop waiting: to [`WaitMode::Run`] for a last try, or to
+/// [`WaitMode::Cancel`].
 pub type Interrupt<'a> = Pin<&'a mut (dyn Future<Output = WaitMode> + Send)>;
 
 pub(super) struct Delivery<'a, 'i> {

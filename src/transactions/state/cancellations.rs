@@ -1,7 +1,7 @@
 //! The requests that their origins no longer wait for.
 //!
-//! A [cancellation](super::WaitMode::Cancel) joins the leader's queue behind the request that it cancels. It is therefore
-//! also recorded here when it arrives, where a long request notices it while it runs.
+//! A [cancellation](super::WaitMode::Cancel) joins the leader's queue behind the request that it cancels. It is
+//! therefore also recorded here when it arrives, where a long request notices it while it runs.
 
 use std::sync::Mutex;
 

@@ -2,8 +2,8 @@
 //! arguments, and stored data comes through the trait [`Checkpointed`].
 //!
 //! The state is an ordered map of byte strings (`keys`, `record`) and a small [`Header`]. The leader's [`Executor`]
-//! runs each step of a [`LeaderRequest`] in a [`Transaction`], which writes to the topmost of the [`Layers`]. Sealing that
-//! layer yields a [`Batch`] for the log, and every replica applies committed batches to its own layers.
+//! runs each step of a [`LeaderRequest`] in a [`Transaction`], which writes to the topmost of the [`Layers`]. Sealing
+//! that layer yields a [`Batch`] for the log, and every replica applies committed batches to its own layers.
 
 mod abort;
 mod batch;

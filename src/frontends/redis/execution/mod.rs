@@ -1,7 +1,7 @@
 //! From a parsed command to its reply.
 //!
-//! The `dispatcher` checks a command's `authorization`, and either queues it in a `transaction` or makes its `plan`. For
-//! that it chooses one of two `data_path`s, by the kind of the selected bucket:
+//! The `dispatcher` checks a command's `authorization`, and either queues it in a `transaction` or makes its `plan`.
+//! For that it chooses one of two `data_path`s, by the kind of the selected bucket:
 //!
 //! | path | unit of order | who runs the command | replication |
 //! |---|---|---|---|

@@ -10,7 +10,8 @@
 //! 4. Logins, denials and administrative changes go to the `audit` log. A node with TLS that does not require
 //!    authentication yet lists the clients that the requirement would lock out (`stragglers`).
 //!
-//! On the Redis port, the listener checks each command of a user with ACL rules (`acl`), and its requests need no grants.
+//! On the Redis port, the listener checks each command of a user with ACL rules (`acl`), and its requests need no
+//! grants.
 //!
 //! A forwarded request is authorized only by the node that first received it. Certificates are verified only during the
 //! TLS handshake.
